@@ -3,7 +3,7 @@
 export PATH := $(PATH):$(shell go env GOPATH)/bin
 REVISION = $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 .DEFAULT_GOAL := help
-.PHONY: help build check test test-long sim fuzz mutants bench images prometheus deb release proto fmt
+.PHONY: help build check test test-long sim fuzz mutants bench fs-suites fs-bench images prometheus deb release proto fmt
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 14
@@ -17,7 +17,7 @@ check: ## Format, vet, unit tests and a few seeds, at most 5 minutes: what to ru
 test: ## Everything, with real clients and processes: what CI runs
 	go run ./test/run
 
-test-long: ## Everything in its long variants, at most 75 minutes
+test-long: ## Everything in its long variants, about 100 minutes on two cores
 	go run ./test/run -long
 
 sim: ## The whole-cluster simulation; `make sim SEED=n` replays one seed
@@ -31,6 +31,13 @@ fuzz: ## Every fuzz target, a million inputs each
 
 bench: ## Measure side by side with nbdkit and qemu-nbd; see docs/benchmarks.md
 	go run ./bench
+
+fs-suites: ## Run pjdfstest and xfstests on `firn fs`: PJDFSTEST=dir XFSTESTS=dir; see docs/files.md
+	go test -tags suites ./test/guest -v -count=1 -timeout 0 -parallel 4 -run 'TestFileSuites/$(ONLY)' \
+		-pjdfstest "$(abspath $(PJDFSTEST))" -xfstests "$(abspath $(XFSTESTS))" -generic "$(GENERIC)"
+
+fs-bench: ## Measure `firn fs` beside the stock NFS server, with FILES=n small files; see docs/benchmarks.md
+	go test -tags suites ./test/guest -v -count=1 -timeout 0 -run TestFileSpeed -files $(or $(FILES),10000)
 
 # Builds static programs in $(IMAGES)/dist. Each image contains only its programs from there.
 IMAGES = .

@@ -24,16 +24,16 @@ var cacheJobs = []loadJob{
 	{"4 KiB random read, 32 in flight", []string{"-depth", "32", "-span", strconv.Itoa(hotBytes)}},
 }
 
-// cacheResult is what one server did with all of cacheJobs.
+// cacheResult holds one server's results for all cacheJobs.
 type cacheResult struct {
 	name     string
 	loads    []loadResult
-	mallocs  []float64 // for each read; NaN for servers that do not count them
-	resident int64     // bytes of memory that the server has at the end
+	mallocs  []float64 // allocations per read; NaN for servers that do not count them
+	resident int64     // the server's resident memory at the end, in bytes
 }
 
-// measureCache compares reads of a hot set with and without a gateway's cache, and what the cache
-// adds to the cost of writes.
+// measureCache compares reads of a hot set with and without a gateway's cache, and measures the cache's
+// overhead on writes.
 func measureCache(ctx context.Context, firn, dir string, o options) ([]string, error) {
 	nbdload, err := buildLoad(ctx, dir)
 	if err != nil {
@@ -121,7 +121,7 @@ func readHot(ctx context.Context, s server, nbdload, dir string, o options) (c c
 	return c, err
 }
 
-// startFilled starts a server and writes the hot set of its export, whose name it returns.
+// startFilled starts a server and writes the hot set to its export. It also returns the export's name.
 func startFilled(ctx context.Context, start func(context.Context, string) (*running, error),
 	nbdload, dir string) (*running, string, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -142,7 +142,7 @@ func startFilled(ctx context.Context, start func(context.Context, string) (*runn
 	return r, export, nil
 }
 
-// hitRatios runs the benchmark of package cache that measures them.
+// hitRatios measures the cache's hit ratios by running the benchmark in package cache.
 func hitRatios(ctx context.Context) ([]string, error) {
 	out, err := exec.CommandContext(ctx, "go", "test", "./cache", "-run", "^$", "-bench", "HitRatio",
 		"-benchtime", "1x").CombinedOutput()

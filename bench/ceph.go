@@ -31,7 +31,7 @@ type ceph struct{ parts []*running }
 
 const (
 	cephGroups = 32 // placement groups of the image's pool
-	// cephReady bounds the wait for them.
+	// cephReady limits the wait for the placement groups to become clean.
 	cephReady = 3 * time.Minute
 )
 
@@ -167,7 +167,7 @@ func (c *ceph) serve(ctx context.Context, port int, program, id string) error {
 	return r.waitReady(ctx)
 }
 
-// clean waits until all placement groups have their replicas. Those of the manager's own pool count, too.
+// clean waits until all placement groups are active and clean, including those of the manager's own pool.
 func (c *ceph) clean(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cephReady)
 	defer cancel()

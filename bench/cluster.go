@@ -19,7 +19,7 @@ type cluster struct {
 	firn, dir, etcd string
 	disks           int   // per node
 	diskBytes       int64 // space that Firn may fill on each disk
-	listen          []int // ports of the nodes, and of one more
+	listen          []int // ports of the three nodes, and of a fourth that may join
 	parts           []*running
 	nodes           [3]*running
 	gateway         *running
@@ -56,7 +56,7 @@ func (c *cluster) node(ctx context.Context, n int) (*running, error) {
 		return nil, err
 	}
 	args := []string{"node", "--id", strconv.Itoa(n), "--etcd", c.etcd, "--listen", at(c.listen[n-1]),
-		"--http", at(p[0]), "--pprof", "--balance=false"} // only what is measured moves
+		"--http", at(p[0]), "--pprof", "--balance=false"} // no rebalancing during measurements
 	for d := 1; d <= c.disks; d++ {
 		if err := os.MkdirAll(c.diskFolder(n, d), 0o755); err != nil {
 			return nil, err
@@ -70,8 +70,8 @@ func (c *cluster) node(ctx context.Context, n int) (*running, error) {
 	return r, err
 }
 
-// startCluster starts the cluster and returns when the gateway, which has more flags, knows all three
-// nodes.
+// startCluster starts the cluster and returns once the gateway knows all three nodes. more holds extra
+// flags for the gateway.
 func startCluster(ctx context.Context, firn, dir string, disks int, diskBytes int64,
 	more ...string) (c *cluster, err error) {
 	p, err := freePorts(9)

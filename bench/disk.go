@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// fillCapacity is the size of the disk that is filled to varying degrees: 64 segments. From
-// highFill on, the disk is twice as large. The small disk would be full, because it keeps 8 % free
-// for itself and also needs room for the log.
+// fillCapacity is the size of the disk that is filled to varying degrees: 64 segments. For fill levels of
+// highFill and above, the disk is twice as large. The small disk would run out of space, because it
+// reserves 8 % and also needs room for the log.
 const (
 	fillCapacity = 4 << 30
 	highFill     = 80 // percent

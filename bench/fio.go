@@ -56,6 +56,7 @@ type fioResult struct {
 	iops        float64
 	bytesPerSec float64
 	median, p99 time.Duration
+	p999        time.Duration
 	clientCPU   time.Duration
 }
 
@@ -97,6 +98,7 @@ func runFio(ctx context.Context, uri string, j job, each time.Duration) (fioResu
 		bytesPerSec: side.BytesPerSecond,
 		median:      time.Duration(side.Completion.Percentile["50.000000"]),
 		p99:         time.Duration(side.Completion.Percentile["99.000000"]),
+		p999:        time.Duration(side.Completion.Percentile["99.900000"]),
 		clientCPU: time.Duration((f.UserCPU + f.SystemCPU) / 100 * float64(f.RuntimeMS) *
 			float64(time.Millisecond)),
 	}, nil

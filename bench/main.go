@@ -59,9 +59,11 @@ type part struct {
 }
 
 var parts = []part{
+	{"headline", measureHeadline},
 	{"volumes", measureVolumes}, {"ceph", measureCeph}, {"cache", measureCache}, {"tier", measureTier},
 	{"nbd", measureNBD}, {"iscsi", measureISCSI}, {"fill", measureFills}, {"idle", measureIdle},
 	{"catchup", measureCatchUp}, {"drain", measureDrain}, {"sim", measureSim}, {"micro", microBenchmarks},
+	{"snapshots", measureSnapshots}, {"backup", measureBackup}, {"clones", measureClones},
 }
 
 func partNames() (names []string) {
@@ -165,7 +167,7 @@ func measureAll(ctx context.Context, all []server, dir string, o options) ([]row
 	return rows, nil
 }
 
-// scatter overwrites the volume at random, and then gives the server time to put it in order.
+// scatter overwrites the volume at random, and then gives the server time to gather the scattered blocks.
 func (r *running) scatter(ctx context.Context) error {
 	j := job{name: "scatter", rw: "randwrite", blockBytes: 4096, depth: 32}
 	if _, err := runFio(ctx, r.uri, j, scatterTime); err != nil {

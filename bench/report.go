@@ -123,7 +123,8 @@ func (r row) cells() string {
 
 func micros(d time.Duration) string { return fmt.Sprintf("%.0f us", float64(d)/1e3) }
 
-// aim is a target for Firn with three replicas: in one process, and as three nodes.
+// aim is a performance target for Firn with three replicas. targets holds one value for a single process,
+// and one for three separate nodes.
 type aim struct {
 	what, job string // job is the beginning of a job's name
 	value     func(row) float64

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"firn.io/firn/internal/accept/accepttest"
 	"firn.io/firn/test/process"
 )
 
@@ -39,11 +40,14 @@ type running struct {
 	log    *process.Output
 }
 
-// The servers that have aims.
+// The servers that have performance targets.
 const (
 	inProcess = "firn 3 replicas, one process"
 	separate  = "firn 3 replicas, 3 nodes"
 )
+
+// durablePeer names the only server besides Firn whose acknowledged writes are durable.
+const durablePeer = "qemu-nbd file, durable"
 
 func servers(firn string) []server {
 	up := func(args ...string) func(context.Context, string) (*running, error) {
@@ -52,7 +56,7 @@ func servers(firn string) []server {
 	return []server{
 		{"nbdkit memory", 0, startNbdkit},
 		{"qemu-nbd file, cached", 0, startQemu("writeback")},
-		{"qemu-nbd file, durable", 0, startQemu("directsync")},
+		{durablePeer, 0, startQemu("directsync")},
 		// These run without a cache, because the cluster is what is measured.
 		{"firn 1 replica", 1, up("--nodes", "1", "--memory", "0")},
 		{inProcess, 3, up("--nodes", "3", "--memory", "0")},
@@ -63,7 +67,7 @@ func servers(firn string) []server {
 func freePorts(n int) ([]int, error) {
 	var ports []int
 	for range n {
-		port, err := process.FreePort()
+		port, err := accepttest.FreePort()
 		if err != nil {
 			return nil, err
 		}
@@ -229,9 +233,9 @@ type counters struct {
 	// collection, and spare segments that are prepared before their use.
 	batches, moved, zeroed float64
 	index, syncs, mallocs  float64
-	// copied is the data that replicas took from others to be filled.
+	// copied is the number of bytes that replicas received during catch-up.
 	copied float64
-	// pending is the current number of updates that are in no checkpoint.
+	// pending is the number of updates that have not been checkpointed yet.
 	pending float64
 }
 

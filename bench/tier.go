@@ -59,10 +59,11 @@ func (u tierUse) moved() (puts, putBytes, gets, getBytes int64) {
 // tierBench is a cluster of three nodes in one process, with an S3 server on the same machine.
 type tierBench struct {
 	*running
-	store  *running
-	bucket tier.Bucket
-	o      options
-	lines  []string
+	store   *running
+	address string // the URL of bucket
+	bucket  tier.Bucket
+	o       options
+	lines   []string
 }
 
 func (b *tierBench) p(format string, args ...any) {
@@ -94,21 +95,21 @@ func measureTier(ctx context.Context, firn, dir string, o options) ([]string, er
 	return b.lines, nil
 }
 
-func (b *tierBench) start(ctx context.Context, firn, dir, objects string) error {
+// startStore starts the S3 server, with its data in the folder objects.
+func (b *tierBench) startStore(ctx context.Context, objects string) error {
 	ports, err := freePorts(1)
 	if err != nil {
 		return err
 	}
 	addr := at(ports[0])
-	address, err := process.S3URL(objects, "bench", addr)
-	if err != nil {
+	if b.address, err = process.S3URL(objects, "bench", addr); err != nil {
 		return err
 	}
 	command, err := process.S3Command(addr, objects)
 	if err != nil {
 		return err
 	}
-	if b.bucket, err = tier.OpenBucket(address); err != nil {
+	if b.bucket, err = tier.OpenBucket(b.address); err != nil {
 		return err
 	}
 	if b.store, err = launch(ctx, addr, command[0], command[1:]...); err != nil {
@@ -119,7 +120,15 @@ func (b *tierBench) start(ctx context.Context, firn, dir, objects string) error 
 		b.store.stop()
 		return err
 	}
-	b.running, err = startFirn(ctx, firn, filepath.Join(dir, "firn"), "--nodes", "3", "--tier", address,
+	return nil
+}
+
+func (b *tierBench) start(ctx context.Context, firn, dir, objects string) error {
+	err := b.startStore(ctx, objects)
+	if err != nil {
+		return err
+	}
+	b.running, err = startFirn(ctx, firn, filepath.Join(dir, "firn"), "--nodes", "3", "--tier", b.address,
 		"--tier-after", "never", "--volume", fmt.Sprintf("%s=%d", hotVolume, hotWrites.sizeBytes))
 	if err == nil {
 		if err = b.waitReady(ctx); err != nil {
@@ -263,7 +272,7 @@ func (b *tierBench) read(ctx context.Context, _ string) error {
 	return nil
 }
 
-// objects returns the names of the volume's objects in the bucket, with their lengths.
+// objects returns the names of the volume's objects in the bucket, sorted.
 func (b *tierBench) objects(ctx context.Context) (names []string, err error) {
 	var walk func(folder string) error
 	walk = func(folder string) error {
@@ -271,7 +280,7 @@ func (b *tierBench) objects(ctx context.Context) (names []string, err error) {
 		err := b.bucket.List(ctx, folder, func(name string) bool {
 			if strings.HasSuffix(name, "/") {
 				folders = append(folders, name)
-			} else if !strings.HasSuffix(name, "store-id") {
+			} else if !strings.HasSuffix(name, "store-id") && !strings.Contains(name, "check-") {
 				names = append(names, name)
 			}
 			return true

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/clock"
-	"firn.io/firn/internal/loop"
 	"firn.io/firn/internal/payload"
 )
 
@@ -16,14 +14,13 @@ import (
 const (
 	// maxStreams bounds the sequential readers of one volume that get readahead at the same time.
 	maxStreams = 4
-	// firstWindow is how far ahead a new stream fetches. The window grows with the number of
-	// fetched blocks that the stream has read, up to maxWindow. The largest window hides a latency
-	// of 20 ms at 400 MB/s, as an object store may have.
+	// firstWindow is how far ahead a new stream fetches. The window grows with the number of fetched
+	// blocks that the stream has read, up to maxWindow. The largest window hides an object store's
+	// latency of 20 ms at 400 MB/s.
 	firstWindow = 128 << 10 / block.Size
 	maxWindow   = 8 << 20 / block.Size
 	// maxFetch bounds one request to the cluster. No request crosses a multiple of it, and
-	// therefore none crosses a chunk border. Cold data are read from the object store in ranges of
-	// this size.
+	// therefore none crosses a chunk border.
 	maxFetch = block.MaxEntryBytes / block.Size
 	// near is how far a read may be from the expected position of its stream, since a client's
 	// reads may arrive out of order.
@@ -34,37 +31,34 @@ const (
 	// recentReads is how many recent reads are remembered, to find the one that the next read
 	// continues.
 	recentReads = 16
-	// A stream may be replaced after idleReads reads of the volume that belonged to other streams
-	// or to none. It ends after idleTicks ticks without a read, which are aheadTick apart.
+	// A stream may be replaced once the volume has had idleReads reads since the stream's last one. A
+	// stream ends after idleTicks ticks without a read. Ticks are aheadTick apart.
 	idleReads = 64
 	idleTicks = 3
 	aheadTick = time.Second
 )
 
-// Ahead reads ahead for sequential readers of a gateway's volumes. All volumes share its memory. It
-// may be used only on the gateway's loop.
+// Ahead is the memory for readahead, which all volumes of a Cache share.
 type Ahead struct {
-	loop  loop.Loop
-	clock clock.Clock // may be read from any goroutine
-	size  int         // blocks that may be fetched at the same time
-	room  int         // how many of them still may
+	size int // capacity, in blocks
+	room int // unused capacity, in blocks
 
-	// Reads of a Prefetch are counted in warming, apart from those of clients.
+	// Reads of a Prefetch are counted in warming, separately from client reads.
 	clients, warming aheadCounts
 }
 
 // aheadCounts has the counts of AheadStats, but in blocks.
 type aheadCounts struct{ fetches, fetched, used, reads atomic.Uint64 }
 
-// NewAhead returns an Ahead that holds at most the given number of bytes. c is the clock of l.
-func NewAhead(bytes int64, l loop.Loop, c clock.Clock) *Ahead {
-	return &Ahead{loop: l, clock: c, size: int(bytes / block.Size), room: int(bytes / block.Size)}
+// NewAhead returns an Ahead that holds at most the given number of bytes.
+func NewAhead(bytes int64) *Ahead {
+	return &Ahead{size: int(bytes / block.Size), room: int(bytes / block.Size)}
 }
 
 // AheadStats reports what an Ahead has done for clients.
 type AheadStats struct {
-	// Fetches counts requests to the cluster. FetchedBytes is what they returned, and UsedBytes the
-	// part of it that clients have read.
+	// Fetches counts requests to the cluster. FetchedBytes is the amount of data requested, and
+	// UsedBytes the part of it that clients have read.
 	Fetches, FetchedBytes, UsedBytes uint64
 	// Reads counts the client reads that were answered from fetched data.
 	Reads uint64
@@ -77,28 +71,19 @@ func (a *Ahead) Stats() AheadStats {
 		UsedBytes: c.used.Load() * block.Size, Reads: c.reads.Load()}
 }
 
-// Over returns b with readahead. All changes of the volume must go through the result.
-func (a *Ahead) Over(b Backend) Backend {
-	return &sequential{Backend: b, ahead: a, need: minReads}
-}
-
-// sequential is an attachment with readahead.
+// readahead fetches what the sequential readers of one volume will read next.
 //
 // It never serves a block that is older than the last acknowledged change (K1):
 //   - It does not fetch blocks that a change in flight covers.
 //   - Before a change is sent, its blocks are dropped from fetched data and from fetches in flight.
 //     Only reads that began earlier still get them.
-//   - Fetched data are served only if the lease is still valid when the clock is read, which
-//     happens last.
-type sequential struct {
-	Backend
+//   - Fetched data are served only if the lease is still valid. That check comes last.
+type readahead struct {
+	of    *Volume
 	ahead *Ahead
 
 	streams []*stream // in the order in which they started
 	flying  []*fetch  // fetches that are not answered yet
-	changes changing  // the changes in flight
-	size    int64
-	over    bool
 	ticking bool
 
 	reads  int // number of reads so far
@@ -120,103 +105,24 @@ type stream struct {
 	fetches []*fetch // in order, disjoint
 	// used counts the fetched blocks that were read, wasted those that were dropped unread.
 	used, wasted int
-	seen         int // the value of sequential.reads at its last read
+	seen         int // the value of readahead.reads at its last read
 	idle         int // ticks since its last read
 }
 
-// changing is a change in flight. The changes form a ring that starts at sequential.changes.
-type changing struct {
-	v          *sequential
-	from, to   uint64
-	prev, next *changing
-	done       func(error)
-}
-
-// Watch implements Backend. A change of size ends all streams: after a shrink, the cluster zeroes
-// the removed blocks without telling the cache.
-func (v *sequential) Watch(changed func(), ended func(error)) {
-	v.size = v.Backend.Geometry().SizeBytes
-	v.Backend.Watch(func() {
-		if size := v.Backend.Geometry().SizeBytes; size != v.size {
-			v.size = size
-			v.endAll()
-		}
-		changed()
-	}, func(err error) {
-		v.over = true
-		v.endAll()
-		ended(err)
-	})
-}
-
-// Close implements Backend.
-func (v *sequential) Close(done func(error)) {
-	v.over = true
-	v.endAll()
-	v.Backend.Close(done)
-}
-
-// Write implements Backend.
-func (v *sequential) Write(ctx context.Context, c block.Chunk, at block.Index, p *payload.Buf, crcs []uint32,
-	done func(error)) {
-	from := blockAt(c, at)
-	v.Backend.Write(ctx, c, at, p, crcs, v.change(from, from+uint64(p.Len()/block.Size), done))
-}
-
-// Zero implements Backend.
-func (v *sequential) Zero(c block.Chunk, at block.Index, count int, done func(error)) {
-	from := blockAt(c, at)
-	v.Backend.Zero(c, at, count, v.change(from, from+uint64(count), done))
-}
-
-// Mark implements Backend.
-func (v *sequential) Mark(from, to block.Chunk, done func(error)) {
-	v.Backend.Mark(from, to, v.change(blockAt(from, 0), blockAt(to, 0), done))
-}
-
-// change begins a change of the blocks [from, to). It returns the function that ends it.
-func (v *sequential) change(from, to uint64, done func(error)) func(error) {
-	first := &v.changes
-	if first.next == nil {
-		first.prev, first.next = first, first
-	}
-	c := &changing{v, from, to, first, first.next, done}
-	c.prev.next, c.next.prev = c, c
+// drop makes the blocks [from, to) unreachable in all streams.
+func (v *readahead) drop(from, to uint64) {
 	for _, s := range v.streams {
 		if len(s.fetches) > 0 && s.fetches[0].from < to && from < s.end {
 			s.drop(from, to)
 		}
 	}
-	return c.end
 }
 
-func (c *changing) end(err error) {
-	c.prev.next, c.next.prev = c.next, c.prev
-	c.done(err)
-}
-
-// changing reports whether a change of any of the blocks [from, to) is in flight.
-func (v *sequential) changing(from, to uint64) bool {
-	for c := v.changes.next; c != nil && c != &v.changes; c = c.next {
-		if c.from < to && from < c.to {
-			return true
-		}
-	}
-	return false
-}
-
-// Read implements Backend.
-func (v *sequential) Read(ctx context.Context, c block.Chunk, at block.Index, count int,
+// read reads count blocks: from prefetched data if possible, or else from the cluster.
+func (v *readahead) read(ctx context.Context, from uint64, count int, counts *aheadCounts,
 	done func([]payload.Piece, error)) {
-	v.read(ctx, c, at, count, &v.ahead.clients, done)
-}
-
-// read is Read, with the given counts.
-func (v *sequential) read(ctx context.Context, c block.Chunk, at block.Index, count int, counts *aheadCounts,
-	done func([]payload.Piece, error)) {
-	from := blockAt(c, at)
 	to := from + uint64(count)
-	if s := v.follow(from, to); s != nil && !v.over && v.ahead.clock.Now() < v.Backend.ValidUntil() {
+	if s := v.follow(from, to); s != nil && !v.of.over && v.leased() {
 		v.extend(s, count, counts)
 		if r := s.join(from, to); r != nil {
 			r.v, r.ctx, r.counts, r.done = v, ctx, counts, done
@@ -224,11 +130,13 @@ func (v *sequential) read(ctx context.Context, c block.Chunk, at block.Index, co
 			return
 		}
 	}
-	v.Backend.Read(ctx, c, at, count, done)
+	v.of.readSource(ctx, from, count, done)
 }
 
+func (v *readahead) leased() bool { return v.of.clock.Now() < v.of.source.ValidUntil() }
+
 // follow returns the stream that a read belongs to, or nil. The read may start a new stream.
-func (v *sequential) follow(from, to uint64) *stream {
+func (v *readahead) follow(from, to uint64) *stream {
 	v.reads++
 	var best *stream
 	for _, s := range v.streams { // a read may continue more than one stream
@@ -264,9 +172,8 @@ func (v *sequential) follow(from, to uint64) *stream {
 
 func distance(a, b uint64) uint64 { return max(a, b) - min(a, b) }
 
-// vacate ends the stream whose last read is the oldest, if that stream seems to be over. It reports
-// whether it did.
-func (v *sequential) vacate() bool {
+// vacate ends the least recently read stream if it seems idle, and reports whether it did.
+func (v *readahead) vacate() bool {
 	last := v.streams[0]
 	for _, s := range v.streams {
 		if s.seen < last.seen {
@@ -281,7 +188,7 @@ func (v *sequential) vacate() bool {
 }
 
 // extend fetches what a stream needs next, after a read of count blocks.
-func (v *sequential) extend(s *stream, count int, counts *aheadCounts) {
+func (v *readahead) extend(s *stream, count int, counts *aheadCounts) {
 	for len(s.fetches) > 0 && s.fetches[0].to+near < s.at {
 		s.release(0)
 	}
@@ -293,13 +200,17 @@ func (v *sequential) extend(s *stream, count int, counts *aheadCounts) {
 		s.used, s.wasted = s.used/2, s.wasted/2
 	}
 	window := uint64(max(count, min(max(s.used, firstWindow), maxWindow)))
-	last := uint64((v.size + block.Size - 1) / block.Size)
+	last := uint64((v.of.size + block.Size - 1) / block.Size)
 	s.end = max(s.end, s.at)
-	for goal := min(s.at+window, last); s.end < goal; {
+	goal := s.at + window
+	if window == maxWindow { // a node fetches a cold chunk in one call if all of it is requested at once
+		goal = (goal + block.BlocksPerChunk/2) / block.BlocksPerChunk * block.BlocksPerChunk
+	}
+	for goal = min(goal, last); s.end < goal; {
 		border := min((s.end/maxFetch+1)*maxFetch, last)
 		to := min(goal, border)
 		// Prefer a few large requests to one for each read.
-		if to < border && to-s.end < window/2 || v.changing(s.end, to) {
+		if to < border && to-s.end < window/2 || v.of.changing(s.end, to) {
 			return
 		}
 		for v.ahead.room < int(to-s.end) {
@@ -314,7 +225,7 @@ func (v *sequential) extend(s *stream, count int, counts *aheadCounts) {
 
 // end ends a stream. If the stream wasted too much, the next one needs more adjacent reads to
 // start.
-func (v *sequential) end(s *stream) {
+func (v *readahead) end(s *stream) {
 	v.streams = slices.DeleteFunc(v.streams, func(o *stream) bool { return o == s })
 	for len(s.fetches) > 0 {
 		s.release(0)
@@ -326,21 +237,21 @@ func (v *sequential) end(s *stream) {
 	}
 }
 
-func (v *sequential) endAll() {
+func (v *readahead) endAll() {
 	for len(v.streams) > 0 {
 		v.end(v.streams[0])
 	}
 }
 
 // tickLater schedules the next tick. Ticks go on while there are streams or unanswered fetches.
-func (v *sequential) tickLater() {
+func (v *readahead) tickLater() {
 	if !v.ticking {
 		v.ticking = true
-		v.ahead.loop.After(aheadTick, v.tick)
+		v.of.loop.After(aheadTick, v.tick)
 	}
 }
 
-func (v *sequential) tick() {
+func (v *readahead) tick() {
 	v.ticking = false
 	for _, s := range slices.Clone(v.streams) {
 		if s.idle++; s.idle >= idleTicks {

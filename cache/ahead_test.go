@@ -1,7 +1,6 @@
 package cache
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -15,16 +14,14 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// cluster is a Backend in virtual time. Each block contains the number of writes to it. Changes and
+// cluster is a Source in virtual time. Each block contains the number of writes to it. Changes and
 // reads take effect at some moment between call and answer.
 type cluster struct {
-	t       testing.TB
-	loop    *loop.Sim
-	rand    *rand.Rand
-	size    int64
-	until   clock.Instant
-	changed func()
-	ended   func(error)
+	t     testing.TB
+	loop  *loop.Sim
+	rand  *rand.Rand
+	size  int64
+	until clock.Instant
 
 	blocks  []uint64 // 0 means a hole
 	asked   []int    // number of blocks in each request
@@ -32,45 +29,15 @@ type cluster struct {
 	broken  func(from, to uint64) error
 }
 
-func (c *cluster) Geometry() block.Geometry                { return block.Geometry{SizeBytes: c.size} }
-func (c *cluster) ValidUntil() clock.Instant               { return c.until }
-func (c *cluster) Watch(changed func(), ended func(error)) { c.changed, c.ended = changed, ended }
-func (c *cluster) Tenure() block.Tenure                    { return block.Tenure{} }
-func (c *cluster) Replaced() block.Tenure                  { return block.Tenure{} }
-func (c *cluster) Close(done func(error))                  { c.loop.Post(func() { done(nil) }) }
-func (c *cluster) Map(context.Context, block.Chunk, block.Chunk, func([]block.Extent, error)) {
-	c.t.Error("a map is not expected")
-}
+func (c *cluster) Geometry() block.Geometry  { return block.Geometry{SizeBytes: c.size} }
+func (c *cluster) ValidUntil() clock.Instant { return c.until }
+func (c *cluster) Tenure() block.Tenure      { return block.Tenure{} }
+func (c *cluster) Replaced() block.Tenure    { return block.Tenure{} }
 
 // later runs do after a delay, and answer after another one.
 func (c *cluster) later(do, answer func()) {
 	delay := func() time.Duration { return c.fastest + time.Duration(c.rand.IntN(int(5*time.Millisecond))) }
 	c.loop.After(delay(), func() { do(); c.loop.After(delay(), answer) })
-}
-
-func (c *cluster) change(from, to, version uint64, done func(error)) {
-	c.later(func() {
-		for b := from; b < to; b++ {
-			c.blocks[b] = version
-		}
-	}, func() { done(nil) })
-}
-
-func (c *cluster) Write(_ context.Context, ch block.Chunk, at block.Index, p *payload.Buf, _ []uint32,
-	done func(error)) {
-	from := blockAt(ch, at)
-	version := binary.LittleEndian.Uint64(p.Bytes())
-	n := uint64(p.Len() / block.Size)
-	p.Release()
-	c.change(from, from+n, version, done)
-}
-
-func (c *cluster) Zero(ch block.Chunk, at block.Index, count int, done func(error)) {
-	c.change(blockAt(ch, at), blockAt(ch, at)+uint64(count), 0, done)
-}
-
-func (c *cluster) Mark(from, to block.Chunk, done func(error)) {
-	c.change(blockAt(from, 0), blockAt(to, 0), 0, done)
 }
 
 func (c *cluster) Read(ctx context.Context, ch block.Chunk, at block.Index, count int,
@@ -119,10 +86,11 @@ func (c *cluster) Read(ctx context.Context, ch block.Chunk, at block.Index, coun
 // reader is a client of a volume with readahead.
 type reader struct {
 	*cluster
-	t     testing.TB
-	world *loop.World
-	ahead *Ahead
-	v     *sequential
+	t       testing.TB
+	world   *loop.World
+	ahead   *Ahead
+	v       *readahead // reads go straight here, so that memory answers none of them
+	flights flights
 }
 
 func newReader(t testing.TB, seed uint64, blocks int) *reader {
@@ -130,10 +98,13 @@ func newReader(t testing.TB, seed uint64, blocks int) *reader {
 	l := w.NewLoop(nil)
 	c := &cluster{t: t, loop: l, rand: rand.New(rand.NewPCG(seed, 9)), size: int64(blocks) * block.Size, until: 1 << 62,
 		blocks: make([]uint64, blocks)}
-	a := NewAhead(32<<20, l, l)
-	r := &reader{c, t, w, a, a.Over(c).(*sequential)}
-	r.v.Watch(func() {}, func(error) {})
-	return r
+	m, err := NewMemory(1 << 20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	a := NewAhead(32 << 20)
+	v, f := attach(&Cache{Memory: m, Ahead: a}, l, c)
+	return &reader{c, t, w, a, &v.readahead, f}
 }
 
 // versions returns the version of each block in an answer.
@@ -154,14 +125,13 @@ func versions(got []payload.Piece) (out []uint64) {
 }
 
 func (r *reader) read(from uint64, count int, done func([]uint64, error)) {
-	r.v.Read(r.t.Context(), block.Chunk(from/block.BlocksPerChunk), block.Index(from%block.BlocksPerChunk), count,
-		func(got []payload.Piece, err error) {
-			v := versions(got)
-			if err == nil && len(v) != count {
-				r.t.Fatalf("read of %d blocks at %d: %d came", count, from, len(v))
-			}
-			done(v, err)
-		})
+	r.v.read(r.t.Context(), from, count, &r.ahead.clients, func(got []payload.Piece, err error) {
+		v := versions(got)
+		if err == nil && len(v) != count {
+			r.t.Fatalf("read of %d blocks at %d: %d came", count, from, len(v))
+		}
+		done(v, err)
+	})
 }
 
 // now calls read on the loop, and returns its answer.
@@ -184,12 +154,17 @@ func (r *reader) now(from uint64, count int) (got []uint64) {
 	return got
 }
 
-func (r *reader) write(b, version uint64, done func(error)) {
-	p := bytes.Repeat([]byte{0}, block.Size)
-	binary.LittleEndian.PutUint64(p, version)
-	r.v.Write(r.t.Context(), block.Chunk(b/block.BlocksPerChunk), block.Index(b%block.BlocksPerChunk), payload.Copy(p),
-		nil, done)
+// change gives the blocks [from, to) a version.
+func (r *reader) change(from, to, version uint64, done func(error)) {
+	end := r.flights.begin(r.v.of, from, to)
+	r.later(func() {
+		for b := from; b < to; b++ {
+			r.blocks[b] = version
+		}
+	}, func() { end(); done(nil) })
 }
+
+func (r *reader) write(b, version uint64, done func(error)) { r.change(b, b+1, version, done) }
 
 // ended checks that no memory is held once all readers are gone.
 func (r *reader) ended() {
@@ -279,14 +254,12 @@ func TestReadaheadIsCurrent(t *testing.T) {
 						for i := range uint64(32) {
 							zeroed[b+i] = true
 						}
-						r.v.Zero(block.Chunk(b/block.BlocksPerChunk), block.Index(b%block.BlocksPerChunk), 32, done)
+						r.change(b, b+32, 0, done)
 					})
 				}
 			default:
-				r.size -= block.Size
-				r.changed()
-				r.size += block.Size
-				r.changed()
+				r.v.of.Resize(r.size - block.Size)
+				r.v.of.Resize(r.size)
 			}
 			r.loop.After(time.Duration(r.rand.IntN(int(2*time.Millisecond))), step)
 		}
@@ -394,7 +367,7 @@ func TestReadsThatWaitForFetches(t *testing.T) {
 	var gaveUp error
 	r.loop.Post(func() {
 		r.read(8, 8, func([]uint64, error) {})
-		r.v.Read(ctx, 0, 16, 8, func(_ []payload.Piece, err error) { gaveUp = err })
+		r.v.read(ctx, 16, 8, &r.ahead.clients, func(_ []payload.Piece, err error) { gaveUp = err })
 	})
 	r.world.RunFor(time.Second)
 	cancel()

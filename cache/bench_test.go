@@ -50,7 +50,7 @@ func BenchmarkCache(b *testing.B) {
 		s := stage(b)
 		got := []payload.Piece{{Bytes: block.Size, Buf: payload.New(block.Size)}}
 		for i := range b.N {
-			s.v.keep(s.v.moves, uint64(i/2), got) // a block is admitted at its second miss
+			s.v.keep(s.v.notes, uint64(i/2), got) // a block is admitted at its second miss
 		}
 	})
 	for _, n := range []uint64{1, 16, maxDrops, maxDrops + 1} {
@@ -58,7 +58,7 @@ func BenchmarkCache(b *testing.B) {
 			s := stage(b)
 			for i := range b.N {
 				from := blocks + uint64(i)*n
-				s.v.change(from, from+n, func(error) {})(nil)
+				s.v.Drop(from, from+n)
 			}
 		})
 	}

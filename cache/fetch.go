@@ -8,9 +8,9 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// fetch is one request for blocks that a stream will read, and later the answer.
+// fetch is one request for blocks that a stream is expected to read. It also holds the answer.
 type fetch struct {
-	v *sequential
+	v *readahead
 	// The request was for count blocks from first on. Of these, [from, to) may still be served.
 	from, to, first uint64
 	count           int // blocks that were requested
@@ -27,7 +27,7 @@ type fetch struct {
 	waiting  []*joined
 }
 
-func (v *sequential) fetch(s *stream, from, to uint64, counts *aheadCounts) {
+func (v *readahead) fetch(s *stream, from, to uint64, counts *aheadCounts) {
 	n := int(to - from)
 	ctx, cancel := context.WithCancel(context.Background())
 	f := &fetch{v: v, from: from, to: to, first: from, count: n, unread: n, cancel: cancel, counts: counts, holders: 1}
@@ -36,10 +36,12 @@ func (v *sequential) fetch(s *stream, from, to uint64, counts *aheadCounts) {
 	v.ahead.room -= n
 	counts.fetches.Add(1)
 	counts.fetched.Add(uint64(n))
-	v.Backend.Read(ctx, block.Chunk(from/block.BlocksPerChunk), block.Index(from%block.BlocksPerChunk), n, f.done)
+	v.of.readSource(ctx, from, n, f.done)
 }
 
 func (f *fetch) done(got []payload.Piece, err error) {
+	f.v.of.take()
+	defer f.v.of.release()
 	f.cancel()
 	f.answered, f.err, f.pieces = true, err, slices.Clone(got)
 	f.v.flying = slices.DeleteFunc(f.v.flying, func(o *fetch) bool { return o == f })
@@ -55,7 +57,8 @@ func (f *fetch) done(got []payload.Piece, err error) {
 	}
 }
 
-// leave ends one holder's use.
+// leave drops one reference to f. Dropping the last reference frees f's data, or cancels f if it is
+// still in flight.
 func (f *fetch) leave() {
 	if f.holders--; f.holders > 0 {
 		return
@@ -107,7 +110,7 @@ func (s *stream) drop(from, to uint64) {
 
 // joined is a read that is answered from fetched data, or waits for fetches in flight.
 type joined struct {
-	v        *sequential
+	v        *readahead
 	ctx      context.Context
 	from, to uint64
 	counts   *aheadCounts                 // where the read is counted
@@ -149,10 +152,10 @@ func (s *stream) join(from, to uint64) *joined {
 	return r
 }
 
-// start starts a read whose other fields are set.
+// start starts the read. The caller must first set the fields that join left empty.
 func (r *joined) start() {
 	if r.left == 0 {
-		r.v.ahead.loop.Post(r.finish)
+		r.v.of.loop.Post(r.finish)
 		return
 	}
 	r.v.tickLater()
@@ -168,7 +171,7 @@ func (r *joined) giveUp() {
 func (r *joined) answer(got []payload.Piece, err error) {
 	done := r.done
 	r.done = nil
-	done(got, err)
+	r.v.of.answer(done, got, err)
 }
 
 // finish answers the read when all its fetches are answered.
@@ -186,17 +189,16 @@ func (r *joined) finish() {
 	}
 	switch {
 	case r.done == nil:
-	case !failed && r.v.ahead.clock.Now() < r.v.Backend.ValidUntil():
+	case !failed && r.v.leased():
 		r.counts.reads.Add(1)
 		r.answer(got, nil)
-	default: // a fetch has failed: ask the cluster, which succeeds now or returns the error
+	default: // a fetch has failed or the lease has ended, so read from the cluster instead
 		for _, p := range got {
 			if p.Buf != nil {
 				p.Buf.Release()
 			}
 		}
-		r.v.Backend.Read(r.ctx, block.Chunk(r.from/block.BlocksPerChunk), block.Index(r.from%block.BlocksPerChunk),
-			int(r.to-r.from), r.done)
+		r.v.of.readSource(r.ctx, r.from, int(r.to-r.from), r.done)
 	}
 }
 

@@ -10,16 +10,16 @@ import (
 // have been closed.
 func TestViewsOfASnapshotShareItsBlocks(t *testing.T) {
 	s := newStage(t)
-	s.v.Close(func(error) {})
-	view := func() *Volume {
-		b := &snapshotBackend{scripted: s.scripted}
-		v := NewVolume(s.v.mem, s.v.loop, s.v.clock, b)
+	s.v.End(true)
+	view := func() *Parent {
+		b := &snapshotView{scripted: s.scripted}
+		v := s.v.cache.ForParent(s.loop, s.loop, b)
 		v.Watch(func() {}, func(error) {})
 		return v
 	}
-	held := func(v *Volume) bool { return v.mem.get(v.space(3), 3) != nil }
+	held := func(p *Parent) bool { return p.cached.mem.get(p.cached.space(3), 3) != nil }
 	one, two := view(), view()
-	s.v = one
+	s.v = one.cached
 	s.keep(3, 1, 7)
 	if !held(two) {
 		t.Error("the other view does not have the block")
@@ -39,8 +39,8 @@ func TestViewsOfASnapshotShareItsBlocks(t *testing.T) {
 	}
 }
 
-// snapshotBackend is a view of a snapshot.
-type snapshotBackend struct{ *scripted }
+// snapshotView is a view of a snapshot.
+type snapshotView struct{ *scripted }
 
-func (s *snapshotBackend) Tenure() block.Tenure   { return block.Tenure{Nonce: 1} }
-func (s *snapshotBackend) Replaced() block.Tenure { return block.Tenure{Nonce: 1, Seen: 1} }
+func (s *snapshotView) Tenure() block.Tenure   { return block.Tenure{Nonce: 1} }
+func (s *snapshotView) Replaced() block.Tenure { return block.Tenure{Nonce: 1, Seen: 1} }

@@ -17,24 +17,24 @@ import (
 // read.
 const MinBytes = 16 << 20
 
-// Memory holds blocks of all volumes of a gateway. When it is full, it evicts the oldest block. A
-// block that was read since it came in gets another turn instead. A full Memory admits a block only
-// at its second recent miss, so that a scan does not evict the rest. Any goroutine may look up
-// blocks. Only the gateway's loop adds them.
+// Memory holds blocks of all volumes of a gateway. When it is full, it evicts the oldest block. A block
+// that was read since it was added gets a second chance instead. A full Memory admits a block only at
+// its second recent miss, so that a scan does not evict the rest. Any goroutine may look up blocks.
+// Only the loop that holds the Cache adds them.
 type Memory struct {
 	// ring needs bigcache 3.2.0, since 3.1.0 breaks beyond 4 GiB per shard. Never recover from its
 	// panics: they happen while it holds a lock.
 	ring *bigcache.BigCache
 
-	// notes has one note for each hash of a block. For a block that is held, the note is wasRead if
-	// the block was read since it came in or got its last turn. For any other block, it is the
-	// number of its last miss. Two blocks with the same hash share a note, which only costs misses.
+	// notes is indexed by a hash of the block. For a cached block, the note is wasRead if the block was
+	// read since it was added or last reinserted. For any other block, it is the sequence number of the
+	// block's last miss. Two blocks with the same hash share a note, which only costs misses.
 	notes  []atomic.Uint32
-	window uint32 // a miss is recent if at most this many misses came after it; the number of blocks that fit
-	ssd    *SSD   // takes what the ring has no room for; may be nil
+	window uint32 // capacity in blocks; a miss counts as recent until this many more have followed
+	ssd    *SSD   // takes the blocks that do not fit in the ring; may be nil
 	far    uint32 // the same as window, for the SSD
 
-	// Used only on the loop.
+	// Used only by the loop that holds the Cache.
 	space  uint64         // the last number that newSpace returned
 	live   map[uint64]int // for each space, how many regions of volumes use it
 	past   []past         // detached volumes, in the order in which they were detached
@@ -42,7 +42,7 @@ type Memory struct {
 	misses uint32 // the number of the last miss
 	full   bool   // blocks have been evicted
 	again  []entry
-	// came lists the blocks that came into the ring last, for Close. bigcache's iterator would copy
+	// came lists the blocks most recently added to the ring, for Close. bigcache's iterator would copy
 	// each value twice.
 	came    []heldBlock
 	oldest  int // index of the oldest entry in came
@@ -54,9 +54,9 @@ type Memory struct {
 const (
 	// Each shard has its own lock. More shards mean less waiting among readers.
 	shards = 16
-	// A value is the content of a block and its checksum (R2), or holeBytes of zeros for a block
-	// that reads as zeros. Shorter values would make room for more entries, and the ring's index,
-	// which does not count towards its size, could grow large.
+	// A value is the content of a block and its checksum (R2), or holeBytes of zeros for a block that
+	// reads as zeros. Shorter values would allow more entries, and so enlarge the ring's index, which
+	// does not count towards the size limit.
 	valueBytes = block.Size + 4
 	holeBytes  = 512
 	keyBytes   = 16
@@ -93,7 +93,7 @@ func NewMemory(bytes int64) (*Memory, error) {
 const (
 	notesPerBlock = 16
 	wasRead       = 1
-	// maxAgain bounds how many blocks get another turn while one block comes in.
+	// maxAgain bounds how many blocks get a second chance during one insertion.
 	maxAgain = 8
 )
 
@@ -155,7 +155,7 @@ func (m *Memory) admit(n *atomic.Uint32) place {
 	return nowhere
 }
 
-// newSpace returns a number for keys that was never used before.
+// newSpace returns a new space: a key prefix that was never used before.
 func (m *Memory) newSpace() uint64 {
 	m.space++
 	return m.space
@@ -197,7 +197,7 @@ func content(value []byte) []byte {
 	return value[:block.Size:block.Size]
 }
 
-// put offers block b, which was missed. p is its content; nil means zeros.
+// put offers block b to the cache after a miss. p is its content; nil means zeros.
 func (m *Memory) put(space, b uint64, p []byte) {
 	switch m.admit(m.note(space, b)) {
 	case nowhere:
@@ -216,8 +216,8 @@ func (m *Memory) put(space, b uint64, p []byte) {
 		binary.LittleEndian.PutUint32(value[block.Size:], block.CRC(p))
 	}
 	m.set(key(space, b), value)
-	// Put the blocks that get another turn back at once. Later, a change might already have dropped
-	// them.
+	// Reinsert the blocks that get a second chance right away. If this were deferred, it could bring
+	// back a block that a change has dropped in the meantime.
 	for i := 0; i < len(m.again); i++ {
 		m.set(m.again[i].key, m.again[i].value)
 	}
@@ -240,17 +240,17 @@ func (m *Memory) drop(space, b uint64) {
 
 // Stats reports what a Memory and its SSD hold and have done.
 type Stats struct {
-	// These count reads. Lent were answered from memory at once, Copied from memory on the
-	// gateway's loop, SSD with blocks from the SSD, and Missed by the cluster.
+	// These count reads by how they were answered. Lent: from memory, in the caller's goroutine. Copied: from
+	// memory, on the volume's loop. SSD: at least partly from the SSD. Missed: by the cluster.
 	Lent, Copied, SSD, Missed uint64
 	// Damaged counts blocks in memory that did not match their checksum, and SSDDamaged those on
 	// the SSD. They were treated as misses.
 	Damaged, SSDDamaged uint64
-	// Evicted counts blocks that had to make room for others in memory.
+	// Evicted counts blocks that were evicted from memory to make room for others.
 	Evicted uint64
-	// Blocks is the number of blocks in memory, and SSDBlocks on the SSD. Both include outdated
-	// ones, which are never served. Blocks of zeros take less room than others. If there are so
-	// many that memory holds more than its room for others, Blocks is that room.
+	// Blocks is the number of blocks in memory, and SSDBlocks on the SSD. Both include outdated ones,
+	// which are never served. Blocks of zeros take less room than data blocks, so Blocks is capped at
+	// the number of data blocks that fit.
 	Blocks, SSDBlocks int
 	// SSDWritten counts blocks written to the SSD. SSDBypassed counts how often the SSD was not
 	// used for a while because it had failed or was too slow.

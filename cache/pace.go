@@ -12,9 +12,10 @@ import (
 )
 
 // pacer keeps a cache from taking twice its size. Go lets garbage grow to GOGC percent of the live
-// memory, and the cache counts as live. So the pacer lowers GOGC until only as much garbage may
-// pile up as without the cache. The minimum is 1/leastGarbage of the cache's size: each hit leaves
-// 4 KiB of garbage, and a process with little other live memory would collect too often.
+// memory, and the cache counts as live. So the pacer lowers GOGC to allow only as much garbage as there
+// would be without the cache. In that calculation, the other live memory counts as at least
+// 1/leastGarbage of the cache's size, because each hit leaves 4 KiB of garbage, and a process with
+// little other live memory would collect too often.
 type pacer struct {
 	loop    loop.Loop
 	memory  *Memory
@@ -28,8 +29,8 @@ const (
 	leastGarbage = 16 // as a divisor of the cache's size
 )
 
-// Pace limits garbage until the process ends. m and a are its caches. Call it on the gateway's
-// loop, and only once in a process.
+// Pace limits garbage until the process ends. m and a are its caches. Call it on l with the Cache held,
+// and only once in a process.
 func Pace(l loop.Loop, m *Memory, a *Ahead) {
 	(&pacer{loop: l, memory: m, ahead: a, percent: readMetric("/gc/gogc:percent")}).pace()
 }
@@ -61,8 +62,8 @@ func collectAt(percent, live, cache uint64) int {
 	return int(max(1, percent*max(live-cache, cache/leastGarbage)/live))
 }
 
-// MostBytes returns how much m can add to the memory of its process: 5/4 of its size, and what its
-// SSD takes.
+// MostBytes returns the most memory that m can add to its process: 5/4 of its size, plus the memory for its
+// SSD.
 func (m *Memory) MostBytes() int64 {
 	n := int64(m.ring.Capacity()) / 4 * 5
 	if m.ssd != nil {

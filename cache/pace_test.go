@@ -62,7 +62,7 @@ func TestMemoryOfAFullCache(t *testing.T) {
 		if s := m.Stats(); s.Evicted == 0 || len(ssd.queue) != maxBatches {
 			t.Errorf("the cache is not full: %+v", s)
 		}
-		ahead := NewAhead(size/8, l, l)
+		ahead := NewAhead(size / 8)
 		ahead.room = 0
 		fetched := make([]byte, size/8)
 		runtime.GC()

@@ -7,8 +7,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// spaces has, for each region of a volume, the number that the keys of its blocks contain. Blocks
-// under any other number are outdated. It is written only on the loop.
+// spaces holds the current key prefix (the space) of each region of a volume. Blocks cached under any
+// other prefix are outdated. Only the loop that holds the Cache writes it.
 type spaces [regions]atomic.Uint64
 
 // past is a detached volume whose blocks are still held.
@@ -21,14 +21,15 @@ type past struct {
 // maxPast bounds the detached volumes that are remembered. Each takes 8 KiB.
 const maxPast = 256
 
-// frozen is a snapshot with views. They share its blocks: all clones of an image read it.
+// frozen is a snapshot with open views. The views share its cached blocks, since all clones of an image
+// read the same snapshot.
 type frozen struct {
 	spaces *spaces
 	views  int
 }
 
-// resume returns the spaces for a new attachment: those of the volume's last attachment here if the
-// new one continues it (K3), or else new ones. Views of one snapshot have the same.
+// resume returns the spaces for a new attachment. If it continues the volume's last attachment here (K3), it
+// reuses that attachment's spaces; otherwise it gets new ones. All views of a snapshot share their spaces.
 func (m *Memory) resume(id block.VolumeID, replaced block.Tenure) *spaces {
 	if !replaced.Frozen() {
 		return m.claim(id, replaced)

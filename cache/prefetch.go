@@ -21,7 +21,7 @@ const (
 	maxPauses     = 200
 )
 
-// Room returns how many bytes of volumes a Memory and its SSD can hold. Any goroutine may call it.
+// Room returns how many bytes of volume data a Memory and its SSD can hold. Any goroutine may call it.
 func (m *Memory) Room() (memory, ssd int64) {
 	if m.ssd != nil {
 		ssd = int64(m.ssd.count.Load()) * block.Size
@@ -30,8 +30,8 @@ func (m *Memory) Room() (memory, ssd int64) {
 }
 
 // Drop forgets the data of a detached volume, or everything if id is zero. Before dropping
-// everything, call Volume.Forget for all attached volumes. Drop must be called on the gateway's
-// loop.
+// everything, call Volume.Forget for all attached volumes. The caller must hold the
+// cache (Cache.Run).
 func (m *Memory) Drop(id block.VolumeID) {
 	all := id == block.VolumeID{}
 	m.past = slices.DeleteFunc(m.past, func(p past) bool {
@@ -67,17 +67,6 @@ func (m *Memory) expect(space, b uint64) {
 	m.note(space, b).Store(max(m.misses, wasRead+1))
 }
 
-// Forget drops everything that the cache holds of the volume.
-func (v *Volume) Forget() {
-	if v.over { // the next attachment may use the same spaces
-		return
-	}
-	v.forget(0, regions*regionBlocks)
-	if s, ok := v.Backend.(*sequential); ok {
-		s.endAll()
-	}
-}
-
 // prefetch is a Prefetch in progress.
 type prefetch struct {
 	v      *Volume
@@ -90,6 +79,8 @@ type prefetch struct {
 // Prefetch reads n bytes at off into the cache, but no more than the cache can hold. The caller has
 // checked the bounds. It fails with the same kinds of errors as a read.
 func (v *Volume) Prefetch(ctx context.Context, off, n int64, done func(error)) {
+	v.take()
+	defer v.release()
 	memory, ssd := v.mem.Room()
 	n = min(n, memory+ssd)
 	(&prefetch{v: v, ctx: ctx, at: uint64(off / block.Size), to: uint64((off + n + block.Size - 1) / block.Size),
@@ -112,7 +103,7 @@ func (p *prefetch) next() {
 func (p *prefetch) read() {
 	v := p.v
 	if p.at >= p.to || p.ctx.Err() != nil {
-		p.done(nil) // a caller that gave up ignores the result
+		p.end(nil) // a caller that gave up ignores the result
 		return
 	}
 	if s := v.mem.ssd; s != nil && s.behind() && p.pauses < maxPauses {
@@ -120,36 +111,39 @@ func (p *prefetch) read() {
 		v.loop.After(prefetchPause, p.read)
 		return
 	}
-	from, asked := p.at, v.moves
+	from := p.at
 	p.at = min(p.to, (from/prefetchBlocks+1)*prefetchBlocks)
-	read := v.Backend.Read
-	if s, ok := v.Backend.(*sequential); ok { // readahead counts these reads apart from those of clients
-		read = func(ctx context.Context, c block.Chunk, at block.Index, count int, done func([]payload.Piece, error)) {
-			s.read(ctx, c, at, count, &s.ahead.warming, done)
+	count := int(p.at - from)
+	asked := v.watch(from, count)
+	v.readahead.read(p.ctx, from, count, &v.cache.Ahead.warming, func(got []payload.Piece, err error) {
+		v.take()
+		defer v.release()
+		if err != nil {
+			p.end(err)
+			return
 		}
-	}
-	read(p.ctx, block.Chunk(from/block.BlocksPerChunk), block.Index(from%block.BlocksPerChunk), int(p.at-from),
-		func(got []payload.Piece, err error) {
-			if err != nil {
-				p.done(err)
-				return
+		for b := from; b < p.at; b++ {
+			v.mem.expect(v.space(b), b)
+		}
+		s := v.mem.ssd
+		if s != nil {
+			s.insist = true
+		}
+		v.keep(asked, from, got)
+		if s != nil {
+			s.insist = false
+		}
+		for _, g := range got {
+			if g.Buf != nil {
+				g.Buf.Release()
 			}
-			for b := from; b < p.at; b++ {
-				v.mem.expect(v.space(b), b)
-			}
-			s := v.mem.ssd
-			if s != nil {
-				s.insist = true
-			}
-			v.keep(asked, from, got)
-			if s != nil {
-				s.insist = false
-			}
-			for _, g := range got {
-				if g.Buf != nil {
-					g.Buf.Release()
-				}
-			}
-			p.next()
-		})
+		}
+		p.next()
+	})
+}
+
+func (p *prefetch) end(err error) {
+	p.v.release()
+	p.done(err)
+	p.v.take()
 }

@@ -73,8 +73,7 @@ func TestPrefetchIsNotCounted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := NewVolume(m, r.loop, r.loop, r.v)
-	v.Watch(func() {}, func(error) {})
+	v, _ := attach(&Cache{Memory: m, Ahead: r.ahead}, r.loop, r.cluster)
 	ended := false
 	r.loop.Post(func() { v.Prefetch(t.Context(), 0, n*block.Size, func(error) { ended = true }) })
 	if !r.world.RunUntil(time.Minute, func() bool { return ended }) {

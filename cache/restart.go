@@ -234,8 +234,8 @@ func (x *slotTable) decode(p []byte) bool {
 	return len(p) == 0
 }
 
-// load takes over what an earlier process left. It durably removes the index before anything else,
-// because the files change from then on (K4).
+// load restores the cache that an earlier process saved. It durably removes the index before anything
+// else, because the files change from then on (K4).
 func (s *SSD) load() error {
 	fs, name := s.cfg.FS, path.Join(s.cfg.Dir, indexName)
 	s.slots = newSlots(int(s.count.Load()))

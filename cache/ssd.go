@@ -24,9 +24,8 @@ type SSDConfig struct {
 	Bytes int64
 	// FileBytes is the size of one file, a multiple of 1 MiB. 0 means SSDFileBytes.
 	FileBytes int64
-	// Loop is the gateway's loop. Nothing else uses its pools for disks, so that a device that
-	// hangs delays nothing else. Clock is the clock of that loop, and may be read from any
-	// goroutine.
+	// Loop comes from Cache.Loop. Only the SSD uses its disk pools, so a hung device delays nothing
+	// else. Clock is the clock of that loop, and may be read from any goroutine.
 	Loop  loop.Loop
 	Clock clock.Clock
 	Log   *slog.Logger
@@ -39,7 +38,7 @@ const (
 	MaxSSDBytes = 512 << 30
 
 	batchSlots = 1 << 20 / block.Size
-	// keepReads is how many reads of its blocks earn a batch another turn.
+	// keepReads is how many block reads a batch needs to get a second chance.
 	keepReads = batchSlots / 2
 	// maxBatches bounds the batches that wait to be written. If there are more, the SSD admits
 	// nothing.
@@ -51,9 +50,8 @@ const (
 	// are counted instead of time, so that a pause of the process does not look like a slow device.
 	lookEvery    = 30 * time.Millisecond
 	patientLooks = 3
-	// bypassTime is how long a device is not used after an error, or after maxLate successive
-	// checks of a volume that each abandoned a read. The time doubles with each further failure, up
-	// to maxBypassTime.
+	// bypassTime is how long the device is bypassed after an error, or after maxLate successive checks of one
+	// volume have each abandoned a read. The time doubles with each further failure, up to maxBypassTime.
 	maxLate       = 8
 	bypassTime    = 10 * time.Second
 	maxBypassTime = 10 * time.Minute
@@ -68,7 +66,7 @@ const (
 // batches, from the first to the last, and then from the start again. Nothing is synced: the
 // checksum of each slot is in memory, so a slot with unexpected content is a miss.
 //
-// All functions except OpenSSD and Memory.Stats must be called on the gateway's loop.
+// All functions except OpenSSD and Memory.Stats need the caller to hold the Cache.
 type SSD struct {
 	cfg       SSDConfig
 	lock      io.Closer
@@ -85,8 +83,8 @@ type SSD struct {
 
 	// used counts, for each batch, the reads of its blocks since it was written or kept.
 	used   []uint32
-	refuse int  // blocks to turn away, see keep
-	insist bool // admit blocks whatever they replace; set for those of a Prefetch
+	refuse int  // how many more new blocks to reject; see keep
+	insist bool // admit blocks even if they replace often-read ones; set during a Prefetch
 
 	filling *batch
 	queue   []*batch // batches to write; while writing is set, the first one is being written
@@ -111,10 +109,9 @@ type batch struct {
 	buf   *payload.Buf
 }
 
-// OpenSSD opens or creates the SSD cache in a folder, which stays locked until Memory.Close. It
-// keeps what an earlier process left, if that process stopped in order. Kinds of errors: Busy if
-// another process uses the folder; Denied if the folder holds something else, which is left
-// untouched.
+// OpenSSD opens or creates the SSD cache in a folder, which stays locked until Memory.Close. It keeps the
+// blocks that an earlier process cached, if that process shut down cleanly. Kinds of errors: Busy if another
+// process uses the folder; Denied if the folder holds something else, which is left untouched.
 func OpenSSD(cfg SSDConfig) (*SSD, error) {
 	if cfg.FileBytes == 0 {
 		cfg.FileBytes = SSDFileBytes
@@ -203,8 +200,8 @@ func (s *SSD) add(space, b uint64, p []byte) (full *batch) {
 // behind reports whether so many batches wait that the SSD may soon stop admitting blocks.
 func (s *SSD) behind() bool { return s.usable() && len(s.queue) >= maxBatches/2 }
 
-// begin starts a batch. It returns false if too many batches wait to be written, or if the blocks
-// that the batch would replace are worth more.
+// begin starts a batch. It returns false if too many batches wait to be written, or if the blocks that
+// the batch would replace are read often (see keep).
 func (s *SSD) begin() bool {
 	if len(s.queue) == maxBatches {
 		return false
@@ -222,9 +219,9 @@ func (s *SSD) begin() bool {
 	return true
 }
 
-// keep gives the oldest batch another turn if its blocks were read often enough. As many new blocks
-// as it has slots are then turned away. Without that, reads of more data than there is room for
-// would write a block for almost every hit, which costs more than the hits save.
+// keep gives the oldest batch a second chance if its blocks were read often enough. It then rejects one
+// batch's worth of new blocks. Otherwise a working set larger than the SSD would cause a write for
+// almost every hit, which costs more than the hits save.
 func (s *SSD) keep() bool {
 	if s.refuse > 0 {
 		s.refuse--
@@ -367,7 +364,7 @@ func (s *SSD) drop(space, b uint64) {
 	}
 }
 
-// reset forgets everything. Batches that wait are still written; later ones overwrite them.
+// reset forgets everything. Queued batches are still written; later ones overwrite them.
 func (s *SSD) reset() {
 	if s.closed {
 		return

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -21,29 +22,22 @@ import (
 
 // modelled is a volume in a cluster without faults. Each block holds a number.
 type modelled struct {
-	Backend // nil: no other method is called
-	loop    loop.Loop
-	size    int64
-	blocks  map[uint64]uint64
-	asked   int // number of reads
-	until   clock.Instant
-	tenure  block.Tenure // of the current attachment
-	before  block.Tenure // of the previous one
-	over    bool
+	loop   loop.Loop
+	size   int64
+	blocks map[uint64]uint64
+	asked  int // number of reads
+	until  clock.Instant
+	tenure block.Tenure // of the current attachment
+	before block.Tenure // of the previous one
+	over   bool
 }
 
 func (m *modelled) Geometry() block.Geometry {
 	return block.Geometry{ID: block.VolumeID{1}, SizeBytes: m.size}
 }
 func (m *modelled) ValidUntil() clock.Instant { return m.until }
-func (m *modelled) Watch(func(), func(error)) {}
 func (m *modelled) Tenure() block.Tenure      { return m.tenure }
 func (m *modelled) Replaced() block.Tenure    { return m.before }
-
-func (m *modelled) Close(done func(error)) {
-	m.over = true
-	m.loop.Post(func() { done(nil) })
-}
 
 // attach starts an attachment. others is the number of attachments elsewhere since the last one
 // here.
@@ -78,29 +72,6 @@ func (m *modelled) Read(_ context.Context, c block.Chunk, at block.Index, count 
 	})
 }
 
-func (m *modelled) Write(_ context.Context, c block.Chunk, at block.Index, p *payload.Buf, _ []uint32,
-	done func(error)) {
-	from := blockAt(c, at)
-	m.answer(func() {
-		for i := range p.Len() / block.Size {
-			m.blocks[from+uint64(i)] = binary.LittleEndian.Uint64(p.Bytes()[i*block.Size:])
-		}
-		p.Release()
-		done(nil)
-	})
-}
-
-func (m *modelled) Mark(from, to block.Chunk, done func(error)) {
-	m.answer(func() {
-		for b := range m.blocks {
-			if b >= blockAt(from, 0) && b < blockAt(to, 0) {
-				delete(m.blocks, b)
-			}
-		}
-		done(nil)
-	})
-}
-
 // device is the loop of an SSD that can be made to hang.
 type device struct {
 	loop.Loop
@@ -127,14 +98,15 @@ func (d *device) goOn() {
 
 // gatewayLife is a process with a cache and one volume.
 type gatewayLife struct {
-	t     testing.TB
-	world *loop.World
-	loop  *loop.Sim
-	disk  *device
-	fs    *vfs.Sim
-	m     *Memory
-	v     *Volume
-	back  *modelled
+	t       testing.TB
+	world   *loop.World
+	loop    *loop.Sim
+	disk    *device
+	fs      *vfs.Sim
+	m       *Memory
+	v       *Volume
+	back    *modelled
+	flights flights
 }
 
 const (
@@ -172,8 +144,7 @@ func liveWith(t testing.TB, w *loop.World, fs *vfs.Sim, back *modelled, files in
 
 func (g *gatewayLife) attach(others int) {
 	g.back.attach(others)
-	g.v = NewVolume(g.m, g.loop, g.loop, g.back)
-	g.v.Watch(func() {}, func(error) {})
+	g.v, g.flights = attach(withoutAhead(g.m), g.loop, g.back)
 }
 
 // await runs the world until an operation is answered, which must take almost no time.
@@ -223,22 +194,37 @@ func (g *gatewayLife) check(b uint64, n int) (asked bool) {
 	return asked
 }
 
+// change changes the blocks [from, to). apply changes them in the model.
+func (g *gatewayLife) change(from, to uint64, apply func()) {
+	g.t.Helper()
+	g.await("a change", func(done func()) {
+		end := g.flights.begin(g.v, from, to)
+		g.back.answer(func() { apply(); end(); done() })
+	})
+}
+
 func (g *gatewayLife) write(b uint64, n int, x uint64) {
 	g.t.Helper()
-	g.await("a write", func(done func()) {
-		p := payload.New(n * block.Size)
-		clear(p.Bytes())
-		for i := range n {
-			binary.LittleEndian.PutUint64(p.Bytes()[i*block.Size:], x+uint64(i))
+	g.change(b, b+uint64(n), func() {
+		for i := range uint64(n) {
+			g.back.blocks[b+i] = x + i
 		}
-		g.v.Write(g.t.Context(), block.Chunk(b/block.BlocksPerChunk), block.Index(b%block.BlocksPerChunk), p, nil,
-			func(error) { done() })
 	})
+}
+
+// trim zeroes the blocks below to.
+func (g *gatewayLife) trim(to uint64) {
+	g.t.Helper()
+	g.change(0, to, func() { maps.DeleteFunc(g.back.blocks, func(b, _ uint64) bool { return b < to }) })
 }
 
 func (g *gatewayLife) detach() {
 	g.t.Helper()
-	g.await("a detach", func(done func()) { g.v.Close(func(error) { done() }) })
+	g.await("a detach", func(done func()) {
+		g.v.End(true)
+		g.back.over = true
+		g.loop.Post(done)
+	})
 }
 
 // stop ends the process in an orderly way.
@@ -352,10 +338,10 @@ func TestHitsFromSSD(t *testing.T) {
 	}{
 		{"nothing", func(*gatewayLife) {}, true},
 		{"the lease ends", func(g *gatewayLife) { g.back.until = 1 }, false},
-		{"a change of the block", func(g *gatewayLife) { g.v.change(b, b+1, func(error) {})(nil) }, false},
-		{"a change that goes on", func(g *gatewayLife) { g.v.change(b, b+1, func(error) {}) }, false},
-		{"a change of a neighbour", func(g *gatewayLife) { g.v.change(b+1, b+2, func(error) {})(nil) }, false},
-		{"a change elsewhere", func(g *gatewayLife) { g.v.change(b+cellBlocks, b+cellBlocks+1, func(error) {})(nil) },
+		{"a change of the block", func(g *gatewayLife) { g.flights.begin(g.v, b, b+1)() }, false},
+		{"a change that goes on", func(g *gatewayLife) { g.flights.begin(g.v, b, b+1) }, false},
+		{"a change of a neighbour", func(g *gatewayLife) { g.flights.begin(g.v, b+1, b+2)() }, false},
+		{"a change elsewhere", func(g *gatewayLife) { g.flights.begin(g.v, b+cellBlocks, b+cellBlocks+1)() },
 			true},
 		{"the device fails", func(g *gatewayLife) {
 			g.fs.SetReadRule(func(vfs.Call) vfs.ReadFault {
@@ -659,7 +645,7 @@ func TestSSDIsNeverStale(t *testing.T) {
 				value += 100
 				g.write(b, 1+r.IntN(8), value)
 			case x < 975:
-				g.await("a trim", func(done func()) { g.v.Mark(0, block.Chunk(1+r.IntN(3)), func(error) { done() }) })
+				g.trim(uint64(1+r.IntN(3)) * block.BlocksPerChunk)
 			case x < 978:
 				g.detach()
 				g.attach(r.IntN(2))

@@ -8,16 +8,15 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// The mark file shows that the folder belongs to an SSD cache, so that files in it with the names
-// of cache files are Firn's. It is durable before any other file exists.
+// The mark file identifies the folder as an SSD cache, so Firn may treat any file there with a cache
+// file's name as its own. It is durable before any other file exists.
 const (
 	markName = "firn-ssd"
 	markText = "firn SSD cache, version 1\n"
 )
 
-// claim locks the folder of an SSD cache. It turns a new or empty folder into one. Kinds of errors:
-// Denied if the folder holds something else, which is left untouched; Busy if another process uses
-// it.
+// claim locks the folder of an SSD cache. It initialises a new or empty folder as a cache. Kinds of errors:
+// Denied if the folder holds something else, which is left untouched; Busy if another process uses it.
 func claim(fs vfs.FS, dir string) (io.Closer, error) {
 	if err := fs.MkdirAll(dir); err != nil {
 		return nil, err

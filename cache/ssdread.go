@@ -83,8 +83,7 @@ func (s *SSD) unwritten(slot uint32) []byte {
 	return nil
 }
 
-// read reads the wanted slots. done learns whether r.buf is complete. If so, done must release
-// r.buf.
+// read reads the wanted slots. ok tells done whether r.buf is complete. If so, done must release r.buf.
 func (s *SSD) read(r *ssdRead, done func(ok bool)) {
 	r.done = done
 	if r.n == 0 {

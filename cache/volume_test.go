@@ -11,22 +11,50 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// scripted is a Backend that answers when the test tells it to.
-type scripted struct {
-	Backend // nil: no other method is called
-	size    int64
-	until   clock.Instant
-	tenure  block.Tenure
-	changed func()
-	ended   func(error)
-	changes []func(error)
-	reads   []func(fill byte)
+// flights stands in for a gateway's volume: it knows the changes in flight.
+type flights map[*[2]uint64]bool
+
+func (f flights) changing(from, to uint64) bool {
+	for c := range f {
+		if c[0] < to && from < c[1] {
+			return true
+		}
+	}
+	return false
 }
 
-func (s *scripted) Geometry() block.Geometry                { return block.Geometry{SizeBytes: s.size} }
-func (s *scripted) ValidUntil() clock.Instant               { return s.until }
-func (s *scripted) Watch(changed func(), ended func(error)) { s.changed, s.ended = changed, ended }
-func (s *scripted) Close(done func(error))                  {}
+// begin begins a change of the blocks [from, to). It returns the function that ends it.
+func (f flights) begin(v *Volume, from, to uint64) (end func()) {
+	c := &[2]uint64{from, to}
+	f[c] = true
+	v.Drop(from, to)
+	return func() { delete(f, c) }
+}
+
+// attach begins the cache of an attachment, with no changes in flight.
+func attach(c *Cache, l *loop.Sim, s Source) (*Volume, flights) {
+	v, f := c.For(l, l, s), flights{}
+	v.Begin(f.changing)
+	return v, f
+}
+
+// withoutAhead returns a Cache that has no room for readahead.
+func withoutAhead(m *Memory) *Cache { return &Cache{Memory: m, Ahead: NewAhead(0)} }
+
+// scripted is a View that answers when the test tells it to.
+type scripted struct {
+	View   // nil: no other method is called
+	size   int64
+	until  clock.Instant
+	tenure block.Tenure
+	ended  func(error)
+	reads  []func(fill byte)
+}
+
+func (s *scripted) Geometry() block.Geometry          { return block.Geometry{SizeBytes: s.size} }
+func (s *scripted) ValidUntil() clock.Instant         { return s.until }
+func (s *scripted) Watch(_ func(), ended func(error)) { s.ended = ended }
+func (s *scripted) Close(done func(error))            {}
 
 // Tenure returns the current tenure. The previous attachment had the next lower nonce, and had seen
 // fewer writes.
@@ -36,18 +64,6 @@ func (s *scripted) Replaced() block.Tenure {
 	t.Nonce, t.Seen = t.Nonce-1, t.Seen-1
 	return t
 }
-
-func (s *scripted) Write(_ context.Context, _ block.Chunk, _ block.Index, p *payload.Buf, _ []uint32,
-	done func(error)) {
-	p.Release()
-	s.changes = append(s.changes, done)
-}
-
-func (s *scripted) Zero(_ block.Chunk, _ block.Index, _ int, done func(error)) {
-	s.changes = append(s.changes, done)
-}
-
-func (s *scripted) Mark(_, _ block.Chunk, done func(error)) { s.changes = append(s.changes, done) }
 
 // Read waits for the test to provide the content of all blocks.
 func (s *scripted) Read(_ context.Context, _ block.Chunk, _ block.Index, count int, done func([]payload.Piece, error)) {
@@ -61,12 +77,15 @@ func (s *scripted) Read(_ context.Context, _ block.Chunk, _ block.Index, count i
 	})
 }
 
-// stage is a Volume on top of a scripted Backend, in virtual time.
+// stage is a Volume on top of a scripted Source, in virtual time.
 type stage struct {
 	*scripted
-	t     testing.TB
-	world *loop.World
-	v     *Volume
+	t       testing.TB
+	world   *loop.World
+	loop    *loop.Sim
+	v       *Volume
+	flights flights
+	changes []func() // these end the changes in flight, oldest first
 }
 
 const volumeBytes = 64 << 30
@@ -78,9 +97,8 @@ func newStage(t testing.TB) *stage {
 	}
 	s := &stage{scripted: &scripted{size: volumeBytes, until: 1 << 62,
 		tenure: block.Tenure{Epoch: 1, Nonce: 7, Seen: 10}}, t: t, world: loop.NewWorld(1)}
-	l := s.world.NewLoop(nil)
-	s.v = NewVolume(m, l, l, s.scripted)
-	s.v.Watch(func() {}, func(error) {})
+	s.loop = s.world.NewLoop(nil)
+	s.v, s.flights = attach(withoutAhead(m), s.loop, s.scripted)
 	return s
 }
 
@@ -109,15 +127,21 @@ func (s *stage) keep(b uint64, count int, fill byte) {
 	s.holds(b, count, fill)
 }
 
-func (s *stage) write(b uint64) {
-	s.v.Write(s.t.Context(), block.Chunk(b/block.BlocksPerChunk), block.Index(b%block.BlocksPerChunk),
-		payload.New(block.Size), nil, func(error) {})
+func (s *stage) change(from, to uint64) {
+	s.changes = append(s.changes, s.flights.begin(s.v, from, to))
+}
+
+func (s *stage) write(b uint64) { s.change(b, b+1) }
+
+func (s *stage) resize(size int64) {
+	s.size = size
+	s.v.Resize(size)
 }
 
 func (s *stage) end() {
 	done := s.changes[0]
 	s.changes = s.changes[1:]
-	done(nil)
+	done()
 }
 
 // holds checks that memory lends blocks with that content.
@@ -201,11 +225,11 @@ func TestLateAnswersAreNotKept(t *testing.T) {
 			false},
 		{"a trim of everything", func(s *stage) {
 			s.ask(b, 1)
-			s.v.Mark(0, volumeBytes/block.ChunkBytes, func(error) {})
+			s.change(0, volumeBytes/block.Size)
 			s.end()
 			s.answer(1)
 		}, false},
-		{"a shrink", func(s *stage) { s.ask(b, 1); s.size = 0; s.changed(); s.answer(1) }, false},
+		{"a shrink", func(s *stage) { s.ask(b, 1); s.resize(0); s.answer(1) }, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newStage(t)
@@ -223,17 +247,16 @@ func TestLateAnswersAreNotKept(t *testing.T) {
 func TestChangesDropBlocks(t *testing.T) {
 	const region = 5
 	const b, before, behind = region*regionBlocks + 5, 6, (region + 1) * regionBlocks
-	const c0 = block.Chunk(b / block.BlocksPerChunk)
+	const chunk = b - b%block.BlocksPerChunk
 	for _, c := range []struct {
 		name   string
 		change func(s *stage)
 	}{
 		{"write", func(s *stage) { s.write(b) }},
-		{"zero", func(s *stage) { s.v.Zero(c0, 0, block.BlocksPerChunk, func(error) {}) }},
-		{"mark", func(s *stage) { s.v.Mark(c0, c0+1, func(error) {}) }},
-		{"mark of many chunks", func(s *stage) { s.v.Mark(c0, c0+14, func(error) {}) }},
-		{"shrink", func(s *stage) { s.size = b * block.Size; s.changed() }},
-		{"shrink and grow", func(s *stage) { s.size = b * block.Size; s.changed(); s.size = volumeBytes; s.changed() }},
+		{"trim of a chunk", func(s *stage) { s.change(chunk, chunk+block.BlocksPerChunk) }},
+		{"trim of many chunks", func(s *stage) { s.change(chunk, chunk+14*block.BlocksPerChunk) }},
+		{"shrink", func(s *stage) { s.resize(b * block.Size) }},
+		{"shrink and grow", func(s *stage) { s.resize(b * block.Size); s.resize(volumeBytes) }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newStage(t)
@@ -272,7 +295,7 @@ func TestLease(t *testing.T) {
 	s.lacks(0, "though the loop has not looked at the lease for long")
 	s.ask(0, 1)
 	s.holds(0, 1, 1)
-	s.v.Close(func(error) {})
+	s.v.End(true)
 	s.lacks(0, "after the end")
 }
 
@@ -281,8 +304,7 @@ func (s *stage) again(change func(t *block.Tenure)) {
 	s.tenure.Nonce++
 	s.tenure.Seen += 5
 	change(&s.tenure)
-	s.v = NewVolume(s.v.mem, s.v.loop, s.v.clock, s.scripted)
-	s.v.Watch(func() {}, func(error) {})
+	s.v, s.flights = attach(s.v.cache, s.loop, s.scripted)
 	s.ask(500, 1) // renews the cached lease
 }
 
@@ -296,7 +318,7 @@ func TestLaterAttachments(t *testing.T) {
 		warm   bool
 	}{
 		{"detached", nil, func(*block.Tenure) {}, true},
-		{"taken away", func(s *stage) { s.ended(block.Fenced) }, func(*block.Tenure) {}, false},
+		{"taken away", func(s *stage) { s.v.End(false) }, func(*block.Tenure) {}, false},
 		{"not detached", func(*stage) {}, func(*block.Tenure) {}, false},
 		{"another one in between", nil, func(t *block.Tenure) { t.Nonce++ }, false},
 		{"resized", nil, func(t *block.Tenure) { t.SizeBytes++ }, false},
@@ -311,7 +333,7 @@ func TestLaterAttachments(t *testing.T) {
 			s.ask(2, 1) // answered after the attachment has ended
 			s.write(1)
 			if c.end == nil {
-				c.end = func(s *stage) { s.v.Close(func(error) {}) }
+				c.end = func(s *stage) { s.v.End(true) }
 			}
 			c.end(s)
 			s.again(c.change)
@@ -322,7 +344,7 @@ func TestLaterAttachments(t *testing.T) {
 				s.lacks(0, "of an earlier attachment")
 			}
 			s.lacks(1, "whose change had no answer")
-			s.v.Close(func(error) {})
+			s.v.End(true)
 			s.again(func(t *block.Tenure) { t.Nonce++ })
 			s.lacks(0, "of the first attachment")
 			if n := len(s.v.mem.live); n != 1 && c.name != "not detached" {
@@ -337,7 +359,7 @@ func TestLaterAttachments(t *testing.T) {
 func TestCloseBeforeWatch(t *testing.T) {
 	s := newStage(t)
 	s.tenure.Nonce++
-	NewVolume(s.v.mem, s.v.loop, s.v.clock, s.scripted).Close(func(error) {})
+	s.v.cache.ForParent(s.loop, s.loop, s.scripted).Close(func(error) {})
 	s.again(func(*block.Tenure) {})
 	s.answer(3)
 	s.keep(0, 1, 1)

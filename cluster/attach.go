@@ -30,7 +30,11 @@ var errSilent = errors.New("the Fence was not committed in time")
 // the gateway that has the volume), Unavailable (the text names the groups without a majority),
 // Canceled.
 func (c *Client) StartAttach(ctx context.Context, id block.VolumeID, done func(*Attachment, error)) {
-	t := &attaching{client: c, ctx: ctx, id: id, done: done, began: c.loop.Now()}
+	c.attach(&attaching{client: c, ctx: ctx, id: id, done: done, began: c.loop.Now()})
+}
+
+func (c *Client) attach(t *attaching) {
+	id, done := t.id, t.done
 	if c.session == nil {
 		err := block.Errorf(block.Unsupported, "this process is no gateway")
 		c.loop.Post(func() { done(nil, err) })
@@ -56,6 +60,8 @@ type attaching struct {
 	id     block.VolumeID
 	done   func(*Attachment, error)
 	began  clock.Instant
+	// reverts is set if the attachment is for a revert. Only a revert may attach a half-reverted volume.
+	reverts bool
 
 	nonce  block.Nonce
 	lease  meta.LeaseID
@@ -67,15 +73,15 @@ type attaching struct {
 	// earlier epoch of this same attempt, under which nothing was read.
 	replaced holding
 	waited   bool
-	// ancestors are those of a clone.
+	// ancestors lists the volume's ancestors, if it is a clone.
 	ancestors []meta.VolumeMeta
 	// robbed is set if the owner key was removed, or taken by another gateway, since it was last
 	// acquired.
 	robbed bool
 }
 
-// acquire takes the owner key. It retries while another gateway has the key, or while this one has
-// no lease.
+// acquire takes the owner key. It retries while another gateway has the key, or while this gateway has no
+// lease.
 func (t *attaching) acquire() {
 	c := t.client
 	if t.givenUp("attach") {
@@ -104,7 +110,8 @@ func (t *attaching) acquire() {
 		t.nonce, t.lease = c.drawNonce(), lease
 	}
 	g := c.cfg.Gateway
-	o := meta.OwnerMeta{Gateway: g.ID, Nonce: t.nonce, Addr: c.cfg.OwnerAddr, Boot: g.Boot, Folder: g.Folder}
+	o := meta.OwnerMeta{Gateway: g.ID, Nonce: t.nonce, Addr: c.cfg.OwnerAddr, Boot: g.Boot, Folder: g.Folder,
+		Reverts: t.reverts}
 	t.robbed = false
 	var got meta.Acquired
 	var err error
@@ -116,6 +123,8 @@ func (t *attaching) acquire() {
 		case err == nil:
 			t.got = got
 			t.fence()
+		case errors.Is(err, meta.ErrReverting): // waiting would hold up the revert's next attachment
+			t.end(nil, err)
 		case block.KindOf(err) == block.Busy && c.loop.Now().Sub(t.began) < ownerPatience,
 			block.KindOf(err) == block.Unavailable && t.ctx.Err() == nil && c.loop.Now().Sub(t.began) < ownerPatience:
 			c.loop.After(metaRetry, t.acquire)
@@ -125,8 +134,8 @@ func (t *attaching) acquire() {
 	})
 }
 
-// notTheLease turns the NotFound of a lost lease into Unavailable, since a retry under the next
-// lease works. A lost volume stays NotFound.
+// notTheLease turns a NotFound caused by an expired lease into Unavailable, since a retry under the
+// next lease will work. If the volume itself is gone, the error stays NotFound.
 func notTheLease(ctx context.Context, s meta.Store, id block.VolumeID, err error) error {
 	if err == nil || block.KindOf(err) != block.NotFound {
 		return err
@@ -166,6 +175,8 @@ func (t *attaching) fence() {
 			t.adopt(f.newest)
 		case f.generation > t.got.Volume.Generation:
 			t.raiseGeneration(f.generation)
+		case t.got.Volume.Revert != nil && !t.reverts: // only the groups knew of the unfinished revert
+			t.end(nil, t.got.Volume.CheckNotReverting())
 		case t.got.Volume.Parent != nil:
 			t.findAncestors()
 		default:
@@ -174,7 +185,7 @@ func (t *attaching) fence() {
 	})
 }
 
-// noMajority is the error if a time-out came before these groups had committed the Fence.
+// noMajority returns the error for the groups that did not commit the Fence in time.
 func noMajority(v meta.VolumeMeta, f fencing) error {
 	slices.Sort(f.silent)
 	names := ""
@@ -204,8 +215,8 @@ func (t *attaching) raise(seen block.Epoch) {
 	}, t.fence)
 }
 
-// adopt copies newer settings from a group to the metadata store and the other groups (S8), because
-// the owner that made them died before it could.
+// adopt copies newer settings from a group to the metadata store and the other groups (S8). This is
+// needed when the previous owner died in the middle of changing them.
 func (t *attaching) adopt(newest wire.VolumeRecord) {
 	t.meta("adopt newer settings", func() error {
 		v, err := adoptSettings(t.ctx, t.client.cfg.Store, t.id, t.nonce, newest)
@@ -216,8 +227,8 @@ func (t *attaching) adopt(newest wire.VolumeRecord) {
 	}, t.fence)
 }
 
-// raiseGeneration copies a newer generation from a group to the metadata store, which was restored
-// from a backup that is older than the last snapshot. The groups refuse older generations.
+// raiseGeneration copies a newer generation from a group to the metadata store. This is needed when the
+// store was restored from a backup older than the last snapshot. The groups refuse older generations.
 func (t *attaching) raiseGeneration(newest block.Generation) {
 	t.meta("adopt a newer generation", func() error {
 		v, err := meta.RaiseGeneration(t.ctx, t.client.cfg.Store, t.id, t.nonce, newest)
@@ -228,7 +239,8 @@ func (t *attaching) raiseGeneration(newest block.Generation) {
 	}, t.fence)
 }
 
-// findAncestors gets the volumes that a clone is read from, so that it needs no metadata store later.
+// findAncestors looks up the volumes that a clone reads from, so that reads do not need the metadata store
+// later.
 func (t *attaching) findAncestors() {
 	t.meta("find the parent", func() (err error) {
 		t.ancestors, err = meta.Ancestors(t.ctx, t.client.cfg.Store, t.got.Volume)
@@ -243,7 +255,7 @@ func adoptSettings(ctx context.Context, s meta.Store, id block.VolumeID, nonce b
 			return nil
 		}
 		v.SizeBytes, v.ReadOnly, v.Settings = rec.Size, rec.ReadOnly, rec.Settings
-		return v.AdoptParent(rec.VolumeValue)
+		return v.AdoptSettings(rec.VolumeValue)
 	})
 }
 
@@ -322,9 +334,9 @@ func (t *attaching) end(a *Attachment, err error) {
 		t.client.releaseOwner(t.id, t.nonce, 0, t.client.releaseLater)
 	}
 	if err != nil && !t.client.leads {
-		// The metadata store may still list the volume for an earlier process of this gateway. The
-		// client that a volume belongs to gives it back, and since its first use this volume
-		// belongs to this client (see Spread).
+		// The metadata store may still list the volume for an earlier process of this gateway. Only the
+		// client that the volume belongs to can release it, and this attempt has assigned the volume to
+		// this client (see Spread).
 		t.client.loop.After(metaRetry, t.client.releaseStale)
 	}
 	t.done(a, err)
@@ -333,11 +345,11 @@ func (t *attaching) end(a *Attachment, err error) {
 // fencing is the outcome of the Fences of one epoch.
 type fencing struct {
 	tokens   map[block.GroupID]block.Version
-	replaced holding           // in every group; zero if they differ
+	replaced holding           // the previous attachment; zero if the groups disagree
 	refused  bool              // some group knows a higher epoch, or another nonce
-	seen     block.Epoch       // the highest that a group knows
-	newest   wire.VolumeRecord // of the highest settings counter
-	// generation is the highest that a group knows.
+	seen     block.Epoch       // the highest epoch that any group knows
+	newest   wire.VolumeRecord // the record with the highest settings counter
+	// generation is the highest generation that any group knows.
 	generation block.Generation
 	silent     []block.GroupID // these did not answer in time
 	err        error

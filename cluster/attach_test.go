@@ -95,8 +95,8 @@ func TestOwners(t *testing.T) {
 		!strings.Contains(err.Error(), "`firn detach vol`") {
 		t.Fatalf("%v", err)
 	}
-	if first.Err() != nil {
-		t.Fatal(first.Err())
+	if first.over != nil {
+		t.Fatal(first.over)
 	}
 	// The same gateway restarts: its key is replaced, and the old process is fenced.
 	began := s.Now()
@@ -110,7 +110,7 @@ func TestOwners(t *testing.T) {
 	}
 	o := s.write(first, 0, 0, 1)
 	s.until("the old one's end", func() bool { return o.ended && why != nil })
-	if !errors.Is(o.err, block.Fenced) || !errors.Is(why, block.Fenced) || first.Err() == nil {
+	if !errors.Is(o.err, block.Fenced) || !errors.Is(why, block.Fenced) || first.over == nil {
 		t.Errorf("%v, %v", o.err, why)
 	}
 	// A dead owner's key disappears with its lease.
@@ -165,9 +165,9 @@ func TestForcedOwnerHearsOfIt(t *testing.T) {
 	if _, err := meta.ForceOwner(t.Context(), s.store, s.vol.ID, 0); err != nil {
 		t.Fatal(err)
 	}
-	s.until("the end", func() bool { return first.Err() != nil })
-	if !errors.Is(first.Err(), block.Fenced) {
-		t.Errorf("%v", first.Err())
+	s.until("the end", func() bool { return first.over != nil })
+	if !errors.Is(first.over, block.Fenced) {
+		t.Errorf("%v", first.over)
 	}
 	began := s.Now()
 	other := s.newClient("other", "elsewhere")
@@ -236,8 +236,8 @@ func TestLeaseLost(t *testing.T) {
 	s.until("the lease and the write", func() bool { return a.current() && o.ended })
 	owners, err := meta.ListOwners(t.Context(), s.store)
 	if err != nil || owners[s.vol.ID].Nonce != a.Owner().Nonce || a.Owner().Epoch != epoch ||
-		o.err != nil || a.Err() != nil {
-		t.Errorf("%v %v %v %v", owners, err, o.err, a.Err())
+		o.err != nil || a.over != nil {
+		t.Errorf("%v %v %v %v", owners, err, o.err, a.over)
 	}
 }
 
@@ -255,8 +255,8 @@ func TestAnotherWasHereMeanwhile(t *testing.T) {
 	}
 	s.script = nil
 	s.until("the end of the write", func() bool { return o.ended })
-	if !errors.Is(o.err, block.Fenced) || !errors.Is(a.Err(), block.Fenced) {
-		t.Errorf("%v, %v", o.err, a.Err())
+	if !errors.Is(o.err, block.Fenced) || !errors.Is(a.over, block.Fenced) {
+		t.Errorf("%v, %v", o.err, a.over)
 	}
 	for _, q := range s.contentOps() {
 		if q.req.Command.Epoch != a.Owner().Epoch {
@@ -292,7 +292,7 @@ func TestForcedWhileTheStoreHardlyAnswers(t *testing.T) {
 		t.Errorf("%v, %+v", r.err, q.req)
 	}
 	s.store.Inject(nil)
-	s.until("the end", func() bool { return a.Err() != nil })
+	s.until("the end", func() bool { return a.over != nil })
 }
 
 // TestEndedBeforeItIsWatched: the attachment is lost before its caller has received it. The caller
@@ -303,7 +303,7 @@ func TestEndedBeforeItIsWatched(t *testing.T) {
 	if _, err := meta.ForceOwner(t.Context(), s.store, s.vol.ID, 0); err != nil {
 		t.Fatal(err)
 	}
-	s.until("the end", func() bool { return a.Err() != nil })
+	s.until("the end", func() bool { return a.over != nil })
 	o := &outcome{}
 	s.loop.Post(func() { a.Watch(func() {}, o.done) })
 	s.RunFor(time.Second)
@@ -325,8 +325,8 @@ func TestDeletedVolume(t *testing.T) {
 	s.RunFor(5 * time.Second)
 	o := s.write(a, 0, 0, 1)
 	s.until("write", func() bool { return o.ended })
-	if o.err != nil || a.Err() != nil {
-		t.Fatalf("%v, %v", o.err, a.Err())
+	if o.err != nil || a.over != nil {
+		t.Fatalf("%v, %v", o.err, a.over)
 	}
 	s.script = func(q asked) bool {
 		answer1(q, wire.OutcomeNoVolume)
@@ -410,9 +410,9 @@ func TestForcedWhileAttaching(t *testing.T) {
 	s.RunFor(time.Second)
 	blocked = false
 	s.until("the export", func() bool { return a != nil })
-	s.until("its end", func() bool { return a.Err() != nil })
-	if !errors.Is(a.Err(), block.Fenced) {
-		t.Errorf("%v", a.Err())
+	s.until("its end", func() bool { return a.over != nil })
+	if !errors.Is(a.over, block.Fenced) {
+		t.Errorf("%v", a.over)
 	}
 }
 

@@ -14,28 +14,28 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// Attachment is a volume that is attached to this process. Every group had its epoch and nonce
-// before anybody could use it (F1). Its methods are those of gateway.Backend, which documents them.
+// Attachment is a volume that is attached to this process. Its epoch and nonce are installed in every
+// group before anybody can use it (F1). Its methods are those of gateway.Backend, which documents them.
 // All are called on the loop.
 //
-// An attachment ends with Close, or when another gateway takes the volume. It learns of that from a
-// group, or from the metadata store, which it asks after each change of the owner key. A lost lease
+// An attachment ends with Close, or when another gateway takes the volume. It learns of a takeover from
+// a group, or from the metadata store, which it checks whenever the owner key changes. A lost lease
 // does not end it (F4): until the owner key is back, reads go to leaders only.
 type Attachment struct {
 	client *Client
 	vol    meta.VolumeMeta
 	owner  meta.OwnerMeta
-	lease  meta.LeaseID // of the owner key when it was last written
-	// proved is the latest time at which this process sent a request that a leader then answered
-	// under this epoch. At that time, at least one group had no newer Fence.
+	lease  meta.LeaseID // the lease under which the owner key was last written
+	// proved is the send time of the latest request that a leader has answered under this epoch. At
+	// that time, at least one group had no newer Fence.
 	proved clock.Instant
 	// replaced is the tenure that ended when this one began.
 	replaced block.Tenure
 
-	// frozen is the snapshot that is read, or nil. Then there is no owner key, and vol is only used to
-	// find the groups.
+	// frozen is the snapshot being read, or nil for a live volume. For a snapshot there is no owner
+	// key, and vol is only used to find the groups.
 	frozen *meta.Snapshot
-	// parent is what the volume shows where nothing was written, or nil if it is no clone.
+	// parent supplies the blocks that a clone has never written. It is nil if the volume is not a clone.
 	parent *parent
 
 	streams []*stream // in order of vol.Groups
@@ -54,12 +54,12 @@ type Attachment struct {
 	refreshing bool
 	setting    *settingsChange
 	taking     *taking
-	// held is set while new changes wait, so that a snapshot of several volumes is one instant.
+	// held is set while new changes wait, so that snapshots of several volumes capture the same instant.
 	held     bool
 	draining func() // during a shrink, called after each operation that ends
 }
 
-// ancestors are those of v, if it is a clone (meta.Ancestors).
+// newAttachment returns an attachment of v. If v is a clone, ancestors must list its meta.Ancestors.
 func newAttachment(c *Client, v meta.VolumeMeta, ancestors []meta.VolumeMeta, o meta.OwnerMeta,
 	lease meta.LeaseID) *Attachment {
 	a := &Attachment{client: c, vol: v, owner: o, lease: lease, bound: v.SizeBytes, changed: func() {},
@@ -106,12 +106,11 @@ func (a *Attachment) Volume() meta.VolumeMeta { return a.vol }
 // Owner returns the owner's record, with the attachment's epoch and nonce.
 func (a *Attachment) Owner() meta.OwnerMeta { return a.owner }
 
-// Tenure returns the attachment's tenure so far. A later attachment may use what was read under
-// this one if its Replaced continues this tenure (K3). During a change of settings the tenure has
-// no nonce, so nothing continues it: an unfinished shrink may have zeroed blocks whose old content
-// is cached.
+// Tenure returns the attachment's tenure so far. A later attachment may reuse data cached under this one if
+// its Replaced tenure continues this tenure (K3). During a change of settings the tenure has no nonce, so
+// nothing continues it: an unfinished shrink may have zeroed blocks whose old content is cached.
 func (a *Attachment) Tenure() block.Tenure {
-	if a.frozen != nil { // what was cached stays right
+	if a.frozen != nil { // a snapshot's cached data stays valid
 		return block.Tenure{Nonce: 1}
 	}
 	if a.setting != nil {
@@ -120,8 +119,8 @@ func (a *Attachment) Tenure() block.Tenure {
 	return a.tenure(holding{a.owner.Epoch, a.owner.Nonce})
 }
 
-// Replaced returns the tenure that this attachment's Fences replaced in every group. It has no
-// nonce if groups had different ones, or none.
+// Replaced returns the tenure that this attachment's Fences replaced in every group. Its nonce is 0 if
+// the groups disagreed, or had no earlier attachment.
 func (a *Attachment) Replaced() block.Tenure {
 	if a.frozen != nil {
 		return block.Tenure{Nonce: 1, Seen: 1}
@@ -141,24 +140,13 @@ func (a *Attachment) tenure(h holding) block.Tenure {
 	return t
 }
 
-// Err returns why the attachment has ended, or nil.
-func (a *Attachment) Err() error { return a.over }
-
-// Token returns the highest version seen of the group that holds chunk c (R1).
-func (a *Attachment) Token(c block.Chunk) block.Version {
-	if s := a.stream(c); s != nil {
-		return s.token
-	}
-	return 0
-}
-
 // current reports whether the owner key is certain to be there. Only then may followers and caches
 // answer reads (F4).
 func (a *Attachment) current() bool { return a.client.loop.Now() < a.ValidUntil() }
 
-// ValidUntil returns the instant until which nobody else can have changed the volume. Until then,
-// what was read under this attachment may be served from a cache (F4). It is 0 while the owner key
-// may be gone, and after the end of the attachment.
+// ValidUntil returns the instant until which nobody else can have changed the volume. Until then, data
+// read under this attachment may be served from a cache (F4). It is 0 while the owner key may be gone,
+// and after the end of the attachment.
 //
 // The lease alone does not prove it. A gateway that takes the volume by force leaves the old lease
 // alone, and the metadata store may report the removed key late. But that gateway waits for one TTL
@@ -429,8 +417,8 @@ func (a *Attachment) Close(done func(error)) {
 	})
 }
 
-// releaseTries is how often Close tries to remove the owner key. It does not try while the metadata
-// store does not answer: the key vanishes with its lease, or releaseStale removes it.
+// releaseTries is how many times Close tries to remove the owner key. It does not try while the
+// metadata store does not answer: the key vanishes with its lease, or releaseStale removes it.
 const releaseTries = 3
 
 func (c *Client) releaseOwner(id block.VolumeID, nonce block.Nonce, tries int, done func(error)) {

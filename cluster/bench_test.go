@@ -70,7 +70,6 @@ func benchAttachment(b *testing.B, write bool) {
 	var a *Attachment
 	l.Call(func() {
 		c.ctx, c.cancel = context.WithCancel(b.Context())
-		c.nodes.Start(c.ctx)
 		a = newAttachment(c, v, nil, meta.OwnerMeta{Epoch: 1, Nonce: 1}, 0)
 		for _, s := range a.streams {
 			s.group.replicas, s.group.leader = []block.NodeID{1}, 1

@@ -13,12 +13,15 @@
 //	query       one read, map or record request, until a suitable replica answers it
 //	group       the nodes of a group's replicas, and its leader as far as known
 //	conn, call  one connection to a node, one request on it
+//	Spread      the clients of one gateway, one for each loop
+//	catalog     the mirror of the catalog that they share
 package cluster
 
 import (
 	"context"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"firn.io/firn/cluster/meta"
@@ -48,8 +51,6 @@ const (
 	slowestRead = 2 * time.Second
 	// metaRetry is the pause before a failed metadata call is repeated.
 	metaRetry = 300 * time.Millisecond
-	// relistEvery is how often the groups are listed again while a needed one is unknown.
-	relistEvery = time.Second
 )
 
 // Config configures a Client.
@@ -58,9 +59,9 @@ type Config struct {
 	Store   meta.Store
 	Network transport.Network
 	Cluster block.ClusterID
-	// Gateway identifies the gateway that attaches volumes. Its Boot and Folder are the proof of
-	// F3: set them only while holding the folder's lock. With an empty ID the client attaches
-	// nothing; nodes use this for DeleteInGroup.
+	// Gateway identifies the gateway that attaches volumes. Its Boot and Folder prove that the
+	// gateway's previous process has ended (F3), so set them only while holding the folder's lock. With
+	// an empty ID the client attaches nothing; nodes use this for DeleteInGroup.
 	Gateway meta.GatewayMeta
 	// OwnerAddr is where the gateway's clients connect. Error texts on other gateways mention it.
 	// Empty means Gateway.Addr.
@@ -68,9 +69,9 @@ type Config struct {
 	// StrictReads makes the leader answer every read after a ReadIndex, as when the lease has run
 	// out (F4). It is for a machine whose clock may stop while others continue.
 	StrictReads bool
-	// Spread has the other clients of this gateway. It may be nil if there are none. All fields of
-	// their configurations are the same, except Loop and Network. The client that is made first
-	// leads the others, and must be stopped last.
+	// Spread links this client to the gateway's other clients. It may be nil if there are none. Their
+	// configurations must be identical except for Loop and Network. The first client created leads the
+	// others, and must be stopped last.
 	Spread *Spread
 	Log    *slog.Logger
 }
@@ -83,18 +84,17 @@ type Client struct {
 
 	ctx     context.Context // from Start; bounds metadata calls
 	cancel  context.CancelFunc
+	stopped bool
 	spread  *Spread
-	leads   bool          // this is the first client of spread, and runs the session
-	session *meta.Session // of the first client; nil if there is no gateway
+	leads   bool // this is the first client of spread, and runs catalog and session
+	catalog *catalog
+	session *meta.Session // nil if there is no gateway
 	// unregistered is the logged reason why the gateway is not registered.
 	unregistered string
-	nodes        *meta.Mirror
-	groupsM      *meta.Mirror
-	volumes      *meta.Mirror
-	owners       *meta.Mirror
-	// ownKeys holds the owner keys that depend on this process's lease, according to the mirror
-	// owners. held lists the volumes that this gateway was the last to have and did not give back,
-	// according to the mirror volumes.
+	// otherOwners maps a volume's id to the other gateway that has it. See OtherOwner.
+	otherOwners sync.Map
+	// ownKeys holds the owner keys that depend on this process's lease. held lists the volumes that this
+	// gateway owned last and has not released. Both reflect the changes received from catalog so far.
 	ownKeys, held map[block.VolumeID]claim
 	claims        uint64 // number of claims seen
 	releasing     bool   // a stale claim is being released
@@ -105,6 +105,7 @@ type Client struct {
 	// map order.
 	order []*group
 
+	headers transport.Headers // of requests
 	lastID  uint64
 	calls   map[uint64]*call
 	first   *call // calls, in the order they were sent
@@ -112,7 +113,6 @@ type Client struct {
 	delayed []*query // to be resent at the next tick; each query appears once
 	round   uint64   // number of the current tick
 	ticking bool
-	relist  clock.Instant
 
 	attachments map[block.VolumeID]*Attachment
 	attaching   map[block.VolumeID]*attaching
@@ -127,35 +127,36 @@ type Client struct {
 
 // Counters hold totals since the start.
 type Counters struct {
-	// Commands and Queries were sent, including retries.
+	// Commands and Queries count the requests sent, including retries.
 	Commands, Queries uint64
 	// CommandRetries and QueryRetries are the attempts after the first. Most repeated queries went
 	// to another replica.
 	CommandRetries, QueryRetries uint64
-	// Renewed changes were sent again, because a snapshot was taken in the meantime.
+	// Renewed counts changes that were sent again because a snapshot was taken in the meantime.
 	Renewed uint64
-	// Lost calls got no answer, so their effect was unknown.
+	// Lost counts calls that got no answer, so their effect was unknown.
 	Lost uint64
 	// Redirects are answers that named another leader or none.
 	Redirects uint64
-	// NotReady answers came from nodes that cannot serve the group now, or have not applied up to
-	// the token yet.
+	// NotReady counts answers from nodes that cannot serve the group now, or have not applied up to the token
+	// yet.
 	NotReady uint64
-	// Busy answers refused a command because the leader's queue was full.
+	// Busy counts commands that were refused because the leader's queue was full.
 	Busy uint64
-	// Dropped commands were proposed, and may or may not be committed.
+	// Dropped counts commands that were proposed, but may or may not be committed.
 	Dropped uint64
 	// StaleLayouts are answers that reported a newer layout of the volume.
 	StaleLayouts uint64
-	// Fenced answers and outcomes rejected this process's epoch, or reported the volume as deleted.
+	// Fenced counts answers and outcomes that rejected this process's epoch, or reported the volume as
+	// deleted.
 	Fenced uint64
-	// NoSpace answers refused a write for lack of room.
+	// NoSpace counts writes that were refused for lack of room.
 	NoSpace uint64
 	// BadReads are answers whose bytes did not match their checksums.
 	BadReads uint64
-	// Corrupt answers came from nodes whose copy was damaged, or that received damaged data.
+	// Corrupt counts answers from nodes whose copy was damaged, or that received damaged data.
 	Corrupt uint64
-	// Stray messages answered no current call, or did not decode.
+	// Stray counts messages that answered no current call, or did not decode.
 	Stray uint64
 }
 
@@ -165,6 +166,7 @@ func (c *Counters) Add(o Counters) {
 	c.Queries += o.Queries
 	c.CommandRetries += o.CommandRetries
 	c.QueryRetries += o.QueryRetries
+	c.Renewed += o.Renewed
 	c.Lost += o.Lost
 	c.Redirects += o.Redirects
 	c.NotReady += o.NotReady
@@ -225,15 +227,13 @@ func New(cfg Config) *Client {
 		c.spread = &Spread{}
 	}
 	lead := c.spread.join(c)
-	c.leads = lead == c
-	c.nodes = meta.NewMirror(c.loop, cfg.Store, meta.NodesPrefix, c.nodeChanged, nil)
-	c.groupsM = meta.NewMirror(c.loop, cfg.Store, meta.GroupsPrefix, c.groupChanged, nil)
+	if c.leads = lead == c; !c.leads {
+		c.catalog, c.session = lead.catalog, lead.session
+		return c
+	}
+	c.catalog = newCatalog(cfg)
 	if cfg.Gateway.ID != "" {
-		c.volumes = meta.NewMirror(c.loop, cfg.Store, meta.VolumesPrefix, c.volumeChanged, c.releaseStale)
-		c.owners = meta.NewMirror(c.loop, cfg.Store, meta.OwnersPrefix, c.ownerChanged, c.releaseStale)
-		if c.session = lead.session; c.leads {
-			c.session = meta.NewSession(c.loop, cfg.Store, meta.OwnerTTL, c.granted, nil)
-		}
+		c.session = meta.NewSession(c.loop, cfg.Store, meta.OwnerTTL, c.granted, nil)
 	}
 	return c
 }
@@ -242,22 +242,19 @@ func New(cfg Config) *Client {
 // ctx bounds all metadata calls. Start is called on the loop.
 func (c *Client) Start(ctx context.Context) {
 	c.ctx, c.cancel = context.WithCancel(ctx)
-	c.nodes.Start(c.ctx)
-	c.groupsM.Start(c.ctx)
-	if c.session == nil {
+	c.catalog.follow(c)
+	if !c.leads {
 		return
 	}
-	c.volumes.Start(c.ctx)
-	c.owners.Start(c.ctx)
-	if c.leads {
+	c.catalog.start(c.ctx)
+	if c.session != nil {
 		c.session.Start(c.ctx)
 	}
 }
 
-// Stop ends every attachment and closes the connections. The first client of a Spread also revokes
-// the lease. Operations in flight fail with kind Canceled. Stop is called on the loop. It calls
-// done when the metadata store has answered, or with an error; then the owner keys expire by
-// themselves.
+// Stop ends every attachment and closes the connections. The first client of a Spread also revokes the
+// lease. Operations in flight fail with kind Canceled. Stop is called on the loop. It calls done when
+// the metadata store has answered, or with an error, in which case the owner keys are left to expire.
 func (c *Client) Stop(done func(error)) {
 	part := gather(len(c.attached)+1, func(err error) {
 		c.shut()
@@ -266,23 +263,19 @@ func (c *Client) Stop(done func(error)) {
 	for _, a := range slices.Clone(c.attached) {
 		a.Close(part)
 	}
-	c.nodes.Stop()
-	c.groupsM.Stop()
-	if c.session == nil {
-		part(nil)
-		return
+	c.stopped = true
+	if c.leads {
+		c.catalog.stop()
 	}
-	c.volumes.Stop()
-	c.owners.Stop()
-	if !c.leads {
+	if !c.leads || c.session == nil {
 		part(nil)
 		return
 	}
 	c.session.Stop(part)
 }
 
-// gather returns a function for n parts to call when they end. After the last one it calls done
-// with the first error.
+// gather returns a function that each of n parts calls when it ends. The last call passes the first error to
+// done.
 func gather(n int, done func(error)) (part func(error)) {
 	var first error
 	return func(err error) {
@@ -411,9 +404,8 @@ func (c *Client) tick() {
 		unknown = unknown || len(q.group.replicas) == 0
 		q.send()
 	}
-	if unknown && c.loop.Now().Sub(c.relist) > relistEvery {
-		c.relist = c.loop.Now()
-		c.groupsM.Relist()
+	if unknown {
+		c.catalog.relistGroups()
 	}
 	if busy || len(c.calls) > 0 || len(c.delayed) > 0 {
 		c.armTick()

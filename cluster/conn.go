@@ -20,14 +20,13 @@ type conn struct {
 	level uint32 // the node's feature level
 	peer  transport.Peer
 	heard clock.Instant // time of the latest answer
-	// suspect is set when the node was silent or slow. Until that time, other nodes are asked
-	// first.
+	// suspect is the time until which other nodes are asked first, because this node was silent or slow.
 	suspect clock.Instant
 	// away is why the node cannot be reached, or empty once it has answered again.
 	away string
 }
 
-// lost logs that a connection was lost, once until the node answers again.
+// lost records that a node is unreachable. It logs this once per outage.
 func (c *Client) lost(cn *conn, why string) {
 	if c.session == nil || c.ctx.Err() != nil {
 		return
@@ -75,7 +74,7 @@ type call struct {
 	slow       time.Duration   // time after which the wait ends in any case
 	ctx        context.Context // ends the wait too; may be nil
 	prev, next *call
-	// ended receives the response and takes over the holds of bufs. The response is valid only
+	// ended receives the response and takes over the references to bufs. The response is valid only
 	// during the call. resp is nil if the call was lost.
 	ended func(resp *wire.Response, bufs []*payload.Buf)
 	// elsewhere, if set, is called each time the node reports trouble with the object store.
@@ -87,7 +86,7 @@ func (c *Client) connTo(id block.NodeID) *conn {
 	if cn := c.conns[id]; cn != nil {
 		return cn
 	}
-	kv := c.nodes.Get(meta.NodeKey(id))
+	kv := c.catalog.nodes.Get(meta.NodeKey(id))
 	if !kv.Exists() {
 		return nil
 	}
@@ -101,8 +100,7 @@ func (c *Client) connTo(id block.NodeID) *conn {
 	return cn
 }
 
-// nodeChanged stores a node's new value, and drops the connection if the node's address has
-// changed.
+// nodeChanged updates a node's feature level, and drops the connection if the node's address has changed.
 func (c *Client) nodeChanged(kv meta.KV) {
 	id, err := meta.ParseNodeKey(kv.Key)
 	if err != nil || !kv.Exists() {
@@ -127,12 +125,11 @@ const coldLevel = 2
 // recallLevel is the lowest feature level at which nodes support ReqRecall.
 const recallLevel = 3
 
-// start assigns an id to a request and sends it. If it returns false, nothing was sent and m.Header
-// was not built.
+// start assigns an id to a request and sends it. If it returns false, nothing was sent.
 func (c *Client) start(cl *call, cn *conn, q *wire.Request, p *payload.Buf) bool {
 	c.lastID++
 	q.ID, q.Waits = c.lastID, cn.level >= coldLevel && q.Kind == wire.ReqRead
-	m := transport.Message{Type: transport.TypeRequest, Header: wire.AppendRequest(make([]byte, 0, 192), q)}
+	m := transport.Message{Type: transport.TypeRequest, Header: wire.AppendRequest(c.headers.New(192), q)}
 	if p != nil {
 		m.Payloads = []*payload.Buf{p.Retain()}
 	}
@@ -247,8 +244,8 @@ func (r *receiver) Receive(p transport.Peer, m transport.Message) {
 		c.back(cl.conn)
 	}
 	if c.resp.Status == wire.StatusCold {
-		// The node is fetching cold data. Keep waiting as long as it repeats this. Only an answer
-		// with a text means that another replica may be faster.
+		// The node is fetching cold data. Keep waiting as long as it repeats this status. A text in the
+		// answer reports trouble with the object store; only then may another replica be faster.
 		cl.waits = c.loop.Now()
 		m.Release()
 		if c.resp.Text != "" && cl.elsewhere != nil {

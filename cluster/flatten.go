@@ -6,10 +6,11 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// StartInherited returns, as data, what a clone that is attached here shows of its parent's data in the
-// chunks [from, to). The rest is holes. The answer covers at least chunk from. It calls done on the loop.
+// StartInherited maps the chunks [from, to) of a clone that is attached here. Ranges that still show
+// the parent's data are reported as data, and all others as holes. The answer covers at least chunk
+// from. It calls done on the loop.
 //
-// What was copied to the clone or trimmed never becomes a part of this again.
+// A range that was copied to the clone or trimmed is never inherited again.
 func (c *Client) StartInherited(ctx context.Context, id block.VolumeID, from, to block.Chunk,
 	done func([]block.Extent, error)) {
 	a := c.attachments[id]

@@ -7,8 +7,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// group is what the client knows of a Raft group: the nodes of its replicas, and its leader as far
-// as answers have shown.
+// group is the client's view of a Raft group: the nodes of its replicas, and its leader as learned from
+// answers.
 //
 // Commands go to the leader. While the leader is unknown, one command at a time is sent to the
 // replicas in turn as a probe, and the others wait in retry. The first answer that names a leader
@@ -20,8 +20,8 @@ type group struct {
 	replicas []block.NodeID
 	leader   block.NodeID // 0: unknown
 	refused  []block.NodeID
-	// silent is a leader that has sent nothing at all since it was sent a command, or 0. Requests
-	// to the other replicas name it, so that one of them asks it to hand over the leadership.
+	// silent is a leader that has sent nothing at all since it was sent a command, or 0. Requests to
+	// the other replicas report the silence, so that one of them asks the leader to hand over.
 	silent  block.NodeID
 	turn    int
 	retry   []*operation
@@ -45,7 +45,7 @@ func (c *Client) groupAt(id block.GroupID) *group {
 		g = &group{client: c, id: id}
 		c.groups[id] = g
 		c.order = append(c.order, g)
-		if kv := c.groupsM.Get(meta.GroupKey(id)); kv.Exists() {
+		if kv := c.catalog.groups.Get(meta.GroupKey(id)); kv.Exists() {
 			c.groupChanged(kv)
 		}
 	}

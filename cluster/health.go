@@ -44,9 +44,9 @@ func (c *Client) NodeFill(ctx context.Context, id block.NodeID, done func(placem
 	}, done)
 }
 
-// NodeTier asks a node about its cold data. If order names a volume, everything of that volume in
-// groups that the node leads becomes cold, or comes back, as soon as possible; the order holds for
-// wire.TierOrderTime. Otherwise NodeTier behaves like NodeHealth.
+// NodeTier asks a node about its cold data. If order names a volume, the node moves that volume's data
+// to the object store, or recalls it, as soon as possible. This applies to the groups that the node
+// leads, and lasts for wire.TierOrderTime. Otherwise NodeTier behaves like NodeHealth.
 func (c *Client) NodeTier(ctx context.Context, id block.NodeID, order wire.TierOrder,
 	done func(wire.TierReport, error)) {
 	kind, level, lacks := wire.ReqTier, uint32(coldLevel), "knows no cold data"

@@ -29,9 +29,9 @@ func (a *Attachment) Map(ctx context.Context, from, to block.Chunk, done func([]
 	a.mapSince(ctx, 0, from, to, done)
 }
 
-// Changes is Map for what has changed since an older snapshot. Holes in the result are unchanged.
-// Data were written since, and zeros are where the older snapshot has data, or has ended. a must be a
-// view of a snapshot. Kind NotFound: one of the two was removed.
+// Changes is like Map, but reports the changes since an older snapshot. Hole means unchanged, and Data means
+// written since. Zero means zeroed since, or beyond the end of the older snapshot. a must be a view of a
+// snapshot, or an attachment without changes in flight. Kind NotFound: a snapshot was removed.
 func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to block.Chunk,
 	done func([]block.Extent, error)) {
 	answered := func(got []block.Extent, err error) {
@@ -44,7 +44,8 @@ func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to 
 		a.mapSince(ctx, since.Generation, from, to, answered)
 		return
 	}
-	// The groups of a clone do not list zeros where they had a hole before, which showed the parent.
+	// In a clone, a hole shows the parent's data, so zeroing it is a change. The groups do not report
+	// that, so compare the two maps.
 	var changes, was, now []block.Extent
 	part := gather(3, func(err error) {
 		if err != nil {
@@ -71,7 +72,8 @@ func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to 
 	older.mapSince(ctx, 0, from, to, into(&was))
 }
 
-// grown returns changes that begin at offset at, with zeros in place of holes from offset end on.
+// grown returns changes, with every hole at or beyond offset end turned into zeros. at is the offset
+// where changes begins.
 func grown(changes []block.Extent, at, end int64) (out []block.Extent) {
 	for _, e := range changes {
 		if same := min(e.Bytes, max(0, end-at)); e.State == block.Hole && same < e.Bytes {
@@ -89,7 +91,7 @@ func grown(changes []block.Extent, at, end int64) (out []block.Extent) {
 
 var errSinceGone = errors.New("the older snapshot was removed")
 
-// GoneSince returns the error for changes since a snapshot that was removed.
+// GoneSince returns the error for a request for changes since a snapshot that no longer exists.
 func GoneSince(name string) error {
 	return block.Errorf(block.NotFound, "%.200s is gone, so what changed since is unknown: make a full backup", name)
 }

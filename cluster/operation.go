@@ -15,8 +15,8 @@ import (
 //     proposed.
 //   - ctx ends, for commands without an opSeq. These are idempotent.
 //
-// A write that cannot be repeated, or that nobody waits for any more, ends through a command that
-// does nothing (see void).
+// A write that cannot be repeated, or that nobody waits for any more, is ended by replacing it with a
+// no-op command (see void).
 type operation struct {
 	call
 	client *Client
@@ -124,9 +124,9 @@ func (op *operation) attemptEnded(resp *wire.Response, bufs []*payload.Buf) {
 	op.again()
 }
 
-// void replaces a write by a command that apply refuses, under the same opSeq. Whichever of the two
-// apply meets first counts, and the other one never will (W3). So either the write has taken
-// effect, or op ends with err. Neither case needs the write's bytes any more.
+// void replaces a write with a command that has the same opSeq and that apply will refuse. Only the
+// first of the two to reach apply counts (W3). So either the write has taken effect, or op ends with
+// err. Neither case needs the write's bytes any more.
 func (op *operation) void(err error) {
 	if op.buf == nil {
 		return // it can be resent as it is
@@ -160,7 +160,7 @@ func (op *operation) refused(resp *wire.Response) error {
 		if op.stream != nil {
 			op.stream.att.refresh()
 		} else {
-			// A Fence or a deletion, from a metadata store that is behind.
+			// This is a Fence or a deletion whose layout came from an outdated metadata store.
 			op.req.Layout = max(op.req.Layout, resp.NewLayout)
 		}
 	case wire.StatusNoSpace:
@@ -190,7 +190,7 @@ func (op *operation) again() {
 	g, node := op.group, op.node
 	g.later(op)
 	op.giveUp()
-	// Do not resend to the same node in this turn what it could not take now.
+	// Resend at once only if the leader has changed: the same node would refuse again.
 	if g.leader != node {
 		g.refuse(node)
 		g.flush()
@@ -277,8 +277,8 @@ func (op *operation) finish(res *wire.ApplyResult, err error) {
 	}
 }
 
-// withdraw removes op from everything that would send or answer it. Its effect is unknown from then
-// on.
+// withdraw removes op from the retry queue, and makes the client ignore any answer to it. Its effect is
+// unknown from then on.
 func (op *operation) withdraw() {
 	g := op.group
 	if op.probe {

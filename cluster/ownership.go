@@ -8,11 +8,10 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// refuted ends the attachment, because a group answered that it has the epoch of another
-// attachment, or that the volume was deleted. Epochs only rise, and this attachment never takes a
-// new one. So it is over, whatever the metadata store says: the store may have been restored from a
-// backup that still names this gateway. Pending operations must not be resent over what the new
-// owner has written since.
+// refuted ends the attachment, because a group answered that it has the epoch of another attachment, or that
+// the volume was deleted. Epochs only rise, and this attachment never takes a new one. So it is over,
+// whatever the metadata store says: the store may have been restored from a backup that still names this
+// gateway. Pending operations must not be resent, since they could overwrite the new owner's data.
 func (a *Attachment) refuted() {
 	c := a.client
 	c.loop.Post(func() {
@@ -45,7 +44,7 @@ func (a *Attachment) checkOwner() {
 	c := a.client
 	lease := c.spread.registered()
 	if lease == 0 {
-		return // registered checks every attachment
+		return // Client.registered will check every attachment
 	}
 	a.checking, a.checkAgain = true, false
 	ctx, owner := c.ctx, a.owner
@@ -106,15 +105,20 @@ func (a *Attachment) refreshed(v meta.VolumeMeta) {
 	}
 }
 
-// OtherOwner returns the other gateway that has a volume, as far as the mirror says, or "". It is
-// called on the loop.
-func (c *Client) OtherOwner(id block.VolumeID) string {
-	if c.owners == nil {
-		return ""
+// Epoch returns the epoch under which this client has attached a volume, or 0. It is called on the
+// loop.
+func (c *Client) Epoch(id block.VolumeID) block.Epoch {
+	if a := c.attachments[id]; a != nil {
+		return a.owner.Epoch
 	}
-	kv := c.owners.Get(meta.OwnerKey(id))
-	if o, err := meta.DecodeOwner(kv); kv.Exists() && err == nil && o.Gateway != c.cfg.Gateway.ID {
-		return o.Gateway
+	return 0
+}
+
+// OtherOwner returns the other gateway that has a volume, or "". It may be out of date, and is never
+// ahead of what FollowOwners reports. Any goroutine may call it.
+func (c *Client) OtherOwner(id block.VolumeID) string {
+	if gateway, ok := c.otherOwners.Load(id); ok {
+		return gateway.(string)
 	}
 	return ""
 }
@@ -128,6 +132,11 @@ func (c *Client) ownerChanged(kv meta.KV) {
 	}
 	o, err := meta.DecodeOwner(kv)
 	known := kv.Exists() && err == nil
+	if known && o.Gateway != c.cfg.Gateway.ID {
+		c.otherOwners.Store(id, o.Gateway)
+	} else {
+		c.otherOwners.Delete(id)
+	}
 	if known && kv.Lease != 0 && kv.Lease == c.session.Lease() && o.Gateway == c.cfg.Gateway.ID {
 		c.ownKeys[id] = c.claim(o.Nonce)
 		if c.spread.has(c, id) && !c.holds(id, o.Nonce) {
@@ -162,13 +171,14 @@ func (c *Client) releaseLater(err error) {
 	}
 }
 
-// releaseStale gives back volumes that the metadata store lists for this gateway, but that it does
-// not have attached.
+// releaseStale releases volumes that the metadata store lists as owned by this gateway, but that are
+// not attached here.
 //
 // Nobody else may remove an owner key that this process's lease keeps alive (F6). Such a key can be
 // left over because the store did not answer when the attachment ended, or because the store was
-// restored from a backup. Volumes that an earlier process on this folder did not give back could
-// not be removed or shrunk either; that process is over once this one is registered.
+// restored from a backup. The same goes for volumes that an earlier process using this folder did not
+// release: until they are released, they cannot be removed or shrunk. That process has certainly ended
+// once this one is registered.
 //
 // The mirrors may be behind, so releaseStale identifies an attachment by its nonce, which no future
 // attachment will have.
@@ -185,8 +195,8 @@ func (c *Client) releaseStale() {
 			c.loop.After(metaRetry, c.releaseStale)
 			return
 		}
-		// A claim seen since then may be newer than the release, if the attachment was just about
-		// to write its key again.
+		// Keep any claim that arrived during the release. It may be newer, if the attachment was just
+		// about to rewrite its key.
 		if c.ownKeys[id] == key && key.nonce == nonce {
 			delete(c.ownKeys, id)
 		}

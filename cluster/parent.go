@@ -19,16 +19,16 @@ type ParentView interface {
 
 // parent is the snapshot that a clone shows where nothing was written to the clone.
 //
-// The clone's groups do not know of it. They answer with holes, which are filled here. So what hides
-// the parent must never become a hole (S12): see Attachment.Mark. The parent never changes, so the two
-// halves of a read need not be of one instant.
+// The clone's groups know nothing of the parent. They answer with holes, which are filled here. So a
+// range that hides the parent's data must never become a hole again (S12): see Attachment.Mark. The
+// parent never changes, so the clone and the parent need not be read at the same instant.
 type parent struct {
 	of   *Attachment // the clone
 	view ParentView
-	end  int64 // its size in whole blocks; beyond it, holes are zeros
-	// ancestors are those of the clone.
+	end  int64 // the parent's size, rounded up to whole blocks; holes beyond it read as zeros
+	// ancestors lists the clone's ancestors.
 	ancestors []meta.VolumeMeta
-	// over means that the volume is no clone any more. Reads that began before may still need the view.
+	// over is set once the clone has been flattened. Reads that began earlier may still need the view.
 	over bool
 }
 
@@ -40,8 +40,7 @@ func newParent(a *Attachment, p meta.ParentMeta, ancestors []meta.VolumeMeta) *p
 		end: (p.SizeBytes + block.Size - 1) &^ (block.Size - 1), ancestors: ancestors}
 }
 
-// OverParent puts something, such as a cache, on top of the view of a clone's parent. Call it before
-// Watch.
+// OverParent wraps the view of a clone's parent, for example in a cache. Call it before Watch.
 func (a *Attachment) OverParent(over func(*Attachment) ParentView) {
 	if a.parent != nil {
 		a.parent.view = over(a.parent.view.(*Attachment))
@@ -69,8 +68,8 @@ type filling struct {
 	done  func([]payload.Piece, error)
 }
 
-// fill returns a function for the clone's own answer to a read at off. It reads the parent where the
-// answer has holes, and then calls done.
+// fill returns the callback for a read of the clone at off. The callback fills the holes in the answer
+// from the parent, and then calls done.
 func (p *parent) fill(ctx context.Context, off int64,
 	done func([]payload.Piece, error)) func([]payload.Piece, error) {
 	return func(got []payload.Piece, err error) {
@@ -78,7 +77,7 @@ func (p *parent) fill(ctx context.Context, off int64,
 			done(got, err)
 			return
 		}
-		f := &filling{of: p.of, left: 1, done: done} // the first one keeps f from ending before all reads have begun
+		f := &filling{of: p.of, left: 1, done: done} // the extra count keeps f from ending before all reads have begun
 		at := off
 		for _, g := range got {
 			n := int(min(int64(g.Bytes), p.end-at))
@@ -124,8 +123,8 @@ func (f *filling) ended(err error) {
 	f.done(nil, f.of.because(f.err))
 }
 
-// mapBelow returns a function for the clone's own states from chunk from on. It puts those of the
-// parent in place of holes, and then calls done.
+// mapBelow returns the callback for a map of the clone that starts at chunk from. The callback replaces
+// holes with the parent's states, and then calls done.
 func (p *parent) mapBelow(ctx context.Context, from block.Chunk,
 	done func([]block.Extent, error)) func([]block.Extent, error) {
 	return func(own []block.Extent, err error) {
@@ -165,8 +164,8 @@ func onTop(own, parents block.ExtentState) block.ExtentState {
 	return own
 }
 
-// overlay combines the states of two lists that begin at the same offset. The result ends where the
-// first of them does.
+// overlay combines the states of two lists that begin at the same offset. The result is as long as the
+// shorter list.
 func overlay(a, b []block.Extent, state func(a, b block.ExtentState) block.ExtentState) (out []block.Extent) {
 	var usedA, usedB int64 // bytes of a[0] and b[0] that are done
 	for len(a) > 0 && len(b) > 0 {
@@ -191,9 +190,9 @@ const maxHiding = 32
 
 // hiding is a change that zeroes whole chunks of a clone which may show data of the parent.
 //
-// Range markers do not last: the reaper forgets them together with what they hid, and leaves a hole.
-// So each chunk with data below gets zero extents, which stay until they are written over. Where the
-// parent has no data, a hole reads as zeros too, and range markers do.
+// Range markers are temporary: the reaper removes them together with the blocks they hid, and leaves a
+// hole. So each chunk in which the parent has data gets zero extents, which stay until they are
+// overwritten. Where the parent has no data, a hole reads as zeros too, so range markers are enough.
 type hiding struct {
 	a      *Attachment
 	at, to block.Chunk // still to be zeroed
@@ -209,7 +208,7 @@ func (a *Attachment) hide(from, to block.Chunk, done func(error)) {
 	h.next()
 }
 
-// next goes on as far as possible. It is called when nothing is in flight.
+// next continues the change. It is called when nothing is in flight.
 func (h *hiding) next() {
 	p := h.a.parent
 	switch {
@@ -249,7 +248,7 @@ func (h *hiding) send() {
 	h.ended(nil)
 }
 
-// skip takes chunks off known, and reports whether they have data.
+// skip removes chunks from the front of known, and reports whether the parent has data in them.
 func (h *hiding) skip(chunks block.Chunk) (data bool) {
 	h.at += chunks
 	for left := int64(chunks) * block.ChunkBytes; left > 0; {

@@ -13,11 +13,10 @@ import (
 
 // query is a read or a map request that waits for a current answer (R1, F4).
 //
-// It first asks the leader, if known, because the leader has applied everything that it
-// acknowledged. If a replica is slow, behind, unreachable or has rotten bytes, the query moves to
-// another one. After all were asked, it pauses for a tick and starts another, more patient round.
-// It ends only with a good answer, with ctx or the attachment, or when the bytes stay corrupt on
-// every replica.
+// It first asks the leader, if known, because the leader has applied everything that it acknowledged.
+// If a replica is slow, behind, unreachable or has rotten bytes, the query moves to another one. After
+// all were asked, it pauses for a tick and starts another round with a longer time-out. It ends only on
+// a good answer, when ctx or the attachment ends, or when the bytes stay corrupt on every replica.
 type query struct {
 	call
 	client *Client
@@ -128,7 +127,7 @@ func (q *query) leave() {
 		return
 	case a.current():
 		q.avoid()
-	case c.loop.Now().Sub(q.sent) >= meta.OwnerTTL-meta.LeaseMargin: // its check of the epoch is too old
+	case c.loop.Now().Sub(q.sent) >= meta.OwnerTTL-meta.LeaseMargin: // the leader's epoch check is too old
 		q.asked = q.asked[:0]
 	default:
 		return // only the leader may answer (F4)
@@ -137,7 +136,7 @@ func (q *query) leave() {
 	q.send()
 }
 
-// avoid makes the query prefer other nodes to the one that has answered.
+// avoid marks the node that just answered, so that the query prefers other nodes.
 func (q *query) avoid() {
 	if !slices.Contains(q.left, q.node) {
 		q.left = append(q.left, q.node)
@@ -169,7 +168,7 @@ type check struct {
 
 func (q *query) checkLater(resp *wire.Response, bufs []*payload.Buf) {
 	k := &check{query: q, resp: *resp}
-	resp.Runs, resp.CRCs = nil, nil // k has them now, and the next answer gets others
+	resp.Runs, resp.CRCs = nil, nil // k owns these slices now, so the next answer must not reuse them
 	q.checking = k
 	q.client.loop.Do(loop.Sum, func() { k.good = intact(k.resp.CRCs, bufs) }, func() {
 		if k.query == nil {
@@ -229,7 +228,7 @@ func (q *query) answer(resp *wire.Response, bufs []*payload.Buf, good bool) {
 		q.later()
 	case wire.StatusFenced, wire.StatusNoVolume:
 		if q.stream.att.frozen != nil && resp.Status == wire.StatusFenced {
-			break // by an older build, which knows no snapshots
+			break // refused by an older build without snapshots; try another replica
 		}
 		q.later()
 		q.stream.att.refuted() // ends q with the attachment
@@ -260,8 +259,8 @@ func (q *query) isCorrupt() {
 // others once it has found them (L4).
 const mendRounds = 20
 
-// hopeless ends the query if no replica has a good copy, or delays it while they may still repair
-// theirs. It returns false if another replica should be asked.
+// hopeless handles the case that no replica has a good copy. It delays the query while the replicas may still
+// repair their copies, and fails it after that. It returns false if another replica should be asked.
 func (q *query) hopeless() bool {
 	for _, n := range q.group.replicas {
 		if !slices.Contains(q.corrupt, n) {
@@ -308,7 +307,7 @@ func intact(crcs []uint32, bufs []*payload.Buf) bool {
 	return len(crcs) == 0
 }
 
-// finish ends q and calls its callback. It takes over the holds of bufs.
+// finish ends q and calls its callback. It takes over the references to bufs.
 func (q *query) finish(resp *wire.Response, bufs []*payload.Buf, err error) {
 	q.stream.att.unlinkQuery(q)
 	c, pieces, answered := q.client, q.pieces, q.answered
@@ -332,7 +331,7 @@ func (q *query) finish(resp *wire.Response, bufs []*payload.Buf, err error) {
 	}
 }
 
-// withdraw removes q from everything that would send or answer it.
+// withdraw cancels any retry of q and ignores any answer to it.
 func (q *query) withdraw() {
 	c := q.client
 	c.forget(&q.call)

@@ -89,7 +89,7 @@ func TestReadPieces(t *testing.T) {
 	if r.err != nil || !bytes.Equal(r.data, want) {
 		t.Fatalf("%v", r.err)
 	}
-	if got := a.Token(2); got != block.MakeVersion(0, 77) {
+	if got := a.stream(2).token; got != block.MakeVersion(0, 77) {
 		t.Errorf("token %v", got)
 	}
 }
@@ -98,13 +98,13 @@ func TestReadPieces(t *testing.T) {
 func TestReadsCarryTheHighestToken(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	fence := a.Token(0)
+	fence := a.stream(0).token
 	if fence == 0 {
 		t.Fatal("the Fence gave no token")
 	}
 	o := s.write(a, 0, 0, 1)
 	s.until("write", func() bool { return o.ended })
-	written := a.Token(0)
+	written := a.stream(0).token
 	if written <= fence {
 		t.Errorf("token %v after the write, %v before", written, fence)
 	}
@@ -121,7 +121,7 @@ func TestReadsCarryTheHighestToken(t *testing.T) {
 		s.until("read", func() bool { return r.ended })
 		want = max(want, block.MakeVersion(0, n))
 	}
-	if got := a.Token(0); got != block.MakeVersion(0, 60) {
+	if got := a.stream(0).token; got != block.MakeVersion(0, 60) {
 		t.Errorf("token %v at the end", got)
 	}
 }

@@ -19,14 +19,18 @@ type Settings struct {
 	Shrink bool
 	// ReadOnly, if not nil, is the new policy.
 	ReadOnly *bool
-	// Flat ends the tie of a clone to its parent, which must not show through anywhere.
+	// Flat makes a clone independent of its parent. The clone must no longer inherit any data from the
+	// parent.
 	Flat bool
+
+	// revert, if not nil, begins a revert. reverted ends it.
+	revert   *meta.RevertMeta
+	reverted bool
 }
 
-// StartSettings changes settings of a volume through its owner (F8): this process, which attaches
-// the volume for the change if nobody has it. done is called on the loop when the new settings
-// apply everywhere. Kinds: Invalid, Busy (another gateway has it), NotFound, ReadOnly (shrink),
-// Unavailable, Canceled.
+// StartSettings changes a volume's settings. Only the owner may do that (F8), so this process attaches the
+// volume for the change if nobody has it. done is called on the loop when the new settings apply everywhere.
+// Kinds: Invalid, Busy (another gateway has it), NotFound, ReadOnly (shrink), Unavailable, Canceled.
 //
 // Once any group has been sent the new settings, or asked to zero the part that a shrink removes,
 // the change continues even if ctx ends.
@@ -71,7 +75,8 @@ func (a *Attachment) StartSettings(ctx context.Context, want Settings, done func
 		a.client.loop.Post(func() { done(a.vol, err) })
 		return
 	}
-	if s.vol.SizeBytes == a.vol.SizeBytes && s.vol.ReadOnly == a.vol.ReadOnly && s.vol.Parent == a.vol.Parent {
+	if s.vol.SizeBytes == a.vol.SizeBytes && s.vol.ReadOnly == a.vol.ReadOnly && s.vol.Parent == a.vol.Parent &&
+		s.vol.Revert == a.vol.Revert {
 		a.client.loop.Post(func() { done(a.vol, nil) })
 		return
 	}
@@ -102,6 +107,9 @@ func (s *settingsChange) check() error {
 	if want.ReadOnly != nil {
 		s.vol.ReadOnly = *want.ReadOnly
 	}
+	if want.revert != nil || want.reverted {
+		s.vol.Revert = want.revert
+	}
 	if want.Flat {
 		s.vol.Parent = nil
 		return nil
@@ -127,9 +135,14 @@ func (s *settingsChange) check() error {
 	case want.SizeBytes%block.Size != 0:
 		return block.Errorf(block.Invalid, "size %d: shrink to a multiple of %d", want.SizeBytes, block.Size)
 	case a.vol.ReadOnly:
-		return block.Errorf(block.ReadOnly, "volume %q is read-only", a.vol.Name)
+		return errReadOnly(a.vol)
 	}
 	return nil
+}
+
+func errReadOnly(v meta.VolumeMeta) error {
+	return block.Errorf(block.ReadOnly, "volume %q is read-only: change a clone of it, or first run `firn volume set %s read-only=off`",
+		v.Name, v.Name)
 }
 
 // addSpans asks the coordinator for the groups that a larger size needs.
@@ -173,8 +186,8 @@ func (s *settingsChange) shrink() {
 	s.wanted()
 }
 
-// wanted cancels a shrink whose caller has given up, as long as no data were cut off. The caller
-// got an error, and may no longer want the shrink.
+// wanted cancels a shrink whose caller has given up, as long as no data have been zeroed yet. The
+// caller got an error, and may no longer want the shrink.
 func (s *settingsChange) wanted() {
 	switch {
 	case s.over() || s.a.draining == nil:
@@ -249,8 +262,8 @@ func (s *settingsChange) cut() {
 	}
 }
 
-// flatten goes on unless the volume has snapshots, which need the parent too. No other one is taken
-// before the end of s.
+// flatten continues the change unless the volume has snapshots, which still need the parent. No new
+// snapshot can be taken until s ends.
 func (s *settingsChange) flatten() {
 	c, id := s.a.client, s.a.vol.ID
 	var err error
@@ -272,7 +285,7 @@ func (s *settingsChange) fence() {
 	// The name and the layout may have changed since the change began.
 	v := a.vol
 	v.SizeBytes, v.ReadOnly, v.Settings, v.WantBytes = s.vol.SizeBytes, s.vol.ReadOnly, a.vol.Settings+1, 0
-	v.Parent = s.vol.Parent
+	v.Parent, v.Revert = s.vol.Parent, s.vol.Revert
 	s.vol = v
 	a.client.fenceAll(a.client.ctx, s.vol, a.owner, func(f fencing) {
 		switch {
@@ -308,6 +321,7 @@ func (s *settingsChange) store() {
 		case err == nil:
 			a.vol.SizeBytes, a.vol.WantBytes = v.SizeBytes, v.WantBytes
 			a.vol.ReadOnly, a.vol.Settings = v.ReadOnly, v.Settings
+			a.vol.Revert, a.vol.Admission = v.Revert, v.Admission
 			if a.vol.Parent = v.Parent; a.parent != nil && v.Parent == nil {
 				a.parent.over = true
 			}
@@ -340,17 +354,25 @@ func (s *settingsChange) end(err error) {
 	s.done(a.vol, err)
 }
 
-// waitingPatience is how long a volume may wait for something that users must know of.
+// waitingPatience is how long AwaitVolume lets a volume be blocked before it reports the reason to the user.
 const waitingPatience = 3 * time.Second
 
+// The pause between polls of a volume doubles each time. It starts short, because the coordinator needs
+// only one transaction if the groups already exist.
+const (
+	firstPoll   = 4 * time.Millisecond
+	slowestPoll = 2 * tickEvery
+)
+
 // AwaitVolume polls the volume until cond holds, then calls done. It gives up when ctx ends, or when
-// the volume has been waiting for something other than its groups; the error then names that. The
-// volume goes on by itself.
+// the volume has waited for waitingPatience for something other than its groups; the error then names
+// the cause. The volume still becomes ready once that cause is gone.
 func (c *Client) AwaitVolume(ctx context.Context, id block.VolumeID, cond func(meta.VolumeMeta) bool,
 	done func(meta.VolumeMeta, error)) {
 	var last meta.VolumeMeta
 	var look func()
-	var since clock.Instant // when the volume began to wait; 0: it does not
+	var since clock.Instant // when the volume began to wait; 0 if it is not waiting
+	pause := firstPoll
 	look = func() {
 		var v meta.VolumeMeta
 		var err error
@@ -376,7 +398,8 @@ func (c *Client) AwaitVolume(ctx context.Context, id block.VolumeID, cond func(m
 			case err != nil && block.KindOf(err) != block.Unavailable:
 				done(last, err)
 			default:
-				c.loop.After(2*tickEvery, look)
+				c.loop.After(pause, look)
+				pause = min(2*pause, slowestPoll)
 			}
 		})
 	}

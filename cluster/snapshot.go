@@ -9,9 +9,9 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// StartSnapshot takes a snapshot of a volume through its owner: this process, which attaches the
-// volume for it if nobody has it. Of want, it uses ID, Name and Created. It calls done on the loop
-// when the snapshot can be read. Kinds: those of StartAttach and meta.BeginSnapshots.
+// StartSnapshot takes a snapshot of a volume. Only the owner may do that, so this process attaches the
+// volume if nobody has it. Only the ID, Name and Created fields of want are used. It calls done on the
+// loop when the snapshot can be read. Kinds: those of StartAttach and meta.BeginSnapshots.
 func (c *Client) StartSnapshot(ctx context.Context, id block.VolumeID, want meta.Snapshot,
 	done func(meta.Snapshot, error)) {
 	if a := c.attachments[id]; a != nil {
@@ -34,18 +34,19 @@ func (c *Client) StartSnapshot(ctx context.Context, id block.VolumeID, want meta
 //	metadata store: the volume's generation rises, and the old one gets an entry
 //	-> all new changes carry the new generation -> fence all groups with it -> the entry is ready
 //
-// No write waits. A group refuses a late change of the old generation, which is then sent again
-// (see operation.renew). One owner gives out the generations, so the snapshot is one instant: what
-// begins after a change of the new generation was sent is not in it.
+// No write waits. A group refuses a late change of the old generation, which is then sent again (see
+// operation.renew). A single owner assigns the generations, so the snapshot captures one instant: once
+// a change of the new generation has been sent, no change that begins later is in the snapshot.
 //
-// If this process dies in between, nobody was told of the snapshot. It becomes ready with the next
-// attachment all the same: in a restored metadata store, a finished one looks like that, too.
+// If this process dies in between, the snapshot was never acknowledged. The next attachment still marks
+// it ready, because after a restore of the metadata store an acknowledged snapshot can look the same.
 type taking struct {
 	a        *Attachment
 	ctx      context.Context
 	snapshot meta.Snapshot
 	done     func(meta.Snapshot, error)
-	late     bool // new changes were held for too long, and go on
+	member   bool // part of a set, whose caller finishes or removes the entry (see Held)
+	late     bool // the hold timed out, and new changes have resumed
 }
 
 // StartSnapshot takes a snapshot of the attached volume. See Client.StartSnapshot.
@@ -72,8 +73,8 @@ func (a *Attachment) canTake() error {
 	return nil
 }
 
-// begin ends the generation in the metadata store. Until the store has it, no change may carry the
-// next one: after a crash, the next owner would write into the snapshot.
+// begin ends the generation in the metadata store. Until the store has recorded that, no change may
+// carry the next generation. Otherwise, after a crash, the next owner would write into the snapshot.
 func (t *taking) begin() {
 	a := t.a
 	c, nonce, now := a.client, a.owner.Nonce, a.vol.Generation
@@ -90,7 +91,7 @@ func (t *taking) begin() {
 			a.vol.Generation = max(a.vol.Generation, begun[0].Volume.Generation)
 			t.fence()
 		case block.KindOf(err) == block.Unavailable && t.ctx.Err() == nil:
-			c.loop.After(metaRetry, t.begin) // it may have happened, and is then found
+			c.loop.After(metaRetry, t.begin) // if the call did succeed, the retry finds the entry
 		default:
 			t.end(err)
 		}
@@ -123,6 +124,10 @@ func (t *taking) fence() {
 }
 
 func (t *taking) finish() {
+	if t.member {
+		t.done(t.snapshot, nil)
+		return
+	}
 	c := t.a.client
 	var err error
 	c.loop.Do(loop.Meta, func() { err = meta.FinishSnapshot(t.ctx, c.cfg.Store, t.a.vol.ID, t.snapshot.ID) }, func() {
@@ -139,9 +144,13 @@ func (t *taking) finish() {
 	})
 }
 
-// fail removes the entry of a snapshot that nobody was told of, and then reports err. The snapshot
-// may have become ready in the meantime.
+// fail removes the entry of a snapshot that was never acknowledged, and then ends t with the error why.
+// The snapshot may have become ready in the meantime.
 func (t *taking) fail(why error) {
+	if t.member {
+		t.end(why)
+		return
+	}
 	c := t.a.client
 	var err error
 	c.loop.Do(loop.Meta, func() { err = meta.RemoveSnapshot(c.ctx, c.cfg.Store, t.a.vol.ID, t.snapshot.ID) }, func() {
@@ -171,7 +180,7 @@ func (op *operation) renew() {
 	s := op.stream
 	if v := &s.att.vol; op.req.Command.Generation >= v.Generation {
 		// This process began a snapshot and got no answer. The group has a newer generation, so the
-		// metadata store had it first.
+		// metadata store must already have it too.
 		v.Generation = op.req.Command.Generation + 1
 	}
 	s.settle(op)
@@ -181,7 +190,7 @@ func (op *operation) renew() {
 }
 
 // OpenSnapshot returns a read-only view of a snapshot that is ready. It needs no owner key, and the
-// volume may be in use anywhere: what it shows never changes. So any replica whose group has ended
+// volume may be in use anywhere, because a snapshot never changes. So any replica whose group has ended
 // the generation may answer, and answers may be cached forever. The view ends when the snapshot is
 // removed. A clone also needs its ancestors (meta.Ancestors).
 func (c *Client) OpenSnapshot(v meta.VolumeMeta, s meta.Snapshot, ancestors ...meta.VolumeMeta) *Attachment {

@@ -8,21 +8,28 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Snapshots of several volumes at one instant. All volumes are attached to this gateway:
+// Snapshots of several volumes at one instant, which may be attached to different gateways:
 //
-//	hold new changes of every volume -> one transaction in the metadata store
-//	-> each volume goes on with its next generation, and fences its groups as usual
+//	hold new changes of every volume -> meta.BeginSnapshots
+//	-> each volume goes on with its next generation, and fences its groups as usual -> meta.FinishSet
 //
-// No volume goes on before all are held. So if the set holds a write, it holds everything that was
-// acknowledged before that write began, in any of the volumes. If one hold ended too early, or
-// anything else failed, the caller removes the whole set.
+// No volume resumes before all are held. So if the set contains a write, it contains everything that
+// was acknowledged before that write began, in any of the volumes. No clocks are compared: each owner
+// knows whether its own hold has ended too early. If one has, or anything else failed, the caller calls
+// meta.AbandonSet.
 
-// holdTime is how long new changes wait at most.
+// holdTime is the longest time for which new changes are held.
 const holdTime = time.Second
 
 // Held is a volume whose new changes wait for a snapshot. Its methods are called on the client's
-// loop. Either Take or Release must follow.
-type Held struct{ t *taking }
+// loop. Until Release, the volume takes no other snapshot, and keeps its size.
+type Held struct {
+	// By and Now are the values for the fields of the same names in meta.Begin.
+	By  block.Nonce
+	Now block.Generation
+
+	t *taking
+}
 
 // StartHold makes new changes of an attached volume wait, for at most a second. It calls done on
 // the loop.
@@ -36,7 +43,7 @@ func (c *Client) StartHold(id block.VolumeID, done func(*Held, error)) {
 		done(nil, err)
 		return
 	}
-	t := &taking{a: a, done: func(meta.Snapshot, error) {}}
+	t := &taking{a: a, member: true, done: func(meta.Snapshot, error) {}}
 	a.taking, a.held = t, true
 	c.loop.After(holdTime, func() {
 		if !t.over() && a.held {
@@ -44,7 +51,7 @@ func (c *Client) StartHold(id block.VolumeID, done func(*Held, error)) {
 			a.resume()
 		}
 	})
-	done(&Held{t}, nil)
+	done(&Held{By: a.owner.Nonce, Now: a.vol.Generation, t: t}, nil)
 }
 
 // resume lets held changes go on.
@@ -55,32 +62,31 @@ func (a *Attachment) resume() {
 	}
 }
 
-// Owner returns the nonce and the generation that meta.BeginSnapshots needs.
-func (h *Held) Owner() (block.Nonce, block.Generation) {
-	return h.t.a.owner.Nonce, h.t.a.vol.Generation
-}
-
-// Release gives the snapshot up.
+// Release ends the volume's part in the set, whether or not the set is finished.
 func (h *Held) Release() {
 	if !h.t.over() {
-		h.t.end(nil)
+		h.t.end(block.Errorf(block.Canceled, "the snapshot was given up"))
 	}
 }
 
-// Take continues after the metadata store has the snapshot. v is the volume with its next
-// generation. It calls done on the loop when the snapshot can be read.
-func (h *Held) Take(ctx context.Context, v meta.VolumeMeta, s meta.Snapshot, done func(meta.Snapshot, error)) {
+// Take continues the snapshot once the metadata store has recorded it and raised the volume's
+// generation to next. It calls done on the loop when all groups have ended the snapshot's generation.
+func (h *Held) Take(ctx context.Context, next block.Generation, done func(error)) {
 	t := h.t
 	if t.over() {
-		done(s, block.Errorf(block.Unavailable, "volume %q was detached meanwhile: try again", v.Name))
+		done(block.Errorf(block.Unavailable, "volume %q was detached meanwhile: try again", t.a.vol.Name))
 		return
 	}
-	t.ctx, t.snapshot, t.done = ctx, s, done
-	t.a.vol.Generation = max(t.a.vol.Generation, v.Generation)
+	t.ctx = ctx
+	t.done = func(_ meta.Snapshot, err error) {
+		t.done = func(meta.Snapshot, error) {}
+		done(err)
+	}
+	t.a.vol.Generation = max(t.a.vol.Generation, next)
 	if t.late {
 		t.fail(block.Errorf(block.Unavailable,
-			"the metadata store took more than %v, and clients of volume %q could not wait longer: try again",
-			holdTime, v.Name))
+			"etcd or another gateway took more than %v, and clients of volume %q could not wait longer: try again",
+			holdTime, t.a.vol.Name))
 		return
 	}
 	t.a.resume()

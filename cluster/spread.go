@@ -12,7 +12,7 @@ import (
 
 // Spread spreads a gateway's volumes over several clients, so that busy volumes use several cores.
 // Each client has its own loop and connections. All of them attach volumes under the lease and the
-// identity of the first one.
+// identity of the first one, and share its mirror of the catalog.
 //
 // A volume belongs to one client for as long as the process runs. Only that client attaches the
 // volume, and gives it back if the metadata store still lists it for this gateway. Volumes that
@@ -37,11 +37,11 @@ func (s *Spread) join(c *Client) (first *Client) {
 	return s.clients[0]
 }
 
-// registered returns the lease that the gateway is registered under, or 0 before the first one. It
-// may have ended since.
+// registered returns the lease that the gateway is registered under, or 0 before the first
+// registration. The lease may have ended since.
 func (s *Spread) registered() meta.LeaseID { return meta.LeaseID(s.lease.Load()) }
 
-// register sets what registered returns. The caller must tell the returned clients.
+// register records the gateway's new lease. The caller must notify the returned clients.
 func (s *Spread) register(id meta.LeaseID) []*Client {
 	s.lease.Store(int64(id))
 	s.mu.Lock()
@@ -95,8 +95,8 @@ func (s *Spread) back(node block.NodeID) (news bool) {
 	return news
 }
 
-// FollowOwners makes this client and the others of its Spread call changed when OtherOwner may have
-// changed for a volume, each on its loop and for its own volumes. Any goroutine may call it.
+// FollowOwners registers changed, which is called whenever OtherOwner may have changed for a volume. The call
+// comes from the client that the volume belongs to, on that client's loop. Any goroutine may call it.
 func (c *Client) FollowOwners(changed func(block.VolumeID)) {
 	c.spread.mu.Lock()
 	defer c.spread.mu.Unlock()

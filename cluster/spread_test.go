@@ -1,12 +1,15 @@
 package cluster
 
 import (
+	"encoding/json"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/loop"
 )
 
 // spread returns a gateway's two clients. The scripted volume belongs to the second one.
@@ -45,8 +48,8 @@ func TestSpread(t *testing.T) {
 	s.RunFor(3 * meta.OwnerTTL) // the first client must not give the volume back
 	o := s.write(a, 0, 0, 1)
 	s.until("the write", func() bool { return o.ended })
-	if owner().Lease != lease || !a.current() || a.Err() != nil {
-		t.Fatalf("the volume was given back: %+v, %v", owner(), a.Err())
+	if owner().Lease != lease || !a.current() || a.over != nil {
+		t.Fatalf("the volume was given back: %+v, %v", owner(), a.over)
 	}
 
 	if err := s.store.Revoke(t.Context(), lease); err != nil {
@@ -55,8 +58,8 @@ func TestSpread(t *testing.T) {
 	s.until("the loss", func() bool { return !a.current() })
 	o = s.write(a, 0, 0, 2)
 	s.until("a new lease", func() bool { return a.current() && o.ended })
-	if a.Err() != nil || first.session.Lease() == lease || owner().Lease != first.session.Lease() {
-		t.Errorf("%v; the owner key has lease %d instead of %d", a.Err(), owner().Lease,
+	if a.over != nil || first.session.Lease() == lease || owner().Lease != first.session.Lease() {
+		t.Errorf("%v; the owner key has lease %d instead of %d", a.over, owner().Lease,
 			first.session.Lease())
 	}
 
@@ -64,9 +67,66 @@ func TestSpread(t *testing.T) {
 	if _, err := meta.ForceOwner(t.Context(), s.store, s.vol.ID, 0); err != nil {
 		t.Fatal(err)
 	}
-	s.until("the end", func() bool { return a.Err() != nil })
-	if !errors.Is(a.Err(), block.Fenced) {
-		t.Errorf("%v", a.Err())
+	s.until("the end", func() bool { return a.over != nil })
+	if !errors.Is(a.over, block.Fenced) {
+		t.Errorf("%v", a.over)
+	}
+}
+
+// ownedBy writes the volume's owner key for another gateway, or deletes it, and lets the mirror see
+// that.
+func (s *scripted) ownedBy(gateway string) {
+	s.t.Helper()
+	op := meta.Delete(meta.OwnerKey(s.vol.ID))
+	if gateway != "" {
+		value, err := json.Marshal(meta.OwnerMeta{V: meta.Format, Gateway: gateway, Epoch: 1, Nonce: 1})
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		op = meta.Put(meta.OwnerKey(s.vol.ID), value, 0)
+	}
+	if _, err := s.store.Txn(s.t.Context(), meta.Txn{Then: []meta.Op{op}}); err != nil {
+		s.t.Fatal(err)
+	}
+	s.RunFor(time.Second)
+}
+
+// watchCounter counts the watches of a store.
+type watchCounter struct {
+	meta.Store
+	watches int
+}
+
+func (w *watchCounter) Watch(l loop.Loop, prefix string, fn func(meta.Notice)) (stop func()) {
+	w.watches++
+	return w.Store.Watch(l, prefix, fn)
+}
+
+// TestSpreadSharesItsMirror: a further client needs no watch. It learns what the mirror saw before
+// it started, and sees every owner in order, however far its loop falls behind.
+func TestSpreadSharesItsMirror(t *testing.T) {
+	s := newScripted(t, 1<<30)
+	first := s.newClientOf("spread", "its folder", &Spread{})
+	s.ownedBy("a")
+
+	slow, store, cfg := s.NewLoop(nil), &watchCounter{Store: s.store}, first.cfg
+	cfg.Loop, cfg.Store = slow, store
+	second := New(cfg)
+	if first.For(block.VolumeID{1}) != first || first.For(s.vol.ID) != second {
+		t.Fatal("the volumes are not spread")
+	}
+	var seen []string
+	second.FollowOwners(func(id block.VolumeID) { seen = append(seen, second.OtherOwner(id)) })
+	slow.Post(func() { second.Start(t.Context()) })
+	s.RunFor(time.Second)
+	slow.Pause()
+	for _, gateway := range []string{"", "b", ""} {
+		s.ownedBy(gateway)
+	}
+	slow.Resume()
+	s.RunFor(time.Second)
+	if want := []string{"a", "", "b", ""}; !slices.Equal(seen, want) || store.watches != 0 {
+		t.Errorf("owners %q instead of %q; %d watches", seen, want, store.watches)
 	}
 }
 
@@ -110,8 +170,8 @@ func TestSpreadStops(t *testing.T) {
 		if o.err != nil {
 			t.Error(o.err)
 		}
-		if c == second && (first.session.Lease() == 0 || !errors.Is(a.Err(), block.Canceled)) {
-			t.Errorf("after the stop of the second client: lease %d, %v", first.session.Lease(), a.Err())
+		if c == second && (first.session.Lease() == 0 || !errors.Is(a.over, block.Canceled)) {
+			t.Errorf("after the stop of the second client: lease %d, %v", first.session.Lease(), a.over)
 		}
 	}
 	if owners, err := meta.ListOwners(t.Context(), s.store); err != nil || len(owners) != 0 {

@@ -1,9 +1,10 @@
 // Package gateway connects the frontends to the cluster.
 //
-// A Volume presents one attached volume as a block.Device. It checks bounds, reads the rest of
+// A Volume presents one attached volume as a block.Device. It checks bounds, does read-modify-write for
 // partly written blocks, and splits requests where storage requires it. It never has two writes to
-// overlapping blocks in flight (W2), and only a definite answer frees a block (W4). A Gateway holds
-// the open volumes and attaches them on demand.
+// overlapping blocks in flight (W2), and only a definite answer frees a block (W4). It reads through its
+// Cache, and sends changes straight to its Backend. A Gateway holds the open volumes and attaches them on
+// demand.
 //
 // The write path of a Volume is a single-threaded core on the gateway's Loop. The files shell*.go
 // hold Gateway and the blocking block.Device. They do as much as possible in the caller's goroutine

@@ -44,7 +44,7 @@ func TestWholeBlocksAreNotCopied(t *testing.T) {
 	t.Cleanup(l.Stop)
 	r := &recording{instant: instant{memory: *newMemory(t, l, 8<<20), zero: payload.New(block.Size)}}
 	var v *Volume
-	l.Call(func() { v = NewVolume(l, r, Limits{}, nil) })
+	l.Call(func() { v = NewVolume(l, r, nil, nil) })
 	for _, c := range []struct {
 		off  int64
 		n    int

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"firn.io/firn/cache"
 	"firn.io/firn/internal/block"
@@ -18,13 +19,13 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// ValidUntil makes memory a cache.Backend whose lease never ends.
+// ValidUntil makes memory a cache.Source whose lease never ends.
 func (m *memory) ValidUntil() clock.Instant { return 1 << 62 }
 
 func (m *memory) Tenure() block.Tenure   { return block.Tenure{} }
 func (m *memory) Replaced() block.Tenure { return block.Tenure{} }
 
-// cached is like system, with a cache in between. If ssd is set, the cache also has an SSD.
+// cached is like system, with a cache. If ssd is set, the cache also has an SSD.
 func cached(t testing.TB, size int64, ssd bool) (*loop.System, *memory, *Volume, *cache.Memory) {
 	l := loop.NewSystem(clock.System{}, loop.DefaultLimits)
 	t.Cleanup(l.Stop)
@@ -43,8 +44,8 @@ func cached(t testing.TB, size int64, ssd bool) (*loop.System, *memory, *Volume,
 		c.Extend(s)
 	}
 	var v *Volume
-	ahead := cache.NewAhead(1<<20, l, clock.System{})
-	l.Call(func() { v = NewVolume(l, cache.NewVolume(c, l, clock.System{}, ahead.Over(m)), Limits{}, nil) })
+	shared := &cache.Cache{Memory: c, Ahead: cache.NewAhead(1 << 20)}
+	l.Call(func() { v = NewVolume(l, m, shared.For(l, clock.System{}, m), nil) })
 	return l, m, v, c
 }
 
@@ -67,6 +68,70 @@ func TestReadOnlyWithCache(t *testing.T) {
 	}
 	l.Call(func() { m.geom.ReadOnly = true; m.changed() })
 	blocktest.RunReadOnly(t, v, p)
+}
+
+// TestCacheLearnsOfChanges checks that every kind of change drops its blocks, and that the cache
+// keeps no answer while the change is in flight, whether or not another one waits behind it.
+func TestCacheLearnsOfChanges(t *testing.T) {
+	const at = block.ChunkBytes + 5*block.Size
+	ctx, ignore := t.Context(), func(error) {}
+	write := func(v *Volume) { v.WriteAsync(ctx, bytes.Repeat([]byte{1}, block.Size), at, ignore) }
+	for name, change := range map[string]func(*Volume){
+		"write":         write,
+		"two writes":    func(v *Volume) { write(v); write(v) },
+		"partial write": func(v *Volume) { v.WriteAsync(ctx, []byte{2}, at+7, ignore) },
+		"zero":          func(v *Volume) { v.ZeroAsync(ctx, at, block.Size, ignore) },
+		"mark":          func(v *Volume) { v.ZeroAsync(ctx, 0, 3*block.ChunkBytes, ignore) },
+		"rewrite":       func(v *Volume) { v.RewriteAsync(ctx, at, block.Size, ignore) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := loop.NewWorld(1)
+			l := w.NewLoop(nil)
+			m := newMemory(t, l, 4*block.ChunkBytes)
+			blocks, err := cache.NewMemory(1 << 20)
+			if err != nil {
+				t.Fatal(err)
+			}
+			v := NewVolume(l, m, (&cache.Cache{Memory: blocks, Ahead: cache.NewAhead(0)}).For(l, l, m), nil)
+			read := func(v *Volume) { v.ReadAsync(ctx, at, block.Size, func([]byte, error) {}) }
+			expect := func(step func(*Volume), want bool, when string) {
+				t.Helper()
+				step(v)
+				w.RunFor(10 * time.Millisecond)
+				if _, held := v.ReadMemory(at, block.Size); held != want {
+					t.Errorf("memory holds the block %s: %v", when, held)
+				}
+			}
+			expect(write, false, "at first")
+			expect(read, true, "after a read")
+			m.hold = true
+			expect(change, false, "after the change was sent")
+			expect(read, false, "after a read beside the change")
+			expect(func(v *Volume) { read(v); m.releaseHeld() }, false, "after a read that outlasts the change")
+			expect(read, true, "after a later read")
+		})
+	}
+}
+
+// TestChangingBlocks checks that a claim counts as a change in flight only once it has sent one. So
+// the cache still serves the edges of an unaligned write from its SSD.
+func TestChangingBlocks(t *testing.T) {
+	var ms marks
+	m := &mark{span: span{4, 6}, granted: func() {}}
+	for range 2 { // marks are reused
+		ms.claim(m)
+		if ms.changing(0, 10) {
+			t.Error("nothing was sent yet")
+		}
+		m.sent = true
+		if !ms.changing(5, 10) || ms.changing(0, 4) || ms.changing(6, 10) {
+			t.Error("only the blocks 4 and 5 are changing")
+		}
+		ms.release(m)
+		if ms.changing(0, 10) {
+			t.Error("the change was answered")
+		}
+	}
 }
 
 // TestNoReadIsOlderThanAnAnswer checks that concurrent readers, from memory and through the loop,

@@ -29,8 +29,17 @@ type piece struct {
 	done   func(error) // p.answered, bound once
 }
 
-// edge is a block of which a change covers only the bytes [lo, hi). The other bytes are read first,
-// while the change has its blocks claimed.
+func (p *piece) blocks() span {
+	from := uint64(p.chunk) * block.BlocksPerChunk
+	if p.kind == pieceMark {
+		return span{from, uint64(p.to) * block.BlocksPerChunk}
+	}
+	from += uint64(p.at)
+	return span{from, from + uint64(p.count)}
+}
+
+// edge is a partly covered block: the change writes only its bytes [lo, hi). The other bytes are read
+// first, while the change has its blocks claimed.
 type edge struct {
 	piece  int // index in change.pieces
 	at     int // offset of the block in the piece's buffer
@@ -112,8 +121,8 @@ func (c *change) prepareWrite(p []byte, off, size int64) {
 	}
 }
 
-// prepareBuf is prepareWrite for the bytes of b. If they are whole blocks of one piece, the change
-// keeps b instead of a copy.
+// prepareBuf is like prepareWrite, but takes a buffer. If b holds whole blocks within one piece, the
+// change keeps b instead of a copy.
 func (c *change) prepareBuf(b *payload.Buf, off, size int64) {
 	n := int64(b.Len())
 	if (off|n)&(block.Size-1) != 0 || off/MaxPieceBytes != (off+n-1)/MaxPieceBytes {
@@ -257,36 +266,25 @@ func (c *change) addZero(from, to int64) {
 
 // start runs on the loop.
 func (c *change) start() {
-	if err := c.v.refusal(c.off, c.n, true); err != nil {
+	if err := c.check(); err != nil {
 		c.fail(err)
-		return
-	}
-	if c.ctx.Err() != nil {
-		c.fail(canceled(c.ctx))
 		return
 	}
 	if c.zeros && c.n >= mergeBytes {
 		c.v.merger.admit(c)
 		return
 	}
-	c.claim()
+	c.v.claim(&c.mark)
 }
 
-func (c *change) claim() {
-	if !c.v.marks.claim(&c.mark) {
-		c.v.stats.waited.Add(1)
-	}
-}
+// check returns why c must not go on, or nil. It is repeated after every wait, since the volume may
+// have shrunk, its attachment may have ended, or the caller may have given up.
+func (c *change) check() error { return c.v.check(c.ctx, c.off, c.n, true) }
 
 // granted continues the change once its blocks are claimed.
 func (c *change) granted() {
 	c.held = true
-	err := c.v.refusal(c.off, c.n, true) // the volume may have shrunk, or its attachment ended, in the meantime
-	if err == nil && c.ctx.Err() != nil {
-		err = canceled(c.ctx)
-	}
-	if err != nil {
-		c.err = err
+	if c.err = c.check(); c.err != nil {
 		c.release()
 		return
 	}
@@ -304,8 +302,8 @@ func (c *change) granted() {
 
 func (c *change) readEdge(e *edge) {
 	p := &c.pieces[e.piece]
-	index := p.at + block.Index(e.at/block.Size)
-	c.v.backend.Read(c.ctx, p.chunk, index, 1, func(got []payload.Piece, err error) {
+	b := p.blocks().from + uint64(e.at/block.Size)
+	c.v.readBlocks(c.ctx, span{b, b + 1}, func(got []payload.Piece, err error) {
 		c.left--
 		if err != nil {
 			c.err = first(c.err, err)
@@ -350,26 +348,20 @@ func (c *change) send() {
 	c.left = 1 // keeps the change from ending before all pieces are sent
 	for i := range c.pieces {
 		p := &c.pieces[i]
+		s := p.blocks()
+		if s.from == s.to || p.kind == pieceWrite && p.buf == nil {
+			continue
+		}
+		c.left++
+		c.v.sending(&c.mark, s)
 		switch p.kind {
 		case pieceWrite:
-			if p.buf == nil {
-				continue
-			}
-			c.left++
 			buf := p.buf
 			p.buf = nil
 			c.v.backend.Write(c.ctx, p.chunk, p.at, buf, p.crcs, p.done)
 		case pieceZero:
-			if p.count == 0 {
-				continue
-			}
-			c.left++
 			c.v.backend.Zero(p.chunk, p.at, p.count, p.done)
 		case pieceMark:
-			if p.chunk == p.to {
-				continue
-			}
-			c.left++
 			c.v.backend.Mark(p.chunk, p.to, p.done)
 		}
 	}

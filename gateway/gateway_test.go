@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"firn.io/firn/internal/block"
@@ -36,23 +37,23 @@ func newShop(t *testing.T, after time.Duration) (*shop, *Gateway) {
 		Storage: Storage{Attach: s.attach, Find: s.find, List: s.list}})
 }
 
-func (s *shop) attach(ctx context.Context, id block.VolumeID) (Backend, error) {
+func (s *shop) attach(ctx context.Context, id block.VolumeID) (Backend, Cache, error) {
 	s.mu.Lock()
 	gate, err := s.gate, s.err
 	s.mu.Unlock()
 	select {
 	case <-gate:
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		return nil, nil, ctx.Err()
 	}
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	m := newMemory(s.t, s.loop, 1<<20)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.backends = append(s.backends, m)
-	return m, nil
+	return m, nil, nil
 }
 
 func (s *shop) find(ctx context.Context, name string) (block.Geometry, error) {
@@ -257,7 +258,9 @@ func TestDetachByForce(t *testing.T) {
 
 // TestReconnectWithoutMetadata checks that an open volume can still be found, by name and by UUID,
 // well before a client gives up waiting. A volume that is not open cannot.
-func TestReconnectWithoutMetadata(t *testing.T) {
+func TestReconnectWithoutMetadata(t *testing.T) { synctest.Test(t, reconnectWithoutMetadata) }
+
+func reconnectWithoutMetadata(t *testing.T) {
 	s, g := newShop(t, time.Hour)
 	h := open(t, g, "test")
 	for _, silent := range []bool{false, true} {

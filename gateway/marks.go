@@ -22,6 +22,7 @@ func spanOf(off, n int64) span {
 type mark struct {
 	span
 	granted func()
+	sent    bool // its holder has sent a change
 
 	// before is the number of claims that this one waits for. after lists the claims that wait for
 	// this one, oldest first.
@@ -31,13 +32,13 @@ type mark struct {
 
 // marks holds the claims on the blocks of a volume. Granted claims never overlap (W2). A claim also
 // waits for earlier claims that are still waiting, so claims are granted in order and none starves.
-// No cache serves or admits a claimed block.
+// This is the only record of changes in flight. The cache consults it through changing.
 //
-// Each block has a queue of claims, of which only the end is stored: last maps blocks to the newest
-// claim on them. A new claim waits for the claims that it finds there. Each of those has waited for
-// its predecessor on the same blocks. So when a claim is granted, no earlier one is left. A new
-// claim replaces the runs that it covers, adds one run and splits at most two. The cost of claim
-// and release therefore depends on the overlapping runs, not on the number of waiting claims.
+// Each block has a queue of claims, but only the tail is stored: last maps blocks to the newest claim
+// on them. A new claim waits for the claims that it finds there. Each of those has waited for its
+// predecessor on the same blocks. So when a claim is granted, no earlier one is left. A new claim
+// replaces the runs that it covers, adds one run and splits at most two. The cost of claim and release
+// therefore depends on the overlapping runs, not on the number of waiting claims.
 type marks struct {
 	// last is sorted and disjoint. Blocks outside all runs are not claimed.
 	last []run
@@ -56,8 +57,20 @@ func (ms *marks) search(b uint64) int {
 	return sort.Search(len(ms.last), func(i int) bool { return ms.last[i].to > b })
 }
 
-// claim requests m. If m can hold at once, claim calls m.granted and returns true.
+// changing reports whether a change of any of the blocks [from, to) may be in flight. Only the newest
+// claim is stored. If it is waiting, assume that the holder has sent a change.
+func (ms *marks) changing(from, to uint64) bool {
+	for i := ms.search(from); i < len(ms.last) && ms.last[i].from < to; i++ {
+		if m := ms.last[i].of; m.sent || m.before > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// claim requests m. If m can be granted at once, claim calls m.granted and returns true.
 func (ms *marks) claim(m *mark) bool {
+	m.sent = false
 	from := ms.search(m.from)
 	to := from
 	for ; to < len(ms.last) && ms.last[to].from < m.to; to++ {
@@ -90,7 +103,7 @@ func (ms *marks) claim(m *mark) bool {
 	return true
 }
 
-// release ends a claim that holds, and grants the claims that waited only for it.
+// release ends a granted claim, and grants the claims that waited only for it.
 func (ms *marks) release(m *mark) {
 	at := ms.search(m.from)
 	end := at

@@ -10,17 +10,16 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// mergeBytes is the minimum length of a change to zeros that may be merged with others.
+// mergeBytes is the minimum length of a zeroing change that may be merged with others.
 const mergeBytes = 64 << 20
 
-// mergeWait is how long the next batch waits after a batch of several changes, because the clients
-// that were just answered send more. Without the wait, every second batch would have only the first
-// of these changes.
+// mergeWait is the pause after a batch of several changes. It gives the clients that were just answered
+// time to send more. Without it, every second batch would contain only the first of their new requests.
 const mergeWait = time.Millisecond
 
-// merger combines large changes to zeros that arrive while others are in flight. A client that
-// discards a device sends thousands of requests one after the other. Those of the Linux kernel
-// cover 4 GiB less a block. Separately, each would become a range marker in every group.
+// merger combines large zeroing changes that arrive while others are in flight. A client that discards
+// a device sends thousands of requests one after the other. The Linux kernel's requests are each one
+// block short of 4 GiB. Separately, each would become a range marker in every group.
 //
 // One batch is in flight at a time. Changes that arrive meanwhile form the next batch, in which
 // neighbours become one change. Everything here runs on the loop.
@@ -43,7 +42,7 @@ func (m *merger) admit(c *change) {
 	}
 	m.left, m.several = 1, false
 	c.merged = true
-	c.claim()
+	m.v.claim(&c.mark)
 }
 
 // done is called when a change of the batch has ended.
@@ -78,13 +77,9 @@ func (m *merger) next() {
 	queue := m.queue
 	m.queue = nil // callers that are refused below may send more
 	for _, c := range queue {
-		err := c.v.refusal(c.off, c.n, true) // the volume may have shrunk, or its attachment ended, in the meantime
-		if err == nil && c.ctx.Err() != nil {
-			// This change has not claimed its blocks, so a later request may have written there
-			// since its caller gave up.
-			err = canceled(c.ctx)
-		}
-		if err != nil {
+		// A change whose caller gave up must not join the batch. It has not claimed its blocks, so a
+		// later request may have written there.
+		if err := c.check(); err != nil {
 			c.fail(err)
 			continue
 		}
@@ -119,7 +114,7 @@ func (m *merger) start(run []*change, end int64) {
 		c.finish = func() {
 			for _, each := range run {
 				if errors.Is(c.err, block.OutOfRange) { // the volume has shrunk: try each change separately
-					each.claim()
+					m.v.claim(&each.mark)
 					continue
 				}
 				each.fail(c.err)
@@ -127,5 +122,5 @@ func (m *merger) start(run []*change, end int64) {
 		}
 	}
 	c.merged = true
-	c.claim()
+	m.v.claim(&c.mark)
 }

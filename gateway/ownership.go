@@ -17,16 +17,16 @@ import (
 const (
 	// DetachAfter is how long a volume stays attached after its last client has left (F6).
 	DetachAfter = 5 * time.Second
-	// yieldTime is how long a gateway does not attach a volume again after it has given the volume
-	// up by force or by order. The clients that were cut off reconnect at once. Without the pause,
-	// they would take the volume back before the clients for which it was moved.
+	// yieldTime is how long a gateway refuses to reattach a volume after a Forced or Ordered release.
+	// The clients that were cut off reconnect at once. Without the pause, they would take the volume
+	// back before the clients for which it was moved.
 	yieldTime = 5 * time.Second
-	// askTime is how long only the question to the gateway that has the volume is pending, for a
-	// client that has moved. Then the volume is also attached, in case that gateway does not
-	// answer: the client has other gateways to try.
+	// askTime applies to a client that has moved here. It is how long this gateway waits for the owner
+	// to answer a release request before it tries to attach the volume anyway. The wait is short
+	// because the client has other gateways to try.
 	askTime = 500 * time.Millisecond
-	// deferTime is how long a patient use leaves a volume alone that has become free, so that
-	// whoever has asked for it gets it.
+	// deferTime is how long a patient use waits before it attaches a volume that has become free, so
+	// that the gateway that asked for the release gets the volume first.
 	deferTime = 200 * time.Millisecond
 	// attachRetry is the pause after a failed attach for a patient use.
 	attachRetry = time.Second
@@ -48,7 +48,7 @@ const (
 	Leaving
 )
 
-// Cause is why a volume should be released. It decides which clients give way.
+// Cause is why a volume should be released. It decides which clients are disconnected.
 type Cause uint8
 
 const (
@@ -57,8 +57,8 @@ const (
 	// Moved releases it because the client of Release.Session is at another gateway now. That
 	// client's connections end; any other client keeps the volume.
 	Moved
-	// Ordered releases it because a host wants to use it at another gateway. Clients give way that
-	// can go on there (Use.Movable); any other client keeps the volume.
+	// Ordered releases it because a host wants to use it at another gateway. Clients that can continue
+	// there (Use.Movable) are disconnected; any other client keeps the volume.
 	Ordered
 	// Forced releases it from all clients.
 	Forced
@@ -90,20 +90,19 @@ const (
 	Busy
 )
 
-// Surroundings are what an Ownership knows and needs of the world. All methods are called on the
+// Surroundings is an Ownership's interface to the rest of the system. All methods are called on the
 // volume's loop. Each done callback is called there exactly once, after the method has returned.
 type Surroundings interface {
 	// Owner returns the other gateway that has the volume, or "". It may be out of date.
 	Owner() string
-	// Ask asks another gateway to release the volume, as Release does. An error of kind Denied
-	// refuses the client that the question was asked for; any other one means that there is no
-	// answer.
+	// Ask asks another gateway to release the volume, as Release does. An error of kind Denied means that the
+	// client on whose behalf it asked must be refused. Any other error means that the gateway did not answer.
 	Ask(ctx context.Context, gateway string, r Release, done func(a Answer, clients int, err error))
-	// Attach fences the volume for this gateway (F1).
-	Attach(done func(Backend, error))
-	// End makes the clients leave that give way to r. done is called when they have left, which is
-	// when their operations in flight have ended, or after a time limit. For Moved, an error of
-	// kind Denied means that the client has a newer connection here.
+	// Attach fences the volume for this gateway (F1). The Cache may be nil.
+	Attach(done func(Backend, Cache, error))
+	// End disconnects the clients that r applies to. done is called when their operations in flight
+	// have ended, or after a time limit. For Moved, an error of kind Denied means that the client has a
+	// newer connection here.
 	End(r Release, done func(error))
 }
 
@@ -112,14 +111,13 @@ type Surroundings interface {
 //
 //	Away -> Asking -> Attaching -> Here -> Leaving -> Away
 //
-// A volume is attached when a client enters, once even if several enter together. It is released
-// some time after the last client has left, or when another gateway asks for it. Safety does not
-// depend on that question: the Fence of the next attachment refuses whatever an earlier one still
-// sends (F1).
+// A volume is attached when a client enters, and only once if several enter together. It is released
+// some time after the last client has left, or when another gateway asks for it. Safety does not depend
+// on such requests: after the next attachment's Fence, the groups refuse anything that an earlier
+// attachment still sends (F1).
 type Ownership struct {
 	loop   loop.Loop
 	around Surroundings
-	limits Limits
 	linger time.Duration
 	log    *slog.Logger
 
@@ -128,13 +126,13 @@ type Ownership struct {
 	volume   *Volume
 	idle     loop.Timer // runs while the volume is here without clients
 	retry    loop.Timer // next attempt to attach the volume for patient uses
-	shut     int        // releases under way that nobody may enter before
+	shut     int        // releases in progress; new uses wait until there are none
 	waiting  []func()   // releases to be answered when the volume has left
 	deferred []func()   // releases that wait for the end of an attach
 	closed   bool
 	refused  string        // the logged reason why the last attach failed
 	yields   clock.Instant // until then, the volume is not attached here again
-	name     string        // of the volume, as far as known
+	name     string        // the volume's name, if known
 
 	// shown is a copy for other goroutines.
 	shown atomic.Pointer[shown]
@@ -147,8 +145,7 @@ type shown struct {
 	yields  clock.Instant
 }
 
-// yieldsFor returns for how long after now the volume is not attached here. Any goroutine may call
-// it.
+// yieldsFor returns how much longer this gateway refuses to attach the volume. Any goroutine may call it.
 func (o *Ownership) yieldsFor(now clock.Instant) time.Duration {
 	if s := o.shown.Load(); s.yields != 0 {
 		return max(0, s.yields.Sub(now))
@@ -160,7 +157,7 @@ func (o *Ownership) yieldsFor(now clock.Instant) time.Duration {
 type Use struct {
 	// Volume is the volume's name, for the log.
 	Volume string
-	// Want is what another gateway that has the volume is asked. With Idle it is not asked.
+	// Want is the request to send to the gateway that has the volume. If its cause is Idle, none is sent.
 	Want Release
 	// Movable means that the client can go on at another gateway.
 	Movable bool
@@ -170,20 +167,18 @@ type Use struct {
 	Patient bool
 	// Ready is called once, unless the use leaves before that.
 	Ready func(*Volume, error)
-	// Lost, if set, is called when the volume is gone before the use has left. The use has ended
-	// then.
+	// Lost, if set, is called when the volume is gone before the use has left. That ends the use.
 	Lost func(error)
 
 	granted bool
 	asked   string             // the gateway that Want was sent to
-	giveUp  context.CancelFunc // ends the question
+	giveUp  context.CancelFunc // cancels that request
 }
 
 // OwnershipOptions configures an Ownership.
 type OwnershipOptions struct {
 	Loop   loop.Loop
 	Around Surroundings
-	Limits Limits
 	// DetachAfter defaults to the constant of that name.
 	DetachAfter time.Duration
 	Log         *slog.Logger
@@ -197,7 +192,7 @@ func NewOwnership(opt OwnershipOptions) *Ownership {
 	if opt.Log == nil {
 		opt.Log = slog.New(slog.DiscardHandler)
 	}
-	o := &Ownership{loop: opt.Loop, around: opt.Around, limits: opt.Limits, linger: opt.DetachAfter, log: opt.Log}
+	o := &Ownership{loop: opt.Loop, around: opt.Around, linger: opt.DetachAfter, log: opt.Log}
 	o.show()
 	return o
 }
@@ -205,6 +200,8 @@ func NewOwnership(opt OwnershipOptions) *Ownership {
 // State returns where the volume is.
 func (o *Ownership) State() State { return o.state }
 
+// show publishes the state. It must come before an answer: a caller that was told that it has the volume,
+// or that the volume is free, may look at once.
 func (o *Ownership) show() {
 	s := &shown{clients: o.clients(), yields: o.yields}
 	if o.state == Here || o.state == Leaving {
@@ -236,14 +233,14 @@ func (o *Ownership) Enter(u *Use) {
 	o.show()
 }
 
-// admit brings a use that waits as far as possible.
+// admit grants or refuses a waiting use, or starts to get the volume for it.
 func (o *Ownership) admit(u *Use) {
 	switch {
 	case o.closed:
 		o.refuse(u, block.Errorf(block.Unavailable, "this gateway is stopping"))
 	case o.state == Here && o.shut == 0:
 		o.grant(u)
-	case o.state == Here || o.state == Leaving: // left admits it
+	case o.state == Here || o.state == Leaving: // o.left or o.open will admit it
 	default:
 		o.seek(u)
 	}
@@ -256,6 +253,7 @@ func (o *Ownership) grant(u *Use) {
 	}
 	o.quit(u)
 	u.granted = true
+	o.show()
 	u.Ready(o.volume, nil)
 }
 
@@ -268,6 +266,7 @@ func (o *Ownership) refuse(u *Use, err error) {
 	if o.state == Asking && o.clients() == 0 {
 		o.state = Away
 	}
+	o.show()
 	u.Ready(nil, err)
 }
 
@@ -282,7 +281,7 @@ func (o *Ownership) drop(u *Use) bool {
 	return true
 }
 
-// quit ends the question that was asked for a use.
+// quit cancels the release request that was sent on behalf of a use.
 func (o *Ownership) quit(u *Use) {
 	if u.giveUp != nil {
 		u.giveUp()
@@ -348,8 +347,8 @@ func (o *Ownership) seek(u *Use) {
 			o.name, int(left/time.Second)+1))
 		return
 	}
-	// A gateway whose last client has just left keeps the volume for a client that reconnects. So
-	// it is not asked for the sake of any other client.
+	// A gateway whose last client has just left keeps the volume for a client that reconnects. So a use
+	// with cause Idle does not ask it to release the volume.
 	other := o.around.Owner()
 	if other == "" || u.Want.Cause == Idle {
 		o.attach()
@@ -382,9 +381,9 @@ func (o *Ownership) seek(u *Use) {
 	})
 }
 
-// answered takes the answer to the question that was asked for u. If clients keep the volume, the
-// attach still waits a while for them, as their connections may just be ending. Only a host that
-// gave an order gets its answer at once.
+// answered handles the answer to the release request that was sent for u. If the other gateway's
+// clients keep the volume, the attach still starts and waits a while, since their connections may be
+// about to close. Only an Ordered request fails at once.
 func (o *Ownership) answered(u *Use, a Answer, clients int, err error) {
 	switch {
 	case errors.Is(err, block.Denied):
@@ -419,13 +418,13 @@ func (o *Ownership) attach() {
 		return
 	}
 	o.state = Attaching
-	o.around.Attach(func(b Backend, err error) {
-		o.attached(b, err)
+	o.around.Attach(func(b Backend, c Cache, err error) {
+		o.attached(b, c, err)
 		o.show()
 	})
 }
 
-func (o *Ownership) attached(b Backend, err error) {
+func (o *Ownership) attached(b Backend, c Cache, err error) {
 	deferred := o.deferred
 	o.deferred = nil
 	if err != nil {
@@ -440,7 +439,7 @@ func (o *Ownership) attached(b Backend, err error) {
 	} else {
 		o.refused, o.state = "", Here
 		var v *Volume
-		v = NewVolume(o.loop, b, o.limits, func(err error) { o.lost(v, err) })
+		v = NewVolume(o.loop, b, c, func(err error) { o.lost(v, err) })
 		o.volume = v
 	}
 	for _, f := range deferred {
@@ -449,7 +448,7 @@ func (o *Ownership) attached(b Backend, err error) {
 	o.open()
 }
 
-// open grants the volume to those that wait for it, if it is here.
+// open grants the volume to the waiting uses, if it is attached here.
 func (o *Ownership) open() {
 	for _, u := range slices.Clone(o.uses) {
 		if o.state == Here && o.shut == 0 && !u.granted {
@@ -478,6 +477,7 @@ func (o *Ownership) left(err error) {
 		o.idle = nil
 	}
 	o.state, o.volume = Away, nil
+	o.show()
 	for _, u := range slices.Clone(o.uses) {
 		if u.granted && o.drop(u) && u.Lost != nil {
 			u.Lost(err)
@@ -497,8 +497,8 @@ func (o *Ownership) left(err error) {
 	o.show()
 }
 
-// Release gives up the volume if the clients that r does not move allow it. With an answer of Free,
-// nothing here uses the volume any more, not even from the cache, and another gateway can attach
+// Release gives up the volume, unless it has clients that r does not disconnect. With an answer of
+// Free, nothing here uses the volume any more, not even from the cache, and another gateway can attach
 // it. Kind Denied: the client that r moves has a newer connection here.
 func (o *Ownership) Release(r Release, done func(a Answer, clients int, err error)) {
 	defer o.show()
@@ -529,6 +529,7 @@ func (o *Ownership) Release(r Release, done func(a Answer, clients int, err erro
 	case o.state == Attaching, !o.mayEnd(r):
 		if r.Cause == Ordered {
 			o.yields = 0
+			o.show()
 		}
 		done(Busy, o.clients(), nil)
 	case o.clients() == 0:

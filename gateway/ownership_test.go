@@ -139,20 +139,20 @@ func (v *rival) release(q Release, done func(Answer, int, error)) {
 	})
 }
 
-func (v *rival) Attach(done func(Backend, error)) {
+func (v *rival) Attach(done func(Backend, Cache, error)) {
 	began := v.loop.Now()
 	var try func()
 	try = func() {
 		switch r := v.r; {
 		case r.Rand().IntN(20) == 0:
-			done(nil, block.Errorf(block.Unavailable, "no majority"))
+			done(nil, nil, block.Errorf(block.Unavailable, "no majority"))
 		case r.owner == nil:
 			r.setOwner(v)
 			v.backend = &fragile{newMemory(r.t, v.loop, 1<<20), v}
 			v.backend.rand = r.Rand()
-			done(v.backend, nil)
+			done(v.backend, nil, nil)
 		case v.loop.Now().Sub(began) > 4*time.Second:
-			done(nil, block.Errorf(block.Busy, "gateway %s has it", r.owner.name))
+			done(nil, nil, block.Errorf(block.Busy, "gateway %s has it", r.owner.name))
 		default:
 			v.loop.After(300*time.Millisecond, try)
 		}

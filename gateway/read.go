@@ -21,7 +21,7 @@ type read struct {
 	finish func() // called once, on the loop; err is set
 }
 
-// readPart is the answer to one call to the Backend.
+// readPart is the answer to one call of readBlocks.
 type readPart struct {
 	read   *read
 	pieces []payload.Piece
@@ -55,11 +55,11 @@ func (r *read) start() {
 		return
 	}
 	end := r.off + int64(r.n)
-	from := r.off &^ (block.Size - 1)
+	from := r.off
 	r.left = len(r.parts)
 	for i := range r.parts {
-		to := min((from/MaxPieceBytes+1)*MaxPieceBytes, (end+block.Size-1)&^(block.Size-1))
-		r.v.backend.Read(r.ctx, block.ChunkAt(from), block.IndexAt(from), int((to-from)/block.Size), r.parts[i].done)
+		to := min((from/MaxPieceBytes+1)*MaxPieceBytes, end)
+		r.v.readBlocks(r.ctx, spanOf(from, to-from), r.parts[i].done)
 		from = to
 	}
 }
@@ -159,8 +159,8 @@ func (m *mapping) start() {
 	})
 }
 
-// take adds the extents from m.off on. got begins at offset at, which is at most m.off. When max is
-// reached, the last extent is still completed, up to the next state or the end of the answer.
+// take adds the extents from m.off on. got begins at offset at, which is at most m.off. Once there are
+// max extents, take still extends the last one, until the state changes or the answer ends.
 func (m *mapping) take(got []block.Extent, at int64) {
 	for _, e := range got {
 		end := at + e.Bytes

@@ -11,45 +11,42 @@ import (
 type rewrite struct {
 	v    *Volume
 	ctx  context.Context
-	span span
 	mark mark
 	left int
 	err  error
 	done func(error)
 }
 
-// RewriteAsync writes what [off, off+n) holds once more, so that a clone no longer needs its parent for
-// it. Blocks that read as zeros stay as they are. The range must not cross a multiple of
-// MaxPieceBytes. Call it on the loop; done is called there too.
+// RewriteAsync reads [off, off+n) and writes the same data back, so that a clone no longer needs its
+// parent for that range. Blocks that read as zeros stay as they are. The range must not cross a
+// multiple of MaxPieceBytes. Call it on the loop; done is called there too.
 func (v *Volume) RewriteAsync(ctx context.Context, off, n int64, done func(error)) {
 	if !v.ready(ctx, off, n, true, done) {
 		return
 	}
-	r := &rewrite{v: v, ctx: ctx, span: spanOf(off, n), done: done}
-	r.mark.span, r.mark.granted = r.span, r.read
-	if !v.marks.claim(&r.mark) {
-		v.stats.waited.Add(1)
-	}
+	r := &rewrite{v: v, ctx: ctx, done: done}
+	r.mark.span, r.mark.granted = spanOf(off, n), r.read
+	v.claim(&r.mark)
 }
 
 func (r *rewrite) read() {
-	at := int64(r.span.from) * block.Size
-	r.v.backend.Read(r.ctx, block.ChunkAt(at), block.IndexAt(at), int(r.span.to-r.span.from),
-		func(got []payload.Piece, err error) {
-			r.left, r.err = 1, err // the first one keeps r from ending before all writes have begun
-			for _, g := range got {
-				if g.Buf != nil {
-					r.write(at, payload.Copy(g.Data()))
-					g.Buf.Release()
-				}
-				at += int64(g.Bytes)
+	r.v.readBlocks(r.ctx, r.mark.span, func(got []payload.Piece, err error) {
+		r.left, r.err = 1, err // the extra count keeps r from ending before all writes have begun
+		at := int64(r.mark.from) * block.Size
+		for _, g := range got {
+			if g.Buf != nil {
+				r.write(at, payload.Copy(g.Data()))
+				g.Buf.Release()
 			}
-			r.ended(nil)
-		})
+			at += int64(g.Bytes)
+		}
+		r.ended(nil)
+	})
 }
 
 func (r *rewrite) write(at int64, p *payload.Buf) {
 	r.left++
+	r.v.sending(&r.mark, spanOf(at, int64(p.Len())))
 	r.v.backend.Write(r.ctx, block.ChunkAt(at), block.IndexAt(at), p, block.AppendCRCs(nil, p.Bytes()), r.ended)
 }
 

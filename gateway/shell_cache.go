@@ -6,47 +6,21 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// cachedBackend is a Backend with a cache. Its methods, except ReadMemory and Hits, must be called
-// on the loop.
-type cachedBackend interface {
-	// ReadMemory is that of block.Device. The caller has checked the bounds.
-	ReadMemory(off int64, n int) (block.Lent, bool)
-	// Prefetch reads the n bytes at off into the cache, as far as there is room.
-	Prefetch(ctx context.Context, off, n int64, done func(error))
-	// Forget drops everything that the cache holds of the volume.
-	Forget()
-	// Hits returns how many calls of Read were answered from memory, and how many from an SSD.
-	Hits() (memory, ssd uint64)
-}
-
-// prefetchBytes is what a Prefetch takes from the budget, since it reads piece by piece.
+// prefetchBytes is the most budget that a Prefetch takes. It is small because a Prefetch reads piece by
+// piece.
 const prefetchBytes = 128 << 10
 
 // Prefetch implements block.Device. Without a cache it does nothing.
 func (v *Volume) Prefetch(ctx context.Context, off, n int64) error {
-	if err := v.refusal(off, n, false); err != nil || n == 0 {
+	if err := v.refusal(off, n, false); err != nil || n == 0 || v.cache == nil {
 		return err
-	}
-	c, ok := v.backend.(cachedBackend)
-	if !ok {
-		return nil
 	}
 	weight, err := v.enter(ctx, off, min(n, prefetchBytes), false)
 	if err != nil {
 		return err
 	}
 	defer v.budget.Release(weight)
-	w := waiter{woken: make(chan struct{}, 1)}
-	v.loop.Post(func() {
-		c.Prefetch(ctx, off, n, func(e error) {
-			err = e
-			w.answer()
-		})
-	})
-	if !w.wait(ctx) {
-		return canceled(ctx)
-	}
-	return err
+	return v.call(ctx, func(done func(error)) { v.cache.Prefetch(ctx, off, n, done) })
 }
 
 // Forget drops the cached data of the volume with that id, or of all volumes attached here if id is
@@ -59,15 +33,14 @@ func (g *Gateway) Forget(ctx context.Context, id block.VolumeID) (volumes int, e
 		}
 	}
 	for _, v := range found {
-		w := waiter{woken: make(chan struct{}, 1)}
-		v.loop.Post(func() {
-			if c, ok := v.backend.(cachedBackend); ok {
-				c.Forget()
+		err := v.call(ctx, func(done func(error)) {
+			if v.cache != nil {
+				v.cache.Forget()
 			}
-			w.answer()
+			done(nil)
 		})
-		if !w.wait(ctx) {
-			return 0, canceled(ctx)
+		if err != nil {
+			return 0, err
 		}
 	}
 	return len(found), nil

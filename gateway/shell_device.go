@@ -13,8 +13,8 @@ import (
 
 var _ block.Device = (*Volume)(nil)
 
-// waiter lets a caller wait for an operation on the loop. If the operation is answered first, the
-// caller owns it again. If the caller gives up first, the loop keeps it and still finishes it.
+// waiter lets a caller wait for an operation on the loop. If the operation is answered first, the caller owns
+// the operation again. If the caller gives up first, the loop keeps it and still finishes it.
 type waiter struct {
 	state atomic.Int32
 	woken chan struct{} // has capacity 1
@@ -49,12 +49,24 @@ func (w *waiter) wait(ctx context.Context) bool {
 	return true
 }
 
+// call starts an operation on the loop, and waits for its result or for the end of ctx.
+func (v *Volume) call(ctx context.Context, start func(done func(error))) error {
+	result := make(chan error, 1)
+	v.loop.Post(func() { start(func(err error) { result <- err }) })
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+		return canceled(ctx)
+	}
+}
+
 // pending is a change with a waiting caller.
 type pending struct {
 	change
 	waiter
 	weight  int64
-	parted  bool   // set on the loop by the first of ended and left, once the caller has given up
+	parted  bool   // the caller has given up, and one of ended and left has run; used on the loop
 	startFn func() // bound once, so that posting does not allocate
 	endFn   func()
 	leftFn  func()
@@ -80,9 +92,9 @@ func (p *pending) ended() {
 const shedBytes = 1 << 10
 
 // left runs on the loop when the caller has given up. The data are no longer needed: the Backend
-// releases what was sent (Backend.Write), and a change that still waits for its blocks will not be
-// sent. Without this, a client that keeps giving up and repeating unanswered writes would use up
-// the budget.
+// releases the buffers that were sent (Backend.Write), and a change that still waits for its blocks
+// will not be sent. Without this, a client that keeps giving up and repeating unanswered writes would
+// use up the budget.
 func (p *pending) left() {
 	if !p.parted {
 		if !p.held {
@@ -95,7 +107,7 @@ func (p *pending) left() {
 	p.part()
 }
 
-// part reuses p once neither the caller nor the core needs it.
+// part recycles p once neither the caller nor the core needs it.
 func (p *pending) part() {
 	if p.parted {
 		p.recycle()
@@ -115,14 +127,8 @@ func (p *pending) recycle() {
 // enter checks an operation before it is posted, and takes its share of the budget. It counts whole
 // blocks, since memory holds whole blocks.
 func (v *Volume) enter(ctx context.Context, off, n int64, change bool) (weight int64, err error) {
-	if err := v.refusal(off, n, change); err != nil {
+	if err := v.check(ctx, off, n, change); err != nil || n == 0 {
 		return 0, err
-	}
-	if ctx.Err() != nil {
-		return 0, canceled(ctx)
-	}
-	if n == 0 {
-		return 0, nil
 	}
 	blocks := spanOf(off, n)
 	weight = min(int64(blocks.to-blocks.from)*block.Size, v.budgetBytes)
@@ -198,13 +204,7 @@ func (v *Volume) WriteZeroes(ctx context.Context, off, n int64, _ block.Flags) e
 // nothing to wait for.
 func (v *Volume) Flush(ctx context.Context) error {
 	v.stats.flushes.Add(1)
-	if err := v.refusal(0, 0, false); err != nil {
-		return err
-	}
-	if ctx.Err() != nil {
-		return canceled(ctx)
-	}
-	return nil
+	return v.check(ctx, 0, 0, false)
 }
 
 // pendingRead is a read whose caller waits for it.
@@ -212,7 +212,7 @@ type pendingRead struct {
 	read
 	waiter
 	weight  int64
-	budget  *semaphore.Weighted // that weight is a share of
+	budget  *semaphore.Weighted // the budget that weight was taken from
 	timer   *time.Timer
 	startFn func()
 	endFn   func()
@@ -225,7 +225,7 @@ func newPendingRead(v *Volume) *pendingRead {
 	return p
 }
 
-// wait is waiter.wait. If the read turns out to be slow, wait moves its share of the budget.
+// wait is like waiter.wait, but moves the read's weight to the slow budget after slowAfter.
 func (p *pendingRead) wait(ctx context.Context) bool {
 	p.timer.Reset(p.v.slowAfter)
 	defer p.timer.Stop()
@@ -282,11 +282,10 @@ func (v *Volume) ReadAt(ctx context.Context, p []byte, off int64) error {
 
 // ReadMemory implements block.Device. It finds nothing without a cache.
 func (v *Volume) ReadMemory(off int64, n int) (block.Lent, bool) {
-	m, ok := v.backend.(cachedBackend)
-	if !ok || v.refusal(off, int64(n), false) != nil {
+	if v.cache == nil || v.refusal(off, int64(n), false) != nil {
 		return nil, false
 	}
-	l, ok := m.ReadMemory(off, n)
+	l, ok := v.cache.ReadMemory(off, n)
 	if ok {
 		v.stats.reads.Add(1)
 		v.stats.lent.Add(1)
@@ -301,41 +300,28 @@ func (v *Volume) Settle(ctx context.Context, off, n int64) error {
 	if err := v.refusal(off, n, false); err != nil || n == 0 {
 		return err
 	}
-	w := waiter{woken: make(chan struct{}, 1)}
-	m := &mark{span: spanOf(off, n)}
-	m.granted = func() {
-		v.marks.release(m)
-		w.answer()
-	}
-	v.loop.Post(func() {
-		if !v.marks.claim(m) {
-			v.stats.waited.Add(1)
+	return v.call(ctx, func(done func(error)) {
+		m := &mark{span: spanOf(off, n)}
+		m.granted = func() {
+			v.marks.release(m)
+			done(nil)
 		}
+		v.claim(m)
 	})
-	if !w.wait(ctx) {
-		return canceled(ctx)
-	}
-	return nil
 }
 
-// Rewrite is RewriteAsync for a caller that waits.
+// Rewrite is the blocking form of RewriteAsync.
 func (v *Volume) Rewrite(ctx context.Context, off, n int64) error {
 	weight, err := v.enter(ctx, off, n, true)
 	if err != nil || n == 0 {
 		return err
 	}
-	w := waiter{woken: make(chan struct{}, 1)}
-	v.loop.Post(func() {
-		v.RewriteAsync(ctx, off, n, func(e error) {
-			err = e
+	return v.call(ctx, func(done func(error)) {
+		v.RewriteAsync(ctx, off, n, func(err error) {
 			v.budget.Release(weight)
-			w.answer()
+			done(err)
 		})
 	})
-	if !w.wait(ctx) {
-		return canceled(ctx)
-	}
-	return err
 }
 
 // Extents implements block.Device.

@@ -17,8 +17,8 @@ import (
 // Storage is what a Gateway needs from the cluster. All functions may block, and may be called
 // concurrently.
 type Storage struct {
-	// Attach fences the volume for this gateway (F1).
-	Attach func(ctx context.Context, id block.VolumeID) (Backend, error)
+	// Attach fences the volume for this gateway (F1). The Cache may be nil.
+	Attach func(ctx context.Context, id block.VolumeID) (Backend, Cache, error)
 	// Find returns the geometry of the volume with that name or, if there is none, with that UUID.
 	// The volume need not be attached.
 	Find func(ctx context.Context, name string) (block.Geometry, error)
@@ -30,14 +30,14 @@ type Storage struct {
 }
 
 // Others connects a Gateway with the other gateways, and with the frontends that it serves itself.
-// Release and End may block, and may be called concurrently.
+// Its methods may be called concurrently. Release and End may block.
 type Others interface {
-	// Owner returns the other gateway that has a volume, or "". It may be out of date, and must
-	// then be followed by a call of Gateway.OwnerChanged. It is called on the volume's loop.
+	// Owner returns the other gateway that has a volume, or "". The result may be out of date; if so, a
+	// call of Gateway.OwnerChanged must follow.
 	Owner(id block.VolumeID) string
 	// Release asks another gateway to release a volume, as Surroundings.Ask does.
 	Release(ctx context.Context, gateway string, id block.VolumeID, r Release) (a Answer, clients int, err error)
-	// End makes the clients leave that give way to r, as Surroundings.End does.
+	// End disconnects the clients that r applies to, as Surroundings.End does.
 	End(ctx context.Context, id block.VolumeID, r Release) error
 }
 
@@ -47,21 +47,22 @@ type Options struct {
 	Storage Storage
 	// Others may be nil. Then there are no other gateways, and clients are not told to leave.
 	Others Others
-	Limits Limits
 	// DetachAfter defaults to the constant of that name.
 	DetachAfter time.Duration
 	Log         *slog.Logger
 }
 
-// Gateway holds the volumes that are open here. An Ownership for each volume decides whether and
-// when it is attached. A client that reconnects soon after the last one has left finds its blocks
-// still claimed by its changes in flight (F6, W4).
+// Gateway holds the volumes that are open here. An Ownership for each volume decides whether and when
+// it is attached. A volume stays attached for a while after its last client has left. So if that client
+// reconnects, its earlier changes in flight still hold their claims (F6, W4).
 type Gateway struct {
 	opt Options
 
 	mu     sync.Mutex
 	known  map[block.VolumeID]*Ownership // every volume that was ever used here
 	closed bool
+	// follower is the function passed to FollowOwners, or nil.
+	follower func(block.VolumeID)
 }
 
 // New returns a Gateway without open volumes.
@@ -85,7 +86,7 @@ func (g *Gateway) ownership(id block.VolumeID) *Ownership {
 	o := g.known[id]
 	if o == nil {
 		l := g.opt.Storage.Loop(id)
-		o = NewOwnership(OwnershipOptions{Loop: l, Around: surroundings{g, id, l}, Limits: g.opt.Limits,
+		o = NewOwnership(OwnershipOptions{Loop: l, Around: surroundings{g, id, l},
 			DetachAfter: g.opt.DetachAfter, Log: g.opt.Log})
 		g.known[id] = o
 	}
@@ -101,12 +102,7 @@ type surroundings struct {
 }
 
 // Owner implements Surroundings.
-func (s surroundings) Owner() string {
-	if s.g.opt.Others == nil {
-		return ""
-	}
-	return s.g.opt.Others.Owner(s.id)
-}
+func (s surroundings) Owner() string { return s.g.Owner(s.id) }
 
 // Ask implements Surroundings.
 func (s surroundings) Ask(ctx context.Context, gateway string, r Release, done func(Answer, int, error)) {
@@ -121,12 +117,12 @@ func (s surroundings) Ask(ctx context.Context, gateway string, r Release, done f
 const attachTime = 30 * time.Second
 
 // Attach implements Surroundings.
-func (s surroundings) Attach(done func(Backend, error)) {
+func (s surroundings) Attach(done func(Backend, Cache, error)) {
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), attachTime)
 		defer cancel()
-		b, err := s.g.opt.Storage.Attach(ctx, s.id)
-		s.loop.Post(func() { done(b, err) })
+		b, c, err := s.g.opt.Storage.Attach(ctx, s.id)
+		s.loop.Post(func() { done(b, c, err) })
 	}()
 }
 
@@ -147,18 +143,37 @@ func (s surroundings) End(r Release, done func(error)) {
 	}()
 }
 
+// Owner returns the other gateway that has a volume, or "" if this one or none has it. It may be
+// out of date.
+func (g *Gateway) Owner(id block.VolumeID) string {
+	if g.opt.Others == nil {
+		return ""
+	}
+	return g.opt.Others.Owner(id)
+}
+
+// FollowOwners makes the gateway call changed on a volume's loop when Owner may have changed. It
+// supports one caller.
+func (g *Gateway) FollowOwners(changed func(block.VolumeID)) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.follower = changed
+}
+
 // OwnerChanged is called on a volume's loop when Others.Owner may have changed.
 func (g *Gateway) OwnerChanged(id block.VolumeID) {
 	g.mu.Lock()
-	o := g.known[id]
+	o, follower := g.known[id], g.follower
 	g.mu.Unlock()
+	if follower != nil {
+		follower(id)
+	}
 	if o != nil {
 		o.OwnerChanged()
 	}
 }
 
-// Yields returns for how much longer the gateway does not attach a volume, because it was taken
-// from here a moment ago.
+// Yields returns how much longer the gateway refuses to attach a volume that was just taken from it.
 func (g *Gateway) Yields(id block.VolumeID) time.Duration {
 	g.mu.Lock()
 	o := g.known[id]
@@ -183,8 +198,8 @@ func (g *Gateway) List(ctx context.Context) ([]block.Geometry, error) {
 	return g.opt.Storage.List(ctx)
 }
 
-// findTime is how long Find waits for the catalog if the volume is already open here. It is well
-// below what a client waits for the answer to INFO.
+// findTime is how long Find waits for the catalog if the volume is already open here. It is well below
+// a client's time-out for NBD's INFO option.
 const findTime = 300 * time.Millisecond
 
 // Find returns the geometry of the volume that Open would attach. It looks for the name first, then
@@ -223,8 +238,8 @@ func (g *Gateway) Open(ctx context.Context, name string) (*Handle, error) {
 	return g.OpenFor(ctx, name, Use{})
 }
 
-// OpenFor is Open for a client that says more about itself: u.Want, Movable and Lost. Kind Denied:
-// the client has a newer connection at another gateway.
+// OpenFor is like Open, but also takes the client's u.Want, u.Movable and u.Lost. Kind Denied: the
+// client has a newer connection at another gateway.
 func (g *Gateway) OpenFor(ctx context.Context, name string, u Use) (*Handle, error) {
 	geometry, err := g.Find(ctx, name)
 	if err != nil {
@@ -234,7 +249,7 @@ func (g *Gateway) OpenFor(ctx context.Context, name string, u Use) (*Handle, err
 	return g.Enter(ctx, geometry.ID, u)
 }
 
-// Enter is OpenFor for a volume that the caller has found before. u.Volume is its name.
+// Enter is like OpenFor, for a volume that the caller has already looked up. u.Volume is its name.
 func (g *Gateway) Enter(ctx context.Context, id block.VolumeID, u Use) (*Handle, error) {
 	o := g.ownership(id)
 	if o == nil {
@@ -284,8 +299,8 @@ func (g *Gateway) owned() []*Ownership {
 	return slices.Collect(maps.Values(g.known))
 }
 
-// Release gives up a volume if the clients that r does not move allow it (see Ownership.Release).
-// If the answer is Busy, clients is the number of those that keep the volume.
+// Release gives up a volume, unless it has clients that r does not disconnect (see Ownership.Release).
+// If the answer is Busy, clients is the number of clients that keep the volume.
 func (g *Gateway) Release(ctx context.Context, id block.VolumeID, r Release) (a Answer, clients int, err error) {
 	g.mu.Lock()
 	o := g.known[id]

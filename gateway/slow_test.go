@@ -36,7 +36,8 @@ func TestSlowReadsHoldUpNoOthers(t *testing.T) {
 	b := &away{memory: newMemory(t, l, 2*block.ChunkBytes)}
 	var v *Volume
 	l.Call(func() {
-		v = NewVolume(l, b, Limits{BytesInFlight: reads * block.Size}, nil)
+		v = NewVolume(l, b, nil, nil)
+		v.setBudget(reads * block.Size)
 		v.slowAfter = time.Millisecond
 	})
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)

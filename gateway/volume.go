@@ -18,12 +18,14 @@ import (
 // Invariants of the core:
 //   - The blocks of a change are claimed in marks from before its first call to the Backend until
 //     its last call is answered. Claims are disjoint.
+//   - The cache drops the blocks of a change before they are sent.
 //   - A change claims all its blocks at once, so claims cannot deadlock.
 //   - A caller that gives up stops waiting. Its change goes on.
 //   - After the attachment has ended, nothing more is sent.
 type Volume struct {
 	loop    loop.Loop
 	backend Backend
+	cache   Cache // may be nil
 
 	// Written on the loop, read from any goroutine.
 	geom  atomic.Pointer[block.Geometry]
@@ -39,8 +41,8 @@ type Volume struct {
 	// any more. An operation larger than the whole budget takes all of it.
 	budget      *semaphore.Weighted
 	budgetBytes int64
-	// slow is a second budget. Reads that have waited for slowAfter, for example because an object
-	// store does not answer, move their share there, so that they hold up no others.
+	// slow is a second budget. A read that has waited for slowAfter moves its share there, so that it does
+	// not hold up other operations. This happens, for example, when an object store does not answer.
 	slow      *semaphore.Weighted
 	slowAfter time.Duration
 	changes   sync.Pool // *pending
@@ -51,14 +53,9 @@ type Volume struct {
 	notifyID int
 }
 
-// Limits bounds the resources of one Volume.
-type Limits struct {
-	// BytesInFlight bounds the memory that reads and writes hold, in bytes. 0 means
-	// DefaultBytesInFlight.
-	BytesInFlight int64
-}
-
 const (
+	// maxBytesInFlight is enough for a queue of 64 requests of 1 MiB.
+	maxBytesInFlight = 64 << 20
 	// slowAfter is longer than any read takes while storage works.
 	slowAfter = time.Second
 	// slowShare is the size of the budget for slow reads, as a multiple of the normal one.
@@ -66,32 +63,26 @@ const (
 	slowShare = 16
 )
 
-// DefaultBytesInFlight is enough for a queue of 64 requests of 1 MiB.
-const DefaultBytesInFlight = 64 << 20
-
-// NewVolume returns a Volume that serves an attached volume. Call it on the loop. If ended is not
-// nil, it is called on the loop when the attachment is over.
-func NewVolume(l loop.Loop, b Backend, limits Limits, ended func(error)) *Volume {
-	if limits.BytesInFlight <= 0 {
-		limits.BytesInFlight = DefaultBytesInFlight
-	}
-	v := &Volume{
-		loop:        l,
-		backend:     b,
-		onEnded:     ended,
-		budgetBytes: limits.BytesInFlight,
-		budget:      semaphore.NewWeighted(limits.BytesInFlight),
-		slow:        semaphore.NewWeighted(slowShare * limits.BytesInFlight),
-		slowAfter:   slowAfter,
-		notify:      map[int]func(block.Geometry){},
-	}
+// NewVolume returns a Volume that serves an attached volume. Call it on the loop. c may be nil. If
+// ended is not nil, it is called on the loop when the attachment is over.
+func NewVolume(l loop.Loop, b Backend, c Cache, ended func(error)) *Volume {
+	v := &Volume{loop: l, backend: b, cache: c, onEnded: ended, slowAfter: slowAfter,
+		notify: map[int]func(block.Geometry){}}
+	v.setBudget(maxBytesInFlight)
 	v.changes.New = func() any { return newPending(v) }
 	v.reads.New = func() any { return newPendingRead(v) }
 	v.merger.v = v
 	g := b.Geometry()
 	v.geom.Store(&g)
+	if c != nil {
+		c.Begin(v.marks.changing)
+	}
 	b.Watch(v.changed, v.end)
 	return v
+}
+
+func (v *Volume) setBudget(bytes int64) {
+	v.budgetBytes, v.budget, v.slow = bytes, semaphore.NewWeighted(bytes), semaphore.NewWeighted(slowShare*bytes)
 }
 
 // Geometry implements block.Device.
@@ -99,6 +90,9 @@ func (v *Volume) Geometry() block.Geometry { return *v.geom.Load() }
 
 func (v *Volume) changed() {
 	g := v.backend.Geometry()
+	if v.cache != nil {
+		v.cache.Resize(g.SizeBytes)
+	}
 	v.geom.Store(&g)
 	v.notifyMu.Lock()
 	defer v.notifyMu.Unlock()
@@ -134,6 +128,9 @@ func (v *Volume) end(err error) {
 	if v.over.Load() != nil {
 		return
 	}
+	if v.cache != nil {
+		v.cache.End(false)
+	}
 	v.over.Store(&err)
 	v.merger.next()
 	if v.onEnded != nil {
@@ -147,6 +144,9 @@ func (v *Volume) Detach(done func(error)) {
 	err := block.Errorf(block.Canceled, "volume %q was detached", v.Geometry().Name)
 	v.over.CompareAndSwap(nil, &err)
 	v.merger.next()
+	if v.cache != nil {
+		v.cache.End(true)
+	}
 	v.backend.Close(done)
 }
 
@@ -166,6 +166,22 @@ func (v *Volume) refusal(off, n int64, change bool) error {
 	return nil
 }
 
+// check is like refusal, but also fails if the caller has given up.
+func (v *Volume) check(ctx context.Context, off, n int64, change bool) error {
+	err := v.refusal(off, n, change)
+	if err == nil && ctx.Err() != nil {
+		return canceled(ctx)
+	}
+	return err
+}
+
+// claim requests the blocks of m.
+func (v *Volume) claim(m *mark) {
+	if !v.marks.claim(m) {
+		v.stats.waited.Add(1)
+	}
+}
+
 // counters holds counts since the volume was attached.
 type counters struct {
 	reads, lent, readBytes, writes, writtenBytes, zeroes, zeroedBytes, flushes, edges, waited, abandoned, joined,
@@ -177,8 +193,8 @@ type Stats struct {
 	Reads, ReadBytes, Writes, WrittenBytes, Zeroes, ZeroedBytes, Flushes uint64
 	// Lent counts reads that were answered from memory at once.
 	Lent uint64
-	// Copied and SSD count reads of the Backend that its cache answered from memory and from the
-	// SSD. One read of a client may cause several, and unaligned changes also cause some.
+	// Copied and SSD count reads on the loop that the cache answered from memory and from the SSD.
+	// One read of a client may cause several, and unaligned changes also cause some.
 	Copied, SSD uint64
 	// EdgeReads counts blocks that were read to complete unaligned changes.
 	EdgeReads uint64
@@ -186,8 +202,7 @@ type Stats struct {
 	Waited uint64
 	// Abandoned counts operations whose caller gave up.
 	Abandoned uint64
-	// Joined counts large changes to zeros that the merger combined, and Joins the changes that
-	// resulted.
+	// Joined counts large zeroing changes that the merger combined, and Joins the changes that resulted.
 	Joined, Joins uint64
 }
 
@@ -209,14 +224,14 @@ func (v *Volume) Stats() Stats {
 		Joined:       s.joined.Load(),
 		Joins:        s.joins.Load(),
 	}
-	if c, ok := v.backend.(cachedBackend); ok {
-		out.Copied, out.SSD = c.Hits()
+	if v.cache != nil {
+		out.Copied, out.SSD = v.cache.Hits()
 	}
 	return out
 }
 
 // WriteAsync writes p at off. Call it on the loop; done is called there too. p is not used after
-// WriteAsync returns. Limits do not apply to the Async methods, so their caller must bound them.
+// WriteAsync returns. The Async methods have no budget, so their caller must bound them.
 func (v *Volume) WriteAsync(ctx context.Context, p []byte, off int64, done func(error)) {
 	if !v.ready(ctx, off, int64(len(p)), true, done) {
 		return
@@ -247,11 +262,7 @@ func (v *Volume) run(ctx context.Context, c *change, done func(error)) {
 // ready reports whether an operation has to be carried out. If it is refused or empty, ready
 // answers it.
 func (v *Volume) ready(ctx context.Context, off, n int64, change bool, done func(error)) bool {
-	err := v.refusal(off, n, change)
-	if err == nil && ctx.Err() != nil {
-		err = canceled(ctx)
-	}
-	if err != nil || n == 0 {
+	if err := v.check(ctx, off, n, change); err != nil || n == 0 {
 		v.loop.Post(func() { done(err) })
 		return false
 	}

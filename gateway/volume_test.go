@@ -21,7 +21,7 @@ func system(t testing.TB, size int64) (*loop.System, *memory, *Volume) {
 	t.Cleanup(l.Stop)
 	m := newMemory(t, l, size)
 	var v *Volume
-	l.Call(func() { v = NewVolume(l, m, Limits{}, nil) })
+	l.Call(func() { v = NewVolume(l, m, nil, nil) })
 	return l, m, v
 }
 
@@ -55,7 +55,7 @@ func newWorld(t *testing.T, seed uint64, size int64) *world {
 	l := w.NewLoop(nil)
 	m := newMemory(t, l, size)
 	m.rand = w.Rand()
-	return &world{World: w, t: t, m: m, v: NewVolume(l, m, Limits{}, nil)}
+	return &world{World: w, t: t, m: m, v: NewVolume(l, m, nil, nil)}
 }
 
 func (w *world) until(what string, cond func() bool) {
@@ -478,7 +478,7 @@ func TestBudget(t *testing.T) {
 	t.Cleanup(l.Stop)
 	m := newMemory(t, l, 8<<20)
 	var v *Volume
-	l.Call(func() { v = NewVolume(l, m, Limits{BytesInFlight: 1 << 20}, nil); m.hold = true })
+	l.Call(func() { v = NewVolume(l, m, nil, nil); v.setBudget(1 << 20); m.hold = true })
 	ctx, cancel := context.WithCancel(t.Context())
 	gaveUp := make(chan error, 1)
 	go func() { gaveUp <- v.WriteAt(ctx, make([]byte, 4<<20), 0, 0) }()
@@ -513,7 +513,7 @@ func TestBudgetCountsBlocks(t *testing.T) {
 	for held := 0; held < writes; {
 		l.Call(func() { held = len(m.held) })
 	}
-	if v.budget.TryAcquire(DefaultBytesInFlight - writes*block.Size + 1) {
+	if v.budget.TryAcquire(maxBytesInFlight - writes*block.Size + 1) {
 		t.Error("the budget has room for more than memory")
 	}
 	l.Call(func() { m.releaseHeld() })
@@ -543,7 +543,7 @@ func TestRepeatsThatWereGivenUp(t *testing.T) {
 		}
 	}
 	l.Call(func() {}) // the loop now knows that the last caller gave up
-	const free = DefaultBytesInFlight - rounds*shedBytes
+	const free = maxBytesInFlight - rounds*shedBytes
 	if !v.budget.TryAcquire(free) {
 		t.Error("repeats that nobody waits for hold their bytes")
 	} else {
@@ -557,7 +557,7 @@ func TestRepeatsThatWereGivenUp(t *testing.T) {
 	if err := v.ReadAt(t.Context(), got, 0); err != nil || got[511] != 0 || got[512] != 1 || got[size-1] != 1 {
 		t.Errorf("%v: bytes of a repeat that was given up", err)
 	}
-	if !v.budget.TryAcquire(DefaultBytesInFlight) {
+	if !v.budget.TryAcquire(maxBytesInFlight) {
 		t.Error("the budget is not whole again")
 	}
 }
@@ -585,7 +585,7 @@ func benchmark(b *testing.B, write bool) {
 	b.Cleanup(l.Stop)
 	i := &instant{memory: *newMemory(b, l, 1<<30), zero: payload.New(block.Size)}
 	var v *Volume
-	l.Call(func() { v = NewVolume(l, i, Limits{}, nil) })
+	l.Call(func() { v = NewVolume(l, i, nil, nil) })
 	p := make([]byte, block.Size)
 	b.SetBytes(block.Size)
 	b.ReportAllocs()

@@ -69,10 +69,10 @@ type Target struct {
 	Name string
 	// LUNs are the target's units, in ascending order of their numbers. There may be none.
 	LUNs []LUN
-	// Review, if set, returns the LUNs that the session may use from now on. It gets the current
-	// ones in now, returns those that stay unchanged, and opens new ones. An error of kind Denied
-	// or NotFound means that the session may no longer use the target at all. After any error, no
-	// new LUN is open. Calls do not overlap.
+	// Review, if set, returns the LUNs that the session may use from now on. The parameter now holds the
+	// current LUNs. Review returns unchanged those that remain, and opens any new ones. An error of kind
+	// Denied or NotFound means that the session may no longer use the target at all. On any error, no new
+	// LUN is left open. Calls do not overlap.
 	Review func(ctx context.Context, now []LUN) ([]LUN, error)
 	// Away, if set, reports whether the LUN of that number exists but cannot be reached now. It is
 	// called for numbers that are not among the session's LUNs. It must not block.
@@ -101,8 +101,8 @@ type Options struct {
 	// Tag is the target portal group tag. It is also the SCSI target port group and the relative
 	// target port. The gateways of a cluster must have different tags. Default: 1.
 	Tag uint16
-	// MaxSessions limits the sessions that are in a target. As many connections again may be in
-	// login or discovery. Each session may hold 512 KiB of unsolicited data, and the data of one
+	// MaxSessions limits the sessions that are in a target. The same number of additional connections may
+	// be in login or discovery. Each session may hold 512 KiB of unsolicited data, and the data of one
 	// task for each of its units. Default: 1024.
 	MaxSessions int
 	// QueueDepth limits the unanswered commands of a session. When there are many sessions, new
@@ -111,9 +111,9 @@ type Options struct {
 	// SessionBytes limits the data that a session holds in memory, not counting unsolicited data.
 	// Default: 16 MiB.
 	SessionBytes int64
-	// TotalBytes limits the same data for all sessions together. One task for each unit of each
-	// session may exceed it. Unsolicited data has its own limit of the same size, plus what each
-	// session may always hold. Default: 512 MiB.
+	// TotalBytes is like SessionBytes, for all sessions together. Each session may exceed it by one task
+	// per unit. Unsolicited data has a separate limit of the same size, on top of each session's
+	// guaranteed share. Default: 512 MiB.
 	TotalBytes int64
 	// LoginTimeout limits a login (default: 15 s), and OpenTimeout the opening of its target
 	// (default: 10 s).
@@ -160,7 +160,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// What this target offers when operational parameters are negotiated.
+// The values that this target offers when operational parameters are negotiated.
 const (
 	ourRecvSegment = 256 << 10
 	ourFirstBurst  = 64 << 10
@@ -181,19 +181,20 @@ type Stats struct {
 	Denied map[Denial]uint64
 	// Withdrawn counts sessions that ended because they may no longer use their target.
 	Withdrawn uint64
-	// Commands are counted with their data, as seen by the initiator: InBytes to it, OutBytes from
-	// it.
+	// Commands counts commands. InBytes counts the data sent to initiators, OutBytes the data received
+	// from them.
 	Commands, InBytes, OutBytes uint64
 	// Inline counts commands that were answered from memory. Conditions counts commands that ended
 	// with a status other than GOOD.
 	Inline, Conditions uint64
 	// Aborted counts tasks, Rejected counts PDUs.
 	Aborted, Rejected uint64
-	// Sessions exist now, and Entered of them are in a target. MaxSessions is the limit of Entered.
+	// Sessions is the number of current sessions, and Entered the number of those in a target.
+	// MaxSessions is the limit for Entered.
 	Sessions, Entered, MaxSessions int
 }
 
-// SessionInfo describes a session for people.
+// SessionInfo describes a session, for display.
 type SessionInfo struct {
 	TSIH      uint16
 	Initiator string

@@ -107,7 +107,8 @@ type login struct {
 	cmdSN         uint32
 }
 
-// run negotiates until the full feature phase. It also answers if it returns an error.
+// run negotiates until the full feature phase. If it refuses the login, it sends the response before
+// returning the error.
 func (l *login) run(ctx context.Context) error {
 	l.p, l.first, l.seen = defaultParams(), true, map[string]bool{}
 	for round := 0; ; round++ {

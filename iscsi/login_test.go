@@ -175,7 +175,7 @@ func TestLoginsAtOnce(t *testing.T) {
 		defer clients[0].Close()
 		select {
 		case <-clients[0].Over():
-		case <-time.After(10 * time.Second):
+		case <-time.After(tooLong):
 			t.Error("the session of the earlier login lives on")
 		}
 	}
@@ -196,7 +196,9 @@ func TestLoginsAtOnce(t *testing.T) {
 func TestManySessions(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct{ most, logins, entered int }{{0, 600, 600}, {5, 7, 5}} {
-		addr, s := serveUnit(t, unit(t, device(1<<20, 512)), iscsi.Access{}, iscsi.Options{MaxSessions: c.most})
+		// These initiators answer no pings.
+		addr, s := serveUnit(t, unit(t, device(1<<20, 512)), iscsi.Access{},
+			iscsi.Options{MaxSessions: c.most, PingInterval: time.Hour})
 		for i := range c.logins {
 			nc, err := net.Dial("tcp", addr)
 			if err != nil {

@@ -69,7 +69,7 @@ func (p *params) negotiate(key, value string, discovery bool) (string, error) {
 	return notUnderstood, nil
 }
 
-// late answers a key that arrives after the login, when all known keys are settled.
+// late answers a key that is sent after the login. Known keys cannot be renegotiated, so it rejects them.
 func late(key string) string {
 	p := defaultParams()
 	if answer, err := p.negotiate(key, "", false); err == nil && answer == notUnderstood {
@@ -78,9 +78,9 @@ func late(key string) string {
 	return rejectValue
 }
 
-// pickNumber returns the number between low and high that is closest to the offer, and stores it in
-// picked. An offer outside the key's range does not end the login (RFC 7143, 6.2.2). Rejecting it
-// would not do either: open-iscsi would read the answer as 0.
+// pickNumber clamps the initiator's offer to [low, high], stores the result in picked, and returns it. An
+// offer outside the key's range does not end the login (RFC 7143, 6.2.2). Nor is it answered with Reject,
+// which open-iscsi would read as 0.
 func pickNumber(value string, low, high int, picked *int) string {
 	n, err := pdu.ParseNumber(value)
 	if err != nil {
@@ -129,7 +129,7 @@ func (p *params) dataKey(key, value string) string {
 
 func pickDigest(value string, on *bool) (string, error) {
 	v := choose(value, "CRC32C", "None")
-	// The initiator's order decides.
+	// Use the first supported value in the initiator's order of preference.
 	for _, offer := range strings.Split(value, ",") {
 		if offer == "None" || offer == "CRC32C" {
 			v = offer

@@ -16,8 +16,8 @@ type Portal struct {
 	Tag  uint16
 }
 
-// Targets.Open returns a MovedError if the initiator should log in at another portal, given as
-// "host:port". The initiator goes there by itself (RFC 7143, 11.13.5).
+// MovedError is returned by Targets.Open if the initiator should log in at another portal, given as
+// "host:port". The initiator follows the redirect automatically (RFC 7143, 11.13.5).
 type MovedError struct{ Portal string }
 
 func (e *MovedError) Error() string { return "iscsi: the target has moved to " + e.Portal }

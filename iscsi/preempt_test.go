@@ -62,7 +62,9 @@ func TestPreemptEachOther(t *testing.T) {
 		}
 	}
 	held := make(chan chan struct{}, 1)
+	store.mu.Lock()
 	store.hold = held
+	store.mu.Unlock()
 	var all sync.WaitGroup
 	var ends [2]iscsitest.Result
 	preempt := func(i int) {

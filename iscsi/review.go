@@ -17,7 +17,7 @@ const reviewsAtOnce = 16
 // reach returns the session's current LUNs. The slice is never modified.
 func (n *session) reach() []LUN { return *n.units.Load() }
 
-// end ends the use of LUNs, and of the target.
+// end closes the given LUNs and then the target.
 func (t *Target) end(luns []LUN) {
 	for _, l := range luns {
 		l.end()
@@ -31,13 +31,12 @@ func (l *LUN) end() {
 	}
 }
 
-// Review asks the target of every session what the session may use now. Call it after a change of
-// access rules or LUNs. Initiators learn of LUNs that came or went (REPORTED LUNS DATA HAS
-// CHANGED). Tasks on removed LUNs are aborted. Sessions that may no longer use their target are
-// ended: Review waits until none of their tasks can touch storage, or until ctx ends.
+// Review rechecks which LUNs each session may use. Call it after a change of access rules or
+// LUNs. Initiators are told of added or removed LUNs (REPORTED LUNS DATA HAS CHANGED). Tasks on removed
+// LUNs are aborted. Sessions that may no longer use their target are ended: Review waits until none of
+// their tasks can touch storage, or until ctx ends.
 //
-// A login in progress is reviewed once it has entered its target, so no session keeps access under
-// old rules.
+// A login in progress is reviewed once it has entered its target, so no session keeps access under old rules.
 func (s *Server) Review(ctx context.Context) error {
 	s.mu.Lock()
 	s.reviews++
@@ -99,7 +98,7 @@ func (n *session) review(ctx context.Context) {
 	}
 }
 
-// replace gives the session other LUNs. n.change must be locked.
+// replace makes next the session's LUNs. n.change must be locked.
 func (n *session) replace(next []LUN) {
 	now := n.reach()
 	went, came := missing(now, next), missing(next, now)

@@ -7,18 +7,19 @@ import (
 	"time"
 )
 
-// Cloned machines share an initiator name and generate the same ISIDs, so a target takes them for
-// one initiator port. Each login ends the other machine's session, that machine logs in again, and
-// both may write. Every single login is valid under the protocol. But live sessions are replaced
-// again and again, which shows that there are several machines.
+// Cloned machines share an initiator name and generate the same ISIDs, so a target mistakes them for one
+// initiator port. Each login ends the other machine's session, that machine logs in again, and both may
+// write. Each login on its own is valid under the protocol. The only sign of several machines is that
+// live sessions keep being replaced.
 
 const (
-	// rivalTime is how long a login counts, and the minimum time between two log messages.
+	// rivalTime is the longest gap between two logins that still count as one series. It is also the
+	// minimum time between two log messages.
 	rivalTime = time.Minute
 	// rivalLogins is the number of logins within rivalTime that must replace a live session before
 	// Firn reports rivals. One or two may come from a single machine whose network has failed.
 	rivalLogins = 3
-	// rivalsTold is how long Rivals reports them after the last login.
+	// rivalsTold is how long Server.Rivals keeps reporting rivals after their last login.
 	rivalsTold = 5 * time.Minute
 	// maxRivals limits the initiator ports that are watched.
 	maxRivals = 1024
@@ -27,8 +28,8 @@ const (
 // Rivals are machines that end each other's sessions because they have the same initiator name.
 type Rivals struct {
 	Initiator, Target string
-	// Hosts are their addresses, at most maxRivalHosts. There is only one if they are behind the
-	// same router.
+	// Hosts are the machines' addresses, at most maxRivalHosts. Machines behind the same NAT router show
+	// up as one address.
 	Hosts []netip.Addr
 	// Logins counts the logins that replaced a live session.
 	Logins int
@@ -36,7 +37,7 @@ type Rivals struct {
 
 const maxRivalHosts = 4
 
-// initiatorPort identifies what a target takes for one initiator.
+// initiatorPort is the key by which a target tells initiators apart.
 type initiatorPort struct {
 	initiator, target string
 	isid              [6]byte

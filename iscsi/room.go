@@ -7,21 +7,21 @@ import (
 	"firn.io/firn/iscsi/scsi"
 )
 
-// A session is charged for the memory of its commands: the data of writes that the target
-// requested, the data of reads until it is sent, and the buffers that other commands need. A task
-// that finds no room waits in order of arrival. It does not occupy a worker meanwhile, because
-// tasks that have room may need a worker before they can free their room. Unsolicited data is
-// limited by freeDepth instead.
+// A session is charged for the memory of its commands: the data of writes that the target requested, the
+// data of reads until it is sent, and the buffers that other commands need. Tasks that find no room queue
+// in order of arrival. A queued task does not occupy a worker, because the tasks that hold memory may
+// need a worker to finish and release it. Unsolicited data is limited by freeDepth instead.
 
 // leastDepth is how many commands every session may have in flight, unless QueueDepth is lower.
 const leastDepth = 8
 
-// freeDepth returns how many commands a new session may have in flight. This limits unsolicited
-// data, which must be accepted: up to one first burst for each command. Every session may hold
-// leastDepth bursts. Beyond that, all sessions together may hold TotalBytes. (It could be twice
-// that if initiators marked writes as immediate, but no known one does.) Each new session gets a
-// part of what the others have left. A discovery session sends no such data and gets only the
-// minimum. The server's mu must be locked.
+// freeDepth returns the queue depth for a new session. The server's mu must be locked.
+//
+// The depth bounds unsolicited data, which the target must accept: up to one first burst per command.
+// Every session may hold leastDepth bursts. Beyond that, all sessions share TotalBytes, and each new
+// session gets a fraction of the remainder. A discovery session sends no such data and gets the minimum.
+//
+// Initiators could double this memory by marking writes as immediate, but no known initiator does.
 func (s *Server) freeDepth(discovery bool) int {
 	least := min(leastDepth, s.opt.QueueDepth)
 	if discovery {
@@ -35,9 +35,9 @@ func (s *Server) freeDepth(discovery bool) int {
 	return least + min(max(free/part, 0), s.opt.QueueDepth-least)
 }
 
-// hasRoom reports whether bytes can be charged now. A unit that holds nothing yet always has room
-// for one task, so that no session waits for another one, or for a volume whose storage does not
-// answer. mu must be locked.
+// hasRoom reports whether bytes can be charged now. If nothing is charged to the unit yet, there is
+// always room for one task. So a session never waits for another session, or for another volume whose
+// storage is stalled. mu must be locked.
 func (n *session) hasRoom(u *scsi.Unit, bytes int64) bool {
 	return n.room[u] == 0 || len(n.waiting) == 0 && n.fits(bytes)
 }
@@ -56,8 +56,8 @@ func (n *session) grant(t *task, bytes int64) {
 	n.s.charged.Add(bytes)
 }
 
-// charge charges bytes to the task and reports success. Otherwise the task waits, and uncharge
-// continues it later. mu must be locked.
+// charge tries to charge bytes to the task. If there is no room, it queues the task and returns false;
+// uncharge resumes the task later. mu must be locked.
 func (n *session) charge(t *task, bytes int64) bool {
 	switch {
 	case t.charged > 0:
@@ -71,7 +71,7 @@ func (n *session) charge(t *task, bytes int64) bool {
 	return true
 }
 
-// uncharge releases room of a task and gives it to waiting tasks. The caller must hold no lock.
+// uncharge releases bytes charged to a task and grants them to waiting tasks. The caller must hold no lock.
 func (n *session) uncharge(of *task, bytes int64) {
 	if bytes == 0 {
 		return
@@ -103,8 +103,8 @@ func (n *session) uncharge(of *task, bytes int64) {
 	}
 }
 
-// makeRoom gives a write its whole buffer and reports success. Otherwise the write waits. mu must
-// be locked.
+// makeRoom grows a write's buffer to its full size. If there is no room, it queues the write and returns
+// false. mu must be locked.
 func (n *session) makeRoom(t *task) bool {
 	if t.buf.Len() >= t.need {
 		return true

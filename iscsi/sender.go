@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// Data shorter than copyBelow is copied behind its header. Longer data is written from its own
-	// buffer, which stays in use until then. A buffer has at least 64 KiB, which is too much to
-	// hold for a few bytes.
+	// Data shorter than copyBelow is copied into the batch, after its header. Longer data is written from
+	// its own buffer, which stays in use until the write. Such a buffer has at least 64 KiB, too much to
+	// tie up for a few bytes.
 	copyBelow = 16 << 10
 	// copyLentBelow is the same limit for lent memory. At 4 KiB, writing from the loan costs less
 	// than copying.
@@ -68,8 +68,8 @@ func (b *outBatch) digest(sum uint32) {
 	b.n += pdu.DigestLen
 }
 
-// put appends data. It copies data of fewer than below bytes. Longer data it keeps: they must not
-// change until they are written.
+// put appends data. Data shorter than below is copied. Longer data is kept by reference and must not
+// change until it has been written.
 func (b *outBatch) put(data []byte, below int) (kept bool) {
 	if len(data) < below {
 		b.copy(data)
@@ -88,7 +88,7 @@ func (b *outBatch) seal() {
 	}
 }
 
-// sent releases everything that was written or never will be. The caller holds no lock.
+// sent releases the batch's resources once it has been written or discarded. The caller must hold no lock.
 func (b *outBatch) sent() {
 	for _, f := range b.done {
 		f()
@@ -120,12 +120,12 @@ const (
 	takesStatSN outFlags = 1 << iota
 	// hasStatSN puts the next StatSN into the PDU without consuming it.
 	hasStatSN
-	// later leaves the write to the next caller.
+	// later only queues the PDU. A later call writes it out.
 	later
 )
 
-// send appends a PDU. It calls done, if that is not nil, when neither data nor the data of earlier
-// PDUs is needed any more. done may call send: no lock is held then.
+// send appends a PDU. If done is not nil, it is called once the sender no longer needs the data of this
+// PDU or of any earlier one. No lock is held then, so done may call send.
 func (o *sender) send(h *pdu.Header, data []byte, f outFlags, done func()) {
 	o.mu.Lock()
 	over := o.err != nil
@@ -147,8 +147,8 @@ func (o *sender) send(h *pdu.Header, data []byte, f outFlags, done func()) {
 	}
 }
 
-// lend appends a PDU with a StatSN and n bytes of lent data, and releases the loans when they are
-// no longer needed. It leaves the write to the next caller.
+// lend appends a PDU with a StatSN and n bytes of lent data, and releases the loans when they are no
+// longer needed. The PDU is only queued, as with the flag later.
 func (o *sender) lend(h *pdu.Header, loans []block.Lent, n int) {
 	o.mu.Lock()
 	if o.err != nil {
@@ -193,7 +193,8 @@ func (o *sender) head(h *pdu.Header, n int, f outFlags) {
 	}
 }
 
-// tail appends what follows n bytes of data whose CRC is sum. o.mu must be locked.
+// tail appends the padding and digest that follow n bytes of data. sum is the data's CRC. o.mu must be
+// locked.
 func (o *sender) tail(n int, sum uint32) {
 	if n == 0 {
 		return
@@ -205,9 +206,8 @@ func (o *sender) tail(n int, sum uint32) {
 	}
 }
 
-// release writes what is queued. If another goroutine is already writing, it leaves that to it; if
-// f contains later, it waits for more until a batch is full. It is called with o.mu locked and
-// unlocks it.
+// release writes out the queue, unless another goroutine is already writing. If f contains later, it
+// writes only if a full batch is queued. It is called with o.mu locked and unlocks it.
 func (o *sender) release(f outFlags) {
 	if o.writing || f&later != 0 && o.cur.n < batchBytes {
 		o.mu.Unlock()

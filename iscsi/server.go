@@ -104,9 +104,10 @@ func (s *Server) ServeConn(nc net.Conn) error {
 	return c.serve(s.life)
 }
 
-// dropLogin ends the oldest connection that uses no target, of the host that has most such
-// connections. A host whose connections stay silent, or stay in discovery, thus only locks out
-// itself. dropLogin reports whether there was such a connection. s.mu must be locked.
+// dropLogin makes room for a new connection. It finds the host with the most connections that have not
+// entered a target, and closes the oldest of those. So a host whose connections stay silent, or stay in
+// discovery, only locks itself out. dropLogin reports whether it found a connection to close. s.mu must
+// be locked.
 func (s *Server) dropLogin() bool {
 	entered := make(map[*conn]bool, len(s.sessions))
 	for n := range s.sessions {
@@ -197,9 +198,9 @@ func (s *Server) succeed(ctx context.Context, l *login) (first scsi.Code, err er
 	}
 }
 
-// errOvertaken: another login of the same initiator port became a session after this one had looked
-// for a predecessor. The two must not coexist: the next login would end only one of them, and
-// commands sent earlier through the other could still write.
+// errOvertaken means that another login from the same initiator port created a session after this login
+// had looked for a predecessor. The two sessions must not coexist: the next login would end only one of
+// them, and old commands on the other could still write.
 var errOvertaken = errors.New("iscsi: another login of this initiator port was faster")
 
 // register makes a session live. missed reports whether a review has begun since the target was
@@ -263,8 +264,8 @@ func (n *session) isOf(l *login) bool {
 		(l.discovery || n.target.Name == l.target)
 }
 
-// freeTSIH returns before, or another number if before is 0 or taken. There are always fewer
-// sessions than numbers. s.mu must be locked.
+// freeTSIH returns an unused TSIH, preferring before if that is nonzero and free. There are always fewer
+// sessions than TSIHs. s.mu must be locked.
 func (s *Server) freeTSIH(before uint16) uint16 {
 	for tsih := before; ; {
 		taken := tsih == 0
@@ -305,8 +306,8 @@ func (s *Server) sharing(u *scsi.Unit) []*session {
 	return all
 }
 
-// AbortTasks ends the tasks on u of all matching nexuses except by. It returns when they have
-// ended. Units use it as their Abort.
+// AbortTasks aborts the tasks on u of all matching nexuses other than by, and waits for them to end. It
+// implements Unit.Abort.
 func (s *Server) AbortTasks(u *scsi.Unit, by *scsi.Nexus, match func(*scsi.Nexus) bool) {
 	var wait sync.WaitGroup
 	for _, n := range s.sharing(u) {

@@ -41,8 +41,8 @@ type session struct {
 	isid      [6]byte
 	tsih, cid uint16
 	target    *Target
-	// units are the current LUNs; target.LUNs are those of the login. Whoever replaces units holds
-	// both change and mu. Once left is set, they no longer change.
+	// units are the current LUNs; target.LUNs are the LUNs at login. Replacing units requires both change
+	// and mu. Once left is set, units no longer changes.
 	units  atomic.Pointer[[]LUN]
 	change sync.Mutex
 	left   bool
@@ -62,7 +62,7 @@ type session struct {
 	// tag.
 	rest    []byte
 	textTag uint32
-	// loans are those of the answer being built.
+	// loans are the loans for the response being built.
 	loans []block.Lent
 
 	// expCmdSN is the number of the next command, maxCmdSN the end of the window. The sender reads
@@ -87,8 +87,8 @@ type session struct {
 	wake          sync.Cond
 	// ordered counts the tasks with the ORDERED attribute.
 	ordered int
-	// bytes is the memory charged to the session, room the same by unit. waiting are the tasks that
-	// wait for room.
+	// bytes is the memory charged to the session, and room breaks it down by unit. waiting holds the
+	// tasks that are waiting for memory.
 	bytes    int64
 	room     map[*scsi.Unit]int64
 	waiting  []*task
@@ -285,8 +285,8 @@ func (n *session) nopOut(h *pdu.Header) error {
 	return nil
 }
 
-// textRequest answers SendTargets. It uses as few PDUs as the initiator accepts, because libiscsi
-// expects a single one. The initiator fetches the rest by empty requests (11.10.4).
+// textRequest answers SendTargets. It makes each PDU as large as the initiator accepts, because libiscsi
+// expects a single PDU. The initiator fetches any remainder with empty requests (11.10.4).
 func (n *session) textRequest(h *pdu.Header) error {
 	data := make([]byte, min(h.DataLen(), defaultSegment))
 	flags, itt, ttt := h.Flags(), h.ITT(), h.Word(pdu.AtTTT)
@@ -304,7 +304,7 @@ func (n *session) textRequest(h *pdu.Header) error {
 		if err != nil {
 			return err
 		}
-		if _, err := valuesOf(pairs); err != nil { // several lists for one request could use up the memory
+		if _, err := valuesOf(pairs); err != nil { // repeated SendTargets keys could exhaust memory
 			n.c.header.SetDataLen(0) // the data has been read
 			return n.reject(rejectProtocol)
 		}
@@ -346,7 +346,8 @@ func (n *session) textRequest(h *pdu.Header) error {
 	return nil
 }
 
-// logout answers when no task is left, so no response can follow it.
+// logout handles a Logout Request. It answers only after all tasks have ended, so that no response
+// follows the Logout Response.
 func (n *session) logout(h *pdu.Header) (bool, error) {
 	const closeSession, closeConnection = 0, 1
 	const ok, noCID, noRecovery = 0, 1, 2
@@ -379,8 +380,24 @@ func (n *session) logout(h *pdu.Header) (bool, error) {
 	n.trust()
 	n.mu.Unlock()
 	n.quiesce(true)
+	n.detach() // release RESERVE before answering: another initiator may reserve at once
 	n.c.out.send(&r, nil, takesStatSN, nil)
 	return true, nil
+}
+
+// detach removes the session's nexus from its units, once. The session must have no tasks.
+func (n *session) detach() {
+	n.depart() // ends a review that holds n.change
+	n.change.Lock()
+	left := n.left
+	n.left = true
+	n.change.Unlock()
+	if left {
+		return
+	}
+	for _, u := range n.reach() {
+		u.Unit.Detach(n.nexus)
+	}
 }
 
 // end stops the session and returns when none of its tasks can touch storage any more.
@@ -390,14 +407,9 @@ func (n *session) end() {
 	defer n.patience()()
 	n.quiesce(false)
 	n.over.Wait()
-	_ = n.c.out.flush() // this fails, and releases what was never written
-	n.change.Lock()
-	n.left = true
-	n.change.Unlock()
+	_ = n.c.out.flush() // fails, but releases the unwritten PDUs
+	n.detach()
 	if n.target != nil {
-		for _, u := range n.reach() {
-			u.Unit.Detach(n.nexus)
-		}
 		n.target.end(n.reach())
 	}
 	n.s.forget(n)
@@ -405,10 +417,10 @@ func (n *session) end() {
 	close(n.ended)
 }
 
-// patience limits, until stop is called, how long the session waits for its aborted tasks. The
-// session's successor waits twice as long. If storage has not answered by then, perhaps because a
-// group has no majority, the session ends anyway: the device completes the remaining operations
-// before any later ones.
+// patience starts a timer that limits how long the session waits for its aborted tasks; stop cancels it.
+// The limit is half the time that a replacing login waits. If storage has not answered by then, perhaps
+// because a group has no majority, the session ends anyway. That is safe because the device completes the
+// remaining operations before any later ones.
 func (n *session) patience() (stop func() bool) {
 	return time.AfterFunc(n.s.opt.OpenTimeout/2, func() {
 		n.c.nc.Close()

@@ -14,7 +14,7 @@ import "firn.io/firn/iscsi/pdu"
 // isDrawn reports whether an ISID has the random format (RFC 7143, 11.12.5).
 func isDrawn(isid [6]byte) bool { return isid[0]>>6 == 2 }
 
-// doubtSiblings sends these pings before the session of l begins.
+// doubtSiblings pings the initiator's other sessions in the same target, before the session for l begins.
 func (s *Server) doubtSiblings(l *login) {
 	if l.discovery || !isDrawn(l.isid) {
 		return
@@ -60,8 +60,7 @@ func (n *session) trust() {
 	n.resume()
 }
 
-// pingTag is the target task tag of pings that only check for silence. Those of doubt have higher
-// tags.
+// pingTag is the target task tag of ordinary keep-alive pings. Pings sent by doubt have higher tags.
 const pingTag = 1
 
 // ping asks the initiator for a sign of life.

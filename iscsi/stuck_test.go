@@ -36,7 +36,7 @@ func TestOrderedBesideAVolumeThatIsStuck(t *testing.T) {
 	t.Parallel()
 	addr, _, giveUp := besideStuck(t, iscsi.Options{})
 	r := intrude(t, addr)
-	late := time.AfterFunc(5*time.Second, func() {
+	late := time.AfterFunc(tooLong, func() {
 		t.Error("it waits for another volume")
 		giveUp()
 	})
@@ -64,7 +64,7 @@ func TestQueueBesideAVolumeThatIsStuck(t *testing.T) {
 	(*pdu.Header)(last).SetLUN(1 << 48)
 	r.send(last)
 	r.ping(4)
-	late := time.AfterFunc(5*time.Second, func() {
+	late := time.AfterFunc(tooLong, func() {
 		t.Error("a command waits for others that storage does not answer")
 		giveUp()
 	})
@@ -92,7 +92,7 @@ func TestRoomBesideAVolumeThatIsStuck(t *testing.T) {
 	for s.Sessions()[0].InFlight < 4 {
 		<-tick.C
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), tooLong)
 	defer cancel()
 	read := write10(0, 8)
 	read[0] = 0x28

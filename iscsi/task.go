@@ -9,7 +9,7 @@ import (
 	"firn.io/firn/iscsi/scsi"
 )
 
-// stage is how far a task has come.
+// stage is a task's position in its life cycle.
 type stage uint8
 
 const (
@@ -33,13 +33,13 @@ type task struct {
 	cdb       []byte
 	room      [16]byte // memory for cdb
 
-	// buf holds the data of a write. It has need bytes once there is room for all of them. got is
-	// how many have arrived, in order.
-	buf  *payload.Buf // nil if the command is no write
+	// buf holds the data of a write. It grows to need bytes once there is room for all the data. got is
+	// the number of bytes received so far; they arrive in order.
+	buf  *payload.Buf // nil unless the command is a write
 	need int
 	got  int
-	// reads is the size of the buffer that the task needs to run. wants is the charge that it waits
-	// for, charged the charge that it holds: see session.charge.
+	// reads is the size of the buffer that the task needs in order to run. wants is the number of bytes
+	// that it is waiting for, and charged the number that it holds: see session.charge.
 	reads, wants, charged int64
 	// payer is the unit that the charge is counted for.
 	payer *scsi.Unit
@@ -58,7 +58,7 @@ type task struct {
 	cancel  context.CancelFunc
 	stage   stage
 	aborted bool
-	// vacant counts the steps that free the command's place in the window: see vacate.
+	// vacant counts the calls of vacate. The second call frees the command's place in the window.
 	vacant uint8
 	// answerAbort means that the initiator gets the status TASK ABORTED.
 	answerAbort bool
@@ -225,9 +225,9 @@ func (n *session) isHeld(cmdSN uint32) bool {
 	return n.held[cmdSN] != nil
 }
 
-// vacate is called twice for each command: when its turn has come, and when it has ended in
-// whatever way. Only after both does the window open for another command. With one condition alone,
-// an initiator could make a session hold any number of commands. mu must be locked.
+// vacate is called twice for each command: when its turn in CmdSN order comes, and when it ends for any
+// reason. The window opens for another command only after both calls. Otherwise an initiator could make a
+// session hold any number of commands. mu must be locked.
 func (n *session) vacate(t *task) {
 	if t.immediate {
 		return
@@ -237,7 +237,7 @@ func (n *session) vacate(t *task) {
 	}
 }
 
-// advance lets the commands proceed whose turn has come.
+// advance releases the held commands that are next in CmdSN order.
 func (n *session) advance() {
 	for {
 		n.mu.Lock()
@@ -269,8 +269,8 @@ func (n *session) proceed(t *task) {
 	}
 }
 
-// solicit sends the R2Ts that a task may have outstanding. If there is no room for the task's data,
-// it waits until other tasks have ended.
+// solicit sends as many R2Ts as the task may have outstanding. If there is no room for the task's data,
+// the task is queued instead, and uncharge calls solicit again later.
 func (n *session) solicit(t *task) {
 	var requests [ourOutstanding]pdu.Header
 	k := 0

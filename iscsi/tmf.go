@@ -77,7 +77,7 @@ func (n *session) abortTask(ref uint32, answer func(byte)) {
 	n.abort(func(t *task) bool { return t.itt == ref }, false, func() { answer(tmfComplete) })
 }
 
-// abortUnit ends the tasks of a unit, either this nexus's own or all.
+// abortUnit aborts tasks on a unit: those of this nexus for ABORT TASK SET, otherwise those of all nexuses.
 func (n *session) abortUnit(function byte, u *scsi.Unit, done func()) {
 	if function == tmfAbortTaskSet {
 		n.abort(func(t *task) bool { return t.unit == u }, false, done)
@@ -93,9 +93,9 @@ func (n *session) abortUnit(function byte, u *scsi.Unit, done func()) {
 	})
 }
 
-// clearUnits ends all tasks on the units in all given sessions, and tells the other initiators. It
-// calls done when neither these tasks nor those left by ended sessions can touch storage any more.
-// If this session ends first, done is not called, because nobody waits for the answer.
+// clearUnits aborts all tasks on the units in all given sessions, and tells the other initiators. It
+// calls done once neither these tasks nor leftover writes from ended sessions can touch storage. If this
+// session ends first, done is not called, because nobody is waiting for the answer.
 func (n *session) clearUnits(sessions []*session, units map[*scsi.Unit]bool, done func()) {
 	over := make(chan struct{})
 	var left atomic.Int32

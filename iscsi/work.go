@@ -59,8 +59,8 @@ func (n *session) resume() {
 	n.hire()
 }
 
-// work is the body of a worker. Between being started or woken and running, a worker counts as
-// lazy: it is about to take a task.
+// work is the body of a worker. From the time it is started or woken until it runs, a worker counts as
+// lazy, because it is about to take a task.
 func (n *session) work() {
 	defer n.over.Done()
 	n.mu.Lock()
@@ -305,9 +305,9 @@ func (n *session) leave(t *task) {
 	}
 }
 
-// abort ends the matching tasks. Tasks that do not run yet end at once, the others when they no
-// longer touch storage. Then it calls done. If tell is set, the initiator gets TASK ABORTED for
-// each.
+// abort ends the matching tasks and then calls done. Tasks that are not running yet end at once; running
+// tasks end when they no longer touch storage. If tell is set, the initiator gets TASK ABORTED for each
+// task.
 func (n *session) abort(match func(*task) bool, tell bool, done func()) {
 	n.mu.Lock()
 	var over []*task
@@ -347,9 +347,9 @@ func (n *session) abort(match func(*task) bool, tell bool, done func()) {
 	finished()
 }
 
-// drop removes a task that is not running from all lists except tasks and held: its CmdSN must
-// still have its turn. The garbage collector frees its buffer, because the reader may still be
-// filling it. mu must be locked.
+// drop removes a task that is not running from all lists except tasks and held. It stays in held because
+// its CmdSN must still be consumed in order. Its buffer is left to the garbage collector, because the
+// reader may still be filling it. mu must be locked.
 func (n *session) drop(t *task) *task {
 	n.forgetR2Ts(t)
 	n.ready = slices.DeleteFunc(n.ready, func(u *task) bool { return u == t })
@@ -358,8 +358,8 @@ func (n *session) drop(t *task) *task {
 	return t
 }
 
-// quiesce returns when no task is left. It aborts the tasks that still wait for data, and if answer
-// is false all others too. The reading goroutine calls it.
+// quiesce waits until no task is left. If answer is set, it aborts only the tasks that are still waiting
+// for data; otherwise it aborts all tasks. The reading goroutine calls it.
 func (n *session) quiesce(answer bool) {
 	over := make(chan struct{})
 	n.abort(func(t *task) bool { return !answer || t.stage == receiving }, false, func() {

@@ -11,6 +11,10 @@ import (
 	"firn.io/firn/iscsi/pdu"
 )
 
+// tooLong is how long a test waits for an answer that should come at once. The target ends a silent
+// session only later.
+const tooLong = 30 * time.Second
+
 // held returns a device that answers no write until release is called.
 func held(bytes int64) (d *blocktest.Device, release func()) {
 	released := make(chan struct{})
@@ -33,7 +37,7 @@ func TestCommandsBesideOneThatIsStuck(t *testing.T) {
 		addr, _ := serveUnit(t, unit(t, dev), iscsi.Access{}, iscsi.Options{})
 		t.Cleanup(giveUp)
 		r := intrude(t, addr)
-		late := time.AfterFunc(5*time.Second, func() {
+		late := time.AfterFunc(tooLong, func() {
 			t.Error("a command waits for another that storage does not answer")
 			giveUp()
 		})
@@ -57,7 +61,7 @@ func TestCommandsBesideManyThatAreStuck(t *testing.T) {
 	for i := range uint32(writes) {
 		r.send(command(100+i, 2+i, pdu.Final|pdu.Write, 512, write10(i, 1), make([]byte, 512)))
 	}
-	late := time.AfterFunc(5*time.Second, func() {
+	late := time.AfterFunc(tooLong, func() {
 		t.Error("a command waits for others that storage does not answer")
 		giveUp()
 	})
@@ -75,7 +79,7 @@ func TestOrderedBehindOneThatIsAborted(t *testing.T) {
 	r.send(command(2, 2, pdu.Final|pdu.Write, 4096, write10(0, 8), nil))
 	r.send(command(3, 3, pdu.Final|pdu.AttrOrdered, 0, make([]byte, 6), nil))
 	r.ping(4)
-	late := time.AfterFunc(5*time.Second, func() {
+	late := time.AfterFunc(tooLong, func() {
 		t.Error("it waits for a command that is no more")
 		r.nc.Write(command(6, 4, pdu.Final, 0, make([]byte, 6), nil))
 	})

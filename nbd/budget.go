@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// budget limits the payload of all connections. Each connection may always hold reserveBytes, so
-// that connections to a hung volume cannot starve the others. What they hold beyond that counts
-// against a common total.
+// budget limits the payload memory of all connections. Each connection may always hold reserveBytes, so
+// that connections to a hung volume cannot starve the others. Anything beyond that counts against a
+// shared total.
 type budget struct {
 	mu sync.Mutex
 	// free is what is left of the total.
@@ -17,7 +17,7 @@ type budget struct {
 	waiting []*waiter
 }
 
-// allowance is what one connection holds. limit is the most that it may hold.
+// allowance is one connection's share of the budget. limit is the most bytes that the connection may hold.
 type allowance struct {
 	b     *budget
 	limit int64
@@ -60,9 +60,9 @@ func (a *allowance) try(n int64) (charge, bool) {
 	return charge{a, n}, true
 }
 
-// begin takes n <= limit bytes, or queues for them: w.ready is then closed when they are granted.
-// Only the goroutine that reads the connection calls it. That goroutine holds nothing that another
-// one needs, so waiting here cannot deadlock.
+// begin takes n <= limit bytes, or queues for them: w.ready is then closed when they are granted. Only
+// the goroutine that reads the connection calls it. That goroutine holds no resource that other
+// goroutines need, so waiting cannot deadlock.
 func (a *allowance) begin(n int64) (*waiter, charge) {
 	if c, ok := a.try(n); ok {
 		return nil, c
@@ -90,8 +90,8 @@ func (a *allowance) giveUp(w *waiter, err error) (charge, error) {
 	return charge{}, err
 }
 
-// wake grants what it can. The budget must be locked. A waiter that needs more of the total than is
-// free blocks later waiters that also need some of the total, but no others.
+// wake grants bytes to the waiters, in order of arrival. The budget must be locked. If too little of the
+// total is free for a waiter, later waiters are served only if they fit within their own reserve.
 func (b *budget) wake() {
 	short := false
 	b.waiting = slices.DeleteFunc(b.waiting, func(w *waiter) bool {

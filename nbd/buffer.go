@@ -87,7 +87,7 @@ type buffer struct {
 	charge   charge
 	// mapped is nil for a buffer on the garbage collected heap.
 	mapped []byte
-	// shared, if not nil, is the memory instead of raw. It has no room for a header.
+	// shared, if not nil, holds the data instead of raw. It has no room for a header.
 	shared *payload.Buf
 }
 
@@ -116,7 +116,7 @@ func bufferClass(n int) int {
 	return class
 }
 
-// bufferCost returns what a buffer for n bytes is charged.
+// bufferCost returns how many bytes a buffer for n bytes counts against the budget.
 func bufferCost(n int) int64 { return int64(bufferSizes[bufferClass(n)] + headroom) }
 
 // newBuffer returns a buffer for n <= maxPiece bytes, which c has paid for.

@@ -8,12 +8,12 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// ContextExports is an Exports whose exports may have metadata contexts besides base:allocation. A
-// Backend that has some is a [ContextMapper].
+// ContextExports is an Exports whose exports may have metadata contexts besides base:allocation. The
+// Backend of such an export implements [ContextMapper].
 type ContextExports interface {
 	Exports
-	// Contexts returns the names of these contexts, such as qemu:dirty-bitmap:monday, in any order.
-	// The export is one that Info has found.
+	// Contexts returns the names of the export's additional contexts, such as qemu:dirty-bitmap:monday,
+	// in any order. It is called only after Info has found the export.
 	Contexts(ctx context.Context, export string) ([]string, error)
 }
 
@@ -56,8 +56,8 @@ func contextsOf(ctx context.Context, e ContextExports, name string) (all []metaC
 	return all, err
 }
 
-// selected returns the contexts that the client has selected for the export that it has entered, as
-// far as the Backend has them.
+// selected returns the contexts that the client has selected for the export it entered, without those
+// that the Backend does not support.
 func (h *handshake) selected() []metaContext {
 	if h.contextsFor != h.name {
 		return nil
@@ -77,8 +77,8 @@ type status struct {
 	states  []wire.State
 }
 
-// statuses returns the extents of [off, off+n) in each of the given contexts: at least one, and
-// together about max at most.
+// statuses returns the extents of [off, off+n) in each of the given contexts. Each context gets at least
+// one extent. The parameter most is an approximate limit on the total.
 func (t *target) statuses(ctx context.Context, contexts []metaContext, off, n int64, most int) ([]status, error) {
 	out := make([]status, 0, len(contexts))
 	most = max(1, most/len(contexts))

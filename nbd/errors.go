@@ -10,8 +10,8 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// ErrReplaced is an error of Exports.Open. The client's device lost its place to another host, and
-// will never be let in again. `firn attach` then ends the device.
+// ErrReplaced may be returned by Exports.Open. It means that another host has taken over the export, and
+// that the client's device will never be admitted again. `firn attach` then disconnects the device.
 var ErrReplaced = errors.New("another host has taken the place of this one")
 
 // translate maps Firn's error kinds to NBD: to the error number of a request, and to the refusal of

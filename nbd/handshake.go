@@ -27,7 +27,7 @@ type handshake struct {
 	tls         tlsMode
 	// session is zero if the client sent none.
 	session Session
-	// host is zero if the client said nothing about it.
+	// host is zero if the client did not send OptHost.
 	host wire.Host
 
 	out []byte
@@ -130,7 +130,7 @@ func (h *handshake) refuse(o wire.Option, r wire.OptReply, text string) {
 	h.reply(o, r, []byte(wire.Cut(text)))
 }
 
-// exportName can only refuse by ending the connection.
+// exportName handles NBD_OPT_EXPORT_NAME. That option has no error reply, so a refusal ends the connection.
 func (h *handshake) exportName(data []byte) error {
 	name, err := wire.ParseName(data)
 	if err != nil {

@@ -20,7 +20,7 @@ type input struct {
 	now   func() time.Time
 	stall time.Duration
 
-	// mu orders deadlines and interrupt. No later deadline may undo an interrupt.
+	// mu serializes deadline and interrupt, so that a later deadline cannot undo an interrupt.
 	mu          sync.Mutex
 	interrupted bool
 }

@@ -85,8 +85,8 @@ func prepare(nc net.Conn) {
 // silence is about how long a vanished peer goes unnoticed after noticeSilence.
 const silence = 10 * time.Second
 
-// noticeSilence makes the kernel end the connection soon after the peer has vanished, whether or not
-// data are on the way to it.
+// noticeSilence makes the kernel end the connection soon after the peer has vanished, whether or not data
+// is in flight to it.
 func noticeSilence(nc net.Conn) {
 	tcp, ok := nc.(*net.TCPConn)
 	if !ok {
@@ -102,16 +102,16 @@ func noticeSilence(nc net.Conn) {
 	}
 }
 
-// acknowledge makes the kernel acknowledge at once what has arrived. Some clients, QEMU among them,
-// write an option in two parts and hold the second one back until the first is acknowledged. By
-// default that takes 40 ms.
+// acknowledge makes the kernel send a TCP ACK at once. Some clients, including QEMU, write an option in
+// two parts and hold back the second part until the first is acknowledged. A delayed ACK would cost 40
+// ms.
 func acknowledge(nc net.Conn) {
 	tcp, ok := nc.(*net.TCPConn)
 	if !ok {
 		return
 	}
 	if raw, err := tcp.SyscallConn(); err == nil {
-		// This is only advice. If it fails, the socket is slower, or closed.
+		// This is only an optimization, so errors are ignored.
 		_ = raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_QUICKACK, 1) })
 	}
 }

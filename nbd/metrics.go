@@ -9,12 +9,12 @@ import (
 // Stats are a server's counters since it was made, and its current state.
 type Stats struct {
 	// Connections is the number of open connections, and Entered the number of those in an export.
-	// MaxConnections is that of Options.
+	// MaxConnections is Options.MaxConnections.
 	Connections, Entered, MaxConnections int
 	// InFlightBytes is the payload held now.
 	InFlightBytes int64
-	// Accepted counts connections. Refused counts clients that found no free place in an export,
-	// and connections that were dropped for newer ones before they entered an export.
+	// Accepted counts connections. Refused counts clients that were turned away at the connection limit,
+	// and connections that were dropped during the handshake to make room for newer ones.
 	// HandshakeFailures counts connections that ended before they entered an export, except by
 	// NBD_OPT_ABORT.
 	Accepted, Refused, HandshakeFailures uint64

@@ -116,8 +116,8 @@ type Info struct {
 	// Name is the export's own name. A client that asked for the default export ("") learns it from
 	// here.
 	Name string
-	// ID identifies the export even if it is renamed. Server.Disconnect passes it to its callers;
-	// clients never see it. It may be empty.
+	// ID identifies the export even if it is renamed. It is meant for the match function of
+	// Server.Disconnect; clients never see it. It may be empty.
 	ID          string
 	Description string
 	// Bytes is the size.
@@ -198,8 +198,8 @@ type Export struct {
 // there is no such export. With any other error it refuses the client. The client receives the
 // error's text.
 type Exports interface {
-	// List returns the exports for NBD_OPT_LIST. Only Name and Description are required; if the
-	// other fields are set as well, so is Info.Complete.
+	// List returns the exports for NBD_OPT_LIST. Only Name and Description are required. If List fills in
+	// all other fields too, it should set Info.Complete.
 	List(ctx context.Context) ([]Info, error)
 	// Info describes the export that Open would return, without entering it. The name "" means the
 	// default export.

@@ -10,9 +10,9 @@ import (
 
 // Options configure a [Server]. Zero values mean the defaults.
 //
-// Whatever clients send, the server holds at most 9/8 MaxConnections x about 2 MiB (half of it
-// payload) + TotalBytes + 80 MiB. A list of exports takes extra memory while a client asks for it.
-// Up to 64 clients may do so at once.
+// Whatever clients send, the server's memory is limited to about 2 MiB per connection (half of it
+// payload) for 9/8 x MaxConnections connections, plus TotalBytes, plus 80 MiB. Listing the exports takes
+// extra memory, for up to 64 clients at once.
 type Options struct {
 	// TLS, if set, lets clients start TLS (NBD_OPT_STARTTLS). RequireTLS refuses everything else
 	// until they have. With tls.RequireAndVerifyClientCert clients must show certificates;
@@ -46,7 +46,7 @@ type Options struct {
 	Workers int
 	// Now is the clock for socket deadlines. Default: time.Now.
 	Now func() time.Time
-	// Log receives clients that enter and leave. By default nothing is logged.
+	// Log records when clients connect and disconnect. By default nothing is logged.
 	Log *slog.Logger
 }
 
@@ -74,16 +74,16 @@ const (
 	inputBytes = 128 << 10
 	// handshakeBytes is the size of the input buffer before the transmission phase.
 	handshakeBytes = 4096
-	// A batch holds batchBytes of replies, or one larger reply. It copies headers, and data shorter
-	// than copyBelow, into batchCopied bytes of its own. Longer data is written from the loan: at 4
-	// KiB that was measured to save 0.15 us over copying.
+	// A batch holds batchBytes of replies, or one larger reply. It copies headers, and data shorter than
+	// copyBelow, into its own buffer of batchCopied bytes. Longer data is written straight from the loan,
+	// which was measured to be 0.15 us faster than copying at 4 KiB.
 	batchBytes    = 256 << 10
 	batchCopied   = 64 << 10
 	maxBatchLoans = 256
 	// lendPart is the most that one loan covers.
 	lendPart  = 64 << 10
 	copyBelow = 2 << 10
-	// gatherBytes is how much of the replies goes into one write over TLS.
+	// gatherBytes is the size of the buffer that combines replies into one TLS write.
 	gatherBytes = 64 << 10
 
 	// A block status reply has at most maxStates extents, and is charged statusBytes.
@@ -97,8 +97,8 @@ const (
 	pageBytes    = 4 << 10
 	maxKeptPages = 64 << 20
 
-	// maxContexts is the most metadata contexts that an export can have. maxStatusPayload is the size
-	// of the effect length and all of them.
+	// maxContexts is the most metadata contexts that an export can have. maxStatusPayload is the size of
+	// a BLOCK_STATUS payload that names them all: an 8-byte length, and 4 bytes per context.
 	maxContexts      = 128
 	maxStatusPayload = 8 + 4*maxContexts
 	maxQueuedBytes   = 1 << 20

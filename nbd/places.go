@@ -11,8 +11,8 @@ import (
 type stage uint8
 
 const (
-	// greeted connections are in the handshake. There are at most maxGreeted of them. One more
-	// replaces the oldest, so that clients that connect and stay silent cannot lock others out.
+	// greeted connections are in the handshake. At the limit of maxGreeted, a new connection evicts an
+	// old one (see dropOldest), so that clients that connect and stay silent cannot lock others out.
 	greeted stage = iota
 	// placed connections are in an export or waiting to enter one.
 	placed
@@ -28,9 +28,9 @@ func (s *Server) move(c *conn, to stage) {
 	c.stage = to
 }
 
-// maxShare limits the connections that one host may have in exports: at most maxShare times the
-// number of places that are still free. There are MaxConnections places, and 1/maxShare more. So a
-// host on its own gets MaxConnections, and other hosts still find a place.
+// maxShare keeps one host from taking all places (connections in exports). A host may hold at most
+// maxShare times as many places as are still free. The server has MaxConnections * (1 + 1/maxShare)
+// places, so a single host can get MaxConnections and still leave room for others.
 const maxShare = 8
 
 // hostOf returns the host that a connection is counted for. Clients on a Unix socket have none:
@@ -102,8 +102,8 @@ func (s *Server) takePlace(c *conn) error {
 	return nil
 }
 
-// leavePlace frees the place of a client that could not enter its export. It may ask for another
-// one.
+// leavePlace frees the place of a client that could not enter its export. The client may then ask for
+// another export.
 func (s *Server) leavePlace(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// outgoing is data that a connection writes without anything in between.
+// outgoing is data that must be written to the connection contiguously.
 type outgoing interface {
 	// segments appends the data to dst.
 	segments(dst net.Buffers) net.Buffers
 	// bytes returns the length of the data.
 	bytes() int
-	// sent is called once, when the data was written or never will be.
+	// sent is called once, after the data has been written or discarded.
 	sent()
 }
 
@@ -108,8 +108,8 @@ func (w *replies) enqueue(o outgoing) {
 	w.mu.Unlock()
 }
 
-// hangUp closes the connection. Replies that are not written yet never will be, and the reader gets
-// an error. The first reason is kept.
+// hangUp closes the connection. Unwritten replies are discarded, and the reader gets an error. Only the
+// first reason is recorded.
 func (w *replies) hangUp(why error) {
 	w.mu.Lock()
 	first := w.err == nil
@@ -197,8 +197,8 @@ func (w *replies) gather() error {
 	return flush()
 }
 
-// batch collects the replies of the goroutine that reads the connection. It copies short data into
-// one buffer, and writes long loans from where they are.
+// batch collects the replies of the goroutine that reads the connection. It copies short data into one
+// buffer, and writes long loans without copying.
 type batch struct {
 	buf   []byte
 	from  int

@@ -28,7 +28,7 @@ type request struct {
 
 	head []byte
 	data bool
-	// charge pays for a reply that is neither small nor held in buffers.
+	// charge covers the memory of a large reply that is not held in buffers, such as a block status.
 	charge charge
 }
 
@@ -86,7 +86,7 @@ func (q *request) fail(err error) {
 func (p *piece) run() {
 	q, t, ctx := p.req, p.req.s.target, p.req.s.ctx
 	if err := ctx.Err(); err != nil {
-		// The connection has ended. What has not begun never will.
+		// The connection has ended, so do not start this piece.
 		p.end(err)
 		return
 	}

@@ -9,10 +9,10 @@ import (
 // errRetired refuses clients that connect while the server is about to stop.
 var errRetired = block.Errorf(block.Canceled, "this server is stopping: use another one, or try again later")
 
-// Retire hides all exports and lets no more clients in, but goes on serving clients that have
-// entered an export. Call it before Shutdown. A client with a Session takes it as a sign to move to
-// another server at a convenient moment, which costs less than a broken connection. Retire returns
-// when no such client is left, or with ctx's error.
+// Retire hides all exports and admits no new clients, but keeps serving clients that have entered an
+// export. Call it before Shutdown. A client with a Session responds by moving to another server at a
+// convenient moment, which is less disruptive than a broken connection. Retire returns when no such
+// client is left, or with ctx's error.
 func (s *Server) Retire(ctx context.Context) error {
 	s.retired.Store(true)
 	select {
@@ -35,7 +35,7 @@ func (t *sessions) none() <-chan struct{} {
 	return gone
 }
 
-// tellGone wakes whoever waits on none. t must be locked.
+// tellGone closes the channel returned by none, if no session is left. t must be locked.
 func (t *sessions) tellGone() {
 	if t.gone != nil && len(t.open) == 0 {
 		close(t.gone)

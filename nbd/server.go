@@ -72,7 +72,7 @@ type conn struct {
 	// session is set in the transmission phase.
 	session *session
 	drain   bool
-	// parted means that the client has said that it leaves.
+	// parted means that the client disconnected properly, with NBD_CMD_DISC.
 	parted bool
 }
 
@@ -422,8 +422,9 @@ func (c *conn) joined(session Session) {
 	c.client.Session = session
 }
 
-// introduced records what the client says about its machine. If that machine wants the export for
-// itself, others wait until it is known to be gone, so its silence is noticed soon.
+// introduced records the client's host information. If the host asks for exclusive access, other hosts
+// must wait until it is known to be gone, so the connection gets short timeouts for detecting a dead
+// peer.
 func (c *conn) introduced(h wire.Host) {
 	c.mu.Lock()
 	c.client.Host = h

@@ -21,10 +21,10 @@ import (
 type session struct {
 	ctx    context.Context
 	cancel context.CancelFunc // cancels ctx
-	// resumes means that the client may reconnect and then resends every request without a reply.
-	// That holds for clients with a Session, and for those that use structured replies: QEMU
-	// reconnects for its guest (reconnect-delay), and other programs notice the end of the
-	// connection. A client that does neither may be a kernel that would wait forever for a reply.
+	// resumes means that the client can be expected to reconnect and resend its unanswered requests. It
+	// is set for clients with a Session, and for those that use structured replies: QEMU reconnects for
+	// its guest (reconnect-delay), and other programs at least notice the closed connection. Any other
+	// client may be a kernel that would wait forever for a reply.
 	resumes bool
 	target  *target
 	headers wire.Headers
@@ -44,7 +44,7 @@ type session struct {
 	maxWorkers int
 	// calling is set while the reading goroutine is inside the Backend.
 	calling bool
-	// loans are those of the reply being built.
+	// loans are the loans for the reply being built.
 	loans []Loan
 }
 
@@ -53,8 +53,8 @@ type gate struct {
 	mu   sync.Mutex
 	in   int
 	shut atomic.Bool
-	// limit is how many requests may be in. If the one goroutine that enters finds the gate full,
-	// it sets waiting, and room gets a value when the next request leaves.
+	// limit is the maximum number of requests in flight. Only one goroutine calls enter. If it finds the
+	// gate full, it sets waiting, and room is signaled when the next request leaves.
 	limit   int
 	waiting bool
 	room    chan struct{}
@@ -66,8 +66,8 @@ func newGate(limit int) gate {
 	return gate{limit: limit, room: make(chan struct{}, 1), empty: make(chan struct{})}
 }
 
-// enter reports whether the request is in, and if not, whether that is because the gate is full.
-// The caller then waits for room and tries again.
+// enter tries to admit a request. If full is true, the caller must wait for room and try again. If both
+// results are false, the gate is shut.
 func (g *gate) enter() (in, full bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -146,9 +146,9 @@ func (s *session) serve() (err error) {
 	}
 }
 
-// leaveOn ends the connection without an answer to r if err says that another connection may still
-// work and the client reconnects: it then sends r again. An error reply would reach the
-// applications that use its device.
+// leaveOn closes the connection without answering r, if err means that another connection may still work
+// and the client is one that reconnects. The client then resends r. An error reply would instead reach
+// the applications that use its device.
 func (s *session) leaveOn(err error, r wire.Request) {
 	if s.resumes && errnoOf(err, r.Command, r.Flags) == wire.ESHUTDOWN {
 		s.out.hangUp(cmp.Or(s.ctx.Err(), errMoved))
@@ -339,7 +339,7 @@ func (s *session) offers(c wire.Command) bool {
 	return false
 }
 
-// to returns the address part of r's reply.
+// to returns the fields that tie a reply to r.
 func (s *session) to(r wire.Request) wire.To {
 	return wire.To{Cookie: r.Cookie, Offset: r.Offset, Headers: s.headers}
 }
@@ -433,9 +433,9 @@ func (s *session) countPieces(off int64, n int) (pieces int) {
 	return pieces
 }
 
-// read hands a read to the workers. If the reply may be chunked, each piece waits for its own
-// memory. Otherwise the reply needs all pieces at once, so their memory is taken in one step: two
-// reads that each held a part of theirs would wait for each other.
+// read hands a read to the workers. If the reply may be chunked, each piece waits for its own memory.
+// Otherwise the reply needs all pieces at once, so their memory is reserved in one step. Two reads that
+// each held part of their memory could deadlock.
 func (s *session) read(r wire.Request) error {
 	off, n := int64(r.Offset), int(r.Length)
 	q := newRequest(s, r, s.countPieces(off, n))
@@ -498,14 +498,14 @@ func (s *session) write(r wire.Request) error {
 	return nil
 }
 
-// abandon is called when the connection ends before q has all its pieces. q then ends with the last
-// piece that it has, without an answer.
+// abandon is called when the connection ends before all pieces of q have been dispatched. q then ends,
+// without a reply, when its last dispatched piece does.
 func (s *session) abandon(q *request, err error) error {
 	return s.abandonLeft(q, q.planned-len(q.pieces), err)
 }
 
-// abandonLeft is abandon for a q that already has a piece with the workers. If left is 0, q may
-// have ended, and the caller must not touch it.
+// abandonLeft is like abandon, but takes the number of pieces not yet dispatched. If left is 0, the
+// workers may already have ended q, so the caller must not touch it.
 func (s *session) abandonLeft(q *request, left int, err error) error {
 	if left > 0 {
 		q.mu.Lock()

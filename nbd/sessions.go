@@ -15,7 +15,7 @@ import (
 // wire.OptSession.
 type Session = wire.Session
 
-// Client is what the server knows about the client that makes a request of Exports.
+// Client describes the client on whose behalf the server calls a method of Exports.
 type Client struct {
 	Addr net.Addr
 	// TLS is nil without TLS. Its PeerCertificates are verified only if [Options.TLS] asks for
@@ -23,7 +23,7 @@ type Client struct {
 	TLS *tls.ConnectionState
 	// Session is zero if the client sent none.
 	Session Session
-	// Host is what the client says about its machine, or zero.
+	// Host describes the client's machine. It is zero if the client did not send wire.OptHost.
 	Host wire.Host
 }
 
@@ -43,7 +43,7 @@ var errOlder = fmt.Errorf("a newer incarnation of this session is connected: %w"
 type sessions struct {
 	mu   sync.Mutex
 	open map[[16]byte]map[*conn]Session
-	// gone, if somebody waits for it, is closed when open is empty.
+	// gone is closed when open becomes empty. It is nil if nobody is waiting for that.
 	gone chan struct{}
 }
 
@@ -70,7 +70,7 @@ func (t *sessions) join(c *conn, s Session) (older []*conn, err error) {
 	return older, nil
 }
 
-// upTo returns the connections of the session of s. It fails if one of them is newer than s.
+// upTo returns all connections with the same session ID as s. It fails if any has a newer incarnation than s.
 func (t *sessions) upTo(s Session) (all []*conn, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -125,12 +125,12 @@ func (s *Server) EndSession(ctx context.Context, session Session) (int, error) {
 	return len(older), endAll(ctx, older)
 }
 
-// Disconnect ends the connections for which match returns true, and returns their number. match
-// gets the client, and the Info of its export as of Open, or the zero Info before that.
+// Disconnect ends the connections for which match returns true, and returns their number. match gets the
+// client, and the Info of its export as of Open, or the zero Info before that.
 //
-// When Disconnect returns, the connections' unread input is discarded, their requests have ended,
-// and their exports are closed. It waits for a Backend whose calls do not end with their context,
-// until ctx ends.
+// When Disconnect returns, the connections' unread input is discarded, their requests have ended, and
+// their exports are closed. If a Backend ignores cancellation, Disconnect waits for its calls until ctx
+// ends.
 func (s *Server) Disconnect(ctx context.Context, match func(c Client, export Info) bool) (int, error) {
 	var ended []*conn
 	s.mu.Lock()

@@ -17,7 +17,7 @@ var ErrTLSRequired = errors.New("the export needs TLS")
 // errStartTLS means that the client sent NBD_OPT_STARTTLS and got its answer.
 var errStartTLS = errors.New("start TLS")
 
-// tlsMode is what a handshake may do about TLS.
+// tlsMode is the TLS state of a handshake.
 type tlsMode uint8
 
 const (

@@ -11,14 +11,14 @@ import (
 // watchTicks is how many times a watch checks the client within its patience.
 const watchTicks = 4
 
-// watch detects that a client has gone while the goroutine that reads its connection waits for
-// something else. It asks the kernel, because reading the socket would return the client's earlier
-// requests before the end of the connection.
+// watch detects that a client has gone while the goroutine that reads its connection waits for something
+// else. It polls the socket for a hangup, because a read would report EOF only after all earlier
+// requests.
 //
-// A client may send requests followed by NBD_CMD_DISC and close the connection at once. Those
-// requests must still be carried out. So the watch gives up a client only if it has been gone for
-// all of patience during one wait. Without the watch, a hung volume would keep the connections of
-// vanished clients, and its attachment, forever (rule F6).
+// A client may send requests followed by NBD_CMD_DISC and close the connection at once. Those requests
+// must still be carried out. So the watch gives up on a client only after it has been gone for the whole
+// patience period, within a single wait. Without the watch, a hung volume would keep its attachment and
+// the connections of vanished clients forever (rule F6).
 type watch struct {
 	nc       net.Conn
 	patience time.Duration

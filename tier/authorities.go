@@ -9,9 +9,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// authorities returns the certificate authorities that servers are trusted by: those in the file
-// that AWS_CA_BUNDLE names, or else the machine's. A container without any gets the public ones that
-// are built in.
+// authorities returns the certificate authorities used to verify servers: those in the file that
+// AWS_CA_BUNDLE names, or else the machine's. If the machine has none, as in a minimal container, it
+// returns the built-in public roots.
 func authorities(machine func() (*x509.CertPool, error)) (*x509.CertPool, error) {
 	if file := os.Getenv("AWS_CA_BUNDLE"); file != "" {
 		p, err := os.ReadFile(file)

@@ -22,17 +22,17 @@ type Bucket interface {
 	// Get returns the n bytes at off, or fewer if the object ends before that. Kind NotFound: there
 	// is no such name.
 	Get(ctx context.Context, name string, off, n int64) ([]byte, error)
-	// Delete removes a name. It is no error if the name does not exist.
+	// Delete removes a name. It is not an error if the name does not exist.
 	Delete(ctx context.Context, name string) error
 	// List calls each for every name in a folder, until each returns false. The folder is "" or a
 	// path that ends with a slash. Names of folders end with a slash. Names whose Put has not
 	// finished may be included.
 	List(ctx context.Context, folder string, each func(name string) bool) error
-	// Next returns the names of up to max objects in a folder, in byte order, beginning behind the
-	// name given as after. If there are fewer than max, there are no more. Next may return the name
-	// of a subfolder instead of the objects in it, and names whose Put has not finished.
+	// Next returns the names of up to max objects in a folder that sort after the name `after`, in byte
+	// order. If there are fewer than max, there are no more. Next may return the name of a subfolder
+	// instead of the objects in it, and names whose Put has not finished.
 	Next(ctx context.Context, folder, after string, max int) ([]string, error)
-	// Heard returns a number that grows while the bucket sends something, if it can tell.
+	// Heard returns a counter that increases as data arrive from the bucket, if that can be detected.
 	Heard() uint64
 	// String returns the bucket's URL, without secrets.
 	String() string

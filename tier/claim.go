@@ -15,7 +15,7 @@ const claimName = checkPrefix + "claim"
 
 const maxClaimBytes = 4 << 10
 
-// Claimed returns the last claim. Kind NotFound: there is none.
+// Claimed returns the last claim, or an error of kind NotFound if there is none.
 func (s *Store) Claimed(ctx context.Context) (c block.StoreClaim, err error) {
 	p, err := s.bucket.Get(ctx, s.folder()+claimName, 0, maxClaimBytes)
 	if err != nil {

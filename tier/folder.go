@@ -140,8 +140,7 @@ func (f *folder) Put(ctx context.Context, name string, p []byte) error {
 	return err
 }
 
-// verify compares a file with the data written. It reads past the page cache where the system
-// allows that.
+// verify compares a file with the data written. It bypasses the page cache where the system allows that.
 func (f *folder) verify(name string, want []byte) error {
 	file, err := f.fs.Open(name, vfs.ReadOnly, vfs.ClassOther)
 	if err != nil {

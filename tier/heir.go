@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// heir is a Bucket that copies the cold objects which it lacks from another one, when they are
-// needed. It changes nothing there. The id and the claim of a store are its own.
+// heir is a Bucket that copies missing cold objects from another bucket on demand. It never changes
+// that other bucket. The store's id and claim are not copied.
 type heir struct {
 	Bucket
 	from Bucket
@@ -41,13 +41,13 @@ func NewHeir(b, from Bucket, cluster block.ClusterID, newID func() [16]byte) *St
 	return s
 }
 
-// IsHeir reports whether NewHeir has made the store.
+// IsHeir reports whether the store was created by NewHeir.
 func (s *Store) IsHeir() bool { return s.former != nil }
 
 // Former returns the id of the store that this one replaces.
 func (s *Store) Former(ctx context.Context) (block.StoreID, error) { return s.former.identity(ctx) }
 
-// Adopt copies an object from there, unless this store has it.
+// Adopt copies an object from the former store, unless this store already has it.
 func (s *Store) Adopt(ctx context.Context, name string) error {
 	path, err := s.path(name)
 	if err == nil {

@@ -27,7 +27,7 @@ func (k *keyChain) RetrieveWithCredContext(cc *credentials.CredContext) (none cr
 	if err != nil {
 		return none, err
 	}
-	// Files of secrets and of environments end in a newline, or in CRLF.
+	// Values taken from secret files or environment files may end in a newline or CRLF.
 	for _, part := range []*string{&v.AccessKeyID, &v.SecretAccessKey, &v.SessionToken} {
 		*part = strings.TrimSpace(*part)
 	}
@@ -64,7 +64,7 @@ func (k *keyChain) fromFile(cc *credentials.CredContext) (v credentials.Value, e
 	// As in the AWS tools, # and ; within a value are part of it.
 	sections, err := ini.LoadSources(ini.LoadOptions{SpaceBeforeInlineComment: true, IgnoreContinuation: true,
 		InsensitiveKeys: true}, content)
-	if err != nil { // the error repeats a line of the file
+	if err != nil { // not passed on, because it quotes a line of the file
 		return say("gives no keys for S3: a line in it is neither [SECTION] nor NAME = VALUE")
 	}
 	profile := cmp.Or(os.Getenv("AWS_PROFILE"), "default")
@@ -78,7 +78,7 @@ func (k *keyChain) fromFile(cc *credentials.CredContext) (v credentials.Value, e
 	case err != nil:
 		return say("gives no keys for S3: it has no section [default], and AWS_PROFILE names no other")
 	}
-	// Value does not replace %(...)s, as String would.
+	// Unlike String, Value does not expand %(...)s.
 	v = credentials.Value{AccessKeyID: section.Key("aws_access_key_id").Value(),
 		SecretAccessKey: section.Key("aws_secret_access_key").Value(),
 		SessionToken:    section.Key("aws_session_token").Value(), SignerType: credentials.SignatureV4}

@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	// dialPatience limits the two steps to a connection. A busy slow link takes seconds for each.
+	// dialPatience limits the TCP connect and the TLS handshake. Each takes seconds on a busy, slow link.
 	dialPatience = 10 * time.Second
-	// silence is how long a call goes on while nothing moves in either direction.
+	// silence is how long a call may go without traffic in either direction before it is canceled.
 	silence = 20 * time.Second
-	// slowest is the number of bytes a second that a link is trusted to move. What was handed to a
-	// connection may still be in buffers on its way, so that the answer takes this much longer.
+	// slowest is the lowest speed assumed for a link, in bytes per second. Data written to a connection may
+	// still sit in buffers, so the timeout is extended by the time needed to send them at this speed.
 	slowest = 64 << 10
 	// idleConns is roughly the number of calls that a node has in flight.
 	idleConns = 32
@@ -46,8 +46,8 @@ func amazon(region string) *url.URL {
 	return &url.URL{Scheme: "https", Host: host}
 }
 
-// link is the way to a server. It sends requests to the place as it is known now, and signs them for
-// it: the library has a table of Amazon's regions, and replaces the endpoint by that.
+// link is the HTTP transport to a server. It redirects each request to the currently known endpoint and signs
+// it for that region, because the library overrides the endpoint from its own table of Amazon's regions.
 type link struct {
 	keys  *credentials.Credentials
 	at    atomic.Pointer[place]
@@ -55,7 +55,7 @@ type link struct {
 	heard atomic.Uint64 // grows whenever the server sends something
 
 	mu    sync.Mutex
-	ready bool // http knows the certificate authorities
+	ready bool // the certificate authorities have been loaded into http
 }
 
 func newLink(at place, keys *credentials.Credentials, proxy proxyFunc) *link {
@@ -71,15 +71,15 @@ func newLink(at place, keys *credentials.Credentials, proxy proxyFunc) *link {
 	return l
 }
 
-// limitUnsent is the number of bytes of a connection that may wait in the kernel to be sent. Without
-// it the kernel takes whole objects at once, and nothing seems to move while they travel.
+// limitUnsent bounds the unsent bytes that the kernel buffers for a connection. Without it, the kernel
+// accepts whole objects at once, and an upload appears stalled while they are transmitted.
 const limitUnsent = 128 << 10
 
-// unsent sets the limit. TCP_USER_TIMEOUT is no way to find dead connections here: the kernel would
-// also end one that a slow receiver reads in small steps.
+// unsent applies limitUnsent to a socket. TCP_USER_TIMEOUT is unsuitable for detecting dead connections
+// here: the kernel would also close a connection that a slow receiver reads in small steps.
 func unsent(_, _ string, c syscall.RawConn) error {
 	return c.Control(func(fd uintptr) {
-		// Without the limit, fast links work as well.
+		// Ignore errors: fast links work without the limit.
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, limitUnsent)
 	})
 }
@@ -130,13 +130,13 @@ func (l *link) trust() error {
 	return nil
 }
 
-// progress ends a call once nothing has moved for a while, however long all of it takes.
+// progress cancels a call that has stalled for a while. It does not limit the call's total duration.
 type progress struct{ timer *time.Timer }
 
 type progressKey struct{}
 
-// watched returns a context for one call of the server, with all its tries. The call must end with
-// stop.
+// watched returns a context for one call to the server, including its retries. The caller must call
+// stop afterwards.
 func watched(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	p := &progress{time.AfterFunc(silence, cancel)}

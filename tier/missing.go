@@ -9,11 +9,11 @@ import (
 	"strings"
 )
 
-// An S3 server says in XML which object is missing. Any other response with status 404 is from
-// something before the server, such as a balancer without a server for the moment, and says nothing
-// about objects. The client library takes both for the same.
+// An S3 server reports a missing object with an XML error. Any other 404 response comes from something
+// in front of the server, such as a load balancer that currently has no backend, and says nothing about
+// objects. The client library does not distinguish the two.
 
-// xmlErrors is a transport that fails if a response with status 404 has no error of an S3 server.
+// xmlErrors is a transport that fails if a 404 response does not contain an S3 error.
 type xmlErrors struct{ http.RoundTripper }
 
 // noS3Error is the error of xmlErrors.
@@ -21,7 +21,7 @@ type noS3Error struct{ said string }
 
 func (e *noS3Error) Error() string { return fmt.Sprintf("404 without an S3 error (%s)", e.said) }
 
-// maxErrorBytes bounds what is read of an error's body.
+// maxErrorBytes bounds how much of an error's body is read.
 const maxErrorBytes = 64 << 10
 
 // RoundTrip implements http.RoundTripper.

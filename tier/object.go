@@ -157,6 +157,7 @@ func Decode(p []byte) (*Object, error) {
 		o.CRCs[i] = le.Uint32(footer)
 		footer = footer[4:]
 	}
+	o.Data = make([]byte, 0, have*block.Size)
 	at := uint32(headBytes)
 	for i, part := range parts {
 		f := block.ColdFrame{Offset: le.Uint32(footer), Stored: le.Uint32(footer[4:]),

@@ -26,7 +26,7 @@ import (
 )
 
 const (
-	// s3Tries is how often a request is sent if the server is busy or unreachable. After that,
+	// s3Tries is how many times a request is sent if the server is busy or unreachable. After that,
 	// callers wait and try again.
 	s3Tries = 3
 	// s3Page is the largest number of names that a server lists in one response.
@@ -43,7 +43,7 @@ type s3Config struct {
 	proxy *bool
 }
 
-// place returns where the bucket is if its region is this one.
+// place returns the bucket's location for the given region.
 func (c s3Config) place(region string) place {
 	return place{cmp.Or(c.endpoint, amazon(region)), region}
 }
@@ -56,8 +56,7 @@ type s3 struct {
 	core     *minio.Core
 	link     *link
 	proxyFor proxyFunc
-	// plain is set once the server has refused a header with a checksum, and taken the object
-	// without it.
+	// plain is set once the server has refused the checksum header, and accepted the object without it.
 	plain atomic.Bool
 	hedge atomic.Int64 // how long a read may be silent before it is sent again, in nanoseconds
 }
@@ -79,7 +78,7 @@ func newS3(c s3Config, environment proxyFunc) (*s3, error) {
 	return b, nil
 }
 
-// readable leaves letters of all languages as they are, and yields what a URL can hold.
+// readable escapes only the characters that would break a URL, so non-ASCII letters stay readable.
 var readable = strings.NewReplacer("%", "%25", "?", "%3F", "#", "%23")
 
 func (b *s3) String() string {
@@ -91,8 +90,8 @@ func (b *s3) String() string {
 // Heard implements Bucket.
 func (b *s3) Heard() uint64 { return b.link.heard.Load() }
 
-// call makes one request. It repeats the request if that may help: with keys that have changed since
-// they were read, and in the region that the server names.
+// call makes one request. It retries in the right region if the server names one, and with new keys if
+// the server refuses the old ones and they have changed.
 func (b *s3) call(ctx context.Context, do func(context.Context) error) error {
 	ctx, stop := watched(ctx)
 	defer stop()
@@ -117,8 +116,8 @@ func (b *s3) call(ctx context.Context, do func(context.Context) error) error {
 	return b.explain(ctx, err)
 }
 
-// moves reports whether the server has refused a request for one place and named another region,
-// which requests are for from now on. A region in the URL stays.
+// moves reports whether the server has refused a request and named another region. If so, it directs
+// all later requests to that region. A region given in the URL is never overridden.
 func (b *s3) moves(from *place, err error) bool {
 	region := minio.ToErrorResponse(err).Region
 	if b.region != "" || region == from.region || !isRegion(region) {
@@ -182,8 +181,8 @@ const (
 	// hedgeAfter is how long a read may be silent before it is sent a second time, because its
 	// connection may be dead, or the server behind it slow.
 	hedgeAfter = 2 * time.Second
-	// hedgeLongest bounds that time where it has grown, because the first answer came all the same:
-	// then the link is slow, and a second request makes it slower.
+	// hedgeLongest caps that delay. The delay doubles whenever the first request still answers first:
+	// the link is then slow, and a second request only slows it further.
 	hedgeLongest = time.Minute
 )
 

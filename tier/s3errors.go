@@ -18,8 +18,8 @@ import (
 // unknownUser is what versitygw returns instead of InvalidAccessKeyId.
 const unknownUser = "XAdminUserNotFound"
 
-// refusesHeader reports whether a PUT might succeed without the header of a checksum. Servers that do
-// not know it call the request bad, or do not count it as signed.
+// refusesHeader reports whether a PUT might succeed without the checksum header. Servers that do not
+// know the header reject the request as bad, or leave the header out when they verify the signature.
 func refusesHeader(err error) bool {
 	answer := minio.ToErrorResponse(err)
 	return answer.StatusCode == http.StatusBadRequest && answer.Code != minio.AuthorizationHeaderMalformed ||
@@ -76,7 +76,7 @@ func (b *s3) explain(ctx context.Context, err error) error {
 		return say(block.Denied, "the keys have expired: write new ones to the credentials file, which is read again")
 	case minio.AccessDenied, "AllAccessDisabled", "AccountProblem":
 		return say(block.Denied,
-			"the keys may not do this: allow them to list the bucket, and to get, put and delete objects (`firn backup` needs no right to delete)")
+			"the keys may not do this: allow them to list the bucket, and to get, put and delete objects (`firn backup` needs no right to delete, and `firn restore` only lists and gets)")
 	case "RequestTimeTooSkewed":
 		return say(block.Unavailable, "this machine's clock and the server's differ too much: set it right")
 	case minio.AuthorizationHeaderMalformed, minio.InvalidRegion, "PermanentRedirect", "TemporaryRedirect",

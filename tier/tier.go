@@ -44,8 +44,8 @@ func New(b Bucket, cluster block.ClusterID, newID func() [16]byte) *Store {
 // String returns the URL of the bucket, without secrets.
 func (s *Store) String() string { return s.bucket.String() }
 
-// Heard returns a number that grows while the store sends something. So a slow store can be told from
-// a dead one.
+// Heard returns a counter that increases as data arrive from the store. It distinguishes a slow store
+// from a dead one.
 func (s *Store) Heard() uint64 { return s.bucket.Heard() }
 
 func (s *Store) folder() string { return s.cluster.String() + "/" }
@@ -87,7 +87,7 @@ func (s *Store) Identify(ctx context.Context, create bool) (block.StoreID, error
 	return id, nil
 }
 
-// found gives the store an id, unless it has objects or a second look finds an id.
+// found gives the store an id, unless it has objects or a second read finds an id.
 func (s *Store) found(ctx context.Context) (id block.StoreID, err error) {
 	if err := s.alone(ctx); err != nil {
 		return id, err
@@ -190,7 +190,7 @@ func (s *Store) Put(ctx context.Context, name string, c *block.ColdChunk) ([]blo
 	return frames, int64(len(p)), nil
 }
 
-// tries is how often a damaged frame is read, since the damage may have happened in transit.
+// tries is how many times a damaged frame is read, since the damage may have happened in transit.
 const tries = 2
 
 // Read returns the blocks of each frame. The frames must be adjacent in the object. Read returns
@@ -272,7 +272,7 @@ func (s *Store) read(ctx context.Context, path string,
 	return blocks, crc, nil
 }
 
-// Delete removes an object. It is no error if the object does not exist.
+// Delete removes an object. It is not an error if the object does not exist.
 func (s *Store) Delete(ctx context.Context, name string) error {
 	path, err := s.path(name)
 	if err == nil {
@@ -284,9 +284,9 @@ func (s *Store) Delete(ctx context.Context, name string) error {
 	return err
 }
 
-// List returns the names of up to max objects in a folder, in byte order, beginning behind the name
-// given as after. The folder is "" or a path that ends with a slash. If there are fewer than max,
-// there are no more. Some may not be cold objects, or may be unfinished.
+// List returns the names of up to max objects in a folder that sort after the name `after`, in byte
+// order. The folder is "" or a path that ends with a slash. If there are fewer than max, there are no
+// more. Some may not be cold objects, or may be unfinished.
 func (s *Store) List(ctx context.Context, folder, after string, max int) ([]string, error) {
 	if after != "" {
 		after = s.folder() + after

@@ -134,8 +134,8 @@ func parseS3(u *url.URL) (c s3Config, err error) {
 	return c, nil
 }
 
-// firstRegion returns the region that the first request is for. A server that expects another one
-// names it.
+// firstRegion returns the region to use for the first request. A server that expects another region
+// names it in its response.
 func firstRegion(c s3Config) string {
 	if c.endpoint != nil && c.region == "" {
 		if region := s3utils.GetRegionFromURL(*c.endpoint); isRegion(region) {
@@ -166,7 +166,7 @@ func parseEndpoint(text string) (*url.URL, error) {
 	}
 	host := u.Host
 	if port := u.Port(); u.Scheme == "https" && port == "443" || u.Scheme == "http" && port == "80" {
-		host = strings.TrimSuffix(host, ":"+port) // signatures hold the name without it
+		host = strings.TrimSuffix(host, ":"+port) // request signatures omit the default port
 	}
 	return &url.URL{Scheme: u.Scheme, Host: host}, nil
 }

@@ -117,7 +117,13 @@ type Volume struct {
 	// The part of used_bytes that only snapshots hold. Absent if unknown.
 	SnapshotBytes *int64 `protobuf:"varint,50,opt,name=snapshot_bytes,json=snapshotBytes,proto3,oneof" json:"snapshot_bytes,omitempty"`
 	// The full name of the snapshot that it is a clone of, or empty.
-	Parent        string `protobuf:"bytes,40,opt,name=parent,proto3" json:"parent,omitempty"`
+	Parent string `protobuf:"bytes,40,opt,name=parent,proto3" json:"parent,omitempty"`
+	// The full name of the snapshot that an unfinished revert goes back to, or empty.
+	RevertingTo string `protobuf:"bytes,41,opt,name=reverting_to,json=revertingTo,proto3" json:"reverting_to,omitempty"`
+	// It is read-only, and has the snapshot for its clones. Only Status, ListVolumes and ShowVolume set it.
+	Template bool `protobuf:"varint,42,opt,name=template,proto3" json:"template,omitempty"`
+	// Its backups to each store, the newest one first. Only Status, ListVolumes and ShowVolume set it.
+	Backups       []*VolumeBackup `protobuf:"bytes,70,rep,name=backups,proto3" json:"backups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -320,6 +326,113 @@ func (x *Volume) GetParent() string {
 	return ""
 }
 
+func (x *Volume) GetRevertingTo() string {
+	if x != nil {
+		return x.RevertingTo
+	}
+	return ""
+}
+
+func (x *Volume) GetTemplate() bool {
+	if x != nil {
+		return x.Template
+	}
+	return false
+}
+
+func (x *Volume) GetBackups() []*VolumeBackup {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+// VolumeBackup says how a volume's backups to one store fare. Times are in seconds since 1970, or 0.
+type VolumeBackup struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Store   string                 `protobuf:"bytes,1,opt,name=store,proto3" json:"store,omitempty"`  // its URL, without secrets; empty if unknown
+	State   string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`  // ok, overdue or failed
+	Taken   int64                  `protobuf:"varint,3,opt,name=taken,proto3" json:"taken,omitempty"` // the time of the snapshot in the last complete backup
+	Running bool                   `protobuf:"varint,4,opt,name=running,proto3" json:"running,omitempty"`
+	// When and why a backup has failed since.
+	Failed        int64  `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
+	Error         string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *VolumeBackup) Reset() {
+	*x = VolumeBackup{}
+	mi := &file_admin_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumeBackup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumeBackup) ProtoMessage() {}
+
+func (x *VolumeBackup) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumeBackup.ProtoReflect.Descriptor instead.
+func (*VolumeBackup) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *VolumeBackup) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *VolumeBackup) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *VolumeBackup) GetTaken() int64 {
+	if x != nil {
+		return x.Taken
+	}
+	return 0
+}
+
+func (x *VolumeBackup) GetRunning() bool {
+	if x != nil {
+		return x.Running
+	}
+	return false
+}
+
+func (x *VolumeBackup) GetFailed() int64 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *VolumeBackup) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 type CreateVolumeRequest struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	Name             string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -334,7 +447,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[2]
+	mi := &file_admin_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -346,7 +459,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[2]
+	mi := &file_admin_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -359,7 +472,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{2}
+	return file_admin_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -412,7 +525,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_admin_proto_msgTypes[3]
+	mi := &file_admin_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -424,7 +537,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[3]
+	mi := &file_admin_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -437,7 +550,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{3}
+	return file_admin_proto_rawDescGZIP(), []int{4}
 }
 
 type ListVolumesResponse struct {
@@ -449,7 +562,7 @@ type ListVolumesResponse struct {
 
 func (x *ListVolumesResponse) Reset() {
 	*x = ListVolumesResponse{}
-	mi := &file_admin_proto_msgTypes[4]
+	mi := &file_admin_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -461,7 +574,7 @@ func (x *ListVolumesResponse) String() string {
 func (*ListVolumesResponse) ProtoMessage() {}
 
 func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[4]
+	mi := &file_admin_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -474,7 +587,7 @@ func (x *ListVolumesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesResponse.ProtoReflect.Descriptor instead.
 func (*ListVolumesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{4}
+	return file_admin_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListVolumesResponse) GetVolumes() []*Volume {
@@ -485,15 +598,16 @@ func (x *ListVolumesResponse) GetVolumes() []*Volume {
 }
 
 type ShowVolumeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name or the id. Older gateways know only names.
+	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ShowVolumeRequest) Reset() {
 	*x = ShowVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[5]
+	mi := &file_admin_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -505,7 +619,7 @@ func (x *ShowVolumeRequest) String() string {
 func (*ShowVolumeRequest) ProtoMessage() {}
 
 func (x *ShowVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[5]
+	mi := &file_admin_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -518,7 +632,7 @@ func (x *ShowVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ShowVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{5}
+	return file_admin_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ShowVolumeRequest) GetName() string {
@@ -542,7 +656,7 @@ type SetVolumeRequest struct {
 
 func (x *SetVolumeRequest) Reset() {
 	*x = SetVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[6]
+	mi := &file_admin_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -554,7 +668,7 @@ func (x *SetVolumeRequest) String() string {
 func (*SetVolumeRequest) ProtoMessage() {}
 
 func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[6]
+	mi := &file_admin_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -567,7 +681,7 @@ func (x *SetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*SetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{6}
+	return file_admin_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SetVolumeRequest) GetName() string {
@@ -619,7 +733,7 @@ type ResizeVolumeRequest struct {
 
 func (x *ResizeVolumeRequest) Reset() {
 	*x = ResizeVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[7]
+	mi := &file_admin_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -631,7 +745,7 @@ func (x *ResizeVolumeRequest) String() string {
 func (*ResizeVolumeRequest) ProtoMessage() {}
 
 func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[7]
+	mi := &file_admin_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -644,7 +758,7 @@ func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{7}
+	return file_admin_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ResizeVolumeRequest) GetName() string {
@@ -685,7 +799,7 @@ type RenameVolumeRequest struct {
 
 func (x *RenameVolumeRequest) Reset() {
 	*x = RenameVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[8]
+	mi := &file_admin_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -697,7 +811,7 @@ func (x *RenameVolumeRequest) String() string {
 func (*RenameVolumeRequest) ProtoMessage() {}
 
 func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[8]
+	mi := &file_admin_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -710,7 +824,7 @@ func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RenameVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{8}
+	return file_admin_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *RenameVolumeRequest) GetName() string {
@@ -738,7 +852,7 @@ type RemoveVolumeRequest struct {
 
 func (x *RemoveVolumeRequest) Reset() {
 	*x = RemoveVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -750,7 +864,7 @@ func (x *RemoveVolumeRequest) String() string {
 func (*RemoveVolumeRequest) ProtoMessage() {}
 
 func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -763,7 +877,7 @@ func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{9}
+	return file_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RemoveVolumeRequest) GetName() string {
@@ -788,7 +902,7 @@ type RemoveVolumeResponse struct {
 
 func (x *RemoveVolumeResponse) Reset() {
 	*x = RemoveVolumeResponse{}
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -800,7 +914,7 @@ func (x *RemoveVolumeResponse) String() string {
 func (*RemoveVolumeResponse) ProtoMessage() {}
 
 func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -813,7 +927,7 @@ func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{10}
+	return file_admin_proto_rawDescGZIP(), []int{11}
 }
 
 type DetachVolumeRequest struct {
@@ -828,7 +942,7 @@ type DetachVolumeRequest struct {
 
 func (x *DetachVolumeRequest) Reset() {
 	*x = DetachVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -840,7 +954,7 @@ func (x *DetachVolumeRequest) String() string {
 func (*DetachVolumeRequest) ProtoMessage() {}
 
 func (x *DetachVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -853,7 +967,7 @@ func (x *DetachVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DetachVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{11}
+	return file_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DetachVolumeRequest) GetName() string {
@@ -889,7 +1003,7 @@ type DetachVolumeResponse struct {
 
 func (x *DetachVolumeResponse) Reset() {
 	*x = DetachVolumeResponse{}
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -901,7 +1015,7 @@ func (x *DetachVolumeResponse) String() string {
 func (*DetachVolumeResponse) ProtoMessage() {}
 
 func (x *DetachVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -914,7 +1028,7 @@ func (x *DetachVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DetachVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{12}
+	return file_admin_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DetachVolumeResponse) GetGateway() string {
@@ -932,15 +1046,18 @@ func (x *DetachVolumeResponse) GetRemoved() bool {
 }
 
 type ReleaseVolumeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// If set, nothing happens unless this host is in the volume's exclusive_to. So a request that is
+	// repeated or late does not cut off the next host. Older gateways ignore it.
+	Host          string `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReleaseVolumeRequest) Reset() {
 	*x = ReleaseVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -952,7 +1069,7 @@ func (x *ReleaseVolumeRequest) String() string {
 func (*ReleaseVolumeRequest) ProtoMessage() {}
 
 func (x *ReleaseVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -965,12 +1082,19 @@ func (x *ReleaseVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{13}
+	return file_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReleaseVolumeRequest) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *ReleaseVolumeRequest) GetHost() string {
+	if x != nil {
+		return x.Host
 	}
 	return ""
 }
@@ -986,7 +1110,7 @@ type AdmitHostRequest struct {
 
 func (x *AdmitHostRequest) Reset() {
 	*x = AdmitHostRequest{}
-	mi := &file_admin_proto_msgTypes[14]
+	mi := &file_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -998,7 +1122,7 @@ func (x *AdmitHostRequest) String() string {
 func (*AdmitHostRequest) ProtoMessage() {}
 
 func (x *AdmitHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[14]
+	mi := &file_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1011,7 +1135,7 @@ func (x *AdmitHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitHostRequest.ProtoReflect.Descriptor instead.
 func (*AdmitHostRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{14}
+	return file_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AdmitHostRequest) GetName() string {
@@ -1040,7 +1164,7 @@ type EndSessionRequest struct {
 
 func (x *EndSessionRequest) Reset() {
 	*x = EndSessionRequest{}
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1052,7 +1176,7 @@ func (x *EndSessionRequest) String() string {
 func (*EndSessionRequest) ProtoMessage() {}
 
 func (x *EndSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1065,7 +1189,7 @@ func (x *EndSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionRequest.ProtoReflect.Descriptor instead.
 func (*EndSessionRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{15}
+	return file_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *EndSessionRequest) GetVolumeId() string {
@@ -1099,7 +1223,7 @@ type EndSessionResponse struct {
 
 func (x *EndSessionResponse) Reset() {
 	*x = EndSessionResponse{}
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1111,7 +1235,7 @@ func (x *EndSessionResponse) String() string {
 func (*EndSessionResponse) ProtoMessage() {}
 
 func (x *EndSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1124,7 +1248,7 @@ func (x *EndSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionResponse.ProtoReflect.Descriptor instead.
 func (*EndSessionResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{16}
+	return file_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *EndSessionResponse) GetConnections() uint32 {
@@ -1157,7 +1281,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1293,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,7 +1306,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{17}
+	return file_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Disk) GetId() string {
@@ -1291,7 +1415,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1427,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1440,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{18}
+	return file_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Node) GetId() uint32 {
@@ -1431,7 +1555,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1443,7 +1567,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1456,7 +1580,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{19}
+	return file_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DrainRequest) GetNode() uint32 {
@@ -1499,7 +1623,7 @@ type DrainResponse struct {
 
 func (x *DrainResponse) Reset() {
 	*x = DrainResponse{}
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1635,7 @@ func (x *DrainResponse) String() string {
 func (*DrainResponse) ProtoMessage() {}
 
 func (x *DrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1648,7 @@ func (x *DrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainResponse.ProtoReflect.Descriptor instead.
 func (*DrainResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{20}
+	return file_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DrainResponse) GetNode() uint32 {
@@ -1557,7 +1681,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1569,7 +1693,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1582,7 +1706,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{21}
+	return file_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveNodeRequest) GetNode() uint32 {
@@ -1600,7 +1724,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1612,7 +1736,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1625,7 +1749,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{22}
+	return file_admin_proto_rawDescGZIP(), []int{23}
 }
 
 type RemoveDiskRequest struct {
@@ -1638,7 +1762,7 @@ type RemoveDiskRequest struct {
 
 func (x *RemoveDiskRequest) Reset() {
 	*x = RemoveDiskRequest{}
-	mi := &file_admin_proto_msgTypes[23]
+	mi := &file_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1650,7 +1774,7 @@ func (x *RemoveDiskRequest) String() string {
 func (*RemoveDiskRequest) ProtoMessage() {}
 
 func (x *RemoveDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[23]
+	mi := &file_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1663,7 +1787,7 @@ func (x *RemoveDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDiskRequest.ProtoReflect.Descriptor instead.
 func (*RemoveDiskRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{23}
+	return file_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RemoveDiskRequest) GetDisk() string {
@@ -1688,7 +1812,7 @@ type RemoveDiskResponse struct {
 
 func (x *RemoveDiskResponse) Reset() {
 	*x = RemoveDiskResponse{}
-	mi := &file_admin_proto_msgTypes[24]
+	mi := &file_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1700,7 +1824,7 @@ func (x *RemoveDiskResponse) String() string {
 func (*RemoveDiskResponse) ProtoMessage() {}
 
 func (x *RemoveDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[24]
+	mi := &file_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1713,7 +1837,7 @@ func (x *RemoveDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDiskResponse.ProtoReflect.Descriptor instead.
 func (*RemoveDiskResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{24}
+	return file_admin_proto_rawDescGZIP(), []int{25}
 }
 
 // NodeTier is what a node reports about the object store for cold data.
@@ -1749,7 +1873,7 @@ type NodeTier struct {
 
 func (x *NodeTier) Reset() {
 	*x = NodeTier{}
-	mi := &file_admin_proto_msgTypes[25]
+	mi := &file_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1761,7 +1885,7 @@ func (x *NodeTier) String() string {
 func (*NodeTier) ProtoMessage() {}
 
 func (x *NodeTier) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[25]
+	mi := &file_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1774,7 +1898,7 @@ func (x *NodeTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeTier.ProtoReflect.Descriptor instead.
 func (*NodeTier) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{25}
+	return file_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *NodeTier) GetUrl() string {
@@ -1897,7 +2021,7 @@ type TierRequest struct {
 
 func (x *TierRequest) Reset() {
 	*x = TierRequest{}
-	mi := &file_admin_proto_msgTypes[26]
+	mi := &file_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1909,7 +2033,7 @@ func (x *TierRequest) String() string {
 func (*TierRequest) ProtoMessage() {}
 
 func (x *TierRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[26]
+	mi := &file_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1922,7 +2046,7 @@ func (x *TierRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierRequest.ProtoReflect.Descriptor instead.
 func (*TierRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{26}
+	return file_admin_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TierRequest) GetVolume() string {
@@ -1965,7 +2089,7 @@ type TierResponse struct {
 
 func (x *TierResponse) Reset() {
 	*x = TierResponse{}
-	mi := &file_admin_proto_msgTypes[27]
+	mi := &file_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1977,7 +2101,7 @@ func (x *TierResponse) String() string {
 func (*TierResponse) ProtoMessage() {}
 
 func (x *TierResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[27]
+	mi := &file_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1990,7 +2114,7 @@ func (x *TierResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierResponse.ProtoReflect.Descriptor instead.
 func (*TierResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{27}
+	return file_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *TierResponse) GetVolumes() []*Volume {
@@ -2057,7 +2181,7 @@ type TierCheck struct {
 
 func (x *TierCheck) Reset() {
 	*x = TierCheck{}
-	mi := &file_admin_proto_msgTypes[28]
+	mi := &file_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2193,7 @@ func (x *TierCheck) String() string {
 func (*TierCheck) ProtoMessage() {}
 
 func (x *TierCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[28]
+	mi := &file_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2206,7 @@ func (x *TierCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierCheck.ProtoReflect.Descriptor instead.
 func (*TierCheck) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{28}
+	return file_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TierCheck) GetGroups() uint32 {
@@ -2179,7 +2303,7 @@ type TierRange struct {
 
 func (x *TierRange) Reset() {
 	*x = TierRange{}
-	mi := &file_admin_proto_msgTypes[29]
+	mi := &file_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2191,7 +2315,7 @@ func (x *TierRange) String() string {
 func (*TierRange) ProtoMessage() {}
 
 func (x *TierRange) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[29]
+	mi := &file_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2204,7 +2328,7 @@ func (x *TierRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierRange.ProtoReflect.Descriptor instead.
 func (*TierRange) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{29}
+	return file_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TierRange) GetVolume() string {
@@ -2273,7 +2397,7 @@ type CacheStats struct {
 
 func (x *CacheStats) Reset() {
 	*x = CacheStats{}
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2285,7 +2409,7 @@ func (x *CacheStats) String() string {
 func (*CacheStats) ProtoMessage() {}
 
 func (x *CacheStats) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2298,7 +2422,7 @@ func (x *CacheStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheStats.ProtoReflect.Descriptor instead.
 func (*CacheStats) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{30}
+	return file_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CacheStats) GetMemoryBytes() int64 {
@@ -2420,7 +2544,7 @@ type CacheVolume struct {
 
 func (x *CacheVolume) Reset() {
 	*x = CacheVolume{}
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2432,7 +2556,7 @@ func (x *CacheVolume) String() string {
 func (*CacheVolume) ProtoMessage() {}
 
 func (x *CacheVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2445,7 +2569,7 @@ func (x *CacheVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheVolume.ProtoReflect.Descriptor instead.
 func (*CacheVolume) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{31}
+	return file_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CacheVolume) GetName() string {
@@ -2484,7 +2608,7 @@ type CacheRequest struct {
 
 func (x *CacheRequest) Reset() {
 	*x = CacheRequest{}
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2496,7 +2620,7 @@ func (x *CacheRequest) String() string {
 func (*CacheRequest) ProtoMessage() {}
 
 func (x *CacheRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2509,7 +2633,7 @@ func (x *CacheRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheRequest.ProtoReflect.Descriptor instead.
 func (*CacheRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{32}
+	return file_admin_proto_rawDescGZIP(), []int{33}
 }
 
 type CacheResponse struct {
@@ -2523,7 +2647,7 @@ type CacheResponse struct {
 
 func (x *CacheResponse) Reset() {
 	*x = CacheResponse{}
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2535,7 +2659,7 @@ func (x *CacheResponse) String() string {
 func (*CacheResponse) ProtoMessage() {}
 
 func (x *CacheResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2548,7 +2672,7 @@ func (x *CacheResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheResponse.ProtoReflect.Descriptor instead.
 func (*CacheResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{33}
+	return file_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CacheResponse) GetGateway() string {
@@ -2582,7 +2706,7 @@ type DropCacheRequest struct {
 
 func (x *DropCacheRequest) Reset() {
 	*x = DropCacheRequest{}
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2718,7 @@ func (x *DropCacheRequest) String() string {
 func (*DropCacheRequest) ProtoMessage() {}
 
 func (x *DropCacheRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2731,7 @@ func (x *DropCacheRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropCacheRequest.ProtoReflect.Descriptor instead.
 func (*DropCacheRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{34}
+	return file_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DropCacheRequest) GetVolume() string {
@@ -2627,7 +2751,7 @@ type DropCacheResponse struct {
 
 func (x *DropCacheResponse) Reset() {
 	*x = DropCacheResponse{}
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2639,7 +2763,7 @@ func (x *DropCacheResponse) String() string {
 func (*DropCacheResponse) ProtoMessage() {}
 
 func (x *DropCacheResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2652,7 +2776,7 @@ func (x *DropCacheResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropCacheResponse.ProtoReflect.Descriptor instead.
 func (*DropCacheResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{35}
+	return file_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DropCacheResponse) GetVolumes() uint32 {
@@ -2675,7 +2799,7 @@ type WarmCacheRequest struct {
 
 func (x *WarmCacheRequest) Reset() {
 	*x = WarmCacheRequest{}
-	mi := &file_admin_proto_msgTypes[36]
+	mi := &file_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2687,7 +2811,7 @@ func (x *WarmCacheRequest) String() string {
 func (*WarmCacheRequest) ProtoMessage() {}
 
 func (x *WarmCacheRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[36]
+	mi := &file_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2700,7 +2824,7 @@ func (x *WarmCacheRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmCacheRequest.ProtoReflect.Descriptor instead.
 func (*WarmCacheRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{36}
+	return file_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *WarmCacheRequest) GetVolume() string {
@@ -2739,7 +2863,7 @@ type WarmCacheResponse struct {
 
 func (x *WarmCacheResponse) Reset() {
 	*x = WarmCacheResponse{}
-	mi := &file_admin_proto_msgTypes[37]
+	mi := &file_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2751,7 +2875,7 @@ func (x *WarmCacheResponse) String() string {
 func (*WarmCacheResponse) ProtoMessage() {}
 
 func (x *WarmCacheResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[37]
+	mi := &file_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2764,7 +2888,7 @@ func (x *WarmCacheResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmCacheResponse.ProtoReflect.Descriptor instead.
 func (*WarmCacheResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{37}
+	return file_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *WarmCacheResponse) GetWarmedBytes() int64 {
@@ -2825,7 +2949,7 @@ type Repair struct {
 
 func (x *Repair) Reset() {
 	*x = Repair{}
-	mi := &file_admin_proto_msgTypes[38]
+	mi := &file_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2837,7 +2961,7 @@ func (x *Repair) String() string {
 func (*Repair) ProtoMessage() {}
 
 func (x *Repair) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[38]
+	mi := &file_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2850,7 +2974,7 @@ func (x *Repair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repair.ProtoReflect.Descriptor instead.
 func (*Repair) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{38}
+	return file_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Repair) GetGroup() uint64 {
@@ -2959,7 +3083,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_admin_proto_msgTypes[39]
+	mi := &file_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2971,7 +3095,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[39]
+	mi := &file_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2984,7 +3108,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{39}
+	return file_admin_proto_rawDescGZIP(), []int{40}
 }
 
 type ListNodesResponse struct {
@@ -2996,7 +3120,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_admin_proto_msgTypes[40]
+	mi := &file_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3008,7 +3132,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[40]
+	mi := &file_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3021,7 +3145,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{40}
+	return file_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3039,7 +3163,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_admin_proto_msgTypes[41]
+	mi := &file_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3051,7 +3175,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[41]
+	mi := &file_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3064,7 +3188,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{41}
+	return file_admin_proto_rawDescGZIP(), []int{42}
 }
 
 type StatusResponse struct {
@@ -3090,15 +3214,22 @@ type StatusResponse struct {
 	Cache *CacheStats `protobuf:"bytes,14,opt,name=cache,proto3" json:"cache,omitempty"`
 	// The number of volumes in the trash, and what one copy of their data takes on the disks. The
 	// latter is absent if unknown.
-	TrashVolumes  uint32 `protobuf:"varint,15,opt,name=trash_volumes,json=trashVolumes,proto3" json:"trash_volumes,omitempty"`
-	TrashBytes    *int64 `protobuf:"varint,16,opt,name=trash_bytes,json=trashBytes,proto3,oneof" json:"trash_bytes,omitempty"`
+	TrashVolumes uint32 `protobuf:"varint,15,opt,name=trash_volumes,json=trashVolumes,proto3" json:"trash_volumes,omitempty"`
+	TrashBytes   *int64 `protobuf:"varint,16,opt,name=trash_bytes,json=trashBytes,proto3,oneof" json:"trash_bytes,omitempty"`
+	// Absent if nothing is drained or added.
+	Backlog *Backlog `protobuf:"bytes,20,opt,name=backlog,proto3" json:"backlog,omitempty"`
+	// The groups that degraded_groups and stuck_groups count, ascending. Older builds leave them out.
+	DegradedGroupIds []uint64 `protobuf:"varint,35,rep,packed,name=degraded_group_ids,json=degradedGroupIds,proto3" json:"degraded_group_ids,omitempty"`
+	StuckGroupIds    []uint64 `protobuf:"varint,36,rep,packed,name=stuck_group_ids,json=stuckGroupIds,proto3" json:"stuck_group_ids,omitempty"`
+	// The shared file systems whose servers have reported.
+	FileSystems   []*FileSystem `protobuf:"bytes,60,rep,name=file_systems,json=fileSystems,proto3" json:"file_systems,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_admin_proto_msgTypes[42]
+	mi := &file_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3110,7 +3241,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[42]
+	mi := &file_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3123,7 +3254,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{42}
+	return file_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -3238,6 +3369,295 @@ func (x *StatusResponse) GetTrashBytes() int64 {
 	return 0
 }
 
+func (x *StatusResponse) GetBacklog() *Backlog {
+	if x != nil {
+		return x.Backlog
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetDegradedGroupIds() []uint64 {
+	if x != nil {
+		return x.DegradedGroupIds
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetStuckGroupIds() []uint64 {
+	if x != nil {
+		return x.StuckGroupIds
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetFileSystems() []*FileSystem {
+	if x != nil {
+		return x.FileSystems
+	}
+	return nil
+}
+
+// FileSystem is a shared file system, as its servers have described it.
+type FileSystem struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Volume   string                 `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	VolumeId string                 `protobuf:"bytes,3,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	// At most one has the role serving, and comes first.
+	Servers       []*FileServer `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FileSystem) Reset() {
+	*x = FileSystem{}
+	mi := &file_admin_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FileSystem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FileSystem) ProtoMessage() {}
+
+func (x *FileSystem) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FileSystem.ProtoReflect.Descriptor instead.
+func (*FileSystem) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *FileSystem) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *FileSystem) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *FileSystem) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
+func (x *FileSystem) GetServers() []*FileServer {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+// FileServer is a process of `firn fs serve`.
+type FileServer struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Addr    string                 `protobuf:"bytes,1,opt,name=addr,proto3" json:"addr,omitempty"` // where hosts reach it
+	Host    string                 `protobuf:"bytes,2,opt,name=host,proto3" json:"host,omitempty"`
+	Role    string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"` // serving, standby, waiting, stopped or gone
+	Problem string                 `protobuf:"bytes,4,opt,name=problem,proto3" json:"problem,omitempty"`
+	// The rest is set only while it serves. Of two that say so, the lower tenure has been replaced.
+	Tenure    uint64 `protobuf:"varint,5,opt,name=tenure,proto3" json:"tenure,omitempty"`
+	SizeBytes int64  `protobuf:"varint,6,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	FreeBytes int64  `protobuf:"varint,7,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	Hosts     uint32 `protobuf:"varint,8,opt,name=hosts,proto3" json:"hosts,omitempty"`
+	OpenFiles uint32 `protobuf:"varint,9,opt,name=open_files,json=openFiles,proto3" json:"open_files,omitempty"`
+	// What it has received from hosts and sent to them, in bytes per second.
+	ReceivedRate  int64 `protobuf:"varint,10,opt,name=received_rate,json=receivedRate,proto3" json:"received_rate,omitempty"`
+	SentRate      int64 `protobuf:"varint,11,opt,name=sent_rate,json=sentRate,proto3" json:"sent_rate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FileServer) Reset() {
+	*x = FileServer{}
+	mi := &file_admin_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FileServer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FileServer) ProtoMessage() {}
+
+func (x *FileServer) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FileServer.ProtoReflect.Descriptor instead.
+func (*FileServer) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *FileServer) GetAddr() string {
+	if x != nil {
+		return x.Addr
+	}
+	return ""
+}
+
+func (x *FileServer) GetHost() string {
+	if x != nil {
+		return x.Host
+	}
+	return ""
+}
+
+func (x *FileServer) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
+func (x *FileServer) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *FileServer) GetTenure() uint64 {
+	if x != nil {
+		return x.Tenure
+	}
+	return 0
+}
+
+func (x *FileServer) GetSizeBytes() int64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *FileServer) GetFreeBytes() int64 {
+	if x != nil {
+		return x.FreeBytes
+	}
+	return 0
+}
+
+func (x *FileServer) GetHosts() uint32 {
+	if x != nil {
+		return x.Hosts
+	}
+	return 0
+}
+
+func (x *FileServer) GetOpenFiles() uint32 {
+	if x != nil {
+		return x.OpenFiles
+	}
+	return 0
+}
+
+func (x *FileServer) GetReceivedRate() int64 {
+	if x != nil {
+		return x.ReceivedRate
+	}
+	return 0
+}
+
+func (x *FileServer) GetSentRate() int64 {
+	if x != nil {
+		return x.SentRate
+	}
+	return 0
+}
+
+// Backlog sums up the copies that drains and additional replicas still need, including those that
+// have not been ordered yet.
+type Backlog struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Replicas uint32                 `protobuf:"varint,1,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// An estimate: a replica whose copy has not begun counts as an average one of its node.
+	Bytes int64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// At the pace of the copies under way; 0 if there are none.
+	LeftSeconds   uint32 `protobuf:"varint,3,opt,name=left_seconds,json=leftSeconds,proto3" json:"left_seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Backlog) Reset() {
+	*x = Backlog{}
+	mi := &file_admin_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Backlog) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Backlog) ProtoMessage() {}
+
+func (x *Backlog) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Backlog.ProtoReflect.Descriptor instead.
+func (*Backlog) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *Backlog) GetReplicas() uint32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *Backlog) GetBytes() int64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Backlog) GetLeftSeconds() uint32 {
+	if x != nil {
+		return x.LeftSeconds
+	}
+	return 0
+}
+
 // Gateway is a gateway that has a valid lease.
 type Gateway struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3251,7 +3671,7 @@ type Gateway struct {
 
 func (x *Gateway) Reset() {
 	*x = Gateway{}
-	mi := &file_admin_proto_msgTypes[43]
+	mi := &file_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3263,7 +3683,7 @@ func (x *Gateway) String() string {
 func (*Gateway) ProtoMessage() {}
 
 func (x *Gateway) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[43]
+	mi := &file_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3276,7 +3696,7 @@ func (x *Gateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gateway.ProtoReflect.Descriptor instead.
 func (*Gateway) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{43}
+	return file_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Gateway) GetId() string {
@@ -3320,7 +3740,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_admin_proto_msgTypes[44]
+	mi := &file_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3752,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[44]
+	mi := &file_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3765,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{44}
+	return file_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Problem) GetSeverity() string {
@@ -3379,7 +3799,7 @@ type HealthRequest struct {
 
 func (x *HealthRequest) Reset() {
 	*x = HealthRequest{}
-	mi := &file_admin_proto_msgTypes[45]
+	mi := &file_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3391,7 +3811,7 @@ func (x *HealthRequest) String() string {
 func (*HealthRequest) ProtoMessage() {}
 
 func (x *HealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[45]
+	mi := &file_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3404,7 +3824,7 @@ func (x *HealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthRequest.ProtoReflect.Descriptor instead.
 func (*HealthRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{45}
+	return file_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *HealthRequest) GetOwnClients() bool {
@@ -3428,7 +3848,7 @@ type HealthResponse struct {
 
 func (x *HealthResponse) Reset() {
 	*x = HealthResponse{}
-	mi := &file_admin_proto_msgTypes[46]
+	mi := &file_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3440,7 +3860,7 @@ func (x *HealthResponse) String() string {
 func (*HealthResponse) ProtoMessage() {}
 
 func (x *HealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[46]
+	mi := &file_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3453,7 +3873,7 @@ func (x *HealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthResponse.ProtoReflect.Descriptor instead.
 func (*HealthResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{46}
+	return file_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *HealthResponse) GetHealthy() bool {
@@ -3497,7 +3917,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3509,7 +3929,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3522,7 +3942,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{47}
+	return file_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ActivityRequest) GetOwn() bool {
@@ -3551,7 +3971,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3563,7 +3983,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3576,7 +3996,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{48}
+	return file_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ActivityResponse) GetGateways() []*GatewayActivity {
@@ -3610,7 +4030,7 @@ type GatewayActivity struct {
 
 func (x *GatewayActivity) Reset() {
 	*x = GatewayActivity{}
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +4042,7 @@ func (x *GatewayActivity) String() string {
 func (*GatewayActivity) ProtoMessage() {}
 
 func (x *GatewayActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +4055,7 @@ func (x *GatewayActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayActivity.ProtoReflect.Descriptor instead.
 func (*GatewayActivity) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{49}
+	return file_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GatewayActivity) GetGateway() string {
@@ -3685,7 +4105,7 @@ type VolumeActivity struct {
 
 func (x *VolumeActivity) Reset() {
 	*x = VolumeActivity{}
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3697,7 +4117,7 @@ func (x *VolumeActivity) String() string {
 func (*VolumeActivity) ProtoMessage() {}
 
 func (x *VolumeActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3710,7 +4130,7 @@ func (x *VolumeActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeActivity.ProtoReflect.Descriptor instead.
 func (*VolumeActivity) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{50}
+	return file_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *VolumeActivity) GetName() string {
@@ -3765,7 +4185,7 @@ type Activity struct {
 
 func (x *Activity) Reset() {
 	*x = Activity{}
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3777,7 +4197,7 @@ func (x *Activity) String() string {
 func (*Activity) ProtoMessage() {}
 
 func (x *Activity) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3790,7 +4210,7 @@ func (x *Activity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activity.ProtoReflect.Descriptor instead.
 func (*Activity) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{51}
+	return file_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Activity) GetEndMilliseconds() int64 {
@@ -3883,7 +4303,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\rfirn.admin.v1\"\x1f\n" +
 	"\tErrorKind\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\rR\x04kind\"\x8d\x06\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\"\x83\a\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -3918,11 +4338,21 @@ const file_admin_proto_rawDesc = "" +
 	"\tsnapshots\x18\x19 \x01(\rR\tsnapshots\x12!\n" +
 	"\fexclusive_to\x18\x1e \x03(\tR\vexclusiveTo\x12*\n" +
 	"\x0esnapshot_bytes\x182 \x01(\x03H\x03R\rsnapshotBytes\x88\x01\x01\x12\x16\n" +
-	"\x06parent\x18( \x01(\tR\x06parentB\r\n" +
+	"\x06parent\x18( \x01(\tR\x06parent\x12!\n" +
+	"\freverting_to\x18) \x01(\tR\vrevertingTo\x12\x1a\n" +
+	"\btemplate\x18* \x01(\bR\btemplate\x125\n" +
+	"\abackups\x18F \x03(\v2\x1b.firn.admin.v1.VolumeBackupR\abackupsB\r\n" +
 	"\v_used_bytesB\r\n" +
 	"\v_cold_bytesB\r\n" +
 	"\v_due_chunksB\x11\n" +
-	"\x0f_snapshot_bytes\"\xd2\x01\n" +
+	"\x0f_snapshot_bytes\"\x98\x01\n" +
+	"\fVolumeBackup\x12\x14\n" +
+	"\x05store\x18\x01 \x01(\tR\x05store\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x14\n" +
+	"\x05taken\x18\x03 \x01(\x03R\x05taken\x12\x18\n" +
+	"\arunning\x18\x04 \x01(\bR\arunning\x12\x16\n" +
+	"\x06failed\x18\x05 \x01(\x03R\x06failed\x12\x14\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\"\xd2\x01\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -3969,9 +4399,10 @@ const file_admin_proto_rawDesc = "" +
 	"\tforwarded\x18\x03 \x01(\bR\tforwarded\"J\n" +
 	"\x14DetachVolumeResponse\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x18\n" +
-	"\aremoved\x18\x02 \x01(\bR\aremoved\"*\n" +
+	"\aremoved\x18\x02 \x01(\bR\aremoved\">\n" +
 	"\x14ReleaseVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\":\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\":\n" +
 	"\x10AdmitHostRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\"l\n" +
@@ -4147,7 +4578,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x10ListNodesRequest\">\n" +
 	"\x11ListNodesResponse\x12)\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x13.firn.admin.v1.NodeR\x05nodes\"\x0f\n" +
-	"\rStatusRequest\"\xfd\x04\n" +
+	"\rStatusRequest\"\xc3\x06\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -4167,8 +4598,39 @@ const file_admin_proto_rawDesc = "" +
 	"\x05cache\x18\x0e \x01(\v2\x19.firn.admin.v1.CacheStatsR\x05cache\x12#\n" +
 	"\rtrash_volumes\x18\x0f \x01(\rR\ftrashVolumes\x12$\n" +
 	"\vtrash_bytes\x18\x10 \x01(\x03H\x00R\n" +
-	"trashBytes\x88\x01\x01B\x0e\n" +
-	"\f_trash_bytes\"n\n" +
+	"trashBytes\x88\x01\x01\x120\n" +
+	"\abacklog\x18\x14 \x01(\v2\x16.firn.admin.v1.BacklogR\abacklog\x12,\n" +
+	"\x12degraded_group_ids\x18# \x03(\x04R\x10degradedGroupIds\x12&\n" +
+	"\x0fstuck_group_ids\x18$ \x03(\x04R\rstuckGroupIds\x12<\n" +
+	"\ffile_systems\x18< \x03(\v2\x19.firn.admin.v1.FileSystemR\vfileSystemsB\x0e\n" +
+	"\f_trash_bytes\"\x8a\x01\n" +
+	"\n" +
+	"FileSystem\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x1b\n" +
+	"\tvolume_id\x18\x03 \x01(\tR\bvolumeId\x123\n" +
+	"\aservers\x18\x04 \x03(\v2\x19.firn.admin.v1.FileServerR\aservers\"\xaf\x02\n" +
+	"\n" +
+	"FileServer\x12\x12\n" +
+	"\x04addr\x18\x01 \x01(\tR\x04addr\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x12\n" +
+	"\x04role\x18\x03 \x01(\tR\x04role\x12\x18\n" +
+	"\aproblem\x18\x04 \x01(\tR\aproblem\x12\x16\n" +
+	"\x06tenure\x18\x05 \x01(\x04R\x06tenure\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x06 \x01(\x03R\tsizeBytes\x12\x1d\n" +
+	"\n" +
+	"free_bytes\x18\a \x01(\x03R\tfreeBytes\x12\x14\n" +
+	"\x05hosts\x18\b \x01(\rR\x05hosts\x12\x1d\n" +
+	"\n" +
+	"open_files\x18\t \x01(\rR\topenFiles\x12#\n" +
+	"\rreceived_rate\x18\n" +
+	" \x01(\x03R\freceivedRate\x12\x1b\n" +
+	"\tsent_rate\x18\v \x01(\x03R\bsentRate\"^\n" +
+	"\aBacklog\x12\x1a\n" +
+	"\breplicas\x18\x01 \x01(\rR\breplicas\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12!\n" +
+	"\fleft_seconds\x18\x03 \x01(\rR\vleftSeconds\"n\n" +
 	"\aGateway\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x19\n" +
 	"\bapi_addr\x18\x02 \x01(\tR\aapiAddr\x12\x19\n" +
@@ -4263,138 +4725,146 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_admin_proto_goTypes = []any{
 	(*ErrorKind)(nil),            // 0: firn.admin.v1.ErrorKind
 	(*Volume)(nil),               // 1: firn.admin.v1.Volume
-	(*CreateVolumeRequest)(nil),  // 2: firn.admin.v1.CreateVolumeRequest
-	(*ListVolumesRequest)(nil),   // 3: firn.admin.v1.ListVolumesRequest
-	(*ListVolumesResponse)(nil),  // 4: firn.admin.v1.ListVolumesResponse
-	(*ShowVolumeRequest)(nil),    // 5: firn.admin.v1.ShowVolumeRequest
-	(*SetVolumeRequest)(nil),     // 6: firn.admin.v1.SetVolumeRequest
-	(*ResizeVolumeRequest)(nil),  // 7: firn.admin.v1.ResizeVolumeRequest
-	(*RenameVolumeRequest)(nil),  // 8: firn.admin.v1.RenameVolumeRequest
-	(*RemoveVolumeRequest)(nil),  // 9: firn.admin.v1.RemoveVolumeRequest
-	(*RemoveVolumeResponse)(nil), // 10: firn.admin.v1.RemoveVolumeResponse
-	(*DetachVolumeRequest)(nil),  // 11: firn.admin.v1.DetachVolumeRequest
-	(*DetachVolumeResponse)(nil), // 12: firn.admin.v1.DetachVolumeResponse
-	(*ReleaseVolumeRequest)(nil), // 13: firn.admin.v1.ReleaseVolumeRequest
-	(*AdmitHostRequest)(nil),     // 14: firn.admin.v1.AdmitHostRequest
-	(*EndSessionRequest)(nil),    // 15: firn.admin.v1.EndSessionRequest
-	(*EndSessionResponse)(nil),   // 16: firn.admin.v1.EndSessionResponse
-	(*Disk)(nil),                 // 17: firn.admin.v1.Disk
-	(*Node)(nil),                 // 18: firn.admin.v1.Node
-	(*DrainRequest)(nil),         // 19: firn.admin.v1.DrainRequest
-	(*DrainResponse)(nil),        // 20: firn.admin.v1.DrainResponse
-	(*RemoveNodeRequest)(nil),    // 21: firn.admin.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),   // 22: firn.admin.v1.RemoveNodeResponse
-	(*RemoveDiskRequest)(nil),    // 23: firn.admin.v1.RemoveDiskRequest
-	(*RemoveDiskResponse)(nil),   // 24: firn.admin.v1.RemoveDiskResponse
-	(*NodeTier)(nil),             // 25: firn.admin.v1.NodeTier
-	(*TierRequest)(nil),          // 26: firn.admin.v1.TierRequest
-	(*TierResponse)(nil),         // 27: firn.admin.v1.TierResponse
-	(*TierCheck)(nil),            // 28: firn.admin.v1.TierCheck
-	(*TierRange)(nil),            // 29: firn.admin.v1.TierRange
-	(*CacheStats)(nil),           // 30: firn.admin.v1.CacheStats
-	(*CacheVolume)(nil),          // 31: firn.admin.v1.CacheVolume
-	(*CacheRequest)(nil),         // 32: firn.admin.v1.CacheRequest
-	(*CacheResponse)(nil),        // 33: firn.admin.v1.CacheResponse
-	(*DropCacheRequest)(nil),     // 34: firn.admin.v1.DropCacheRequest
-	(*DropCacheResponse)(nil),    // 35: firn.admin.v1.DropCacheResponse
-	(*WarmCacheRequest)(nil),     // 36: firn.admin.v1.WarmCacheRequest
-	(*WarmCacheResponse)(nil),    // 37: firn.admin.v1.WarmCacheResponse
-	(*Repair)(nil),               // 38: firn.admin.v1.Repair
-	(*ListNodesRequest)(nil),     // 39: firn.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),    // 40: firn.admin.v1.ListNodesResponse
-	(*StatusRequest)(nil),        // 41: firn.admin.v1.StatusRequest
-	(*StatusResponse)(nil),       // 42: firn.admin.v1.StatusResponse
-	(*Gateway)(nil),              // 43: firn.admin.v1.Gateway
-	(*Problem)(nil),              // 44: firn.admin.v1.Problem
-	(*HealthRequest)(nil),        // 45: firn.admin.v1.HealthRequest
-	(*HealthResponse)(nil),       // 46: firn.admin.v1.HealthResponse
-	(*ActivityRequest)(nil),      // 47: firn.admin.v1.ActivityRequest
-	(*ActivityResponse)(nil),     // 48: firn.admin.v1.ActivityResponse
-	(*GatewayActivity)(nil),      // 49: firn.admin.v1.GatewayActivity
-	(*VolumeActivity)(nil),       // 50: firn.admin.v1.VolumeActivity
-	(*Activity)(nil),             // 51: firn.admin.v1.Activity
+	(*VolumeBackup)(nil),         // 2: firn.admin.v1.VolumeBackup
+	(*CreateVolumeRequest)(nil),  // 3: firn.admin.v1.CreateVolumeRequest
+	(*ListVolumesRequest)(nil),   // 4: firn.admin.v1.ListVolumesRequest
+	(*ListVolumesResponse)(nil),  // 5: firn.admin.v1.ListVolumesResponse
+	(*ShowVolumeRequest)(nil),    // 6: firn.admin.v1.ShowVolumeRequest
+	(*SetVolumeRequest)(nil),     // 7: firn.admin.v1.SetVolumeRequest
+	(*ResizeVolumeRequest)(nil),  // 8: firn.admin.v1.ResizeVolumeRequest
+	(*RenameVolumeRequest)(nil),  // 9: firn.admin.v1.RenameVolumeRequest
+	(*RemoveVolumeRequest)(nil),  // 10: firn.admin.v1.RemoveVolumeRequest
+	(*RemoveVolumeResponse)(nil), // 11: firn.admin.v1.RemoveVolumeResponse
+	(*DetachVolumeRequest)(nil),  // 12: firn.admin.v1.DetachVolumeRequest
+	(*DetachVolumeResponse)(nil), // 13: firn.admin.v1.DetachVolumeResponse
+	(*ReleaseVolumeRequest)(nil), // 14: firn.admin.v1.ReleaseVolumeRequest
+	(*AdmitHostRequest)(nil),     // 15: firn.admin.v1.AdmitHostRequest
+	(*EndSessionRequest)(nil),    // 16: firn.admin.v1.EndSessionRequest
+	(*EndSessionResponse)(nil),   // 17: firn.admin.v1.EndSessionResponse
+	(*Disk)(nil),                 // 18: firn.admin.v1.Disk
+	(*Node)(nil),                 // 19: firn.admin.v1.Node
+	(*DrainRequest)(nil),         // 20: firn.admin.v1.DrainRequest
+	(*DrainResponse)(nil),        // 21: firn.admin.v1.DrainResponse
+	(*RemoveNodeRequest)(nil),    // 22: firn.admin.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),   // 23: firn.admin.v1.RemoveNodeResponse
+	(*RemoveDiskRequest)(nil),    // 24: firn.admin.v1.RemoveDiskRequest
+	(*RemoveDiskResponse)(nil),   // 25: firn.admin.v1.RemoveDiskResponse
+	(*NodeTier)(nil),             // 26: firn.admin.v1.NodeTier
+	(*TierRequest)(nil),          // 27: firn.admin.v1.TierRequest
+	(*TierResponse)(nil),         // 28: firn.admin.v1.TierResponse
+	(*TierCheck)(nil),            // 29: firn.admin.v1.TierCheck
+	(*TierRange)(nil),            // 30: firn.admin.v1.TierRange
+	(*CacheStats)(nil),           // 31: firn.admin.v1.CacheStats
+	(*CacheVolume)(nil),          // 32: firn.admin.v1.CacheVolume
+	(*CacheRequest)(nil),         // 33: firn.admin.v1.CacheRequest
+	(*CacheResponse)(nil),        // 34: firn.admin.v1.CacheResponse
+	(*DropCacheRequest)(nil),     // 35: firn.admin.v1.DropCacheRequest
+	(*DropCacheResponse)(nil),    // 36: firn.admin.v1.DropCacheResponse
+	(*WarmCacheRequest)(nil),     // 37: firn.admin.v1.WarmCacheRequest
+	(*WarmCacheResponse)(nil),    // 38: firn.admin.v1.WarmCacheResponse
+	(*Repair)(nil),               // 39: firn.admin.v1.Repair
+	(*ListNodesRequest)(nil),     // 40: firn.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),    // 41: firn.admin.v1.ListNodesResponse
+	(*StatusRequest)(nil),        // 42: firn.admin.v1.StatusRequest
+	(*StatusResponse)(nil),       // 43: firn.admin.v1.StatusResponse
+	(*FileSystem)(nil),           // 44: firn.admin.v1.FileSystem
+	(*FileServer)(nil),           // 45: firn.admin.v1.FileServer
+	(*Backlog)(nil),              // 46: firn.admin.v1.Backlog
+	(*Gateway)(nil),              // 47: firn.admin.v1.Gateway
+	(*Problem)(nil),              // 48: firn.admin.v1.Problem
+	(*HealthRequest)(nil),        // 49: firn.admin.v1.HealthRequest
+	(*HealthResponse)(nil),       // 50: firn.admin.v1.HealthResponse
+	(*ActivityRequest)(nil),      // 51: firn.admin.v1.ActivityRequest
+	(*ActivityResponse)(nil),     // 52: firn.admin.v1.ActivityResponse
+	(*GatewayActivity)(nil),      // 53: firn.admin.v1.GatewayActivity
+	(*VolumeActivity)(nil),       // 54: firn.admin.v1.VolumeActivity
+	(*Activity)(nil),             // 55: firn.admin.v1.Activity
 }
 var file_admin_proto_depIdxs = []int32{
-	1,  // 0: firn.admin.v1.ListVolumesResponse.volumes:type_name -> firn.admin.v1.Volume
-	17, // 1: firn.admin.v1.Node.disks:type_name -> firn.admin.v1.Disk
-	25, // 2: firn.admin.v1.Node.tier:type_name -> firn.admin.v1.NodeTier
-	1,  // 3: firn.admin.v1.TierResponse.volumes:type_name -> firn.admin.v1.Volume
-	18, // 4: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
-	44, // 5: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
-	28, // 6: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
-	29, // 7: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
-	30, // 8: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
-	31, // 9: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
-	18, // 10: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
-	18, // 11: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
-	1,  // 12: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
-	44, // 13: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
-	38, // 14: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
-	43, // 15: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
-	30, // 16: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
-	44, // 17: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
-	49, // 18: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
-	51, // 19: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
-	50, // 20: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
-	51, // 21: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
-	51, // 22: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
-	2,  // 23: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
-	3,  // 24: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
-	5,  // 25: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
-	6,  // 26: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
-	7,  // 27: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
-	8,  // 28: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
-	9,  // 29: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
-	11, // 30: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
-	15, // 31: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
-	13, // 32: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
-	14, // 33: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
-	39, // 34: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
-	19, // 35: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
-	21, // 36: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
-	23, // 37: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
-	41, // 38: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
-	45, // 39: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
-	47, // 40: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
-	26, // 41: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
-	26, // 42: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
-	26, // 43: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
-	32, // 44: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
-	34, // 45: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
-	36, // 46: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
-	1,  // 47: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
-	4,  // 48: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
-	1,  // 49: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
-	1,  // 50: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
-	1,  // 51: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
-	1,  // 52: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
-	10, // 53: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
-	12, // 54: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
-	16, // 55: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
-	1,  // 56: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
-	1,  // 57: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
-	40, // 58: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
-	20, // 59: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
-	22, // 60: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
-	24, // 61: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
-	42, // 62: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
-	46, // 63: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
-	48, // 64: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
-	27, // 65: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
-	27, // 66: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
-	27, // 67: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
-	33, // 68: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
-	35, // 69: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
-	37, // 70: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
-	47, // [47:71] is the sub-list for method output_type
-	23, // [23:47] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	2,  // 0: firn.admin.v1.Volume.backups:type_name -> firn.admin.v1.VolumeBackup
+	1,  // 1: firn.admin.v1.ListVolumesResponse.volumes:type_name -> firn.admin.v1.Volume
+	18, // 2: firn.admin.v1.Node.disks:type_name -> firn.admin.v1.Disk
+	26, // 3: firn.admin.v1.Node.tier:type_name -> firn.admin.v1.NodeTier
+	1,  // 4: firn.admin.v1.TierResponse.volumes:type_name -> firn.admin.v1.Volume
+	19, // 5: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
+	48, // 6: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
+	29, // 7: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
+	30, // 8: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
+	31, // 9: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
+	32, // 10: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
+	19, // 11: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
+	19, // 12: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
+	1,  // 13: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
+	48, // 14: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
+	39, // 15: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
+	47, // 16: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
+	31, // 17: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
+	46, // 18: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
+	44, // 19: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
+	45, // 20: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
+	48, // 21: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
+	53, // 22: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
+	55, // 23: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
+	54, // 24: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
+	55, // 25: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
+	55, // 26: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
+	3,  // 27: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
+	4,  // 28: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
+	6,  // 29: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
+	7,  // 30: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	8,  // 31: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
+	9,  // 32: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
+	10, // 33: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
+	12, // 34: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
+	16, // 35: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
+	14, // 36: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
+	15, // 37: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
+	40, // 38: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
+	20, // 39: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
+	22, // 40: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
+	24, // 41: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
+	42, // 42: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
+	49, // 43: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
+	51, // 44: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
+	27, // 45: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
+	27, // 46: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
+	27, // 47: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
+	33, // 48: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
+	35, // 49: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
+	37, // 50: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
+	1,  // 51: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
+	5,  // 52: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
+	1,  // 53: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
+	1,  // 54: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
+	1,  // 55: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
+	1,  // 56: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
+	11, // 57: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
+	13, // 58: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
+	17, // 59: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
+	1,  // 60: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
+	1,  // 61: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
+	41, // 62: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
+	21, // 63: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
+	23, // 64: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
+	25, // 65: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
+	43, // 66: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
+	50, // 67: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
+	52, // 68: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
+	28, // 69: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
+	28, // 70: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
+	28, // 71: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
+	34, // 72: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
+	36, // 73: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
+	38, // 74: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
+	51, // [51:75] is the sub-list for method output_type
+	27, // [27:51] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -4403,17 +4873,17 @@ func file_admin_proto_init() {
 		return
 	}
 	file_admin_proto_msgTypes[1].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[6].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[27].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[42].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[47].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[7].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[28].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[43].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[51].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   52,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

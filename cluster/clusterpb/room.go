@@ -2,8 +2,8 @@ package clusterpb
 
 import "slices"
 
-// At these levels, in percent of what a disk may hold, its node begins to treat it differently.
-// They are the same as in cluster/node, which this package cannot import.
+// Watermarks, in percent of a disk's usable space. At each one, the node changes how it treats the
+// disk. They are the same as in cluster/node, which this package cannot import.
 const (
 	TierPercent    = 65 // with a tier, the oldest data becomes cold
 	CollectPercent = 75 // garbage collection takes precedence
@@ -20,10 +20,27 @@ func (v *Volume) NearQuota() bool {
 	return v.QuotaBytes > 0 && v.UsedBytes != nil && v.OwnBytes() >= v.QuotaBytes/100*warnPercent
 }
 
-// OwnBytes is what counts for the quota: the data on disks without what only snapshots hold.
+// OwnBytes is the usage that counts against the quota: data on disks, except data that only snapshots hold.
 func (v *Volume) OwnBytes() int64 { return max(0, v.GetUsedBytes()-v.GetSnapshotBytes()) }
 
-// FreeBytes is what the disk still takes before writes are refused.
+// HotAndCold returns how much data the volumes have on the disks and in the object store, as far as
+// known.
+func HotAndCold(volumes []*Volume) (hot, cold int64) {
+	for _, v := range volumes {
+		hot, cold = hot+v.GetUsedBytes(), cold+v.GetColdBytes()
+	}
+	return hot, cold
+}
+
+// FillPercent is how full the disk is, or 0 if that is unknown.
+func (d *Disk) FillPercent() float64 {
+	if d.RoomBytes <= 0 {
+		return 0
+	}
+	return 100 * float64(d.TakenBytes) / float64(d.RoomBytes)
+}
+
+// FreeBytes is how much more data the disk accepts before it refuses writes.
 func (d *Disk) FreeBytes() int64 { return max(0, d.dataRoom()-d.TakenBytes) }
 
 func (d *Disk) dataRoom() int64 {
@@ -39,14 +56,38 @@ func FreeForData(nodes []*Node, replicas int) (bytes int64, known bool) {
 	return fits(nodes, replicas, (*Disk).FreeBytes)
 }
 
+// Free is how much new data fits onto the nodes at a given replica count.
+type Free struct {
+	Replicas int   `json:"replicas"`
+	Bytes    int64 `json:"bytes"`
+}
+
+// FreeByReplicas returns FreeForData for each number of replicas that the nodes allow, if it is known.
+func FreeByReplicas(nodes []*Node) (out []Free) {
+	for _, replicas := range []int{1, 3, 5} {
+		if bytes, known := FreeForData(nodes, replicas); known && replicas <= len(nodes) {
+			out = append(out, Free{replicas, bytes})
+		}
+	}
+	return out
+}
+
 // RoomForData is what FreeForData would return if the nodes were empty.
 func RoomForData(nodes []*Node, replicas int) (bytes int64, known bool) {
 	return fits(nodes, replicas, (*Disk).dataRoom)
 }
 
 // Tiered reports whether the nodes move unused data to an object store.
-func Tiered(nodes []*Node) bool {
-	return slices.ContainsFunc(nodes, func(n *Node) bool { return n.Tier.GetUrl() != "" })
+func Tiered(nodes []*Node) bool { return TierURL(nodes) != "" }
+
+// TierURL returns the object store of the first node that has one, or "".
+func TierURL(nodes []*Node) string {
+	for _, n := range nodes {
+		if url := n.Tier.GetUrl(); url != "" {
+			return url
+		}
+	}
+	return ""
 }
 
 func fits(nodes []*Node, replicas int, room func(*Disk) int64) (bytes int64, known bool) {

@@ -23,6 +23,55 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type SetStep_Kind int32
+
+const (
+	SetStep_OPEN SetStep_Kind = 0 // keep the volumes attached
+	SetStep_HOLD SetStep_Kind = 1 // make new writes wait, for a second at most
+	SetStep_TAKE SetStep_Kind = 2 // go on with the next generations, and fence the groups; fails if a hold has ended
+)
+
+// Enum value maps for SetStep_Kind.
+var (
+	SetStep_Kind_name = map[int32]string{
+		0: "OPEN",
+		1: "HOLD",
+		2: "TAKE",
+	}
+	SetStep_Kind_value = map[string]int32{
+		"OPEN": 0,
+		"HOLD": 1,
+		"TAKE": 2,
+	}
+)
+
+func (x SetStep_Kind) Enum() *SetStep_Kind {
+	p := new(SetStep_Kind)
+	*p = x
+	return p
+}
+
+func (x SetStep_Kind) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (SetStep_Kind) Descriptor() protoreflect.EnumDescriptor {
+	return file_snapshot_proto_enumTypes[0].Descriptor()
+}
+
+func (SetStep_Kind) Type() protoreflect.EnumType {
+	return &file_snapshot_proto_enumTypes[0]
+}
+
+func (x SetStep_Kind) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use SetStep_Kind.Descriptor instead.
+func (SetStep_Kind) EnumDescriptor() ([]byte, []int) {
+	return file_snapshot_proto_rawDescGZIP(), []int{9, 0}
+}
+
 type Snapshot struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Volume    string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -126,7 +175,7 @@ func (x *Snapshot) GetExpendable() bool {
 
 type CloneSnapshotRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // the full name
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // the full name of a snapshot, or the name of a read-only volume
 	Volume        string                 `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
 	SizeBytes     int64                  `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"` // 0: that of the snapshot
 	Replicas      uint32                 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`                    // 0: as many as the snapshot's volume has
@@ -192,6 +241,180 @@ func (x *CloneSnapshotRequest) GetReplicas() uint32 {
 	return 0
 }
 
+type MakeTemplateRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MakeTemplateRequest) Reset() {
+	*x = MakeTemplateRequest{}
+	mi := &file_snapshot_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MakeTemplateRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MakeTemplateRequest) ProtoMessage() {}
+
+func (x *MakeTemplateRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_snapshot_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MakeTemplateRequest.ProtoReflect.Descriptor instead.
+func (*MakeTemplateRequest) Descriptor() ([]byte, []int) {
+	return file_snapshot_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *MakeTemplateRequest) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+type RevertVolumeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // the full name of the snapshot
+	// continues is set after the first step. Kind busy if somebody else has ended that revert.
+	Continues bool `protobuf:"varint,2,opt,name=continues,proto3" json:"continues,omitempty"`
+	// abandon ends an unfinished revert where it is. name is then that of the volume.
+	Abandon       bool `protobuf:"varint,3,opt,name=abandon,proto3" json:"abandon,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevertVolumeRequest) Reset() {
+	*x = RevertVolumeRequest{}
+	mi := &file_snapshot_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevertVolumeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevertVolumeRequest) ProtoMessage() {}
+
+func (x *RevertVolumeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_snapshot_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevertVolumeRequest.ProtoReflect.Descriptor instead.
+func (*RevertVolumeRequest) Descriptor() ([]byte, []int) {
+	return file_snapshot_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *RevertVolumeRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RevertVolumeRequest) GetContinues() bool {
+	if x != nil {
+		return x.Continues
+	}
+	return false
+}
+
+func (x *RevertVolumeRequest) GetAbandon() bool {
+	if x != nil {
+		return x.Abandon
+	}
+	return false
+}
+
+type RevertVolumeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kept          string                 `protobuf:"bytes,1,opt,name=kept,proto3" json:"kept,omitempty"`      // the full name of the snapshot that has the state before the revert
+	Next          int64                  `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`     // how far the revert has come, in bytes
+	Size          int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`     // the end; when next is there, the revert is finished
+	Copied        int64                  `protobuf:"varint,4,opt,name=copied,proto3" json:"copied,omitempty"` // bytes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevertVolumeResponse) Reset() {
+	*x = RevertVolumeResponse{}
+	mi := &file_snapshot_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevertVolumeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevertVolumeResponse) ProtoMessage() {}
+
+func (x *RevertVolumeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_snapshot_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevertVolumeResponse.ProtoReflect.Descriptor instead.
+func (*RevertVolumeResponse) Descriptor() ([]byte, []int) {
+	return file_snapshot_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *RevertVolumeResponse) GetKept() string {
+	if x != nil {
+		return x.Kept
+	}
+	return ""
+}
+
+func (x *RevertVolumeResponse) GetNext() int64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *RevertVolumeResponse) GetSize() int64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
+func (x *RevertVolumeResponse) GetCopied() int64 {
+	if x != nil {
+		return x.Copied
+	}
+	return 0
+}
+
 type FlattenVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -203,7 +426,7 @@ type FlattenVolumeRequest struct {
 
 func (x *FlattenVolumeRequest) Reset() {
 	*x = FlattenVolumeRequest{}
-	mi := &file_snapshot_proto_msgTypes[2]
+	mi := &file_snapshot_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -215,7 +438,7 @@ func (x *FlattenVolumeRequest) String() string {
 func (*FlattenVolumeRequest) ProtoMessage() {}
 
 func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[2]
+	mi := &file_snapshot_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -228,7 +451,7 @@ func (x *FlattenVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeRequest.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{2}
+	return file_snapshot_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *FlattenVolumeRequest) GetName() string {
@@ -263,7 +486,7 @@ type FlattenVolumeResponse struct {
 
 func (x *FlattenVolumeResponse) Reset() {
 	*x = FlattenVolumeResponse{}
-	mi := &file_snapshot_proto_msgTypes[3]
+	mi := &file_snapshot_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -275,7 +498,7 @@ func (x *FlattenVolumeResponse) String() string {
 func (*FlattenVolumeResponse) ProtoMessage() {}
 
 func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[3]
+	mi := &file_snapshot_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -288,7 +511,7 @@ func (x *FlattenVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlattenVolumeResponse.ProtoReflect.Descriptor instead.
 func (*FlattenVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{3}
+	return file_snapshot_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *FlattenVolumeResponse) GetNext() int64 {
@@ -327,7 +550,7 @@ type CreateSnapshotRequest struct {
 
 func (x *CreateSnapshotRequest) Reset() {
 	*x = CreateSnapshotRequest{}
-	mi := &file_snapshot_proto_msgTypes[4]
+	mi := &file_snapshot_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -339,7 +562,7 @@ func (x *CreateSnapshotRequest) String() string {
 func (*CreateSnapshotRequest) ProtoMessage() {}
 
 func (x *CreateSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[4]
+	mi := &file_snapshot_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -352,7 +575,7 @@ func (x *CreateSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*CreateSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{4}
+	return file_snapshot_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CreateSnapshotRequest) GetName() string {
@@ -395,7 +618,7 @@ type CreateSnapshotsRequest struct {
 
 func (x *CreateSnapshotsRequest) Reset() {
 	*x = CreateSnapshotsRequest{}
-	mi := &file_snapshot_proto_msgTypes[5]
+	mi := &file_snapshot_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -407,7 +630,7 @@ func (x *CreateSnapshotsRequest) String() string {
 func (*CreateSnapshotsRequest) ProtoMessage() {}
 
 func (x *CreateSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[5]
+	mi := &file_snapshot_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -420,7 +643,7 @@ func (x *CreateSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*CreateSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{5}
+	return file_snapshot_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CreateSnapshotsRequest) GetNames() []string {
@@ -451,6 +674,223 @@ func (x *CreateSnapshotsRequest) GetExpendable() bool {
 	return false
 }
 
+// SetStep is a step in taking snapshots at one instant. The kinds come once each, in order.
+type SetStep struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          SetStep_Kind           `protobuf:"varint,1,opt,name=kind,proto3,enum=firn.snapshot.v1.SetStep_Kind" json:"kind,omitempty"`
+	Members       []*SetMember           `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`                 // OPEN: the whole set
+	Generations   []uint64               `protobuf:"varint,3,rep,packed,name=generations,proto3" json:"generations,omitempty"` // TAKE: the next one of each of this gateway's volumes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetStep) Reset() {
+	*x = SetStep{}
+	mi := &file_snapshot_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetStep) ProtoMessage() {}
+
+func (x *SetStep) ProtoReflect() protoreflect.Message {
+	mi := &file_snapshot_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetStep.ProtoReflect.Descriptor instead.
+func (*SetStep) Descriptor() ([]byte, []int) {
+	return file_snapshot_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *SetStep) GetKind() SetStep_Kind {
+	if x != nil {
+		return x.Kind
+	}
+	return SetStep_OPEN
+}
+
+func (x *SetStep) GetMembers() []*SetMember {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *SetStep) GetGenerations() []uint64 {
+	if x != nil {
+		return x.Generations
+	}
+	return nil
+}
+
+type SetMember struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	SnapshotId    string                 `protobuf:"bytes,2,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
+	Gateway       string                 `protobuf:"bytes,3,opt,name=gateway,proto3" json:"gateway,omitempty"` // the one that has the volume
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetMember) Reset() {
+	*x = SetMember{}
+	mi := &file_snapshot_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetMember) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetMember) ProtoMessage() {}
+
+func (x *SetMember) ProtoReflect() protoreflect.Message {
+	mi := &file_snapshot_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetMember.ProtoReflect.Descriptor instead.
+func (*SetMember) Descriptor() ([]byte, []int) {
+	return file_snapshot_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *SetMember) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
+func (x *SetMember) GetSnapshotId() string {
+	if x != nil {
+		return x.SnapshotId
+	}
+	return ""
+}
+
+func (x *SetMember) GetGateway() string {
+	if x != nil {
+		return x.Gateway
+	}
+	return ""
+}
+
+type SetAnswer struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Held          []*HeldVolume          `protobuf:"bytes,1,rep,name=held,proto3" json:"held,omitempty"` // HOLD: each of this gateway's volumes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetAnswer) Reset() {
+	*x = SetAnswer{}
+	mi := &file_snapshot_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetAnswer) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetAnswer) ProtoMessage() {}
+
+func (x *SetAnswer) ProtoReflect() protoreflect.Message {
+	mi := &file_snapshot_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetAnswer.ProtoReflect.Descriptor instead.
+func (*SetAnswer) Descriptor() ([]byte, []int) {
+	return file_snapshot_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *SetAnswer) GetHeld() []*HeldVolume {
+	if x != nil {
+		return x.Held
+	}
+	return nil
+}
+
+type HeldVolume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Nonce         uint64                 `protobuf:"varint,1,opt,name=nonce,proto3" json:"nonce,omitempty"`           // of the attachment
+	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"` // that it writes with
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *HeldVolume) Reset() {
+	*x = HeldVolume{}
+	mi := &file_snapshot_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *HeldVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*HeldVolume) ProtoMessage() {}
+
+func (x *HeldVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_snapshot_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use HeldVolume.ProtoReflect.Descriptor instead.
+func (*HeldVolume) Descriptor() ([]byte, []int) {
+	return file_snapshot_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *HeldVolume) GetNonce() uint64 {
+	if x != nil {
+		return x.Nonce
+	}
+	return 0
+}
+
+func (x *HeldVolume) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
 type ListSnapshotsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"` // empty: all volumes
@@ -460,7 +900,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_snapshot_proto_msgTypes[6]
+	mi := &file_snapshot_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -472,7 +912,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[6]
+	mi := &file_snapshot_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -485,7 +925,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{6}
+	return file_snapshot_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() string {
@@ -504,7 +944,7 @@ type ListSnapshotsResponse struct {
 
 func (x *ListSnapshotsResponse) Reset() {
 	*x = ListSnapshotsResponse{}
-	mi := &file_snapshot_proto_msgTypes[7]
+	mi := &file_snapshot_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -516,7 +956,7 @@ func (x *ListSnapshotsResponse) String() string {
 func (*ListSnapshotsResponse) ProtoMessage() {}
 
 func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[7]
+	mi := &file_snapshot_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -529,7 +969,7 @@ func (x *ListSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{7}
+	return file_snapshot_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
@@ -551,7 +991,7 @@ type RemoveSnapshotsRequest struct {
 
 func (x *RemoveSnapshotsRequest) Reset() {
 	*x = RemoveSnapshotsRequest{}
-	mi := &file_snapshot_proto_msgTypes[8]
+	mi := &file_snapshot_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -563,7 +1003,7 @@ func (x *RemoveSnapshotsRequest) String() string {
 func (*RemoveSnapshotsRequest) ProtoMessage() {}
 
 func (x *RemoveSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[8]
+	mi := &file_snapshot_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -576,7 +1016,7 @@ func (x *RemoveSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*RemoveSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{8}
+	return file_snapshot_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RemoveSnapshotsRequest) GetNames() []string {
@@ -603,7 +1043,7 @@ type SetScheduleRequest struct {
 
 func (x *SetScheduleRequest) Reset() {
 	*x = SetScheduleRequest{}
-	mi := &file_snapshot_proto_msgTypes[9]
+	mi := &file_snapshot_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -615,7 +1055,7 @@ func (x *SetScheduleRequest) String() string {
 func (*SetScheduleRequest) ProtoMessage() {}
 
 func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[9]
+	mi := &file_snapshot_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -628,7 +1068,7 @@ func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{9}
+	return file_snapshot_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetScheduleRequest) GetVolume() string {
@@ -653,7 +1093,7 @@ type SetScheduleResponse struct {
 
 func (x *SetScheduleResponse) Reset() {
 	*x = SetScheduleResponse{}
-	mi := &file_snapshot_proto_msgTypes[10]
+	mi := &file_snapshot_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +1105,7 @@ func (x *SetScheduleResponse) String() string {
 func (*SetScheduleResponse) ProtoMessage() {}
 
 func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[10]
+	mi := &file_snapshot_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +1118,7 @@ func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{10}
+	return file_snapshot_proto_rawDescGZIP(), []int{17}
 }
 
 type CloseSnapshotsRequest struct {
@@ -691,7 +1131,7 @@ type CloseSnapshotsRequest struct {
 
 func (x *CloseSnapshotsRequest) Reset() {
 	*x = CloseSnapshotsRequest{}
-	mi := &file_snapshot_proto_msgTypes[11]
+	mi := &file_snapshot_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -703,7 +1143,7 @@ func (x *CloseSnapshotsRequest) String() string {
 func (*CloseSnapshotsRequest) ProtoMessage() {}
 
 func (x *CloseSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[11]
+	mi := &file_snapshot_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -716,7 +1156,7 @@ func (x *CloseSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*CloseSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{11}
+	return file_snapshot_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CloseSnapshotsRequest) GetIds() []string {
@@ -741,7 +1181,7 @@ type CloseSnapshotsResponse struct {
 
 func (x *CloseSnapshotsResponse) Reset() {
 	*x = CloseSnapshotsResponse{}
-	mi := &file_snapshot_proto_msgTypes[12]
+	mi := &file_snapshot_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -753,7 +1193,7 @@ func (x *CloseSnapshotsResponse) String() string {
 func (*CloseSnapshotsResponse) ProtoMessage() {}
 
 func (x *CloseSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[12]
+	mi := &file_snapshot_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -766,7 +1206,7 @@ func (x *CloseSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*CloseSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{12}
+	return file_snapshot_proto_rawDescGZIP(), []int{19}
 }
 
 type DiffSnapshotsRequest struct {
@@ -780,7 +1220,7 @@ type DiffSnapshotsRequest struct {
 
 func (x *DiffSnapshotsRequest) Reset() {
 	*x = DiffSnapshotsRequest{}
-	mi := &file_snapshot_proto_msgTypes[13]
+	mi := &file_snapshot_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -792,7 +1232,7 @@ func (x *DiffSnapshotsRequest) String() string {
 func (*DiffSnapshotsRequest) ProtoMessage() {}
 
 func (x *DiffSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[13]
+	mi := &file_snapshot_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -805,7 +1245,7 @@ func (x *DiffSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*DiffSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{13}
+	return file_snapshot_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DiffSnapshotsRequest) GetOlder() string {
@@ -841,7 +1281,7 @@ type DiffSnapshotsResponse struct {
 
 func (x *DiffSnapshotsResponse) Reset() {
 	*x = DiffSnapshotsResponse{}
-	mi := &file_snapshot_proto_msgTypes[14]
+	mi := &file_snapshot_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -853,7 +1293,7 @@ func (x *DiffSnapshotsResponse) String() string {
 func (*DiffSnapshotsResponse) ProtoMessage() {}
 
 func (x *DiffSnapshotsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[14]
+	mi := &file_snapshot_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -866,7 +1306,7 @@ func (x *DiffSnapshotsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiffSnapshotsResponse.ProtoReflect.Descriptor instead.
 func (*DiffSnapshotsResponse) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{14}
+	return file_snapshot_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *DiffSnapshotsResponse) GetOlder() *Snapshot {
@@ -909,7 +1349,7 @@ type ChangedRange struct {
 
 func (x *ChangedRange) Reset() {
 	*x = ChangedRange{}
-	mi := &file_snapshot_proto_msgTypes[15]
+	mi := &file_snapshot_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -921,7 +1361,7 @@ func (x *ChangedRange) String() string {
 func (*ChangedRange) ProtoMessage() {}
 
 func (x *ChangedRange) ProtoReflect() protoreflect.Message {
-	mi := &file_snapshot_proto_msgTypes[15]
+	mi := &file_snapshot_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -934,7 +1374,7 @@ func (x *ChangedRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangedRange.ProtoReflect.Descriptor instead.
 func (*ChangedRange) Descriptor() ([]byte, []int) {
-	return file_snapshot_proto_rawDescGZIP(), []int{15}
+	return file_snapshot_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ChangedRange) GetOffset() int64 {
@@ -980,7 +1420,18 @@ const file_snapshot_proto_rawDesc = "" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\x1a\n" +
-	"\breplicas\x18\x04 \x01(\rR\breplicas\"[\n" +
+	"\breplicas\x18\x04 \x01(\rR\breplicas\"-\n" +
+	"\x13MakeTemplateRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\"a\n" +
+	"\x13RevertVolumeRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
+	"\tcontinues\x18\x02 \x01(\bR\tcontinues\x12\x18\n" +
+	"\aabandon\x18\x03 \x01(\bR\aabandon\"j\n" +
+	"\x14RevertVolumeResponse\x12\x12\n" +
+	"\x04kept\x18\x01 \x01(\tR\x04kept\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\x03R\x04next\x12\x12\n" +
+	"\x04size\x18\x03 \x01(\x03R\x04size\x12\x16\n" +
+	"\x06copied\x18\x04 \x01(\x03R\x06copied\"[\n" +
 	"\x14FlattenVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x03R\x04from\x12\x1b\n" +
@@ -1002,7 +1453,28 @@ const file_snapshot_proto_rawDesc = "" +
 	"\x03due\x18\t \x01(\x03R\x03due\x12\x1e\n" +
 	"\n" +
 	"expendable\x182 \x01(\bR\n" +
-	"expendable\".\n" +
+	"expendable\"\xbc\x01\n" +
+	"\aSetStep\x122\n" +
+	"\x04kind\x18\x01 \x01(\x0e2\x1e.firn.snapshot.v1.SetStep.KindR\x04kind\x125\n" +
+	"\amembers\x18\x02 \x03(\v2\x1b.firn.snapshot.v1.SetMemberR\amembers\x12 \n" +
+	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\"$\n" +
+	"\x04Kind\x12\b\n" +
+	"\x04OPEN\x10\x00\x12\b\n" +
+	"\x04HOLD\x10\x01\x12\b\n" +
+	"\x04TAKE\x10\x02\"c\n" +
+	"\tSetMember\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1f\n" +
+	"\vsnapshot_id\x18\x02 \x01(\tR\n" +
+	"snapshotId\x12\x18\n" +
+	"\agateway\x18\x03 \x01(\tR\agateway\"=\n" +
+	"\tSetAnswer\x120\n" +
+	"\x04held\x18\x01 \x03(\v2\x1c.firn.snapshot.v1.HeldVolumeR\x04held\"B\n" +
+	"\n" +
+	"HeldVolume\x12\x14\n" +
+	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x02 \x01(\x04R\n" +
+	"generation\".\n" +
 	"\x14ListSnapshotsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\"Q\n" +
 	"\x15ListSnapshotsResponse\x128\n" +
@@ -1030,13 +1502,16 @@ const file_snapshot_proto_rawDesc = "" +
 	"\fChangedRange\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x16\n" +
 	"\x06length\x18\x02 \x01(\x03R\x06length\x12\x12\n" +
-	"\x04zero\x18\x03 \x01(\bR\x04zero2\xe5\x06\n" +
+	"\x04zero\x18\x03 \x01(\bR\x04zero2\xd9\b\n" +
 	"\tSnapshots\x12U\n" +
 	"\x0eCreateSnapshot\x12'.firn.snapshot.v1.CreateSnapshotRequest\x1a\x1a.firn.snapshot.v1.Snapshot\x12d\n" +
-	"\x0fCreateSnapshots\x12(.firn.snapshot.v1.CreateSnapshotsRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\x12`\n" +
+	"\x0fCreateSnapshots\x12(.firn.snapshot.v1.CreateSnapshotsRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\x12E\n" +
+	"\aJoinSet\x12\x19.firn.snapshot.v1.SetStep\x1a\x1b.firn.snapshot.v1.SetAnswer(\x010\x01\x12`\n" +
 	"\rListSnapshots\x12&.firn.snapshot.v1.ListSnapshotsRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\x12d\n" +
 	"\x0fRemoveSnapshots\x12(.firn.snapshot.v1.RemoveSnapshotsRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\x12N\n" +
-	"\rCloneSnapshot\x12&.firn.snapshot.v1.CloneSnapshotRequest\x1a\x15.firn.admin.v1.Volume\x12`\n" +
+	"\rCloneSnapshot\x12&.firn.snapshot.v1.CloneSnapshotRequest\x1a\x15.firn.admin.v1.Volume\x12L\n" +
+	"\fMakeTemplate\x12%.firn.snapshot.v1.MakeTemplateRequest\x1a\x15.firn.admin.v1.Volume\x12]\n" +
+	"\fRevertVolume\x12%.firn.snapshot.v1.RevertVolumeRequest\x1a&.firn.snapshot.v1.RevertVolumeResponse\x12`\n" +
 	"\rFlattenVolume\x12&.firn.snapshot.v1.FlattenVolumeRequest\x1a'.firn.snapshot.v1.FlattenVolumeResponse\x12Z\n" +
 	"\vSetSchedule\x12$.firn.snapshot.v1.SetScheduleRequest\x1a%.firn.snapshot.v1.SetScheduleResponse\x12`\n" +
 	"\rDiffSnapshots\x12&.firn.snapshot.v1.DiffSnapshotsRequest\x1a'.firn.snapshot.v1.DiffSnapshotsResponse\x12c\n" +
@@ -1054,54 +1529,72 @@ func file_snapshot_proto_rawDescGZIP() []byte {
 	return file_snapshot_proto_rawDescData
 }
 
-var file_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_snapshot_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_snapshot_proto_goTypes = []any{
-	(*Snapshot)(nil),               // 0: firn.snapshot.v1.Snapshot
-	(*CloneSnapshotRequest)(nil),   // 1: firn.snapshot.v1.CloneSnapshotRequest
-	(*FlattenVolumeRequest)(nil),   // 2: firn.snapshot.v1.FlattenVolumeRequest
-	(*FlattenVolumeResponse)(nil),  // 3: firn.snapshot.v1.FlattenVolumeResponse
-	(*CreateSnapshotRequest)(nil),  // 4: firn.snapshot.v1.CreateSnapshotRequest
-	(*CreateSnapshotsRequest)(nil), // 5: firn.snapshot.v1.CreateSnapshotsRequest
-	(*ListSnapshotsRequest)(nil),   // 6: firn.snapshot.v1.ListSnapshotsRequest
-	(*ListSnapshotsResponse)(nil),  // 7: firn.snapshot.v1.ListSnapshotsResponse
-	(*RemoveSnapshotsRequest)(nil), // 8: firn.snapshot.v1.RemoveSnapshotsRequest
-	(*SetScheduleRequest)(nil),     // 9: firn.snapshot.v1.SetScheduleRequest
-	(*SetScheduleResponse)(nil),    // 10: firn.snapshot.v1.SetScheduleResponse
-	(*CloseSnapshotsRequest)(nil),  // 11: firn.snapshot.v1.CloseSnapshotsRequest
-	(*CloseSnapshotsResponse)(nil), // 12: firn.snapshot.v1.CloseSnapshotsResponse
-	(*DiffSnapshotsRequest)(nil),   // 13: firn.snapshot.v1.DiffSnapshotsRequest
-	(*DiffSnapshotsResponse)(nil),  // 14: firn.snapshot.v1.DiffSnapshotsResponse
-	(*ChangedRange)(nil),           // 15: firn.snapshot.v1.ChangedRange
-	(*Volume)(nil),                 // 16: firn.admin.v1.Volume
+	(SetStep_Kind)(0),              // 0: firn.snapshot.v1.SetStep.Kind
+	(*Snapshot)(nil),               // 1: firn.snapshot.v1.Snapshot
+	(*CloneSnapshotRequest)(nil),   // 2: firn.snapshot.v1.CloneSnapshotRequest
+	(*MakeTemplateRequest)(nil),    // 3: firn.snapshot.v1.MakeTemplateRequest
+	(*RevertVolumeRequest)(nil),    // 4: firn.snapshot.v1.RevertVolumeRequest
+	(*RevertVolumeResponse)(nil),   // 5: firn.snapshot.v1.RevertVolumeResponse
+	(*FlattenVolumeRequest)(nil),   // 6: firn.snapshot.v1.FlattenVolumeRequest
+	(*FlattenVolumeResponse)(nil),  // 7: firn.snapshot.v1.FlattenVolumeResponse
+	(*CreateSnapshotRequest)(nil),  // 8: firn.snapshot.v1.CreateSnapshotRequest
+	(*CreateSnapshotsRequest)(nil), // 9: firn.snapshot.v1.CreateSnapshotsRequest
+	(*SetStep)(nil),                // 10: firn.snapshot.v1.SetStep
+	(*SetMember)(nil),              // 11: firn.snapshot.v1.SetMember
+	(*SetAnswer)(nil),              // 12: firn.snapshot.v1.SetAnswer
+	(*HeldVolume)(nil),             // 13: firn.snapshot.v1.HeldVolume
+	(*ListSnapshotsRequest)(nil),   // 14: firn.snapshot.v1.ListSnapshotsRequest
+	(*ListSnapshotsResponse)(nil),  // 15: firn.snapshot.v1.ListSnapshotsResponse
+	(*RemoveSnapshotsRequest)(nil), // 16: firn.snapshot.v1.RemoveSnapshotsRequest
+	(*SetScheduleRequest)(nil),     // 17: firn.snapshot.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),    // 18: firn.snapshot.v1.SetScheduleResponse
+	(*CloseSnapshotsRequest)(nil),  // 19: firn.snapshot.v1.CloseSnapshotsRequest
+	(*CloseSnapshotsResponse)(nil), // 20: firn.snapshot.v1.CloseSnapshotsResponse
+	(*DiffSnapshotsRequest)(nil),   // 21: firn.snapshot.v1.DiffSnapshotsRequest
+	(*DiffSnapshotsResponse)(nil),  // 22: firn.snapshot.v1.DiffSnapshotsResponse
+	(*ChangedRange)(nil),           // 23: firn.snapshot.v1.ChangedRange
+	(*Volume)(nil),                 // 24: firn.admin.v1.Volume
 }
 var file_snapshot_proto_depIdxs = []int32{
-	0,  // 0: firn.snapshot.v1.ListSnapshotsResponse.snapshots:type_name -> firn.snapshot.v1.Snapshot
-	0,  // 1: firn.snapshot.v1.DiffSnapshotsResponse.older:type_name -> firn.snapshot.v1.Snapshot
-	0,  // 2: firn.snapshot.v1.DiffSnapshotsResponse.newer:type_name -> firn.snapshot.v1.Snapshot
-	15, // 3: firn.snapshot.v1.DiffSnapshotsResponse.changes:type_name -> firn.snapshot.v1.ChangedRange
-	4,  // 4: firn.snapshot.v1.Snapshots.CreateSnapshot:input_type -> firn.snapshot.v1.CreateSnapshotRequest
-	5,  // 5: firn.snapshot.v1.Snapshots.CreateSnapshots:input_type -> firn.snapshot.v1.CreateSnapshotsRequest
-	6,  // 6: firn.snapshot.v1.Snapshots.ListSnapshots:input_type -> firn.snapshot.v1.ListSnapshotsRequest
-	8,  // 7: firn.snapshot.v1.Snapshots.RemoveSnapshots:input_type -> firn.snapshot.v1.RemoveSnapshotsRequest
-	1,  // 8: firn.snapshot.v1.Snapshots.CloneSnapshot:input_type -> firn.snapshot.v1.CloneSnapshotRequest
-	2,  // 9: firn.snapshot.v1.Snapshots.FlattenVolume:input_type -> firn.snapshot.v1.FlattenVolumeRequest
-	9,  // 10: firn.snapshot.v1.Snapshots.SetSchedule:input_type -> firn.snapshot.v1.SetScheduleRequest
-	13, // 11: firn.snapshot.v1.Snapshots.DiffSnapshots:input_type -> firn.snapshot.v1.DiffSnapshotsRequest
-	11, // 12: firn.snapshot.v1.Snapshots.CloseSnapshots:input_type -> firn.snapshot.v1.CloseSnapshotsRequest
-	0,  // 13: firn.snapshot.v1.Snapshots.CreateSnapshot:output_type -> firn.snapshot.v1.Snapshot
-	7,  // 14: firn.snapshot.v1.Snapshots.CreateSnapshots:output_type -> firn.snapshot.v1.ListSnapshotsResponse
-	7,  // 15: firn.snapshot.v1.Snapshots.ListSnapshots:output_type -> firn.snapshot.v1.ListSnapshotsResponse
-	7,  // 16: firn.snapshot.v1.Snapshots.RemoveSnapshots:output_type -> firn.snapshot.v1.ListSnapshotsResponse
-	16, // 17: firn.snapshot.v1.Snapshots.CloneSnapshot:output_type -> firn.admin.v1.Volume
-	3,  // 18: firn.snapshot.v1.Snapshots.FlattenVolume:output_type -> firn.snapshot.v1.FlattenVolumeResponse
-	10, // 19: firn.snapshot.v1.Snapshots.SetSchedule:output_type -> firn.snapshot.v1.SetScheduleResponse
-	14, // 20: firn.snapshot.v1.Snapshots.DiffSnapshots:output_type -> firn.snapshot.v1.DiffSnapshotsResponse
-	12, // 21: firn.snapshot.v1.Snapshots.CloseSnapshots:output_type -> firn.snapshot.v1.CloseSnapshotsResponse
-	13, // [13:22] is the sub-list for method output_type
-	4,  // [4:13] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	0,  // 0: firn.snapshot.v1.SetStep.kind:type_name -> firn.snapshot.v1.SetStep.Kind
+	11, // 1: firn.snapshot.v1.SetStep.members:type_name -> firn.snapshot.v1.SetMember
+	13, // 2: firn.snapshot.v1.SetAnswer.held:type_name -> firn.snapshot.v1.HeldVolume
+	1,  // 3: firn.snapshot.v1.ListSnapshotsResponse.snapshots:type_name -> firn.snapshot.v1.Snapshot
+	1,  // 4: firn.snapshot.v1.DiffSnapshotsResponse.older:type_name -> firn.snapshot.v1.Snapshot
+	1,  // 5: firn.snapshot.v1.DiffSnapshotsResponse.newer:type_name -> firn.snapshot.v1.Snapshot
+	23, // 6: firn.snapshot.v1.DiffSnapshotsResponse.changes:type_name -> firn.snapshot.v1.ChangedRange
+	8,  // 7: firn.snapshot.v1.Snapshots.CreateSnapshot:input_type -> firn.snapshot.v1.CreateSnapshotRequest
+	9,  // 8: firn.snapshot.v1.Snapshots.CreateSnapshots:input_type -> firn.snapshot.v1.CreateSnapshotsRequest
+	10, // 9: firn.snapshot.v1.Snapshots.JoinSet:input_type -> firn.snapshot.v1.SetStep
+	14, // 10: firn.snapshot.v1.Snapshots.ListSnapshots:input_type -> firn.snapshot.v1.ListSnapshotsRequest
+	16, // 11: firn.snapshot.v1.Snapshots.RemoveSnapshots:input_type -> firn.snapshot.v1.RemoveSnapshotsRequest
+	2,  // 12: firn.snapshot.v1.Snapshots.CloneSnapshot:input_type -> firn.snapshot.v1.CloneSnapshotRequest
+	3,  // 13: firn.snapshot.v1.Snapshots.MakeTemplate:input_type -> firn.snapshot.v1.MakeTemplateRequest
+	4,  // 14: firn.snapshot.v1.Snapshots.RevertVolume:input_type -> firn.snapshot.v1.RevertVolumeRequest
+	6,  // 15: firn.snapshot.v1.Snapshots.FlattenVolume:input_type -> firn.snapshot.v1.FlattenVolumeRequest
+	17, // 16: firn.snapshot.v1.Snapshots.SetSchedule:input_type -> firn.snapshot.v1.SetScheduleRequest
+	21, // 17: firn.snapshot.v1.Snapshots.DiffSnapshots:input_type -> firn.snapshot.v1.DiffSnapshotsRequest
+	19, // 18: firn.snapshot.v1.Snapshots.CloseSnapshots:input_type -> firn.snapshot.v1.CloseSnapshotsRequest
+	1,  // 19: firn.snapshot.v1.Snapshots.CreateSnapshot:output_type -> firn.snapshot.v1.Snapshot
+	15, // 20: firn.snapshot.v1.Snapshots.CreateSnapshots:output_type -> firn.snapshot.v1.ListSnapshotsResponse
+	12, // 21: firn.snapshot.v1.Snapshots.JoinSet:output_type -> firn.snapshot.v1.SetAnswer
+	15, // 22: firn.snapshot.v1.Snapshots.ListSnapshots:output_type -> firn.snapshot.v1.ListSnapshotsResponse
+	15, // 23: firn.snapshot.v1.Snapshots.RemoveSnapshots:output_type -> firn.snapshot.v1.ListSnapshotsResponse
+	24, // 24: firn.snapshot.v1.Snapshots.CloneSnapshot:output_type -> firn.admin.v1.Volume
+	24, // 25: firn.snapshot.v1.Snapshots.MakeTemplate:output_type -> firn.admin.v1.Volume
+	5,  // 26: firn.snapshot.v1.Snapshots.RevertVolume:output_type -> firn.snapshot.v1.RevertVolumeResponse
+	7,  // 27: firn.snapshot.v1.Snapshots.FlattenVolume:output_type -> firn.snapshot.v1.FlattenVolumeResponse
+	18, // 28: firn.snapshot.v1.Snapshots.SetSchedule:output_type -> firn.snapshot.v1.SetScheduleResponse
+	22, // 29: firn.snapshot.v1.Snapshots.DiffSnapshots:output_type -> firn.snapshot.v1.DiffSnapshotsResponse
+	20, // 30: firn.snapshot.v1.Snapshots.CloseSnapshots:output_type -> firn.snapshot.v1.CloseSnapshotsResponse
+	19, // [19:31] is the sub-list for method output_type
+	7,  // [7:19] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_snapshot_proto_init() }
@@ -1115,13 +1608,14 @@ func file_snapshot_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_snapshot_proto_rawDesc), len(file_snapshot_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   16,
+			NumEnums:      1,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
 		GoTypes:           file_snapshot_proto_goTypes,
 		DependencyIndexes: file_snapshot_proto_depIdxs,
+		EnumInfos:         file_snapshot_proto_enumTypes,
 		MessageInfos:      file_snapshot_proto_msgTypes,
 	}.Build()
 	File_snapshot_proto = out.File

@@ -23,9 +23,12 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Snapshots_CreateSnapshot_FullMethodName  = "/firn.snapshot.v1.Snapshots/CreateSnapshot"
 	Snapshots_CreateSnapshots_FullMethodName = "/firn.snapshot.v1.Snapshots/CreateSnapshots"
+	Snapshots_JoinSet_FullMethodName         = "/firn.snapshot.v1.Snapshots/JoinSet"
 	Snapshots_ListSnapshots_FullMethodName   = "/firn.snapshot.v1.Snapshots/ListSnapshots"
 	Snapshots_RemoveSnapshots_FullMethodName = "/firn.snapshot.v1.Snapshots/RemoveSnapshots"
 	Snapshots_CloneSnapshot_FullMethodName   = "/firn.snapshot.v1.Snapshots/CloneSnapshot"
+	Snapshots_MakeTemplate_FullMethodName    = "/firn.snapshot.v1.Snapshots/MakeTemplate"
+	Snapshots_RevertVolume_FullMethodName    = "/firn.snapshot.v1.Snapshots/RevertVolume"
 	Snapshots_FlattenVolume_FullMethodName   = "/firn.snapshot.v1.Snapshots/FlattenVolume"
 	Snapshots_SetSchedule_FullMethodName     = "/firn.snapshot.v1.Snapshots/SetSchedule"
 	Snapshots_DiffSnapshots_FullMethodName   = "/firn.snapshot.v1.Snapshots/DiffSnapshots"
@@ -42,17 +45,26 @@ type SnapshotsClient interface {
 	// CreateSnapshot returns when the snapshot can be read. Any gateway can be asked; it passes the
 	// request on to the one that has the volume.
 	CreateSnapshot(ctx context.Context, in *CreateSnapshotRequest, opts ...grpc.CallOption) (*Snapshot, error)
-	// CreateSnapshots takes snapshots of several volumes at one instant, all or none. One gateway must
-	// have them all, or be able to attach them. New writes may wait for up to a second.
+	// CreateSnapshots takes snapshots of several volumes at one instant, all or none. New writes may
+	// wait for up to a second.
 	CreateSnapshots(ctx context.Context, in *CreateSnapshotsRequest, opts ...grpc.CallOption) (*ListSnapshotsResponse, error)
+	// JoinSet is how the gateway that leads CreateSnapshots drives another one that has some of the
+	// volumes. Each step gets one answer. If the stream breaks, that gateway removes the whole set,
+	// unless it is finished.
+	JoinSet(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SetStep, SetAnswer], error)
 	// ListSnapshots returns snapshots by volume, oldest first.
 	ListSnapshots(ctx context.Context, in *ListSnapshotsRequest, opts ...grpc.CallOption) (*ListSnapshotsResponse, error)
-	// RemoveSnapshots returns when the names are free. The space is freed in the background. It
-	// removes all or none. Kind busy if one of them has clients at some gateway.
+	// RemoveSnapshots returns when the names are free. The space is freed in the background, after the
+	// last clone. It removes all or none. Kind busy if one of them has clients at some gateway.
 	RemoveSnapshots(ctx context.Context, in *RemoveSnapshotsRequest, opts ...grpc.CallOption) (*ListSnapshotsResponse, error)
 	// CloneSnapshot creates a volume that shows a snapshot until it is written, and returns when the
 	// volume can be attached.
 	CloneSnapshot(ctx context.Context, in *CloneSnapshotRequest, opts ...grpc.CallOption) (*Volume, error)
+	// MakeTemplate makes a volume read-only, and takes the snapshot that its clones are made from.
+	MakeTemplate(ctx context.Context, in *MakeTemplateRequest, opts ...grpc.CallOption) (*Volume, error)
+	// RevertVolume takes one step of giving a volume the content of one of its snapshots. From the first
+	// step to the last, the volume cannot be attached. Kind busy if it is in use.
+	RevertVolume(ctx context.Context, in *RevertVolumeRequest, opts ...grpc.CallOption) (*RevertVolumeResponse, error)
 	// FlattenVolume copies a part of what a clone still reads from its parent. The last call ends the tie.
 	// Any gateway can be asked; it passes the request on to the one that has the volume.
 	FlattenVolume(ctx context.Context, in *FlattenVolumeRequest, opts ...grpc.CallOption) (*FlattenVolumeResponse, error)
@@ -94,6 +106,19 @@ func (c *snapshotsClient) CreateSnapshots(ctx context.Context, in *CreateSnapsho
 	return out, nil
 }
 
+func (c *snapshotsClient) JoinSet(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SetStep, SetAnswer], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Snapshots_ServiceDesc.Streams[0], Snapshots_JoinSet_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[SetStep, SetAnswer]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Snapshots_JoinSetClient = grpc.BidiStreamingClient[SetStep, SetAnswer]
+
 func (c *snapshotsClient) ListSnapshots(ctx context.Context, in *ListSnapshotsRequest, opts ...grpc.CallOption) (*ListSnapshotsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListSnapshotsResponse)
@@ -118,6 +143,26 @@ func (c *snapshotsClient) CloneSnapshot(ctx context.Context, in *CloneSnapshotRe
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Volume)
 	err := c.cc.Invoke(ctx, Snapshots_CloneSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *snapshotsClient) MakeTemplate(ctx context.Context, in *MakeTemplateRequest, opts ...grpc.CallOption) (*Volume, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Volume)
+	err := c.cc.Invoke(ctx, Snapshots_MakeTemplate_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *snapshotsClient) RevertVolume(ctx context.Context, in *RevertVolumeRequest, opts ...grpc.CallOption) (*RevertVolumeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RevertVolumeResponse)
+	err := c.cc.Invoke(ctx, Snapshots_RevertVolume_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -174,17 +219,26 @@ type SnapshotsServer interface {
 	// CreateSnapshot returns when the snapshot can be read. Any gateway can be asked; it passes the
 	// request on to the one that has the volume.
 	CreateSnapshot(context.Context, *CreateSnapshotRequest) (*Snapshot, error)
-	// CreateSnapshots takes snapshots of several volumes at one instant, all or none. One gateway must
-	// have them all, or be able to attach them. New writes may wait for up to a second.
+	// CreateSnapshots takes snapshots of several volumes at one instant, all or none. New writes may
+	// wait for up to a second.
 	CreateSnapshots(context.Context, *CreateSnapshotsRequest) (*ListSnapshotsResponse, error)
+	// JoinSet is how the gateway that leads CreateSnapshots drives another one that has some of the
+	// volumes. Each step gets one answer. If the stream breaks, that gateway removes the whole set,
+	// unless it is finished.
+	JoinSet(grpc.BidiStreamingServer[SetStep, SetAnswer]) error
 	// ListSnapshots returns snapshots by volume, oldest first.
 	ListSnapshots(context.Context, *ListSnapshotsRequest) (*ListSnapshotsResponse, error)
-	// RemoveSnapshots returns when the names are free. The space is freed in the background. It
-	// removes all or none. Kind busy if one of them has clients at some gateway.
+	// RemoveSnapshots returns when the names are free. The space is freed in the background, after the
+	// last clone. It removes all or none. Kind busy if one of them has clients at some gateway.
 	RemoveSnapshots(context.Context, *RemoveSnapshotsRequest) (*ListSnapshotsResponse, error)
 	// CloneSnapshot creates a volume that shows a snapshot until it is written, and returns when the
 	// volume can be attached.
 	CloneSnapshot(context.Context, *CloneSnapshotRequest) (*Volume, error)
+	// MakeTemplate makes a volume read-only, and takes the snapshot that its clones are made from.
+	MakeTemplate(context.Context, *MakeTemplateRequest) (*Volume, error)
+	// RevertVolume takes one step of giving a volume the content of one of its snapshots. From the first
+	// step to the last, the volume cannot be attached. Kind busy if it is in use.
+	RevertVolume(context.Context, *RevertVolumeRequest) (*RevertVolumeResponse, error)
 	// FlattenVolume copies a part of what a clone still reads from its parent. The last call ends the tie.
 	// Any gateway can be asked; it passes the request on to the one that has the volume.
 	FlattenVolume(context.Context, *FlattenVolumeRequest) (*FlattenVolumeResponse, error)
@@ -212,6 +266,9 @@ func (UnimplementedSnapshotsServer) CreateSnapshot(context.Context, *CreateSnaps
 func (UnimplementedSnapshotsServer) CreateSnapshots(context.Context, *CreateSnapshotsRequest) (*ListSnapshotsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreateSnapshots not implemented")
 }
+func (UnimplementedSnapshotsServer) JoinSet(grpc.BidiStreamingServer[SetStep, SetAnswer]) error {
+	return status.Error(codes.Unimplemented, "method JoinSet not implemented")
+}
 func (UnimplementedSnapshotsServer) ListSnapshots(context.Context, *ListSnapshotsRequest) (*ListSnapshotsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSnapshots not implemented")
 }
@@ -220,6 +277,12 @@ func (UnimplementedSnapshotsServer) RemoveSnapshots(context.Context, *RemoveSnap
 }
 func (UnimplementedSnapshotsServer) CloneSnapshot(context.Context, *CloneSnapshotRequest) (*Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloneSnapshot not implemented")
+}
+func (UnimplementedSnapshotsServer) MakeTemplate(context.Context, *MakeTemplateRequest) (*Volume, error) {
+	return nil, status.Error(codes.Unimplemented, "method MakeTemplate not implemented")
+}
+func (UnimplementedSnapshotsServer) RevertVolume(context.Context, *RevertVolumeRequest) (*RevertVolumeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RevertVolume not implemented")
 }
 func (UnimplementedSnapshotsServer) FlattenVolume(context.Context, *FlattenVolumeRequest) (*FlattenVolumeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FlattenVolume not implemented")
@@ -290,6 +353,13 @@ func _Snapshots_CreateSnapshots_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Snapshots_JoinSet_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(SnapshotsServer).JoinSet(&grpc.GenericServerStream[SetStep, SetAnswer]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Snapshots_JoinSetServer = grpc.BidiStreamingServer[SetStep, SetAnswer]
+
 func _Snapshots_ListSnapshots_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListSnapshotsRequest)
 	if err := dec(in); err != nil {
@@ -340,6 +410,42 @@ func _Snapshots_CloneSnapshot_Handler(srv interface{}, ctx context.Context, dec 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(SnapshotsServer).CloneSnapshot(ctx, req.(*CloneSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Snapshots_MakeTemplate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MakeTemplateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SnapshotsServer).MakeTemplate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Snapshots_MakeTemplate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SnapshotsServer).MakeTemplate(ctx, req.(*MakeTemplateRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Snapshots_RevertVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RevertVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SnapshotsServer).RevertVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Snapshots_RevertVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SnapshotsServer).RevertVolume(ctx, req.(*RevertVolumeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -444,6 +550,14 @@ var Snapshots_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Snapshots_CloneSnapshot_Handler,
 		},
 		{
+			MethodName: "MakeTemplate",
+			Handler:    _Snapshots_MakeTemplate_Handler,
+		},
+		{
+			MethodName: "RevertVolume",
+			Handler:    _Snapshots_RevertVolume_Handler,
+		},
+		{
 			MethodName: "FlattenVolume",
 			Handler:    _Snapshots_FlattenVolume_Handler,
 		},
@@ -460,6 +574,13 @@ var Snapshots_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Snapshots_CloseSnapshots_Handler,
 		},
 	},
-	Streams:  []grpc.StreamDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "JoinSet",
+			Handler:       _Snapshots_JoinSet_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
+	},
 	Metadata: "snapshot.proto",
 }

@@ -28,8 +28,26 @@ const (
 // The states of a Repair.
 const (
 	RepairOrdered = "ordered"  // its node has not created it yet
-	RepairJoining = "joining"  // its group adds it, or it reads the end of the log
+	RepairJoining = "joining"  // its group is adding it, or it is catching up from the log
 	RepairWaiting = "waiting"  // for its turn to be copied
 	RepairCopying = "copying"  // from another replica's state
 	RepairGivenUp = "given up" // the new replica is lost; the group drops it
 )
+
+// The states of a VolumeBackup.
+const (
+	BackupOK      = "ok"
+	BackupOverdue = "overdue" // the next backup is late by more than half the interval
+	BackupFailed  = "failed"  // the most recent attempt failed
+)
+
+// BackupState returns the worst state among the volume's backups.
+func (v *Volume) BackupState() string {
+	worst := BackupOK
+	for _, b := range v.Backups {
+		if b.State != BackupOK && worst != BackupFailed {
+			worst = b.State
+		}
+	}
+	return worst
+}

@@ -17,7 +17,7 @@ type Gauge interface {
 	NodeFill(ctx context.Context, id block.NodeID, done func(placement.Fill, error))
 }
 
-// measure is what the nodes have said about their disks.
+// measure holds the nodes' reports of their disk usage.
 type measure struct {
 	began clock.Instant // when they were asked last; 0: never
 	asked int           // nodes that have not answered yet
@@ -25,7 +25,7 @@ type measure struct {
 	fill *placement.Fill
 }
 
-// balance moves one replica from a full disk to an emptier one. Everything else comes first.
+// balance moves one replica from a full disk to an emptier one. It has the lowest priority of all work.
 func (l *leadership) balance() {
 	m, now := &l.measure, l.c.cfg.Loop.Now()
 	due := m.asked == 0 && (m.began == 0 || now.Sub(m.began) >= l.c.cfg.MeasureEvery)
@@ -48,8 +48,8 @@ func (l *leadership) balance() {
 	l.replace(g, r, at, meta.BalanceReplica)
 }
 
-// calm reports whether nothing but moves between disks is under way or due: every group has all its
-// replicas, and no node is away. A node that has been away for long counts only if groups need it.
+// calm reports whether no work except balancing is in progress or due: every group has all its replicas, and
+// no node is down. A node that has been down for AbsentAfter is ignored unless it still holds replicas.
 func (l *leadership) calm() bool {
 	if l.view.level(true) < meta.LevelBalances {
 		return false
@@ -104,7 +104,7 @@ func (l *leadership) ask() {
 	}
 }
 
-// uneven chooses a replica that should move to another one of disks, and its place there.
+// uneven chooses a replica to move in order to even out the disks, and its destination.
 func (w *view) uneven(f placement.Fill, disks []placement.Disk) (g meta.GroupMeta, r meta.ReplicaMeta, at meta.Place,
 	ok bool) {
 	holders, index := make([]placement.Holder, len(disks)), map[block.DiskID]int{}

@@ -23,7 +23,8 @@
 //	a group is used by no volume --> marked --(its leader finds it empty)--> ended --(nodes)--> gone
 //
 // Steps outside the catalog (CmdDelete, CmdDrop) are idempotent. They happen only for volumes in
-// state Deleting and snapshots in state SnapshotRemoving, which end only with the removal.
+// state Deleting and snapshots in state SnapshotRemoving. These states end with the removal, unless
+// a restored store learns of a clone first.
 package coordinator
 
 import (
@@ -42,7 +43,7 @@ const DefaultMaxGroupsPerDisk = 100
 // DefaultAbsentAfter is how long the coordinator waits for a disk that its node started without.
 const DefaultAbsentAfter = time.Minute
 
-// DefaultUnusedAfter is how long a group is kept that no volume uses.
+// DefaultUnusedAfter is how long an unused group is kept.
 const DefaultUnusedAfter = time.Minute
 
 // DefaultMeasureEvery is how often the coordinator asks all nodes how full they are.
@@ -53,10 +54,10 @@ const (
 	retryDelay = 500 * time.Millisecond
 	// hintPatience is how long to wait until the mirrors of the catalog show the result of a step.
 	hintPatience = 2 * time.Second
-	// settleTime is how long a coordinator waits before it assigns groups to volumes, when it is
-	// new or its store was restored from a backup. It does not wait if there are no groups yet.
-	// Meanwhile the groups' leaders add what the store lacks. Otherwise a volume that got its
-	// groups after the backup would get different ones.
+	// settleTime is how long a coordinator waits before it assigns groups to volumes, after its
+	// election or after the store was restored from a backup. It does not wait if there are no groups
+	// yet. Meanwhile the groups' leaders add the missing records to the store. Otherwise a volume that
+	// got its groups after the backup would get different ones.
 	settleTime = 8 * time.Second
 	// relistEvery is the interval of full lists, in case a watch misses something.
 	relistEvery = 5 * time.Minute
@@ -97,8 +98,8 @@ type Config struct {
 	// ReplaceAfter is how long a node may be away before its replicas are replaced. 0 means never:
 	// the node is expected back.
 	ReplaceAfter time.Duration
-	// UnusedAfter is how long no volume must have used a group before it is removed. Meanwhile the
-	// next volume can have it. 0 means DefaultUnusedAfter.
+	// UnusedAfter is how long a group must be unused before it is removed. Until then, a new volume can
+	// reuse it. 0 means DefaultUnusedAfter.
 	UnusedAfter time.Duration
 	// MeasureEvery is how often the coordinator asks all nodes how full they are. A disk begins at most
 	// one move in that time. 0 means DefaultMeasureEvery.
@@ -132,9 +133,9 @@ type Status struct {
 	// Leading is the result of Coordinator.Leading. The numbers of groups are known only if it is
 	// true.
 	Leading bool
-	// Groups is the number of groups. Degraded counts those that lack a replica on a running node
-	// with a working disk, or are still being created. Stuck counts those that volumes use, and that have
-	// no majority of such replicas.
+	// Groups is the number of groups. Degraded counts the groups that are still being created, or have
+	// a member that is not on a running node with a working disk. Stuck counts the groups that are in
+	// use and lack a majority of working members.
 	Groups, Degraded, Stuck int
 	// Ordered and GivenUp count the replacements that this candidate has ordered and given up since
 	// it started.

@@ -209,6 +209,44 @@ func TestDeletionTellsGroupsThatItCannotRead(t *testing.T) {
 	c.checkDeleted(v)
 }
 
+// TestDeletionPassesByErasedGroups: a restored store lacks the volume's groups, and they do not answer.
+// The deletion waits for them only while a node is away that could have them.
+func TestDeletionPassesByErasedGroups(t *testing.T) {
+	c := newCluster(t, 13, 3)
+	id := c.create(10*gib, 3)
+	c.until("the volume is ready", 3*time.Second, func() bool { return c.state(id) == meta.Ready })
+	c.silent[id] = true
+	away := c.leader()
+	away.kill()
+	for _, g := range c.volume(id).Groups() {
+		_, err := c.admin.Txn(background, meta.Txn{Then: []meta.Op{meta.Delete(meta.GroupKey(g))}})
+		c.must(err)
+	}
+	_, err := meta.DeleteVolume(background, c.admin, "vol1")
+	c.must(err)
+	c.world.RunFor(time.Minute)
+	if c.gone(id) {
+		t.Fatal("the volume is gone while a node is away")
+	}
+	away.start()
+	c.until("the volume is gone", time.Minute, func() bool { return c.gone(id) })
+}
+
+// TestDeletionWithASlowClock: the timer of a new coordinator's wait fires before its clock shows the end.
+func TestDeletionWithASlowClock(t *testing.T) {
+	c := newCluster(t, 13, 3)
+	id := c.create(10*gib, 3)
+	c.until("the volume is ready", 3*time.Second, func() bool { return c.state(id) == meta.Ready })
+	old := c.leader()
+	old.kill()
+	c.until("another leads", 30*time.Second, func() bool { l := c.leader(); return l != nil && l != old })
+	_, err := meta.DeleteVolume(background, c.admin, "vol1")
+	c.must(err)
+	c.world.RunFor(time.Second)
+	c.leader().loop.SetClock(0.9, 0)
+	c.until("the volume is gone", 12*time.Second, func() bool { return c.gone(id) })
+}
+
 // TestDeletionsPassByGroupsWithoutAMajority: volumes in groups that do not answer, because their
 // nodes are gone, must not delay the deletion of others.
 func TestDeletionsPassByGroupsWithoutAMajority(t *testing.T) {

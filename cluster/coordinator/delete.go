@@ -19,7 +19,7 @@ type deletion struct {
 	warned     bool // a warning about the delay was logged
 }
 
-// id returns what the deletion is listed under.
+// id returns the deletion's key in leadership.deletes.
 func (d *deletion) id() block.VolumeID {
 	if d.snapshot.ID.IsZero() {
 		return d.volume.ID
@@ -69,6 +69,17 @@ func (w *view) dead(id block.GroupID) bool {
 	return known && well == 0
 }
 
+// unlisted reports whether the store lacks a group although all nodes are alive. If that lasts, a
+// restore has erased the group before its first election. It holds no data, and will never answer.
+func (l *leadership) unlisted(id block.GroupID) bool {
+	for n := range l.view.nodes {
+		if !l.view.live[n] {
+			return false
+		}
+	}
+	return !l.groupKeys.Get(meta.GroupKey(id)).Exists()
+}
+
 // confirmed notes that a group has none of the volume's data any more.
 func (d *deletion) confirmed(l *leadership) {
 	if d.unanswered--; d.unanswered == 0 {
@@ -79,8 +90,8 @@ func (d *deletion) confirmed(l *leadership) {
 // deleting reports whether a deletion is still in progress.
 func (l *leadership) deleting(d *deletion) bool { return !l.over && l.deletes[d.id()] == d }
 
-// endDeletion stops the deletion of a volume or snapshot that is gone, or that exists again because the store
-// was restored from a backup. No group may receive the deletion any more.
+// endDeletion stops the deletion of a volume or snapshot that is gone, or that exists again because the
+// store was restored from a backup. The deletion must not be sent to any more groups.
 func (l *leadership) endDeletion(id block.VolumeID) {
 	if d := l.deletes[id]; d != nil {
 		d.cancel()
@@ -89,7 +100,8 @@ func (l *leadership) endDeletion(id block.VolumeID) {
 }
 
 // tell sends a deletion to a group. A group that does not answer in time, because it has no
-// majority, goes to the end of the queue, so that the others do not wait for it.
+// majority, goes to the end of the queue, so that the others do not wait for it. The
+// deletion of a volume goes on without a group that was also unlisted before and after that time.
 func (l *leadership) tell(u untold) {
 	d := u.deletion
 	l.telling++
@@ -101,7 +113,9 @@ func (l *leadership) tell(u untold) {
 			l.c.cfg.Deleter.DropInGroup(ctx, v, g, group, done)
 		}
 	}
+	unlisted := d.snapshot.ID.IsZero() && l.unlisted(u.group)
 	tell(ctx, d.volume, u.group, func(err error) {
+		late := ctx.Err() != nil
 		patience.Stop()
 		cancel()
 		if l.over {
@@ -113,6 +127,12 @@ func (l *leadership) tell(u untold) {
 			return
 		}
 		if err == nil {
+			d.confirmed(l)
+			return
+		}
+		if late && unlisted && l.unlisted(u.group) {
+			l.c.cfg.Log.Warn("deleting a volume without a group that no node reports; was etcd restored from a backup?",
+				"uuid", d.volume.ID, "group", u.group)
 			d.confirmed(l)
 			return
 		}

@@ -22,34 +22,40 @@ type leadership struct {
 
 	view    *view
 	mirrors []*meta.Mirror
+	// groupKeys is the mirror of the groups. Unlike the view, it also has those that have ended.
+	groupKeys *meta.Mirror
 	// busy is true during a layout change and during the pause after a failed one. arrived is set
 	// after the change, and reports whether the mirrors show its result.
-	busy       bool
-	arrived    func() bool
-	scheduled  bool
-	deletes    map[block.VolumeID]*deletion
-	recovering map[block.VolumeID]bool         // snapshots that are being marked as ready
-	untold     []untold                        // in the order in which they will be sent
-	absent     map[block.DiskID]clock.Instant  // when this coordinator first missed the disk
-	away       map[block.NodeID]clock.Instant  // when this coordinator first missed the node
-	unused     map[block.GroupID]clock.Instant // when this coordinator first found no volume in the group
-	settled    clock.Instant                   // when layout changes may begin; 0: unknown yet
-	complete   clock.Instant                   // when the store has all clones; 0: a group has no majority
-	restored   int                             // the sum of the mirrors' Restored counts
-	telling    int                             // groups currently processing a deletion
-	measure    measure
+	busy      bool
+	arrived   func() bool
+	scheduled bool
+	deletes   map[block.VolumeID]*deletion
+	changing  map[block.VolumeID]bool         // snapshots whose state is being changed
+	untold    []untold                        // in the order in which they will be sent
+	absent    map[block.DiskID]clock.Instant  // when this coordinator first saw the disk missing
+	away      map[block.NodeID]clock.Instant  // when this coordinator first saw the node down
+	unused    map[block.GroupID]clock.Instant // when this coordinator first found no volume in the group
+	settled   clock.Instant                   // when layout changes may begin; 0: unknown yet
+	complete  clock.Instant                   // when the store will list all clones; 0: a group has no majority
+	restored  int                             // the sum of the mirrors' Restored counts
+	telling   int                             // groups currently processing a deletion
+	measure   measure
+	// informed is set once all groups have had a chance to correct the store since the election or the
+	// last restore, whichever is later. From then on, if the store shows a volume in its first
+	// generation, the volume has no clones.
+	informed bool
 }
 
 func newLeadership(c *Coordinator, guard meta.Guard) *leadership {
 	l := &leadership{
-		c:          c,
-		guard:      guard,
-		view:       newView(guard.Term()),
-		deletes:    map[block.VolumeID]*deletion{},
-		recovering: map[block.VolumeID]bool{},
-		absent:     map[block.DiskID]clock.Instant{},
-		away:       map[block.NodeID]clock.Instant{},
-		unused:     map[block.GroupID]clock.Instant{},
+		c:        c,
+		guard:    guard,
+		view:     newView(guard.Term()),
+		deletes:  map[block.VolumeID]*deletion{},
+		changing: map[block.VolumeID]bool{},
+		absent:   map[block.DiskID]clock.Instant{},
+		away:     map[block.NodeID]clock.Instant{},
+		unused:   map[block.GroupID]clock.Instant{},
 	}
 	for _, m := range []struct {
 		prefix  string
@@ -67,6 +73,9 @@ func newLeadership(c *Coordinator, guard meta.Guard) *leadership {
 				c.cfg.Log.Error("cannot read an entry in the catalog, which is ignored", "err", err)
 			}
 		}, l.schedule))
+		if m.prefix == meta.GroupsPrefix {
+			l.groupKeys = l.mirrors[len(l.mirrors)-1]
+		}
 	}
 	return l
 }
@@ -187,21 +196,36 @@ func (l *leadership) schedule() {
 	})
 }
 
+// scheduleAt looks for work once the clock shows t. If the timer runs ahead of the clock, it is set
+// again: in a quiet cluster, nothing else would end the wait.
+func (l *leadership) scheduleAt(t clock.Instant) {
+	l.c.cfg.Loop.After(t.Sub(l.c.cfg.Loop.Now()), func() {
+		l.schedule()
+		if !l.over && l.c.cfg.Loop.Now() < t {
+			l.scheduleAt(t)
+		}
+	})
+}
+
 // work starts everything that can start now.
 func (l *leadership) work() {
 	if l.arrived != nil && l.arrived() {
 		l.busy, l.arrived = false, nil
 	}
 	settled := l.isSettled()
+	complete := l.hasAllClones() && settled
+	l.informed = l.informed || complete
 	for _, v := range l.view.work() {
 		switch {
 		case v.State == meta.Deleting:
-			l.delete(v, meta.Snapshot{})
+			if complete || l.deletes[v.ID] != nil || l.informed && v.Generation <= 1 { // S12
+				l.delete(v, meta.Snapshot{})
+			}
 		case settled && !l.busy:
 			l.layOut(v)
 		}
 	}
-	l.dropSnapshots(settled)
+	l.dropSnapshots(complete)
 	l.repair()
 	if settled {
 		l.dismiss()
@@ -210,8 +234,7 @@ func (l *leadership) work() {
 	}
 }
 
-// isSettled reports whether the store certainly knows as much about volumes and groups as the
-// groups do.
+// isSettled reports whether the groups have had time to add any missing volumes and groups to the store.
 func (l *leadership) isSettled() bool {
 	restored, now := 0, l.c.cfg.Loop.Now()
 	for _, m := range l.mirrors {
@@ -223,10 +246,10 @@ func (l *leadership) isSettled() bool {
 		for _, g := range l.view.groups {
 			wait = wait || g.Created()
 		}
-		l.settled, l.restored = now, restored
+		l.settled, l.restored, l.informed = now, restored, !wait
 		if wait {
 			l.settled = now.Add(settleTime)
-			l.c.cfg.Loop.After(settleTime, l.schedule)
+			l.scheduleAt(l.settled)
 		}
 	}
 	return now >= l.settled
@@ -303,8 +326,8 @@ func (l *leadership) createGroups(places [][]meta.Place) {
 	})
 }
 
-// appendSpans gives a volume its missing spans and makes it ready, if it has not changed since it
-// was planned. If they have too many groups for one transaction, the rest follow in the next step.
+// appendSpans gives a volume its missing spans and makes it ready, unless the volume has changed since the
+// plan was made. If the spans have too many groups for one transaction, the rest follow in the next step.
 func (l *leadership) appendSpans(v meta.VolumeMeta, spans [][]block.GroupID) {
 	had := len(v.Spans)
 	var groups []block.GroupID

@@ -13,9 +13,9 @@ import (
 // of a lost replica never waits long behind them.
 const maxIncoming = 2
 
-// improve orders new replicas for one group that has lost none: additional ones if a volume wants more,
-// or a replacement for a replica on a disk that is being drained. It does nothing while a node of an
-// older build is alive, because such a coordinator would cancel these orders.
+// improve orders new replicas for one healthy group: additional ones if a volume wants more, or a
+// replacement for a replica on a disk that is being drained. It does nothing while a node runs an older
+// build, because that node would cancel these orders if it became the coordinator.
 func (l *leadership) improve() {
 	if l.busy || l.view.level(true) < meta.LevelKeepsFields {
 		return

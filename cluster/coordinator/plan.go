@@ -12,9 +12,9 @@ import (
 // small step.
 const groupFraction = 20
 
-// kinds is the number of different group sizes: 1, 3 and 5 members. Each has its share of a disk's
-// groups, so that volumes with one replica, however large, leave room for those with three. A
-// volume's size says little about its data.
+// kinds is the number of different group sizes: 1, 3 and 5 members. Each size gets an equal share of a
+// disk's group limit, so that volumes with one replica, however large, leave room for volumes with
+// three. A large volume may hold little data.
 const kinds = 3
 
 // layout is the next step for a volume that lacks spans. Exactly one field is set.
@@ -53,7 +53,7 @@ func (w *view) plan(v meta.VolumeMeta, maxGroupsPerDisk int) layout {
 	if len(places) > 0 {
 		return layout{create: toPlaces(places)}
 	}
-	if p.New > 0 { // there is no room for new groups, so the others take more
+	if p.New > 0 { // no room for new groups, so put more load on the existing ones
 		if len(groups) < width && nodesOf(live) < v.Replicas {
 			return layout{waiting: fmt.Sprintf("%d replicas need %d nodes that are up, %d are",
 				v.Replicas, v.Replicas, nodesOf(live))}

@@ -73,7 +73,7 @@ func (l *leadership) mend(g meta.GroupMeta) bool {
 	return false
 }
 
-// watchAbsent records since when disks are missing from running nodes.
+// watchAbsent records when each disk went missing from its running node.
 func (l *leadership) watchAbsent() {
 	missing := map[block.DiskID]bool{}
 	for id, n := range l.view.nodes {
@@ -86,7 +86,7 @@ func (l *leadership) watchAbsent() {
 	watch(l, l.absent, missing, l.c.cfg.AbsentAfter)
 }
 
-// watchAway records since when nodes are away.
+// watchAway records when each node went down.
 func (l *leadership) watchAway() {
 	away := map[block.NodeID]bool{}
 	for id := range l.view.nodes {
@@ -133,8 +133,8 @@ func (l *leadership) dead(r meta.ReplicaMeta) bool {
 	return false
 }
 
-// gone reports whether a member must be replaced. If only its node is down or slow, it is expected
-// back until ReplaceAfter has passed, unless it is being drained.
+// gone reports whether a member must be replaced. If its node is merely down or slow, the coordinator
+// waits for ReplaceAfter, or for AbsentAfter if the node is being drained.
 func (l *leadership) gone(r meta.ReplicaMeta) bool {
 	return l.dead(r) || l.view.drains.HasNode(r.Node) && l.awayFor(r.Node, l.c.cfg.AbsentAfter) ||
 		l.c.cfg.ReplaceAfter > 0 && l.awayFor(r.Node, l.c.cfg.ReplaceAfter)
@@ -146,10 +146,10 @@ func (l *leadership) hopeless(r meta.ReplicaMeta) bool {
 	return l.dead(r) || l.awayFor(r.Node, l.c.cfg.AbsentAfter)
 }
 
-// needless reports whether joining is no longer needed, because the member that it was to replace
-// is back. This holds only if joining was not created yet, or is on the same node, where only one
-// of them can be open. A move that evens out the disks is needless once the group has lost a replica:
-// replacing that comes first.
+// needless reports whether the joining replica is no longer needed, because the member that it was to
+// replace is back. This applies only if the joining replica has not been created yet, or if both are on
+// one node, which can open only one of them. A balancing move is needless once the group has lost a
+// replica, since the repair comes first.
 func (l *leadership) needless(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
 	if moving(g) {
 		return slices.ContainsFunc(g.Replicas,
@@ -176,8 +176,8 @@ func (l *leadership) awayFor(id block.NodeID, d time.Duration) bool {
 	return away && l.c.cfg.Loop.Now().Sub(since) >= d
 }
 
-// sound returns the disks that can take a replacement. They may get more than MaxGroupsPerDisk, which
-// matters less than a lost replica.
+// sound returns the disks that can take a replacement. They may exceed MaxGroupsPerDisk, because
+// replacing a lost replica matters more than the limit.
 func (l *leadership) sound() []placement.Disk {
 	return l.view.disks(0, 2*l.c.cfg.MaxGroupsPerDisk, true)
 }

@@ -24,18 +24,19 @@ func (l *leadership) snapshotsChanged(kv meta.KV) error {
 		l.view.snapshots[id] = now
 	}
 	for _, s := range was.Snapshots {
-		if !slices.ContainsFunc(now.Snapshots, func(n meta.Snapshot) bool { return n.ID == s.ID && !idle(n) }) {
+		same := func(n meta.Snapshot) bool { return n.ID == s.ID && n.State == s.State }
+		if !slices.ContainsFunc(now.Snapshots, same) {
 			l.endDeletion(s.ID)
 		}
 	}
 	return nil
 }
 
-// dropSnapshots removes snapshots. It keeps those whose owner died while it took them: if the store was
-// restored from a backup, they may have been finished, and have clones. They are ready once the volume
-// has another owner, which fences all groups with a higher generation before its first write.
-func (l *leadership) dropSnapshots(settled bool) {
-	settled = l.hasAllClones() && settled
+// dropSnapshots removes snapshots. It keeps a snapshot whose gateway died while taking it: if the store
+// was restored from a backup, the snapshot may in fact be finished and have clones. Such a snapshot
+// becomes ready once the volume has a new owner, because that owner fences all groups with a higher
+// generation before its first write. complete means that the store lists all clones.
+func (l *leadership) dropSnapshots(complete bool) {
 	ids := make([]block.VolumeID, 0, len(l.view.snapshots))
 	for id := range l.view.snapshots {
 		ids = append(ids, id)
@@ -49,19 +50,25 @@ func (l *leadership) dropSnapshots(settled bool) {
 		for _, s := range l.view.snapshots[id].Snapshots {
 			switch {
 			case s.State == meta.SnapshotRemoving:
-				if settled {
+				if complete {
 					l.delete(v, s)
 				}
+			case s.State == meta.SnapshotRetained && l.view.clones[generation{id, s.Generation}] == 0:
+				l.changeSnapshot(s.ID, "remove a snapshot after its last clone", func() error {
+					return meta.ReleaseSnapshot(l.ctx, l.c.cfg.Store, l.guard, id, s.ID)
+				})
 			case s.State == meta.SnapshotTaking && v.Holder != 0 && s.Taker != v.Holder &&
 				v.Generation > s.Generation:
-				l.recoverSnapshot(v.ID, s)
+				l.changeSnapshot(s.ID, "keep a snapshot whose gateway is gone", func() error {
+					return meta.RecoverSnapshot(l.ctx, l.c.cfg.Store, l.guard, id, s)
+				})
 			}
 		}
 	}
 }
 
-// hasAllClones reports whether the store certainly lists all clones. If it was restored from a backup,
-// groups tell it of newer ones, as soon as they have a leader.
+// hasAllClones reports whether the store certainly lists all clones. After a restore from a backup,
+// each group reports the newer clones as soon as it has a leader.
 func (l *leadership) hasAllClones() bool {
 	now := l.c.cfg.Loop.Now()
 	switch {
@@ -70,7 +77,7 @@ func (l *leadership) hasAllClones() bool {
 		return false
 	case l.complete == 0:
 		l.complete = now.Add(settleTime)
-		l.c.cfg.Loop.After(settleTime, l.schedule)
+		l.scheduleAt(l.complete)
 	}
 	return now >= l.complete
 }
@@ -92,19 +99,17 @@ func (w *view) awaitsGroups() bool {
 	return false
 }
 
-// recoverSnapshot marks a snapshot as ready. The mirror then shows the result. After an error, the next
-// change or the next regular list leads here again.
-func (l *leadership) recoverSnapshot(volume block.VolumeID, s meta.Snapshot) {
-	if l.recovering[s.ID] {
+// changeSnapshot runs a step that changes the state of a snapshot. The step may find nothing to do,
+// since the mirrors can be behind, so the snapshot is looked at again later.
+func (l *leadership) changeSnapshot(id block.VolumeID, what string, step func() error) {
+	if l.changing[id] {
 		return
 	}
-	l.recovering[s.ID] = true
+	l.changing[id] = true
 	var err error
-	l.c.cfg.Loop.Do(loop.Meta, func() {
-		err = meta.RecoverSnapshot(l.ctx, l.c.cfg.Store, l.guard, volume, s)
-	}, func() {
-		delete(l.recovering, s.ID)
-		if !l.over && err != nil && !l.failed("keep a snapshot whose gateway is gone", err) {
+	l.c.cfg.Loop.Do(loop.Meta, func() { err = step() }, func() {
+		delete(l.changing, id)
+		if !l.over && (err == nil || !l.failed(what, err)) {
 			l.c.cfg.Loop.After(retryDelay, l.schedule)
 		}
 	})

@@ -8,9 +8,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// dismiss takes the next step to remove a group that no volume uses, or to keep it after all. It
-// begins once all nodes know groups that have ended: an older coordinator could give such a group a
-// volume.
+// dismiss takes the next step to remove an unused group, or cancels the removal if the group is needed
+// again. Removals begin only once all nodes understand GroupMeta.Ended: an older coordinator could
+// assign a volume to an ended group.
 func (l *leadership) dismiss() {
 	unused, awaited := map[block.GroupID]bool{}, l.view.awaited()
 	for id, g := range l.view.groups {
@@ -26,8 +26,8 @@ func (l *leadership) dismiss() {
 	for _, id := range slices.Sorted(maps.Keys(l.view.groups)) {
 		g, term := l.view.groups[id], l.guard.Term()
 		since, idle := l.unused[id]
-		idle = idle && l.c.cfg.Loop.Now().Sub(since) >= l.c.cfg.UnusedAfter && g.Settled() && able
-		if idle && g.Unused != term || !unused[id] && g.Unused != 0 {
+		idle = idle && l.c.cfg.Loop.Now().Sub(since) >= l.c.cfg.UnusedAfter && able
+		if idle && (g.Settled() && g.Unused != term || g.Leaderless()) || !unused[id] && g.Unused != 0 {
 			l.markUnused(g, idle)
 			return
 		}

@@ -16,7 +16,7 @@ type view struct {
 	volumes map[block.VolumeID]meta.VolumeMeta
 	groups  map[block.GroupID]meta.GroupMeta
 	nodes   map[block.NodeID]meta.NodeMeta
-	// snapshots has the volumes with snapshots that are not ready, which may need work.
+	// snapshots holds the snapshot list of each volume that has one in a state other than ready.
 	snapshots map[block.VolumeID]meta.SnapshotsMeta
 	live      map[block.NodeID]bool
 	drains    meta.Drains
@@ -24,10 +24,18 @@ type view struct {
 	load map[block.GroupID]int64
 	// uses counts the spans that name each group, by the number of replicas of their volume.
 	uses map[block.GroupID][meta.MaxReplicas + 1]int
+	// clones counts the clones of each snapshot, except those that are being deleted.
+	clones map[generation]int
 	// pending are the volumes that need work.
 	pending map[block.VolumeID]bool
 	// term is the value of GroupMeta.Unused in groups that this coordinator is removing.
 	term meta.Revision
+}
+
+// generation identifies a snapshot. Its UUID does not: a restored store gives it a new one.
+type generation struct {
+	volume block.VolumeID
+	number block.Generation
 }
 
 func newView(term meta.Revision) *view {
@@ -35,8 +43,8 @@ func newView(term meta.Revision) *view {
 		term: term, uses: map[block.GroupID][meta.MaxReplicas + 1]int{},
 		volumes: map[block.VolumeID]meta.VolumeMeta{}, groups: map[block.GroupID]meta.GroupMeta{},
 		nodes: map[block.NodeID]meta.NodeMeta{}, live: map[block.NodeID]bool{},
-		snapshots: map[block.VolumeID]meta.SnapshotsMeta{},
-		load:      map[block.GroupID]int64{}, pending: map[block.VolumeID]bool{},
+		snapshots: map[block.VolumeID]meta.SnapshotsMeta{}, clones: map[generation]int{},
+		load: map[block.GroupID]int64{}, pending: map[block.VolumeID]bool{},
 	}
 }
 
@@ -44,6 +52,7 @@ func (w *view) putVolume(v meta.VolumeMeta) {
 	w.dropVolume(v.ID)
 	w.volumes[v.ID] = v
 	w.addLoad(v, 1)
+	w.addClone(v, 1)
 	if needsWork(v) {
 		w.pending[v.ID] = true
 	}
@@ -52,9 +61,20 @@ func (w *view) putVolume(v meta.VolumeMeta) {
 func (w *view) dropVolume(id block.VolumeID) {
 	if old, ok := w.volumes[id]; ok {
 		w.addLoad(old, -1)
+		w.addClone(old, -1)
 	}
 	delete(w.volumes, id)
 	delete(w.pending, id)
+}
+
+func (w *view) addClone(v meta.VolumeMeta, sign int) {
+	if v.Parent == nil || v.State == meta.Deleting {
+		return
+	}
+	of := generation{v.Parent.Volume, v.Parent.Generation}
+	if w.clones[of] += sign; w.clones[of] == 0 {
+		delete(w.clones, of)
+	}
 }
 
 func needsWork(v meta.VolumeMeta) bool { return v.State != meta.Ready || missingSpans(v) > 0 }
@@ -97,9 +117,9 @@ func (w *view) work() []meta.VolumeMeta {
 }
 
 // disks returns the disks that can take new replicas, in a fixed order: present, healthy disks of
-// registered nodes or, with liveOnly, of nodes that are alive. Those that are being drained take
-// none. Each has room for most replicas. If members is not 0, only groups with that many members take
-// room.
+// registered nodes or, with liveOnly, of nodes that are alive. Disks that are being drained are left
+// out. most is the limit of replicas per disk. If members is not 0, only groups with that many members
+// count against the limit.
 func (w *view) disks(members, most int, liveOnly bool) []placement.Disk {
 	held, taken := map[block.DiskID]int{}, map[block.DiskID]int{}
 	for _, g := range w.groups {
@@ -171,7 +191,7 @@ func (w *view) candidates(replicas int) (out []placement.Group, ready int) {
 		}
 		p := placement.Group{ID: id, LoadBytes: w.load[id], LimitBytes: limitOf(smallest)}
 		if slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return crowded[r.Disk] }) {
-			p.LimitBytes = 0 // others first; the emptiest disks get new groups
+			p.LimitBytes = 0 // prefer other groups; new groups go to the emptiest disks
 		}
 		switch {
 		case g.Created() && well > replicas/2:
@@ -186,12 +206,12 @@ func (w *view) candidates(replicas int) (out []placement.Group, ready int) {
 	return append(out, coming...), len(out)
 }
 
-// unevenPoints is by how many percent of its size a disk may be fuller than all disks on average
-// before new volumes avoid it.
+// unevenPoints is how many percentage points fuller than the average a disk may be before new volumes
+// avoid it.
 const unevenPoints = 5
 
-// crowded returns the disks that new volumes should avoid, so that those of new nodes fill up. If
-// groups of that size need all nodes, there is no choice.
+// crowded returns the disks that new volumes should avoid, so that the disks of new nodes fill up. It
+// returns nil if a group with that many replicas needs every node anyway.
 func (w *view) crowded(replicas int) map[block.DiskID]bool {
 	disks := w.disks(0, 0, true)
 	if nodesOf(disks) <= replicas {

@@ -10,7 +10,7 @@ import (
 
 // FeatureLevel is the highest feature level that this build knows. Commands of a higher level halt
 // the replica.
-const FeatureLevel = SnapshotLevel
+const FeatureLevel = ViewLevel
 
 // Apply applies the command at index, which must be one above the last applied index. loc is the
 // place of the command's payload, if it has one, in the log of this disk. Apply is deterministic
@@ -89,7 +89,7 @@ func (r *Replica) advance(index, term uint64) {
 	r.entries++
 }
 
-// applyContent checks a command by W3, then by W5, and carries it out.
+// applyContent checks a command against W3, then against W5, and carries it out.
 func (r *Replica) applyContent(cmd *wire.Command, loc seglog.Location, at block.Version) wire.Outcome {
 	v := r.volumes[cmd.Volume]
 	if v == nil || v.record.Tombstone {
@@ -101,6 +101,7 @@ func (r *Replica) applyContent(cmd *wire.Command, loc seglog.Location, at block.
 	outcome := v.admit(cmd)
 	if outcome == wire.OutcomeApplied {
 		v.record.Generation = max(v.record.Generation, cmd.Generation)
+		r.snapshotted = r.snapshotted || cmd.Generation > 1
 		switch cmd.Type {
 		case wire.CmdWrite:
 			r.write(v, cmd, loc, at)
@@ -134,7 +135,7 @@ func (r *Replica) judge(v *volume, cmd *wire.Command) (wire.Outcome, bool) {
 	return v.window.outcome(cmd.OpSeq)
 }
 
-// admit checks a command by W5, and that it is well-formed.
+// admit checks that a command is well-formed and satisfies W5.
 func (v *volume) admit(cmd *wire.Command) wire.Outcome {
 	var end int64 // byte offset of the last block
 	switch cmd.Type {
@@ -245,9 +246,9 @@ func sensible(cmd *wire.Command) bool {
 		cmd.Generation < block.GenerationLatest
 }
 
-// settle takes size, read-only flag and etcd value from the command if its settings counter is
-// higher, or if the volume has no size yet. If the counters are equal, it takes only the etcd
-// value, which may be newer: the value includes the epoch, which is not a setting.
+// settle copies the size, read-only flag and etcd value from the command if the command's settings
+// counter is higher, or if the volume has no size yet. If the counters are equal, it copies only the
+// etcd value. That value may still be newer, because it includes the epoch, which is not a setting.
 func (r *Replica) settle(v *volume, cmd *wire.Command) {
 	if cmd.Settings < v.record.Settings {
 		return
@@ -297,8 +298,8 @@ func (r *Replica) resize(v *volume, cmd *wire.Command) wire.Outcome {
 	return outcome
 }
 
-// applyDelete makes the volume's record a tombstone. An unknown volume gets one too, for a late
-// Fence to find.
+// applyDelete makes the volume's record a tombstone. An unknown volume gets a tombstone too, so that a
+// late Fence cannot create it.
 func (r *Replica) applyDelete(cmd *wire.Command, res *wire.ApplyResult) {
 	v := r.volumes[cmd.Volume]
 	if v == nil {

@@ -471,8 +471,11 @@ func TestMoveHiddenByAMarker(t *testing.T) {
 	}
 	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.SnapshotLevel})
 	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdDrop})
-	g.do(g.r.StartReap(100)) // the marker
+	if g.r.StartReap(100) != nil {
+		t.Fatal("the reaper does not wait for a checkpoint with the move and the drop")
+	}
 	g.checkpoint()
+	g.do(g.r.StartReap(100)) // the marker
 	g.do(g.r.StartReap(100)) // the sweep after the drop
 	if got := g.writtenAt(0, 0); g.r.Pending().Markers != 0 || got != 0 {
 		t.Errorf("with %d markers block 0 is of entry %d", g.r.Pending().Markers, got)

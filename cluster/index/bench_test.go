@@ -94,7 +94,7 @@ func load(b *testing.B) *bench {
 	return l
 }
 
-func (l *bench) start(b *testing.B, store index.Store) {
+func (l *bench) start(b testing.TB, store index.Store) {
 	l.group = newGroup(b, store)
 	f := fence(1, 1)
 	f.Size = block.MaxVolumeBytes
@@ -166,7 +166,7 @@ func BenchmarkLookup(b *testing.B) {
 	reportCPU(b, "cpu-ns/op", cpu()-begin)
 }
 
-func (l *bench) lookAt(b *testing.B, at uint64) {
+func (l *bench) lookAt(b testing.TB, at uint64) {
 	u := l.r.Lookup(index.Query{Volume: vol, Generation: block.GenerationLatest,
 		Chunk: block.Chunk(at / block.BlocksPerChunk),
 		Block: block.Index(at % block.BlocksPerChunk), Count: 1})

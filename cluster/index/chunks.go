@@ -25,14 +25,13 @@ type chunkPage struct {
 	// extras marks records that hold more than a version. It is nil if there are none.
 	extras *[pageChunks / 64]uint64
 	// cold holds the number of blocks in each chunk's objects. It is nil if there are no objects.
-	cold *[pageChunks]uint16
+	cold *[pageChunks]uint32
 	// done marks chunks that have not changed since their Settle. bare marks chunks that are known
 	// to have no data on this disk. Neither is stored or replicated.
 	done, bare [pageChunks / 64]uint64
 	versions   []block.Version
-	// recalled holds the version at which blocks of each chunk last came back from an object, or 0,
-	// in the same order as versions. It is nil if all are 0. On disk, it is part of the record's
-	// changed.
+	// recalled holds the version at which blocks of each chunk were last recalled from an object, or 0, in
+	// the same order as versions. It is nil if all are 0. On disk, it is derived from chunkRecord.changed.
 	recalled []block.Version
 }
 
@@ -106,7 +105,7 @@ func (t *chunkTable) remove(c block.Chunk) {
 	}
 }
 
-// describe notes what the record of c holds besides its version. c must be in the table.
+// describe updates the table from the fields of c's record other than its version. c must be in the table.
 func (t *chunkTable) describe(c block.Chunk, rec *chunkRecord) {
 	if !rec.plain() {
 		t.markExtras(c)
@@ -130,25 +129,24 @@ func (t *chunkTable) hasExtras(c block.Chunk) bool {
 }
 
 // cold returns how many blocks the objects of c hold.
-func (t *chunkTable) cold(c block.Chunk) uint16 {
+func (t *chunkTable) cold(c block.Chunk) int {
 	if p := t.pages[uint32(c)/pageChunks]; p != nil && p.cold != nil {
-		return p.cold[uint32(c)%pageChunks]
+		return int(p.cold[uint32(c)%pageChunks])
 	}
 	return 0
 }
 
 // setCold sets how many blocks the objects of c hold. The page of c must exist.
-func (t *chunkTable) setCold(c block.Chunk, count int) {
-	blocks := uint16(min(count, 1<<16-1))
+func (t *chunkTable) setCold(c block.Chunk, blocks int) {
 	p, i := t.pages[uint32(c)/pageChunks], uint32(c)%pageChunks
 	if p.cold == nil {
 		if blocks == 0 {
 			return
 		}
-		p.cold = new([pageChunks]uint16)
+		p.cold = new([pageChunks]uint32)
 	}
 	t.coldTotal += int64(blocks) - int64(p.cold[i])
-	p.cold[i] = blocks
+	p.cold[i] = uint32(blocks)
 	p.done[i/64] &^= 1 << (i % 64)
 }
 
@@ -164,7 +162,8 @@ func (t *chunkTable) settle(c block.Chunk, hot bool) {
 	}
 }
 
-// moved notes that all data of c went into an object. c must be in the table.
+// moved notes that all data of c in the newest view is in cold objects. c must be in the table. Blocks
+// that only snapshots see may still be local; settling the chunk finds them.
 func (t *chunkTable) moved(c block.Chunk) {
 	p, i := t.pages[uint32(c)/pageChunks], uint32(c)%pageChunks
 	p.bare[i/64] |= 1 << (i % 64)

@@ -20,7 +20,7 @@ func TestKeyOrder(t *testing.T) {
 		few := rapid.SampledFrom([]uint64{0, 1, 255, 256, 1023})
 		return extentKey{uint32(few.Draw(t, "volume")), block.Chunk(few.Draw(t, "chunk")),
 			uint16(few.Draw(t, "block") % 1024), block.Generation(few.Draw(t, "generation")),
-			block.Version(few.Draw(t, "written") << rapid.SampledFrom([]int{0, 48}).Draw(t, "era"))}
+			block.Version(few.Draw(t, "written") << rapid.SampledFrom([]int{0, 48}).Draw(t, "era")), false}
 	})
 	less := func(a, b extentKey) int {
 		for _, c := range [][2]uint64{{uint64(a.volume), uint64(b.volume)}, {uint64(a.chunk), uint64(b.chunk)},
@@ -45,7 +45,8 @@ func TestKeyOrder(t *testing.T) {
 			t.Fatalf("%+v comes back as %+v, %v", a, got, ok)
 		}
 		prefix := appendExtentPrefix(nil, 7, b.volume, b.chunk, b.block)
-		before := less(extentKey{a.volume, a.chunk, a.block, 0, 0}, extentKey{b.volume, b.chunk, b.block, 0, 0}) < 0
+		before := less(extentKey{a.volume, a.chunk, a.block, 0, 0, false},
+			extentKey{b.volume, b.chunk, b.block, 0, 0, false}) < 0
 		if (bytes.Compare(ka, prefix) < 0) != before {
 			t.Fatalf("%+v and the prefix of %+v", a, b)
 		}
@@ -63,7 +64,7 @@ func TestKeysOfKindsAreApart(t *testing.T) {
 		appendVolumeKey(nil, 1, kindValue, block.VolumeID{1}),
 		appendMarkerKey(nil, 1, 1, block.GenerationLatest, span{0, maxChunk, 0}), appendChunkKey(nil, 1, 1, 5),
 		appendLiveKey(nil, 1, 1, 1), appendUsageKey(nil, 1, 1), appendExtentKey(nil, 1, extentKey{volume: 1}),
-		appendHead(nil, 2, 0),
+		appendExtentKey(nil, 1, extentKey{older: true}), appendHead(nil, 2, 0),
 	}
 	if !slices.IsSortedFunc(keys, bytes.Compare) {
 		t.Fatalf("%x", keys)
@@ -157,7 +158,15 @@ func FuzzDecodeVolume(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if got := appendVolume(nil, v, v.floorVersion); !bytes.Equal(got, p) {
+		// Older builds listed adjacent generations one by one, so the list may come back shorter.
+		split := func(p []byte) (list []genRun, others []byte) {
+			list, rest, _ := decodeRetained(p[volumeFixed-2:])
+			return list, slices.Concat(p[:volumeFixed-2], rest)
+		}
+		got := appendVolume(nil, v, v.floorVersion)
+		wantList, want := split(p)
+		list, others := split(got)
+		if !slices.Equal(list, wantList) || !bytes.Equal(others, want) || len(got) > len(p) {
 			t.Fatalf("%x decodes to %+v, which is %x", p, v, got)
 		}
 	})
@@ -187,7 +196,7 @@ func trim(b bitmap) bitmap {
 
 func FuzzDecodeKeys(f *testing.F) {
 	f.Add(appendMarkerKey(nil, 1, 2, 3, span{4, 5, 0}))
-	f.Add(appendExtentKey(nil, 1, extentKey{1, 2, 3, 4, 5}))
+	f.Add(appendExtentKey(nil, 1, extentKey{1, 2, 3, 4, 5, false}))
 	f.Add(appendLiveKey(nil, 1, 2, 3))
 	f.Add(appendChunkKey(nil, 1, 2, 3))
 	f.Fuzz(func(t *testing.T, p []byte) {

@@ -11,19 +11,38 @@ import (
 // ColdLevel is the lowest feature level at which a group can have cold objects.
 const ColdLevel = 2
 
-// coldNumber returns the number of the object that the entry at v commits. It is unique within the
-// chunk: see Storage.Taken.
+// ViewLevel is the lowest feature level at which blocks that only snapshots see can move to and from
+// cold objects, and are stored in their own key range. That range is local to each disk, but it
+// depends on the level so that a node can be downgraded until all nodes are upgraded.
+const ViewLevel = 5
+
+// movable reports whether a CmdCold or CmdRecall may relocate its blocks. at is the chunk's version
+// when they were looked up. Each block must still be visible in some view, because only then does
+// every replica have both the block and whatever hides it from other views. A snapshot never changes,
+// so it only has to exist (T10). flags are the flags for the new extents.
+func (r *Replica) movable(v *volume, cmd *wire.Command, at block.Version) (flags uint8, ok bool) {
+	if _, known := v.chunks.get(cmd.Chunk); !known {
+		return 0, false
+	}
+	if g := cmd.View(); g != block.GenerationLatest {
+		return extentOlder, r.group.feature >= ViewLevel && v.sees(g)
+	}
+	return 0, v.version(cmd.Chunk) == at
+}
+
+// coldNumber returns the number of the object committed by the entry at version v. The number is
+// unique within the chunk: see Storage.Taken.
 func coldNumber(v block.Version) uint32 { return uint32(v.RaftIndex()) }
 
-// applyCold makes blocks of a chunk point at a cold object (T1). The chunk has not changed since
-// the blocks were read, so each run still has the newest version of its blocks, in every view. The
-// data stays the same, and only its place changes.
+// applyCold makes blocks of a chunk point at a cold object (T1). The data stays the same, and
+// only its place changes.
 func (r *Replica) applyCold(cmd *wire.Command, at block.Version) wire.Outcome {
 	v, c := r.volumes[cmd.Volume], cmd.Cold
 	if v == nil || v.record.Tombstone {
 		return wire.OutcomeNoVolume
 	}
-	if _, known := v.chunks.get(cmd.Chunk); !known || r.group.feature < ColdLevel || v.version(cmd.Chunk) != c.Version {
+	flags, ok := r.movable(v, cmd, c.Version)
+	if !ok || r.group.feature < ColdLevel {
 		return wire.OutcomeInvalid
 	}
 	d := r.touch(v, cmd.Chunk)
@@ -32,9 +51,11 @@ func (r *Replica) applyCold(cmd *wire.Command, at block.Version) wire.Outcome {
 	d.changed, d.extras = at, true
 	d.named = append(d.named, o)
 	v.chunks.markExtras(cmd.Chunk)
-	v.chunks.setCold(cmd.Chunk, int(v.chunks.cold(cmd.Chunk))+int(o.blocks))
+	v.chunks.setCold(cmd.Chunk, v.chunks.cold(cmd.Chunk)+int(o.blocks))
 	v.chunks.setRecalled(cmd.Chunk, 0)
-	v.chunks.moved(cmd.Chunk)
+	if cmd.View() == block.GenerationLatest {
+		v.chunks.moved(cmd.Chunk)
+	}
 	r.cooled = true
 	frame, skip, crcs := -1, uint16(0), c.CRCs
 	for i, run := range c.Runs {
@@ -43,7 +64,7 @@ func (r *Replica) applyCold(cmd *wire.Command, at block.Version) wire.Outcome {
 		}
 		r.add(v, d, extent{
 			written: run.Written, gen: run.Generation, segment: seglog.SegmentID(o.number), block: uint16(run.Block),
-			at: uint16(frame)*cellBlocks + skip, live: 1<<run.Count - 1, count: run.Count, flags: extentCold,
+			at: uint16(frame)*cellBlocks + skip, live: 1<<run.Count - 1, count: run.Count, flags: flags | extentCold,
 		}, crcs[:run.Count])
 		skip, crcs = skip+uint16(run.Count), crcs[run.Count:]
 	}
@@ -174,14 +195,16 @@ func recordOf(s Snapshot, local localID, volume uint32, c block.Chunk) (rec chun
 	return rec, err
 }
 
-// ChunkState is what memory knows about a chunk that may need work.
+// ChunkState is the in-memory state of a chunk that may need work.
 type ChunkState struct {
 	Volume  block.VolumeID
 	Chunk   block.Chunk
 	Version block.Version
 	Since   block.Version // version of the last change or recall, from which the chunk's age counts
-	Cold    bool          // the chunk's record names objects
-	Settled bool          // Settle was called since the chunk's last change
+	// Recalled is the version of the last recall, or 0.
+	Recalled block.Version
+	Cold     bool // the chunk's record names objects
+	Settled  bool // Settle was called since the chunk's last change
 }
 
 // NextChunk returns the first chunk of a volume at or after c that has not been settled since its
@@ -198,8 +221,8 @@ func (v *volume) nextChunk(c block.Chunk) (ChunkState, bool) {
 	if !ok {
 		return ChunkState{}, false
 	}
-	at := v.version(c)
-	return ChunkState{Volume: v.record.Volume, Chunk: c, Version: at, Since: max(at, v.chunks.recalled(c)),
+	at, back := v.version(c), v.chunks.recalled(c)
+	return ChunkState{Volume: v.record.Volume, Chunk: c, Version: at, Since: max(at, back), Recalled: back,
 		Cold: v.chunks.cold(c) > 0, Settled: v.chunks.settled(c)}, true
 }
 
@@ -216,6 +239,13 @@ func (r *Replica) Due(id block.VolumeID, v block.Version) int {
 func (r *Replica) Unsettle(id block.VolumeID, c block.Chunk) {
 	if v := r.volumes[id]; v != nil {
 		v.chunks.reopen(c)
+	}
+}
+
+// UnsettleAll undoes Settle for all chunks.
+func (r *Replica) UnsettleAll() {
+	for _, v := range r.order {
+		v.chunks.unsettle(0, maxChunk)
 	}
 }
 
@@ -243,86 +273,3 @@ func (r *Replica) Settle(id block.VolumeID, c block.Chunk, hot bool) {
 		v.chunks.settle(c, hot)
 	}
 }
-
-// Storage determines which of a chunk's objects are in use, as of the last checkpoint.
-type Storage struct {
-	db     *DB
-	snap   *sharedSnapshot
-	local  localID
-	volume uint32
-	chunk  block.Chunk
-
-	// Unused lists the objects that the record names but no extent refers to. An object that is
-	// unused at one index is unused at all later ones, on every replica (T4).
-	Unused []ColdObject
-	// Used has the names of the other objects.
-	Used []string
-	// Changed is the version at which the chunk last changed in any way. No object has become unused
-	// since, unless the volume HasDropped views.
-	Changed block.Version
-	// Taken means that an upcoming entry would reuse the number of one of the chunk's objects,
-	// because object numbers wrap after 2^32 entries. No object may then be committed until the log
-	// has passed that number.
-	Taken bool
-	next  uint32
-}
-
-// takenEntries bounds the entries between the decision to commit an object and its commit.
-const takenEntries = 1 << 20
-
-// ColdObject is an object that a chunk's record names.
-type ColdObject struct {
-	Number uint32
-	Name   string
-	Bytes  uint64
-}
-
-// Storage prepares a Load of a chunk's objects. It returns nil if memory has changes to the chunk
-// that no checkpoint holds yet.
-func (r *Replica) Storage(id block.VolumeID, c block.Chunk) *Storage {
-	v := r.volumes[id]
-	if v == nil || !r.catalog || v.delta != nil && v.delta.chunks[c] != nil ||
-		v.frozen != nil && v.frozen.chunks[c] != nil {
-		return nil
-	}
-	return &Storage{db: r.db, snap: r.db.acquire(), local: r.local, volume: v.number, chunk: c,
-		next: uint32(r.group.applied)}
-}
-
-// Load fills in Unused and Taken. It blocks, and is called once, off the Loop.
-func (s *Storage) Load() error {
-	rec, err := recordOf(s.snap, s.local, s.volume, s.chunk)
-	if err != nil {
-		return err
-	}
-	s.Changed = rec.changed
-	used := make(map[uint32]bool)
-	var crcs []uint32
-	err = scan(s.snap, appendExtentPrefix(nil, s.local, s.volume, s.chunk, 0),
-		appendExtentPrefix(nil, s.local, s.volume, s.chunk+1, 0), func(key, value []byte) (err error) {
-			k, ok := decodeExtentKey(key)
-			if !ok {
-				return corrupt("extent key", key)
-			}
-			var e stored
-			if crcs, err = decodeExtent(&e, k.block, value, crcs[:0]); err != nil {
-				return err
-			}
-			if e.place.Kind == KindCold {
-				used[e.place.Object] = true
-			}
-			return nil
-		})
-	for _, o := range rec.objects {
-		s.Taken = s.Taken || o.number-s.next < takenEntries
-		if used[o.number] {
-			s.Used = append(s.Used, o.name)
-		} else {
-			s.Unused = append(s.Unused, ColdObject{o.number, o.name, o.bytes})
-		}
-	}
-	return err
-}
-
-// Release releases the store's snapshot. It is called on the Loop, when Load is not running.
-func (s *Storage) Release() { s.db.release(s.snap) }

@@ -2,6 +2,8 @@ package index_test
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 
 	"pgregory.net/rapid"
 
@@ -32,7 +34,8 @@ func (m *machine) cool() {
 	at, _ := r.ChunkVersion(id, c)
 	commit := &wire.ColdCommit{Name: fmt.Sprintf("%d/%d", len(m.log), len(m.bucket)+len(m.late)), Version: at}
 	data := coldFrames{}
-	l := r.Lookup(index.Query{Volume: id, Generation: block.GenerationLatest, Chunk: c, Count: block.BlocksPerChunk})
+	view := rapid.SampledFrom(m.views(id)).Draw(m.t, "view")
+	l := r.Lookup(index.Query{Volume: id, Generation: view, Chunk: c, Count: block.BlocksPerChunk})
 	if l.Pending() {
 		m.check(l.Load())
 	}
@@ -58,6 +61,7 @@ func (m *machine) cool() {
 		return // the chunk was trimmed and reaped, and has no data
 	}
 	made := lateCommit{&wire.Command{Type: wire.CmdCold, Volume: id, Chunk: c, Cold: commit}, data}
+	made.cmd.SetView(view)
 	if rapid.Bool().Draw(m.t, "late") && len(m.late) < 4 {
 		m.late = append(m.late, made)
 		return
@@ -87,6 +91,9 @@ func (m *machine) forget() {
 	}
 	m.check(s.Load())
 	s.Release()
+	if !s.Unmerged {
+		m.checkOlder(id, c, s.Older)
+	}
 	if len(s.Unused) == 0 {
 		return
 	}
@@ -97,6 +104,41 @@ func (m *machine) forget() {
 	}
 	m.propose(entry{cmd: cmd})
 	m.forgotten = cmd
+}
+
+// checkOlder checks that older has exactly the local blocks of the first replica that a snapshot sees
+// and the next view does not.
+func (m *machine) checkOlder(id block.VolumeID, c block.Chunk, older []index.Older) {
+	got, want := map[[2]int]bool{}, map[[2]int]bool{}
+	for _, o := range older {
+		for b := range block.Index(block.BlocksPerChunk) {
+			if o.Has(b) {
+				got[[2]int{int(o.View), int(b)}] = true
+			}
+		}
+	}
+	views := m.views(id)
+	slices.Sort(views)
+	for i, g := range views[:len(views)-1] {
+		l := m.db.Replica(m.keys[0]).Lookup(index.Query{Volume: id, Generation: g, Chunk: c,
+			Count: block.BlocksPerChunk})
+		if l.Pending() {
+			m.check(l.Load())
+		}
+		for _, r := range l.Runs() {
+			local := r.State == block.Data && r.Place.Kind == index.KindLocal
+			for b := int(r.Block); local && b < int(r.Block)+int(r.Count); b++ {
+				if next := m.model.seen(id, int64(c)*block.BlocksPerChunk+int64(b), views[i+1]); next == nil ||
+					next.written != r.Written {
+					want[[2]int{int(g), b}] = true
+				}
+			}
+		}
+		l.Release()
+	}
+	if !maps.Equal(got, want) {
+		m.t.Fatalf("only snapshots see %v of chunk %d, want %v", got, c, want)
+	}
 }
 
 // forgetAgain repeats the last forget, as a new leader does that has not applied it yet.

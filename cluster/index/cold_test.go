@@ -21,13 +21,14 @@ func newColdGroup(t *testing.T, store index.Store) *group {
 }
 
 // upload returns the command that commits an object with all of chunk 0.
-func (g *group) upload(name string) wire.Command {
+func (g *group) upload(name string) wire.Command { return g.uploadView(name, block.GenerationLatest) }
+
+func (g *group) uploadView(name string, view block.Generation) wire.Command {
 	g.t.Helper()
 	at, _ := g.r.ChunkVersion(vol, 0)
 	c := &wire.ColdCommit{Name: name, Version: at, Bytes: 5}
 	cell := -1
-	for _, r := range g.look(index.Query{Volume: vol, Generation: block.GenerationLatest,
-		Count: block.BlocksPerChunk}) {
+	for _, r := range g.look(index.Query{Volume: vol, Generation: view, Count: block.BlocksPerChunk}) {
 		if r.State != block.Data {
 			continue
 		}
@@ -39,6 +40,7 @@ func (g *group) upload(name string) wire.Command {
 		c.CRCs = append(c.CRCs, r.CRCs...)
 	}
 	cmd := wire.Command{Type: wire.CmdCold, Cold: c}
+	cmd.SetView(view)
 	var back wire.Command
 	if err := wire.DecodeCommand(wire.AppendCommand(nil, &cmd), &back); err != nil {
 		g.t.Fatal(err)
@@ -54,7 +56,7 @@ func (g *group) placeOf(b block.Index) index.Place {
 func (g *group) storage() *index.Storage {
 	g.t.Helper()
 	s := g.r.Storage(vol, 0)
-	if s == nil {
+	if s == nil || s.Unmerged {
 		g.t.Fatal("memory has changes that no checkpoint holds")
 	}
 	defer s.Release()

@@ -101,10 +101,9 @@ func (db *DB) Replicas() []*Replica {
 	return all
 }
 
-// StartFlush returns a job that makes all changes durable that were committed before this call.
-// When it finishes, Replica.DurablyApplied rises and segments may become free. Run returns only
-// once the store has flushed or failed. After an error of kind NoSpace, a later flush covers the
-// same changes.
+// StartFlush returns a job that makes all previously committed changes durable. When it finishes,
+// Replica.DurablyApplied rises and segments may become free. Run returns only once the store has
+// flushed or failed. After an error of kind NoSpace, a later flush covers the same changes.
 func (db *DB) StartFlush() *Job {
 	now := db.merged
 	db.merged = nil

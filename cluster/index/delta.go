@@ -48,7 +48,11 @@ const (
 	extentZero  = 1 << 0
 	extentMoved = 1 << 1 // added by a move: lower layers may hold newer extents
 	extentCold  = 1 << 2 // in an object of chunkDelta.named
+	extentOlder = 1 << 3 // looked up in a snapshot: lower layers may hold newer extents
 )
+
+// newest reports whether lower layers have no newer version of the extent's blocks.
+func (e *extent) newest() bool { return e.flags&(extentMoved|extentOlder) == 0 }
 
 func (e *extent) cold() bool { return e.flags&extentCold != 0 }
 
@@ -164,22 +168,6 @@ func (c *chunkDelta) insert(e extent, crcs []uint32, keep *retention, dead func(
 	c.extents[pos] = e
 	c.extents = slices.Delete(c.extents, put+1, end)
 	return e.live
-}
-
-// drop removes the extents for which hidden returns true. It calls dead as insert does.
-func (c *chunkDelta) drop(hidden func(*extent) bool, dead func(*extent, uint16)) {
-	c.extents = slices.DeleteFunc(c.extents, func(e extent) bool {
-		if !hidden(&e) {
-			return false
-		}
-		if e.local() {
-			dead(&e, e.live)
-		}
-		if e.count > 1 && !e.zero() {
-			c.waste += int(e.count)
-		}
-		return true
-	})
 }
 
 func (c *chunkDelta) addCRCs(e *extent, crcs []uint32) {

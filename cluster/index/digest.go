@@ -41,7 +41,7 @@ func (r *Replica) Digest() (digest uint64, err error) {
 		if v.record.Tombstone {
 			continue
 		}
-		m.valid = false
+		m.it.main.valid, m.it.older.valid = false, false
 		if err := m.digestVolume(h, v); err != nil {
 			return 0, err
 		}

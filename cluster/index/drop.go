@@ -10,14 +10,14 @@ import (
 // SnapshotLevel is the lowest feature level at which generations can be dropped.
 const SnapshotLevel = 4
 
-// Snapshots. A snapshot is a generation that nobody writes any more: the view of an older
-// generation stays readable until CmdDrop names it. What only that view saw is then removed by a
-// sweep of the volume's index, which is a pass of the reaper without a marker.
+// Snapshots. A snapshot is a generation that nobody writes any more: the view of an older generation
+// stays readable until CmdDrop names it. A sweep of the volume's index then removes the extents that
+// only that view saw. A sweep is a pass of the reaper without a range marker.
 //
-// Only the end of a sweep is recorded. After a restart or a copy, an unfinished one starts over.
+// Only the end of a sweep is recorded. After a restart or a copy, an unfinished sweep starts over.
 
-// applyDrop ends the view of a generation, and that generation itself if it is the current one. A
-// later Fence may be older than the drop, and must not bring the view back.
+// applyDrop removes the view of a generation. If that is the current generation, the volume advances to the
+// next. Otherwise a Fence that was issued before the drop but applied after it could restore the view.
 func (r *Replica) applyDrop(cmd *wire.Command) wire.Outcome {
 	v := r.volumes[cmd.Volume]
 	switch {
@@ -51,8 +51,8 @@ func (r *Replica) Sees(id block.VolumeID, g block.Generation) bool {
 	return v != nil && !v.record.Tombstone && v.sees(g)
 }
 
-// Keeps reports whether data of an older generation stay on the disk, for a snapshot, after a newer
-// generation has overwritten them.
+// Keeps reports whether a snapshot still needs data of generation older after generation newer has
+// overwritten it.
 func (r *Replica) Keeps(id block.VolumeID, older, newer block.Generation) bool {
 	v := r.volumes[id]
 	return v != nil && v.retained.needs(older, newer)
@@ -68,8 +68,8 @@ func (r *Replica) Views(id block.VolumeID) []block.Generation {
 	return v.retained.newest(v.record.Generation, maxViews)
 }
 
-// HasDropped reports whether a volume has lost a view. Then an object may have become unused although
-// its chunk has not changed.
+// HasDropped reports whether a view of the volume was ever dropped. If so, an object may have become
+// unused although its chunk has not changed.
 func (r *Replica) HasDropped(id block.VolumeID) bool {
 	v := r.volumes[id]
 	return v != nil && v.retained.from > 0
@@ -77,8 +77,8 @@ func (r *Replica) HasDropped(id block.VolumeID) bool {
 
 // sweeping is the progress of a volume's sweep. The zero value is no sweep.
 type sweeping struct {
-	// since is the index of the drop. The sweep waits until a checkpoint has it: a restart would
-	// otherwise find a view whose data are gone.
+	// since is the Raft index of the drop. The sweep waits until a checkpoint includes the drop.
+	// Otherwise a restart would find a view whose data is gone.
 	since uint64
 	next  block.Chunk // everything below is done
 }
@@ -105,7 +105,7 @@ func (r *Replica) sweepAll() {
 	}
 }
 
-// nextSweep returns a step over the next part of a volume.
+// nextSweep returns the next step of the first sweep that is ready to run, or nil.
 func (r *Replica) nextSweep() []*reaping {
 	for _, v := range r.order {
 		if v.sweeping.since == 0 || v.sweeping.since > r.committed {
@@ -119,7 +119,7 @@ func (r *Replica) nextSweep() []*reaping {
 	return nil
 }
 
-// finishSweep notes how far a step has come, unless another drop has started the sweep again.
+// finishSweep records a step's progress, unless another drop has restarted the sweep.
 func (r *Replica) finishSweep(s *reaping) {
 	v := s.volume
 	v.chunks.unsettle(s.from, s.scanned) // objects may have become unused

@@ -102,20 +102,23 @@ func (r *Replica) storeLive(v *volume, put func(string, seglog.Location, uint16)
 		b uint16
 	}
 	var todo []at
-	err = scan(m.snap, appendExtentPrefix(nil, r.local, v.number, 0, 0),
-		appendExtentPrefix(nil, r.local, v.number+1, 0, 0), func(key, _ []byte) error {
-			k, ok := decodeExtentKey(key)
-			if !ok {
-				return corrupt("key", key)
-			}
-			if _, known := v.chunks.get(k.chunk); !known && !v.record.Tombstone {
-				return fmt.Errorf("chunk %d has extents and no record", k.chunk)
-			}
-			if cell := (at{k.chunk, k.block &^ 15}); len(todo) == 0 || todo[len(todo)-1] != cell {
-				todo = append(todo, cell)
-			}
-			return nil
-		})
+	for more := m.it.Seek(appendExtentPrefix(nil, r.local, v.number, 0, 0)); more; more = m.it.Next() {
+		k, ok := decodeExtentKey(m.it.Key())
+		if !ok {
+			return 0, 0, corrupt("key", m.it.Key())
+		}
+		if k.volume != v.number {
+			break
+		}
+		if _, known := v.chunks.get(k.chunk); !known && !v.record.Tombstone {
+			return 0, 0, fmt.Errorf("chunk %d has extents and no record", k.chunk)
+		}
+		if cell := (at{k.chunk, k.block &^ 15}); len(todo) == 0 || todo[len(todo)-1] != cell {
+			todo = append(todo, cell)
+		}
+	}
+	err = m.it.Err()
+	m.it.main.valid, m.it.older.valid = false, false
 	for _, t := range todo {
 		if err != nil {
 			break
@@ -131,8 +134,14 @@ func (r *Replica) storeLive(v *volume, put func(string, seglog.Location, uint16)
 		}
 		m.cell.resolve(&keep)
 		newest += newestOnDisk(m.found, t.b)
+		var older uint16 // blocks of the older range so far
 		for i := range m.cell.cands {
 			k := &m.cell.cands[i]
+			if e := &m.found[k.src]; e.key.older {
+				older |= k.cover
+			} else if k.cover&older != 0 && e.place.Kind != KindZero {
+				return 0, 0, fmt.Errorf("the older range hides data of the main one in chunk %d, cell %d", t.c, t.b)
+			}
 			if k.tied {
 				return 0, 0, fmt.Errorf("two extents of the store name the same bytes in chunk %d, cell %d", t.c, t.b)
 			}
@@ -155,7 +164,7 @@ func newestOnDisk(found []found, base uint16) (n int64) {
 			e := &found[i]
 			if k := (candidate{gen: e.key.gen, written: e.key.written}); b >= e.key.block &&
 				b < e.key.block+uint16(e.count) && (newest == nil || newer(&k, newest)) {
-				newest, local = &k, e.place.Kind == KindLocal
+				newest, local = &k, e.place.Kind == KindLocal && !e.key.older
 			}
 		}
 		if local {
@@ -170,7 +179,7 @@ func newestOnDisk(found []found, base uint16) (n int64) {
 func (r *Replica) PutCold(id block.VolumeID, c block.Chunk, b uint16, written, changed block.Version) error {
 	v := r.volumes[id]
 	batch := r.db.store.NewBatch()
-	batch.Set(appendExtentKey(nil, r.local, extentKey{v.number, c, b, 0, written}),
+	batch.Set(appendExtentKey(nil, r.local, extentKey{v.number, c, b, 0, written, false}),
 		appendExtent(nil, &stored{count: 4,
 			place: Place{Kind: KindCold, Framed: true, Skip: 2, Codec: 1, Key: 3, Stored: 9000, Object: 1, Offset: 77},
 			crcs:  []uint32{1, 2, 3, 4}}))

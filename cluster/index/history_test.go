@@ -61,6 +61,7 @@ type machine struct {
 	copying     *copying
 	copies      int
 	generations bool // generations rise and are retained
+	narrow      bool // all changes begin in one cell, and snapshots are frequent
 	bucket      map[string]coldFrames
 	late        []lateCommit
 	back        []*wire.Command // recalls that were looked up but not proposed yet
@@ -196,6 +197,9 @@ var volumeIDs = []block.VolumeID{{1}, {2}, {3}}
 func (m *machine) command() {
 	t := m.t
 	cmd := &wire.Command{Volume: rapid.SampledFrom(volumeIDs[:2]).Draw(t, "volume")}
+	if m.narrow {
+		cmd.Volume = volumeIDs[0]
+	}
 	v := m.model.volumes[cmd.Volume]
 	if v == nil || rapid.IntRange(0, 11).Draw(t, "fence") == 0 {
 		m.fence(cmd, v)
@@ -203,7 +207,8 @@ func (m *machine) command() {
 	}
 	r := &v.record
 	cmd.Epoch, cmd.Nonce, cmd.Generation = r.Epoch, r.Nonce, r.Generation
-	if m.generations && rapid.IntRange(0, 9).Draw(t, "snapshot") == 0 {
+	if m.generations && rapid.IntRange(0, 9).Draw(t, "snapshot") == 0 ||
+		m.narrow && rapid.IntRange(0, 9).Draw(t, "snapshot") == 0 {
 		cmd.Generation++
 	}
 	if rapid.IntRange(0, 30).Draw(t, "stale") == 0 {
@@ -218,6 +223,9 @@ func (m *machine) command() {
 	}
 	cmd.Chunk = rapid.SampledFrom([]block.Chunk{0, 1, 2, 3, 1023, 1024, 1030}).Draw(t, "chunk")
 	cmd.Block = block.Index(rapid.SampledFrom([]int{0, 1, 8, 15, 16, 17, 31, 40, 1008, 1020}).Draw(t, "block"))
+	if m.narrow {
+		cmd.Chunk, cmd.Block = 0, cmd.Block%block.MaxExtentBlocks
+	}
 	room := block.BlocksPerChunk - int(cmd.Block)
 	cmd.Count = uint16(min(room, rapid.SampledFrom([]int{1, 1, 1, 2, 4, 16, 20, 33}).Draw(t, "count")))
 	cmd.Type = rapid.SampledFrom([]wire.CommandType{wire.CmdWrite, wire.CmdWrite, wire.CmdWrite, wire.CmdZero,
@@ -686,7 +694,9 @@ func (m *machine) ownUsage() {
 
 func history(t *rapid.T, generations bool) {
 	m := newMachine(t, generations)
-	m.propose(entry{cmd: &wire.Command{Type: wire.CmdFeature, Feature: index.FeatureLevel}})
+	m.narrow = generations && rapid.Bool().Draw(t, "narrow")
+	raise := func(level uint32) { m.propose(entry{cmd: &wire.Command{Type: wire.CmdFeature, Feature: level}}) }
+	raise(rapid.SampledFrom([]uint32{index.SnapshotLevel, index.FeatureLevel}).Draw(t, "level"))
 	which := func(t *rapid.T) int { return rapid.IntRange(0, 1).Draw(t, "of") }
 	with := func(f func(t *rapid.T)) func(*rapid.T) {
 		return func(t *rapid.T) { m.t = t; f(t) }
@@ -741,6 +751,7 @@ func history(t *rapid.T, generations bool) {
 		"forget":  with(func(*rapid.T) { m.forget() }),
 		"forget2": with(func(*rapid.T) { m.forgetAgain() }),
 		"drop":    with(func(*rapid.T) { m.drop() }),
+		"raise":   with(func(*rapid.T) { raise(index.FeatureLevel) }),
 		"leave":   with(func(*rapid.T) { m.leave() }),
 		"copy":    with(func(*rapid.T) { m.copyStep() }),
 		"copy2":   with(func(t *rapid.T) { m.copySome(rapid.IntRange(1, 30).Draw(t, "steps")) }),

@@ -94,7 +94,7 @@ type copyVolume struct {
 	in    *volume // the view's state of the volume, including its markers
 	v     *volume // the replica's own; nil until Begin if the replica did not have the volume
 	union *markers
-	early bool // the view lacks the volume, which an earlier copy from a newer view created
+	early bool // not in this view; an earlier copy created it from a newer view
 }
 
 // wanted is a chunk to replace, or to drop if record is nil.
@@ -204,9 +204,9 @@ func (v *volume) loadMarker(g block.Generation, s span, key []byte) error {
 	return nil
 }
 
-// HeadDone checks the head and returns what the replica will have after the copy: its applied index
-// and term, and the encoded members. Kinds Corrupt, Unsupported; Unavailable if the view is older
-// than the replica's state.
+// HeadDone checks the head records and returns the replica's state after the copy: its applied index
+// and term, and the encoded members. Kinds Corrupt, Unsupported; Unavailable if the view is older than
+// the replica's state.
 func (c *Copy) HeadDone() (index, term uint64, conf []byte, err error) {
 	r, g := c.r, c.group
 	if g == nil {
@@ -273,9 +273,9 @@ func (c *Copy) Table(recs []Record) error {
 	return nil
 }
 
-// has reports whether an interrupted copy has already brought the chunk as it is in the view. Only
-// a copy can make a chunk of the replica newer than M. Without this check, a large replica would
-// compare all its data again at each attempt, and views do not last that long.
+// has reports whether an interrupted copy has already installed the view's version of the chunk. Only
+// a copy can make one of the replica's chunks newer than M. Without this check, a large replica would
+// compare all its data again at each attempt, and the view would expire first.
 func (c *Copy) has(id ChunkID, rec *chunkRecord) bool {
 	v := c.volumes[id.Volume].v
 	if v == nil || c.base == 0 || !rec.plain() {
@@ -296,7 +296,8 @@ func (id ChunkID) before(o ChunkID) bool {
 	return id.Volume < o.Volume || id.Volume == o.Volume && id.Chunk < o.Chunk
 }
 
-// dropTo drops the replica's own chunks between the cursor and id, which the view does not have.
+// dropTo schedules the replica's own chunks between the cursor and id to be dropped, because the view
+// does not have them.
 func (c *Copy) dropTo(id ChunkID) {
 	for _, v := range c.r.order {
 		if v.number < c.cursor.Volume || v.number > id.Volume {
@@ -328,10 +329,9 @@ func (c *Copy) Begin() *Job {
 	m.batch = m.store.NewBatch()
 	m.batch.Set(appendHead(nil, r.local, kindCopy), appendInstalling(nil, mark))
 	m.batch.Set(appendHead(nil, r.local, kindGroup), appendGroup(nil, &group))
-	format := r.db.format
-	if c.group.feature >= ColdLevel { // chunks are written before the group's record
-		format = formatCold
-		m.batch.Set(appendHead(nil, 0, kindFormat), appendUint32(nil, format))
+	format := formatOf(c.group.feature)
+	if format > r.db.format { // chunks are written before the group's record
+		setFormat(m.batch, format)
 	}
 	for _, cv := range c.order {
 		if cv.v == nil {
@@ -358,9 +358,9 @@ func (c *Copy) Begin() *Job {
 	}
 }
 
-// Finish returns the job that sets everything except chunks to the view's state and removes the
-// mark, in one batch with the new applied index. Markers become the union of both sides', and floor
-// versions the maximum, because only the replica's own reaper retires its markers. Volumes that the
+// Finish returns the job that sets everything except chunks to the view's state and removes the mark,
+// in one batch with the new applied index. Each volume keeps the range markers of both sides and the
+// higher floor version, because only the replica's own reaper may retire its markers. Volumes that the
 // view does not have yet are removed. The log creates them again, under the same numbers.
 func (c *Copy) Finish() *Job {
 	r := c.r
@@ -412,7 +412,7 @@ func (c *Copy) finish(m *merger) {
 		v.replacedEpoch, v.replacedNonce = in.replacedEpoch, in.replacedNonce
 		v.markers, v.saved, v.sharing = cv.union, cv.union, true
 		v.valueDirty = false
-		// The reaper's position in a marker is void, because there are new extents below it.
+		// Reset the reaper's position: the copy may have added extents in the part already reaped.
 		v.reapCursor = reapCursor{}
 		r.spans += v.markers.count()
 	}
@@ -420,8 +420,8 @@ func (c *Copy) finish(m *merger) {
 	r.settleJob(m, nil, r.committed)
 }
 
-// union returns markers that hide whatever m or o hides: the spans of both, cut where the other has
-// a newer span of the same generation.
+// union returns markers that hide everything that m or o hides. Where spans of the same generation
+// overlap, the newer span wins.
 func (m *markers) union(o *markers) *markers {
 	u := m.clone()
 	for i := range o.layers {

@@ -7,10 +7,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Keys begin with the local id of a replica, which is a number of this disk, and a kind. Numbers in
-// keys are big-endian, so that keys sort numerically. Local id 0 stands for the disk itself.
-// Extents are the last kind, so that opening a replica reads all other records in one pass. Within
-// a replica, keys refer to a volume by a number that comes from the group's state.
+// Keys begin with the local id of a replica, which is valid only on this disk, and a kind. Numbers in
+// keys are big-endian, so that keys sort numerically. Local id 0 stands for the disk itself. Extents
+// come last, so that opening a replica reads all other records in one pass. Within a replica, keys
+// refer to a volume by a number that comes from the group's state.
 const (
 	kindFormat  = 0x01 // local id 0: the format version
 	kindCatalog = 0x02 // local id 0: group, replica
@@ -24,6 +24,7 @@ const (
 	kindUsage  = 0x07 // volume number
 	kindCopy   = 0x08
 	kindExtent = 0x10 // volume number, chunk, block, ^generation, ^written
+	kindOlder  = 0x11 // the same, for extents that only snapshots see
 )
 
 type localID uint32
@@ -126,16 +127,21 @@ type extentKey struct {
 	block   uint16
 	gen     block.Generation
 	written block.Version
+	older   bool // of kindOlder
 }
 
 func appendExtentKey(dst []byte, l localID, k extentKey) []byte {
+	kind := len(dst) + headLen - 1
 	dst = appendExtentPrefix(dst, l, k.volume, k.chunk, k.block)
+	if k.older {
+		dst[kind] = kindOlder
+	}
 	dst = binary.BigEndian.AppendUint32(dst, ^uint32(k.gen))
 	return binary.BigEndian.AppendUint64(dst, ^uint64(k.written))
 }
 
-// appendExtentPrefix appends a key that sorts before all extents that begin at block b or later,
-// and after all that begin earlier.
+// appendExtentPrefix appends a key that sorts before all extents of the main range that begin at block
+// b or later, and after all that begin earlier.
 func appendExtentPrefix(dst []byte, l localID, volume uint32, c block.Chunk, b uint16) []byte {
 	dst = appendHead(dst, l, kindExtent)
 	dst = binary.BigEndian.AppendUint32(dst, volume)
@@ -144,9 +150,10 @@ func appendExtentPrefix(dst []byte, l localID, volume uint32, c block.Chunk, b u
 }
 
 func decodeExtentKey(key []byte) (k extentKey, ok bool) {
-	if len(key) != extentLen || key[4] != kindExtent {
+	if len(key) != extentLen || key[4] != kindExtent && key[4] != kindOlder {
 		return k, false
 	}
+	k.older = key[4] == kindOlder
 	k.volume = binary.BigEndian.Uint32(key[5:])
 	k.chunk = block.Chunk(binary.BigEndian.Uint32(key[9:]))
 	k.block = binary.BigEndian.Uint16(key[13:])

@@ -10,8 +10,7 @@ import (
 // bitmap holds the live bits of a segment: which of its blocks the index points at.
 type bitmap []uint64
 
-// set sets the bits that are set in mask, shifted so that bit 0 of mask is the bit of b numbered
-// at. It returns how many of them were clear.
+// set ORs mask into b, with bit 0 of mask at position at. It returns how many of these bits were clear.
 func (b *bitmap) set(at uint16, mask uint16) int {
 	last := (int(at) + bits.Len16(mask) - 1) / 64
 	if last >= len(*b) {

@@ -1,6 +1,8 @@
 package index
 
 import (
+	"slices"
+
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
 )
@@ -17,7 +19,7 @@ const (
 	KindCold Kind = 2
 )
 
-// Place is the place of a run's bytes.
+// Place describes where a run's bytes are stored.
 type Place struct {
 	Kind Kind
 	// At is the location of the first block (KindLocal).
@@ -56,6 +58,12 @@ type Run struct {
 	Written    block.Version
 }
 
+// Part returns count blocks of a run of data, starting skip blocks into it.
+func (r Run) Part(skip, count uint16) Run {
+	r.Block, r.Count, r.Place, r.CRCs = r.Block+block.Index(skip), count, r.Place.forward(skip), r.CRCs[skip:][:count]
+	return r
+}
+
 // Lookup is one read of the index. It shows one view: the state at the applied index at which it
 // was made, no matter when the store is read (R1).
 //
@@ -74,6 +82,8 @@ type Lookup struct {
 	runs    []Run
 	crcs    []uint32
 	named   []object // cold objects named in memory or in the chunk's record
+
+	from, to [extentLen]byte // back the bounds of a scan
 }
 
 // slot is the newest version of a block found so far.
@@ -81,6 +91,7 @@ type slot struct {
 	state   slotState
 	final   bool // no layer below has a newer version
 	moved   bool // the extent was moved, so a layer below may have a newer version
+	main    bool // data of the main range, so the older range has no newer version
 	gen     block.Generation
 	written block.Version
 	place   Place
@@ -189,7 +200,7 @@ func (l *Lookup) memory(d *volumeDelta) {
 				s.place = c.place(e, b-e.block)
 				s.crc = c.crcAt(e, b-e.block)
 			}
-			s.moved = e.flags&extentMoved != 0
+			s.moved = !e.newest()
 		}
 	}
 	for i := range l.slots {
@@ -206,9 +217,22 @@ func (l *Lookup) Pending() bool { return l.snap != nil }
 
 // Load reads the store. It blocks, may be called off the Loop, and must only be called once.
 func (l *Lookup) Load() error {
+	err := l.load(false)
+	if err != nil || l.q.Generation == block.GenerationLatest ||
+		!slices.ContainsFunc(l.slots, func(s slot) bool { return !s.final && !s.main }) {
+		return err
+	}
+	return l.load(true)
+}
+
+// load reads the main range of extents, or the older one.
+func (l *Lookup) load(older bool) error {
 	first := uint16(l.q.Block)
-	from := appendExtentPrefix(nil, l.local, l.volume, l.q.Chunk, first&^(cellBlocks-1))
-	to := appendExtentPrefix(nil, l.local, l.volume, l.q.Chunk, first+l.q.Count)
+	from := appendExtentPrefix(l.from[:0], l.local, l.volume, l.q.Chunk, first&^(cellBlocks-1))
+	to := appendExtentPrefix(l.to[:0], l.local, l.volume, l.q.Chunk, first+l.q.Count)
+	if older {
+		from[headLen-1], to[headLen-1] = kindOlder, kindOlder
+	}
 	return scan(l.snap, from, to, func(key, value []byte) (err error) {
 		k, ok := decodeExtentKey(key)
 		if !ok {
@@ -226,7 +250,8 @@ func (l *Lookup) Load() error {
 			if s.final || !s.offer(k.gen, k.written) {
 				continue
 			}
-			if s.state = slotZero; e.place.Kind != KindZero {
+			if s.state, s.main = slotZero, false; e.place.Kind != KindZero {
+				s.main = !older
 				s.state = slotData
 				s.place = e.place.forward(b - k.block)
 				s.crc = e.crcs[b-k.block]

@@ -13,9 +13,8 @@ type MapQuery struct {
 	Volume     block.VolumeID
 	Generation block.Generation
 	From, To   block.Chunk
-	// Since, if not 0, is an older generation that has a view. The runs are then what has changed
-	// since: data that were written later, even if they are the same, and zeros where that view has
-	// data.
+	// Since, if not 0, is an older generation that has a view. The runs then list only the changes since that
+	// view: data written later, even if it is identical, and zeros where that view has data.
 	Since block.Generation
 	// Max is the approximate number of runs to return. A chunk is never split, so there may be a
 	// few more.
@@ -41,7 +40,7 @@ type Mapping struct {
 	runs    []wire.Run
 }
 
-// mapChunk is what memory knows about a chunk.
+// mapChunk holds a chunk's in-memory extents and range markers.
 type mapChunk struct {
 	chunk   block.Chunk
 	delta   []extent // a copy
@@ -70,7 +69,7 @@ func (r *Replica) Map(q MapQuery) *Mapping {
 		last, _ := v.chunks.get(c)
 		mc := mapChunk{chunk: c}
 		mc.gen, mc.written, mc.marked = v.markers.newest(c, q.Generation)
-		older := q.Since != 0 && mc.gen > q.Since // what the marker hides, the older view may see
+		older := q.Since != 0 && mc.gen > q.Since // the older view may see blocks that the marker hides
 		if mc.marked && mc.written >= last && !older {
 			continue
 		}
@@ -100,8 +99,9 @@ func (m *Mapping) Pending() bool { return m.snap != nil }
 
 // Load reads the store. It blocks, may be called off the Loop, and must only be called once.
 func (m *Mapping) Load() (err error) {
-	it, err := m.snap.Iterate(appendExtentPrefix(nil, m.local, m.volume, m.q.From, 0),
-		appendExtentPrefix(nil, m.local, m.volume, m.covered, 0))
+	it, err := iterate(m.snap, appendExtentPrefix(nil, m.local, m.volume, m.q.From, 0),
+		appendExtentPrefix(nil, m.local, m.volume, m.covered, 0),
+		m.q.Generation != block.GenerationLatest || m.q.Since != 0)
 	if err != nil {
 		return err
 	}
@@ -138,8 +138,8 @@ func (s *mapSlot) offer(gen block.Generation, written block.Version, state slotS
 	}
 }
 
-// mapViews holds what is known of a chunk's blocks: in the view that is mapped and, if the query has
-// a Since, in that older view.
+// mapViews holds the newest version found so far of each block of a chunk: now for the mapped view,
+// and before for the view of MapQuery.Since, if that is set.
 type mapViews struct {
 	now, before [block.BlocksPerChunk]mapSlot
 }
@@ -190,7 +190,7 @@ func (m *Mapping) resolve(mc *mapChunk, w *mapWalk) error {
 	return nil
 }
 
-// compare leaves in v.now only what has changed since the older view.
+// compare clears the slots of v.now that have not changed since the older view.
 func (m *Mapping) compare(v *mapViews) {
 	for i := range v.now {
 		switch now := &v.now[i]; {
@@ -251,8 +251,8 @@ func (m *Mapping) emit(c block.Chunk, slots []mapSlot) {
 }
 
 // Runs returns the runs of data and of zero extents, in order. All other blocks below Covered are
-// holes, including those that a range marker hides, or have not changed since MapQuery.Since. A
-// pending mapping must be loaded first.
+// holes, or are hidden by a range marker, or have not changed since MapQuery.Since. A pending mapping
+// must be loaded first.
 func (m *Mapping) Runs() []wire.Run { return m.runs }
 
 // Covered returns the chunk at which to continue, or To if nothing is left.

@@ -125,8 +125,8 @@ func (l *markerLayer) replace(from, to block.Chunk, with []span, cut func(span) 
 	l.spans = slices.Replace(l.spans, lo, hi, keep...)
 }
 
-// diffMarkers compares two sets of markers. It calls gone for each span that only old has, and come
-// for each span that is new or has a new version.
+// diffMarkers compares two sets of markers. It calls the function gone for each span that is only in
+// old, and the function come for each span that is new or has a new version.
 func diffMarkers(old, new *markers, gone, come func(block.Generation, span)) {
 	if old == new {
 		return

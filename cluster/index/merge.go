@@ -20,6 +20,7 @@ func (r *Replica) StartCheckpoint() *Job {
 	}
 	f := r.freeze()
 	m := newMerger(r)
+	m.apart = m.apart || f.format >= formatApart
 	var out mergeResult
 	return &Job{
 		run: func() (err error) {
@@ -55,8 +56,8 @@ type frozenVolume struct {
 
 func (r *Replica) freeze() *frozen {
 	f := &frozen{applied: r.group.applied, group: appendGroup(nil, &r.group), catalog: !r.catalog}
-	if r.group.feature >= ColdLevel && r.db.format < formatCold {
-		f.format = formatCold
+	if format := formatOf(r.group.feature); format > r.db.format {
+		f.format = format
 	}
 	changed := slices.Clone(r.touched)
 	for _, v := range r.dirty {
@@ -137,8 +138,8 @@ type merger struct {
 	generation func(seglog.SegmentID) uint64
 
 	batch Batch
-	it    Iterator
-	valid bool // the iterator is at a key
+	it    *ranges
+	apart bool // the store's format allows the older range
 
 	cell    cell
 	found   []found // stored extents of the cell
@@ -168,7 +169,8 @@ type mergeResult struct {
 
 func newMerger(r *Replica) *merger {
 	r.busy = true
-	m := &merger{store: r.db.store, snap: r.db.acquire(), replica: r.key, local: r.local}
+	m := &merger{store: r.db.store, snap: r.db.acquire(), replica: r.key, local: r.local,
+		apart: r.db.format >= formatApart}
 	m.generation = r.db.generations()
 	return m
 }
@@ -216,7 +218,7 @@ func (m *merger) checkpoint(f *frozen) (out mergeResult, err error) {
 	}
 	m.batch.Set(appendHead(nil, m.local, kindGroup), f.group)
 	if f.format != 0 {
-		m.batch.Set(appendHead(nil, 0, kindFormat), appendUint32(nil, f.format))
+		setFormat(m.batch, f.format)
 	}
 	if f.catalog {
 		m.batch.Set(appendCatalogKey(nil, m.replica), binary.LittleEndian.AppendUint32(nil, uint32(m.local)))
@@ -225,7 +227,7 @@ func (m *merger) checkpoint(f *frozen) (out mergeResult, err error) {
 }
 
 func (m *merger) open() (err error) {
-	m.it, err = m.snap.Iterate(appendHead(nil, m.local, kindExtent), appendHead(nil, m.local, kindExtent+1))
+	m.it, err = openRanges(m.snap, appendHead(nil, m.local, kindExtent), appendHead(nil, m.local, kindExtent+1))
 	return err
 }
 
@@ -262,7 +264,7 @@ func (m *merger) mergeVolume(fv *frozenVolume) error {
 	return nil
 }
 
-// saveChunk writes a chunk's record and keeps the other contents of a stored one.
+// saveChunk applies d to a chunk's record, and preserves the stored fields that d does not change.
 func (m *merger) saveChunk(volume uint32, c block.Chunk, d *chunkDelta, deleted bool) error {
 	rec := chunkRecord{version: d.version, changed: d.version}
 	m.key = appendChunkKey(m.key[:0], m.local, volume, c)
@@ -297,7 +299,7 @@ func (m *merger) mergeChunk(fv *frozenVolume, c block.Chunk, d *chunkDelta) erro
 		for end < len(d.extents) && d.extents[end].block < base+cellBlocks {
 			end++
 		}
-		if err := m.readCell(fv.number, c, base); err != nil {
+		if err := m.readCellFor(d.extents[i:end], fv.number, c, base); err != nil {
 			return err
 		}
 		m.cell.reset()
@@ -319,32 +321,56 @@ func (m *merger) mergeChunk(fv *frozenVolume, c block.Chunk, d *chunkDelta) erro
 	return nil
 }
 
-// readCell reads the stored extents of a cell. Cells must be read in ascending order.
+// readCell reads the stored extents of a cell into m.found. Cells must be read in ascending order.
 func (m *merger) readCell(volume uint32, c block.Chunk, base uint16) error {
 	m.found, m.crcs = m.found[:0], m.crcs[:0]
+	if err := m.readRange(&m.it.main, volume, c, base); err != nil {
+		return err
+	}
+	return m.readRange(&m.it.older, volume, c, base)
+}
+
+// readCellFor is like readCell, but skips the older range unless one of the new extents may relocate
+// blocks that are stored there.
+func (m *merger) readCellFor(extents []extent, volume uint32, c block.Chunk, base uint16) error {
+	m.found, m.crcs = m.found[:0], m.crcs[:0]
+	if err := m.readRange(&m.it.main, volume, c, base); err != nil {
+		return err
+	}
+	for i := range extents {
+		e := &extents[i]
+		if e.newest() {
+			continue
+		}
+		elsewhere := e.live
+		for j := range m.found {
+			if f := &m.found[j]; f.key.gen == e.gen && f.key.written == e.written {
+				elsewhere &^= overlap(e, f.key.block, f.count)
+			}
+		}
+		if elsewhere != 0 {
+			return m.readRange(&m.it.older, volume, c, base)
+		}
+	}
+	return nil
+}
+
+// readRange reads a cell's extents from one key range into m.found.
+func (m *merger) readRange(at *cursor, volume uint32, c block.Chunk, base uint16) error {
 	m.key = appendExtentPrefix(m.key[:0], m.local, volume, c, base)
-	const near = 4 // up to this many steps cost less than a seek
-	steps := 0
-	for m.valid && bytes.Compare(m.it.Key(), m.key) < 0 && steps < near {
-		m.valid = m.it.Next()
-		steps++
-	}
-	if !m.valid || bytes.Compare(m.it.Key(), m.key) < 0 {
-		m.valid = m.it.Seek(m.key)
-	}
-	for ; m.valid; m.valid = m.it.Next() {
-		k, ok := decodeExtentKey(m.it.Key())
+	for at.advance(m.key); at.valid; at.valid = at.it.Next() {
+		k, ok := decodeExtentKey(at.it.Key())
 		if !ok {
-			return corrupt("extent key", m.it.Key())
+			return corrupt("extent key", at.it.Key())
 		}
 		if k.volume != volume || k.chunk != c || k.block >= base+cellBlocks {
 			break
 		}
-		if err := m.take(k); err != nil {
+		if err := m.take(k, at.it.Value()); err != nil {
 			return err
 		}
 	}
-	return m.it.Err()
+	return at.it.Err()
 }
 
 // addStored adds the extents in m.found to the cell, which begins at block base.
@@ -352,25 +378,32 @@ func (m *merger) addStored(base uint16) {
 	for i := range m.found {
 		e := &m.found[i]
 		m.cell.add(candidate{gen: e.key.gen, written: e.key.written, layer: layerStore, from: uint8(e.key.block - base),
-			count: e.count, src: i, local: e.hasLiveBits()})
+			count: e.count, src: i, local: e.hasLiveBits() && !e.key.older, older: e.key.older})
 	}
 }
 
-// take decodes the extent at the iterator.
-func (m *merger) take(k extentKey) (err error) {
+// take adds an extent to m.found.
+func (m *merger) take(k extentKey, value []byte) (err error) {
 	e := found{key: k}
-	if m.crcs, err = decodeExtent(&e.stored, k.block, m.it.Value(), m.crcs); err != nil {
+	if m.crcs, err = decodeExtent(&e.stored, k.block, value, m.crcs); err != nil {
 		return err
 	}
 	m.found = append(m.found, e)
 	return nil
 }
 
-// rewriteStored removes dead extents from the store. A partly dead extent stays unchanged as long
-// as other stored extents alone hide its dead blocks. Otherwise each live part gets a key of its
-// own. This way no two stored extents name the same bytes, and no dead block reappears when a
-// marker is forgotten.
+// rewriteStored removes dead extents from the store, and moves hidden blocks to the older range. A partly
+// dead extent of the main range stays unchanged as long as other extents in that range hide its dead blocks.
+// Otherwise each live part gets a key of its own. This way no two stored extents name the same bytes, and no
+// dead block reappears when a marker is forgotten or a newer extent moves to the other range.
 func (m *merger) rewriteStored(base uint16) {
+	enter := m.apart && m.cell.separate()
+	stays := func(k *candidate) bool {
+		if k.older {
+			return k.live == k.cover
+		}
+		return k.apart == 0 && (k.live == k.cover || !enter && k.live != 0 && k.live == k.plain && !k.tied)
+	}
 	for i := range m.cell.cands {
 		k := &m.cell.cands[i]
 		if k.layer != layerStore {
@@ -380,22 +413,21 @@ func (m *merger) rewriteStored(base uint16) {
 		if e.hasLiveBits() {
 			m.kill(e.place.At, (k.cover&^k.live)>>k.from)
 		}
-		if k.live == k.cover || k.live != 0 && k.live == k.plain && !k.tied {
-			continue
+		if !stays(k) {
+			m.key = appendExtentKey(m.key[:0], m.local, e.key)
+			m.batch.Delete(m.key)
 		}
-		m.key = appendExtentKey(m.key[:0], m.local, e.key)
-		m.batch.Delete(m.key)
 	}
 	for i := range m.cell.cands {
 		k := &m.cell.cands[i]
-		if k.layer != layerStore || k.live == k.cover || k.live == k.plain && !k.tied {
+		if k.layer != layerStore || stays(k) {
 			continue
 		}
 		e := &m.found[k.src]
-		runs(k.live, func(from, n uint8) {
+		placeRuns(k.live, k.apart, func(from, n uint8, older bool) {
 			part := e.part(from-k.from, n)
 			key := e.key
-			key.block = base + uint16(from)
+			key.block, key.older = base+uint16(from), older
 			m.put(key, &part)
 		})
 	}
@@ -418,13 +450,13 @@ func (m *merger) writeFrozen(volume uint32, c block.Chunk, base uint16, d *chunk
 			m.set = append(m.set, liveEdit{e.segment, e.at, live, m.volume})
 		}
 	}
-	runs(live, func(from, n uint8) {
+	placeRuns(live, k.apart>>k.from, func(from, n uint8, older bool) {
 		s := stored{count: n, place: Place{Kind: KindZero}}
 		if !e.zero() {
 			s.place = d.place(e, uint16(from))
 			s.crcs = d.crcsOf(e)[from : from+n]
 		}
-		m.put(extentKey{volume, c, e.block + uint16(from), e.gen, e.written}, &s)
+		m.put(extentKey{volume, c, e.block + uint16(from), e.gen, e.written, older}, &s)
 	})
 }
 

@@ -3,6 +3,7 @@ package index_test
 import (
 	"fmt"
 
+	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 )
@@ -11,6 +12,7 @@ import (
 // and searches all of it for the newest.
 type model struct {
 	applied uint64
+	level   uint32
 	volumes map[block.VolumeID]*modelVolume
 }
 
@@ -52,6 +54,7 @@ func (m *model) apply(cmd *wire.Command) wire.Outcome {
 		v.writes = nil
 		return wire.OutcomeApplied
 	case wire.CmdFeature, wire.CmdForget:
+		m.level = max(m.level, cmd.Feature)
 		return wire.OutcomeApplied
 	case wire.CmdDrop:
 		if v == nil || v.record.Tombstone {
@@ -69,6 +72,12 @@ func (m *model) apply(cmd *wire.Command) wire.Outcome {
 	}
 	if v == nil || v.record.Tombstone {
 		return wire.OutcomeNoVolume
+	}
+	if g := cmd.View(); g != block.GenerationLatest {
+		if v.dropped[g] || m.level < index.ViewLevel {
+			return wire.OutcomeInvalid
+		}
+		return wire.OutcomeApplied
 	}
 	if cmd.Type == wire.CmdRecall {
 		if m.lastChange(cmd.Volume, cmd.Chunk) != cmd.Recall.Version {

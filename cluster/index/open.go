@@ -34,10 +34,10 @@ func (db *DB) load() error {
 			if len(value) == 4 {
 				db.format = binary.LittleEndian.Uint32(value)
 			}
-			if db.format < formatFirst || db.format > formatOlder {
+			if db.format < formatFirst || db.format > formatApart {
 				return block.Errorf(block.Unsupported,
 					"index: its format is %x, this build knows versions up to %d: start the build of Firn that wrote it, or a newer one",
-					value, formatOlder)
+					value, formatApart)
 			}
 		case kindCatalog:
 			k, ok := decodeCatalogKey(key)
@@ -60,7 +60,7 @@ func (db *DB) load() error {
 	if fresh {
 		b := db.store.NewBatch()
 		db.format = formatFirst
-		b.Set(appendHead(nil, 0, kindFormat), appendUint32(nil, db.format))
+		setFormat(b, db.format)
 		if err := db.store.Commit(b); err != nil {
 			return err
 		}

@@ -14,8 +14,8 @@ type reapCursor struct {
 	next block.Chunk
 }
 
-// reapSpans bounds the markers of one reaper job, because memory forgets them within one turn of
-// the Loop.
+// reapSpans bounds the markers of one reaper job, because they are all removed from memory in a single
+// turn of the Loop.
 const reapSpans = 512
 
 // reaping is one step of a reaper job: part of one marker's range.
@@ -34,10 +34,10 @@ type reaping struct {
 	sweep   sweeping             // not zero: a step of a sweep, without a marker
 }
 
-// StartReap returns a job that removes extents hidden by range markers or deletions, and eventually
-// the markers themselves (S3). Without markers, it removes what only dropped views saw.
-// The job looks at about the given number of extents. StartReap returns nil if there is nothing to
-// reap, if a job of this replica is in flight, or if the markers are not in a checkpoint yet.
+// StartReap returns a job that removes extents hidden by range markers or deletions, and eventually the
+// markers themselves (S3). If there are no markers to reap, it sweeps the extents that only dropped views
+// saw. The job looks at about the given number of extents. StartReap returns nil if there is nothing to reap,
+// if a job of this replica is in flight, or if the markers are not in a checkpoint yet.
 func (r *Replica) StartReap(extents int) *Job {
 	if r.busy || r.removed || r.spans+r.sweeps == 0 || r.installing != nil {
 		return nil
@@ -60,10 +60,16 @@ func (r *Replica) StartReap(extents int) *Job {
 	}
 }
 
-// nextReaping returns steps for the first markers of one layer that are in the store's checkpoint.
+// nextReaping returns one step per marker for up to reapSpans checkpointed markers, all from the same
+// layer of one volume.
 func (r *Replica) nextReaping() (steps []*reaping) {
 	merged := block.MakeVersion(r.group.era, r.committed)
 	for _, v := range r.order {
+		// Like a sweep, the reaper waits until a checkpoint includes the last drop. Otherwise blocks of the
+		// dropped view could still be in the delta, or be replayed into it, after their marker is gone (T10).
+		if v.sweeping.since > r.committed {
+			continue
+		}
 		for i := range v.markers.layers {
 			l := &v.markers.layers[i]
 			for _, s := range l.spans {
@@ -102,8 +108,7 @@ func (s *reaping) next(marker span, from block.Chunk) *reaping {
 	return &other
 }
 
-// reap carries out steps until the budget is used up. A step that it does not reach has scanned
-// nothing.
+// reap carries out steps until the budget is used up. The remaining steps record no progress.
 func (m *merger) reap(steps []*reaping, budget int) (out mergeResult, err error) {
 	first := steps[0]
 	m.batch = m.store.NewBatch()
@@ -140,9 +145,9 @@ func (m *merger) reap(steps []*reaping, budget int) (out mergeResult, err error)
 // once the budget is used up.
 func (m *merger) reapExtents(s *reaping) error {
 	end := appendExtentPrefix(nil, m.local, s.number, s.span.to, 0)
-	m.valid = m.it.Seek(appendExtentPrefix(nil, m.local, s.number, s.from, 0))
-	var gone deadRange
-	for m.valid && bytes.Compare(m.it.Key(), end) < 0 {
+	m.it.Seek(appendExtentPrefix(nil, m.local, s.number, s.from, 0))
+	var gone deadRanges
+	for m.it.first() != nil && bytes.Compare(m.it.Key(), end) < 0 {
 		k, ok := decodeExtentKey(m.it.Key())
 		if !ok {
 			return corrupt("extent key", m.it.Key())
@@ -166,7 +171,7 @@ func (m *merger) reapExtents(s *reaping) error {
 }
 
 // reapCell removes the dead extents of a cell. m.found must hold all its stored extents.
-func (m *merger) reapCell(s *reaping, c block.Chunk, base uint16, gone *deadRange) {
+func (m *merger) reapCell(s *reaping, c block.Chunk, base uint16, gone *deadRanges) {
 	m.cell.reset()
 	m.cell.addMarkers(s.markers, c)
 	m.addStored(base)
@@ -184,7 +189,7 @@ func (m *merger) reapCell(s *reaping, c block.Chunk, base uint16, gone *deadRang
 				m.kill(e.place.At, 1<<e.count-1)
 			}
 			m.key = appendExtentKey(m.key[:0], m.local, e.key)
-			gone.add(m.key)
+			gone[m.key[headLen-1]-kindExtent].add(m.key)
 		}
 		return
 	}
@@ -211,7 +216,7 @@ func (m *merger) leaveZeros(s *reaping, c block.Chunk, base uint16) {
 // putZeros writes zero extents that have the same effect on a cell as the marker.
 func (m *merger) putZeros(volume uint32, c block.Chunk, base uint16, v veil) {
 	runs(v.blocks, func(from, n uint8) {
-		m.put(extentKey{volume, c, base + uint16(from), v.gen, v.written},
+		m.put(extentKey{volume, c, base + uint16(from), v.gen, v.written, false},
 			&stored{count: n, place: Place{Kind: KindZero}})
 	})
 }
@@ -240,10 +245,9 @@ func (m *merger) reapRecords(s *reaping) error {
 	})
 }
 
-// finishReap applies the steps to memory and forgets the markers whose range is done. Hidden
-// extents that a move put into the delta before the step are dropped together with their originals,
-// because nothing would hide them later. The next checkpoint saves the removal of the marker and
-// the floor version. Until then, a restart finds the marker again.
+// finishReap applies the steps to memory and forgets the markers whose range is done. The next
+// checkpoint saves the removal of the marker and the floor version. Until then, a restart finds the
+// marker again.
 func (r *Replica) finishReap(steps []*reaping, m *merger, out mergeResult) {
 	steps[0].volume.stored = out.usage[0]
 	for _, s := range steps {
@@ -260,7 +264,6 @@ func (r *Replica) finishStep(s *reaping) {
 	v := s.volume
 	for c, ok := v.chunks.next(s.from); ok && c < s.scanned; c, ok = v.chunks.next(c + 1) {
 		at, _ := v.chunks.get(c)
-		r.dropHidden(v, c, s)
 		switch {
 		case at > s.span.written:
 		case s.kept[c], v.chunks.cold(c) > 0, v.delta != nil && v.delta.chunks[c] != nil:
@@ -280,15 +283,13 @@ func (r *Replica) finishStep(s *reaping) {
 	}
 }
 
-func (r *Replica) dropHidden(v *volume, c block.Chunk, s *reaping) {
-	if v.delta == nil || v.delta.chunks[c] == nil {
-		return
+// deadRanges holds one deadRange for the main range and one for the older range.
+type deadRanges [2]deadRange
+
+func (d *deadRanges) write(b Batch) {
+	for i := range d {
+		d[i].write(b)
 	}
-	v.delta.chunks[c].drop(func(e *extent) bool {
-		return e.gen <= s.gen && e.written < s.span.written && !s.keep.needs(e.gen, s.gen)
-	}, func(e *extent, mask uint16) {
-		v.delta.blocks -= int64(r.db.live.clear(e.segment, e.at, mask))
-	})
 }
 
 // deadRange collects neighbouring keys, to delete them with one call.

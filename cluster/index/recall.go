@@ -6,19 +6,18 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// RecallLevel is the lowest feature level at which blocks can come back from cold objects.
+// RecallLevel is the lowest feature level at which blocks can be recalled from cold objects.
 const RecallLevel = 3
 
-// applyRecall makes blocks of a chunk point at the entry's payload at loc (T6). As in applyCold,
-// the chunk has not changed since the blocks were looked up. The effect of the entry therefore
+// applyRecall makes blocks of a chunk point at the entry's payload at loc (T6). Its effect
 // depends only on the log, and not on where this replica has the blocks now.
 func (r *Replica) applyRecall(cmd *wire.Command, loc seglog.Location, at block.Version) wire.Outcome {
 	v := r.volumes[cmd.Volume]
 	if v == nil || v.record.Tombstone {
 		return wire.OutcomeNoVolume
 	}
-	if _, known := v.chunks.get(cmd.Chunk); !known || r.group.feature < RecallLevel || !plainPayload(cmd) ||
-		v.version(cmd.Chunk) != cmd.Recall.Version {
+	flags, ok := r.movable(v, cmd, cmd.Recall.Version)
+	if !ok || r.group.feature < RecallLevel || !plainPayload(cmd) {
 		return wire.OutcomeInvalid
 	}
 	d := r.touch(v, cmd.Chunk)
@@ -29,15 +28,15 @@ func (r *Replica) applyRecall(cmd *wire.Command, loc seglog.Location, at block.V
 	for _, run := range cmd.Recall.Runs {
 		r.add(v, d, extent{
 			written: run.Written, gen: run.Generation, segment: loc.Segment, block: uint16(run.Block),
-			at: loc.Block, live: 1<<run.Count - 1, count: run.Count,
+			at: loc.Block, live: 1<<run.Count - 1, count: run.Count, flags: flags,
 		}, crcs[:run.Count])
 		loc.Block, crcs = loc.Block+uint16(run.Count), crcs[run.Count:]
 	}
 	return wire.OutcomeApplied
 }
 
-// recalledAt returns the version at which blocks of the chunk last came back, or 0. The last change
-// of the record's objects was such a return if it did not commit an object.
+// recalledAt returns the version at which blocks of the chunk were last recalled, or 0. The record's
+// last change counts as a recall if it neither changed the content nor committed an object.
 func (c *chunkRecord) recalledAt() block.Version {
 	for i := range c.objects {
 		if c.objects[i].number == coldNumber(c.changed) {
@@ -50,7 +49,7 @@ func (c *chunkRecord) recalledAt() block.Version {
 	return c.changed
 }
 
-// setRecalled notes that blocks of c came back at v, or never if v is 0. c must be in the table.
+// setRecalled notes that blocks of c were recalled at v, or never if v is 0. c must be in the table.
 func (t *chunkTable) setRecalled(c block.Chunk, v block.Version) {
 	p, i := t.pages[uint32(c)/pageChunks], uint32(c)%pageChunks
 	if p.recalled == nil {
@@ -66,7 +65,7 @@ func (t *chunkTable) setRecalled(c block.Chunk, v block.Version) {
 	}
 }
 
-// recalled returns the version at which blocks of c last came back, or 0 if none did.
+// recalled returns the version at which blocks of c were last recalled, or 0 if none were.
 func (t *chunkTable) recalled(c block.Chunk) block.Version {
 	p, i := t.pages[uint32(c)/pageChunks], uint32(c)%pageChunks
 	if p == nil || p.recalled == nil || !p.has(i) {
@@ -95,8 +94,8 @@ func (r *Replica) NextCold(id block.VolumeID, c block.Chunk) (block.Chunk, bool)
 }
 
 // ColdLeft returns how many chunks of a volume, from c on, have records that name objects. bytes is
-// the size of those objects, without chunks that already came back. That is about what a recall
-// adds to this disk.
+// the size of those objects, excluding chunks that were already recalled. A recall adds about that
+// many bytes to this disk.
 func (r *Replica) ColdLeft(id block.VolumeID, c block.Chunk) (chunks int, bytes int64) {
 	v := r.volumes[id]
 	if v == nil || v.record.Tombstone {

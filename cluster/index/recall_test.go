@@ -47,15 +47,19 @@ func (m *machine) recall() {
 	r := m.db.Replica(m.keys[0])
 	at, _ := r.ChunkVersion(id, c)
 	first := block.Index(rapid.SampledFrom([]int{0, 0, 5, 16, 1000}).Draw(m.t, "from"))
-	l := r.Lookup(index.Query{Volume: id, Generation: block.GenerationLatest, Chunk: c, Block: first,
+	view := rapid.SampledFrom(m.views(id)).Draw(m.t, "view")
+	l := r.Lookup(index.Query{Volume: id, Generation: view, Chunk: c, Block: first,
 		Count: block.BlocksPerChunk - uint16(first)})
 	if l.Pending() {
 		m.check(l.Load())
 	}
 	cmd := recallOf(id, c, at, l.Runs())
 	l.Release()
+	if cmd == nil {
+		return
+	}
+	cmd.SetView(view)
 	switch {
-	case cmd == nil:
 	case rapid.Bool().Draw(m.t, "late") && len(m.back) < 4:
 		m.back = append(m.back, cmd)
 	default:

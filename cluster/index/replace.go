@@ -19,9 +19,10 @@ type copyChunk struct {
 // copyExtent is an extent of the view.
 type copyExtent struct {
 	found
-	live uint16 // blocks that some view sees; bit 0 is the extent's first block
-	need uint16 // blocks that must come from the sender
-	at   []seglog.Location
+	live  uint16 // blocks that some view sees; bit 0 is the extent's first block
+	apart uint16 // those of them that belong in the older range
+	need  uint16 // blocks that must come from the sender
+	at    []seglog.Location
 }
 
 // Need is a run of blocks whose data must come from the sender.
@@ -35,9 +36,9 @@ type Need struct {
 	extent *copyExtent
 }
 
-// Next selects up to count chunks to work on and returns those to replace. Extents must be called
-// for each of them. ids is also empty when all selected chunks are to be dropped: Ended reports the
-// end.
+// Next selects up to count chunks to work on and returns the ones to replace. The caller must call
+// Extents for each of these. ids is also empty if all selected chunks are to be dropped, so use Ended
+// to detect the end.
 func (c *Copy) Next(count int) (ids []ChunkID) {
 	c.chunks, c.needs = nil, nil
 	for len(c.chunks) < count && c.next < len(c.want) {
@@ -61,9 +62,10 @@ func (c *Copy) Next(count int) (ids []ChunkID) {
 // Ended reports whether Next found no more chunks.
 func (c *Copy) Ended() bool { return c.ended }
 
-// maxChunkRecords bounds the extents that a sender may claim for one chunk: one for each block in
-// each of 64 generations.
-const maxChunkRecords = 64 * block.BlocksPerChunk
+// maxChunkRecords bounds the extents that a sender may claim for one chunk: one for each block in each
+// of 512 generations. That is four times the snapshots that the catalog allows, since removed
+// snapshots keep their extents until they are swept.
+const maxChunkRecords = 512 * block.BlocksPerChunk
 
 // Extents accepts records of a chunk's extents, in order. Kind Corrupt.
 func (c *Copy) Extents(id ChunkID, recs []Record) error {
@@ -90,7 +92,7 @@ func (k *copyChunk) take(rec Record) (err error) {
 	e := copyExtent{}
 	var ok bool
 	e.key, ok = decodeExtentKey(appendLocal(nil, 0, rec.Key))
-	if !ok || e.key.volume != k.id.Volume || e.key.chunk != k.id.Chunk {
+	if !ok || e.key.older || e.key.volume != k.id.Volume || e.key.chunk != k.id.Chunk {
 		return corrupt("extent key", rec.Key)
 	}
 	if n := len(k.extents); n > 0 {
@@ -161,9 +163,8 @@ func (c *Copy) need(k *copyChunk, e *copyExtent) {
 // Needs returns the runs whose data must come from the sender. Compare must have finished.
 func (c *Copy) Needs() []Need { return c.needs }
 
-// Placed reports that count blocks of a run, starting skip blocks into it, are durable on this
-// disk. The first is at the location at. They are held until Replace has finished, or until
-// Abandon.
+// Placed records that count blocks of a run, starting skip blocks into it, are durable on this disk.
+// The first is at the location at. They are held until Replace has finished, or until Abandon.
 func (c *Copy) Placed(n *Need, skip uint8, count int, at seglog.Location) {
 	if n.extent.at == nil {
 		n.extent.at = make([]seglog.Location, n.extent.count)
@@ -262,10 +263,10 @@ func (r *Replica) endJob(m *merger) {
 	r.resumeMoves()
 }
 
-// resolveCopy determines, cell by cell, which blocks of the view's extents are visible. It then
-// calls the function each for the cell. in holds the view's extents. m.found holds the replica's
-// own extents, and own their live blocks, relative to each extent. m.veils holds the veils of the
-// cell. resolveCopy returns how usageChange.newest changes if the chunk is replaced.
+// resolveCopy determines, cell by cell, which blocks of the view's extents are visible. It then calls the
+// function each for the cell. During that call, the argument in holds the view's extents, m.found holds the
+// replica's own extents, the argument own holds their live blocks (relative to each extent), and m.veils
+// holds the cell's veils. resolveCopy returns how usageChange.newest changes if the chunk is replaced.
 func (m *merger) resolveCopy(k *copyChunk,
 	each func(m *merger, base uint16, in []copyExtent, own []uint16) error) (newest int, err error) {
 	for base, i := uint16(0), 0; base < block.BlocksPerChunk; base += cellBlocks {
@@ -283,9 +284,12 @@ func (m *merger) resolveCopy(k *copyChunk,
 		}
 		keep := k.volume.in.retention()
 		m.cell.resolve(&keep)
+		if m.apart {
+			m.cell.separate()
+		}
 		for j := range m.cell.cands {
 			if c := &m.cell.cands[j]; c.layer == layerStore {
-				in[c.src].live = c.live >> c.from
+				in[c.src].live, in[c.src].apart = c.live>>c.from, c.apart>>c.from
 			}
 		}
 		m.veils = m.cell.veils(m.veils[:0])
@@ -397,7 +401,7 @@ func (m *merger) replaceChunk(k *copyChunk) error {
 // disk.
 func (m *merger) putCopy(e *copyExtent, own []uint16) error {
 	var err error
-	runs(e.live, func(from, n uint8) {
+	placeRuns(e.live, e.apart, func(from, n uint8, older bool) {
 		for n > 0 && err == nil {
 			part := e.part(from, n)
 			if e.place.Kind == KindLocal {
@@ -407,7 +411,7 @@ func (m *merger) putCopy(e *copyExtent, own []uint16) error {
 				m.set = append(m.set, liveEdit{part.place.At.Segment, part.place.At.Block, 1<<part.count - 1, m.volume})
 			}
 			key := e.key
-			key.block += uint16(from)
+			key.block, key.older = key.block+uint16(from), older
 			m.put(key, &part)
 			from, n = from+part.count, n-part.count
 		}
@@ -415,7 +419,7 @@ func (m *merger) putCopy(e *copyExtent, own []uint16) error {
 	return err
 }
 
-// placeCopy returns as many of the first blocks of [from, from+n) as are contiguous on this disk.
+// placeCopy returns the longest prefix of the blocks [from, from+n) that is contiguous on this disk.
 func (m *merger) placeCopy(e *copyExtent, from, n uint8, own []uint16) (part stored, err error) {
 	for b := from; b < from+n; b++ {
 		var at seglog.Location

@@ -24,8 +24,8 @@ type Creation struct {
 // Replica is the state of one replica of a group.
 //
 // Invariants:
-//   - Except for moved extents, every extent in the delta is newer than all of frozen and the store,
-//     and every extent in frozen is newer than all of the store.
+//   - Except for extents that were moved or looked up in a snapshot, every extent in the delta is newer
+//     than all of frozen and the store, and every extent in frozen is newer than all of the store.
 //   - A chunk without a record in its volume's chunk table has no extents in any layer.
 //   - At most one job at a time changes the replica's data in the store (busy).
 //   - The store holds the state at committed. Everything later is in memory and in the log.
@@ -50,9 +50,11 @@ type Replica struct {
 	spans       int // range markers of all volumes
 	sweeps      int // volumes that are being swept
 
+	snapshotted bool
+
 	busy    bool
 	removed bool
-	// installing is set while the state is a mixture of two: see Copy.
+	// installing is set while the store mixes old chunks with copied ones: see Copy.
 	installing *installing
 	catalog    bool // the store has the replica
 	committed  uint64
@@ -139,7 +141,7 @@ type Pending struct {
 	Busy bool
 }
 
-// Pending returns what the node needs to decide when to checkpoint and to reap.
+// Pending returns the figures from which the node decides when to checkpoint and when to reap.
 func (r *Replica) Pending() Pending {
 	return Pending{Updates: r.updates, Bytes: r.bytes + r.frozenBytes, Entries: r.entries, Cooled: r.cooled,
 		Markers: r.spans + r.sweeps, Busy: r.busy}

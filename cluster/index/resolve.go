@@ -1,7 +1,9 @@
 package index
 
 import (
+	"cmp"
 	"math/bits"
+	"slices"
 
 	"firn.io/firn/internal/block"
 )
@@ -24,20 +26,26 @@ type candidate struct {
 	from    uint8  // first block, relative to the cell
 	count   uint8  // blocks
 	src     int    // index within its layer
-	cover   uint16 // its blocks, relative to the cell; of extents in memory, only live ones
+	cover   uint16 // its blocks, relative to the cell; for an extent in memory, only the live ones
 	live    uint16 // blocks that some view sees, relative to the cell
-	plain   uint16 // live, if there were no range markers
+	plain   uint16 // the value that live would have without range markers
 	tied    bool   // a newer layer has the same (generation, written) for some of its blocks
-	local   bool   // its blocks have live bits
+	local   bool   // its blocks have live bits, and are not in the older range
+	older   bool   // it is in the older range
+	apart   uint16 // live blocks that belong in the older range; see separate
 }
 
-// cell determines what is live in one 64 KiB cell of a chunk.
+// cell determines which blocks are live in one 64 KiB cell of a chunk.
 type cell struct {
 	cands   []candidate
 	markers int
 }
 
 func (c *cell) reset() { c.cands, c.markers = c.cands[:0], 0 }
+
+// fewCandidates is how many candidates add keeps sorted, the newest first. If there are more, resolve
+// sorts them.
+const fewCandidates = 64
 
 func (c *cell) add(k candidate) {
 	if k.cover == 0 {
@@ -46,17 +54,16 @@ func (c *cell) add(k candidate) {
 	if k.layer == layerMarker {
 		c.markers++
 	}
-	// Candidates are few and come nearly sorted, so insertion keeps the newest first.
 	i := len(c.cands)
 	c.cands = append(c.cands, k)
-	for ; i > 0 && newer(&k, &c.cands[i-1]); i-- {
+	for ; i > 0 && i < fewCandidates && newer(&k, &c.cands[i-1]); i-- {
 		c.cands[i] = c.cands[i-1]
 	}
 	c.cands[i] = k
 }
 
-// addExtent adds an extent of a delta without its dead blocks. These are covered by a newer extent
-// of the same delta, or by the same bytes after another move.
+// addExtent adds an extent of a delta without its dead blocks. Those blocks are covered by a newer
+// extent of the same delta, or by the same bytes after another move.
 func (c *cell) addExtent(e *extent, l layer, base uint16, src int) {
 	from := uint8(e.block - base)
 	c.add(candidate{gen: e.gen, written: e.written, layer: l, from: from, count: e.count, cover: e.live << from,
@@ -81,9 +88,14 @@ func newer(a, b *candidate) bool {
 	return a.layer < b.layer
 }
 
-// resolve sets live and plain of all candidates. A block of a candidate is live if nothing newer
-// covers it, or if a retained view lies between the two.
+// resolve computes the live and plain fields of all candidates. A block of a candidate is live if nothing
+// newer covers it, or if a retained view sees it but not the next newer candidate that covers it.
 func (c *cell) resolve(keep *retention) {
+	if len(c.cands) > fewCandidates {
+		slices.SortFunc(c.cands, func(a, b candidate) int {
+			return cmp.Or(cmp.Compare(b.gen, a.gen), cmp.Compare(b.written, a.written), cmp.Compare(a.layer, b.layer))
+		})
+	}
 	c.pass(keep, true)
 	if c.markers > 0 {
 		c.pass(keep, false)

@@ -16,16 +16,16 @@ const maxViews = 4096
 // the first command of a higher generation, so every generation counts as retained until CmdDrop
 // names it.
 //
-// A group that a volume grows into learns only of later drops. It retains all generations before
-// them, thousands perhaps, in which it has no data. So the list has runs.
+// When a volume grows into a new group, that group learns only of later drops. It retains all earlier
+// generations, perhaps thousands, although it has no data in them. That is why the list stores runs.
 type retention struct {
-	// from is the lowest of the generations that are all retained, up to the current one.
+	// All generations starting at from, up to the current one, are retained.
 	from block.Generation
 	// list holds the retained generations below from: ascending, and with gaps between the runs.
 	list []genRun
 }
 
-// genRun is the generations from first to last.
+// genRun is an inclusive range of generations.
 type genRun struct{ first, last block.Generation }
 
 // needs reports whether some view still sees data of generation a after generation b (>= a) has
@@ -39,6 +39,15 @@ func (r *retention) needs(a, b block.Generation) bool {
 	}
 	i := sort.Search(len(r.list), func(i int) bool { return r.list[i].last >= a })
 	return i < len(r.list) && r.list[i].first < b
+}
+
+// last returns the newest retained generation below b. There must be one.
+func (r *retention) last(b block.Generation) block.Generation {
+	if r.from < b {
+		return b - 1
+	}
+	i := sort.Search(len(r.list), func(i int) bool { return r.list[i].first >= b })
+	return min(r.list[i-1].last, b-1)
 }
 
 // drop returns the retention without generation g, where now is the current generation. ok is false
@@ -79,7 +88,7 @@ func (r *retention) listed() (n uint32) {
 	return n
 }
 
-// newest returns the newest retained generations below now, at most most of them, ascending.
+// newest returns the newest retained generations below now, in ascending order. most limits their number.
 func (r *retention) newest(now block.Generation, most int) (out []block.Generation) {
 	for _, run := range slices.Backward(append(slices.Clone(r.list), genRun{r.from, now - 1})) {
 		for g := run.last + 1; g > run.first && len(out) < most; g-- {
@@ -90,8 +99,8 @@ func (r *retention) newest(now block.Generation, most int) (out []block.Generati
 	return out
 }
 
-// appendList encodes the list: a run as its last generation and then its first one, or as one number
-// if it has one.
+// appendList encodes the list. A run is stored as its last generation followed by its first, or as a
+// single number if the two are equal.
 func (r *retention) appendList(dst []byte) []byte {
 	n := len(r.list)
 	for _, run := range r.list {
@@ -125,7 +134,7 @@ func decodeRetained(p []byte) (list []genRun, rest []byte, ok bool) {
 		if k := len(r.list); k > 0 && run.first <= r.list[k-1].last {
 			return nil, p, false
 		}
-		r.add(run) // builds before runs listed every generation
+		r.add(run) // joins adjacent entries: older builds listed each generation separately
 	}
 	return r.list, p, true
 }

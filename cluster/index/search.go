@@ -75,10 +75,10 @@ func (s *Search) mayHold(w *searched) (there bool, err error) {
 	return there, err
 }
 
-// walk looks at extents of todo[0], starting at s.from, and returns how many of the given number it
-// did not use.
+// walk examines up to the given number of extents of todo[0], starting at s.from, and returns the
+// unused part of that budget.
 func (s *Search) walk(w *searched, extents int) (left int, err error) {
-	it, err := s.snap.Iterate(s.from, appendHead(nil, w.local, kindExtent+1))
+	it, err := s.snap.Iterate(s.from, appendHead(nil, w.local, kindOlder+1))
 	if err != nil {
 		return 0, err
 	}

@@ -7,11 +7,11 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// usage is what the store holds of a volume on this disk. Memory has more: see volumeDelta.
+// usage counts a volume's checkpointed blocks on this disk. volumeDelta counts the newer ones.
 type usage struct {
 	blocks int64 // live blocks
-	// older is how many of them are older versions of blocks, which only snapshots see. Range
-	// markers are ignored: what a trim hides counts as the volume's own until it is reaped.
+	// older is how many of them are older versions of blocks, which only snapshots see. Range markers
+	// are ignored: trimmed blocks count as the volume's own until they are reaped.
 	older int64
 	swept sweepMark
 }
@@ -25,7 +25,8 @@ type sweepMark struct {
 
 func (r *retention) mark() sweepMark { return sweepMark{r.from, r.listed()} }
 
-// A volume without older versions that was never swept has the short form, which all formats know.
+// appendUsage encodes u. A volume that has no older versions and was never swept gets the short form,
+// which is valid in all store formats.
 func appendUsage(dst []byte, u usage) []byte {
 	dst = binary.AppendUvarint(dst, uint64(u.blocks))
 	if !u.extended() {
@@ -57,8 +58,8 @@ func decodeUsage(p []byte) (u usage, err error) {
 	return usage{int64(n[0]), int64(n[1]), sweepMark{block.Generation(n[2]), uint32(n[3])}}, nil
 }
 
-// saveUsage writes what a volume uses after the merger's job, and returns it. i is the volume's
-// index in the job. Live bits must have been saved.
+// saveUsage writes a volume's usage after the merger's job, and returns it. i is the volume's index in
+// the job. Live bits must have been saved.
 func (m *merger) saveUsage(volume uint32, i int, was usage) usage {
 	now := was
 	now.blocks = max(0, was.blocks+int64(m.changes[i].blocks))
@@ -71,8 +72,7 @@ func (m *merger) saveUsage(volume uint32, i int, was usage) usage {
 		m.batch.Set(appendUsageKey(m.key[:0], m.local, volume), appendUsage(m.value[:0], now))
 	}
 	if now != was && now.extended() {
-		// This format has a key of its own, so that jobs of other replicas cannot lower it.
-		m.batch.Set(appendUint32(appendHead(nil, 0, kindFormat), formatOlder), appendUint32(nil, formatOlder))
+		setFormat(m.batch, formatOlder)
 	}
 	return now
 }
@@ -97,8 +97,8 @@ func (c *cell) newestStored() (n int) {
 	return n
 }
 
-// newestMerged returns what newestStored will be once the store has what resolve left of all
-// layers, and zeros in place of the given veils.
+// newestMerged returns the count that newestStored will give after the merge, when the store holds the
+// live blocks of all layers and zero extents in place of the given veils.
 func (c *cell) newestMerged(zeros []veil) (n int) {
 	var done uint16
 	for i := range c.cands {
@@ -129,8 +129,7 @@ func (r *Replica) Usage(v block.VolumeID) int64 {
 	return 0
 }
 
-// SnapshotUsage returns how many of the bytes in Usage only snapshots see, as of the last
-// checkpoint.
+// SnapshotUsage returns the part of Usage that only snapshots see, as of the last checkpoint.
 func (r *Replica) SnapshotUsage(v block.VolumeID) int64 {
 	if vol := r.volumes[v]; vol != nil {
 		return vol.stored.older * block.Size
@@ -139,7 +138,8 @@ func (r *Replica) SnapshotUsage(v block.VolumeID) int64 {
 }
 
 // UsageBounds returns bounds for how many bytes the volume itself will use after a checkpoint,
-// without what only snapshots see. Trims that wait for the checkpoint may make it less than least.
+// excluding blocks that only snapshots see. Trims that are not checkpointed yet may bring the actual
+// figure below least.
 func (r *Replica) UsageBounds(v block.VolumeID) (least, most int64) {
 	vol := r.volumes[v]
 	if vol == nil {
@@ -147,7 +147,7 @@ func (r *Replica) UsageBounds(v block.VolumeID) (least, most int64) {
 	}
 	stored, memory := vol.stored.blocks-vol.stored.older, vol.unmerged()
 	least = stored
-	if vol.record.Generation <= 1 { // the first one: memory has no versions that only a snapshot sees
+	if vol.record.Generation <= 1 { // first generation: memory has no versions that only a snapshot sees
 		least = max(stored, memory)
 	}
 	return least * block.Size, (stored + memory) * block.Size

@@ -96,4 +96,12 @@ func TestSnapshotUsage(t *testing.T) {
 	if n := g.r.Pending().Markers; n != 0 {
 		t.Errorf("%d sweeps are repeated after a restart", n)
 	}
+	if n := formats(); n != 2 {
+		t.Errorf("%d records of a format below the level of the older range", n)
+	}
+	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.ViewLevel})
+	g.checkpoint()
+	if n := formats(); n != 3 {
+		t.Errorf("%d records of a format at the level of the older range", n)
+	}
 }

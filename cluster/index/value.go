@@ -14,7 +14,31 @@ const (
 	formatCold = 2
 	// formatOlder allows the long form of usage. It has a format record of its own.
 	formatOlder = 3
+	// formatApart allows kindOlder. A store is raised to it when the first of its groups reaches
+	// ViewLevel. It has a format record of its own, too.
+	formatApart = 4
 )
+
+// formatOf returns the format version that a group needs at the given feature level.
+func formatOf(level uint32) uint32 {
+	switch {
+	case level >= ViewLevel:
+		return formatApart
+	case level >= ColdLevel:
+		return formatCold
+	}
+	return formatFirst
+}
+
+// setFormat records a format version. Each version from formatOlder on has its own key, so that a job
+// of another replica cannot overwrite it with a lower one.
+func setFormat(b Batch, format uint32) {
+	key := appendHead(nil, 0, kindFormat)
+	if format >= formatOlder {
+		key = appendUint32(key, format)
+	}
+	b.Set(key, appendUint32(nil, format))
+}
 
 // cellBlocks is the alignment that extents never cross. A look-up for a block therefore begins at
 // most 15 blocks before it.
@@ -140,7 +164,7 @@ func (e *stored) part(from, n uint8) stored {
 	return p
 }
 
-// hasLiveBits reports whether the extent's blocks are in a segment of this disk, as they are.
+// hasLiveBits reports whether the extent's blocks are stored unframed in a segment of this disk.
 func (e *stored) hasLiveBits() bool { return e.place.Kind == KindLocal && !e.place.Framed }
 
 // forward returns the place of the block that is n blocks further on.

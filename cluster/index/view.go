@@ -8,8 +8,8 @@ import (
 )
 
 // Record is one record of a replica as it is sent to another one. Key and Value are as in
-// docs/format/index.md, except that Key lacks the local id and so begins with its kind. Places in
-// extents are those of the sender's disk.
+// docs/format/index.md, except that Key lacks the local id and so begins with its kind. All extents have
+// kindExtent, and their places are those of the sender's disk.
 type Record struct {
 	Key, Value []byte
 }
@@ -66,10 +66,11 @@ func copied(kind byte) bool {
 // be called off the Loop. Kind Invalid for a range that is not sent to other replicas.
 func (v *View) Scan(from, to []byte, maxBytes int) (recs []Record, next []byte, err error) {
 	if len(from) == 0 || len(to) == 0 || len(from) > extentLen || len(to) > extentLen || bytes.Compare(from, to) >= 0 ||
-		!copied(from[0]) || from[0] < kindLive && to[0] > kindLive || to[0] > kindExtent+1 {
+		!copied(from[0]) || from[0] < kindLive && to[0] > kindLive ||
+		bytes.Compare(to, []byte{kindExtent + 1}) > 0 {
 		return nil, nil, block.Errorf(block.Invalid, "index: a scan of [%x, %x)", from, to)
 	}
-	it, err := v.snap.Iterate(appendLocal(nil, v.local, from), appendLocal(nil, v.local, to))
+	it, err := iterate(v.snap, appendLocal(nil, v.local, from), appendLocal(nil, v.local, to), from[0] == kindExtent)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -103,6 +104,10 @@ func (v *View) Place(key []byte, skip, count uint8) (at seglog.Location, crcs []
 		return at, nil, block.Errorf(block.Invalid, "index: %x is not the key of an extent", key)
 	}
 	value, ok, err := v.snap.Get(nil, full)
+	if err == nil && !ok {
+		k.older = true
+		value, ok, err = v.snap.Get(nil, appendExtentKey(nil, v.local, k))
+	}
 	if err != nil {
 		return at, nil, err
 	}

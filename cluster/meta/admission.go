@@ -14,8 +14,8 @@ const MaxAdmitted = 2
 
 // Host is a client machine.
 type Host struct {
-	// ID is what recognizes the host: the session id of its `firn attach` in hexadecimal, or the
-	// name of an iSCSI initiator.
+	// ID identifies the host: the session id of its `firn attach` in hexadecimal, or the name of an
+	// iSCSI initiator.
 	ID string `json:"id"`
 	// Name is for people, and for Admission.Invited.
 	Name string `json:"name"`
@@ -23,12 +23,12 @@ type Host struct {
 
 // Admission says which hosts may use a volume (F9).
 type Admission struct {
-	// Hosts are those that may. If there are none, everybody may.
+	// Hosts are the admitted hosts. If it is empty, any host may use the volume.
 	Hosts []Host `json:"hosts,omitempty"`
-	// Since is the epoch at which other hosts lost their place. A device that last saw a lower one
-	// never enters again.
+	// Since is the epoch at which the hosts were last replaced. A device that last saw a lower epoch is
+	// never admitted again.
 	Since block.Epoch `json:"since,omitempty"`
-	// Lapsed: another host may take the place of Hosts. If they come back first, they keep it.
+	// Lapsed means that another host may replace Hosts. If one of them returns first, they stay admitted.
 	Lapsed bool `json:"lapsed,omitempty"`
 	// Invited is the name of one more host that may join, for a live migration.
 	Invited string `json:"invited,omitempty"`
@@ -37,6 +37,11 @@ type Admission struct {
 // Has reports whether the host is one of Hosts.
 func (a Admission) Has(id string) bool {
 	return slices.ContainsFunc(a.Hosts, func(h Host) bool { return h.ID == id })
+}
+
+// HasName reports whether one of Hosts has that name.
+func (a Admission) HasName(name string) bool {
+	return slices.ContainsFunc(a.Hosts, func(h Host) bool { return h.Name == name })
 }
 
 // Admits reports whether a host may use the volume now. An invited host must still be added to
@@ -63,12 +68,12 @@ func (a Admission) equal(b Admission) bool {
 	return slices.Equal(a.Hosts, b.Hosts) && a.Since == b.Since && a.Lapsed == b.Lapsed && a.Invited == b.Invited
 }
 
-// ReplaceHosts makes hosts the only ones that may use the volume, or everybody if there are none.
-// was is the admission that this was decided on. If it has changed, or if a gateway has the volume,
-// the error is Busy.
+// ReplaceHosts admits only the given hosts to the volume, or any host if none are given. was is the
+// admission on which the caller based its decision. If the admission has changed since, or if a gateway
+// owns the volume, the error is Busy.
 //
-// Nothing that the earlier hosts have in flight takes effect after the next attachment. The raised
-// epoch keeps a gateway that lost its lease from continuing with them.
+// No request that the earlier hosts have in flight takes effect after the next attachment. Raising the
+// epoch keeps a gateway that lost its lease from continuing to serve those hosts.
 func ReplaceHosts(ctx context.Context, s Store, id block.VolumeID, was Admission, hosts ...Host) (VolumeMeta, error) {
 	return changeAdmission(ctx, s, id, func(v *VolumeMeta, owner KV) error {
 		if err := checkOwner(*v, owner, 0); err != nil {
@@ -88,15 +93,18 @@ func (v *VolumeMeta) replaceHosts(hosts ...Host) {
 	v.Admission = Admission{Hosts: hosts, Since: v.Epoch}
 }
 
-// ReleaseHosts lets everybody use the volume, except the hosts that have it now: their devices never
-// enter again. The caller has detached the volume. A gateway that has it nevertheless loses it by
-// force, as with ForceOwner.
-func ReleaseHosts(ctx context.Context, s Store, id block.VolumeID) (VolumeMeta, error) {
+// ReleaseHosts opens the volume to any host, but the devices of the current hosts are never admitted
+// again. The caller has detached the volume. If a gateway owns it anyway, that owner is removed by
+// force, as with ForceOwner. If host is not "", nothing changes unless an admitted host has that name.
+func ReleaseHosts(ctx context.Context, s Store, id block.VolumeID, host string) (VolumeMeta, error) {
 	var out VolumeMeta
 	err := attempt(ctx, "release the volume", func() (bool, error) {
 		v, kv, err := readVolume(ctx, s, id)
 		if err != nil {
 			return false, err
+		}
+		if out = v; host != "" && !v.Admission.HasName(host) {
+			return true, nil
 		}
 		owner, err := s.Get(ctx, OwnerKey(id))
 		if err != nil {
@@ -112,13 +120,23 @@ func ReleaseHosts(ctx context.Context, s Store, id block.VolumeID) (VolumeMeta, 
 	return out, err
 }
 
-// LapseHosts lets another host take the place of those that are admitted. It changes nothing if the
-// volume was attached since epoch: then they may have been back.
+// LapseHosts lets another host replace the admitted ones. It changes nothing if the volume was attached
+// since epoch, because the admitted hosts may have returned.
 func LapseHosts(ctx context.Context, s Store, id block.VolumeID, epoch block.Epoch) error {
 	_, err := changeAdmission(ctx, s, id, func(v *VolumeMeta, _ KV) error {
 		if v.Epoch == epoch {
 			v.Admission.Lapsed = len(v.Admission.Hosts) > 0
 		}
+		return nil
+	})
+	return err
+}
+
+// KeepHosts undoes LapseHosts when an admitted host returns before another has replaced it. Otherwise
+// the host could be replaced at once whenever it reconnects.
+func KeepHosts(ctx context.Context, s Store, id block.VolumeID, back string) error {
+	_, err := changeAdmission(ctx, s, id, func(v *VolumeMeta, _ KV) error {
+		v.Admission.Lapsed = v.Admission.Lapsed && !v.Admission.Has(back)
 		return nil
 	})
 	return err

@@ -54,10 +54,29 @@ func TestOlderBuildsRefuseExclusiveVolumes(t *testing.T) {
 	if format() != `{"v":2` {
 		t.Errorf("an exclusive volume begins with %s", format())
 	}
-	_, err = meta.ReleaseHosts(ctx, f.s, v.ID)
+	_, err = meta.ReleaseHosts(ctx, f.s, v.ID, "")
 	f.ok(err)
 	if format() != `{"v":1` || f.admission(v.ID).Since == 0 {
 		t.Errorf("a released volume begins with %s, and has %+v", format(), f.admission(v.ID))
+	}
+}
+
+// TestALateReleaseSparesTheNextHost: Kubernetes repeats the release of a lost node.
+func TestALateReleaseSparesTheNextHost(t *testing.T) {
+	f := newFixture(t, 1)
+	v, err := meta.ReplaceHosts(ctx, f.s, f.ready("v").ID, meta.Admission{}, hostA)
+	f.ok(err)
+	v, err = meta.ReleaseHosts(ctx, f.s, v.ID, hostA.Name)
+	f.ok(err)
+	if f.admission(v.ID).Has(hostA.ID) {
+		t.Fatalf("the first host stays: %+v", f.admission(v.ID))
+	}
+	next, err := meta.ReplaceHosts(ctx, f.s, v.ID, v.Admission, hostB)
+	f.ok(err)
+	v, err = meta.ReleaseHosts(ctx, f.s, v.ID, hostA.Name)
+	f.ok(err)
+	if a := f.admission(v.ID); !a.Has(hostB.ID) || a.Since != next.Admission.Since || v.Epoch != next.Epoch {
+		t.Errorf("after the late release: %+v at epoch %d", a, v.Epoch)
 	}
 }
 
@@ -89,6 +108,12 @@ func TestASecondHostJoinsForAMigration(t *testing.T) {
 	if a := f.admission(v.ID); !a.Has("b") || !a.Lapsed {
 		t.Errorf("after host b has left, too: %+v", a)
 	}
+	for _, back := range []string{"a", "b"} {
+		f.ok(meta.KeepHosts(ctx, f.s, v.ID, back))
+		if a := f.admission(v.ID); a.Lapsed != (back == "a") {
+			t.Errorf("after host %s is back: %+v", back, a)
+		}
+	}
 }
 
 // TestARestoredCatalogKnowsTheHosts: a host that was replaced after the backup stays out.
@@ -103,7 +128,7 @@ func TestARestoredCatalogKnowsTheHosts(t *testing.T) {
 	got, err := meta.AcquireOwner(ctx, f.s, v.ID, meta.OwnerMeta{Gateway: "gw1", Nonce: 5}, f.lease(time.Hour))
 	f.ok(err)
 	f.mem.Restore(backup)
-	f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, meta.VolumeRecord{Epoch: got.Owner.Epoch, Nonce: 5,
+	f.ok(f.reconcile(v.ID, meta.VolumeRecord{Epoch: got.Owner.Epoch, Nonce: 5,
 		SizeBytes: v.SizeBytes, Settings: v.Settings, Generation: v.Generation, Layout: v.Layout,
 		Value: meta.EncodeVolume(got.Volume)}))
 	if a := f.admission(v.ID); a.Has("a") || !a.Has("b") {

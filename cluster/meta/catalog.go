@@ -56,19 +56,6 @@ func InitCluster(ctx context.Context, s Store, id block.ClusterID) (ClusterMeta,
 	return DecodeCluster(r.Read[0])
 }
 
-// GetCluster returns the cluster's value. Kind NotFound before InitCluster.
-func GetCluster(ctx context.Context, s Store) (ClusterMeta, error) {
-	kv, err := s.Get(ctx, ClusterKey)
-	if err != nil {
-		return ClusterMeta{}, err
-	}
-	if !kv.Exists() {
-		return ClusterMeta{}, block.Errorf(block.NotFound,
-			"the metadata store holds no cluster yet; start a node first")
-	}
-	return DecodeCluster(kv)
-}
-
 // list returns all decoded values below a prefix, in key order.
 func list[T any](ctx context.Context, s Store, prefix string, decode func(KV) (T, error)) ([]T, error) {
 	kvs, _, err := s.List(ctx, prefix)
@@ -212,6 +199,9 @@ func findVolume(ctx context.Context, s Store, name string) (VolumeMeta, KV, erro
 // namedVolume is like findVolume, but also finds volumes in the trash.
 func namedVolume(ctx context.Context, s Store, name string) (VolumeMeta, KV, error) {
 	none := block.Errorf(block.NotFound, "there is no volume %.80q; `firn volume ls` lists them", name)
+	if _, _, ok := CutSnapshotName(name); ok {
+		none = block.Errorf(block.NotFound, "there is no volume %.80q: that is the name of a snapshot; see `firn snapshot --help`", name)
+	}
 	if len(name) > MaxVolumeName || name == "" {
 		return VolumeMeta{}, KV{}, none
 	}

@@ -2,6 +2,7 @@ package meta
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,16 +10,16 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// MaxAncestors bounds how many snapshots a clone reads through: that of its parent, that of the
-// parent's own parent, and so on.
+// MaxAncestors bounds the chain of snapshots that a clone reads through: its parent, the parent's own
+// parent, and so on.
 const MaxAncestors = 8
 
-// ParentMeta is the snapshot that a clone was made from. A clone has groups of its own. Where nothing
-// was ever written to them, it shows the snapshot.
+// ParentMeta is the snapshot that a clone was made from. A clone has groups of its own. Blocks that
+// were never written in the clone show the snapshot's data.
 //
-// The catalog keeps the snapshot, and its volume, as long as a volume in any state but Deleting names
-// it. Groups keep what they are not told to drop, so a clone can be read without the snapshot's entry,
-// which a restored etcd may lack.
+// The catalog keeps the snapshot and its volume as long as a clone in any state but Deleting refers to
+// it. Groups keep a generation until they are told to drop it. So a clone is readable even if a
+// restored etcd lacks the snapshot's entry.
 type ParentMeta struct {
 	Volume     block.VolumeID   `json:"volume"`
 	Generation block.Generation `json:"gen"`
@@ -28,7 +29,7 @@ type ParentMeta struct {
 	SizeBytes int64 `json:"size"`
 }
 
-// View returns the snapshot as it is read.
+// View returns the parent as a Snapshot, for reading.
 func (p *ParentMeta) View() Snapshot {
 	return Snapshot{ID: p.Snapshot, Generation: p.Generation, SizeBytes: p.SizeBytes, State: SnapshotReady}
 }
@@ -48,8 +49,8 @@ func Ancestors(ctx context.Context, s Store, v VolumeMeta) (out []VolumeMeta, er
 	return out, nil
 }
 
-// adopt makes n a clone of the snapshot n.CloneOf, and takes from there what n leaves open. It adds
-// to t that the snapshot stays.
+// adopt makes n a clone of the snapshot n.CloneOf, and fills in n's unset fields from the snapshot. It
+// adds operations to t that prevent the snapshot's removal.
 func (n *NewVolume) adopt(ctx context.Context, s Store, t *Txn) (*ParentMeta, error) {
 	v, one, err := FindSnapshot(ctx, s, n.CloneOf)
 	if err != nil {
@@ -65,7 +66,7 @@ func (n *NewVolume) adopt(ctx context.Context, s Store, t *Txn) (*ParentMeta, er
 	case err != nil:
 		return nil, err
 	case len(above) == MaxAncestors:
-		return nil, block.Errorf(block.Invalid, "%s is a clone of a clone, %d times: make a copy of it with `firn volume import`",
+		return nil, block.Errorf(block.Invalid, "%s is a clone of a clone, %d times: copy it to a file with `qemu-img convert`, and `firn volume import` that",
 			full, MaxAncestors)
 	case n.SizeBytes != 0 && n.SizeBytes < one.SizeBytes:
 		return nil, block.Errorf(block.Invalid, "%s has %d bytes, and a clone cannot be smaller: give it at least that",
@@ -96,30 +97,34 @@ func (n *NewVolume) adopt(ctx context.Context, s Store, t *Txn) (*ParentMeta, er
 	return &ParentMeta{Volume: v.ID, Generation: one.Generation, Snapshot: one.ID, SizeBytes: one.SizeBytes}, nil
 }
 
-// AdoptParent ends the tie of a clone to its parent if a newer value of the volume has none. The groups
-// then hold range markers where the parent would show through.
-func (v *VolumeMeta) AdoptParent(newer []byte) error {
-	if v.Parent == nil {
-		return nil
-	}
-	now, err := DecodeVolume(KV{Key: VolumeKey(v.ID), Value: newer})
-	if err == nil {
-		v.Parent = now.Parent
-	}
-	return err
+// TemplateName returns the name of the snapshot that clones of a read-only volume are made from. The
+// name contains the settings counter, because the content cannot change unless the settings do. It also
+// contains a prefix of the volume's id, to avoid clashes with names that users choose.
+func (v *VolumeMeta) TemplateName() string {
+	return fmt.Sprintf("template-%d-%x", v.Settings, v.ID[:4])
 }
 
-// CheckFlat returns an error of kind Busy if a clone has snapshots. They need its parent, too.
+// IsTemplate reports whether v is read-only, and has a snapshot of its content for clones.
+func (v *VolumeMeta) IsTemplate(snapshots SnapshotsMeta) bool {
+	one, there := snapshots.Find(v.TemplateName())
+	return v.ReadOnly && there && one.State == SnapshotReady
+}
+
+// CheckFlat returns an error of kind Busy if a clone cannot be flattened, because it has snapshots or
+// clones of its own that still need its parent.
 func CheckFlat(ctx context.Context, s Store, id block.VolumeID) error {
 	v, err := GetVolume(ctx, s, id)
 	if err != nil {
 		return err
 	}
 	all, err := GetSnapshots(ctx, s, id)
-	if slices.ContainsFunc(all.Snapshots, func(one Snapshot) bool { return one.State != SnapshotRemoving }) {
+	if slices.ContainsFunc(all.Snapshots, func(one Snapshot) bool { return !one.Removed() }) {
 		return block.Errorf(block.Busy,
 			"volume %q has snapshots, which need its parent too: first remove them with `firn snapshot rm '%s@*'`",
 			v.Name, v.Name)
+	}
+	if err == nil && len(all.Snapshots) > 0 { // clones of removed snapshots read the parent through v
+		err = CheckNoClones(ctx, s, id, Snapshot{})
 	}
 	return err
 }
@@ -135,12 +140,17 @@ func Clones(all []VolumeMeta, of block.VolumeID) (out []VolumeMeta) {
 	return out
 }
 
-// CheckNoClones returns an error of kind Busy if clones need a snapshot of a volume, or any of its
-// snapshots if one is zero.
+// CheckNoClones returns an error of kind Busy if clones depend on the given snapshot of a volume. A
+// zero Snapshot stands for all of the volume's snapshots.
 //
-// The caller reads the volume's SnapshotsMeta before the call, and compares it in the transaction that
-// removes something. A new clone changes that value, so none can come in between.
+// The caller must read the volume's SnapshotsMeta before the call, and compare it in the transaction
+// that does the removal. Creating a clone changes that value, so no clone can appear in between.
 func CheckNoClones(ctx context.Context, s Store, of block.VolumeID, one Snapshot) error {
+	return checkClones(ctx, s, of, one, true)
+}
+
+// checkClones is CheckNoClones. Clones in the trash count only if trashed is set.
+func checkClones(ctx context.Context, s Store, of block.VolumeID, one Snapshot, trashed bool) error {
 	all, err := ListVolumes(ctx, s)
 	if err != nil {
 		return err
@@ -152,7 +162,7 @@ func CheckNoClones(ctx context.Context, s Store, of block.VolumeID, one Snapshot
 		}
 		if c.Trash == nil {
 			names = append(names, c.Name)
-		} else {
+		} else if trashed {
 			names = append(names, c.Name+" (in the trash)")
 		}
 	}
@@ -170,10 +180,72 @@ func CheckNoClones(ctx context.Context, s Store, of block.VolumeID, one Snapshot
 	if len(names) > 1 {
 		clones = "clones"
 	}
-	const most = 5
-	if more := len(names) - most; more > 1 {
-		names = append(names[:most], fmt.Sprintf("%d more", more))
-	}
 	return block.Errorf(block.Busy, "%s has %s, which would lose data: first remove or flatten %s", what, clones,
-		strings.Join(names, ", "))
+		strings.Join(firstFew(names), ", "))
+}
+
+// keepAncestors adds operations to t that keep every snapshot and volume that a clone reads from. It is
+// used when a clone is added back to a restored catalog, which may have begun to remove those snapshots
+// and volumes in the meantime.
+func (v *VolumeMeta) keepAncestors(ctx context.Context, s Store, t *Txn) error {
+	p := v.Parent
+	for depth := 0; p != nil && depth < MaxAncestors; depth++ {
+		if err := p.keep(ctx, s, t); err != nil {
+			return err
+		}
+		of, kv, err := readVolume(ctx, s, p.Volume)
+		t.If = append(t.If, Unchanged(kv))
+		if errors.Is(err, block.NotFound) { // its own groups bring it back
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if p = nil; of.State == Deleting {
+			of.undelete(t)
+			p = of.Parent
+		}
+		// Write the value even if it is unchanged, so that a concurrent removal checks for clones again.
+		t.Then = append(t.Then, Put(kv.Key, EncodeVolume(of), 0))
+	}
+	return nil
+}
+
+// keep adds operations to t that keep the snapshot.
+func (p *ParentMeta) keep(ctx context.Context, s Store, t *Txn) error {
+	kv, err := s.Get(ctx, SnapshotsKey(p.Volume))
+	if err != nil {
+		return err
+	}
+	all, err := DecodeSnapshots(kv)
+	i := slices.IndexFunc(all.Snapshots, func(one Snapshot) bool { return one.Generation == p.Generation })
+	if err != nil || i < 0 {
+		return err
+	}
+	one := &all.Snapshots[i]
+	if one.State == SnapshotRemoving {
+		one.retain()
+	}
+	one.Cloned++
+	t.If, t.Then = append(t.If, Unchanged(kv)), append(t.Then, all.put())
+	return nil
+}
+
+// retain hides a snapshot that only its clones still need. It is renamed, since older builds would
+// consider its name taken.
+func (s *Snapshot) retain() {
+	if !strings.HasSuffix(s.Name, removedName("", s.ID)) {
+		s.Name = removedName(s.Name, s.ID)
+	}
+	s.State = SnapshotRetained
+}
+
+// ReleaseSnapshot starts the removal of a retained snapshot, unless it still has clones.
+func ReleaseSnapshot(ctx context.Context, s Store, g Guard, volume, id block.VolumeID) error {
+	return changeSnapshot(ctx, s, &g, volume, id, func(one *Snapshot) bool {
+		if one.State == SnapshotRetained {
+			one.State = SnapshotRemoving
+		}
+		return true
+	})
 }

@@ -19,7 +19,7 @@ func (g Guard) Conds() []Cond {
 	return []Cond{CreatedAt(ElectionKey, g.created), ValueIs(ElectionKey, g.value)}
 }
 
-// Term returns the number by which GroupMeta.Unused names this coordinator.
+// Term returns the number that identifies this coordinator in GroupMeta.Unused.
 func (g Guard) Term() Revision { return g.created }
 
 // errDeposed is the error of a guarded function once another coordinator is elected.
@@ -114,8 +114,8 @@ func guarded(ctx context.Context, s Store, what string, g Guard, t Txn) (done bo
 // value. change may edit State, Waiting, Spans and Layout, or return false to leave the volume
 // unchanged. ChangeVolume returns the resulting volume and its revision.
 //
-// given are the groups that change gives the volume, at most MaxGivenGroups. Kind NotFound if one of
-// them has ended or is being removed, which the coordinator's view may not show yet.
+// given lists the groups that change assigns to the volume, at most MaxGivenGroups. The error is
+// NotFound if one of them has ended or is being removed, which the coordinator's view may not show yet.
 func ChangeVolume(ctx context.Context, s Store, g Guard, id block.VolumeID, change func(*VolumeMeta) bool,
 	given ...block.GroupID) (VolumeMeta, Revision, error) {
 	var out VolumeMeta
@@ -147,8 +147,9 @@ func ChangeVolume(ctx context.Context, s Store, g Guard, id block.VolumeID, chan
 // MaxGivenGroups bounds the groups that a volume gets in one transaction.
 const MaxGivenGroups = MaxTxnOps - 8
 
-// groupsStay returns the guard's conditions, and those that hold until a group is marked as unused. Its
-// leader could end it before the coordinator sees that a volume has it.
+// groupsStay returns the guard's conditions, plus conditions that fail if one of the groups is marked
+// as unused. Without them, a group's leader could end the group before the coordinator sees that a
+// volume uses it.
 func (g Guard) groupsStay(ctx context.Context, s Store, groups []block.GroupID) ([]Cond, error) {
 	conds := g.Conds()
 	if len(groups) == 0 {
@@ -194,8 +195,9 @@ func RemoveVolume(ctx context.Context, s Store, g Guard, id block.VolumeID) erro
 			return false, block.Errorf(block.Internal, "volume %s is to be removed in state %s", id, v.State)
 		}
 		done, _, err := guarded(ctx, s, "remove the volume", g, Txn{
-			If:   append(g.Conds(), Unchanged(kv)),
-			Then: []Op{Delete(kv.Key), Delete(ReservationsKey(id)), Delete(SnapshotsKey(id))},
+			If: append(g.Conds(), Unchanged(kv)),
+			Then: []Op{Delete(kv.Key), Delete(ReservationsKey(id)), Delete(SnapshotsKey(id)), Delete(BackupsKey(id)),
+				Delete(FilesKey(id))},
 			Else: []Op{Read(ElectionKey)},
 		})
 		return done, err

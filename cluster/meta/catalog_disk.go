@@ -30,8 +30,14 @@ func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error
 		return err
 	}
 	if !force {
-		if err := checkCopies(ctx, s, groups, id); err != nil {
+		names, err := dependents(ctx, s, groups, Storage{n.ID, id}.holds)
+		if err != nil {
 			return err
+		}
+		if names != "" {
+			return block.Errorf(block.Busy,
+				"without disk %s, data of these volumes is lost for good: %s. Bring it back, or remove it with --force",
+				id, names)
 		}
 	}
 	for _, g := range groups {
@@ -67,16 +73,17 @@ func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error
 // maxNamedVolumes bounds the volumes that an error names.
 const maxNamedVolumes = 5
 
-// checkCopies returns an error if volumes would lose the majority of a group with the disk.
-func checkCopies(ctx context.Context, s Store, groups []GroupMeta, id block.DiskID) error {
+// dependents names the volumes that have a group that would lose its majority without the replicas
+// selected by gone.
+func dependents(ctx context.Context, s Store, groups []GroupMeta, gone func(ReplicaMeta) bool) (string, error) {
 	nodes, err := ListNodes(ctx, s)
 	if err != nil {
-		return err
+		return "", err
 	}
-	out := map[block.DiskID]bool{id: true}
+	out := map[block.DiskID]bool{}
 	for _, n := range nodes {
 		for _, d := range n.Disks {
-			out[d.ID] = out[d.ID] || d.Failed || d.Absent // their replicas may not be replaced yet
+			out[d.ID] = d.Failed || d.Absent // their replicas may not be replaced yet
 		}
 	}
 	needs := map[block.GroupID]bool{}
@@ -87,7 +94,7 @@ func checkCopies(ctx context.Context, s Store, groups []GroupMeta, id block.Disk
 			if r.Dead() || r.Joining {
 				continue
 			}
-			if here = here || r.Disk == id; !out[r.Disk] {
+			if here = here || gone(r); !gone(r) && !out[r.Disk] {
 				others++
 			}
 		}
@@ -95,7 +102,7 @@ func checkCopies(ctx context.Context, s Store, groups []GroupMeta, id block.Disk
 	}
 	volumes, err := ListVolumes(ctx, s)
 	if err != nil {
-		return err
+		return "", err
 	}
 	var names []string
 	for _, v := range volumes {
@@ -103,13 +110,8 @@ func checkCopies(ctx context.Context, s Store, groups []GroupMeta, id block.Disk
 			names = append(names, v.Name)
 		}
 	}
-	if len(names) == 0 {
-		return nil
-	}
 	if len(names) > maxNamedVolumes {
 		names = append(names[:maxNamedVolumes], "...")
 	}
-	return block.Errorf(block.Busy,
-		"without disk %s, data of these volumes is lost for good: %s. Bring it back, or remove it with --force",
-		id, strings.Join(names, ", "))
+	return strings.Join(names, ", "), nil
 }

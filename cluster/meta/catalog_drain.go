@@ -43,7 +43,7 @@ func (d *Drains) Change(kv KV) error {
 	return nil
 }
 
-// ListDrains returns what is being drained.
+// ListDrains returns the nodes and disks that are being drained.
 func ListDrains(ctx context.Context, s Store) (d Drains, err error) {
 	kvs, _, err := s.List(ctx, DrainsPrefix)
 	for _, kv := range kvs {
@@ -103,25 +103,52 @@ func PlanDrain(ctx context.Context, s Store, at Storage) (replicas int, err erro
 	if err != nil {
 		return 0, err
 	}
-	stuck, most := 0, 0
+	if err := checkSource(ctx, s, at, groups); err != nil {
+		return 0, err
+	}
+	most := 0 // members of the largest group that cannot move
 	for _, g := range groups {
 		if !slices.ContainsFunc(g.Replicas, at.holds) {
 			continue
 		}
 		replicas++
-		if !slices.ContainsFunc(nodes, func(n NodeMeta) bool {
-			return !slices.ContainsFunc(g.Replicas, func(r ReplicaMeta) bool { return r.Node == n.ID })
-		}) {
+		places := len(nodes)
+		for _, r := range g.Replicas {
+			if slices.ContainsFunc(nodes, func(n NodeMeta) bool { return n.ID == r.Node }) {
+				places--
+			}
+			// Replicas of other drains need a destination, too. A Leaving replica already has one.
+			if (at.holds(r) || drains.Has(r.Node, r.Disk)) && !r.Leaving {
+				places--
+			}
+		}
+		if places < 0 {
 			_, members := g.Well()
-			stuck, most = stuck+1, max(most, members)
+			most = max(most, members)
 		}
 	}
-	if stuck > 0 {
+	if most > 0 {
 		return replicas, block.Errorf(block.Invalid,
-			"%d groups with a replica there need %d nodes with a working disk, and without node %d there are %d: add a node first",
-			stuck, most, at.Node, len(nodes))
+			"volumes on node %d need a node for each replica (replicas=%d), and too few others have a working disk (%d): add a node first",
+			at.Node, most, len(nodes))
 	}
 	return replicas, nil
+}
+
+// checkSource returns an error of kind Invalid if the node is down and some volumes have no majority
+// without it. Their replicas could then not be rebuilt elsewhere.
+func checkSource(ctx context.Context, s Store, at Storage, groups []GroupMeta) error {
+	live, err := s.Get(ctx, LiveKey(at.Node))
+	if err != nil || live.Exists() {
+		return err
+	}
+	names, err := dependents(ctx, s, groups, at.holds)
+	if err != nil || names == "" {
+		return err
+	}
+	return block.Errorf(block.Invalid,
+		"node %d is down, and these volumes have no majority without it: %s. Bring it back. Only if it will never return, give up their data with `firn disk rm ID --force` for each of its disks",
+		at.Node, names)
 }
 
 // FindStorage returns the node with that id or, if disk is not zero, the one that has the disk. Kind
@@ -143,8 +170,8 @@ func FindStorage(ctx context.Context, s Store, node block.NodeID, disk block.Dis
 	return NodeMeta{}, block.Errorf(block.NotFound, "there is no disk %s; `firn status` lists them", disk)
 }
 
-// RemoveNode makes the cluster forget a node that no longer runs and holds nothing that counts.
-// Kinds: NotFound, and Busy with the reason.
+// RemoveNode makes the cluster forget a stopped node that holds no member of any group. Kinds:
+// NotFound, and Busy with the reason.
 func RemoveNode(ctx context.Context, s Store, id block.NodeID) error {
 	if _, err := FindStorage(ctx, s, id, block.DiskID{}); err != nil {
 		return err
@@ -177,13 +204,21 @@ func forgetStorage(ctx context.Context, s Store, at Storage) error {
 	if err != nil {
 		return err
 	}
-	counts := 0
+	counts, lost := 0, true
 	for _, g := range groups {
-		if !g.Ended && slices.ContainsFunc(g.Replicas, at.holds) {
-			counts++
+		if i := slices.IndexFunc(g.Replicas, at.holds); i >= 0 && !g.Ended {
+			counts, lost = counts+1, lost && g.Replicas[i].Lost
 		}
 	}
+	if counts > 0 && lost {
+		return block.Errorf(block.Busy,
+			"the lost replicas of node %d are still listed: remove volumes that had no other copy, and try again in a few minutes; `firn status` shows repairs",
+			at.Node)
+	}
 	if counts > 0 {
+		if err := checkSource(ctx, s, at, groups); err != nil {
+			return block.Errorf(block.Busy, "%v", err)
+		}
 		return block.Errorf(block.Busy,
 			"%d groups have replicas on node %d: `firn node drain %d` replaces them, also those of a node that will never return",
 			counts, at.Node, at.Node)

@@ -7,10 +7,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// ReplaceReplica orders a new replica at a place to replace an old one. The new replica gets an id
-// that the group has never assigned (C1). The order is based on the members of conf (C2). If the
-// members have changed since, or a replacement is already under way, ReplaceReplica changes nothing
-// and returns no error.
+// ReplaceReplica orders a new replica at the given place to replace an old one. The new replica gets an
+// id that the group has never assigned (C1). conf is the ConfVersion on which the order is based (C2).
+// If the members have changed since, or a replacement is already under way, ReplaceReplica changes
+// nothing and returns no error.
 //
 // The node at that place then creates the replica. After that the group's leader makes it a member
 // and calls EndReplacement.
@@ -70,7 +70,7 @@ func order(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64,
 }
 
 // AbandonReplacement cancels the order that joining belongs to, because that new replica was lost
-// before it counted. The group's leader drops the replica and calls EndReplacement. If this is
+// before it became a member. The group's leader drops the replica and calls EndReplacement. If this is
 // not the current replacement, AbandonReplacement changes nothing and returns no error.
 func AbandonReplacement(ctx context.Context, s Store, g Guard, id block.GroupID, joining block.ReplicaID) error {
 	return attempt(ctx, "give a replacement up", func() (bool, error) {

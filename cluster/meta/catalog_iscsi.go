@@ -17,6 +17,8 @@ type ISCSIConfig struct {
 	// Uses lists the targets of each volume that is, or once was, in one. The list of a volume that
 	// is no longer in any target is empty.
 	Uses map[block.VolumeID][]string
+	// Snapshots marks the keys of Uses that are snapshots rather than volumes.
+	Snapshots map[block.VolumeID]bool
 
 	kvs map[string]KV
 }
@@ -28,7 +30,7 @@ func LoadISCSI(ctx context.Context, s Store) (*ISCSIConfig, error) {
 		return nil, err
 	}
 	c := &ISCSIConfig{Revision: at, Targets: map[string]*ISCSITarget{}, Accounts: map[string]*ISCSIAccount{},
-		Uses: map[block.VolumeID][]string{}, kvs: map[string]KV{}}
+		Uses: map[block.VolumeID][]string{}, Snapshots: map[block.VolumeID]bool{}, kvs: map[string]KV{}}
 	for _, kv := range kvs {
 		if err := c.take(kv); err != nil {
 			return nil, err
@@ -55,7 +57,9 @@ func (c *ISCSIConfig) take(kv KV) error {
 			return block.Wrap(block.Corrupt, err, "key %q names no volume", kv.Key)
 		}
 		u, err := DecodeISCSIUses(kv)
-		c.Uses[id] = u.Targets
+		if c.Uses[id] = u.Targets; u.Snapshot {
+			c.Snapshots[id] = true
+		}
 		return err
 	case kv.Key == ISCSIDiscoveryKey:
 		var d discovery
@@ -72,7 +76,8 @@ func (c *ISCSIConfig) Target(name string) (*ISCSITarget, error) {
 		return t, nil
 	}
 	return nil, block.Errorf(block.NotFound,
-		"there is no target %.223q that was made by command; `firn iscsi target ls` lists them", name)
+		"there is no target %.223q that was made by command; `firn iscsi target ls` lists them, and `firn iscsi target create` makes one",
+		name)
 }
 
 // Account returns an account. Kind NotFound if there is none with that name.
@@ -131,10 +136,15 @@ func (e *edit) putAuth(target string) {
 	e.putTarget(e.c.Targets[target])
 }
 
-// putUses also stores an empty list. Otherwise an initiator that the volume's last target kept out
-// could reach the volume through an automatic target.
+// putUses stores a volume's list of targets, even if it is empty. Without the key, the volume would get
+// an automatic target, open to initiators that its last target kept out. Snapshots have no automatic
+// targets, so their empty lists are deleted.
 func (e *edit) putUses(id block.VolumeID, targets []string) {
-	e.put(ISCSIUsesKey(id), ISCSIUses{Format, targets})
+	if e.c.Snapshots[id] && len(targets) == 0 {
+		e.remove(ISCSIUsesKey(id))
+		return
+	}
+	e.put(ISCSIUsesKey(id), ISCSIUses{Format, targets, e.c.Snapshots[id]})
 }
 
 // changeISCSI calls change with the current configuration, and repeats this until the result is
@@ -221,6 +231,20 @@ const AnyLUN = -1
 // taken or the volume is already in the target.
 func AddISCSILUN(ctx context.Context, s Store, target string, id block.VolumeID,
 	number int) (out ISCSITarget, lun uint16, err error) {
+	return addLUN(ctx, s, target, id, number, func(e *edit) (string, error) {
+		v, volume, err := readVolume(ctx, s, id)
+		if err == nil && v.State == Deleting {
+			err = block.Errorf(block.NotFound, "volume %q is being deleted", v.Name)
+		}
+		e.t.If = append(e.t.If, Unchanged(volume))
+		return v.Name, err
+	})
+}
+
+// addLUN adds a volume or a snapshot to a target. pin returns the name of that volume or snapshot, and
+// adds conditions that make the edit fail if it is removed concurrently.
+func addLUN(ctx context.Context, s Store, target string, id block.VolumeID, number int,
+	pin func(*edit) (name string, err error)) (out ISCSITarget, lun uint16, err error) {
 	if number > MaxLUN || number < AnyLUN {
 		return out, 0, block.Errorf(block.Invalid, "LUN %d: use 0 to %d", number, MaxLUN)
 	}
@@ -229,40 +253,36 @@ func AddISCSILUN(ctx context.Context, s Store, target string, id block.VolumeID,
 		if err != nil {
 			return err
 		}
-		v, volume, err := readVolume(ctx, s, id)
-		if err == nil && v.State == Deleting {
-			err = block.Errorf(block.NotFound, "volume %q is being deleted", v.Name)
-		}
+		name, err := pin(e)
 		if err != nil {
 			return err
 		}
-		if lun, err = t.room(number, v); err != nil {
+		if lun, err = t.room(number, id, name); err != nil {
 			return err
 		}
 		if len(c.Uses[id]) >= MaxVolumeTargets {
 			return block.Errorf(block.NoSpace, "volume %q is in %d targets, which is the limit",
-				v.Name, MaxVolumeTargets)
+				name, MaxVolumeTargets)
 		}
 		t.LUNs = append(t.LUNs, ISCSILUN{lun, id})
 		slices.SortFunc(t.LUNs, func(a, b ISCSILUN) int { return int(a.Number) - int(b.Number) })
 		out = *t
 		e.putTarget(t)
 		e.putUses(id, with(c.Uses[id], target))
-		e.t.If = append(e.t.If, Unchanged(volume)) // the volume must not be deleted meanwhile
 		return nil
 	})
 	return out, lun, err
 }
 
 // room returns the LUN that a volume gets.
-func (t *ISCSITarget) room(number int, v VolumeMeta) (uint16, error) {
+func (t *ISCSITarget) room(number int, id block.VolumeID, name string) (uint16, error) {
 	if len(t.LUNs) >= MaxTargetLUNs {
 		return 0, block.Errorf(block.NoSpace, "target %q has %d LUNs, which is the limit", t.Name, MaxTargetLUNs)
 	}
 	free := 0
 	for _, l := range t.LUNs {
-		if l.Volume == v.ID {
-			return 0, block.Errorf(block.Exists, "volume %q is LUN %d of target %q already", v.Name, l.Number, t.Name)
+		if l.Volume == id {
+			return 0, block.Errorf(block.Exists, "volume %q is LUN %d of target %q already", name, l.Number, t.Name)
 		}
 		if int(l.Number) == number {
 			return 0, block.Errorf(block.Exists,
@@ -365,20 +385,28 @@ func RemoveISCSIRule(ctx context.Context, s Store, target string, rule ISCSIRule
 	return out, err
 }
 
-// CheckNoLUN returns an error of kind Busy if the volume is a LUN of a target.
+// CheckNoLUN returns an error of kind Busy if the volume or one of its snapshots is a LUN of a
+// target.
 func CheckNoLUN(ctx context.Context, s Store, v VolumeMeta) error {
 	kv, err := s.Get(ctx, ISCSIUsesKey(v.ID))
 	if err != nil {
 		return err
 	}
-	return checkUses(v, kv)
+	return checkUses(ctx, s, v, kv)
 }
 
-// checkUses refuses to delete a volume that is in a target.
-func checkUses(v VolumeMeta, kv KV) error {
+// checkUses refuses to delete a volume that is in a target, or that has a snapshot in one.
+func checkUses(ctx context.Context, s Store, v VolumeMeta, kv KV) error {
 	u, err := DecodeISCSIUses(kv)
-	if err != nil || len(u.Targets) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(u.Targets) == 0 {
+		all, err := GetSnapshots(ctx, s, v.ID)
+		if err != nil {
+			return err
+		}
+		return CheckNoSnapshotLUN(ctx, s, v.ID, all.Snapshots...)
 	}
 	return block.Errorf(block.Busy,
 		"volume %q is a LUN of iSCSI target %s: take it out with `firn iscsi lun rm %s %s` first", v.Name,

@@ -27,8 +27,8 @@ type Registration struct {
 // process is dead. Otherwise the caller retries until the lease of the other process has ended. If
 // that process is dead, this takes at most NodeTTL.
 //
-// Failed marks in the store are kept (L8), and the node's own are added. Known disks that the node
-// did not bring are kept and marked Absent.
+// Failed marks in the store are kept (L8), and the node's own are added. Known disks that are missing
+// from the registration are kept and marked Absent.
 func RegisterNode(ctx context.Context, s Store, r Registration, lease LeaseID) (NodeMeta, error) {
 	n := r.Node
 	n.Catalog = CurrentLevel
@@ -217,9 +217,9 @@ func MarkReplicaLost(ctx context.Context, s Store, g block.GroupID, r block.Repl
 // MarkReplicaDamaged records that a replica's data cannot be trusted (L4). The replica is
 // quarantined, and the coordinator replaces it.
 //
-// If the other members, without those on failed or absent disks, are no majority,
-// MarkReplicaDamaged records nothing and returns kind Busy. The group then needs this replica more
-// than its replacement, and a later start of its node may find it intact.
+// If the other members on working disks do not form a majority, MarkReplicaDamaged records nothing and
+// returns kind Busy. The group could not replace the replica then, and a later start of its node may
+// find it intact.
 func MarkReplicaDamaged(ctx context.Context, s Store, g block.GroupID, r block.ReplicaID, disk block.DiskID) error {
 	return changeReplica(ctx, s, g, r, disk, func(gm *GroupMeta, m *ReplicaMeta) error {
 		if m.Damaged || m.Joining {

@@ -17,14 +17,14 @@ type Acquired struct {
 	Wait bool
 }
 
-// AcquireOwner takes a volume for a gateway. One transaction checks that there is no owner key,
-// raises the epoch by one, and writes the owner key under the gateway's lease. o.Nonce must be new
-// and not 0; o.Epoch is ignored. A repeated call with the same nonce finds what the first call did.
+// AcquireOwner takes a volume for a gateway. One transaction checks that there is no owner key, raises
+// the epoch by one, and writes the owner key under the gateway's lease. o.Nonce must be new and not 0;
+// o.Epoch is ignored. A repeated call with the same nonce returns the result of the first.
 //
 // An owner key with the same gateway id, Boot and Folder as o is replaced at once: the caller holds
 // the lock of that folder, so the older process is dead. Kind Busy, naming the owner, while another
-// gateway owns the volume. Kind Unavailable while the volume is being created, and when the lease
-// has ended.
+// gateway owns the volume, and during a revert unless o performs it. Kind Unavailable while the volume
+// is being created, and when the lease has ended.
 func AcquireOwner(ctx context.Context, s Store, id block.VolumeID, o OwnerMeta, lease LeaseID) (Acquired, error) {
 	if o.Nonce == 0 || lease == 0 {
 		return Acquired{}, block.Errorf(block.Internal, "volume %s is to be attached without a nonce or a lease", id)
@@ -36,6 +36,9 @@ func AcquireOwner(ctx context.Context, s Store, id block.VolumeID, o OwnerMeta, 
 			return false, err
 		}
 		if err := attachable(v); err != nil {
+			return false, err
+		}
+		if err := v.CheckNotReverting(); err != nil && !o.Reverts {
 			return false, err
 		}
 		ownerKV, err := s.Get(ctx, OwnerKey(id))
@@ -237,9 +240,9 @@ func ReleaseOwner(ctx context.Context, s Store, id block.VolumeID, nonce block.N
 // the next owner waits (F3), and raises the epoch, so that the removed owner cannot return through
 // ReattachOwner.
 //
-// nonce selects the owner, since another one may have the volume by now; 0 selects whoever has it.
-// ForceOwner also removes an owner whose key ended with its lease but that never gave the volume
-// back. It returns the removed owner. Kind NotFound if that owner does not have the volume.
+// nonce selects the owner, since another one may have the volume by now; 0 selects the current owner.
+// ForceOwner also removes an owner whose key expired with its lease before it released the volume. It
+// returns the removed owner. Kind NotFound if that owner does not have the volume.
 func ForceOwner(ctx context.Context, s Store, id block.VolumeID, nonce block.Nonce) (OwnerMeta, error) {
 	var out OwnerMeta
 	err := attempt(ctx, "detach the volume by force", func() (bool, error) {

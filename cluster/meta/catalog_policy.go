@@ -7,8 +7,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Policy holds the settings of a volume that can change without its owner, since nodes learn of
-// them by themselves. A nil field leaves the setting unchanged.
+// Policy holds the volume settings that can be changed without involving the owner, since nodes read
+// them from the catalog. A nil field leaves the setting unchanged.
 type Policy struct {
 	QuotaBytes, TierAfter *int64 // see VolumeMeta
 	// Replicas must not be lower than before. The coordinator then orders the missing ones.

@@ -13,13 +13,13 @@ import (
 // TrashHours is how long a volume stays in the trash.
 const TrashHours = 24
 
-// TrashMeta is the stay of a removed volume in the trash. The volume is Ready and keeps its data,
+// TrashMeta describes a removed volume that is in the trash. The volume is Ready and keeps its data,
 // but has another name, and gateways neither list nor open it.
 type TrashMeta struct {
 	// Name is the volume's name before its removal.
 	Name string `json:"name"`
-	// Hours is how many more hours the volume is kept. The coordinator counts them, so that a wrong
-	// calendar deletes nothing.
+	// Hours is how many more hours the volume is kept. The coordinator counts them down, so that a
+	// wrong system clock cannot delete a volume early.
 	Hours int `json:"hours"`
 }
 
@@ -48,13 +48,18 @@ func DeleteVolumeAs(ctx context.Context, s Store, name string, id block.VolumeID
 // TrashVolume frees the volume's name and puts the volume into the trash. Otherwise it is like
 // DeleteVolumeAs.
 func TrashVolume(ctx context.Context, s Store, name string, id block.VolumeID) (VolumeMeta, error) {
-	return removeVolume(ctx, s, name, id, func(v *VolumeMeta) {
-		const added = ".removed-"
-		first := id.String()[:8]
-		v.Trash = &TrashMeta{Name: v.Name, Hours: TrashHours}
-		was := v.Name[:min(len(v.Name), MaxVolumeName-len(added)-len(first))]
-		v.Name = strings.TrimRight(was, "-_.") + added + first
-	})
+	return removeVolume(ctx, s, name, id, (*VolumeMeta).trash)
+}
+
+func (v *VolumeMeta) trash() {
+	v.Trash = &TrashMeta{Name: v.Name, Hours: TrashHours}
+	v.Name = removedName(v.Name, v.ID)
+}
+
+// removedName returns the name of a removed volume or snapshot whose data is still kept.
+func removedName(name string, id block.VolumeID) string {
+	suffix := ".removed-" + id.String()[:8]
+	return strings.TrimRight(name[:min(len(name), MaxVolumeName-len(suffix))], "-_.") + suffix
 }
 
 // delete marks the volume for deletion. Its epoch is new, so that no gateway can write any more.
@@ -65,8 +70,24 @@ func (v *VolumeMeta) delete() {
 	v.Settings++
 }
 
-// removeVolume frees the name of a volume that nobody uses, and changes the volume with end. Unless
-// id is zero, the volume must have that id. If end gives the volume another name, that is reserved.
+// undelete adds operations to t that move a volume from state Deleting to the trash. If a group has
+// deleted it already, that group makes the catalog delete it again (see ReconcileVolume).
+func (v *VolumeMeta) undelete(t *Txn) {
+	if v.State = Ready; len(v.Spans) < SpansFor(v.SizeBytes) {
+		v.State = Creating
+	}
+	// Undo the increment in delete. No group has seen that value, but a group may use the same number
+	// for settings that are newer than the backup.
+	v.Settings--
+	if v.Trash == nil {
+		v.trash()
+	}
+	t.If = append(t.If, Absent(NameKey(v.Name)))
+	t.Then = append(t.Then, Put(NameKey(v.Name), []byte(v.ID.String()), 0))
+}
+
+// removeVolume frees the name of an unused volume, and applies end to the volume. Unless id is zero,
+// the volume must have that id. If end renames the volume, the new name is reserved.
 func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 	end func(*VolumeMeta)) (VolumeMeta, error) {
 	var out VolumeMeta
@@ -88,10 +109,11 @@ func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 		if err != nil {
 			return false, err
 		}
-		if err := CheckNoClones(ctx, s, v.ID, Snapshot{}); err != nil {
+		end(&v)
+		// A volume may go to the trash if all its clones are there. It is deleted only after them.
+		if err := checkClones(ctx, s, v.ID, Snapshot{}, v.State == Deleting); err != nil {
 			return false, err
 		}
-		end(&v)
 		out = v
 		t := Txn{
 			If: []Cond{Unchanged(kv), Absent(OwnerKey(v.ID)), ValueIs(NameKey(name), []byte(v.ID.String())),
@@ -118,13 +140,13 @@ func unused(ctx context.Context, s Store, v VolumeMeta) (uses KV, err error) {
 	if uses, err = s.Get(ctx, ISCSIUsesKey(v.ID)); err != nil {
 		return uses, err
 	}
-	if err := checkUses(v, uses); err != nil {
+	if err := checkUses(ctx, s, v, uses); err != nil {
 		return uses, err
 	}
 	return uses, checkUnused(v, owner)
 }
 
-// ListTrash returns the volumes in the trash, the one that is deleted next first.
+// ListTrash returns the volumes in the trash, in the order in which they expire.
 func ListTrash(ctx context.Context, s Store) ([]VolumeMeta, error) {
 	all, err := ListVolumes(ctx, s)
 	if err != nil {
@@ -133,8 +155,9 @@ func ListTrash(ctx context.Context, s Store) ([]VolumeMeta, error) {
 	return Trashed(all), nil
 }
 
-// DeleteOldestTrash deletes the volume that has been in the trash for longest, and returns it. After a
-// restore of the store, some may have clones or an owner, and stay. Kind NotFound: no other is left.
+// DeleteOldestTrash deletes the volume that has been in the trash the longest, and returns it. It skips
+// volumes that have clones, or that have an owner after a restore of the store. Kind NotFound: no
+// volume can be deleted.
 func DeleteOldestTrash(ctx context.Context, s Store) (VolumeMeta, error) {
 	all, err := ListTrash(ctx, s)
 	if err != nil {
@@ -147,6 +170,32 @@ func DeleteOldestTrash(ctx context.Context, s Store) (VolumeMeta, error) {
 		}
 	}
 	return VolumeMeta{}, block.Errorf(block.NotFound, "the trash has no volume that can be deleted")
+}
+
+// EmptyTrash deletes the chosen volumes in the trash, clones before their parents. It skips volumes
+// that are in use or have other clones, and then returns an error of kind Busy that gives the reasons.
+func EmptyTrash(ctx context.Context, s Store, chosen []VolumeMeta) error {
+	for left := chosen; ; {
+		var stay []VolumeMeta
+		var why []string
+		for _, v := range left {
+			_, err := DeleteVolumeAs(ctx, s, v.Name, v.ID)
+			switch {
+			case errors.Is(err, block.Busy):
+				stay, why = append(stay, v), append(why, err.Error())
+			case err != nil && !errors.Is(err, block.NotFound): // it may have been restored or deleted meanwhile
+				return err
+			}
+		}
+		switch len(stay) {
+		case 0:
+			return nil
+		case len(left):
+			return block.Errorf(block.Busy, "deleted %d of %d; still in the trash: %s", len(chosen)-len(stay),
+				len(chosen), strings.Join(firstFew(why), "; "))
+		}
+		left = stay
+	}
 }
 
 // RestoreVolume takes a volume out of the trash and gives it the name to or, if that is empty, its
@@ -191,7 +240,8 @@ func RestoreVolume(ctx context.Context, s Store, name, to string) (VolumeMeta, e
 	return out, err
 }
 
-// leaveTrash adds to t what takes a volume out of the trash. It gets its old name back if that is free.
+// leaveTrash adds operations to t that take a volume out of the trash. The volume gets its old name
+// back if that name is free.
 func (v *VolumeMeta) leaveTrash(ctx context.Context, s Store, t *Txn) error {
 	name, err := s.Get(ctx, NameKey(v.Trash.Name))
 	if err == nil && !name.Exists() {
@@ -231,7 +281,7 @@ func FindTrash(ctx context.Context, s Store, name string) (VolumeMeta, error) {
 		len(found), name, strings.Join(names, ", "))
 }
 
-// Trashed returns those of the volumes that are in the trash, the one that is deleted next first.
+// Trashed filters volumes for those in the trash, and returns them in the order in which they expire.
 func Trashed(volumes []VolumeMeta) (out []VolumeMeta) {
 	for _, v := range volumes {
 		if v.Trash != nil && v.State != Deleting {
@@ -258,7 +308,7 @@ func AgeTrash(ctx context.Context, s Store, g Guard, id block.VolumeID, hours in
 			v.Trash = &TrashMeta{Name: v.Trash.Name, Hours: v.Trash.Hours - hours}
 		} else {
 			uses, err := unused(ctx, s, v)
-			if err == nil { // after a restore of etcd, it may have some
+			if err == nil {
 				err = CheckNoClones(ctx, s, id, Snapshot{})
 			}
 			if errors.Is(err, block.Busy) {

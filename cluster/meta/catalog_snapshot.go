@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -21,20 +22,22 @@ const SnapshotNodeLevel = 4
 type SnapshotState string
 
 const (
-	// SnapshotTaking: the volume's owner is ending the generation in the groups. Nobody was told of
-	// the snapshot yet, unless the store was restored from a backup of that moment.
+	// SnapshotTaking: the volume's owner is ending the generation in the groups. The snapshot has not
+	// been reported to anybody yet, unless this state comes from a restored backup of the store.
 	SnapshotTaking SnapshotState = "taking"
 	// SnapshotReady: all groups have ended the generation, so the snapshot can be read.
 	SnapshotReady SnapshotState = "ready"
+	// SnapshotRetained: the snapshot was removed, but clones still read it. Older builds leave it alone.
+	SnapshotRetained SnapshotState = "retained"
 	// SnapshotRemoving: the groups are being told to drop the generation.
 	SnapshotRemoving SnapshotState = "removing"
 )
 
 // Snapshot is one snapshot of a volume: an older generation, which nobody writes any more.
 //
-// What changed between two snapshots of a volume is what the newer one sees of generations above
-// the older one's. So the older one's entry must still exist: once its generation is dropped, the
-// groups forget what it alone saw.
+// The difference between two snapshots of a volume consists of the blocks in the newer one whose
+// generation is above the older one's. Computing it requires the older snapshot to still exist: once
+// its generation is dropped, the groups forget the blocks that only it saw.
 type Snapshot struct {
 	// ID is the UUID of the snapshot. Gateways cache it under this id, as if it were a volume.
 	ID         block.VolumeID   `json:"id"`
@@ -46,34 +49,39 @@ type Snapshot struct {
 	State   SnapshotState `json:"state"`
 	// Taker is the nonce of the owner that takes the snapshot.
 	Taker block.Nonce `json:"taker,omitempty,string"`
+	// Set means that the snapshot belongs to a set that FinishSet has not finished.
+	Set bool `json:"set,omitempty"`
 	// Plan names the part of the volume's schedule that the snapshot belongs to. It is empty if the
-	// snapshot was asked for.
+	// snapshot was taken on request.
 	Plan string `json:"plan,omitempty"`
-	// Due is when the next backup should have taken a newer snapshot, in seconds since 1970. 0: the
-	// snapshot is not that of a backup, or nobody knows.
+	// Due is when the next backup should have taken a newer snapshot, in seconds since 1970. It is 0 if
+	// the snapshot was not taken for a backup, or if the time is unknown.
 	Due int64 `json:"due,omitempty"`
-	// Epoch is that of the attachment that took the snapshot, if it was made only for that. As long
-	// as the volume has the same one and no owner, nobody has written since. Otherwise it is 0:
-	// clients may have gone on writing.
+	// Epoch is the epoch of the attachment that took the snapshot, if the volume was attached only for
+	// that purpose. While the volume still has this epoch and no owner, nothing was written since the
+	// snapshot. Epoch is 0 for any other attachment, whose clients may have gone on writing.
 	Epoch block.Epoch `json:"epoch,omitempty"`
-	// Cloned counts the clones that were ever made, so that each one changes this value.
+	// Cloned counts all clones ever made from the snapshot, so that each new clone changes the stored value.
 	Cloned uint64 `json:"cloned,omitempty"`
 	// Expendable means that the snapshot is removed early if disks fill up.
 	Expendable bool `json:"expendable,omitempty"`
 }
 
-// Geometry returns what clients of the snapshot see. v is its volume.
+// Removed reports whether the snapshot was removed. The groups may still have its data.
+func (s *Snapshot) Removed() bool { return s.State == SnapshotRetained || s.State == SnapshotRemoving }
+
+// Geometry returns the geometry that clients of the snapshot see. v is its volume.
 func (s *Snapshot) Geometry(v VolumeMeta) block.Geometry {
 	g := v.Geometry()
 	g.Name, g.ID, g.SizeBytes, g.ReadOnly = v.Name+"@"+s.Name, s.ID, s.SizeBytes, true
 	return g
 }
 
-// SnapshotsMeta holds the snapshots of one volume. Its key is not that of the volume, so that older
-// gateways, which rewrite volumes, cannot lose it.
+// SnapshotsMeta holds the snapshots of one volume. It has its own key, because older gateways would
+// drop it when they rewrite the volume's value.
 //
-// Every generation below the volume's current one has an entry until all groups have dropped it.
-// Groups drop what a command names, never what this list lacks (S8).
+// Every generation below the volume's current one has an entry until all groups have dropped it. A
+// group drops a generation only on a command, never because this list lacks it (S8).
 type SnapshotsMeta struct {
 	V         int            `json:"v"`
 	Volume    block.VolumeID `json:"volume"`
@@ -116,15 +124,21 @@ func DecodeSnapshots(kv KV) (s SnapshotsMeta, err error) {
 	return s, nil
 }
 
-// Find returns the snapshot with that name, ignoring case and those that are being removed.
+// Find returns the snapshot with that name, ignoring case and those that were removed.
 func (s *SnapshotsMeta) Find(name string) (Snapshot, bool) {
 	i := slices.IndexFunc(s.Snapshots, func(one Snapshot) bool {
-		return one.State != SnapshotRemoving && strings.EqualFold(one.Name, name)
+		return !one.Removed() && strings.EqualFold(one.Name, name)
 	})
 	if i < 0 {
 		return Snapshot{}, false
 	}
 	return s.Snapshots[i], true
+}
+
+// Listed returns the snapshots that users see: all but the retained ones.
+func (s *SnapshotsMeta) Listed() []Snapshot {
+	retained := func(one Snapshot) bool { return one.State == SnapshotRetained }
+	return slices.DeleteFunc(slices.Clone(s.Snapshots), retained)
 }
 
 // put returns the operation that stores s.
@@ -156,8 +170,8 @@ func ListSnapshots(ctx context.Context, s Store) ([]SnapshotsMeta, error) {
 // Begin is one snapshot to begin.
 type Begin struct {
 	Volume block.VolumeID
-	// By is the nonce of the volume's owner, and Now the generation that it writes with, since a
-	// restored store may be behind.
+	// By is the nonce of the volume's owner. Now is the generation that the owner writes with, which
+	// may be ahead of a restored store.
 	By  block.Nonce
 	Now block.Generation
 	// Want has the ID, the Name and the time of the snapshot. Its Epoch is not 0 if the volume was
@@ -165,8 +179,8 @@ type Begin struct {
 	Want Snapshot
 }
 
-// Begun is a snapshot in state SnapshotTaking, and its volume with the next generation, which the
-// owner must then use.
+// Begun is the result of a Begin: the snapshot in state SnapshotTaking, and the volume with its next
+// generation, which the owner must use from then on.
 type Begun struct {
 	Volume   VolumeMeta
 	Snapshot Snapshot
@@ -175,16 +189,23 @@ type Begun struct {
 // MaxSnapshotSet bounds the snapshots that one call begins.
 const MaxSnapshotSet = 16
 
-// BeginSnapshots ends the current generations of volumes in the catalog, and adds an entry for each
-// in state SnapshotTaking, in one transaction. A repeated call, with the same IDs, returns what the
-// first one did.
+// CheckSetSize returns an error of kind Invalid unless n snapshots can be begun together.
+func CheckSetSize(n int) error {
+	if n < 1 || n > MaxSnapshotSet {
+		return block.Errorf(block.Invalid, "%d volumes at one instant: name 1 to %d", n, MaxSnapshotSet)
+	}
+	return nil
+}
+
+// BeginSnapshots ends the current generations of volumes in the catalog, and adds an entry for each in state
+// SnapshotTaking, in one transaction. A repeated call with the same IDs returns the result of the first.
 //
 // Kinds of errors: Exists if a volume has a snapshot of that name; Invalid for a bad name or too
 // many snapshots; Unsupported if a node cannot remove snapshots; Fenced if the caller is not the
 // owner.
 func BeginSnapshots(ctx context.Context, s Store, all []Begin) (out []Begun, err error) {
-	if len(all) > MaxSnapshotSet {
-		return nil, block.Errorf(block.Invalid, "%d volumes at one instant: the limit is %d", len(all), MaxSnapshotSet)
+	if err := CheckSetSize(len(all)); err != nil {
+		return nil, err
 	}
 	for _, b := range all {
 		if err := CheckSnapshotName(b.Want.Name); err != nil {
@@ -213,7 +234,7 @@ func BeginSnapshots(ctx context.Context, s Store, all []Begin) (out []Begun, err
 	return out, err
 }
 
-// begin adds the beginning of one snapshot to a transaction, unless the store has it.
+// begin adds the operations that begin one snapshot to t, unless the store already has that snapshot.
 func (b *Begin) begin(ctx context.Context, s Store, t *Txn) (out Begun, err error) {
 	v, vkv, err := readVolume(ctx, s, b.Volume)
 	if err != nil {
@@ -238,10 +259,11 @@ func (b *Begin) begin(ctx context.Context, s Store, t *Txn) (out Begun, err erro
 		return Begun{v, all.Snapshots[i]}, nil
 	}
 	for i := range all.Snapshots {
-		// An owner takes one snapshot at a time, so this one has ended. If the owner still writes that
-		// generation, nobody was told of it. Otherwise it may be finished, and have clones.
+		// An owner takes one snapshot at a time, so an entry still in state SnapshotTaking is left
+		// over. If the owner still writes that generation, the snapshot was never reported and can be
+		// removed. Otherwise it may be finished and have clones.
 		if one := &all.Snapshots[i]; one.State == SnapshotTaking {
-			one.State, one.Taker = SnapshotReady, 0
+			one.orphan()
 			if one.Generation >= b.Now {
 				one.State = SnapshotRemoving
 			}
@@ -270,11 +292,11 @@ func (b *Begin) begin(ctx context.Context, s Store, t *Txn) (out Begun, err erro
 	return Begun{v, taken}, nil
 }
 
-// recover lists the generations of a volume from its current one up to, but not including, now. The
-// store lacks them, since it was restored from an older backup. kept has those that a group still
-// keeps, ascending: they were snapshots. The group has dropped the others, so their removal had
-// begun. It goes on, since other groups may still keep them, and without an entry nothing would ever
-// free their space. If there are too many, the newest come first, and snapshots before removals.
+// recover adds the entries that a store restored from an older backup lacks: one for each generation from the
+// volume's current one up to, but not including, now. kept lists, in ascending order, the generations that a
+// group still keeps. These become ready snapshots. The group has dropped the others, so they get state
+// SnapshotRemoving: other groups may still keep them, and without an entry their space would never be freed.
+// If not all entries fit, snapshots take priority over removals, and newer generations over older ones.
 func (s *SnapshotsMeta) recover(v VolumeMeta, now block.Generation, kept []block.Generation) {
 	first := max(v.Generation, 1)
 	room := func() bool { return len(s.Snapshots) < MaxSnapshots-1 } // one is left for the next snapshot
@@ -296,8 +318,8 @@ func (s *SnapshotsMeta) recover(v VolumeMeta, now block.Generation, kept []block
 	slices.SortFunc(s.Snapshots, func(a, b Snapshot) int { return cmp.Compare(a.Generation, b.Generation) })
 }
 
-// newest returns the generations below now, as far as a volume can have snapshots of them. It is for
-// a caller of recover that does not know which ones were dropped. Those are listed as ready, too. They
+// newest returns up to MaxSnapshots generations just below now. A caller of recover passes them as kept
+// if it does not know which generations were dropped. Dropped ones are then listed as ready, too. They
 // cannot be read, but can be removed again.
 func newest(now block.Generation) (all []block.Generation) {
 	for g := now - min(now, MaxSnapshots); g < now; g++ {
@@ -343,8 +365,9 @@ func RaiseGeneration(ctx context.Context, s Store, id block.VolumeID, by block.N
 // rules are those of volume names.
 func CheckSnapshotName(name string) error { return checkName("snapshot name", name, MaxVolumeName) }
 
-// checkSnapshotNodes names a node whose build cannot remove snapshots. Nodes that are down may be
-// gone for good. If one of them comes back with an older build, its replicas halt and say so.
+// checkSnapshotNodes returns an error if a live node runs a build that cannot remove snapshots. It
+// ignores nodes that are down, since they may be gone for good. If one of them comes back with an older
+// build, its replicas halt with a message.
 func checkSnapshotNodes(ctx context.Context, s Store) error {
 	nodes, err := ListNodes(ctx, s)
 	if err != nil {
@@ -361,7 +384,8 @@ func checkSnapshotNodes(ctx context.Context, s Store) error {
 }
 
 // changeSnapshot changes the entry with that id, or removes it if change returns false. Kind
-// NotFound if there is none. If g is not nil, the caller must be the coordinator.
+// NotFound if there is none. If g is not nil, the caller must be the coordinator. An entry that has
+// clones becomes SnapshotRetained instead of SnapshotRemoving.
 func changeSnapshot(ctx context.Context, s Store, g *Guard, volume, id block.VolumeID,
 	change func(*Snapshot) (keep bool)) error {
 	const what = "change a snapshot"
@@ -384,7 +408,14 @@ func changeSnapshot(ctx context.Context, s Store, g *Guard, volume, id block.Vol
 		} else if all.Snapshots[i] == was {
 			return true, nil
 		} else if all.Snapshots[i].State == SnapshotRemoving && was.State != SnapshotRemoving {
-			if err := CheckNoClones(ctx, s, volume, was); err != nil {
+			if err := CheckNoSnapshotLUN(ctx, s, volume, was); err != nil {
+				return false, err
+			}
+			if err := CheckNoClones(ctx, s, volume, was); errors.Is(err, block.Busy) {
+				if all.Snapshots[i].retain(); all.Snapshots[i] == was {
+					return true, nil
+				}
+			} else if err != nil {
 				return false, err
 			}
 		}
@@ -406,7 +437,7 @@ var errNoSnapshot = block.Errorf(block.NotFound, "the snapshot was removed")
 func FinishSnapshot(ctx context.Context, s Store, volume, id block.VolumeID) error {
 	gone := false
 	err := changeSnapshot(ctx, s, nil, volume, id, func(one *Snapshot) bool {
-		if gone = one.State == SnapshotRemoving; !gone {
+		if gone = one.Removed(); !gone {
 			one.State, one.Taker = SnapshotReady, 0
 		}
 		return true
@@ -418,8 +449,8 @@ func FinishSnapshot(ctx context.Context, s Store, volume, id block.VolumeID) err
 }
 
 // RemoveSnapshot starts the removal of a snapshot. Its name is free at once. The coordinator drops
-// its generation in the groups, and then removes the entry. Kind Busy: it has clones, which the error
-// names.
+// its generation in the groups, and then removes the entry. A snapshot that has clones is retained
+// until the last one is flattened or gone.
 func RemoveSnapshot(ctx context.Context, s Store, volume, id block.VolumeID) error {
 	return changeSnapshot(ctx, s, nil, volume, id, func(one *Snapshot) bool {
 		one.State, one.Taker = SnapshotRemoving, 0
@@ -427,12 +458,13 @@ func RemoveSnapshot(ctx context.Context, s Store, volume, id block.VolumeID) err
 	})
 }
 
-// RecoverSnapshot makes a snapshot ready whose taker is gone, unless it has changed since it was read as
-// was. Nobody knows whether it was finished before the store was restored from a backup.
+// RecoverSnapshot marks a snapshot as ready after the gateway that was taking it has gone. It does
+// nothing if the entry no longer equals was. The snapshot is kept because it may have been finished
+// before the store was restored from a backup.
 func RecoverSnapshot(ctx context.Context, s Store, g Guard, volume block.VolumeID, was Snapshot) error {
 	return changeSnapshot(ctx, s, &g, volume, was.ID, func(one *Snapshot) bool {
 		if *one == was {
-			one.State, one.Taker = SnapshotReady, 0
+			one.orphan()
 		}
 		return true
 	})

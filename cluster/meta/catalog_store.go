@@ -11,19 +11,20 @@ import (
 // StoreKey holds StoreMeta.
 const StoreKey = Root + "store"
 
-// maxClaims bounds StoreMeta.Claims. The object store has one of the newest.
+// maxClaims bounds StoreMeta.Claims. The claim in the object store is always among the newest.
 const maxClaims = 256
 
-// StoreMeta is what a cluster knows about the users of its object store. A copy of the cluster
-// begins with the same knowledge, and then goes its own way (T9).
+// StoreMeta records which processes use the cluster's object store. A copy of the cluster starts with
+// the same record, and the two diverge from then on (T9).
 type StoreMeta struct {
 	V int `json:"v"`
-	// Claims has the ids of the claims of this cluster's processes, the newest last. Each is
-	// recorded before the store gets it.
+	// Claims has the ids of the claims made by this cluster's processes, the newest last. Each is
+	// recorded here before it is written to the object store.
 	Claims []string `json:"claims"`
 	// Homes tells where each node was when it last claimed the store.
 	Homes map[block.NodeID]StoreHome `json:"homes"`
-	// Other is a claim that no process of this cluster has made: a copy has the same object store.
+	// Other is a claim that no process of this cluster has made. It shows that a copy of the cluster
+	// uses the same object store.
 	Other *block.StoreClaim `json:"other,omitempty"`
 	// Moves has the nodes that were found in another place than before.
 	Moves map[block.NodeID]StoreMove `json:"moves,omitempty"`
@@ -45,8 +46,8 @@ type StoreMove struct {
 // Shared reports whether a copy of the cluster may use the store.
 func (m *StoreMeta) Shared() bool { return m.Other != nil || len(m.Moves) > 0 }
 
-// Enter records that a process of a node is about to make a claim. fresh means that nobody has
-// claimed it before, so that no copy can be using it.
+// Enter records that a process of a node is about to claim the object store. fresh means that the store
+// has never been claimed, so no copy of the cluster can be using it.
 func (m *StoreMeta) Enter(id string, node block.NodeID, home StoreHome, fresh bool) {
 	if fresh {
 		m.Homes, m.Other, m.Moves = nil, nil, nil
@@ -68,8 +69,8 @@ func (m *StoreMeta) Enter(id string, node block.NodeID, home StoreHome, fresh bo
 	m.Claims = m.Claims[max(0, len(m.Claims)-maxClaims):]
 }
 
-// Stay forgets the moves of other nodes if this one, which has entered, is where it was: in a copy
-// of the cluster every node has moved.
+// Stay clears all recorded moves if the given node, which must have called Enter, has not moved. In a
+// copy of the cluster, every node would have moved.
 func (m *StoreMeta) Stay(node block.NodeID) {
 	if _, moved := m.Moves[node]; !moved {
 		m.Moves = nil
@@ -100,7 +101,7 @@ func ChangeStore(ctx context.Context, s Store, change func(*StoreMeta)) (m Store
 	return m, err
 }
 
-// OwnStore records, on the word of an operator, that no other cluster uses the object store.
+// OwnStore records an operator's confirmation that no other cluster uses the object store.
 func OwnStore(ctx context.Context, s Store) error {
 	_, err := ChangeStore(ctx, s, func(m *StoreMeta) { m.Other, m.Moves = nil, nil })
 	return err

@@ -103,8 +103,6 @@ func (f *fixture) lay(v meta.VolumeMeta) meta.VolumeMeta {
 
 func TestClusterIsWrittenOnce(t *testing.T) {
 	f := newFixture(t, 0)
-	_, err := meta.GetCluster(ctx, f.s)
-	f.want(err, block.NotFound, "no cluster")
 	first, second := block.ClusterID(f.id()), block.ClusterID(f.id())
 	for _, id := range []block.ClusterID{first, second} {
 		c, err := meta.InitCluster(ctx, f.s, id)

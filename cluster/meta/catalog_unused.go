@@ -16,7 +16,7 @@ import (
 // Until then, the key tells replicas whose nodes or disks were away that they are not needed.
 
 // SetUnused records whether volumes use a group, as the coordinator sees it. If the group has no
-// replica left that could answer, it ends at once.
+// replica left that could answer, or is Leaderless, it ends at once.
 func SetUnused(ctx context.Context, s Store, g Guard, id block.GroupID, unused bool) error {
 	return attempt(ctx, "mark an unused group", func() (bool, error) {
 		gm, kv, err := readGroup(ctx, s, id)
@@ -27,10 +27,11 @@ func SetUnused(ctx context.Context, s Store, g Guard, id block.GroupID, unused b
 		if gm.Unused = 0; unused {
 			gm.Unused = g.created
 		}
-		if gm.Unused == was || gm.Ended || unused && !gm.Settled() {
+		ends := unused && gm.Leaderless()
+		if gm.Ended || !ends && (gm.Unused == was || unused && !gm.Settled()) {
 			return true, nil
 		}
-		if well, _ := gm.Well(); unused && well == 0 {
+		if well, _ := gm.Well(); ends || unused && well == 0 {
 			gm.end()
 			gm.Replicas = slices.DeleteFunc(gm.Replicas, func(r ReplicaMeta) bool { return r.Lost })
 		}
@@ -48,6 +49,35 @@ func SetUnused(ctx context.Context, s Store, g Guard, id block.GroupID, unused b
 
 // Settled reports whether no replica is being added or removed.
 func (g *GroupMeta) Settled() bool { return !g.Joining() && len(g.Removed) == 0 }
+
+// MajorityLost reports whether half of the members or more are no longer on their disks.
+func (g *GroupMeta) MajorityLost() bool {
+	members, lost := 0, 0
+	for _, r := range g.Replicas {
+		if !r.Joining {
+			members++
+			if r.Lost {
+				lost++
+			}
+		}
+	}
+	return 2*lost >= members
+}
+
+// Leaderless reports whether the group can never have a leader again, because too many of its members are no
+// longer on their disks. In a restored etcd, a group that ended after the backup looks like this.
+func (g *GroupMeta) Leaderless() bool {
+	members, left := 0, 0
+	for _, r := range g.Replicas {
+		if !r.Joining {
+			members++
+		}
+		if !r.Lost { // a joining one may have become a voter
+			left++
+		}
+	}
+	return 2*left <= members && len(g.Removed) == 0
+}
 
 // end marks a group as ended. The rows will vanish one by one, so Born keeps the first members, by
 // which nodes recognize the group.
@@ -76,8 +106,8 @@ func EndGroup(ctx context.Context, s Store, id block.GroupID, unused Revision) e
 	})
 }
 
-// drop removes the row of a replica that has no data left on its disk. It returns false if there is
-// none that may go.
+// drop removes the row of a replica that has no data left on its disk. It returns false if there is no
+// such row, or if the row must stay.
 func (g *GroupMeta) drop(r block.ReplicaID, disk block.DiskID) bool {
 	had := len(g.Removed) + len(g.Replicas)
 	is := func(m ReplicaMeta) bool { return m.Replica == r && m.Disk == disk }

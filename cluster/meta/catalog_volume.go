@@ -19,16 +19,15 @@ type NewVolume struct {
 	Replicas  int // 0 means 3, or 1 if there are fewer than 3 nodes
 	// QuotaBytes and TierAfter are as in VolumeMeta.
 	QuotaBytes, TierAfter int64
-	// CloneOf is the full name of a snapshot that the volume shows until it is written. The block size
-	// is then that of the snapshot's volume, which also has the default for Replicas. A SizeBytes of 0
-	// means the snapshot's.
+	// CloneOf is the full name of the snapshot to clone, if any. A clone has the block size of the snapshot's
+	// volume. Replicas then defaults to that volume's replica count, and SizeBytes to the snapshot's size.
 	CloneOf string
 }
 
-// CreateVolume reserves the name and writes the volume in state Creating. The coordinator makes it
-// Ready. Kinds of errors: Exists if the name is taken; Invalid for a bad name, size, block size or
-// number of replicas, or if there are fewer nodes than replicas; for a clone, also NotFound if there is
-// no such snapshot, and Unsupported, which names them, if gateways or nodes do not know clones.
+// CreateVolume reserves the name and writes the volume in state Creating. The coordinator makes it Ready.
+// Kinds of errors: Exists if the name is taken; Invalid for a bad name, size, block size or number of
+// replicas, or if there are fewer nodes than replicas. For a clone, also NotFound if there is no such
+// snapshot, and Unsupported if some gateways or nodes do not support clones; the error names them.
 func CreateVolume(ctx context.Context, s Store, n NewVolume) (v VolumeMeta, err error) {
 	if n.CloneOf != "" {
 		if err := RequireLevel(ctx, s, LevelClones, "a clone"); err != nil {
@@ -50,7 +49,7 @@ func CreateVolume(ctx context.Context, s Store, n NewVolume) (v VolumeMeta, err 
 	return v, err
 }
 
-// create is one try of CreateVolume. t has what a clone needs besides.
+// create is one attempt of CreateVolume. t holds the extra conditions and operations for a clone.
 func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn) (v VolumeMeta, done bool, err error) {
 	if n.BlockSize == 0 {
 		n.BlockSize = 512
@@ -119,7 +118,7 @@ func checkNodes(ctx context.Context, s Store, replicas int) error {
 
 // taken returns the error for a name that is in use.
 func taken(name string) error {
-	return block.Errorf(block.Exists, "there is a volume %q already (upper and lower case are the same)", name)
+	return block.Errorf(block.Exists, "there is a volume %q already (upper and lower case are the same): choose another name", name)
 }
 
 // TooFewNodes returns a message that explains why the given number of replicas is impossible. up
@@ -215,7 +214,7 @@ func RenameVolume(ctx context.Context, s Store, name, to string) (VolumeMeta, er
 }
 
 // UpdateVolume changes settings of a volume. change may edit SizeBytes, WantBytes, ReadOnly,
-// Generation or Epoch, or refuse with an error. If it changes the size or the policy but not
+// Revert, Generation or Epoch, or refuse with an error. If it changes the size or the policy but not
 // Settings, UpdateVolume raises Settings by one. Settings never falls.
 //
 // If by is 0, the volume must have no owner; otherwise the error is Busy and names the owner. With
@@ -333,4 +332,28 @@ func WantSize(ctx context.Context, s Store, id block.VolumeID, sizeBytes int64) 
 		return r.Succeeded, err
 	})
 	return out, err
+}
+
+// AdoptSettings copies the following settings from newer, an encoded VolumeMeta. Groups store them only
+// in that encoding:
+//
+//   - The removal of the parent by a flatten. The groups then hold range markers wherever the parent's
+//     data would otherwise show through.
+//   - The start and the end of a revert. Devices that used the volume before are never admitted again,
+//     since their hosts may have cached the old content (F9).
+func (v *VolumeMeta) AdoptSettings(newer []byte) error {
+	if len(newer) == 0 {
+		return nil
+	}
+	now, err := DecodeVolume(KV{Key: VolumeKey(v.ID), Value: newer})
+	if err != nil {
+		return err
+	}
+	if v.Parent != nil {
+		v.Parent = now.Parent
+	}
+	if v.Revert = now.Revert; v.Revert != nil {
+		v.Admission = Admission{Since: v.Epoch}
+	}
+	return nil
 }

@@ -2,6 +2,7 @@ package meta_test
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -53,31 +54,69 @@ func TestClones(t *testing.T) {
 		t.Fatalf("%+v", larger)
 	}
 
-	// Neither the snapshot nor its volume goes before the last clone, even if that is in the trash.
-	const needed = "vm1@monday has clones, which would lose data: first remove or flatten larger, test"
-	f.want(meta.RemoveSnapshot(ctx, f.s, v.ID, s.ID), block.Busy, needed)
 	for _, remove := range []func() (meta.VolumeMeta, error){
 		func() (meta.VolumeMeta, error) { return meta.TrashVolume(ctx, f.s, "vm1", v.ID) },
 		func() (meta.VolumeMeta, error) { return meta.DeleteVolume(ctx, f.s, "vm1") },
 	} {
 		_, err = remove()
-		f.want(err, block.Busy, "vm1 has clones")
+		f.want(err, block.Busy, "vm1 has clones, which would lose data: first remove or flatten larger, test")
 	}
-	_, err = meta.DeleteVolume(ctx, f.s, "larger")
+	for _, c := range []meta.VolumeMeta{larger, c} {
+		_, err = meta.TrashVolume(ctx, f.s, c.Name, c.ID)
+		f.ok(err)
+	}
+	_, err = meta.DeleteVolume(ctx, f.s, "vm1")
+	f.want(err, block.Busy, "(in the trash)")
+	_, err = meta.TrashVolume(ctx, f.s, "vm1", v.ID)
 	f.ok(err)
-	_, err = meta.TrashVolume(ctx, f.s, "test", c.ID)
-	f.ok(err)
-	f.want(meta.RemoveSnapshot(ctx, f.s, v.ID, s.ID), block.Busy, "(in the trash)")
-	trash, err := meta.ListTrash(ctx, f.s)
-	f.ok(err)
-	_, err = meta.DeleteVolume(ctx, f.s, trash[0].Name)
-	f.ok(err)
-	f.ok(meta.RemoveSnapshot(ctx, f.s, v.ID, s.ID))
-	_, err = f.clone("vm1@monday", "test", 0)
-	f.want(err, block.NotFound, "no snapshot")
 }
 
-// A clone may be made while its snapshot or its volume is being removed. One of the two fails.
+// wantState checks the state of the entry of a snapshot.
+func (f *fixture) wantState(v meta.VolumeMeta, s meta.Snapshot, want meta.SnapshotState) {
+	f.Helper()
+	all, err := meta.GetSnapshots(ctx, f.s, v.ID)
+	f.ok(err)
+	if !slices.ContainsFunc(all.Snapshots, func(o meta.Snapshot) bool { return o.ID == s.ID && o.State == want }) {
+		f.Fatalf("%s is not %s: %+v", s.Name, want, all.Snapshots)
+	}
+}
+
+// A removed snapshot frees its name at once. Its data stays until the last clone is gone, also from the
+// trash.
+func TestARemovedSnapshotStaysForItsClones(t *testing.T) {
+	f, v, s := cloneable(t)
+	c, err := f.clone("vm1@monday", "test", 0)
+	f.ok(err)
+	f.ok(meta.RemoveSnapshot(ctx, f.s, v.ID, s.ID))
+	f.wantState(v, s, meta.SnapshotRetained)
+	all, err := meta.GetSnapshots(ctx, f.s, v.ID)
+	f.ok(err)
+	if len(all.Listed()) > 0 {
+		t.Errorf("still listed: %+v", all.Listed())
+	}
+	for _, name := range []string{"monday", all.Snapshots[0].Name} {
+		_, err = f.clone("vm1@"+name, "late", 0)
+		f.want(err, block.NotFound, "no snapshot")
+	}
+	_, err = meta.AcquireOwner(ctx, f.s, v.ID, owner("g1", 8), f.lease(time.Hour))
+	f.ok(err)
+	_, _, err = f.begin(v.ID, 8, 2, meta.Snapshot{ID: f.id(), Name: "monday"})
+	f.ok(err)
+	f.want(meta.CheckFlat(ctx, f.s, v.ID), block.Busy, "has snapshots")
+
+	guard, _, err := meta.Campaign(ctx, f.s, 1, 1, f.lease(time.Hour))
+	f.ok(err)
+	c, err = meta.TrashVolume(ctx, f.s, "test", c.ID)
+	f.ok(err)
+	f.ok(meta.ReleaseSnapshot(ctx, f.s, guard, v.ID, s.ID))
+	f.wantState(v, s, meta.SnapshotRetained)
+	_, err = meta.DeleteVolume(ctx, f.s, c.Name)
+	f.ok(err)
+	f.ok(meta.ReleaseSnapshot(ctx, f.s, guard, v.ID, s.ID))
+	f.wantState(v, s, meta.SnapshotRemoving)
+}
+
+// A clone may be made while its snapshot or its volume is being removed. Its data stays.
 func TestCloneDuringARemoval(t *testing.T) {
 	for _, volume := range []bool{false, true} {
 		f, v, s := cloneable(t)
@@ -86,14 +125,20 @@ func TestCloneDuringARemoval(t *testing.T) {
 			_, err := f.clone("vm1@monday", "test", 0)
 			f.ok(err)
 		}
-		var err error
 		if volume {
-			_, err = meta.DeleteVolume(ctx, racing, "vm1")
+			_, err := meta.DeleteVolume(ctx, racing, "vm1")
+			f.want(err, block.Busy, "first remove or flatten test")
 		} else {
-			err = meta.RemoveSnapshot(ctx, racing, v.ID, s.ID)
+			f.ok(meta.RemoveSnapshot(ctx, racing, v.ID, s.ID))
+			f.wantState(v, s, meta.SnapshotRetained)
+			f.want(meta.CheckFlat(ctx, f.s, v.ID), block.Busy, "first remove or flatten test")
 		}
-		f.want(err, block.Busy, "first remove or flatten test")
 	}
+
+	f, v, s := cloneable(t)
+	racing := &racingStore{Store: f.s, before: func() { f.ok(meta.RemoveSnapshot(ctx, f.s, v.ID, s.ID)) }}
+	_, err := meta.CreateVolume(ctx, racing, meta.NewVolume{ID: f.id(), Name: "test", CloneOf: "vm1@monday"})
+	f.want(err, block.NotFound, "`firn snapshot ls vm1`")
 }
 
 // racingStore calls before once, before the first transaction.
@@ -153,12 +198,55 @@ func TestACloneThatComesBackKeepsItsParent(t *testing.T) {
 
 	f.mem.Restore(backup)
 	f.ok(meta.RemoveSnapshot(ctx, f.s, v.ID, s.ID))
-	f.ok(meta.ReconcileVolume(ctx, f.s, c.ID, rec))
-	_, _, err = meta.FindSnapshot(ctx, f.s, "vm1@monday")
-	f.ok(err)
-	f.want(meta.RemoveSnapshot(ctx, f.s, v.ID, s.ID), block.Busy, "test")
+	f.ok(f.reconcile(c.ID, rec))
+	f.wantState(v, s, meta.SnapshotRetained)
 
 	f.mem.Restore(backup)
-	racing := &racingStore{Store: f.s, before: func() { f.ok(meta.ReconcileVolume(ctx, f.s, c.ID, rec)) }}
-	f.want(meta.RemoveSnapshot(ctx, racing, v.ID, s.ID), block.Busy, "test")
+	racing := &racingStore{Store: f.s, before: func() { f.ok(f.reconcile(c.ID, rec)) }}
+	f.ok(meta.RemoveSnapshot(ctx, racing, v.ID, s.ID))
+	f.wantState(v, s, meta.SnapshotRetained)
+}
+
+// A restored store lacks a clone, and its snapshot too. The snapshot's volume is deleted before the clone
+// comes back, or just then. It waits in the trash, and holds up nothing else there.
+func TestACloneThatComesBackKeepsItsParentsVolume(t *testing.T) {
+	f, v, _ := cloneable(t)
+	backup := f.mem.Backup()
+	c, err := f.clone("vm1@monday", "test", 0)
+	f.ok(err)
+	rec := record(f.lay(c), 5)
+	restore := func() {
+		f.mem.Restore(backup)
+		_, err := f.s.Txn(ctx, meta.Txn{Then: []meta.Op{meta.Delete(meta.SnapshotsKey(v.ID))}})
+		f.ok(err)
+	}
+
+	restore()
+	racing := &racingStore{Store: f.s, before: func() { f.ok(f.reconcile(c.ID, rec)) }}
+	_, err = meta.DeleteVolume(ctx, racing, "vm1")
+	f.want(err, block.Busy, "test")
+
+	restore()
+	_, err = meta.DeleteVolume(ctx, f.s, "vm1")
+	f.ok(err)
+	f.ok(f.reconcile(c.ID, rec))
+	back, err := meta.FindTrash(ctx, f.s, "vm1")
+	f.ok(err)
+	if back.ID != v.ID || back.State != meta.Ready || back.Settings != v.Settings {
+		t.Fatalf("%+v", back)
+	}
+	other, err := meta.TrashVolume(ctx, f.s, "other", f.ready("other").ID)
+	f.ok(err)
+	f.want(meta.EmptyTrash(ctx, f.s, []meta.VolumeMeta{back, other}), block.Busy, "deleted 1 of 2")
+	_, err = meta.FindTrash(ctx, f.s, "other")
+	f.want(err, block.NotFound, "other")
+
+	_, err = meta.ForceOwner(ctx, f.s, c.ID, 0)
+	f.ok(err)
+	c, err = meta.TrashVolume(ctx, f.s, "test", c.ID)
+	f.ok(err)
+	f.ok(meta.EmptyTrash(ctx, f.s, []meta.VolumeMeta{back, c}))
+	if left, err := meta.ListTrash(ctx, f.s); err != nil || len(left) > 0 {
+		t.Fatal(left, err)
+	}
 }

@@ -116,10 +116,17 @@ func TestUsageWithASilentMember(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	// Less than the time limit of one call.
-	ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
-	defer cancel()
-	if u, err := s.Usage(ctx); err != nil || u.Bytes == 0 {
+	var u meta.Usage
+	for range 10 { // the other member may be slow, too
+		// Less than the time limit of one call.
+		ctx, cancel := context.WithTimeout(t.Context(), 2500*time.Millisecond)
+		u, err = s.Usage(ctx)
+		cancel()
+		if !errors.Is(err, block.Unavailable) {
+			break
+		}
+	}
+	if err != nil || u.Bytes == 0 {
 		t.Errorf("%+v, %v", u, err)
 	}
 }

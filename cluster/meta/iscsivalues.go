@@ -20,7 +20,7 @@ const (
 	MaxTargetLUNs     = 64
 	MaxTargetRules    = 64
 	MaxTargetAccounts = 16
-	// MaxAccountTargets bounds the targets that an account may enter. MaxVolumeTargets bounds the
+	// MaxAccountTargets bounds the targets that an account is assigned to. MaxVolumeTargets bounds the
 	// targets that contain a volume.
 	MaxAccountTargets = 256
 	MaxVolumeTargets  = 16
@@ -81,7 +81,7 @@ type ISCSIAuth struct {
 	Mutual string `json:"mutual,omitempty"`
 }
 
-// ISCSILUN is a volume and its LUN.
+// ISCSILUN is a volume or a snapshot, and its LUN.
 type ISCSILUN struct {
 	Number uint16         `json:"lun"`
 	Volume block.VolumeID `json:"volume"`
@@ -175,6 +175,9 @@ type ISCSIAccount struct {
 type ISCSIUses struct {
 	V       int      `json:"v"`
 	Targets []string `json:"targets"`
+	// Snapshot means that the key belongs to a snapshot. Such a key is deleted when the snapshot leaves
+	// its last target.
+	Snapshot bool `json:"snapshot,omitempty"`
 }
 
 // CheckISCSIName returns an error of kind Invalid if name is not the normal form of an iSCSI node
@@ -201,9 +204,8 @@ func CheckISCSIName(name string) error {
 	return nil
 }
 
-// CheckISCSITargetName is CheckISCSIName for names assigned here: an iqn. name must have a date and
-// a domain (RFC 7143, 4.2.7.4). Not all names that initiators bring have them; those are accepted
-// as they are.
+// CheckISCSITargetName is like CheckISCSIName, but stricter: an iqn. name must have a date and a domain
+// (RFC 7143, 4.2.7.4). Initiator names are not held to this rule, because some of them break it.
 func CheckISCSITargetName(name string) error {
 	if err := CheckISCSIName(name); err != nil {
 		return err

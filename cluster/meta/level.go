@@ -9,17 +9,17 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Level says which features a gateway or a node knows. Each level includes all lower ones.
-// Processes register theirs, and a feature that older builds would ignore begins with RequireLevel.
+// Level says which features a gateway or a node supports. Each level includes all lower ones. Each
+// process registers its level. Call RequireLevel before using a feature that older builds would ignore.
 //
 // A process of an older build may still start later. So a volume that it must not touch also needs a
 // higher format version: see EncodeVolume.
 type Level uint32
 
 const (
-	// LevelKeepsFields: the process keeps fields of a volume's record that it does not know.
-	// Processes of older builds drop them, and have level 0. Nodes of this level also remove the
-	// replicas of groups that have ended, and add replicas to groups that have lost none.
+	// LevelKeepsFields: the process preserves unknown fields of a volume's record. Processes of older
+	// builds drop them, and have level 0. Nodes of this level also remove the replicas of groups that
+	// have ended, and can raise a group's replica count.
 	LevelKeepsFields Level = 1
 	// LevelExclusive: the process knows VolumeMeta.Admission.
 	LevelExclusive Level = 2
@@ -28,13 +28,15 @@ const (
 	// LevelBalances: the node knows ReplicaMeta.Balance, and says how full it is. Coordinators of
 	// older builds would cancel such orders.
 	LevelBalances Level = 4
+	// LevelReverts: the process knows VolumeMeta.Revert.
+	LevelReverts Level = 5
 	// CurrentLevel is the level of this build.
-	CurrentLevel = LevelBalances
+	CurrentLevel = LevelReverts
 )
 
-// RequireLevel returns an error of kind Unsupported, which names them, if gateways or nodes that are
-// alive have a lower level. Nodes count because a coordinator writes volumes too. feature is the
-// subject of the error text, as in "a snapshot".
+// RequireLevel returns an error of kind Unsupported if any live gateways or nodes have a lower level.
+// The error names them. Nodes count because a coordinator writes volumes too. feature is the subject of
+// the error text, as in "a snapshot".
 func RequireLevel(ctx context.Context, s Store, level Level, feature string) error {
 	gateways, err := ListGateways(ctx, s)
 	if err != nil {
@@ -62,10 +64,15 @@ func RequireLevel(ctx context.Context, s Store, level Level, feature string) err
 	if len(older) == 0 {
 		return nil
 	}
-	const most = 5
-	if more := len(older) - most; more > 1 {
-		older = append(slices.Clip(older[:most]), fmt.Sprintf("%d more", more))
-	}
 	return block.Errorf(block.Unsupported, "%s needs a newer build everywhere: first upgrade %s", feature,
-		strings.Join(older, ", "))
+		strings.Join(firstFew(older), ", "))
+}
+
+// firstFew shortens a list for an error message.
+func firstFew(all []string) []string {
+	const most = 5
+	if more := len(all) - most; more > 1 {
+		return append(slices.Clip(all[:most]), fmt.Sprintf("%d more", more))
+	}
+	return all
 }

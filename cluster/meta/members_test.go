@@ -14,6 +14,7 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/meta/metatest"
+	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
 )
@@ -134,6 +135,8 @@ func TestPausedMember(t *testing.T) {
 		if leads == paused {
 			continue
 		}
+		var lost int
+		m.until("a lease", func() bool { lost = m.lost; return m.session.Valid() })
 		m.all[paused].Pause(t)
 		var failed atomic.Value
 		var busy sync.WaitGroup
@@ -153,8 +156,8 @@ func TestPausedMember(t *testing.T) {
 				t.Errorf("member %d paused: %v", paused+1, err)
 			}
 			m.loop.Call(func() {
-				if m.lost > 0 {
-					t.Errorf("member %d paused: %d leases were lost", paused+1, m.lost)
+				if m.lost > lost {
+					t.Errorf("member %d paused: %d leases were lost", paused+1, m.lost-lost)
 				}
 			})
 		}
@@ -167,8 +170,11 @@ func TestPausedLeader(t *testing.T) {
 	t.Parallel()
 	m := startMembers(t)
 	leads, _ := m.leader(0)
-	if leads < 0 {
-		t.Fatal("no leader")
+	for leads < 0 { // an election is under way
+		if _, err := m.store.Get(t.Context(), "/t/"); err != nil && !errors.Is(err, block.Unavailable) {
+			t.Fatal(err)
+		}
+		leads, _ = m.leader(0)
 	}
 	m.all[leads].Pause(t)
 	for m.write(t.Context()) != nil {

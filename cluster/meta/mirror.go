@@ -3,6 +3,7 @@ package meta
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"firn.io/firn/internal/loop"
@@ -19,7 +20,7 @@ const mirrorRetry = 500 * time.Millisecond
 // differences are reported, in key order. synced, if set, is called after every complete list and
 // after every batch of changes.
 //
-// All methods are called on the loop.
+// All methods but Get are called on the loop.
 type Mirror struct {
 	loop    loop.Loop
 	store   Store
@@ -29,6 +30,7 @@ type Mirror struct {
 
 	ctx     context.Context // bounds the lists; set by Start
 	stop    func()
+	mu      sync.Mutex // held by Get, and to change keys
 	keys    map[string]KV
 	listing bool
 	again   bool // a resync arrived during a list
@@ -65,8 +67,10 @@ func (m *Mirror) Ready() bool { return m.ready }
 // enough, because other writers, or the operator who restored it, may have raised it again.
 func (m *Mirror) Restored() int { return m.set }
 
-// Get returns the mirror's copy of a key.
+// Get returns the mirror's copy of a key. Any goroutine may call it.
 func (m *Mirror) Get(key string) KV {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	if kv, ok := m.keys[key]; ok {
 		return kv
 	}
@@ -145,10 +149,13 @@ func (m *Mirror) replace(kvs []KV, at Revision) {
 		m.set++
 	}
 	m.at = at
-	m.keys = make(map[string]KV, len(kvs))
+	keys := make(map[string]KV, len(kvs))
 	for _, kv := range kvs {
-		m.keys[kv.Key] = kv
+		keys[kv.Key] = kv
 	}
+	m.mu.Lock()
+	m.keys = keys
+	m.mu.Unlock()
 	var gone []string
 	for k := range old {
 		if _, still := m.keys[k]; !still {
@@ -180,10 +187,14 @@ func (m *Mirror) take(changes []Change) {
 			continue
 		}
 		if !c.Deleted {
+			m.mu.Lock()
 			m.keys[c.KV.Key] = c.KV
+			m.mu.Unlock()
 			m.tell(c.KV)
 		} else if had {
+			m.mu.Lock()
 			delete(m.keys, c.KV.Key)
+			m.mu.Unlock()
 			m.tell(KV{Key: c.KV.Key})
 		}
 	}

@@ -140,8 +140,8 @@ func TestReconcileVolume(t *testing.T) {
 	rec := record(v, 5)
 
 	f.mem.Restore(backup)
-	f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, rec))
-	f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, rec))
+	f.ok(f.reconcile(v.ID, rec))
+	f.ok(f.reconcile(v.ID, rec))
 	got, err := meta.FindVolume(ctx, f.s, "demo")
 	f.ok(err)
 	if got.ID != v.ID || got.State != meta.Ready || got.Epoch != 5 || got.Holder != 77 || !got.Forced ||
@@ -154,7 +154,7 @@ func TestReconcileVolume(t *testing.T) {
 	// By now another volume has the name.
 	f.mem.Restore(backup)
 	other := f.create("demo")
-	f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, rec))
+	f.ok(f.reconcile(v.ID, rec))
 	got, err = meta.FindVolume(ctx, f.s, "demo-"+v.ID.String()[:8])
 	f.ok(err)
 	if found, err := meta.FindVolume(ctx, f.s, "demo"); err != nil || found.ID != other.ID || got.ID != v.ID {
@@ -172,7 +172,7 @@ func TestReconcileVolume(t *testing.T) {
 	big.Spans = append(slices.Clone(v.Spans), []block.GroupID{77})
 	for _, old := range []meta.MemBackup{creating, small} {
 		f.mem.Restore(old)
-		f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, record(big, 9)))
+		f.ok(f.reconcile(v.ID, record(big, 9)))
 		got, err := meta.GetVolume(ctx, f.s, v.ID)
 		f.ok(err)
 		if got.SizeBytes != big.SizeBytes || got.Settings != big.Settings || got.Layout != big.Layout ||
@@ -183,16 +183,16 @@ func TestReconcileVolume(t *testing.T) {
 
 	// A deleted volume, and one being deleted.
 	dead := meta.VolumeRecord{Epoch: 9, Tombstone: true}
-	f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, dead))
+	f.ok(f.reconcile(v.ID, dead))
 	if _, err := meta.FindVolume(ctx, f.s, "demo"); block.KindOf(err) != block.NotFound {
 		t.Errorf("a deleted volume is found: %v", err)
 	}
-	f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, record(big, 12)))
+	f.ok(f.reconcile(v.ID, record(big, 12)))
 	if got, err := meta.GetVolume(ctx, f.s, v.ID); err != nil || got.State != meta.Deleting {
 		t.Errorf("%+v, %v", got, err)
 	}
 	f.mem.Restore(backup)
-	f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, dead))
+	f.ok(f.reconcile(v.ID, dead))
 	if _, err := meta.GetVolume(ctx, f.s, v.ID); block.KindOf(err) != block.NotFound {
 		t.Errorf("a deleted volume is back: %v", err)
 	}
@@ -200,7 +200,7 @@ func TestReconcileVolume(t *testing.T) {
 	// A record that does not describe a volume.
 	broken := record(big, 9)
 	broken.Value = []byte("{}")
-	f.want(meta.ReconcileVolume(ctx, f.s, v.ID, broken), block.Invalid, "does not decode")
+	f.want(f.reconcile(v.ID, broken), block.Invalid, "does not decode")
 }
 
 // The store is restored while a snapshot is being removed. The group that corrects it has dropped the
@@ -221,7 +221,7 @@ func TestReconcileSnapshots(t *testing.T) {
 	}
 	backup := f.mem.Backup()
 	rec.Generation, rec.Kept = 5, []block.Generation{0, 1, 2, 4}
-	f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, rec))
+	f.ok(f.reconcile(v.ID, rec))
 	if ready, removing := listed(meta.SnapshotReady), listed(meta.SnapshotRemoving); !slices.Equal(ready,
 		[]block.Generation{1, 2, 4}) || !slices.Equal(removing, []block.Generation{3}) {
 		t.Errorf("ready: %v, removing: %v", ready, removing)
@@ -230,10 +230,34 @@ func TestReconcileSnapshots(t *testing.T) {
 	// Snapshots are kept for far longer than removals go on.
 	f.mem.Restore(backup)
 	rec.Generation, rec.Kept = 5000, []block.Generation{1, 700, 4998}
-	f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, rec))
+	f.ok(f.reconcile(v.ID, rec))
 	ready, removing := listed(meta.SnapshotReady), listed(meta.SnapshotRemoving)
 	if !slices.Equal(ready, rec.Kept) || len(removing) != meta.MaxSnapshots-1-len(ready) ||
 		removing[len(removing)-1] != 4999 {
 		t.Errorf("ready: %v, removing: %v", ready, removing)
+	}
+}
+
+func (f *fixture) reconcile(id block.VolumeID, r meta.VolumeRecord) error {
+	_, err := meta.ReconcileVolume(ctx, f.s, id, r)
+	return err
+}
+
+// A volume has grown since the backup of the store, and then got a snapshot. The snapshot comes back whole,
+// and only the first group's report counts as a correction.
+func TestARecoveredSnapshotHasTheNewSize(t *testing.T) {
+	f := newFixture(t, 3)
+	v := f.ready("demo")
+	v.SizeBytes, v.Settings, v.Generation = 2*v.SizeBytes, v.Settings+1, 2
+	rec := record(v, 5)
+	rec.Generation, rec.Kept = 2, []block.Generation{1}
+	for _, want := range []bool{true, false} {
+		if corrected, err := meta.ReconcileVolume(ctx, f.s, v.ID, rec); err != nil || corrected != want {
+			t.Errorf("corrected: %v, %v; want %v", corrected, err, want)
+		}
+	}
+	_, s, err := meta.FindSnapshot(ctx, f.s, "demo@recovered-1")
+	if f.ok(err); s.SizeBytes != v.SizeBytes {
+		t.Errorf("the snapshot has %d bytes, its volume %d", s.SizeBytes, v.SizeBytes)
 	}
 }

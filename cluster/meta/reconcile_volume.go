@@ -2,8 +2,6 @@ package meta
 
 import (
 	"context"
-	"fmt"
-	"slices"
 
 	"firn.io/firn/internal/block"
 )
@@ -26,9 +24,9 @@ type VolumeRecord struct {
 	Value []byte
 }
 
-// Agrees reports whether the catalog knows at least what a group's record contains. v is the
-// catalog's value of the volume, or nil. A group learns of volumes, and of their deletion, only
-// from the catalog. So a catalog that knows less was restored from a backup.
+// Agrees reports whether the catalog is at least as recent as the group's record. v is the catalog's
+// value of the volume, or nil. A group learns of volumes, and of their deletion, only from the catalog.
+// So a catalog that is behind the record was restored from a backup.
 func (r *VolumeRecord) Agrees(v *VolumeMeta) bool {
 	switch {
 	case r.Tombstone:
@@ -44,10 +42,10 @@ func (r *VolumeRecord) Agrees(v *VolumeMeta) bool {
 // ReconcileVolume corrects the catalog after a restore from a backup, using a group's record of a
 // volume. It adds a missing volume, updates an older value, lists the snapshots that the backup
 // lacks, and repeats a deletion that the backup had undone. If the catalog already agrees, it
-// changes nothing and returns no error. If another volume has the name by now, the start of the
+// changes nothing, and corrected is false. If another volume has the name by now, the start of the
 // volume's id is appended to the name. Kind Invalid if the record does not describe a volume.
-func ReconcileVolume(ctx context.Context, s Store, id block.VolumeID, r VolumeRecord) error {
-	return attempt(ctx, "reconcile a volume", func() (bool, error) {
+func ReconcileVolume(ctx context.Context, s Store, id block.VolumeID, r VolumeRecord) (corrected bool, err error) {
+	err = attempt(ctx, "reconcile a volume", func() (bool, error) {
 		v, kv, err := readVolume(ctx, s, id)
 		known := err == nil
 		switch {
@@ -77,7 +75,10 @@ func ReconcileVolume(ctx context.Context, s Store, id block.VolumeID, r VolumeRe
 			if err != nil {
 				return false, err
 			}
-			all.recover(v, r.Generation, r.Kept)
+			// Nothing says how large the volume was at each snapshot. Overestimating only adds zeros.
+			largest := v
+			largest.SizeBytes = max(v.SizeBytes, r.SizeBytes)
+			all.recover(largest, r.Generation, r.Kept)
 			if err := r.raise(&v); err != nil {
 				return false, err
 			}
@@ -85,8 +86,10 @@ func ReconcileVolume(ctx context.Context, s Store, id block.VolumeID, r VolumeRe
 			t.Then = append(t.Then, Put(VolumeKey(id), EncodeVolume(v), 0))
 		}
 		res, err := s.Txn(ctx, t)
-		return res.Succeeded, err
+		corrected = res.Succeeded
+		return corrected, err
 	})
+	return corrected, err
 }
 
 func (r *VolumeRecord) decode(id block.VolumeID) (VolumeMeta, error) {
@@ -97,7 +100,7 @@ func (r *VolumeRecord) decode(id block.VolumeID) (VolumeMeta, error) {
 	return v, nil
 }
 
-// revive starts the value of a volume that is missing in the catalog.
+// revive builds the value and the initial transaction for a volume that is missing from the catalog.
 func (r *VolumeRecord) revive(ctx context.Context, s Store, id block.VolumeID) (VolumeMeta, Txn, error) {
 	v, err := r.decode(id)
 	if err != nil {
@@ -118,39 +121,13 @@ func (r *VolumeRecord) revive(ctx context.Context, s Store, id block.VolumeID) (
 		If:   []Cond{Absent(VolumeKey(id)), Unchanged(name)},
 		Then: []Op{Put(NameKey(v.Name), []byte(id.String()), 0)},
 	}
-	if v.Parent != nil {
-		err = v.Parent.keep(ctx, s, &t)
-	}
+	err = v.keepAncestors(ctx, s, &t)
 	return v, t, err
 }
 
-// keep adds to t that the snapshot stays, for a clone that comes back. Its removal may have begun while
-// the catalog did not know of the clone.
-func (p *ParentMeta) keep(ctx context.Context, s Store, t *Txn) error {
-	kv, err := s.Get(ctx, SnapshotsKey(p.Volume))
-	if err != nil {
-		return err
-	}
-	all, err := DecodeSnapshots(kv)
-	i := slices.IndexFunc(all.Snapshots, func(one Snapshot) bool { return one.Generation == p.Generation })
-	if err != nil || i < 0 {
-		return err
-	}
-	one := &all.Snapshots[i]
-	if one.State == SnapshotRemoving {
-		if _, taken := all.Find(one.Name); taken {
-			one.Name = fmt.Sprintf("recovered-%d", one.Generation)
-		}
-		one.State = SnapshotReady
-	}
-	one.Cloned++
-	t.If, t.Then = append(t.If, Unchanged(kv)), append(t.Then, all.put())
-	return nil
-}
-
-// correct starts the correction of an older value. If the backup has the volume in the trash, but it
-// was attached since, then somebody has restored it. It must not be deleted when its old time in the
-// trash is over.
+// correct builds the initial transaction for a volume whose value is out of date. If the backup has the
+// volume in the trash, but it was attached since, then somebody has taken it out. correct does the
+// same, so that the volume is not deleted when its time in the trash expires.
 func (r *VolumeRecord) correct(ctx context.Context, s Store, v *VolumeMeta, kv KV) (Txn, error) {
 	t := Txn{If: []Cond{Unchanged(kv)}}
 	if v.Trash == nil || r.Epoch <= v.Epoch {
@@ -159,8 +136,8 @@ func (r *VolumeRecord) correct(ctx context.Context, s Store, v *VolumeMeta, kv K
 	return t, v.leaveTrash(ctx, s, &t)
 }
 
-// raise brings v up to what the group knows. The next owner waits as after a forced removal (F3),
-// because the owner that the group knows may be alive.
+// raise updates v from the group's record. If the epoch rises, the next owner waits as after a forced
+// removal (F3), because the owner in the record may be alive.
 func (r *VolumeRecord) raise(v *VolumeMeta) error {
 	if r.Layout > v.Layout {
 		was, err := r.decode(v.ID)
@@ -171,7 +148,7 @@ func (r *VolumeRecord) raise(v *VolumeMeta) error {
 	}
 	if r.Settings > v.Settings || v.State == Creating {
 		v.SizeBytes, v.ReadOnly, v.Settings = r.SizeBytes, r.ReadOnly, max(r.Settings, v.Settings)
-		if err := v.AdoptParent(r.Value); err != nil {
+		if err := v.AdoptSettings(r.Value); err != nil {
 			return err
 		}
 	}

@@ -25,8 +25,8 @@ type Plan struct {
 // Schedule says which snapshots of a volume are taken regularly.
 type Schedule []Plan
 
-// periods are the values of Plan.Every, with their length and the name of the period of a time. The
-// names are in UTC, so that they are unique where clocks change.
+// periods lists the values of Plan.Every. Each has a length, and a function that names the period
+// containing a given time. The names use UTC, so that they stay unique across daylight saving changes.
 var periods = []struct {
 	every string
 	lasts time.Duration
@@ -92,9 +92,9 @@ func (s *SnapshotsMeta) taken(plan string) (out []Snapshot) {
 	return out
 }
 
-// Due returns the snapshots that the schedule of v wants now. owned reports whether a gateway has
-// the volume. If none has, and nothing was written since the newest snapshot, none is due: identical
-// snapshots of an idle volume would push out the older ones, which differ.
+// Due returns the snapshots that are due under the schedule of v. owned reports whether a gateway owns
+// the volume. No snapshot is due if the volume has no owner and nothing was written since the newest
+// snapshot: identical snapshots of an idle volume would push out older ones with different content.
 func (s *SnapshotsMeta) Due(v VolumeMeta, owned bool, now time.Time) (out []Snapshot) {
 	now = now.UTC()
 	if n := len(s.Snapshots); n > 0 && !owned && s.Snapshots[n-1].Epoch == v.Epoch &&
@@ -121,8 +121,8 @@ func (s *SnapshotsMeta) Due(v VolumeMeta, owned bool, now time.Time) (out []Snap
 	return out
 }
 
-// Surplus returns the snapshots that the schedule has taken and does not keep any more. Plans that
-// have left the schedule keep theirs, until somebody removes them.
+// Surplus returns the scheduled snapshots that exceed their plan's Keep. If a plan is removed from the
+// schedule, its snapshots stay until somebody removes them.
 func (s *SnapshotsMeta) Surplus() (out []Snapshot) {
 	for _, plan := range s.Schedule {
 		taken := s.taken(plan.Every)
@@ -131,8 +131,8 @@ func (s *SnapshotsMeta) Surplus() (out []Snapshot) {
 	return out
 }
 
-// Overdue returns the plan whose newest snapshot is more than a period late, and for how long, or an
-// empty string.
+// Overdue returns the plan whose next snapshot is more than one period late, and how late it is. plan
+// is empty if there is none.
 func (s *SnapshotsMeta) Overdue(v VolumeMeta, owned bool, now time.Time) (plan string, late time.Duration) {
 	for _, due := range s.Due(v, owned, now) {
 		taken := s.taken(due.Plan)

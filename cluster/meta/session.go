@@ -21,9 +21,9 @@ const (
 	LeaseMargin = 500 * time.Millisecond
 )
 
-// Session keeps one lease alive, from a core on its loop. The lease time starts when a keep-alive
-// is sent, not when it is answered. It is measured on the loop's clock, which continues while the
-// machine sleeps (F3).
+// Session keeps one lease alive. It is a core that runs on a loop. The lease time starts when a
+// keep-alive is sent, not when it is answered. It is measured on the loop's clock, which continues
+// while the machine sleeps (F3).
 //
 // If the lease is lost, because the store let it end or forgot it, the session gets a new one and
 // calls granted again. The keys of the old lease are gone and must be written again. While the
@@ -44,7 +44,7 @@ type Session struct {
 	timer   loop.Timer
 }
 
-// Term is what a Session knows of its lease at one moment.
+// Term is the state of a Session's lease at one moment.
 type Term struct {
 	Lease LeaseID // 0: none
 	// ValidUntil is when the holder must treat the lease as ended.

@@ -41,9 +41,9 @@ const (
 	etcdPingTimeout = 2 * time.Second
 	etcdPage        = 10_000
 	watchRetry      = 300 * time.Millisecond
-	// watchLook is how often a watch that is not on the quickest member checks that its member
-	// still answers. Every watchCheck-th check also finds out whether the store was restored from a
-	// backup and lacks what the watch has seen (behind).
+	// watchLook is how often a watch checks that its member still answers, if another member is the
+	// preferred one (Etcd.best). Regardless of the member, every watchCheck-th tick checks whether the
+	// store was restored from a backup that lacks changes the watch has seen (see behind).
 	watchLook  = 500 * time.Millisecond
 	watchCheck = 6
 )
@@ -96,7 +96,7 @@ func OpenEtcd(ctx context.Context, cfg EtcdConfig) (*Etcd, error) {
 	e := newEtcd(strings.Join(cfg.Endpoints, ", "))
 	for _, endpoint := range cfg.Endpoints {
 		client, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{endpoint}, MaxUnaryRetries: 1, // ask repeats
+			Endpoints: []string{endpoint}, MaxUnaryRetries: 1, // ask does the retries
 			DialTimeout: etcdDialTime, DialKeepAliveTime: etcdPingEvery, DialKeepAliveTimeout: etcdPingTimeout,
 			Logger: zap.NewNop(), DialOptions: cfg.dialOptions(endpoint),
 		})
@@ -241,7 +241,7 @@ func (e *Etcd) listOnce(ctx context.Context, prefix string) (kvs []KV, at Revisi
 	}
 }
 
-// listed updates the watches of prefix with what a list has shown.
+// listed records the newest key of a list in all watches of prefix.
 func (e *Etcd) listed(prefix string, kvs []KV) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -289,10 +289,9 @@ func (e *Etcd) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 	return out, nil
 }
 
-// commit first runs the transaction with its reads only, and requests changes only if there are any
-// to make. An etcd that is out of space refuses any transaction that contains a Put, even in the
-// branch that does not run. Changes are requested only once, from the member that has just
-// answered.
+// commit first runs the transaction with its reads only, and sends the writes only if the chosen branch has
+// any. This is because an etcd that is out of space refuses any transaction that contains a Put, even in the
+// branch that does not run. The writes are sent only once, to the member that has just answered.
 func (e *Etcd) commit(ctx context.Context, t *Txn) (*clientv3.TxnResponse, error) {
 	try := func(ctx context.Context, member *clientv3.Client,
 		ops func([]Op) []clientv3.Op) (*clientv3.TxnResponse, error) {
@@ -500,8 +499,8 @@ func (e *Etcd) follow(ctx context.Context, w *etcdWatch, deliver func(Notice)) {
 	}
 }
 
-// newest returns the last change below prefix, as far as the existing keys show it. behind uses it
-// to recognise the store before the watch has reported anything.
+// newest returns the last change below prefix, as far as the existing keys show it. behind uses it to
+// detect a restore before the watch has reported any change.
 func (e *Etcd) newest(ctx context.Context, prefix string) (Change, error) {
 	r, _, err := e.get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(1),
 		clientv3.WithSort(clientv3.SortByModRevision, clientv3.SortDescend))

@@ -65,8 +65,8 @@ func ask[T any](ctx context.Context, e *Etcd, limit time.Duration,
 			if ctx.Err() == nil {
 				why = a.err
 			}
-			// The first failures lead to the next member at once. After each one has failed, there
-			// are pauses between attempts.
+			// Try the next member at once after a failure. Once every member has failed, the ticker
+			// paces the attempts.
 			if failed++; failed < len(e.members) {
 				askNext()
 			}

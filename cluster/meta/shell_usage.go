@@ -27,7 +27,7 @@ type Usage struct {
 	Version string
 	// Embedded means that etcd runs in this process, which calls MakeRoom.
 	Embedded bool
-	// Unnamed has the addresses of the other members, if this process was told of only one.
+	// Unnamed has the addresses of the other members, if this process was configured with only one.
 	Unnamed []string
 }
 
@@ -125,8 +125,8 @@ func (e *Etcd) Usage(ctx context.Context) (Usage, error) {
 	return out, nil
 }
 
-// unnamed returns the members that this process was not told of, if it knows a single one. An
-// address that no member calls its own may lead to all of them, such as a load balancer's.
+// unnamed returns the addresses of the other members if this process was configured with only one. It returns
+// nil if no member advertises the configured address, which may then be a load balancer for all of them.
 func (e *Etcd) unnamed(ctx context.Context) (others []string) {
 	if len(e.members) != 1 || e.embedded() {
 		return nil
@@ -135,7 +135,7 @@ func (e *Etcd) unnamed(ctx context.Context) (others []string) {
 	defer cancel()
 	all, err := e.members[0].MemberList(ctx)
 	if err != nil {
-		return nil // the next look will tell
+		return nil // the next call tries again
 	}
 	host := func(url string) string {
 		_, after, found := strings.Cut(url, "://")
@@ -165,10 +165,10 @@ func (e *Etcd) embedded() bool {
 	return len(e.members) == 1 && len(e.members[0].Endpoints()) == 0
 }
 
-// MakeRoom keeps an embedded etcd below its quota, since nobody else can reach it. It acts when
-// operators of a separate etcd would get a warning: it compacts and defragments the database, and
-// ends the alarm. defragment is the server's own call, since the client of an embedded etcd has
-// none that works. shrunk means that the database is in a new file.
+// MakeRoom keeps an embedded etcd below its quota, since no operator can reach it. Once Usage.Alarm is
+// true, it compacts and defragments the database and clears the alarm. defragment must call the server
+// directly, since the client's Defragment does not work with an embedded etcd. shrunk means that the
+// database was rewritten to a new file.
 func (e *Etcd) MakeRoom(ctx context.Context, defragment func() error) (shrunk bool, err error) {
 	u, err := e.Usage(ctx)
 	if err != nil || !u.Alarm() {

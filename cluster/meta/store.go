@@ -1,5 +1,5 @@
-// Package meta keeps what the cluster knows about itself: volumes, groups, nodes, gateways, owners
-// and the elected coordinator.
+// Package meta stores the cluster's metadata: volumes, groups, nodes, gateways, owners and the elected
+// coordinator.
 //
 // The lower layer is Store, a small, ordered key-value store with transactions, leases and watches.
 // Etcd implements it for real clusters; this package is the only importer of the etcd client. Mem
@@ -14,11 +14,10 @@
 // Rules for the whole package:
 //   - Watches are hints. A decision based on a watch or a list is written by a transaction that
 //     compares what was read.
-//   - A transaction that failed with Unavailable may have happened. Catalog functions can be called
-//     again with the same arguments: the second call finds what the first one did, unless its
-//     comment says otherwise.
-//   - Leases decide who tries, epochs decide who succeeds (F3). A key in the store alone never
-//     gives the right to change data.
+//   - A transaction that failed with Unavailable may have happened. Catalog functions can safely be
+//     called again with the same arguments, unless their comments say otherwise.
+//   - A lease only decides which gateway may try to write. The epoch decides whether the groups accept
+//     the write (F3). A key in the store alone never gives the right to change data.
 //   - Nothing is written periodically, and there is no key per chunk.
 //
 // Etcd should run with auto-compaction (--auto-compaction-mode=revision

@@ -100,7 +100,7 @@ func TestTrashOfABackup(t *testing.T) {
 		if reattached { // the gateway is faster than the groups
 			f.ok(meta.ReattachOwner(ctx, f.s, v.ID, got.Owner, f.lease(time.Hour)))
 		}
-		f.ok(meta.ReconcileVolume(ctx, f.s, v.ID, record(got.Volume, got.Owner.Epoch)))
+		f.ok(f.reconcile(v.ID, record(got.Volume, got.Owner.Epoch)))
 		f.ok(meta.ReleaseOwner(ctx, f.s, v.ID, 77))
 		now, err := meta.FindVolume(ctx, f.s, "demo")
 		f.ok(err)
@@ -126,7 +126,7 @@ func TestDeleteOldestTrash(t *testing.T) {
 	f.ok(err)
 	rec := record(f.lay(c), 5)
 	f.mem.Restore(backup)
-	f.ok(meta.ReconcileVolume(ctx, f.s, c.ID, rec))
+	f.ok(f.reconcile(c.ID, rec))
 
 	all, err := meta.ListTrash(ctx, f.s)
 	f.ok(err)

@@ -25,7 +25,7 @@ func (v *VolumeMeta) UnmarshalJSON(object []byte) error {
 			return err
 		}
 		for name := range out.unknown {
-			// Every known field takes null.
+			// Test whether the field is known by decoding null into it, which every known field accepts.
 			if decodeStrictly(encode(map[string]any{name: nil}), &plainVolume{}) == nil {
 				delete(out.unknown, name)
 			}

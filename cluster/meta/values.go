@@ -13,14 +13,18 @@ import (
 // higher version are refused with kind Unsupported.
 const Format = 1
 
-// exclusiveFormat is the version of a volume that not everybody may use. Builds that do not know
-// VolumeMeta.Admission refuse it, and so cannot let other hosts in.
+// exclusiveFormat is the version of a volume that is restricted to certain hosts. Builds that do not
+// know VolumeMeta.Admission refuse it, and so cannot let other hosts in.
 const exclusiveFormat = 2
 
 // cloneFormat is the version of a clone, and of the snapshots of a volume that has clones. Builds that
 // do not know VolumeMeta.Parent refuse them: they would read zeros in place of the parent's data, or
 // remove the parent.
 const cloneFormat = 3
+
+// revertFormat is the version of a volume during a revert. Builds that do not know VolumeMeta.Revert
+// refuse it, and so cannot serve a half-reverted volume.
+const revertFormat = 4
 
 // ClusterMeta describes the whole cluster. It is written once.
 type ClusterMeta struct {
@@ -72,9 +76,9 @@ type VolumeMeta struct {
 	State VolumeState `json:"state"`
 	// Waiting says, for people, what a volume that is not ready is waiting for.
 	Waiting string `json:"waiting,omitempty"`
-	// Holder is the nonce of the last owner, until that owner gives the volume back or another
-	// takes it. The owner key may have ended with its lease, but the owner may write it again, and
-	// its clients may still use the volume. 0 means nobody.
+	// Holder is the nonce of the last owner, until that owner releases the volume or another gateway
+	// takes it. It outlasts the owner key: after its lease expires, the owner may write the key again,
+	// and its clients may still be using the volume. 0 means nobody.
 	Holder block.Nonce `json:"holder,omitempty,string"`
 	// HolderGateway and HolderFolder are that owner's OwnerMeta.Gateway and OwnerMeta.Folder.
 	HolderGateway string `json:"holder_gateway,omitempty"`
@@ -88,6 +92,9 @@ type VolumeMeta struct {
 	Admission Admission `json:"admission,omitzero"`
 	// Parent is set if the volume is a clone.
 	Parent *ParentMeta `json:"parent,omitempty"`
+	// Revert is set from before the first write of a revert until after the last. Starting or ending a
+	// revert raises Settings.
+	Revert *RevertMeta `json:"revert,omitempty"`
 
 	// Spans lists the groups of each span. Chunk i, counted from the start of the volume, is in
 	// group Spans[s][i mod len(Spans[s])] of its span s.
@@ -96,7 +103,7 @@ type VolumeMeta struct {
 	// GroupMeta.ConfVersion.
 	Layout block.LayoutVersion `json:"layout"`
 
-	// unknown holds what newer builds have added. Copies of the volume share it.
+	// unknown holds the fields that newer builds have added. Copies of the struct share this map.
 	unknown unknownFields
 }
 
@@ -236,15 +243,16 @@ type GroupMeta struct {
 	// and whose nodes have not yet confirmed that the data are gone. Replicas that are not listed
 	// are kept (S8).
 	Removed []ReplicaMeta `json:"removed,omitempty"`
-	// Unused is set while no volume uses the group. It is the creation revision of the election key
-	// of the coordinator that found this and, as long as it is elected, gives the group no volume.
+	// Unused is set while no volume uses the group. It holds the term (Guard.Term) of the coordinator
+	// that set it. That coordinator assigns no volume to the group while the mark is set.
 	Unused Revision `json:"unused,omitempty"`
 	// Ended: the group holds nothing, and its replicas are being removed. Replicas lists those that
 	// are left.
 	Ended bool `json:"ended,omitempty"`
 }
 
-// MaxRemoved bounds GroupMeta.Removed. If there are more, the oldest stay on their disks.
+// MaxRemoved bounds GroupMeta.Removed. Beyond it, the oldest entries are dropped, and their data stays
+// on the disks.
 const MaxRemoved = 16
 
 // BirthMembers returns the group's first members.
@@ -319,7 +327,7 @@ type NodeMeta struct {
 	// Store is the id that the node last read from its object store for cold data. It is zero if
 	// the node never had one.
 	Store block.StoreID `json:"store,omitzero"`
-	// Catalog is the node's level for what it writes to the catalog. RegisterNode sets it.
+	// Catalog is the node's level of catalog features. RegisterNode sets it.
 	Catalog Level `json:"catalog,omitempty"`
 }
 
@@ -348,6 +356,8 @@ type OwnerMeta struct {
 	// is no such proof.
 	Boot   string `json:"boot,omitempty"`
 	Folder string `json:"folder,omitempty"`
+	// Reverts means that the attachment has no clients, and is for a revert of the volume.
+	Reverts bool `json:"reverts,omitempty"`
 }
 
 // GatewayMeta is one live gateway.
@@ -411,12 +421,15 @@ func EncodeVolume(v VolumeMeta) []byte {
 	if v.Parent != nil {
 		v.V = cloneFormat
 	}
+	if v.Revert != nil {
+		v.V = revertFormat
+	}
 	return encode(v)
 }
 
 // DecodeVolume decodes a volume and checks that it is valid.
 func DecodeVolume(kv KV) (v VolumeMeta, err error) {
-	if err = decodeUpTo(cloneFormat, kv, &v, &v.V); err != nil {
+	if err = decodeUpTo(revertFormat, kv, &v, &v.V); err != nil {
 		return VolumeMeta{}, err
 	}
 	bad := func(why string) (VolumeMeta, error) {
@@ -440,6 +453,8 @@ func DecodeVolume(kv KV) (v VolumeMeta, err error) {
 	case v.Parent != nil && (v.Parent.Volume.IsZero() || v.Parent.Volume == v.ID || v.Parent.Generation == 0 ||
 		v.Parent.SizeBytes <= 0 || v.Parent.SizeBytes > v.SizeBytes):
 		return bad("a clone of an impossible snapshot")
+	case v.Revert != nil && (v.Revert.To == 0 || v.Revert.DoneBytes < 0 || v.Revert.DoneBytes%block.Size != 0):
+		return bad("an impossible revert")
 	case len(v.Admission.Hosts) > MaxAdmitted:
 		return bad("a volume with too many hosts")
 	case len(v.Spans) > MaxSpans || v.State == Ready && len(v.Spans) < SpansFor(v.SizeBytes):

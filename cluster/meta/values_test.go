@@ -66,7 +66,7 @@ func TestDecodersRefuse(t *testing.T) {
 		{"{", "does not decode"},
 		{"[]", "does not decode"},
 		{`{}`, "no format version"},
-		{`{"v":4}`, "upgrade"},
+		{`{"v":99}`, "upgrade"},
 		{`{"v":1}`, ""},
 		{strings.Repeat(" ", MaxValueBytes+1), "bytes"},
 	}

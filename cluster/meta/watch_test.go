@@ -27,6 +27,8 @@ type proxy struct {
 	cut   bool
 	conns []net.Conn
 	wg    sync.WaitGroup
+	// refused has the times at which connections were refused.
+	refused []time.Time
 }
 
 func newProxy(t *testing.T, to string) *proxy {
@@ -76,8 +78,18 @@ func (p *proxy) keep(conns ...net.Conn) bool {
 	defer p.mu.Unlock()
 	if !p.cut {
 		p.conns = append(p.conns, conns...)
+	} else {
+		p.refused = append(p.refused, time.Now())
 	}
 	return !p.cut
+}
+
+// dialledWithin reports whether the last two refused connections were at most d apart.
+func (p *proxy) dialledWithin(d time.Duration) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n := len(p.refused)
+	return n >= 2 && p.refused[n-1].Sub(p.refused[n-2]) <= d
 }
 
 // setCut breaks all connections and refuses new ones, or ends this.
@@ -181,17 +193,18 @@ func TestEtcdIsFoundAgainAtOnce(t *testing.T) {
 	p.setCut(true)
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	for began := time.Now(); time.Since(began) < 11*time.Second; <-tick.C {
+	// A stall of the machine lengthens one pause between attempts. A growing backoff lengthens all later ones.
+	const pause = meta.OwnerTTL - meta.LeaseMargin
+	for began := time.Now(); time.Since(began) < 11*time.Second || !p.dialledWithin(pause); <-tick.C {
+		if time.Since(began) > time.Minute {
+			t.Fatalf("it is not dialled every %v", pause)
+		}
 		if answers() {
 			t.Fatal("it answers though it is cut off")
 		}
 	}
 	p.setCut(false)
-	back := time.Now()
 	for !answers() {
 		<-tick.C
-	}
-	if d := time.Since(back); d > meta.OwnerTTL-meta.LeaseMargin {
-		t.Errorf("it was found again after %v", d)
 	}
 }

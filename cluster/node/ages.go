@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"firn.io/firn/cluster/node/cold"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/loop"
@@ -34,12 +35,8 @@ type sample struct {
 const (
 	agesName     = "ages"
 	maxAgesBytes = 16 << 20
-	// agesKept is how many samples cover the youngest age at which data may become cold. Older
-	// samples are further apart, by at most 1/agesKept of their age. So data may become cold that
-	// much too late.
-	agesKept = 8
-	// agesSaved is the maximum interval between writes of the file. If Config.ColdAfter is short,
-	// the file is written agesKept times within it.
+	// agesSaved is the maximum interval between writes of the file. If Config.ColdAfter is short, the
+	// file is written cold.AgesKept times per ColdAfter.
 	agesSaved = time.Hour
 )
 
@@ -57,7 +54,7 @@ func (a *ages) older(key seglog.ReplicaKey, now int64, d time.Duration) (v block
 func (d *disk) sample() {
 	n, a := d.node, &d.ages
 	now, after := n.cfg.Date(), n.cfg.ColdAfter
-	finest := (min(after, n.cfg.Pace.ColdYoungest/crowdedYoungest) / agesKept).Milliseconds()
+	finest := (min(after, n.cfg.Pace.ColdYoungest/cold.CrowdedYoungest) / cold.AgesKept).Milliseconds()
 	if last := len(a.samples) - 1; last >= 0 && now-a.samples[last].at < finest && now >= a.samples[last].at {
 		return
 	}
@@ -67,7 +64,7 @@ func (d *disk) sample() {
 	}
 	a.samples = append(a.samples, s)
 	a.thin(now, finest)
-	if now-a.saved < min(after/agesKept, agesSaved).Milliseconds() && now >= a.saved {
+	if now-a.saved < min(after/cold.AgesKept, agesSaved).Milliseconds() && now >= a.saved {
 		return
 	}
 	if a.writing {
@@ -85,13 +82,13 @@ func (d *disk) sample() {
 	})
 }
 
-// thin removes samples if the gap that this leaves is at most an eighth of its age, or at most
-// finest. Times are in milliseconds.
+// thin removes a sample if the resulting gap is at most an eighth of the gap's age, or at most finest.
+// Times are in milliseconds.
 func (a *ages) thin(now, finest int64) {
 	kept := a.samples[:0]
 	for i, s := range a.samples {
 		if i > 0 && i+1 < len(a.samples) {
-			if next := a.samples[i+1].at; next-kept[len(kept)-1].at <= max(finest, (now-next)/agesKept) {
+			if next := a.samples[i+1].at; next-kept[len(kept)-1].at <= max(finest, (now-next)/cold.AgesKept) {
 				continue
 			}
 		}

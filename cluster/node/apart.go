@@ -8,19 +8,8 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// The disks of a node may have loops of their own, so that they use several cores (Config.Wire).
-// What clients wait for then runs on the loop of one disk: reads, writes, Raft and the disk's log.
-// All other work runs on the node's loop, while the disks' loops rest:
-//
-//	loop     may change                                     may read
-//	node's   everything                                     everything
-//	disk's   the disk: its log, index, replicas and groups  everything but other disks
-//	network  connections                                    everything but disks
-//
-// Work for another loop is posted to it, and runs later. If there is only one loop, the same calls
-// run it at once. Callers must work either way.
-
-// apart reports whether each disk has a loop of its own.
+// apart reports whether each disk has a loop of its own. The package comment says what each loop may
+// change.
 func (n *Node) apart() bool { return n.cfg.Wire != nil }
 
 // whole runs fn on the node's loop. It may be called on any loop of the node.
@@ -37,8 +26,8 @@ func (n *Node) wholeErr(done func(error)) func(error) {
 	return func(err error) { n.whole(func() { done(err) }) }
 }
 
-// serve runs blocking work on the disk, and then done on the disk's loop. The disk does not close
-// before that.
+// serve runs blocking work on the disk, and then done on the disk's loop. The disk stays open until
+// done has run.
 func (d *disk) serve(class loop.Class, work, done func()) {
 	d.loading++
 	d.loop.Do(class, work, func() {
@@ -47,8 +36,8 @@ func (d *disk) serve(class loop.Class, work, done func()) {
 	})
 }
 
-// work runs blocking work on the disk, and then done on the node's loop. The disk does not close
-// before that.
+// work runs blocking work on the disk, and then done on the node's loop. The disk stays open until done
+// has run.
 func (d *disk) work(class loop.Class, work, done func()) {
 	d.loading++
 	d.aside(class, work, func() {
@@ -57,8 +46,8 @@ func (d *disk) work(class loop.Class, work, done func()) {
 	})
 }
 
-// load runs a blocking read of the disk, like work.
-func (d *disk) load(read, done func()) { d.work(loop.DiskRead, read, done) }
+// Load runs a blocking read of the disk, like work.
+func (d *disk) Load(read, done func()) { d.work(loop.DiskRead, read, done) }
 
 // aside is like work, but the disk may close in the meantime.
 func (d *disk) aside(class loop.Class, work, done func()) {
@@ -72,7 +61,7 @@ func (d *disk) ended() {
 	}
 }
 
-// unused runs loaded, once, if no work uses the disk. It runs on the node's loop.
+// unused calls the d.loaded callback, once, if no job is using the disk. It runs on the node's loop.
 func (d *disk) unused() {
 	if loaded := d.loaded; d.loading == 0 && loaded != nil {
 		d.loaded = nil
@@ -80,33 +69,25 @@ func (d *disk) unused() {
 	}
 }
 
-// receiveRaft passes a message of Raft groups to the disks that hold their replicas.
-func (n *Node) receiveRaft(from block.NodeID, m transport.Message) {
-	switch {
-	case !n.apart():
-		n.hosts[0].Receive(from, m)
-	case m.Type == transport.TypeHeartbeat: // for many groups; each host takes its own
+// passRaft passes a Raft message or heartbeat to the loops of the disks that hold its groups' replicas.
+func (n *Node) passRaft(from block.NodeID, m transport.Message) {
+	if m.Type == transport.TypeHeartbeat { // for many groups; each host takes its own
 		m.Release() // a heartbeat has no payloads
 		for _, d := range n.disks {
 			n.cfg.Wire.Pass(d.loop, func() { d.host.Receive(from, m) })
 		}
-	default:
-		rep := n.replicas[raftgroup.GroupOf(m.Header)]
-		if rep == nil {
-			n.counters.BadMessages++
-			m.Release()
-			return
-		}
-		n.cfg.Wire.Pass(rep.disk.loop, func() { rep.disk.host.Receive(from, m) })
-	}
-}
-
-// receiveRequest passes a gateway's request to the loop that answers it.
-func (n *Node) receiveRequest(p transport.Peer, m transport.Message) {
-	if !n.apart() {
-		n.request(nil, p, m)
 		return
 	}
+	rep := n.replicas[raftgroup.GroupOf(m.Header)]
+	if rep == nil {
+		m.Release()
+		return
+	}
+	n.cfg.Wire.Pass(rep.disk.loop, func() { rep.disk.host.Receive(from, m) })
+}
+
+// passRequest passes a gateway's request to the loop that answers it.
+func (n *Node) passRequest(p transport.Peer, m transport.Message) {
 	rep := n.replicas[wire.GroupOf(m.Header)]
 	if rep == nil {
 		n.loop.Post(func() { n.request(nil, p, m) })
@@ -124,30 +105,37 @@ func (n *Node) receiveRequest(p transport.Peer, m transport.Message) {
 	})
 }
 
-// maxArrivedBytes bounds the requests that wait for the loop of a disk. Connections do not hold back
-// what that loop has not handled, only what the network's loop has not.
+// maxArrivedBytes bounds the requests queued for a disk's loop. Connections apply backpressure only
+// when the network's loop falls behind, not when a disk's loop does.
 const maxArrivedBytes = 64 << 20
 
 // turnAway refuses a request on the network's loop.
 func (n *Node) turnAway(p transport.Peer, m transport.Message) {
-	q := new(wire.Request)
-	err := wire.DecodeRequest(m.Header, q)
+	o := &op{node: n, peer: p}
+	err := wire.DecodeRequest(m.Header, &o.req)
 	m.Release()
 	if err != nil {
-		n.counters.BadMessages++
 		return
 	}
-	(&op{node: n, peer: p, req: q}).refuse(wire.StatusBusy, "")
+	o.refuse(wire.StatusBusy, "")
 }
 
 // outbox sends the messages of a disk that has a loop of its own: it hands the messages of each turn
 // over to the network's loop. It implements raftgroup.Sender.
 type outbox struct {
-	disk *disk
-	ms   []outgoing
+	disk    *disk
+	ms      []outgoing
+	headers transport.Headers // of answers
+	flushFn func()            // o.flush, bound once
 }
 
-// outgoing is a message to a peer or, if that is nil, to a node.
+func newOutbox(d *disk) *outbox {
+	o := &outbox{disk: d}
+	o.flushFn = o.flush
+	return o
+}
+
+// outgoing is a message for the peer in to or, if to is nil, for node.
 type outgoing struct {
 	to      transport.Peer
 	node    block.NodeID
@@ -155,8 +143,8 @@ type outgoing struct {
 	message transport.Message
 }
 
-// Send implements raftgroup.Sender. If a message of Raft turns out to be undeliverable, the host
-// learns of it as of a lost connection.
+// Send implements raftgroup.Sender. If a Raft message turns out to be undeliverable, the host is told
+// that the node is unreachable, as after a lost connection.
 func (o *outbox) Send(node block.NodeID, c transport.Class, m transport.Message) bool {
 	o.add(outgoing{node: node, class: c, message: m})
 	return true
@@ -164,7 +152,7 @@ func (o *outbox) Send(node block.NodeID, c transport.Class, m transport.Message)
 
 func (o *outbox) add(m outgoing) {
 	if len(o.ms) == 0 {
-		o.disk.loop.Defer(o.flush)
+		o.disk.loop.Defer(o.flushFn)
 	}
 	o.ms = append(o.ms, m)
 }
@@ -177,14 +165,11 @@ func (o *outbox) flush() {
 
 // deliver sends a disk's messages, on the network's loop.
 func (n *Node) deliver(d *disk, ms []outgoing) {
-	unsent := uint64(0)
 	var lost map[block.NodeID]bool
 	for i := range ms {
 		switch m := &ms[i]; {
 		case m.to != nil:
-			if !m.to.Send(m.class, m.message) {
-				unsent++
-			}
+			m.to.Send(m.class, m.message)
 		case !n.peers.Send(m.node, m.class, m.message) && m.message.Type == transport.TypeRaft && !lost[m.node]:
 			if lost == nil {
 				lost = make(map[block.NodeID]bool)
@@ -193,15 +178,4 @@ func (n *Node) deliver(d *disk, ms []outgoing) {
 			d.loop.Post(func() { d.host.Unreachable(m.node) })
 		}
 	}
-	if unsent > 0 {
-		d.loop.Post(func() { d.counters.Unsent += unsent })
-	}
-}
-
-// raftCounters returns the totals of all hosts.
-func (n *Node) raftCounters() (c raftgroup.Counters) {
-	for _, h := range n.hosts {
-		c.Add(h.Counters())
-	}
-	return c
 }

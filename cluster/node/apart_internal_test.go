@@ -33,7 +33,7 @@ func TestWaitingRequestsAreBounded(t *testing.T) {
 	l := world.NewLoop(nil)
 	n := &Node{loop: l, cfg: Config{Wire: l}, replicas: map[block.GroupID]*replica{}}
 	d := &disk{node: n, loop: l, counters: new(Counters)}
-	d.out = &outbox{disk: d}
+	d.out = newOutbox(d)
 	n.setSeat(1, &replica{node: n, disk: d})
 	peer, buf := &answersOf{got: map[wire.Status]int{}}, payload.New(256*block.Size)
 	header := wire.AppendRequest(nil, &wire.Request{Kind: wire.ReqRead, Group: 1, Count: 1})

@@ -66,6 +66,9 @@ func TestBadMessagesWithSeveralDisks(t *testing.T) {
 	l := newPairs(t, 20*time.Millisecond)
 	c := newClient(l)
 	a := c.attach(l.volume("demo", 64<<20), 1)
+	for _, m := range l.nodes { // attach connects only to the nodes that it needs
+		c.inquire(m.id, wire.Request{Kind: wire.ReqHealth})
+	}
 	for range 5 {
 		for _, m := range l.nodes {
 			beat := transport.Message{Type: transport.TypeHeartbeat, Header: []byte("no heartbeat"),
@@ -74,7 +77,7 @@ func TestBadMessagesWithSeveralDisks(t *testing.T) {
 			for _, g := range a.v.Groups() {
 				for _, kind := range []wire.RequestKind{wire.ReqHealth, wire.ReqTier, wire.ReqRecall, wire.ReqFill} {
 					q := wire.Request{Kind: kind, Group: g, Volume: a.v.ID, Nonce: 5}
-					if got, ok := c.ask(m.id, q, nil); !ok || got.resp.Status != wire.StatusOK {
+					if got := c.await(m.id, q, nil); got.resp.Status != wire.StatusOK {
 						t.Fatalf("request of kind %d: %+v", kind, got.resp)
 					}
 				}

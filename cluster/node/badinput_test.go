@@ -156,10 +156,11 @@ func kept(name string) bool {
 	return !strings.HasPrefix(name, "/index/") || strings.HasSuffix(name, ".sst")
 }
 
-// newPairs returns a lab of three nodes with two disks each.
+// newPairs returns a lab of three nodes with two disks each. A disk that is left out at a start keeps
+// its replicas, however long the test takes.
 func newPairs(t *testing.T, age time.Duration) *lab {
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
-		fabric: inproc.NewFabric(nil), capacity: 64 << 20, age: age}
+		fabric: inproc.NewFabric(nil), capacity: 64 << 20, age: age, absentAfter: time.Hour}
 	l.add(3, func(m *machine) { m.second = t.TempDir() })
 	return l
 }
@@ -209,6 +210,7 @@ func TestBadDiskIsLeftOut(t *testing.T) {
 	l := newPairs(t, 100*time.Millisecond)
 	d := &data{newClient(l).attach(l.volume("demo", 64<<20), 1), map[block.Chunk][]byte{}}
 	d.write(0)
+	d.a.everywhere()
 	m := l.nodes[1]
 	if m.diskAt(m.dir).Replicas == 0 || m.diskAt(m.second).Replicas == 0 {
 		t.Fatal("a disk has no replicas")
@@ -419,6 +421,7 @@ func TestDiskRemovedWhileInUse(t *testing.T) {
 	l := newPairs(t, time.Hour) // so that only a check of the folder reveals it
 	d := &data{newClient(l).attach(l.volume("demo", 64<<20), 1), map[block.Chunk][]byte{}}
 	d.write(0)
+	d.a.everywhere()
 	m := l.nodes[1]
 	if err := os.RemoveAll(m.dir); err != nil {
 		t.Fatal(err)
@@ -455,6 +458,7 @@ func TestRottenBlock(t *testing.T) {
 	l := newLab(t, 3)
 	d := &data{newClient(l).attach(l.volume("demo", 64<<20), 1), map[block.Chunk][]byte{}}
 	d.write(0)
+	d.a.everywhere()
 	m := l.nodes[1]
 	m.stop()
 	for _, name := range files(t, m.dir, "log/*.seg") {
@@ -468,12 +472,13 @@ func TestRottenBlock(t *testing.T) {
 		})
 	}
 	m.start()
+	d.a.c.inquire(m.id, wire.Request{Kind: wire.ReqHealth}) // the client is connected again
 	for ch := range d.want {
 		q := d.a.request(wire.ReqRead, ch)
 		q.Count = 8
 		l.eventually("the read is answered", func() bool {
-			got, ok := d.a.c.ask(m.id, q, nil)
-			return ok && got.resp.Status == wire.StatusCorrupt
+			// No answer may be missed: the first read has the block repaired.
+			return d.a.c.await(m.id, q, nil).resp.Status == wire.StatusCorrupt
 		})
 	}
 	if got := m.diskAt(m.dir).Health.Corrupt; got == 0 {

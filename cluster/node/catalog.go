@@ -21,13 +21,15 @@ type catalog struct {
 	known  map[block.VolumeID]meta.VolumeMeta // without spans
 	// policies holds the volumes whose policy is not the default.
 	policies map[block.VolumeID]policy
-	after    block.GroupID // the sweep continues after this group
-	busy     map[block.VolumeID]bool
-	told     map[block.VolumeID]string // the last problem that was logged for each volume
+	// trash holds the volumes that are in the trash or being deleted.
+	trash map[block.VolumeID]bool
+	after block.GroupID // the sweep continues after this group
+	busy  map[block.VolumeID]bool
+	told  map[block.VolumeID]string // the last problem that was logged for each volume
 }
 
 const (
-	// sweepTicks is how many ticks of upkeep it takes to check all led groups.
+	// sweepTicks is how many upkeep ticks it takes to check all groups that this node leads.
 	sweepTicks = 10
 	// maxReconciling bounds the volumes that are reconciled at once.
 	maxReconciling = 16
@@ -35,7 +37,8 @@ const (
 
 func newCatalog(n *Node) *catalog {
 	return &catalog{node: n, known: make(map[block.VolumeID]meta.VolumeMeta), policies: make(map[block.VolumeID]policy),
-		busy: make(map[block.VolumeID]bool), told: make(map[block.VolumeID]string)}
+		trash: make(map[block.VolumeID]bool), busy: make(map[block.VolumeID]bool),
+		told: make(map[block.VolumeID]string)}
 }
 
 // policy holds the settings of a volume that concern nodes.
@@ -69,6 +72,10 @@ func (c *catalog) changed(kv meta.KV) {
 	}
 	v, err := meta.DecodeVolume(kv)
 	delete(c.policies, id)
+	delete(c.trash, id)
+	if kv.Exists() && err == nil && (v.Trash != nil || v.State == meta.Deleting) {
+		c.trash[id] = true
+	}
 	if p := policyOf(&v); kv.Exists() && err == nil && p != (policy{}) {
 		c.policies[id] = p
 	}
@@ -91,7 +98,7 @@ func (c *catalog) sweep() {
 	}
 	var led []*replica
 	for _, rep := range n.sorted() {
-		if rep.group != nil && rep.group.Leading() && rep.group.Current() {
+		if rep.leading() && rep.group.Current() {
 			led = append(led, rep)
 		}
 	}
@@ -117,7 +124,7 @@ func (c *catalog) record(rep *replica, rec *wire.VolumeRecord) meta.VolumeRecord
 		SizeBytes:  rec.Size,
 		ReadOnly:   rec.ReadOnly,
 		Settings:   rec.Settings,
-		Layout:     rep.layout(rec.Volume),
+		Layout:     rep.Layout(rec.Volume),
 		Tombstone:  rec.Tombstone,
 		Value:      rec.VolumeValue,
 	}
@@ -140,7 +147,7 @@ func (c *catalog) reconcile(rep *replica, id block.VolumeID) {
 		return
 	}
 	c.busy[id] = true
-	rep.readIndex(func(ok bool) {
+	rep.ReadIndex(func(ok bool) {
 		rec, has := rep.state.Record(id)
 		r := c.record(rep, &rec)
 		r.Kept = rep.state.Views(id)
@@ -148,14 +155,17 @@ func (c *catalog) reconcile(rep *replica, id block.VolumeID) {
 			delete(c.busy, id)
 			return
 		}
+		var corrected bool
 		var err error
-		n.loop.Do(loop.Meta, func() { err = meta.ReconcileVolume(n.ctx, n.cfg.Meta, id, r) }, func() {
+		n.loop.Do(loop.Meta, func() { corrected, err = meta.ReconcileVolume(n.ctx, n.cfg.Meta, id, r) }, func() {
 			// Wait until the mirror has received what was written.
 			n.loop.After(metaRetry, func() { delete(c.busy, id) })
-			if err == nil {
+			if corrected {
 				n.counters.Reconciled++
 			}
-			c.tell(rep.key.Group, id, r.Tombstone, err)
+			if corrected || err != nil { // otherwise only the mirror was behind
+				c.tell(rep.key.Group, id, r.Tombstone, err)
+			}
 		})
 	})
 }

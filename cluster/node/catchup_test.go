@@ -56,6 +56,7 @@ func newOutageOf(t *testing.T, capacity, logBytes, copyBytes int64) *outage {
 	for ch := range block.Chunk(24) {
 		o.write(ch, int(ch))
 	}
+	o.a.everywhere()
 	return o
 }
 
@@ -216,17 +217,19 @@ func TestCatchUp(t *testing.T) {
 	o.caughtUp()
 }
 
-// copying waits until the node that was away has begun to replace chunks.
-func (o *outage) copying() {
+// copying waits until the node that was away has begun to replace chunks, and returns their sender.
+func (o *outage) copying() (from block.NodeID) {
 	o.t.Helper()
 	o.eventually("a copy is under way", func() bool {
 		for _, r := range o.status(o.away).Replicas {
 			if r.Copy != nil && r.Copy.Total > 0 && r.Copy.Bytes > 0 {
+				from = r.Copy.From
 				return true
 			}
 		}
 		return false
 	})
+	return from
 }
 
 // The receiver of a copy restarts halfway. It continues where it was, and serves nothing before the
@@ -250,13 +253,7 @@ func TestCatchUpSurvivesTheSender(t *testing.T) {
 	o := newOutage(t, 8<<20)
 	o.forget()
 	o.away.start()
-	o.copying()
-	var from block.NodeID
-	for _, r := range o.status(o.away).Replicas {
-		if r.Copy != nil && r.Copy.Bytes > 0 {
-			from = r.Copy.From
-		}
-	}
+	from := o.copying()
 	if from == 0 {
 		t.Fatal("a copy from nobody")
 	}

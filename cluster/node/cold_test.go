@@ -196,6 +196,16 @@ func newColdLab(t *testing.T, nodes int, of func(int) *shelf) *lab {
 	return l
 }
 
+// tierReport returns a node's answer to a request of kind ReqTier or ReqRecall.
+func (c *client) tierReport(to block.NodeID, q wire.Request) wire.TierReport {
+	c.l.t.Helper()
+	r, err := wire.DecodeTierReport(c.inquire(to, q).resp.Health)
+	if err != nil {
+		c.l.t.Fatal(err)
+	}
+	return r
+}
+
 // order orders all nodes to make a volume cold. It returns how many chunks are left, how many bytes
 // are cold, and the first problem.
 func (c *client) order(v block.VolumeID) (left int, cold int64, problem string) {
@@ -204,14 +214,7 @@ func (c *client) order(v block.VolumeID) (left int, cold int64, problem string) 
 		if m.loop == nil {
 			continue
 		}
-		a, ok := c.ask(m.id, wire.Request{Kind: wire.ReqTier, Volume: v, Nonce: c.orderID}, nil)
-		if !ok {
-			return 1, 0, "no answer"
-		}
-		r, err := wire.DecodeTierReport(a.resp.Health)
-		if err != nil {
-			c.l.t.Fatal(err)
-		}
+		r := c.tierReport(m.id, wire.Request{Kind: wire.ReqTier, Volume: v, Nonce: c.orderID})
 		if problem == "" {
 			problem = r.Problem
 		}
@@ -411,14 +414,15 @@ func TestNothingIsColdUntilAllAgree(t *testing.T) {
 	a := c.attach(v, 1)
 	a.write(0, 0, pattern(1, 100))
 	l.eventually("the difference is told", func() bool { return c.hasProblem(v.ID, "use different object stores") })
-	two.mu.Lock()
-	two.id = one.id // as if both nodes now had the same store
-	two.mu.Unlock()
+	// The second obstacle comes before the first one goes, since the order is still valid.
 	old := meta.NodeMeta{V: 1, ID: 9, Addr: "node9"}
 	if _, err := l.meta.Client().Txn(l.ctx,
 		meta.Txn{Then: []meta.Op{meta.Put(meta.NodeKey(9), meta.EncodeNode(old), 0)}}); err != nil {
 		t.Fatal(err)
 	}
+	two.mu.Lock()
+	two.id = one.id // as if both nodes now had the same store
+	two.mu.Unlock()
 	l.eventually("the older build is told", func() bool { return c.hasProblem(v.ID, "node 9 runs an older build") })
 	if one.count()+two.count() > 0 {
 		t.Error("something became cold")
@@ -478,6 +482,10 @@ func TestColdByAge(t *testing.T) {
 	a.write(0, 0, pattern(1, 100))
 	m := l.nodes[0]
 	for range 4 { // a sample taken while the file is being written is saved with the next one
+		l.eventually("the file is not being written", func() (idle bool) {
+			m.loop.Call(func() { idle = !m.node.SavesAges() })
+			return idle
+		})
 		l.grow(time.Hour)
 	}
 	l.eventually("the age is written down", func() bool {
@@ -528,7 +536,7 @@ func TestReadersOfOneFrameGiveUpTogether(t *testing.T) {
 			if got.resp.Status != wire.StatusNotReady {
 				t.Errorf("read %d: status %d", i, got.resp.Status)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(time.Minute):
 			t.Fatalf("read %d waits for another time-out", i)
 		}
 	}
@@ -574,6 +582,7 @@ func TestRottenChunkBecomesCold(t *testing.T) {
 	a := c.attach(v, 1)
 	want := pattern(1, 100)
 	a.write(0, 0, want)
+	a.everywhere()
 	for _, m := range l.nodes {
 		m.stop()
 	}
@@ -639,11 +648,7 @@ func TestNothingIsColdBeforeTheNodesAreKnown(t *testing.T) {
 // spare returns how many objects node 1 keeps that are no longer needed, and their size.
 func (c *client) spare() (objects, bytes uint64) {
 	c.l.t.Helper()
-	a, ok := c.ask(1, wire.Request{Kind: wire.ReqTier}, nil)
-	r, err := wire.DecodeTierReport(a.resp.Health)
-	if !ok || err != nil {
-		c.l.t.Fatal(ok, err)
-	}
+	r := c.tierReport(1, wire.Request{Kind: wire.ReqTier})
 	return r.Spare, r.SpareBytes
 }
 
@@ -710,8 +715,8 @@ func TestObjectsOfARemovedSnapshotAreKept(t *testing.T) {
 	drop := wire.Request{Kind: wire.ReqPropose, Group: g, Layout: v.Layout, Command: wire.Command{Type: wire.CmdDrop,
 		Cluster: l.cluster, Volume: v.ID, Epoch: 2, Nonce: 7, Generation: v.Generation - 2, Layout: v.Layout}}
 	l.eventually("the snapshot is removed", func() bool {
-		got, ok := c.ask(1, drop, nil)
-		return ok && got.resp.Status == wire.StatusOK && got.resp.Result.Outcome == wire.OutcomeApplied
+		got := c.await(1, drop, nil)
+		return got.resp.Status == wire.StatusOK && got.resp.Result.Outcome == wire.OutcomeApplied
 	})
 	l.eventually("its object is not needed", func() bool { // the order makes the node look at once
 		c.order(v.ID)

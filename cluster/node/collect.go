@@ -49,8 +49,8 @@ func (o owner) Describe(key seglog.ReplicaKey, id seglog.EntryID, data []byte) [
 	return nil
 }
 
-// searchExtents is how many extents one step of a search examines. That is about as much as a
-// checkpoint does before it lets other work run.
+// searchExtents is how many extents one step of a search examines. A checkpoint does about as much work
+// before it yields.
 const searchExtents = 1 << 16
 
 // Find implements seglog.Owner.
@@ -108,7 +108,7 @@ func (o owner) Damaged(r seglog.Record, at seglog.Location) {
 	d := o.disk
 	d.counters.CorruptReads++
 	d.corrupt++
-	d.mender.replace(r, at)
+	d.mender.Replace(r, at)
 	d.logger().Warn("blocks fail their checksums; they are taken from another replica", "group", r.Key.Group,
 		"uuid", r.Volume, "chunk", r.Chunk, "block", r.Block, "segment", at.Segment,
 		"offset", int64(at.Block)*block.Size)

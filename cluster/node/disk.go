@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 
 	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/node/upkeep"
 	"firn.io/firn/cluster/raftgroup"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
@@ -25,12 +26,12 @@ const indexFolder = "index"
 // disk is one disk: its log, its index, and the replicas that it holds.
 type disk struct {
 	node *Node
-	// loop has this disk's own pools. Apart from them, it is the node's loop, or one that runs by
-	// itself (apart.go).
+	// loop has worker pools of its own for this disk. Its callbacks run on the node's loop or, if
+	// Config.Wire is set, on a separate one.
 	loop     loop.Loop
 	host     *raftgroup.Host // of the Raft groups of its replicas
 	out      *outbox         // nil if the disk has no loop of its own
-	counters *Counters       // what the disk's loop counts; the node's if that is the same loop
+	counters *Counters       // totals kept by the disk's loop; the node's counters if the loop is shared
 
 	cfg DiskConfig
 	id  block.DiskID
@@ -55,13 +56,11 @@ type disk struct {
 
 	loading   int          // jobs that use the disk now
 	loaded    func()       // if set, called once loading has dropped to 0
-	writes    writes       // of its replicas, as leaders
+	writes    writes       // bytes that its replicas have proposed as leaders
 	delayed   int64        // payload bytes of writes that are delayed, or being checked
 	arrived   atomic.Int64 // bytes of the requests that wait for the disk's loop
 	reads     int          // client reads not answered yet
 	readBytes int64        // requested by those reads
-	views     int          // open views of its replicas, for other nodes
-	copies    int          // copies that its own replicas are receiving
 
 	settled   bool  // the log was told that recovery is over
 	saved     int64 // log bytes written when the newest checkpoint began
@@ -72,22 +71,22 @@ type disk struct {
 	filling   bool  // the reserve is being filled
 	watching  bool  // the folder is being checked
 	watched   clock.Instant
-	promised  bool  // the operator has set how much Firn may fill
+	promised  bool  // the operator has configured the capacity
 	free      int64 // bytes free in its file system at the last check
-	keeps     bool  // its file system may keep what the log overwrites
+	keeps     bool  // its file system may retain overwritten data (copy-on-write)
 	hang      hang
 	births    []birth
 	// quarantine lists replicas that must never open again.
 	quarantine quarantined
-	mender     mender
+	mender     *upkeep.Mender
 	ages       ages
-	gatherer   gatherer
-	scrubber   scrubber
+	gatherer   *upkeep.Gatherer
+	scrubber   *upkeep.Scrubber
 	ticks      int // of upkeep, since the last checkpoint for lack of space
 }
 
-// recover opens the index and the log. Where the log has lost entries, or still holds some beyond
-// the index, that is corrected when the replicas open (L6).
+// recover opens the index and the log. The log may have lost entries, or hold some that the index has
+// not applied yet. Both cases are handled when the replicas open (L6).
 //
 // The index need not know segment generations. A segment is reused only when no durable checkpoint
 // points into it (L7), so there are no saved live bits of an older generation.
@@ -174,9 +173,8 @@ func (d *disk) known() (keys []seglog.ReplicaKey) {
 	return keys
 }
 
-// remakeStore recreates an index that could not be opened, if the disk's log was never begun. A
-// crash during the first creation of the index may leave one that does not open, but such an index
-// never held anything.
+// remakeStore recreates an index that could not be opened, if the disk's log was never written. A crash
+// while the index is first created may leave it unusable, but such an index never held any data.
 func (d *disk) remakeStore(dir string, why error) (index.Store, error) {
 	fs := d.node.cfg.FS
 	held, err := seglog.FileBytes(fs, d.cfg.Dir, d.sb)
@@ -236,7 +234,7 @@ func (d *disk) start() {
 	d.saved = -d.log.Space().ClaimedBytes // what an earlier process left in the log counts as not checkpointed
 	for _, rep := range d.replicas() {
 		if rep.wasOpen() {
-			rep.open()
+			rep.Open()
 		}
 	}
 }
@@ -275,8 +273,8 @@ type birth struct {
 	done func(*replica, error)
 }
 
-// create makes a replica durable: first its state in the index, then its identity in the log. Until
-// both exist, the replica does not. Replicas requested at about the same time share one flush.
+// create makes a replica durable: first its state in the index, then its identity in the log. The
+// replica exists only once both are durable. Replicas requested at about the same time share one flush.
 //
 // The log may know the replica although the index does not, if the index was lost after an earlier
 // process had carried out the order. If the log shows that the replica was never open, it has never
@@ -307,7 +305,7 @@ func (d *disk) create(group block.GroupID, id block.ReplicaID, era uint16, conf 
 	}
 	d.births = append(d.births, birth{newReplica(d, state), done})
 	if len(d.births) == 1 {
-		d.node.loop.Defer(func() { d.whenIdle(d.bear) })
+		d.node.loop.Defer(func() { d.WhenIdle(d.bear) })
 	}
 }
 
@@ -370,8 +368,8 @@ func (d *disk) fail(err error) {
 	d.failed, d.hang = err, hang{}
 	d.logger().Error("the disk has failed and is not used any more: replace it", "err", err)
 	for _, rep := range d.held() {
-		n.installs.stop(rep)
-		rep.close()
+		n.receiver.Cancel(rep)
+		rep.Close()
 		if n.replicas[rep.key.Group] == rep {
 			n.setSeat(rep.key.Group, nil)
 		}

@@ -1,6 +1,9 @@
 package node
 
 import (
+	"slices"
+
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/raftgroup"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
@@ -10,7 +13,7 @@ import (
 func (n *Node) Seat(g block.GroupID, id block.ReplicaID) {
 	rep := n.held(seglog.ReplicaKey{Group: g, Replica: id})
 	n.sit(rep)
-	rep.open()
+	rep.Open()
 }
 
 // LoseSender cuts the connection to the sender of a copy at the moment when the copy is complete
@@ -18,39 +21,46 @@ func (n *Node) Seat(g block.GroupID, id block.ReplicaID) {
 // (held records that), so that the copy cannot become durable between two calls. opens reports a fault: the
 // replica is open, or about to be, although the copy is not durable.
 func (n *Node) LoseSender(held *bool) (found, opens bool) {
-	for _, id := range sortedKeys(n.installs.all) {
-		in := n.installs.all[id]
-		d := in.rep.disk
-		applied, _ := in.rep.state.Applied()
-		_, mixed := in.rep.state.Installing()
+	for _, rep := range n.sorted() {
+		progress := n.receiver.Status(rep)
+		if progress == nil {
+			continue
+		}
+		d := rep.disk
+		applied, _ := rep.state.Applied()
+		_, mixed := rep.state.Installing()
 		switch {
 		case mixed && !d.busy:
 			d.busy, *held = true, true
-		case in.from != 0 && !mixed && in.rep.state.DurablyApplied() < applied:
+		case progress.Bytes > 0 && !mixed && rep.state.DurablyApplied() < applied:
 			if *held {
 				d.busy = false
 			}
-			n.installs.lost(in.from)
-			return true, in.rep.opening || in.rep.group != nil
+			for _, id := range rep.Others(0) {
+				n.receiver.Lost(id)
+			}
+			return true, rep.opening || rep.group != nil
 		}
 	}
 	return false, false
 }
 
 // Demand ends the current attempts of all copies. The next ones need a view at index or later.
-func (n *Node) Demand(index uint64) {
-	for _, id := range sortedKeys(n.installs.all) {
-		in := n.installs.all[id]
-		in.at = index
-		in.failIf(in.attempt, "another view is demanded")
-	}
-}
+func (n *Node) Demand(index uint64) { n.receiver.Demand(index) }
 
 // Refill acts as if a leader had reported that a replica is behind the log of its group.
-func (n *Node) Refill(g block.GroupID) { n.installs.behind(n.replicas[g], 0, 0) }
+func (n *Node) Refill(g block.GroupID) { n.receiver.Behind(n.replicas[g], 0, 0) }
 
 // Ordered reports whether an order of a group is being carried out on a disk.
 func (n *Node) Ordered(g block.GroupID, d block.DiskID) bool { return n.orders.busy[place{g, d}] }
+
+// SavesAges reports whether a disk is writing its file of ages.
+func (n *Node) SavesAges() bool {
+	return slices.ContainsFunc(n.disks, func(d *disk) bool { return d.ages.writing })
+}
+
+// KnowsPolicy reports whether the node has heard of the policy that v has.
+func (n *Node) KnowsPolicy(v meta.VolumeMeta) bool { return n.catalog.policies[v.ID] == policyOf(&v) }
 
 // Log returns the log of this node's replica of a group.
 func (n *Node) Log(g block.GroupID) raftgroup.Log { return n.replicas[g].log() }

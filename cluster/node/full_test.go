@@ -62,14 +62,11 @@ func TestFullFileSystem(t *testing.T) {
 		p := pattern(seed, 1)
 		g, _ := v.Group(ch)
 		c.seqs[g]++
-		got, ok := c.ask(1, wire.Request{Kind: wire.ReqPropose, Group: g, Layout: v.Layout, Command: wire.Command{
+		got := c.await(1, wire.Request{Kind: wire.ReqPropose, Group: g, Layout: v.Layout, Command: wire.Command{
 			Type: wire.CmdWrite, Cluster: l.cluster, Volume: v.ID, Epoch: 1, Nonce: 7, Generation: v.Generation,
 			Layout: v.Layout,
 			OpSeq:  c.seqs[g], Floor: c.seqs[g], Chunk: ch, Block: at, Count: 1, PayloadBytes: block.Size,
 			CRCs: block.AppendCRCs(nil, p)}}, p)
-		if !ok {
-			t.Fatal("a write is not answered")
-		}
 		if got.resp.Status != wire.StatusOK {
 			c.seqs[g]--
 			return got.resp.Status

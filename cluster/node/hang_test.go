@@ -126,8 +126,8 @@ func TestReadsBesideADiskThatHangs(t *testing.T) {
 	for range 100 {
 		h.c.send(1, read(h.hung[0]), nil)
 	}
-	if got, ok := h.c.ask(1, read(h.well[0]), nil); !ok || got.resp.Status != wire.StatusOK {
-		t.Errorf("a read of the other disk: status %d, answered %v", got.resp.Status, ok)
+	if got := h.c.await(1, read(h.well[0]), nil); got.resp.Status != wire.StatusOK {
+		t.Errorf("a read of the other disk: status %d", got.resp.Status)
 	}
 }
 

@@ -2,7 +2,6 @@ package node
 
 import (
 	"fmt"
-	"time"
 
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
@@ -24,29 +23,12 @@ func (n *Node) health() wire.NodeHealth {
 		}
 	}
 	h.Retired = uint32(len(n.retired))
-	now := n.loop.Now()
-	for _, waits := range []bool{false, true} { // running copies first, since there may be no room for all
-		for _, id := range sortedKeys(n.installs.all) {
-			if in := n.installs.all[id]; in.active != waits {
-				c := in.status(now)
-				h.Copies = append(h.Copies, wire.CopyHealth{
-					Group:       id,
-					Replica:     in.rep.key.Replica,
-					From:        c.From,
-					Done:        uint32(c.Done),
-					Total:       uint32(c.Total),
-					Bytes:       c.Bytes,
-					TotalBytes:  c.TotalBytes,
-					LeftSeconds: uint32(c.Left.Round(time.Second) / time.Second),
-				})
-			}
-		}
-	}
+	h.Copies = n.receiver.Health()
 	n.served(&h)
 	return h
 }
 
-// fill returns the answer to the coordinator's question how full this node is.
+// fill reports how full this node is, in answer to a request from the coordinator.
 func (n *Node) fill() (f wire.FillReport) {
 	for _, d := range n.disks {
 		if d.failed == nil {
@@ -65,8 +47,8 @@ func (n *Node) fill() (f wire.FillReport) {
 	return f
 }
 
-// served adds the replicas that take part in their groups, the number of those that should but do
-// not, and the space that volumes use in the groups led here.
+// served adds to h the replicas that take part in their groups, the numbers of assigned and of missing
+// replicas, and the space that volumes use in the groups led here.
 func (n *Node) served(h *wire.NodeHealth) {
 	given, missing := n.orders.given()
 	h.Given, h.Missing = uint32(given), uint32(missing)
@@ -94,7 +76,7 @@ func (n *Node) served(h *wire.NodeHealth) {
 
 func (d *disk) health() wire.DiskHealth {
 	h := wire.DiskHealth{Disk: d.id, State: wire.DiskOK, Corrupt: d.corrupt,
-		Lost: uint32(len(d.mender.lost)) + d.unsearched}
+		Lost: uint32(d.mender.Lost()) + d.unsearched}
 	if d.failed != nil {
 		h.State, h.Reason = wire.DiskFailed, d.failed.Error()
 		return h
@@ -117,7 +99,7 @@ func (d *disk) health() wire.DiskHealth {
 			fmt.Sprintf("the file system of %s has no room even for overwriting files: writes wait. Make room where it gets its space from (thin provisioning, copy on write)", d.cfg.Dir)
 	case full || fill >= keepPercent:
 		h.State, h.Reason = wire.DiskFull, marks
-	case d.log.Stalled():
+	case d.log.Stalled(refuseAfter): // shorter waits are normal while overwrites outrun collection
 		h.State, h.Reason = wire.DiskFull, fmt.Sprintf("%.0f %% full: writes wait for a free segment of the log", fill)
 	case fill >= slowPercent:
 		h.State, h.Reason = wire.DiskSlow, marks

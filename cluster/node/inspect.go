@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/node/cold"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
 )
@@ -31,12 +32,11 @@ func (n *Node) Digests() ([]Digest, error) {
 	return out, nil
 }
 
-// CheckLive compares the live bits of every disk with the index, for the first `chunks` chunks of
-// every volume, in all its views. Each readable block must be live. It returns the number of
-// readable blocks and the number of live ones. The latter is higher while overwritten or hidden
-// blocks have not been merged or reaped. Once a replica has nothing left to merge or reap, what its
-// volumes use without snapshots must be what their newest views see. Like Digests, it reads the
-// index and blocks.
+// CheckLive compares the live bits of every disk with the index, for the first `chunks` chunks of every
+// volume, in all its views. Each readable block must be live. It returns the number of readable blocks and
+// the number of live ones. The latter is higher while overwritten or hidden blocks have not been merged or
+// reaped. Once a replica has nothing left to merge or reap, each volume's usage, less its snapshots, must
+// equal the data in its newest view. Like Digests, CheckLive reads the index and blocks the Loop.
 func (n *Node) CheckLive(chunks block.Chunk) (readable, live int64, err error) {
 	for _, d := range n.disks {
 		if d.failed == nil {
@@ -84,11 +84,6 @@ type blockOf struct {
 	volume block.VolumeID
 	chunk  block.Chunk
 	block  block.Index
-}
-
-// views returns all generations at which a volume can be read.
-func (rep *replica) views(v block.VolumeID) []block.Generation {
-	return append(rep.state.Views(v), block.GenerationLatest)
 }
 
 // Generations returns the older generations of a volume that replicas here keep. It is meant for
@@ -147,9 +142,8 @@ func (rep *replica) checkView(q index.Query, seen map[seglog.Location]blockOf) (
 }
 
 // CheckBlocks reads every block that the index has for the first `chunks` chunks of every volume,
-// snapshots included, and checks it against its CRC. It returns the number of blocks read without
-// snapshots. Like Digests, it blocks, and
-// it also reads the disks.
+// snapshots included, and checks it against its CRC. It returns the number of blocks read, not counting
+// snapshots. Like Digests, it blocks the Loop, and it also reads the disks.
 func (n *Node) CheckBlocks(chunks block.Chunk) (blocks int64, err error) {
 	buf := make([]byte, block.ChunkBytes)
 	for _, rep := range n.sorted() {
@@ -177,18 +171,15 @@ func (n *Node) readAll(log *seglog.Log, l *index.Lookup, dst []byte) error {
 	if err := readRuns(log, l.Runs(), dst); err != nil {
 		return err
 	}
-	parts, err := coldParts(l, l.Runs(), dst)
-	for i := range parts {
-		if err != nil {
-			break
-		}
-		err = parts[i].fetch(n.ctx, n.cfg.Cold)
+	parts, err := cold.Parts(l, l.Runs(), dst)
+	if err == nil {
+		_, err = cold.Fetch(n.ctx, n.cfg.Cold, parts)
 	}
 	return err
 }
 
 // ColdObjects returns the names of the objects of the first `chunks` chunks of every volume. Like
-// Digests, it reads the index and blocks.
+// Digests, it reads the index and blocks the Loop.
 func (n *Node) ColdObjects(chunks block.Chunk) (names []string, err error) {
 	for _, rep := range n.sorted() {
 		for _, v := range rep.state.Volumes() {

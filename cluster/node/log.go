@@ -23,7 +23,7 @@ func (l replicaLog) Term(i uint64) (uint64, bool) { return l.log.Term(i) }
 // HardState implements raftgroup.Log.
 func (l replicaLog) HardState() raftgroup.HardState { return raftgroup.HardState(l.log.HardState()) }
 
-// Append implements raftgroup.Log.
+// Append implements raftgroup.Log. The seglog keeps the slice of entries, so it gets a copy.
 func (l replicaLog) Append(w raftgroup.LogWrite, done func(error)) {
 	sw := seglog.Write{HardState: (*seglog.HardState)(w.HardState), Truncate: (*seglog.EntryID)(w.Truncate)}
 	if len(w.Entries) > 0 {

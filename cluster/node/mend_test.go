@@ -47,6 +47,7 @@ func TestRottenBlocksAreMended(t *testing.T) {
 	const blocks = 128
 	want := pattern(1, blocks)
 	a.write(2, 7, want)
+	a.everywhere()
 	blockAt := func(i int) []byte { return want[i*block.Size : (i+1)*block.Size] }
 	for _, m := range l.nodes {
 		m.stop()
@@ -65,8 +66,11 @@ func TestRottenBlocksAreMended(t *testing.T) {
 			}
 		}
 	}
+	a.everywhere() // a replica that is not open yet cannot help the others
 	check()
 	for _, m := range l.nodes {
+		// Blocks can be read before they are counted.
+		l.eventually("the mended blocks are counted", func() bool { return m.status().Counters.Mended >= 3 })
 		if c := m.status().Counters; c.Mended != 3 || c.CorruptReads == 0 {
 			t.Errorf("node %d: %d blocks were mended after %d corrupt reads", m.id, c.Mended, c.CorruptReads)
 		}
@@ -92,6 +96,7 @@ func TestWhatNobodyHasStaysCorrupt(t *testing.T) {
 	a := newClient(l).attach(l.volume("demo", 64<<20), 1)
 	want := pattern(1, 4)
 	a.write(2, 0, want)
+	a.everywhere()
 	for _, m := range l.nodes {
 		m.stop()
 	}
@@ -99,6 +104,7 @@ func TestWhatNobodyHasStaysCorrupt(t *testing.T) {
 		m.rotBlock(want[block.Size : 2*block.Size])
 		m.start()
 	}
+	a.everywhere() // reads that a replica refuses before it is open would be counted too
 	q := a.request(wire.ReqRead, 2)
 	q.Count = 4
 	for _, m := range l.nodes {
@@ -166,6 +172,7 @@ func TestRottenBlocksFreeTheirSegment(t *testing.T) {
 	for i := range 12 * 16 {
 		a.write(block.Chunk(i%12), block.Index(i/12*8), pattern(i, 8))
 	}
+	a.everywhere()
 	l.eventually("the log is short", func() bool { return m.status().Disks[0].LogBytes < 1<<20 })
 	m.stop()
 	first := filepath.Join(m.dir, "log", "00000001.seg")
@@ -202,6 +209,7 @@ func TestScrubFindsRot(t *testing.T) {
 	for i := range 20 { // enough to seal the segment
 		a.write(3, 0, pattern(i, 128))
 	}
+	a.everywhere()
 	m := l.nodes[0]
 	m.stop()
 	m.rotBlock(want[:block.Size])

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/node"
 )
 
@@ -18,12 +19,15 @@ func TestNodeTellsOfMissingReplicas(t *testing.T) {
 	l.absentAfter = time.Hour
 	l.volume("demo", 16<<20)
 	m := l.nodes[1]
+	groups, err := meta.ListGroups(l.ctx, l.meta.Client())
+	if err != nil || len(groups) == 0 {
+		t.Fatal(groups, err)
+	}
+	given := len(groups) // each has a replica on every node
 	l.eventually("all is there", func() bool {
 		s, ok := node.Snapshot(m.loop, m.node)
-		return ok && s.GivenKnown && s.Given > 0 && s.Missing == 0
+		return ok && s.GivenKnown && s.Given == given && s.Missing == 0
 	})
-	s, _ := node.Snapshot(m.loop, m.node)
-	given := s.Given
 
 	m.stop()
 	if err := os.RemoveAll(m.dir); err != nil {

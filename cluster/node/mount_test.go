@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -124,10 +125,11 @@ func TestExchangedDiskIsNotWritten(t *testing.T) {
 	m.start()
 	d.write(50)
 	before := fingerprint(t, copied)
-	if err := os.Rename(m.dir, m.dir+".away"); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Rename(copied, m.dir); err != nil {
+	var err error
+	m.loop.Call(func() { // so that the node begins no check while there is no folder
+		err = errors.Join(os.Rename(m.dir, m.dir+".away"), os.Rename(copied, m.dir))
+	})
+	if err != nil {
 		t.Fatal(err)
 	}
 	seed := 100

@@ -1,20 +1,3 @@
-// Package node implements one storage process: the replicas on its disks, the requests that
-// gateways send to it, and the background work on the disks. It connects seglog (the log of a
-// disk), index (the replicated state) and raftgroup (consensus), which know nothing of each other.
-//
-// A Node is a single-threaded core on its Loop. Open recovers the disks. It blocks, and runs before
-// the Loop is used. Everything after Start runs on the Loop, and blocking work (disk reads, merges,
-// calls to the metadata store) goes through the Loop's Do.
-//
-// Invariants:
-//   - A replica opens only after the metadata store has recorded that it exists (C1).
-//   - A read is answered from one pinned view whose applied index is at or above the read's token.
-//     The answer carries that index (R1).
-//   - The log of a replica is truncated only up to what a flushed checkpoint holds (L7). While the
-//     logs of the disk are below their maximum size, they also keep the entries that a follower
-//     still needs. A follower that needs older entries is filled from chunk tables.
-//   - A replica whose state is a mixture of two is in no group and serves nothing (C3).
-//   - A disk whose sync failed is never used again, not even after a restart (L8).
 package node
 
 import (
@@ -26,6 +9,8 @@ import (
 
 	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cluster/node/catchup"
+	"firn.io/firn/cluster/node/cold"
 	"firn.io/firn/cluster/raftgroup"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/transport"
@@ -38,9 +23,9 @@ import (
 type DiskConfig struct {
 	// Dir is the folder at which the disk is mounted. An empty folder is formatted.
 	Dir string
-	// CapacityBytes is how much of the disk Firn may fill. Watermarks are relative to it. 0 means
-	// the free space of the file system and the space that Firn's log already takes, less a part
-	// for the index and other users.
+	// CapacityBytes is how much of the disk Firn may fill. Watermarks are relative to it. 0 means the
+	// free space of the file system plus the space that Firn's log already takes, minus a margin for
+	// the index and other users.
 	CapacityBytes int64
 	// Sharing is the number of disks that share the file system; 0 counts as 1. It is used only if
 	// CapacityBytes is 0.
@@ -60,8 +45,8 @@ type Config struct {
 	Disks []DiskConfig
 
 	FS vfs.FS
-	// OpenStore opens the store of a disk's index in dir, which exists. While the file system is
-	// full, the store's writes wait on room.
+	// OpenStore opens the store of a disk's index in dir, which exists. While the file system is full,
+	// the store uses room to make its writes wait for space.
 	OpenStore func(dir string, room *vfs.Reserve) (index.Store, error)
 	Network   transport.Network
 	Meta      meta.Store
@@ -69,8 +54,8 @@ type Config struct {
 	// DiskLoop returns a Loop whose pools are used only for one disk's blocking work, so that a
 	// disk that hangs does not hold up the others. If nil, all disks use Loop.
 	DiskLoop func() loop.Loop
-	// Wire is the loop of Network, if DiskLoop returns loops that run by themselves. Loop must then
-	// be their loop.Whole, or in a simulation the same as Wire. If nil, all work runs on Loop.
+	// Wire is the loop of Network, if DiskLoop returns independent loops. Loop must then be their
+	// loop.Whole or, in a simulation, the same as Wire. If Wire is nil, all work runs on Loop.
 	Wire loop.Loop
 	// Incarnation differs from that of every earlier process of this node.
 	Incarnation uint64
@@ -84,24 +69,24 @@ type Config struct {
 	// reproducible.
 	Parallel int
 
-	// Cold stores the chunks that have not been written for ColdAfter, unless their volume has its
-	// own time. When disks fill up, it also takes younger ones. Optional.
+	// Cold stores the chunks that have not been written for ColdAfter, or for their volume's own
+	// setting if it has one. When disks fill up, it also takes younger chunks. Optional.
 	Cold      Cold
 	ColdAfter time.Duration
 	// ColdKeep is how long the object store keeps objects that are no longer needed, if that is
 	// longer than Pace.ColdGrace. An older backup of the disks needs them.
 	ColdKeep time.Duration
-	// Heir is Cold, if it replaces another store whose objects it still has to copy. Optional.
-	Heir Heir
-	// Home returns marks that identify the machine and the disks' folders, and their names for
-	// operators. A copy of the folders has other marks. It may block. Optional.
+	// Heir is the same store as Cold, if that store replaces another one and still has objects to copy
+	// from it. Optional.
+	Heir cold.Heir
+	// Home returns marks that identify the machine and the disks' folders, and a description of both
+	// for operators. A copy of the folders has different marks. Home may block. Optional.
 	Home func() (marks []string, place string)
 	// Date is the clock for ColdAfter, in milliseconds since an instant that is the same at every
 	// start. It is read only if Cold is set.
 	Date func() int64
 
-	Limits raftgroup.Limits // optional
-	Pace   Pace             // optional
+	Pace Pace // optional
 	// Log should name the node in each message. Nil discards them.
 	Log *slog.Logger
 }
@@ -126,8 +111,8 @@ type Pace struct {
 	CopyBytes int64
 	// ColdGrace is how long an unused object stays in the object store.
 	ColdGrace time.Duration
-	// RecallBytes limits the frequently read data per second that returns from the object store to
-	// a node's groups.
+	// RecallBytes limits how many bytes per second of frequently read data a node recalls from the
+	// object store into its groups.
 	RecallBytes int64
 	// ColdYoungest is the minimum age of data that become cold because disks are full.
 	ColdYoungest time.Duration
@@ -135,7 +120,7 @@ type Pace struct {
 	// been idle for QuietFor, it begins to gather scattered blocks.
 	QuietOps int
 	QuietFor time.Duration
-	// GatherPieces is the least number of places over which 1 MiB must be scattered to be gathered.
+	// GatherPieces is the minimum number of fragments that 1 MiB of data must have to be gathered.
 	GatherPieces int
 	// ScrubTime is the time within which all data on a disk are read and checked.
 	ScrubTime time.Duration
@@ -186,8 +171,6 @@ type Node struct {
 	peers    *peers
 	orders   *orders
 	space    *space
-	views    *views
-	installs *installs
 	register registration
 	session  *meta.Session
 	nodes    *meta.Mirror
@@ -195,20 +178,18 @@ type Node struct {
 	counter  *meta.Mirror // of group ids
 	catalog  *catalog
 
-	cooler    cooler
-	recaller  recaller
-	coldReads coldReads
-	losses    losses
-	sweeper   sweeper
-	claims    claims
+	tier     *cold.Tier
+	sender   *catchup.Sender
+	receiver *catchup.Receiver
 
 	addr       string // at which others reach this node
 	stopListen func()
 	senders    map[transport.Peer]block.NodeID // of accepted connections
 
-	lastAsk uint64 // the newest request to another node
+	lastAsk uint64 // id of the latest request to another node
 
 	counters Counters
+	headers  transport.Headers // of answers that do not go through the outbox of a disk
 
 	stopping bool // no new work begins
 	stopped  bool // all work has ended
@@ -248,9 +229,8 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n := &Node{cfg: cfg, loop: cfg.Loop, replicas: make(map[block.GroupID]*replica),
 		retired: make(map[seglog.ReplicaKey]*replica), senders: make(map[transport.Peer]block.NodeID)}
 	n.peers, n.orders, n.space, n.catalog = newPeers(n), newOrders(n), newSpace(n), newCatalog(n)
-	n.views, n.installs = newViews(n), newInstalls(n)
-	n.register.node, n.cooler, n.recaller, n.coldReads = n, newCooler(n), newRecaller(n), newColdReads(n)
-	n.losses.node, n.sweeper, n.claims = n, newSweeper(n), newClaims(n)
+	n.sender, n.receiver = newCatchUp(n)
+	n.register.node, n.tier = n, newTier(n)
 	usable := 0
 	var first error
 	for _, dc := range cfg.Disks {
@@ -298,6 +278,7 @@ func (n *Node) Start() error {
 	n.groups = meta.NewMirror(n.loop, n.cfg.Meta, meta.GroupsPrefix, n.orders.changed, n.orders.synced)
 	n.counter = meta.NewMirror(n.loop, n.cfg.Meta, meta.GroupCounterKey, n.register.counted, nil)
 	n.catalog.mirror = meta.NewMirror(n.loop, n.cfg.Meta, meta.VolumesPrefix, n.catalog.changed, nil)
+	n.tier.Start(n.ctx, n.nodes, n.groups)
 	n.session.Start(n.ctx)
 	for _, m := range n.mirrors() {
 		m.Start(n.ctx)
@@ -315,7 +296,7 @@ func (n *Node) mirrors() []*meta.Mirror {
 func (n *Node) nodeChanged(kv meta.KV) {
 	n.peers.changed(kv)
 	n.register.stands(kv)
-	n.cooler.heard(kv)
+	n.tier.NodeChanged(kv)
 }
 
 // Addr returns the address at which others reach the node. Start sets it.
@@ -330,8 +311,9 @@ func (n *Node) ID() block.NodeID { return n.cfg.ID }
 // succeeded.
 func (n *Node) Stop(done func(error)) {
 	n.stopping = true
-	n.installs.stopAll()
-	n.views.endAll()
+	n.tier.Stop()
+	n.receiver.Stop()
+	n.sender.Stop()
 	for _, m := range n.mirrors() {
 		m.Stop()
 	}
@@ -353,7 +335,7 @@ func (n *Node) Stop(done func(error)) {
 
 // makeHosts creates the hosts of the disks' Raft groups.
 func (n *Node) makeHosts() {
-	cfg := raftgroup.Config{Loop: n.loop, Sender: n.peers, Limits: n.cfg.Limits, Log: n.cfg.Log}
+	cfg := raftgroup.Config{Loop: n.loop, Sender: n.peers, Log: n.cfg.Log}
 	if !n.apart() {
 		n.hosts = []*raftgroup.Host{raftgroup.NewHost(cfg)}
 		for _, d := range n.disks {
@@ -363,7 +345,7 @@ func (n *Node) makeHosts() {
 	}
 	cfg.Hosts = len(n.disks)
 	for _, d := range n.disks {
-		d.out = &outbox{disk: d}
+		d.out = newOutbox(d)
 		cfg.Loop, cfg.Sender = d.loop, d.out
 		d.host, d.counters = raftgroup.NewHost(cfg), new(Counters)
 		n.hosts = append(n.hosts, d.host)

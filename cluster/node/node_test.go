@@ -27,7 +27,6 @@ import (
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
-	"firn.io/firn/internal/payload"
 	"firn.io/firn/internal/vfs"
 	"firn.io/firn/internal/vfs/pebblefs"
 )
@@ -274,199 +273,6 @@ func (l *lab) volume(name string, size int64) meta.VolumeMeta {
 	return v
 }
 
-// client sends requests to one node at a time.
-type client struct {
-	l     *lab
-	loop  *loop.System
-	net   transport.Network
-	peers map[block.NodeID]transport.Peer
-	next  uint64
-	wait  map[uint64]chan answer
-	seqs  map[block.GroupID]block.OpSeq
-	// orderID is the id of the last order to make a volume cold.
-	orderID block.Nonce
-	// mark, if set, changes the headers of requests.
-	mark func(header []byte)
-}
-
-type answer struct {
-	resp wire.Response
-	data []byte
-}
-
-func newClient(l *lab) *client {
-	c := &client{l: l, loop: loop.NewSystem(clock.System{}, loop.DefaultLimits),
-		peers: map[block.NodeID]transport.Peer{},
-		wait:  map[uint64]chan answer{}, seqs: map[block.GroupID]block.OpSeq{}}
-	c.net = l.fabric.Network("client", c.loop, transport.Identity{Hello: transport.Hello{Cluster: l.cluster}})
-	l.t.Cleanup(c.loop.Stop)
-	return c
-}
-
-// Receive implements transport.Handler.
-func (c *client) Receive(_ transport.Peer, m transport.Message) {
-	defer m.Release()
-	var a answer
-	if err := wire.DecodeResponse(m.Header, &a.resp); err != nil {
-		c.l.t.Error(err)
-		return
-	}
-	for _, p := range m.Payloads {
-		a.data = append(a.data, p.Bytes()...)
-	}
-	if ch := c.wait[a.resp.ID]; ch != nil {
-		delete(c.wait, a.resp.ID)
-		ch <- a
-	}
-}
-
-// Closed implements transport.Handler.
-func (c *client) Closed(transport.Peer, error) {}
-
-// send sends one request to one node. If there is an answer, it arrives on the channel.
-func (c *client) send(to block.NodeID, q wire.Request, data []byte) <-chan answer {
-	ch := make(chan answer, 1)
-	c.loop.Post(func() {
-		c.next++
-		q.ID = c.next
-		c.wait[q.ID] = ch
-		p := c.peers[to]
-		if p == nil {
-			p = c.net.Dial(c.l.ctx, to, fmt.Sprintf("node%d", to), c)
-			c.peers[to] = p
-		}
-		m := transport.Message{Type: transport.TypeRequest, Header: wire.AppendRequest(nil, &q)}
-		if c.mark != nil {
-			c.mark(m.Header)
-		}
-		if data != nil {
-			m.Payloads = []*payload.Buf{payload.Copy(data)}
-		}
-		p.Send(transport.Data, m)
-	})
-	return ch
-}
-
-// ask sends one request to one node and returns its answer. ok is false if none came.
-func (c *client) ask(to block.NodeID, q wire.Request, data []byte) (answer, bool) {
-	select {
-	case a := <-c.send(to, q, data):
-		return a, true
-	case <-time.After(2 * time.Second):
-		return answer{}, false
-	}
-}
-
-// must asks the nodes in turn until one answers with StatusOK.
-func (c *client) must(q wire.Request, data []byte) answer {
-	c.l.t.Helper()
-	var got answer
-	turn := 0
-	c.l.eventually(fmt.Sprintf("request of kind %d in group %d is answered", q.Kind, q.Group), func() bool {
-		m := c.l.nodes[turn%len(c.l.nodes)]
-		turn++
-		if m.loop == nil {
-			return false
-		}
-		a, ok := c.ask(m.id, q, data)
-		got = a
-		return ok && a.resp.Status == wire.StatusOK
-	})
-	return got
-}
-
-// attached is a volume that the client has fenced.
-type attached struct {
-	c      *client
-	v      meta.VolumeMeta
-	epoch  block.Epoch
-	tokens map[block.GroupID]block.Version
-}
-
-func (c *client) attach(v meta.VolumeMeta, epoch block.Epoch) *attached {
-	c.l.t.Helper()
-	a := &attached{c: c, v: v, epoch: epoch, tokens: map[block.GroupID]block.Version{}}
-	v.Epoch = epoch
-	for _, g := range v.Groups() {
-		got := c.must(wire.Request{Kind: wire.ReqPropose, Group: g, Layout: v.Layout, Command: wire.Command{
-			Type: wire.CmdFence, Cluster: c.l.cluster, Volume: v.ID, Epoch: epoch, Nonce: 7, Generation: v.Generation,
-			Layout: v.Layout,
-			Size:   v.SizeBytes, Settings: v.Settings, VolumeValue: meta.EncodeVolume(v)}}, nil)
-		if got.resp.Result.Outcome != wire.OutcomeApplied {
-			c.l.t.Fatalf("fence in group %d: %+v", g, got.resp.Result)
-		}
-		a.tokens[g] = got.resp.Result.Version
-		c.seqs[g] = 0
-	}
-	return a
-}
-
-func (a *attached) write(ch block.Chunk, at block.Index, data []byte) {
-	a.c.l.t.Helper()
-	a.finish(a.writeOf(ch, at, data), data)
-}
-
-// writeOf returns the request for a write. No other write of the group may be unfinished.
-func (a *attached) writeOf(ch block.Chunk, at block.Index, data []byte) wire.Request {
-	g, _ := a.v.Group(ch)
-	a.c.seqs[g]++
-	seq := a.c.seqs[g]
-	return wire.Request{Kind: wire.ReqPropose, Group: g, Layout: a.v.Layout, Command: wire.Command{
-		Type: wire.CmdWrite, Cluster: a.c.l.cluster, Volume: a.v.ID, Epoch: a.epoch, Nonce: 7,
-		Generation: a.v.Generation, Layout: a.v.Layout,
-		OpSeq: seq, Floor: seq, Chunk: ch, Block: at, Count: uint16(len(data) / block.Size),
-		PayloadBytes: uint32(len(data)),
-		CRCs:         block.AppendCRCs(nil, data)}}
-}
-
-// finish sends a write until it is answered.
-func (a *attached) finish(q wire.Request, data []byte) {
-	a.c.l.t.Helper()
-	got := a.c.must(q, data)
-	if got.resp.Result.Outcome != wire.OutcomeApplied {
-		a.c.l.t.Fatalf("write of chunk %d: %+v", q.Command.Chunk, got.resp.Result)
-	}
-	a.tokens[q.Group] = max(a.tokens[q.Group], got.resp.Result.Version)
-}
-
-func (a *attached) request(kind wire.RequestKind, ch block.Chunk) wire.Request {
-	g, _ := a.v.Group(ch)
-	return wire.Request{Kind: kind, Group: g, Layout: a.v.Layout, Volume: a.v.ID, Epoch: a.epoch, Nonce: 7,
-		Generation: block.GenerationLatest, Chunk: ch, ToChunk: ch + 1, Token: a.tokens[g]}
-}
-
-// read reads from one node, and waits until that node has caught up.
-func (a *attached) read(from block.NodeID, ch block.Chunk, at block.Index, count uint16) []byte {
-	a.c.l.t.Helper()
-	q := a.request(wire.ReqRead, ch)
-	q.Block, q.Count = at, count
-	var got answer
-	a.c.l.eventually(fmt.Sprintf("node %d answers a read of chunk %d", from, ch), func() bool {
-		var ok bool
-		got, ok = a.c.ask(from, q, nil)
-		return ok && got.resp.Status == wire.StatusOK
-	})
-	if got.resp.Applied < q.Token {
-		a.c.l.t.Errorf("a view at %v answered a read with token %v", got.resp.Applied, q.Token)
-	}
-	var out []byte
-	data, crcs := got.data, got.resp.CRCs
-	for _, r := range got.resp.Runs {
-		n := int(r.Count) * block.Size
-		if r.State != block.Data {
-			out = append(out, make([]byte, n)...)
-			continue
-		}
-		for i, want := range block.AppendCRCs(nil, data[:n]) {
-			if crcs[i] != want {
-				a.c.l.t.Errorf("chunk %d: block %d of the answer fails its checksum", ch, i)
-			}
-		}
-		out, data, crcs = append(out, data[:n]...), data[n:], crcs[r.Count:]
-	}
-	return out
-}
-
 func pattern(seed, blocks int) []byte {
 	p := make([]byte, blocks*block.Size)
 	for i := range p {
@@ -673,8 +479,8 @@ func TestTrimMakesRoom(t *testing.T) {
 	for ; ; full++ {
 		q := command(wire.CmdWrite, full)
 		q.Command.Count, q.Command.PayloadBytes, q.Command.CRCs = blocks, blocks*block.Size, block.AppendCRCs(nil, p)
-		got, ok := c.ask(1, q, p)
-		if ok && (got.resp.Status == wire.StatusNoSpace || got.resp.Status == wire.StatusBusy) {
+		got := c.await(1, q, p)
+		if got.resp.Status == wire.StatusNoSpace || got.resp.Status == wire.StatusBusy {
 			g, _ := v.Group(full)
 			c.seqs[g]--
 			if got.resp.Status == wire.StatusBusy {
@@ -684,8 +490,8 @@ func TestTrimMakesRoom(t *testing.T) {
 			wantFull(t, c)
 			break
 		}
-		if !ok || got.resp.Status != wire.StatusOK || full == 200 {
-			t.Fatalf("write of chunk %d: %v, %+v", full, ok, got.resp)
+		if got.resp.Status != wire.StatusOK || full == 200 {
+			t.Fatalf("write of chunk %d: %+v", full, got.resp)
 		}
 	}
 	for ch := range block.Chunk(1 << 30 / block.ChunkBytes) {
@@ -708,10 +514,10 @@ func TestTrimMakesRoom(t *testing.T) {
 // wantFull checks that the node reports its disk as full, refusing writes.
 func wantFull(t *testing.T, c *client) {
 	t.Helper()
-	got, ok := c.ask(1, wire.Request{Kind: wire.ReqHealth}, nil)
+	got := c.await(1, wire.Request{Kind: wire.ReqHealth}, nil)
 	h, err := wire.DecodeHealth(got.resp.Health)
-	if !ok || err != nil || len(h.Disks) != 1 || h.Halted != 0 || h.Replicas == 0 {
-		t.Fatalf("health %+v, %v, %v", h, ok, err)
+	if err != nil || len(h.Disks) != 1 || h.Halted != 0 || h.Replicas == 0 {
+		t.Fatalf("health %+v, %v", h, err)
 	}
 	if d := h.Disks[0]; d.State != wire.DiskFull || d.Reason == "" || d.Percent() < 90 || d.LiveBytes == 0 {
 		t.Fatalf("a disk that refuses writes says %+v", d)

@@ -18,8 +18,7 @@ import (
 // work on. openDisk returns an error, of kind Busy, only if another process uses the disk.
 func openDisk(n *Node, cfg DiskConfig) (*disk, error) {
 	d := &disk{node: n, loop: n.cfg.DiskLoop(), cfg: cfg, counters: &n.counters}
-	d.gatherer.disk, d.scrubber.disk = d, d
-	d.mender.disk = d
+	d.initUpkeep()
 	err := d.open()
 	switch {
 	case err == nil:

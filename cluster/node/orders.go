@@ -22,6 +22,8 @@ import (
 //     majority without it. It then takes no further part in anything (L4).
 //  5. A replica that its group's leader found to be no longer a member is removed from its disk
 //     (see remove), and so are all replicas of a group that has ended (unused.go).
+//  6. A new replica that is still blank is removed if its group has lost its majority. It then
+//     counts as lost, so an unused group can end (meta.GroupMeta.Leaderless).
 //
 // If this node has several replicas of one group, only the one that has the seat may open
 // (seat.go).
@@ -33,8 +35,8 @@ type orders struct {
 	node   *Node
 	groups map[block.GroupID]meta.GroupMeta
 	busy   map[place]bool // an order is being carried out
-	// strays holds, for groups led here, the learners that were dropped because no order added
-	// them. Their nodes learn of it from the next update of the members (reconcile).
+	// strays holds, for groups led here, the learners that are dropped because no order added them.
+	// Their nodes find out from the next update of the members (reconcile).
 	strays map[block.GroupID]*strays
 	// namesakes holds the ids of ordered groups that this node already uses for a different group.
 	namesakes map[block.GroupID]bool
@@ -42,9 +44,9 @@ type orders struct {
 	told int
 }
 
-// place is where an order of a group is carried out. Each disk handles one order per group at a
-// time, so that a disk that hangs does not hold up the others. The zero disk stands for work that a
-// leader does for the whole group.
+// place identifies the group and the disk for which an order is carried out. Each disk handles one
+// order per group at a time, so that a disk that hangs does not hold up the others. The zero disk
+// stands for work that a leader does for the whole group.
 type place struct {
 	group block.GroupID
 	disk  block.DiskID
@@ -139,19 +141,25 @@ func (o *orders) follow(id block.GroupID) {
 			}
 		}
 		switch {
+		case rep == nil && !r.Dead() && r.GivenUp && g.MajorityLost(): // no leader will drop its row
+			o.lose(id, r.Replica, d.id)
 		case rep == nil && (r.Dead() || r.GivenUp && !r.Created):
 		case rep == nil && r.Created:
 			o.lose(id, r.Replica, d.id)
 		case rep == nil:
 			o.create(d, g, r.Replica)
+		case d.quarantine.list[key] == removedReason: // a crash has interrupted its removal
+			o.remove(d, g, *r)
 		case r.Dead():
 			rep.quarantine()
 		case rep.damaged() && o.expendable(g, *r):
 			o.condemn(id, rep)
 		case !r.Created:
 			o.acknowledge(id, r.Replica, d.id)
+		case r.Joining && g.MajorityLost() && rep.blank():
+			o.remove(d, g, *r)
 		case o.seat(rep, g):
-			rep.open()
+			rep.Open()
 		}
 	}
 }
@@ -201,7 +209,7 @@ func (o *orders) acknowledge(id block.GroupID, replica block.ReplicaID, disk blo
 		func() {
 			rep := n.held(seglog.ReplicaKey{Group: id, Replica: replica})
 			if g, ok := o.groups[id]; rep != nil && rep.disk.id == disk && ok && o.seat(rep, g) {
-				rep.open()
+				rep.Open()
 			}
 		})
 }
@@ -209,7 +217,7 @@ func (o *orders) acknowledge(id block.GroupID, replica block.ReplicaID, disk blo
 // condemn records that a replica cannot be trusted.
 func (o *orders) condemn(id block.GroupID, rep *replica) {
 	n, key, disk := o.node, rep.key, rep.disk.id
-	rep.logger().Warn("a replica is damaged, and will be replaced", "err", rep.trouble())
+	rep.Logger().Warn("a replica is damaged, and will be replaced", "err", rep.trouble())
 	at := place{id, disk}
 	o.busy[at] = true
 	rep.disk.confine(key, rep.trouble().Error(), func(err error) {

@@ -21,10 +21,10 @@ type peerConn struct {
 	peers *peers
 	id    block.NodeID
 	peer  transport.Peer
-	// since is the first and last is the latest time at which the other node could not be reached.
+	// since and last are the first and the latest time at which the other node could not be reached.
 	since, last clock.Instant
-	// told is the last logged error of this connection, and until the earliest time at which the
-	// same error may be logged again.
+	// told is the last error logged for this connection. The same error is not logged again before the
+	// time in until.
 	told  string
 	until clock.Instant
 }
@@ -41,8 +41,21 @@ func newPeers(n *Node) *peers {
 	return &peers{node: n, addrs: make(map[block.NodeID]string), conns: make(map[block.NodeID]*peerConn)}
 }
 
+// listed returns the connections to all other nodes that the metadata store lists. Regular reports
+// go only to these, so that nobody keeps dialling a node that was removed.
+func (ps *peers) listed() (out []transport.Peer) {
+	for _, id := range sortedKeys(ps.addrs) {
+		if ps.node.nodes.Get(meta.NodeKey(id)).Exists() {
+			if p := ps.Peer(id); p != nil {
+				out = append(out, p)
+			}
+		}
+	}
+	return out
+}
+
 // changed handles a change in the mirror of nodes. A node whose entry disappears keeps its
-// connection. Only a new address ends it.
+// connection, since the store may have been restored. Only a new address ends it.
 func (ps *peers) changed(kv meta.KV) {
 	if !kv.Exists() {
 		return
@@ -105,7 +118,7 @@ func (c *peerConn) Closed(p transport.Peer, err error) {
 	}
 	now := n.loop.Now()
 	if now.Sub(c.last) > tellAfter {
-		c.since = now // it has answered since
+		c.since = now // it has been reachable since the last failure
 	}
 	c.last = now
 	if now.Sub(c.since) >= tellAfter && (c.told != err.Error() || now > c.until) {
@@ -116,6 +129,6 @@ func (c *peerConn) Closed(p transport.Peer, err error) {
 		for _, h := range n.hosts {
 			h.Unreachable(c.id)
 		}
-		n.installs.lost(c.id)
+		n.receiver.Lost(c.id)
 	})
 }

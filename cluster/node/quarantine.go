@@ -30,8 +30,8 @@ const (
 	maxQuarantineBytes = 1 << 20
 	maxReasonBytes     = 200
 	removedReason      = "it was removed"
-	// maxRemovedGroups bounds the groups of which the file lists a removed replica. Without the
-	// oldest ones, a store restored from a very old backup could order such a replica again.
+	// maxRemovedGroups bounds the groups for which the file lists a removed replica. Once the oldest
+	// entries are dropped, a store restored from a very old backup could order such a replica again.
 	maxRemovedGroups = 10000
 )
 
@@ -42,8 +42,8 @@ type quarantined struct {
 	list    map[seglog.ReplicaKey]string
 	writing bool
 	behind  bool // the list has changed since the current write began
-	// waiting holds the callbacks to run once the current list is durable, and telling those that
-	// the write in progress covers.
+	// waiting holds the callbacks to run once the current list is durable. telling holds the callbacks
+	// that the write in progress covers.
 	waiting, telling []func(error)
 }
 
@@ -142,8 +142,7 @@ func (q *quarantined) put(key seglog.ReplicaKey, reason string) bool {
 	return true
 }
 
-// forgetOldest removes the oldest group from the list if it names too many whose replicas were
-// removed.
+// forgetOldest drops the oldest group's entry if the list has too many groups with removed replicas.
 func (q *quarantined) forgetOldest() {
 	if len(q.list) <= maxRemovedGroups {
 		return

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// quotaAge bounds the age of changes without a checkpoint in the groups of a volume that seems
-	// to have reached its quota. Only a checkpoint shows what overwrites and trims have freed.
+	// quotaAge is how long changes may wait for a checkpoint in the groups of a volume that seems to
+	// have reached its quota. Only a checkpoint shows how much space overwrites and trims have freed.
 	quotaAge = 2 * time.Second
 	// usageTurns is the number of turns after which a leader repeats a count that has not changed.
 	usageTurns = 20
@@ -78,7 +78,7 @@ func (q *quotas) count() {
 	var tell []groupUse
 	if c := n.catalog; len(c.policies) > 0 || !c.mirror.Ready() {
 		for _, rep := range n.sorted() {
-			if rep.group == nil || !rep.group.Leading() {
+			if !rep.leading() {
 				continue
 			}
 			rep.state.EachVolume(func(rec *wire.VolumeRecord) {
@@ -107,10 +107,8 @@ func (q *quotas) count() {
 	for len(tell) > 0 {
 		part := tell[:min(len(tell), maxUsages)]
 		tell = tell[len(part):]
-		for _, id := range sortedKeys(n.peers.addrs) {
-			if p := n.peers.Peer(id); p != nil {
-				p.Send(transport.Control, transport.Message{Type: transport.TypeUsage, Header: appendUsage(nil, part)})
-			}
+		for _, p := range n.peers.listed() {
+			p.Send(transport.Control, transport.Message{Type: transport.TypeUsage, Header: appendUsage(nil, part)})
 		}
 	}
 }
@@ -148,11 +146,10 @@ func (q *quotas) take(g groupUse) bool {
 func (q *quotas) receive(header []byte) {
 	groups, err := decodeUsage(header)
 	if err != nil {
-		q.node.counters.BadMessages++
 		return
 	}
 	for _, g := range groups {
-		if rep := q.node.replicas[g.group]; rep == nil || rep.group == nil || !rep.group.Leading() {
+		if rep := q.node.replicas[g.group]; rep == nil || !rep.leading() {
 			q.take(g)
 		}
 	}
@@ -187,7 +184,7 @@ func (q *quotas) refusal(rep *replica, v block.VolumeID) wire.Status {
 	return wire.StatusBusy
 }
 
-// reason returns the explanation of a refusal for people.
+// reason returns a human-readable explanation of a refusal.
 func (q *quotas) reason(rep *replica, v block.VolumeID) string {
 	return fmt.Sprintf("volume %q has reached its quota of %d MiB: trim or delete data in it, or raise it with `firn volume set`",
 		q.node.catalog.known[v].Name, q.node.catalog.policy(rep, v).quota>>20)
@@ -203,7 +200,7 @@ func (q *quotas) admitted(v block.VolumeID, bytes int) {
 // waits reports whether the replica leads its group, and the group holds part of a volume that
 // seems to have reached its quota.
 func (q *quotas) waits(rep *replica) bool {
-	return len(q.over) > 0 && rep.group != nil && rep.group.Leading() &&
+	return len(q.over) > 0 && rep.leading() &&
 		slices.ContainsFunc(q.over, func(v block.VolumeID) bool {
 			_, holds := rep.state.Record(v)
 			return holds

@@ -76,8 +76,21 @@ func (a *attached) fill(next func(int) int) (taken int) {
 func (l *lab) setQuota(name string, mib int64) {
 	l.t.Helper()
 	bytes := mib << 20
-	if _, err := meta.SetPolicy(l.ctx, l.meta.Client(), name, meta.Policy{QuotaBytes: &bytes}); err != nil {
+	l.setPolicy(name, meta.Policy{QuotaBytes: &bytes})
+}
+
+// setPolicy changes the policy of a volume, and waits until all nodes have heard of it.
+func (l *lab) setPolicy(name string, p meta.Policy) {
+	l.t.Helper()
+	v, err := meta.SetPolicy(l.ctx, l.meta.Client(), name, p)
+	if err != nil {
 		l.t.Fatal(err)
+	}
+	for _, m := range l.nodes {
+		l.eventually("the node knows the policy", func() (knows bool) {
+			m.loop.Call(func() { knows = m.node.KnowsPolicy(v) })
+			return knows
+		})
 	}
 }
 

@@ -1,7 +1,10 @@
 package node
 
 import (
+	"slices"
+
 	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/node/cold"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
@@ -22,7 +25,7 @@ func (o *op) viaLeader() {
 			o.refuse(wire.StatusNotLeader, "")
 			return
 		}
-		o.rep.whenApplied(o.req.Token, o, o.serve)
+		o.rep.whenApplied(o.req.Token, o)
 	})
 }
 
@@ -54,8 +57,8 @@ func (o *op) serve() {
 	}
 }
 
-// serveSnapshot answers a reader of a snapshot, who needs no attachment: once this replica has ended
-// the generation, nothing can change it any more. What dropped generations point at is reused.
+// serveSnapshot answers a read of a snapshot, which needs no attachment: once this replica has ended
+// the generation, its data cannot change. A dropped generation is refused, because its space is reused.
 func (o *op) serveSnapshot(rec *wire.VolumeRecord) {
 	switch {
 	case rec.Generation <= o.req.Generation:
@@ -77,27 +80,32 @@ type fetch struct {
 
 	resp wire.Response
 	data *payload.Buf // nil if there are no data
-	cold []coldPart   // parts of data that are in the object store
+	cold []cold.Part  // parts of data that are in the object store
 	err  error
+
+	// These back the slices of a one-block answer.
+	oneRun [1]wire.Run
+	oneCRC [1]uint32
+	oneBuf [1]*payload.Buf
 }
 
 // query returns the index query for a read.
 func (o *op) query() index.Query {
-	q := o.req
+	q := &o.req
 	return index.Query{Volume: q.Volume, Generation: q.Generation, Chunk: q.Chunk, Block: q.Block, Count: q.Count}
 }
 
 func (o *op) readBlocks() {
-	q := o.req
+	q := &o.req
 	f := &fetch{log: o.rep.disk.log}
 	f.lookup = o.rep.state.Lookup(o.query())
-	f.resp = wire.Response{Status: wire.StatusOK, Applied: f.lookup.Applied()}
+	f.resp = wire.Response{Status: wire.StatusOK, Applied: f.lookup.Applied(), Runs: f.oneRun[:0], CRCs: f.oneCRC[:0]}
 	unpin := f.log.Pin()
 	finish := func() {
 		unpin()
 		f.lookup.Release()
 		if f.err == nil && len(f.cold) > 0 {
-			o.node.whole(func() { o.node.coldReads.begin(o, f) })
+			o.node.whole(func() { o.readCold(f) })
 			return
 		}
 		o.finishRead(f)
@@ -115,15 +123,15 @@ func (o *op) finishRead(f *fetch) {
 		o.refuse(wire.StatusNotReady, f.err.Error())
 		return
 	}
-	if q := o.query(); f.err != nil && o.rep.dropped(&q) {
+	if q := o.query(); f.err != nil && o.rep.Dropped(&q) {
 		o.refuse(wire.StatusNotReady, "the snapshot was removed")
 		return
 	}
 	if f.err != nil {
 		o.counters().CorruptReads++
 		o.rep.disk.corrupt++
-		o.node.whole(func() { o.rep.disk.mender.suspect(o.rep, o.query()) })
-		o.rep.logger().Warn("blocks cannot be read here; the gateway asks another replica", "uuid", o.req.Volume,
+		o.node.whole(func() { o.rep.disk.mender.Suspect(o.rep.key, o.query()) })
+		o.rep.Logger().Warn("blocks cannot be read here; the gateway asks another replica", "uuid", o.req.Volume,
 			"chunk", o.req.Chunk, "block", o.req.Block, "blocks", o.req.Count, "err", f.err)
 		o.refuse(wire.StatusCorrupt, f.err.Error())
 		return
@@ -131,7 +139,7 @@ func (o *op) finishRead(f *fetch) {
 	var bufs []*payload.Buf
 	if f.data != nil {
 		o.counters().ReadBytes += uint64(f.data.Len())
-		bufs = append(bufs, f.data)
+		bufs = append(f.oneBuf[:0], f.data)
 	}
 	o.answer(&f.resp, bufs)
 }
@@ -166,11 +174,17 @@ func (f *fetch) run(c block.Chunk) {
 	}
 	f.data = payload.New(blocks * block.Size)
 	if f.err = readRuns(f.log, runs, f.data.Bytes()); f.err == nil {
-		f.cold, f.err = coldParts(f.lookup, runs, f.data.Bytes())
+		f.cold, f.err = cold.Parts(f.lookup, runs, f.data.Bytes())
 	}
 	if f.err != nil {
 		f.drop()
 	}
+}
+
+// drop releases the read's memory.
+func (f *fetch) drop() {
+	f.data.Release()
+	f.data, f.cold = nil, nil
 }
 
 // appendRun appends r. If r continues the last run in the same state, it extends that run instead.
@@ -192,9 +206,8 @@ type stretch struct {
 }
 
 // stretches divides dst, which has room for all data of runs, into parts that one read can fill. It
-// skips cold data.
-func stretches(runs []index.Run, dst []byte) ([]stretch, error) {
-	var out []stretch
+// skips cold data, and appends the parts to out.
+func stretches(out []stretch, runs []index.Run, dst []byte) ([]stretch, error) {
 	for i := 0; i < len(runs); {
 		if runs[i].State != block.Data {
 			i++
@@ -226,11 +239,15 @@ func stretches(runs []index.Run, dst []byte) ([]stretch, error) {
 // its CRC. Randomly written blocks are scattered over the disk, so it reads them in parallel.
 // Otherwise their latencies would add up. It blocks.
 func readRuns(log *seglog.Log, runs []index.Run, dst []byte) error {
-	parts, err := stretches(runs, dst)
+	parts, err := stretches(make([]stretch, 0, 1), runs, dst)
 	if err != nil {
 		return err
 	}
-	return log.ReadEach(len(parts), func(i int) error { return parts[i].read(log) })
+	if len(parts) == 1 {
+		return parts[0].read(log)
+	}
+	shared := slices.Clone(parts) // only this copy escapes to the heap
+	return log.ReadEach(len(shared), func(i int) error { return shared[i].read(log) })
 }
 
 func (s stretch) read(log *seglog.Log) error {
@@ -250,9 +267,9 @@ func (s stretch) read(log *seglog.Log) error {
 }
 
 func (o *op) mapBlocks() {
-	q := o.req
+	q := &o.req
 	if q.Since != 0 && !o.rep.state.Sees(q.Volume, q.Since) {
-		// What only that view saw is being forgotten, and with it the trims that hid it.
+		// The blocks that only the removed snapshot saw are being reaped, along with the trims that hid them.
 		o.refuse(wire.StatusSinceGone, "the older snapshot was removed")
 		return
 	}

@@ -20,14 +20,7 @@ import (
 func (c *client) recall(v block.VolumeID, id block.Nonce) (left int, why string) {
 	c.l.t.Helper()
 	for _, m := range c.l.nodes {
-		a, ok := c.ask(m.id, wire.Request{Kind: wire.ReqRecall, Volume: v, Nonce: id}, nil)
-		if !ok {
-			return 1, "no answer"
-		}
-		r, err := wire.DecodeTierReport(a.resp.Health)
-		if err != nil {
-			c.l.t.Fatal(err)
-		}
+		r := c.tierReport(m.id, wire.Request{Kind: wire.ReqRecall, Volume: v, Nonce: id})
 		why += r.Refused + r.Stalled
 		for _, tv := range r.Volumes {
 			if tv.Volume == v {
@@ -88,10 +81,9 @@ func TestRecallEndsAnOrder(t *testing.T) {
 		left, why := c.recall(v.ID, 2)
 		return left == 0 && why == "" && s.count() == 0
 	})
-	a, ok := c.ask(1, wire.Request{Kind: wire.ReqTier, Volume: v.ID, Nonce: 1}, nil)
-	if r, err := wire.DecodeTierReport(a.resp.Health); !ok || err != nil ||
-		!strings.Contains(r.Refused, "a later command") {
-		t.Errorf("the older order is answered %+v, %v", r, err)
+	r := c.tierReport(1, wire.Request{Kind: wire.ReqTier, Volume: v.ID, Nonce: 1})
+	if !strings.Contains(r.Refused, "a later command") {
+		t.Errorf("the older order is answered %+v", r)
 	}
 	c.orderID = 3
 	l.eventually("all is cold again", func() bool { return c.allCold(v.ID) })
@@ -184,12 +176,38 @@ func TestRecallOfALostObject(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.eventually("the loss is told", func() bool {
-		a, ok := c.ask(1, wire.Request{Kind: wire.ReqRecall, Volume: v.ID, Nonce: 77}, nil)
-		r, err := wire.DecodeTierReport(a.resp.Health)
-		if !ok || err != nil {
-			t.Fatal(ok, err)
-		}
+		r := c.tierReport(1, wire.Request{Kind: wire.ReqRecall, Volume: v.ID, Nonce: 77})
 		return len(r.Lost) == 1 && r.Lost[0].Volume == v.ID && r.Lost[0].Offset == 8*block.Size &&
 			r.Lost[0].Bytes == 100*block.Size
 	})
+}
+
+// What only a snapshot sees stays on the disks while a node runs a build that would halt at its move.
+func TestSnapshotsMoveOnceAllNodesKnowHow(t *testing.T) {
+	t.Parallel()
+	s := newShelf()
+	l := newColdLab(t, 1, func(int) *shelf { return s })
+	v := l.volume("demo", 32<<20)
+	c := newClient(l)
+	register := func(level uint32) {
+		other := meta.NodeMeta{V: 1, ID: 9, Addr: "node9", Level: level, Store: s.id}
+		if _, err := l.meta.Client().Txn(l.ctx,
+			meta.Txn{Then: []meta.Op{meta.Put(meta.NodeKey(9), meta.EncodeNode(other), 0)}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	register(0)
+	l.eventually("the node is known", func() bool { return c.hasProblem(v.ID, "node 9 runs an older build") })
+	register(index.SnapshotLevel)
+	a := c.attach(v, 1)
+	a.write(0, 0, pattern(1, 100))
+	a.v.Generation++
+	a.write(0, 0, pattern(2, 100))
+	c.orderID++
+	l.eventually("the volume is cold", func() bool { return c.allCold(v.ID) && l.live() <= 100*block.Size })
+	if s.count() != 1 || l.live() != 100*block.Size {
+		t.Errorf("%d objects, and %d bytes on the disk", s.count(), l.live())
+	}
+	register(index.ViewLevel)
+	l.eventually("the snapshot is cold", func() bool { return c.allCold(v.ID) && l.live() == 0 })
 }

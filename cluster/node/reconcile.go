@@ -11,11 +11,10 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// The metadata store may be restored from a backup that is older than a group or its current
-// members. Then the group's own record is authoritative (S8). Its leader writes to the store
-// whatever is missing there or older, on the condition that nobody has changed it in the meantime.
-// If the store gives out replica ids a second time, those are void, because the group knows which
-// ids it has used (C1).
+// The metadata store may be restored from a backup that is older than a group or its current members.
+// Then the group's own record is authoritative (S8). Its leader rewrites any missing or outdated entry
+// in the store, provided that nobody has changed the entry in the meantime. Replica ids that the store
+// gives out a second time are void, because the group knows which ids it has used (C1).
 
 func confMembers(members []meta.MemberMeta) (out []raftgroup.Member) {
 	for _, m := range members {
@@ -51,9 +50,8 @@ func (o *orders) membership(group *raftgroup.Group) meta.Membership {
 	return now
 }
 
-// reconcile updates the members of a group led here in the metadata store, if the store lacks them,
-// and drops learners that no order in the store knows. It returns false if the store needs no
-// update.
+// reconcile updates the members of a group led here in the metadata store, if the store lacks them, and
+// drops learners for which the store has no order. It returns false if the store needs no update.
 //
 // A majority must first confirm that this node led the group after the difference was found.
 // Otherwise a deposed leader could report a newer member as removed, and that member's node would
@@ -73,7 +71,7 @@ func (o *orders) reconcile(rep *replica) bool {
 	}
 	now := o.membership(rep.group)
 	agrees, strays := known && g.Agrees(now), unordered(conf, g)
-	o.watchStrays(rep, strays, agrees && !g.Joining()) // during an order, its end reports the strays
+	o.watchStrays(rep, strays, agrees && !g.Joining()) // a pending order reports the strays when it ends
 	if agrees {
 		if len(strays) == 0 {
 			rep.agreed = conf.Index
@@ -82,7 +80,7 @@ func (o *orders) reconcile(rep *replica) bool {
 	}
 	at := place{group: id}
 	o.busy[at] = true
-	rep.readIndex(func(ok bool) {
+	rep.ReadIndex(func(ok bool) {
 		delete(o.busy, at)
 		if rep.group == nil || !ok || n.stopping {
 			return
@@ -145,7 +143,7 @@ func unordered(conf raftgroup.Conf, g meta.GroupMeta) (strays []meta.MemberMeta)
 	return strays
 }
 
-// strays are learners that no order knows.
+// strays are learners for which there is no order.
 type strays struct {
 	members []meta.MemberMeta
 	since   clock.Instant
@@ -180,9 +178,9 @@ func (o *orders) watchStrays(rep *replica, found []meta.MemberMeta, agrees bool)
 	rep.group.DropLearners(ids)
 }
 
-// Unreconciled returns nil if the metadata store has everything that the groups led here know.
-// Otherwise its error, of kind Unavailable, names such a group. A group without a leader also
-// counts, because nobody can tell what it knows.
+// Unreconciled returns nil if the metadata store is up to date with all groups led here. Otherwise its
+// error, of kind Unavailable, names a group that differs. A group without a leader also causes an
+// error, because its state cannot be compared.
 func (n *Node) Unreconciled() error {
 	if !n.groups.Ready() || !n.catalog.mirror.Ready() {
 		return block.Errorf(block.Unavailable, "node %d has not read the metadata store yet", n.cfg.ID)

@@ -64,7 +64,7 @@ func (r *registration) stands(kv meta.KV) {
 		return
 	}
 	if nm.Addr != n.addr || nm.Zone != n.cfg.Zone || nm.Level != index.FeatureLevel ||
-		n.cooler.store != (block.StoreID{}) && nm.Store != n.cooler.store ||
+		n.tier.StoreID() != (block.StoreID{}) && nm.Store != n.tier.StoreID() ||
 		slices.ContainsFunc(n.disks, func(d *disk) bool { return !d.absent && !d.registered(nm) }) {
 		r.update()
 	}
@@ -92,7 +92,7 @@ func (r *registration) update() {
 		Addr:  n.addr,
 		Zone:  n.cfg.Zone,
 		Level: index.FeatureLevel,
-		Store: n.cooler.store,
+		Store: n.tier.StoreID(),
 	}, Incarnation: n.cfg.Incarnation, Boot: n.cfg.Boot}
 	for _, d := range n.disks {
 		if d.absent {
@@ -125,11 +125,8 @@ func (r *registration) update() {
 			n.loop.After(metaRetry, r.update)
 			return
 		}
-		if !r.done {
-			n.cooler.begin()
-		}
 		r.problem, r.done = nil, true
-		n.cooler.remembered = stands.Store
+		n.tier.Registered(stands.Store)
 		n.orders.synced()
 		for _, dm := range stands.Disks {
 			if d := n.diskOf(dm.ID); d != nil && dm.Failed && d.failed == nil {

@@ -9,20 +9,19 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// remove permanently removes what is left here of a replica that is no longer a member of its
-// group: first its log, so that the disk's log can be truncated, then its state, so that its blocks
-// become free. Only then is the metadata store told, so that after a crash at any step the removal
-// starts again.
+// remove permanently deletes the local remains of a replica that is no longer a member of its group: first
+// its log, so that the disk's log can be truncated, then its state, so that its blocks become free. Only then
+// is the metadata store told, so that after a crash at any step the removal starts again.
 //
-// This never removes the last copy of any data. Either the group's leader has found that the replica
-// is not among the members that a majority holds (meta.EndReplacement), and nothing is removed
-// before all members exist and are well (meta.GroupMeta.Whole). Or it has found that the group holds
-// nothing (meta.EndGroup).
+// This never removes the last copy of any data. In one case, the group's leader has found that the replica is
+// not in the committed membership (meta.EndReplacement), and removal waits until all members exist and are
+// healthy (meta.GroupMeta.Whole). In another, the leader has found that the group is empty (meta.EndGroup).
+// In a third, the replica is blank and can no longer join.
 //
-// A replica that is merely unknown to the store is not enough, since the store may have been
-// restored (S8). Such a store may also have given out the id of a group twice. When the leader of
-// one of the two groups then reports its members, all members of the other group appear here as
-// removed. They hold the only copies of their group, so they are closed but kept.
+// A replica is not removed merely because the store does not know it, since the store may have been
+// restored (S8). Such a store may also have given out the id of a group twice. When the leader of one
+// of the two groups then reports its members, all members of the other group appear here as removed.
+// They hold the only copies of their group, so they are closed but kept.
 func (o *orders) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
 	n, key, at := o.node, seglog.ReplicaKey{Group: g.ID, Replica: r.Replica}, place{g.ID, d.id}
 	if rep := n.held(key); rep != nil && rep.disk == d {
@@ -32,7 +31,7 @@ func (o *orders) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
 		}
 		if another {
 			if seated {
-				rep.logger().Warn("a replica is closed and its data are kept: the catalog has another group with that id; was etcd restored from a backup?")
+				rep.Logger().Warn("a replica is closed and its data are kept: the catalog has another group with that id; was etcd restored from a backup?")
 			}
 			return
 		}
@@ -54,7 +53,7 @@ func (o *orders) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
 		if rep := n.retired[key]; rep != nil && rep.disk == d {
 			delete(n.retired, key)
 			n.counters.Removed++
-			rep.logger().Info("a replica that is no longer needed has been removed", "bytes", bytes)
+			rep.Logger().Info("a replica that is no longer needed has been removed", "bytes", bytes)
 		}
 		o.tell(at, func() error { return meta.ForgetReplica(n.ctx, n.cfg.Meta, g.ID, r.Replica, d.id) }, func() {})
 		// The store may not have known the replica. Then its watch reports no change.
@@ -76,7 +75,7 @@ func (d *disk) remove(key seglog.ReplicaKey, done func(bytes int64, err error)) 
 			done(0, err)
 			return
 		}
-		d.whenIdle(func() { d.removeConfined(key, done) })
+		d.WhenIdle(func() { d.removeConfined(key, done) })
 	})
 }
 
@@ -87,7 +86,7 @@ func (d *disk) removeConfined(key seglog.ReplicaKey, done func(bytes int64, err 
 	}
 	state := d.index.Replica(key)
 	again := func() {
-		d.node.loop.After(d.node.cfg.Pace.Upkeep, func() { d.whenIdle(func() { d.removeConfined(key, done) }) })
+		d.node.loop.After(d.node.cfg.Pace.Upkeep, func() { d.WhenIdle(func() { d.removeConfined(key, done) }) })
 	}
 	if state != nil && state.Pending().Busy {
 		again()
@@ -124,7 +123,7 @@ func (d *disk) removeConfined(key seglog.ReplicaKey, done func(bytes int64, err 
 // flushRemoval makes the removal from the index durable. If the file system is full, it retries
 // until that works.
 func (d *disk) flushRemoval(done func(error)) {
-	d.whenIdle(func() {
+	d.WhenIdle(func() {
 		if err := cmp.Or(d.failed, d.node.ending()); err != nil {
 			done(err)
 			return

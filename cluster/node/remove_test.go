@@ -33,14 +33,16 @@ func TestQuarantinedReplicasAreReplacedAndRemoved(t *testing.T) {
 	}
 	m := l.nodes[1]
 	disk := m.status().Disks[0].ID
+	otherDisk := l.nodes[0].status().Disks[0].ID
 	for _, g := range groups {
-		if err := meta.MarkReplicaDamaged(l.ctx, admin, g.ID, 2, disk); err != nil {
-			t.Fatal(err)
-		}
-		// The group needs its other members more than the removal of this one.
-		if err := meta.MarkReplicaDamaged(l.ctx, admin, g.ID, 1,
-			l.nodes[0].status().Disks[0].ID); block.KindOf(err) != block.Busy {
-			t.Fatalf("group %d: %v", g.ID, err)
+		var first, second error
+		m.loop.Call(func() { // so that the replica is not replaced between the two calls
+			first = meta.MarkReplicaDamaged(l.ctx, admin, g.ID, 2, disk)
+			second = meta.MarkReplicaDamaged(l.ctx, admin, g.ID, 1, otherDisk)
+		})
+		// The group needs its other members more than the removal of the second one.
+		if first != nil || block.KindOf(second) != block.Busy {
+			t.Fatalf("group %d: %v, then %v", g.ID, first, second)
 		}
 	}
 	l.eventually("all groups are whole, and nothing is left to remove", func() bool {

@@ -12,7 +12,7 @@ import (
 func (o *orders) pursue() {
 	for _, rep := range o.node.sorted() {
 		id := rep.key.Group
-		if rep.group == nil || !rep.group.Leading() || o.busy[place{group: id}] || o.reconcile(rep) {
+		if !rep.leading() || o.busy[place{group: id}] || o.reconcile(rep) {
 			continue
 		}
 		switch g, known := o.groups[id]; {

@@ -4,6 +4,7 @@ import (
 	"container/heap"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"firn.io/firn/cluster/index"
@@ -55,8 +56,8 @@ type replica struct {
 	agreed uint64
 }
 
-// knownValue holds the fields needed here of the volume value in the group's record (S8). It is
-// decoded once per record.
+// knownValue caches the fields that the node needs from the volume value in the group's record (S8).
+// The value is decoded once per record.
 type knownValue struct {
 	epoch    block.Epoch
 	settings block.SettingsCounter
@@ -68,6 +69,14 @@ func newReplica(d *disk, state *index.Replica) *replica {
 	return &replica{node: d.node, disk: d, key: state.Key(), state: state, values: make(map[block.VolumeID]knownValue)}
 }
 
+// Key, State and Group let the packages below this one read the fields.
+func (rep *replica) Key() seglog.ReplicaKey  { return rep.key }
+func (rep *replica) State() *index.Replica   { return rep.state }
+func (rep *replica) Group() *raftgroup.Group { return rep.group }
+
+func (rep *replica) IsOpen() bool  { return rep.group != nil }
+func (rep *replica) leading() bool { return rep.group != nil && rep.group.Leading() }
+
 // wasOpen reports, from what is on the disk, whether the replica has ever been open. If so, it was
 // acknowledged (see orders). It returns false for a replica that is being removed.
 func (rep *replica) wasOpen() bool {
@@ -78,21 +87,33 @@ func (rep *replica) wasOpen() bool {
 	return applied > raftgroup.InitialIndex || rep.log().HardState().Term > raftgroup.InitialTerm
 }
 
+// blank reports whether the replica has received nothing since it was created. Such a replica has
+// acknowledged no entry, so no leader has made it a voter.
+func (rep *replica) blank() bool {
+	log := rep.disk.log.Replica(rep.key)
+	if log == nil {
+		return false
+	}
+	applied, _ := rep.state.Applied()
+	_, mixed := rep.state.Installing()
+	return !mixed && applied == raftgroup.InitialIndex && log.LastIndex() == raftgroup.InitialIndex
+}
+
 func (rep *replica) log() replicaLog { return replicaLog{rep.disk.log.Replica(rep.key)} }
 
-// open brings the replica into its group. It may be called repeatedly.
-func (rep *replica) open() {
+// Open brings the replica into its group. It may be called repeatedly.
+func (rep *replica) Open() {
 	n := rep.node
 	if rep.opening || rep.group != nil || rep.halted != nil || rep.disk.failed != nil || n.stopping ||
 		n.replicas[rep.key.Group] != rep {
 		return
 	}
-	if _, mixed := rep.state.Installing(); mixed || n.installs.all[rep.key.Group] != nil {
-		n.installs.start(rep, 0, 0)
+	if _, mixed := rep.state.Installing(); mixed || n.receiver.Fills(rep.key.Group) {
+		n.receiver.Start(rep, 0, 0)
 		return
 	}
 	if l := rep.disk.log.Replica(rep.key); l.Durable() < l.LastIndex() {
-		n.loop.After(n.cfg.Pace.Upkeep, rep.open) // its last writes before it was closed are not durable yet
+		n.loop.After(n.cfg.Pace.Upkeep, rep.Open) // its last writes before it was closed are not durable yet
 		return
 	}
 	rep.opening = true
@@ -102,7 +123,7 @@ func (rep *replica) open() {
 		Behind: func(g *raftgroup.Group, leader block.NodeID, at raftgroup.EntryID) {
 			n.whole(func() {
 				if rep.group == g { // otherwise it was closed meanwhile, perhaps for good
-					n.installs.behind(rep, leader, at.Index)
+					n.receiver.Behind(rep, leader, at.Index)
 				}
 			})
 		},
@@ -115,9 +136,9 @@ func (rep *replica) opened(g *raftgroup.Group, err error) {
 	rep.opening = false
 	switch {
 	case errors.Is(err, block.Exists):
-		// Another replica on the disk opened first. If that one has no seat, it closes, perhaps only
-		// after this call. Otherwise this one has none, and open does nothing.
-		n.loop.After(n.cfg.Pace.Upkeep, rep.open)
+		// Another replica of the group opened first on this disk. If it has lost the seat, it will
+		// close, possibly after this call, so retry. If it holds the seat, the retry does nothing.
+		n.loop.After(n.cfg.Pace.Upkeep, rep.Open)
 	case err != nil:
 		rep.halt(err)
 	case rep.disk.failed != nil || n.stopped || n.replicas[rep.key.Group] != rep || rep.halted != nil:
@@ -128,20 +149,20 @@ func (rep *replica) opened(g *raftgroup.Group, err error) {
 	}
 }
 
-// halt records why the replica has stopped, and tells the orders.
+// halt records why the replica has stopped, and checks its group's orders again.
 func (rep *replica) halt(err error) {
 	rep.halted = err
-	rep.logger().Warn("a replica has stopped", "err", err)
+	rep.Logger().Warn("a replica has stopped", "err", err)
 	rep.refuseWaiting()
 	rep.node.orders.follow(rep.key.Group)
 }
 
-// logger returns the node's log for a message about the replica.
-func (rep *replica) logger() *slog.Logger {
+// Logger returns the node's log for a message about the replica.
+func (rep *replica) Logger() *slog.Logger {
 	return rep.node.cfg.Log.With("group", rep.key.Group, "replica", rep.key.Replica, "disk", rep.disk.id)
 }
 
-// trouble returns why the replica does nothing, or nil if it works.
+// trouble returns the error that has stopped the replica, or nil if there is none.
 func (rep *replica) trouble() error {
 	if rep.halted == nil && rep.group != nil {
 		return rep.group.Err()
@@ -162,22 +183,22 @@ func (rep *replica) quarantine() {
 		rep.halt(block.Errorf(block.Corrupt, "it was found damaged or lost, and is replaced"))
 	}
 	rep.disk.confine(rep.key, rep.halted.Error(), func(error) {})
-	rep.node.installs.stop(rep)
-	rep.close()
+	rep.node.receiver.Cancel(rep)
+	rep.Close()
 }
 
 // retire removes the replica from the seat of its group.
 func (rep *replica) retire() {
 	n := rep.node
-	n.installs.stop(rep)
-	n.views.endOf(rep)
-	rep.close()
+	n.receiver.Cancel(rep)
+	n.sender.CloseViews(rep)
+	rep.Close()
 	n.setSeat(rep.key.Group, nil)
 	n.retired[rep.key] = rep
 }
 
-// close ends the replica's part in its group.
-func (rep *replica) close() {
+// Close ends the replica's part in its group.
+func (rep *replica) Close() {
 	if rep.group != nil {
 		rep.group.Close()
 		rep.group = nil
@@ -185,24 +206,50 @@ func (rep *replica) close() {
 	rep.refuseWaiting()
 }
 
-// readIndex is ReadIndex of the replica's group, for callers on the node's loop.
-func (rep *replica) readIndex(done func(leads bool)) {
+// ReadIndex calls the group's ReadIndex, and runs done on the node's loop.
+func (rep *replica) ReadIndex(done func(leads bool)) {
 	rep.group.ReadIndex(func(_ uint64, leads bool) { rep.node.whole(func() { done(leads) }) })
 }
 
-// propose is Propose of the replica's group, for callers on the node's loop.
-func (rep *replica) propose(cmd *wire.Command, p *payload.Buf, done func(wire.ApplyResult, wire.Status)) {
+// Propose proposes a command to the replica's group, and runs done on the node's loop. A payload counts
+// against the room of the group's disks, as a client's write does.
+func (rep *replica) Propose(cmd *wire.Command, p *payload.Buf, done func(wire.ApplyResult, wire.Status)) {
+	var disks []block.DiskID
+	bytes := int(cmd.PayloadBytes)
+	if p != nil {
+		disks = rep.node.space.began(rep, cmd.Volume, bytes)
+	}
 	rep.group.Propose(cmd, p, func(res wire.ApplyResult, st wire.Status) {
-		rep.node.whole(func() { done(res, st) })
+		rep.node.whole(func() {
+			rep.disk.wrote(disks, bytes)
+			done(res, st)
+		})
 	})
+}
+
+// LeadsAt reports whether the replica leads a group that has reached a feature level. If the group's
+// level is lower, LeadsAt starts to raise it.
+func (rep *replica) LeadsAt(level uint32) bool {
+	if !rep.leading() || rep.disk.failed != nil {
+		return false
+	}
+	if rep.state.Feature() >= level {
+		return true
+	}
+	if !rep.raising {
+		rep.raising = true
+		cmd := &wire.Command{Type: wire.CmdFeature, Cluster: rep.node.cfg.Cluster, Feature: level}
+		rep.Propose(cmd, nil, func(wire.ApplyResult, wire.Status) { rep.raising = false })
+	}
+	return false
 }
 
 func (rep *replica) version(index uint64) block.Version {
 	return block.MakeVersion(rep.state.Era(), index)
 }
 
-// layout returns the newest layout version of a volume that the group knows.
-func (rep *replica) layout(v block.VolumeID) block.LayoutVersion { return rep.known(v).layout }
+// Layout returns the newest layout version of a volume that the group knows.
+func (rep *replica) Layout(v block.VolumeID) block.LayoutVersion { return rep.known(v).layout }
 
 func (rep *replica) known(v block.VolumeID) knownValue {
 	rec, ok := rep.state.Record(v)
@@ -221,14 +268,14 @@ func (rep *replica) known(v block.VolumeID) knownValue {
 	return known
 }
 
-// whenApplied runs fn once the replica has applied up to the token, which may be at once. It
+// whenApplied serves o once the replica has applied up to the token, which may be at once. It
 // refuses o if that takes too long.
-func (rep *replica) whenApplied(token block.Version, o *op, fn func()) {
+func (rep *replica) whenApplied(token block.Version, o *op) {
 	if rep.state.AppliedVersion() >= token {
-		fn()
+		o.serve()
 		return
 	}
-	heap.Push(&rep.waiting, waiter{token: token, op: o, fn: fn, since: rep.disk.loop.Now()})
+	heap.Push(&rep.waiting, waiter{token: token, op: o, since: rep.disk.loop.Now()})
 }
 
 // applied is called after each apply.
@@ -245,7 +292,7 @@ func (rep *replica) applied() {
 func (rep *replica) wake() {
 	rep.waking = false
 	for len(rep.waiting) > 0 && rep.state.AppliedVersion() >= rep.waiting[0].token {
-		heap.Pop(&rep.waiting).(waiter).fn()
+		heap.Pop(&rep.waiting).(waiter).op.serve()
 	}
 }
 
@@ -293,9 +340,7 @@ func (rep *replica) status() ReplicaStatus {
 	if rep.halted != nil {
 		s.Failed = rep.halted.Error()
 	}
-	if in := rep.node.installs.all[rep.key.Group]; in != nil && in.rep == rep {
-		s.Copy = in.status(rep.node.loop.Now())
-	}
+	s.Copy = rep.node.receiver.Status(rep)
 	if g := rep.group; g != nil {
 		s.Leading, s.Term, s.Committed = g.Leading(), g.Term(), g.Committed()
 		s.Leader, _, _ = g.Leader()
@@ -307,7 +352,6 @@ func (rep *replica) status() ReplicaStatus {
 type waiter struct {
 	token block.Version
 	op    *op
-	fn    func()
 	since clock.Instant
 }
 
@@ -380,4 +424,40 @@ func mustFollow(err error) {
 	if err != nil {
 		panic("node: " + err.Error())
 	}
+}
+
+// views returns all generations at which a volume can be read, ascending.
+func (rep *replica) views(v block.VolumeID) []block.Generation {
+	return append(rep.state.Views(v), block.GenerationLatest)
+}
+
+// Others returns the known nodes of the group's other members. If first is not 0, it comes first.
+func (rep *replica) Others(first block.NodeID) []block.NodeID {
+	n := rep.node
+	var ids []block.NodeID
+	add := func(id block.NodeID) {
+		if id != 0 && id != n.cfg.ID && !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+	}
+	add(first)
+	if g, ok := n.orders.groups[rep.key.Group]; ok {
+		for _, r := range g.Replicas {
+			if !r.Dead() {
+				add(r.Node)
+			}
+		}
+	}
+	if conf, err := raftgroup.DecodeConf(rep.state.Conf()); err == nil {
+		for _, m := range conf.Members {
+			add(m.Node)
+		}
+	}
+	return ids
+}
+
+// Dropped reports whether a query is for a removed snapshot, whose blocks may have been reused.
+func (rep *replica) Dropped(q *index.Query) bool {
+	rec, _ := rep.state.Record(q.Volume)
+	return q.Generation < rec.Generation && !rep.state.Sees(q.Volume, q.Generation)
 }

@@ -28,20 +28,14 @@ func (l *lab) setTier(name string, after time.Duration) {
 	if after < 0 {
 		seconds = meta.TierNever
 	}
-	if _, err := meta.SetPolicy(l.ctx, l.meta.Client(), name, meta.Policy{TierAfter: &seconds}); err != nil {
-		l.t.Fatal(err)
-	}
+	l.setPolicy(name, meta.Policy{TierAfter: &seconds})
 }
 
 // coldOf returns how many bytes of each volume are in the object store, as reported by the only
 // node.
 func (c *client) coldOf() map[block.VolumeID]int64 {
 	c.l.t.Helper()
-	a, _ := c.ask(1, wire.Request{Kind: wire.ReqTier}, nil)
-	r, err := wire.DecodeTierReport(a.resp.Health)
-	if err != nil {
-		c.l.t.Fatal(err)
-	}
+	r := c.tierReport(1, wire.Request{Kind: wire.ReqTier})
 	cold := map[block.VolumeID]int64{}
 	for _, v := range r.Volumes {
 		cold[v.Volume] = v.Cold
@@ -115,7 +109,7 @@ func TestFullDisksTierTheOldest(t *testing.T) {
 	for ; s.count() == 0 && written < 16; written++ {
 		write(b, written)
 	}
-	l.eventually("the disk has room", func() bool { return l.live() < 52<<20 })
+	l.eventually("the disk has room", func() bool { return l.live() < 52<<20 && c.coldOf()[v.ID] > 0 })
 	cold := c.coldOf()
 	if cold[stays.ID] != 0 || cold[v.ID] == 0 {
 		t.Errorf("of %d chunks, %d bytes are cold, and %d of the volume that stays", written, cold[v.ID],

@@ -12,24 +12,22 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// A node may hold several replicas of one group, under different ids: one that was replaced, and
-// the one created in its place. One of them has the group's seat, which means that it may open. The
-// choice never affects safety, since the group sees the others as if their node were down (C1). It
-// only affects availability.
+// A node may hold several replicas of one group, under different ids: one that was replaced, and the
+// one created in its place. Only one of them has the group's seat, which is the right to open. The
+// choice never affects safety, since the group sees the others as if their node were down (C1). It only
+// affects availability.
 //
 // When a node starts, undamaged replicas take precedence, and among them voters, according to their
 // own state. So a new replica that has not been filled yet leaves the seat to the complete one that
 // it was to replace. Among equals, the newest takes precedence.
 //
-// While the node runs, the seat moves if the metadata store reports that its holder will never
-// count again (orders.seat), or if the holder has known no leader for a long time (takeTurns). In
-// that case the group may be missing the other replica, for example one that was made a voter and
-// does not know it.
+// While the node runs, the seat moves if the metadata store reports that its holder is out of the group for
+// good (orders.seat), or if the holder has known no leader for a long time (takeTurns). In the latter case
+// the group may need the other replica, which may have been made a voter without knowing it.
 
-// How long the holder of a seat goes without a leader before another replica gets its turn. This is
-// longer than elections take. The replica that would get the seat at a start has ever longer turns,
-// each twice as long as the one before: if the group has no majority, it can use neither replica,
-// and moving the seat does not help.
+// How long the holder of a seat may go without a leader before another replica gets its turn. This is
+// longer than elections take. The replica preferred at startup doubles its turn each time, because
+// moving the seat does not help a group without a majority.
 const (
 	seatPatience    = 5 * time.Second
 	maxSeatPatience = time.Minute
@@ -52,13 +50,12 @@ func (n *Node) addReplica(rep *replica) {
 		n.retired[rep.key] = rep
 		was, rep = rep, was
 	}
-	was.logger().Info("a second replica of a group stays closed")
+	was.Logger().Info("a second replica of a group stays closed")
 }
 
-// addTwin keeps one of two replicas with the same id on two disks. This happens if a restored
-// metadata store ordered the id again while the first disk was away. addTwin keeps the one whose
-// own state lists it, with its disk, as a member. The other one is not the replica that its id
-// stands for. It stays closed, whatever happens to the first (C1).
+// addTwin keeps one of two replicas with the same id on two disks. This happens if a restored metadata store
+// ordered the id again while the first disk was away. addTwin keeps the replica whose own state lists it,
+// with its disk, as a member. The other is a duplicate and stays closed, whatever happens to the first (C1).
 func (n *Node) addTwin(rep, twin *replica) {
 	other := rep
 	if rep.isMember() && !twin.isMember() {
@@ -69,7 +66,7 @@ func (n *Node) addTwin(rep, twin *replica) {
 			n.retired[rep.key] = rep
 		}
 	}
-	other.logger().Warn("two disks have the same replica, and this one stays closed")
+	other.Logger().Warn("two disks have the same replica, and this one stays closed")
 }
 
 // isMember reports whether the replica, on its disk, is a member of its group according to its own
@@ -142,8 +139,8 @@ func (n *Node) setSeat(g block.GroupID, rep *replica) {
 }
 
 // seat tries to give rep the seat of its group, and reports whether rep has it. The current holder
-// keeps the seat unless the metadata store indicates that it will never count again, or its disk
-// hangs. A healthy member stays, and the order for the other replica is given up.
+// keeps the seat unless its disk hangs or the metadata store indicates that it is out of the group for
+// good. A healthy member stays, and the order for the other replica is given up.
 func (o *orders) seat(rep *replica, g meta.GroupMeta) bool {
 	n := o.node
 	was := n.replicas[g.ID]
@@ -154,10 +151,10 @@ func (o *orders) seat(rep *replica, g meta.GroupMeta) bool {
 	return false
 }
 
-// unknown reports whether the metadata store names a replica neither as a member nor in an order,
-// although its list of members is no older than the replica's own. Then the store was restored from
-// a backup older than the replica's order, and the group's leader drops the replica. If the replica
-// became a voter nevertheless, it gets its turn by takeTurns.
+// unknown reports whether the catalog omits rep from both members and orders, even though its member
+// list is at least as recent as rep's. This means that the catalog
+// was restored from a backup older than the replica's order, and the group's leader will drop the
+// replica. If the replica became a voter nevertheless, takeTurns lets it open.
 func (o *orders) unknown(rep *replica, g meta.GroupMeta) bool {
 	conf, err := raftgroup.DecodeConf(rep.state.Conf())
 	return err == nil && cmp.Or(g.ConfVersion, raftgroup.InitialIndex) >= conf.Index && !rep.in(g)
@@ -175,7 +172,7 @@ func (o *orders) forgotten(rep *replica, g meta.GroupMeta) bool {
 	return !rep.opening && rep.group == nil && !rep.wasOpen() && !rep.in(g)
 }
 
-// ended reports whether the metadata store states that a replica will never count again.
+// ended reports whether, according to the metadata store, a replica is out of its group for good.
 func (o *orders) ended(rep *replica) bool {
 	g := o.groups[rep.key.Group]
 	same := func(r meta.ReplicaMeta) bool { return r.Replica == rep.key.Replica && r.Disk == rep.disk.id }
@@ -210,15 +207,14 @@ func (n *Node) giveTurn(rep, holder *replica) {
 		if holder.before(rep) {
 			holder.patience = min(2*max(holder.patience, seatPatience), maxSeatPatience)
 		}
-		rep.logger().Info("a replica opens in place of another one, which has not heard from a leader for long")
+		rep.Logger().Info("a replica opens in place of another one, which has not heard from a leader for long")
 	}
 	n.sit(rep)
 	rep.silentSince = 0
-	rep.open()
+	rep.Open()
 }
 
-// hasWaited reports whether the replica is open and has known no leader for as long as its patience
-// lasts.
+// hasWaited reports whether the replica is open and has known no leader for at least rep.patience.
 func (rep *replica) hasWaited(now clock.Instant) bool {
 	if rep.group == nil {
 		rep.silentSince = 0

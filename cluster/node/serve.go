@@ -2,7 +2,6 @@ package node
 
 import (
 	"slices"
-	"time"
 
 	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/transport"
@@ -31,9 +30,17 @@ func (n *Node) Receive(p transport.Peer, m transport.Message) {
 	}
 	switch m.Type {
 	case transport.TypeRaft, transport.TypeHeartbeat:
-		n.receiveRaft(n.senders[p], m)
+		if n.apart() {
+			n.passRaft(n.senders[p], m)
+		} else {
+			n.hosts[0].Receive(n.senders[p], m)
+		}
 	case transport.TypeRequest:
-		n.receiveRequest(p, m)
+		if n.apart() {
+			n.passRequest(p, m)
+		} else {
+			n.request(nil, p, m)
+		}
 	case transport.TypeHello:
 		h, err := transport.DecodeHello(m.Header)
 		m.Release()
@@ -41,6 +48,7 @@ func (n *Node) Receive(p transport.Peer, m transport.Message) {
 			n.senders[p] = h.Node
 		}
 	default:
+		m := m // only this copy escapes to the heap
 		n.whole(func() { n.receive(p, m) })
 	}
 }
@@ -55,10 +63,10 @@ func (n *Node) receive(p transport.Peer, m transport.Message) {
 	case transport.TypeResponse:
 		n.answered(m)
 	case transport.TypeCopy:
-		n.views.request(p, m.Header)
+		n.sender.Request(p, m.Header)
 		m.Release()
 	case transport.TypeCopied:
-		n.installs.answered(m)
+		n.receiver.Answered(m)
 	case transport.TypeSpace:
 		n.space.receive(m.Header)
 		m.Release()
@@ -66,7 +74,6 @@ func (n *Node) receive(p transport.Peer, m transport.Message) {
 		n.space.quotas.receive(m.Header)
 		m.Release()
 	default:
-		n.counters.BadMessages++
 		m.Release()
 	}
 }
@@ -77,10 +84,11 @@ func (n *Node) Closed(p transport.Peer, _ error) { delete(n.senders, p) }
 
 // op is one request until it is answered.
 type op struct {
-	node *Node
-	disk *disk // whose loop the request arrived on; nil: the node's loop
-	peer transport.Peer
-	req  *wire.Request
+	node   *Node
+	disk   *disk // whose loop the request arrived on; nil: the node's loop
+	peer   transport.Peer
+	req    wire.Request
+	oneCRC [1]uint32 // backs the checksums of req if it writes one block
 	// command is req.Command as the gateway has encoded it, until it is proposed. It shares an array
 	// with the headers of other messages.
 	command []byte
@@ -91,23 +99,24 @@ type op struct {
 	telling bool
 }
 
-// request answers a request. It runs on the loop of the disk that held the group's replica when the
-// request arrived, or on the node's loop if on is nil.
+// request answers a request. The parameter on is the disk that held the group's replica when the
+// request arrived. request runs on that disk's loop, or on the node's loop if on is nil.
 func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 	if n.stopped { // since the message was passed to this loop; the disks are being closed
 		m.Release()
 		return
 	}
-	q := new(wire.Request)
+	o := &op{node: n, disk: on, peer: p}
+	q := &o.req
+	q.Command.CRCs = o.oneCRC[:0]
 	if err := wire.DecodeRequest(m.Header, q); err != nil {
 		m.Release()
-		o := &op{node: n, disk: on, peer: p, req: q}
-		o.counters().BadMessages++
 		o.refuse(wire.StatusInvalid, err.Error())
 		return
 	}
 	if q.Kind.OfNode() {
 		if on != nil { // the request names a group, although it does not concern one
+			m := m // as in Receive
 			n.whole(func() { n.request(nil, p, m) })
 			return
 		}
@@ -120,13 +129,13 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 		case wire.ReqFill:
 			resp.Health = wire.AppendFill(nil, n.fill())
 		default:
-			resp.Health = n.cooler.asked(wire.TierOrder{Volume: q.Volume, ID: q.Nonce,
+			resp.Health = n.tier.Report(wire.TierOrder{Volume: q.Volume, ID: q.Nonce,
 				Recall: q.Kind == wire.ReqRecall})
 		}
-		(&op{node: n, peer: p, req: q}).answer(&resp, nil)
+		o.answer(&resp, nil)
 		return
 	}
-	o := &op{node: n, disk: on, peer: p, req: q, rep: n.replicas[q.Group]}
+	o.rep = n.replicas[q.Group]
 	switch {
 	case !n.apart() || o.rep == nil:
 	case on == nil: // the group's replica got its seat after the request had arrived
@@ -155,7 +164,7 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 		o.viaLeader()
 		return
 	}
-	o.rep.whenApplied(q.Token, o, o.serve)
+	o.rep.whenApplied(q.Token, o)
 }
 
 // admit checks the requirements of every request: the replica is open here, and the gateway's
@@ -174,7 +183,7 @@ func (n *Node) admit(o *op) bool {
 		if o.req.Kind == wire.ReqPropose {
 			volume = o.req.Command.Volume
 		}
-		newest := o.rep.layout(volume)
+		newest := o.rep.Layout(volume)
 		if o.req.Layout >= newest {
 			return true
 		}
@@ -209,7 +218,7 @@ func (n *Node) propose(o *op, m transport.Message) {
 		o.refuse(wire.StatusNotLeader, "")
 	case cmd.Type == wire.CmdDrop && o.rep.state.Feature() < index.SnapshotLevel:
 		rep := o.rep
-		n.whole(func() { n.cooler.leads(rep, index.SnapshotLevel) }) // raises it
+		n.whole(func() { rep.LeadsAt(index.SnapshotLevel) }) // raises it
 		o.refuse(wire.StatusBusy, "")
 	case p != nil:
 		o.check(p)
@@ -221,81 +230,87 @@ func (n *Node) propose(o *op, m transport.Message) {
 	m.Release()
 }
 
-// check verifies the payload of a write, and admits the write if it is what the gateway sent. It
-// takes over the hold on p.
+// check verifies a write's payload against its checksums, and admits the write if they match. It takes
+// over the caller's reference to p.
 func (o *op) check(p *payload.Buf) {
-	d, bytes, bad := o.rep.disk, int64(p.Len()), false
-	sum := func() { bad = block.FirstBadCRC(o.req.Command.CRCs, p.Bytes()) >= 0 }
-	summed := func() {
-		switch {
-		case bad:
-			p.Release()
-			o.refuse(wire.StatusCorrupt, "the payload does not match its checksums")
-		case o.rep.group == nil: // the replica was closed meanwhile
-			p.Release()
-			o.refuse(wire.StatusNotReady, "")
-		default:
-			o.node.space.admit(o, p)
-		}
-	}
+	d, bytes := o.rep.disk, int64(p.Len())
 	switch {
 	case bytes <= loop.InlineSum:
-		sum()
-		summed()
+		o.checked(p, o.badPayload(p))
 	case d.delayed > 0 && d.delayed+bytes > maxDelayedBytes:
 		p.Release()
 		o.refuse(wire.StatusBusy, "")
 	default:
 		d.delayed += bytes
-		d.serve(loop.Sum, sum, func() {
+		var bad bool
+		d.serve(loop.Sum, func() { bad = o.badPayload(p) }, func() {
 			d.delayed -= bytes
-			summed()
+			o.checked(p, bad)
 		})
+	}
+}
+
+// badPayload reports whether a write's payload fails its checksums.
+func (o *op) badPayload(p *payload.Buf) bool {
+	return block.FirstBadCRC(o.req.Command.CRCs, p.Bytes()) >= 0
+}
+
+// checked continues check once the checksums are compared.
+func (o *op) checked(p *payload.Buf, bad bool) {
+	switch {
+	case bad:
+		p.Release()
+		o.refuse(wire.StatusCorrupt, "the payload does not match its checksums")
+	case o.rep.group == nil: // the replica was closed meanwhile
+		p.Release()
+		o.refuse(wire.StatusNotReady, "")
+	default:
+		o.node.space.admit(o, p)
 	}
 }
 
 // replicate proposes an admitted command. A write counts against the room of its disks until it
 // ends. If little room is left, it is delayed first.
 func (n *Node) replicate(o *op, p *payload.Buf) {
-	bytes := 0
-	d := o.rep.disk
-	var disks []block.DiskID
-	var wait time.Duration
-	if p != nil {
-		bytes = p.Len()
-		wait = n.space.delay(o.rep)
-		if wait > 0 && d.delayed+int64(bytes) > maxDelayedBytes {
-			p.Release()
-			o.refuse(wire.StatusBusy, "")
-			return
-		}
-		disks = n.space.began(o.rep, o.req.Command.Volume, bytes)
+	if p == nil {
+		o.submit(nil, nil, 0)
+		return
 	}
-	propose := func() {
-		if o.rep.group == nil { // the replica was closed while the write waited
-			d.wrote(disks, bytes)
-			p.Release()
-			o.refuse(wire.StatusNotReady, "")
-			return
-		}
-		command := o.command
-		o.command = nil
-		o.rep.group.ProposeEncoded(command, p, func(res wire.ApplyResult, st wire.Status) {
-			d.wrote(disks, bytes)
-			resp := wire.Response{Status: st, Result: res}
-			o.answer(&resp, nil)
-		})
+	d, bytes, wait := o.rep.disk, p.Len(), n.space.delay(o.rep)
+	if wait > 0 && d.delayed+int64(bytes) > maxDelayedBytes {
+		p.Release()
+		o.refuse(wire.StatusBusy, "")
+		return
 	}
+	disks := n.space.began(o.rep, o.req.Command.Volume, bytes)
 	if wait > 0 {
 		o.command = slices.Clone(o.command)
 		d.delayed += int64(bytes)
 		d.loop.After(wait, func() {
 			d.delayed -= int64(bytes)
-			propose()
+			o.submit(p, disks, bytes)
 		})
 		return
 	}
-	propose()
+	o.submit(p, disks, bytes)
+}
+
+// submit gives the command to the group. Its bytes count against the room of disks until it ends.
+func (o *op) submit(p *payload.Buf, disks []block.DiskID, bytes int) {
+	d := o.rep.disk
+	if o.rep.group == nil { // the replica was closed while the write waited
+		d.wrote(disks, bytes)
+		p.Release()
+		o.refuse(wire.StatusNotReady, "")
+		return
+	}
+	command := o.command
+	o.command = nil
+	o.rep.group.ProposeEncoded(command, p, func(res wire.ApplyResult, st wire.Status) {
+		d.wrote(disks, bytes)
+		resp := wire.Response{Status: st, Result: res}
+		o.answer(&resp, nil)
+	})
 }
 
 // refuse answers with only a status and a text.
@@ -304,7 +319,7 @@ func (o *op) refuse(st wire.Status, text string) {
 	o.answer(&resp, nil)
 }
 
-// answer completes resp and sends it. It takes over the holds on bufs.
+// answer completes resp and sends it. It takes over the caller's references to bufs.
 func (o *op) answer(resp *wire.Response, bufs []*payload.Buf) {
 	if o.read {
 		o.endRead()
@@ -322,18 +337,21 @@ func (o *op) answer(resp *wire.Response, bufs []*payload.Buf) {
 	o.send(resp, bufs)
 }
 
+// answerBytes is room for the answer to a write or to a small read.
+const answerBytes = 80
+
 func (o *op) send(resp *wire.Response, bufs []*payload.Buf) {
-	m := transport.Message{Type: transport.TypeResponse, Header: wire.AppendResponse(nil, resp), Payloads: bufs}
+	m := transport.Message{Type: transport.TypeResponse, Payloads: bufs}
 	if o.disk != nil {
+		m.Header = wire.AppendResponse(o.disk.out.headers.New(answerBytes), resp)
 		o.disk.out.add(outgoing{to: o.peer, class: transport.Data, message: m})
 		return
 	}
-	if !o.peer.Send(transport.Data, m) {
-		o.node.counters.Unsent++
-	}
+	m.Header = wire.AppendResponse(o.node.headers.New(answerBytes), resp)
+	o.peer.Send(transport.Data, m)
 }
 
-// counters returns the totals that the loop of the request may change.
+// counters returns the counters owned by the loop on which the request runs.
 func (o *op) counters() *Counters {
 	if o.disk != nil {
 		return o.disk.counters

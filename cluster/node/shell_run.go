@@ -31,8 +31,8 @@ func Run(ctx context.Context, l Loop, cfg Config) (*Node, error) {
 	return n, nil
 }
 
-// Shutdown stops a node in order and waits for that until ctx ends. In that case, the node may be
-// left as after a crash. The caller must stop the loop.
+// Shutdown stops a node gracefully and waits until it has stopped or ctx ends. If ctx ends first, the
+// node may be left as after a crash. The caller must stop the loop.
 func Shutdown(ctx context.Context, l Loop, n *Node) error {
 	stopped := make(chan error, 1)
 	l.Post(func() { n.Stop(func(err error) { stopped <- err }) })

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/node/cold"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
@@ -14,10 +15,10 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// Watermarks of a disk, in percent of its room (S7). The fill level is live data plus what the logs
-// claim.
+// Watermarks of a disk, in percent of its room (S7). The fill level is live data plus the space that
+// the logs claim.
 const (
-	// tierPercent applies to what remains when the logs are as short as possible. From here on, if
+	// tierPercent applies to the space still taken when the logs are as short as possible. Above it, if
 	// there is an object store, the oldest data become cold before they are due by age.
 	tierPercent = 65
 	// collectPercent: collection takes precedence over all other work, and the operator is told.
@@ -32,7 +33,9 @@ const (
 	// continue. If a disk stays full for refuseAfter, writes fail for lack of space. If the disk is
 	// full of log entries, which the next checkpoints release, writes fail only after
 	// refuseAfterLog: overwriting a volume that fits must not cause errors, however slow the disk
-	// is. Clients give up after 30 s.
+	// is. refuseAfterLog also applies while gateways might still free space by emptying the trash or
+	// removing snapshots.
+	// Clients give up after 30 s.
 	refusePercent  = 93
 	refuseAfter    = 5 * time.Second
 	refuseAfterLog = 25 * time.Second
@@ -69,7 +72,9 @@ type space struct {
 	// fullFrom is when a disk reached a watermark, if it has stayed above it ever since and the
 	// object store is not relieving it.
 	fullFrom map[mark]clock.Instant
-	quotas   *quotas
+	// spareUntil is the time until which space may still be freed: by gateways, or by earlier removals.
+	spareUntil clock.Instant
+	quotas     *quotas
 }
 
 // mark is a watermark of a disk at which writes are refused.
@@ -91,6 +96,9 @@ func (s *space) tick() {
 	}
 	n.loop.After(spaceInterval, s.tick)
 	s.quotas.count()
+	if len(n.catalog.trash) > 0 || len(s.fullFrom) > 0 && s.snapshotsTakeRoom() {
+		s.spareUntil = n.loop.Now().Add(refuseAfterLog)
+	}
 	var own []diskSpace
 	for _, d := range n.disks {
 		if d.failed == nil {
@@ -102,17 +110,23 @@ func (s *space) tick() {
 	if len(own) == 0 {
 		return
 	}
-	for _, id := range sortedKeys(n.peers.addrs) {
-		if p := n.peers.Peer(id); p != nil {
-			p.Send(transport.Control, transport.Message{Type: transport.TypeSpace, Header: appendSpace(nil, own)})
-		}
+	for _, p := range n.peers.listed() {
+		p.Send(transport.Control, transport.Message{Type: transport.TypeSpace, Header: appendSpace(nil, own)})
 	}
+}
+
+// snapshotsTakeRoom reports whether this node holds data that only snapshots use. Only gateways know
+// which snapshots are expendable.
+func (s *space) snapshotsTakeRoom() bool {
+	return slices.ContainsFunc(s.node.sorted(), func(rep *replica) bool {
+		return slices.ContainsFunc(rep.state.Volumes(),
+			func(v block.VolumeID) bool { return rep.state.SnapshotUsage(v) > 0 })
+	})
 }
 
 func (s *space) receive(header []byte) {
 	disks, err := decodeSpace(header)
 	if err != nil {
-		s.node.counters.BadMessages++
 		return
 	}
 	for _, d := range disks {
@@ -124,7 +138,7 @@ func (s *space) receive(header []byte) {
 
 func (s *space) reported(d diskSpace) {
 	d.at = s.node.loop.Now()
-	relieved := d.lasting < s.known[d.disk].lasting && s.node.cooler.relieves(d.at)
+	relieved := d.lasting < s.known[d.disk].lasting && s.node.tier.Relieves(d.at)
 	s.known[d.disk] = d
 	for _, own := range s.node.disks {
 		delete(own.writes.since, d.disk)
@@ -186,10 +200,10 @@ func (s *space) refusal(rep *replica, percent int64) wire.Status {
 		if percent == refusePercent {
 			full = 100 // new data stop at keepPercent, so only log entries can fill the rest
 		}
-		if k := s.known[d]; k.lasting*100 >= k.size*full && !s.node.cooler.relieves(now) {
+		if k := s.known[d]; k.lasting*100 >= k.size*full && !s.node.tier.Relieves(now) && now >= s.spareUntil {
 			patience = refuseAfter
-			if s.node.cfg.Cold != nil && s.node.cooler.problem == nil {
-				patience = reliefLasts // by then, what fills the disk is old enough to become cold
+			if s.node.tier.Works() {
+				patience = cold.ReliefLasts // by then, the data on the disk are old enough to become cold
 			}
 		}
 		if from, ok := s.fullFrom[mark{d, percent}]; ok && now.Sub(from) >= patience {
@@ -225,8 +239,8 @@ func (s *space) refuse(o *op, p *payload.Buf, st wire.Status, why string) {
 }
 
 // overwrite proposes a write if all of its blocks already have data, on the disks or in the object
-// store. Otherwise it refuses the write. If frees is set, it also refuses writes that free nothing,
-// because a snapshot keeps what they overwrite.
+// store. Otherwise it refuses the write. If frees is set, it also refuses a write that would free no
+// space because a snapshot keeps the old blocks.
 func (s *space) overwrite(o *op, p *payload.Buf, st wire.Status, why string, frees bool) {
 	d, cmd, bytes := o.rep.disk, &o.req.Command, int64(p.Len())
 	if d.delayed > 0 && d.delayed+bytes > maxDelayedBytes {
@@ -271,11 +285,10 @@ func (s *space) delay(rep *replica) time.Duration {
 	return time.Duration(min(1, over/(keepPercent-slowPercent)) * float64(maxDelay))
 }
 
-// writes counts the payload bytes that the replicas on a disk have proposed as leaders, by the disks
-// that store them.
+// writes counts the payload bytes that the replicas on a disk have proposed as leaders, per destination disk.
 type writes struct {
 	inflight map[block.DiskID]int64 // of unfinished proposals
-	since    map[block.DiskID]int64 // of those that have ended since the last report of the storing disk
+	since    map[block.DiskID]int64 // of proposals finished since the destination disk's last report
 }
 
 // began counts a write of rep's group as in flight, and returns the disks that store it. The caller

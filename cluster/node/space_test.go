@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/cluster/node/cold"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
@@ -80,7 +81,7 @@ func TestFullOfLog(t *testing.T) {
 	}{{950, refuseAfter}, {850, refuseAfterLog}} {
 		world := loop.NewWorld(1)
 		n := &Node{loop: world.NewLoop(nil)}
-		n.space, n.orders, n.cooler = newSpace(n), newOrders(n), newCooler(n)
+		n.space, n.orders, n.tier = newSpace(n), newOrders(n), newTier(n)
 		d := &disk{node: n, loop: n.loop, id: block.DiskID{7}}
 		rep := &replica{disk: d}
 		report := func() { n.space.reported(diskSpace{disk: d.id, size: 1000, taken: 960, lasting: c.lasting}) }
@@ -119,7 +120,7 @@ func TestDelayedWritesAreBounded(t *testing.T) {
 	world := loop.NewWorld(1)
 	l := world.NewLoop(nil)
 	n := &Node{loop: l}
-	n.space, n.orders, n.cooler = newSpace(n), newOrders(n), newCooler(n)
+	n.space, n.orders, n.tier = newSpace(n), newOrders(n), newTier(n)
 	disk := &disk{node: n, loop: l, id: block.DiskID{7}}
 	n.space.known[disk.id] = diskSpace{disk: disk.id, size: 1000, taken: 880}
 	rep := &replica{disk: disk}
@@ -127,7 +128,7 @@ func TestDelayedWritesAreBounded(t *testing.T) {
 	const writes = 2 * maxDelayedBytes / (256 * block.Size)
 	l.Post(func() {
 		for range writes {
-			n.replicate(&op{node: n, peer: peer, req: &wire.Request{Kind: wire.ReqPropose}, rep: rep},
+			n.replicate(&op{node: n, peer: peer, req: wire.Request{Kind: wire.ReqPropose}, rep: rep},
 				payload.New(256*block.Size))
 		}
 		if disk.delayed > maxDelayedBytes {
@@ -143,11 +144,11 @@ func TestDelayedWritesAreBounded(t *testing.T) {
 // TestFullDiskWaitsForTheTier: data that fill a disk quickly are too young to become cold at first.
 // With an object store that works, writers have to wait until then, and get no "no space".
 func TestFullDiskWaitsForTheTier(t *testing.T) {
-	for _, cold := range []Cold{nil, struct{ Cold }{}} {
+	for _, store := range []Cold{nil, struct{ Cold }{}} {
 		w := loop.NewWorld(1)
 		n := &Node{loop: w.NewLoop(nil)}
-		n.cfg.Cold, n.cfg.Pace = cold, DefaultPace
-		n.orders, n.cooler, n.space = newOrders(n), newCooler(n), newSpace(n)
+		n.cfg.Cold, n.cfg.Pace = store, DefaultPace
+		n.orders, n.tier, n.space = newOrders(n), newTier(n), newSpace(n)
 		rep, waited := &replica{disk: &disk{id: block.DiskID{1}, loop: n.loop}}, time.Duration(0)
 		for ; waited < time.Minute; waited += spaceInterval {
 			n.space.reported(diskSpace{disk: rep.disk.id, size: 100, taken: 91, lasting: 91})
@@ -156,10 +157,10 @@ func TestFullDiskWaitsForTheTier(t *testing.T) {
 			}
 			w.RunFor(spaceInterval)
 		}
-		young := DefaultPace.ColdYoungest / crowdedYoungest
-		if cold == nil && waited > refuseAfter || cold != nil && waited < young+young/agesKept ||
+		young := DefaultPace.ColdYoungest / cold.CrowdedYoungest
+		if store == nil && waited > refuseAfter || store != nil && waited < young+young/cold.AgesKept ||
 			waited > 30*time.Second {
-			t.Errorf("with the store %v, no space after %v", cold, waited)
+			t.Errorf("with the store %v, no space after %v", store, waited)
 		}
 	}
 }

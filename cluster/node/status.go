@@ -1,7 +1,9 @@
 package node
 
 import (
-	"firn.io/firn/cluster/raftgroup"
+	"firn.io/firn/cluster/node/catchup"
+	"firn.io/firn/cluster/node/cold"
+	"firn.io/firn/cluster/node/upkeep"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
@@ -12,11 +14,6 @@ type Counters struct {
 	// Requests counts requests by kind, and Answers counts answers by status.
 	Requests [wire.ReqFill + 1]uint64
 	Answers  [wire.StatusSinceGone + 1]uint64
-	// Unsent counts answers that could not be sent because the peer was gone or did not accept
-	// them.
-	Unsent uint64
-	// BadMessages counts messages that could not be decoded or were invalid.
-	BadMessages uint64
 	// NoSpace counts writes refused for lack of space.
 	NoSpace uint64
 	// ReadBytes counts bytes read for clients, and CorruptReads counts reads that failed their
@@ -25,29 +22,17 @@ type Counters struct {
 	// These count background work: Checkpoints of replicas, Flushes of indexes, Truncations of
 	// logs, runs of blocks Moved by collection, and jobs of the reaper (Reaped).
 	Checkpoints, Flushes, Truncations, Moved, Reaped uint64
-	// Gathered counts scattered blocks that were copied to one place.
-	Gathered uint64
-	// Scrubbed counts bytes that were read only to find rot.
-	Scrubbed uint64
-	// Mended counts rotten blocks that were replaced with the data of other replicas.
-	Mended uint64
 	// Removed counts replaced replicas whose data were removed.
 	Removed uint64
 	// Reconciled counts groups and volumes that were corrected in the metadata store, because they
 	// were missing there or older than in the groups.
 	Reconciled uint64
-	// Uploaded counts chunks committed to cold objects, of UploadedBytes. Fetched counts reads of
-	// objects, and FetchedBytes the bytes of their blocks. Deleted counts deleted objects, and
-	// ColdErrors failed calls. Recalled counts the bytes of blocks that came back to the disks.
-	Uploaded, UploadedBytes, Fetched, FetchedBytes, Deleted, ColdErrors, Recalled uint64
-	// Orphans counts deleted objects that no record named.
-	Orphans uint64
 	// LeadsAsked counts commands from gateways that got no answer from the leader.
 	LeadsAsked uint64
-	// Copies counts replicas that began to be filled from another one's state, CopiesDone those
-	// that were completed, and CopyFailures the attempts that stopped early. CopyViews counts views
-	// that others opened here. CopyBytesIn and CopyBytesOut count only data.
-	Copies, CopiesDone, CopyFailures, CopyViews, CopyBytesIn, CopyBytesOut uint64
+
+	catchup.CopyCounters
+	cold.TierCounters
+	upkeep.BlockCounters
 }
 
 func (c *Counters) answered(k wire.RequestKind, st wire.Status) {
@@ -59,7 +44,7 @@ func (c *Counters) answered(k wire.RequestKind, st wire.Status) {
 	}
 }
 
-// add adds the totals of a disk that has a loop of its own: what disks count while they serve others.
+// add adds the counters of a disk that has a loop of its own. Such a loop updates only these fields.
 func (c *Counters) add(d *Counters) {
 	for i, v := range d.Requests {
 		c.Requests[i] += v
@@ -67,14 +52,11 @@ func (c *Counters) add(d *Counters) {
 	for i, v := range d.Answers {
 		c.Answers[i] += v
 	}
-	c.Unsent += d.Unsent
-	c.BadMessages += d.BadMessages
 	c.NoSpace += d.NoSpace
 	c.ReadBytes += d.ReadBytes
 	c.CorruptReads += d.CorruptReads
 	c.Moved += d.Moved
 	c.LeadsAsked += d.LeadsAsked
-	c.Scrubbed += d.Scrubbed
 }
 
 // DiskStatus describes one disk.
@@ -88,13 +70,13 @@ type DiskStatus struct {
 	// SizeBytes is how much Firn may fill, and TakenBytes how much it has filled (S7). LogBytes of
 	// that are claimed by logs, and LiveBytes are data.
 	SizeBytes, TakenBytes, LogBytes, LiveBytes int64
-	// RottenSegments is the number of log segments with unreadable headers. They are rewritten,
-	// except for what a damaged replica may need.
+	// RottenSegments is the number of log segments with unreadable headers. They are rewritten, except
+	// for data that a damaged replica may need.
 	RottenSegments int
 	// ReserveBytes is the space held back for the index, and for a start when the file system is
 	// full.
 	ReserveBytes int64
-	// Log holds what the disk's log has done since it was opened.
+	// Log holds the statistics of the disk's log since it was opened.
 	Log seglog.Stats
 	// Pending is the number of updates that are in no checkpoint yet.
 	Pending  int
@@ -119,15 +101,14 @@ type ReplicaStatus struct {
 	LogFirst, LogLast uint64
 	// Copy is set while the replica is being filled from another one's state, because it is new or
 	// behind the log. It is closed during that time.
-	Copy *CopyStatus
+	Copy *catchup.Status
 }
 
 // Status is a snapshot of a node.
 type Status struct {
-	ID       block.NodeID
-	Addr     string
-	Zone     string
-	Stopping bool
+	ID   block.NodeID
+	Addr string
+	Zone string
 	// Registered is set if the metadata store has the current data of this node.
 	Registered bool
 	// Lease is set if the liveness lease is certainly valid.
@@ -148,7 +129,6 @@ type Status struct {
 	// ColdLost is how many ranges cannot be read because the object store has lost them.
 	ColdLost int
 	Counters Counters
-	Raft     raftgroup.Counters
 }
 
 // Leading returns the number of groups that the node leads.
@@ -164,10 +144,10 @@ func (s *Status) Leading() int {
 
 // Status returns a snapshot. It must be called on the Loop.
 func (n *Node) Status() Status {
-	s := Status{ID: n.cfg.ID, Addr: n.addr, Zone: n.cfg.Zone, Stopping: n.stopping, Registered: n.register.done,
+	s := Status{ID: n.cfg.ID, Addr: n.addr, Zone: n.cfg.Zone, Registered: n.register.done,
 		Retired: len(n.retired), Counters: n.counters}
 	if n.hosts != nil {
-		s.Lease, s.Raft, s.GivenKnown = n.session.Valid(), n.raftCounters(), n.groups.Ready()
+		s.Lease, s.GivenKnown = n.session.Valid(), n.groups.Ready()
 	}
 	if n.apart() {
 		for _, d := range n.disks {
@@ -175,7 +155,9 @@ func (n *Node) Status() Status {
 		}
 	}
 	s.Given, s.Missing = n.orders.given()
-	s.ColdReads, s.ColdProblem, s.ColdLost = n.coldReads.waiting, n.cooler.trouble(), n.losses.count()
+	s.ColdReads, s.ColdProblem, s.ColdLost = n.tier.Status()
+	s.Counters.TierCounters = n.tier.Counters()
+	s.Counters.CorruptReads += s.Counters.ColdCorrupt + s.Counters.CopyCorrupt
 	for _, d := range n.disks {
 		s.Disks = append(s.Disks, d.status())
 	}
@@ -185,9 +167,9 @@ func (n *Node) Status() Status {
 	return s
 }
 
-// Ready reports whether the node is registered, holds its lease, and has opened every replica on
-// its usable disks, except those that are being filled from others or have halted, which Status shows,
-// and those that were never open and whose order is gone: etcd was restored to before it.
+// Ready reports whether the node is registered, holds its lease, and has opened every replica on its
+// usable disks. It ignores replicas that are being filled or have halted (Status shows both). It also
+// ignores replicas that were never open and whose order was lost when etcd was restored.
 func (n *Node) Ready() bool { return n.Unready() == nil }
 
 // Unready returns why the node is not Ready, or nil. The error is of kind Unavailable, or Busy if
@@ -206,7 +188,7 @@ func (n *Node) Unready() error {
 	}
 	opening := 0
 	for _, rep := range n.replicas {
-		if rep.group == nil && rep.halted == nil && rep.disk.failed == nil && n.installs.all[rep.key.Group] == nil &&
+		if rep.group == nil && rep.halted == nil && rep.disk.failed == nil && !n.receiver.Fills(rep.key.Group) &&
 			!n.orders.forgotten(rep, n.orders.groups[rep.key.Group]) {
 			opening++
 		}
@@ -220,5 +202,5 @@ func (n *Node) Unready() error {
 // Leads reports whether this node leads the group, as far as it knows.
 func (n *Node) Leads(id block.GroupID) bool {
 	rep := n.replicas[id]
-	return rep != nil && rep.group != nil && rep.group.Leading()
+	return rep != nil && rep.leading()
 }

@@ -132,6 +132,7 @@ func TestOrphans(t *testing.T) {
 	a := c.attach(v, 1)
 	a.write(0, 0, pattern(1, 100))
 	l.eventually("all is cold", func() bool { return c.allCold(v.ID) })
+	c.check(v.Groups()) // so that the leader's own first sweep does not meet the objects below
 	g, _ := v.Group(0)
 	_, term := l.termOf(g)
 	name := func(term uint64, rest string) string { return fmt.Sprintf("%d/%d-%s", g, term, rest) }
@@ -275,13 +276,7 @@ func TestUploadOfAnOldLeader(t *testing.T) {
 // lost returns the ranges that the nodes report as lost.
 func (c *client) lost() (all []wire.TierRange) {
 	for _, m := range c.l.nodes {
-		if a, ok := c.ask(m.id, wire.Request{Kind: wire.ReqTier}, nil); ok {
-			r, err := wire.DecodeTierReport(a.resp.Health)
-			if err != nil {
-				c.l.t.Fatal(err)
-			}
-			all = append(all, r.Lost...)
-		}
+		all = append(all, c.tierReport(m.id, wire.Request{Kind: wire.ReqTier}).Lost...)
 	}
 	return all
 }
@@ -299,7 +294,8 @@ func TestLostObjects(t *testing.T) {
 			c := newClient(l)
 			a := c.attach(v, 1)
 			a.write(0, 0, pattern(1, 100))
-			l.eventually("all is cold", func() bool { return c.allCold(v.ID) })
+			a.everywhere()
+			l.eventually("all is cold, also on the followers", func() bool { return c.allCold(v.ID) && l.live() == 0 })
 			object := s.names()[0]
 			s.mu.Lock()
 			was := s.objects[object]
@@ -311,7 +307,7 @@ func TestLostObjects(t *testing.T) {
 			a.write(1, 0, pattern(2, 100))
 
 			g, _ := v.Group(0)
-			leader, _ := l.termOf(g)
+			var leader block.NodeID
 			read := func(node block.NodeID, at block.Index, count uint16) wire.Status {
 				q := a.request(wire.ReqRead, 0)
 				q.Block, q.Count = at, count
@@ -321,8 +317,10 @@ func TestLostObjects(t *testing.T) {
 				}
 				return got.resp.Status
 			}
-			l.eventually("the leader says that they are lost",
-				func() bool { return read(leader, 16, 16) == wire.StatusLost })
+			l.eventually("the leader says that they are lost", func() bool {
+				leader, _ = l.termOf(g)
+				return read(leader, 16, 16) == wire.StatusLost
+			})
 			if st := read(leader%3+1, 16, 16); st == wire.StatusLost || st == wire.StatusOK {
 				t.Errorf("a follower answers with status %d", st)
 			}
@@ -367,7 +365,7 @@ func TestObjectMissingForAMoment(t *testing.T) {
 	s.mu.Unlock()
 	q := a.request(wire.ReqRead, 0)
 	q.Count = 100
-	if got, ok := c.ask(1, q, nil); !ok || got.resp.Status != wire.StatusNotReady {
+	if got := c.await(1, q, nil); got.resp.Status != wire.StatusNotReady {
 		t.Errorf("the read is answered with status %d (%s)", got.resp.Status, got.resp.Text)
 	}
 	if got := a.read(1, 0, 0, 100); !bytes.Equal(got, pattern(1, 100)) {

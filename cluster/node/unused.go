@@ -5,8 +5,8 @@ import (
 	"firn.io/firn/cluster/wire"
 )
 
-// end confirms that a group led here, which no volume uses according to the metadata store, holds
-// nothing. The store may have been restored and lack volumes that the group has (S8). The nodes then
+// end ends a group led here that no volume uses according to the metadata store. It first confirms that
+// the group is empty, because a restored store may lack volumes that the group has (S8). The nodes then
 // remove the group's replicas (clear).
 func (o *orders) end(rep *replica, unused meta.Revision) {
 	if !rep.empty() {
@@ -14,7 +14,7 @@ func (o *orders) end(rep *replica, unused meta.Revision) {
 	}
 	n, at := o.node, place{group: rep.key.Group}
 	o.busy[at] = true
-	rep.readIndex(func(leads bool) {
+	rep.ReadIndex(func(leads bool) {
 		delete(o.busy, at)
 		if leads && rep.group != nil && !n.stopping && rep.empty() {
 			o.tell(at, func() error { return meta.EndGroup(n.ctx, n.cfg.Meta, at.group, unused) }, func() {})
@@ -22,8 +22,8 @@ func (o *orders) end(rep *replica, unused meta.Revision) {
 	})
 }
 
-// empty reports whether the replica's group has no volume left, and nothing in the object store,
-// where nobody else would delete it.
+// empty reports whether the replica's group has no volume left, and no data in the object store. Nobody
+// else would delete such data.
 func (rep *replica) empty() bool {
 	empty := true
 	rep.state.EachVolume(func(v *wire.VolumeRecord) {
@@ -32,7 +32,7 @@ func (rep *replica) empty() bool {
 	return empty
 }
 
-// clear removes the replicas here of a group that has ended.
+// clear removes this node's replicas of a group that has ended.
 func (o *orders) clear(g meta.GroupMeta) {
 	n := o.node
 	for _, r := range g.Replicas {

@@ -2,9 +2,11 @@ package node_test
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cluster/node"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 )
@@ -120,5 +122,51 @@ func TestUnusedGroupsAreRemoved(t *testing.T) {
 	}
 	if _, err := meta.GetVolume(l.ctx, l.meta.Client(), v.ID); block.KindOf(err) != block.NotFound {
 		t.Errorf("the deleted volume: %v", err)
+	}
+}
+
+// TestBlankReplicaOfALostGroupIsRemoved: a new replica that no majority can admit must not keep an unused
+// group from ending. A new replica that has data stays, since it may have become a voter.
+func TestBlankReplicaOfALostGroupIsRemoved(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, 3)
+	a := newClient(l).attach(l.volume("demo", 16<<20), 1)
+	a.write(0, 0, pattern(1, 4))
+	id := a.v.Groups()[0]
+	a.read(2, 0, 0, 4) // node 2 has applied the write
+	for _, m := range l.nodes {
+		m.stop()
+	}
+	group := func() meta.GroupMeta {
+		all := l.groupKeys()
+		return all[slices.IndexFunc(all, func(g meta.GroupMeta) bool { return g.ID == id })]
+	}
+	g := group()
+	g.Born, g.LastReplica = g.BirthMembers(), 4
+	blank := meta.ReplicaMeta{Node: 3, Replica: 4, Joining: true}
+	for i := range g.Replicas {
+		r := &g.Replicas[i]
+		r.Joining, r.Lost = r.Node == 2, r.Node != 2
+		if r.Node == blank.Node {
+			blank.Disk = r.Disk
+		}
+	}
+	g.Replicas = append(g.Replicas, blank)
+	if _, err := l.meta.Client().Txn(l.ctx, meta.Txn{
+		Then: []meta.Op{meta.Put(meta.GroupKey(id), meta.EncodeGroup(g), 0)}}); err != nil {
+		t.Fatal(err)
+	}
+	l.nodes[1].start()
+	l.eventually("the replica with data is open", func() bool {
+		return slices.ContainsFunc(l.nodes[1].status().Replicas, func(r node.ReplicaStatus) bool {
+			return r.Group == id && r.Open
+		})
+	})
+	l.nodes[2].start()
+	l.eventually("the blank replica counts as lost", func() bool { return group().Replicas[3].Lost })
+	for _, r := range group().Replicas {
+		if r.Node == 2 && r.Lost {
+			t.Error("a replica with data was removed")
+		}
 	}
 }

@@ -1,23 +1,15 @@
 package node
 
 import (
-	"cmp"
-	"time"
+	"log/slog"
 
-	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/node/upkeep"
+	"firn.io/firn/cluster/seglog"
+	"firn.io/firn/cluster/transport"
+	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
-)
-
-const (
-	// reapExtents is how many hidden extents one job of the reaper removes.
-	reapExtents = 4096
-	// truncateEntries is the number of entries that justifies a truncation when there is no
-	// shortage.
-	truncateEntries = 512
-	// checkpointPause is the minimum number of upkeep ticks between checkpoints for lack of space.
-	checkpointPause = 5
 )
 
 // upkeep drives the periodic background work.
@@ -33,13 +25,8 @@ func (n *Node) upkeep() {
 	n.takeTurns(now)
 	n.orders.pursue()
 	n.catalog.sweep()
-	n.views.upkeep(now)
-	n.claims.upkeep(now)
-	n.cooler.upkeep(now)
-	n.recaller.upkeep(now)
-	n.coldReads.upkeep(now)
-	n.losses.upkeep(now)
-	n.sweeper.upkeep(now)
+	n.sender.Upkeep(now)
+	n.tier.Upkeep(now)
 	for _, d := range n.disks {
 		if d.failed == nil {
 			d.upkeep(now)
@@ -53,14 +40,13 @@ func (d *disk) upkeep(now clock.Instant) {
 	d.watchWrites()
 	d.truncate(d.pressed() || d.crowded(), func(error) {})
 	d.watch(now)
-	d.mender.next()
-	d.mender.again(now)
+	d.mender.Upkeep(now)
 	d.makeRoom()
 	if d.reserve.Stuck() {
 		return
 	}
-	d.gatherer.upkeep(now)
-	d.scrubber.upkeep(now)
+	d.gatherer.Upkeep(now)
+	d.scrubber.Upkeep(now)
 	if d.busy {
 		return
 	}
@@ -76,7 +62,7 @@ func (d *disk) upkeep(now clock.Instant) {
 	d.reap()
 }
 
-// settle tells the log, once, that all replicas have read what the log had recovered.
+// settle tells the log, once, that all replicas have read the entries that it recovered.
 func (d *disk) settle() {
 	if d.settled {
 		return
@@ -90,236 +76,73 @@ func (d *disk) settle() {
 	d.log.Recovered()
 }
 
-// logged returns how many bytes were written to the log since it was opened.
-func (d *disk) logged() int64 { return int64(d.log.Stats().BatchBlocks) * block.Size }
-
-// reap runs a job of the reaper for one replica, or for all of them if room is short. The space
-// that it frees becomes usable only after the next flush.
-func (d *disk) reap() {
-	reps := d.held()
-	var next func()
-	next = func() {
-		for len(reps) > 0 {
-			rep := reps[0]
-			reps = reps[1:]
-			if rep.state.Pending().Markers == 0 {
-				continue
-			}
-			job := rep.state.StartReap(reapExtents)
-			if job == nil {
-				continue
-			}
-			d.busy = true
-			d.run(job, func(err error) {
-				d.busy = false
-				d.needFlush = true
-				d.node.counters.Reaped++
-				if err == nil && d.crowded() {
-					next()
-				}
-			})
-			return
-		}
-	}
-	next()
+// initUpkeep gives the disk its mender, gatherer and scrubber.
+func (d *disk) initUpkeep() {
+	n, p := d.node, &d.node.cfg.Pace
+	k, cfg := upkeepDisk{d}, &upkeep.Config{Loop: n.loop, Counters: &n.counters.BlockCounters, LagBytes: minLogBytes,
+		QuietOps: p.QuietOps, QuietFor: p.QuietFor, GatherPieces: p.GatherPieces, ScrubTime: p.ScrubTime,
+		Upkeep: p.Upkeep}
+	d.mender, d.gatherer, d.scrubber = upkeep.NewMender(k, cfg), upkeep.NewGatherer(k, cfg), upkeep.NewScrubber(k, cfg)
 }
 
-// crowded reports whether writes are delayed for lack of room.
-func (d *disk) crowded() bool { return d.taken()*100 >= d.room()*slowPercent }
+// upkeepDisk implements upkeep.Disk.
+type upkeepDisk struct{ *disk }
 
-// pressed reports whether the logs claim more than their cap, or free segments are short.
-func (d *disk) pressed() bool {
-	return d.needSpace || d.log.Space().ClaimedBytes > d.logCap()
-}
+func (d upkeepDisk) Logger() *slog.Logger                     { return d.logger() }
+func (d upkeepDisk) Ended() bool                              { return d.failed != nil || d.node.stopping }
+func (d upkeepDisk) Work(class loop.Class, work, done func()) { d.work(class, work, done) }
+func (d upkeepDisk) Whole(fn func())                          { d.node.whole(fn) }
+func (d upkeepDisk) CheckpointAll(done func(error))           { d.checkpoint(d.held(), done) }
+func (d upkeepDisk) Room() int64                              { return d.room() }
+func (d upkeepDisk) ApplyMoves(moves []seglog.Move)           { owner{d.disk}.ApplyMoves(moves) }
 
-// markerAge bounds the age of changes without a checkpoint if they include a trim of whole chunks,
-// or if chunks became cold. Only a checkpoint frees their space, and the operator is waiting to see
-// that.
-const markerAge = 10 * time.Second
-
-// orderAge is the same bound while there is an order to make a volume cold, or while the disk fills
-// up. Only chunks without changes since the last checkpoint can become cold.
-const orderAge = time.Second
-
-// due returns the replicas to checkpoint now. These are all replicas with changes if one of these
-// holds:
-//   - memory or the log exceeds its bounds;
-//   - room is short and a marker waits for the checkpoint that the reaper needs;
-//   - new data are refused, possibly because of what the log claims.
-//
-// Otherwise they are the replicas whose oldest change is too old.
-func (d *disk) due(now clock.Instant) []*replica {
-	pace := &d.node.cfg.Pace
-	updates := 0
-	trimmed := false
-	tiered := d.node.cfg.Cold != nil && d.lasting()*100 >= d.room()*tierPercent
-	var changed, old []*replica
-	for _, rep := range d.held() {
-		p := rep.state.Pending()
-		updates += p.Updates
-		if p.Entries == 0 && p.Updates == 0 || p.Busy {
-			continue
-		}
-		changed = append(changed, rep)
-		trimmed = trimmed || p.Markers > 0
-		age := pace.CheckpointAge
-		if p.Markers > 0 || p.Cooled {
-			age = min(age, markerAge)
-		}
-		if len(d.node.cooler.orders) > 0 || tiered && (p.Cooled || d.crowded()) {
-			age = min(age, orderAge)
-		}
-		if d.node.space.quotas.waits(rep) {
-			age = min(age, quotaAge)
-		}
-		if rep.dirty && now.Sub(rep.dirtySince) >= age {
-			old = append(old, rep)
-		}
-	}
-	if updates >= pace.CheckpointUpdates || d.logged()-d.saved >= pace.CheckpointBytes {
-		d.saved = d.logged()
-		return changed
-	}
-	if (d.pressed() || trimmed && d.crowded() || d.taken()*100 >= d.room()*keepPercent) && d.ticks >= checkpointPause {
-		d.ticks = 0
-		d.needSpace = false
-		d.saved = d.logged()
-		return changed
-	}
-	return old
-}
-
-// checkpoint merges the replicas one after the other, flushes the store, and truncates the logs up
-// to what is then durable. If the file system is full, it retries until there is room. done is
-// called with the first error. An error of kind NoSpace means that the node is stopping while there
-// is no room. Any other error has taken the disk out of use.
-func (d *disk) checkpoint(reps []*replica, done func(error)) {
-	d.busy = true
-	finish := func(err error) {
-		d.busy = false
-		if err == nil {
-			d.truncate(true, done)
-			return
-		}
-		done(err)
-	}
-	var flush func()
-	flush = func() {
-		d.needFlush = false
-		d.run(d.index.StartFlush(), func(err error) {
-			switch {
-			case err == nil:
-				d.node.counters.Flushes++
-				d.log.Poke()
-			case noSpace(err) && !d.node.stopping:
-				d.node.loop.After(d.node.cfg.Pace.Upkeep, flush)
-				return
-			}
-			finish(err)
-		})
-	}
-	var next func(i int)
-	next = func(i int) {
-		if i == len(reps) {
-			flush()
-			return
-		}
-		job := reps[i].state.StartCheckpoint()
-		if job == nil {
-			next(i + 1)
-			return
-		}
-		reps[i].dirty = false
-		d.run(job, func(err error) {
-			if err != nil {
-				finish(err)
-				return
-			}
-			d.node.counters.Checkpoints++
-			next(i + 1)
-		})
-	}
-	next(0)
-}
-
-// run runs a job of the index. An error takes the disk out of use (L8), unless it only means that
-// there is no room.
-func (d *disk) run(job *index.Job, done func(error)) {
-	d.aside(loop.Merge, job.Run, func() {
-		err := cmp.Or(d.failed, job.Finish())
-		if err != nil && !noSpace(err) {
-			d.fail(err)
-		}
-		done(err)
-	})
-}
-
-func noSpace(err error) bool { return block.KindOf(err) == block.NoSpace }
-
-// truncate removes from each log the entries that a flushed checkpoint covers and no follower still
-// needs (L7). If the logs are too long, it also removes entries that a follower has needed for too
-// long.
-//
-// If need is false, it truncates only where that is worth a write: if there are many entries, or if
-// the group is idle and these are its last ones. The last checkpoint left those, because the
-// followers had not confirmed them yet.
-func (d *disk) truncate(need bool, done func(error)) {
-	waiting := 1
-	var first error
-	ended := func(err error) {
-		first = cmp.Or(first, err)
-		if waiting--; waiting == 0 {
-			done(first)
-		}
-	}
-	short := d.pressed() || d.crowded()
+func (d upkeepDisk) Replicas() (out []upkeep.Replica) {
 	for _, rep := range d.replicas() {
-		if rep.opening || rep.trouble() != nil {
-			continue
-		}
-		from, upTo := rep.log().FirstIndex(), rep.truncatable(short)
-		if upTo < from || !need && upTo-from < truncateEntries && upTo < rep.log().LastIndex() {
-			continue
-		}
-		waiting++
-		d.node.counters.Truncations++
-		rep.truncate(upTo, ended)
+		out = append(out, rep)
 	}
-	ended(nil)
+	return out
 }
 
-// checkpointAll checkpoints every replica on every usable disk before the node stops.
-func (n *Node) checkpointAll(done func(error)) {
-	waiting := 1
-	var first error
-	ended := func(err error) {
-		first = cmp.Or(first, err)
-		if waiting--; waiting == 0 {
-			done(first)
-		}
+func (d upkeepDisk) Replica(g block.GroupID) upkeep.Replica {
+	if rep := d.node.replicas[g]; rep != nil && rep.disk == d.disk {
+		return rep
 	}
-	for _, d := range n.disks {
-		if d.usable() {
-			waiting++
-			d.whenIdle(func() {
-				d.checkpoint(d.held(), func(err error) {
-					if err != nil && noSpace(err) {
-						d.logger().Warn("the file system is full; the next start reads from the log what is only in memory")
-						err = nil
-					}
-					ended(err)
-				})
-			})
-		}
-	}
-	ended(nil)
+	return nil
 }
 
-// whenIdle runs fn once no chain of jobs is running on the disk.
-func (d *disk) whenIdle(fn func()) {
-	if d.busy {
-		d.node.loop.After(d.node.cfg.Pace.Upkeep, func() { d.whenIdle(fn) })
+func (d upkeepDisk) ClientOps() uint64 {
+	return d.log.Stats().Entries + d.counters.Requests[wire.ReqRead]
+}
+
+func (d upkeepDisk) Idle() bool {
+	return !d.busy && !d.node.sender.Uses(d.disk) && !d.node.receiver.Uses(d.disk)
+}
+
+func (d upkeepDisk) Spare(bytes int64) bool {
+	percent := int64(collectPercent)
+	if d.node.cfg.Cold != nil {
+		percent = tierPercent
+	}
+	return (d.lasting()+bytes)*100 < d.room()*percent
+}
+
+func (d upkeepDisk) Ask(to block.NodeID, q *wire.Request) bool {
+	d.node.lastAsk++
+	q.ID = d.node.lastAsk
+	return d.node.peers.Send(to, transport.Data,
+		transport.Message{Type: transport.TypeRequest, Header: wire.AppendRequest(nil, q)})
+}
+
+// answered handles another node's answer to a request of this one.
+func (n *Node) answered(m transport.Message) {
+	defer m.Release()
+	var resp wire.Response
+	if err := wire.DecodeResponse(m.Header, &resp); err != nil {
 		return
 	}
-	fn()
+	for _, d := range n.disks {
+		if d.mender.Answered(&resp, m.Payloads) {
+			return
+		}
+	}
 }

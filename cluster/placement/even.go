@@ -9,20 +9,21 @@ import (
 )
 
 const (
-	// evenGap is the difference in fill from which on data moves between two disks.
+	// evenGap is the smallest difference in fill at which data moves between two disks.
 	evenGap = 0.10
-	// overshoot bounds one move's change of that difference, relative to it. Below 2, every move makes
-	// the disks more even. So moves end, and none is undone.
+	// overshoot bounds how much one move may change the difference in fill, as a multiple of that difference.
+	// Any value below 2 makes every move reduce the difference, so balancing ends and no move is undone.
 	overshoot = 1.5
-	// leastStep is the least change of that difference that is worth a move.
+	// leastStep is the smallest change in the difference in fill that is worth a move.
 	leastStep = 0.001
-	// fullTarget is the fill that a move never exceeds, because copies wait there (S7).
+	// fullTarget is the highest fill to which a move may bring its destination, because copies stall
+	// above it (S7).
 	fullTarget = 0.90
 	// maxAhead bounds the moves that are planned ahead.
 	maxAhead = 200
 )
 
-// Space is the room of a disk and what is taken of it, in bytes, including logs.
+// Space is the usable and the used space of a disk, in bytes, including logs.
 type Space struct{ RoomBytes, TakenBytes int64 }
 
 // Fill is what nodes report about their disks, and the bytes that each group has on each of its disks.
@@ -42,7 +43,7 @@ type Holder struct {
 	Space
 	// HeldBytes is the data of all groups that will have a replica here when all moves have ended.
 	HeldBytes int64
-	// Moving: a replica is on its way here, or leaves.
+	// Moving means that a replica is moving to or from this disk.
 	Moving bool
 }
 
@@ -58,10 +59,10 @@ type Held struct {
 type Move struct{ Group, From, To int }
 
 // Even chooses the next move that evens out the disks: from the fullest disk to the emptiest one that
-// can take a replica from there. A disk takes part in one move at a time: if one of these two does, the
-// next move is chosen as if that one had ended. A group's replicas stay on distinct nodes, and in as many
-// zones as before. Even returns false if no disk is evenGap fuller than another one, or no move would
-// help now.
+// can take one of its replicas. A disk takes part in one move at a time. If the best move involves a
+// busy disk, Even assumes that this move is done and chooses the next best. A group's replicas stay on
+// distinct nodes, and in as many zones as before. Even returns false if no disk is evenGap fuller than
+// another one, or no move would help now.
 func Even(disks []Holder, groups []Held) (Move, bool) {
 	p := plan{disks: slices.Clone(disks), groups: groups, on: make([][]int, len(disks))}
 	held, room := 0.0, 0.0
@@ -106,7 +107,8 @@ func (p *plan) take(m Move) {
 
 func (p *plan) next() (Move, bool) {
 	slices.SortStableFunc(p.order, func(a, b int) int { return cmp.Compare(p.disks[a].fill(), p.disks[b].fill()) })
-	// A large group can make a small disk fuller than the others, and would have to leave again.
+	// Try the lower limit first: a large group can make a small disk fuller than the others, and would
+	// then have to move again.
 	for _, limit := range [...]float64{min(p.mean+evenGap/2, fullTarget), fullTarget} {
 		for _, from := range slices.Backward(p.order) {
 			for _, to := range p.order {
@@ -122,10 +124,10 @@ func (p *plan) next() (Move, bool) {
 	return Move{}, false
 }
 
-// choose returns the group whose move brings two disks closest to their final fill. That is the mean of
-// all disks if it is between them; a move beyond it would need another one later. Groups that get into
-// another zone by the move come first. The target stays below limit. choose returns -1 if no group may
-// move, or no move would help.
+// choose returns the group whose move best evens out two disks. If the mean fill of all disks lies
+// between theirs, it aims to stop when either reaches the mean: overshooting would require another
+// move later. Moves that spread a group better across zones are preferred. The destination's fill must
+// stay below limit. choose returns -1 if no group may move, or no move would help.
 func (p *plan) choose(from, to int, limit float64) int {
 	s, t := &p.disks[from], &p.disks[to]
 	if t.Room <= 0 {
@@ -152,8 +154,8 @@ func (p *plan) choose(from, to int, limit float64) int {
 	return best
 }
 
-// zoneGain returns how many fewer replicas of its group a replica would share its zone with after a move.
-// It returns false if that would be more, or if the group has a replica on the new node already.
+// zoneGain returns by how much a move reduces the number of other replicas in the moved replica's zone.
+// ok is false if the number would rise, or if the group already has a replica on the destination node.
 func (p *plan) zoneGain(g, from, to int) (gain int, ok bool) {
 	for _, d := range p.groups[g].On {
 		if p.disks[d].Node == p.disks[to].Node {

@@ -133,10 +133,10 @@ type Plan struct {
 	New   int
 }
 
-// PlanSpans chooses groups for each span: as many as width says, those with the least load first.
-// shares holds, for each span, the bytes that each of its groups gets. If too few groups have room,
-// it plans new ones with the limit newLimit, but no more than budget. Beyond that, groups get more
-// than they should. A span is narrower than width only if there are too few groups in total.
+// PlanSpans chooses width groups for each span, the least loaded first. shares holds, for each span,
+// the bytes that each of its groups gets. If too few groups have room, it plans up to budget new groups
+// with the limit newLimit. Beyond that, it loads groups past their limits. A span is narrower than
+// width only if there are too few groups in total.
 func PlanSpans(groups []Group, width int, shares []int64, newLimit int64, budget int) Plan {
 	all := slices.Clone(groups)
 	var p Plan

@@ -115,6 +115,10 @@ func (l *log) Term(i uint64) (uint64, bool) {
 func (l *log) HardState() raftgroup.HardState { return l.view.hard }
 
 func (l *log) Append(w raftgroup.LogWrite, done func(error)) {
+	w.Entries = slices.Clone(w.Entries)
+	if w.HardState != nil {
+		w.HardState = new(*w.HardState)
+	}
 	for i := range w.Entries {
 		if p := w.Entries[i].Payload; p != nil {
 			w.Entries[i].Payload = payload.Copy(p.Bytes())

@@ -49,14 +49,16 @@ func travels(t pb.MessageType) bool {
 	return false
 }
 
-func appendMessage(dst []byte, group block.GroupID, m *pb.Message) []byte {
-	if dst == nil {
-		n := 64
-		for _, e := range m.GetEntries() {
-			n += len(e.GetData()) + 16
-		}
-		dst = make([]byte, 0, n)
+// header encodes a message of the group.
+func (g *Group) header(m *pb.Message) []byte {
+	n := 64
+	for _, e := range m.GetEntries() {
+		n += len(e.GetData()) + 16
 	}
+	return appendMessage(g.host.headers.New(n), g.cfg.Group, m)
+}
+
+func appendMessage(dst []byte, group block.GroupID, m *pb.Message) []byte {
 	var flags byte
 	if m.GetReject() {
 		flags |= flagReject
@@ -128,14 +130,20 @@ func GroupOf(header []byte) block.GroupID {
 	return block.GroupID(r.uvarint())
 }
 
-// received is a decoded message. Its fields have memory of their own there, since one allocation is
-// cheaper than one for each.
+// received is a decoded message. The pointer fields of Message point into the same struct, which saves
+// one allocation per field.
 type received struct {
 	pb.Message
 	kind                                         pb.MessageType
 	to, from, term, logTerm, index, commit, hint uint64
 	reject                                       bool
+	// These back the slices of a message with few entries.
+	entries     [fewEntries]*pb.Entry
+	withPayload [fewEntries]bool
 }
+
+// fewEntries is enough for most appends.
+const fewEntries = 4
 
 // receivedEntry is an entry of a received message.
 type receivedEntry struct {
@@ -186,11 +194,12 @@ func decodeMessage(p []byte) (group block.GroupID, m *pb.Message, withPayload []
 	if len(ctx) > 0 {
 		m.Context = ctx
 	}
-	var entries []receivedEntry
-	if count > 0 {
-		entries = make([]receivedEntry, count)
-		m.Entries = make([]*pb.Entry, count)
-		withPayload = make([]bool, count)
+	entries := make([]receivedEntry, count)
+	switch {
+	case count > fewEntries:
+		m.Entries, withPayload = make([]*pb.Entry, count), make([]bool, count)
+	case count > 0:
+		m.Entries, withPayload = v.entries[:count:count], v.withPayload[:count:count]
 	}
 	prev := v.logTerm
 	for i := range entries {

@@ -49,8 +49,8 @@ type Conf struct {
 	LastReplica block.ReplicaID
 	// Members are sorted by replica id.
 	Members []Member
-	// Birth holds the group's first members once the members have changed. New replicas start from
-	// these too, so a metadata store that has lost the group must get them back.
+	// Birth holds the group's first members once the members have changed. New replicas also start
+	// from these members, so a metadata store that has lost the group needs them restored.
 	Birth []Member
 	// AutoLeave means that a joint change ends without an explicit entry.
 	AutoLeave bool

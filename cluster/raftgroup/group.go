@@ -68,7 +68,7 @@ type Group struct {
 	routes    map[block.ReplicaID]block.NodeID // nodes of senders that are not in conf
 	windows   []*window
 	loading   bool
-	loadsFor  uint64 // the entry that is being read back, and that Raft takes for compacted; 0: none
+	loadsFor  uint64 // the entry being read back, reported to Raft as compacted; 0: none
 	readError error  // of the latest log read for a follower
 }
 
@@ -133,8 +133,8 @@ func (g *Group) Leader() (node block.NodeID, replica block.ReplicaID, ok bool) {
 // leaders. If the log was truncated beyond that index, it returns the end of the truncated part. As
 // long as the log is below its maximum size, truncation goes no further than SlowestMatch (L7).
 //
-// It never falls. A new leader has to learn it again, and members with full disks cannot answer
-// before they have truncated.
+// The value never decreases, even when the leader changes. A new leader has to learn the match indexes
+// again, and members with full disks cannot answer until they have truncated.
 func (g *Group) SlowestMatch() uint64 { return g.slowest }
 
 // Progress is what a leader knows of one member.
@@ -279,10 +279,10 @@ func (g *Group) mostCaughtUp() (best, match uint64) {
 	return best, match
 }
 
-// leadWithout gives up leadership because an entry cannot be read back, in favour of a member that
-// has it (L4). If no member has it, it is not committed, and a transfer would wait for it forever.
-// Then the most caught-up voter is told to start an election instead, and the others vote by their
-// own logs.
+// leadWithout hands leadership to another member because the entry at index rotten cannot be read back
+// (L4). If no other member has the entry, it is not committed, and a normal transfer would wait for it
+// forever. In that case the most caught-up voter is told to start an election, and the others vote
+// according to their own logs.
 func (g *Group) leadWithout(rotten uint64) {
 	best, match := uint64(0), uint64(0)
 	if g.Leading() && rotten > g.commit {

@@ -91,6 +91,7 @@ type Host struct {
 	answers  []answer
 	spare    []answer // the previous flush's answer array, for reuse
 	deferred bool     // a flush is due at the end of this turn
+	flushFn  func()   // h.flush, bound once
 	ticks    uint64
 	timer    loop.Timer
 
@@ -103,8 +104,11 @@ type Host struct {
 	drainDone func()
 	drainEnd  uint64
 	counters  Counters
-	command   wire.Command // decoded for apply, one at a time
-	check     wire.Command // decoded for a check
+	headers   transport.Headers
+	command   wire.Command                // decoded for apply, one at a time
+	crcs      [wire.MaxWriteBlocks]uint32 // backs the CRCs of command
+	check     wire.Command                // decoded for a check
+	logged    []LogEntry                  // the array for the entries of a log write, one at a time
 }
 
 // Counters hold totals since the host started.
@@ -119,23 +123,6 @@ type Counters struct {
 	WindowReads              uint64 // reads of the log for followers
 	ReadErrors               uint64
 	SlowDiskTicks            uint64 // ticks at which a disk was found slow
-}
-
-// Add adds the totals of another host.
-func (c *Counters) Add(o Counters) {
-	c.Proposals += o.Proposals
-	c.Dropped += o.Dropped
-	c.Busy += o.Busy
-	c.Applied += o.Applied
-	c.Appends += o.Appends
-	c.MessagesIn += o.MessagesIn
-	c.MessagesOut += o.MessagesOut
-	c.MessagesBad += o.MessagesBad
-	c.Heartbeats += o.Heartbeats
-	c.Offers += o.Offers
-	c.WindowReads += o.WindowReads
-	c.ReadErrors += o.ReadErrors
-	c.SlowDiskTicks += o.SlowDiskTicks
 }
 
 // disk tracks the oldest unfinished write to one disk.
@@ -166,7 +153,9 @@ func NewHost(cfg Config) *Host {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
-	return &Host{cfg: cfg, loop: cfg.Loop, limits: l, groups: make(map[block.GroupID]*Group)}
+	h := &Host{cfg: cfg, loop: cfg.Loop, limits: l, groups: make(map[block.GroupID]*Group)}
+	h.flushFn = h.flush
+	return h
 }
 
 // Start starts the ticks.
@@ -191,8 +180,8 @@ func (h *Host) Stop() {
 }
 
 // Drain prepares a planned stop: it moves leadership of all groups to other nodes, where a follower
-// can take it. It calls done when this is finished, at the latest after two election time-outs.
-// Groups that regain leadership later are sent away again.
+// can take it. It calls done when this is finished, at the latest after two election time-outs. A
+// replica that regains leadership later gives it up again.
 func (h *Host) Drain(done func()) {
 	h.draining, h.drainDone, h.drainEnd = true, done, h.ticks+2*ElectionTicks
 	h.drain()
@@ -243,8 +232,8 @@ func (h *Host) tick() {
 }
 
 // watchDisk moves leadership off a disk whose oldest write takes too long, and lets its replicas apply
-// what they hold. It counts ticks of this loop, so that a pause of the whole process does not look
-// like a slow disk.
+// the committed entries that are already durable. It counts ticks of this loop, so that a pause of the
+// whole process does not look like a slow disk.
 func (h *Host) watchDisk(d *disk) {
 	if !d.slow(h.ticks) {
 		return
@@ -300,7 +289,7 @@ func (h *Host) mark(g *Group) {
 func (h *Host) flushLater() {
 	if !h.deferred {
 		h.deferred = true
-		h.loop.Defer(h.flush)
+		h.loop.Defer(h.flushFn)
 	}
 }
 

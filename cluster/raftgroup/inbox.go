@@ -81,8 +81,8 @@ func (a arrival) check(c *wire.Command) (damaged uint64) {
 	return 0
 }
 
-// checkFirst checks the first arrival off the loop, and then takes it. Those behind it follow in
-// order, because Raft would take a gap for a loss.
+// checkFirst verifies the checksums of the first arrival off the loop, and then passes it to Raft.
+// Later arrivals follow in order, because Raft would mistake a gap for a lost message.
 func (g *Group) checkFirst() {
 	a := g.arrivals[0]
 	var damaged uint64
@@ -131,11 +131,11 @@ func (g *Group) take(a arrival) {
 	g.step(a.Message)
 }
 
-// stage stores an append's entries and payloads until accept collects those that Raft takes. It
-// takes over the message's holds.
+// stage holds an append's payloads until Raft has decided which entries to append; accept then
+// collects those. It takes over the message's holds.
 func (g *Group) stage(a arrival) error {
 	bufs := a.msg.Payloads
-	var ents []held
+	ents := make([]held, 0, fewEntries) // on the stack
 	fail := func(k block.Kind, format string, args ...any) error {
 		a.msg.Release()
 		return block.Errorf(k, format, args...)

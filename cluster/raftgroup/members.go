@@ -11,10 +11,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// A membership change is a Raft entry of kind ConfChangeV2. Its context adds what the library does
-// not store: the conf that the change was decided on, and the nodes of new members. Apply alone
-// judges a change, identically on every replica. A change decided on another conf, or naming
-// members that are not there, is void (C2), and the library never sees it.
+// A membership change is a Raft entry of kind ConfChangeV2. Its context holds two things that the
+// library does not store: the conf that the change was decided on, and the nodes of new members.
+// Whether a change is valid is decided at apply, identically on every replica. A change decided on
+// another conf, or naming members that are not there, is void (C2), and the library never sees it.
 //
 // A joint change always ends with an explicit entry, proposed by whichever replica leads. The
 // library's automatic entry has no data, so the log could not tell it from a new leader's first
@@ -143,8 +143,8 @@ func encodeChange(ch *Change) ([]byte, error) {
 	return proto.Marshal(cc)
 }
 
-// whole reports whether the change has exactly the fields that its kind needs. The library would
-// carry out any others too.
+// whole reports whether the change has exactly the fields that its kind needs. The library would also
+// act on any extra fields.
 func (ch *Change) whole() bool {
 	added, removed := len(ch.Members) > 0, len(ch.Remove) > 0
 	switch ch.Kind {
@@ -158,8 +158,8 @@ func (ch *Change) whole() bool {
 	return !added && !removed // Leave
 }
 
-// parts splits a change of several learners into single changes. The library would treat several in
-// one as a joint change.
+// parts splits a change of several learners into single changes. The library would treat a change of
+// several members as a joint change.
 func (ch *Change) parts(cc *pb.ConfChangeV2) []*pb.ConfChangeV2 {
 	if ch.Kind != AddLearner && ch.Kind != DropLearner {
 		return []*pb.ConfChangeV2{cc}

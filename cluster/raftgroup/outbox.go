@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/payload"
+	"firn.io/firn/internal/queue"
 )
 
 // lane is the path to one disk of another node, shared by all groups. Unacknowledged data on a lane
@@ -32,9 +33,9 @@ type pulse struct {
 	count int
 }
 
-// follower queues what a leader sends to one member, in order. An append waits until its payloads
-// are in memory and the lane has budget for it. Later messages wait behind it, because Raft would
-// take a gap for a loss.
+// follower queues what a leader sends to one member, in order. An append waits until its payloads are
+// in memory and the lane has budget for it. Later messages wait behind it, because Raft would mistake
+// a gap for a lost message.
 type follower struct {
 	group   *Group
 	replica block.ReplicaID
@@ -108,7 +109,7 @@ func (g *Group) send(m *pb.Message) {
 			g.host.tellLater(f)
 		default:
 			f.commit = nil
-			f.queue = append(f.queue, split(m)...)
+			f.queue = appendSplit(f.queue, m)
 			g.host.mark(g) // the flush pumps the queue
 		}
 		return
@@ -123,14 +124,13 @@ func (g *Group) send(m *pb.Message) {
 		return
 	}
 	if node, ok := g.nodeOf(to); ok {
-		g.host.post(node, class, transport.Message{Type: transport.TypeRaft,
-			Header: appendMessage(nil, g.cfg.Group, m)})
+		g.host.post(node, class, transport.Message{Type: transport.TypeRaft, Header: g.header(m)})
 	}
 }
 
-// commitDelay is how long a leader waits before it tells a follower of new commits in a message of
-// their own. An append that leaves earlier carries the news too. Only reads that the follower
-// serves wait for it.
+// commitDelay is how long a leader waits before it sends a follower a new commit index in a separate
+// message. An append sent in the meantime carries the index instead. The delay affects only reads that
+// the follower serves.
 const commitDelay = 3 * time.Millisecond
 
 // tellsCommit reports whether an append tells a follower nothing but a commit index.
@@ -175,14 +175,13 @@ func (h *Host) post(node block.NodeID, c transport.Class, m transport.Message) b
 	return h.cfg.Sender.Send(node, c, m)
 }
 
-// split divides an append into messages within the transport's limits. Raft's own limit does not
-// count payloads.
-func split(m *pb.Message) []*pb.Message {
+// appendSplit divides an append into messages within the transport's limits, and adds them to out.
+// Raft's own limit does not count payloads.
+func appendSplit(out []*pb.Message, m *pb.Message) []*pb.Message {
 	ents := m.GetEntries()
 	if len(ents) == 0 {
-		return []*pb.Message{m}
+		return append(out, m)
 	}
-	var out []*pb.Message
 	for len(ents) > 0 {
 		n, header, bytes := 0, 0, 0
 		for n < len(ents) && n < transport.MaxPayloads {
@@ -253,13 +252,11 @@ func (g *Group) pump(f *follower) {
 			}
 			return
 		}
-		f.queue[0] = nil
-		f.queue = f.queue[1:]
+		f.queue = queue.Shift(f.queue)
 		for _, p := range payloads {
 			p.Retain()
 		}
-		msg := transport.Message{Type: transport.TypeRaft, Header: appendMessage(nil, g.cfg.Group, m),
-			Payloads: payloads}
+		msg := transport.Message{Type: transport.TypeRaft, Header: g.header(m), Payloads: payloads}
 		if n := len(m.GetEntries()); n > 0 {
 			if l.inflight == 0 {
 				l.heard = g.host.ticks
@@ -283,7 +280,7 @@ func (g *Group) payloadsOf(ents []*pb.Entry) (ps []*payload.Buf, bytes int64, ha
 		case en != nil && en.complete():
 			bytes += en.bytes()
 			if en.payload != nil {
-				ps = append(ps, en.payload)
+				ps = append(slices.Grow(ps, len(ents)-have), en.payload)
 			}
 		case payloadBytes(e) == 0:
 			bytes += entryOverhead
@@ -321,7 +318,7 @@ func (g *Group) acknowledged(m *pb.Message) {
 		l.heard = g.host.ticks
 		for len(f.sent) > 0 && (m.GetReject() || f.sent[0].index <= m.GetIndex()) {
 			l.inflight -= f.sent[0].bytes
-			f.sent = f.sent[1:]
+			f.sent = queue.Shift(f.sent)
 		}
 		if m.GetReject() {
 			f.queue = nil // Raft goes back and resends
@@ -369,7 +366,7 @@ func (h *Host) lose(on func(*lane) bool) {
 }
 
 // resume continues sending to followers after entries for them were read. Raft sends more when it
-// receives a message from a follower, so resume makes up such a message, but only for followers
+// receives a message from a follower, so resume fakes a heartbeat response, but only for followers
 // that were heard from lately.
 func (g *Group) resume() {
 	if !g.Leading() {

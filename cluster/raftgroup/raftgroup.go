@@ -12,8 +12,8 @@
 // as the node's byte budget allows. It is read back from the log when a lagging follower needs it
 // again.
 //
-// The package declares the interfaces it depends on: Log (one replica's log on its disk),
-// StateMachine (what apply changes) and Sender (messages to other nodes).
+// The package declares the interfaces it depends on: Log (one replica's log on its disk), StateMachine
+// (the replicated state) and Sender (messages to other nodes).
 package raftgroup
 
 import (
@@ -32,8 +32,7 @@ const (
 	InitialTerm  = 5
 )
 
-// HardState is what Raft must never forget, apart from entries. Vote is a replica id of the group,
-// or 0.
+// HardState is Raft's persistent state other than the entries. Vote is a replica id of the group, or 0.
 type HardState struct {
 	Term, Vote, Commit uint64
 }
@@ -80,7 +79,8 @@ type Log interface {
 	// opens.
 	HardState() HardState
 	// Append queues w. The log calls done on the Loop once w and all earlier writes are durable, in
-	// the order of the calls. An error is final (L8).
+	// the order of the calls. An error is final (L8). The caller may reuse w.Entries and *w.HardState
+	// once Append returns; the entries' Data do not change.
 	Append(w LogWrite, done func(error))
 	// Read returns consecutive entries from lo up to, but not including, hi: at least one, and as
 	// many as fit in maxBytes of payload and data together. It blocks and is called off the Loop.
@@ -97,8 +97,8 @@ type StateMachine interface {
 	Applied() EntryID
 	// Conf returns the encoded Conf that ApplyConf, or the group's creation, set last.
 	Conf() []byte
-	// Apply applies a command. cmd is valid only during the call, but its slices may be kept. An
-	// error halts the replica (S6).
+	// Apply applies a command. cmd and the CRCs of a payload are valid only during the call; its
+	// other slices may be kept. An error halts the replica (S6).
 	Apply(id EntryID, cmd *wire.Command) (wire.ApplyResult, error)
 	// ApplyEmpty records an entry without effect, such as a new leader's first.
 	ApplyEmpty(id EntryID)
@@ -125,12 +125,11 @@ type GroupConfig struct {
 	// Changed, if set, is called after this replica's role, or the leader that it knows of, has
 	// changed.
 	Changed func(*Group)
-	// Behind, if set, is called on a follower that needs entries which the leader's log no longer
-	// has. The call repeats every second or two until the follower has caught up. at is what the
-	// leader had applied; the state of any replica that has applied at least that much will do. The
-	// owner either closes the group, copies the state from another replica and opens the group
-	// again, or ignores the call. The log needs no repair: opening empties a log that ends below
-	// the applied index (L6).
+	// Behind, if set, is called on a follower that needs entries which the leader's log no longer has. The
+	// call repeats every second or two until the follower has caught up. at is the leader's last applied
+	// entry; the state may be copied from any replica that has applied at least that far. The owner either
+	// closes the group, copies the state from another replica and opens the group again, or ignores the call.
+	// The log needs no repair: opening empties a log that ends below the applied index (L6).
 	Behind func(g *Group, leader block.NodeID, at EntryID)
 	// Failed, if set, is called once when the replica halts because its log failed or is damaged,
 	// or because its state machine refused an entry. The replica then does nothing more until it is

@@ -2,6 +2,7 @@ package raftgroup
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -9,6 +10,7 @@ import (
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/payload"
+	"firn.io/firn/internal/queue"
 )
 
 // flush passes the turn's input to Raft and carries out the result.
@@ -47,13 +49,21 @@ func (g *Group) drain() {
 	}
 }
 
+// proposeMessage holds a MsgProp and the fields that it points to in a single allocation.
+type proposeMessage struct {
+	pb.Message
+	kind pb.MessageType
+	from uint64
+}
+
 // propose turns the queue into one MsgProp. The entries' indexes are known in advance, because
 // drain has already taken everything that Raft appended.
 func (g *Group) propose() {
-	queue := g.queue
-	g.queue = nil
+	batch := g.queue
+	g.queue = batch[:0] // nothing is queued meanwhile: answers wait for the end of the flush
+	defer clear(batch)
 	refuse := func(why wire.Status) {
-		for _, pr := range queue {
+		for _, pr := range batch {
 			g.host.proposed -= pr.bytes
 			g.refuse(pr, why)
 		}
@@ -62,23 +72,25 @@ func (g *Group) propose() {
 		refuse(wire.StatusNotLeader)
 		return
 	}
-	ents := make([]*pb.Entry, len(queue))
-	for i, pr := range queue {
-		ents[i] = &pb.Entry{Data: pr.data}
+	ents, values := make([]*pb.Entry, len(batch)), make([]pb.Entry, len(batch))
+	for i, pr := range batch {
+		ents[i] = &values[i]
+		ents[i].Data = pr.data
 		if pr.conf {
 			ents[i].Type = pb.EntryConfChangeV2.Enum()
 		}
 	}
-	g.host.counters.Proposals += uint64(len(queue))
-	id := uint64(g.cfg.Replica)
-	if err := g.raft.Step(&pb.Message{Type: pb.MsgProp.Enum(), From: &id, Entries: ents}); err != nil {
+	g.host.counters.Proposals += uint64(len(batch))
+	m := &proposeMessage{kind: pb.MsgProp, from: uint64(g.cfg.Replica)}
+	m.Type, m.From, m.Entries = &m.kind, &m.from, ents
+	if err := g.raft.Step(&m.Message); err != nil {
 		// A leadership transfer is under way, or too much is uncommitted.
 		refuse(wire.StatusBusy)
 		return
 	}
 	next := g.lastIndex() + 1
-	for i := range queue {
-		pr := &queue[i]
+	for i := range batch {
+		pr := &batch[i]
 		pr.index = next + uint64(i)
 		if pr.conf {
 			g.changing = pr.index
@@ -86,7 +98,7 @@ func (g *Group) propose() {
 		g.staged[EntryID{Index: pr.index, Term: g.hard.Term}] = held{payload: pr.payload}
 		pr.payload, pr.data = nil, nil
 	}
-	g.pending = append(g.pending, queue...)
+	g.pending = append(g.pending, batch...)
 }
 
 // askRead combines the turn's reads into one ReadIndex.
@@ -152,12 +164,19 @@ func (g *Group) turn(st *raft.SoftState) {
 // write is a log write in flight, with the messages that Raft wants sent after it.
 type write struct {
 	after []*pb.Message
+	// later holds responses that need no write of their own, but were produced while this write was in
+	// flight. Only the newest maxLater are kept; Raft treats the rest as lost messages.
+	later []*pb.Message
 	done  func(error) // set for a truncation
 }
 
-// persist queues what Raft wants durable, and the messages that depend on it. A new commit index
-// alone is not worth a sync: the next write includes it, and messages that depend on it wait only
-// for the writes already queued.
+// maxLater bounds write.later. A leader keeps sending to a follower whose disk is stuck, and each
+// message adds a response.
+const maxLater = 256
+
+// persist queues a log write for Raft's new entries and hard state, with the messages that depend on
+// it. A new commit index alone is not worth a sync: the next write includes it, and messages that
+// depend on it wait only for the writes already queued.
 func (g *Group) persist(m *pb.Message) {
 	w := LogWrite{}
 	if len(m.GetEntries()) > 0 && !g.accept(m.GetEntries(), &w) {
@@ -165,22 +184,25 @@ func (g *Group) persist(m *pb.Message) {
 	}
 	if len(w.Entries) == 0 && g.hard.Term == g.written.Term && g.hard.Vote == g.written.Vote {
 		if n := len(g.writes); n > 0 {
-			g.writes[n-1].after = append(g.writes[n-1].after, m.GetResponses()...)
+			last := g.writes[n-1]
+			last.later = append(last.later, m.GetResponses()...)
+			last.later = last.later[max(0, len(last.later)-maxLater):]
 		} else {
 			g.respond(m.GetResponses())
 		}
 		return
 	}
 	if g.hard != g.written {
-		hs := g.hard
-		w.HardState = &hs
-		g.written = hs
+		g.written = g.hard
+		w.HardState = &g.written
 	}
 	g.append(w, &write{after: m.GetResponses()})
+	clear(w.Entries)
 }
 
-// keepCommit makes the commit index durable after a change of members. If a majority of the new members
-// lost it in a restart, they would need votes of the old ones, whose disks may be gone.
+// keepCommit makes the commit index durable after a change of members. If a majority of the new
+// members forgot in a restart that the change is committed, they would need votes from the old
+// members, whose disks may be gone.
 func (g *Group) keepCommit() {
 	if g.hard != g.written {
 		hs := g.hard
@@ -196,7 +218,8 @@ func (g *Group) accept(ents []*pb.Entry, w *LogWrite) bool {
 		g.tail.cut(first)
 	}
 	g.cutWindows(first)
-	w.Entries = make([]LogEntry, len(ents))
+	g.host.logged = slices.Grow(g.host.logged[:0], len(ents))
+	w.Entries = g.host.logged[:len(ents)]
 	for i, e := range ents {
 		id := EntryID{Index: e.GetIndex(), Term: e.GetTerm()}
 		en := held{}
@@ -224,14 +247,15 @@ func (g *Group) append(w LogWrite, wr *write) {
 	g.disk.writes = append(g.disk.writes, h.ticks)
 	g.writes = append(g.writes, wr)
 	g.cfg.Log.Append(w, func(err error) {
-		g.disk.writes = g.disk.writes[1:]
-		g.writes = g.writes[1:]
+		g.disk.writes = queue.Shift(g.disk.writes)
+		g.writes = queue.Shift(g.writes)
 		switch {
 		case g.closed || g.failed != nil:
 		case err != nil:
 			g.fail(block.Wrap(block.KindOf(err), err, "group %d: log", g.cfg.Group))
 		default:
 			g.respond(wr.after)
+			g.respond(wr.later)
 		}
 		if wr.done != nil {
 			wr.done(err)
@@ -239,10 +263,10 @@ func (g *Group) append(w LogWrite, wr *write) {
 	})
 }
 
-// settle tells Raft which committed entries are durable here, so that it lets them be applied. Usually
-// Raft learns that when their write ends. But it ignores the end of a write from an older term, and
-// waits for the next one. On a full disk, no write may end before the log is truncated, and only
-// applied entries can be (S7).
+// settle tells Raft which committed entries are durable here, so that they can be applied. Raft
+// usually learns this when their write completes, but it ignores a completion from an older term and
+// waits for the next write. On a full disk that could deadlock: the next write may need a truncation
+// first, and only applied entries can be truncated (S7).
 func (g *Group) settle() {
 	index := min(g.commit, g.cfg.Log.Durable())
 	if index <= g.applied.Index {
@@ -282,8 +306,7 @@ func (g *Group) apply(m *pb.Message) {
 		g.host.counters.Applied++
 		for len(g.pending) > 0 && g.pending[0].index <= id.Index {
 			pr := g.pending[0]
-			g.pending[0] = proposal{}
-			g.pending = g.pending[1:]
+			g.pending = queue.Shift(g.pending)
 			if pr.index == id.Index && g.hard.Term == id.Term {
 				g.end(pr, res, wire.StatusOK)
 			} else {
@@ -308,7 +331,7 @@ func (g *Group) applyEntry(e *pb.Entry) (wire.ApplyResult, error) {
 		sm.ApplyEmpty(id)
 		return wire.ApplyResult{}, nil
 	}
-	h.command.CRCs = nil // the state machine may keep the previous slice
+	h.command.CRCs = h.crcs[:0] // for a command with a payload
 	if err := wire.DecodeCommand(e.GetData(), &h.command); err != nil {
 		return wire.ApplyResult{}, err
 	}

@@ -156,11 +156,10 @@ func (r *recovery) apply(e *held) error {
 	return nil
 }
 
-// learn uses a membership change as proof that the one before it is committed, since no leader
-// proposes the next change earlier. The hard state may not show this yet if a crash has cut a write
-// in two. Without this proof, the replica might still count the members from before the last two
-// changes. A majority of those could elect it, although it lacks entries that the present members
-// committed.
+// learn uses a membership change as proof that the one before it is committed, since no leader proposes the
+// next change earlier. The hard state may not show this yet if a crash has cut a write in two. Without this
+// proof, the replica might still count the members from before the last two changes. A majority of those old
+// members could elect it, although it lacks entries that the present members committed.
 func (r *recovery) learn(e *held) error {
 	g := r.g
 	if e.entry.GetType() == pb.EntryNormal {

@@ -19,8 +19,8 @@ import (
 // offerTicks is how long a leader waits before it repeats an unanswered offer.
 const offerTicks = 20
 
-// Snapshot implements raft.Storage. Raft calls it when the log no longer has what a follower needs,
-// but also while those entries are only being read back.
+// Snapshot implements raft.Storage. Raft calls it when the log no longer has the entries that a
+// follower needs, and also when they are merely being read back from disk.
 func (s storage) Snapshot() (*pb.Snapshot, error) {
 	g := s.g
 	if g.loadsFor != 0 {
@@ -31,7 +31,7 @@ func (s storage) Snapshot() (*pb.Snapshot, error) {
 	return &pb.Snapshot{Metadata: &pb.SnapshotMetadata{Index: &index, Term: &term, ConfState: g.conf.state()}}, nil
 }
 
-// offer tells a follower that the leader's log no longer reaches back to it.
+// offer tells a follower that the leader has truncated entries that it needs, so it must copy the state.
 func (g *Group) offer(m *pb.Message) {
 	f := g.followerOf(block.ReplicaID(m.GetTo()))
 	if f == nil {
@@ -45,7 +45,7 @@ func (g *Group) offer(m *pb.Message) {
 	told := &pb.Message{Type: m.Type, To: m.To, From: m.From, Term: m.Term, Index: at.Index, LogTerm: at.Term,
 		Commit: &from}
 	g.host.post(f.lane.node, transport.Data,
-		transport.Message{Type: transport.TypeRaft, Header: appendMessage(nil, g.cfg.Group, told)})
+		transport.Message{Type: transport.TypeRaft, Header: g.header(told)})
 }
 
 // watchOffers lets Raft try again with followers that did not answer an offer.
@@ -59,7 +59,7 @@ func (g *Group) watchOffers() {
 }
 
 // offered handles a leader's offer of a copy: the leader believes that this replica needs entries
-// which its log no longer has. Raft never sees the message.
+// which the leader has truncated. Raft never sees the message.
 func (g *Group) offered(m *pb.Message) {
 	if m.GetTerm() != g.hard.Term || g.Leading() {
 		return // an old leader; or a new one, which Raft will learn of from its heartbeats

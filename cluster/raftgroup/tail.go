@@ -86,9 +86,9 @@ type retained struct {
 	bytes int64
 }
 
-// retain adds the entries that no longer have to stay in memory to the host's retention. Entries
-// that must stay are not in the retention. A disk that hangs keeps many of them in memory, and each
-// eviction would have to search past them.
+// retain adds the entries that no longer have to stay in memory to the host's retention. Entries that
+// must stay are left out: a hanging disk keeps many of them in memory, and each eviction would have to
+// skip over them.
 func (g *Group) retain() {
 	r := &g.host.retained
 	for i := max(g.retained+1, g.tail.first); i <= min(g.applied.Index, g.tail.last()); i++ {
@@ -152,7 +152,7 @@ func (s storage) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 }
 
 func collect(ents []held, hi, maxSize uint64) []*pb.Entry {
-	var out []*pb.Entry
+	out := make([]*pb.Entry, 0, fewEntries)
 	var size uint64
 	for i := range ents {
 		e := ents[i].entry
@@ -249,7 +249,7 @@ func (g *Group) load(lo uint64) {
 	})
 }
 
-// loaded takes the result of reading from entry lo on.
+// loaded handles the result of a log read that started at entry lo.
 func (g *Group) loaded(lo uint64, ents []LogEntry, err error) {
 	h := g.host
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/payload"
+	"firn.io/firn/internal/queue"
 )
 
 // beginBatch numbers a batch and fills in its header.
@@ -33,9 +34,9 @@ func (l *Log) endBatch(e *encoder) {
 }
 
 const (
-	// zeroedBehind is how much is zeroed behind a small batch in space that was never written.
+	// zeroedBehind is how many bytes are zeroed after a small batch that goes to never-written space.
 	zeroedBehind = 256 << 10
-	// smallBatch is the size, in blocks, up to which that pays: at least 16 syncs become faster.
+	// smallBatch is the largest batch, in blocks, for which zeroing pays off: it speeds up at least 16 syncs.
 	smallBatch = 4
 )
 
@@ -89,7 +90,7 @@ func (l *Log) encodeTable() {
 	e.segments(claimed)
 	kept := w.voids[:0]
 	for _, v := range w.voids {
-		// A later batch in that segment has replaced the torn one.
+		// Drop a void once a later batch in its segment has replaced the torn one.
 		if s := l.segment(v.segment); s != nil && s.mayHold(v) ||
 			v.segment == anySegment && slices.ContainsFunc(l.segs, func(s *segment) bool { return s.mayHold(v) }) {
 			kept = append(kept, v)
@@ -140,8 +141,8 @@ func (l *Log) segmentBlocks() uint32 { return uint32(l.sb.SegmentBytes / block.S
 // the disk has no free one.
 const cutsKept = 3
 
-// room returns how many blocks batches may still take in an open segment. A seal, and the state
-// tables of recoveries after crashes, must always fit behind them.
+// room returns how many blocks batches may still take in an open segment. A seal, and the state tables
+// of recoveries after crashes, must always fit after those batches.
 func (l *Log) room(s *segment) uint32 {
 	keep := 1 + cutsKept*l.tableBlocks()
 	if free := l.segmentBlocks() - s.next; free > keep {
@@ -190,8 +191,7 @@ func (l *Log) layWrites(s *segment) bool {
 		if !p.final {
 			break
 		}
-		w.queue[0] = nil
-		w.queue = w.queue[1:]
+		w.queue = queue.Shift(w.queue)
 	}
 	if !begun {
 		return false
@@ -319,7 +319,7 @@ func (l *Log) placePayloads(s *segment) {
 	r.placed = r.placed[:0]
 }
 
-// layMoves puts as much as fits of the first batch of survivors into a batch in s.
+// layMoves puts as many survivors of the first queued moveBatch as fit into one batch in s.
 func (l *Log) layMoves(s *segment) bool {
 	w := &l.w
 	m := w.moves[0]

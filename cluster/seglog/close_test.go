@@ -60,7 +60,7 @@ func TestNothingIsAskedAfterClose(t *testing.T) {
 		g.grown(b, 5, 10)
 		g.run(time.Millisecond)
 	}
-	if !g.log.Stalled() {
+	if !g.log.Stalled(0) {
 		t.Fatal("the script must fill the disk")
 	}
 	asked := 0

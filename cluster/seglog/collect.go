@@ -23,8 +23,8 @@ const (
 	// fullVictim is the part of a segment that survivors may fill; headers take the rest.
 	// Collecting a victim fuller than this would gain nothing.
 	fullVictim = 15. / 16
-	// If the index still points at a segment after its survivors were moved, the segment is
-	// collected again after againAfter pokes.
+	// If the index still points at a segment after its survivors were moved, the segment is collected
+	// again after againAfter calls of Poke.
 	againAfter = 4
 )
 
@@ -161,9 +161,9 @@ func (l *Log) due() bool {
 	return used > 16*int64(l.segmentBlocks()) && fill < 0.5
 }
 
-// chooseVictims ranks segments by benefit over cost: the space that copying the rest would free,
-// weighted by age, since long-lived blocks are likely to stay. When segments are short, only the
-// space counts. Segments with rotten headers are collected first, and not together with others.
+// chooseVictims ranks segments by benefit over cost: the space freed by moving the live blocks out,
+// weighted by age, since long-lived blocks are likely to stay. When segments are short, only the space
+// counts. Segments with rotten headers are collected first, and not together with others.
 func (l *Log) chooseVictims() []*segment {
 	type candidate struct {
 		s     *segment
@@ -204,9 +204,9 @@ func (l *Log) chooseVictims() []*segment {
 		}
 		return int(a.s.id) - int(b.s.id)
 	})
-	// The survivors of a run may fill one segment, or whatever room there is. They need all of it:
-	// where most segments are full of live blocks, a smaller limit would exclude every victim, and
-	// nothing would ever be freed.
+	// The survivors of a run may fill one segment, or whatever room there is. The limit must not be
+	// lower: where most segments are full of live blocks, a smaller limit would exclude every victim,
+	// and nothing would ever be freed.
 	_, possible := l.usable()
 	most := int64(max(0, possible-l.urgent())) * l.largestBatch()
 	if s := l.w.open[survivors]; s != nil && len(l.w.moves) == 0 { // waiting moves come first and may not fit there
@@ -431,8 +431,8 @@ func (l *Log) tell(moves []Move) {
 	l.gc.unsaved = l.gc.unsaved || l.owner.LiveTotal() != was
 }
 
-// drop ends a run whose survivors no longer have room, because other writes took it. Its victims
-// may have become empty meanwhile, and can be freed only after the run.
+// drop ends a run because other writes have taken the room for its survivors. The run's victims may
+// have become empty meanwhile, and can be freed only after the run.
 func (l *Log) drop() {
 	i := slices.IndexFunc(l.w.moves, func(m *moveBatch) bool { return m.placed == nil })
 	if i < 0 {

@@ -14,8 +14,8 @@ const (
 	batchMagic    = 0x4c4e5246 // "FRNL"
 	fixedBytes    = 128
 	crcOffset     = 124
-	// maxHeaderBytes bounds the header area. A reader allocates up to this much on the word of a
-	// block whose CRC it has not checked yet.
+	// maxHeaderBytes bounds the header area. A reader allocates up to this much based on a length
+	// field whose CRC it has not checked yet.
 	maxHeaderBytes = 512 << 10
 )
 
@@ -163,8 +163,8 @@ type section struct {
 	hard  HardState
 	trunc EntryID
 	last  uint64 // last index of the log after this section
-	// prev is the term of the entry before entries[0], or of the entry at last if there are no
-	// entries. It reveals that a batch which has since rotted had overwritten that entry.
+	// prev is the term of the entry before entries[0], or of the entry at last if there are no entries.
+	// Recovery uses it to detect that the entry was overwritten by a batch that has since rotted.
 	prev    uint64
 	first   uint64 // index of entries[0]
 	entries []entryRecord
@@ -201,7 +201,7 @@ type void struct {
 	segment  SegmentID
 }
 
-// anySegment stands for every segment not written since.
+// anySegment makes a void apply to all segments that have not been written since its recovery.
 const anySegment SegmentID = 0
 
 // batch is a decoded header area.

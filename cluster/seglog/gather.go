@@ -5,16 +5,15 @@ import "firn.io/firn/internal/block"
 // idleBudget is how many bytes a collection may copy each time that Gather finds it waiting.
 const idleBudget = maxBudget / 2
 
-// Gather copies blocks to one place, sorted by volume, chunk and index, so that a few reads reach
-// them. It is a run of the collector without victims: the index learns of the copies as it does of
-// survivors. Gather does not copy blocks that the index no longer points at, nor any from segments
-// with claims (L7).
+// Gather copies blocks to one place, sorted by volume, chunk and block, so that they can be read in a few
+// I/Os. It is a run of the collector without victims: the copies are reported to the index like survivors.
+// Gather does not copy blocks that the index no longer points at, nor any from segments with claims (L7).
 //
-// In blocks, From is the place of each record, and To is not used. The caller must pin the log
-// before it looks up the places, and until done is called, which is never before Gather returns.
+// In blocks, From is the place of each record, and To is not used. The caller must pin the log before it
+// looks up the places, and hold the pin until done is called. done is never called before Gather returns.
 //
-// If the log is busy or short of segments, Gather copies nothing and returns false. If a collection
-// is waiting for writes to earn its budget, Gather makes it go on, since the disk has time for it.
+// If the log is busy or short of segments, Gather copies nothing and returns false. If a collection is
+// waiting for writes to earn its budget, Gather resumes that collection, since the disk is idle.
 func (l *Log) Gather(blocks []Move, done func()) bool {
 	g := &l.gc
 	if g.wait != nil {

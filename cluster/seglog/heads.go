@@ -9,8 +9,8 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// openSegments opens the existing segment files. It syncs what a killed process may have left in
-// the page cache, and makes sure that later reads come from the disk.
+// openSegments opens the existing segment files. It syncs any data that a killed process may have left
+// in the page cache, and makes sure that later reads come from the disk.
 func (r *recovery) openSegments() error {
 	l := r.l
 	folder := path.Join(l.dir, logFolder)
@@ -70,8 +70,8 @@ func (l *Log) openFile(s *segment) error {
 	return err
 }
 
-// MaxSegments bounds the number of segments of a disk: 128 TiB at 64 MiB each. A start does not
-// look for segments beyond it.
+// MaxSegments bounds the number of segments of a disk: 128 TiB at 64 MiB each. Open does not look for
+// segments beyond it.
 const MaxSegments = 1 << 21
 
 // head is the content of a segment's block 0.
@@ -130,8 +130,8 @@ func (r *recovery) findTable() error {
 }
 
 // findGone finds segments whose files are gone although the index points into them. Their content
-// counts as rotten. Reusing their numbers would make the index take new data for the old, and
-// discard the new data when the old is overwritten.
+// counts as rotten. If their numbers were reused, the index would mistake new blocks for the lost
+// ones, and would free the new blocks when the lost ones are overwritten.
 func (r *recovery) findGone() {
 	l := r.l
 	if r.table.number == 0 || l.opt.Live == nil {
@@ -156,9 +156,8 @@ func (r *recovery) findGone() {
 	}
 }
 
-// remakeGone creates new empty files for the segments that findGone found, so that collection gets
-// them repaired like other rotten ones. It runs after the cut, which records what was lost with
-// them.
+// remakeGone creates new empty files for the segments that findGone found, so that collection triggers their
+// repair, as for other rotten segments. It runs after the cut, which records what was lost with them.
 func (l *Log) remakeGone() (err error) {
 	for _, s := range l.segs {
 		if s.state == sealed && s.file == nil {
@@ -173,8 +172,8 @@ func (l *Log) remakeGone() (err error) {
 // lives reports whether the durable index may point into a segment.
 func (l *Log) lives(s *segment) bool { return l.opt.Live == nil || l.opt.Live(s.id, 0) }
 
-// zeroHead reports whether a segment was never written. If only its head was lost to zeros, the
-// rest of its table, or a batch, follows.
+// zeroHead reports whether a segment was never written. It checks two blocks: if only the head of a
+// used segment was zeroed, the next block holds more of its table, or a batch.
 func zeroHead(f vfs.File) bool { return unwritten(f, headBytes) }
 
 // headBytes is how much of a segment is checked to find out whether it was ever written.

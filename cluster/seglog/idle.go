@@ -10,7 +10,7 @@ import (
 )
 
 // Idle work of the log: it keeps spare segments, removes the files of segments that it does not need,
-// and zeroes new files ahead (see zeroBehind).
+// and zeroes new files in advance (see zeroBehind).
 const (
 	idleAfter   = 50 * time.Millisecond
 	zeroPiece   = 1 << 20
@@ -145,9 +145,9 @@ func (l *Log) zeroAhead(s *segment) {
 	})
 }
 
-// giveBack removes the file of a free segment, if possible: the one that has been written least
-// far, and the last of these. It keeps segments newer than the previous state table: if the newest
-// table has rotted, a start reads them (L5).
+// giveBack removes the file of a free segment, if possible. It picks the least written one, and among
+// equals the one with the highest id. It keeps segments newer than the previous state table, because
+// recovery reads them if the newest table has rotted (L5).
 func (l *Log) giveBack() bool {
 	var s *segment
 	for _, x := range l.segs {

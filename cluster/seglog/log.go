@@ -13,20 +13,20 @@ import (
 
 // Options configure Open.
 type Options struct {
-	// CapacityBytes bounds the total size of the segments. It must allow for at least 8. The log
-	// uses only whole segments, and at most MaxSegments.
+	// CapacityBytes bounds the total size of the segments. It must allow for at least 8 segments. The
+	// log uses only whole segments, and at most MaxSegments.
 	CapacityBytes int64
-	// Applied returns the durably applied entry of a replica, from the index, which is opened
-	// first. ok is false if the index does not know the replica. The answer decides what is rot
-	// (L2, L4) and where a lost log resumes (L6).
+	// Applied returns the durably applied entry of a replica, from the index, which is opened first.
+	// ok is false if the index does not know the replica. The answer determines which damage counts as
+	// rot (L2, L4) and where a lost log resumes (L6).
 	Applied func(ReplicaKey) (EntryID, bool)
 	// Live reports whether the durable index may point into a generation of a segment (0: any
-	// generation). It is called only during Open, when the head of a segment is unreadable or no
-	// other segment is free. Nil means that it always may.
+	// generation). It is called only during Open, when the head of a segment is unreadable or no other
+	// segment is free. Nil counts as always true.
 	Live func(SegmentID, uint64) bool
 	// Points reports whether the durable index points at a block of a segment. It is called only
-	// during Open. A block that the index points at was once synced, so it must not be taken for a
-	// torn write and overwritten (L2). Nil means that it never does.
+	// during Open. A block that the index points at was once synced, so it must not be mistaken for a
+	// torn write and overwritten (L2). Nil counts as always false.
 	Points func(SegmentID, uint16) bool
 	// Known lists the replicas in the index. If there are any, the log was used before: a log
 	// without a state table is then of kind Corrupt, instead of being started afresh. If part of
@@ -114,17 +114,17 @@ func (l *Log) Replicas() []ReplicaKey {
 // Replica returns a replica's log, or nil if it is not on the disk.
 func (l *Log) Replica(key ReplicaKey) *Replica { return l.replicas[key] }
 
-// Start connects the log to its loop and to the index, whose live bits must be loaded. Before
-// Start, only methods that read memory may be called. A nil owner points at nothing.
+// Start connects the log to its loop and to the index, whose live bits must be loaded. Before Start,
+// only methods that read memory may be called. With a nil owner, no block is live.
 func (l *Log) Start(lp loop.Loop, owner Owner) {
 	l.loop, l.owner = lp, owner
 	if len(l.moved) > 0 && owner != nil {
 		l.tell(l.moved)
 	}
 	l.moved = nil
-	l.scrub.last = SegmentID(lp.Rand().IntN(len(l.segs) + 1)) // so that restarts leave nothing out for long
-	// An open segment without entries may be the reserve's, opened by an earlier process or by
-	// recovery. If other segments are free, prepare clears the flag.
+	l.scrub.last = SegmentID(lp.Rand().IntN(len(l.segs) + 1)) // random, so restarts skip no segment for long
+	// An open segment without entries may be the one reserved for urgent writes, opened by an earlier
+	// process or by recovery. If other segments are free, prepare clears the flag.
 	l.w.open[fresh].reserved = l.w.open[fresh].claims == 0
 	l.reap()
 	l.rest()
@@ -189,8 +189,7 @@ func (l *Log) Remove(key ReplicaKey, done func(error)) {
 }
 
 // replaceQueued removes the queued writes of the replica that q removes, and answers them together
-// with q. Otherwise q could wait for room behind writes that themselves wait for the room which
-// only q can free.
+// with q. Otherwise q could deadlock behind writes that are waiting for the room that only q can free.
 func (l *Log) replaceQueued(q *write) {
 	var answers []func(error)
 	l.w.queue = slices.DeleteFunc(l.w.queue, func(x *write) bool {

@@ -105,7 +105,7 @@ func TestManySegments(t *testing.T) {
 	}
 	c.asked = 0
 	for range 20 {
-		g.loop.Post(func() { l.rest(); l.Space(); l.Stalled() })
+		g.loop.Post(func() { l.rest(); l.Space(); l.Stalled(0) })
 		g.append(k, g.reps[k].now().last()+1, 5, 1)
 		g.run(time.Millisecond)
 	}
@@ -146,8 +146,8 @@ func TestTooManyClaims(t *testing.T) {
 		g.append(k, 15+10*i, 5, 10)
 	}
 	g.run(time.Second)
-	if !l.Stalled() || l.w.open[fresh] == nil {
-		t.Fatalf("entries go on with %d claimed segments: stalled %v", len(l.claimed), l.Stalled())
+	if !l.Stalled(0) || l.w.open[fresh] == nil {
+		t.Fatalf("entries go on with %d claimed segments: stalled %v", len(l.claimed), l.Stalled(0))
 	}
 	for _, s := range l.segs[real:] {
 		delete(l.claimed, s.id)
@@ -156,7 +156,7 @@ func TestTooManyClaims(t *testing.T) {
 	l.maxSegments -= 24_000
 	l.count()
 	g.run(time.Second)
-	if l.Stalled() {
+	if l.Stalled(0) {
 		t.Fatal("entries still wait")
 	}
 	g.verify()

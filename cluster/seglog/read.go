@@ -42,9 +42,9 @@ func (l *Log) readArea(f io.ReaderAt, id SegmentID, at uint32) (h header, area [
 	return h, area, nil
 }
 
-// otherFormat returns an error of kind Unsupported if another build of Firn wrote a batch there in
-// an unknown format. Every format keeps magic, version, identity, length and CRC where format 1 has
-// them. If these do not match, the version field has rotted.
+// otherFormat returns an error of kind Unsupported if another build of Firn wrote the batch at the
+// given block in an unknown format. Every format keeps magic, version, identity, length and CRC where
+// format 1 has them. If these do not match, the version field has rotted.
 func (l *Log) otherFormat(f io.ReaderAt, id SegmentID, at uint32, first []byte) error {
 	bytes := le.Uint32(first[72:])
 	h := header{segment: SegmentID(le.Uint32(first[40:])), block: le.Uint32(first[44:]), headerBytes: bytes}

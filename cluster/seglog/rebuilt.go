@@ -27,7 +27,7 @@ func (x *rebuilt) state(s *section, number uint64) {
 	}
 }
 
-// table copies what only the sections of state tables contain.
+// table copies the damaged flag, which only the sections of state tables have.
 func (x *rebuilt) table(s *section) {
 	if s.flags&sectionDamaged != 0 {
 		x.gap = "an earlier start found it damaged"
@@ -46,8 +46,8 @@ func (x *rebuilt) expect(id EntryID) {
 }
 
 // maxHole bounds how many consecutive missing entries recovery allocates memory for. After a larger
-// hole it starts a new list: a later truncation may cover the hole, or a copy may have brought the
-// index that far (C3). If neither did, build finds the entries missing.
+// hole it starts a new list: a later truncation may cover the hole, or a copy may have advanced the
+// applied index past it (C3). Otherwise build reports the entries as missing.
 const maxHole = 1 << 24
 
 // place stores entry i. If discard is set, as for the first entry of a section, it first removes
@@ -72,8 +72,8 @@ func (x *rebuilt) place(i, term uint64, s slot, discard bool) {
 	x.slots, x.terms = append(x.slots[:at], s), append(x.terms[:at], term)
 }
 
-// build creates the replica with the entries above the truncation, which must reach up to last
-// without a hole. If the log does not hold the applied entry, it resumes after it.
+// build creates the replica with the entries above the truncation, which must reach up to last without
+// a hole. If the log does not hold the applied entry, the log restarts after that entry.
 func (x *rebuilt) build(l *Log, applied EntryID, known bool) *Replica {
 	rep := &Replica{log: l, key: x.key, trunc: x.trunc, hard: x.hard, durable: x.trunc.Index}
 	x.expect(x.last)

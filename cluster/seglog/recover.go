@@ -32,9 +32,9 @@ const minSegments = 8
 // that were open, from header to header in batch order. Batches older than the table only add
 // entries; newer ones change the state.
 //
-// At most one batch was in flight at the crash: the one after the last valid batch. If a chain
-// breaks before the position that its stream is known to have reached, that is rot. At that
-// position, it is a torn write or simply the end (L2).
+// At most one batch was in flight at the crash: the one after the last valid batch. If a chain breaks
+// before the position that its stream is known to have reached, that is rot. A break at that position
+// is a torn write or simply the end (L2).
 type recovery struct {
 	l     *Log
 	heads map[SegmentID]header // valid batches at block 0
@@ -80,10 +80,9 @@ func (r *recovery) rotten(stream uint8, segment SegmentID, at uint32, before uin
 	r.rots = append(r.rots, rot{segment, at, before})
 }
 
-// Open recovers the log in dir. The caller holds the folder's lock. Open blocks. When it returns,
-// everything that it accepted is durable, and a cut is logged so that what it dropped can never
-// come back (L3). Kinds: Invalid (capacity too small), NoSpace, Corrupt, and Unavailable if the
-// disk is marked as failed.
+// Open recovers the log in dir. The caller holds the folder's lock. Open blocks. When it returns, everything
+// that it accepted is durable, and a cut is logged so that the dropped batches can never come back (L3).
+// Kinds: Invalid (capacity too small), NoSpace, Corrupt, and Unavailable if the disk is marked as failed.
 func Open(fs vfs.FS, dir string, sb Superblock, o Options) (*Log, error) {
 	if why, failed, err := FailedReason(fs, dir, sb); err != nil {
 		return nil, err
@@ -252,8 +251,8 @@ func (r *recovery) scanAll() error {
 	return nil
 }
 
-// scan reads a segment from header to header and replays its batches, except the last. That one may
-// be torn, and is held back until it is known what was synced.
+// scan reads a segment from header to header and replays its batches, except the last. The last batch
+// may be torn, so it is held back until recovery knows which batches were synced.
 func (r *recovery) scan(sc *scan, ahead chain) {
 	if sc.stream == fresh {
 		r.replayHeld()
@@ -327,9 +326,8 @@ type moved struct {
 // everything copied since the last checkpoint into garbage, and a nearly full disk has no room to
 // copy it again.
 //
-// A move counts only if neither of its segments was reused since. The origin's history is unknown
-// if its head has rotted or its file is gone. The cut may itself reuse the target segment, so it
-// comes first.
+// A move counts only if neither of its segments was reused since. The origin's history is unknown if its head
+// has rotted or its file is gone. The cut may itself reuse the target segment, so remember must run after it.
 func (r *recovery) remember() {
 	for _, m := range r.moved {
 		from, to := r.l.segment(m.From.Segment), r.l.segment(m.To.Segment)
@@ -349,9 +347,9 @@ func (r *recovery) replayHeld() {
 	}
 }
 
-// release decides about the last batch of each segment. A batch that no later header states as
-// synced is torn, unless its payload is intact. If it has an applied entry, or blocks that the
-// index points at, it was certainly synced, and its payload has rotted (L2).
+// release accepts or drops the last batch of each segment. A batch with a bad payload counts as torn,
+// unless it is known to have been synced: a later header says so, it has an applied entry, or the
+// index points at its blocks. In those cases its payload has rotted (L2).
 func (r *recovery) release() {
 	for _, sc := range r.scans {
 		b := sc.held
@@ -571,9 +569,9 @@ func (r *recovery) settle() {
 	}
 }
 
-// cut durably logs the recovered state and the voided batch numbers, before anything can be
-// answered from that state (L3). It writes after the last valid batch of the open segment, over
-// anything torn there, or at the head of a new segment.
+// cut durably logs the recovered state and the voided batch numbers, before anything can be answered
+// from that state (L3). It writes after the last valid batch of the open segment, overwriting any torn
+// batch, or at the head of a new segment.
 func (l *Log) cut(r *recovery) error {
 	w := &l.w
 	last := max(r.last.number, r.durable)

@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// slot is the location of an entry, in 16 bytes per entry above the truncation. Until the entry is
-// put into a batch, segment is 0, and (batch, ord) hold the number of its Write.
+// slot is the location of an entry. Each entry above the truncation has one, which takes 16 bytes.
+// Until the entry is put into a batch, segment is 0, and (batch, ord) hold the number of its Write.
 type slot struct {
 	segment SegmentID
 	bytes   uint32 // of payload

@@ -2,9 +2,9 @@ package seglog
 
 import "slices"
 
-// Urgent writes continue when no segment is free for entries (S7). They are truncations and
-// removals of replicas, which free segments, and hard states, so that replicas can still vote and
-// follow. They have one segment of the reserve to themselves.
+// Urgent writes continue when no segment is free for entries (S7). They are truncations and removals
+// of replicas, which free segments, and hard states, which let replicas keep voting and following. One
+// segment of the reserve is set aside for them.
 
 // nextUrgent returns a queued write that may be written now, or nil.
 func (l *Log) nextUrgent() *write {
@@ -14,9 +14,9 @@ func (l *Log) nextUrgent() *write {
 	return l.nextTruncation()
 }
 
-// nextState finds a removal of a replica in the queue, or a hard state without entries that waits
-// behind no other write of its replica, and returns its position. Such a hard state commits only
-// entries that are already on the disk (L5). It returns -1 if there is none.
+// nextState returns the queue position of the first write that either removes a replica, or is a hard
+// state without entries and is first in line for its replica. It returns -1 if there is none. Such a
+// hard state commits only entries that are already on the disk (L5).
 func (l *Log) nextState() int {
 	waiting := make(map[*Replica]bool)
 	for i, q := range l.w.queue {

@@ -20,8 +20,15 @@ func TestHardStateOnFullDisk(t *testing.T) {
 		g.append(a, 11+10*i, 5, 10)
 		g.run(time.Millisecond)
 	}
-	if !g.log.Stalled() {
+	if !g.log.Stalled(0) {
 		t.Fatal("the script must fill the disk")
+	}
+	if g.log.Stalled(time.Second) {
+		t.Error("the stall is older than the writes")
+	}
+	g.run(time.Second)
+	if !g.log.Stalled(time.Second) {
+		t.Error("a retry has restarted the stall")
 	}
 	for term := uint64(6); term < 40; term++ {
 		acked := g.reps[b].acked
@@ -48,7 +55,7 @@ func TestHardStateOnFullDisk(t *testing.T) {
 	g.run(time.Second)
 	g.append(b, 11, 40, 3)
 	g.run(time.Second)
-	if g.log.Stalled() {
+	if g.log.Stalled(0) {
 		t.Error("the disk is still full after a truncation")
 	}
 	g.verify()
@@ -73,14 +80,14 @@ func TestRemovalOnFullDisk(t *testing.T) {
 		g.grown(b, 5, 10)
 	}
 	g.run(time.Millisecond)
-	if !g.log.Stalled() || g.reps[b].acked != 0 {
+	if !g.log.Stalled(0) || g.reps[b].acked != 0 {
 		t.Fatal("the script must fill the disk")
 	}
 	g.remove(a)
 	g.run(time.Second)
-	if g.reps[a] != nil || g.reps[b].acked != more || g.log.Stalled() {
+	if g.reps[a] != nil || g.reps[b].acked != more || g.log.Stalled(0) {
 		t.Errorf("removed: %v, %d writes of the other one answered, stalled: %v", g.reps[a] == nil, g.reps[b].acked,
-			g.log.Stalled())
+			g.log.Stalled(0))
 	}
 	g.loop.Kill()
 	g.open()
@@ -104,7 +111,7 @@ func TestTruncationOnFullDiskAfterRestarts(t *testing.T) {
 			g.grown(a, 5, 10)
 			g.run(time.Millisecond)
 		}
-		if !g.log.Stalled() {
+		if !g.log.Stalled(0) {
 			t.Fatal("the script must fill the disk")
 		}
 		acked := g.reps[b].acked

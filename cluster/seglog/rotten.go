@@ -6,8 +6,8 @@ package seglog
 // overwritten.
 //
 // Unreadable data is dropped only where nothing needs it. A rotten header with entries above the
-// durably applied one makes a replica damaged. While a damaged replica is on the disk, no such
-// segment is freed, and each state table lists them.
+// durably applied one makes a replica damaged. While a damaged replica is on the disk, no rotten
+// segment is freed, and each state table lists those segments.
 
 // maxRetries bounds the growing delay between attempts to collect a segment that the index still
 // points at, for example because payloads in it have rotted too.
@@ -60,8 +60,8 @@ func (l *Log) rotDue() bool {
 	return false
 }
 
-// findLost asks the index what it points at in victim k under unreadable headers, if there is
-// anything, and then continues with the next victim.
+// findLost asks the index to identify any live blocks of victim k whose headers are unreadable, and
+// then continues with the next victim.
 func (l *Log) findLost(k int) {
 	s := l.gc.victims[k]
 	l.noteRot(s)

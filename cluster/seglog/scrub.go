@@ -18,8 +18,8 @@ type scrubber struct {
 }
 
 // Scrub reads the next few blocks of data from the disk, and checks them. Repeated calls go through
-// all sealed segments, over and over, and skip what the index no longer points at. Owner.Damaged
-// learns of rotten blocks, and segments with rotten headers are rewritten.
+// all sealed segments, over and over, and skip blocks that the index no longer points at. Rotten
+// blocks are reported to Owner.Damaged, and segments with rotten headers are rewritten.
 //
 // done gets the approximate number of bytes that were read. round is set once all segments have
 // been read.

@@ -50,7 +50,7 @@ type EntryID struct {
 	Index, Term uint64
 }
 
-// HardState is what Raft must never forget, apart from entries.
+// HardState is Raft's persistent state other than the entries.
 type HardState struct {
 	Term, Vote, Commit uint64
 }
@@ -119,12 +119,12 @@ type Owner interface {
 	LiveTotal() int64
 	// Live reports whether the index may point at block b of a segment.
 	Live(seg SegmentID, b uint16) bool
-	// Describe decodes the data of an entry with a payload and returns what blocks the payload has, in
+	// Describe decodes the data of an entry with a payload and returns records for the payload's blocks, in
 	// order. It returns nil if it does not recognise the data. The CRCs are owned by the index.
 	Describe(key ReplicaKey, id EntryID, data []byte) []Record
-	// Find lists what the index points at in a segment whose headers cannot be read: each run of
-	// blocks, with its location as From. It may take long, and may miss what the last checkpoint
-	// lacks. done is always called, later, on the Loop.
+	// Find lists the runs of blocks that the index points at in a segment whose headers cannot be
+	// read. From is the location of each run. Find may take long, and may miss runs that are newer
+	// than the last checkpoint. done is always called, later, on the Loop.
 	Find(seg SegmentID, done func([]Move))
 	// ApplyMoves points the index at To wherever it still points at From (compare-and-set). A copy
 	// that no longer matches is garbage. ApplyMoves never fails: the owner keeps any work that it
@@ -144,8 +144,8 @@ type Space struct {
 	FileBytes    int64 // allocated from the file system
 	LiveBytes    int64 // referenced by the index
 	ClaimedBytes int64 // payload of entries above the truncation; overlaps LiveBytes
-	// HeldBytes is what collection cannot free: whole segments that have claims, and the live
-	// blocks of the others.
+	// HeldBytes is the space that collection cannot free: whole segments that have claims, and the
+	// live blocks of the others.
 	HeldBytes   int64
 	FreeBytes   int64 // segments that are free or could still be created
 	ReusedBytes int64 // segments freed since open

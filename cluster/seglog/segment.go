@@ -48,7 +48,7 @@ type segment struct {
 	busy    bool   // being collected or zeroed; must not be opened
 	fresh   bool   // its file is new and was never written
 	written int64  // how many bytes of its file, from the start, were ever written
-	// collected is the collector's poke count when its survivors had been moved; 0 if never.
+	// collected is the value of collector.pokes when the segment's survivors were last moved; 0 if never.
 	collected uint64
 	retries   int // consecutive collections of a rotten segment that did not reduce its live blocks
 	left      int // live blocks after the last collection
@@ -56,8 +56,8 @@ type segment struct {
 	rotten bool // it has an unreadable header
 }
 
-// mayHold reports whether the segment may still hold batches of v, because it was not written
-// since.
+// mayHold reports whether the segment may still hold batches of v, because it has not been written
+// since the cut.
 func (s *segment) mayHold(v void) bool {
 	return s.state != missing && !s.fresh && s.last <= v.to && s.generation <= v.to
 }
@@ -274,7 +274,7 @@ func (l *Log) setState(s *segment, to segmentState) {
 	s.state = to
 }
 
-// count completes what is known of all segments after recovery, and computes the totals.
+// count initializes the remaining fields of each segment after recovery, and computes the totals.
 func (l *Log) count() {
 	l.counts = [numStates]int{}
 	for _, s := range l.segs {
@@ -283,7 +283,7 @@ func (l *Log) count() {
 			s.written = l.sb.SegmentBytes // or nearly: a segment is used to its end
 		}
 		if s.state == sealed && s.file != nil {
-			s.file.Bypass(false) // recovery has read what the disk holds
+			s.file.Bypass(false) // recovery is done, so reads may use the page cache
 		}
 	}
 }
@@ -313,7 +313,8 @@ func (l *Log) inUse() []*segment {
 	return out
 }
 
-// usable counts the free segments, and those plus the ones that could still be created.
+// usable returns the number of free segments as ready. possible also includes the segments that could
+// still be created.
 func (l *Log) usable() (ready, possible int) {
 	ready = l.counts[free]
 	made := len(l.segs) - l.counts[missing] - ready
@@ -323,10 +324,9 @@ func (l *Log) usable() (ready, possible int) {
 	return ready, max(ready, l.maxSegments-made)
 }
 
-// pick chooses a segment to open and leaves reserve segments for others. While more segments are
-// free than the reserve needs, it takes the free one that has been written furthest, because syncs
-// are faster there. Otherwise it takes one without a file, so that the reserve consists of existing
-// files.
+// pick chooses a segment to open, and leaves at least reserve segments for other uses. If more than
+// that are free, it takes the free segment with the most bytes ever written, because syncs are faster
+// there. Otherwise it takes a segment without a file, so that the reserve consists of existing files.
 func (l *Log) pick(reserve int) *segment {
 	ready, possible := l.usable()
 	if possible <= reserve {
@@ -436,8 +436,8 @@ func (l *Log) refusedFile() {
 
 func (l *Log) filesMade() int { return len(l.segs) - l.counts[missing] }
 
-// Stalled reports whether writes are waiting for a free segment.
-func (l *Log) Stalled() bool { return l.w.stalled }
+// Stalled reports whether the log has been unable to write for d or longer, for lack of a free segment.
+func (l *Log) Stalled(d time.Duration) bool { return l.w.stalled && l.loop.Now().Sub(l.w.since) >= d }
 
 // Roomless reports whether writes are waiting because the file system has no room even for writes
 // into a segment that already has its full size.
@@ -451,8 +451,8 @@ func (l *Log) Writing() uint64 {
 	return l.w.round.header.number
 }
 
-// Space reports how the disk is used. It scans only the segments with claims, whose number the
-// log's cap bounds.
+// Space reports how the disk is used. It scans only the segments with claims, whose number is bounded
+// by the log's cap.
 func (l *Log) Space() Space {
 	sp := Space{TotalBytes: int64(l.maxSegments) * l.sb.SegmentBytes, ReusedBytes: l.space.reused,
 		MovedBytes: int64(l.stats.MoveBlocks) * block.Size, Pins: l.pins.count(), Rotten: len(l.rotten),

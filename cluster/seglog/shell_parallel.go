@@ -60,8 +60,8 @@ func inOrder[T any](workers, n int, load func(i int) T, use func(i int, v T)) {
 	}
 	room := make(chan struct{}, workers*aheadSegments)
 	var wait sync.WaitGroup
-	// Take room before taking an index. Then the load with the lowest index never waits for room
-	// held by loads that wait for its result.
+	// Reserve a slot in room before handing out an index. Otherwise later loads could fill all slots
+	// and block the lowest one, whose result is needed first.
 	next := make(chan int)
 	wait.Go(func() {
 		defer close(next)

@@ -8,7 +8,8 @@ import (
 const MaxStoreBlocks = moveBlocks
 
 // Store writes blocks that came from another replica. moves describes them, and bytes holds their
-// payloads, concatenated, in memory of a payload.Buf. On the disk they are moved blocks.
+// payloads, concatenated, in memory of a payload.Buf. They are written in the same format as blocks
+// that collection moves.
 //
 // placed is called on the Loop for each durable batch, with To set in its records. It must update
 // the index at once, since nothing else protects their segment. done is called after the last

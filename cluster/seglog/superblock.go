@@ -161,14 +161,14 @@ func FailedReason(fs vfs.FS, dir string, sb Superblock) (reason string, failed b
 	return "", false, nil
 }
 
-// besideName is a note next to a disk's folder that names the disk. It still shows that there was
-// one when the folder is gone or empty.
+// besideName returns the path of a note, next to a disk's folder, that names the disk. The note shows
+// that a disk was there even if the folder is gone or empty.
 func besideName(dir string) string { return path.Clean(dir) + ".disk" }
 
 // mountedLine is in the note if the folder was a mount point.
 const mountedLine = "mounted"
 
-// Note is what is stored beside a folder about the last disk in it.
+// Note describes the last disk that a folder held. It is stored beside the folder.
 type Note struct {
 	Disk block.DiskID
 	// Mounted means that the folder was a mount point.

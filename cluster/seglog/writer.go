@@ -4,13 +4,14 @@ import (
 	"time"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
 	"firn.io/firn/internal/payload"
 	"firn.io/firn/internal/vfs"
 )
 
-// maxBatchBlocks bounds the payload of a batch, and so what a crash can tear and how long a write
-// waits for the batch before it.
+// maxBatchBlocks bounds the payload of a batch, which limits how much a crash can tear and how long a
+// write waits for the previous batch.
 const maxBatchBlocks = 4 << 20 / block.Size
 
 // stallRetry is how often a writer without a free segment tries again.
@@ -71,14 +72,34 @@ type moveBatch struct {
 	done func(error)
 }
 
-// writer is the write side of a Log.
+// writer is the write side of a Log. It turns the writes of all replicas of a disk into rounds: one
+// batch, written by one call and made durable by one sync.
+//
+// At most one round is in flight. Writes that arrive meanwhile queue up and share the next one, so
+// batches grow with the load, and a lone write never waits for a timer. A round has three steps:
+//
+//	pump    on the loop: picks a stream, and lays out as much of its queue as fits into its segment
+//	write   off the loop: computes checksums, writes and syncs. It touches only the round
+//	finish  on the loop: records where everything is, answers the writes, and pumps again
+//
+// There are two streams, each with a segment of its own: fresh for Raft's entries, and survivors for
+// blocks that collection moves. They take turns while both have work. A segment begins with a state
+// table (L5) and ends with a seal, each a round of its own.
+//
+// Since rounds never overlap, a crash can tear only the last batch, and each header can state that
+// all batches before it are durable. That is how recovery tells rot from a torn write (L2).
+//
+// Without a free segment the writer stalls, and asks the owner for checkpoints. Only hard states, truncations
+// and removals of replicas go on, in a reserved segment, because nothing else could free room (S7).
 type writer struct {
 	queue    []*write
 	moves    []*moveBatch
 	seq      uint32
 	deferred bool
-	busy     bool // a round is in flight
+	pumpFn   func() // what pumpLater defers, bound once
+	busy     bool   // a round is in flight
 	stalled  bool
+	since    clock.Instant // when the stall began
 	retry    loop.Timer
 	roomless bool       // the file system had no room for the round in its segment; it will be retried
 	again    loop.Timer // the timer of that retry
@@ -114,7 +135,7 @@ type round struct {
 	tails  []*payload.Buf // padded ends of payloads
 	parts  []part
 	move   *moveBatch
-	zeros  int64 // bytes written behind the batch
+	zeros  int64 // zero bytes written after the batch
 	err    error
 	work   func()
 	done   func()
@@ -132,6 +153,10 @@ func (l *Log) initWriter() {
 	w.round.log = l
 	w.round.work = w.round.write
 	w.round.done = func() { l.finish() }
+	w.pumpFn = func() {
+		w.deferred = false
+		l.pump()
+	}
 }
 
 // enqueue adds a write. All writes of a turn go out together.
@@ -143,10 +168,7 @@ func (l *Log) enqueue(q *write) {
 func (l *Log) pumpLater() {
 	if !l.w.deferred && !l.w.busy {
 		l.w.deferred = true
-		l.loop.Defer(func() {
-			l.w.deferred = false
-			l.pump()
-		})
+		l.loop.Defer(l.w.pumpFn)
 	}
 }
 
@@ -189,8 +211,8 @@ func (l *Log) pump() {
 	l.launch()
 }
 
-// tellAfter is how long the log waits for another write before it writes a header only to state
-// that the last batch is durable. Another write states that at no extra cost.
+// tellAfter is how long the log waits before it writes an empty batch to record that the last batch is
+// durable. Any write in the meantime records that at no extra cost.
 const tellAfter = time.Second
 
 // tellLater makes sure that a header eventually states that the last batch is durable. Otherwise
@@ -282,7 +304,7 @@ func (l *Log) stall() {
 		return
 	}
 	if !w.stalled {
-		w.stalled = true
+		w.stalled, w.since = true, l.loop.Now()
 		l.stats.Stalls++
 	}
 	if l.owner != nil {
@@ -341,9 +363,8 @@ func (r *round) write() {
 	}
 }
 
-// repeat retries, after a delay, a round that found no room in a segment that already has its full
-// size: the file system has lost room that it had allocated. Nothing of the round was synced or
-// acknowledged (L8).
+// repeat retries a round after a delay. The round found no room although its segment is fully allocated, so
+// the file system has lost space that it had reserved. Nothing of the round was synced or acknowledged (L8).
 func (l *Log) repeat() {
 	if !l.w.roomless {
 		l.w.roomless = true

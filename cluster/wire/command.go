@@ -41,7 +41,7 @@ const (
 	// Recall lists. The command takes effect only if the chunk has not changed since Recall.Version
 	// (T6). It needs feature level 3.
 	CmdRecall CommandType = 10
-	// CmdDrop ends the view of the older generation Generation. It is idempotent, and needs feature
+	// CmdDrop drops the view of the snapshot with that Generation. It is idempotent, and needs feature
 	// level 4.
 	CmdDrop CommandType = 11
 )
@@ -112,6 +112,26 @@ const MaxForgotten = 255
 // read-only.
 const FlagReadOnlyVolume uint16 = 1 << 0
 
+// flagView in CmdCold and CmdRecall means that the blocks are those of the view Generation. It needs
+// feature level 5.
+const flagView uint16 = 1 << 1
+
+// View returns the view in which the blocks of a CmdCold or CmdRecall were looked up: a snapshot's
+// generation, or GenerationLatest for the volume itself.
+func (c *Command) View() block.Generation {
+	if c.Flags&flagView == 0 {
+		return block.GenerationLatest
+	}
+	return c.Generation
+}
+
+// SetView sets what View returns, in a new command.
+func (c *Command) SetView(g block.Generation) {
+	if g != block.GenerationLatest {
+		c.Flags, c.Generation = c.Flags|flagView, g
+	}
+}
+
 // OpWindow is the size of W3's window: an opSeq must be below its floor + OpWindow.
 const OpWindow = 4096
 
@@ -125,8 +145,8 @@ type Outcome uint8
 const (
 	// OutcomeApplied: the command took effect, now or, for a repeated command, earlier.
 	OutcomeApplied Outcome = 1
-	// OutcomeBelowFloor: opSeq was below the floor, and the command had no effect. This does not
-	// end an operation: the sender of the current floor already has the answer to this one.
+	// OutcomeBelowFloor: opSeq was below the floor, and the command had no effect. This does not end an
+	// operation: the gateway raised the floor past this opSeq only after it had the answer.
 	OutcomeBelowFloor Outcome = 2
 	// OutcomeOldEpoch: the record has a newer epoch, or another nonce for the same epoch. This does
 	// not end the operation (W4): the sender is fenced or must fence again.

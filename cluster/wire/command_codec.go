@@ -12,8 +12,8 @@ const (
 	commandHeadBytes = 80
 	// MaxWriteBlocks bounds the blocks of one CmdWrite and of one ReqRead.
 	MaxWriteBlocks = block.MaxEntryBytes / block.Size
-	// The others apply to CmdWrite and CmdRecall. Earlier builds wrote an id of the payload into
-	// the unused bytes, which nothing has ever read.
+	// The other constants apply to CmdWrite and CmdRecall. Earlier builds wrote a payload id into the
+	// unused bytes, but no build ever read it.
 	unusedBytes    = 24
 	payloadBytesAt = commandHeadBytes + 8 + unusedBytes
 	writeBytes     = payloadBytesAt + 12
@@ -21,7 +21,7 @@ const (
 
 // knownFlags are the flags that this build understands. Others are refused, since a flag may change
 // what apply must do.
-const knownFlags = FlagReadOnlyVolume
+const knownFlags = FlagReadOnlyVolume | flagView
 
 // AppendCommand appends the encoded command to dst. It leaves out fields that the type does not
 // use. len(c.CRCs) must match PayloadBytes.

@@ -7,7 +7,7 @@ const fillVersion = 1
 // DiskFill says how full a disk is.
 type DiskFill struct {
 	Disk block.DiskID
-	// RoomBytes is how much live data and logs may fill, and TakenBytes how much they do fill (S7).
+	// RoomBytes is the space available to live data and logs, and TakenBytes the space they use (S7).
 	RoomBytes, TakenBytes int64
 }
 
@@ -17,7 +17,7 @@ type GroupFill struct {
 	Bytes int64
 }
 
-// FillReport is a node's answer to ReqFill. Groups has those of which the node has all data.
+// FillReport is a node's answer to ReqFill. Groups lists only the groups whose data is complete on the node.
 type FillReport struct {
 	Disks  []DiskFill
 	Groups []GroupFill

@@ -11,8 +11,8 @@ const (
 	MaxHealthReplicas = 8192
 	MaxHealthVolumes  = 2048
 	MaxHealthBytes    = 512 << 10
-	// Earlier versions lack fields: 1 has no retired replicas and copies, 2 has no data on served
-	// replicas and used space, and 3 does not report what disks have lost.
+	// Earlier versions lack fields: 1 has no retired replicas and copies, 2 has no served replicas and
+	// volume usage, and 3 has no DiskHealth.Lost.
 	healthVersion = 4
 )
 
@@ -49,8 +49,8 @@ const KeepsOverwritten = "btrfs copies on write there, and keeps what is overwri
 type DiskHealth struct {
 	Disk  block.DiskID
 	State DiskState
-	// RoomBytes is how much live data and logs may fill, and TakenBytes how much they do fill (S7).
-	// Watermarks are relative to RoomBytes. LogBytes are claimed by logs.
+	// RoomBytes is the space available to live data and logs, and TakenBytes the space they use (S7).
+	// Watermarks are relative to RoomBytes. LogBytes is the space claimed by logs.
 	RoomBytes, TakenBytes, LiveBytes, LogBytes int64
 	// Corrupt counts reads and moves of blocks that failed their checksums since the node was
 	// started.
@@ -112,8 +112,8 @@ type NodeHealth struct {
 	// halted, and HaltedReason is why the first one did.
 	Replicas, Halted uint32
 	HaltedReason     string
-	// Retired is the number of replicas here that do not have their group's seat, such as replaced
-	// ones whose data have not been removed yet.
+	// Retired is the number of replicas here that are not the node's active replica of their group (see
+	// cluster/node/seat.go), such as replaced ones whose data have not been removed yet.
 	Retired uint32
 	// Copies are the replicas that are being filled or wait for that.
 	Copies []CopyHealth

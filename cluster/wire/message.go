@@ -40,10 +40,9 @@ func (k RequestKind) OfNode() bool {
 	return k == ReqHealth || k == ReqTier || k == ReqRecall || k == ReqFill
 }
 
-// TierOrder is an order to make all data cold that a volume has when the order arrives. With
-// Recall, it is an order to bring all of the volume's data back to the disks. With an ID but no
-// volume, it is an order to check the object store (see TierCheck). ID is the Nonce of the requests
-// that repeat the order.
+// TierOrder is an order to make all of a volume's data cold, as of the order's arrival. With Recall, it is an
+// order to bring all of the volume's data back to the disks. With an ID but no volume, it is an order to
+// check the object store (see TierCheck). ID is the Nonce of the requests that repeat the order.
 type TierOrder struct {
 	Volume block.VolumeID
 	ID     block.Nonce
@@ -75,8 +74,8 @@ type Request struct {
 	ToChunk    block.Chunk
 	Block      block.Index
 	Count      uint16
-	// Since, for ReqMap, is an older snapshot's generation, or 0. The answer then has only what has
-	// changed since. Nodes that know no snapshots refuse such a request.
+	// Since, for ReqMap, is an older snapshot's generation, or 0. If set, the answer lists only the
+	// blocks that changed after that snapshot. Nodes without snapshot support refuse such a request.
 	Since block.Generation
 	// Token is the applied index that the replica must have reached before it answers (R1).
 	Token block.Version
@@ -117,16 +116,16 @@ const (
 	StatusInvalid Status = 11
 	// StatusNoVolume: the volume is unknown to the group, or deleted.
 	StatusNoVolume Status = 12
-	// StatusCold: the blocks are being fetched from the object store. This status is repeated until
-	// an answer with another status follows under the same ID. A Text describes a problem that this
-	// node has with the object store: another replica may then be faster. Without a Text, none
-	// would be.
+	// StatusCold: the blocks are being fetched from the object store. This status is repeated until an
+	// answer with another status follows under the same ID. If Text is set, it describes this node's
+	// problem with the object store, and another replica may be faster. If Text is empty, asking
+	// another replica would not help.
 	StatusCold Status = 13
 	// StatusLost: the object store has lost the blocks, or holds other bytes in their place. No
 	// other replica has them either: only a leader reports this status, once a majority has
 	// confirmed that it leads.
 	StatusLost Status = 14
-	// StatusSinceGone: the snapshot that Since names was removed, so what has changed is unknown.
+	// StatusSinceGone: the snapshot that Since names was removed, so the changes cannot be listed.
 	StatusSinceGone Status = 15
 )
 

@@ -21,7 +21,7 @@ const (
 	requestKnown        = requestLeaderOnly | requestLeaderSilent | requestWaits | requestSince
 )
 
-// requestHeadBytes is the size of what all requests begin with.
+// requestHeadBytes is the size of the header common to all requests.
 const requestHeadBytes = 28
 
 // ProposedCommand returns the encoded command of a ReqPropose that DecodeRequest has accepted. It

@@ -18,8 +18,8 @@ type TierReport struct {
 	Problem string `json:"problem,omitempty"`
 	// Led are the groups that the node leads. Volumes covers only these groups.
 	Led []block.GroupID `json:"led,omitempty"`
-	// Volumes has the volumes with cold data, with chunks due to become cold, or with data that only
-	// snapshots see, and the one that an order concerns.
+	// Volumes lists each volume that has cold data, chunks due to become cold, or data that only
+	// snapshots see. It also lists the volume named in the order, if any.
 	Volumes []TierVolume `json:"volumes,omitempty"`
 	// Refused is why the node does not carry out the order, or empty.
 	Refused string `json:"refused,omitempty"`
@@ -51,9 +51,9 @@ type TierReport struct {
 	// looked since its start. SpareBytes is their size.
 	Spare      uint64 `json:"spare,omitempty"`
 	SpareBytes uint64 `json:"spare_bytes,omitempty"`
-	// Copying means that the store still lacks objects that have to come from the one before.
+	// Copying means that some objects still have to be copied from the previous object store.
 	Copying bool `json:"copying,omitempty"`
-	// Sweeping means that the node is freeing what removed snapshots held.
+	// Sweeping means that the node is freeing the space of removed snapshots.
 	Sweeping bool `json:"sweeping,omitempty"`
 }
 
@@ -65,6 +65,8 @@ type TierRange struct {
 	Object string         `json:"object"` // without the URL of the store
 	// Damaged means that the object exists but holds other bytes.
 	Damaged bool `json:"damaged,omitempty"`
+	// Snapshot is the generation of the snapshot that cannot read the range; 0 for the volume itself.
+	Snapshot block.Generation `json:"snapshot,omitempty"`
 }
 
 // TierCheck shows how far a node has compared the object store with the records of the groups that
@@ -115,14 +117,29 @@ type TierVolume struct {
 	Due int `json:"due,omitempty"`
 	// Left is how many chunks an order for this volume still has to move; 0 without an order.
 	Left int `json:"left,omitempty"`
-	// Snapshots is how many bytes of VolumeUsage only snapshots see.
+	// Snapshots is the part of VolumeUsage.Bytes that only snapshots see.
 	Snapshots int64 `json:"snapshots,omitempty"`
+}
+
+// tierMessage is the wire form of a TierReport. Lost ranges of snapshots have a separate list: an older
+// gateway would mistake them for ranges of the volume, and advise overwriting data that is intact.
+type tierMessage struct {
+	TierReport
+	LostSnapshots []TierRange `json:"lost_snapshots,omitempty"`
 }
 
 // AppendTierReport appends the encoded report to dst. Volumes and groups beyond the limits are left
 // out.
 func AppendTierReport(dst []byte, r *TierReport) ([]byte, error) {
-	out := *r
+	out := tierMessage{TierReport: *r}
+	out.Lost = nil
+	for _, lost := range r.Lost {
+		if lost.Snapshot == 0 {
+			out.Lost = append(out.Lost, lost)
+		} else {
+			out.LostSnapshots = append(out.LostSnapshots, lost)
+		}
+	}
 	out.Volumes = r.Volumes[:min(len(r.Volumes), MaxHealthVolumes)]
 	out.Led = r.Led[:min(len(r.Led), MaxHealthReplicas)]
 	if r.Check != nil {
@@ -138,9 +155,11 @@ func AppendTierReport(dst []byte, r *TierReport) ([]byte, error) {
 }
 
 // DecodeTierReport decodes a report. Its errors are of kind Invalid.
-func DecodeTierReport(data []byte) (r TierReport, err error) {
-	if err := json.Unmarshal(data, &r); err != nil {
+func DecodeTierReport(data []byte) (TierReport, error) {
+	var m tierMessage
+	if err := json.Unmarshal(data, &m); err != nil {
 		return TierReport{}, block.Wrap(block.Invalid, err, "report of a tier")
 	}
-	return r, nil
+	m.Lost = append(m.Lost, m.LostSnapshots...)
+	return m.TierReport, nil
 }

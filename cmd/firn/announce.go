@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/address"
 	"firn.io/firn/cmd/firn/ask"
@@ -22,14 +23,14 @@ import (
 // addresses where clients reach it: the advertised ones, or the loopback address if a listener is
 // on every address.
 type readyView struct {
-	Ready   bool             `json:"ready"`
-	Cluster string           `json:"cluster_id"`
-	NBD     string           `json:"nbd,omitempty"`
-	ISCSI   string           `json:"iscsi,omitempty"`
-	API     string           `json:"api,omitempty"`
-	HTTP    string           `json:"http,omitempty"`
-	Listen  string           `json:"listen,omitempty"`
-	Volumes []ask.VolumeView `json:"volumes,omitempty"`
+	Ready   bool                        `json:"ready"`
+	Cluster string                      `json:"cluster_id"`
+	NBD     string                      `json:"nbd,omitempty"`
+	ISCSI   string                      `json:"iscsi,omitempty"`
+	API     string                      `json:"api,omitempty"`
+	HTTP    string                      `json:"http,omitempty"`
+	Listen  string                      `json:"listen,omitempty"`
+	Volumes ask.List[*clusterpb.Volume] `json:"volumes,omitempty"`
 }
 
 func (f *fronts) view(cluster block.ClusterID) readyView {
@@ -50,7 +51,7 @@ const maxAnnounced = 4
 // commandDirs lists the folders where sudo looks for programs, regardless of the user's PATH.
 var commandDirs = []string{"/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"}
 
-// called returns how a shell in any folder can call the program at path, also with sudo.
+// called returns the command that runs the program at path from any folder, also under sudo.
 func called(path string) string {
 	own, err := os.Stat(path)
 	for _, dir := range commandDirs {
@@ -182,7 +183,7 @@ func anywhere(path string) string {
 // commands returns commands for other programs that use a volume. They work unchanged, except for
 // the names of images and, where TLS is required, DIR. device is the number of the NBD device for
 // nbd-client.
-func (f *fronts) commands(v readyView, of ask.VolumeView, device int) []string {
+func (f *fronts) commands(v readyView, of *clusterpb.Volume, device int) []string {
 	volume := of.Name
 	quoted := console.Quote(f.uri(v.NBD, volume))
 	out := []string{"nbdinfo " + quoted, "nbdcopy disk.img " + quoted}

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cmd/firn/address"
-	"firn.io/firn/cmd/firn/ask"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
@@ -87,7 +87,7 @@ func TestAnnouncedCommands(t *testing.T) {
 	} {
 		var out bytes.Buffer
 		v := c.f.view(block.ClusterID{})
-		v.Volumes = []ask.VolumeView{{Name: "v", SizeBytes: 1 << 30, BlockSize: 512, Replicas: 1},
+		v.Volumes = []*clusterpb.Volume{{Name: "v", SizeBytes: 1 << 30, BlockSize: 512, Replicas: 1},
 			{Name: "large", SizeBytes: 1 << 30, BlockSize: 4096, Replicas: 1}}
 		c.f.write(&out, v)
 		for _, want := range c.want {

@@ -14,8 +14,8 @@ import (
 	"firn.io/firn/nbd"
 )
 
-// dirtyBitmap begins the names of the metadata contexts of a snapshot. The name of an older snapshot
-// of the same volume follows. Backup tools know them from QEMU.
+// dirtyBitmap is the prefix of a snapshot's NBD metadata contexts. It is followed by the name of an older
+// snapshot of the same volume. Backup tools know these names from QEMU.
 const dirtyBitmap = "qemu:dirty-bitmap:"
 
 // Contexts implements nbd.ContextExports.
@@ -46,7 +46,7 @@ type bitmaps struct {
 	since map[string]*gateway.Volume // by the name of the older snapshot; opened on demand
 }
 
-// bitmaps returns those of an export. Volumes have none.
+// bitmaps returns the dirty bitmaps of an export. Only snapshots have any.
 func (e exports) bitmaps(ctx context.Context, name string) (*bitmaps, error) {
 	b := &bitmaps{catalog: e.catalog, since: map[string]*gateway.Volume{}}
 	if _, _, ok := meta.CutSnapshotName(name); !ok {

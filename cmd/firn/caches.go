@@ -7,35 +7,41 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"firn.io/firn/cache"
+	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cmd/firn/role"
+	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
 )
 
-// caches holds the caches of a gateway. It is nil without --memory.
+// caches holds the caches of a gateway. It is nil with --memory 0 or --strict-reads.
 type caches struct {
-	bytes  int64 // size of the memory cache
-	memory *cache.Memory
-	ahead  *cache.Ahead
-	loop   loop.Loop    // the gateway's first one
-	shared *loop.Shared // runs the caches, if the gateway has several loops
+	cache.Cache
+	bytes int64     // size of the memory cache
+	loop  loop.Loop // the gateway's first one
 	// ssdTrouble is why there is no SSD cache although there should be one.
 	ssdTrouble error
 }
 
-// run calls fn, which uses the caches. The caller is on the gateway's first loop.
-func (c *caches) run(fn func()) {
-	if c.shared != nil {
-		c.shared.Begin(c.loop)
-		defer c.shared.End()
+// of returns the cache of an attachment, or nil. If the volume is a clone, its parent is cached too.
+func (c *caches) of(a *cluster.Attachment) gateway.Cache {
+	if c == nil {
+		return nil
 	}
-	fn()
+	a.OverParent(c.parent)
+	return c.For(a.Loop(), clock.System{}, a)
+}
+
+func (c *caches) parent(p *cluster.Attachment) cluster.ParentView {
+	p.OverParent(c.parent)
+	return c.ForParent(p.Loop(), clock.System{}, p)
 }
 
 // stop saves the SSD cache for the next process.
 func (c *caches) stop(ctx context.Context, log *slog.Logger) error {
-	save := func(done func(error)) { c.run(func() { c.memory.Close(done) }) }
+	save := func(done func(error)) { c.Run(c.loop, func() { c.Memory.Close(done) }) }
 	if err := await(ctx, c.loop, save); err != nil {
 		log.Warn("cannot save the SSD cache; the next start finds it empty", "err", err)
 	}
@@ -47,8 +53,8 @@ func (c *caches) Stats() *clusterpb.CacheStats {
 	if c == nil {
 		return &clusterpb.CacheStats{}
 	}
-	m, a := c.memory.Stats(), c.ahead.Stats()
-	room, ssd := c.memory.Room()
+	m, a := c.Memory.Stats(), c.Ahead.Stats()
+	room, ssd := c.Memory.Room()
 	return &clusterpb.CacheStats{
 		MemoryBytes:           c.bytes,
 		RoomBytes:             room,
@@ -79,7 +85,7 @@ func (c *caches) Trouble() error {
 // Drop implements admin.Caches.
 func (c *caches) Drop(id block.VolumeID) {
 	if c != nil {
-		c.run(func() { c.memory.Drop(id) })
+		c.Run(c.loop, func() { c.Memory.Drop(id) })
 	}
 }
 

@@ -21,7 +21,8 @@ var (
 		"1: operators should look after etcd (60 % of the quota, or an alarm).")
 )
 
-// clientMetrics returns the metrics of a gateway's clients together. It queries each on its loop.
+// clientMetrics returns the combined metrics of a gateway's cluster clients. It queries each client
+// on its loop.
 func clientMetrics(clients []clientLoop) role.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		var c cluster.Counters

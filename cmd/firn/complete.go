@@ -29,6 +29,7 @@ var completed = map[string][]listNames{
 
 	"volume clone":   {snapshotNames},
 	"volume flatten": {volumeNames},
+	"volume revert":  {snapshotNames},
 	"volume show":    {volumeNames},
 	"volume set":     {volumeNames},
 	"volume resize":  {volumeNames},
@@ -62,7 +63,8 @@ var completed = map[string][]listNames{
 
 // takesFiles lists the commands with a file among their arguments. A shell completes files only
 // there.
-var takesFiles = map[string]bool{"detach": true, "iscsi import": true, "volume import": true}
+var takesFiles = map[string]bool{"detach": true, "iscsi import": true, "volume import": true,
+	"fs mount": true, "fs umount": true}
 
 func volumeNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
 	err = r.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {

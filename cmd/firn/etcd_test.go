@@ -61,7 +61,7 @@ func TestEtcdThatIsFull(t *testing.T) {
 	}
 	fill := func(e *embeddedEtcd) {
 		t.Helper()
-		for range 4 * quota >> 20 {
+		for range 40 * quota >> 20 { // while writes are slow, room is made in time
 			if err := put(e); err != nil {
 				if !errors.Is(err, block.NoSpace) || strings.Contains(err.Error(), "etcdctl") {
 					t.Fatal(err)

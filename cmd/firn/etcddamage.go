@@ -78,9 +78,9 @@ func checkDatabase(name string) (err error) {
 // disks know.
 const anewName = "rebuilding"
 
-// formerCluster returns the cluster that the nodes' disks belong to, or a new one. If the disks are
-// there but etcd's files are not, the groups rebuild the catalog (decision 13). Then anew is set
-// until rebuilt is called.
+// formerCluster returns the cluster that the nodes' disks belong to, or a new one. If the disks are there
+// but etcd's files are not, the groups rebuild the catalog (decision 13). In that case anew is true, at
+// every start until rebuilt is called.
 func formerCluster(disk vfs.FS, dir string, nodes int) (id block.ClusterID, anew bool, err error) {
 	known := false
 	for i := range nodes {

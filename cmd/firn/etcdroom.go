@@ -31,9 +31,9 @@ const (
 	newNodeBytes = 4 * 64 << 20
 )
 
-// beginAnew prepares the folder of `firn up` if no earlier start has completed. It checks that
-// there is enough space, and removes an etcd that was left unfinished. It knows such a folder by
-// its missing files: a node's folder is created before up.json, and up.json before any data.
+// beginAnew prepares the folder of `firn up` if no earlier start has completed. It checks that there is
+// enough space, and removes an etcd that was left unfinished. It recognizes such a folder by its missing
+// files: a node's folder is created before up.json, and up.json before any data.
 func beginAnew(disk vfs.FS, dir string, state upState) error {
 	for _, made := range []string{upName, nodeFolder(0)} {
 		if _, err := disk.Stat(filepath.Join(dir, made)); err == nil || block.KindOf(err) != block.NotFound {
@@ -85,15 +85,15 @@ type etcdRoom struct {
 	etcd *embeddedEtcd
 	dir  string
 	disk vfs.FS
-	// claimed is the size of the database's file, and held whether the reserve is allocated.
+	// claimed is the allocated size of the database file. held reports whether the reserve is allocated.
 	claimed int64
 	held    bool
-	// crowded means that there is little room below the quota, and full that there is none on the
-	// file system. Each is set once that has been logged.
+	// crowded means that etcd is near its quota, and full that the file system is full. Each is set once
+	// the condition has been logged.
 	crowded, full bool
 }
 
-// keep checks regularly until ctx ends.
+// keep periodically makes room in etcd and reserves disk space for it, until ctx ends.
 func (r *etcdRoom) keep(ctx context.Context) {
 	tick := time.NewTicker(etcdLookEvery)
 	defer tick.Stop()

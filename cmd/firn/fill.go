@@ -43,7 +43,7 @@ func tellFill(status func() (node.Status, bool), log *slog.Logger, parts *role.S
 	parts.Push("watch over full disks", func(context.Context) error { close(over); <-ended; return nil })
 }
 
-// fills maps disks to the worst state that was logged since they were last well.
+// fills maps disks to the worst state that was logged since they were last healthy.
 type fills map[block.DiskID]wire.DiskState
 
 // judge reports whether a disk fills up or is full, and whether that is news. Failed disks are logged

@@ -9,6 +9,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/spf13/cobra"
@@ -172,6 +173,8 @@ type served struct {
 	api     *admin.Server
 	// activity records what clients do.
 	activity *activity.Recorder
+	// acceptClients begins to serve NBD and iSCSI. Until then, new connections wait.
+	acceptClients func()
 }
 
 // gatewayConfig is the configuration of a gateway.
@@ -190,7 +193,8 @@ type gatewayConfig struct {
 	ready func(context.Context) error
 }
 
-// openGateway starts a gateway and its frontends, and adds the functions that stop them to parts.
+// openGateway starts a gateway and its frontends, and registers their shutdown with parts. The caller must
+// call acceptClients.
 func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, failed func(error)) (*served, error) {
 	boot, err := role.BootID()
 	if err != nil {
@@ -221,14 +225,15 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 		catalog: admin.NewCatalog(l, cfg.store, clients[0].client)}
 	near := &neighbours{log: parts.Log, client: clients[0].client, ready: make(chan struct{}),
 		Others: &peers.Others{Self: cfg.id, Store: cfg.store, Creds: front.creds}}
-	caches, over, err := front.flags.memory.open(l, len(clients) > 1, &front.flags.ssd, parts.Log)
+	caches, err := front.flags.memory.open(l, len(clients) > 1, &front.flags.ssd, parts.Log)
 	if err != nil {
 		return nil, err
 	}
 	if caches != nil { // closed after all volumes are detached
 		parts.Push("SSD cache", func(ctx context.Context) error { return caches.stop(ctx, parts.Log) })
 	}
-	volumes := gateway.New(gateway.Options{Loop: l, Log: parts.Log, Storage: s.catalog.Storage(over), Others: near})
+	volumes := gateway.New(gateway.Options{Loop: l, Log: parts.Log, Storage: s.catalog.Storage(caches.of),
+		Others: near})
 	clients[0].client.FollowOwners(volumes.OwnerChanged)
 	parts.Push("gateway", volumes.Close)
 	protocols := []string{protocolNBD}
@@ -256,11 +261,12 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 		Activity:     s.activity,
 	})
 
-	server := front.serveNBD(exports{volumes, s.catalog, timedBy(s.activity, protocolNBD), s.api.Admit}, parts, failed)
+	server, acceptNBD := front.newNBD(exports{volumes, s.catalog, timedBy(s.activity, protocolNBD), s.api.Admit},
+		parts, failed)
 	var iscsi *targets.Server // nil without iSCSI
 	stopISCSI := func(context.Context) error { return nil }
 	if front.iscsi.l != nil {
-		iscsi, stopISCSI = targets.Serve(ctx, targets.Config{
+		iscsi, stopISCSI = targets.New(ctx, targets.Config{
 			Log:       parts.Log,
 			ID:        cfg.id,
 			Tag:       self.Tag,
@@ -273,15 +279,16 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 			Portal:    front.iscsi.portal,
 			Automatic: front.iscsi.auto,
 			Sessions:  front.iscsi.sessions,
-		}, failed)
+		})
 	}
+	s.acceptClients = func() { acceptNBD(); iscsi.Accept(failed) }
 	near.nbd, near.targets = server, iscsi
 	close(near.ready)
 	stopAPI := s.api.Serve(front.api, server, iscsi, failed)
 	parts.Push("API", func(context.Context) error { stopAPI(); return nil })
 	parts.Push("iSCSI server", stopISCSI)
 	cfg.metrics.MustRegister(gatewayMetrics(volumes, server), iscsi.Metrics(), s.activity, cacheMetrics(caches))
-	cfg.metrics.MustRegister(clientMetrics(clients), etcdMetrics(usage.Latest),
+	cfg.metrics.MustRegister(clientMetrics(clients), etcdMetrics(usage.Latest), s.api.BackupMetrics(),
 		role.CertificateMetrics(front.certificates.Own...))
 	front.page.Set(func(ctx context.Context) error {
 		err := s.ready(ctx)
@@ -297,23 +304,22 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 	return s, nil
 }
 
-// serveNBD serves volumes until the role ends.
-func (f *fronts) serveNBD(volumes nbd.Exports, parts *role.Stack, failed func(error)) *nbd.Server {
+// newNBD returns a server for volumes, which serves from the call of accept until the role ends.
+func (f *fronts) newNBD(volumes nbd.Exports, parts *role.Stack, failed func(error)) (_ *nbd.Server, accept func()) {
 	server := nbd.NewServer(f.access.guard(volumes), nbd.Options{
 		MaxConnections: f.flags.nbdConnections, Log: parts.Log, TLS: f.access.tls, RequireTLS: f.access.require})
-	serving := make(chan struct{})
-	go func() {
-		defer close(serving)
-		if err := server.Serve(f.nbd); !errors.Is(err, nbd.ErrServerClosed) {
-			failed(block.Wrap(block.Unavailable, err, "NBD server"))
-		}
-	}()
+	var serving sync.WaitGroup
 	parts.Push("NBD server", func(ctx context.Context) error {
-		err := role.StopClients(ctx, parts.Log, "NBD", server.Shutdown)
-		<-serving
-		return err
+		defer serving.Wait()
+		return role.StopClients(ctx, parts.Log, "NBD", server.Shutdown)
 	})
-	return server
+	return server, func() {
+		serving.Go(func() {
+			if err := server.Serve(f.nbd); !errors.Is(err, nbd.ErrServerClosed) {
+				failed(block.Wrap(block.Unavailable, err, "NBD server"))
+			}
+		})
+	}
 }
 
 // ready returns the reason why no volume can be attached here now, or nil.
@@ -420,6 +426,7 @@ func (f *gatewayFlags) open(ctx context.Context, c *console.Console, parts *role
 	if err != nil {
 		return err
 	}
+	s.acceptClients()
 	if err := c.Waiting(ctx, "registering", s.awaitRegistered); err != nil {
 		return err
 	}

@@ -46,8 +46,8 @@ type nodeLoops struct {
 	disk func() loop.Loop // returns the loop of the next disk
 }
 
-// diskLoopCores is the least number of cores at which each disk of a node gets a loop of its own. With
-// fewer, passing work between loops takes more time than a second loop adds.
+// diskLoopCores is the minimum number of cores for giving each disk of a node its own loop. With fewer,
+// passing work between loops costs more than a second loop gains.
 const diskLoopCores = 3
 
 // startNodeLoops starts the loops of a node.
@@ -76,10 +76,10 @@ func (l nodeLoops) apart() loop.Loop {
 	return l.main
 }
 
-// addProcessors gives the runtime one more processor for each log beyond the first. A disk call keeps
-// its processor until the runtime's monitor thread notices, which can take 1 ms (role.AllowSlack).
-// A number from the environment or from a container's limit stays. Call it after all loops have
-// started, since their number follows that of the cores.
+// addProcessors gives the runtime one more processor for each log beyond the first. A disk call keeps its
+// processor until the runtime's monitor thread notices, which can take 1 ms (role.AllowSlack). A GOMAXPROCS
+// from the environment or from a container's limit is left alone. Call it after all loops have started,
+// since their number depends on GOMAXPROCS.
 func addProcessors(logs int) {
 	if cores := runtime.NumCPU(); os.Getenv("GOMAXPROCS") == "" && runtime.GOMAXPROCS(0) == cores && logs > 1 {
 		runtime.GOMAXPROCS(cores + logs - 1)

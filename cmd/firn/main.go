@@ -25,6 +25,7 @@ import (
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/csi"
 	"firn.io/firn/cmd/firn/doctor"
+	"firn.io/firn/cmd/firn/files"
 	"firn.io/firn/cmd/firn/image"
 	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
@@ -98,7 +99,7 @@ file of --config, a YAML map of flag names.`,
 		attach.Command(c), attach.Detach(remote), csi.Command(remote, version()),
 		ask.Status(remote), ask.Health(remote), ask.Top(remote), newDoctor(remote), ask.Tier(remote),
 		ask.Cache(remote), objectCommand(c), versionCommand(c),
-		exitCodes(), manualCommand(),
+		files.Command(remote), exitCodes(), manualCommand(),
 	)
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()

@@ -2,13 +2,10 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -26,71 +23,60 @@ import (
 const clientsMeanwhile = 2 * time.Second
 
 // meanwhile answers clients while the gateway waits for etcd. Its errors say what the gateway waits
-// for.
+// for. The real servers cannot do that: they need data from etcd, such as the cluster's id and the
+// iSCSI portal group tag.
 type meanwhile struct {
 	id, etcd string
 	fronts   *fronts
-	// why returns the reason why the gateway is not ready.
-	why func() error
 }
 
 // answerMeanwhile serves the API at once, and NBD and iSCSI after patience, until stop is called.
 // stop leaves the listeners open for the real servers.
 func (f *fronts) answerMeanwhile(id, etcd string, patience time.Duration) (stop func()) {
-	m := &meanwhile{id: id, etcd: etcd, fronts: f, why: func() error { return f.page.Problem(context.Background()) }}
+	m := &meanwhile{id, etcd, f}
 	over := make(chan struct{})
-	var wait sync.WaitGroup
-	api := lend(f.api)
-	server := grpc.NewServer(grpc.Creds(f.creds), grpc.MaxRecvMsgSize(1<<20), grpc.UnaryInterceptor(m.answer))
-	clusterpb.RegisterAdminServer(server, clusterpb.UnimplementedAdminServer{})
-	wait.Go(func() { _ = server.Serve(api) }) // Stop ends it; the next server reports a broken listener
-	wait.Go(func() {
-		select {
-		case <-over:
-		case <-time.After(patience):
-			m.refuseClients(over)
-		}
-	})
+	var running sync.WaitGroup
+	standIn := func(l net.Listener, after time.Duration, serve func(net.Listener) error, end func()) {
+		running.Go(func() {
+			defer end()
+			select {
+			case <-over:
+				return
+			case <-time.After(after):
+			}
+			own, err := duplicate(l)
+			if err != nil {
+				f.log.Warn("clients get no answer until etcd is there", "addr", l.Addr(), "err", err)
+				return
+			}
+			running.Go(func() { _ = serve(own) }) // the real server reports a broken listener
+			<-over
+		})
+	}
+	api := grpc.NewServer(grpc.Creds(f.creds), grpc.MaxRecvMsgSize(1<<20), grpc.UnaryInterceptor(m.answer),
+		grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return console.ToStatus(m.problem()) }))
+	clusterpb.RegisterAdminServer(api, clusterpb.UnimplementedAdminServer{})
+	standIn(f.api, 0, api.Serve, api.Stop)
+	clients := nbd.NewServer(f.access.guard(m), nbd.Options{TLS: f.access.tls, RequireTLS: f.access.require})
+	standIn(f.nbd, patience, clients.Serve, func() { _ = clients.Close() })
+	if f.iscsi.l != nil {
+		initiators := iscsi.NewServer(noTargets{m}, iscsi.Options{})
+		standIn(f.iscsi.l, patience, initiators.Serve, func() { _ = initiators.Close() })
+	}
 	return func() {
 		close(over)
-		server.Stop()
-		wait.Wait()
-		api.giveBack(f.log)
+		running.Wait()
 	}
 }
 
-// refuseClients refuses all clients and initiators until over is closed.
-func (m *meanwhile) refuseClients(over <-chan struct{}) {
-	access := m.fronts.access
-	var wait sync.WaitGroup
-	wait.Go(func() {
-		refuseUntil(over, m.fronts.log, m.fronts.nbd,
-			nbd.NewServer(access.guard(m), nbd.Options{TLS: access.tls, RequireTLS: access.require}))
-	})
-	if l := m.fronts.iscsi.l; l != nil {
-		wait.Go(func() { refuseUntil(over, m.fronts.log, l, iscsi.NewServer(noTargets{m}, iscsi.Options{})) })
+// duplicate returns a second listener on the TCP or Unix socket of l. Closing it leaves l open.
+func duplicate(l net.Listener) (net.Listener, error) {
+	file, err := l.(interface{ File() (*os.File, error) }).File()
+	if err != nil {
+		return nil, err
 	}
-	wait.Wait()
-}
-
-// refuseUntil runs a server that refuses everybody on a listener, until over is closed. The
-// listener stays open.
-func refuseUntil(over <-chan struct{}, log *slog.Logger, of net.Listener, server interface {
-	Serve(net.Listener) error
-	Close() error
-}) {
-	l := lend(of)
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		_ = server.Serve(l)
-	}()
-	<-over
-	if err := server.Close(); err != nil {
-		log.Debug("cannot stop refusing clients", "addr", of.Addr(), "err", err)
-	}
-	<-ended
-	l.giveBack(log)
+	defer file.Close()
+	return net.FileListener(file)
 }
 
 // noTargets stands for the iSCSI targets until the gateway can read them. Initiators that log in
@@ -111,6 +97,9 @@ func (n noTargets) Access(context.Context, string, iscsi.Initiator) (iscsi.Acces
 func (n noTargets) Open(context.Context, string, iscsi.Initiator) (*iscsi.Target, error) {
 	return nil, n.m.problem()
 }
+
+// why returns the reason why the gateway is not ready.
+func (m *meanwhile) why() error { return m.fronts.page.Problem(context.Background()) }
 
 func (m *meanwhile) problem() error {
 	return block.Errorf(block.Unavailable,
@@ -144,82 +133,3 @@ func (m *meanwhile) Info(context.Context, string) (nbd.Info, error) { return nbd
 
 // Open implements nbd.Exports.
 func (m *meanwhile) Open(context.Context, string) (*nbd.Export, error) { return nil, m.problem() }
-
-// lent is a listener that one server may close while the underlying listener stays open for the
-// next one.
-type lent struct {
-	net.Listener
-	closed atomic.Bool
-}
-
-func lend(l net.Listener) *lent { return &lent{Listener: l} }
-
-// Accept implements net.Listener.
-func (l *lent) Accept() (net.Conn, error) {
-	if l.closed.Load() {
-		return nil, net.ErrClosed
-	}
-	c, err := l.Listener.Accept()
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		err = net.ErrClosed
-	}
-	return c, err
-}
-
-// Close ends Accept, but leaves the underlying listener open.
-func (l *lent) Close() error {
-	l.closed.Store(true)
-	return l.deadline(time.Unix(1, 0))
-}
-
-// giveBack makes the underlying listener usable again. Call it when all calls of Accept have
-// returned.
-func (l *lent) giveBack(log *slog.Logger) {
-	if err := l.deadline(time.Time{}); err != nil && !errors.Is(err, net.ErrClosed) {
-		log.Warn("a listener may not accept connections", "addr", l.Addr(), "err", err)
-	}
-}
-
-// deadline sets the deadline of Accept. Listeners for TCP and Unix sockets support that.
-func (l *lent) deadline(t time.Time) error {
-	d, ok := l.Listener.(interface{ SetDeadline(time.Time) error })
-	if !ok {
-		return block.Errorf(block.Internal, "listener %v takes no deadline", l.Addr())
-	}
-	return d.SetDeadline(t)
-}
-
-// hold makes clients and initiators wait until release is called, because the volumes that they
-// want are still being created.
-func (f *fronts) hold() (release func()) {
-	ready := make(chan struct{})
-	f.nbd = &held{Listener: f.nbd, ready: ready, over: make(chan struct{})}
-	if f.iscsi.l != nil {
-		f.iscsi.l = &held{Listener: f.iscsi.l, ready: ready, over: make(chan struct{})}
-	}
-	return func() { close(ready) }
-}
-
-// held is a listener that accepts nobody until ready is closed. Until then, new connections wait.
-type held struct {
-	net.Listener
-	ready <-chan struct{}
-	close sync.Once
-	over  chan struct{}
-}
-
-// Accept implements net.Listener.
-func (h *held) Accept() (net.Conn, error) {
-	select {
-	case <-h.ready:
-		return h.Listener.Accept()
-	case <-h.over:
-		return nil, net.ErrClosed
-	}
-}
-
-// Close implements net.Listener.
-func (h *held) Close() error {
-	h.close.Do(func() { close(h.over) })
-	return h.Listener.Close()
-}

@@ -22,16 +22,22 @@ import (
 // TestAnswersWhileItWaitsForEtcd checks that a gateway that waits for etcd tells its clients, and
 // that the next server can use its listeners.
 func TestAnswersWhileItWaitsForEtcd(t *testing.T) {
-	listenOn := func() net.Listener {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+	t.Run("tcp", func(t *testing.T) { answersWhileItWaits(t, "127.0.0.1:0", "") })
+	t.Run("unix", func(t *testing.T) { answersWhileItWaits(t, t.TempDir()+"/s", "unix:") })
+}
+
+func answersWhileItWaits(t *testing.T, nbdAt, scheme string) {
+	listenOn := func(addr string) net.Listener {
+		l, err := nbd.Listen(t.Context(), addr)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { l.Close() })
 		return l
 	}
-	f := &fronts{log: slog.New(slog.DiscardHandler), nbd: listenOn(), api: listenOn(), iscsi: iscsiFront{l: listenOn()},
-		creds: insecure.NewCredentials(), page: &role.Page{}}
+	f := &fronts{log: slog.New(slog.DiscardHandler), nbd: listenOn(scheme + nbdAt), api: listenOn("127.0.0.1:0"),
+		iscsi: iscsiFront{l: listenOn("127.0.0.1:0")}, creds: insecure.NewCredentials(), page: &role.Page{}}
+	nbdAddr := scheme + f.nbd.Addr().String()
 	f.page.WaitsFor("etcd at http://nowhere:2379 does not answer")
 	stop := f.answerMeanwhile("gw1", "http://nowhere:2379", 0)
 
@@ -42,7 +48,7 @@ func TestAnswersWhileItWaitsForEtcd(t *testing.T) {
 			strings.Fields(args+" --api "+f.api.Addr().String()))
 		return code, out.String()
 	}
-	for args, exit := range map[string]int{"status": 0, "health": 1, "volume ls": 6} {
+	for args, exit := range map[string]int{"status": 0, "health": 1, "volume ls": 6, "snapshot ls": 6} {
 		begin := time.Now()
 		code, text := firn(args)
 		if took := time.Since(begin); code != exit ||
@@ -52,7 +58,7 @@ func TestAnswersWhileItWaitsForEtcd(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, err := client.Dial(ctx, f.nbd.Addr().String(), client.Options{Export: "demo"}); err == nil ||
+	if _, err := client.Dial(ctx, nbdAddr, client.Options{Export: "demo"}); err == nil ||
 		!strings.Contains(err.Error(), "waits for etcd") {
 		t.Errorf("an NBD client is told %v", err)
 	}
@@ -66,7 +72,7 @@ func TestAnswersWhileItWaitsForEtcd(t *testing.T) {
 	server := nbd.NewServer(noExports{}, nbd.Options{})
 	go func() { _ = server.Serve(f.nbd) }()
 	defer server.Close()
-	if _, err := client.Dial(ctx, f.nbd.Addr().String(), client.Options{Export: "demo"}); err == nil ||
+	if _, err := client.Dial(ctx, nbdAddr, client.Options{Export: "demo"}); err == nil ||
 		!strings.Contains(err.Error(), "no such thing") {
 		t.Errorf("after the wait an NBD client is told %v", err)
 	}

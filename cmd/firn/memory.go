@@ -9,13 +9,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"firn.io/firn/cache"
-	"firn.io/firn/cluster"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/role"
-	"firn.io/firn/cmd/firn/sharedcache"
-	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
 )
 
@@ -57,28 +53,26 @@ func usableMemory() (int64, error) {
 	return int64(n), nil
 }
 
-// open creates the cache. l is the gateway's first loop; several means that there are others. over
-// puts the cache on top of an attachment. Without a cache, c is nil.
-func (m *memoryFlag) open(l *loop.System, several bool, below *ssdFlags, log *slog.Logger) (c *caches,
-	over func(*cluster.Attachment) gateway.Backend, err error) {
+// open creates the cache. l is the gateway's first loop; several means that there are others.
+// Without a cache, the result is nil.
+func (m *memoryFlag) open(l *loop.System, several bool, below *ssdFlags, log *slog.Logger) (*caches, error) {
 	if m.bytes == 0 {
 		below.remove(log)
-		return nil, func(a *cluster.Attachment) gateway.Backend { return a }, nil
+		return nil, nil
 	}
 	memory, err := cache.NewMemory(int64(m.bytes))
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	c = &caches{bytes: int64(m.bytes), memory: memory, loop: l}
-	var on loop.Loop = l
+	c := &caches{bytes: int64(m.bytes), loop: l}
+	c.Memory, c.Ahead = memory, cache.NewAhead(c.bytes/aheadShare)
 	if several {
-		c.shared = &loop.Shared{}
-		on = c.shared
+		c.Shared = &loop.Shared{}
 	}
-	c.ahead = cache.NewAhead(int64(m.bytes)/aheadShare, on, clock.System{})
+	on := c.Loop(l)
 	ssd, trouble, err := below.open(on, log)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	c.ssdTrouble = trouble
 	if ssd != nil {
@@ -88,19 +82,12 @@ func (m *memoryFlag) open(l *loop.System, several bool, below *ssdFlags, log *sl
 		log.Warn("the cache leaves this process little of its memory limit, so it may be slow; --memory sets its size",
 			"bytes", int64(m.bytes))
 	}
-	l.Post(func() { c.run(func() { cache.Pace(on, memory, c.ahead) }) })
-	over = func(a *cluster.Attachment) gateway.Backend {
-		a.OverParent(func(p *cluster.Attachment) cluster.ParentView { return over(p) })
-		if several {
-			return sharedcache.Over(c.shared, a.Loop(), clock.System{}, memory, c.ahead, a)
-		}
-		return cache.NewVolume(memory, l, clock.System{}, c.ahead.Over(a))
-	}
-	return c, over, nil
+	l.Post(func() { c.Run(l, func() { cache.Pace(on, memory, c.Ahead) }) })
+	return c, nil
 }
 
-// leastRest is what a gateway needs besides its cache. With less below the memory limit, the
-// collector would run all the time.
+// leastRest is the memory that a gateway needs besides its cache. If the memory limit leaves less, the
+// garbage collector runs all the time.
 const leastRest = 64 << 20
 
 // crowds reports whether a cache leaves too little of a memory limit for the rest of the process.
@@ -124,8 +111,8 @@ func cacheMetrics(c *caches) role.Collector {
 		if c == nil {
 			return
 		}
-		aheadMetrics(c.ahead, emit)
-		s := c.memory.Stats()
+		aheadMetrics(c.Ahead, emit)
+		s := c.Memory.Stats()
 		emit(cacheReads, prometheus.CounterValue, float64(s.Lent), "lent")
 		emit(cacheReads, prometheus.CounterValue, float64(s.Copied), "copied")
 		emit(cacheReads, prometheus.CounterValue, float64(s.SSD), "ssd")

@@ -14,8 +14,8 @@ import (
 	"firn.io/firn/nbd"
 )
 
-// neighbours is what the gateway core sees around itself: the other gateways, and its own
-// frontends. It implements gateway.Others.
+// neighbours connects the gateway core to the other gateways and to its own frontends. It implements
+// gateway.Others.
 type neighbours struct {
 	*peers.Others
 	log    *slog.Logger

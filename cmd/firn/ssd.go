@@ -72,9 +72,9 @@ func (s *ssdFlags) check(memory console.Size) error {
 // must be read. If it takes longer, the device counts as broken.
 const openSSDTime = 10 * time.Second
 
-// open opens the SSD cache, which runs on l. Volumes do not need the cache, so a device that breaks
-// or is not mounted must not keep them away: then ssd is nil, and trouble says why. Only a folder of
-// --ssd in which there was no cache before must work, since the flag is probably wrong.
+// open opens the SSD cache, which runs on l. Volumes do not need the cache, so a broken or unmounted device
+// must not stop the gateway: then ssd is nil, and trouble says why. open fails only if the folder of --ssd
+// is in use, or is unusable and never held a cache, since then the flag is probably wrong.
 func (s *ssdFlags) open(l loop.Loop, log *slog.Logger) (ssd *cache.SSD, trouble, err error) {
 	dir := s.dir
 	if dir == "" {
@@ -120,8 +120,8 @@ func (s *ssdFlags) open(l loop.Loop, log *slog.Logger) (ssd *cache.SSD, trouble,
 	return nil, got.err, nil
 }
 
-// openIn opens the cache in dir. note is about the one that was there before, if any. The result is
-// nil if there is no room for a cache.
+// openIn opens the cache in dir. note describes the previous cache there, if any. The result is nil if
+// there is no room for a cache.
 func (s *ssdFlags) openIn(disk vfs.FS, dir string, note ssdNote, l loop.Loop, log *slog.Logger) (ssd *cache.SSD,
 	err error) {
 	if err := note.mustBeMounted(disk); err != nil {

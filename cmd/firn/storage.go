@@ -80,7 +80,7 @@ func tcpNetwork(l loop.Loop, id transport.Identity, certificates *console.Certif
 	return tcp.New(o)
 }
 
-// openError adds to err what to change on the command line, if that is the cause.
+// openError adds a hint to err if the command line is the cause.
 func openError(cfg storageConfig, err error) error {
 	var network *net.OpError
 	switch {
@@ -108,8 +108,7 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *role.Stack) (*st
 	network := cfg.network(loops.main, transport.Identity{Hello: transport.Hello{Cluster: cfg.cluster, Node: cfg.id,
 		Session: session}}, name)
 	fs, log := vfs.NewOS(), parts.Log.With("node", cfg.id)
-	// ctx ends when the process is asked to stop. The node must live on until it has stopped in
-	// order.
+	// ctx ends when the process is asked to stop. The node must live on until it has shut down cleanly.
 	life := context.WithoutCancel(ctx)
 	config := node.Config{
 		ID:        cfg.id,
@@ -154,8 +153,7 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *role.Stack) (*st
 	return &storage{loops: loops, node: n, fs: fs, log: log, store: cfg.store, session: session}, nil
 }
 
-// start starts the node and its candidate for coordinator, and adds the functions that stop them to
-// parts.
+// start starts the node and its candidate for coordinator, and registers their shutdown with parts.
 func (s *storage) start(ctx context.Context, cfg storageConfig, parts *role.Stack) error {
 	var err error
 	if !s.loops.node.Call(func() { err = s.node.Start() }) || err != nil {
@@ -168,8 +166,8 @@ func (s *storage) start(ctx context.Context, cfg storageConfig, parts *role.Stac
 	return nil
 }
 
-// startClient starts a client on its loop, and adds the function that stops it to parts. The client
-// outlives ctx, which ends when the process is asked to stop.
+// startClient starts a client on its loop, and registers its shutdown with parts. The client outlives ctx,
+// which ends when the process is asked to stop.
 func startClient(ctx context.Context, name string, cfg cluster.Config, parts *role.Stack) *cluster.Client {
 	c := cluster.New(cfg)
 	cfg.Loop.Post(func() { c.Start(context.WithoutCancel(ctx)) })

@@ -312,7 +312,6 @@ func (u *upFlags) open(ctx context.Context, c *console.Console, volumes []wanted
 		}
 		return nodes.all((*storage).ready)(ctx)
 	}
-	release := listeners.hold()
 	s, err := openGateway(ctx, gatewayConfig{
 		id: "up", cluster: clusterMeta.ID, folder: state.Folder, store: etcd.store, network: network, fronts: listeners,
 		metrics: metrics, ready: ready,
@@ -328,7 +327,7 @@ func (u *upFlags) open(ctx context.Context, c *console.Console, volumes []wanted
 		return err
 	}
 	made.Store(true)
-	release()
+	s.acceptClients() // only now, so that none of them misses its volume
 	addProcessors(state.Nodes)
 	return s.announce(ctx, c, u.data, state.Nodes, listeners)
 }
@@ -434,7 +433,7 @@ func (s *served) announce(ctx context.Context, c *console.Console, dir string, n
 		return err
 	}
 	v := listeners.view(s.cluster)
-	v.Volumes = ask.ViewVolumes(all)
+	v.Volumes = all
 	return c.Print(v, func(w io.Writer) {
 		fmt.Fprintf(w, "firn up: %d %s, data in %s\n\n", nodes, console.Plural(nodes, "node"), anywhere(dir))
 		listeners.write(w, v)

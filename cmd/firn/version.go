@@ -12,8 +12,8 @@ import (
 	"firn.io/firn/cmd/firn/console"
 )
 
-// release is the number of the release that this source is, or will become. Packages take it from
-// here, and the tag of the release is v and this number.
+// release is the version of this source, or of the next release. Packages take their version from here, and
+// the release's tag is "v" followed by this number.
 const release = "0.3.0"
 
 // revision is the commit that `make` built. The linker sets it for builds in which Go does not

@@ -139,6 +139,26 @@ groups:
             `firn health` names the volumes and ranges. Put the objects back from a backup of the
             store, or write the ranges again: docs/tier.md.
 
+      - alert: FirnBackupFailed
+        expr: max without (instance) (firn_backup_volumes{state="failed"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Volumes whose last backup has failed: {{ $value }}"
+          description: >-
+            `firn health` names the volumes and the reason. Repair that, and repeat the backup:
+            docs/backup.md.
+
+      - alert: FirnBackupOverdue
+        expr: max without (instance) (firn_backup_volumes{state="overdue"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Volumes whose backup is overdue: {{ $value }}"
+          description: >-
+            `firn health` names the volumes. Check that the timer runs and reaches a gateway:
+            `journalctl -u firn-backup`.
+
       - alert: FirnCertificateExpires
         expr: firn_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 1h

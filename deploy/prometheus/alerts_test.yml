@@ -20,6 +20,9 @@ tests:
       - {series: 'firn_disk_corrupt_reads_total{node="1", disk="d"}', values: "7x180"}
       - {series: 'firn_tier_problem{node="1"}', values: "0x60 1 0x120"}
       - {series: 'firn_tier_lost_ranges{node="1"}', values: "0x180"}
+      - {series: 'firn_backup_volumes{state="ok", instance="gw1"}', values: "9x180"}
+      - {series: 'firn_backup_volumes{state="failed", instance="gw1"}', values: "0x60 1 0x120"}
+      - {series: 'firn_backup_volumes{state="overdue", instance="gw1"}', values: "0x180"}
       - {series: 'firn_certificate_expiry_timestamp_seconds{file="n1.pem"}', values: "5184000x180"} # 60 days
       - {series: 'firn_etcd_up{instance="gw1"}', values: "1x60 0 1x120"}
       - {series: 'firn_etcd_alarm{instance="gw1"}', values: "0x180"}
@@ -47,6 +50,10 @@ tests:
       - {series: 'firn_disk_corrupt_reads_total{node="1", disk="d"}', values: "0+1x180"}
       - {series: 'firn_tier_problem{node="1"}', values: "1x180"}
       - {series: 'firn_tier_lost_ranges{node="1"}', values: "1x180"}
+      # Every gateway reports the same backups.
+      - {series: 'firn_backup_volumes{state="failed", instance="gw1"}', values: "2x180"}
+      - {series: 'firn_backup_volumes{state="failed", instance="gw2"}', values: "2x180"}
+      - {series: 'firn_backup_volumes{state="overdue", instance="gw1"}', values: "1x180"}
       - {series: 'firn_certificate_expiry_timestamp_seconds{file="n1.pem"}', values: "2505600x180"} # 29 days
       - {series: 'firn_etcd_up{instance="gw1"}', values: "0x180"}
       - {series: 'firn_etcd_alarm{instance="gw1"}', values: "1x180"}
@@ -65,6 +72,8 @@ tests:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 62m
         exp_samples:
+          - {labels: '{alertname="FirnBackupFailed"}', value: 1}
+          - {labels: '{alertname="FirnBackupOverdue"}', value: 1}
           - {labels: '{alertname="FirnCertificateExpires"}', value: 1}
           - {labels: '{alertname="FirnColdDataLost"}', value: 1}
           - {labels: '{alertname="FirnDeviceWaits"}', value: 1}

@@ -28,7 +28,7 @@ const (
 	MaxEntryBytes = 1 << 20
 	// MaxExtentBlocks bounds an extent record of the index (64 KiB).
 	MaxExtentBlocks = 16
-	// MaxVolumeBytes bounds a volume. It is as far as 31-bit chunk numbers reach.
+	// MaxVolumeBytes bounds a volume. It is the most that 31-bit chunk numbers can address.
 	MaxVolumeBytes = 8 << 50
 )
 
@@ -301,7 +301,7 @@ func (e *Error) Is(target error) bool {
 	return ok && k == e.Kind
 }
 
-// Errorf returns an error of kind k. Wrap keeps a cause.
+// Errorf returns an error of kind k. Use Wrap to include a cause.
 func Errorf(k Kind, format string, args ...any) error {
 	return &Error{Kind: k, Text: fmt.Sprintf(format, args...)}
 }

@@ -1,6 +1,6 @@
 package block
 
-// StoreClaim is what a process writes into an object store to show that it uses it.
+// StoreClaim is the record that a process writes to an object store to show that it is using the store.
 type StoreClaim struct {
 	ID    string `json:"id"` // random
 	Node  NodeID `json:"node"`

@@ -80,12 +80,12 @@ type Device interface {
 	// use p after WriteAt returns. Kinds ReadOnly, NoSpace.
 	WriteAt(ctx context.Context, p []byte, off int64, f Flags) error
 
-	// WriteBuf is WriteAt for the bytes of b, without a copy. It takes over the caller's hold. The
-	// bytes must not change any more, not even after WriteBuf has returned.
+	// WriteBuf is WriteAt for the bytes of b, without a copy. It takes over the caller's reference to
+	// b. The bytes must not change any more, not even after WriteBuf has returned.
 	WriteBuf(ctx context.Context, b *payload.Buf, off int64, f Flags) error
 
-	// Settle returns when every earlier change of the n bytes at off has either taken effect or
-	// never will. That includes changes whose caller has given up, so that their outcome is unknown.
+	// Settle returns when every earlier change of the n bytes at off has either taken effect or never
+	// will. That includes changes whose outcome is unknown because their caller gave up.
 	Settle(ctx context.Context, off, n int64) error
 
 	// Flush returns when every write answered before the call is durable.
@@ -106,8 +106,8 @@ type Device interface {
 	// neither blocks nor copies.
 	ReadMemory(off int64, n int) (Lent, bool)
 
-	// Prefetch brings [off, off+n) into the cache, as far as there is one and it has room, and
-	// returns when it is there.
+	// Prefetch reads [off, off+n) into the cache, if there is one, and returns when it is done. It
+	// reads no more than the cache can hold.
 	Prefetch(ctx context.Context, off, n int64) error
 
 	// NotifyResize calls f after each change of geometry until stop is called.

@@ -6,7 +6,7 @@ package block
 type Tenure struct {
 	Epoch Epoch
 	Nonce Nonce // 0: none, or unknown
-	// Settings and SizeBytes are the values at its end.
+	// Settings and SizeBytes are the values at the end of the tenure.
 	Settings  SettingsCounter
 	SizeBytes int64
 	// Groups is a checksum of the volume's groups and their eras.
@@ -15,12 +15,12 @@ type Tenure struct {
 	Seen uint64
 }
 
-// Frozen reports whether t is that of a snapshot, which nobody can change. Any number of views of it may
-// exist at the same time.
+// Frozen reports whether t belongs to a snapshot. A snapshot never changes, so any number of views of
+// it may be open at once.
 func (t Tenure) Frozen() bool { return t.Epoch == 0 && t.Nonce != 0 }
 
-// Continues reports whether t directly follows old, with no change to the volume in between.
-// Indexes only rise, unless a group's disks were set back to an older state.
+// Continues reports whether t directly follows old, with no change to the volume in between. Indexes
+// only rise, unless a group's disks were rolled back to an older state.
 func (t Tenure) Continues(old Tenure) bool {
 	newer := t.Seen > old.Seen
 	t.Seen = old.Seen

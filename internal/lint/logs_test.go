@@ -29,7 +29,7 @@ func isLog(x ast.Expr) bool {
 		return isLog(x.Sel)
 	case *ast.CallExpr:
 		if s, ok := x.Fun.(*ast.SelectorExpr); ok {
-			return s.Sel.Name == "logger" || s.Sel.Name == "With" && isLog(s.X)
+			return s.Sel.Name == "logger" || s.Sel.Name == "Logger" || s.Sel.Name == "With" && isLog(s.X)
 		}
 	}
 	return false

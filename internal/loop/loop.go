@@ -38,27 +38,26 @@ const (
 	NumClasses
 )
 
-// InlineSum is how many bytes a core checks on its loop. That takes a few microseconds, and handing
-// the work over would take no less.
+// InlineSum is the most bytes that a core checksums on its own loop. That takes a few microseconds, and
+// handing the work over would take no less.
 const InlineSum = 64 << 10
 
 // Loop runs functions one at a time, in the order in which they were posted. The functions must not
 // block. All methods except Post and Enter must be called on the loop.
 type Loop interface {
-	// Now returns the time of this turn, which is read when it is first asked for.
+	// Now returns the time of the current turn. The clock is read once per turn, at the first call.
 	Now() clock.Instant
 
 	// Post queues fn. It may be called from any goroutine. A stopped loop drops fn.
 	Post(fn func())
 
-	// Enter is Post for a goroutine that may also run the loop. If the loop is idle, Enter runs it
-	// before it returns, and possibly other loops that get work from it. This saves waking another
-	// goroutine. The caller must hold no lock that a function on a loop may need, and must not be
-	// on a loop.
+	// Enter is like Post, but if the loop is idle, the calling goroutine runs it before Enter returns. It may
+	// also run other idle loops that this loop passes work to. This saves waking another goroutine. The
+	// caller must hold no lock that a function on a loop may need, and must not be on a loop.
 	Enter(fn func())
 
-	// Pass posts fn to another loop. If Enter is running this loop and the other one is idle, Enter
-	// runs that one next.
+	// Pass posts fn to another loop. If a caller of Enter is running this loop and the other loop is
+	// idle, that caller runs the other loop next.
 	Pass(to Loop, fn func())
 
 	// Defer runs fn once at the end of the current turn, after the functions already queued and

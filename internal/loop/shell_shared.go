@@ -8,13 +8,13 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// Shared lets the cores of several loops use one more core that belongs to none of them, such as
-// the cache of a gateway. That core runs on the loop that calls it, one call at a time. Shared is
-// its Loop: callbacks of what the core starts run on the loop that it was called on.
+// Shared lets several loops use one single-threaded core, such as a gateway's cache. The core runs on
+// whichever loop calls it, one call at a time. Shared is also the core's Loop: callbacks for work that
+// the core starts run on the loop that was calling it at the time.
 //
-// A caller puts each call into the shared core between Begin and End. When the shared core calls a
-// core that belongs to the loop, that call is put between End and Begin: the other core may call
-// back at once, and other loops may use the shared core meanwhile.
+// Callers wrap each call into the shared core in Begin and End. When the shared core calls out to one
+// of the loop's own cores, it calls End before and Begin after. So the other core may call back at
+// once, and other loops may use the shared core meanwhile.
 type Shared struct {
 	mu sync.Mutex
 	on Loop // where the core runs now
@@ -26,14 +26,14 @@ func (s *Shared) Begin(l Loop) {
 	s.on = l
 }
 
-// End ends what Begin began.
+// End releases the core.
 func (s *Shared) End() {
 	s.on = nil
 	s.mu.Unlock()
 }
 
-// back returns the loop that the core runs on now, and a function for that loop that calls fn in
-// the core.
+// back returns the loop that the core is running on, and a wrapper that calls fn between Begin and End on
+// that loop.
 func (s *Shared) back(fn func()) (Loop, func()) {
 	l := s.on
 	return l, func() {

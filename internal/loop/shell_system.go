@@ -7,9 +7,10 @@ import (
 	"time"
 
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/queue"
 )
 
-// Limits are the numbers of concurrent pieces of blocking work, by class.
+// Limits holds the maximum number of concurrent blocking jobs for each class.
 type Limits [NumClasses]int
 
 // DefaultLimits suit one node or gateway, and each disk of a node.
@@ -20,7 +21,7 @@ var DefaultLimits = Limits{DiskWrite: 16, DiskRead: 32, Merge: 2, Meta: 8, Lease
 const ownTurns = 2
 
 // guestLoops is how many loops a guest runs. Two loops that keep passing work to each other would
-// never let it go. The loops' own goroutines do the rest, at the same time.
+// otherwise keep the guest forever. The loops' own goroutines do the rest, at the same time.
 const guestLoops = 8
 
 // One turn in measureEvery is timed, since reading the clock takes as long as a short turn.
@@ -29,9 +30,8 @@ const measureEvery = 16
 // System is the Loop of a real process. Its queue needs no limit of its own, because each producer
 // (a frame reader, a timer, an operation) limits its work in flight.
 //
-// Each loop has its own goroutine, which waits for Post while the loop is idle. Enter and Pass need
-// not wake it: the goroutine that brings the work runs the loop. At any moment, at most one
-// goroutine does.
+// Each loop has its own goroutine, which waits for Post while the loop is idle. Enter and Pass need not
+// wake it: the goroutine that brings the work runs the loop. At most one goroutine runs it at a time.
 type System struct {
 	clock clock.Clock
 	rand  *rand.Rand
@@ -49,7 +49,7 @@ type System struct {
 
 	busy atomic.Int64 // see Busy
 
-	// rest is held during each turn. Whole holds it to keep the loop at rest. Nil: the loop is not a
+	// rest is held during each turn. Whole holds it to pause the loop. It is nil if the loop is not
 	// part of a Whole.
 	rest *sync.Mutex
 
@@ -66,6 +66,8 @@ type System struct {
 
 // guest is a goroutine that runs loops that it found idle, one after another.
 type guest struct{ loops []*System }
+
+var guests = sync.Pool{New: func() any { return new(guest) }}
 
 // pools run blocking work. Their System's mutex guards them.
 type pools [NumClasses]pool
@@ -84,7 +86,7 @@ func (p *pools) drop() {
 	}
 }
 
-// pool has workers that stay, so that their stacks need not grow again for each job.
+// pool keeps its workers between jobs, so that their stacks need not grow again for each job.
 type pool struct {
 	limit, workers int
 	idle           int // workers that wait for more
@@ -205,8 +207,8 @@ func (s *System) Post(fn func()) {
 	s.mu.Unlock()
 }
 
-// take queues fn. It returns true if the loop was idle: then the caller must see that somebody runs
-// it. The caller holds the mutex.
+// take queues fn. It returns true if the loop was idle: then the caller must make sure that some
+// goroutine runs it. The caller holds the mutex.
 func (s *System) take(fn func()) (idle bool) {
 	if s.stopped {
 		return false
@@ -225,7 +227,8 @@ func (s *System) Enter(fn func()) {
 	if !idle {
 		return
 	}
-	g := &guest{[]*System{s}}
+	g := guests.Get().(*guest)
+	g.loops = append(g.loops, s)
 	for i := 0; i < len(g.loops); i++ {
 		if i < guestLoops {
 			g.loops[i].turns(g)
@@ -233,9 +236,12 @@ func (s *System) Enter(fn func()) {
 			g.loops[i].runAlone()
 		}
 	}
+	clear(g.loops)
+	g.loops = g.loops[:0]
+	guests.Put(g)
 }
 
-// runAlone lets the loop's own goroutine run it. The caller was to run it.
+// runAlone hands the loop over to its own goroutine. The caller must be the one responsible for running it.
 func (s *System) runAlone() {
 	s.mu.Lock()
 	s.own = true
@@ -319,8 +325,7 @@ func (s *System) work(p *pool) {
 			return
 		}
 		j := p.waiting[0]
-		p.waiting[0] = job{}
-		p.waiting = p.waiting[1:]
+		p.waiting = queue.Shift(p.waiting)
 		s.mu.Unlock()
 		j.work()
 		s.Enter(j.done)
@@ -351,8 +356,8 @@ func (s *System) After(d time.Duration, fn func()) Timer {
 	return t
 }
 
-// Stop ends the loop after the running function and drops queued ones. It returns when the loop and
-// all work started by it have ended. It must not be called on the loop.
+// Stop ends the loop after the current turn, and drops the functions queued for later turns. It returns
+// when the loop and all work started by it have ended. It must not be called on the loop.
 func (s *System) Stop() {
 	s.mu.Lock()
 	s.stopped = true

@@ -8,9 +8,9 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// Whole is the Loop of a core whose busiest parts have loops of their own, such as the disks of a
-// node. While one of its functions runs, all parts rest. So the function may use and change the
-// state of every part, as if there were only one loop.
+// Whole is the Loop of a core whose busiest parts have loops of their own, such as the disks of a node.
+// While one of its functions runs, all parts are paused. So the function may use and change the state
+// of every part, as if there were only one loop.
 //
 // In return, a function on the loop of a part may change only the state of that part. It may read
 // state that only functions of Whole change.
@@ -42,8 +42,8 @@ func (w *Whole) Stop() {
 	}
 }
 
-// resting returns a function for the main loop that runs fn while all parts rest. What fn defers,
-// on any of the loops, runs before the parts go on.
+// resting returns a function for the main loop that runs fn with all parts paused. Functions that fn
+// defers, on any of the loops, run before the parts resume.
 func (w *Whole) resting(fn func()) func() {
 	return func() {
 		for _, p := range w.parts {

@@ -9,7 +9,7 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// World runs the loops of a simulation on the caller's goroutine, in virtual time. All chance comes
+// World runs the loops of a simulation on the caller's goroutine, in virtual time. All randomness comes
 // from one seed: the same seed and the same calls produce the same order of events.
 type World struct {
 	now    clock.Instant
@@ -213,7 +213,7 @@ func (s *Sim) After(d time.Duration, fn func()) Timer {
 	return simTimer{s.post(s.world.now.Add(real), fn)}
 }
 
-// Kill ends the process at once. Nothing of it runs any more.
+// Kill ends the process at once. None of its pending functions will run.
 func (s *Sim) Kill() {
 	s.dead = true
 	s.held, s.deferred = nil, nil

@@ -23,12 +23,12 @@ type Buf struct {
 }
 
 // Piece is one part of a read's result: Bytes bytes of Buf, starting at Off. The receiver owns one
-// hold on Buf. If Buf is nil, the piece is Bytes zeros.
+// reference to Buf. If Buf is nil, the piece is Bytes zeros.
 type Piece struct {
 	Bytes, Off int
 	Buf        *Buf
-	// Hole means that nothing was ever written there. Only answers of the cluster tell such zeros from
-	// others.
+	// Hole means that nothing was ever written there. Only the cluster sets it; a cache reports holes
+	// as ordinary zeros.
 	Hole bool
 }
 

@@ -90,8 +90,8 @@ func (l *holds) find(name string) (h *heldFolder, rel string) {
 	return h, rel
 }
 
-// in calls f with an open folder and a name relative to it. The folder is the held one that
-// contains name, or else the working directory. It repeats f after an interruption.
+// in calls f with an open folder and a name relative to it. The folder is the held one that contains
+// name, or else the working directory. It retries f after EINTR.
 func (s *OS) in(name string, f func(dir int, rel string) error) error {
 	again := func(dir int, rel string) error {
 		for {

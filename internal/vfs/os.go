@@ -85,8 +85,8 @@ func (s *OS) Open(name string, f Flags, c Class) (File, error) {
 	return &osFile{File: file, n: &s.counters[c]}, nil
 }
 
-// direct returns a File for one opened for direct I/O. If the device's sectors are too large, the
-// file uses normal I/O instead.
+// direct wraps a file that was opened for direct I/O. If the device's sectors are too large, the file
+// uses normal I/O instead.
 func (s *OS) direct(file *os.File, c Class) (File, error) {
 	direct, err := takesAligned(file)
 	if err == nil && !direct {

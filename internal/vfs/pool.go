@@ -8,9 +8,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Pool is an FS that limits how many files the process has open, although its users may open more.
-// It closes the files unused for longest and reopens them when needed. A file with unsynced writes
-// stays open, so that no write-back error is missed.
+// Pool is an FS that limits the number of open file descriptors, however many files its users open. It
+// closes the files unused for longest and reopens them when needed. A file with unsynced writes stays
+// open, so that no write-back error is missed.
 type Pool struct {
 	FS
 	limit int
@@ -31,7 +31,7 @@ func NewPool(fs FS, limit int) *Pool {
 }
 
 // lenders are the pools on top of an OS. When the process cannot open more files, the pools close
-// unused ones. Otherwise a write that cannot open its file would be final for the disk (L8).
+// unused ones. Otherwise a write that cannot open its file would fail the disk permanently (L8).
 type lenders struct {
 	mu  sync.Mutex
 	all []*Pool

@@ -19,9 +19,9 @@ const (
 	reserveFloor = 2
 )
 
-// Reserve keeps space in a file system, as a file, for writes that must succeed when others have
-// filled the rest. It is released in steps, and filled again when there is space. Its methods may
-// be called concurrently.
+// Reserve sets space aside in a file, for writes that must succeed even when the file system is
+// otherwise full. It is released in steps, and filled again when there is space. Its methods may be
+// called concurrently.
 type Reserve struct {
 	fs   FS
 	name string
@@ -29,7 +29,7 @@ type Reserve struct {
 
 	mu      sync.Mutex
 	held    int64 // bytes
-	drawn   bool  // the reserve was full before
+	drawn   bool  // part of the reserve was released and not yet refilled
 	serving bool  // writes without space wait for more
 	ended   bool
 	waiting int
@@ -37,8 +37,8 @@ type Reserve struct {
 	stuck   chan struct{} // closed while a write is waiting; replaced afterwards
 }
 
-// OpenReserve returns the reserve in dir, with as much of size as already exists. Fill completes
-// it.
+// OpenReserve returns the reserve in dir. It holds only the space that its file already has; Fill grows it to
+// size.
 func OpenReserve(fs FS, dir string, size int64) (*Reserve, error) {
 	r := &Reserve{fs: fs, name: path.Join(dir, ReserveName), size: max(size, reserveSteps), again: make(chan struct{}),
 		stuck: make(chan struct{})}
@@ -59,8 +59,8 @@ func (r *Reserve) Held() int64 {
 	return r.held
 }
 
-// Fill completes the reserve, if the file system has room for the missing part and the same amount
-// again. Otherwise it returns kind NoSpace. It blocks.
+// Fill completes the reserve, if the file system has twice the missing amount free. Otherwise it
+// returns kind NoSpace. It blocks.
 func (r *Reserve) Fill() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -171,8 +171,8 @@ func (r *Reserve) Release() bool {
 	return gave
 }
 
-// Serve marks the end of the start. From then on Do keeps a part of the reserve for the next start,
-// and waits for space.
+// Serve marks the end of startup. From then on Do keeps a part of the reserve for the next start, and
+// waits for space.
 func (r *Reserve) Serve() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -97,8 +97,8 @@ type File interface {
 	// Direct reports whether the file was opened for I/O that bypasses the page cache and must be
 	// aligned.
 	Direct() bool
-	// Bypass turns the bypass of the page cache off and on again for a file opened with Direct. It
-	// never blocks, and does nothing for other files. Reads return the same data either way.
+	// Bypass switches direct I/O on or off for a file opened with Direct. It never blocks, and does
+	// nothing for other files. Reads return the same data either way.
 	Bypass(on bool)
 	// DropCache makes later reads come from the device, as far as the operating system allows. It
 	// keeps unsynced bytes.

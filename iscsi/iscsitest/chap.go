@@ -21,7 +21,7 @@ type Login struct {
 	Target string
 	// User and Secret are the account to use, if any.
 	User, Secret string
-	// Mutual, if set, is the secret that the target must prove to know.
+	// Mutual, if set, is the secret for mutual CHAP: the target must prove that it knows it.
 	Mutual string
 	// Reflect sends the target's own challenge back, to make the target compute the answer.
 	Reflect bool

@@ -33,8 +33,8 @@ type Client struct {
 	commands map[uint32]*command
 	err      error
 	over     chan struct{}
-	// queue holds the PDUs that write has not written yet. Nobody blocks while holding mu, so
-	// responses are read even if the target reads nothing.
+	// queue holds the PDUs that the write goroutine has yet to send. No goroutine blocks while holding
+	// mu, so responses are still read if the target stops reading.
 	queue   []byte
 	more    sync.Cond
 	written sync.WaitGroup

@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Device is LUN 0 of a session as a block.Device. For a write that does not begin and end at a
-// logical block, it reads, modifies and writes whole blocks, exclusively.
+// Device presents LUN 0 of a session as a block.Device. A write that is not aligned to logical blocks
+// becomes a read-modify-write of whole blocks, under an exclusive lock.
 type Device struct {
 	c  *Client
 	mu sync.RWMutex
@@ -162,7 +162,8 @@ func (d *Device) Trim(ctx context.Context, off, n int64, _ block.Flags) error {
 	})
 }
 
-// manyBlocks is the size, in bytes, from which WRITE SAME would need too many commands.
+// manyBlocks is the size in bytes at which WriteZeroes switches to UNMAP, because WRITE SAME would need
+// too many commands.
 const manyBlocks = 1 << 30
 
 // WriteZeroes implements block.Device by WRITE SAME without data. For large ranges it uses UNMAP,

@@ -23,27 +23,25 @@ type PortGroup struct {
 	State AccessState
 }
 
-// Paths is what a unit knows about its target ports at several gateways. All methods may be called
-// concurrently.
+// Paths describes a unit's target ports across several gateways. All methods may be called concurrently.
 type Paths interface {
 	// State returns the state of the group whose port this unit serves. It must not block.
 	State() AccessState
 	// Groups returns all groups, including this one, sorted by tag. It must not block.
 	Groups() []PortGroup
-	// Enter is called before a command touches the medium. If the group is about to become
-	// active/optimized by itself, Enter waits for that. The command calls leave when it has ended.
-	// Until then the unit may be lost, but cannot become active again. The error is Fenced if the
-	// group is standby, and Unavailable or Busy if the condition may pass.
+	// Enter is called before a command touches the medium. If an implicit transition to active/optimized
+	// is about to happen, Enter waits for it. The command calls leave when it has ended. Until then the
+	// unit may be lost, but cannot become active again. The error is Fenced if the group is standby, and
+	// Unavailable or Busy if the condition may be temporary.
 	Enter(ctx context.Context) (leave func(), err error)
-	// Activate makes this group active/optimized, because the nexus by has sent SET TARGET PORT
-	// GROUPS.
+	// Activate makes this group active/optimized. by is the nexus that sent SET TARGET PORT GROUPS.
 	Activate(ctx context.Context, by *Nexus) error
-	// ReservationsChanged is called when a command has changed the persistent reservations. It
-	// returns when the active group applies the new ones.
+	// ReservationsChanged is called when a command has changed the persistent reservations. It returns
+	// once the active group enforces the new reservations.
 	ReservationsChanged(ctx context.Context) error
 }
 
-// active reports whether the unit is active through the port here.
+// active reports whether this gateway's port is the active path to the unit.
 func (u *Unit) active() bool { return u.paths == nil || u.paths.State() == AccessOptimized }
 
 // inStandby reports whether the command also runs through a standby port. These are the commands
@@ -100,10 +98,9 @@ func (k *call) admit(c *command) (leave func(), ok bool) {
 	return leave, true
 }
 
-// Lost tells all nexuses that the unit is no longer active here. Commands that they sent before may
-// still arrive, however late, so from now on none of their commands touches the medium (rule F7;
-// see Gained). A reservation by RESERVE ends, because the gateway that now has the unit does not
-// know it.
+// Lost tells all nexuses that the unit is no longer active here. Commands that they sent earlier may
+// still arrive after any delay, so from now on none of their commands may touch the medium (rule F7; see
+// Gained). A reservation by RESERVE is dropped, because the unit's new owner does not know about it.
 func (u *Unit) Lost() {
 	u.res.reset()
 	u.mu.Lock()
@@ -114,10 +111,10 @@ func (u *Unit) Lost() {
 	u.Attention(nil, attentionAccessState)
 }
 
-// Gained tells all nexuses except by, which may be nil, that the unit is now active here. It
-// returns the nexuses that existed when the unit was lost. The transport must end their sessions,
-// because it cannot tell their old commands from new ones. by is not among them: everything that it
-// sent before it ordered the change has been answered.
+// Gained tells all nexuses except by, which may be nil, that the unit is now active here. It returns the
+// nexuses that existed when the unit was lost. The transport must end their sessions, because it cannot
+// tell their old commands from new ones. The nexus by is exempt: all commands that it sent before
+// requesting the change have been answered.
 func (u *Unit) Gained(by *Nexus) (stale []*Nexus) {
 	u.mu.Lock()
 	delete(u.stale, by)
@@ -152,8 +149,8 @@ func (k *call) groups() []PortGroup {
 // The states that a group supports, for REPORT TARGET PORT GROUPS.
 const supportedStates = 0x80 /* transitioning */ | 0x04 /* standby */ | 0x01 /* active/optimized */
 
-// transitionTime is the longest that a change of state takes, in seconds: the lease of a dead
-// owner, and an attach.
+// transitionTime is the longest that a change of state takes, in seconds: the time for a dead owner's
+// lease to expire, plus an attach.
 const transitionTime = 30
 
 // reportGroups implements REPORT TARGET PORT GROUPS (SPC-4, 6.37).

@@ -10,7 +10,8 @@ const (
 	// commands.
 	reads
 	writes
-	// unreserved commands run under every persistent reservation, spc2 commands also under RESERVE.
+	// unreserved commands are allowed despite any persistent reservation. spc2 commands are allowed
+	// despite a reservation by RESERVE.
 	unreserved
 	spc2
 	// pieces means that the command needs a buffer of optimalBytes.

@@ -108,7 +108,7 @@ func (k *call) copyParameters() []byte {
 	putBE16(out[10:], maxCopySegments)
 	putBE32(out[12:], maxCopyList)
 	putBE32(out[16:], maxCopyBytes)
-	// inline, held and stream bytes are 0, and so are the total and device copies below
+	// The limits for inline, held and stream data stay 0. One copy may run at a time.
 	putBE16(out[34:], 1)
 	out[36] = 1                   // concurrent copies
 	out[37] = k.copyGranularity() // there is no inline or held data

@@ -13,9 +13,9 @@ type byteRange struct{ off, n int64 }
 // maxLeftovers limits the leftovers that a unit remembers separately.
 const maxLeftovers = 1024
 
-// changed is called with the outcome of a change of the n bytes at off. If the session ended before
-// the change did, the bytes may still be written. changed remembers them: another host that fences
-// the sender must wait for them, even though the sender has no more tasks in flight.
+// changed records the outcome of a write, trim or zeroing of the n bytes at off. If the session ended
+// first, the operation may still take effect, so changed remembers the range as a leftover. A host that
+// fences the sender must wait for leftovers, even though the sender has no more tasks in flight.
 func (k *call) changed(off, n int64, err error) error {
 	if err == nil || k.life.Err() == nil {
 		return err
@@ -39,8 +39,8 @@ func (k *call) changed(off, n int64, err error) error {
 	return err
 }
 
-// Settle returns when no unfinished change of an ended session can take effect any more. If ctx
-// ends first, it returns an error.
+// Settle waits until no unfinished write from an ended session can still take effect. If ctx ends first,
+// it returns an error.
 func (u *Unit) Settle(ctx context.Context) error {
 	select { // the holder of the token may still be waiting for leftovers
 	case u.settling <- struct{}{}:
@@ -69,8 +69,8 @@ func unsettled(err error) error {
 	return block.Wrap(block.Unavailable, err, "a write of an ended session is still unanswered")
 }
 
-// fenced calls Settle if a registration was taken away since the last successful call. The caller
-// must hold the token of the reservations (acquire).
+// fenced calls Settle if a registration has been preempted since the last successful call. The caller
+// must hold the reservations' token (see acquire).
 func (u *Unit) fenced(ctx context.Context) error {
 	if !u.res.fencing {
 		return nil

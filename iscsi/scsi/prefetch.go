@@ -6,11 +6,11 @@ import "context"
 // prefetches are only advice.
 const maxPrefetches = 4
 
-// prefetches are the prefetches of a unit in the background.
+// prefetches tracks a unit's background prefetches.
 type prefetches struct {
 	ctx  context.Context
 	end  context.CancelFunc
-	busy chan struct{} // a token for each
+	busy chan struct{} // holds one token per running prefetch
 }
 
 func newPrefetches() prefetches {
@@ -30,7 +30,7 @@ func (p *prefetches) begin(run func(context.Context)) {
 	}
 }
 
-// close ends all of them, and lets no other begin.
+// close cancels all prefetches, waits for them, and prevents new ones.
 func (p *prefetches) close() {
 	if p.ctx.Err() != nil {
 		return

@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// ReloadReservations reads the persistent reservations again, because another gateway may have
-// changed them. Nexuses that have lost a registration or reservation get a unit attention, and
-// their tasks are aborted. by is the nexus whose command asks for this, or nil. Its tasks are not
-// aborted, because the command would wait for its own end.
+// ReloadReservations rereads the persistent reservations, because another gateway may have changed them.
+// Nexuses that have lost a registration or reservation get a unit attention, and their tasks are aborted.
+// by is the nexus whose command triggered the reload, or nil. Its tasks are not aborted, because that
+// command would then wait for itself.
 func (u *Unit) ReloadReservations(ctx context.Context, by *Nexus) error {
 	r := u.res
 	release, err := r.acquire(ctx)
@@ -39,8 +39,8 @@ func (u *Unit) reload(ctx context.Context, by *Nexus) (lost bool, err error) {
 // registration or reservation.
 func (u *Unit) obey(before, after prState, by *Nexus) (lost bool) {
 	u.tidyNow()
-	// An initiator removes its own registration through its own port, which is on this gateway. So
-	// all that are gone here were taken away by others.
+	// An initiator removes its own registration through its own port, which is on this gateway. So if a
+	// local nexus's registration has disappeared, another initiator must have removed it.
 	gone := func(g registration) bool { return after.find(g.identity) < 0 }
 	losers := before.among(gone)
 	u.res.fencing = u.res.fencing || slices.ContainsFunc(before.Registrations, gone)
@@ -76,8 +76,8 @@ func (k *call) current() bool {
 	return true
 }
 
-// barred reports whether a reservation keeps the command out, and then ends it. A standby gateway
-// is not notified of changes, so it first checks that the reservation still exists.
+// barred ends the command and returns true if it conflicts with a reservation. A standby gateway is not
+// notified of changes, so it first checks that the reservation still exists.
 func (k *call) barred(c *command) bool {
 	conflict := k.u.res.conflict(k.n, c, k.cdb)
 	if conflict && !k.u.active() {
@@ -93,9 +93,9 @@ func (k *call) barred(c *command) bool {
 	return conflict
 }
 
-// agree returns when the active group applies the reservations as they are here. Until then, no
-// initiator may learn of them. If an initiator reads that another host's key is gone, or repeats a
-// half-failed command and gets a conflict, it concludes that the other host is fenced.
+// agree waits until the active group enforces this gateway's version of the reservations. No initiator
+// may see that version earlier. An initiator assumes that another host is fenced as soon as it finds that
+// host's key gone, or gets a conflict when retrying a partly failed command.
 func (u *Unit) agree(ctx context.Context) error {
 	r := u.res
 	r.mu.Lock()

@@ -53,11 +53,11 @@ var persistentUsage = []byte{0x1f, 0, 0, 0, 0, 0, 0xff, 0xff, 0x04}
 // answered.
 type reservations struct {
 	store Store
-	// change holds one token. A command that changes the state holds it, even while it waits for
-	// the end of commands that it preempts. See acquire.
+	// change is a lock in the form of a single token. A command holds it while changing the state,
+	// including while it waits for preempted commands to end. See acquire.
 	change chan struct{}
-	// fencing means that registrations were taken away, and that commands sent under them may still
-	// take effect: see fenced. It belongs to the holder of the token.
+	// fencing means that registrations were preempted, and that commands sent under them may still take
+	// effect: see fenced. It is guarded by the change token.
 	fencing bool
 
 	mu      sync.Mutex
@@ -74,9 +74,9 @@ func loadReservations(ctx context.Context, store Store) (*reservations, error) {
 	return r, r.load(ctx)
 }
 
-// acquire takes the token to change the state. It gives up when ctx ends. That is necessary because
-// the holder may be waiting for the end of the very command that calls acquire, for example when
-// two hosts of a cluster preempt each other.
+// acquire takes the token that is needed to change the state. It must give up when ctx ends, because the
+// token's holder may be waiting for the calling command to end. That happens, for example, when two hosts
+// of a cluster preempt each other.
 func (r *reservations) acquire(ctx context.Context) (release func(), err error) {
 	select {
 	case r.change <- struct{}{}:
@@ -128,7 +128,7 @@ func (r *reservations) snapshot() prState {
 	return r.state.clone()
 }
 
-// conflict reports whether another nexus's reservation keeps the command out (SPC-4, 5.12.1; SPC-2,
+// conflict reports whether the command conflicts with another nexus's reservation (SPC-4, 5.12.1; SPC-2,
 // 5.5).
 func (r *reservations) conflict(n *Nexus, c *command, cdb []byte) bool {
 	r.mu.Lock()
@@ -346,8 +346,8 @@ func (k *call) persistentOut() {
 			err = r.save(k.ctx, next, version)
 		}
 		if err != nil && block.KindOf(err) == block.Busy && try < maxTries {
-			// Another gateway has changed the reservations, and waits until this one applies them.
-			// Do that now. When that gateway's request gets the token here, nothing is left to do.
+			// Another gateway has changed the reservations and is waiting for this gateway to apply them.
+			// Apply them now; its request will then find nothing left to do.
 			lost := false
 			if lost, err = k.u.reload(k.ctx, k.n); lost && k.u.Abort != nil {
 				k.r.Status = TaskAborted
@@ -382,9 +382,9 @@ func (k *call) persistentOut() {
 	}
 }
 
-// abortOwn aborts all tasks of a nexus that has just learned that it was preempted. The command
-// that calls abortOwn is one of these tasks, so it cannot wait for their end. Nobody else can
-// change the reservations until the tasks have ended.
+// abortOwn aborts all tasks of a nexus that has just learned that it was preempted. It runs in its own
+// goroutine, because the command that starts it is one of these tasks. It calls release only after the
+// tasks have ended, so the reservations cannot change until then.
 func (u *Unit) abortOwn(n *Nexus, release func()) {
 	defer release()
 	u.Abort(nil, func(m *Nexus) bool { return m == n })
@@ -441,7 +441,7 @@ func (s *prState) out(n *Nexus, action int, kind byte, p []byte) verdict {
 	return s.move(id, serviceKey, p)
 }
 
-// among returns a function that reports whether a nexus has a registration that matches now.
+// among returns a predicate for the nexuses whose current registration satisfies match.
 func (s *prState) among(match func(registration) bool) func(*Nexus) bool {
 	set := map[identity]bool{}
 	for _, r := range s.Registrations {
@@ -528,7 +528,7 @@ func (s *prState) preempt(id identity, kind byte, key uint64, abort bool) verdic
 	if !found {
 		return prConflict()
 	}
-	// takes means that the key holds the reservation.
+	// takes means that the preempted key holds the reservation, which then passes to id.
 	takes := s.Type != 0 && (everyone || !s.allHold() && s.holderKey() == key)
 	oldType := s.Type
 	kept := s.Registrations[:0:0]

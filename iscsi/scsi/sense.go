@@ -140,9 +140,8 @@ func attention(code Code) sense        { return sense{key: keyAttention, code: c
 func notReady(code Code) sense         { return sense{key: keyNotReady, code: code, field: -1} }
 func withInfo(s sense, n uint64) sense { s.info, s.infoValid = n, true; return s }
 
-// translate maps Firn's error kinds to SCSI. For errors that may pass, the answer makes initiators
-// try again: BUSY, or NOT READY if they should use another path. lba goes into the INFORMATION
-// field for bad blocks.
+// translate maps Firn's error kinds to SCSI. For transient errors, the answer makes initiators retry:
+// BUSY, or NOT READY if they should use another path. lba goes into the INFORMATION field for bad blocks.
 func translate(err error, lba uint64, write bool) (Status, sense) {
 	switch block.KindOf(err) {
 	case block.OutOfRange:

@@ -14,7 +14,7 @@ type Store interface {
 	// Load returns the last saved text and its version. If nothing was saved yet, it returns no
 	// text and version 0.
 	Load(ctx context.Context) (text []byte, version int64, err error)
-	// Save replaces the text that Load returned with the given version. The new text is durable
+	// Save replaces the text, provided that version is still the current version. The new text is durable
 	// when Save returns. The error is of kind Busy if another gateway has saved in the meantime.
 	Save(ctx context.Context, text []byte, version int64) (newVersion int64, err error)
 }
@@ -101,7 +101,7 @@ func (s *prState) admits(id identity) bool {
 	return s.holds(id) || s.find(id) >= 0 && (s.Type == typeWriteExclusiveRegs || s.Type == typeExclusiveRegs)
 }
 
-// remove removes a registration, and the reservation if it ends with that.
+// remove deletes registration i. It also releases the reservation if no holder is left.
 func (s *prState) remove(i int) {
 	id := s.Registrations[i].identity
 	s.Registrations = append(s.Registrations[:i:i], s.Registrations[i+1:]...)

@@ -68,9 +68,8 @@ func (s *stripes) giveBack(set stripeSet, part int64) {
 func (s *stripes) share(ctx context.Context, set stripeSet) error { return s.take(ctx, set, 1) }
 func (s *stripes) unshare(set stripeSet)                          { s.giveBack(set, 1) }
 
-// alone gives the command exclusive write access to the n bytes at off until it calls release. The
-// command can then read them and rely on what it read when it writes. If there is an error, release
-// is nil.
+// alone gives the command exclusive write access to the n bytes at off until it calls release, so that it
+// can do an atomic read-modify-write. If there is an error, release is nil.
 func (k *call) alone(off, n int64) (release func(), err error) {
 	owned := stripesOf(off, n)
 	if err := k.u.stripes.take(k.ctx, owned, wholeStripe); err != nil {

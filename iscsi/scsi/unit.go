@@ -60,9 +60,9 @@ type Unit struct {
 	mode   modeState
 	copied map[*Nexus]copyResult
 	stop   func()
-	// leftovers are the bytes that changes of ended sessions may still write: see changed.
+	// leftovers are the ranges that unfinished writes from ended sessions may still modify: see changed.
 	leftovers []byteRange
-	// settling holds one token. Whoever waits for the leftovers holds it.
+	// settling is a lock in the form of a single token. Settle holds it while waiting for the leftovers.
 	settling chan struct{}
 }
 
@@ -88,7 +88,8 @@ func NewUnit(ctx context.Context, cfg Config) (*Unit, error) {
 	return u, nil
 }
 
-// Close stops watching the device for changes of size. It does not close the device.
+// Close cancels background prefetches and stops watching the device for size changes. It does not close
+// the device.
 func (u *Unit) Close() {
 	u.ahead.close()
 	u.stop()
@@ -97,7 +98,7 @@ func (u *Unit) Close() {
 // Device returns the device.
 func (u *Unit) Device() block.Device { return u.dev }
 
-// Attach registers a nexus. Its first command gets the unit attention first.
+// Attach registers a nexus. first is the unit attention that its first command gets.
 func (u *Unit) Attach(n *Nexus, first Code) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -116,7 +117,7 @@ func (u *Unit) Detach(n *Nexus) {
 	u.tidy()
 }
 
-// Attention queues a unit attention for every nexus but except.
+// Attention queues a unit attention on each nexus, skipping the one passed as except.
 func (u *Unit) Attention(except *Nexus, code Code) {
 	u.attentionFor(code, func(n *Nexus) bool { return n != except })
 }
@@ -189,8 +190,8 @@ type Request struct {
 	// In is memory for the data to the initiator, which accepts at most Limit bytes: see Buffer.
 	In    []byte
 	Limit int64
-	// Change, if set, is the context of changes that have begun. If it ends, their outcome is
-	// unknown: the bytes may still be written, however late.
+	// Change, if set, is the context for writes, trims and zeroing that have already started. If it ends,
+	// their outcome is unknown: they may still take effect at any later time.
 	Change context.Context
 }
 
@@ -283,8 +284,8 @@ func (u *Unit) Memory(cdb []byte, n int, dst []block.Lent) ([]block.Lent, bool) 
 	return dst, true
 }
 
-// Do runs a command. The end of ctx cancels reads, and changes that have not begun. Do waits for
-// changes that have begun, so nothing is written after it returns, unless Request.Change ends.
+// Do runs a command. If ctx ends, reads are canceled, and so are writes that have not started. Do waits
+// for writes that have started, so nothing is written after it returns, unless Request.Change ends.
 func (u *Unit) Do(ctx context.Context, n *Nexus, q Request) Result {
 	cdb := q.CDB
 	k := &call{ctx: ctx, life: q.Change, u: u, n: n, cdb: cdb, out: q.Out, buf: q.Buf, offered: q.Offered,

@@ -106,9 +106,9 @@ type Config struct {
 	// the machine sent before the reset, so those cannot overwrite newer writes. If it is empty,
 	// only connections of the same device are protected in this way.
 	Machine string
-	// Host is the name of this machine, for people. Exclusive keeps all other machines from the
-	// export until this one has left it or is gone. Only Firn's servers can do that; Attach fails
-	// with others.
+	// Host is this machine's human-readable name. Exclusive locks all other machines out of the export
+	// until this machine has detached or is gone. Only Firn's servers support Exclusive; with other
+	// servers, Attach fails.
 	Host      string
 	Exclusive bool
 	// Incarnation must be higher than that of any earlier device of this machine. The current time
@@ -116,12 +116,15 @@ type Config struct {
 	Incarnation uint64
 	// Kernel is the driver. nil means this machine's.
 	Kernel Kernel
-	// Log: nil discards the messages.
+	// Log receives the device's messages. If it is nil, they are discarded.
 	Log   *slog.Logger
 	Clock clock.Clock
 	// Changed is called when the Status has changed, and before a new incarnation connects. Calls
 	// do not overlap, and must not block.
 	Changed func(Status)
+
+	// slack is added to infoTime and hastenTime. Only tests set it.
+	slack time.Duration
 }
 
 // Status is the state of an attached device.
@@ -131,6 +134,8 @@ type Status struct {
 	Backend string `json:"backend"`
 	Index   int    `json:"index"`
 	Bytes   int64  `json:"size_bytes"`
+	// ReadOnly means that the device takes no writes.
+	ReadOnly bool `json:"read_only,omitempty"`
 	// Gateway is the server in use, or the last one.
 	Gateway     string   `json:"gateway"`
 	Gateways    []string `json:"gateways"`
@@ -174,7 +179,8 @@ type Device struct {
 	// downSince is when the last connection was lost, or 0 if there is a connection.
 	downSince clock.Instant
 
-	// next is the gateway to try first for new connections. If it is empty, that is the one in use.
+	// next is the gateway to try first for new connections. If it is empty, the current gateway is tried
+	// first.
 	next string
 
 	// adopted means that the kernel may have connections that this process did not make.
@@ -186,17 +192,16 @@ type Device struct {
 	// Only Run uses it.
 	hasty   bool
 	growing bool
-	// hurt gets a value when a connection may be dead.
+	// hurt is signaled when a connection may be dead.
 	hurt chan struct{}
-	// stopping gets a value when a server says that it is stopping: the device's status as it was
-	// just before the server was asked.
+	// stopping is signaled when a server reports that it is shutting down. It carries the device's status
+	// from just before the query.
 	stopping chan Status
-	// queue is locked while this package tells the kernel at which age to check requests. age is
-	// the latest value to tell it.
+	// queue is locked during calls of Kernel.Watch. age is the most recently requested argument for that
+	// call.
 	queue sync.Mutex
 	age   atomic.Int64
-	// telling is locked while Config.Changed is called, so that the last call has the newest
-	// status.
+	// telling serializes the calls of Config.Changed, so that the last call has the newest status.
 	telling sync.Mutex
 	// calls are the device's goroutines.
 	calls   sync.WaitGroup
@@ -317,10 +322,11 @@ func (d *Device) attach(ctx context.Context) error {
 		return err
 	}
 	d.status.Index, d.status.Backend, d.status.Bytes = index, backend, size
+	d.status.ReadOnly = export.Flags&wire.ReadOnly != 0
 	return nil
 }
 
-// introduce sets the session of a new device.
+// introduce chooses the session ID of a new device.
 func (d *Device) introduce() error {
 	if d.cfg.Machine == "" {
 		_, err := rand.Read(d.session[:])
@@ -331,8 +337,8 @@ func (d *Device) introduce() error {
 	return nil
 }
 
-// size returns the size in bytes of a device for an export, which is a whole number of blocks, and
-// its block size.
+// size returns the size in bytes and the block size of a device for export e. The size is rounded down to
+// whole blocks.
 func (c *Config) size(e client.Export) (bytes int64, blockBytes int) {
 	blockBytes = c.BlockBytes
 	if blockBytes == 0 {
@@ -416,12 +422,12 @@ func (d *Device) changed() {
 	d.cfg.Changed(d.Status())
 }
 
-// Close releases the device but leaves it connected. Call it after Run has returned. Requests
-// continue as long as the connections live; with TLS they wait from then on.
+// Close releases the device but leaves it connected. Call it after Run has returned. Requests continue as
+// long as the connections live; with TLS they wait from then on.
 //
-// Close waits only heldTime for calls that the kernel blocks until requests have ended. Those
-// requests may need a new connection, or the device to be disconnected, and the next process does
-// either only after this one has ended.
+// Some kernel calls block until the requests in flight have ended. Close waits at most heldTime for them:
+// the requests may need a new connection or a disconnect, and the next process cannot provide either
+// until this process has exited.
 func (d *Device) Close() error {
 	over := make(chan struct{})
 	go func() { d.calls.Wait(); close(over) }()

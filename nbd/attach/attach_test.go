@@ -107,6 +107,12 @@ func (o one) Open(context.Context, string) (*nbd.Export, error) {
 	return device.Export(o.d, func() {}), nil
 }
 
+// patient is Attach with time limits that a busy machine does not reach.
+func patient(ctx context.Context, cfg Config) (*Device, error) {
+	cfg.slack = time.Minute
+	return Attach(ctx, cfg)
+}
+
 func serve(t *testing.T, d *blocktest.Device) (addr string, stop func()) {
 	t.Helper()
 	return serveWith(t, d, nbd.Options{})
@@ -149,7 +155,7 @@ func TestMovesToTheOtherServer(t *testing.T) {
 	changes := make(chan Status, 64)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	d, err := Attach(ctx, Config{Export: "v", Gateways: []string{a, b}, Kernel: k, Index: -1,
+	d, err := patient(ctx, Config{Export: "v", Gateways: []string{a, b}, Kernel: k, Index: -1,
 		Changed: func(s Status) { changes <- s }})
 	if err != nil {
 		t.Fatal(err)
@@ -193,7 +199,7 @@ func TestDeviceHasItsVolumesBlocks(t *testing.T) {
 		addr, _ := serve(t, blocktest.New(blocktest.Options{Name: "v", Bytes: 1<<20 + 4096,
 			LogicalBlockBytes: c.volume}))
 		k := &driver{dead: make(chan int)}
-		d, err := Attach(t.Context(), Config{Export: "v", Gateways: []string{addr}, Kernel: k, Index: -1,
+		d, err := patient(t.Context(), Config{Export: "v", Gateways: []string{addr}, Kernel: k, Index: -1,
 			BlockBytes: c.asked})
 		if err != nil {
 			t.Fatal(err)
@@ -225,7 +231,7 @@ func TestLeavesTheOtherDeviceAlone(t *testing.T) {
 	volume := blocktest.New(blocktest.Options{Name: "v", Bytes: 1 << 20})
 	addr, _ := startServerOf(t, closed{one{volume}, t}, nbd.Options{})
 	k := &driver{dead: make(chan int), has: volume.Geometry().ID.String()}
-	_, err := Attach(t.Context(), Config{Export: "v", Gateways: []string{addr}, Machine: "m", Kernel: k, Index: -1})
+	_, err := patient(t.Context(), Config{Export: "v", Gateways: []string{addr}, Machine: "m", Kernel: k, Index: -1})
 	if block.KindOf(err) != block.Busy || !strings.Contains(err.Error(), "`firn detach /dev/nbd3`") {
 		t.Errorf("attached: %v", err)
 	}
@@ -292,7 +298,7 @@ func TestAttachesOneVolume(t *testing.T) {
 	over := make(chan struct{})
 	go func() { defer close(over); s.Serve(l) }()
 	defer func() { s.Close(); <-over }()
-	_, err = Attach(t.Context(), Config{Export: "v", Gateways: []string{l.Addr().String()}, Connections: 2,
+	_, err = patient(t.Context(), Config{Export: "v", Gateways: []string{l.Addr().String()}, Connections: 2,
 		Kernel: &driver{dead: make(chan int)}, Index: -1})
 	if block.KindOf(err) != block.Unavailable {
 		t.Errorf("attached: %v", err)
@@ -316,7 +322,7 @@ func TestFollowsARename(t *testing.T) {
 	defer func() { s.Close(); <-over }()
 	changes := make(chan Status, 256)
 	ctx, cancel := context.WithCancel(context.Background())
-	d, err := Attach(ctx, Config{Export: "v", Gateways: []string{l.Addr().String()},
+	d, err := patient(ctx, Config{Export: "v", Gateways: []string{l.Addr().String()},
 		Kernel: &driver{dead: make(chan int), reconnect: 1}, Index: -1,
 		Changed: func(s Status) { changes <- s }})
 	if err != nil {
@@ -367,7 +373,8 @@ func TestRefusedByItsOldName(t *testing.T) {
 	over := make(chan struct{})
 	go func() { defer close(over); s.Serve(l) }()
 	defer func() { s.Close(); <-over }()
-	d, err := newDevice(Config{Export: "v", Gateways: []string{l.Addr().String()}, Kernel: &driver{}})
+	d, err := newDevice(Config{Export: "v", Gateways: []string{l.Addr().String()}, Kernel: &driver{},
+		slack: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ func TestGrowsOnlyWhileConnected(t *testing.T) {
 	k := &driver{dead: make(chan int), settle: func() { settling <- struct{}{}; <-settled }}
 	changes := make(chan Status, 1024)
 	ctx, cancel := context.WithCancel(context.Background())
-	d, err := Attach(ctx, Config{Export: "v", Gateways: []string{addr}, Kernel: k, Index: -1,
+	d, err := patient(ctx, Config{Export: "v", Gateways: []string{addr}, Kernel: k, Index: -1,
 		Changed: func(s Status) { changes <- s }})
 	if err != nil {
 		t.Fatal(err)
@@ -62,7 +62,7 @@ func TestClosesWhileTheKernelWaits(t *testing.T) {
 	defer close(disconnected)
 	k := &driver{dead: make(chan int), reconnect: 1, watch: func() { close(watching); <-disconnected }}
 	ctx, cancel := context.WithCancel(context.Background())
-	d, err := Attach(ctx, Config{Export: "v", Gateways: []string{addr}, Kernel: k, Index: -1})
+	d, err := patient(ctx, Config{Export: "v", Gateways: []string{addr}, Kernel: k, Index: -1})
 	if err != nil {
 		t.Fatal(err)
 	}

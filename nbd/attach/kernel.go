@@ -90,8 +90,8 @@ func connectedTo(dir, backend string) bool {
 	case err == nil && strings.TrimSpace(string(text)) != backend:
 		return false
 	case err != nil && has("diskseq"):
-		// Linux has had backend since 5.14, and diskseq since 5.15. So this kernel would show a
-		// backend if the device had one. Older kernels leave that unknown.
+		// Linux has had the backend file since 5.14, and diskseq since 5.15. So on this kernel, a missing
+		// backend file means that the device has no backend. On older kernels we cannot tell.
 		return false
 	}
 	return has("pid")
@@ -140,10 +140,16 @@ const claimTime = 2 * time.Second
 // another driver, or open for writing, for example by a virtual machine. It returns "" if there is
 // no reason. InUse does not wait for a device that does not answer: the first three reasons are
 // found without reading it.
-func InUse(index int) (why string, err error) {
+func InUse(index int) (why string, err error) { return PathInUse(devicePath(index)) }
+
+// PathInUse is InUse for any block device, such as one that is stacked on an NBD device.
+func PathInUse(path string) (why string, err error) {
+	if at, err := filepath.EvalSymlinks(path); err == nil {
+		path = at
+	}
 	opened := make(chan error, 1)
 	go func() {
-		f, err := os.OpenFile(devicePath(index), os.O_RDONLY|os.O_EXCL, 0)
+		f, err := os.OpenFile(path, os.O_RDONLY|os.O_EXCL, 0)
 		if err == nil {
 			err = f.Close()
 		}
@@ -157,17 +163,17 @@ func InUse(index int) (why string, err error) {
 	}
 	switch {
 	case errors.Is(err, errBusy):
-		return mountOf(index), nil
+		return mountOf(path), nil
 	case errors.Is(err, os.ErrNotExist):
 		return "", nil
 	case err == nil:
-		return writerOf(devicePath(index)), nil
+		return writerOf(path), nil
 	}
 	return "", err
 }
 
-// writerOf describes a process that has a device, or one of its partitions, open for writing.
-// Readers do not matter: they lose nothing, and udev is one after each change.
+// writerOf describes a process that has a device, or one of its partitions, open for writing. Readers are
+// ignored: they have nothing to lose, and udev reads the device after each change.
 func writerOf(path string) string {
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*") // the pattern is valid
 	for _, link := range links {
@@ -201,12 +207,11 @@ func isPartOf(path, device string) bool {
 }
 
 // mountOf returns where a device or one of its partitions is mounted.
-func mountOf(index int) string {
+func mountOf(path string) string {
 	text, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {
 		return "in use"
 	}
-	path := devicePath(index)
 	for _, line := range strings.Split(string(text), "\n") {
 		fields := strings.Fields(line)
 		if len(fields) < 2 {

@@ -13,19 +13,19 @@ import (
 // of that check is fixed when the request begins. So before this package ends a connection on
 // purpose, it asks for early checks of new requests, and gives the older requests time to end.
 const (
-	// hastyOne is the age at which requests are checked if there is only one connection. The
-	// kernel's timer first works in steps of seconds, and is this precise only after settleOne.
+	// hastyOne is the age at which requests are checked if there is only one connection. The kernel's
+	// timer starts out with a granularity of seconds, and becomes this precise only after settleOne.
 	hastyOne  = 100 * time.Millisecond
 	settleOne = 1700 * time.Millisecond
 	// hastenTime limits the call that sets this age, because the kernel may wait for all requests
 	// in flight.
 	hastenTime = time.Second
-	// lastOne is the time for requests that began while the kernel was being told that the
+	// lastOne is the grace period for requests that began while the kernel was being told that the
 	// connection is lost.
 	lastOne = 20 * time.Millisecond
-	// hastySeveral is the same for several connections. The kernel repeats such requests on another
-	// connection, and nothing fences the first copy. So all connections are ended long before a
-	// request can reach this age.
+	// hastySeveral replaces hastyOne if there are several connections. The kernel repeats a request of
+	// this age on another connection, and nothing fences the first copy. So all connections are closed
+	// long before a request can reach this age.
 	hastySeveral  = time.Second
 	settleSeveral = 200 * time.Millisecond
 )
@@ -36,9 +36,9 @@ func refusedAs(err error, r wire.OptReply) bool {
 	return errors.As(err, &refused) && refused.Reply == r
 }
 
-// leave ends the connections to a server that is about to stop, with as little delay for requests
-// as possible. The device then connects to another server, if there is one. seen is the status in
-// which the server announced its stop.
+// leave ends the connections to a server that is about to stop, with as little delay for requests as
+// possible. The device then connects to another server, if there is one. seen is the device's status at
+// the time when the server announced its shutdown.
 func (d *Device) leave(ctx context.Context, seen Status) {
 	if d.Status().Incarnation != seen.Incarnation {
 		return // the connections have been replaced since
@@ -53,10 +53,10 @@ func (d *Device) leave(ctx context.Context, seen Status) {
 		d.hasty = true
 		d.rest(ctx, nil, settleSeveral)
 	} else {
-		d.rest(ctx, d.look(seen.Index, hastyOne), hastenTime)
+		d.rest(ctx, d.look(seen.Index, hastyOne), hastenTime+d.cfg.slack)
 		d.rest(ctx, nil, settleOne)
 		d.holdBack()
-		d.rest(ctx, d.look(seen.Index, hastyOne), hastenTime)
+		d.rest(ctx, d.look(seen.Index, hastyOne), hastenTime+d.cfg.slack)
 		d.rest(ctx, nil, lastOne)
 	}
 	if ctx.Err() != nil {

@@ -24,7 +24,7 @@ func TestLeavesServerThatStops(t *testing.T) {
 		k := &driver{dead: make(chan int), reconnect: 1}
 		changes := make(chan Status, 64)
 		ctx, cancel := context.WithCancel(context.Background())
-		d, err := Attach(ctx, Config{Export: "v", Gateways: []string{a, b}, Kernel: k, Index: -1,
+		d, err := patient(ctx, Config{Export: "v", Gateways: []string{a, b}, Kernel: k, Index: -1,
 			RequestTime: c.requestTime, Changed: func(s Status) { changes <- s }})
 		if err != nil {
 			t.Fatal(err)

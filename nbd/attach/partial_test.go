@@ -62,7 +62,7 @@ func TestKeepsTheConnectionsThatItHas(t *testing.T) {
 	now := &jumping{}
 	var log bytes.Buffer
 	ctx, cancel := context.WithCancel(t.Context())
-	d, err := Attach(ctx, Config{Export: "v", Gateways: []string{l.Addr().String()}, Connections: 2,
+	d, err := patient(ctx, Config{Export: "v", Gateways: []string{l.Addr().String()}, Connections: 2,
 		Kernel: &driver{dead: make(chan int), reconnect: 1}, Index: -1,
 		Log: slog.New(slog.NewTextHandler(&log, nil)), Clock: now, Changed: func(s Status) { changes <- s }})
 	if err != nil {
@@ -82,7 +82,10 @@ func TestKeepsTheConnectionsThatItHas(t *testing.T) {
 		}
 	}
 	now.ahead.Store(int64(time.Hour))
-	for range 4 {
+	for len(exports.refused) > 0 { // these may be from before the jump
+		<-exports.refused
+	}
+	for range 3 {
 		<-exports.refused
 	}
 	exports.full.Store(false)

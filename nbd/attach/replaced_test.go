@@ -35,7 +35,7 @@ func TestEndsWhenItIsReplaced(t *testing.T) {
 	volume := &contested{one: one{blocktest.New(blocktest.Options{Name: "v", Bytes: 1 << 20})}}
 	addr, server := startServerOf(t, volume, nbd.Options{})
 	k := &driver{dead: make(chan int)}
-	d, err := Attach(t.Context(), Config{Export: "v", Gateways: []string{addr}, Kernel: k, Index: -1, Host: "host-a",
+	d, err := patient(t.Context(), Config{Export: "v", Gateways: []string{addr}, Kernel: k, Index: -1, Host: "host-a",
 		Exclusive: true})
 	if err != nil {
 		t.Fatal(err)

@@ -17,7 +17,7 @@ func TestResetMachineTakesItsOwnPlace(t *testing.T) {
 		machine string
 		ended   uint64
 	}{{"a", 0}, {"b", 0}, {"a", 1}, {"", 1}, {"", 1}} {
-		d, err := Attach(t.Context(), Config{Export: "v", Gateways: []string{addr}, Kernel: &driver{}, Index: -1,
+		d, err := patient(t.Context(), Config{Export: "v", Gateways: []string{addr}, Kernel: &driver{}, Index: -1,
 			Machine: c.machine, Incarnation: uint64(i)})
 		if err != nil {
 			t.Fatal(err)

@@ -72,11 +72,11 @@ func (d *Device) linkDead(index int) (ours bool) {
 	return true
 }
 
-// ErrReplaced means that another machine has taken this one's place. The device has ended: its
-// requests fail, since nothing that it still has in memory may reach the volume.
+// ErrReplaced means that another machine has taken over the volume. The device is shut down and its
+// requests fail, because writes that this machine still has in memory must not reach the volume.
 var ErrReplaced = errors.New("another host has taken the volume")
 
-// end ends a device for good.
+// end disconnects the device permanently, after another host has taken the volume.
 func (d *Device) end(why error) error {
 	s := d.Status()
 	d.cfg.Log.Error("another host has taken the volume; the device ends, and its requests fail",
@@ -125,8 +125,8 @@ func (d *Device) refresh() {
 	d.status.Live = live
 }
 
-// restore replaces dead connections until none is left. Meanwhile the device works with the others,
-// because a server may have no place for more connections.
+// restore replaces dead connections until none is left. Meanwhile the device keeps using its live
+// connections, because the server may be at its connection limit.
 func (d *Device) restore(ctx context.Context, added func()) error {
 	pause, said, logged := minPause, "", clock.Instant(0)
 	for {
@@ -194,9 +194,8 @@ func (d *Device) holdBack() {
 	d.lost = true
 }
 
-// goOn ends the effect of holdBack: requests again wait as long as their connection lives. If goOn
-// fails, a request that takes seconds ends the connection, and goOn is tried again with the next
-// one.
+// goOn undoes holdBack, so that requests again wait as long as their connection lives. If goOn fails, any
+// request that takes several seconds breaks the connection, and goOn is retried on the next connection.
 func (d *Device) goOn(fd int) {
 	if d.cfg.RequestTime != 0 {
 		return
@@ -209,9 +208,9 @@ func (d *Device) goOn(fd int) {
 	d.look(s.Index, lookEvery)
 }
 
-// look sets the age at which the kernel checks whether a request's connection still exists. The
-// returned channel is closed when that is done, which may take until requests in flight have ended.
-// If look is called several times in between, the last age counts.
+// look sets the age at which the kernel checks whether a request's connection still exists. The returned
+// channel is closed once the age is set, which may have to wait for the requests in flight. If calls
+// overlap, the last age wins.
 func (d *Device) look(index int, age time.Duration) <-chan struct{} {
 	d.age.Store(int64(age))
 	told := make(chan struct{})
@@ -365,11 +364,11 @@ func (d *Device) dialAny(ctx context.Context) (int, client.Export, error) {
 		d.cfg.Export)
 }
 
-// tryGateway first queries the export, which shows quickly whether the server is there at all.
-// Entering the export may take longer.
+// tryGateway first queries the export, which shows quickly whether the server is there at all. Entering
+// the export may take longer.
 //
-// It does not enter a volume that another device of this machine has. The server would take that
-// device's connections for older ones of the same machine and end them.
+// It does not enter a volume that is attached to another device of this machine. The server would mistake
+// that device's connections for stale ones of the same session, and close them.
 func (d *Device) tryGateway(ctx context.Context, addr string) (int, client.Export, error) {
 	export, err := d.info(ctx, addr)
 	if err == nil && d.Status().Index < 0 {
@@ -391,12 +390,11 @@ func (d *Device) vacant(backend string) error {
 	return nil
 }
 
-// info queries the export by name. If there is none of that name, or if the name now belongs to
-// another volume, it queries the UUID, which the volume keeps when it is renamed. enter then uses
-// whichever worked. A server that checks access by name may refuse the volume's old name, instead
-// of answering that it does not exist.
+// info queries the export by name. If the name is unknown, or now belongs to another volume, info falls
+// back to the UUID, which survives a rename. enter then uses whichever worked. A refusal also counts as
+// an unknown name, because a server that checks access by name may refuse the volume's old name.
 func (d *Device) info(ctx context.Context, addr string) (client.Export, error) {
-	ctx, cancel := context.WithTimeout(ctx, infoTime)
+	ctx, cancel := context.WithTimeout(ctx, infoTime+d.cfg.slack)
 	defer cancel()
 	export, err := client.InfoTLS(ctx, addr, d.export(), d.cfg.tlsOf(addr))
 	d.mu.Lock()
@@ -452,16 +450,20 @@ func order(all []string, first string) []string {
 	return out
 }
 
-// enter makes a connection that is ready for the kernel.
-func (d *Device) enter(ctx context.Context, addr string, number uint32) (int, client.Export, error) {
-	ctx, cancel := context.WithTimeout(ctx, enterTime)
-	defer cancel()
+// options returns the handshake options for the connection with the given number to addr.
+func (d *Device) options(addr string, number uint32) client.Options {
 	d.mu.Lock()
 	session := wire.Session{ID: d.session, Connection: number, Incarnation: d.status.Incarnation}
 	host := wire.Host{Name: d.cfg.Host, Exclusive: d.status.Exclusive, Tenure: d.status.Tenure}
 	d.mu.Unlock()
-	nc, export, err := client.Enter(ctx, addr,
-		client.Options{Export: d.export(), Session: session, Host: host, TLS: d.cfg.tlsOf(addr)})
+	return client.Options{Export: d.export(), Session: session, Host: host, TLS: d.cfg.tlsOf(addr)}
+}
+
+// enter makes a connection that is ready for the kernel.
+func (d *Device) enter(ctx context.Context, addr string, number uint32) (int, client.Export, error) {
+	ctx, cancel := context.WithTimeout(ctx, enterTime)
+	defer cancel()
+	nc, export, err := client.Enter(ctx, addr, d.options(addr, number))
 	if err != nil {
 		return -1, export, err
 	}
@@ -559,13 +561,12 @@ func (d *Device) demote(addr string) {
 	}
 }
 
-// follow grows the device if its volume has grown. The kernel stops the device's queue for that and
-// waits for the requests in flight. So follow does it in a separate goroutine, one at a time, and
-// only while all connections live.
+// follow grows the device if its volume has grown. To resize, the kernel stops the device's queue and
+// waits for the requests in flight. So follow resizes in a separate goroutine, one resize at a time, and
+// only while all connections are up.
 //
-// If the connection of such a request broke during that wait, the kernel would wait forever,
-// because it takes no new connection meanwhile. So follow first waits until long-running requests
-// have ended.
+// If a request's connection broke during that wait, the kernel would wait forever, because it accepts no
+// new connection meanwhile. So follow first waits until long-running requests have ended.
 func (d *Device) follow(e client.Export) {
 	size, _ := d.cfg.size(e)
 	d.mu.Lock()

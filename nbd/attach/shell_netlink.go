@@ -53,9 +53,9 @@ const (
 	requestTimeOld = 5 * time.Second
 	// maxSectors is the device's maximum request size in KiB. The driver's default is 128.
 	maxSectors = 1024
-	// settingTime limits each step of setting up a new device. The kernel may wait for requests in
-	// flight, because udev already reads the device. If their connection breaks, nobody replaces it
-	// yet.
+	// settingTime limits each step of setting up a new device. A step may wait for requests in flight,
+	// because udev is already reading the device. If the connection breaks at this stage, nothing
+	// replaces it.
 	settingTime = 20 * time.Second
 	// deadQueue limits the number of queued LINK_DEAD messages.
 	deadQueue = 64
@@ -119,7 +119,7 @@ func (k *netlinkKernel) receive() {
 	for {
 		messages, _, err := k.group.Receive()
 		if errors.Is(err, unix.ENOBUFS) {
-			continue // messages were lost, but the sockets also show their end
+			continue // messages were lost, but polling the sockets also detects dead connections
 		}
 		if err != nil {
 			return
@@ -293,9 +293,9 @@ func (k *netlinkKernel) RequestTime(index int, backend string, d time.Duration) 
 	return nil
 }
 
-// Lost implements Kernel. It sets a request time. When the driver next checks a request, it then
-// takes it back instead of leaving it to its connection. The request time also lets taken recognize
-// the device's sockets.
+// Lost implements Kernel. It sets a request time, so that the driver takes a request back at its next
+// check instead of waiting on the dead connection. The function taken also relies on the request time to
+// recognize the device's sockets.
 func (k *netlinkKernel) Lost(index int, backend string) error {
 	if !repeats(index) {
 		return nil
@@ -303,8 +303,8 @@ func (k *netlinkKernel) Lost(index int, backend string) error {
 	return k.RequestTime(index, backend, lookEvery)
 }
 
-// Restored implements Kernel. The driver has also made the request time the socket's send timeout,
-// which would be wrong for a server that reads slowly.
+// Restored implements Kernel. It also clears the socket's send timeout: the driver has set that to the
+// request time, which would break the connection to a server that reads slowly.
 func (k *netlinkKernel) Restored(index int, backend string, fd int) error {
 	if !repeats(index) {
 		return nil
@@ -317,9 +317,8 @@ func (k *netlinkKernel) Restored(index int, backend string, fd int) error {
 	return k.RequestTime(index, backend, 0)
 }
 
-// Watch implements Kernel. The driver resets the age to 30 s whenever a request time is set. In
-// Linux 6.11 and later, this call waits for requests in flight, but no longer in 6.12.121, 6.18.y
-// and 6.19.
+// Watch implements Kernel. The driver resets the age to 30 s whenever a request time is set. Since Linux
+// 6.11, this call waits for requests in flight. The wait was removed in 6.12.121, 6.18.y and 6.19.
 func (k *netlinkKernel) Watch(index int, age time.Duration) error {
 	if !repeats(index) {
 		return nil
@@ -340,8 +339,8 @@ func (k *netlinkKernel) Reconnect(index int, backend string, fd int) (bool, erro
 	return taken(fd)
 }
 
-// taken reports whether the kernel uses the socket for a device. The kernel then gives the socket
-// the device's timeout.
+// taken reports whether the kernel has adopted the socket for a device. It can tell because the kernel
+// sets the socket's send timeout to the device's timeout.
 func taken(fd int) (bool, error) {
 	tv, err := unix.GetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_SNDTIMEO)
 	if err != nil {
@@ -350,8 +349,8 @@ func taken(fd int) (bool, error) {
 	return tv.Sec > 0, nil
 }
 
-// Settle implements Kernel. Kernels whose driver waits in Resize (Linux 6.9) also wait when the
-// queue is changed (6.12), but without holding the driver's lock.
+// Settle implements Kernel. It rewrites a queue attribute. Like Resize (since Linux 6.9), that waits for
+// the requests in flight (since 6.12), but it does not hold the driver's lock.
 func (k *netlinkKernel) Settle(index int) error { return setQueue(index, "max_sectors_kb", maxSectors) }
 
 // Resize implements Kernel.

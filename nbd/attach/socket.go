@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// keepIdle and keepEvery, in seconds, and keepTries define when an idle connection counts as
-	// dead. silence does that for a connection with unacknowledged data: see silent.
+	// keepIdle and keepEvery, in seconds, and keepTries are the TCP keep-alive settings, which detect a
+	// dead idle connection. silence is the timeout for a connection with unacknowledged data: see silent.
 	keepIdle  = 5
 	keepEvery = 3
 	keepTries = 3
@@ -39,7 +39,7 @@ func socketOf(nc net.Conn) (int, error) {
 	return fd, errors.Join(controlErr, err)
 }
 
-// patience sets when a TCP connection counts as dead.
+// patience turns on keep-alive probes for a TCP connection, so that a dead peer is detected.
 func patience(nc net.Conn) error {
 	var err error
 	controlErr := onSocket(nc, func(fd int) { err = setPatience(fd) })
@@ -72,17 +72,16 @@ func setPatience(fd int) error {
 	return nil
 }
 
-// silent reports whether the server has acknowledged nothing for too long, although data was sent
-// to it repeatedly. TCP_USER_TIMEOUT cannot be used for this: it would also end the connection to a
-// server that acknowledges data but does not read it. Firn's servers stop reading while storage
-// does not accept the data that they hold.
+// silent reports whether the server has acknowledged nothing for too long, although data was sent to it
+// repeatedly. TCP_USER_TIMEOUT cannot be used for this: it would also end the connection to a server that
+// acknowledges data but does not read it. Firn's servers stop reading while their storage is stalled.
 func silent(fd int) bool {
 	i, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
 	return err == nil && unheard(i)
 }
 
 func unheard(i *unix.TCPInfo) bool {
-	// A single probe of a closed window may have been sent just now.
+	// One unanswered zero-window probe proves nothing: it may have been sent just now.
 	return (i.Retransmits > 0 || i.Probes > 1) && int64(i.Last_ack_recv) >= silence.Milliseconds()
 }
 
@@ -106,7 +105,8 @@ func shut(fd int) {
 	unix.Close(fd)
 }
 
-// release closes the slot's socket here, and shuts it down if the slot is dead.
+// release closes this process's descriptor of the slot's socket. If the slot is dead, it shuts the socket
+// down first.
 func (s *slot) release() {
 	if s.fd >= 0 {
 		if s.dead {

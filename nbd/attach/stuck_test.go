@@ -79,11 +79,12 @@ func TestLeavesServerThatAnswersNobody(t *testing.T) {
 	changes := make(chan Status, 64)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	d, err := Attach(ctx, Config{Export: "v", Gateways: []string{a, b}, Kernel: k, Index: -1,
+	d, err := patient(ctx, Config{Export: "v", Gateways: []string{a, b}, Kernel: k, Index: -1,
 		Changed: func(s Status) { changes <- s }})
 	if err != nil {
 		t.Fatal(err)
 	}
+	d.cfg.slack = 0 // queries must time out from here on
 	ran := make(chan error, 1)
 	begin := d.cfg.Clock.Now()
 	go func() { ran <- d.Run(ctx) }()

@@ -93,15 +93,15 @@ func TestTLS(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 
-	if _, err := Attach(ctx, cfg); err == nil {
+	if _, err := patient(ctx, cfg); err == nil {
 		t.Error("attached in the clear to servers that require TLS")
 	}
 	cfg.TLS = &tls.Config{RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{pair}}
-	if _, err := Attach(ctx, cfg); err == nil {
+	if _, err := patient(ctx, cfg); err == nil {
 		t.Error("attached to servers whose certificate nobody known has signed")
 	}
 	cfg.TLS = &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{pair}}
-	d, err := Attach(ctx, cfg)
+	d, err := patient(ctx, cfg)
 	if err != nil {
 		t.Fatal(err)
 	}

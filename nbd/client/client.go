@@ -19,7 +19,7 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// maxReply limits an answer of the server, without data.
+// maxReply limits the size of a server's reply, not counting read data.
 const maxReply = 128 << 10
 
 // Options configure [Dial], [Enter] and [Connect].
@@ -72,8 +72,8 @@ type Export struct {
 	Blocks            wire.BlockSizes
 	// Session means that the server supports Options.Session.
 	Session bool
-	// Tenure is what the client sends as Host.Tenure when it reconnects. Others names the other
-	// hosts that use the export. Both are only known if the server supports Options.Host.
+	// Tenure is the value to send as Host.Tenure when reconnecting. Others names the other hosts that use
+	// the export. Both are set only if the server supports Options.Host.
 	Tenure uint64
 	Others string
 }

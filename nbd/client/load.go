@@ -27,7 +27,7 @@ type Load struct {
 	Now     func() time.Time
 }
 
-// load is the state of a running Load. The goroutine that reads the connection makes all calls
+// load is the state of a running Load. The goroutine that reads the connection submits all requests
 // except the first.
 type load struct {
 	Load
@@ -44,8 +44,8 @@ type load struct {
 // Run sends n requests over c and returns when all are answered.
 func (l Load) Run(c *Conn, n int) error {
 	r := &load{Load: l, c: c, rnd: rand.New(rand.NewPCG(l.Seed, 5)), left: n, done: make(chan error, 1)}
-	// The first call is made here. Its answer starts the others in the reading goroutine, which
-	// makes all later calls too.
+	// Submit a flush to get started. Its callback runs in the reading goroutine, which submits all
+	// further requests.
 	err := c.Submit(&Call{Command: wire.CmdFlush, Done: func(_ *Call, err error) {
 		if err != nil {
 			r.done <- err

@@ -260,8 +260,8 @@ func MatchesBaseAllocation(query string, list bool) bool {
 	return MatchesContext(BaseAllocation, query, list)
 }
 
-// MatchesContext is MatchesBaseAllocation for the metadata context of any name. In a list,
-// qemu:dirty-bitmap: also selects all contexts that begin with it.
+// MatchesContext is like MatchesBaseAllocation, for any metadata context. If list is set, a query that
+// ends in a colon, such as "qemu:dirty-bitmap:", selects all contexts with that prefix.
 func MatchesContext(name, query string, list bool) bool {
 	return query == name || list && strings.HasSuffix(query, ":") && strings.HasPrefix(name, query)
 }

@@ -1,13 +1,13 @@
 package wire
 
-// Host is what a client says about its machine. It is the data of OptHost.
+// Host describes a client's machine. It is the data of OptHost.
 type Host struct {
-	// Name is for people.
+	// Name is the machine's human-readable name.
 	Name string
 	// Exclusive asks that no other host may use the export while this one does.
 	Exclusive bool
-	// Tenure is 0 for a new device. Otherwise it is what the server said when this device last
-	// entered the export.
+	// Tenure is 0 for a new device. Otherwise it is the tenure that the server reported when this device
+	// last entered the export.
 	Tenure uint64
 }
 

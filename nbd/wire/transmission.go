@@ -108,7 +108,7 @@ func ParseStatusPayload(p []byte) (length uint64, contexts []uint32, err error) 
 // To says which request a reply answers, and how the reply is framed.
 type To struct {
 	Cookie uint64
-	// Offset is the request's. Extended headers repeat it.
+	// Offset is the offset of the request. Extended headers repeat it.
 	Offset  uint64
 	Headers Headers
 }
@@ -130,7 +130,7 @@ type Reply struct {
 	Done   bool
 	Type   ChunkType
 	Length uint64
-	// Offset is the request's, with extended headers.
+	// Offset is the offset of the request. It is set only with extended headers.
 	Offset uint64
 }
 
@@ -215,7 +215,7 @@ func ParseOffset(p []byte, hole bool) (off uint64, n uint32, err error) {
 	return 0, 0, malformed("content chunk of %d bytes", len(p))
 }
 
-// AppendError appends the last chunk of a failed reply. text is for people.
+// AppendError appends the last chunk of a failed reply. text is a human-readable message.
 func AppendError(dst []byte, to To, e Errno, text string) []byte {
 	text = Cut(text)
 	dst = appendChunk(dst, to, true, ChunkError, 6+len(text))

@@ -112,8 +112,8 @@ const (
 	RepErrBlockSizeReqd = repErr | 8
 	RepErrTooBig        = repErr | 9
 	RepErrExtHeaderReqd = repErr | 10
-	// RepErrReplaced is Firn's own refusal. Another host has taken the place of this device, which
-	// will never be let in again.
+	// RepErrReplaced is a refusal specific to Firn. Another host has taken over the export, and this
+	// device will never be admitted again.
 	RepErrReplaced = repErr | 0x4649
 )
 

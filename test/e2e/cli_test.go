@@ -9,16 +9,16 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"firn.io/firn/internal/accept/accepttest"
 	"firn.io/firn/test/process"
 )
 
 func httpGet(url string) (int, string) {
-	c := http.Client{Timeout: 5 * time.Second}
+	c := http.Client{Timeout: process.Patience}
 	r, err := c.Get(url)
 	if err != nil {
 		return 0, err.Error()
@@ -44,6 +44,50 @@ func page(t testing.TB, s *process.Role, path string) string {
 		t.Errorf("%s: %d, %s", path, code, body)
 	}
 	return body
+}
+
+// awaitPage waits until a page has that status and contains text. A readiness probe gives up after
+// less than a second, so a single answer may be wrong on a busy machine.
+func awaitPage(t testing.TB, url string, status int, text string) {
+	t.Helper()
+	process.Until(t, fmt.Sprintf("%s to answer %d and %q", url, status, text), func() bool {
+		code, body := httpGet(url)
+		return code == status && strings.Contains(body, text)
+	})
+}
+
+// awaitOutput repeats a query until it ends with that status and prints all texts, and returns its
+// output. A gateway leaves out what nodes, etcd and other gateways do not tell it within a second or two.
+func awaitOutput(t testing.TB, s *process.Role, query string, exit int, texts ...string) string {
+	t.Helper()
+	var r process.Result
+	done := false
+	defer func() {
+		if !done {
+			t.Logf("the last `firn %s`: exit %d\n%s%s", query, r.Exit, r.Stdout, r.Stderr)
+		}
+	}()
+	process.Until(t, fmt.Sprintf("`firn %s` to end with %d and print %q", query, exit, texts), func() bool {
+		r = process.Try(t, process.Firn, append(strings.Fields(query), "--api", s.API)...)
+		done = r.Exit == exit &&
+			!slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(r.Stdout, text) })
+		return done
+	})
+	return r.Stdout
+}
+
+// onceIdle runs a command that needs a volume without clients. The gateway may not have noticed yet
+// that the last client has ended.
+func onceIdle(t testing.TB, s *process.Role, args ...string) {
+	t.Helper()
+	process.Until(t, fmt.Sprintf("the last client to leave before %v", args), func() bool {
+		r := process.Try(t, process.Firn, append(args, "--api", s.API)...)
+		early := r.Exit == 5 && strings.Contains(r.Stderr, "client")
+		if r.Exit != 0 && !early {
+			t.Fatalf("%v: exit %d\n%s%s", args, r.Exit, r.Stdout, r.Stderr)
+		}
+		return r.Exit == 0
+	})
 }
 
 func TestVolumeCommands(t *testing.T) {
@@ -83,9 +127,7 @@ func TestVolumeCommands(t *testing.T) {
 	if v.Name != "two" {
 		t.Errorf("renamed %+v", v)
 	}
-	if out := s.Command("health"); !strings.Contains(out, "`firn volume set two replicas=3`") {
-		t.Errorf("health with a single copy:\n%s", out)
-	}
+	awaitOutput(t, s, "health", 0, "`firn volume set two replicas=3`")
 	s.Command("volume", "set", "two", "replicas=3")
 	libnbd(t, s.URI("two"), "h.pwrite(b'x'*4096, 0)")
 
@@ -163,9 +205,7 @@ else:
 	if out := s.Command("trash", "ls"); !strings.Contains(out, "db-was") || !strings.Contains(out, "24 h") {
 		t.Errorf("the trash:\n%s", out)
 	}
-	if out := s.Command("status"); !strings.Contains(out, "trash: 1 volume, USED") {
-		t.Errorf("the status with a volume in the trash:\n%s", out)
-	}
+	awaitOutput(t, s, "status", 0, "trash: 1 volume, USED")
 	s.Command("trash", "empty", "db-was", "--yes")
 	if out := s.Command("trash", "ls"); strings.Contains(out, "db-was") {
 		t.Errorf("the trash after it was emptied:\n%s", out)
@@ -173,12 +213,9 @@ else:
 	// The new volume of that name is empty.
 	libnbd(t, s.URI("db"), "assert bytes(h.pread(1<<20, 0)) == b'\\0'*(1<<20)")
 
-	if out := s.Command("status"); !strings.Contains(out, "3 of 3 nodes up") || !strings.Contains(out, "healthy") {
-		t.Errorf("status:\n%s", out)
-	}
-	if out := s.Command("health"); out != "healthy\n" {
-		t.Errorf("health: %q", out)
-	}
+	awaitOutput(t, s, "status", 0, "3 of 3 nodes up", "healthy")
+	// The new replicas of volume two may still be filling.
+	process.Until(t, "health without a warning", func() bool { return awaitOutput(t, s, "health", 0) == "healthy\n" })
 	var nodes []struct {
 		Alive bool `json:"alive"`
 	}
@@ -200,10 +237,12 @@ func TestShrinkUnderClients(t *testing.T) {
 	var v struct {
 		UsedBytes int64 `json:"used_bytes"`
 	}
-	if err := json.Unmarshal([]byte(s.Command("volume", "show", "v", "--json")),
-		&v); err != nil || v.UsedBytes != 1<<20 {
-		t.Errorf("used: %+v, %v", v, err)
-	}
+	process.Until(t, "the node to tell that 1 MiB is used", func() bool {
+		if err := json.Unmarshal([]byte(s.Command("volume", "show", "v", "--json")), &v); err != nil {
+			t.Fatal(err)
+		}
+		return v.UsedBytes == 1<<20
+	})
 	r := process.Try(t, process.Firn, "volume", "resize", "v", "64M", "--shrink", "--api", s.API)
 	if r.Exit != 5 || !strings.Contains(r.Stderr, "has 1 client at gateway up") ||
 		!strings.Contains(r.Stderr, "--force") {
@@ -229,9 +268,7 @@ func TestHTTP(t *testing.T) {
 		"/healthz": "ok", "/readyz": "ok", "/": `<a href="?volume=v">v</a>`,
 		"/metrics": "firn_disk_written_bytes_total{",
 	} {
-		if code, body := httpGet("http://" + s.HTTP + path); code != 200 || !strings.Contains(body, want) {
-			t.Errorf("%s: %d, %.2000s", path, code, body)
-		}
+		awaitPage(t, "http://"+s.HTTP+path, 200, want)
 	}
 	libnbd(t, s.URI("v"), "h.pwrite(b'y'*100, 5000); h.trim(1<<20, 1<<20)")
 	body := page(t, s, "/metrics")
@@ -421,8 +458,7 @@ func TestMoreNodesKeepReplicas(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := process.Up(t, dir, "--nodes", "3", "--volume", "v=64M", "--volume", "w=64M")
-	if told := s.Stderr.String(); !strings.Contains(told, "firn volume set v replicas=3") ||
-		strings.Contains(told, "volume w") {
+	if told := s.Await(s.Stderr, "firn volume set v replicas=3"); strings.Contains(told, "volume w") {
 		t.Errorf("told:\n%s", told)
 	}
 }

@@ -38,7 +38,11 @@ printf '%s\n' "${COMPREPLY[@]}"`
 		"firn volume show --api $NOBODY a": "",
 	} {
 		line = strings.NewReplacer("$NBD", s.NBD, "$NOBODY", accepttest.Refusing(t)).Replace(line)
-		r := process.Try(t, "env", "FIRN="+process.Firn, "FIRN_API="+s.API, "bash", "-c", script, "bash", line)
+		var r process.Result
+		process.Until(t, "a completion of "+line, func() bool { // there is none if the gateway takes a second
+			r = process.Try(t, "env", "FIRN="+process.Firn, "FIRN_API="+s.API, "bash", "-c", script, "bash", line)
+			return want == "" || strings.TrimSpace(r.Stdout+r.Stderr) != ""
+		})
 		if got := strings.TrimSpace(r.Stdout); got != want || r.Stderr != "" {
 			t.Errorf("%q, Tab: %q, %s; want %q", line, got, r.Stderr, want)
 		}
@@ -71,8 +75,13 @@ func TestOtherCompletions(t *testing.T) {
 			"PATH=" + filepath.Dir(process.Firn) + ":" + os.Getenv("PATH"), "FIRN_API=" + s.API, shell}, args...)...)
 	}
 
+	// A name is not completed if the gateway takes more than a second.
+	var r process.Result
 	for line, want := range map[string]string{"firn volume show a": "alpha", "firn volume ren": "rename"} {
-		r := in("fish", "-c", "complete --do-complete $argv", line)
+		process.Until(t, "fish to complete "+line, func() bool {
+			r = in("fish", "-c", "complete --do-complete $argv", line)
+			return strings.TrimSpace(r.Stdout+r.Stderr) != ""
+		})
 		if got, _, _ := strings.Cut(strings.TrimSpace(r.Stdout), "\t"); got != want || r.Stderr != "" {
 			t.Errorf("fish: %q, Tab: %q, %s; want %q", line, r.Stdout, r.Stderr, want)
 		}
@@ -86,7 +95,11 @@ zpty -r shell seen '*ready> *'
 zpty -w -n shell $'firn volu\tsh\tal\t; echo ov""er\n'
 zpty -r shell seen '*over*'
 print -r -- $seen`
-	if r := in("zsh", "-f", "-c", typist); !strings.Contains(r.Stdout, "replicas ") {
+	process.Until(t, "zsh to complete the name", func() bool {
+		r = in("zsh", "-f", "-c", typist)
+		return !strings.Contains(r.Stdout, "there is no volume")
+	})
+	if !strings.Contains(r.Stdout, "replicas ") {
 		t.Errorf("zsh completes \"firn volume show alpha\" as\n%s%s", r.Stdout, r.Stderr)
 	}
 }

@@ -241,6 +241,10 @@ func TestStockEtcd(t *testing.T) {
 // version. It writes over NBD and reads over iSCSI, runs the queries of alerts and dashboards, loses
 // a node and a gateway, and moves data to S3 and back.
 func TestComposition(t *testing.T) {
+	if process.LeftToLong(t, "docker-compose.yml", "Dockerfile", "Makefile", "deploy/etcd", "deploy/probe",
+		"deploy/prometheus") {
+		return
+	}
 	c := newComposition(t, "docker-compose", releasedFile)
 	c.compose("up", "--detach")
 	c.threeNodes()
@@ -380,8 +384,7 @@ func TestComposition(t *testing.T) {
 // TestComposeV2 starts the services from nothing with Compose v2. `up --wait` fails if one of them
 // is unhealthy, or has exited although no other one waits for its end.
 func TestComposeV2(t *testing.T) {
-	if !long { // building Compose takes minutes
-		process.Measured(t, "%s is left to make test-long", t.Name())
+	if process.LeftToLong(t) { // building Compose takes minutes
 		return
 	}
 	program, err := process.InstallCompose()

@@ -33,7 +33,7 @@ func TestCopyOnWrite(t *testing.T) {
 		" "); !strings.Contains(attributes, "C") {
 		t.Errorf("copy-on-write is on in a new disk: %s", attributes)
 	}
-	if h := s.Command("health"); strings.Contains(h, "btrfs") {
+	if h := awaitOutput(t, s, "health", 0); strings.Contains(h, "btrfs") {
 		t.Errorf("a new disk: %s", h)
 	}
 	// With copy-on-write, btrfs keeps so much overwritten data that its file system is full after a
@@ -45,8 +45,7 @@ func TestCopyOnWrite(t *testing.T) {
 	}
 	process.Run(t, "chattr", "-C", mount+"/data/node-1/log")
 	s = s.Again()
-	process.Until(t, "health to tell of copies",
-		func() bool { return strings.Contains(s.Command("health"), "btrfs copies on write") })
+	awaitOutput(t, s, "health", 0, "btrfs copies on write")
 }
 
 // TestUpTellsOfAFailedDisk makes the file system of a node fail. `firn up` must say so on the

@@ -153,10 +153,14 @@ func TestMemberOfEtcdCutOff(t *testing.T) {
 	var status struct {
 		Volumes []struct{} `json:"volumes"`
 	}
-	if r := m.firn("status", "--json", "--api", api); r.Exit != 0 ||
-		json.Unmarshal([]byte(r.Stdout), &status) != nil || len(status.Volumes) == 0 {
-		t.Errorf("status: exit %d, %s%s", r.Exit, r.Stdout, r.Stderr)
-	}
+	// The member that is back may cause an election, and the status waits only briefly for etcd.
+	process.Until(t, "a status with volumes", func() bool {
+		r := m.firn("status", "--json", "--api", api)
+		if r.Exit != 0 || json.Unmarshal([]byte(r.Stdout), &status) != nil {
+			t.Fatalf("status: exit %d, %s%s", r.Exit, r.Stdout, r.Stderr)
+		}
+		return len(status.Volumes) > 0
+	})
 }
 
 // TestEtcdWithoutRoom checks an etcd that has used up its quota and refuses every transaction with

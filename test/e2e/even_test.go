@@ -3,6 +3,8 @@ package e2e
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 
 	"firn.io/firn/test/process"
@@ -20,6 +22,7 @@ func TestNewNodesFillUp(t *testing.T) {
 		MaxSectors: 2048, AlignSectors: 8, ReadPercent: 20, ErrorsEnd: true})
 	dev := dialVolume(t, c.gateway.NBD, "v", 2)
 	goOn, stop := background(t, load, dev)
+	type problem struct{ Severity, What string }
 	type status struct {
 		Nodes []struct {
 			Disks []struct {
@@ -30,14 +33,17 @@ func TestNewNodesFillUp(t *testing.T) {
 		Repairs []struct {
 			Reason string
 		}
-		Healthy  bool
-		Problems []any
+		Problems []problem
 	}
 	look := func() (s status, least, most float64) {
 		t.Helper()
-		if err := json.Unmarshal([]byte(c.gateway.Command("status", "--json")), &s); err != nil {
-			t.Fatal(err)
-		}
+		process.Until(t, "a status with nodes", func() bool { // it has none if etcd answers late
+			s = status{}
+			if err := json.Unmarshal([]byte(c.gateway.Command("status", "--json")), &s); err != nil {
+				t.Fatal(err)
+			}
+			return len(s.Nodes) > 0
+		})
 		least = 100
 		for _, n := range s.Nodes {
 			for _, d := range n.Disks {
@@ -67,7 +73,10 @@ func TestNewNodesFillUp(t *testing.T) {
 				t.Fatalf("a move counts as a loss: %+v", s.Repairs)
 			}
 		}
-		if bad++; s.Healthy {
+		// The load may overwrite faster than so small a disk is collected, with or without a move.
+		if bad++; !slices.ContainsFunc(s.Problems, func(p problem) bool {
+			return p.Severity == "error" && !strings.Contains(p.What, "wait for a free segment")
+		}) {
 			bad = 0
 		}
 		if bad == 2 { // one may be an election on a busy machine

@@ -156,11 +156,12 @@ func TestExclusiveUse(t *testing.T) {
 	}
 	b.plain = false
 	first.Command("volume", "release", "v", "--yes")
-	b.mustEnter(first).Abort()
+	atB = b.mustEnter(first)
+	begin = time.Now()
+	atB.Abort()
 	_, err = a.enter(second)
 	replaced(err)
 	a.tenure = 0
-	begin = time.Now()
 	process.Until(t, "the place of a host that is gone", func() bool {
 		_, err = a.enter(second)
 		return err == nil

@@ -285,9 +285,11 @@ func TestDetach(t *testing.T) {
 	if err := dev.WriteAt(t.Context(), make([]byte, 4096), 0); err == nil {
 		t.Errorf("the client that was cut off wrote on")
 	}
-	if r := process.Try(t, "qemu-io", "-f", "raw", "-c", "read 0 4096", first.URI("v")); r.Exit == 0 &&
-		time.Since(begin) < yieldTime {
-		t.Errorf("gateway 1 took the volume back at once")
+	if r := process.Try(t, "qemu-io", "-f", "raw", "-c", "read 0 4096", first.URI("v")); r.Exit == 0 {
+		if time.Since(begin) < yieldTime {
+			t.Errorf("gateway 1 took the volume back at once")
+		}
+		onceIdle(t, first, "detach", "v") // it would keep the volume for some seconds
 	}
 	process.Run(t, "qemu-io", "-f", "raw", "-c", "read -P 97 0 4096", "-c", "write -P 98 0 4096", second.URI("v"))
 	process.Measured(t, "detach --force and attach at the other gateway: %.2f s", time.Since(begin).Seconds())
@@ -329,9 +331,7 @@ func TestRolesWaitForEtcd(t *testing.T) {
 		p.Await(p.Stderr, "waiting for etcd")
 	}
 	for _, addr := range []string{web, gatewayWeb} {
-		if code, body := httpGet("http://" + addr + "/readyz"); code != 503 || !strings.Contains(body, clients) {
-			t.Errorf("readyz without etcd: %d, %s", code, body)
-		}
+		awaitPage(t, "http://"+addr+"/readyz", 503, clients)
 		if code := httpStatus("http://" + addr + "/healthz"); code != 200 {
 			t.Errorf("healthz without etcd: %d", code)
 		}
@@ -349,10 +349,7 @@ func TestRolesWaitForEtcd(t *testing.T) {
 	if err := node.Stop(); err != nil {
 		t.Errorf("stop of the node: %v", err)
 	}
-	if code, body := httpGet("http://" + gatewayWeb + "/readyz"); code != 503 ||
-		!strings.Contains(body, "no storage node") {
-		t.Errorf("readyz without a node: %d, %s", code, body)
-	}
+	awaitPage(t, "http://"+gatewayWeb+"/readyz", 503, "no storage node")
 
 	// Without etcd, the page and the status report that it is missing, errors are still JSON, and a
 	// stop neither waits nor fails.

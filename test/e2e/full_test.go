@@ -185,9 +185,7 @@ func TestFileSystemFilledByOthers(t *testing.T) {
 		}
 		hog(t, other) // including space that is freed in the meantime
 	}
-	if s := c.gateway.Command("status"); !strings.Contains(s, "file system") {
-		t.Errorf("status says nothing of the file system:\n%s", s)
-	}
+	awaitOutput(t, c.gateway, "status", 0, "file system")
 	check := func(when string) {
 		t.Helper()
 		for i := range written {
@@ -239,9 +237,7 @@ func TestUpInAFullFileSystem(t *testing.T) {
 		process.Until(t, "word on the terminal", func() bool { return strings.Contains(s.Stderr.String(), what) })
 	}
 	told("a disk is filling up")
-	if out := s.Command("health"); !strings.Contains(out, "its file system has room for") {
-		t.Errorf("health:\n%s", out)
-	}
+	awaitOutput(t, s, "health", 0, "its file system has room for")
 	if err := os.Remove(other); err != nil {
 		t.Fatal(err)
 	}

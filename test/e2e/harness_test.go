@@ -16,7 +16,7 @@ func TestMain(m *testing.M) {
 }
 
 // long reports whether the long variants run.
-var long = os.Getenv("FIRN_TEST_LONG") != ""
+var long = process.Long
 
 // image writes a file of n bytes: random data with zeroed ranges. The same seed gives the same
 // file.

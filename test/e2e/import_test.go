@@ -64,6 +64,8 @@ func TestImport(t *testing.T) {
 	process.Run(t, "tar", "-cf", packed, "-C", dir, "disk.raw")
 	refused(2, "is encrypted", locked, "short")
 	refused(2, "tar -xf", packed, "short")
+	refused(2, "tar -xf", packed, "short", "--format", "qcow2")
+	refused(2, "is not a vmdk image", disk, "short", "--format", "vmdk")
 
 	// Images that name other files are refused, whatever the header says.
 	secret, flat := filepath.Join(dir, "secret"), filepath.Join(dir, "flat.vmdk")

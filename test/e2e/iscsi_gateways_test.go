@@ -59,10 +59,7 @@ func TestISCSIChangesAtAnotherGateway(t *testing.T) {
 		}
 		defer clone.Close()
 	}
-	if out := here.Command("health"); !strings.Contains(out, "the initiator name "+hostA) ||
-		!strings.Contains(out, "at gateway there") {
-		t.Errorf("health says\n%s", out)
-	}
+	awaitOutput(t, here.Role, "health", 0, "the initiator name "+hostA, "at gateway there")
 
 	// Another session keeps the reservations of the volumes known at that gateway.
 	other := login

@@ -139,9 +139,7 @@ func TestISCSITargets(t *testing.T) {
 	s.denied(0x0202, iscsitest.Login{Initiator: hostA, Target: iqn + "vms"})
 	s.denied(0x0202, iscsitest.Login{Initiator: hostA,
 		Target: iqn + "db"}) // the automatic target is no way around the ACL
-	if out := s.Command("health"); !strings.Contains(out, "warning: iSCSI target "+iqn+"vms lets nobody in") {
-		t.Errorf("health says\n%s", out)
-	}
+	awaitOutput(t, s.Role, "health", 0, "warning: iSCSI target "+iqn+"vms lets nobody in")
 	s.denied(0x0203, iscsitest.Login{Initiator: hostA, Target: iqn + "none"})
 	s.iscsi("", "acl", "add", "vms", "--initiator", hostA)
 	s.iscsi("", "acl", "add", "vms", "--initiator", hostB, "--cidr", "127.0.0.0/8", "--lun", "7")
@@ -228,6 +226,9 @@ func TestISCSITargets(t *testing.T) {
 // TestISCSIAccounts covers CHAP for targets and for discovery, and checks that secrets are never
 // shown.
 func TestISCSIAccounts(t *testing.T) {
+	if process.LeftToLong(t, "iscsi") {
+		return
+	}
 	t.Parallel()
 	s := upISCSI(t, "--volume", "db=64M")
 	const secret, second, mutual, scan = "correct-horse-battery", "another-horse-battery", "the-target-says-this",
@@ -362,8 +363,7 @@ func TestISCSIImport(t *testing.T) {
 // TestLibiscsiOnVolumes runs all of libiscsi's tests on volumes with 512-byte and 4096-byte blocks.
 func TestLibiscsiOnVolumes(t *testing.T) {
 	t.Parallel()
-	if !long {
-		process.Measured(t, "%s is left to make test-long", t.Name())
+	if process.LeftToLong(t) {
 		return
 	}
 	s := upISCSI(t)

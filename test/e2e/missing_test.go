@@ -47,14 +47,8 @@ func TestMissingReplicas(t *testing.T) {
 		t.Error("the metric of missing replicas is 0")
 	}
 	c.awaitGroups("degraded")
-	if r := health(); r.Exit != 1 || !strings.Contains(r.Stdout, "groups are degraded, 0 have no majority") ||
-		!strings.Contains(r.Stdout, "not healthy: ") {
-		t.Errorf("health with an empty disk: exit %d\n%s", r.Exit, r.Stdout)
-	}
-	if r := process.Try(t, process.Firn, "status", "--api", c.gateway.API); r.Exit != 0 ||
-		!strings.Contains(r.Stdout, "are missing") || !strings.Contains(r.Stdout, "not healthy: ") {
-		t.Errorf("status with an empty disk: exit %d\n%s", r.Exit, r.Stdout)
-	}
+	awaitOutput(t, c.gateway, "health", 1, "groups are degraded, 0 have no majority", "not healthy: ")
+	awaitOutput(t, c.gateway, "status", 0, "are missing", "not healthy: ")
 
 	c.nodes[2].Kill()
 	process.Until(t, "health to see that the majority is lost",

@@ -13,8 +13,7 @@ import (
 // hand volumes to each other, in both directions: for a client that moves, by order of an
 // initiator, and by `firn detach`.
 func TestVolumesMoveBetweenReleases(t *testing.T) {
-	if !long { // it builds the earlier release
-		process.Measured(t, "%s is left to make test-long", t.Name())
+	if process.LeftToLong(t, "docs/protocol") { // it builds the earlier release
 		return
 	}
 	dir := t.TempDir()

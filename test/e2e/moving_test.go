@@ -24,16 +24,30 @@ const (
 	yieldTime = 5 * time.Second
 )
 
+// awaitInfo asks about an export. Like `firn attach`, it asks again if there is no answer within infoTime.
+func awaitInfo(t testing.TB, addr, export string) (description string, err error) {
+	t.Helper()
+	process.Until(t, "an answer about "+export+" within "+infoTime.String(), func() bool {
+		deadline := time.Now().Add(infoTime)
+		ctx, cancel := context.WithDeadline(t.Context(), deadline)
+		defer cancel()
+		info, failed := client.Info(ctx, addr, export)
+		if err = failed; err == nil {
+			description = info.Description
+		}
+		return err == nil || time.Now().Before(deadline)
+	})
+	return description, err
+}
+
 // enterAs reconnects as `firn attach` does: it asks for information about the export, then enters
 // it as a newer incarnation of its session.
 func enterAs(t testing.TB, addr, export string, incarnation uint64) (*client.Conn, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), infoTime)
-	defer cancel()
-	if _, err := client.Info(ctx, addr, export); err != nil {
+	if _, err := awaitInfo(t, addr, export); err != nil {
 		return nil, err
 	}
-	ctx, cancel = context.WithTimeout(t.Context(), enterTime)
+	ctx, cancel := context.WithTimeout(t.Context(), enterTime)
 	defer cancel()
 	c, err := client.Dial(ctx, addr, client.Options{Export: export,
 		Session: wire.Session{ID: [16]byte{4, 2}, Incarnation: incarnation}})
@@ -148,9 +162,12 @@ func TestVolumeOfALostGateway(t *testing.T) {
 	first, second := c.gateway, process.Gateway(t, c.etcdURL, c.dir, "gw2")
 	first.Command("volume", "create", "v", "64M")
 	checkSnapshots(t, "v", first, second)
-	checkSnapshotSets(t, first, second)
+	both := [2]*process.Role{first, second}
+	checkSnapshotSets(t, [2]string{"one", "two"}, [2]*process.Role{first, first}, both)
+	checkSnapshotSets(t, [2]string{"left", "right"}, both, both)
 	checkChanges(t, first, second)
 	checkClones(t, first, second)
+	checkRevert(t, first, second)
 	dev := dialVolume(t, first.NBD, "v", 1)
 	first.Signal(syscall.SIGSTOP)
 	process.Until(t, "the end of its lease", func() bool {
@@ -187,9 +204,7 @@ func TestRenamedVolume(t *testing.T) {
 	}
 	s.Command("volume", "rename", "v", "w")
 	s.Command("volume", "create", "v", "64M")
-	ctx, cancel := context.WithTimeout(t.Context(), infoTime)
-	defer cancel()
-	info, err := client.Info(ctx, s.NBD, "w")
+	description, err := awaitInfo(t, s.NBD, "w")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -202,11 +217,11 @@ func TestRenamedVolume(t *testing.T) {
 	if err := conn.Do(t.Context(), &client.Call{Command: wire.CmdFlush}); err == nil {
 		t.Error("the client that entered by the old name was not cut off")
 	}
-	uuid := info.Description[len("Firn volume "):]
+	uuid := description[len("Firn volume "):]
 	process.Until(t, "the volume to be let in again",
 		func() bool { conn, err = enterAs(t, s.NBD, uuid, 2); return err == nil })
-	if conn.Export().Description != info.Description {
-		t.Errorf("entered %q by the UUID of %q", conn.Export().Description, info.Description)
+	if conn.Export().Description != description {
+		t.Errorf("entered %q by the UUID of %q", conn.Export().Description, description)
 	}
 	if _, err := enterAs(t, s.NBD, "00000000-0000-4000-8000-000000000000", 3); err == nil {
 		t.Error("a volume that is not there was entered by its UUID")

@@ -71,6 +71,13 @@ func TestFirstStart(t *testing.T) {
 		nc, err = net.Dial("tcp", addr)
 		return err == nil
 	})
+	process.Until(t, "the port of iSCSI is open", func() bool {
+		probe, err := net.Dial("tcp", iscsi)
+		if err == nil {
+			probe.Close()
+		}
+		return err == nil
+	})
 	initiator := make(chan error, 1)
 	go func() {
 		c, err := iscsitest.Dial(t.Context(), iscsi, hostA, iqn+"v")

@@ -157,10 +157,7 @@ func TestTierFsck(t *testing.T) {
 	if io(fmt.Sprintf("read %d 64k", lost)) || !io(fmt.Sprintf("read -P 7 %d 4M", 4<<20-lost)) {
 		t.Error("the lost range reads, or the other one does not")
 	}
-	if r := process.Try(t, process.Firn, "health", "--api", s.API); r.Exit == 0 ||
-		!strings.Contains(r.Stdout, `volume "v": the object store has lost 4`) {
-		t.Errorf("health: exit %d, %s", r.Exit, r.Stdout)
-	}
+	awaitOutput(t, s, "health", 1, `volume "v": the object store has lost 4`)
 	if n := metric(t, s, `firn_tier_lost_ranges{node="1"}`); n != 1 {
 		t.Errorf("the metric counts %v lost ranges", n)
 	}
@@ -185,7 +182,7 @@ func TestTierOtherWays(t *testing.T) {
 	c.gateway.Command("volume", "create", "v", "256M")
 	process.Run(t, "qemu-io", "-f", "raw", "-c", "write -P 7 0 32M", c.gateway.URI("v"))
 	c.gateway.Command("tier", "now", "v")
-	c.gateway.Command("detach", "v")
+	onceIdle(t, c.gateway, "detach", "v")
 	for i, mode := range []faultproxy.Mode{faultproxy.Refuse, faultproxy.Blackhole} {
 		ways[i].Set(mode, 0)
 		ways[i].Cut()
@@ -195,7 +192,7 @@ func TestTierOtherWays(t *testing.T) {
 			other.URI("v")); strings.Contains(out, "failed") {
 			t.Error(out)
 		}
-		other.Command("detach", "v")
+		onceIdle(t, other, "detach", "v")
 		if err := other.Stop(); err != nil {
 			t.Error(err)
 		}
@@ -205,8 +202,7 @@ func TestTierOtherWays(t *testing.T) {
 // TestTierOutageOverISCSI checks that a cold read over iSCSI is answered with BUSY before the
 // initiator gives it up, and that it succeeds when the object store is back.
 func TestTierOutageOverISCSI(t *testing.T) {
-	if !long { // the test takes as long as an initiator would wait
-		process.Measured(t, "%s is left to make test-long", t.Name())
+	if process.LeftToLong(t) { // the test takes as long as an initiator would wait
 		return
 	}
 	s3 := process.S3(t, t.TempDir())

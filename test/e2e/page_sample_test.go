@@ -48,6 +48,10 @@ func sample(n int) *clusterpb.StatusResponse {
 		if i%5 > 0 {
 			v.AttachedTo, v.Clients = fmt.Sprintf("gw%d", 1+i%3), uint32(i%3)
 		}
+		if i%4 < 3 {
+			v.Backups = []*clusterpb.VolumeBackup{{Store: "s3://firn-backups/prod?endpoint=https://s3.example:9000",
+				State: clusterpb.BackupOK, Taken: time.Now().Add(-9 * time.Hour).Unix()}}
+		}
 		s.Volumes = append(s.Volumes, v)
 	}
 	return s
@@ -71,11 +75,17 @@ func troubled() *clusterpb.StatusResponse {
 	s.Volumes[1].QuotaBytes, s.Volumes[2].ReadOnly = max(1, *s.Volumes[1].UsedBytes), true
 	s.Volumes[3].KeptBy, s.Volumes[3].AttachedTo = "gw2", ""
 	s.Volumes[4].State, s.Volumes[4].Waits, s.Volumes[4].UsedBytes = "creating", "a node with room", nil
+	only, failed := *s.Volumes[0].UsedBytes/3, s.Volumes[1].Backups[0]
+	s.Volumes[0].SnapshotBytes = &only
+	failed.State, failed.Failed, failed.Error = clusterpb.BackupFailed, time.Now().Unix()-600, "the keys may not do <b>this</b>"
 	s.DegradedGroups = 12
 	s.Repairs = []*clusterpb.Repair{
 		{Group: 7, Replica: 9, Node: 3, Replaces: 4, ReplacesNode: 2, State: clusterpb.RepairCopying, FromNode: 1,
 			DoneChunks: 310, TotalChunks: 900, Bytes: 13 << 28, TotalBytes: 37 << 28, LeftSeconds: 340},
 		{Group: 8, Replica: 9, Node: 4, Replaces: 4, ReplacesNode: 2, State: clusterpb.RepairWaiting},
+		{Group: 9, Replica: 5, Node: 1, Replaces: 3, ReplacesNode: 4, State: clusterpb.RepairCopying, FromNode: 4,
+			Reason: clusterpb.RepairBalance, DoneChunks: 90, TotalChunks: 900, Bytes: 1 << 30, TotalBytes: 10 << 30,
+			LeftSeconds: 700},
 	}
 	s.Problems = []*clusterpb.Problem{
 		{Severity: clusterpb.SeverityWarning,
@@ -90,7 +100,7 @@ func troubled() *clusterpb.StatusResponse {
 }
 
 // history is an hour of activity with a pause in it.
-func history(volume string) (out []activity.Sample) {
+func history(volume string) (out []*clusterpb.Activity) {
 	if strings.HasSuffix(volume, "1") { // nobody used it
 		return nil
 	}
@@ -101,19 +111,21 @@ func history(volume string) (out []activity.Sample) {
 			continue
 		}
 		load := 3 + 2*math.Sin(float64(i)/40) + dice.Float64()
-		c := activity.Counts{Reads: uint64(9000 * load), MemoryReads: uint64(6000 * load),
-			SSDReads: uint64(1500 * load), ReadBytes: uint64(9000 * load * 16384), Writes: uint64(4000 * load),
-			WrittenBytes: uint64(4000 * load * 8192),
-			ReadP50:      time.Duration(load * 90e3), ReadP99: time.Duration(load * load * 400e3),
-			WriteP50: time.Duration(load * 300e3), WriteP99: time.Duration(load * load * 900e3)}
+		c := &clusterpb.Activity{Reads: uint64(9000 * load), MemoryReads: uint64(6000 * load),
+			SsdReads: uint64(1500 * load), ReadBytes: uint64(9000 * load * 16384), Writes: uint64(4000 * load),
+			WrittenBytes:       uint64(4000 * load * 8192),
+			ReadP50Nanoseconds: int64(load * 90e3), ReadP99Nanoseconds: int64(load * load * 400e3),
+			WriteP50Nanoseconds: int64(load * 300e3), WriteP99Nanoseconds: int64(load * load * 900e3)}
 		if i%97 == 0 {
-			c.WriteP99 = 900 * time.Millisecond
+			c.WriteP99Nanoseconds = 900e6
 		}
 		if i > 100 && i < 140 {
-			c.Reads, c.MemoryReads, c.SSDReads, c.ReadBytes, c.ReadP50, c.ReadP99 = 0, 0, 0, 0, 0, 0
+			c.Reads, c.MemoryReads, c.SsdReads, c.ReadBytes = 0, 0, 0, 0
+			c.ReadP50Nanoseconds, c.ReadP99Nanoseconds = 0, 0
 		}
-		out = append(out, activity.Sample{End: now.Add(time.Duration(i+1-activity.Samples) * activity.Interval),
-			Length: activity.Interval, Counts: c})
+		c.EndMilliseconds = now.Add(time.Duration(i+1-activity.Samples) * activity.Interval).UnixMilli()
+		c.LengthMilliseconds = activity.Interval.Milliseconds()
+		out = append(out, c)
 	}
 	return out
 }

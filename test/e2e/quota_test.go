@@ -25,9 +25,7 @@ func TestQuota(t *testing.T) {
 	}
 	process.Run(t, "nbdcopy", filepath.Join(dir, "image"), s.URI("other"))
 	process.Run(t, "qemu-io", "-f", "raw", "-c", "write -P 7 512M 8M", "-c", "read -P 7 512M 8M", s.URI("full"))
-	process.Until(t, "health to warn", func() bool {
-		return strings.Contains(s.Command("health"), "of its quota of 64M")
-	})
+	awaitOutput(t, s, "health", 0, "of its quota of 64M")
 	s.Command("volume", "set", "full", "quota=none")
 	process.Run(t, "nbdcopy", filepath.Join(dir, "image"), s.URI("full"))
 }
@@ -45,11 +43,9 @@ func TestSnapshotsLeaveTheQuota(t *testing.T) {
 	process.Until(t, "the list to tell what only snapshots hold", func() bool {
 		return strings.Contains(strings.Join(strings.Fields(s.Command("volume", "ls")), " "), "vm1 1G 120M 80M")
 	})
-	if out := s.Command("snapshot", "ls", "vm1"); !strings.Contains(out, "keep 80M on the disks") {
-		t.Errorf("the list of snapshots does not tell what they hold:\n%s", out)
-	}
+	awaitOutput(t, s, "snapshot ls vm1", 0, "keep 80M on the disks")
 	process.Run(t, "qemu-io", "-f", "raw", "-c", "write -P 6 100M 16M", s.URI("vm1"))
-	if out := s.Command("health"); strings.Contains(out, "quota") {
+	if out := awaitOutput(t, s, "health", 0); strings.Contains(out, "quota") {
 		t.Errorf("56M of 64M are in use, and health says\n%s", out)
 	}
 }
@@ -78,6 +74,21 @@ func TestExpendableSnapshotsMakeRoom(t *testing.T) {
 	if out := s.Command("snapshot", "ls", "vm1"); !strings.Contains(out, "vm1@kept ") ||
 		!strings.Contains(out, fmt.Sprintf("vm1@%d ", taken-1)) {
 		t.Errorf("of 1 + %d snapshots, these are left:\n%s", taken, out)
+	}
+}
+
+// TestTrashMakesRoom writes in one burst more than fits beside the trash. No write may be refused.
+func TestTrashMakesRoom(t *testing.T) {
+	t.Parallel()
+	s := process.Up(t, t.TempDir(), "--capacity", "1G", "--ssd-size", "0",
+		"--volume", "old=512M", "--volume", "new=512M")
+	process.Run(t, "qemu-io", "-f", "raw", "-c", "write 0 400M", s.URI("old"))
+	process.Until(t, "the volume to be in the trash", func() bool {
+		return process.Try(t, process.Firn, "volume", "rm", "old", "--yes", "--api", s.API).Exit == 0
+	})
+	process.Run(t, "qemu-io", "-f", "raw", "-c", "write 0 400M", s.URI("new"))
+	if out := s.Command("trash", "ls"); strings.Contains(out, "old") {
+		t.Errorf("the disk cannot hold all this:\n%s", out)
 	}
 }
 

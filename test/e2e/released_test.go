@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/klauspost/compress/zstd"
@@ -17,7 +18,8 @@ import (
 // TestOpensReleasedData opens data that earlier builds wrote and that every later build must be
 // able to open. Each archive is the folder of a `firn up --nodes 3` that was killed. testdata has
 // one for each commit that docs/format names. The archive of e341eb7 has disk log 2, index 1 and
-// the catalog. That of f09e8f6 has index 2 and, in the folder "cold", objects of cold data.
+// the catalog. That of f09e8f6 has index 2 and, in the folder "cold", objects of cold data. That
+// of 51a1d20 has index 4, and a snapshot whose blocks the volume has overwritten.
 func TestOpensReleasedData(t *testing.T) {
 	t.Parallel()
 	archives, err := filepath.Glob("testdata/*.tar.zst")
@@ -36,6 +38,9 @@ func TestOpensReleasedData(t *testing.T) {
 				for _, v := range []string{"demo", "second"} {
 					process.Run(t, "nbdcopy", s.URI(v), dir+"/out.img")
 					process.Run(t, "cmp", dir+"/"+v+".img", dir+"/out.img")
+				}
+				if strings.Contains(a, "51a1d20") {
+					process.Run(t, "qemu-io", "-r", "-f", "raw", "-c", "read -P 9 0 256k", s.URI("demo@old"))
 				}
 			}
 			var args []string

@@ -49,8 +49,7 @@ func (a *authority) keepRenewing(server, client string) {
 // expired, and beyond. Meanwhile each node restarts, so that new connections are made all the time.
 // No request may fail.
 func TestCertificatesOfAMinute(t *testing.T) {
-	if !long { // it takes longer than a minute
-		process.Measured(t, "%s is left to make test-long", t.Name())
+	if process.LeftToLong(t) { // it takes longer than a minute
 		return
 	}
 	dir := t.TempDir()

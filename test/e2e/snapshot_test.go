@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"strings"
+	"syscall"
 	"testing"
 
 	"firn.io/firn/test/process"
@@ -89,12 +90,15 @@ func checkSnapshots(t testing.TB, volume string, at, other *process.Role) {
 }
 
 // checkSnapshotSets takes snapshots of two volumes at one instant, while a client writes a number to
-// the first one and then to the second one, again and again.
-func checkSnapshotSets(t testing.TB, at, other *process.Role) {
+// the first one and then to the second one, again and again. It uses each at the gateway that at has
+// for it. The commands go to the gateways in asked, by turns.
+func checkSnapshotSets(t testing.TB, volumes [2]string, at, asked [2]*process.Role) {
 	t.Helper()
-	at.Command("volume", "create", "one", "16M")
-	at.Command("volume", "create", "two", "16M")
-	devices := []*nbdDevice{dialVolume(t, at.NBD, "one", 1), dialVolume(t, at.NBD, "two", 1)}
+	var devices []*nbdDevice
+	for i, name := range volumes {
+		at[i].Command("volume", "create", name, "16M")
+		devices = append(devices, dialVolume(t, at[i].NBD, name, 1))
+	}
 	over, ended := make(chan struct{}), make(chan error)
 	go func() {
 		block := make([]byte, 4096)
@@ -115,7 +119,18 @@ func checkSnapshotSets(t testing.TB, at, other *process.Role) {
 	}()
 	const sets = 8
 	for i := range sets {
-		other.Command("snapshot", "create", fmt.Sprint("one@", i), fmt.Sprint("two@", i))
+		process.Until(t, "a set whose writes wait for less than a second", func() bool {
+			r := process.Try(t, process.Firn, "snapshot", "create", fmt.Sprint(volumes[0], "@", i),
+				fmt.Sprint(volumes[1], "@", i), "--api", asked[i%2].API)
+			if r.Exit != 0 && !strings.Contains(r.Stderr, "could not wait longer") {
+				t.Fatalf("set %d: exit %d, %s", i, r.Exit, r.Stderr)
+			}
+			return r.Exit == 0
+		})
+	}
+	r := process.Try(t, process.Firn, "snapshot", "create", volumes[0]+"@new", volumes[1]+"@0", "--api", asked[0].API)
+	if r.Exit != 4 || strings.Contains(asked[0].Command("snapshot", "ls"), "@new") {
+		t.Errorf("a set with a name that is taken: exit %d, %s", r.Exit, r.Stderr)
 	}
 	close(over)
 	if err := <-ended; err != nil {
@@ -124,8 +139,8 @@ func checkSnapshotSets(t testing.TB, at, other *process.Role) {
 	last := uint64(0)
 	for i := range sets {
 		var n [2]uint64
-		for j, volume := range []string{"one", "two"} {
-			d := dialVolume(t, other.NBD, fmt.Sprint(volume, "@", i), 1)
+		for j, volume := range volumes {
+			d := dialVolume(t, asked[1].NBD, fmt.Sprint(volume, "@", i), 1)
 			block := make([]byte, 4096)
 			if err := d.ReadAt(t.Context(), block, 0); err != nil {
 				t.Fatal(err)
@@ -144,4 +159,36 @@ func checkSnapshotSets(t testing.TB, at, other *process.Role) {
 	for _, d := range devices {
 		d.abort()
 	}
+}
+
+// TestLeaderOfASetIsKilled kills the gateway that leads a set of snapshots, while the set waits for
+// nodes. The gateway that has the other volume removes the whole set.
+func TestLeaderOfASetIsKilled(t *testing.T) {
+	t.Parallel()
+	if process.LeftToLong(t) {
+		return
+	}
+	c := startCluster(t)
+	leader, other := c.gateway, process.Gateway(t, c.etcdURL, c.dir, "gw2")
+	leader.Command("volume", "create", "db", "16M")
+	leader.Command("volume", "create", "log", "16M")
+	dialVolume(t, leader.NBD, "db", 1)
+	dev := dialVolume(t, other.NBD, "log", 1)
+	for _, n := range c.nodes[:2] {
+		n.Signal(syscall.SIGSTOP)
+	}
+	process.Launch(t, process.Firn, "snapshot", "create", "db@m", "log@m", "--api", leader.API)
+	listed := func(text string) bool { return strings.Contains(other.Command("snapshot", "ls"), text) }
+	process.Until(t, "the set to begin", func() bool { return listed("@m") })
+	leader.Kill()
+	for _, n := range c.nodes[:2] {
+		n.Signal(syscall.SIGCONT)
+	}
+	process.Until(t, "the set to be removed", func() bool { return !listed("@") })
+	if err := dev.WriteAt(t.Context(), make([]byte, 4096), 0); err != nil {
+		t.Errorf("the client of the other gateway: %v", err)
+	}
+	process.Until(t, "the same set, taken again", func() bool {
+		return process.Try(t, process.Firn, "snapshot", "create", "db@m", "log@m", "--api", other.API).Exit == 0
+	})
 }

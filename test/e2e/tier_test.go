@@ -53,7 +53,7 @@ func TestTierMakesRoom(t *testing.T) {
 	if r := fill("second", 2); r.Exit == 0 || !strings.Contains(r.Stderr, "No space") {
 		t.Fatalf("both volumes fit on the disks: exit %d, %s", r.Exit, r.Stderr)
 	}
-	c.gateway.Command("volume", "rm", "second", "--now", "--yes")
+	onceIdle(t, c.gateway, "volume", "rm", "second", "--now", "--yes")
 
 	begin := time.Now()
 	var now struct {
@@ -121,7 +121,7 @@ func TestTierTroubles(t *testing.T) {
 			s := process.Up(t, t.TempDir(), "--tier", c.url, "--volume", "v=64M")
 			s.Await(s.Stderr, c.want)
 			process.Run(t, "qemu-io", "-f", "raw", "-c", "write -P 7 0 1M", "-c", "read -P 7 0 1M", s.URI("v"))
-			process.Until(t, "health to say so", func() bool { return strings.Contains(s.Command("health"), c.want) })
+			awaitOutput(t, s, "health", 0, c.want)
 		})
 	}
 }

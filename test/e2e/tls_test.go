@@ -60,11 +60,12 @@ func TestMutualTLS(t *testing.T) {
 	node.Kill()
 	node.Again()
 	libnbd(t, s.URI("v"), "assert bytes(h.pread(4096, 0)) == b'x'*4096")
-	health := process.Try(t, process.Firn, append([]string{"health", "--api", s.API}, ours...)...)
+	// The gateway leaves out a peer that takes more than a second, until it looks again.
 	for _, want := range []string{files + "/server-cert.pem expires on ", "the certificate of node 1 at ",
 		"the certificate of etcd at "} {
-		if !strings.Contains(health.Stdout+health.Stderr, want) {
-			t.Errorf("health says nothing of %q: %s%s", want, health.Stdout, health.Stderr)
-		}
+		process.Until(t, "health to say: "+want, func() bool {
+			health := process.Try(t, process.Firn, append([]string{"health", "--api", s.API}, ours...)...)
+			return strings.Contains(health.Stdout+health.Stderr, want)
+		})
 	}
 }

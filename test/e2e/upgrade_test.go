@@ -15,8 +15,7 @@ import (
 // long as that node runs it, nothing may become cold, although the other nodes have an object store
 // and an order.
 func TestRollingUpgrade(t *testing.T) {
-	if !long { // it builds the first release
-		process.Measured(t, "%s is left to make test-long", t.Name())
+	if process.LeftToLong(t, "docs/protocol") { // it builds the first release
 		return
 	}
 	f := startReleased(t, process.Released(t, "e341eb7"))
@@ -71,11 +70,55 @@ func TestRollingUpgrade(t *testing.T) {
 	f.finish()
 }
 
+// TestUpgradeToSnapshots upgrades a cluster of 0ab793a under load. Snapshots are refused until all
+// nodes know them. A gateway of 0ab793a then writes and changes a volume without harm to its snapshot.
+func TestUpgradeToSnapshots(t *testing.T) {
+	if process.LeftToLong(t) {
+		return
+	}
+	f := startReleased(t, process.Released(t, "0ab793a"))
+	f.upgrade(&f.gateways[1], process.Firn)
+	old, upgraded := f.gateways[0], f.gateways[1]
+	refused := func(text string, names ...string) {
+		t.Helper()
+		process.Until(t, "a refusal with "+text, func() bool { // gw1 may still have the volume "quiet"
+			r := process.Try(t, process.Firn,
+				append([]string{"snapshot", "create", "--api", upgraded.API}, names...)...)
+			if r.Exit == 0 {
+				t.Fatalf("%v: %s", names, r.Stdout)
+			}
+			return strings.Contains(r.Stderr, text)
+		})
+	}
+	for i := range f.nodes {
+		refused(fmt.Sprintf("node %d runs an older build, which does not know snapshots", i+1), "quiet@a")
+		f.upgrade(&f.nodes[i], process.Firn)
+	}
+	f.settle()
+	refused("gateway gw1, whose older build", "v@a")
+	held := dialVolume(t, upgraded.NBD, "quiet", 1)
+	refused("gateway gw1, whose older build", "quiet@a", "v@a")
+	held.abort()
+	upgraded.Command("snapshot", "create", "quiet@a")
+
+	image(t, f.dir+"/later.img", 32<<20, 10)
+	process.Until(t, "gw1 to write the volume", func() bool {
+		return process.Try(t, "nbdcopy", f.dir+"/later.img", old.URI("quiet")).Exit == 0
+	})
+	process.Run(t, old.Program(), "volume", "resize", "quiet", "64M", "--api", old.API)
+	f.upgrade(&f.gateways[0], process.Firn)
+	f.gateways[0].Command("snapshot", "create", "quiet@b", "v@b")
+	for name, want := range map[string]string{"quiet@a": "/quiet.img", "quiet@b": "/later.img"} {
+		process.Run(t, "qemu-img", "compare", "-f", "raw", "-F", "raw", f.dir+want, f.gateways[0].URI(name))
+	}
+	f.settle()
+	f.finish()
+}
+
 // TestUpgradeWithColdData upgrades the nodes of a cluster of de1e032 that has cold data, and takes one
 // of them back. Old and new nodes must read the same objects.
 func TestUpgradeWithColdData(t *testing.T) {
-	if !long {
-		process.Measured(t, "%s is left to make test-long", t.Name())
+	if process.LeftToLong(t) {
 		return
 	}
 	old := process.Released(t, "de1e032")

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"firn.io/firn/test/process"
+	"firn.io/firn/internal/accept/accepttest"
 )
 
 // Mode is how the proxy treats connections and their bytes.
@@ -53,7 +53,7 @@ type Proxy struct {
 
 // New starts a proxy on a free port of 127.0.0.1. The caller must close it.
 func New(target string) (*Proxy, error) {
-	port, err := process.FreePort()
+	port, err := accepttest.FreePort()
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,7 @@ func New(target string) (*Proxy, error) {
 	return p, nil
 }
 
-// listen needs mu, except before the proxy is shared.
+// listen opens the proxy's port. mu must be locked, unless the proxy is not shared yet.
 func (p *Proxy) listen() error {
 	var config net.ListenConfig
 	l, err := config.Listen(p.ctx, "tcp", p.addr)
@@ -103,7 +103,7 @@ func (p *Proxy) Set(m Mode, delay time.Duration) {
 	p.changed = make(chan struct{})
 }
 
-// Cut resets every open connection. The mode decides about new ones.
+// Cut resets every open connection. New connections are still handled according to the mode.
 func (p *Proxy) Cut() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

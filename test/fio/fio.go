@@ -22,7 +22,7 @@ type Side struct {
 	Operations     int64   `json:"total_ios"`
 	PerSecond      float64 `json:"iops"`
 	BytesPerSecond float64 `json:"bw_bytes"`
-	// Latency is measured from before an operation is submitted, and Completion from after that.
+	// Latency includes the time to submit an operation; Completion does not.
 	Latency    struct{ Max float64 }                 `json:"lat_ns"`
 	Completion struct{ Percentile map[string]int64 } `json:"clat_ns"`
 }

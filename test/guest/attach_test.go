@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"testing"
 
+	"firn.io/firn/test/faultproxy"
 	"firn.io/firn/test/process"
 )
 
@@ -101,7 +102,7 @@ func several(t *testing.T, g *Guest, server *process.Role) *process.Role {
 	}
 	j := g.fio("several", "/dev/firn/vol", mib(scale(4, 96)), "--iodepth=64")
 	if long {
-		j.Await(" IOPS]")
+		j.awaitIO()
 		server.Kill()
 		server = server.Again()
 	}
@@ -137,7 +138,7 @@ func adopt(t *testing.T, g *Guest, server *process.Role) *process.Role {
 	device := g.Run(attach)
 	g.Run("mkfs.ext4 -q -F /dev/firn/vol; mount /dev/firn/vol /mnt")
 	j := g.fio("adopt", "/mnt/f", mib(scale(10, 96)), "")
-	j.Await(" IOPS]")
+	j.awaitIO()
 	// A slow server keeps its connection.
 	server.Signal(syscall.SIGSTOP)
 	g.Run("sleep 6")
@@ -199,17 +200,23 @@ func renumbered(t *testing.T, g *Guest, server *process.Role) {
 // pressure writes through the page cache while nearly all memory is in use, and forces a reconnect.
 // The device's dirty pages must be written back even then: if that needed more memory, only the
 // write-back itself could free it.
-func pressure(t *testing.T, g *Guest, server *process.Role) *process.Role {
-	g.Run("firn attach vol --gateway " + inGuest(server.NBD) +
+//
+// The server stays alive. If it were away for seconds, the kernel would kill fio for lack of memory.
+func pressure(t *testing.T, g *Guest, server *process.Role) {
+	link, err := faultproxy.New(server.NBD)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer link.Close()
+	g.Run("firn attach vol --gateway " + inGuest(link.Addr()) +
 		"; mkfs.ext4 -q -F /dev/firn/vol; mount /dev/firn/vol /mnt")
 	pid := g.theAttached().PID
 	const leftMiB = 36
 	g.Run(fmt.Sprintf(`mkdir -p /eaten; mount -t tmpfs -o size=100%% eaten /eaten; sync; echo 3 > /proc/sys/vm/drop_caches
 		available=$(awk '/MemAvailable/ {print int($2/1024)}' /proc/meminfo); dd if=/dev/zero of=/eaten/f bs=1M count=$((available-%d)) 2>/dev/null`, leftMiB))
 	j := g.fio("pressure", "/mnt/f", mib(scale(32, 160)), "--direct=0 --bs=64k")
-	j.Await(" IOPS]")
-	server.Kill()
-	server = server.Again()
+	j.Await(" IOPS]") // the page cache is dirty by now
+	link.Cut()
 	j.done()
 	process.Measured(t, "written back with %s MiB available",
 		g.Run("awk '/MemAvailable/ {print int($2/1024)}' /proc/meminfo"))
@@ -217,7 +224,6 @@ func pressure(t *testing.T, g *Guest, server *process.Role) *process.Role {
 		t.Errorf("after the pressure: %+v, the process was %d", a, pid)
 	}
 	g.Run("umount /eaten; umount /mnt; e2fsck -fn /dev/firn/vol >/dev/null 2>&1; firn detach vol")
-	return server
 }
 
 // secured attaches a device whose server requires TLS and client certificates, so that the process
@@ -245,7 +251,7 @@ func secured(t *testing.T, g *Guest) {
 	device := g.Run(attach)
 	g.Run("mkfs.ext4 -q -F /dev/firn/tls; mount /dev/firn/tls /mnt")
 	j := g.fio("tls", "/mnt/f", mib(scale(8, 48)), "")
-	j.Await(" IOPS]")
+	j.awaitIO()
 	server.Kill()
 	server.Again()
 	g.Run(fmt.Sprint("kill -9 ", g.theAttached().PID))

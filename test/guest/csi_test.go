@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"firn.io/firn/test/process"
 )
@@ -20,8 +21,9 @@ type csiNode struct {
 	socket string // of the controller
 }
 
-// csiGuest boots a guest with what the node role needs, and starts both roles.
-func csiGuest(t *testing.T, server *process.Role) *csiNode {
+// csiGuest boots a guest with what the node role needs, and starts both roles. The guest also gets
+// what cfg names, and the Go programs of these packages.
+func csiGuest(t *testing.T, server *process.Role, cfg Config, programs ...string) *csiNode {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "csi") // a socket's path has at most 107 bytes
 	if err != nil {
@@ -29,11 +31,12 @@ func csiGuest(t *testing.T, server *process.Role) *csiNode {
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	n := &csiNode{server: server, client: filepath.Join(dir, "csicall"), socket: filepath.Join(dir, "s")}
-	files := map[string]string{"/bin/csicall": n.client}
-	programs := []string{"firn.io/firn/test/guest/csicall"}
-	if long {
-		files["/bin/csi-sanity"] = filepath.Join(dir, "csi-sanity")
-		programs = append(programs, "github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity")
+	programs = append(programs, "firn.io/firn/test/guest/csicall")
+	if cfg.Files == nil {
+		cfg.Files = map[string]string{}
+	}
+	for _, p := range programs {
+		cfg.Files["/bin/"+filepath.Base(p)] = filepath.Join(dir, filepath.Base(p))
 	}
 	build := exec.Command("go", append([]string{"build", "-o", dir}, programs...)...)
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
@@ -42,8 +45,8 @@ func csiGuest(t *testing.T, server *process.Role) *csiNode {
 	}
 	controller := process.Launch(t, process.Firn, "csi", "--controller", "--endpoint", "unix://"+n.socket,
 		"--api", server.API)
-	n.Guest = storageGuest(t, Config{Files: files,
-		Programs: []string{"blkid", "fsck", "fsck.ext4", "mount", "umount"}})
+	cfg.Programs = append(cfg.Programs, "blkid", "fsck", "fsck.ext4", "mount", "umount")
+	n.Guest = storageGuest(t, cfg)
 	n.Run("hostname node-a")
 	controller.Await(controller.Stderr, "the CSI driver is ready")
 	n.startNode("")
@@ -103,14 +106,24 @@ func (n *csiNode) create(name, use string) string {
 // TestCSI takes a volume through its life with real devices and mounts: a file system, growth while in
 // use, restarts of the driver, a raw block volume, and the loss of the node.
 func TestCSI(t *testing.T) {
+	if process.LeftToLong(t, "cmd/firn/csi") {
+		return
+	}
 	server := process.Up(t, t.TempDir())
-	n := csiGuest(t, server)
+	var programs []string
+	if long {
+		programs = append(programs, "github.com/kubernetes-csi/csi-test/v5/cmd/csi-sanity")
+	}
+	n := csiGuest(t, server, Config{}, programs...)
+	begin := time.Now()
 	id := n.create("pvc-1", mounted)
 	stage := fmt.Sprintf(`"volumeId":%q,"stagingTargetPath":"/run/stage"`, id)
 	publish := stage + `,"targetPath":"/run/pod/1/mount",` + mounted
 	n.Run("mkdir /run/stage")
 	n.node("Node/NodeStageVolume", "{"+stage+","+mounted+"}")
 	n.node("Node/NodePublishVolume", "{"+publish+"}")
+	process.Measured(t, "from a claim to a mounted volume, with mkfs, in an emulated machine: %.1f s",
+		time.Since(begin).Seconds())
 	n.node("Node/NodePublishVolume", "{"+publish+"}")
 	if out, exit := n.tryNode("Node/NodePublishVolume", "{"+strings.Replace(publish, "/1/", "/2/", 1)+"}"); exit == 0 ||
 		!strings.Contains(out, "FailedPrecondition: the volume is for one pod only") {
@@ -122,6 +135,8 @@ func TestCSI(t *testing.T) {
 	n.Run("echo meanwhile > /run/pod/1/mount/g; sync")
 	n.startNode("")
 	n.until("a process that keeps the device", `firn attach ls --json | grep -q '"kept": true'`)
+
+	n.smallKeeper()
 
 	size := fmt.Sprintf(`"volumeId":%q,"capacityRange":{"requiredBytes":"134217728"}`, id)
 	n.controller("ControllerExpandVolume", "{"+size+"}", &struct{}{})
@@ -158,6 +173,19 @@ func TestCSI(t *testing.T) {
 	if long {
 		n.sanity()
 	}
+}
+
+// smallKeeper checks the process of the only device. A node may have hundreds, so each must take little
+// memory of its own. All of its code must be in memory nevertheless.
+func (n *csiNode) smallKeeper() {
+	var private, code, resident int
+	out := n.Run(fmt.Sprintf(`cd /proc/%d; awk '/^RssAnon/ {print $2}' status
+		awk '/ r-xp .*firn/ {on = 1} on && /^(Size|Rss):/ {print $2} /^VmFlags/ {on = 0}' smaps`, n.theAttached().PID))
+	if _, err := fmt.Sscan(out, &private, &code, &resident); err != nil || private > 24<<10 || resident != code {
+		n.t.Errorf("the process of a device has %d KiB of its own, and %d of %d KiB of its code: %v", private, resident,
+			code, err)
+	}
+	process.Measured(n.t, "the process of a device has %.1f MiB of its own", float64(private)/1024)
 }
 
 // clone mounts a larger copy of a mounted volume beside it, on the same node.

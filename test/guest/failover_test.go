@@ -22,7 +22,7 @@ func TestGatewayKilled(t *testing.T) {
 			t.Fatalf("before the kill: %+v", a)
 		}
 		j := g.fio(fmt.Sprint("killed", round), fmt.Sprint("/mnt/killed", round), mib(scale(8, 48)), "")
-		j.Await(" IOPS]")
+		j.awaitIO()
 		both[0].Kill()
 		longest := j.done()
 		a := g.connectedTo(both[1], 1)
@@ -37,7 +37,7 @@ func TestGatewayKilled(t *testing.T) {
 		// An orderly stop hands the volume over.
 		both[0] = both[0].Again()
 		j = g.fio(fmt.Sprint("stopped", round), fmt.Sprint("/mnt/stopped", round), mib(scale(16, 48)), "")
-		j.Await(" IOPS]")
+		j.awaitIO()
 		both[1].Signal(syscall.SIGTERM)
 		longest = j.done()
 		a = g.connectedTo(both[0], 1)
@@ -79,7 +79,7 @@ func (g *Guest) connectedTo(gateway *process.Role, n int) attached {
 func stopSeveral(t *testing.T, g *Guest, both [2]*process.Role) {
 	g.Run("firn attach vol --connections 4 --gateway " + inGuest(both[0].NBD) + "," + inGuest(both[1].NBD))
 	j := g.fio("several", "/dev/firn/vol", mib(scale(16, 48)), "--iodepth=64")
-	j.Await(" IOPS]")
+	j.awaitIO()
 	both[0].Signal(syscall.SIGTERM)
 	longest := j.done()
 	j.again()
@@ -93,7 +93,7 @@ func stopSeveral(t *testing.T, g *Guest, both [2]*process.Role) {
 func moveAlive(t *testing.T, g *Guest, both [2]*process.Role) *job {
 	before := g.theAttached()
 	j := g.fio("moved", "/mnt/moved", mib(scale(8, 48)), "")
-	j.Await(" IOPS]")
+	j.awaitIO()
 	g.Run(fmt.Sprint("kill -9 ", before.PID))
 	if at := g.Run("firn attach vol --gateway " + inGuest(both[1].NBD)); at != before.Device {
 		t.Errorf("attached again as %s, was %s", at, before.Device)
@@ -112,7 +112,7 @@ func moveAlive(t *testing.T, g *Guest, both [2]*process.Role) *job {
 func wakeUp(t *testing.T, g *Guest, both [2]*process.Role) {
 	g.Run("firn attach vol --gateway " + inGuest(both[0].NBD) + "," + inGuest(both[1].NBD))
 	j := g.fio("paused", "/dev/firn/vol", mib(scale(8, 48)), "")
-	j.Await(" IOPS]")
+	j.awaitIO()
 	both[0].Signal(syscall.SIGSTOP)
 	longest := j.done()
 	process.Measured(t, "gateway paused under load: longest write %.2f s", longest.Seconds())

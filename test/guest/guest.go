@@ -1,10 +1,10 @@
-// Package guest boots a stock Debian kernel in QEMU and runs commands in it. Tests use it for what
-// only a kernel has: its NBD client and iSCSI initiator, file systems on their devices, and
-// multipath. The machine is emulated; KVM is neither needed nor used.
+// Package guest boots a stock Debian kernel in QEMU and runs commands in it. Tests use it for features
+// that need a kernel: the NBD client, the iSCSI initiator, file systems on their devices, and multipath.
+// The machine is emulated; KVM is neither needed nor used.
 //
-// The guest's root is an initial RAM file system with busybox and the host programs that the test
-// names. In the guest, 10.0.2.2 is the host's loopback. The guest ends with the test, or with the
-// test's process.
+// The guest's root is an initial RAM file system with busybox and the host programs that the test names.
+// In the guest, 10.0.2.2 is the host's loopback. The guest ends with the test, or with the test's
+// process.
 package guest
 
 import (
@@ -256,9 +256,11 @@ func (g *Guest) start(k *kernel, cfg Config, ramdisk, socket string) {
 	})
 }
 
-// commandLine returns the kernel's command line.
+// commandLine returns the kernel's command line. It disables the boot-time timer check, which would panic
+// on a busy host.
 func commandLine(cfg Config) string {
-	return strings.TrimSpace("console=ttyS0 panic=1 oops=panic mitigations=off quiet loglevel=4 " + cfg.Append)
+	const always = "console=ttyS0 panic=1 oops=panic mitigations=off no_timer_check quiet loglevel=4 "
+	return strings.TrimSpace(always + cfg.Append)
 }
 
 // arguments returns QEMU's arguments.

@@ -14,14 +14,7 @@ import (
 func TestMain(m *testing.M) { os.Exit(process.Main(m, "CGO_ENABLED=0")) }
 
 // long reports whether the long variants run.
-var long = os.Getenv("FIRN_TEST_LONG") != ""
-
-// leftToLong reports in the output of `make test` that a test runs only in the long variants. The
-// test counts as passed.
-func leftToLong(t *testing.T) {
-	t.Helper()
-	process.Measured(t, "%s is left to make test-long", t.Name())
-}
+var long = process.Long
 
 // inGuest translates an address on the host's loopback to the one that the guest uses.
 func inGuest(addr string) string { return HostAddr + addr[strings.LastIndex(addr, ":"):] }

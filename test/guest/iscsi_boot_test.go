@@ -24,8 +24,7 @@ exec switch_root /newroot /bin/init
 // TestRootOnISCSI uses a root file system on a disk of the kernel's initiator. The guest is
 // installed, booted from that disk, written to, booted again, and verified.
 func TestRootOnISCSI(t *testing.T) {
-	if !long {
-		leftToLong(t)
+	if process.LeftToLong(t) {
 		return
 	}
 	listen := process.Addr(t)

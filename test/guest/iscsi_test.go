@@ -51,7 +51,7 @@ func TestISCSI(t *testing.T) {
 	owner := p.owner(t)
 	other := 1 - owner
 	k := g.fio("killed", "/mnt/killed", mib(scale(4, 48)), "")
-	k.Await(" IOPS]")
+	k.awaitIO()
 	// The killed owner's port must refuse connections. If a connection ends during the login, the
 	// kernel may never bind another one (ENOTCONN, Linux 6.1).
 	p.proxies[owner].Set(faultproxy.Refuse, 0)
@@ -65,7 +65,7 @@ func TestISCSI(t *testing.T) {
 	// The initiator is cut off from the owner, which is still alive. What it had sent arrives
 	// later.
 	c := g.fio("cut", "/mnt/cut", mib(scale(4, 48)), "")
-	c.Await(" IOPS]")
+	c.awaitIO()
 	p.proxies[other].Set(faultproxy.Blackhole, 0)
 	process.Measured(t, "kernel cut from a live iSCSI owner: longest write %.2f s", c.done().Seconds())
 	p.proxies[other].Set(faultproxy.Pass, 0)
@@ -132,8 +132,7 @@ func (p *portals) owner(t testing.TB) int {
 // TestISCSITargetRestarted restarts the only gateway while a mounted XFS is being written. The
 // session must recover, and no data may be lost.
 func TestISCSITargetRestarted(t *testing.T) {
-	if !long {
-		leftToLong(t)
+	if process.LeftToLong(t) {
 		return
 	}
 	listen := process.Addr(t)
@@ -144,7 +143,7 @@ func TestISCSITargetRestarted(t *testing.T) {
 	g.Run("mkfs.xfs -q /dev/sda; mount /dev/sda /mnt")
 	j := g.fio("restarted", "/mnt/restarted", mib(256), "")
 	for range 3 {
-		j.Await(" IOPS]")
+		j.awaitIO()
 		server.Kill()
 		server = server.Again()
 	}

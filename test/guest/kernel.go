@@ -60,8 +60,8 @@ func findPackage(name string) (string, error) {
 	})
 }
 
-// cached returns the path of a file or folder in this user's cache. If it is missing, create must
-// make it, whole or not at all. to is the path for it, and dir a folder for intermediate files.
+// cached returns the path of a file or folder in this user's cache. If it is missing, cached calls
+// create, which must create it atomically at the path to. dir is a folder for intermediate files.
 func cached(name string, create func(dir, to string) error) (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -126,7 +126,7 @@ func fetchPackage(dir, name, root string) error {
 	if out, err := exec.Command("dpkg", "-x", debs[0], unpacked).CombinedOutput(); err != nil {
 		return fmt.Errorf("dpkg: %w\n%s", err, out)
 	}
-	// Modules of newer kernels are compressed, which neither depends nor busybox can read.
+	// Newer kernels have compressed modules, which neither the function depends nor busybox can read.
 	if out, err := exec.Command("find", unpacked, "-name", "*.ko.xz", "-exec", "busybox", "unxz", "{}",
 		"+").CombinedOutput(); err != nil {
 		return fmt.Errorf("unxz: %w\n%s", err, out)

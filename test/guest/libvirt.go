@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// domain is libvirt's definition of a guest: the test's own devices beside those of the harness.
+// domain is the template for a guest's libvirt definition. It combines the test's devices with those of
+// the harness.
 const domain = `<domain type='qemu'>
   <name>guest</name>
   <uuid>%s</uuid>
@@ -61,9 +62,9 @@ func (g *Guest) libvirt(k *kernel, cfg Config, ramdisk, agent string) *exec.Cmd 
 	root := filepath.Join(dir, "libvirt")
 	write(g.t, filepath.Join(dir, "guest.xml"), xml)
 	write(g.t, filepath.Join(root, "etc", "qemu.conf"), "stdio_handler = \"file\"\n")
-	// As root, libvirt needs the user that its daemon's package creates. In a user namespace it
-	// does not run as root. It starts QEMU as a daemon, which ends with the PID namespace of the
-	// command.
+	// As root, libvirt would need a user account that only its daemon's package creates, so run it
+	// unprivileged in a user namespace. libvirt starts QEMU as a daemon; the PID namespace makes QEMU end
+	// with the command.
 	return exec.Command("unshare", "--user", "--map-user=1000", "--map-group=1000", "--pid", "--fork", "--kill-child",
 		"--mount-proc", "virt-qemu-run", "--root", root, filepath.Join(dir, "guest.xml"))
 }

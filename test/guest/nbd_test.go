@@ -39,6 +39,12 @@ func (g *Guest) fio(name, file, size string, more string) *job {
 	return j
 }
 
+// awaitIO waits until fio has its file open. A short job may end before fio has printed a rate.
+func (j *job) awaitIO() {
+	j.t.Helper()
+	j.Await("(f=1)")
+}
+
 // done waits until a job has ended without an error, and returns the duration of its longest write.
 func (j *job) done() time.Duration {
 	j.t.Helper()
@@ -124,13 +130,17 @@ func scale(short, longer int) int {
 func mib(n int) string { return strconv.Itoa(n) + "m" }
 
 // TestNBD runs everything that needs only one server, in one boot.
-func TestNBD(t *testing.T) { tryNBD(t, Config{CPUs: 4}, nil) }
+func TestNBD(t *testing.T) {
+	if process.LeftToLong(t, "nbd", "cmd/firn/attach", "test/guest/attach_test.go") {
+		return
+	}
+	tryNBD(t, Config{CPUs: 4}, nil)
+}
 
 // TestNBDOnLinux612 runs the short variants of tests for which the driver and the block layer of
 // Debian 13 behave differently.
 func TestNBDOnLinux612(t *testing.T) {
-	if !long {
-		leftToLong(t)
+	if process.LeftToLong(t) {
 		return
 	}
 	long = false
@@ -235,7 +245,7 @@ func tryNBD(t *testing.T, cfg Config, names []string) {
 	each("restart", func(t *testing.T, g *Guest) {
 		g.Run("firn attach vol --gateway " + gateway + "; mkfs.xfs -q -f /dev/firn/vol; mount /dev/firn/vol /mnt")
 		j := g.fio("restart", "/mnt/f", mib(scale(12, 160)), "")
-		j.Await(" IOPS]")
+		j.awaitIO()
 		server.Kill()
 		server = server.Again()
 		longest := j.done()
@@ -263,5 +273,5 @@ func tryNBD(t *testing.T, cfg Config, names []string) {
 	each("adopt", func(t *testing.T, g *Guest) { server = adopt(t, g, server) })
 	each("renumbered", func(t *testing.T, g *Guest) { renumbered(t, g, server) })
 	each("tls", secured)
-	each("pressure", func(t *testing.T, g *Guest) { server = pressure(t, g, server) })
+	each("pressure", func(t *testing.T, g *Guest) { pressure(t, g, server) })
 }

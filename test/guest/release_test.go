@@ -13,8 +13,7 @@ import (
 // lintian must find no fault in the packages. Then it installs the program with `go install`, in a
 // clone and by module path.
 func TestRelease(t *testing.T) {
-	if !long {
-		leftToLong(t)
+	if process.LeftToLong(t) {
 		return
 	}
 	dir := t.TempDir()
@@ -53,7 +52,7 @@ func TestRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 	in(a, "git archive --format=zip --prefix=firn.io/firn@"+release+"/ -o "+proxy+"/"+
-		release+".zip HEAD ':!test/embed'; cp go.mod "+proxy+"/"+release+".mod")
+		release+".zip HEAD ':!test/embed' ':!test/kubernetes'; cp go.mod "+proxy+"/"+release+".mod")
 	for name, text := range map[string]string{release + ".info": `{"Version":"` + release + `"}`, "list": release + "\n"} {
 		if err := os.WriteFile(filepath.Join(proxy, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
@@ -73,8 +72,7 @@ func TestRelease(t *testing.T) {
 
 // TestArm64 runs the program for arm64 by emulation: it writes to a volume, starts again, and reads.
 func TestArm64(t *testing.T) {
-	if !long {
-		leftToLong(t)
+	if process.LeftToLong(t) {
 		return
 	}
 	dir := t.TempDir()

@@ -56,9 +56,17 @@ DefaultStandardError=kmsg
 `
 )
 
-// systemdGuest boots a guest with systemd as its first process and the files of deploy/systemd, set
-// up for the volume db.
+// systemdGuest boots a guest with the files of deploy/systemd, set up for the volume db.
 func systemdGuest(t testing.TB, gateway string) *Guest {
+	t.Helper()
+	cfg := systemdConfig(t, "firn-attach@.service")
+	cfg.Texts["/etc/fstab"], cfg.Texts["/etc/default/firn-attach"] = fstab(t), "FIRN_GATEWAY="+gateway+"\n"
+	cfg.Links["/etc/systemd/system/multi-user.target.wants/firn-attach@db.service"] = "../firn-attach@.service"
+	return Boot(t, cfg)
+}
+
+// systemdConfig describes a guest with systemd as its first process, and some of our units.
+func systemdConfig(t testing.TB, ours ...string) Config {
 	t.Helper()
 	udev, err := findPackage("udev")
 	if err != nil {
@@ -79,23 +87,23 @@ func systemdGuest(t testing.TB, gateway string) *Guest {
 		Texts: map[string]string{
 			"/etc/machine-id": strings.Repeat("f1", 16) + "\n", "/etc/systemd/system.conf": managerConfig,
 			"/etc/systemd/system/agent.service": agentUnit, "/etc/systemd/system/systemd-udevd.service": udevUnit,
-			"/etc/systemd/system/firn-attach@.service": deployed(t, "firn-attach@.service"),
-			"/etc/udev/rules.d/60-firn.rules":          deployed(t, "60-firn.rules"), "/etc/fstab": fstab(t),
-			"/etc/default/firn-attach": "FIRN_GATEWAY=" + gateway + "\n",
+			"/etc/udev/rules.d/60-firn.rules": deployed(t, "60-firn.rules"),
 		},
 		Links: map[string]string{
-			"/etc/systemd/system/default.target":                                 units + "multi-user.target",
-			"/lib/systemd/systemd-udevd":                                         "/bin/udevadm",
-			"/etc/systemd/system/sysinit.target.wants/systemd-udevd.service":     "../systemd-udevd.service",
-			"/etc/systemd/system/multi-user.target.wants/agent.service":          "../agent.service",
-			"/etc/systemd/system/multi-user.target.wants/firn-attach@db.service": "../firn-attach@.service",
-			"/etc/systemd/system/multi-user.target.wants/remote-fs.target":       units + "remote-fs.target",
+			"/etc/systemd/system/default.target":                             units + "multi-user.target",
+			"/lib/systemd/systemd-udevd":                                     "/bin/udevadm",
+			"/etc/systemd/system/sysinit.target.wants/systemd-udevd.service": "../systemd-udevd.service",
+			"/etc/systemd/system/multi-user.target.wants/agent.service":      "../agent.service",
+			"/etc/systemd/system/multi-user.target.wants/remote-fs.target":   units + "remote-fs.target",
 		},
 	}
 	for _, name := range stockUnits {
 		cfg.Files[units+name] = units + name
 	}
-	return Boot(t, cfg)
+	for _, name := range ours {
+		cfg.Texts["/etc/systemd/system/"+name] = deployed(t, name)
+	}
+	return cfg
 }
 
 // awaitUnit waits until a unit is active.
@@ -122,6 +130,9 @@ func (g *Guest) powerOff() {
 // while its process is still running, and present again after the next boot. In the long variant,
 // synced data also survives a power failure.
 func TestReboot(t *testing.T) {
+	if process.LeftToLong(t, "deploy/systemd", "cmd/firn/attach") {
+		return
+	}
 	server := process.Up(t, t.TempDir(), "--volume", "db=256M")
 	g := systemdGuest(t, inGuest(server.NBD))
 	g.awaitUnit("firn-attach@db.service")

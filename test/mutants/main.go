@@ -58,6 +58,16 @@ func run(only []string) error {
 	if len(mutants) < least {
 		return fmt.Errorf("there are %d mutants, there must be %d", len(mutants), least)
 	}
+	// All mutants share one copy of the committed source, so that Go compiles only what a patch affects.
+	dir, err := os.MkdirTemp("", "firn-mutant-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	if _, err := output(root, "git", "worktree", "add", "--detach", dir, "HEAD"); err != nil {
+		return err
+	}
+	defer output(root, "git", "worktree", "remove", "--force", dir)
 	failed, ran := 0, 0
 	for _, m := range mutants {
 		if len(only) > 0 && !slices.Contains(only, m.name) {
@@ -65,7 +75,7 @@ func run(only []string) error {
 		}
 		ran++
 		begin := time.Now()
-		if err := m.kill(root); err != nil {
+		if err := m.kill(dir); err != nil {
 			failed++
 			fmt.Printf("FAIL %s (%s): %v\n", m.name, m.breaks, err)
 			continue
@@ -108,33 +118,24 @@ func load(dir string) ([]mutant, error) {
 	return out, nil
 }
 
-// kill applies the patch to a copy of the committed source and runs the patch's test.
-func (m mutant) kill(root string) error {
+// kill resets the copy of the source in dir, applies the patch, and checks that the patch's test fails.
+func (m mutant) kill(dir string) error {
 	checker, err := regexp.Compile(m.checker)
 	if err != nil {
 		return err
 	}
-	dir, err := os.MkdirTemp("", "firn-mutant-")
-	if err != nil {
-		return err
+	if out, err := output(dir, "git", "reset", "--hard"); err != nil {
+		return fmt.Errorf("the last patch stays: %w\n%s", err, out)
 	}
-	defer os.RemoveAll(dir)
-	if _, err := output(root, "git", "worktree", "add", "--detach", dir, "HEAD"); err != nil {
-		return err
-	}
-	defer output(root, "git", "worktree", "remove", "--force", dir)
-	if out, err := output(dir, "git", "apply", "--whitespace=nowarn", m.patch); err != nil {
+	if out, err := output(dir, "git", "apply", "--index", "--whitespace=nowarn", m.patch); err != nil {
 		return fmt.Errorf("the patch does not apply: %w\n%s", err, out)
 	}
-	if out, err := output(dir, "go", "vet", m.pkg); err != nil {
-		return fmt.Errorf("it does not build: %w\n%s", err, out)
-	}
-	out, err := output(dir, "go", "test", "-count=1", "-timeout", testLimit, "-run", "^"+m.test+"$", m.pkg)
+	out, err := output(dir, "go", "test", "-count=1", "-vet=off", "-timeout", testLimit, "-run", "^"+m.test+"$", m.pkg)
 	switch {
 	case err == nil:
 		return fmt.Errorf("%s passes\n%s", m.test, out)
 	case !strings.Contains(out, "--- FAIL: "+m.test):
-		return fmt.Errorf("%s did not run to its verdict\n%s", m.test, tail(out))
+		return fmt.Errorf("%s does not build, or did not run to its verdict\n%s", m.test, tail(out))
 	case !checker.MatchString(out):
 		return fmt.Errorf("%s fails, and not on the checker %q\n%s", m.test, m.checker, tail(out))
 	}

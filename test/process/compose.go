@@ -14,9 +14,9 @@ const (
 	composeVersion = "v2.40.3"
 )
 
-// InstallCompose returns the path of Docker Compose v2, which long variants use. The first call on a
-// machine builds it, which takes minutes. Its go.mod excludes versions of dependencies, which only a
-// build within the module respects, so it is not installed like the S3 servers.
+// InstallCompose returns the path of Docker Compose v2, which the long tests use. The first call on a
+// machine builds it, which takes minutes. Unlike the S3 servers, it cannot be built with `go install`:
+// its go.mod has exclude directives, which work only in a build inside the module.
 func InstallCompose() (string, error) {
 	const name = "docker-compose"
 	return built(name+"-"+composeVersion, name, func(dir string) error {

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+
+	"firn.io/firn/internal/accept/accepttest"
 )
 
 // Firn is the path of the program that Main has built.
@@ -33,10 +35,10 @@ func Main(m *testing.M, env ...string) int {
 	return m.Run()
 }
 
-// Addr returns a loopback address with a port from FreePort, for a server of the test.
+// Addr returns a loopback address with a reserved port, for a server of the test.
 func Addr(t testing.TB) string {
 	t.Helper()
-	port, err := FreePort()
+	port, err := accepttest.FreePort()
 	if err != nil {
 		t.Fatal(err)
 	}

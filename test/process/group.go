@@ -3,8 +3,7 @@
 // killed.
 //
 // Tests use Up, Node, Gateway and Etcd, or Launch for other servers. For programs that end by
-// themselves they use Run and Try. Start and FreePort are the layer below, for callers without a
-// test.
+// themselves they use Run and Try. Start is the layer below, for callers without a test.
 package process
 
 import (
@@ -113,31 +112,4 @@ func Resident(pid int) (int64, error) {
 		return 0, fmt.Errorf("%s: %w", path, err)
 	}
 	return pages * int64(os.Getpagesize()), nil
-}
-
-// FreePort returns a TCP port of the loopback address. As long as this process lives, the kernel
-// gives the port only to programs that ask for its number. So the port stays free while its server
-// restarts, and the next test does not get it either: clients of this test may still be running
-// then.
-func FreePort() (int, error) {
-	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return 0, err
-	}
-	// The socket is bound but never listens. The kernel then does not choose its port for other
-	// listeners or for outgoing connections, but a server can still listen on it. Both sockets need
-	// SO_REUSEADDR for that, which servers set.
-	err = syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
-	if err == nil {
-		err = syscall.Bind(fd, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}})
-	}
-	if err != nil {
-		syscall.Close(fd)
-		return 0, fmt.Errorf("take a port: %w", err)
-	}
-	at, err := syscall.Getsockname(fd)
-	if err != nil {
-		return 0, err
-	}
-	return at.(*syscall.SockaddrInet4).Port, nil
 }

@@ -1,6 +1,6 @@
 // Command run is the complete test command of Firn (`make test`). It installs the Debian packages
 // that the end-to-end tests use, or lists the missing ones and fails, and it builds the S3 server
-// for the tests. Then it runs the parts in order, prints the time and the failures of each, and
+// for the tests. Then it runs the parts in three lanes, prints the time and the failures of each, and
 // ends with the line "N passed, N failed". Nothing is skipped: a test that cannot run here counts
 // as failed.
 package main
@@ -12,7 +12,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,6 +21,7 @@ import (
 	"sort"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"firn.io/firn/test/process"
@@ -30,38 +31,44 @@ import (
 type part struct {
 	name string
 	run  func(*report)
-	// beside starts the part early, in parallel with the parts before it. Such a part uses at most
-	// one processor, and nothing in it depends on timing.
-	beside bool
+	lane lane
 }
 
-// outcome is the result of a part. The output of a part that runs in parallel with others is held
-// back until its turn.
-type outcome struct {
-	report
-	took time.Duration
-	text bytes.Buffer
-	done chan struct{} // closed when the part has ended
+// lane is a sequence of parts. Lanes run in parallel, once the tools are there.
+type lane int
+
+const (
+	mainLane lane = iota
+	// guestLane has the virtual machines, which mostly wait, and need only one processor.
+	guestLane
+	// idleLane has parts in which nothing depends on timing. They run at the lowest priority, so they
+	// use the processor while the other lanes wait, and do not make them late.
+	idleLane
+	lanes
+)
+
+// summary collects the results of all parts.
+type summary struct {
+	mu             sync.Mutex
+	passed, failed int
+	failures       []string
+	recorded       map[string]bool
 }
 
-func (p part) start(out io.Writer) *outcome {
-	o := &outcome{done: make(chan struct{})}
-	o.out = out
-	if p.beside {
-		o.out = &o.text
+// run runs a part, and prints its measurements and its result in one piece.
+func (s *summary) run(p part) {
+	r, begin := &report{idle: p.lane == idleLane, recorded: map[string]bool{}}, time.Now()
+	p.run(r)
+	length := "short"
+	if *long {
+		length = "long"
 	}
-	run := func() {
-		begin := time.Now()
-		p.run(&o.report)
-		o.took = time.Since(begin)
-		close(o.done)
-	}
-	if p.beside {
-		go run()
-	} else {
-		run()
-	}
-	return o
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	fmt.Printf("%s%s%-8s %-5s %6.1f s   %d passed, %d failed; %.0f s of processor time\n", &r.out, r.slowest(), p.name,
+		length, time.Since(begin).Seconds(), r.passed, r.failed, r.processor.Seconds())
+	s.passed, s.failed, s.failures = s.passed+r.passed, s.failed+r.failed, append(s.failures, r.failures...)
+	maps.Copy(s.recorded, r.recorded)
 }
 
 // report counts the results of one part.
@@ -69,10 +76,16 @@ type report struct {
 	passed, failed int
 	// failures holds the first lines of every failure, for the summary at the end.
 	failures []string
-	// out receives failures and measurements.
-	out io.Writer
+	// out holds measurements until the part ends. Failures are printed at once.
+	out bytes.Buffer
+	// idle gives the part's commands the lowest priority.
+	idle bool
+	// processor is the time that the part's commands have used, with the children that they waited for.
+	processor time.Duration
 	// slow has how long tests took, without subtests.
 	slow []slowTest
+	// recorded says which of the tests for process.LongPassed have passed, and which have not.
+	recorded map[string]bool
 }
 
 type slowTest struct {
@@ -92,12 +105,33 @@ func (r *report) slowest() string {
 	return out.String()
 }
 
+// command prepares a command of the part.
+func (r *report) command(name string, args ...string) *exec.Cmd {
+	if r.idle {
+		return exec.Command("nice", append([]string{"-n", "19", name}, args...)...)
+	}
+	return exec.Command(name, args...)
+}
+
+// ended adds the processor time of a command to the part's.
+func (r *report) ended(cmd *exec.Cmd) {
+	if s := cmd.ProcessState; s != nil {
+		r.processor += s.UserTime() + s.SystemTime()
+	}
+}
+
+// output runs a command and returns all that it printed.
+func (r *report) output(cmd *exec.Cmd) ([]byte, error) {
+	defer r.ended(cmd)
+	return cmd.CombinedOutput()
+}
+
 func (r *report) pass() { r.passed++ }
 
 func (r *report) fail(format string, args ...any) {
 	r.failed++
 	text := fmt.Sprintf("FAIL "+format+"\n", args...)
-	io.WriteString(r.out, text)
+	fmt.Print(text)
 	lines := strings.SplitN(text, "\n", 4)
 	r.failures = append(r.failures, strings.Join(lines[:min(3, len(lines)-1)], "\n"))
 }
@@ -111,70 +145,93 @@ var (
 
 func main() {
 	flag.Parse()
-	length := "short"
 	if *long {
-		length = "long"
 		os.Setenv("FIRN_TEST_LONG", "1")
 		*fuzzRuns, *seeds = cmp.Or(*fuzzRuns, 30_000), cmp.Or(*seeds, 200)
 	}
 	*fuzzRuns, *seeds = cmp.Or(*fuzzRuns, 10_000), cmp.Or(*seeds, 50)
 	os.Setenv("FIRN_SIM_SEEDS", strconv.Itoa(*seeds))
-	parts := []part{
-		{name: "tools", run: func(r *report) { tools(r); s3(r) }},
-		{name: "format", run: format},
-		{name: "vet", run: vet},
-		{name: "unit", run: unit},
-		{name: "race", run: race},
-		{name: "fuzz", run: fuzz},
-		{name: "sim", run: func(r *report) { goTest(r, "-timeout", "60m", "./test/sim/...") }, beside: true},
-		{name: "e2e", run: func(r *report) { goTest(r, "-count=1", "-timeout", "60m", "./test/e2e/...") }},
-		// Guests mostly wait, and need only one processor.
-		{name: "guest", run: func(r *report) { goTest(r, "-count=1", "-timeout", "70m", "./test/guest/...") },
-			beside: true},
-	}
-	if *long {
-		parts = append(parts, part{name: "mutants", run: func(r *report) { command(r, "go", "run", "./test/mutants") }})
-	}
-	if *only != "" {
-		wanted := strings.Split(*only, ",")
-		parts = slices.DeleteFunc(parts, func(p part) bool { return !slices.Contains(wanted, p.name) })
-		if len(parts) != len(wanted) {
-			fmt.Fprintf(os.Stderr, "run: no such part among %q\n", *only)
-			os.Exit(2)
-		}
-	}
-	var total report
+	// Releases and guests have no cgo. Without it everywhere, all parts share one compilation.
+	os.Setenv("CGO_ENABLED", "0")
+	parts := selected()
+	commit := cleanCommit()
+	total := summary{recorded: map[string]bool{}}
 	start := time.Now()
-	started := map[string]*outcome{}
-	for _, p := range parts {
-		o := started[p.name]
-		if o == nil {
-			o = p.start(os.Stdout)
+	if parts[0].name == "tools" {
+		total.run(parts[0])
+		parts = parts[1:]
+	}
+	if total.failed == 0 {
+		var wait sync.WaitGroup
+		for l := range lanes {
+			wait.Go(func() {
+				for _, p := range parts {
+					if p.lane == l {
+						total.run(p)
+					}
+				}
+			})
 		}
-		<-o.done
-		os.Stdout.Write(o.text.Bytes())
-		fmt.Printf("%s%-8s %-5s %6.1f s   %d passed, %d failed\n", o.slowest(), p.name, length, o.took.Seconds(),
-			o.passed, o.failed)
-		total.passed += o.passed
-		total.failed += o.failed
-		total.failures = append(total.failures, o.failures...)
-		if p.name == "tools" && o.failed > 0 {
-			break
-		}
-		for _, q := range parts {
-			if q.beside && started[q.name] == nil {
-				started[q.name] = q.start(os.Stdout)
-			}
-		}
+		wait.Wait()
 	}
 	for _, f := range total.failures {
 		fmt.Println(f)
+	}
+	if len(total.recorded) > 0 && commit != "" && commit == cleanCommit() {
+		if err := process.RecordLong(".", commit, total.recorded); err != nil {
+			fmt.Fprintln(os.Stderr, "run:", err)
+			os.Exit(1)
+		}
+		fmt.Printf("commit %s: `make test` then leaves out the slow tests that passed, until their files change\n",
+			process.LongPassed)
 	}
 	fmt.Printf("total          %6.1f s\n", time.Since(start).Seconds())
 	fmt.Printf("%d passed, %d failed\n", total.passed, total.failed)
 	if total.failed > 0 {
 		os.Exit(1)
 	}
+}
+
+// selected returns the parts that the flags ask for: at least one.
+func selected() []part {
+	whole := func(args ...string) func(*report) {
+		return func(r *report) { goTest(r, append([]string{"-count=1", "-timeout", "120m"}, args...)...) }
+	}
+	parts := []part{
+		{"tools", func(r *report) { tools(r); s3(r) }, mainLane},
+		{"format", format, mainLane},
+		{"unit", unit, mainLane},
+		{"race", race, mainLane},
+		{"fuzz", fuzz, mainLane},
+		{"e2e", whole("-parallel", "4", "./test/e2e/..."), mainLane},
+		{"guest", whole("./test/guest/..."), guestLane},
+		{"vet", vet, idleLane},
+		{"sim", whole("./test/sim/..."), idleLane},
+	}
+	if *long {
+		parts = append(parts, part{"kubernetes", func(r *report) {
+			command(r, "go", "-C", "test/kubernetes", "test", "-count=1", "-timeout", "15m", ".")
+		}, mainLane}, part{"mutants", func(r *report) { command(r, "go", "run", "./test/mutants") }, mainLane})
+	}
+	if *only == "" {
+		return parts
+	}
+	wanted := strings.Split(*only, ",")
+	parts = slices.DeleteFunc(parts, func(p part) bool { return !slices.Contains(wanted, p.name) })
+	if len(parts) != len(wanted) {
+		fmt.Fprintf(os.Stderr, "run: no such part among %q\n", *only)
+		os.Exit(2)
+	}
+	return parts
+}
+
+// cleanCommit returns the current commit, or "" if files differ from it.
+func cleanCommit() string {
+	out, err := exec.Command("sh", "-c", "test -z \"$(git status --porcelain)\" && git rev-parse HEAD").Output()
+	if err != nil {
+		return ""
+	}
+	return strings.TrimSpace(string(out))
 }
 
 // tool is a program that tests use, and the Debian package that contains it.
@@ -191,13 +248,16 @@ var needed = []tool{
 	{"iscsiadm", "open-iscsi"}, {"multipathd", "multipath-tools"}, {"sg_persist", "sg3-utils"},
 	{"qemu-system-x86_64", "qemu-system-x86"}, {"virt-qemu-run", "libvirt-daemon-driver-qemu"},
 	{"busybox", "busybox-static"}, {"nbd-client", "nbd-client"}, {"blkdiscard", "util-linux"},
-	{"unshare", "util-linux"}, {"ip", "iproute2"},
+	{"unshare", "util-linux"}, {"ip", "iproute2"}, {"cryptsetup", "cryptsetup-bin"},
 	{"/usr/share/bash-completion/bash_completion", "bash-completion"}, {"promtool", "prometheus"},
 	{"dh", "debhelper"}, {"lintian", "lintian"}, {"mmdebstrap", "mmdebstrap"}, {"zsh", "zsh"}, {"fish", "fish"},
 }
 
 // neededLong lists what only the long variants use.
-var neededLong = []tool{{"qemu-aarch64-static", "qemu-user-static"}}
+var neededLong = []tool{{"qemu-aarch64-static", "qemu-user-static"}, {"pg_ctlcluster", "postgresql"},
+	{"restic", "restic"}, {"borg", "borgbackup"}, {"virtnbdbackup", "virtnbdbackup"},
+	{"git", "git"}, {"make", "make"}, {"tcc", "tcc"}, {"/usr/lib/x86_64-linux-gnu/crt1.o", "libc6-dev"},
+	{"sqlite3", "sqlite3"}}
 
 // pythonModule contains no program, so missing tries to import it.
 const pythonModule, pythonDebian = "nbd", "python3-libnbd"
@@ -252,7 +312,7 @@ func tools(r *report) {
 		return
 	}
 	if os.Geteuid() == 0 && found("apt-get") {
-		fmt.Fprintf(r.out, "installing %s\n", strings.Join(lack, " "))
+		fmt.Printf("installing %s\n", strings.Join(lack, " "))
 		install := func() ([]byte, error) {
 			cmd := exec.Command("apt-get", append([]string{"install", "-y", "--no-install-recommends"}, lack...)...)
 			cmd.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
@@ -265,7 +325,7 @@ func tools(r *report) {
 			}
 		}
 		if err != nil {
-			fmt.Fprintf(r.out, "%s\n", tail(out, 20))
+			fmt.Println(tail(out, 20))
 		}
 		lack = missing()
 	}
@@ -318,14 +378,13 @@ func tail(out []byte, lines int) string {
 }
 
 // command runs one check, which passes or fails as a whole.
-func command(r *report, name string, args ...string) string {
-	out, err := exec.Command(name, args...).CombinedOutput()
+func command(r *report, name string, args ...string) {
+	out, err := r.output(r.command(name, args...))
 	if err != nil {
 		r.fail("%s %s: %v\n%s", name, strings.Join(args, " "), err, tail(out, 60))
-		return ""
+		return
 	}
 	r.pass()
-	return string(out)
 }
 
 func format(r *report) {
@@ -341,10 +400,11 @@ func format(r *report) {
 // staticcheck is built from its module at its first use.
 const staticcheck = "honnef.co/go/tools/cmd/staticcheck@v0.8.2"
 
+// vet also covers the tests of `make fs-suites` and `make fs-bench`, which have a build tag.
 func vet(r *report) {
 	for _, module := range []string{".", "test/embed"} {
-		command(r, "go", "-C", module, "vet", "./...")
-		command(r, "go", "-C", module, "run", staticcheck, "./...")
+		command(r, "go", "-C", module, "vet", "-tags", "suites", "./...")
+		command(r, "go", "-C", module, "run", staticcheck, "-tags", "suites", "./...")
 	}
 }
 
@@ -361,6 +421,27 @@ func packages(r *report) []string {
 	})
 }
 
+// testAll tests packages. The node's tests mostly wait for timers, so more of them run at once. The flag
+// for that cannot go to all packages: csi-sanity refuses it.
+func testAll(r *report, all []string, flags ...string) {
+	var nodes, others []string
+	for _, p := range all {
+		if strings.Contains(p, "/cluster/node") {
+			nodes = append(nodes, p)
+		} else {
+			others = append(others, p)
+		}
+	}
+	flags = append(flags, "-timeout", "30m")
+	if *long { // Go's cache does not see what the subprocesses of a test read
+		flags = append(flags, "-count=1")
+	}
+	goTest(r, slices.Concat(flags, others)...)
+	if len(nodes) > 0 {
+		goTest(r, slices.Concat(flags, []string{"-parallel", "6"}, nodes)...)
+	}
+}
+
 // unit runs the unit tests. Packages that the race part runs completely are left to it, except in
 // long runs and when that part is not selected.
 func unit(r *report) {
@@ -374,7 +455,7 @@ func unit(r *report) {
 		left := strings.Fields(string(out))
 		all = slices.DeleteFunc(all, func(p string) bool { return slices.Contains(left, p) })
 	}
-	goTest(r, append([]string{"-timeout", "15m"}, all...)...)
+	testAll(r, all)
 }
 
 // raced lists packages with their own goroutines and locks. counted lists others that also count
@@ -394,9 +475,9 @@ var racedSkip = []struct{ packages, tests string }{
 }
 
 func race(r *report) {
-	goTest(r, slices.Concat([]string{"-race", "-timeout", "15m"}, raced, counted)...)
+	testAll(r, slices.Concat(raced, counted), "-race")
 	for _, s := range racedSkip {
-		goTest(r, "-race", "-short", "-timeout", "15m", "-skip", s.tests, s.packages)
+		goTest(r, "-race", "-short", "-timeout", "30m", "-skip", s.tests, s.packages)
 	}
 }
 
@@ -409,7 +490,10 @@ type event struct {
 // goTest runs tests and counts each of them, including subtests. It shows the output of failed
 // tests, and from all tests the lines that begin with "measured:".
 func goTest(r *report, args ...string) {
-	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
+	cmd := r.command("go", append([]string{"test", "-json"}, args...)...)
+	if slices.Contains(args, "-race") {
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=1")
+	}
 	var complaints bytes.Buffer // not r.out, because the command would write to it concurrently
 	cmd.Stderr = &complaints
 	pipe, err := cmd.StdoutPipe()
@@ -428,14 +512,17 @@ func goTest(r *report, args ...string) {
 	for lines.Scan() {
 		var e event
 		if json.Unmarshal(lines.Bytes(), &e) != nil {
-			fmt.Fprintln(r.out, lines.Text())
+			fmt.Fprintln(&r.out, lines.Text())
 			continue
 		}
 		key := e.Package + e.ImportPath + " " + e.Test
 		switch e.Action {
 		case "output", "build-output":
 			if _, text, ok := strings.Cut(e.Output, "measured: "); ok {
-				fmt.Fprintf(r.out, "  measured: %s", text)
+				fmt.Fprintf(&r.out, "  measured: %s", text)
+			}
+			if strings.HasSuffix(e.Output, process.WantsRecord+"\n") {
+				r.recorded[e.Test] = false
 			}
 			if outputs[key] == nil {
 				outputs[key] = &bytes.Buffer{}
@@ -444,6 +531,9 @@ func goTest(r *report, args ...string) {
 		case "pass":
 			if e.Test != "" {
 				r.pass()
+			}
+			if _, wanted := r.recorded[e.Test]; wanted {
+				r.recorded[e.Test] = true
 			}
 			if e.Test != "" && !strings.Contains(e.Test, "/") {
 				r.slow = append(r.slow, slowTest{strings.TrimPrefix(key, "firn.io/firn/"), e.Elapsed})
@@ -461,13 +551,17 @@ func goTest(r *report, args ...string) {
 			}
 			failedTests[e.Package+e.ImportPath] = true
 			text := ""
-			if outputs[key] != nil {
-				text = said(outputs[key].Bytes())
+			for _, name := range slices.Sorted(maps.Keys(outputs)) {
+				// If a package fails by itself, the reason may be in the output of a test that never ended.
+				if name == key || e.Test == "" && strings.HasPrefix(name, key) {
+					text += said(outputs[name].Bytes()) + "\n"
+				}
 			}
 			r.fail("%s (%.1f s)\n%s", key, e.Elapsed, text)
 		}
 	}
 	err = cmd.Wait()
+	r.ended(cmd)
 	r.out.Write(complaints.Bytes())
 	if err != nil && r.failed == failures {
 		r.fail("go test %s: %v", strings.Join(args, " "), err)
@@ -499,7 +593,7 @@ func fuzz(r *report) {
 		binary, built := binaries[pkg]
 		if !built {
 			binary = filepath.Join(dir, strings.ReplaceAll(pkg, "/", "-"))
-			out, err := exec.Command("go", "test", "-c", "-fuzz", ".", "-o", binary, "./"+pkg).CombinedOutput()
+			out, err := r.output(r.command("go", "test", "-c", "-fuzz", ".", "-o", binary, "./"+pkg))
 			if err != nil {
 				r.fail("build of the fuzz targets in %s: %v\n%s", pkg, err, tail(out, 60))
 				binary = ""
@@ -512,7 +606,7 @@ func fuzz(r *report) {
 		cmd := exec.Command(binary, "-test.run", "^$", "-test.fuzz", "^"+target+"$",
 			"-test.fuzztime", strconv.Itoa(*fuzzRuns)+"x", "-test.fuzzcachedir", filepath.Join(dir, "corpus"))
 		cmd.Dir = pkg
-		if out, err := cmd.CombinedOutput(); err != nil {
+		if out, err := r.output(cmd); err != nil {
 			r.fail("%s in %s: %v\n%s", target, pkg, err, tail(out, 60))
 			continue
 		}

@@ -23,6 +23,10 @@ type bucket struct {
 	// full makes the store refuse new objects. It is set after the faults, so that some data stays
 	// on the disks.
 	full bool
+	// stall is added to the time that each call takes.
+	stall time.Duration
+	// puts counts the objects that were stored.
+	puts uint64
 	// missed counts reads of objects that do not exist.
 	missed int
 	// did, if set, is called after each "put" or "delete", before the node receives the answer.
@@ -42,6 +46,9 @@ func (b *bucket) Put(ctx context.Context, name string, c *block.ColdChunk) ([]bl
 		return nil, 0, block.Errorf(block.Unavailable, "%s is full", b.memory)
 	}
 	frames, bytes, err := b.Store.Put(ctx, name, c)
+	if err == nil {
+		b.puts++
+	}
 	b.done("put", name)
 	return frames, bytes, err
 }
@@ -68,10 +75,10 @@ func (b *bucket) done(what, object string) {
 	}
 }
 
-// latency draws how long a node's blocking work takes.
+// latency returns a random duration for a node's blocking work.
 func (b *bucket) latency(class loop.Class, r *rand.Rand) time.Duration {
 	if class == loop.Cold {
-		return b.memory.Latency(r)
+		return b.stall + b.memory.Latency(r)
 	}
 	return loop.DefaultLatency(class, r)
 }
@@ -95,7 +102,7 @@ func (f *faults) bucketFails(*storage) bool {
 // objects returns the names of the objects that hold data.
 func (b *bucket) objects() (names []string) {
 	for _, path := range b.memory.Names() {
-		if strings.Count(path, "/") > 1 { // the store's id and claim are beside the groups' folders
+		if strings.Count(path, "/") > 1 { // skip the store's id and claim, which are outside the groups' folders
 			names = append(names, path)
 		}
 	}
@@ -129,8 +136,8 @@ func (c *Cluster) checkObjects() error {
 	return nil
 }
 
-// orphans returns the objects that no record names and that are from older terms than those of the
-// groups' current leaders.
+// orphans returns the objects that no record refers to and that were written before the term of their
+// group's current leader.
 func (c *Cluster) orphans() (names []string, err error) {
 	named := map[string]bool{}
 	for _, s := range c.nodes {

@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 
 	"firn.io/firn/cache"
-	"firn.io/firn/cmd/firn/sharedcache"
+	"firn.io/firn/cluster"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
@@ -39,21 +39,20 @@ func (s *seat) newCache(l loop.Loop, now clock.Clock) *cache.Memory {
 	return m
 }
 
-// over puts the process's cache on top of b.
-func (g *process) over(b cache.Backend) gateway.Backend {
-	if g.shared != nil {
-		return sharedcache.Over(g.shared, g.loop, g.loop, g.memory, g.ahead, b)
-	}
-	return cache.NewVolume(g.memory, g.loop, g.loop, g.ahead.Over(b))
+// cacheOf returns the cache of an attachment. If the volume is a clone, its parent is cached too.
+func (g *process) cacheOf(a *cluster.Attachment) gateway.Cache {
+	a.OverParent(g.cacheParent)
+	return g.cache.For(a.Loop(), a.Loop(), a)
+}
+
+func (g *process) cacheParent(p *cluster.Attachment) cluster.ParentView {
+	p.OverParent(g.cacheParent)
+	return g.cache.ForParent(p.Loop(), p.Loop(), p)
 }
 
 // closeCache closes the cache after the last volume.
 func (g *process) closeCache(done func(error)) {
-	if g.shared != nil {
-		g.shared.Begin(g.loop)
-		defer g.shared.End()
-	}
-	g.memory.Close(done)
+	g.cache.Run(g.loop, func() { g.cache.Memory.Close(done) })
 }
 
 // cached returns the sum of the statistics of all gateway caches.
@@ -81,7 +80,7 @@ func hot(r *rand.Rand, sectors int64) (from, n int64) {
 	return from, n
 }
 
-// readNear reads like the frontends: from memory if possible, or else through the volume.
+// readNear reads as the frontends do: from memory if possible, or else through the volume.
 func (a *attachment) readNear(off int64, n int, done func([]byte, error)) {
 	if l, ok := a.volume.ReadMemory(off, n); ok {
 		done(l.Bytes(), nil)

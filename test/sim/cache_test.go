@@ -29,13 +29,13 @@ func (l *load) writeSectors(a *attachment, from, n int64) error {
 
 // warm reads the same sectors four times. It fails if none of these reads was answered from memory.
 func (l *load) warm(a *attachment, from int64) error {
-	before := a.memory.Stats()
+	before := a.cache.Memory.Stats()
 	for range 4 {
 		if err := l.await(a, func(done func(error)) { l.w.read(a, "read", from, someSectors, done) }); err != nil {
 			return err
 		}
 	}
-	if s := a.memory.Stats(); s.Lent == before.Lent {
+	if s := a.cache.Memory.Stats(); s.Lent == before.Lent {
 		return errors.New("memory answered nothing")
 	}
 	return nil
@@ -162,7 +162,7 @@ func TestMemoryOfAnEarlierAttachment(t *testing.T) {
 					return err
 				}
 				again := c.attached()
-				if again.memory != first.memory || again == first {
+				if again.cache.Memory != first.cache.Memory || again == first {
 					return errors.New("the volume is not back where it was")
 				}
 				if hit, err := l.cached(again, 0); err != nil || hit == other {
@@ -184,9 +184,9 @@ func (c *Cluster) attachedAgain(old *attachment) error {
 
 // cached reads someSectors sectors and reports whether the cache answered without the cluster.
 func (l *load) cached(a *attachment, from int64) (bool, error) {
-	before := a.memory.Stats()
+	before := a.cache.Memory.Stats()
 	err := l.await(a, func(done func(error)) { l.w.read(a, "read", from, someSectors, done) })
-	return a.memory.Stats().Missed == before.Missed, err
+	return a.cache.Memory.Stats().Missed == before.Missed, err
 }
 
 // leaveToSSD brings the cache into a state where the SSD holds the first sectors and memory does
@@ -196,10 +196,10 @@ func (l *load) leaveToSSD(a *attachment) error {
 		if err := cmp.Or(l.warm(a, 0), l.cool(a)); err != nil {
 			return err
 		}
-		before := a.memory.Stats().SSD
+		before := a.cache.Memory.Stats().SSD
 		if hit, err := l.cached(a, 0); err != nil {
 			return err
-		} else if !hit || a.memory.Stats().SSD == before {
+		} else if !hit || a.cache.Memory.Stats().SSD == before {
 			continue
 		}
 		if err := l.cool(a); err != nil {

@@ -9,13 +9,13 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// checkChanges lists what has changed between any two snapshots, and compares it with what they
-// hold. Both must have been read.
+// checkChanges lists the changes between each pair of snapshots, and checks the list against their
+// contents. It skips snapshots that have not been read.
 func (z *snapper) checkChanges() error {
 	for i, older := range z.shots {
 		for _, newer := range z.shots[i+1:] {
 			if older.image == nil || newer.image == nil || len(older.image) != len(newer.image) {
-				continue // a restored backup lacks one
+				continue // a restored metadata backup may lack a snapshot
 			}
 			got, err := z.changes(older, newer)
 			if z.c.restored && errors.Is(err, block.NotFound) {
@@ -32,7 +32,7 @@ func (z *snapper) checkChanges() error {
 	return nil
 }
 
-// changes returns the listed state of each block.
+// changes returns the state of each block according to the list of changes from older to newer.
 func (z *snapper) changes(older, newer *shot) (states []block.ExtentState, err error) {
 	c := z.c
 	end := int64(len(newer.image))

@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	churnBytes   = 8 << 20 // that are used
+	churnBytes   = 8 << 20 // the part of the volume that is used
 	churnSize    = 1 << 30 // so large that the volume needs groups of its own
 	churnWrites  = 40
 	churnPause   = 50 * time.Millisecond
 	churnPatient = 12 * time.Second // time after which an unfinished step is given up
 )
 
-// While the load runs, churner repeatedly creates a volume, writes to it and deletes it, and reuses
-// its name. A new volume must read as zero, and nothing of a deleted one may stay live.
+// churner repeatedly creates, writes and deletes a volume while the load runs, always under the same
+// name. Each new volume must read as zero, and no block of a deleted volume may stay live.
 type churner struct {
 	c       *Cluster
 	step    churnStep
@@ -51,7 +51,7 @@ const (
 
 const churnName = "churn"
 
-// poll does the work of the current step, and repeats itself regularly.
+// poll does the work of the current step and reschedules itself.
 func (h *churner) poll() {
 	c := h.c
 	if h.stopped && h.step == churnCreate {
@@ -60,7 +60,7 @@ func (h *churner) poll() {
 	c.World.At(c.World.Now().Add(churnPause), h.poll)
 	late := c.World.Now().Sub(h.since) > churnPatient
 	switch h.step {
-	case churnRest: // in some of the breaks, the groups of the deleted volume end
+	case churnRest: // some pauses are long enough for the deleted volume's groups to be removed
 		if c.World.Rand().IntN(8) == 0 || h.stopped {
 			h.enter(churnCreate)
 		}
@@ -79,7 +79,7 @@ func (h *churner) poll() {
 		if a := c.attached(); err == nil && v.State == meta.Ready && a != nil {
 			h.g = a.process
 			h.enter(churnAttach)
-			h.g.loop.Post(h.attach)
+			h.g.client.For(h.id).Loop().Post(h.attach)
 		} else if late || errors.Is(err, block.NotFound) {
 			h.enter(churnDelete)
 		}
@@ -123,7 +123,7 @@ func (h *churner) attach() {
 			a.Close(func(error) {})
 		default:
 			h.history, h.writes = stamp.NewHistory(id), 0
-			v := gateway.NewVolume(h.g.loop, a, gateway.Limits{}, nil)
+			v := gateway.NewVolume(a.Loop(), a, nil, nil)
 			h.volume = v
 			h.enter(churnWrite)
 			h.read(v, func() { h.write(v) })

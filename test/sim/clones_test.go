@@ -53,7 +53,7 @@ func (k *cloned) open() error {
 		ok, err = k.on(func(done func(error)) {
 			k.g.client.For(k.id).StartAttach(k.c.ctx, k.id, func(a *cluster.Attachment, err error) {
 				if err == nil {
-					k.a, k.v = a, gateway.NewVolume(k.g.loop, k.g.attached(a), gateway.Limits{}, nil)
+					k.a, k.v = a, gateway.NewVolume(k.g.loop, a, k.g.cacheOf(a), nil)
 				}
 				done(err)
 			})
@@ -69,7 +69,9 @@ func (k *cloned) open() error {
 // close gives the clone back, unless its gateway has crashed.
 func (k *cloned) close() (err error) {
 	if v := k.v; v != nil && k.g.seat.process == k.g {
-		_, err = k.on(v.Detach)
+		if _, err = k.on(v.Detach); errors.Is(err, block.Unavailable) {
+			err = nil // the owner key goes later
+		}
 	}
 	k.v = nil
 	return err
@@ -122,6 +124,15 @@ func (k *cloned) change(p []byte, off int64, zero bool) error {
 		return nil
 	}
 	return cmp.Or(k.close(), k.read(off, int64(len(p)), p))
+}
+
+// snapshot takes a snapshot of the clone, which is attached.
+func (k *cloned) snapshot(name string) error {
+	_, err := k.on(func(done func(error)) {
+		want := meta.Snapshot{ID: k.c.uuid(), Name: name}
+		k.a.StartSnapshot(k.c.ctx, want, func(_ meta.Snapshot, err error) { done(err) })
+	})
+	return err
 }
 
 // step does something at random.
@@ -271,10 +282,7 @@ func TestClones(t *testing.T) {
 			if generation > 0 {
 				break
 			}
-			if _, err := k.on(func(done func(error)) {
-				want := meta.Snapshot{ID: c.uuid(), Name: "again"}
-				k.a.StartSnapshot(c.ctx, want, func(_ meta.Snapshot, err error) { done(err) })
-			}); err != nil {
+			if err := k.snapshot("again"); err != nil {
 				return err
 			}
 			of, used = "clone0@again", bytes.Clone(k.content)
@@ -308,7 +316,9 @@ func (k *cloned) flatten(between func() error) error {
 			k.g.client.For(k.id).StartInherited(k.c.ctx, k.id, block.ChunkAt(at), block.ChunkAt(k.size-1)+1,
 				func(e []block.Extent, err error) { got = slices.Clone(e); done(err) })
 		}); !ok || err != nil {
-			k.v = nil
+			if err := k.close(); err != nil {
+				return err
+			}
 			continue
 		}
 		off, copied := block.Offset(block.ChunkAt(at), 0), false
@@ -322,6 +332,8 @@ func (k *cloned) flatten(between func() error) error {
 			ok, err := k.on(func(done func(error)) { k.v.RewriteAsync(k.c.ctx, off, end-off, done) })
 			if ok && err == nil {
 				k.copied++
+			} else if err := k.close(); err != nil {
+				return err
 			}
 			copied = true
 			break
@@ -341,10 +353,12 @@ func (k *cloned) flatten(between func() error) error {
 			k.g.client.For(k.id).StartSettings(k.c.ctx, k.id, cluster.Settings{Flat: true},
 				func(_ meta.VolumeMeta, err error) { done(err) })
 		})
-		if ok {
+		if ok && !errors.Is(err, block.Unavailable) && !errors.Is(err, block.Fenced) {
 			return err
 		}
-		k.v = nil
+		if err := k.close(); err != nil {
+			return err
+		}
 	}
 }
 
@@ -396,4 +410,169 @@ func TestFlatten(t *testing.T) {
 		c.runFor(2 * time.Second)
 		return cmp.Or(k.open(), k.check(), k.close(), c.quiesce(l), c.verify(l.w))
 	})
+}
+
+// snapshotNow takes a snapshot of the volume that l uses, and returns its full name and its content.
+func snapshotNow(c *Cluster, l *load) (name string, image []byte, err error) {
+	z := &snapper{c: c, w: l.w}
+	z.step()
+	if !c.runUntil(recoveryLimit, func() bool { return z.taken == 1 }) {
+		return "", nil, errors.New("no snapshot was taken")
+	}
+	if err := z.check(); err != nil {
+		return "", nil, err
+	}
+	return "demo@" + z.shots[0].Name, z.shots[0].image, nil
+}
+
+// The parent of a clone is removed, and the replicas of both move, while the clone is used. The groups
+// drop the parent only once the clone is flat.
+func TestTheParentIsRemoved(t *testing.T) {
+	o := small(95)
+	o.VolumeBytes, o.AbsentAfter, o.Pause = 16<<20, time.Second, 100*time.Millisecond
+	script(t, o, func(c *Cluster, l *load) error {
+		c.runFor(2 * time.Second)
+		of, image, err := snapshotNow(c, l)
+		if err != nil {
+			return err
+		}
+		k, err := c.clone(of, "clone", image)
+		if err != nil {
+			return err
+		}
+		store := c.Meta.Client()
+		_, s, err := meta.FindSnapshot(c.ctx, store, of)
+		if err := cmp.Or(err, meta.RemoveSnapshot(c.ctx, store, c.volume.ID, s.ID)); err != nil {
+			return err
+		}
+		for i := range 60 {
+			if i == 30 {
+				c.nodes[c.World.Rand().IntN(len(c.nodes))].replace()
+			}
+			if err := k.step(); err != nil {
+				return err
+			}
+			c.runFor(300 * time.Millisecond)
+		}
+		if err := cmp.Or(c.repaired(), k.close(), k.check(), k.flatten(k.step)); err != nil {
+			return err
+		}
+		if !c.runUntil(recoveryLimit, func() bool {
+			all, err := meta.GetSnapshots(c.ctx, store, c.volume.ID)
+			return err == nil && len(all.Snapshots) == 0
+		}) {
+			return errors.New("progress: the parent stays after its last clone")
+		}
+		return cmp.Or(k.close(), k.check(), k.close(), c.quiesce(l), c.verify(l.w))
+	})
+}
+
+// etcd comes back from a backup that has neither a clone nor its snapshot. The snapshot's volume is
+// deleted at once, before any group has told of them.
+func TestTheParentIsDeletedAfterARestore(t *testing.T) {
+	o := small(97)
+	o.VolumeBytes, o.Pause = 16<<20, 100*time.Millisecond
+	script(t, o, func(c *Cluster, l *load) error {
+		c.runFor(2 * time.Second)
+		of, image, err := snapshotNow(c, l)
+		if err != nil {
+			return err
+		}
+		parent, err := c.clone(of, "parent", image)
+		if err != nil {
+			return err
+		}
+		if err := cmp.Or(parent.change(bytes.Repeat([]byte{7}, 1<<20), 0, false), parent.close()); err != nil {
+			return err
+		}
+		c.runFor(10 * time.Second)
+		backup := c.Meta.Backup()
+		if err := cmp.Or(parent.open(), parent.snapshot("now"), parent.close()); err != nil {
+			return err
+		}
+		k, err := c.clone("parent@now", "clone", parent.content)
+		if err != nil {
+			return err
+		}
+		if err := k.close(); err != nil {
+			return err
+		}
+		c.restored = true
+		c.Meta.Restore(backup)
+		if _, err := meta.DeleteVolume(c.ctx, c.Meta.Client(), "parent"); err != nil {
+			return err
+		}
+		c.runFor(20 * time.Second)
+		if v, err := meta.GetVolume(c.ctx, c.Meta.Client(), parent.id); err != nil || v.State != meta.Ready {
+			return fmt.Errorf("the parent of a clone is %q: %w", v.State, err)
+		}
+		return cmp.Or(k.check(), k.close(), c.quiesce(l), c.verify(l.w))
+	})
+}
+
+// Two clones of a removed snapshot are used beside all faults. One is flattened, the other reverted.
+func TestClonesBesideFaults(t *testing.T) {
+	for n := range uint64(max(1, seeds(t)/50)) {
+		o := options(101 + n)
+		o.VolumeBytes, o.Writers, o.Pause = 8<<20, 2, 100*time.Millisecond
+		t.Run(fmt.Sprint(o.Seed), func(t *testing.T) {
+			script(t, o, func(c *Cluster, l *load) error {
+				f := &faults{c: c, counts: map[string]int{}}
+				defer func() { t.Log(counted(f.counts)) }()
+				return clonesBeside(f, l)
+			})
+		})
+	}
+}
+
+func clonesBeside(f *faults, l *load) error {
+	c := f.c
+	c.runFor(2 * time.Second)
+	of, image, err := snapshotNow(c, l)
+	if err != nil {
+		return err
+	}
+	flat, err := c.clone(of, "flat", image)
+	if err != nil {
+		return err
+	}
+	back, err := c.clone(of, "back", image)
+	if err != nil {
+		return err
+	}
+	_, s, err := meta.FindSnapshot(c.ctx, c.Meta.Client(), of)
+	if err := cmp.Or(err, meta.RemoveSnapshot(c.ctx, c.Meta.Client(), c.volume.ID, s.ID),
+		back.snapshot("monday")); err != nil {
+		return err
+	}
+	monday := bytes.Clone(back.content)
+	steps := func() error {
+		for range 15 {
+			if err := cmp.Or(flat.step(), back.step()); err != nil {
+				return err
+			}
+			c.runFor(30 * time.Millisecond)
+		}
+		return nil
+	}
+	for _, do := range []func() error{
+		func() error { return flat.flatten(flat.step) },
+		func() error { _, err := back.revert("back@monday", monday, func() error { return nil }); return err },
+	} {
+		if err := steps(); err != nil {
+			return err
+		}
+		// Without an end, faults could keep an operation waiting forever.
+		f.stopped = false
+		f.begin()
+		f.after(c.opt.Duration, f.heal)
+		if err := cmp.Or(do(), steps()); err != nil {
+			return err
+		}
+		c.runUntil(c.opt.Duration, func() bool { return f.stopped })
+		if err := c.repaired(); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(flat.close(), flat.check(), back.close(), back.check(), c.quiesce(l), c.verify(l.w))
 }

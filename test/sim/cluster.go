@@ -51,20 +51,24 @@ type Options struct {
 	Writers int
 	// Gateways is the number of gateways; 0 means two.
 	Gateways int
+	// TwoLoops gives each gateway a second loop, for other volumes and for snapshots. Both share the
+	// cache.
+	TwoLoops bool
 	// GiveUp makes some callers stop waiting for their changes.
 	GiveUp bool
 	// Pause is the interval at which operations in flight are topped up; 0 means fillPause.
 	Pause time.Duration
 	// Duration is how long faults are injected, in virtual time.
 	Duration time.Duration
-	// Plain is for scripts: only the load is drawn from the seed. DiskBytes, if set, is the size of
-	// the disks. SlowMerges is a factor by which checkpoints are slowed down.
+	// Plain is for scripted tests: it turns off random faults, resizes, churn and snapshots, leaving only
+	// the load. DiskBytes, if set, is the size of the disks. SlowMerges is a factor by which checkpoints
+	// are slowed down.
 	Plain      bool
 	DiskBytes  int64
 	SlowMerges int
 	// ColdAfter is an option of the nodes; 0 means coldAfter.
 	ColdAfter time.Duration
-	// QuietOps and QuietFor are options of the nodes. By default, they gather scattered blocks also
+	// QuietOps and QuietFor are options of the nodes. By default, nodes gather scattered blocks even
 	// while clients are busy.
 	QuietOps int
 	QuietFor time.Duration
@@ -96,7 +100,7 @@ type Cluster struct {
 	// victim is the only node whose disk may lose data that it has synced.
 	victim   *storage
 	restored bool // the metadata were restored from a backup
-	slowMeta bool // gateways wait long for the metadata store
+	slowMeta bool // gateways' calls to the metadata store are slow
 	bucket   *bucket
 
 	work    Work
@@ -201,7 +205,7 @@ func (c *Cluster) addNode(id block.NodeID) *storage {
 	return s
 }
 
-// pace suits a disk of 64 MiB, so that everything happens even in a short run.
+// pace scales the nodes' background work to a 64 MiB disk, so that all of it happens even in a short run.
 var pace = node.Pace{
 	SegmentBytes:      2 << 20,
 	LogBytes:          6 << 20,
@@ -333,8 +337,8 @@ func (s *storage) running() bool { return s.node != nil }
 
 func coordinatorName(id block.NodeID) string { return nodeName(id) + "/coordinator" }
 
-// coordinate runs a candidate for coordinator beside the node. As in production, its client carries
-// deletions to the groups.
+// coordinate runs a coordinator candidate on the node's machine. As in production, the coordinator uses a
+// cluster client to send deletions to the groups.
 func (s *storage) coordinate() {
 	c := s.c
 	log := c.log().With("node", s.id)

@@ -12,9 +12,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// compare waits until all replicas have applied the same entries. It then checks that they show the
-// same content, that this content is live on their disks, and that nothing is kept that should have
-// been freed.
+// compare waits until all replicas have applied the same entries. It then checks that they have the same
+// content, that this content is marked live on their disks, and that all other blocks have been freed.
 func (c *Cluster) compare(r *Report) error {
 	if !c.runUntil(settleLimit, c.settled) {
 		return fmt.Errorf("progress: the replicas do not come together within %v\n%s", settleLimit, c.state())
@@ -72,9 +71,23 @@ func (c *Cluster) compare(r *Report) error {
 		}
 		r.Read += read
 	}
-	// An object may already be deleted while its record still exists, until the entry that removes
-	// the record is applied.
-	err = c.checkObjects()
+	if err = c.awaitObjects(); err == nil || !c.restored {
+		return err
+	}
+	// Restored metadata may lack the last claim, so that the cluster suspects a copy of itself (T9).
+	// Then it does not finish an interrupted deletion either, until an operator runs "firn tier claim".
+	// The name of an object that is in use stays even then.
+	c.logf("the operator claims the object store: %v", err)
+	if err := meta.OwnStore(c.ctx, c.Meta.Client()); err != nil {
+		return err
+	}
+	return c.awaitObjects()
+}
+
+// awaitObjects waits until checkObjects passes. An object may already be deleted while its record
+// still exists, until the entry that removes the record is applied.
+func (c *Cluster) awaitObjects() error {
+	err := c.checkObjects()
 	for i := 0; i < int(settleLimit/time.Second) && err != nil; i++ {
 		c.runFor(time.Second)
 		err = c.checkObjects()
@@ -91,7 +104,7 @@ func (c *Cluster) groupsNow() []meta.GroupMeta {
 	return gs
 }
 
-// lists reports whether the metadata store has a group.
+// lists reports whether the group exists in the metadata store.
 func (c *Cluster) lists(id block.GroupID) bool {
 	return slices.ContainsFunc(c.groupsNow(), func(g meta.GroupMeta) bool { return g.ID == id })
 }
@@ -127,7 +140,7 @@ func (c *Cluster) settled() bool {
 				continue
 			}
 			if !r.Open && r.Failed == "" && r.LogLast == raftgroup.InitialIndex && !c.lists(r.Group) {
-				continue // etcd was restored to before its order, and nobody has ever used it
+				continue // an unused replica of a group that an etcd restore has erased
 			}
 			if !r.Open || r.Failed != "" {
 				return false

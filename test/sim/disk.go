@@ -21,8 +21,8 @@ import (
 
 const (
 	diskDir = "disk" // folder of a node's first disk
-	// Space that a node may fill: so little that the disk runs full when one node lags, or plenty.
-	// The file system has twice as much.
+	// The space that a node may fill. A small disk fills up when one node lags; a large one has plenty of
+	// room. The file system is twice as large.
 	smallDisk = 96 << 20
 	largeDisk = 384 << 20
 )
@@ -32,7 +32,7 @@ var (
 	errIO    = block.Errorf(block.Internal, "input/output error")
 )
 
-// diskFaults are the faults of a disk. They end with a crash.
+// diskFaults are the faults pending on a disk. A crash clears them.
 type diskFaults struct {
 	// crashIn is the number of writes until the power fails; 0 means never.
 	crashIn int
@@ -91,7 +91,7 @@ func (s *storage) diskAt(dir string) *simDisk {
 	return s.disks[slices.IndexFunc(s.disks, func(d *simDisk) bool { return d.dir == dir })]
 }
 
-// openStore opens the index's store in a folder, with everything that the disk has kept of it.
+// openStore opens the index's store in a folder, with all the data that survived on the disk.
 func (s *storage) openStore(folder string) (index.Store, error) {
 	d := s.diskAt(path.Dir(folder))
 	d.store = d.store.Crash(d.store.Unflushed())

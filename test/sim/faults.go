@@ -176,9 +176,9 @@ func (f *faults) pause(s *storage) bool {
 	})
 }
 
-// bootClock draws the start of a new process's clock: where the clock of the last process stood or,
-// after a reboot, any value from zero on. So the new clock may show any earlier time. That is
-// allowed, because an instant of one process means nothing to another (F3).
+// bootClock returns a random offset for a new process's clock. The clock either continues from the last
+// process or, as after a reboot, starts at an arbitrary value from zero up. So it may appear to go
+// backward. That is allowed, because instants are never compared across processes (F3).
 func (c *Cluster) bootClock(l *loop.Sim) (jump time.Duration) {
 	r := c.World.Rand()
 	if r.IntN(2) == 0 {
@@ -187,7 +187,7 @@ func (c *Cluster) bootClock(l *loop.Sim) (jump time.Duration) {
 	return time.Duration(r.Int64N(int64(time.Hour))) - l.Now().Sub(0)
 }
 
-// jump draws by how much a clock is set ahead, which is mostly zero.
+// jump returns a random amount by which to set a clock ahead. It is usually zero.
 func (f *faults) jump() time.Duration {
 	if f.c.World.Rand().IntN(3) > 0 {
 		return 0
@@ -195,8 +195,8 @@ func (f *faults) jump() time.Duration {
 	return f.span(0, 10*time.Second)
 }
 
-// stall stops a node's disk for a while. If the node has several disks, one of them may stop for so
-// long that its replicas are replaced on another.
+// stall stops a node's disk for a while. If the node has several disks, only one stalls, possibly for
+// long enough that its replicas are rebuilt on another disk.
 func (f *faults) stall(s *storage) bool {
 	return s.ifUp(func() {
 		if n := len(s.disks); n > 1 {
@@ -266,7 +266,7 @@ func (f *faults) skew(s *storage) bool {
 		g := f.c.seats[i]
 		g.clock = rate
 		if g.process != nil {
-			g.process.loop.SetClock(rate, f.jump())
+			g.process.setClock(f.jump())
 		}
 		return true
 	}
@@ -289,10 +289,14 @@ func (f *faults) gatewayPause(*storage) bool {
 		return false
 	}
 	p := g.process
-	p.loop.Pause()
+	if r := f.c.World.Rand(); len(p.loops) > 1 && r.IntN(2) == 0 {
+		p.loops[r.IntN(len(p.loops))].Pause() // as if this loop were busy or starved of CPU
+	} else {
+		p.pause()
+	}
 	f.after(f.span(100*time.Millisecond, 7*time.Second), func() {
-		p.loop.SetClock(g.clock, f.jump())
-		p.loop.Resume()
+		p.setClock(f.jump())
+		p.resume()
 	})
 	return true
 }
@@ -305,15 +309,15 @@ func (f *faults) takeover(*storage) bool {
 	c.want(next)
 	p := old.process
 	switch r.IntN(6) {
-	case 0, 5: // next asks the old owner
+	case 0, 5: // orderly hand-over: next asks the old owner
 	case 1:
 		if p != nil {
 			old.crash(f.span(10*time.Millisecond, 6*time.Second))
 		}
 	case 2:
 		if p != nil {
-			p.loop.Pause()
-			f.after(f.span(time.Second, 9*time.Second), p.loop.Resume)
+			p.pause()
+			f.after(f.span(time.Second, 9*time.Second), p.resume)
 		}
 		c.force(c.volume.ID)
 	case 3:
@@ -387,7 +391,7 @@ func (f *faults) heal() {
 	for _, g := range c.seats {
 		if p := g.process; p != nil {
 			p.meta.SetCut(false)
-			p.loop.Resume()
+			p.resume()
 		}
 	}
 	c.logf("all faults end")

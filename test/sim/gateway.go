@@ -1,8 +1,10 @@
 package sim
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -27,8 +29,8 @@ type seat struct {
 	// wanted means that this gateway should have the volume. The other gateway may still believe
 	// that it has the volume.
 	wanted bool
-	// patient means that a client here takes the volume whenever no gateway has it, as an iSCSI
-	// session does. It sends nothing.
+	// patient means that an idle client on this gateway takes the volume whenever no gateway has it, as
+	// an iSCSI session does.
 	patient bool
 	process *process              // nil while it is down
 	up      func(*attachment)     // called with each attachment
@@ -36,18 +38,18 @@ type seat struct {
 	busy    func(*attachment) int // returns how many operations of the load are in flight
 }
 
-// process is one run of a gateway process. It has clients of the cluster, and the Ownership of the
-// volume under load, which it surrounds.
+// process is one run of a gateway process. It holds the cluster clients and the Ownership of the volume
+// under load, for which it implements gateway.Surroundings.
 type process struct {
 	seat   *seat
-	loop   *loop.Sim
+	loop   *loop.Sim   // the loop of client
+	loops  []*loop.Sim // loop, plus the second loop if Options.TwoLoops is set
 	meta   *meta.MemClient
-	client *cluster.Client // has the volume under load; there is another one
-	memory *cache.Memory
-	ahead  *cache.Ahead
-	shared *loop.Shared // runs the cache, as in a gateway with several loops, or nil
+	client *cluster.Client // of the two clients, the one with the volume under load
+	beside *cluster.Client // reads snapshots: the client of the last loop
+	cache  cache.Cache
 	own    *gateway.Ownership
-	att    *cluster.Attachment // the latest one
+	att    *cluster.Attachment // the latest attachment
 	now    *attachment         // nil while not attached
 }
 
@@ -59,8 +61,9 @@ type attachment struct {
 	volume *gateway.Volume
 	since  clock.Instant // time of the export
 	over   bool
-	// leaving means that the volume is being handed over. The load begins nothing new, and what is
-	// in flight must succeed unless force is used, or it takes too long.
+	// leaving means that the volume is being handed over, so the load starts no new operations. Those in
+	// flight must succeed unless forced is set, which means that the hand-over was forced or took too
+	// long.
 	leaving, forced bool
 	at              int64 // the sector after the end of the last sequential read
 }
@@ -75,35 +78,47 @@ func (c *Cluster) addSeat(name string, up func(*attachment), died func(*process)
 func (s *seat) start() {
 	c := s.c
 	g := &process{seat: s, meta: c.Meta.Client()}
-	g.loop = c.World.NewLoop(func(class loop.Class, r *rand.Rand) time.Duration {
+	latency := func(class loop.Class, r *rand.Rand) time.Duration {
 		if class == loop.Meta && c.slowMeta {
 			return time.Duration(r.Int64N(int64(slowMeta)))
 		}
 		return loop.DefaultLatency(class, r)
-	})
-	var caches loop.Loop = g.loop
-	if c.opt.Seed%4 > 1 {
-		g.shared = &loop.Shared{}
-		caches = g.shared
 	}
-	g.memory = s.newCache(caches, g.loop)
-	g.loop.SetClock(s.clock, c.bootClock(g.loop))
-	g.ahead = cache.NewAhead(aheadBytes, caches, g.loop)
-	c.aheads = append(c.aheads, g.ahead)
+	g.loop = c.World.NewLoop(latency)
+	if g.loops = []*loop.Sim{g.loop}; c.opt.TwoLoops {
+		g.loops = append(g.loops, c.World.NewLoop(latency))
+	}
+	if c.opt.Seed%4 > 1 || c.opt.TwoLoops {
+		g.cache.Shared = &loop.Shared{}
+	}
+	g.cache.Memory = s.newCache(g.cache.Loop(g.loop), g.loop)
+	g.setClock(c.bootClock(g.loop))
+	g.cache.Ahead = cache.NewAhead(aheadBytes)
+	c.aheads = append(c.aheads, g.cache.Ahead)
 	s.process = g
 	session := c.World.Rand().Uint64()
 	log := c.log().With("gateway", s.name)
 	g.own = gateway.NewOwnership(gateway.OwnershipOptions{Loop: g.loop, Around: g, Log: log})
 	config := cluster.Config{
-		Spread: &cluster.Spread{}, Loop: g.loop, Store: g.meta, Cluster: c.id, Log: log,
-		Network: c.Net.Network(s.name, g.loop,
-			transport.Identity{Hello: transport.Hello{Cluster: c.id, Session: session}}),
+		Spread: &cluster.Spread{}, Store: g.meta, Cluster: c.id, Log: log,
 		Gateway: meta.GatewayMeta{ID: s.name, Incarnation: session, Addr: s.name, Boot: "boot " + s.name,
 			Folder: "folder"},
 	}
-	clients := []*cluster.Client{cluster.New(config), cluster.New(config)}
-	if c.opt.Seed%3 == 0 {
-		clients[0].For(block.VolumeID{}) // so that the second client has the volume under load
+	client := func(l *loop.Sim) *cluster.Client {
+		config.Loop, config.Network = l, c.Net.Network(s.name, l,
+			transport.Identity{Hello: transport.Hello{Cluster: c.id, Session: session}})
+		made := cluster.New(config)
+		if l != g.loop {
+			g.beside = made
+		}
+		return made
+	}
+	var clients []*cluster.Client // the first one holds the lease
+	if second := g.loops[len(g.loops)-1]; c.opt.Seed%3 == 0 {
+		clients = []*cluster.Client{client(second), client(g.loop)}
+		clients[0].For(block.VolumeID{}) // so that the next volume goes to the second client
+	} else {
+		clients = []*cluster.Client{client(g.loop), client(second)}
 	}
 	clients[0].FollowOwners(func(id block.VolumeID) {
 		if id == c.volume.ID {
@@ -111,15 +126,34 @@ func (s *seat) start() {
 		}
 	})
 	g.client = clients[0].For(c.volume.ID)
+	if g.beside = cmp.Or(g.beside, g.client); g.beside != g.client {
+		g.beside.Loop().Post(func() { g.beside.Start(c.ctx) })
+	}
 	g.loop.Post(func() {
 		for _, one := range clients {
-			one.Start(c.ctx)
+			if one.Loop() == g.loop {
+				one.Start(c.ctx)
+			}
 		}
 		g.enter()
 		if s.patient {
 			g.stay()
 		}
 	})
+}
+
+func (g *process) each(fn func(*loop.Sim)) {
+	for _, l := range g.loops {
+		fn(l)
+	}
+}
+
+func (g *process) pause()  { g.each((*loop.Sim).Pause) }
+func (g *process) resume() { g.each((*loop.Sim).Resume) }
+
+// setClock sets the process's clock to its machine's rate, and advances it by jump.
+func (g *process) setClock(jump time.Duration) {
+	g.each(func(l *loop.Sim) { l.SetClock(g.seat.clock, jump) })
 }
 
 func (g *process) stay() {
@@ -129,7 +163,7 @@ func (g *process) stay() {
 		Lost:  func(error) { g.loop.Post(g.stay) }})
 }
 
-// enter uses the volume as soon as the seat is wanted, and again whenever the volume was lost.
+// enter acquires the volume as soon as the seat is wanted, and again whenever the volume is lost.
 func (g *process) enter() {
 	c := g.seat.c
 	if !g.seat.wanted {
@@ -139,7 +173,7 @@ func (g *process) enter() {
 	now := &attachment{process: g}
 	cause := gateway.Ordered
 	if c.World.Rand().IntN(2) == 0 && !slices.ContainsFunc(c.seats, func(s *seat) bool { return s.patient }) {
-		cause = gateway.Moved // a patient client would not leave for that
+		cause = gateway.Moved // a patient client would not give up the volume for this cause
 	}
 	now.Use = gateway.Use{Volume: c.volume.Name, Want: gateway.Release{Cause: cause}, Movable: true,
 		Ready: func(v *gateway.Volume, err error) {
@@ -177,7 +211,7 @@ func (g *process) detach() {
 func (g *process) Owner() string { return g.client.OtherOwner(g.seat.c.volume.ID) }
 
 // Attach implements gateway.Surroundings.
-func (g *process) Attach(done func(gateway.Backend, error)) {
+func (g *process) Attach(done func(gateway.Backend, gateway.Cache, error)) {
 	c := g.seat.c
 	g.client.StartAttach(c.ctx, c.volume.ID, func(a *cluster.Attachment, err error) {
 		if err != nil {
@@ -187,18 +221,12 @@ func (g *process) Attach(done func(gateway.Backend, error)) {
 				// gateway really serves the volume.
 				c.force(c.volume.ID)
 			}
-			done(nil, err)
+			done(nil, nil, err)
 			return
 		}
 		g.att = a
-		done(g.attached(a), nil)
+		done(a, g.cacheOf(a), nil)
 	})
-}
-
-// attached puts the cache on top of an attachment, and of its parent.
-func (g *process) attached(a *cluster.Attachment) gateway.Backend {
-	a.OverParent(func(p *cluster.Attachment) cluster.ParentView { return g.attached(p) })
-	return g.over(a)
 }
 
 // elsewhere reports whether a gateway other than s has the volume, or believes that it has.
@@ -208,8 +236,8 @@ func (c *Cluster) elsewhere(s *seat) bool {
 }
 
 const (
-	// askTime is how long a gateway waits for another one, and drainTime how long that one waits
-	// for operations in flight.
+	// askTime is how long a gateway waits for the owner to hand over the volume. drainTime is how long
+	// the owner waits for operations in flight.
 	askTime   = 5 * time.Second
 	drainTime = 4 * time.Second
 	// slowMeta is the longest time that the metadata store takes while it is slow.
@@ -238,7 +266,12 @@ func (g *process) Ask(_ context.Context, name string, r gateway.Release,
 	if other := c.seats[at].process; other != nil {
 		on(other.loop, func() {
 			c.logf("%s asks %s for the volume, which is %v there", g.seat.name, name, other.own.State())
-			other.own.Release(r, func(a gateway.Answer, n int, err error) { on(g.loop, func() { answer(a, n, err) }) })
+			other.own.Release(r, func(a gateway.Answer, n int, err error) {
+				if a == gateway.Free && other.client.Epoch(c.volume.ID) != 0 {
+					c.fail(fmt.Errorf("hand-over: %s says that the volume is free, and still serves it", name))
+				}
+				on(g.loop, func() { answer(a, n, err) })
+			})
 		})
 	}
 }
@@ -270,7 +303,7 @@ func (s *seat) crash(back time.Duration) {
 	c := s.c
 	c.logf("%s crashes", s.name)
 	g := s.process
-	g.loop.Kill()
+	g.each((*loop.Sim).Kill)
 	if g.now != nil {
 		g.now.over = true
 	}
@@ -296,7 +329,7 @@ func (s *seat) restart() {
 				if err != nil {
 					s.c.fail(err)
 				}
-				g.loop.Kill()
+				g.each((*loop.Sim).Kill)
 				s.c.Net.Crash(s.name)
 				s.c.World.At(s.c.World.Now(), s.start)
 			})

@@ -13,7 +13,7 @@ func TestHandOverUnderLoad(t *testing.T) {
 	for _, gateways := range []int{2, 3} {
 		t.Run(fmt.Sprint(gateways), func(t *testing.T) {
 			o := small(110 + uint64(gateways))
-			o.Gateways = gateways
+			o.Gateways, o.TwoLoops = gateways, gateways == 3
 			script(t, o, func(c *Cluster, l *load) error {
 				for i := range 20 {
 					c.resume(l)

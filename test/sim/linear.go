@@ -9,17 +9,17 @@ import (
 	"firn.io/firn/test/stamp"
 )
 
-// linear records the operations on some sectors and lets porcupine look for a valid order of them.
-// This checker is independent of the one in test/stamp, which checks all sectors but decides by
-// intervals.
+// linear records the operations on a sample of sectors and checks with porcupine that they are
+// linearizable. It is independent of the checker in test/stamp, which covers all sectors but only
+// compares time intervals.
 type linear struct {
 	now     int64
 	sectors map[int64][]*note
 }
 
 const (
-	// One sector in watchedEvery is watched. With this number, each of them is at a different place
-	// in its chunk.
+	// One sector in watchedEvery is watched. The number is chosen so that each watched sector has a
+	// different offset in its chunk.
 	watchedEvery = 1567
 )
 

@@ -52,7 +52,7 @@ func (z *resizer) resize(a *attachment) {
 	a.att.StartSettings(c.ctx, cluster.Settings{SizeBytes: size, Shrink: true}, func(_ meta.VolumeMeta, err error) {
 		c.logf("%s: size %d instead of %d: %v", a.seat.name, size, was, err)
 		if errors.Is(err, block.Busy) { // a snapshot is being taken; nothing was changed
-			err = block.Wrap(block.Canceled, err, "not now")
+			err = errNotNow
 		}
 		answered(err)
 		if err == nil {
@@ -63,3 +63,6 @@ func (z *resizer) resize(a *attachment) {
 		}
 	})
 }
+
+// errNotNow ends a resize that was refused at once. No hand-over has cut it short.
+var errNotNow = block.Errorf(block.Canceled, "a snapshot is being taken")

@@ -54,7 +54,7 @@ func (s *side) use(do func(v *gateway.Volume, done func(error))) error {
 				end(e)
 				return
 			}
-			v := gateway.NewVolume(p.loop, a, gateway.Limits{}, nil)
+			v := gateway.NewVolume(p.loop, a, nil, nil)
 			do(v, func(e error) { v.Detach(func(error) { end(e) }) })
 		})
 	})

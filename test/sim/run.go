@@ -48,13 +48,13 @@ type Report struct {
 	Ahead           uint64 // reads that readahead answered
 	Read            int64  // blocks read at the end, of all replicas
 	Live, Readable  int64  // blocks at the end, over all nodes
-	// Resizes counts changes of size, Deleted counts volumes, and Repeated counts batches of
-	// requests.
+	// Resizes counts size changes, Deleted counts deleted volumes, and Repeated counts batches of
+	// requests that the network delivered again.
 	Resizes, Deleted, Repeated int
-	// Snapshots counts the snapshots that were taken, Removed those that were removed again, and
-	// ReadSnapshots how often one was read and judged.
+	// Snapshots counts the snapshots taken, Removed the snapshots removed, and ReadSnapshots how often a
+	// snapshot was read and checked.
 	Snapshots, Removed, ReadSnapshots int
-	// Replaced is the number of replicas that were ordered as replacements.
+	// Replaced is the number of replacement replicas that the coordinator ordered.
 	Replaced int
 	// Ended is the number of groups that were removed because no volume used them.
 	Ended int
@@ -64,7 +64,7 @@ type Report struct {
 	Survivors bool
 }
 
-// Work is what all nodes did in the background, over all their restarts.
+// Work counts the background work of all nodes, across restarts.
 type Work struct {
 	Checkpoints uint64
 	Moved       uint64 // runs of blocks that collection moved
@@ -124,8 +124,8 @@ func (r Report) String() string {
 		r.Survivors)
 }
 
-// entropy guards crypto/rand.Reader, which a run replaces so that it repeats with the seed: the
-// Raft library draws its election time-outs from it. One run at a time may hold entropy.
+// entropy guards crypto/rand.Reader. A run replaces that with a seeded source, because the Raft library
+// draws its election timeouts from it. Only one run at a time may hold entropy.
 var entropy sync.Mutex
 
 type seeded struct{ *randv2.ChaCha8 }
@@ -158,7 +158,7 @@ func Run(opt Options) (Report, error) {
 	r := Report{Seed: opt.Seed, Faults: map[string]int{}}
 	err := c.run(&r)
 	if c.failure != nil {
-		err = c.failure // err only follows from this failure
+		err = c.failure // err is only a consequence of this failure
 	}
 	r.Events, r.Virtual = c.events, c.since(c.World.Now())
 	return r, err
@@ -227,7 +227,7 @@ func (c *Cluster) run(r *Report) error {
 	return err
 }
 
-// boot starts all processes, creates the volume and keeps it loaded.
+// boot starts all processes, creates the volume and starts the load on it.
 func (c *Cluster) boot() (*load, error) {
 	for i := range c.opt.Nodes {
 		if err := c.addNode(block.NodeID(i + 1)).up(); err != nil {

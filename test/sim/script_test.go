@@ -32,7 +32,7 @@ func script(t *testing.T, o Options, fn func(c *Cluster, l *load) error) {
 		err = fn(c, l)
 	}
 	if err := cmp.Or(c.failure, l.w.fault, err); err != nil {
-		t.Fatal(err)
+		t.Fatalf("seed %d: %v", o.Seed, err)
 	}
 }
 

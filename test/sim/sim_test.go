@@ -3,8 +3,10 @@ package sim
 import (
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 )
@@ -13,7 +15,7 @@ var seed = flag.Uint64("seed", 0, "the seed that TestSeed replays, with its log"
 
 func options(seed uint64) Options {
 	o := Options{Seed: seed, Nodes: 3, VolumeBytes: 24 << 20, Writers: 8, Duration: 9 * time.Second,
-		AbsentAfter: time.Second, UnusedAfter: 200 * time.Millisecond, GiveUp: true}
+		AbsentAfter: time.Second, UnusedAfter: 200 * time.Millisecond, GiveUp: true, TwoLoops: seed%4 > 1}
 	if seed%3 == 1 {
 		o.Gateways = 3
 	}
@@ -27,6 +29,10 @@ func options(seed uint64) Options {
 	}
 	return o
 }
+
+// fixedSeeds is how many seeds of TestSeeds are the same in every run: those of `make test`. Any
+// further ones are drawn at random.
+const fixedSeeds = 50
 
 // seeds returns the number of seeds for TestSeeds: FIRN_SIM_SEEDS, or a small default.
 func seeds(t *testing.T) int {
@@ -45,6 +51,9 @@ func TestSeeds(t *testing.T) {
 	var failed []string // printed last, so that they are visible at the end of a long output
 	for n := range seeds(t) {
 		o := options(uint64(n + 1))
+		if n >= fixedSeeds {
+			o = options(fixedSeeds + 1 + rand.Uint64N(1e9))
+		}
 		r, err := Run(o)
 		t.Log(r)
 		for what, times := range r.Faults {
@@ -58,6 +67,10 @@ func TestSeeds(t *testing.T) {
 	}
 	for _, f := range failed {
 		t.Error(f)
+	}
+	for _, f := range failed { // again, since the state of one cluster fills the end of the output
+		first, _, _ := strings.Cut(f, "\n")
+		t.Log(first)
 	}
 	t.Logf("measured: %d seeds: %s; %d writes acknowledged, %d sectors judged", seeds(t), counted(struck), acked,
 		judged)

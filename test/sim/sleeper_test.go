@@ -18,10 +18,24 @@ import (
 func TestTierSleeper(t *testing.T) {
 	for i, paused := range []bool{false, true} {
 		t.Run(fmt.Sprintf("paused=%v", paused), func(t *testing.T) {
-			script(t, small(105+2*uint64(i)), func(c *Cluster, l *load) error { return c.sleeper(l, paused) })
+			// Whether the gateway gets to ask the sleeper depends on the seed, and on any change of timing.
+			for seed, shown := 105+2*uint64(i), false; !shown; seed++ {
+				if seed == 115 {
+					t.Fatal(errNotShown)
+				}
+				script(t, small(seed), func(c *Cluster, l *load) error {
+					err := c.sleeper(l, paused)
+					if shown = err != errNotShown; !shown {
+						return nil
+					}
+					return err
+				})
+			}
 		})
 	}
 }
+
+var errNotShown = errors.New("the node was not asked for a deleted object, so nothing is shown")
 
 func (c *Cluster) sleeper(l *load, paused bool) error {
 	c.runFor(time.Second)
@@ -82,7 +96,7 @@ func (c *Cluster) sleeper(l *load, paused bool) error {
 	c.logf("%d reads of objects that are gone, %d answers", asked, answered)
 	switch {
 	case asked == 0:
-		return errors.New("the node was not asked for a deleted object, so nothing is shown")
+		return errNotShown
 	case answered == pieces:
 		return errors.New("all reads were answered without the data")
 	}

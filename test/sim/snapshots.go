@@ -23,12 +23,12 @@ const keptSnapshots = 3
 type snapper struct {
 	c       *Cluster
 	w       *workload
-	pause   time.Duration // the longest between two steps; 0: 500 ms
+	pause   time.Duration // the longest pause between two steps; 0 means 500 ms
 	stopped bool
 	fault   error
 
 	shots   []*shot
-	pending *stamp.Cut // of the snapshot that by takes
+	pending *stamp.Cut // the cut of the snapshot in progress, which the attachment by is taking
 	by      *attachment
 	reader  *shotReader
 
@@ -39,11 +39,11 @@ type snapper struct {
 	listed, differing int
 }
 
-// shot is a snapshot that was reported.
+// shot is a snapshot that was taken successfully.
 type shot struct {
 	meta.Snapshot
 	cut   *stamp.Cut
-	image []byte // once it was read
+	image []byte // the content; nil until it has been read
 }
 
 func (z *snapper) later() {
@@ -81,12 +81,17 @@ func (z *snapper) step() {
 		}
 		return
 	}
-	if s := z.shots[i]; z.reader == nil || z.reader.shot != s {
-		z.shots = append(z.shots[:i:i], z.shots[i+1:]...)
-		s.cut.Cancel()
-		z.removed++
-		c.removeShot(s)
+	if z.reader == nil || z.reader.shot != z.shots[i] {
+		z.remove(i)
 	}
+}
+
+func (z *snapper) remove(i int) {
+	s := z.shots[i]
+	z.shots = append(z.shots[:i:i], z.shots[i+1:]...)
+	s.cut.Cancel()
+	z.removed++
+	z.c.removeShot(s)
 }
 
 func (z *snapper) take(a *attachment, want meta.Snapshot) {
@@ -115,8 +120,8 @@ func (z *snapper) take(a *attachment, want meta.Snapshot) {
 	})
 }
 
-// takeHeld takes a snapshot as if it were one of several volumes: new changes wait until the metadata
-// store has it.
+// takeHeld takes a snapshot as part of a set, as if there were several volumes. New changes are held
+// until the metadata store has recorded the snapshot.
 func (a *attachment) takeHeld(ctx context.Context, want meta.Snapshot, done func(meta.Snapshot, error)) {
 	id := a.att.Volume().ID
 	a.client.StartHold(id, func(h *cluster.Held, err error) {
@@ -124,17 +129,31 @@ func (a *attachment) takeHeld(ctx context.Context, want meta.Snapshot, done func
 			done(want, err)
 			return
 		}
-		by, now := h.Owner()
-		var begun []meta.Begun
-		a.loop.Do(loop.Meta, func() {
-			begun, err = meta.BeginSnapshots(ctx, a.meta, []meta.Begin{{Volume: id, By: by, Now: now, Want: want}})
-		}, func() {
-			if err != nil {
+		want.Set = true
+		set := []meta.Member{{Volume: id, Snapshot: want.ID}}
+		end := func(err error) {
+			a.loop.Do(loop.Meta, func() {
+				if err == nil {
+					err = meta.FinishSet(ctx, a.meta, set)
+				}
+				if err != nil {
+					_ = meta.AbandonSet(ctx, a.meta, set) // on failure, the next snapshot or owner cleans up
+				}
+			}, func() {
 				h.Release()
 				done(want, err)
+			})
+		}
+		var begun []meta.Begun
+		a.loop.Do(loop.Meta, func() {
+			begun, err = meta.BeginSnapshots(ctx, a.meta, []meta.Begin{{Volume: id, By: h.By, Now: h.Now, Want: want}})
+		}, func() {
+			if err != nil {
+				end(err)
 				return
 			}
-			h.Take(ctx, begun[0].Volume, begun[0].Snapshot, done)
+			want = begun[0].Snapshot
+			h.Take(ctx, begun[0].Volume.Generation, end)
 		})
 	})
 }
@@ -160,7 +179,7 @@ type shotReader struct {
 	err  error
 }
 
-// dead reports whether nothing more will come of the reader.
+// dead reports whether the reader has finished or its process has died.
 func (r *shotReader) dead() bool { return r.over || r.seat.process != r.by }
 
 func (c *Cluster) readShot(at *seat, s *shot) *shotReader {
@@ -169,9 +188,9 @@ func (c *Cluster) readShot(at *seat, s *shot) *shotReader {
 		r.over = true
 		return r
 	}
-	r.by.loop.Post(func() {
-		g := r.by
-		v := gateway.NewVolume(g.loop, g.over(g.client.OpenSnapshot(c.volume, s.Snapshot)), gateway.Limits{}, nil)
+	r.by.beside.Loop().Post(func() {
+		a := r.by.beside.OpenSnapshot(c.volume, s.Snapshot)
+		v := gateway.NewVolume(a.Loop(), a, r.by.cache.For(a.Loop(), a.Loop(), a), nil)
 		image := make([]byte, 0, min(sizes[0], s.SizeBytes))
 		end := func(err error) {
 			if err == nil {
@@ -213,7 +232,8 @@ func (z *snapper) judge(r *shotReader) error {
 		r.err)
 }
 
-// ended takes the result of the reader that runs beside the load.
+// ended collects the result of the background snapshot reader, if it has finished, and returns the first
+// fault.
 func (z *snapper) ended() error {
 	if r := z.reader; r != nil && r.over && z.fault == nil {
 		z.reader, z.fault = nil, z.judge(r)
@@ -226,7 +246,7 @@ func (z *snapper) check() error {
 	for _, s := range z.shots {
 		var r *shotReader
 		done := func() bool {
-			if _, other := z.c.owner(); r == nil || !r.over && r.dead() {
+			if _, other := z.c.owner(); r == nil || r.by == nil || !r.over && r.dead() {
 				r = z.c.readShot(other, s)
 			}
 			return r.over && r.by != nil

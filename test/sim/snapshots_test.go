@@ -16,7 +16,13 @@ import (
 // Snapshots are taken, read and removed under a heavy load, over a bad network. Changes that a group
 // refuses because it has ended their generation are sent again.
 func TestSnapshotsUnderLoad(t *testing.T) {
-	o := small(81)
+	// Not every seed puts a write into the short time in which groups could disagree.
+	for seed := range uint64(4) {
+		t.Run(fmt.Sprint(81+seed), func(t *testing.T) { snapshotsUnderLoad(t, small(81+seed)) })
+	}
+}
+
+func snapshotsUnderLoad(t *testing.T, o Options) {
 	o.Writers, o.Pause = 64, time.Millisecond
 	script(t, o, func(c *Cluster, l *load) error {
 		z := &snapper{c: c, w: l.w, pause: 20 * time.Millisecond}

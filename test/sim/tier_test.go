@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/internal/block"
 	"firn.io/firn/test/stamp"
 	"firn.io/firn/tier"
 )
@@ -220,5 +221,34 @@ func takeWhatDisksDoNotHold(t *testing.T, seed uint64) {
 		hot, _, err := c.live()
 		c.logf("%d MiB of %d are on the disks", hot>>20, o.VolumeBytes>>20)
 		return cmp.Or(err, c.verify(l.w), c.compare(&Report{}))
+	})
+}
+
+// A reader of whole chunks causes one request to the store for each, although it asks for 1 MiB at a
+// time.
+func TestColdChunksAreFetchedWhole(t *testing.T) {
+	const chunks, sectors = 2, block.ChunkBytes / stamp.SectorBytes
+	script(t, small(197), func(c *Cluster, l *load) error {
+		a := c.attached()
+		if err := cmp.Or(c.quiesce(l), l.writeSectors(a, 0, chunks*sectors), c.becomeCold(l)); err != nil {
+			return err
+		}
+		fetched := func() (n uint64) {
+			for _, s := range c.nodes {
+				n += s.node.Status().Counters.Fetched
+			}
+			return n
+		}
+		before := fetched()
+		for chunk := range int64(chunks) {
+			err := l.await(a, func(done func(error)) { l.w.read(a, "cold read", chunk*sectors, sectors, done) })
+			if err != nil {
+				return err
+			}
+		}
+		if n := fetched() - before; n != chunks {
+			return fmt.Errorf("%d requests to the store for %d chunks", n, chunks)
+		}
+		return nil
 	})
 }

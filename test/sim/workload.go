@@ -13,7 +13,7 @@ import (
 	"firn.io/firn/test/stamp"
 )
 
-// slowOperation is the duration from which an operation is logged.
+// slowOperation is the duration above which an operation is logged.
 const slowOperation = 2 * time.Second
 
 // workload keeps operations in flight on one volume and checks every read. Several attachments may
@@ -26,7 +26,7 @@ type workload struct {
 	inFlight map[*operation]struct{}
 	open     []change // unanswered changes, in order; they may still take effect
 	ended    uint64
-	failed   uint64        // part of ended; each failed for an excused reason
+	failed   uint64        // included in ended; all failed for an excused reason
 	stall    time.Duration // longest duration of a successful operation
 	fault    error
 	trace    trace
@@ -94,7 +94,7 @@ func (w *workload) change(by *attachment, what string, from, n int64, p []byte) 
 			wr.Unknown()
 		}
 		if by.over && err != nil || errors.Is(err, block.NoSpace) {
-			return // until a later fence, a refused change may be repeated and find room
+			return // until a later fence, a refused change may be retried and succeed
 		}
 		w.open = slices.DeleteFunc(w.open, func(o change) bool { return o.write == wr })
 		if err != nil { // W4: an operation that has ended does not take effect later
@@ -155,8 +155,8 @@ func (w *workload) step(a *attachment) {
 	}
 }
 
-// warm moves a change into the part of the volume that is being changed now. That part moves on
-// over time, and the data that it leaves behind becomes cold.
+// warm relocates a change into the currently active region of the volume. That region moves over time, so
+// the data that it leaves behind becomes cold.
 func (w *workload) warm(from, n, sectors int64) int64 {
 	const part = 6 << 20 / stamp.SectorBytes
 	if n > part || sectors <= part {
@@ -233,7 +233,7 @@ func (w *workload) end(op *operation, err error) {
 	case err == nil:
 		w.stall = max(w.stall, took)
 	case op.by.leaving && !op.by.forced && errors.Is(err, block.Canceled) && !errors.Is(err, context.Canceled) &&
-		w.fault == nil:
+		err != errNotNow && w.fault == nil:
 		w.fault = fmt.Errorf("hand-over: %s, begun at %v, was not waited for: %w", op.what, w.c.since(op.begin), err)
 	case !excused(err) && w.fault == nil:
 		w.fault = fmt.Errorf("error: %s, begun at %v: %w", op.what, w.c.since(op.begin), err)

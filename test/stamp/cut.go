@@ -2,20 +2,20 @@ package stamp
 
 import "fmt"
 
-// Cut judges a snapshot as one instant:
-//   - It holds every write that was acknowledged before it was asked for.
-//   - It holds no write that began after it was reported.
+// Cut checks that a snapshot shows the volume at a single instant:
+//   - It holds every write that was acknowledged before the snapshot was requested.
+//   - It holds no write that began after the snapshot was reported as complete.
 //   - If it holds a write, it holds everything that was acknowledged before that write began.
 type Cut struct {
 	r   *Read
 	end instant
 }
 
-// BeginCut records that a snapshot is asked for. The history keeps what it needs to judge the
-// snapshot until Cancel is called.
+// BeginCut records that a snapshot was requested. Until Cancel is called, the history keeps the writes
+// that are needed to check the snapshot.
 func (h *History) BeginCut() *Cut { return &Cut{r: h.BeginRead(0), end: never} }
 
-// Fix records that the snapshot was reported.
+// Fix records that the snapshot was reported as complete.
 func (c *Cut) Fix() {
 	c.r.h.mu.Lock()
 	defer c.r.h.mu.Unlock()
@@ -25,12 +25,12 @@ func (c *Cut) Fix() {
 // Cancel forgets the cut.
 func (c *Cut) Cancel() { c.r.Failed() }
 
-// Check judges what the snapshot holds in its first sectors. It may be called again.
+// Check verifies p, the content of the snapshot from sector 0 on. It may be called repeatedly.
 func (c *Cut) Check(p []byte) error {
 	h := c.r.h
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	begin := c.r.begin // of the latest write in the snapshot, or of the snapshot
+	begin := c.r.begin // the start of the snapshot, or of the latest write in it if that is later
 	stamps := make([]Stamp, len(p)/SectorBytes)
 	for i := range stamps {
 		at := int64(i)

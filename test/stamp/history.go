@@ -48,8 +48,8 @@ type write struct {
 	to     int64 // exclusive
 	zero   bool
 	begin  instant
-	// acked is when the write was known to have succeeded. While the write is in flight, and if its
-	// outcome stays unknown, acked is the constant never: the write may still take effect.
+	// acked is when the write was acknowledged. It is the constant never while the write is in flight, or
+	// if its outcome stays unknown. Such a write may still take effect.
 	acked instant
 	// over is the instant from which the write can no longer take effect, if that is known. Whether
 	// it took effect before may still be unknown.

@@ -11,7 +11,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// isBad reports whether err says that an object is of no use, and not that the store has failed.
+// isBad reports whether err means that an object is unusable, as opposed to a failure of the store.
 func isBad(err error) bool {
 	return errors.Is(err, block.Corrupt) || errors.Is(err, block.Unsupported) || errors.Is(err, block.NotFound)
 }
@@ -52,15 +52,15 @@ func (s *Store) All(ctx context.Context) (all []*Manifest, bad []error, err erro
 	return s.read(ctx, entries)
 }
 
-// Find returns the newest backup of a volume that was taken by a certain time. volume is a name, as
-// it was then, or a UUID. If no volume had that name last, those count that had it before. Kind NotFound
-// if there is none, Invalid if several volumes had that name.
+// Find returns the newest backup of a volume taken at or before until. volume is a UUID, or the volume's name
+// at that time. If no volume's latest such backup has that name, older backups are searched too. The error is
+// of kind NotFound if there is no match, and Invalid if several volumes had that name.
 func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Manifest, error) {
 	volumes, err := s.Volumes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var last, before, after [][]Entry // of each volume: the last one in time, all in time, and the others
+	var last, before, after [][]Entry // per volume: the newest backup by until, all by until, and later ones
 	for _, v := range volumes {
 		all, err := s.Backups(ctx, v)
 		if err != nil {
@@ -93,7 +93,7 @@ func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Mani
 		return nil, block.Errorf(block.Invalid,
 			"%s has backups of %d volumes that were called %s: write one of the UUIDs %s instead; `firn backup ls` shows when each was taken",
 			s, len(named), volume, strings.Join(ids, ", "))
-	case len(bad) > 0: // it may be the one
+	case len(bad) > 0: // an unreadable manifest may be the match
 		return nil, errors.Join(bad...)
 	}
 	late, _, err := s.named(ctx, volume, after)
@@ -108,8 +108,8 @@ func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Mani
 	return nil, block.Errorf(block.NotFound, "%s has no backup of %s: `firn backup ls` shows what it has", s, volume)
 }
 
-// named returns the first manifest of each list that has that name or is of the volume with that UUID.
-// A manifest that cannot be read may be the one, and so ends the search in its list.
+// named returns the first manifest in each list whose volume has the given name or UUID. An unreadable
+// manifest may be the match, so it ends the search in its list.
 func (s *Store) named(ctx context.Context, volume string, lists [][]Entry) (out []*Manifest, bad []error, err error) {
 	found, wrong := make([]*Manifest, len(lists)), make([]error, len(lists))
 	id, notID := block.ParseUUID(volume)

@@ -1,5 +1,5 @@
-// Package backup keeps backups of volumes in an object store, from which they come back without the
-// cluster that they were made of. docs/format/backup.md describes what is in the store.
+// Package backup keeps backups of volumes in an object store, from which they can be restored without
+// the original cluster. docs/format/backup.md describes the contents of the store.
 package backup
 
 import (
@@ -20,14 +20,14 @@ const (
 	formatVersion = 1
 	// PartChunks is the number of chunks whose objects one table lists.
 	PartChunks = 8192
-	// MaxObjects is how many objects a chunk may be spread over. Then it is stored whole.
+	// MaxObjects is how many objects a chunk may be spread over. At that limit, the newest are merged.
 	MaxObjects = 8
 	// maxDiskBytes bounds the size of a volume in a backup, and so the number of its tables.
 	maxDiskBytes = 512 << 40
 	// maxManifestBytes bounds a manifest: a volume of 512 TiB has 16384 tables.
 	maxManifestBytes = 4 << 20
 	partBytes        = PartChunks * block.ChunkBytes
-	// maxName bounds the name of a volume, which has nameLetters.
+	// maxName bounds the length of a volume's name, which consists of nameLetters.
 	maxName     = 63
 	nameLetters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_."
 )
@@ -55,17 +55,19 @@ type Manifest struct {
 	// Name is the volume's name when the backup was made.
 	Name      string `json:"name"`
 	SizeBytes int64  `json:"size_bytes"`
-	// Taken is when the snapshot was taken that the backup holds.
+	// Taken is the time of the snapshot that the backup holds.
 	Taken    time.Time      `json:"taken"`
 	Snapshot block.VolumeID `json:"snapshot"`
 	Settings Settings       `json:"settings"`
 	// StoredBytes is the size of the objects that this backup has added to the store.
 	StoredBytes int64 `json:"stored_bytes"`
+	// ReusedBytes is the size of the objects that it has reused from interrupted backups.
+	ReusedBytes int64 `json:"reused_bytes,omitempty"`
 	// Tables are in the order of their parts. A part without data has none.
 	Tables []TableRef `json:"tables"`
 }
 
-// Settings are those of the volume. Fields have the meaning and the units of the admin API.
+// Settings holds the volume's settings. The fields have the same meaning and units as in the admin API.
 type Settings struct {
 	BlockSize  uint32 `json:"block_size"`
 	Replicas   uint32 `json:"replicas"`
@@ -77,7 +79,7 @@ type Settings struct {
 	Snapshots string `json:"snapshots,omitempty"`
 }
 
-// TableRef names a table and tells it from any other content.
+// TableRef identifies a table, with a size and hash to verify its content.
 type TableRef struct {
 	Part   int    `json:"part"`
 	Bytes  int    `json:"bytes"`
@@ -147,7 +149,7 @@ func parseManifest(p []byte) (*Manifest, error) {
 	return m, nil
 }
 
-// table returns how the manifest names a part's table. ok is false for a part without data.
+// table returns the manifest's reference to a part's table. ok is false for a part without data.
 func (m *Manifest) table(part int) (ref TableRef, ok bool) {
 	i, ok := slices.BinarySearchFunc(m.Tables, part, func(t TableRef, part int) int { return t.Part - part })
 	if !ok {

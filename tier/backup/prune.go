@@ -14,8 +14,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Keep says which backups of a volume stay: for each rule the newest one of each of so many periods
-// that have any.
+// Keep is a retention policy for a volume's backups. Each rule keeps the newest backup in each of the
+// last count periods that have a backup.
 type Keep []rule
 
 type rule struct {
@@ -60,16 +60,16 @@ func (k Keep) surplus(all []Entry, zone *time.Location) []Entry {
 	return slices.DeleteFunc(slices.Clone(all), func(e Entry) bool { return kept[e.ID] })
 }
 
-// Pruned is what Prune has done.
+// Pruned is the result of Prune.
 type Pruned struct {
-	// Removed are the backups that are no longer listed. What only they need is deleted a day later.
+	// Removed lists the backups that were removed. Objects that only they need are deleted a day later.
 	Removed []Entry
 	// Deleted counts the objects that were deleted.
 	Deleted int
 }
 
-// Prune removes the backups of a volume that keep does not name. It deletes what no backup has needed
-// for a day, and what was left by backups that died. Backups may run at the same time.
+// Prune removes the backups of a volume that keep does not retain. It deletes objects that no backup
+// has needed for a day, and the leftovers of backups that died. Backups may run at the same time.
 func (s *Store) Prune(ctx context.Context, v block.VolumeID, keep Keep) (out Pruned, err error) {
 	marks, err := s.entries(ctx, v, running)
 	if err != nil {
@@ -83,8 +83,8 @@ func (s *Store) Prune(ctx context.Context, v block.VolumeID, keep Keep) (out Pru
 	if err != nil {
 		return out, err
 	}
-	// Notes say since when a backup is removed, and keep alone says which. Whoever can only add objects
-	// could otherwise write notes, and so have any backup deleted.
+	// Only keep decides which backups are removed; a removal note just records when. Otherwise anyone
+	// who can add objects could forge a note and have any backup deleted.
 	surplus := keep.surplus(finished, s.now().Location())
 	for _, e := range gone {
 		if has(finished, e.ID) && !has(surplus, e.ID) {
@@ -116,11 +116,10 @@ func (s *Store) Prune(ctx context.Context, v block.VolumeID, keep Keep) (out Pru
 			"nothing of volume %s is deleted, because nobody knows what a damaged backup needs; remove its manifest if `firn backup verify` says the same",
 			v)
 	}
-	// Backups that nobody has heard of may have begun a moment ago.
+	// Leave the objects of unknown backups alone: they may have started a moment ago.
 	known := func(id ID) bool { return !has(runs, id) && (has(finished, id) || has(gone, id) || has(marks, id)) }
 
-	// A manifest goes first, so that none is left whose objects are gone; and the note that it is
-	// removed goes last.
+	// Delete the manifest first, so that no manifest outlives its objects. Delete the removal note last.
 	for _, e := range finished {
 		if has(expired, e.ID) {
 			if err := s.delete(ctx, folderOf(v)+manifests+e.stamped()); err != nil {
@@ -166,8 +165,8 @@ func (s *Store) delete(ctx context.Context, name string) error {
 	return err
 }
 
-// prunePart deletes the objects and tables of a part that none of the backups needs, if known reports
-// that the backup which has written them is over.
+// prunePart deletes the objects and tables of a part that no backup in all needs, provided that known
+// reports that the backup which wrote them has ended.
 func (s *Store) prunePart(ctx context.Context, v block.VolumeID, part int, all []*Manifest,
 	known func(ID) bool) (int, error) {
 	needed := map[string]bool{}

@@ -23,7 +23,8 @@ func (s *Store) object(ctx context.Context, v block.VolumeID, c block.Chunk, o O
 	return out, err
 }
 
-// content fills p with a chunk. Kinds of errors: Corrupt and NotFound if an object is damaged or gone.
+// content fills p with a chunk. The error is of kind Corrupt for a damaged object, NotFound for a
+// missing one.
 func (s *Store) content(ctx context.Context, v block.VolumeID, c block.Chunk, objects []Object, p []byte) error {
 	clear(p)
 	var have bitmap
@@ -53,8 +54,8 @@ type Content struct {
 	m    *Manifest
 	ctx  context.Context
 	stop context.CancelFunc
-	// tables are the last ones that were used, by part: those of what is read, and of what is read
-	// ahead.
+	// tables caches the most recent tables, by part: the one for the current read, and the one for
+	// read-ahead.
 	tables map[int]Table
 	// ahead are the chunks that are being read, in their order.
 	ahead []*fetch
@@ -69,7 +70,7 @@ type fetch struct {
 	done  chan struct{}
 }
 
-// Open returns the content of a backup. ctx limits its whole life.
+// Open returns the content of a backup. ctx bounds the lifetime of the Content.
 func (s *Store) Open(ctx context.Context, m *Manifest) *Content {
 	c := &Content{s: s, m: m, tables: map[int]Table{}}
 	c.ctx, c.stop = context.WithCancel(ctx)
@@ -88,8 +89,8 @@ func (c *Content) Close() error {
 // Size returns the size of the disk in bytes.
 func (c *Content) Size() int64 { return c.m.SizeBytes }
 
-// next returns the first chunk from that one on that has objects, and them. objects is nil if there is
-// none.
+// next returns the first chunk at or after from that has objects, and those objects. objects is nil if
+// there is no such chunk.
 func (c *Content) next(ctx context.Context, from block.Chunk) (at block.Chunk, objects []Object, err error) {
 	for _, ref := range c.m.Tables {
 		if ref.Part < int(from)/PartChunks {
@@ -114,8 +115,8 @@ func (c *Content) next(ctx context.Context, from block.Chunk) (at block.Chunk, o
 	return 0, nil, nil
 }
 
-// Next returns the first range at or after off that may hold something other than zeros. It is empty,
-// and at the end, if there is none.
+// Next returns the first range at or after off that may hold nonzero data. If there is none, it returns
+// an empty range at the end of the disk.
 func (c *Content) Next(ctx context.Context, off int64) (from, to int64, err error) {
 	at, objects, err := c.next(ctx, block.ChunkAt(off))
 	if err != nil || objects == nil {
@@ -125,7 +126,7 @@ func (c *Content) Next(ctx context.Context, off int64) (from, to int64, err erro
 	return min(max(off, begin), c.m.SizeBytes), min(begin+block.ChunkBytes, c.m.SizeBytes), nil
 }
 
-// Load fills p from off. Offsets must ascend. Chunks that follow are read meanwhile.
+// Load fills p from off. Offsets must ascend. The following chunks are read ahead.
 func (c *Content) Load(ctx context.Context, p []byte, off int64) error {
 	for len(p) > 0 {
 		at := block.ChunkAt(off)

@@ -16,20 +16,20 @@ const (
 	// workers is how many objects are read or written at the same time. Each takes up to four times
 	// the size of a chunk in memory.
 	workers = 8
-	// firstPause is how long a request waits to be repeated after the store has failed. The time
-	// doubles up to lastPause, after which the request has failed.
+	// firstPause is the delay before the first retry of a failed request. The delay doubles with each
+	// retry, and the request fails once it would exceed lastPause.
 	firstPause = time.Second
 	lastPause  = 2 * time.Minute
-	// reads is how often an object is read that seems to be damaged, since that may have happened on
-	// the way.
+	// reads is how many times a seemingly damaged object is read, since the damage may have happened in
+	// transit.
 	reads = 3
-	// stampFormat is how names show a time, which is in UTC.
+	// stampFormat is the format of times in names. They are in UTC.
 	stampFormat = "20060102T150405Z"
 	uuidLen     = 36
 )
 
-// Folders below that of a volume, which is called volumePrefix and its UUID. All other names there
-// are parts.
+// A volume's folder is named volumePrefix plus its UUID, and has the subfolders below. All other names
+// in it are parts.
 const (
 	volumePrefix = "volume-"
 	manifests    = "manifests/"
@@ -46,7 +46,7 @@ type Store struct {
 	pause func(ctx context.Context, d time.Duration) error
 }
 
-// Open returns the store at a URL as for --tier. It does not connect. now tells the time.
+// Open returns the store at a URL of the form that --tier takes. It does not connect. now is the clock.
 func Open(address string, now func() time.Time) (*Store, error) {
 	b, err := tier.OpenBucket(address)
 	if err != nil {
@@ -55,7 +55,7 @@ func Open(address string, now func() time.Time) (*Store, error) {
 	return New(b, now, Pause), nil
 }
 
-// Pause waits that long, or until ctx has ended, and then returns its error.
+// Pause waits for d. If ctx ends first, it returns ctx's error.
 func Pause(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -67,7 +67,7 @@ func Pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// New returns the store in a bucket. pause waits that long, or until ctx has ended.
+// New returns the store in a bucket. pause waits between retries, like Pause.
 func New(b tier.Bucket, now func() time.Time, pause func(context.Context, time.Duration) error) *Store {
 	return &Store{b, now, pause}
 }
@@ -87,7 +87,7 @@ func objectName(v block.VolumeID, c block.Chunk, id ID) string {
 	return fmt.Sprintf("%s%d-%s", partOf(v, int(c)/PartChunks), c, id)
 }
 
-// insist makes a request, and repeats it while the store is away.
+// insist makes a request, and retries it while the store is unavailable.
 func insist[T any](ctx context.Context, s *Store, do func() (T, error)) (v T, err error) {
 	for wait := firstPause; ; wait *= 2 {
 		if v, err = do(); err == nil || block.KindOf(err) != block.Unavailable || wait > lastPause {
@@ -105,8 +105,8 @@ func (s *Store) put(ctx context.Context, name string, p []byte) error {
 	return err
 }
 
-// get returns an object of exactly n bytes that check accepts. Kind Corrupt: the store gives other
-// bytes each time.
+// get reads an object of n bytes and passes it to check, rereading it if check fails. An error of kind
+// Corrupt means that check rejected every read.
 func (s *Store) get(ctx context.Context, name string, n int, check func([]byte) error) (err error) {
 	for range reads {
 		var p []byte
@@ -121,7 +121,7 @@ func (s *Store) get(ctx context.Context, name string, n int, check func([]byte) 
 	return s.about(name, err)
 }
 
-// about adds to an error which object is damaged or missing.
+// about adds the object's name to an error about a damaged or missing object.
 func (s *Store) about(name string, err error) error {
 	switch kind := block.KindOf(err); kind {
 	case block.Corrupt, block.NotFound, block.Unsupported:
@@ -130,7 +130,7 @@ func (s *Store) about(name string, err error) error {
 	return err
 }
 
-// list returns the names in a folder, without that of the folder.
+// list returns the names in a folder, without the folder's prefix.
 func (s *Store) list(ctx context.Context, folder string) ([]string, error) {
 	found := map[string]bool{} // a listing that is repeated reports names twice
 	err := s.bucket.List(ctx, folder, func(name string) bool {
@@ -205,10 +205,11 @@ func (s *Store) Backups(ctx context.Context, v block.VolumeID) ([]Entry, error) 
 	}), err
 }
 
-// firstRead is how much is read of a manifest at first. Most have less.
+// firstRead is the size of the first read of a manifest. Most manifests are smaller.
 const firstRead = 64 << 10
 
-// Manifest reads the manifest of a backup. Kind Corrupt: it is damaged, or that of another one.
+// Manifest reads the manifest of a backup. The error is of kind Corrupt if the manifest is damaged or
+// belongs to another backup.
 func (s *Store) Manifest(ctx context.Context, e Entry) (m *Manifest, err error) {
 	name := folderOf(e.Volume) + manifests + e.stamped()
 	for range reads {

@@ -6,7 +6,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Object is an object that holds blocks of a chunk. The chunk and the backup make its name.
+// Object is an object that holds blocks of a chunk. Its name is derived from the chunk and the backup.
 type Object struct {
 	Backup ID
 	Bytes  uint32
@@ -23,10 +23,10 @@ const (
 	tableMagic  = 0x544e5246 // "FRNT"
 	tableHead   = 16
 	objectBytes = 10
-	// maxTableBytes is the size of a table in which every chunk has MaxObjects, each of another
-	// backup.
+	// maxTableBytes is the size of a table in which every chunk has MaxObjects objects, each from a
+	// different backup.
 	maxTableBytes = tableHead + PartChunks*(1+MaxObjects*(16+objectBytes))
-	// maxStored is more than the largest object has.
+	// maxStored is an upper bound on the size of an object.
 	maxStored = block.ChunkBytes + 64<<10
 )
 
@@ -72,7 +72,7 @@ func badTable(format string, args ...any) error {
 	return block.Errorf(block.Corrupt, "this is no whole table of a backup: "+format, args...)
 }
 
-// parseTable decodes the table of a part that has so many chunks.
+// parseTable decodes the table of a part with the given number of chunks.
 func parseTable(p []byte, chunks int) (Table, error) {
 	le := binary.LittleEndian
 	if len(p) < tableHead || len(p) > maxTableBytes || le.Uint32(p) != tableMagic ||

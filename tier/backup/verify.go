@@ -10,11 +10,11 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Verified is what Verify has found out about a backup.
+// Verified is the result of Verify for one backup.
 type Verified struct {
 	*Manifest
-	// Damaged counts chunks that cannot be restored. Err is why, for one of them; or why a whole part
-	// of the volume cannot be restored.
+	// Damaged counts damaged objects, and all chunks of a part whose table is damaged. Err is the error
+	// for one of these objects or tables.
 	Damaged int
 	Err     error
 }
@@ -28,8 +28,9 @@ type placed struct {
 // isDamage reports whether an error means that the store has lost or changed an object.
 func isDamage(err error) bool { return errors.Is(err, block.Corrupt) || errors.Is(err, block.NotFound) }
 
-// Verify reads everything that backups of one volume need. An object that several need is read once.
-// progress is called with the bytes read so far, and with all. Only errors other than damage end it.
+// Verify reads all objects that the given backups of one volume need. Shared objects are read once.
+// progress is called with the bytes read so far and the total. Damage is reported in the results; any
+// other error ends Verify.
 func (s *Store) Verify(ctx context.Context, all []*Manifest, progress func(done, all int64)) ([]Verified, error) {
 	out := make([]Verified, len(all))
 	last := 0
@@ -80,8 +81,8 @@ func (s *Store) Verify(ctx context.Context, all []*Manifest, progress func(done,
 	return out, nil
 }
 
-// needed returns the objects of a part, each with the backups that need it. With note, backups whose
-// table is damaged get that error.
+// needed returns the objects of a part, each with the backups that need it. If note is set, it records
+// the error in each backup whose table is damaged.
 func (s *Store) needed(ctx context.Context, all []Verified, part int, note bool) (map[placed][]int, error) {
 	out := map[placed][]int{}
 	for i := range all {

@@ -20,22 +20,22 @@ import (
 type Disk interface {
 	// Data calls each for the ranges that may hold something other than zeros.
 	Data(ctx context.Context, from, to int64, each func(from, to int64)) error
-	// Changes calls each for the ranges that may differ from the backup that this one builds on.
-	// Kind NotFound: that is unknown.
+	// Changes calls each for the ranges that may differ from the backup that this one builds on. It
+	// returns an error of kind NotFound if the changes are unknown.
 	Changes(ctx context.Context, from, to int64, each func(from, to int64)) error
 	// Read fills p from off, within the size of the disk.
 	Read(ctx context.Context, p []byte, off int64) error
 }
 
 const (
-	// markEvery is how often a backup says that it runs, and aliveFor how long that counts. Between
-	// the two lie clocks that differ, and stores that are away.
+	// markEvery is how often a backup marks itself as running, and aliveFor is how long a mark is
+	// valid. The difference allows for clock skew and for outages of the store.
 	markEvery = time.Hour
 	aliveFor  = 24 * time.Hour
 )
 
-// Begin says that the backup id of a volume runs, and which one it builds on, if any. From then on,
-// no other process removes what it needs.
+// Begin marks the backup id of a volume as running, and records its base, if any. From then on, no
+// other process removes the objects that it needs.
 func (s *Store) Begin(ctx context.Context, v block.VolumeID, id ID, base *Manifest) error {
 	e := Entry{Volume: v, ID: id, Taken: s.now()}
 	if base != nil {
@@ -44,8 +44,8 @@ func (s *Store) Begin(ctx context.Context, v block.VolumeID, id ID, base *Manife
 	return s.put(ctx, folderOf(v)+running+e.stamped()+"-"+e.base.String(), []byte("a backup runs\n"))
 }
 
-// Abandon says that a backup for which Begin was called has failed, so that the snapshot which it
-// builds on is not kept for it. Without that, it counts as running for aliveFor.
+// Abandon records that a backup for which Begin was called has failed, so that its base's snapshot is
+// no longer kept for it. Otherwise the backup counts as running for aliveFor.
 func (s *Store) Abandon(ctx context.Context, v block.VolumeID, id ID) error {
 	e := Entry{ID: id, Taken: s.now()}
 	return s.bucket.Put(ctx, folderOf(v)+removed+e.stamped(), []byte("this backup has failed\n"))
@@ -76,9 +76,11 @@ type writing struct {
 	m    *Manifest
 	base *Manifest
 	disk Disk
-	// compare means that nobody knows what has changed since base, so that all data are compared.
+	// compare is set if the changes since base are unknown, so all data must be compared.
 	compare  bool
 	progress func(done, all int64)
+	// resumed are the interrupted backups whose objects are reused.
+	resumed []ID
 
 	buffers chan []byte
 
@@ -88,16 +90,23 @@ type writing struct {
 	marked time.Time
 }
 
-// Write makes the backup that m describes, for which Begin was called. It stores what differs from
-// base, or everything if base is nil, and completes m. progress is called with the bytes that are
-// done, and with all that are to be read.
+// Write makes the backup that m describes, for which Begin was called. It stores the data that differ
+// from base, or everything if base is nil, and completes m. It reuses objects from interrupted backups.
+// progress is called with the bytes done so far and the total to be read.
 func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progress func(done, all int64)) error {
 	w := &writing{Store: s, m: m, base: base, disk: disk, progress: progress, marked: s.now(),
 		buffers: make(chan []byte, workers)}
 	for range workers {
 		w.buffers <- nil
 	}
-	m.Format, m.Tables, m.StoredBytes = formatVersion, nil, 0
+	m.Format, m.Tables, m.StoredBytes, m.ReusedBytes = formatVersion, nil, 0, 0
+	var err error
+	if w.resumed, err = w.unfinished(ctx); err != nil {
+		return err
+	}
+	if err := w.protect(ctx); err != nil {
+		return err
+	}
 	need := make([]bitmap, PartChunks)
 	for part := range parts(m.SizeBytes) {
 		if err := w.mark(ctx, part, need); err != nil {
@@ -145,7 +154,7 @@ func (w *writing) mark(ctx context.Context, part int, need []bitmap) error {
 }
 
 // part stores a part's objects, and then its table.
-func (w *writing) part(ctx context.Context, part int, need []bitmap) error {
+func (w *writing) part(ctx context.Context, part int, need []bitmap) (err error) {
 	if err := w.mark(ctx, part, need); err != nil {
 		return err
 	}
@@ -177,14 +186,25 @@ func (w *writing) part(ctx context.Context, part int, need []bitmap) error {
 			todo = append(todo, i)
 		}
 	}
-	err := each(ctx, len(todo), func(ctx context.Context, n int) (err error) {
+	var sent *receipts
+	if len(todo) > 0 {
+		if sent, err = w.receiptsOf(ctx, part); err != nil {
+			return err
+		}
+		defer func() {
+			if err != nil || part < parts(w.m.SizeBytes)-1 {
+				w.lastReceipt(ctx, sent)
+			}
+		}()
+	}
+	err = each(ctx, len(todo), func(ctx context.Context, n int) (err error) {
 		i := todo[n]
 		c := block.Chunk(part*PartChunks + i)
 		old, bytes := table[i], need[i].bytes()
 		if lost[i] {
 			old = nil
 		}
-		table[i], err = w.chunk(ctx, c, &need[i], old, lost[i])
+		table[i], err = w.chunk(ctx, sent, c, &need[i], old, lost[i])
 		if err == nil {
 			err = w.advance(ctx, bytes)
 		}
@@ -201,7 +221,7 @@ func (w *writing) part(ctx context.Context, part int, need []bitmap) error {
 	return w.put(ctx, tableName(w.m.Volume, w.m.ID, part), p)
 }
 
-// advance reports progress, and from time to time says in the store that the backup runs.
+// advance reports progress, and periodically renews the mark that the backup is running.
 func (w *writing) advance(ctx context.Context, bytes int64) error {
 	w.mu.Lock()
 	w.done += bytes
@@ -214,7 +234,10 @@ func (w *writing) advance(ctx context.Context, bytes int64) error {
 	if !due {
 		return nil
 	}
-	return w.Begin(ctx, w.m.Volume, w.m.ID, w.base)
+	if err := w.Begin(ctx, w.m.Volume, w.m.ID, w.base); err != nil {
+		return err
+	}
+	return w.protect(ctx)
 }
 
 // lost returns the chunks of a table that lack an object in the store.
@@ -238,7 +261,7 @@ func (w *writing) lost(ctx context.Context, part int, t Table) (map[int]bool, er
 			if there[strings.TrimPrefix(name, folder)] || out[i] {
 				continue
 			}
-			// A listing may lag. Only a missing object is lost.
+			// A listing may be stale, so confirm with a read that the object is missing.
 			_, err := insist(ctx, w.Store, func() ([]byte, error) { return w.bucket.Get(ctx, name, 0, 1) })
 			if errors.Is(err, block.NotFound) {
 				out[i] = true
@@ -259,15 +282,16 @@ func (w *writing) check(ctx context.Context, part int) error {
 	lost, err := w.lost(ctx, part, t)
 	if err == nil && len(lost) > 0 {
 		err = block.Errorf(block.Unavailable,
-			"%s has lost objects of %d chunks while the backup was made: repeat it, and look at who deletes there",
-			w, len(lost))
+			"%s has lost objects of %d %s while the backup was made: repeat it, and look at who deletes there",
+			w, len(lost), map[bool]string{true: "chunk", false: "chunks"}[len(lost) == 1])
 	}
 	return err
 }
 
-// chunk stores what differs of a chunk, and returns its objects. need has the blocks that may differ
-// from old. whole stores all blocks.
-func (w *writing) chunk(ctx context.Context, c block.Chunk, need *bitmap, old []Object, whole bool) ([]Object, error) {
+// chunk stores the changed blocks of a chunk, and returns the chunk's objects. need marks the blocks
+// that may differ from old. If whole is set, all blocks are stored.
+func (w *writing) chunk(ctx context.Context, sent *receipts, c block.Chunk, need *bitmap, old []Object,
+	whole bool) ([]Object, error) {
 	data := <-w.buffers
 	if data == nil {
 		data = make([]byte, block.ChunkBytes)
@@ -295,8 +319,12 @@ func (w *writing) chunk(ctx context.Context, c block.Chunk, need *bitmap, old []
 			return old, nil
 		}
 	}
-	if len(old) >= MaxObjects {
-		whole = true
+	if !whole && len(old) >= MaxObjects {
+		var err error
+		if old, err = w.merge(ctx, c, need, old); err != nil {
+			return nil, err
+		}
+		whole = len(old) == 0
 	}
 	if whole {
 		need, old = nil, nil
@@ -308,7 +336,7 @@ func (w *writing) chunk(ctx context.Context, c block.Chunk, need *bitmap, old []
 	n := 0
 	for i := range block.BlocksPerChunk {
 		p := blockAt(data, i)
-		// Without older objects, what none holds is zero.
+		// Without older objects, zero blocks can be omitted: a block that is in no object reads as zero.
 		if need != nil && !need.has(i) || len(old) == 0 && isZero(p) {
 			continue
 		}
@@ -331,16 +359,40 @@ func (w *writing) chunk(ctx context.Context, c block.Chunk, need *bitmap, old []
 	if err != nil {
 		return nil, err
 	}
-	if err := w.put(ctx, objectName(w.m.Volume, c, w.m.ID), p); err != nil {
-		return nil, err
-	}
-	w.mu.Lock()
-	w.m.StoredBytes += int64(len(p))
-	w.mu.Unlock()
-	return append([]Object{{Backup: w.m.ID, Bytes: uint32(len(p)), CRC: footerCRC(p)}}, old...), nil
+	o, err := w.store(ctx, sent, c, p)
+	return append([]Object{o}, old...), err
 }
 
-// footerCRC returns the checksum that ends an object. It covers those of all its blocks.
+// merge makes room for another object of a chunk. It adds the blocks of the newest objects to need, and
+// returns the objects that remain. If none remains, the chunk must be stored whole. Apart from the
+// newest, an object is merged only if the newer data are at least as large, so that small changes
+// seldom cost a whole chunk.
+func (w *writing) merge(ctx context.Context, c block.Chunk, need *bitmap, old []Object) ([]Object, error) {
+	n, newer := 1, need.bytes()+int64(old[0].Bytes)
+	for ; n < len(old) && int64(old[n].Bytes) <= newer; n++ {
+		newer += int64(old[n].Bytes)
+	}
+	if n == len(old) {
+		return nil, nil
+	}
+	for _, o := range old[:n] {
+		got, err := w.object(ctx, w.m.Volume, c, o)
+		if isDamage(err) {
+			return nil, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range got.Runs {
+			for i := range int(r.Count) {
+				need.set(int(r.Block) + i)
+			}
+		}
+	}
+	return old[n:], nil
+}
+
+// footerCRC returns the checksum at the end of an object. It covers the checksums of all its blocks.
 func footerCRC(p []byte) uint32 { return binary.LittleEndian.Uint32(p[len(p)-4:]) }
 
 func blockAt(p []byte, i int) []byte { return p[i*block.Size : (i+1)*block.Size] }
@@ -349,8 +401,8 @@ var zeros [block.Size]byte
 
 func isZero(p []byte) bool { return bytes.Equal(p, zeros[:]) }
 
-// load reads blocks of a chunk to their places in p, or all if need is nil. What is beyond the end of
-// the disk is zero.
+// load reads the blocks of a chunk that need marks, or all of them if need is nil, into their places in
+// p. Bytes beyond the end of the disk are zeroed.
 func (w *writing) load(ctx context.Context, p []byte, c block.Chunk, need *bitmap) error {
 	begin := block.Offset(c, 0)
 	size := int(min(block.ChunkBytes, w.m.SizeBytes-begin))
@@ -372,12 +424,12 @@ func (w *writing) load(ctx context.Context, p []byte, c block.Chunk, need *bitma
 	return nil
 }
 
-// Superseded returns those of a volume's backups whose snapshots nobody needs any more. held are the
-// backups that have one. Needed are that of the newest backup, and those of backups that run or that
-// running ones build on. Backups of other stores are not returned.
+// Superseded returns the backups of a volume whose snapshots are no longer needed. held lists the backups
+// that still have a snapshot. A snapshot is needed if it belongs to the newest finished backup in held, to a
+// running backup, or to the base of a running backup. Backups of other stores are not returned.
 //
-// silent are backups that should be reading their snapshots by now. Whichever has no reader was killed:
-// remove its snapshot, and ask again without it.
+// silent lists the backups that should be reading their snapshots by now. If such a snapshot has no
+// reader, its backup was killed: remove the snapshot, and call Superseded again without that backup.
 func (s *Store) Superseded(ctx context.Context, v block.VolumeID, held []ID) (out, silent []ID, err error) {
 	finished, err := s.entries(ctx, v, manifests)
 	if err != nil {
@@ -398,7 +450,7 @@ func (s *Store) Superseded(ctx context.Context, v block.VolumeID, held []ID) (ou
 			break
 		}
 	}
-	begun := map[ID]bool{}    // long ago
+	begun := map[ID]bool{}    // began more than markEvery ago
 	for _, e := range marks { // oldest first
 		if s.now().Sub(e.Taken) > markEvery {
 			begun[e.ID] = true

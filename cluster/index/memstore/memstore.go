@@ -185,7 +185,7 @@ func (s *snapshot) Close() error {
 type iterator struct {
 	root     *node
 	from, to []byte
-	path     []*node // the current node, and below it in the stack its ancestors with greater keys
+	path     []*node // a stack: the current node on top of its ancestors with greater keys
 }
 
 // Seek moves to the first key at or after key.

@@ -14,8 +14,8 @@ import (
 //   - A write that finds no room waits for it (Options.Room). Pebble itself would end the process if
 //     the write was to its manifest, and would otherwise retry without a pause.
 //   - Any other error of a write or a sync is final (L8). The store has failed, and the call never
-//     returns to Pebble. Pebble would go on after a failed sync of a table. After one of its manifest,
-//     it would end the process, which also serves other disks.
+//     returns to Pebble. Pebble would ignore a failed sync of a table. After a failed sync of its
+//     manifest, it would end the process, which also serves other disks.
 //
 // Pebble's goroutines hold no database lock while they write, except for the one that opens the
 // database. A goroutine that waits therefore blocks no reader.
@@ -24,8 +24,8 @@ type guard struct {
 	s *Store
 }
 
-// do runs op until it finds room. It does not return after a final error, or once Open or Close has
-// given up on the database.
+// do runs op, and retries it while the file system is full. It does not return after a final error, or
+// once Open or Close has given up on the database.
 func (s *Store) do(op func() error) error {
 	try := func() error {
 		if s.abandoned.Load() {
@@ -135,8 +135,7 @@ type guarded struct {
 	s *Store
 }
 
-// Write implements io.Writer. After waiting for room, it continues behind the part that was already
-// written.
+// Write implements io.Writer. After waiting for room, it continues after the part that was already written.
 func (f *guarded) Write(p []byte) (n int, err error) {
 	err = f.s.do(func() error {
 		m, err := f.File.Write(p[n:])

@@ -52,11 +52,10 @@ const (
 // block.
 const blockBytes = 4 << 10
 
-// storeFormat is the format version of the database. Commit e341eb7 already writes it, as number
-// 24. Opening a store of an older version converts it, and builds that only know the older version
-// cannot open it any more. So storeFormat is not Pebble's newest version: it may rise only one
-// release after the first one that can read the new version. docs/compatibility.md lists the
-// releases to which a downgrade is possible.
+// storeFormat is the format version of the database: Pebble's number 24, which commit e341eb7 already writes.
+// Opening a store of an older version upgrades it, and older builds can then no longer open it. So
+// storeFormat is not Pebble's newest version. It may be raised only one release after the first release that
+// can read the new version. docs/compatibility.md lists the releases to which a downgrade is possible.
 const storeFormat = pebble.FormatValueSeparation
 
 // Store is an index.Store over a Pebble database without a write-ahead log. Changes that were not
@@ -82,9 +81,9 @@ type Store struct {
 	parkedBy  error // why the first one is parked; under mu
 }
 
-// Open opens or creates the store in dir. Kinds Busy if another process has it open, NoSpace,
-// Corrupt, Unsupported (written by another build), Internal. If the store is corrupt, only Pebble's
-// own notes are written to it.
+// Open opens or creates the store in dir. Kinds Busy if another process has it open, NoSpace, Corrupt,
+// Unsupported (written by another build), Internal. If the store is corrupt, nothing but Pebble's own
+// metadata is written to it.
 func Open(dir string, o Options) (*Store, error) {
 	s := &Store{failed: o.Failed, broke: make(chan struct{}), room: o.Room, parked: make(chan struct{})}
 	p := s.options(o)
@@ -131,8 +130,8 @@ func open(dir string, o *pebble.Options) (db *pebble.DB, err error) {
 	return pebble.Open(dir, o)
 }
 
-// check rejects a folder that Pebble would wrongly take for empty: one that has tables, but not the
-// name of the manifest that they belong to.
+// check rejects a folder that Pebble would mistake for empty: it has tables, but the marker file that
+// names their manifest is missing.
 func check(dir string, fs vfs.FS) error {
 	desc, err := pebble.Peek(dir, fs)
 	if errors.Is(err, iofs.ErrNotExist) {
@@ -154,7 +153,7 @@ func check(dir string, fs vfs.FS) error {
 	return nil
 }
 
-// openError adds what to do about err.
+// openError wraps err with advice for the operator.
 func openError(dir string, err error) error {
 	switch {
 	case firnvfs.IsNoSpace(err):

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,10 +19,10 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdmain"
 
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/internal/accept/accepttest"
 )
 
-// startTries is how often StartEtcd chooses new ports, because another process may take one before
-// it is used.
+// startTries is how many times StartEtcd tries to start its servers, each time on new ports.
 const startTries = 4
 
 // Etcd is a real etcd server in its own process, alone or as a member of a cluster.
@@ -66,9 +65,8 @@ func StartEtcd(t testing.TB) *Etcd {
 	return start(t, 1, func(args ...string) *exec.Cmd { return exec.Command("etcd", args...) })[0]
 }
 
-// AsEtcd is an environment variable that makes a test's program run as etcd, in the version that
-// Firn is built with. The stock binary may be older and lack etcd's fix for what pauses do to
-// leases.
+// AsEtcd is an environment variable that makes a test binary run as etcd, in the version that Firn is built
+// with. The stock binary may be older and lack etcd's fix for the handling of leases after a pause.
 const AsEtcd = "FIRN_TEST_IS_ETCD=1"
 
 // Main must be called first in TestMain by tests that run their program with AsEtcd or call
@@ -187,7 +185,7 @@ func (e *Etcd) start(t testing.TB) bool {
 		fmt.Fprintf(&e.output, "%v\n", err)
 		return false
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	ended := make(chan struct{})
 	e.cmd, e.ended = cmd, ended
@@ -209,12 +207,12 @@ func (e *Etcd) start(t testing.TB) bool {
 	return true
 }
 
+// freePort returns an address that no other process takes, even while its server restarts.
 func freePort(t testing.TB) string {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	port, err := accepttest.FreePort()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer l.Close()
-	return l.Addr().String()
+	return fmt.Sprintf("127.0.0.1:%d", port)
 }

@@ -26,7 +26,7 @@ func (e *env) volume(t *testing.T, name string) block.VolumeID {
 		_, err := meta.RegisterNode(e.ctx, e.s, meta.Registration{
 			Node: meta.NodeMeta{ID: 1, Addr: "n1:7410",
 				Disks: []meta.DiskMeta{{ID: block.DiskID{1}, CapacityBytes: 1 << 40}}}, Boot: "boot", Incarnation: 1,
-		}, e.grant())
+		}, e.grant(longTTL))
 		e.ok(err)
 	}
 	v, err := meta.CreateVolume(e.ctx, e.s, meta.NewVolume{ID: block.NewUUID(), Name: name, SizeBytes: 1 << 30})
@@ -34,7 +34,7 @@ func (e *env) volume(t *testing.T, name string) block.VolumeID {
 	return v.ID
 }
 
-// forget removes all iSCSI keys, because tests share the store.
+// forget removes all catalog keys when the test ends, because tests share the store.
 func (e *env) forget(t *testing.T) {
 	t.Helper()
 	t.Cleanup(func() {

@@ -288,11 +288,12 @@ func testRace(t *testing.T, e *env) {
 	}
 }
 
-const shortTTL = 2 * time.Second
+// shortTTL is for leases that must end, and longTTL for those that must not.
+const shortTTL, longTTL = 2 * time.Second, time.Hour
 
-func (e *env) grant() meta.LeaseID {
+func (e *env) grant(ttl time.Duration) meta.LeaseID {
 	e.Helper()
-	id, err := e.s.Grant(e.ctx, shortTTL)
+	id, err := e.s.Grant(e.ctx, ttl)
 	e.ok(err)
 	if id == 0 {
 		e.Fatal("lease 0")
@@ -300,60 +301,86 @@ func (e *env) grant() meta.LeaseID {
 	return id
 }
 
-func testLeaseEnds(t *testing.T, e *env) {
-	lease := e.grant()
-	if kv := e.put("k", "v", lease); kv.Lease != lease {
-		t.Fatalf("%+v hangs not on lease %d", kv, lease)
+// putBriefly puts a key with a short lease. It takes a new lease if one ends before the key is there.
+func (e *env) putBriefly(key string) meta.LeaseID {
+	e.Helper()
+	for tries := 1; ; tries++ {
+		lease := e.grant(shortTTL)
+		r, err := e.s.Txn(e.ctx,
+			meta.Txn{Then: []meta.Op{meta.Put(e.at+key, []byte("v"), lease), meta.Read(e.at + key)}})
+		if errors.Is(err, block.NotFound) && tries < 10 {
+			continue
+		}
+		e.ok(err)
+		if r.Read[0].Lease != lease {
+			e.Fatalf("%+v hangs not on lease %d", r.Read[0], lease)
+		}
+		return lease
 	}
+}
+
+// answer calls KeepAlive or Revoke until the store answers. These calls give up after a second.
+func (e *env) answer(call func(context.Context, meta.LeaseID) error, id meta.LeaseID) (err error) {
+	for range 30 {
+		if err = call(e.ctx, id); !errors.Is(err, block.Unavailable) {
+			break
+		}
+	}
+	return err
+}
+
+func testLeaseEnds(t *testing.T, e *env) {
+	lease := e.putBriefly("k")
 	e.put("stays", "v", 0)
 	e.until("the key vanishes", func() bool { kv, err := e.s.Get(e.ctx, e.at+"k"); return err == nil && !kv.Exists() })
 	if !e.get("stays").Exists() {
 		t.Fatal("a key without a lease vanished")
 	}
-	e.wantKind(e.s.KeepAlive(e.ctx, lease), block.NotFound)
+	e.wantKind(e.answer(e.s.KeepAlive, lease), block.NotFound)
 	_, err := e.s.Txn(e.ctx, meta.Txn{Then: []meta.Op{meta.Put(e.at+"late", nil, lease)}})
 	e.wantKind(err, block.NotFound)
 }
 
 func testKeepAlive(t *testing.T, e *env) {
-	lease := e.grant()
+	const ttl = 8 * time.Second // it outlasts a stall of the machine
+	lease := e.grant(ttl)
 	e.put("k", "v", lease)
-	for range 6 {
-		e.kind.Pass(shortTTL / 3)
-		e.ok(e.s.KeepAlive(e.ctx, lease))
+	for range 20 {
+		e.kind.Pass(ttl / 16)
+		e.ok(e.answer(e.s.KeepAlive, lease))
 	}
 	if !e.get("k").Exists() {
 		t.Fatal("the key of a living lease vanished")
 	}
-	e.wantKind(e.s.KeepAlive(e.ctx, lease+1<<40), block.NotFound)
+	e.wantKind(e.answer(e.s.KeepAlive, lease+1<<40), block.NotFound)
 }
 
 func testRevoke(t *testing.T, e *env) {
-	lease := e.grant()
+	lease := e.grant(longTTL)
 	e.put("a", "v", lease)
 	e.put("b", "v", lease)
-	e.ok(e.s.Revoke(e.ctx, lease))
+	e.ok(e.answer(e.s.Revoke, lease))
 	if e.get("a").Exists() || e.get("b").Exists() {
 		t.Fatal("keys of a revoked lease exist")
 	}
-	e.ok(e.s.Revoke(e.ctx, lease))
-	e.wantKind(e.s.KeepAlive(e.ctx, lease), block.NotFound)
+	e.ok(e.answer(e.s.Revoke, lease))
+	e.wantKind(e.answer(e.s.KeepAlive, lease), block.NotFound)
 }
 
 func testMoveLease(t *testing.T, e *env) {
-	first, second := e.grant(), e.grant()
+	first, second := e.grant(longTTL), e.grant(longTTL)
 	e.put("moved", "v", first)
 	e.put("moved", "v", second)
 	e.put("freed", "v", first)
 	e.put("freed", "v", 0)
-	e.ok(e.s.Revoke(e.ctx, first))
+	e.ok(e.answer(e.s.Revoke, first))
 	if kv := e.get("moved"); kv.Lease != second {
 		t.Fatalf("a key moved to lease %d: %+v", second, kv)
 	}
 	if kv := e.get("freed"); !kv.Exists() || kv.Lease != 0 {
 		t.Fatalf("a freed key: %+v", kv)
 	}
-	e.ok(e.s.Revoke(e.ctx, second))
+	e.ok(e.answer(e.s.Revoke, second))
 	if e.get("moved").Exists() {
 		t.Fatal("a key outlived the lease it was moved to")
 	}
@@ -405,8 +432,6 @@ func testWatchChanges(t *testing.T, e *env) {
 }
 
 func testWatchLease(t *testing.T, e *env) {
-	lease := e.grant()
-	e.put("k", "v", lease)
 	gone, ready := false, false
 	stop := e.s.Watch(e.loop, e.at, func(n meta.Notice) {
 		ready = ready || n.Resync
@@ -414,6 +439,8 @@ func testWatchLease(t *testing.T, e *env) {
 			gone = gone || c.Deleted && c.KV.Key == e.at+"k"
 		}
 	})
+	e.until("the resync", func() bool { return ready }) // wait first: the short lease might expire before the resync
+	e.putBriefly("k")
 	e.until("the notice of a key that its lease took", func() bool { return gone })
 	e.kind.Until(func() bool { stop(); return true })
 }

@@ -130,7 +130,7 @@ func Dial(ctx context.Context, creds credentials.TransportCredentials, addr stri
 	return c, nil
 }
 
-// greet sends the hello. The server sends its header once it has accepted that.
+// greet sends the hello. The server accepts it by sending the stream's header.
 func greet(st grpc.ClientStream, g *link.Greeting) error {
 	hello := transport.Message{Type: transport.TypeHello, Header: transport.AppendHello(nil, g.From)}
 	// io.EOF only means that the stream has ended. RecvMsg returns the reason.
@@ -164,7 +164,7 @@ func (c *conn) Send(ms []transport.Message) error {
 }
 
 // Receive implements link.Conn.
-func (c *conn) Receive() ([]transport.Message, error) {
+func (c *conn) Receive([]transport.Message) ([]transport.Message, error) {
 	f := &frame{}
 	if err := c.stream.RecvMsg(f); err != nil {
 		return nil, translate(err)

@@ -20,7 +20,7 @@ func TestConformance(t *testing.T) {
 			return grpc.New(grpc.Options{Loop: l, Identity: id}), func(fn func()) { l.Call(fn) }
 		},
 		Wait:   transporttest.WaitReal(time.Minute),
-		Listen: "127.0.0.1:0", Nowhere: accepttest.Refusing(t),
+		Listen: "127.0.0.1:0", Nowhere: accepttest.Refusing(t), Reserve: transporttest.ReservePort,
 	})
 }
 

@@ -2,12 +2,12 @@ package grpc
 
 import (
 	"context"
+	"net"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
@@ -32,7 +32,8 @@ func TestStreamsWithoutHelloEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := &service{link.New(link.Options{Loop: l}).Sessions(nobody{}), 100 * time.Millisecond}
+	v := &service{sessions: link.New(link.Options{Loop: l}).Sessions(nobody{}),
+		handshakeTime: time.Hour, idleTime: time.Hour, greetingTime: 100 * time.Millisecond}
 	defer v.start(port, insecure.NewCredentials())()
 	conn, err := grpc.NewClient(port.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -69,19 +70,37 @@ func TestIdleConnectionsEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := &service{link.New(link.Options{Loop: l}).Sessions(nobody{}), 100 * time.Millisecond}
+	v := &service{sessions: link.New(link.Options{Loop: l}).Sessions(nobody{}),
+		handshakeTime: time.Hour, idleTime: 100 * time.Millisecond, greetingTime: time.Hour}
 	defer v.start(port, insecure.NewCredentials())()
-	conn, err := grpc.NewClient(port.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	closed := make(chan struct{}, 1)
+	conn, err := grpc.NewClient(port.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithContextDialer(func(_ context.Context, addr string) (net.Conn, error) {
+			nc, err := net.Dial("tcp", addr)
+			return watched{nc, closed}, err
+		}))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
 	conn.Connect()
-	for _, past := range []connectivity.State{connectivity.Idle, connectivity.Connecting, connectivity.Ready} {
-		if !conn.WaitForStateChange(ctx, past) {
-			t.Fatalf("the connection is still %v", past)
-		}
+	select {
+	case <-closed:
+	case <-time.After(time.Minute):
+		t.Fatalf("the connection is still %v", conn.GetState())
 	}
+}
+
+// watched is a connection that signals when it is closed.
+type watched struct {
+	net.Conn
+	closed chan<- struct{}
+}
+
+func (w watched) Close() error {
+	select {
+	case w.closed <- struct{}{}:
+	default:
+	}
+	return w.Conn.Close()
 }

@@ -23,14 +23,15 @@ const maxStreams = 64
 
 // service accepts the streams of one listener.
 type service struct {
-	sessions     *link.Sessions
-	greetingTime time.Duration
+	sessions *link.Sessions
+	// The limits for a handshake, for a connection without streams, and for a stream without a hello.
+	handshakeTime, idleTime, greetingTime time.Duration
 }
 
-// Serve accepts connections of l for sessions until stop is called. The sessions must be stopped
-// first, since stop waits for the streams.
+// Serve accepts connections on l and passes them to sessions until stop is called. The sessions must be
+// stopped first, since stop waits for the streams.
 func Serve(l net.Listener, creds credentials.TransportCredentials, sessions *link.Sessions) (stop func()) {
-	return (&service{sessions, link.GreetingTime}).start(l, creds)
+	return (&service{sessions, link.GreetingTime, link.GreetingTime, link.GreetingTime}).start(l, creds)
 }
 
 func (v *service) start(l net.Listener, creds credentials.TransportCredentials) (stop func()) {
@@ -39,8 +40,8 @@ func (v *service) start(l net.Listener, creds credentials.TransportCredentials) 
 		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
 		grpc.ReadBufferSize(bufferBytes), grpc.WriteBufferSize(bufferBytes),
 		grpc.MaxRecvMsgSize(link.MaxFrameBytes), grpc.MaxSendMsgSize(link.MaxFrameBytes),
-		grpc.WaitForHandlers(true), grpc.MaxConcurrentStreams(maxStreams), grpc.ConnectionTimeout(v.greetingTime),
-		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: v.greetingTime,
+		grpc.WaitForHandlers(true), grpc.MaxConcurrentStreams(maxStreams), grpc.ConnectionTimeout(v.handshakeTime),
+		grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: v.idleTime,
 			Time: keepaliveAfter, Timeout: keepaliveTimeout}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: keepaliveAfter / 2,
 			PermitWithoutStream: true}),

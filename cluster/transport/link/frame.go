@@ -1,8 +1,10 @@
 package link
 
 import (
+	"bufio"
 	"encoding/binary"
 	"io"
+	"slices"
 
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/internal/block"
@@ -80,33 +82,46 @@ func frameCRC(head, meta []byte) uint32 {
 
 func badFrame(what string) error { return block.Errorf(block.Invalid, "frame: %s", what) }
 
-// ReadFrame reads a frame. Every length is checked before anything is allocated by it. The headers
-// share one array. Each payload is read into its own buffer. The error is io.EOF if r ends before the
-// frame begins.
+// ReadFrame reads a single frame, like Frames.Append.
 func ReadFrame(r io.Reader, l Limits) ([]transport.Message, error) {
-	var head [headBytes]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return nil, err
+	return new(Frames).Append(nil, r, l)
+}
+
+// Frames reads one frame after another. The zero value is ready for use.
+type Frames struct {
+	head    [headBytes]byte
+	headers transport.Headers
+}
+
+// Append reads a frame and appends its messages to dst. Every length is checked before it is used for an
+// allocation. The headers share one array. Each payload is read into its own buffer. After an error, Append
+// returns dst as it was. The error is io.EOF if r ends before the frame begins.
+func (f *Frames) Append(dst []transport.Message, r io.Reader, l Limits) ([]transport.Message, error) {
+	head := f.head[:]
+	if _, err := io.ReadFull(r, head); err != nil {
+		return dst, err
 	}
 	if string(head[:len(Magic)]) != Magic {
-		return nil, badFrame("unknown magic")
+		return dst, badFrame("unknown magic")
 	}
 	meta, bytes := binary.LittleEndian.Uint32(head[4:]), binary.LittleEndian.Uint32(head[8:])
 	if meta < rowBytes || meta > maxMeta || uint64(meta)+uint64(bytes)+headBytes > uint64(l.Bytes) {
-		return nil, badFrame("size out of bounds")
+		return dst, badFrame("size out of bounds")
 	}
-	b := make([]byte, meta)
+	b := f.headers.New(int(meta))[:meta]
 	if err := fill(r, b); err != nil {
-		return nil, err
+		return dst, err
 	}
-	if frameCRC(head[:], b) != binary.LittleEndian.Uint32(head[12:]) {
-		return nil, badFrame("checksum of the headers is wrong")
+	if frameCRC(head, b) != binary.LittleEndian.Uint32(head[12:]) {
+		return dst, badFrame("checksum of the headers is wrong")
 	}
-	rows, headers, err := checkTable(b, bytes, l.Payloads)
+	rows, count, headers, err := checkTable(b, bytes, l.Payloads)
 	if err != nil {
-		return nil, err
+		return dst, err
 	}
-	ms := make([]transport.Message, rows)
+	all := slices.Grow(dst, rows)[:len(dst)+rows]
+	ms, bufs := all[len(dst):], make([]*payload.Buf, count)
+	clear(ms)
 	table := b
 	for i := range ms {
 		m := &ms[i]
@@ -115,7 +130,7 @@ func ReadFrame(r io.Reader, l Limits) ([]transport.Message, error) {
 		m.Header, headers = headers[:h:h], headers[h:]
 		table = table[rowBytes:]
 		if n > 0 {
-			m.Payloads = make([]*payload.Buf, 0, n)
+			m.Payloads, bufs = bufs[:0:n], bufs[n:]
 		}
 		for range n {
 			p := payload.New(int(binary.LittleEndian.Uint32(table)))
@@ -123,11 +138,21 @@ func ReadFrame(r io.Reader, l Limits) ([]transport.Message, error) {
 			m.Payloads = append(m.Payloads, p)
 			if err := fill(r, p.Bytes()); err != nil {
 				Release(ms)
-				return nil, err
+				return dst, err
 			}
 		}
 	}
-	return ms, nil
+	return all, nil
+}
+
+// HoldsFrame reports whether the next frame is in the buffer of r, so that reading it would not wait.
+func HoldsFrame(r *bufio.Reader) bool {
+	if r.Buffered() < headBytes {
+		return false
+	}
+	head, _ := r.Peek(headBytes)
+	meta, bytes := binary.LittleEndian.Uint32(head[4:]), binary.LittleEndian.Uint32(head[8:])
+	return headBytes+uint64(meta)+uint64(bytes) <= uint64(r.Buffered())
 }
 
 // fill reads all of p. The end of r is an error, since the frame's head has announced these bytes.
@@ -141,13 +166,12 @@ func fill(r io.Reader, p []byte) error {
 
 // checkTable verifies that the table and the headers fill b, that the payload sizes add up, and
 // that there are no more payloads than allowed, before anything is allocated for them.
-func checkTable(b []byte, payloads uint32, most int) (rows int, headers []byte, err error) {
+func checkTable(b []byte, payloads uint32, most int) (rows, count int, headers []byte, err error) {
 	var header, sum uint64
-	count := 0
 	t := b
 	for {
 		if len(t) < rowBytes {
-			return 0, nil, badFrame("table without an end")
+			return 0, 0, nil, badFrame("table without an end")
 		}
 		kind, n, h := t[0], int(binary.LittleEndian.Uint16(t[2:])), binary.LittleEndian.Uint32(t[4:])
 		t = t[rowBytes:]
@@ -157,7 +181,7 @@ func checkTable(b []byte, payloads uint32, most int) (rows int, headers []byte, 
 		count += n
 		if rows++; rows > maxMessages || count > most || n > transport.MaxPayloads ||
 			h > transport.MaxHeaderBytes || len(t) < 4*n {
-			return 0, nil, badFrame("a message out of bounds")
+			return 0, 0, nil, badFrame("a message out of bounds")
 		}
 		header += uint64(h)
 		for range n {
@@ -166,9 +190,9 @@ func checkTable(b []byte, payloads uint32, most int) (rows int, headers []byte, 
 		}
 	}
 	if header != uint64(len(t)) || sum != uint64(payloads) {
-		return 0, nil, badFrame("messages do not add up")
+		return 0, 0, nil, badFrame("messages do not add up")
 	}
-	return rows, t, nil
+	return rows, count, t, nil
 }
 
 // pack returns how many messages go into the next frame, and their size.

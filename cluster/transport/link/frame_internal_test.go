@@ -81,3 +81,20 @@ func FuzzFrame(f *testing.F) {
 		}
 	})
 }
+
+// Append leaves earlier messages alone, also after an error, and ignores what the rest of the array holds.
+func TestAppendKeepsEarlierMessages(t *testing.T) {
+	frame := func(header string) []byte {
+		return AppendHead(nil, []transport.Message{{Type: transport.TypeRequest, Header: []byte(header)}})
+	}
+	r := bytes.NewReader(bytes.Join([][]byte{frame("one"), frame("two"), frame("three")[:headBytes+1]}, nil))
+	var f Frames
+	var err error
+	ms := []transport.Message{{Payloads: make([]*payload.Buf, 1)}, {}, {}}[:0]
+	for err == nil {
+		ms, err = f.Append(ms, r, Whole)
+	}
+	if len(ms) != 2 || string(ms[0].Header) != "one" || string(ms[1].Header) != "two" || ms[0].Payloads != nil {
+		t.Errorf("got %v, %v", ms, err)
+	}
+}

@@ -1,6 +1,6 @@
-// Package link has what all transports between processes share: frames, peers with their queues,
-// and sessions. A session carries the frames of a peer over up to two connections: one for data and
-// one for votes and heartbeats. Packages tcp and grpc make the connections.
+// Package link has the code shared by all transports between processes: frames, peers with their
+// queues, and sessions. A session carries the frames of a peer over up to two connections: one for data
+// and one for votes and heartbeats. Packages tcp and grpc make the connections.
 //
 // The package runs its own goroutines. They reach the Loop only by posting functions, and the Loop
 // reaches them only through queued messages.
@@ -22,8 +22,9 @@ import (
 type Conn interface {
 	// Send writes one frame. It takes over the holds on the payloads.
 	Send(ms []transport.Message) error
-	// Receive reads the next frame.
-	Receive() ([]transport.Message, error)
+	// Receive returns the messages of the next frame, and perhaps of some that follow it. It may use the
+	// array of spare for them.
+	Receive(spare []transport.Message) ([]transport.Message, error)
 	// Close ends Send and Receive. It is called once and does not wait.
 	Close()
 }
@@ -58,7 +59,9 @@ func New(o Options) *Network { return &Network{o} }
 
 // Dial implements transport.Network.
 func (n *Network) Dial(ctx context.Context, node block.NodeID, addr string, h transport.Handler) transport.Peer {
-	return &peer{net: n, h: h, node: node, addr: addr, ctx: ctx, dialled: true}
+	p := newPeer(n, h, addr)
+	p.node, p.ctx, p.dialled = node, ctx, true
+	return p
 }
 
 const (

@@ -29,11 +29,18 @@ type peer struct {
 
 	session *session // nil while there is no connection
 	out     [2][]transport.Message
-	due     bool // a flush is due at the end of the turn
+	due     bool   // a flush is due at the end of the turn
+	flushFn func() // p.flush, bound once
 	closed  bool
 	backoff time.Duration
 	retryAt clock.Instant // Send refuses until then
 	queued  atomic.Int64  // bytes not yet sent
+}
+
+func newPeer(n *Network, h transport.Handler, addr string) *peer {
+	p := &peer{net: n, h: h, addr: addr}
+	p.flushFn = p.flush
+	return p
 }
 
 // Addr implements transport.Peer.
@@ -57,7 +64,7 @@ func (p *peer) Send(c transport.Class, m transport.Message) bool {
 	p.out[c] = append(p.out[c], m)
 	if !p.due {
 		p.due = true
-		p.net.opts.Loop.Defer(p.flush)
+		p.net.opts.Loop.Defer(p.flushFn)
 	}
 	return true
 }

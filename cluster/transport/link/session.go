@@ -103,9 +103,8 @@ func (s *session) dial(c transport.Class) {
 	s.carry(c, conn)
 }
 
-// carry takes messages between conn and the loop until the session ends. It does not wait for the
-// reader, whose goroutine may be running the loop and, on the loop, the function that has called
-// Sessions.Stop.
+// carry moves messages between conn and the loop until the session ends. It must not wait for the reader: the
+// reader's goroutine may be running the loop, and a function on the loop may have called Sessions.Stop.
 func (s *session) carry(c transport.Class, conn Conn) {
 	closed := make(chan struct{})
 	context.AfterFunc(s.ctx, func() { conn.Close(); close(closed) })
@@ -151,11 +150,34 @@ func (s *session) write(c transport.Class, conn Conn) error {
 	}
 }
 
+// delivery takes received messages to the loop. It belongs to the loop from Enter until it is back in the
+// reader's channel.
+type delivery struct {
+	ms  []transport.Message
+	run func() // on the loop
+}
+
+// maxSpare is the capacity of the largest array that a reader reuses.
+const maxSpare = 256
+
 // read brings incoming messages to the loop until the connection ends.
 func (s *session) read(conn Conn) error {
-	ahead := make(chan struct{}, framesAhead) // one token per frame that the loop has not handled
+	free := make(chan *delivery, framesAhead)
+	for range framesAhead {
+		d := new(delivery)
+		d.run = func() {
+			s.deliver(d.ms)
+			clear(d.ms)
+			if cap(d.ms) > maxSpare {
+				d.ms = nil
+			}
+			free <- d
+		}
+		free <- d
+	}
+	var spare []transport.Message
 	for {
-		ms, err := conn.Receive()
+		ms, err := conn.Receive(spare)
 		if err != nil {
 			return err
 		}
@@ -163,21 +185,24 @@ func (s *session) read(conn Conn) error {
 			continue
 		}
 		select {
-		case ahead <- struct{}{}:
+		case d := <-free:
+			d.ms, spare = ms, d.ms
+			s.net.opts.Loop.Enter(d.run)
 		case <-s.ctx.Done():
 			Release(ms)
 			return Lost(s.ctx.Err())
 		}
-		s.net.opts.Loop.Enter(func() {
-			<-ahead
-			for i := range ms {
-				if p := s.peer; p.closed || p.session != s || ms[i].Type == transport.TypeHello {
-					ms[i].Release()
-				} else {
-					p.h.Receive(p, ms[i])
-				}
-			}
-		})
+	}
+}
+
+// deliver passes messages to the handler, on the loop.
+func (s *session) deliver(ms []transport.Message) {
+	for i := range ms {
+		if p := s.peer; p.closed || p.session != s || ms[i].Type == transport.TypeHello {
+			ms[i].Release()
+		} else {
+			p.h.Receive(p, ms[i])
+		}
 	}
 }
 
@@ -206,7 +231,7 @@ func (s *session) end(err error) {
 // maxSessions is more than the nodes and gateways of the largest cluster.
 const maxSessions = 4096
 
-// Sessions joins the accepted connections of one listener to sessions.
+// Sessions groups the accepted connections of one listener into sessions.
 type Sessions struct {
 	net *Network
 	h   transport.Handler
@@ -221,10 +246,10 @@ func (n *Network) Sessions(h transport.Handler) *Sessions {
 	return &Sessions{net: n, h: h, all: make(map[string]*session)}
 }
 
-// Accept finds or creates the session of a connection from addr. If it returns an error, that is
-// the answer to the greeting: it is of kind Denied if the dialler is wrong here, and of kind
-// Unavailable if it may try again. Otherwise the caller answers, and must then call carry, even if
-// the answer was lost. carry closes the connection and returns once the session has ended.
+// Accept finds or creates the session of a connection from addr. The caller sends any error as the answer to
+// the greeting: kind Denied if the dialler has reached the wrong cluster or node, and kind Unavailable if it
+// may try again. Without an error, the caller accepts the greeting and must then call carry, even if the
+// answer was lost. carry closes the connection and returns once the session has ended.
 func (v *Sessions) Accept(g *Greeting, addr string) (carry func(Conn), err error) {
 	if err := v.net.opts.Identity.Check(g.From, g.To); err != nil {
 		return nil, err
@@ -236,7 +261,7 @@ func (v *Sessions) Accept(g *Greeting, addr string) (carry func(Conn), err error
 		return nil, block.Errorf(block.Unavailable, "shutting down, or there are too many sessions")
 	}
 	if s == nil {
-		p := &peer{net: v.net, h: v.h, addr: addr}
+		p := newPeer(v.net, v.h, addr)
 		s = newSession(context.Background(), v.net, p, g.Session)
 		s.gone = func() {
 			v.mu.Lock()

@@ -18,9 +18,8 @@ const (
 	// readBytes is the read buffer of a connection. Payloads beyond it are read straight into
 	// their own buffers.
 	readBytes = 32 << 10
-	// beatTime is how often an idle connection sends an empty frame. After maxSilent times without
-	// a byte from the other side, the connection is closed: the other process hangs, or its machine
-	// is gone.
+	// beatTime is how often an idle connection sends an empty frame. After maxSilent intervals without a byte
+	// from the other side, the connection is closed: the other process hangs, or its machine is gone.
 	beatTime  = 3 * time.Second
 	maxSilent = 4
 	// unackedTime bounds how long the other machine may leave bytes unacknowledged or unread.
@@ -34,10 +33,11 @@ type conn struct {
 	raw    net.Conn // closing it does not wait, unlike closing TLS
 	stream net.Conn // raw, or TLS on it
 	in     *bufio.Reader
+	frames link.Frames
 
 	mu      sync.Mutex // held while a frame is written
 	head    []byte
-	parts   net.Buffers // the parts of a frame, kept for its memory
+	parts   net.Buffers // the parts of a frame; the slice is reused
 	unsent  net.Buffers
 	records *bufio.Writer // joins small parts into one TLS record; nil without TLS
 
@@ -97,7 +97,7 @@ func (c *conn) Send(ms []transport.Message) error {
 	return nil
 }
 
-// write writes one frame, without TLS by one writev. c.mu is locked.
+// write writes one frame. Without TLS, it uses a single writev. c.mu must be held.
 func (c *conn) write(ms []transport.Message) error {
 	c.head = link.AppendHead(c.head[:0], ms)
 	c.parts = append(c.parts[:0], c.head)
@@ -117,10 +117,16 @@ func (c *conn) write(ms []transport.Message) error {
 	return err
 }
 
-// Receive implements link.Conn.
-func (c *conn) Receive() ([]transport.Message, error) {
-	ms, err := link.ReadFrame(c.in, link.Whole)
+// Receive implements link.Conn. After the first frame, it also returns any complete frames that are
+// already buffered (at most readBytes). Their messages then share one turn of the loop, one log batch
+// and one frame of answers.
+func (c *conn) Receive(spare []transport.Message) ([]transport.Message, error) {
+	ms, err := c.frames.Append(spare[:0], c.in, link.Whole)
+	for err == nil && link.HoldsFrame(c.in) {
+		ms, err = c.frames.Append(ms, c.in, link.Whole)
+	}
 	if err != nil {
+		link.Release(ms)
 		return nil, c.lost(err)
 	}
 	return ms, nil

@@ -8,18 +8,18 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// A connection begins with one frame from each side. Both have one message of TypeHello, and no
-// payload. The header of the dialling side's is
+// A connection begins with one frame from each side. Each frame has one message of TypeHello and no
+// payload. The dialler's message has this header (sizes in bytes):
 //
 //	the hello (29 bytes, transport.AppendHello)
 //	class 1
 //	node that the dialler wants 4; 0: any
 //	length of the session's id 1, the id
 //
-// The header of the answer is a code (1 byte) and a text. Later builds may append to a greeting:
-// what follows the id is ignored.
+// The header of the answer is a code (1 byte) and a text. Later builds may append to a greeting: any
+// bytes after the id are ignored.
 
-// greetingLimits bound the first frames. What claims more does not come from Firn.
+// greetingLimits bound the first frames. A larger frame does not come from Firn.
 var greetingLimits = link.Limits{Bytes: 512}
 
 // maxRefusal bounds the text of an answer.
@@ -28,7 +28,7 @@ const maxRefusal = 384
 // The codes of an answer.
 const (
 	accepted    = 0
-	denied      = 1 // the dialler is wrong here
+	denied      = 1 // the dialler has reached the wrong cluster or node
 	unavailable = 2 // the dialler may try again
 )
 

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"firn.io/firn/cluster/transport"
@@ -72,19 +73,29 @@ func TestBadInputOnThePort(t *testing.T) {
 			}
 			var before, after runtime.MemStats
 			runtime.ReadMemStats(&before)
-			for name, p := range inputs {
-				raw, err := net.Dial("tcp", addr)
-				if err != nil {
+			send := func(name string) (raw, nc net.Conn, err error) {
+				if raw, err = net.Dial("tcp", addr); err != nil {
 					t.Fatal(err)
 				}
-				nc := raw
+				nc = raw
 				if conf != nil && name != "silence" && name != "garbage" {
 					config := conf.Clone()
 					config.ServerName, config.NextProtos = "127.0.0.1", []string{framesProtocol, http2Protocol}
 					nc = tls.Client(raw, config)
 				}
-				if _, err := nc.Write(p); err != nil {
-					t.Fatal(err)
+				if _, err = nc.Write(inputs[name]); err != nil {
+					raw.Close()
+				}
+				return raw, nc, err
+			}
+			for name := range inputs {
+				raw, nc, err := send(name)
+				// The listener may hang up before a slow handshake is over.
+				for tries := 1; err != nil; tries++ {
+					if tries == 20 {
+						t.Fatal(err)
+					}
+					raw, nc, err = send(name)
 				}
 				// The limit is reached only by a connection that stays open.
 				if err := raw.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
@@ -110,36 +121,36 @@ func TestBadInputOnThePort(t *testing.T) {
 // TestSilentPeer connects to a process that stops answering. The connection must send signs of life
 // while it is idle, and must be closed because there are none from the other side.
 func TestSilentPeer(t *testing.T) {
-	port, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer port.Close()
-	beats := make(chan int, 1)
-	go func() {
-		n := 0
-		defer func() { beats <- n }()
-		nc, err := port.Accept()
+	synctest.Test(t, func(t *testing.T) {
+		raw, nc := net.Pipe()
+		beats := make(chan int, 1)
+		go func() {
+			n := 0
+			defer func() { beats <- n }()
+			defer nc.Close()
+			if _, err := link.ReadFrame(nc, greetingLimits); err != nil {
+				return
+			}
+			_, err := nc.Write(framed(transport.Message{Type: transport.TypeHello, Header: appendAnswer(nil, nil)}))
+			for ; err == nil; n++ {
+				_, err = link.ReadFrame(nc, link.Whole)
+			}
+		}()
+		c, err := New(Options{}).introduce(t.Context(), raw, "", &link.Greeting{Session: "s"})
 		if err != nil {
-			return
+			t.Fatal(err)
 		}
-		defer nc.Close()
-		if _, err := link.ReadFrame(nc, greetingLimits); err != nil {
-			return
+		defer c.Close()
+		if err := c.Send([]transport.Message{{Type: transport.TypeRequest}}); err != nil {
+			t.Fatal(err)
 		}
-		_, err = nc.Write(framed(transport.Message{Type: transport.TypeHello, Header: appendAnswer(nil, nil)}))
-		for ; err == nil; n++ {
-			_, err = link.ReadFrame(nc, link.Whole)
+		if _, err := c.Receive(nil); err == nil || !strings.Contains(err.Error(), "silent") {
+			t.Fatal(err)
 		}
-	}()
-	s := start(t, false, nil)
-	s.net.(*Network).beat = 20 * time.Millisecond
-	if err := s.lost(port.Addr().String()); !strings.Contains(err.Error(), "silent") {
-		t.Fatal(err)
-	}
-	if n := <-beats; n < 3 { // the request, at least one beat, and the end
-		t.Errorf("the idle connection sent %d frames", n-1)
-	}
+		if n := <-beats; n < 3 { // the request, at least one beat, and the end
+			t.Errorf("the idle connection sent %d frames", n-1)
+		}
+	})
 }
 
 // lost sends a request to addr and returns why the connection ended.
@@ -189,7 +200,10 @@ func TestNoAnswer(t *testing.T) {
 				}
 			}()
 			s := start(t, false, c.tls)
-			s.net.(*Network).greetingTime = 100 * time.Millisecond
+			s.net.(*Network).greetingTime = time.Minute
+			if strings.HasPrefix(c.want, "no answer") {
+				s.net.(*Network).greetingTime = 100 * time.Millisecond
+			}
 			if err := s.lost(port.Addr().String()); !errors.Is(err, block.Unavailable) ||
 				!strings.Contains(err.Error(), c.want) {
 				t.Errorf("%v, want %q", err, c.want)
@@ -218,26 +232,23 @@ func TestTLSAtOneEnd(t *testing.T) {
 // TestSlowGreeting sends a greeting byte by byte. The time limit is for the whole of it.
 func TestSlowGreeting(t *testing.T) {
 	s := start(t, false, nil)
-	s.net.(*Network).greetingTime = 100 * time.Millisecond
-	addr, stop := s.listen("127.0.0.1:0")
-	defer stop()
-	nc, err := net.Dial("tcp", addr)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer nc.Close()
-	p := greeting(link.Greeting{Session: strings.Repeat("s", link.MaxSessionID)})
-	every := time.NewTicker(5 * time.Millisecond)
-	defer every.Stop()
-	for i := range p {
-		<-every.C
-		if _, err := nc.Write(p[i : i+1]); err != nil {
-			return
+	network := s.net.(*Network)
+	synctest.Test(t, func(t *testing.T) {
+		l := &listener{net: network, sessions: network.Sessions(s), greeting: make(map[net.Conn]struct{})}
+		raw, nc := net.Pipe()
+		defer nc.Close()
+		go l.serve(raw)
+		p := greeting(link.Greeting{Session: strings.Repeat("s", link.MaxSessionID)})
+		every := time.NewTicker(link.GreetingTime / 20)
+		defer every.Stop()
+		for i := range p {
+			<-every.C
+			if _, err := nc.Write(p[i : i+1]); err != nil {
+				return
+			}
 		}
-	}
-	if n, err := nc.Read(p); err == nil {
-		t.Errorf("an answer of %d bytes to a greeting of %d ms", n, 5*len(p))
-	}
+		t.Errorf("the listener has read all of a greeting that took %v", time.Duration(len(p))*link.GreetingTime/20)
+	})
 }
 
 // TestPendingGreetings: only so many connections may be about to greet. The newest stays.

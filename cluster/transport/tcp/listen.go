@@ -17,8 +17,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// maxGreeting bounds the connections of a listener that have not greeted yet. A further one
-// replaces any of them. So silent strangers cannot keep out peers, which greet at once.
+// maxGreeting bounds the connections of a listener that have not sent a greeting yet. At the limit, a
+// new connection evicts an arbitrary one of them. So idle connections cannot lock out real peers, which
+// greet at once.
 const maxGreeting = 1024
 
 // http2Preface is how a connection of gRPC begins.
@@ -115,8 +116,8 @@ func (l *listener) stop() {
 	}
 }
 
-// greet finds out who has connected. It returns what serves the connection from then on, or nil if
-// it is to be closed. Strangers are not logged, since any port scanner is one.
+// greet finds out who has connected. It returns the function that serves the connection from then on, or nil
+// if the connection must be closed. Unknown clients are not logged, since every port scan would show up.
 func (l *listener) greet(ctx context.Context, raw net.Conn) (next func()) {
 	stream := raw
 	if l.net.opts.TLS != nil {

@@ -39,7 +39,7 @@ type Options struct {
 type Network struct {
 	*link.Network
 	opts Options
-	// The constants, except in tests.
+	// These equal the constants GreetingTime, beatTime and unackedTime, except in tests.
 	greetingTime, beat, unacked time.Duration
 	// dialOlder is grpc.Dial, except in tests.
 	dialOlder func(context.Context, credentials.TransportCredentials, string, *link.Greeting) (link.Conn, error)
@@ -65,8 +65,8 @@ const (
 // errOlder means that the other side knows only gRPC.
 var errOlder = errors.New("the other side speaks HTTP/2")
 
-// dial opens a connection to addr. Each connection finds out anew whether the peer is older, so
-// nothing is out of date after the peer's upgrade.
+// dial opens a connection to addr. It detects an older peer anew for each connection, so it notices
+// when the peer is upgraded.
 func (n *Network) dial(ctx context.Context, addr string, g *link.Greeting) (link.Conn, error) {
 	c, err := n.greet(ctx, addr, g)
 	if errors.Is(err, errOlder) {
@@ -85,7 +85,7 @@ func (n *Network) dial(ctx context.Context, addr string, g *link.Greeting) (link
 // greet opens a connection that carries frames. The error is errOlder only if the other side has
 // said so: a peer that is away, slow or busy is not taken for an older one.
 func (n *Network) greet(ctx context.Context, addr string, g *link.Greeting) (*conn, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, n.greetingTime, fmt.Errorf("no answer within %v", n.greetingTime))
+	limited, cancel := context.WithTimeoutCause(ctx, n.greetingTime, fmt.Errorf("no answer within %v", n.greetingTime))
 	defer cancel()
 	d := net.Dialer{Timeout: link.DialTime}
 	raw, err := d.DialContext(ctx, "tcp", addr)
@@ -93,13 +93,13 @@ func (n *Network) greet(ctx context.Context, addr string, g *link.Greeting) (*co
 		return nil, link.Lost(err)
 	}
 	limitUnacked(raw, n.unacked)
-	inTime := context.AfterFunc(ctx, func() { raw.Close() })
-	c, err := n.introduce(ctx, raw, addr, g)
-	if !inTime() {
+	inTime := context.AfterFunc(limited, func() { raw.Close() })
+	c, err := n.introduce(limited, raw, addr, g)
+	if !inTime() || limited.Err() != nil { // TLS may notice the end first
 		if err == nil {
 			c.Close()
 		}
-		err = link.Lost(context.Cause(ctx))
+		err = link.Lost(context.Cause(limited))
 	}
 	if err != nil {
 		raw.Close()

@@ -42,7 +42,7 @@ func TestConformance(t *testing.T) {
 					return New(Options{Loop: l, Identity: id, TLS: fixed(conf)}), func(fn func()) { l.Call(fn) }
 				},
 				Wait:   transporttest.WaitReal(time.Minute),
-				Listen: "127.0.0.1:0", Nowhere: accepttest.Refusing(t),
+				Listen: "127.0.0.1:0", Nowhere: accepttest.Refusing(t), Reserve: transporttest.ReservePort,
 			})
 		})
 	}
@@ -89,6 +89,7 @@ func (s *side) upgrade(older bool, conf *tls.Config) {
 		n.dialOlder = func(ctx context.Context, creds credentials.TransportCredentials, addr string,
 			g *link.Greeting) (link.Conn, error) {
 			s.older.Add(1)
+			s.signal()
 			return dial(ctx, creds, addr, g)
 		}
 		s.net = n
@@ -188,15 +189,13 @@ func TestRollingUpgrade(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, b := start(t, true, conf), start(t, false, conf)
-			aAddr, stopA := a.listen("127.0.0.1:0")
+			aAddr, stopA := a.listen(transporttest.ReservePort(t))
 			bAddr, stopB := b.listen("127.0.0.1:0")
 			defer stopB()
 			toB, toA := a.dial(bAddr), b.dial(aAddr)
 			a.answered(toB)
 			b.answered(toA)
-			if b.older.Load() == 0 {
-				t.Error("the old process was not dialled by gRPC")
-			}
+			b.wait(func() bool { return b.older.Load() >= 2 }) // both classes are dialled by gRPC
 
 			a.loop.Call(toB.Close)
 			stopA()

@@ -13,6 +13,7 @@ import (
 	"unsafe"
 
 	"firn.io/firn/cluster/transport"
+	"firn.io/firn/internal/accept/accepttest"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/payload"
 )
@@ -27,6 +28,26 @@ type Env struct {
 	Wait func(changed <-chan struct{}, cond func() bool) bool
 	// Listen is an address to listen on. Nobody listens on Nowhere.
 	Listen, Nowhere string
+	// Reserve, if set, returns an address that no other process takes between two listeners.
+	Reserve func(testing.TB) string
+}
+
+// ReservePort is Env.Reserve for TCP.
+func ReservePort(t testing.TB) string {
+	t.Helper()
+	port, err := accepttest.FreePort()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return fmt.Sprintf("127.0.0.1:%d", port)
+}
+
+// lasting returns an address for a test that listens there more than once.
+func (e *Env) lasting(t testing.TB) string {
+	if e.Reserve == nil {
+		return e.Listen
+	}
+	return e.Reserve(t)
 }
 
 // side is one role: its network and everything it has received.
@@ -276,7 +297,7 @@ func refused(t *testing.T, env *Env) {
 // is there, and the wrong one receives no message.
 func moved(t *testing.T, env *Env) {
 	a, b, c := newSide(t, env, "a", identity(1)), newSide(t, env, "b", identity(2)), newSide(t, env, "c", identity(3))
-	addr, stop := b.listen(env.Listen)
+	addr, stop := b.listen(env.lasting(t))
 	p := a.dialNode(3, addr)
 	for _, class := range []transport.Class{transport.Data, transport.Control} {
 		var refusal error
@@ -327,7 +348,7 @@ func nowhere(t *testing.T, env *Env) {
 
 func reconnect(t *testing.T, env *Env) {
 	a, b := newSide(t, env, "a", identity(1)), newSide(t, env, "b", identity(2))
-	addr, stop := b.listen(env.Listen)
+	addr, stop := b.listen(env.lasting(t))
 	p := a.dial(addr)
 	a.send(p, transport.Data, message(1))
 	b.wait("the first message", func() bool { return len(b.got) == 1 })
@@ -400,7 +421,7 @@ func limits(t *testing.T, env *Env) {
 
 func stopping(t *testing.T, env *Env) {
 	a, b := newSide(t, env, "a", identity(1)), newSide(t, env, "b", identity(2))
-	addr, stop := b.listen(env.Listen)
+	addr, stop := b.listen(env.lasting(t))
 	p := a.dial(addr)
 	a.send(p, transport.Data, message(1))
 	b.wait("the message", func() bool { return len(b.got) == 1 })

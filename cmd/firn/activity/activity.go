@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 )
@@ -17,34 +18,12 @@ const (
 	Samples  = 360
 	// MaxVolumes bounds the volumes that have a history of their own. All others count in the total.
 	MaxVolumes = 256
-	// beat is how much time Now covers.
+	// beat is the interval that Now reports on.
 	beat = 2 * time.Second
 )
 
-// Sample is what clients did in the time before End.
-type Sample struct {
-	End    time.Time
-	Length time.Duration
-	Counts
-}
-
-// PerSecond returns the rate of n, which is one of the sample's counts.
-func (s Sample) PerSecond(n uint64) float64 {
-	if s.Length <= 0 {
-		return 0
-	}
-	return float64(n) / s.Length.Seconds()
-}
-
-// VolumeRate is what clients did with one volume in the last few seconds.
-type VolumeRate struct {
-	ID      block.VolumeID
-	Name    string
-	Clients int
-	Sample
-}
-
-// Recorder records the activity of a gateway. Any goroutine may call its methods.
+// Recorder records the activity of a gateway. Any goroutine may call its methods. The messages
+// that they return are shared: do not change them.
 type Recorder struct {
 	attached func() []gateway.OpenVolume
 
@@ -56,12 +35,10 @@ type Recorder struct {
 	seen   map[block.VolumeID]gateway.Stats // of the attached volumes at the last beat
 
 	last    time.Time // the last beat
-	now     Sample
-	rates   []VolumeRate
-	beats   int // since the last sample
-	samples int // taken so far; each track has sample n at n%Samples
-	ends    [Samples]time.Time
-	lengths [Samples]time.Duration
+	now     *clusterpb.Activity
+	rates   []*clusterpb.VolumeActivity
+	beats   int       // since the last sample
+	samples int       // taken so far; each track has sample n at n%Samples
 	begin   time.Time // of the next sample
 }
 
@@ -78,7 +55,8 @@ type volume struct {
 // New returns a Recorder for a gateway that serves the protocols. attached returns the volumes that
 // it has attached.
 func New(attached func() []gateway.OpenVolume, protocols ...string) *Recorder {
-	r := &Recorder{attached: attached, volumes: map[block.VolumeID]*volume{}, others: map[string]*Times{}}
+	r := &Recorder{attached: attached, volumes: map[block.VolumeID]*volume{}, others: map[string]*Times{},
+		now: &clusterpb.Activity{}}
 	for _, p := range protocols {
 		timesOf(r.others, p) // so that metrics have these series from the start
 	}
@@ -119,34 +97,33 @@ func (r *Recorder) beat(now time.Time) {
 	attached := r.attached()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	length := now.Sub(r.last)
+	p := period{r.last, now}
 	r.last = now
 	for _, v := range r.volumes {
 		v.attached = false
 	}
-	seen, sum := make(map[block.VolumeID]gateway.Stats, len(attached)), Counts{}
+	seen, sum := make(map[block.VolumeID]gateway.Stats, len(attached)), &clusterpb.Activity{}
 	r.rates = nil // callers of Now may still use the previous ones
 	for _, a := range attached {
 		id, done := a.Geometry.ID, countsSince(r.seen[a.Geometry.ID], a.Stats)
 		seen[id] = a.Stats
-		sum.add(done)
+		add(sum, done)
 		if v := r.volumes[id]; v != nil {
 			v.attached, v.name = true, a.Geometry.Name
-			r.rates = append(r.rates, VolumeRate{id, v.name, a.Clients,
-				Sample{now, length, v.beat(done, requests(v.times))}})
+			r.rates = append(r.rates, &clusterpb.VolumeActivity{Name: v.name, Id: id.String(),
+				Clients: uint32(a.Clients), Activity: v.beat(p, done, requests(v.times))})
 		}
 	}
 	r.seen = seen
-	r.now = Sample{now, length, r.all.beat(sum, r.requests())}
+	r.now = r.all.beat(p, sum, r.requests())
 	if r.beats++; r.beats < int(Interval/beat) {
 		return
 	}
-	at := r.samples % Samples
-	r.ends[at], r.lengths[at] = now, now.Sub(r.begin)
+	at, whole := r.samples%Samples, period{r.begin, now}
 	r.samples, r.beats, r.begin = r.samples+1, 0, now
-	r.all.endSample(at)
+	r.all.endSample(whole, at)
 	for id, v := range r.volumes {
-		v.endSample(at)
+		v.endSample(whole, at)
 		if v.idle++; v.attached || v.uses > 0 {
 			v.idle = 0
 		}
@@ -212,16 +189,16 @@ func (r *Recorder) makeRoom() bool {
 }
 
 // Now returns what clients did in the last few seconds: in total, and for each attached volume.
-func (r *Recorder) Now() (all Sample, volumes []VolumeRate) {
+func (r *Recorder) Now() (all *clusterpb.Activity, volumes []*clusterpb.VolumeActivity) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.now, r.rates
 }
 
-// History returns the samples of the last hour, oldest first, of the volume with that name or UUID,
-// or of all volumes if it is empty. All histories have the same times. The result is empty for a
-// volume that has had no client here for an hour, or that is one too many for MaxVolumes.
-func (r *Recorder) History(volume string) []Sample {
+// History returns the last hour's samples, oldest first, for the volume with that name or UUID, or for all
+// volumes if volume is empty. All histories have the same timestamps. The result is empty for a volume that
+// has had no client here for an hour, or that is not tracked because MaxVolumes was reached.
+func (r *Recorder) History(volume string) []*clusterpb.Activity {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	t := &r.all
@@ -230,16 +207,19 @@ func (r *Recorder) History(volume string) []Sample {
 			return nil
 		}
 	}
-	out := make([]Sample, 0, Samples)
+	out := make([]*clusterpb.Activity, 0, Samples)
 	for n := max(0, r.samples-Samples); n < r.samples; n++ {
-		at := n % Samples
-		out = append(out, Sample{r.ends[at], r.lengths[at], t.samples[at]})
+		s, all := t.samples[n%Samples], r.all.samples[n%Samples]
+		if s == nil { // before the volume's first client
+			s = &clusterpb.Activity{EndMilliseconds: all.EndMilliseconds, LengthMilliseconds: all.LengthMilliseconds}
+		}
+		out = append(out, s)
 	}
 	return out
 }
 
-// find returns the track of a volume, or nil. If two volumes have had the same name, it returns
-// that of the last one used.
+// find returns the track of a volume, or nil. If two volumes have had the same name, the most
+// recently used one wins.
 func (r *Recorder) find(volume string) (t *track) {
 	idle := 0
 	for id, v := range r.volumes {

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/protobuf/proto"
 
+	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 )
@@ -56,24 +58,26 @@ func TestRates(t *testing.T) {
 	}
 	b.pass(beat)
 	all, volumes := b.Now()
-	want := Counts{Reads: 100, ReadBytes: 100 << 12, Writes: 10, WrittenBytes: 10 << 12, MemoryReads: 60, SSDReads: 40}
-	if len(volumes) != 1 || volumes[0].Name != "v1" || volumes[0].Clients != 1 || volumes[0].Counts != all.Counts ||
-		all.PerSecond(all.Reads) != 50 {
+	want := &clusterpb.Activity{EndMilliseconds: b.at.UnixMilli(), LengthMilliseconds: beat.Milliseconds(),
+		Reads: 100, ReadBytes: 100 << 12, Writes: 10, WrittenBytes: 10 << 12, MemoryReads: 60, SsdReads: 40}
+	if len(volumes) != 1 || volumes[0].Name != "v1" || volumes[0].Clients != 1 ||
+		!proto.Equal(volumes[0].Activity, all) || all.PerSecond(all.Reads) != 50 {
 		t.Fatalf("%+v, %+v", all, volumes)
 	}
 	for _, c := range []struct {
-		got, want time.Duration
-	}{{all.ReadP50, 50 * time.Millisecond}, {all.ReadP99, 99 * time.Millisecond}, {all.WriteP50, 0}} {
+		got, want int64
+	}{{all.ReadP50Nanoseconds, 50e6}, {all.ReadP99Nanoseconds, 99e6}, {all.WriteP50Nanoseconds, 0}} {
 		if diff := math.Abs(float64(c.got - c.want)); diff > float64(c.want)/20 {
 			t.Errorf("latency %v, want about %v", c.got, c.want)
 		}
 	}
-	all.ReadP50, all.ReadP99 = 0, 0
-	if all.Counts != want {
-		t.Errorf("%+v, want %+v", all.Counts, want)
+	want.ReadP50Nanoseconds, want.ReadP99Nanoseconds = all.ReadP50Nanoseconds, all.ReadP99Nanoseconds
+	if !proto.Equal(all, want) {
+		t.Errorf("%+v, want %+v", all, want)
 	}
 	b.pass(beat)
-	if all, _ := b.Now(); all.Counts != (Counts{}) {
+	want = &clusterpb.Activity{EndMilliseconds: b.at.UnixMilli(), LengthMilliseconds: beat.Milliseconds()}
+	if all, _ := b.Now(); !proto.Equal(all, want) {
 		t.Errorf("%+v after idling", all)
 	}
 	*s = gateway.Stats{Reads: 7} // detached and attached again
@@ -100,8 +104,8 @@ func TestHistory(t *testing.T) {
 			t.Fatalf("%d samples of %q, want %d", len(got), name, samples)
 		}
 		for i, s := range got {
-			if (s.Writes == 5) != (i == at) || s.Length != Interval ||
-				!s.End.Equal(b.at.Add(-time.Duration(samples-1-i)*Interval)) {
+			if (s.Writes == 5) != (i == at) || s.LengthMilliseconds != Interval.Milliseconds() ||
+				!s.End().Equal(b.at.Add(-time.Duration(samples-1-i)*Interval)) {
 				t.Errorf("%q: sample %d of %d: %+v", name, i, samples, s)
 			}
 		}

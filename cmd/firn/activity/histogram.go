@@ -42,7 +42,7 @@ func (h *Histogram) observe(d time.Duration) {
 	h.nanos.Add(uint64(max(0, d)))
 }
 
-// add counts the requests of from, too.
+// add adds the counts of from to h.
 func (h *Histogram) add(from *Histogram) {
 	for i := range from.counts {
 		h.counts[i].Add(from.counts[i].Load())
@@ -67,8 +67,8 @@ func (t *tally) since(before *tally) (more tally) {
 	return more
 }
 
-// quantile returns the time within which the share q of the requests was answered. It is 0 if there
-// were none, and at most the last bound.
+// quantile returns the q-quantile of the latencies. It is 0 if there were no requests, and at most
+// the last bound.
 func (t *tally) quantile(q float64) time.Duration {
 	var all uint64
 	for _, n := range t {

@@ -56,8 +56,8 @@ func ListenError(flag, addr string, err error) error {
 	return block.Wrap(block.Invalid, err, "%s %s", flag, addr)
 }
 
-// Listener is a socket whose address others need to know. Addr is the address that it is bound to,
-// which Flag has set. Advertise is the address for others, if AdvertisedFlag has set one.
+// Listener is a socket whose address others need to know. Addr is the bound address, set by Flag. Advertise
+// is the address to give to others, if AdvertisedFlag has set one.
 type Listener struct {
 	Addr           net.Addr
 	Flag           string
@@ -65,7 +65,7 @@ type Listener struct {
 	AdvertisedFlag string
 }
 
-// Machine has what determines at which of its addresses others reach this machine.
+// Machine determines the address at which others reach this machine.
 type Machine struct {
 	// toward lists the endpoints of etcd. All processes of the cluster use etcd, so the network
 	// that leads there is most likely the one on which they reach each other.
@@ -232,8 +232,8 @@ func (m Machine) own(reached func(netip.Addr) bool) ([]string, error) {
 	return own, nil
 }
 
-// spelled returns a listener's address as flags write it. The path of a socket is absolute if that
-// is not too long.
+// spelled formats a listener's address in flag syntax. A socket path is made absolute unless that
+// would be too long.
 func spelled(a net.Addr) string {
 	if a.Network() != "unix" {
 		return a.String()

@@ -2,13 +2,11 @@ package admin
 
 import (
 	"context"
-	"time"
 
 	"google.golang.org/grpc"
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/activity"
 )
 
 // Activity implements clusterpb.AdminServer.
@@ -19,9 +17,12 @@ func (a adminAPI) Activity(ctx context.Context, r *clusterpb.ActivityRequest) (*
 // Activity returns what clients do with the volumes of this gateway, or of all. It never fails: the
 // answer says what is missing.
 func (s *Server) Activity(ctx context.Context, r *clusterpb.ActivityRequest) (*clusterpb.ActivityResponse, error) {
-	out := &clusterpb.ActivityResponse{Gateways: []*clusterpb.GatewayActivity{
-		activityHere(s.id, s.activity, r.History),
-	}}
+	here := &clusterpb.GatewayActivity{Gateway: s.id}
+	here.All, here.Volumes = s.activity.Now()
+	if r.History != nil {
+		here.History = s.activity.History(*r.History)
+	}
+	out := &clusterpb.ActivityResponse{Gateways: []*clusterpb.GatewayActivity{here}}
 	if r.Own {
 		return out, nil
 	}
@@ -44,36 +45,4 @@ func (s *Server) Activity(ctx context.Context, r *clusterpb.ActivityRequest) (*c
 		out.Gateways = append(out.Gateways, answer.value.GetGateways()...)
 	}
 	return out, nil
-}
-
-func activityHere(gateway string, r *activity.Recorder, history *string) *clusterpb.GatewayActivity {
-	all, volumes := r.Now()
-	out := &clusterpb.GatewayActivity{Gateway: gateway, All: presentActivity(all)}
-	for _, v := range volumes {
-		out.Volumes = append(out.Volumes, &clusterpb.VolumeActivity{Name: v.Name, Id: v.ID.String(),
-			Clients: uint32(v.Clients), Activity: presentActivity(v.Sample)})
-	}
-	if history != nil {
-		for _, s := range r.History(*history) {
-			out.History = append(out.History, presentActivity(s))
-		}
-	}
-	return out
-}
-
-func presentActivity(s activity.Sample) *clusterpb.Activity {
-	return &clusterpb.Activity{
-		EndMilliseconds:     s.End.UnixMilli(),
-		LengthMilliseconds:  int64(s.Length / time.Millisecond),
-		Reads:               s.Reads,
-		ReadBytes:           s.ReadBytes,
-		Writes:              s.Writes,
-		WrittenBytes:        s.WrittenBytes,
-		MemoryReads:         s.MemoryReads,
-		SsdReads:            s.SSDReads,
-		ReadP50Nanoseconds:  int64(s.ReadP50),
-		ReadP99Nanoseconds:  int64(s.ReadP99),
-		WriteP50Nanoseconds: int64(s.WriteP50),
-		WriteP99Nanoseconds: int64(s.WriteP99),
-	}
 }

@@ -3,6 +3,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
@@ -70,6 +71,7 @@ type Server struct {
 	clients func() []*clusterpb.Problem
 	targets *targets.Server // nil before Serve, and without iSCSI
 	hosts   *hosts
+	scraped scrapedBackups
 }
 
 // New returns a server that does not serve yet.
@@ -99,9 +101,12 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 		return append(clientProblems(s.id, nbd.Stats(), iscsi.Initiators()), s.cacheProblems()...)
 	}
 	server := grpc.NewServer(grpc.Creds(s.creds), grpc.MaxRecvMsgSize(1<<20),
-		grpc.ChainUnaryInterceptor(console.KeepKinds, role.Addressed(s.id)))
+		grpc.ChainUnaryInterceptor(console.KeepKinds, role.Addressed(s.id)),
+		grpc.ChainStreamInterceptor(streamed(console.KeepKinds), streamed(role.Addressed(s.id))))
 	clusterpb.RegisterAdminServer(server, adminAPI{Server: s, nbd: nbd})
 	clusterpb.RegisterSnapshotsServer(server, snapshotAPI{Server: s})
+	clusterpb.RegisterBackupsServer(server, backupAPI{Server: s})
+	clusterpb.RegisterFilesServer(server, filesAPI{Server: s})
 	clusterpb.RegisterISCSIAdminServer(server, iscsiAPI{Server: s})
 	clusterpb.RegisterTrashAdminServer(server, trashAPI{Server: s})
 	clusterpb.RegisterPeerServer(server, peers.API{Log: s.log, Self: s.id, Gateway: s.gateway,
@@ -114,6 +119,7 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 	})
 	life, end := context.WithCancel(context.Background())
 	running.Go(func() { s.tend(life) })
+	running.Go(func() { (&relief{Server: s}).run(life) })
 	return func() {
 		end()
 		server.Stop()
@@ -121,6 +127,29 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 		s.hosts.stop()
 	}
 }
+
+// streamed applies an interceptor that needs no request to streams.
+func streamed(around grpc.UnaryServerInterceptor) grpc.StreamServerInterceptor {
+	return func(server any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+		_, err := around(stream.Context(), nil, nil,
+			func(context.Context, any) (any, error) { return nil, handle(server, stream) })
+		return err
+	}
+}
+
+// together calls fn for all at the same time, and returns the results in their order.
+func together[T, R any](all []T, fn func(T) R) []R {
+	results := make([]R, len(all))
+	var running sync.WaitGroup
+	for i, one := range all {
+		running.Go(func() { results[i] = fn(one) })
+	}
+	running.Wait()
+	return results
+}
+
+// tryTogether is together for calls that may fail. It returns the first error in their order.
+func tryTogether[T any](all []T, fn func(T) error) error { return cmp.Or(together(all, fn)...) }
 
 // Ready returns the reason why no volume can be attached here now, or nil.
 func (s *Server) Ready(ctx context.Context) error {

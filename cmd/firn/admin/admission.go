@@ -24,7 +24,7 @@ type Use struct {
 	Tenure uint64
 	// Others names the other hosts that use the volume.
 	Others string
-	// Leave says that the client has disconnected in order. It is called before Release.
+	// Leave records that the client has disconnected cleanly. It is called before Release.
 	Leave func()
 	end   func()
 }
@@ -34,16 +34,12 @@ func (u *Use) Release() { u.end(); u.Handle.Release() }
 
 // visitor is a client that wants to use a volume.
 type visitor struct {
-	// Host has an empty ID if the client cannot be recognized: it sent no session.
-	meta.Host
-	session   nbd.Session
-	exclusive bool
-	// tenure is the epoch that the device last saw, or 0 for a new device.
-	tenure block.Epoch
+	meta.Visitor // without an ID if the client sent no session
+	session      nbd.Session
 }
 
 func visitorOf(c nbd.Client) visitor {
-	v := visitor{session: c.Session, exclusive: c.Host.Exclusive, tenure: block.Epoch(c.Host.Tenure)}
+	v := visitor{meta.Visitor{Exclusive: c.Host.Exclusive, Tenure: block.Epoch(c.Host.Tenure)}, c.Session}
 	if v.Name = c.Host.Name; v.Name == "" && c.Addr != nil {
 		v.Name = c.Addr.String()
 		if host, _, err := net.SplitHostPort(v.Name); err == nil {
@@ -57,17 +53,17 @@ func visitorOf(c nbd.Client) visitor {
 }
 
 const (
-	// recordTime limits the reading of a volume's record if the volume is attached here.
+	// recordTime is the timeout for reading a volume's record while the volume is attached here.
 	recordTime = time.Second
-	// admitAttempts is how often a client is admitted again if the hosts change meanwhile.
+	// admitAttempts limits the attempts to admit a client while the volume's hosts keep changing.
 	admitAttempts = 4
 )
 
 // Admit opens a volume for an NBD client, if its host may use the volume (F9).
 //
-// The volume's record says who may. It is read again once the volume is attached here. From then on
-// it can only lose a host through another attachment, which fences this one. So while etcd does not
-// answer, what was known at the last entrance still holds.
+// The volume's record lists the admitted hosts. It is read again once the volume is attached here. From
+// then on a host can be removed only through another attachment, which fences this one. So while etcd does
+// not answer, the list that was read for the last client is still valid.
 func (s *Server) Admit(ctx context.Context, name string) (*Use, error) {
 	client, _ := nbd.ClientOf(ctx)
 	who := visitorOf(client)
@@ -109,7 +105,7 @@ func (s *Server) Admit(ctx context.Context, name string) (*Use, error) {
 	return nil, block.Errorf(block.Busy, "other hosts keep attaching volume %q: try again", name)
 }
 
-// moved asks for the volume because the client is here now.
+// moved returns a request to release the volume because its client has moved to this gateway.
 func (w *visitor) moved() gateway.Release {
 	return gateway.Release{Cause: gateway.Moved,
 		Session: gateway.Session{ID: w.session.ID, Incarnation: w.session.Incarnation}}
@@ -129,8 +125,8 @@ func (s *Server) record(ctx context.Context, name string) (meta.VolumeMeta, erro
 	return v, err
 }
 
-// enter completes the entrance of a client whose volume is attached here. It returns nothing if the
-// hosts have changed in the meantime.
+// enter finishes admitting a client whose volume is attached here. It returns nil, nil if the hosts have
+// changed in the meantime.
 func (s *Server) enter(ctx context.Context, h *gateway.Handle, who visitor) (*Use, error) {
 	g := h.Geometry()
 	v, err := s.record(ctx, g.ID.String())
@@ -142,12 +138,14 @@ func (s *Server) enter(ctx context.Context, h *gateway.Handle, who visitor) (*Us
 			return nil, err
 		}
 	}
-	if !who.belongs(&a) {
+	attached, err := s.catalog.epoch(ctx, g.ID)
+	if err != nil || !a.Seats(who.Visitor, attached) {
 		h.Release()
-		return nil, nil
+		return nil, err
 	}
-	if who.exclusive && who.tenure == 0 {
-		// iSCSI sessions that another gateway's volume had here must not become active now.
+	if who.Exclusive && who.Tenure == 0 {
+		// Standby iSCSI sessions from the time when another gateway had the volume must not become
+		// active now.
 		if err := s.targets.Review(ctx); err != nil {
 			h.Release()
 			return nil, err
@@ -171,49 +169,39 @@ func (s *Server) enter(ctx context.Context, h *gateway.Handle, who visitor) (*Us
 	return u, nil
 }
 
-// belongs reports whether a host may use a volume that is attached here.
-func (w *visitor) belongs(a *meta.Admission) bool {
-	if w.tenure != 0 && w.tenure < a.Since {
-		return false
-	}
-	if len(a.Hosts) == 0 {
-		return !w.exclusive
-	}
-	return w.ID != "" && a.Has(w.ID)
-}
-
-// makeRoom makes sure that the client's host is one of those that may use the volume, or returns the
-// reason why it may not. It updates v.
+// makeRoom makes sure that the client's host is admitted to the volume, or returns the reason why it cannot
+// be. It updates v.
 func (s *Server) makeRoom(ctx context.Context, name string, v *meta.VolumeMeta, who visitor) (err error) {
 	a := &v.Admission
-	known := who.ID != "" && a.Has(who.ID)
-	switch {
-	case who.exclusive && who.ID == "":
+	if who.Exclusive && who.ID == "" {
 		return block.Errorf(block.Invalid, "a client without a session cannot use a volume exclusively")
-	case who.tenure != 0 && (who.tenure < a.Since || len(a.Hosts) > 0 && !known):
-		by := "was released or used exclusively by another host"
+	}
+	switch a.Judge(who.Visitor) {
+	case meta.Replaced:
+		by := "was released, reverted or used exclusively by another host"
 		if len(a.Hosts) > 0 {
 			by = "is used exclusively by host " + a.Names()
 		}
 		return fmt.Errorf("%w: since this device was last connected, volume %q %s", nbd.ErrReplaced, v.Name, by)
-	case known && (who.tenure != 0 || len(a.Hosts) > 1):
+	case meta.Admitted:
+		if a.Lapsed && a.Has(who.ID) {
+			return meta.KeepHosts(ctx, s.store, v.ID, who.ID)
+		}
 		return nil
-	case who.ID != "" && a.Invites(who.Host):
+	case meta.Invited:
 		*v, err = meta.JoinHost(ctx, s.store, v.ID, who.Host)
 		return err
-	case len(a.Hosts) == 0 && !who.exclusive:
-		return nil
-	case len(a.Hosts) == 0, known, a.Lapsed:
+	case meta.Succeeds:
 		return s.replaceHosts(ctx, v, who)
 	}
 	return s.refuse(ctx, name, v)
 }
 
-// replaceHosts gives a new device the place of all hosts that had the volume. Everybody else must
-// have left.
+// replaceHosts admits a new device in place of all the volume's previous hosts. All other clients
+// must have disconnected.
 func (s *Server) replaceHosts(ctx context.Context, v *meta.VolumeMeta, who visitor) error {
 	var hosts []meta.Host
-	if who.exclusive {
+	if who.Exclusive {
 		if err := meta.RequireLevel(ctx, s.store, meta.LevelExclusive, "exclusive use of a volume"); err != nil {
 			return err
 		}
@@ -225,7 +213,7 @@ func (s *Server) replaceHosts(ctx context.Context, v *meta.VolumeMeta, who visit
 	}
 	if owner := owners[v.ID].Gateway; owner != "" && owner != s.id && who.ID != "" {
 		answer, clients, err := s.others.Release(ctx, owner, v.ID, who.moved())
-		if err != nil && !errors.Is(err, block.Unavailable) { // a dead gateway loses it to ReplaceHosts
+		if err != nil && !errors.Is(err, block.Unavailable) { // ReplaceHosts overrides a dead owner
 			return err
 		}
 		if answer == gateway.Busy {
@@ -256,8 +244,7 @@ func (s *Server) usersHere(id block.VolumeID) []string {
 	return append(s.hosts.names(id, meta.Host{}), s.targets.Users(id)...)
 }
 
-// naming completes the refusal of a client whose volume is at another gateway. It names the hosts
-// that use the volume there.
+// naming extends a Busy error with the names of the hosts that use the volume at another gateway.
 func (s *Server) naming(ctx context.Context, v *meta.VolumeMeta, err error) error {
 	if !errors.Is(err, block.Busy) {
 		return err
@@ -276,13 +263,13 @@ func (s *Server) naming(ctx context.Context, v *meta.VolumeMeta, err error) erro
 	return err
 }
 
-// refuse returns the error for a client of another host than those that may use the volume. If they
-// are gone, it starts to count the time after which another host may take their place.
+// refuse returns the error for a client whose host is not admitted to the volume. If the admitted hosts are
+// gone, it starts the countdown after which another host may take their place.
 func (s *Server) refuse(ctx context.Context, name string, v *meta.VolumeMeta) error {
 	left := s.hosts.left(v)
 	if owner, err := s.store.Get(ctx, meta.OwnerKey(v.ID)); left == 0 && err == nil && !owner.Exists() {
-		// A gateway that is cut off from etcd may still serve them. Attaching the volume fences that
-		// gateway, and shows that its hosts could come back here.
+		// A gateway that is cut off from etcd may still serve the admitted hosts. Attaching the volume
+		// fences that gateway, and proves that the hosts could reconnect here.
 		if h, err := s.gateway.Open(ctx, name); err == nil {
 			if now, err := meta.GetVolume(ctx, s.store, v.ID); err == nil {
 				s.hosts.awaitAll(s, &now)
@@ -310,12 +297,16 @@ func (a adminAPI) ReleaseVolume(ctx context.Context, r *clusterpb.ReleaseVolumeR
 	if err != nil {
 		return nil, err
 	}
-	// The gateway that has the volume first ends what is in flight there.
+	if r.Host != "" && !v.Admission.HasName(r.Host) {
+		return a.one(ctx)(v, nil)
+	}
+	// The owner first ends its requests in flight. If the next host has connected since the check above, it
+	// only has to reconnect, because ReleaseHosts checks the host again.
 	if _, err := a.DetachVolume(ctx, &clusterpb.DetachVolumeRequest{Name: r.Name, Force: true}); err != nil {
 		return nil, err
 	}
 	a.log.Info("all hosts of a volume are cut off, as ordered", "volume", v.Name, "hosts", v.Admission.Names())
-	return a.one(ctx)(meta.ReleaseHosts(ctx, a.store, v.ID))
+	return a.one(ctx)(meta.ReleaseHosts(ctx, a.store, v.ID, r.Host))
 }
 
 // AdmitHost implements clusterpb.AdminServer.

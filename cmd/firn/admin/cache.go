@@ -16,7 +16,7 @@ type Caches interface {
 	Stats() *clusterpb.CacheStats
 	// Trouble returns why the gateway runs without its SSD cache, or nil.
 	Trouble() error
-	// Drop forgets a detached volume, or everything if id is zero. Call it on the gateway's loop,
+	// Drop forgets a detached volume, or everything if id is zero. Call it on the gateway's first loop,
 	// after Gateway.Forget.
 	Drop(id block.VolumeID)
 }

@@ -38,8 +38,8 @@ type answer[T any] struct {
 	err   error
 }
 
-// call runs start on l and waits for its one answer. If ctx ends first, a successful answer that
-// comes later is passed to late, if that is set.
+// call runs start on l and waits for its result. If ctx ends first and the call succeeds later, the result
+// is passed to late, unless late is nil.
 func call[T any](ctx context.Context, l loop.Loop, start func(done func(T, error)), late func(T)) (T, error) {
 	answers := make(chan answer[T], 1)
 	l.Post(func() { start(func(v T, err error) { answers <- answer[T]{v, err} }) })
@@ -80,6 +80,12 @@ func (c *Catalog) AwaitReady(ctx context.Context, id block.VolumeID) (meta.Volum
 	}, nil)
 }
 
+// epoch returns the epoch of a volume's attachment to this gateway, or 0.
+func (c *Catalog) epoch(ctx context.Context, id block.VolumeID) (block.Epoch, error) {
+	client := c.client.For(id)
+	return call(ctx, client.Loop(), func(done func(block.Epoch, error)) { done(client.Epoch(id), nil) }, nil)
+}
+
 // find finds a volume by its name or, if there is none, by its UUID. So a client that uses the
 // volume can find it again after a rename.
 func (c *Catalog) find(ctx context.Context, name string) (meta.VolumeMeta, error) {
@@ -99,7 +105,7 @@ func (c *Catalog) find(ctx context.Context, name string) (meta.VolumeMeta, error
 	return v, err
 }
 
-// snapshot finds a snapshot that can be read by its UUID. Kind NotFound if there is none.
+// snapshot finds a readable snapshot by its UUID. Kind NotFound if there is none.
 func (c *Catalog) snapshot(ctx context.Context, id block.VolumeID) (v meta.VolumeMeta, s meta.Snapshot, err error) {
 	all, err := meta.ListSnapshots(ctx, c.store)
 	for _, of := range all {
@@ -116,6 +122,20 @@ func (c *Catalog) snapshot(ctx context.Context, id block.VolumeID) (v meta.Volum
 	return v, s, err
 }
 
+// findAny finds a volume or a snapshot, by name or by UUID. The snapshot is nil for a volume.
+func (c *Catalog) findAny(ctx context.Context, name string) (meta.VolumeMeta, *meta.Snapshot, error) {
+	if _, _, ok := meta.CutSnapshotName(name); ok {
+		v, s, err := meta.FindSnapshot(ctx, c.store, name)
+		return v, &s, err
+	}
+	v, err := c.find(ctx, name)
+	if id, notUUID := block.ParseUUID(name); notUUID == nil && errors.Is(err, block.NotFound) {
+		v, s, err := c.snapshot(ctx, id)
+		return v, &s, err
+	}
+	return v, nil, err
+}
+
 // openSnapshot returns a view of a snapshot, on the loop of client.
 func (c *Catalog) openSnapshot(ctx context.Context, client *cluster.Client, v meta.VolumeMeta,
 	s meta.Snapshot) (*cluster.Attachment, error) {
@@ -127,11 +147,11 @@ func (c *Catalog) openSnapshot(ctx context.Context, client *cluster.Client, v me
 		func(done func(*cluster.Attachment, error)) { done(client.OpenSnapshot(v, s, ancestors...), nil) }, nil)
 }
 
-// Storage returns the catalog in the form that the gateway needs. over turns an attachment into a
-// backend.
-func (c *Catalog) Storage(over func(*cluster.Attachment) gateway.Backend) gateway.Storage {
+// Storage returns the catalog in the form that the gateway needs. cacheOf returns the cache of an
+// attachment, or nil.
+func (c *Catalog) Storage(cacheOf func(*cluster.Attachment) gateway.Cache) gateway.Storage {
 	return gateway.Storage{
-		Attach: func(ctx context.Context, id block.VolumeID) (gateway.Backend, error) {
+		Attach: func(ctx context.Context, id block.VolumeID) (gateway.Backend, gateway.Cache, error) {
 			client := c.client.For(id)
 			a, err := call(ctx, client.Loop(),
 				func(done func(*cluster.Attachment, error)) { client.StartAttach(ctx, id, done) },
@@ -144,25 +164,20 @@ func (c *Catalog) Storage(over func(*cluster.Attachment) gateway.Backend) gatewa
 				}
 			}
 			if err != nil {
-				return nil, err
+				return nil, nil, err
 			}
-			return over(a), nil
+			return a, cacheOf(a), nil
 		},
 		Find: func(ctx context.Context, name string) (block.Geometry, error) {
-			if _, _, ok := meta.CutSnapshotName(name); ok {
-				v, s, err := meta.FindSnapshot(ctx, c.store, name)
-				return s.Geometry(v), err
-			}
-			v, err := c.find(ctx, name)
-			if id, notUUID := block.ParseUUID(name); notUUID == nil && errors.Is(err, block.NotFound) {
-				v, s, err := c.snapshot(ctx, id) // a client of a snapshot may reconnect
+			v, s, err := c.findAny(ctx, name)
+			if s != nil {
 				return s.Geometry(v), err
 			}
 			if err == nil && v.State != meta.Ready {
 				err = block.Errorf(block.Unavailable, "volume %q is not ready yet: %s", name,
 					cmp.Or(v.Waiting, "it is being created"))
 			}
-			return v.Geometry(), err
+			return v.Geometry(), cmp.Or(err, v.CheckNotReverting())
 		},
 		List: func(ctx context.Context) ([]block.Geometry, error) {
 			all, err := meta.ListVolumes(ctx, c.store)

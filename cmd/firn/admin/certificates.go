@@ -119,16 +119,13 @@ func (c *Certificates) peers(st *clusterpb.StatusResponse) (out []peer) {
 func askExpiries(ctx context.Context, peers []peer, now time.Time) []*clusterpb.Problem {
 	ctx, cancel := context.WithTimeout(ctx, expiriesTime)
 	defer cancel()
-	found := make([]*clusterpb.Problem, len(peers))
-	var asked sync.WaitGroup
-	for i, p := range peers {
-		asked.Go(func() {
-			if at, err := p.by.PeerExpiry(ctx, p.addr); err == nil {
-				found[i] = expiryProblem(fmt.Sprintf("the certificate of %s at %s", p.who, p.addr),
-					"renew its file there: it is read again by itself", at, now)
-			}
-		})
-	}
-	asked.Wait()
+	found := together(peers, func(p peer) *clusterpb.Problem {
+		at, err := p.by.PeerExpiry(ctx, p.addr)
+		if err != nil {
+			return nil
+		}
+		return expiryProblem(fmt.Sprintf("the certificate of %s at %s", p.who, p.addr),
+			"renew its file there: it is read again by itself", at, now)
+	})
 	return slices.DeleteFunc(found, func(p *clusterpb.Problem) bool { return p == nil })
 }

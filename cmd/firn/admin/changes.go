@@ -23,8 +23,8 @@ func (c changed) Map(ctx context.Context, from, to block.Chunk, done func([]bloc
 	c.Changes(ctx, c.since, from, to, done)
 }
 
-// OpenChanges returns a view of a snapshot for its Extents, which are what has changed since an older
-// snapshot of the same volume: see cluster.Attachment.Changes. It holds nothing that must be closed.
+// OpenChanges returns a view of newer whose Extents are the ranges that have changed since older, a
+// snapshot of the same volume: see cluster.Attachment.Changes. The view need not be closed.
 func (c *Catalog) OpenChanges(ctx context.Context, v meta.VolumeMeta, newer, older meta.Snapshot) (*gateway.Volume,
 	error) {
 	client := c.client.For(v.ID)
@@ -34,11 +34,12 @@ func (c *Catalog) OpenChanges(ctx context.Context, v meta.VolumeMeta, newer, old
 	}
 	return call(ctx, client.Loop(), func(done func(*gateway.Volume, error)) {
 		b := changed{a, older}
-		done(gateway.NewVolume(client.Loop(), b, gateway.Limits{}, nil), nil)
+		done(gateway.NewVolume(client.Loop(), b, nil, nil), nil)
 	}, nil)
 }
 
-// OlderSnapshots returns a snapshot by its full name, with its volume and the older snapshots of it.
+// OlderSnapshots looks up a snapshot by its full name. It also returns the volume and the volume's
+// older snapshots.
 func (c *Catalog) OlderSnapshots(ctx context.Context, name string) (v meta.VolumeMeta, newer meta.Snapshot,
 	older []meta.Snapshot, err error) {
 	if v, newer, err = meta.FindSnapshot(ctx, c.store, name); err != nil {
@@ -73,7 +74,8 @@ func (s *Server) snapshotPair(ctx context.Context, older, newer string) (v meta.
 			older, newer)
 	}
 	if _, a, err = meta.FindSnapshot(ctx, s.store, older); errors.Is(err, block.NotFound) {
-		err = cluster.GoneSince(older)
+		err = block.Errorf(block.NotFound, "%v. If the name may be wrong, see `firn snapshot ls %s`",
+			cluster.GoneSince(older), v.Name)
 	}
 	if err == nil && a.Generation > b.Generation {
 		err = block.Errorf(block.Invalid, "%s is newer than %s: write `firn snapshot diff %s %s`", older, newer, newer,

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
@@ -72,21 +71,15 @@ type reply[T any] struct {
 func askOthers[T any](ctx context.Context, s *Server, gateways []meta.GatewayMeta, limit time.Duration,
 	ask func(context.Context, grpc.ClientConnInterface) (T, error)) []reply[T] {
 	others := slices.DeleteFunc(slices.Clone(gateways), func(g meta.GatewayMeta) bool { return g.ID == s.id })
-	answers := make([]reply[T], len(others))
-	var wait sync.WaitGroup
-	for i, g := range others {
-		a := &answers[i]
-		a.gateway = g.ID
-		wait.Go(func() {
-			a.err = role.AskGateway(ctx, limit, s.creds, g,
-				func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
-					a.value, err = ask(ctx, conn)
-					return err
-				})
-		})
-	}
-	wait.Wait()
-	return answers
+	return together(others, func(g meta.GatewayMeta) reply[T] {
+		a := reply[T]{gateway: g.ID}
+		a.err = role.AskGateway(ctx, limit, s.creds, g,
+			func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+				a.value, err = ask(ctx, conn)
+				return err
+			})
+		return a
+	})
 }
 
 // clientsElsewhere returns the clientProblems of the other gateways. It ignores gateways that do

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -16,12 +15,25 @@ import (
 
 // CloneSnapshot implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) CloneSnapshot(ctx context.Context, r *clusterpb.CloneSnapshotRequest) (*clusterpb.Volume, error) {
-	if _, _, ok := meta.CutSnapshotName(r.Name); !ok {
-		return nil, block.Errorf(block.Invalid,
-			"%.80q is not a snapshot: take one with `firn snapshot create %s@NAME`, and clone that", r.Name, r.Name)
+	of := r.Name
+	if _, _, ok := meta.CutSnapshotName(of); !ok {
+		var err error
+		if of, err = a.templateSnapshot(ctx, of); err != nil {
+			return nil, err
+		}
 	}
 	return a.one(ctx)(a.catalog.CreateVolume(ctx, meta.NewVolume{ID: block.NewUUID(), Name: r.Volume,
-		SizeBytes: r.SizeBytes, Replicas: int(r.Replicas), CloneOf: r.Name}))
+		SizeBytes: r.SizeBytes, Replicas: int(r.Replicas), CloneOf: of}))
+}
+
+// clonesOf returns the names of those clones of a volume that were made from its snapshot s.
+func clonesOf(s meta.Snapshot, clones []meta.VolumeMeta) (names []string) {
+	for _, c := range clones {
+		if c.Parent.Generation == s.Generation {
+			names = append(names, c.Name)
+		}
+	}
+	return names
 }
 
 // parentOf returns the full name of a clone's parent.
@@ -83,14 +95,8 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 		return nil, err
 	}
 	if owner != "" && owner != a.id && !r.PassedOn {
-		var out *clusterpb.FlattenVolumeResponse
-		req := &clusterpb.FlattenVolumeRequest{Name: r.Name, From: r.From, PassedOn: true}
-		err := a.askSnapshots(ctx, flattenLimit, owner,
-			func(ctx context.Context, api clusterpb.SnapshotsClient) (err error) {
-				out, err = api.FlattenVolume(ctx, req)
-				return err
-			})
-		return out, err
+		r.PassedOn = true
+		return passOn(ctx, a.Server, flattenLimit, owner, clusterpb.SnapshotsClient.FlattenVolume, r)
 	}
 	h, err := a.gateway.Open(ctx, v.ID.String())
 	if err != nil {
@@ -112,15 +118,15 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 	return out, err
 }
 
-// flattening copies to a clone what it shows of its parent.
+// flattening copies into a clone the data that the clone still reads from its parent.
 type flattening struct {
 	client *cluster.Client
 	volume *gateway.Volume
 	end    int64 // size of the parent
 }
 
-// inherited returns what the clone shows of its parent's data, as data, from the start of the chunk at off
-// on.
+// inherited returns the clone's extents, starting at the chunk that contains off. Ranges that still show
+// the parent's data have the state Data.
 func (f *flattening) inherited(ctx context.Context, off int64) ([]block.Extent, error) {
 	return call(ctx, f.client.Loop(), func(done func([]block.Extent, error)) {
 		f.client.StartInherited(ctx, f.volume.Geometry().ID, block.ChunkAt(off), block.ChunkAt(f.end-1)+1, done)
@@ -174,15 +180,11 @@ func (f *flattening) copy(ctx context.Context, from int64) (next, copied int64, 
 }
 
 // rewrite copies the pieces of [from, to) at the same time.
-func (f *flattening) rewrite(ctx context.Context, from, to int64) (err error) {
-	answers, n := make(chan error, flattenCopies), 0
-	for ; from < to; n++ {
-		end := min(to, (from/gateway.MaxPieceBytes+1)*gateway.MaxPieceBytes)
-		go func(from int64) { answers <- f.volume.Rewrite(ctx, from, end-from) }(from)
-		from = end
+func (f *flattening) rewrite(ctx context.Context, from, to int64) error {
+	end := func(at int64) int64 { return min(to, (at/gateway.MaxPieceBytes+1)*gateway.MaxPieceBytes) }
+	var pieces []int64
+	for at := from; at < to; at = end(at) {
+		pieces = append(pieces, at)
 	}
-	for range n {
-		err = cmp.Or(err, <-answers)
-	}
-	return err
+	return tryTogether(pieces, func(at int64) error { return f.volume.Rewrite(ctx, at, end(at)-at) })
 }

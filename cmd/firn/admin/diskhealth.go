@@ -40,6 +40,7 @@ func (s *Server) addHealth(ctx context.Context, nodes []*clusterpb.Node, order w
 	answers := s.askNodes(ctx, ids)
 	asked.Wait()
 	w.cold = takeTiers(nodes, tiers)
+	w.cold.nameSnapshots(ctx, s.store)
 	for i, a := range answers {
 		n := nodes[i]
 		switch {
@@ -61,8 +62,8 @@ func (s *Server) addHealth(ctx context.Context, nodes []*clusterpb.Node, order w
 	return w
 }
 
-// reachProblem reports that this gateway reaches none of the nodes that are up. Groups without a
-// majority say so too, but a new cluster has none.
+// reachProblem reports that this gateway reaches none of the nodes that are up. Groups without a majority
+// would show that too, but a new cluster has no groups.
 func (s servedReplicas) reachProblem(nodes []*clusterpb.Node) []*clusterpb.Problem {
 	up := false
 	for _, n := range nodes {
@@ -146,10 +147,9 @@ func takeHealth(n *clusterpb.Node, h *wire.NodeHealth) {
 	}
 }
 
-// fitProblem warns of volumes that are larger than all disks together. Volumes take space only as
-// they are written, so everything works until the disks are full. There is no warning while a node
-// is down or a disk is away, because there will be more room after the repair, or if cold data leave
-// the disks.
+// fitProblem warns of volumes that are larger than all disks together. Volumes take space only as they are
+// written, so everything works until the disks are full. There is no warning if cold data are tiered, or
+// while a node or a disk is down, because the repair will add room.
 func fitProblem(volumes []*clusterpb.Volume, nodes []*clusterpb.Node) []*clusterpb.Problem {
 	if clusterpb.Tiered(nodes) || slices.ContainsFunc(nodes, lacksRoom) {
 		return nil

@@ -43,7 +43,7 @@ func (a adminAPI) Drain(ctx context.Context, r *clusterpb.DrainRequest) (*cluste
 func parseDisk(text string) (block.DiskID, error) {
 	id, err := block.ParseUUID(text)
 	if err != nil {
-		err = block.Errorf(block.Invalid, "disk %q: give its id; `firn status` lists them", text)
+		err = block.Errorf(block.Invalid, "disk %q: give its whole id; `firn status` lists them", text)
 	}
 	return id, err
 }

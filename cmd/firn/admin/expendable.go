@@ -11,10 +11,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// expendable returns the snapshots that are removed if disks stay nearly full, the next one first. It
-// leaves out those that clones need. Where snapshots hold nothing that their volume has changed,
-// removing them would free nothing. busy means that the space of removed snapshots is still being
-// freed.
+// expendable returns the snapshots to remove if disks stay nearly full, in order of removal. It leaves out
+// snapshots that clones need, and volumes whose snapshots hold no data of their own, since removing those
+// would free nothing. busy means that the space of removed snapshots is still being freed.
 func (s *Server) expendable(ctx context.Context, c *coldData) (out []named, busy bool, err error) {
 	snapshots, err := meta.ListSnapshots(ctx, s.store)
 	if err != nil {
@@ -38,28 +37,29 @@ func (s *Server) expendable(ctx context.Context, c *coldData) (out []named, busy
 	return out, busy || c.sweeping, err
 }
 
-// expend removes the oldest expendable snapshot that has no clients. It waits until the space of the
-// one before is free, so that no more go than necessary.
-func (a snapshotAPI) expend(ctx context.Context, c *coldData) error {
+// expend removes the oldest expendable snapshot that has no clients. It does nothing until the previous
+// snapshot's space is free, so that no more are removed than necessary. It reports whether it removed a
+// snapshot or is waiting to.
+func (a snapshotAPI) expend(ctx context.Context, c *coldData) (some bool, err error) {
 	all, busy, err := a.expendable(ctx, c)
 	if err != nil || busy {
-		return err
+		return len(all) > 0, err
 	}
 	for _, one := range all {
 		name := one.volume.Name + "@" + one.Name
 		_, err := a.RemoveSnapshots(ctx, &clusterpb.RemoveSnapshotsRequest{Names: []string{name}})
 		if err == nil {
 			a.log.Warn("removed an expendable snapshot, because a disk is nearly full", "volume", name)
-			return nil
+			return true, nil
 		}
 		if !errors.Is(err, block.Busy) && !errors.Is(err, block.NotFound) {
-			return err
+			return false, err
 		}
 	}
-	return nil
+	return false, nil
 }
 
-// expendProblems tells that snapshots are being removed to make room.
+// expendProblems warns that snapshots are being removed to make room.
 func (s *Server) expendProblems(ctx context.Context, nodes []*clusterpb.Node,
 	c *coldData) ([]*clusterpb.Problem, error) {
 	if !crowded(nodes) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"firn.io/firn/cluster/clusterpb"
@@ -63,8 +62,8 @@ func (s servedReplicas) count(g block.GroupID, r meta.ReplicaMeta) (votes, follo
 	return ok, ok && found.Follows
 }
 
-// replaced reports whether r, which had nothing wrong with it, has left its group for a new replica that
-// is in its place already. The catalog learns of that a moment later.
+// replaced reports whether the healthy replica r has left its group and its replacement has already taken
+// over. The catalog learns of that a moment later.
 func (s servedReplicas) replaced(g meta.GroupMeta, r meta.ReplicaMeta) bool {
 	_, told := s.told[r.Node]
 	n := s.came[r.Node]
@@ -241,23 +240,17 @@ func (s *Server) askNodes(ctx context.Context, ids []block.NodeID) []nodeAnswer[
 // askAll sends a request to all nodes at the same time.
 func askAll[T any](ctx context.Context, s *Server, ids []block.NodeID,
 	ask func(context.Context, block.NodeID, func(T, error))) []nodeAnswer[T] {
-	answers := make([]nodeAnswer[T], len(ids))
-	var wait sync.WaitGroup
-	for i, id := range ids {
-		wait.Go(func() {
-			a, err := call(ctx, s.catalog.loop, func(done func(nodeAnswer[T], error)) {
-				ask(ctx, id, func(said T, err error) {
-					done(nodeAnswer[T]{said, err, err != nil && s.catalog.client.Away(id)}, nil)
-				})
-			}, nil)
-			if err != nil {
-				a.err = err
-			}
-			answers[i] = a
-		})
-	}
-	wait.Wait()
-	return answers
+	return together(ids, func(id block.NodeID) nodeAnswer[T] {
+		a, err := call(ctx, s.catalog.loop, func(done func(nodeAnswer[T], error)) {
+			ask(ctx, id, func(said T, err error) {
+				done(nodeAnswer[T]{said, err, err != nil && s.catalog.client.Away(id)}, nil)
+			})
+		}, nil)
+		if err != nil {
+			a.err = err
+		}
+		return a
+	})
 }
 
 // readyAskTime bounds the requests to nodes for a readiness probe.

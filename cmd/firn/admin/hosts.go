@@ -16,28 +16,28 @@ import (
 // lapseTicks is how many seconds a host must be gone before another one may take its place.
 const lapseTicks = 10
 
-// hosts knows which hosts use volumes at this gateway over NBD. It counts how long those are gone
-// that use a volume exclusively.
+// hosts tracks which hosts use volumes at this gateway over NBD, and how long hosts with exclusive use have
+// been disconnected.
 type hosts struct {
-	ctx    context.Context // ends all counting
+	ctx    context.Context // ends all countdowns
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 
 	mu     sync.Mutex
 	uses   map[*Use]meta.Host
 	latest map[block.VolumeID]entrance
-	// gone has the seconds that are left until a host may lose its place. At 1 it may.
+	// gone holds the seconds left until an absent host may be replaced. The countdown ends at 1.
 	gone map[absence]int
 }
 
-// entrance is what was known when a client last entered a volume.
+// entrance is a volume's state at the time when its last client was admitted.
 type entrance struct {
 	volume    *gateway.Volume // identifies the attachment
 	admission meta.Admission
 	epoch     block.Epoch
 }
 
-// absence is that of a host from a volume that admits it.
+// absence identifies a host that is admitted to a volume but not connected.
 type absence struct {
 	volume block.VolumeID
 	host   string
@@ -49,7 +49,7 @@ func newHosts() *hosts {
 	return h
 }
 
-// stop ends all counting and waits for its end.
+// stop cancels all countdowns and waits for them to end.
 func (h *hosts) stop() {
 	h.cancel()
 	h.tasks.Wait()
@@ -66,8 +66,8 @@ func (h *hosts) add(u *Use, who meta.Host, a meta.Admission, epoch block.Epoch) 
 	return others
 }
 
-// remove removes a use, and returns how many its host still has. It returns -1 if the use was removed
-// before.
+// remove removes a use, and returns how many uses of the volume its host still has. It returns -1 if the
+// use was already removed.
 func (h *hosts) remove(u *Use) (left int) {
 	id := u.Geometry().ID
 	h.mu.Lock()
@@ -85,7 +85,7 @@ func (h *hosts) remove(u *Use) (left int) {
 	return left
 }
 
-// names returns the names of the hosts that use a volume, without that of one host.
+// names returns the names of the hosts that use a volume, except for the host but.
 func (h *hosts) names(id block.VolumeID, but meta.Host) (names []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -108,7 +108,7 @@ func (h *hosts) present(a absence) bool {
 	return false
 }
 
-// known reports whether a client has entered the volume with that name or UUID here.
+// known reports whether a client has been admitted here to the volume with that name or UUID.
 func (h *hosts) known(name string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -120,7 +120,7 @@ func (h *hosts) known(name string) bool {
 	return false
 }
 
-// of returns what was known when a client last entered the volume under this attachment.
+// of returns the admission and epoch that were recorded for the last client of this attachment.
 func (h *hosts) of(v *gateway.Volume) (a meta.Admission, epoch block.Epoch, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -128,7 +128,7 @@ func (h *hosts) of(v *gateway.Volume) (a meta.Admission, epoch block.Epoch, ok b
 	return e.admission, e.epoch, e.volume == v
 }
 
-// forget drops what is known of volumes that are not open any more.
+// forget drops the records of volumes that are no longer open.
 func (h *hosts) forget(open []gateway.OpenVolume) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -139,8 +139,8 @@ func (h *hosts) forget(open []gateway.OpenVolume) {
 	}
 }
 
-// left returns after how many more seconds another host can take the place of those of v, as far as
-// this gateway counts. 0: it does not, since one of them is here, or another gateway has the volume.
+// left returns the seconds until another host can replace the hosts of v. It returns 0 if this gateway runs
+// no countdown, because one of the hosts is connected here or another gateway has the volume.
 func (h *hosts) left(v *meta.VolumeMeta) (seconds int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -154,7 +154,7 @@ func (h *hosts) left(v *meta.VolumeMeta) (seconds int) {
 	return seconds
 }
 
-// leave records that a host has detached a volume in order.
+// leave records that a host has detached a volume cleanly.
 func (h *hosts) leave(s *Server, a absence, epoch block.Epoch) {
 	h.tasks.Go(func() {
 		ctx, cancel := context.WithTimeout(h.ctx, recordTime)
@@ -165,16 +165,17 @@ func (h *hosts) leave(s *Server, a absence, epoch block.Epoch) {
 	})
 }
 
-// awaitAll counts the absence of all hosts that a volume admits and that are not here.
+// awaitAll starts a countdown for each of a volume's admitted hosts that is not connected here.
 func (h *hosts) awaitAll(s *Server, v *meta.VolumeMeta) {
 	for _, host := range v.Admission.Hosts {
 		h.await(s, absence{v.ID, host.ID}, v.Epoch)
 	}
 }
 
-// await counts how long a host is gone. A second counts only if etcd answers, since without etcd no
-// gateway could attach the volume for it, and if the volume still has that epoch: otherwise a gateway
-// has attached it, perhaps for that host. A gateway that is paused counts nothing.
+// await starts the countdown for an absent host. A second counts only if etcd answers, since
+// without etcd no gateway could attach the volume for the host. The countdown ends if the volume's
+// epoch changes: then a gateway has attached the volume, perhaps for that host. Time in which this
+// gateway is paused does not count.
 func (h *hosts) await(s *Server, a absence, epoch block.Epoch) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -203,7 +204,7 @@ func (h *hosts) await(s *Server, a absence, epoch block.Epoch) {
 	})
 }
 
-// tick counts a second, and reports whether the counting is over.
+// tick counts one second, and reports whether the countdown is over.
 func (h *hosts) tick(s *Server, a absence, epoch block.Epoch) (over bool, err error) {
 	ctx, cancel := context.WithTimeout(h.ctx, recordTime)
 	defer cancel()
@@ -228,8 +229,9 @@ func (h *hosts) tick(s *Server, a absence, epoch block.Epoch) (over bool, err er
 	return false, nil
 }
 
-// count counts one second. back: the host is here again. Otherwise, once its time is over, replaced
-// says that the other one of a live migration is here, and allGone that none is, for as long.
+// count counts one second. back means that the host has reconnected. The other results are set only once
+// its countdown has expired: replaced means that the other host of a live migration is connected here, and
+// allGone that the countdowns of all hosts have expired.
 func (h *hosts) count(a absence, all []meta.Host) (back, replaced, allGone bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

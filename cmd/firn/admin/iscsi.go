@@ -80,8 +80,8 @@ func (a iscsiAPI) ListTargets(ctx context.Context,
 	return out, nil
 }
 
-// all returns the iSCSI configuration, and all volumes by id.
-func (a iscsiAPI) all(ctx context.Context) (*meta.ISCSIConfig, map[block.VolumeID]meta.VolumeMeta, error) {
+// all returns the iSCSI configuration, and all volumes and snapshots by id.
+func (a iscsiAPI) all(ctx context.Context) (*meta.ISCSIConfig, map[block.VolumeID]block.Geometry, error) {
 	c, err := meta.LoadISCSI(ctx, a.store)
 	if err != nil {
 		return nil, nil, err
@@ -90,14 +90,25 @@ func (a iscsiAPI) all(ctx context.Context) (*meta.ISCSIConfig, map[block.VolumeI
 	if err != nil {
 		return nil, nil, err
 	}
-	volumes := map[block.VolumeID]meta.VolumeMeta{}
+	snapshots, err := meta.ListSnapshots(ctx, a.store)
+	if err != nil {
+		return nil, nil, err
+	}
+	of := map[block.VolumeID][]meta.Snapshot{}
+	for _, s := range snapshots {
+		of[s.Volume] = s.Snapshots
+	}
+	volumes := map[block.VolumeID]block.Geometry{}
 	for _, v := range list {
-		volumes[v.ID] = v
+		volumes[v.ID] = v.Geometry()
+		for _, s := range of[v.ID] {
+			volumes[s.ID] = s.Geometry(v)
+		}
 	}
 	return c, volumes, nil
 }
 
-func (a iscsiAPI) present(t *meta.ISCSITarget, volumes map[block.VolumeID]meta.VolumeMeta) *clusterpb.ISCSITarget {
+func (a iscsiAPI) present(t *meta.ISCSITarget, volumes map[block.VolumeID]block.Geometry) *clusterpb.ISCSITarget {
 	out := &clusterpb.ISCSITarget{Name: t.Name, Chap: t.CHAP, Accounts: t.Accounts, Mutual: t.Mutual,
 		Redirect: t.Redirect}
 	for _, l := range t.LUNs {
@@ -118,7 +129,7 @@ func (a iscsiAPI) present(t *meta.ISCSITarget, volumes map[block.VolumeID]meta.V
 	return out
 }
 
-func presentLUN(target string, l meta.ISCSILUN, volumes map[block.VolumeID]meta.VolumeMeta) *clusterpb.ISCSILUN {
+func presentLUN(target string, l meta.ISCSILUN, volumes map[block.VolumeID]block.Geometry) *clusterpb.ISCSILUN {
 	v := volumes[l.Volume]
 	return &clusterpb.ISCSILUN{Target: target, Number: uint32(l.Number), VolumeId: l.Volume.String(), Volume: v.Name,
 		SizeBytes: v.SizeBytes}
@@ -226,7 +237,7 @@ func (a iscsiAPI) unused(ctx context.Context, target, what string, sees func(*cl
 
 // AddLUN implements clusterpb.ISCSIAdminServer.
 func (a iscsiAPI) AddLUN(ctx context.Context, r *clusterpb.AddLUNRequest) (*clusterpb.ISCSILUN, error) {
-	v, err := a.catalog.find(ctx, r.Volume)
+	v, s, err := a.catalog.findAny(ctx, r.Volume)
 	if err != nil {
 		return nil, err
 	}
@@ -234,14 +245,21 @@ func (a iscsiAPI) AddLUN(ctx context.Context, r *clusterpb.AddLUNRequest) (*clus
 	if r.Number != nil {
 		number = int(*r.Number)
 	}
-	_, got, err := meta.AddISCSILUN(ctx, a.store, r.Target, v.ID, number)
+	var got uint16
+	g := v.Geometry()
+	if s == nil {
+		_, got, err = meta.AddISCSILUN(ctx, a.store, r.Target, v.ID, number)
+	} else {
+		g = s.Geometry(v)
+		_, got, err = meta.AddSnapshotLUN(ctx, a.store, r.Target, v.ID, s.ID, number)
+	}
 	if err != nil {
 		return nil, err
 	}
-	a.log.Info("LUN added", "target", r.Target, "lun", got, "volume", v.Name)
+	a.log.Info("LUN added", "target", r.Target, "lun", got, "volume", g.Name)
 	a.settle(ctx, 0)
-	lun := meta.ISCSILUN{Number: got, Volume: v.ID}
-	return presentLUN(r.Target, lun, map[block.VolumeID]meta.VolumeMeta{v.ID: v}), nil
+	lun := meta.ISCSILUN{Number: got, Volume: g.ID}
+	return presentLUN(r.Target, lun, map[block.VolumeID]block.Geometry{g.ID: g}), nil
 }
 
 // RemoveLUN implements clusterpb.ISCSIAdminServer.

@@ -44,6 +44,9 @@ func (a adminAPI) DetachVolume(ctx context.Context,
 			"volume %q has %s at gateway %q: disconnect them, or cut them off with --force",
 			v.Name, clientsOf(clients), owner.Gateway)
 	case err == nil:
+		if now, err := meta.GetVolume(ctx, a.store, v.ID); err == nil && v.Holder != 0 && now.Holder == 0 {
+			return out, nil // the idle gateway has just released it by itself
+		}
 		err = block.Errorf(block.NotFound, "volume %q is not attached there", v.Name)
 	case !errors.Is(err, block.Unavailable):
 		return nil, err

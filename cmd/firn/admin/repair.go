@@ -65,7 +65,8 @@ func repairsOf(groups []meta.GroupMeta, nodes []*clusterpb.Node,
 	return out
 }
 
-// reasonOf returns why a replica is replaced. Its id is 0 if none is.
+// reasonOf returns why the replica left is being replaced. left.Replica is 0 if a replica is only
+// being added.
 func reasonOf(left meta.ReplicaMeta, nodes []*clusterpb.Node) string {
 	switch {
 	case left.Replica == 0:
@@ -153,8 +154,8 @@ func pluralIs(n int, word string) string {
 // zone.
 const leastZones = 3
 
-// zoneProblems reports groups that would lose their majority with one zone. It reports nothing if
-// no node has a zone.
+// zoneProblems reports groups that would lose their majority if one zone failed. It reports nothing if no
+// node has a zone.
 func zoneProblems(groups []meta.GroupMeta, nodes map[uint32]*clusterpb.Node) []*clusterpb.Problem {
 	zones, crowded := map[string]bool{}, 0
 	for _, n := range nodes {

@@ -11,8 +11,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// tendEvery is how often a gateway looks for scheduled snapshots that are due, and for disks that the
-// trash fills.
+// tendEvery is how often a gateway looks for scheduled snapshots that are due.
 const tendEvery = 15 * time.Second
 
 // SetSchedule implements clusterpb.SnapshotsServer.
@@ -28,7 +27,7 @@ func (a snapshotAPI) SetSchedule(ctx context.Context,
 	return &clusterpb.SetScheduleResponse{}, err
 }
 
-// tend takes and removes scheduled snapshots, and makes room on full disks, until ctx ends.
+// tend takes and removes scheduled snapshots until ctx ends.
 func (s *Server) tend(ctx context.Context) {
 	tick := time.NewTicker(tendEvery)
 	defer tick.Stop()
@@ -37,9 +36,6 @@ func (s *Server) tend(ctx context.Context) {
 		case now := <-tick.C:
 			if err := (snapshotAPI{Server: s}).keepSchedule(ctx, now); err != nil && ctx.Err() == nil {
 				s.log.Warn("cannot look for scheduled snapshots; trying again", "err", err)
-			}
-			if err := s.relieve(ctx); err != nil && ctx.Err() == nil {
-				s.log.Warn("cannot make room on a disk that is nearly full; trying again", "err", err)
 			}
 		case <-ctx.Done():
 			return
@@ -61,7 +57,7 @@ func (a snapshotAPI) keepSchedule(ctx context.Context, now time.Time) error {
 		for _, due := range s.Due(v, owner != "", now) {
 			due.ID = block.NewUUID()
 			// If the name exists, a user took that snapshot, and it will do.
-			if err := a.takeSnapshots(ctx, []named{{v, due}}); err != nil && !errors.Is(err, block.Exists) {
+			if _, err := a.takeSnapshot(ctx, named{v, due}); err != nil && !errors.Is(err, block.Exists) {
 				a.log.Warn("cannot take a scheduled snapshot; trying again", "volume", v.Name, "err", err)
 				return nil
 			}
@@ -71,6 +67,9 @@ func (a snapshotAPI) keepSchedule(ctx context.Context, now time.Time) error {
 			return err
 		}
 		for _, old := range s.Surplus() {
+			if errors.Is(meta.CheckNoSnapshotLUN(ctx, a.store, v.ID, old), block.Busy) {
+				continue // it goes once it is out of its targets
+			}
 			if errors.Is(meta.CheckNoClones(ctx, a.store, v.ID, old), block.Busy) {
 				continue // it goes after its last clone
 			}
@@ -84,7 +83,8 @@ func (a snapshotAPI) keepSchedule(ctx context.Context, now time.Time) error {
 	})
 }
 
-// first reports whether this gateway is the first of those that run. It does what only one has to do.
+// first reports whether this gateway comes first in the list of running gateways. That gateway performs the
+// cluster-wide tasks.
 func (s *Server) first(ctx context.Context) (bool, error) {
 	gateways, err := meta.ListGateways(ctx, s.store)
 	return err == nil && len(gateways) > 0 && gateways[0].ID == s.id, err
@@ -109,7 +109,8 @@ func (s *Server) scheduled(ctx context.Context,
 			}
 		}
 		v, err := meta.GetVolume(ctx, s.store, one.Volume)
-		if errors.Is(err, block.NotFound) || err == nil && (v.State != meta.Ready || v.Trash != nil) {
+		if errors.Is(err, block.NotFound) ||
+			err == nil && (v.State != meta.Ready || v.Trash != nil || v.Revert != nil) {
 			continue
 		}
 		if err == nil {

@@ -11,7 +11,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
@@ -44,6 +43,9 @@ func (a snapshotAPI) CreateSnapshot(ctx context.Context,
 // CreateSnapshots implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 	r *clusterpb.CreateSnapshotsRequest) (*clusterpb.ListSnapshotsResponse, error) {
+	if err := meta.CheckSetSize(len(r.Names)); err != nil {
+		return nil, err
+	}
 	var wanted []named
 	for _, full := range r.Names {
 		one, err := a.wanted(ctx, full)
@@ -62,16 +64,15 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 		return nil, err
 	}
 	if owner != "" && owner != a.id && !r.PassedOn {
-		var out *clusterpb.ListSnapshotsResponse
-		req := &clusterpb.CreateSnapshotsRequest{Names: r.Names, PassedOn: true, Due: r.Due, Expendable: r.Expendable}
-		err := a.askSnapshots(ctx, snapshotTime, owner,
-			func(ctx context.Context, api clusterpb.SnapshotsClient) (err error) {
-				out, err = api.CreateSnapshots(ctx, req)
-				return err
-			})
-		return out, err
+		r.PassedOn = true
+		return passOn(ctx, a.Server, snapshotTime, owner, clusterpb.SnapshotsClient.CreateSnapshots, r)
 	}
-	if err := a.takeSnapshots(ctx, wanted); err != nil {
+	if len(wanted) > 1 {
+		err = a.takeSet(ctx, wanted)
+	} else {
+		wanted[0].Snapshot, err = a.takeSnapshot(ctx, wanted[0])
+	}
+	if err != nil {
 		return nil, err
 	}
 	out := &clusterpb.ListSnapshotsResponse{}
@@ -79,6 +80,22 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 		out.Snapshots = append(out.Snapshots, presentSnapshot(one.volume, one.Snapshot))
 	}
 	return out, nil
+}
+
+// passOn sends a request to the gateway that owns its volumes.
+func passOn[Q, A any](ctx context.Context, s *Server, limit time.Duration, owner string,
+	method func(clusterpb.SnapshotsClient, context.Context, Q, ...grpc.CallOption) (*A, error), q Q) (*A, error) {
+	g, err := s.registered(ctx, owner)
+	if err != nil {
+		return nil, err
+	}
+	ctx, conn, end, err := role.DialGateway(ctx, limit, s.creds, g)
+	if err != nil {
+		return nil, err
+	}
+	defer end()
+	answer, err := method(clusterpb.NewSnapshotsClient(conn), ctx, q)
+	return answer, ownerError(g, err)
 }
 
 // wanted returns a snapshot to take.
@@ -102,20 +119,17 @@ func noVolumeName(full string) error {
 	return block.Errorf(block.Invalid, "%.80q does not name the volume: write VOLUME%s", full, full)
 }
 
-// ownerOf returns the gateway that has all of these volumes that any gateway has, or "".
+// ownerOf returns the one gateway that owns any of these volumes, or "" if none or several do.
 func (s *Server) ownerOf(ctx context.Context, all []named) (owner string, err error) {
 	owners, err := meta.ListOwners(ctx, s.store)
-	first := ""
 	for _, one := range all {
 		o, owned := owners[one.volume.ID]
 		switch {
 		case !owned:
 		case owner == "":
-			owner, first = o.Gateway, one.volume.Name
+			owner = o.Gateway
 		case owner != o.Gateway:
-			return "", block.Errorf(block.Busy,
-				"%s is attached to gateway %s, and %s to %s: snapshots at one instant need all volumes at the same gateway",
-				first, owner, one.volume.Name, o.Gateway)
+			return "", nil
 		}
 	}
 	return owner, err
@@ -125,91 +139,27 @@ func (s *Server) ownerOf(ctx context.Context, all []named) (owner string, err er
 // leaders first.
 const snapshotTime = 20 * time.Second
 
-// takeSnapshots takes snapshots through the volumes' attachments to this gateway. It attaches them
-// if necessary.
-func (s *Server) takeSnapshots(ctx context.Context, all []named) error {
-	for _, one := range all {
-		h, err := s.gateway.Open(ctx, one.volume.ID.String())
-		if err != nil {
-			return err
-		}
-		defer h.Release()
+// takeSnapshot takes a snapshot through the volume's attachment to this gateway. It attaches the
+// volume if necessary.
+func (s *Server) takeSnapshot(ctx context.Context, one named) (meta.Snapshot, error) {
+	h, err := s.gateway.Open(ctx, one.volume.ID.String())
+	if err != nil {
+		return one.Snapshot, err
 	}
-	if len(all) > 1 {
-		return s.takeSet(ctx, all)
-	}
-	client := s.catalog.client.For(all[0].volume.ID)
-	taken, err := call(ctx, client.Loop(), func(done func(meta.Snapshot, error)) {
-		client.StartSnapshot(ctx, all[0].volume.ID, all[0].Snapshot, done)
+	defer h.Release()
+	client := s.catalog.client.For(one.volume.ID)
+	return call(ctx, client.Loop(), func(done func(meta.Snapshot, error)) {
+		client.StartSnapshot(ctx, one.volume.ID, one.Snapshot, done)
 	}, nil)
-	all[0].Snapshot = taken
-	return err
 }
 
-// takeSet takes snapshots of several attached volumes at one instant: see cluster.Held. After an
-// error, none is left.
-func (s *Server) takeSet(ctx context.Context, all []named) (err error) {
-	held := make([]*cluster.Held, len(all))
-	begin := make([]meta.Begin, len(all))
-	on := func(i int) *cluster.Client { return s.catalog.client.For(all[i].volume.ID) }
-	defer func() {
-		for i, h := range held {
-			if h != nil {
-				on(i).Loop().Post(h.Release)
-			}
-			if err != nil {
-				meta.RemoveSnapshot(context.WithoutCancel(ctx), s.store, all[i].volume.ID, all[i].ID)
-			}
-		}
-	}()
-	for i, one := range all {
-		begin[i] = meta.Begin{Volume: one.volume.ID, Want: one.Snapshot}
-		held[i], err = call(ctx, on(i).Loop(), func(done func(*cluster.Held, error)) {
-			on(i).StartHold(one.volume.ID, func(h *cluster.Held, err error) {
-				if err == nil {
-					begin[i].By, begin[i].Now = h.Owner()
-				}
-				done(h, err)
-			})
-		}, func(h *cluster.Held) { on(i).Loop().Post(h.Release) })
-		if err != nil {
-			return err
-		}
-	}
-	begun, err := meta.BeginSnapshots(ctx, s.store, begin)
-	if err != nil {
-		return err
-	}
-	answers := make(chan error, len(all))
-	for i, b := range begun {
-		go func() {
-			taken, err := call(ctx, on(i).Loop(), func(done func(meta.Snapshot, error)) {
-				held[i].Take(ctx, b.Volume, b.Snapshot, done)
-			}, nil)
-			all[i].Snapshot = taken
-			answers <- err
-		}()
-	}
-	for range all {
-		err = cmp.Or(err, <-answers)
-	}
-	return err
-}
-
-// askSnapshots sends a request to another gateway. Kind Unavailable: that gateway does not answer.
-func (s *Server) askSnapshots(ctx context.Context, limit time.Duration, gateway string,
-	ask func(context.Context, clusterpb.SnapshotsClient) error) error {
+// registered returns a gateway that runs. Kind Unavailable if there is none with that id.
+func (s *Server) registered(ctx context.Context, id string) (meta.GatewayMeta, error) {
 	all, err := meta.ListGateways(ctx, s.store)
-	if err != nil {
-		return err
+	if i := slices.IndexFunc(all, func(g meta.GatewayMeta) bool { return g.ID == id }); i >= 0 {
+		return all[i], nil
 	}
-	i := slices.IndexFunc(all, func(g meta.GatewayMeta) bool { return g.ID == gateway })
-	if i < 0 {
-		return block.Errorf(block.Unavailable, "gateway %q is not registered", gateway)
-	}
-	return role.AskGateway(ctx, limit, s.creds, all[i], func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		return ask(ctx, clusterpb.NewSnapshotsClient(conn))
-	})
+	return meta.GatewayMeta{}, cmp.Or(err, block.Errorf(block.Unavailable, "gateway %q is not registered", id))
 }
 
 // ListSnapshots implements clusterpb.SnapshotsServer.
@@ -244,13 +194,10 @@ func (a snapshotAPI) ListSnapshots(ctx context.Context,
 	all, err := meta.ListVolumes(ctx, a.store)
 	for _, v := range volumes {
 		clones := meta.Clones(all, v.ID)
-		for _, s := range of[v.ID].Snapshots {
+		snapshots := of[v.ID]
+		for _, s := range snapshots.Listed() {
 			shown := presentSnapshot(v, s)
-			for _, c := range clones {
-				if c.Parent.Generation == s.Generation {
-					shown.Clones = append(shown.Clones, c.Name)
-				}
-			}
+			shown.Clones = clonesOf(s, clones)
 			out.Snapshots = append(out.Snapshots, shown)
 		}
 	}
@@ -284,7 +231,7 @@ func (s *Server) matching(ctx context.Context, name string) ([]named, error) {
 		if bad != nil {
 			return nil, block.Errorf(block.Invalid, "%.80q: use * and ? as wildcards", name)
 		}
-		if fits && one.State != meta.SnapshotRemoving {
+		if fits && !one.Removed() {
 			out = append(out, named{v, one})
 		}
 	}
@@ -311,9 +258,16 @@ func (a snapshotAPI) RemoveSnapshots(ctx context.Context,
 		}
 	}
 	for _, one := range doomed {
-		if err := meta.CheckNoClones(ctx, a.store, one.volume.ID, one.Snapshot); err != nil {
+		if err := one.volume.CheckNoRevertNeeds(one.Snapshot); err != nil {
 			return nil, err
 		}
+		if err := meta.CheckNoSnapshotLUN(ctx, a.store, one.volume.ID, one.Snapshot); err != nil {
+			return nil, err
+		}
+	}
+	volumes, err := meta.ListVolumes(ctx, a.store)
+	if err != nil {
+		return nil, err
 	}
 	if err := a.closeEverywhere(ctx, doomed, r.Force); err != nil {
 		return nil, err
@@ -325,7 +279,9 @@ func (a snapshotAPI) RemoveSnapshots(ctx context.Context,
 			return nil, err
 		}
 		one.State = meta.SnapshotRemoving
-		out.Snapshots = append(out.Snapshots, presentSnapshot(one.volume, one.Snapshot))
+		shown := presentSnapshot(one.volume, one.Snapshot)
+		shown.Clones = clonesOf(one.Snapshot, meta.Clones(volumes, one.volume.ID))
+		out.Snapshots = append(out.Snapshots, shown)
 	}
 	return out, nil
 }
@@ -345,9 +301,9 @@ func (a snapshotAPI) closeEverywhere(ctx context.Context, all []named, force boo
 		if g.ID == a.id {
 			_, err = a.CloseSnapshots(ctx, req)
 		} else {
-			err = a.askSnapshots(ctx, role.AskTime, g.ID,
-				func(ctx context.Context, api clusterpb.SnapshotsClient) error {
-					_, err := api.CloseSnapshots(ctx, req)
+			err = role.AskGateway(ctx, role.AskTime, a.creds, g,
+				func(ctx context.Context, conn grpc.ClientConnInterface) error {
+					_, err := clusterpb.NewSnapshotsClient(conn).CloseSnapshots(ctx, req)
 					return err
 				})
 		}

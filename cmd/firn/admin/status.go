@@ -93,7 +93,7 @@ func (s *Server) Status(ctx context.Context) (*clusterpb.StatusResponse, error) 
 // learn that before it gives up.
 const statusTime = 2 * time.Second
 
-// volumesTime bounds the list of all volumes, once etcd has answered. 100,000 of them take seconds.
+// volumesTime bounds listing all volumes, once etcd has answered. Listing 100,000 takes seconds.
 const volumesTime = 10 * time.Second
 
 // awayTime replaces statusTime while etcd is known to be unreachable. It is long enough to notice
@@ -138,7 +138,16 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	}
 	st.Gateways = presentGateways(gateways)
 	st.Groups, st.Repairs = uint32(len(groups)), repairsOf(groups, nodes, w.copies)
+	if st.Backlog, err = s.backlog(ctx, groups, nodes, st.Repairs); err != nil {
+		return nil, err
+	}
 	st.DegradedGroups, st.StuckGroups = uint32(len(c.degraded)), uint32(len(c.stuck))
+	for _, g := range c.degraded {
+		st.DegradedGroupIds = append(st.DegradedGroupIds, uint64(g))
+	}
+	for _, g := range c.stuck {
+		st.StuckGroupIds = append(st.StuckGroupIds, uint64(g))
+	}
 	st.Problems = append(nodeProblems(st.Nodes, groups), groupProblems(groups, st.Nodes, w.served)...)
 	st.Problems = append(st.Problems, w.problems...)
 	st.Problems = append(st.Problems, fitProblem(st.Volumes, st.Nodes)...)
@@ -152,11 +161,11 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 		return nil, err
 	}
 	st.Problems = append(st.Problems, late...)
-	missing, err := s.missingBackups(ctx, time.Now())
-	if err != nil {
+	st.Problems = append(st.Problems, backupProblems(st.Volumes)...)
+	if st.FileSystems, err = s.fileSystems(ctx, st.Volumes); err != nil {
 		return nil, err
 	}
-	st.Problems = append(st.Problems, missing...)
+	st.Problems = append(st.Problems, filesProblems(st.FileSystems)...)
 	expended, err := s.expendProblems(ctx, st.Nodes, &w.cold)
 	if err != nil {
 		return nil, err
@@ -171,7 +180,7 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	return st, nil
 }
 
-// usedBy returns what one copy of the volumes' data takes on the disks, or nil if that is unknown.
+// usedBy returns the disk space that one copy of the volumes' data takes, or nil if that is unknown.
 func usedBy(volumes []*clusterpb.Volume) *int64 {
 	var sum int64
 	for _, v := range volumes {
@@ -222,7 +231,7 @@ func nodeProblems(nodes []*clusterpb.Node, groups []meta.GroupMeta) (out []*clus
 		if !n.Alive && len(groups) > 0 && !holds[n.Id] {
 			out = append(out, &clusterpb.Problem{Severity: clusterpb.SeverityWarning,
 				What:   fmt.Sprintf("node %d at %s is down, and no group has a replica there", n.Id, n.Addr),
-				Remedy: "no data are missing; start it again if you need its space"})
+				Remedy: fmt.Sprintf("no data are missing; start it again if you need its space, or forget it with `firn node rm %d`", n.Id)})
 		} else if !n.Alive {
 			out = append(out, &clusterpb.Problem{Severity: clusterpb.SeverityError,
 				What:   fmt.Sprintf("node %d at %s is down", n.Id, n.Addr),

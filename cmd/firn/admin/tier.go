@@ -16,8 +16,7 @@ import (
 
 // coldData is what the nodes report about data in the object store.
 type coldData struct {
-	// led holds the groups whose leaders have reported. Only these count in the following, which are
-	// by volume.
+	// led holds the groups whose leaders have reported. The per-volume totals below cover only these groups.
 	led       map[block.GroupID]bool
 	bytes     map[block.VolumeID]int64
 	left      map[block.VolumeID]uint64

@@ -22,6 +22,8 @@ type tierCheck struct {
 	folders map[string]bool // folders that belong to no known group
 	lost    []wire.TierRange
 	more    int
+	// snapshots holds the snapshots of each volume that has a snapshot's range in lost.
+	snapshots map[block.VolumeID][]meta.Snapshot
 	// unable is the reason why a node that leads groups cannot check them, or empty.
 	unable string
 	// without is a node that leads groups but has no object store, or 0.
@@ -97,7 +99,32 @@ func (c *tierCheck) answer(ctx context.Context, store meta.Store,
 	return out, nil
 }
 
-// ranges returns the lost ranges, with the names of their volumes.
+// nameSnapshots looks up the snapshots that have lost ranges. If that fails, they are named by their
+// generations.
+func (c *tierCheck) nameSnapshots(ctx context.Context, store meta.Store) {
+	c.snapshots = map[block.VolumeID][]meta.Snapshot{}
+	for _, l := range c.lost {
+		if _, known := c.snapshots[l.Volume]; l.Snapshot != 0 && !known {
+			all, _ := meta.GetSnapshots(ctx, store, l.Volume)
+			c.snapshots[l.Volume] = all.Snapshots
+		}
+	}
+}
+
+// suffix returns what follows the volume's name for a lost range: "@monday", or "".
+func (c *tierCheck) suffix(l wire.TierRange) string {
+	if l.Snapshot == 0 {
+		return ""
+	}
+	for _, s := range c.snapshots[l.Volume] {
+		if s.Generation == l.Snapshot {
+			return "@" + s.Name
+		}
+	}
+	return fmt.Sprintf("@generation-%d", l.Snapshot)
+}
+
+// ranges returns the lost ranges, with the names of their volumes or snapshots.
 func (c *tierCheck) ranges(volumes []*clusterpb.Volume) (out []*clusterpb.TierRange) {
 	names := map[string]string{}
 	for _, v := range volumes {
@@ -105,8 +132,8 @@ func (c *tierCheck) ranges(volumes []*clusterpb.Volume) (out []*clusterpb.TierRa
 	}
 	for _, l := range c.lost {
 		id := l.Volume.String()
-		out = append(out, &clusterpb.TierRange{Volume: cmp.Or(names[id], id), Offset: l.Offset, Bytes: l.Bytes,
-			Object: l.Object, Damaged: l.Damaged})
+		out = append(out, &clusterpb.TierRange{Volume: cmp.Or(names[id], id) + c.suffix(l), Offset: l.Offset,
+			Bytes: l.Bytes, Object: l.Object, Damaged: l.Damaged})
 	}
 	slices.SortStableFunc(out, func(a, b *clusterpb.TierRange) int {
 		return cmp.Or(strings.Compare(a.Volume, b.Volume), cmp.Compare(a.Offset, b.Offset))
@@ -138,9 +165,13 @@ func (c *tierCheck) losses(volumes []*clusterpb.Volume) (out []*clusterpb.Proble
 		if n > shownLosses {
 			texts = append(texts, fmt.Sprintf("and %d other ranges, which `firn tier fsck` lists", n-shownLosses))
 		}
+		kind, remedy := "volume", "overwrite these ranges completely"
+		if strings.Contains(all[0].Volume, "@") {
+			kind, remedy = "snapshot", "remove the snapshot"
+		}
 		out = append(out, &clusterpb.Problem{Severity: clusterpb.SeverityError,
-			What:   fmt.Sprintf("volume %q: the object store has lost %s", all[0].Volume, strings.Join(texts, ", ")),
-			Remedy: "reads there fail with I/O errors, everything else is served; restore the objects from a backup of the store, or overwrite these ranges completely"})
+			What:   fmt.Sprintf("%s %q: the object store has lost %s", kind, all[0].Volume, strings.Join(texts, ", ")),
+			Remedy: "reads there fail with I/O errors, everything else is served; restore the objects from a backup of the store, or " + remedy})
 		all = all[n:]
 	}
 	return out

@@ -2,13 +2,9 @@ package admin
 
 import (
 	"context"
-	"errors"
-	"slices"
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cluster/wire"
-	"firn.io/firn/internal/block"
 )
 
 // trashAPI implements clusterpb.TrashAdminServer.
@@ -62,48 +58,10 @@ func (a trashAPI) Empty(ctx context.Context, r *clusterpb.EmptyTrashRequest) (*c
 		}
 		chosen = append(chosen, v)
 	}
-	for _, v := range chosen {
-		// A volume may have been restored or deleted since it was listed.
-		_, err := meta.DeleteVolumeAs(ctx, a.store, v.Name, v.ID)
-		if err != nil && block.KindOf(err) != block.NotFound {
-			return nil, err
-		}
+	if err := meta.EmptyTrash(ctx, a.store, chosen); err != nil {
+		return nil, err
 	}
 	return a.trashedAll(chosen), nil
-}
-
-// relieve deletes the volume that has been in the trash for longest, if a disk is so full that writes
-// are slowed. Otherwise the trash could cause writes to be refused. After the trash, the expendable
-// snapshots go.
-func (s *Server) relieve(ctx context.Context) error {
-	if first, err := s.first(ctx); err != nil || !first {
-		return err
-	}
-	nodes, err := s.nodes(ctx)
-	if err != nil {
-		return err
-	}
-	w := s.addHealth(ctx, nodes, wire.TierOrder{})
-	if !crowded(nodes) {
-		return nil
-	}
-	oldest, err := meta.DeleteOldestTrash(ctx, s.store)
-	if errors.Is(err, block.NotFound) {
-		return snapshotAPI{Server: s}.expend(ctx, &w.cold)
-	}
-	if err == nil {
-		s.log.Warn("deleted a volume from the trash early, because a disk is nearly full", "volume", oldest.Trash.Name)
-	}
-	return err
-}
-
-// crowded reports whether writes to a disk are slowed or refused for lack of room.
-func crowded(nodes []*clusterpb.Node) bool {
-	return slices.ContainsFunc(nodes, func(n *clusterpb.Node) bool {
-		return slices.ContainsFunc(n.Disks, func(d *clusterpb.Disk) bool {
-			return !d.Failed && d.RoomBytes > 0 && d.TakenBytes >= d.RoomBytes/100*clusterpb.SlowPercent
-		})
-	})
 }
 
 func (s *Server) trashedAll(all []meta.VolumeMeta) *clusterpb.ListTrashResponse {

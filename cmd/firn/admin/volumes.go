@@ -44,7 +44,7 @@ func (a adminAPI) ListVolumes(ctx context.Context,
 
 // ShowVolume implements clusterpb.AdminServer.
 func (a adminAPI) ShowVolume(ctx context.Context, r *clusterpb.ShowVolumeRequest) (*clusterpb.Volume, error) {
-	found, err := meta.FindVolume(ctx, a.store, r.Name)
+	found, err := a.catalog.find(ctx, r.Name)
 	v, err := a.one(ctx)(found, err)
 	if err != nil {
 		return nil, err
@@ -53,7 +53,13 @@ func (a adminAPI) ShowVolume(ctx context.Context, r *clusterpb.ShowVolumeRequest
 	if err != nil {
 		return nil, err
 	}
-	v.Schedule, v.Snapshots = snapshots.Schedule.String(), uint32(len(snapshots.Snapshots))
+	v.Schedule, v.Snapshots = snapshots.Schedule.String(), uint32(len(snapshots.Listed()))
+	v.Template = found.IsTemplate(snapshots)
+	backups, err := meta.GetBackups(ctx, a.store, found.ID)
+	if err != nil {
+		return nil, err
+	}
+	v.Backups = presentBackups(backups, snapshots.Snapshots, time.Now())
 	return v, a.measure(ctx, v)
 }
 
@@ -173,9 +179,6 @@ func (s *Server) remove(ctx context.Context, name, id string,
 	if err := meta.CheckNoLUN(ctx, s.store, v); err != nil {
 		return v, err
 	}
-	if err := meta.CheckNoClones(ctx, s.store, v.ID, meta.Snapshot{}); err != nil {
-		return v, err
-	}
 	// Detach now, so that nobody has to wait after the last client has just left.
 	if err := s.gateway.Detach(ctx, v.ID, false); err != nil && block.KindOf(err) != block.NotFound {
 		if block.KindOf(err) == block.Busy {
@@ -233,7 +236,7 @@ func (s *Server) change(ctx context.Context, name string, want cluster.Settings)
 		func(done func(meta.VolumeMeta, error)) { client.StartSettings(ctx, id, want, done) }, nil)
 }
 
-// one returns a function that converts the result of a call to the catalog to an answer.
+// one returns a function that converts the result of a catalog call to the API's response.
 func (s *Server) one(ctx context.Context) func(meta.VolumeMeta, error) (*clusterpb.Volume, error) {
 	return func(v meta.VolumeMeta, err error) (*clusterpb.Volume, error) {
 		if err != nil {
@@ -272,6 +275,9 @@ func (s *Server) present(v meta.VolumeMeta, owners map[block.VolumeID]meta.Owner
 	if out.AttachedTo == "" && v.CheckGivenBack() != nil {
 		out.KeptBy = v.HolderGateway
 	}
+	if v.Revert != nil {
+		out.RevertingTo = v.Name + "@" + v.Revert.ToName
+	}
 	for _, h := range v.Admission.Hosts {
 		out.ExclusiveTo = append(out.ExclusiveTo, h.Name)
 	}
@@ -301,9 +307,13 @@ func (s *Server) volumesAndTrash(ctx context.Context) (volumes, trash []*cluster
 	if err != nil {
 		return nil, nil, err
 	}
-	count := map[block.VolumeID]uint32{}
+	backups, err := s.backupsOfAll(ctx, snapshots)
+	if err != nil {
+		return nil, nil, err
+	}
+	byVolume := map[block.VolumeID]meta.SnapshotsMeta{}
 	for _, of := range snapshots {
-		count[of.Volume] = uint32(len(of.Snapshots))
+		byVolume[of.Volume] = of
 	}
 	clients := s.clientsHere()
 	for _, v := range all {
@@ -311,7 +321,9 @@ func (s *Server) volumesAndTrash(ctx context.Context) (volumes, trash []*cluster
 			continue
 		}
 		shown := s.present(v, owners, clients)
-		shown.Snapshots = count[v.ID]
+		own := byVolume[v.ID]
+		shown.Snapshots, shown.Template = uint32(len(own.Listed())), v.IsTemplate(own)
+		shown.Backups = backups[v.ID]
 		shown.Parent = parentName(v, all, snapshots)
 		if v.Trash == nil {
 			volumes = append(volumes, shown)
@@ -333,7 +345,7 @@ func (s *Server) measure(ctx context.Context, volumes ...*clusterpb.Volume) erro
 	return nil
 }
 
-// singleCopies reports volumes that are lost with one disk, although there are nodes for more copies.
+// singleCopies reports volumes with a single replica, if there are enough nodes for three.
 func singleCopies(volumes []*clusterpb.Volume, nodes []*clusterpb.Node) []*clusterpb.Problem {
 	up := 0
 	for _, n := range nodes {

@@ -13,60 +13,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// cacheView shows what the caches of a gateway hold, and what they have done since its start.
-type cacheView struct {
-	// MemoryBytes is 0 if the gateway has no cache.
-	MemoryBytes int64 `json:"memory_bytes"`
-	RoomBytes   int64 `json:"room_bytes"`
-	HeldBytes   int64 `json:"held_bytes"`
-
-	MemoryReads    uint64 `json:"memory_reads"`
-	ReadaheadReads uint64 `json:"readahead_reads"`
-	ClusterReads   uint64 `json:"cluster_reads"`
-	// MemoryPercent is the percentage of reads that memory answered.
-	MemoryPercent float64 `json:"memory_percent"`
-	EvictedBlocks uint64  `json:"evicted_blocks"`
-	DamagedBlocks uint64  `json:"damaged_blocks"`
-
-	ReadaheadFetchedBytes uint64 `json:"readahead_fetched_bytes"`
-	ReadaheadUsedBytes    uint64 `json:"readahead_used_bytes"`
-
-	// SSDBytes is the size of the SSD cache, or 0 if there is none.
-	SSDBytes         int64  `json:"ssd_bytes"`
-	SSDHeldBytes     int64  `json:"ssd_held_bytes"`
-	SSDReads         uint64 `json:"ssd_reads"`
-	SSDWrittenBytes  uint64 `json:"ssd_written_bytes"`
-	SSDDamagedBlocks uint64 `json:"ssd_damaged_blocks"`
-}
-
-func (v *cacheView) reads() uint64 {
-	return v.MemoryReads + v.SSDReads + v.ReadaheadReads + v.ClusterReads
-}
-
-// viewCache returns nil if the gateway runs an older build.
-func viewCache(s *clusterpb.CacheStats) *cacheView {
-	if s == nil {
-		return nil
-	}
-	v := &cacheView{
-		MemoryBytes:           s.MemoryBytes,
-		RoomBytes:             s.RoomBytes,
-		HeldBytes:             s.HeldBytes,
-		MemoryReads:           s.MemoryReads,
-		ReadaheadReads:        s.ReadaheadReads,
-		ClusterReads:          s.ClusterReads,
-		EvictedBlocks:         s.EvictedBlocks,
-		DamagedBlocks:         s.DamagedBlocks,
-		ReadaheadFetchedBytes: s.ReadaheadFetchedBytes,
-		ReadaheadUsedBytes:    s.ReadaheadUsedBytes,
-		SSDBytes:              s.SsdBytes,
-		SSDHeldBytes:          s.SsdHeldBytes,
-		SSDReads:              s.SsdReads,
-		SSDWrittenBytes:       s.SsdWrittenBytes,
-		SSDDamagedBlocks:      s.SsdDamagedBlocks,
-	}
-	v.MemoryPercent = percent(v.MemoryReads, v.reads())
-	return v
+func allReads(c *clusterpb.CacheStats) uint64 {
+	return c.MemoryReads + c.SsdReads + c.ReadaheadReads + c.ClusterReads
 }
 
 func percent(part, all uint64) float64 {
@@ -76,73 +24,48 @@ func percent(part, all uint64) float64 {
 	return 100 * float64(part) / float64(all)
 }
 
-// line returns the line about the cache in `firn status`.
-func (v *cacheView) line() string {
-	if v.MemoryBytes == 0 {
+// cacheLine returns the line about the cache in `firn status`.
+func cacheLine(c *clusterpb.CacheStats) string {
+	if c.MemoryBytes == 0 {
 		return "no cache"
 	}
 	return fmt.Sprintf("cache: %s held of %s, %.0f%% of reads came from it; `firn cache stats` tells more",
-		console.FormatSize(v.HeldBytes+v.SSDHeldBytes), console.FormatSize(v.RoomBytes+v.SSDBytes),
-		percent(v.MemoryReads+v.SSDReads, v.reads()))
+		console.FormatSize(c.HeldBytes+c.SsdHeldBytes), console.FormatSize(c.RoomBytes+c.SsdBytes),
+		percent(c.MemoryReads+c.SsdReads, allReads(c)))
 }
 
-type cacheVolumeView struct {
-	Name          string  `json:"name"`
-	ID            string  `json:"id"`
-	Reads         uint64  `json:"reads"`
-	MemoryReads   uint64  `json:"memory_reads"`
-	MemoryPercent float64 `json:"memory_percent"`
-}
-
-type cacheStatsView struct {
-	Gateway string `json:"gateway"`
-	cacheView
-	Volumes []cacheVolumeView `json:"volumes"`
-}
-
-func viewCacheStats(r *clusterpb.CacheResponse) cacheStatsView {
-	v := cacheStatsView{Gateway: r.Gateway, Volumes: []cacheVolumeView{}}
-	if c := viewCache(r.Stats); c != nil {
-		v.cacheView = *c
-	}
-	for _, vol := range r.Volumes {
-		v.Volumes = append(v.Volumes, cacheVolumeView{vol.Name, vol.Id, vol.Reads, vol.MemoryReads,
-			percent(vol.MemoryReads, vol.Reads)})
-	}
-	return v
-}
-
-func (v cacheStatsView) write(w io.Writer) {
-	if v.MemoryBytes == 0 {
-		fmt.Fprintf(w, "gateway %s has no cache: it was started with --memory 0 or --strict-reads\n", v.Gateway)
+func writeCache(w io.Writer, r *clusterpb.CacheResponse) {
+	c := r.Stats
+	if c.GetMemoryBytes() == 0 {
+		fmt.Fprintf(w, "gateway %s has no cache: it was started with --memory 0 or --strict-reads\n", r.Gateway)
 		return
 	}
-	fmt.Fprintf(w, "gateway %s\n\n", v.Gateway)
+	fmt.Fprintf(w, "gateway %s\n\n", r.Gateway)
 	fmt.Fprintln(w, "ANSWERED BY\tREADS\tSHARE\tHOLDS\tOF")
 	for _, l := range []struct {
 		name       string
 		reads      uint64
 		held, room int64
-	}{{"memory", v.MemoryReads, v.HeldBytes, v.RoomBytes}, {"SSD", v.SSDReads, v.SSDHeldBytes, v.SSDBytes},
-		{"readahead", v.ReadaheadReads, 0, 0}, {"cluster", v.ClusterReads, 0, 0}} {
+	}{{"memory", c.MemoryReads, c.HeldBytes, c.RoomBytes}, {"SSD", c.SsdReads, c.SsdHeldBytes, c.SsdBytes},
+		{"readahead", c.ReadaheadReads, 0, 0}, {"cluster", c.ClusterReads, 0, 0}} {
 		held, room := "-", "-"
 		if l.room > 0 {
 			held, room = console.FormatSize(l.held), console.FormatSize(l.room)
 		}
-		fmt.Fprintf(w, "%s\t%d\t%.0f%%\t%s\t%s\n", l.name, l.reads, percent(l.reads, v.reads()), held, room)
+		fmt.Fprintf(w, "%s\t%d\t%.0f%%\t%s\t%s\n", l.name, l.reads, percent(l.reads, allReads(c)), held, room)
 	}
 	fmt.Fprintf(w, "\nevicted from memory: %s; written to the SSD: %s; damaged blocks: %d\n",
-		console.FormatSize(int64(v.EvictedBlocks)*block.Size), console.FormatSize(int64(v.SSDWrittenBytes)),
-		v.DamagedBlocks+v.SSDDamagedBlocks)
+		console.FormatSize(int64(c.EvictedBlocks)*block.Size), console.FormatSize(int64(c.SsdWrittenBytes)),
+		c.DamagedBlocks+c.SsdDamagedBlocks)
 	fmt.Fprintf(w, "readahead fetched %s, of which clients read %s (%.0f%%)\n",
-		console.FormatSize(int64(v.ReadaheadFetchedBytes)), console.FormatSize(int64(v.ReadaheadUsedBytes)),
-		percent(v.ReadaheadUsedBytes, v.ReadaheadFetchedBytes))
-	if len(v.Volumes) == 0 {
+		console.FormatSize(int64(c.ReadaheadFetchedBytes)), console.FormatSize(int64(c.ReadaheadUsedBytes)),
+		percent(c.ReadaheadUsedBytes, c.ReadaheadFetchedBytes))
+	if len(r.Volumes) == 0 {
 		return
 	}
 	fmt.Fprintln(w, "\nATTACHED VOLUME\tREADS\tFROM MEMORY")
-	for _, vol := range v.Volumes {
-		fmt.Fprintf(w, "%s\t%d\t%.0f%%\n", vol.Name, vol.Reads, vol.MemoryPercent)
+	for _, vol := range r.Volumes {
+		fmt.Fprintf(w, "%s\t%d\t%.0f%%\n", vol.Name, vol.Reads, percent(vol.MemoryReads, vol.Reads))
 	}
 }
 
@@ -167,8 +90,7 @@ func cacheStats(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			v := viewCacheStats(answer)
-			return r.Print(v, v.write)
+			return r.Print(JSON(answer), func(w io.Writer) { writeCache(w, answer) })
 		},
 	}
 }

@@ -16,14 +16,6 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// changeView is a changed range as --json shows it, in bytes.
-type changeView struct {
-	Offset int64 `json:"offset"`
-	Length int64 `json:"length"`
-	// Zero means that the range now reads as zeros.
-	Zero bool `json:"zero"`
-}
-
 func snapshotDiff(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "diff VOLUME@OLDER VOLUME@NEWER", Short: "List what has changed between two snapshots",
@@ -48,7 +40,7 @@ type diff struct {
 	out   *bufio.Writer
 	begun time.Time
 	// last is not printed yet: the next answer may continue it.
-	last       changeView
+	last       *clusterpb.ChangedRange
 	printed    bool
 	data, zero int64
 }
@@ -75,7 +67,7 @@ func (d *diff) run(ctx context.Context, older, newer string) error {
 		}
 		d.Progress("")
 		for _, c := range answer.Changes {
-			if err := d.add(changeView{c.Offset, c.Length, c.Zero}); err != nil {
+			if err := d.add(c); err != nil {
 				return err
 			}
 		}
@@ -91,14 +83,15 @@ func (d *diff) run(ctx context.Context, older, newer string) error {
 	return d.end(first.Older.SizeBytes, first.Newer.SizeBytes)
 }
 
-// add takes the next change, and prints the one before unless they are one.
-func (d *diff) add(c changeView) error {
+// add merges c into the pending change if they are adjacent and of the same kind. Otherwise it prints the
+// pending change, and c takes its place.
+func (d *diff) add(c *clusterpb.ChangedRange) error {
 	if c.Zero {
 		d.zero += c.Length
 	} else {
 		d.data += c.Length
 	}
-	if d.last.Length > 0 && d.last.Offset+d.last.Length == c.Offset && d.last.Zero == c.Zero {
+	if d.last.GetLength() > 0 && d.last.Offset+d.last.Length == c.Offset && d.last.Zero == c.Zero {
 		d.last.Length += c.Length
 		return nil
 	}
@@ -110,7 +103,7 @@ func (d *diff) add(c changeView) error {
 // print prints the last change.
 func (d *diff) print() error {
 	c := d.last
-	if c.Length == 0 {
+	if c.GetLength() == 0 {
 		return nil
 	}
 	first := !d.printed
@@ -122,7 +115,7 @@ func (d *diff) print() error {
 		_, err := fmt.Fprintf(d.out, "%15d %15d  %s\n", c.Offset, c.Length, stateNow(c.Zero))
 		return err
 	}
-	line, err := json.Marshal(c)
+	line, err := json.Marshal(JSON(c))
 	if err != nil {
 		return err
 	}
@@ -141,8 +134,8 @@ func stateNow(zero bool) string {
 	return "data"
 }
 
-// end prints the last change and the sum. Without it, JSON is incomplete, and so cannot be taken for
-// the whole list.
+// end prints the last change and the totals. Until then the JSON is incomplete, so partial output cannot be
+// mistaken for the whole list.
 func (d *diff) end(older, newer int64) error {
 	if err := d.print(); err != nil {
 		return err

@@ -88,7 +88,8 @@ func diskRm(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-// drain adds to cmd what both drains have in common. Its PreRunE completes the request.
+// drain adds to cmd the behavior and flags that `node drain` and `disk drain` share. cmd's PreRunE
+// completes req.
 func drain(r *console.Remote, req *clusterpb.DrainRequest, cmd *cobra.Command) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var answer *clusterpb.DrainResponse

@@ -18,97 +18,29 @@ import (
 	"firn.io/firn/iscsi"
 )
 
-// The views define the output of --json. Fields may be added, but never renamed.
-type lunView struct {
-	Target    string `json:"target"`
-	LUN       uint32 `json:"lun"`
-	Volume    string `json:"volume"`
-	VolumeID  string `json:"volume_id"`
-	SizeBytes int64  `json:"size_bytes"`
-}
-
-type ruleView struct {
-	Target    string `json:"target"`
-	Initiator string `json:"initiator"`
-	CIDR      string `json:"cidr"`
-	// LUNs is null if all LUNs are shown.
-	LUNs []uint32 `json:"luns"`
-}
-
-type targetView struct {
-	Name     string     `json:"name"`
-	LUNs     []lunView  `json:"luns"`
-	Rules    []ruleView `json:"rules"`
-	CHAP     bool       `json:"chap"`
-	Accounts []string   `json:"accounts"`
-	Mutual   string     `json:"mutual"`
-	// Redirect reports whether initiators are redirected to the gateway that has the volumes.
-	Redirect bool `json:"redirect"`
-	// Sessions counts those at the gateway that answered.
-	Sessions uint32 `json:"sessions"`
-}
-
-type targetsView struct {
-	Targets   []targetView  `json:"targets"`
-	Discovery discoveryView `json:"discovery"`
-	// Serving reports whether the gateway that answered serves iSCSI. Automatic reports whether it
-	// presents volumes that are in no target as targets of their own.
-	Serving   bool `json:"serving"`
-	Automatic bool `json:"automatic"`
-}
-
-type discoveryView struct {
-	CHAP     bool     `json:"chap"`
-	Accounts []string `json:"accounts"`
-	Mutual   string   `json:"mutual"`
-}
-
-func viewLUN(l *clusterpb.ISCSILUN) lunView {
-	return lunView{l.Target, l.Number, l.Volume, l.VolumeId, l.SizeBytes}
-}
-
-func viewTarget(t *clusterpb.ISCSITarget) targetView {
-	v := targetView{Name: t.Name, LUNs: []lunView{}, Rules: []ruleView{}, CHAP: t.Chap, Accounts: list(t.Accounts),
-		Mutual: t.Mutual, Redirect: t.Redirect, Sessions: t.Sessions}
-	for _, l := range t.Luns {
-		v.LUNs = append(v.LUNs, viewLUN(l))
-	}
-	for _, r := range t.Rules {
-		rule := ruleView{Target: t.Name, Initiator: r.Initiator, CIDR: r.Cidr}
-		if r.Mask != nil {
-			rule.LUNs = append([]uint32{}, r.Mask.Numbers...)
-		}
-		v.Rules = append(v.Rules, rule)
-	}
-	return v
-}
-
-// list returns a copy of l that is never nil, and so never null in JSON.
-func list(l []string) []string { return append([]string{}, l...) }
-
-// notes returns what an operator should know about a target.
-func (t *targetView) notes() string {
+// targetNotes returns what an operator should know about a target.
+func targetNotes(t *clusterpb.ISCSITarget) string {
 	var notes []string
 	if len(t.Rules) == 0 {
 		notes = append(notes, "nobody may log in: no acl")
 	}
-	if t.CHAP && len(t.Accounts) == 0 {
+	if t.Chap && len(t.Accounts) == 0 {
 		notes = append(notes, "nobody may log in: CHAP without an account")
 	}
-	if len(t.LUNs) == 0 {
+	if len(t.Luns) == 0 {
 		notes = append(notes, "no LUN")
 	}
-	for _, l := range t.LUNs {
+	for _, l := range t.Luns {
 		if l.Volume == "" {
-			notes = append(notes, fmt.Sprintf("the volume of LUN %d is gone", l.LUN))
+			notes = append(notes, fmt.Sprintf("the volume of LUN %d is gone", l.Number))
 		}
 	}
 	return console.OrDash(strings.Join(notes, ", "))
 }
 
-func (t *targetView) chap() string {
+func formatCHAP(t *clusterpb.ISCSITarget) string {
 	switch {
-	case !t.CHAP:
+	case !t.Chap:
 		return "off"
 	case t.Mutual != "":
 		return strings.Join(t.Accounts, ",") + " (mutual: " + t.Mutual + ")"
@@ -209,7 +141,7 @@ here, or with 'firn iscsi acl add'.
 			if err != nil {
 				return err
 			}
-			return r.Print(viewTarget(t), func(w io.Writer) {
+			return r.Print(JSON(t), func(w io.Writer) {
 				fmt.Fprintf(w, "created %s\nnext: firn iscsi lun add %s VOLUME\n", t.Name, args[0])
 				if len(t.Rules) == 0 {
 					fmt.Fprintf(w, "then: firn iscsi acl add %s --initiator NAME   (nobody may log in yet)\n", args[0])
@@ -222,29 +154,20 @@ here, or with 'firn iscsi acl add'.
 }
 
 // allTargets returns all targets that were created by command, and the settings of discovery.
-func allTargets(ctx context.Context, r *console.Remote) (targetsView, error) {
-	all, err := fetch(ctx, r, "listing targets",
+func allTargets(ctx context.Context, r *console.Remote) (*clusterpb.ListTargetsResponse, error) {
+	return fetch(ctx, r, "listing targets",
 		func(ctx context.Context, api clusterpb.ISCSIAdminClient) (*clusterpb.ListTargetsResponse, error) {
 			return api.ListTargets(ctx, &clusterpb.ListTargetsRequest{})
 		})
-	if err != nil {
-		return targetsView{}, err
-	}
-	v := targetsView{Targets: []targetView{}, Serving: all.Serving, Automatic: all.Automatic,
-		Discovery: discoveryView{all.DiscoveryChap, list(all.DiscoveryAccounts), all.DiscoveryMutual}}
-	for _, t := range all.Targets {
-		v.Targets = append(v.Targets, viewTarget(t))
-	}
-	return v, nil
 }
 
-func (v targetsView) write(w io.Writer) {
+func writeTargets(w io.Writer, v *clusterpb.ListTargetsResponse) {
 	fmt.Fprintln(w, "TARGET\tLUNS\tCHAP\tSESSIONS HERE\tNOTES")
 	for _, t := range v.Targets {
-		fmt.Fprintf(w, "%s\t%d\t%s\t%d\t%s\n", t.Name, len(t.LUNs), t.chap(), t.Sessions, t.notes())
+		fmt.Fprintf(w, "%s\t%d\t%s\t%d\t%s\n", t.Name, len(t.Luns), formatCHAP(t), t.Sessions, targetNotes(t))
 	}
-	if v.Discovery.CHAP {
-		fmt.Fprintf(w, "discovery needs CHAP: %s\n", console.OrDash(strings.Join(v.Discovery.Accounts, ", ")))
+	if v.DiscoveryChap {
+		fmt.Fprintf(w, "discovery needs CHAP: %s\n", console.OrDash(strings.Join(v.DiscoveryAccounts, ", ")))
 	}
 	switch {
 	case !v.Serving:
@@ -256,13 +179,13 @@ func (v targetsView) write(w io.Writer) {
 	}
 }
 
-// writeClosed names the volumes that nobody can use over iSCSI any more, because they are in no
-// other target than the one that luns were removed from. v is the state before the removal.
-func (v targetsView) writeClosed(w io.Writer, target string, luns ...lunView) {
+// writeClosed names the volumes of luns that are no longer reachable over iSCSI, because target was their
+// only target. before holds all targets as they were before the removal.
+func writeClosed(w io.Writer, before []*clusterpb.ISCSITarget, target string, luns ...*clusterpb.ISCSILUN) {
 	for _, l := range luns {
-		elsewhere := slices.ContainsFunc(v.Targets, func(t targetView) bool {
-			return t.Name != target && slices.ContainsFunc(t.LUNs,
-				func(o lunView) bool { return o.VolumeID == l.VolumeID })
+		elsewhere := slices.ContainsFunc(before, func(t *clusterpb.ISCSITarget) bool {
+			return t.Name != target && slices.ContainsFunc(t.Luns,
+				func(o *clusterpb.ISCSILUN) bool { return o.VolumeId == l.VolumeId })
 		})
 		if !elsewhere && l.Volume != "" {
 			fmt.Fprintf(w, "%s is in no target now, so nobody can use it over iSCSI: firn iscsi lun add TARGET %s\n",
@@ -279,21 +202,17 @@ func targetLs(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.Print(v, v.write)
+			return r.Print(JSON(v), func(w io.Writer) { writeTargets(w, v) })
 		},
 	}
 }
 
 // oneTarget returns one target.
-func oneTarget(ctx context.Context, r *console.Remote, name string) (targetView, error) {
-	t, err := fetch(ctx, r, "asking for the target",
+func oneTarget(ctx context.Context, r *console.Remote, name string) (*clusterpb.ISCSITarget, error) {
+	return fetch(ctx, r, "asking for the target",
 		func(ctx context.Context, api clusterpb.ISCSIAdminClient) (*clusterpb.ISCSITarget, error) {
 			return api.ShowTarget(ctx, &clusterpb.ShowTargetRequest{Name: name})
 		})
-	if err != nil {
-		return targetView{}, err
-	}
-	return viewTarget(t), nil
 }
 
 func targetShow(r *console.Remote) *cobra.Command {
@@ -305,12 +224,12 @@ func targetShow(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.Print(v, func(w io.Writer) {
-				fmt.Fprintf(w, "name\t%s\nchap\t%s\nredirect\t%s\nsessions here\t%d\nnotes\t%s\n\n", v.Name, v.chap(),
-					console.OnOff(v.Redirect), v.Sessions, v.notes())
-				writeLUNs(w, v.LUNs)
+			return r.Print(JSON(v), func(w io.Writer) {
+				fmt.Fprintf(w, "name\t%s\nchap\t%s\nredirect\t%s\nsessions here\t%d\nnotes\t%s\n\n", v.Name,
+					formatCHAP(v), console.OnOff(v.Redirect), v.Sessions, targetNotes(v))
+				writeLUNs(w, v.Luns)
 				fmt.Fprintln(w)
-				writeRules(w, v.Rules)
+				writeRules(w, v)
 			})
 		},
 	}
@@ -354,7 +273,7 @@ QEMU. Leave it off for multipath (dm-multipath, MPIO), which needs a path to eac
 			if err != nil {
 				return err
 			}
-			return r.Print(viewTarget(t), func(w io.Writer) { fmt.Fprintf(w, "%s: %s=%s\n", t.Name, key, value) })
+			return r.Print(JSON(t), func(w io.Writer) { fmt.Fprintf(w, "%s: %s=%s\n", t.Name, key, value) })
 		},
 	}
 }
@@ -401,7 +320,7 @@ func targetRm(r *console.Remote) *cobra.Command {
 				writeEnded(w, s, "removed %s", name)
 				for _, t := range before.Targets {
 					if t.Name == name {
-						before.writeClosed(w, name, t.LUNs...)
+						writeClosed(w, before.Targets, name, t.Luns...)
 					}
 				}
 			})
@@ -434,15 +353,18 @@ func parseLUN(text string) (*uint32, error) {
 func lunAdd(r *console.Remote) *cobra.Command {
 	var lun string
 	cmd := &cobra.Command{
-		Use: "add TARGET VOLUME", Short: "Make a volume a LUN of a target", Args: cobra.ExactArgs(2),
+		Use: "add TARGET VOLUME", Short: "Make a volume or a snapshot a LUN of a target",
+		Args: cobra.ExactArgs(2),
 		Long: `Make a volume, given by its name or id, a LUN of a target. Renaming the volume does not
 change that. Open sessions are notified; on Linux, rescan with 'iscsiadm -m session -R'.
 
 If the volume had an automatic target, the sessions of that target end. From now on, the
 acl of TARGET decides who may log in.
 
+A snapshot, given as VOLUME@NAME, is a read-only LUN. It cannot be removed while it is one.
+
 ` + targetNameHelp,
-		Example: "  firn iscsi lun add vms db\n  firn iscsi lun add vms logs --lun 7",
+		Example: "  firn iscsi lun add vms db\n  firn iscsi lun add vms logs --lun 7\n  firn iscsi lun add backup db@monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			number, err := parseLUN(lun)
 			if err != nil {
@@ -456,7 +378,7 @@ acl of TARGET decides who may log in.
 			if err != nil {
 				return err
 			}
-			return r.Print(viewLUN(l), func(w io.Writer) {
+			return r.Print(JSON(l), func(w io.Writer) {
 				fmt.Fprintf(w, "%s is LUN %d of %s\n", l.Volume, l.Number, l.Target)
 			})
 		},
@@ -467,19 +389,20 @@ acl of TARGET decides who may log in.
 }
 
 // someTargets returns the target named by args, or all targets if args is empty.
-func someTargets(ctx context.Context, r *console.Remote, args []string) ([]targetView, error) {
+func someTargets(ctx context.Context, r *console.Remote, args []string) ([]*clusterpb.ISCSITarget, error) {
 	if len(args) == 0 {
 		v, err := allTargets(ctx, r)
-		return v.Targets, err
+		return v.GetTargets(), err
 	}
 	t, err := oneTarget(ctx, r, targetName(args[0]))
-	return []targetView{t}, err
+	return []*clusterpb.ISCSITarget{t}, err
 }
 
-func writeLUNs(w io.Writer, ls []lunView) {
+func writeLUNs(w io.Writer, ls []*clusterpb.ISCSILUN) {
 	fmt.Fprintln(w, "LUN\tVOLUME\tSIZE\tTARGET")
 	for _, l := range ls {
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s\n", l.LUN, console.OrDash(l.Volume), console.FormatSize(l.SizeBytes), l.Target)
+		fmt.Fprintf(w, "%d\t%s\t%s\t%s\n", l.Number, console.OrDash(l.Volume), console.FormatSize(l.SizeBytes),
+			l.Target)
 	}
 }
 
@@ -492,9 +415,9 @@ func lunLs(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			all := []lunView{}
+			var all List[*clusterpb.ISCSILUN]
 			for _, t := range targets {
-				all = append(all, t.LUNs...)
+				all = append(all, t.Luns...)
 			}
 			return r.Print(all, func(w io.Writer) { writeLUNs(w, all) })
 		},
@@ -531,9 +454,9 @@ func lunRm(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.Print(viewLUN(l), func(w io.Writer) {
+			return r.Print(JSON(l), func(w io.Writer) {
 				fmt.Fprintf(w, "%s is not LUN %d of %s any more\n", console.OrDash(l.Volume), l.Number, l.Target)
-				before.writeClosed(w, l.Target, viewLUN(l))
+				writeClosed(w, before.Targets, l.Target, l)
 			})
 		},
 	}

@@ -2,13 +2,13 @@ package ask
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"os"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
@@ -137,21 +137,28 @@ func aclRm(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-func writeRules(w io.Writer, rs []ruleView) {
+// shownLUNs returns the LUNs that a rule shows, or nil if it shows all.
+func shownLUNs(r *clusterpb.ISCSIRule) []uint32 {
+	if r.Mask == nil {
+		return nil
+	}
+	return append([]uint32{}, r.Mask.Numbers...)
+}
+
+func formatLUNs(luns []uint32) string {
+	return strings.ReplaceAll(strings.Trim(fmt.Sprint(luns), "[]"), " ", ",")
+}
+
+func writeRules(w io.Writer, targets ...*clusterpb.ISCSITarget) {
 	fmt.Fprintln(w, "INITIATOR\tFROM\tLUNS\tTARGET")
-	for _, r := range rs {
-		luns := "all"
-		if r.LUNs != nil {
-			luns = strings.ReplaceAll(strings.Trim(fmt.Sprint(r.LUNs), "[]"), " ", ",")
+	for _, t := range targets {
+		for _, r := range t.Rules {
+			luns := "all"
+			if r.Mask != nil {
+				luns = formatLUNs(r.Mask.Numbers)
+			}
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", cmp.Or(r.Initiator, "any"), cmp.Or(r.Cidr, "anywhere"), luns, t.Name)
 		}
-		initiator, from := r.Initiator, r.CIDR
-		if initiator == "" {
-			initiator = "any"
-		}
-		if from == "" {
-			from = "anywhere"
-		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", initiator, from, luns, r.Target)
 	}
 }
 
@@ -164,24 +171,9 @@ func aclLs(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			all := []ruleView{}
-			for _, t := range targets {
-				all = append(all, t.Rules...)
-			}
-			return r.Print(all, func(w io.Writer) { writeRules(w, all) })
+			return r.Print(rulesOf(targets...), func(w io.Writer) { writeRules(w, targets...) })
 		},
 	}
-}
-
-// accountView is an account without its secret, which is never shown.
-type accountView struct {
-	Name    string   `json:"name"`
-	Mutual  bool     `json:"mutual"`
-	Targets []string `json:"targets"`
-}
-
-func viewAccount(a *clusterpb.ISCSIAccount) accountView {
-	return accountView{a.Name, a.Mutual, list(a.Targets)}
 }
 
 // maxSecretFile bounds the size of a file with a secret.
@@ -256,7 +248,7 @@ func accountCreate(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.Print(viewAccount(a), func(w io.Writer) {
+			return r.Print(JSON(a), func(w io.Writer) {
 				fmt.Fprintf(w, "created account %s\nnext: firn iscsi account assign %s TARGET|discovery\n",
 					a.Name, a.Name)
 			})
@@ -279,13 +271,9 @@ func accountLs(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			views := []accountView{}
-			for _, a := range all.Accounts {
-				views = append(views, viewAccount(a))
-			}
-			return r.Print(views, func(w io.Writer) {
+			return r.Print(listOf(all.Accounts), func(w io.Writer) {
 				fmt.Fprintln(w, "ACCOUNT\tPROVES\tAT")
-				for _, a := range views {
+				for _, a := range all.Accounts {
 					who := "initiators"
 					if a.Mutual {
 						who = "targets"
@@ -314,7 +302,7 @@ func accountSetSecret(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.Print(viewAccount(a), func(w io.Writer) {
+			return r.Print(JSON(a), func(w io.Writer) {
 				fmt.Fprintf(w, "new logins of account %s need the new secret\n", a.Name)
 			})
 		},
@@ -378,32 +366,8 @@ func accountRm(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-// sessionView is a session. `session close` expects its ID.
-type sessionView struct {
-	ID        string `json:"id"`
-	Gateway   string `json:"gateway"`
-	TSIH      uint32 `json:"tsih"`
-	Initiator string `json:"initiator"`
-	Address   string `json:"address"`
-	// Target is empty for a discovery session.
-	Target   string    `json:"target"`
-	Account  string    `json:"account"`
-	LUNs     []uint32  `json:"luns"`
-	Since    time.Time `json:"since"`
-	Commands uint64    `json:"commands"`
-	InFlight uint32    `json:"in_flight"`
-}
-
-func viewSession(s *clusterpb.ISCSISession) sessionView {
-	return sessionView{fmt.Sprintf("%s/%d", s.Gateway, s.Tsih), s.Gateway, s.Tsih, s.Initiator, s.Address, s.Target,
-		s.Account, append([]uint32{}, s.Luns...), time.Unix(s.SinceUnix, 0).UTC(), s.Commands, s.InFlight}
-}
-
-// sessionsView also names the gateways that did not answer.
-type sessionsView struct {
-	Sessions []sessionView `json:"sessions"`
-	Silent   []string      `json:"silent_gateways"`
-}
+// sessionID returns the name of a session, which `session close` expects.
+func sessionID(s *clusterpb.ISCSISession) string { return fmt.Sprintf("%s/%d", s.Gateway, s.Tsih) }
 
 func iscsiSession(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "session", Short: "List and close sessions"}
@@ -428,24 +392,16 @@ func sessionLs(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			v := sessionsView{Sessions: []sessionView{}, Silent: list(all.Silent)}
-			for _, s := range all.Sessions {
-				v.Sessions = append(v.Sessions, viewSession(s))
-			}
-			return r.Print(v, func(w io.Writer) {
+			return r.Print(JSON(all), func(w io.Writer) {
 				fmt.Fprintln(w, "SESSION\tINITIATOR\tADDRESS\tTARGET\tACCOUNT\tLUNS\tCOMMANDS\tIN FLIGHT")
-				for _, s := range v.Sessions {
-					target := s.Target
-					if target == "" {
-						target = "(discovery)"
-					}
-					fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%d\t%d\n", s.ID, s.Initiator, s.Address, target,
-						console.OrDash(s.Account), console.OrDash(strings.ReplaceAll(strings.Trim(fmt.Sprint(s.LUNs),
-							"[]"), " ", ",")), s.Commands, s.InFlight)
+				for _, s := range all.Sessions {
+					fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%d\t%d\n", sessionID(s), s.Initiator, s.Address,
+						cmp.Or(s.Target, "(discovery)"), console.OrDash(s.Account), console.OrDash(formatLUNs(s.Luns)),
+						s.Commands, s.InFlight)
 				}
-				if len(v.Silent) > 0 {
+				if len(all.Silent) > 0 {
 					fmt.Fprintf(w, "not known: the sessions at gateway %s, which does not answer\n",
-						strings.Join(v.Silent, ", "))
+						strings.Join(all.Silent, ", "))
 				}
 			})
 		},
@@ -474,8 +430,9 @@ func sessionClose(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			v := viewSession(s)
-			return r.Print(v, func(w io.Writer) { fmt.Fprintf(w, "closed session %s of %s\n", v.ID, v.Initiator) })
+			return r.Print(JSON(s), func(w io.Writer) {
+				fmt.Fprintf(w, "closed session %s of %s\n", sessionID(s), s.Initiator)
+			})
 		},
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
@@ -116,10 +117,11 @@ func TestTargetNames(t *testing.T) {
 // target, since nobody can use it any more.
 func TestClosedVolumesAreNamed(t *testing.T) {
 	t.Parallel()
-	db, logs := lunView{Volume: "db", VolumeID: "1"}, lunView{Volume: "logs", VolumeID: "2"}
-	v := targetsView{Targets: []targetView{{Name: "a", LUNs: []lunView{db, logs}}, {Name: "b", LUNs: []lunView{logs}}}}
+	db, logs := &clusterpb.ISCSILUN{Volume: "db", VolumeId: "1"}, &clusterpb.ISCSILUN{Volume: "logs", VolumeId: "2"}
+	before := []*clusterpb.ISCSITarget{{Name: "a", Luns: []*clusterpb.ISCSILUN{db, logs}},
+		{Name: "b", Luns: []*clusterpb.ISCSILUN{logs}}}
 	var out strings.Builder
-	v.writeClosed(&out, "a", db, logs)
+	writeClosed(&out, before, "a", db, logs)
 	if got := out.String(); !strings.HasPrefix(got, "db ") || !strings.Contains(got, "nobody can use it") ||
 		strings.Contains(got, "logs") {
 		t.Errorf("%q", got)

@@ -9,49 +9,17 @@ import (
 	"firn.io/firn/cmd/firn/console"
 )
 
-type repairView struct {
-	Group        uint64 `json:"group"`
-	Replica      uint64 `json:"replica"`
-	Node         uint32 `json:"node"`
-	Replaces     uint64 `json:"replaces"` // 0 if no replica is replaced: this one was too far behind the log
-	ReplacesNode uint32 `json:"replaces_node"`
-	State        string `json:"state"`
-	FromNode     uint32 `json:"from_node"`
-	DoneChunks   uint32 `json:"done_chunks"`
-	TotalChunks  uint32 `json:"total_chunks"` // 0 if not known yet
-	Bytes        int64  `json:"bytes"`
-	TotalBytes   int64  `json:"total_bytes"`
-	LeftSeconds  uint32 `json:"left_seconds"` // 0 if not known yet
-	// Added: the group gets more replicas than before.
-	Added bool `json:"added"`
-	// Reason: lost, drain, balance, added, behind; empty if the gateway runs an older build.
-	Reason string `json:"reason"`
-}
-
-func viewRepairs(rs []*clusterpb.Repair) []repairView {
-	out := make([]repairView, 0, len(rs))
-	for _, r := range rs {
-		out = append(out, repairView{
-			Group:        r.Group,
-			Replica:      r.Replica,
-			Node:         r.Node,
-			Replaces:     r.Replaces,
-			ReplacesNode: r.ReplacesNode,
-			State:        r.State,
-			FromNode:     r.FromNode,
-			DoneChunks:   r.DoneChunks,
-			TotalChunks:  r.TotalChunks,
-			Bytes:        r.Bytes,
-			TotalBytes:   r.TotalBytes,
-			LeftSeconds:  r.LeftSeconds,
-			Added:        r.Added,
-			Reason:       r.Reason,
-		})
+// backlogLine sums up the copies that drains and additional replicas still need.
+func backlogLine(b *clusterpb.Backlog) string {
+	line := fmt.Sprintf("still to move or add: %d %s with about %s", b.Replicas,
+		console.Plural(int(b.Replicas), "replica"), console.FormatSize(b.Bytes))
+	if b.LeftSeconds > 0 {
+		line += fmt.Sprintf(", %v at this pace", time.Duration(b.LeftSeconds)*time.Second)
 	}
-	return out
+	return line
 }
 
-// reasons says for people why a replica is replaced.
+// reasons holds the display text for each reason to replace a replica.
 var reasons = map[string]string{clusterpb.RepairLost: "lost", clusterpb.RepairDrain: "drained",
 	clusterpb.RepairBalance: "fuller disk"}
 
@@ -59,7 +27,7 @@ var reasons = map[string]string{clusterpb.RepairLost: "lost", clusterpb.RepairDr
 const maxRepairLines = 20
 
 // writeRepairs lists the replicas that are being repaired. Those that are being copied come first.
-func writeRepairs(w io.Writer, rs []repairView) {
+func writeRepairs(w io.Writer, rs []*clusterpb.Repair) {
 	fmt.Fprintln(w, "NEW COPY OF\tON NODE\tIN PLACE OF\tSTATE\tDONE\tDATA\tLEFT")
 	lines := 0
 	for _, copying := range []bool{true, false} {

@@ -14,39 +14,6 @@ import (
 	"firn.io/firn/cmd/firn/console"
 )
 
-// SnapshotView is a snapshot as --json shows it.
-type SnapshotView struct {
-	Volume    string `json:"volume"`
-	Name      string `json:"name"`
-	ID        string `json:"id"`
-	SizeBytes int64  `json:"size_bytes"`
-	// Created is empty if it is unknown: for snapshots that a restored etcd did not have.
-	Created string `json:"created"`
-	State   string `json:"state"`
-	// Clones are the volumes that were made from it, and need it.
-	Clones []string `json:"clones,omitzero"`
-	// Expendable means that the snapshot is removed early if disks fill up.
-	Expendable bool `json:"expendable,omitzero"`
-}
-
-func viewSnapshot(s *clusterpb.Snapshot) SnapshotView {
-	v := SnapshotView{Volume: s.Volume, Name: s.Name, ID: s.Id, SizeBytes: s.SizeBytes, State: s.State,
-		Clones: s.Clones, Expendable: s.Expendable}
-	if s.Created != 0 {
-		v.Created = time.Unix(s.Created, 0).UTC().Format(time.RFC3339)
-	}
-	return v
-}
-
-// viewSnapshots never returns nil, so that the JSON has an empty list if there are no snapshots.
-func viewSnapshots(all []*clusterpb.Snapshot) []SnapshotView {
-	out := make([]SnapshotView, 0, len(all))
-	for _, s := range all {
-		out = append(out, viewSnapshot(s))
-	}
-	return out
-}
-
 // Snapshot returns `firn snapshot` with its subcommands.
 func Snapshot(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "snapshot", Short: "Take, list and remove snapshots of volumes",
@@ -90,7 +57,7 @@ milliseconds, and for a second at most.`,
 			if err != nil {
 				return err
 			}
-			return r.Print(viewSnapshot(s), func(w io.Writer) {
+			return r.Print(JSON(s), func(w io.Writer) {
 				fmt.Fprintf(w, "created %s@%s, %s\n", s.Volume, s.Name, console.FormatSize(s.SizeBytes))
 			})
 		},
@@ -111,7 +78,7 @@ func createSet(ctx context.Context, r *console.Remote, names []string, expendabl
 	if err != nil {
 		return err
 	}
-	return r.Print(viewSnapshots(answer.Snapshots), func(w io.Writer) {
+	return r.Print(listOf(answer.Snapshots), func(w io.Writer) {
 		for _, s := range answer.Snapshots {
 			fmt.Fprintf(w, "created %s@%s, %s\n", s.Volume, s.Name, console.FormatSize(s.SizeBytes))
 		}
@@ -132,17 +99,17 @@ func snapshotLs(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			views := viewSnapshots(answer.Snapshots)
+			all := answer.Snapshots
 			held := int64(0)
-			if len(args) == 1 && len(views) > 0 && !r.JSON {
+			if len(args) == 1 && len(all) > 0 && !r.JSON {
 				held = heldBySnapshots(cmd.Context(), r, args[0])
 			}
-			return r.Print(views, func(w io.Writer) {
+			return r.Print(listOf(all), func(w io.Writer) {
 				fmt.Fprintln(w, "SNAPSHOT\tSIZE\tTAKEN\tSTATE\tCLONES")
-				for i, v := range views {
+				for _, v := range all {
 					taken := "-"
-					if at := answer.Snapshots[i].Created; at != 0 {
-						taken = time.Unix(at, 0).Format("2006-01-02 15:04")
+					if v.Created != 0 {
+						taken = time.Unix(v.Created, 0).Format("2006-01-02 15:04")
 					}
 					state := v.State
 					if v.Expendable {
@@ -153,7 +120,7 @@ func snapshotLs(r *console.Remote) *cobra.Command {
 				}
 				if held > 0 {
 					fmt.Fprintf(w, "\nThey keep %s on the disks that %s no longer has.\n", console.FormatSize(held),
-						views[0].Volume)
+						all[0].Volume)
 				}
 			})
 		},
@@ -167,7 +134,7 @@ func heldBySnapshots(ctx context.Context, r *console.Remote, volume string) (byt
 		bytes = v.GetSnapshotBytes()
 		return err
 	})
-	if err != nil { // the list itself has been answered
+	if err != nil { // not fatal: the listing itself succeeded
 		return 0
 	}
 	return bytes
@@ -179,7 +146,8 @@ func snapshotRm(r *console.Remote) *cobra.Command {
 		Use: "rm VOLUME@NAME...", Short: "Remove snapshots, and free what only they hold",
 		Args: cobra.MinimumNArgs(1),
 		Long: `Remove snapshots. NAME may have the wildcards * and ?, in quotes. The names are free at once,
-and the space soon after. The volume and its other snapshots stay as they are.`,
+and the space soon after. The volume and its other snapshots stay as they are. The data of a
+snapshot that has clones stays until the last of them is flattened or gone.`,
 		Example: "  firn snapshot rm vm1@monday\n  firn snapshot rm 'vm1@daily-*'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var answer *clusterpb.ListSnapshotsResponse
@@ -191,9 +159,13 @@ and the space soon after. The volume and its other snapshots stay as they are.`,
 			if err != nil {
 				return err
 			}
-			return r.Print(viewSnapshots(answer.Snapshots), func(w io.Writer) {
+			return r.Print(listOf(answer.Snapshots), func(w io.Writer) {
 				for _, s := range answer.Snapshots {
-					fmt.Fprintf(w, "removed %s@%s\n", s.Volume, s.Name)
+					stays := ""
+					if n := len(s.Clones); n > 0 {
+						stays = fmt.Sprintf("; its data stays for %d %s", n, console.Plural(n, "clone"))
+					}
+					fmt.Fprintf(w, "removed %s@%s%s\n", s.Volume, s.Name, stays)
 				}
 			})
 		},

@@ -14,205 +14,45 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-type diskView struct {
-	ID            string `json:"id"`
-	CapacityBytes int64  `json:"capacity_bytes"`
-	Failed        bool   `json:"failed"`
-	State         string `json:"state"` // ok, filling, slow, full, failed, or unknown if the node did not answer
-	Reason        string `json:"reason"`
-	// Draining: its replicas are being moved to other nodes (firn disk drain, firn node drain).
-	Draining  bool `json:"draining"`
-	*diskFill      // nil, and left out, if unknown
-}
-
-type diskFill struct {
-	FillPercent  float64 `json:"fill_percent"`
-	RoomBytes    int64   `json:"room_bytes"`
-	FreeBytes    int64   `json:"free_bytes"` // how much can be written before writes are refused
-	TakenBytes   int64   `json:"taken_bytes"`
-	LiveBytes    int64   `json:"live_bytes"`
-	LogBytes     int64   `json:"log_bytes"`
-	CorruptReads uint64  `json:"corrupt_reads"`
-}
-
-type nodeView struct {
-	ID    uint32 `json:"id"`
-	Addr  string `json:"addr"`
-	Zone  string `json:"zone"`
-	Alive bool   `json:"alive"`
-	// Draining: its replicas are being moved to other nodes (firn node drain).
-	Draining bool       `json:"draining"`
-	Disks    []diskView `json:"disks"`
-
-	*replicasView // nil, and left out, if the node did not answer
-	// Tier is nil if the node did not report it, or runs an older build.
-	Tier *nodeTierView `json:"tier,omitzero"`
-}
-
-// replicasView is a node's report about its replicas.
-type replicasView struct {
-	Replicas       uint32 `json:"replicas"`
-	HaltedReplicas uint32 `json:"halted_replicas"`
-	// RetiredReplicas counts replaced replicas whose data have not been removed yet.
-	RetiredReplicas uint32 `json:"retired_replicas"`
-	// GivenReplicas counts the replicas that the cluster has assigned to the node, and
-	// MissingReplicas those of them that are not on its disks.
-	GivenReplicas   uint32 `json:"given_replicas"`
-	MissingReplicas uint32 `json:"missing_replicas"`
-}
-
-type gatewayView struct {
-	ID  string `json:"id"`
-	API string `json:"api"`
-	NBD string `json:"nbd"`
-	// ISCSI is empty if the gateway does not serve iSCSI.
-	ISCSI string `json:"iscsi"`
-}
-
-type problemView struct {
-	Severity string `json:"severity"`
-	What     string `json:"what"`
-	Remedy   string `json:"remedy"`
-}
-
-type healthView struct {
-	Healthy  bool          `json:"healthy"`
-	Problems []problemView `json:"problems"`
-}
-
-// verdict returns the last line of `firn status` and `firn health`.
-func (h healthView) verdict() string {
-	warnings := 0
-	for _, p := range h.Problems {
-		if p.Severity != clusterpb.SeverityError {
-			warnings++
-		}
-	}
-	return console.Verdict(len(h.Problems)-warnings, warnings)
-}
-
-func judge(ps []*clusterpb.Problem) healthView {
-	return healthView{Healthy: clusterpb.Healthy(ps), Problems: viewProblems(ps)}
-}
-
-type statusView struct {
-	ClusterID string `json:"cluster_id"`
-	Version   string `json:"version"`
-	Gateway   string `json:"gateway"`
-	NBD       string `json:"nbd"`
-	// Partial means that etcd does not answer. Then everything that only etcd knows is left out,
-	// and Volumes lists only those attached to this gateway.
-	Partial  bool          `json:"partial"`
-	Nodes    []nodeView    `json:"nodes,omitzero"`
-	Gateways []gatewayView `json:"gateways,omitzero"`
-	*groupsView
-	// Free is how much new data the disks have room for, by number of replicas. It is left out if
-	// that is unknown.
-	Free    []freeView   `json:"free_for_data,omitzero"`
-	Volumes []VolumeView `json:"volumes"`
-	// Trash is left out if it is empty, or unknown.
-	Trash   *trashView   `json:"trash,omitzero"`
-	Repairs []repairView `json:"repairs,omitzero"`
-	// Cache is the cache of the gateway that answered. It is nil, and left out, if that runs an
-	// older build.
-	Cache *cacheView `json:"cache,omitzero"`
-	healthView
-}
-
-type freeView struct {
-	Replicas int   `json:"replicas"`
-	Bytes    int64 `json:"bytes"`
-}
-
-// trashView sums up the trash.
-type trashView struct {
-	Volumes uint32 `json:"volumes"`
-	// UsedBytes is roughly what one copy of their data takes on disks, or nil if unknown.
-	UsedBytes *int64 `json:"used_bytes,omitzero"`
-}
-
-func (t *trashView) line() string {
-	return fmt.Sprintf("trash: %d %s, USED %s; `firn trash ls` lists them, `firn trash empty` frees their space",
-		t.Volumes, console.Plural(int(t.Volumes), "volume"), sizeOrDash(t.UsedBytes))
-}
-
-type groupsView struct {
-	Groups         uint32 `json:"groups"`
-	DegradedGroups uint32 `json:"degraded_groups"`
-	StuckGroups    uint32 `json:"stuck_groups"`
-}
-
-func viewStatus(s *clusterpb.StatusResponse) statusView {
-	v := statusView{ClusterID: s.ClusterId, Version: s.Version, Gateway: s.Gateway, NBD: s.NbdAddr, Partial: s.Partial,
-		Volumes: ViewVolumes(s.Volumes), Cache: viewCache(s.Cache), healthView: judge(s.Problems)}
-	if s.Partial {
-		for i := range v.Volumes {
-			v.Volumes[i].forget()
-		}
-		return v
-	}
-	v.Nodes, v.Repairs, v.Gateways = viewNodes(s.Nodes), viewRepairs(s.Repairs), []gatewayView{}
-	for _, g := range s.Gateways {
-		v.Gateways = append(v.Gateways, gatewayView{g.Id, g.ApiAddr, g.NbdAddr, g.IscsiAddr})
-	}
-	if s.TrashVolumes > 0 {
-		v.Trash = &trashView{s.TrashVolumes, s.TrashBytes}
-	}
-	v.groupsView = &groupsView{s.Groups, s.DegradedGroups, s.StuckGroups}
-	for _, replicas := range []int{1, 3, 5} {
-		if free, known := clusterpb.FreeForData(s.Nodes, replicas); known && replicas <= len(s.Nodes) {
-			v.Free = append(v.Free, freeView{replicas, free})
-		}
-	}
-	return v
-}
+// unknown is the state of a disk whose node has not answered.
+const unknown = "unknown"
 
 // writeFree prints how much new data the disks have room for.
-func (v statusView) writeFree(w io.Writer) {
-	if len(v.Free) == 0 {
+func writeFree(w io.Writer, s *clusterpb.StatusResponse) {
+	text := console.RoomForNewData(s.Nodes)
+	if text == "" {
 		return
 	}
-	var texts []string
-	for _, f := range v.Free {
-		texts = append(texts, fmt.Sprintf("%s with %d %s",
-			console.FormatSize(f.Bytes), f.Replicas, console.Plural(f.Replicas, "replica")))
+	if s.GetTrashBytes() > 0 {
+		text += fmt.Sprintf("; and the %s of the trash, which goes when room is needed",
+			console.FormatSize(*s.TrashBytes))
 	}
-	fmt.Fprintf(w, "room for new data: %s\n", strings.Join(texts, ", or "))
+	fmt.Fprintln(w, text)
 }
 
-func writeGateways(w io.Writer, gs []gatewayView) {
+func writeGateways(w io.Writer, gs []*clusterpb.Gateway) {
 	fmt.Fprintln(w, "GATEWAY\tAPI\tNBD\tISCSI")
 	for _, g := range gs {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", g.ID, g.API, g.NBD, console.OrDash(g.ISCSI))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", g.Id, g.ApiAddr, g.NbdAddr, console.OrDash(g.IscsiAddr))
 	}
 }
 
-func viewNodes(ns []*clusterpb.Node) []nodeView {
-	out := make([]nodeView, 0, len(ns))
-	for _, n := range ns {
-		v := nodeView{ID: n.Id, Addr: n.Addr, Zone: n.Zone, Alive: n.Alive, Draining: n.Draining, Disks: []diskView{},
-			Tier: viewNodeTier(n.Tier)}
-		if n.Answered {
-			v.replicasView = &replicasView{n.Replicas, n.HaltedReplicas, n.RetiredReplicas, n.GivenReplicas,
-				n.MissingReplicas}
+func writeFileSystems(w io.Writer, all []*clusterpb.FileSystem) {
+	fmt.Fprintln(w, "FILE SYSTEM\tSERVER\tSTANDBY\tFREE\tHOSTS\tOPEN FILES\tREAD\tWRITE")
+	for _, f := range all {
+		standby := console.OrDash(console.Printable(strings.Join(f.HostsIn(clusterpb.FilesStandby), ",")))
+		s := f.Serving()
+		if s == nil {
+			fmt.Fprintf(w, "%s\t-\t%s\t-\t-\t-\t-\t-\n", f.Name, standby)
+			continue
 		}
-		for _, d := range n.Disks {
-			v.Disks = append(v.Disks, viewDisk(d))
-		}
-		out = append(out, v)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d\t%d\t%s/s\t%s/s\n", f.Name, console.Printable(s.Host), standby,
+			console.FormatSize(s.FreeBytes), s.Hosts, s.OpenFiles, console.FormatSize(s.SentRate),
+			console.FormatSize(s.ReceivedRate))
 	}
-	return out
 }
 
-func viewProblems(ps []*clusterpb.Problem) []problemView {
-	out := make([]problemView, 0, len(ps))
-	for _, p := range ps {
-		out = append(out, problemView{p.Severity, p.What, p.Remedy})
-	}
-	return out
-}
-
-func writeNodes(w io.Writer, ns []nodeView) {
+func writeNodes(w io.Writer, ns []*clusterpb.Node) {
 	fmt.Fprintln(w, "NODE\tADDRESS\tZONE\tSTATE\tDISKS\tCAPACITY\tREPLICAS")
 	for _, n := range ns {
 		var capacity int64
@@ -228,7 +68,7 @@ func writeNodes(w io.Writer, ns []nodeView) {
 			state = "up"
 		}
 		switch {
-		case n.Draining && n.replicasView != nil && n.Replicas+n.RetiredReplicas == 0:
+		case n.Draining && n.Answered && n.Replicas+n.RetiredReplicas == 0:
 			state += ", empty"
 		case n.Draining:
 			state += ", draining"
@@ -238,33 +78,33 @@ func writeNodes(w io.Writer, ns []nodeView) {
 			disks += fmt.Sprintf(" (%d failed)", failed)
 		}
 		replicas := "-"
-		switch r := n.replicasView; {
-		case r == nil:
-		case r.MissingReplicas > 0:
-			replicas = fmt.Sprintf("%d of %d are missing", r.MissingReplicas, r.GivenReplicas)
+		switch {
+		case !n.Answered:
+		case n.MissingReplicas > 0:
+			replicas = fmt.Sprintf("%d of %d are missing", n.MissingReplicas, n.GivenReplicas)
 		default:
-			replicas = fmt.Sprint(r.Replicas)
+			replicas = fmt.Sprint(n.Replicas)
 		}
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\t%s\n", n.ID, n.Addr, console.OrDash(n.Zone), state, disks,
+		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\t%s\n", n.Id, n.Addr, console.OrDash(n.Zone), state, disks,
 			console.FormatSize(capacity), replicas)
 	}
 }
 
 // writeDisks lists the disks and how full they are.
-func writeDisks(w io.Writer, ns []nodeView) {
+func writeDisks(w io.Writer, ns []*clusterpb.Node) {
 	fmt.Fprintln(w, "DISK\tNODE\tSTATE\tFILL\tLIVE\tLOG\tROOM")
 	for _, n := range ns {
 		for _, d := range n.Disks {
-			state := d.State
+			state := cmp.Or(d.State, unknown)
 			if d.Draining {
 				state += ", draining"
 			}
-			if d.diskFill == nil || d.RoomBytes == 0 {
-				fmt.Fprintf(w, "%s\t%d\t%s\t-\t-\t-\t-\n", d.ID, n.ID, state)
+			if d.State == "" || d.RoomBytes == 0 {
+				fmt.Fprintf(w, "%s\t%d\t%s\t-\t-\t-\t-\n", d.Id, n.Id, state)
 				continue
 			}
-			fmt.Fprintf(w, "%s\t%d\t%s\t%.0f%%\t%s\t%s\t%s\n", d.ID, n.ID, state, d.FillPercent,
-				console.FormatSize(d.LiveBytes), console.FormatSize(d.LogBytes), console.FormatSize(d.FreeBytes))
+			fmt.Fprintf(w, "%s\t%d\t%s\t%.0f%%\t%s\t%s\t%s\n", d.Id, n.Id, state, d.FillPercent(),
+				console.FormatSize(d.LiveBytes), console.FormatSize(d.LogBytes), console.FormatSize(d.FreeBytes()))
 		}
 	}
 	fmt.Fprintln(w, watermarks)
@@ -272,18 +112,18 @@ func writeDisks(w io.Writer, ns []nodeView) {
 
 // writePromised prints a note if the volumes could grow beyond the size of the disks. Volumes take
 // space only as they are written, so nothing else would show this early.
-func (v statusView) writePromised(w io.Writer) {
+func writePromised(w io.Writer, s *clusterpb.StatusResponse) {
 	const most = 1 << 62 // leaves room to add one more volume without an overflow
 	var promised, room int64
-	for _, vol := range v.Volumes {
+	for _, vol := range s.Volumes {
 		promised = min(promised+vol.SizeBytes*int64(vol.Replicas), most)
 	}
-	for _, n := range v.Nodes {
+	for _, n := range s.Nodes {
 		for _, d := range n.Disks {
-			if d.diskFill == nil {
+			if d.State == "" {
 				return // the available space is unknown
 			}
-			room += d.TakenBytes + d.FreeBytes
+			room += d.TakenBytes + d.FreeBytes()
 		}
 	}
 	if promised > room {
@@ -292,7 +132,7 @@ func (v statusView) writePromised(w io.Writer) {
 	}
 }
 
-func writeProblems(w io.Writer, ps []problemView) {
+func writeProblems(w io.Writer, ps []*clusterpb.Problem) {
 	for _, p := range ps {
 		fmt.Fprintf(w, "%s: %s\n", p.Severity, p.What)
 		if p.Remedy != "" {
@@ -315,8 +155,7 @@ func NodeLs(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			views := viewNodes(answer.Nodes)
-			return r.Print(views, func(w io.Writer) { writeNodes(w, views) })
+			return r.Print(listOf(answer.Nodes), func(w io.Writer) { writeNodes(w, answer.Nodes) })
 		},
 	}
 	return cmd
@@ -340,67 +179,81 @@ answer, whatever the verdict; that of 'firn health' depends on the verdict.`,
 			if err != nil {
 				return err
 			}
-			v := viewStatus(s)
-			return r.Print(v, v.write)
+			return r.Print(JSON(s), func(w io.Writer) { writeStatus(w, s) })
 		},
 	}
 	r.Flags(cmd)
 	return cmd
 }
 
-func (v statusView) write(w io.Writer) {
-	fmt.Fprintf(w, "cluster %s, firn %s\n", cmp.Or(v.ClusterID, "not known yet"), v.Version)
-	fmt.Fprintf(w, "gateway %s serves NBD on %s\n", v.Gateway, v.NBD)
-	if v.Cache != nil {
-		fmt.Fprintln(w, v.Cache.line())
+func writeStatus(w io.Writer, s *clusterpb.StatusResponse) {
+	fmt.Fprintf(w, "cluster %s, firn %s\n", cmp.Or(s.ClusterId, "not known yet"), s.Version)
+	fmt.Fprintf(w, "gateway %s serves NBD on %s\n", s.Gateway, s.NbdAddr)
+	if s.Cache != nil {
+		fmt.Fprintln(w, cacheLine(s.Cache))
 	}
-	if v.Partial {
+	if s.Partial {
 		fmt.Fprintf(w, "nodes, groups and other gateways: unknown, etcd does not answer; %d %s attached here\n",
-			len(v.Volumes), console.Plural(len(v.Volumes), "volume"))
+			len(s.Volumes), console.Plural(len(s.Volumes), "volume"))
 	} else {
 		up := 0
-		for _, n := range v.Nodes {
+		for _, n := range s.Nodes {
 			if n.Alive {
 				up++
 			}
 		}
-		fmt.Fprintf(w, "%d of %d %s up, %d %s, %d %s\n", up, len(v.Nodes), console.Plural(len(v.Nodes), "node"),
-			v.Groups, console.Plural(int(v.Groups), "group"), len(v.Volumes), console.Plural(len(v.Volumes), "volume"))
-		if store := tierURL(v.Nodes); store != "" {
-			_, cold := usage(v.Volumes)
+		fmt.Fprintf(w, "%d of %d %s up, %d %s, %d %s\n", up, len(s.Nodes), console.Plural(len(s.Nodes), "node"),
+			s.Groups, console.Plural(int(s.Groups), "group"), len(s.Volumes), console.Plural(len(s.Volumes), "volume"))
+		if store := clusterpb.TierURL(s.Nodes); store != "" {
+			_, cold := clusterpb.HotAndCold(s.Volumes)
 			fmt.Fprintf(w, "%s cold, in %s; `firn tier status` tells more\n", console.FormatSize(cold), store)
 		}
 		fmt.Fprintln(w)
-		writeNodes(w, v.Nodes)
+		writeNodes(w, s.Nodes)
 		fmt.Fprintln(w)
-		writeDisks(w, v.Nodes)
-		v.writeFree(w)
+		writeDisks(w, s.Nodes)
+		writeFree(w, s)
 		fmt.Fprintln(w)
-		writeGateways(w, v.Gateways)
+		writeGateways(w, s.Gateways)
 	}
-	if len(v.Volumes) > 0 {
+	if len(s.Volumes) > 0 {
 		fmt.Fprintln(w)
-		writeVolumes(w, v.Volumes)
-		if !v.Partial {
-			v.writePromised(w)
+		writeVolumes(w, s.Volumes)
+		if !s.Partial {
+			writePromised(w, s)
 		}
 	}
-	if v.Trash != nil {
+	if len(s.FileSystems) > 0 {
 		fmt.Fprintln(w)
-		fmt.Fprintln(w, v.Trash.line())
+		writeFileSystems(w, s.FileSystems)
 	}
-	if len(v.Repairs) > 0 {
+	if s.TrashVolumes > 0 {
 		fmt.Fprintln(w)
-		writeRepairs(w, v.Repairs)
+		fmt.Fprintf(w, "trash: %d %s, USED %s; `firn trash ls` lists them, `firn trash empty` frees their space\n",
+			s.TrashVolumes, console.Plural(int(s.TrashVolumes), "volume"), sizeOrDash(s.TrashBytes))
+	}
+	if len(s.Repairs) > 0 {
+		fmt.Fprintln(w)
+		writeRepairs(w, s.Repairs)
+	}
+	if s.Backlog != nil {
+		fmt.Fprintln(w)
+		fmt.Fprintln(w, backlogLine(s.Backlog))
 	}
 	fmt.Fprintln(w)
-	v.healthView.write(w)
+	writeHealth(w, s.Problems)
 }
 
-// write prints the problems, then the verdict.
-func (h healthView) write(w io.Writer) {
-	writeProblems(w, h.Problems)
-	fmt.Fprintln(w, h.verdict())
+// writeHealth prints the problems, then the verdict.
+func writeHealth(w io.Writer, ps []*clusterpb.Problem) {
+	writeProblems(w, ps)
+	warnings := 0
+	for _, p := range ps {
+		if p.Severity != clusterpb.SeverityError {
+			warnings++
+		}
+	}
+	fmt.Fprintln(w, console.Verdict(len(ps)-warnings, warnings))
 }
 
 // Health returns `firn health`.
@@ -417,9 +270,8 @@ func Health(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			v := healthView{Healthy: h.Healthy, Problems: viewProblems(h.Problems)}
-			err = r.Print(v, v.write)
-			if err == nil && !v.Healthy {
+			err = r.Print(JSON(h), func(w io.Writer) { writeHealth(w, h.Problems) })
+			if err == nil && !h.Healthy {
 				err = console.Shown(block.Errorf(block.Internal, "not healthy"))
 			}
 			return err
@@ -427,21 +279,6 @@ func Health(r *console.Remote) *cobra.Command {
 	}
 	r.Flags(cmd)
 	return cmd
-}
-
-func viewDisk(d *clusterpb.Disk) diskView {
-	v := diskView{ID: d.Id, CapacityBytes: d.CapacityBytes, Failed: d.Failed, State: d.State, Reason: d.Reason,
-		Draining: d.Draining}
-	if v.State == "" {
-		v.State = "unknown"
-		return v
-	}
-	v.diskFill = &diskFill{RoomBytes: d.RoomBytes, FreeBytes: d.FreeBytes(), TakenBytes: d.TakenBytes,
-		LiveBytes: d.LiveBytes, LogBytes: d.LogBytes, CorruptReads: d.CorruptReads}
-	if d.RoomBytes > 0 {
-		v.FillPercent = 100 * float64(d.TakenBytes) / float64(d.RoomBytes)
-	}
-	return v
 }
 
 // watermarks explains what happens as a disk fills up.

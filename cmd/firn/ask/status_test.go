@@ -39,10 +39,9 @@ func TestStatusView(t *testing.T) {
 			[]string{`"partial": false`, `"degraded_groups": 0`, `"used_bytes": 1048576`, `"id": "other-gateway"`},
 			[]string{`"fill_percent"`, `"halted_replicas"`}},
 	} {
-		v := viewStatus(c.s)
 		var text strings.Builder
-		v.write(&text)
-		data, err := json.MarshalIndent(v, "", "  ")
+		writeStatus(&text, c.s)
+		data, err := json.MarshalIndent(JSON(c.s), "", "  ")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,9 +65,9 @@ func TestStatusView(t *testing.T) {
 				t.Errorf("%s: %s in\n%s", c.name, f, data)
 			}
 		}
-		if last := strings.TrimSpace(text.String()[strings.LastIndex(strings.TrimSpace(text.String()), "\n")+
-			1:]); last != judge(c.s.Problems).verdict() {
-			t.Errorf("%s: status ends with %q", c.name, last)
+		var health strings.Builder
+		if writeHealth(&health, c.s.Problems); !strings.HasSuffix(text.String(), "\n"+health.String()) {
+			t.Errorf("%s: status does not end with %q", c.name, health.String())
 		}
 	}
 }
@@ -77,22 +76,24 @@ func TestStatusView(t *testing.T) {
 // is still space.
 func TestPromisedRoom(t *testing.T) {
 	t.Parallel()
-	disk := diskView{diskFill: &diskFill{RoomBytes: 12 << 30, TakenBytes: 1 << 30, FreeBytes: 9 << 30}}
-	v := statusView{Nodes: []nodeView{{Disks: []diskView{disk, disk}}},
-		Volumes: []VolumeView{{SizeBytes: 5 << 30, Replicas: 3}}}
+	disk := func() *clusterpb.Disk { // it takes 45G before writes are refused
+		return &clusterpb.Disk{State: "ok", RoomBytes: 50 << 30, TakenBytes: 1 << 30}
+	}
+	v := &clusterpb.StatusResponse{Nodes: []*clusterpb.Node{{Disks: []*clusterpb.Disk{disk(), disk()}}},
+		Volumes: []*clusterpb.Volume{{SizeBytes: 25 << 30, Replicas: 3}}}
 	told := func() string {
 		var out strings.Builder
-		v.writePromised(&out)
+		writePromised(&out, v)
 		return out.String()
 	}
 	if got := told(); got != "" {
-		t.Errorf("15G of 20G: %q", got)
+		t.Errorf("75G of 90G: %q", got)
 	}
-	v.Volumes = append(v.Volumes, VolumeView{SizeBytes: 10 << 30, Replicas: 1})
-	if got := told(); !strings.Contains(got, "25G") || !strings.Contains(got, "20G") {
-		t.Errorf("25G of 20G: %q", got)
+	v.Volumes = append(v.Volumes, &clusterpb.Volume{SizeBytes: 20 << 30, Replicas: 1})
+	if got := told(); !strings.Contains(got, "95G") || !strings.Contains(got, "90G") {
+		t.Errorf("95G of 90G: %q", got)
 	}
-	v.Nodes[0].Disks[1].diskFill = nil
+	v.Nodes[0].Disks[1].State = ""
 	if got := told(); got != "" {
 		t.Errorf("with a disk that is not known: %q", got)
 	}
@@ -105,7 +106,7 @@ func TestWhatTakesRoom(t *testing.T) {
 	used := int64(66 << 20)
 	told := func(s *clusterpb.StatusResponse) string {
 		var out strings.Builder
-		viewStatus(s).write(&out)
+		writeStatus(&out, s)
 		return out.String()
 	}
 	got := told(&clusterpb.StatusResponse{TrashVolumes: 2, TrashBytes: &used,
@@ -127,13 +128,13 @@ func TestRoomForNewData(t *testing.T) {
 			Disks: []*clusterpb.Disk{{State: "ok", RoomBytes: 100 << 30, TakenBytes: 20 << 30}}})
 	}
 	var out strings.Builder
-	viewStatus(&clusterpb.StatusResponse{Nodes: nodes}).writeFree(&out)
+	writeFree(&out, &clusterpb.StatusResponse{Nodes: nodes})
 	if got := out.String(); got != "room for new data: 210G with 1 replica, or 70G with 3 replicas\n" {
 		t.Errorf("%q", got)
 	}
 	nodes[2].Answered = false
 	out.Reset()
-	viewStatus(&clusterpb.StatusResponse{Nodes: nodes}).writeFree(&out)
+	writeFree(&out, &clusterpb.StatusResponse{Nodes: nodes})
 	if out.Len() > 0 {
 		t.Errorf("of a node that does not answer: %q", out.String())
 	}
@@ -143,10 +144,10 @@ func TestRoomForNewData(t *testing.T) {
 func TestDisksAreListed(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
-	writeDisks(&out, viewNodes([]*clusterpb.Node{{Id: 1, Disks: []*clusterpb.Disk{
+	writeDisks(&out, []*clusterpb.Node{{Id: 1, Disks: []*clusterpb.Disk{
 		{Id: "a", State: "slow", RoomBytes: 100 << 20, TakenBytes: 86 << 20}, {Id: "b", State: "failed", Failed: true},
 		{Id: "c"},
-	}}}))
+	}}})
 	lines := strings.Split(out.String(), "\n")
 	for i, words := range []string{"FILL", "slow\t86%\t0\t0\t4M", "failed\t-", "unknown\t-", "refused from 90%"} {
 		if !strings.Contains(lines[i], words) {
@@ -159,12 +160,12 @@ func TestDisksAreListed(t *testing.T) {
 func TestRepairsAreListed(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
-	writeRepairs(&out, viewRepairs([]*clusterpb.Repair{
+	writeRepairs(&out, []*clusterpb.Repair{
 		{Group: 1, Replica: 9, Node: 4, Replaces: 3, ReplacesNode: 3, State: clusterpb.RepairOrdered},
 		{Group: 2, Replica: 9, Node: 4, Replaces: 3, ReplacesNode: 3, State: clusterpb.RepairCopying, FromNode: 1,
 			DoneChunks: 10, TotalChunks: 40, Reason: clusterpb.RepairBalance,
 			Bytes: 1 << 20, TotalBytes: 4 << 20, LeftSeconds: 90},
-	}))
+	})
 	lines := strings.Split(out.String(), "\n")
 	for _, words := range []string{"group 2 replica 9", "replica 3, node 3: fuller disk", "copying from node 1", "25%", "1M of 4M",
 		"1m30s"} {

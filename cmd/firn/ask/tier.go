@@ -15,160 +15,50 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// nodeTierView is what a node reports about the object store.
-type nodeTierView struct {
-	// URL is empty if the node was started without --tier. Store is empty until the node has
-	// reached it.
-	URL            string `json:"url"`
-	Store          string `json:"store"`
-	Problem        string `json:"problem"`
-	WaitingReads   uint32 `json:"waiting_reads"`
-	UploadedChunks uint64 `json:"uploaded_chunks"`
-	UploadedBytes  uint64 `json:"uploaded_bytes"`
-	Fetches        uint64 `json:"fetches"`
-	FetchedBytes   uint64 `json:"fetched_bytes"`
-	DeletedObjects uint64 `json:"deleted_objects"`
-	RecalledBytes  uint64 `json:"recalled_bytes"`
-	Errors         uint64 `json:"errors"`
-	// Rates are in bytes per second, over the last few seconds.
-	UploadRate uint64 `json:"upload_rate"`
-	FetchRate  uint64 `json:"fetch_rate"`
-	// Spare objects are not needed any more, and still kept.
-	SpareObjects uint64 `json:"spare_objects"`
-	SpareBytes   uint64 `json:"spare_bytes"`
-}
-
-func viewNodeTier(t *clusterpb.NodeTier) *nodeTierView {
-	if t == nil {
-		return nil
-	}
-	return &nodeTierView{
-		URL:            t.Url,
-		Store:          t.Store,
-		Problem:        t.Problem,
-		WaitingReads:   t.WaitingReads,
-		UploadedChunks: t.UploadedChunks,
-		UploadedBytes:  t.UploadedBytes,
-		Fetches:        t.Fetches,
-		FetchedBytes:   t.FetchedBytes,
-		DeletedObjects: t.DeletedObjects,
-		RecalledBytes:  t.RecalledBytes,
-		Errors:         t.Errors,
-		UploadRate:     t.UploadRate,
-		FetchRate:      t.FetchRate,
-		SpareObjects:   t.SpareObjects,
-		SpareBytes:     t.SpareBytes,
-	}
-}
-
-// tierURL returns the object store of the first node that has one.
-func tierURL(nodes []nodeView) string {
-	for _, n := range nodes {
-		if n.Tier != nil && n.Tier.URL != "" {
-			return n.Tier.URL
-		}
-	}
-	return ""
-}
-
-// usage returns how much data the volumes have on the disks and in the object store, as far as
-// known.
-func usage(vs []VolumeView) (hot, cold int64) {
-	for _, v := range vs {
-		if v.UsedBytes != nil {
-			hot += *v.UsedBytes
-		}
-		if v.ColdBytes != nil {
-			cold += *v.ColdBytes
-		}
-	}
-	return hot, cold
-}
-
-type tierView struct {
-	URL       string           `json:"url"`
-	HotBytes  int64            `json:"hot_bytes"`
-	ColdBytes int64            `json:"cold_bytes"`
-	Volumes   []tierVolumeView `json:"volumes"`
-	Nodes     []tierNodeView   `json:"nodes"`
-	Problems  []problemView    `json:"problems"`
-}
-
-type tierVolumeView struct {
-	Name string `json:"name"`
-	ID   string `json:"id"`
-	// nil, and left out, if unknown
-	HotBytes  *int64 `json:"hot_bytes,omitzero"`
-	ColdBytes *int64 `json:"cold_bytes,omitzero"`
-	// Tier and DueChunks are as in VolumeView.
-	Tier      string  `json:"tier"`
-	DueChunks *uint64 `json:"due_chunks,omitzero"`
-}
-
-type tierNodeView struct {
-	ID            uint32 `json:"id"`
-	*nodeTierView        // nil, and left out, if the node did not answer
-}
-
-func viewTier(r *clusterpb.TierResponse) tierView {
-	nodes, volumes := viewNodes(r.Nodes), ViewVolumes(r.Volumes)
-	v := tierView{URL: tierURL(nodes), Volumes: []tierVolumeView{}, Nodes: []tierNodeView{},
-		Problems: viewProblems(r.Problems)}
-	v.HotBytes, v.ColdBytes = usage(volumes)
-	for _, vol := range volumes {
-		v.Volumes = append(v.Volumes, tierVolumeView{vol.Name, vol.ID, vol.UsedBytes, vol.ColdBytes, vol.Tier,
-			vol.DueChunks})
-	}
-	for _, n := range nodes {
-		v.Nodes = append(v.Nodes, tierNodeView{n.ID, n.Tier})
-	}
-	return v
-}
-
-func (v tierView) write(w io.Writer) {
-	fmt.Fprintf(w, "object store %s\n", cmp.Or(v.URL, "none: nodes take one with --tier"))
+func writeTier(w io.Writer, t *clusterpb.TierResponse) {
+	fmt.Fprintf(w, "object store %s\n", cmp.Or(clusterpb.TierURL(t.Nodes), "none: nodes take one with --tier"))
 	fmt.Fprintln(w, "\nVOLUME\tHOT\tCOLD\tDUE\tTIER")
-	for _, vol := range v.Volumes {
+	for _, vol := range t.Volumes {
 		due := "-"
 		if vol.DueChunks != nil {
 			due = fmt.Sprintf("%d %s", *vol.DueChunks, console.Plural(int(*vol.DueChunks), "chunk"))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", vol.Name, sizeOrDash(vol.HotBytes), sizeOrDash(vol.ColdBytes), due,
-			vol.Tier)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", vol.Name, sizeOrDash(vol.UsedBytes), sizeOrDash(vol.ColdBytes), due,
+			formatTier(vol.TierAfterSeconds))
 	}
-	fmt.Fprintf(w, "all of them\t%s\t%s\n", console.FormatSize(v.HotBytes), console.FormatSize(v.ColdBytes))
+	hot, cold := clusterpb.HotAndCold(t.Volumes)
+	fmt.Fprintf(w, "all of them\t%s\t%s\n", console.FormatSize(hot), console.FormatSize(cold))
 	var objects, bytes uint64
-	for _, n := range v.Nodes {
-		if n.nodeTierView != nil {
-			objects, bytes = objects+n.SpareObjects, bytes+n.SpareBytes
-		}
+	for _, n := range t.Nodes {
+		objects, bytes = objects+n.Tier.GetSpareObjects(), bytes+n.Tier.GetSpareBytes()
 	}
 	if objects > 0 {
 		fmt.Fprintf(w, "\n%d %s of %s are no longer needed, and kept for the time of --tier-keep\n", objects,
 			console.Plural(int(objects), "object"), console.FormatSize(int64(bytes)))
 	}
 	gap := "\n"
-	for _, n := range v.Nodes {
-		if n.nodeTierView != nil && n.UploadRate+n.FetchRate > 0 {
-			fmt.Fprintf(w, "%snode %d: %s/s to the store, %s/s from it\n", gap, n.ID,
-				console.FormatSize(int64(n.UploadRate)), console.FormatSize(int64(n.FetchRate)))
+	for _, n := range t.Nodes {
+		if up, down := n.Tier.GetUploadRate(), n.Tier.GetFetchRate(); up+down > 0 {
+			fmt.Fprintf(w, "%snode %d: %s/s to the store, %s/s from it\n", gap, n.Id,
+				console.FormatSize(int64(up)), console.FormatSize(int64(down)))
 			gap = ""
 		}
 	}
 	fmt.Fprintln(w, "\nSINCE START OF NODE\tUPLOADED\tREAD BACK\tRECALLED\tDELETED\tERRORS\tREADS WAIT")
-	for _, n := range v.Nodes {
-		if n.nodeTierView == nil {
-			fmt.Fprintf(w, "%d\t-\t-\t-\t-\t-\t-\n", n.ID)
+	for _, n := range t.Nodes {
+		did := n.Tier
+		if did == nil {
+			fmt.Fprintf(w, "%d\t-\t-\t-\t-\t-\t-\n", n.Id)
 			continue
 		}
-		fmt.Fprintf(w, "%d\t%d %s, %s\t%s\t%s\t%d %s\t%d\t%d\n", n.ID, n.UploadedChunks,
-			console.Plural(int(n.UploadedChunks), "chunk"), console.FormatSize(int64(n.UploadedBytes)),
-			console.FormatSize(int64(n.FetchedBytes)), console.FormatSize(int64(n.RecalledBytes)), n.DeletedObjects,
-			console.Plural(int(n.DeletedObjects), "object"), n.Errors, n.WaitingReads)
+		fmt.Fprintf(w, "%d\t%d %s, %s\t%s\t%s\t%d %s\t%d\t%d\n", n.Id, did.UploadedChunks,
+			console.Plural(int(did.UploadedChunks), "chunk"), console.FormatSize(int64(did.UploadedBytes)),
+			console.FormatSize(int64(did.FetchedBytes)), console.FormatSize(int64(did.RecalledBytes)),
+			did.DeletedObjects, console.Plural(int(did.DeletedObjects), "object"), did.Errors, did.WaitingReads)
 	}
-	if len(v.Problems) > 0 {
+	if len(t.Problems) > 0 {
 		fmt.Fprintln(w)
-		writeProblems(w, v.Problems)
+		writeProblems(w, t.Problems)
 	}
 }
 
@@ -200,8 +90,7 @@ of up to 4 MiB, and TIER how old that is: see 'firn volume set'.`,
 			if err != nil {
 				return err
 			}
-			v := viewTier(answer)
-			return r.Print(v, v.write)
+			return r.Print(JSON(answer), func(w io.Writer) { writeTier(w, answer) })
 		},
 	}
 }
@@ -237,15 +126,14 @@ starts stays on the disks. Ctrl-C cancels the order; what was moved stays in the
 --timeout bounds each request, not the whole command.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o := order{name: args[0], id: rand.Uint64(), now: time.Now}
-			last, err := o.run(cmd.Context(), r)
+			v, err := o.run(cmd.Context(), r)
 			r.Progress("")
 			if err != nil {
 				return err
 			}
-			v := viewVolume(last)
-			return r.Print(v, func(w io.Writer) {
+			return r.Print(JSON(v), func(w io.Writer) {
 				fmt.Fprintf(w, "%s: %s in the object store\n", v.Name, sizeOrDash(v.ColdBytes))
-				if v.UsedBytes != nil && *v.UsedBytes > 0 {
+				if v.GetUsedBytes() > 0 {
 					fmt.Fprintf(w, "%s stay on the disks, in chunks that were written meanwhile\n",
 						console.FormatSize(*v.UsedBytes))
 				}
@@ -267,15 +155,14 @@ order; what came back stays on the disks.
 --timeout bounds each request, not the whole command.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o := order{name: args[0], back: true, id: rand.Uint64(), now: time.Now}
-			last, err := o.run(cmd.Context(), r)
+			v, err := o.run(cmd.Context(), r)
 			r.Progress("")
 			if err != nil {
 				return err
 			}
-			v := viewVolume(last)
-			return r.Print(v, func(w io.Writer) {
+			return r.Print(JSON(v), func(w io.Writer) {
 				fmt.Fprintf(w, "%s: all of it is on the disks\n", v.Name)
-				if v.ColdBytes != nil && *v.ColdBytes > 0 {
+				if v.GetColdBytes() > 0 {
 					fmt.Fprintf(w, "its objects, of %s, are deleted in about ten minutes, or after --tier-keep\n",
 						console.FormatSize(*v.ColdBytes))
 				}
@@ -300,8 +187,8 @@ type order struct {
 	hurdle
 }
 
-// hurdle shows what an order is waiting for, once for each wait: the text may be longer than a line
-// of the terminal, so it cannot be updated in place.
+// hurdle prints why an order is waiting, once per wait. The text may be longer than a line of the terminal,
+// so it cannot be updated in place.
 type hurdle struct{ shown bool }
 
 func (h *hurdle) show(r *console.Remote, why string) {
@@ -354,9 +241,8 @@ func (o *order) interrupted() error {
 		"interrupted: what was moved stays in the object store, and nodes stop moving %s within 10 s", o.name)
 }
 
-// take processes an answer, or the error that came instead. The order is done after two answers in
-// a row that report nothing left: in the first one, the figures for the volume's usage may still be
-// older.
+// take processes an answer, or the error that came instead. The order is done after two answers in a row
+// that report nothing left: the volume's usage in the first one may be stale.
 func (o *order) take(a *clusterpb.TierResponse, failed error) (done bool, err error) {
 	before := o.none
 	o.why, o.none = failed, false

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,90 +17,55 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// tierCheckView is the result of `firn tier fsck`.
-type tierCheckView struct {
-	Groups    uint32          `json:"groups"`
-	Objects   uint64          `json:"objects"`
-	Missing   uint64          `json:"missing"`
-	Lost      []tierRangeView `json:"lost"`
-	LostMore  uint64          `json:"lost_more"`
-	Orphans   uint64          `json:"orphans"`
-	Unsettled uint64          `json:"unsettled"`
-	Foreign   uint64          `json:"foreign"`
-	Names     []string        `json:"foreign_names"`
-}
+// whole reports whether the object store has lost nothing.
+func whole(c *clusterpb.TierCheck) bool { return c.Missing == 0 && len(c.Lost) == 0 }
 
-type tierRangeView struct {
-	Volume  string `json:"volume"`
-	Offset  int64  `json:"offset"`
-	Bytes   int64  `json:"bytes"`
-	Object  string `json:"object"`
-	Damaged bool   `json:"damaged"`
-}
-
-func viewCheck(c *clusterpb.TierCheck) tierCheckView {
-	v := tierCheckView{
-		Groups:    c.Groups,
-		Objects:   c.Listed,
-		Missing:   c.Missing,
-		Lost:      []tierRangeView{},
-		LostMore:  c.LostMore,
-		Orphans:   c.Orphans,
-		Unsettled: c.Unsettled,
-		Foreign:   c.Foreign,
-		Names:     append([]string{}, c.Names...),
-	}
-	for _, r := range c.Lost {
-		v.Lost = append(v.Lost, tierRangeView{r.Volume, r.Offset, r.Bytes, r.Object, r.Damaged})
-	}
-	return v
-}
-
-func (v *tierCheckView) whole() bool { return v.Missing == 0 && len(v.Lost) == 0 }
-
-// bad returns the number of objects that are missing or damaged. Missing does not count the damaged
-// ones, which only reads find.
-func (v *tierCheckView) bad() int {
+// badObjects returns the number of objects that are missing or damaged. Missing does not count the
+// damaged ones, which only reads find.
+func badObjects(c *clusterpb.TierCheck) int {
 	objects := map[string]bool{}
-	for _, r := range v.Lost {
+	for _, r := range c.Lost {
 		objects[r.Object] = true
 	}
-	return max(int(v.Missing), len(objects))
+	return max(int(c.Missing), len(objects))
 }
 
-func (v *tierCheckView) write(w io.Writer) {
-	fmt.Fprintf(w, "%d %s in the store, compared with %d %s\n", v.Objects, console.Plural(int(v.Objects), "object"),
-		v.Groups, console.Plural(int(v.Groups), "group"))
-	if v.Orphans > 0 {
-		fmt.Fprintf(w, "%d that nobody needs: they are deleted within a day\n", v.Orphans)
+func writeCheck(w io.Writer, c *clusterpb.TierCheck) {
+	fmt.Fprintf(w, "%d %s in the store, compared with %d %s\n", c.Listed, console.Plural(int(c.Listed), "object"),
+		c.Groups, console.Plural(int(c.Groups), "group"))
+	if c.Orphans > 0 {
+		fmt.Fprintf(w, "%d that nobody needs: they are deleted within a day\n", c.Orphans)
 	}
-	if v.Unsettled > 0 {
-		fmt.Fprintf(w, "%d that no volume refers to yet: uploads under way, or failed ones\n", v.Unsettled)
+	if c.Unsettled > 0 {
+		fmt.Fprintf(w, "%d that no volume refers to yet: uploads under way, or failed ones\n", c.Unsettled)
 	}
-	if v.Foreign > 0 {
-		fmt.Fprintf(w, "%d that this cluster does not know, and leaves alone:\n", v.Foreign)
-		for _, name := range v.Names {
+	if c.Foreign > 0 {
+		fmt.Fprintf(w, "%d that this cluster does not know, and leaves alone:\n", c.Foreign)
+		for _, name := range c.Names {
 			fmt.Fprintf(w, "  %s\n", name)
 		}
 	}
-	if v.whole() {
+	if whole(c) {
 		fmt.Fprintln(w, "nothing is missing")
 		return
 	}
-	fmt.Fprintf(w, "\n%d %s missing or damaged. These ranges cannot be read:\n\n", v.bad(),
-		console.Plural(v.bad(), "object"))
+	fmt.Fprintf(w, "\n%d %s missing or damaged. These ranges cannot be read:\n\n", badObjects(c),
+		console.Plural(badObjects(c), "object"))
 	fmt.Fprintln(w, "VOLUME\tOFFSET\tBYTES\tOBJECT")
-	for _, r := range v.Lost {
+	for _, r := range c.Lost {
 		note := ""
 		if r.Damaged {
 			note = " (damaged)"
 		}
 		fmt.Fprintf(w, "%s\t%d\t%d\t%s%s\n", r.Volume, r.Offset, r.Bytes, r.Object, note)
 	}
-	if v.LostMore > 0 {
-		fmt.Fprintf(w, "and %d others\n", v.LostMore)
+	if c.LostMore > 0 {
+		fmt.Fprintf(w, "and %d others\n", c.LostMore)
 	}
 	fmt.Fprintln(w, "\nRestore the objects from a backup of the store, or overwrite these ranges completely.")
+	if slices.ContainsFunc(c.Lost, func(r *clusterpb.TierRange) bool { return strings.Contains(r.Volume, "@") }) {
+		fmt.Fprintln(w, "A snapshot cannot be overwritten: remove it instead.")
+	}
 }
 
 func tierFsck(r *console.Remote) *cobra.Command {
@@ -119,8 +86,7 @@ not the whole command.`,
 			if err != nil {
 				return err
 			}
-			v := viewCheck(found)
-			if err = r.Print(v, v.write); err == nil && !v.whole() {
+			if err = r.Print(JSON(found), func(w io.Writer) { writeCheck(w, found) }); err == nil && !whole(found) {
 				err = console.Shown(block.Errorf(block.Corrupt, "the object store has lost data"))
 			}
 			return err

@@ -63,11 +63,10 @@ func TestCheck(t *testing.T) {
 // TestCheckView checks that the findings are described in words, and that only missing objects
 // count as a failure.
 func TestCheckView(t *testing.T) {
-	show := func(c *clusterpb.TierCheck) (text string, whole bool) {
-		v := viewCheck(c)
+	show := func(c *clusterpb.TierCheck) (string, bool) {
 		var b strings.Builder
-		v.write(&b)
-		return b.String(), v.whole()
+		writeCheck(&b, c)
+		return b.String(), whole(c)
 	}
 	text, whole := show(&clusterpb.TierCheck{Groups: 1, Listed: 12, Orphans: 2, Unsettled: 3, Foreign: 1,
 		Names: []string{"7/readme"}})

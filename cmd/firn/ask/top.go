@@ -37,9 +37,8 @@ func viewRates(a *clusterpb.Activity) (v ratesView) {
 	if a.GetLengthMilliseconds() <= 0 {
 		return v
 	}
-	rate := func(n uint64) float64 { return float64(n) / (float64(a.LengthMilliseconds) / 1000) }
-	v.ReadsPerSecond, v.WritesPerSecond = rate(a.Reads), rate(a.Writes)
-	v.ReadBytesPerSecond, v.WrittenBytesPerSecond = rate(a.ReadBytes), rate(a.WrittenBytes)
+	v.ReadsPerSecond, v.WritesPerSecond = a.PerSecond(a.Reads), a.PerSecond(a.Writes)
+	v.ReadBytesPerSecond, v.WrittenBytesPerSecond = a.PerSecond(a.ReadBytes), a.PerSecond(a.WrittenBytes)
 	seconds := func(nanos int64) *float64 {
 		if nanos <= 0 {
 			return nil
@@ -58,7 +57,7 @@ func viewRates(a *clusterpb.Activity) (v ratesView) {
 
 func (v *ratesView) iops() float64 { return v.ReadsPerSecond + v.WritesPerSecond }
 
-// slowest returns the longer one of the two P99, or 0.
+// slowest returns the higher of the read and write P99 latencies, or 0.
 func (v *ratesView) slowest() float64 {
 	var slowest float64
 	for _, s := range []*float64{v.ReadP99Seconds, v.WriteP99Seconds} {
@@ -195,7 +194,7 @@ func formatLatency(seconds *float64) string {
 	}
 }
 
-// topEvery is how often the live table is refreshed. A gateway measures for as long.
+// topEvery is how often the live table is refreshed. It matches a gateway's measuring interval.
 const topEvery = 2 * time.Second
 
 // topPatience limits how long the live table waits for an answer, because keys do not work

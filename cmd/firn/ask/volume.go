@@ -3,11 +3,13 @@
 package ask
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -16,105 +18,16 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// VolumeView is a volume as --json shows it.
-type VolumeView struct {
-	Name      string `json:"name"`
-	ID        string `json:"id"`
-	SizeBytes int64  `json:"size_bytes"`
-	BlockSize uint32 `json:"block_size"`
-	Replicas  uint32 `json:"replicas,omitzero"`
-	ReadOnly  bool   `json:"read_only"`
-	State     string `json:"state"`
-	// Waits is what the volume waits for if it is not ready. After its creation, it is the reason
-	// why I/O would wait.
-	Waits      string  `json:"waits,omitzero"`
-	Generation *uint32 `json:"generation,omitzero"`
-	Epoch      *uint64 `json:"epoch,omitzero"`
-	AttachedTo string  `json:"attached_to"`
-	// KeptBy is the last gateway that had the volume, if AttachedTo is empty and that gateway has
-	// not given the volume back.
-	KeptBy  string   `json:"kept_by,omitzero"`
-	Clients uint32   `json:"clients"`
-	Groups  []uint64 `json:"groups,omitzero"`
-	// UsedBytes is roughly what one copy of the data takes on disks, and ColdBytes the amount of
-	// data in the object store. They are nil if unknown.
-	UsedBytes *int64 `json:"used_bytes,omitzero"`
-	ColdBytes *int64 `json:"cold_bytes,omitzero"`
-	// ExclusiveTo names the hosts that use the volume exclusively. Without any, every host may use it.
-	ExclusiveTo []string `json:"exclusive_to,omitzero"`
-	// SnapshotBytes is the part of UsedBytes that only snapshots hold, or nil if unknown.
-	SnapshotBytes *int64 `json:"snapshot_bytes,omitzero"`
-	// QuotaBytes is the limit for UsedBytes without SnapshotBytes, or nil if there is none.
-	QuotaBytes *int64 `json:"quota_bytes,omitzero"`
-	// Tier is how long data must go unwritten to become cold: default, never, or a time such as
-	// 30d.
-	Tier string `json:"tier,omitzero"`
-	// Snapshots is the schedule of its snapshots, such as hourly:24,daily:7, or none. Only `firn
-	// volume show` has it.
-	Snapshots string `json:"snapshots,omitzero"`
-	// SnapshotCount is the number of its snapshots.
-	SnapshotCount uint32 `json:"snapshot_count,omitzero"`
-	// Parent is the full name of the snapshot that it is a clone of.
-	Parent string `json:"parent,omitzero"`
-	// DueChunks counts the chunks on the disks that are old enough to become cold. It is nil if
-	// unknown.
-	DueChunks *uint64 `json:"due_chunks,omitzero"`
-}
-
-// forget clears the fields that a gateway cannot know without etcd and the nodes.
-func (v *VolumeView) forget() {
-	v.Replicas, v.Generation, v.Epoch, v.Groups, v.UsedBytes, v.ColdBytes = 0, nil, nil, nil, nil, nil
-	v.SnapshotBytes, v.QuotaBytes, v.Tier, v.DueChunks = nil, nil, "", nil
-}
-
-func viewVolume(v *clusterpb.Volume) VolumeView {
-	view := VolumeView{
-		Name:       v.Name,
-		ID:         v.Id,
-		SizeBytes:  v.SizeBytes,
-		BlockSize:  v.BlockSize,
-		Replicas:   v.Replicas,
-		ReadOnly:   v.ReadOnly,
-		State:      v.State,
-		Waits:      v.Waits,
-		Generation: &v.Generation,
-		Epoch:      &v.Epoch,
-		AttachedTo: v.AttachedTo,
-		KeptBy:     v.KeptBy,
-		Clients:    v.Clients,
-		Groups:     v.Groups,
-		UsedBytes:  v.UsedBytes,
-		ColdBytes:  v.ColdBytes,
-		Tier:       formatTier(v.TierAfterSeconds),
-		Snapshots:  v.Schedule,
-		DueChunks:  v.DueChunks,
-
-		ExclusiveTo: v.ExclusiveTo,
-		Parent:      v.Parent,
-	}
-	view.SnapshotCount, view.SnapshotBytes = v.Snapshots, v.SnapshotBytes
-	if v.QuotaBytes > 0 {
-		view.QuotaBytes = &v.QuotaBytes
-	}
-	if view.Groups == nil {
-		view.Groups = []uint64{}
-	}
-	return view
-}
-
-// ViewVolumes never returns nil, so that the JSON has an empty list if there are no volumes.
-func ViewVolumes(vs []*clusterpb.Volume) []VolumeView {
-	out := make([]VolumeView, 0, len(vs))
-	for _, v := range vs {
-		out = append(out, viewVolume(v))
-	}
-	return out
-}
-
-func (v VolumeView) flags() string {
+func volumeNotes(v *clusterpb.Volume) string {
 	var out []string
 	if v.ReadOnly {
 		out = append(out, "read-only")
+	}
+	if v.Template {
+		out = append(out, "template")
+	}
+	if v.RevertingTo != "" {
+		out = append(out, "being reverted to "+v.RevertingTo)
 	}
 	if v.State != "ready" {
 		out = append(out, v.State)
@@ -125,22 +38,24 @@ func (v VolumeView) flags() string {
 	if len(v.ExclusiveTo) > 0 {
 		out = append(out, "exclusive to "+strings.Join(v.ExclusiveTo, " and "))
 	}
-	if v.QuotaBytes != nil {
-		out = append(out, "quota "+console.FormatSize(*v.QuotaBytes))
+	if v.QuotaBytes > 0 {
+		out = append(out, "quota "+console.FormatSize(v.QuotaBytes))
 	}
 	if v.Parent != "" {
 		out = append(out, "clone of "+v.Parent)
 	}
-	if v.SnapshotCount > 0 {
-		out = append(out, fmt.Sprintf("%d %s", v.SnapshotCount, console.Plural(int(v.SnapshotCount), "snapshot")))
+	if v.Snapshots > 0 {
+		out = append(out, fmt.Sprintf("%d %s", v.Snapshots, console.Plural(int(v.Snapshots), "snapshot")))
 	}
-	if len(out) == 0 {
-		return "-"
+	for _, b := range v.Backups {
+		if b.State != clusterpb.BackupOK {
+			out = append(out, "backup "+b.State)
+		}
 	}
-	return strings.Join(out, ",")
+	return console.OrDash(strings.Join(out, ","))
 }
 
-func writeVolumes(w io.Writer, vs []VolumeView) {
+func writeVolumes(w io.Writer, vs []*clusterpb.Volume) {
 	fmt.Fprintln(w, "NAME\tSIZE\tUSED\tSNAPSHOTS\tCOLD\tREPLICAS\tATTACHED TO\tCLIENTS HERE\tNOTES")
 	for _, v := range vs {
 		replicas := "-"
@@ -149,7 +64,7 @@ func writeVolumes(w io.Writer, vs []VolumeView) {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%d\t%s\n", v.Name, console.FormatSize(v.SizeBytes),
 			sizeOrDash(v.UsedBytes), sizeOrDash(v.SnapshotBytes), sizeOrDash(v.ColdBytes), replicas,
-			console.OrDash(v.AttachedTo), v.Clients, v.flags())
+			console.OrDash(v.AttachedTo), v.Clients, volumeNotes(v))
 	}
 }
 
@@ -158,13 +73,13 @@ func Volume(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "volume", Short: "Create, show, change and remove volumes"}
 	r.Flags(cmd)
 	cmd.AddCommand(volumeCreate(r), volumeClone(r), volumeFlatten(r), volumeLs(r), volumeShow(r), volumeSet(r),
-		volumeResize(r), volumeRename(r), volumeRm(r), volumeRelease(r), volumeAdmit(r))
+		volumeResize(r), volumeRevert(r), volumeRename(r), volumeRm(r), volumeRelease(r), volumeAdmit(r))
 	return cmd
 }
 
 // done prints the result of a change to one volume.
 func done(r *console.Remote, v *clusterpb.Volume, format string, args ...any) error {
-	return r.Print(viewVolume(v), func(w io.Writer) { fmt.Fprintf(w, format+"\n", args...) })
+	return r.Print(JSON(v), func(w io.Writer) { fmt.Fprintf(w, format+"\n", args...) })
 }
 
 // OneReplica returns a note that a new volume has a single replica. It is for users who have
@@ -314,8 +229,7 @@ func volumeLs(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			views := ViewVolumes(answer.Volumes)
-			return r.Print(views, func(w io.Writer) { writeVolumes(w, views) })
+			return r.Print(listOf(answer.Volumes), func(w io.Writer) { writeVolumes(w, answer.Volumes) })
 		},
 	}
 }
@@ -333,23 +247,36 @@ func volumeShow(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			v := viewVolume(answer)
-			return r.Print(v, v.write)
+			return r.Print(JSON(answer), func(w io.Writer) { writeVolume(w, answer) })
 		},
 	}
 }
 
-func (v VolumeView) write(w io.Writer) {
+func writeVolume(w io.Writer, v *clusterpb.Volume) {
+	quota := "-"
+	if v.QuotaBytes > 0 {
+		quota = console.FormatSize(v.QuotaBytes)
+	}
 	fmt.Fprintf(w,
 		"name\t%s\nid\t%s\nsize\t%s (%d bytes)\nused\t%s\nquota\t%s\ncold\t%s\ntier\t%s\nblock size\t%d\nreplicas\t%d\nread-only\t%s\nstate\t%s\n",
-		v.Name, v.ID, console.FormatSize(v.SizeBytes), v.SizeBytes, sizeOrDash(v.UsedBytes), sizeOrDash(v.QuotaBytes),
-		sizeOrDash(v.ColdBytes), v.Tier, v.BlockSize, v.Replicas, console.OnOff(v.ReadOnly), v.State)
-	if v.Snapshots != "" {
-		fmt.Fprintf(w, "snapshots\t%d, which alone hold %s of the used space; schedule %s\n", v.SnapshotCount,
-			sizeOrDash(v.SnapshotBytes), v.Snapshots)
+		v.Name, v.Id, console.FormatSize(v.SizeBytes), v.SizeBytes, sizeOrDash(v.UsedBytes), quota,
+		sizeOrDash(v.ColdBytes), formatTier(v.TierAfterSeconds), v.BlockSize, v.Replicas, console.OnOff(v.ReadOnly),
+		v.State)
+	if v.Schedule != "" {
+		fmt.Fprintf(w, "snapshots\t%d, which alone hold %s of the used space; schedule %s\n", v.Snapshots,
+			sizeOrDash(v.SnapshotBytes), v.Schedule)
 	}
 	if v.Parent != "" {
 		fmt.Fprintf(w, "clone of\t%s\n", v.Parent)
+	}
+	if v.Template {
+		fmt.Fprintf(w, "template\t`firn volume clone %s NAME` makes a writable copy\n", v.Name)
+	}
+	if v.RevertingTo != "" {
+		fmt.Fprintf(w, "being reverted\tunusable until `firn volume revert %s` has finished\n", v.RevertingTo)
+	}
+	for _, b := range v.Backups {
+		writeBackup(w, b)
 	}
 	if v.Waits != "" {
 		fmt.Fprintf(w, "waits\t%s\n", v.Waits)
@@ -358,7 +285,22 @@ func (v VolumeView) write(w io.Writer) {
 		fmt.Fprintf(w, "not given back by\t%s\n", v.KeptBy)
 	}
 	fmt.Fprintf(w, "attached to\t%s\nclients here\t%d\nepoch\t%d\ngeneration\t%d\ngroups\t%s\n",
-		console.OrDash(v.AttachedTo), v.Clients, *v.Epoch, *v.Generation, strings.Trim(fmt.Sprint(v.Groups), "[]"))
+		console.OrDash(v.AttachedTo), v.Clients, v.Epoch, v.Generation, strings.Trim(fmt.Sprint(v.Groups), "[]"))
+}
+
+func writeBackup(w io.Writer, b *clusterpb.VolumeBackup) {
+	last := "none"
+	if b.Taken != 0 {
+		last = time.Unix(b.Taken, 0).Format("2006-01-02 15:04")
+	}
+	fmt.Fprintf(w, "last backup\t%s in %s", last, cmp.Or(b.Store, "an object store"))
+	if b.State != clusterpb.BackupOK {
+		fmt.Fprintf(w, "; next one: %s", b.State)
+	}
+	if b.Running {
+		fmt.Fprint(w, "; one is running")
+	}
+	fmt.Fprintln(w)
 }
 
 func volumeResize(r *console.Remote) *cobra.Command {

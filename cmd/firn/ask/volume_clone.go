@@ -16,12 +16,14 @@ func volumeClone(r *console.Remote) *cobra.Command {
 	var size console.Size
 	var replicas uint32
 	cmd := &cobra.Command{
-		Use: "clone VOLUME@SNAPSHOT NAME", Short: "Create a writable volume from a snapshot, at once",
+		Use: "clone VOLUME@SNAPSHOT|TEMPLATE NAME", Short: "Create a writable volume from a snapshot or a template, at once",
 		Args: cobra.ExactArgs(2),
 		Long: `Create a volume that begins as a copy of a snapshot. That takes the same short time for any
-size: the clone reads from the snapshot what was not written to the clone. So the snapshot,
-and its volume, cannot be removed before the clone.`,
-		Example: "  firn volume clone vm1@monday test",
+size: the clone reads from the snapshot what was not written to the clone. So the snapshot's
+data stays as long as the clone needs it, and its volume cannot be removed before the clone.
+
+A TEMPLATE is a read-only volume, such as 'firn volume import --template' makes.`,
+		Example: "  firn volume clone vm1@monday test\n  firn volume clone debian web1 --size 20G",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed("replicas") && replicas == 0 {
 				return block.Errorf(block.Invalid, "--replicas 0: use 1, 3 or 5")
@@ -54,7 +56,7 @@ func volumeFlatten(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "flatten NAME", Short: "Copy what a clone still reads from its snapshot", Args: cobra.ExactArgs(1),
 		Long: `Copy what a clone still reads from its snapshot, while the clone is in use. Afterwards it is a
-volume like any other, and the snapshot can be removed. If the command is interrupted, the next
+volume like any other, and no longer needs the snapshot. If the command is interrupted, the next
 one goes on.
 
 --timeout bounds each request, not the whole command.`,

@@ -76,7 +76,11 @@ func volumeSet(r *console.Remote) *cobra.Command {
 			if schedule != "" {
 				now = append(now, "snapshots="+schedule)
 			}
-			return done(r, v, "%s: %s", v.Name, strings.Join(now, ", "))
+			next := ""
+			if req.Replicas != nil {
+				next = "; `firn status` shows copies that are still being filled"
+			}
+			return done(r, v, "%s: %s%s", v.Name, strings.Join(now, ", "), next)
 		},
 	}
 }

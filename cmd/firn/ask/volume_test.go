@@ -20,7 +20,7 @@ func TestSettingWithoutItsValue(t *testing.T) {
 func TestShowTellsWhatAVolumeWaitsFor(t *testing.T) {
 	const why = "3 replicas need 3 nodes that are up, 1 are"
 	var text strings.Builder
-	viewVolume(&clusterpb.Volume{Name: "demo", State: "creating", Waits: why}).write(&text)
+	writeVolume(&text, &clusterpb.Volume{Name: "demo", State: "creating", Waits: why})
 	if !strings.Contains(text.String(), why) {
 		t.Errorf("no %q in\n%s", why, text.String())
 	}

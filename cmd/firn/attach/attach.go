@@ -17,6 +17,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -39,6 +40,7 @@ type attachFlags struct {
 	http, runDir, logLevel      string
 	tls                         console.CertFiles
 	certificates                *console.Certificates
+	key                         keyFlags
 }
 
 const attachLong = `Attach a volume as a block device of this machine: /dev/nbdN, and /dev/firn/NAME.
@@ -52,6 +54,10 @@ Attaching an attached volume changes nothing. If the background process was stop
 or killed, the device works until its connections break; run the same command again
 to keep it connected.
 
+With --encrypt, /dev/firn/NAME is a dm-crypt device, and only ciphertext leaves this
+machine. An empty volume gets a LUKS2 header first; one with other data is refused.
+Without the key, nobody can read the volume, its snapshots or its backups.
+
 'firn detach NAME' detaches the volume.`
 
 // Command returns `firn attach` and its subcommands.
@@ -61,6 +67,7 @@ func Command(c *console.Console) *cobra.Command {
 		Use: "attach NAME", Short: "Attach a volume as a block device of this machine", Args: cobra.ExactArgs(1),
 		Long: attachLong,
 		Example: "  firn attach db\n  firn attach db --gateway gw1:10809,gw2:10809\n  mkfs.ext4 /dev/firn/db\n" +
+			"  firn attach db --encrypt --key-file /etc/firn/db.key\n" +
 			"  firn attach db@monday   # a snapshot, read-only",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			log, err := role.StartLog(c, f.logLevel)
@@ -76,7 +83,13 @@ func Command(c *console.Console) *cobra.Command {
 			if f.foreground {
 				return a.foreground(cmd.Context())
 			}
-			v, err := a.background(cmd.Context(), func(int) {})
+			var key []byte
+			if f.key.encrypt {
+				if key, err = f.key.read(cmd.Context(), cfg.Export, c.Err); err != nil {
+					return err
+				}
+			}
+			v, err := a.background(cmd.Context(), key, func(int) {})
 			if err != nil {
 				return err
 			}
@@ -101,6 +114,7 @@ func Command(c *console.Console) *cobra.Command {
 	flags.StringVar(&f.tls.CA, "tls-ca", "", "PEM authorities of the gateways' certificates; makes TLS mandatory")
 	flags.StringVar(&f.tls.Cert, "tls-cert", "", "PEM certificate to show to gateways; needs --tls-ca")
 	flags.StringVar(&f.tls.Key, "tls-key", "", "PEM key of --tls-cert")
+	f.key.register(cmd)
 	flags.BoolVar(&f.foreground, "foreground", false, "stay in the foreground, as under systemd")
 	flags.StringVar(&f.http, "http", "", "serve /healthz, /readyz and /metrics of this attachment here; empty: nowhere")
 	role.LogFlag(cmd, &f.logLevel, "info")
@@ -124,6 +138,9 @@ func (f *attachFlags) config(name string) (attach.Config, error) {
 	case isSnapshot && f.exclusive:
 		return cfg, block.Errorf(block.Invalid,
 			"%s is a snapshot, which nobody can write: attach it without --exclusive", name)
+	}
+	if err := f.key.check(); err != nil {
+		return cfg, err
 	}
 	if f.runDir, err = filepath.Abs(f.runDir); err != nil { // the background process runs in another folder
 		return cfg, err
@@ -186,6 +203,12 @@ type attachment struct {
 	cfg   attach.Config
 	flags attachFlags
 	files attachFiles
+
+	// mu guards state, and the file that shows it.
+	mu    sync.Mutex
+	state View
+	// recorded is signaled when state has changed.
+	recorded chan struct{}
 }
 
 // readyFD is the descriptor on which the background process reports whether it started. The process
@@ -206,9 +229,9 @@ type attachOutcome struct {
 	Kind  block.Kind
 }
 
-// background starts this program again, in a session of its own, and waits until the device is
-// ready. It passes the new process to started.
-func (a *attachment) background(ctx context.Context, started func(pid int)) (v View, err error) {
+// background starts this program again, in a session of its own, and waits until the device is ready. It
+// passes the new process's id to started. key is the encryption key, if the volume is encrypted.
+func (a *attachment) background(ctx context.Context, key []byte, started func(pid int)) (v View, err error) {
 	if err := a.files.make(); err != nil {
 		return v, err
 	}
@@ -226,9 +249,20 @@ func (a *attachment) background(ctx context.Context, started func(pid int)) (v V
 		return v, err
 	}
 	defer r.Close()
+	keyOut, keyIn, err := os.Pipe()
+	if err != nil {
+		return v, errors.Join(err, w.Close())
+	}
+	var feeding sync.WaitGroup
+	defer feeding.Wait()
+	defer keyIn.Close() // the process does not read a key that it does not need
+	feeding.Go(func() {
+		keyIn.Write(key) // if the process has ended, its outcome says why
+		keyIn.Close()
+	})
 	cmd := exec.Command("/proc/self/exe", a.arguments()...)
 	cmd.Args[0] = "firn"
-	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = log, log, []*os.File{w}
+	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = keyOut, log, log, []*os.File{w}
 	cmd.Dir = "/"
 	// The arguments already contain the settings of the configuration file. Its path may be
 	// relative, and would not be found from the new folder.
@@ -236,6 +270,7 @@ func (a *attachment) background(ctx context.Context, started func(pid int)) (v V
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	err = cmd.Start()
 	w.Close()
+	keyOut.Close()
 	if err != nil {
 		return v, err
 	}
@@ -271,15 +306,23 @@ func (a *attachment) arguments() []string {
 	if f.exclusive {
 		args = append(args, "--exclusive")
 	}
-	// Empty values count, too: the environment may set these flags for another command.
+	keyFile := ""
+	if f.key.encrypt {
+		keyFile = standardInput
+	}
+	// Pass empty values too, because the environment may set these flags for another command.
 	return append(args, "--device", f.device, "--http", f.http, "--tls-ca", f.tls.CA, "--tls-cert", f.tls.Cert,
-		"--tls-key", f.tls.Key)
+		"--tls-key", f.tls.Key, "--encrypt="+strconv.FormatBool(f.key.encrypt), "--key-file", keyFile, "--key-command", "")
 }
 
 func (a *attachment) show(v View) error {
 	if v.Others != "" && !v.Exclusive {
 		fmt.Fprintf(a.Err, "firn: warning: volume %s is also in use by %s; a file system that both mount is lost (see --exclusive)\n",
 			v.Export, v.Others)
+	}
+	if v.ReadOnly && !strings.Contains(v.Export, "@") {
+		fmt.Fprintf(a.Err, "firn: volume %[1]s is read-only: to write, attach a clone (`firn volume clone %[1]s NAME`)\n",
+			v.Export)
 	}
 	return a.Print(v, func(w io.Writer) { fmt.Fprintln(w, v.Device) })
 }
@@ -294,7 +337,7 @@ func (a *attachment) foreground(ctx context.Context) error {
 			return errors.Join(json.NewEncoder(w).Encode(o), w.Close())
 		}
 		if o.View != nil {
-			return errors.Join(a.show(*o.View), notifySystemd("READY=1\nSTATUS="+o.View.Device))
+			return errors.Join(a.show(*o.View), NotifySystemd("READY=1\nSTATUS="+o.View.Device))
 		}
 		return nil
 	}
@@ -317,7 +360,7 @@ func (a *attachment) keep(ctx context.Context, ready func(View) error) error {
 		return err
 	}
 	if lock == nil {
-		if err := a.mustBeExclusive(other); err != nil {
+		if err := a.mustMatch(other); err != nil {
 			return err
 		}
 		return ready(other)
@@ -334,28 +377,36 @@ func (a *attachment) keep(ctx context.Context, ready func(View) error) error {
 	}
 	defer stopHTTP()
 	a.changed(d.Status())
-	if err := a.files.link(d.Path()); err != nil {
-		a.log.Warn("cannot create the volume's path in /dev/firn",
-			"volume", a.cfg.Export, "device", d.Path(), "err", err)
+	if a.view().Encrypted {
+		err = a.runEncrypted(ctx, d, func() { a.announce(ready) })
+	} else {
+		a.announce(ready)
+		err = d.Run(ctx)
 	}
-	a.log.Info("attached", "volume", a.cfg.Export, "device", d.Path(), "gateway", d.Status().Gateway,
-		"bytes", d.Status().Bytes, "tls", d.Status().TLS)
-	if err := ready(viewAttached(d.Status(), os.Getpid())); err != nil {
-		a.log.Warn("cannot report that the device is ready", "err", err)
-	}
-	err = d.Run(ctx)
 	if err == nil {
 		return a.files.remove()
 	}
 	if errors.Is(err, attach.ErrReplaced) {
 		return errors.Join(err, a.files.remove())
 	}
-	if ctx.Err() != nil {
+	if ctx.Err() != nil && !a.view().Locked {
 		a.log.Info("stopped; the device stays, but a lost connection is not replaced until the volume is attached again",
 			"device", d.Path())
 		return nil
 	}
 	return err
+}
+
+// announce makes the device known.
+func (a *attachment) announce(ready func(View) error) {
+	v := a.view()
+	if err := a.files.link(v); err != nil {
+		a.log.Warn("cannot create the volume's path in /dev/firn", "volume", v.Export, "device", v.Device, "err", err)
+	}
+	a.log.Info("attached", "volume", v.Export, "device", v.Device, "gateway", v.Gateway, "bytes", v.Bytes, "tls", v.TLS)
+	if err := ready(v); err != nil {
+		a.log.Warn("cannot report that the device is ready", "err", err)
+	}
 }
 
 // claim returns the volume's lock. If another process holds it, claim returns the state of that
@@ -376,13 +427,17 @@ func (a *attachment) claim(ctx context.Context) (lock io.Closer, other View, err
 	return lock, other, err
 }
 
-// awaitOther waits until the process that holds the lock has written its state, and returns that.
+// awaitOther waits until the process that holds the lock has a device that is ready, and returns its
+// state.
 func (a *attachment) awaitOther(ctx context.Context) (View, error) {
 	ctx, cancel := context.WithTimeout(ctx, role.StartTime)
 	defer cancel()
 	var v View
 	err := role.AwaitReady(ctx, func(context.Context) (err error) {
-		v, err = a.files.view()
+		if v, err = a.files.view(); err == nil && v.Locked {
+			err = block.Errorf(block.Busy, "volume %s is attached here, but locked: run `firn detach %s` first",
+				v.Export, v.Export)
+		}
 		return err
 	})
 	return v, err
@@ -403,30 +458,37 @@ func machine() (id string) {
 	return id
 }
 
-// mustBeExclusive returns an error if --exclusive was given for a device that exists without it.
-func (a *attachment) mustBeExclusive(v View) error {
-	if !a.flags.exclusive || v.Exclusive {
+// mustMatch returns an error if --exclusive or --encrypt was given for a device that exists without it.
+func (a *attachment) mustMatch(v View) error {
+	var flag string
+	switch {
+	case a.flags.exclusive && !v.Exclusive:
+		flag = "--exclusive"
+	case a.flags.key.encrypt && !v.Encrypted:
+		flag = "--encrypt"
+	default:
 		return nil
 	}
 	return block.Errorf(block.Busy,
-		"volume %s is already attached here without --exclusive: run `firn detach %s` first", v.Export, v.Export)
+		"volume %s is already attached here without %s: run `firn detach %s` first", v.Export, flag, v.Export)
 }
 
 // open takes over the device that an earlier process left, or attaches a new one.
 func (a *attachment) open(ctx context.Context) (d *attach.Device, takenUp bool, err error) {
-	a.cfg.Log, a.cfg.Changed = a.log, a.changed
+	a.cfg.Log, a.cfg.Changed, a.recorded = a.log, a.changed, make(chan struct{}, 1)
 	if a.cfg.Host, err = os.Hostname(); err != nil {
 		return nil, false, err
 	}
-	last, err := a.files.read()
-	if err == nil && attach.IsConnected(last.Index, last.Backend) {
-		if err := a.mustBeExclusive(last); err != nil {
+	if last, err := a.files.connected(); err == nil {
+		if err := a.mustMatch(last); err != nil {
 			return nil, false, err
 		}
 		a.log.Info("taking over a device that is already attached", "volume", a.cfg.Export, "device", last.Device)
+		a.state.Encryption = last.Encryption
 		d, err = attach.Adopt(a.cfg, last.Status)
 		return d, true, err
 	}
+	a.state.Encryption = Encryption{Encrypted: a.flags.key.encrypt, Locked: a.flags.key.encrypt}
 	ctx, cancel := context.WithTimeout(ctx, max(a.flags.wait, role.StartTime))
 	defer cancel()
 	start := time.Now()

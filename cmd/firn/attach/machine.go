@@ -23,8 +23,7 @@ type Machine struct {
 	flags   attachFlags
 
 	mu sync.Mutex
-	// started are the processes of devices whose exit status the kernel keeps until their parent, this
-	// process, asks for it.
+	// started holds the ids of the child processes that have not been reaped yet.
 	started []int
 }
 
@@ -60,21 +59,25 @@ func (m *Machine) attachment(volume string) (*attachment, error) {
 }
 
 // Attach attaches a volume, given by its name or UUID. If it is attached, Attach makes sure that a
-// process keeps it connected.
-func (m *Machine) Attach(ctx context.Context, volume string) (View, error) {
+// process keeps it connected. With a key, the volume is encrypted as with --encrypt.
+func (m *Machine) Attach(ctx context.Context, volume string, key []byte) (View, error) {
 	a, err := m.attachment(volume)
 	if err != nil {
 		return View{}, err
 	}
-	m.reap()
-	return a.background(ctx, func(pid int) {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		m.started = append(m.started, pid)
-	})
+	a.flags.key.encrypt = key != nil
+	return a.background(ctx, key, m.Started)
 }
 
-// reap asks for the exit status of the processes that have ended.
+// Started notes a child process. A later call of the Machine collects its exit status.
+func (m *Machine) Started(pid int) {
+	m.reap()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.started = append(m.started, pid)
+}
+
+// reap collects the exit status of child processes that have ended.
 func (m *Machine) reap() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -33,17 +33,32 @@ const (
 
 // View is an attachment as --json shows it. Fields may be added, but never renamed.
 type View struct {
+	// Device is the one to use. With encryption, it has the plaintext.
 	Device string `json:"device"`
 	Path   string `json:"path"`
 	attach.Status
+	Encryption
 	PID int `json:"pid"`
 	// Kept reports whether the process that replaces lost connections is running.
 	Kept bool `json:"kept"`
 }
 
-func viewAttached(s attach.Status, pid int) View {
-	return View{Device: fmt.Sprintf("/dev/nbd%d", s.Index), Path: filepath.Join(linkDir, s.Export), Status: s,
-		PID: pid, Kept: true}
+// nbdDevice returns the path of the NBD device.
+func (v View) nbdDevice() string { return fmt.Sprintf("/dev/nbd%d", v.Index) }
+
+// deviceNumber returns the number of the device at path, or 0.
+func deviceNumber(path string) uint64 {
+	var st unix.Stat_t
+	if unix.Stat(path, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFBLK {
+		return 0
+	}
+	return uint64(st.Rdev)
+}
+
+// isAt reports whether path leads to View.Device.
+func (v View) isAt(path string) bool {
+	number := deviceNumber(path)
+	return number != 0 && number == deviceNumber(v.Device)
 }
 
 // attachFiles are the files that describe one volume's attachment.
@@ -74,7 +89,7 @@ func (f attachFiles) lock() (io.Closer, error) {
 		if !errors.Is(err, unix.EWOULDBLOCK) || unix.Flock(fd, unix.LOCK_SH|unix.LOCK_NB) != nil {
 			break
 		}
-		// Somebody holds the lock shared, only to look at it: see kept.
+		// Another process holds a shared lock, only to test it: see kept.
 		unix.Flock(fd, unix.LOCK_UN)
 	}
 	if errors.Is(err, unix.EWOULDBLOCK) {
@@ -106,14 +121,38 @@ func (f attachFiles) kept() (bool, error) {
 
 func isKind(err error, k block.Kind) bool { return err != nil && block.KindOf(err) == k }
 
-// changed writes the status to a file for `firn attach ls`, for udev, and for the next process that
-// takes over the device.
+// changed records the device's status.
 func (a *attachment) changed(s attach.Status) {
 	if s.Index < 0 {
 		return
 	}
+	a.record(func(v *View) {
+		v.Status, v.Path, v.PID, v.Kept = s, filepath.Join(linkDir, s.Export), os.Getpid(), true
+		if v.Device = v.nbdDevice(); v.Encrypted {
+			v.Device, v.EncryptedDevice = mappingOf(s).path(), v.Device
+		}
+	})
+}
+
+// view returns the state of this process's attachment.
+func (a *attachment) view() View {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.state
+}
+
+// record changes the state, and writes it to a file for `firn attach ls`, for udev, and for the next
+// process that takes over the device.
+func (a *attachment) record(change func(*View)) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	change(&a.state)
+	select {
+	case a.recorded <- struct{}{}:
+	default:
+	}
 	f := a.files
-	text, err := json.MarshalIndent(viewAttached(s, os.Getpid()), "", "  ")
+	text, err := json.MarshalIndent(a.state, "", "  ")
 	if err == nil {
 		err = os.WriteFile(f.path("new"), append(text, '\n'), 0o600)
 	}
@@ -137,9 +176,8 @@ func (f attachFiles) read() (v View, err error) {
 	return v, err
 }
 
-// view returns the last written status if the device is still connected. Kept says whether a
-// process still keeps it.
-func (f attachFiles) view() (View, error) {
+// connected returns the last written status if the device is still connected.
+func (f attachFiles) connected() (View, error) {
 	v, err := f.read()
 	if err != nil {
 		return v, err
@@ -147,20 +185,30 @@ func (f attachFiles) view() (View, error) {
 	if !attach.IsConnected(v.Index, v.Backend) {
 		return v, block.Errorf(block.NotFound, "volume %s is no longer attached on this machine", f.name)
 	}
-	v.Kept, err = f.kept()
+	v.Locked = v.Locked || v.Encrypted && !mappingOf(v.Status).covers(v.Index)
+	return v, nil
+}
+
+// view is like connected, and Kept says whether a process still keeps the device.
+func (f attachFiles) view() (View, error) {
+	v, err := f.connected()
+	if err == nil {
+		v.Kept, err = f.kept()
+	}
 	return v, err
 }
 
 // link creates the stable path where udev does not, and triggers udev.
-func (f attachFiles) link(device string) error {
-	uevent := filepath.Join("/sys/block", filepath.Base(device), "uevent")
+func (f attachFiles) link(v View) error {
+	device, number := v.Device, deviceNumber(v.Device)
+	uevent := fmt.Sprintf("/sys/dev/block/%d:%d/uevent", unix.Major(number), unix.Minor(number))
 	if err := os.WriteFile(uevent, []byte("change"), 0); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(linkDir, 0o755); err != nil {
 		return err
 	}
-	if err := dropNames(linkDir, device, f.name); err != nil {
+	if err := dropNames(linkDir, v.nbdDevice(), f.name); err != nil {
 		return err
 	}
 	path := filepath.Join(linkDir, f.name)
@@ -170,16 +218,15 @@ func (f attachFiles) link(device string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	err := os.Symlink("../"+filepath.Base(device), path)
+	err := os.Symlink("../"+strings.TrimPrefix(device, "/dev/"), path)
 	if errors.Is(err, fs.ErrExist) { // udev was faster
 		err = nil
 	}
 	return err
 }
 
-// dropNames removes all links in dir that point to device, but keeps the one named in the argument
-// but. The others are left over if the device once belonged to another volume and was disconnected
-// without `firn detach`.
+// dropNames removes all links in dir that point to device, except the link named but. Stale links remain if
+// the device once belonged to another volume and was disconnected without `firn detach`.
 func dropNames(dir, device, but string) error {
 	links, err := os.ReadDir(dir)
 	if err != nil {
@@ -250,6 +297,9 @@ func attachLs(c *console.Console, dir *string) *cobra.Command {
 }
 
 func (v View) notes() string {
+	if v.Locked {
+		return "locked"
+	}
 	if !v.Kept {
 		return "lost connections are not replaced: run `firn attach " + v.Export + "` again"
 	}
@@ -266,7 +316,8 @@ func attachUdev(c *console.Console, dir *string) *cobra.Command {
 				return err
 			}
 			for _, v := range views {
-				if filepath.Base(v.Device) == filepath.Base(args[0]) {
+				// The NBD device of an encrypted volume gets no name: mkfs would destroy the header.
+				if !v.Locked && v.isAt("/dev/"+filepath.Base(args[0])) {
 					fmt.Fprintf(c.Out, "FIRN_VOLUME=%s\nFIRN_VOLUME_ID=%s\n", v.Export, v.Backend)
 					return nil
 				}
@@ -292,6 +343,9 @@ func detachDevice(c *console.Console, dir, named string, force bool) (done bool,
 	isDevice = isDevice && strings.Contains(named, "/")
 	found := -1
 	for i, v := range views {
+		if v.Encrypted && strings.Contains(named, "/") && v.isAt(named) {
+			index, isDevice = v.Index, true
+		}
 		if isDevice && v.Index == index || !isDevice && v.Export == named {
 			found = i
 		}
@@ -307,16 +361,19 @@ func detachDevice(c *console.Console, dir, named string, force bool) (done bool,
 		return false, nil
 	}
 	v := views[found]
-	if why, err := attach.InUse(v.Index); err != nil || why != "" {
+	if why, err := v.inUse(); err != nil || why != "" {
 		switch {
 		case err != nil:
 			return true, err
 		case force && !isDevice:
 			return false, nil
 		case !force:
-			return true, block.Errorf(block.Busy,
-				"%s (volume %s) is %s; end that first, or run `firn detach %s --force`, which makes its requests fail",
-				v.Device, v.Export, why, v.Device)
+			return true, errInUse(v, why)
+		}
+	}
+	if v.Encrypted {
+		if err := lockDevice(v, force && isDevice); err != nil {
+			return true, err
 		}
 	}
 	files := attachFiles{dir, v.Export}
@@ -331,6 +388,12 @@ func detachDevice(c *console.Console, dir, named string, force bool) (done bool,
 		return true, err
 	}
 	return true, c.Print(v, func(w io.Writer) { fmt.Fprintf(w, "%s is detached from %s\n", v.Export, v.Device) })
+}
+
+func errInUse(v View, why string) error {
+	return block.Errorf(block.Busy,
+		"%s (volume %s) is %s; end that first, or run `firn detach %s --force`, which makes its requests fail",
+		v.Device, v.Export, why, v.Device)
 }
 
 // endKeeper ends the process that keeps a device, if there is one. The device stays.
@@ -367,8 +430,8 @@ func (f attachFiles) awaitRelease() error {
 // notifyEnv names the socket for messages to systemd.
 const notifyEnv = "NOTIFY_SOCKET"
 
-// notifySystemd sends a message to systemd if that started the process (sd_notify(3)).
-func notifySystemd(state string) error {
+// NotifySystemd sends a message to systemd if that started the process (sd_notify(3)).
+func NotifySystemd(state string) error {
 	path := os.Getenv(notifyEnv)
 	if path == "" {
 		return nil
@@ -403,12 +466,37 @@ func armor(log *slog.Logger) {
 			log.Warn("cannot execute this program again", "err", err)
 		}
 	}
-	if err := unix.Mlockall(unix.MCL_CURRENT); err != nil {
+	if err := lockMemory(); err != nil {
 		log.Warn("cannot lock memory", "err", err)
-	} else if err := unix.Mlockall(unix.MCL_FUTURE | unix.MCL_ONFAULT); err != nil {
-		log.Warn("cannot lock memory that is allocated later", "err", err)
 	}
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0); err != nil {
 		log.Warn("this process may be killed when memory runs out", "err", err)
 	}
+}
+
+// lockMemory locks each page of this process in memory when it is first used. File-backed pages are read in
+// at once, because reading them later might need the device; the processes of all devices share them. Other
+// pages are not faulted in: the Go runtime maps about 70 MiB of private memory that it hardly touches.
+func lockMemory() error {
+	maps, err := os.ReadFile("/proc/self/maps")
+	if err != nil {
+		return err
+	}
+	if err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT); err != nil {
+		return err
+	}
+	for line := range strings.Lines(string(maps)) {
+		var from, to uintptr
+		var access string
+		if _, err := fmt.Sscanf(line, "%x-%x %s", &from, &to, &access); err != nil {
+			return err
+		}
+		if access[0] != 'r' || !strings.Contains(line, " /") {
+			continue
+		}
+		if _, _, errno := unix.Syscall(unix.SYS_MLOCK, from, to-from, 0); errno != 0 {
+			return errno
+		}
+	}
+	return nil
 }

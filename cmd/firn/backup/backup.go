@@ -45,15 +45,19 @@ With --all and without VOLUME, back up all volumes, one after the other.
 ` + urlHelp + `
 
 The snapshot of the last backup stays until the next one is done, and tells that one
-what has changed. --timeout bounds single requests, not the whole command.`,
+what has changed. An interrupted backup resumes if you repeat the command within 19
+hours. --timeout bounds single requests, not the whole command.`,
 		Example: "  firn backup vm1 's3://bucket/backups?endpoint=https://s3.example:9000'\n  firn backup ls file:///mnt/backups",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			frugal()
+			if len(args) > 1 && swapped(args[len(args)-1], args[0]) {
+				return block.Errorf(block.Invalid, "the volume comes first: firn backup VOLUME URL")
+			}
 			s, err := store.Open(args[len(args)-1], time.Now)
 			if err != nil {
 				return err
 			}
-			if j.store = s; all {
+			if j.store, j.url = s, s.String(); all {
 				return j.all(cmd.Context())
 			}
 			m, err := j.run(cmd.Context(), args[0])
@@ -71,23 +75,29 @@ what has changed. --timeout bounds single requests, not the whole command.`,
 	cmd.Flags().BoolVar(&j.full, "full", false, "store everything again, for when older backups are damaged")
 	console.FlagOnly(cmd, "all", "full")
 	j.reach.Register(cmd)
-	cmd.AddCommand(list(r), verify(r), prune(r))
+	cmd.AddCommand(list(r), verify(r), prune(r), dismiss(r))
 	return cmd
 }
 
-// frugal makes the process collect garbage early. Whole objects come and go, so that it would take
-// twice the memory otherwise.
+// frugal makes the garbage collector run earlier. Whole objects are allocated and dropped all the time, so
+// the process would otherwise take twice the memory.
 func frugal() { debug.SetGCPercent(30) }
 
 func done(w io.Writer, m *store.Manifest) {
-	fmt.Fprintf(w, "backed up %s, %s, of which %s were stored now\n", m.Name, console.FormatSize(m.SizeBytes),
+	fmt.Fprintf(w, "backed up %s, %s, of which %s were stored now", m.Name, console.FormatSize(m.SizeBytes),
 		console.FormatSize(m.StoredBytes))
+	if m.ReusedBytes > 0 {
+		fmt.Fprintf(w, ", and %s before the interruption", console.FormatSize(m.ReusedBytes))
+	}
+	fmt.Fprintln(w)
 }
 
 // job makes backups.
 type job struct {
 	*console.Remote
 	store *store.Store
+	// url is the store's URL before its first request, which may reveal that the bucket is in another region.
+	url   string
 	reach image.Reach
 	full  bool
 	// every is how often the volume is backed up.
@@ -116,7 +126,7 @@ func (j *job) snapshots(ctx context.Context, what string,
 	})
 }
 
-// all backs up all volumes. One that fails does not keep the others from it.
+// all backs up all volumes. If one fails, it continues with the others.
 func (j *job) all(ctx context.Context) error {
 	var there *clusterpb.ListVolumesResponse
 	err := j.Call(ctx, "listing volumes", func(ctx context.Context, api clusterpb.AdminClient) (err error) {
@@ -128,7 +138,7 @@ func (j *job) all(ctx context.Context) error {
 	}
 	views, failed, kind := []backupView{}, 0, block.Internal
 	for _, v := range there.Volumes {
-		// Those are being imported or restored, and have no data of their own.
+		// Skip volumes that are still being created, imported or restored: they have no data of their own.
 		if v.State != "ready" || strings.HasSuffix(v.Name, image.PartEnd) {
 			continue
 		}
@@ -163,41 +173,47 @@ func (j *job) run(ctx context.Context, name string) (*store.Manifest, error) {
 	if err != nil {
 		return nil, err
 	}
+	return m, j.reported(ctx, m, func() error { return j.attempt(ctx, m) })
+}
+
+// attempt makes the backup that m describes, and tidies up.
+func (j *job) attempt(ctx context.Context, m *store.Manifest) error {
 	there, err := j.list(ctx, m.Name)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	base, older, err := j.base(ctx, m.Volume, there)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if err := j.store.Begin(ctx, m.Volume, m.ID, base); err != nil {
-		return nil, err
+		return err
 	}
 	if err := j.write(ctx, m, base, older); err != nil {
 		if ctx.Err() != nil {
-			err = block.Errorf(block.Canceled, "interrupted, and no backup was made: repeat the command")
+			err = block.Errorf(block.Canceled, "interrupted, and no backup was made: repeat the command to resume")
 		}
-		// Its snapshot is of no use without the backup, and nobody else reads it.
+		// The snapshot is useless without the backup, and nobody else reads it.
 		if left := j.remove(context.WithoutCancel(ctx), m.Name, m.ID, true); left != nil {
 			err = block.Errorf(block.KindOf(err), "%v. Its snapshot is left, so remove that, too: `firn snapshot rm %s@%s%s`",
 				err, m.Name, snapshotPrefix, m.ID)
 		}
 		j.abandon(ctx, m)
-		return nil, err
+		return err
 	}
 	if err := j.tidy(ctx, m); err != nil {
 		fmt.Fprintf(j.Err, "firn: the backup is complete, but a snapshot of an older one is left, until the next backup: %v\n",
 			err)
 	}
-	return m, nil
+	return nil
 }
 
-// abandonTime limits how long a backup that has failed tidies up.
+// abandonTime limits the cleanup after a failed backup.
 const abandonTime = 10 * time.Second
 
-// abandon lets go of the snapshot that a failed backup builds on, which other backups may have replaced
-// meanwhile. If that fails, the next backups do it: a day later if the store does not know.
+// abandon releases the base snapshot of a failed backup, which newer backups may have superseded meanwhile.
+// If that fails, later backups remove the snapshot, but only after a day if the store has no record that
+// this backup was abandoned.
 func (j *job) abandon(ctx context.Context, m *store.Manifest) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonTime)
 	defer cancel()
@@ -216,7 +232,7 @@ func (j *job) list(ctx context.Context, volume string) ([]*clusterpb.Snapshot, e
 	return there.GetSnapshots(), err
 }
 
-// describe returns the manifest of a new backup, without what its snapshot tells.
+// describe returns the manifest of a new backup, without the fields that come from its snapshot.
 func (j *job) describe(ctx context.Context, name string) (*store.Manifest, error) {
 	m := &store.Manifest{ID: block.NewUUID()}
 	var v *clusterpb.Volume
@@ -236,11 +252,15 @@ func (j *job) describe(ctx context.Context, name string) (*store.Manifest, error
 	return m, errors.Join(m.Volume.UnmarshalText([]byte(v.Id)), m.Cluster.UnmarshalText([]byte(status.ClusterId)))
 }
 
-// base returns the backup that a new one builds on, and the full name of its snapshot, which is empty
-// if that is gone.
+// base returns the backup that a new one builds on, and the full name of that backup's snapshot. The name
+// is empty if the snapshot is gone.
 func (j *job) base(ctx context.Context, v block.VolumeID, there []*clusterpb.Snapshot) (newest *store.Manifest,
 	older string, err error) {
 	all, err := j.store.Backups(ctx, v)
+	if err == nil && len(all) > 0 {
+		// Backups are ordered by their snapshot's time in whole seconds, so wait for the next second.
+		err = store.Pause(ctx, min(time.Second, time.Until(all[len(all)-1].Taken.Add(time.Second))))
+	}
 	if err != nil || j.full {
 		return nil, "", err
 	}
@@ -282,7 +302,7 @@ func (j *job) due(now time.Time) int64 {
 	return now.Add(time.Duration(j.every.Age) / 2 * 3).Unix()
 }
 
-// A volume takes one snapshot at a time. A backup tries so often to take its own, with a pause between.
+// A volume takes one snapshot at a time. A backup makes up to turns attempts, turnPause apart.
 const (
 	turns     = 30
 	turnPause = 500 * time.Millisecond
@@ -324,8 +344,8 @@ func (j *job) write(ctx context.Context, m, base *store.Manifest, older string) 
 	return j.store.Write(ctx, m, base, d, image.Progress(j.Remote, m.Name))
 }
 
-// tidy removes the snapshots of this store's backups that nobody needs any more. It looks again which
-// there are, since other backups may have ended meanwhile.
+// tidy removes snapshots that were taken for backups to this store and are no longer needed. It lists
+// them again, since other backups may have ended meanwhile.
 func (j *job) tidy(ctx context.Context, m *store.Manifest) error {
 	there, err := j.list(ctx, m.Name)
 	if err != nil {
@@ -343,7 +363,7 @@ func (j *job) tidy(ctx context.Context, m *store.Manifest) error {
 	if err != nil {
 		return err
 	}
-	// Without force, only snapshots go that nobody reads.
+	// Without force, a snapshot is removed only if nobody is reading it.
 	left := slices.DeleteFunc(slices.Clone(held), func(id store.ID) bool {
 		return slices.Contains(silent, id) && j.remove(ctx, m.Name, id, false) == nil
 	})
@@ -422,4 +442,9 @@ func (d *disk) Changes(ctx context.Context, from, to int64, each func(from, to i
 		from = d.page.Next
 	}
 	return nil
+}
+
+// swapped reports whether the arguments for a URL and a volume were given the wrong way round.
+func swapped(address, volume string) bool {
+	return !strings.Contains(address, "://") && strings.Contains(volume, "://")
 }

@@ -14,17 +14,24 @@ func TestUntil(t *testing.T) {
 	taken := time.Date(2026, 12, 24, 3, 0, 37, 0, time.Local)
 	for _, text := range []string{"", "2026-12-24", taken.Format(minutes), "2026-12-24T03:00", "2026-12-24 03:00:37",
 		taken.UTC().Format(time.RFC3339), taken.Format(time.RFC3339)} {
-		if at, err := until(text); err != nil || at.Before(taken) {
+		if at, err := until(text, time.Local); err != nil || at.Before(taken) {
 			t.Errorf("%q is %v, %v", text, at, err)
 		}
 	}
+	berlin, err := time.LoadLocation("Europe/Berlin")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if at, err := until("2026-03-29", berlin); err != nil || at.Format(time.DateTime) != "2026-03-29 23:59:59" {
+		t.Errorf("a day of 23 hours ends at %v, %v", at, err)
+	}
 	for _, text := range []string{"2026-12-23", "2026-12-24 02:59", "2026-12-24 03:00:36"} {
-		if at, err := until(text); err != nil || !at.Before(taken) {
+		if at, err := until(text, time.Local); err != nil || !at.Before(taken) {
 			t.Errorf("%q is %v, %v", text, at, err)
 		}
 	}
 	for _, text := range []string{"monday", "24.12.2026", "2026-13-01", "03:00"} {
-		if _, err := until(text); err == nil {
+		if _, err := until(text, time.Local); err == nil {
 			t.Errorf("%q is taken", text)
 		}
 	}

@@ -91,7 +91,7 @@ func report(r *console.Remote, found []store.Verified, bad []error) error {
 	})
 	if err == nil && damaged > 0 {
 		err = block.Errorf(block.Corrupt,
-			"%d %s damaged: the others can be restored, and `firn backup VOLUME URL --full` makes one that needs no older one",
+			"%d %s damaged: any others can be restored, and `firn backup VOLUME URL --full` makes one that needs no older one",
 			damaged, map[bool]string{true: "backup is", false: "backups are"}[damaged == 1])
 	}
 	return errors.Join(append(bad, err)...)

@@ -1,10 +1,13 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -18,19 +21,21 @@ type backupView struct {
 	Volume    string `json:"volume"`
 	Taken     string `json:"taken"`
 	SizeBytes int64  `json:"size_bytes"`
-	// StoredBytes is what this backup has added to the store.
+	// StoredBytes is how much this backup added to the store.
 	StoredBytes int64  `json:"stored_bytes"`
 	ID          string `json:"id"`
 	VolumeID    string `json:"volume_id"`
 	ClusterID   string `json:"cluster_id"`
+	// ReusedBytes is how much it reused from interrupted backups.
+	ReusedBytes int64 `json:"reused_bytes"`
 }
 
 func view(m *store.Manifest) backupView {
 	return backupView{m.Name, m.Taken.UTC().Format(time.RFC3339), m.SizeBytes, m.StoredBytes, m.ID.String(),
-		m.Volume.String(), m.Cluster.String()}
+		m.Volume.String(), m.Cluster.String(), m.ReusedBytes}
 }
 
-// minutes is how backups are listed, and how --at takes them.
+// minutes is the time layout for listing backups, and for --at.
 const minutes = "2006-01-02 15:04"
 
 func list(r *console.Remote) *cobra.Command {
@@ -51,6 +56,9 @@ func list(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			slices.SortStableFunc(all, func(a, b *store.Manifest) int {
+				return cmp.Or(strings.Compare(a.Name, b.Name), a.Taken.Compare(b.Taken))
+			})
 			views := make([]backupView, len(all))
 			for i, m := range all {
 				views[i] = view(m)
@@ -59,7 +67,7 @@ func list(r *console.Remote) *cobra.Command {
 				fmt.Fprintln(w, "VOLUME\tTAKEN\tSIZE\tSTORED\tUUID OF THE VOLUME")
 				for _, m := range all {
 					fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", m.Name, m.Taken.Local().Format(minutes),
-						console.FormatSize(m.SizeBytes), console.FormatSize(m.StoredBytes), m.Volume)
+						console.FormatSize(m.SizeBytes), console.FormatSize(m.StoredBytes+m.ReusedBytes), m.Volume)
 				}
 			})
 			return errors.Join(append(bad, err)...)

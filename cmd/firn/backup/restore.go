@@ -55,15 +55,18 @@ that differ. An existing volume or file is never overwritten.`,
 }
 
 // until returns the last second that a date stands for.
-func until(date string) (time.Time, error) {
+func until(date string, zone *time.Location) (time.Time, error) {
 	if date == "" {
 		return time.Unix(1<<40, 0), nil
 	}
 	for layout, length := range map[string]time.Duration{
-		time.DateOnly: 24 * time.Hour, minutes: time.Minute, "2006-01-02T15:04": time.Minute,
+		time.DateOnly: 0, minutes: time.Minute, "2006-01-02T15:04": time.Minute,
 		time.DateTime: time.Second, "2006-01-02T15:04:05": time.Second, time.RFC3339: time.Second,
 	} {
-		if at, err := time.ParseInLocation(layout, date, time.Local); err == nil {
+		if at, err := time.ParseInLocation(layout, date, zone); err == nil {
+			if layout == time.DateOnly { // a day has 23 or 25 hours when the clocks change
+				length = at.AddDate(0, 0, 1).Sub(at)
+			}
 			return at.Add(length - time.Second), nil
 		}
 	}
@@ -71,12 +74,15 @@ func until(date string) (time.Time, error) {
 }
 
 func (f *restoring) run(ctx context.Context, address, volume string) error {
-	by, err := until(f.at)
+	by, err := until(f.at, time.Local)
 	if err != nil {
 		return err
 	}
 	if f.file != "" && f.name != "" {
 		return block.Errorf(block.Invalid, "--to writes a file, and --name names a volume: give one of them")
+	}
+	if swapped(address, volume) {
+		return block.Errorf(block.Invalid, "the URL comes first: firn restore URL VOLUME")
 	}
 	s, err := store.Open(address, time.Now)
 	if err != nil {
@@ -123,15 +129,15 @@ func (f *restoring) run(ctx context.Context, address, volume string) error {
 		return block.Errorf(block.KindOf(err),
 			"volume %s is restored, but not all of its settings (`firn volume set`): %v", name, err)
 	}
-	return f.Print(ask.ViewVolumes([]*clusterpb.Volume{v})[0], func(w io.Writer) {
+	return f.Print(ask.JSON(v), func(w io.Writer) {
 		fmt.Fprintf(w, "restored %s of %s: %s, of which %s were written, %d %s\n", v.Name, taken,
 			console.FormatSize(v.SizeBytes), console.FormatSize(written), v.Replicas,
 			console.Plural(int(v.Replicas), "replica"))
 	})
 }
 
-// replicas returns how many the new volume has: as before, or what is usual here if there are too few
-// nodes for that.
+// replicas returns the new volume's replica count: the original's, or 0 for the cluster's default if there
+// are too few nodes.
 func (f *restoring) replicas(ctx context.Context, m *store.Manifest) (uint32, error) {
 	var nodes *clusterpb.ListNodesResponse
 	err := f.Call(ctx, "listing nodes", func(ctx context.Context, api clusterpb.AdminClient) (err error) {
@@ -147,7 +153,8 @@ func (f *restoring) replicas(ctx context.Context, m *store.Manifest) (uint32, er
 	return m.Settings.Replicas, nil
 }
 
-// settle gives the volume the settings that would be in the way of its data.
+// settle applies the settings that would have interfered with writing the data: snapshot schedule, quota
+// and read-only.
 func (f *restoring) settle(ctx context.Context, v *clusterpb.Volume, s store.Settings) (*clusterpb.Volume, error) {
 	var wrong error
 	if s.Snapshots != "" && s.Snapshots != "none" {

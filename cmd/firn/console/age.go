@@ -10,8 +10,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Age is how long data must go unwritten to become cold, as the value of a flag: a time as
-// time.ParseDuration reads it, or in days or weeks; or never.
+// Age is a flag value: how long data must go unwritten to become cold. It accepts the syntax of
+// time.ParseDuration, a number of days or weeks, or "never".
 type Age time.Duration
 
 const (

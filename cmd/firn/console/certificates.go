@@ -124,7 +124,7 @@ func (c *Certificates) stamps() [3]fileStamp {
 	return [3]fileStamp{stampOf(c.files.Cert), stampOf(c.files.Key), stampOf(c.files.CA)}
 }
 
-// LogTo makes log receive when changed files take effect, or cannot be used. c may be nil.
+// LogTo sets the logger that reports when changed files take effect or cannot be used. c may be nil.
 func (c *Certificates) LogTo(log *slog.Logger) {
 	if c != nil {
 		c.mu.Lock()
@@ -279,8 +279,8 @@ type Expiry struct {
 	Trouble error
 }
 
-// Expiries returns when the files in force expire. A certificate expires with itself or with the
-// first authority that it depends on. A file of authorities expires with the last of them.
+// Expiries returns when the files in force expire. For a certificate, that is the earliest expiry in its
+// chain. For a file of authorities, it is the latest expiry among them.
 func (c *Certificates) Expiries() (out []Expiry) {
 	if c == nil {
 		return nil

@@ -181,8 +181,8 @@ func collectFlags(cmd *cobra.Command, into map[string]bool) {
 // errEmpty is for flags that cannot be empty.
 var errEmpty = errors.New("it is empty: give it a value, or leave it out")
 
-// setFromEnvironment sets a flag. Files of variables for containers keep the quotes around a value,
-// and the line ends of Windows.
+// setFromEnvironment sets a flag from an environment variable. It strips enclosing quotes and Windows line
+// endings, which a container's env file leaves in the value.
 func setFromEnvironment(cmd *cobra.Command, f *pflag.Flag, text string) error {
 	text = strings.TrimRight(text, "\r\n")
 	inner, quoted := unquote(text)
@@ -210,10 +210,10 @@ func unquote(text string) (inner string, quoted bool) {
 	return inner, true
 }
 
-// splitList splits the values of a repeatable flag at commas. A comma inside double quotes belongs
-// to its value. So does one after which no new value can begin: if the first value is an absolute
-// path, all are, and if it is NAME=..., all are. quoted means that the text was in quotes: then a
-// comma separates only values of these two forms.
+// splitList splits the values of a repeatable flag at commas. A comma inside double quotes is part of its
+// value. If the first value is an absolute path or has the form NAME=..., a comma separates values only if
+// the next one has the same form. quoted means that the whole text was in quotes: then only values of these
+// two forms are split.
 func splitList(text string, quoted bool) ([]string, error) {
 	if strings.Contains(text, `"`) {
 		values := csv.NewReader(strings.NewReader(text))
@@ -315,8 +315,7 @@ func (s spelled) Set(text string) error {
 	return s.Value.Set(text)
 }
 
-// Spell makes the boolean and number flags of cmd, and of all commands below it, accept what
-// spelled does.
+// Spell wraps the boolean and integer flags of cmd, and of all commands below it, in spelled.
 func Spell(cmd *cobra.Command) {
 	wrap := func(f *pflag.Flag) {
 		_, list := f.Value.(pflag.SliceValue)

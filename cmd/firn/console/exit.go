@@ -70,7 +70,7 @@ func KeepKinds(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grp
 	return answer, ToStatus(err)
 }
 
-// The error of a call wraps ErrNoTLS if the server answers but the TLS handshake fails.
+// ErrNoTLS is wrapped by the error of a call if the server answers but the TLS handshake fails.
 var ErrNoTLS = errors.New("its certificate must name that address, and --tls-ca must contain the authority of both sides' certificates")
 
 // FromStatus is the inverse of ToStatus, for the error of a call to addr.

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/term"
 
+	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/internal/block"
 )
 
@@ -140,8 +141,7 @@ func (c *Console) Progress(line string) {
 	}
 }
 
-// Left estimates how long the rest of a task takes. passed is the time so far, in which done parts
-// of the task were completed, out of all.
+// Left estimates the remaining time of a task that has completed done out of all units in the time passed.
 func Left(passed time.Duration, done, all int64) time.Duration {
 	if done <= 0 {
 		return 0
@@ -164,7 +164,7 @@ func Plural(n int, word string) string {
 	return word + "s"
 }
 
-// Verdict sums up the health of a cluster that has so many problems.
+// Verdict summarizes a cluster's health, given its numbers of errors and warnings.
 func Verdict(errors, warnings int) string {
 	switch {
 	case errors > 0:
@@ -174,6 +174,19 @@ func Verdict(errors, warnings int) string {
 		return fmt.Sprintf("healthy, with %d %s", warnings, Plural(warnings, "warning"))
 	}
 	return "healthy"
+}
+
+// RoomForNewData says how much new data the nodes have room for. It is empty if that is unknown.
+func RoomForNewData(nodes []*clusterpb.Node) string {
+	var texts []string
+	for _, f := range clusterpb.FreeByReplicas(nodes) {
+		texts = append(texts, fmt.Sprintf("%s with %d %s", FormatSize(f.Bytes), f.Replicas,
+			Plural(f.Replicas, "replica")))
+	}
+	if len(texts) == 0 {
+		return ""
+	}
+	return "room for new data: " + strings.Join(texts, ", or ")
 }
 
 // OrDash returns s, or "-" if s is empty.

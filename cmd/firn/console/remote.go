@@ -42,6 +42,9 @@ func (r *Remote) Flags(cmd *cobra.Command) {
 	r.tls.Register(cmd)
 }
 
+// TLS returns the certificates of the flags, for a command that has other connections, too.
+func (r *Remote) TLS() *TLSFlags { return &r.tls }
+
 // At returns access to the gateway at another address, with the same flags. If the address is
 // empty, that of --api is used.
 func (r *Remote) At(addr string) *Remote {
@@ -62,6 +65,11 @@ func (r *Remote) Call(ctx context.Context, what string, fn func(context.Context,
 
 // Dial is Call for any service of the API.
 func (r *Remote) Dial(ctx context.Context, what string, fn func(context.Context, *grpc.ClientConn) error) error {
+	return r.Waiting(ctx, what, func(ctx context.Context) error { return r.Reach(ctx, fn) })
+}
+
+// Reach is Dial for calls in the background: it shows nothing.
+func (r *Remote) Reach(ctx context.Context, fn func(context.Context, *grpc.ClientConn) error) error {
 	if err := CheckAddress("--api", r.addr); err != nil {
 		return err
 	}
@@ -76,9 +84,7 @@ func (r *Remote) Dial(ctx context.Context, what string, fn func(context.Context,
 	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, r.timeout)
 	defer cancel()
-	return r.Waiting(ctx, what, func(ctx context.Context) error {
-		return FromStatus(fn(ctx, conn), r.addr)
-	})
+	return FromStatus(fn(ctx, conn), r.addr)
 }
 
 // IsLoopback reports whether an address for listening or dialing is on the loopback interface.

@@ -71,7 +71,7 @@ func (s *Screen) Show(text string) {
 	fmt.Fprint(s.out, b.String())
 }
 
-// Cut shortens text to so many characters. The last one then shows that some are missing.
+// Cut shortens text to at most columns characters. Shortened text ends with an ellipsis.
 func Cut(text string, columns int) string {
 	if r := []rune(text); len(r) > columns {
 		return string(r[:max(0, columns-1)]) + "…"
@@ -82,8 +82,8 @@ func Cut(text string, columns int) string {
 // keyPoll is how often Key checks whether its context has ended.
 const keyPoll = 100 * time.Millisecond
 
-// Key waits for a key for at most that long, and returns it. It returns 0 if there was none, and an
-// error if ctx has ended or the terminal is gone.
+// Key returns the next key that is pressed within wait. It returns 0 if there was none, and an error if ctx
+// has ended or the terminal is gone.
 func (s *Screen) Key(ctx context.Context, wait time.Duration) (byte, error) {
 	for until := time.Now().Add(wait); ctx.Err() == nil; {
 		left := min(time.Until(until), keyPoll)

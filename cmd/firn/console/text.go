@@ -86,7 +86,7 @@ func Printable(text string) string {
 	}, text)
 }
 
-// What a PEM file is read for. The type of its blocks ends with this text.
+// The kinds of PEM file. Each value is the suffix of the expected block type.
 const (
 	pemCertificate = "CERTIFICATE"
 	pemKey         = "PRIVATE KEY"

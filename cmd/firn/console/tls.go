@@ -87,8 +87,8 @@ func (t *TLSFlags) Open() (*Certificates, error) {
 	return opened, nil
 }
 
-// CheckServer returns an error if others would reject the certificate of the listener of flag, which
-// they reach at addr: because it does not name that address, or is for clients only.
+// CheckServer returns an error if others would reject the certificate of flag's listener, which they reach
+// at addr. They would if the certificate does not name that address, or is for clients only.
 func (t *TLSFlags) CheckServer(flag, addr string) error {
 	certificates, err := t.Open()
 	if err != nil || certificates == nil {
@@ -109,6 +109,9 @@ func (t *TLSFlags) CheckServer(flag, addr string) error {
 	}
 	return certificates.MustAllow(x509.ExtKeyUsageServerAuth)
 }
+
+// Insecure reports whether --insecure was given.
+func (t *TLSFlags) Insecure() bool { return t.insecure }
 
 // Guard refuses an address that other machines can reach, unless there is TLS or --insecure.
 func (t *TLSFlags) Guard(flag, addr string) error {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc"
@@ -14,16 +15,20 @@ import (
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cmd/firn/ask"
+	"firn.io/firn/cmd/firn/attach"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 )
 
-// controller implements the service that manages volumes. It keeps nothing: the cluster knows
-// everything. A volume's id is its UUID, which survives a rename.
+// controller implements the service that manages volumes. It is stateless: all state is in the cluster. A
+// volume's id is its UUID, which survives a rename.
 type controller struct {
 	csi.UnimplementedControllerServer
 	*driver
 	remote *console.Remote
+	// listing is held while a list of all volumes or snapshots is fetched. Kubernetes makes up to 100 calls
+	// at a time, and as many lists would take hundreds of MiB.
+	listing sync.Mutex
 }
 
 // ControllerGetCapabilities implements csi.ControllerServer.
@@ -40,6 +45,9 @@ func (c *controller) ControllerGetCapabilities(context.Context,
 		csi.ControllerServiceCapability_RPC_SINGLE_NODE_MULTI_WRITER,
 		csi.ControllerServiceCapability_RPC_CREATE_DELETE_SNAPSHOT,
 		csi.ControllerServiceCapability_RPC_LIST_SNAPSHOTS,
+		csi.ControllerServiceCapability_RPC_CLONE_VOLUME,
+		csi.ControllerServiceCapability_RPC_GET_VOLUME_HEALTH,
+		csi.ControllerServiceCapability_RPC_LIST_VOLUME_HEALTH,
 	} {
 		out.Capabilities = append(out.Capabilities, &csi.ControllerServiceCapability{
 			Type: &csi.ControllerServiceCapability_Rpc{Rpc: &csi.ControllerServiceCapability_RPC{Type: t}}})
@@ -49,6 +57,8 @@ func (c *controller) ControllerGetCapabilities(context.Context,
 
 // volumes returns all volumes, sorted by id.
 func (c *controller) volumes(ctx context.Context) (all []*clusterpb.Volume, err error) {
+	c.listing.Lock()
+	defer c.listing.Unlock()
 	err = c.remote.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {
 		answer, err := api.ListVolumes(ctx, &clusterpb.ListVolumesRequest{})
 		all = answer.GetVolumes()
@@ -58,21 +68,45 @@ func (c *controller) volumes(ctx context.Context) (all []*clusterpb.Volume, err 
 	return all, err
 }
 
+// show returns the volume with that name or id.
+func (c *controller) show(ctx context.Context, name string) (v *clusterpb.Volume, err error) {
+	err = c.remote.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) (err error) {
+		v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: name})
+		return err
+	})
+	return v, err
+}
+
 // find finds a volume by its id. Kind NotFound if there is none.
 func (c *controller) find(ctx context.Context, id string) (*clusterpb.Volume, error) {
+	if _, ok := folderOf(id); ok {
+		return nil, block.Errorf(block.Invalid,
+			"%s is a folder of a shared file system, and has no snapshots, clones or settings of its own", id)
+	}
+	if v, err := c.show(ctx, id); err == nil && v.Id == id || err != nil && !errors.Is(err, block.NotFound) {
+		return v, err
+	}
+	// Older gateways find volumes by name only, and a volume may have the id of another as its name.
 	all, err := c.volumes(ctx)
 	if err != nil {
 		return nil, err
 	}
 	i := slices.IndexFunc(all, func(v *clusterpb.Volume) bool { return v.Id == id })
 	if i < 0 {
-		return nil, block.Errorf(block.NotFound, "there is no volume with the id %.80q", id)
+		return nil, errNoVolume(id)
 	}
 	return all[i], nil
 }
 
-func (c *controller) present(v *clusterpb.Volume) *csi.Volume {
-	out := &csi.Volume{VolumeId: v.Id, CapacityBytes: v.SizeBytes}
+func errNoVolume(id string) error {
+	return block.Errorf(block.NotFound, "there is no volume with the id %.80q", id)
+}
+
+func (c *controller) present(v *clusterpb.Volume) *csi.Volume { return c.placed(v.Id, v.SizeBytes) }
+
+// placed returns a volume with this driver's topology.
+func (c *controller) placed(id string, bytes int64) *csi.Volume {
+	out := &csi.Volume{VolumeId: id, CapacityBytes: bytes}
 	if t := c.topology(); t != nil {
 		out.AccessibleTopology = []*csi.Topology{t}
 	}
@@ -81,14 +115,28 @@ func (c *controller) present(v *clusterpb.Volume) *csi.Volume {
 
 // CreateVolume implements csi.ControllerServer.
 func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
+	if _, ok := r.Parameters[sharedKey]; ok {
+		return c.createFolder(ctx, r)
+	}
 	if err := cmp.Or(missing("name", r.Name), checkUses(r.VolumeCapabilities), c.reaches(r)); err != nil {
 		return nil, err
 	}
-	parent, err := c.parent(ctx, r.VolumeContentSource)
+	from, err := c.originOf(ctx, r.VolumeContentSource)
 	if err != nil {
 		return nil, err
 	}
-	size, err := sizeFor(r.CapacityRange, parent.GetSizeBytes())
+	encrypted, err := isEncrypted(r.Parameters)
+	if err != nil {
+		return nil, err
+	}
+	if _, ok := r.MutableParameters[encryptedKey]; ok {
+		return nil, block.Errorf(block.Invalid, "encryption cannot be changed later: set it in the StorageClass")
+	}
+	least := from.bytes
+	if encrypted {
+		least = max(least, attach.MinEncryptedBytes)
+	}
+	size, err := sizeFor(r.CapacityRange, least)
 	if err != nil {
 		return nil, err
 	}
@@ -108,19 +156,18 @@ func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 	}
 	defer end()
 	var v *clusterpb.Volume
-	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		if parent != nil {
-			v, err = clusterpb.NewSnapshotsClient(conn).CloneSnapshot(ctx, &clusterpb.CloneSnapshotRequest{
-				Name: fullName(parent), Volume: req.Name, SizeBytes: size, Replicas: req.Replicas})
+	if from.volume != "" {
+		v, err = c.clone(ctx, from, req)
+	} else {
+		err = c.remote.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) (err error) {
+			v, err = api.CreateVolume(ctx, req)
 			return err
-		}
-		v, err = clusterpb.NewAdminClient(conn).CreateVolume(ctx, req)
-		return err
-	})
-	if errors.Is(err, block.Exists) {
-		v, err = c.existing(ctx, req, r.CapacityRange, parent)
+		})
 	}
-	if err == nil && parent != nil {
+	if errors.Is(err, block.Exists) {
+		v, err = c.existing(ctx, req, r.CapacityRange, from)
+	}
+	if err == nil && from.volume != "" {
 		err = c.setLimits(ctx, req)
 	}
 	if err != nil {
@@ -128,10 +175,13 @@ func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 	}
 	out := c.present(v)
 	out.ContentSource = r.VolumeContentSource
+	if encrypted {
+		out.VolumeContext = map[string]string{encryptedKey: "true"}
+	}
 	return &csi.CreateVolumeResponse{Volume: out}, nil
 }
 
-// setLimits gives a clone the settings that a new volume has from its creation.
+// setLimits sets a clone's quota and tiering age, which other volumes get when they are created.
 func (c *controller) setLimits(ctx context.Context, req *clusterpb.CreateVolumeRequest) error {
 	return c.remote.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {
 		_, err := api.SetVolume(ctx, &clusterpb.SetVolumeRequest{Name: req.Name, QuotaBytes: &req.QuotaBytes,
@@ -140,18 +190,11 @@ func (c *controller) setLimits(ctx context.Context, req *clusterpb.CreateVolumeR
 	})
 }
 
-// reaches returns an error if the volume must be usable only where this driver does not reach.
+// reaches returns an error if the requested topology does not include this driver's zone.
 func (c *controller) reaches(r *csi.CreateVolumeRequest) error {
-	own, wanted := c.topology(), r.GetAccessibilityRequirements().GetRequisite()
-	if own == nil || len(wanted) == 0 {
+	wanted := r.GetAccessibilityRequirements().GetRequisite()
+	if len(wanted) == 0 || slices.ContainsFunc(wanted, c.isIn) {
 		return nil
-	}
-	for _, t := range wanted {
-		for key, zone := range own.Segments {
-			if t.Segments[key] == zone {
-				return nil
-			}
-		}
 	}
 	return block.Errorf(block.NoSpace, "volumes of this Firn cluster can be used in zone %s only, and another one is requested",
 		c.zone)
@@ -159,17 +202,14 @@ func (c *controller) reaches(r *csi.CreateVolumeRequest) error {
 
 // existing returns the volume that an earlier call has created, if it is what req asks for.
 func (c *controller) existing(ctx context.Context, req *clusterpb.CreateVolumeRequest, size *csi.CapacityRange,
-	parent *clusterpb.Snapshot) (v *clusterpb.Volume, err error) {
-	err = c.remote.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-		v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: req.Name})
-		return err
-	})
+	from origin) (*clusterpb.Volume, error) {
+	v, err := c.show(ctx, req.Name)
 	switch {
 	case err != nil:
 		return nil, err
 	case v.SizeBytes < size.GetRequiredBytes() || size.GetLimitBytes() > 0 && v.SizeBytes > size.GetLimitBytes(),
-		req.Replicas != 0 && req.Replicas != v.Replicas, parent == nil && req.BlockSize != v.BlockSize,
-		fullName(parent) != v.Parent:
+		req.Replicas != 0 && req.Replicas != v.Replicas, from.volume == "" && req.BlockSize != v.BlockSize,
+		!from.isOf(v):
 		return nil, block.Errorf(block.Exists,
 			"there is a volume %s already, with %s, %d replicas, blocks of %d bytes, and %s as the origin", v.Name,
 			console.FormatSize(v.SizeBytes), v.Replicas, v.BlockSize, cmp.Or(v.Parent, "nothing"))
@@ -190,6 +230,9 @@ func (c *controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeReques
 		return nil, err
 	}
 	defer end()
+	if f, ok := folderOf(r.VolumeId); ok {
+		return done, c.deleteFolder(ctx, f)
+	}
 	v, err := c.find(ctx, r.VolumeId)
 	if errors.Is(err, block.NotFound) {
 		return done, nil
@@ -228,8 +271,8 @@ func (c *controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest)
 	return out, err
 }
 
-// page returns the part of a list that comes after the element with the id token, and the token for the
-// next part. The list is sorted by id, so elements may come and go meanwhile.
+// page returns the elements that follow the one whose id is token, and the token for the next page. The
+// list is sorted by id, so elements may be added or removed between calls.
 func page[T any](all []T, id func(T) string, token string, most int32) (some []T, next string, err error) {
 	if most < 0 {
 		return nil, "", block.Errorf(block.Invalid, "max_entries is %d", most)
@@ -258,7 +301,9 @@ func (c *controller) ValidateVolumeCapabilities(ctx context.Context,
 	if len(r.VolumeCapabilities) == 0 {
 		return nil, bad
 	}
-	if _, err := c.find(ctx, r.VolumeId); err != nil {
+	if _, ok := folderOf(r.VolumeId); ok {
+		bad = checkShared(r.VolumeCapabilities...)
+	} else if _, err := c.find(ctx, r.VolumeId); err != nil {
 		return nil, err
 	}
 	if bad != nil {
@@ -271,6 +316,12 @@ func (c *controller) ValidateVolumeCapabilities(ctx context.Context,
 // GetCapacity implements csi.ControllerServer. Volumes take only the room that their data need, so the
 // sum of their sizes may be larger.
 func (c *controller) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
+	if t := r.AccessibleTopology; len(t.GetSegments()) > 0 && !c.isIn(t) {
+		return &csi.GetCapacityResponse{}, nil
+	}
+	if name, ok := r.Parameters[sharedKey]; ok {
+		return c.sharedCapacity(ctx, name)
+	}
 	req, err := creation("capacity", unitBytes, r.Parameters)
 	if err != nil {
 		return nil, err
@@ -303,6 +354,9 @@ func (c *controller) ControllerExpandVolume(ctx context.Context,
 	}
 	if r.CapacityRange == nil {
 		return nil, block.Errorf(block.Invalid, "the request has no capacity_range")
+	}
+	if _, ok := folderOf(r.VolumeId); ok { // its size is not enforced
+		return &csi.ControllerExpandVolumeResponse{CapacityBytes: r.CapacityRange.RequiredBytes}, nil
 	}
 	end, err := c.begin("volume " + r.VolumeId)
 	if err != nil {

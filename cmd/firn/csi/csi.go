@@ -1,10 +1,11 @@
 // Package csi implements `firn csi`, a driver for the Container Storage Interface, through which
-// Kubernetes and Nomad use Firn's volumes. The controller role calls the admin API. The node role
+// Kubernetes uses Firn's volumes. The controller role calls the admin API. The node role
 // attaches volumes to its machine, and mounts them.
 package csi
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"path"
 	"strings"
@@ -25,14 +26,15 @@ import (
 	"firn.io/firn/nbd"
 )
 
-const long = `Serve the Container Storage Interface (CSI), so that Kubernetes or Nomad can create,
+const long = `Serve the Container Storage Interface (CSI), so that Kubernetes can create,
 attach and mount volumes.
 
 --controller creates, grows and removes volumes, through the admin API of a gateway.
 One instance is enough. --node runs on every machine that uses volumes, as root. It
 attaches them like 'firn attach --exclusive', and needs the programs mount, blkid,
-mkfs and fsck. Devices have processes of their own: they work on while the driver is
-stopped, and it takes care of them again when it starts.`
+mkfs and fsck, and cryptsetup for encrypted volumes. Devices have processes of their
+own: they keep working while the driver is stopped, and it takes them over when it
+starts.`
 
 // flags are the flags of `firn csi`.
 type flags struct {
@@ -45,7 +47,7 @@ func Command(r *console.Remote, version string) *cobra.Command {
 	var f flags
 	machine := attach.NewMachine(r.Console)
 	cmd := &cobra.Command{
-		Use: "csi", Short: "Serve volumes to Kubernetes or Nomad, as a CSI driver", Args: cobra.NoArgs, Long: long,
+		Use: "csi", Short: "Serve volumes to Kubernetes, as a CSI driver", Args: cobra.NoArgs, Long: long,
 		Example: "  firn csi --controller --endpoint unix:///csi/csi.sock --api gw1:7400\n" +
 			"  firn csi --node --endpoint unix:///csi/csi.sock --gateway gw1:10809,gw2:10809",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -65,7 +67,7 @@ func Command(r *console.Remote, version string) *cobra.Command {
 				if err := machine.Open(log); err != nil {
 					return err
 				}
-				d.node = &node{driver: d, host: newMachine(machine)}
+				d.node = &node{driver: d, host: newMachine(machine, r)}
 			}
 			return role.ServeUntil(cmd.Context(), log, d.open)
 		},
@@ -141,18 +143,25 @@ func (d *driver) server() *grpc.Server {
 	return server
 }
 
-// answer is an interceptor that gives errors the code of their kind, which are those that CSI wants,
-// and logs them.
+// answer is an interceptor that logs errors and gives each the gRPC code for its kind. These are the codes
+// that CSI expects.
 func (d *driver) answer(ctx context.Context, req any, call *grpc.UnaryServerInfo,
 	handle grpc.UnaryHandler) (any, error) {
 	answer, err := handle(ctx, req)
 	if err == nil {
 		return answer, nil
 	}
+	if call.Server == any(d.controller) && errors.Is(err, block.Invalid) {
+		// The fault may be in the driver's own settings, such as a missing certificate, and not in the request.
+		nothing := func(context.Context, *grpc.ClientConn) error { return nil }
+		if unfit := d.controller.remote.Dial(ctx, "", nothing); unfit != nil {
+			err = status.Errorf(codes.FailedPrecondition, "correct the settings of the driver: %s", unfit)
+		}
+	}
 	if _, coded := status.FromError(err); !coded {
 		s := status.Convert(console.ToStatus(err))
 		code := s.Code()
-		if code == codes.Unimplemented { // for CSI, the driver would lack the whole call
+		if code == codes.Unimplemented { // in CSI, this code means that the call is not supported at all
 			code = codes.FailedPrecondition
 		}
 		err = status.Error(code, s.Message())
@@ -177,8 +186,8 @@ func (d *driver) begin(what string) (end func(), err error) {
 	}, nil
 }
 
-// missing returns an error of kind Invalid for the first argument without a value. args has names and
-// values in turn.
+// missing returns an error of kind Invalid for the first argument without a value. args alternates
+// names and values.
 func missing(args ...string) error {
 	for i := 0; i < len(args); i += 2 {
 		if args[i+1] == "" {

@@ -32,7 +32,10 @@ func newFakeHost(bytes func(string) (int64, error)) *fakeHost {
 		grown: map[string]int64{}}
 }
 
-func (h *fakeHost) Attach(_ context.Context, volume string) (v attach.View, err error) {
+// MountShared is left to TestCSIShared, in a guest.
+func (h *fakeHost) MountShared(context.Context, string, string) error { return block.Unsupported }
+
+func (h *fakeHost) Attach(_ context.Context, volume string, _ []byte) (v attach.View, err error) {
 	if _, err = h.bytes(volume); err != nil {
 		return v, err
 	}

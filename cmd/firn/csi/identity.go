@@ -17,8 +17,8 @@ func (i *identity) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*c
 	return &csi.GetPluginInfoResponse{Name: i.name, VendorVersion: i.version}, nil
 }
 
-// Probe implements csi.IdentityServer. A driver that runs is ready: Kubernetes restarts those that are
-// not, and that would not bring a gateway back.
+// Probe implements csi.IdentityServer. A running driver always reports ready. Kubernetes would restart it
+// otherwise, which would not bring a gateway back.
 func (i *identity) Probe(context.Context, *csi.ProbeRequest) (*csi.ProbeResponse, error) {
 	return &csi.ProbeResponse{}, nil
 }
@@ -45,5 +45,12 @@ func (d *driver) topology() *csi.Topology {
 	if d.zone == "" {
 		return nil
 	}
-	return &csi.Topology{Segments: map[string]string{d.name + "/zone": d.zone}}
+	return &csi.Topology{Segments: map[string]string{d.zoneKey(): d.zone}}
+}
+
+func (d *driver) zoneKey() string { return d.name + "/zone" }
+
+// isIn reports whether volumes can be used in t.
+func (d *driver) isIn(t *csi.Topology) bool {
+	return d.zone == "" || t.GetSegments()[d.zoneKey()] == d.zone
 }

@@ -2,6 +2,7 @@ package csi
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -15,6 +16,8 @@ import (
 	"k8s.io/utils/exec"
 
 	"firn.io/firn/cmd/firn/attach"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/files"
 	"firn.io/firn/internal/block"
 )
 
@@ -22,15 +25,17 @@ import (
 type machine struct {
 	*attach.Machine
 	mounts *mount.SafeFormatAndMount
+	// api knows the servers of shared file systems.
+	api *console.Remote
 }
 
-func newMachine(m *attach.Machine) *machine {
-	return &machine{Machine: m, mounts: mount.NewSafeFormatAndMount(mount.NewWithoutSystemd(""), exec.New())}
+func newMachine(m *attach.Machine, api *console.Remote) *machine {
+	return &machine{Machine: m, api: api, mounts: mount.NewSafeFormatAndMount(mount.NewWithoutSystemd(""), exec.New())}
 }
 
 // blankBytes is how much of a device must read as zeros before a file system is made there. All file
-// systems and partition tables begin within it.
-const blankBytes = 1 << 20
+// systems and partition tables begin within it. On a new encrypted device, only this range reads as zeros.
+const blankBytes = attach.BlankBytes
 
 // isBlank reports whether the beginning of a device has no data.
 func isBlank(device string) (bool, error) {
@@ -43,8 +48,8 @@ func isBlank(device string) (bool, error) {
 	return !slices.ContainsFunc(head, func(b byte) bool { return b != 0 }), err
 }
 
-// Mount implements host. blkid, which mount-utils relies on, also finds nothing if it cannot read the
-// device, or does not know what is there. So the device must be blank, too.
+// Mount implements host. It formats a device only if the device is blank. The check in mount-utils is not
+// enough: blkid also finds nothing if it cannot read the device or does not recognize the content.
 func (m *machine) Mount(device, target, fileSystem string, options []string) error {
 	found, err := m.mounts.GetDiskFormat(device)
 	if err != nil {
@@ -58,6 +63,9 @@ func (m *machine) Mount(device, target, fileSystem string, options []string) err
 				"%s has data, but no file system: use it as a raw block volume, or clear its first MiB if nobody needs the data",
 				device)
 		}
+	} else if found == "crypto_LUKS" {
+		return block.Errorf(block.Busy,
+			"%s is encrypted: use a StorageClass with encrypted: \"true\" and the Secret of its origin", device)
 	} else if found != fileSystem {
 		return block.Errorf(block.Busy, "%s has %s, not %s: ask for that as the file system", device, found, fileSystem)
 	}
@@ -74,6 +82,11 @@ func (m *machine) Mount(device, target, fileSystem string, options []string) err
 		err = m.Grow(device, target) // a clone may be larger than its snapshot
 	}
 	return err
+}
+
+// MountShared implements host.
+func (m *machine) MountShared(ctx context.Context, name, target string) error {
+	return files.Mount(ctx, m.api, name, target, m.Started)
 }
 
 // Bind implements host.

@@ -18,10 +18,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// host is what the node role does to its machine. Volumes are given by their ids.
+// host holds the node role's operations on its machine. Volumes are identified by their ids.
 type host interface {
-	// Attach makes a volume a device that no other machine can use.
-	Attach(ctx context.Context, volume string) (attach.View, error)
+	// Attach makes a volume a device that no other machine can use. With a key, it is encrypted.
+	Attach(ctx context.Context, volume string, key []byte) (attach.View, error)
 	// Find returns the device of a volume. Kind NotFound if there is none.
 	Find(volume string) (attach.View, error)
 	Attached() ([]attach.View, error)
@@ -30,23 +30,25 @@ type host interface {
 
 	// Mount mounts a device, and makes a file system first if the device is empty.
 	Mount(device, target, fileSystem string, options []string) error
+	// MountShared mounts a shared file system, or gives its mount at target a new relay.
+	MountShared(ctx context.Context, name, target string) error
 	// Bind makes source, a folder or a device, available at target, too.
 	Bind(source, target string, readOnly bool) error
 	// Unmount unmounts target, if something is mounted there.
 	Unmount(target string) error
-	// Mounted returns what is mounted at target, or "", and whether that is read-only. For a file
-	// system, it is the device.
+	// Mounted returns the source that is mounted at target, or "", and whether the mount is read-only. The
+	// source of a file system is its device.
 	Mounted(target string) (source string, readOnly bool, err error)
-	// Places returns where else source is available.
+	// Places returns the other paths at which source is mounted.
 	Places(source string) ([]string, error)
 	// Grow grows the file system of a device to the size of the device.
 	Grow(device, mountedAt string) error
 	Usage(mountedAt string) ([]*csi.VolumeUsage, error)
 }
 
-// node implements the service that attaches and mounts volumes on its machine. The staging path of a
-// mounted volume has its file system, and that of a raw block volume stays an empty folder. Each target
-// path is a bind mount.
+// node implements the service that attaches and mounts volumes on its machine. A volume's file
+// system is mounted at its staging path. For a raw block volume, that path stays an empty folder.
+// Each target path is a bind mount.
 type node struct {
 	csi.UnimplementedNodeServer
 	*driver
@@ -81,8 +83,15 @@ func (n *node) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeG
 func (n *node) NodeStageVolume(ctx context.Context,
 	r *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
 	done := &csi.NodeStageVolumeResponse{}
+	if f, ok := folderOf(r.VolumeId); ok {
+		return done, n.stageFolder(ctx, r, f)
+	}
 	err := cmp.Or(missing("volume_id", r.VolumeId, "staging_target_path", r.StagingTargetPath),
 		checkUse(r.VolumeCapability))
+	if err != nil {
+		return nil, err
+	}
+	key, err := keyOf(r.VolumeContext, r.Secrets)
 	if err != nil {
 		return nil, err
 	}
@@ -91,16 +100,21 @@ func (n *node) NodeStageVolume(ctx context.Context,
 		return nil, err
 	}
 	defer end()
-	d, err := n.host.Attach(ctx, r.VolumeId)
+	if _, err := n.host.Find(r.VolumeId); errors.Is(err, block.NotFound) {
+		// A device that was cut off blocks a new one until it is unmounted.
+		if err := n.host.Unmount(r.StagingTargetPath); err != nil {
+			return nil, err
+		}
+	}
+	d, err := n.host.Attach(ctx, r.VolumeId, key)
 	if err != nil || r.VolumeCapability.GetBlock() != nil {
 		return done, err
 	}
 	if was, _, err := n.host.Mounted(r.StagingTargetPath); was == d.Device || err != nil {
 		return done, err
-	} else if was != "" { // a device that was cut off
-		if err := n.host.Unmount(r.StagingTargetPath); err != nil {
-			return nil, err
-		}
+	} else if was != "" {
+		return nil, block.Errorf(block.Exists, "%s has a mount of %s already: unstage that first",
+			r.StagingTargetPath, was)
 	}
 	m := r.VolumeCapability.GetMount()
 	options := slices.Clone(m.GetMountFlags())
@@ -136,6 +150,9 @@ func (n *node) NodeUnstageVolume(_ context.Context,
 func (n *node) NodePublishVolume(_ context.Context,
 	r *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
 	done := &csi.NodePublishVolumeResponse{}
+	if f, ok := folderOf(r.VolumeId); ok {
+		return done, n.publishFolder(r, f)
+	}
 	err := cmp.Or(missing("volume_id", r.VolumeId, "target_path", r.TargetPath), checkUse(r.VolumeCapability))
 	if err != nil {
 		return nil, err
@@ -207,11 +224,13 @@ func (n *node) NodeUnpublishVolume(_ context.Context,
 	return &csi.NodeUnpublishVolumeResponse{}, nil
 }
 
-// at returns the device of a volume that is mounted at path. Kind NotFound if it is not.
-func (n *node) at(volume, path string) (attach.View, error) {
-	d, err := n.host.Find(volume)
-	if err != nil {
-		return d, err
+// at returns the device of a volume that is mounted at path. Kind NotFound if it is not. A folder has no
+// device.
+func (n *node) at(volume, path string) (d attach.View, err error) {
+	if _, shared := folderOf(volume); !shared {
+		if d, err = n.host.Find(volume); err != nil {
+			return d, err
+		}
 	}
 	at, _, err := n.host.Mounted(path)
 	if err == nil && at == "" {
@@ -266,9 +285,9 @@ func (n *node) NodeExpandVolume(ctx context.Context,
 	var d attach.View
 	err = role.AwaitReady(ctx, func(context.Context) (err error) {
 		d, err = n.host.Find(r.VolumeId)
-		if err == nil && d.Bytes < r.CapacityRange.GetRequiredBytes() {
+		if err == nil && d.ReachedBytes() < r.CapacityRange.GetRequiredBytes() {
 			err = block.Errorf(block.Unavailable, "%s has %d bytes, and should have %d: run `firn attach ls` on the node to see whether it is connected",
-				d.Device, d.Bytes, r.CapacityRange.GetRequiredBytes())
+				d.Device, d.ReachedBytes(), r.CapacityRange.GetRequiredBytes())
 		}
 		return err
 	})
@@ -284,34 +303,34 @@ func (n *node) NodeGetVolumeHealth(_ context.Context,
 	if err := missing("volume_id", r.VolumeId); err != nil {
 		return nil, err
 	}
+	health := &csi.VolumeHealth{VolumeId: r.VolumeId}
+	if _, ok := folderOf(r.VolumeId); ok { // `firn health` watches its servers
+		return &csi.NodeGetVolumeHealthResponse{VolumeHealth: health}, nil
+	}
 	d, err := n.host.Find(r.VolumeId)
 	if err != nil {
 		return nil, err
 	}
-	health := &csi.VolumeHealth{VolumeId: r.VolumeId}
-	add := func(status csi.VolumeHealthErrorType, reason, message string) {
-		health.HealthStatuses = append(health.HealthStatuses,
-			&csi.VolumeHealth_VolumeHealthEntry{Status: status, Reason: reason, Message: message})
-	}
 	switch {
 	case !d.Kept:
-		add(csi.VolumeHealthErrorType_DEGRADED, "ConnectionNotKept",
+		report(health, csi.VolumeHealthErrorType_DEGRADED, "ConnectionNotKept",
 			"nobody replaces the connections of "+d.Device+" if they break: restart the driver on this node")
 	case d.Live == 0:
-		add(csi.VolumeHealthErrorType_INACCESSIBLE, "NoGateway",
+		report(health, csi.VolumeHealthErrorType_INACCESSIBLE, "NoGateway",
 			"reads and writes wait, since no gateway can be reached: "+d.Problem)
 	}
 	return &csi.NodeGetVolumeHealthResponse{VolumeHealth: health}, nil
 }
 
-// atOnce is how many devices are taken up at a time.
+// atOnce is how many devices are taken over concurrently.
 const atOnce = 4
 
-// keepDevices takes up the devices that an earlier driver has left, and whose processes have ended with
-// its container. They work meanwhile, but lost connections are not replaced.
+// keepDevices takes over the devices of an earlier driver, whose background processes ended with its
+// container. Until then the devices work, but lost connections are not replaced.
 func (n *node) keepDevices() (stop func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var tasks sync.WaitGroup
+	tasks.Go(func() { n.keepShared(ctx) })
 	tasks.Go(func() {
 		all, err := n.host.Attached()
 		if err != nil {
@@ -327,7 +346,7 @@ func (n *node) keepDevices() (stop func(context.Context) error) {
 		for range atOnce {
 			tasks.Go(func() {
 				for volume := range left {
-					if _, err := n.host.Attach(ctx, volume); err != nil && ctx.Err() == nil {
+					if _, err := n.host.Attach(ctx, volume, nil); err != nil && ctx.Err() == nil {
 						n.log.Warn("cannot take up a device: its lost connections are not replaced", "uuid", volume,
 							"err", err)
 					}

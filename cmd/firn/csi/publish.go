@@ -13,10 +13,13 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// ControllerPublishVolume implements csi.ControllerServer. The node attaches the volume itself, and
-// only then keeps all others off it. So this call only checks, to tell people early.
+// ControllerPublishVolume implements csi.ControllerServer. Exclusive access begins only when the node
+// attaches the volume, so this call merely checks for a conflict, to report it early.
 func (c *controller) ControllerPublishVolume(ctx context.Context,
 	r *csi.ControllerPublishVolumeRequest) (*csi.ControllerPublishVolumeResponse, error) {
+	if _, ok := folderOf(r.VolumeId); ok {
+		return &csi.ControllerPublishVolumeResponse{}, checkShared(r.VolumeCapability)
+	}
 	if err := cmp.Or(missing("volume_id", r.VolumeId, "node_id", r.NodeId), checkUse(r.VolumeCapability)); err != nil {
 		return nil, err
 	}
@@ -32,13 +35,16 @@ func (c *controller) ControllerPublishVolume(ctx context.Context,
 	return &csi.ControllerPublishVolumeResponse{}, nil
 }
 
-// ControllerUnpublishVolume implements csi.ControllerServer. If the node has not detached the volume in
-// order, it is cut off for good: what it has in flight takes no effect, and its device fails.
+// ControllerUnpublishVolume implements csi.ControllerServer. If the node has not detached the volume
+// cleanly, it is cut off for good: its requests in flight have no effect, and its device fails.
 func (c *controller) ControllerUnpublishVolume(ctx context.Context,
 	r *csi.ControllerUnpublishVolumeRequest) (*csi.ControllerUnpublishVolumeResponse, error) {
 	done := &csi.ControllerUnpublishVolumeResponse{}
 	if err := missing("volume_id", r.VolumeId); err != nil {
 		return nil, err
+	}
+	if _, ok := folderOf(r.VolumeId); ok {
+		return done, nil
 	}
 	end, err := c.begin("volume " + r.VolumeId)
 	if err != nil {
@@ -53,10 +59,10 @@ func (c *controller) ControllerUnpublishVolume(ctx context.Context,
 		return nil, err
 	}
 	if len(v.ExclusiveTo) == 0 || r.NodeId != "" && !slices.Contains(v.ExclusiveTo, r.NodeId) {
-		return done, nil // nobody has it, or already another node
+		return done, nil // no node has it, or another one does; older gateways would not check that
 	}
 	return done, c.remote.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {
-		_, err := api.ReleaseVolume(ctx, &clusterpb.ReleaseVolumeRequest{Name: v.Name})
+		_, err := api.ReleaseVolume(ctx, &clusterpb.ReleaseVolumeRequest{Name: v.Name, Host: r.NodeId})
 		return err
 	})
 }

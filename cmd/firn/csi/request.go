@@ -18,15 +18,15 @@ import (
 )
 
 const (
-	// unitBytes: sizes are rounded up to a multiple of it.
+	// unitBytes is the unit to which sizes are rounded up.
 	unitBytes = 1 << 20
 	// normalBytes is the size of a volume for which none is requested.
 	normalBytes = 1 << 30
 )
 
 // nameFor returns the name of the volume or snapshot that Kubernetes calls name, which may have 128
-// characters of any kind. A name that Firn does not allow, or that it would take for another one, is
-// replaced by a hash.
+// characters of any kind. A name that Firn does not allow, or that could collide with another because it
+// has upper-case letters, is replaced by a hash.
 func nameFor(name string) string {
 	if name == strings.ToLower(name) && meta.CheckVolumeName(name) == nil {
 		return name
@@ -34,7 +34,7 @@ func nameFor(name string) string {
 	return fmt.Sprintf("csi-%x", sha256.Sum256([]byte(name)))[:44]
 }
 
-// sizeFor returns the size for a request. least is the present size of the volume, or 0.
+// sizeFor returns the size for a request. least is a lower bound, such as the volume's current size, or 0.
 func sizeFor(r *csi.CapacityRange, least int64) (int64, error) {
 	required, limit := r.GetRequiredBytes(), r.GetLimitBytes()
 	size := int64(normalBytes)
@@ -66,11 +66,13 @@ func own(parameters map[string]string) (out []string) {
 	return out
 }
 
-// creation returns the request for a new volume. The parameters are the flags of `firn volume create`.
+// creation returns the request for a new volume. The parameters are the flags of `firn volume create`,
+// and the one that isEncrypted reads.
 func creation(name string, bytes int64, parameters map[string]string) (*clusterpb.CreateVolumeRequest, error) {
 	var volume ask.Creation
 	cmd := &cobra.Command{}
 	volume.Register(cmd)
+	cmd.Flags().Bool(encryptedKey, false, "")
 	for _, p := range own(parameters) {
 		key, value, _ := strings.Cut(p, "=")
 		if cmd.Flags().Lookup(key) == nil {
@@ -99,8 +101,8 @@ func checkUses(all []*csi.VolumeCapability) error {
 	return nil
 }
 
-// fileSystems are those that the driver can make and grow. The first one is the default. btrfs is not
-// among them: it takes a clone that is mounted beside its origin for the same file system.
+// fileSystems lists the file systems that the driver can create and grow. The first is the default. btrfs
+// is left out, because it confuses a clone with its origin if both are mounted.
 var fileSystems = []string{"ext4", "ext3", "xfs"}
 
 func checkUse(c *csi.VolumeCapability) error {
@@ -117,7 +119,7 @@ func checkUse(c *csi.VolumeCapability) error {
 		return nil
 	default:
 		return block.Errorf(block.Invalid,
-			"access mode %v: a volume is used on one node at a time, so request ReadWriteOnce or ReadWriteOncePod",
-			mode)
+			"access mode %v: a volume is used on one node at a time, so request ReadWriteOnce or ReadWriteOncePod; ReadWriteMany needs a class with the parameter %q",
+			mode, sharedKey)
 	}
 }

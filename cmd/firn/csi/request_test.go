@@ -64,8 +64,6 @@ func TestSizes(t *testing.T) {
 func TestBadRequests(t *testing.T) {
 	nobody := accepttest.Refusing(t)
 	d, _ := startDriver(t, nobody)
-	writer := &csi.VolumeCapability{AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{}},
-		AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER}}
 	for _, c := range []struct {
 		change func(r *csi.CreateVolumeRequest)
 		code   codes.Code
@@ -75,7 +73,7 @@ func TestBadRequests(t *testing.T) {
 		{func(r *csi.CreateVolumeRequest) { r.Name = "" }, codes.InvalidArgument, "no name"},
 		{func(r *csi.CreateVolumeRequest) { r.Parameters = map[string]string{"colour": "blue"} },
 			codes.InvalidArgument,
-			`unknown parameter "colour": a StorageClass can have block-size, quota, replicas, tier`},
+			`unknown parameter "colour": a StorageClass can have block-size, encrypted, quota, replicas, tier`},
 		{func(r *csi.CreateVolumeRequest) { r.Parameters = map[string]string{"replicas": "many"} },
 			codes.InvalidArgument, "a whole number is needed"},
 		{func(r *csi.CreateVolumeRequest) { r.Parameters = map[string]string{"csi.storage.k8s.io/pvc/name": "x"} },

@@ -2,6 +2,7 @@ package csi
 
 import (
 	"bytes"
+	"errors"
 	"log/slog"
 	"net"
 	"os"
@@ -13,6 +14,7 @@ import (
 	"github.com/onsi/ginkgo/v2"
 	"github.com/onsi/gomega"
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
 
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/test/process"
@@ -22,12 +24,12 @@ func TestMain(m *testing.M) { os.Exit(process.Main(m)) }
 
 // startDriver starts a driver with both roles, and returns its socket. It uses the cluster at api, and
 // no devices.
-func startDriver(t *testing.T, api string) (d *driver, socket string) {
+func startDriver(t *testing.T, api string, args ...string) (d *driver, socket string) {
 	t.Helper()
 	remote := &console.Remote{Console: &console.Console{Out: &bytes.Buffer{}, Err: &bytes.Buffer{}}}
 	cmd := &cobra.Command{}
 	remote.Flags(cmd)
-	if err := cmd.ParseFlags([]string{"--api", api}); err != nil {
+	if err := cmd.ParseFlags(append(args, "--api", api)); err != nil {
 		t.Fatal(err)
 	}
 	d = &driver{log: slog.New(slog.DiscardHandler), flags: flags{name: "csi.firn.io", zone: "a"}, version: "test",
@@ -49,7 +51,7 @@ func startDriver(t *testing.T, api string) (d *driver, socket string) {
 	server := d.server()
 	var running sync.WaitGroup
 	running.Go(func() {
-		if err := server.Serve(l); err != nil {
+		if err := server.Serve(l); err != nil && !errors.Is(err, grpc.ErrServerStopped) { // it had not begun yet
 			t.Errorf("serve: %v", err)
 		}
 	})

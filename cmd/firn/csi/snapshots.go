@@ -14,13 +14,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// fullName returns the name by which Firn knows a snapshot, or "" for none.
-func fullName(s *clusterpb.Snapshot) string {
-	if s == nil {
-		return ""
-	}
-	return s.Volume + "@" + s.Name
-}
+// fullName returns the name by which Firn knows a snapshot.
+func fullName(s *clusterpb.Snapshot) string { return s.Volume + "@" + s.Name }
 
 // snapshotID returns the id of a snapshot: the UUIDs of volume and snapshot.
 func snapshotID(volume string, s *clusterpb.Snapshot) string { return volume + "@" + s.Id }
@@ -28,6 +23,10 @@ func snapshotID(volume string, s *clusterpb.Snapshot) string { return volume + "
 // snapshots returns the snapshots of one volume or, without a name, of all volumes. It leaves out those
 // that are being removed.
 func (c *controller) snapshots(ctx context.Context, volume string) (all []*clusterpb.Snapshot, err error) {
+	if volume == "" {
+		c.listing.Lock()
+		defer c.listing.Unlock()
+	}
 	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
 		answer, err := clusterpb.NewSnapshotsClient(conn).ListSnapshots(ctx,
 			&clusterpb.ListSnapshotsRequest{Volume: volume})
@@ -83,18 +82,6 @@ func (c *controller) CreateSnapshot(ctx context.Context,
 	return &csi.CreateSnapshotResponse{Snapshot: presentSnapshot(v.Id, s)}, nil
 }
 
-// parent returns the snapshot that a new volume shall be a clone of, or nil.
-func (c *controller) parent(ctx context.Context, source *csi.VolumeContentSource) (*clusterpb.Snapshot, error) {
-	if source == nil {
-		return nil, nil
-	}
-	if source.GetSnapshot() == nil {
-		return nil, block.Errorf(block.Invalid,
-			"a claim cannot be copied from another one: take a VolumeSnapshot of that, and name it as the dataSource")
-	}
-	return c.findSnapshot(ctx, source.GetSnapshot().SnapshotId)
-}
-
 // findSnapshot finds a snapshot by its id. Kind NotFound if there is none.
 func (c *controller) findSnapshot(ctx context.Context, id string) (*clusterpb.Snapshot, error) {
 	volume, _, _ := strings.Cut(id, "@")
@@ -127,39 +114,12 @@ func (c *controller) DeleteSnapshot(ctx context.Context,
 	defer end()
 	s, err := c.findSnapshot(ctx, r.SnapshotId)
 	if err == nil {
-		err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
-			if err := deleteClones(ctx, conn, s.Clones); err != nil {
-				return err
-			}
-			_, err := clusterpb.NewSnapshotsClient(conn).RemoveSnapshots(ctx,
-				&clusterpb.RemoveSnapshotsRequest{Names: []string{fullName(s)}})
-			return err
-		})
+		err = c.removeSnapshot(ctx, fullName(s))
 	}
 	if err != nil && !errors.Is(err, block.NotFound) {
 		return nil, err
 	}
 	return done, nil
-}
-
-// deleteClones deletes the clones of a snapshot for good, if all of them are in the trash. They cannot be
-// read without the snapshot, and would keep it for a day.
-func deleteClones(ctx context.Context, conn *grpc.ClientConn, clones []string) error {
-	if len(clones) == 0 {
-		return nil
-	}
-	trash := clusterpb.NewTrashAdminClient(conn)
-	all, err := trash.List(ctx, &clusterpb.ListTrashRequest{})
-	if err != nil {
-		return err
-	}
-	for _, name := range clones {
-		if !slices.ContainsFunc(all.Volumes, func(t *clusterpb.TrashedVolume) bool { return t.Volume.Name == name }) {
-			return nil // the removal of the snapshot says who needs it
-		}
-	}
-	_, err = trash.Empty(ctx, &clusterpb.EmptyTrashRequest{Names: clones})
-	return err
 }
 
 // ListSnapshots implements csi.ControllerServer.

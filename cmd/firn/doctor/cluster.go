@@ -103,7 +103,7 @@ func (p *patient) meet(ctx context.Context, name, addr, version string) {
 }
 
 const (
-	// wrongClock is a difference between clocks that shows that one of them is not synchronized.
+	// wrongClock is the clock skew that shows that one of two clocks is not synchronized.
 	wrongClock = time.Second
 	// deadClock is the difference at which S3 servers refuse all requests.
 	deadClock = 15 * time.Minute

@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// slowSync is the time of a sync that users notice: each write waits for at least one.
+	// slowSync is the sync latency that users begin to notice: each write waits for at least one sync.
 	slowSync = 10 * time.Millisecond
-	// deadSync is the time after which leaders leave a disk (L8).
+	// deadSync is the sync latency at which leadership moves away from a disk (L8).
 	deadSync = 500 * time.Millisecond
 	// A measurement ends after syncs writes, or after syncTime.
 	syncs    = 32
@@ -74,7 +74,7 @@ func (p *patient) disk(dir string) finding {
 	return finding{State: ok, What: text}
 }
 
-// unlasting says why data on some file systems do not last.
+// unlasting maps file system types to the reason why data on them are not durable.
 var unlasting = map[string]string{
 	"tmpfs":   "it is in memory, and empty after a restart",
 	"ramfs":   "it is in memory, and empty after a restart",

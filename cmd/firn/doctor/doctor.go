@@ -1,4 +1,4 @@
-// Package doctor implements `firn doctor`, which looks for what commonly keeps Firn or its clients
+// Package doctor implements `firn doctor`, which looks for common problems that keep Firn or its clients
 // from working. It changes nothing.
 package doctor
 
@@ -77,19 +77,19 @@ type Options struct {
 	Folder func(flag string) (string, error)
 }
 
-// port is an address that a server is to listen on. usual is its port if the address has none.
+// port is an address that a server is to listen on. usual is the default port.
 type port struct{ flag, addr, usual string }
 
 // peer is a gateway that has answered.
 type peer struct {
 	name, version string
-	// ahead is how far its clock is ahead of this machine's, and within the largest possible error
-	// of that.
+	// ahead is how far the gateway's clock is ahead of this machine's. within is the error bound of
+	// that measurement.
 	ahead, within time.Duration
 }
 
-// patient is what is examined: this machine, and the cluster if there is one. Tests replace its
-// parts.
+// patient is the subject of the checks: this machine, and the cluster if there is one. Tests
+// replace its parts.
 type patient struct {
 	Options
 	// root is the folder in which /proc, /sys and /lib/modules are looked up.

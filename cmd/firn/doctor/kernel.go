@@ -17,7 +17,7 @@ func (p *patient) read(name string) string {
 	return strings.TrimSpace(string(text))
 }
 
-// module reports whether the kernel has a module, and whether it could load it.
+// module reports whether a kernel module is loaded, and whether it is available at all.
 func (p *patient) module(name string) (loaded, there bool) {
 	if exists(p.path("sys/module/" + name)) {
 		return true, true

@@ -36,7 +36,7 @@ type copying struct {
 	// resumed means that the volume may already hold a part of the image. Then the whole volume is
 	// compared with the image, holes included, and only blocks that differ are written.
 	resumed bool
-	// progress is called with the bytes read so far, and with all bytes that may be data.
+	// progress is called with the bytes read so far, and the total bytes to read.
 	progress func(done, all int64)
 
 	mu      sync.Mutex
@@ -142,8 +142,8 @@ func (c *copying) read(ctx context.Context, free <-chan []byte, full chan<- piec
 	return nil
 }
 
-// write writes a piece to the volume, without its zeros. If the volume may hold data already, the
-// buffer there is for reading it; otherwise the buffer is empty.
+// write writes a piece to the volume, skipping zero blocks. If the volume may already hold data, there is a
+// scratch buffer for reading and comparing them. Otherwise there is empty.
 func (c *copying) write(ctx context.Context, p piece, there []byte) error {
 	if len(there) > 0 {
 		if err := c.to.Read(ctx, there, p.off); err != nil {

@@ -100,7 +100,7 @@ func TestCopy(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		from, err := openRaw(in)
+		from, err := OpenRaw(in)
 		if err != nil {
 			t.Fatal(err)
 		}

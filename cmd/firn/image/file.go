@@ -28,9 +28,9 @@ func (f rawFile) write(_ context.Context, p []byte, off int64) error {
 
 func (f rawFile) sync(context.Context) error { return f.Sync() }
 
-// ToFile writes a source to a raw image. It is called PATH.part until all of it is durable. With
-// resume, ToFile goes on with that file. An existing image is never overwritten. written is how much
-// was written.
+// ToFile writes a source to a raw image. The file is named PATH.part until all of it is durable.
+// With resume, ToFile continues that file. An existing image is never overwritten. written is how
+// much was written.
 func ToFile(ctx context.Context, r *console.Remote, from Source, path string, resume bool) (written int64, err error) {
 	taken := func() error {
 		return block.Errorf(block.Exists, "there is a file %s already, which stays as it is: choose another name", path)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
@@ -16,14 +17,16 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// PartEnd ends the name of a volume, or of a file, that is not complete.
+// PartEnd is the name suffix of an incomplete volume or file.
 const PartEnd = ".part"
 
 // Filling makes new volumes from a Source. A volume gets its name once all of its data are durable.
 type Filling struct {
-	// What is done, for messages: import or restore.
+	// What names the operation in messages: import or restore.
 	What   string
 	Resume bool
+	// Template makes the volume a template.
+	Template bool
 	Reach
 }
 
@@ -71,6 +74,15 @@ func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 	if err != nil {
 		return nil, 0, f.unfinished(ctx, r, err, part)
 	}
+	if f.Template {
+		err = r.Dial(ctx, "making "+part+" a template", func(ctx context.Context, conn *grpc.ClientConn) error {
+			_, err := clusterpb.NewSnapshotsClient(conn).MakeTemplate(ctx, &clusterpb.MakeTemplateRequest{Volume: part})
+			return err
+		})
+		if err != nil {
+			return nil, 0, f.unfinished(ctx, r, err, part)
+		}
+	}
 	err = r.Call(ctx, "renaming "+part, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
 		v, err = api.RenameVolume(ctx, &clusterpb.RenameVolumeRequest{Name: part, NewName: name})
 		return err
@@ -82,6 +94,7 @@ func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 	if single {
 		fmt.Fprintln(r.Err, ask.OneReplica(name))
 	}
+	v.Template = f.Template
 	return v, c.written, nil
 }
 
@@ -98,8 +111,8 @@ func (f *Filling) prepare(ctx context.Context, r *console.Remote, name string,
 	req *clusterpb.CreateVolumeRequest) (v *clusterpb.Volume, single bool, err error) {
 	if _, err := show(ctx, r, name); !errors.Is(err, block.NotFound) {
 		if err == nil {
-			err = block.Errorf(block.Exists, "there is a volume %s already, which stays as it is: choose another name",
-				name)
+			err = block.Errorf(block.Exists, "there is a volume %s already, which stays as it is: choose another name%s",
+				name, map[string]string{"restore": " with --name"}[f.What])
 		}
 		return nil, false, err
 	}
@@ -168,6 +181,9 @@ func (f *Filling) unfinished(ctx context.Context, r *console.Remote, err error, 
 			v = &clusterpb.Volume{Name: part}
 		}
 		kind, err = block.NoSpace, noSpace(v)
+	case kind == block.Invalid, kind == block.Corrupt: // the source is at fault, so another attempt ends there too
+		return block.Errorf(kind, "%v. What was written is in volume %s: remove it with `firn volume rm %s`",
+			err, part, part)
 	}
 	return block.Errorf(kind,
 		"%v. What was written is in volume %s: repeat the command with --resume to go on, or remove it (`firn volume rm %s`)",

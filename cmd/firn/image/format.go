@@ -22,7 +22,7 @@ var formats = []string{raw, "qcow2", "vmdk", "vhdx", "vhd", "vdi"}
 // headBytes is how much of a file's beginning and end is enough to recognize its format.
 const headBytes = 512
 
-// vhdMark begins the last 512 bytes of every VHD file. Dynamic ones begin with a copy of them.
+// vhdMark begins the 512-byte footer of every VHD file. A dynamic VHD also starts with a copy of the footer.
 const vhdMark = "conectix"
 
 // vmdkText begins a VMDK file that only says which other files hold the data.
@@ -33,8 +33,8 @@ type mark struct {
 	at    int
 	bytes string
 	kind  string
-	// remedy is a command that makes a disk image of such a file: FILE stands for its name, and OUT
-	// for the name without its last extension.
+	// remedy is a command that turns such a file into a disk image. FILE stands for the file's name, and
+	// OUT for that name without its last extension.
 	remedy string
 }
 
@@ -48,7 +48,8 @@ var images = []mark{
 	{64, "\x7f\x10\xda\xbe", "vdi", ""},
 }
 
-// others are the marks of what people have their disks in. None of these files is a disk.
+// others are the marks of archives, compressed files and unsupported formats that may contain a disk. None
+// of them can be imported directly.
 var others = []mark{
 	{0, "\x1f\x8b", "packed with gzip", "zcat FILE >OUT"},
 	{0, "\x1f\x9d", "packed with compress", "zcat FILE >OUT"},
@@ -82,7 +83,8 @@ var disks = []mark{
 	{bytes: "hsqs"}, {at: 32, bytes: "NXSB"}, {at: 32, bytes: "ORCLDISK"},
 }
 
-// rawNames are the extensions of raw disks. The content of a file with another one must show a disk.
+// rawNames are the file extensions of raw disks. A file with another extension counts as raw only if its
+// content looks like a disk.
 var rawNames = []string{"", ".raw", ".img", ".image", ".ima", ".dd", ".bin", ".iso", ".disk", ".part"}
 
 func (m mark) in(head []byte) bool {
@@ -97,7 +99,7 @@ func find(all []mark, head []byte) (mark, bool) {
 	return all[i], true
 }
 
-// foreign returns what a file that begins with head is, if that is no disk.
+// foreign identifies a file by its head, if the file is known not to be a disk.
 func foreign(head []byte) (mark, bool) {
 	if m, ok := find(others, head); ok {
 		return m, true
@@ -119,7 +121,7 @@ func isText(p []byte) bool {
 	return utf8.Valid(p) && !bytes.ContainsFunc(p, binary)
 }
 
-// shape is what the format of a file is judged by.
+// shape holds the evidence for detecting a file's format.
 type shape struct {
 	path string
 	// head and tail are the first and the last headBytes of the file.
@@ -128,15 +130,25 @@ type shape struct {
 	device bool
 }
 
-// format returns the format of the file. wanted is the value of --format. Without it, an image has
-// a format other than raw only if both its name and its content say so. The content alone proves
-// nothing: the first bytes of a raw disk are whatever its guest wrote there, and a header could name
-// any file of this machine as a backing file. Nor is everything else a raw disk: a volume that holds
-// an archive seems complete until somebody needs its data.
+// format returns the format of the file. wanted is the value of --format. Without it, an image has a format
+// other than raw only if both its name and its content say so. The content alone proves nothing: the first
+// bytes of a raw disk are whatever its guest wrote there, and a header could name any file of this machine
+// as a backing file. Other files are not simply taken as raw disks either: an archive that was imported by
+// mistake would go unnoticed until somebody needs its data.
 func (s shape) format(wanted string) (string, error) {
 	if wanted != "" {
 		if !slices.Contains(formats, wanted) {
 			return "", block.Errorf(block.Invalid, "--format %q: use %s", wanted, strings.Join(formats, ", "))
+		}
+		if wanted == raw || wanted == "vhd" { // a fixed VHD begins with its data
+			return wanted, nil
+		}
+		if m, ok := foreign(s.head); ok {
+			return "", s.refuse(m)
+		}
+		if m, _ := find(images, s.head); m.kind != wanted {
+			return "", block.Errorf(block.Invalid, "%s is not a %s image: leave --format out, or use --format raw if it is a raw disk",
+				s.path, wanted)
 		}
 		return wanted, nil
 	}
@@ -176,7 +188,7 @@ func isDisk(head []byte) bool {
 	return marked || isZero(head)
 }
 
-// refuse explains how to get at the disk in a file that is none.
+// refuse returns an error that explains how to extract the disk from a file that is not a disk image.
 func (s shape) refuse(m mark) error {
 	if m.remedy == "" {
 		return block.Errorf(block.Invalid, "%s is not a disk image but %s; --format raw takes it as it is",
@@ -192,7 +204,8 @@ func (s shape) refuse(m mark) error {
 		s.path, m.kind, remedy)
 }
 
-// checkPiped returns an error if standard input that begins with head is no raw disk.
+// checkPiped returns an error if head, the beginning of standard input, shows that the input is not
+// a raw disk.
 func checkPiped(head []byte) error {
 	m, ok := foreign(head)
 	if !ok {
@@ -227,7 +240,7 @@ func refersByHead(format string, head []byte) bool {
 		const differencing = 4
 		return bytes.HasPrefix(head, []byte(vhdMark)) && binary.BigEndian.Uint32(field(60, 4)) == differencing
 	case "vmdk":
-		// After a binary header without a capacity, such a text follows.
+		// A binary header with a capacity of 0 is followed by a descriptor that names other files.
 		return bytes.HasPrefix(head, []byte(vmdkText)) || binary.LittleEndian.Uint64(field(12, 8)) == 0
 	}
 	return false

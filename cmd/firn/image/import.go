@@ -12,7 +12,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cmd/firn/ask"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
@@ -31,6 +30,9 @@ other formats. --format raw takes any file as it is.
 The volume is called NAME.part until all data are durable, and then NAME. If the import
 is interrupted, repeat the command with --resume: it continues with NAME.part, and writes
 only blocks that differ. An existing volume is never overwritten.
+
+With --template, the volume is read-only, and 'firn volume clone NAME NEW-NAME' makes
+writable copies of it at once.
 
 With - for FILE, a raw image is read from standard input; --size is its exact length.`
 
@@ -56,8 +58,9 @@ func Import(r *console.Remote) *cobra.Command {
 	cmd.Flags().StringVar(&f.format, "format", "",
 		"format of FILE: "+strings.Join(formats, ", ")+" (default: found by name and content)")
 	cmd.Flags().Var(&f.size, "size", "exact length of standard input")
+	cmd.Flags().BoolVar(&f.Template, "template", false, "keep the volume read-only, for clones")
 	f.Register(cmd)
-	console.FlagOnly(cmd, "format", "size")
+	console.FlagOnly(cmd, "format", "size", "template")
 	return cmd
 }
 
@@ -96,7 +99,7 @@ func (f *importFlags) open(ctx context.Context, r *console.Remote, path string) 
 	}
 	format, err := look.format(f.format)
 	if err == nil && format == raw {
-		return openRaw(in)
+		return OpenRaw(in)
 	}
 	if err := errors.Join(err, in.Close()); err != nil {
 		return nil, err
@@ -130,8 +133,11 @@ func (f *importFlags) run(cmd *cobra.Command, r *console.Remote, path, name stri
 	if err != nil {
 		return err
 	}
-	return r.Print(ask.ViewVolumes([]*clusterpb.Volume{v})[0], func(w io.Writer) {
+	return r.Print(ask.JSON(v), func(w io.Writer) {
 		fmt.Fprintf(w, "imported %s: %s, of which %s were written, %d %s\n", v.Name, console.FormatSize(v.SizeBytes),
 			console.FormatSize(written), v.Replicas, console.Plural(int(v.Replicas), "replica"))
+		if v.Template {
+			fmt.Fprintf(w, "it is a read-only template: `firn volume clone %s NAME` makes a writable copy\n", v.Name)
+		}
 	})
 }

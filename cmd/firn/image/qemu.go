@@ -28,7 +28,7 @@ type served struct {
 	bytes int64
 	dir   string
 	stop  context.CancelFunc
-	ended chan struct{} // closed when qemu-nbd has ended, with err and said
+	ended chan struct{} // closed when qemu-nbd has ended; then err and said are valid
 	err   error
 	said  bytes.Buffer
 }
@@ -58,13 +58,13 @@ func (d *description) refers(path string) bool {
 	return d.Backing != "" || d.Specific.Data.DataFile != ""
 }
 
-// driver returns how QEMU's programs are told to open an image, whose path is absolute.
+// driver returns the arguments with which QEMU's programs open an image. path must be absolute.
 func driver(path, format string) []string {
 	if format != "vhd" {
 		return []string{"-f", format, path}
 	}
-	// Left to itself, QEMU takes the size from the geometry for most makers of VHD files. That cuts
-	// off the end of disks made by VirtualBox.
+	// By default, QEMU derives the size of most VHD files from their geometry, depending on the program
+	// that created them. That cuts off the end of disks made by VirtualBox.
 	options, err := json.Marshal(map[string]any{"driver": "vpc", "force_size_calc": "current_size",
 		"file": map[string]string{"filename": path}})
 	if err != nil {
@@ -134,7 +134,7 @@ func (b *beginning) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// reason returns what a program said before it failed, which may quote the image.
+// reason returns a failed program's error output. It is sanitized, because it may quote the image.
 func reason(said *bytes.Buffer, err error) string {
 	text := cmp.Or(strings.TrimSpace(said.String()), err.Error())
 	return console.Printable(strings.ReplaceAll(text, "\n", "; "))

@@ -47,7 +47,7 @@ func (a *Reach) config() (*tls.Config, error) {
 // connectTime limits the NBD handshake. The gateway attaches the volume meanwhile.
 const connectTime = 30 * time.Second
 
-// Dial enters a volume or a snapshot.
+// Dial connects to the NBD export of a volume or a snapshot.
 func (a *Reach) Dial(ctx context.Context, r *console.Remote, export string) (conn *client.Conn, err error) {
 	config, err := a.config()
 	if err != nil {
@@ -77,7 +77,7 @@ func (a *Reach) Dial(ctx context.Context, r *console.Remote, export string) (con
 	return conn, nil
 }
 
-// Export is a volume or a snapshot that Dial has entered.
+// Export is a volume or a snapshot that Dial has connected to.
 type Export struct{ *client.Conn }
 
 // Read fills p from off.
@@ -93,28 +93,8 @@ func (e Export) sync(ctx context.Context) error {
 	return e.Do(ctx, &client.Call{Command: wire.CmdFlush})
 }
 
-// statusBytes is the range of one request for the holes of an image.
-const statusBytes = 1 << 30
-
 // Next returns the first range from off on that may hold something other than zeros. It is empty, and
 // at the end, if there is none.
 func (e Export) Next(ctx context.Context, off, size int64) (from, to int64, err error) {
-	for off < size {
-		call := client.Call{Command: wire.CmdBlockStatus, Off: uint64(off), Bytes: uint64(min(statusBytes, size-off))}
-		if err := e.Do(ctx, &call); err != nil {
-			return 0, 0, err
-		}
-		from = off
-		for _, state := range call.States {
-			end := off + int64(min(state.Length, uint64(size-off)))
-			if state.Flags&wire.StateZero == 0 {
-				return off, end, nil
-			}
-			off = end
-		}
-		if off == from {
-			return off, size, nil // qemu-nbd does not report holes
-		}
-	}
-	return size, size, nil
+	return e.NextData(ctx, off, size)
 }

@@ -24,7 +24,7 @@ type Source interface {
 	Close() error
 }
 
-// lookAt reads what the format of a file is judged by.
+// lookAt reads the parts of a file that are needed to detect its format.
 func lookAt(in *os.File, path string) (shape, error) {
 	st, err := in.Stat()
 	s := shape{path: path, device: err == nil && !st.Mode().IsRegular()}
@@ -52,7 +52,8 @@ type file struct {
 	bytes int64
 }
 
-func openRaw(f *os.File) (*file, error) {
+// OpenRaw returns the raw image in f, and takes over f.
+func OpenRaw(f *os.File) (Source, error) {
 	n, err := f.Seek(0, io.SeekEnd) // works for devices, too
 	if err != nil {
 		return nil, block.Wrap(block.Invalid, err, "size of %s", f.Name())

@@ -61,8 +61,7 @@ func driveOf(d *clusterpb.Disk) drive {
 	v := drive{Disk: d, Level: levelOK, Fill: console.FormatSize(d.CapacityBytes)}
 	if d.RoomBytes > 0 {
 		v.Parts = barOf(d.RoomBytes, amount{"disk", d.TakenBytes})
-		v.Fill = fmt.Sprintf("%.0f %% of %s",
-			100*float64(d.TakenBytes)/float64(d.RoomBytes), console.FormatSize(d.RoomBytes))
+		v.Fill = fmt.Sprintf("%.0f %% of %s", d.FillPercent(), console.FormatSize(d.RoomBytes))
 	}
 	switch {
 	case d.Failed:
@@ -122,6 +121,14 @@ func jobsOf(s *clusterpb.StatusResponse) (out []job) {
 		out = append(out, job{What: "Data from the object store", State: formatRate(float64(down)),
 			Done: fmt.Sprintf("%d %s for it", waiting, waitFor(waiting))})
 	}
+	if b := s.Backlog; b != nil {
+		j := job{What: "All replicas still to move or add", State: fmt.Sprint(b.Replicas),
+			Done: "about " + console.FormatSize(b.Bytes) + " to copy"}
+		if b.LeftSeconds > 0 {
+			j.Left = spell(time.Duration(b.LeftSeconds)*time.Second) + " left"
+		}
+		out = append(out, j)
+	}
 	repairs := slices.Clone(s.Repairs)
 	slices.SortStableFunc(repairs, func(a, b *clusterpb.Repair) int { return cmp.Compare(b.DoneChunks, a.DoneChunks) })
 	for _, r := range repairs {
@@ -146,7 +153,7 @@ func whatMoves(r *clusterpb.Repair) string {
 	move := fmt.Sprintf("Move of group %d from node %d to node %d", r.Group, r.ReplacesNode, r.Node)
 	switch r.Reason {
 	case clusterpb.RepairDrain:
-		return move + ", which is drained"
+		return fmt.Sprintf("%s, for a drain on node %d", move, r.ReplacesNode)
 	case clusterpb.RepairBalance:
 		return move + ", to even out the disks"
 	case clusterpb.RepairAdded:

@@ -14,13 +14,12 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/clusterpb"
-	"firn.io/firn/cmd/firn/activity"
 	"firn.io/firn/cmd/firn/console"
 )
 
 const (
-	// answerTime bounds the questions to the cluster for one page. Those about clients end earlier,
-	// after clientsTime, because the page is useful without them.
+	// answerTime bounds the requests to the cluster for one page. Requests about clients have the shorter
+	// limit clientsTime, because the page is useful without them.
 	answerTime  = 15 * time.Second
 	clientsTime = 3 * time.Second
 	// shareTime is how long an answer is reused for other readers of the page.
@@ -35,9 +34,9 @@ type Source struct {
 	// Activity returns what clients are doing at all gateways. History returns what they did at
 	// this gateway in the last hour, with one volume, or with all volumes if volume is empty.
 	Activity func(context.Context, *clusterpb.ActivityRequest) (*clusterpb.ActivityResponse, error)
-	History  func(volume string) []activity.Sample
-	// Flags are those with which commands on this machine reach this gateway, quoted for a shell and
-	// with a space before each. They are empty if commands need none.
+	History  func(volume string) []*clusterpb.Activity
+	// Flags holds the flags that commands on this machine need to reach this gateway, quoted for a shell
+	// and with a space before each. They are empty if commands need none.
 	Flags string
 }
 
@@ -122,26 +121,14 @@ func (s *Site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // historyAt returns what clients did with a volume at another gateway. The result is empty if that
 // gateway does not answer.
-func (s *Site) historyAt(ctx context.Context, gateway, volume string) (out []activity.Sample) {
+func (s *Site) historyAt(ctx context.Context, gateway, volume string) []*clusterpb.Activity {
 	all, _ := s.source.Activity(ctx, &clusterpb.ActivityRequest{History: &volume})
 	for _, g := range all.GetGateways() {
-		if g.Gateway != gateway {
-			continue
-		}
-		for _, a := range g.History {
-			out = append(out, sampleOf(a))
+		if g.Gateway == gateway {
+			return g.History
 		}
 	}
-	return out
-}
-
-func sampleOf(a *clusterpb.Activity) activity.Sample {
-	return activity.Sample{End: time.UnixMilli(a.EndMilliseconds),
-		Length: time.Duration(a.LengthMilliseconds) * time.Millisecond, Counts: activity.Counts{
-			Reads: a.Reads, ReadBytes: a.ReadBytes, Writes: a.Writes, WrittenBytes: a.WrittenBytes,
-			MemoryReads: a.MemoryReads, SSDReads: a.SsdReads,
-			ReadP50: time.Duration(a.ReadP50Nanoseconds), ReadP99: time.Duration(a.ReadP99Nanoseconds),
-			WriteP50: time.Duration(a.WriteP50Nanoseconds), WriteP99: time.Duration(a.WriteP99Nanoseconds)}}
+	return nil
 }
 
 // Without writes the page of a process that has no cluster status. problem says why the process

@@ -29,7 +29,7 @@ func get(t *testing.T, url string, s *clusterpb.StatusResponse, err error) *http
 			return nil, nil, ctx.Err()
 		},
 		Activity: idle,
-		History:  func(string) []activity.Sample { return nil },
+		History:  func(string) []*clusterpb.Activity { return nil },
 	})
 	w := httptest.NewRecorder()
 	site.ServeHTTP(w, httptest.NewRequest(http.MethodGet, url, nil))
@@ -133,11 +133,12 @@ func TestFindVolumes(t *testing.T) {
 // TestPlotGaps checks that a line ends where samples are missing, or had no requests.
 func TestPlotGaps(t *testing.T) {
 	now := time.Now()
-	var history []activity.Sample
+	var history []*clusterpb.Activity
 	for i := range 20 {
-		s := activity.Sample{End: now.Add(time.Duration(i-20) * activity.Interval), Length: activity.Interval}
+		s := &clusterpb.Activity{EndMilliseconds: now.Add(time.Duration(i-20) * activity.Interval).UnixMilli(),
+			LengthMilliseconds: activity.Interval.Milliseconds()}
 		if s.Reads = 100; i < 5 || i > 7 {
-			s.ReadP50 = time.Millisecond
+			s.ReadP50Nanoseconds = 1e6
 		}
 		if i != 11 && i != 12 {
 			history = append(history, s)
@@ -179,7 +180,7 @@ func TestVolumeElsewhere(t *testing.T) {
 			}
 			return out, nil
 		},
-		History: func(string) []activity.Sample { return nil },
+		History: func(string) []*clusterpb.Activity { return nil },
 		Flags:   " --api 127.0.0.1:7401",
 	})
 	w := httptest.NewRecorder()
@@ -196,5 +197,41 @@ func TestRelativeLinks(t *testing.T) {
 	Without(w, nil)
 	if body := w.Body.String(); strings.Contains(body, `href="/`) || !strings.Contains(body, `href="metrics"`) {
 		t.Error(body)
+	}
+}
+
+// TestWhatThePageTells checks the words for backups, for the space of snapshots, and for moves.
+func TestWhatThePageTells(t *testing.T) {
+	used, only := int64(3<<30), int64(1<<30)
+	ago := func(d time.Duration) int64 { return time.Now().Add(-d).Unix() }
+	s := &clusterpb.StatusResponse{
+		Volumes: []*clusterpb.Volume{{Name: "bare"}, {Name: "vm1", UsedBytes: &used, SnapshotBytes: &only,
+			Backups: []*clusterpb.VolumeBackup{
+				{Store: "file:///near", State: clusterpb.BackupOK, Taken: ago(5 * time.Hour)},
+				{Store: "s3://far/?endpoint=x", State: clusterpb.BackupFailed, Taken: ago(72 * time.Hour),
+					Failed: ago(3 * time.Hour), Error: "<no> keys"}}}},
+		FileSystems: []*clusterpb.FileSystem{{Name: "old"}, {Name: "home", Servers: []*clusterpb.FileServer{
+			{Host: "<fs1>", Role: clusterpb.FilesServing, OpenFiles: 12}}}},
+		Repairs: []*clusterpb.Repair{{Group: 7, Node: 4, ReplacesNode: 1, Reason: clusterpb.RepairDrain,
+			LeftSeconds: 600},
+			{Group: 8, Node: 4, ReplacesNode: 2, Reason: clusterpb.RepairBalance}},
+	}
+	site := New(Source{Status: func(context.Context) (*clusterpb.StatusResponse, error) { return s, nil },
+		ISCSI: func(context.Context) (*clusterpb.ListTargetsResponse, *clusterpb.ListSessionsResponse, error) {
+			return nil, nil, errors.New("nobody was asked")
+		}, Activity: idle, History: func(string) []*clusterpb.Activity { return nil }})
+	for url, all := range map[string][]string{
+		"/": {`"last backup">5 hours ago<`, `"last backup">none<`, "backup failed", "(1G only for snapshots)",
+			"group 7 from node 1 to node 4, for a drain on node 1", "10 min left", "to even out the disks",
+			"not served", "&lt;fs1&gt;", `"open files">12<`},
+		"/?volume=vm1": {"file:///near", "s3://far/<", "3 days ago; one failed 3 hours ago: &lt;no&gt; keys"},
+	} {
+		w := httptest.NewRecorder()
+		site.ServeHTTP(w, httptest.NewRequest(http.MethodGet, url, nil))
+		for _, want := range all {
+			if !strings.Contains(w.Body.String(), want) {
+				t.Errorf("%s lacks %s", url, want)
+			}
+		}
 	}
 }

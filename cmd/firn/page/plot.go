@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cmd/firn/activity"
 	"firn.io/firn/cmd/firn/console"
 )
@@ -21,12 +22,12 @@ const (
 // recently.
 var spans = []time.Duration{6 * time.Minute, 20 * time.Minute, activity.Samples * activity.Interval}
 
-// plot is a diagram of at most an hour. The browser stretches its lines to the space that there is,
-// so the texts of the axes are not part of the drawing.
+// plot is a chart of at most an hour. The browser stretches the drawing to the available space, so the axis
+// labels are not part of it.
 type plot struct {
 	Title string
 	Lines []line
-	// Marks are the texts at the vertical axis from the top down, at equal distances.
+	// Marks are the labels of the vertical axis, evenly spaced from the top down.
 	Marks []string
 	// Grid has the heights of the marks in the drawing.
 	Grid []float64
@@ -50,10 +51,10 @@ type scale struct {
 	at func(float64) float64
 }
 
-// curve is what a line shows of each sample; NaN: nothing.
+// curve extracts the values of one line from the samples. NaN leaves a gap.
 type curve struct {
 	name, class string
-	of          func(activity.Sample) float64
+	of          func(*clusterpb.Activity) float64
 }
 
 // period is the time that the horizontal axis covers.
@@ -63,37 +64,37 @@ type period struct {
 }
 
 // plotsOf returns the plots of a history that ends now.
-func plotsOf(history []activity.Sample, end time.Time) []plot {
+func plotsOf(history []*clusterpb.Activity, end time.Time) []plot {
 	now := period{end, spans[len(spans)-1]}
 	for _, long := range slices.Backward(spans) {
-		if len(history) == 0 || end.Sub(history[0].End) <= long {
+		if len(history) == 0 || end.Sub(history[0].End()) <= long {
 			now.long = long
 		}
 	}
-	latency := func(d time.Duration) float64 {
-		if d == 0 { // there were no such requests
+	latency := func(nanos int64) float64 {
+		if nanos == 0 { // there were no such requests
 			return math.NaN()
 		}
-		return float64(d)
+		return float64(nanos)
 	}
 	return []plot{
 		plotOf("Requests per second", "", history, now, countScale, formatCount,
-			curve{"reads", "read", func(s activity.Sample) float64 { return s.PerSecond(s.Reads) }},
-			curve{"writes", "write", func(s activity.Sample) float64 { return s.PerSecond(s.Writes) }}),
+			curve{"reads", "read", func(s *clusterpb.Activity) float64 { return s.PerSecond(s.Reads) }},
+			curve{"writes", "write", func(s *clusterpb.Activity) float64 { return s.PerSecond(s.Writes) }}),
 		plotOf("Throughput", "", history, now, bytesScale, formatRate,
-			curve{"read", "read", func(s activity.Sample) float64 { return s.PerSecond(s.ReadBytes) }},
-			curve{"written", "write", func(s activity.Sample) float64 { return s.PerSecond(s.WrittenBytes) }}),
+			curve{"read", "read", func(s *clusterpb.Activity) float64 { return s.PerSecond(s.ReadBytes) }},
+			curve{"written", "write", func(s *clusterpb.Activity) float64 { return s.PerSecond(s.WrittenBytes) }}),
 		plotOf("Read latency", "no reads in the last hour", history, now, timeScale, formatTime,
-			curve{"p50", "read", func(s activity.Sample) float64 { return latency(s.ReadP50) }},
-			curve{"p99", "read tail", func(s activity.Sample) float64 { return latency(s.ReadP99) }}),
+			curve{"p50", "read", func(s *clusterpb.Activity) float64 { return latency(s.ReadP50Nanoseconds) }},
+			curve{"p99", "read tail", func(s *clusterpb.Activity) float64 { return latency(s.ReadP99Nanoseconds) }}),
 		plotOf("Write latency", "no writes in the last hour", history, now, timeScale, formatTime,
-			curve{"p50", "write", func(s activity.Sample) float64 { return latency(s.WriteP50) }},
-			curve{"p99", "write tail", func(s activity.Sample) float64 { return latency(s.WriteP99) }}),
+			curve{"p50", "write", func(s *clusterpb.Activity) float64 { return latency(s.WriteP50Nanoseconds) }},
+			curve{"p99", "write tail", func(s *clusterpb.Activity) float64 { return latency(s.WriteP99Nanoseconds) }}),
 	}
 }
 
-func plotOf(title, none string, history []activity.Sample, now period, axis func(least, most float64) scale,
-	format func(float64) string, curves ...curve) plot {
+func plotOf(title, none string, history []*clusterpb.Activity, now period,
+	axis func(least, most float64) scale, format func(float64) string, curves ...curve) plot {
 	p := plot{Title: title, Minutes: int(now.long / time.Minute)}
 	least, most := math.Inf(1), 0.0
 	for _, c := range curves {
@@ -129,24 +130,25 @@ func plotOf(title, none string, history []activity.Sample, now period, axis func
 
 // pathOf draws one curve. It leaves a gap for times without samples, for example while the machine
 // was paused.
-func pathOf(history []activity.Sample, now period, of func(activity.Sample) float64, at func(float64) float64) string {
+func pathOf(history []*clusterpb.Activity, now period, of func(*clusterpb.Activity) float64,
+	at func(float64) float64) string {
 	var path strings.Builder
 	var before time.Time // the end of the sample that the pen is at; zero if it is up
 	for _, s := range history {
-		v, x := of(s), plotWidth*(1-now.now.Sub(s.End).Seconds()/now.long.Seconds())
+		v, x := of(s), plotWidth*(1-now.now.Sub(s.End()).Seconds()/now.long.Seconds())
 		if math.IsNaN(v) || x < 0 {
 			before = time.Time{}
 			continue
 		}
 		draw := "L"
-		if before.IsZero() || s.End.Sub(before) > 2*activity.Interval {
+		if before.IsZero() || s.End().Sub(before) > 2*activity.Interval {
 			draw = "M"
 		}
 		fmt.Fprintf(&path, "%s%.1f %.1f", draw, x, plotHeight*(1-at(v)))
 		if draw == "M" {
 			path.WriteString("h0") // makes a single sample visible
 		}
-		before = s.End
+		before = s.End()
 	}
 	return path.String()
 }
@@ -183,7 +185,7 @@ func timeScale(least, most float64) scale {
 		least, most = 1e5, 1e5
 	}
 	low, high := math.Floor(math.Log10(max(least, 1000))), math.Ceil(math.Log10(max(most, 1000)))
-	if low == high { // all in the middle
+	if low == high { // center the values
 		low--
 	}
 	high = max(high, low+2)

@@ -1,6 +1,7 @@
 package page
 
 import (
+	"cmp"
 	"fmt"
 	"net/url"
 	"slices"
@@ -9,7 +10,6 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/clusterpb"
-	"firn.io/firn/cmd/firn/activity"
 	"firn.io/firn/cmd/firn/console"
 )
 
@@ -100,7 +100,7 @@ func atMost[T any](all []T, n int) (first []T, more int) {
 func clockTime(t time.Time) string { return t.Format("15:04:05 MST") }
 
 // viewOf returns everything but the plots.
-func viewOf(c *cluster, history func(volume string) []activity.Sample, q query) *view {
+func viewOf(c *cluster, history func(volume string) []*clusterpb.Activity, q query) *view {
 	s := c.status
 	v := &view{At: clockTime(c.at), Health: healthOf(s.Problems), Status: s}
 	all := rowsOf(s, c.activity, c.flags)
@@ -177,31 +177,19 @@ func placesOf(s *clusterpb.StatusResponse) (out []place) {
 	if s.Partial {
 		return out
 	}
-	var taken, room, hot, cold int64
+	var taken, room int64
 	for _, n := range s.Nodes {
 		for _, d := range n.Disks {
 			taken, room = taken+d.TakenBytes, room+d.RoomBytes
 		}
 	}
-	for _, v := range s.Volumes {
-		hot, cold = hot+v.GetUsedBytes(), cold+v.GetColdBytes()
-	}
 	if room > 0 {
-		var free []string
-		for _, replicas := range []int{1, 3, 5} {
-			if bytes, known := clusterpb.FreeForData(s.Nodes, replicas); known && replicas <= len(s.Nodes) {
-				free = append(free, fmt.Sprintf("%s with %d %s",
-					console.FormatSize(bytes), replicas, console.Plural(replicas, "replica")))
-			}
-		}
-		note := "with all replicas"
-		if len(free) > 0 {
-			note = "room for new data: " + strings.Join(free, ", or ")
-		}
+		note := cmp.Or(console.RoomForNewData(s.Nodes), "with all replicas")
 		out = append(out, place{"disk", "Disks", console.FormatSize(taken) + " of " + console.FormatSize(room), note,
 			barOf(room, amount{"disk", taken})})
 	}
-	if store := storeOf(s.Nodes); store != "" {
+	if store := clusterpb.TierURL(s.Nodes); store != "" {
+		hot, cold := clusterpb.HotAndCold(s.Volumes)
 		store, _, _ = strings.Cut(store, "?")
 		share := "nothing yet"
 		if cold > 0 {
@@ -211,16 +199,6 @@ func placesOf(s *clusterpb.StatusResponse) (out []place) {
 		out = append(out, place{"store", "Object store", share, store, barOf(hot+cold, amount{"store", cold})})
 	}
 	return out
-}
-
-// storeOf returns the URL of the object store, or nothing if there is none.
-func storeOf(nodes []*clusterpb.Node) string {
-	for _, n := range nodes {
-		if n.Tier.GetUrl() != "" {
-			return n.Tier.Url
-		}
-	}
-	return ""
 }
 
 // query is what a reader wants to see.

@@ -6,9 +6,9 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"firn.io/firn/cluster/clusterpb"
-	"firn.io/firn/cmd/firn/activity"
 	"firn.io/firn/cmd/firn/console"
 )
 
@@ -26,6 +26,9 @@ type row struct {
 	Reads []part
 	Hits  string
 	Notes []note
+	// Backup says how old the newest backup is, and Stores has the status for each store.
+	Backup string
+	Stores []backup
 	// Now is what clients did in the last few seconds. requests is their number, for sorting.
 	Now      string
 	requests float64
@@ -36,10 +39,10 @@ type row struct {
 }
 
 // recall sets Reads and Hits.
-func (r *row) recall(history []activity.Sample) {
+func (r *row) recall(history []*clusterpb.Activity) {
 	var all, memory, ssd uint64
 	for _, s := range history {
-		all, memory, ssd = all+s.Reads, memory+s.MemoryReads, ssd+s.SSDReads
+		all, memory, ssd = all+s.Reads, memory+s.MemoryReads, ssd+s.SsdReads
 	}
 	if all == 0 {
 		return
@@ -54,10 +57,10 @@ type note struct{ Level, Text string }
 type command struct{ What, Line string }
 
 func rowsOf(s *clusterpb.StatusResponse, now *clusterpb.ActivityResponse, to flags) []row {
-	busy := map[string]activity.Sample{}
+	busy := map[string]*clusterpb.Activity{}
 	for _, g := range now.GetGateways() {
 		for _, v := range g.Volumes {
-			busy[v.Id] = sampleOf(v.Activity)
+			busy[v.Id] = v.Activity
 		}
 	}
 	out := make([]row, 0, len(s.Volumes))
@@ -77,6 +80,9 @@ func rowsOf(s *clusterpb.StatusResponse, now *clusterpb.ActivityResponse, to fla
 				r.Data += ", " + console.FormatSize(cold) + " cold"
 			}
 		}
+		if !s.Partial {
+			r.Backup, r.Stores = backupsOf(v, time.Now())
+		}
 		if b, attached := busy[v.Id]; attached {
 			r.requests = b.PerSecond(b.Reads + b.Writes)
 			r.Now = fmt.Sprintf("%s/s, %s", formatCount(r.requests),
@@ -93,6 +99,28 @@ func rowsOf(s *clusterpb.StatusResponse, now *clusterpb.ActivityResponse, to fla
 	return out
 }
 
+// backup describes a volume's backups to one store.
+type backup struct{ Store, Text string }
+
+func backupsOf(v *clusterpb.Volume, now time.Time) (newest string, stores []backup) {
+	newest = "none"
+	for i, b := range v.Backups {
+		text := "none"
+		if b.Taken != 0 {
+			text = spell(now.Sub(time.Unix(b.Taken, 0))) + " ago"
+		}
+		if i == 0 {
+			newest = text
+		}
+		if b.State == clusterpb.BackupFailed {
+			text += fmt.Sprintf("; one failed %s ago: %s", spell(now.Sub(time.Unix(b.Failed, 0))), b.Error)
+		}
+		store, _, _ := strings.Cut(b.Store, "?")
+		stores = append(stores, backup{store, text})
+	}
+	return newest, stores
+}
+
 func notesOf(v *clusterpb.Volume) (out []note) {
 	add := func(level, format string, args ...any) { out = append(out, note{level, fmt.Sprintf(format, args...)}) }
 	if v.State != "ready" {
@@ -103,6 +131,12 @@ func notesOf(v *clusterpb.Volume) (out []note) {
 	}
 	if v.KeptBy != "" {
 		add(levelWarning, "not given back by %s", v.KeptBy)
+	}
+	if state := v.BackupState(); state != clusterpb.BackupOK {
+		add(levelWarning, "backup %s", state)
+	}
+	if slices.ContainsFunc(v.Backups, (*clusterpb.VolumeBackup).GetRunning) {
+		add("", "backup running")
 	}
 	if v.QuotaBytes > 0 {
 		level := ""
@@ -120,7 +154,7 @@ func notesOf(v *clusterpb.Volume) (out []note) {
 	return out
 }
 
-// flags are those with which commands reach this gateway, with a space before each.
+// flags holds the flags that commands need to reach this gateway, with a space before each.
 type flags string
 
 // line returns a command line.
@@ -206,7 +240,7 @@ var orders = []order{
 	{Name: "largest", key: "size", compare: func(a, b row) int { return cmp.Compare(b.SizeBytes, a.SizeBytes) }},
 }
 
-// volumesOf sorts all.
+// volumesOf sorts and filters all in place, and returns the rows that q asks for.
 func volumesOf(all []row, q query) volumes {
 	v := volumes{All: len(all), Find: q.find, Sort: q.sort}
 	for _, o := range orders {

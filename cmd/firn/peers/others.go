@@ -24,7 +24,7 @@ import (
 // time of a call.
 const drainTime = 5 * time.Second
 
-// usersTime limits a question whose answer only completes a message.
+// usersTime is the timeout of Users, whose answer only adds detail to a message.
 const usersTime = time.Second
 
 // Others calls the other gateways.
@@ -124,7 +124,8 @@ func (o *Others) ReservationsChanged(ctx context.Context, id string, volume bloc
 	})
 }
 
-// Users returns the names of the hosts that use a volume at another gateway, as far as it says.
+// Users returns the names of the hosts that use a volume at another gateway, or nil if that gateway
+// does not answer.
 func (o *Others) Users(ctx context.Context, id string, volume block.VolumeID) (hosts []string) {
 	_ = o.call(ctx, id, usersTime, func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		got, err := clusterpb.NewPeerClient(conn).Users(ctx, &clusterpb.UsersRequest{VolumeId: volume.String()})

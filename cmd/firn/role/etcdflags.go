@@ -129,7 +129,7 @@ func (e *EtcdFlags) Open(ctx context.Context, c *console.Console, page *Page, pa
 		return nil, block.ClusterID{}, err
 	}
 	e.opened.LogTo(parts.Log)
-	if err := e.opened.MustAllow(x509.ExtKeyUsageClientAuth); err != nil { // it may not ask for certificates
+	if err := e.opened.MustAllow(x509.ExtKeyUsageClientAuth); err != nil { // etcd may not require client certificates
 		parts.Log.Warn("etcd may refuse this process", "err", err)
 	}
 	page.WaitsFor("etcd at %s does not answer yet", e.Endpoints)

@@ -23,15 +23,25 @@ const addressee = "firn-gateway"
 // within limit, and Invalid if a different gateway answers at its address.
 func AskGateway(ctx context.Context, limit time.Duration, creds credentials.TransportCredentials, g meta.GatewayMeta,
 	call func(context.Context, grpc.ClientConnInterface) error) error {
+	ctx, conn, end, err := DialGateway(ctx, limit, creds, g)
+	if err != nil {
+		return err
+	}
+	defer end()
+	return console.FromStatus(call(ctx, conn), g.Addr)
+}
+
+// DialGateway returns a connection to another gateway's API, and the context for calls on it, which
+// ends after limit. end closes both, and may be called again.
+func DialGateway(ctx context.Context, limit time.Duration, creds credentials.TransportCredentials,
+	g meta.GatewayMeta) (calls context.Context, _ grpc.ClientConnInterface, end func(), _ error) {
 	conn, err := grpc.NewClient(g.Addr, grpc.WithTransportCredentials(creds), grpc.WithNoProxy(),
 		console.LongAnswers())
 	if err != nil {
-		return block.Wrap(block.Unavailable, err, "API of gateway %q at %s", g.ID, g.Addr)
+		return nil, nil, nil, block.Wrap(block.Unavailable, err, "API of gateway %q at %s", g.ID, g.Addr)
 	}
-	defer conn.Close()
 	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	return console.FromStatus(call(metadata.AppendToOutgoingContext(ctx, addressee, g.ID), conn), g.Addr)
+	return metadata.AppendToOutgoingContext(ctx, addressee, g.ID), conn, func() { cancel(); conn.Close() }, nil
 }
 
 // Addressed is a server interceptor that refuses calls meant for a gateway other than id. Gateways

@@ -76,8 +76,8 @@ func (o *Page) now() (ready func(context.Context) error, status http.Handler) {
 	return o.ready, o.status
 }
 
-// OpenHTTP serves the pages of a role that is starting, and adds the function that ends them to
-// parts. If the address is empty it serves nothing.
+// OpenHTTP serves the pages of a role that is starting, and registers their shutdown with parts. If the
+// address is empty it serves nothing.
 func OpenHTTP(f HTTPFlags, parts *Stack) (net.Listener, *Page, error) {
 	o := &Page{Metrics: newMetrics(), profiles: f.profiles, log: parts.Log}
 	o.WaitsFor("it is still starting")
@@ -124,7 +124,7 @@ func (o *Page) handler() http.Handler {
 	return mux
 }
 
-// page serves the status page, or for roles without one whether they can work.
+// page serves the status page. For a role without one, it shows whether the role is ready.
 func (o *Page) page(w http.ResponseWriter, r *http.Request) {
 	ready, status := o.now()
 	if status != nil {

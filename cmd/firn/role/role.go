@@ -74,8 +74,8 @@ func (s *Stack) Close() error {
 	for i := len(s.closers) - 1; i >= 0; i-- {
 		if err := s.closePart(i, min(partTime, max(leastPartTime, time.Until(deadline)))); err != nil {
 			s.Log.Warn("a part did not stop in order", "part", s.names[i], "err", err)
-			// etcd is unreachable. Everything that could not be given back there ends with its
-			// lease.
+			// Unavailable means that etcd is unreachable. That is harmless: keys that could not be released
+			// there expire with their lease.
 			if first == nil && block.KindOf(err) != block.Unavailable {
 				first = fmt.Errorf("stop %s: %w", s.names[i], err)
 			}
@@ -216,9 +216,9 @@ func TakeFolder(ctx context.Context, dir string, parts *Stack) error {
 	return err
 }
 
-// AwaitPlace calls has until this process has its place in the cluster, or may take it. While etcd
-// is away or has no room, it waits and logs that. It gives up on any other error after
-// RegisterTime. By then, if another process held the place and is dead, its lease has expired.
+// AwaitPlace polls has until this process is registered in the cluster, or may register. While etcd is
+// unreachable or full, it waits and logs that. It gives up on any other error after RegisterTime. By then,
+// the lease of a dead process with the same id has expired.
 func AwaitPlace(ctx context.Context, log *slog.Logger, has func(context.Context) error) error {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()

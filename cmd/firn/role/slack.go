@@ -39,8 +39,8 @@ func AllowSlack() {
 	}
 }
 
-// ownPath returns a path of the program that this process runs. The kernel names threads after it,
-// so it is the path that the program was called by, unless another file is there now.
+// ownPath returns a path of the program that this process runs. The kernel names threads after that path,
+// so ownPath prefers the one that the program was started with, unless another file is there now.
 func ownPath() string {
 	const self = "/proc/self/exe"
 	called, err := exec.LookPath(os.Args[0])

@@ -10,8 +10,8 @@ import (
 	"firn.io/firn/iscsi"
 )
 
-// mayUse returns an error of kind Denied if only other hosts may use a volume (F9). An initiator's
-// host is its name. While etcd does not answer, what was last seen applies.
+// mayUse returns an error of kind Denied if only other hosts may use a volume (F9). An initiator's name
+// serves as its host name. While etcd does not answer, the last known admission applies.
 func (v *Server) mayUse(ctx context.Context, id block.VolumeID, who iscsi.Initiator) error {
 	ctx, cancel := context.WithTimeout(ctx, configTime)
 	defer cancel()
@@ -33,8 +33,7 @@ func (v *Server) mayUse(ctx context.Context, id block.VolumeID, who iscsi.Initia
 	return block.Errorf(block.Denied, "volume %q is used exclusively by host %s", m.Name, a.Names())
 }
 
-// permitted returns those of the LUNs whose volumes the initiator may use. If that is none, it
-// returns the reason.
+// permitted returns the LUNs whose volumes the initiator may use. If there are none, it returns the reason.
 func (v *Server) permitted(ctx context.Context, luns []meta.ISCSILUN, who iscsi.Initiator) ([]meta.ISCSILUN, error) {
 	var refused error
 	out := slices.DeleteFunc(slices.Clone(luns), func(l meta.ISCSILUN) bool {
@@ -77,7 +76,7 @@ func (w *iscsiView) admission(id block.VolumeID) meta.Admission {
 	return w.admissions[id]
 }
 
-// admit records who may use a volume, and reports whether other hosts may use it than before.
+// admit records who may use a volume, and reports whether the list of hosts has changed.
 func (w *iscsiView) admit(id block.VolumeID, a meta.Admission) (changed bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -112,9 +112,9 @@ func (u *sharedUnit) begin() (*attachedUse, error) {
 	return nil, u.standbyError()
 }
 
-// end counts an operation as ended. If err says that the attachment is over, because another
-// gateway took the volume or it was detached here, end makes the unit standby. Unless ctx has
-// ended, that is the only cause of the error kind Canceled.
+// end counts an operation as ended. If err says that the attachment is over, because another gateway took
+// the volume or it was detached here, end makes the unit standby. While ctx is live, an error of kind
+// Canceled always means that the attachment is over.
 func (u *sharedUnit) end(ctx context.Context, a *attachedUse, err error) error {
 	a.end()
 	switch {

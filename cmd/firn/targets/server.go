@@ -33,32 +33,32 @@ type Config struct {
 	Store   meta.Store
 	Loop    *loop.System
 	Gateway *gateway.Gateway
-	// Others are asked to obey changed reservations.
+	// Others is used to notify a volume's owner of changed reservations.
 	Others *peers.Others
 	// Timed wraps a device so that its requests are timed. The Server calls done after the last
 	// request.
 	Timed func(block.Device) (timed block.Device, done func())
 
-	// Listener belongs to the server from then on. If Portal is set, discovery reports it instead
+	// Listener belongs to the server from Accept on. If Portal is set, discovery reports it instead
 	// of the listener's address.
 	Listener net.Listener
 	Portal   string
 	// Automatic offers each volume that was never in a target as a target of its own.
 	Automatic bool
-	// Sessions is the most sessions at one time.
+	// Sessions is the maximum number of concurrent sessions.
 	Sessions int
 }
 
-// Serve serves the gateway's volumes on the listener until stop is called. If the server ends
-// earlier, it passes the reason to failed.
-func Serve(ctx context.Context, cfg Config, failed func(error)) (targets *Server, stop func(context.Context) error) {
+// New returns a server for the gateway's volumes, which runs until stop is called. Initiators wait
+// until Accept is called.
+func New(ctx context.Context, cfg Config) (targets *Server, stop func(context.Context) error) {
 	view := &iscsiView{self: cfg.ID, tag: cfg.Tag, store: cfg.Store}
 	targets = &Server{log: cfg.Log, gateway: cfg.Gateway, store: cfg.Store, view: view, others: cfg.Others,
 		timed: cfg.Timed, auto: cfg.Automatic, config: newTargetConfig(cfg.Store),
-		units: map[block.VolumeID]*sharedUnit{}}
+		listener: cfg.Listener, units: map[block.VolumeID]*sharedUnit{}}
 	targets.enter = targets.attach
-	view.ownerChanged, view.volumeChanged = targets.ownerChanged, targets.volumeChanged
-	view.admissionChanged = targets.config.again
+	view.volumeChanged, view.admissionChanged = targets.volumeChanged, targets.config.again
+	cfg.Gateway.FollowOwners(targets.ownerChanged)
 	stopView := view.start(ctx, cfg.Loop)
 	opt := iscsi.Options{Log: cfg.Log, Tag: cfg.Tag, OtherPortals: view.portals, MaxSessions: cfg.Sessions}
 	if cfg.Portal != "" {
@@ -67,20 +67,26 @@ func Serve(ctx context.Context, cfg Config, failed func(error)) (targets *Server
 	server := iscsi.NewServer(targets, opt)
 	targets.server = server
 	stopFollowing := targets.follow(cfg.Loop)
-	serving := make(chan struct{})
-	go func() {
-		defer close(serving)
-		if err := server.Serve(cfg.Listener); !errors.Is(err, iscsi.ErrServerClosed) {
-			failed(block.Wrap(block.Unavailable, err, "iSCSI server"))
-		}
-	}()
 	return targets, func(ctx context.Context) error {
 		stopFollowing()
 		err := role.StopClients(ctx, cfg.Log, "iSCSI", server.Shutdown)
-		<-serving
+		targets.serving.Wait()
 		stopView()
 		return err
 	}
+}
+
+// Accept begins to serve initiators. If the server ends before it is stopped, it passes the reason
+// to failed. v may be nil.
+func (v *Server) Accept(failed func(error)) {
+	if v == nil {
+		return
+	}
+	v.serving.Go(func() {
+		if err := v.server.Serve(v.listener); !errors.Is(err, iscsi.ErrServerClosed) {
+			failed(block.Wrap(block.Unavailable, err, "iSCSI server"))
+		}
+	})
 }
 
 // Server offers the targets that were made by command and, if Config.Automatic is set, one target
@@ -96,6 +102,9 @@ type Server struct {
 	server  *iscsi.Server
 	auto    bool
 	config  *targetConfig
+
+	listener net.Listener
+	serving  sync.WaitGroup
 	// enter returns a LUN for a session. Tests replace it.
 	enter func(context.Context, meta.ISCSILUN) (iscsi.LUN, error)
 	// implicit counts volumes that became active here because no gateway had them. explicit counts
@@ -262,6 +271,8 @@ func (v *Server) CloseSession(ctx context.Context, tsih uint16) (bool, error) {
 type reservationStore struct {
 	store meta.Store
 	id    block.VolumeID
+	// snapshot means that there are no reservations: no single gateway could enforce them.
+	snapshot bool
 }
 
 // Load implements scsi.Store.
@@ -272,6 +283,9 @@ func (r reservationStore) Load(ctx context.Context) ([]byte, int64, error) {
 
 // Save implements scsi.Store.
 func (r reservationStore) Save(ctx context.Context, text []byte, version int64) (int64, error) {
+	if r.snapshot {
+		return 0, block.Errorf(block.ReadOnly, "a snapshot takes no persistent reservations")
+	}
 	at, err := meta.PutReservations(ctx, r.store, r.id, text, meta.Revision(version))
 	return int64(at), err
 }

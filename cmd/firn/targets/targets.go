@@ -33,13 +33,12 @@ type targetConfig struct {
 	store meta.Store
 	// turn holds one token. Whoever has it may read the configuration.
 	turn chan struct{}
-	// lacking gets a value when sessions need another review, after a pause.
+	// lacking is signaled when sessions need another review after a pause.
 	lacking chan struct{}
 
 	mu    sync.Mutex
 	known *meta.ISCSIConfig
-	// begun counts the reads that were started. known is the result of the read with the number
-	// read.
+	// begun counts the reads that were started. read is the sequence number of the read that produced known.
 	begun, read uint64
 }
 
@@ -168,7 +167,16 @@ func (v *Server) findAutomatic(ctx context.Context, c *meta.ISCSIConfig, target 
 	if err != nil {
 		return block.VolumeID{}, err
 	}
+	if isSnapshot(g) { // it would bypass the rules of its volume's targets
+		return block.VolumeID{}, block.Errorf(block.NotFound,
+			"snapshot %s has no automatic target: add it to a target with `firn iscsi lun add`", g.Name)
+	}
 	return g.ID, automatic(c, target, g.ID)
+}
+
+func isSnapshot(g block.Geometry) bool {
+	_, _, is := meta.CutSnapshotName(g.Name)
+	return is
 }
 
 // Access implements iscsi.Targets.
@@ -239,6 +247,8 @@ func (v *Server) Open(ctx context.Context, target string, who iscsi.Initiator) (
 		if err != nil {
 			return nil, err
 		}
+		// Every gateway serves snapshots.
+		wanted = slices.DeleteFunc(slices.Clone(wanted), func(l meta.ISCSILUN) bool { return c.Snapshots[l.Volume] })
 		if portal := v.elsewhere(wanted); portal != "" {
 			return nil, &iscsi.MovedError{Portal: portal}
 		}
@@ -258,7 +268,7 @@ func (v *Server) Open(ctx context.Context, target string, who iscsi.Initiator) (
 // one of the LUNs itself.
 func (v *Server) elsewhere(luns []meta.ISCSILUN) (portal string) {
 	for i, l := range luns {
-		owner, here := v.view.other(l.Volume), v.find(l.Volume)
+		owner, here := v.gateway.Owner(l.Volume), v.find(l.Volume)
 		if owner == "" || here != nil && here.now.Load() != nil {
 			return ""
 		}

@@ -44,7 +44,7 @@ func (s *countedStore) List(ctx context.Context, prefix string) ([]meta.KV, meta
 type targetsOnly struct {
 	*Server
 	t      *testing.T
-	store  *countedStore
+	store  meta.Store
 	addr   string
 	mu     sync.Mutex
 	broken map[block.VolumeID]bool
@@ -72,7 +72,7 @@ func serveTargets(t *testing.T) *targetsOnly {
 	l := loop.NewSystem(clock.System{}, loop.DefaultLimits)
 	mem := meta.NewMem(clock.System{})
 	l.Call(func() { mem.Drive(l) })
-	o := &targetsOnly{t: t, store: &countedStore{Store: mem.Client()}, broken: map[block.VolumeID]bool{}}
+	o := &targetsOnly{t: t, store: mem.Client(), broken: map[block.VolumeID]bool{}}
 	o.Server = &Server{log: slog.New(slog.DiscardHandler), store: o.store, config: newTargetConfig(o.store),
 		enter: o.open}
 	o.server = iscsi.NewServer(o, iscsi.Options{})
@@ -185,22 +185,15 @@ func TestManyLoginsReadOnce(t *testing.T) {
 	t.Parallel()
 	o := serveTargets(t)
 	o.volumes(1)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	o.ok(role.AwaitReady(ctx, func(context.Context) error {
-		if c := o.config.latest(); c == nil || len(c.Uses) != 1 {
-			return block.Errorf(block.Unavailable, "the watch has not told yet")
-		}
-		return nil
-	}))
-	o.store.held.Lock()
-	before := o.store.lists.Load()
+	store := &countedStore{Store: o.store} // it does not count the server's own reads
+	config := newTargetConfig(store)
+	store.held.Lock()
 	var all sync.WaitGroup
 	const logins = 50
 	arrived := make(chan struct{}, logins)
 	for range logins {
 		all.Go(func() {
-			if _, err := o.config.load(&arriving{Context: t.Context(), arrived: arrived}); err != nil {
+			if _, err := config.load(&arriving{Context: t.Context(), arrived: arrived}); err != nil {
 				t.Error(err)
 			}
 		})
@@ -208,9 +201,9 @@ func TestManyLoginsReadOnce(t *testing.T) {
 	for range logins {
 		<-arrived
 	}
-	o.store.held.Unlock()
+	store.held.Unlock()
 	all.Wait()
-	if n := o.store.lists.Load() - before; n > 2 {
+	if n := store.lists.Load(); n > 2 {
 		t.Errorf("%d logins at once read the targets %d times, the one under way and one more are enough", logins, n)
 	}
 }

@@ -20,17 +20,40 @@ const (
 	obeyTime = 10 * time.Second
 	// activateTime limits SET TARGET PORT GROUPS. Initiators wait 60 s for it.
 	activateTime = 25 * time.Second
-	// reloadRetry is the pause after an attempt to obey reservations that has failed.
+	// reloadRetry is the pause after a failed attempt to apply changed reservations.
 	reloadRetry = time.Second
 )
 
-// sharedUnit is the SCSI unit of a volume that has sessions here. It is active while the volume is
-// attached here, and standby while another gateway has it. sharedUnit is the unit's block.Device
-// and its scsi.Paths.
+// sharedUnit is the SCSI unit of a volume that has sessions here. It is the unit's block.Device and
+// its scsi.Paths. A scsi.Unit lives as long as its sessions, but the volume comes and goes: the unit
+// is active while the volume is attached here, and standby while another gateway has it. A snapshot
+// has no owner, so its unit is active at every gateway.
 //
-// The gateway decides who has the volume. The unit is a patient user: it gets the volume when no
-// other gateway has it. It wants the volume from another gateway only when an initiator orders that
-// by SET TARGET PORT GROUPS. No other command does so.
+// The gateway decides who has the volume. One goroutine, keep, waits until no other gateway has the
+// volume and then gets it (gateway.Use.Patient). It repeats these steps.
+//
+//  1. Wait until the commands of the previous attachment have ended (silent).
+//  2. Wait for the volume (gateway.Enter).
+//  3. Read the persistent reservations, which may have changed at another gateway.
+//  4. Become active, and end the sessions that were here when the volume last left (install).
+//  5. Become standby when the volume is lost (part). A request that is fenced does that too, and so
+//     does retire, which then lets the requests in flight end before the volume is handed over.
+//
+// Only keep makes the unit active. A login (settle) and SET TARGET PORT GROUPS (Activate) ask the
+// gateway to attach the volume, and wait for keep. Only the latter takes it from another gateway.
+//
+// The danger is an old command. When a path fails, the initiator repeats its commands at another
+// gateway and goes on to write newer data. If the volume then comes back, a command that is still
+// here would overwrite that data (F7). It can be in three places:
+//
+//   - Running. Its operations fail while the unit is standby, and step 1 keeps the next attachment
+//     away until it has ended. attachedUse does the counting.
+//   - Waiting in Enter for the attachment. It fails if another gateway was seen to own the volume
+//     meanwhile, however briefly. moves counts these sightings.
+//   - Unread in a socket, where it looks like a new one. Step 4 ends such sessions.
+//
+// Commands find the attachment in now, without taking mu. Whoever waits for a change of state calls
+// change first and checks the state afterwards, so that no signal is missed.
 type sharedUnit struct {
 	v    *Server
 	id   block.VolumeID
@@ -39,10 +62,12 @@ type sharedUnit struct {
 	shut func() // closes unit
 	uses int    // sessions; guarded by v.mu
 
+	snapshot bool
+
 	now      atomic.Pointer[attachedUse] // nil while standby
 	last     atomic.Pointer[attachedUse] // the previous one: its commands may still run
 	moves    atomic.Uint64               // how often another gateway was seen to own the volume
-	order    atomic.Pointer[scsi.Nexus]  // the one that is ordering the volume here, or nil
+	order    atomic.Pointer[scsi.Nexus]  // the nexus that is activating the volume here, or nil
 	geometry atomic.Pointer[block.Geometry]
 	stop     context.CancelFunc
 	over     chan struct{} // closed when keep has ended
@@ -58,11 +83,12 @@ var _ interface {
 } = (*sharedUnit)(nil)
 
 func (v *Server) newUnit(ctx context.Context, g block.Geometry) (*sharedUnit, error) {
-	u := &sharedUnit{v: v, id: g.ID, name: g.Name, over: make(chan struct{}), changed: make(chan struct{})}
+	u := &sharedUnit{v: v, id: g.ID, name: g.Name, snapshot: isSnapshot(g), over: make(chan struct{}),
+		changed: make(chan struct{})}
 	u.geometry.Store(&g)
 	device, timed := v.timed(u)
 	unit, err := scsi.NewUnit(ctx, scsi.Config{Device: device, Paths: u, Revision: "1",
-		Store: reservationStore{v.store, g.ID}})
+		Store: reservationStore{v.store, g.ID, u.snapshot}})
 	if err != nil {
 		timed()
 		return nil, err
@@ -108,7 +134,8 @@ func (u *sharedUnit) settle(ctx context.Context) error {
 
 // standsBy reports whether another gateway has the volume and serves it over iSCSI. If that gateway
 // has the volume but serves no iSCSI, standsBy returns an error: the new session is refused rather
-// than kept waiting.
+// than kept waiting. It asks the metadata store, because gateway.Owner may lag: a login would then
+// wait for a volume that another gateway has just attached.
 func (u *sharedUnit) standsBy(ctx context.Context) (bool, error) {
 	owner, err := u.v.view.owner(ctx, u.id)
 	if err != nil || owner == "" || owner == u.v.view.self {
@@ -162,7 +189,7 @@ func (u *sharedUnit) serve(ctx context.Context, h *gateway.Handle, lost <-chan e
 	}
 }
 
-// silent waits until the commands have ended that ran when the volume was lost.
+// silent waits for the commands that were still running when the volume was lost.
 func (u *sharedUnit) silent(ctx context.Context) error {
 	last := u.last.Load()
 	if last == nil {
@@ -284,7 +311,7 @@ func (u *sharedUnit) signal() {
 
 // ownerChanged is called when another gateway may have attached the volume or given it up.
 func (u *sharedUnit) ownerChanged() {
-	if u.v.view.other(u.id) != "" {
+	if u.v.gateway.Owner(u.id) != "" {
 		u.moves.Add(1)
 	}
 	if u.now.Load() == nil {
@@ -298,14 +325,19 @@ func (u *sharedUnit) State() scsi.AccessState {
 	switch {
 	case u.now.Load() != nil:
 		return scsi.AccessOptimized
-	case u.v.view.other(u.id) == "" && u.v.gateway.Yields(u.id) == 0:
+	case u.v.gateway.Owner(u.id) == "" && u.v.gateway.Yields(u.id) == 0:
 		return scsi.AccessTransition
 	}
 	return scsi.AccessStandby
 }
 
 // Groups implements scsi.Paths.
-func (u *sharedUnit) Groups() []scsi.PortGroup { return u.v.view.groups(u.id, u.State()) }
+func (u *sharedUnit) Groups() []scsi.PortGroup {
+	mine, owner := u.State(), u.v.gateway.Owner(u.id)
+	return u.v.view.groups(mine, func(gateway string) bool {
+		return u.snapshot || gateway == owner && mine != scsi.AccessOptimized
+	})
+}
 
 // Enter implements scsi.Paths. If another gateway has the volume while a command waits here,
 // however briefly, the command fails: the initiator may have repeated it there.
@@ -318,7 +350,7 @@ func (u *sharedUnit) Enter(ctx context.Context) (leave func(), err error) {
 	defer timer.Stop()
 	for {
 		changed := u.change()
-		if u.moves.Load() != moves || u.v.view.other(u.id) != "" || u.v.gateway.Yields(u.id) > 0 {
+		if u.moves.Load() != moves || u.v.gateway.Owner(u.id) != "" || u.v.gateway.Yields(u.id) > 0 {
 			return nil, u.standbyError()
 		}
 		if a := u.now.Load(); a != nil && a.beginCommand() {
@@ -373,6 +405,9 @@ func (u *sharedUnit) ReservationsChanged(ctx context.Context) error {
 // haveObeyed makes the volume's owner read the reservations again. If the volume has no owner, its
 // last one may still be running, cut off from the metadata store, and apply the old reservations.
 // Attaching the volume here fences that gateway, and this one reads the new reservations.
+//
+// gateway.Owner may lag, and so must not be used here: a former owner would answer, while the new
+// one goes on accepting writes from an initiator that was preempted.
 func (u *sharedUnit) haveObeyed(ctx context.Context) error {
 	owner, err := u.v.view.owner(ctx, u.id)
 	if err != nil {

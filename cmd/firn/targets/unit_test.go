@@ -137,6 +137,7 @@ type bench struct {
 type side struct {
 	Config
 	targets *Server
+	owners  *meta.Mirror
 	lease   meta.LeaseID
 	last    *onShelf
 	hold    chan struct{}
@@ -167,9 +168,12 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 		Automatic: true}}
 	t.Cleanup(s.Loop.Stop)
 	storage := gateway.Storage{
-		Attach: func(ctx context.Context, id block.VolumeID) (gateway.Backend, error) { return b.attach(ctx, s) },
-		Find:   func(context.Context, string) (block.Geometry, error) { return b.geometry(), nil },
-		List:   func(context.Context) ([]block.Geometry, error) { return []block.Geometry{b.geometry()}, nil },
+		Attach: func(ctx context.Context, id block.VolumeID) (gateway.Backend, gateway.Cache, error) {
+			a, err := b.attach(ctx, s)
+			return a, nil, err
+		},
+		Find: func(context.Context, string) (block.Geometry, error) { return b.geometry(), nil },
+		List: func(context.Context) ([]block.Geometry, error) { return []block.Geometry{b.geometry()}, nil },
 	}
 	s.Others = &peers.Others{Self: id, Store: s.Store, Creds: insecure.NewCredentials()}
 	s.Gateway = gateway.New(gateway.Options{Loop: s.Loop, Storage: storage, DetachAfter: 50 * time.Millisecond,
@@ -182,7 +186,7 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s.lease, err = s.Store.Grant(t.Context(), time.Minute); err == nil {
+	if s.lease, err = s.Store.Grant(t.Context(), time.Hour); err == nil {
 		s.Tag, err = meta.PortTag(t.Context(), s.Store, id)
 	}
 	if err == nil {
@@ -193,14 +197,15 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var stop func(context.Context) error
-	s.targets, stop = Serve(t.Context(), s.Config, func(err error) { t.Error(err) })
-	owners := meta.NewMirror(s.Loop, s.Store, meta.OwnersPrefix, func(kv meta.KV) {
+	s.owners = meta.NewMirror(s.Loop, s.Store, meta.OwnersPrefix, func(kv meta.KV) {
 		if id, err := meta.ParseVolumeKey(kv.Key); err == nil {
 			s.Gateway.OwnerChanged(id)
 		}
 	}, nil)
-	s.Loop.Call(func() { owners.Start(t.Context()) })
+	var stop func(context.Context) error
+	s.targets, stop = New(t.Context(), s.Config)
+	s.targets.Accept(func(err error) { t.Error(err) })
+	s.Loop.Call(func() { s.owners.Start(t.Context()) })
 	server := grpc.NewServer(grpc.ChainUnaryInterceptor(console.KeepKinds, role.Addressed(id)))
 	clusterpb.RegisterPeerServer(server, peers.API{Log: s.Log, Self: id, Gateway: s.Gateway,
 		Reservations: s.targets.ReloadReservations})
@@ -224,7 +229,12 @@ type around struct {
 	s *side
 }
 
-func (a around) Owner(id block.VolumeID) string { return a.s.targets.view.other(id) }
+func (a around) Owner(id block.VolumeID) string {
+	if o, err := meta.DecodeOwner(a.s.owners.Get(meta.OwnerKey(id))); err == nil && o.Gateway != a.s.ID {
+		return o.Gateway
+	}
+	return ""
+}
 
 func (a around) End(ctx context.Context, id block.VolumeID, r gateway.Release) error {
 	if r.Cause == gateway.Ordered {
@@ -260,7 +270,17 @@ func (s *side) enter(t *testing.T) *iscsitest.Device {
 	if err != nil {
 		t.Fatal(err)
 	}
+	s.awaitOwners(t)
 	return d
+}
+
+// awaitOwners waits until the gateway knows who has the volume. Only then can it ask for the volume.
+func (s *side) awaitOwners(t *testing.T) {
+	t.Helper()
+	awaitState(t, func() bool {
+		kvs, _, err := s.Store.List(t.Context(), meta.OwnersPrefix)
+		return err == nil && (len(kvs) == 0 || s.owners.Get(kvs[0].Key).Modified == kvs[0].Modified)
+	})
 }
 
 // activate sends SET TARGET PORT GROUPS, and repeats it after unit attentions.
@@ -271,6 +291,7 @@ func (s *side) activate(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+	s.awaitOwners(t)
 	list := make([]byte, 8)
 	binary.BigEndian.PutUint16(list[6:], s.Tag)
 	for range 4 {
@@ -360,6 +381,7 @@ func TestCommandEndsWithItsAttachment(t *testing.T) {
 	b.sides[1].enter(t)
 	b.sides[1].activate(t)
 	awaitState(t, func() bool { return u.now.Load() == nil })
+	b.sides[0].awaitOwners(t)
 	back := make(chan error, 1)
 	go func() { back <- u.Activate(t.Context(), &scsi.Nexus{Initiator: "iqn.2026-11.test:back"}) }()
 	if u.ReadAt(t.Context(), make([]byte, block.Size), 0) == nil {
@@ -416,6 +438,7 @@ func (s *side) node(ctx context.Context, t *testing.T) *iscsitest.Client {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+	s.awaitOwners(t)
 	return c
 }
 
@@ -594,7 +617,7 @@ func TestLoopDoesNotWaitForALogin(t *testing.T) {
 	go func() { v.ownerChanged(b.id); close(told) }()
 	select {
 	case <-told:
-	case <-time.After(5 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("the loop waits for the metadata store")
 	}
 	close(slow.answer)
@@ -609,6 +632,9 @@ func TestLoopDoesNotWaitForALogin(t *testing.T) {
 func TestResizedUnseen(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
+	for _, s := range b.sides { // the store keeps the old size, so only the test reports sizes
+		s.Loop.Call(func() { s.targets.view.volumeChanged = func(block.Geometry) {} })
+	}
 	b.sides[0].enter(t)
 	v := b.sides[1].targets
 	slow := slowStore{v.store, make(chan struct{}, 1), make(chan struct{})}

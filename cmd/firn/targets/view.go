@@ -13,9 +13,9 @@ import (
 	"firn.io/firn/iscsi/scsi"
 )
 
-// iscsiView is what this gateway knows of the other gateways that serve iSCSI, and of the volumes'
-// owners. It follows the metadata store and may lag behind. So it may be the only basis for a
-// decision only if the decision can be corrected later.
+// iscsiView is what this gateway knows of the other gateways that serve iSCSI, and of the volumes' records.
+// It follows the metadata store and may lag behind. So a decision may rely on it alone only if that
+// decision can be corrected later.
 type iscsiView struct {
 	self  string
 	tag   uint16
@@ -23,24 +23,21 @@ type iscsiView struct {
 
 	mu       sync.Mutex
 	gateways map[string]meta.GatewayMeta
-	owners   map[block.VolumeID]meta.OwnerMeta
-	// admissions has the volumes that not everybody may use.
+	// admissions holds the volumes that are restricted to certain hosts.
 	admissions map[block.VolumeID]meta.Admission
 
 	// Called on the loop, without mu.
-	ownerChanged  func(block.VolumeID)
 	volumeChanged func(block.Geometry)
-	// admissionChanged is called when other hosts may use a volume than before.
+	// admissionChanged is called when the list of a volume's admitted hosts changes.
 	admissionChanged func()
 }
 
 // start follows the store until stop is called. It is called once.
 func (w *iscsiView) start(ctx context.Context, l *loop.System) (stop func()) {
-	w.gateways, w.owners = map[string]meta.GatewayMeta{}, map[block.VolumeID]meta.OwnerMeta{}
+	w.gateways = map[string]meta.GatewayMeta{}
 	w.admissions = map[block.VolumeID]meta.Admission{}
 	mirrors := []*meta.Mirror{
 		meta.NewMirror(l, w.store, meta.GatewaysPrefix, w.onGateway, nil),
-		meta.NewMirror(l, w.store, meta.OwnersPrefix, w.onOwner, nil),
 		meta.NewMirror(l, w.store, meta.VolumesPrefix, w.onVolume, nil),
 	}
 	l.Call(func() {
@@ -69,21 +66,6 @@ func (w *iscsiView) onGateway(kv meta.KV) {
 	w.gateways[id] = g
 }
 
-func (w *iscsiView) onOwner(kv meta.KV) {
-	id, err := meta.ParseVolumeKey(kv.Key)
-	if err != nil {
-		return
-	}
-	w.mu.Lock()
-	if o, err := meta.DecodeOwner(kv); kv.Exists() && err == nil {
-		w.owners[id] = o
-	} else {
-		delete(w.owners, id)
-	}
-	w.mu.Unlock()
-	w.ownerChanged(id)
-}
-
 func (w *iscsiView) onVolume(kv meta.KV) {
 	if !kv.Exists() {
 		return
@@ -94,17 +76,6 @@ func (w *iscsiView) onVolume(kv meta.KV) {
 		}
 		w.volumeChanged(v.Geometry())
 	}
-}
-
-// other returns the gateway that has the volume, as last seen. It returns "" if that is this
-// gateway, or if nobody has the volume.
-func (w *iscsiView) other(id block.VolumeID) string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if o, ok := w.owners[id]; ok && o.Gateway != w.self {
-		return o.Gateway
-	}
-	return ""
 }
 
 // owner reads the volume's owner from the store. It returns "" if there is none.
@@ -152,13 +123,12 @@ func (w *iscsiView) portals() []iscsi.Portal {
 }
 
 // groups returns the target port groups of a volume, sorted by tag. mine is the state of this
-// gateway's group.
-func (w *iscsiView) groups(id block.VolumeID, mine scsi.AccessState) []scsi.PortGroup {
-	owner := w.other(id)
+// gateway's group. active reports whether another gateway serves the volume.
+func (w *iscsiView) groups(mine scsi.AccessState, active func(gateway string) bool) []scsi.PortGroup {
 	all := []scsi.PortGroup{{Tag: w.tag, State: mine}}
 	for _, g := range w.others() {
 		state := scsi.AccessStandby
-		if g.ID == owner && mine != scsi.AccessOptimized {
+		if active(g.ID) {
 			state = scsi.AccessOptimized
 		}
 		all = append(all, scsi.PortGroup{Tag: g.Tag, State: state})

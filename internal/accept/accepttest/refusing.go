@@ -1,4 +1,4 @@
-// Package accepttest gives tests an address at which nobody listens.
+// Package accepttest gives tests loopback ports that no other process takes.
 package accepttest
 
 import (

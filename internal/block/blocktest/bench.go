@@ -52,7 +52,7 @@ func Bench(b *testing.B, open func(t testing.TB, sizeBytes int64) Tested) {
 	}
 }
 
-// run distributes n operations over depth callers.
+// run distributes b.N operations of n bytes over depth callers.
 func run(b *testing.B, n, depth int, op func(p []byte, off int64) error) {
 	b.ReportAllocs()
 	b.SetBytes(int64(n))

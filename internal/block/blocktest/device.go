@@ -72,9 +72,9 @@ type chunk struct {
 	state [block.BlocksPerChunk]block.ExtentState
 }
 
-// page is 64 KiB and the number of its loans. A page without loans is changed in place. The bytes
-// are a separate allocation, not an array in this struct, so that a loan does not touch them and
-// cause a CPU cache miss.
+// page holds 64 KiB of data and counts its loans. A page without loans is changed in place. The bytes
+// are a separate allocation, not an array in this struct, so that a loan does not touch them and cause
+// a CPU cache miss.
 type page struct {
 	loans atomic.Int32
 	b     []byte
@@ -276,7 +276,7 @@ func (d *Device) WriteZeroes(ctx context.Context, off, n int64, f block.Flags) e
 	return d.zero(ctx, OpZeroes, off, n, state)
 }
 
-// zero takes time for the chunks in memory, not for all of n.
+// zero zeroes a range. Its cost is bounded by the number of chunks in memory, however large n is.
 func (d *Device) zero(ctx context.Context, op Op, off, n int64, state block.ExtentState) error {
 	if err := d.begin(ctx, op, off, n, true); err != nil {
 		return err
@@ -445,7 +445,7 @@ func (c *chunk) own(i int) *page {
 	return c.pages[i]
 }
 
-// run returns the state at offset at, and for how many of the next n bytes it holds.
+// run returns the state at offset at, and how many of the next n bytes have that state.
 func (c *chunk) run(at, n int64) (int64, block.ExtentState) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()

@@ -2,5 +2,5 @@ package main
 
 import "time"
 
-// pipeGrace returns the time until which a command's output is still collected after its end.
+// pipeGrace returns the deadline for collecting the remaining output of a command that has just ended.
 func pipeGrace() time.Time { return time.Now().Add(200 * time.Millisecond) }

@@ -16,7 +16,7 @@ metadata:
 spec:
   attachRequired: true
   podInfoOnMount: false
-  fsGroupPolicy: File
+  fsGroupPolicy: ReadWriteOnceWithFSType
   volumeLifecycleModes: [Persistent]
 ---
 apiVersion: storage.k8s.io/v1

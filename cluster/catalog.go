@@ -1,0 +1,108 @@
+package cluster
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/loop"
+)
+
+// relistEvery is how often the groups are listed again while a needed one is unknown.
+const relistEvery = time.Second
+
+// catalog is the one mirror of the catalog that all clients of a Spread share. It runs on the loop
+// of the first client, and posts every change to every client, in the order in which it saw them.
+//
+// So a mirror may be ahead of the changes that a client has received. For nodes and groups, only the newest
+// value matters, and a client reads it from the mirror. For volumes and owners, every change matters, so a
+// client uses only the changes posted to it: it must not miss an owner that came and went.
+type catalog struct {
+	loop          loop.Loop
+	nodes, groups *meta.Mirror
+	mirrors       []*meta.Mirror
+
+	// Used only on the loop.
+	clients  []*Client
+	changes  []meta.KV // not posted yet
+	relisted clock.Instant
+}
+
+func newCatalog(cfg Config) *catalog {
+	k := &catalog{loop: cfg.Loop}
+	changed := func(kv meta.KV) { k.changes = append(k.changes, kv) }
+	mirror := func(prefix string) *meta.Mirror { return meta.NewMirror(cfg.Loop, cfg.Store, prefix, changed, k.post) }
+	k.nodes, k.groups = mirror(meta.NodesPrefix), mirror(meta.GroupsPrefix)
+	k.mirrors = []*meta.Mirror{k.nodes, k.groups}
+	if cfg.Gateway.ID != "" {
+		k.mirrors = append(k.mirrors, mirror(meta.VolumesPrefix), mirror(meta.OwnersPrefix))
+	}
+	return k
+}
+
+func (k *catalog) start(ctx context.Context) {
+	for _, m := range k.mirrors {
+		m.Start(ctx)
+	}
+}
+
+func (k *catalog) stop() {
+	for _, m := range k.mirrors {
+		m.Stop()
+	}
+}
+
+func (k *catalog) post() {
+	changes := k.changes
+	k.changes = nil
+	for _, c := range k.clients {
+		c.loop.Post(func() { c.catalogChanged(changes) })
+	}
+}
+
+// follow sends c all current keys, and then every change. Any loop may call it.
+func (k *catalog) follow(c *Client) {
+	k.loop.Post(func() {
+		var all []meta.KV
+		for _, m := range k.mirrors {
+			for _, key := range m.Keys() {
+				all = append(all, m.Get(key))
+			}
+		}
+		k.clients = append(k.clients, c)
+		c.loop.Post(func() { c.catalogChanged(all) })
+	})
+}
+
+// relistGroups lists the groups again. Any loop may call it. The relistEvery limit is shared by all
+// clients, because each new listing cancels the one in progress.
+func (k *catalog) relistGroups() {
+	k.loop.Post(func() {
+		if now := k.loop.Now(); now.Sub(k.relisted) > relistEvery {
+			k.relisted = now
+			k.groups.Relist()
+		}
+	})
+}
+
+// catalogChanged applies changes, which all clients share and must not modify.
+func (c *Client) catalogChanged(changes []meta.KV) {
+	if c.stopped {
+		return
+	}
+	for _, kv := range changes {
+		switch {
+		case strings.HasPrefix(kv.Key, meta.NodesPrefix):
+			c.nodeChanged(c.catalog.nodes.Get(kv.Key))
+		case strings.HasPrefix(kv.Key, meta.GroupsPrefix):
+			c.groupChanged(c.catalog.groups.Get(kv.Key))
+		case strings.HasPrefix(kv.Key, meta.VolumesPrefix):
+			c.volumeChanged(kv)
+		case strings.HasPrefix(kv.Key, meta.OwnersPrefix):
+			c.ownerChanged(kv)
+		}
+	}
+	c.releaseStale()
+}

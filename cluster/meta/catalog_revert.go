@@ -1,0 +1,49 @@
+package meta
+
+import (
+	"errors"
+
+	"firn.io/firn/internal/block"
+)
+
+// RevertMeta is an unfinished revert (S13). The volume holds a mix of old and new content, so it may be
+// attached only to continue the revert. Snapshots are identified by generation, since a restored store
+// may give them other names and ids.
+type RevertMeta struct {
+	// To is the snapshot that the volume goes back to.
+	To     block.Generation `json:"to"`
+	ToName string           `json:"to_name"`
+	// Kept is the snapshot of the volume as it was before.
+	Kept     block.Generation `json:"kept"`
+	KeptName string           `json:"kept_name"`
+	// DoneBytes is the offset below which the volume is certain to equal To.
+	DoneBytes int64 `json:"done,omitempty"`
+}
+
+// ErrReverting is wrapped by the error that CheckNotReverting returns.
+var ErrReverting = errors.New("it cannot be used until then")
+
+// CheckNotReverting returns an error of kind Busy if a revert of the volume is unfinished.
+func (v *VolumeMeta) CheckNotReverting() error {
+	if v.Revert == nil {
+		return nil
+	}
+	return block.Wrap(block.Busy, ErrReverting,
+		"volume %q is being reverted; if that was interrupted, finish it with `firn volume revert %s@%s`, or undo it with `firn volume revert %s@%s`",
+		v.Name, v.Name, v.Revert.ToName, v.Name, v.Revert.KeptName)
+}
+
+// ErrNotReverting returns the error for a request to abandon a revert when none is in progress.
+func ErrNotReverting(name string) error {
+	return block.Errorf(block.Invalid, "volume %q is not being reverted, so there is nothing to abandon", name)
+}
+
+// CheckNoRevertNeeds returns an error of kind Busy if the snapshot is needed to finish or undo a revert
+// of the volume.
+func (v *VolumeMeta) CheckNoRevertNeeds(one Snapshot) error {
+	if r := v.Revert; r != nil && (r.To == one.Generation || r.Kept == one.Generation) {
+		return block.Errorf(block.Busy, "an unfinished revert needs %s@%s: first finish it with `firn volume revert %s@%s`",
+			v.Name, one.Name, v.Name, r.ToName)
+	}
+	return nil
+}

@@ -1,0 +1,68 @@
+package node
+
+import (
+	"cmp"
+
+	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/node/catchup"
+	"firn.io/firn/cluster/seglog"
+	"firn.io/firn/cluster/transport"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/loop"
+)
+
+func newCatchUp(n *Node) (*catchup.Sender, *catchup.Receiver) {
+	cfg := catchup.Config{Node: copyHost{n}, Loop: n.loop, Counters: &n.counters.CopyCounters,
+		BytesPerSecond: n.cfg.Pace.CopyBytes, Upkeep: n.cfg.Pace.Upkeep}
+	return catchup.NewSender(cfg), catchup.NewReceiver(cfg)
+}
+
+// copyHost implements catchup.Node.
+type copyHost struct{ node *Node }
+
+func (h copyHost) Peer(id block.NodeID) transport.Peer   { return h.node.peers.Peer(id) }
+func (h copyHost) WholeErr(done func(error)) func(error) { return h.node.wholeErr(done) }
+
+func (h copyHost) Replica(g block.GroupID) catchup.Replica {
+	if rep := h.node.replicas[g]; rep != nil {
+		return rep
+	}
+	return nil
+}
+
+// The methods from here on are for catchup.Replica and catchup.Disk.
+
+func (rep *replica) Disk() catchup.Disk          { return rep.disk }
+func (rep *replica) Checkpoint(done func(error)) { rep.disk.checkpoint([]*replica{rep}, done) }
+func (rep *replica) Suspect(q index.Query)       { rep.disk.mender.Suspect(rep.key, q) }
+func (rep *replica) Filled()                     { rep.dirty, rep.values = false, make(map[block.VolumeID]knownValue) }
+
+func (d *disk) Log() *seglog.Log       { return d.log }
+func (d *disk) Failed() bool           { return d.failed != nil }
+func (d *disk) Flush(done func(error)) { d.checkpoint(nil, done) }
+
+// NeedRoom also requests a flush, because space that a copy has freed is usable only after one. On an
+// otherwise idle disk nothing else would request it.
+func (d *disk) NeedRoom() {
+	d.needSpace = true
+	d.needFlush = d.needFlush || d.index.Unflushed()
+}
+
+// Background runs a catch-up job in parallel with the disk's chain of jobs, which includes no job for
+// the replica being filled. An error takes the disk out of use (L8).
+func (d *disk) Background(job *index.Job, done func(error)) {
+	d.work(loop.Merge, job.Run, func() {
+		err := cmp.Or(d.failed, job.Finish())
+		if err != nil {
+			d.fail(err)
+		}
+		done(err)
+	})
+}
+
+// RoomForCopy reports whether the disk accepts more data from other replicas. It does as long as
+// clients may write and collection has the segments that it needs. The fill limit must not stop a copy
+// before segments run short, because collection starts only then, and nothing else would free space.
+func (d *disk) RoomForCopy() bool {
+	return d.taken()*100 < d.room()*keepPercent && d.log.Space().FreeBytes >= reserveSegments*d.sb.SegmentBytes
+}

@@ -1,0 +1,288 @@
+package catchup
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/node/pace"
+	"firn.io/firn/cluster/seglog"
+	"firn.io/firn/cluster/transport"
+	"firn.io/firn/cluster/wire"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/payload"
+)
+
+// Limits for filling other nodes' replicas from this node's (C3).
+const (
+	// maxViews bounds the open views of the replicas on one disk. Views on a disk that hangs stay
+	// open.
+	maxViews = 4
+	// maxViewAsks bounds the unanswered requests of one view.
+	maxViewAsks = 16
+	// viewIdle is how long a view may go without requests before it is closed.
+	viewIdle = 15 * time.Second
+	// viewAge is the maximum age of a view. An open view keeps old state in the index. It also
+	// prevents the reuse of all segments of its disk that have become free since it was opened.
+	viewAge = 10 * time.Minute
+	// viewShort is the age at which a view is closed if its disk is short of segments. The reader
+	// keeps what it has received.
+	viewShort = 5 * time.Second
+)
+
+// Sender holds the views of this node's replicas that other nodes are reading.
+type Sender struct {
+	cfg      Config
+	stopping bool
+	open     map[uint64]*view
+	onDisk   map[Disk]int // number of views, including those that are being opened or released
+	last     uint64
+	budget   pace.Budget // of the data of all views
+}
+
+// view is one replica's state at one index, pinned for one reader.
+type view struct {
+	id          uint64
+	rep         Replica
+	state       *index.View
+	unpin       func()
+	since, used clock.Instant
+	asks        int // requests being answered
+	paced       int // requests waiting for their turn; they hold no resources
+	gone        bool
+}
+
+// NewSender returns a Sender without views.
+func NewSender(cfg Config) *Sender {
+	return &Sender{cfg: cfg, open: make(map[uint64]*view), onDisk: make(map[Disk]int)}
+}
+
+// Uses reports whether the disk has a view.
+func (s *Sender) Uses(d Disk) bool { return s.onDisk[d] > 0 }
+
+// Request handles a request from a replica on another node.
+func (s *Sender) Request(p transport.Peer, header []byte) {
+	q := new(wire.CopyRequest)
+	if wire.DecodeCopyRequest(header, q) != nil {
+		return
+	}
+	switch v := s.open[q.View]; {
+	case q.Kind == wire.CopyOpen:
+		s.begin(p, q)
+	case v == nil || v.rep.Key().Group != q.Group:
+		if q.Kind != wire.CopyClose {
+			s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyGone}, nil)
+		}
+	case q.Kind == wire.CopyClose:
+		s.end(v)
+	case v.asks+v.paced >= maxViewAsks:
+		s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyBusy}, nil)
+	case q.Kind == wire.CopyScan:
+		s.scan(p, v, q)
+	default:
+		s.data(p, v, q)
+	}
+}
+
+func (s *Sender) answer(p transport.Peer, a *wire.CopyAnswer, bufs []*payload.Buf) {
+	p.Send(transport.Data,
+		transport.Message{Type: transport.TypeCopied, Header: wire.AppendCopyAnswer(nil, a), Payloads: bufs})
+}
+
+// begin opens a view, once a checkpoint holds everything that the replica has applied.
+func (s *Sender) begin(p transport.Peer, q *wire.CopyRequest) {
+	rep := s.cfg.Node.Replica(q.Group)
+	able := func() bool {
+		if s.stopping || s.cfg.Node.Replica(q.Group) != rep || rep == nil || rep.Group() == nil ||
+			rep.Group().Err() != nil || rep.Disk().Failed() {
+			return false
+		}
+		applied, _ := rep.State().Applied()
+		return applied >= q.At && rep.Key().Replica != q.Replica
+	}
+	refuse := func(st wire.CopyStatus) { s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: st}, nil) }
+	switch {
+	case !able():
+		refuse(wire.CopyUnable)
+		return
+	case s.onDisk[rep.Disk()] >= maxViews:
+		refuse(wire.CopyBusy)
+		return
+	}
+	d := rep.Disk()
+	s.onDisk[d]++
+	unable := func() {
+		s.onDisk[d]--
+		refuse(wire.CopyUnable)
+	}
+	pin := func() {
+		state := rep.State().View()
+		if state == nil {
+			unable()
+			return
+		}
+		s.last++
+		now := s.cfg.Loop.Now()
+		v := &view{id: s.last, rep: rep, state: state, unpin: d.Log().Pin(), since: now, used: now}
+		s.open[v.id] = v
+		s.cfg.Counters.CopyViews++
+		s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyOK, View: v.id,
+			Bytes: uint64(rep.State().DataBytes())}, nil)
+	}
+	if !rep.State().Unmerged() {
+		pin()
+		return
+	}
+	d.WhenIdle(func() {
+		if !able() {
+			unable()
+			return
+		}
+		rep.Checkpoint(func(err error) {
+			if err != nil || !able() {
+				unable()
+				return
+			}
+			pin()
+		})
+	})
+}
+
+// read runs a view's blocking read off the Loop.
+func (s *Sender) read(v *view, work, done func()) {
+	v.asks++
+	v.rep.Disk().Load(work, func() {
+		v.asks--
+		v.used = s.cfg.Loop.Now()
+		done()
+		if v.gone && v.asks == 0 {
+			s.release(v)
+		}
+	})
+}
+
+func (s *Sender) scan(p transport.Peer, v *view, q *wire.CopyRequest) {
+	a := &wire.CopyAnswer{ID: q.ID, View: v.id, Status: wire.CopyOK}
+	var err error
+	s.read(v, func() {
+		var recs []index.Record
+		recs, a.Next, err = v.state.Scan(q.From, q.To, wire.MaxCopyScanBytes)
+		for _, r := range recs {
+			a.Records = append(a.Records, wire.CopyRecord(r))
+		}
+	}, func() {
+		if err != nil {
+			v.rep.Logger().Warn("cannot read the index for a replica that is being filled", "err", err)
+			a = &wire.CopyAnswer{ID: q.ID, Status: wire.CopyFailed}
+		}
+		s.answer(p, a, nil)
+	})
+}
+
+// data reads blocks and sends them, at the pace set for copies.
+func (s *Sender) data(p transport.Peer, v *view, q *wire.CopyRequest) {
+	blocks := 0
+	for i := range q.Runs {
+		blocks += int(q.Runs[i].Count)
+	}
+	s.budget.Earn(s.cfg.Loop.Now(), float64(s.cfg.BytesPerSecond), 0)
+	wait := s.budget.Wait()
+	s.budget.Spend(int64(blocks) * block.Size)
+	v.paced++
+	s.cfg.Loop.After(wait, func() {
+		v.paced--
+		if v.gone {
+			s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyGone}, nil)
+			return
+		}
+		buf := payload.New(blocks * block.Size)
+		log := v.rep.Disk().Log()
+		var bad int
+		var err error
+		s.read(v, func() { bad, err = readCopy(v.state, log, q.Runs, buf.Bytes()) }, func() {
+			if err != nil {
+				buf.Release()
+				s.cfg.Counters.CopyCorrupt++
+				r := &q.Runs[bad]
+				if blocks, ok := v.rep.State().Extent(r.Key, r.Skip, r.Count); ok {
+					v.rep.Suspect(blocks)
+				}
+				v.rep.Logger().Warn("cannot read blocks for a replica that is being filled", "err", err)
+				s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyFailed}, nil)
+				return
+			}
+			s.cfg.Counters.CopyBytesOut += uint64(buf.Len())
+			s.answer(p, &wire.CopyAnswer{ID: q.ID, View: v.id, Status: wire.CopyOK}, []*payload.Buf{buf})
+		})
+	})
+}
+
+// readCopy reads runs of a view into dst, one after the other, and checks them. If it fails, it
+// also returns the index of the bad run. It blocks.
+func readCopy(state *index.View, log *seglog.Log, runs []wire.CopyRun, dst []byte) (bad int, err error) {
+	for i := range runs {
+		r := &runs[i]
+		at, crcs, err := state.Place(r.Key, r.Skip, r.Count)
+		if err != nil {
+			return i, err
+		}
+		part := dst[:len(crcs)*block.Size]
+		dst = dst[len(part):]
+		if err := log.ReadBlocks(at, part); err != nil {
+			return i, err
+		}
+		if block.FirstBadCRC(crcs, part) >= 0 {
+			return i, block.Errorf(block.Corrupt, "%d blocks at %d.%d of the log fail their checksums",
+				len(crcs), at.Segment, at.Block)
+		}
+	}
+	return 0, nil
+}
+
+// Upkeep closes views that are idle or cost too much.
+func (s *Sender) Upkeep(now clock.Instant) {
+	for _, id := range slices.Sorted(maps.Keys(s.open)) {
+		v := s.open[id]
+		d, age := v.rep.Disk(), now.Sub(v.since)
+		switch {
+		case d.Failed(), age >= viewAge, v.asks+v.paced == 0 && now.Sub(v.used) >= viewIdle,
+			age >= viewShort && d.Log().Shortage():
+			s.end(v)
+		}
+	}
+}
+
+// end closes a view. Its resources are released once no read uses them.
+func (s *Sender) end(v *view) {
+	delete(s.open, v.id)
+	v.gone = true
+	if v.asks == 0 {
+		s.release(v)
+	}
+}
+
+// CloseViews closes the views of one replica.
+func (s *Sender) CloseViews(rep Replica) {
+	for _, id := range slices.Sorted(maps.Keys(s.open)) {
+		if v := s.open[id]; v.rep == rep {
+			s.end(v)
+		}
+	}
+}
+
+// Stop closes all views, and prevents new ones.
+func (s *Sender) Stop() {
+	s.stopping = true
+	for _, id := range slices.Sorted(maps.Keys(s.open)) {
+		s.end(s.open[id])
+	}
+}
+
+func (s *Sender) release(v *view) {
+	s.onDisk[v.rep.Disk()]--
+	v.unpin()
+	v.state.Release()
+	v.rep.Disk().Log().Poke()
+}

@@ -1,0 +1,70 @@
+package catchup
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"firn.io/firn/cluster/wire"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
+)
+
+// Status reports the progress of filling a replica that was behind its log.
+type Status struct {
+	// From is the node that sends the data; 0 while the copy waits.
+	From block.NodeID
+	// Done is how many of Total chunks are complete. Total is 0 until the chunk tables have been
+	// compared.
+	Done, Total int
+	// Bytes is the data received so far, of about TotalBytes.
+	Bytes, TotalBytes int64
+	// Left is the estimated remaining time at the average pace so far; 0 if unknown.
+	Left time.Duration
+}
+
+func (in *install) status(now clock.Instant) *Status {
+	s := &Status{Bytes: in.bytes}
+	if in.view == 0 || in.copy == nil {
+		return s
+	}
+	s.From = in.from
+	s.Done, s.Total = in.copy.Chunks()
+	s.TotalBytes = in.total
+	if in.began != 0 && s.Done > 0 {
+		s.Left = now.Sub(in.began) / time.Duration(s.Done) * time.Duration(s.Total-s.Done)
+		s.TotalBytes = in.bytes * int64(s.Total) / int64(s.Done)
+	}
+	return s
+}
+
+// Status returns the progress of a replica's copy, or nil if it has none.
+func (rc *Receiver) Status(rep Replica) *Status {
+	if in := rc.all[rep.Key().Group]; in != nil && in.rep == rep {
+		return in.status(rc.cfg.Loop.Now())
+	}
+	return nil
+}
+
+// Health returns the progress of all copies, for a node's report.
+func (rc *Receiver) Health() (copies []wire.CopyHealth) {
+	now := rc.cfg.Loop.Now()
+	for _, waits := range []bool{false, true} { // running copies first, since the report may be truncated
+		for _, id := range slices.Sorted(maps.Keys(rc.all)) {
+			if in := rc.all[id]; in.active != waits {
+				c := in.status(now)
+				copies = append(copies, wire.CopyHealth{
+					Group:       id,
+					Replica:     in.rep.Key().Replica,
+					From:        c.From,
+					Done:        uint32(c.Done),
+					Total:       uint32(c.Total),
+					Bytes:       c.Bytes,
+					TotalBytes:  c.TotalBytes,
+					LeftSeconds: uint32(c.Left.Round(time.Second) / time.Second),
+				})
+			}
+		}
+	}
+	return copies
+}

@@ -1,0 +1,219 @@
+package node
+
+import (
+	"cmp"
+	"time"
+
+	"firn.io/firn/cluster/index"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/loop"
+)
+
+const (
+	// reapExtents is how many hidden extents one job of the reaper removes.
+	reapExtents = 4096
+	// checkpointPause is the minimum number of upkeep ticks between checkpoints for lack of space.
+	checkpointPause = 5
+)
+
+// logged returns how many bytes were written to the log since it was opened.
+func (d *disk) logged() int64 { return int64(d.log.Stats().BatchBlocks) * block.Size }
+
+// reap runs a job of the reaper for one replica, or for all of them if room is short. The space
+// that it frees becomes usable only after the next flush.
+func (d *disk) reap() {
+	reps := d.held()
+	var next func()
+	next = func() {
+		for len(reps) > 0 {
+			rep := reps[0]
+			reps = reps[1:]
+			if rep.state.Pending().Markers == 0 {
+				continue
+			}
+			job := rep.state.StartReap(reapExtents)
+			if job == nil {
+				continue
+			}
+			d.busy = true
+			d.run(job, func(err error) {
+				d.busy = false
+				d.needFlush = true
+				d.node.counters.Reaped++
+				if err == nil && d.crowded() {
+					next()
+				}
+			})
+			return
+		}
+	}
+	next()
+}
+
+// crowded reports whether writes are delayed for lack of room.
+func (d *disk) crowded() bool { return d.taken()*100 >= d.room()*slowPercent }
+
+// pressed reports whether the logs claim more than their cap, or free segments are short.
+func (d *disk) pressed() bool {
+	return d.needSpace || d.log.Space().ClaimedBytes > d.logCap()
+}
+
+// markerAge is how long changes may wait for a checkpoint if they include a trim of whole chunks, or if
+// chunks became cold. Only a checkpoint frees their space, and the operator is waiting for it.
+const markerAge = 10 * time.Second
+
+// orderAge is the same bound while there is an order to make a volume cold, or while the disk fills
+// up. Only chunks without changes since the last checkpoint can become cold.
+const orderAge = time.Second
+
+// due returns the replicas to checkpoint now. These are all replicas with changes if one of these
+// holds:
+//   - memory or the log exceeds its bounds;
+//   - room is short and a marker waits for the checkpoint that the reaper needs;
+//   - new data are refused, possibly because of the space that the log claims.
+//
+// Otherwise they are the replicas whose oldest change is too old.
+func (d *disk) due(now clock.Instant) []*replica {
+	pace := &d.node.cfg.Pace
+	updates := 0
+	trimmed := false
+	tiered := d.node.cfg.Cold != nil && d.lasting()*100 >= d.room()*tierPercent
+	var changed, old []*replica
+	for _, rep := range d.held() {
+		p := rep.state.Pending()
+		updates += p.Updates
+		if p.Entries == 0 && p.Updates == 0 || p.Busy {
+			continue
+		}
+		changed = append(changed, rep)
+		trimmed = trimmed || p.Markers > 0
+		age := pace.CheckpointAge
+		if p.Markers > 0 || p.Cooled {
+			age = min(age, markerAge)
+		}
+		if d.node.tier.Ordered() || tiered && (p.Cooled || d.crowded()) {
+			age = min(age, orderAge)
+		}
+		if d.node.space.quotas.waits(rep) {
+			age = min(age, quotaAge)
+		}
+		if rep.dirty && now.Sub(rep.dirtySince) >= age {
+			old = append(old, rep)
+		}
+	}
+	if updates >= pace.CheckpointUpdates || d.logged()-d.saved >= pace.CheckpointBytes {
+		d.saved = d.logged()
+		return changed
+	}
+	if (d.pressed() || trimmed && d.crowded() || d.taken()*100 >= d.room()*keepPercent) && d.ticks >= checkpointPause {
+		d.ticks = 0
+		d.needSpace = false
+		d.saved = d.logged()
+		return changed
+	}
+	return old
+}
+
+// checkpoint merges the replicas one after the other, flushes the store, and truncates the logs up
+// to what is then durable. If the file system is full, it retries until there is room. done is
+// called with the first error. An error of kind NoSpace means that the node is stopping while there
+// is no room. Any other error has taken the disk out of use.
+func (d *disk) checkpoint(reps []*replica, done func(error)) {
+	d.busy = true
+	finish := func(err error) {
+		d.busy = false
+		if err == nil {
+			d.truncate(true, done)
+			return
+		}
+		done(err)
+	}
+	var flush func()
+	flush = func() {
+		d.needFlush = false
+		d.run(d.index.StartFlush(), func(err error) {
+			switch {
+			case err == nil:
+				d.node.counters.Flushes++
+				d.log.Poke()
+			case noSpace(err) && !d.node.stopping:
+				d.node.loop.After(d.node.cfg.Pace.Upkeep, flush)
+				return
+			}
+			finish(err)
+		})
+	}
+	var next func(i int)
+	next = func(i int) {
+		if i == len(reps) {
+			flush()
+			return
+		}
+		job := reps[i].state.StartCheckpoint()
+		if job == nil {
+			next(i + 1)
+			return
+		}
+		reps[i].dirty = false
+		d.run(job, func(err error) {
+			if err != nil {
+				finish(err)
+				return
+			}
+			d.node.counters.Checkpoints++
+			next(i + 1)
+		})
+	}
+	next(0)
+}
+
+// run runs a job of the index. An error takes the disk out of use (L8), unless it only means that
+// there is no room.
+func (d *disk) run(job *index.Job, done func(error)) {
+	d.aside(loop.Merge, job.Run, func() {
+		err := cmp.Or(d.failed, job.Finish())
+		if err != nil && !noSpace(err) {
+			d.fail(err)
+		}
+		done(err)
+	})
+}
+
+func noSpace(err error) bool { return block.KindOf(err) == block.NoSpace }
+
+// checkpointAll checkpoints every replica on every usable disk before the node stops.
+func (n *Node) checkpointAll(done func(error)) {
+	waiting := 1
+	var first error
+	ended := func(err error) {
+		first = cmp.Or(first, err)
+		if waiting--; waiting == 0 {
+			done(first)
+		}
+	}
+	for _, d := range n.disks {
+		if d.usable() {
+			waiting++
+			d.WhenIdle(func() {
+				d.checkpoint(d.held(), func(err error) {
+					if err != nil && noSpace(err) {
+						d.logger().Warn("the file system is full; the next start reads from the log what is only in memory")
+						err = nil
+					}
+					ended(err)
+				})
+			})
+		}
+	}
+	ended(nil)
+}
+
+// WhenIdle runs fn once no chain of jobs is running on the disk.
+func (d *disk) WhenIdle(fn func()) {
+	if d.busy {
+		d.node.loop.After(d.node.cfg.Pace.Upkeep, func() { d.WhenIdle(fn) })
+		return
+	}
+	fn()
+}

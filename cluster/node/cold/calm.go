@@ -1,0 +1,53 @@
+package cold
+
+import (
+	"time"
+
+	"firn.io/firn/cluster/node/pace"
+	"firn.io/firn/internal/clock"
+)
+
+const (
+	// busyWrites is the number of log writes a second above which clients count as busy. Moving chunks
+	// to the object store causes fewer.
+	busyWrites = 100
+	// calmFor is how long clients must have been idle before several chunks are moved at once.
+	calmFor = time.Second
+	// calmShare limits uploads while clients are busy: they may run for 1/calmShare of the time.
+	calmShare = 4
+	// calmWork caps how much of an upload's duration counts as work. On a slow link, the rest is spent
+	// waiting.
+	calmWork = time.Second
+)
+
+// calm slows the move of chunks to the object store while clients write, so that clients hardly
+// notice the move. Reading, compressing and hashing a chunk takes tens of milliseconds of a
+// processor, and all nodes do that at the same time. When disks fill up, nothing is slowed.
+type calm struct {
+	clients pace.Meter    // counts the writes to the node's logs
+	restEnd clock.Instant // no chunk begins before this while clients are busy
+}
+
+// look checks whether clients are busy. It is called at each upkeep.
+func (c *calm) look(now clock.Instant, filling bool) {
+	if !filling {
+		c.clients.Busy(now)
+	}
+	c.clients.Reset(now)
+}
+
+// most returns how many chunks may be uploaded concurrently right now.
+func (c *calm) most(now clock.Instant) int {
+	switch {
+	case c.clients.Quiet(now, calmFor):
+		return maxCooling
+	case now < c.restEnd:
+		return 0
+	}
+	return 1
+}
+
+// moved records that a chunk's upload lasted from began until now.
+func (c *calm) moved(began, now clock.Instant) {
+	c.restEnd = max(c.restEnd, now.Add((calmShare-1)*min(now.Sub(began), calmWork)))
+}

@@ -1,0 +1,166 @@
+package cold
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/loop"
+)
+
+// claims finds out whether a copy of this cluster uses the same object store, such as one that was
+// started from a backup of the data folder. Each would delete objects that the other one needs. So
+// objects are deleted only while this node can tell that there is no copy (T9).
+type claims struct {
+	tier  *Tier
+	busy  bool
+	askAt clock.Instant
+	user  storeUser
+	known meta.StoreMeta
+	err   error         // of the last check
+	seen  clock.Instant // start of the last check, or 0 if it failed or found a copy
+	alone clock.Instant // start of the current run of checks that have found no copy
+}
+
+// claimLooks is the minimum number of checks of the claim per Config.Grace. A running copy checks just
+// as often, and responds with a claim of its own.
+const claimLooks = 4
+
+// claimTimeout bounds one check. It must be far below Config.Grace, because deletions may continue for
+// claimTimeout after the last check that found no copy.
+const claimTimeout = 20 * time.Second
+
+func newClaims(t *Tier) claims {
+	return claims{tier: t, user: storeUser{store: t.cfg.Store, meta: t.cfg.Meta, node: t.cfg.ID,
+		newID: func() string { return block.FormatUUID(t.cfg.NewID()) }}}
+}
+
+// sharedPause is the pause between two checks while a copy may be using the store, so that operators
+// see changes promptly.
+const sharedPause = 10 * time.Second
+
+func (c *claims) pause() time.Duration {
+	pause := min(identifyAgain, c.tier.cfg.Grace/claimLooks)
+	if c.known.Shared() {
+		pause = min(pause, sharedPause)
+	}
+	return pause
+}
+
+// sole reports whether objects may be deleted: no check has found a copy for at least Config.Grace, and
+// the last check is recent.
+func (c *claims) sole(now clock.Instant) bool {
+	return c.seen != 0 && now.Sub(c.seen) < claimTimeout+2*c.pause() && now.Sub(c.alone) >= c.tier.cfg.Grace
+}
+
+// shared returns the reason to suspect that a copy is using the store, or "".
+func (c *claims) shared() string {
+	if c.err != nil && block.KindOf(c.err) == block.Corrupt {
+		return c.err.Error()
+	}
+	if o := c.known.Other; o != nil {
+		return fmt.Sprintf("a copy of this cluster has used the same object store: node %d at %s", o.Node, o.Place)
+	}
+	for _, id := range slices.Sorted(maps.Keys(c.known.Moves)) {
+		if m := c.known.Moves[id]; m.From != "" {
+			return fmt.Sprintf("the data of node %d was moved or copied from %s to %s: the original may be using the same object store",
+				id, m.From, m.To)
+		}
+	}
+	return ""
+}
+
+func (c *claims) upkeep(now clock.Instant) {
+	t := c.tier
+	if c.busy || now < c.askAt || t.cfg.Store == nil || t.cooler.obstacle() != nil {
+		return
+	}
+	c.busy = true
+	var m meta.StoreMeta
+	var err error
+	t.loop.Do(loop.Cold, func() {
+		ctx, cancel := context.WithTimeout(t.ctx, claimTimeout)
+		defer cancel()
+		if c.user.home.Marks == nil && t.cfg.Home != nil {
+			c.user.home.Marks, c.user.home.Place = t.cfg.Home()
+		}
+		m, err = c.user.look(ctx)
+	}, func() {
+		c.busy, c.err = false, err
+		defer func() { c.askAt = t.loop.Now().Add(c.pause()) }()
+		if err != nil { // the cooler reports problems with the store
+			c.seen = 0
+			return
+		}
+		news := m.Shared() && !c.known.Shared()
+		switch c.known = m; {
+		case m.Shared():
+			c.seen = 0
+		case c.seen == 0:
+			c.seen, c.alone = now, now
+		default:
+			c.seen = now
+		}
+		if news {
+			t.cfg.Log.Warn("nothing is deleted from the object store, since a copy of this cluster may need it",
+				"err", c.shared())
+		}
+	})
+}
+
+// storeUser is a process that uses an object store.
+type storeUser struct {
+	store   Store
+	meta    meta.Store
+	node    block.NodeID
+	home    meta.StoreHome
+	newID   func() string
+	entered bool // this process has written its claim to the store
+}
+
+// look compares the last claim in the store with the claims that this cluster knows. If a copy wrote that
+// claim, look replaces it with a new one, so that the copy detects this cluster in the same way. It blocks.
+func (u *storeUser) look(ctx context.Context) (m meta.StoreMeta, err error) {
+	for second := false; ; second = true {
+		var last *block.StoreClaim
+		there, err := u.store.Claimed(ctx)
+		if err == nil {
+			last = &there
+		} else if block.KindOf(err) != block.NotFound {
+			return m, err
+		}
+		if last == nil && !second {
+			continue // a store may miss an object for a moment
+		}
+		id := u.newID()
+		strange, claims := false, false
+		m, err = meta.ChangeStore(ctx, u.meta, func(m *meta.StoreMeta) {
+			strange = last != nil && !slices.Contains(m.Claims, last.ID)
+			if strange && !second {
+				return // read again: the claim may be older than this cluster's list
+			}
+			if strange {
+				m.Other = last
+			}
+			if claims = strange || last == nil || !u.entered; claims {
+				m.Enter(id, u.node, u.home, last == nil)
+			}
+			m.Stay(u.node)
+		})
+		switch {
+		case err != nil:
+			return m, err
+		case strange && !second:
+			continue
+		case claims:
+			err = u.store.Claim(ctx, block.StoreClaim{ID: id, Node: u.node, Place: u.home.Place})
+			u.entered = err == nil
+		}
+		return m, err
+	}
+}

@@ -1,0 +1,463 @@
+package cold
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/wire"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/loop"
+)
+
+const (
+	// maxOlder bounds the snapshot objects uploaded per visit to a chunk, so that other chunks get
+	// their turn.
+	maxOlder = 8
+	// leastGrowing is the minimum number of blocks that only the newest snapshot sees before they are
+	// uploaded from a chunk that is still being written. Otherwise every write could cost an object.
+	leastGrowing = block.BlocksPerChunk / 8
+	// maxShared bounds the older objects whose blocks an upload leaves in place because a snapshot
+	// shares them.
+	maxShared = 8
+)
+
+// cooling is the work on one chunk: read it at a version, store it under a name that was never used,
+// and commit the object if the version is still the same (T1). Blocks that only snapshots see are then
+// uploaded in the same way, with one object per snapshot (T10). A crash after any step leaves either an
+// object that no record names, or one that is in use.
+type cooling struct {
+	cooler *cooler
+	of     chunkOf
+	rep    Replica
+	term   uint64
+
+	view   block.Generation // of chunk
+	chunk  block.ColdChunk
+	parts  []Part        // parts of chunk.Data that still have to be fetched from an older object
+	older  []index.Older // snapshot data to upload after chunk
+	hot    bool          // some blocks are on this disk
+	final  bool          // this visit has found all the work needed at this version
+	began  clock.Instant
+	unused spare // unused objects of the chunk
+	// objects lists the objects that the chunk uses. It is set only if they may have to be copied from
+	// a former store.
+	objects []string
+}
+
+// look finds out what work a chunk needs, and starts it. Data up to the version due should become cold.
+func (k *cooler) look(rep Replica, c index.ChunkState, due block.Version) {
+	t, v := k.tier, c.Volume
+	w := &cooling{cooler: k, of: chunkOf{rep.Key(), v, c.Chunk}, rep: rep, term: rep.Group().Term(),
+		began: t.loop.Now(), view: block.GenerationLatest}
+	w.chunk = block.ColdChunk{Cluster: t.cfg.Cluster, Volume: v, Chunk: c.Chunk, Version: c.Version}
+	storage := rep.State().Storage(v, c.Chunk)
+	if storage == nil || storage.Unmerged {
+		k.adopts++ // the chunk may have objects to copy from the former store
+	}
+	if storage == nil {
+		return
+	}
+	if storage.Unmerged && !k.thorough {
+		storage.Release()
+		return // the next pass after a checkpoint finds the chunk again
+	}
+	w.final = !storage.Unmerged && !storage.Unswept
+	var own block.Generation // the oldest generation that no snapshot sees
+	if views := rep.State().Views(v); len(views) > 0 {
+		own = views[len(views)-1] + 1
+	}
+	views := k.views
+	k.busy++
+	k.atWork[w.of] = true
+	w.load(func(l *index.Lookup) error {
+		if err := storage.Load(); err != nil {
+			return err
+		}
+		w.unused = spareOf(storage.Unused)
+		if t.cfg.Heir != nil {
+			w.objects = storage.Used
+		}
+		hot := slices.ContainsFunc(l.Runs(), func(r index.Run) bool { return onDisk(&r) })
+		w.hot = hot || views && len(storage.Older) > 0
+		if storage.Taken {
+			return nil
+		}
+		if views {
+			w.older = dueOlder(storage.Older, &c, due)
+		}
+		if !hot || c.Since > due || storage.Unmerged {
+			return nil
+		}
+		return w.read(l, ownRuns(l.Runs(), own))
+	}, func(ok bool) {
+		storage.Release()
+		if !ok {
+			w.end()
+			return
+		}
+		w.inherit(w.found)
+	})
+}
+
+func onDisk(r *index.Run) bool { return r.State == block.Data && r.Place.Kind != index.KindCold }
+
+// ownRuns returns the runs to store in the volume's own object. They include the data of older objects,
+// so that those objects can be deleted. But cold data of generations below own are left in place: a
+// snapshot shares them, and probably keeps their object alive.
+func ownRuns(runs []index.Run, own block.Generation) []index.Run {
+	objects := make(map[uint32]bool)
+	stays := func(r *index.Run) bool { return !onDisk(r) && r.Generation < own }
+	runs = slices.DeleteFunc(slices.Clone(runs), func(r index.Run) bool { return r.State != block.Data })
+	for i := range runs {
+		if stays(&runs[i]) {
+			objects[runs[i].Place.Object] = true
+		}
+	}
+	if len(objects) > maxShared {
+		return runs
+	}
+	return slices.DeleteFunc(runs, func(r index.Run) bool { return stays(&r) })
+}
+
+// dueOlder returns the sets of snapshot blocks that should become cold now, oldest snapshot first. It
+// uses the age of each set, not of the chunk. Otherwise a chunk that is rewritten constantly, and so
+// fills the disks with old versions, would never be due.
+func dueOlder(all []index.Older, c *index.ChunkState, due block.Version) []index.Older {
+	all = slices.DeleteFunc(all, func(o index.Older) bool {
+		return max(o.Written, c.Recalled) > due || o.Growing && o.Blocks < leastGrowing && c.Since > due
+	})
+	return all[:min(len(all), maxOlder)]
+}
+
+// load looks up the chunk in w.view, and calls read off the Loop while the blocks are pinned. It
+// reports errors itself.
+func (w *cooling) load(read func(*index.Lookup) error, done func(ok bool)) {
+	k, rep, q := w.cooler, w.rep, w.of.query(w.view)
+	unpin := rep.Pin()
+	lookup(rep, q, read, func(err error) {
+		unpin()
+		if err != nil {
+			// Request a repair: no client may ever read the chunk, and other replicas may have it intact.
+			if block.KindOf(err) == block.Corrupt {
+				rep.Rotten(q)
+			}
+			rep.Logger().Warn("a chunk cannot become cold", "uuid", q.Volume, "chunk", q.Chunk, "err", err)
+			k.rest()
+		}
+		done(err == nil)
+	})
+}
+
+// read fills in w.chunk and w.parts for an upload of runs, which all have data. It blocks.
+func (w *cooling) read(l *index.Lookup, runs []index.Run) error {
+	if len(runs) == 0 {
+		return nil
+	}
+	w.chunk.CRCs, w.chunk.Runs = nil, nil
+	for _, r := range runs {
+		w.chunk.CRCs = append(w.chunk.CRCs, r.CRCs...)
+		w.chunk.Runs = appendCells(w.chunk.Runs, &r)
+	}
+	w.chunk.Data = make([]byte, len(w.chunk.CRCs)*block.Size)
+	err := w.rep.ReadRuns(runs, w.chunk.Data)
+	if err == nil {
+		w.parts, err = Parts(l, runs, w.chunk.Data)
+	}
+	return err
+}
+
+// found continues once it is known where the chunk's data are.
+func (w *cooling) found() {
+	k := w.cooler
+	if w.rep.Group() == nil {
+		w.end()
+		return
+	}
+	if w.unused.objects > 0 {
+		if _, known := k.known[w.of]; !known && len(k.known) >= maxDoomed {
+			w.end() // the chunk stays unsettled, so it is found again
+			return
+		}
+		k.doom(w.of, w.unused)
+	}
+	if at, _ := w.rep.State().ChunkVersion(w.of.volume, w.of.chunk); at != w.chunk.Version {
+		w.chunk.Data = nil
+	} else if w.final {
+		w.rep.State().Settle(w.of.volume, w.of.chunk, w.hot)
+	}
+	w.next()
+}
+
+// next uploads what was read, or reads the blocks of the next snapshot.
+func (w *cooling) next() {
+	k, state := w.cooler, w.rep.State()
+	if w.chunk.Data != nil {
+		w.upload()
+		return
+	}
+	w.older = slices.DeleteFunc(w.older, func(o index.Older) bool { return !state.Sees(w.of.volume, o.View) })
+	if len(w.older) == 0 {
+		w.end()
+		return
+	}
+	if k.tier.stopping || !k.views || !w.rep.LeadsAt(index.ViewLevel) {
+		w.cutShort(w.of)
+		return
+	}
+	o := w.older[0]
+	w.view, w.older = o.View, w.older[1:]
+	w.load(func(l *index.Lookup) error {
+		return w.read(l, olderRuns(l.Runs(), &o))
+	}, func(ok bool) {
+		if !ok {
+			w.end()
+			return
+		}
+		w.next()
+	})
+}
+
+// olderRuns returns the parts of runs that are in o and still on this disk.
+func olderRuns(runs []index.Run, o *index.Older) (parts []index.Run) {
+	for _, r := range runs {
+		for from := uint16(0); onDisk(&r) && from < r.Count; from++ {
+			to := from
+			for to < r.Count && o.Has(r.Block+block.Index(to)) {
+				to++
+			}
+			if to > from {
+				parts = append(parts, r.Part(from, to-from))
+			}
+			from = to
+		}
+	}
+	return parts
+}
+
+// end ends the work and lets the next chunk begin.
+func (w *cooling) end() {
+	w.cooler.busy--
+	delete(w.cooler.atWork, w.of)
+	if w.chunk.Runs != nil {
+		w.cooler.calm.moved(w.began, w.cooler.tier.loop.Now())
+	}
+	if t := w.cooler.tier; !t.stopping && t.loop.Now() >= w.cooler.restUntil {
+		t.loop.Defer(w.cooler.walk)
+	}
+}
+
+// upload stores the chunk as an object and commits it.
+func (w *cooling) upload() {
+	k, t := w.cooler, w.cooler.tier
+	k.named++
+	commit := &wire.ColdCommit{Version: w.chunk.Version, Runs: w.chunk.Runs, CRCs: w.chunk.CRCs,
+		Name: objectName(w.of.key.Group, w.term, w.of.key.Replica, k.draw(), k.named)}
+	var err error
+	var bytes int64
+	var lost string // the object that could not be read
+	began := t.loop.Now()
+	t.loop.Do(loop.Cold, func() {
+		if lost, err = Fetch(t.ctx, t.cfg.Store, w.parts); err != nil {
+			return
+		}
+		ctx, cancel := context.WithTimeout(t.ctx, coldTimeout)
+		defer cancel()
+		commit.Frames, bytes, err = t.cfg.Store.Put(ctx, commit.Name, &w.chunk)
+	}, func() {
+		w.chunk.Data = nil
+		if err != nil {
+			k.backOff(err)
+			if lost == "" {
+				t.sweeper.failed(w.of.key.Group, w.term, commit.Name)
+			}
+			if lost != "" && ofObject(err) {
+				t.losses.judge(w.rep, w.of.query(w.view), lost, func([]loss, bool) { w.end() })
+				return
+			}
+			w.end()
+			return
+		}
+		k.took = t.loop.Now().Sub(began)
+		k.width.Took(k.took)
+		commit.Bytes = uint64(bytes)
+		w.commit(commit)
+	})
+}
+
+// commit proposes the object as the chunk's place. It gives up if the term has changed since the
+// chunk was read, because the answer of Storage.Taken is valid only in that term.
+func (w *cooling) commit(c *wire.ColdCommit) {
+	t, g := w.cooler.tier, w.rep.Group()
+	if g == nil || !g.Leading() || g.Term() != w.term {
+		w.end()
+		return
+	}
+	cmd := &wire.Command{Type: wire.CmdCold, Cluster: t.cfg.Cluster, Volume: w.of.volume, Chunk: w.of.chunk, Cold: c}
+	cmd.SetView(w.view)
+	w.rep.Propose(cmd, nil, func(res wire.ApplyResult, st wire.Status) {
+		switch {
+		case st != wire.StatusOK:
+			w.end()
+		case res.Outcome != wire.OutcomeApplied: // the chunk has changed since it was read, or the snapshot is gone
+			w.discard(c.Name)
+		default:
+			w.cooler.relievedAt = t.loop.Now()
+			t.counters.Uploaded++
+			t.counters.UploadedBytes += c.Bytes
+			w.next()
+		}
+	})
+}
+
+// discard deletes an object that no record will ever name. If that fails, a sweep finds it.
+func (w *cooling) discard(name string) {
+	t := w.cooler.tier
+	t.loop.Do(loop.Cold, func() {
+		ctx, cancel := context.WithTimeout(t.ctx, coldTimeout)
+		defer cancel()
+		_ = t.cfg.Store.Delete(ctx, name)
+	}, w.next)
+}
+
+// draw returns a random number for the name of an object. The incarnation and the counter are not
+// enough: a clone of this running machine would have the same values.
+func (k *cooler) draw() uint64 {
+	id := k.tier.cfg.NewID()
+	return binary.LittleEndian.Uint64(id[:])
+}
+
+// forgetDue deletes the objects that were found unused at least Config.Grace ago. By then, reads from
+// older views have normally ended. Any that remain fail and are retried.
+func (k *cooler) forgetDue(now clock.Instant) {
+	if !k.tier.claims.sole(now) {
+		return
+	}
+	next := func(queue *[]doomed, wait time.Duration) {
+		for len(*queue) > 0 && k.busy < maxCooling && now.Sub((*queue)[0].at) >= wait {
+			of := (*queue)[0].of
+			*queue = (*queue)[1:]
+			unused := k.known[of]
+			delete(k.known, of)
+			k.forget(of, unused)
+		}
+	}
+	grace := k.tier.cfg.Grace
+	next(&k.doomed, grace)
+	next(&k.kept, max(grace, k.tier.cfg.Keep/AgesKept))
+}
+
+// keeps reports whether the unused objects of a chunk, found at since, are kept for older backups of
+// the disks.
+func (k *cooler) keeps(rep Replica, of chunkOf, s *index.Storage, since clock.Instant) bool {
+	keep := k.tier.cfg.Keep
+	if keep <= k.tier.cfg.Grace {
+		return false
+	}
+	return s.Changed > rep.Older(keep) ||
+		rep.State().HasDropped(of.volume) && k.tier.loop.Now().Sub(since) < keep
+}
+
+// forget deletes the unused objects of a chunk, and then removes their names from the chunk's
+// record (T4). If that is interrupted, the chunk is checked again later.
+func (k *cooler) forget(of chunkOf, unused spare) {
+	t := k.tier
+	rep := t.replica(of.key)
+	if rep == nil {
+		return
+	}
+	if !k.able(rep) {
+		rep.State().Unsettle(of.volume, of.chunk)
+		return
+	}
+	storage := rep.State().Storage(of.volume, of.chunk)
+	if storage == nil {
+		k.doom(of, unused)
+		return
+	}
+	k.busy++
+	w := &cooling{cooler: k, rep: rep} // w.of stays unset, so that the chunk may become cold meanwhile
+	var err error
+	rep.Load(func() { err = storage.Load() }, func() {
+		storage.Release()
+		if err == nil && len(storage.Unused) == 0 {
+			w.end()
+			return
+		}
+		if err != nil || !k.able(rep) {
+			w.cutShort(of)
+			return
+		}
+		if k.keeps(rep, of, storage, unused.since) {
+			if _, known := k.known[of]; !known {
+				now := spareOf(storage.Unused)
+				now.since = unused.since
+				k.known[of] = now
+				k.kept = append(k.kept, doomed{of, t.loop.Now()})
+			}
+			w.end()
+			return
+		}
+		rep.ReadIndex(func(leads bool) {
+			if leads {
+				w.deleteObjects(of, storage.Unused[:min(len(storage.Unused), wire.MaxForgotten)])
+			} else {
+				w.cutShort(of)
+			}
+		})
+	})
+}
+
+// deleteObjects deletes objects of a chunk, and proposes to remove the names of those that are
+// gone.
+func (w *cooling) deleteObjects(of chunkOf, objects []index.ColdObject) {
+	k, t := w.cooler, w.cooler.tier
+	cmd := &wire.Command{Type: wire.CmdForget, Cluster: t.cfg.Cluster, Volume: of.volume, Chunk: of.chunk}
+	var err error
+	t.loop.Do(loop.Cold, func() {
+		ctx, cancel := context.WithTimeout(t.ctx, coldTimeout)
+		defer cancel()
+		for _, o := range objects {
+			if err = t.cfg.Store.Delete(ctx, o.Name); err != nil {
+				return
+			}
+			cmd.Objects = append(cmd.Objects, o.Number)
+		}
+	}, func() {
+		if err != nil {
+			k.backOff(err)
+		}
+		t.counters.Deleted += uint64(len(cmd.Objects))
+		if len(cmd.Objects) == 0 || w.rep.Group() == nil {
+			w.cutShort(of)
+			return
+		}
+		w.rep.Propose(cmd, nil, func(res wire.ApplyResult, st wire.Status) {
+			if err != nil || st != wire.StatusOK || res.Outcome != wire.OutcomeApplied {
+				w.cutShort(of)
+				return
+			}
+			w.end()
+		})
+	})
+}
+
+// cutShort ends unfinished work on unused objects, and marks the chunk to be checked again.
+func (w *cooling) cutShort(of chunkOf) {
+	w.rep.State().Unsettle(of.volume, of.chunk)
+	w.end()
+}
+
+// doom records that a chunk has unused objects.
+func (k *cooler) doom(of chunkOf, unused spare) {
+	was, known := k.known[of]
+	if !known {
+		k.doomed = append(k.doomed, doomed{of, k.tier.loop.Now()})
+	}
+	unused.since = cmp.Or(was.since, unused.since, k.tier.loop.Now())
+	k.known[of] = unused
+}

@@ -1,0 +1,142 @@
+package cold
+
+import (
+	"math"
+	"slices"
+	"time"
+
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
+)
+
+// Never is an age that no data reach, for Config.After.
+const Never time.Duration = math.MaxInt64
+
+// ripeness decides which data become cold without an order: those that have not been written for
+// the time set for the volume or the node. While a disk lacks room, younger data become cold too, the
+// oldest first. Volumes set to never become cold are left alone.
+//
+// To find the oldest data, reach starts at their age, and is halved whenever no data of at least that
+// age are left.
+type ripeness struct {
+	tier  *Tier
+	reach time.Duration // minimum age of data that become cold for lack of room; 0: no disk lacks room
+	moved uint64        // TierCounters.Uploaded when this pass through all chunks began
+	// due and early hold the newest version of each volume that becomes cold, in the group being
+	// walked: due by age, and early for lack of room.
+	due, early map[block.VolumeID]block.Version
+}
+
+func newRipeness(t *Tier) ripeness {
+	return ripeness{tier: t, due: make(map[block.VolumeID]block.Version), early: make(map[block.VolumeID]block.Version)}
+}
+
+// begin prepares for the walk through another group.
+func (r *ripeness) begin() {
+	clear(r.due)
+	clear(r.early)
+}
+
+// newest returns the newest version of a volume that should become cold in rep.
+func (r *ripeness) newest(rep Replica, v block.VolumeID) block.Version {
+	due, known := r.due[v]
+	if !known {
+		after := rep.ColdAfter(v)
+		due = rep.Older(after)
+		r.due[v] = due
+		if r.reach > 0 && after != Never {
+			r.early[v] = rep.Older(min(after, max(r.reach, r.youngest(rep))))
+		}
+	}
+	if r.early[v] > due && rep.WantsTier() {
+		return r.early[v]
+	}
+	return due
+}
+
+// youngest returns the minimum age of data that become cold for lack of room. Younger data may be
+// written again soon, and would only move back and forth. Once writers are slowed, a lower age is
+// enough.
+func (r *ripeness) youngest(rep Replica) time.Duration {
+	if rep.Crowded() {
+		return r.tier.cfg.Youngest / CrowdedYoungest
+	}
+	return r.tier.cfg.Youngest
+}
+
+// CrowdedYoungest divides Config.Youngest on disks where writers are slowed.
+const CrowdedYoungest = 6
+
+// AgesKept is how many samples of a disk's versions cover the youngest age at which data may become
+// cold. Older samples are further apart, by at most 1/AgesKept of their age. So data may become cold
+// late by that fraction of their age.
+const AgesKept = 8
+
+// look checks whether a disk lacks room, and reports whether that has just begun.
+func (r *ripeness) look() (began bool) {
+	t := r.tier
+	switch wanted := slices.ContainsFunc(t.host.Replicas(), func(rep Replica) bool {
+		return leading(rep) && rep.WantsTier()
+	}); {
+	case !wanted:
+		r.reach = 0
+	case r.reach == 0:
+		r.reach = max(t.host.Oldest(), t.cfg.Youngest)
+		r.moved = t.counters.Uploaded
+		return true
+	}
+	return false
+}
+
+// passed ends a pass through all chunks, and returns when the next one begins. busy is the number
+// of chunks still being moved.
+func (r *ripeness) passed(busy int) clock.Instant {
+	t := r.tier
+	now := t.loop.Now()
+	switch {
+	case r.reach == 0:
+		return now.Add(min(t.cfg.After/1000, longestPause))
+	case busy > 0 || r.moved != t.counters.Uploaded:
+		r.moved = t.counters.Uploaded
+		return now
+	case r.reach > t.cfg.Youngest/CrowdedYoungest:
+		r.reach /= 2
+		return now
+	}
+	return now.Add(restTurns * t.cfg.Upkeep)
+}
+
+// longestThorough bounds the pause between two thorough passes.
+const longestThorough = time.Hour
+
+// thoroughPause returns the pause between two passes that also read the index of chunks that are still
+// being written.
+func (r *ripeness) thoroughPause() time.Duration {
+	least := r.tier.cfg.Youngest / CrowdedYoungest
+	if r.reach > 0 {
+		return least
+	}
+	return max(least, min(r.tier.cfg.After/AgesKept, longestThorough))
+}
+
+// ratePeriod is the period over which rates are measured.
+const ratePeriod = 5 * time.Second
+
+// rates holds the bytes per second that go to and come from the object store.
+type rates struct {
+	up, down          uint64
+	at                clock.Instant
+	uploaded, fetched uint64 // at that time
+}
+
+func (r *rates) take(now clock.Instant, c *TierCounters) {
+	passed := now.Sub(r.at)
+	if r.at != 0 && passed < ratePeriod {
+		return
+	}
+	if r.at != 0 {
+		perSecond := func(bytes uint64) uint64 { return uint64(float64(bytes) / passed.Seconds()) }
+		r.up, r.down = perSecond(c.UploadedBytes-r.uploaded), perSecond(c.FetchedBytes-r.fetched)
+	}
+	r.at, r.uploaded, r.fetched = now, c.UploadedBytes, c.FetchedBytes
+}

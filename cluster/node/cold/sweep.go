@@ -1,0 +1,441 @@
+package cold
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cluster/wire"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/loop"
+)
+
+const (
+	// sweepNames bounds how many object names are compared at once. The records of the group are
+	// read once for each such part of a listing.
+	sweepNames = 1 << 14
+	// sweepMissing bounds how many missing objects are examined per part.
+	sweepMissing = 256
+	// sweepDeletes is how many objects are deleted before other work gets a turn.
+	sweepDeletes = 16
+	// sweepTimeout bounds the listing of one part.
+	sweepTimeout = time.Minute
+	// sweepEvery is the interval at which a group that keeps its leader is swept.
+	sweepEvery = 24 * time.Hour
+	// sweepSoon is how soon a new leader first looks for missing objects, since only the previous
+	// leader knew about them. It deletes nothing until it has led for Config.Grace.
+	sweepSoon = 30 * time.Second
+	// maxVoid bounds the failed uploads remembered per group. Objects from any others stay in the
+	// store until the group has another leader.
+	maxVoid = 1024
+)
+
+// sweeper compares the object store's listing with the objects that the groups led here name (T7).
+// It deletes objects that nobody needs, and passes missing ones to losses. It sweeps one group at a
+// time.
+type sweeper struct {
+	tier  *Tier
+	terms map[block.GroupID]*reign
+	now   *sweep // nil if none is running
+	order sweepOrder
+}
+
+// reign is a term in which this node leads a group.
+type reign struct {
+	term  uint64
+	since clock.Instant // when this node found that it leads
+	next  clock.Instant // when the next sweep of the group is due
+	// void holds the names of objects whose upload failed in this term, with the time of the
+	// failure. The store may have received them nevertheless. They were never proposed, so no
+	// record will ever name them.
+	void map[string]clock.Instant
+}
+
+// sweepOrder is an order from `firn tier fsck`.
+type sweepOrder struct {
+	id    block.Nonce // 0: there is none
+	until clock.Instant
+	done  map[block.GroupID]bool
+	check wire.TierCheck
+	// listed is set once check.Folders is known. Until then no group is reported as done, so the command
+	// cannot end without the folders.
+	listed bool
+}
+
+func newSweeper(t *Tier) sweeper { return sweeper{tier: t, terms: make(map[block.GroupID]*reign)} }
+
+// upkeep begins the next sweep, either for an order or because a group is due.
+func (s *sweeper) upkeep(now clock.Instant) {
+	t := s.tier
+	if t.cfg.Store == nil {
+		return
+	}
+	if now >= s.order.until {
+		s.order = sweepOrder{}
+	}
+	grace := t.cfg.Grace
+	var due, ordered Replica
+	for _, rep := range t.host.Replicas() {
+		id := rep.Key().Group
+		if !leading(rep) || rep.Failed() {
+			delete(s.terms, id)
+			continue
+		}
+		r := s.terms[id]
+		if term := rep.Group().Term(); r == nil || r.term != term {
+			r = &reign{term: term, since: now, next: now.Add(min(grace, sweepSoon)),
+				void: make(map[string]clock.Instant)}
+			s.terms[id] = r
+		}
+		if due == nil && now >= r.next && rep.State().Feature() >= index.ColdLevel {
+			due = rep
+		}
+		if ordered == nil && s.order.id != 0 && !s.order.done[id] {
+			ordered = rep
+		}
+	}
+	switch {
+	case s.now != nil || now < t.cooler.restUntil || t.coldReads.trouble != nil || t.cooler.obstacle() != nil:
+	case ordered != nil:
+		s.begin(ordered, s.order.id)
+	case due != nil:
+		s.begin(due, 0)
+	}
+}
+
+// failed records that the upload of an object has failed, and that it will never be proposed.
+func (s *sweeper) failed(g block.GroupID, term uint64, name string) {
+	if r := s.terms[g]; r != nil && r.term == term && len(r.void) < maxVoid {
+		r.void[name] = s.tier.loop.Now()
+	}
+}
+
+// report accepts a new or repeated order to check the store, and adds its progress to r.
+func (s *sweeper) report(r *wire.TierReport, order wire.TierOrder) {
+	t := s.tier
+	if order.ID == 0 || order.Volume != (block.VolumeID{}) || t.cfg.Store == nil {
+		return
+	}
+	o := &s.order
+	if o.id != order.ID {
+		*o = sweepOrder{id: order.ID, done: make(map[block.GroupID]bool)}
+		s.strangers()
+	}
+	o.until = t.loop.Now().Add(wire.TierOrderTime)
+	check := o.check
+	if o.listed {
+		check.Groups = slices.Sorted(maps.Keys(o.done))
+	}
+	r.Check = &check
+}
+
+// strangers looks for folders in the store that belong to no group.
+func (s *sweeper) strangers() {
+	t, id := s.tier, s.order.id
+	var names []string
+	var err error
+	t.loop.Do(loop.Cold, func() {
+		ctx, cancel := context.WithTimeout(t.ctx, sweepTimeout)
+		defer cancel()
+		names, err = t.cfg.Store.Folders(ctx)
+	}, func() {
+		if s.order.id != id {
+			return
+		}
+		s.order.listed = true
+		if err != nil || !t.groups.Ready() {
+			return // the sweeps report the error
+		}
+		for _, name := range names {
+			var g block.GroupID
+			_, bad := fmt.Sscanf(name, "%d/", &g)
+			if bad != nil || name != folderOf(g) || t.host.Replica(g) == nil &&
+				!t.groups.Get(meta.GroupKey(g)).Exists() {
+				s.order.check.Folders = append(s.order.check.Folders, name)
+			}
+		}
+		s.order.check.Folders = s.order.check.Folders[:min(len(s.order.check.Folders), wire.MaxTierNames)]
+	})
+}
+
+// sweep compares one group with the store, one part of the listing at a time.
+type sweep struct {
+	sweeper *sweeper
+	rep     Replica
+	reign   *reign
+	order   block.Nonce // 0: no order
+	began   clock.Instant
+	deletes bool // the leader's term is old enough for deletions, and no copy uses the store
+	found   wire.TierCheck
+
+	after   string // the part begins after this name
+	names   []string
+	last    bool // this is the last part
+	missing []index.Named
+}
+
+func (s *sweeper) begin(rep Replica, order block.Nonce) {
+	r := s.terms[rep.Key().Group]
+	w := &sweep{sweeper: s, rep: rep, reign: r, order: order, began: s.tier.loop.Now(),
+		after: folderOf(rep.Key().Group)}
+	// After Config.Grace, the previous leader has given up its last upload.
+	w.deletes = w.began.Sub(r.since) >= s.tier.cfg.Grace && s.tier.claims.sole(w.began)
+	s.now = w
+	w.list()
+}
+
+func folderOf(g block.GroupID) string { return fmt.Sprintf("%d/", g) }
+
+// objectName returns the name of a new cold object. No name is ever used twice, because it contains
+// a random number and a counter.
+func objectName(g block.GroupID, term uint64, r block.ReplicaID, random, count uint64) string {
+	return fmt.Sprintf("%d/%d-%d-%x-%d", g, term, r, random, count)
+}
+
+// termOf returns the term in the name of an object of a group. ok is false unless objectName could
+// have produced the name for that group.
+func termOf(g block.GroupID, name string) (term uint64, ok bool) {
+	var group block.GroupID
+	var replica block.ReplicaID
+	var random, count uint64
+	if _, err := fmt.Sscanf(name, "%d/%d-%d-%x-%d", &group, &term, &replica, &random, &count); err != nil {
+		return 0, false
+	}
+	return term, group == g && name == objectName(group, term, replica, random, count)
+}
+
+// leads reports whether the replica still leads in the term in which the sweep began.
+func (w *sweep) leads() bool {
+	t, g := w.sweeper.tier, w.rep.Group()
+	return g != nil && g.Leading() && g.Term() == w.reign.term && !t.stopping && !w.rep.Failed()
+}
+
+// list reads the names of the next part.
+func (w *sweep) list() {
+	t := w.sweeper.tier
+	var err error
+	t.loop.Do(loop.Cold, func() {
+		ctx, cancel := context.WithTimeout(t.ctx, sweepTimeout)
+		defer cancel()
+		w.names, err = t.cfg.Store.List(ctx, folderOf(w.rep.Key().Group), w.after, sweepNames)
+	}, func() {
+		if err != nil {
+			w.end(err)
+			return
+		}
+		slices.Sort(w.names) // match needs sorted names, and not every server sorts them
+		w.last = len(w.names) < sweepNames
+		w.found.Listed += uint64(len(w.names))
+		w.compare()
+	})
+}
+
+// compare determines which listed names appear in no record. It reads the records after the listing,
+// once a majority has confirmed that this replica leads. By then, any proposal of an older leader has
+// been applied or never will be.
+func (w *sweep) compare() {
+	if !w.leads() {
+		w.end(nil)
+		return
+	}
+	w.rep.ReadIndex(func(leads bool) {
+		if !leads || !w.leads() {
+			w.end(nil)
+			return
+		}
+		names := w.rep.State().Names()
+		var spare []string
+		var err error
+		w.rep.Load(func() { spare, err = w.match(names) }, func() {
+			names.Release()
+			if err != nil {
+				w.end(err)
+				return
+			}
+			w.sort(spare)
+		})
+	})
+}
+
+// match returns the listed names that appear in no record, and collects the missing objects. It blocks.
+func (w *sweep) match(names *index.Names) (spare []string, err error) {
+	named := make([]bool, len(w.names))
+	err = names.Each(func(o index.Named) {
+		i, found := slices.BinarySearch(w.names, o.Name)
+		switch {
+		case found:
+			named[i] = true
+		case o.Name > w.after && (w.last || o.Name < w.names[len(w.names)-1]) && len(w.missing) < sweepMissing:
+			w.missing = append(w.missing, o)
+		}
+	})
+	for i, name := range w.names {
+		if !named[i] {
+			spare = append(spare, name)
+		}
+	}
+	return spare, err
+}
+
+// void reports whether the object's upload failed in the current term, and long enough ago: by now
+// the store cannot still be working on it.
+func (w *sweep) void(name string) bool {
+	at, failed := w.reign.void[name]
+	return failed && w.began.Sub(at) >= w.sweeper.tier.cfg.Grace
+}
+
+// sort selects which of the objects that no record names may be deleted: those of older terms, and
+// those whose upload has failed. Others of the current term may belong to uploads under way.
+func (w *sweep) sort(spare []string) {
+	var orphans []string
+	for _, name := range spare {
+		switch term, ok := termOf(w.rep.Key().Group, name); {
+		case !ok || term > w.reign.term:
+			w.foreign(name)
+		case term == w.reign.term && !w.void(name):
+			w.found.Unsettled++
+		default:
+			orphans = append(orphans, name)
+		}
+	}
+	w.found.Orphans += uint64(len(orphans))
+	if !w.deletes {
+		orphans = nil
+	}
+	w.delete(orphans)
+}
+
+// foreign records an object that may still be needed: this node cannot tell.
+func (w *sweep) foreign(name string) {
+	w.found.Foreign++
+	if len(w.found.Names) < wire.MaxTierNames {
+		w.found.Names = append(w.found.Names, name)
+	}
+}
+
+// delete deletes orphans, after reading which volume each one holds. If this group does not know
+// the volume, the object may belong to another group that had the same number, and that a metadata
+// store restored from a backup no longer remembers.
+func (w *sweep) delete(orphans []string) {
+	t := w.sweeper.tier
+	if len(orphans) == 0 {
+		w.look()
+		return
+	}
+	some := orphans[:min(len(orphans), sweepDeletes)]
+	known := make(map[block.VolumeID]bool)
+	w.rep.State().EachVolume(func(v *wire.VolumeRecord) { known[v.Volume] = true })
+	var strange []string
+	deleted := 0
+	var err error
+	t.loop.Do(loop.Cold, func() {
+		ctx, cancel := context.WithTimeout(t.ctx, sweepTimeout)
+		defer cancel()
+		for _, name := range some {
+			volume, unread := t.cfg.Store.Owner(ctx, name)
+			if unread != nil && block.KindOf(unread) == block.NotFound { // the store may briefly report it as missing
+				volume, unread = t.cfg.Store.Owner(ctx, name)
+			}
+			kind := block.NotFound
+			if unread != nil {
+				kind = block.KindOf(unread)
+			}
+			switch {
+			case unread == nil && !known[volume], kind == block.Corrupt, kind == block.Unsupported:
+				strange = append(strange, name)
+				continue
+			case kind != block.NotFound: // a missing object may be an unfinished upload
+				err = unread
+				return
+			}
+			if err = t.cfg.Store.Delete(ctx, name); err != nil {
+				return
+			}
+			deleted++
+		}
+	}, func() {
+		t.counters.Orphans += uint64(deleted)
+		w.found.Orphans -= uint64(len(strange))
+		for _, name := range strange {
+			w.foreign(name)
+		}
+		if err != nil || t.stopping {
+			w.end(err)
+			return
+		}
+		w.delete(orphans[len(some):])
+	})
+}
+
+// look examines the next object that a record names but the listing lacks. It may be lost. It may
+// also be newer than the listing, or unused and already deleted.
+func (w *sweep) look() {
+	if len(w.missing) == 0 || !w.leads() {
+		w.next()
+		return
+	}
+	o := w.missing[0]
+	w.missing = w.missing[1:]
+	w.judge(o, viewsOf(w.rep, o.Volume))
+}
+
+// judge finds the newest of views that needs a missing object, and then continues with the next object.
+func (w *sweep) judge(o index.Named, views []block.Generation) {
+	last := len(views) - 1
+	q := chunkOf{w.rep.Key(), o.Volume, o.Chunk}.query(views[last])
+	w.sweeper.tier.losses.judge(w.rep, q, o.Name, func(lost []loss, leads bool) {
+		if len(lost) == 0 && leads && last > 0 {
+			w.judge(o, views[:last])
+			return
+		}
+		if len(lost) > 0 {
+			w.found.Missing++
+		}
+		w.look()
+	})
+}
+
+// next continues with the next part.
+func (w *sweep) next() {
+	if w.last || !w.leads() {
+		w.end(nil)
+		return
+	}
+	w.after = w.names[len(w.names)-1]
+	w.list()
+}
+
+// end ends the sweep and records the result in its order.
+func (w *sweep) end(err error) {
+	s, t := w.sweeper, w.sweeper.tier
+	s.now = nil
+	if err != nil && !t.stopping {
+		t.cooler.backOff(err)
+	}
+	id := w.rep.Key().Group
+	if r := s.terms[id]; r != nil && r.term == w.reign.term {
+		pause := sweepEvery
+		if err != nil || !w.deletes && !t.claims.known.Shared() {
+			pause = t.cfg.Grace
+		}
+		r.next = t.loop.Now().Add(pause)
+		if err == nil && w.deletes && w.last && w.leads() {
+			maps.DeleteFunc(r.void, func(name string, _ clock.Instant) bool { return w.void(name) })
+		}
+	}
+	o := &s.order
+	if w.order == 0 || w.order != o.id {
+		return
+	}
+	if o.check.Problem = ""; err != nil {
+		o.check.Problem = err.Error()
+	} else if w.leads() { // otherwise the new leader carries out the order
+		o.done[id] = true
+		o.check.Add(&w.found)
+	}
+}

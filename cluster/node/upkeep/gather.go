@@ -1,0 +1,215 @@
+package upkeep
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/node/pace"
+	"firn.io/firn/cluster/seglog"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/loop"
+)
+
+const (
+	// gatherBlocks is the unit of gathering: the blocks that the largest read asks for.
+	gatherBlocks = 256
+	// gatherAfter is how many bytes clients must write between the start of one pass and the next.
+	gatherAfter = 4 << 20
+	// gatherRest is the minimum pause after each unit. The pause is never shorter than the work was, so
+	// a disk is busy for at most half of the time.
+	gatherRest = 10 * time.Millisecond
+	// gatherLooks bounds how many chunks one step checks in memory.
+	gatherLooks = 4096
+	// At most 1/gatherAhead of a disk's room is copied before a checkpoint frees the old places.
+	gatherAhead = 64
+)
+
+// Gatherer defragments blocks that random writes have scattered over the log: it copies the blocks of each
+// MiB to one place while the disk is idle. Without that, a read of 1 MiB may take hundreds of disk reads.
+//
+// It works in passes through the chunks that have changed since the last pass. A pass begins with a
+// checkpoint, so that the logs release their claims (L7). The contents, versions and ages of chunks
+// do not change.
+type Gatherer struct {
+	disk    Disk
+	cfg     *Config
+	clients pace.Meter
+
+	// seen holds each replica's applied version when the last pass began, and next holds the same for
+	// the current pass. A replica without an entry was created since.
+	seen, next map[seglog.ReplicaKey]block.Version
+	passing    bool
+	written    uint64 // by clients, in bytes, when the last pass began
+	copied     uint64 // bytes, since the node was opened; never more than clients have written in that time
+	ahead      int64  // bytes copied since the Gatherer's last checkpoint
+
+	group   block.GroupID // position of the pass
+	walk    index.Walk
+	chunk   index.ChunkState
+	unit    block.Index // first block of the next unit in chunk; BlocksPerChunk: chunk is done
+	working bool        // a step, or the pause after it, is in progress
+}
+
+// NewGatherer returns the Gatherer of a disk.
+func NewGatherer(d Disk, cfg *Config) *Gatherer {
+	return &Gatherer{disk: d, cfg: cfg,
+		clients: pace.Meter{Count: d.ClientOps, Limit: cfg.QuietOps, Window: cfg.Upkeep}}
+}
+
+// Upkeep starts the next step, if clients have been quiet for long enough.
+func (g *Gatherer) Upkeep(now clock.Instant) {
+	if g.seen == nil {
+		g.seen = g.applied()
+		g.clients.Disturb(now)
+	}
+	g.clients.Busy(now)
+	g.clients.Reset(now)
+	if !g.working && g.clients.Quiet(now, g.cfg.QuietFor) {
+		g.step()
+	}
+}
+
+func (g *Gatherer) applied() map[seglog.ReplicaKey]block.Version {
+	out := make(map[seglog.ReplicaKey]block.Version)
+	for _, rep := range g.disk.Replicas() {
+		out[rep.Key()] = rep.State().AppliedVersion()
+	}
+	return out
+}
+
+// step does the next piece of work. If the disk is busy or lacks room, it does nothing, and Upkeep
+// tries again later.
+func (g *Gatherer) step() {
+	d := g.disk
+	g.working = false
+	if d.Ended() || !d.Idle() || g.clients.Busy(g.cfg.Loop.Now()) || !d.Log().MayGather() ||
+		!d.Spare(d.Room()/gatherAhead) {
+		return
+	}
+	written := d.Log().Stats().PayloadBytes
+	switch {
+	case !g.passing:
+		if written-g.written >= gatherAfter {
+			g.passing, g.written, g.next = true, written, g.applied()
+			g.group, g.walk, g.unit = 0, index.Walk{}, block.BlocksPerChunk
+			g.checkpoint()
+		}
+	case g.ahead > d.Room()/gatherAhead:
+		g.checkpoint()
+	// While a follower lags, the logs keep their claims, and most blocks cannot be moved.
+	case d.Log().Space().ClaimedBytes > g.cfg.LagBytes || g.copied+gatherBlocks*block.Size > written:
+	case g.unit < block.BlocksPerChunk || g.find():
+		g.look()
+	}
+}
+
+// checkpoint frees old places and, by the truncation that follows, releases claims.
+func (g *Gatherer) checkpoint() {
+	g.ahead, g.working = 0, true
+	g.disk.CheckpointAll(func(error) { g.working = false })
+}
+
+// find moves on to the next chunk that has changed since the last pass. It returns false if this step
+// has looked at enough chunks, or if the pass is over.
+func (g *Gatherer) find() bool {
+	reps := g.disk.Replicas()
+	i, _ := slices.BinarySearchFunc(reps, g.group,
+		func(r Replica, group block.GroupID) int { return cmp.Compare(r.Key().Group, group) })
+	if i < len(reps) && reps[i].Key().Group != g.group { // at the beginning, or the replica has left
+		g.walk = index.Walk{}
+	}
+	for looks := gatherLooks; looks > 0; looks-- {
+		if i == len(reps) {
+			g.passing, g.seen = false, g.next
+			return false
+		}
+		c, ok := reps[i].State().Next(&g.walk)
+		if !ok || !reps[i].IsOpen() {
+			g.group, g.walk = reps[i].Key().Group+1, index.Walk{}
+			i++
+			continue
+		}
+		if g.group = reps[i].Key().Group; c.Version > g.seen[reps[i].Key()] {
+			g.chunk, g.unit = c, 0
+			return true
+		}
+	}
+	return false
+}
+
+// look finds out where the blocks of the next unit are, and copies them if they are scattered.
+func (g *Gatherer) look() {
+	d, cfg := g.disk, g.cfg
+	rep := d.Replica(g.group)
+	if rep == nil || !rep.IsOpen() {
+		g.unit = block.BlocksPerChunk
+		return
+	}
+	began := cfg.Loop.Now()
+	g.working = true
+	l := rep.State().Lookup(index.Query{Volume: g.chunk.Volume, Generation: block.GenerationLatest,
+		Chunk: g.chunk.Chunk, Block: g.unit, Count: gatherBlocks})
+	unpin := d.Log().Pin()
+	end := func(rest time.Duration) {
+		unpin()
+		l.Release()
+		cfg.Loop.After(max(rest, cfg.Loop.Now().Sub(began)), g.step)
+	}
+	var err error
+	d.Work(loop.Merge, func() {
+		if l.Pending() {
+			err = l.Load()
+		}
+	}, func() {
+		var blocks []seglog.Move
+		if err == nil { // otherwise a read or a scrub reports it
+			blocks = scattered(rep.Key(), &g.chunk, l.Runs(), cfg.GatherPieces)
+		}
+		if blocks == nil {
+			g.unit += gatherBlocks
+			end(0)
+			return
+		}
+		if g.clients.Busy(cfg.Loop.Now()) || !d.Log().Gather(blocks, func() {
+			d.Whole(func() {
+				g.unit += gatherBlocks
+				end(gatherRest)
+			})
+		}) {
+			end(cfg.Upkeep)
+			return
+		}
+		for i := range blocks {
+			bytes := len(blocks[i].CRCs) * block.Size
+			g.copied += uint64(bytes)
+			g.ahead += int64(bytes)
+			cfg.Counters.Gathered += uint64(len(blocks[i].CRCs))
+		}
+	})
+}
+
+// scattered returns the runs that are in segments, or nil if they form fewer than `least` fragments.
+func scattered(key seglog.ReplicaKey, c *index.ChunkState, runs []index.Run, least int) (blocks []seglog.Move) {
+	pieces, next := 0, seglog.Location{}
+	crcs := make([]uint32, 0, gatherBlocks) // copied, since the index may keep them after the look-up has ended
+	for _, r := range runs {
+		if r.State != block.Data || r.Place.Kind != index.KindLocal || r.Place.Framed {
+			continue
+		}
+		if r.Place.At != next {
+			pieces++
+		}
+		next = seglog.Location{Segment: r.Place.At.Segment, Block: r.Place.At.Block + r.Count}
+		crcs = append(crcs, r.CRCs...)
+		blocks = append(blocks, seglog.Move{From: r.Place.At, Record: seglog.Record{Key: key, Volume: c.Volume,
+			Chunk: c.Chunk, Block: r.Block, Generation: r.Generation, Written: r.Written,
+			CRCs: crcs[len(crcs)-len(r.CRCs):]}})
+	}
+	if pieces < least {
+		return nil
+	}
+	return blocks
+}

@@ -1,0 +1,113 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cluster/wire"
+	"firn.io/firn/internal/block"
+)
+
+// Writes to a full disk wait for up to 25 s if the trash or snapshots take up space, so relief must free
+// space sooner than that.
+const (
+	// reliefEvery is how often the first gateway checks for nearly full disks. reliefSoon replaces it once
+	// such a disk is found.
+	reliefEvery, reliefSoon = 5 * time.Second, time.Second
+	// reliefSettles is how long the disks must have freed nothing before the next deletion. Otherwise the
+	// whole trash would be gone before the first deletion had any effect. reliefStuck replaces it until the
+	// groups have confirmed the last deletion.
+	reliefSettles, reliefStuck = 4 * time.Second, 15 * time.Second
+)
+
+// relief makes room on nearly full disks. It deletes the oldest volumes in the trash, and then expendable
+// snapshots, one at a time.
+type relief struct {
+	*Server
+	last  block.VolumeID // the volume that was deleted last
+	at    time.Time      // time of the last removal, or of the last space freed after it
+	bytes int64          // live data on the crowded disks, at the last look
+}
+
+// run relieves disks until ctx ends.
+func (r *relief) run(ctx context.Context) {
+	for pause := reliefEvery; ; {
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return
+		}
+		pause = reliefEvery
+		if full, err := r.look(ctx, time.Now()); err != nil && ctx.Err() == nil {
+			r.log.Warn("cannot make room on a disk that is nearly full; trying again", "err", err)
+		} else if full {
+			pause = reliefSoon
+		}
+	}
+}
+
+// look takes the next step, and reports whether another one may be due soon.
+func (r *relief) look(ctx context.Context, now time.Time) (more bool, err error) {
+	if first, err := r.first(ctx); err != nil || !first {
+		return false, err
+	}
+	nodes, err := r.nodes(ctx)
+	if err != nil {
+		return false, err
+	}
+	w := r.addHealth(ctx, nodes, wire.TierOrder{})
+	if !crowded(nodes) {
+		return false, nil
+	}
+	if r.freeing(ctx, nodes, now) {
+		return true, nil
+	}
+	oldest, err := meta.DeleteOldestTrash(ctx, r.store)
+	if errors.Is(err, block.NotFound) {
+		if more, err = (snapshotAPI{Server: r.Server}).expend(ctx, &w.cold); more {
+			r.at = now
+		}
+		return more, err
+	}
+	if err == nil {
+		r.last, r.at = oldest.ID, now
+		r.log.Warn("deleted a volume from the trash early, because a disk is nearly full", "volume", oldest.Trash.Name)
+	}
+	return true, err
+}
+
+// freeing reports whether the last removal may still free room.
+func (r *relief) freeing(ctx context.Context, nodes []*clusterpb.Node, now time.Time) bool {
+	was := r.bytes
+	r.bytes = 0
+	for _, n := range nodes {
+		for _, d := range n.Disks {
+			if crowdedDisk(d) {
+				r.bytes += d.LiveBytes
+			}
+		}
+	}
+	if r.bytes < was && now.Sub(r.at) < reliefStuck {
+		r.at = now
+	}
+	patience := reliefSettles
+	if _, err := meta.GetVolume(ctx, r.store, r.last); !errors.Is(err, block.NotFound) {
+		patience = reliefStuck
+	}
+	return now.Sub(r.at) < patience
+}
+
+// crowded reports whether a disk is crowded.
+func crowded(nodes []*clusterpb.Node) bool {
+	return slices.ContainsFunc(nodes, func(n *clusterpb.Node) bool { return slices.ContainsFunc(n.Disks, crowdedDisk) })
+}
+
+// crowdedDisk reports whether live data fill a disk to the point where writes are slowed or refused. Space
+// held by the log does not count, since the next checkpoints free it without any loss.
+func crowdedDisk(d *clusterpb.Disk) bool {
+	return !d.Failed && d.RoomBytes > 0 && d.LiveBytes >= d.RoomBytes/100*clusterpb.SlowPercent
+}

@@ -1,0 +1,170 @@
+package ask
+
+import (
+	"cmp"
+	"encoding/json"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"firn.io/firn/cluster/clusterpb"
+)
+
+// JSON returns a message of the admin API as --json shows it.
+func JSON(m proto.Message) json.Marshaler { return message{m} }
+
+type message struct{ proto.Message }
+
+// MarshalJSON implements json.Marshaler.
+func (m message) MarshalJSON() ([]byte, error) { return objectOf(m.Message).MarshalJSON() }
+
+// List marshals each message with [JSON]. It is never null.
+type List[M proto.Message] []M
+
+// MarshalJSON implements json.Marshaler.
+func (l List[M]) MarshalJSON() ([]byte, error) {
+	return json.Marshal(each(l, func(m M) json.Marshaler { return JSON(m) }))
+}
+
+func listOf[M proto.Message](all []M) List[M] { return all }
+
+// objectOf returns a message's fields as --json shows them. A new field needs no code here. The switch
+// lists the exceptions, which programs rely on: renamed fields, computed fields, and fields that are left
+// out if they are empty or unknown.
+func objectOf(m proto.Message) object {
+	o := fieldsOf(m)
+	switch m := m.(type) {
+	case *clusterpb.Volume:
+		o.dropEmpty(m, "replicas", "waits", "kept_by", "exclusive_to", "quota_bytes", "schedule", "snapshots",
+			"parent", "template", "reverting_to", "backups")
+		o.rename("snapshots", "snapshot_count")
+		o.rename("schedule", "snapshots")
+		o.rename("tier_after_seconds", "tier")
+		o.set("tier", formatTier(m.TierAfterSeconds))
+	case *clusterpb.VolumeBackup:
+		o.set("taken", formatTime(m.Taken))
+		o.set("failed", formatTime(m.Failed))
+		o.dropEmpty(m, "taken", "failed", "error")
+	case *clusterpb.Snapshot:
+		o.dropEmpty(m, "clones", "expendable")
+		o.set("created", formatTime(m.Created))
+	case *clusterpb.Node:
+		o.drop("answered", "halted_reason")
+		if !m.Answered {
+			o.drop("replicas", "halted_replicas", "retired_replicas", "given_replicas", "missing_replicas")
+		}
+	case *clusterpb.Disk:
+		o.set("state", cmp.Or(m.State, unknown))
+		if m.State == "" {
+			o.drop("room_bytes", "taken_bytes", "live_bytes", "log_bytes", "corrupt_reads")
+		} else {
+			o.set("fill_percent", m.FillPercent())
+			o.set("free_bytes", m.FreeBytes())
+		}
+	case *clusterpb.Gateway:
+		o.rename("api_addr", "api")
+		o.rename("nbd_addr", "nbd")
+		o.rename("iscsi_addr", "iscsi")
+	case *clusterpb.StatusResponse:
+		o.showStatus(m)
+	case *clusterpb.HealthResponse:
+		o.drop("version", "clock_ms")
+	case *clusterpb.CacheStats:
+		o.set("memory_percent", percent(m.MemoryReads, allReads(m)))
+	case *clusterpb.CacheVolume:
+		o.set("memory_percent", percent(m.MemoryReads, m.Reads))
+	case *clusterpb.CacheResponse:
+		o.drop("stats")
+		o = append(o, objectOf(cmp.Or(m.Stats, &clusterpb.CacheStats{}))...)
+	case *clusterpb.TierResponse:
+		o.showTier(m)
+	case *clusterpb.TierCheck:
+		o.drop("left", "problem")
+		o.rename("listed", "objects")
+		o.rename("names", "foreign_names")
+	case *clusterpb.ISCSILUN:
+		o.rename("number", "lun")
+	case *clusterpb.ISCSIRule:
+		o.drop("mask")
+		o.set("luns", shownLUNs(m))
+	case *clusterpb.ISCSITarget:
+		o.set("rules", rulesOf(m))
+	case *clusterpb.ListTargetsResponse:
+		o.drop("discovery_chap", "discovery_accounts", "discovery_mutual")
+		o.set("discovery", object{{"chap", m.DiscoveryChap}, {"accounts", append([]string{}, m.DiscoveryAccounts...)},
+			{"mutual", m.DiscoveryMutual}})
+	case *clusterpb.ISCSISession:
+		o = append(object{{"id", sessionID(m)}}, o...)
+		o.rename("since_unix", "since")
+		o.set("since", time.Unix(m.SinceUnix, 0).UTC())
+	case *clusterpb.ListSessionsResponse:
+		o.rename("silent", "silent_gateways")
+	}
+	return o
+}
+
+// formatTime formats seconds since 1970. The result is empty for 0.
+func formatTime(seconds int64) string {
+	if seconds == 0 {
+		return ""
+	}
+	return time.Unix(seconds, 0).UTC().Format(time.RFC3339)
+}
+
+func (o *object) showStatus(s *clusterpb.StatusResponse) {
+	o.rename("nbd_addr", "nbd")
+	o.drop("trash_volumes", "trash_bytes", "degraded_group_ids", "stuck_group_ids")
+	o.dropEmpty(s, "file_systems")
+	o.set("healthy", clusterpb.Healthy(s.Problems))
+	if s.Partial { // leave out what only etcd and the nodes know
+		o.drop("nodes", "gateways", "groups", "degraded_groups", "stuck_groups", "repairs", "backlog")
+		o.set("volumes", each(s.Volumes, func(v *clusterpb.Volume) object {
+			o := objectOf(v)
+			o.drop("replicas", "generation", "epoch", "groups", "used_bytes", "cold_bytes", "snapshot_bytes",
+				"quota_bytes", "tier", "due_chunks")
+			return o
+		}))
+		return
+	}
+	if free := clusterpb.FreeByReplicas(s.Nodes); len(free) > 0 {
+		o.set("free_for_data", free)
+	}
+	if s.TrashVolumes > 0 {
+		trash := object{{"volumes", s.TrashVolumes}}
+		if s.TrashBytes != nil {
+			trash.set("used_bytes", s.TrashBytes)
+		}
+		o.set("trash", trash)
+	}
+}
+
+// showTier reduces volumes and nodes to the fields that concern the object store.
+func (o *object) showTier(t *clusterpb.TierResponse) {
+	hot, cold := clusterpb.HotAndCold(t.Volumes)
+	*o = append(object{{"url", clusterpb.TierURL(t.Nodes)}, {"hot_bytes", hot}, {"cold_bytes", cold}}, *o...)
+	o.drop("left_chunks", "check")
+	o.set("volumes", each(t.Volumes, func(v *clusterpb.Volume) object {
+		o := objectOf(v)
+		o.keepOnly("name", "id", "used_bytes", "cold_bytes", "tier", "due_chunks")
+		o.rename("used_bytes", "hot_bytes")
+		return o
+	}))
+	o.set("nodes", each(t.Nodes, func(n *clusterpb.Node) object {
+		o := object{{"id", n.Id}}
+		if n.Tier != nil {
+			o = append(o, objectOf(n.Tier)...)
+		}
+		return o
+	}))
+}
+
+// rulesOf returns the rules of the targets, each with the name of its target.
+func rulesOf(targets ...*clusterpb.ISCSITarget) []object {
+	all := []object{}
+	for _, t := range targets {
+		for _, r := range t.Rules {
+			all = append(all, append(object{{"target", t.Name}}, objectOf(r)...))
+		}
+	}
+	return all
+}

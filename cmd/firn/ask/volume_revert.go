@@ -1,0 +1,131 @@
+package ask
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+)
+
+// RevertView is a finished revert as --json shows it.
+type RevertView struct {
+	Volume string `json:"volume"`
+	// To and Kept are full names of snapshots: what the volume holds now, and what it held before. To is
+	// empty if the revert was abandoned.
+	To          string `json:"to"`
+	Kept        string `json:"kept"`
+	CopiedBytes int64  `json:"copied_bytes"`
+}
+
+func volumeRevert(r *console.Remote) *cobra.Command {
+	var abandon, yes bool
+	cmd := &cobra.Command{
+		Use: "revert VOLUME@SNAPSHOT", Short: "Take a volume back to one of its snapshots", Args: cobra.ExactArgs(1),
+		Long: `Give a volume that nobody uses the content of one of its snapshots. It keeps its name, UUID,
+settings and all snapshots. Its present state is kept as a new snapshot, before-revert-N.
+
+What has changed since the snapshot is written back, and the volume cannot be used until that
+is done. If the command is interrupted, repeat it, or revert to before-revert-N instead.
+
+--timeout bounds each request, not the whole command.`,
+		Example: "  firn volume revert vm1@monday",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			view := RevertView{To: args[0]}
+			view.Volume, _, _ = meta.CutSnapshotName(args[0])
+			if abandon {
+				return view.abandon(cmd.Context(), r, yes)
+			}
+			err := view.run(cmd.Context(), r)
+			r.Progress("")
+			if err != nil {
+				return view.unfinished(err)
+			}
+			return r.Print(view, func(w io.Writer) {
+				fmt.Fprintf(w, "reverted %s to %s, %s copied; its previous state is %s\n", view.Volume, view.To,
+					console.FormatSize(view.CopiedBytes), view.Kept)
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&abandon, "abandon", false,
+		"end an unfinished revert of VOLUME where it is, if it can be neither finished nor undone")
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "with --abandon: do not ask")
+	console.FlagOnly(cmd, "abandon", "yes")
+	return cmd
+}
+
+// abandon ends an unfinished revert.
+func (v *RevertView) abandon(ctx context.Context, r *console.Remote, yes bool) error {
+	if !yes {
+		sure, err := r.Ask(fmt.Sprintf("This leaves %s partly reverted, which may damage its file system. It undoes nothing.",
+			v.Volume), v.Volume)
+		if err != nil {
+			return err
+		}
+		if !sure {
+			return block.Errorf(block.Canceled, "nothing was changed")
+		}
+	}
+	err := callSnapshots(ctx, r, "abandoning the revert of "+v.Volume,
+		func(ctx context.Context, api clusterpb.SnapshotsClient) error {
+			answer, err := api.RevertVolume(ctx, &clusterpb.RevertVolumeRequest{Name: v.Volume, Abandon: true})
+			v.To, v.Kept = "", answer.GetKept()
+			return err
+		})
+	if err != nil {
+		return err
+	}
+	return r.Print(v, func(w io.Writer) {
+		fmt.Fprintf(w, "%s can be used again. It is partly reverted, so check its file system; its previous state is %s\n",
+			v.Volume, v.Kept)
+	})
+}
+
+// run takes all steps of the revert.
+func (v *RevertView) run(ctx context.Context, r *console.Remote) error {
+	var begun time.Time
+	var first int64 // an earlier command may have done a part, so the pace counts from the first answer
+	for {
+		var answer *clusterpb.RevertVolumeResponse
+		err := callSnapshots(ctx, r, "reverting "+v.Volume,
+			func(ctx context.Context, api clusterpb.SnapshotsClient) (err error) {
+				answer, err = api.RevertVolume(ctx, &clusterpb.RevertVolumeRequest{Name: v.To, Continues: v.Kept != ""})
+				return err
+			})
+		if err != nil {
+			return err
+		}
+		v.Kept, v.CopiedBytes = answer.Kept, v.CopiedBytes+answer.Copied
+		if answer.Next >= answer.Size {
+			return nil
+		}
+		line := fmt.Sprintf("%s of %s", console.FormatSize(answer.Next), console.FormatSize(answer.Size))
+		if begun.IsZero() {
+			begun, first = time.Now(), answer.Next
+		} else {
+			line += fmt.Sprintf(", %s left", console.Left(time.Since(begun), answer.Next-first, answer.Size-first))
+		}
+		r.Progress(line)
+	}
+}
+
+// unfinished adds the next step to an error that may have left the volume half-reverted.
+func (v *RevertView) unfinished(err error) error {
+	switch kind := block.KindOf(err); kind {
+	case block.NoSpace:
+		return block.Errorf(kind, "%v; %s cannot be used until you make room, or raise its quota, and repeat the command",
+			err, v.Volume)
+	case block.Busy, block.Invalid, block.NotFound, block.ReadOnly, block.Unsupported, block.Exists:
+		return err
+	default:
+		return block.Errorf(kind,
+			"%v; if the revert has begun, %s cannot be used until you repeat the command; `firn volume revert --help` has other ways out",
+			err, v.Volume)
+	}
+}

@@ -1,0 +1,29 @@
+package attach
+
+import (
+	"log/slog"
+	"os"
+	"time"
+
+	"firn.io/firn/nbd/attach"
+)
+
+// Config returns the configuration for a command that runs a new device in its own process, because the
+// command must react to each change of the device. `firn attach ls` does not list such a device.
+func (m *Machine) Config(volume string) (attach.Config, error) {
+	a, err := m.attachment(volume)
+	if err != nil {
+		return attach.Config{}, err
+	}
+	a.flags.certificates.LogTo(m.log)
+	a.cfg.Log, a.cfg.Machine, a.cfg.Incarnation = m.log, machine(), uint64(time.Now().UnixNano())
+	a.cfg.Host, err = os.Hostname()
+	return a.cfg, err
+}
+
+// RunDir returns the folder with the state of this machine's attachments.
+func (m *Machine) RunDir() string { return m.flags.runDir }
+
+// Armor protects a process that the kernel's writeback depends on. It re-executes the program, so call it
+// before anything is started.
+func Armor(log *slog.Logger) { armor(log) }

@@ -1,0 +1,48 @@
+package csi
+
+import (
+	"strconv"
+
+	"firn.io/firn/internal/block"
+)
+
+const (
+	// encryptedKey is a parameter of a StorageClass. Nodes get it in the volume's context: the cluster
+	// itself does not know which volumes are encrypted.
+	encryptedKey = "encrypted"
+	// secretKey is the entry of the node-stage Secret that has the key.
+	secretKey = "key"
+)
+
+// isEncrypted reads the parameters of a StorageClass, or the context of a volume.
+func isEncrypted(parameters map[string]string) (bool, error) {
+	text, ok := parameters[encryptedKey]
+	if !ok {
+		return false, nil
+	}
+	on, err := strconv.ParseBool(text)
+	if err != nil {
+		return false, block.Errorf(block.Invalid, `parameter %s is %.80q: write "true" or "false"`, encryptedKey, text)
+	}
+	return on, nil
+}
+
+// keyOf returns the key of a volume, or nil if the volume is not encrypted.
+func keyOf(context, secrets map[string]string) ([]byte, error) {
+	encrypted, err := isEncrypted(context)
+	key := secrets[secretKey]
+	switch {
+	case err != nil:
+		return nil, err
+	case encrypted && key == "":
+		return nil, block.Errorf(block.Invalid,
+			"the volume is encrypted, and the request has no key: the StorageClass must name a Secret with the entry %q, in csi.storage.k8s.io/node-stage-secret-name and csi.storage.k8s.io/node-stage-secret-namespace",
+			secretKey)
+	case encrypted:
+		return []byte(key), nil
+	case key != "":
+		return nil, block.Errorf(block.Invalid,
+			`the request has a key, but the volume would not be encrypted: make the claim again, with encrypted: "true" in its StorageClass`)
+	}
+	return nil, nil
+}

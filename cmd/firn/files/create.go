@@ -1,0 +1,129 @@
+package files
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+
+	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cmd/firn/ask"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/image"
+	"firn.io/firn/internal/block"
+)
+
+const (
+	// label is the XFS label of all file systems. A server mounts nothing else.
+	label = "firn-fs"
+	// leastBytes is the smallest size that mkfs.xfs accepts.
+	leastBytes = 300 << 20
+	// defaultSchedule is that of a new file system's snapshots.
+	defaultSchedule = "hourly:24,daily:7"
+)
+
+func createCommand(r *console.Remote) *cobra.Command {
+	var volume ask.Creation
+	var schedule string
+	filling := image.Filling{What: "creation"}
+	cmd := &cobra.Command{
+		Use: "create NAME SIZE", Short: "Create a file system", Args: cobra.ExactArgs(2),
+		Long: `Create the volume NAME.fs with an empty XFS on it. This needs mkfs.xfs, but not root.
+An existing volume is never formatted.
+
+` + console.SizeHelp,
+		Example: "  firn fs create home 500G --replicas 3",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx, name := cmd.Context(), args[0]
+			if err := checkName(name); err != nil {
+				return err
+			}
+			if err := filling.Check(name + volumeEnd); err != nil {
+				return err
+			}
+			if _, err := meta.ParseSchedule(schedule); err != nil {
+				return err
+			}
+			bytes, err := console.ParseSize(args[1])
+			if err != nil {
+				return err
+			}
+			if bytes < leastBytes {
+				return block.Errorf(block.Invalid, "a file system needs at least %s; it takes only the space that it uses",
+					console.FormatSize(leastBytes))
+			}
+			req, err := volume.Request(cmd, name+volumeEnd, bytes)
+			if err != nil {
+				return err
+			}
+			var empty image.Source
+			if err := r.Waiting(ctx, "running mkfs.xfs", func(ctx context.Context) (err error) {
+				empty, err = format(ctx, bytes)
+				return err
+			}); err != nil {
+				return err
+			}
+			defer empty.Close()
+			v, _, err := filling.Run(ctx, r, empty, req)
+			if err != nil {
+				return err
+			}
+			if err := setSchedule(ctx, r, v.Name, schedule); err != nil {
+				return err
+			}
+			return r.Print(viewOf(v), func(w io.Writer) {
+				fmt.Fprintf(w, "created %s, %s, %d %s; run `firn fs serve %s` on two machines\n", name,
+					console.FormatSize(v.SizeBytes), v.Replicas, console.Plural(int(v.Replicas), "replica"), name)
+			})
+		},
+	}
+	volume.Register(cmd)
+	filling.Register(cmd)
+	cmd.Flags().StringVar(&schedule, "snapshots", defaultSchedule,
+		"how many snapshots to keep in the folder "+pastFolder+": hourly, daily, weekly and monthly ones, or none")
+	return cmd
+}
+
+func setSchedule(ctx context.Context, r *console.Remote, volume, schedule string) error {
+	err := r.Dial(ctx, "scheduling snapshots", func(ctx context.Context, conn *grpc.ClientConn) error {
+		_, err := clusterpb.NewSnapshotsClient(conn).SetSchedule(ctx,
+			&clusterpb.SetScheduleRequest{Volume: volume, Schedule: schedule})
+		return err
+	})
+	if err != nil {
+		return block.Wrap(block.KindOf(err), err, "%s was created, but gets no snapshots until you run `firn volume set %s snapshots=%s`",
+			volume, volume, schedule)
+	}
+	return nil
+}
+
+// format returns the image of an empty file system, in a sparse file without a name. mkfs.xfs never
+// sees a volume, so it cannot destroy one.
+func format(ctx context.Context, bytes int64) (image.Source, error) {
+	mkfs, err := findProgram("mkfs.xfs")
+	if err != nil {
+		return nil, err
+	}
+	f, err := os.CreateTemp("", "firn-fs-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.Remove(f.Name())
+	if err := f.Truncate(bytes); err != nil {
+		return nil, errors.Join(block.Wrap(block.Invalid, err,
+			"%s cannot hold a sparse file of %s; set TMPDIR to a folder on XFS or tmpfs", os.TempDir(),
+			console.FormatSize(bytes)), f.Close())
+	}
+	// Sectors of 4 KiB fit both block sizes of volumes, and spare the gateway partial writes of the log.
+	out, err := exec.CommandContext(ctx, mkfs, "-q", "-K", "-L", label, "-s", "size=4096", f.Name()).CombinedOutput()
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("mkfs.xfs failed in %s: %s", os.TempDir(), said(out, err)), f.Close())
+	}
+	return image.OpenRaw(f)
+}

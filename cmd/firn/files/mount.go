@@ -1,0 +1,425 @@
+package files
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/moby/sys/mountinfo"
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	machine "firn.io/firn/cmd/firn/attach"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/role"
+	"firn.io/firn/internal/block"
+)
+
+const (
+	// relayPort is the port of all relays; each has a loopback address of its own. Only root can listen
+	// on it, so no user can stand in for a relay that has died.
+	relayPort = 742
+	// firstUserPort is the first port that users can bind. The kernel's client uses one below it.
+	firstUserPort = 1024
+	// sourceEnd ends the source of a mount, after the name of the file system.
+	sourceEnd = volumeEnd + ":/"
+	// logDir holds the logs of relays.
+	logDir = "/run/firn/fs"
+	// readyEnv is set for a background process. It writes its outcome to its standard output.
+	readyEnv = "FIRN_FS_READY"
+	// goodbyeTime is how long the kernel may take to end its session after the last unmount.
+	goodbyeTime = time.Minute
+)
+
+const mountLong = `Mount a file system with the kernel's NFS client. A small background process, the relay,
+connects it to the machine that serves. While there is none, programs wait. The gateway at
+--api knows the servers. A host that may not use the admin API names one of them in --server,
+and learns the others from it.
+
+The relay ends when the file system is unmounted. If it was killed, programs wait until
+the same command is run again.`
+
+// mounting is `firn fs mount`.
+type mounting struct {
+	*console.Console
+	log                  *slog.Logger
+	name, dir, level     string
+	servers              servers
+	readOnly, foreground bool
+	wait                 time.Duration
+}
+
+// mountView is a mount as --json shows it. Fields may be added, but never renamed.
+type mountView struct {
+	Name string `json:"name"`
+	Path string `json:"path"`
+	// PID is that of the relay, if this command has started it.
+	PID int `json:"pid,omitzero"`
+	// Warnings name what may keep a failover from working.
+	Warnings []string `json:"warnings,omitzero"`
+}
+
+// outcome is what a background process tells the command that started it.
+type outcome struct {
+	View  mountView
+	Error string
+	Kind  block.Kind
+}
+
+func mountCommand(r *console.Remote) *cobra.Command {
+	c := r.Console
+	m := mounting{Console: c}
+	cmd := &cobra.Command{
+		Use: "mount NAME FOLDER", Short: "Mount a file system on this machine", Args: cobra.ExactArgs(2),
+		Long: mountLong,
+		Example: "  firn fs mount home /mnt/home --server fs1,fs2 \\\n" +
+			"    --tls-cert web1.pem --tls-key web1.key --tls-ca ca.pem",
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			m.name = args[0]
+			if m.log, err = role.StartLog(c, m.level); err != nil {
+				return err
+			}
+			if err := cmp.Or(checkName(m.name), needRoot("mount")); err != nil {
+				return err
+			}
+			if m.dir, err = resolve(args[1]); err != nil {
+				return err
+			}
+			if err := m.servers.open(cmd.Context(), m.name, m.wait); err != nil {
+				return err
+			}
+			if !m.foreground {
+				return m.background(cmd.Context(), func(int) {})
+			}
+			if os.Getenv(readyEnv) == "" {
+				return m.keep(cmd.Context(), m.show)
+			}
+			// After the first outcome nobody reads, and a second one would raise SIGPIPE.
+			var once sync.Once
+			report := func(o outcome) { once.Do(func() { _ = json.NewEncoder(c.Out).Encode(o) }) }
+			err = m.keep(cmd.Context(), func(v mountView) error { report(outcome{View: v}); return nil })
+			if err != nil {
+				report(outcome{Error: err.Error(), Kind: block.KindOf(err)})
+			}
+			return err
+		},
+	}
+	m.servers.register(cmd, r)
+	cmd.Flags().BoolVar(&m.readOnly, "read-only", false, "mount it read-only")
+	cmd.Flags().DurationVar(&m.wait, "wait", 0, "how long to keep trying if no machine serves at first")
+	cmd.Flags().BoolVar(&m.foreground, "foreground", false,
+		"run the relay in the foreground, and unmount at SIGTERM, as under systemd")
+	role.LogFlag(cmd, &m.level, "info")
+	return cmd
+}
+
+func (m *mounting) show(v mountView) error {
+	return m.Print(v, func(w io.Writer) {
+		if v.PID == 0 {
+			fmt.Fprintf(w, "%s is mounted on %s already; to change its servers or options, unmount it first\n",
+				v.Name, v.Path)
+			return
+		}
+		fmt.Fprintf(w, "%s is mounted on %s\n", v.Name, v.Path)
+		for _, text := range v.Warnings {
+			fmt.Fprintf(w, "warning: %s\n", text)
+		}
+	})
+}
+
+// background starts this program again as the relay, and waits until the file system is mounted.
+func (m *mounting) background(ctx context.Context, started func(pid int)) error {
+	t := m.servers.api.TLS()
+	args := []string{"fs", "mount", m.name, m.dir, "--foreground", "--read-only=" + strconv.FormatBool(m.readOnly),
+		"--wait", m.wait.String(), "--log-level", m.level, "--insecure=" + strconv.FormatBool(t.Insecure())}
+	for _, addr := range m.servers.addrs {
+		args = append(args, "--server", console.Element(addr))
+	}
+	for _, flag := range [][2]string{{"--tls-cert", t.Cert}, {"--tls-key", t.Key}, {"--tls-ca", t.CA}} {
+		if flag[1] != "" { // the relay runs in another folder
+			var err error
+			if flag[1], err = filepath.Abs(flag[1]); err != nil {
+				return err
+			}
+		}
+		args = append(args, flag[:]...)
+	}
+	if err := os.MkdirAll(logDir, 0o700); err != nil {
+		return err
+	}
+	log, err := os.OpenFile(filepath.Join(logDir, m.name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	cmd := exec.Command("/proc/self/exe", args...)
+	cmd.Args[0], cmd.Dir, cmd.Stderr = "firn", "/", log
+	cmd.Env = append(os.Environ(), "FIRN_CONFIG=", readyEnv+"=1")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	defer out.Close()
+	defer cmd.Process.Release()
+	started(cmd.Process.Pid)
+	var o outcome
+	err = m.Waiting(ctx, "mounting "+m.name, func(ctx context.Context) error {
+		defer context.AfterFunc(ctx, func() { cmd.Process.Signal(syscall.SIGTERM) })()
+		return json.NewDecoder(out).Decode(&o)
+	})
+	switch {
+	case ctx.Err() != nil:
+		return block.Errorf(block.Canceled, "interrupted")
+	case err != nil:
+		return block.Wrap(block.Internal, err, "the relay has ended; see %s", log.Name())
+	case o.Error != "":
+		return block.Errorf(o.Kind, "%s", o.Error)
+	}
+	return m.show(o.View)
+}
+
+// keep mounts the file system, or takes over a mount whose relay has died. It relays until the kernel
+// has no use for that any more. The end of ctx unmounts.
+func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error {
+	if err := cmp.Or(needModule("nfsv4", "nfs4"), checkReservedPorts()); err != nil {
+		return err
+	}
+	machine.Armor(m.log)
+	m.servers.certificates.LogTo(m.log)
+	host, err := os.Hostname()
+	if err != nil {
+		return err
+	}
+	r := &relay{log: m.log, servers: &m.servers, name: m.name, host: host, trusts: fromKernel}
+	name, ip, err := mountedAt(m.dir)
+	fresh := name == ""
+	var warnings []string
+	switch {
+	case err != nil:
+		return err
+	case fresh:
+		n := role.RandomNumber()
+		ip = netip.AddrFrom4([4]byte{127, 64 | byte(n>>8)&63, byte(n >> 16), byte(n >> 24)})
+		if warnings, err = m.find(ctx, r); err != nil {
+			return err
+		}
+	case !strings.EqualFold(name, m.name):
+		return block.Errorf(block.Busy, "file system %s is mounted on %s: unmount it, or choose another folder",
+			name, m.dir)
+	}
+	l, err := net.Listen("tcp4", netip.AddrPortFrom(ip, relayPort).String())
+	if !fresh && errors.Is(err, unix.EADDRINUSE) {
+		return ready(mountView{Name: m.name, Path: m.dir})
+	}
+	if err != nil {
+		return block.Wrap(block.Busy, err, "the relay needs port %d on loopback", relayPort)
+	}
+	relaying, stop := context.WithCancel(context.WithoutCancel(ctx))
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	defer stop()
+	tasks.Go(func() { r.run(relaying, l) })
+	if fresh {
+		if err := m.mount(host, ip); err != nil {
+			return err
+		}
+	}
+	if err := machine.NotifySystemd("READY=1"); err != nil {
+		m.log.Warn("cannot report that the file system is mounted", "err", err)
+	}
+	if err := ready(mountView{m.name, m.dir, os.Getpid(), warnings}); err != nil {
+		m.log.Warn("cannot report that the file system is mounted", "err", err)
+	}
+	for inUse(ip) && pause(ctx, checkEvery) {
+	}
+	m.unmountIdle(relaying, ip)
+	for inUse(ip) && pause(relaying, checkEvery) {
+	}
+	for left := goodbyeTime; left > 0 && pause(relaying, seekEvery) && !r.idle(); {
+		left -= seekEvery
+	}
+	return nil
+}
+
+// unmountIdle unmounts the file system once no program uses it. It does not detach the mount: if this
+// process were killed then, no other relay could find it, and what programs have written would be lost.
+func (m *mounting) unmountIdle(ctx context.Context, ip netip.Addr) {
+	for told := false; ; told = true {
+		if _, at, err := mountedAt(m.dir); err != nil || at != ip {
+			return
+		}
+		err := unix.Unmount(m.dir, 0)
+		if err != nil && !told {
+			m.log.Warn("cannot unmount the file system", "folder", m.dir, "err", err)
+		}
+		if !errors.Is(err, unix.EBUSY) || !pause(ctx, checkEvery) {
+			return
+		}
+	}
+}
+
+// checkReservedPorts returns an error if users may bind the ports that fromKernel trusts.
+func checkReservedPorts() error {
+	text, _ := os.ReadFile("/proc/sys/net/ipv4/ip_unprivileged_port_start") // without it, the default holds
+	if first, err := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && first < firstUserPort {
+		return block.Errorf(block.Denied,
+			"users of this machine may bind ports from %d on, so any of them could be root on the file system: set the sysctl net.ipv4.ip_unprivileged_port_start to %d",
+			first, firstUserPort)
+	}
+	return nil
+}
+
+// fromKernel reports whether only root can have made a connection. NFS believes who the client says
+// its user is, so a user who could talk to the relay could be anybody.
+func fromKernel(addr net.Addr) bool {
+	tcp, ok := addr.(*net.TCPAddr)
+	return ok && tcp.IP.IsLoopback() && tcp.Port < firstUserPort
+}
+
+// find waits until a machine serves, and tells r.
+func (m *mounting) find(ctx context.Context, r *relay) (warnings []string, err error) {
+	if st, err := os.Stat(m.dir); err != nil || !st.IsDir() {
+		return nil, block.Errorf(block.Invalid, "%s is not a folder", m.dir)
+	}
+	for end := time.Now().Add(m.wait); ; {
+		v := m.servers.survey(ctx, m.name, request{})
+		if v.Server != "" {
+			r.learn(v.Server, v.best)
+			return v.Warnings, nil
+		}
+		if time.Now().After(end) || !pause(ctx, tryEvery) {
+			return nil, v.unserved()
+		}
+	}
+}
+
+// mount mounts the file system through the relay at ip. The kernel names a client after its host, and
+// the server ends the locks of one client when another comes with the same name. It would also send two
+// mounts of one client through the same relay. So each mount gets a name of its own.
+func (m *mounting) mount(host string, ip netip.Addr) error {
+	t, err := newThread(fmt.Sprintf("%.40s-%016x", host, role.RandomNumber()), 0)
+	if err != nil {
+		return err
+	}
+	defer t.close()
+	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
+	if m.readOnly {
+		flags |= unix.MS_RDONLY
+	}
+	// lookupcache: otherwise a host that has looked for a file in vain would not find it for up to a minute
+	// after another host has made it.
+	options := fmt.Sprintf("vers=4.2,hard,proto=tcp,sec=sys,lookupcache=positive,addr=%s,port=%d,clientaddr=127.0.0.1",
+		ip, relayPort)
+	if err := t.do(func() error { return unix.Mount(m.name+sourceEnd, m.dir, "nfs4", flags, options) }); err != nil {
+		return fmt.Errorf("mount %s on %s: %w; `dmesg` may say why", m.name, m.dir, err)
+	}
+	return nil
+}
+
+// inUse reports whether the kernel has a client for the relay at ip. That lasts until the last mount of
+// it in any mount namespace is gone, and the last open file.
+func inUse(ip netip.Addr) bool {
+	text, err := os.ReadFile("/proc/net/nfsfs/servers")
+	return err != nil || slices.Contains(strings.Fields(string(text)), fmt.Sprintf("%x", ip.As4()))
+}
+
+// resolve returns a folder as the table of mounts names it. It does not touch a mounted file system,
+// which may hang.
+func resolve(dir string) (string, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return "", err
+	}
+	parent, err := filepath.EvalSymlinks(filepath.Dir(dir))
+	if err == nil {
+		dir = filepath.Join(parent, filepath.Base(dir))
+		if name, _, _ := mountedAt(dir); name != "" {
+			return dir, nil
+		}
+		dir, err = filepath.EvalSymlinks(dir)
+	}
+	if err != nil {
+		return "", block.Wrap(block.Invalid, err, "name a folder that exists")
+	}
+	return dir, nil
+}
+
+// mountedAt returns the file system on top of dir, and the address of its relay. The name is empty if
+// there is none.
+func mountedAt(dir string) (name string, ip netip.Addr, err error) {
+	all, err := mountinfo.GetMounts(func(i *mountinfo.Info) (skip, stop bool) { return i.Mountpoint != dir, false })
+	if err != nil || len(all) == 0 {
+		return "", ip, err
+	}
+	top := all[len(all)-1]
+	name, ours := strings.CutSuffix(top.Source, sourceEnd)
+	for option := range strings.SplitSeq(top.VFSOptions, ",") {
+		if text, ok := strings.CutPrefix(option, "addr="); ok {
+			ip, _ = netip.ParseAddr(text) // otherwise it is not loopback
+		}
+	}
+	if !ours || top.FSType != "nfs4" || !ip.IsLoopback() {
+		return "", netip.Addr{}, nil
+	}
+	return name, ip, nil
+}
+
+func umountCommand(c *console.Console) *cobra.Command {
+	var force bool
+	cmd := &cobra.Command{
+		Use: "umount FOLDER", Short: "Unmount a file system", Args: cobra.ExactArgs(1),
+		Long: `Unmount a file system; its relay then ends by itself. umount(8) does the same. If no
+server will come back, --force makes the requests that wait fail, and loses what
+programs have not synced.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			dir, err := resolve(args[0])
+			if err = cmp.Or(needRoot("umount"), err); err != nil {
+				return err
+			}
+			name, _, err := mountedAt(dir)
+			if err != nil {
+				return err
+			}
+			if name == "" {
+				return block.Errorf(block.NotFound, "`firn fs mount` has mounted nothing on %s", dir)
+			}
+			flags := 0
+			if force {
+				flags = unix.MNT_FORCE | unix.MNT_DETACH
+			}
+			err = c.Waiting(cmd.Context(), "unmounting "+name,
+				func(context.Context) error { return unix.Unmount(dir, flags) })
+			if errors.Is(err, unix.EBUSY) {
+				return block.Errorf(block.Busy, "%s is in use: end the programs that use it (`fuser -m %s`), or add --force",
+					dir, console.Quote(dir))
+			}
+			if err != nil {
+				return fmt.Errorf("unmount %s: %w", dir, err)
+			}
+			return c.Print(mountView{Name: name, Path: dir},
+				func(w io.Writer) { fmt.Fprintf(w, "%s is unmounted from %s\n", name, dir) })
+		},
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "unmount even if it is in use; requests that wait fail")
+	console.FlagOnly(cmd, "force")
+	return cmd
+}

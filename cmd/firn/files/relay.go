@@ -1,0 +1,182 @@
+package files
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"strings"
+	"sync"
+	"time"
+
+	"firn.io/firn/cmd/firn/role"
+	"firn.io/firn/internal/block"
+)
+
+const (
+	// askEvery is how often a relay asks each server for its role, and seekEvery how often while the
+	// kernel waits for one.
+	askEvery  = 2 * time.Second
+	seekEvery = 250 * time.Millisecond
+	// tellEvery is how often a relay logs that a server does not answer, while the kernel waits.
+	tellEvery = time.Minute
+	// maxRelayed limits the connections of a relay. All but the newest are ending.
+	maxRelayed = 16
+	// maxWatched limits the servers that a relay learns of in its life.
+	maxWatched = 256
+)
+
+// relay leads the kernel's NFS client to the machine that serves. When that changes, the relay breaks
+// the connection; the kernel connects again, reclaims its locks, and repeats its requests.
+//
+// The relay never judges a server by its silence: that may be a slow volume. It leaves a server for
+// one that reports a later tenure, and never goes back.
+type relay struct {
+	log        *slog.Logger
+	servers    *servers
+	name, host string
+	// trusts reports whether a connection comes from the kernel.
+	trusts func(net.Addr) bool
+
+	watchers sync.WaitGroup
+
+	mu sync.Mutex
+	// watched has the address of each server that a watcher asks.
+	watched map[string]bool
+	// addr is the server that gave the report best. Its Run is 0 while no server is known to serve. Its
+	// ID, once set, is that of the file system for good, whatever its name becomes.
+	addr string
+	best report
+	// hangUp ends the newest connection of the kernel. linked is the run that it leads to, or 0.
+	hangUp context.CancelFunc
+	linked uint64
+	// conns counts the connections of the kernel.
+	conns int
+}
+
+// run relays the connections of l until ctx ends.
+func (r *relay) run(ctx context.Context, l net.Listener) {
+	r.watched = map[string]bool{}
+	r.watchAll(ctx, r.servers.addrs)
+	serveEach(ctx, l, r.log, maxRelayed, func(conn net.Conn) {
+		if r.trusts(conn.RemoteAddr()) {
+			r.lead(ctx, conn)
+		}
+	})
+	r.watchers.Wait()
+}
+
+// watchAll starts to watch those of the servers that are new. A server is never dropped: it may come back
+// when all others are gone.
+func (r *relay) watchAll(ctx context.Context, addrs []string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, addr := range addrs {
+		if !r.watched[addr] && len(r.watched) < maxWatched {
+			r.watched[addr] = true
+			r.watchers.Go(func() { r.watch(ctx, addr) })
+		}
+	}
+}
+
+func (r *relay) watch(ctx context.Context, addr string) {
+	for told := (time.Time{}); ctx.Err() == nil; {
+		got, err := r.servers.ask(ctx, addr, request{})
+		if err == nil {
+			r.learn(addr, got)
+			r.watchAll(ctx, r.servers.peers(r.name, addr, got))
+		}
+		if err != nil && ctx.Err() == nil && r.seeking() && time.Since(told) >= tellEvery {
+			told = time.Now()
+			r.log.Warn("programs wait for a file server, and this one does not answer", "volume", r.name+volumeEnd,
+				"addr", addr, "err", err)
+		}
+		for waited := seekEvery; pause(ctx, seekEvery) && waited < askEvery && !r.seeking(); {
+			waited += seekEvery
+		}
+	}
+}
+
+// learn takes note of a report.
+func (r *relay) learn(addr string, got report) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	ours := got.ID == r.best.ID || r.best.ID == "" && strings.EqualFold(got.Name, r.name)
+	if got.Role != serving || !ours || got.Tenure < r.best.Tenure {
+		return
+	}
+	if got.Run != r.best.Run {
+		r.addr = addr
+	}
+	r.best = got
+	if r.linked != 0 && r.linked != got.Run {
+		r.hangUp()
+	}
+}
+
+// seeking reports whether the kernel waits for a server.
+func (r *relay) seeking() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.conns > 0 && r.linked == 0
+}
+
+// idle reports whether the kernel has no connection.
+func (r *relay) idle() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.conns == 0
+}
+
+// lead carries a connection of the kernel to the server, as soon as there is one.
+func (r *relay) lead(ctx context.Context, conn net.Conn) {
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		// The kernel connects again from the same port, which must not be in TIME_WAIT then.
+		_ = tcp.SetLinger(0)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	r.mu.Lock()
+	if r.hangUp != nil {
+		r.hangUp() // the kernel has given up that connection
+	}
+	r.hangUp, r.linked = cancel, 0
+	r.conns++
+	r.mu.Unlock()
+	defer func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.conns--
+	}()
+	var server net.Conn
+	if role.AwaitReady(ctx, func(ctx context.Context) (err error) {
+		server, err = r.link(ctx)
+		return err
+	}) == nil {
+		carry(ctx, conn, server, context.Context.Err)
+	}
+}
+
+// link connects to the best server.
+func (r *relay) link(ctx context.Context) (net.Conn, error) {
+	r.mu.Lock()
+	addr, run := r.addr, r.best.Run
+	r.mu.Unlock()
+	if run == 0 {
+		return nil, block.Unavailable
+	}
+	conn, got, err := r.servers.greet(ctx, addr, request{Run: run, Host: r.host})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err == nil && got.Run == run && r.best.Run == run && ctx.Err() == nil {
+		r.linked = run
+		r.log.Info("connected to the file server", "volume", r.name+volumeEnd, "addr", addr)
+		return conn, nil
+	}
+	if err == nil {
+		conn.Close()
+	}
+	if r.best.Run == run {
+		r.best.Run = 0
+	}
+	return nil, block.Unavailable
+}

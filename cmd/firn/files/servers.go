@@ -1,0 +1,141 @@
+package files
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+
+	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+)
+
+// servers are the machines that may serve a file system, and the way to reach them.
+type servers struct {
+	// addrs are those to begin with. Each of them names the others.
+	addrs        []string
+	api          *console.Remote
+	certificates *console.Certificates // nil: no TLS
+}
+
+func (s *servers) register(cmd *cobra.Command, api *console.Remote) {
+	s.api = api
+	cmd.Flags().StringSliceVar(&s.addrs, "server", nil,
+		"machines that run firn fs serve for the file system, as HOST or HOST:PORT (default: ask --api)")
+}
+
+// withPort returns addr, with port if it has none.
+func withPort(addr, port string) string {
+	if _, _, err := net.SplitHostPort(addr); err != nil && addr != "" {
+		return net.JoinHostPort(strings.Trim(addr, "[]"), port)
+	}
+	return addr
+}
+
+// open checks the flags, and completes the addresses. Without any, it asks the cluster, for as long as
+// wait.
+func (s *servers) open(ctx context.Context, name string, wait time.Duration) (err error) {
+	if s.certificates, err = s.api.TLS().Open(); err != nil {
+		return err
+	}
+	for end := time.Now().Add(wait); len(s.addrs) == 0; {
+		if err := s.discover(ctx, name); err != nil &&
+			(block.KindOf(err) != block.Unavailable || time.Now().After(end) || !pause(ctx, tryEvery)) {
+			return err
+		}
+	}
+	for i, addr := range s.addrs {
+		s.addrs[i] = withPort(addr, defaultPort)
+		if err := s.check(s.addrs[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Show returns what the cluster knows of a file system's servers.
+func Show(ctx context.Context, api *console.Remote, name string) (f *clusterpb.FileSystem, err error) {
+	err = api.Dial(ctx, "asking for the servers", func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		f, err = clusterpb.NewFilesClient(conn).ShowFileSystem(ctx,
+			&clusterpb.ShowFileSystemRequest{Volume: name + volumeEnd})
+		return err
+	})
+	return f, noSuch(name, err)
+}
+
+func (s *servers) discover(ctx context.Context, name string) error {
+	f, err := Show(ctx, s.api, name)
+	if s.addrs = addrsOf(f); err == nil && len(s.addrs) == 0 {
+		return block.Errorf(block.Unavailable,
+			"the cluster knows no server of %s: run `firn fs serve %s`, or name its machines in --server", name, name)
+	}
+	if err != nil && block.KindOf(err) != block.NotFound {
+		return block.Wrap(block.KindOf(err), err,
+			"cannot ask for the servers of %s, which --server can name instead", name)
+	}
+	return err
+}
+
+func (s *servers) check(addr string) error {
+	if err := console.CheckAddress("--server", addr); err != nil {
+		return err
+	}
+	return s.api.TLS().Guard("--server", addr)
+}
+
+// peers returns the other servers of a file system that the one at addr has named, as far as this host
+// may use them.
+func (s *servers) peers(name, addr string, r report) (out []string) {
+	for _, peer := range r.Peers[:min(len(r.Peers), meta.MaxFileServers)] {
+		// The loopback of another machine is not this one's.
+		if strings.EqualFold(r.Name, name) && peer != r.Advertised && s.check(peer) == nil &&
+			(console.IsLoopback(addr) || !console.IsLoopback(peer)) {
+			out = append(out, peer)
+		}
+	}
+	return out
+}
+
+// greet connects to a server, and returns its report.
+func (s *servers) greet(ctx context.Context, addr string, req request) (conn net.Conn, r report, err error) {
+	ctx, cancel := context.WithTimeout(ctx, greetTime)
+	defer cancel()
+	var d net.Dialer
+	raw, err := d.DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, r, err
+	}
+	stop := context.AfterFunc(ctx, func() { raw.Close() })
+	conn = raw
+	if s.certificates != nil {
+		config := s.certificates.Config().Clone()
+		config.ServerName, _, _ = net.SplitHostPort(addr) // it was dialed
+		conn = secured{tls.Client(raw, config)}
+	}
+	if err = send(conn, req); err == nil {
+		err = receive(conn, maxReportBytes, &r)
+	}
+	if !stop() {
+		return nil, r, block.Errorf(block.Unavailable, "no answer within %v", greetTime)
+	}
+	if err != nil {
+		raw.Close()
+		return nil, r, block.Wrap(block.Unavailable, err, "no report (both sides need the same --tls-ca, or none)")
+	}
+	return conn, r, nil
+}
+
+// ask returns the report of a server.
+func (s *servers) ask(ctx context.Context, addr string, req request) (report, error) {
+	conn, r, err := s.greet(ctx, addr, req)
+	if err == nil {
+		conn.Close()
+	}
+	return r, err
+}

@@ -1,0 +1,280 @@
+package sim
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"firn.io/firn/cluster/meta"
+	simnet "firn.io/firn/cluster/transport/sim"
+	"firn.io/firn/gateway"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/loop"
+)
+
+// device is one `firn attach` of a host. It keeps the volume under load wherever it gets in, and
+// does not give up when it is told that it was replaced.
+type device struct {
+	meta.Visitor
+	reign block.Epoch // Admission.Since at its first entrance
+}
+
+// rivals are devices that compete for the volume. They enter in the steps of a gateway's NBD server.
+type rivals struct {
+	c *Cluster
+	l *load
+	// newest is the device that entered last, by reign and then by the epoch of its attachment.
+	newest *device
+	epoch  block.Epoch
+
+	reigns, refused, replaced int
+}
+
+// record reads the volume's record at a gateway. then is not called if that fails.
+func (x *rivals) record(g *process, failed func(), then func(meta.VolumeMeta)) {
+	var v meta.VolumeMeta
+	var err error
+	g.loop.Do(loop.Meta, func() { v, err = meta.GetVolume(x.c.ctx, g.meta, x.c.volume.ID) }, func() {
+		if err != nil {
+			failed()
+			return
+		}
+		then(v)
+	})
+}
+
+func (x *rivals) connect(d *device, at *seat) {
+	g := at.process
+	if g == nil {
+		return
+	}
+	g.loop.Post(func() {
+		x.record(g, func() {}, func(v meta.VolumeMeta) {
+			switch v.Admission.Judge(d.Visitor) {
+			case meta.Admitted:
+				x.open(d, g, gateway.Moved)
+			case meta.Succeeds:
+				x.succeed(d, g, v.Admission)
+			case meta.Replaced:
+				x.replaced++
+			default:
+				x.refused++
+			}
+		})
+	})
+}
+
+// succeed gives a device the place of the hosts that had the volume, if they have left.
+func (x *rivals) succeed(d *device, g *process, was meta.Admission) {
+	var hosts []meta.Host
+	if d.Exclusive {
+		hosts = append(hosts, d.Host)
+	}
+	here := func(gateway.Answer, int, error) {
+		g.own.Release(gateway.Release{}, func(a gateway.Answer, _ int, _ error) {
+			if a == gateway.Busy {
+				return
+			}
+			var err error
+			g.loop.Do(loop.Meta, func() { _, err = meta.ReplaceHosts(x.c.ctx, g.meta, x.c.volume.ID, was, hosts...) },
+				func() {
+					if err == nil {
+						x.open(d, g, gateway.Ordered)
+					}
+				})
+		})
+	}
+	if other := g.Owner(); other != "" {
+		g.Ask(x.c.ctx, other, gateway.Release{}, here)
+		return
+	}
+	here(gateway.NotHere, 0, nil)
+}
+
+func (x *rivals) open(d *device, g *process, cause gateway.Cause) {
+	a := &attachment{process: g}
+	leave := func() { g.own.Leave(&a.Use) }
+	a.Use = gateway.Use{Volume: x.c.volume.Name, Want: gateway.Release{Cause: cause}, Lost: func(error) { a.end() },
+		Ready: func(volume *gateway.Volume, err error) {
+			if err != nil {
+				return
+			}
+			a.volume, a.att = volume, g.att
+			x.record(g, leave, func(v meta.VolumeMeta) {
+				if a.over || !v.Admission.Seats(d.Visitor, a.att.Owner().Epoch) || !x.seat(d, a, v) {
+					leave()
+				}
+			})
+		}}
+	g.own.Enter(&a.Use)
+}
+
+// seat starts the load of a device that was let in. The workload then fails the run if a write of an
+// earlier device is acknowledged, or takes effect. It returns false if the gateway has a load already.
+func (x *rivals) seat(d *device, a *attachment, v meta.VolumeMeta) bool {
+	c, w, epoch := x.c, x.l.w, a.att.Owner().Epoch
+	c.logf("%s: host %s enters under epoch %d, since %d", a.seat.name, d.Name, epoch, v.Admission.Since)
+	if d.Tenure == 0 {
+		d.reign = v.Admission.Since
+	}
+	d.Tenure, a.since = v.Epoch, c.World.Now()
+	switch {
+	case d.reign < v.Admission.Since:
+		c.fail(fmt.Errorf("admission: host %s was replaced, and enters again", d.Name))
+	case d.reign > x.newest.reign:
+		x.reigns++
+		fallthrough
+	case d.reign == x.newest.reign && epoch > x.epoch:
+		x.newest, x.epoch = d, epoch
+		w.exported(a)
+	case d.reign == x.newest.reign && epoch == x.epoch && a.process.now == nil:
+		w.newest = a
+	}
+	if a.process.now != nil {
+		return false
+	}
+	a.process.now = a
+	x.l.fill(a)
+	return true
+}
+
+// hangUp ends a connection, whatever it has in flight.
+func hangUp(g *process) {
+	g.loop.Post(func() {
+		if a := g.now; a != nil {
+			a.leaving = false // a hand-over does not wait for a client that is gone
+			g.own.Leave(&a.Use)
+			a.end()
+		}
+	})
+}
+
+// strike makes one thing go wrong at a gateway, or takes the volume from its hosts. Nothing waits for
+// the ten seconds: safety must not depend on them.
+func (x *rivals) strike(s *seat) error {
+	c, g, r := x.c, s.process, x.c.World.Rand()
+	if g == nil {
+		return nil
+	}
+	later := func(fn func()) { c.World.At(c.World.Now().Add(time.Duration(r.Int64N(int64(6*time.Second)))), fn) }
+	switch r.IntN(10) {
+	case 0:
+		g.pause()
+		later(g.resume)
+	case 1:
+		g.meta.SetCut(true)
+		later(func() { g.meta.SetCut(false) })
+	case 2:
+		g.meta.SetDeaf(true)
+		later(func() { g.meta.SetDeaf(false) })
+		fallthrough
+	case 3: // `firn volume release`, which cannot reach the gateway
+		_, err := meta.ReleaseHosts(c.ctx, c.Meta.Client(), c.volume.ID, "")
+		return err
+	case 4:
+		s.crash(time.Second)
+	default:
+		hangUp(g)
+		return meta.LapseHosts(c.ctx, c.Meta.Client(), c.volume.ID, x.epoch)
+	}
+	return nil
+}
+
+// Hosts take the volume from each other while they and their gateways are paused, cut off or killed,
+// and while the network delivers their requests late. Once a host has entered, nothing that those
+// before it have sent takes effect, and none of them enters again (F9).
+func TestReplacedHostNeverWrites(t *testing.T) {
+	for n := range uint64(2 + seeds(t)/25) {
+		t.Run(fmt.Sprint(n), func(t *testing.T) {
+			o := small(130 + n)
+			o.Writers, o.Pause, o.TwoLoops = 2, 40*time.Millisecond, n%2 == 0
+			script(t, o, func(c *Cluster, l *load) error { return compete(t, c, l) })
+		})
+	}
+}
+
+func compete(t *testing.T, c *Cluster, l *load) error {
+	x, r := &rivals{c: c, l: l, newest: &device{}}, c.World.Rand()
+	x.epoch = c.attached().att.Owner().Epoch
+	c.want(nil)
+	hangUp(c.seats[0].process)
+	c.Net.SetFaults(simnet.Faults{MinDelay: time.Millisecond, MaxDelay: 30 * time.Millisecond, RepeatPerMille: 100,
+		RepeatDelay: 8 * time.Second})
+	anywhere := func() *seat { return c.seats[r.IntN(len(c.seats))] }
+	fresh := func(exclusive bool) *device {
+		name := fmt.Sprint("host", r.IntN(3))
+		return &device{Visitor: meta.Visitor{Host: meta.Host{ID: name, Name: name}, Exclusive: exclusive}}
+	}
+	var devices []*device
+	for i := 0; i < 200 && cmp.Or(c.failure, l.w.fault) == nil; i++ {
+		if i%4 == 1 {
+			if err := x.strike(anywhere()); err != nil {
+				return err
+			}
+		}
+		if i%3 == 0 {
+			devices = append(devices, fresh(r.IntN(3) > 0))
+		}
+		x.connect(devices[len(devices)-1-r.IntN(min(len(devices), 4))], anywhere())
+		if x.newest.Tenure != 0 && r.IntN(3) == 0 {
+			x.connect(x.newest, anywhere())
+		}
+		c.runFor(time.Duration(r.Int64N(int64(800 * time.Millisecond))))
+	}
+	c.Net.SetFaults(simnet.Faults{})
+	c.runFor(9 * time.Second)
+	if err := c.quiesce(l); err != nil {
+		return err
+	}
+
+	// A last host reads everything.
+	if _, err := meta.ReleaseHosts(c.ctx, c.Meta.Client(), c.volume.ID, ""); err != nil {
+		return err
+	}
+	last := fresh(true)
+	for try := 0; last.Tenure == 0; try++ {
+		if try == 5 {
+			return errors.New("progress: a new host does not get in after a release")
+		}
+		c.runFor(time.Second)
+		x.connect(last, c.seats[0])
+		c.runUntil(10*time.Second, func() bool { return last.Tenure != 0 })
+	}
+
+	a, read := c.seats[0].process.now, false
+	a.loop.Post(func() { l.w.verify(a, func() { read = !a.over }) })
+
+	acked, _, _ := l.w.history.Counts()
+	t.Logf("%d hosts had their turn, %d were refused, %d told that they were replaced; %d writes", x.reigns, x.refused,
+		x.replaced, acked)
+	if !c.runUntil(recoveryLimit, func() bool { return read }) || x.reigns < 2 || x.replaced == 0 {
+		return errors.New("too little happened")
+	}
+	return nil
+}
+
+// A volume is released while its gateway hears nothing from etcd, and goes on serving the old host.
+// A new host at that gateway must not join it under the same epoch.
+func TestReleaseThatTheGatewayMisses(t *testing.T) {
+	script(t, small(129), func(c *Cluster, l *load) error {
+		x, s := &rivals{c: c, l: l, newest: &device{}}, c.seats[0]
+		c.want(nil)
+		s.process.meta.SetDeaf(true)
+		if _, err := meta.ReleaseHosts(c.ctx, c.Meta.Client(), c.volume.ID, ""); err != nil {
+			return err
+		}
+		next := &device{Visitor: meta.Visitor{Host: meta.Host{ID: "next", Name: "next"}}}
+		x.connect(next, s)
+		c.runFor(time.Second)
+		s.process.meta.SetDeaf(false)
+		for range 10 {
+			x.connect(next, s)
+			if c.runFor(time.Second); next.Tenure != 0 {
+				return c.quiesce(l)
+			}
+		}
+		return errors.New("progress: the new host does not get in")
+	})
+}

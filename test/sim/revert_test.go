@@ -1,0 +1,221 @@
+package sim
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"firn.io/firn/cluster"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/internal/block"
+)
+
+// revertStep takes the shortest step of a revert, at any gateway. ok is false if it has failed.
+func (k *cloned) revertStep(to string) (step cluster.Reverted, ok bool, err error) {
+	c := k.c
+	_, s, err := meta.FindSnapshot(c.ctx, c.Meta.Client(), to)
+	if k.g = c.seats[c.World.Rand().IntN(len(c.seats))].process; k.g == nil || err != nil {
+		return step, false, err
+	}
+	ok, err = k.on(func(done func(error)) {
+		k.g.client.For(k.id).StartRevert(c.ctx, k.id, cluster.Revert{To: s, Keep: meta.Snapshot{ID: c.uuid()}},
+			func(r cluster.Reverted, err error) { step = r; done(err) })
+	})
+	return step, ok && err == nil, err
+}
+
+// revert reverts the volume to a snapshot with that content, and returns the name of the snapshot that
+// keeps its present state. It calls between before each step.
+func (k *cloned) revert(to string, content []byte, between func() error) (kept string, err error) {
+	if err := k.close(); err != nil {
+		return "", err
+	}
+	for range 200 {
+		k.c.runFor(attachPause)
+		if err := between(); err != nil {
+			return "", err
+		}
+		step, ok, failed := k.revertStep(to)
+		if err = failed; ok && step.DoneBytes == step.SizeBytes {
+			k.content = bytes.Clone(content)
+			return step.Kept, nil
+		}
+	}
+	return "", fmt.Errorf("progress: a revert does not end: %w", err)
+}
+
+// refused checks that no client gets the volume.
+func (k *cloned) refused() error {
+	k.g = k.c.seats[0].process
+	_, err := k.on(func(done func(error)) {
+		k.g.client.For(k.id).StartAttach(k.c.ctx, k.id, func(_ *cluster.Attachment, err error) { done(err) })
+	})
+	if !errors.Is(err, meta.ErrReverting) {
+		return fmt.Errorf("a half-reverted volume is attached, or refused for another reason: %v", err)
+	}
+	return nil
+}
+
+// A clone is reverted, and then the same volume without a parent. Gateways crash in the middle, and etcd
+// comes back from a backup that knows nothing of the revert. Nobody gets the volume until it is whole.
+func TestRevert(t *testing.T) {
+	for _, flat := range []bool{false, true} {
+		o := small(99)
+		o.VolumeBytes, o.Writers, o.Pause = 24<<20, 2, 200*time.Millisecond
+		script(t, o, func(c *Cluster, l *load) error {
+			c.runFor(2 * time.Second)
+			of, image, err := snapshotNow(c, l)
+			if err != nil {
+				return err
+			}
+			k, err := c.clone(of, "vm", image)
+			if err == nil && flat {
+				err = k.flatten(func() error { return nil })
+			}
+			if err != nil {
+				return err
+			}
+			return cmp.Or(k.revertThroughFaults(), c.quiesce(l), c.verify(l.w))
+		})
+	}
+}
+
+func (k *cloned) revertThroughFaults() error {
+	c := k.c
+	use := func(fill byte) error {
+		for range 8 {
+			if err := k.step(); err != nil {
+				return err
+			}
+		}
+		if err := cmp.Or(k.close(), k.open()); err != nil {
+			return err
+		}
+		for off := int64(fill) << 20; off < k.size; off += 2 << 20 {
+			if err := k.change(bytes.Repeat([]byte{fill}, 1<<20), off, false); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	if err := cmp.Or(use(1), k.snapshot("monday")); err != nil {
+		return err
+	}
+	monday := bytes.Clone(k.content)
+	if err := cmp.Or(k.change(make([]byte, k.size), 0, true), use(2), k.close()); err != nil {
+		return err
+	}
+	friday, backup := bytes.Clone(k.content), c.Meta.Backup()
+
+	step, ok, err := k.revertStep("vm@monday")
+	if !ok || step.DoneBytes == step.SizeBytes {
+		return fmt.Errorf("the first step ends with %+v, %v", step, err)
+	}
+	if err := k.refused(); err != nil {
+		return err
+	}
+	c.restored = true
+	c.Meta.Restore(backup)
+	if err := k.refused(); err != nil { // at once, before a node has corrected the store
+		return err
+	}
+	crashes := 0
+	kept, err := k.revert("vm@monday", monday, func() error {
+		if crashes++; crashes <= 6 {
+			c.World.At(c.World.Now().Add(time.Duration(crashes)*5*time.Millisecond), func() {
+				if g := k.g; g != nil && g.seat.process == g {
+					g.seat.crash(100 * time.Millisecond)
+				}
+			})
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	c.runFor(time.Second)
+	if err := cmp.Or(k.check(), k.close()); err != nil {
+		return err
+	}
+	if kept != "before-revert-2" {
+		return fmt.Errorf("the state before is kept as %q", kept)
+	}
+
+	// The restored etcd has its own name for that snapshot. A revert to it is undone halfway, then repeated.
+	if _, ok, err := k.revertStep("vm@recovered-2"); !ok {
+		return err
+	}
+	for _, to := range []struct {
+		name    string
+		content []byte
+	}{{"vm@monday", monday}, {"vm@recovered-2", friday}} {
+		if _, err := k.revert(to.name, to.content, func() error { return nil }); err != nil {
+			return err
+		}
+		if err := k.check(); err != nil {
+			return err
+		}
+	}
+	_, _, err = k.revertStep("vm@monday")
+	if !errors.Is(err, block.Busy) {
+		return fmt.Errorf("a volume in use is reverted: %v", err)
+	}
+	return nil
+}
+
+// A revert to a snapshot that only a restored etcd lists fails, and leaves the volume usable. So does one
+// that the operator gives up.
+func TestRevertThatCannotEnd(t *testing.T) {
+	o := small(98)
+	o.VolumeBytes, o.Writers, o.Pause = 24<<20, 2, 200*time.Millisecond
+	script(t, o, func(c *Cluster, l *load) error {
+		of, image, err := snapshotNow(c, l)
+		if err != nil {
+			return err
+		}
+		k, err := c.clone(of, "vm", image)
+		if err != nil {
+			return err
+		}
+		fill := func(b byte) error { return k.change(bytes.Repeat([]byte{b}, int(k.size)), 0, false) }
+		err = cmp.Or(k.close(), k.open(), fill(1), k.snapshot("sunday"), k.snapshot("monday"), fill(2), k.close())
+		if err != nil {
+			return err
+		}
+		backup := c.Meta.Backup()
+		_, sunday, err := meta.FindSnapshot(c.ctx, c.Meta.Client(), "vm@sunday")
+		if err := cmp.Or(err, meta.RemoveSnapshot(c.ctx, c.Meta.Client(), k.id, sunday.ID)); err != nil {
+			return err
+		}
+		if !c.runUntil(recoveryLimit, func() bool {
+			all, err := meta.GetSnapshots(c.ctx, c.Meta.Client(), k.id)
+			return err == nil && len(all.Snapshots) == 1
+		}) {
+			return errors.New("progress: a snapshot is not dropped")
+		}
+		c.restored = true
+		c.Meta.Restore(backup)
+		c.runFor(5 * time.Second)
+		if step, ok, err := k.revertStep("vm@sunday"); !errors.Is(err, block.NotFound) {
+			return fmt.Errorf("a revert to a dropped snapshot: %+v, %v, %v", step, ok, err)
+		}
+		if err := cmp.Or(k.check(), k.close()); err != nil {
+			return err
+		}
+
+		if step, ok, err := k.revertStep("vm@monday"); !ok || step.DoneBytes == step.SizeBytes {
+			return fmt.Errorf("the first step ends with %+v, %v", step, err)
+		}
+		if err := k.refused(); err != nil {
+			return err
+		}
+		_, err = k.on(func(done func(error)) {
+			k.g.client.For(k.id).StartRevert(c.ctx, k.id, cluster.Revert{Abandon: true},
+				func(_ cluster.Reverted, err error) { done(err) })
+		})
+		return cmp.Or(err, k.open())
+	})
+}

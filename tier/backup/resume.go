@@ -1,0 +1,180 @@
+package backup
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"firn.io/firn/internal/block"
+)
+
+// A backup writes receipts that list the SHA-256 of each object that it has stored. If it is
+// interrupted, the next backup takes its own snapshot, and reuses each object that is identical to the
+// one it would store. The CRCs in an object's footer cannot show that objects are identical: blocks
+// that end with their own CRC, as in some file systems, all have the same CRC.
+const (
+	receiptPrefix = "receipt"
+	// A receipt is written when any of these is reached: bytes stored, objects stored, or time.
+	receiptBytes   = 64 << 20
+	receiptObjects = 1024
+	receiptEvery   = time.Minute
+	// receiptTime limits how long a backup that has failed tries to write its last receipt.
+	receiptTime = 5 * time.Second
+	// resumeFor is how long after its last mark the objects of a backup are reused. Prune keeps them for
+	// aliveFor. The difference allows for clock skew, and for the time needed to mark the backup again.
+	resumeFor = 20 * time.Hour
+	// maxResumed bounds the interrupted backups whose objects one backup reuses.
+	maxResumed = 16
+)
+
+type digest = [sha256.Size]byte
+
+// unfinished returns the backups whose objects may be reused, newest first. They may still be running.
+// It omits backups that a complete backup has built on, since their marks would be renewed forever.
+func (w *writing) unfinished(ctx context.Context) (out []ID, err error) {
+	marks, err := insist(ctx, w.Store, func() ([]Entry, error) { return w.entries(ctx, w.m.Volume, running) })
+	if err != nil {
+		return nil, err
+	}
+	finished, err := insist(ctx, w.Store, func() ([]Entry, error) { return w.entries(ctx, w.m.Volume, manifests) })
+	if err != nil {
+		return nil, err
+	}
+	skip := map[ID]bool{w.m.ID: true}
+	for _, e := range marks {
+		if has(finished, e.ID) {
+			skip[e.ID], skip[e.base] = true, true
+		}
+	}
+	for _, e := range slices.Backward(marks) {
+		if !skip[e.ID] && w.now().Sub(e.Taken) <= resumeFor && len(out) < maxResumed {
+			skip[e.ID], out = true, append(out, e.ID)
+		}
+	}
+	return out, nil
+}
+
+// protect keeps prune from deleting the objects of the resumed backups, for aliveFor. While such a
+// backup has no manifest, it counts as running. If it gets one, this backup builds on it.
+func (w *writing) protect(ctx context.Context) error {
+	for _, id := range w.resumed {
+		if err := w.Begin(ctx, w.m.Volume, w.m.ID, &Manifest{ID: id}); err != nil {
+			return err
+		}
+		if err := w.Begin(ctx, w.m.Volume, id, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// receipts holds what is known about the objects in one part.
+type receipts struct {
+	part int
+	// earlier maps an object's digest to the backup that stored it. there lists the names in the part's
+	// folder when work on the part began. Neither changes afterwards.
+	earlier map[digest]ID
+	there   []string
+
+	mu sync.Mutex
+	// pending holds the digests that are in no receipt yet, and bytes is the size of their objects.
+	pending []byte
+	bytes   int
+	since   time.Time
+	written int
+}
+
+// receiptsOf reads the receipts that the resumed backups have left in a part. A damaged one matches
+// nothing.
+func (w *writing) receiptsOf(ctx context.Context, part int) (*receipts, error) {
+	r := &receipts{part: part, earlier: map[digest]ID{}, since: w.now()}
+	if len(w.resumed) == 0 {
+		return r, nil
+	}
+	folder := partOf(w.m.Volume, part)
+	var err error
+	if r.there, err = insist(ctx, w.Store, func() ([]string, error) { return w.list(ctx, folder) }); err != nil {
+		return nil, err
+	}
+	return r, each(ctx, len(r.there), func(ctx context.Context, i int) error {
+		kind, of, _ := strings.Cut(r.there[i], "-")
+		var id ID
+		if !strings.HasPrefix(kind, receiptPrefix) || id.UnmarshalText([]byte(of)) != nil ||
+			!slices.Contains(w.resumed, id) {
+			return nil
+		}
+		p, err := insist(ctx, w.Store, func() ([]byte, error) {
+			return w.bucket.Get(ctx, folder+r.there[i], 0, receiptObjects*sha256.Size)
+		})
+		if errors.Is(err, block.NotFound) {
+			return nil
+		}
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		for ; len(p) >= sha256.Size && len(r.earlier) < maxResumed*PartChunks; p = p[sha256.Size:] {
+			r.earlier[digest(p)] = id
+		}
+		return err
+	})
+}
+
+// store puts the object p of a chunk into the store, unless a resumed backup has done that.
+func (w *writing) store(ctx context.Context, r *receipts, c block.Chunk, p []byte) (Object, error) {
+	o, hash := Object{Backup: w.m.ID, Bytes: uint32(len(p)), CRC: footerCRC(p)}, sha256.Sum256(p)
+	if id, sent := r.earlier[hash]; sent {
+		name := strings.TrimPrefix(objectName(w.m.Volume, c, id), partOf(w.m.Volume, r.part))
+		if _, there := slices.BinarySearch(r.there, name); there {
+			w.count(&w.m.ReusedBytes, len(p))
+			o.Backup = id
+			return o, nil
+		}
+	}
+	if err := w.put(ctx, objectName(w.m.Volume, c, w.m.ID), p); err != nil {
+		return o, err
+	}
+	w.count(&w.m.StoredBytes, len(p))
+	r.mu.Lock()
+	r.pending, r.bytes = append(r.pending, hash[:]...), r.bytes+len(p)
+	var name string
+	var receipt []byte
+	if r.bytes >= receiptBytes || len(r.pending) >= receiptObjects*sha256.Size || w.now().Sub(r.since) >= receiptEvery {
+		name, receipt = w.nextReceipt(r)
+	}
+	r.mu.Unlock()
+	if receipt == nil {
+		return o, nil
+	}
+	return o, w.put(ctx, name, receipt)
+}
+
+func (w *writing) count(sum *int64, bytes int) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	*sum += int64(bytes)
+}
+
+// nextReceipt takes the pending digests. The caller holds r.mu.
+func (w *writing) nextReceipt(r *receipts) (name string, p []byte) {
+	name = fmt.Sprintf("%s%s%d-%s", partOf(w.m.Volume, r.part), receiptPrefix, r.written, w.m.ID)
+	p, r.pending, r.bytes, r.since = r.pending, nil, 0, w.now()
+	r.written++
+	return name, p
+}
+
+// lastReceipt writes a part's pending digests, even after an interrupt. If that fails, the next backup
+// merely reuses fewer objects.
+func (w *writing) lastReceipt(ctx context.Context, r *receipts) {
+	r.mu.Lock()
+	name, p := w.nextReceipt(r)
+	r.mu.Unlock()
+	if p != nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), receiptTime)
+		defer cancel()
+		_ = w.bucket.Put(ctx, name, p)
+	}
+}
