@@ -20,8 +20,7 @@ func TestCSIShared(t *testing.T) {
 	api := " --insecure --api " + inGuest(server.API)
 	restart := func(kill string) { // with both roles, since only the guest reaches its file server
 		t.Helper()
-		n.Run("kill -9 $(cat /tmp/csi.pid) " + kill)
-		n.until("the end of the driver", "! kill -0 $(cat /tmp/csi.pid) 2> /dev/null")
+		n.kill("$(cat /tmp/csi.pid) " + kill)
 		n.startNode(" --controller" + api)
 	}
 	restart("")
@@ -70,7 +69,8 @@ func TestCSIShared(t *testing.T) {
 	// The driver's container ends, and with it the relays.
 	const relays = `$(ps -o pid,args | awk '/[f]s mount home/ {print $1}')`
 	restart(relays)
-	n.Run("cd /run/pod; echo > 1/h; cat 2/h; kill -9 " + relays) // the new ones die, too
+	n.Run("cd /run/pod; echo > 1/h; cat 2/h")
+	n.kill(relays) // the new ones die, too
 	if got := n.Run("cd /run/pod; echo two > 1/g; cat 2/g"); got != "two" {
 		t.Errorf("after a restart, the second node reads %q", got)
 	}

@@ -131,7 +131,8 @@ func TestCSI(t *testing.T) {
 	}
 
 	// The driver's container ends, with all processes in it, and another one starts.
-	n.Run("echo kept > /run/pod/1/mount/f; sync; kill -9 $(cat /tmp/csi.pid) $(pidof firn)")
+	n.Run("echo kept > /run/pod/1/mount/f; sync")
+	n.kill("$(cat /tmp/csi.pid) $(pidof firn)")
 	n.Run("echo meanwhile > /run/pod/1/mount/g; sync")
 	n.startNode("")
 	n.until("a process that keeps the device", `firn attach ls --json | grep -q '"kept": true'`)

@@ -182,7 +182,8 @@ func (n *csiNode) encrypted() {
 	n.Run("yes " + secretText + " | head -n 9999 > /run/pod/1/f; sync")
 
 	// The driver's container ends, with all processes in it. The next driver has no key.
-	n.Run("kill -9 $(pidof firn); echo meanwhile > /run/pod/1/g; sync")
+	n.kill("$(pidof firn)")
+	n.Run("echo meanwhile > /run/pod/1/g; sync")
 	n.startNode("")
 	n.until("a process that keeps the device", `firn attach ls --json | grep -q '"kept": true'`)
 	n.smallKeeper()

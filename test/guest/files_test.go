@@ -234,7 +234,7 @@ func TestSharedFiles(t *testing.T) {
 	goOn("its return")
 
 	a.cutOff()
-	g.Run("kill -KILL " + a.sweeper() + " $(cat /tmp/a.pid)")
+	g.kill(a.sweeper() + " $(cat /tmp/a.pid)")
 	goOn("a dead machine")
 	a.rejoin()
 	g.standBy(a, b)
@@ -252,8 +252,7 @@ func TestSharedFiles(t *testing.T) {
 	goOn("an outage of the gateway")
 
 	relay := g.Run(`awk '/"pid"/ {print $2+0}' /tmp/mount.json`)
-	g.Run("kill -KILL " + relay)
-	g.until("the end of the relay", "! kill -0 "+relay+" 2> /dev/null")
+	g.kill(relay)
 	g.Run("firn fs mount home /mnt/1" + fileServers)
 	goOn("a killed relay")
 

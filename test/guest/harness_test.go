@@ -51,6 +51,18 @@ done`, int(process.Patience.Seconds()), script))
 	}
 }
 
+// kill sends SIGKILL to the processes that the shell expands pids to, and waits for their end. There must
+// be at least one. A process may be listed twice, or end by itself meanwhile.
+func (g *Guest) kill(pids string) {
+	g.t.Helper()
+	list := g.Run("echo " + pids)
+	if list == "" {
+		g.t.Fatalf("no process to kill: %s", pids)
+	}
+	g.Try("kill -KILL " + list)
+	g.until("the end of "+pids, "(for p in "+list+"; do [ ! -e /proc/$p/exe ] || exit 1; done)")
+}
+
 // storageGuest boots a guest with the programs and modules that the NBD tests need.
 func storageGuest(t testing.TB, cfg Config) *Guest {
 	t.Helper()

@@ -139,6 +139,7 @@ func (r *report) fail(format string, args ...any) {
 var (
 	long     = flag.Bool("long", false, "run the long variants too (FIRN_TEST_LONG=1)")
 	only     = flag.String("only", "", "run only these parts, separated by commas")
+	pattern  = flag.String("run", "", "in the parts e2e, guest and sim, run only the tests that match this pattern")
 	fuzzRuns = flag.Int("fuzzruns", 0, "how many inputs each fuzz target tries (default 10000, with -long 30000)")
 	seeds    = flag.Int("seeds", 0, "how many seeds the simulation runs (default 50, with -long 200)")
 )
@@ -195,7 +196,8 @@ func main() {
 // selected returns the parts that the flags ask for: at least one.
 func selected() []part {
 	whole := func(args ...string) func(*report) {
-		return func(r *report) { goTest(r, append([]string{"-count=1", "-timeout", "120m"}, args...)...) }
+		args = append([]string{"-count=1", "-timeout", "120m", "-run", *pattern}, args...)
+		return func(r *report) { goTest(r, args...) }
 	}
 	parts := []part{
 		{"tools", func(r *report) { tools(r); s3(r) }, mainLane},
