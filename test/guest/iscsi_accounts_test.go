@@ -19,11 +19,14 @@ func chapNode(target, user, secret, targetSecret string) string {
 	}, "; ")
 }
 
-// TestISCSIAccounts uses a target that was created by command from a kernel's initiator. It covers
+// TestKernelLogsIn uses a target that was created by command from a kernel's initiator. It covers
 // mutual CHAP, a separate account for discovery, every algorithm, and digests. While the initiator
 // is logged in, a LUN is added and a secret changes. Logins with a wrong secret of either side must
 // fail.
-func TestISCSIAccounts(t *testing.T) {
+func TestKernelLogsIn(t *testing.T) {
+	if process.LeftToLong(t, "iscsi", "cmd/firn/targets") {
+		return
+	}
 	const target, alice, changed, mutual, scan = "iqn.2026-11.io.firn:vms", "secret-of-alice", "another-of-alice",
 		"secret-of-target", "secret-of-scanner"
 	listen := process.Addr(t)
