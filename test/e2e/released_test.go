@@ -19,7 +19,7 @@ import (
 // able to open. Each archive is the folder of a `firn up --nodes 3` that was killed. testdata has
 // one for each commit that docs/format names. The archive of e341eb7 has disk log 2, index 1 and
 // the catalog. That of f09e8f6 has index 2 and, in the folder "cold", objects of cold data. That
-// of 51a1d20 has index 4, and a snapshot whose blocks the volume has overwritten.
+// of 55e4ca8 has index 4, and a snapshot whose blocks the volume has overwritten.
 func TestOpensReleasedData(t *testing.T) {
 	t.Parallel()
 	archives, err := filepath.Glob("testdata/*.tar.zst")
@@ -39,7 +39,7 @@ func TestOpensReleasedData(t *testing.T) {
 					process.Run(t, "nbdcopy", s.URI(v), dir+"/out.img")
 					process.Run(t, "cmp", dir+"/"+v+".img", dir+"/out.img")
 				}
-				if strings.Contains(a, "51a1d20") {
+				if strings.Contains(a, "55e4ca8") {
 					process.Run(t, "qemu-io", "-r", "-f", "raw", "-c", "read -P 9 0 256k", s.URI("demo@old"))
 				}
 			}
