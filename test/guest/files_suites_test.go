@@ -132,7 +132,7 @@ func TestFileSuites(t *testing.T) {
 
 // checkPunch punches a hole that begins and ends within blocks, calls fsync, and crashes the server. XFS
 // zeroes such ends in its page cache, and the kernel's NFS server commits only the metadata. So the ends
-// come back, also with the stock server. The whole blocks between them must not.
+// come back with the stock server. With Firn they must not.
 func checkPunch(g *fileGuest) {
 	const punch = "/gnu/xfs_io -f -c 'pwrite -q -S 1 0 16k' -c fsync -c 'fpunch 4000 8388' -c fsync "
 	// back returns how many bytes of the hole are not zero. Its ends have 96 and 100.
@@ -156,18 +156,17 @@ func checkPunch(g *fileGuest) {
 	g.standBy(g.b, g.a)
 	process.Measured(g.t, "after a crash, %s bytes of a hole are back with Firn, and %s with the stock server",
 		firn, stock)
-	if firn != "0" && (firn != "196" || stock != firn) {
-		g.t.Error("that is not the known fault of the kernel's server")
+	if firn != "0" {
+		g.t.Error("the hole was not durable")
 	}
 }
 
-// fsxRound uses the page cache and mmap on client 1, and O_DIRECT on client 2. It punches no holes: see
-// checkPunch.
+// fsxRound uses the page cache and mmap on client 1, and O_DIRECT on client 2.
 //
 // It leaves out -c, with which fsx drops the kernel's caches. That has kept a standby in the same kernel
 // from mounting the volume (docs/files.md, "Known faults").
 const fsxRound = `[ $1 = 1 ] || how="-Z -R -W -r 4096 -w 4096 -t 4096"
-/xfstests/ltp/fsx -q -H -N 200 -S $2 -P /tmp $how /mnt/$1/fsx.$1`
+/xfstests/ltp/fsx -q -N 200 -S $2 -P /tmp $how /mnt/$1/fsx.$1`
 
 // fsstressRound fails on EIO and ESTALE, which fsstress only prints. Some operations print nothing. It
 // leaves out sync, which would also wait for the XFS of a paused server in the same kernel.

@@ -223,9 +223,13 @@ func TestSharedFiles(t *testing.T) {
 	g.awaitRole(b, "serving")
 	g.standBy(a, b)
 
+	// The hole begins and ends within blocks, which XFS zeroes only in its page cache.
+	g.Run(`head -c 16384 /tmp/seed | dd of=/mnt/1/punched conv=fsync status=none
+		/bin/fallocate -p -o 4000 -l 8388 /mnt/1/punched`)
 	g.signal(b, "STOP")
 	b.cutOff()
 	goOn("a paused machine")
+	g.Run("{ head -c 4000 /tmp/seed; head -c 8388 /dev/zero; head -c 16384 /tmp/seed | tail -c 3996; } | cmp - /mnt/2/punched")
 	g.hideDevice(a, b)
 	b.rejoin()
 	g.signal(b, "CONT")

@@ -41,12 +41,12 @@ func listen(t *testing.T, serve func(context.Context, net.Listener)) string {
 	return l.Addr().String()
 }
 
-// testServer is a front. In place of NFS, it answers each byte with its host's letter.
+// testServer is a front. In place of NFS, it answers each empty record with its host's letter.
 type testServer struct {
 	*front
 	addr string
 	nfs  string
-	// asked gets a value for each byte that was answered.
+	// asked gets a value for each record that was answered.
 	asked chan struct{}
 }
 
@@ -58,7 +58,7 @@ func newTestServer(t *testing.T, name, letter string, certificates *console.Cert
 	s.nfs = listen(t, func(ctx context.Context, l net.Listener) {
 		serveEach(ctx, l, quiet, 10, func(conn net.Conn) {
 			for {
-				if _, err := conn.Read(make([]byte, 1)); err != nil {
+				if _, err := io.ReadFull(conn, make([]byte, markBytes)); err != nil {
 					return
 				}
 				conn.Write([]byte(letter))
@@ -88,7 +88,7 @@ func call(t *testing.T, addr string) net.Conn {
 	conn := must(net.Dial("tcp", addr))
 	t.Cleanup(func() { conn.Close() })
 	conn.SetDeadline(time.Now().Add(time.Minute))
-	conn.Write([]byte("?"))
+	conn.Write(fragment(lastFragment, nil))
 	return conn
 }
 
@@ -183,7 +183,7 @@ func TestNoReplyWithoutTheVolume(t *testing.T) {
 			expect(t, conn, "a")
 			<-s.asked
 			s.changed(attach.Status{Backend: "v", Tenure: 1})
-			conn.Write([]byte("?"))
+			conn.Write(fragment(lastFragment, nil))
 			<-s.asked
 			if v := all.survey(t.Context(), "home", request{}); v.Servers[0].Role != waiting || v.unserved() == nil {
 				t.Errorf("a server without its volume: %+v", v)

@@ -1,0 +1,147 @@
+package files
+
+import (
+	"bufio"
+	"encoding/binary"
+	"net"
+	"slices"
+)
+
+// A punched hole must survive a crash once fallocate has returned: the client has no dirty pages, so its
+// fsync sends nothing. But XFS zeroes the partial blocks at the ends of a hole in its page cache, and the
+// kernel's NFS server commits only the metadata. So the server adds a COMMIT to each COMPOUND that has
+// a DEALLOCATE. The kernel then syncs that file before it replies. The client reads only the results that
+// it asked for, so it would not learn that the COMMIT failed.
+
+// Numbers of RFC 5531 (RPC), RFC 8881 and RFC 7862 (NFS 4.1 and 4.2).
+const (
+	markBytes    = 4
+	lastFragment = 1 << 31
+
+	rpcCall, rpcVersion    = 0, 2
+	nfsProgram, nfsVersion = 100003, 4
+	procCompound           = 1
+
+	opCommit, opPutFH, opSequence, opDeallocate = 5, 22, 53, 62
+	// sequenceBytes and commitBytes are the lengths of those operations' arguments.
+	sequenceBytes, commitBytes = 32, 12
+)
+
+const (
+	// maxPunchBytes is more than a call with a DEALLOCATE takes, with the longest credentials and handle.
+	maxPunchBytes = 2 << 10
+	// callBufferBytes holds a small WRITE whole. Most of a large one bypasses the buffer.
+	callBufferBytes = 16 << 10
+)
+
+// committing is the connection of a client. Reads return its calls, with a COMMIT after each punch.
+type committing struct {
+	net.Conn
+	in *bufio.Reader
+	// changed is the unread part of a call that has got a COMMIT. left counts the unread bytes of any
+	// other fragment.
+	changed []byte
+	left    int64
+	// continued is set if the next fragment does not begin a record.
+	continued bool
+}
+
+func commitPunches(client net.Conn) *committing {
+	return &committing{Conn: client, in: bufio.NewReaderSize(client, callBufferBytes)}
+}
+
+func (c *committing) Read(p []byte) (int, error) {
+	if len(c.changed) == 0 && c.left == 0 {
+		if err := c.nextFragment(); err != nil {
+			return 0, err
+		}
+	}
+	if len(c.changed) > 0 {
+		n := copy(p, c.changed)
+		c.changed = c.changed[n:]
+		return n, nil
+	}
+	n, err := c.in.Read(p[:min(int64(len(p)), c.left)])
+	c.left -= int64(n)
+	return n, err
+}
+
+func (c *committing) nextFragment() error {
+	head, err := c.in.Peek(markBytes)
+	if err != nil {
+		return err
+	}
+	mark := binary.BigEndian.Uint32(head)
+	last, size := mark&lastFragment != 0, markBytes+int64(mark&^lastFragment)
+	if last && !c.continued && size <= maxPunchBytes { // Linux sends each call as one fragment
+		record, err := c.in.Peek(int(size))
+		if err != nil {
+			return err
+		}
+		if c.changed = withCommit(record); c.changed != nil {
+			_, err = c.in.Discard(len(record))
+			return err
+		}
+	}
+	c.left, c.continued = size, !last
+	return nil
+}
+
+// withCommit returns a copy of a record, with a COMMIT of the whole file at its end. It returns nil unless
+// the record is a COMPOUND that begins with SEQUENCE, PUTFH and DEALLOCATE, as those of Linux do.
+func withCommit(record []byte) []byte {
+	r := xdr{rest: record}
+	r.skip(markBytes + 4) // and the id of the call
+	r.expect(rpcCall, rpcVersion, nfsProgram, nfsVersion, procCompound)
+	for range 2 { // credentials and verifier
+		r.word()
+		r.skipOpaque()
+	}
+	r.skipOpaque() // the tag
+	r.word()       // the minor version
+	countAt := len(record) - len(r.rest)
+	count := r.word()
+	r.expect(opSequence)
+	r.skip(sequenceBytes)
+	r.expect(opPutFH)
+	r.skipOpaque()
+	r.expect(opDeallocate)
+	if r.failed {
+		return nil
+	}
+	out := binary.BigEndian.AppendUint32(slices.Clone(record), opCommit)
+	out = append(out, make([]byte, commitBytes)...) // offset 0 and count 0: the whole file
+	binary.BigEndian.PutUint32(out, lastFragment|uint32(len(out)-markBytes))
+	binary.BigEndian.PutUint32(out[countAt:], count+1)
+	return out
+}
+
+// xdr reads the encoding of RFC 4506. It has failed for good once input was missing or not as expected.
+type xdr struct {
+	rest   []byte
+	failed bool
+}
+
+func (r *xdr) skip(n int64) {
+	if r.failed = r.failed || n > int64(len(r.rest)); !r.failed {
+		r.rest = r.rest[n:]
+	}
+}
+
+func (r *xdr) word() uint32 {
+	at := r.rest
+	if r.skip(4); r.failed {
+		return 0
+	}
+	return binary.BigEndian.Uint32(at)
+}
+
+func (r *xdr) skipOpaque() { r.skip((int64(r.word()) + 3) &^ 3) }
+
+func (r *xdr) expect(words ...uint32) {
+	for _, want := range words {
+		if r.word() != want {
+			r.failed = true
+		}
+	}
+}
