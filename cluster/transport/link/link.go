@@ -29,6 +29,13 @@ type Conn interface {
 	Close()
 }
 
+// Direct is a Conn that a loop can write to itself, which saves waking the writer.
+type Direct interface {
+	// TrySend is like Send, but never waits. It may decline, and then leaves ms as they are. If it has
+	// taken them but could write only a part, the next Send writes the rest first; ms may be empty there.
+	TrySend(ms []transport.Message) (taken, finished bool)
+}
+
 // Greeting is what the dialling side says before a connection is used.
 type Greeting struct {
 	From transport.Hello

@@ -9,9 +9,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// session is up to two connections of a peer, which end together. The loop queues batches of
-// messages. A writer per connection packs them into frames. A reader per connection passes
-// what arrives to the loop, and waits if the loop is framesAhead frames behind.
+// session is up to two connections of a peer, which end together. While the session is calm, the loop
+// writes its messages itself. Otherwise it queues them, and a writer per connection packs what has gathered
+// into frames. A reader per connection passes what arrives to the loop, and waits if the loop is framesAhead
+// frames behind.
 type session struct {
 	net  *Network
 	peer *peer
@@ -20,6 +21,8 @@ type session struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	gone   func() // accepted sessions only: removes the session from Sessions
+	// calm counts the small batches, sent or received, since the last larger one. Only the loop uses it.
+	calm int
 
 	mu struct {
 		sync.Mutex
@@ -32,8 +35,20 @@ type session struct {
 type line struct {
 	started bool // the connection has a writer, or is about to get one
 	waiting []transport.Message
-	wake    chan struct{} // capacity 1: signals that waiting has grown
+	wake    chan struct{} // capacity 1: signals that there is work for the writer
+	direct  Direct        // nil until there is a connection, and for one that is not Direct
+	// writing means that the writer has messages, which the loop must not overtake. unfinished means that
+	// the loop has left a part of a frame to the writer.
+	writing, unfinished bool
 }
+
+const (
+	// maxDirectBytes is the most that a loop writes itself. Copying more would delay its other work.
+	maxDirectBytes = 64 << 10
+	// A session is calm after calmBatches in a row of at most smallBatch messages. Larger batches show that
+	// input piles up. Then the writer's delay saves more system calls than waking it costs.
+	calmBatches, smallBatch = 32, 2
+)
 
 // framesAhead is how many frames of a connection the loop may be behind.
 const framesAhead = 8
@@ -55,8 +70,10 @@ func dialSession(ctx context.Context, n *Network, p *peer) *session {
 	return s
 }
 
-// queue passes messages to the writer of class c. It returns a slice for collecting the next ones.
+// queue writes messages of class c, or passes them to the writer. It returns a slice for collecting the
+// next ones.
 func (s *session) queue(c transport.Class, ms []transport.Message) []transport.Message {
+	s.count(ms)
 	s.mu.Lock()
 	if s.mu.ended {
 		s.mu.Unlock()
@@ -69,6 +86,11 @@ func (s *session) queue(c transport.Class, ms []transport.Message) []transport.M
 		c = transport.Data + transport.Control - c
 		l = &s.mu.lines[c]
 	}
+	if s.calm == calmBatches && s.sendDirectly(l, ms) {
+		s.mu.Unlock()
+		clear(ms)
+		return ms[:0]
+	}
 	start := !l.started
 	l.started = true
 	spare := ms[:0]
@@ -79,14 +101,45 @@ func (s *session) queue(c transport.Class, ms []transport.Message) []transport.M
 		clear(ms)
 	}
 	s.mu.Unlock()
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
+	l.wakeWriter()
 	if start {
 		go s.dial(c)
 	}
 	return spare
+}
+
+// count takes note of a batch, on the loop.
+func (s *session) count(ms []transport.Message) {
+	if s.calm = min(s.calm+1, calmBatches); len(ms) > smallBatch {
+		s.calm = 0
+	}
+}
+
+// sendDirectly reports whether the connection has taken ms as one frame. The caller holds s.mu.
+func (s *session) sendDirectly(l *line, ms []transport.Message) bool {
+	if l.direct == nil || l.writing || l.unfinished || len(l.waiting) > 0 {
+		return false
+	}
+	n, bytes := pack(ms)
+	if n < len(ms) || bytes > maxDirectBytes {
+		return false
+	}
+	taken, finished := l.direct.TrySend(ms)
+	if !taken {
+		return false
+	}
+	s.peer.queued.Add(-int64(bytes))
+	if l.unfinished = !finished; l.unfinished {
+		l.wakeWriter()
+	}
+	return true
+}
+
+func (l *line) wakeWriter() {
+	select {
+	case l.wake <- struct{}{}:
+	default:
+	}
 }
 
 // dial opens the connection of class c and carries messages until the session ends.
@@ -118,17 +171,19 @@ func (s *session) carry(c transport.Class, conn Conn) {
 // write sends queued messages until the session ends.
 func (s *session) write(c transport.Class, conn Conn) error {
 	l := &s.mu.lines[c]
+	direct, _ := conn.(Direct)
 	var batch []transport.Message
 	for {
 		s.mu.Lock()
 		batch, l.waiting = l.waiting, batch[:0]
-		ended := s.mu.ended
+		writing, ended := len(batch) > 0 || l.unfinished, s.mu.ended
+		l.direct, l.writing, l.unfinished = direct, writing, false
 		s.mu.Unlock()
 		if ended {
 			s.peer.discard(batch)
 			return nil
 		}
-		if len(batch) == 0 {
+		if !writing {
 			select {
 			case <-l.wake:
 				continue
@@ -136,7 +191,7 @@ func (s *session) write(c transport.Class, conn Conn) error {
 				return nil
 			}
 		}
-		for rest := batch; len(rest) > 0; {
+		for rest := batch; writing; writing = len(rest) > 0 { // an empty frame finishes the loop's
 			n, bytes := pack(rest)
 			err := conn.Send(rest[:n])
 			s.peer.queued.Add(-int64(bytes))
@@ -197,6 +252,7 @@ func (s *session) read(conn Conn) error {
 
 // deliver passes messages to the handler, on the loop.
 func (s *session) deliver(ms []transport.Message) {
+	s.count(ms)
 	for i := range ms {
 		if p := s.peer; p.closed || p.session != s || ms[i].Type == transport.TypeHello {
 			ms[i].Release()

@@ -5,6 +5,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -40,6 +41,12 @@ type conn struct {
 	parts   net.Buffers // the parts of a frame; the slice is reused
 	unsent  net.Buffers
 	records *bufio.Writer // joins small parts into one TLS record; nil without TLS
+	// rest is the end of a frame that TrySend could not write. It goes before the next frame.
+	rest []byte
+	// socket is nil with TLS, whose writes cannot be tried. writeOnce writes parts to it and sets written.
+	socket    syscall.RawConn
+	writeOnce func(fd uintptr) bool
+	written   int
 
 	beat                time.Duration
 	heard, said, closed atomic.Bool
@@ -51,6 +58,12 @@ func newConn(raw, stream net.Conn, beat time.Duration) *conn {
 	c.in = bufio.NewReaderSize(ear{c}, readBytes)
 	if stream != raw {
 		c.records = bufio.NewWriterSize(stream, 16<<10)
+	} else if t, ok := raw.(*net.TCPConn); ok {
+		c.socket, _ = t.SyscallConn()
+		c.writeOnce = func(fd uintptr) bool {
+			c.written, _ = unix.Writev(int(fd), c.parts) // after an error, Send meets it again
+			return true
+		}
 	}
 	time.AfterFunc(beat, c.tick)
 	return c
@@ -97,15 +110,48 @@ func (c *conn) Send(ms []transport.Message) error {
 	return nil
 }
 
-// write writes one frame. Without TLS, it uses a single writev. c.mu must be held.
-func (c *conn) write(ms []transport.Message) error {
+// TrySend implements link.Direct.
+func (c *conn) TrySend(ms []transport.Message) (taken, finished bool) {
+	if c.socket == nil || !c.mu.TryLock() {
+		return false, false
+	}
+	defer c.mu.Unlock()
+	if c.rest != nil {
+		return false, false
+	}
+	c.gather(ms)
+	defer clear(c.parts)
+	if c.socket.Write(c.writeOnce) != nil || c.written <= 0 {
+		return false, false
+	}
+	c.said.Store(true)
+	skip := c.written
+	for _, part := range c.parts {
+		n := min(skip, len(part))
+		c.rest, skip = append(c.rest, part[n:]...), skip-n
+	}
+	link.Release(ms)
+	return true, c.rest == nil
+}
+
+// gather moves rest to parts, and adds a frame of ms. c.mu must be held.
+func (c *conn) gather(ms []transport.Message) {
+	c.parts = c.parts[:0]
+	if c.rest != nil {
+		c.parts, c.rest = append(c.parts, c.rest), nil
+	}
 	c.head = link.AppendHead(c.head[:0], ms)
-	c.parts = append(c.parts[:0], c.head)
+	c.parts = append(c.parts, c.head)
 	for i := range ms {
 		for _, p := range ms[i].Payloads {
 			c.parts = append(c.parts, p.Bytes())
 		}
 	}
+}
+
+// write writes one frame. Without TLS, it uses a single writev. c.mu must be held.
+func (c *conn) write(ms []transport.Message) error {
+	c.gather(ms)
 	c.unsent = c.parts
 	var err error
 	if c.records == nil {
