@@ -119,7 +119,7 @@ func TestFileSuites(t *testing.T) {
 	g.mountTwo()
 	t.Run("pjdfstest", func(t *testing.T) { runPjdfstest(t, g.Guest, pjdfstest) })
 	t.Run("xfstests", func(t *testing.T) { runGeneric(t, g.With(t)) })
-	t.Run("punch", func(t *testing.T) { checkPunch(&fileGuest{g.With(t), g.a, g.b}) })
+	t.Run("crash", func(t *testing.T) { checkCrash(&fileGuest{g.With(t), g.a, g.b}) })
 	t.Run("failovers", func(t *testing.T) {
 		sub := &fileGuest{g.With(t), g.a, g.b}
 		sub.throughFailovers(&fileLoad{script: "fsx", client: 1}, &fileLoad{script: "fsx", client: 2},
@@ -130,23 +130,25 @@ func TestFileSuites(t *testing.T) {
 	}
 }
 
-// checkPunch punches a hole that begins and ends within blocks, calls fsync, and crashes the server. XFS
-// zeroes such ends in its page cache, and the kernel's NFS server commits only the metadata. So the ends
-// come back with the stock server. With Firn they must not.
-func checkPunch(g *fileGuest) {
-	const punch = "/gnu/xfs_io -f -c 'pwrite -q -S 1 0 16k' -c fsync -c 'fpunch 4000 8388' -c fsync "
-	// back returns how many bytes of the hole are not zero. Its ends have 96 and 100.
-	back := func(file string) string {
-		return g.Run("tail -c +4001 " + file + ` | head -c 8388 | tr -d '\0' | wc -c`)
+// checkCrash makes changes that the kernel's NFS server does not commit, calls fsync, and crashes the server.
+// The stock server loses them. Firn must not.
+func checkCrash(g *fileGuest) {
+	const change = `fill() { f=$1; shift; /gnu/xfs_io -f -c 'pwrite -q -S 1 0 16k' -c fsync "$@" -c fsync $f; }
+		cd %s; fill punched -c 'fpunch 4000 8388'; fill truncated -c 'truncate 4000' -c 'pwrite -q 1m 10'
+		/gnu/setfattr -n user.kept -v yes punched; /gnu/xfs_io -c fsync punched; cd /`
+	// lost returns how many old bytes are back in each file, and how many attributes are missing.
+	lost := func(dir string) string {
+		return g.Run("cd " + dir + `; old() { tail -c +4001 $1 | head -c 8388 | tr -d '\0' | wc -c; }
+			echo $(old punched) $(old truncated) $(/gnu/getfattr -n user.kept punched > /dev/null 2>&1 && echo 0 || echo 1)`)
 	}
-	g.Run(punch + "/mnt/stock1/punched; /gnu/xfs_io -x -c shutdown /srv")
+	g.Run(fmt.Sprintf(change, "/mnt/stock1") + "; /gnu/xfs_io -x -c shutdown /srv")
 	g.Run(`/gnu/umount -lc /mnt/stock1 /mnt/stock2; rpc.nfsd 0; exportfs -f; umount /srv; mount /dev/vda /srv`)
-	stock := back("/srv/punched")
+	stock := lost("/srv")
 
-	g.Run(punch + "/mnt/1/punched")
+	g.Run(fmt.Sprintf(change, "/mnt/1"))
 	g.signal(g.a, "STOP")
 	g.a.cutOff()
-	firn := back("/mnt/2/punched")
+	firn := lost("/mnt/2")
 	g.hideDevice(g.b, g.a)
 	g.a.rejoin()
 	g.signal(g.a, "CONT")
@@ -154,10 +156,10 @@ func checkPunch(g *fileGuest) {
 	g.stop(g.b)
 	g.awaitRole(g.a, "serving")
 	g.standBy(g.b, g.a)
-	process.Measured(g.t, "after a crash, %s bytes of a hole are back with Firn, and %s with the stock server",
-		firn, stock)
-	if firn != "0" {
-		g.t.Error("the hole was not durable")
+	process.Measured(g.t, "lost in a crash (bytes of a hole, bytes of a truncation, attributes): "+
+		"%s with Firn, %s with the stock server", firn, stock)
+	if firn != "0 0 0" {
+		g.t.Error("changes were lost after fsync")
 	}
 }
 

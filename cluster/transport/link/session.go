@@ -191,7 +191,8 @@ func (s *session) write(c transport.Class, conn Conn) error {
 				return nil
 			}
 		}
-		for rest := batch; writing; writing = len(rest) > 0 { // an empty frame finishes the loop's
+		// Send at least once: even an empty Send writes the rest of the loop's frame.
+		for rest := batch; writing; writing = len(rest) > 0 {
 			n, bytes := pack(rest)
 			err := conn.Send(rest[:n])
 			s.peer.queued.Add(-int64(bytes))

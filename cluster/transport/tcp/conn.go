@@ -61,7 +61,7 @@ func newConn(raw, stream net.Conn, beat time.Duration) *conn {
 	} else if t, ok := raw.(*net.TCPConn); ok {
 		c.socket, _ = t.SyscallConn()
 		c.writeOnce = func(fd uintptr) bool {
-			c.written, _ = unix.Writev(int(fd), c.parts) // after an error, Send meets it again
+			c.written, _ = unix.Writev(int(fd), c.parts) // after an error, Send fails too
 			return true
 		}
 	}

@@ -186,7 +186,7 @@ func (f *front) answer(conn net.Conn) error {
 	f.mu.Lock()
 	f.hosts[conn] = console.Printable(req.Host[:min(len(req.Host), maxHostBytes)])
 	f.mu.Unlock()
-	carry(run.ctx, commitPunches(counted{conn, f}), nfs, f.connected)
+	carry(run.ctx, addCommits(counted{conn, f}), nfs, f.connected)
 	f.mu.Lock()
 	delete(f.hosts, conn)
 	f.mu.Unlock()

@@ -275,7 +275,8 @@ func (s *server) mount(d *attach.Device) (bytes int64, err error) {
 		return 0, err
 	}
 	// nouuid: a clone has the same UUID, and so has what is left of an earlier device.
-	if err := mount(d.Path(), s.place.root(), "xfs", 0, "nouuid"); err != nil {
+	// wsync: the kernel's NFS server does not commit extended attributes, and no fsync of a client does.
+	if err := mount(d.Path(), s.place.root(), "xfs", 0, "nouuid,wsync"); err != nil {
 		return 0, fmt.Errorf("%w; `dmesg` says why, and the volume must not be read-only", err)
 	}
 	if err := os.Mkdir(s.place.data(), 0o755); err == nil {

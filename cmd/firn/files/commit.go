@@ -7,11 +7,11 @@ import (
 	"slices"
 )
 
-// A punched hole must survive a crash once fallocate has returned: the client has no dirty pages, so its
-// fsync sends nothing. But XFS zeroes the partial blocks at the ends of a hole in its page cache, and the
-// kernel's NFS server commits only the metadata. So the server adds a COMMIT to each COMPOUND that has
-// a DEALLOCATE. The kernel then syncs that file before it replies. The client reads only the results that
-// it asked for, so it would not learn that the COMMIT failed.
+// A punched hole or a truncation must be durable when its call returns: the client has no dirty pages, so
+// its fsync sends nothing. But XFS zeroes partial blocks only in its page cache, and the kernel's NFS server
+// commits only the metadata. After a crash, the old bytes would be back. So Firn adds a COMMIT to each such
+// call, and the kernel syncs that file before it replies. The client reads only the results that it asked
+// for, so it would not learn that the COMMIT failed.
 
 // Numbers of RFC 5531 (RPC), RFC 8881 and RFC 7862 (NFS 4.1 and 4.2).
 const (
@@ -22,19 +22,24 @@ const (
 	nfsProgram, nfsVersion = 100003, 4
 	procCompound           = 1
 
-	opCommit, opPutFH, opSequence, opDeallocate = 5, 22, 53, 62
+	opCommit, opPutFH, opSetattr, opSequence, opDeallocate = 5, 22, 34, 53, 62
 	// sequenceBytes and commitBytes are the lengths of those operations' arguments.
 	sequenceBytes, commitBytes = 32, 12
+	stateIDBytes               = 16
+	// sizeAttribute is a bit in the first word of a bitmap. No lower attribute can be set.
+	sizeAttribute = 1 << 4
 )
 
 const (
-	// maxPunchBytes is more than a call with a DEALLOCATE takes, with the longest credentials and handle.
-	maxPunchBytes = 2 << 10
+	// maxCallBytes is more than such a call takes, with the longest credentials and handle.
+	maxCallBytes = 2 << 10
+	// xfsBlockBytes is the block size of the file system.
+	xfsBlockBytes = 4096
 	// callBufferBytes holds a small WRITE whole. Most of a large one bypasses the buffer.
 	callBufferBytes = 16 << 10
 )
 
-// committing is the connection of a client. Reads return its calls, with a COMMIT after each punch.
+// committing is the connection of a client. Reads return its calls, with a COMMIT added where needed.
 type committing struct {
 	net.Conn
 	in *bufio.Reader
@@ -46,7 +51,7 @@ type committing struct {
 	continued bool
 }
 
-func commitPunches(client net.Conn) *committing {
+func addCommits(client net.Conn) *committing {
 	return &committing{Conn: client, in: bufio.NewReaderSize(client, callBufferBytes)}
 }
 
@@ -73,7 +78,7 @@ func (c *committing) nextFragment() error {
 	}
 	mark := binary.BigEndian.Uint32(head)
 	last, size := mark&lastFragment != 0, markBytes+int64(mark&^lastFragment)
-	if last && !c.continued && size <= maxPunchBytes { // Linux sends each call as one fragment
+	if last && !c.continued && size <= maxCallBytes { // Linux sends each call as one fragment
 		record, err := c.in.Peek(int(size))
 		if err != nil {
 			return err
@@ -88,7 +93,7 @@ func (c *committing) nextFragment() error {
 }
 
 // withCommit returns a copy of a record, with a COMMIT of the whole file at its end. It returns nil unless
-// the record is a COMPOUND that begins with SEQUENCE, PUTFH and DEALLOCATE, as those of Linux do.
+// the record is a COMPOUND that begins with SEQUENCE and PUTFH, as those of Linux do, and then zeroes.
 func withCommit(record []byte) []byte {
 	r := xdr{rest: record}
 	r.skip(markBytes + 4) // and the id of the call
@@ -105,8 +110,7 @@ func withCommit(record []byte) []byte {
 	r.skip(sequenceBytes)
 	r.expect(opPutFH)
 	r.skipOpaque()
-	r.expect(opDeallocate)
-	if r.failed {
+	if !zeroes(&r) || r.failed {
 		return nil
 	}
 	out := binary.BigEndian.AppendUint32(slices.Clone(record), opCommit)
@@ -114,6 +118,20 @@ func withCommit(record []byte) []byte {
 	binary.BigEndian.PutUint32(out, lastFragment|uint32(len(out)-markBytes))
 	binary.BigEndian.PutUint32(out[countAt:], count+1)
 	return out
+}
+
+// zeroes reports whether the next operation may zero a part of a block.
+func zeroes(r *xdr) bool {
+	if op := r.word(); op != opSetattr {
+		return op == opDeallocate
+	}
+	r.skip(stateIDBytes)
+	words := int64(r.word())
+	if words == 0 || r.word()&sizeAttribute == 0 {
+		return false
+	}
+	r.skip(4*(words-1) + 4 + 4) // the rest of the bitmap, the length of the values, the high word of the size
+	return r.word()%xfsBlockBytes != 0
 }
 
 // xdr reads the encoding of RFC 4506. It has failed for good once input was missing or not as expected.

@@ -38,6 +38,12 @@ var (
 	punched  = fragment(lastFragment, compound(5, append(slices.Clone(punchOps), 5, 0, 0, 0)...))
 )
 
+// setattr returns a call with a SETATTR of the attributes in the first word of a bitmap, and of the time.
+func setattr(attributes, size uint32, commit ...uint32) []byte {
+	ops := []uint32{34, 1, 2, 3, 4, 2, attributes, 1 << 22, 12, 1, size, 0}
+	return fragment(lastFragment, compound(3+uint32(len(commit)/4), append(ops, commit...)...))
+}
+
 // sending is a client that sends what a reader has.
 type sending struct {
 	net.Conn
@@ -46,7 +52,7 @@ type sending struct {
 
 func (s sending) Read(p []byte) (int, error) { return s.r.Read(p) }
 
-func TestOnlyPunchesGetACommit(t *testing.T) {
+func TestWhichCallsGetACommit(t *testing.T) {
 	reply := slices.Clone(punch)
 	reply[11] = 1
 	others := slices.Concat(
@@ -55,11 +61,12 @@ func TestOnlyPunchesGetACommit(t *testing.T) {
 		fragment(0, []byte("first")), punch,                                           // the end of a longer record
 		fragment(lastFragment, nil),
 		fragment(lastFragment, compound(3)), // cut short
-		reply)
-	in, want := slices.Concat(punch, others, punch, punch), slices.Concat(punched, others, punched, punched)
+		reply, setattr(1<<4, 8192), setattr(0, 4000))
+	in := slices.Concat(punch, others, punch, setattr(1<<4, 4000))
+	want := slices.Concat(punched, others, punched, setattr(1<<4, 4000, 5, 0, 0, 0))
 	whole := func(r io.Reader) io.Reader { return r }
 	for _, pieces := range []func(io.Reader) io.Reader{whole, iotest.OneByteReader, iotest.HalfReader} {
-		if err := iotest.TestReader(commitPunches(sending{r: pieces(bytes.NewReader(in))}), want); err != nil {
+		if err := iotest.TestReader(addCommits(sending{r: pieces(bytes.NewReader(in))}), want); err != nil {
 			t.Fatalf("%.300s", err)
 		}
 	}
@@ -69,15 +76,16 @@ func TestOnlyPunchesGetACommit(t *testing.T) {
 // incomplete at its end is missing.
 func FuzzCalls(f *testing.F) {
 	f.Add(punch)
+	f.Add(setattr(1<<4, 4000))
 	f.Add(slices.Concat(fragment(0, punch), punch, punch[:40]))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		out, _ := io.ReadAll(commitPunches(sending{r: bytes.NewReader(in)}))
-		slowly, _ := io.ReadAll(commitPunches(sending{r: iotest.OneByteReader(bytes.NewReader(in))}))
-		if !bytes.Equal(out, slowly) || len(out) <= len(in)-maxPunchBytes {
+		out, _ := io.ReadAll(addCommits(sending{r: bytes.NewReader(in)}))
+		slowly, _ := io.ReadAll(addCommits(sending{r: iotest.OneByteReader(bytes.NewReader(in))}))
+		if !bytes.Equal(out, slowly) || len(out) <= len(in)-maxCallBytes {
 			t.Fatalf("%d bytes became %d, and %d if they arrive one by one", len(in), len(out), len(slowly))
 		}
-		if !bytes.Contains(in, words(opDeallocate)) && !bytes.HasPrefix(in, out) {
-			t.Fatal("a stream without a punch was changed")
+		if !bytes.Contains(in, words(opDeallocate)) && !bytes.Contains(in, words(opSetattr)) && !bytes.HasPrefix(in, out) {
+			t.Fatal("a stream of other calls was changed")
 		}
 	})
 }
