@@ -19,9 +19,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// readyView is what a role prints with --json once it is ready. NBD, ISCSI, API and HTTP are the
-// addresses where clients reach it: the advertised ones, or the loopback address if a listener is
-// on every address.
+// readyView is what a role prints with --json once it is ready. NBD, ISCSI, API and HTTP are the addresses
+// where clients reach the role: the advertised ones, or the loopback address if a listener is bound to all
+// addresses.
 type readyView struct {
 	Ready   bool                        `json:"ready"`
 	Cluster string                      `json:"cluster_id"`
@@ -62,7 +62,7 @@ func called(path string) string {
 	return console.Quote(path)
 }
 
-// self returns how to call this program in a shell.
+// self returns the shell command that runs this program.
 func self() string {
 	path, err := os.Executable()
 	if err != nil {
@@ -104,8 +104,8 @@ func (f *fronts) write(w io.Writer, v readyView) {
 	}
 }
 
-// lastDevice is the last NBD device that the kernel creates by default. `firn attach` starts with
-// the first.
+// lastDevice is the number of the last NBD device that the kernel creates by default. The example commands
+// count down from it, because `firn attach` counts up from the first device.
 const lastDevice = 15
 
 // mount returns the commands that attach a new volume, make a file system on it and mount that.
@@ -145,7 +145,7 @@ func (f *fronts) notes(v readyView) string {
 	return "   (" + strings.Join(notes, ", ") + ")"
 }
 
-// apiNote returns a note with the API's advertised address, if that is a different one.
+// apiNote returns a note with the API's advertised address, if that differs from v.API.
 func (f *fronts) apiNote(v readyView) string {
 	if f.apiAddr == "" || f.apiAddr == v.API {
 		return ""
@@ -180,9 +180,9 @@ func anywhere(path string) string {
 	return console.Quote(path)
 }
 
-// commands returns commands for other programs that use a volume. They work unchanged, except for
-// the names of images and, where TLS is required, DIR. device is the number of the NBD device for
-// nbd-client.
+// commands returns example commands with which other programs use a volume. The commands work unchanged,
+// except for the image file names and, where TLS is required, the placeholder DIR. device is the number of
+// the NBD device for nbd-client.
 func (f *fronts) commands(v readyView, of *clusterpb.Volume, device int) []string {
 	volume := of.Name
 	quoted := console.Quote(f.uri(v.NBD, volume))
@@ -203,8 +203,8 @@ func (f *fronts) commands(v readyView, of *clusterpb.Volume, device int) []strin
 			at = "-unix " + console.Quote(path)
 		}
 		if unix || err == nil {
-			// nbd-client does not ask for the block size. With a wrong one, partitions would be
-			// misplaced.
+			// nbd-client does not ask the server for the block size, so pass it with -b. With a wrong block
+			// size, partitions would be found at the wrong offsets.
 			out = append(out, fmt.Sprintf("sudo modprobe nbd && sudo nbd-client %s /dev/nbd%d -N %s -b %d",
 				at, device, volume, of.BlockSize))
 		}

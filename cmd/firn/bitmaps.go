@@ -35,7 +35,7 @@ func (e exports) Contexts(ctx context.Context, name string) (names []string, err
 	return names, err
 }
 
-// bitmaps says which parts of a snapshot have changed since each older one, for one client.
+// bitmaps tells one client which parts of a snapshot have changed since each older snapshot.
 type bitmaps struct {
 	catalog *admin.Catalog
 	volume  meta.VolumeMeta
@@ -76,7 +76,7 @@ func (b *bitmaps) changes(ctx context.Context, context string) (*gateway.Volume,
 			return v, err
 		}
 	}
-	return nil, cluster.GoneSince(b.volume.Name + "@" + name) // since the client selected the context
+	return nil, cluster.GoneSince(b.volume.Name + "@" + name) // removed after the client selected the context
 }
 
 // ContextExtents implements nbd.ContextMapper.

@@ -20,7 +20,7 @@ import (
 type caches struct {
 	cache.Cache
 	bytes int64     // size of the memory cache
-	loop  loop.Loop // the gateway's first one
+	loop  loop.Loop // the gateway's first loop
 	// ssdTrouble is why there is no SSD cache although there should be one.
 	ssdTrouble error
 }

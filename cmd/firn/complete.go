@@ -14,15 +14,15 @@ import (
 	"firn.io/firn/nbd/client"
 )
 
-// completeTime bounds the request for names, because the user has pressed a key and waits.
+// completeTime bounds the request for names to complete. It is short, because the user is waiting at the prompt.
 const completeTime = time.Second
 
 // listNames returns the possible names, each with a description after a tab. The flags of cmd say
 // which gateway to ask.
 type listNames func(ctx context.Context, cmd *cobra.Command, r *console.Remote) ([]string, error)
 
-// completed lists the commands whose arguments are names that a gateway knows, by their path below
-// firn.
+// completed lists the commands whose arguments are names that a gateway knows. The key is the command's path
+// without "firn". The value has one listNames for each argument.
 var completed = map[string][]listNames{
 	"attach": {exportNames},
 	"detach": {volumeNames},
@@ -61,8 +61,8 @@ var completed = map[string][]listNames{
 	"iscsi account assign": {nil, targetNames},
 }
 
-// takesFiles lists the commands with a file among their arguments. A shell completes files only
-// there.
+// takesFiles lists the commands with a file among their arguments. A shell completes file names only for
+// these commands.
 var takesFiles = map[string]bool{"detach": true, "iscsi import": true, "volume import": true,
 	"fs mount": true, "fs umount": true}
 
@@ -99,7 +99,8 @@ func targetNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (name
 	return names, err
 }
 
-// exportNames asks over NBD, because `firn attach` knows no other address of a gateway.
+// exportNames lists the exports over NBD, because the NBD address is the only address of a gateway that `firn
+// attach` knows.
 func exportNames(ctx context.Context, cmd *cobra.Command, _ *console.Remote) (names []string, err error) {
 	gateways, err := cmd.Flags().GetStringSlice("gateway")
 	if err != nil || len(gateways) == 0 {

@@ -27,8 +27,7 @@ type embeddedEtcd struct {
 	file  *os.File // etcd's own log
 	log   *slog.Logger
 	store *meta.Etcd
-	// stop ends two goroutines and waits for them: one reserves space, and one watches whether etcd
-	// ends.
+	// stop ends two goroutines and waits for them: one reserves disk space, and the other watches for etcd to stop.
 	stop func()
 }
 
@@ -40,9 +39,9 @@ const (
 	etcdUnusedAddress = "http://127.0.0.1:2380"
 )
 
-// startEtcd opens the etcd in dir, and creates it if it is missing. It returns once etcd answers.
-// Etcd's log goes to a file in dir. Only a message with which etcd ends the process also goes to
-// log. If etcd stops by itself later, failed is called.
+// startEtcd opens the etcd in dir, and creates it if it is missing. It returns once etcd answers. Etcd's log
+// goes to a file in dir. Fatal messages, after which etcd ends the process, also go to log. If etcd stops by
+// itself later, failed is called.
 func startEtcd(ctx context.Context, dir string, quotaBytes int64, log *slog.Logger,
 	failed func(error)) (*embeddedEtcd, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -89,7 +88,7 @@ func startEtcd(ctx context.Context, dir string, quotaBytes int64, log *slog.Logg
 		life, end := context.WithCancel(context.Background())
 		var beside sync.WaitGroup
 		room := &etcdRoom{etcd: e, dir: dir, disk: disk}
-		room.look(ctx) // the start of `firn up` itself writes to etcd
+		room.look(ctx) // reserve space at once: `firn up` writes to etcd while it starts
 		beside.Go(func() { room.keep(life) })
 		beside.Go(func() {
 			select {
@@ -114,7 +113,7 @@ func startEtcd(ctx context.Context, dir string, quotaBytes int64, log *slog.Logg
 	return nil, block.Wrap(block.Unavailable, err, "embedded etcd in %s (its log is etcd.log there)", dir)
 }
 
-// start starts an etcd. It turns a panic into an error, since etcd panics over bad files.
+// start starts an etcd. It turns a panic into an error, since etcd panics if its files are damaged.
 func start(cfg *embed.Config) (etcd *embed.Etcd, err error) {
 	defer func() {
 		if why := recover(); why != nil {
@@ -134,8 +133,8 @@ func (e *embeddedEtcd) Close() {
 	e.file.Close()
 }
 
-// etcdLog returns a logger that writes to a file. A message with which etcd ends the process also
-// goes to the process's own log.
+// etcdLog returns a logger that writes to a file. Fatal messages, after which etcd ends the process, also go
+// to the process's own log.
 func etcdLog(file *os.File, log *slog.Logger) *zap.Logger {
 	last := lastWords{log}
 	format := zap.NewProductionEncoderConfig()
@@ -158,7 +157,7 @@ func (l lastWords) Write(text []byte) (int, error) {
 
 func (lastWords) Sync() error { return nil }
 
-// OnWrite ends the process after that message, without printing etcd's stack.
+// OnWrite ends the process after etcd's fatal message is logged, without printing a stack trace.
 func (lastWords) OnWrite(*zapcore.CheckedEntry, []zapcore.Field) {
 	os.Exit(console.ExitCode(block.Unavailable))
 }

@@ -17,7 +17,7 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// damagedEtcd returns the error for an embedded etcd that does not start with its files.
+// damagedEtcd returns the error for an embedded etcd that fails to start from its files.
 func damagedEtcd(dir string, err error) error {
 	if errors.Is(err, unix.ENOSPC) {
 		return block.Wrap(block.NoSpace, err, "the embedded etcd in %s does not start: make room on its file system",
@@ -33,12 +33,12 @@ func damagedEtcd(dir string, err error) error {
 		err, dir, console.Quote(dir), console.Quote(dir+".damaged"))
 }
 
-// checkDatabase reads etcd's whole database. Etcd reads it in goroutines of its own, where damage
-// would end the process with a stack trace.
+// checkDatabase reads etcd's whole database, to find damage before etcd does. Etcd reads the database in its
+// own goroutines, where damage would end the process with a stack trace.
 func checkDatabase(name string) (err error) {
 	info, err := os.Stat(name)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Size() == 0 {
-		return nil // etcd makes it from its log
+		return nil // etcd rebuilds the database from its log
 	}
 	if err != nil {
 		return err
@@ -74,13 +74,13 @@ func checkDatabase(name string) (err error) {
 	})
 }
 
-// anewName is a file in etcd's folder. While it exists, etcd still lacks volumes or groups that the
-// disks know.
+// anewName is the name of a marker file in etcd's folder. While the file exists, the catalog is being
+// rebuilt: etcd still lacks volumes or groups that are recorded on the disks.
 const anewName = "rebuilding"
 
-// formerCluster returns the cluster that the nodes' disks belong to, or a new one. If the disks are there
-// but etcd's files are not, the groups rebuild the catalog (decision 13). In that case anew is true, at
-// every start until rebuilt is called.
+// formerCluster returns the id of the cluster that the nodes' disks belong to, or a new id. If the disks
+// exist but etcd's files do not, the groups rebuild the catalog (decision 13). In that case anew is true, at
+// this start and at every later one until rebuilt is called.
 func formerCluster(disk vfs.FS, dir string, nodes int) (id block.ClusterID, anew bool, err error) {
 	known := false
 	for i := range nodes {
@@ -106,7 +106,7 @@ func formerCluster(disk vfs.FS, dir string, nodes int) (id block.ClusterID, anew
 	return id, true, vfs.WriteFileAtomic(disk, mark, nil)
 }
 
-// rebuilt records that etcd has everything that the groups know.
+// rebuilt records that the groups have finished rebuilding the catalog in etcd.
 func rebuilt(disk vfs.FS, dir string) error {
 	return disk.Remove(filepath.Join(dir, "etcd", anewName))
 }

@@ -70,8 +70,8 @@ func (e exports) Open(ctx context.Context, name string) (*nbd.Export, error) {
 	return out, nil
 }
 
-// resolve returns the volume for an export name. The default export "" works only if there is
-// exactly one volume.
+// resolve returns the volume name for an export name. The default export "" works only if there is exactly
+// one volume.
 func (e exports) resolve(ctx context.Context, name string) (string, error) {
 	if name != "" {
 		return name, nil

@@ -14,7 +14,7 @@ import (
 // fillInterval is the time between two checks of a node's disks.
 const fillInterval = 2 * time.Second
 
-// tellFill logs when a disk runs full and when it has space again, until the role ends.
+// tellFill logs when a disk fills up and when it has space again, until the role ends.
 func tellFill(status func() (node.Status, bool), log *slog.Logger, parts *role.Stack) {
 	over, ended := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -46,8 +46,8 @@ func tellFill(status func() (node.Status, bool), log *slog.Logger, parts *role.S
 // fills maps disks to the worst state that was logged since they were last healthy.
 type fills map[block.DiskID]wire.DiskState
 
-// judge reports whether a disk fills up or is full, and whether that is news. Failed disks are logged
-// elsewhere.
+// judge reports whether a disk is filling up or full, and whether that state has yet to be logged (news).
+// Failed disks are logged elsewhere.
 func (f fills) judge(d node.DiskStatus) (full, news bool) {
 	now := d.Health.State
 	if now == wire.DiskOK && d.Health.Reason != "" {

@@ -35,7 +35,7 @@ import (
 
 const defaultHTTP = "127.0.0.1:7480"
 
-// The protocols, as metrics call them.
+// The names of the protocols in metrics.
 const (
 	protocolNBD   = "nbd"
 	protocolISCSI = "iscsi"
@@ -95,9 +95,8 @@ type fronts struct {
 	flags            frontFlags
 }
 
-// listen opens the listeners. Its error names every address that could not be opened. The Machine
-// finds the addresses at which other machines reach the listeners; it is nil if the cluster has no
-// other machines.
+// listen opens the listeners. Its error names every address that could not be opened. The parameter on finds
+// the addresses at which other machines reach the listeners; it is nil if the cluster has no other machines.
 func (f *frontFlags) listen(ctx context.Context, parts *role.Stack, on *address.Machine) (*fronts, error) {
 	creds, err := f.tls.Creds("--api", f.api)
 	if err != nil {
@@ -148,7 +147,7 @@ func (f *fronts) advertise(ctx context.Context, on *address.Machine) (err error)
 	}); err != nil {
 		return err
 	}
-	if err := f.flags.tls.CheckServer("--api", f.apiAddr); err != nil { // the API may be unused
+	if err := f.flags.tls.CheckServer("--api", f.apiAddr); err != nil { // only a warning: the API may be unused
 		f.log.Warn("other gateways and commands cannot reach this gateway", "err", err)
 	}
 	if f.nbdAddr, err = on.Reaches(ctx, address.Listener{
@@ -304,7 +303,8 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 	return s, nil
 }
 
-// newNBD returns a server for volumes, which serves from the call of accept until the role ends.
+// newNBD returns an NBD server for volumes. The server starts to serve when accept is called, and stops when
+// the role ends.
 func (f *fronts) newNBD(volumes nbd.Exports, parts *role.Stack, failed func(error)) (_ *nbd.Server, accept func()) {
 	server := nbd.NewServer(f.access.guard(volumes), nbd.Options{
 		MaxConnections: f.flags.nbdConnections, Log: parts.Log, TLS: f.access.tls, RequireTLS: f.access.require})
@@ -374,8 +374,8 @@ func newGateway(c *console.Console) *cobra.Command {
 	return cmd
 }
 
-// open starts the gateway and waits until it is registered. Even if it fails, parts has everything
-// that it opened.
+// open starts the gateway and waits until it is registered. It pushes everything that it opens onto parts,
+// even if it fails.
 func (f *gatewayFlags) open(ctx context.Context, c *console.Console, parts *role.Stack, failed func(error)) error {
 	fresh := role.Missing(f.data)
 	if !fresh {
@@ -463,8 +463,8 @@ func required(cmd *cobra.Command, names ...string) error {
 	return nil
 }
 
-// awaitRegistered waits until the gateway is registered under its id. Kind Busy: another process
-// has been registered under that id for longer than a lease lasts.
+// awaitRegistered waits until the gateway is registered under its id. The error has kind Busy if another
+// process has been registered under that id for longer than a lease lasts.
 func (s *served) awaitRegistered(ctx context.Context) error {
 	return role.AwaitPlace(ctx, s.log, s.registered)
 }
@@ -480,8 +480,8 @@ func (s *served) registered(ctx context.Context) error {
 	return block.Errorf(block.Unavailable, "gateway %q is not registered: it has no lease from etcd", s.id)
 }
 
-// gatewayIs reports whether the gateway with that id is the process with that session. Kind Busy:
-// it is another process.
+// gatewayIs reports whether the process with that session is registered as gateway id. The error has kind
+// Busy if another process is registered under that id.
 func gatewayIs(ctx context.Context, store meta.Store, id string, session uint64) (bool, error) {
 	all, err := meta.ListGateways(ctx, store)
 	if err != nil {

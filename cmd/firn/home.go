@@ -12,9 +12,9 @@ import (
 	"firn.io/firn/cluster/node"
 )
 
-// homeOf returns a fingerprint for each disk folder of a node on this machine, and a description of the
-// place for operators. A copy of a folder has another inode or birth time, and a copy of a machine usually
-// has another id.
+// homeOf returns a fingerprint for each disk folder of a node, and a description of the host and folders for
+// operators. The fingerprints tell a copy from the original: a copied folder has a different inode or birth
+// time, and a copied machine usually has a different machine id.
 func homeOf(disks []node.DiskConfig) (marks []string, place string) {
 	machine, _ := os.ReadFile("/etc/machine-id") // containers have none
 	var names []string

@@ -55,8 +55,9 @@ func (f *iscsiFlags) listen(ctx context.Context, parts *role.Stack) (front iscsi
 	return front, nil
 }
 
-// iscsiFront is an iSCSI listener that does not serve yet. l is nil without iSCSI. Discovery
-// returns portal, if it is set. reached is the address that other gateways return for this one.
+// iscsiFront is an iSCSI listener that does not serve yet. l is nil without iSCSI. portal, if set, is the
+// address that this gateway returns for itself in discovery. reached is the address that other gateways
+// return for this gateway.
 type iscsiFront struct {
 	l               net.Listener
 	portal, reached string

@@ -31,7 +31,7 @@ func startLoop(name string, metrics *prometheus.Registry, parts *role.Stack) *lo
 	return l
 }
 
-// countLoop shows a loop in the metrics.
+// countLoop exports a loop's busy time as a metric.
 func countLoop(name string, l *loop.System, metrics *prometheus.Registry) {
 	metrics.MustRegister(role.Collector(
 		func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
@@ -41,7 +41,7 @@ func countLoop(name string, l *loop.System, metrics *prometheus.Registry) {
 
 // nodeLoops are the loops of a node.
 type nodeLoops struct {
-	main *loop.System // of its network, its coordinator, and everything that has no loop of its own
+	main *loop.System // runs the network, the coordinator, and everything that has no loop of its own
 	node node.Loop
 	disk func() loop.Loop // returns the loop of the next disk
 }
@@ -58,7 +58,7 @@ func startNodeLoops(name string, disks []node.DiskConfig, metrics *prometheus.Re
 	}
 	var whole *loop.Whole
 	parts.Push(name+"'s disks' loops", func(ctx context.Context) error { return stopLoop(ctx, whole) })
-	l := startLoop(name, metrics, parts) // stops before those of the disks
+	l := startLoop(name, metrics, parts) // this loop stops before the disks' loops
 	whole = loop.NewWhole(l)
 	return nodeLoops{l, whole, func() loop.Loop {
 		part := whole.Part(loop.DefaultLimits)
@@ -68,7 +68,7 @@ func startNodeLoops(name string, disks []node.DiskConfig, metrics *prometheus.Re
 	}}
 }
 
-// apart returns the loop for node.Config.Wire.
+// apart returns the value for node.Config.Wire: the main loop if the disks have loops of their own, else nil.
 func (l nodeLoops) apart() loop.Loop {
 	if l.node == node.Loop(l.main) {
 		return nil
@@ -76,24 +76,24 @@ func (l nodeLoops) apart() loop.Loop {
 	return l.main
 }
 
-// addProcessors gives the runtime one more processor for each log beyond the first. A disk call keeps its
-// processor until the runtime's monitor thread notices, which can take 1 ms (role.AllowSlack). A GOMAXPROCS
-// from the environment or from a container's limit is left alone. Call it after all loops have started,
-// since their number depends on GOMAXPROCS.
+// addProcessors raises GOMAXPROCS by one for each disk log beyond the first. A blocking disk call keeps its
+// processor until the runtime's monitor thread notices, which can take 1 ms (see role.AllowSlack). A
+// GOMAXPROCS from the environment or from a container's limit is left alone. Call addProcessors after all
+// loops have started, since their number depends on GOMAXPROCS.
 func addProcessors(logs int) {
 	if cores := runtime.NumCPU(); os.Getenv("GOMAXPROCS") == "" && runtime.GOMAXPROCS(0) == cores && logs > 1 {
 		runtime.GOMAXPROCS(cores + logs - 1)
 	}
 }
 
-// clientLoop is a client of a gateway, and its loop.
+// clientLoop is one of a gateway's cluster clients, with the loop that it runs on.
 type clientLoop struct {
 	loop   *loop.System
 	client *cluster.Client
 }
 
-// startClients starts the clients of a gateway: one for each core, so that busy volumes use them
-// all. The first one runs on l. network returns the network for a loop.
+// startClients starts a gateway's cluster clients: one for each CPU core, so that busy volumes use all cores.
+// The first client runs on l. network returns the network for a loop.
 func startClients(ctx context.Context, l *loop.System, first cluster.Config,
 	network func(l loop.Loop, name string) transport.Network, metrics *prometheus.Registry,
 	parts *role.Stack) []clientLoop {

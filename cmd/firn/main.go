@@ -152,8 +152,8 @@ func unknownCommand(cmd *cobra.Command, name string) error {
 	return block.Errorf(block.Invalid, "unknown command %q; see `%s --help`", name, cmd.CommandPath())
 }
 
-// meantFlag returns the flag that was probably meant instead of an unknown one: one with the same
-// beginning, or one that lacks only a dash.
+// meantFlag returns the flag that was probably meant instead of an unknown one: a flag whose name begins the
+// same way, or a long flag that was typed with a single dash.
 func meantFlag(cmd *cobra.Command, err error) string {
 	var unknown *pflag.NotExistError
 	if !errors.As(err, &unknown) {

@@ -17,9 +17,9 @@ import (
 	"firn.io/firn/nbd"
 )
 
-// clientsMeanwhile is how long a gateway waits for etcd before clients and initiators get an error.
-// Clients of a gateway that is merely starting should just wait. Initiators give up a login after
-// 15 s.
+// clientsMeanwhile is how long a gateway waits for etcd before it answers clients and initiators with an
+// error. The delay lets clients of a gateway that is merely starting wait instead of failing. Initiators time
+// out a login after 15 s.
 const clientsMeanwhile = 2 * time.Second
 
 // meanwhile answers clients while the gateway waits for etcd. Its errors say what the gateway waits
@@ -79,8 +79,8 @@ func duplicate(l net.Listener) (net.Listener, error) {
 	return net.FileListener(file)
 }
 
-// noTargets stands for the iSCSI targets until the gateway can read them. Initiators that log in
-// learn that the service is unavailable and that they should try again.
+// noTargets stands in for the iSCSI targets until the gateway can read them. Initiators that log in learn
+// that the service is unavailable and that they should try again.
 type noTargets struct{ m *meanwhile }
 
 // List implements iscsi.Targets.

@@ -53,8 +53,8 @@ func usableMemory() (int64, error) {
 	return int64(n), nil
 }
 
-// open creates the cache. l is the gateway's first loop; several means that there are others.
-// Without a cache, the result is nil.
+// open creates the cache. l is the gateway's first loop; several means that the gateway has more loops. The
+// result is nil if the cache is disabled.
 func (m *memoryFlag) open(l *loop.System, several bool, below *ssdFlags, log *slog.Logger) (*caches, error) {
 	if m.bytes == 0 {
 		below.remove(log)
@@ -78,7 +78,7 @@ func (m *memoryFlag) open(l *loop.System, several bool, below *ssdFlags, log *sl
 	if ssd != nil {
 		memory.Extend(ssd)
 	}
-	if crowds(memory, debug.SetMemoryLimit(-1)) { // -1 only asks
+	if crowds(memory, debug.SetMemoryLimit(-1)) { // -1 reads the limit without changing it
 		log.Warn("the cache leaves this process little of its memory limit, so it may be slow; --memory sets its size",
 			"bytes", int64(m.bytes))
 	}

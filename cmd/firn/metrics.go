@@ -150,7 +150,7 @@ func nodeMetrics(id string, fs vfs.FS, status func() (node.Status, bool)) role.C
 	}
 }
 
-// coordinatorMetrics returns the metrics of a node's candidate for coordinator.
+// coordinatorMetrics returns the metrics of a node's Coordinator, whether or not it is the elected one.
 func coordinatorMetrics(id string, status func() (coordinator.Status, bool)) role.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		s, ok := status()

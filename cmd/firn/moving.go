@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/nbd"
 )
 
-// movesTime is how long a stopping gateway keeps serving devices of `firn attach`. Each device notices
-// within 2 s, and takes another 2 s to move (nbd/attach).
+// movesTime is how long a stopping gateway keeps serving devices of `firn attach`. Each device notices within
+// 2 s that the gateway is stopping, and takes another 2 s to move to another gateway (nbd/attach).
 const movesTime = 5 * time.Second
 
 // awaitMoves lets the devices of `firn attach` move to other gateways before this one stops. A

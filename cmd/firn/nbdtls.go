@@ -128,8 +128,8 @@ func (g guardedExports) List(ctx context.Context) ([]nbd.Info, error) {
 	return slices.DeleteFunc(all, func(i nbd.Info) bool { return g.check(ctx, i.Name) != nil }), err
 }
 
-// Info implements nbd.Exports. A client may ask for a UUID, as `firn attach` does after a rename.
-// Its access still depends on the volume's name.
+// Info implements nbd.Exports. A client may name a volume by its UUID, as `firn attach` does after a rename.
+// The client's access still depends on the volume's name.
 func (g guardedExports) Info(ctx context.Context, name string) (nbd.Info, error) {
 	if _, notUUID := block.ParseUUID(name); name != "" && notUUID != nil {
 		if err := g.check(ctx, name); err != nil {

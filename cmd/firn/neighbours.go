@@ -48,8 +48,8 @@ func (n *neighbours) End(ctx context.Context, id block.VolumeID, r gateway.Relea
 	case gateway.Ordered:
 		n.targets.Retire(ctx, id)
 	case gateway.Forced:
-		// Clients are disconnected before the volume leaves, so that none of them gets an I/O
-		// error. Compare ids, since the volume may have been renamed since the clients connected.
+		// Disconnect clients before the volume is detached, so that none of them gets an I/O error. Compare
+		// ids, because the volume may have been renamed after the clients connected.
 		cut, err := n.nbd.Disconnect(ctx, func(_ nbd.Client, export nbd.Info) bool { return export.ID == id.String() })
 		sessions, sessionsErr := n.targets.Disconnect(ctx, id)
 		n.log.Info("the volume is detached by force, as ordered", "uuid", id, "connections", cut, "sessions", sessions)

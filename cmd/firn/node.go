@@ -51,7 +51,8 @@ func parseDisk(text string) (node.DiskConfig, error) {
 	return d, nil
 }
 
-// checkCapacity refuses too small a disk before anything is created on it. 0 means all of the disk.
+// checkCapacity rejects a disk capacity that is too small, before anything is created on the disk. A capacity
+// of 0 means the whole disk.
 func checkCapacity(n int64) error {
 	if least := seglog.MinBytes(seglog.Superblock{SegmentBytes: node.DefaultPace.SegmentBytes}); n != 0 && n < least {
 		return block.Errorf(block.Invalid, "a disk needs at least %s", console.FormatSize(least))
@@ -172,8 +173,8 @@ func (f *nodeFlags) diskConfigs() ([]node.DiskConfig, error) {
 	return out, nil
 }
 
-// open starts the node and waits until it is ready. Even if it fails, parts has everything that it
-// opened.
+// open starts the node and waits until it is ready. It pushes everything that it opens onto parts, even if it
+// fails.
 func (f *nodeFlags) open(ctx context.Context, c *console.Console, disks []node.DiskConfig,
 	certificates *console.Certificates, parts *role.Stack) error {
 	certificates.LogTo(parts.Log)

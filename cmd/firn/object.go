@@ -19,7 +19,7 @@ type objectView struct {
 	Chunk   block.Chunk     `json:"chunk"`
 	// OffsetBytes is the offset of the chunk in its volume.
 	OffsetBytes int64 `json:"offset_bytes"`
-	// Version, and Written of a run, have the form "ERA.INDEX" and name a Raft entry.
+	// Version names a Raft entry, in the form "ERA.INDEX". So does objectRunView.Written.
 	Version string `json:"version"`
 	Blocks  int    `json:"blocks"`
 	// DataBytes is the size of the blocks, and ObjectBytes the size of the object.

@@ -27,7 +27,7 @@ type ssdFlags struct {
 	hasOwn bool
 	// The default size is at most 1/share of the free space.
 	share int64
-	// data is the gateway's data folder, which has the note about the cache.
+	// data is the gateway's data folder, which holds the ssdNote.
 	data string
 }
 
@@ -73,8 +73,9 @@ func (s *ssdFlags) check(memory console.Size) error {
 const openSSDTime = 10 * time.Second
 
 // open opens the SSD cache, which runs on l. Volumes do not need the cache, so a broken or unmounted device
-// must not stop the gateway: then ssd is nil, and trouble says why. open fails only if the folder of --ssd
-// is in use, or is unusable and never held a cache, since then the flag is probably wrong.
+// must not stop the gateway: then ssd is nil, and trouble says why. open returns err only if the folder of
+// --ssd is in use, or if it is unusable and has never held a cache. In those cases the flag is probably
+// wrong.
 func (s *ssdFlags) open(l loop.Loop, log *slog.Logger) (ssd *cache.SSD, trouble, err error) {
 	dir := s.dir
 	if dir == "" {

@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// ssdNote says where the cache of --ssd was when it last worked. It is in the gateway's data folder,
-// because the cache's own file system may not be mounted.
+// ssdNote records where the cache of --ssd was when it last worked. The note is stored in the gateway's data
+// folder, because the cache's own file system may not be mounted.
 type ssdNote struct {
 	Folder string `json:"folder"`
 	// Mount is where the file system of the folder was mounted.
@@ -27,7 +27,7 @@ func ssdNoteOf(disk vfs.FS, data string) (n ssdNote) {
 	return n
 }
 
-// rememberSSD writes the note about the cache in dir, unless it is there already.
+// rememberSSD records in the data folder that the cache is in dir, unless the same note exists already.
 func rememberSSD(disk vfs.FS, data, dir string) error {
 	n := ssdNote{Folder: absolute(dir)}
 	real, err := filepath.EvalSymlinks(n.Folder)
@@ -44,8 +44,8 @@ func rememberSSD(disk vfs.FS, data, dir string) error {
 	return vfs.WriteFileAtomic(disk, ssdNotePath(data), append(text, '\n'))
 }
 
-// mustBeMounted returns an error if nothing is mounted any more where the cache's file system was. A
-// new cache would then fill the file system below the mount point.
+// mustBeMounted returns an error if nothing is mounted any more where the cache's file system was. A new
+// cache would then fill the parent file system, which holds the mount point.
 func (n ssdNote) mustBeMounted(disk vfs.FS) error {
 	if n.Mount == "" || n.Mount == "/" {
 		return nil
@@ -68,7 +68,7 @@ func mountPoint(disk vfs.FS, dir string) (string, error) {
 	return dir, nil
 }
 
-// absolute returns the path of a folder. It does not touch the folder, whose device may hang.
+// absolute returns the absolute path of a folder. It does not access the folder, whose device may hang.
 func absolute(dir string) string {
 	if path, err := filepath.Abs(dir); err == nil {
 		return path

@@ -33,7 +33,7 @@ import (
 // an SSD busy.
 const recoveryReaders = 8
 
-// takenTime bounds the check whether another process runs as this node.
+// takenTime is the timeout for checking whether another process runs as this node.
 const takenTime = 3 * time.Second
 
 // storageConfig is the configuration of a storage node.
@@ -48,7 +48,7 @@ type storageConfig struct {
 	// replaceAfter is how long a node may be away before its replicas are replaced. 0 means
 	// forever.
 	replaceAfter time.Duration
-	// stay means that replicas do not move only to even out the disks.
+	// stay turns balancing off: replicas are not moved just to even out the disks.
 	stay bool
 	// cold stores data that were not written for coldAfter. If it is nil, no data become cold.
 	cold      *tier.Store
@@ -59,7 +59,7 @@ type storageConfig struct {
 	metrics *prometheus.Registry
 }
 
-// storage is a running node, with its candidate for coordinator.
+// storage is a running node, which is also a candidate for coordinator.
 type storage struct {
 	loops nodeLoops
 	node  *node.Node
@@ -153,7 +153,7 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *role.Stack) (*st
 	return &storage{loops: loops, node: n, fs: fs, log: log, store: cfg.store, session: session}, nil
 }
 
-// start starts the node and its candidate for coordinator, and registers their shutdown with parts.
+// start starts the node and its Coordinator, and registers their shutdown with parts.
 func (s *storage) start(ctx context.Context, cfg storageConfig, parts *role.Stack) error {
 	var err error
 	if !s.loops.node.Call(func() { err = s.node.Start() }) || err != nil {
@@ -206,8 +206,8 @@ func (s *storage) status() (st node.Status, ok bool) {
 	return st, ok
 }
 
-// ready returns the reason why no other node should be stopped now: this node has not started, or
-// some of its replicas do not follow their leaders yet.
+// ready returns why this node is not ready, or nil: the node has not started, or some of its replicas are
+// missing or do not follow their leaders yet. Until it is ready, no other node should be stopped.
 func (s *storage) ready(ctx context.Context) error {
 	if err := s.started(ctx); err != nil {
 		return err
@@ -233,7 +233,7 @@ func (s *storage) ready(ctx context.Context) error {
 	return nil
 }
 
-// reconciled returns nil once etcd has everything that this node's groups know.
+// reconciled returns nil once the catalog in etcd has everything that this node's groups have recorded.
 func (s *storage) reconciled(context.Context) error {
 	var why error
 	if !s.loops.node.Call(func() { why = s.node.Unreconciled() }) {
@@ -269,8 +269,8 @@ func (s *storage) started(context.Context) error {
 	return nil
 }
 
-// awaitStarted waits until the node has started. Kind Busy: another process has been running as
-// that node for longer than a lease lasts.
+// awaitStarted waits until the node has started. The error has kind Busy if another process has been running
+// as that node for longer than a lease lasts.
 func (s *storage) awaitStarted(ctx context.Context) error {
 	err := role.AwaitPlace(ctx, s.log, s.started)
 	if err == nil {
@@ -295,7 +295,8 @@ func nodeFree(ctx context.Context, store meta.Store, id block.NodeID, session ui
 	return err
 }
 
-// stopLoop stops a loop. If a disk hangs, work on it goes on until the process ends.
+// stopLoop stops a loop. If a disk hangs, stopLoop returns when ctx ends, and the hung work is left running
+// until the process exits.
 func stopLoop(ctx context.Context, l interface{ Stop() }) error {
 	stopped := make(chan struct{})
 	go func() { l.Stop(); close(stopped) }()

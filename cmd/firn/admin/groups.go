@@ -22,8 +22,8 @@ type replicaKey struct {
 type servedReplicas struct {
 	// alive holds the nodes that this gateway can reach.
 	alive map[block.NodeID]bool
-	// told holds the complete reports of nodes. For a node that is alive but has no report here,
-	// the catalog is trusted.
+	// told holds each node's list of served replicas, if that list is complete. For a node that is alive but
+	// has no list here, the catalog is trusted.
 	told map[block.NodeID]map[replicaKey]wire.ServedReplica
 	// came holds the registered nodes, with the disks that each found when it started.
 	came map[block.NodeID]*clusterpb.Node
@@ -79,12 +79,12 @@ func (s servedReplicas) replaced(g meta.GroupMeta, r meta.ReplicaMeta) bool {
 // condition summarizes the state of the groups.
 type condition struct {
 	all int
-	// degraded lists groups that lack a replica, or have one that does not follow the leader. stuck
-	// lists those without a majority that volumes use.
+	// degraded lists groups that lack a replica, or have one that does not follow the leader. stuck lists
+	// groups that have no majority and are used by a volume.
 	degraded, stuck []block.GroupID
 	// electing lists groups that have all replicas but no leader.
 	electing []block.GroupID
-	// unsettled means that some groups have all voters, but not all of them follow the leader. An
+	// unsettled means that in some group all voters are up, but not all of them follow the leader. An
 	// election causes that for a moment.
 	unsettled bool
 }
@@ -125,12 +125,12 @@ func (s servedReplicas) condition(groups []meta.GroupMeta) condition {
 	return c
 }
 
-// judge is like condition, and finds out which groups are unused. A group outlives its last volume,
-// and then no I/O waits for its majority.
+// judge is like condition, but also fills seen.unused, so that unused groups do not count as stuck. A group
+// outlives its last volume, and then no I/O waits for its majority.
 func (s *Server) judge(ctx context.Context, seen *servedReplicas, groups []meta.GroupMeta) (condition, error) {
 	c := seen.condition(groups)
 	if len(c.stuck) == 0 {
-		return c, nil // as nearly always
+		return c, nil // the common case
 	}
 	volumes, err := meta.ListVolumes(ctx, s.store)
 	if err != nil {
@@ -189,7 +189,7 @@ func nameGroups(ids []block.GroupID) string {
 	return out
 }
 
-// missingProblem reports replicas that a node should have.
+// missingProblem reports replicas that should be on a node's disks but are not.
 func missingProblem(n *clusterpb.Node) *clusterpb.Problem {
 	return &clusterpb.Problem{Severity: clusterpb.SeverityError,
 		What: fmt.Sprintf("node %d: %d of %d replicas that belong on this node are not on its disks",
@@ -197,15 +197,15 @@ func missingProblem(n *clusterpb.Node) *clusterpb.Problem {
 		Remedy: "check its --disk and what is mounted there, and start it again with the right disks. A disk that stays away is replaced by copies of the other replicas, as long as those are a majority"}
 }
 
-// An election takes less than a second. If one may have affected the answers, the nodes are asked
-// again.
+// An election takes less than a second. If an election may have affected the nodes' health reports, wellness
+// asks the nodes again, within these limits.
 const (
 	settleTries = 3
 	settlePause = 300 * time.Millisecond
 )
 
-// wellness asks the nodes for their health and derives the condition of the groups. It asks again,
-// up to settleTries times, if there may be an election.
+// wellness asks the nodes for their health and derives the condition of the groups. If an election may be in
+// progress, it asks again, up to settleTries times in total.
 func (s *Server) wellness(ctx context.Context,
 	groups []meta.GroupMeta) (nodes []*clusterpb.Node, w wellness, c condition, err error) {
 	for try := 1; ; try++ {
@@ -256,8 +256,8 @@ func askAll[T any](ctx context.Context, s *Server, ids []block.NodeID,
 // readyAskTime bounds the requests to nodes for a readiness probe.
 const readyAskTime = 300 * time.Millisecond
 
-// groupsReady returns an error if any of the selected groups has no majority, and volumes use it. It
-// asks the nodes which replicas they serve. A node that answers counts as alive even without a lease.
+// groupsReady returns an error if a group selected by which is used by a volume and has no majority. It asks
+// the nodes which replicas they serve. A node that answers counts as alive even without a lease.
 func (s *Server) groupsReady(ctx context.Context, which func(block.GroupID) bool) error {
 	live, err := meta.ListLive(ctx, s.store)
 	if err != nil {

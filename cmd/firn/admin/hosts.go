@@ -26,7 +26,7 @@ type hosts struct {
 	mu     sync.Mutex
 	uses   map[*Use]meta.Host
 	latest map[block.VolumeID]entrance
-	// gone holds the seconds left until an absent host may be replaced. The countdown ends at 1.
+	// gone holds the seconds left until an absent host may be replaced. An expired countdown stays at 1.
 	gone map[absence]int
 }
 
@@ -85,7 +85,7 @@ func (h *hosts) remove(u *Use) (left int) {
 	return left
 }
 
-// names returns the names of the hosts that use a volume, except for the host but.
+// names returns the names of the hosts that use a volume. It leaves out the host passed as but.
 func (h *hosts) names(id block.VolumeID, but meta.Host) (names []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -172,10 +172,10 @@ func (h *hosts) awaitAll(s *Server, v *meta.VolumeMeta) {
 	}
 }
 
-// await starts the countdown for an absent host. A second counts only if etcd answers, since
-// without etcd no gateway could attach the volume for the host. The countdown ends if the volume's
-// epoch changes: then a gateway has attached the volume, perhaps for that host. Time in which this
-// gateway is paused does not count.
+// await starts the countdown for an absent host. The countdown advances only while etcd answers, since
+// without etcd no gateway could attach the volume for the host. It does not advance while this gateway is
+// paused. It ends if the volume's epoch changes: then a gateway has attached the volume, perhaps for that
+// host.
 func (h *hosts) await(s *Server, a absence, epoch block.Epoch) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -204,7 +204,7 @@ func (h *hosts) await(s *Server, a absence, epoch block.Epoch) {
 	})
 }
 
-// tick counts one second, and reports whether the countdown is over.
+// tick advances the countdown by one second, and reports whether the countdown is over.
 func (h *hosts) tick(s *Server, a absence, epoch block.Epoch) (over bool, err error) {
 	ctx, cancel := context.WithTimeout(h.ctx, recordTime)
 	defer cancel()
@@ -229,9 +229,9 @@ func (h *hosts) tick(s *Server, a absence, epoch block.Epoch) (over bool, err er
 	return false, nil
 }
 
-// count counts one second. back means that the host has reconnected. The other results are set only once
-// its countdown has expired: replaced means that the other host of a live migration is connected here, and
-// allGone that the countdowns of all hosts have expired.
+// count advances the countdown of a by one second. back means that the host has reconnected. The other
+// results are set only once that countdown has expired: replaced means that the other host of a live
+// migration is connected here, and allGone means that the countdowns of all hosts have expired.
 func (h *hosts) count(a absence, all []meta.Host) (back, replaced, allGone bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

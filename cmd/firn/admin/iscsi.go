@@ -34,9 +34,9 @@ func (s *Server) ISCSI(ctx context.Context) (*clusterpb.ListTargetsResponse, *cl
 	return all, sessions, err
 }
 
-// settle applies a stored change to this gateway's sessions. It returns how many sessions ended
-// because of the change. before is what Withdrawn returned before the change. If settle fails, the
-// gateway tries again later. The change stays in force.
+// settle applies a configuration change, which is already in the catalog, to this gateway's sessions. It
+// returns how many sessions ended because of the change. before is what targets.Withdrawn returned before the
+// change. If applying the change fails, the change stays in force and the gateway retries later.
 func (a iscsiAPI) settle(ctx context.Context, before uint64) *clusterpb.SessionsEnded {
 	if err := a.targets.Review(ctx); err != nil {
 		a.log.Warn("cannot apply a change to all iSCSI sessions yet; trying again", "err", err)
@@ -209,8 +209,8 @@ func (a iscsiAPI) RemoveTarget(ctx context.Context,
 	return a.settle(ctx, before), nil
 }
 
-// unused returns an error if sessions use a target, or might use it at a gateway that does not
-// answer. If sees is set, only sessions for which it returns true count.
+// unused returns an error if a target has sessions, or might have sessions at a gateway that does not answer.
+// If sees is not nil, only sessions for which sees returns true count.
 func (a iscsiAPI) unused(ctx context.Context, target, what string, sees func(*clusterpb.ISCSISession) bool) error {
 	all, err := a.ListSessions(ctx, &clusterpb.ListSessionsRequest{Target: target})
 	if err != nil {
@@ -447,7 +447,7 @@ func (a iscsiAPI) ListSessions(ctx context.Context,
 	return out, nil
 }
 
-// ask forwards a request to another gateway. Kind Unavailable: that gateway does not answer.
+// ask forwards a request to another gateway. The error has kind Unavailable if that gateway does not answer.
 func (s *Server) ask(ctx context.Context, g meta.GatewayMeta,
 	request func(context.Context, clusterpb.ISCSIAdminClient) error) error {
 	return role.AskGateway(ctx, role.AskTime, s.creds, g,

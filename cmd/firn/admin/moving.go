@@ -13,9 +13,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// DetachVolume implements clusterpb.AdminServer (F3, F6). It first asks the owner, which knows its
-// clients and can give the volume back at once. If the owner does not answer, it loses the volume
-// by force. Gateways that don't know the call Release forward requests to this one.
+// DetachVolume implements clusterpb.AdminServer (F3, F6). It first asks the owner, which knows its clients
+// and can release the volume at once. If the owner does not answer and r.Force is set, the volume is taken
+// from it by force. Older gateways, which lack the Release call, forward their requests to this method.
 func (a adminAPI) DetachVolume(ctx context.Context,
 	r *clusterpb.DetachVolumeRequest) (*clusterpb.DetachVolumeResponse, error) {
 	v, err := meta.FindVolume(ctx, a.store, r.Name)
@@ -45,7 +45,7 @@ func (a adminAPI) DetachVolume(ctx context.Context,
 			v.Name, clientsOf(clients), owner.Gateway)
 	case err == nil:
 		if now, err := meta.GetVolume(ctx, a.store, v.ID); err == nil && v.Holder != 0 && now.Holder == 0 {
-			return out, nil // the idle gateway has just released it by itself
+			return out, nil // the owner has just released the idle volume by itself
 		}
 		err = block.Errorf(block.NotFound, "volume %q is not attached there", v.Name)
 	case !errors.Is(err, block.Unavailable):
@@ -78,8 +78,8 @@ func (s *Server) release(ctx context.Context, owner string, v meta.VolumeMeta,
 	return s.others.Release(ctx, owner, v.ID, r)
 }
 
-// clientsOf describes the clients of a volume. Gateways of earlier versions do not return their
-// number.
+// clientsOf describes n clients of a volume for a message. n is 0 if the owner runs an earlier version, which
+// does not report the number of clients.
 func clientsOf(n int) string {
 	if n == 0 {
 		return "clients"
@@ -107,7 +107,7 @@ func (a adminAPI) detachLost(ctx context.Context, v meta.VolumeMeta,
 	return &clusterpb.DetachVolumeResponse{Gateway: v.HolderGateway, Removed: true}, err
 }
 
-// EndSession implements clusterpb.AdminServer, for gateways that don't know the call Release.
+// EndSession implements clusterpb.AdminServer. It serves older gateways, which lack the Release call.
 func (a adminAPI) EndSession(ctx context.Context,
 	r *clusterpb.EndSessionRequest) (*clusterpb.EndSessionResponse, error) {
 	id, err := block.ParseUUID(r.VolumeId)

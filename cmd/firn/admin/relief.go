@@ -15,12 +15,12 @@ import (
 // Writes to a full disk wait for up to 25 s if the trash or snapshots take up space, so relief must free
 // space sooner than that.
 const (
-	// reliefEvery is how often the first gateway checks for nearly full disks. reliefSoon replaces it once
-	// such a disk is found.
+	// reliefEvery is how often the first gateway (see Server.first) checks for nearly full disks. Once it has
+	// found one, it checks every reliefSoon.
 	reliefEvery, reliefSoon = 5 * time.Second, time.Second
-	// reliefSettles is how long the disks must have freed nothing before the next deletion. Otherwise the
-	// whole trash would be gone before the first deletion had any effect. reliefStuck replaces it until the
-	// groups have confirmed the last deletion.
+	// reliefSettles is how long relief waits after the disks last freed space, before it deletes again.
+	// Without that wait, the whole trash would be gone before the first deletion had any effect. Until the
+	// groups have confirmed the last deletion, the wait is reliefStuck instead.
 	reliefSettles, reliefStuck = 4 * time.Second, 15 * time.Second
 )
 
@@ -29,8 +29,8 @@ const (
 type relief struct {
 	*Server
 	last  block.VolumeID // the volume that was deleted last
-	at    time.Time      // time of the last removal, or of the last space freed after it
-	bytes int64          // live data on the crowded disks, at the last look
+	at    time.Time      // time of the last deletion, or when space was last freed after it
+	bytes int64          // live data on the crowded disks at the last check
 }
 
 // run relieves disks until ctx ends.
@@ -50,7 +50,8 @@ func (r *relief) run(ctx context.Context) {
 	}
 }
 
-// look takes the next step, and reports whether another one may be due soon.
+// look checks the disks, and deletes one volume or snapshot if necessary. It reports whether another deletion
+// may be due soon.
 func (r *relief) look(ctx context.Context, now time.Time) (more bool, err error) {
 	if first, err := r.first(ctx); err != nil || !first {
 		return false, err
@@ -80,7 +81,7 @@ func (r *relief) look(ctx context.Context, now time.Time) (more bool, err error)
 	return true, err
 }
 
-// freeing reports whether the last removal may still free room.
+// freeing reports whether the last deletion may still free more space.
 func (r *relief) freeing(ctx context.Context, nodes []*clusterpb.Node, now time.Time) bool {
 	was := r.bytes
 	r.bytes = 0
@@ -101,7 +102,7 @@ func (r *relief) freeing(ctx context.Context, nodes []*clusterpb.Node, now time.
 	return now.Sub(r.at) < patience
 }
 
-// crowded reports whether a disk is crowded.
+// crowded reports whether any disk of the nodes is crowded.
 func crowded(nodes []*clusterpb.Node) bool {
 	return slices.ContainsFunc(nodes, func(n *clusterpb.Node) bool { return slices.ContainsFunc(n.Disks, crowdedDisk) })
 }

@@ -65,8 +65,8 @@ func repairsOf(groups []meta.GroupMeta, nodes []*clusterpb.Node,
 	return out
 }
 
-// reasonOf returns why the replica left is being replaced. left.Replica is 0 if a replica is only
-// being added.
+// reasonOf returns why a replica is being replaced. left is the replica that leaves; left.Replica is 0 if a
+// replica is only being added.
 func reasonOf(left meta.ReplicaMeta, nodes []*clusterpb.Node) string {
 	switch {
 	case left.Replica == 0:
@@ -108,7 +108,8 @@ func groupProblems(groups []meta.GroupMeta, nodes []*clusterpb.Node, seen served
 	gone, repairing := 0, 0
 	for _, g := range groups {
 		if g.Joining() {
-			// Otherwise replicas are added or moved, and nothing is lost.
+			// Count a repair only if the leaving replica is lost or its node is down. In all other cases a
+			// replica is being added or moved, and nothing is lost.
 			if slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool {
 				n := byID[uint32(r.Node)]
 				return r.Leaving && (lost(r) || n == nil || !n.Alive)

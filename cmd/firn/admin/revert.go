@@ -60,7 +60,8 @@ func (s *Server) revert(ctx context.Context, v meta.VolumeMeta,
 		Copied: step.CopiedBytes}, nil
 }
 
-// vacate detaches a volume whose last client has just left. Kind Busy if it is in use, or may be.
+// vacate detaches a volume whose last client has just left. The error has kind Busy if the volume is, or may
+// be, in use.
 func (s *Server) vacate(ctx context.Context, v meta.VolumeMeta) error {
 	owner, err := s.ownerOf(ctx, []named{{volume: v}})
 	if err != nil {

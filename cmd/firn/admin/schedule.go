@@ -22,7 +22,7 @@ func (a snapshotAPI) SetSchedule(ctx context.Context,
 		return nil, err
 	}
 	if _, err = meta.SetSchedule(ctx, a.store, r.Volume, schedule); err == nil {
-		err = a.keepSchedule(ctx, time.Now()) // the first ones are due at once
+		err = a.keepSchedule(ctx, time.Now()) // the first snapshots are due at once
 	}
 	return &clusterpb.SetScheduleResponse{}, err
 }
@@ -56,7 +56,7 @@ func (a snapshotAPI) keepSchedule(ctx context.Context, now time.Time) error {
 		}
 		for _, due := range s.Due(v, owner != "", now) {
 			due.ID = block.NewUUID()
-			// If the name exists, a user took that snapshot, and it will do.
+			// If the name exists, a user has already taken that snapshot, and it counts as the scheduled one.
 			if _, err := a.takeSnapshot(ctx, named{v, due}); err != nil && !errors.Is(err, block.Exists) {
 				a.log.Warn("cannot take a scheduled snapshot; trying again", "volume", v.Name, "err", err)
 				return nil
@@ -68,10 +68,10 @@ func (a snapshotAPI) keepSchedule(ctx context.Context, now time.Time) error {
 		}
 		for _, old := range s.Surplus() {
 			if errors.Is(meta.CheckNoSnapshotLUN(ctx, a.store, v.ID, old), block.Busy) {
-				continue // it goes once it is out of its targets
+				continue // the snapshot is removed once no target has it as a LUN
 			}
 			if errors.Is(meta.CheckNoClones(ctx, a.store, v.ID, old), block.Busy) {
-				continue // it goes after its last clone
+				continue // the snapshot is removed once it has no clones
 			}
 			name := v.Name + "@" + old.Name
 			_, err := a.RemoveSnapshots(ctx, &clusterpb.RemoveSnapshotsRequest{Names: []string{name}})
@@ -123,7 +123,7 @@ func (s *Server) scheduled(ctx context.Context,
 	return nil
 }
 
-// overdue reports volumes whose scheduled snapshots are not taken.
+// overdue reports volumes whose scheduled snapshots are overdue.
 func (s *Server) overdue(ctx context.Context, now time.Time) (out []*clusterpb.Problem, err error) {
 	err = s.scheduled(ctx, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) error {
 		if plan, late := s.Overdue(v, owner != "", now); plan != "" {

@@ -33,9 +33,9 @@ type share struct {
 	at []int
 }
 
-// takeSet takes snapshots of several volumes at one instant: see cluster.Held. Volumes that no
-// gateway has are attached here. After an error, none of the snapshots is left, unless etcd has
-// finished the set and its answer was lost.
+// takeSet takes snapshots of several volumes at one instant: see cluster.Held. Volumes without an owner are
+// attached to this gateway. After an error, none of the snapshots remains, unless etcd committed FinishSet
+// and only its response was lost.
 func (s *Server) takeSet(ctx context.Context, all []named) (err error) {
 	owned, err := meta.ListOwners(ctx, s.store)
 	if err != nil {
@@ -101,7 +101,7 @@ func (s *Server) takeSet(ctx context.Context, all []named) (err error) {
 	return meta.FinishSet(ctx, s.store, set)
 }
 
-// shares returns the part of each gateway among owners. The caller closes them, also after an error.
+// shares returns one share for each distinct gateway in owners. The caller closes the shares, even after an error.
 func (s *Server) shares(ctx context.Context, owners []string) (out []share, err error) {
 	for i, id := range owners {
 		if j := slices.IndexFunc(out, func(p share) bool { return owners[p.at[0]] == id }); j >= 0 {
@@ -160,7 +160,8 @@ func (p *localPart) step(ctx context.Context, q *clusterpb.SetStep) (*clusterpb.
 	return nil, block.Errorf(block.Invalid, "step %v of a set of snapshots is out of order or malformed", q.Kind)
 }
 
-// open attaches this gateway's volumes, if necessary, and keeps them here.
+// open opens the members that are assigned to this gateway, and attaches them if necessary. They stay
+// attached until close.
 func (p *localPart) open(ctx context.Context, members []*clusterpb.SetMember) error {
 	for _, m := range members {
 		volume, badVolume := block.ParseUUID(m.VolumeId)
@@ -222,7 +223,7 @@ func (a snapshotAPI) JoinSet(stream clusterpb.Snapshots_JoinSetServer) (err erro
 	ctx, p := stream.Context(), &localPart{s: a.Server}
 	defer func() {
 		p.close()
-		if err != nil { // the gateway that leads may be dead
+		if err != nil { // the gateway that coordinates the set may be dead
 			a.abandon(ctx, p.set)
 		}
 	}()
@@ -244,7 +245,7 @@ func (a snapshotAPI) JoinSet(stream clusterpb.Snapshots_JoinSetServer) (err erro
 	}
 }
 
-// setTime limits another gateway's part in a set: its steps, and the calls to etcd between them.
+// setTime is the timeout for another gateway's whole part in a set: its steps, and the calls to etcd between them.
 const setTime = snapshotTime + 3*role.AskTime
 
 // remotePart is another gateway's part in a set.
@@ -252,7 +253,7 @@ type remotePart struct {
 	gateway meta.GatewayMeta
 	open    func() (clusterpb.Snapshots_JoinSetClient, error)
 	stream  clusterpb.Snapshots_JoinSetClient // nil before the first step
-	end     func()                            // breaks the stream
+	end     func()                            // aborts the stream
 }
 
 func (s *Server) remotePart(ctx context.Context, id string) (*remotePart, error) {
@@ -276,13 +277,13 @@ func (p *remotePart) step(_ context.Context, q *clusterpb.SetStep) (answer *clus
 		p.stream, err = p.open()
 	}
 	if err == nil {
-		_ = p.stream.Send(q) // Recv returns the reason
+		_ = p.stream.Send(q) // if Send fails, Recv returns the reason
 		answer, err = p.stream.Recv()
 	}
 	return answer, ownerError(p.gateway, err)
 }
 
-// ownerError converts the status of a call to the gateway that has a volume.
+// ownerError converts the gRPC status of a call to a volume's owner into an error with a kind.
 func ownerError(g meta.GatewayMeta, err error) error {
 	known, st := console.FromStatus(err, g.Addr), status.Convert(err)
 	switch {
@@ -301,6 +302,6 @@ func (p *remotePart) close() {
 	defer p.end()
 	if p.stream != nil && p.stream.CloseSend() == nil {
 		defer time.AfterFunc(role.AskTime, p.end).Stop()
-		_, _ = p.stream.Recv() // the stream ends when the volumes can take the next snapshot
+		_, _ = p.stream.Recv() // the stream ends once the volumes are ready for another snapshot
 	}
 }

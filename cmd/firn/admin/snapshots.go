@@ -98,7 +98,7 @@ func passOn[Q, A any](ctx context.Context, s *Server, limit time.Duration, owner
 	return answer, ownerError(g, err)
 }
 
-// wanted returns a snapshot to take.
+// wanted checks the name VOLUME@NAME, looks up the volume, and returns the snapshot that is to be taken.
 func (s *Server) wanted(ctx context.Context, full string) (one named, err error) {
 	volume, name, ok := meta.CutSnapshotName(full)
 	if !ok {
@@ -119,7 +119,8 @@ func noVolumeName(full string) error {
 	return block.Errorf(block.Invalid, "%.80q does not name the volume: write VOLUME%s", full, full)
 }
 
-// ownerOf returns the one gateway that owns any of these volumes, or "" if none or several do.
+// ownerOf returns the gateway that owns these volumes, ignoring volumes without an owner. It returns "" if
+// there is no owner, or more than one.
 func (s *Server) ownerOf(ctx context.Context, all []named) (owner string, err error) {
 	owners, err := meta.ListOwners(ctx, s.store)
 	for _, one := range all {
@@ -135,7 +136,7 @@ func (s *Server) ownerOf(ctx context.Context, all []named) (owner string, err er
 	return owner, err
 }
 
-// snapshotTime limits how long another gateway may take for a snapshot. Its groups may have to elect
+// snapshotTime limits how long another gateway may take for a snapshot. The volume's groups may have to elect
 // leaders first.
 const snapshotTime = 20 * time.Second
 
@@ -153,7 +154,7 @@ func (s *Server) takeSnapshot(ctx context.Context, one named) (meta.Snapshot, er
 	}, nil)
 }
 
-// registered returns a gateway that runs. Kind Unavailable if there is none with that id.
+// registered returns the running gateway with that id. The error has kind Unavailable if there is none.
 func (s *Server) registered(ctx context.Context, id string) (meta.GatewayMeta, error) {
 	all, err := meta.ListGateways(ctx, s.store)
 	if i := slices.IndexFunc(all, func(g meta.GatewayMeta) bool { return g.ID == id }); i >= 0 {
@@ -210,7 +211,7 @@ type named struct {
 	meta.Snapshot
 }
 
-// matching returns the snapshots that a full name stands for, which may have wildcards.
+// matching returns the snapshots that match VOLUME@NAME. NAME may contain wildcards.
 func (s *Server) matching(ctx context.Context, name string) ([]named, error) {
 	volume, pattern, ok := meta.CutSnapshotName(name)
 	if !ok {
@@ -286,8 +287,8 @@ func (a snapshotAPI) RemoveSnapshots(ctx context.Context,
 	return out, nil
 }
 
-// closeEverywhere ends the use of snapshots at all gateways. Without force, it fails if they have
-// clients, or if a gateway does not answer and may have some.
+// closeEverywhere closes the snapshots at all gateways. Without force, it fails if a snapshot has clients, or
+// if a gateway does not answer and so may have clients.
 func (a snapshotAPI) closeEverywhere(ctx context.Context, all []named, force bool) error {
 	req := &clusterpb.CloseSnapshotsRequest{Force: force}
 	for _, one := range all {

@@ -89,8 +89,8 @@ func (s *Server) Status(ctx context.Context) (*clusterpb.StatusResponse, error) 
 	return st, nil
 }
 
-// statusTime bounds the requests to etcd for a status. If etcd is unavailable, the caller must
-// learn that before it gives up.
+// statusTime bounds the requests to etcd for a status. It is short, so that the caller learns that etcd is
+// unavailable before the caller's own timeout expires.
 const statusTime = 2 * time.Second
 
 // volumesTime bounds listing all volumes, once etcd has answered. Listing 100,000 takes seconds.
@@ -105,7 +105,7 @@ func (s *Server) statusHere() *clusterpb.StatusResponse {
 		NbdAddr: s.nbdAddr, Cache: s.cacheStats()}
 }
 
-// statusOfCluster fails if etcd does not begin to answer within patience.
+// statusOfCluster returns the full status. It fails if etcd does not answer the first request within patience.
 func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*clusterpb.StatusResponse, error) {
 	st := s.statusHere()
 	first, cancel := context.WithTimeout(ctx, patience)
@@ -121,7 +121,7 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	if st.Volumes, trash, err = s.volumesAndTrash(listing); err != nil {
 		return nil, err
 	}
-	// The volumes may have to be listed once more.
+	// Add the time that listing the volumes took, since they may have to be listed once more.
 	ctx, cancel = context.WithTimeout(ctx, statusTime+time.Since(begun))
 	defer cancel()
 	nodes, w, c, err := s.wellness(ctx, groups)
@@ -192,9 +192,9 @@ func usedBy(volumes []*clusterpb.Volume) *int64 {
 	return &sum
 }
 
-// gatewayProblems reports that the gateway self is not registered, and gateways that cannot reach
-// each other. For example, gateways on several machines are all registered with a loopback address
-// if none of them was given an address to advertise.
+// gatewayProblems reports a problem if this gateway (self) is not registered, or if gateways cannot reach
+// each other because they are registered at the same address. For example, gateways on several machines are
+// all registered with a loopback address if none of them was given an address to advertise.
 func gatewayProblems(self string, gateways []*clusterpb.Gateway) (out []*clusterpb.Problem) {
 	if !slices.ContainsFunc(gateways, func(g *clusterpb.Gateway) bool { return g.Id == self }) {
 		out = append(out, &clusterpb.Problem{Severity: clusterpb.SeverityError,

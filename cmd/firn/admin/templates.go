@@ -17,8 +17,8 @@ func (a snapshotAPI) MakeTemplate(ctx context.Context, r *clusterpb.MakeTemplate
 	if err != nil {
 		return nil, err
 	}
-	// The client that filled the volume may still be disconnecting. If a client stays at another
-	// gateway, change reports it.
+	// The client that filled the volume may still be disconnecting. Busy is ignored here: if a client stays
+	// connected to another gateway, the call of a.change below reports that.
 	if err := a.vacate(ctx, v); err != nil && !errors.Is(err, block.Busy) {
 		return nil, err
 	}
@@ -30,8 +30,8 @@ func (a snapshotAPI) MakeTemplate(ctx context.Context, r *clusterpb.MakeTemplate
 	return a.one(ctx)(v, err)
 }
 
-// If the first clones of a volume are made concurrently, one takes the snapshot. The others poll for
-// it, within these limits.
+// If the first clones of a volume are made concurrently, one request takes the snapshot. The other requests
+// poll for it, within these limits.
 const (
 	templateAttempts = 50
 	templatePause    = 100 * time.Millisecond

@@ -21,17 +21,17 @@ type coldData struct {
 	bytes     map[block.VolumeID]int64
 	left      map[block.VolumeID]uint64
 	due       map[block.VolumeID]uint64 // in chunks
-	snapshots map[block.VolumeID]int64  // bytes on disks that only snapshots see
+	snapshots map[block.VolumeID]int64  // bytes on disk that only snapshots refer to
 	// old is the error of a node whose build is too old to report, or nil.
 	old error
 	tierCheck
-	// refused is the reason why a node does not accept the order. stalled is the reason why a node
-	// makes no progress with it.
+	// refused is why a node does not accept the wire.TierOrder. stalled is why a node makes no progress with
+	// that order.
 	refused, stalled string
-	// shared is why a copy of the cluster may be using the same store, or empty.
+	// shared is the reason to suspect that a copy of the cluster uses the same store, or empty.
 	shared   string
 	sweeping bool // a node is freeing what removed snapshots held
-	// copying are the nodes that still copy objects from the former store.
+	// copying lists the nodes that are still copying objects from the former store (--tier-from).
 	copying []string
 }
 
@@ -42,8 +42,8 @@ func (s *Server) askTiers(ctx context.Context, ids []block.NodeID, order wire.Ti
 	})
 }
 
-// takeTiers adds the nodes' answers to nodes, and returns their sum. It skips nodes that did not
-// answer, since their health shows that.
+// takeTiers stores each answer in its element of nodes, and returns the totals. It skips nodes that did not
+// answer, since their health status already shows that.
 func takeTiers(nodes []*clusterpb.Node, answers []nodeAnswer[wire.TierReport]) coldData {
 	c := coldData{led: map[block.GroupID]bool{}, bytes: map[block.VolumeID]int64{}, left: map[block.VolumeID]uint64{},
 		due: map[block.VolumeID]uint64{}, snapshots: map[block.VolumeID]int64{}}
@@ -92,7 +92,7 @@ func takeTiers(nodes []*clusterpb.Node, answers []nodeAnswer[wire.TierReport]) c
 	return c
 }
 
-// knows returns the id of a volume, and reports whether all of its groups are in led.
+// knows returns the id of a volume, and reports whether all of the volume's groups are in c.led.
 func (c *coldData) knows(v *clusterpb.Volume) (block.VolumeID, bool) {
 	id, err := block.ParseUUID(v.Id)
 	return id, err == nil && len(v.Groups) > 0 &&
@@ -183,7 +183,7 @@ func (a adminAPI) ClaimTier(ctx context.Context, _ *clusterpb.TierRequest) (*clu
 	return &clusterpb.TierResponse{}, meta.OwnStore(ctx, a.store)
 }
 
-// errNoStore ends an order, because waiting would not help.
+// errNoStore fails an order at once if no node has an object store, because waiting would not help.
 var errNoStore = block.Errorf(block.Unsupported,
 	"no node has an object store, so nothing can become cold: start them with --tier")
 

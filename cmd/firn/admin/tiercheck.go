@@ -22,11 +22,11 @@ type tierCheck struct {
 	folders map[string]bool // folders that belong to no known group
 	lost    []wire.TierRange
 	more    int
-	// snapshots holds the snapshots of each volume that has a snapshot's range in lost.
+	// snapshots holds the snapshots of each volume for which c.lost lists a range of a snapshot.
 	snapshots map[block.VolumeID][]meta.Snapshot
 	// unable is the reason why a node that leads groups cannot check them, or empty.
 	unable string
-	// without is a node that leads groups but has no object store, or 0.
+	// without is the id of a node that leads groups but has no object store, or 0.
 	without block.NodeID
 }
 
@@ -99,8 +99,8 @@ func (c *tierCheck) answer(ctx context.Context, store meta.Store,
 	return out, nil
 }
 
-// nameSnapshots looks up the snapshots that have lost ranges. If that fails, they are named by their
-// generations.
+// nameSnapshots looks up the snapshots that have lost ranges. If the lookup fails, messages name those
+// snapshots by their generations.
 func (c *tierCheck) nameSnapshots(ctx context.Context, store meta.Store) {
 	c.snapshots = map[block.VolumeID][]meta.Snapshot{}
 	for _, l := range c.lost {

@@ -72,7 +72,7 @@ func (s *Server) trashedAll(all []meta.VolumeMeta) *clusterpb.ListTrashResponse 
 	return out
 }
 
-// trashed presents a volume in the trash, which has neither an owner nor clients.
+// trashed converts a volume in the trash to its API message. Such a volume has neither an owner nor clients.
 func (s *Server) trashed(v meta.VolumeMeta) *clusterpb.TrashedVolume {
 	return &clusterpb.TrashedVolume{Volume: s.present(v, nil, nil), Was: v.Trash.Name, Hours: int32(v.Trash.Hours)}
 }

@@ -14,8 +14,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// CreateVolume implements clusterpb.AdminServer. A volume can be created with etcd alone, so the
-// answer also says whether the nodes are ready to serve it.
+// CreateVolume implements clusterpb.AdminServer. Creating a volume needs only etcd, so the response also says
+// whether the nodes are ready to serve the volume.
 func (a adminAPI) CreateVolume(ctx context.Context, r *clusterpb.CreateVolumeRequest) (*clusterpb.Volume, error) {
 	v, err := a.catalog.CreateVolume(ctx, meta.NewVolume{
 		ID: block.NewUUID(), Name: r.Name, SizeBytes: r.SizeBytes, BlockSize: int(r.BlockSize),
@@ -157,8 +157,8 @@ func (a adminAPI) RemoveVolume(ctx context.Context,
 	return &clusterpb.RemoveVolumeResponse{}, err
 }
 
-// remove detaches a volume that has no clients, and removes it from the catalog with end. Unless id
-// is empty, the volume must have that id.
+// remove detaches a volume that has no clients, and calls end to remove it from the catalog. Unless id is
+// empty, the volume must have that id.
 func (s *Server) remove(ctx context.Context, name, id string,
 	end func(context.Context, meta.Store, string, block.VolumeID) (meta.VolumeMeta, error)) (meta.VolumeMeta, error) {
 	v, err := meta.FindVolume(ctx, s.store, name)
@@ -179,7 +179,7 @@ func (s *Server) remove(ctx context.Context, name, id string,
 	if err := meta.CheckNoLUN(ctx, s.store, v); err != nil {
 		return v, err
 	}
-	// Detach now, so that nobody has to wait after the last client has just left.
+	// Detach now, so that a volume whose last client has just left can be removed without waiting.
 	if err := s.gateway.Detach(ctx, v.ID, false); err != nil && block.KindOf(err) != block.NotFound {
 		if block.KindOf(err) == block.Busy {
 			return v, block.Errorf(block.Busy,
@@ -205,8 +205,8 @@ func (a adminAPI) Status(ctx context.Context, _ *clusterpb.StatusRequest) (*clus
 	return a.Server.Status(ctx)
 }
 
-// Health implements clusterpb.AdminServer. It also answers while etcd is unavailable, since that is
-// when people ask.
+// Health implements clusterpb.AdminServer. It also answers while etcd is unavailable, since that is when
+// operators need it most.
 func (a adminAPI) Health(ctx context.Context, r *clusterpb.HealthRequest) (*clusterpb.HealthResponse, error) {
 	var problems []*clusterpb.Problem
 	if r.OwnClients {

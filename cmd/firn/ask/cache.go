@@ -198,8 +198,7 @@ type warming struct {
 	warmed, room int64
 }
 
-// measure records how much data the volume holds. If that is unknown, the progress lacks the
-// remaining time.
+// measure records how much data the volume holds. If that is unknown, the progress line omits the remaining time.
 func (w *warming) measure(v *clusterpb.Volume, err error) {
 	if err == nil && v.UsedBytes != nil {
 		data := *v.UsedBytes + v.GetColdBytes()

@@ -39,7 +39,7 @@ type diff struct {
 	*console.Remote
 	out   *bufio.Writer
 	begun time.Time
-	// last is not printed yet: the next answer may continue it.
+	// last is the pending change. It is not printed yet, because the next answer may extend it.
 	last       *clusterpb.ChangedRange
 	printed    bool
 	data, zero int64

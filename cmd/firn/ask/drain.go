@@ -23,8 +23,8 @@ func nodeID(text string) (uint32, error) {
 
 type drainView struct {
 	Node     uint32 `json:"node"`
-	Disk     string `json:"disk,omitzero"` // empty: all of the node
-	Replicas uint32 `json:"replicas"`      // that have to move
+	Disk     string `json:"disk,omitzero"` // empty if the whole node is drained
+	Replicas uint32 `json:"replicas"`      // how many replicas have to move
 	Bytes    int64  `json:"bytes"`         // 0 if the node does not answer
 	Draining bool   `json:"draining"`
 }

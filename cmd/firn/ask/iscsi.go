@@ -48,7 +48,7 @@ func formatCHAP(t *clusterpb.ISCSITarget) string {
 	return console.OrDash(strings.Join(t.Accounts, ","))
 }
 
-// targetName returns the full name of a target. It completes short names.
+// targetName returns the full name of a target. It adds iscsi.NamePrefix to a short name.
 func targetName(arg string) string {
 	for _, prefix := range []string{"iqn.", "eui.", "naa."} {
 		if strings.HasPrefix(strings.ToLower(arg), prefix) {
@@ -58,7 +58,7 @@ func targetName(arg string) string {
 	return iscsi.NamePrefix + strings.ToLower(arg)
 }
 
-// accountPlace is like targetName, but also accepts discovery.
+// accountPlace is like targetName, but also accepts the word "discovery".
 func accountPlace(arg string) string {
 	if arg == meta.ISCSIDiscovery {
 		return arg
@@ -153,7 +153,7 @@ here, or with 'firn iscsi acl add'.
 	return cmd
 }
 
-// allTargets returns all targets that were created by command, and the settings of discovery.
+// allTargets returns all targets that were created with `firn iscsi`, and the settings of discovery.
 func allTargets(ctx context.Context, r *console.Remote) (*clusterpb.ListTargetsResponse, error) {
 	return fetch(ctx, r, "listing targets",
 		func(ctx context.Context, api clusterpb.ISCSIAdminClient) (*clusterpb.ListTargetsResponse, error) {
@@ -179,8 +179,8 @@ func writeTargets(w io.Writer, v *clusterpb.ListTargetsResponse) {
 	}
 }
 
-// writeClosed names the volumes of luns that are no longer reachable over iSCSI, because target was their
-// only target. before holds all targets as they were before the removal.
+// writeClosed prints which volumes in luns are no longer reachable over iSCSI, because they were just removed
+// from their only target. before holds all targets as they were before the removal.
 func writeClosed(w io.Writer, before []*clusterpb.ISCSITarget, target string, luns ...*clusterpb.ISCSILUN) {
 	for _, l := range luns {
 		elsewhere := slices.ContainsFunc(before, func(t *clusterpb.ISCSITarget) bool {

@@ -137,7 +137,7 @@ func aclRm(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-// shownLUNs returns the LUNs that a rule shows, or nil if it shows all.
+// shownLUNs returns the LUNs that a rule makes visible to initiators, or nil if all LUNs are visible.
 func shownLUNs(r *clusterpb.ISCSIRule) []uint32 {
 	if r.Mask == nil {
 		return nil

@@ -30,7 +30,7 @@ type importedTarget struct {
 type lunImport struct {
 	LUN    uint32 `json:"lun"`
 	Volume string `json:"volume"`
-	// Path is where gotgt had the disk.
+	// Path is the path of the disk in gotgt's configuration.
 	Path string `json:"path"`
 }
 

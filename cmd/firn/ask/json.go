@@ -28,9 +28,9 @@ func (l List[M]) MarshalJSON() ([]byte, error) {
 
 func listOf[M proto.Message](all []M) List[M] { return all }
 
-// objectOf returns a message's fields as --json shows them. A new field needs no code here. The switch
-// lists the exceptions, which programs rely on: renamed fields, computed fields, and fields that are left
-// out if they are empty or unknown.
+// objectOf returns a message's fields as --json shows them. A new field needs no code here. The switch lists
+// the exceptions: renamed fields, computed fields, and fields that are left out if they are empty or unknown.
+// Programs that read the JSON rely on these exceptions.
 func objectOf(m proto.Message) object {
 	o := fieldsOf(m)
 	switch m := m.(type) {

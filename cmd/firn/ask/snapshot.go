@@ -24,7 +24,7 @@ offers it over NBD under that name, read-only.`}
 	return cmd
 }
 
-// callSnapshots is Remote.Call for the API for snapshots.
+// callSnapshots is like Remote.Call, but for the snapshots API.
 func callSnapshots(ctx context.Context, r *console.Remote, what string,
 	fn func(context.Context, clusterpb.SnapshotsClient) error) error {
 	return r.Dial(ctx, what, func(ctx context.Context, conn *grpc.ClientConn) error {
@@ -127,7 +127,7 @@ func snapshotLs(r *console.Remote) *cobra.Command {
 	}
 }
 
-// heldBySnapshots returns how many bytes of a volume only its snapshots hold, or 0 if that is unknown.
+// heldBySnapshots returns how many bytes are held only by a volume's snapshots, or 0 if that is unknown.
 func heldBySnapshots(ctx context.Context, r *console.Remote, volume string) (bytes int64) {
 	err := r.Call(ctx, "asking for "+volume, func(ctx context.Context, api clusterpb.AdminClient) error {
 		v, err := api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: volume})

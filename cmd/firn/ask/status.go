@@ -110,8 +110,8 @@ func writeDisks(w io.Writer, ns []*clusterpb.Node) {
 	fmt.Fprintln(w, watermarks)
 }
 
-// writePromised prints a note if the volumes could grow beyond the size of the disks. Volumes take
-// space only as they are written, so nothing else would show this early.
+// writePromised prints a note if the disks are overcommitted: the volumes could grow beyond the size of the
+// disks. Volumes take space only as they are written, so nothing else would warn of this in advance.
 func writePromised(w io.Writer, s *clusterpb.StatusResponse) {
 	const most = 1 << 62 // leaves room to add one more volume without an overflow
 	var promised, room int64

@@ -109,10 +109,10 @@ func askTier(ctx context.Context, r *console.Remote, q *clusterpb.TierRequest,
 }
 
 const (
-	// orderPause is the time between two repetitions of an order. It must be shorter than
+	// orderPause is the interval at which the command resends its order. It must be shorter than
 	// wire.TierOrderTime.
 	orderPause = time.Second
-	// orderPatience is how long an order with a problem continues without progress.
+	// orderPatience is how long an order may go without progress before a reported problem makes the command fail.
 	orderPatience = 30 * time.Second
 )
 
@@ -178,9 +178,9 @@ type order struct {
 	id   uint64 // distinguishes this order from earlier ones for the same volume
 	now  func() time.Time
 
-	begun time.Time // when the first count of chunks arrived
+	begun time.Time // when the first count of remaining chunks arrived
 	first uint64    // the first count
-	left  uint64    // the lowest count since
+	left  uint64    // the lowest count so far
 	moved time.Time // when left last decreased
 	none  bool      // the last answer reported that nothing is left
 	why   error     // the problem in the last answer, or nil
@@ -198,7 +198,7 @@ func (h *hurdle) show(r *console.Remote, why string) {
 	h.shown = why != ""
 }
 
-// run repeats the order until nothing is left. Then it returns the volume.
+// run resends the order until no chunks are left to move. Then it returns the volume.
 func (o *order) run(ctx context.Context, r *console.Remote) (*clusterpb.Volume, error) {
 	o.moved = o.now()
 	for {
@@ -242,7 +242,7 @@ func (o *order) interrupted() error {
 }
 
 // take processes an answer, or the error that came instead. The order is done after two answers in a row
-// that report nothing left: the volume's usage in the first one may be stale.
+// report no chunks left. One answer is not enough, because the volume's usage in it may be stale.
 func (o *order) take(a *clusterpb.TierResponse, failed error) (done bool, err error) {
 	before := o.none
 	o.why, o.none = failed, false

@@ -20,8 +20,8 @@ import (
 // whole reports whether the object store has lost nothing.
 func whole(c *clusterpb.TierCheck) bool { return c.Missing == 0 && len(c.Lost) == 0 }
 
-// badObjects returns the number of objects that are missing or damaged. Missing does not count the
-// damaged ones, which only reads find.
+// badObjects returns the number of objects that are missing or damaged. c.Missing does not include damaged
+// objects, which are found only when they are read.
 func badObjects(c *clusterpb.TierCheck) int {
 	objects := map[string]bool{}
 	for _, r := range c.Lost {
@@ -106,7 +106,7 @@ type check struct {
 	hurdle
 }
 
-// run repeats the order until all groups were compared.
+// run resends the check request until all groups have been compared with the object store.
 func (c *check) run(ctx context.Context, r *console.Remote) (*clusterpb.TierCheck, error) {
 	c.begun, c.moved = c.now(), c.now()
 	for {

@@ -18,13 +18,13 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// ratesView is what clients do per second, and how long they wait.
+// ratesView holds the request rates, throughput and latencies of clients.
 type ratesView struct {
 	ReadsPerSecond        float64 `json:"reads_per_second"`
 	WritesPerSecond       float64 `json:"writes_per_second"`
 	ReadBytesPerSecond    float64 `json:"read_bytes_per_second"`
 	WrittenBytesPerSecond float64 `json:"written_bytes_per_second"`
-	// These are null if there were no requests.
+	// The latencies are null if there were no requests.
 	ReadP50Seconds  *float64 `json:"read_p50_seconds"`
 	ReadP99Seconds  *float64 `json:"read_p99_seconds"`
 	WriteP50Seconds *float64 `json:"write_p50_seconds"`
@@ -70,7 +70,7 @@ func (v *ratesView) slowest() float64 {
 
 type topGatewayView struct {
 	Gateway string `json:"gateway"`
-	// Problem is why the gateway did not answer. Then its volumes are missing.
+	// Problem is why the gateway did not answer. If it is set, the gateway's volumes are not listed.
 	Problem string `json:"problem,omitempty"`
 	ratesView
 }
@@ -91,7 +91,7 @@ type topView struct {
 	Volumes []topVolumeView `json:"volumes"`
 }
 
-// topOrders are the values of --sort. All but name put the largest first.
+// topOrders maps each value of --sort to its comparison. Every order except "name" puts the largest value first.
 var topOrders = map[string]func(a, b *topVolumeView) int{
 	"iops":    func(a, b *topVolumeView) int { return cmp.Compare(b.iops(), a.iops()) },
 	"read":    func(a, b *topVolumeView) int { return cmp.Compare(b.ReadBytesPerSecond, a.ReadBytesPerSecond) },
@@ -115,10 +115,10 @@ func viewTop(r *clusterpb.ActivityResponse, order func(a, b *topVolumeView) int)
 	return v
 }
 
-// topNumbers are the columns between the name of a volume and that of its gateway.
+// topNumbers is the format of the numeric columns, which lie between a volume's name and its gateway's name.
 const topNumbers = " %5s %7s %7s %5s %5s %5s %5s %4s "
 
-// write writes the table. If columns is not 0, names are cut so that lines are no longer than that.
+// write writes the table. If columns is not 0, names are truncated so that lines fit in that many columns.
 func (v *topView) write(w io.Writer, columns int) {
 	var all ratesView
 	for _, g := range v.Gateways {
@@ -197,8 +197,8 @@ func formatLatency(seconds *float64) string {
 // topEvery is how often the live table is refreshed. It matches a gateway's measuring interval.
 const topEvery = 2 * time.Second
 
-// topPatience limits how long the live table waits for an answer, because keys do not work
-// meanwhile.
+// topPatience limits how long the live table waits for an answer, because key presses are not handled during
+// that wait.
 const topPatience = 5 * time.Second
 
 // Top returns `firn top`.
@@ -254,7 +254,7 @@ press q. Otherwise, and with --once or --json, it is printed once.
 	cmd.Flags().BoolVar(&once, "once", false, "print the table once")
 	cmd.Flags().StringVar(&by, "sort", "iops", "order: highest iops, read, write or latency first, or by name")
 	_ = cmd.RegisterFlagCompletionFunc("sort", cobra.FixedCompletions(slices.Sorted(maps.Keys(topOrders)),
-		cobra.ShellCompDirectiveNoFileComp)) // fails only without the flag
+		cobra.ShellCompDirectiveNoFileComp)) // fails only if the flag does not exist
 	r.Flags(cmd)
 	return cmd
 }

@@ -95,7 +95,7 @@ the volume back for a day. Then its data is deleted. With --now, that happens im
 	return cmd
 }
 
-// confirm asks the user to type word. Kind Canceled if the user types anything else.
+// confirm asks the user to type word. The error has kind Canceled if the user types anything else.
 func confirm(r *console.Remote, text, word string) error {
 	sure, err := r.Ask(text, word)
 	if err == nil && !sure {
@@ -104,7 +104,7 @@ func confirm(r *console.Remote, text, word string) error {
 	return err
 }
 
-// callTrash is Remote.Call for the trash. Gateways of older builds have no trash.
+// callTrash is like Remote.Call, but for the trash API. Gateways of older builds have no trash.
 func callTrash(ctx context.Context, r *console.Remote, what string,
 	fn func(context.Context, clusterpb.TrashAdminClient) error) error {
 	return r.Dial(ctx, what, func(ctx context.Context, conn *grpc.ClientConn) error {

@@ -130,8 +130,8 @@ func (c *Creation) Request(cmd *cobra.Command, name string, bytes int64) (*clust
 		QuotaBytes: limit, TierAfterSeconds: after}, nil
 }
 
-// Create creates a volume, and tells the user if it waits for something. single means that the
-// volume has only one replica, although there are several nodes and the user did not ask for one.
+// Create creates a volume, and tells the user if I/O to it has to wait. single means that the volume has only
+// one replica, although there are several nodes and the user did not ask for a single replica.
 func Create(ctx context.Context, r *console.Remote,
 	req *clusterpb.CreateVolumeRequest) (v *clusterpb.Volume, single bool, err error) {
 	late := false
@@ -139,7 +139,7 @@ func Create(ctx context.Context, r *console.Remote,
 		v, err = api.CreateVolume(ctx, req)
 		late = console.Unanswered(ctx, err)
 		if err == nil && v.Replicas == 1 && req.Replicas == 0 {
-			// Only a note depends on this answer.
+			// Ignore errors: the node count only decides whether a note is printed.
 			if nodes, err := api.ListNodes(ctx, &clusterpb.ListNodesRequest{}); err == nil {
 				single = len(nodes.Nodes) > 1
 			}
@@ -198,7 +198,7 @@ func volumeCreate(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-// volumeKept reports that the volume existed already. bytes is the requested size.
+// volumeKept tells the user that the volume already existed. bytes is the requested size.
 func volumeKept(ctx context.Context, r *console.Remote, name string, bytes int64) error {
 	var v *clusterpb.Volume
 	err := r.Call(ctx, "asking for "+name, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
@@ -329,8 +329,8 @@ when they reconnect. A volume with clients is shrunk only with --force.
 						if v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: args[0]}); err != nil {
 							return err
 						}
-						// If two commands grow the volume at the same time, one of them may have no
-						// effect. It can never shrink the volume.
+						// If two commands grow the volume at the same time, one of them may have no effect.
+						// The race can never shrink the volume.
 						if bytes += v.SizeBytes; bytes < 0 {
 							return console.ToStatus(block.Errorf(block.Invalid, "+%s: no volume is so large", more))
 						}

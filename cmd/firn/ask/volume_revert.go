@@ -17,8 +17,8 @@ import (
 // RevertView is a finished revert as --json shows it.
 type RevertView struct {
 	Volume string `json:"volume"`
-	// To and Kept are full names of snapshots: what the volume holds now, and what it held before. To is
-	// empty if the revert was abandoned.
+	// To and Kept are full names of snapshots. To is what the volume holds now, and is empty if the revert
+	// was abandoned. Kept is what the volume held before.
 	To          string `json:"to"`
 	Kept        string `json:"kept"`
 	CopiedBytes int64  `json:"copied_bytes"`
@@ -90,7 +90,7 @@ func (v *RevertView) abandon(ctx context.Context, r *console.Remote, yes bool) e
 // run takes all steps of the revert.
 func (v *RevertView) run(ctx context.Context, r *console.Remote) error {
 	var begun time.Time
-	var first int64 // an earlier command may have done a part, so the pace counts from the first answer
+	var first int64 // the rate is measured from this offset, since an earlier command may have done a part
 	for {
 		var answer *clusterpb.RevertVolumeResponse
 		err := callSnapshots(ctx, r, "reverting "+v.Volume,
@@ -115,7 +115,7 @@ func (v *RevertView) run(ctx context.Context, r *console.Remote) error {
 	}
 }
 
-// unfinished adds the next step to an error that may have left the volume half-reverted.
+// unfinished extends err with advice on how to continue, if err may have left the volume half-reverted.
 func (v *RevertView) unfinished(err error) error {
 	switch kind := block.KindOf(err); kind {
 	case block.NoSpace:

@@ -136,7 +136,8 @@ func parseQuota(text string) (bytes int64, err error) {
 	return bytes, err
 }
 
-// parseTier parses a time, and returns it in seconds, in the form of clusterpb.Volume.
+// parseTier parses a duration, and returns it as for clusterpb.Volume.TierAfterSeconds: in seconds, with 0
+// for "default" and -1 for "never".
 func parseTier(text string) (int64, error) {
 	if text == "default" {
 		return 0, nil

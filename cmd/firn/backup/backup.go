@@ -79,8 +79,8 @@ hours. --timeout bounds single requests, not the whole command.`,
 	return cmd
 }
 
-// frugal makes the garbage collector run earlier. Whole objects are allocated and dropped all the time, so
-// the process would otherwise take twice the memory.
+// frugal makes the garbage collector run earlier. Buffers for whole objects are allocated and dropped all the
+// time, so the process would otherwise take twice the memory.
 func frugal() { debug.SetGCPercent(30) }
 
 func done(w io.Writer, m *store.Manifest) {
@@ -96,7 +96,8 @@ func done(w io.Writer, m *store.Manifest) {
 type job struct {
 	*console.Remote
 	store *store.Store
-	// url is the store's URL before its first request, which may reveal that the bucket is in another region.
+	// url is the store's URL as it was before the first request. The store's own URL may change if that
+	// request reveals that the bucket is in another region.
 	url   string
 	reach image.Reach
 	full  bool
@@ -116,7 +117,7 @@ func (p *period) Set(text string) error {
 	return nil
 }
 
-// snapshotPrefix and the backup's UUID make the name of its snapshot.
+// snapshotPrefix, followed by a backup's UUID, is the name of that backup's snapshot.
 const snapshotPrefix = "backup-"
 
 func (j *job) snapshots(ctx context.Context, what string,
@@ -211,9 +212,9 @@ func (j *job) attempt(ctx context.Context, m *store.Manifest) error {
 // abandonTime limits the cleanup after a failed backup.
 const abandonTime = 10 * time.Second
 
-// abandon releases the base snapshot of a failed backup, which newer backups may have superseded meanwhile.
-// If that fails, later backups remove the snapshot, but only after a day if the store has no record that
-// this backup was abandoned.
+// abandon records that a backup has failed, and removes the snapshot of its base if newer backups have
+// superseded it meanwhile. If abandon fails, later backups remove that snapshot. They do so only after a day
+// if the store has no record that this backup was abandoned.
 func (j *job) abandon(ctx context.Context, m *store.Manifest) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonTime)
 	defer cancel()
@@ -294,7 +295,7 @@ func (j *job) base(ctx context.Context, v block.VolumeID, there []*clusterpb.Sna
 	return newest, "", nil
 }
 
-// due returns when the next backup is overdue, in seconds since 1970, or 0.
+// due returns when the next backup becomes overdue, in seconds since 1970, or 0 if it never does.
 func (j *job) due(now time.Time) int64 {
 	if j.every.Age == console.Never {
 		return 0
@@ -302,13 +303,14 @@ func (j *job) due(now time.Time) int64 {
 	return now.Add(time.Duration(j.every.Age) / 2 * 3).Unix()
 }
 
-// A volume takes one snapshot at a time. A backup makes up to turns attempts, turnPause apart.
+// Only one snapshot of a volume can be taken at a time. A backup makes a limited number of attempts (turns)
+// to take its snapshot, and waits for turnPause between them.
 const (
 	turns     = 30
 	turnPause = 500 * time.Millisecond
 )
 
-// inTurn calls take again while the volume is busy with another snapshot, or with new settings.
+// inTurn calls take, and retries while the volume is busy with another snapshot or a change of settings.
 func inTurn(ctx context.Context, pause func(context.Context, time.Duration) error, take func() error) error {
 	for n := 1; ; n++ {
 		err := take()
@@ -344,8 +346,8 @@ func (j *job) write(ctx context.Context, m, base *store.Manifest, older string) 
 	return j.store.Write(ctx, m, base, d, image.Progress(j.Remote, m.Name))
 }
 
-// tidy removes snapshots that were taken for backups to this store and are no longer needed. It lists
-// them again, since other backups may have ended meanwhile.
+// tidy removes snapshots that were taken for backups to this store and are no longer needed. It fetches a
+// fresh list of snapshots, since other backups may have ended meanwhile.
 func (j *job) tidy(ctx context.Context, m *store.Manifest) error {
 	there, err := j.list(ctx, m.Name)
 	if err != nil {
@@ -363,7 +365,8 @@ func (j *job) tidy(ctx context.Context, m *store.Manifest) error {
 	if err != nil {
 		return err
 	}
-	// Without force, a snapshot is removed only if nobody is reading it.
+	// Try to remove the snapshots of silent backups. Without force, that succeeds only if nobody is reading
+	// the snapshot, which means that its backup was killed.
 	left := slices.DeleteFunc(slices.Clone(held), func(id store.ID) bool {
 		return slices.Contains(silent, id) && j.remove(ctx, m.Name, id, false) == nil
 	})
@@ -394,7 +397,7 @@ type disk struct {
 	image.Export
 	*job
 	older, newer string
-	// page is the last answer about changes. It begins at from.
+	// page is the last response of DiffSnapshots. It begins at the offset in d.from.
 	page *clusterpb.DiffSnapshotsResponse
 	from int64
 }

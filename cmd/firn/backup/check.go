@@ -19,7 +19,7 @@ import (
 // verifiedView is a backup with what `firn backup verify` has found, as --json shows it.
 type verifiedView struct {
 	backupView
-	// DamagedChunks counts the parts of 4 MiB that cannot be restored. Error is why, for one of them.
+	// DamagedChunks counts the 4 MiB chunks that cannot be restored. Error is the reason for one of them.
 	DamagedChunks int    `json:"damaged_chunks"`
 	Error         string `json:"error,omitempty"`
 }
@@ -136,7 +136,7 @@ The keys must be allowed to delete objects.`,
 			}
 			return r.Print(out, func(w io.Writer) {
 				for _, v := range out.Removed {
-					at, _ := time.Parse(time.RFC3339, v.Taken) // as view has written it
+					at, _ := time.Parse(time.RFC3339, v.Taken) // cannot fail: view formatted it
 					fmt.Fprintf(w, "removed %s of %s\n", v.Volume, at.Local().Format(minutes))
 				}
 				fmt.Fprintf(w, "deleted %d %s that no backup has needed for a day\n", out.DeletedObjects,
@@ -151,7 +151,7 @@ The keys must be allowed to delete objects.`,
 
 // prune removes the old backups of each volume.
 func (v *prunedView) prune(ctx context.Context, s *store.Store, keep store.Keep) error {
-	all, _, err := s.All(ctx) // Prune reports those that are damaged
+	all, _, err := s.All(ctx) // s.Prune reports damaged backups
 	if err != nil {
 		return err
 	}

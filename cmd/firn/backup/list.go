@@ -26,7 +26,7 @@ type backupView struct {
 	ID          string `json:"id"`
 	VolumeID    string `json:"volume_id"`
 	ClusterID   string `json:"cluster_id"`
-	// ReusedBytes is how much it reused from interrupted backups.
+	// ReusedBytes is how much this backup reused from interrupted backups.
 	ReusedBytes int64 `json:"reused_bytes"`
 }
 

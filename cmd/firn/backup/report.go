@@ -18,8 +18,8 @@ import (
 	store "firn.io/firn/tier/backup"
 )
 
-// reportEvery is how often a running backup tells the cluster. After three times as long without a
-// report, `firn health` considers it dead.
+// reportEvery is how often a running backup reports to the cluster. After three such intervals without a
+// report, `firn health` considers the backup dead.
 const reportEvery = 5 * time.Minute
 
 // reported calls run, which makes the backup m, and reports its status to the cluster. A report that
@@ -38,7 +38,7 @@ func (j *job) reported(ctx context.Context, m *store.Manifest, run func() error)
 			return err
 		})
 	}
-	_ = send(&clusterpb.ReportBackupRequest{}) // the final report makes up for a lost one
+	_ = send(&clusterpb.ReportBackupRequest{}) // if this report is lost, the final one makes up for it
 	ended := make(chan struct{})
 	var beating sync.WaitGroup
 	beating.Go(func() {

@@ -54,7 +54,8 @@ that differ. An existing volume or file is never overwritten.`,
 	return cmd
 }
 
-// until returns the last second that a date stands for.
+// until returns the last second of the day or minute that date names, or the named second itself. For an
+// empty date it returns a time in the far future.
 func until(date string, zone *time.Location) (time.Time, error) {
 	if date == "" {
 		return time.Unix(1<<40, 0), nil

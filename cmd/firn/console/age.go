@@ -20,7 +20,7 @@ const (
 	Week = Age(7 * day)
 	// Never is an age that no data reach.
 	Never Age = math.MaxInt64
-	// minAge bounds how often nodes sample the age of their data.
+	// minAge is the smallest valid Age. It bounds how often nodes have to sample the age of their data.
 	minAge = Age(time.Minute)
 )
 

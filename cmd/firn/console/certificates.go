@@ -33,12 +33,11 @@ type Certificates struct {
 
 	mu  sync.Mutex
 	log *slog.Logger
-	// host is the name that a renewed certificate must contain. If it is empty, any certificate
-	// will do.
+	// host is the name that a renewed certificate must contain. If host is empty, the name is not checked.
 	host string
-	// uses lists what a renewed certificate must be allowed for.
+	// uses lists the extended key usages that a renewed certificate must allow.
 	uses []x509.ExtKeyUsage
-	seen [3]fileStamp // the files that config was made from
+	seen [3]fileStamp // stamps of the files that config was made from
 	// config is replaced, never modified.
 	config      *tls.Config
 	authorities []*x509.Certificate
@@ -79,7 +78,7 @@ func (f CertFiles) Open(use string, least uint16) (*Certificates, error) {
 
 // read creates the TLS configuration from the files. c.mu must be locked.
 func (c *Certificates) read() error {
-	seen := c.stamps() // before reading: a file that changes meanwhile is read again next time
+	seen := c.stamps() // stamp before reading, so that a file that changes meanwhile is read again next time
 	config := &tls.Config{MinVersion: c.least}
 	var authorities []*x509.Certificate
 	if c.files.CA != "" {
@@ -159,8 +158,7 @@ func (c *Certificates) Config() *tls.Config {
 	return c.config
 }
 
-// Listening returns a configuration for a listener. Each connection uses the files as they are
-// then.
+// Listening returns a configuration for a listener. Each new connection uses the current contents of the files.
 func (c *Certificates) Listening() *tls.Config {
 	if c == nil {
 		return nil
@@ -269,9 +267,9 @@ func allows(file string, pair *tls.Certificate, among *x509.CertPool, use x509.E
 		file, who, missing)
 }
 
-// Expiry says when a file expires.
+// Expiry says when the certificates in a file expire.
 type Expiry struct {
-	// Use is what the file is for: "gRPC", "NBD" or "etcd". What is "certificate" or "authorities";
+	// Use is what the file is for: "gRPC", "NBD" or "etcd". The field What is "certificate" or "authorities";
 	// one file may be both.
 	Use, What, File string
 	At              time.Time
@@ -300,9 +298,9 @@ func (c *Certificates) Expiries() (out []Expiry) {
 	return out
 }
 
-// chainsOf returns the chains from a certificate to the authorities in among. If there are none,
-// because the other side verifies the certificate with other authorities, it returns the certificate
-// alone.
+// chainsOf returns the chains from a certificate to the authorities in the pool among. There may be no such
+// chain, because the other side may verify the certificate with different authorities. Then chainsOf returns
+// one chain that holds only the certificate.
 func chainsOf(pair *tls.Certificate, among *x509.CertPool) [][]*x509.Certificate {
 	options := x509.VerifyOptions{Roots: among, Intermediates: x509.NewCertPool(),
 		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageAny},

@@ -35,7 +35,7 @@ func CheckAddress(flag, addr string) error {
 	}
 	_, port, err := net.SplitHostPort(addr)
 	if err != nil && flag == "--nbd" {
-		return nil // without a port, NBD's own is used
+		return nil // without a port, NBD's default port is used
 	}
 	if err != nil {
 		return block.Errorf(block.Invalid, "%s %s: write it as HOST:PORT", flag, addr)

@@ -78,8 +78,8 @@ func Configure(cmd *cobra.Command, lookup func(string) (string, bool)) error {
 	return failed
 }
 
-// tellOverruled reports that the command line overrides a value in a server's configuration file. The
-// command line of a service is in its unit, where people rarely look.
+// tellOverruled warns if the command line overrides a value in a server's configuration file. The command
+// line of a service is in its systemd unit, where people rarely look.
 func tellOverruled(cmd *cobra.Command, path string, f *pflag.Flag, v *yaml.Node) {
 	if cmd.Flags().Lookup("log-level") == nil { // only servers have a log
 		return
@@ -178,7 +178,7 @@ func collectFlags(cmd *cobra.Command, into map[string]bool) {
 	}
 }
 
-// errEmpty is for flags that cannot be empty.
+// errEmpty is the error for an empty value of a flag that needs one.
 var errEmpty = errors.New("it is empty: give it a value, or leave it out")
 
 // setFromEnvironment sets a flag from an environment variable. It strips enclosing quotes and Windows line
@@ -198,7 +198,7 @@ func setFromEnvironment(cmd *cobra.Command, f *pflag.Flag, text string) error {
 	return list.Replace(all)
 }
 
-// unquote returns the text between the quotes that enclose all of it.
+// unquote removes one pair of quotes that encloses the whole text, and reports whether there was one.
 func unquote(text string) (inner string, quoted bool) {
 	if len(text) < 2 || text[0] != '"' && text[0] != '\'' || text[len(text)-1] != text[0] {
 		return text, false

@@ -70,7 +70,7 @@ func KeepKinds(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grp
 	return answer, ToStatus(err)
 }
 
-// ErrNoTLS is wrapped by the error of a call if the server answers but the TLS handshake fails.
+// ErrNoTLS means that the server answers but the TLS handshake fails. The error of such a call wraps it.
 var ErrNoTLS = errors.New("its certificate must name that address, and --tls-ca must contain the authority of both sides' certificates")
 
 // FromStatus is the inverse of ToStatus, for the error of a call to addr.

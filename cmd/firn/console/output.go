@@ -56,8 +56,8 @@ func (c *Console) Print(v any, text func(w io.Writer)) error {
 	return e.Encode(v)
 }
 
-// errorView is an error with --json, written to standard error. Kind is the name of the exit code
-// in Exit.
+// errorView is an error as --json writes it to standard error. Exit is the exit code, and Kind is the name of
+// the error kind that it stands for.
 type errorView struct {
 	Error string `json:"error"`
 	Kind  string `json:"kind"`
@@ -141,7 +141,8 @@ func (c *Console) Progress(line string) {
 	}
 }
 
-// Left estimates the remaining time of a task that has completed done out of all units in the time passed.
+// Left estimates the remaining time of a task. The task has taken the time passed so far, done is the work
+// that it has completed, and all is its total work.
 func Left(passed time.Duration, done, all int64) time.Duration {
 	if done <= 0 {
 		return 0
@@ -156,7 +157,7 @@ func (c *Console) Notice(line string) {
 	}
 }
 
-// Plural returns word in the form for n of them, such as "nodes".
+// Plural returns word if n is 1, and otherwise its plural, such as "nodes".
 func Plural(n int, word string) string {
 	if n == 1 {
 		return word
@@ -217,7 +218,7 @@ func Element(value string) string {
 	return `"` + strings.ReplaceAll(value, `"`, `""`) + `"`
 }
 
-// OnOff returns "on" or "off", the spelling of settings.
+// OnOff returns "on" or "off", which is how boolean settings are written.
 func OnOff(b bool) string {
 	if b {
 		return "on"

@@ -21,8 +21,8 @@ const (
 // maxAnswerBytes bounds an answer of the admin API. 100,000 volumes take about 10 MB.
 const maxAnswerBytes = 256 << 20
 
-// LongAnswers makes a connection take lists of any number of volumes. Stock gRPC refuses answers
-// beyond 4 MiB.
+// LongAnswers raises a connection's limit on the size of answers, so that it can receive long lists of
+// volumes. By default, gRPC refuses answers beyond 4 MiB.
 func LongAnswers() grpc.DialOption {
 	return grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxAnswerBytes))
 }
@@ -42,11 +42,10 @@ func (r *Remote) Flags(cmd *cobra.Command) {
 	r.tls.Register(cmd)
 }
 
-// TLS returns the certificates of the flags, for a command that has other connections, too.
+// TLS returns the TLS flags, for a command that also makes connections other than to the admin API.
 func (r *Remote) TLS() *TLSFlags { return &r.tls }
 
-// At returns access to the gateway at another address, with the same flags. If the address is
-// empty, that of --api is used.
+// At returns a copy of r that calls the gateway at addr. If addr is empty, the copy keeps the address of --api.
 func (r *Remote) At(addr string) *Remote {
 	other := *r
 	if addr != "" {
@@ -63,12 +62,12 @@ func (r *Remote) Call(ctx context.Context, what string, fn func(context.Context,
 	})
 }
 
-// Dial is Call for any service of the API.
+// Dial is like Call, but passes the connection to fn, which can use any service of the API.
 func (r *Remote) Dial(ctx context.Context, what string, fn func(context.Context, *grpc.ClientConn) error) error {
 	return r.Waiting(ctx, what, func(ctx context.Context) error { return r.Reach(ctx, fn) })
 }
 
-// Reach is Dial for calls in the background: it shows nothing.
+// Reach is like Dial, but shows no progress. It is for calls in the background.
 func (r *Remote) Reach(ctx context.Context, fn func(context.Context, *grpc.ClientConn) error) error {
 	if err := CheckAddress("--api", r.addr); err != nil {
 		return err

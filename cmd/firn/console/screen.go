@@ -14,14 +14,14 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Screen is the whole terminal, for a command that shows something that changes. Keys are read
-// without waiting for Enter, and are not shown. Ctrl-C still interrupts the process.
+// Screen is a full-screen terminal display, for a command whose output refreshes. Keys are read without
+// waiting for Enter, and are not echoed. Ctrl-C still interrupts the process.
 type Screen struct {
 	in, out *os.File
 	before  *unix.Termios
 }
 
-// Screen takes over the terminal until Close. It returns nil if there is none for input and output.
+// Screen takes over the terminal until Close. It returns nil unless both input and output are terminals.
 func (c *Console) Screen() (*Screen, error) {
 	in, _ := c.In.(*os.File)
 	out, _ := c.Out.(*os.File)
@@ -42,7 +42,7 @@ func (c *Console) Screen() (*Screen, error) {
 	return &Screen{in, out, before}, nil
 }
 
-// Close leaves the terminal as it was.
+// Close restores the terminal to its earlier state.
 func (s *Screen) Close() {
 	fmt.Fprint(s.out, "\x1b[?25h\x1b[?1049l")
 	_ = unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETSF, s.before) // fails only if the terminal is gone

@@ -16,7 +16,8 @@ const units = "KMGTP"
 const SizeHelp = `SIZE is 10G, 512M, 1.5T or a number of bytes. Units are binary: 10G, 10GB and
 10GiB are all 10 x 2^30 bytes.`
 
-// Sizes with a fraction are rounded up to a multiple of sizeStep, which every volume can have.
+// Sizes that are not a whole number of bytes are rounded up to a multiple of sizeStep. Such a multiple is a
+// valid volume size with every block size.
 const sizeStep = 4096
 
 // ParseSize parses a size such as 10G, 512M, 1.5T or 4096. Units are binary, and "GiB" and "GB"

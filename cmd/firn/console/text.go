@@ -14,10 +14,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// maxTextBytes limits a file written by people. The largest are bundles of authorities.
+// maxTextBytes limits the size of a text file that users supply. The largest such files are CA bundles.
 const maxTextBytes = 4 << 20
 
-// DecodeText converts text as editors save it to UTF-8. Windows editors add a byte order mark, or
+// DecodeText converts the contents of a text file to plain UTF-8. Windows editors add a byte order mark, or
 // write UTF-16.
 func DecodeText(text []byte) []byte {
 	var order binary.ByteOrder
@@ -92,17 +92,16 @@ const (
 	pemKey         = "PRIVATE KEY"
 )
 
-// readPEM returns the PEM blocks of a file, and its text in a form that package pem accepts. The
-// file must have a block of type want. Package pem skips blocks that it cannot parse. Here they are
-// an error, because an authority that is silently left out locks people out.
+// readPEM returns the PEM blocks of a file, and its text in a form that package pem accepts. The file must
+// have a block of type want. Package pem skips blocks that it cannot parse. readPEM treats such a block as an
+// error, because silently dropping a certificate authority would lock its users out.
 func readPEM(path, want string) (blocks []*pem.Block, text []byte, err error) {
 	raw, err := readBounded(path)
 	if err != nil {
 		return nil, nil, err
 	}
 	begun := 0
-	// People join files, or paste indented text. So byte order marks and spaces may precede any
-	// line.
+	// Users concatenate files, or paste indented text, so any line may begin with a byte order mark or spaces.
 	for line := range bytes.Lines(bytes.ReplaceAll(DecodeText(raw), []byte("\r"), []byte("\n"))) {
 		line = bytes.TrimSpace(bytes.ReplaceAll(line, []byte("\ufeff"), nil))
 		if bytes.HasPrefix(line, []byte("-----BEGIN ")) {

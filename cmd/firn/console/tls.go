@@ -30,8 +30,7 @@ func loadCertificate(cert, key string) (*tls.Certificate, error) {
 	return &pair, nil
 }
 
-// loadAuthorities reads all certificates of a file. A certificate is trusted if one of them signed
-// it.
+// loadAuthorities reads all CA certificates in a file. A peer's certificate is trusted if one of them signed it.
 func loadAuthorities(path string) (out []*x509.Certificate, err error) {
 	blocks, _, err := readPEM(path, pemCertificate)
 	if err != nil {
@@ -87,8 +86,9 @@ func (t *TLSFlags) Open() (*Certificates, error) {
 	return opened, nil
 }
 
-// CheckServer returns an error if others would reject the certificate of flag's listener, which they reach
-// at addr. They would if the certificate does not name that address, or is for clients only.
+// CheckServer returns an error if other processes would reject this server's certificate: because it does not
+// name addr, or because it is for clients only. flag names the listener, and addr is where the others reach
+// it.
 func (t *TLSFlags) CheckServer(flag, addr string) error {
 	certificates, err := t.Open()
 	if err != nil || certificates == nil {
@@ -122,7 +122,7 @@ func (t *TLSFlags) Guard(flag, addr string) error {
 		"%s %s is reachable from other machines: use --tls-cert, --tls-key and --tls-ca, or --insecure on a network that you trust", flag, addr)
 }
 
-// Creds returns credentials to serve or call addr, which flag named.
+// Creds returns credentials to serve on addr or to call it. flag is the flag that addr came from, for messages.
 func (t *TLSFlags) Creds(flag, addr string) (credentials.TransportCredentials, error) {
 	certificates, err := t.Open()
 	if err == nil && certificates == nil {

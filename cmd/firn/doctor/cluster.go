@@ -13,7 +13,7 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// problems returns what `firn health` reports.
+// problems converts the problems that `firn health` reports to findings.
 func problems(all []*clusterpb.Problem) (out []finding) {
 	for _, p := range all {
 		f := finding{State: warn, What: p.What, Remedy: p.Remedy}
@@ -27,7 +27,7 @@ func problems(all []*clusterpb.Problem) (out []finding) {
 
 func checkEtcd(ctx context.Context, p *patient) []finding {
 	if p.etcd.Endpoints == "" {
-		return nil // `firn up` has its own, and a gateway that runs is asked below
+		return nil // `firn up` embeds its etcd, and checkGateway asks a running gateway
 	}
 	ctx, cancel := context.WithTimeout(ctx, etcdTime)
 	defer cancel()
@@ -53,7 +53,7 @@ func checkEtcd(ctx context.Context, p *patient) []finding {
 const (
 	// etcdTime is how long etcd may take to answer.
 	etcdTime = 4 * time.Second
-	// peerTime is how long a gateway may take to answer for itself.
+	// peerTime is how long a gateway may take to report its own health, clock and version.
 	peerTime = time.Second
 )
 
@@ -105,7 +105,7 @@ func (p *patient) meet(ctx context.Context, name, addr, version string) {
 const (
 	// wrongClock is the clock skew that shows that one of two clocks is not synchronized.
 	wrongClock = time.Second
-	// deadClock is the difference at which S3 servers refuse all requests.
+	// deadClock is the clock skew at which S3 servers refuse all requests.
 	deadClock = 15 * time.Minute
 )
 

@@ -20,7 +20,7 @@ const (
 	slowSync = 10 * time.Millisecond
 	// deadSync is the sync latency at which leadership moves away from a disk (L8).
 	deadSync = 500 * time.Millisecond
-	// A measurement ends after syncs writes, or after syncTime.
+	// A measurement ends when the number of writes reaches syncs, or when syncTime has passed.
 	syncs    = 32
 	syncTime = time.Second
 	syncSize = 4096
@@ -154,7 +154,7 @@ func checkSpace(_ context.Context, p *patient) (out []finding) {
 			dir, console.FormatSize(sp.FreeBytes), console.FormatSize(sp.TotalBytes))}
 		used := exists(filepath.Join(dir, "up.json")) || exists(filepath.Join(dir, "disk.json"))
 		switch {
-		case used: // its logs hold space already, and `firn health` knows how full it is
+		case used: // the folder's logs have allocated their space, and `firn health` knows how full it is
 		case sp.FreeBytes < p.RoomBytes:
 			f.State, f.What = fail, f.What+fmt.Sprintf("; a start takes %s before anything is stored",
 				console.FormatSize(p.RoomBytes))

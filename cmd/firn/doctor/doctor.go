@@ -66,7 +66,7 @@ const (
 	hangTime  = time.Second
 )
 
-// Options are defaults and limits of other commands, so that the checks agree with them.
+// Options holds the defaults and limits of other commands, so that the checks use the same values.
 type Options struct {
 	Version string
 	// HTTP is the default address of a gateway's HTTP pages.
@@ -107,13 +107,13 @@ type patient struct {
 	api           string
 	named, chosen bool
 	status        func(context.Context) (*clusterpb.StatusResponse, error)
-	// health asks the gateway at an address for its own state. An empty address is api.
+	// health asks the gateway at addr for its own state. An empty addr means p.api.
 	health func(ctx context.Context, addr string) (*clusterpb.HealthResponse, error)
 	// peers are the gateways that checkGateway has found.
 	peers []peer
 }
 
-// path returns where a file of the system is.
+// path returns the path of a system file below p.root.
 func (p *patient) path(name string) string { return filepath.Join(p.root, name) }
 
 // examine runs a check. If the check hangs, for example on a broken disk, its goroutine stays until
@@ -226,7 +226,7 @@ func (p *patient) ask(r *console.Remote) {
 	}
 }
 
-// report runs all checks. As text, it shows each result at once.
+// report runs all checks. With text output, it prints each result as soon as its check ends.
 func (p *patient) report(ctx context.Context, c *console.Console) error {
 	v := doctorView{Healthy: true, Findings: []finding{}}
 	warnings, failures := 0, 0
@@ -275,14 +275,14 @@ func (f finding) write(w io.Writer) {
 	if f.State == fail {
 		label = "FAIL"
 	}
-	// Names of processes and texts of errors come from outside Firn.
+	// Process names and error texts come from outside Firn, so make them printable.
 	fmt.Fprintf(w, "%-4s  %-9s  %s\n", label, f.Check, console.Printable(strings.ReplaceAll(f.What, "\n", "; ")))
 	if f.Remedy != "" {
 		fmt.Fprintf(w, "%17s%s\n", "", console.Printable(f.Remedy))
 	}
 }
 
-// exists reports whether there is a file.
+// exists reports whether path exists.
 func exists(path string) bool {
 	_, err := os.Lstat(path)
 	return err == nil

@@ -11,7 +11,7 @@ import (
 	"firn.io/firn/cmd/firn/console"
 )
 
-// read returns a file of the system without surrounding white space, or "".
+// read returns the contents of a system file without surrounding white space, or "" if it cannot be read.
 func (p *patient) read(name string) string {
 	text, _ := os.ReadFile(p.path(name)) // a missing file counts as empty
 	return strings.TrimSpace(string(text))
@@ -101,7 +101,7 @@ func checkFiles(_ context.Context, p *patient) []finding {
 		}
 		// Firn raises the soft limit to the hard one by itself.
 		most, err := strconv.Atoi(fields[1])
-		if err != nil || most >= need { // or unlimited
+		if err != nil || most >= need { // Atoi fails on "unlimited"
 			return []finding{{State: ok, What: fmt.Sprintf("a process may open %s files", fields[1])}}
 		}
 		return []finding{{State: warn,

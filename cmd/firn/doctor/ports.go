@@ -68,7 +68,7 @@ func (p *patient) holder(inode string) (name, pid string) {
 	for _, link := range links {
 		if to, err := os.Readlink(link); err == nil && to == "socket:["+inode+"]" {
 			process := filepath.Dir(filepath.Dir(link))
-			comm, _ := os.ReadFile(filepath.Join(process, "comm")) // the number is enough if this fails
+			comm, _ := os.ReadFile(filepath.Join(process, "comm")) // the pid is enough if this fails
 			return strings.TrimSpace(string(comm)), filepath.Base(process)
 		}
 	}

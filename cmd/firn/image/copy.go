@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// pieceBytes is how much is read, and at most written, at once.
+	// pieceBytes is the maximum size of one read or write.
 	pieceBytes = 1 << 20
 	// writers is how many pieces are written at the same time.
 	writers = 16
@@ -61,7 +61,7 @@ func (c *copying) next(ctx context.Context, off int64) (from, to int64, err erro
 	return min(from, c.size), min(to, c.size), nil
 }
 
-// data returns how much of the image may be something other than zeros.
+// data returns how many bytes of the image may be non-zero.
 func (c *copying) data(ctx context.Context) (all int64, err error) {
 	for off := int64(0); off < c.size; {
 		from, to, err := c.next(ctx, off)
@@ -142,8 +142,9 @@ func (c *copying) read(ctx context.Context, free <-chan []byte, full chan<- piec
 	return nil
 }
 
-// write writes a piece to the volume, skipping zero blocks. If the volume may already hold data, there is a
-// scratch buffer for reading and comparing them. Otherwise there is empty.
+// write writes a piece to the volume, skipping zero blocks. If the volume may already hold data, the
+// parameter "there" is a scratch buffer for reading that data and comparing it with the piece. Otherwise the
+// buffer is empty.
 func (c *copying) write(ctx context.Context, p piece, there []byte) error {
 	if len(there) > 0 {
 		if err := c.to.Read(ctx, there, p.off); err != nil {

@@ -63,7 +63,7 @@ func ToFile(ctx context.Context, r *console.Remote, from Source, path string, re
 		if errors.Is(err, unix.EEXIST) {
 			return 0, taken()
 		}
-		if errors.Is(err, unix.EINVAL) { // the file system cannot do that
+		if errors.Is(err, unix.EINVAL) { // the file system does not support RENAME_NOREPLACE
 			err = os.Rename(part, path)
 		}
 	}

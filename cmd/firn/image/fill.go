@@ -20,7 +20,7 @@ import (
 // PartEnd is the name suffix of an incomplete volume or file.
 const PartEnd = ".part"
 
-// Filling makes new volumes from a Source. A volume gets its name once all of its data are durable.
+// Filling makes new volumes from a Source. A volume gets its final name once all of its data are durable.
 type Filling struct {
 	// What names the operation in messages: import or restore.
 	What   string
@@ -157,7 +157,7 @@ func (f *Filling) fill(ctx context.Context, r *console.Remote, c *copying, name 
 // progressEvery limits how often a terminal shows progress.
 const progressEvery = 200 * time.Millisecond
 
-// Progress returns a function that shows how much of all bytes was read.
+// Progress returns a function that shows how many bytes have been read (done) out of the total (all).
 func Progress(r *console.Remote, name string) func(done, all int64) {
 	begun, shown := time.Now(), time.Time{}
 	return func(done, all int64) {
@@ -169,7 +169,7 @@ func Progress(r *console.Remote, name string) func(done, all int64) {
 	}
 }
 
-// unfinished adds to err how to continue.
+// unfinished extends err with advice on how to continue.
 func (f *Filling) unfinished(ctx context.Context, r *console.Remote, err error, part string) error {
 	kind := block.KindOf(err)
 	switch {
@@ -181,7 +181,7 @@ func (f *Filling) unfinished(ctx context.Context, r *console.Remote, err error, 
 			v = &clusterpb.Volume{Name: part}
 		}
 		kind, err = block.NoSpace, noSpace(v)
-	case kind == block.Invalid, kind == block.Corrupt: // the source is at fault, so another attempt ends there too
+	case kind == block.Invalid, kind == block.Corrupt: // the source is at fault, so a retry would fail the same way
 		return block.Errorf(kind, "%v. What was written is in volume %s: remove it with `firn volume rm %s`",
 			err, part, part)
 	}

@@ -25,10 +25,10 @@ const headBytes = 512
 // vhdMark begins the 512-byte footer of every VHD file. A dynamic VHD also starts with a copy of the footer.
 const vhdMark = "conectix"
 
-// vmdkText begins a VMDK file that only says which other files hold the data.
+// vmdkText is the start of a VMDK descriptor file, which only names the other files that hold the data.
 const vmdkText = "# Disk DescriptorFile"
 
-// mark is a sequence of bytes by which a kind of file is recognized.
+// mark is a magic number: a sequence of bytes by which a kind of file is recognized.
 type mark struct {
 	at    int
 	bytes string
@@ -76,8 +76,8 @@ var others = []mark{
 	{0, "COWD", "a VMDK image of an old ESX", "qemu-img convert -f vmdk -O raw FILE OUT.raw"},
 }
 
-// disks are the marks of file systems, volume managers and boot sectors in the first block of a raw
-// disk. Most others leave that block empty.
+// disks are the marks of file systems, volume managers and boot sectors in the first block of a raw disk.
+// Most other file systems and volume managers leave that block empty.
 var disks = []mark{
 	{at: 510, bytes: "\x55\xaa"}, {at: 508, bytes: "\xda\xbe"}, {bytes: "ER"}, {bytes: "XFSB"}, {bytes: "LUKS\xba\xbe"},
 	{bytes: "hsqs"}, {at: 32, bytes: "NXSB"}, {at: 32, bytes: "ORCLDISK"},
@@ -130,11 +130,11 @@ type shape struct {
 	device bool
 }
 
-// format returns the format of the file. wanted is the value of --format. Without it, an image has a format
-// other than raw only if both its name and its content say so. The content alone proves nothing: the first
-// bytes of a raw disk are whatever its guest wrote there, and a header could name any file of this machine
-// as a backing file. Other files are not simply taken as raw disks either: an archive that was imported by
-// mistake would go unnoticed until somebody needs its data.
+// format returns the format of the file. wanted is the value of --format. Without --format, an image has a
+// format other than raw only if both its name and its content say so. The content alone proves nothing: the
+// first bytes of a raw disk are whatever its guest wrote there, and a forged header could name any file of
+// this machine as a backing file. Unrecognized files are not simply taken as raw disks either: an archive
+// that was imported by mistake would go unnoticed until somebody needs its data.
 func (s shape) format(wanted string) (string, error) {
 	if wanted != "" {
 		if !slices.Contains(formats, wanted) {

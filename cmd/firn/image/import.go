@@ -1,5 +1,5 @@
-// Package image implements `firn volume import`, which makes a disk image a volume. Restores of
-// backups make volumes and files in the same way.
+// Package image implements `firn volume import`, which creates a volume from a disk image. `firn restore`
+// uses the same code to create volumes and files from backups.
 package image
 
 import (

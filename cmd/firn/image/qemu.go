@@ -19,7 +19,7 @@ import (
 	"firn.io/firn/nbd/client"
 )
 
-// qemuTime limits the start of a QEMU program, which reads the tables of the image first.
+// qemuTime limits how long a QEMU program may take to start, which includes reading the image's metadata tables.
 const qemuTime = 30 * time.Second
 
 // served is an image that qemu-nbd reads for this process.
@@ -93,7 +93,7 @@ func describe(ctx context.Context, path, format string) (d description, err erro
 // checkWhole returns an error if an image is damaged or its end is missing. QEMU reads clusters that
 // lie beyond the end of a file as zeros.
 func checkWhole(ctx context.Context, path, format string, head []byte) error {
-	const leaks, unsupported = 3, 63 // exit codes: only space is lost; QEMU cannot check this format
+	const leaks, unsupported = 3, 63 // exit codes: only leaked clusters; QEMU cannot check this format
 	cmd := exec.CommandContext(ctx, "qemu-img", append([]string{"check", "-q"}, driver(path, format)...)...)
 	var said beginning // there may be a line for each cluster
 	cmd.Stderr = &said
@@ -153,7 +153,7 @@ func openQEMU(ctx context.Context, look shape, format string) (*served, error) {
 	if refersByHead(format, head) {
 		return nil, errRefers(path, format)
 	}
-	// QEMU takes the text before a colon in a relative path for a protocol.
+	// Use an absolute path: in a relative one, QEMU interprets the text before a colon as a protocol.
 	absolute, err := filepath.Abs(path)
 	if err != nil {
 		return nil, err
@@ -185,7 +185,7 @@ func openQEMU(ctx context.Context, look shape, format string) (*served, error) {
 	cmd := exec.CommandContext(life, "qemu-nbd",
 		append([]string{"--read-only", "--socket", socket}, driver(absolute, format)...)...)
 	cmd.Stderr = &s.said
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ctrl-C is for this process
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // keeps Ctrl-C from reaching qemu-nbd
 	if err := cmd.Start(); err != nil {
 		stop()
 		return nil, errors.Join(err, os.RemoveAll(s.dir))

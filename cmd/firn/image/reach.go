@@ -93,8 +93,8 @@ func (e Export) sync(ctx context.Context) error {
 	return e.Do(ctx, &client.Call{Command: wire.CmdFlush})
 }
 
-// Next returns the first range from off on that may hold something other than zeros. It is empty, and
-// at the end, if there is none.
+// Next returns the first range at or after off that may hold non-zero data. If there is none, it returns an
+// empty range at size.
 func (e Export) Next(ctx context.Context, off, size int64) (from, to int64, err error) {
 	return e.NextData(ctx, off, size)
 }

@@ -16,8 +16,8 @@ import (
 type Source interface {
 	// Size returns the size of the disk in bytes.
 	Size() int64
-	// Next returns the first range at or after off that may hold something other than zeros. The
-	// range is empty, and at the end, if there is none.
+	// Next returns the first range at or after off that may hold non-zero data. If there is none, it returns
+	// an empty range at the end of the disk.
 	Next(ctx context.Context, off int64) (from, to int64, err error)
 	// Load fills p from off. The caller reads ascending ranges, each of which Next has returned.
 	Load(ctx context.Context, p []byte, off int64) error
@@ -52,7 +52,7 @@ type file struct {
 	bytes int64
 }
 
-// OpenRaw returns the raw image in f, and takes over f.
+// OpenRaw returns the raw image in f, and takes ownership of f.
 func OpenRaw(f *os.File) (Source, error) {
 	n, err := f.Seek(0, io.SeekEnd) // works for devices, too
 	if err != nil {
@@ -97,7 +97,7 @@ type stream struct {
 	anything bool
 }
 
-// check reads the beginning, and returns an error if that is not a raw disk's.
+// check reads the start of the stream, and returns an error if it shows that the input is not a raw disk.
 func (s *stream) check(ctx context.Context) error {
 	if s.anything {
 		return nil
@@ -141,8 +141,8 @@ func within(ctx context.Context, fn func() error) error {
 	}
 }
 
-// fill returns an error if the stream is shorter than expected: when a program in a pipe fails, its
-// output just ends, and the volume would seem complete.
+// fill reads the next len(p) bytes. It returns an error if the stream is shorter than expected: when a
+// program in a pipe fails, its output just ends, and the volume would otherwise seem complete.
 func (s *stream) fill(p []byte) error {
 	n, err := io.ReadFull(s.Reader, p)
 	s.at += int64(n)

@@ -23,7 +23,7 @@ type drive struct {
 	Level string
 	Parts []part
 	Fill  string
-	// Text is the node's remark about the disk, or empty if the disk is well.
+	// Text is the node's remark about the disk, or empty if the disk is healthy.
 	Text string
 }
 
@@ -185,7 +185,7 @@ func spell(d time.Duration) string {
 type gateway struct {
 	*clusterpb.Gateway
 	This    bool
-	Volumes int // attached there
+	Volumes int // number of volumes attached to this gateway
 }
 
 func gatewaysOf(s *clusterpb.StatusResponse) (out []gateway) {

@@ -1,5 +1,5 @@
-// Package page makes the status page of a gateway: HTML that is complete without scripts and
-// without other files. It only shows the cluster, and changes nothing.
+// Package page renders the status page of a gateway. The HTML is self-contained, and works without scripts.
+// The page only shows the cluster, and changes nothing.
 package page
 
 import (
@@ -31,8 +31,8 @@ type Source struct {
 	Status func(context.Context) (*clusterpb.StatusResponse, error)
 	// ISCSI returns the targets, and the sessions of all gateways.
 	ISCSI func(context.Context) (*clusterpb.ListTargetsResponse, *clusterpb.ListSessionsResponse, error)
-	// Activity returns what clients are doing at all gateways. History returns what they did at
-	// this gateway in the last hour, with one volume, or with all volumes if volume is empty.
+	// Activity returns what clients are doing at all gateways. History returns what clients did at this
+	// gateway in the last hour. It covers one volume, or all volumes if volume is empty.
 	Activity func(context.Context, *clusterpb.ActivityRequest) (*clusterpb.ActivityResponse, error)
 	History  func(volume string) []*clusterpb.Activity
 	// Flags holds the flags that commands on this machine need to reach this gateway, quoted for a shell
@@ -61,8 +61,8 @@ type Site struct {
 // New returns a Site.
 func New(s Source) *Site { return &Site{source: s, turn: make(chan struct{}, 1)} }
 
-// ask returns the state of the cluster. People keep the page open, so those who ask at about the
-// same time share an answer.
+// ask returns the state of the cluster. Many users may keep the page open, so requests that arrive at about
+// the same time share one answer.
 func (s *Site) ask(ctx context.Context) (*cluster, error) {
 	select {
 	case s.turn <- struct{}{}:
@@ -131,8 +131,8 @@ func (s *Site) historyAt(ctx context.Context, gateway, volume string) []*cluster
 	return nil
 }
 
-// Without writes the page of a process that has no cluster status. problem says why the process
-// cannot work now, or is nil.
+// Without writes the page for a process that has no cluster status to show. problem is why the process cannot
+// work now, or nil.
 func Without(w http.ResponseWriter, problem error) {
 	v := &view{At: clockTime(time.Now()), Health: health{Level: levelOK, Verdict: "ready"}}
 	code := http.StatusOK
@@ -182,5 +182,5 @@ func write(w http.ResponseWriter, code int, v *view) {
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "no-store")
 	w.WriteHeader(code)
-	_, _ = w.Write(text.Bytes()) // the reader may have left
+	_, _ = w.Write(text.Bytes()) // the browser may have disconnected
 }

@@ -12,7 +12,7 @@ import (
 	"firn.io/firn/cmd/firn/console"
 )
 
-// The size of a plot in units.
+// The size of a plot, in SVG user units.
 const (
 	plotWidth  = 1000.0
 	plotHeight = 100.0
@@ -31,7 +31,7 @@ type plot struct {
 	Marks []string
 	// Grid has the heights of the marks in the drawing.
 	Grid []float64
-	// Minutes is how long ago the plot begins.
+	// Minutes is how many minutes ago the plot begins.
 	Minutes int
 	// None says why there are no lines, or is empty.
 	None string
@@ -133,7 +133,7 @@ func plotOf(title, none string, history []*clusterpb.Activity, now period,
 func pathOf(history []*clusterpb.Activity, now period, of func(*clusterpb.Activity) float64,
 	at func(float64) float64) string {
 	var path strings.Builder
-	var before time.Time // the end of the sample that the pen is at; zero if it is up
+	var before time.Time // the end of the last sample drawn; zero after a gap
 	for _, s := range history {
 		v, x := of(s), plotWidth*(1-now.now.Sub(s.End()).Seconds()/now.long.Seconds())
 		if math.IsNaN(v) || x < 0 {
@@ -158,7 +158,7 @@ func linear(top float64, format func(float64) string) scale {
 	return scale{marks: []string{format(top), format(top / 2), "0"}, at: func(v float64) float64 { return v / top }}
 }
 
-// countScale ends at 2, 4, 10, 20, 40 and so on.
+// countScale returns a linear axis that ends at 2, 4, 10, 20, 40 and so on.
 func countScale(_, most float64) scale {
 	for top := 10.0; ; top *= 10 {
 		for _, part := range []float64{.2, .4, 1} {
@@ -169,7 +169,7 @@ func countScale(_, most float64) scale {
 	}
 }
 
-// bytesScale ends at a power of two.
+// bytesScale returns a linear axis that ends at a power of two.
 func bytesScale(_, most float64) scale {
 	top := 1024.0
 	for top < most {
@@ -178,8 +178,8 @@ func bytesScale(_, most float64) scale {
 	return linear(top, formatBytes)
 }
 
-// timeScale has a mark for each power of ten, since the slowest requests may take a thousand times
-// as long as most.
+// timeScale returns a logarithmic axis with a mark for each power of ten, since the slowest requests may take
+// a thousand times as long as typical ones.
 func timeScale(least, most float64) scale {
 	if most == 0 {
 		least, most = 1e5, 1e5

@@ -13,14 +13,14 @@ import (
 	"firn.io/firn/cmd/firn/console"
 )
 
-// The levels of a text, which are classes in the style sheet.
+// The severity levels of a text. They are class names in the style sheet.
 const (
 	levelOK      = "ok"
 	levelWarning = clusterpb.SeverityWarning
 	levelError   = clusterpb.SeverityError
 )
 
-// The numbers of entries that a page shows at most.
+// The maximum numbers of entries that a page shows.
 const (
 	maxProblems = 12
 	maxVolumes  = 50
@@ -34,7 +34,7 @@ const (
 type view struct {
 	At     string
 	Health health
-	// Status is nil if the process has none. Then the fields below are empty.
+	// Status is nil if the process has no cluster status. Then the fields below are empty.
 	Status *clusterpb.StatusResponse
 	Places []place
 	Jobs   []job
@@ -136,10 +136,10 @@ type part struct {
 	X, Width float64
 }
 
-// leastPart is the width of the smallest part, so that it can be seen.
+// leastPart is the minimum width of a part, so that small parts stay visible.
 const leastPart = 1.0
 
-// barOf returns the parts of a bar whose whole length stands for all bytes.
+// barOf returns the parts of a bar. all is the amount that the whole length of the bar represents.
 func barOf(all int64, of ...amount) (parts []part) {
 	x := 0.0
 	for _, a := range of {
@@ -158,7 +158,7 @@ type amount struct {
 	bytes int64
 }
 
-// place is a kind of storage, with the data of all volumes there.
+// place is a kind of storage (memory, SSD, disks or object store), with how much data of all volumes it holds.
 type place struct {
 	Class, Name string
 	Text, Note  string

@@ -17,23 +17,23 @@ type row struct {
 	*clusterpb.Volume
 	Missing bool   // there is no such volume
 	Link    string // to the volume's own page
-	// Parts is a bar of the volume's written data, by where they are stored. Data describes it in
-	// words.
+	// Parts is a bar that splits the volume's written data by where they are stored. Data describes the bar
+	// in words.
 	Parts []part
 	Data  string
-	// Reads is a bar of the last hour's reads that the gateway's cache answered, from memory and
-	// from the SSD. Hits describes it in words, and is empty without reads.
+	// Reads is a bar that shows which share of the last hour's reads the gateway's cache answered from
+	// memory, and which from the SSD. Hits describes the bar in words, and is empty if there were no reads.
 	Reads []part
 	Hits  string
 	Notes []note
 	// Backup says how old the newest backup is, and Stores has the status for each store.
 	Backup string
 	Stores []backup
-	// Now is what clients did in the last few seconds. requests is their number, for sorting.
+	// Now describes what clients did in the last few seconds. requests is their requests per second, for sorting.
 	Now      string
 	requests float64
-	// Change is the command that is most likely needed next. On the volume's own page, Commands has
-	// all of them.
+	// Change is the command that is most likely needed next. Commands lists all suggested commands, and is
+	// set only on the volume's own page.
 	Change   string
 	Commands []command
 }
@@ -219,7 +219,7 @@ type volumes struct {
 	Orders     []order
 	// Create and Import are commands that make a volume.
 	Create, Import string
-	// Back and On are links to the rows before and after these, or empty.
+	// Back and On are links to the previous and the next page of rows, or empty.
 	Back, On string
 }
 
@@ -232,7 +232,7 @@ type order struct {
 }
 
 var orders = []order{
-	{Name: "name", compare: func(a, b row) int { return 0 }}, // they come in that order
+	{Name: "name", compare: func(a, b row) int { return 0 }}, // volumes are already sorted by name
 	{Name: "busiest", key: "busy", compare: func(a, b row) int { return cmp.Compare(b.requests, a.requests) }},
 	{Name: "most data", key: "data", compare: func(a, b row) int {
 		return cmp.Compare(b.GetUsedBytes()+b.GetColdBytes(), a.GetUsedBytes()+a.GetColdBytes())

@@ -75,7 +75,7 @@ func SessionOf(id []byte, incarnation uint64) (s gateway.Session, err error) {
 	return s, nil
 }
 
-// HandOver implements clusterpb.PeerServer, for gateways that don't know Release.
+// HandOver implements clusterpb.PeerServer. It serves older gateways, which lack the Release call.
 func (a API) HandOver(ctx context.Context, q *clusterpb.HandOverRequest) (*clusterpb.HandOverResponse, error) {
 	id, err := block.ParseUUID(q.VolumeId)
 	if err != nil {

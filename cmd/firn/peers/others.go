@@ -1,7 +1,7 @@
 // Package peers lets the gateways of a cluster release volumes to each other.
 //
-// They do so with one call, Release. Gateways of earlier versions have three calls instead, for the
-// three reasons: DetachVolume, EndSession and HandOver. This package translates in both directions.
+// They do so with one call, Release. Gateways of earlier versions have three calls instead, depending on the
+// cause of the release: DetachVolume, EndSession and HandOver. This package translates in both directions.
 package peers
 
 import (
@@ -20,8 +20,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// drainTime is how long a gateway may take to finish the requests of initiators, in addition to the
-// time of a call.
+// drainTime is how long a gateway may take to drain the in-flight requests of initiators. It is added to
+// role.AskTime.
 const drainTime = 5 * time.Second
 
 // usersTime is the timeout of Users, whose answer only adds detail to a message.
@@ -35,8 +35,8 @@ type Others struct {
 	Creds credentials.TransportCredentials
 }
 
-// Release asks a gateway to give up a volume. Kind Unavailable: it does not answer. Kind Denied:
-// the client that has moved has a newer connection there.
+// Release asks a gateway to release a volume. The error has kind Unavailable if that gateway does not answer,
+// and kind Denied if the client that has moved has a newer connection to that gateway.
 func (o *Others) Release(ctx context.Context, id string, volume block.VolumeID,
 	r gateway.Release) (a gateway.Answer, clients int, err error) {
 	err = o.call(ctx, id, limit(r), func(ctx context.Context, conn grpc.ClientConnInterface) error {
@@ -79,8 +79,7 @@ func answerOf(a clusterpb.ReleaseResponse_Answer) gateway.Answer {
 	return gateway.NotHere
 }
 
-// releaseOld is Release for a gateway that does not know that call. It does not return the number
-// of clients.
+// releaseOld is like Release, for an older gateway that lacks that call. It does not return the number of clients.
 func (o *Others) releaseOld(ctx context.Context, id string, volume block.VolumeID,
 	r gateway.Release) (gateway.Answer, int, error) {
 	a := gateway.Free
@@ -135,7 +134,7 @@ func (o *Others) Users(ctx context.Context, id string, volume block.VolumeID) (h
 	return hosts
 }
 
-// call calls a gateway. Kind Unavailable: it does not answer.
+// call calls a gateway. The error has kind Unavailable if the gateway does not answer.
 func (o *Others) call(ctx context.Context, id string, limit time.Duration,
 	ask func(context.Context, grpc.ClientConnInterface) error) error {
 	all, err := meta.ListGateways(ctx, o.Store)

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// etcdQuiet is how long a role waits for etcd before it logs that. etcdRepeat is how often it
-	// repeats the message.
+	// etcdQuiet is how long a role waits for etcd before it logs that it is waiting. etcdRepeat is how often
+	// it repeats the message.
 	etcdQuiet  = 3 * time.Second
 	etcdRepeat = 30 * time.Second
 	// etcdLook is how often a running role checks that etcd answers.
@@ -119,9 +119,9 @@ func (e *EtcdFlags) Dial(ctx context.Context) (*meta.Etcd, error) {
 	return meta.OpenEtcd(ctx, cfg)
 }
 
-// Open connects to etcd and finds the cluster, or creates it. While etcd does not answer, or has no
-// room for a new cluster, it waits until ctx ends. It reports that in the log, on a terminal, and
-// as the reason why the role is not ready.
+// Open connects to etcd and finds the cluster, or creates it. While etcd does not answer, or has no room for
+// a new cluster, Open keeps waiting until ctx ends. It reports the wait in the log, on a terminal, and as the
+// reason why the role is not ready.
 func (e *EtcdFlags) Open(ctx context.Context, c *console.Console, page *Page, parts *Stack) (*meta.Etcd,
 	block.ClusterID, error) {
 	cfg, err := e.config()
@@ -129,7 +129,7 @@ func (e *EtcdFlags) Open(ctx context.Context, c *console.Console, page *Page, pa
 		return nil, block.ClusterID{}, err
 	}
 	e.opened.LogTo(parts.Log)
-	if err := e.opened.MustAllow(x509.ExtKeyUsageClientAuth); err != nil { // etcd may not require client certificates
+	if err := e.opened.MustAllow(x509.ExtKeyUsageClientAuth); err != nil { // only a warning: etcd may not check it
 		parts.Log.Warn("etcd may refuse this process", "err", err)
 	}
 	page.WaitsFor("etcd at %s does not answer yet", e.Endpoints)
@@ -172,7 +172,7 @@ func (e *EtcdFlags) Open(ctx context.Context, c *console.Console, page *Page, pa
 	return store, found.ID, nil
 }
 
-// watchEtcd logs when etcd no longer answers, and when it does again, until stop is called.
+// watchEtcd logs when etcd stops answering and when it answers again, until stop is called.
 func watchEtcd(log *slog.Logger, store meta.Store) (stop func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})

@@ -31,8 +31,9 @@ func AskGateway(ctx context.Context, limit time.Duration, creds credentials.Tran
 	return console.FromStatus(call(ctx, conn), g.Addr)
 }
 
-// DialGateway returns a connection to another gateway's API, and the context for calls on it, which
-// ends after limit. end closes both, and may be called again.
+// DialGateway returns a connection to another gateway's API, and a context for calls on that connection. The
+// context times out after limit. end cancels the context and closes the connection; it may be called more
+// than once.
 func DialGateway(ctx context.Context, limit time.Duration, creds credentials.TransportCredentials,
 	g meta.GatewayMeta) (calls context.Context, _ grpc.ClientConnInterface, end func(), _ error) {
 	conn, err := grpc.NewClient(g.Addr, grpc.WithTransportCredentials(creds), grpc.WithNoProxy(),

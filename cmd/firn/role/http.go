@@ -50,8 +50,8 @@ type Page struct {
 	status http.Handler
 }
 
-// Set replaces the function that reports whether the role can work, and the status page, which may
-// be nil. Both may be called concurrently.
+// Set replaces two things: ready, which reports whether the role can work, and the status page, which may be
+// nil. Both must be safe for concurrent calls.
 func (o *Page) Set(ready func(context.Context) error, status http.Handler) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

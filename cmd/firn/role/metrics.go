@@ -6,7 +6,7 @@ import (
 	"firn.io/firn/cmd/firn/console"
 )
 
-// Collector emits metrics from counters that a part keeps anyway, at each scrape.
+// Collector emits metrics at each scrape. It reads them from counters that a part of Firn keeps anyway.
 type Collector func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string))
 
 // Describe implements prometheus.Collector. It sends nothing, which makes the collector
@@ -20,7 +20,7 @@ func (c Collector) Collect(out chan<- prometheus.Metric) {
 	})
 }
 
-// Describe returns the description of the metric firn_name.
+// Describe returns the description of a metric. It adds the prefix "firn_" to name.
 func Describe(name, help string, labels ...string) *prometheus.Desc {
 	return prometheus.NewDesc("firn_"+name, help, labels, nil)
 }

@@ -31,13 +31,13 @@ const (
 	StartTime = 30 * time.Second
 	// RegisterTime is how long a role waits for its id if another process uses it.
 	RegisterTime = 10 * time.Second
-	// stopTime limits an orderly stop. Each part may take the time that is left, but at least
-	// leastPartTime and at most partTime, so that a part that hangs leaves time for the others.
-	// Unfinished work is left to the next start, which finds everything that was acknowledged.
+	// stopTime limits an orderly stop. Each part may take the time that is left, but at least leastPartTime
+	// and at most partTime, so that a part that hangs leaves time for the others. Unfinished work is left to
+	// the next start, which recovers everything that was acknowledged.
 	stopTime      = 20 * time.Second
 	partTime      = 8 * time.Second
 	leastPartTime = 2 * time.Second
-	// stopProgressAfter is how long a part may take before the log mentions it.
+	// stopProgressAfter is how long a part may take to stop before the wait is logged.
 	stopProgressAfter = 1500 * time.Millisecond
 	// clientsTime is how long a frontend's clients may take to finish their requests in flight.
 	// Then their connections are closed.
@@ -52,12 +52,12 @@ type Stack struct {
 	closers []func(context.Context) error
 }
 
-// Push adds closer, which ends the part called name. Its context limits the time that it has.
+// Push adds closer, which stops the part called name. The context passed to closer limits how long it may take.
 func (s *Stack) Push(name string, closer func(context.Context) error) {
 	s.names, s.closers = append(s.names, name), append(s.closers, closer)
 }
 
-// PushListener adds l, which its server may close first.
+// PushListener adds a closer for l. It is not an error if l's server has already closed l.
 func (s *Stack) PushListener(name string, l net.Listener) {
 	s.Push(name, func(context.Context) error {
 		if err := l.Close(); !errors.Is(err, net.ErrClosed) {
@@ -97,8 +97,8 @@ func (s *Stack) closePart(i int, share time.Duration) error {
 	return s.closers[i](ctx)
 }
 
-// StopClients stops a frontend. shutdown waits for the clients. When its context ends it closes
-// their connections, which is not an error.
+// StopClients stops a frontend by calling shutdown, which waits for the clients. When its context ends,
+// shutdown closes their connections. StopClients does not treat that as an error.
 func StopClients(ctx context.Context, log *slog.Logger, front string, shutdown func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, clientsTime)
 	defer cancel()
@@ -111,12 +111,12 @@ func StopClients(ctx context.Context, log *slog.Logger, front string, shutdown f
 	return err
 }
 
-// ServeUntil runs a role: it opens it, waits for a signal or for the failure of a part, and closes
-// it. A second signal ends the process at once. open pushes what it opened on the stack, even if it
-// fails. Parts that fail later report that through the function that open receives.
+// ServeUntil runs a role: it calls open, waits for a signal or for the failure of a part, and closes all
+// parts. A second signal ends the process at once. open pushes what it opened on the stack, even if it fails.
+// Parts that fail later report that through the function that open receives.
 func ServeUntil(ctx context.Context, log *slog.Logger, open func(context.Context, *Stack, func(error)) error) error {
-	// When the process nears the memory limit of its container or service, it collects garbage
-	// sooner, and is not killed. GOMEMLIMIT overrides that limit.
+	// Make the process collect garbage sooner when it nears the memory limit of its container or service, so
+	// that it is not killed. GOMEMLIMIT overrides that limit.
 	if _, err := memlimit.Set(); err != nil {
 		log.Warn("the memory limit of this container is not known, so the process may exceed it", "err", err)
 	}
@@ -179,7 +179,8 @@ func lockFolder(ctx context.Context, log *slog.Logger, fs vfs.FS, dir string) (i
 		return err
 	})
 	if err == nil {
-		// Another process uses this only for the message below. Only the lock protects the folder.
+		// The pid file only lets another process name this one in the error below. The lock alone protects
+		// the folder.
 		if err := os.WriteFile(dir+"/"+pidName, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o644); err != nil {
 			log.Warn("cannot write firn.pid; nobody can tell which process uses the folder", "folder", dir, "err", err)
 		}
@@ -203,8 +204,8 @@ func Missing(dir string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// TakeFolder locks dir until the role ends. Then it also removes the file with the process id: the
-// id may soon belong to another process, which somebody might kill by mistake.
+// TakeFolder locks dir until the role ends. When the role ends, the pid file is removed too: the pid may soon
+// belong to another process, which somebody might kill by mistake.
 func TakeFolder(ctx context.Context, dir string, parts *Stack) error {
 	lock, err := lockFolder(ctx, parts.Log, vfs.NewOS(), dir)
 	if err == nil {
@@ -216,9 +217,10 @@ func TakeFolder(ctx context.Context, dir string, parts *Stack) error {
 	return err
 }
 
-// AwaitPlace polls has until this process is registered in the cluster, or may register. While etcd is
-// unreachable or full, it waits and logs that. It gives up on any other error after RegisterTime. By then,
-// the lease of a dead process with the same id has expired.
+// AwaitPlace polls the function has until it returns nil, which means that this process is registered in the
+// cluster or may register. While etcd is unreachable or full, AwaitPlace keeps waiting and logs that. On any
+// other error it gives up after RegisterTime. By then, the lease of a dead process with the same id has
+// expired.
 func AwaitPlace(ctx context.Context, log *slog.Logger, has func(context.Context) error) error {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -246,7 +248,7 @@ func AwaitPlace(ctx context.Context, log *slog.Logger, has func(context.Context)
 	})
 }
 
-// WhileBusy repeats take while it returns Busy, for at most lockTime.
+// WhileBusy retries take while it returns an error of kind Busy, for at most lockTime.
 func WhileBusy(ctx context.Context, take func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, lockTime)
 	defer cancel()
@@ -277,8 +279,8 @@ func RandomNumber() uint64 {
 	return binary.LittleEndian.Uint64(b[:]) | 1
 }
 
-// AwaitReady calls ready until it succeeds. If ctx ends first, it returns the last error from
-// before that.
+// AwaitReady calls ready until it succeeds. If ctx ends first, AwaitReady returns the last error that ready
+// returned before ctx ended.
 func AwaitReady(ctx context.Context, ready func(context.Context) error) error {
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
@@ -291,7 +293,7 @@ func AwaitReady(ctx context.Context, ready func(context.Context) error) error {
 		if why == nil || ctx.Err() == nil {
 			why = err
 		}
-		// Check this first, because select picks either of two ready cases.
+		// Check ctx first, because select picks at random if both cases are ready.
 		if ctx.Err() != nil {
 			return why
 		}

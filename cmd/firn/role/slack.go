@@ -12,18 +12,18 @@ import (
 // timerSlack is how much later than asked the kernel may wake a thread of a server, in nanoseconds.
 const timerSlack = 1_000_000
 
-// slackEnv marks a process that AllowSlack has executed again, so that it happens only once, even
-// where the kernel does not keep the slack.
+// slackEnv marks a process that AllowSlack has re-executed. It prevents a second re-execution, even where the
+// kernel does not keep the slack across exec.
 const slackEnv = "FIRN_TIMER_SLACK"
 
-// AllowSlack gives all threads of this process a timer slack of 1 ms. While a Go process has work,
-// the runtime's monitor thread asks for sleeps of 20 us, which take a quarter of the processor time
-// of a busy node.
+// AllowSlack gives all threads of this process a timer slack of 1 ms. While a Go process has work, the
+// runtime's monitor thread sleeps for only 20 us at a time. Without the slack, its wakeups take a quarter of
+// the processor time of a busy node.
 //
-// A thread inherits the slack of the one that creates it, and the monitor thread exists before
-// main. So AllowSlack executes the program again: the process id, the arguments, the environment
-// and inherited files stay. Call it first in main, before anything is open and before signals are
-// caught. If the system does not permit it, the process goes on as it is.
+// A thread inherits the slack of the thread that creates it, and the monitor thread exists before main runs.
+// So AllowSlack re-executes the program: the process id, the arguments, the environment and inherited files
+// stay the same. Call AllowSlack first in main, before anything is open and before signals are caught. If the
+// system does not permit these calls, the process continues as it is.
 func AllowSlack() {
 	if _, again := os.LookupEnv(slackEnv); again {
 		_ = os.Unsetenv(slackEnv) // children decide for themselves
