@@ -25,8 +25,8 @@ const (
 	tmfRejected     = 255
 )
 
-// taskMgmt handles a Task Management Request. The answer is sent when none of the tasks that it
-// ends can touch storage any more. Later requests may be answered first.
+// taskMgmt handles a Task Management Request. The answer is sent once none of the aborted tasks can touch
+// storage any more. Later requests may be answered first.
 func (n *session) taskMgmt(h *pdu.Header) error {
 	function, itt, lun, ref := h.Flags()&0x7f, h.ITT(), h.LUN(), h.Word(pdu.AtRefTag)
 	turn := n.turn(h)

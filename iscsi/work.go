@@ -9,8 +9,8 @@ import (
 	"firn.io/firn/iscsi/scsi"
 )
 
-// queue hands a task that has all its data to the workers. If the task needs a buffer, it first
-// waits for room.
+// queue hands a task that has all its data to the workers. If the task needs a buffer, it first waits
+// until the memory is available.
 func (n *session) queue(t *task) {
 	reads := int64(0)
 	if t.unit != nil && t.broken == nil {
@@ -39,9 +39,9 @@ func (n *session) enlist(t *task) {
 	}
 }
 
-// hire starts a worker if there are more ready tasks than lazy workers. There may be as many
-// workers as tasks: tasks that wait for a volume's storage, because a group has no majority, must
-// not hold up the other volumes. mu must be locked.
+// hire starts a worker if there are more ready tasks than lazy (idle) workers, and reports whether it
+// did. Every task may get its own worker. Otherwise tasks that are blocked on one volume, because a group
+// has no majority, would hold up the other volumes. mu must be locked.
 func (n *session) hire() bool {
 	if n.lazy >= len(n.ready) {
 		return false
@@ -59,8 +59,8 @@ func (n *session) resume() {
 	n.hire()
 }
 
-// work is the body of a worker. From the time it is started or woken until it runs, a worker counts as
-// lazy, because it is about to take a task.
+// work is the body of a worker. A worker that has been started or woken, but is not running yet, counts
+// as lazy, because it is about to take a task.
 func (n *session) work() {
 	defer n.over.Done()
 	n.mu.Lock()
@@ -347,9 +347,9 @@ func (n *session) abort(match func(*task) bool, tell bool, done func()) {
 	finished()
 }
 
-// drop removes a task that is not running from all lists except tasks and held. It stays in held because
-// its CmdSN must still be consumed in order. Its buffer is left to the garbage collector, because the
-// reader may still be filling it. mu must be locked.
+// drop removes a task that is not running from all lists except n.tasks and n.held. It stays in n.held
+// because its CmdSN must still be consumed in order. Its buffer is left to the garbage collector, because
+// the reader may still be filling it. mu must be locked.
 func (n *session) drop(t *task) *task {
 	n.forgetR2Ts(t)
 	n.ready = slices.DeleteFunc(n.ready, func(u *task) bool { return u == t })

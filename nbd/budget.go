@@ -35,7 +35,8 @@ func newBudget(total int64) *budget { return &budget{free: total} }
 
 func newAllowance(b *budget, limit int64) *allowance { return &allowance{b: b, limit: limit} }
 
-// shared returns how much of held bytes counts against the total.
+// shared returns how much of a connection's memory counts against the shared total. held is the number of
+// bytes that the connection holds.
 func shared(held int64) int64 { return max(0, held-reserveBytes) }
 
 // need returns how much of the total another n bytes would use. The budget must be locked.
@@ -60,9 +61,9 @@ func (a *allowance) try(n int64) (charge, bool) {
 	return charge{a, n}, true
 }
 
-// begin takes n <= limit bytes, or queues for them: w.ready is then closed when they are granted. Only
-// the goroutine that reads the connection calls it. That goroutine holds no resource that other
-// goroutines need, so waiting cannot deadlock.
+// begin takes n bytes, which must not exceed a.limit. If they are not free, it returns a queued waiter,
+// whose ready channel is closed when the bytes are granted. Only the goroutine that reads the connection
+// calls begin. That goroutine holds no resource that other goroutines need, so waiting cannot deadlock.
 func (a *allowance) begin(n int64) (*waiter, charge) {
 	if c, ok := a.try(n); ok {
 		return nil, c

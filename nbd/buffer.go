@@ -9,14 +9,14 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// headroom is the space before a buffer's data. The reply header goes there, so that header and
-// data are one write.
+// headroom is the space before a buffer's data. The reply header goes there, so that header and data go
+// out in one write.
 const headroom = 64
 
 var bufferSizes = [...]int{4 << 10, 16 << 10, 64 << 10, 256 << 10, maxPiece}
 
-// pooled is how many of the bufferSizes, from the smallest, live on the garbage collected heap.
-// Larger buffers have their own pages.
+// pooled is the number of size classes that live on the garbage collected heap: the smallest ones in
+// bufferSizes. Larger buffers are allocated with mmap.
 const pooled = 2
 
 var (
@@ -32,7 +32,7 @@ var keptPages atomic.Int64
 // grow to double its live size.
 type pages struct {
 	mu sync.Mutex
-	// warm buffers have memory, cold ones only address space.
+	// warm buffers are backed by physical memory. cold buffers have only address space.
 	warm, cold []*buffer
 }
 
@@ -119,7 +119,7 @@ func bufferClass(n int) int {
 // bufferCost returns how many bytes a buffer for n bytes counts against the budget.
 func bufferCost(n int) int64 { return int64(bufferSizes[bufferClass(n)] + headroom) }
 
-// newBuffer returns a buffer for n <= maxPiece bytes, which c has paid for.
+// newBuffer returns a buffer for n <= maxPiece bytes. c is the buffer's charge against the budget.
 func newBuffer(n int, c charge) *buffer {
 	class := bufferClass(n)
 	var b *buffer
@@ -137,7 +137,8 @@ func newBuffer(n int, c charge) *buffer {
 
 var sharedBuffers = sync.Pool{New: func() any { return new(buffer) }}
 
-// newShared returns a buffer for n bytes, which c has paid for. The Backend may keep its memory.
+// newShared returns a buffer for n bytes, whose memory the Backend may keep. c is the buffer's charge
+// against the budget.
 func newShared(n int, c charge) *buffer {
 	b := sharedBuffers.Get().(*buffer)
 	b.shared, b.charge = payload.New(n), c

@@ -37,7 +37,7 @@ type metaContext struct {
 	name string
 }
 
-// baseContextID is the number of base:allocation on the wire. The others follow.
+// baseContextID is the number of base:allocation on the wire. Other contexts get the numbers after it.
 const baseContextID = 1
 
 // contextsOf returns the metadata contexts of an export.

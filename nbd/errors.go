@@ -14,9 +14,9 @@ import (
 // that the client's device will never be admitted again. `firn attach` then disconnects the device.
 var ErrReplaced = errors.New("another host has taken the place of this one")
 
-// translate maps Firn's error kinds to NBD: to the error number of a request, and to the refusal of
-// INFO and GO. Fenced and Canceled become ESHUTDOWN: this connection is over, but another may work.
-// Clients that reconnect get no such reply; the server closes their connection instead
+// translate maps one of Firn's error kinds to two NBD errors: the error number for a request, and the
+// error reply for INFO and GO. Fenced and Canceled become ESHUTDOWN: this connection is over, but another
+// may work. Clients that reconnect get no such reply; the server closes their connection instead
 // (session.leaveOn).
 func translate(k block.Kind) (wire.Errno, wire.OptReply) {
 	switch k {
@@ -42,8 +42,8 @@ func translate(k block.Kind) (wire.Errno, wire.OptReply) {
 }
 
 // errnoOf translates a Backend's error for a request of command c. The specification wants ENOSPC
-// for writes past the end, and EINVAL for other requests there. It allows ENOTSUP only for fast
-// zeroes.
+// for writes past the end of the export, and EINVAL for other requests past the end. It allows ENOTSUP
+// only for fast zeroes.
 func errnoOf(err error, c wire.Command, f wire.CommandFlags) wire.Errno {
 	e := rawErrno(err)
 	switch writes := c == wire.CmdWrite || c == wire.CmdWriteZeroes; {

@@ -9,8 +9,8 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// handshake is the state of the option phase. Its only effects are calls of Exports: option handles
-// one option and appends the answer to out.
+// handshake is the state of the option phase. It does no I/O of its own, and only calls Exports. The
+// method option handles one option and appends the answer to out.
 type handshake struct {
 	exports callTracker
 	open    func(name string) (*Export, error)

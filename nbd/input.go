@@ -15,8 +15,8 @@ type input struct {
 	r, w int
 	// idle, if set, is called before every read that may block.
 	idle func() error
-	// now and stall limit how long the rest of a message may take. If stall is 0, input sets no
-	// deadlines.
+	// now is the clock. stall is the timeout of each read once a message has begun. If stall is 0, input
+	// sets no deadlines.
 	now   func() time.Time
 	stall time.Duration
 
@@ -120,8 +120,8 @@ func (in *input) read(p []byte, within bool) (int, error) {
 	return n, err
 }
 
-// deadline sets the read deadline. That fails only on a closed socket, and the next read reports
-// it.
+// deadline sets the read deadline. Errors are ignored: they occur only on a closed socket, which the next
+// read reports.
 func (in *input) deadline(t time.Time) {
 	in.mu.Lock()
 	defer in.mu.Unlock()

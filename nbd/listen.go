@@ -69,8 +69,8 @@ func URI(addr net.Addr, export string) string {
 	return "nbd://" + addr.String() + "/" + url.PathEscape(export)
 }
 
-// prepare sets up an accepted socket: no delay, and keep-alive probes that detect a silent,
-// vanished peer within about 90 s.
+// prepare sets up an accepted socket: it sets TCP_NODELAY, and turns on keep-alive probes that detect a
+// dead peer within about 90 s.
 func prepare(nc net.Conn) {
 	tcp, ok := nc.(*net.TCPConn)
 	if !ok {
@@ -82,7 +82,7 @@ func prepare(nc net.Conn) {
 		Count: 6})
 }
 
-// silence is about how long a vanished peer goes unnoticed after noticeSilence.
+// silence is roughly how long it takes to detect a dead peer on a connection that noticeSilence has set up.
 const silence = 10 * time.Second
 
 // noticeSilence makes the kernel end the connection soon after the peer has vanished, whether or not data

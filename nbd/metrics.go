@@ -8,8 +8,8 @@ import (
 
 // Stats are a server's counters since it was made, and its current state.
 type Stats struct {
-	// Connections is the number of open connections, and Entered the number of those in an export.
-	// MaxConnections is Options.MaxConnections.
+	// Connections is the number of open connections, and Entered the number of those that have entered an
+	// export. MaxConnections is Options.MaxConnections.
 	Connections, Entered, MaxConnections int
 	// InFlightBytes is the payload held now.
 	InFlightBytes int64
@@ -38,7 +38,7 @@ type Counts struct {
 	UnknownRequests uint64
 	// ReadBytes and WrittenBytes are the payload of successful requests.
 	ReadBytes, WrittenBytes uint64
-	// MemoryReads counts reads answered from lent memory.
+	// MemoryReads counts reads answered from a Lender's memory.
 	MemoryReads uint64
 	// Errors are counted by error number, in the order of wire.Errnos.
 	Errors [len(wire.Errnos)]uint64

@@ -6,8 +6,8 @@
 // closes the export when the client's connection ends. A [Backend] holds the data of an export. It
 // may implement optional interfaces, each of which switches on one feature of the protocol.
 //
-// Package nbd/device turns Firn's own devices into Backends; nbd/backend has Backends of memory and
-// of files. Package nbd/server serves a single connection.
+// Package nbd/device turns Firn's own devices into Backends; nbd/backend has Backends that store their
+// data in memory or in a file. Package nbd/server serves a single connection.
 //
 // Memory use has a limit, whatever clients send: see [Options].
 package nbd
@@ -113,8 +113,7 @@ type Lender interface {
 
 // Info describes an export. The server answers NBD_OPT_INFO and NBD_OPT_GO from it.
 type Info struct {
-	// Name is the export's own name. A client that asked for the default export ("") learns it from
-	// here.
+	// Name is the export's own name. It is reported to a client that asked for the default export ("").
 	Name string
 	// ID identifies the export even if it is renamed. It is meant for the match function of
 	// Server.Disconnect; clients never see it. It may be empty.
@@ -127,10 +126,10 @@ type Info struct {
 	// MultiConn promises that a flush on one connection covers the writes answered on all
 	// connections, and that every connection sees those writes.
 	MultiConn bool
-	// MinBlock and PreferredBlock are advice for clients, in bytes and powers of two. 0 means 1 and
-	// 4096. The server itself accepts any alignment.
+	// MinBlock and PreferredBlock are block sizes to advertise to clients, in bytes. Both must be powers of two.
+	// 0 means 1 for MinBlock and 4096 for PreferredBlock. The server itself accepts any alignment.
 	MinBlock, PreferredBlock int
-	// MaxBlock is the longest request that clients should send, in bytes and a power of two. 0
+	// MaxBlock is the longest request that clients should send, in bytes. It must be a power of two. 0
 	// means 32 MiB, which is also the maximum.
 	MaxBlock int
 	// MaxPiece is the most bytes that one call of the Backend reads or writes, at least 4096. The
@@ -141,11 +140,11 @@ type Info struct {
 	Offers Offers
 	// Tenure identifies the period in which the client may use the export. A client that reconnects
 	// sends it back as [Client.Host].Tenure. Others names the other hosts that use the export. Only
-	// Open sets them, and only `firn attach` asks for them.
+	// Exports.Open sets these two fields, and only `firn attach` asks for them.
 	Tenure uint64
 	Others string
-	// Complete means that Exports.List filled in every field. The server then answers a client that
-	// lists the exports and asks about each from that list, without calling Exports.Info.
+	// Complete means that Exports.List filled in every field. If a client lists the exports and then asks
+	// about each one, the server answers from the list, without calling Exports.Info.
 	Complete bool
 }
 

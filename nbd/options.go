@@ -10,21 +10,21 @@ import (
 
 // Options configure a [Server]. Zero values mean the defaults.
 //
-// Whatever clients send, the server's memory is limited to about 2 MiB per connection (half of it
-// payload) for 9/8 x MaxConnections connections, plus TotalBytes, plus 80 MiB. Listing the exports takes
-// extra memory, for up to 64 clients at once.
+// Whatever clients send, the server's memory use is bounded. At most 9/8 x MaxConnections connections can
+// enter exports, and each takes about 2 MiB, half of it payload. TotalBytes and another 80 MiB come on
+// top of that. Listing the exports takes extra memory, for up to 64 clients at once.
 type Options struct {
-	// TLS, if set, lets clients start TLS (NBD_OPT_STARTTLS). RequireTLS refuses everything else
-	// until they have. With tls.RequireAndVerifyClientCert clients must show certificates;
+	// TLS, if set, lets clients start TLS (NBD_OPT_STARTTLS). RequireTLS refuses all other options until
+	// the client has started TLS. With tls.RequireAndVerifyClientCert clients must show certificates;
 	// [ClientOf] passes them to Exports.
 	TLS        *tls.Config
 	RequireTLS bool
-	// MaxConnections is how many connections of one host may be in exports. All hosts together may
-	// have an eighth more. A client beyond the limit cannot enter an export, but can still list
-	// them. Default: 128.
+	// MaxConnections limits how many connections from one host may have entered an export. The limit for
+	// all hosts together is one eighth higher. A client beyond the limit cannot enter an export, but can
+	// still list the exports. Default: 128.
 	MaxConnections int
-	// HandshakeTimeout is the time from accept to the transmission phase, without the time spent in
-	// Exports.Open. Once a client has sent NBD_OPT_LIST, each of its options may take that long.
+	// HandshakeTimeout limits the time from accept to the transmission phase, not counting the time spent
+	// in Exports.Open. Once a client has sent NBD_OPT_LIST, the timeout restarts for each further option.
 	// Default: 10 s.
 	HandshakeTimeout time.Duration
 	// OpenTimeout limits Exports.Open. Default: 60 s.
@@ -52,8 +52,8 @@ type Options struct {
 
 // Limits that no option changes.
 const (
-	// maxOptions limits the options of one handshake. Each export that the client was shown allows
-	// optionsPerExport more, because tools list the exports and then ask about each.
+	// maxOptions limits the options of one handshake. The limit rises by optionsPerExport for each export
+	// that was listed to the client, because tools list the exports and then ask about each.
 	maxOptions       = 32
 	optionsPerExport = 8
 	// maxTold is how many exports of the last NBD_OPT_LIST a handshake remembers.
@@ -86,10 +86,10 @@ const (
 	// gatherBytes is the size of the buffer that combines replies into one TLS write.
 	gatherBytes = 64 << 10
 
-	// A block status reply has at most maxStates extents, and is charged statusBytes.
+	// A block status reply has at most maxStates extents, and counts as statusBytes against the budget.
 	maxStates   = 2048
 	statusBytes = 128 << 10
-	// A request returns to its pool with at most keptHead bytes of reply memory.
+	// keptHead is the largest reply buffer, in bytes, that a request keeps when it returns to its pool.
 	keptHead = 1 << 10
 	// maxErrorText limits the text of an error chunk.
 	maxErrorText = 256

@@ -14,7 +14,7 @@ const (
 	// greeted connections are in the handshake. At the limit of maxGreeted, a new connection evicts an
 	// old one (see dropOldest), so that clients that connect and stay silent cannot lock others out.
 	greeted stage = iota
-	// placed connections are in an export or waiting to enter one.
+	// placed connections have entered an export, or are waiting to enter one. Each holds one place.
 	placed
 	// dropped connections are about to end.
 	dropped
@@ -28,13 +28,13 @@ func (s *Server) move(c *conn, to stage) {
 	c.stage = to
 }
 
-// maxShare keeps one host from taking all places (connections in exports). A host may hold at most
-// maxShare times as many places as are still free. The server has MaxConnections * (1 + 1/maxShare)
-// places, so a single host can get MaxConnections and still leave room for others.
+// maxShare keeps one host from taking all places. A place is the right of one connection to enter an export. A
+// host may hold at most maxShare times as many places as are still free. The server has
+// MaxConnections*(1+1/maxShare) places, so a single host can get MaxConnections and still leave room for others.
 const maxShare = 8
 
-// hostOf returns the host that a connection is counted for. Clients on a Unix socket have none:
-// access to the socket file already limits them.
+// hostOf returns the host whose limits a connection counts against. Clients on a Unix socket have no
+// host: the permissions of the socket file already restrict them.
 func hostOf(nc net.Conn) netip.Addr {
 	if a, ok := nc.RemoteAddr().(*net.TCPAddr); ok {
 		return a.AddrPort().Addr().Unmap()

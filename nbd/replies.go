@@ -33,8 +33,8 @@ type replies struct {
 	err     error
 	// broken is set when err is. The reading goroutine checks it often, so it is atomic.
 	broken atomic.Bool
-	// queued counts the items given to the writer, and done those that it has finished, in the same
-	// order.
+	// queued counts the items given to the writer, and done counts those that it has finished. Items
+	// finish in the order in which they were queued.
 	queued, done uint64
 
 	// The fields below belong to the current writer.
@@ -56,7 +56,7 @@ func newReplies(nc net.Conn, now func() time.Time, stall time.Duration) *replies
 	return w
 }
 
-// send queues o. If nobody is writing, it becomes the writer.
+// send queues o. If nobody is writing, the calling goroutine becomes the writer.
 func (w *replies) send(o outgoing) {
 	w.mu.Lock()
 	w.enqueue(o)
@@ -170,7 +170,7 @@ func (w *replies) write() error {
 	return nil
 }
 
-// gather writes w.vec in as few writes as its memory allows.
+// gather writes w.vec in as few writes as the capacity of w.gathered allows.
 func (w *replies) gather() error {
 	flush := func() error {
 		if len(w.gathered) == 0 {

@@ -17,7 +17,7 @@ type request struct {
 	pieces  []piece
 	planned int
 	pending atomic.Int32
-	// chunked reads send each piece as a chunk of its own.
+	// chunked is set for a read that sends each piece as a separate reply chunk.
 	chunked bool
 
 	mu        sync.Mutex
@@ -178,7 +178,7 @@ func allZero(p []byte) bool {
 	return true
 }
 
-// segments, bytes and sent implement outgoing: the piece is a chunk.
+// segments, bytes and sent implement outgoing: the piece is sent as one reply chunk.
 func (p *piece) segments(dst net.Buffers) net.Buffers {
 	if p.buf != nil {
 		return append(dst, p.buf.wire())
@@ -206,8 +206,8 @@ func (q *request) reply() {
 	structured := s.headers.Structured(q.Command)
 	switch {
 	case q.abandoned:
-		// The empty reply still goes through the writer: when its turn comes, the chunks before it
-		// have been sent.
+		// The empty reply still goes through the writer: the request may be released only after its
+		// queued chunks have been sent.
 		q.head = q.head[:0]
 	case q.err != nil:
 		e := errnoOf(q.err, q.Command, q.Flags)

@@ -53,9 +53,9 @@ type conn struct {
 	cancel  context.CancelFunc
 	// calling is set while the handshake is inside a method of Exports.
 	calling bool
-	// told is the last list of exports that the client was shown, until it enters one. Tools that
-	// list the exports then ask about each of them. The server answers from told, without more
-	// calls of Exports.
+	// told is the last list of exports that was sent to the client. It is cleared when the client enters
+	// an export. Tools often list the exports and then ask about each one. The server answers from told,
+	// without more calls of Exports.
 	told []Info
 	host netip.Addr
 	// stage and number are guarded by s.mu.
@@ -172,9 +172,9 @@ func (s *Server) Stats() Stats {
 }
 
 // Shutdown stops accepting, waits for the requests in flight, flushes every export in use, and
-// closes the connections. It answers new requests with ESHUTDOWN. Clients that reconnect get no
-// answer to new requests, and send them again, here or elsewhere. If ctx ends first, Shutdown calls
-// Close and returns ctx's error.
+// closes the connections. It answers new requests with ESHUTDOWN. Clients that can reconnect are the
+// exception: they get no answer to new requests, and resend them to this server or another one. If ctx
+// ends first, Shutdown calls Close and returns ctx's error.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop((*conn).startDrain)
 	over := make(chan struct{})
@@ -412,7 +412,7 @@ func (c *conn) openWithin(ctx context.Context, session Session, name string) (*E
 	return e, err
 }
 
-// joined records the client's session, and removes the connection from its former one.
+// joined records the client's session, and removes the connection from its previous session.
 func (c *conn) joined(session Session) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -434,8 +434,8 @@ func (c *conn) introduced(h wire.Host) {
 	}
 }
 
-// callTracker is a connection's view of the server's Exports. It records that a call is under way,
-// and puts the client into the context.
+// callTracker is a connection's view of the server's Exports. It sets conn.calling during each call, and
+// puts the client into the context.
 type callTracker struct{ c *conn }
 
 func (t callTracker) begin(ctx context.Context) context.Context {
@@ -519,7 +519,7 @@ func (c *conn) transmit(ctx context.Context, h *handshake) error {
 	}
 	drained := err == errDrained || c.in.wasInterrupted() && errors.Is(err, os.ErrDeadlineExceeded)
 	if err != nil && !drained {
-		// Nobody waits for the requests in flight any more.
+		// Cancel the requests in flight: nobody waits for their replies any more.
 		c.cancel()
 	}
 	if finishErr := s.finish(); err == nil {

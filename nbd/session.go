@@ -14,10 +14,10 @@ import (
 
 // session is a connection in the transmission phase.
 //
-// One goroutine reads the requests. It answers reads from lent memory itself, gathers those replies
-// in a batch, and writes the batch before it waits for anything. All other requests go to at most
-// Options.Workers goroutines. Their replies go out in the order in which they finish, through the
-// combining writer ([replies]).
+// One goroutine reads the requests. If a Lender has the data for a read in memory, that goroutine answers
+// the read itself. It gathers those replies in a batch, and writes the batch before it waits for
+// anything. All other requests go to at most Options.Workers goroutines. Their replies go out in the
+// order in which they finish, through the combining writer ([replies]).
 type session struct {
 	ctx    context.Context
 	cancel context.CancelFunc // cancels ctx
@@ -111,7 +111,7 @@ func (g *gate) close() <-chan struct{} {
 var (
 	// errDisconnect ends a session at the client's request.
 	errDisconnect = errors.New("client disconnected")
-	// errMoved ends the session of a client that reconnects. It then resends its unanswered
+	// errMoved ends the session of a client that can reconnect. The client then resends its unanswered
 	// requests to another server, or to this one on a new connection.
 	errMoved = errors.New("this connection no longer serves the export; the client resends its unanswered requests")
 	// errDrained ends the session when the server stops. Requests in flight are answered first.
@@ -155,8 +155,8 @@ func (s *session) leaveOn(err error, r wire.Request) {
 	}
 }
 
-// onlyAnswers reports whether a command changes nothing. The server carries out changes even if the
-// client has left without waiting for the reply.
+// onlyAnswers reports whether a command changes nothing, and so can be skipped once the client has gone.
+// The server carries out changes even if the client has left without waiting for the reply.
 func onlyAnswers(c wire.Command) bool {
 	return c == wire.CmdRead || c == wire.CmdBlockStatus || c == wire.CmdCache
 }
@@ -217,7 +217,8 @@ func (s *session) handle(r wire.Request) error {
 	return s.dispatch(q.add(int64(r.Offset), 0, nil))
 }
 
-// enter passes the gate. If the gate is full, enter writes the batch and then waits.
+// enter admits a request through the gate, and reports whether it was admitted. If the gate is full,
+// enter writes the batch and then waits.
 func (s *session) enter() (in bool, err error) {
 	in, full := s.gate.enter()
 	if !full {
@@ -262,7 +263,7 @@ func (s *session) skipPayload(r wire.Request) error {
 }
 
 // statusPayload reads the payload of a BLOCK_STATUS request, which names the metadata contexts it
-// asks for. It sets r's length from it and returns these contexts, or nil if the payload is not
+// asks for. It sets r.Length from the payload and returns these contexts, or nil if the payload is not
 // valid. It discards the payload of any other command.
 func (s *session) statusPayload(r *wire.Request) (contexts []metaContext, err error) {
 	if r.Command != wire.CmdBlockStatus || r.Length > maxStatusPayload {
@@ -420,7 +421,7 @@ func (s *session) borrow(off int64, n int) bool {
 }
 
 // split returns the length of the piece at off when n bytes are left. Pieces end at multiples of
-// the Backend's maximum.
+// target.piece, the largest size for one call of the Backend.
 func (s *session) split(off int64, n int) int {
 	return min(n, s.target.piece-int(off%int64(s.target.piece)))
 }
@@ -434,8 +435,8 @@ func (s *session) countPieces(off int64, n int) (pieces int) {
 }
 
 // read hands a read to the workers. If the reply may be chunked, each piece waits for its own memory.
-// Otherwise the reply needs all pieces at once, so their memory is reserved in one step. Two reads that
-// each held part of their memory could deadlock.
+// Otherwise the reply needs all pieces at once, so their memory is reserved in one step. If it were
+// reserved piece by piece, two reads that each held part of their memory could deadlock.
 func (s *session) read(r wire.Request) error {
 	off, n := int64(r.Offset), int(r.Length)
 	q := newRequest(s, r, s.countPieces(off, n))
@@ -595,8 +596,8 @@ func (s *session) flush() error {
 	return s.out.sendAndWait(s.batch)
 }
 
-// finish waits until the requests in flight have ended and their replies are written or given up.
-// The reading goroutine calls it last.
+// finish waits until the requests in flight have ended and their replies are written or discarded. The
+// reading goroutine calls it last.
 func (s *session) finish() error {
 	err := s.flush()
 	empty := s.gate.close()

@@ -47,8 +47,8 @@ type sessions struct {
 	gone chan struct{}
 }
 
-// join adds c to its session and returns the connections that it replaces: those of older
-// incarnations, and an older one with the same number.
+// join adds c to its session and returns the connections that it replaces: those of older incarnations,
+// and any earlier connection with the same Session.Connection.
 func (t *sessions) join(c *conn, s Session) (older []*conn, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -110,10 +110,10 @@ func (s *Server) supersede(ctx context.Context, c *conn, session Session) error 
 	return endAll(ctx, older)
 }
 
-// EndSession ends a session's connections because its client has connected to another server. It
-// ends those of the given incarnation and of older ones, waits for their end as Disconnect does,
-// and returns how many there were. If a newer incarnation is connected here, it ends nothing and
-// returns fs.ErrPermission.
+// EndSession ends a session's connections because its client has connected to another server. It ends the
+// connections of the given incarnation and of older incarnations, waits for them as Disconnect does, and
+// returns how many there were. If a newer incarnation is connected here, it ends nothing and returns
+// fs.ErrPermission.
 func (s *Server) EndSession(ctx context.Context, session Session) (int, error) {
 	older, err := s.sessions.upTo(session)
 	if err != nil {
@@ -125,8 +125,9 @@ func (s *Server) EndSession(ctx context.Context, session Session) (int, error) {
 	return len(older), endAll(ctx, older)
 }
 
-// Disconnect ends the connections for which match returns true, and returns their number. match gets the
-// client, and the Info of its export as of Open, or the zero Info before that.
+// Disconnect ends the connections for which match returns true, and returns their number. match receives
+// the client and the Info that Exports.Open returned for it. The Info is zero if the client has not
+// entered an export yet.
 //
 // When Disconnect returns, the connections' unread input is discarded, their requests have ended, and
 // their exports are closed. If a Backend ignores cancellation, Disconnect waits for its calls until ctx

@@ -142,7 +142,7 @@ func (t *target) write(ctx context.Context, p []byte, off int64, f Flags) error 
 	return t.sync(err, f)
 }
 
-// writeBuffer returns a buffer for a write of n bytes, which c has paid for.
+// writeBuffer returns a buffer for a write of n bytes. c is the buffer's charge against the budget.
 func (t *target) writeBuffer(n int, c charge) *buffer {
 	if t.keeper != nil {
 		return newShared(n, c)
@@ -195,8 +195,7 @@ func (t *target) writeZeroes(ctx context.Context, off, n int64, f Flags) error {
 	return nil
 }
 
-// states returns the extents of [off, off+n) in the terms of base:allocation: at least one, at most
-// max.
+// states returns the base:allocation extents of [off, off+n). It returns at least one extent and at most max.
 func (t *target) states(ctx context.Context, off, n int64, max int) ([]wire.State, error) {
 	extents, err := t.mapper.Extents(ctx, nil, off, n, max)
 	if err != nil {

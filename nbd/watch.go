@@ -8,16 +8,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watchTicks is how many times a watch checks the client within its patience.
+// watchTicks is how many times a watch checks the client within watch.patience.
 const watchTicks = 4
 
 // watch detects that a client has gone while the goroutine that reads its connection waits for something
-// else. It polls the socket for a hangup, because a read would report EOF only after all earlier
-// requests.
+// else. The watch polls the socket for a hangup, because a read would report EOF only after all earlier
+// requests had been read.
 //
 // A client may send requests followed by NBD_CMD_DISC and close the connection at once. Those requests
-// must still be carried out. So the watch gives up on a client only after it has been gone for the whole
-// patience period, within a single wait. Without the watch, a hung volume would keep its attachment and
+// must still be carried out. So the watch gives up on a client only if, during a single wait, the client
+// has been gone for all of watch.patience. Without the watch, a hung volume would keep its attachment and
 // the connections of vanished clients forever (rule F6).
 type watch struct {
 	nc       net.Conn

@@ -33,7 +33,7 @@ func authorities(machine func() (*x509.CertPool, error)) (*x509.CertPool, error)
 	for root := range bundle.Roots() {
 		c, err := x509.ParseCertificate(root.Certificate)
 		switch {
-		case err != nil: // of an algorithm that this build of Go does not know
+		case err != nil: // skip a certificate whose algorithm this build of Go does not know
 		case root.Constraint != nil:
 			pool.AddCertWithConstraint(c, root.Constraint)
 		default:

@@ -9,30 +9,31 @@ import (
 
 // Bucket stores bytes under names, which are paths that checkName accepts. Its methods are safe for
 // concurrent use and return soon after ctx has ended. Kinds of errors: NotFound (for a name, never
-// for the bucket), Denied, and Unavailable for temporary failures. The messages say where the
+// for the bucket), Denied, and Unavailable for temporary failures. The error messages say where the
 // problem is and what to do. They contain no secrets.
 //
-// The requirements are low, so that every store can meet them. Once Put of a new name has returned,
-// that name can be read. Before that, a reader gets the whole object or nothing. There are no
+// Bucket demands only weak guarantees, so that every store can provide them. Once Put of a new name has
+// returned, that name can be read. Before that, a reader gets the whole object or nothing. There are no
 // conditional writes.
 type Bucket interface {
 	// Put stores p under a name that was never used. It returns nil once the bucket has confirmed
 	// that it holds p. After an error, the bucket may or may not hold p. Put does not change p.
 	Put(ctx context.Context, name string, p []byte) error
-	// Get returns the n bytes at off, or fewer if the object ends before that. Kind NotFound: there
-	// is no such name.
+	// Get returns the n bytes at off, or fewer if the object ends before that. The error is of kind
+	// NotFound if there is no such name.
 	Get(ctx context.Context, name string, off, n int64) ([]byte, error)
 	// Delete removes a name. It is not an error if the name does not exist.
 	Delete(ctx context.Context, name string) error
-	// List calls each for every name in a folder, until each returns false. The folder is "" or a
-	// path that ends with a slash. Names of folders end with a slash. Names whose Put has not
+	// List calls the function each for every name in a folder, until each returns false. The folder is ""
+	// or a path that ends with a slash. Names of folders end with a slash. Names whose Put has not
 	// finished may be included.
 	List(ctx context.Context, folder string, each func(name string) bool) error
 	// Next returns the names of up to max objects in a folder that sort after the name `after`, in byte
 	// order. If there are fewer than max, there are no more. Next may return the name of a subfolder
 	// instead of the objects in it, and names whose Put has not finished.
 	Next(ctx context.Context, folder, after string, max int) ([]string, error)
-	// Heard returns a counter that increases as data arrive from the bucket, if that can be detected.
+	// Heard returns a counter that increases as data arrive from the bucket. It stays 0 if the
+	// implementation cannot observe that.
 	Heard() uint64
 	// String returns the bucket's URL, without secrets.
 	String() string
@@ -41,8 +42,8 @@ type Bucket interface {
 // maxName bounds the length of a name in bytes. S3 allows 1024, including the prefix.
 const maxName = 512
 
-// checkName accepts only paths of plain words. Every kind of bucket stores such names unchanged,
-// and none of them leads out of a folder.
+// checkName accepts only paths whose components are plain words. Every kind of bucket stores such names
+// unchanged, and no such name can escape its folder.
 func checkName(name string) error {
 	ok := len(name) <= maxName
 	for _, word := range strings.Split(name, "/") {

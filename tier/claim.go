@@ -9,8 +9,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// claimName is the object that names the process that claimed the store last. Builds that do not
-// know it skip it, because of its prefix.
+// claimName is the object that names the process that claimed the store last. Builds that do not support
+// claims ignore the object, because its name begins with checkPrefix.
 const claimName = checkPrefix + "claim"
 
 const maxClaimBytes = 4 << 10

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// patience bounds one call of a bucket, even if its caller has a later deadline.
+	// patience is the timeout for one call of a bucket, even if its caller has a later deadline.
 	patience = time.Minute
 	// folderCalls bounds the file system calls in flight. A call that hangs, for example because a
 	// network file system is down, goes on after its caller has given up.
@@ -51,8 +51,8 @@ func (f *folder) exists() error {
 	return err
 }
 
-// MakeFolder creates the folder of b, if b is a folder that does not exist. It reports whether it
-// tried to.
+// MakeFolder creates the folder of b, if b is a folder that does not exist. made reports whether it
+// attempted to create the folder.
 func MakeFolder(ctx context.Context, b Bucket) (made bool, err error) {
 	f, ok := b.(*folder)
 	if !ok {
@@ -133,7 +133,7 @@ func (f *folder) Put(ctx context.Context, name string, p []byte) error {
 			err = f.verify(file, p)
 		}
 		if err != nil {
-			f.fs.Remove(file + vfs.TempSuffix) // It may use space that is needed. If this fails, Delete tries again.
+			f.fs.Remove(file + vfs.TempSuffix) // Free the temporary file's space. If this fails, Delete retries.
 		}
 		return struct{}{}, err
 	})

@@ -62,7 +62,7 @@ func appendFrame(p []byte, part block.ColdCell, data []byte) ([]byte, uint8) {
 	codec := uint8(codecZstd)
 	p = append(p, 0, 0, 0, 0, uint8(part.Cell), codec, uint8(part.Count), 0)
 	p = encoder().EncodeAll(data, p)
-	// Saving less than a tenth is not worth the decoding at each read.
+	// Store the data raw if compression saves less than a tenth: that is not worth decoding at each read.
 	if stored := len(p) - head - frameHeadBytes; stored > len(data)-len(data)/10 {
 		codec = codecRaw
 		p[head+5] = codec
@@ -81,7 +81,7 @@ func corruptFrame(format string, args ...any) error {
 	return block.Errorf(block.Corrupt, "the frame is not what was stored: "+format, args...)
 }
 
-// decodeFrame returns the blocks of frame p, which f describes. If the codec is raw, they are a
+// decodeFrame returns the blocks of frame p, which f describes. If the codec is raw, the result is a
 // slice of p. Kinds of errors: Corrupt and Unsupported.
 func decodeFrame(f block.ColdFrame, p []byte) ([]byte, error) {
 	if f.Key != 0 {

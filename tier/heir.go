@@ -33,8 +33,8 @@ func (b *heir) Get(ctx context.Context, name string, off, n int64) ([]byte, erro
 	return whole[off:min(off+n, int64(len(whole)))], nil
 }
 
-// NewHeir is like New, for a store that replaces another one of the same cluster. It copies the
-// objects that b lacks from the bucket from.
+// NewHeir is like New, for a store that replaces another one of the same cluster. The parameter from is
+// the bucket of the old store. Objects that b lacks are copied from there on demand.
 func NewHeir(b, from Bucket, cluster block.ClusterID, newID func() [16]byte) *Store {
 	s := New(&heir{b, from}, cluster, newID)
 	s.former = New(from, cluster, newID)

@@ -14,7 +14,7 @@ import (
 )
 
 // keyChain finds the access keys: in the AWS_* environment variables, or else in the shared
-// credentials file. Its errors contain nothing that it has read.
+// credentials file. Its errors never quote the keys or the file's content.
 type keyChain struct{ source credentials.Provider }
 
 // Retrieve implements credentials.Provider.
@@ -64,7 +64,7 @@ func (k *keyChain) fromFile(cc *credentials.CredContext) (v credentials.Value, e
 	// As in the AWS tools, # and ; within a value are part of it.
 	sections, err := ini.LoadSources(ini.LoadOptions{SpaceBeforeInlineComment: true, IgnoreContinuation: true,
 		InsensitiveKeys: true}, content)
-	if err != nil { // not passed on, because it quotes a line of the file
+	if err != nil { // do not return err, because it quotes a line of the file
 		return say("gives no keys for S3: a line in it is neither [SECTION] nor NAME = VALUE")
 	}
 	profile := cmp.Or(os.Getenv("AWS_PROFILE"), "default")
@@ -85,7 +85,7 @@ func (k *keyChain) fromFile(cc *credentials.CredContext) (v credentials.Value, e
 	if v.AccessKeyID != "" && v.SecretAccessKey != "" {
 		return v, nil
 	}
-	// A program or a login may provide the keys.
+	// The profile may get its keys from an external program or a login instead.
 	k.source = &credentials.FileAWSCredentials{Filename: file}
 	if v, err = k.source.RetrieveWithCredContext(cc); err != nil || v.AccessKeyID == "" || v.SecretAccessKey == "" {
 		return say("gives no keys for S3: it needs aws_access_key_id and aws_secret_access_key in the section [%s]",

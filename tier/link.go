@@ -46,8 +46,9 @@ func amazon(region string) *url.URL {
 	return &url.URL{Scheme: "https", Host: host}
 }
 
-// link is the HTTP transport to a server. It redirects each request to the currently known endpoint and signs
-// it for that region, because the library overrides the endpoint from its own table of Amazon's regions.
+// link is the HTTP transport to a server. It redirects each request to the currently known endpoint and
+// signs it for that endpoint's region, because the minio library overrides the endpoint with one from its
+// own table of Amazon's regions.
 type link struct {
 	keys  *credentials.Credentials
 	at    atomic.Pointer[place]
@@ -113,8 +114,8 @@ func (l *link) RoundTrip(r *http.Request) (*http.Response, error) {
 	return answer, nil
 }
 
-// trust reads the certificate authorities before the first connection. If that fails, the next
-// request tries again: hot data is served meanwhile, and the file may be repaired.
+// trust reads the certificate authorities before the first connection. If that fails, the next request
+// retries. Meanwhile the node keeps serving hot data, and an operator can repair the file.
 func (l *link) trust() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -20,7 +20,7 @@ type Faults struct {
 	Away bool
 	// Lost is the chance that a call takes effect but returns Unavailable.
 	Lost float64
-	// Short is the chance that Get returns too few bytes, and Wrong that it flips a bit.
+	// Short is the chance that Get returns too few bytes. Wrong is the chance that Get flips a bit.
 	Short, Wrong float64
 	// Blink makes the first Get of each object find nothing.
 	Blink bool
@@ -69,7 +69,8 @@ func (m *Memory) Names() []string {
 
 func (m *Memory) names() []string { return slices.Sorted(maps.Keys(m.objects)) }
 
-// Reused returns the name of a cold object that was stored twice, or "". That must never happen.
+// Reused returns the name of a cold object that was stored twice, or "" if there is none. Firn must never
+// store a name twice.
 func (m *Memory) Reused() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 // in front of the server, such as a load balancer that currently has no backend, and says nothing about
 // objects. The client library does not distinguish the two.
 
-// xmlErrors is a transport that fails if a 404 response does not contain an S3 error.
+// xmlErrors is an HTTP transport that returns an error if a 404 response does not contain an S3 error.
 type xmlErrors struct{ http.RoundTripper }
 
 // noS3Error is the error of xmlErrors.

@@ -20,8 +20,8 @@ const (
 	tailBytes      = 72 // the fixed end of the footer
 
 	cellsPerChunk = block.BlocksPerChunk / block.MaxExtentBlocks
-	// maxObjectBytes is the size of the largest object: a whole chunk that does not compress, and
-	// of which every block was written by a different command.
+	// maxObjectBytes is the size of the largest object: a whole chunk that does not compress, with each
+	// block written by a different command.
 	maxObjectBytes = headBytes + cellsPerChunk*maxFrameBytes + block.BlocksPerChunk*(runBytes+4) +
 		cellsPerChunk*frameInfoBytes + tailBytes
 )
@@ -63,7 +63,7 @@ func Encode(c *block.ColdChunk) ([]byte, []block.ColdFrame, error) {
 		p, codec = appendFrame(p, part, data[:n])
 		frames[i] = block.ColdFrame{Offset: uint32(offset), Stored: uint32(len(p) - offset), Codec: codec}
 		data = data[n:]
-		runtime.Gosched() // hot requests need not wait until the whole chunk is compressed
+		runtime.Gosched() // yield, so that requests for hot data do not wait for the whole chunk
 	}
 
 	footer := len(p)

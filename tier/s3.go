@@ -26,8 +26,8 @@ import (
 )
 
 const (
-	// s3Tries is how many times a request is sent if the server is busy or unreachable. After that,
-	// callers wait and try again.
+	// s3Tries is how many times a request is sent if the server is busy or unreachable. After that the
+	// call fails, and the caller retries later.
 	s3Tries = 3
 	// s3Page is the largest number of names that a server lists in one response.
 	s3Page = 1000
@@ -39,7 +39,7 @@ type s3Config struct {
 	prefix   string   // "" or a path that ends with a slash
 	endpoint *url.URL // nil: Amazon's
 	region   string   // "": unknown
-	// proxy is whether to use the environment's proxy. For nil, see proxyOf.
+	// proxy is whether to use the environment's proxy. If it is nil, proxyOf decides.
 	proxy *bool
 }
 
@@ -49,8 +49,8 @@ func (c s3Config) place(region string) place {
 }
 
 // s3 is a Bucket on a server that speaks S3. It uses only features that all such servers have:
-// buckets named in the path, not in the host name; one PUT per object, signed as a whole; no
-// conditions.
+// buckets named in the path, not in the host name; one PUT per object, signed as a whole; no conditional
+// requests.
 type s3 struct {
 	s3Config
 	core     *minio.Core
@@ -58,7 +58,7 @@ type s3 struct {
 	proxyFor proxyFunc
 	// plain is set once the server has refused the checksum header, and accepted the object without it.
 	plain atomic.Bool
-	hedge atomic.Int64 // how long a read may be silent before it is sent again, in nanoseconds
+	hedge atomic.Int64 // nanoseconds that a read may receive nothing before it is sent again
 }
 
 // newS3 returns a bucket. environment returns the environment's proxy for a request.
@@ -90,8 +90,8 @@ func (b *s3) String() string {
 // Heard implements Bucket.
 func (b *s3) Heard() uint64 { return b.link.heard.Load() }
 
-// call makes one request. It retries in the right region if the server names one, and with new keys if
-// the server refuses the old ones and they have changed.
+// call makes one request. If the server names another region, call retries in that region. If the server
+// refuses the keys, call reloads them, and retries if they have changed.
 func (b *s3) call(ctx context.Context, do func(context.Context) error) error {
 	ctx, stop := watched(ctx)
 	defer stop()
@@ -137,8 +137,8 @@ func (b *s3) Put(ctx context.Context, name string, p []byte) error {
 	put := func(ctx context.Context, checksum map[string]string) (err error) {
 		info, err = b.core.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(p), int64(len(p)),
 			base64.StdEncoding.EncodeToString(sum), hex.EncodeToString(sha), minio.PutObjectOptions{
-				// With the hash of the whole object, the body is sent as it is. Otherwise it would
-				// be sent in signed chunks, and some servers store the signatures too.
+				// Pass the hash of the whole object, so that the body is sent unchanged. Otherwise it
+				// would be sent in signed chunks, and some servers store the signatures too.
 				DisableContentSha256: true, UserMetadata: checksum, ContentType: "application/octet-stream",
 			})
 		return err
@@ -167,8 +167,9 @@ func (b *s3) Put(ctx context.Context, name string, p []byte) error {
 	return err
 }
 
-// digest returns the hash of p. It lets other goroutines run after each cell. Go cannot interrupt the
-// assembly that hashes a slice, so a whole object would hold up hot requests for milliseconds.
+// digest returns the hash of p. It lets other goroutines run after each cell. Go cannot preempt the
+// assembly code that hashes a slice, so hashing a whole object at once would hold up requests for hot
+// data for milliseconds.
 func digest(h hash.Hash, p []byte) []byte {
 	for cell := range slices.Chunk(p, cellBytes) {
 		h.Write(cell)
@@ -178,11 +179,11 @@ func digest(h hash.Hash, p []byte) []byte {
 }
 
 const (
-	// hedgeAfter is how long a read may be silent before it is sent a second time, because its
-	// connection may be dead, or the server behind it slow.
+	// hedgeAfter is how long a read may receive nothing before it is sent a second time. Its connection
+	// may be dead, or the server behind that connection may be slow.
 	hedgeAfter = 2 * time.Second
-	// hedgeLongest caps that delay. The delay doubles whenever the first request still answers first:
-	// the link is then slow, and a second request only slows it further.
+	// hedgeLongest caps that delay. The delay doubles whenever the original request completes before the
+	// second one: the link is then slow, and a second request only slows it further.
 	hedgeLongest = time.Minute
 )
 
@@ -226,7 +227,7 @@ func (b *s3) Get(ctx context.Context, name string, off, n int64) ([]byte, error)
 		case a := <-answers:
 			waiting--
 			if a.err != nil && block.KindOf(a.err) == block.Unavailable && waiting > 0 {
-				continue // the other one may succeed
+				continue // the other request may succeed
 			}
 			switch {
 			case a.err != nil:

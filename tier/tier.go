@@ -21,10 +21,10 @@ func identityText(id block.StoreID) string { return fmt.Sprintf("%s %08x\n", id,
 // identityBytes is the length of an identityText.
 const identityBytes = 36 + 1 + 8 + 1
 
-// Store holds the cold objects of one cluster, in the folder of a Bucket that is named after the
-// cluster's id. Its methods are safe for concurrent use, and return soon after ctx has ended. Kinds
-// of errors: NotFound, Corrupt, Denied, Unavailable for temporary failures, and Invalid for a name
-// or a chunk that can never be stored.
+// Store holds the cold objects of one cluster, in one folder of a Bucket. The folder is named after the
+// cluster's id. Its methods are safe for concurrent use, and return soon after ctx has ended. Kinds of
+// errors: NotFound, Corrupt, Denied, Unavailable for temporary failures, and Invalid for a name or a
+// chunk that can never be stored.
 type Store struct {
 	bucket  Bucket
 	cluster block.ClusterID
@@ -68,8 +68,8 @@ func (s *Store) path(name string) (string, error) {
 // A caller with objects in the store must remember the id, and must not set create: after a
 // restart, the empty mount point of a missing disk looks like a new store.
 //
-// Kinds of errors: Unavailable if the store has lost its id, or another one is expected; Denied if
-// only other clusters have objects in the bucket, because the URL is then probably meant for them.
+// Kinds of errors: Unavailable if the store should have an id but has none; Denied if the bucket holds
+// objects only of other clusters, because the URL is then probably meant for them.
 func (s *Store) Identify(ctx context.Context, create bool) (block.StoreID, error) {
 	id, err := s.identity(ctx)
 	if err != nil && block.KindOf(err) == block.NotFound {
@@ -87,7 +87,8 @@ func (s *Store) Identify(ctx context.Context, create bool) (block.StoreID, error
 	return id, nil
 }
 
-// found gives the store an id, unless it has objects or a second read finds an id.
+// found initializes a new store by giving it an id. It fails if the store already has objects. If a
+// second read finds an id, it returns that id instead.
 func (s *Store) found(ctx context.Context) (id block.StoreID, err error) {
 	if err := s.alone(ctx); err != nil {
 		return id, err
@@ -112,7 +113,7 @@ func (s *Store) found(ctx context.Context) (id block.StoreID, err error) {
 	return s.identity(ctx)
 }
 
-// identity reads the id of the store. Kind NotFound: it has none.
+// identity reads the id of the store. The error is of kind NotFound if the store has no id.
 func (s *Store) identity(ctx context.Context) (id block.StoreID, err error) {
 	p, err := s.bucket.Get(ctx, s.folder()+identityName, 0, identityBytes+1)
 	if err != nil {
@@ -263,7 +264,7 @@ func (s *Store) read(ctx context.Context, path string,
 		if blocks[i], err = decodeFrame(f, p[:f.Stored]); err != nil {
 			kind := block.KindOf(err)
 			if kind == block.Unsupported {
-				kind = block.Unavailable // until this node runs the newer build too
+				kind = block.Unavailable // temporary: it lasts until this node also runs the newer build
 			}
 			return nil, crc, block.Wrap(kind, err, "%s: %s at %d", s, path, f.Offset)
 		}
@@ -285,8 +286,8 @@ func (s *Store) Delete(ctx context.Context, name string) error {
 }
 
 // List returns the names of up to max objects in a folder that sort after the name `after`, in byte
-// order. The folder is "" or a path that ends with a slash. If there are fewer than max, there are no
-// more. Some may not be cold objects, or may be unfinished.
+// order. The folder is "" or a path that ends with a slash. Fewer than max names mean that the listing is
+// complete. Some names may not belong to cold objects, or may belong to unfinished uploads.
 func (s *Store) List(ctx context.Context, folder, after string, max int) ([]string, error) {
 	if after != "" {
 		after = s.folder() + after
@@ -305,8 +306,7 @@ func (s *Store) List(ctx context.Context, folder, after string, max int) ([]stri
 }
 
 // Folders returns the names at the top level of the cluster's part of the store, without those that
-// this package uses itself. Names of folders end with a slash. Any other name was put there by
-// somebody else.
+// this package uses itself. Names of folders end with a slash. A name without a slash was not created by Firn.
 func (s *Store) Folders(ctx context.Context) ([]string, error) {
 	names, err := s.names(ctx)
 	if err == nil {
@@ -328,8 +328,8 @@ func (s *Store) names(ctx context.Context) (names []string, err error) {
 // maxFolders bounds the number of names that Folders returns.
 const maxFolders = 1 << 16
 
-// Owner reads a whole object and returns the volume whose blocks it holds. Kind Corrupt: it is not
-// a cold object of this cluster.
+// Owner reads a whole object and returns the volume whose blocks it holds. The error is of kind Corrupt
+// if the object is not a cold object of this cluster.
 func (s *Store) Owner(ctx context.Context, name string) (id block.VolumeID, err error) {
 	path, err := s.path(name)
 	if err != nil {
@@ -353,7 +353,7 @@ func (s *Store) Owner(ctx context.Context, name string) (id block.VolumeID, err 
 const checkPrefix = "check-"
 
 // Check writes, reads and deletes an object in the store. Its error says in one sentence what is
-// wrong and what to do. Check gives the store no id.
+// wrong and what to do. Check does not assign an id to the store.
 func (s *Store) Check(ctx context.Context) error {
 	_, err := s.identity(ctx)
 	if err != nil && block.KindOf(err) == block.NotFound {

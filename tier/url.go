@@ -24,8 +24,7 @@ func malformed(format string, args ...any) error {
 }
 
 // Open returns the part of an object store that belongs to a cluster. It does not connect; Check
-// does. Kind Invalid: the URL is malformed. The error does not repeat anything that may be a
-// secret.
+// does. The error is of kind Invalid if the URL is malformed. It does not quote anything that may be a secret.
 func Open(address string, cluster block.ClusterID) (*Store, error) {
 	b, err := OpenBucket(address)
 	if err != nil {
@@ -52,7 +51,7 @@ func OpenBucket(address string) (Bucket, error) {
 	u, err := url.Parse(address)
 	switch {
 	case err != nil:
-		// The original error repeats the URL.
+		// Do not return err: it quotes the URL, which may contain a secret.
 		return nil, malformed("it cannot be read; a %% in a name is written as %%25")
 	case u.User != nil:
 		return nil, malformed("it has a user or a key in it, which others could read")
@@ -85,7 +84,7 @@ func openFolder(u *url.URL) (Bucket, error) {
 
 func parseS3(u *url.URL) (c s3Config, err error) {
 	c = s3Config{bucket: u.Host, prefix: strings.Trim(u.Path, "/")}
-	if err := s3utils.CheckValidBucketName(c.bucket); err != nil { // Google's may have _
+	if err := s3utils.CheckValidBucketName(c.bucket); err != nil { // Google's bucket names may contain _
 		return c, malformed("%q is no name of a bucket", c.bucket)
 	}
 	if c.prefix != "" {

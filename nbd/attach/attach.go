@@ -1,9 +1,9 @@
 // Package attach makes an NBD export a block device of the Linux kernel, and keeps it connected.
 // Package client makes the connections, and this package passes their sockets to /dev/nbdN through
 // generic netlink. When a connection breaks, this package connects again, to the same server or
-// another one, and gives the kernel the new socket. Until then the kernel holds back new requests.
-// Then it repeats the unanswered ones. By default it waits forever, so an unavailable server causes
-// a pause but never an I/O error.
+// another one, and gives the kernel the new socket. The kernel holds back new requests until it has that
+// socket, and then resends the unanswered ones. By default the kernel waits forever, so an unavailable
+// server causes a pause but never an I/O error.
 //
 // The kernel's behaviour is defined by linux/drivers/block/nbd.c and
 // include/uapi/linux/nbd-netlink.h, the protocol by doc/proto.md of
@@ -15,7 +15,8 @@
 //
 // A device with several connections has one weakness. When a request reaches the age of
 // Config.RequestTime, the kernel drops its connection and repeats the request on another one at
-// once. The dropped connection may still hold the first copy unread, and no server can detect that.
+// once. The first copy of the request may still sit unread in the dropped connection, and no server can
+// detect that.
 package attach
 
 import (
@@ -53,8 +54,8 @@ const (
 	// takeTime limits how long the kernel may take to notice that this process has shut down a
 	// connection.
 	takeTime = 5 * time.Second
-	// probeEvery is how often the server is asked for the size, which also shows that it still
-	// answers.
+	// probeEvery is how often the server is asked for the export's size. The query also shows whether the
+	// server still answers.
 	probeEvery = 2 * time.Second
 	// stuckTime is how long a server may leave all queries unanswered. After that the device moves
 	// to another server if one answers.
@@ -82,22 +83,22 @@ type Config struct {
 	// BlockBytes is the logical block size, 512 or 4096. 0 means the size that the export asks for.
 	// Partition tables count in these blocks.
 	BlockBytes int
-	// RequestTime is how long the kernel waits for an answer. Then it drops the request's
-	// connection and sends the request again. It never makes a request fail.
+	// RequestTime is the kernel's request timeout. When a request has gone unanswered for this long, the kernel
+	// drops the request's connection and resends the request. The timeout never makes a request fail.
 	//
-	// The default, 0, means 30 s with several connections. With one connection it means no limit: a
-	// request then waits as long as its connection lives. When the connection breaks, its requests
-	// are sent again on the next one: at once, or up to 3 s after the break if the next connection
-	// is made sooner than that.
+	// The default, 0, means 30 s with several connections. With one connection it means no timeout: a
+	// request waits as long as its connection lives. When the connection breaks, the kernel resends its
+	// requests on the new connection. If reconnecting took more than 3 s, they are resent at once.
+	// Otherwise they are resent at most 3 s after the break.
 	//
-	// With a RequestTime, a failover takes until the oldest request has reached that age, because
-	// the driver repeats it no earlier.
+	// With a timeout, a failover lasts until the oldest request has timed out, because the driver does
+	// not resend the request before then.
 	RequestTime time.Duration
 	// TLS, if set, makes TLS mandatory. If its ServerName is empty, the host of the address is
 	// used. The kernel does not support TLS, so this process then carries all data between the
 	// kernel and the servers. While the process is not running, the device's requests wait.
 	TLS *tls.Config
-	// RenewedTLS, if set, replaces TLS. It is called for the configuration of each connection.
+	// RenewedTLS, if set, replaces TLS. It is called once per connection, and returns the configuration to use.
 	RenewedTLS func() *tls.Config
 	// DeadTime is how long the kernel waits for a new connection before requests fail. 0 means
 	// forever.
@@ -153,7 +154,7 @@ type Status struct {
 	LongestMillis int64 `json:"longest_down_ms"`
 	// Problem is why connections are missing. It is empty if none are.
 	Problem string `json:"problem,omitempty"`
-	// Exclusive: no other machine can use the volume.
+	// Exclusive means that no other machine can use the volume.
 	Exclusive bool `json:"exclusive"`
 	// Others names the other hosts that used the volume when this device last connected.
 	Others string `json:"others,omitempty"`
@@ -185,8 +186,8 @@ type Device struct {
 
 	// adopted means that the kernel may have connections that this process did not make.
 	adopted bool
-	// lost means that the kernel has been told to take back the requests in flight. Only Run uses
-	// it.
+	// lost means that Kernel.Lost has been called, so the kernel requeues the requests in flight. Only
+	// Run uses it.
 	lost bool
 	// hasty means that the kernel's request time may differ from the one in Config (see leave.go).
 	// Only Run uses it.
@@ -197,13 +198,13 @@ type Device struct {
 	// stopping is signaled when a server reports that it is shutting down. It carries the device's status
 	// from just before the query.
 	stopping chan Status
-	// queue is locked during calls of Kernel.Watch. age is the most recently requested argument for that
-	// call.
+	// queue serializes the calls of Kernel.Watch. age is the latest age that look was asked to pass to
+	// Kernel.Watch.
 	queue sync.Mutex
 	age   atomic.Int64
 	// telling serializes the calls of Config.Changed, so that the last call has the newest status.
 	telling sync.Mutex
-	// calls are the device's goroutines.
+	// calls tracks the device's goroutines.
 	calls   sync.WaitGroup
 	tunnels tunnels
 }
@@ -360,8 +361,8 @@ func (d *Device) adoptSockets(fds []int) {
 	d.status.Live = len(fds)
 }
 
-// Adopt takes over a device that an earlier process attached. last is the last Status of that
-// process. All connections are replaced.
+// Adopt takes over a device that an earlier process attached. last is the final Status that the earlier
+// process reported. All connections are replaced.
 func Adopt(cfg Config, last Status) (*Device, error) {
 	cfg.Connections = last.Connections
 	d, err := newDevice(cfg)
@@ -422,12 +423,13 @@ func (d *Device) changed() {
 	d.cfg.Changed(d.Status())
 }
 
-// Close releases the device but leaves it connected. Call it after Run has returned. Requests continue as
-// long as the connections live; with TLS they wait from then on.
+// Close releases the device but leaves it connected. Call it after Run has returned. Without TLS,
+// requests are served as long as the connections live. With TLS, requests block after Close, because this
+// process carries their data.
 //
-// Some kernel calls block until the requests in flight have ended. Close waits at most heldTime for them:
-// the requests may need a new connection or a disconnect, and the next process cannot provide either
-// until this process has exited.
+// Some kernel calls block until the requests in flight have ended. Close waits at most heldTime for those
+// calls: the requests may need a new connection or a disconnect, and the next process cannot provide
+// either until this process has exited.
 func (d *Device) Close() error {
 	over := make(chan struct{})
 	go func() { d.calls.Wait(); close(over) }()

@@ -22,23 +22,23 @@ type Kernel interface {
 	// Reconnect gives a device a socket in place of a dead one. taken is false if the kernel knows
 	// of no dead socket of the device.
 	Reconnect(index int, backend string, fd int) (taken bool, err error)
-	// Lost tells the driver that the connection of a device without a RequestTime has ended. The
-	// driver takes back the unanswered requests and sends them on the next connection.
+	// Lost tells the driver that the connection of a device without a RequestTime has ended. The driver
+	// requeues the unanswered requests and sends them on the next connection.
 	Lost(index int, backend string) error
 	// Restored ends the effect of Lost once the kernel has taken fd. fd is -1 if an older
 	// connection turned out to be alive.
 	Restored(index int, backend string, fd int) error
-	// Watch sets the age at which the kernel checks the requests of a device without a RequestTime.
-	// It affects requests that begin later. The call may wait for all requests in flight, and new
-	// requests then wait too.
+	// Watch is for a device without a RequestTime. It sets the age that a request must reach before the
+	// kernel checks whether the request's connection is still alive. The age applies to requests that
+	// begin later. The call may wait for all requests in flight, and new requests then wait too.
 	Watch(index int, age time.Duration) error
 	// RequestTime changes the request time of a device that has one. It affects requests that begin
 	// later.
 	RequestTime(index int, backend string, d time.Duration) error
 	// Settle waits until the requests in flight have ended. Connections can be replaced meanwhile.
 	Settle(index int) error
-	// Resize changes the size of a connected device. It may wait for all requests in flight. Until
-	// then no connection can be replaced, and the device cannot be disconnected.
+	// Resize changes the size of a connected device. It may wait for all requests in flight. During that
+	// wait no connection can be replaced, and the device cannot be disconnected.
 	Resize(index int, backend string, bytes int64) error
 	// Disconnect disconnects a device. Its requests fail.
 	Disconnect(index int) error
@@ -65,7 +65,7 @@ type Setup struct {
 	Backend string
 	// RequestTime is 0 or at least one second: see Config.
 	RequestTime time.Duration
-	// DeadTime 0 means forever.
+	// DeadTime is Config.DeadTime. 0 means forever.
 	DeadTime time.Duration
 }
 
@@ -78,7 +78,7 @@ func connected(index int, backend string) bool {
 	return connectedTo(filepath.Join(sysBlock, deviceName(index)), backend)
 }
 
-// connectedTo checks the device whose folder in sysBlock is dir.
+// connectedTo reports whether a device is connected to backend. dir is the device's folder in sysBlock.
 func connectedTo(dir, backend string) bool {
 	has := func(file string) bool {
 		_, err := os.Stat(filepath.Join(dir, file))
@@ -90,8 +90,8 @@ func connectedTo(dir, backend string) bool {
 	case err == nil && strings.TrimSpace(string(text)) != backend:
 		return false
 	case err != nil && has("diskseq"):
-		// Linux has had the backend file since 5.14, and diskseq since 5.15. So on this kernel, a missing
-		// backend file means that the device has no backend. On older kernels we cannot tell.
+		// Linux has had the backend file since 5.14, and diskseq since 5.15. So if diskseq exists, a
+		// missing backend file means that the device has no backend. On older kernels we cannot tell.
 		return false
 	}
 	return has("pid")
@@ -153,7 +153,7 @@ func PathInUse(path string) (why string, err error) {
 		if err == nil {
 			err = f.Close()
 		}
-		opened <- err // ends sooner or later, because the device answers or is disconnected
+		opened <- err // the open returns eventually: the device answers or is disconnected
 	}()
 	timer := time.NewTimer(claimTime)
 	defer timer.Stop()

@@ -9,16 +9,16 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// The kernel repeats a request when it checks the request and finds its connection dead. The time
-// of that check is fixed when the request begins. So before this package ends a connection on
-// purpose, it asks for early checks of new requests, and gives the older requests time to end.
+// The kernel checks each request once it reaches a certain age, and resends it if its connection is dead.
+// That age is fixed when the request begins. So before this package closes a connection on purpose, it
+// lowers the age for new requests, and gives the older requests time to complete.
 const (
 	// hastyOne is the age at which requests are checked if there is only one connection. The kernel's
 	// timer starts out with a granularity of seconds, and becomes this precise only after settleOne.
 	hastyOne  = 100 * time.Millisecond
 	settleOne = 1700 * time.Millisecond
-	// hastenTime limits the call that sets this age, because the kernel may wait for all requests
-	// in flight.
+	// hastenTime limits the wait for the call that sets hastyOne, because the kernel may wait for all
+	// requests in flight.
 	hastenTime = time.Second
 	// lastOne is the grace period for requests that began while the kernel was being told that the
 	// connection is lost.
@@ -66,7 +66,7 @@ func (d *Device) leave(ctx context.Context, seen Status) {
 	d.shutAll()
 }
 
-// rest waits until over is closed, the time has passed, or a connection has ended.
+// rest waits until over is closed, limit has passed, or a connection has ended.
 func (d *Device) rest(ctx context.Context, over <-chan struct{}, limit time.Duration) {
 	timer := time.NewTimer(limit)
 	defer timer.Stop()
@@ -74,7 +74,7 @@ func (d *Device) rest(ctx context.Context, over <-chan struct{}, limit time.Dura
 	case <-ctx.Done():
 	case <-over:
 	case <-d.hurt:
-		d.hurts() // pass it on to the next rest
+		d.hurts() // signal again, so that the next call of rest also returns
 	case <-timer.C:
 	}
 }

@@ -56,7 +56,7 @@ func (d *Device) Run(ctx context.Context) error {
 }
 
 // linkDead records that the kernel has reported a dead connection, and reports whether the device
-// is ours. For sockets that this process did not make, this is the only sign of their end.
+// is ours. For a socket that another process created, the kernel's report is the only sign that it has died.
 func (d *Device) linkDead(index int) (ours bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -100,7 +100,7 @@ func (d *Device) hurts() {
 	}
 }
 
-// refresh checks which sockets are dead, and counts the others.
+// refresh checks which sockets are dead, and counts the live ones.
 func (d *Device) refresh() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -125,7 +125,7 @@ func (d *Device) refresh() {
 	d.status.Live = live
 }
 
-// restore replaces dead connections until none is left. Meanwhile the device keeps using its live
+// restore replaces dead connections until all are live. Meanwhile the device keeps using its live
 // connections, because the server may be at its connection limit.
 func (d *Device) restore(ctx context.Context, added func()) error {
 	pause, said, logged := minPause, "", clock.Instant(0)
@@ -151,8 +151,8 @@ func (d *Device) restore(ctx context.Context, added func()) error {
 			return d.end(err)
 		}
 		if text := err.Error(); text != said {
-			// Log this rarely, because logs may be kept in memory. Each error may have a new text,
-			// since it names a port.
+			// Log this rarely, because logs may be kept in memory. Comparing the texts is not enough:
+			// they name a port, which may differ each time.
 			if now := d.cfg.Clock.Now(); said == "" || now.Sub(logged) > logEvery {
 				d.cfg.Log.Warn("cannot connect; still trying", "volume", d.cfg.Export, "err", err)
 				logged = now
@@ -173,8 +173,8 @@ func (d *Device) restore(ctx context.Context, added func()) error {
 	}
 }
 
-// holdBack makes the kernel take back the requests in flight. If that fails, it is tried again with
-// the next connection.
+// holdBack makes the kernel requeue the requests in flight. If that fails, holdBack is retried at the
+// next attempt to connect.
 func (d *Device) holdBack() {
 	s := d.Status()
 	if d.hasty {
@@ -208,9 +208,9 @@ func (d *Device) goOn(fd int) {
 	d.look(s.Index, lookEvery)
 }
 
-// look sets the age at which the kernel checks whether a request's connection still exists. The returned
-// channel is closed once the age is set, which may have to wait for the requests in flight. If calls
-// overlap, the last age wins.
+// look sets the age that a request must reach before the kernel checks whether its connection still
+// exists. Setting the age may have to wait for the requests in flight; the returned channel is closed
+// when it is done. If calls overlap, the last age wins.
 func (d *Device) look(index int, age time.Duration) <-chan struct{} {
 	d.age.Store(int64(age))
 	told := make(chan struct{})
@@ -244,7 +244,7 @@ func (d *Device) firstDead() int {
 	return -1
 }
 
-// restoreOne makes a new connection for the dead slot i. If there are other connections, it goes to
+// restoreOne makes a new connection for the dead slot i. If other connections are live, it connects to
 // their server. Otherwise it starts a new incarnation at any server.
 func (d *Device) restoreOne(ctx context.Context, i int) error {
 	before := d.Status()
@@ -281,7 +281,7 @@ func (d *Device) restoreOne(ctx context.Context, i int) error {
 var errNoUse = errors.New("the kernel has no use for a new connection")
 
 // hand gives fd to the kernel for slot i. Until the kernel has noticed that one of its sockets is
-// dead, it silently drops new ones, so hand repeats the call until the kernel takes fd.
+// dead, the kernel silently ignores new sockets, so hand repeats the call until the kernel takes fd.
 func (d *Device) hand(ctx context.Context, i, fd int, before Status) error {
 	ctx, cancel := context.WithTimeout(ctx, takeTime)
 	defer cancel()
@@ -367,8 +367,8 @@ func (d *Device) dialAny(ctx context.Context) (int, client.Export, error) {
 // tryGateway first queries the export, which shows quickly whether the server is there at all. Entering
 // the export may take longer.
 //
-// It does not enter a volume that is attached to another device of this machine. The server would mistake
-// that device's connections for stale ones of the same session, and close them.
+// tryGateway does not enter a volume that is attached to another device of this machine. The server would
+// mistake that device's connections for stale ones of the same session, and close them.
 func (d *Device) tryGateway(ctx context.Context, addr string) (int, client.Export, error) {
 	export, err := d.info(ctx, addr)
 	if err == nil && d.Status().Index < 0 {
@@ -391,8 +391,9 @@ func (d *Device) vacant(backend string) error {
 }
 
 // info queries the export by name. If the name is unknown, or now belongs to another volume, info falls
-// back to the UUID, which survives a rename. enter then uses whichever worked. A refusal also counts as
-// an unknown name, because a server that checks access by name may refuse the volume's old name.
+// back to the UUID, which survives a rename. Device.enter then uses the name or the UUID, whichever
+// worked. A refusal by policy also counts as an unknown name, because a server that checks access by name
+// may refuse the volume's old name.
 func (d *Device) info(ctx context.Context, addr string) (client.Export, error) {
 	ctx, cancel := context.WithTimeout(ctx, infoTime+d.cfg.slack)
 	defer cancel()
@@ -490,7 +491,7 @@ func (d *Device) shutAll() {
 	}
 }
 
-// dropSilent ends the connections to a silent server.
+// dropSilent ends the connections whose server has stopped acknowledging data (see silent).
 func (d *Device) dropSilent() {
 	d.tunnels.dropSilent()
 	d.mu.Lock()
@@ -502,7 +503,8 @@ func (d *Device) dropSilent() {
 	}
 }
 
-// probe regularly asks the server in use for the size, and leaves a server that does not answer.
+// probe regularly asks the current server for the export's size. If that server does not answer, probe
+// makes the device fail over to another one.
 func (d *Device) probe(ctx context.Context) {
 	tick := time.NewTicker(probeEvery)
 	defer tick.Stop()
@@ -566,7 +568,8 @@ func (d *Device) demote(addr string) {
 // only while all connections are up.
 //
 // If a request's connection broke during that wait, the kernel would wait forever, because it accepts no
-// new connection meanwhile. So follow first waits until long-running requests have ended.
+// new connection meanwhile. So before it resizes, follow calls Kernel.Settle to let long-running requests
+// complete.
 func (d *Device) follow(e client.Export) {
 	size, _ := d.cfg.size(e)
 	d.mu.Lock()

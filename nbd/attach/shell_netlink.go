@@ -54,8 +54,8 @@ const (
 	// maxSectors is the device's maximum request size in KiB. The driver's default is 128.
 	maxSectors = 1024
 	// settingTime limits each step of setting up a new device. A step may wait for requests in flight,
-	// because udev is already reading the device. If the connection breaks at this stage, nothing
-	// replaces it.
+	// because udev is already reading the device. If the connection breaks at this stage, it is not
+	// replaced, so the step could wait forever.
 	settingTime = 20 * time.Second
 	// deadQueue limits the number of queued LINK_DEAD messages.
 	deadQueue = 64
@@ -165,7 +165,8 @@ func indexOf(data []byte) (int, error) {
 	return index, ad.Err()
 }
 
-// call sends one command. If the command has no answer of its own, the kernel acknowledges it.
+// call sends one command. answered says that the kernel replies to this command. Otherwise call asks for
+// a netlink acknowledgement.
 func (k *netlinkKernel) call(command uint8, answered bool, fill func(*netlink.AttributeEncoder)) ([]byte, error) {
 	ae := netlink.NewAttributeEncoder()
 	fill(ae)
@@ -273,8 +274,9 @@ func setQueue(index int, attribute string, value int64) error {
 	return os.WriteFile(path, strconv.AppendInt(nil, value, 10), 0)
 }
 
-// repeats reports whether the driver, for a device without a request time, repeats a request whose
-// connection was replaced. Linux 5.8 and later do. repeats looks for a file that exists since 5.14.
+// repeats reports whether the driver resends a request whose connection was replaced, even if the device
+// has no request time. Linux 5.8 and later do. To find out, repeats looks for the sysfs file "backend",
+// which Linux has had since 5.14.
 func repeats(index int) bool {
 	_, err := os.Stat(filepath.Join(sysBlock, deviceName(index), "backend"))
 	return err == nil
@@ -293,8 +295,8 @@ func (k *netlinkKernel) RequestTime(index int, backend string, d time.Duration) 
 	return nil
 }
 
-// Lost implements Kernel. It sets a request time, so that the driver takes a request back at its next
-// check instead of waiting on the dead connection. The function taken also relies on the request time to
+// Lost implements Kernel. It sets a request time, so that the driver requeues a request at its next check
+// instead of waiting on the dead connection. The function taken also relies on the request time to
 // recognize the device's sockets.
 func (k *netlinkKernel) Lost(index int, backend string) error {
 	if !repeats(index) {
@@ -349,8 +351,9 @@ func taken(fd int) (bool, error) {
 	return tv.Sec > 0, nil
 }
 
-// Settle implements Kernel. It rewrites a queue attribute. Like Resize (since Linux 6.9), that waits for
-// the requests in flight (since 6.12), but it does not hold the driver's lock.
+// Settle implements Kernel. It rewrites a queue attribute, which waits for the requests in flight (since
+// Linux 6.12). Resize waits for them too (since 6.9), but holds the driver's lock meanwhile. Settle does
+// not hold that lock.
 func (k *netlinkKernel) Settle(index int) error { return setQueue(index, "max_sectors_kb", maxSectors) }
 
 // Resize implements Kernel.

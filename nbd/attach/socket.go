@@ -97,7 +97,8 @@ func gone(fd int) bool {
 	return err == nil && n > 0 && p[0].Revents&hangup != 0
 }
 
-// shutdown ends the connection for the kernel too, which has its own descriptor.
+// shutdown shuts the socket down. Closing fd would not end the connection, because the kernel has its own
+// descriptor.
 func shutdown(fd int) { unix.Shutdown(fd, unix.SHUT_RDWR) }
 
 func shut(fd int) {
@@ -117,7 +118,7 @@ func (s *slot) release() {
 	}
 }
 
-// watch waits for the end of a device's connections.
+// watch detects when one of a device's connections ends.
 type watch struct {
 	d *Device
 	// r becomes readable when the sockets have changed, or when the watch is closed.
@@ -147,8 +148,8 @@ func (w *watch) close() {
 	unix.Close(w.w)
 }
 
-// run polls duplicates of the sockets, because the device may close its own at any time. Only the
-// end of a connection wakes it, not data.
+// run polls duplicates of the sockets, because the device may close its own at any time. The poll wakes
+// when a connection ends, but not when data arrives.
 func (w *watch) run() {
 	defer close(w.over)
 	for !w.closed.Load() {
@@ -170,8 +171,8 @@ func (w *watch) run() {
 	}
 }
 
-// await returns when the watch was woken. When a socket has ended, it notifies Run and continues
-// with the others.
+// await polls until wake is called. When a socket's connection ends, await notifies Run and keeps polling
+// the other sockets.
 func (w *watch) await(polled []unix.PollFd) {
 	for {
 		_, err := unix.Poll(polled, -1)

@@ -93,7 +93,7 @@ func (ts *tunnels) carry(t *tunnel, to io.Writer, from io.Reader) {
 	ts.mu.Unlock()
 }
 
-// dropSilent ends the tunnels to a silent server.
+// dropSilent ends the tunnels whose server has stopped acknowledging data (see silent).
 func (ts *tunnels) dropSilent() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()

@@ -23,7 +23,7 @@ type Memory struct {
 	bytes []byte
 }
 
-// NewMemoryBackend returns a Backend of p. The Backend owns p from then on.
+// NewMemoryBackend returns a Backend that stores its data in p. The Backend owns p from then on.
 func NewMemoryBackend(p []byte) *Memory { return &Memory{bytes: p} }
 
 // ReadAt implements io.ReaderAt.
@@ -72,8 +72,8 @@ func (m *Memory) WriteZeroes(_ context.Context, off, n int64, _ nbd.Flags) error
 	return nil
 }
 
-// File is a Backend of a file or block device. Its size is fixed. Sync makes writes durable. Trims
-// and zeroes punch holes if the file system supports that.
+// File is a Backend that stores its data in a file or block device. Its size is fixed. Sync makes writes
+// durable. Trims and zeroes punch holes if the file system supports that.
 //
 // A failed Sync is final. The system may have dropped the data that it could not write, and would
 // report success for the next Sync. So from then on every Sync and every change fails with the
@@ -89,8 +89,8 @@ type File struct {
 	failed error // error of the first sync that failed
 }
 
-// NewFileBackend returns a Backend of f with its current size. The caller must close f when no
-// connection uses it any more.
+// NewFileBackend returns a Backend that stores its data in f. Its size is the current size of f. The
+// caller must close f when no connection uses it any more.
 func NewFileBackend(f *os.File) (*File, error) {
 	size, err := f.Seek(0, io.SeekEnd)
 	if err != nil {

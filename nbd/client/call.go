@@ -23,7 +23,7 @@ type Call struct {
 	// Data is the buffer for a read, or the data of a write. It belongs to the Conn until Done is
 	// called.
 	Data []byte
-	// States receives the extents of a block status. They are appended.
+	// States receives the result of a block status request: the extents are appended to it.
 	States []wire.State
 	// Done is called once with the outcome: nil, a wire.Errno, or the error that ended the
 	// connection. It runs in the goroutine that reads the connection, so it may call Submit but
@@ -67,7 +67,8 @@ func (c *Conn) Submit(call *Call) error {
 	return nil
 }
 
-// Flush sends the queued calls. If another goroutine is already sending, that one sends them.
+// Flush sends the queued calls. If another goroutine is already sending, Flush leaves the calls to that
+// goroutine.
 func (c *Conn) Flush() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -25,8 +25,8 @@ const maxReply = 128 << 10
 // Options configure [Dial], [Enter] and [Connect].
 type Options struct {
 	Export string
-	// Simple asks for simple replies only, without block status. Without it, the client still
-	// accepts a server that has only simple replies.
+	// Simple asks for simple replies only, without block status. If Simple is false, the client asks for
+	// structured replies, but still accepts a server that lacks them.
 	Simple bool
 	// TLS, if set, makes TLS mandatory. It is started before anything else. Its ServerName must
 	// match the server's certificate.
@@ -38,7 +38,7 @@ type Options struct {
 	ExportName bool
 	// Session, if not zero, is sent to the server. The server then lets the client enter the export
 	// only once the connections that this one replaces have ended. A server that does not support
-	// the option is accepted too; Export.Session reports whether it does.
+	// the option is accepted too; Export.Session reports whether the server supports it.
 	Session wire.Session
 	// Host, if not zero, is sent to the server. A server that does not support the option is
 	// accepted, unless Host.Exclusive is set.
@@ -111,8 +111,8 @@ func dial(ctx context.Context, addr string) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", addr)
 }
 
-// NamedTLS returns config for a connection to addr. A missing ServerName becomes the host of addr, or
-// localhost for a Unix socket. config may be nil.
+// NamedTLS returns the TLS configuration for a connection to addr. If config has no ServerName, the result is a
+// copy with ServerName set to the host of addr, or to localhost for a Unix socket. config may be nil.
 func NamedTLS(config *tls.Config, addr string) *tls.Config {
 	if config == nil || config.ServerName != "" {
 		return config
@@ -167,10 +167,10 @@ func (c *Conn) startTLS(ctx context.Context, config *tls.Config) error {
 	return nil
 }
 
-// Enter enters an export with simple replies and returns the connection, without any unread data.
-// The caller can pass the socket to a kernel. With Options.TLS the connection is a *tls.Conn, which
-// no kernel can use directly. ctx limits the handshake. If the server refuses, the error is an
-// *OptionError.
+// Enter enters an export with simple replies and returns the connection. No data from the server is left
+// in a buffer. The caller can pass the socket to a kernel. With Options.TLS the connection is a
+// *tls.Conn, which no kernel can use directly. ctx limits the handshake. If the server refuses, the error
+// is an *OptionError.
 func Enter(ctx context.Context, addr string, o Options) (net.Conn, Export, error) {
 	nc, err := dial(ctx, addr)
 	if err != nil {
@@ -385,7 +385,7 @@ func (c *Conn) structure(o Options) error {
 	return err
 }
 
-// isUnknown reports whether the server does not support an option.
+// isUnknown reports whether err means that the server does not support an option.
 func isUnknown(err error) bool {
 	var refused *OptionError
 	return errors.As(err, &refused) && refused.Reply == wire.RepErrUnsup

@@ -6,7 +6,7 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// statusBytes is the range of one request for the holes of an export.
+// statusBytes is how many bytes of the export one block status request covers.
 const statusBytes = 1 << 30
 
 // NextData returns the first range between off and size that may hold something other than zeros. If

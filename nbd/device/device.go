@@ -10,7 +10,8 @@ import (
 	"firn.io/firn/nbd"
 )
 
-// Backend returns an nbd.Backend of a block.Device. It has all optional interfaces.
+// Backend wraps a block.Device as an nbd.Backend. The result implements all optional interfaces except
+// nbd.ContextMapper.
 func Backend(d block.Device) nbd.Backend { return deviceBackend{d} }
 
 // WithContexts is Backend for a device with metadata contexts besides base:allocation.
@@ -23,8 +24,9 @@ func WithContexts(d block.Device, contexts nbd.ContextMapper) nbd.Backend {
 
 // Info describes a device with geometry g, whether or not it is attached.
 func Info(g block.Geometry) nbd.Info {
-	// The server accepts any byte range. A volume with blocks of 4096 bytes announces that, for
-	// clients that present a disk with the same block size. With 512 it makes no difference.
+	// The server accepts any byte range. A volume with 4096-byte logical blocks announces that size as
+	// its minimum, so that clients can present a disk with the same block size. Announcing 512 would make
+	// no difference.
 	least := 0
 	if g.LogicalBlockBytes > 512 {
 		least = g.LogicalBlockBytes

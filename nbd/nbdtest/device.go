@@ -12,13 +12,14 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// Device is a block.Device over several connections to one export. It uses them in turn.
+// Device is a block.Device over several connections to one export. It uses them round-robin.
 type Device struct {
 	conns []*client.Conn
 	next  chan int
 }
 
-// New returns a device that uses conns: at least one, and all in the same export.
+// New returns a device that uses conns. There must be at least one connection, and all must have entered
+// the same export.
 func New(conns ...*client.Conn) *Device {
 	d := &Device{conns: conns, next: make(chan int, 1)}
 	d.next <- 0
@@ -74,7 +75,7 @@ func kindOf(err error) block.Kind {
 
 // ReadAt implements block.Device.
 func (d *Device) ReadAt(ctx context.Context, p []byte, off int64) error {
-	// If ctx ends first, the call continues, and the caller may reuse its buffer.
+	// Read into a private buffer: if ctx ends first, the call continues while the caller may already reuse p.
 	mine := make([]byte, len(p))
 	err := d.do(ctx, &client.Call{Command: wire.CmdRead, Data: mine}, off, int64(len(p)))
 	if err == nil {

@@ -22,8 +22,9 @@ type Export struct {
 type Options struct {
 	// ReadOnly refuses every change.
 	ReadOnly bool
-	// MinimumBlockSize, PreferredBlockSize and MaximumBlockSize are advice for clients. They are
-	// powers of two, at most 64 KiB, 64 KiB and 32 MiB. 0 means 1, 4096 and 32 MiB.
+	// MinimumBlockSize, PreferredBlockSize and MaximumBlockSize are advice for clients. They must be
+	// powers of two. Their upper limits are 64 KiB, 64 KiB and 32 MiB, respectively. If 0, they default
+	// to 1, 4096 and 32 MiB.
 	MinimumBlockSize, PreferredBlockSize, MaximumBlockSize uint32
 	// MaximumRequestSize is the most bytes in one call of the Backend, at least 4096. 0 means
 	// 1 MiB.

@@ -289,7 +289,7 @@ const SessionLen = 16 + 4 + 8
 type Session struct {
 	// ID identifies the device. Only the client and its servers know it.
 	ID [16]byte
-	// Connection numbers the device's parallel connections.
+	// Connection is the index of this connection among the device's parallel connections.
 	Connection uint32
 	// Incarnation increases whenever all connections are replaced. A connection replaces those with
 	// a lower Incarnation, and the one with the same Incarnation and Connection.

@@ -35,8 +35,8 @@ func (h Headers) Structured(c Command) bool {
 	return h == ExtendedHeaders || h == StructuredReplies && (c == CmdRead || c == CmdBlockStatus)
 }
 
-// Request is the header of a request. Length bytes of payload follow a write, and with extended
-// headers any request with FlagPayloadLen.
+// Request is the header of a request. A write is followed by Length bytes of payload. With extended
+// headers, so is any request that has FlagPayloadLen.
 type Request struct {
 	Flags   CommandFlags
 	Command Command
@@ -64,7 +64,7 @@ func AppendRequest(dst []byte, h Headers, r Request) []byte {
 	return be.AppendUint32(dst, uint32(r.Length))
 }
 
-// ParseRequest parses the first h.RequestLen bytes of p, which must not be shorter. It allocates
+// ParseRequest parses the first h.RequestLen bytes of p. p must be at least that long. It allocates
 // memory only for an error.
 func ParseRequest(p []byte, h Headers) (r Request, err error) {
 	_ = p[RequestLen-1]

@@ -218,7 +218,7 @@ const (
 	ChunkOffsetData  ChunkType = 1
 	ChunkOffsetHole  ChunkType = 2
 	ChunkBlockStatus ChunkType = 5
-	// ChunkBlockStatusExt replaces ChunkBlockStatus with extended headers.
+	// ChunkBlockStatusExt is used instead of ChunkBlockStatus if extended headers were negotiated.
 	ChunkBlockStatusExt ChunkType = 6
 	chunkErr                      = ChunkType(1 << 15)
 	ChunkError                    = chunkErr | 1

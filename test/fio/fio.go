@@ -27,8 +27,8 @@ type Side struct {
 	Completion struct{ Percentile map[string]int64 } `json:"clat_ns"`
 }
 
-// Parse reads the report of a single job that ran with --output-format=json. It returns an error if
-// the job ended with one.
+// Parse reads the report of a single job that ran with --output-format=json. It returns an error if the
+// job failed.
 func Parse(report []byte) (Job, error) {
 	// Engines print notes to the same stream before the JSON.
 	text := report[max(0, bytes.IndexByte(report, '{')):]

@@ -1,7 +1,7 @@
 // Command mutants proves that the tests can fail. Each patch beside this file breaks one promise of
-// the storage in a copy of the source. The test that the patch names must then fail, with the
-// message that it names. The run fails if a patch does not apply, if a copy does not build, or if a
-// test passes or fails for another reason.
+// the storage in a copy of the source. The patch names a test and a message, and that test must then fail
+// with that message. The run fails if a patch does not apply, if a copy does not build, or if a test
+// passes or fails for another reason.
 //
 //	go run ./test/mutants           all of them
 //	go run ./test/mutants NAME...   some

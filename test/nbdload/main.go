@@ -164,7 +164,7 @@ func (s settings) measure(ctx context.Context, addr, export string) (Result, err
 	return r, nil
 }
 
-// part is the share of one connection in the load.
+// part holds the results of one connection.
 type part struct {
 	ops  int64
 	took []time.Duration
@@ -181,8 +181,7 @@ func (p *part) run(ctx context.Context, c *client.Conn, l client.Load, seed uint
 		}
 		p.ops++
 	}
-	// Each round ends with nothing in flight, so make it long enough that the pause hardly affects
-	// the result.
+	// The queue drains at the end of each round. Make the rounds long enough that this hardly affects the result.
 	n := max(1000*l.Depth/max(1, l.Bytes>>14), 4*l.Depth)
 	for round := uint64(0); p.err == nil && ctx.Err() == nil && time.Now().Before(until); round++ {
 		l.Seed = seed<<32 + round

@@ -11,8 +11,9 @@ import (
 	"testing"
 )
 
-// built returns the path of a program that is cached across test runs, in folder below the user's cache.
-// If the program is missing, built calls build to create it there. Concurrent callers wait for the build.
+// built returns the path of a program that is cached across test runs. folder names its subfolder in the
+// user's cache directory. If the program is missing, built calls build to create it there. Concurrent
+// callers wait for the build.
 func built(folder, name string, build func(dir string) error) (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {

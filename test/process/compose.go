@@ -21,7 +21,7 @@ func InstallCompose() (string, error) {
 	const name = "docker-compose"
 	return built(name+"-"+composeVersion, name, func(dir string) error {
 		download := exec.Command("go", "mod", "download", "-json", composeModule+"@"+composeVersion)
-		download.Dir = dir // outside of Firn's module, whose go.sum would get an entry
+		download.Dir = dir // run outside Firn's module, or its go.sum would get an entry
 		out, err := download.Output()
 		var module struct{ Dir, Error string }
 		if jsonErr := json.Unmarshal(out, &module); err != nil || jsonErr != nil {

@@ -3,7 +3,7 @@
 // killed.
 //
 // Tests use Up, Node, Gateway and Etcd, or Launch for other servers. For programs that end by
-// themselves they use Run and Try. Start is the layer below, for callers without a test.
+// themselves they use Run and Try. Start is the lower-level function, for callers that have no testing.TB.
 package process
 
 import (
@@ -75,8 +75,8 @@ func (g *Group) Stop(limit time.Duration) error {
 	}
 }
 
-// CPUTime returns the processor time that a process has used so far, in steps of 10 ms. It includes
-// all threads, and the children that the process has waited for.
+// CPUTime returns the processor time that a process has used so far, in steps of 10 ms. It includes all
+// threads, but no child processes.
 func CPUTime(pid int) (time.Duration, error) {
 	path := fmt.Sprintf("/proc/%d/stat", pid)
 	stat, err := os.ReadFile(path)

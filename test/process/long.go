@@ -15,17 +15,18 @@ import (
 // Long reports whether the long variants run.
 var Long = os.Getenv("FIRN_TEST_LONG") != ""
 
-// LongPassed is the path, relative to the repository root, of the file that records the commit at which
-// each slow test last passed in its long variant. A line has a commit and the name of a test.
+// LongPassed is the path, relative to the repository root, of a file with one line per slow test. The
+// line holds the commit at which the test's long variant last passed, and the test's name.
 const LongPassed = "test/long-passed"
 
-// WantsRecord is logged by the tests whose success a long run records in LongPassed.
+// WantsRecord is the message that a test logs to have a long run record its success in LongPassed.
 const WantsRecord = "a pass is recorded in " + LongPassed
 
 // LeftToLong reports whether the calling test should return at once because it runs only in `make
 // test-long`. If so, it notes that in the output of `make test`. checked lists the files and folders that
-// the test covers, relative to the repository root. If checked is not empty, the test also runs whenever
-// those paths, or its own file, differ from its commit in LongPassed.
+// the test covers, relative to the repository root. If checked is not empty, the test also runs in `make
+// test` whenever those paths, or the test's own file, have changed since the commit that LongPassed
+// records for the test.
 func LeftToLong(t testing.TB, checked ...string) bool {
 	t.Helper()
 	if Long {
@@ -44,7 +45,7 @@ func LeftToLong(t testing.TB, checked ...string) bool {
 	return true
 }
 
-// passedAt returns the commits in LongPassed, by test. A missing file has none.
+// passedAt returns the commits in LongPassed, by test. If the file is missing, the map is empty.
 func passedAt(top string) map[string]string {
 	text, _ := os.ReadFile(filepath.Join(top, LongPassed))
 	commits := map[string]string{}
@@ -56,8 +57,8 @@ func passedAt(top string) map[string]string {
 	return commits
 }
 
-// RecordLong updates LongPassed with the results of a long run at commit: true for a test that passed. A
-// test that failed loses its record, so `make test` runs it again.
+// RecordLong updates LongPassed with the results of a long run at commit. results is true for each test
+// that passed. A test that failed loses its record, so `make test` runs it again.
 func RecordLong(top, commit string, results map[string]bool) error {
 	commits := passedAt(top)
 	for test, passed := range results {
@@ -73,9 +74,9 @@ func RecordLong(top, commit string, results map[string]bool) error {
 	return os.WriteFile(filepath.Join(top, LongPassed), text, 0o644)
 }
 
-// changed reports whether any of the paths in the repository at top differs from the test's commit in
-// LongPassed. It also returns true if it cannot tell, for example if the commit is unknown or a path was
-// renamed.
+// changed reports whether any of the paths in the repository at top has changed since the commit that
+// LongPassed records for the test. It also returns true if it cannot tell, for example if the commit is
+// unknown or a path was renamed.
 func changed(top, test string, paths []string) bool {
 	commit := passedAt(top)[test]
 	if commit == "" {

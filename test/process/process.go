@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// Patience bounds a wait for something that shows no progress. It is far longer than anything takes
-// on a busy machine.
+// Patience is the timeout for waits whose progress cannot be observed. It is far longer than anything
+// takes on a busy machine.
 const Patience = 5 * time.Minute
 
 // Output collects what a process prints.
@@ -158,8 +158,8 @@ type Result struct {
 	Exit           int
 }
 
-// runTime bounds programs that end by themselves, such as clients that copy or verify whole
-// volumes, even in the long variants.
+// runTime is the timeout for programs that exit by themselves, such as clients that copy or verify whole
+// volumes. It is long enough for the long variants too.
 const runTime = 20 * time.Minute
 
 // Try runs a program to the end.

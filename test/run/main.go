@@ -34,7 +34,7 @@ type part struct {
 	lane lane
 }
 
-// lane is a sequence of parts. Lanes run in parallel, once the tools are there.
+// lane is a sequence of parts. Lanes run in parallel, after the tools have been installed.
 type lane int
 
 const (
@@ -42,7 +42,7 @@ const (
 	// guestLane has the virtual machines, which mostly wait, and need only one processor.
 	guestLane
 	// idleLane has parts in which nothing depends on timing. They run at the lowest priority, so they
-	// use the processor while the other lanes wait, and do not make them late.
+	// use the processor while the other lanes wait, and do not slow those lanes down.
 	idleLane
 	lanes
 )
@@ -55,7 +55,7 @@ type summary struct {
 	recorded       map[string]bool
 }
 
-// run runs a part, and prints its measurements and its result in one piece.
+// run runs a part, and prints its measurements and its result together.
 func (s *summary) run(p part) {
 	r, begin := &report{idle: p.lane == idleLane, recorded: map[string]bool{}}, time.Now()
 	p.run(r)
@@ -80,11 +80,11 @@ type report struct {
 	out bytes.Buffer
 	// idle gives the part's commands the lowest priority.
 	idle bool
-	// processor is the time that the part's commands have used, with the children that they waited for.
+	// processor is the CPU time that the part's commands have used, including the children that they waited for.
 	processor time.Duration
-	// slow has how long tests took, without subtests.
+	// slow holds the duration of each top-level test.
 	slow []slowTest
-	// recorded says which of the tests for process.LongPassed have passed, and which have not.
+	// recorded maps each test that logged process.WantsRecord to whether it passed.
 	recorded map[string]bool
 }
 
@@ -152,7 +152,7 @@ func main() {
 	}
 	*fuzzRuns, *seeds = cmp.Or(*fuzzRuns, 10_000), cmp.Or(*seeds, 50)
 	os.Setenv("FIRN_SIM_SEEDS", strconv.Itoa(*seeds))
-	// Releases and guests have no cgo. Without it everywhere, all parts share one compilation.
+	// Releases and guests are built without cgo. Turning it off everywhere lets all parts share one compilation.
 	os.Setenv("CGO_ENABLED", "0")
 	parts := selected()
 	commit := cleanCommit()
@@ -261,7 +261,7 @@ var neededLong = []tool{{"qemu-aarch64-static", "qemu-user-static"}, {"pg_ctlclu
 	{"git", "git"}, {"make", "make"}, {"tcc", "tcc"}, {"/usr/lib/x86_64-linux-gnu/crt1.o", "libc6-dev"},
 	{"sqlite3", "sqlite3"}}
 
-// pythonModule contains no program, so missing tries to import it.
+// pythonModule installs no program to look for, so the function missing tries to import it.
 const pythonModule, pythonDebian = "nbd", "python3-libnbd"
 
 func missing() []string {
@@ -423,8 +423,8 @@ func packages(r *report) []string {
 	})
 }
 
-// testAll tests packages. The node's tests mostly wait for timers, so more of them run at once. The flag
-// for that cannot go to all packages: csi-sanity refuses it.
+// testAll tests packages. The node's tests mostly wait for timers, so more of them run in parallel. The
+// -parallel flag cannot be passed to all packages: csi-sanity refuses it.
 func testAll(r *report, all []string, flags ...string) {
 	var nodes, others []string
 	for _, p := range all {
@@ -444,8 +444,8 @@ func testAll(r *report, all []string, flags ...string) {
 	}
 }
 
-// unit runs the unit tests. Packages that the race part runs completely are left to it, except in
-// long runs and when that part is not selected.
+// unit runs the unit tests. It skips the packages that the race part tests completely, unless this is a
+// long run or the race part is not selected.
 func unit(r *report) {
 	all := packages(r)
 	if !*long && (*only == "" || slices.Contains(strings.Split(*only, ","), "race")) {
@@ -460,16 +460,17 @@ func unit(r *report) {
 	testAll(r, all)
 }
 
-// raced lists packages with their own goroutines and locks. counted lists others that also count
-// allocations, which does not work under the race detector.
+// raced lists packages with their own goroutines and locks. counted lists further such packages whose
+// tests also count allocations. Counting does not work under the race detector, so the unit part runs
+// those packages too.
 var (
 	raced = []string{"./internal/loop/...", "./internal/payload/...", "./internal/vfs/...", "./cluster/transport/...",
 		"./cluster/node/...", "./cluster/", "./cluster/meta/...", "./gateway/...", "./tier/..."}
 	counted = []string{"./nbd/...", "./cmd/firn/..."}
 )
 
-// racedSkip lists tests that take minutes under the race detector: those that go through all crash
-// points one by one, and libiscsi's suite, which the unit tests run anyway, also against tgt.
+// racedSkip lists tests that take minutes under the race detector: those that try every crash point, and
+// libiscsi's suite. The unit part runs that suite anyway, also against tgt.
 var racedSkip = []struct{ packages, tests string }{
 	{"./cluster/seglog", "TestCrashAtEveryCall|TestModelLong"},
 	{"./cluster/index/...", "TestCrashAtEveryCall"},
@@ -489,8 +490,8 @@ type event struct {
 	Elapsed                                   float64
 }
 
-// goTest runs tests and counts each of them, including subtests. It shows the output of failed
-// tests, and from all tests the lines that begin with "measured:".
+// goTest runs tests and counts each of them, including subtests. It prints the output of failed tests,
+// and every test's lines that begin with "measured:".
 func goTest(r *report, args ...string) {
 	cmd := r.command("go", append([]string{"test", "-json"}, args...)...)
 	if slices.Contains(args, "-race") {
@@ -570,9 +571,9 @@ func goTest(r *report, args ...string) {
 	}
 }
 
-// fuzz runs every fuzz target beyond its seeds. The limit is a number of inputs, not a time: with a
-// time limit, the fuzzer sometimes fails with "context deadline exceeded" because an input is still
-// being processed when the time ends.
+// fuzz runs every fuzz target with generated inputs, in addition to its seed corpus. The limit is a
+// number of inputs, not a time: with a time limit, the fuzzer sometimes fails with "context deadline
+// exceeded" because an input is still being processed when the time ends.
 //
 // It builds one test binary for each package that has targets. `go test -fuzz` would build one for
 // each target, and `go test -list` one for each package of the project.

@@ -109,7 +109,7 @@ func (b *bucket) objects() (names []string) {
 	return names
 }
 
-// checkObjects checks that the store has every object that a replica's records name.
+// checkObjects checks that the store has every object that a replica's records refer to.
 func (c *Cluster) checkObjects() error {
 	if name := c.bucket.memory.Reused(); name != "" {
 		return fmt.Errorf("object store: the name %s was used twice", name)

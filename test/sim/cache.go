@@ -17,8 +17,7 @@ const (
 )
 
 // newCache returns the cache of a new process. With odd seeds, its memory is so small that reads of
-// the whole volume evict the hot set. The content of the SSD is used again if the previous process
-// stopped in an orderly way.
+// the whole volume evict the hot set. The content of the SSD is reused if the previous process shut down cleanly.
 func (s *seat) newCache(l loop.Loop, now clock.Clock) *cache.Memory {
 	c := s.c
 	bytes := int64(8 << 20)
@@ -50,7 +49,7 @@ func (g *process) cacheParent(p *cluster.Attachment) cluster.ParentView {
 	return g.cache.ForParent(p.Loop(), p.Loop(), p)
 }
 
-// closeCache closes the cache after the last volume.
+// closeCache closes the cache. Call it after the last volume has been closed.
 func (g *process) closeCache(done func(error)) {
 	g.cache.Run(g.loop, func() { g.cache.Memory.Close(done) })
 }
@@ -69,8 +68,8 @@ func (c *Cluster) cached() (sum cache.Stats) {
 // small, so that reads and changes of the same block often overlap.
 const hotBlocks = 5
 
-// hot draws one or two blocks of the hot set. Some are at the end of the volume, which resizes cut
-// off.
+// hot picks one or two random blocks of the hot set. Some hot blocks are at the end of the volume, so
+// that a shrink cuts them off.
 func hot(r *rand.Rand, sectors int64) (from, n int64) {
 	const unit = 8
 	from, n = unit*r.Int64N(hotBlocks), unit*(1+r.Int64N(2))

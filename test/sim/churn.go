@@ -18,7 +18,7 @@ const (
 	churnSize    = 1 << 30 // so large that the volume needs groups of its own
 	churnWrites  = 40
 	churnPause   = 50 * time.Millisecond
-	churnPatient = 12 * time.Second // time after which an unfinished step is given up
+	churnPatient = 12 * time.Second // timeout of one step
 )
 
 // churner repeatedly creates, writes and deletes a volume while the load runs, always under the same
@@ -91,7 +91,7 @@ func (h *churner) poll() {
 	case churnDelete:
 		name := churnName
 		if v, err := meta.GetVolume(c.ctx, c.Meta.Client(), h.id); err == nil {
-			name = v.Name // a volume that a restore has brought back has its own name
+			name = v.Name // a volume that a restore has brought back may have another name
 		}
 		switch _, err := meta.DeleteVolume(c.ctx, c.Meta.Client(), name); {
 		case err == nil || errors.Is(err, block.NotFound):
@@ -131,7 +131,7 @@ func (h *churner) attach() {
 	})
 }
 
-// read reads and checks the whole volume.
+// read reads and checks the part of the volume that is used.
 func (h *churner) read(v *gateway.Volume, then func()) {
 	rd := h.history.BeginRead(0)
 	v.ReadAsync(h.c.ctx, 0, churnBytes, func(p []byte, err error) {

@@ -42,8 +42,8 @@ import (
 type Options struct {
 	Seed  uint64
 	Nodes int
-	// Replicas is the number of replicas of the volume; 0 means one on each node. Disks is the
-	// number of disks of a node; 0 means one.
+	// Replicas is the number of replicas of the volume; 0 means one on each node. Disks is the number of
+	// disks per node; 0 means one.
 	Replicas, Disks int
 	// VolumeBytes is the size of the volume under load.
 	VolumeBytes int64
@@ -51,8 +51,8 @@ type Options struct {
 	Writers int
 	// Gateways is the number of gateways; 0 means two.
 	Gateways int
-	// TwoLoops gives each gateway a second loop, for other volumes and for snapshots. Both share the
-	// cache.
+	// TwoLoops gives each gateway a second loop, for other volumes and for snapshots. The two loops share
+	// the cache.
 	TwoLoops bool
 	// GiveUp makes some callers stop waiting for their changes.
 	GiveUp bool
@@ -142,7 +142,7 @@ func newCluster(opt Options) *Cluster {
 	return c
 }
 
-// uuid draws an id from the seed.
+// uuid returns a random id that the seed determines.
 func (c *Cluster) uuid() (u [16]byte) {
 	binary.LittleEndian.PutUint64(u[:], c.World.Rand().Uint64())
 	binary.LittleEndian.PutUint64(u[8:], c.World.Rand().Uint64())

@@ -74,9 +74,10 @@ func (c *Cluster) compare(r *Report) error {
 	if err = c.awaitObjects(); err == nil || !c.restored {
 		return err
 	}
-	// Restored metadata may lack the last claim, so that the cluster suspects a copy of itself (T9).
-	// Then it does not finish an interrupted deletion either, until an operator runs "firn tier claim".
-	// The name of an object that is in use stays even then.
+	// Restored metadata may lack the last claim on the store. The cluster then suspects that a copy of it
+	// uses the store (T9), and deletes no objects until an operator runs "firn tier claim". That includes
+	// finishing an interrupted deletion. The claim cannot hide a real loss: an object that is in use
+	// keeps its record, so the check still fails if that object is missing.
 	c.logf("the operator claims the object store: %v", err)
 	if err := meta.OwnStore(c.ctx, c.Meta.Client()); err != nil {
 		return err
@@ -84,8 +85,8 @@ func (c *Cluster) compare(r *Report) error {
 	return c.awaitObjects()
 }
 
-// awaitObjects waits until checkObjects passes. An object may already be deleted while its record
-// still exists, until the entry that removes the record is applied.
+// awaitObjects waits until checkObjects passes. The check can fail for a while: an object may already be
+// deleted before the entry that removes its record has been applied.
 func (c *Cluster) awaitObjects() error {
 	err := c.checkObjects()
 	for i := 0; i < int(settleLimit/time.Second) && err != nil; i++ {
@@ -109,7 +110,8 @@ func (c *Cluster) lists(id block.GroupID) bool {
 	return slices.ContainsFunc(c.groupsNow(), func(g meta.GroupMeta) bool { return g.ID == id })
 }
 
-// live returns totals over all nodes, in blocks, and checks that everything readable is live.
+// live returns the numbers of readable and of live blocks, summed over all nodes. It checks that
+// everything readable is live.
 func (c *Cluster) live() (readable, live int64, err error) {
 	chunks := c.chunks()
 	for _, s := range c.nodes {

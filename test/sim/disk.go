@@ -21,8 +21,8 @@ import (
 
 const (
 	diskDir = "disk" // folder of a node's first disk
-	// The space that a node may fill. A small disk fills up when one node lags; a large one has plenty of
-	// room. The file system is twice as large.
+	// smallDisk and largeDisk are the bytes that a node may fill on a disk. A small disk fills up when
+	// one node lags; a large one has plenty of room. The file system is twice as large.
 	smallDisk = 96 << 20
 	largeDisk = 384 << 20
 )
@@ -105,8 +105,8 @@ func (s *storage) openStore(folder string) (index.Store, error) {
 	return d.store, nil
 }
 
-// crashDisk cuts the machine's power. The seed decides which unsynced data remains: by sectors in
-// files, by batches in the index's store.
+// crashDisk cuts the machine's power. The seed decides which unsynced data survives. It decides per
+// sector for files, and per batch for the index's store.
 func (s *storage) crashDisk() {
 	r := s.c.World.Rand()
 	s.fs = s.fs.Crash(r)

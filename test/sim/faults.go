@@ -79,7 +79,7 @@ func (f *faults) later() {
 	})
 }
 
-// span draws a duration.
+// span returns a random duration in [least, most).
 func (f *faults) span(least, most time.Duration) time.Duration {
 	return least + time.Duration(f.c.World.Rand().Int64N(int64(most-least)))
 }
@@ -120,7 +120,7 @@ func (f *faults) isolate(s *storage) bool {
 	return true
 }
 
-// isolate cuts a node, and the coordinator beside it, off from all others, or reconnects them.
+// isolate disconnects a node and its coordinator from all other processes. If cut is false, it reconnects them.
 func (c *Cluster) isolate(s *storage, cut bool) {
 	for _, me := range []string{nodeName(s.id), coordinatorName(s.id)} {
 		for _, o := range c.names(nodeName(s.id)) {
@@ -177,7 +177,7 @@ func (f *faults) pause(s *storage) bool {
 }
 
 // bootClock returns a random offset for a new process's clock. The clock either continues from the last
-// process or, as after a reboot, starts at an arbitrary value from zero up. So it may appear to go
+// process or, as after a reboot, starts at an arbitrary non-negative value. So it may appear to go
 // backward. That is allowed, because instants are never compared across processes (F3).
 func (c *Cluster) bootClock(l *loop.Sim) (jump time.Duration) {
 	r := c.World.Rand()
@@ -258,7 +258,7 @@ func (s *storage) mount() {
 	}
 }
 
-// skew changes the rate of a machine's clock, within the trusted limits (F3).
+// skew changes the rate of a machine's clock, within the drift that rule F3 allows.
 func (f *faults) skew(s *storage) bool {
 	r := f.c.World.Rand()
 	rate := 0.975 + 0.05*r.Float64()
@@ -366,7 +366,7 @@ func (f *faults) metaRestore(*storage) bool {
 	return true
 }
 
-// heal ends all faults. Processes that are down restart at the time that was already set.
+// heal ends all faults. Processes that are down restart at the time that was already scheduled.
 func (f *faults) heal() {
 	c := f.c
 	f.stopped = true

@@ -29,8 +29,8 @@ type seat struct {
 	// wanted means that this gateway should have the volume. The other gateway may still believe
 	// that it has the volume.
 	wanted bool
-	// patient means that an idle client on this gateway takes the volume whenever no gateway has it, as
-	// an iSCSI session does.
+	// patient means that this gateway has an idle client which, like an iSCSI session, takes the volume
+	// whenever no gateway has it.
 	patient bool
 	process *process              // nil while it is down
 	up      func(*attachment)     // called with each attachment
@@ -45,8 +45,8 @@ type process struct {
 	loop   *loop.Sim   // the loop of client
 	loops  []*loop.Sim // loop, plus the second loop if Options.TwoLoops is set
 	meta   *meta.MemClient
-	client *cluster.Client // of the two clients, the one with the volume under load
-	beside *cluster.Client // reads snapshots: the client of the last loop
+	client *cluster.Client // the client that serves the volume under load
+	beside *cluster.Client // the client of the last loop; it reads snapshots
 	cache  cache.Cache
 	own    *gateway.Ownership
 	att    *cluster.Attachment // the latest attachment
@@ -59,11 +59,11 @@ type attachment struct {
 	gateway.Use
 	att    *cluster.Attachment
 	volume *gateway.Volume
-	since  clock.Instant // time of the export
+	since  clock.Instant // when the volume became ready for the load
 	over   bool
-	// leaving means that the volume is being handed over, so the load starts no new operations. Those in
-	// flight must succeed unless forced is set, which means that the hand-over was forced or took too
-	// long.
+	// leaving means that the volume is being handed over, so the load starts no new operations.
+	// Operations in flight must succeed, unless forced is set. forced means that the hand-over was forced
+	// or took too long.
 	leaving, forced bool
 	at              int64 // the sector after the end of the last sequential read
 }
@@ -276,7 +276,8 @@ func (g *process) Ask(_ context.Context, name string, r gateway.Release,
 	}
 }
 
-// End implements gateway.Surroundings: the load stops, and leaves when nothing is in flight.
+// End implements gateway.Surroundings: the load starts no new operations, and releases the volume once
+// none is in flight.
 func (g *process) End(r gateway.Release, done func(error)) {
 	now, began := g.now, g.loop.Now()
 	if now == nil {
@@ -362,7 +363,7 @@ func (c *Cluster) owner() (owner, next *seat) {
 	return c.seats[at], c.seats[(at+1)%len(c.seats)]
 }
 
-// force removes the volume's owner. It retries until the metadata store has done so.
+// force removes the volume's owner from the catalog. It retries while the metadata store is unavailable.
 func (c *Cluster) force(id block.VolumeID) {
 	if _, err := meta.ForceOwner(c.ctx, c.Meta.Client(), id, 0); errors.Is(err, block.Unavailable) {
 		c.World.At(c.World.Now().Add(attachPause), func() { c.force(id) })

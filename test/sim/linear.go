@@ -93,8 +93,8 @@ func (l *linear) read(from, n int64) reading {
 	return r
 }
 
-// end records what was read. It skips sectors without a valid stamp, because the history reports
-// those.
+// end records what was read. It skips sectors without a valid stamp, because stamp.History reports those
+// as faults.
 func (r reading) end(from int64, p []byte) {
 	for _, s := range r.at {
 		st, err := stamp.Parse(p[(s-from)*stamp.SectorBytes:][:stamp.SectorBytes])

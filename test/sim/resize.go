@@ -64,5 +64,6 @@ func (z *resizer) resize(a *attachment) {
 	})
 }
 
-// errNotNow ends a resize that was refused at once. No hand-over has cut it short.
+// errNotNow is the result of a resize that was refused at once. It tells the workload that the resize was
+// not canceled by a hand-over.
 var errNotNow = block.Errorf(block.Canceled, "a snapshot is being taken")

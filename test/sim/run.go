@@ -21,7 +21,7 @@ import (
 
 const (
 	attachPause = 200 * time.Millisecond
-	// fillPause limits the operations per second, and so the time that a seed takes.
+	// fillPause limits the operations per second, and so the real time that one seed takes.
 	fillPause = 3 * time.Millisecond
 )
 
@@ -124,8 +124,8 @@ func (r Report) String() string {
 		r.Survivors)
 }
 
-// entropy guards crypto/rand.Reader. A run replaces that with a seeded source, because the Raft library
-// draws its election timeouts from it. Only one run at a time may hold entropy.
+// entropy guards crypto/rand.Reader. A run replaces the Reader with a seeded source, because the Raft
+// library draws its election timeouts from it. Only one run at a time may hold entropy.
 var entropy sync.Mutex
 
 type seeded struct{ *randv2.ChaCha8 }

@@ -28,7 +28,7 @@ type snapper struct {
 	fault   error
 
 	shots   []*shot
-	pending *stamp.Cut // the cut of the snapshot in progress, which the attachment by is taking
+	pending *stamp.Cut // the cut of the snapshot in progress; by is the attachment that takes it
 	by      *attachment
 	reader  *shotReader
 
@@ -158,7 +158,8 @@ func (a *attachment) takeHeld(ctx context.Context, want meta.Snapshot, done func
 	})
 }
 
-// removeShot removes a snapshot as `firn snapshot rm` does. A restored backup may lack it.
+// removeShot removes a snapshot as `firn snapshot rm` does. The snapshot may be missing if the metadata
+// were restored from a backup.
 func (c *Cluster) removeShot(s *shot) {
 	err := meta.RemoveSnapshot(c.ctx, c.Meta.Client(), c.volume.ID, s.ID)
 	switch {
@@ -226,7 +227,7 @@ func (z *snapper) judge(r *shotReader) error {
 		z.read++
 		return nil
 	case z.c.restored && errors.Is(r.err, block.NotFound):
-		return nil // the backup was made while the snapshot was being taken
+		return nil // the metadata backup was made while the snapshot was being taken
 	}
 	return fmt.Errorf("snapshot %s of generation %d, read at %s: %w", r.shot.Name, r.shot.Generation, r.seat.name,
 		r.err)
@@ -265,7 +266,7 @@ func (z *snapper) check() error {
 }
 
 // checkGenerations checks that the catalog lists every older generation that a group keeps.
-// Otherwise nothing would ever remove it.
+// Nothing would ever remove an unlisted generation.
 func (c *Cluster) checkGenerations() error {
 	unlisted := func() (out []block.Generation) {
 		listed, err := meta.GetSnapshots(c.ctx, c.Meta.Client(), c.volume.ID)

@@ -17,7 +17,8 @@ import (
 const slowOperation = 2 * time.Second
 
 // workload keeps operations in flight on one volume and checks every read. Several attachments may
-// believe at the same time that they have the volume. Stalls are measured in the world's true time.
+// believe at the same time that they have the volume. Stalls are measured on the World's clock, not on a
+// machine's skewed clock.
 type workload struct {
 	c       *Cluster
 	history *stamp.History
@@ -81,7 +82,7 @@ func (w *workload) exported(now *attachment) {
 	w.open = kept
 }
 
-// change begins a change of n sectors. The caller passes the result to answered.
+// change begins a change of n sectors. The caller must call answered with the outcome of the change.
 func (w *workload) change(by *attachment, what string, from, n int64, p []byte) (op *operation, answered func(error)) {
 	op = w.begin(by, what, from*stamp.SectorBytes, n*stamp.SectorBytes)
 	wr := w.history.Begin(0, from, n, p)
@@ -112,7 +113,7 @@ func (w *workload) change(by *attachment, what string, from, n int64, p []byte) 
 }
 
 // step starts one random operation. Operations may overlap: the volume decides their order, and the
-// history accepts any.
+// history accepts any order.
 func (w *workload) step(a *attachment) {
 	r := w.c.World.Rand()
 	unit := int64(1)

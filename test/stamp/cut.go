@@ -60,7 +60,8 @@ func (c *Cut) Check(p []byte) error {
 	return nil
 }
 
-// judgeCut checks that a sector holds nothing older than the newest write that was done at begin.
+// judgeCut checks that a sector holds nothing older than the newest write that had completed before the
+// instant begin.
 func (h *History) judgeCut(begin instant, sector int64, st Stamp) error {
 	var floor *landing
 	for _, w := range h.sectors[sector] {

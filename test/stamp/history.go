@@ -19,7 +19,7 @@ const (
 	Lost Verdict = "lost"
 	// Resurrected means that an older state came back after a newer one had been read.
 	Resurrected Verdict = "resurrected"
-	// Late means that a write took effect after it was certain that it no longer could.
+	// Late means that a write took effect after Write.Over had declared that it no longer could.
 	Late Verdict = "late"
 )
 
@@ -34,8 +34,8 @@ func (f *Fault) Error() string {
 	return fmt.Sprintf("sector %d is %s: %s", f.Sector, f.Verdict, f.Text)
 }
 
-// instant is a tick of the history's own clock. Every begin and every end takes one, so "before"
-// does not depend on wall time.
+// instant is a tick of the history's own clock. The clock ticks whenever an operation begins or ends, so
+// the order of events does not depend on wall time.
 type instant uint64
 
 const never = ^instant(0)
@@ -48,8 +48,8 @@ type write struct {
 	to     int64 // exclusive
 	zero   bool
 	begin  instant
-	// acked is when the write was acknowledged. It is the constant never while the write is in flight, or
-	// if its outcome stays unknown. Such a write may still take effect.
+	// acked is when the write was acknowledged. It equals the constant never while the write is in
+	// flight, or if its outcome stays unknown. Such a write may still take effect.
 	acked instant
 	// over is the instant from which the write can no longer take effect, if that is known. Whether
 	// it took effect before may still be unknown.
@@ -70,10 +70,9 @@ func (l *landing) done() instant { return min(l.acked, l.seen) }
 func (l *landing) bound() instant { return min(l.done(), l.over) }
 
 // History records every write to one volume, and checks reads against them. A read must return the
-// value of a write that began before the read ended. No other write may lie completely between the
-// end of that write and the begin of the read. Once a read has returned a value, the write of that
-// value counts as done, so later reads never return an older one. All methods are safe for
-// concurrent use.
+// value of a write that began before the read ended. No other write may both begin and end between the
+// end of that write and the start of the read. Once a read has returned a value, the write of that value
+// counts as done, so later reads never return an older one. All methods are safe for concurrent use.
 type History struct {
 	volume [16]byte
 
@@ -141,8 +140,8 @@ func (w *Write) Unknown() {
 	w.h.unknown++
 }
 
-// Over records that an unanswered write takes no effect from now on. Whether it already has stays
-// unknown. An answer may still come.
+// Over records that an unanswered write takes no effect from now on. It remains unknown whether the write
+// has already taken effect. An answer may still come.
 func (w *Write) Over() {
 	w.h.mu.Lock()
 	defer w.h.mu.Unlock()

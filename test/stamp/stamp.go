@@ -19,7 +19,7 @@ const magic = 0x7053_746e_7269_4601
 // zero because it was never written.
 type Seq uint64
 
-// Stamp is the description that a sector contains of itself. A sector of zeros has Seq 0.
+// Stamp is the header with which a sector identifies itself. A sector of zeros has Seq 0.
 type Stamp struct {
 	Volume [16]byte
 	Sector int64 // number of the sector within the volume

@@ -34,8 +34,8 @@ func (s *Store) read(ctx context.Context, entries []Entry) (out []*Manifest, bad
 	return slices.DeleteFunc(found, func(m *Manifest) bool { return m == nil }), bad, err
 }
 
-// All returns the manifests of all backups, by volume, oldest first. bad has an error for each that
-// cannot be read.
+// All returns the manifests of all backups, by volume, oldest first. bad has an error for each manifest
+// that cannot be read.
 func (s *Store) All(ctx context.Context) (all []*Manifest, bad []error, err error) {
 	volumes, err := s.Volumes(ctx)
 	if err != nil {
@@ -53,14 +53,15 @@ func (s *Store) All(ctx context.Context) (all []*Manifest, bad []error, err erro
 }
 
 // Find returns the newest backup of a volume taken at or before until. volume is a UUID, or the volume's name
-// at that time. If no volume's latest such backup has that name, older backups are searched too. The error is
-// of kind NotFound if there is no match, and Invalid if several volumes had that name.
+// at that time. Find first compares the name with each volume's newest backup at or before until. If none
+// matches, it searches the older backups too. The error is of kind NotFound if there is no match, and
+// Invalid if several volumes had that name.
 func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Manifest, error) {
 	volumes, err := s.Volumes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var last, before, after [][]Entry // per volume: the newest backup by until, all by until, and later ones
+	var last, before, after [][]Entry // per volume, relative to until: the newest before, all before, all after
 	for _, v := range volumes {
 		all, err := s.Backups(ctx, v)
 		if err != nil {

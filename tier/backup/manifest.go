@@ -75,7 +75,7 @@ type Settings struct {
 	QuotaBytes int64  `json:"quota_bytes,omitempty"`
 	// TierAfterSeconds is 0 for the default, and -1 for never.
 	TierAfterSeconds int64 `json:"tier_after_seconds,omitempty"`
-	// Snapshots is the schedule of its snapshots, such as daily:7.
+	// Snapshots is the volume's snapshot schedule, such as daily:7.
 	Snapshots string `json:"snapshots,omitempty"`
 }
 
@@ -120,7 +120,7 @@ func parseManifest(p []byte) (*Manifest, error) {
 	if !found || string(check) != sum(text)+"\n" {
 		return nil, damaged("its checksum is wrong")
 	}
-	// The version comes first, since a newer format may have other fields.
+	// Check the version first, since a newer format may have other fields.
 	var is struct{ Format int }
 	if err := json.Unmarshal(text, &is); err != nil {
 		return nil, damaged("%v", err)

@@ -62,7 +62,7 @@ func (k Keep) surplus(all []Entry, zone *time.Location) []Entry {
 
 // Pruned is the result of Prune.
 type Pruned struct {
-	// Removed lists the backups that were removed. Objects that only they need are deleted a day later.
+	// Removed lists the backups that were removed. Objects that no other backup needs are deleted a day later.
 	Removed []Entry
 	// Deleted counts the objects that were deleted.
 	Deleted int
@@ -83,8 +83,9 @@ func (s *Store) Prune(ctx context.Context, v block.VolumeID, keep Keep) (out Pru
 	if err != nil {
 		return out, err
 	}
-	// Only keep decides which backups are removed; a removal note just records when. Otherwise anyone
-	// who can add objects could forge a note and have any backup deleted.
+	// Only the retention policy (keep) decides which backups are removed. A removal note just records the
+	// time of removal. If notes decided, anyone who can add objects could forge a note and have any
+	// backup deleted.
 	surplus := keep.surplus(finished, s.now().Location())
 	for _, e := range gone {
 		if has(finished, e.ID) && !has(surplus, e.ID) {
@@ -165,8 +166,8 @@ func (s *Store) delete(ctx context.Context, name string) error {
 	return err
 }
 
-// prunePart deletes the objects and tables of a part that no backup in all needs, provided that known
-// reports that the backup which wrote them has ended.
+// prunePart deletes the objects and tables of a part that no backup in all needs. It deletes one only if
+// known returns true for the backup that wrote it, which means that this backup has ended.
 func (s *Store) prunePart(ctx context.Context, v block.VolumeID, part int, all []*Manifest,
 	known func(ID) bool) (int, error) {
 	needed := map[string]bool{}

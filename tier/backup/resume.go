@@ -25,16 +25,17 @@ const (
 	receiptEvery   = time.Minute
 	// receiptTime limits how long a backup that has failed tries to write its last receipt.
 	receiptTime = 5 * time.Second
-	// resumeFor is how long after its last mark the objects of a backup are reused. Prune keeps them for
-	// aliveFor. The difference allows for clock skew, and for the time needed to mark the backup again.
+	// resumeFor is how long a backup's objects may be reused after it last marked itself as running.
+	// Prune keeps the objects for aliveFor. The difference allows for clock skew, and for the time needed
+	// to renew the mark.
 	resumeFor = 20 * time.Hour
-	// maxResumed bounds the interrupted backups whose objects one backup reuses.
+	// maxResumed limits the number of interrupted backups whose objects one backup reuses.
 	maxResumed = 16
 )
 
 type digest = [sha256.Size]byte
 
-// unfinished returns the backups whose objects may be reused, newest first. They may still be running.
+// unfinished returns the backups whose objects may be reused, newest first. Those backups may still be running.
 // It omits backups that a complete backup has built on, since their marks would be renewed forever.
 func (w *writing) unfinished(ctx context.Context) (out []ID, err error) {
 	marks, err := insist(ctx, w.Store, func() ([]Entry, error) { return w.entries(ctx, w.m.Volume, running) })
@@ -59,8 +60,9 @@ func (w *writing) unfinished(ctx context.Context) (out []ID, err error) {
 	return out, nil
 }
 
-// protect keeps prune from deleting the objects of the resumed backups, for aliveFor. While such a
-// backup has no manifest, it counts as running. If it gets one, this backup builds on it.
+// protect keeps prune from deleting the objects of the resumed backups, for aliveFor. It writes two marks
+// for each of them. One marks the resumed backup as running, which protects it while it has no manifest.
+// The other names it as a base of this backup, which protects it if it gets a manifest.
 func (w *writing) protect(ctx context.Context) error {
 	for _, id := range w.resumed {
 		if err := w.Begin(ctx, w.m.Volume, w.m.ID, &Manifest{ID: id}); err != nil {
@@ -76,8 +78,8 @@ func (w *writing) protect(ctx context.Context) error {
 // receipts holds what is known about the objects in one part.
 type receipts struct {
 	part int
-	// earlier maps an object's digest to the backup that stored it. there lists the names in the part's
-	// folder when work on the part began. Neither changes afterwards.
+	// earlier maps an object's digest to the backup that stored it. The field there lists the names in
+	// the part's folder when work on the part began. Neither changes afterwards.
 	earlier map[digest]ID
 	there   []string
 
@@ -89,8 +91,8 @@ type receipts struct {
 	written int
 }
 
-// receiptsOf reads the receipts that the resumed backups have left in a part. A damaged one matches
-// nothing.
+// receiptsOf reads the receipts that the resumed backups have left in a part. A damaged receipt is
+// harmless: its digests match no object.
 func (w *writing) receiptsOf(ctx context.Context, part int) (*receipts, error) {
 	r := &receipts{part: part, earlier: map[digest]ID{}, since: w.now()}
 	if len(w.resumed) == 0 {
@@ -123,7 +125,7 @@ func (w *writing) receiptsOf(ctx context.Context, part int) (*receipts, error) {
 	})
 }
 
-// store puts the object p of a chunk into the store, unless a resumed backup has done that.
+// store puts the object p of a chunk into the store, unless a resumed backup has already stored it.
 func (w *writing) store(ctx context.Context, r *receipts, c block.Chunk, p []byte) (Object, error) {
 	o, hash := Object{Backup: w.m.ID, Bytes: uint32(len(p)), CRC: footerCRC(p)}, sha256.Sum256(p)
 	if id, sent := r.earlier[hash]; sent {
@@ -158,7 +160,8 @@ func (w *writing) count(sum *int64, bytes int) {
 	*sum += int64(bytes)
 }
 
-// nextReceipt takes the pending digests. The caller holds r.mu.
+// nextReceipt removes the pending digests from r, and returns them as the name and content of a receipt.
+// The caller holds r.mu.
 func (w *writing) nextReceipt(r *receipts) (name string, p []byte) {
 	name = fmt.Sprintf("%s%s%d-%s", partOf(w.m.Volume, r.part), receiptPrefix, r.written, w.m.ID)
 	p, r.pending, r.bytes, r.since = r.pending, nil, 0, w.now()

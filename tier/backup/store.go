@@ -28,8 +28,8 @@ const (
 	uuidLen     = 36
 )
 
-// A volume's folder is named volumePrefix plus its UUID, and has the subfolders below. All other names
-// in it are parts.
+// A volume's folder is named volumePrefix plus its UUID, and has the subfolders below. Every other
+// subfolder holds one part of the volume.
 const (
 	volumePrefix = "volume-"
 	manifests    = "manifests/"
@@ -42,7 +42,7 @@ const (
 type Store struct {
 	bucket tier.Bucket
 	now    func() time.Time
-	// pause waits before a request is repeated.
+	// pause waits before a request is retried.
 	pause func(ctx context.Context, d time.Duration) error
 }
 
@@ -99,7 +99,7 @@ func insist[T any](ctx context.Context, s *Store, do func() (T, error)) (v T, er
 	}
 }
 
-// put stores p. If it is repeated, it puts the same bytes under the same name.
+// put stores p. A retry puts the same bytes under the same name.
 func (s *Store) put(ctx context.Context, name string, p []byte) error {
 	_, err := insist(ctx, s, func() (struct{}, error) { return struct{}{}, s.bucket.Put(ctx, name, p) })
 	return err
@@ -132,7 +132,7 @@ func (s *Store) about(name string, err error) error {
 
 // list returns the names in a folder, without the folder's prefix.
 func (s *Store) list(ctx context.Context, folder string) ([]string, error) {
-	found := map[string]bool{} // a listing that is repeated reports names twice
+	found := map[string]bool{} // a listing that is retried reports names twice
 	err := s.bucket.List(ctx, folder, func(name string) bool {
 		found[strings.TrimPrefix(name, folder)] = true
 		return true
@@ -166,13 +166,13 @@ type Entry struct {
 	Volume block.VolumeID
 	ID     ID
 	Taken  time.Time
-	// base is the backup that a running one builds on.
+	// base is set for a running backup: it is the backup that the running backup builds on.
 	base ID
 }
 
 func (e Entry) stamped() string { return e.Taken.UTC().Format(stampFormat) + "-" + e.ID.String() }
 
-// entries reads the names in a folder of a volume. Other names are ignored.
+// entries lists a subfolder of a volume and parses each name as an Entry. It ignores names that do not parse.
 func (s *Store) entries(ctx context.Context, v block.VolumeID, folder string) (out []Entry, err error) {
 	names, err := s.list(ctx, folderOf(v)+folder)
 	for _, name := range names {
@@ -232,7 +232,7 @@ func (s *Store) Manifest(ctx context.Context, e Entry) (m *Manifest, err error) 
 	return nil, s.about(name, err)
 }
 
-// table reads the table of a part. It is never nil, and has an entry for each chunk.
+// table reads the table of a part. Even for a part without data, the table has an entry for each chunk.
 func (s *Store) table(ctx context.Context, m *Manifest, part int) (t Table, err error) {
 	ref, ok := m.table(part)
 	if !ok {

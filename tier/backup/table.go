@@ -10,8 +10,8 @@ import (
 type Object struct {
 	Backup ID
 	Bytes  uint32
-	// CRC is the checksum of the object's footer, which holds the checksums of its blocks. So no
-	// other object can pass for this one.
+	// CRC is the checksum of the object's footer, which holds the checksums of its blocks. So no other
+	// object can be mistaken for this one.
 	CRC uint32
 }
 

@@ -13,8 +13,8 @@ import (
 // Verified is the result of Verify for one backup.
 type Verified struct {
 	*Manifest
-	// Damaged counts damaged objects, and all chunks of a part whose table is damaged. Err is the error
-	// for one of these objects or tables.
+	// Damaged counts the damaged objects. A damaged table adds one for every chunk of its part. Err is
+	// the error for one of these objects or tables.
 	Damaged int
 	Err     error
 }

@@ -18,10 +18,10 @@ import (
 // Disk is the snapshot that a backup is made of. Ranges are in bytes, ascending, and may reach beyond
 // what was asked for. Read is called concurrently.
 type Disk interface {
-	// Data calls each for the ranges that may hold something other than zeros.
+	// Data calls the function each for the ranges that may hold something other than zeros.
 	Data(ctx context.Context, from, to int64, each func(from, to int64)) error
-	// Changes calls each for the ranges that may differ from the backup that this one builds on. It
-	// returns an error of kind NotFound if the changes are unknown.
+	// Changes calls the function each for the ranges that may differ from the backup that this one builds
+	// on. It returns an error of kind NotFound if the changes are unknown.
 	Changes(ctx context.Context, from, to int64, each func(from, to int64)) error
 	// Read fills p from off, within the size of the disk.
 	Read(ctx context.Context, p []byte, off int64) error
@@ -34,8 +34,8 @@ const (
 	aliveFor  = 24 * time.Hour
 )
 
-// Begin marks the backup id of a volume as running, and records its base, if any. From then on, no
-// other process removes the objects that it needs.
+// Begin marks the backup id of a volume as running, and records its base, if any. From then on, no other
+// process removes the objects that the backup needs.
 func (s *Store) Begin(ctx context.Context, v block.VolumeID, id ID, base *Manifest) error {
 	e := Entry{Volume: v, ID: id, Taken: s.now()}
 	if base != nil {
@@ -45,7 +45,7 @@ func (s *Store) Begin(ctx context.Context, v block.VolumeID, id ID, base *Manife
 }
 
 // Abandon records that a backup for which Begin was called has failed, so that its base's snapshot is
-// no longer kept for it. Otherwise the backup counts as running for aliveFor.
+// no longer kept for it. Without Abandon, the backup counts as running for aliveFor.
 func (s *Store) Abandon(ctx context.Context, v block.VolumeID, id ID) error {
 	e := Entry{ID: id, Taken: s.now()}
 	return s.bucket.Put(ctx, folderOf(v)+removed+e.stamped(), []byte("this backup has failed\n"))
@@ -166,7 +166,7 @@ func (w *writing) part(ctx context.Context, part int, need []bitmap) (err error)
 			copy(table, old)
 			lost, err = w.lost(ctx, part, table)
 		} else if isDamage(err) {
-			// The store has lost the table, so everything there is stored again.
+			// The store has lost the table, so store all data of this part again.
 			err = w.disk.Data(ctx, int64(part)*partBytes, min(int64(part+1)*partBytes, w.m.SizeBytes),
 				func(from, to int64) {
 					for c := from / block.ChunkBytes; c*block.ChunkBytes < to; c++ {
@@ -240,7 +240,7 @@ func (w *writing) advance(ctx context.Context, bytes int64) error {
 	return w.protect(ctx)
 }
 
-// lost returns the chunks of a table that lack an object in the store.
+// lost returns the chunks for which table t lists an object that is missing from the store.
 func (w *writing) lost(ctx context.Context, part int, t Table) (map[int]bool, error) {
 	there := map[string]bool{}
 	out := map[int]bool{}
@@ -364,9 +364,9 @@ func (w *writing) chunk(ctx context.Context, sent *receipts, c block.Chunk, need
 }
 
 // merge makes room for another object of a chunk. It adds the blocks of the newest objects to need, and
-// returns the objects that remain. If none remains, the chunk must be stored whole. Apart from the
-// newest, an object is merged only if the newer data are at least as large, so that small changes
-// seldom cost a whole chunk.
+// returns the objects that remain. If none remains, the chunk must be stored whole. The newest object is
+// always merged. An older object is merged only if all newer data together are at least as large as that
+// object, so that a small change seldom causes the whole chunk to be stored.
 func (w *writing) merge(ctx context.Context, c block.Chunk, need *bitmap, old []Object) ([]Object, error) {
 	n, newer := 1, need.bytes()+int64(old[0].Bytes)
 	for ; n < len(old) && int64(old[n].Bytes) <= newer; n++ {
@@ -428,8 +428,9 @@ func (w *writing) load(ctx context.Context, p []byte, c block.Chunk, need *bitma
 // that still have a snapshot. A snapshot is needed if it belongs to the newest finished backup in held, to a
 // running backup, or to the base of a running backup. Backups of other stores are not returned.
 //
-// silent lists the backups that should be reading their snapshots by now. If such a snapshot has no
-// reader, its backup was killed: remove the snapshot, and call Superseded again without that backup.
+// silent lists the running backups that began more than markEvery ago, and so should be reading their
+// snapshots by now. If such a snapshot has no reader, its backup was killed: remove the snapshot, and
+// call Superseded again without that backup.
 func (s *Store) Superseded(ctx context.Context, v block.VolumeID, held []ID) (out, silent []ID, err error) {
 	finished, err := s.entries(ctx, v, manifests)
 	if err != nil {
