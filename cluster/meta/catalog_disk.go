@@ -8,9 +8,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// RemoveDisk makes the cluster forget a disk that will never return: its replicas count as lost. It
-// must not be in use. If volumes would lose data for good, RemoveDisk returns an error of kind Busy
-// that names them, unless force is set.
+// RemoveDisk makes the cluster forget a disk that will never return: its replicas count as lost. The
+// disk must not be in use. If volumes would lose data for good, RemoveDisk returns an error of kind
+// Busy that names them, unless force is set.
 func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error {
 	n, err := FindStorage(ctx, s, 0, id)
 	if err != nil {
@@ -25,7 +25,7 @@ func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error
 		return block.Errorf(block.Busy,
 			"disk %s is in use: empty it with `firn disk drain %s`, and start node %d without it", id, id, n.ID)
 	}
-	groups, err := list(ctx, s, GroupsPrefix, DecodeGroup) // also those that have ended
+	groups, err := list(ctx, s, GroupsPrefix, DecodeGroup) // includes groups that have ended
 	if err != nil {
 		return err
 	}
@@ -73,8 +73,8 @@ func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error
 // maxNamedVolumes bounds the volumes that an error names.
 const maxNamedVolumes = 5
 
-// dependents names the volumes that have a group that would lose its majority without the replicas
-// selected by gone.
+// dependents returns the names of the volumes that depend on the replicas selected by gone. A volume
+// depends on them if one of its groups would lose its majority without them.
 func dependents(ctx context.Context, s Store, groups []GroupMeta, gone func(ReplicaMeta) bool) (string, error) {
 	nodes, err := ListNodes(ctx, s)
 	if err != nil {

@@ -10,8 +10,7 @@ import (
 )
 
 // Drains names the nodes and disks that are being drained: the coordinator moves their replicas away
-// and gives them no new ones. These have keys of their own, because a node rewrites its NodeMeta at
-// each start.
+// and gives them no new ones. Each drain has its own key, because a node rewrites its NodeMeta at each start.
 type Drains struct {
 	nodes map[block.NodeID]bool
 	disks map[block.DiskID]bool
@@ -106,7 +105,7 @@ func PlanDrain(ctx context.Context, s Store, at Storage) (replicas int, err erro
 	if err := checkSource(ctx, s, at, groups); err != nil {
 		return 0, err
 	}
-	most := 0 // members of the largest group that cannot move
+	most := 0 // member count of the largest group whose replicas cannot move
 	for _, g := range groups {
 		if !slices.ContainsFunc(g.Replicas, at.holds) {
 			continue
@@ -197,10 +196,10 @@ func RemoveNode(ctx context.Context, s Store, id block.NodeID) error {
 	})
 }
 
-// forgetStorage removes the rows of replicas that nobody needs from the groups. It returns an error
-// of kind Busy if a group still needs one of them.
+// forgetStorage removes the rows of the replicas on a node or disk from their groups. It returns an
+// error of kind Busy if a group still needs one of these replicas.
 func forgetStorage(ctx context.Context, s Store, at Storage) error {
-	groups, err := list(ctx, s, GroupsPrefix, DecodeGroup) // also those that have ended
+	groups, err := list(ctx, s, GroupsPrefix, DecodeGroup) // includes groups that have ended
 	if err != nil {
 		return err
 	}

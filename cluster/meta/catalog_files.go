@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// FilesPrefix and a volume's id make the key of its FilesMeta.
+	// FilesPrefix, followed by a volume's id, is the key of that volume's FilesMeta.
 	FilesPrefix = Root + "files/"
-	// FilesEnd ends the name of the volume of a shared file system.
+	// FilesEnd is the name suffix of a volume that holds a shared file system.
 	FilesEnd = ".fs"
 	// MaxFileServers bounds the servers that are remembered for one file system.
 	MaxFileServers = 8
 	// FileServerSilence is how long a server may go without a report. Then it counts as gone.
 	FileServerSilence = 90 * time.Second
-	// fileServerRefresh is how often reports are written that differ only in their figures.
+	// fileServerRefresh is how often a server's report is stored if only its statistics have changed.
 	fileServerRefresh = FileServerSilence / 3
 	// fileServerMemory is how long a server that is silent stays in the list.
 	fileServerMemory = 7 * 24 * time.Hour
@@ -44,15 +44,15 @@ type FileServer struct {
 	Sent     int64 `json:"sent,omitempty"`
 }
 
-// Age returns how old the report is at that time.
+// Age returns the age of the report at time now.
 func (s FileServer) Age(now time.Time) time.Duration { return now.Sub(time.Unix(s.Heard, 0)) }
 
 // FilesMeta holds notes about the servers of the file system on one volume, for health checks and
-// discovery. The volume's record alone says who may write to it.
+// discovery. They grant no access: only the volume's record says who may write to the volume.
 type FilesMeta struct {
 	V       int            `json:"v"`
 	Volume  block.VolumeID `json:"volume"`
-	Servers []FileServer   `json:"servers"` // the one that reported last comes last
+	Servers []FileServer   `json:"servers"` // in order of their last report, oldest first
 }
 
 // FilesKey returns the key of a volume's FilesMeta.
@@ -65,7 +65,7 @@ func decodeFiles(kv KV) (m FilesMeta, err error) {
 	return m, err
 }
 
-// GetFiles returns the notes about the servers of a volume's file system, which may be none.
+// GetFiles returns the notes about the servers of a volume's file system. The notes may be empty.
 func GetFiles(ctx context.Context, s Store, volume block.VolumeID) (FilesMeta, error) {
 	kv, err := s.Get(ctx, FilesKey(volume))
 	if err != nil {
@@ -74,13 +74,13 @@ func GetFiles(ctx context.Context, s Store, volume block.VolumeID) (FilesMeta, e
 	return decodeFiles(kv)
 }
 
-// ListFiles returns the notes of all volumes that have any. Older coordinators leave those of deleted
-// volumes.
+// ListFiles returns the notes of all volumes that have any. The result may include deleted volumes,
+// because coordinators of older builds do not remove their notes.
 func ListFiles(ctx context.Context, s Store) ([]FilesMeta, error) {
 	return list(ctx, s, FilesPrefix, decodeFiles)
 }
 
-// Report notes what a server says at that time, and reports whether that is worth a write.
+// Report records a server's report, made at time now. It returns whether m changed and must be written to the store.
 func (m *FilesMeta) Report(r FileServer, now time.Time) bool {
 	for _, text := range []*string{&r.Addr, &r.Host, &r.Role, &r.Problem} {
 		*text = strings.ToValidUTF8((*text)[:min(len(*text), maxFileServerText)], "")
@@ -101,8 +101,8 @@ func (m *FilesMeta) Report(r FileServer, now time.Time) bool {
 	return true
 }
 
-// ReportFileServer notes what a server says at that time, and returns the notes about all servers. Kind
-// NotFound if there is no such volume.
+// ReportFileServer stores a server's report, made at time now, and returns the notes about all servers.
+// Kind NotFound if there is no such volume.
 func ReportFileServer(ctx context.Context, s Store, volume block.VolumeID, r FileServer,
 	now time.Time) (m FilesMeta, err error) {
 	err = attempt(ctx, "note a file server", func() (bool, error) {

@@ -41,7 +41,7 @@ func AddReplicas(ctx context.Context, s Store, g Guard, id block.GroupID, conf u
 	return order(ctx, s, g, id, conf, at, func(*GroupMeta) bool { return true })
 }
 
-// order orders new replicas, unless leave returns false. leave marks the members to replace.
+// order orders new replicas, unless leave returns false. The callback leave marks the members that are to be replaced.
 func order(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, at []Place,
 	leave func(*GroupMeta) bool) error {
 	return attempt(ctx, "order a replica", func() (bool, error) {
@@ -69,9 +69,9 @@ func order(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64,
 	})
 }
 
-// AbandonReplacement cancels the order that joining belongs to, because that new replica was lost
-// before it became a member. The group's leader drops the replica and calls EndReplacement. If this is
-// not the current replacement, AbandonReplacement changes nothing and returns no error.
+// AbandonReplacement cancels the order that added a new replica (the argument joining), because that replica
+// was lost before it became a member. The group's leader drops the replica and calls EndReplacement. If this
+// is not the current replacement, AbandonReplacement changes nothing and returns no error.
 func AbandonReplacement(ctx context.Context, s Store, g Guard, id block.GroupID, joining block.ReplicaID) error {
 	return attempt(ctx, "give a replacement up", func() (bool, error) {
 		gm, kv, err := readGroup(ctx, s, id)
@@ -117,8 +117,8 @@ func (m *Membership) version() uint64 {
 	return m.Index
 }
 
-// apply replaces the group's members in the catalog. Every other replica listed there is not a
-// member and never will be again, so its node is told to remove its data.
+// apply replaces the group's members in the catalog. Any other replica that the catalog lists is no
+// longer a member and never will be again, so its node is told to remove its data.
 func (now *Membership) apply(gm *GroupMeta) {
 	was := gm.Replicas
 	gm.Replicas = nil
@@ -155,9 +155,9 @@ func (now *Membership) apply(gm *GroupMeta) {
 	}
 }
 
-// EndReplacement records how the replacement that joining belongs to ended. The group's leader
-// calls it when the replacement can have no further effect. If the current order no longer includes
-// joining, it changes nothing.
+// EndReplacement records the outcome of the replacement that added a new replica (the argument
+// joining). The group's leader calls it when the replacement can have no further effect. If the current
+// order no longer includes that replica, EndReplacement changes nothing.
 func EndReplacement(ctx context.Context, s Store, id block.GroupID, joining block.ReplicaID, now Membership) error {
 	return attempt(ctx, "end a replacement", func() (bool, error) {
 		gm, kv, err := readGroup(ctx, s, id)
@@ -230,8 +230,9 @@ func ReconcileGroup(ctx context.Context, s Store, id block.GroupID, now Membersh
 	})
 }
 
-// ForgetReplica records that a removed replica, or one of a group that has ended, has no data left
-// on its disk. The replica's node calls it. Repeating it is not an error.
+// ForgetReplica records that a replica has no data left on its disk. It applies to a replica that was
+// removed from its group, or whose group has ended. The replica's node calls ForgetReplica. Repeating
+// the call is not an error.
 func ForgetReplica(ctx context.Context, s Store, id block.GroupID, r block.ReplicaID, disk block.DiskID) error {
 	return attempt(ctx, "forget a removed replica", func() (bool, error) {
 		gm, kv, err := readGroup(ctx, s, id)

@@ -14,8 +14,8 @@ type ISCSIConfig struct {
 	Targets   map[string]*ISCSITarget
 	Accounts  map[string]*ISCSIAccount
 	Discovery ISCSIAuth
-	// Uses lists the targets of each volume that is, or once was, in one. The list of a volume that
-	// is no longer in any target is empty.
+	// Uses lists the targets of each volume that is, or once was, in a target. The list of a volume
+	// that is no longer in any target is empty.
 	Uses map[block.VolumeID][]string
 	// Snapshots marks the keys of Uses that are snapshots rather than volumes.
 	Snapshots map[block.VolumeID]bool
@@ -40,7 +40,7 @@ func LoadISCSI(ctx context.Context, s Store) (*ISCSIConfig, error) {
 	return c, nil
 }
 
-// take adds the value of a key. It ignores keys that a later build may have added.
+// take decodes one key into c. It ignores unknown keys, which a newer build may have added.
 func (c *ISCSIConfig) take(kv KV) error {
 	switch {
 	case strings.HasPrefix(kv.Key, ISCSITargetsPrefix):
@@ -164,7 +164,7 @@ func changeISCSI(ctx context.Context, s Store, what string, change func(c *ISCSI
 	})
 }
 
-// with returns the list with a string added, in order. without returns it with the string removed.
+// with returns the sorted list with a string added. Its counterpart, without, returns the list with the string removed.
 func with(list []string, one string) []string {
 	if slices.Contains(list, one) {
 		return list
@@ -178,8 +178,8 @@ func without(list []string, one string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return s == one })
 }
 
-// CreateISCSITarget creates a target without LUNs, with rules that admit initiators. Kind Exists if
-// the name is taken.
+// CreateISCSITarget creates a target that has no LUNs yet. rules say which initiators it admits. Kind
+// Exists if the name is taken.
 func CreateISCSITarget(ctx context.Context, s Store, name string, rules ...ISCSIRule) (out ISCSITarget, err error) {
 	if err := CheckISCSITargetName(name); err != nil {
 		return out, err
@@ -274,7 +274,7 @@ func addLUN(ctx context.Context, s Store, target string, id block.VolumeID, numb
 	return out, lun, err
 }
 
-// room returns the LUN that a volume gets.
+// room returns the LUN to assign to a volume: number, or the lowest free LUN if number is AnyLUN.
 func (t *ISCSITarget) room(number int, id block.VolumeID, name string) (uint16, error) {
 	if len(t.LUNs) >= MaxTargetLUNs {
 		return 0, block.Errorf(block.NoSpace, "target %q has %d LUNs, which is the limit", t.Name, MaxTargetLUNs)

@@ -7,15 +7,15 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Registration is what a node registers with.
+// Registration holds the arguments of RegisterNode.
 type Registration struct {
 	Node NodeMeta
 	// Incarnation identifies this process, Boot the machine's current boot. The caller holds the
 	// locks of all its disks' folders.
 	Incarnation uint64
 	Boot        string
-	// HighestGroup is the highest group id among the node's replicas. The id counter never assigns
-	// it again, even after the store was restored.
+	// HighestGroup is the highest group id among the node's replicas. RegisterNode raises the counter of
+	// group ids to this value, so that the id is never assigned again, even after the store was restored.
 	HighestGroup block.GroupID
 }
 
@@ -27,8 +27,8 @@ type Registration struct {
 // process is dead. Otherwise the caller retries until the lease of the other process has ended. If
 // that process is dead, this takes at most NodeTTL.
 //
-// Failed marks in the store are kept (L8), and the node's own are added. Known disks that are missing
-// from the registration are kept and marked Absent.
+// A disk is recorded as Failed if either the store (L8) or the registration marks it so. Known disks
+// that are missing from the registration are kept and marked Absent.
 func RegisterNode(ctx context.Context, s Store, r Registration, lease LeaseID) (NodeMeta, error) {
 	n := r.Node
 	n.Catalog = CurrentLevel
@@ -65,7 +65,7 @@ func RegisterNode(ctx context.Context, s Store, r Registration, lease LeaseID) (
 			}
 			out.Disks = mergeDisks(n.Disks, known.Disks)
 			if n.Store == (block.StoreID{}) {
-				out.Store = known.Store // the node has not reached its object store since the start
+				out.Store = known.Store // the node has not reached its object store since it started
 			}
 		}
 		t := Txn{
@@ -219,7 +219,7 @@ func MarkReplicaLost(ctx context.Context, s Store, g block.GroupID, r block.Repl
 //
 // If the other members on working disks do not form a majority, MarkReplicaDamaged records nothing and
 // returns kind Busy. The group could not replace the replica then, and a later start of its node may
-// find it intact.
+// find the replica intact.
 func MarkReplicaDamaged(ctx context.Context, s Store, g block.GroupID, r block.ReplicaID, disk block.DiskID) error {
 	return changeReplica(ctx, s, g, r, disk, func(gm *GroupMeta, m *ReplicaMeta) error {
 		if m.Damaged || m.Joining {

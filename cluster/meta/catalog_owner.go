@@ -95,10 +95,10 @@ func attachable(v VolumeMeta) error {
 }
 
 // RaiseEpoch gives the owner with that nonce an epoch above seen, the highest epoch that a group
-// has reported when it refused the owner's Fence. This happens after the store was restored from a
-// backup: it then assigns epochs that the groups have already seen. The new owner must wait as
-// after a forced removal (F3), and Acquired.Wait is set. Kind Fenced if the owner key no longer
-// belongs to the caller.
+// has reported when it refused the owner's Fence. Such a refusal happens after the store was restored
+// from a backup, because the store then assigns epochs that the groups have already seen. The new owner
+// must wait as after a forced removal (F3), and Acquired.Wait is set. Kind Fenced if the owner key no
+// longer belongs to the caller.
 func RaiseEpoch(ctx context.Context, s Store, id block.VolumeID, nonce block.Nonce,
 	seen block.Epoch) (Acquired, error) {
 	var out Acquired
@@ -156,7 +156,7 @@ func owned(ctx context.Context, s Store, id block.VolumeID,
 }
 
 // ReattachOwner writes the owner key of a live attachment again, under a new lease. The old lease
-// was lost because etcd was away or was restored.
+// was lost because etcd was unreachable or was restored.
 //
 // It succeeds only if no other gateway has taken the volume. The key must be absent or belong to
 // the caller. The stored epoch must not be above the attachment's, unless the caller's own
@@ -178,7 +178,8 @@ func ReattachOwner(ctx context.Context, s Store, id block.VolumeID, o OwnerMeta,
 				return false, err
 			}
 		}
-		// The volume was attached, so the store was restored. ReconcileVolume will soon correct it.
+		// A volume that has been attached can be in state Creating only if the store was restored.
+		// ReconcileVolume will soon correct the state.
 		if v.State == Creating {
 			return false, block.Errorf(block.Unavailable,
 				"the metadata store has volume %q as it was before it was ready", v.Name)
@@ -267,7 +268,7 @@ func ForceOwner(ctx context.Context, s Store, id block.VolumeID, nonce block.Non
 		if nonce != 0 && out.Nonce != nonce {
 			return false, block.Errorf(block.NotFound, "volume %q went to gateway %q", v.Name, out.Gateway)
 		}
-		v.Forced = v.Forced || ownerKV.Exists() // otherwise its lease has ended
+		v.Forced = v.Forced || ownerKV.Exists() // without a key, the owner's lease has already ended
 		v.hold(OwnerMeta{})
 		v.Epoch++
 		r, err := s.Txn(ctx, Txn{

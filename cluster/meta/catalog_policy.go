@@ -11,7 +11,7 @@ import (
 // them from the catalog. A nil field leaves the setting unchanged.
 type Policy struct {
 	QuotaBytes, TierAfter *int64 // see VolumeMeta
-	// Replicas must not be lower than before. The coordinator then orders the missing ones.
+	// Replicas must not be below the current count. If it is higher, the coordinator orders the missing replicas.
 	Replicas *int
 }
 

@@ -32,9 +32,9 @@ func (v *VolumeMeta) checkNotInTrash() error {
 }
 
 // DeleteVolume frees the volume's name and sets its state to Deleting, with a new epoch. The
-// coordinator then deletes the data, and last the volume's key. Kinds of errors: Busy if the volume
-// is attached, was not given back, or is a LUN of an iSCSI target; NotFound if no volume has that
-// name, perhaps because an earlier call took effect although it returned an error.
+// coordinator then deletes the data, and finally the volume's key. Kinds of errors: Busy if the volume
+// is attached, was not released by its last owner, or is a LUN of an iSCSI target; NotFound if no
+// volume has that name, perhaps because an earlier call took effect although it returned an error.
 func DeleteVolume(ctx context.Context, s Store, name string) (VolumeMeta, error) {
 	return removeVolume(ctx, s, name, block.VolumeID{}, (*VolumeMeta).delete)
 }
@@ -62,7 +62,7 @@ func removedName(name string, id block.VolumeID) string {
 	return strings.TrimRight(name[:min(len(name), MaxVolumeName-len(suffix))], "-_.") + suffix
 }
 
-// delete marks the volume for deletion. Its epoch is new, so that no gateway can write any more.
+// delete marks the volume for deletion. It raises the epoch, so that no gateway can write any more.
 func (v *VolumeMeta) delete() {
 	v.State, v.Waiting, v.WantBytes = Deleting, "", 0
 	v.hold(OwnerMeta{})
@@ -71,7 +71,8 @@ func (v *VolumeMeta) delete() {
 }
 
 // undelete adds operations to t that move a volume from state Deleting to the trash. If a group has
-// deleted it already, that group makes the catalog delete it again (see ReconcileVolume).
+// already deleted the volume, that group's record causes the catalog to mark it as Deleting again (see
+// ReconcileVolume).
 func (v *VolumeMeta) undelete(t *Txn) {
 	if v.State = Ready; len(v.Spans) < SpansFor(v.SizeBytes) {
 		v.State = Creating
@@ -110,7 +111,7 @@ func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 			return false, err
 		}
 		end(&v)
-		// A volume may go to the trash if all its clones are there. It is deleted only after them.
+		// A volume may go to the trash if all its clones are there. It may be deleted only after its clones.
 		if err := checkClones(ctx, s, v.ID, Snapshot{}, v.State == Deleting); err != nil {
 			return false, err
 		}
@@ -131,7 +132,7 @@ func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 }
 
 // unused returns the key that lists the LUNs of a volume. Kind Busy if the volume is a LUN, is
-// attached, or was not given back.
+// attached, or was not released by its last owner.
 func unused(ctx context.Context, s Store, v VolumeMeta) (uses KV, err error) {
 	owner, err := s.Get(ctx, OwnerKey(v.ID))
 	if err != nil {
@@ -198,9 +199,10 @@ func EmptyTrash(ctx context.Context, s Store, chosen []VolumeMeta) error {
 	}
 }
 
-// RestoreVolume takes a volume out of the trash and gives it the name to or, if that is empty, its
-// old name. name is the volume's old name, or its name in the trash. Kinds of errors: NotFound if
-// there is no such volume; Invalid if several had that name; Exists if the new name is taken.
+// RestoreVolume takes a volume out of the trash and renames it. The argument name selects the volume,
+// by its old name or by its name in the trash. The argument to is the new name; if it is empty, the
+// volume gets its old name back. Kinds of errors: NotFound if there is no such volume; Invalid if
+// several had that name; Exists if the new name is taken.
 func RestoreVolume(ctx context.Context, s Store, name, to string) (VolumeMeta, error) {
 	var out VolumeMeta
 	err := attempt(ctx, "restore the volume", func() (bool, error) {
@@ -253,8 +255,7 @@ func (v *VolumeMeta) leaveTrash(ctx context.Context, s Store, t *Txn) error {
 	return err
 }
 
-// FindTrash returns the volume in the trash that has, or had, that name. Kind Invalid: several had
-// it.
+// FindTrash returns the volume in the trash that has, or had, that name. Kind Invalid if several volumes had that name.
 func FindTrash(ctx context.Context, s Store, name string) (VolumeMeta, error) {
 	all, err := ListTrash(ctx, s)
 	if err != nil {
@@ -292,7 +293,7 @@ func Trashed(volumes []VolumeMeta) (out []VolumeMeta) {
 	return out
 }
 
-// AgeTrash takes hours off the time that a volume stays in the trash. A volume without time left is
+// AgeTrash subtracts hours from a volume's remaining time in the trash. A volume without time left is
 // marked for deletion. It is no error if the volume is not in the trash, or has an owner.
 func AgeTrash(ctx context.Context, s Store, g Guard, id block.VolumeID, hours int) error {
 	return attempt(ctx, "delete a volume in the trash", func() (bool, error) {

@@ -16,7 +16,7 @@ type RevertMeta struct {
 	// Kept is the snapshot of the volume as it was before.
 	Kept     block.Generation `json:"kept"`
 	KeptName string           `json:"kept_name"`
-	// DoneBytes is the offset below which the volume is certain to equal To.
+	// DoneBytes is the offset below which the volume is certain to equal the snapshot To.
 	DoneBytes int64 `json:"done,omitempty"`
 }
 

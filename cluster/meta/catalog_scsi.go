@@ -10,7 +10,7 @@ import (
 const MaxReservationsBytes = 128 << 10
 
 // Reservations returns the persistent reservations of a volume, in the encoding of the SCSI target,
-// and the revision of their last change, or 0 if there never was one.
+// and the revision of their last change, or 0 if they were never written.
 func Reservations(ctx context.Context, s Store, id block.VolumeID) ([]byte, Revision, error) {
 	kv, err := s.Get(ctx, ReservationsKey(id))
 	return kv.Value, kv.Modified, err

@@ -54,8 +54,8 @@ type Snapshot struct {
 	// Plan names the part of the volume's schedule that the snapshot belongs to. It is empty if the
 	// snapshot was taken on request.
 	Plan string `json:"plan,omitempty"`
-	// Due is when the next backup should have taken a newer snapshot, in seconds since 1970. It is 0 if
-	// the snapshot was not taken for a backup, or if the time is unknown.
+	// Due is the time by which the next backup should take a newer snapshot, in seconds since 1970. It
+	// is 0 if the snapshot was not taken for a backup, or if the time is unknown.
 	Due int64 `json:"due,omitempty"`
 	// Epoch is the epoch of the attachment that took the snapshot, if the volume was attached only for
 	// that purpose. While the volume still has this epoch and no owner, nothing was written since the
@@ -77,8 +77,8 @@ func (s *Snapshot) Geometry(v VolumeMeta) block.Geometry {
 	return g
 }
 
-// SnapshotsMeta holds the snapshots of one volume. It has its own key, because older gateways would
-// drop it when they rewrite the volume's value.
+// SnapshotsMeta holds the snapshots of one volume. It has its own key, because gateways of older builds
+// would drop the list if it were part of the volume's value, which they rewrite.
 //
 // Every generation below the volume's current one has an entry until all groups have dropped it. A
 // group drops a generation only on a command, never because this list lacks it (S8).
@@ -167,11 +167,11 @@ func ListSnapshots(ctx context.Context, s Store) ([]SnapshotsMeta, error) {
 	return list(ctx, s, SnapshotsPrefix, DecodeSnapshots)
 }
 
-// Begin is one snapshot to begin.
+// Begin describes one snapshot for BeginSnapshots to start.
 type Begin struct {
 	Volume block.VolumeID
-	// By is the nonce of the volume's owner. Now is the generation that the owner writes with, which
-	// may be ahead of a restored store.
+	// By is the nonce of the volume's owner. Now is the generation that the owner writes with. If the
+	// store was restored, Now may be higher than the generation stored there.
 	By  block.Nonce
 	Now block.Generation
 	// Want has the ID, the Name and the time of the snapshot. Its Epoch is not 0 if the volume was
@@ -260,8 +260,8 @@ func (b *Begin) begin(ctx context.Context, s Store, t *Txn) (out Begun, err erro
 	}
 	for i := range all.Snapshots {
 		// An owner takes one snapshot at a time, so an entry still in state SnapshotTaking is left
-		// over. If the owner still writes that generation, the snapshot was never reported and can be
-		// removed. Otherwise it may be finished and have clones.
+		// over from an earlier attempt. If the owner still writes that generation, the snapshot was
+		// never reported and can be removed. Otherwise it may be finished and have clones.
 		if one := &all.Snapshots[i]; one.State == SnapshotTaking {
 			one.orphan()
 			if one.Generation >= b.Now {
@@ -293,13 +293,13 @@ func (b *Begin) begin(ctx context.Context, s Store, t *Txn) (out Begun, err erro
 }
 
 // recover adds the entries that a store restored from an older backup lacks: one for each generation from the
-// volume's current one up to, but not including, now. kept lists, in ascending order, the generations that a
-// group still keeps. These become ready snapshots. The group has dropped the others, so they get state
-// SnapshotRemoving: other groups may still keep them, and without an entry their space would never be freed.
-// If not all entries fit, snapshots take priority over removals, and newer generations over older ones.
+// volume's current one up to, but not including, the generation now. kept lists, in ascending order, the
+// generations that a group still keeps. These become ready snapshots. The group has dropped the others, so they
+// get state SnapshotRemoving: other groups may still keep them, and without an entry their space would never be
+// freed. If not all entries fit, snapshots take priority over removals, and newer generations over older ones.
 func (s *SnapshotsMeta) recover(v VolumeMeta, now block.Generation, kept []block.Generation) {
 	first := max(v.Generation, 1)
-	room := func() bool { return len(s.Snapshots) < MaxSnapshots-1 } // one is left for the next snapshot
+	room := func() bool { return len(s.Snapshots) < MaxSnapshots-1 } // reserves one entry for the next snapshot
 	list := func(g block.Generation, state SnapshotState) {
 		id := sha256.Sum256(fmt.Appendf(nil, "%s@%d", v.ID, g))
 		s.Snapshots = append(s.Snapshots, Snapshot{ID: block.MarkUUID([16]byte(id[:16])),
@@ -320,7 +320,7 @@ func (s *SnapshotsMeta) recover(v VolumeMeta, now block.Generation, kept []block
 
 // newest returns up to MaxSnapshots generations just below now. A caller of recover passes them as kept
 // if it does not know which generations were dropped. Dropped ones are then listed as ready, too. They
-// cannot be read, but can be removed again.
+// cannot be read, but they can be removed.
 func newest(now block.Generation) (all []block.Generation) {
 	for g := now - min(now, MaxSnapshots); g < now; g++ {
 		all = append(all, g)
@@ -329,7 +329,7 @@ func newest(now block.Generation) (all []block.Generation) {
 }
 
 // RaiseGeneration gives a volume the generation that its groups have, if the store was restored from
-// an older backup. It lists the snapshots that the backup lacks. by is the owner's nonce.
+// an older backup. It adds entries for the snapshots that the backup lacks. by is the owner's nonce.
 func RaiseGeneration(ctx context.Context, s Store, id block.VolumeID, by block.Nonce,
 	now block.Generation) (v VolumeMeta, err error) {
 	err = attempt(ctx, "adopt a newer generation", func() (bool, error) {

@@ -29,8 +29,8 @@ func AddSnapshotLUN(ctx context.Context, s Store, target string, volume, id bloc
 		if i < 0 || all.Snapshots[i].State != SnapshotReady || v.State == Deleting || v.Trash != nil {
 			return "", errNoSnapshot
 		}
-		// Rewrite both keys unchanged, so that a concurrent removal of the volume or the snapshot fails
-		// its transaction if it has already checked for LUNs.
+		// Rewrite both keys unchanged, to raise their revisions. A concurrent removal of the volume or
+		// the snapshot may already have checked for LUNs; its transaction then fails.
 		e.t.If = append(e.t.If, Unchanged(vkv), Unchanged(kv))
 		e.t.Then = append(e.t.Then, Put(vkv.Key, vkv.Value, 0), Put(kv.Key, kv.Value, 0))
 		e.c.Snapshots[id] = true

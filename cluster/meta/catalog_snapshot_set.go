@@ -13,9 +13,9 @@ import (
 // Member is one snapshot of a set. All snapshots of a set are taken at one instant (S11).
 type Member struct{ Volume, Snapshot block.VolumeID }
 
-// FinishSet makes the snapshots of a set ready, in one transaction. The caller knows that all volumes
-// were held at the same time, and that all groups have ended their generations. It may repeat the
-// call. Kind Unavailable: one of them was given up, so the set never becomes ready.
+// FinishSet makes the snapshots of a set ready, in one transaction. The caller knows that writes to all
+// the volumes were paused at the same time, and that all groups have ended their generations. It may
+// repeat the call. Kind Unavailable if one of the snapshots was abandoned; in that case the set never becomes ready.
 func FinishSet(ctx context.Context, s Store, set []Member) error {
 	return attempt(ctx, "finish the snapshots", func() (bool, error) {
 		var t Txn
@@ -65,9 +65,9 @@ func AbandonSet(ctx context.Context, s Store, set []Member) (first error) {
 	return first
 }
 
-// orphan marks a snapshot as ready after its taker has gone. It is kept because it may be finished and
-// in use, if the store was restored from a backup. But a member of a set may show a different instant
-// from the others, so it is renamed.
+// orphan marks a snapshot as ready after the owner that was taking it has gone. The snapshot is kept
+// because, if the store was restored from a backup, it may in fact be finished and in use. A member of
+// a set is also renamed, because it may show a different instant from the other members.
 func (s *Snapshot) orphan() {
 	s.State, s.Taker = SnapshotReady, 0
 	if s.Set {

@@ -26,13 +26,13 @@ type StoreMeta struct {
 	// Other is a claim that no process of this cluster has made. It shows that a copy of the cluster
 	// uses the same object store.
 	Other *block.StoreClaim `json:"other,omitempty"`
-	// Moves has the nodes that were found in another place than before.
+	// Moves lists the nodes whose home has changed.
 	Moves map[block.NodeID]StoreMove `json:"moves,omitempty"`
 }
 
 // StoreHome is a place where a node runs.
 type StoreHome struct {
-	// Marks identify the machine and the folders. Two copies of a folder have none in common.
+	// Marks identify the machine and the folders. Two copies of a folder have no mark in common.
 	Marks []string `json:"marks"`
 	Place string   `json:"place"` // for operators
 }
@@ -43,7 +43,7 @@ type StoreMove struct {
 	To   string `json:"to"`
 }
 
-// Shared reports whether a copy of the cluster may use the store.
+// Shared reports whether a copy of the cluster might be using the same object store.
 func (m *StoreMeta) Shared() bool { return m.Other != nil || len(m.Moves) > 0 }
 
 // Enter records that a process of a node is about to claim the object store. fresh means that the store

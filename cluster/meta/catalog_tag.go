@@ -8,7 +8,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// PortTagsPrefix holds the target portal group tags of gateways. <tag>: PortTagMeta.
+// PortTagsPrefix holds the target portal group tags of gateways. Each key ends in a tag, and its value
+// is a PortTagMeta.
 const PortTagsPrefix = Root + "porttag/"
 
 // MaxPortTag bounds the tags, because they also serve as SCSI relative port identifiers.

@@ -8,12 +8,13 @@ import (
 )
 
 // A group that no volume uses ends in three steps, each one transaction:
-//  1. The coordinator sets GroupMeta.Unused, and gives the group no volume any more.
+//  1. The coordinator sets GroupMeta.Unused, and assigns no more volumes to the group.
 //  2. The group's leader finds that the group holds no volume and no cold data, and sets
-//     GroupMeta.Ended. A restored etcd may lack volumes that the group still has (S8).
-//  3. Each node removes its replica and then its row. The last one removes the key.
+//     GroupMeta.Ended. The leader must check this, because a restored etcd may lack volumes that the
+//     group still has (S8).
+//  3. Each node removes its replica and then its row. The last node removes the group's key.
 //
-// Until then, the key tells replicas whose nodes or disks were away that they are not needed.
+// The key stays until then, so that a replica whose node or disk was offline learns that it is no longer needed.
 
 // SetUnused records whether volumes use a group, as the coordinator sees it. If the group has no
 // replica left that could answer, or is Leaderless, it ends at once.
@@ -72,7 +73,7 @@ func (g *GroupMeta) Leaderless() bool {
 		if !r.Joining {
 			members++
 		}
-		if !r.Lost { // a joining one may have become a voter
+		if !r.Lost { // a joining replica may have become a voter
 			left++
 		}
 	}
@@ -85,7 +86,7 @@ func (g *GroupMeta) end() { g.Ended, g.Born = true, g.BirthMembers() }
 
 // EndGroup ends a group that was marked as unused. Its leader calls it once it is certain that the
 // group holds nothing. If the coordinator that marked the group is no longer elected, EndGroup
-// changes nothing and returns no error: another one may have given the group a volume.
+// changes nothing and returns no error: its successor may have assigned a volume to the group.
 func EndGroup(ctx context.Context, s Store, id block.GroupID, unused Revision) error {
 	return attempt(ctx, "end an unused group", func() (bool, error) {
 		elected, err := s.Get(ctx, ElectionKey)

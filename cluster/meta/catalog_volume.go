@@ -11,7 +11,7 @@ import (
 
 // NewVolume holds the settings of a volume to create.
 type NewVolume struct {
-	// ID is chosen by the caller, so that a repeated call finds the volume of the first one.
+	// ID is chosen by the caller, so that a repeated call finds the volume that the first call created.
 	ID        block.VolumeID
 	Name      string
 	SizeBytes int64
@@ -334,8 +334,8 @@ func WantSize(ctx context.Context, s Store, id block.VolumeID, sizeBytes int64) 
 	return out, err
 }
 
-// AdoptSettings copies the following settings from newer, an encoded VolumeMeta. Groups store them only
-// in that encoding:
+// AdoptSettings copies settings from the argument newer, an encoded VolumeMeta. It copies those that
+// groups store only as part of that encoding:
 //
 //   - The removal of the parent by a flatten. The groups then hold range markers wherever the parent's
 //     data would otherwise show through.

@@ -13,8 +13,8 @@ type ExpendableSnapshot struct {
 	Snapshot
 }
 
-// Expendable returns the snapshots that may be removed if disks fill up, oldest first. busy reports
-// that a snapshot is being removed, so that there may soon be more room.
+// Expendable returns the snapshots that may be removed if disks fill up, oldest first. busy is true if
+// any snapshot is being removed, which may soon free space.
 func Expendable(all []SnapshotsMeta) (out []ExpendableSnapshot, busy bool) {
 	for _, of := range all {
 		for _, one := range of.Snapshots {

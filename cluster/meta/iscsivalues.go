@@ -75,7 +75,7 @@ type ISCSIAuth struct {
 	// CHAP is set once an account was assigned, and stays set when the last account is removed;
 	// then nobody can log in. Without CHAP no authentication is needed.
 	CHAP bool `json:"chap,omitempty"`
-	// Accounts may log in. Sorted.
+	// Accounts lists the accounts that may log in, sorted.
 	Accounts []string `json:"accounts,omitempty"`
 	// Mutual is the account with which the target authenticates itself, or empty.
 	Mutual string `json:"mutual,omitempty"`
@@ -92,7 +92,7 @@ type ISCSIRule struct {
 	Initiator string `json:"initiator,omitempty"`
 	// CIDR has no bits set beyond its prefix length.
 	CIDR string `json:"cidr,omitempty"`
-	// LUNs are the visible ones, in ascending order; nil means all.
+	// LUNs lists the LUNs that matching initiators see, in ascending order; nil means all.
 	LUNs []uint16 `json:"luns,omitempty"`
 }
 
@@ -170,8 +170,8 @@ type ISCSIAccount struct {
 	Targets []string `json:"targets,omitempty"`
 }
 
-// ISCSIUses lists the targets that contain a volume, which prevents its removal. A volume that was
-// taken out of all targets keeps this key, without targets, until it is removed.
+// ISCSIUses lists the targets that contain a volume. The volume cannot be removed while the list is not
+// empty. A volume that was taken out of all targets keeps this key, without targets, until it is removed.
 type ISCSIUses struct {
 	V       int      `json:"v"`
 	Targets []string `json:"targets"`

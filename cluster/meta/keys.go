@@ -14,7 +14,7 @@ const (
 	Root = "/firn/v1/"
 	// ClusterKey holds ClusterMeta.
 	ClusterKey = Root + "cluster"
-	// ElectionKey names the elected coordinator and depends on its lease.
+	// ElectionKey names the elected coordinator and is attached to that coordinator's lease.
 	ElectionKey = Root + "election"
 	// GroupCounterKey holds the highest group id ever assigned.
 	GroupCounterKey = Root + "counter/group"
@@ -105,8 +105,8 @@ const (
 
 // CheckVolumeName returns an error of kind Invalid if name is not a legal volume name: 1 to 63
 // letters (a-z, A-Z), digits, '-', '_' and '.', with a letter or a digit at both ends and on both
-// sides of each '.'. Every such name is also a valid NBD export name, file name and, in lower case,
-// end of an iSCSI name. Names that differ only in case are the same name.
+// sides of each '.'. Every such name is also a valid NBD export name, a valid file name and, in lower
+// case, a valid suffix of an iSCSI name. Names that differ only in case are the same name.
 func CheckVolumeName(name string) error { return checkName("volume name", name, MaxVolumeName) }
 
 // CheckGatewayID returns an error of kind Invalid if id is not a legal gateway id. The rules are

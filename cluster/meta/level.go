@@ -12,8 +12,8 @@ import (
 // Level says which features a gateway or a node supports. Each level includes all lower ones. Each
 // process registers its level. Call RequireLevel before using a feature that older builds would ignore.
 //
-// A process of an older build may still start later. So a volume that it must not touch also needs a
-// higher format version: see EncodeVolume.
+// A process of an older build may still start later. So a volume that such a process must not touch
+// also needs a higher format version: see EncodeVolume.
 type Level uint32
 
 const (
@@ -25,8 +25,8 @@ const (
 	LevelExclusive Level = 2
 	// LevelClones: the process knows VolumeMeta.Parent.
 	LevelClones Level = 3
-	// LevelBalances: the node knows ReplicaMeta.Balance, and says how full it is. Coordinators of
-	// older builds would cancel such orders.
+	// LevelBalances: the node knows ReplicaMeta.Balance, and reports how full its disks are.
+	// Coordinators of older builds would cancel orders marked Balance.
 	LevelBalances Level = 4
 	// LevelReverts: the process knows VolumeMeta.Revert.
 	LevelReverts Level = 5

@@ -66,8 +66,7 @@ func (m *Mem) Tick() {
 }
 
 // SetDown makes the server unavailable to all clients, or available again. While it is down no
-// lease ends, and afterwards each one has its whole time to live again, as in an etcd that was
-// without a leader.
+// lease ends, and afterwards each one has its whole time to live again, as after a leader election in etcd.
 func (m *Mem) SetDown(down bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -101,9 +100,9 @@ func (m *Mem) Backup() MemBackup {
 	return b
 }
 
-// Restore sets the server back to a backup, including its revision. Leases start their whole time
-// to live again. Ids of leases granted since the backup are not reused, because their holders still
-// try to keep them alive. Etcd does not reuse them either, since its ids contain a time.
+// Restore sets the server back to a backup, including its revision. Each lease is renewed for its full
+// time to live. Ids of leases granted since the backup are not reused, because their holders still try
+// to keep them alive. Etcd does not reuse them either, since its ids contain a time.
 func (m *Mem) Restore(b MemBackup) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -245,8 +244,8 @@ func (c *MemClient) SetCut(cut bool) {
 	}
 }
 
-// SetDeaf withholds watch notices from the process, or ends that. Calls are answered all the time.
-// This imitates an etcd member that is behind while others keep the process's lease alive.
+// SetDeaf stops or resumes the delivery of watch notices to the process. Calls are still answered. This
+// imitates an etcd member that is behind while others keep the process's lease alive.
 func (c *MemClient) SetDeaf(deaf bool) {
 	c.mem.mu.Lock()
 	defer c.mem.mu.Unlock()

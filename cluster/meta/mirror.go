@@ -12,13 +12,12 @@ import (
 // mirrorRetry is the pause between attempts to list a prefix.
 const mirrorRetry = 500 * time.Millisecond
 
-// Mirror is a copy of all keys below a prefix that follows the store. It may lag by any amount, so
+// Mirror is a copy of all keys below a prefix, kept up to date by a watch. It may lag by any amount, so
 // every decision based on it must be checked by a transaction.
 //
 // changed is called on the loop for each key whose content differs from the last report. For a
-// deleted key it receives a KV that does not exist but has its Key. After a resync only real
-// differences are reported, in key order. synced, if set, is called after every complete list and
-// after every batch of changes.
+// deleted key it receives a KV in which only Key is set. After a resync only real differences are reported,
+// in key order. synced, if set, is called after every complete list and after every batch of changes.
 //
 // All methods but Get are called on the loop.
 type Mirror struct {
@@ -87,7 +86,7 @@ func (m *Mirror) Keys() []string {
 	return out
 }
 
-// Relist lists the prefix again, as after a resync. It is for when a transaction has shown that the
+// Relist lists the prefix again, as after a resync. Call it when a transaction has shown that the
 // mirror is behind, and as a safety net.
 func (m *Mirror) Relist() { m.notice(Notice{Resync: true}) }
 
@@ -141,8 +140,8 @@ func (m *Mirror) list() {
 	})
 }
 
-// replace adopts the list even if it is older, because the store may have been restored from a
-// backup.
+// replace adopts the list even if it is older than the mirror's content, because the store may have
+// been restored from a backup.
 func (m *Mirror) replace(kvs []KV, at Revision) {
 	old := m.keys
 	if at < m.at || slices.ContainsFunc(kvs, func(kv KV) bool { return kv.Modified < old[kv.Key].Modified }) {

@@ -15,12 +15,12 @@ type VolumeRecord struct {
 	SizeBytes  int64
 	ReadOnly   bool
 	Settings   block.SettingsCounter
-	Layout     block.LayoutVersion // of Value
+	Layout     block.LayoutVersion // the layout version of Value
 	// Tombstone means that the volume was deleted.
 	Tombstone bool
-	// Kept has the older generations that the group still keeps, for snapshots, ascending.
+	// Kept lists, in ascending order, the older generations that the group still keeps for snapshots.
 	Kept []block.Generation
-	// Value is the encoded VolumeMeta as of that time.
+	// Value is the encoded VolumeMeta as of the last Fence or settings change in the group.
 	Value []byte
 }
 
@@ -40,8 +40,8 @@ func (r *VolumeRecord) Agrees(v *VolumeMeta) bool {
 }
 
 // ReconcileVolume corrects the catalog after a restore from a backup, using a group's record of a
-// volume. It adds a missing volume, updates an older value, lists the snapshots that the backup
-// lacks, and repeats a deletion that the backup had undone. If the catalog already agrees, it
+// volume. It adds a missing volume, updates an older value, adds entries for the snapshots that the
+// backup lacks, and repeats a deletion that the restore has undone. If the catalog already agrees, it
 // changes nothing, and corrected is false. If another volume has the name by now, the start of the
 // volume's id is appended to the name. Kind Invalid if the record does not describe a volume.
 func ReconcileVolume(ctx context.Context, s Store, id block.VolumeID, r VolumeRecord) (corrected bool, err error) {

@@ -41,7 +41,7 @@ var periods = []struct {
 	{"monthly", 31 * 24 * time.Hour, func(t time.Time) string { return t.Format("2006-01") }},
 }
 
-// ParseSchedule parses a schedule such as hourly:24,daily:7. It returns nil for none.
+// ParseSchedule parses a schedule such as hourly:24,daily:7. It returns nil for the text "none".
 func ParseSchedule(text string) (Schedule, error) {
 	if text == "none" {
 		return nil, nil
@@ -98,7 +98,7 @@ func (s *SnapshotsMeta) taken(plan string) (out []Snapshot) {
 func (s *SnapshotsMeta) Due(v VolumeMeta, owned bool, now time.Time) (out []Snapshot) {
 	now = now.UTC()
 	if n := len(s.Snapshots); n > 0 && !owned && s.Snapshots[n-1].Epoch == v.Epoch &&
-		s.Snapshots[n-1].State != SnapshotTaking { // its gateway died: the next attachment finishes it
+		s.Snapshots[n-1].State != SnapshotTaking { // its gateway died; the next attachment finishes the snapshot
 		return nil
 	}
 	for _, plan := range s.Schedule {

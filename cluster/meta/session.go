@@ -16,8 +16,8 @@ const (
 	OwnerTTL = 3 * time.Second
 	// NodeTTL is the time to live of the leases of nodes and of the coordinator.
 	NodeTTL = 5 * time.Second
-	// LeaseMargin is how much earlier than the store a holder treats its lease as ended. It allows
-	// for clock rates that differ by 5 % over an OwnerTTL.
+	// LeaseMargin is a safety margin: a holder treats its lease as ended this long before the store
+	// does. It allows for clock rates that differ by 5 % over an OwnerTTL.
 	LeaseMargin = 500 * time.Millisecond
 )
 
@@ -65,7 +65,7 @@ func NewSession(l loop.Loop, s Store, ttl time.Duration, granted func(LeaseID), 
 // Term returns the current term. Any goroutine may call it.
 func (s *Session) Term() Term { return *s.term.Load() }
 
-// held returns the term of a lease whose grant or keep-alive was sent at that time, and answered.
+// held returns the Term of a lease after a successful grant or keep-alive. sent is when that call was sent.
 func (s *Session) held(id LeaseID, sent clock.Instant) *Term {
 	return &Term{Lease: id, ValidUntil: sent.Add(s.ttl - LeaseMargin)}
 }
@@ -82,9 +82,8 @@ func (s *Session) Lease() LeaseID { return s.Term().Lease }
 // Valid reports whether the lease is certainly still valid.
 func (s *Session) Valid() bool { return s.loop.Now() < s.Term().ValidUntil }
 
-// Stop ends the session and revokes its lease. It calls done when the store has answered, or with
-// an error; then the lease expires by itself. If the store was already failing, Stop does not wait
-// for it.
+// Stop ends the session and revokes its lease. It calls done when the store has answered or the call has failed.
+// After a failure, the lease expires by itself. If the store was already failing, Stop does not wait for it.
 func (s *Session) Stop(done func(error)) {
 	s.running = false
 	if s.timer != nil {

@@ -41,9 +41,9 @@ const (
 	etcdPingTimeout = 2 * time.Second
 	etcdPage        = 10_000
 	watchRetry      = 300 * time.Millisecond
-	// watchLook is how often a watch checks that its member still answers, if another member is the
-	// preferred one (Etcd.best). Regardless of the member, every watchCheck-th tick checks whether the
-	// store was restored from a backup that lacks changes the watch has seen (see behind).
+	// watchLook is the interval at which a watch ticks. If the watch's member is not the preferred one
+	// (Etcd.best), each tick checks that the member still answers. For any member, every watchCheck-th tick checks
+	// whether the store was restored from a backup that lacks changes the watch has seen (see Etcd.behind).
 	watchLook  = 500 * time.Millisecond
 	watchCheck = 6
 )
@@ -137,7 +137,7 @@ func newEtcd(names string) *Etcd {
 	return e
 }
 
-// fail returns a client error with its kind. outer is the caller's context.
+// fail converts an error of the etcd client to an error with a block.Kind. outer is the caller's context.
 func (e *Etcd) fail(outer context.Context, err error, what string) error {
 	switch {
 	case errors.Is(outer.Err(), context.Canceled):
@@ -466,9 +466,9 @@ func (e *Etcd) follow(ctx context.Context, w *etcdWatch, deliver func(Notice)) {
 			}
 			seen = max(seen, r.Header.Revision)
 			if r.Created {
-				// Read this before the resync makes the caller list. If it were read after the
-				// list, a restore between the two would go unnoticed: behind would compare the
-				// store only with its state after the restore.
+				// Read the newest change before delivering the resync, which makes the caller list the
+				// prefix. If it were read after the list, a restore between the two would go unnoticed:
+				// Etcd.behind would compare the store only with its state after the restore.
 				newest, err := e.newest(ctx, w.prefix)
 				if err != nil {
 					return
@@ -499,8 +499,8 @@ func (e *Etcd) follow(ctx context.Context, w *etcdWatch, deliver func(Notice)) {
 	}
 }
 
-// newest returns the last change below prefix, as far as the existing keys show it. behind uses it to
-// detect a restore before the watch has reported any change.
+// newest returns the last change below prefix, as far as the existing keys show it. Etcd.behind uses it
+// to detect a restore before the watch has reported any change.
 func (e *Etcd) newest(ctx context.Context, prefix string) (Change, error) {
 	r, _, err := e.get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly(), clientv3.WithLimit(1),
 		clientv3.WithSort(clientv3.SortByModRevision, clientv3.SortDescend))

@@ -27,7 +27,8 @@ type Usage struct {
 	Version string
 	// Embedded means that etcd runs in this process, which calls MakeRoom.
 	Embedded bool
-	// Unnamed has the addresses of the other members, if this process was configured with only one.
+	// Unnamed lists the addresses of the other etcd members, if this process was configured with only
+	// one member's address.
 	Unnamed []string
 }
 
@@ -150,7 +151,7 @@ func (e *Etcd) unnamed(ctx context.Context) (others []string) {
 		switch {
 		case slices.ContainsFunc(m.ClientURLs, func(url string) bool { return host(url) == named }):
 			known = true
-		case len(m.ClientURLs) > 0: // one that has not started yet has none
+		case len(m.ClientURLs) > 0: // a member that has not started yet has no URLs
 			others = append(others, m.ClientURLs[0])
 		}
 	}

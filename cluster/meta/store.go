@@ -9,7 +9,7 @@
 // functions that read and change them. Each change is one transaction or a retried compare-and-set.
 // These functions block, take a context first, and are meant to run inside a Loop's Do(loop.Meta,
 // ...). Most users also need two cores that live on a Loop: Session, a lease that is kept alive,
-// and Mirror, a copy of a prefix that follows the store.
+// and Mirror, a copy of a prefix that a watch keeps up to date.
 //
 // Rules for the whole package:
 //   - Watches are hints. A decision based on a watch or a list is written by a transaction that
@@ -69,7 +69,7 @@ const (
 // happened), Canceled when ctx was cancelled, NotFound for an unknown lease, Invalid for a call
 // beyond the limits.
 type Store interface {
-	// Get returns the key, or a KV that does not exist.
+	// Get returns the key and its value. For an absent key, KV.Exists is false.
 	Get(ctx context.Context, key string) (KV, error)
 	// List returns all keys that begin with prefix, sorted, as they were at the returned revision.
 	// The prefix must not be empty.
@@ -88,7 +88,7 @@ type Store interface {
 	// Watch calls fn on l with each change below prefix. The returned stop must be called on l;
 	// after that, fn is not called again. Watch returns at once.
 	//
-	// The first notice is a resync, and so is the first one after changes may have been missed
+	// The first notice has Resync set, and so does the first one after changes may have been missed
 	// (compaction, a cut connection, a restored store). Every change after a resync is reported.
 	// Earlier state must be listed again, after the resync has arrived. Notices arrive in revision
 	// order. They may repeat what a list has shown, and may be delayed by any amount.

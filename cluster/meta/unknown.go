@@ -16,7 +16,7 @@ type plainVolume VolumeMeta
 // those of values within it.
 func (v *VolumeMeta) UnmarshalJSON(object []byte) error {
 	var out plainVolume
-	if decodeStrictly(object, &out) != nil { // rare, and perhaps only for an unknown field
+	if decodeStrictly(object, &out) != nil { // rare; the cause may be just an unknown field
 		out = plainVolume{}
 		if err := json.Unmarshal(object, &out); err != nil {
 			return err

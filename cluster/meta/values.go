@@ -74,7 +74,7 @@ type VolumeMeta struct {
 	Settings   block.SettingsCounter `json:"settings"`
 
 	State VolumeState `json:"state"`
-	// Waiting says, for people, what a volume that is not ready is waiting for.
+	// Waiting is a human-readable reason why the volume is not ready yet.
 	Waiting string `json:"waiting,omitempty"`
 	// Holder is the nonce of the last owner, until that owner releases the volume or another gateway
 	// takes it. It outlasts the owner key: after its lease expires, the owner may write the key again,
@@ -136,7 +136,7 @@ func (v *VolumeMeta) hold(o OwnerMeta) {
 }
 
 // HeldBy reports whether the last owner was a process of that gateway with that data folder, and
-// has not given the volume back.
+// has not released the volume.
 func (v *VolumeMeta) HeldBy(gateway, folder string) bool {
 	return v.Holder != 0 && v.HolderGateway == gateway && v.HolderFolder == folder && folder != ""
 }
@@ -198,9 +198,9 @@ type ReplicaMeta struct {
 	// Created: the replica is durable on its node. If the node later does not find it on that disk,
 	// it is lost and must never be created again (C1).
 	Created bool `json:"created,omitempty"`
-	// Lost: its node did not find it. It no longer votes.
+	// Lost: the node did not find the replica on its disk. The replica no longer votes.
 	Lost bool `json:"lost,omitempty"`
-	// Damaged: the data that its node found cannot be trusted (L4). It no longer votes.
+	// Damaged: the replica's data cannot be trusted (L4). The replica no longer votes.
 	Damaged bool `json:"damaged,omitempty"`
 	// Joining: the group's leader is making this replica a member, in place of those that are
 	// Leaving (see ReplaceReplica). GivenUp: the leader ensures that it is not a member and never
@@ -236,8 +236,8 @@ type GroupMeta struct {
 	ConfVersion uint64 `json:"conf"`
 	// LastReplica is the highest replica id given out, if it is above all those in Replicas (C1).
 	LastReplica block.ReplicaID `json:"last,omitempty"`
-	// Born lists the group's first members, once the members have changed. A new replica starts
-	// with them too, and learns of the changes from the log.
+	// Born lists the group's first members. It is set once the members have changed. A new replica also
+	// starts with these first members, and learns of the changes from the log.
 	Born []MemberMeta `json:"born,omitempty"`
 	// Removed lists replicas that, according to the group's leader, will never be members again,
 	// and whose nodes have not yet confirmed that the data are gone. Replicas that are not listed
@@ -282,7 +282,7 @@ func (g *GroupMeta) Whole() bool {
 	return true
 }
 
-// Well returns how many members are not dead, and how many there are.
+// Well returns the number of members that are not Dead, and the total number of members.
 func (g *GroupMeta) Well() (well, members int) {
 	for i := range g.Replicas {
 		if r := &g.Replicas[i]; !r.Joining {
@@ -368,7 +368,8 @@ type GatewayMeta struct {
 	Addr        string `json:"addr"` // for gRPC
 	NBD         string `json:"nbd,omitempty"`
 	ISCSI       string `json:"iscsi,omitempty"` // portal
-	// Tag is the target portal group tag of ISCSI. 0 means that the gateway does not serve iSCSI.
+	// Tag is the target portal group tag of the portal in the field ISCSI. 0 means that the gateway
+	// does not serve iSCSI.
 	Tag    uint16 `json:"tag,omitempty"`
 	Boot   string `json:"boot,omitempty"`
 	Folder string `json:"folder,omitempty"`
@@ -391,11 +392,11 @@ func encode(v any) []byte {
 	return b
 }
 
-// decode decodes the value of kv and checks its format version. at points to the version field of
-// into.
+// decode decodes the value of kv and checks its format version. The argument at points to the version
+// field of the destination, into.
 func decode(kv KV, into any, at *int) error { return decodeUpTo(Format, kv, into, at) }
 
-// decodeUpTo is decode for a value with a format of its own.
+// decodeUpTo is like decode, but accepts format versions up to format, which may be higher than Format.
 func decodeUpTo(format int, kv KV, into any, at *int) error {
 	if len(kv.Value) > MaxValueBytes {
 		return block.Errorf(block.Corrupt, "key %q: a value of %d bytes", kv.Key, len(kv.Value))

@@ -2,8 +2,7 @@ package meta
 
 import "firn.io/firn/internal/block"
 
-// Visitor is a device that wants to use a volume (F9). Its Host has an empty ID if it cannot be
-// recognized.
+// Visitor is a device that wants to use a volume (F9). Host.ID is empty if the device's host cannot be identified.
 type Visitor struct {
 	Host
 	Exclusive bool
@@ -50,8 +49,9 @@ func (a Admission) Judge(w Visitor) Verdict {
 // Seats reports whether a visitor may use an attachment with that epoch. The admission must have been
 // read after the attach.
 //
-// Nobody may use an attachment that predates the replacement of the hosts. Its gateway may not know yet
-// that it has lost the volume, and no fence has stopped the earlier hosts' requests on that gateway.
+// Nobody may use an attachment that predates the replacement of the hosts. The gateway of such an
+// attachment may not know yet that it has lost the volume, and no fence has stopped the earlier hosts'
+// requests on that gateway.
 func (a Admission) Seats(w Visitor, attached block.Epoch) bool {
 	switch {
 	case a.outlives(w), attached < a.Since:

@@ -16,10 +16,10 @@ import (
 // ages estimates the age of a version. It takes samples of the versions that the replicas of a disk
 // have applied, each with its time. So writes need no timestamps: the version of a chunk is enough.
 //
-// Older samples are thinned out, so that an age is known to within an eighth.
+// Older samples are thinned out, but an age stays accurate to within one eighth of its value.
 //
 // The samples are kept in a file beside the disk's log, since a node may restart more often than
-// data become cold. If the file is lost or out of date, data only become cold later.
+// data become cold. If the file is lost or out of date, the only effect is that data become cold later.
 type ages struct {
 	samples []sample // oldest first
 	saved   int64    // time of the last write of the file, as in sample.at
@@ -82,8 +82,8 @@ func (d *disk) sample() {
 	})
 }
 
-// thin removes a sample if the resulting gap is at most an eighth of the gap's age, or at most finest.
-// Times are in milliseconds.
+// thin removes each sample whose removal leaves a small enough gap: no longer than an eighth of the
+// gap's age, or no longer than the argument finest. Times are in milliseconds.
 func (a *ages) thin(now, finest int64) {
 	kept := a.samples[:0]
 	for i, s := range a.samples {

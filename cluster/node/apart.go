@@ -46,10 +46,10 @@ func (d *disk) work(class loop.Class, work, done func()) {
 	})
 }
 
-// Load runs a blocking read of the disk, like work.
+// Load runs a blocking read of the disk, in the same way as disk.work.
 func (d *disk) Load(read, done func()) { d.work(loop.DiskRead, read, done) }
 
-// aside is like work, but the disk may close in the meantime.
+// aside is like disk.work, but does not keep the disk open until done has run.
 func (d *disk) aside(class loop.Class, work, done func()) {
 	d.loop.Do(class, work, func() { d.node.whole(done) })
 }
@@ -71,7 +71,7 @@ func (d *disk) unused() {
 
 // passRaft passes a Raft message or heartbeat to the loops of the disks that hold its groups' replicas.
 func (n *Node) passRaft(from block.NodeID, m transport.Message) {
-	if m.Type == transport.TypeHeartbeat { // for many groups; each host takes its own
+	if m.Type == transport.TypeHeartbeat { // covers many groups; each host picks out its own
 		m.Release() // a heartbeat has no payloads
 		for _, d := range n.disks {
 			n.cfg.Wire.Pass(d.loop, func() { d.host.Receive(from, m) })
@@ -125,7 +125,7 @@ func (n *Node) turnAway(p transport.Peer, m transport.Message) {
 type outbox struct {
 	disk    *disk
 	ms      []outgoing
-	headers transport.Headers // of answers
+	headers transport.Headers // buffers for the headers of answers
 	flushFn func()            // o.flush, bound once
 }
 
@@ -135,7 +135,7 @@ func newOutbox(d *disk) *outbox {
 	return o
 }
 
-// outgoing is a message for the peer in to or, if to is nil, for node.
+// outgoing is a queued message. Its destination is the field to or, if that is nil, the field node.
 type outgoing struct {
 	to      transport.Peer
 	node    block.NodeID

@@ -55,8 +55,8 @@ func policyOf(v *meta.VolumeMeta) policy {
 	return p
 }
 
-// policy returns the policy of a volume: the current one or, until the metadata store has been
-// reached, the one as of the last Fence (S8).
+// policy returns the policy of a volume: the current one from the metadata store. Until the store has
+// been reached, it returns the policy that the group recorded at the last Fence (S8).
 func (c *catalog) policy(rep *replica, v block.VolumeID) policy {
 	if c.mirror != nil && c.mirror.Ready() {
 		return c.policies[v]
@@ -86,7 +86,7 @@ func (c *catalog) changed(kv meta.KV) {
 		v.Spans = nil
 		c.known[id] = v
 	default:
-		c.known[id] = meta.VolumeMeta{State: meta.Deleting} // agrees with every record
+		c.known[id] = meta.VolumeMeta{State: meta.Deleting} // undecodable: this value agrees with any record
 	}
 }
 

@@ -13,7 +13,8 @@ import (
 const (
 	// reapExtents is how many hidden extents one job of the reaper removes.
 	reapExtents = 4096
-	// checkpointPause is the minimum number of upkeep ticks between checkpoints for lack of space.
+	// checkpointPause is the minimum number of upkeep ticks between two checkpoints that are triggered
+	// by a lack of space.
 	checkpointPause = 5
 )
 
@@ -63,14 +64,14 @@ func (d *disk) pressed() bool {
 // chunks became cold. Only a checkpoint frees their space, and the operator is waiting for it.
 const markerAge = 10 * time.Second
 
-// orderAge is the same bound while there is an order to make a volume cold, or while the disk fills
-// up. Only chunks without changes since the last checkpoint can become cold.
+// orderAge is how long changes may wait for a checkpoint while there is an order to make a volume cold,
+// or while the disk fills up. Only chunks without changes since the last checkpoint can become cold.
 const orderAge = time.Second
 
 // due returns the replicas to checkpoint now. These are all replicas with changes if one of these
 // holds:
 //   - memory or the log exceeds its bounds;
-//   - room is short and a marker waits for the checkpoint that the reaper needs;
+//   - room is short, and the reaper cannot process a range marker until a checkpoint includes it;
 //   - new data are refused, possibly because of the space that the log claims.
 //
 // Otherwise they are the replicas whose oldest change is too old.

@@ -36,7 +36,7 @@ func (o owner) Describe(key seglog.ReplicaKey, id seglog.EntryID, data []byte) [
 	switch cmd.Type {
 	case wire.CmdWrite:
 		return []seglog.Record{r}
-	case wire.CmdRecall: // each run belongs to the command that wrote it
+	case wire.CmdRecall: // each run keeps the generation and version of its original write
 		var out []seglog.Record
 		crcs := cmd.CRCs
 		for _, run := range cmd.Recall.Runs {

@@ -37,7 +37,7 @@ type disk struct {
 	id  block.DiskID
 	sb  seglog.Superblock
 
-	folder  vfs.Held // an open handle: it stays the same folder if another one takes its name
+	folder  vfs.Held // open handle; keeps referring to this folder even if another takes its path
 	lock    io.Closer
 	reserve *vfs.Reserve
 	store   index.Store
@@ -46,8 +46,8 @@ type disk struct {
 
 	// failed is why the disk is no longer used (L8).
 	failed error
-	// absent is set if the disk itself may be fine: an operator has to make it usable, and a later
-	// start may then accept it. Other nodes treat it as missing, not as failed.
+	// absent is set if the disk could not be used, but may itself be fine. Once an operator has fixed
+	// the cause, a later start may accept the disk. Other nodes treat it as missing, not as failed.
 	absent bool
 	// corrupt counts checksum failures since the node was opened.
 	corrupt uint64
@@ -60,7 +60,7 @@ type disk struct {
 	delayed   int64        // payload bytes of writes that are delayed, or being checked
 	arrived   atomic.Int64 // bytes of the requests that wait for the disk's loop
 	reads     int          // client reads not answered yet
-	readBytes int64        // requested by those reads
+	readBytes int64        // bytes requested by those reads
 
 	settled   bool  // the log was told that recovery is over
 	saved     int64 // log bytes written when the newest checkpoint began
@@ -82,7 +82,7 @@ type disk struct {
 	ages       ages
 	gatherer   *upkeep.Gatherer
 	scrubber   *upkeep.Scrubber
-	ticks      int // of upkeep, since the last checkpoint for lack of space
+	ticks      int // upkeep ticks since a lack of space last triggered a checkpoint
 }
 
 // recover opens the index and the log. The log may have lost entries, or hold some that the index has
@@ -219,7 +219,7 @@ func (d *disk) measure() error {
 	if d.cfg.CapacityBytes == 0 {
 		spare := min(spareBytes, sp.TotalBytes*sparePercent/100)
 		held += max(0, free-spare) / int64(max(1, d.cfg.Sharing))
-		// Existing data must stay readable even if others have taken the rest.
+		// Existing data must stay readable even if other users have filled the rest of the file system.
 		d.cfg.CapacityBytes = max(held, min(sp.TotalBytes, seglog.MinBytes(d.sb)))
 	}
 	return nil
@@ -276,11 +276,11 @@ type birth struct {
 // create makes a replica durable: first its state in the index, then its identity in the log. The
 // replica exists only once both are durable. Replicas requested at about the same time share one flush.
 //
-// The log may know the replica although the index does not, if the index was lost after an earlier
-// process had carried out the order. If the log shows that the replica was never open, it has never
-// voted or acknowledged anything, and create adds its state to the index. Otherwise the replica is
-// lost (C1), and done gets an error of kind Corrupt. The same error is returned for a replica that
-// was removed.
+// The log may know a replica that the index does not know. This happens if an earlier process carried
+// out the order and the index was then lost. If the log shows that the replica was never open, the
+// replica has never voted or acknowledged anything, and create adds its state to the index. Otherwise
+// the replica is lost (C1), and done gets an error of kind Corrupt. The same error is returned for a
+// replica that was removed.
 func (d *disk) create(group block.GroupID, id block.ReplicaID, era uint16, conf []byte, done func(*replica, error)) {
 	key := seglog.ReplicaKey{Group: group, Replica: id}
 	if d.quarantine.bars(key) {
@@ -348,7 +348,7 @@ func (d *disk) bear() {
 	})
 }
 
-// logger returns the node's log for a message about the disk.
+// logger returns the node's log with the disk's id and folder attached.
 func (d *disk) logger() *slog.Logger {
 	return d.node.cfg.Log.With("disk", d.id, "folder", d.cfg.Dir)
 }
@@ -443,8 +443,8 @@ const (
 	reserveSegments = openSegments + 2
 )
 
-// room returns how many bytes live data and logs may fill. The reserved segments never count,
-// although they are a large part of a small disk: writes must be refused before they would wait for
+// room returns how many bytes live data and logs may fill. It excludes the reserved segments, even on a
+// small disk where they are a large share. Otherwise writes would be admitted and then wait for
 // segments that never become free.
 func (d *disk) room() int64 {
 	if d.reserve.Short() {
@@ -452,7 +452,7 @@ func (d *disk) room() int64 {
 	}
 	sp := d.log.Space()
 	size := sp.TotalBytes
-	if sp.Refused { // others have taken space in the file system
+	if sp.Refused { // other users of the file system have taken the space
 		size = min(size, sp.FileBytes)
 	}
 	return size - reserveSegments*d.sb.SegmentBytes

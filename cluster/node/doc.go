@@ -12,7 +12,7 @@
 //     catchup fills it.
 //   - A timer calls Node.upkeep, five times a second by default. It starts what is due: checkpoints,
 //     truncation, and the work of the packages cold and upkeep. Such work is a chain of steps, each of
-//     which starts the next. The replica may close, the disk fail or the node stop between any two.
+//     which starts the next. Between any two steps, the replica may close, the disk may fail, or the node may stop.
 //
 // The packages catchup, cold and upkeep own their state. They see the node only through their
 // interfaces, which catchup.go, tier.go and upkeep.go implement.
@@ -33,7 +33,7 @@
 //
 // So the callbacks of a log or a Raft group arrive on the disk's loop, and must go through Node.whole
 // before they change anything else (apart.go). Node.whole posts the function to run later or, if there
-// is only one loop, calls it at once. Callers must work either way.
+// is only one loop, calls it at once. Callers must be correct in both cases.
 //
 // # Invariants
 //

@@ -3,8 +3,8 @@ package node
 import "time"
 
 // hangAfter is how long a disk may take for one write of its log before it is reported as absent. The
-// coordinator waits for it as for any absent disk, and then replaces its replicas. This node takes no
-// irreversible action, since the disk may recover intact.
+// coordinator then treats it like any absent disk: it waits for a while, and then replaces the disk's
+// replicas. This node takes no irreversible action, since the disk may recover intact.
 const hangAfter = 5 * time.Second
 
 // hang watches the writes of a disk's log.

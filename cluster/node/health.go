@@ -47,8 +47,8 @@ func (n *Node) fill() (f wire.FillReport) {
 	return f
 }
 
-// served adds to h the replicas that take part in their groups, the numbers of assigned and of missing
-// replicas, and the space that volumes use in the groups led here.
+// served adds three things to h: the replicas that take part in their groups; the numbers of assigned
+// and of missing replicas; and the space that volumes use in the groups that this node leads.
 func (n *Node) served(h *wire.NodeHealth) {
 	given, missing := n.orders.given()
 	h.Given, h.Missing = uint32(given), uint32(missing)
@@ -121,8 +121,8 @@ func (d *disk) health() wire.DiskHealth {
 }
 
 // tellLess lowers the reported room to what the file system really has left, because the watermarks
-// ignore other users of the file system. It adds a reason if the operator had allowed more, or if
-// little room is left.
+// ignore other users of the file system. It adds a reason if the operator configured a larger capacity
+// than that, or if little room is left.
 func (d *disk) tellLess(h *wire.DiskHealth) {
 	sp := d.log.Space()
 	there := sp.FileBytes + d.free

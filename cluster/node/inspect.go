@@ -34,9 +34,9 @@ func (n *Node) Digests() ([]Digest, error) {
 
 // CheckLive compares the live bits of every disk with the index, for the first `chunks` chunks of every
 // volume, in all its views. Each readable block must be live. It returns the number of readable blocks and
-// the number of live ones. The latter is higher while overwritten or hidden blocks have not been merged or
-// reaped. Once a replica has nothing left to merge or reap, each volume's usage, less its snapshots, must
-// equal the data in its newest view. Like Digests, CheckLive reads the index and blocks the Loop.
+// the number of live ones. The live count is higher while overwritten or hidden blocks have not been merged
+// or reaped. Once a replica has nothing left to merge or reap, each volume's usage, less its snapshots,
+// must equal the data in its newest view. Like Digests, CheckLive reads the index and blocks the Loop.
 func (n *Node) CheckLive(chunks block.Chunk) (readable, live int64, err error) {
 	for _, d := range n.disks {
 		if d.failed == nil {
@@ -102,7 +102,7 @@ func (n *Node) Generations(v block.VolumeID) (kept []block.Generation) {
 // checkChunk returns how many blocks on this disk the newest view sees.
 func (rep *replica) checkChunk(v block.VolumeID, c block.Chunk, seen map[seglog.Location]blockOf) (newest int64,
 	err error) {
-	for _, g := range rep.views(v) { // the newest one is the last
+	for _, g := range rep.views(v) { // the newest view comes last
 		if newest, err = rep.checkView(index.Query{Volume: v, Generation: g, Chunk: c, Count: block.BlocksPerChunk},
 			seen); err != nil {
 			return 0, err

@@ -46,7 +46,7 @@ type Config struct {
 
 	FS vfs.FS
 	// OpenStore opens the store of a disk's index in dir, which exists. While the file system is full,
-	// the store uses room to make its writes wait for space.
+	// the store uses the reserve in room to make its writes wait for space.
 	OpenStore func(dir string, room *vfs.Reserve) (index.Store, error)
 	Network   transport.Network
 	Meta      meta.Store
@@ -87,7 +87,7 @@ type Config struct {
 	Date func() int64
 
 	Pace Pace // optional
-	// Log should name the node in each message. Nil discards them.
+	// Log should name the node in each message. If Log is nil, messages are discarded.
 	Log *slog.Logger
 }
 
@@ -107,7 +107,7 @@ type Pace struct {
 	// CheckpointAge bounds the age of an update that is not checkpointed.
 	CheckpointAge time.Duration
 	// CopyBytes limits how many bytes per second a node sends to fill replicas on other nodes (C3).
-	// Clients keep the rest of the disks' throughput.
+	// The rest of the disks' throughput is left for clients.
 	CopyBytes int64
 	// ColdGrace is how long an unused object stays in the object store.
 	ColdGrace time.Duration
@@ -124,7 +124,7 @@ type Pace struct {
 	GatherPieces int
 	// ScrubTime is the time within which all data on a disk are read and checked.
 	ScrubTime time.Duration
-	// Upkeep is the interval at which all of this is checked.
+	// Upkeep is the interval at which the node checks whether background work is due.
 	Upkeep time.Duration
 }
 
@@ -163,7 +163,7 @@ type Node struct {
 
 	disks    []*disk                    // in the order of the configuration
 	replicas map[block.GroupID]*replica // changed only by setSeat
-	order    []*replica                 // the same replicas by group; nil if they have changed since
+	order    []*replica                 // cache of replicas, sorted by group; nil after a change
 	// retired holds inactive replicas that are not in replicas: replaced ones whose data have not
 	// been removed yet, and new ones that wait for the seat of an old one (seat.go).
 	retired map[seglog.ReplicaKey]*replica
@@ -175,7 +175,7 @@ type Node struct {
 	session  *meta.Session
 	nodes    *meta.Mirror
 	groups   *meta.Mirror
-	counter  *meta.Mirror // of group ids
+	counter  *meta.Mirror // mirrors the counter of group ids
 	catalog  *catalog
 
 	tier     *cold.Tier
@@ -184,12 +184,12 @@ type Node struct {
 
 	addr       string // at which others reach this node
 	stopListen func()
-	senders    map[transport.Peer]block.NodeID // of accepted connections
+	senders    map[transport.Peer]block.NodeID // the node at the other end of each accepted connection
 
 	lastAsk uint64 // id of the latest request to another node
 
 	counters Counters
-	headers  transport.Headers // of answers that do not go through the outbox of a disk
+	headers  transport.Headers // header buffers for answers that bypass the disks' outboxes
 
 	stopping bool // no new work begins
 	stopped  bool // all work has ended
@@ -305,10 +305,9 @@ func (n *Node) Addr() string { return n.addr }
 // ID returns the node's id.
 func (n *Node) ID() block.NodeID { return n.cfg.ID }
 
-// Stop shuts the node down in order: it moves leadership to other nodes, checkpoints what is in
-// memory, closes the disks and gives up the lease. A disk that hangs is left as a crash would leave
-// it, and stays locked. done is called on the Loop. Stop may be called once, after Start has
-// succeeded.
+// Stop shuts the node down gracefully: it moves leadership to other nodes, checkpoints what is in
+// memory, closes the disks and gives up the lease. A disk that hangs is left as a crash would leave it,
+// and stays locked. done is called on the Loop. Stop may be called once, after Start has succeeded.
 func (n *Node) Stop(done func(error)) {
 	n.stopping = true
 	n.tier.Stop()
@@ -352,7 +351,7 @@ func (n *Node) makeHosts() {
 	}
 }
 
-// drain moves leadership of all groups to other nodes, as far as they can take it.
+// drain moves leadership of all groups to other nodes. A group is skipped if no other node can lead it.
 func (n *Node) drain(done func()) {
 	waiting := len(n.hosts)
 	for _, h := range n.hosts {

@@ -15,7 +15,7 @@ import (
 
 // openDisk prepares a disk: it locks the folder, formats it if it is new, and recovers the log and
 // the index. A disk that cannot be used is returned with failed set, so that the node's other disks
-// work on. openDisk returns an error, of kind Busy, only if another process uses the disk.
+// keep working. openDisk returns an error, of kind Busy, only if another process uses the disk.
 func openDisk(n *Node, cfg DiskConfig) (*disk, error) {
 	d := &disk{node: n, loop: n.cfg.DiskLoop(), cfg: cfg, counters: &n.counters}
 	d.initUpkeep()
@@ -166,7 +166,7 @@ func mustBeMounted(fs vfs.FS, dir string) error {
 		dir, was.Disk, path.Dir(path.Clean(dir)), path.Clean(dir))
 }
 
-// remember records beside a folder which disk is in it.
+// remember records which disk a folder holds, in a note next to the folder.
 func remember(fs vfs.FS, dir string, id block.DiskID) error {
 	mounted, err := vfs.IsMount(fs, dir)
 	if err != nil {
@@ -252,8 +252,8 @@ func (d *disk) openReserve() (*vfs.Reserve, error) {
 	return vfs.OpenReserve(fs, dir, min(maxReserveBytes, max(minReserveBytes, size/reservePart)))
 }
 
-// makeRoom lets operations that wait for room try again, and fills the reserve when there is some.
-// It logs when the file system becomes full, and when it has room again.
+// makeRoom lets operations that wait for room try again, and refills the reserve when the file system
+// has room. It logs when the file system becomes full, and when it has room again.
 func (d *disk) makeRoom() {
 	if short := d.reserve.Short(); short != d.short {
 		d.short = short

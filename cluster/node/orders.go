@@ -36,9 +36,10 @@ type orders struct {
 	groups map[block.GroupID]meta.GroupMeta
 	busy   map[place]bool // an order is being carried out
 	// strays holds, for groups led here, the learners that are dropped because no order added them.
-	// Their nodes find out from the next update of the members (reconcile).
+	// The learners' nodes find out at the next update of the group's members (see reconcile).
 	strays map[block.GroupID]*strays
-	// namesakes holds the ids of ordered groups that this node already uses for a different group.
+	// namesakes marks each group id for which the catalog orders a replica here, although this node
+	// already holds a different group with that id.
 	namesakes map[block.GroupID]bool
 	// told is the number of missing replicas at the last check (synced).
 	told int
@@ -166,7 +167,7 @@ func (o *orders) follow(id block.GroupID) {
 
 // reject gives up a replica on disk d because another disk of this node has, or had, a replica with
 // the same id: the metadata store has given out the id twice. If d already holds its replica, that
-// one stays closed.
+// replica stays closed.
 func (o *orders) reject(id block.GroupID, r meta.ReplicaMeta, d, other *disk) {
 	if r.Dead() || r.GivenUp && !r.Created || d.log.Replica(seglog.ReplicaKey{Group: id, Replica: r.Replica}) != nil {
 		return
@@ -227,7 +228,7 @@ func (o *orders) condemn(id block.GroupID, rep *replica) {
 		}
 		o.tellOr(at, func() error { return meta.MarkReplicaDamaged(n.ctx, n.cfg.Meta, id, key.Replica, disk) },
 			func() {}, func(err error) {
-				if block.KindOf(err) == block.Busy { // the group needs it, so it may open at a later start
+				if block.KindOf(err) == block.Busy { // the group needs the replica: let a later start open it
 					rep.disk.confine(key, "", func(error) {})
 				}
 			})
@@ -242,8 +243,8 @@ func (o *orders) lose(id block.GroupID, replica block.ReplicaID, disk block.Disk
 		func() {})
 }
 
-// tell calls write, which records something about a group in the metadata store, until it succeeds
-// or the store reports that the order is gone. done runs after a success.
+// tell records something about a group in the metadata store, by calling write. It retries until the
+// write succeeds or the store reports that the order is gone. done runs after a success.
 func (o *orders) tell(at place, write func() error, done func()) {
 	o.tellOr(at, write, done, func(error) {})
 }
@@ -259,7 +260,7 @@ func (o *orders) tellOr(at place, write func() error, done func(), failed func(e
 		case err == nil:
 			delete(o.busy, at)
 			done()
-			// Follow again once the watch has delivered this change: orders that arrived in the
+			// Call follow again once the watch has delivered this change: orders that arrived in the
 			// meantime were skipped.
 			n.loop.After(metaRetry, func() { o.follow(id) })
 		case block.KindOf(err) == block.NotFound || block.KindOf(err) == block.Invalid:

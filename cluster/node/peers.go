@@ -55,7 +55,7 @@ func (ps *peers) listed() (out []transport.Peer) {
 }
 
 // changed handles a change in the mirror of nodes. A node whose entry disappears keeps its
-// connection, since the store may have been restored. Only a new address ends it.
+// connection, since the store may have been restored. Only a change of address closes the connection.
 func (ps *peers) changed(kv meta.KV) {
 	if !kv.Exists() {
 		return
@@ -118,7 +118,7 @@ func (c *peerConn) Closed(p transport.Peer, err error) {
 	}
 	now := n.loop.Now()
 	if now.Sub(c.last) > tellAfter {
-		c.since = now // it has been reachable since the last failure
+		c.since = now // a new outage: the node was reachable after the last failure
 	}
 	c.last = now
 	if now.Sub(c.since) >= tellAfter && (c.told != err.Error() || now > c.until) {

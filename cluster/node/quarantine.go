@@ -18,13 +18,13 @@ import (
 // anything. It has one line per replica, with group, replica id and reason, and a last line with
 // the CRC32C of everything before it.
 //
-// Replicas that were found damaged must not open when their node starts, before it has heard from
-// the metadata store (L4). Replicas that were removed must never be created again, although a store
-// restored from a backup may order them (C1). Since replica ids of a group only increase, the
+// Replicas that were found damaged must stay closed when their node starts, even before the node has
+// heard from the metadata store (L4). Replicas that were removed must never be created again, although
+// a store restored from a backup may order them (C1). Since replica ids of a group only increase, the
 // highest removed id of each group stands for all lower ones.
 //
 // A node records a replica in this file before it tells the store. So the file may list replicas
-// about which the store does not know yet, and a disk whose file cannot be read is left out.
+// that the store does not know about yet. For that reason, a disk whose file cannot be read is not used.
 const (
 	quarantineName     = "quarantine"
 	maxQuarantineBytes = 1 << 20
@@ -224,7 +224,7 @@ func (d *disk) writeQuarantine() {
 	})
 }
 
-// tell ends all waits, because the list is durable or the disk has failed.
+// tell runs all waiting callbacks, because the list is durable or the disk has failed.
 func (q *quarantined) tell(err error) {
 	told := append(q.telling, q.waiting...)
 	q.telling, q.waiting = nil, nil

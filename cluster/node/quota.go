@@ -17,7 +17,7 @@ const (
 	// quotaAge is how long changes may wait for a checkpoint in the groups of a volume that seems to
 	// have reached its quota. Only a checkpoint shows how much space overwrites and trims have freed.
 	quotaAge = 2 * time.Second
-	// usageTurns is the number of turns after which a leader repeats a count that has not changed.
+	// usageTurns is the number of calls of quotas.count after which a leader resends a count that has not changed.
 	usageTurns = 20
 	// maxUsages bounds the groups in one message.
 	maxUsages = 1024
@@ -28,10 +28,9 @@ const (
 
 // quotas refuses writes that would take new space for a volume beyond its quota. The leader of each
 // group counts the space that the group uses for the volume, and sends the count to all nodes.
-// Counts are spaceInterval apart, so a volume can exceed its quota by the data written in that
-// time.
+// Counts are taken once per spaceInterval, so a volume can exceed its quota by the data written in that time.
 //
-// As with a full disk, apply refuses nothing (S7).
+// As with a full disk, a write is refused only before it is proposed, never when it is applied (S7).
 type quotas struct {
 	node    *Node
 	volumes map[block.VolumeID]*volumeUse

@@ -12,8 +12,8 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// viaLeader answers o once this replica is known to lead, and has applied everything acknowledged
-// before the request (F4). That is established by ReadIndex, not by the token.
+// viaLeader answers o once this replica is confirmed as the leader, and has applied everything that was
+// acknowledged before the request arrived (F4). That is established by ReadIndex, not by the token.
 func (o *op) viaLeader() {
 	g := o.rep.group
 	if !g.Leading() {
@@ -45,8 +45,8 @@ func (o *op) serve() {
 	case o.req.Epoch == 0 && o.req.Generation != block.GenerationLatest:
 		o.serveSnapshot(&rec)
 	case rec.Epoch < o.req.Epoch:
-		// The request's token is below the fence of its own attachment. Other requests have waited
-		// for that fence.
+		// This replica has not applied the fence of the request's attachment. So the request's token is
+		// below that fence: with a higher token, the request would have waited for the fence.
 		o.refuse(wire.StatusNotReady, "the group has not applied that attachment")
 	case rec.Epoch > o.req.Epoch || rec.Nonce != o.req.Nonce:
 		o.refuse(wire.StatusFenced, "")

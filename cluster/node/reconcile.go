@@ -50,8 +50,8 @@ func (o *orders) membership(group *raftgroup.Group) meta.Membership {
 	return now
 }
 
-// reconcile updates the members of a group led here in the metadata store, if the store lacks them, and
-// drops learners for which the store has no order. It returns false if the store needs no update.
+// reconcile handles a group that this node leads. It writes the group's members to the metadata store if the store
+// lacks them, and drops learners for which the store has no order. It returns false if the store needs no update.
 //
 // A majority must first confirm that this node led the group after the difference was found.
 // Otherwise a deposed leader could report a newer member as removed, and that member's node would

@@ -45,7 +45,7 @@ func (n *Node) highestGroup() (id block.GroupID) {
 }
 
 // counted handles a change of the counter of group ids. A store restored from a backup could give
-// out ids of groups that this node already holds.
+// out ids of groups that this node already holds, so the node registers again, which raises the counter.
 func (r *registration) counted(kv meta.KV) {
 	if last, err := meta.DecodeCounter(kv); err == nil && last < uint64(r.node.highestGroup()) {
 		r.update()
@@ -107,8 +107,7 @@ func (r *registration) update() {
 	var err error
 	n.loop.Do(loop.Meta, func() {
 		// An empty store may have replaced a lost one. It must belong to this cluster, too.
-		// Otherwise the next process to start would found another cluster, to which no disk
-		// belongs.
+		// Otherwise the next process to start would create a new cluster, to which no disk belongs.
 		if _, err = meta.InitCluster(n.ctx, n.cfg.Meta, n.cfg.Cluster); err == nil {
 			stands, err = meta.RegisterNode(n.ctx, n.cfg.Meta, reg, lease)
 		}

@@ -17,8 +17,8 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// maxWait is how long a read waits for its token. Then it is answered "not ready", so that its
-// gateway asks another replica.
+// maxWait is how long a read waits for its token. After that, the read is answered "not ready", so that
+// its gateway asks another replica.
 const maxWait = time.Second
 
 // replica is one replica on this node: its state, its log and, once it is acknowledged and
@@ -43,14 +43,15 @@ type replica struct {
 	behind      uint64
 	behindSince clock.Instant
 
-	// silentSince is when an open replica with other members in its group lost sight of a leader; 0
-	// if it knows one. patience is how long it waits for one (seat.go).
+	// silentSince is when this replica, open and in a group with other members, last lost track of the
+	// leader. It is 0 while a leader is known. patience is how long it waits for a leader before it
+	// gives up the seat (seat.go).
 	silentSince clock.Instant
 	patience    time.Duration
 
 	raising bool // the group's feature level is being raised
 	values  map[block.VolumeID]knownValue
-	disks   []block.DiskID // of all replicas of the group, from orders; nil: not filled in yet (disksOf)
+	disks   []block.DiskID // disks of all the group's replicas; nil until orders.disksOf fills it in
 	// agreed is the Index of the Conf that the metadata store was last found to have. It is 0 if
 	// the store's members have changed since, and must be compared again (reconcile.go).
 	agreed uint64
@@ -136,8 +137,8 @@ func (rep *replica) opened(g *raftgroup.Group, err error) {
 	rep.opening = false
 	switch {
 	case errors.Is(err, block.Exists):
-		// Another replica of the group opened first on this disk. If it has lost the seat, it will
-		// close, possibly after this call, so retry. If it holds the seat, the retry does nothing.
+		// Another replica of the group opened first on this disk. If that replica has lost the seat, it will
+		// close, possibly after this call, so retry. If it still holds the seat, the retry does nothing.
 		n.loop.After(n.cfg.Pace.Upkeep, rep.Open)
 	case err != nil:
 		rep.halt(err)
@@ -157,7 +158,7 @@ func (rep *replica) halt(err error) {
 	rep.node.orders.follow(rep.key.Group)
 }
 
-// Logger returns the node's log for a message about the replica.
+// Logger returns the node's log with the replica's group, id and disk attached.
 func (rep *replica) Logger() *slog.Logger {
 	return rep.node.cfg.Log.With("group", rep.key.Group, "replica", rep.key.Replica, "disk", rep.disk.id)
 }

@@ -17,17 +17,17 @@ import (
 // choice never affects safety, since the group sees the others as if their node were down (C1). It only
 // affects availability.
 //
-// When a node starts, undamaged replicas take precedence, and among them voters, according to their
-// own state. So a new replica that has not been filled yet leaves the seat to the complete one that
-// it was to replace. Among equals, the newest takes precedence.
+// When a node starts, undamaged replicas take precedence. Among those, a replica that is a voter
+// according to its own state takes precedence. So a new replica that has not been filled yet leaves the
+// seat to the complete one that it was to replace. Among equals, the newest takes precedence.
 //
 // While the node runs, the seat moves if the metadata store reports that its holder is out of the group for
 // good (orders.seat), or if the holder has known no leader for a long time (takeTurns). In the latter case
 // the group may need the other replica, which may have been made a voter without knowing it.
 
 // How long the holder of a seat may go without a leader before another replica gets its turn. This is
-// longer than elections take. The replica preferred at startup doubles its turn each time, because
-// moving the seat does not help a group without a majority.
+// longer than elections take. The turn of the replica that is preferred at startup doubles each time,
+// up to maxSeatPatience, because moving the seat does not help a group without a majority.
 const (
 	seatPatience    = 5 * time.Second
 	maxSeatPatience = time.Minute
@@ -55,7 +55,8 @@ func (n *Node) addReplica(rep *replica) {
 
 // addTwin keeps one of two replicas with the same id on two disks. This happens if a restored metadata store
 // ordered the id again while the first disk was away. addTwin keeps the replica whose own state lists it,
-// with its disk, as a member. The other is a duplicate and stays closed, whatever happens to the first (C1).
+// with its disk, as a member. The other is a duplicate and stays closed, whatever happens to the one that
+// was kept (C1).
 func (n *Node) addTwin(rep, twin *replica) {
 	other := rep
 	if rep.isMember() && !twin.isMember() {
@@ -140,7 +141,7 @@ func (n *Node) setSeat(g block.GroupID, rep *replica) {
 
 // seat tries to give rep the seat of its group, and reports whether rep has it. The current holder
 // keeps the seat unless its disk hangs or the metadata store indicates that it is out of the group for
-// good. A healthy member stays, and the order for the other replica is given up.
+// good. A healthy member keeps the seat, and the order for the other replica is given up.
 func (o *orders) seat(rep *replica, g meta.GroupMeta) bool {
 	n := o.node
 	was := n.replicas[g.ID]
@@ -151,10 +152,10 @@ func (o *orders) seat(rep *replica, g meta.GroupMeta) bool {
 	return false
 }
 
-// unknown reports whether the catalog omits rep from both members and orders, even though its member
-// list is at least as recent as rep's. This means that the catalog
-// was restored from a backup older than the replica's order, and the group's leader will drop the
-// replica. If the replica became a voter nevertheless, takeTurns lets it open.
+// unknown reports whether the catalog lists rep neither as a member nor in an order, even though the
+// catalog's member list is at least as recent as rep's own. This means that the catalog was restored
+// from a backup older than the replica's order, and the group's leader will drop the replica. If the
+// replica became a voter nevertheless, takeTurns lets it open.
 func (o *orders) unknown(rep *replica, g meta.GroupMeta) bool {
 	conf, err := raftgroup.DecodeConf(rep.state.Conf())
 	return err == nil && cmp.Or(g.ConfVersion, raftgroup.InitialIndex) >= conf.Index && !rep.in(g)
@@ -186,7 +187,7 @@ func (n *Node) takeTurns(now clock.Instant) {
 	next := make(map[block.GroupID]*replica)
 	for _, key := range sortedFunc(n.retired, seglog.ReplicaKey.Compare) {
 		rep := n.retired[key]
-		_, confined := rep.disk.quarantine.list[key] // perhaps it is being removed
+		_, confined := rep.disk.quarantine.list[key] // in quarantine, perhaps because it is being removed
 		if confined || rep.halted != nil || !rep.disk.usable() || n.orders.ended(rep) || !rep.wasOpen() {
 			continue
 		}

@@ -89,8 +89,8 @@ type op struct {
 	peer   transport.Peer
 	req    wire.Request
 	oneCRC [1]uint32 // backs the checksums of req if it writes one block
-	// command is req.Command as the gateway has encoded it, until it is proposed. It shares an array
-	// with the headers of other messages.
+	// command holds req.Command in the gateway's encoding, until the command is proposed. It shares an
+	// array with the headers of other messages.
 	command []byte
 	rep     *replica
 	read    bool // counted in disk.reads
@@ -102,7 +102,7 @@ type op struct {
 // request answers a request. The parameter on is the disk that held the group's replica when the
 // request arrived. request runs on that disk's loop, or on the node's loop if on is nil.
 func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
-	if n.stopped { // since the message was passed to this loop; the disks are being closed
+	if n.stopped { // the node stopped while the message was queued; the disks are being closed
 		m.Release()
 		return
 	}
@@ -218,7 +218,7 @@ func (n *Node) propose(o *op, m transport.Message) {
 		o.refuse(wire.StatusNotLeader, "")
 	case cmd.Type == wire.CmdDrop && o.rep.state.Feature() < index.SnapshotLevel:
 		rep := o.rep
-		n.whole(func() { rep.LeadsAt(index.SnapshotLevel) }) // raises it
+		n.whole(func() { rep.LeadsAt(index.SnapshotLevel) }) // starts to raise the feature level
 		o.refuse(wire.StatusBusy, "")
 	case p != nil:
 		o.check(p)
@@ -337,7 +337,7 @@ func (o *op) answer(resp *wire.Response, bufs []*payload.Buf) {
 	o.send(resp, bufs)
 }
 
-// answerBytes is room for the answer to a write or to a small read.
+// answerBytes is the buffer size that fits the answer to a write or to a small read.
 const answerBytes = 80
 
 func (o *op) send(resp *wire.Response, bufs []*payload.Buf) {

@@ -14,8 +14,8 @@ type Loop interface {
 	Call(fn func()) bool
 }
 
-// Run opens and starts a node on its loop. It blocks until the node listens. Ready reports whether
-// its replicas are open.
+// Run opens and starts a node on its loop. It blocks until the node listens. Its replicas may open
+// later: see Node.Ready.
 func Run(ctx context.Context, l Loop, cfg Config) (*Node, error) {
 	cfg.Loop = l
 	n, err := Open(ctx, cfg)

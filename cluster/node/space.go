@@ -18,8 +18,8 @@ import (
 // Watermarks of a disk, in percent of its room (S7). The fill level is live data plus the space that
 // the logs claim.
 const (
-	// tierPercent applies to the space still taken when the logs are as short as possible. Above it, if
-	// there is an object store, the oldest data become cold before they are due by age.
+	// tierPercent is compared with the space that would still be taken if the logs were as short as possible.
+	// Above this watermark, if there is an object store, the oldest data become cold before they are due by age.
 	tierPercent = 65
 	// collectPercent: collection takes precedence over all other work, and the operator is told.
 	collectPercent = 75
@@ -27,7 +27,7 @@ const (
 	slowPercent = 85
 	// keepPercent: writes that need new space are refused as described below. Overwrites continue.
 	// They take space too, until a checkpoint and collection free the old blocks; the range up to
-	// refusePercent is kept for that.
+	// refusePercent is reserved for overwrites.
 	keepPercent = 90
 	// refusePercent: all writes are refused as busy, and retried. Reads, trims and recovery
 	// continue. If a disk stays full for refuseAfter, writes fail for lack of space. If the disk is
@@ -46,7 +46,7 @@ const (
 	// spaceInterval is how often nodes report to each other how full their disks are.
 	spaceInterval = 500 * time.Millisecond
 	// spaceStale is the age at which a report no longer causes refusals, because its node is
-	// probably down. The writes that this node has missed count once it is back.
+	// probably down. The writes that the reporting node has missed are counted once it is back.
 	spaceStale = 3 * time.Second
 	// maxSpaceDisks bounds the disks in one message.
 	maxSpaceDisks = 256
@@ -62,7 +62,7 @@ type diskSpace struct {
 }
 
 // space decides whether there is room for a write before it is proposed (S7), from the reports of
-// the disks of all replicas and the bytes in flight. Apply never makes that decision.
+// the disks of all replicas and the bytes in flight. A write is never refused for lack of room when it is applied.
 //
 // A disk without a recent report counts as empty. That is safe: no follower refuses an entry that
 // was accepted, and a full follower reports within spaceInterval.
@@ -239,8 +239,8 @@ func (s *space) refuse(o *op, p *payload.Buf, st wire.Status, why string) {
 }
 
 // overwrite proposes a write if all of its blocks already have data, on the disks or in the object
-// store. Otherwise it refuses the write. If frees is set, it also refuses a write that would free no
-// space because a snapshot keeps the old blocks.
+// store. Otherwise it refuses the write. If the argument frees is set, it also refuses a write that
+// would free no space because a snapshot keeps the old blocks.
 func (s *space) overwrite(o *op, p *payload.Buf, st wire.Status, why string, frees bool) {
 	d, cmd, bytes := o.rep.disk, &o.req.Command, int64(p.Len())
 	if d.delayed > 0 && d.delayed+bytes > maxDelayedBytes {
@@ -306,7 +306,7 @@ func (s *space) began(rep *replica, v block.VolumeID, bytes int) []block.DiskID 
 	return disks
 }
 
-// wrote undoes began when the write has ended.
+// wrote records that a write counted by space.began has ended. Its bytes move from writes.inflight to writes.since.
 func (d *disk) wrote(disks []block.DiskID, bytes int) {
 	for _, id := range disks {
 		d.writes.inflight[id] -= int64(bytes)

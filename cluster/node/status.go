@@ -27,7 +27,7 @@ type Counters struct {
 	// Reconciled counts groups and volumes that were corrected in the metadata store, because they
 	// were missing there or older than in the groups.
 	Reconciled uint64
-	// LeadsAsked counts commands from gateways that got no answer from the leader.
+	// LeadsAsked counts commands that a gateway sent to a follower here because the leader did not answer.
 	LeadsAsked uint64
 
 	catchup.CopyCounters
@@ -67,8 +67,8 @@ type DiskStatus struct {
 	Failed string
 	// Health is how the disk treats new writes and why, and its checksum failures.
 	Health wire.DiskHealth
-	// SizeBytes is how much Firn may fill, and TakenBytes how much it has filled (S7). LogBytes of
-	// that are claimed by logs, and LiveBytes are data.
+	// SizeBytes is how much Firn may fill, and TakenBytes how much it has filled (S7). LogBytes is the
+	// part claimed by logs, and LiveBytes the part that is live data.
 	SizeBytes, TakenBytes, LogBytes, LiveBytes int64
 	// RottenSegments is the number of log segments with unreadable headers. They are rewritten, except
 	// for data that a damaged replica may need.
@@ -100,11 +100,11 @@ type ReplicaStatus struct {
 	DurablyApplied    uint64
 	LogFirst, LogLast uint64
 	// Copy is set while the replica is being filled from another one's state, because it is new or
-	// behind the log. It is closed during that time.
+	// has fallen behind the start of the group's log. The replica is closed during that time.
 	Copy *catchup.Status
 }
 
-// Status is a snapshot of a node.
+// Status is the state of a node at one moment.
 type Status struct {
 	ID   block.NodeID
 	Addr string
@@ -142,7 +142,7 @@ func (s *Status) Leading() int {
 	return n
 }
 
-// Status returns a snapshot. It must be called on the Loop.
+// Status returns the node's current state. It must be called on the Loop.
 func (n *Node) Status() Status {
 	s := Status{ID: n.cfg.ID, Addr: n.addr, Zone: n.cfg.Zone, Registered: n.register.done,
 		Retired: len(n.retired), Counters: n.counters}

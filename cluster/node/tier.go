@@ -21,7 +21,8 @@ const (
 	// below tierPercent, at which a filling disk sends data to the object store. Otherwise the same
 	// chunks would move back and forth.
 	recallPercent = 55
-	// recallQuotaPercent is the same limit for a volume's quota. The rest is for clients.
+	// recallQuotaPercent is how much of a volume's quota recalled data may fill, in percent. The rest
+	// is left for clients' writes.
 	recallQuotaPercent = 90
 )
 

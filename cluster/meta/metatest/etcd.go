@@ -157,8 +157,8 @@ func (e *Etcd) Kill() {
 	}
 }
 
-// Backup copies the server's data, and returns a function that restores the copy. Call both of them
-// after Kill.
+// Backup copies the server's data, and returns a function that restores the copy. Call Backup and
+// restore only while the server is stopped by Kill.
 func (e *Etcd) Backup(t testing.TB) (restore func()) {
 	t.Helper()
 	kept := filepath.Join(t.TempDir(), "backup")

@@ -19,8 +19,8 @@ type Kind struct {
 	// Open returns a store and the loop for its watches. Each call opens a new connection to the
 	// same server.
 	Open func(t *testing.T) (meta.Store, loop.Loop)
-	// Until lets events happen until cond returns true, and then returns true. It returns false
-	// after 30 s, which may be virtual time. cond runs on the loop.
+	// Until runs the loop until cond holds, and then returns true. It returns false after a timeout of
+	// 30 s, which may be virtual time. cond runs on the loop.
 	Until func(cond func() bool) bool
 	// Pass returns after d, which may be virtual time.
 	Pass func(d time.Duration)
@@ -301,7 +301,7 @@ func (e *env) grant(ttl time.Duration) meta.LeaseID {
 	return id
 }
 
-// putBriefly puts a key with a short lease. It takes a new lease if one ends before the key is there.
+// putBriefly puts a key with a short lease. It retries with a new lease if the lease expires before the key is written.
 func (e *env) putBriefly(key string) meta.LeaseID {
 	e.Helper()
 	for tries := 1; ; tries++ {
@@ -342,7 +342,7 @@ func testLeaseEnds(t *testing.T, e *env) {
 }
 
 func testKeepAlive(t *testing.T, e *env) {
-	const ttl = 8 * time.Second // it outlasts a stall of the machine
+	const ttl = 8 * time.Second // long enough to survive a stall of the machine
 	lease := e.grant(ttl)
 	e.put("k", "v", lease)
 	for range 20 {

@@ -1,7 +1,8 @@
-// Package catchup fills a replica from another one's state, when it is new or lacks entries that its
-// group's log no longer holds (C3). The Sender pins a view of its replica. The Receiver compares chunk
-// tables with that view, and asks for the blocks that differ. The Receiver drives the copy, so a Sender
-// may close a view at any time: the Receiver keeps its progress, and continues with another view.
+// Package catchup fills a replica from the state of another replica. This is needed when the replica is
+// new, or lacks entries that its group's log no longer holds (C3). The Sender pins a view of its
+// replica. The Receiver compares chunk tables with that view, and asks for the blocks that differ. The
+// Receiver drives the copy, so a Sender may close a view at any time: the Receiver keeps its progress,
+// and continues with another view.
 //
 // Both are single-threaded cores on the node's loop. They see the node only through Node, Replica and
 // Disk, whose callbacks run on that loop.
@@ -32,9 +33,9 @@ type Config struct {
 
 // CopyCounters holds totals.
 type CopyCounters struct {
-	// Copies counts replicas that began to be filled from another one's state, CopiesDone those
-	// that were completed, and CopyFailures the attempts that stopped early. CopyViews counts views
-	// that others opened here. CopyBytesIn and CopyBytesOut count only data.
+	// Copies counts the copies that were started to fill a replica here, CopiesDone those that were
+	// completed, and CopyFailures the attempts that stopped early. CopyViews counts the views that
+	// other nodes opened here. CopyBytesIn and CopyBytesOut count only block data.
 	Copies, CopiesDone, CopyFailures, CopyViews, CopyBytesIn, CopyBytesOut uint64
 	// CopyCorrupt counts data that could not be read, or failed their checksums.
 	CopyCorrupt uint64

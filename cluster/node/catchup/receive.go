@@ -20,7 +20,7 @@ import (
 // Limits for filling this node's replicas from others (C3).
 const (
 	// maxInstalls bounds the copies that run on a disk at once. Others wait their turn. Copies on a
-	// disk that hangs keep their places until it recovers.
+	// disk that hangs keep counting against this limit until the disk recovers.
 	maxInstalls = 2
 	// copyChunks is how many chunks are replaced in one batch.
 	copyChunks = 8
@@ -28,8 +28,8 @@ const (
 	copyAsks = 4
 	// copyPatience is the timeout of a request, including any delay from the sender's rate limit.
 	copyPatience = 10 * time.Second
-	// copyPause is the pause between two attempts. It grows with their number, up to maxCopyPauses
-	// times this. During the pause, leaders can report other replicas that are behind.
+	// copyPause is the pause between two attempts. It grows with the number of failed attempts, up to
+	// maxCopyPauses * copyPause. During the pause, leaders can report other replicas that are behind.
 	copyPause     = 500 * time.Millisecond
 	maxCopyPauses = 4
 	// roomPatience is how long an attempt waits for room on the disk. The next attempt gets a newer
@@ -59,8 +59,8 @@ func (rc *Receiver) Fills(g block.GroupID) bool { return rc.all[g] != nil }
 // Uses reports whether a copy is running on the disk.
 func (rc *Receiver) Uses(d Disk) bool { return rc.active[d] > 0 }
 
-// Demand ends the current attempts of all copies. The next ones need a view at index or later. It is
-// meant for tests.
+// Demand ends the current attempts of all copies. Later attempts need a view at the given index or
+// later. Demand is meant for tests.
 func (rc *Receiver) Demand(index uint64) {
 	for _, id := range slices.Sorted(maps.Keys(rc.all)) {
 		in := rc.all[id]
@@ -89,9 +89,9 @@ type install struct {
 	prefer   block.NodeID   // the node to ask first, if known
 	turn     int            // number of failed attempts
 	attempt  uint64         // identifies the current attempt, so that steps of an older one stop
-	active   bool           // holds one of the disk's maxInstalls places
+	active   bool           // running: counts against the disk's maxInstalls
 	resting  bool           // between two attempts; other copies may run
-	unable   int            // consecutive refusals by replicas that are below the index in.at
+	unable   int            // consecutive refusals by replicas that have not reached index in.at
 	full     clock.Instant  // when this attempt began to wait for room; 0: it is not waiting
 	sender   transport.Peer // of this attempt
 	from     block.NodeID
@@ -109,7 +109,7 @@ type install struct {
 // Behind handles a leader's report that a replica lacks entries which the log no longer holds.
 func (rc *Receiver) Behind(rep Replica, leader block.NodeID, at uint64) {
 	if rc.stopping || rc.all[rep.Key().Group] != nil || rc.active[rep.Disk()] >= maxInstalls {
-		return // the leader will repeat it
+		return // the leader will repeat its report
 	}
 	rc.Start(rep, leader, at)
 }
@@ -145,7 +145,7 @@ func (rc *Receiver) launch() {
 }
 
 // next returns the copy to start next, or nil: the one with the fewest failures, among those whose
-// disk has a free place.
+// disk runs fewer than maxInstalls copies.
 func (rc *Receiver) next() (first *install) {
 	for _, id := range slices.Sorted(maps.Keys(rc.all)) {
 		if in := rc.all[id]; !in.active && !in.resting && rc.active[in.rep.Disk()] < maxInstalls &&
@@ -184,7 +184,7 @@ func (rc *Receiver) remove(in *install) {
 	rc.pass(in)
 }
 
-// pass frees the place of a copy for the next one.
+// pass stops counting a copy against maxInstalls, so that the next copy can start.
 func (rc *Receiver) pass(in *install) {
 	if in.active {
 		in.active = false
@@ -287,7 +287,7 @@ func (in *install) end() {
 }
 
 // failIf ends an attempt if it is still running, and schedules the next one. If nothing has been
-// changed yet, it leaves the replica to catch up from the log instead.
+// changed yet, it instead reopens the replica, which may then catch up from the log.
 func (in *install) failIf(attempt uint64, format string, args ...any) {
 	rc, rep := in.receiver, in.rep
 	if in.attempt != attempt || rc.all[rep.Key().Group] != in {
@@ -354,7 +354,7 @@ func (in *install) later(fn func()) {
 	})
 }
 
-// drain makes all applied entries durable. That state is M of rule C3.
+// drain makes all applied entries durable. The resulting state is the one that rule C3 calls M.
 func (in *install) drain() {
 	if _, mixed := in.rep.State().Installing(); mixed {
 		in.whenDrained(false, in.open)
@@ -379,8 +379,8 @@ func (in *install) open() {
 		return
 	}
 	if in.unable >= len(ids) {
-		// The replicas that had reached this index are away, perhaps for good, and the others may
-		// need this replica for a majority. So accept their state.
+		// The replicas that had reached index in.at are unavailable, perhaps for good. The remaining
+		// replicas may need this one for a majority, so accept their older state.
 		in.at, _ = in.rep.State().Applied()
 	}
 	in.from = ids[in.turn%len(ids)]

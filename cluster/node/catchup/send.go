@@ -17,8 +17,8 @@ import (
 
 // Limits for filling other nodes' replicas from this node's (C3).
 const (
-	// maxViews bounds the open views of the replicas on one disk. Views on a disk that hangs stay
-	// open.
+	// maxViews bounds the open views of the replicas on one disk. The limit is per disk, because views
+	// on a hung disk stay open.
 	maxViews = 4
 	// maxViewAsks bounds the unanswered requests of one view.
 	maxViewAsks = 16
@@ -39,7 +39,7 @@ type Sender struct {
 	open     map[uint64]*view
 	onDisk   map[Disk]int // number of views, including those that are being opened or released
 	last     uint64
-	budget   pace.Budget // of the data of all views
+	budget   pace.Budget // rate limit for the data sent from all views
 }
 
 // view is one replica's state at one index, pinned for one reader.
@@ -241,7 +241,7 @@ func readCopy(state *index.View, log *seglog.Log, runs []wire.CopyRun, dst []byt
 	return 0, nil
 }
 
-// Upkeep closes views that are idle or cost too much.
+// Upkeep closes views that are idle or too old, and those whose disk has failed or is short of segments.
 func (s *Sender) Upkeep(now clock.Instant) {
 	for _, id := range slices.Sorted(maps.Keys(s.open)) {
 		v := s.open[id]

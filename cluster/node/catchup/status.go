@@ -10,14 +10,14 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// Status reports the progress of filling a replica that was behind its log.
+// Status reports the progress of filling a replica that fell behind the start of its group's log.
 type Status struct {
 	// From is the node that sends the data; 0 while the copy waits.
 	From block.NodeID
-	// Done is how many of Total chunks are complete. Total is 0 until the chunk tables have been
-	// compared.
+	// Done is the number of chunks that are complete, out of Total. Total is 0 until the chunk tables
+	// have been compared.
 	Done, Total int
-	// Bytes is the data received so far, of about TotalBytes.
+	// Bytes is the amount of data received so far. TotalBytes is an estimate of the total.
 	Bytes, TotalBytes int64
 	// Left is the estimated remaining time at the average pace so far; 0 if unknown.
 	Left time.Duration

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// busyWrites is the number of log writes a second above which clients count as busy. Moving chunks
-	// to the object store causes fewer.
+	// busyWrites is the number of log writes a second above which clients count as busy. The log writes
+	// caused by moving chunks to the object store stay below this rate.
 	busyWrites = 100
 	// calmFor is how long clients must have been idle before several chunks are moved at once.
 	calmFor = time.Second
@@ -25,7 +25,7 @@ const (
 // processor, and all nodes do that at the same time. When disks fill up, nothing is slowed.
 type calm struct {
 	clients pace.Meter    // counts the writes to the node's logs
-	restEnd clock.Instant // no chunk begins before this while clients are busy
+	restEnd clock.Instant // while clients are busy, no upload starts before this time
 }
 
 // look checks whether clients are busy. It is called at each upkeep.

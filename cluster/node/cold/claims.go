@@ -14,8 +14,8 @@ import (
 )
 
 // claims finds out whether a copy of this cluster uses the same object store, such as one that was
-// started from a backup of the data folder. Each would delete objects that the other one needs. So
-// objects are deleted only while this node can tell that there is no copy (T9).
+// started from a backup of the data folder. Each of the two clusters would delete objects that the
+// other needs. So objects are deleted only while this node can tell that there is no copy (T9).
 type claims struct {
 	tier  *Tier
 	busy  bool
@@ -27,8 +27,8 @@ type claims struct {
 	alone clock.Instant // start of the current run of checks that have found no copy
 }
 
-// claimLooks is the minimum number of checks of the claim per Config.Grace. A running copy checks just
-// as often, and responds with a claim of its own.
+// claimLooks is the minimum number of checks of the claim per Config.Grace. A running copy of the
+// cluster checks just as often, and responds by writing its own claim.
 const claimLooks = 4
 
 // claimTimeout bounds one check. It must be far below Config.Grace, because deletions may continue for
@@ -135,7 +135,7 @@ func (u *storeUser) look(ctx context.Context) (m meta.StoreMeta, err error) {
 			return m, err
 		}
 		if last == nil && !second {
-			continue // a store may miss an object for a moment
+			continue // read again: a store may briefly report an object as missing
 		}
 		id := u.newID()
 		strange, claims := false, false

@@ -18,11 +18,11 @@ const (
 	// maxOlder bounds the snapshot objects uploaded per visit to a chunk, so that other chunks get
 	// their turn.
 	maxOlder = 8
-	// leastGrowing is the minimum number of blocks that only the newest snapshot sees before they are
-	// uploaded from a chunk that is still being written. Otherwise every write could cost an object.
+	// leastGrowing applies to a chunk that is still being written. Blocks that only the newest snapshot
+	// sees are not uploaded until there are at least this many. Otherwise every write could cost an object.
 	leastGrowing = block.BlocksPerChunk / 8
-	// maxShared bounds the older objects whose blocks an upload leaves in place because a snapshot
-	// shares them.
+	// maxShared bounds the number of older objects that a chunk keeps using after an upload. An upload
+	// leaves blocks in an older object if a snapshot shares them.
 	maxShared = 8
 )
 
@@ -36,7 +36,7 @@ type cooling struct {
 	rep    Replica
 	term   uint64
 
-	view   block.Generation // of chunk
+	view   block.Generation // the view from which chunk was read
 	chunk  block.ColdChunk
 	parts  []Part        // parts of chunk.Data that still have to be fetched from an older object
 	older  []index.Older // snapshot data to upload after chunk
@@ -135,14 +135,15 @@ func dueOlder(all []index.Older, c *index.ChunkState, due block.Version) []index
 }
 
 // load looks up the chunk in w.view, and calls read off the Loop while the blocks are pinned. It
-// reports errors itself.
+// logs any error, and tells done whether it succeeded.
 func (w *cooling) load(read func(*index.Lookup) error, done func(ok bool)) {
 	k, rep, q := w.cooler, w.rep, w.of.query(w.view)
 	unpin := rep.Pin()
 	lookup(rep, q, read, func(err error) {
 		unpin()
 		if err != nil {
-			// Request a repair: no client may ever read the chunk, and other replicas may have it intact.
+			// Ask for the blocks to be mended. A client read might never hit this damage, and other
+			// replicas may have the chunk intact.
 			if block.KindOf(err) == block.Corrupt {
 				rep.Rotten(q)
 			}
@@ -332,7 +333,7 @@ func (k *cooler) draw() uint64 {
 }
 
 // forgetDue deletes the objects that were found unused at least Config.Grace ago. By then, reads from
-// older views have normally ended. Any that remain fail and are retried.
+// older views have normally ended. Any such read that is still in flight fails and is retried.
 func (k *cooler) forgetDue(now clock.Instant) {
 	if !k.tier.claims.sole(now) {
 		return
@@ -351,8 +352,8 @@ func (k *cooler) forgetDue(now clock.Instant) {
 	next(&k.kept, max(grace, k.tier.cfg.Keep/AgesKept))
 }
 
-// keeps reports whether the unused objects of a chunk, found at since, are kept for older backups of
-// the disks.
+// keeps reports whether the unused objects of a chunk must be kept for older backups of the disks.
+// since is when the objects were found to be unused.
 func (k *cooler) keeps(rep Replica, of chunkOf, s *index.Storage, since clock.Instant) bool {
 	keep := k.tier.cfg.Keep
 	if keep <= k.tier.cfg.Grace {

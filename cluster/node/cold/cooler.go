@@ -20,22 +20,22 @@ const (
 	// maxCooling bounds the chunks that are being read, uploaded or committed at once. Each takes
 	// up to 8 MiB of memory.
 	maxCooling = 4
-	// coolLooks and coolReads bound how many chunks one turn of upkeep checks in memory and in the
-	// index. After a start, each cold chunk has to be checked once.
+	// coolLooks bounds how many chunks one turn of upkeep checks in memory, and coolReads how many it
+	// reads from the index. After a start, each cold chunk has to be checked once.
 	coolLooks, coolReads = 4096, 64
 	// maxDoomed bounds the chunks whose unused objects wait for deletion. Any others are found
 	// again later.
 	maxDoomed = 1 << 16
-	// restTurns is how many turns of upkeep uploads and deletions pause after an error of the
-	// store. Its id is also read at this interval until all nodes agree on the store.
+	// restTurns is the number of upkeep turns for which uploads and deletions pause after an error of
+	// the store. The store's id is also read at this interval until all nodes agree on the store.
 	restTurns = 10
 	// identifyAgain is the interval at which the store's id is read once all nodes agree on it.
 	identifyAgain = time.Minute
 	// longestPause bounds the pause between two passes through all chunks.
 	longestPause = time.Minute
 	// ReliefLasts is how long the object store counts as relieving full disks after the last upload, or
-	// after disks began to fill up. Twice the last upload's duration is added. So a store that accepts
-	// no uploads soon stops counting as relief.
+	// after disks began to fill up. Relieves extends this time by twice the duration of the last
+	// upload. So a store that accepts no uploads soon stops counting as relief.
 	ReliefLasts = 15 * time.Second
 	// problemLasts is how long the store is considered unhealthy after its last error.
 	problemLasts = 15 * time.Second
@@ -44,11 +44,11 @@ const (
 // cooler moves chunks that have not been written for a long time to the object store, and deletes
 // objects that are no longer used, for the groups that this node leads (rules T).
 //
-// It does nothing until every node that the metadata store knows has read the same id in its object
-// store and supports index.ColdLevel (T5).
+// It does nothing until all nodes listed in the metadata store support index.ColdLevel and have read
+// the same id from their object stores (T5).
 type cooler struct {
 	tier  *Tier
-	nodes map[block.NodeID]meta.NodeMeta // all, including this one
+	nodes map[block.NodeID]meta.NodeMeta // all nodes, including this one
 
 	store      block.StoreID // as read from the object store; zero until then
 	remembered block.StoreID // the id that the metadata store had when this node registered
@@ -68,11 +68,11 @@ type cooler struct {
 	whole  bool             // the last pass found nothing to copy from the former store
 	passAt clock.Instant    // when the next pass begins
 	busy   int              // number of chunks being moved
-	atWork map[chunkOf]bool // the chunks in busy that may become cold
+	atWork map[chunkOf]bool // chunks counted in busy that may be uploaded
 	reads  int              // index reads left in this turn
 	calm   calm
 	width  pace.Width
-	took   time.Duration // of the last upload
+	took   time.Duration // duration of the last upload
 	named  uint64        // number of objects that were given a name
 
 	// thorough means that this pass also looks at chunks that are still being written. They may have
@@ -103,7 +103,7 @@ func (of chunkOf) query(view block.Generation) index.Query {
 // doomed is a chunk that has unused objects.
 type doomed struct {
 	of chunkOf
-	at clock.Instant // when they were found, or last checked
+	at clock.Instant // when the objects were found, or last checked
 }
 
 // spare holds the number and total size of unused objects.
@@ -119,13 +119,13 @@ func spareOf(unused []index.ColdObject) (s spare) {
 	return s
 }
 
-// coolOrder is an order to make cold all data that a volume has when the order is given. Nodes that
-// lead none of the volume's groups receive it too: it makes them checkpoint sooner, which frees
-// their copies.
+// coolOrder is an order to make a volume cold. It covers all data written before the order was given. Nodes that
+// lead none of the volume's groups receive it too: it makes them checkpoint sooner, which frees the disk space
+// of their replicas' copies.
 type coolOrder struct {
 	id      block.Nonce
 	until   clock.Instant
-	applied map[block.GroupID]block.Version // when the order was given
+	applied map[block.GroupID]block.Version // applied versions when the order was given
 }
 
 func newCooler(t *Tier) cooler {
@@ -187,9 +187,9 @@ func (k *cooler) below(level uint32) (block.NodeID, bool) {
 	return 0, false
 }
 
-// checkViews finds out whether all nodes support index.ViewLevel. Until they do, chunks are settled
-// even if snapshots still have blocks on the disks. Once they do, checkViews raises the feature level
-// of groups whose volumes have snapshots, with or without an object store.
+// checkViews finds out whether all nodes support index.ViewLevel. Until they do, chunks are marked as
+// settled even if snapshots still have blocks on the disks. Once they do, checkViews raises the feature
+// level of groups whose volumes have snapshots, with or without an object store.
 func (k *cooler) checkViews() {
 	t, was := k.tier, k.views
 	_, older := k.below(index.ViewLevel)
@@ -206,7 +206,7 @@ func (k *cooler) checkViews() {
 	}
 }
 
-// soon returns when to try a store again that has failed, or that nodes do not agree on.
+// soon returns the time of the next retry, for a store that has failed or that the nodes do not agree on.
 func (k *cooler) soon() clock.Instant {
 	return k.tier.loop.Now().Add(restTurns * k.tier.cfg.Upkeep)
 }
@@ -230,7 +230,7 @@ func (k *cooler) failed(err error) {
 		k.tier.cfg.Log.Warn("the object store does not work", "err", err)
 	}
 	k.problem, k.problemAt = err, k.tier.loop.Now()
-	k.askAt = min(k.askAt, k.soon()) // an answer will show that the trouble is over
+	k.askAt = min(k.askAt, k.soon()) // reread the id soon, to detect recovery
 }
 
 func (k *cooler) upkeep(now clock.Instant) {

@@ -7,9 +7,9 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// When a cluster switches to another object store, it copies the objects that its records name. Reads
-// copy objects on demand. The walk through all chunks, which visits each cold chunk after a start,
-// copies the rest.
+// When a cluster switches to another object store, it copies all objects that its records name to the
+// new store. Reads copy objects on demand. The walk through all chunks, which visits each cold chunk
+// after a start, copies the rest.
 
 // inherit copies the objects that the chunk uses, and then calls next.
 func (w *cooling) inherit(next func()) {

@@ -13,7 +13,7 @@ import (
 const coldLinger = time.Millisecond
 
 // linger makes r wait for neighbouring reads if that is worthwhile, and reports whether r waits. On a
-// slow link it is not worthwhile, because the first read would wait for the data of all of them.
+// slow link it is not worthwhile, because the first read would have to wait for the data of all joined reads.
 func (c *coldReads) linger(r *coldRead) bool {
 	if r.lingered || c.trouble != nil || c.width.Now < c.width.Most ||
 		int(r.Query.Count)*block.Size < block.MaxEntryBytes {

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// maxLosses bounds the lost ranges that are remembered. Reads of other lost ranges fail too.
+	// maxLosses bounds the lost ranges that are remembered. Reads of a lost range fail even if the
+	// range is not remembered.
 	maxLosses = 4096
 	// lossPause is the pause between two checks of known losses. It is also the delay before a failed
 	// read of an object is repeated to confirm a new loss.
@@ -23,8 +24,8 @@ const (
 )
 
 // losses holds the ranges of volumes that the object store has lost: an object that the group's
-// record names is missing or holds other bytes. The leader of the group keeps them, and checks each
-// one until it is overwritten or readable again.
+// record names is missing or holds other bytes. The leader of the group tracks these ranges, and
+// rechecks each one until it is overwritten or readable again.
 type losses struct {
 	tier   *Tier
 	ranges []loss
@@ -71,14 +72,13 @@ func ofObject(err error) bool {
 	return kind == block.NotFound || kind == block.Corrupt
 }
 
-// coldUse is a run of blocks that a view locates in one frame of an object.
+// coldUse is a run of blocks of a view that is stored in one frame of an object.
 type coldUse struct {
 	first block.Index
 	part  Part
 }
 
-// usesOf returns the runs that a loaded look-up locates in an object. It may block, like
-// Lookup.Load.
+// usesOf returns the runs of a loaded look-up that are stored in the given object. It may block, like Lookup.Load.
 func usesOf(l *index.Lookup, object string) (uses []coldUse, err error) {
 	names := map[uint32]string{}
 	for _, r := range l.Runs() {
@@ -192,13 +192,15 @@ func (s *losses) judge(rep Replica, q index.Query, object string, done func(lost
 	})
 }
 
-// within reports whether l lies in the blocks [first, first+count) of the same object.
+// within reports whether l lies in the blocks [first, first+count), and has the same replica, volume,
+// view, chunk and object as the argument of.
 func (l *loss) within(of loss, first block.Index, count uint16) bool {
 	return l.rep == of.rep && l.volume == of.volume && l.view == of.view && l.chunk == of.chunk &&
 		l.object == of.object && l.first >= first && int(l.first)+int(l.count) <= int(first)+int(count)
 }
 
-// found replaces the known losses of an object by lost, within the range of a query.
+// found records the result of a check. Within the range of q, it replaces the known losses of an object
+// with the ranges in lost.
 func (s *losses) found(of loss, q index.Query, lost []loss) {
 	known := len(s.ranges)
 	s.ranges = slices.DeleteFunc(s.ranges, func(l loss) bool { return l.within(of, q.Block, q.Count) })

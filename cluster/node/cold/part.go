@@ -54,7 +54,7 @@ func Parts(l *index.Lookup, runs []index.Run, dst []byte) (parts []Part, err err
 			parts = append(parts, Part{object: name, frames: []block.ColdFrame{f}})
 			p = &parts[len(parts)-1]
 		}
-		// The look-up and its checksums are released before the data arrive.
+		// Clone the checksums: they belong to the look-up, which is released before the data arrive.
 		p.blocks = append(p.blocks, coldBlocks{len(p.frames) - 1, r.Place.Skip, slices.Clone(r.CRCs), mine})
 	}
 	return parts, nil

@@ -18,7 +18,7 @@ const (
 	// maxColdReads bounds the reads that wait for the object store. Such a read uses no resources of
 	// a disk.
 	maxColdReads = 4096
-	// maxColdBytes bounds the memory of the reads being fetched. Queued reads have none.
+	// maxColdBytes bounds the memory of the reads being fetched. Queued reads hold no memory.
 	maxColdBytes = 64 << 20
 	// coldTimeout bounds one call to the store. It is long because an object takes minutes over a slow
 	// link. The store's client aborts a stalled call much earlier.
@@ -32,9 +32,9 @@ const (
 	// maxColdFetches bounds the concurrent reads of the store. While the store has trouble, up to
 	// maxColdTries more calls probe whether it works again.
 	maxColdFetches, maxColdTries = 16, 8
-	// coldSilence is how long a call may go unanswered, while no other read succeeds and nothing
-	// arrives, before the store counts as in trouble. A store that does not answer at all returns no
-	// errors.
+	// coldSilence is how long a call may go unanswered before the store counts as in trouble, provided
+	// that no other read succeeds and no data arrive meanwhile. This timeout is needed because a store
+	// that does not answer at all returns no errors.
 	coldSilence = 5 * time.Second
 	// coldTryPause is the longest pause between two tries of a store that has trouble.
 	coldTryPause = 2 * time.Second
@@ -67,9 +67,9 @@ type Client interface {
 
 // coldReads holds the client reads that wait for the object store.
 //
-// After one error the store counts as in trouble, until a read succeeds. In between, only single
-// reads probe the store, and gateways are told to ask other replicas, whose nodes may still reach
-// it.
+// After one error the store counts as in trouble, until a read succeeds. During that time, reads are
+// let through only one by one, to probe the store, and gateways are told to ask other replicas, whose
+// nodes may still reach the store.
 type coldReads struct {
 	tier    *Tier
 	waiting int          // in queue or being fetched
@@ -77,7 +77,7 @@ type coldReads struct {
 	queue   []queuedRead // reads that wait for memory
 	// frames caches the frames read last, since clients often read their neighbours next.
 	frames map[frameOf][]byte
-	order  []frameOf // of frames, oldest first
+	order  []frameOf // keys of frames, oldest first
 	// flights holds the calls in progress, by the first frame of their part.
 	flights map[frameOf]*coldFlight
 	ready   []*coldRead // waiting for their turn to call the store
@@ -86,7 +86,7 @@ type coldReads struct {
 
 	trouble error         // the last error, if nothing has been read since
 	pause   time.Duration // between two tries, while there is trouble
-	tryAt   clock.Instant // when the next one may begin
+	tryAt   clock.Instant // when the next try may begin
 	armed   bool          // a timer is set for tryAt
 	read    clock.Instant // when something was last read
 	width   pace.Width
@@ -105,7 +105,7 @@ type coldFlight struct {
 	since  clock.Instant
 	cancel context.CancelFunc
 	stale  bool        // canceled because the store answers other calls again
-	others []*coldRead // also waiting for it
+	others []*coldRead // other reads that wait for this call
 }
 
 func newColdReads(t *Tier) coldReads {
@@ -141,7 +141,7 @@ func (c *coldReads) keep(p *Part, frames [][]byte) {
 			c.order = c.order[1:]
 		}
 		// The frames of one response share a buffer. They enter and leave the cache together, in
-		// order, so at most one buffer is kept for only some of its frames.
+		// order, so at most one buffer stays in memory with some of its frames already evicted.
 		c.frames[of] = frames[i]
 		c.order = append(c.order, of)
 	}
@@ -174,7 +174,7 @@ func (c *coldReads) pump() {
 	for n := len(c.ready); n > 0 && len(c.ready) > 0; n-- {
 		r := c.ready[0]
 		c.ready = c.ready[1:]
-		if !r.next() { // it went to the back of the queue, but keeps its turn
+		if !r.next() { // r was requeued at the back; move it to the front again
 			c.ready = slices.Insert(c.ready[:len(c.ready)-1], 0, r)
 			return
 		}
@@ -240,7 +240,7 @@ func (c *coldReads) upkeep(now clock.Instant) {
 		}
 	}
 	if c.trouble == nil && c.heardAt != 0 && now.Sub(c.heardAt) < coldSilence {
-		return // the link is slow: a retry would lose its place, and gain nothing
+		return // the link is slow: a retry would only lose its place in the queue
 	}
 	var late []*coldRead
 	c.ready = slices.DeleteFunc(c.ready, func(r *coldRead) bool {
@@ -268,12 +268,12 @@ func (c *coldReads) dequeue() Client {
 
 // coldRead is a read that is being fetched.
 type coldRead struct {
-	Read  // Parts are those that are not placed yet
+	Read  // Read.Parts holds only the parts still to be placed
 	tier  *Tier
 	pause time.Duration // before the next try
 	since clock.Instant
-	// lingered means that the read has waited for its neighbours. It does so once, so a retry fetches
-	// only its own frames.
+	// lingered means that the read has waited for its neighbours. A read waits only once, so a retry
+	// fetches only its own frames.
 	lingered bool
 }
 
@@ -318,7 +318,7 @@ func (r *coldRead) next() bool {
 			break
 		}
 		if err := r.Parts[0].place(frames); err != nil {
-			c.drop(&r.Parts[0]) // the object may be repaired
+			c.drop(&r.Parts[0]) // evict the frames: the object may get repaired
 			r.end(err)
 			return true
 		}
@@ -376,7 +376,9 @@ func (r *coldRead) call(p *Part, of frameOf) {
 				r.Parts = r.Parts[1:]
 			}
 		}
-		if err == nil || len(joined) > 0 && block.KindOf(err) == block.Corrupt { // perhaps in a neighbour's frames
+		// After a joined fetch, retry on Corrupt: the damage may be in the frames of an adjacent read that
+		// shared the fetch.
+		if err == nil || len(joined) > 0 && block.KindOf(err) == block.Corrupt {
 			r.next()
 		} else {
 			if !flight.stale {
@@ -403,7 +405,7 @@ func (r *coldRead) call(p *Part, of frameOf) {
 func (r *coldRead) failed(err error) {
 	t := r.tier
 	patience := coldPatience
-	if t.cfg.Store == nil { // other nodes may have a store
+	if t.cfg.Store == nil { // give up soon: other nodes may have a store
 		patience = coldPause
 	}
 	if ofObject(err) || t.loop.Now().Sub(r.since) >= patience || t.stopping {
@@ -435,7 +437,7 @@ func (r *coldRead) end(err error) {
 				r.Client.Refuse(wire.StatusLost, lost[0].String())
 			case corrupt && !leads:
 				r.Client.Refuse(wire.StatusCorrupt, err.Error())
-			default: // the object was deleted after this look-up; the next one finds the new place (T4)
+			default: // the object was deleted after the look-up; a retry finds the new place (T4)
 				r.Client.Refuse(wire.StatusNotReady, err.Error())
 			}
 		})

@@ -9,11 +9,9 @@ import (
 )
 
 const (
-	// recallBlocks bounds the blocks of one entry, because client writes have to wait for the entry
-	// before them.
+	// recallBlocks bounds the blocks of one entry, because client writes queue behind that entry in the log.
 	recallBlocks = 64
-	// recallLooks bounds how often one recall looks up its chunk again because clients have changed
-	// it.
+	// recallLooks bounds how often one recall looks up its chunk again after clients have changed the chunk.
 	recallLooks = 16
 )
 
@@ -25,7 +23,7 @@ type recall struct {
 	rep      Replica
 	views    []block.Generation // views still to recall; the last one is in progress
 	looks    int
-	done     func(back bool) // back: the views see no block of the chunk in an object any more
+	done     func(back bool) // back: none of the views has cold blocks in the chunk any more
 
 	version block.Version // at which the runs were looked up
 	runs    []block.ColdRun

@@ -24,15 +24,15 @@ type recaller struct {
 	orders  map[block.VolumeID]*recallOrder
 	busy    int
 	atWork  map[chunkOf]bool
-	problem error // error of the last chunk that failed; nil once another one has come back
+	problem error // error of the last chunk that failed; nil once another chunk has been recalled
 	warmth  warmth
-	// over holds the ids of orders that a later order in the opposite direction has ended, and when
-	// to forget them.
+	// over holds the ids of orders that were superseded by a later order in the opposite direction.
+	// Each id maps to the time at which it is forgotten.
 	over map[block.Nonce]clock.Instant
 }
 
-// recallOrder is an order to bring back all cold data of a volume. It takes effect when it is
-// repeated: by then, the sender knows that no node has refused it.
+// recallOrder is an order to bring back all cold data of a volume. It takes effect only when the sender
+// repeats it: by then, the sender knows that no node has refused the order.
 type recallOrder struct {
 	id     block.Nonce
 	until  clock.Instant
@@ -43,7 +43,7 @@ type recallOrder struct {
 // recallWalk is the progress of an order in one group.
 type recallWalk struct {
 	next  block.Chunk
-	again []block.Chunk // chunks below next that are not back yet
+	again []block.Chunk // chunks below next that are not recalled yet
 	busy  int           // number of chunks being recalled
 }
 

@@ -16,14 +16,14 @@ const Never time.Duration = math.MaxInt64
 // the time set for the volume or the node. While a disk lacks room, younger data become cold too, the
 // oldest first. Volumes set to never become cold are left alone.
 //
-// To find the oldest data, reach starts at their age, and is halved whenever no data of at least that
-// age are left.
+// To take the oldest data first, the threshold ripeness.reach starts at the age of the oldest data. It
+// is halved whenever no data of at least that age are left.
 type ripeness struct {
 	tier  *Tier
 	reach time.Duration // minimum age of data that become cold for lack of room; 0: no disk lacks room
 	moved uint64        // TierCounters.Uploaded when this pass through all chunks began
-	// due and early hold the newest version of each volume that becomes cold, in the group being
-	// walked: due by age, and early for lack of room.
+	// due and early hold, for each volume in the group being walked, the newest version that should
+	// become cold. The version in due follows from the age setting, the one in early from a lack of room.
 	due, early map[block.VolumeID]block.Version
 }
 
@@ -72,7 +72,7 @@ const CrowdedYoungest = 6
 // late by that fraction of their age.
 const AgesKept = 8
 
-// look checks whether a disk lacks room, and reports whether that has just begun.
+// look checks whether a disk lacks room, and reports whether the shortage has just begun.
 func (r *ripeness) look() (began bool) {
 	t := r.tier
 	switch wanted := slices.ContainsFunc(t.host.Replicas(), func(rep Replica) bool {
@@ -126,7 +126,7 @@ const ratePeriod = 5 * time.Second
 type rates struct {
 	up, down          uint64
 	at                clock.Instant
-	uploaded, fetched uint64 // at that time
+	uploaded, fetched uint64 // the byte counters when the rates were last measured
 }
 
 func (r *rates) take(now clock.Instant, c *TierCounters) {

@@ -12,9 +12,9 @@ import (
 // object, Corrupt for one whose bytes differ from what was stored, Denied, or Unavailable for
 // temporary failures.
 type Store interface {
-	// Identify returns the id of the store that holds the cluster's objects. If create is set, and
-	// the store has no id and no objects, it gets an id. Two stores under one URL, such as a folder
-	// on each of two machines, have different ids.
+	// Identify returns the id of the store that holds the cluster's objects. If create is set and the
+	// store has neither an id nor objects, Identify assigns it an id. Two stores under one URL, such as
+	// a folder on each of two machines, have different ids.
 	Identify(ctx context.Context, create bool) (block.StoreID, error)
 	// Put stores the blocks of a chunk under a name that was never used. When it returns nil, the store
 	// has confirmed that it holds exactly these bytes. frames has an entry for each cell of the chunk
@@ -25,9 +25,9 @@ type Store interface {
 	Read(ctx context.Context, name string, frames []block.ColdFrame) ([][]byte, error)
 	// Delete removes an object. It is not an error if the object is missing.
 	Delete(ctx context.Context, name string) error
-	// List returns the names of up to max objects in a folder that sort after the name after, in
-	// byte order. It returns fewer than max only at the end of the folder. Some objects may be
-	// unfinished, or not created by Firn.
+	// List returns the names of up to max objects in a folder, in byte order. The list starts after
+	// the name given in the argument after. It returns fewer than max only at the end of the folder.
+	// Some objects may be unfinished, or not created by Firn.
 	List(ctx context.Context, folder, after string, max int) ([]string, error)
 	// Folders returns everything at the top level of the store: the folders of groups, whose names
 	// end with a slash, and anything else.

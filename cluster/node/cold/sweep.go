@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// sweepNames bounds how many object names are compared at once. The records of the group are
-	// read once for each such part of a listing.
+	// sweepNames bounds how many object names are compared at once. A listing is processed in parts of
+	// this size, and the group's records are read once per part.
 	sweepNames = 1 << 14
 	// sweepMissing bounds how many missing objects are examined per part.
 	sweepMissing = 256
@@ -28,16 +28,16 @@ const (
 	// sweepEvery is the interval at which a group that keeps its leader is swept.
 	sweepEvery = 24 * time.Hour
 	// sweepSoon is how soon a new leader first looks for missing objects, since only the previous
-	// leader knew about them. It deletes nothing until it has led for Config.Grace.
+	// leader knew which objects are missing. The new leader deletes nothing until it has led for Config.Grace.
 	sweepSoon = 30 * time.Second
-	// maxVoid bounds the failed uploads remembered per group. Objects from any others stay in the
-	// store until the group has another leader.
+	// maxVoid bounds the failed uploads remembered per group. Objects from further failed uploads stay
+	// in the store until the group has another leader.
 	maxVoid = 1024
 )
 
-// sweeper compares the object store's listing with the objects that the groups led here name (T7).
-// It deletes objects that nobody needs, and passes missing ones to losses. It sweeps one group at a
-// time.
+// sweeper compares the object store's listing with the objects named in the records of the groups that
+// this node leads (T7). It deletes objects that nobody needs, and reports missing objects to
+// Tier.losses. It sweeps one group at a time.
 type sweeper struct {
 	tier  *Tier
 	terms map[block.GroupID]*reign
@@ -170,7 +170,7 @@ type sweep struct {
 	reign   *reign
 	order   block.Nonce // 0: no order
 	began   clock.Instant
-	deletes bool // the leader's term is old enough for deletions, and no copy uses the store
+	deletes bool // the leader's term is old enough, and no copy of the cluster uses the store
 	found   wire.TierCheck
 
 	after   string // the part begins after this name
@@ -282,8 +282,8 @@ func (w *sweep) match(names *index.Names) (spare []string, err error) {
 	return spare, err
 }
 
-// void reports whether the object's upload failed in the current term, and long enough ago: by now
-// the store cannot still be working on it.
+// void reports whether the object's upload failed in the current term, at least Config.Grace ago. After
+// that long, the store can no longer be processing the upload.
 func (w *sweep) void(name string) bool {
 	at, failed := w.reign.void[name]
 	return failed && w.began.Sub(at) >= w.sweeper.tier.cfg.Grace
@@ -310,7 +310,7 @@ func (w *sweep) sort(spare []string) {
 	w.delete(orphans)
 }
 
-// foreign records an object that may still be needed: this node cannot tell.
+// foreign records an object that is kept because this node cannot tell whether it is still needed.
 func (w *sweep) foreign(name string) {
 	w.found.Foreign++
 	if len(w.found.Names) < wire.MaxTierNames {
@@ -318,9 +318,9 @@ func (w *sweep) foreign(name string) {
 	}
 }
 
-// delete deletes orphans, after reading which volume each one holds. If this group does not know
-// the volume, the object may belong to another group that had the same number, and that a metadata
-// store restored from a backup no longer remembers.
+// delete deletes orphans, after reading which volume each one belongs to. It keeps an object whose
+// volume this group does not know. Such an object may belong to another group with the same id, which
+// the metadata store forgot when it was restored from a backup.
 func (w *sweep) delete(orphans []string) {
 	t := w.sweeper.tier
 	if len(orphans) == 0 {
@@ -384,7 +384,8 @@ func (w *sweep) look() {
 	w.judge(o, viewsOf(w.rep, o.Volume))
 }
 
-// judge finds the newest of views that needs a missing object, and then continues with the next object.
+// judge checks the views, newest first, until it finds one that needs the missing object o, and then
+// continues with the next object.
 func (w *sweep) judge(o index.Named, views []block.Generation) {
 	last := len(views) - 1
 	q := chunkOf{w.rep.Key(), o.Volume, o.Chunk}.query(views[last])

@@ -42,10 +42,10 @@ type Config struct {
 	// NewID returns random bytes, for the names of objects and claims.
 	NewID func() block.DiskID
 
-	After, Youngest time.Duration // when data become cold: usually, and at the earliest
+	After, Youngest time.Duration // age at which data become cold: normally, and at the earliest
 	Grace, Keep     time.Duration // unused objects stay for the longer of the two
-	RecallBytes     int64         // per second, of frequently read chunks
-	Upkeep          time.Duration // between two calls of Tier.Upkeep
+	RecallBytes     int64         // bytes per second for recalling frequently read chunks
+	Upkeep          time.Duration // interval between calls of Tier.Upkeep
 }
 
 // Node is the interface through which a Tier uses its node.
@@ -72,7 +72,7 @@ type Replica interface {
 	State() *index.Replica
 	Logger() *slog.Logger
 
-	// Group returns nil while the replica is closed. ReadIndex and Propose need an open one.
+	// Group returns nil while the replica is closed. ReadIndex and Propose need an open replica.
 	Group() *raftgroup.Group
 	ReadIndex(done func(leads bool))
 	// Propose takes over the caller's reference to p, which may be nil.
@@ -172,8 +172,8 @@ func (t *Tier) Works() bool { return t.cfg.Store != nil && t.cooler.problem == n
 // Ordered reports whether there is an order to make a volume cold.
 func (t *Tier) Ordered() bool { return len(t.cooler.orders) > 0 }
 
-// Status returns how many reads wait for the store, why it is in trouble or "", and how many ranges
-// it has lost.
+// Status returns how many reads wait for the store, the store's current problem (or ""), and how many
+// ranges the store has lost.
 func (t *Tier) Status() (reads int, problem string, lost int) {
 	return t.coldReads.waiting, t.cooler.trouble(), len(t.losses.ranges)
 }
@@ -196,12 +196,12 @@ func viewsOf(rep Replica, v block.VolumeID) []block.Generation {
 	return append(rep.State().Views(v), block.GenerationLatest)
 }
 
-// sees reports whether a view can be read. A look-up of a dropped one may point at anything.
+// sees reports whether a view can be read. A look-up in a dropped view may return locations that have been reused.
 func sees(rep Replica, v block.VolumeID, view block.Generation) bool {
 	return view == block.GenerationLatest || rep.State().Sees(v, view)
 }
 
-// lookup loads a look-up and calls read with it, off the loop. done gets the error of either.
+// lookup loads a look-up and calls read with it, off the loop. done gets the error from the load or from read.
 func lookup(rep Replica, q index.Query, read func(*index.Lookup) error, done func(error)) {
 	l := rep.State().Lookup(q)
 	var err error

@@ -13,7 +13,7 @@ const (
 	// comes back to the disks if it is read in two consecutive periods, at least half a period
 	// apart. So a single scan or a nightly backup brings nothing back.
 	warmPeriod = 10 * time.Minute
-	// maxWarm bounds the chunks remembered per period. Further ones are found in a later period.
+	// maxWarm bounds the chunks remembered per period. Further chunks can be found in a later period.
 	maxWarm = 1 << 14
 	// maxDue bounds the chunks waiting to come back.
 	maxDue = 1 << 10
@@ -63,7 +63,7 @@ func (w *warmth) next() (of viewOf, ok bool) {
 	return of, true
 }
 
-// again undoes next.
+// again requeues a chunk that next returned, and refunds its budget.
 func (w *warmth) again(of viewOf) {
 	w.budget.Spend(-block.ChunkBytes)
 	w.due = append(w.due, of)

@@ -34,7 +34,7 @@ func (b *Budget) Earn(now clock.Instant, rate float64, burst int64) {
 // Spend takes bytes from the budget. A negative number gives them back.
 func (b *Budget) Spend(bytes int64) { b.bytes -= float64(bytes) }
 
-// Left reports whether there is anything to spend.
+// Left reports whether the balance is positive.
 func (b *Budget) Left() bool { return b.bytes > 0 }
 
 // Wait returns how long after the last Earn the budget stays overdrawn. The rate must not be 0.
@@ -71,7 +71,7 @@ func (m *Meter) Reset(now clock.Instant) { m.at, m.count = now, m.Count() }
 // Disturb records that clients are busy now.
 func (m *Meter) Disturb(now clock.Instant) { m.busyAt = now }
 
-// Quiet reports whether clients have not been found busy for at least d.
+// Quiet reports whether at least d has passed since clients were last found busy.
 func (m *Meter) Quiet(now clock.Instant, d time.Duration) bool {
 	return m.busyAt == 0 || now.Sub(m.busyAt) >= d
 }
