@@ -18,8 +18,8 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// MaxPieceBytes bounds the data of one call to a Backend. Pieces do not cross multiples of it
-// within a volume, and therefore no chunk border.
+// MaxPieceBytes bounds the data of one call to a Backend. A piece never crosses a volume offset that is a
+// multiple of MaxPieceBytes, and so never crosses a chunk boundary.
 const MaxPieceBytes = block.MaxEntryBytes
 
 // Backend is an attached volume, the storage behind a Volume. All methods and callbacks are called
@@ -33,15 +33,15 @@ type Backend interface {
 	// Geometry returns the volume's geometry as clients should see it now.
 	Geometry() block.Geometry
 	// Watch sets two callbacks. changed is called when Geometry has changed. ended is called when
-	// the attachment is over; from then on every operation fails with its error.
+	// the attachment is over; from then on every operation fails with the error passed to ended.
 	Watch(changed func(), ended func(error))
 
-	// Write stores p, which holds whole blocks, in chunk c. The block numbered at is the first one.
-	// It takes over the caller's reference to p. crcs has one block.CRC per block. p and crcs must
-	// not change until done is called. When ctx has ended, the Backend soon releases p, and the
-	// write may or may not take effect. Only done reports a definite result.
+	// Write stores p, which holds whole blocks, in chunk c, starting at block index at. It takes over the
+	// caller's reference to p. crcs has one block.CRC per block. p and crcs must not change until done is
+	// called. When ctx has ended, the Backend soon releases p, and the write may or may not take effect. Only
+	// done reports a definite result.
 	Write(ctx context.Context, c block.Chunk, at block.Index, p *payload.Buf, crcs []uint32, done func(error))
-	// Zero makes count blocks of chunk c zero, from block at on.
+	// Zero zeroes count blocks of chunk c, starting at block index at.
 	Zero(c block.Chunk, at block.Index, count int, done func(error))
 	// Mark makes the whole chunks [from, to) zero. Its cost does not depend on their number.
 	Mark(from, to block.Chunk, done func(error))
@@ -50,9 +50,9 @@ type Backend interface {
 	// slice is valid only until done returns; the caller must release the buffers. Some time after
 	// ctx has ended, Read fails with kind Canceled.
 	Read(ctx context.Context, c block.Chunk, at block.Index, count int, done func([]payload.Piece, error))
-	// Map passes the states of the chunks [from, to) to done, beginning with the first byte.
-	// Neighbours with the same state are merged. The answer covers at least chunk from and ends
-	// before chunk to. The caller owns the slice. ctx works as in Read.
+	// Map passes the states of the chunks [from, to) to done, as extents that begin at the first byte of chunk
+	// from. Adjacent extents with the same state are merged. The answer covers at least the first chunk and
+	// never extends beyond the range. The caller owns the slice. ctx works as in Read.
 	Map(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error))
 
 	// Close ends the attachment. Operations in flight fail with kind Canceled. done is called when

@@ -11,16 +11,16 @@ import (
 // ReadMemory and Hits, must be called on the volume's loop. Blocks are numbered from the start of
 // the volume.
 type Cache interface {
-	// Begin is called before all other methods. changing reports whether a change of any of the
-	// blocks [from, to) may be in flight. It must be called on the volume's loop.
+	// Begin is called before all other methods. changing reports whether a change of any of the blocks [from,
+	// to) may be in flight. The Cache must call changing only on the volume's loop.
 	Begin(changing func(from, to uint64) bool)
 	// Drop must be called before a change of the blocks [from, to) is sent. From then until the change
 	// is answered, changing must report these blocks.
 	Drop(from, to uint64)
 	// Resize must be called before anyone sees a new size.
 	Resize(sizeBytes int64)
-	// End is called when the attachment is over, or before it is closed. If it was detached here,
-	// the blocks stay for the next attachment (K3). Further calls do nothing.
+	// End is called when the attachment is over, or before it is closed. If this gateway detached the volume
+	// itself, the blocks stay cached for the next attachment (K3). Further calls do nothing.
 	End(detached bool)
 
 	// Read is like Backend.Read. It reads from the Backend on a miss.

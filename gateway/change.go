@@ -49,8 +49,8 @@ type edge struct {
 	drop bool
 }
 
-// change is one write, trim or write of zeroes. It is prepared off the loop. From start on, only
-// the loop uses it.
+// change is one write, trim or write of zeroes. It is prepared off the loop. Once start is called, only the
+// loop uses it.
 //
 //	start -> claim the blocks -> read edges -> send all pieces -> all answered -> release, finish
 //

@@ -58,7 +58,7 @@ func (ms *marks) search(b uint64) int {
 }
 
 // changing reports whether a change of any of the blocks [from, to) may be in flight. Only the newest
-// claim is stored. If it is waiting, assume that the holder has sent a change.
+// claim on each block is stored. If that claim is waiting, changing assumes that the holder has sent a change.
 func (ms *marks) changing(from, to uint64) bool {
 	for i := ms.search(from); i < len(ms.last) && ms.last[i].from < to; i++ {
 		if m := ms.last[i].of; m.sent || m.before > 0 {

@@ -18,8 +18,8 @@ const mergeBytes = 64 << 20
 const mergeWait = time.Millisecond
 
 // merger combines large zeroing changes that arrive while others are in flight. A client that discards
-// a device sends thousands of requests one after the other. The Linux kernel's requests are each one
-// block short of 4 GiB. Separately, each would become a range marker in every group.
+// a device sends thousands of requests one after the other. The Linux kernel's requests are each one block
+// short of 4 GiB. Without merging, each would become a range marker in every group.
 //
 // One batch is in flight at a time. Changes that arrive meanwhile form the next batch, in which
 // neighbours become one change. Everything here runs on the loop.
@@ -62,8 +62,8 @@ func (m *merger) done() {
 	m.v.loop.After(mergeWait, m.next)
 }
 
-// next starts the gathered batch. When the attachment ends, it is called without waiting for
-// mergeWait, and the changes are refused.
+// next starts the gathered batch. When the attachment ends, next is called without waiting for mergeWait, and
+// the changes are refused.
 func (m *merger) next() {
 	if !m.gathering {
 		return

@@ -18,15 +18,15 @@ const (
 	// DetachAfter is how long a volume stays attached after its last client has left (F6).
 	DetachAfter = 5 * time.Second
 	// yieldTime is how long a gateway refuses to reattach a volume after a Forced or Ordered release.
-	// The clients that were cut off reconnect at once. Without the pause, they would take the volume
-	// back before the clients for which it was moved.
+	// The clients that were cut off reconnect at once. Without the pause, they would take the volume back
+	// before the clients that it was released for could get it.
 	yieldTime = 5 * time.Second
 	// askTime applies to a client that has moved here. It is how long this gateway waits for the owner
 	// to answer a release request before it tries to attach the volume anyway. The wait is short
 	// because the client has other gateways to try.
 	askTime = 500 * time.Millisecond
-	// deferTime is how long a patient use waits before it attaches a volume that has become free, so
-	// that the gateway that asked for the release gets the volume first.
+	// deferTime is how long a patient use (Use.Patient) waits before it attaches a volume that has become free,
+	// so that the gateway that asked for the release gets the volume first.
 	deferTime = 200 * time.Millisecond
 	// attachRetry is the pause after a failed attach for a patient use.
 	attachRetry = time.Second
@@ -54,13 +54,13 @@ type Cause uint8
 const (
 	// Idle releases the volume if it has no clients.
 	Idle Cause = iota
-	// Moved releases it because the client of Release.Session is at another gateway now. That
-	// client's connections end; any other client keeps the volume.
+	// Moved releases it because the client of Release.Session is at another gateway now. That client's
+	// connections end. If there is any other client, the volume is not released.
 	Moved
-	// Ordered releases it because a host wants to use it at another gateway. Clients that can continue
-	// there (Use.Movable) are disconnected; any other client keeps the volume.
+	// Ordered releases it because a host wants to use it at another gateway. If all clients can continue there
+	// (Use.Movable), they are disconnected. Otherwise the volume is not released.
 	Ordered
-	// Forced releases it from all clients.
+	// Forced releases it and disconnects all clients.
 	Forced
 )
 
@@ -86,7 +86,7 @@ const (
 	NotHere Answer = iota
 	// Free: other gateways can attach the volume now.
 	Free
-	// Busy: clients keep the volume.
+	// Busy: the volume was not released, because clients still use it.
 	Busy
 )
 
@@ -130,11 +130,11 @@ type Ownership struct {
 	waiting  []func()   // releases to be answered when the volume has left
 	deferred []func()   // releases that wait for the end of an attach
 	closed   bool
-	refused  string        // the logged reason why the last attach failed
-	yields   clock.Instant // until then, the volume is not attached here again
+	refused  string        // why the last attach failed, as it was logged
+	yields   clock.Instant // the volume is not attached here again before this time
 	name     string        // the volume's name, if known
 
-	// shown is a copy for other goroutines.
+	// shown is a copy of the state, for other goroutines to read.
 	shown atomic.Pointer[shown]
 }
 
@@ -200,8 +200,8 @@ func NewOwnership(opt OwnershipOptions) *Ownership {
 // State returns where the volume is.
 func (o *Ownership) State() State { return o.state }
 
-// show publishes the state. It must come before an answer: a caller that was told that it has the volume,
-// or that the volume is free, may look at once.
+// show publishes the state to other goroutines. Call it before answering a caller: a caller that is told that
+// it has the volume, or that the volume is free, may read the published state at once.
 func (o *Ownership) show() {
 	s := &shown{clients: o.clients(), yields: o.yields}
 	if o.state == Here || o.state == Leaving {
@@ -210,7 +210,7 @@ func (o *Ownership) show() {
 	o.shown.Store(s)
 }
 
-// clients counts the uses that have the volume or want it at once.
+// clients counts the uses that have the volume, or that wait for it and are not patient.
 func (o *Ownership) clients() (n int) {
 	for _, u := range o.uses {
 		if u.granted || !u.Patient {
@@ -316,7 +316,7 @@ func (o *Ownership) rest() {
 	}
 }
 
-// tend attaches the volume for the patient uses after a while, if no gateway has it then.
+// tend sets a timer that attaches the volume for the patient uses, if no gateway has the volume by then.
 func (o *Ownership) tend(after time.Duration) {
 	if o.retry != nil {
 		o.retry.Stop()
@@ -328,7 +328,7 @@ func (o *Ownership) tend(after time.Duration) {
 		case o.state != Away && o.state != Asking || o.clients() == len(o.uses):
 		case left > 0:
 			o.tend(left)
-		case o.around.Owner() == "": // otherwise OwnerChanged will follow
+		case o.around.Owner() == "": // otherwise wait for the call of OwnerChanged
 			o.attach()
 			o.show()
 		}
@@ -381,9 +381,9 @@ func (o *Ownership) seek(u *Use) {
 	})
 }
 
-// answered handles the answer to the release request that was sent for u. If the other gateway's
-// clients keep the volume, the attach still starts and waits a while, since their connections may be
-// about to close. Only an Ordered request fails at once.
+// answered handles the answer to the release request that was sent for u. Even if the answer is Busy, the
+// attach starts and waits a while, since the connections of the other gateway's clients may be about to close.
+// Only an Ordered request fails at once on Busy.
 func (o *Ownership) answered(u *Use, a Answer, clients int, err error) {
 	switch {
 	case errors.Is(err, block.Denied):
@@ -497,9 +497,9 @@ func (o *Ownership) left(err error) {
 	o.show()
 }
 
-// Release gives up the volume, unless it has clients that r does not disconnect. With an answer of
-// Free, nothing here uses the volume any more, not even from the cache, and another gateway can attach
-// it. Kind Denied: the client that r moves has a newer connection here.
+// Release gives up the volume, unless it has clients that r does not disconnect. With an answer of Free,
+// nothing here uses the volume any more, not even from the cache, and another gateway can attach it. An error
+// of kind Denied means that the client in r.Session has a newer connection here.
 func (o *Ownership) Release(r Release, done func(a Answer, clients int, err error)) {
 	defer o.show()
 	switch r.Cause {
@@ -563,7 +563,7 @@ func (o *Ownership) end(r Release, done func(Answer, int, error)) {
 		}
 		if o.volume != v {
 			done(NotHere, 0, nil)
-			o.open() // it may be here again
+			o.open() // the volume may have been attached again meanwhile
 			return
 		}
 		o.waiting = append(o.waiting, func() { done(Free, 0, nil) })
@@ -586,8 +586,8 @@ func (o *Ownership) leave() {
 	})
 }
 
-// Close refuses new uses and releases the volume, whoever uses it. done is called when the volume
-// has left.
+// Close refuses new uses and releases the volume, even if it is in use. done is called when the volume is no
+// longer attached here.
 func (o *Ownership) Close(done func()) {
 	defer o.show()
 	o.closed = true

@@ -159,8 +159,8 @@ func (m *mapping) start() {
 	})
 }
 
-// take adds the extents from m.off on. got begins at offset at, which is at most m.off. Once there are
-// max extents, take still extends the last one, until the state changes or the answer ends.
+// take adds the extents from offset m.off on. got begins at offset at, which is at most m.off. Once there are
+// m.max extents, take still extends the last one, until the state changes or got ends.
 func (m *mapping) take(got []block.Extent, at int64) {
 	for _, e := range got {
 		end := at + e.Bytes

@@ -7,7 +7,7 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// rewrite reads blocks and writes their data back, while it has them claimed.
+// rewrite reads blocks and writes their data back, while it holds a claim on them.
 type rewrite struct {
 	v    *Volume
 	ctx  context.Context

@@ -6,8 +6,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// prefetchBytes is the most budget that a Prefetch takes. It is small because a Prefetch reads piece by
-// piece.
+// prefetchBytes is the largest share of Volume.budget that a Prefetch takes. It is small because a Prefetch
+// reads piece by piece.
 const prefetchBytes = 128 << 10
 
 // Prefetch implements block.Device. Without a cache it does nothing.

@@ -66,7 +66,7 @@ type pending struct {
 	change
 	waiter
 	weight  int64
-	parted  bool   // the caller has given up, and one of ended and left has run; used on the loop
+	parted  bool   // the caller has given up, and either ended() or left() has run; used on the loop
 	startFn func() // bound once, so that posting does not allocate
 	endFn   func()
 	leftFn  func()
@@ -107,7 +107,7 @@ func (p *pending) left() {
 	p.part()
 }
 
-// part recycles p once neither the caller nor the core needs it.
+// part is called once when the caller no longer needs p, and once when the core does not. The second call recycles p.
 func (p *pending) part() {
 	if p.parted {
 		p.recycle()
@@ -124,8 +124,8 @@ func (p *pending) recycle() {
 	v.changes.Put(p)
 }
 
-// enter checks an operation before it is posted, and takes its share of the budget. It counts whole
-// blocks, since memory holds whole blocks.
+// enter checks an operation before it is posted, and acquires the operation's share of the budget. The share is
+// rounded up to whole blocks, since buffers hold whole blocks.
 func (v *Volume) enter(ctx context.Context, off, n int64, change bool) (weight int64, err error) {
 	if err := v.check(ctx, off, n, change); err != nil || n == 0 {
 		return 0, err

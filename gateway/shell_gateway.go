@@ -24,8 +24,8 @@ type Storage struct {
 	Find func(ctx context.Context, name string) (block.Geometry, error)
 	// List returns the geometries of all volumes that can be attached, sorted by name.
 	List func(ctx context.Context) ([]block.Geometry, error)
-	// Loop returns the loop that a volume's Backend is used on. It is always the same for the same
-	// volume. If Loop is nil, all use Options.Loop.
+	// Loop returns the loop that a volume's Backend is used on. It is always the same for the same volume. If
+	// Loop is nil, all volumes use Options.Loop.
 	Loop func(id block.VolumeID) loop.Loop
 }
 
@@ -93,8 +93,8 @@ func (g *Gateway) ownership(id block.VolumeID) *Ownership {
 	return o
 }
 
-// surroundings connects the Ownership of a volume with the blocking functions of the Gateway's
-// options. They run on goroutines that end by themselves: each call is limited in time.
+// surroundings connects the Ownership of a volume with the blocking functions of the Gateway's options. Each
+// call runs on its own goroutine, which ends by itself because the call has a timeout.
 type surroundings struct {
 	g    *Gateway
 	id   block.VolumeID
@@ -238,8 +238,8 @@ func (g *Gateway) Open(ctx context.Context, name string) (*Handle, error) {
 	return g.OpenFor(ctx, name, Use{})
 }
 
-// OpenFor is like Open, but also takes the client's u.Want, u.Movable and u.Lost. Kind Denied: the
-// client has a newer connection at another gateway.
+// OpenFor is like Open, but also takes the client's u.Want, u.Movable and u.Lost. An error of kind Denied means
+// that the client has a newer connection at another gateway.
 func (g *Gateway) OpenFor(ctx context.Context, name string, u Use) (*Handle, error) {
 	geometry, err := g.Find(ctx, name)
 	if err != nil {
@@ -305,7 +305,7 @@ func (g *Gateway) Release(ctx context.Context, id block.VolumeID, r Release) (a 
 	g.mu.Lock()
 	o := g.known[id]
 	g.mu.Unlock()
-	if o == nil { // do not create one: other gateways can ask for any id
+	if o == nil { // do not create an Ownership: other gateways can ask for any id
 		return NotHere, 0, nil
 	}
 	answered := make(chan func(), 1)

@@ -12,8 +12,8 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// Volume is an attached volume. It implements block.Device (shell_device.go). ReadAsync, WriteAsync
-// and ZeroAsync do the same on the Loop, without blocking.
+// Volume is an attached volume. It implements block.Device (shell_device.go). ReadAsync, WriteAsync and
+// ZeroAsync are the non-blocking forms of its methods, for use on the Loop.
 //
 // Invariants of the core:
 //   - The blocks of a change are claimed in marks from before its first call to the Backend until
@@ -41,8 +41,9 @@ type Volume struct {
 	// any more. An operation larger than the whole budget takes all of it.
 	budget      *semaphore.Weighted
 	budgetBytes int64
-	// slow is a second budget. A read that has waited for slowAfter moves its share there, so that it does
-	// not hold up other operations. This happens, for example, when an object store does not answer.
+	// slow is a second budget. A read that has waited for slowAfter moves its share from budget to slow, so
+	// that it does not hold up other operations. This happens, for example, when an object store does not
+	// answer.
 	slow      *semaphore.Weighted
 	slowAfter time.Duration
 	changes   sync.Pool // *pending
@@ -230,8 +231,8 @@ func (v *Volume) Stats() Stats {
 	return out
 }
 
-// WriteAsync writes p at off. Call it on the loop; done is called there too. p is not used after
-// WriteAsync returns. The Async methods have no budget, so their caller must bound them.
+// WriteAsync writes p at off. Call it on the loop; done is called there too. p is not used after WriteAsync
+// returns. The Async methods have no budget, so their caller must limit how many are in flight.
 func (v *Volume) WriteAsync(ctx context.Context, p []byte, off int64, done func(error)) {
 	if !v.ready(ctx, off, int64(len(p)), true, done) {
 		return
@@ -259,8 +260,8 @@ func (v *Volume) run(ctx context.Context, c *change, done func(error)) {
 	c.start()
 }
 
-// ready reports whether an operation has to be carried out. If it is refused or empty, ready
-// answers it.
+// ready reports whether an operation has to be carried out. If the operation is refused or empty, ready posts
+// its answer to done and returns false.
 func (v *Volume) ready(ctx context.Context, off, n int64, change bool, done func(error)) bool {
 	if err := v.check(ctx, off, n, change); err != nil || n == 0 {
 		v.loop.Post(func() { done(err) })

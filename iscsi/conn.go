@@ -31,7 +31,7 @@ type conn struct {
 
 	mu      sync.Mutex
 	session *session
-	// interrupted ends reading for good.
+	// interrupted is set by interrupt. From then on, every read from the socket fails.
 	interrupted bool
 }
 
@@ -47,7 +47,7 @@ func newConn(s *Server, nc net.Conn) *conn {
 	return c
 }
 
-// serve serves the connection from login to end.
+// serve serves the connection from the login until the session ends.
 func (c *conn) serve(ctx context.Context) error {
 	n, err := c.login(ctx)
 	if err != nil {
@@ -85,7 +85,7 @@ func (c *conn) login(ctx context.Context) (*session, error) {
 	return n, nil
 }
 
-// readLogin reads a login PDU. It has no digests yet, and little data.
+// readLogin reads a login PDU. During login, PDUs have no digests and carry at most defaultSegment bytes of data.
 func (c *conn) readLogin() (*pdu.Header, []byte, error) {
 	h := new(pdu.Header)
 	if _, err := io.ReadFull(c.in, h[:]); err != nil {
@@ -161,7 +161,7 @@ func (c *conn) next(n *session) error {
 	return c.digest(block.UpdateCRC(block.CRC(c.header[:]), c.ahs), "header")
 }
 
-// within limits how long the next k bytes of a message may take.
+// within sets the deadline for reading the next k bytes of a message, unless they are already buffered.
 func (c *conn) within(k int) error {
 	if c.in.Buffered() >= k {
 		return nil
@@ -185,8 +185,8 @@ func (c *conn) isInterrupted() bool {
 	return c.interrupted
 }
 
-// digest reads a digest and compares it with sum. A wrong one ends the connection, the only choice
-// at this recovery level (RFC 7143, 7.8).
+// digest reads a digest and compares it with sum. A mismatch ends the connection, which is the only choice at
+// ErrorRecoveryLevel 0 (RFC 7143, 7.8).
 func (c *conn) digest(sum uint32, what string) error {
 	var d [pdu.DigestLen]byte
 	if _, err := io.ReadFull(c.in, d[:]); err != nil {

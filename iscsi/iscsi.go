@@ -2,13 +2,13 @@
 // scsi implements the units. Each session has one connection (MaxConnections 1) and runs at
 // ErrorRecoveryLevel 0: an error on the wire ends the session, and the initiator logs in again.
 //
-// One goroutine reads a connection. It parses requests in place and answers reads itself if memory
-// holds their data. All other commands go to workers. Responses leave through a combining writer: a
-// goroutine that finds the connection idle writes everything that is ready.
+// One goroutine reads a connection. It parses requests in place, and answers a read itself if the data is in
+// memory. All other commands go to workers. Responses leave through a combining writer: a goroutine that finds
+// the connection idle writes everything that is ready.
 //
-// [Options] limit what a session can hold. The CmdSN window limits its commands, and SessionBytes
-// its data. The target requests the data of a write (R2T) only when there is room for it, so the
-// reader never blocks on room that only later input could free.
+// [Options] limit what a session can hold. The CmdSN window limits its commands, and SessionBytes limits its
+// data. The target requests the data of a write (R2T) only when it has memory for that data. So the reading
+// goroutine never waits for memory that only later input could free.
 //
 // A session counts as ended when none of its tasks can touch storage any more. A session that
 // replaces it waits for that, and so does an abort of its tasks.
@@ -70,9 +70,9 @@ type Target struct {
 	// LUNs are the target's units, in ascending order of their numbers. There may be none.
 	LUNs []LUN
 	// Review, if set, returns the LUNs that the session may use from now on. The parameter now holds the
-	// current LUNs. Review returns unchanged those that remain, and opens any new ones. An error of kind
-	// Denied or NotFound means that the session may no longer use the target at all. On any error, no new
-	// LUN is left open. Calls do not overlap.
+	// current LUNs. Review returns the LUNs that remain as they are, and opens any new ones. An error of kind
+	// Denied or NotFound means that the session may no longer use the target at all. On any error, no new LUN
+	// is left open. Calls do not overlap.
 	Review func(ctx context.Context, now []LUN) ([]LUN, error)
 	// Away, if set, reports whether the LUN of that number exists but cannot be reached now. It is
 	// called for numbers that are not among the session's LUNs. It must not block.
@@ -101,12 +101,12 @@ type Options struct {
 	// Tag is the target portal group tag. It is also the SCSI target port group and the relative
 	// target port. The gateways of a cluster must have different tags. Default: 1.
 	Tag uint16
-	// MaxSessions limits the sessions that are in a target. The same number of additional connections may
-	// be in login or discovery. Each session may hold 512 KiB of unsolicited data, and the data of one
-	// task for each of its units. Default: 1024.
+	// MaxSessions limits the sessions that are logged in to a target. The same number of additional connections
+	// may be in login or discovery. Each session may hold 512 KiB of unsolicited data, and the data of one task
+	// for each of its units. Default: 1024.
 	MaxSessions int
-	// QueueDepth limits the unanswered commands of a session. When there are many sessions, new
-	// ones get less, but at least 8: see TotalBytes. Default: 128.
+	// QueueDepth limits the unanswered commands of a session. When there are many sessions, new ones get a
+	// lower depth, but at least 8: see TotalBytes. Default: 128.
 	QueueDepth int
 	// SessionBytes limits the data that a session holds in memory, not counting unsolicited data.
 	// Default: 16 MiB.
@@ -187,9 +187,9 @@ type Stats struct {
 	// Inline counts commands that were answered from memory. Conditions counts commands that ended
 	// with a status other than GOOD.
 	Inline, Conditions uint64
-	// Aborted counts tasks, Rejected counts PDUs.
+	// Aborted counts aborted tasks. Rejected counts PDUs that were answered with Reject.
 	Aborted, Rejected uint64
-	// Sessions is the number of current sessions, and Entered the number of those in a target.
+	// Sessions is the number of current sessions, and Entered is how many of them are logged in to a target.
 	// MaxSessions is the limit for Entered.
 	Sessions, Entered, MaxSessions int
 }

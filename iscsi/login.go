@@ -126,7 +126,7 @@ func (l *login) run(ctx context.Context) error {
 		}
 		if err != nil {
 			refused := &loginError{statusOf(err), err}
-			l.c.s.noteFailure(l, refused) // first, so that the counters are right when the initiator gets the answer
+			l.c.s.noteFailure(l, refused) // before answering, so that the initiator never sees stale counters
 			l.answer(h, h.Flags()&0x0c, redirect(err), refused.status)
 			return refused
 		}

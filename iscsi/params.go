@@ -32,15 +32,15 @@ const (
 	yes, no       = "Yes", "No"
 )
 
-// negotiate handles one operational key and returns the answer, or "" if none is due. Keys about
-// data are irrelevant in a discovery session.
+// negotiate handles one operational key and returns the answer, or "" if the key needs none. In a discovery
+// session, the keys about data transfer are answered with Irrelevant.
 func (p *params) negotiate(key, value string, discovery bool) (string, error) {
 	switch key {
 	case "HeaderDigest":
 		return pickDigest(value, &p.headerDigest)
 	case "DataDigest":
 		return pickDigest(value, &p.dataDigest)
-	case "MaxRecvDataSegmentLength": // this key is declared, not negotiated; without it nothing can be sent
+	case "MaxRecvDataSegmentLength": // declared, not negotiated; the target needs it to size what it sends
 		n, err := number(key, value, 512, 1<<32-1)
 		if err != nil {
 			return "", err
@@ -69,7 +69,7 @@ func (p *params) negotiate(key, value string, discovery bool) (string, error) {
 	return notUnderstood, nil
 }
 
-// late answers a key that is sent after the login. Known keys cannot be renegotiated, so it rejects them.
+// late answers a key that is sent after the login. A known key gets Reject, because it cannot be renegotiated.
 func late(key string) string {
 	p := defaultParams()
 	if answer, err := p.negotiate(key, "", false); err == nil && answer == notUnderstood {
@@ -78,9 +78,9 @@ func late(key string) string {
 	return rejectValue
 }
 
-// pickNumber clamps the initiator's offer to [low, high], stores the result in picked, and returns it. An
-// offer outside the key's range does not end the login (RFC 7143, 6.2.2). Nor is it answered with Reject,
-// which open-iscsi would read as 0.
+// pickNumber clamps the initiator's offer to [low, high], stores the result in picked, and returns it. An offer
+// outside the key's range does not end the login (RFC 7143, 6.2.2). Nor is such an offer answered with Reject,
+// because open-iscsi would read that answer as 0.
 func pickNumber(value string, low, high int, picked *int) string {
 	n, err := pdu.ParseNumber(value)
 	if err != nil {
@@ -90,8 +90,8 @@ func pickNumber(value string, low, high int, picked *int) string {
 	return strconv.Itoa(*picked)
 }
 
-// sessionKey negotiates the keys of features that this target does not have: several connections,
-// error recovery, waiting.
+// sessionKey negotiates the keys of features that this target does not have: several connections per session,
+// error recovery, and the delays that go with recovery (DefaultTime2Wait, DefaultTime2Retain).
 func sessionKey(key, value string) string {
 	low, high := 0, 0
 	switch key {
@@ -117,11 +117,11 @@ func (p *params) dataKey(key, value string) string {
 		return rejectValue
 	}
 	switch key {
-	case "InitialR2T": // the result is an OR, and we do not need R2T
+	case "InitialR2T": // the result is the OR of both sides, and our value is No
 		p.initialR2T = value == yes
-	case "ImmediateData": // the result is an AND, and we accept immediate data
+	case "ImmediateData": // the result is the AND of both sides, and our value is Yes
 		p.immediate = value == yes
-	default: // always in order
+	default: // DataPDUInOrder, DataSequenceInOrder: data must always be in order
 		return yes
 	}
 	return value

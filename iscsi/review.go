@@ -127,7 +127,7 @@ func (n *session) replace(next []LUN) {
 	n.log.Info("the LUNs of an iSCSI session have changed", "session", n.tsih, "luns", n.luns())
 }
 
-// abandon aborts the tasks on a unit that the session no longer reaches, and detaches from it.
+// abandon aborts the session's tasks on a unit that is no longer one of its LUNs, and detaches from that unit.
 func (n *session) abandon(u *scsi.Unit) {
 	defer n.patience()()
 	over := make(chan struct{})
@@ -150,8 +150,8 @@ func reaches(list []LUN, u *scsi.Unit) bool {
 	return slices.ContainsFunc(list, func(l LUN) bool { return l.Unit == u })
 }
 
-// inventoryTold clears the unit attention about changed LUNs, because REPORT LUNS has just returned
-// them (SPC-4, 6.33).
+// inventoryTold clears the unit attention about changed LUNs, because REPORT LUNS has just returned the current
+// list (SPC-4, 6.33).
 func (n *session) inventoryTold() {
 	for _, l := range n.reach() {
 		l.Unit.TakeBack(n.nexus, scsi.AttentionLUNs)

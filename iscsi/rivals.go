@@ -48,7 +48,7 @@ type rivalry struct {
 	last, logged time.Time
 }
 
-// replaced records that a login has ended a live session.
+// replaced records that the login l has ended old, a live session.
 func (s *Server) replaced(old *session, l *login) {
 	if l.discovery || l.tsih != 0 || old.leaving.Err() != nil {
 		return

@@ -7,10 +7,11 @@ import (
 	"firn.io/firn/iscsi/scsi"
 )
 
-// A session is charged for the memory of its commands: the data of writes that the target requested, the
-// data of reads until it is sent, and the buffers that other commands need. Tasks that find no room queue
-// in order of arrival. A queued task does not occupy a worker, because the tasks that hold memory may
-// need a worker to finish and release it. Unsolicited data is limited by freeDepth instead.
+// A session is charged for the memory of its commands: the data of writes that the target requested, the data
+// of reads until it is sent, and the buffers that other commands need. "Room" is memory that can still be
+// charged. Tasks that find no room wait in a queue, in order of arrival. A waiting task does not occupy a
+// worker, because the tasks that hold memory may need a worker to finish and release it. Unsolicited data is
+// limited by freeDepth instead.
 
 // leastDepth is how many commands every session may have in flight, unless QueueDepth is lower.
 const leastDepth = 8
@@ -19,7 +20,7 @@ const leastDepth = 8
 //
 // The depth bounds unsolicited data, which the target must accept: up to one first burst per command.
 // Every session may hold leastDepth bursts. Beyond that, all sessions share TotalBytes, and each new
-// session gets a fraction of the remainder. A discovery session sends no such data and gets the minimum.
+// session gets a fraction of the remainder. A discovery session sends no write data and gets the minimum depth.
 //
 // Initiators could double this memory by marking writes as immediate, but no known initiator does.
 func (s *Server) freeDepth(discovery bool) int {

@@ -11,9 +11,8 @@ import (
 )
 
 const (
-	// Data shorter than copyBelow is copied into the batch, after its header. Longer data is written from
-	// its own buffer, which stays in use until the write. Such a buffer has at least 64 KiB, too much to
-	// tie up for a few bytes.
+	// Data shorter than copyBelow is copied into the batch, after its header. Longer data is written from its
+	// own buffer, which stays in use until the write. A few bytes are not worth tying up a whole buffer.
 	copyBelow = 16 << 10
 	// copyLentBelow is the same limit for lent memory. At 4 KiB, writing from the loan costs less
 	// than copying.
@@ -24,9 +23,9 @@ const (
 	writeBytes = 1 << 20
 )
 
-// sender is the combining writer of a connection. A goroutine that finds it idle writes until
-// nothing is left. The others only append. Responses get their StatSN and command window in the
-// order in which they leave.
+// sender is the combining writer of a connection. A goroutine that finds the sender idle writes until the queue
+// is empty. Meanwhile, other goroutines only append to the queue. Responses get their StatSN and command window
+// in the order in which they are sent.
 type sender struct {
 	nc     net.Conn
 	now    func() time.Time

@@ -139,8 +139,8 @@ func (s *Server) dropLogin() bool {
 	return true
 }
 
-// newSession opens the target of a successful login. First it ends an older session of the same
-// initiator port, with its tasks (RFC 7143, 6.3.5).
+// newSession opens the target of a successful login. First it ends any older session of the same initiator
+// port, and that session's tasks (RFC 7143, 6.3.5).
 func (s *Server) newSession(ctx context.Context, l *login) (*session, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.opt.OpenTimeout)
 	defer cancel()
@@ -229,9 +229,9 @@ func (s *Server) register(n *session, l *login, first scsi.Code, reviews uint64)
 
 // predecessor returns the session that a login replaces, or nil.
 //
-// With TSIH 0, which is all that open-iscsi and libiscsi ever send, the new session replaces the
-// old one and gets a number of its own (RFC 7143, 6.3.5 and 11.13.3). With the old session's TSIH,
-// a new connection replaces a lost one, and the session keeps its number (6.3.4).
+// With TSIH 0, which is all that open-iscsi and libiscsi ever send, the new session replaces the old one and
+// gets a new TSIH (RFC 7143, 6.3.5 and 11.13.3). With the old session's TSIH, a new connection replaces a lost
+// one, and the session keeps its TSIH (6.3.4).
 func (s *Server) predecessor(l *login) (*session, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -264,8 +264,8 @@ func (n *session) isOf(l *login) bool {
 		(l.discovery || n.target.Name == l.target)
 }
 
-// freeTSIH returns an unused TSIH, preferring before if that is nonzero and free. There are always fewer
-// sessions than TSIHs. s.mu must be locked.
+// freeTSIH returns an unused TSIH. It prefers the argument before, if that is nonzero and free. There are
+// always fewer sessions than TSIHs. s.mu must be locked.
 func (s *Server) freeTSIH(before uint16) uint16 {
 	for tsih := before; ; {
 		taken := tsih == 0

@@ -14,7 +14,7 @@ import (
 	"firn.io/firn/iscsi/scsi"
 )
 
-// counters belong to one session.
+// counters holds the statistics of one session.
 type counters struct {
 	commands, in, out, inline, conditions, aborted, rejected atomic.Uint64
 }
@@ -41,8 +41,8 @@ type session struct {
 	isid      [6]byte
 	tsih, cid uint16
 	target    *Target
-	// units are the current LUNs; target.LUNs are the LUNs at login. Replacing units requires both change
-	// and mu. Once left is set, units no longer changes.
+	// units are the current LUNs; target.LUNs are the LUNs at login. To replace units, hold both mutexes,
+	// change and mu. Once left is set, units no longer changes.
 	units  atomic.Pointer[[]LUN]
 	change sync.Mutex
 	left   bool
@@ -50,7 +50,7 @@ type session struct {
 	since  time.Time
 	log    *slog.Logger
 	count  counters
-	// ctx ends with the session. Operations that are still waiting for storage are then given up.
+	// ctx ends with the session. That cancels the operations that are still waiting for storage.
 	ctx    context.Context
 	cancel context.CancelFunc
 	// leaving ends when the session begins to end. It cancels calls to the session's target.
@@ -62,11 +62,11 @@ type session struct {
 	// tag.
 	rest    []byte
 	textTag uint32
-	// loans are the loans for the response being built.
+	// loans is the memory borrowed from the device for the response being built.
 	loans []block.Lent
 
-	// expCmdSN is the number of the next command, maxCmdSN the end of the window. The sender reads
-	// both. Only the reader writes expCmdSN.
+	// expCmdSN is the number of the next command, and maxCmdSN is the end of the window. The sender loads both.
+	// Only the goroutine that reads the connection changes expCmdSN.
 	expCmdSN, maxCmdSN atomic.Uint32
 	// depth is the size of the command window.
 	depth int
@@ -214,8 +214,8 @@ func (n *session) request(h *pdu.Header) (done bool, err error) {
 	return false, n.rejectInTurn(rejectUnsupported)
 }
 
-// turn checks the CmdSN of a request that is not a SCSI command, and reports whether to handle the
-// request. Such requests must arrive in order, except immediate ones. Others are ignored.
+// turn checks the CmdSN of a request that is not a SCSI command, and reports whether to handle the request.
+// Unless it is immediate, such a request must arrive in CmdSN order. A request that is out of order is ignored.
 func (n *session) turn(h *pdu.Header) bool {
 	if h.Immediate() {
 		return true
@@ -225,7 +225,7 @@ func (n *session) turn(h *pdu.Header) bool {
 		return false
 	}
 	n.expCmdSN.Store(sn + 1)
-	n.maxCmdSN.Add(1) // the request takes up no place in the window
+	n.maxCmdSN.Add(1) // the request does not occupy a slot in the command window
 	n.advance()
 	return true
 }
@@ -387,7 +387,7 @@ func (n *session) logout(h *pdu.Header) (bool, error) {
 
 // detach removes the session's nexus from its units, once. The session must have no tasks.
 func (n *session) detach() {
-	n.depart() // ends a review that holds n.change
+	n.depart() // cancels any review in progress, which holds n.change
 	n.change.Lock()
 	left := n.left
 	n.left = true
@@ -417,10 +417,10 @@ func (n *session) end() {
 	close(n.ended)
 }
 
-// patience starts a timer that limits how long the session waits for its aborted tasks; stop cancels it.
-// The limit is half the time that a replacing login waits. If storage has not answered by then, perhaps
-// because a group has no majority, the session ends anyway. That is safe because the device completes the
-// remaining operations before any later ones.
+// patience starts a timer that limits how long the session waits for its aborted tasks; stop cancels the timer.
+// The limit is half of OpenTimeout, the time that a login waits for the session that it replaces. If storage
+// has not answered by then, perhaps because a group has no majority, the session ends anyway. That is safe
+// because the device completes the remaining operations before any later ones.
 func (n *session) patience() (stop func() bool) {
 	return time.AfterFunc(n.s.opt.OpenTimeout/2, func() {
 		n.c.nc.Close()

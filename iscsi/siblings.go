@@ -7,9 +7,10 @@ import "firn.io/firn/iscsi/pdu"
 // sent earlier may still be unread or queued here, and could take effect after newer ones (rule
 // F7). On the other hand, such an initiator may simply have several live sessions.
 //
-// So when such an initiator enters a target, its other sessions there start no more commands until
-// it has answered a ping on them. An answer shows that the initiator still uses the connection and
-// wants its commands carried out. A session without an answer ends like any silent one.
+// So when such an initiator logs in to a target, each of its other sessions with that target starts no more
+// commands until the initiator has answered a ping on that session. An answer shows that the initiator still
+// uses the connection and wants its commands carried out. If there is no answer, the session times out like any
+// other silent session.
 
 // isDrawn reports whether an ISID has the random format (RFC 7143, 11.12.5).
 func isDrawn(isid [6]byte) bool { return isid[0]>>6 == 2 }

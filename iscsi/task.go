@@ -14,13 +14,13 @@ type stage uint8
 
 const (
 	receiving stage = iota // its data is arriving
-	queued                 // it waits for room or for a worker
+	queued                 // it waits for memory or for a worker
 	running                // it may touch storage
 	answering              // its answer is on its way
 )
 
-// task is a SCSI command from its arrival to its answer. The session's mu guards stage, aborted,
-// and the fields about room and R2Ts. The reading goroutine owns the fields about arriving data.
+// task is a SCSI command from its arrival to its answer. The session's mu guards stage, aborted, and the fields
+// about charged memory and R2Ts. The reading goroutine owns the fields about arriving data.
 type task struct {
 	n         *session
 	itt       uint32
@@ -38,8 +38,8 @@ type task struct {
 	buf  *payload.Buf // nil unless the command is a write
 	need int
 	got  int
-	// reads is the size of the buffer that the task needs in order to run. wants is the number of bytes
-	// that it is waiting for, and charged the number that it holds: see session.charge.
+	// reads is the size of the buffer that the task needs in order to run. wants is how many bytes of memory
+	// the task is waiting for, and charged is how many it holds: see session.charge.
 	reads, wants, charged int64
 	// payer is the unit that the charge is counted for.
 	payer *scsi.Unit
@@ -51,7 +51,7 @@ type task struct {
 	// asked is the end of the data covered by R2Ts. open is the number of outstanding R2Ts.
 	asked, open int
 	r2tSN       uint32
-	// broken, if set, is the task's result. The task then does not run.
+	// broken, if set, is the task's result, decided in advance. The command is then not run.
 	broken *scsi.Result
 
 	ctx     context.Context
@@ -160,7 +160,7 @@ func (n *session) begins(t *task, h *pdu.Header) error {
 		immediate > 0 && !n.p.immediate {
 		return fmt.Errorf("iscsi: a command with %d bytes of immediate data breaks what was agreed on", immediate)
 	}
-	// Unsolicited data must be accepted in any case.
+	// Unsolicited data must be accepted even if there is no room for it.
 	first := min(t.need, immediate)
 	if t.unsolicited {
 		first = min(t.need, n.p.firstBurst)
@@ -185,7 +185,7 @@ func (n *session) admit(t *task) error {
 	switch reads, writes := t.flags&pdu.Read != 0, t.flags&pdu.Write != 0; {
 	case reads && writes:
 		t.broken = &scsi.Result{Status: scsi.CheckCondition, Sense: scsi.InvalidOpcode()}
-	case reads && t.unit != nil && t.unit.DataOut(t.cdb) > 0: // GOOD would claim that the data was written
+	case reads && t.unit != nil && t.unit.DataOut(t.cdb) > 0: // a write marked as a read must not get GOOD
 		t.broken = &scsi.Result{Status: scsi.CheckCondition, Sense: scsi.DataPhaseError()}
 	}
 	if u := n.tasks[t.itt]; u != nil && u.stage != answering || t.itt == pdu.NoTag {
@@ -225,9 +225,9 @@ func (n *session) isHeld(cmdSN uint32) bool {
 	return n.held[cmdSN] != nil
 }
 
-// vacate is called twice for each command: when its turn in CmdSN order comes, and when it ends for any
-// reason. The window opens for another command only after both calls. Otherwise an initiator could make a
-// session hold any number of commands. mu must be locked.
+// vacate is called twice for each command: when its turn in CmdSN order comes, and when it ends for any reason.
+// The command's slot in the window is freed only after both calls. Otherwise an initiator could make a session
+// hold any number of commands. mu must be locked.
 func (n *session) vacate(t *task) {
 	if t.immediate {
 		return
@@ -256,9 +256,9 @@ func (n *session) advance() {
 	}
 }
 
-// proceed requests the task's data, or queues the task if it has all of it. A broken task also
-// waits for its unsolicited data: the reader may be filling its buffer, which is reused once the
-// task has ended.
+// proceed requests the task's data, or queues the task if all its data has arrived. Even a broken task first
+// waits for its unsolicited data: the reading goroutine may be filling the task's buffer, and that buffer is
+// reused once the task has ended.
 func (n *session) proceed(t *task) {
 	switch {
 	case t.unsolicited: // wait for the last Data-Out
@@ -269,8 +269,8 @@ func (n *session) proceed(t *task) {
 	}
 }
 
-// solicit sends as many R2Ts as the task may have outstanding. If there is no room for the task's data,
-// the task is queued instead, and uncharge calls solicit again later.
+// solicit sends as many R2Ts as the task may have outstanding. If there is no room for the task's data, the
+// task joins n.waiting instead, and uncharge calls solicit again later.
 func (n *session) solicit(t *task) {
 	var requests [ourOutstanding]pdu.Header
 	k := 0

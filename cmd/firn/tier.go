@@ -17,7 +17,7 @@ import (
 	"firn.io/firn/tier"
 )
 
-// tierFlags holds the place for cold data, and how old data must be to become cold.
+// tierFlags holds the flags that say where cold data is stored, and how old data must be to become cold.
 type tierFlags struct {
 	url   string
 	from  string
@@ -65,13 +65,13 @@ func (f *tierFlags) check() error {
 	return nil
 }
 
-// makeFolder creates the folder of the store if it is missing. It does not if a node of the cluster
-// has used the store before: then the folder exists, and is probably just not mounted.
+// makeFolder creates the folder of the store if it is missing, unless a node of the cluster has used the store
+// before. In that case the folder exists somewhere, and is probably just not mounted.
 func (f *tierFlags) makeFolder(ctx context.Context, log *slog.Logger, nodes meta.Store) error {
 	known, err := meta.ListNodes(ctx, nodes)
 	if err != nil || f.from == "" && slices.ContainsFunc(known,
 		func(n meta.NodeMeta) bool { return n.Store != (block.StoreID{}) }) {
-		return nil // if the nodes are unknown, there may be cold data too
+		return nil // if the nodes cannot be listed, assume that there may be cold data
 	}
 	bucket, err := tier.OpenBucket(f.url)
 	made := false
@@ -88,8 +88,8 @@ func (f *tierFlags) makeFolder(ctx context.Context, log *slog.Logger, nodes meta
 	return nil
 }
 
-// open returns the cluster's part of the store, or nil if no store is configured. It checks the
-// store in the background and logs the result, since hot data can be served either way.
+// open returns the cluster's part of the store, or nil if no store is configured. It checks the store in the
+// background and only logs the result, since hot data can be served without the store.
 func (f *tierFlags) open(ctx context.Context, cluster block.ClusterID, nodes meta.Store,
 	parts *role.Stack) (*tier.Store, error) {
 	if f.url == "" {

@@ -32,7 +32,7 @@ type upState struct {
 	Format int `json:"format"`
 	// Nodes is the number of node folders.
 	Nodes int `json:"nodes"`
-	// Folder is the id of the data folder in owner keys (F3).
+	// Folder is the id that identifies the data folder in the catalog's owner keys (F3).
 	Folder string `json:"folder"`
 }
 
@@ -44,8 +44,8 @@ const (
 	maxUpNodes = 16
 )
 
-// openUpState reads up.json, or prepares a new one. It raises the number of nodes to nodes; save
-// writes the result. If nodes is 0, the number stays, or becomes one in a new folder.
+// openUpState reads up.json, or prepares a new state. It raises upState.Nodes to nodes; save writes the result.
+// If nodes is 0, an existing folder keeps its number of nodes, and a new folder gets one node.
 func openUpState(disk vfs.FS, dir string, nodes int) (upState, error) {
 	path := filepath.Join(dir, upName)
 	s := upState{Format: upFormat}
@@ -91,7 +91,8 @@ func (s upState) save(disk vfs.FS, dir string) error {
 	return vfs.WriteFileAtomic(disk, path, text)
 }
 
-// folderID returns the id of a data folder in owner keys. It creates the id if there is none.
+// folderID returns the id that identifies a data folder in the catalog's owner keys. It creates the id if there
+// is none.
 func folderID(dir string) (string, error) {
 	disk := vfs.NewOS()
 	path := filepath.Join(dir, "folder.id")
@@ -198,7 +199,7 @@ func newUp(c *console.Console) *cobra.Command {
 	return cmd
 }
 
-// open starts all parts in order. Even if it fails, parts has everything that it opened.
+// open starts all parts in order. Even if it fails, everything that it has opened is on the stack parts.
 func (u *upFlags) open(ctx context.Context, c *console.Console, volumes []wanted, parts *role.Stack,
 	failed func(error)) error {
 	disk := vfs.NewOS()
@@ -327,7 +328,7 @@ func (u *upFlags) open(ctx context.Context, c *console.Console, volumes []wanted
 		return err
 	}
 	made.Store(true)
-	s.acceptClients() // only now, so that none of them misses its volume
+	s.acceptClients() // not earlier, so that no client finds its volume missing
 	addProcessors(state.Nodes)
 	return s.announce(ctx, c, u.data, state.Nodes, listeners)
 }
@@ -350,9 +351,9 @@ func (s upNodes) all(holds func(*storage, context.Context) error) func(context.C
 	}
 }
 
-// claim locks the data folder and opens the ports. An existing folder comes first: if another `firn
-// up` is running, the error then names its process, and not just a port. A missing folder is
-// created last, so that taken ports leave none behind.
+// claim locks the data folder and opens the ports. If the folder exists, it is locked first: if another `firn
+// up` is running, the error then names that process, and not just a port. If the folder is missing, it is
+// created last, so that no folder is left behind when a port is in use.
 func (u *upFlags) claim(ctx context.Context, parts *role.Stack) (listeners *fronts, err error) {
 	if !role.Missing(u.data) {
 		if err := role.TakeFolder(ctx, u.data, parts); err != nil {
@@ -366,10 +367,10 @@ func (u *upFlags) claim(ctx context.Context, parts *role.Stack) (listeners *fron
 	return listeners, role.TakeFolder(ctx, u.data, parts)
 }
 
-// ensure creates the volumes that are missing, and returns when they can be attached. It creates
-// all of them before it waits for the first, so that the waits overlap. StartTime applies to each
-// volume, so that their number does not matter. If a volume has to wait, the others can be used
-// nevertheless.
+// ensure creates the volumes that are missing, and returns when they can be attached. It creates all of them
+// before it waits for the first, so that the waits overlap. StartTime applies to each volume separately, so
+// that their number does not matter. If a volume is not ready in time, ensure prints a note and goes on, so
+// that the others can still be used.
 func (s *served) ensure(ctx context.Context, c *console.Console, nodes int, volumes []wanted) error {
 	var made []block.VolumeID
 	for _, w := range volumes {
@@ -397,8 +398,8 @@ func (s *served) ensure(ctx context.Context, c *console.Console, nodes int, volu
 	return nil
 }
 
-// ensureOne creates a volume with that id, unless there is one with its name. Such a volume keeps
-// its size and its replicas. If a new one would differ, ensureOne prints a note.
+// ensureOne creates the volume w with that id, unless a volume of that name exists. An existing volume keeps
+// its size and its replicas. If a new volume would differ in these, ensureOne prints a note.
 func (s *served) ensureOne(ctx context.Context, c *console.Console, nodes int, w wanted,
 	id block.VolumeID) (created bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, role.StartTime)

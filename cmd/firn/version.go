@@ -25,7 +25,7 @@ type buildView struct {
 	// Version is the release, followed by the commit unless this is a build of the release itself.
 	Version  string `json:"version"`
 	Revision string `json:"revision"`
-	// Modified: the source had uncommitted changes.
+	// Modified is true if the source had uncommitted changes.
 	Modified bool   `json:"modified"`
 	Go       string `json:"go"`
 	Platform string `json:"platform"`

@@ -21,9 +21,9 @@ const (
 // ErrClosed is returned by Serve after Close.
 var ErrClosed = errors.New("the listeners are closed")
 
-// Listen opens HOST:PORT. 0.0.0.0 means all IPv4 addresses and no others, as people expect. By default, Go
-// would listen on IPv6 too, bypassing firewall rules that were written for IPv4. [::], or no host, means
-// both.
+// Listen listens on addr, given as HOST:PORT. 0.0.0.0 means all IPv4 addresses and no others, as people expect.
+// By default, Go would listen on IPv6 too, bypassing firewall rules that were written for IPv4. [::], or no
+// host, means both IPv4 and IPv6.
 func Listen(ctx context.Context, addr string) (net.Listener, error) {
 	network := "tcp"
 	if host, _, err := net.SplitHostPort(addr); err == nil {

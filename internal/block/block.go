@@ -151,7 +151,7 @@ func (c Chunk) Span() Span { return Span(c / ChunksPerSpan) }
 
 // Numbers used by the consistency rules.
 type (
-	// Epoch counts the attachments of a volume (rules F).
+	// Epoch counts the attachments of a volume (the F rules in docs/rules.md).
 	Epoch uint64
 	// Nonce distinguishes two attachments that got the same epoch from a restored etcd.
 	Nonce uint64

@@ -24,8 +24,8 @@ type ColdRun struct {
 // ColdCell is the number of blocks that a ColdChunk has in one cell.
 type ColdCell struct{ Cell, Count int }
 
-// ColdCells returns the cells in which runs have blocks, and the total number of blocks. It returns
-// kind Invalid if there are none, or if runs break the rules of ColdChunk.Runs.
+// ColdCells returns the cells in which runs have blocks, and the total number of blocks. It returns an error of
+// kind Invalid if there are no blocks, or if runs break the rules of ColdChunk.Runs.
 func ColdCells(runs []ColdRun) (cells []ColdCell, blocks int, err error) {
 	next := 0
 	for _, r := range runs {

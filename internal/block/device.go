@@ -55,9 +55,8 @@ type Extent struct {
 	State ExtentState
 }
 
-// Device is a block device, the one interface between the frontends and storage. It has no optional
-// parts, which a wrapper could forget to pass on. Offsets and lengths are in bytes and need no
-// alignment.
+// Device is a block device, the one interface between the frontends and storage. It has no optional methods,
+// because a wrapper could forget to forward them. Offsets and lengths are in bytes and need no alignment.
 //
 // All methods may be called concurrently. Requests that overlap and are in flight together take
 // effect in any order, block by block. A request sees the effect of every request answered before
@@ -77,7 +76,7 @@ type Device interface {
 
 	// WriteAt writes p at off. When it returns nil, the bytes are durable on a majority of their
 	// replicas (W1). On error each block holds either its old or its new bytes. The device does not
-	// use p after WriteAt returns. Kinds ReadOnly, NoSpace.
+	// use p after WriteAt returns. It can also fail with the kinds ReadOnly and NoSpace.
 	WriteAt(ctx context.Context, p []byte, off int64, f Flags) error
 
 	// WriteBuf is WriteAt for the bytes of b, without a copy. It takes over the caller's reference to

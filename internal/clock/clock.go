@@ -1,6 +1,6 @@
-// Package clock is the only source of time. Instants count nanoseconds on CLOCK_BOOTTIME, which
-// continues while a machine is suspended. With a clock that stops meanwhile, a gateway would still
-// trust its lease after the lease has ended (rule F3).
+// Package clock is the only source of time. Instants count nanoseconds on CLOCK_BOOTTIME, which keeps running
+// while a machine is suspended. With a clock that stops during a suspend, a gateway would still trust its lease
+// after the lease has ended (rule F3).
 package clock
 
 import (

@@ -38,8 +38,8 @@ const (
 	NumClasses
 )
 
-// InlineSum is the most bytes that a core checksums on its own loop. That takes a few microseconds, and
-// handing the work over would take no less.
+// InlineSum is the most bytes that a core checksums on its own loop. That takes a few microseconds, and handing
+// the work to a worker would take at least as long.
 const InlineSum = 64 << 10
 
 // Loop runs functions one at a time, in the order in which they were posted. The functions must not
@@ -51,9 +51,9 @@ type Loop interface {
 	// Post queues fn. It may be called from any goroutine. A stopped loop drops fn.
 	Post(fn func())
 
-	// Enter is like Post, but if the loop is idle, the calling goroutine runs it before Enter returns. It may
-	// also run other idle loops that this loop passes work to. This saves waking another goroutine. The
-	// caller must hold no lock that a function on a loop may need, and must not be on a loop.
+	// Enter is like Post, but if the loop is idle, the calling goroutine runs the loop before Enter returns.
+	// That goroutine may also run other idle loops that this loop passes work to. This saves waking another
+	// goroutine. The caller must hold no lock that a function on a loop may need, and must not be on a loop.
 	Enter(fn func())
 
 	// Pass posts fn to another loop. If a caller of Enter is running this loop and the other loop is
@@ -72,7 +72,7 @@ type Loop interface {
 	// After posts fn when d has passed, unless the timer is stopped first.
 	After(d time.Duration, fn func()) Timer
 
-	// Rand returns the loop's source of jitter. Apply must never use it.
+	// Rand returns the loop's source of jitter. Code that applies Raft commands must never use it.
 	Rand() *rand.Rand
 }
 

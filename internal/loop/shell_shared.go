@@ -12,15 +12,15 @@ import (
 // whichever loop calls it, one call at a time. Shared is also the core's Loop: callbacks for work that
 // the core starts run on the loop that was calling it at the time.
 //
-// Callers wrap each call into the shared core in Begin and End. When the shared core calls out to one
-// of the loop's own cores, it calls End before and Begin after. So the other core may call back at
+// Callers wrap each call into the shared core in Begin and End. When the shared core calls out to another core
+// on the current loop, it calls End before that call and Begin after it. So the other core may call back at
 // once, and other loops may use the shared core meanwhile.
 type Shared struct {
 	mu sync.Mutex
 	on Loop // where the core runs now
 }
 
-// Begin waits until the core is free, and lets it run on l. It is called on l.
+// Begin waits until the core is free, and lets the core run on l. Begin must be called on l.
 func (s *Shared) Begin(l Loop) {
 	s.mu.Lock()
 	s.on = l

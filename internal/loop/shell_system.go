@@ -13,7 +13,7 @@ import (
 // Limits holds the maximum number of concurrent blocking jobs for each class.
 type Limits [NumClasses]int
 
-// DefaultLimits suit one node or gateway, and each disk of a node.
+// DefaultLimits suit the loop of a node, of a gateway, or of one disk of a node.
 var DefaultLimits = Limits{DiskWrite: 16, DiskRead: 32, Merge: 2, Meta: 8, Lease: 4, Cold: 32, Sum: 4}
 
 // ownTurns is how many turns a goroutine runs for a loop that it found idle. The loop's own
@@ -40,8 +40,8 @@ type System struct {
 	wake  *sync.Cond // wakes the loop's own goroutine
 	queue []func()
 	spare []func() // the emptied queue of the turn before
-	// running means that a goroutine runs the loop. own means that the loop's own goroutine does,
-	// or was told to.
+	// running means that some goroutine is running the loop. own means that the loop's own goroutine has been
+	// told to run it, and has not started yet.
 	running, own bool
 	stopped      bool
 	pools        pools
@@ -57,7 +57,7 @@ type System struct {
 	count    uint // turns so far
 	now      clock.Instant
 	timed    bool   // now was read in this turn
-	guest    *guest // runs this turn; nil: the loop's own goroutine
+	guest    *guest // the guest that runs this turn, or nil if the loop's own goroutine runs it
 	deferred []func()
 
 	workers sync.WaitGroup
@@ -89,7 +89,7 @@ func (p *pools) drop() {
 // pool keeps its workers between jobs, so that their stacks need not grow again for each job.
 type pool struct {
 	limit, workers int
-	idle           int // workers that wait for more
+	idle           int // workers that wait for a job
 	more           *sync.Cond
 	waiting        []job
 }
@@ -131,8 +131,8 @@ func (s *System) run() {
 // loop that is always busy slows everything that depends on it. Any goroutine may call Busy.
 func (s *System) Busy() time.Duration { return time.Duration(s.busy.Load()) }
 
-// turns runs the loop until nothing is queued, or until g has done enough. Its caller has set
-// running.
+// turns runs the loop until nothing is queued. A guest g stops after ownTurns turns, and hands the rest to the
+// loop's own goroutine. The caller has set s.running.
 func (s *System) turns(g *guest) {
 	for turn := 0; ; turn++ {
 		s.mu.Lock()

@@ -15,8 +15,8 @@ import (
 // In return, a function on the loop of a part may change only the state of that part. It may read
 // state that only functions of Whole change.
 //
-// Whole runs on its main loop, which may also run functions of its own, such as those of a network.
-// They follow the same rule as the functions of a part.
+// Whole runs on its main loop. The main loop may also run functions that were posted to it directly, such as
+// those of a network. These functions follow the same rule as the functions of a part.
 type Whole struct {
 	main     *System
 	parts    []*System

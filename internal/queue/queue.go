@@ -3,11 +3,11 @@ package queue
 
 import "slices"
 
-// short is the length up to which copying the elements down costs less than a new array.
+// short is the queue length up to which moving the elements to the front costs less than allocating a new array.
 const short = 64
 
-// Shift removes the first element of q. A short queue moves to the front of its array, so that later
-// appends need no new one. Pointers into q, and other slices of it, are invalid afterwards.
+// Shift removes the first element of q. A short queue moves to the front of its array, so that later appends
+// need not allocate. Pointers into q, and other slices of it, are invalid afterwards.
 func Shift[T any](q []T) []T {
 	if len(q) <= short {
 		return slices.Delete(q, 0, 1)

@@ -15,8 +15,8 @@ import (
 
 // Held is an open folder. It stays the same folder even if its path later leads to another one.
 type Held interface {
-	// Moved reports whether the folder's path now leads to another folder. Kind NotFound when it
-	// leads nowhere.
+	// Moved reports whether the folder's path now leads to another folder. It returns an error of kind NotFound
+	// if the path no longer exists.
 	Moved() (bool, error)
 	// Close makes names resolve by path again.
 	io.Closer

@@ -9,8 +9,8 @@ import (
 // nocow is FS_NOCOW_FL of linux/fs.h.
 const nocow = 0x00800000
 
-// OverwritesInPlace implements FS. Among common file systems, btrfs keeps whole extents that were
-// partly overwritten.
+// OverwritesInPlace implements FS. Of the common file systems, it checks only for btrfs, which keeps a whole
+// extent allocated after a part of it was overwritten.
 func (s *OS) OverwritesInPlace(dir string, ask bool) (bool, error) {
 	d, err := s.openFile(dir, unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	if err != nil {

@@ -28,7 +28,7 @@ func NewOS() *OS { return &OS{} }
 func kindOf(err error) block.Kind {
 	switch {
 	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EDQUOT),
-		tooManyOpen(err): // the disk itself is fine
+		tooManyOpen(err): // not Internal, because the disk itself is fine
 		return block.NoSpace
 	case errors.Is(err, iofs.ErrNotExist):
 		return block.NotFound
@@ -42,8 +42,8 @@ func kindOf(err error) block.Kind {
 	return block.Internal
 }
 
-// fail wraps a system error. It removes the path and the call that errors of package os already
-// contain.
+// fail wraps a system error with a kind, the action and the name. It first strips the operation and the path
+// from an error of package os, so that they do not appear twice.
 func fail(err error, doing, name string) error {
 	var pe *iofs.PathError
 	if errors.As(err, &pe) {
@@ -105,8 +105,8 @@ func (s *OS) direct(file *os.File, c Class) (File, error) {
 // tooManyOpen reports whether the system refused to open a file because too many are open.
 func tooManyOpen(err error) bool { return errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) }
 
-// openFile is os.OpenFile, but resolves names in held folders. If too many files are open, it has
-// the pools close unused ones.
+// openFile is like os.OpenFile, but resolves names in held folders. If too many files are open, it makes the
+// pools close idle files, and retries.
 func (s *OS) openFile(name string, mode int, perm uint32) (file *os.File, err error) {
 	open := func(dir int, rel string) error {
 		fd, err := unix.Openat(dir, rel, mode|unix.O_CLOEXEC, perm)

@@ -8,9 +8,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Pool is an FS that limits the number of open file descriptors, however many files its users open. It
-// closes the files unused for longest and reopens them when needed. A file with unsynced writes stays
-// open, so that no write-back error is missed.
+// Pool is an FS that limits the number of open file descriptors, however many files its users open. It closes
+// the least recently used files and reopens them when needed. A file with unsynced writes stays open, so that
+// no write-back error is missed.
 type Pool struct {
 	FS
 	limit int
@@ -20,8 +20,8 @@ type Pool struct {
 	idle list.List // open files that are unused and synced, oldest first
 }
 
-// NewPool returns fs with at most limit files open in the process. Files in use, and those with
-// unsynced writes, may exceed the limit.
+// NewPool returns a Pool on top of fs that keeps at most limit file descriptors open. Files in use, and those
+// with unsynced writes, may exceed the limit.
 func NewPool(fs FS, limit int) *Pool {
 	p := &Pool{FS: fs, limit: limit}
 	if s, ok := fs.(*OS); ok {
@@ -30,8 +30,8 @@ func NewPool(fs FS, limit int) *Pool {
 	return p
 }
 
-// lenders are the pools on top of an OS. When the process cannot open more files, the pools close
-// unused ones. Otherwise a write that cannot open its file would fail the disk permanently (L8).
+// lenders are the pools on top of an OS. When the process cannot open more files, the pools close their idle
+// files. Otherwise a write that cannot open its file would fail the disk permanently (L8).
 type lenders struct {
 	mu  sync.Mutex
 	all []*Pool
@@ -89,8 +89,8 @@ func (p *Pool) rest(h *pooled) {
 	}
 }
 
-// surplus removes files from the idle list until at most limit files are open. The caller closes
-// them.
+// surplus evicts files from the idle list until at most limit files are open. It returns the evicted files,
+// which the caller must close.
 func (p *Pool) surplus(limit int) (victims []File) {
 	for p.open > limit && p.idle.Len() > 0 {
 		h := p.idle.Remove(p.idle.Front()).(*pooled)
@@ -118,7 +118,7 @@ type pooled struct {
 	direct bool
 
 	// Guarded by the pool's mu.
-	file    File // nil while it is closed in the system
+	file    File // nil while the pool has closed the descriptor
 	users   int
 	changes uint64        // finished changes
 	synced  uint64        // finished changes covered by a successful sync
@@ -127,7 +127,7 @@ type pooled struct {
 	cached  bool // Bypass(false) was called last
 }
 
-// take returns the file and opens it if necessary. Each take needs a give.
+// take returns the file and reopens it if necessary. After a successful take, the caller must call give.
 func (h *pooled) take() (File, error) {
 	p := h.pool
 	p.mu.Lock()
@@ -200,7 +200,7 @@ func (h *pooled) use(do func(f File) error) error {
 func (h *pooled) change(do func(f File) error) error {
 	return h.use(func(f File) error {
 		err := do(f)
-		h.pool.mu.Lock() // count it afterwards: a sync that began before the end of do may have missed it
+		h.pool.mu.Lock() // count the change only now: a sync that began before do ended may have missed it
 		h.changes++
 		h.pool.mu.Unlock()
 		return err

@@ -15,7 +15,7 @@ const ReserveName = "reserve"
 const (
 	// reserveSteps is the number of steps in which a reserve is used up.
 	reserveSteps = 8
-	// reserveFloor is how many of these steps are left for the next start.
+	// reserveFloor is how many of these steps are kept for the next start of the process.
 	reserveFloor = 2
 )
 
@@ -30,7 +30,7 @@ type Reserve struct {
 	mu      sync.Mutex
 	held    int64 // bytes
 	drawn   bool  // part of the reserve was released and not yet refilled
-	serving bool  // writes without space wait for more
+	serving bool  // Serve was called: a write that finds no space waits for it
 	ended   bool
 	waiting int
 	again   chan struct{} // closed and replaced when waiting writes should retry
@@ -59,8 +59,8 @@ func (r *Reserve) Held() int64 {
 	return r.held
 }
 
-// Fill completes the reserve, if the file system has twice the missing amount free. Otherwise it
-// returns kind NoSpace. It blocks.
+// Fill grows the reserve to its full size, if the file system has twice the missing amount free. Otherwise it
+// returns an error of kind NoSpace. It blocks.
 func (r *Reserve) Fill() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -107,9 +107,9 @@ func (r *Reserve) draw(floor int64) bool {
 	return true
 }
 
-// Do runs op, a write, and repeats it while the file system is full. Before each new attempt it
-// releases part of the reserve. When no more may be released, it waits for free space if it is
-// called between Serve and End, and otherwise returns op's error.
+// Do runs op, a write, and retries it while the file system is full. Before each retry Do releases part of the
+// reserve. When no more may be released, Do returns op's error, except between Serve and End: then it waits for
+// free space.
 func (r *Reserve) Do(op func() error) error {
 	err := op()
 	waits := false
@@ -179,15 +179,15 @@ func (r *Reserve) Serve() {
 	r.serving = true
 }
 
-// Retry makes waiting writes try again. If there are none, it fills the reserve. It blocks. Call it
-// from time to time while Short returns true.
+// Retry makes waiting writes try again. If no write is waiting, Retry fills the reserve. It blocks. Call it
+// periodically while Short returns true.
 func (r *Reserve) Retry() {
 	r.mu.Lock()
 	waiting := r.waiting > 0
 	r.wake()
 	r.mu.Unlock()
 	if !waiting {
-		_ = r.Fill() // if this fails, a later call does it
+		_ = r.Fill() // if Fill fails, a later Retry tries again
 	}
 }
 
@@ -196,7 +196,7 @@ func (r *Reserve) wake() {
 	r.again = make(chan struct{})
 }
 
-// End makes waiting writes fail, and all later ones that find no space.
+// End makes the waiting writes fail. Later writes that find no space fail too.
 func (r *Reserve) End() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -204,8 +204,8 @@ func (r *Reserve) End() {
 	r.wake()
 }
 
-// Short reports whether the file system has run full: a write is waiting for space, or over half of
-// the reserve was released.
+// Short reports whether the file system is short of space: a write is waiting for space, or over half of the
+// reserve was released.
 func (r *Reserve) Short() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -72,8 +72,8 @@ type ReadRule func(Call) ReadFault
 // Sim is a simulated disk with its file system. Writes are readable at once. They become durable
 // only with Sync (contents and length) or SyncDir (names).
 //
-// Crash returns the disk as found after a power failure. Any subset of the unsynced changes
-// survives, by sectors of 512 bytes, by lengths and by names. An overwritten sector may hold any
+// Crash returns the disk as found after a power failure. Any subset of the unsynced changes may survive: each
+// sector of 512 bytes, each file length and each name is decided separately. An overwritten sector may hold any
 // version since its last sync.
 //
 // Sim starts no goroutines, and its only randomness is the source passed to Crash, so runs can be
@@ -95,18 +95,18 @@ type node struct {
 	dir  bool
 	file simData
 
-	// For folders: current names, durable names, and the changes between them.
+	// For folders: the current names, the durable names, and the changes that lead from durable to names.
 	names   map[string]*node
 	durable map[string]*node
 	changes []change
 	locked  bool
 }
 
-// change is one change of names in a folder. A rename within a folder has two names. A rename
-// across folders is one change in each.
+// change is one change of names in a folder. A rename within a folder is one change with two names. A rename
+// across folders is one change in each folder.
 type change struct {
 	names []string
-	nodes []*node // after the change; nil for a removed name
+	nodes []*node // what each name refers to after the change; nil for a removed name
 }
 
 // NewSim returns an empty disk. capacity bounds the total bytes of all files; 0 means no limit.
@@ -180,8 +180,8 @@ func (s *Sim) ask(c Call) error {
 	return s.dead
 }
 
-// Crash returns the disk after a power failure. r decides which unsynced changes survive; with nil,
-// none do. Files open on s stay with s.
+// Crash returns the disk after a power failure. r decides which unsynced changes survive; if r is nil, none do.
+// Files that are open on s still refer to s, not to the returned disk.
 func (s *Sim) Crash(r *rand.Rand) *Sim {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -509,7 +509,7 @@ func (s *Sim) Stat(name string) (Info, error) {
 	return Info{Name: path.Base(name), Size: n.file.size, IsDir: n.dir}, nil
 }
 
-// Hold implements FS. Folders of a simulated disk are never exchanged.
+// Hold implements FS. On a simulated disk, a folder is never replaced by another one.
 func (s *Sim) Hold(dir string) (Held, error) {
 	if _, err := s.Stat(dir); err != nil {
 		return nil, err

@@ -27,8 +27,8 @@ type simData struct {
 // zeros is the durable content of a page that was never synced. It must not change.
 var zeros [simPage]byte
 
-// page is 4 KiB of a file: its durable content, and what was written over it. Each bit of mask is a
-// sector. The arrays that durable and before point to never change, because crashed disks share
+// page is 4 KiB of a file: its durable content, and what was written over it. mask has one bit for each dirty
+// sector. The arrays in the fields durable and before never change, because the disks that Crash returns share
 // them.
 type page struct {
 	durable *[simPage]byte
@@ -38,7 +38,7 @@ type page struct {
 	// lost is data dropped by a failed sync. It is still readable, but never reaches the disk.
 	lost     *[simPage]byte
 	lostMask uint8
-	// before is the durable content before the last sync that changed the page, if kept.
+	// before is the durable content from before the last sync that changed the page. It is kept only for stale reads.
 	before *[simPage]byte
 }
 
@@ -124,7 +124,7 @@ func (p *page) survive(r *rand.Rand) *[simPage]byte {
 	return &out
 }
 
-// stale replaces data just read by its older version.
+// stale replaces b, which was just read at off, with the older version of that data.
 func (d *simData) stale(b []byte, off int64) {
 	for done := 0; done < len(b); {
 		i, at := (off+int64(done))/simPage, int((off+int64(done))%simPage)

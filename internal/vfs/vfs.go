@@ -56,9 +56,8 @@ const (
 	Direct
 )
 
-// ErrSync is in the chain of every error of Sync and SyncDir. These errors are always of kind
-// Internal, even when the cause is a full file system: earlier writes may or may not be lost, and
-// there is no way to find out (L8).
+// ErrSync is wrapped by every error of Sync and SyncDir. These errors are always of kind Internal, even when
+// the cause is a full file system: earlier writes may or may not be lost, and there is no way to find out (L8).
 var ErrSync = errors.New("what was written may be lost")
 
 func syncError(err error, name string) error {
@@ -88,7 +87,7 @@ type File interface {
 	Sync() error
 	// Allocate reserves space for [off, off+n) and grows the file to cover it. The new bytes read
 	// as zero. Durable after Sync. If the file system cannot reserve space, the file only grows.
-	// Kind NoSpace.
+	// Allocate fails with kind NoSpace if the file system is full.
 	Allocate(off, n int64) error
 	// Truncate sets the length in bytes. Durable after Sync.
 	Truncate(size int64) error
@@ -150,11 +149,11 @@ type FS interface {
 	SyncDir(dir string) error
 	// Stat describes a file or folder.
 	Stat(name string) (Info, error)
-	// Lock takes an exclusive lock on a file and creates the file if it is missing. The lock ends
-	// with Close or with the process. Kind Busy when this or another process holds it.
+	// Lock takes an exclusive lock on a file and creates the file if it is missing. The lock ends with Close or
+	// with the process. Lock fails with kind Busy if this or another process holds the lock.
 	Lock(name string) (io.Closer, error)
-	// Hold opens a folder by identity. Until Close, names resolve inside that very folder, even if
-	// another one is renamed to its path or mounted over it. Kind NotFound.
+	// Hold opens a folder and pins it. Until Close, names below dir resolve inside that same folder, even if
+	// another one is renamed to its path or mounted over it. Hold fails with kind NotFound if dir is missing.
 	Hold(dir string) (Held, error)
 	// OverwritesInPlace reports whether the file system overwrites new files in dir, and in new
 	// folders below it, in place. A copy-on-write file system may keep the old data and fill up. If
@@ -201,8 +200,8 @@ func IsMount(fs FS, dir string) (bool, error) {
 // LockName is the name of the file that Lock locks in a folder.
 const LockName = "LOCK"
 
-// Lock reserves dir for this process until the returned Closer is closed or the process ends. It
-// creates dir if it is missing. Kind Busy when another live process holds it.
+// Lock reserves dir for this process until the returned Closer is closed or the process ends. It creates dir if
+// it is missing. It fails with kind Busy if another live process holds the lock.
 func Lock(fs FS, dir string) (io.Closer, error) {
 	if err := fs.MkdirAll(dir); err != nil {
 		return nil, err
@@ -247,8 +246,8 @@ func WriteFileAtomic(fs FS, name string, p []byte) error {
 // IsTemp reports whether name is left over from an unfinished WriteFileAtomic.
 func IsTemp(name string) bool { return strings.HasSuffix(name, TempSuffix) }
 
-// ReadFile returns a whole file of at most max bytes. A longer file is of kind Corrupt, so that an
-// unexpected length never causes a large allocation.
+// ReadFile returns a whole file of at most max bytes. For a longer file it returns an error of kind Corrupt, so
+// that an unexpected length never causes a large allocation.
 func ReadFile(fs FS, name string, max int64) ([]byte, error) {
 	f, err := fs.Open(name, ReadOnly, ClassOther)
 	if err != nil {

@@ -126,8 +126,8 @@ func response(id byte, secret string, challenge []byte) []byte {
 	return sum[:]
 }
 
-// round sends one login request and returns the keys of its answer. next is the stage that it asks
-// for, or the current stage.
+// round sends one login request and returns the keys of the answer. next is the stage to move to. If next
+// equals stage, the request asks for no transition.
 func (c *Client) round(l Login, stage, next byte, text []byte) (map[string]string, error) {
 	var h pdu.Header
 	h.SetOpcode(pdu.Login)
@@ -193,8 +193,8 @@ func (c *Client) ReportLUNs(ctx context.Context) ([]uint16, error) {
 	return out, nil
 }
 
-// Ready sends TEST UNIT READY to a LUN, at most 255. It returns the sense code, or 0 if the unit is
-// ready.
+// Ready sends TEST UNIT READY to a LUN, whose number is at most 255. It returns the sense code, or 0 if the
+// unit is ready.
 func (c *Client) Ready(ctx context.Context, lun byte) (code uint16, err error) {
 	r, err := c.DoAt(ctx, lun, make([]byte, 6), nil, nil)
 	if err != nil || r.Status == 0 {

@@ -139,7 +139,7 @@ func (c *Client) Do(ctx context.Context, cdb, out, in []byte) (Result, error) {
 	return c.DoAt(ctx, 0, cdb, out, in)
 }
 
-// DoAt is Do on another LUN, at most 255.
+// DoAt is like Do, but runs the command on the given LUN, whose number is at most 255.
 func (c *Client) DoAt(ctx context.Context, lun byte, cdb, out, in []byte) (Result, error) {
 	k := &command{out: out, in: in, done: make(chan struct{})}
 	c.mu.Lock()
@@ -211,7 +211,7 @@ func (c *Client) write() {
 		p, c.queue = c.queue, p[:0]
 		c.mu.Unlock()
 		if _, err := c.nc.Write(p); err != nil {
-			c.nc.Close() // read reports the reason
+			c.nc.Close() // the goroutine in c.read reports the error
 			return
 		}
 	}

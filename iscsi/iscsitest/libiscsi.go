@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// skips are the permitted reasons for a test to skip itself, with an explanation.
+// skips maps each permitted reason for a test to skip itself to an explanation.
 var skips = map[string]string{
 	"Logical unit is not removable. Skipping test.":            "a volume is no removable medium",
 	"Media is not removable.":                                  "a volume is no removable medium",
@@ -84,7 +84,7 @@ func Libiscsi(t testing.TB, tests string, urls ...string) (v Verdict) {
 	return v
 }
 
-// Suite is Libiscsi for Firn. A test may skip itself only for one of the reasons in skips.
+// Suite is like Libiscsi, for a Firn target. A test may skip itself only for one of the reasons in skips.
 func Suite(t testing.TB, tests string, urls ...string) Verdict {
 	t.Helper()
 	v := Libiscsi(t, tests, urls...)
@@ -110,14 +110,14 @@ func WantConformance(t testing.TB, url string, blockBytes int) {
 	if v.Ran != AllTests {
 		t.Errorf("%d tests ran, want %d", v.Ran, AllTests)
 	}
-	// In 1.19 these tests write one block but offer only 512 bytes for it, whatever the block size.
-	// With 4096 the target refuses that, because the rest of the data would be lost.
+	// In libiscsi 1.19 these tests write one block but offer only 512 bytes for it, whatever the block size.
+	// With blocks of 4096 bytes the target refuses that write, because it covers only a part of a block.
 	known := []string{"ProutReserve.AccessEA", "ProutReserve.AccessWE", "ProutReserve.AccessEARO",
 		"ProutReserve.AccessWERO", "ProutReserve.AccessEAAR", "ProutReserve.AccessWEAR"}
 	if blockBytes == 512 {
-		// This test asks for the state of the block after a hole, and expects the answer to begin
-		// at the next physical block. That is right only if logical and physical blocks have the
-		// same size, as with 4096, where it passes.
+		// This test asks for the state of the block after a hole, and expects the answer to begin at the next
+		// physical block. That is right only if logical and physical blocks have the same size. So the test
+		// passes with logical blocks of 4096 bytes.
 		known = []string{"GetLBAStatus.UnmapSingle"}
 	}
 	if !slices.Equal(v.Failed, known) {

@@ -1,6 +1,6 @@
-// Package pdu implements the wire format of iSCSI (RFC 7143): the 48-byte basic header segment with
-// its fields, and the text keys of login and text PDUs. It is pure: it uses no socket and no clock,
-// and never allocates by a length that the peer claims.
+// Package pdu implements the wire format of iSCSI (RFC 7143): the 48-byte basic header segment with its fields,
+// and the text keys of login and text PDUs. It is pure: it uses no socket and no clock. No allocation is sized
+// by a length that the peer claims.
 package pdu
 
 import (

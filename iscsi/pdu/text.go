@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// Limits of text (RFC 7143, 6.1). Keys have at most 63 bytes. The limit for values is ours: the
-// largest legitimate one is a CHAP challenge of 1024 bytes in hex.
+// Limits of text (RFC 7143, 6.1). Keys have at most 63 bytes. The limit for values is Firn's own: the largest
+// legitimate value is a CHAP challenge of 1024 bytes in hex.
 const (
 	MaxKeys     = 128
 	maxKeyLen   = 63

@@ -29,10 +29,10 @@ type Paths interface {
 	State() AccessState
 	// Groups returns all groups, including this one, sorted by tag. It must not block.
 	Groups() []PortGroup
-	// Enter is called before a command touches the medium. If an implicit transition to active/optimized
-	// is about to happen, Enter waits for it. The command calls leave when it has ended. Until then the
-	// unit may be lost, but cannot become active again. The error is Fenced if the group is standby, and
-	// Unavailable or Busy if the condition may be temporary.
+	// Enter is called before a command touches the medium. If an implicit transition to active/optimized is
+	// about to happen, Enter waits for it. The command calls leave when it has ended. Until that call, the unit
+	// may stop being active here (Unit.Lost), but cannot become active again. The error is Fenced if the group
+	// is standby, and Unavailable or Busy if the condition may be temporary.
 	Enter(ctx context.Context) (leave func(), err error)
 	// Activate makes this group active/optimized. by is the nexus that sent SET TARGET PORT GROUPS.
 	Activate(ctx context.Context, by *Nexus) error
@@ -62,9 +62,9 @@ func (c *command) inStandby() bool {
 // admit reports whether the port's access state lets the command run. If not, it ends the command.
 // The command calls leave when it has ended.
 //
-// If a nexus existed when the unit was lost, its session is about to end, so its commands fail as
-// on a standby port. admit checks that again after Enter, because the unit may have been lost and
-// gained while the command waited.
+// If a nexus existed when Unit.Lost was called, its session is about to end, so its commands fail as on a
+// standby port. admit checks that again after Enter, because the unit may have become standby and then active
+// again while the command waited.
 func (k *call) admit(c *command) (leave func(), ok bool) {
 	paths := k.u.paths
 	if paths == nil || c.inStandby() {
@@ -112,9 +112,9 @@ func (u *Unit) Lost() {
 }
 
 // Gained tells all nexuses except by, which may be nil, that the unit is now active here. It returns the
-// nexuses that existed when the unit was lost. The transport must end their sessions, because it cannot
-// tell their old commands from new ones. The nexus by is exempt: all commands that it sent before
-// requesting the change have been answered.
+// nexuses that existed when Lost was called. The transport must end their sessions, because it cannot tell
+// their old commands from new ones. The nexus by is exempt: all commands that it sent before requesting the
+// change have been answered.
 func (u *Unit) Gained(by *Nexus) (stale []*Nexus) {
 	u.mu.Lock()
 	delete(u.stale, by)
@@ -175,9 +175,9 @@ func (k *call) reportGroups() {
 // groupList returns the length of the parameter list of SET TARGET PORT GROUPS.
 func groupList(cdb []byte) uint64 { return uint64(be32(cdb[6:])) }
 
-// setGroups implements SET TARGET PORT GROUPS (SPC-4, 6.45). An initiator can only make the group
-// of the port that it uses active/optimized. The other groups then become standby, and the list may
-// say so.
+// setGroups implements SET TARGET PORT GROUPS (SPC-4, 6.45). The only change that an initiator can request is
+// to make the group of the port that it uses active/optimized. The other groups then become standby, and the
+// parameter list may also name them with that state.
 func (k *call) setGroups() {
 	n := groupList(k.cdb)
 	p := k.list(n)

@@ -10,8 +10,8 @@ const (
 	// commands.
 	reads
 	writes
-	// unreserved commands are allowed despite any persistent reservation. spc2 commands are allowed
-	// despite a reservation by RESERVE.
+	// unreserved means that the command is allowed despite any persistent reservation. spc2 means that it is
+	// allowed despite a reservation by RESERVE.
 	unreserved
 	spc2
 	// pieces means that the command needs a buffer of optimalBytes.

@@ -7,7 +7,7 @@ const (
 	maxCopyTargets  = 4
 	maxCopySegments = 32
 	maxCopyList     = 4096
-	// maxCopyBytes limits one segment, maxCopyChunk the memory that a copy uses.
+	// maxCopyBytes limits one segment. maxCopyChunk limits the memory that a copy uses.
 	maxCopyBytes = 64 << 20
 	maxCopyChunk = optimalBytes
 )
@@ -61,7 +61,7 @@ func (k *call) thirdParty() []byte {
 
 	general := make([]byte, 32)
 	putBE32(general, 1)     // concurrent copies
-	putBE32(general[4:], 1) // of these, copies with a list identifier
+	putBE32(general[4:], 1) // how many of these copies may have a list identifier
 	putBE32(general[8:], maxCopyBytes)
 	general[12] = k.copyGranularity()
 	return append(p, descriptor(0x8001, general)...)
@@ -96,7 +96,7 @@ func (k *call) copyResults() {
 		mib := (last.bytes + 1<<20 - 1) >> 20
 		out[7] = 2 // the unit is MiB
 		k.answer(appendBE32(out, uint32(mib)), allocated)
-	case actCopyReceiveData, actCopyFailedDetail: // no data is kept
+	case actCopyReceiveData, actCopyFailedDetail: // the unit keeps no data for these actions
 		k.answer([]byte{0, 0, 0, 0}, allocated)
 	}
 }
@@ -111,7 +111,7 @@ func (k *call) copyParameters() []byte {
 	// The limits for inline, held and stream data stay 0. One copy may run at a time.
 	putBE16(out[34:], 1)
 	out[36] = 1                   // concurrent copies
-	out[37] = k.copyGranularity() // there is no inline or held data
+	out[37] = k.copyGranularity() // data segment granularity; there is no inline or held data
 	out = append(out[:43], 2, copyBlockToBlock, copyTargetIdentity)
 	putBE32(out, uint32(len(out)-4))
 	return out

@@ -59,8 +59,8 @@ func appendPadded(dst []byte, s string, n int) []byte {
 // REQUEST SENSE report that there is none. REPORT LUNS works at any LUN and returns luns. All other
 // commands fail.
 //
-// away means that the unit exists but cannot be reached now. Commands then end in BUSY, because
-// initiators give up a disk when they hear that its LUN is not supported.
+// away means that the unit exists but cannot be reached now. The commands that would fail then get BUSY
+// instead, because an initiator drops a disk when it is told that the LUN is not supported.
 func NoUnit(cdb []byte, luns []uint16, limit int64, away bool) Result {
 	k := &call{u: &Unit{}, cdb: cdb, limit: limit}
 	c := find(cdb)
@@ -107,7 +107,7 @@ func (k *call) luns(luns []uint16) {
 	allocated := uint64(be32(k.cdb[6:]))
 	switch k.cdb[2] {
 	case 0, 2:
-	case 1: // well-known units only, and there are none
+	case 1: // the initiator asks only for well-known units, and there are none
 		luns = nil
 	default:
 		k.fail(invalidCDB(2))
@@ -125,7 +125,7 @@ func (k *call) luns(luns []uint16) {
 	k.answer(out, allocated)
 }
 
-// reportLUNs is used only for a unit without a target around it.
+// reportLUNs is used only for a unit that is not part of a target. Otherwise the transport calls ReportLUNs.
 func (k *call) reportLUNs() { k.luns([]uint16{0}) }
 
 // MaxLUN is the highest LUN in flat addressing.
@@ -272,7 +272,7 @@ func (k *call) ports() []byte {
 	return p
 }
 
-// limits returns the block limits page (SBC-3, 6.5.3). Its unit is the logical block.
+// limits returns the block limits page (SBC-3, 6.5.3). Lengths in that page are counted in logical blocks.
 func (k *call) limits() []byte {
 	bs := uint32(k.u.blockBytes())
 	p := make([]byte, 60)

@@ -10,12 +10,13 @@ import (
 // byteRange is n bytes at off.
 type byteRange struct{ off, n int64 }
 
-// maxLeftovers limits the leftovers that a unit remembers separately.
+// maxLeftovers limits the ranges in Unit.leftovers. At the limit, they are merged into one range.
 const maxLeftovers = 1024
 
-// changed records the outcome of a write, trim or zeroing of the n bytes at off. If the session ended
-// first, the operation may still take effect, so changed remembers the range as a leftover. A host that
-// fences the sender must wait for leftovers, even though the sender has no more tasks in flight.
+// changed records the outcome of a write, trim or zeroing of the n bytes at off. If the session ended before
+// the operation did, the operation may still take effect, so changed remembers the range as a leftover. A host
+// that fences the session's initiator must wait for the leftovers, even though that initiator has no more tasks
+// in flight.
 func (k *call) changed(off, n int64, err error) error {
 	if err == nil || k.life.Err() == nil {
 		return err
@@ -42,7 +43,7 @@ func (k *call) changed(off, n int64, err error) error {
 // Settle waits until no unfinished write from an ended session can still take effect. If ctx ends first,
 // it returns an error.
 func (u *Unit) Settle(ctx context.Context) error {
-	select { // the holder of the token may still be waiting for leftovers
+	select { // one caller at a time: an earlier one may have taken the leftovers and still be waiting for them
 	case u.settling <- struct{}{}:
 		defer func() { <-u.settling }()
 	case <-ctx.Done():
@@ -53,8 +54,8 @@ func (u *Unit) Settle(ctx context.Context) error {
 	u.leftovers = nil
 	u.mu.Unlock()
 	for i, r := range left {
-		// If ctx has not ended, an error means that the unit was lost meanwhile. Whatever was in
-		// flight is then refused.
+		// If ctx has not ended, an error means that the unit is no longer active here. Storage then refuses
+		// whatever was in flight.
 		if err := u.dev.Settle(ctx, r.off, r.n); err != nil && ctx.Err() != nil {
 			u.mu.Lock()
 			defer u.mu.Unlock()
@@ -69,8 +70,8 @@ func unsettled(err error) error {
 	return block.Wrap(block.Unavailable, err, "a write of an ended session is still unanswered")
 }
 
-// fenced calls Settle if a registration has been preempted since the last successful call. The caller
-// must hold the reservations' token (see acquire).
+// fenced calls Settle if a registration has been preempted since fenced last succeeded. The caller must hold
+// the token reservations.change (see acquire).
 func (u *Unit) fenced(ctx context.Context) error {
 	if !u.res.fencing {
 		return nil

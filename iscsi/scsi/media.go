@@ -122,9 +122,9 @@ func (k *call) writable() bool {
 	return true
 }
 
-// incoming checks a command that changes a range, and returns the data for it. If ok is false, the
-// command has ended. An initiator may offer less data than the command takes, but only whole
-// blocks: the rest of a block would be lost, although GOOD would claim that it was written.
+// incoming checks a command that changes a range, and returns the data for it. If ok is false, the command has
+// ended. An initiator may offer less data than the command takes, but only whole blocks. A partial block would
+// be dropped, although GOOD would claim that it was written.
 func (k *call) incoming() (r lbaRange, p []byte, ok bool) {
 	if r, ok = k.check(MaxTransferBytes); !ok || !k.writable() {
 		return r, nil, false
@@ -223,7 +223,8 @@ func (k *call) syncCache() {
 	}
 }
 
-// writeSame writes one block repeatedly. Zeros and unmapped blocks are not written one by one.
+// writeSame implements WRITE SAME, which fills a range with copies of one block. A block of zeros is not
+// written out: the range is zeroed or unmapped in one call.
 func (k *call) writeSame() {
 	r, ok := k.check(maxWriteSameBytes)
 	if !ok || !k.writable() {
@@ -441,8 +442,8 @@ type lbaRun struct {
 	state  byte
 }
 
-// mapped converts extents to runs of whole blocks. A block that contains any data counts as mapped.
-// A run that is too long for its field ends the list.
+// mapped converts extents to runs of whole blocks. A block that contains any data counts as mapped. A run that
+// is too long for the 32-bit block count is truncated and ends the list.
 func mapped(extents []block.Extent, bs int64) []lbaRun {
 	var runs []lbaRun
 	var at, end int64 // bytes covered by the extents, and by the runs

@@ -1,7 +1,6 @@
 package scsi
 
-// modeState is what MODE SELECT can change. All nexuses share it, and it is lost when the last of
-// them leaves.
+// modeState is what MODE SELECT can change. All nexuses share it, and it is lost when the last nexus leaves.
 type modeState struct {
 	descriptor bool // D_SENSE
 	protected  bool // SWP
@@ -148,7 +147,7 @@ func (k *call) modeSense() {
 	k.answer(out, allocated)
 }
 
-// blockDescriptor returns an empty descriptor if the DBD bit is set.
+// blockDescriptor returns the block descriptor for MODE SENSE, or nil if the DBD bit is set.
 func (k *call) blockDescriptor(long bool) []byte {
 	const dbd, llbaa = 0x08, 0x10
 	n, bs := k.u.blocks(), uint32(k.u.blockBytes())
@@ -161,7 +160,7 @@ func (k *call) blockDescriptor(long bool) []byte {
 	return appendBE32(appendBE32(nil, uint32(min(n, 0xffffffff))), bs)
 }
 
-// modeSelect changes D_SENSE and SWP. It refuses the whole list if that would change anything else.
+// modeSelect changes D_SENSE and SWP. It refuses the whole parameter list if the list would change anything else.
 func (k *call) modeSelect() {
 	long := k.cdb[0] == opModeSelect10
 	n, headerLen := at4(k.cdb), 4
@@ -264,8 +263,8 @@ func (k *call) startStop() {
 // preventAllow accepts the command, because nobody can remove the medium anyway.
 func (k *call) preventAllow() {}
 
-// sendDiagnostic runs the default self-test, which any unit that answers has passed. There are no
-// other tests and no pages.
+// sendDiagnostic runs the default self-test, which always passes: a unit that answers is working. There are no
+// other tests and no diagnostic pages.
 func (k *call) sendDiagnostic() {
 	const otherTest = 0xe0
 	switch {

@@ -18,7 +18,7 @@ func newPrefetches() prefetches {
 	return prefetches{ctx, end, make(chan struct{}, maxPrefetches)}
 }
 
-// begin runs a prefetch, if there is room for it.
+// begin starts a prefetch in the background, unless maxPrefetches are already running.
 func (p *prefetches) begin(run func(context.Context)) {
 	select {
 	case p.busy <- struct{}{}:
@@ -57,7 +57,7 @@ func (k *call) prefetch() {
 	const immediate = 0x02
 	if k.cdb[1]&immediate != 0 {
 		k.u.ahead.begin(func(ctx context.Context) {
-			_ = k.u.dev.Prefetch(ctx, off, n) // the command has ended, so nobody gets an error
+			_ = k.u.dev.Prefetch(ctx, off, n) // the command has already ended, so an error cannot be reported
 		})
 		return
 	}

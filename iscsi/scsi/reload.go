@@ -20,8 +20,8 @@ func (u *Unit) ReloadReservations(ctx context.Context, by *Nexus) error {
 	return err
 }
 
-// reload is ReloadReservations for a caller that already holds the token. lost reports whether by
-// has lost a registration or reservation.
+// reload is ReloadReservations for a caller that already holds the token reservations.change. lost reports
+// whether the nexus by has lost a registration or reservation.
 func (u *Unit) reload(ctx context.Context, by *Nexus) (lost bool, err error) {
 	r := u.res
 	before := r.snapshot()
@@ -58,9 +58,9 @@ func (u *Unit) obey(before, after prState, by *Nexus) (lost bool) {
 	return by != nil && losers(by)
 }
 
-// current makes sure that a standby port reports the reservations that are in force. The active
-// gateway may have changed them, or may not yet have read a change that was made here. If that
-// fails, current ends the command and returns false.
+// current makes sure that a standby port reports the reservations that are in force. The active gateway may
+// have changed them, or may not yet have read a change that was made here. So current reloads them and calls
+// agree. If either step fails, current ends the command and returns false.
 func (k *call) current() bool {
 	if k.u.active() {
 		return true
@@ -76,8 +76,8 @@ func (k *call) current() bool {
 	return true
 }
 
-// barred ends the command and returns true if it conflicts with a reservation. A standby gateway is not
-// notified of changes, so it first checks that the reservation still exists.
+// barred ends the command and returns true if the command conflicts with a reservation. A standby gateway is
+// not notified of changes, so there barred first checks that the reservation still exists.
 func (k *call) barred(c *command) bool {
 	conflict := k.u.res.conflict(k.n, c, k.cdb)
 	if conflict && !k.u.active() {
@@ -93,9 +93,9 @@ func (k *call) barred(c *command) bool {
 	return conflict
 }
 
-// agree waits until the active group enforces this gateway's version of the reservations. No initiator
-// may see that version earlier. An initiator assumes that another host is fenced as soon as it finds that
-// host's key gone, or gets a conflict when retrying a partly failed command.
+// agree waits until the active group enforces this gateway's version of the reservations. No initiator may see
+// that version before then. The reason is that an initiator assumes that another host is fenced as soon as it
+// finds that host's key gone, or gets a conflict when it retries a partly failed command.
 func (u *Unit) agree(ctx context.Context) error {
 	r := u.res
 	r.mu.Lock()

@@ -48,9 +48,8 @@ func validType(t byte) bool {
 
 var persistentUsage = []byte{0x1f, 0, 0, 0, 0, 0, 0xff, 0xff, 0x04}
 
-// reservations holds both kinds of reservations of a unit: persistent ones and those by RESERVE. A
-// persistent change is first saved in the store, then made in state, and only then is the command
-// answered.
+// reservations holds both kinds of reservations of a unit: persistent ones and those by RESERVE. A change of
+// the persistent ones is first saved in store, then applied to state, and only then is the command answered.
 type reservations struct {
 	store Store
 	// change is a lock in the form of a single token. A command holds it while changing the state,
@@ -135,14 +134,14 @@ func (r *reservations) conflict(n *Nexus, c *command, cdb []byte) bool {
 	defer r.mu.Unlock()
 	if r.reserved != nil && (r.reserved != n && c.flags&spc2 == 0 || c.opcode == opPersistentIn ||
 		c.opcode == opPersistentOut) {
-		return true // the two kinds exclude each other, for every nexus
+		return true // a reservation by RESERVE also bars PERSISTENT RESERVE IN and OUT, even for its holder
 	}
 	s := &r.state
 	if s.Type == 0 || c.flags&unreserved != 0 {
 		return false
 	}
 	if c.opcode == opReserve6 || c.opcode == opReserve10 || c.opcode == opRelease6 || c.opcode == opRelease10 {
-		return false // these check for conflicts themselves
+		return false // call.reserve and call.release check for conflicts themselves
 	}
 	if s.admits(n.identity()) {
 		return false
@@ -255,7 +254,7 @@ func transportID(initiator string) []byte {
 	return append(id, name...)
 }
 
-// PortName returns the name of an initiator port that reservations use.
+// PortName returns the name by which reservations identify an initiator port.
 func PortName(initiator string, isid [6]byte) string {
 	return initiator + ",i,0x" + hex.EncodeToString(isid[:])
 }
@@ -274,7 +273,7 @@ func parseTransportID(p []byte) (initiator string, n int, ok bool) {
 	return name, n, strings.Contains(name, ",i,0x")
 }
 
-// told is a unit attention caused by a change.
+// told is a unit attention that a change of the reservations causes, and the nexuses that get it.
 type told struct {
 	code Code
 	to   func(*Nexus) bool
@@ -375,7 +374,7 @@ func (k *call) persistentOut() {
 		if err == nil {
 			err = k.u.fenced(k.ctx)
 		}
-		if err != nil { // if the initiator repeats the command, nothing is left to do here
+		if err != nil { // the change itself is already saved, so a retry of the command need not make it again
 			k.failed(err, 0, true)
 		}
 		return
@@ -395,8 +394,7 @@ func (r *reservations) save(ctx context.Context, next prState, version int64) er
 	if err != nil {
 		return err
 	}
-	// The end of the session must not cancel this. Otherwise the store could hold a change that
-	// r.state lacks.
+	// The end of the session must not cancel the save. Otherwise the store could hold a change that r.state lacks.
 	version, err = r.store.Save(context.WithoutCancel(ctx), text, version)
 	if err != nil {
 		return err
@@ -407,7 +405,7 @@ func (r *reservations) save(ctx context.Context, next prState, version int64) er
 	return nil
 }
 
-// out checks and makes one change. p is the parameter list, at least 24 bytes.
+// out checks one PERSISTENT RESERVE OUT command and applies it to s. p is the parameter list, at least 24 bytes.
 func (s *prState) out(n *Nexus, action int, kind byte, p []byte) verdict {
 	id := n.identity()
 	key, serviceKey, bits := be64(p), be64(p[8:]), p[20]

@@ -7,8 +7,8 @@
 // whatever order the transport starts them. If task attributes require an order (SAM-5), the
 // transport must keep it.
 //
-// Everything that an initiator sends is checked. An invalid CDB or parameter list ends in CHECK
-// CONDITION, never in a panic, and no memory is allocated by a length that the initiator claims.
+// Everything that an initiator sends is checked. An invalid CDB or parameter list ends in CHECK CONDITION,
+// never in a panic. No allocation is sized by a length that the initiator claims.
 package scsi
 
 // Status is the SCSI status of a command (SAM-5, 5.3).

@@ -70,8 +70,8 @@ const (
 	ascInsufficientResources Code = 0x5503
 )
 
-// sense is the content of a CHECK CONDITION. info is the INFORMATION field, if infoValid is set.
-// field, if not negative, is the position of the wrong byte, in the CDB if inCDB is set and
+// sense is the content of a CHECK CONDITION. info is the INFORMATION field, if infoValid is set. field is the
+// position of the invalid byte, or negative if there is none. That position is in the CDB if inCDB is set, and
 // otherwise in the parameter list.
 type sense struct {
 	key       byte

@@ -44,8 +44,8 @@ func (s *MemoryStore) Save(_ context.Context, text []byte, version int64) (int64
 	return s.version, nil
 }
 
-// prState is the persistent reservation state of a unit. The Store keeps it as JSON. Format is the
-// version of that format.
+// prState is the persistent reservation state of a unit. The Store keeps it as JSON. Format is the version of
+// the JSON layout.
 type prState struct {
 	Format int `json:"format"`
 	// Generation is PRGENERATION.

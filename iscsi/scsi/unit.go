@@ -56,7 +56,7 @@ type Unit struct {
 
 	mu     sync.Mutex
 	nexus  map[*Nexus]*[]Code // pending unit attentions
-	stale  map[*Nexus]bool    // the nexuses that existed when the unit was lost
+	stale  map[*Nexus]bool    // the nexuses that existed when Lost was called
 	mode   modeState
 	copied map[*Nexus]copyResult
 	stop   func()
@@ -69,8 +69,8 @@ type Unit struct {
 // maxAttentions limits the pending unit attentions of a nexus.
 const maxAttentions = 16
 
-// NewUnit returns a unit of cfg.Device, which still belongs to the caller. ctx limits the reading
-// of the reservations.
+// NewUnit returns a unit on top of cfg.Device. The caller still owns the device. ctx applies only to loading
+// the reservations.
 func NewUnit(ctx context.Context, cfg Config) (*Unit, error) {
 	u := &Unit{dev: cfg.Device, paths: cfg.Paths, revision: cfg.Revision, nexus: map[*Nexus]*[]Code{},
 		stale: map[*Nexus]bool{}, stripes: newStripes(), copied: map[*Nexus]copyResult{},
@@ -182,12 +182,13 @@ type Result struct {
 // Request is a command from a transport.
 type Request struct {
 	CDB []byte
-	// Out is the data that the initiator sent. Offered is how much data it had for the command.
+	// Out is the data that the initiator sent. Offered is how many bytes the initiator announced for the command.
 	Out []byte
 	// Buf, if set, holds Out, which must not change any more. The device may keep it.
 	Buf     *payload.Buf
 	Offered int64
-	// In is memory for the data to the initiator, which accepts at most Limit bytes: see Buffer.
+	// In is memory for the data that goes to the initiator (see Unit.Buffer). The initiator accepts at most
+	// Limit bytes.
 	In    []byte
 	Limit int64
 	// Change, if set, is the context for writes, trims and zeroing that have already started. If it ends,
@@ -220,9 +221,9 @@ func (u *Unit) DataOut(cdb []byte) int64 {
 	return min(max(0, c.out(cdb, u.blockBytes())), MaxTransferBytes)
 }
 
-// Buffer returns how large Request.In should be, so that the transport can reserve the memory
-// before the command runs. For a read that is the data that the initiator accepts, at most limit
-// bytes. Commands that process their blocks piece by piece need a buffer too. All others need none:
+// Buffer returns how large Request.In should be, so that the transport can reserve the memory before the
+// command runs. For a read that is the size of the data, but at most limit, the number of bytes that the
+// initiator accepts. Commands that process their blocks piece by piece need a buffer too. All others need none:
 // they allocate at most maxInBytes.
 func (u *Unit) Buffer(cdb []byte, limit int64) int64 {
 	if r, ok := readRange(cdb); ok {
@@ -249,7 +250,7 @@ func (u *Unit) blocks() uint64 {
 	return uint64(g.SizeBytes / int64(g.LogicalBlockBytes))
 }
 
-// lendPart is the most that one loan covers. Loans end at its multiples.
+// lendPart is the most bytes that one loan covers. No loan crosses an offset that is a multiple of lendPart.
 const lendPart = 64 << 10
 
 // Memory appends to dst the data of a read of n bytes, if memory holds all of it and nothing else
@@ -412,8 +413,8 @@ func (k *call) answer(p []byte, allocated uint64) {
 	k.r.In = append(k.in, p...)
 }
 
-// list returns the parameter list, whose length the CDB gives as n. It may be shorter if the
-// initiator sent less.
+// list returns the parameter list. n is its length according to the CDB. The result is shorter if the initiator
+// sent less.
 func (k *call) list(n uint64) []byte { return k.out[:min(uint64(len(k.out)), n)] }
 
 func be16(p []byte) uint16 { return binary.BigEndian.Uint16(p) }

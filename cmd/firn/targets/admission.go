@@ -19,7 +19,7 @@ func (v *Server) mayUse(ctx context.Context, id block.VolumeID, who iscsi.Initia
 	a := m.Admission
 	switch {
 	case errors.Is(err, block.NotFound):
-		return nil // attaching it will report that
+		return nil // the attach will report that the volume is missing
 	case err != nil:
 		a = v.view.admission(id)
 	}
@@ -33,7 +33,7 @@ func (v *Server) mayUse(ctx context.Context, id block.VolumeID, who iscsi.Initia
 	return block.Errorf(block.Denied, "volume %q is used exclusively by host %s", m.Name, a.Names())
 }
 
-// permitted returns the LUNs whose volumes the initiator may use. If there are none, it returns the reason.
+// permitted returns the LUNs whose volumes the initiator may use. If it may use none of them, the error says why.
 func (v *Server) permitted(ctx context.Context, luns []meta.ISCSILUN, who iscsi.Initiator) ([]meta.ISCSILUN, error) {
 	var refused error
 	out := slices.DeleteFunc(slices.Clone(luns), func(l meta.ISCSILUN) bool {
@@ -50,7 +50,7 @@ func (v *Server) permitted(ctx context.Context, luns []meta.ISCSILUN, who iscsi.
 	return out, refused
 }
 
-// Users returns the names of the initiators that have a volume here. v may be nil.
+// Users returns the names of the initiators that use a volume through this gateway. v may be nil.
 func (v *Server) Users(id block.VolumeID) (initiators []string) {
 	u := v.find(id)
 	if u == nil {

@@ -155,7 +155,7 @@ func (u *sharedUnit) resized(g block.Geometry) {
 	}
 }
 
-// known stores the geometry that the metadata store has for a volume that is not attached here.
+// known records the geometry from the metadata store. The unit reports it while the volume is not attached here.
 func (u *sharedUnit) known(g block.Geometry) {
 	before := u.geometry.Swap(&g)
 	if u.now.Load() == nil && before.SizeBytes != g.SizeBytes {
@@ -163,8 +163,8 @@ func (u *sharedUnit) known(g block.Geometry) {
 	}
 }
 
-// look reads the geometry of a new unit. Changes before the unit was registered were not reported
-// to it.
+// look reads the geometry of a new unit again, because the unit missed any change that happened before it was
+// added to Server.units.
 func (u *sharedUnit) look(ctx context.Context) error {
 	made := u.geometry.Load()
 	g, err := u.v.gateway.Find(ctx, u.id.String())
@@ -174,12 +174,12 @@ func (u *sharedUnit) look(ctx context.Context) error {
 	return err
 }
 
-// patience bounds operations that read. After 30 s without an answer, an initiator usually resets
-// the unit, which aborts all of its commands there. But it retries commands that are answered as
-// BUSY.
+// patience is the timeout of operations that read. After 30 s without an answer, an initiator usually resets
+// the unit, which aborts all of the initiator's commands on that unit. A command that is answered with BUSY
+// before then is simply retried.
 const patience = 20 * time.Second
 
-// within runs an operation that reads, for at most patience. After that it returns kind
+// within runs an operation that reads, with patience as its timeout. On a timeout it returns an error of kind
 // Unavailable. This happens, for example, when the object store with the cold data is unreachable.
 func (u *sharedUnit) within(ctx context.Context, do func(context.Context) error) error {
 	limited, cancel := context.WithTimeout(ctx, patience)
@@ -238,7 +238,7 @@ func (u *sharedUnit) WriteAt(ctx context.Context, p []byte, off int64, f block.F
 	return u.end(ctx, a, u.within(ctx, func(ctx context.Context) error { return a.WriteAt(ctx, p, off, f) }))
 }
 
-// WriteBuf implements block.Device. Its writes are like those of WriteAt.
+// WriteBuf implements block.Device. It handles unaligned writes as WriteAt does.
 func (u *sharedUnit) WriteBuf(ctx context.Context, b *payload.Buf, off int64, f block.Flags) error {
 	a, err := u.begin()
 	if err != nil {

@@ -14,8 +14,8 @@ var (
 		"Targets made by command that admit nobody: they have no rule, or require CHAP but have no account.")
 )
 
-// emitTargets emits the metrics of the targets that were made by command. c is nil until this
-// gateway has read the configuration.
+// emitTargets emits the metrics of the targets that users have created. c is nil until this gateway has read
+// the configuration.
 func emitTargets(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string), c *meta.ISCSIConfig) {
 	if c == nil {
 		return

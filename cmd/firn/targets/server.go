@@ -89,9 +89,9 @@ func (v *Server) Accept(failed func(error)) {
 	})
 }
 
-// Server offers the targets that were made by command and, if Config.Automatic is set, one target
-// for each volume that is in none of them (targets.go). The sessions of a volume share one unit.
-// Some methods accept a nil receiver, which stands for a gateway without iSCSI.
+// Server offers the targets that users have created and, if Config.Automatic is set, one target for each volume
+// that is in none of them (targets.go). The sessions of a volume share one unit. Some methods accept a nil
+// receiver, which stands for a gateway without iSCSI.
 type Server struct {
 	log     *slog.Logger
 	gateway *gateway.Gateway
@@ -141,8 +141,8 @@ func (v *Server) share(ctx context.Context, g block.Geometry) (*sharedUnit, erro
 	return u, nil
 }
 
-// use counts a session of the volume's unit and returns the unit. If there is none yet, it installs
-// made, which may be nil.
+// use adds one session to the use count of the volume's unit, and returns the unit. If the volume has no unit
+// yet, use installs made, or returns nil if made is nil.
 func (v *Server) use(id block.VolumeID, made *sharedUnit) *sharedUnit {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -203,8 +203,8 @@ func (v *Server) Disconnect(ctx context.Context, id block.VolumeID) (int, error)
 	return v.server.Disconnect(ctx, u.unit)
 }
 
-// Retire makes the sessions of a volume standby, because another gateway takes the volume by order
-// of a host. It returns when the requests in flight have ended, or when ctx ends. v may be nil.
+// Retire makes the sessions of a volume standby, because a host has ordered another gateway to take the volume.
+// It returns when the requests in flight have ended, or when ctx ends. v may be nil.
 func (v *Server) Retire(ctx context.Context, id block.VolumeID) {
 	if u := v.find(id); u != nil {
 		v.handedOver.Add(1)
@@ -246,7 +246,7 @@ type Rivals = iscsi.Rivals
 
 // Initiators describes the initiators of a gateway.
 type Initiators struct {
-	// Sessions is the number of sessions in targets, MaxSessions their limit.
+	// Sessions is the number of sessions that are logged in to a target. MaxSessions is the limit on that number.
 	Sessions, MaxSessions int
 	Rivals                []Rivals
 }
@@ -271,7 +271,7 @@ func (v *Server) CloseSession(ctx context.Context, tsih uint16) (bool, error) {
 type reservationStore struct {
 	store meta.Store
 	id    block.VolumeID
-	// snapshot means that there are no reservations: no single gateway could enforce them.
+	// snapshot is set if id is a snapshot. A snapshot has no reservations: no single gateway could enforce them.
 	snapshot bool
 }
 
@@ -322,8 +322,8 @@ func (v *Server) count() (active, standby int) {
 	return active, len(v.units) - active
 }
 
-// Metrics returns the metrics of the server and of the targets that were made by command. v may be
-// nil, and then there are none.
+// Metrics returns the metrics of the server and of the targets that users have created. If v is nil, there are
+// no metrics.
 func (v *Server) Metrics() role.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		if v == nil {

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// configTime limits the reading of the targets for a login. After that the last known
-	// configuration is used, so that initiators can log in again while etcd is away (rule F4).
+	// configTime is how long a login waits for the configuration to be read. After that the last known
+	// configuration is used, so that initiators can log in again while etcd is unavailable (rule F4).
 	configTime = 2 * time.Second
 	// enterLUNTime limits how long it takes to attach one LUN for a session. The login waits for
 	// that.
@@ -31,7 +31,7 @@ const (
 // targetConfig is the iSCSI configuration (targets, rules, accounts) as it was last read.
 type targetConfig struct {
 	store meta.Store
-	// turn holds one token. Whoever has it may read the configuration.
+	// turn is a semaphore of capacity 1. Only its holder may read the configuration from store.
 	turn chan struct{}
 	// lacking is signaled when sessions need another review after a pause.
 	lacking chan struct{}
@@ -46,7 +46,7 @@ func newTargetConfig(store meta.Store) *targetConfig {
 	return &targetConfig{store: store, turn: make(chan struct{}, 1), lacking: make(chan struct{}, 1)}
 }
 
-// load returns the configuration as of now or later. Anybody who can reach the port can cause a
+// load returns a configuration that is at least as new as the call. Anybody who can reach the port can cause a
 // load, so concurrent calls share their reads.
 func (t *targetConfig) load(ctx context.Context) (*meta.ISCSIConfig, error) {
 	t.mu.Lock()
@@ -76,11 +76,11 @@ func (t *targetConfig) load(ctx context.Context) (*meta.ISCSIConfig, error) {
 	return c, nil
 }
 
-// again asks for a review after a pause.
+// again schedules another review of the sessions, after retryTime.
 func (t *targetConfig) again() {
 	select {
 	case t.lacking <- struct{}{}:
-	default: // one is due already
+	default: // a review is already pending
 	}
 }
 
@@ -91,7 +91,7 @@ func (t *targetConfig) latest() *meta.ISCSIConfig {
 	return t.known
 }
 
-// now reads the configuration. While etcd is away it returns the latest one.
+// now reads the configuration. While etcd is unavailable, it returns the configuration as last read.
 func (t *targetConfig) now(ctx context.Context) (*meta.ISCSIConfig, error) {
 	ctx, cancel := context.WithTimeout(ctx, configTime)
 	defer cancel()
@@ -167,7 +167,7 @@ func (v *Server) findAutomatic(ctx context.Context, c *meta.ISCSIConfig, target 
 	if err != nil {
 		return block.VolumeID{}, err
 	}
-	if isSnapshot(g) { // it would bypass the rules of its volume's targets
+	if isSnapshot(g) { // an automatic target would bypass the rules of the targets of the snapshot's volume
 		return block.VolumeID{}, block.Errorf(block.NotFound,
 			"snapshot %s has no automatic target: add it to a target with `firn iscsi lun add`", g.Name)
 	}
@@ -247,7 +247,7 @@ func (v *Server) Open(ctx context.Context, target string, who iscsi.Initiator) (
 		if err != nil {
 			return nil, err
 		}
-		// Every gateway serves snapshots.
+		// Snapshots need no redirect, because every gateway serves them.
 		wanted = slices.DeleteFunc(slices.Clone(wanted), func(l meta.ISCSILUN) bool { return c.Snapshots[l.Volume] })
 		if portal := v.elsewhere(wanted); portal != "" {
 			return nil, &iscsi.MovedError{Portal: portal}
@@ -263,9 +263,9 @@ func (v *Server) Open(ctx context.Context, target string, who iscsi.Initiator) (
 		}}, nil
 }
 
-// elsewhere returns the portal of the gateway that has the first of luns, if other gateways have
-// all of them. Otherwise it returns "". Redirects cannot loop, because that gateway has at least
-// one of the LUNs itself.
+// elsewhere returns the portal of the gateway that owns the first of luns, if all of luns are owned by other
+// gateways. Otherwise it returns "". Redirects cannot loop: the gateway at that portal owns at least one of the
+// LUNs, so it does not redirect again.
 func (v *Server) elsewhere(luns []meta.ISCSILUN) (portal string) {
 	for i, l := range luns {
 		owner, here := v.gateway.Owner(l.Volume), v.find(l.Volume)
@@ -284,8 +284,8 @@ type entrance struct {
 	v      *Server
 	target string
 	who    iscsi.Initiator
-	// made is true for a target that a user has created. For an automatic target, volume is its
-	// volume.
+	// made is true for a target that a user has created. Otherwise the target is automatic, and volume is the
+	// volume that it serves.
 	made   bool
 	volume block.VolumeID
 	// due holds the numbers of all LUNs that the session should see, including those that could not
@@ -315,8 +315,8 @@ func (e *entrance) wanted(c *meta.ISCSIConfig) ([]meta.ISCSILUN, error) {
 	return admitted(t, e.who)
 }
 
-// review implements iscsi.Target's Review. It leaves out a LUN that cannot be attached now and
-// tries it again later, unless that would leave a new session without any LUN.
+// review implements iscsi.Target's Review. It leaves out a LUN that cannot be attached now, and retries it
+// later. But if a new session would then have no LUN at all, review fails.
 func (e *entrance) review(ctx context.Context, c *meta.ISCSIConfig, now []iscsi.LUN) ([]iscsi.LUN, error) {
 	wanted, err := e.wanted(c)
 	if err == nil {

@@ -29,31 +29,31 @@ const (
 // is active while the volume is attached here, and standby while another gateway has it. A snapshot
 // has no owner, so its unit is active at every gateway.
 //
-// The gateway decides who has the volume. One goroutine, keep, waits until no other gateway has the
-// volume and then gets it (gateway.Use.Patient). It repeats these steps.
+// gateway.Gateway decides who has the volume. One goroutine, keep, waits until no other gateway has the volume
+// and then acquires it (gateway.Use.Patient). keep repeats these steps:
 //
 //  1. Wait until the commands of the previous attachment have ended (silent).
 //  2. Wait for the volume (gateway.Enter).
 //  3. Read the persistent reservations, which may have changed at another gateway.
 //  4. Become active, and end the sessions that were here when the volume last left (install).
-//  5. Become standby when the volume is lost (part). A request that is fenced does that too, and so
-//     does retire, which then lets the requests in flight end before the volume is handed over.
+//  5. Become standby when the volume is lost (part). A fenced request also makes the unit standby. So does
+//     retire, which then drains the requests in flight before the volume is handed over.
 //
-// Only keep makes the unit active. A login (settle) and SET TARGET PORT GROUPS (Activate) ask the
-// gateway to attach the volume, and wait for keep. Only the latter takes it from another gateway.
+// Only keep makes the unit active. A login (settle) and SET TARGET PORT GROUPS (Activate) ask the gateway to
+// attach the volume, and wait for keep. Only Activate takes the volume from another gateway.
 //
-// The danger is an old command. When a path fails, the initiator repeats its commands at another
-// gateway and goes on to write newer data. If the volume then comes back, a command that is still
-// here would overwrite that data (F7). It can be in three places:
+// The danger is a stale command. When a path fails, the initiator retries its commands at another gateway and
+// goes on to write newer data. If the volume then comes back, a command that is still here would overwrite that
+// data (F7). Such a command can be in one of three states:
 //
-//   - Running. Its operations fail while the unit is standby, and step 1 keeps the next attachment
-//     away until it has ended. attachedUse does the counting.
+//   - Running. Its operations fail while the unit is standby, and step 1 delays the next attachment until the
+//     command has ended. attachedUse counts the running commands.
 //   - Waiting in Enter for the attachment. It fails if another gateway was seen to own the volume
 //     meanwhile, however briefly. moves counts these sightings.
 //   - Unread in a socket, where it looks like a new one. Step 4 ends such sessions.
 //
-// Commands find the attachment in now, without taking mu. Whoever waits for a change of state calls
-// change first and checks the state afterwards, so that no signal is missed.
+// Commands load the attachment from the field now, without taking mu. To wait for a change of state, call
+// change first and check the state afterwards, so that no signal is missed.
 type sharedUnit struct {
 	v    *Server
 	id   block.VolumeID
@@ -65,7 +65,7 @@ type sharedUnit struct {
 	snapshot bool
 
 	now      atomic.Pointer[attachedUse] // nil while standby
-	last     atomic.Pointer[attachedUse] // the previous one: its commands may still run
+	last     atomic.Pointer[attachedUse] // the previous attachment, whose commands may still run
 	moves    atomic.Uint64               // how often another gateway was seen to own the volume
 	order    atomic.Pointer[scsi.Nexus]  // the nexus that is activating the volume here, or nil
 	geometry atomic.Pointer[block.Geometry]
@@ -99,7 +99,7 @@ func (v *Server) newUnit(ctx context.Context, g block.Geometry) (*sharedUnit, er
 	return u, nil
 }
 
-// start starts the goroutine that makes the unit active or standby until close.
+// start starts the goroutine keep, which switches the unit between active and standby until close is called.
 func (u *sharedUnit) start() {
 	life, stop := context.WithCancel(context.Background())
 	u.stop = stop
@@ -113,7 +113,7 @@ func (u *sharedUnit) close() {
 	u.shut()
 }
 
-// settle prepares the unit for a new session: it makes it active if nobody has the volume.
+// settle prepares the unit for a new session. It makes the unit active if no gateway has the volume.
 func (u *sharedUnit) settle(ctx context.Context) error {
 	if u.now.Load() != nil {
 		return nil
@@ -132,10 +132,10 @@ func (u *sharedUnit) settle(ctx context.Context) error {
 	return err
 }
 
-// standsBy reports whether another gateway has the volume and serves it over iSCSI. If that gateway
-// has the volume but serves no iSCSI, standsBy returns an error: the new session is refused rather
-// than kept waiting. It asks the metadata store, because gateway.Owner may lag: a login would then
-// wait for a volume that another gateway has just attached.
+// standsBy reports whether another gateway has the volume and serves it over iSCSI. If that gateway has the
+// volume but serves no iSCSI, standsBy returns an error: the new session is refused rather than kept waiting.
+// standsBy asks the metadata store, because gateway.Owner may lag. With a stale answer, a login would wait for
+// a volume that another gateway has just attached.
 func (u *sharedUnit) standsBy(ctx context.Context) (bool, error) {
 	owner, err := u.v.view.owner(ctx, u.id)
 	if err != nil || owner == "" || owner == u.v.view.self {
@@ -241,7 +241,7 @@ func (u *sharedUnit) install(a *attachedUse, by *scsi.Nexus) {
 		"the volume was attached here again: commands from before it left must not take effect now")
 	log := u.v.log.With("volume", u.name)
 	if by != nil {
-		log = log.With("initiator", by.Initiator) // the one that ordered this
+		log = log.With("initiator", by.Initiator) // the initiator that ordered the activation
 		u.v.explicit.Add(1)
 	} else {
 		u.v.implicit.Add(1)
@@ -402,9 +402,9 @@ func (u *sharedUnit) ReservationsChanged(ctx context.Context) error {
 	}
 }
 
-// haveObeyed makes the volume's owner read the reservations again. If the volume has no owner, its
-// last one may still be running, cut off from the metadata store, and apply the old reservations.
-// Attaching the volume here fences that gateway, and this one reads the new reservations.
+// haveObeyed makes the volume's owner reload the reservations. If the volume has no owner, its last owner may
+// still be running, cut off from the metadata store, and enforcing the old reservations. haveObeyed then
+// attaches the volume here, which fences that gateway and makes this gateway read the new reservations.
 //
 // gateway.Owner may lag, and so must not be used here: a former owner would answer, while the new
 // one goes on accepting writes from an initiator that was preempted.

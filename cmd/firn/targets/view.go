@@ -26,7 +26,7 @@ type iscsiView struct {
 	// admissions holds the volumes that are restricted to certain hosts.
 	admissions map[block.VolumeID]meta.Admission
 
-	// Called on the loop, without mu.
+	// volumeChanged is called on the loop, without mu held.
 	volumeChanged func(block.Geometry)
 	// admissionChanged is called when the list of a volume's admitted hosts changes.
 	admissionChanged func()
@@ -88,7 +88,7 @@ func (w *iscsiView) owner(ctx context.Context, id block.VolumeID) (gateway strin
 	return o.Gateway, err
 }
 
-// gateway returns a live gateway.
+// gateway returns the record of the gateway with that id, and reports whether that gateway is live.
 func (w *iscsiView) gateway(id string) (meta.GatewayMeta, bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -13,9 +13,9 @@ func FreePort() (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	// The socket is bound but never listens. The kernel then does not choose its port for other
-	// listeners or for outgoing connections, but a server can still listen on it. Both sockets need
-	// SO_REUSEADDR for that, which servers set.
+	// The socket is bound but never listens. The kernel then does not choose its port for other listeners or
+	// for outgoing connections, but a server can still listen on the port. For that, this socket and the
+	// server's both need SO_REUSEADDR. Servers set it anyway.
 	err = syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
 	if err == nil {
 		err = syscall.Bind(fd, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}})

@@ -17,8 +17,8 @@ import (
 // Open returns a device of sizeBytes that reads as zero. The test's Cleanup closes it.
 type Open func(t testing.TB, sizeBytes int64) Tested
 
-// Tested is the part of block.Device that a client can offer over a protocol. If it also has the other
-// methods of block.Device, they are tested too.
+// Tested is the part of block.Device that a client can offer over a protocol. If the value under test also has
+// the other methods of block.Device, they are tested too.
 type Tested interface {
 	Geometry() block.Geometry
 	ReadAt(ctx context.Context, p []byte, off int64) error

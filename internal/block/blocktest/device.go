@@ -104,8 +104,8 @@ func (d *Device) Lent() int64 { return d.lent.Load() }
 // Flushes returns how many Flush calls have returned.
 func (d *Device) Flushes() int64 { return d.flushes.Load() }
 
-// Resize changes the size and notifies. After a shrink, the removed part reads as zero when the
-// device grows again.
+// Resize changes the size and calls the NotifyResize callbacks. After a shrink, the removed part reads as zero
+// when the device grows again.
 func (d *Device) Resize(bytes int64) {
 	d.mu.Lock()
 	old := *d.geom.Load()
@@ -228,11 +228,11 @@ func (d *Device) WriteBuf(ctx context.Context, b *payload.Buf, off int64, f bloc
 	return d.WriteAt(ctx, b.Bytes(), off, f)
 }
 
-// Settle implements block.Device. No change outlasts its call.
+// Settle implements block.Device. It returns at once, because no change is in flight after its call has returned.
 func (d *Device) Settle(context.Context, int64, int64) error { return nil }
 
-// chunk returns chunk id, and creates it if it is missing. The caller holds d.mu shared; chunk may
-// release it temporarily.
+// chunk returns the chunk with that id, and creates it if it is missing. The caller holds d.mu shared; this
+// method may release d.mu temporarily.
 func (d *Device) chunk(id block.Chunk) *chunk {
 	for {
 		if c := d.chunks[id]; c != nil {

@@ -40,8 +40,8 @@ func (a adapter) open(name string, f firnvfs.Flags) (vfs.File, error) {
 	return &handle{file: file, name: name}, nil
 }
 
-// Link implements vfs.FS. Pebble uses links for checkpoints and for ingesting external files, which
-// Firn does not use. Where it cannot link, it copies.
+// Link implements vfs.FS. Pebble uses links for checkpoints and for ingesting external files, which Firn does
+// not use. Where Pebble cannot link a file, it copies the file.
 func (a adapter) Link(oldname, newname string) error {
 	return block.Errorf(block.Unsupported, "link %s to %s", oldname, newname)
 }
