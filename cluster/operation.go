@@ -8,8 +8,9 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// operation is a command that waits for a definite answer from apply. The command stays the same
-// for all attempts (W3), and only apply ends it (W4), with three exceptions:
+// operation is a command that waits for a definite answer, which is the result of applying it in its
+// group. The command stays the same for all attempts (W3), and only that result ends the operation
+// (W4), with three exceptions:
 //   - The attachment ends. This process never sends pending operations under another epoch.
 //   - A node refuses the command before proposing it, and no earlier attempt can have been
 //     proposed.
@@ -29,8 +30,8 @@ type operation struct {
 	attempted bool  // an earlier attempt may have taken effect
 	waits     bool  // in group.retry
 	probe     bool  // this operation is the group's probe
-	reported  bool  // its trouble was logged
-	voided    error // why a void command replaced it; nil: none did
+	reported  bool  // report has already logged a problem with this operation
+	voided    error // why the write was replaced by a no-op (see void), or nil
 
 	prev, next *operation // links of stream.pending
 
@@ -54,7 +55,7 @@ func (c *Client) newOperation() *operation {
 // maxFreeOps bounds the operations, and the queries, kept for reuse.
 const maxFreeOps = 1024
 
-// free returns op for reuse. Nothing refers to it any more.
+// free puts op on the free list. Nothing may refer to op any more.
 func (op *operation) free() {
 	c, ended := op.client, op.call.ended
 	if op.buf != nil {
@@ -66,7 +67,7 @@ func (op *operation) free() {
 	}
 }
 
-// send makes an attempt at a node. It returns false if nothing was sent.
+// send sends op to node as a new attempt. It returns false if nothing was sent.
 func (op *operation) send(node block.NodeID) bool {
 	c := op.client
 	cn := c.connTo(node)
@@ -124,12 +125,12 @@ func (op *operation) attemptEnded(resp *wire.Response, bufs []*payload.Buf) {
 	op.again()
 }
 
-// void replaces a write with a command that has the same opSeq and that apply will refuse. Only the
-// first of the two to reach apply counts (W3). So either the write has taken effect, or op ends with
-// err. Neither case needs the write's bytes any more.
+// void replaces a write with a command that has the same opSeq and that apply will refuse. Of the
+// write and its replacement, only the one that is applied first counts (W3). So either the write has
+// taken effect, or op ends with err. The write's payload is no longer needed in either case.
 func (op *operation) void(err error) {
 	if op.buf == nil {
-		return // it can be resent as it is
+		return // a command without a payload can be resent unchanged
 	}
 	op.voided = err
 	cmd := &op.req.Command
@@ -145,7 +146,7 @@ func (op *operation) refused(resp *wire.Response) error {
 	op.client.counters.answered(resp.Status)
 	switch resp.Status {
 	case wire.StatusBusy, wire.StatusNoSpace, wire.StatusCorrupt:
-		g.leader = op.node // only the leader checks for room and bad bytes
+		g.leader = op.node // only the leader checks for space and for corrupt payloads
 	}
 	switch resp.Status {
 	case wire.StatusNotLeader:
@@ -185,7 +186,7 @@ func (op *operation) refused(resp *wire.Response) error {
 	return nil
 }
 
-// again queues op for another attempt, unless nobody wants it any more.
+// again queues op for another attempt, unless the caller has stopped waiting for it.
 func (op *operation) again() {
 	g, node := op.group, op.node
 	g.later(op)
@@ -215,7 +216,7 @@ func (op *operation) giveUp() {
 	op.finish(nil, err)
 }
 
-// report logs an operation in trouble, once per operation.
+// report logs a problem with op, at most once per operation.
 func (op *operation) report(what, why string) {
 	if op.reported {
 		return

@@ -8,10 +8,10 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// refuted ends the attachment, because a group answered that it has the epoch of another attachment, or that
-// the volume was deleted. Epochs only rise, and this attachment never takes a new one. So it is over,
-// whatever the metadata store says: the store may have been restored from a backup that still names this
-// gateway. Pending operations must not be resent, since they could overwrite the new owner's data.
+// refuted ends the attachment after a group has answered that it holds another attachment's epoch, or that
+// the volume was deleted. Epochs only rise, and an attachment never takes a new one. So the attachment is
+// over, whatever the metadata store says: the store may have been restored from a backup that still names
+// this gateway. Pending operations must not be resent, since they could overwrite the new owner's data.
 func (a *Attachment) refuted() {
 	c := a.client
 	c.loop.Post(func() {
@@ -29,9 +29,9 @@ func (a *Attachment) refuted() {
 	})
 }
 
-// checkOwner checks whether this attachment still owns the volume. If its owner key ended with a
-// lease, it writes the key again. While the store does not answer, checkOwner keeps trying, and I/O
-// continues as it does without a valid lease (F4).
+// checkOwner checks whether this attachment still owns the volume. If the owner key was deleted
+// because its lease expired, checkOwner writes the key again. While the store does not answer,
+// checkOwner retries, and I/O follows the rules for an attachment without a valid lease (F4).
 func (a *Attachment) checkOwner() {
 	a.lease = 0
 	if a.checking {
@@ -114,8 +114,8 @@ func (c *Client) Epoch(id block.VolumeID) block.Epoch {
 	return 0
 }
 
-// OtherOwner returns the other gateway that has a volume, or "". It may be out of date, and is never
-// ahead of what FollowOwners reports. Any goroutine may call it.
+// OtherOwner returns the gateway that owns a volume, or "" if no other gateway does. The result may be
+// out of date, and is never newer than what FollowOwners reports. Any goroutine may call OtherOwner.
 func (c *Client) OtherOwner(id block.VolumeID) string {
 	if gateway, ok := c.otherOwners.Load(id); ok {
 		return gateway.(string)
@@ -123,8 +123,8 @@ func (c *Client) OtherOwner(id block.VolumeID) string {
 	return ""
 }
 
-// ownerChanged follows the owner keys of volumes attached here, and those that depend on this
-// process's lease.
+// ownerChanged handles a change to an owner key. It tracks the keys of the volumes attached here, and
+// the keys that are bound to this process's lease.
 func (c *Client) ownerChanged(kv meta.KV) {
 	id, err := meta.ParseVolumeKey(kv.Key)
 	if err != nil {
@@ -163,8 +163,8 @@ func (c *Client) holds(id block.VolumeID, nonce block.Nonce) bool {
 	return a != nil && a.owner.Nonce == nonce || t != nil && t.nonce == nonce
 }
 
-// releaseLater retries a failed removal of an owner key. The store may answer again before the
-// lease has ended, and then the key would stay.
+// releaseLater schedules a retry if the removal of an owner key failed. If the store becomes
+// reachable again before the lease expires, the key would otherwise stay.
 func (c *Client) releaseLater(err error) {
 	if err != nil {
 		c.loop.After(metaRetry, c.releaseStale)
@@ -176,9 +176,9 @@ func (c *Client) releaseLater(err error) {
 //
 // Nobody else may remove an owner key that this process's lease keeps alive (F6). Such a key can be
 // left over because the store did not answer when the attachment ended, or because the store was
-// restored from a backup. The same goes for volumes that an earlier process using this folder did not
-// release: until they are released, they cannot be removed or shrunk. That process has certainly ended
-// once this one is registered.
+// restored from a backup. releaseStale also releases the volumes that an earlier process using this
+// folder left behind: until they are released, they cannot be removed or shrunk. The earlier process
+// has certainly ended once this one is registered.
 //
 // The mirrors may be behind, so releaseStale identifies an attachment by its nonce, which no future
 // attachment will have.
@@ -207,8 +207,8 @@ func (c *Client) releaseStale() {
 	})
 }
 
-// claim is a nonce under which the metadata store lists this gateway as a volume's owner. told
-// numbers the claims, since the store may list the same nonce again.
+// claim is a nonce under which the metadata store lists this gateway as a volume's owner. told is a
+// sequence number that distinguishes claims, since the store may list the same nonce again.
 type claim struct {
 	nonce block.Nonce
 	told  uint64
@@ -219,7 +219,7 @@ func (c *Client) claim(nonce block.Nonce) claim {
 	return claim{nonce, c.claims}
 }
 
-// stale returns the first volume that releaseStale should give back. nonce is 0 if there is none.
+// stale returns the first volume that releaseStale should release. nonce is 0 if there is none.
 func (c *Client) stale() (first block.VolumeID, nonce block.Nonce) {
 	look := func(claims map[block.VolumeID]claim) {
 		for id, cl := range claims {

@@ -47,8 +47,9 @@ func (a *Attachment) OverParent(over func(*Attachment) ParentView) {
 	}
 }
 
-// because returns why the attachment has ended, if it has, or else err. The end of an attachment also ends
-// the view of the parent, whose error would be misleading.
+// because returns the error to report in place of err: the reason why the attachment ended, if err is
+// not nil and the attachment has ended, and otherwise err itself. Ending an attachment also ends its
+// view of the parent, and the view's error would be misleading.
 func (a *Attachment) because(err error) error {
 	if err != nil && a.over != nil {
 		return a.over
@@ -56,7 +57,7 @@ func (a *Attachment) because(err error) error {
 	return err
 }
 
-// covers reports whether holes from off on may show the parent's data.
+// covers reports whether holes at or after offset off may show the parent's data.
 func (p *parent) covers(off int64) bool { return p != nil && !p.over && off < p.end }
 
 // filling is a read of a clone that found holes.
@@ -196,7 +197,7 @@ const maxHiding = 32
 type hiding struct {
 	a      *Attachment
 	at, to block.Chunk // still to be zeroed
-	// known has the parent's states from chunk at on. It ends at a chunk border.
+	// known holds the parent's extents, starting at chunk h.at and ending at a chunk boundary.
 	known []block.Extent
 	left  int // chunks and ranges in flight
 	err   error
@@ -228,7 +229,7 @@ func (h *hiding) next() {
 
 // send zeroes the next chunks whose states are known.
 func (h *hiding) send() {
-	h.left = 1 // keeps h from going on before all are sent
+	h.left = 1 // the extra count keeps ended from calling next before all commands are sent
 	for n := 0; n < maxHiding && len(h.known) > 0; n++ {
 		from := h.at
 		if whole := block.Chunk(h.known[0].Bytes / block.ChunkBytes); h.known[0].State != block.Data && whole > 0 {

@@ -11,12 +11,12 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// query is a read or a map request that waits for a current answer (R1, F4).
+// query is a read or a map request that waits for an up-to-date answer (R1, F4).
 //
-// It first asks the leader, if known, because the leader has applied everything that it acknowledged.
-// If a replica is slow, behind, unreachable or has rotten bytes, the query moves to another one. After
-// all were asked, it pauses for a tick and starts another round with a longer time-out. It ends only on
-// a good answer, when ctx or the attachment ends, or when the bytes stay corrupt on every replica.
+// It first asks the leader, if known, because the leader has applied everything that it acknowledged. If
+// a replica is slow, behind, unreachable or has rotten bytes, the query moves to another one. Once it has
+// asked all replicas, it pauses for a tick and starts another round with a longer time-out. It ends only
+// on a good answer, when ctx or the attachment ends, or when the bytes stay corrupt on every replica.
 type query struct {
 	call
 	client *Client
@@ -24,9 +24,9 @@ type query struct {
 	group  *group
 	req    wire.Request
 
-	asked    []block.NodeID // in this round
+	asked    []block.NodeID // nodes asked in this round
 	corrupt  []block.NodeID // nodes with bad bytes
-	left     []block.NodeID // nodes that could not help with cold data; others are preferred
+	left     []block.NodeID // nodes that could not serve the cold data; other nodes are preferred
 	hopes    int            // rounds in which every replica had bad bytes
 	sentOnce bool
 	checking *check // the answer whose checksums are being checked off the loop, or nil
@@ -295,7 +295,7 @@ func (q *query) covered(resp *wire.Response) bool {
 	return int(at) == int(q.req.Block)+int(q.req.Count) && blocks == len(resp.CRCs)
 }
 
-// intact reports whether bufs hold exactly the blocks that crcs are for, with whole blocks in each.
+// intact reports whether bufs hold exactly the blocks that crcs describe. Each buffer must hold whole blocks.
 func intact(crcs []uint32, bufs []*payload.Buf) bool {
 	for _, b := range bufs {
 		n := b.Len() / block.Size

@@ -26,9 +26,9 @@ type Revert struct {
 	// Continues means that the caller has seen this revert begin. The revert must then not be
 	// restarted: somebody else may have finished it, and clients may have written since.
 	Continues bool
-	// Abandon ends an unfinished revert where it is. The other fields are then ignored.
+	// Abandon stops an unfinished revert and leaves the data as it is. The other fields are then ignored.
 	Abandon bool
-	// Lasts is roughly how long one step copies.
+	// Lasts is roughly how long one step spends copying.
 	Lasts time.Duration
 }
 
@@ -44,8 +44,8 @@ type Reverted struct {
 
 // StartRevert takes one step of a revert (S13), and calls done on the loop. It attaches the volume
 // itself, so the volume must not be in use. Any process can take the next step, even after a crash. An
-// order for another snapshot replaces an unfinished revert. Kinds: those of StartAttach and
-// StartSnapshot, ReadOnly, NoSpace.
+// order for another snapshot replaces an unfinished revert. Errors are of kind ReadOnly or NoSpace,
+// or of the kinds that StartAttach and StartSnapshot return.
 func (c *Client) StartRevert(ctx context.Context, id block.VolumeID, order Revert, done func(Reverted, error)) {
 	c.attach(&attaching{client: c, ctx: ctx, id: id, began: c.loop.Now(), reverts: true,
 		done: func(a *Attachment, err error) {
@@ -58,12 +58,13 @@ func (c *Client) StartRevert(ctx context.Context, id block.VolumeID, order Rever
 		}})
 }
 
-// reverting is one step of a revert. A whole revert is:
+// reverting is one step of a revert. A whole revert works like this:
+//  1. Take a snapshot of the volume's present state.
+//  2. Mark the volume as half-reverted in its settings.
+//  3. Write back what has changed since the target snapshot, in order of offset.
+//  4. Clear the mark.
 //
-//	snapshot of the present state -> settings: half-reverted -> write back what has changed since the
-//	snapshot, in order of offset -> settings: whole
-//
-// These are ordinary writes under a new epoch, so caches (K3) and lists of changed blocks stay right.
+// Step 3 uses ordinary writes under a new epoch, so caches (K3) and lists of changed blocks stay correct.
 type reverting struct {
 	a     *Attachment
 	ctx   context.Context
@@ -72,8 +73,8 @@ type reverting struct {
 
 	source *Attachment // the snapshot
 	until  clock.Instant
-	at     int64 // below it, everything is done or in flight
-	// todo is the work from offset at onward: data is copied, zeros are written, and holes are skipped.
+	at     int64 // everything below this offset is done or in flight
+	// todo is the work from offset r.at onward: data is copied, zeros are written, and holes are skipped.
 	todo []block.Extent
 	left int // changes in flight
 	err  error
@@ -230,7 +231,7 @@ func (r *reverting) skip(n int64) {
 // send starts the next changes of todo.
 func (r *reverting) send() {
 	end := (r.out.SizeBytes + block.Size - 1) &^ (block.Size - 1)
-	r.left = 1 // keeps r from going on before all are sent
+	r.left = 1 // the extra count keeps ended from calling next before all changes are sent
 	for bytes := int64(0); len(r.todo) > 0 && r.at < end && r.left <= maxRevertChanges && bytes < maxRevertBytes; {
 		c, first, n := block.ChunkAt(r.at), block.IndexAt(r.at), min(r.todo[0].Bytes, end-r.at)
 		switch state := r.todo[0].State; {

@@ -17,7 +17,7 @@ type Settings struct {
 	SizeBytes int64
 	// Shrink allows a smaller size, which loses the data beyond it.
 	Shrink bool
-	// ReadOnly, if not nil, is the new policy.
+	// ReadOnly, if not nil, is the new read-only setting.
 	ReadOnly *bool
 	// Flat makes a clone independent of its parent. The clone must no longer inherit any data from the
 	// parent.
@@ -28,9 +28,10 @@ type Settings struct {
 	reverted bool
 }
 
-// StartSettings changes a volume's settings. Only the owner may do that (F8), so this process attaches the
-// volume for the change if nobody has it. done is called on the loop when the new settings apply everywhere.
-// Kinds: Invalid, Busy (another gateway has it), NotFound, ReadOnly (shrink), Unavailable, Canceled.
+// StartSettings changes a volume's settings. Only the owner may do that (F8), so if the volume is not
+// attached, this process attaches it for the change. done is called on the loop when the new settings
+// apply everywhere. Errors are of kind Invalid, Busy (another gateway owns the volume), NotFound,
+// ReadOnly (for a shrink), Unavailable or Canceled.
 //
 // Once any group has been sent the new settings, or asked to zero the part that a shrink removes,
 // the change continues even if ctx ends.
@@ -101,7 +102,7 @@ func (s *settingsChange) check() error {
 		return a.over
 	case a.setting != nil:
 		return block.Errorf(block.Busy, "another change of volume %q is under way", a.vol.Name)
-	case a.taking != nil: // the snapshot has the size that the volume had when it began
+	case a.taking != nil: // a snapshot must keep the size that the volume had when the snapshot began
 		return block.Errorf(block.Busy, "a snapshot of volume %q is being taken: try again", a.vol.Name)
 	}
 	if want.ReadOnly != nil {
@@ -125,7 +126,7 @@ func (s *settingsChange) check() error {
 		return nil
 	}
 	switch {
-	case a.vol.Parent != nil: // after a later grow, the parent's data would be back
+	case a.vol.Parent != nil: // after a later grow, the parent's data would reappear
 		return block.Errorf(block.Invalid, "volume %q is a clone, which can only grow: flatten it first, with `firn volume flatten %s`",
 			a.vol.Name, a.vol.Name)
 	case !want.Shrink:
@@ -186,8 +187,8 @@ func (s *settingsChange) shrink() {
 	s.wanted()
 }
 
-// wanted cancels a shrink whose caller has given up, as long as no data have been zeroed yet. The
-// caller got an error, and may no longer want the shrink.
+// wanted polls s.ctx while a shrink waits for operations in flight, before any data is zeroed. It cancels
+// the shrink if the caller has given up: the caller got an error, and may no longer want the shrink.
 func (s *settingsChange) wanted() {
 	switch {
 	case s.over() || s.a.draining == nil:
@@ -335,7 +336,7 @@ func (s *settingsChange) store() {
 	})
 }
 
-// over reports whether the change has ended. It also ends with its attachment.
+// over reports whether the change has ended. A change also ends when its attachment ends.
 func (s *settingsChange) over() bool { return s.a.setting != s }
 
 func (s *settingsChange) fail(err error) {
@@ -365,8 +366,8 @@ const (
 )
 
 // AwaitVolume polls the volume until cond holds, then calls done. It gives up when ctx ends, or when
-// the volume has waited for waitingPatience for something other than its groups; the error then names
-// the cause. The volume still becomes ready once that cause is gone.
+// something other than the volume's groups has blocked the volume for waitingPatience. The error then
+// names the cause. The volume still becomes ready once that cause is gone.
 func (c *Client) AwaitVolume(ctx context.Context, id block.VolumeID, cond func(meta.VolumeMeta) bool,
 	done func(meta.VolumeMeta, error)) {
 	var last meta.VolumeMeta

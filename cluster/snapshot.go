@@ -9,9 +9,9 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// StartSnapshot takes a snapshot of a volume. Only the owner may do that, so this process attaches the
-// volume if nobody has it. Only the ID, Name and Created fields of want are used. It calls done on the
-// loop when the snapshot can be read. Kinds: those of StartAttach and meta.BeginSnapshots.
+// StartSnapshot takes a snapshot of a volume. Only the owner may do that, so this process attaches the volume
+// if it is not attached. Only the ID, Name and Created fields of want are used. It calls done on the loop
+// when the snapshot can be read. Errors are of the kinds that StartAttach and meta.BeginSnapshots return.
 func (c *Client) StartSnapshot(ctx context.Context, id block.VolumeID, want meta.Snapshot,
 	done func(meta.Snapshot, error)) {
 	if a := c.attachments[id]; a != nil {
@@ -30,16 +30,17 @@ func (c *Client) StartSnapshot(ctx context.Context, id block.VolumeID, want meta
 }
 
 // taking is a snapshot that is being taken. Its steps are:
-//
-//	metadata store: the volume's generation rises, and the old one gets an entry
-//	-> all new changes carry the new generation -> fence all groups with it -> the entry is ready
+//  1. In the metadata store, raise the volume's generation and add a snapshot entry for the old generation.
+//  2. Give all new changes the new generation.
+//  3. Fence all groups with the new generation.
+//  4. Mark the entry as ready.
 //
 // No write waits. A group refuses a late change of the old generation, which is then sent again (see
 // operation.renew). A single owner assigns the generations, so the snapshot captures one instant: once
 // a change of the new generation has been sent, no change that begins later is in the snapshot.
 //
-// If this process dies in between, the snapshot was never acknowledged. The next attachment still marks
-// it ready, because after a restore of the metadata store an acknowledged snapshot can look the same.
+// If this process dies between these steps, the snapshot was never acknowledged. The next attachment still
+// marks it ready, because after a restore of the metadata store an acknowledged snapshot can look the same.
 type taking struct {
 	a        *Attachment
 	ctx      context.Context
@@ -165,7 +166,7 @@ func (t *taking) fail(why error) {
 	})
 }
 
-// over reports whether t has ended. It also ends with its attachment.
+// over reports whether t has ended. t also ends when its attachment ends.
 func (t *taking) over() bool { return t.a.taking != t }
 
 func (t *taking) end(err error) {

@@ -8,15 +8,17 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Snapshots of several volumes at one instant, which may be attached to different gateways:
-//
-//	hold new changes of every volume -> meta.BeginSnapshots
-//	-> each volume goes on with its next generation, and fences its groups as usual -> meta.FinishSet
+// A set is a snapshot of several volumes at one instant. The volumes may be attached to different gateways.
+// The steps are:
+//  1. Hold the new changes of every volume.
+//  2. Call meta.BeginSnapshots.
+//  3. Each volume resumes with its next generation, and fences its groups as usual.
+//  4. Call meta.FinishSet.
 //
 // No volume resumes before all are held. So if the set contains a write, it contains everything that
 // was acknowledged before that write began, in any of the volumes. No clocks are compared: each owner
-// knows whether its own hold has ended too early. If one has, or anything else failed, the caller calls
-// meta.AbandonSet.
+// knows whether its own hold has timed out. If any hold has timed out, or anything else has failed,
+// the caller calls meta.AbandonSet.
 
 // holdTime is the longest time for which new changes are held.
 const holdTime = time.Second

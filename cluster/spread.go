@@ -15,10 +15,10 @@ import (
 // identity of the first one, and share its mirror of the catalog.
 //
 // A volume belongs to one client for as long as the process runs. Only that client attaches the
-// volume, and gives it back if the metadata store still lists it for this gateway. Volumes that
-// were never used here belong to the first client.
+// volume, and only that client releases it if the metadata store still lists this gateway as its
+// owner. Volumes that were never used here belong to the first client.
 //
-// Any goroutine may call its methods. The zero value is ready for use.
+// Any goroutine may call the methods of a Spread. The zero value is ready for use.
 type Spread struct {
 	lease atomic.Int64 // see registered
 
@@ -26,7 +26,7 @@ type Spread struct {
 	clients []*Client
 	of      map[block.VolumeID]*Client
 	owners  func(block.VolumeID)  // see FollowOwners
-	away    map[block.NodeID]bool // nodes that a client has lost, until any client hears from them
+	away    map[block.NodeID]bool // nodes that a client has lost contact with, until any client hears from them
 }
 
 // join adds a client and returns the first one.
@@ -74,7 +74,7 @@ func (s *Spread) has(c *Client, id block.VolumeID) bool {
 	return c == s.clients[0]
 }
 
-// lost notes that a client has lost a node. It returns false if that was known already.
+// lost notes that a client has lost contact with a node. It returns false if that was known already.
 func (s *Spread) lost(node block.NodeID) (news bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -95,8 +95,8 @@ func (s *Spread) back(node block.NodeID) (news bool) {
 	return news
 }
 
-// FollowOwners registers changed, which is called whenever OtherOwner may have changed for a volume. The call
-// comes from the client that the volume belongs to, on that client's loop. Any goroutine may call it.
+// FollowOwners registers changed, which is called whenever OtherOwner may have changed for a volume.
+// changed runs on the loop of the client that the volume belongs to. Any goroutine may call FollowOwners.
 func (c *Client) FollowOwners(changed func(block.VolumeID)) {
 	c.spread.mu.Lock()
 	defer c.spread.mu.Unlock()

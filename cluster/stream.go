@@ -9,7 +9,7 @@ import (
 //
 // Invariants:
 //   - pending holds every operation that was sent under this epoch and has no definite answer, in
-//     opSeq order. floor is the lowest opSeq without one.
+//     opSeq order. floor is the lowest opSeq that has no definite answer.
 //   - No assigned opSeq is at or above floor + wire.OpWindow.
 //   - An operation keeps its opSeq and its floor for all attempts under one epoch.
 //   - token never falls while the attachment lasts, so reads never go back in time.
@@ -35,7 +35,7 @@ func (s *stream) raise(v block.Version) {
 	s.token = max(s.token, v)
 }
 
-// begin accepts a content operation that has everything set except its numbers.
+// begin accepts a content operation that is complete except for the fields that issue sets.
 func (s *stream) begin(op *operation) {
 	op.stream, op.group = s, s.group
 	if len(s.waiting) > 0 || s.att.held || s.next >= s.floor+wire.OpWindow {

@@ -7,16 +7,16 @@ import (
 	"firn.io/firn/cluster/raftgroup"
 )
 
-// truncateEntries is the number of entries that justifies a truncation when there is no shortage.
+// truncateEntries is the number of removable entries that justifies a truncation when space is not short.
 const truncateEntries = 512
 
 // truncate removes from each log the entries that a flushed checkpoint covers and no follower still
 // needs (L7). If the logs are too long, it also removes entries that a follower has needed for too
 // long.
 //
-// If need is false, it truncates only where that is worth a write: if there are many entries, or if the
-// group is idle and the truncation empties its log. The last checkpoint left those final entries
-// because the followers had not confirmed them yet.
+// If need is false, it truncates a log only where that is worth a write: if many entries can be
+// removed, or if the group is idle and the truncation empties its log. An idle log can still have a
+// few entries that the followers had not yet acknowledged at the last checkpoint.
 func (d *disk) truncate(need bool, done func(error)) {
 	waiting := 1
 	var first error

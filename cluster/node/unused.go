@@ -5,9 +5,9 @@ import (
 	"firn.io/firn/cluster/wire"
 )
 
-// end ends a group led here that no volume uses according to the metadata store. It first confirms that
-// the group is empty, because a restored store may lack volumes that the group has (S8). The nodes then
-// remove the group's replicas (clear).
+// end ends a group that rep leads and that, according to the metadata store, no volume uses. It first
+// confirms that the group is empty, because a store that was restored from a backup may lack volumes
+// that the group has (S8). The nodes then remove the group's replicas (see orders.clear).
 func (o *orders) end(rep *replica, unused meta.Revision) {
 	if !rep.empty() {
 		return
@@ -22,8 +22,8 @@ func (o *orders) end(rep *replica, unused meta.Revision) {
 	})
 }
 
-// empty reports whether the replica's group has no volume left, and no data in the object store. Nobody
-// else would delete such data.
+// empty reports whether the replica's group has no volume left, and no data in the object store. If
+// the group ended while it had data there, nobody would ever delete that data.
 func (rep *replica) empty() bool {
 	empty := true
 	rep.state.EachVolume(func(v *wire.VolumeRecord) {

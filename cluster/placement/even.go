@@ -26,7 +26,8 @@ const (
 // Space is the usable and the used space of a disk, in bytes, including logs.
 type Space struct{ RoomBytes, TakenBytes int64 }
 
-// Fill is what nodes report about their disks, and the bytes that each group has on each of its disks.
+// Fill holds the space of each disk, as its node reports it, and the bytes that each group has on
+// each of its disks.
 type Fill struct {
 	Disks  map[block.DiskID]Space
 	Groups map[block.GroupID]int64
@@ -107,8 +108,8 @@ func (p *plan) take(m Move) {
 
 func (p *plan) next() (Move, bool) {
 	slices.SortStableFunc(p.order, func(a, b int) int { return cmp.Compare(p.disks[a].fill(), p.disks[b].fill()) })
-	// Try the lower limit first: a large group can make a small disk fuller than the others, and would
-	// then have to move again.
+	// Try the lower fill limit first: a large group can make a small disk fuller than the others, and
+	// the group would then have to move again.
 	for _, limit := range [...]float64{min(p.mean+evenGap/2, fullTarget), fullTarget} {
 		for _, from := range slices.Backward(p.order) {
 			for _, to := range p.order {
@@ -124,10 +125,10 @@ func (p *plan) next() (Move, bool) {
 	return Move{}, false
 }
 
-// choose returns the group whose move best evens out two disks. If the mean fill of all disks lies
-// between theirs, it aims to stop when either reaches the mean: overshooting would require another
-// move later. Moves that spread a group better across zones are preferred. The destination's fill must
-// stay below limit. choose returns -1 if no group may move, or no move would help.
+// choose returns the group whose move best evens out two disks. If the mean fill of all disks lies between
+// the fills of these two, the ideal move just brings one of them to the mean: overshooting would require
+// another move later. Moves that spread a group better across zones are preferred. The destination's fill
+// must stay below limit. choose returns -1 if no group may move, or no move would help.
 func (p *plan) choose(from, to int, limit float64) int {
 	s, t := &p.disks[from], &p.disks[to]
 	if t.Room <= 0 {

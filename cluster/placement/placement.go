@@ -115,19 +115,19 @@ func preferred(a, b *Disk, inZone map[string]int) bool {
 // Group is a group that can take spans.
 type Group struct {
 	ID block.GroupID
-	// LoadBytes is the part of the volumes' sizes assigned to the group. LimitBytes is how much
-	// that should be at most (5 % of its smallest disk).
+	// LoadBytes is the sum of the shares of volume sizes that are assigned to the group. LimitBytes
+	// is a soft limit on LoadBytes (5 % of the group's smallest disk).
 	LoadBytes, LimitBytes int64
 }
 
 // hasRoom reports whether the group should take another share. An empty group always should: if a
-// share is above the limit, more groups would not help.
+// single share exceeds the limit, creating more groups would not help.
 func (g *Group) hasRoom(share int64) bool {
 	return g.LoadBytes == 0 || g.LoadBytes+share <= g.LimitBytes
 }
 
-// Plan is the result of PlanSpans. Spans holds indexes into the given groups. Higher indexes stand
-// for New groups that must still be created.
+// Plan is the result of PlanSpans. Spans holds indexes into the given groups. Indexes past the end of
+// that slice stand for groups that must still be created, and New is the number of those groups.
 type Plan struct {
 	Spans [][]int
 	New   int

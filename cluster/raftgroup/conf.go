@@ -18,7 +18,7 @@ type Member struct {
 	Role    Role
 }
 
-// same reports whether both are the same replica, whatever their roles.
+// same reports whether m and o are the same replica, whatever their roles.
 func (m Member) same(o Member) bool {
 	return m.Replica == o.Replica && m.Node == o.Node && m.Disk == o.Disk
 }
@@ -49,8 +49,8 @@ type Conf struct {
 	LastReplica block.ReplicaID
 	// Members are sorted by replica id.
 	Members []Member
-	// Birth holds the group's first members once the members have changed. New replicas also start
-	// from these members, so a metadata store that has lost the group needs them restored.
+	// Birth holds the group's initial members. It is empty until the members first change. New replicas
+	// also start from the initial members, so a metadata store that has lost the group must get them back.
 	Birth []Member
 	// AutoLeave means that a joint change ends without an explicit entry.
 	AutoLeave bool
@@ -102,8 +102,7 @@ func (c *Conf) member(r block.ReplicaID) (Member, bool) {
 	return Member{}, false
 }
 
-// Votes reports whether r counts in the majority that decides from now on: in a joint change, the
-// new one.
+// Votes reports whether r is a voter. During a joint change, only the voters of the new majority count.
 func (c *Conf) Votes(r block.ReplicaID) bool {
 	return slices.ContainsFunc(c.Members, func(m Member) bool {
 		return m.Replica == r && (m.Role == Voter || m.Role == VoterIncoming)
@@ -159,7 +158,7 @@ func takePlace(p []byte) Member {
 	}
 }
 
-// DecodeConf is the inverse of Append. Kinds Unsupported, Corrupt.
+// DecodeConf is the inverse of Append. Its errors are of kind Unsupported or Corrupt.
 func DecodeConf(p []byte) (Conf, error) {
 	var c Conf
 	switch {

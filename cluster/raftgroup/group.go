@@ -20,8 +20,8 @@ import (
 //   - A proposal in pending is an entry of the tail in this term, and this replica leads. When it
 //     loses leadership, all pending proposals end as dropped.
 //   - Entries are applied in index order, each once, and only when durable here.
-//   - A message that Raft wants sent after a write waits for that write's done. Writes finish in
-//     the order in which they were queued.
+//   - If Raft requires a write before a message is sent, the message waits until that write is done.
+//     Writes finish in the order in which they were queued.
 type Group struct {
 	host *Host
 	cfg  GroupConfig
@@ -45,11 +45,11 @@ type Group struct {
 	awayUntil uint64
 	// askedFor is the tick at which this follower last asked for leadership, or 0.
 	askedFor uint64
-	changing uint64 // the last membership change that this leader proposed
+	changing uint64 // index of the last membership change that this leader proposed
 	slowest  uint64 // the lowest match index of all members, as reported by the leader
 
 	tail     tail
-	retained uint64           // the last entry of the tail that is in the host's retention
+	retained uint64           // index of the last tail entry that is in Host.retained
 	staged   map[EntryID]held // received or proposed in this turn and not yet accepted by Raft
 	// arrivals holds a message whose checksums are being verified off the loop, and the messages
 	// that wait behind it.
@@ -58,7 +58,7 @@ type Group struct {
 	writes []*write // in flight to the log, oldest first
 
 	queue   []proposal // to be proposed at the end of the turn
-	pending []proposal // entries of this term that this replica leads, by index
+	pending []proposal // accepted by Raft while this replica leads in this term, ordered by index
 
 	reading   []read // waiting for Raft's answer
 	confirmed []read // answered by Raft, waiting for apply
@@ -69,7 +69,7 @@ type Group struct {
 	windows   []*window
 	loading   bool
 	loadsFor  uint64 // the entry being read back, reported to Raft as compacted; 0: none
-	readError error  // of the latest log read for a follower
+	readError error  // error of the latest log read for a follower
 }
 
 // proposal is a command that has not been applied yet.
@@ -116,8 +116,8 @@ func (g *Group) Err() error { return g.failed }
 // Leading reports whether this replica leads the group, as far as it knows.
 func (g *Group) Leading() bool { return g.role == raft.StateLeader && g.failed == nil }
 
-// Hangs reports whether the replica's disk has not finished a write for a long time. The replica
-// may still follow its leader, but holds nothing written since.
+// Hangs reports whether a write to the replica's disk has been in flight for a long time. The replica
+// may still follow its leader, but it has stored nothing since that write began.
 func (g *Group) Hangs() bool { return g.disk.waits(g.host.ticks) >= hangTicks }
 
 // Leader returns the leader that this replica knows of. ok is false if it knows none.
@@ -179,7 +179,7 @@ func (g *Group) Progress() []Progress {
 //   - StatusDropped: this replica lost leadership, halted or was closed. The command may still take
 //     effect (W4).
 //
-// Propose keeps no part of cmd. It takes over the caller's hold on p.
+// Propose keeps no reference into cmd. It takes over the caller's reference to p.
 func (g *Group) Propose(cmd *wire.Command, p *payload.Buf, done func(wire.ApplyResult, wire.Status)) {
 	data := wire.AppendCommand(make([]byte, 0, commandBytes+len(cmd.VolumeValue)), cmd)
 	if wire.DecodeCommand(data, &g.host.check) != nil {
@@ -189,8 +189,8 @@ func (g *Group) Propose(cmd *wire.Command, p *payload.Buf, done func(wire.ApplyR
 	g.ProposeEncoded(data, p, done)
 }
 
-// ProposeEncoded is Propose for a command that is already encoded. The caller has decoded it without
-// an error: a command that does not decode would halt every replica at apply. data must not change
+// ProposeEncoded is Propose for a command that is already encoded. The caller must have checked that
+// data decodes: a command that does not decode would halt every replica at apply. data must not change
 // until done is called. The Raft library makes its own copy, so data may be part of a larger array.
 func (g *Group) ProposeEncoded(data []byte, p *payload.Buf, done func(wire.ApplyResult, wire.Status)) {
 	h := g.host
@@ -246,10 +246,9 @@ func (g *Group) TransferLeader(to block.ReplicaID) {
 	}
 }
 
-// SendLeaderAway moves leadership to the most caught-up voter among those heard from lately. It
-// returns false if there is none. The caller can retry at the next tick: Raft forgets whom it has
-// heard from at each election time-out, and then learns it again. Calls during a transfer change
-// nothing.
+// SendLeaderAway transfers leadership to the most caught-up of the recently active voters. It returns false if
+// there is none. The caller can retry at the next tick, because Raft marks all members inactive at each election
+// time-out, and marks them active again as their messages arrive. Calls during a transfer change nothing.
 func (g *Group) SendLeaderAway() bool {
 	if !g.Leading() {
 		return false
@@ -279,10 +278,10 @@ func (g *Group) mostCaughtUp() (best, match uint64) {
 	return best, match
 }
 
-// leadWithout hands leadership to another member because the entry at index rotten cannot be read back
-// (L4). If no other member has the entry, it is not committed, and a normal transfer would wait for it
-// forever. In that case the most caught-up voter is told to start an election, and the others vote
-// according to their own logs.
+// leadWithout hands leadership to another member because the entry at index rotten cannot be read
+// back (L4). If no other member has the entry, the entry is not committed, and a normal transfer
+// would wait forever for the target to receive it. In that case the most caught-up voter is told to
+// start an election, and the others vote according to their own logs.
 func (g *Group) leadWithout(rotten uint64) {
 	best, match := uint64(0), uint64(0)
 	if g.Leading() && rotten > g.commit {
@@ -341,8 +340,8 @@ func (g *Group) Truncate(index uint64, done func(error)) {
 	g.append(LogWrite{Truncate: &EntryID{Index: index, Term: term}}, &write{done: done})
 }
 
-// Close ends the replica: proposals end as dropped, and reads with ok false. Its log and state are
-// left unchanged.
+// Close closes the replica. Pending proposals complete with StatusDropped, and pending reads complete
+// with ok == false. The replica's log and state are left unchanged.
 func (g *Group) Close() {
 	if g.closed {
 		return
@@ -377,7 +376,7 @@ func (g *Group) dropAll() {
 	g.dropPending()
 }
 
-// dropPending ends everything that depends on being the leader.
+// dropPending fails the pending proposals and reads, and discards the state that only a leader keeps.
 func (g *Group) dropPending() {
 	g.changing = 0
 	pending := g.pending
@@ -419,11 +418,10 @@ func (g *Group) release() {
 	g.windows = nil
 }
 
-// tick advances time. Raft's clock advances only when that matters, because with hundreds of idle
-// groups these ticks would be most of a node's work. A follower that hears from its leader has
-// nothing to do before the shortest election time-out, and a leader has nothing to do between two
-// heartbeats. All leaders of a node send heartbeats at the same tick, so that one message carries
-// them all.
+// tick handles one tick of the host. It passes ticks on to Raft only when Raft has something to do, because
+// with hundreds of idle groups, ticking Raft would be most of a node's work. A follower that hears from its
+// leader has nothing to do before the shortest election time-out, and a leader has nothing to do between two
+// heartbeats. All leaders of a node send heartbeats at the same tick, so that one message carries them all.
 func (g *Group) tick() {
 	now := g.host.ticks
 	switch {

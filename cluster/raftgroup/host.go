@@ -67,8 +67,8 @@ type Config struct {
 	Sender Sender
 	// Limits: zero fields default to DefaultLimits.
 	Limits Limits
-	// Hosts is the number of hosts that the node has. They share the Limits, and each of them
-	// receives the heartbeats for all. 0 counts as 1.
+	// Hosts is the number of hosts on the node. They share the Limits, and each host also receives
+	// the heartbeats that are meant for the others. 0 counts as 1.
 	Hosts int
 	// Log: nil discards the messages.
 	Log *slog.Logger
@@ -105,10 +105,10 @@ type Host struct {
 	drainEnd  uint64
 	counters  Counters
 	headers   transport.Headers
-	command   wire.Command                // decoded for apply, one at a time
+	command   wire.Command                // scratch space for the command being applied
 	crcs      [wire.MaxWriteBlocks]uint32 // backs the CRCs of command
-	check     wire.Command                // decoded for a check
-	logged    []LogEntry                  // the array for the entries of a log write, one at a time
+	check     wire.Command                // scratch space for the command being validated
+	logged    []LogEntry                  // scratch space for the entries of one log write
 }
 
 // Counters hold totals since the host started.
@@ -119,7 +119,7 @@ type Counters struct {
 	MessagesIn, MessagesOut  uint64
 	MessagesBad              uint64 // did not decode, or addressed to a replica that is not here
 	Heartbeats               uint64 // messages, each for many groups
-	Offers                   uint64 // sent to followers that the log no longer reaches
+	Offers                   uint64 // offers of a state copy, sent to followers that need truncated entries
 	WindowReads              uint64 // reads of the log for followers
 	ReadErrors               uint64
 	SlowDiskTicks            uint64 // ticks at which a disk was found slow
@@ -356,8 +356,8 @@ func (h *Host) Receive(from block.NodeID, m transport.Message) {
 	}
 }
 
-// Unreachable reports that a connection to a node was lost, perhaps with the last messages sent on
-// it.
+// Unreachable tells the host that a connection to a node was lost. The last messages sent on that
+// connection may have been lost too.
 func (h *Host) Unreachable(node block.NodeID) {
 	p := h.pulseOf(node)
 	p.beats, p.count = nil, 0

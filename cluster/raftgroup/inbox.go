@@ -27,8 +27,8 @@ type arrival struct {
 	damaged     uint64 // the first entry whose payload fails its checksums, or 0
 }
 
-// maxArrivals bounds the messages of a group that wait for the checksums of an earlier one. Further
-// ones count as lost, and Raft sends them again.
+// maxArrivals bounds the messages that a group queues while an earlier message's checksums are being
+// verified. Further messages are dropped, and Raft sends them again.
 const maxArrivals = 1024
 
 func (h *Host) receiveRaft(from block.NodeID, msg transport.Message) {
@@ -131,8 +131,8 @@ func (g *Group) take(a arrival) {
 	g.step(a.Message)
 }
 
-// stage holds an append's payloads until Raft has decided which entries to append; accept then
-// collects those. It takes over the message's holds.
+// stage keeps an append's payloads in g.staged until Raft has decided which entries to append. accept
+// then takes the payloads of those entries. stage takes over the message's references to the payloads.
 func (g *Group) stage(a arrival) error {
 	bufs := a.msg.Payloads
 	ents := make([]held, 0, fewEntries) // on the stack
@@ -191,8 +191,8 @@ func (h *Host) receiveBeats(from block.NodeID, msg transport.Message) {
 		}
 		g.learn(from, block.ReplicaID(b.message.GetFrom()))
 		if b.message.GetType() == pb.MsgHeartbeat {
-			// A leader never sends a follower a commit index above what that follower has
-			// acknowledged. So this replica's disk has lost entries that were durable.
+			// A leader never sends a follower a commit index above what that follower has acknowledged. If
+			// the commit index is past the end of this log, the disk has lost entries that were durable.
 			if b.message.GetTerm() >= g.hard.Term && b.message.GetCommit() > g.lastIndex() {
 				g.fail(block.Errorf(block.Corrupt,
 					"group %d: the leader knows entry %d committed and acknowledged here, the log ends at %d", b.group,

@@ -137,7 +137,7 @@ func encodeChange(ch *Change) ([]byte, error) {
 		single(pb.ConfChangeRemoveNode, r)
 	}
 	if ch.Kind == Leave {
-		cc.Transition = nil // the library recognises it by a change that is empty apart from its context
+		cc.Transition = nil // the library recognises Leave as a change that is empty apart from its context
 	}
 	cc.Context = ctx
 	return proto.Marshal(cc)
@@ -171,7 +171,7 @@ func (ch *Change) parts(cc *pb.ConfChangeV2) []*pb.ConfChangeV2 {
 	return parts
 }
 
-// decodeChange is the inverse of encodeChange. Kinds Unsupported, Corrupt.
+// decodeChange is the inverse of encodeChange. Its errors are of kind Unsupported or Corrupt.
 func decodeChange(data []byte) (Change, *pb.ConfChangeV2, error) {
 	cc := &pb.ConfChangeV2{}
 	bad := func(what string) (Change, *pb.ConfChangeV2, error) {
@@ -234,7 +234,7 @@ func (g *Group) ChangeMembers(ch Change, done func(index uint64, st wire.Status)
 	h.mark(g)
 }
 
-// applyChange judges a committed membership change and carries it out.
+// applyChange validates a committed membership change, and carries it out unless it is void.
 func (g *Group) applyChange(id EntryID, e *pb.Entry) error {
 	if len(e.GetData()) == 0 {
 		return block.Errorf(block.Unsupported, "a change of members without data")
@@ -323,7 +323,7 @@ type Order struct {
 	Base   uint64
 	Add    []Member
 	Remove []block.ReplicaID
-	// GivenUp means that the new members are lost. Those that do not vote yet are removed, and
+	// GivenUp means that the new members are lost. New members that do not vote yet are removed, and
 	// their ids are used up, so that a leader with an old copy of the order cannot add them later.
 	GivenUp bool
 }
@@ -385,7 +385,7 @@ func (g *Group) stepOf(o Order) (OrderState, *Change) {
 		return 0
 	}
 	added, voting, gone := 0, 0, 0
-	fresh := g.conf.Index == o.Base // and all ids are still unassigned
+	fresh := g.conf.Index == o.Base // the loop below also checks that all ids are still unassigned
 	for _, m := range o.Add {
 		fresh = fresh && m.Replica > g.conf.LastReplica
 		if !g.conf.joint() && slices.ContainsFunc(g.conf.Members,

@@ -15,9 +15,8 @@ import (
 	"firn.io/firn/internal/queue"
 )
 
-// lane is the path to one disk of another node, shared by all groups. Unacknowledged data on a lane
-// has one budget. So a disk that hangs uses up its own budget, but not those of the node's other
-// disks.
+// lane is the path to one disk of another node, shared by all groups. Each lane has its own budget for
+// unacknowledged data. So a disk that hangs uses up its own budget, but not the budgets of the node's other disks.
 type lane struct {
 	node     block.NodeID
 	disk     block.DiskID
@@ -271,8 +270,8 @@ func (g *Group) pump(f *follower) {
 	}
 }
 
-// payloadsOf returns the payloads of an append's first entries, up to the first one that is not in
-// memory, and the total size of these entries. The holds still belong to tail and windows.
+// payloadsOf returns the payloads of an append's first entries, up to the first one that is not in memory, and
+// the total size of these entries. It takes no references: the tail and the windows still own the payloads.
 func (g *Group) payloadsOf(ents []*pb.Entry) (ps []*payload.Buf, bytes int64, have int) {
 	for _, e := range ents {
 		en := g.held(e)
@@ -365,9 +364,9 @@ func (h *Host) lose(on func(*lane) bool) {
 	}
 }
 
-// resume continues sending to followers after entries for them were read. Raft sends more when it
-// receives a message from a follower, so resume fakes a heartbeat response, but only for followers
-// that were heard from lately.
+// resume continues sending to followers once their entries have been read from the log. Raft sends a
+// follower more entries when it receives a message from that follower. So resume fakes a heartbeat
+// response, but only for followers that were recently active.
 func (g *Group) resume() {
 	if !g.Leading() {
 		return

@@ -51,10 +51,10 @@ type EntryID struct {
 	Index, Term uint64
 }
 
-// LogWrite is one atomic write to a replica's log. Nil and empty parts are absent.
+// LogWrite is one atomic write to a replica's log. Fields that are nil or empty are ignored.
 type LogWrite struct {
-	// Entries are contiguous. If the first has index i, the log first discards all its entries from
-	// i on. The log takes its own hold on payloads that it keeps after Append returns.
+	// Entries are contiguous. If the first has index i, the log first discards all its entries from i
+	// on. The log takes its own reference to each payload that it keeps after Append returns.
 	Entries   []LogEntry
 	HardState *HardState
 	// Truncate removes all entries up to and including its index. If the log ends below that index,
@@ -70,8 +70,8 @@ type Log interface {
 	// not.
 	FirstIndex() uint64
 	LastIndex() uint64
-	// Durable returns the index up to which entries are durable. Some may belong to a write that has
-	// not ended yet.
+	// Durable returns the index up to which entries are durable. Some of those entries may belong to
+	// a write that has not completed yet.
 	Durable() uint64
 	// Term returns the term of entry i, for i in [FirstIndex-1, LastIndex].
 	Term(i uint64) (uint64, bool)
@@ -85,7 +85,7 @@ type Log interface {
 	// Read returns consecutive entries from lo up to, but not including, hi: at least one, and as
 	// many as fit in maxBytes of payload and data together. It blocks and is called off the Loop.
 	// If payloads is set, each entry carries its payload with its CRCs checked (kind Corrupt), and
-	// the caller owns one hold on it.
+	// the caller owns one reference to it.
 	Read(lo, hi uint64, maxBytes int, payloads bool) ([]LogEntry, error)
 }
 
@@ -100,7 +100,7 @@ type StateMachine interface {
 	// Apply applies a command. cmd and the CRCs of a payload are valid only during the call; its
 	// other slices may be kept. An error halts the replica (S6).
 	Apply(id EntryID, cmd *wire.Command) (wire.ApplyResult, error)
-	// ApplyEmpty records an entry without effect, such as a new leader's first.
+	// ApplyEmpty records an entry that has no effect, such as the first entry of a new leader.
 	ApplyEmpty(id EntryID)
 	// ApplyConf records a membership change: conf is the encoded Conf after it.
 	ApplyConf(id EntryID, conf []byte)
@@ -116,7 +116,7 @@ type Sender interface {
 type GroupConfig struct {
 	Group   block.GroupID
 	Replica block.ReplicaID
-	// Disk holds Log. Leadership moves off a disk that does not sync.
+	// Disk is the disk that holds Log. Leadership moves away from a disk whose syncs stall.
 	Disk  block.DiskID
 	Log   Log
 	State StateMachine
@@ -127,9 +127,9 @@ type GroupConfig struct {
 	Changed func(*Group)
 	// Behind, if set, is called on a follower that needs entries which the leader's log no longer has. The
 	// call repeats every second or two until the follower has caught up. at is the leader's last applied
-	// entry; the state may be copied from any replica that has applied at least that far. The owner either
-	// closes the group, copies the state from another replica and opens the group again, or ignores the call.
-	// The log needs no repair: opening empties a log that ends below the applied index (L6).
+	// entry; the state may be copied from any replica that has applied at least that far. The callback may
+	// ignore the call. Otherwise it closes the group, copies the state from another replica and opens the
+	// group again. The log needs no repair: opening empties a log that ends below the applied index (L6).
 	Behind func(g *Group, leader block.NodeID, at EntryID)
 	// Failed, if set, is called once when the replica halts because its log failed or is damaged,
 	// or because its state machine refused an entry. The replica then does nothing more until it is

@@ -18,14 +18,14 @@ func (g *Group) flush() {
 	if g.raft == nil || g.failed != nil || g.closed {
 		return
 	}
-	// Received messages come first: they decide who leads and where the log ends.
+	// Handle the effects of received messages first: they decide who leads and where the log ends.
 	g.drain()
 	given := len(g.queue) > 0
 	if given {
 		g.propose()
 	}
-	// A new leader may not know what is committed until it has applied an entry of its own term.
-	// The library waits for that, except with a single voter.
+	// A new leader may not know what is committed until it has applied an entry of its own term. The
+	// library delays reads until then, but not in a group with a single voter, so check here.
 	if len(g.askReads) > 0 && g.Leading() && g.applied.Term == g.hard.Term {
 		g.askRead()
 		given = true

@@ -15,8 +15,8 @@ const recoveryBytes = 1 << 20
 
 // Open recovers a replica and starts it. It first brings the log in line with the applied state
 // (L6), then applies the committed entries above it in batches and keeps the rest of the log in
-// memory. It calls done on the loop. After an error the replica is not open. Kinds Exists, Corrupt
-// (log or state damaged), and the errors of Log and StateMachine.
+// memory. It calls done on the loop. After an error the replica is not open. Errors are of kind
+// Exists or Corrupt (log or state damaged), or come from Log or StateMachine.
 //
 // Several replicas of one group may open at once, for example when the disk of one hangs; the first
 // that is ready wins. The caller must not open the same replica twice at once.
@@ -156,10 +156,11 @@ func (r *recovery) apply(e *held) error {
 	return nil
 }
 
-// learn uses a membership change as proof that the one before it is committed, since no leader proposes the
-// next change earlier. The hard state may not show this yet if a crash has cut a write in two. Without this
-// proof, the replica might still count the members from before the last two changes. A majority of those old
-// members could elect it, although it lacks entries that the present members committed.
+// learn treats a membership change as proof that the previous change is committed, since a leader
+// proposes a change only after the previous one has committed. The hard state may not show that
+// commit yet, if a crash left a write only partly durable. Without this proof, the replica might
+// still use the membership from before the last two changes. A majority of those old members could
+// elect it, although it lacks entries that the present members committed.
 func (r *recovery) learn(e *held) error {
 	g := r.g
 	if e.entry.GetType() == pb.EntryNormal {

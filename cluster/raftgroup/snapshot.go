@@ -9,9 +9,9 @@ import (
 )
 
 // A follower that needs entries which the leader has truncated is filled from the state of another
-// replica. Raft's snapshot message only announces this: it carries an index and no state. The
-// follower's owner closes it, copies the differences from any replica, and opens it again above
-// that index. So the library never restores a snapshot, and a copy survives changes of leader.
+// replica. Raft's snapshot message only announces this: it carries an index and no state. The follower's
+// node closes the Group, copies the differences from any replica, and reopens the Group with a state that
+// has reached that index. So the library never restores a snapshot, and a copy survives changes of leader.
 //
 // When the leader next offers a copy, the follower answers with its new applied index, and the
 // leader's log continues from there.
@@ -20,7 +20,7 @@ import (
 const offerTicks = 20
 
 // Snapshot implements raft.Storage. Raft calls it when the log no longer has the entries that a
-// follower needs, and also when they are merely being read back from disk.
+// follower needs, and also when those entries are merely being read back from disk.
 func (s storage) Snapshot() (*pb.Snapshot, error) {
 	g := s.g
 	if g.loadsFor != 0 {
@@ -62,7 +62,7 @@ func (g *Group) watchOffers() {
 // which the leader has truncated. Raft never sees the message.
 func (g *Group) offered(m *pb.Message) {
 	if m.GetTerm() != g.hard.Term || g.Leading() {
-		return // an old leader; or a new one, which Raft will learn of from its heartbeats
+		return // the sender is an old leader, or a new one that Raft will learn of from its heartbeats
 	}
 	from := block.ReplicaID(m.GetFrom())
 	if g.applied.Index >= m.GetCommit() {

@@ -29,8 +29,8 @@ func (e *held) release() {
 	}
 }
 
-// tail is the contiguous end of a log that is in memory: entries first, first+1, ... When it is
-// empty, the next entry sets first.
+// tail holds the newest entries of a log in memory, without gaps: entries first, first+1, ... When
+// the tail is empty, the next entry that is pushed sets first.
 type tail struct {
 	first uint64
 	ents  []held
@@ -72,8 +72,8 @@ func (t *tail) shift() {
 	t.first++
 }
 
-// retention is the order in which durable and applied entries leave memory: the oldest of all
-// groups first.
+// retention is the eviction queue for entries that are durable and applied. All groups share it, and
+// the oldest entry is evicted first.
 type retention struct {
 	queue []retained
 	head  int
@@ -86,9 +86,8 @@ type retained struct {
 	bytes int64
 }
 
-// retain adds the entries that no longer have to stay in memory to the host's retention. Entries that
-// must stay are left out: a hanging disk keeps many of them in memory, and each eviction would have to
-// skip over them.
+// retain adds the entries that may now be evicted to the host's retention. Entries that must stay in memory
+// are left out: a hanging disk keeps many of them in memory, and each eviction would have to skip over them.
 func (g *Group) retain() {
 	r := &g.host.retained
 	for i := max(g.retained+1, g.tail.first); i <= min(g.applied.Index, g.tail.last()); i++ {
@@ -223,8 +222,8 @@ func (g *Group) windowAt(i uint64) *window {
 // windowsPerGroup allows one window per follower of a typical group.
 const windowsPerGroup = 2
 
-// load reads entries with their payloads, off the loop. lo is the index of the first. A group has
-// one read in flight.
+// load reads entries with their payloads, off the loop, starting at index lo. A group has at most one
+// such read in flight.
 func (g *Group) load(lo uint64) {
 	if g.loading || g.closed || g.failed != nil {
 		return

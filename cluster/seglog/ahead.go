@@ -19,7 +19,7 @@ const (
 	maxKeptBytes = 128 << 20
 )
 
-// chain maps blocks of a segment to the header areas that readArea found there.
+// chain holds the header areas that readArea found in a segment, keyed by the block at which each begins.
 type chain map[uint32]headerArea
 
 type headerArea struct {
@@ -45,8 +45,8 @@ func (l *Log) readChain(f vfs.File, id SegmentID) chain {
 	return c
 }
 
-// window reads a file from front to back with gaps. Parts that are close together come from one
-// read, distant ones from separate reads.
+// window buffers reads that move forward through a file and skip parts of it. Nearby ranges are
+// served from one read of the file, and distant ranges from separate reads.
 type window struct {
 	file io.ReaderAt
 	end  int64

@@ -36,7 +36,8 @@ func (l *Log) endBatch(e *encoder) {
 const (
 	// zeroedBehind is how many bytes are zeroed after a small batch that goes to never-written space.
 	zeroedBehind = 256 << 10
-	// smallBatch is the largest batch, in blocks, for which zeroing pays off: it speeds up at least 16 syncs.
+	// smallBatch is the largest batch, in blocks, for which zeroing pays off: the zeros then speed up
+	// at least the next 16 syncs.
 	smallBatch = 4
 )
 
@@ -114,8 +115,8 @@ func (l *Log) tableBlocks() uint32 { return blocksOf(l.tableBytes()) }
 // remaining room is for truncations, which remove claims.
 const maxTableBytes = maxHeaderBytes * 7 / 8
 
-// successor returns the segment in which a stream would continue, or nil. New data leaves two
-// segments free, because truncations and survivors need room before they can free any.
+// successor returns the segment in which a stream would continue, or nil. The stream of new data must
+// leave two segments free, because truncations and survivors need room before they can free any.
 func (l *Log) successor(stream int) *segment {
 	if stream != fresh {
 		return l.pick(l.urgent())
@@ -156,8 +157,8 @@ func (l *Log) largestBatch() int64 {
 	return int64(l.segmentBlocks()) - 1 - (cutsKept+1)*int64(l.tableBlocks())
 }
 
-// layWrites puts as many queued writes as fit into one batch in s. It returns false if not even
-// part of the first one fits.
+// layWrites puts as many queued writes as fit into one batch in s. It returns false if not even part
+// of the first write fits.
 func (l *Log) layWrites(s *segment) bool {
 	w := &l.w
 	room := l.room(s)
@@ -256,8 +257,8 @@ func (l *Log) laySection(e *encoder, p *part) {
 	e.section(&sec, p.to-p.from)
 }
 
-// layEntry encodes entry i of q. The payload block in its slot is relative to the end of the header
-// area, until placePayloads knows where that is.
+// layEntry encodes entry i of q. It sets slot.payload relative to the end of the header area, whose
+// size is not known yet. placePayloads later makes it relative to the segment.
 func (l *Log) layEntry(e *encoder, q *write, i int, s *segment, blocks *uint32, ord int) {
 	x := &q.entries[i]
 	n := 0
@@ -282,8 +283,8 @@ func (l *Log) layEntry(e *encoder, q *write, i int, s *segment, blocks *uint32, 
 			return
 		}
 	}
-	// The entry was discarded while it waited. A recovery still needs it until the discarding write
-	// is durable, so that write ends its claim.
+	// The entry was discarded while it was queued. Recovery still needs it until the write that
+	// discarded it is durable, so the entry's claim ends with that later write.
 	for k := len(l.w.queue) - 1; ; k-- {
 		if later := l.w.queue[k]; later.r == r {
 			later.ends = appendClaimEnd(later.ends, place)

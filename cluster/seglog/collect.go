@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// maxVictims bounds one run of collection. More victims produce longer sorted runs of survivors
-	// and take more memory.
+	// maxVictims bounds the segments that one run of collection empties. More victims produce longer
+	// sorted sequences of survivors, and take more memory.
 	maxVictims = 8
 	// moveBlocks is the payload of one batch of survivors, in blocks.
 	moveBlocks = 256
@@ -20,7 +20,7 @@ const (
 	maxBudget = 16 << 20
 	// headersPerStep bounds how many header areas of a victim are read at once.
 	headersPerStep = 256
-	// fullVictim is the part of a segment that survivors may fill; headers take the rest.
+	// fullVictim is the fraction of a segment that survivors may fill; headers take the rest.
 	// Collecting a victim fuller than this would gain nothing.
 	fullVictim = 15. / 16
 	// If the index still points at a segment after its survivors were moved, the segment is collected
@@ -43,8 +43,8 @@ type collector struct {
 	running bool
 	check   bool // segments have changed since the last check
 	pokes   uint64
-	// budget is how many payload bytes may be copied. Writes earn it, at a rate that frees space
-	// faster than they use it. A shortage of segments overrides it.
+	// budget is how many payload bytes may be copied. Writes add to the budget, at a rate that lets
+	// collection free space faster than the writes use it. The budget is ignored when segments are short.
 	budget  int64
 	rate    float64
 	unsaved bool // no checkpoint yet since the index last accepted moves
@@ -52,7 +52,7 @@ type collector struct {
 	dropped bool // the run ends early: its survivors have no room
 	// wait resumes a run that is waiting for budget.
 	wait func()
-	// gathered ends a run of Gather; nil in other runs.
+	// gathered is the done callback of a run that Gather started. It is nil in other runs.
 	gathered func()
 
 	victims []*segment
@@ -105,7 +105,7 @@ func (l *Log) collect() {
 	}
 	g.victims = l.chooseVictims()
 	if len(g.victims) == 0 && l.w.stalled && l.urgent() > 0 {
-		// Nothing else can help, for example when others have filled the file system.
+		// This is the last resort, for example when other programs have filled the file system.
 		g.last = true
 		g.victims = l.chooseVictims()
 	}
@@ -204,9 +204,9 @@ func (l *Log) chooseVictims() []*segment {
 		}
 		return int(a.s.id) - int(b.s.id)
 	})
-	// The survivors of a run may fill one segment, or whatever room there is. The limit must not be
-	// lower: where most segments are full of live blocks, a smaller limit would exclude every victim,
-	// and nothing would ever be freed.
+	// The survivors of a run may fill one segment, or all remaining room if that is less. The limit
+	// must not be lower: if most segments are nearly full of live blocks, a smaller limit would
+	// exclude every victim, and nothing would ever be freed.
 	_, possible := l.usable()
 	most := int64(max(0, possible-l.urgent())) * l.largestBatch()
 	if s := l.w.open[survivors]; s != nil && len(l.w.moves) == 0 { // waiting moves come first and may not fit there
@@ -299,7 +299,7 @@ func (l *Log) readHeaders(f vfs.File, id SegmentID, generation uint64, from uint
 	return step
 }
 
-// findLive adds the records of a batch that the index points at to found.
+// findLive appends to found those records of a batch that the index still points at.
 func (l *Log) findLive(found *[]survivor, s *segment, b *batch) {
 	for i := range b.sections {
 		sec := &b.sections[i]
@@ -331,8 +331,8 @@ func (l *Log) anyLive(id SegmentID, from, n uint32) bool {
 	return false
 }
 
-// addLive adds the live runs of a record whose payload begins at block at to found. It skips blocks
-// marked in named, which other records cover.
+// addLive appends to found the runs of live blocks in r. The payload of r begins at block at of the
+// segment. addLive skips the blocks that are marked in named, because other records cover them.
 func (l *Log) addLive(found *[]survivor, id SegmentID, r Record, at uint32, named []bool) {
 	n := uint32(len(r.CRCs))
 	live := func(i uint32) bool {
@@ -422,9 +422,9 @@ func (l *Log) copyNext() {
 	})
 }
 
-// tell passes moves to the index. Only moves that the index accepts set unsaved, which makes
-// collection wait for a checkpoint. Moves that it rejects need no checkpoint. If they set unsaved
-// too, collection could wait forever.
+// tell passes moves to the index. It sets gc.unsaved, which makes collection wait for a checkpoint,
+// only if the index accepts a move. Rejected moves need no checkpoint, so collection could wait for
+// one forever if they set gc.unsaved too.
 func (l *Log) tell(moves []Move) {
 	was := l.owner.LiveTotal()
 	l.owner.ApplyMoves(moves)
@@ -444,8 +444,8 @@ func (l *Log) drop() {
 	m.done(nil)
 }
 
-// readSurvivors reads records into buf, one after the other, and checks them. It returns the ones
-// that fail in bad. It blocks.
+// readSurvivors reads records into buf, one after the other, and checks their CRCs. Records that
+// cannot be read or fail the check are returned in bad. It blocks.
 func (l *Log) readSurvivors(part []survivor, buf []byte) (good []Move, bad []survivor, bytes []byte) {
 	at := 0
 	good = make([]Move, 0, len(part))
@@ -475,7 +475,7 @@ func (l *Log) endRun(moved bool) {
 		if moved {
 			live := l.live(s)
 			if s.retries++; s.collected == 0 || live < s.left {
-				s.retries = 0 // rotten data is repaired bit by bit
+				s.retries = 0 // first attempt, or progress: rotten data is repaired a little at a time
 			}
 			s.collected, s.left = max(1, g.pokes), live
 		}

@@ -10,7 +10,7 @@ import (
 // part and records, then the payloads of the records in the same order. Each payload begins on a
 // block.
 const (
-	formatVersion = 2          // version 1: moves do not record their origin
+	formatVersion = 2          // in version 1, moves do not record their origin
 	batchMagic    = 0x4c4e5246 // "FRNL"
 	fixedBytes    = 128
 	crcOffset     = 124
@@ -58,8 +58,8 @@ type header struct {
 	headerBytes   uint32 // fixed part and records
 	payloadBlocks uint32
 	records       uint32
-	// tails are the positions of the streams before this batch. A chain of batches that breaks
-	// before its stream's tail has rotted.
+	// tails are the positions of the streams before this batch. If a stream's chain of batches breaks
+	// before that stream's tail, the break is rot and not a torn write.
 	tails [numStreams]position
 }
 
@@ -192,8 +192,8 @@ type segmentUse struct {
 	generation uint64
 }
 
-// void is a range of batch numbers, inclusive, that a recovery cut off, and a segment that may
-// still hold some of them. No batch with such a number ever counts again (L3).
+// void is an inclusive range of batch numbers that a recovery discarded, together with a segment that
+// may still hold such batches. A batch with one of these numbers is never accepted again (L3).
 //
 // If there are too many such segments to list, segment is anySegment.
 type void struct {

@@ -2,7 +2,7 @@ package seglog
 
 import "firn.io/firn/internal/block"
 
-// idleBudget is how many bytes a collection may copy each time that Gather finds it waiting.
+// idleBudget is how many bytes a collection may copy each time Gather finds that collection waiting for budget.
 const idleBudget = maxBudget / 2
 
 // Gather copies blocks to one place, sorted by volume, chunk and block, so that they can be read in a few

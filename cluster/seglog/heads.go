@@ -52,7 +52,7 @@ func (l *Log) openFile(s *segment) error {
 	s.file, s.state = f, sealed
 	size, err := f.Size()
 	if err == nil && size < l.sb.SegmentBytes {
-		if unwritten(f, size) && !l.lives(s) { // its creation was cut short, or found no room
+		if unwritten(f, size) && !l.lives(s) { // its creation was interrupted, or ran out of space
 			s.file, s.state = nil, missing
 			if err := f.Close(); err != nil {
 				return err
@@ -157,7 +157,7 @@ func (r *recovery) findGone() {
 }
 
 // remakeGone creates new empty files for the segments that findGone found, so that collection triggers their
-// repair, as for other rotten segments. It runs after the cut, which records what was lost with them.
+// repair, as for other rotten segments. It runs after Log.cut, which records what was lost with those segments.
 func (l *Log) remakeGone() (err error) {
 	for _, s := range l.segs {
 		if s.state == sealed && s.file == nil {

@@ -15,7 +15,7 @@ const (
 	idleAfter   = 50 * time.Millisecond
 	zeroPiece   = 1 << 20
 	spareFiles  = 3 // the reserve for new data, and the next segment
-	surplusFree = 4 // free files kept in addition to a quarter of those in use
+	surplusFree = 4 // number of free files to keep, plus a quarter of the number in use
 )
 
 type idler struct {

@@ -75,7 +75,7 @@ type Log struct {
 	replicas    map[ReplicaKey]*Replica
 	order       []*Replica // by key
 	shut        bool       // the files are closed
-	moved       []Move     // by an earlier process; the index learns of them in Start
+	moved       []Move     // moves made by an earlier process; Start passes them to the index
 	kept        kept       // nil once all replicas are open
 
 	w     writer
@@ -122,9 +122,9 @@ func (l *Log) Start(lp loop.Loop, owner Owner) {
 		l.tell(l.moved)
 	}
 	l.moved = nil
-	l.scrub.last = SegmentID(lp.Rand().IntN(len(l.segs) + 1)) // random, so restarts skip no segment for long
+	l.scrub.last = SegmentID(lp.Rand().IntN(len(l.segs) + 1)) // random, so that restarts starve no segment
 	// An open segment without entries may be the one reserved for urgent writes, opened by an earlier
-	// process or by recovery. If other segments are free, prepare clears the flag.
+	// process or by recovery. If other segments are free, prepare clears reserved again.
 	l.w.open[fresh].reserved = l.w.open[fresh].claims == 0
 	l.reap()
 	l.rest()
@@ -132,8 +132,8 @@ func (l *Log) Start(lp loop.Loop, owner Owner) {
 	l.collect()
 }
 
-// Create creates a replica whose log begins after truncated. done is called as in Append. It panics
-// if the replica exists (C1) or if the disk has MaxReplicas.
+// Create creates a replica whose log begins after the entry given by truncated. done is called as in
+// Append. Create panics if the replica exists (C1) or if the disk already has MaxReplicas.
 func (l *Log) Create(key ReplicaKey, truncated EntryID, hard HardState, done func(error)) *Replica {
 	if l.replicas[key] != nil {
 		panic(fmt.Sprintf("seglog: replica %v is created twice", key))
@@ -169,7 +169,7 @@ func (l *Log) dropReplica(r *Replica) {
 }
 
 // Remove deletes a replica and its log, including writes still in the queue. Blocks that the index
-// points at stay live until it drops them. done is called as in Append.
+// points at stay live until the index drops them. done is called as in Append.
 func (l *Log) Remove(key ReplicaKey, done func(error)) {
 	if l.refused(done) {
 		return
@@ -210,7 +210,7 @@ func (l *Log) replaceQueued(q *write) {
 	}
 }
 
-// refused answers a write to a log that has failed or is closing, and reports whether it did.
+// refused reports whether the log has failed or is closing. If so, it also schedules done with an error.
 func (l *Log) refused(done func(error)) bool {
 	if l.err == nil && l.w.closing == nil {
 		return false
@@ -261,8 +261,8 @@ func (l *Log) closeFiles() {
 	}, func() { done(err) })
 }
 
-// fail makes err final for the disk. Every unanswered write fails, and the disk is marked so that
-// no restart uses it (L8).
+// fail puts the disk permanently into the failed state, with err as the cause. Every pending write
+// fails, and the disk is marked so that it is not used after a restart (L8).
 func (l *Log) fail(err error) {
 	if l.err != nil {
 		return

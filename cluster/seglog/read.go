@@ -44,7 +44,7 @@ func (l *Log) readArea(f io.ReaderAt, id SegmentID, at uint32) (h header, area [
 
 // otherFormat returns an error of kind Unsupported if another build of Firn wrote the batch at the
 // given block in an unknown format. Every format keeps magic, version, identity, length and CRC where
-// format 1 has them. If these do not match, the version field has rotted.
+// format 1 has them. If the identity, length or CRC is wrong, the unknown version is the result of rot.
 func (l *Log) otherFormat(f io.ReaderAt, id SegmentID, at uint32, first []byte) error {
 	bytes := le.Uint32(first[72:])
 	h := header{segment: SegmentID(le.Uint32(first[40:])), block: le.Uint32(first[44:]), headerBytes: bytes}
@@ -94,7 +94,7 @@ func readFull(f io.ReaderAt, p []byte, off int64) error {
 // ReadBlocks fills p with the blocks that begin at loc. p is a multiple of 4 KiB at an aligned
 // address, as in a payload.Buf. It blocks and may be called from any goroutine. The caller makes
 // sure that loc stays valid, through a Pin or because the index points at it, and checks the CRCs.
-// Kinds: Unavailable once the log is closed, otherwise Corrupt.
+// Errors are of kind Unavailable once the log is closed, and of kind Corrupt otherwise.
 func (l *Log) ReadBlocks(loc Location, p []byte) error {
 	l.mu.RLock()
 	var f vfs.File
@@ -115,9 +115,9 @@ func (l *Log) ReadBlocks(loc Location, p []byte) error {
 	return nil
 }
 
-// ReadEach calls f, which uses ReadBlocks, for 0 to n-1, in any order and concurrently if
-// Options.Parallel allows it. It waits for all calls and returns the error of one that failed. It
-// blocks and may be called from any goroutine.
+// ReadEach calls f(0) to f(n-1), in any order, and concurrently if Options.Parallel allows it. f is
+// meant to call ReadBlocks. ReadEach waits for all calls, and if any fail, it returns one of their
+// errors. It blocks and may be called from any goroutine.
 func (l *Log) ReadEach(n int, f func(int) error) error { return each(l.opt.Parallel, n, f) }
 
 func (l *Log) closedError() error {
@@ -129,9 +129,9 @@ const maxReadEntries = 4096
 
 // Read returns consecutive durable entries from lo up to, but not including, hi: at least one, and
 // as many as fit in maxBytes of payload and data together. If payloads is set, each entry carries
-// its payload with its CRC checked, and the caller owns one hold on it. Read blocks and may be
-// called from any goroutine. Kinds: Unavailable if the log is closed or lo is truncated or not
-// durable, Corrupt if the stored data fails its check.
+// its payload with its CRC checked, and the caller owns one reference to it. Read blocks and may be
+// called from any goroutine. Errors are of kind Unavailable if the log is closed or lo is truncated
+// or not durable, and of kind Corrupt if the stored data fails its check.
 func (r *Replica) Read(lo, hi uint64, maxBytes int, payloads bool) ([]Entry, error) {
 	l := r.log
 	l.mu.RLock()

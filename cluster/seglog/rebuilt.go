@@ -34,8 +34,8 @@ func (x *rebuilt) table(s *section) {
 	}
 }
 
-// expect checks the log against an entry that must be in it. If another entry is in that place, a
-// batch that has rotted overwrote it, and the place becomes a hole.
+// expect checks the log against an entry that must be in it. If the log has a different entry at that
+// index, that entry was overwritten by a batch that has since rotted, so expect marks the slot as missing.
 func (x *rebuilt) expect(id EntryID) {
 	if id.Index <= x.base || id.Index-x.base > uint64(len(x.slots)) {
 		return
@@ -45,9 +45,9 @@ func (x *rebuilt) expect(id EntryID) {
 	}
 }
 
-// maxHole bounds how many consecutive missing entries recovery allocates memory for. After a larger
-// hole it starts a new list: a later truncation may cover the hole, or a copy may have advanced the
-// applied index past it (C3). Otherwise build reports the entries as missing.
+// maxHole bounds how many consecutive missing entries recovery allocates memory for. After a larger hole,
+// recovery starts a new list of slots. The hole may be harmless: a later truncation may cover it, or a
+// copy may have advanced the applied index past it (C3). Otherwise build reports the entries as missing.
 const maxHole = 1 << 24
 
 // place stores entry i. If discard is set, as for the first entry of a section, it first removes

@@ -18,7 +18,7 @@ import (
 const voidSkip = 64
 
 // maxVoidSegments bounds how many segments a recovery lists individually as possible holders of
-// voided batches. State tables repeat the list until every one of them has been reused.
+// voided batches. State tables repeat the list until every listed segment has been reused.
 const maxVoidSegments = 64
 
 // minSegments is the minimum for a log: one open segment per stream, their successors, and room to
@@ -80,9 +80,10 @@ func (r *recovery) rotten(stream uint8, segment SegmentID, at uint32, before uin
 	r.rots = append(r.rots, rot{segment, at, before})
 }
 
-// Open recovers the log in dir. The caller holds the folder's lock. Open blocks. When it returns, everything
-// that it accepted is durable, and a cut is logged so that the dropped batches can never come back (L3).
-// Kinds: Invalid (capacity too small), NoSpace, Corrupt, and Unavailable if the disk is marked as failed.
+// Open recovers the log in dir. The caller holds the folder's lock. Open blocks. When it returns,
+// everything that it accepted is durable, and it has logged which batches it dropped, so that they
+// can never come back (L3, see Log.cut). Errors are of kind Invalid (capacity too small), NoSpace,
+// Corrupt, or Unavailable (the disk is marked as failed).
 func Open(fs vfs.FS, dir string, sb Superblock, o Options) (*Log, error) {
 	if why, failed, err := FailedReason(fs, dir, sb); err != nil {
 		return nil, err
@@ -157,8 +158,8 @@ func (r *recovery) void(number uint64) bool {
 	return false
 }
 
-// resync searches from a block on for the next valid header with the given generation (0: any) and
-// a number above after. Kind Unsupported if it finds a header in another format.
+// resync searches s, starting at block from, for the next valid header that has the given generation (0: any)
+// and a batch number greater than after. It fails with kind Unsupported if it finds a header in another format.
 func (r *recovery) resync(s *segment, from uint32, generation, after uint64) (header, bool, error) {
 	const piece = 256
 	l := r.l
@@ -348,8 +349,8 @@ func (r *recovery) replayHeld() {
 }
 
 // release accepts or drops the last batch of each segment. A batch with a bad payload counts as torn,
-// unless it is known to have been synced: a later header says so, it has an applied entry, or the
-// index points at its blocks. In those cases its payload has rotted (L2).
+// unless it is known to have been synced. A batch was synced if a later header says so, if it has an
+// applied entry, or if the index points at its blocks. In those cases its payload has rotted (L2).
 func (r *recovery) release() {
 	for _, sc := range r.scans {
 		b := sc.held
@@ -485,7 +486,7 @@ func (r *recovery) replaySection(b *batch, s *section, ord int) {
 	x.state(s, b.number)
 }
 
-// judge distinguishes torn from rotten where a chain ended without a seal.
+// judge decides, for each chain of batches that ended without a seal, whether it was torn or has rotted.
 func (r *recovery) judge() {
 	tails := r.last.tails
 	if r.last.number > 0 {
@@ -589,7 +590,7 @@ func (l *Log) cut(r *recovery) error {
 			}
 		}
 		for _, sc := range r.scans {
-			if sc.torn && sc.seg.state != open { // nothing will overwrite it there
+			if sc.torn && sc.seg.state != open { // no new batch will overwrite the torn one
 				w.voids = append(w.voids, void{last + 1, last + voidSkip, sc.seg.id})
 			}
 		}

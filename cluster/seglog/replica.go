@@ -127,8 +127,8 @@ func (r *Replica) cutFrom(i uint64, ends []claimEnd) []claimEnd {
 	return ends
 }
 
-// truncate removes all entries up to and including t. If the log did not hold t, it removes every
-// entry and returns emptied.
+// truncate removes all entries up to and including t. If the log does not hold t, truncate removes
+// every entry and returns emptied == true.
 func (r *Replica) truncate(t EntryID, ends []claimEnd) (emptied bool, _ []claimEnd) {
 	if t.Index < r.trunc.Index {
 		panic(fmt.Sprintf("seglog: truncation of %v goes back from %d to %d", r.key, r.trunc.Index, t.Index))
@@ -172,7 +172,7 @@ func (r *Replica) push(term uint64, s slot) {
 
 // Append queues w. done is called on the Loop, after Append has returned, once w and all earlier
 // writes of the replica are durable. An error is final for the whole disk (L8). Until done is
-// called, the log owns w's slices. It takes its own holds on payloads.
+// called, the log owns w's slices. The log takes its own references to the payloads.
 func (r *Replica) Append(w Write, done func(error)) {
 	l := r.log
 	if l.refused(done) {

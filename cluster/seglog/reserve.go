@@ -28,10 +28,9 @@ func (l *Log) nextState() int {
 	return -1
 }
 
-// nextTruncation returns a queued write that only truncates and has not been written ahead of its
-// turn. It may overtake others: the entries that it removes are on the disk, so no write waiting
-// before it refers to them. An earlier write that truncates, creates or removes the same replica
-// blocks it.
+// nextTruncation returns a queued write that only truncates and has not yet been written ahead of its turn.
+// Such a write may overtake others: the entries that it removes are on the disk, so no earlier write in the
+// queue refers to them. But it may not overtake a write that truncates, creates or removes the same replica.
 func (l *Log) nextTruncation() *write {
 	blocked := make(map[*Replica]bool)
 	for _, q := range l.w.queue {
@@ -47,8 +46,8 @@ func (l *Log) nextTruncation() *write {
 	return nil
 }
 
-// layUrgent puts urgent writes into a batch, ahead of the writes before them. Truncations also stay
-// queued, and are answered in their turn.
+// layUrgent puts urgent writes into a batch, ahead of earlier writes in the queue. A truncation also
+// stays in the queue, and completes when its normal turn comes.
 func (l *Log) layUrgent(s *segment) bool {
 	if l.nextUrgent() == nil {
 		return false

@@ -1,9 +1,8 @@
 package seglog
 
-// A segment with a rotten header is rewritten (L4): collection moves its live blocks, including
-// those that only the index can name because their header is unreadable, and the segment becomes
-// free. Otherwise its room would be lost until the last block under the rotten header is
-// overwritten.
+// A segment with a rotten header is rewritten (L4): collection moves its live blocks, including those that
+// only the index can identify because their header is unreadable, and the segment becomes free. Otherwise
+// the segment's space would be lost until all blocks of the batch with the rotten header are overwritten.
 //
 // Unreadable data is dropped only where nothing needs it. A rotten header with entries above the
 // durably applied one makes a replica damaged. While a damaged replica is on the disk, no rotten

@@ -6,15 +6,15 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// scrubber is the position of Scrub.
+// scrubber records how far Scrub has come.
 type scrubber struct {
 	running    bool
 	last       SegmentID  // segments up to this one have been read
-	segment    *segment   // being read; nil: none
-	generation uint64     // of segment when its reading began
-	next       uint32     // block of its next header
+	segment    *segment   // the segment being read, or nil
+	generation uint64     // generation of segment when Scrub began to read it
+	next       uint32     // block of the next header in segment
 	named      bool       // all headers have been read
-	found      []survivor // live blocks under the headers read so far, and not checked yet
+	found      []survivor // live blocks that the headers read so far describe, not checked yet
 }
 
 // Scrub reads the next few blocks of data from the disk, and checks them. Repeated calls go through
@@ -62,7 +62,7 @@ func (l *Log) nextToScrub() *segment {
 	return nil
 }
 
-// scrubHeaders reads headers of a segment, and finds the live blocks under them.
+// scrubHeaders reads the next headers of a segment, and finds the live blocks that they describe.
 func (l *Log) scrubHeaders(s *segment, done func(bytes int64)) {
 	c, f := &l.scrub, s.file
 	from, generation := c.next, c.generation

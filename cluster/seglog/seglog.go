@@ -77,8 +77,8 @@ type Entry struct {
 }
 
 // Write is one write to a replica's log. It is atomic if its entries fit one batch. Otherwise a
-// crash may leave only a prefix of the entries, without the rest of the Write. Nil and empty parts
-// are absent.
+// crash may leave only a prefix of the entries, without the rest of the Write. Fields that are nil or
+// empty are ignored.
 type Write struct {
 	// Entries are contiguous. If the first has index i, the log first discards all its entries from
 	// i on. i is at most LastIndex+1.

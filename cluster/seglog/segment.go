@@ -41,10 +41,10 @@ type segment struct {
 	claims      int
 	claimBlocks int64
 
-	// reserved: opened only for layUrgent, because no other segment is free.
+	// reserved means that the segment was opened only for layUrgent, because no other segment is free.
 	reserved bool
 
-	freedAt uint64 // 1 + the pin clock when the segment became empty; 0 if it is not
+	freedAt uint64 // 1 + pins.clock at the time when the segment became empty; 0 if it is not empty
 	busy    bool   // being collected or zeroed; must not be opened
 	fresh   bool   // its file is new and was never written
 	written int64  // how many bytes of its file, from the start, were ever written
@@ -57,7 +57,7 @@ type segment struct {
 }
 
 // mayHold reports whether the segment may still hold batches of v, because it has not been written
-// since the cut.
+// since the recovery that voided them.
 func (s *segment) mayHold(v void) bool {
 	return s.state != missing && !s.fresh && s.last <= v.to && s.generation <= v.to
 }
@@ -263,8 +263,8 @@ func (l *Log) reap() {
 	}
 }
 
-// setState changes a segment's state and the totals. Reads of sealed segments may be answered by the
-// page cache. Writes bypass it.
+// setState changes a segment's state and updates l.counts. It also sets how the file is accessed:
+// reads of a sealed segment may use the page cache, and writes to an open segment bypass it.
 func (l *Log) setState(s *segment, to segmentState) {
 	if s.file != nil && (to == sealed || to == open) {
 		s.file.Bypass(to == open)
@@ -280,7 +280,7 @@ func (l *Log) count() {
 	for _, s := range l.segs {
 		l.counts[s.state]++
 		if s.file != nil && !s.fresh {
-			s.written = l.sb.SegmentBytes // or nearly: a segment is used to its end
+			s.written = l.sb.SegmentBytes // approximate: a used segment was written nearly to its end
 		}
 		if s.state == sealed && s.file != nil {
 			s.file.Bypass(false) // recovery is done, so reads may use the page cache
@@ -324,9 +324,9 @@ func (l *Log) usable() (ready, possible int) {
 	return ready, max(ready, l.maxSegments-made)
 }
 
-// pick chooses a segment to open, and leaves at least reserve segments for other uses. If more than
-// that are free, it takes the free segment with the most bytes ever written, because syncs are faster
-// there. Otherwise it takes a segment without a file, so that the reserve consists of existing files.
+// pick chooses a segment to open, and leaves at least reserve segments for other uses. If more than reserve
+// segments are free, it takes the free segment with the most bytes ever written, because syncs are faster
+// there. Otherwise it takes a segment without a file, so that the segments left in reserve already have files.
 func (l *Log) pick(reserve int) *segment {
 	ready, possible := l.usable()
 	if possible <= reserve {
@@ -363,7 +363,7 @@ func (l *Log) vacant() *segment {
 	return s
 }
 
-// claimEnd is a number of claims on a segment that end.
+// claimEnd is a group of claims on one segment that end together.
 type claimEnd struct {
 	segment SegmentID
 	n       int32
@@ -410,8 +410,8 @@ func (l *Log) endClaims(ends []claimEnd) {
 // refusedRetry is the delay before the log retries on a full file system.
 const refusedRetry = time.Second
 
-// refusedFile records that the file system has no room for another segment. The log tries again
-// later, since others may free room.
+// refusedFile records that the file system has no room for another segment. The log retries later,
+// since other programs may free space.
 func (l *Log) refusedFile() {
 	if !l.space.refused {
 		l.opt.Log.Warn("the file system has no room for another segment, and the log goes on with those that it has",
@@ -481,8 +481,8 @@ func (l *Log) Shortage() bool {
 	return possible < l.shortFree()
 }
 
-// Poke reports that a checkpoint became durable or that live bits were cleared, so that segments
-// may have become free.
+// Poke tells the log that a checkpoint became durable or that live bits were cleared, so that
+// segments may have become free.
 func (l *Log) Poke() {
 	l.gc.pokes++
 	l.gc.check, l.gc.unsaved = true, false

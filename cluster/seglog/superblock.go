@@ -89,8 +89,8 @@ func checkSegmentBytes(n int64) error {
 }
 
 // Format makes dir a disk's folder, durably and atomically: an interrupted call leaves only a
-// temporary file (vfs.IsTemp). Kind Exists if dir already is a disk's folder. The caller holds the
-// folder's lock (vfs.Lock) during the call and while a Log is open.
+// temporary file (vfs.IsTemp). It fails with kind Exists if dir already is a disk's folder. The
+// caller holds the folder's lock (vfs.Lock) during the call and while a Log is open.
 func Format(fs vfs.FS, dir string, sb Superblock) error {
 	if err := checkSegmentBytes(sb.SegmentBytes); err != nil {
 		return err
@@ -111,8 +111,8 @@ func Format(fs vfs.FS, dir string, sb Superblock) error {
 	return vfs.WriteFileAtomic(fs, name, p)
 }
 
-// Load reads the superblock from a disk's folder. Kinds NotFound (never formatted), Corrupt,
-// Unsupported.
+// Load reads the superblock from a disk's folder. Errors are of kind NotFound (never formatted),
+// Corrupt or Unsupported.
 func Load(fs vfs.FS, dir string) (Superblock, error) {
 	p, err := vfs.ReadFile(fs, path.Join(dir, superblockName), maxSuperblockBytes)
 	if err != nil {

@@ -21,7 +21,7 @@ const (
 	// lookPart sets how often all segments of a large disk are scanned for ones to free or to
 	// collect: whenever 1/lookPart of them has been opened or sealed since the last scan.
 	lookPart = 1 << 11
-	// lookFree is the number of usable segments below which they are scanned each time.
+	// lookFree is the number of usable segments below which the scan runs whenever a segment is opened or sealed.
 	lookFree = 64
 )
 
@@ -36,7 +36,7 @@ type write struct {
 	trunc    EntryID
 	entries  []Entry
 	prev     uint64     // term of the entry before entries[0]
-	next     int        // entries before it are in a batch
+	next     int        // entries[:next] are already in a batch
 	ends     []claimEnd // claims that end once the write is durable
 	early    bool       // its truncation was written ahead of its turn
 	done     func(error)
@@ -63,7 +63,7 @@ type part struct {
 // moveBatch is a set of survivors to write, with their payload.
 type moveBatch struct {
 	moves   []Move
-	next    int    // moves before it are in a batch
+	next    int    // moves[:next] are already in a batch
 	payload []byte // payloads of moves[next:], concatenated and aligned
 	// placed, if set, replaces the owner's ApplyMoves. It is set for blocks that did not come from
 	// this disk.
@@ -90,7 +90,7 @@ type moveBatch struct {
 // all batches before it are durable. That is how recovery tells rot from a torn write (L2).
 //
 // Without a free segment the writer stalls, and asks the owner for checkpoints. Only hard states, truncations
-// and removals of replicas go on, in a reserved segment, because nothing else could free room (S7).
+// and removals of replicas are still written, in a reserved segment, because nothing else could free room (S7).
 type writer struct {
 	queue    []*write
 	moves    []*moveBatch
@@ -101,7 +101,7 @@ type writer struct {
 	stalled  bool
 	since    clock.Instant // when the stall began
 	retry    loop.Timer
-	roomless bool       // the file system had no room for the round in its segment; it will be retried
+	roomless bool       // the round failed with NoSpace inside an allocated segment, and will be retried
 	again    loop.Timer // the timer of that retry
 	turn     int        // the stream that was served last
 
@@ -321,8 +321,8 @@ func (l *Log) stall() {
 	}
 }
 
-// abandon fails everything that a closing log has no room to write. As after a crash, that data is
-// lost. It returns the error it answered with.
+// abandon fails all queued writes when the log is closing and has no room for them. As after a crash,
+// their data is lost. It returns the error that it gave them.
 func (l *Log) abandon() error {
 	w := &l.w
 	err := block.Errorf(block.Unavailable, "the log of disk %v was closed while it was full", l.sb.Disk)
@@ -422,7 +422,7 @@ func (l *Log) finish() {
 		l.stats.MoveBlocks += uint64(h.payloadBlocks)
 		m := r.move
 		r.move = nil
-		// Without delay: until the index points at the new blocks, nothing protects their segment.
+		// Report the moves at once: until the index points at the new blocks, nothing protects their segment.
 		tell := l.tell
 		if m.placed != nil {
 			tell = m.placed
@@ -493,7 +493,7 @@ func (l *Log) finishFailed() {
 	m, late := r.move, l.err != nil
 	r.move = nil
 	if block.KindOf(err) == block.NoSpace && !late {
-		w.untold = false // there is no room to state it
+		w.untold = false // there is no room for the batch that tellDurable would write
 		err = l.abandon()
 	} else {
 		l.fail(err)
@@ -508,5 +508,5 @@ func (l *Log) finishFailed() {
 			l.loop.Post(func() { p.q.done(err) })
 		}
 	}
-	l.pumpLater() // a Close may be waiting for this, if other work had failed before
+	l.pumpLater() // a Close may be waiting for this round, if other work had failed before
 }

@@ -7,9 +7,9 @@ const (
 	maxShared = sharedBytes / 4
 )
 
-// Headers cuts small headers from shared arrays, so that few of them need an allocation. No byte is
-// handed out twice, so a header may be kept for any time; it keeps its array alive. The zero value is
-// ready for use, by one goroutine at a time.
+// Headers allocates small headers from shared arrays, so that few of them need a heap allocation. No
+// byte is handed out twice, so a header may be kept indefinitely; it keeps its array alive. The zero
+// value is ready for use, by one goroutine at a time.
 type Headers struct {
 	rest []byte // the unused part of the newest array
 	size int    // of that array; it starts small, in case there is only one header

@@ -23,9 +23,9 @@ type Identity struct {
 	Hello Hello
 }
 
-// Check refuses a connection from another cluster, or one meant for another node. After several
-// nodes restart, names and addresses may lead to the wrong one, and the dialler would stay
-// connected to it. Node 0 accepts any.
+// Check refuses a connection from another cluster, or one meant for another node. After several nodes
+// restart, a name or address may lead to the wrong node, and without this check the dialler would
+// stay connected to it. If node is 0, the dialler accepts any node.
 func (id *Identity) Check(h Hello, node block.NodeID) error {
 	if h.Cluster != id.Hello.Cluster {
 		return block.Errorf(block.Denied,
@@ -55,7 +55,7 @@ func AppendHello(dst []byte, h Hello) []byte {
 	return binary.LittleEndian.AppendUint64(dst, h.Session)
 }
 
-// DecodeHello is the inverse of AppendHello. Kinds Invalid, Unsupported.
+// DecodeHello is the inverse of AppendHello. Its errors are of kind Invalid or Unsupported.
 func DecodeHello(p []byte) (Hello, error) {
 	var h Hello
 	if len(p) < 1 || p[0] != helloVersion {

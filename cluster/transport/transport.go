@@ -21,8 +21,8 @@ const (
 	MaxHeaderBytes = 256 << 10
 	// MaxPayloads bounds the payload buffers of one message.
 	MaxPayloads = 256
-	// MaxFrameBytes is the size at which a frame is closed. A larger message (at most one entry)
-	// travels in its own frame.
+	// MaxFrameBytes is the size at which a frame takes no more messages. A larger message (at most
+	// one entry) travels in its own frame.
 	MaxFrameBytes = 1 << 20
 	// MaxQueueBytes bounds the messages queued for one peer. Beyond it Send refuses them: control
 	// messages are dropped, and senders hold data back.
@@ -67,9 +67,9 @@ const (
 	TypeUsage     Type = 9 // cluster/node: what volumes with a quota use in groups that the sender leads
 )
 
-// Message is the unit of transfer. Send takes over one hold on each payload, and Receive passes one
-// to the handler. The header's ownership passes along too: the sender must not touch it after Send,
-// nor the transport after Receive.
+// Message is the unit of transfer. Send takes over one reference to each payload, and Receive passes
+// one to the handler. Ownership of the header moves in the same way: the sender must not touch the
+// header after Send, and the transport must not touch it after Receive.
 type Message struct {
 	Type     Type
 	Header   []byte

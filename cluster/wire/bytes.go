@@ -56,7 +56,7 @@ func (r *reader) uuid() (u [16]byte) {
 	return u
 }
 
-// crcs appends n checksums to dst. If there are fewer left, it allocates nothing.
+// crcs appends n checksums to dst. If the input has fewer than n left, it allocates nothing.
 func (r *reader) crcs(dst []uint32, n int) []uint32 {
 	b := r.take(4 * n)
 	if len(b) > 0 && cap(dst)-len(dst) < n {
@@ -84,7 +84,7 @@ func appendCRCs(dst []byte, crcs []uint32) []byte {
 	return dst
 }
 
-// end returns an error unless all bytes, and no more, were read.
+// end returns an error if the input was too short, or has unread bytes left.
 func (r *reader) end(what string) error {
 	switch {
 	case r.short:

@@ -16,8 +16,7 @@ type CommandType uint8
 const (
 	// CmdWrite stores the payload at (Chunk, Block): 1 to 256 blocks of one chunk.
 	CmdWrite CommandType = 1
-	// CmdZero makes Count blocks from (Chunk, Block) read as zero, by zero extents. It has no
-	// payload.
+	// CmdZero writes zero extents, so that Count blocks from (Chunk, Block) read as zero. It has no payload.
 	CmdZero CommandType = 2
 	// CmdMark writes a range marker: all blocks of the chunks [Chunk, ToChunk) that this group
 	// holds read as zero (S3). Trim, write-zeroes and shrink use it.
@@ -27,8 +26,8 @@ const (
 	// CmdDelete turns the volume's record into a tombstone and puts a range marker over all of its
 	// chunks.
 	CmdDelete CommandType = 5
-	// CmdResize sets Size, if its settings counter is higher. It carries VolumeValue, like
-	// CmdFence.
+	// CmdResize sets Size, if the command's Settings counter is higher than that of the volume's
+	// record. It carries VolumeValue, like CmdFence.
 	CmdResize CommandType = 6
 	// CmdFeature raises the group's feature level to Feature.
 	CmdFeature CommandType = 7
@@ -125,7 +124,7 @@ func (c *Command) View() block.Generation {
 	return c.Generation
 }
 
-// SetView sets what View returns, in a new command.
+// SetView sets what View returns. It must be called on a command that has no view yet.
 func (c *Command) SetView(g block.Generation) {
 	if g != block.GenerationLatest {
 		c.Flags, c.Generation = c.Flags|flagView, g
@@ -176,8 +175,8 @@ type ApplyResult struct {
 	// Version is the version of this entry. For a repeated opSeq, it is the version of the entry
 	// that first carried it, if known.
 	Version block.Version
-	// For CmdFence, CmdDelete and CmdResize: the record after the command. For a fence, also the
-	// epoch and nonce that it replaced.
+	// Record is the volume's record after a CmdFence, CmdDelete or CmdResize. After a CmdFence,
+	// ReplacedEpoch and ReplacedNonce are the epoch and nonce that the fence replaced.
 	Record        VolumeRecord
 	ReplacedEpoch block.Epoch
 	ReplacedNonce block.Nonce

@@ -12,8 +12,8 @@ const (
 	commandHeadBytes = 80
 	// MaxWriteBlocks bounds the blocks of one CmdWrite and of one ReqRead.
 	MaxWriteBlocks = block.MaxEntryBytes / block.Size
-	// The other constants apply to CmdWrite and CmdRecall. Earlier builds wrote a payload id into the
-	// unused bytes, but no build ever read it.
+	// The remaining constants apply to CmdWrite and CmdRecall. Earlier builds wrote a payload id into
+	// the unused bytes, but no build ever read it.
 	unusedBytes    = 24
 	payloadBytesAt = commandHeadBytes + 8 + unusedBytes
 	writeBytes     = payloadBytesAt + 12

@@ -4,8 +4,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// CopyKind is the kind of a request from a replica that is behind to another replica (C3). The
-// values are part of the protocol.
+// CopyKind is the kind of a request that a lagging replica sends to another replica (C3). The values
+// are part of the protocol.
 type CopyKind uint8
 
 const (
@@ -28,8 +28,8 @@ const (
 	MaxCopyRuns = 256
 	// MaxCopyBlocks bounds the blocks of all runs together.
 	MaxCopyBlocks = 256
-	// MaxCopyScanBytes is the size of records at which the answer to a scan ends. A single record
-	// may be larger.
+	// MaxCopyScanBytes bounds the answer to a scan: once its records reach this size, no more are
+	// added. A single record may be larger.
 	MaxCopyScanBytes = 96 << 10
 )
 

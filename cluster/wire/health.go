@@ -55,10 +55,10 @@ type DiskHealth struct {
 	// Corrupt counts reads and moves of blocks that failed their checksums since the node was
 	// started.
 	Corrupt uint64
-	// Lost counts the damaged ranges that could not be repaired, as far as known.
+	// Lost counts the known damaged ranges that could not be repaired.
 	Lost uint32
-	// Reason describes, for people, why the disk is not OK or will not stay so. It has at most 1
-	// KiB.
+	// Reason is a human-readable explanation of why the disk is not OK, or will not stay OK. It is at
+	// most 1 KiB long.
 	Reason string
 }
 
@@ -115,7 +115,7 @@ type NodeHealth struct {
 	// Retired is the number of replicas here that are not the node's active replica of their group (see
 	// cluster/node/seat.go), such as replaced ones whose data have not been removed yet.
 	Retired uint32
-	// Copies are the replicas that are being filled or wait for that.
+	// Copies are the replicas that are being filled, or are waiting to be.
 	Copies []CopyHealth
 	// Given is how many replicas the metadata store assigns to the node, as far as the node knows.
 	// Missing is how many of them are not on its disks.

@@ -40,9 +40,9 @@ func (k RequestKind) OfNode() bool {
 	return k == ReqHealth || k == ReqTier || k == ReqRecall || k == ReqFill
 }
 
-// TierOrder is an order to make all of a volume's data cold, as of the order's arrival. With Recall, it is an
-// order to bring all of the volume's data back to the disks. With an ID but no volume, it is an order to
-// check the object store (see TierCheck). ID is the Nonce of the requests that repeat the order.
+// TierOrder is an order to make cold all data that a volume has when the order arrives. With Recall, it
+// is an order to bring all of the volume's data back to the disks. With an ID but no volume, it is an
+// order to check the object store (see TierCheck). ID is the Nonce of the requests that repeat the order.
 type TierOrder struct {
 	Volume block.VolumeID
 	ID     block.Nonce
@@ -60,8 +60,8 @@ type Request struct {
 	Layout block.LayoutVersion
 
 	// For ReqPropose. The payload, if any, is the message's only payload buffer. LeaderSilent means
-	// that the leader does not answer the gateway. A follower that knows a leader then asks it to
-	// hand over the leadership.
+	// that the leader does not answer the gateway. If a follower receives such a request and knows
+	// the leader, it asks the leader to hand over leadership.
 	Command      Command
 	LeaderSilent bool
 
@@ -69,7 +69,7 @@ type Request struct {
 	Volume     block.VolumeID
 	Epoch      block.Epoch
 	Nonce      block.Nonce
-	Generation block.Generation // of the view; GenerationLatest
+	Generation block.Generation // the view to read: a snapshot's generation, or GenerationLatest
 	Chunk      block.Chunk
 	ToChunk    block.Chunk
 	Block      block.Index
@@ -90,7 +90,7 @@ type Request struct {
 type Status uint8
 
 const (
-	// StatusOK: the answer is in the response. For ReqPropose, it is the answer of apply.
+	// StatusOK: the answer is in the response. For ReqPropose, it is the result of applying the command.
 	StatusOK Status = 1
 	// StatusNotLeader: nothing was proposed. Leader is the node to ask instead, if known.
 	StatusNotLeader Status = 2

@@ -33,7 +33,7 @@ type TierReport struct {
 	Deleted       uint64 `json:"deleted"`        // objects
 	Recalled      uint64 `json:"recalled"`       // bytes of blocks that came back to the disks
 	Errors        uint64 `json:"errors"`         // calls of the store that failed
-	Waiting       int    `json:"waiting"`        // reads that wait for the store now
+	Waiting       int    `json:"waiting"`        // reads that are waiting for the store now
 	// Lost are ranges that cannot be read because the store has lost them. LostMore is the number
 	// of lost ranges that are not listed.
 	Lost     []TierRange `json:"lost,omitempty"`
@@ -44,11 +44,11 @@ type TierReport struct {
 	// the last few seconds.
 	UploadRate uint64 `json:"upload_rate,omitempty"`
 	FetchRate  uint64 `json:"fetch_rate,omitempty"`
-	// Shared says why a copy of the cluster may be using the same store, so that nothing is deleted
-	// there. It is empty if all is well.
+	// Shared says why the node suspects that a copy of the cluster uses the same store. While it
+	// does, it deletes nothing from the store. Shared is empty if all is well.
 	Shared string `json:"shared,omitempty"`
-	// Spare counts the objects that no volume needs and that are still kept, as far as the node has
-	// looked since its start. SpareBytes is their size.
+	// Spare counts the objects that no volume needs but that are still kept, among those that the
+	// node has examined since it started. SpareBytes is their size.
 	Spare      uint64 `json:"spare,omitempty"`
 	SpareBytes uint64 `json:"spare_bytes,omitempty"`
 	// Copying means that some objects still have to be copied from the previous object store.
@@ -93,7 +93,7 @@ type TierCheck struct {
 	Problem string `json:"problem,omitempty"`
 }
 
-// Add adds the findings for other groups.
+// Add adds to c the findings in o, which are for other groups.
 func (c *TierCheck) Add(o *TierCheck) {
 	c.Listed += o.Listed
 	c.Missing += o.Missing

@@ -14,42 +14,43 @@ import (
 )
 
 const (
-	// gatherBlocks is the unit of gathering: the blocks that the largest read asks for.
+	// gatherBlocks is the unit of gathering. It equals the number of blocks in the largest read.
 	gatherBlocks = 256
 	// gatherAfter is how many bytes clients must write between the start of one pass and the next.
 	gatherAfter = 4 << 20
-	// gatherRest is the minimum pause after each unit. The pause is never shorter than the work was, so
-	// a disk is busy for at most half of the time.
+	// gatherRest is the minimum pause after each unit. The pause also lasts at least as long as the
+	// unit took, so gathering keeps a disk busy for at most half of the time.
 	gatherRest = 10 * time.Millisecond
 	// gatherLooks bounds how many chunks one step checks in memory.
 	gatherLooks = 4096
-	// At most 1/gatherAhead of a disk's room is copied before a checkpoint frees the old places.
+	// gatherAhead limits copying between checkpoints, which free the blocks' old locations, to
+	// 1/gatherAhead of the disk's room.
 	gatherAhead = 64
 )
 
 // Gatherer defragments blocks that random writes have scattered over the log: it copies the blocks of each
 // MiB to one place while the disk is idle. Without that, a read of 1 MiB may take hundreds of disk reads.
 //
-// It works in passes through the chunks that have changed since the last pass. A pass begins with a
-// checkpoint, so that the logs release their claims (L7). The contents, versions and ages of chunks
-// do not change.
+// It works in passes over the chunks that have changed since the last pass. A pass begins with a
+// checkpoint, so that the Raft logs can be truncated and release their claims on segments (L7).
+// Gathering does not change the contents, versions or ages of chunks.
 type Gatherer struct {
 	disk    Disk
 	cfg     *Config
 	clients pace.Meter
 
 	// seen holds each replica's applied version when the last pass began, and next holds the same for
-	// the current pass. A replica without an entry was created since.
+	// the current pass. A replica that has no entry was created after that pass began.
 	seen, next map[seglog.ReplicaKey]block.Version
 	passing    bool
-	written    uint64 // by clients, in bytes, when the last pass began
-	copied     uint64 // bytes, since the node was opened; never more than clients have written in that time
+	written    uint64 // bytes that clients had written when the last pass began
+	copied     uint64 // bytes copied since the node was opened; never more than clients wrote in that time
 	ahead      int64  // bytes copied since the Gatherer's last checkpoint
 
 	group   block.GroupID // position of the pass
 	walk    index.Walk
 	chunk   index.ChunkState
-	unit    block.Index // first block of the next unit in chunk; BlocksPerChunk: chunk is done
+	unit    block.Index // first block of the next unit in chunk, or BlocksPerChunk if chunk is done
 	working bool        // a step, or the pause after it, is in progress
 }
 
@@ -106,7 +107,8 @@ func (g *Gatherer) step() {
 	}
 }
 
-// checkpoint frees old places and, by the truncation that follows, releases claims.
+// checkpoint frees the old locations of the copied blocks. The log truncation that follows it
+// releases the logs' claims on segments.
 func (g *Gatherer) checkpoint() {
 	g.ahead, g.working = 0, true
 	g.disk.CheckpointAll(func(error) { g.working = false })
@@ -165,7 +167,7 @@ func (g *Gatherer) look() {
 		}
 	}, func() {
 		var blocks []seglog.Move
-		if err == nil { // otherwise a read or a scrub reports it
+		if err == nil { // a read or a scrub will report the error
 			blocks = scattered(rep.Key(), &g.chunk, l.Runs(), cfg.GatherPieces)
 		}
 		if blocks == nil {

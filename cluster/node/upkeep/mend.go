@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxSuspects bounds the ranges that a disk remembers. Further ones are found again by the next
-	// read, or when their segment is collected.
+	// maxSuspects bounds the suspect ranges that a Mender remembers. A range beyond the limit is
+	// dropped, and is found again when it is next read or when its segment is collected.
 	maxSuspects = 1024
 	// mendPause is the pause between two attempts at a range that could not be repaired.
 	mendPause = 10 * time.Second
@@ -54,10 +54,10 @@ type mending struct {
 	rep     Replica
 	rotten  []rottenRun    // nil: not searched for yet
 	lost    int            // blocks that no replica could supply
-	known   bool           // tried before, so its lost blocks are already logged
+	known   bool           // the range was tried before, so its lost blocks are already logged
 	helpers []block.NodeID // nodes, in the order in which they are asked
 	turn    int            // index in helpers of the next one to ask for rotten[0]
-	ask     uint64         // the request waiting for its answer; 0: none
+	ask     uint64         // id of the request in flight, or 0
 	timer   loop.Timer
 }
 
@@ -106,8 +106,8 @@ func (m *Mender) add(w *mending) {
 	m.next()
 }
 
-// Upkeep starts repairing a range that has waited for room. If there is none, it retries a range that
-// no replica could supply: one may have the data by now, or the range may have been overwritten.
+// Upkeep starts repairing a range that was waiting for disk space. If no range is waiting, it retries one
+// that no replica could supply: a replica may have the data by now, or the range may have been overwritten.
 func (m *Mender) Upkeep(now clock.Instant) {
 	m.next()
 	if len(m.lost) == 0 || m.work != nil || len(m.waiting) > 0 {
@@ -172,7 +172,7 @@ func (w *mending) look() {
 	})
 }
 
-// findRotten reads runs block by block and returns the rotten ones. It blocks.
+// findRotten reads runs block by block and returns the runs of rotten blocks. It does blocking I/O.
 func findRotten(log *seglog.Log, s suspect, runs []index.Run) (out []rottenRun) {
 	buf := payload.New(block.Size)
 	defer buf.Release()
@@ -310,8 +310,8 @@ func (w *mending) take(resp *wire.Response, bufs []*payload.Buf) {
 	buf := bufs[0]
 	buf.Retain()
 	d.Log().Store([]seglog.Move{r.Move}, buf.Bytes(), func(ms []seglog.Move) {
-		// The index compares locations. If the segment has been reused, the same location holds
-		// other data.
+		// The index identifies the moved blocks by their old location. If that segment has been
+		// reused, the location now holds other data, so the move must not be applied.
 		if d.Log().Generation(r.From.Segment) == r.generation {
 			d.ApplyMoves(ms)
 		}

@@ -20,7 +20,8 @@ import (
 type Config struct {
 	Loop     loop.Loop
 	Counters *BlockCounters
-	// LagBytes is how much the logs may claim after a checkpoint. More means that a follower lags.
+	// LagBytes is how many bytes the Raft logs may still claim after a checkpoint. If they claim
+	// more, a follower is lagging.
 	LagBytes int64
 
 	// The remaining fields are documented in node.Pace.
@@ -56,7 +57,7 @@ type Disk interface {
 
 	// ClientOps returns the number of client writes and reads so far.
 	ClientOps() uint64
-	// Idle reports whether no checkpoint, and no copy of a replica, uses the disk.
+	// Idle reports whether the disk is in use neither by a checkpoint nor by the copying of a replica.
 	Idle() bool
 	// CheckpointAll checkpoints all replicas. The disk must be idle.
 	CheckpointAll(done func(error))

@@ -27,8 +27,7 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// Flow-control windows and buffers. They are fixed, because gRPC's estimator would cost a ping per
-// read.
+// Flow-control windows and buffers. They are fixed, because gRPC's bandwidth estimator would cost a ping per read.
 const (
 	streamWindow = 8 << 20
 	connWindow   = 16 << 20

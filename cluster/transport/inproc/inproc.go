@@ -33,8 +33,8 @@ type Resets struct {
 // destination and class happen in call order, or not at all.
 type Route interface {
 	// Carry runs deliver on the loop of network to, or runs drop (anywhere, at any time) if the
-	// message is lost. urgent is for opening and closing a connection: it is delivered before
-	// everything sent later, and is never lost on its own.
+	// message is lost. urgent marks a message that opens or closes a connection. Such a message is
+	// delivered before everything sent later, and is lost only if the whole connection is.
 	Carry(to *Network, c transport.Class, bytes int, urgent bool, deliver, drop func())
 }
 

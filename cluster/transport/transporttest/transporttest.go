@@ -28,7 +28,7 @@ type Env struct {
 	Wait func(changed <-chan struct{}, cond func() bool) bool
 	// Listen is an address to listen on. Nobody listens on Nowhere.
 	Listen, Nowhere string
-	// Reserve, if set, returns an address that no other process takes between two listeners.
+	// Reserve, if set, returns an address that no other process will take while the test is not listening on it.
 	Reserve func(testing.TB) string
 }
 

@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// Interval is the length of a sample, and Samples the length of a history: one hour.
+	// Interval is the time that one sample covers. Samples is the number of samples in a history: one hour.
 	Interval = 10 * time.Second
 	Samples  = 360
-	// MaxVolumes bounds the volumes that have a history of their own. All others count in the total.
+	// MaxVolumes bounds the volumes that have their own history. Further volumes count only in the total.
 	MaxVolumes = 256
 	// beat is the interval that Now reports on.
 	beat = 2 * time.Second
@@ -32,14 +32,14 @@ type Recorder struct {
 	// others holds the times of volumes that are not in volumes, or were removed from it.
 	others map[string]*Times
 	all    track
-	seen   map[block.VolumeID]gateway.Stats // of the attached volumes at the last beat
+	seen   map[block.VolumeID]gateway.Stats // stats of the attached volumes at the last beat
 
 	last    time.Time // the last beat
 	now     *clusterpb.Activity
 	rates   []*clusterpb.VolumeActivity
 	beats   int       // since the last sample
 	samples int       // taken so far; each track has sample n at n%Samples
-	begin   time.Time // of the next sample
+	begin   time.Time // start of the period that the next sample covers
 }
 
 // volume is a volume that has clients here, or had some in the last hour.
@@ -52,8 +52,8 @@ type volume struct {
 	idle     int               // samples since it was last attached or used
 }
 
-// New returns a Recorder for a gateway that serves the protocols. attached returns the volumes that
-// it has attached.
+// New returns a Recorder for a gateway that serves the given protocols. attached returns the volumes
+// that the gateway has attached.
 func New(attached func() []gateway.OpenVolume, protocols ...string) *Recorder {
 	r := &Recorder{attached: attached, volumes: map[block.VolumeID]*volume{}, others: map[string]*Times{},
 		now: &clusterpb.Activity{}}
@@ -171,8 +171,8 @@ func (r *Recorder) Times(g block.Geometry, protocol string) (t *Times, done func
 	})
 }
 
-// makeRoom drops the volume that nobody has used for the longest time. It reports whether there was
-// one.
+// makeRoom evicts the least recently used of the volumes that are neither attached nor in use. It
+// reports whether there was one.
 func (r *Recorder) makeRoom() bool {
 	var oldest block.VolumeID
 	idle := -1

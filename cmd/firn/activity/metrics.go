@@ -7,8 +7,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// exported holds the bounds of the metrics' buckets, in seconds. The smallest suit reads from
-// memory, the largest a stall.
+// exported holds the bounds of the metrics' buckets, in seconds. The smallest bounds resolve reads
+// from memory, and the largest resolve stalls.
 var exported = []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
 
 var (

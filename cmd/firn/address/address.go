@@ -56,8 +56,8 @@ func ListenError(flag, addr string, err error) error {
 	return block.Wrap(block.Invalid, err, "%s %s", flag, addr)
 }
 
-// Listener is a socket whose address others need to know. Addr is the bound address, set by Flag. Advertise
-// is the address to give to others, if AdvertisedFlag has set one.
+// Listener is a socket whose address others need to know. Addr is the bound address, and Flag is the name of the
+// flag that set it. Advertise is the address to give to others, if the flag named by AdvertisedFlag has set one.
 type Listener struct {
 	Addr           net.Addr
 	Flag           string
@@ -84,10 +84,10 @@ func ThisMachine(log *slog.Logger, toward string) *Machine {
 // routeTime bounds the search for the route to etcd, which may have to resolve names.
 const routeTime = 2 * time.Second
 
-// Reaches returns the address at which others reach a listener. An advertised address comes first,
-// then the one that the listener is bound to. If it listens on every address, the answer is the one
-// that this machine uses to reach etcd on another machine, or else its only address. If there are
-// several addresses and none leads to etcd, the error is of kind Invalid.
+// Reaches returns the address at which others reach a listener. That is the advertised address if
+// there is one, and otherwise the bound address. If the listener is bound to every address, Reaches
+// chooses the address that this machine uses to reach etcd on another machine, or else the machine's
+// only address. If there are several addresses and none leads to etcd, the error is of kind Invalid.
 func (m Machine) Reaches(ctx context.Context, l Listener) (string, error) {
 	if strings.HasPrefix(l.Advertise, "unix:") && l.Flag == "--nbd" {
 		return l.Advertise, nil
@@ -129,7 +129,7 @@ func (m Machine) Reaches(ctx context.Context, l Listener) (string, error) {
 	return net.JoinHostPort(own[0], port), nil
 }
 
-// nameRetry is the pause after a name that did not resolve to this machine.
+// nameRetry is the pause before retrying a name that did not resolve to this machine.
 const nameRetry = time.Second
 
 // listenByName is like Listen, but waits while the name in addr does not resolve to this machine.
@@ -158,9 +158,8 @@ func listenByName(ctx context.Context, log *slog.Logger, flag, addr string) (net
 	}
 }
 
-// NodeAddress checks whether a node can listen on addr, before the node touches its disks. It
-// returns the address to advertise. An empty result means the address that the node will be bound
-// to.
+// NodeAddress checks whether a node can listen on addr, before the node touches its disks. It returns the
+// address to advertise. An empty result means that the node should advertise the address that it binds.
 func (m Machine) NodeAddress(ctx context.Context, addr, advertise string) (string, error) {
 	l, err := listenByName(ctx, m.log, "--listen", addr)
 	if err != nil {
@@ -205,8 +204,8 @@ func (m Machine) route(ctx context.Context) netip.Addr {
 	return netip.Addr{}
 }
 
-// reachedOver returns a function that reports whether an address leads to a listener that accepts
-// all addresses of IPv4, of IPv6, or of both.
+// reachedOver returns a function that reports whether a listener can be reached at a given IP
+// address. every is the wildcard address that the listener is bound to, for IPv4, IPv6 or both.
 func reachedOver(every net.Addr) func(netip.Addr) bool {
 	tcp, ok := every.(*net.TCPAddr)
 	only4 := ok && tcp.IP.To4() != nil

@@ -14,8 +14,8 @@ func (a adminAPI) Activity(ctx context.Context, r *clusterpb.ActivityRequest) (*
 	return a.Server.Activity(ctx, r)
 }
 
-// Activity returns what clients do with the volumes of this gateway, or of all. It never fails: the
-// answer says what is missing.
+// Activity returns what clients do with the volumes of this gateway if r.Own is set, and otherwise of
+// all gateways. It never fails: the response says what is missing.
 func (s *Server) Activity(ctx context.Context, r *clusterpb.ActivityRequest) (*clusterpb.ActivityResponse, error) {
 	here := &clusterpb.GatewayActivity{Gateway: s.id}
 	here.All, here.Volumes = s.activity.Now()

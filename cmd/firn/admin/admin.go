@@ -35,7 +35,7 @@ type Config struct {
 	Version, NBDAddr string
 
 	Store meta.Store
-	// Usage may be nil. Then there is no warning before etcd is full.
+	// Usage may be nil, in which case there is no warning when etcd is nearly full.
 	Usage   *EtcdUsage
 	Catalog *Catalog
 	Gateway *gateway.Gateway
@@ -43,7 +43,7 @@ type Config struct {
 	Others *peers.Others
 	// Creds are used for the API, both as a server and as a client.
 	Creds credentials.TransportCredentials
-	// Certificates may be nil. Then there is no warning before certificates expire.
+	// Certificates may be nil, in which case there is no warning when certificates are about to expire.
 	Certificates *Certificates
 	// Caches may be nil if there are none.
 	Caches Caches
@@ -92,9 +92,8 @@ type adminAPI struct {
 	nbd *nbd.Server
 }
 
-// Serve serves the API on l until stop is called. The API can end connections of nbd and iscsi.
-// iscsi is nil for a gateway without iSCSI. If the server ends by itself, Serve calls failed with
-// the reason.
+// Serve serves the API on l until stop is called. The API can close connections of the servers nbd and iscsi. iscsi
+// is nil for a gateway without iSCSI. If the API server stops unexpectedly, Serve calls failed with the reason.
 func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, failed func(error)) (stop func()) {
 	s.targets = iscsi
 	s.clients = func() []*clusterpb.Problem {
@@ -128,7 +127,7 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 	}
 }
 
-// streamed applies an interceptor that needs no request to streams.
+// streamed turns a unary interceptor into a stream interceptor. The unary one must not use its request.
 func streamed(around grpc.UnaryServerInterceptor) grpc.StreamServerInterceptor {
 	return func(server any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 		_, err := around(stream.Context(), nil, nil,
@@ -137,7 +136,7 @@ func streamed(around grpc.UnaryServerInterceptor) grpc.StreamServerInterceptor {
 	}
 }
 
-// together calls fn for all at the same time, and returns the results in their order.
+// together calls fn concurrently for each element of all, and returns the results in the order of all.
 func together[T, R any](all []T, fn func(T) R) []R {
 	results := make([]R, len(all))
 	var running sync.WaitGroup
@@ -148,7 +147,7 @@ func together[T, R any](all []T, fn func(T) R) []R {
 	return results
 }
 
-// tryTogether is together for calls that may fail. It returns the first error in their order.
+// tryTogether is together for calls that may fail. It returns the first error in the order of all.
 func tryTogether[T any](all []T, fn func(T) error) error { return cmp.Or(together(all, fn)...) }
 
 // Ready returns the reason why no volume can be attached here now, or nil.

@@ -61,9 +61,9 @@ const (
 
 // Admit opens a volume for an NBD client, if its host may use the volume (F9).
 //
-// The volume's record lists the admitted hosts. It is read again once the volume is attached here. From
-// then on a host can be removed only through another attachment, which fences this one. So while etcd does
-// not answer, the list that was read for the last client is still valid.
+// The volume's record lists the admitted hosts. Admit reads the record again once the volume is
+// attached here. From then on a host can be removed only through another attachment, which fences
+// this one. So while etcd does not answer, the list that was read for the last client is still valid.
 func (s *Server) Admit(ctx context.Context, name string) (*Use, error) {
 	client, _ := nbd.ClientOf(ctx)
 	who := visitorOf(client)
@@ -74,7 +74,7 @@ func (s *Server) Admit(ctx context.Context, name string) (*Use, error) {
 	}
 	for range admitAttempts {
 		v, err := s.record(ctx, name)
-		if errors.Is(err, block.NotFound) { // perhaps a snapshot: everybody may read those
+		if errors.Is(err, block.NotFound) { // the name may be that of a snapshot, which any host may read
 			h, err := s.gateway.OpenFor(ctx, name, use)
 			if err != nil {
 				return nil, err

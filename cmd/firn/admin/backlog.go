@@ -9,8 +9,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// backlog sums up the copies that drains and additional replicas still need. It returns nil if there
-// are none.
+// backlog totals the replica copies that are still needed to drain disks and to add replicas. It
+// returns nil if there are none.
 func (s *Server) backlog(ctx context.Context, groups []meta.GroupMeta, nodes []*clusterpb.Node,
 	repairs []*clusterpb.Repair) (*clusterpb.Backlog, error) {
 	wanted := map[block.GroupID]int{}

@@ -17,7 +17,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// backupAPI implements the API through which backups report.
+// backupAPI implements the API through which `firn backup` reports its status.
 type backupAPI struct {
 	clusterpb.UnimplementedBackupsServer
 	*Server
@@ -103,8 +103,8 @@ func (s *Server) backupsOfAll(ctx context.Context,
 	return out, err
 }
 
-// maxBackupProblems bounds the backups that get a warning of their own. A single unreachable store fails
-// the backups of all volumes.
+// maxBackupProblems bounds the backups that get a separate warning, because a single unreachable
+// store fails the backups of all volumes.
 const maxBackupProblems = 5
 
 // backupProblems reports backups that have failed or are overdue.

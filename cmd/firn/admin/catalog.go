@@ -13,8 +13,8 @@ import (
 )
 
 // Catalog gives blocking callers, such as the API and the gateway, access to the cluster's volumes.
-// The client itself runs on its loop. Other clients may serve some of the volumes, on loops of their
-// own (cluster.Spread).
+// It wraps a cluster.Client, which runs on a loop. Other clients may serve some of the volumes, on
+// their own loops (cluster.Spread).
 type Catalog struct {
 	loop   *loop.System
 	store  meta.Store
@@ -86,8 +86,8 @@ func (c *Catalog) epoch(ctx context.Context, id block.VolumeID) (block.Epoch, er
 	return call(ctx, client.Loop(), func(done func(block.Epoch, error)) { done(client.Epoch(id), nil) }, nil)
 }
 
-// find finds a volume by its name or, if there is none, by its UUID. So a client that uses the
-// volume can find it again after a rename.
+// find finds a volume by its name or, if no volume has that name, by its UUID. The UUID lets a client
+// that uses the volume find it again after a rename.
 func (c *Catalog) find(ctx context.Context, name string) (meta.VolumeMeta, error) {
 	v, err := meta.FindVolume(ctx, c.store, name)
 	if !errors.Is(err, block.NotFound) {
@@ -105,7 +105,7 @@ func (c *Catalog) find(ctx context.Context, name string) (meta.VolumeMeta, error
 	return v, err
 }
 
-// snapshot finds a readable snapshot by its UUID. Kind NotFound if there is none.
+// snapshot finds a readable snapshot by its UUID. It fails with kind NotFound if there is none.
 func (c *Catalog) snapshot(ctx context.Context, id block.VolumeID) (v meta.VolumeMeta, s meta.Snapshot, err error) {
 	all, err := meta.ListSnapshots(ctx, c.store)
 	for _, of := range all {

@@ -31,7 +31,7 @@ type Certificates struct {
 
 	mu    sync.Mutex
 	at    time.Time
-	found []*clusterpb.Problem // problems of others' certificates, at the last check
+	found []*clusterpb.Problem // problems with the certificates of other processes, at the last check
 }
 
 // peer is another process that presents a certificate.

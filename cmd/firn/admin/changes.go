@@ -12,7 +12,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// changed is a snapshot that maps only what has changed since an older one.
+// changed is a view of a snapshot whose Map reports only what has changed since an older snapshot.
 type changed struct {
 	*cluster.Attachment
 	since meta.Snapshot

@@ -67,7 +67,7 @@ type reply[T any] struct {
 	err     error
 }
 
-// askOthers asks all gateways but this one at the same time, each for at most limit.
+// askOthers calls ask concurrently for all gateways but this one. limit is the timeout of each call.
 func askOthers[T any](ctx context.Context, s *Server, gateways []meta.GatewayMeta, limit time.Duration,
 	ask func(context.Context, grpc.ClientConnInterface) (T, error)) []reply[T] {
 	others := slices.DeleteFunc(slices.Clone(gateways), func(g meta.GatewayMeta) bool { return g.ID == s.id })

@@ -46,13 +46,13 @@ func (s *Server) parentOf(ctx context.Context, v meta.VolumeMeta) (string, error
 	return parentName(v, []meta.VolumeMeta{of}, []meta.SnapshotsMeta{snapshots}), err
 }
 
-// parentName returns the full name of a clone's parent, or "" if v is no clone.
+// parentName returns the full name of a clone's parent, or "" if v is not a clone.
 func parentName(v meta.VolumeMeta, volumes []meta.VolumeMeta, snapshots []meta.SnapshotsMeta) string {
 	p := v.Parent
 	if p == nil {
 		return ""
 	}
-	volume, name := p.Volume.String(), fmt.Sprint(p.Generation) // a restored etcd may lack them for a moment
+	volume, name := p.Volume.String(), fmt.Sprint(p.Generation) // a restored etcd may briefly lack the names
 	if i := slices.IndexFunc(volumes, func(o meta.VolumeMeta) bool { return o.ID == p.Volume }); i >= 0 {
 		volume = volumes[i].Name
 	}
@@ -67,11 +67,12 @@ func parentName(v meta.VolumeMeta, volumes []meta.VolumeMeta, snapshots []meta.S
 }
 
 const (
-	// flattenTime is roughly how long one FlattenVolume takes, and flattenCopies how many pieces it copies
-	// at the same time, so that clients of the volume hardly notice.
+	// flattenTime is roughly how long one FlattenVolume takes. flattenCopies is how many pieces it
+	// copies concurrently, and is low so that clients of the volume hardly notice.
 	flattenTime   = time.Second
 	flattenCopies = 4
-	// flattenLimit limits how long another gateway may take. The last call looks at the whole volume.
+	// flattenLimit is the timeout of a FlattenVolume that is passed on to another gateway. It is long
+	// because the last call of a flatten scans the whole volume.
 	flattenLimit = time.Minute
 )
 
@@ -84,7 +85,7 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 		return nil, err
 	case v.Parent == nil && r.From == 0:
 		return nil, block.Errorf(block.Invalid, "volume %q is no clone: it needs no other volume", v.Name)
-	case v.Parent == nil: // another call has just ended it
+	case v.Parent == nil: // another call has just finished flattening the volume
 		return &clusterpb.FlattenVolumeResponse{Next: v.SizeBytes, Size: v.SizeBytes}, nil
 	}
 	if err := meta.CheckFlat(ctx, a.store, v.ID); err != nil {
@@ -108,7 +109,7 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 	if out.Next, out.Copied, err = f.copy(ctx, min(max(r.From, 0), f.end)); err != nil || out.Next < f.end {
 		return out, err
 	}
-	// The caller may not have begun at the start.
+	// The caller may not have started at offset 0, so check the whole volume for data that is still inherited.
 	if out.Next, err = f.missing(ctx); err != nil || out.Next < f.end {
 		return out, err
 	}
@@ -133,7 +134,7 @@ func (f *flattening) inherited(ctx context.Context, off int64) ([]block.Extent, 
 	}, nil)
 }
 
-// missing returns the first offset at which the clone needs its parent, or the end.
+// missing returns the first offset at which the clone still needs its parent, or f.end if there is none.
 func (f *flattening) missing(ctx context.Context) (int64, error) {
 	for at := int64(0); at < f.end; {
 		extents, err := f.inherited(ctx, at)
@@ -150,7 +151,7 @@ func (f *flattening) missing(ctx context.Context) (int64, error) {
 	return f.end, nil
 }
 
-// copy copies from an offset on, for about flattenTime. It returns where to continue.
+// copy copies inherited data for about flattenTime, starting at offset from. It returns where to continue.
 func (f *flattening) copy(ctx context.Context, from int64) (next, copied int64, err error) {
 	until := time.Now().Add(flattenTime)
 	for next = from; next < f.end && time.Now().Before(until); {

@@ -17,16 +17,16 @@ import (
 type wellness struct {
 	served servedReplicas
 	copies map[uint32][]wire.CopyHealth
-	// used is how many bytes of each volume the groups in led hold.
+	// used is, for each volume, how many bytes of it are held by the groups in led.
 	used     map[block.VolumeID]int64
 	led      map[block.GroupID]bool
 	cold     coldData
 	problems []*clusterpb.Problem
 }
 
-// addHealth asks the nodes for their health, and adds the answers to their disks. A node that
-// answers counts as alive even without a lease, since etcd may have been unavailable. If there is
-// an order to move a volume's data or to check the object store, it is sent along.
+// addHealth asks the nodes for their health, and adds the answers to the nodes' disks. A node that
+// answers counts as alive even without a lease, since etcd may have been unavailable. If there is an
+// order to move a volume's data or to check the object store, addHealth sends it to the nodes too.
 func (s *Server) addHealth(ctx context.Context, nodes []*clusterpb.Node, order wire.TierOrder) wellness {
 	w := wellness{served: newServed(), copies: map[uint32][]wire.CopyHealth{}, used: map[block.VolumeID]int64{},
 		led: map[block.GroupID]bool{}}
@@ -62,8 +62,8 @@ func (s *Server) addHealth(ctx context.Context, nodes []*clusterpb.Node, order w
 	return w
 }
 
-// reachProblem reports that this gateway reaches none of the nodes that are up. Groups without a majority
-// would show that too, but a new cluster has no groups.
+// reachProblem returns a problem if this gateway reaches none of the nodes that are up. Reports of
+// groups without a majority would reveal that too, but a new cluster has no groups.
 func (s servedReplicas) reachProblem(nodes []*clusterpb.Node) []*clusterpb.Problem {
 	up := false
 	for _, n := range nodes {
@@ -72,7 +72,7 @@ func (s servedReplicas) reachProblem(nodes []*clusterpb.Node) []*clusterpb.Probl
 		}
 		up = up || n.Alive
 	}
-	if !up { // each one is reported as down
+	if !up { // every node is already reported as down
 		return nil
 	}
 	return []*clusterpb.Problem{{Severity: clusterpb.SeverityError,
@@ -103,8 +103,8 @@ func (w *wellness) take(n *clusterpb.Node, h *wire.NodeHealth) {
 	w.problems = append(w.problems, healthProblems(n, h)...)
 }
 
-// addUsage adds how much data the volumes hold, if the leaders of all their groups have reported
-// that.
+// addUsage sets UsedBytes of each volume for which the leaders of all its groups have reported usage.
+// It also adds the volumes' cold usage.
 func (w *wellness) addUsage(volumes ...*clusterpb.Volume) {
 	for _, v := range volumes {
 		id, err := block.ParseUUID(v.Id)
@@ -237,7 +237,7 @@ func healthProblems(n *clusterpb.Node, h *wire.NodeHealth) (out []*clusterpb.Pro
 	return out
 }
 
-// rotProblem reports failed checksums. It is only a warning if all damage was repaired.
+// rotProblem reports failed checksums. If all damage was repaired, the problem is a warning, not an error.
 func rotProblem(node uint32, d *wire.DiskHealth) *clusterpb.Problem {
 	what := fmt.Sprintf("disk %v of node %d: checksums have failed in %d %s since the node was started", d.Disk, node,
 		d.Corrupt, console.Plural(int(d.Corrupt), "read"))

@@ -59,7 +59,7 @@ func (a adminAPI) RemoveDisk(ctx context.Context,
 }
 
 // movable returns how much data is on a node or disk. It returns an error of kind NoSpace if the
-// other nodes have no room for that.
+// other nodes have no room for that data.
 func (a adminAPI) movable(ctx context.Context, at meta.Storage) (bytes int64, err error) {
 	nodes, err := a.nodes(ctx)
 	if err != nil {

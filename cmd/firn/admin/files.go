@@ -105,8 +105,8 @@ func (s *Server) fileSystems(ctx context.Context, volumes []*clusterpb.Volume) (
 	return out, nil
 }
 
-// filesProblems reports file systems that have no server, no standby or no room. One whose last server
-// was stopped in order is out of use, and no problem.
+// filesProblems reports file systems that have no server, no standby or no room. A file system whose
+// servers were all stopped cleanly is out of use, and is not reported.
 func filesProblems(all []*clusterpb.FileSystem) (out []*clusterpb.Problem) {
 	warn := func(remedy, format string, args ...any) {
 		out = append(out, &clusterpb.Problem{Severity: clusterpb.SeverityWarning, What: fmt.Sprintf(format, args...),
