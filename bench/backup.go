@@ -20,12 +20,12 @@ import (
 )
 
 const (
-	// backupBytes is how much of the volume is written. It is backed up and restored backupTurns times.
+	// backupBytes is how much of the volume is written. The volume is backed up and restored backupTurns times.
 	backupBytes = 512 << 20
 	backupTurns = 3
 	// backupDays is the number of incremental backups, each after 1 % of the data has changed.
 	backupDays = 30
-	// plainWorkers is how many objects the plain upload and download move at once, as a backup does.
+	// plainWorkers is how many objects the plain upload and download transfer at once. A backup uses the same number.
 	plainWorkers = 8
 	// modelBytes is the size of the volume for which memory is measured, and modelPart the range that a
 	// backup works on at a time.
@@ -91,7 +91,7 @@ func (b *backupBench) run(ctx context.Context, args ...string) (r ran, err error
 	for {
 		select {
 		case <-tick.C:
-			status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", cmd.Process.Pid)) // it may have ended
+			status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", cmd.Process.Pid)) // it may have exited
 			_, peak, _ := strings.Cut(string(status), "VmHWM:")
 			var kib int64
 			if _, err := fmt.Sscan(peak, &kib); err == nil {
@@ -212,7 +212,7 @@ func (b *backupBench) speed(ctx context.Context) error {
 // empty removes all objects, so that the next backup is a full one.
 func (b *backupBench) empty() error { return os.RemoveAll(filepath.Join(b.objects, "bench", "firn")) }
 
-// write writes to a volume with fio. args say where.
+// write writes to a volume with fio. args are fio options that select which blocks to write.
 func (b *backupBench) write(ctx context.Context, volume string, args ...string) error {
 	out, err := exec.CommandContext(ctx, "fio", append([]string{"--name=bench", "--ioengine=nbd", "--iodepth=16",
 		"--uri=nbd://" + b.addr + "/" + volume, "--refill_buffers"}, args...)...).CombinedOutput()

@@ -15,7 +15,7 @@ import (
 const (
 	// catchUpBytes is how much data is copied to a node that lost its disk.
 	catchUpBytes = 10 << 30
-	// catchUpTime bounds that copy. simSeeds is the number of simulation seeds that are timed.
+	// catchUpTime is the timeout for that copy. simSeeds is the number of simulation seeds that are timed.
 	catchUpTime = 20 * time.Minute
 	simSeeds    = 30
 )

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// measureCeph runs the jobs of measureVolumes on an image of Ceph with three replicas. Measure both
-// in one run to compare them.
+// measureCeph runs the jobs of measureVolumes on a Ceph image with three replicas. To compare Ceph with Firn,
+// measure both in one run.
 func measureCeph(ctx context.Context, _, dir string, o options) ([]string, error) {
 	rows, err := measureAll(ctx, []server{{"ceph 3 replicas", 0, startCeph}}, dir, o)
 	if err != nil {
@@ -139,7 +139,7 @@ rbd_cache = false
 	return r, nil
 }
 
-// run runs a command to its end.
+// run runs a command and waits for it to exit.
 func (c *ceph) run(ctx context.Context, program string, args ...string) error {
 	_, err := c.output(ctx, program, args...)
 	return err
@@ -154,7 +154,7 @@ func (c *ceph) output(ctx context.Context, program string, args ...string) (stri
 	return string(out), nil
 }
 
-// serve starts a daemon. It waits for port, unless that is 0.
+// serve starts a daemon. If port is not 0, serve waits until the daemon accepts connections on it.
 func (c *ceph) serve(ctx context.Context, port int, program, id string) error {
 	r, err := launch(ctx, at(port), program, "-f", "-i", id)
 	if err != nil {

@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	// cloneBytes is the size of the volume that is cloned. It fits into the gateway's memory twice.
+	// cloneBytes is the size of the volume that is cloned. Two copies fit in the gateway's memory cache.
 	cloneBytes = 256 << 20
-	// clonesMade is how many clones are timed, and cloneTurns how often each volume is read in each way.
+	// clonesMade is how many clones are timed, and cloneTurns is how often each read job runs on each volume.
 	clonesMade = 21
 	cloneTurns = 3
 )
@@ -69,7 +69,7 @@ func (b cloneBench) measure(ctx context.Context, o options) ([]string, error) {
 		aim    float64
 	}{
 		{job{name: "first, 1 MiB in order, 4 in flight", rw: "read", blockBytes: 1 << 20, depth: 4}, false, 0.5},
-		// A twentieth of the blocks, so that few are read twice.
+		// This job reads only a twentieth of the blocks, so that few are read twice.
 		{job{name: "first, 4 KiB at random, 32 in flight", rw: "randread", blockBytes: 4096, depth: 32,
 			ioBytes: cloneBytes / 20}, false, 0.5},
 		{job{name: "repeated, 4 KiB at random, 32 in flight", rw: "randread", blockBytes: 4096, depth: 32}, true, 0.9},

@@ -105,7 +105,7 @@ func startCluster(ctx context.Context, firn, dir string, disks int, diskBytes in
 	return c, c.gateway.await(ctx, func(s clusterStatus) bool { return len(s.Nodes) == len(c.nodes) })
 }
 
-// startNodes starts a cluster as one server to measure, with a volume of three replicas and no cache.
+// startNodes starts a cluster that is measured as a single server. It has a volume with three replicas, and no cache.
 func startNodes(ctx context.Context, firn, dir string) (*running, error) {
 	c, err := startCluster(ctx, firn, dir, 1, 8*volumeBytes, "--memory", "0")
 	if err != nil {

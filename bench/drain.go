@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// drainBytes is the size of the volume whose replicas leave a node.
+// drainBytes is the size of the volume whose replicas are moved off the drained node.
 const drainBytes = 1 << 30
 
 // drainLoad is how long a client writes during the drain. Copies are rate-limited, so the drain lasts

@@ -26,8 +26,8 @@ type job struct {
 	// settles means that the job also counts what the index writes up to the next checkpoint, which
 	// can take a minute.
 	settles bool
-	// scattered means that the volume is first overwritten at random for scatterTime, and then left
-	// alone for restTime. Only Firn is measured.
+	// scattered means that the volume is first overwritten at random for scatterTime, and then left idle for
+	// restTime. Such a job runs only on Firn.
 	scattered bool
 }
 

@@ -84,7 +84,7 @@ func measureIdle(ctx context.Context, firn, dir string, o options) ([]string, er
 			idleDisks, idleTime, s.Nodes[1].Replicas, share["a node"], share["etcd"], share["the gateway"])}, nil
 }
 
-// pass waits for d, or until ctx ends.
+// pass sleeps for the duration d, or until ctx ends.
 func pass(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -151,8 +151,8 @@ func startMemoryTarget(program string) func(context.Context) (*running, string, 
 	}
 }
 
-// startTgt starts tgt's daemon with one logical unit. control distinguishes its control socket,
-// whose name is a number.
+// startTgt starts tgt's daemon with one logical unit. tgt identifies control sockets by number, so each
+// daemon needs a different value of control.
 func startTgt(kind, path string, control int) func(context.Context) (*running, string, error) {
 	return func(ctx context.Context) (*running, string, error) {
 		p, err := freePorts(1)

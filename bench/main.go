@@ -73,7 +73,7 @@ func partNames() (names []string) {
 	return names
 }
 
-// usualParts leaves out Ceph, whose packages few machines have.
+// usualParts returns the names of all parts except Ceph, which few machines have installed.
 func usualParts() []string {
 	return slices.DeleteFunc(partNames(), func(name string) bool { return name == "ceph" })
 }

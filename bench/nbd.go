@@ -39,8 +39,8 @@ type loadResult struct {
 	ClientMicros float64 `json:"client_us"`
 }
 
-// nbdServers returns servers that serve memory, or nothing, over a Unix socket. This measures the
-// protocol and not the storage.
+// nbdServers returns servers that serve data from memory, or a null device, over a Unix socket. They measure
+// the protocol and not the storage.
 func nbdServers(nbdload, image string) []struct {
 	name string
 	args func(socket string) []string

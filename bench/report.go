@@ -126,7 +126,7 @@ func micros(d time.Duration) string { return fmt.Sprintf("%.0f us", float64(d)/1
 // aim is a performance target for Firn with three replicas. targets holds one value for a single process,
 // and one for three separate nodes.
 type aim struct {
-	what, job string // job is the beginning of a job's name
+	what, job string // job is the name of the job that is measured
 	value     func(row) float64
 	format    string
 	targets   [2]float64

@@ -32,7 +32,7 @@ type running struct {
 	addr    string // host:port or unix:path, which accepts connections when the server is ready
 	metrics string // URL, or empty
 	pprof   string // URL of the CPU profile, or empty
-	// others are further processes of the same server. They count as part of it and end with it.
+	// others are further processes of the same server. They are measured and stopped together with it.
 	others []*running
 	ready  string // URL that returns 200 when the volume can be used, or empty
 	firn   string // the program, if the server is Firn
@@ -229,8 +229,8 @@ func (r *running) usage(ctx context.Context) (u usage, err error) {
 type counters struct {
 	// measured means that the server has counters and they were read.
 	measured bool
-	// batches, moved and zeroed are bytes written by logs: entries with all headers, survivors of
-	// collection, and spare segments that are prepared before their use.
+	// batches, moved and zeroed count the bytes that logs wrote. batches is for entries with all their
+	// headers, moved for survivors of collection, and zeroed for spare segments that are prepared before use.
 	batches, moved, zeroed float64
 	index, syncs, mallocs  float64
 	// copied is the number of bytes that replicas received during catch-up.

@@ -63,7 +63,7 @@ func measureSnapshots(ctx context.Context, firn, dir string, o options) ([]strin
 		return nil, err
 	}
 	defer large.stop()
-	if err := fillAndTrim(ctx, large); err != nil { // its reaper works while the other server is filled
+	if err := fillAndTrim(ctx, large); err != nil { // large reaps the trim while the other server fills
 		return nil, errors.Join(err, large.died())
 	}
 	dir = filepath.Join(dir, "many")
@@ -125,7 +125,7 @@ func (b *snapshotBench) fillVersions(ctx context.Context, dir string) (index int
 	return indexBytes(dir)
 }
 
-// many compares the volumes of fillVersions.
+// many compares the performance of the volumes that fillVersions created.
 func (b *snapshotBench) many(ctx context.Context, r *running, index int64) error {
 	b.p("`firn up` with one replica and no cache. Volumes of %d MiB were written whole, 4 KiB at a time, after each snapshot. "+
 		"Then each job ran %d times for %v on each volume, by turns (aim: at least 0.9 of none).",
@@ -220,7 +220,7 @@ func fillAndTrim(ctx context.Context, r *running) error {
 	return err
 }
 
-// removal times the removal of the snapshot of fillAndTrim.
+// removal times the removal of the snapshot that fillAndTrim created.
 func (b *snapshotBench) removal(ctx context.Context, r *running) error {
 	begin := time.Now()
 	if _, err := r.command(ctx, "snapshot", "rm", "large@full"); err != nil {
@@ -235,8 +235,8 @@ func (b *snapshotBench) removal(ctx context.Context, r *running) error {
 	return nil
 }
 
-// awaitUsage polls the space used by the volume of fillAndTrim, in total and by its snapshot alone, until
-// wanted returns true.
+// awaitUsage polls the space usage of the volume that fillAndTrim created, until wanted returns true. wanted
+// gets the total bytes used, and the bytes that only the snapshot uses.
 func awaitUsage(ctx context.Context, r *running, wanted func(used, snapshots int64) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTime)
 	defer cancel()

@@ -47,7 +47,7 @@ type tierUse struct {
 	} `json:"nodes"`
 }
 
-// moved returns the totals of requests to the store and of their bytes.
+// moved returns the number of PUTs and GETs to the store and the bytes that they transferred, summed over all nodes.
 func (u tierUse) moved() (puts, putBytes, gets, getBytes int64) {
 	for _, n := range u.Nodes {
 		puts, putBytes, gets, getBytes = puts+n.Uploaded, putBytes+n.UploadedBytes, gets+n.Fetches,

@@ -19,20 +19,20 @@ const (
 	// latency of 20 ms at 400 MB/s.
 	firstWindow = 128 << 10 / block.Size
 	maxWindow   = 8 << 20 / block.Size
-	// maxFetch bounds one request to the cluster. No request crosses a multiple of it, and
-	// therefore none crosses a chunk border.
+	// maxFetch bounds the size of one request to the cluster. No request crosses a multiple of maxFetch, and
+	// therefore none crosses a chunk boundary.
 	maxFetch = block.MaxEntryBytes / block.Size
 	// near is how far a read may be from the expected position of its stream, since a client's
 	// reads may arrive out of order.
 	near = maxFetch
-	// A stream starts after minReads adjacent reads. If earlier streams fetched more than clients
-	// then read, it takes more reads, up to maxReads.
+	// A stream starts after minReads adjacent reads. If earlier streams fetched too many blocks that clients
+	// never read, more adjacent reads are required, up to maxReads.
 	minReads, maxReads = 2, 64
 	// recentReads is how many recent reads are remembered, to find the one that the next read
 	// continues.
 	recentReads = 16
-	// A stream may be replaced once the volume has had idleReads reads since the stream's last one. A
-	// stream ends after idleTicks ticks without a read. Ticks are aheadTick apart.
+	// A stream may be evicted once the volume has had idleReads reads since the stream's last read. A stream
+	// ends after idleTicks ticks without a read. Ticks are aheadTick apart.
 	idleReads = 64
 	idleTicks = 3
 	aheadTick = time.Second
@@ -43,7 +43,7 @@ type Ahead struct {
 	size int // capacity, in blocks
 	room int // unused capacity, in blocks
 
-	// Reads of a Prefetch are counted in warming, separately from client reads.
+	// clients counts the reads of clients, and warming counts the reads that a Prefetch issues.
 	clients, warming aheadCounts
 }
 
@@ -109,7 +109,7 @@ type stream struct {
 	idle         int // ticks since its last read
 }
 
-// drop makes the blocks [from, to) unreachable in all streams.
+// drop invalidates the blocks [from, to) in all streams.
 func (v *readahead) drop(from, to uint64) {
 	for _, s := range v.streams {
 		if len(s.fetches) > 0 && s.fetches[0].from < to && from < s.end {

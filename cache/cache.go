@@ -2,8 +2,8 @@
 // SSD. It also reads ahead for sequential readers.
 //
 // Only reads go through the cache. A gateway's volume sends its changes to the cluster itself, and makes the
-// cache drop their blocks first. The cache has no record of changes in flight: it asks the volume. One lock
-// protects the cache, but Hits, ReadMemory and reads that hit in memory do not take it.
+// cache drop their blocks first. The cache does not track which changes are in flight; it asks the volume.
+// One lock protects the cache, but Hits, ReadMemory and reads that hit in memory do not take it.
 package cache
 
 import (
@@ -29,7 +29,7 @@ type Cache struct {
 	Shared *loop.Shared
 }
 
-// Loop returns the loop of the cache's own timers and I/O, for a caller on l.
+// Loop returns the loop that a caller on l must use for the cache's own timers and I/O.
 func (c *Cache) Loop(l loop.Loop) loop.Loop {
 	if c.Shared != nil {
 		return c.Shared
@@ -37,7 +37,7 @@ func (c *Cache) Loop(l loop.Loop) loop.Loop {
 	return l
 }
 
-// Run holds the cache while it calls fn. The caller is on l.
+// Run holds the cache while it calls fn. l is the caller's loop.
 func (c *Cache) Run(l loop.Loop, fn func()) {
 	c.take(l)
 	fn()

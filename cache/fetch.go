@@ -11,14 +11,14 @@ import (
 // fetch is one request for blocks that a stream is expected to read. It also holds the answer.
 type fetch struct {
 	v *readahead
-	// The request was for count blocks from first on. Of these, [from, to) may still be served.
+	// The request was for count blocks, starting at block first. Of these, [from, to) may still be served.
 	from, to, first uint64
 	count           int // blocks that were requested
 	unread          int // blocks in [from, to) that no read has used
 	cancel          context.CancelFunc
-	counts          *aheadCounts // where the read that caused the fetch is counted
-	// holders is the number of its users: the stream, and the reads that wait for it or copy from
-	// it.
+	counts          *aheadCounts // the counters of the read that caused the fetch
+	// holders counts the references to the fetch: one for the stream, and one for each read that waits for
+	// the fetch or copies from it.
 	holders int
 
 	answered bool
@@ -88,8 +88,8 @@ func (s *stream) release(i int) {
 	f.leave()
 }
 
-// drop makes the blocks [from, to) unreachable. If a fetch has blocks on both sides of that range,
-// drop keeps only those after it, because the reader has yet to reach them.
+// drop invalidates the blocks [from, to) in the stream's fetches. If a fetch has blocks on both sides of that
+// range, drop keeps only those after it, because the reader has yet to reach them.
 func (s *stream) drop(from, to uint64) {
 	for i := 0; i < len(s.fetches); i++ {
 		f := s.fetches[i]
@@ -120,8 +120,8 @@ type joined struct {
 	left    int      // how many of them are unanswered
 }
 
-// join returns a read of the blocks [from, to), or nil if they are not all fetched or being
-// fetched.
+// join returns a read that takes the blocks [from, to) from the stream's fetches. It returns nil unless all
+// of these blocks are fetched or being fetched.
 func (s *stream) join(from, to uint64) *joined {
 	first, at := 0, from
 	for first < len(s.fetches) && s.fetches[first].to <= from {

@@ -13,8 +13,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// MinBytes is the smallest useful size. With less, a single reader of files evicts what it has just
-// read.
+// MinBytes is the smallest useful size of a Memory. In a smaller one, even a single client that reads files
+// evicts the blocks that it has just read.
 const MinBytes = 16 << 20
 
 // Memory holds blocks of all volumes of a gateway. When it is full, it evicts the oldest block. A block
@@ -30,9 +30,9 @@ type Memory struct {
 	// read since it was added or last reinserted. For any other block, it is the sequence number of the
 	// block's last miss. Two blocks with the same hash share a note, which only costs misses.
 	notes  []atomic.Uint32
-	window uint32 // capacity in blocks; a miss counts as recent until this many more have followed
+	window uint32 // capacity in blocks; a miss is recent until this many other misses have followed
 	ssd    *SSD   // takes the blocks that do not fit in the ring; may be nil
-	far    uint32 // the same as window, for the SSD
+	far    uint32 // like window, but for admission to the SSD
 
 	// Used only by the loop that holds the Cache.
 	space  uint64         // the last number that newSpace returned
@@ -42,8 +42,8 @@ type Memory struct {
 	misses uint32 // the number of the last miss
 	full   bool   // blocks have been evicted
 	again  []entry
-	// came lists the blocks most recently added to the ring, for Close. bigcache's iterator would copy
-	// each value twice.
+	// came lists the blocks most recently added to the ring, for use by Close. Close avoids bigcache's
+	// iterator, which would copy each value twice.
 	came    []heldBlock
 	oldest  int // index of the oldest entry in came
 	scratch [valueBytes]byte
@@ -69,8 +69,8 @@ var (
 	hole  = zeros[:holeBytes]
 )
 
-// NewMemory returns a Memory of the given size. It reserves all of the address space at once, since
-// a growing ring copies itself. The operating system provides each page on first use.
+// NewMemory returns a Memory of the given size. It reserves the address space for the whole ring at once,
+// because growing the ring would copy it. The operating system provides each page on first use.
 func NewMemory(bytes int64) (*Memory, error) {
 	if bytes < 1<<20 {
 		return nil, block.Errorf(block.Invalid, "a cache of %d bytes is too small", bytes)
@@ -186,7 +186,7 @@ func (m *Memory) get(space, b uint64) []byte {
 	return p
 }
 
-// content returns the block in a value of the ring, or nil if it is damaged.
+// content returns the block data that a ring value holds, or nil if the value is damaged.
 func content(value []byte) []byte {
 	switch {
 	case len(value) == holeBytes:
@@ -197,7 +197,7 @@ func content(value []byte) []byte {
 	return value[:block.Size:block.Size]
 }
 
-// put offers block b to the cache after a miss. p is its content; nil means zeros.
+// put offers block b to the cache after a miss. p is the block's content; nil means zeros.
 func (m *Memory) put(space, b uint64, p []byte) {
 	switch m.admit(m.note(space, b)) {
 	case nowhere:
@@ -248,8 +248,8 @@ type Stats struct {
 	Damaged, SSDDamaged uint64
 	// Evicted counts blocks that were evicted from memory to make room for others.
 	Evicted uint64
-	// Blocks is the number of blocks in memory, and SSDBlocks on the SSD. Both include outdated ones,
-	// which are never served. Blocks of zeros take less room than data blocks, so Blocks is capped at
+	// Blocks is the number of blocks in memory, and SSDBlocks the number on the SSD. Both include outdated
+	// blocks, which are never served. Blocks of zeros take less room than data blocks, so Blocks is capped at
 	// the number of data blocks that fit.
 	Blocks, SSDBlocks int
 	// SSDWritten counts blocks written to the SSD. SSDBypassed counts how often the SSD was not

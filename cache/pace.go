@@ -11,11 +11,11 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// pacer keeps a cache from taking twice its size. Go lets garbage grow to GOGC percent of the live
-// memory, and the cache counts as live. So the pacer lowers GOGC to allow only as much garbage as there
-// would be without the cache. In that calculation, the other live memory counts as at least
-// 1/leastGarbage of the cache's size, because each hit leaves 4 KiB of garbage, and a process with
-// little other live memory would collect too often.
+// pacer tunes Go's garbage collector so that a cache does not take twice its size in memory. Go lets garbage
+// grow to GOGC percent of the live memory, and the cache counts as live. So the pacer lowers GOGC to allow
+// only as much garbage as there would be without the cache. In that calculation, the other live memory counts
+// as at least 1/leastGarbage of the cache's size, because each hit leaves 4 KiB of garbage, and a process
+// with little other live memory would collect too often.
 type pacer struct {
 	loop    loop.Loop
 	memory  *Memory
@@ -29,8 +29,8 @@ const (
 	leastGarbage = 16 // as a divisor of the cache's size
 )
 
-// Pace limits garbage until the process ends. m and a are its caches. Call it on l with the Cache held,
-// and only once in a process.
+// Pace starts a pacer, which adjusts GOGC until the process exits. m and a are the caches of the process.
+// Call it on l with the Cache held, and only once in a process.
 func Pace(l loop.Loop, m *Memory, a *Ahead) {
 	(&pacer{loop: l, memory: m, ahead: a, percent: readMetric("/gc/gogc:percent")}).pace()
 }

@@ -17,8 +17,8 @@ type View interface {
 	Close(done func(error))
 }
 
-// Parent is a cached View of a clone's parent. No gateway.Volume wraps it, so it calls Begin and End of
-// its cache itself.
+// Parent is a cached View of a clone's parent. No gateway.Volume wraps a Parent, so the Parent itself calls
+// Volume.Begin and Volume.End.
 type Parent struct {
 	View
 	cached *Volume

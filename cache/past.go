@@ -8,7 +8,7 @@ import (
 )
 
 // spaces holds the current key prefix (the space) of each region of a volume. Blocks cached under any
-// other prefix are outdated. Only the loop that holds the Cache writes it.
+// other prefix are outdated. Only the loop that holds the Cache changes the prefixes.
 type spaces [regions]atomic.Uint64
 
 // past is a detached volume whose blocks are still held.
@@ -28,8 +28,9 @@ type frozen struct {
 	views  int
 }
 
-// resume returns the spaces for a new attachment. If it continues the volume's last attachment here (K3), it
-// reuses that attachment's spaces; otherwise it gets new ones. All views of a snapshot share their spaces.
+// resume returns the spaces for a new attachment. If the attachment continues the volume's last attachment on
+// this gateway (K3), resume returns the spaces of that one. Otherwise it allocates new spaces. All views of a
+// snapshot share their spaces.
 func (m *Memory) resume(id block.VolumeID, replaced block.Tenure) *spaces {
 	if !replaced.Frozen() {
 		return m.claim(id, replaced)
@@ -60,8 +61,8 @@ func (m *Memory) claim(id block.VolumeID, replaced block.Tenure) *spaces {
 	return t
 }
 
-// leave is called at the end of an attachment that used s. If keep is set, a later attachment may
-// continue it.
+// leave is called at the end of an attachment that used s. If keep is set, the cached blocks stay valid, so
+// that a later attachment that continues this one can reuse them.
 func (m *Memory) leave(id block.VolumeID, t block.Tenure, s *spaces, keep bool) {
 	if f := m.frozen[id]; f != nil && f.spaces == s {
 		if f.views--; f.views > 0 {
@@ -80,7 +81,7 @@ func (m *Memory) leave(id block.VolumeID, t block.Tenure, s *spaces, keep bool) 
 	m.past = append(m.past, past{id, t, s})
 }
 
-// forget makes everything that is held under s outdated.
+// forget invalidates all blocks that are cached under the spaces in s.
 func (m *Memory) forget(s *spaces) {
 	for i := range s {
 		m.rename(s, i, 0)

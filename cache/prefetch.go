@@ -15,7 +15,7 @@ const (
 	prefetchBlocks = 32
 	// prefetchLooks bounds the look-ups in one turn of the loop.
 	prefetchLooks = 64
-	// A Prefetch may fill memory faster than the SSD can take the blocks that memory evicts. It
+	// A Prefetch may fill memory faster than the SSD can take the blocks that memory evicts. The Prefetch
 	// then pauses for prefetchPause, up to maxPauses times.
 	prefetchPause = 5 * time.Millisecond
 	maxPauses     = 200
@@ -76,8 +76,8 @@ type prefetch struct {
 	pauses int
 }
 
-// Prefetch reads n bytes at off into the cache, but no more than the cache can hold. The caller has
-// checked the bounds. It fails with the same kinds of errors as a read.
+// Prefetch reads n bytes at off into the cache, but no more than the cache can hold. The caller must have
+// checked the bounds. Prefetch fails with the same kinds of errors as a read.
 func (v *Volume) Prefetch(ctx context.Context, off, n int64, done func(error)) {
 	v.take()
 	defer v.release()

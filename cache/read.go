@@ -12,7 +12,7 @@ import (
 func (v *Volume) Read(ctx context.Context, c block.Chunk, at block.Index, count int,
 	done func([]payload.Piece, error)) {
 	buf := v.gather(block.Offset(c, at), count*block.Size)
-	current := v.current() // on misses too, because it also renews v.until for reads off the loop
+	current := v.current() // called on misses too, because it renews v.until for reads off the loop
 	if buf != nil && current {
 		v.mem.copied.Add(1)
 		v.copied.Add(1)
@@ -32,14 +32,14 @@ func (v *Volume) Read(ctx context.Context, c block.Chunk, at block.Index, count 
 // Hits implements gateway.Cache.
 func (v *Volume) Hits() (memory, ssd uint64) { return v.copied.Load(), v.fromSSD.Load() }
 
-// current reports whether the lease is valid now. It must be called after the look-up.
+// current reports whether the lease is valid now. Call it after looking up the blocks, not before.
 func (v *Volume) current() bool {
 	valid, now := v.source.ValidUntil(), v.clock.Now()
 	v.until.Store(int64(min(valid, now.Add(leaseTrust))))
 	return now < valid
 }
 
-// ask reads blocks that neither memory nor the SSD can serve, and keeps the answer.
+// ask reads blocks that neither memory nor the SSD can serve, and caches the answer.
 func (v *Volume) ask(ctx context.Context, from uint64, count int, done func([]payload.Piece, error)) {
 	v.mem.missed.Add(1)
 	counts := &v.cache.Ahead.clients
@@ -73,8 +73,8 @@ func (v *Volume) answer(done func([]payload.Piece, error), got []payload.Piece, 
 }
 
 // readSSD reads blocks from memory where possible, and the rest from the SSD. It returns false if a
-// block is in neither. The result is served only if no change of its cells was in flight during the
-// read, and the lease is still valid.
+// block is in neither. The result is served only if the lease is still valid and no change to the blocks'
+// cells was in flight during the read.
 func (v *Volume) readSSD(ctx context.Context, from uint64, count int, done func([]payload.Piece, error)) bool {
 	s := v.mem.ssd
 	if s == nil || count > maxKept || v.over || len(s.reads) == MaxSSDReads || !s.usable() {

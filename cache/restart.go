@@ -68,7 +68,7 @@ func (w *indexWriter) frame(p []byte) {
 	w.frames++
 }
 
-// writeIndex writes the index of the slots in x, which are in files of fileSlots slots.
+// writeIndex writes the index of the slots in x. Each file of the SSD holds fileSlots slots.
 func writeIndex(to io.Writer, fileSlots uint32, x *slotTable, s saved) error {
 	w := &indexWriter{w: to}
 	le := binary.LittleEndian
@@ -234,8 +234,8 @@ func (x *slotTable) decode(p []byte) bool {
 	return len(p) == 0
 }
 
-// load restores the cache that an earlier process saved. It durably removes the index before anything
-// else, because the files change from then on (K4).
+// load restores the cache that an earlier process saved. It removes the index file durably before it changes
+// anything else, because the index becomes stale once the slot files change (K4).
 func (s *SSD) load() error {
 	fs, name := s.cfg.FS, path.Join(s.cfg.Dir, indexName)
 	s.slots = newSlots(int(s.count.Load()))
@@ -326,7 +326,7 @@ func (m *Memory) Close(done func(error)) {
 	s.write()
 }
 
-// save finishes the files and writes the index. It runs off the loop, which no longer uses the SSD.
+// save finishes the files and writes the index. It runs off the loop. By then the loop has stopped using the SSD.
 func (s *SSD) save(left saved) error {
 	if f := s.filling; f != nil {
 		if s.out.write(f) != nil {

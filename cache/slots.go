@@ -10,8 +10,8 @@ import (
 // slotTable maps blocks to the slots of an SSD. It is a hash table with chained buckets. It takes
 // slotCost bytes per slot, all reserved at the start.
 //
-// Instead of a key it stores a hash of 64 bits. If two blocks have the same hash, only the later one is
-// held. A look-up of the earlier one fails the checksum, which covers the key too.
+// The table stores a 64-bit hash of each key instead of the key. If two blocks have the same hash, only the
+// later one is held. A look-up of the earlier one fails the checksum, which covers the key too.
 type slotTable struct {
 	first []uint32 // by bucket: its first slot + 1, or 0
 	next  []uint32 // by slot: the next slot in the same bucket + 1, or 0

@@ -16,7 +16,7 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// SSDConfig is the place and size of an SSD cache.
+// SSDConfig is the location and size of an SSD cache.
 type SSDConfig struct {
 	FS  vfs.FS
 	Dir string // a folder that holds nothing else
@@ -24,8 +24,8 @@ type SSDConfig struct {
 	Bytes int64
 	// FileBytes is the size of one file, a multiple of 1 MiB. 0 means SSDFileBytes.
 	FileBytes int64
-	// Loop comes from Cache.Loop. Only the SSD uses its disk pools, so a hung device delays nothing
-	// else. Clock is the clock of that loop, and may be read from any goroutine.
+	// Loop comes from Cache.Loop. Only the SSD uses that loop's disk worker pools, so a hung device delays
+	// nothing else. Clock is the clock of that loop, and may be read from any goroutine.
 	Loop  loop.Loop
 	Clock clock.Clock
 	Log   *slog.Logger
@@ -40,14 +40,13 @@ const (
 	batchSlots = 1 << 20 / block.Size
 	// keepReads is how many block reads a batch needs to get a second chance.
 	keepReads = batchSlots / 2
-	// maxBatches bounds the batches that wait to be written. If there are more, the SSD admits
-	// nothing.
+	// maxBatches bounds the batches that wait to be written. While that many are waiting, the SSD admits nothing.
 	maxBatches = 4
 	// MaxSSDReads bounds the reads that wait for the device, including abandoned ones. Further
 	// reads go to the cluster.
 	MaxSSDReads = 32
-	// A read is abandoned after patientLooks checks, lookEvery apart, have found it waiting. Checks
-	// are counted instead of time, so that a pause of the process does not look like a slow device.
+	// A read is abandoned after patientLooks checks, lookEvery apart, have found it waiting. The timeout
+	// counts checks instead of elapsed time, so that a pause of the process does not look like a slow device.
 	lookEvery    = 30 * time.Millisecond
 	patientLooks = 3
 	// bypassTime is how long the device is bypassed after an error, or after maxLate successive checks of one
@@ -81,7 +80,7 @@ type SSD struct {
 	full  bool       // every slot has been written once
 	files []vfs.File // open for reading; nil before the first batch is written
 
-	// used counts, for each batch, the reads of its blocks since it was written or kept.
+	// used counts, for each batch, the reads of its blocks since it was written or last got a second chance.
 	used   []uint32
 	refuse int  // how many more new blocks to reject; see keep
 	insist bool // admit blocks even if they replace often-read ones; set during a Prefetch
@@ -197,7 +196,7 @@ func (s *SSD) add(space, b uint64, p []byte) (full *batch) {
 	return f
 }
 
-// behind reports whether so many batches wait that the SSD may soon stop admitting blocks.
+// behind reports whether so many batches are waiting to be written that the SSD may soon stop admitting blocks.
 func (s *SSD) behind() bool { return s.usable() && len(s.queue) >= maxBatches/2 }
 
 // begin starts a batch. It returns false if too many batches wait to be written, or if the blocks that
@@ -219,8 +218,8 @@ func (s *SSD) begin() bool {
 	return true
 }
 
-// keep gives the oldest batch a second chance if its blocks were read often enough. It then rejects one
-// batch's worth of new blocks. Otherwise a working set larger than the SSD would cause a write for
+// keep gives the oldest batch a second chance if its blocks were read often enough. In that case it rejects
+// one batch's worth of new blocks. Without this, a working set larger than the SSD would cause a write for
 // almost every hit, which costs more than the hits save.
 func (s *SSD) keep() bool {
 	if s.refuse > 0 {
@@ -364,7 +363,7 @@ func (s *SSD) drop(space, b uint64) {
 	}
 }
 
-// reset forgets everything. Queued batches are still written; later ones overwrite them.
+// reset forgets everything. Batches that are already queued are still written, and later batches overwrite them.
 func (s *SSD) reset() {
 	if s.closed {
 		return

@@ -9,7 +9,7 @@ import (
 )
 
 // The mark file identifies the folder as an SSD cache, so Firn may treat any file there with a cache
-// file's name as its own. It is durable before any other file exists.
+// file's name as its own. The mark is made durable before any other file is created.
 const (
 	markName = "firn-ssd"
 	markText = "firn SSD cache, version 1\n"

@@ -20,7 +20,7 @@ type ssdRead struct {
 	slots [maxKept]ssdSlot
 	n     int
 	looks int
-	err   error // set by the worker, as is ssdSlot.bad
+	err   error // set by run, off the loop; run also sets ssdSlot.bad
 }
 
 // ssdSlot is a slot as it was when the read began.
@@ -83,7 +83,8 @@ func (s *SSD) unwritten(slot uint32) []byte {
 	return nil
 }
 
-// read reads the wanted slots. ok tells done whether r.buf is complete. If so, done must release r.buf.
+// read reads the slots that want added to r, and calls done. ok reports whether r.buf is complete. If it is,
+// done must release r.buf.
 func (s *SSD) read(r *ssdRead, done func(ok bool)) {
 	r.done = done
 	if r.n == 0 {
@@ -95,7 +96,7 @@ func (s *SSD) read(r *ssdRead, done func(ok bool)) {
 	s.cfg.Loop.Do(loop.DiskRead, r.run, func() { s.answered(r) })
 }
 
-// run reads the slots, adjacent ones with one call. It runs off the loop.
+// run reads the slots, using one call for each series of adjacent slots. It runs off the loop.
 func (r *ssdRead) run() {
 	all := r.slots[:r.n]
 	for len(all) > 0 {
@@ -154,7 +155,7 @@ func (s *SSD) answered(r *ssdRead) {
 }
 
 // lookLater schedules the next check for slow reads of a volume. Checks go on while reads are
-// waiting. Each volume has its own, since volumes may be on different loops.
+// waiting. Each volume has its own timer, since volumes may be on different loops.
 func (s *SSD) lookLater(v *Volume) {
 	if !v.looking {
 		v.looking = true

@@ -16,10 +16,11 @@ const (
 	cells        = 4096
 	regionBlocks = 16 * block.BlocksPerChunk
 	regions      = 1024
-	// maxDrops is the largest number of blocks that a change drops one by one.
+	// maxDrops is the largest number of blocks that a change drops one by one. A larger change invalidates
+	// whole regions.
 	maxDrops = 2 * block.BlocksPerChunk
-	// maxKept is the longest read, in blocks, whose answer is kept. Longer reads are streams, and
-	// would evict data that are read at random.
+	// maxKept is the longest read, in blocks, whose answer is cached. Longer reads are taken to be
+	// sequential, and caching them would evict data that are read at random.
 	maxKept = 16
 	// leaseTrust is how long reads off the loop may rely on the loop's last check of the lease. After
 	// that, a read must go through the loop.
@@ -44,7 +45,7 @@ type Volume struct {
 	spaces *spaces      // the spaces in the keys of its blocks; set by Begin
 	until  atomic.Int64 // a clock.Instant: ReadMemory may answer until then
 
-	copied, fromSSD atomic.Uint64 // as in Memory, but of this attachment
+	copied, fromSSD atomic.Uint64 // like the counters in Memory, but for this attachment only
 
 	// Used only on the volume's loop.
 	changing  func(from, to uint64) bool
@@ -52,13 +53,12 @@ type Volume struct {
 	over      bool
 	size      int64
 	notes     uint64        // number of calls of note
-	noted     [cells]uint64 // for each cell, the value of notes after its last note
+	noted     [cells]uint64 // for each cell, the value of notes when the cell was last noted
 	looking   bool          // a check for slow reads of the SSD is scheduled
 	late      int           // successive checks that abandoned reads
 }
 
-// For returns the cache of an attachment that runs on l. now is the clock of l. Any goroutine may
-// call it.
+// For returns the cache of an attachment that runs on l. now is the clock of l. Any goroutine may call For.
 func (c *Cache) For(l loop.Loop, now clock.Clock, s Source) *Volume {
 	v := &Volume{cache: c, mem: c.Memory, source: s, home: l, loop: c.Loop(l), clock: now}
 	v.readahead = readahead{of: v, ahead: c.Ahead, need: minReads}
@@ -159,8 +159,8 @@ func (v *Volume) note(from, to uint64) {
 	}
 }
 
-// watch is called before the n blocks from b on are read. It returns the value to pass to unchanged.
-// Cells with a change in flight are noted at once, since that change may end before the answer comes.
+// watch is called before reading n blocks starting at b. It returns the value to pass to unchanged. Cells
+// with a change in flight are noted at once, since that change may end before the answer comes.
 func (v *Volume) watch(b uint64, n int) (asked uint64) {
 	asked = v.notes
 	for at := b - b%cellBlocks; at < b+uint64(n); at += cellBlocks {
@@ -171,7 +171,7 @@ func (v *Volume) watch(b uint64, n int) (asked uint64) {
 	return asked
 }
 
-// unchanged reports whether the cells of the n blocks from b on had no change in flight since watch
+// unchanged reports whether the cells of the n blocks starting at b had no change in flight since watch
 // returned asked.
 func (v *Volume) unchanged(asked, b uint64, n int) bool {
 	for i := b / cellBlocks; i <= (b+uint64(n)-1)/cellBlocks; i++ {

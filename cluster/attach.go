@@ -22,7 +22,7 @@ const ownerPatience = meta.OwnerTTL + time.Second
 // takes, and less than a client waits for a reply.
 const fencePatience = 8 * time.Second
 
-// errSilent ends the Fences of an attach.
+// errSilent is the cause with which an attach cancels its Fences after fencePatience.
 var errSilent = errors.New("the Fence was not committed in time")
 
 // StartAttach attaches a volume (F1). It calls done on the loop when all groups have the Fence and
@@ -50,10 +50,10 @@ func (c *Client) attach(t *attaching) {
 
 // attaching turns a volume's id into an Attachment:
 //
-//	acquire the owner key -> fence every group -> raise etcd to what won -> wait -> export
+//	acquire the owner key -> fence every group -> update etcd if a group is ahead -> wait -> export
 //
-// It goes back one step if a Fence is refused, or if a group has newer settings than the metadata
-// store.
+// If a Fence is refused, or if a group has newer settings than the metadata store, attaching updates the
+// store and fences every group again.
 type attaching struct {
 	client *Client
 	ctx    context.Context
@@ -69,8 +69,8 @@ type attaching struct {
 	asked  clock.Instant // when the last Fences were sent
 	fenced clock.Instant // when the last of them was answered
 	tokens map[block.GroupID]block.Version
-	// replaced is the attachment that the last Fences replaced. After a refusal it may be an
-	// earlier epoch of this same attempt, under which nothing was read.
+	// replaced is the attachment that the last Fences replaced. If earlier Fences were refused, replaced may
+	// be an earlier epoch of this same attach. Nothing was read under such an epoch.
 	replaced holding
 	waited   bool
 	// ancestors lists the volume's ancestors, if it is a clone.
@@ -204,7 +204,8 @@ func noMajority(v meta.VolumeMeta, f fencing) error {
 // maxNamedGroups is how many groups an error names at most.
 const maxNamedGroups = 8
 
-// raise takes a higher epoch than any group has seen, because the metadata store was behind.
+// raise takes a higher epoch than any group has seen. This is needed when the epoch in the metadata store is
+// behind that of a group.
 func (t *attaching) raise(seen block.Epoch) {
 	if t.givenUp("attach") {
 		return
@@ -298,7 +299,8 @@ func (t *attaching) export() {
 	t.end(a, nil)
 }
 
-// meta repeats a metadata call while it is Unavailable. Any other error ends the attach.
+// meta retries a metadata call as long as it fails with Unavailable, and calls next when it succeeds. Any
+// other error ends the attach.
 func (t *attaching) meta(what string, call func() error, next func()) {
 	c := t.client
 	var err error
@@ -351,7 +353,7 @@ type fencing struct {
 	newest   wire.VolumeRecord // the record with the highest settings counter
 	// generation is the highest generation that any group knows.
 	generation block.Generation
-	silent     []block.GroupID // these did not answer in time
+	silent     []block.GroupID // groups that did not answer in time
 	err        error
 }
 

@@ -14,20 +14,20 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// Attachment is a volume that is attached to this process. Its epoch and nonce are installed in every
-// group before anybody can use it (F1). Its methods are those of gateway.Backend, which documents them.
+// Attachment is a volume that is attached to this process. Its epoch and nonce are installed in every group
+// before anybody can use the Attachment (F1). Its methods are those of gateway.Backend, which documents them.
 // All are called on the loop.
 //
 // An attachment ends with Close, or when another gateway takes the volume. It learns of a takeover from
-// a group, or from the metadata store, which it checks whenever the owner key changes. A lost lease
-// does not end it (F4): until the owner key is back, reads go to leaders only.
+// a group, or from the metadata store, which it checks whenever the owner key changes. A lost lease does not
+// end the attachment (F4): until the owner key is written again, reads go to leaders only.
 type Attachment struct {
 	client *Client
 	vol    meta.VolumeMeta
 	owner  meta.OwnerMeta
 	lease  meta.LeaseID // the lease under which the owner key was last written
-	// proved is the send time of the latest request that a leader has answered under this epoch. At
-	// that time, at least one group had no newer Fence.
+	// proved is when the latest request that a leader has answered under this epoch was sent. The answer
+	// proves that at least one group had no newer Fence when the request was sent.
 	proved clock.Instant
 	// replaced is the tenure that ended when this one began.
 	replaced block.Tenure
@@ -54,9 +54,9 @@ type Attachment struct {
 	refreshing bool
 	setting    *settingsChange
 	taking     *taking
-	// held is set while new changes wait, so that snapshots of several volumes capture the same instant.
+	// held is set while new changes are held back, so that snapshots of several volumes capture the same instant.
 	held     bool
-	draining func() // during a shrink, called after each operation that ends
+	draining func() // during a shrink, called each time an operation ends
 }
 
 // newAttachment returns an attachment of v. If v is a clone, ancestors must list its meta.Ancestors.
@@ -91,7 +91,7 @@ func (a *Attachment) lay() {
 	}
 }
 
-// stream returns the stream that numbers the operations on chunk c, or nil beyond the layout.
+// stream returns the stream that numbers the operations on chunk c, or nil if c is beyond the layout.
 func (a *Attachment) stream(c block.Chunk) *stream {
 	s := int(c.Span())
 	if s >= len(a.layout) {
@@ -106,9 +106,9 @@ func (a *Attachment) Volume() meta.VolumeMeta { return a.vol }
 // Owner returns the owner's record, with the attachment's epoch and nonce.
 func (a *Attachment) Owner() meta.OwnerMeta { return a.owner }
 
-// Tenure returns the attachment's tenure so far. A later attachment may reuse data cached under this one if
-// its Replaced tenure continues this tenure (K3). During a change of settings the tenure has no nonce, so
-// nothing continues it: an unfinished shrink may have zeroed blocks whose old content is cached.
+// Tenure returns the attachment's tenure so far. A later attachment may reuse data cached under this one if the later
+// attachment's Replaced tenure continues this tenure (K3). During a change of settings the tenure has no nonce, so
+// that no later attachment can continue it: an unfinished shrink may have zeroed blocks whose old content is cached.
 func (a *Attachment) Tenure() block.Tenure {
 	if a.frozen != nil { // a snapshot's cached data stays valid
 		return block.Tenure{Nonce: 1}
@@ -140,17 +140,16 @@ func (a *Attachment) tenure(h holding) block.Tenure {
 	return t
 }
 
-// current reports whether the owner key is certain to be there. Only then may followers and caches
-// answer reads (F4).
+// current reports whether the owner key is certain to exist. Only then may followers and caches answer reads (F4).
 func (a *Attachment) current() bool { return a.client.loop.Now() < a.ValidUntil() }
 
 // ValidUntil returns the instant until which nobody else can have changed the volume. Until then, data
-// read under this attachment may be served from a cache (F4). It is 0 while the owner key may be gone,
-// and after the end of the attachment.
+// read under this attachment may be served from a cache (F4). The result is 0 while the owner key may be
+// gone, and after the end of the attachment.
 //
-// The lease alone does not prove it. A gateway that takes the volume by force leaves the old lease
-// alone, and the metadata store may report the removed key late. But that gateway waits for one TTL
-// after its Fences.
+// A valid lease is not enough: a gateway that takes the volume by force does not revoke the old lease, and
+// the metadata store may report the removal of the owner key late. But that gateway waits for one TTL after
+// its Fences, so the result is also limited to less than one TTL after a.proved.
 func (a *Attachment) ValidUntil() clock.Instant {
 	if a.frozen != nil && a.over == nil {
 		return math.MaxInt64
@@ -238,8 +237,8 @@ func (a *Attachment) zero(c block.Chunk, at block.Index, count int, size int64, 
 	s.begin(op)
 }
 
-// Mark zeroes the chunks [from, to), with one range marker in each group that holds any of them. Over
-// the data of a clone's parent, it uses zero extents (S12).
+// Mark zeroes the chunks [from, to), with one range marker in each group that holds any of them. Where a
+// clone's parent has data, Mark writes zero extents instead (S12).
 func (a *Attachment) Mark(from, to block.Chunk, done func(error)) {
 	if a.parent.covers(block.Offset(from, 0)) {
 		a.hide(from, to, done)
@@ -316,7 +315,7 @@ func (a *Attachment) readable(c block.Chunk) (*stream, error) {
 // piecesOf splits the buffers of a verified answer at the boundaries of runs and buffers. It takes
 // over the caller's references to the buffers.
 func piecesOf(dst []payload.Piece, runs []wire.Run, bufs []*payload.Buf) []payload.Piece {
-	used, buf := 0, 0 // bytes of bufs[buf] that earlier pieces have
+	used, buf := 0, 0 // bytes of bufs[buf] that earlier pieces cover
 	for _, r := range runs {
 		n := int(r.Count) * block.Size
 		if r.State != block.Data {
@@ -417,8 +416,8 @@ func (a *Attachment) Close(done func(error)) {
 	})
 }
 
-// releaseTries is how many times Close tries to remove the owner key. It does not try while the
-// metadata store does not answer: the key vanishes with its lease, or releaseStale removes it.
+// releaseTries is how many times Close tries to remove the owner key. Close does not try at all while the
+// metadata store is unreachable. The key then expires with its lease, or releaseStale removes it.
 const releaseTries = 3
 
 func (c *Client) releaseOwner(id block.VolumeID, nonce block.Nonce, tries int, done func(error)) {

@@ -13,12 +13,12 @@ import (
 // relistEvery is how often the groups are listed again while a needed one is unknown.
 const relistEvery = time.Second
 
-// catalog is the one mirror of the catalog that all clients of a Spread share. It runs on the loop
-// of the first client, and posts every change to every client, in the order in which it saw them.
+// catalog is the single mirror of the etcd catalog, shared by all clients of a Spread. It runs on the loop of
+// the first client, and posts every change to every client, in the order in which it saw them.
 //
-// So a mirror may be ahead of the changes that a client has received. For nodes and groups, only the newest
-// value matters, and a client reads it from the mirror. For volumes and owners, every change matters, so a
-// client uses only the changes posted to it: it must not miss an owner that came and went.
+// The mirror may therefore be ahead of the changes that a client has received. For nodes and groups, only the
+// newest value matters, and a client reads it from the mirror. For volumes and owners, every change matters,
+// so a client uses only the changes posted to it: it must not miss an owner that came and went.
 type catalog struct {
 	loop          loop.Loop
 	nodes, groups *meta.Mirror
@@ -87,7 +87,7 @@ func (k *catalog) relistGroups() {
 	})
 }
 
-// catalogChanged applies changes, which all clients share and must not modify.
+// catalogChanged applies a batch of catalog changes. All clients share the slice, so none may modify it.
 func (c *Client) catalogChanged(changes []meta.KV) {
 	if c.stopped {
 		return

@@ -7,9 +7,9 @@
 //
 // The parts:
 //
-//	Attachment  one attached volume: numbers its operations, splits none (a gateway.Backend)
+//	Attachment  one attached volume: numbers its operations but does not split them (a gateway.Backend)
 //	stream      the content operations of one (volume, group, epoch): opSeq, floor, window, token
-//	operation   one command, until apply answers it
+//	operation   one command, until its group has applied it and answered
 //	query       one read, map or record request, until a suitable replica answers it
 //	group       the nodes of a group's replicas, and its leader as far as known
 //	conn, call  one connection to a node, one request on it
@@ -33,23 +33,23 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// Time-outs. A node that answers other requests is alive, so a request to it gets more time: a
-// retry would only add to its load.
+// Time-outs. A node that answers other requests is alive, so a request to such a node gets a longer time-out.
+// A retry would only add to the node's load.
 const (
 	// tickEvery is how often time-outs and retries are checked.
 	tickEvery = 50 * time.Millisecond
-	// silentCommand ends a command's attempt when its node has sent nothing at all for this long.
+	// silentCommand is the time-out for an attempt to send a command while the node sends nothing at all.
 	silentCommand = time.Second
-	// slowCommand ends a command's attempt in any case, since an answer can be lost on a working
-	// connection. It doubles after each lost attempt, up to slowestCommand: the node may just be
-	// slow, and every attempt adds to its work.
+	// slowCommand is the time-out for an attempt even if the node answers other requests, since an answer can
+	// be lost on a working connection. It doubles after each lost attempt, up to slowestCommand: the node may
+	// just be slow, and every attempt adds to its work.
 	slowCommand    = 2 * time.Second
 	slowestCommand = 10 * time.Second
 	// slowRead is how long a read waits for the first replica. It doubles with each round, up to
 	// slowestRead.
 	slowRead    = 300 * time.Millisecond
 	slowestRead = 2 * time.Second
-	// metaRetry is the pause before a failed metadata call is repeated.
+	// metaRetry is the pause before a failed metadata call is retried.
 	metaRetry = 300 * time.Millisecond
 )
 
@@ -61,13 +61,13 @@ type Config struct {
 	Cluster block.ClusterID
 	// Gateway identifies the gateway that attaches volumes. Its Boot and Folder prove that the
 	// gateway's previous process has ended (F3), so set them only while holding the folder's lock. With
-	// an empty ID the client attaches nothing; nodes use this for DeleteInGroup.
+	// an empty ID the client attaches nothing. Nodes use such a client to call DeleteInGroup.
 	Gateway meta.GatewayMeta
-	// OwnerAddr is where the gateway's clients connect. Error texts on other gateways mention it.
-	// Empty means Gateway.Addr.
+	// OwnerAddr is where the gateway's clients connect. Other gateways include this address in their error
+	// messages. Empty means Gateway.Addr.
 	OwnerAddr string
-	// StrictReads makes the leader answer every read after a ReadIndex, as when the lease has run
-	// out (F4). It is for a machine whose clock may stop while others continue.
+	// StrictReads makes the leader answer every read after a ReadIndex, which otherwise happens only when the
+	// lease has expired (F4). Set it on a machine whose clock may stop while other machines keep running.
 	StrictReads bool
 	// Spread links this client to the gateway's other clients. It may be nil if there are none. Their
 	// configurations must be identical except for Loop and Network. The first client created leads the
@@ -93,8 +93,8 @@ type Client struct {
 	unregistered string
 	// otherOwners maps a volume's id to the other gateway that has it. See OtherOwner.
 	otherOwners sync.Map
-	// ownKeys holds the owner keys that depend on this process's lease. held lists the volumes that this
-	// gateway owned last and has not released. Both reflect the changes received from catalog so far.
+	// ownKeys holds the owner keys that are attached to this process's lease. held lists the volumes that
+	// this gateway owned last and has not released. Both reflect the changes received from catalog so far.
 	ownKeys, held map[block.VolumeID]claim
 	claims        uint64 // number of claims seen
 	releasing     bool   // a stale claim is being released
@@ -129,14 +129,14 @@ type Client struct {
 type Counters struct {
 	// Commands and Queries count the requests sent, including retries.
 	Commands, Queries uint64
-	// CommandRetries and QueryRetries are the attempts after the first. Most repeated queries went
-	// to another replica.
+	// CommandRetries and QueryRetries are the attempts after the first. Most retries of a query go to another
+	// replica.
 	CommandRetries, QueryRetries uint64
 	// Renewed counts changes that were sent again because a snapshot was taken in the meantime.
 	Renewed uint64
 	// Lost counts calls that got no answer, so their effect was unknown.
 	Lost uint64
-	// Redirects are answers that named another leader or none.
+	// Redirects counts answers from a node that was not the leader. Such an answer names another leader, or none.
 	Redirects uint64
 	// NotReady counts answers from nodes that cannot serve the group now, or have not applied up to the token
 	// yet.
@@ -145,18 +145,18 @@ type Counters struct {
 	Busy uint64
 	// Dropped counts commands that were proposed, but may or may not be committed.
 	Dropped uint64
-	// StaleLayouts are answers that reported a newer layout of the volume.
+	// StaleLayouts counts answers that reported a newer layout of the volume.
 	StaleLayouts uint64
 	// Fenced counts answers and outcomes that rejected this process's epoch, or reported the volume as
 	// deleted.
 	Fenced uint64
 	// NoSpace counts writes that were refused for lack of room.
 	NoSpace uint64
-	// BadReads are answers whose bytes did not match their checksums.
+	// BadReads counts answers whose bytes did not match their checksums.
 	BadReads uint64
 	// Corrupt counts answers from nodes whose copy was damaged, or that received damaged data.
 	Corrupt uint64
-	// Stray counts messages that answered no current call, or did not decode.
+	// Stray counts messages that matched no call in flight, or that could not be decoded.
 	Stray uint64
 }
 
@@ -253,8 +253,8 @@ func (c *Client) Start(ctx context.Context) {
 }
 
 // Stop ends every attachment and closes the connections. The first client of a Spread also revokes the
-// lease. Operations in flight fail with kind Canceled. Stop is called on the loop. It calls done when
-// the metadata store has answered, or with an error, in which case the owner keys are left to expire.
+// lease. Operations in flight fail with kind Canceled. Stop is called on the loop. It calls done when the
+// metadata store has answered or the request has failed. After an error, the owner keys are left to expire.
 func (c *Client) Stop(done func(error)) {
 	part := gather(len(c.attached)+1, func(err error) {
 		c.shut()
@@ -274,8 +274,8 @@ func (c *Client) Stop(done func(error)) {
 	c.session.Stop(part)
 }
 
-// gather returns a function that each of n parts calls when it ends. The last call passes the first error to
-// done.
+// gather waits for n concurrent operations. It returns a callback that each operation must call when it ends.
+// The last of these calls invokes done with the first error, if any.
 func gather(n int, done func(error)) (part func(error)) {
 	var first error
 	return func(err error) {
@@ -299,8 +299,7 @@ func (c *Client) shut() {
 // Counters returns the totals so far. It is called on the loop.
 func (c *Client) Counters() Counters { return c.counters }
 
-// granted runs when the gateway has a new lease. It rewrites every key that depended on the old
-// one.
+// granted runs when the gateway has a new lease. It rewrites every key that was attached to the old lease.
 func (c *Client) granted(id meta.LeaseID) {
 	var err error
 	ctx, g := c.ctx, c.cfg.Gateway
@@ -332,7 +331,7 @@ func (c *Client) leased() meta.LeaseID {
 	return lease
 }
 
-// leasedUntil is like leased, and also returns when that lease counts as ended.
+// leasedUntil is like leased, and also returns the instant from which that lease counts as expired.
 func (c *Client) leasedUntil() (meta.LeaseID, clock.Instant) {
 	if c.session == nil {
 		return 0, 0
@@ -372,7 +371,7 @@ func (c *Client) armTick() {
 	c.loop.After(tickEvery, c.tick)
 }
 
-// tick ends calls that have timed out and resends delayed queries. It runs only while there is
+// tick ends calls that have timed out and resends delayed queries. It is rescheduled only while there is
 // something to check.
 func (c *Client) tick() {
 	c.ticking = false
@@ -395,8 +394,8 @@ func (c *Client) tick() {
 		unknown = unknown || len(g.replicas) == 0 && len(g.retry) > 0
 		busy = busy || len(g.retry) > 0
 	}
-	// Sending may end other queries, which may then be reused and delayed again. So read c.delayed
-	// again in each step.
+	// Sending one query may end others, whose structs may then be reused and added to c.delayed again. So
+	// reread c.delayed in each iteration.
 	c.round++
 	for len(c.delayed) > 0 && c.delayed[0].round < c.round {
 		q := c.delayed[0]

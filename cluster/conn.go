@@ -22,7 +22,7 @@ type conn struct {
 	heard clock.Instant // time of the latest answer
 	// suspect is the time until which other nodes are asked first, because this node was silent or slow.
 	suspect clock.Instant
-	// away is why the node cannot be reached, or empty once it has answered again.
+	// away is the reason why the node cannot be reached. It is cleared when the node answers again.
 	away string
 }
 
@@ -49,7 +49,7 @@ func (c *Client) back(cn *conn) {
 }
 
 // suspectFor is how long a silent or slow node is avoided. The other nodes may need two elections
-// to replace it as leader, and each new request to it can cost silentCommand.
+// to replace it as leader, and each new request to the silent node can waste up to silentCommand.
 const suspectFor = 2 * time.Second
 
 // suspected reports whether other nodes should be asked first.
@@ -62,8 +62,8 @@ func (c *Client) allSuspected(ids []block.NodeID) bool {
 	return !slices.ContainsFunc(ids, func(id block.NodeID) bool { return !c.suspected(id) })
 }
 
-// call is one request on one connection. It ends once, either with an answer or lost; a lost call
-// may or may not have taken effect.
+// call is one request on one connection. It ends exactly once: either it is answered, or it is lost. A lost
+// call may or may not have taken effect.
 type call struct {
 	id   uint64 // 0 while the call is not in flight
 	conn *conn
@@ -71,11 +71,11 @@ type call struct {
 	sent clock.Instant
 	// waits is when the node last reported that it is fetching cold data for this call; 0: never.
 	waits      clock.Instant
-	slow       time.Duration   // time after which the wait ends in any case
-	ctx        context.Context // ends the wait too; may be nil
+	slow       time.Duration   // time-out that applies even if the node answers other calls
+	ctx        context.Context // cancels the call; may be nil
 	prev, next *call
-	// ended receives the response and takes over the references to bufs. The response is valid only
-	// during the call. resp is nil if the call was lost.
+	// ended receives the response and takes over the references to bufs. The response is valid only until
+	// ended returns. resp is nil if the call was lost.
 	ended func(resp *wire.Response, bufs []*payload.Buf)
 	// elsewhere, if set, is called each time the node reports trouble with the object store.
 	elsewhere func()
@@ -190,8 +190,8 @@ func (c *Client) loseCalls(cn *conn) {
 	}
 }
 
-// expireCalls ends calls that have timed out, and calls whose caller has given up; the latter do
-// not count against the node.
+// expireCalls ends calls that have timed out, and calls whose caller has given up. Only calls that have timed
+// out make the node suspect.
 func (c *Client) expireCalls() {
 	now := c.loop.Now()
 	var late, unwanted []*call
@@ -244,8 +244,8 @@ func (r *receiver) Receive(p transport.Peer, m transport.Message) {
 		c.back(cl.conn)
 	}
 	if c.resp.Status == wire.StatusCold {
-		// The node is fetching cold data. Keep waiting as long as it repeats this status. A text in the
-		// answer reports trouble with the object store; only then may another replica be faster.
+		// The node is fetching cold data. Keep waiting as long as it repeats this status. A non-empty Text
+		// reports trouble with the object store. Only in that case might another replica answer sooner.
 		cl.waits = c.loop.Now()
 		m.Release()
 		if c.resp.Text != "" && cl.elsewhere != nil {

@@ -7,8 +7,8 @@ import (
 )
 
 // StartInherited maps the chunks [from, to) of a clone that is attached here. Ranges that still show
-// the parent's data are reported as data, and all others as holes. The answer covers at least chunk
-// from. It calls done on the loop.
+// the parent's data are reported as data, and all others as holes. The answer may end early, but covers at
+// least the first chunk. StartInherited calls done on the loop.
 //
 // A range that was copied to the clone or trimmed is never inherited again.
 func (c *Client) StartInherited(ctx context.Context, id block.VolumeID, from, to block.Chunk,

@@ -11,28 +11,28 @@ import (
 // answers.
 //
 // Commands go to the leader. While the leader is unknown, one command at a time is sent to the
-// replicas in turn as a probe, and the others wait in retry. The first answer that names a leader
-// releases them all. A node that refused or stayed silent is skipped until the next tick, so that
-// no command is sent in circles.
+// replicas in turn as a probe, and the other commands wait in the retry queue. The first answer that names a
+// leader releases all waiting commands. A node that refused or stayed silent is skipped until the next tick,
+// so that no command is sent in circles.
 type group struct {
 	client   *Client
 	id       block.GroupID
 	replicas []block.NodeID
 	leader   block.NodeID // 0: unknown
 	refused  []block.NodeID
-	// silent is a leader that has sent nothing at all since it was sent a command, or 0. Requests to
-	// the other replicas report the silence, so that one of them asks the leader to hand over.
+	// silent is a leader that has sent nothing at all since it was sent a command, or 0. Requests to the
+	// other replicas then carry LeaderSilent, so that one of those replicas asks the leader to hand over.
 	silent  block.NodeID
 	turn    int
 	retry   []*operation
 	probing bool
-	// leaderless counts ticks with waiting commands since a leader last accepted one.
+	// leaderless counts the ticks at which commands were waiting, since a leader last accepted a command.
 	leaderless int
 }
 
-// After eagerTicks without a leader, the nodes are probed only at every patientTicks-th tick. Each
-// probe sends a command of up to 1 MiB to all of them, and a group may lack a majority for hours
-// while its replicas still serve reads.
+// After eagerTicks ticks without a leader, the nodes are probed only once every patientTicks ticks. Each
+// probe sends a command of up to 1 MiB to all of them, and a group may lack a majority for hours while its
+// replicas still serve reads.
 const (
 	eagerTicks   = 60
 	patientTicks = 10
@@ -86,15 +86,16 @@ func (g *group) refuse(node block.NodeID) {
 	}
 }
 
-// leads records the leader that another node named. It may be missing from the catalog, because the
-// group learns of new members first.
+// leads records the leader that another node named. That leader may not be in the catalog yet, because the
+// group learns of new members before the catalog does.
 func (g *group) leads(node block.NodeID) {
 	if node != 0 && !slices.Contains(g.refused, node) && !(node == g.silent && g.client.suspected(node)) {
 		g.leader = node
 	}
 }
 
-// pick returns the next node to try that is not in skip, healthy ones first, or 0.
+// pick returns the next node to try that is not in skip, or 0 if there is none. It prefers nodes that are not
+// suspected.
 func (g *group) pick(skip []block.NodeID) block.NodeID {
 	second := block.NodeID(0)
 	for range g.replicas {
@@ -130,7 +131,7 @@ func (g *group) later(op *operation) {
 	g.client.armTick()
 }
 
-// flush sends the queued commands: all of them to a known leader, otherwise one as a probe.
+// flush sends all queued commands if the leader is known. Otherwise it sends one of them as a probe.
 func (g *group) flush() {
 	for g.leader == 0 && len(g.retry) > 0 && !g.probing {
 		node := g.pick(g.refused)

@@ -45,7 +45,7 @@ func (c *Client) NodeFill(ctx context.Context, id block.NodeID, done func(placem
 }
 
 // NodeTier asks a node about its cold data. If order names a volume, the node moves that volume's data
-// to the object store, or recalls it, as soon as possible. This applies to the groups that the node
+// to the object store, or recalls it, as soon as possible. The order applies to the groups that the node
 // leads, and lasts for wire.TierOrderTime. Otherwise NodeTier behaves like NodeHealth.
 func (c *Client) NodeTier(ctx context.Context, id block.NodeID, order wire.TierOrder,
 	done func(wire.TierReport, error)) {

@@ -20,8 +20,8 @@ type mapJob struct {
 	done     func([]block.Extent, error)
 }
 
-// Map returns the states of the bytes in chunks [from, to), beginning at the start of chunk from.
-// The result may end earlier, and always ends within the span.
+// Map returns the states of the bytes in chunks [from, to), beginning at the start of the first chunk. The
+// result may cover only a prefix of the range, and never extends beyond the span of the first chunk.
 func (a *Attachment) Map(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
 	if a.parent.covers(block.Offset(from, 0)) {
 		done = a.parent.mapBelow(ctx, from, done)
@@ -30,8 +30,8 @@ func (a *Attachment) Map(ctx context.Context, from, to block.Chunk, done func([]
 }
 
 // Changes is like Map, but reports the changes since an older snapshot. Hole means unchanged, and Data means
-// written since. Zero means zeroed since, or beyond the end of the older snapshot. a must be a view of a
-// snapshot, or an attachment without changes in flight. Kind NotFound: a snapshot was removed.
+// written since. Zero means zeroed since, or beyond the end of the older snapshot. The receiver must be a
+// view of a snapshot, or an attachment without changes in flight. Kind NotFound: a snapshot was removed.
 func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to block.Chunk,
 	done func([]block.Extent, error)) {
 	answered := func(got []block.Extent, err error) {
@@ -44,8 +44,8 @@ func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to 
 		a.mapSince(ctx, since.Generation, from, to, answered)
 		return
 	}
-	// In a clone, a hole shows the parent's data, so zeroing it is a change. The groups do not report
-	// that, so compare the two maps.
+	// In a clone, a hole shows the parent's data, so zeroing a hole is a change. The groups do not report
+	// such changes, so compare the current map with the older snapshot's map.
 	var changes, was, now []block.Extent
 	part := gather(3, func(err error) {
 		if err != nil {
@@ -72,8 +72,8 @@ func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to 
 	older.mapSince(ctx, 0, from, to, into(&was))
 }
 
-// grown returns changes, with every hole at or beyond offset end turned into zeros. at is the offset
-// where changes begins.
+// grown returns a copy of changes in which every hole at or beyond the offset end is turned into zeros. The
+// parameter at is the offset of the first extent in changes.
 func grown(changes []block.Extent, at, end int64) (out []block.Extent) {
 	for _, e := range changes {
 		if same := min(e.Bytes, max(0, end-at)); e.State == block.Hole && same < e.Bytes {

@@ -2,15 +2,16 @@ package clusterpb
 
 // The roles of a FileServer.
 const (
-	// FilesServing has the volume, and answers hosts.
+	// FilesServing means that the server has the volume and serves hosts.
 	FilesServing = "serving"
-	// FilesStandby is ready, and another machine has the volume.
+	// FilesStandby means that the server is ready, but another machine has the volume.
 	FilesStandby = "standby"
-	// FilesWaiting is starting or stopping, or reaches no gateway.
+	// FilesWaiting means that the server is starting or stopping, or cannot reach a gateway.
 	FilesWaiting = "waiting"
-	// FilesStopped was stopped in order.
+	// FilesStopped means that the server was shut down cleanly.
 	FilesStopped = "stopped"
-	// FilesGone no longer reports, or was replaced and has not said so yet.
+	// FilesGone means that the server no longer reports, or that it still claims to be serving although
+	// another server has replaced it.
 	FilesGone = "gone"
 )
 
@@ -22,7 +23,7 @@ func (f *FileSystem) Serving() *FileServer {
 	return nil
 }
 
-// HostsIn returns the machines whose server has a role.
+// HostsIn returns the machines whose server has the given role.
 func (f *FileSystem) HostsIn(role string) (out []string) {
 	for _, s := range f.Servers {
 		if s.Role == role {
@@ -32,5 +33,5 @@ func (f *FileSystem) HostsIn(role string) (out []string) {
 	return out
 }
 
-// NearlyFull reports whether a file system should get more room.
+// NearlyFull reports whether a file system is so full that it should be enlarged.
 func NearlyFull(sizeBytes, freeBytes int64) bool { return freeBytes < sizeBytes/20 }

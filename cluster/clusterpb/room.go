@@ -3,7 +3,7 @@ package clusterpb
 import "slices"
 
 // Watermarks, in percent of a disk's usable space. At each one, the node changes how it treats the
-// disk. They are the same as in cluster/node, which this package cannot import.
+// disk. The values duplicate those in cluster/node, which this package cannot import.
 const (
 	TierPercent    = 65 // with a tier, the oldest data becomes cold
 	CollectPercent = 75 // garbage collection takes precedence
@@ -62,7 +62,8 @@ type Free struct {
 	Bytes    int64 `json:"bytes"`
 }
 
-// FreeByReplicas returns FreeForData for each number of replicas that the nodes allow, if it is known.
+// FreeByReplicas returns FreeForData for each replica count for which there are enough nodes. It returns
+// nothing if the free space is unknown.
 func FreeByReplicas(nodes []*Node) (out []Free) {
 	for _, replicas := range []int{1, 3, 5} {
 		if bytes, known := FreeForData(nodes, replicas); known && replicas <= len(nodes) {

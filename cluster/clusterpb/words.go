@@ -16,21 +16,21 @@ func Healthy(problems []*Problem) bool {
 	return true
 }
 
-// The reasons of a Repair.
+// The reasons for a Repair.
 const (
 	RepairLost    = "lost"    // the old replica is lost, or its node has been away for too long
-	RepairDrain   = "drain"   // its disk or node is being drained
-	RepairBalance = "balance" // its disk is fuller than others
+	RepairDrain   = "drain"   // the old replica's disk or node is being drained
+	RepairBalance = "balance" // the old replica's disk is fuller than others
 	RepairAdded   = "added"   // a volume wants more replicas
 	RepairBehind  = "behind"  // the log no longer reaches back to what the replica has
 )
 
-// The states of a Repair.
+// The states of a Repair. Each describes the new replica.
 const (
 	RepairOrdered = "ordered"  // its node has not created it yet
 	RepairJoining = "joining"  // its group is adding it, or it is catching up from the log
-	RepairWaiting = "waiting"  // for its turn to be copied
-	RepairCopying = "copying"  // from another replica's state
+	RepairWaiting = "waiting"  // it is waiting for its turn to be copied
+	RepairCopying = "copying"  // it is being copied from another replica's state
 	RepairGivenUp = "given up" // the new replica is lost; the group drops it
 )
 

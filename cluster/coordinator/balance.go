@@ -19,9 +19,9 @@ type Gauge interface {
 
 // measure holds the nodes' reports of their disk usage.
 type measure struct {
-	began clock.Instant // when they were asked last; 0: never
+	began clock.Instant // when the nodes were last asked; 0: never
 	asked int           // nodes that have not answered yet
-	// fill is nil until all have answered, and once no move is left that would help.
+	// fill is nil until all nodes have answered. It becomes nil again once no further move would help.
 	fill *placement.Fill
 }
 
@@ -56,7 +56,7 @@ func (l *leadership) calm() bool {
 	}
 	for id := range l.view.live {
 		if _, known := l.view.nodes[id]; !known {
-			return false // its level is about to arrive
+			return false // the node's record, with its level, has not arrived yet
 		}
 	}
 	for id := range l.view.nodes {
@@ -77,7 +77,7 @@ func (l *leadership) calm() bool {
 	return true
 }
 
-// moving reports whether a replica of the group moves only to even out the disks.
+// moving reports whether a replica of the group is being moved only to even out the disks.
 func moving(g meta.GroupMeta) bool {
 	return slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Leaving && r.Balance })
 }
@@ -117,7 +117,7 @@ func (w *view) uneven(f placement.Fill, disks []placement.Disk) (g meta.GroupMet
 	for _, id := range slices.Sorted(maps.Keys(w.groups)) {
 		g, held := w.groups[id], placement.Held{Bytes: f.Groups[id]}
 		if _, known := f.Groups[id]; !known && w.load[id] > 0 {
-			return g, r, at, false // the next report will have it
+			return g, r, at, false // the group's size is unknown until the next report
 		}
 		for _, r := range g.Replicas {
 			if i, ok := index[r.Disk]; ok {

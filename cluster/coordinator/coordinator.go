@@ -1,30 +1,29 @@
 // Package coordinator gives volumes their groups, creates and repairs groups, and carries out
-// deletions. Every storage node runs a candidate on its loop, and one of them is elected.
+// deletions. Every storage node runs a candidate on its loop, and one of the candidates is elected.
 //
-// The coordinator keeps no state that it could not rebuild. It only moves the catalog one step at a
-// time, and each step is one transaction. So it may crash at any point, and the next coordinator
-// continues from there. It plans on a mirror of the catalog, which may be old. Each transaction
-// therefore compares what it changes, and also checks that the election key is still this
-// coordinator's own (C2). A coordinator that was paused or cut off, and deposed without knowing it,
-// changes nothing.
+// The coordinator keeps no state that it could not rebuild. It only changes the catalog, one step at a time,
+// and each step is one transaction. So it may crash at any point, and the next coordinator continues from
+// there. It plans on a mirror of the catalog, which may be stale. Each transaction therefore checks that the keys
+// it changes are as the coordinator read them, and also checks that the election key is still this coordinator's
+// own (C2). A coordinator that was paused or cut off, and deposed without knowing it, changes nothing.
 //
 //	Creating --(groups missing)--> CreateGroups --(nodes acknowledge)--> spans, Ready
-//	Ready, WantBytes above the spans --> the same, spans appended, still Ready
+//	Ready, WantBytes above the spans --> groups created as above, spans appended, still Ready
 //	a replica is lost, damaged, on a failed disk, on a disk missing from its node,
 //	or on a node that is away for too long
-//	  --> a new replica ordered --(its group's leader)--> member in its place
-//	a volume wants more replicas than its group has --> all that are missing ordered --> the same
-//	a replica is on a disk or node that is being drained --> the same as for a lost one
-//	nothing of that is left, and a disk is much fuller than another --> the same, one move a disk
-//	the new one is gone too, or the old one returns before the new one is created
+//	  --> a new replica ordered --(its group's leader)--> it becomes a member in place of the old one
+//	a volume wants more replicas than its group has --> all missing replicas ordered --> they become members
+//	a replica is on a disk or node that is being drained --> replaced like a lost replica
+//	no other work is left, and a disk is much fuller than another --> replicas moved, one at a time per disk
+//	the new replica is gone too, or the old one returns before the new one is created
 //	  --> order given up --(its group's leader)--> members as before; the next order follows
 //	Deleting --> CmdDelete in every group --> the volume's key removed
 //	a snapshot is to be removed, or its owner died --> CmdDrop in every group --> its entry removed
 //	a group is used by no volume --> marked --(its leader finds it empty)--> ended --(nodes)--> gone
 //
 // Steps outside the catalog (CmdDelete, CmdDrop) are idempotent. They happen only for volumes in
-// state Deleting and snapshots in state SnapshotRemoving. These states end with the removal, unless
-// a restored store learns of a clone first.
+// state Deleting and snapshots in state SnapshotRemoving. A volume or snapshot stays in that state until it is
+// removed, with one exception: after a restore from a backup, the store may learn of a clone that still needs it.
 package coordinator
 
 import (
@@ -40,7 +39,7 @@ import (
 // DefaultMaxGroupsPerDisk bounds the replicas that new volumes put on a disk.
 const DefaultMaxGroupsPerDisk = 100
 
-// DefaultAbsentAfter is how long the coordinator waits for a disk that its node started without.
+// DefaultAbsentAfter is how long the coordinator waits for a disk that was missing when its node started.
 const DefaultAbsentAfter = time.Minute
 
 // DefaultUnusedAfter is how long an unused group is kept.
@@ -52,19 +51,19 @@ const DefaultMeasureEvery = 10 * time.Second
 const (
 	// retryDelay is the pause after a failed step.
 	retryDelay = 500 * time.Millisecond
-	// hintPatience is how long to wait until the mirrors of the catalog show the result of a step.
+	// hintPatience is how long to wait at most for the mirrors of the catalog to show the result of a step.
 	hintPatience = 2 * time.Second
 	// settleTime is how long a coordinator waits before it assigns groups to volumes, after its
 	// election or after the store was restored from a backup. It does not wait if there are no groups
-	// yet. Meanwhile the groups' leaders add the missing records to the store. Otherwise a volume that
-	// got its groups after the backup would get different ones.
+	// yet. During the wait, the groups' leaders add the missing records to the store. Without the wait, a
+	// volume that got its groups after the backup was taken would be assigned different groups.
 	settleTime = 8 * time.Second
-	// relistEvery is the interval of full lists, in case a watch misses something.
+	// relistEvery is how often the mirrors list all their keys again, in case a watch has missed a change.
 	relistEvery = 5 * time.Minute
 	// maxDeletes bounds how many groups work on deletions at once.
 	maxDeletes = 16
-	// deletePatience is how long a group may take to answer before another group gets its turn. It
-	// is longer than an election.
+	// deletePatience is how long a group may take to answer before another group gets its turn. It is longer
+	// than an election takes.
 	deletePatience = 8 * time.Second
 )
 
@@ -72,8 +71,8 @@ const (
 // coordinator provides it, using cluster.Client.
 type Deleter interface {
 	// DeleteInGroup proposes CmdDelete for the volume, at v.Epoch, in group g. It is called on the
-	// coordinator's loop. It calls done on that loop, once, when apply has answered or with an
-	// error; the coordinator then retries. ctx ends when the coordinator stops or is deposed.
+	// coordinator's loop. It calls done once, on that loop, when the group has applied the command or the attempt
+	// has failed. After an error, the coordinator retries. ctx ends when the coordinator stops or is deposed.
 	DeleteInGroup(ctx context.Context, v meta.VolumeMeta, g block.GroupID, done func(error))
 	// DropInGroup is like DeleteInGroup, but proposes CmdDrop for one generation of the volume.
 	DropInGroup(ctx context.Context, v meta.VolumeMeta, gen block.Generation, g block.GroupID, done func(error))
@@ -86,13 +85,13 @@ type Config struct {
 	// Node is the node that runs this candidate.
 	Node    block.NodeID
 	Deleter Deleter
-	// Gauge may be nil. Then no replica moves only to even out the disks.
+	// Gauge may be nil, which disables balancing: no replica is moved just to even out the disks.
 	Gauge Gauge
 	// MaxGroupsPerDisk bounds the replicas that new volumes put on a disk; 0 means
 	// DefaultMaxGroupsPerDisk.
 	MaxGroupsPerDisk int
 	// AbsentAfter is how long a disk may be missing from a running node before its replicas are
-	// replaced. If a node is away for as long, its new replicas that are not members yet are
+	// replaced. It is also how long a node may be down before its new replicas that are not members yet are
 	// created elsewhere. 0 means DefaultAbsentAfter.
 	AbsentAfter time.Duration
 	// ReplaceAfter is how long a node may be away before its replicas are replaced. 0 means never:
@@ -101,15 +100,15 @@ type Config struct {
 	// UnusedAfter is how long a group must be unused before it is removed. Until then, a new volume can
 	// reuse it. 0 means DefaultUnusedAfter.
 	UnusedAfter time.Duration
-	// MeasureEvery is how often the coordinator asks all nodes how full they are. A disk begins at most
-	// one move in that time. 0 means DefaultMeasureEvery.
+	// MeasureEvery is how often the coordinator asks all nodes how full they are. At most one move per disk
+	// starts in each such interval. 0 means DefaultMeasureEvery.
 	MeasureEvery time.Duration
 	// Log may be nil.
 	Log *slog.Logger
 }
 
-// Coordinator is a candidate and, while elected, the coordinator. All methods are called on the
-// loop.
+// Coordinator is one node's candidate in the election. While elected, it acts as the cluster's coordinator.
+// All methods are called on the loop.
 type Coordinator struct {
 	cfg     Config
 	ctx     context.Context // from Start to Stop
@@ -128,10 +127,9 @@ type Coordinator struct {
 	ordered, givenUp uint64
 }
 
-// Status is a snapshot of a candidate.
+// Status is the state of a Coordinator at one moment.
 type Status struct {
-	// Leading is the result of Coordinator.Leading. The numbers of groups are known only if it is
-	// true.
+	// Leading is the result of Coordinator.Leading. Groups, Degraded and Stuck are set only if Leading is true.
 	Leading bool
 	// Groups is the number of groups. Degraded counts the groups that are still being created, or have
 	// a member that is not on a running node with a working disk. Stuck counts the groups that are in
@@ -142,7 +140,7 @@ type Status struct {
 	Ordered, GivenUp uint64
 }
 
-// Status returns a snapshot of the candidate.
+// Status returns the Coordinator's current state.
 func (c *Coordinator) Status() Status {
 	s := Status{Leading: c.Leading(), Ordered: c.ordered, GivenUp: c.givenUp}
 	if c.lead != nil {
@@ -203,12 +201,12 @@ func (c *Coordinator) Start(ctx context.Context) {
 	c.election.Start(c.ctx)
 }
 
-// Leading reports whether this candidate believes that it is elected. It is for people and tests,
-// since another one may be elected at the same time.
+// Leading reports whether this candidate believes that it is elected. Use it only for display and in tests,
+// since another candidate may have been elected already.
 func (c *Coordinator) Leading() bool { return c.lead != nil }
 
-// Stop ends the candidacy and frees the election for others at once. It calls done when the store
-// has answered or failed to.
+// Stop ends the candidacy and releases the election key, so that another candidate can be elected at once. It
+// calls done when the store has answered or the request has failed.
 func (c *Coordinator) Stop(done func()) {
 	if c.stopped {
 		c.cfg.Loop.Post(done)
@@ -229,7 +227,7 @@ func (c *Coordinator) Stop(done func()) {
 }
 
 // campaign tries once to be elected. It runs again after errors, when the election key vanishes,
-// and after a while, since a watch may be late.
+// and periodically, since the watch may report a vanished key late.
 func (c *Coordinator) campaign() {
 	lease := c.session.Lease()
 	if c.stopped || c.campaigning || c.lead != nil || lease == 0 {
@@ -276,7 +274,7 @@ func (c *Coordinator) campaignIn(d time.Duration) {
 }
 
 // depose ends a leadership and everything it has in progress. It leaves the election key alone,
-// since that may belong to another coordinator.
+// since the key may belong to another coordinator by now.
 func (c *Coordinator) depose() {
 	if c.lead == nil {
 		return

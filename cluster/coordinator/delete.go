@@ -8,7 +8,7 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// deletion is the deletion of one volume, or of one snapshot. A new coordinator sends it to all
+// deletion is the deletion of one volume, or of one snapshot. A new coordinator sends the deletion to all
 // groups again. This is idempotent, and cheaper than recording which groups have confirmed.
 type deletion struct {
 	volume     meta.VolumeMeta
@@ -33,8 +33,8 @@ type untold struct {
 	group    block.GroupID
 }
 
-// delete starts the deletion of a volume or, if s is not zero, of one of its snapshots. It continues
-// all deletions as far as maxDeletes allows.
+// delete starts the deletion of a volume or, if s is not zero, of one of its snapshots. It then sends queued
+// deletions to their groups, until maxDeletes requests are in flight.
 func (l *leadership) delete(v meta.VolumeMeta, s meta.Snapshot) {
 	groups := v.Groups()
 	d := &deletion{volume: v, snapshot: s, unanswered: len(groups)}
@@ -61,16 +61,15 @@ func (l *leadership) delete(v meta.VolumeMeta, s meta.Snapshot) {
 	}
 }
 
-// dead reports whether a group has lost all its replicas. It has nothing to delete, and would never
-// answer.
+// dead reports whether a group has lost all its replicas. Such a group has nothing to delete, and would never answer.
 func (w *view) dead(id block.GroupID) bool {
 	g, known := w.groups[id]
 	well, _ := g.Well()
 	return known && well == 0
 }
 
-// unlisted reports whether the store lacks a group although all nodes are alive. If that lasts, a
-// restore has erased the group before its first election. It holds no data, and will never answer.
+// unlisted reports whether the store lacks a group although all nodes are alive. If this persists, a restore of
+// the store erased the group before the group's first election. Such a group holds no data, and will never answer.
 func (l *leadership) unlisted(id block.GroupID) bool {
 	for n := range l.view.nodes {
 		if !l.view.live[n] {
@@ -100,8 +99,8 @@ func (l *leadership) endDeletion(id block.VolumeID) {
 }
 
 // tell sends a deletion to a group. A group that does not answer in time, because it has no
-// majority, goes to the end of the queue, so that the others do not wait for it. The
-// deletion of a volume goes on without a group that was also unlisted before and after that time.
+// majority, goes to the end of the queue, so that the others do not wait for it. When a whole volume is deleted,
+// a group that times out is skipped instead if it was unlisted both before the request and after the time-out.
 func (l *leadership) tell(u untold) {
 	d := u.deletion
 	l.telling++

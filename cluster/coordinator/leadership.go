@@ -22,7 +22,7 @@ type leadership struct {
 
 	view    *view
 	mirrors []*meta.Mirror
-	// groupKeys is the mirror of the groups. Unlike the view, it also has those that have ended.
+	// groupKeys is the mirror of the groups. Unlike the view, it includes groups that have ended.
 	groupKeys *meta.Mirror
 	// busy is true during a layout change and during the pause after a failed one. arrived is set
 	// after the change, and reports whether the mirrors show its result.
@@ -182,7 +182,7 @@ func (l *leadership) volumeChanged(kv meta.KV) error {
 	return err
 }
 
-// schedule looks for work at the end of this turn.
+// schedule arranges for work to be called at the end of this turn of the loop.
 func (l *leadership) schedule() {
 	if l.over || l.scheduled {
 		return
@@ -196,8 +196,8 @@ func (l *leadership) schedule() {
 	})
 }
 
-// scheduleAt looks for work once the clock shows t. If the timer runs ahead of the clock, it is set
-// again: in a quiet cluster, nothing else would end the wait.
+// scheduleAt calls schedule when the clock reaches t. If the timer fires before the clock has reached t,
+// scheduleAt sets it again, because in an idle cluster nothing else would trigger the work.
 func (l *leadership) scheduleAt(t clock.Instant) {
 	l.c.cfg.Loop.After(t.Sub(l.c.cfg.Loop.Now()), func() {
 		l.schedule()
@@ -241,7 +241,7 @@ func (l *leadership) isSettled() bool {
 		restored += m.Restored()
 	}
 	if l.settled == 0 || restored > l.restored {
-		// The store may have been set back to a time before there were any groups.
+		// The store may have been restored to a time before there were any groups.
 		wait := restored > l.restored
 		for _, g := range l.view.groups {
 			wait = wait || g.Created()
@@ -273,7 +273,7 @@ func (l *leadership) layOut(v meta.VolumeMeta) {
 }
 
 // step runs one blocking step of a layout change. The next step waits until arrived reports that
-// the mirrors show the result. So no plan is based on the state before it.
+// the mirrors show the result. This way no plan is based on the state before the step.
 func (l *leadership) step(what string, run func() error, arrived func() bool) {
 	l.busy = true
 	var err error
@@ -284,13 +284,13 @@ func (l *leadership) step(what string, run func() error, arrived func() bool) {
 			l.arrived = arrived
 			l.c.cfg.Loop.After(hintPatience, func() {
 				if !l.over && l.busy && !arrived() {
-					l.relist() // the notice was lost, or the store was restored
+					l.relist() // the watch event was lost, or the store was restored
 					l.free()
 				}
 			})
 			l.schedule()
 		case !l.failed(what, err):
-			// The step may have happened, so list again before the next one.
+			// The step may have taken effect despite the error, so list the keys again before the next step.
 			l.relist()
 			l.c.cfg.Loop.After(retryDelay, l.free)
 		}

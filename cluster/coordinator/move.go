@@ -61,8 +61,8 @@ func (w *view) wanted(id block.GroupID) int {
 	return 0
 }
 
-// grow orders the replicas that a group lacks, all at once: two replicas would survive no more
-// failures than one. It returns false if there is no place for them now.
+// grow orders the replicas that a group lacks, all at once, because a group of two replicas would survive no
+// more failures than a group of one. It returns false if the replicas cannot all be placed now.
 func (l *leadership) grow(g meta.GroupMeta, want int, targets []placement.Disk) bool {
 	var others []placement.Disk
 	for _, r := range g.Replicas {

@@ -8,13 +8,13 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// groupFraction limits a group to 1/20 (5 %) of its smallest disk, so that moving a group is a
-// small step.
+// groupFraction limits a group to 1/20 (5 %) of its smallest disk, so that moving one group changes a disk's
+// usage only a little.
 const groupFraction = 20
 
 // kinds is the number of different group sizes: 1, 3 and 5 members. Each size gets an equal share of a
 // disk's group limit, so that volumes with one replica, however large, leave room for volumes with
-// three. A large volume may hold little data.
+// three. The shares matter because a large volume takes many groups even if it holds little data.
 const kinds = 3
 
 // layout is the next step for a volume that lacks spans. Exactly one field is set.
@@ -24,8 +24,8 @@ type layout struct {
 	waiting string
 }
 
-// plan chooses the next step for a volume that lacks spans: new groups if there are too few, or its
-// spans if all the groups for them are ready.
+// plan chooses the next step for a volume that lacks spans: create new groups if there are too few, or assign
+// the spans if all their groups are ready.
 func (w *view) plan(v meta.VolumeMeta, maxGroupsPerDisk int) layout {
 	most := max(maxGroupsPerDisk/kinds, 1)
 	registered := w.disks(v.Replicas, most, false)

@@ -12,7 +12,7 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// membersOf returns the number of members, without a joining replica.
+// membersOf returns the number of members, not counting joining replicas.
 func membersOf(g meta.GroupMeta) int {
 	n := 0
 	for _, r := range g.Replicas {
@@ -24,8 +24,8 @@ func membersOf(g meta.GroupMeta) int {
 }
 
 // repair orders a new replica for one group that has permanently lost one, or gives up one such
-// order. This includes groups that are still being created: once a majority of their replicas
-// exists, they accept a new one like any other group.
+// order. This includes groups that are still being created: once a majority of its replicas exists, such a
+// group accepts a new replica like any other group.
 func (l *leadership) repair() {
 	l.watchAbsent()
 	l.watchAway()
@@ -97,8 +97,8 @@ func (l *leadership) watchAway() {
 	watch(l, l.away, away, l.c.cfg.AbsentAfter, l.c.cfg.ReplaceAfter)
 }
 
-// watch adds newly missing items to since and removes those that are back. It schedules a call of
-// work for the times at which an item will have been missing for each of the given durations.
+// watch records in the map since when each item went missing, and deletes the items that are back. It schedules
+// a call of work for the times at which an item will have been missing for each of the given durations.
 func watch[K comparable](l *leadership, since map[K]clock.Instant, missing map[K]bool, after ...time.Duration) {
 	for k := range missing {
 		if _, known := since[k]; known {
@@ -140,7 +140,7 @@ func (l *leadership) gone(r meta.ReplicaMeta) bool {
 		l.c.cfg.ReplaceAfter > 0 && l.awayFor(r.Node, l.c.cfg.ReplaceAfter)
 }
 
-// hopeless reports whether a replica that is not a member yet should be created elsewhere. It has
+// hopeless reports whether a replica that is not a member yet should be created elsewhere. Such a replica has
 // no data worth waiting for.
 func (l *leadership) hopeless(r meta.ReplicaMeta) bool {
 	return l.dead(r) || l.awayFor(r.Node, l.c.cfg.AbsentAfter)
@@ -176,15 +176,15 @@ func (l *leadership) awayFor(id block.NodeID, d time.Duration) bool {
 	return away && l.c.cfg.Loop.Now().Sub(since) >= d
 }
 
-// sound returns the disks that can take a replacement. They may exceed MaxGroupsPerDisk, because
-// replacing a lost replica matters more than the limit.
+// sound returns the disks that can take a replacement. A replacement may take a disk beyond MaxGroupsPerDisk,
+// because replacing a lost replica matters more than the limit.
 func (l *leadership) sound() []placement.Disk {
 	return l.view.disks(0, 2*l.c.cfg.MaxGroupsPerDisk, true)
 }
 
-// placeFor chooses one of disks for the replacement of old, suitable for the remaining replicas. It
-// excludes the nodes of other replicas that are gone: these stay members until they are replaced,
-// their disks may come back, and a node can open only one replica of a group.
+// placeFor chooses one of disks for the replica that replaces old, taking into account where the remaining
+// replicas are. It also excludes the nodes of other replicas that are gone: those replicas stay members until
+// they are replaced, their disks may come back, and a node can open only one replica of a group.
 func (l *leadership) placeFor(g meta.GroupMeta, old meta.ReplicaMeta, disks []placement.Disk) (meta.Place, bool) {
 	var others []placement.Disk
 	for _, r := range g.Replicas {

@@ -32,10 +32,10 @@ func (l *leadership) snapshotsChanged(kv meta.KV) error {
 	return nil
 }
 
-// dropSnapshots removes snapshots. It keeps a snapshot whose gateway died while taking it: if the store
-// was restored from a backup, the snapshot may in fact be finished and have clones. Such a snapshot
-// becomes ready once the volume has a new owner, because that owner fences all groups with a higher
-// generation before its first write. complete means that the store lists all clones.
+// dropSnapshots removes the snapshots that are due for removal. It keeps a snapshot whose gateway died while
+// taking it: if the store was restored from a backup, the snapshot may in fact be finished and have clones.
+// Such a snapshot becomes ready once the volume has a new owner, because that owner fences all groups with a
+// higher generation before its first write. complete means that the store lists all clones.
 func (l *leadership) dropSnapshots(complete bool) {
 	ids := make([]block.VolumeID, 0, len(l.view.snapshots))
 	for id := range l.view.snapshots {
@@ -68,7 +68,7 @@ func (l *leadership) dropSnapshots(complete bool) {
 }
 
 // hasAllClones reports whether the store certainly lists all clones. After a restore from a backup,
-// each group reports the newer clones as soon as it has a leader.
+// each group reports the clones that the backup lacks as soon as it has a leader.
 func (l *leadership) hasAllClones() bool {
 	now := l.c.cfg.Loop.Now()
 	switch {

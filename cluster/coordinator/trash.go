@@ -9,8 +9,8 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// ageTrash deletes the volumes whose time in the trash is over. It counts the hours that this
-// coordinator has led, so a volume stays longer if coordinators change or the cluster is down.
+// ageTrash deletes the volumes whose time in the trash is over. Time in the trash advances by one hour for each full
+// hour that a coordinator stays elected, so a volume stays longer if coordinators change or the cluster is down.
 func (l *leadership) ageTrash() {
 	l.c.cfg.Loop.After(time.Hour, func() {
 		if l.over {

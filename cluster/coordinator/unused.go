@@ -34,7 +34,7 @@ func (l *leadership) dismiss() {
 	}
 }
 
-// awaited returns the sizes of groups that volumes wait for.
+// awaited returns the replica counts of the volumes that are waiting for groups.
 func (w *view) awaited() map[int]bool {
 	sizes := map[int]bool{}
 	for id := range w.pending {

@@ -9,20 +9,20 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// view is the coordinator's copy of the catalog. It may be old, so transactions must check
-// everything based on it. It maintains the totals that plans need incrementally, so that a new
-// volume does not cost a scan of all volumes.
+// view is the coordinator's copy of the catalog. It may be stale, so a transaction must verify whatever was
+// decided from it. The view updates the totals that plans need incrementally, so that a new volume does not
+// cost a scan of all volumes.
 type view struct {
 	volumes map[block.VolumeID]meta.VolumeMeta
 	groups  map[block.GroupID]meta.GroupMeta
 	nodes   map[block.NodeID]meta.NodeMeta
-	// snapshots holds the snapshot list of each volume that has one in a state other than ready.
+	// snapshots holds the snapshot list of each volume that has a snapshot in a state other than ready.
 	snapshots map[block.VolumeID]meta.SnapshotsMeta
 	live      map[block.NodeID]bool
 	drains    meta.Drains
 	// load is the part of the volumes' sizes assigned to each group, in bytes.
 	load map[block.GroupID]int64
-	// uses counts the spans that name each group, by the number of replicas of their volume.
+	// uses counts the spans that use each group. The array is indexed by the replica count of the span's volume.
 	uses map[block.GroupID][meta.MaxReplicas + 1]int
 	// clones counts the clones of each snapshot, except those that are being deleted.
 	clones map[generation]int
@@ -32,7 +32,8 @@ type view struct {
 	term meta.Revision
 }
 
-// generation identifies a snapshot. Its UUID does not: a restored store gives it a new one.
+// generation identifies a snapshot. The snapshot's UUID is not suitable for that, because a store restored
+// from a backup may give the snapshot a new UUID.
 type generation struct {
 	volume block.VolumeID
 	number block.Generation

@@ -14,7 +14,7 @@ const FeatureLevel = ViewLevel
 
 // Apply applies the command at index, which must be one above the last applied index. loc is the
 // place of the command's payload, if it has one, in the log of this disk. Apply is deterministic
-// and only changes memory (S6). It does not keep cmd or its slices.
+// and only changes memory (S6). It does not retain cmd or its slices.
 //
 // An error means that this build does not know the command, or that entries were skipped. The
 // replica must then halt.
@@ -115,8 +115,8 @@ func (r *Replica) applyContent(cmd *wire.Command, loc seglog.Location, at block.
 	return outcome
 }
 
-// judge raises the floor. If epoch, floor or window already decide the outcome (W3), it returns the
-// outcome and true.
+// judge checks a command against W3, and raises the window's floor to cmd.Floor. If the epoch, the floor or
+// the window already decides the outcome, judge returns that outcome and true.
 func (r *Replica) judge(v *volume, cmd *wire.Command) (wire.Outcome, bool) {
 	if cmd.Epoch != v.record.Epoch || cmd.Nonce != v.record.Nonce {
 		return wire.OutcomeOldEpoch, true
@@ -167,14 +167,14 @@ func (v *volume) admit(cmd *wire.Command) wire.Outcome {
 }
 
 // plainPayload reports whether the payload is raw blocks with one CRC each. Frames of other codecs
-// require a feature level of their own.
+// would require a new feature level.
 func plainPayload(cmd *wire.Command) bool {
 	return cmd.Codec == 0 && cmd.KeyID == 0 && int(cmd.Count)*block.Size <= block.MaxEntryBytes &&
 		int(cmd.PayloadBytes) == int(cmd.Count)*block.Size && len(cmd.CRCs) == int(cmd.Count)
 }
 
-// cells splits [first, first+count) at cell boundaries, which extents never cross. done is the
-// number of blocks before each part.
+// cells splits [first, first+count) at cell boundaries, which extents never cross, and calls f for each part.
+// done is the number of blocks before each part.
 func cells(first, count uint16, f func(first uint16, count uint8, done uint16)) {
 	for done := uint16(0); done < count; {
 		b := first + done
@@ -248,7 +248,7 @@ func sensible(cmd *wire.Command) bool {
 
 // settle copies the size, read-only flag and etcd value from the command if the command's settings
 // counter is higher, or if the volume has no size yet. If the counters are equal, it copies only the
-// etcd value. That value may still be newer, because it includes the epoch, which is not a setting.
+// etcd value. The command's etcd value may be newer even then, because it includes the epoch, which is not a setting.
 func (r *Replica) settle(v *volume, cmd *wire.Command) {
 	if cmd.Settings < v.record.Settings {
 		return
@@ -265,7 +265,7 @@ func (r *Replica) settle(v *volume, cmd *wire.Command) {
 }
 
 // applyResize sets the size. With an opSeq, the command is one of the attachment's operations.
-// Without one, only the settings counter orders it.
+// Without an opSeq, only the settings counter decides whether the command takes effect.
 func (r *Replica) applyResize(cmd *wire.Command, res *wire.ApplyResult) {
 	v := r.volumes[cmd.Volume]
 	if v == nil || v.record.Tombstone {

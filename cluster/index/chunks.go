@@ -7,9 +7,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// chunkTable maps the chunks that have a record to their versions, in about ten bytes each. A group
-// holds every W-th chunk of a volume. So a page covers 1024 chunk numbers, with a bitmap of the
-// chunks that have a record and a packed list of their versions.
+// chunkTable maps the chunks that have a record to their versions, in about ten bytes each. A group holds only
+// every W-th chunk of a volume, where W is the number of groups in the span, so the table is sparse. Each page
+// covers 1024 chunk numbers, with a bitmap of the chunks that have a record and a packed list of their versions.
 type chunkTable struct {
 	pages map[uint32]*chunkPage
 	order []uint32 // page numbers, ascending
@@ -26,12 +26,13 @@ type chunkPage struct {
 	extras *[pageChunks / 64]uint64
 	// cold holds the number of blocks in each chunk's objects. It is nil if there are no objects.
 	cold *[pageChunks]uint32
-	// done marks chunks that have not changed since their Settle. bare marks chunks that are known
-	// to have no data on this disk. Neither is stored or replicated.
+	// done marks chunks that have not changed since Settle was called for them. bare marks chunks that are
+	// known to have no data on this disk. Neither is stored or replicated.
 	done, bare [pageChunks / 64]uint64
 	versions   []block.Version
-	// recalled holds the version at which blocks of each chunk were last recalled from an object, or 0, in
-	// the same order as versions. It is nil if all are 0. On disk, it is derived from chunkRecord.changed.
+	// recalled holds, in the same order as versions, the version at which blocks of each chunk were last
+	// recalled from an object, or 0. It is nil if all entries are 0. It is not stored, but derived from
+	// chunkRecord.changed when a record is loaded.
 	recalled []block.Version
 }
 

@@ -12,14 +12,15 @@ import (
 const ColdLevel = 2
 
 // ViewLevel is the lowest feature level at which blocks that only snapshots see can move to and from
-// cold objects, and are stored in their own key range. That range is local to each disk, but it
-// depends on the level so that a node can be downgraded until all nodes are upgraded.
+// cold objects, and are stored in their own key range. That key range is local to each disk, but its use is
+// still tied to the level, so that a node can be downgraded as long as not all nodes have been upgraded.
 const ViewLevel = 5
 
-// movable reports whether a CmdCold or CmdRecall may relocate its blocks. at is the chunk's version
-// when they were looked up. Each block must still be visible in some view, because only then does
-// every replica have both the block and whatever hides it from other views. A snapshot never changes,
-// so it only has to exist (T10). flags are the flags for the new extents.
+// movable reports whether a CmdCold or CmdRecall may relocate its blocks. The parameter at is the version
+// that the chunk had when the blocks were looked up. Each block must still be visible in some view, because
+// only then does every replica have both the block and whatever hides it from other views. If the blocks were
+// looked up in a snapshot, it is enough that the snapshot still exists, because a snapshot never changes
+// (T10). flags are the flags for the new extents.
 func (r *Replica) movable(v *volume, cmd *wire.Command, at block.Version) (flags uint8, ok bool) {
 	if _, known := v.chunks.get(cmd.Chunk); !known {
 		return 0, false
@@ -124,7 +125,8 @@ type coldEdit struct {
 	gone   bool // the record was deleted too: the volume is deleted, or the whole chunk trimmed
 }
 
-// finishCold updates memory after a checkpoint, including objects committed since it began.
+// finishCold updates the chunk table after a checkpoint. The new counts include objects that were committed
+// after the checkpoint began.
 func (v *volume) finishCold(edits []coldEdit) {
 	for _, e := range edits {
 		if _, known := v.chunks.get(e.chunk); !known {
@@ -200,7 +202,7 @@ type ChunkState struct {
 	Volume  block.VolumeID
 	Chunk   block.Chunk
 	Version block.Version
-	Since   block.Version // version of the last change or recall, from which the chunk's age counts
+	Since   block.Version // version of the last change or recall, from which the chunk's age is measured
 	// Recalled is the version of the last recall, or 0.
 	Recalled block.Version
 	Cold     bool // the chunk's record names objects

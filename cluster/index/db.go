@@ -30,7 +30,7 @@ type DB struct {
 	free     []*Lookup
 }
 
-// merged is a job's change to the store that waits for a flush.
+// merged is a change that a job has committed to the store, and that has not been flushed yet.
 type merged struct {
 	replica *Replica
 	applied uint64
@@ -103,7 +103,7 @@ func (db *DB) Replicas() []*Replica {
 
 // StartFlush returns a job that makes all previously committed changes durable. When it finishes,
 // Replica.DurablyApplied rises and segments may become free. Run returns only once the store has
-// flushed or failed. After an error of kind NoSpace, a later flush covers the same changes.
+// flushed or failed. If the flush fails with kind NoSpace, the next flush includes the same changes.
 func (db *DB) StartFlush() *Job {
 	now := db.merged
 	db.merged = nil
@@ -157,8 +157,8 @@ type Job struct {
 // Run does the blocking part.
 func (j *Job) Run() { j.err = j.run() }
 
-// Finish applies the result to memory and returns Run's error. The error is final for the disk
-// (L8), except for kind NoSpace from a flush.
+// Finish applies the result to memory and returns Run's error. An error is fatal for the disk (L8), except
+// for kind NoSpace from a flush.
 func (j *Job) Finish() error {
 	switch {
 	case j.err == nil:

@@ -11,17 +11,18 @@ import (
 // volumeDelta holds the changes applied to a volume since the last freeze.
 type volumeDelta struct {
 	chunks map[block.Chunk]*chunkDelta
-	blocks int64 // live blocks of its extents in segments of this disk
+	blocks int64 // live blocks that the delta's extents have in segments of this disk
 }
 
 // chunkDelta holds a chunk's new extents in the order of their first blocks.
 type chunkDelta struct {
 	// version is the version of the last change of content, or 0 if there was none.
 	version block.Version
-	// extras means that the stored record holds more than its version.
+	// extras means that the chunk's stored record holds more than the chunk's version.
 	extras bool
 	// changed is the version of the last change of the chunk's objects, or 0 if there was none.
-	// named lists the objects added to the record, forgotten the numbers of those removed from it.
+	// named lists the objects added to the chunk's record, and forgotten lists the numbers of the objects
+	// removed from it.
 	changed   block.Version
 	named     []object
 	forgotten []uint32
@@ -38,7 +39,7 @@ type extent struct {
 	segment seglog.SegmentID // if cold, the object's number
 	crc     uint32           // CRC of a single block; otherwise the index of the first CRC in crcs
 	block   uint16           // first block, within the chunk
-	at      uint16           // first block of the bytes in the segment; if cold, 16 x frame + block in the frame
+	at      uint16           // position of the first block in the segment; if cold, 16 x frame + block in frame
 	live    uint16           // bit i: some view may see block i, as far as the delta shows
 	count   uint8
 	flags   uint8
@@ -115,11 +116,11 @@ func (c *chunkDelta) search(b uint16) int {
 // insert adds e, unless newer extents of the delta hide all of it, and removes what e hides. It
 // calls dead for blocks of local extents that no view can see any more, with a mask relative to the
 // extent. These blocks leave the delta. On entry, e.live holds the blocks of e that may be visible.
-// insert clears those that are already hidden and returns the rest, or 0 if it did not add e.
+// insert clears the bits of blocks that are already hidden and returns the remaining mask, or 0 if it did not add e.
 //
-// If the same bytes are in two places, the later place wins. But a move never takes them out of an
-// object, because collection may copy blocks before the object's commit and report the move after
-// it (T2).
+// If the same bytes are in two places, the place that was inserted later wins. The exception is that a move
+// never replaces a place in a cold object, because collection may copy blocks before the object is committed
+// and report the move afterwards (T2).
 func (c *chunkDelta) insert(e extent, crcs []uint32, keep *retention, dead func(*extent, uint16)) uint16 {
 	base := e.block &^ (cellBlocks - 1)
 	lo := c.search(base)
@@ -198,7 +199,7 @@ func (c *chunkDelta) compactCRCs() {
 	c.crcs, c.waste = packed, 0
 }
 
-// bytes returns the approximate memory of a chunk's delta.
+// bytes returns the approximate memory usage of a chunk's delta.
 func (c *chunkDelta) bytes() int64 {
 	return int64(cap(c.extents))*32 + int64(cap(c.crcs))*4 + int64(len(c.named))*1024 + 192
 }

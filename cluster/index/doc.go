@@ -20,6 +20,6 @@
 // extents).
 //
 // Nothing in this package blocks on the Loop. Blocking work (merges, reaping, flushes, look-ups
-// that memory cannot answer) is returned as a value with one part to run off the Loop and one part
-// to finish on it.
+// that memory cannot answer) is returned to the caller as a value with two parts: one runs off the Loop, and
+// the other then finishes the work on the Loop.
 package index

@@ -10,8 +10,8 @@ import (
 // SnapshotLevel is the lowest feature level at which generations can be dropped.
 const SnapshotLevel = 4
 
-// Snapshots. A snapshot is a generation that nobody writes any more: the view of an older generation
-// stays readable until CmdDrop names it. A sweep of the volume's index then removes the extents that
+// Snapshots. A snapshot is a generation that no longer receives writes. The view of an older generation stays
+// readable until a CmdDrop drops that generation. A sweep of the volume's index then removes the extents that
 // only that view saw. A sweep is a pass of the reaper without a range marker.
 //
 // Only the end of a sweep is recorded. After a restart or a copy, an unfinished sweep starts over.
@@ -40,7 +40,7 @@ func (r *Replica) applyDrop(cmd *wire.Command) wire.Outcome {
 	return wire.OutcomeApplied
 }
 
-// sees reports whether generation g has a view of its own.
+// sees reports whether generation g is older than the current one and still has a view.
 func (v *volume) sees(g block.Generation) bool {
 	return g < v.record.Generation && v.retained.needs(g, g+1)
 }
@@ -83,10 +83,10 @@ type sweeping struct {
 	next  block.Chunk // everything below is done
 }
 
-// Sweeping reports whether a volume is being swept, or has to be.
+// Sweeping reports whether any volume of the replica is being swept or is waiting for a sweep.
 func (r *Replica) Sweeping() bool { return r.sweeps > 0 }
 
-// sweep starts a volume's sweep, or starts it again.
+// sweep starts a volume's sweep, or restarts it from the beginning.
 func (r *Replica) sweep(v *volume, since uint64) {
 	if v.sweeping.since == 0 {
 		r.sweeps++

@@ -11,13 +11,13 @@ import (
 //
 // A replica that is too far behind its group's log takes over the state of another replica at index
 // S, chunk by chunk. It serves nothing in the meantime. The copy starts from M, the replica's own
-// state when the copy began, which must be completely in the store. A durable mark records M and S.
-// It is written before any other part of the copy, and removed by the batch that sets applied to S.
+// state when the copy began, which must be completely in the store. A durable mark records M and S. The mark
+// is written before any other part of the copy, and removed by the batch that sets applied to S.
 //
-// In between, the store holds some chunks as of S and others as of M. An interrupted copy resumes
-// from the same M, with a view at the same S or a later one. A chunk that was already replaced is
-// sent again only if it has changed since, and then without the data that the replica already has.
-// A view between M and S works too, but then all chunks are sent.
+// While the mark exists, the store holds some chunks in their state at S and others in their state at M. An
+// interrupted copy resumes from the same M, with a view at the same S or a later one. A chunk that was
+// already replaced is sent again only if it has changed since it was replaced. Even then, data that the replica
+// already has is not sent. A copy can also resume with a view between M and S, but then all chunks are sent.
 
 // installing is the mark of an incomplete copy.
 type installing struct {
@@ -44,7 +44,8 @@ func decodeInstalling(p []byte) (*installing, error) {
 }
 
 // Installing reports whether a copy has begun and is incomplete. The replica must then not be read,
-// and must not take part in its group. target is the index that the next view should reach.
+// and must not take part in its group. target is the index of the view that was being copied. The view that
+// resumes the copy should be at that index or later.
 func (r *Replica) Installing() (target uint64, ok bool) {
 	if r.installing == nil {
 		return 0, false
@@ -64,9 +65,11 @@ type ChunkID struct {
 //	Head    for all records of HeadRange, then HeadDone
 //	Table   for all records of TableRange, then TableDone
 //	Begin   a job
-//	Next    returns a few chunks; for each, Extents with all records of its range;
-//	        Compare, a job; data for Needs, each Placed; Replace, a job;
-//	        repeat until Ended
+//	Next    returns a few chunks; repeat Next and these steps until Ended:
+//	          Extents  for each chunk, with all records of its range
+//	          Compare  a job
+//	          Placed   for each run in Needs, once its data is on this disk
+//	          Replace  a job
 //	Finish  a job; the copy is durable after the next flush
 //
 // Drained must hold before Begin, Compare, Replace and Finish. If collection has moved blocks in
@@ -92,7 +95,7 @@ type Copy struct {
 // copyVolume is a volume during a copy.
 type copyVolume struct {
 	in    *volume // the view's state of the volume, including its markers
-	v     *volume // the replica's own; nil until Begin if the replica did not have the volume
+	v     *volume // the replica's own state; nil until Begin if the replica did not have the volume
 	union *markers
 	early bool // not in this view; an earlier copy created it from a newer view
 }
@@ -105,8 +108,8 @@ type wanted struct {
 
 func (w *wanted) dropped() bool { return w.record == nil }
 
-// NewCopy returns a Copy that starts from the replica's own state, which must be completely in the
-// store (Unmerged is false), or from the M in the mark of an interrupted copy.
+// NewCopy returns a Copy that starts from the replica's own state, which must be completely in the store (Unmerged
+// is false). If an earlier copy was interrupted, the Copy starts from the M in that copy's mark instead.
 func (r *Replica) NewCopy() *Copy {
 	c := &Copy{r: r, base: block.MakeVersion(r.group.era, r.group.applied), volumes: make(map[uint32]*copyVolume),
 		byID: make(map[block.VolumeID]*copyVolume)}
@@ -358,10 +361,11 @@ func (c *Copy) Begin() *Job {
 	}
 }
 
-// Finish returns the job that sets everything except chunks to the view's state and removes the mark,
-// in one batch with the new applied index. Each volume keeps the range markers of both sides and the
-// higher floor version, because only the replica's own reaper may retire its markers. Volumes that the
-// view does not have yet are removed. The log creates them again, under the same numbers.
+// Finish returns the job that completes the copy. In one batch, the job sets everything except chunks to the view's
+// state, removes the mark, and stores the new applied index. Each volume keeps the range markers of both the replica
+// and the view, and the higher of their floor versions, because only the replica's own reaper may retire its
+// markers. Volumes that the view does not have yet are removed. Applying the log creates them again, under
+// the same numbers.
 func (c *Copy) Finish() *Job {
 	r := c.r
 	m := newMerger(r)

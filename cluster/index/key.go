@@ -7,10 +7,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Keys begin with the local id of a replica, which is valid only on this disk, and a kind. Numbers in
-// keys are big-endian, so that keys sort numerically. Local id 0 stands for the disk itself. Extents
-// come last, so that opening a replica reads all other records in one pass. Within a replica, keys
-// refer to a volume by a number that comes from the group's state.
+// Every key begins with a replica's local id and a kind byte. A local id is valid only on this disk. Numbers
+// in keys are big-endian, so that keys sort numerically. Local id 0 stands for the disk itself. Extents come
+// last, so that opening a replica reads all other records in one pass. Within a replica, keys refer to a
+// volume by a number that comes from the group's state.
 const (
 	kindFormat  = 0x01 // local id 0: the format version
 	kindCatalog = 0x02 // local id 0: group, replica
@@ -24,7 +24,7 @@ const (
 	kindUsage  = 0x07 // volume number
 	kindCopy   = 0x08
 	kindExtent = 0x10 // volume number, chunk, block, ^generation, ^written
-	kindOlder  = 0x11 // the same, for extents that only snapshots see
+	kindOlder  = 0x11 // like kindExtent, but for extents that only snapshots see
 )
 
 type localID uint32

@@ -10,7 +10,8 @@ import (
 // bitmap holds the live bits of a segment: which of its blocks the index points at.
 type bitmap []uint64
 
-// set ORs mask into b, with bit 0 of mask at position at. It returns how many of these bits were clear.
+// set ORs mask into b, with bit 0 of mask aligned to bit number at of b. It returns how many of these bits
+// were clear before.
 func (b *bitmap) set(at uint16, mask uint16) int {
 	last := (int(at) + bits.Len16(mask) - 1) / 64
 	if last >= len(*b) {
@@ -27,7 +28,7 @@ func (b *bitmap) set(at uint16, mask uint16) int {
 	return n
 }
 
-// clear clears the bits of mask, placed as in set, and returns how many of them were set.
+// clear clears the bits of mask, aligned as for the set method, and returns how many of them were set.
 func (b bitmap) clear(at uint16, mask uint16) int {
 	had := b.get(at, mask)
 	w, s := int(at)/64, uint(at)%64
@@ -40,7 +41,7 @@ func (b bitmap) clear(at uint16, mask uint16) int {
 	return bits.OnesCount16(had)
 }
 
-// get returns those bits of mask, placed as in set, that are set in b.
+// get returns those bits of mask that are set in b. mask is aligned as for the set method.
 func (b bitmap) get(at uint16, mask uint16) uint16 {
 	w, s := int(at)/64, uint(at)%64
 	var v uint64
@@ -61,8 +62,8 @@ func (b bitmap) count() int {
 	return n
 }
 
-// A bitmap is saved as words or, if that is shorter, as the numbers of its set bits, in ascending
-// order and with two bytes each.
+// A bitmap is saved as words or, if that is shorter, as an ascending list of the positions of its set bits,
+// two bytes each.
 const (
 	liveWords = 1
 	liveList  = 2
@@ -115,12 +116,12 @@ func decodeBitmap(p []byte) (bitmap, error) {
 }
 
 // liveBits holds the live bits of a disk: the union over its replicas, whose blocks are disjoint
-// (S9). A block that a merge found dead is no longer live. It is held until the merge is durable,
-// because the last durable checkpoint still points at it.
+// (S9). A block that a merge found dead is no longer live. But the block is held, and cannot be reused, until
+// the merge is durable, because the last durable checkpoint still points at it.
 type liveBits struct {
 	segments map[seglog.SegmentID]*segmentLive
 	total    int64
-	held     int64        // of all segments
+	held     int64        // held blocks, summed over all segments
 	last     *segmentLive // the most recently used one
 	lastID   seglog.SegmentID
 }

@@ -64,8 +64,8 @@ func (r Run) Part(skip, count uint16) Run {
 	return r
 }
 
-// Lookup is one read of the index. It shows one view: the state at the applied index at which it
-// was made, no matter when the store is read (R1).
+// Lookup is one read of the index. It shows a consistent view: the state at the index that was applied when
+// the Lookup was created, no matter when the store is read (R1).
 //
 //	l := r.Lookup(q)
 //	if l.Pending() { loop.Do(DiskRead, func() { err = l.Load() }, use) } else { use() }
@@ -83,7 +83,7 @@ type Lookup struct {
 	crcs    []uint32
 	named   []object // cold objects named in memory or in the chunk's record
 
-	from, to [extentLen]byte // back the bounds of a scan
+	from, to [extentLen]byte // buffers for the bounds of a scan
 }
 
 // slot is the newest version of a block found so far.
@@ -106,8 +106,8 @@ const (
 	slotData
 )
 
-// offer takes a candidate's generation and version if they are newer than the slot's, and reports
-// whether it did. Layers are searched from the newest down, so the newer layer wins ties (S10).
+// offer stores a candidate's generation and version in the slot if they are newer than the slot's, and
+// reports whether it did. Layers are searched from the newest down, so the newer layer wins ties (S10).
 func (s *slot) offer(gen block.Generation, written block.Version) bool {
 	if s.state != slotEmpty && (s.gen > gen || s.gen == gen && s.written >= written) {
 		return false
@@ -116,10 +116,9 @@ func (s *slot) offer(gen block.Generation, written block.Version) bool {
 	return true
 }
 
-// Lookup answers from memory as far as possible. Memory is enough if the delta or the chunk's
-// version decides everything, as for recent writes and for trimmed or never-written chunks. An
-// unknown or deleted volume reads as a hole. A query out of range is a bug in the caller and
-// panics.
+// Lookup answers from memory as far as possible. The store is not needed if the delta or the chunk's version
+// determines the result for every block. That is the case for recent writes, and for trimmed or never-written
+// chunks. An unknown or deleted volume reads as a hole. A query out of range is a bug in the caller and panics.
 func (r *Replica) Lookup(q Query) *Lookup {
 	if q.Count == 0 || int(q.Block)+int(q.Count) > block.BlocksPerChunk {
 		panic("index: look-up beyond its chunk")

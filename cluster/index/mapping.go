@@ -8,13 +8,14 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// MapQuery asks which blocks hold data in those chunks of [From, To) that belong to the group.
+// MapQuery asks which blocks in the chunks [From, To) hold data. It covers only the chunks that belong to the group.
 type MapQuery struct {
 	Volume     block.VolumeID
 	Generation block.Generation
 	From, To   block.Chunk
 	// Since, if not 0, is an older generation that has a view. The runs then list only the changes since that
-	// view: data written later, even if it is identical, and zeros where that view has data.
+	// view: blocks that were written later, even with identical content, and blocks that are now zero but
+	// hold data in that view.
 	Since block.Generation
 	// Max is the approximate number of runs to return. A chunk is never split, so there may be a
 	// few more.
@@ -27,7 +28,7 @@ const (
 	maxMapExtents = 8192
 )
 
-// Mapping is the answer to a MapQuery. It is used like a Lookup, and also shows one view.
+// Mapping is the answer to a MapQuery. It is used like a Lookup, and also shows a consistent view.
 type Mapping struct {
 	db      *DB
 	local   localID
@@ -138,8 +139,8 @@ func (s *mapSlot) offer(gen block.Generation, written block.Version, state slotS
 	}
 }
 
-// mapViews holds the newest version found so far of each block of a chunk: now for the mapped view,
-// and before for the view of MapQuery.Since, if that is set.
+// mapViews holds the newest version found so far of each block of a chunk. The field now is for the view
+// being mapped. The field before is for the view of MapQuery.Since, if Since is set.
 type mapViews struct {
 	now, before [block.BlocksPerChunk]mapSlot
 }

@@ -14,9 +14,9 @@ type span struct {
 }
 
 // markers holds the range markers of a volume (S3), with one layer per generation, ascending. The
-// spans of a layer are sorted and disjoint. Generations never fall, so a higher layer is newer.
-// There is nearly always one layer. The cost of adding a marker over everything is proportional to
-// the spans that it replaces.
+// spans of a layer are sorted and disjoint. Generations never decrease, so a higher layer is newer. There is
+// nearly always one layer. Even for a marker over the whole volume, the cost of adding it is proportional to
+// the number of spans that it replaces.
 type markers struct {
 	layers []markerLayer
 }
@@ -86,8 +86,8 @@ func (m *markers) add(g block.Generation, s span) {
 	m.layers[i].replace(s.from, s.to, []span{s}, func(span) bool { return true })
 }
 
-// remove removes the marker that generation g wrote at s.written from [s.from, s.to), except where
-// a newer one has replaced it.
+// remove removes the marker of generation g and version s.written from the chunks [s.from, s.to). Newer
+// markers that have replaced parts of it stay.
 func (m *markers) remove(g block.Generation, s span) {
 	for i := range m.layers {
 		if m.layers[i].gen != g {

@@ -11,9 +11,8 @@ import (
 )
 
 // StartCheckpoint freezes the state at Applied and returns the job that merges it into the store.
-// The checkpoint is durable when a flush that was started after Finish has finished.
-// StartCheckpoint returns nil if nothing was applied since the last checkpoint, or if a job of this
-// replica is in flight.
+// The checkpoint is not durable until a flush has completed. That flush must start after Job.Finish. StartCheckpoint
+// returns nil if nothing was applied since the last checkpoint, or if a job of this replica is in flight.
 func (r *Replica) StartCheckpoint() *Job {
 	if r.busy || r.removed || r.catalog && r.entries == 0 && r.updates == 0 && len(r.dirty) == 0 {
 		return nil
@@ -277,8 +276,8 @@ func (m *merger) saveChunk(volume uint32, c block.Chunk, d *chunkDelta, deleted 
 		rec.change(d)
 	}
 	if d.changed != 0 {
-		// A record without a version was removed by the reaper in the meantime. The floor version
-		// replaces it.
+		// If the record has no version, the reaper has removed it in the meantime. The volume's floor version
+		// then stands in for the chunk's version.
 		e := coldEdit{chunk: c, blocks: coldBlocks(rec.objects),
 			gone: len(rec.objects) == 0 && (deleted || rec.version == 0)}
 		m.cold = append(m.cold, e)
@@ -394,8 +393,8 @@ func (m *merger) take(k extentKey, value []byte) (err error) {
 
 // rewriteStored removes dead extents from the store, and moves hidden blocks to the older range. A partly
 // dead extent of the main range stays unchanged as long as other extents in that range hide its dead blocks.
-// Otherwise each live part gets a key of its own. This way no two stored extents name the same bytes, and no
-// dead block reappears when a marker is forgotten or a newer extent moves to the other range.
+// Otherwise the extent is split, and each live part is stored under its own key. This way no two stored extents name
+// the same bytes, and no dead block reappears when a marker is forgotten or a newer extent moves to the other range.
 func (m *merger) rewriteStored(base uint16) {
 	enter := m.apart && m.cell.separate()
 	stays := func(k *candidate) bool {

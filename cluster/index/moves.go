@@ -7,14 +7,15 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// ApplyMoves makes the index point at To for each block whose live bit is set at From. A block that
-// is no longer live there is garbage at To. What views see never changes.
+// ApplyMoves updates the index after collection has copied blocks from Move.From to Move.To. For each block
+// that is still live at From, the index then points at To. If a block is no longer live at From, its copy at
+// To is garbage. A move never changes the data that any view sees.
 //
-// Moves of a replica with a job in flight wait for the job, because its merge may be about to clear
-// the live bit. Until then, To counts as pointed at. The segment of From must not have been
-// recycled since its blocks were read. The block at From is not released until the checkpoint that
-// holds the move is durable. When the log starts, it repeats moves, so that blocks already copied
-// need not be copied again.
+// If a replica has a job in flight, its moves are deferred until the job ends, because the job's merge may be
+// about to clear the live bit. Meanwhile the blocks at To count as referenced. The segment of From must not have
+// been recycled since its blocks were read. The block at From is not released until the checkpoint that holds the
+// move is durable. After a restart, the log reports its moves again, so that blocks already copied need not
+// be copied again.
 func (db *DB) ApplyMoves(moves []seglog.Move) {
 	for i := range moves {
 		m := &moves[i]

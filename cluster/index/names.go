@@ -14,8 +14,8 @@ type Named struct {
 	Name   string
 }
 
-// Names lists the cold objects that a replica's records name, as of one view, like a Lookup. It may
-// still include objects forgotten since the last checkpoint.
+// Names lists the cold objects that a replica's chunk records name. Like a Lookup, it shows a consistent
+// view. It may still include objects forgotten since the last checkpoint.
 type Names struct {
 	db      *DB
 	snap    *sharedSnapshot // nil if the store has no records of the replica

@@ -8,9 +8,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Open loads everything that stays in memory from a store: volume and group records, range markers,
-// chunk versions and live bits. It blocks, and is called before the Loop runs. Kinds Corrupt,
-// Unsupported, and those of the store's errors.
+// Open loads from a store everything that the index keeps in memory: volume and group records, range markers,
+// chunk versions and live bits. It blocks, and is called before the Loop runs. Kinds Corrupt, Unsupported,
+// and those of the store's errors.
 func Open(store Store, opts Options) (*DB, error) {
 	db := &DB{store: store, opts: opts, replicas: make(map[seglog.ReplicaKey]*Replica)}
 	db.refresh()

@@ -11,11 +11,11 @@ import (
 // volume therefore never scan the older range, however many snapshots there are.
 //
 // The main range may have hidden blocks too: blocks stored before formatApart, and blocks that a range
-// marker hides. They move when their cell is next merged or swept.
+// marker hides. These blocks move to the older range when their cell is next merged or swept.
 //
 // A merge can decide which blocks of the main range are live without reading the older range, because
-// no data block in the main range has a newer version there. To keep that true, all dead blocks of a
-// cell are removed whenever any of its blocks enter the older range.
+// no data block in the main range has a newer version in the older range. To keep that true, all dead blocks
+// of a cell are removed whenever any of its blocks enter the older range.
 
 // cursor is a position in one range.
 type cursor struct {
@@ -25,7 +25,7 @@ type cursor struct {
 	key   []byte
 }
 
-// inRange converts a key of the main range to the cursor's range, valid until the next call.
+// inRange converts a key of the main range to the cursor's range. The result is valid until the next call.
 func (c *cursor) inRange(key []byte) []byte {
 	if !c.older {
 		return key
@@ -66,8 +66,8 @@ func openRanges(s Snapshot, from, to []byte) (r *ranges, err error) {
 	return r, nil
 }
 
-// iterate is like Snapshot.Iterate. If older is set, the bounds must be in the main range, and the
-// iterator includes the older one.
+// iterate is like Snapshot.Iterate. If older is set, the bounds must be in the main range, and the iterator
+// covers the older range too.
 func iterate(s Snapshot, from, to []byte, older bool) (Iterator, error) {
 	if older {
 		return openRanges(s, from, to)
@@ -121,7 +121,7 @@ func (r *ranges) Err() error { return cmp.Or(r.main.it.Err(), r.older.it.Err()) 
 func (r *ranges) Close() error { return cmp.Or(r.main.it.Close(), r.older.it.Close()) }
 
 // separate determines which live blocks of a resolved cell belong in the older range. It reports
-// whether some of them are not there yet.
+// whether some of these blocks are not in the older range yet.
 func (c *cell) separate() (enter bool) {
 	var covered uint16
 	for i := range c.cands {
@@ -146,6 +146,6 @@ func placeRuns(live, apart uint16, f func(from, n uint8, older bool)) {
 	runs(apart, func(from, n uint8) { f(from, n, true) })
 }
 
-// Snapshotted reports whether a volume was changed after a snapshot, since the replica was opened. If
-// so, the group should be raised to ViewLevel.
+// Snapshotted reports whether the replica, since it was opened, has applied a change to a volume that has had
+// a snapshot. If so, the group should be raised to ViewLevel.
 func (r *Replica) Snapshotted() bool { return r.snapshotted }

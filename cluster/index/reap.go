@@ -7,7 +7,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// reapCursor is the reaper's position, and the marker that it is in.
+// reapCursor is the reaper's position, and the marker that it is working on.
 type reapCursor struct {
 	gen  block.Generation
 	span span
@@ -36,8 +36,8 @@ type reaping struct {
 
 // StartReap returns a job that removes extents hidden by range markers or deletions, and eventually the
 // markers themselves (S3). If there are no markers to reap, it sweeps the extents that only dropped views
-// saw. The job looks at about the given number of extents. StartReap returns nil if there is nothing to reap,
-// if a job of this replica is in flight, or if the markers are not in a checkpoint yet.
+// saw. The job examines roughly the given number of extents. StartReap returns nil if there is nothing to
+// reap, if a job of this replica is in flight, or if the markers are not in a checkpoint yet.
 func (r *Replica) StartReap(extents int) *Job {
 	if r.busy || r.removed || r.spans+r.sweeps == 0 || r.installing != nil {
 		return nil
@@ -66,7 +66,7 @@ func (r *Replica) nextReaping() (steps []*reaping) {
 	merged := block.MakeVersion(r.group.era, r.committed)
 	for _, v := range r.order {
 		// Like a sweep, the reaper waits until a checkpoint includes the last drop. Otherwise blocks of the
-		// dropped view could still be in the delta, or be replayed into it, after their marker is gone (T10).
+		// dropped view could still be in the delta, or be replayed into the delta, after their marker is gone (T10).
 		if v.sweeping.since > r.committed {
 			continue
 		}
@@ -221,8 +221,8 @@ func (m *merger) putZeros(volume uint32, c block.Chunk, base uint16, v veil) {
 	})
 }
 
-// reapRecords removes the records of chunks that have nothing left, and raises the versions of the
-// others to the marker's.
+// reapRecords removes the records of chunks that have nothing left, and raises the versions of the other
+// chunks to the marker's version.
 func (m *merger) reapRecords(s *reaping) error {
 	from := appendChunkKey(nil, m.local, s.number, s.from)
 	to := appendChunkKey(nil, m.local, s.number, s.scanned)
@@ -321,7 +321,7 @@ func (d *deadRange) write(b Batch) {
 
 // StartRemove removes a replica from memory at once and returns the job that removes it from the
 // store. The next flush releases its blocks. StartRemove returns nil if the replica was already
-// removed, or if a job of it is in flight.
+// removed, or if it has a job in flight.
 func (db *DB) StartRemove(r *Replica) *Job {
 	if r.busy || r.removed {
 		return nil

@@ -49,7 +49,7 @@ func (c *chunkRecord) recalledAt() block.Version {
 	return c.changed
 }
 
-// setRecalled notes that blocks of c were recalled at v, or never if v is 0. c must be in the table.
+// setRecalled notes that blocks of c were recalled at version v. A v of 0 means no recall. c must be in the table.
 func (t *chunkTable) setRecalled(c block.Chunk, v block.Version) {
 	p, i := t.pages[uint32(c)/pageChunks], uint32(c)%pageChunks
 	if p.recalled == nil {
@@ -93,9 +93,8 @@ func (r *Replica) NextCold(id block.VolumeID, c block.Chunk) (block.Chunk, bool)
 	})
 }
 
-// ColdLeft returns how many chunks of a volume, from c on, have records that name objects. bytes is
-// the size of those objects, excluding chunks that were already recalled. A recall adds about that
-// many bytes to this disk.
+// ColdLeft returns how many chunks of a volume at or after c have records that name objects. bytes is the size of
+// those objects, excluding chunks that were already recalled. A recall adds about that many bytes to this disk.
 func (r *Replica) ColdLeft(id block.VolumeID, c block.Chunk) (chunks int, bytes int64) {
 	v := r.volumes[id]
 	if v == nil || v.record.Tombstone {

@@ -20,7 +20,7 @@ type copyChunk struct {
 type copyExtent struct {
 	found
 	live  uint16 // blocks that some view sees; bit 0 is the extent's first block
-	apart uint16 // those of them that belong in the older range
+	apart uint16 // live blocks that belong in the older range
 	need  uint16 // blocks that must come from the sender
 	at    []seglog.Location
 }
@@ -36,9 +36,9 @@ type Need struct {
 	extent *copyExtent
 }
 
-// Next selects up to count chunks to work on and returns the ones to replace. The caller must call
-// Extents for each of these. ids is also empty if all selected chunks are to be dropped, so use Ended
-// to detect the end.
+// Next selects up to count chunks to work on and returns the ones to replace. The caller must call Extents
+// for each of these. An empty result does not mean that the copy is done, because all selected chunks may be
+// ones to drop. Use Ended to detect the end.
 func (c *Copy) Next(count int) (ids []ChunkID) {
 	c.chunks, c.needs = nil, nil
 	for len(c.chunks) < count && c.next < len(c.want) {
@@ -164,7 +164,8 @@ func (c *Copy) need(k *copyChunk, e *copyExtent) {
 func (c *Copy) Needs() []Need { return c.needs }
 
 // Placed records that count blocks of a run, starting skip blocks into it, are durable on this disk.
-// The first is at the location at. They are held until Replace has finished, or until Abandon.
+// The parameter at is the location of the first of them. The blocks are protected from reuse until Replace
+// has finished, or until Abandon.
 func (c *Copy) Placed(n *Need, skip uint8, count int, at seglog.Location) {
 	if n.extent.at == nil {
 		n.extent.at = make([]seglog.Location, n.extent.count)
@@ -176,7 +177,7 @@ func (c *Copy) Placed(n *Need, skip uint8, count int, at seglog.Location) {
 }
 
 // Abandon releases the blocks that were placed for chunks that will not be replaced. The copy must
-// not be used afterwards. No job of it may be in flight.
+// not be used afterwards. It must have no job in flight.
 func (c *Copy) Abandon() {
 	c.letGo()
 	c.chunks, c.needs = nil, nil
@@ -263,10 +264,10 @@ func (r *Replica) endJob(m *merger) {
 	r.resumeMoves()
 }
 
-// resolveCopy determines, cell by cell, which blocks of the view's extents are visible. It then calls the
-// function each for the cell. During that call, the argument in holds the view's extents, m.found holds the
-// replica's own extents, the argument own holds their live blocks (relative to each extent), and m.veils
-// holds the cell's veils. resolveCopy returns how usageChange.newest changes if the chunk is replaced.
+// resolveCopy determines, cell by cell, which blocks of the view's extents are visible. It then invokes the
+// callback for the cell, passing the view's extents as "in". During the callback, m.found holds the replica's
+// own extents, "own" holds their live blocks (relative to each extent), and m.veils holds the cell's veils.
+// resolveCopy returns the amount by which usageChange.newest changes if the chunk is replaced.
 func (m *merger) resolveCopy(k *copyChunk,
 	each func(m *merger, base uint16, in []copyExtent, own []uint16) error) (newest int, err error) {
 	for base, i := uint16(0), 0; base < block.BlocksPerChunk; base += cellBlocks {

@@ -28,7 +28,7 @@ type Creation struct {
 //     than all of frozen and the store, and every extent in frozen is newer than all of the store.
 //   - A chunk without a record in its volume's chunk table has no extents in any layer.
 //   - At most one job at a time changes the replica's data in the store (busy).
-//   - The store holds the state at committed. Everything later is in memory and in the log.
+//   - The store holds the state at the index in the committed field. Everything later is in memory and in the log.
 type Replica struct {
 	db    *DB
 	key   seglog.ReplicaKey
@@ -129,7 +129,7 @@ func (r *Replica) ChunkVersion(v block.VolumeID, c block.Chunk) (block.Version, 
 type Pending struct {
 	// Updates counts the extents and markers added since the last checkpoint began.
 	Updates int
-	// Bytes is the approximate memory of the delta and of the one being merged.
+	// Bytes is the approximate memory usage of the current delta plus the frozen delta being merged.
 	Bytes int64
 	// Entries counts the entries applied since the last checkpoint began.
 	Entries uint64

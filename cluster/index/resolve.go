@@ -43,8 +43,8 @@ type cell struct {
 
 func (c *cell) reset() { c.cands, c.markers = c.cands[:0], 0 }
 
-// fewCandidates is how many candidates add keeps sorted, the newest first. If there are more, resolve
-// sorts them.
+// fewCandidates is the number of candidates up to which cell.add keeps them sorted, newest first. If there
+// are more, resolve sorts them.
 const fewCandidates = 64
 
 func (c *cell) add(k candidate) {
@@ -88,8 +88,9 @@ func newer(a, b *candidate) bool {
 	return a.layer < b.layer
 }
 
-// resolve computes the live and plain fields of all candidates. A block of a candidate is live if nothing
-// newer covers it, or if a retained view sees it but not the next newer candidate that covers it.
+// resolve computes the live and plain fields of all candidates. A block of a candidate is live if no newer
+// candidate covers it. It is also live if some retained view sees this candidate but does not see the next
+// newer candidate that covers the block.
 func (c *cell) resolve(keep *retention) {
 	if len(c.cands) > fewCandidates {
 		slices.SortFunc(c.cands, func(a, b candidate) int {
@@ -136,8 +137,8 @@ func (c *cell) pass(keep *retention, withMarkers bool) {
 	}
 }
 
-// veil lists blocks that a range marker hides from its own generation and newer ones, but not from
-// older ones. blocks is relative to the cell.
+// veil lists blocks that a range marker hides from the views of the marker's generation and newer ones, while
+// older views still see them. blocks is relative to the cell.
 type veil struct {
 	gen     block.Generation
 	written block.Version

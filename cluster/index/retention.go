@@ -13,11 +13,11 @@ import (
 const maxViews = 4096
 
 // retention describes which older generations still have views. The groups learn of a snapshot from
-// the first command of a higher generation, so every generation counts as retained until CmdDrop
-// names it.
+// the first command of a higher generation, so every generation counts as retained until a CmdDrop drops it.
 //
 // When a volume grows into a new group, that group learns only of later drops. It retains all earlier
-// generations, perhaps thousands, although it has no data in them. That is why the list stores runs.
+// generations, perhaps thousands, although the group has no data of those generations. That is why the list
+// stores runs.
 type retention struct {
 	// All generations starting at from, up to the current one, are retained.
 	from block.Generation
@@ -69,7 +69,7 @@ func (r *retention) drop(g, now block.Generation) (keep retention, ok bool) {
 	return keep, len(keep.list) <= maxViews
 }
 
-// add appends a run, which begins after all others. It is ignored if it is empty.
+// add appends a run, which must begin after all others. An empty run is ignored.
 func (r *retention) add(run genRun) {
 	switch n := len(r.list); {
 	case run.first > run.last:

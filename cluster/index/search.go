@@ -47,7 +47,7 @@ func (db *DB) Search(segment seglog.SegmentID) *Search {
 // Step looks at about the given number of extents and reports whether there are more. It blocks,
 // and is called off the Loop by one goroutine at a time.
 func (s *Search) Step(extents int) (more bool, err error) {
-	for ; extents > 0 && len(s.todo) > 0; extents-- { // a replica counts as one
+	for ; extents > 0 && len(s.todo) > 0; extents-- { // each replica counts as one extent
 		w := &s.todo[0]
 		if s.from == nil {
 			there, err := s.mayHold(w)
@@ -123,8 +123,7 @@ func (s *Search) look(w *searched, key, value []byte) error {
 	return nil
 }
 
-// Found returns the runs of blocks found so far, with their places in From. The caller owns the
-// result.
+// Found returns the runs of blocks found so far, with the location of each in Move.From. The caller owns the result.
 func (s *Search) Found() []seglog.Move { return s.moves }
 
 // Release ends the use of s. It is called on the Loop, when Step is not running.

@@ -18,24 +18,24 @@ type Storage struct {
 	chunk     block.Chunk
 	markers   *markers
 	keep      retention
-	now       block.Generation // the volume's
+	now       block.Generation // the volume's current generation
 	forgotten []uint32         // objects that were forgotten after the checkpoint
 	next      uint32
 
 	// Unmerged means that memory has changes to the chunk that no checkpoint holds yet. Unswept means
 	// that the chunk may have extents of dropped views. In both cases, more objects may soon be unused.
-	// These two are set before Load.
+	// Replica.Storage sets these two fields, so they are valid before Load.
 	Unmerged, Unswept bool
 
-	// Unused lists the objects that the record names but no extent refers to. An object that is
-	// unused at one index is unused at all later ones, on every replica (T4).
+	// Unused lists the objects that the record names but no extent refers to. An object that is unused at one
+	// Raft index is unused at all later indexes, on every replica (T4).
 	Unused []ColdObject
 	// Used has the names of the other objects.
 	Used []string
 	// Older has the blocks on this disk that only snapshots see, by ascending view.
 	Older []Older
-	// Changed is the version at which the chunk last changed in any way. No object has become unused
-	// since, unless the volume has dropped views (see HasDropped).
+	// Changed is the version at which the chunk last changed in any way. No object has become unused after
+	// that version, unless the volume has dropped views (see HasDropped).
 	Changed block.Version
 	// Taken means that an upcoming entry would reuse the number of one of the chunk's objects,
 	// because object numbers wrap after 2^32 entries. No object may then be committed until the log
@@ -58,7 +58,7 @@ type Older struct {
 	View    block.Generation
 	Blocks  int
 	Written block.Version // of the newest block
-	// Growing means that there is no newer snapshot, so that writes still add to the set.
+	// Growing means that there is no newer snapshot, so writes to the volume can still add blocks to the set.
 	Growing bool
 	cells   [block.BlocksPerChunk / cellBlocks]uint16
 }
@@ -66,7 +66,8 @@ type Older struct {
 // Has reports whether b is in the set.
 func (o *Older) Has(b block.Index) bool { return o.cells[b/cellBlocks]&(1<<(b%cellBlocks)) != 0 }
 
-// Storage prepares a Load of a chunk. It returns nil if the store has nothing of the volume.
+// Storage returns a Storage for a chunk, which the caller must then Load. It returns nil if the volume is
+// unknown or the replica has no checkpoint yet.
 func (r *Replica) Storage(id block.VolumeID, c block.Chunk) *Storage {
 	v := r.volumes[id]
 	if v == nil || !r.catalog {
@@ -155,7 +156,7 @@ func (s *Storage) addOlder(m *merger, base uint16) {
 	}
 }
 
-// older returns the set of a view, and adds it if necessary.
+// older returns the entry of s.Older for view g, and adds it if necessary.
 func (s *Storage) older(g block.Generation) *Older {
 	i, found := slices.BinarySearchFunc(s.Older, g,
 		func(o Older, g block.Generation) int { return cmp.Compare(o.View, g) })

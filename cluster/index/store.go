@@ -4,7 +4,7 @@ package index
 // order. A crash keeps everything that was committed before the last successful Flush began, and
 // any prefix of the later batches. All methods may be called from any goroutine.
 //
-// An error of Commit or Flush is final, and the caller must give up the disk (L8). The only
+// An error from Commit or Flush is fatal, and the caller must treat the disk as failed (L8). The only
 // exception is a Flush that fails with kind NoSpace.
 type Store interface {
 	// NewBatch returns an empty batch.
@@ -50,7 +50,7 @@ type Iterator interface {
 	// Seek moves to the first key at or after key, which must not be before the iterator's range.
 	// It returns false if there is none, or after an error.
 	Seek(key []byte) bool
-	// Next moves to the following key. It returns false like Seek.
+	// Next moves to the following key. Like Seek, it returns false if there is none, or after an error.
 	Next() bool
 	// Key returns the current key. The caller must not change it. It is valid until the iterator
 	// moves.

@@ -10,8 +10,8 @@ import (
 // usage counts a volume's checkpointed blocks on this disk. volumeDelta counts the newer ones.
 type usage struct {
 	blocks int64 // live blocks
-	// older is how many of them are older versions of blocks, which only snapshots see. Range markers
-	// are ignored: trimmed blocks count as the volume's own until they are reaped.
+	// older is how many of the live blocks are older versions of blocks, which only snapshots see. Range
+	// markers are ignored: trimmed blocks count as the volume's own until they are reaped.
 	older int64
 	swept sweepMark
 }
@@ -59,7 +59,7 @@ func decodeUsage(p []byte) (u usage, err error) {
 }
 
 // saveUsage writes a volume's usage after the merger's job, and returns it. i is the volume's index in
-// the job. Live bits must have been saved.
+// the job. Call saveLive first.
 func (m *merger) saveUsage(volume uint32, i int, was usage) usage {
 	now := was
 	now.blocks = max(0, was.blocks+int64(m.changes[i].blocks))
@@ -120,7 +120,7 @@ func (c *cell) newestMerged(zeros []veil) (n int) {
 }
 
 // Usage returns about how many bytes of this disk hold data of the volume. It is exact right after
-// a checkpoint. Blocks overwritten since then count twice. Zeros, the index and the log do not
+// a checkpoint. Blocks overwritten since the last checkpoint count twice. Zeros, the index and the log do not
 // count. Trimmed data counts until it is reaped.
 func (r *Replica) Usage(v block.VolumeID) int64 {
 	if vol := r.volumes[v]; vol != nil {

@@ -12,10 +12,10 @@ const (
 	// formatCold allows cold objects. A store is raised to it when the first of its groups reaches
 	// ColdLevel. Until then, older builds can open the store.
 	formatCold = 2
-	// formatOlder allows the long form of usage. It has a format record of its own.
+	// formatOlder allows the long form of usage. It is recorded under a separate key (see setFormat).
 	formatOlder = 3
 	// formatApart allows kindOlder. A store is raised to it when the first of its groups reaches
-	// ViewLevel. It has a format record of its own, too.
+	// ViewLevel. It is also recorded under a separate key.
 	formatApart = 4
 )
 
@@ -155,7 +155,7 @@ func decodeExtent(e *stored, first uint16, p []byte, crcs []uint32) ([]uint32, e
 	return crcs, nil
 }
 
-// part returns the blocks [from, from+n) as an extent of their own.
+// part returns the blocks [from, from+n) as a separate extent.
 func (e *stored) part(from, n uint8) stored {
 	p := stored{count: n, place: e.place.forward(uint16(from))}
 	if e.place.Kind != KindZero {

@@ -7,7 +7,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Record is one record of a replica as it is sent to another one. Key and Value are as in
+// Record is one record of a replica as it is sent to another replica. Key and Value are as in
 // docs/format/index.md, except that Key lacks the local id and so begins with its kind. All extents have
 // kindExtent, and their places are those of the sender's disk.
 type Record struct {
@@ -61,9 +61,9 @@ func copied(kind byte) bool {
 	return false
 }
 
-// Scan returns the records with keys in [from, to), in order: the first one, and then as many as
-// fit into maxBytes. next is the key at which to continue, or nil at the end. Scan blocks and may
-// be called off the Loop. Kind Invalid for a range that is not sent to other replicas.
+// Scan returns the records with keys in [from, to), in order. It returns as many as fit into maxBytes, but
+// always includes the first. next is the key at which to continue, or nil at the end. Scan blocks and may be
+// called off the Loop. Kind Invalid for a range that is not sent to other replicas.
 func (v *View) Scan(from, to []byte, maxBytes int) (recs []Record, next []byte, err error) {
 	if len(from) == 0 || len(to) == 0 || len(from) > extentLen || len(to) > extentLen || bytes.Compare(from, to) >= 0 ||
 		!copied(from[0]) || from[0] < kindLive && to[0] > kindLive ||

@@ -27,10 +27,9 @@ func takeUint32(p *[]byte) uint32 {
 
 // volume is a group's state of one volume.
 //
-// The record, the window, retention and markers are replicated. So is the chunk table, except for
-// two changes that the local reaper makes: it removes chunks that became empty, and raises the
-// versions of others to that of a marker. The floor version covers both, so the version of a chunk
-// never falls (S4).
+// The record, the window, retention and markers are replicated. So is the chunk table, except for two changes that
+// the local reaper makes: it removes chunks that became empty, and raises the versions of other chunks to a marker's
+// version. The reaper also raises the floor version, so neither change makes a chunk's version decrease (S4).
 type volume struct {
 	number uint32
 	record wire.VolumeRecord
@@ -43,7 +42,7 @@ type volume struct {
 	floorVersion block.Version
 	chunks       chunkTable
 	markers      *markers // copied before a change if sharing is set
-	sharing      bool     // a job or saved uses the same markers
+	sharing      bool     // markers is shared with a job or with the saved field
 	saved        *markers // markers in the last merged checkpoint; never changed
 
 	dirty      bool // the record has changed since the last freeze
@@ -83,7 +82,7 @@ const (
 )
 
 // appendVolume encodes the volume's record without its VolumeValue. The floor version is a
-// parameter because a digest leaves it out: it is local.
+// parameter because it is local to the replica, so Digest must leave it out.
 func appendVolume(dst []byte, v *volume, floor block.Version) []byte {
 	var flags uint16
 	if v.record.Tombstone {

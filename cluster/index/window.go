@@ -8,10 +8,10 @@ import (
 // maxOpSeq is above every opSeq that a counter can reach.
 const maxOpSeq = block.OpSeq(1) << 62
 
-// window remembers the outcomes of the operations from the floor on, in two bits each (W3). All
-// operations below the floor have been answered. OpSeqs from floor+4096 on are never judged. The
-// bits only show that an operation was refused. The kind of refusal is in a map, because refusals
-// are rare.
+// window remembers the outcome of each operation at or above the floor, in two bits (W3). All operations
+// below the floor have been answered. An operation at or above floor+4096 is rejected, and no outcome is
+// recorded for it. For a refused operation, the bits only show that it was refused. The kind of refusal is
+// kept in a map, because refusals are rare.
 //
 // The bits are in a ring. Its number of entries is a power of two and grows with the sender's
 // concurrency. Entries outside [floor, floor+ring) are absent.
@@ -37,7 +37,7 @@ func (w *window) at(op block.OpSeq) (word *uint64, shift uint) {
 	return &w.ring[i/perWord], uint(i%perWord) * 2
 }
 
-// reset forgets everything, because a new attachment counts from 1.
+// reset forgets everything, because a new attachment numbers its operations from 1.
 func (w *window) reset() { *w = window{floor: 1} }
 
 // raise raises the floor to f and forgets everything below it.

@@ -17,7 +17,7 @@ type Host struct {
 	// ID identifies the host: the session id of its `firn attach` in hexadecimal, or the name of an
 	// iSCSI initiator.
 	ID string `json:"id"`
-	// Name is for people, and for Admission.Invited.
+	// Name is shown to users, and is matched against Admission.Invited.
 	Name string `json:"name"`
 }
 
@@ -28,7 +28,8 @@ type Admission struct {
 	// Since is the epoch at which the hosts were last replaced. A device that last saw a lower epoch is
 	// never admitted again.
 	Since block.Epoch `json:"since,omitempty"`
-	// Lapsed means that another host may replace Hosts. If one of them returns first, they stay admitted.
+	// Lapsed means that another host may replace Hosts. If one of Hosts returns before that happens, Hosts
+	// stay admitted.
 	Lapsed bool `json:"lapsed,omitempty"`
 	// Invited is the name of one more host that may join, for a live migration.
 	Invited string `json:"invited,omitempty"`
@@ -68,9 +69,9 @@ func (a Admission) equal(b Admission) bool {
 	return slices.Equal(a.Hosts, b.Hosts) && a.Since == b.Since && a.Lapsed == b.Lapsed && a.Invited == b.Invited
 }
 
-// ReplaceHosts admits only the given hosts to the volume, or any host if none are given. was is the
-// admission on which the caller based its decision. If the admission has changed since, or if a gateway
-// owns the volume, the error is Busy.
+// ReplaceHosts admits only the given hosts to the volume, or any host if none are given. The parameter was is
+// the admission on which the caller based its decision. If the admission has changed in the meantime, or if a
+// gateway owns the volume, the error is Busy.
 //
 // No request that the earlier hosts have in flight takes effect after the next attachment. Raising the
 // epoch keeps a gateway that lost its lease from continuing to serve those hosts.
@@ -94,7 +95,7 @@ func (v *VolumeMeta) replaceHosts(hosts ...Host) {
 }
 
 // ReleaseHosts opens the volume to any host, but the devices of the current hosts are never admitted
-// again. The caller has detached the volume. If a gateway owns it anyway, that owner is removed by
+// again. The caller should have detached the volume. If a gateway owns it anyway, that owner is removed by
 // force, as with ForceOwner. If host is not "", nothing changes unless an admitted host has that name.
 func ReleaseHosts(ctx context.Context, s Store, id block.VolumeID, host string) (VolumeMeta, error) {
 	var out VolumeMeta
@@ -120,8 +121,8 @@ func ReleaseHosts(ctx context.Context, s Store, id block.VolumeID, host string) 
 	return out, err
 }
 
-// LapseHosts lets another host replace the admitted ones. It changes nothing if the volume was attached
-// since epoch, because the admitted hosts may have returned.
+// LapseHosts lets another host replace the admitted ones. It changes nothing if the volume has been attached
+// again since the given epoch, because the admitted hosts may have returned.
 func LapseHosts(ctx context.Context, s Store, id block.VolumeID, epoch block.Epoch) error {
 	_, err := changeAdmission(ctx, s, id, func(v *VolumeMeta, _ KV) error {
 		if v.Epoch == epoch {
@@ -142,8 +143,8 @@ func KeepHosts(ctx context.Context, s Store, id block.VolumeID, back string) err
 	return err
 }
 
-// InviteHost lets one more host join the one that uses the volume exclusively. host is its name, or
-// that of an iSCSI initiator.
+// InviteHost lets one more host join the one that uses the volume exclusively. host is the name of the
+// invited host or iSCSI initiator.
 func InviteHost(ctx context.Context, s Store, id block.VolumeID, host string) (VolumeMeta, error) {
 	return changeAdmission(ctx, s, id, func(v *VolumeMeta, _ KV) error {
 		switch {
@@ -176,7 +177,7 @@ func JoinHost(ctx context.Context, s Store, id block.VolumeID, h Host) (VolumeMe
 }
 
 // LeaveHost records that a host does not need the volume any more. If it was the only one, another
-// host may take its place. LeaveHost changes nothing if the volume was attached since epoch.
+// host may take its place. LeaveHost changes nothing if the volume has been attached again since the given epoch.
 func LeaveHost(ctx context.Context, s Store, id block.VolumeID, host string, epoch block.Epoch) error {
 	_, err := changeAdmission(ctx, s, id, func(v *VolumeMeta, _ KV) error {
 		switch a := &v.Admission; {
@@ -191,7 +192,8 @@ func LeaveHost(ctx context.Context, s Store, id block.VolumeID, host string, epo
 	return err
 }
 
-// changeAdmission changes a volume's record unless its owner key changes meanwhile.
+// changeAdmission applies change to a volume's record. It retries if the record or the owner key changes
+// concurrently.
 func changeAdmission(ctx context.Context, s Store, id block.VolumeID,
 	change func(v *VolumeMeta, owner KV) error) (VolumeMeta, error) {
 	var out VolumeMeta

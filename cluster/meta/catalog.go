@@ -11,9 +11,9 @@ import (
 // maxAttempts bounds the retries of a contended compare-and-set.
 const maxAttempts = 64
 
-// attempt repeats try until it is done, a limited number of times. try reads, decides, and runs a
-// transaction that compares what it read. It returns false if the transaction's conditions did not
-// hold.
+// attempt calls try until try reports done, at most maxAttempts times. try reads keys, decides, and runs a
+// transaction that checks that those keys are unchanged. try returns false if the transaction's conditions
+// did not hold.
 func attempt(ctx context.Context, what string, try func() (done bool, err error)) error {
 	for range maxAttempts {
 		done, err := try()
@@ -73,7 +73,7 @@ func list[T any](ctx context.Context, s Store, prefix string, decode func(KV) (T
 	return out, nil
 }
 
-// ListNodes returns all nodes that ever registered, by id.
+// ListNodes returns all nodes that ever registered, sorted by id.
 func ListNodes(ctx context.Context, s Store) ([]NodeMeta, error) {
 	nodes, err := list(ctx, s, NodesPrefix, DecodeNode)
 	slices.SortFunc(nodes, func(a, b NodeMeta) int { return int(a.ID) - int(b.ID) })
@@ -99,7 +99,7 @@ func ListLive(ctx context.Context, s Store) (map[block.NodeID]LiveMeta, error) {
 	return live, nil
 }
 
-// ListGroups returns all groups, by id, except those that have ended.
+// ListGroups returns all groups except those that have ended, sorted by id.
 func ListGroups(ctx context.Context, s Store) ([]GroupMeta, error) {
 	groups, err := list(ctx, s, GroupsPrefix, DecodeGroup)
 	groups = slices.DeleteFunc(groups, func(g GroupMeta) bool { return g.Ended })
@@ -112,7 +112,7 @@ func ListGroups(ctx context.Context, s Store) ([]GroupMeta, error) {
 	return groups, err
 }
 
-// ListVolumes returns all volumes, in any state, by name.
+// ListVolumes returns all volumes, in any state, sorted by name.
 func ListVolumes(ctx context.Context, s Store) ([]VolumeMeta, error) {
 	volumes, err := list(ctx, s, VolumesPrefix, DecodeVolume)
 	slices.SortFunc(volumes, func(a, b VolumeMeta) int {
@@ -146,7 +146,7 @@ func ListOwners(ctx context.Context, s Store) (map[block.VolumeID]OwnerMeta, err
 	return owners, nil
 }
 
-// ListGateways returns the gateways that are alive, by id.
+// ListGateways returns the gateways that are alive, sorted by id.
 func ListGateways(ctx context.Context, s Store) ([]GatewayMeta, error) {
 	return list(ctx, s, GatewaysPrefix, DecodeGateway)
 }
@@ -181,8 +181,8 @@ func readVolume(ctx context.Context, s Store, id block.VolumeID) (VolumeMeta, KV
 	return v, kv, err
 }
 
-// FindVolume returns the volume with that name, ignoring case and volumes being deleted. Kind
-// NotFound if there is none.
+// FindVolume returns the volume with that name. It ignores case, and does not find volumes that are being
+// deleted. Kind NotFound if there is none.
 func FindVolume(ctx context.Context, s Store, name string) (VolumeMeta, error) {
 	v, _, err := findVolume(ctx, s, name)
 	return v, err

@@ -10,13 +10,13 @@ import (
 )
 
 const (
-	// BackupsPrefix and a volume's id make the key of its BackupsMeta.
+	// BackupsPrefix, followed by a volume's id, is the key of the volume's BackupsMeta.
 	BackupsPrefix = Root + "backups/"
 	// MaxBackupStores bounds the stores that are remembered for one volume.
 	MaxBackupStores = 8
-	// maxBackupText bounds a store's URL and an error, in bytes.
+	// maxBackupText bounds the length of a store's URL and of an error message, in bytes.
 	maxBackupText = 1024
-	// BackupSilence is how long a running backup may go without a report. Then it counts as failed.
+	// BackupSilence is how long a running backup may go without reporting before it counts as failed.
 	BackupSilence = 15 * time.Minute
 )
 
@@ -30,7 +30,7 @@ type Backup struct {
 	Every int64 `json:"every,omitempty"`
 	// Heard is when a running backup last reported.
 	Heard int64 `json:"heard,omitempty"`
-	// Failed is when a backup last failed, and Error why. A complete backup clears both.
+	// Failed is when a backup last failed, and Error is the reason. A complete backup clears both.
 	Failed int64  `json:"failed,omitempty"`
 	Error  string `json:"error,omitempty"`
 }
@@ -43,13 +43,13 @@ func (b Backup) At(now time.Time) Backup {
 	return b
 }
 
-// Overdue reports whether the next backup is late by half of the interval.
+// Overdue reports whether the next backup is late by more than half of the interval.
 func (b Backup) Overdue(now time.Time) bool {
 	return b.Every > 0 && b.Taken > 0 && now.Unix()-b.Taken-b.Every > b.Every/2
 }
 
-// BackupsMeta holds notes about the backups of one volume. Only health checks use it: the store alone
-// says which backups exist.
+// BackupsMeta holds notes about the backups of one volume. Only health checks use it. The object store is the
+// only authority on which backups exist.
 type BackupsMeta struct {
 	V      int            `json:"v"`
 	Volume block.VolumeID `json:"volume"`

@@ -17,15 +17,15 @@ const MaxAncestors = 8
 // ParentMeta is the snapshot that a clone was made from. A clone has groups of its own. Blocks that
 // were never written in the clone show the snapshot's data.
 //
-// The catalog keeps the snapshot and its volume as long as a clone in any state but Deleting refers to
-// it. Groups keep a generation until they are told to drop it. So a clone is readable even if a
+// The catalog keeps the snapshot and its volume as long as a clone in any state but Deleting refers to the
+// snapshot. Groups keep a generation until they are told to drop it. So a clone is readable even if a
 // restored etcd lacks the snapshot's entry.
 type ParentMeta struct {
 	Volume     block.VolumeID   `json:"volume"`
 	Generation block.Generation `json:"gen"`
 	// Snapshot is the id under which gateways cache the snapshot.
 	Snapshot block.VolumeID `json:"snapshot"`
-	// SizeBytes is the size of the snapshot. A clone reads as zeros beyond it until it is written.
+	// SizeBytes is the size of the snapshot. Beyond that size, a clone's unwritten blocks read as zeros.
 	SizeBytes int64 `json:"size"`
 }
 
@@ -35,7 +35,7 @@ func (p *ParentMeta) View() Snapshot {
 }
 
 // Ancestors returns the volumes that a clone and its snapshots are read from, besides the clone
-// itself: the volume of its parent, then that of the parent's own parent, and so on.
+// itself: the volume of its parent snapshot, then the volume of that volume's parent, and so on.
 func Ancestors(ctx context.Context, s Store, v VolumeMeta) (out []VolumeMeta, err error) {
 	for p := v.Parent; p != nil; p = v.Parent {
 		if len(out) == MaxAncestors {
@@ -129,8 +129,8 @@ func CheckFlat(ctx context.Context, s Store, id block.VolumeID) error {
 	return err
 }
 
-// Clones returns the volumes among all that were made from snapshots of a volume, and still need
-// them. Those in the trash count.
+// Clones filters a list of volumes. It returns those that were cloned from snapshots of the given volume and
+// still need these snapshots, including clones in the trash.
 func Clones(all []VolumeMeta, of block.VolumeID) (out []VolumeMeta) {
 	for _, v := range all {
 		if v.Parent != nil && v.Parent.Volume == of && v.State != Deleting {
@@ -149,7 +149,7 @@ func CheckNoClones(ctx context.Context, s Store, of block.VolumeID, one Snapshot
 	return checkClones(ctx, s, of, one, true)
 }
 
-// checkClones is CheckNoClones. Clones in the trash count only if trashed is set.
+// checkClones is like CheckNoClones, but clones in the trash count only if trashed is set.
 func checkClones(ctx context.Context, s Store, of block.VolumeID, one Snapshot, trashed bool) error {
 	all, err := ListVolumes(ctx, s)
 	if err != nil {
@@ -195,7 +195,7 @@ func (v *VolumeMeta) keepAncestors(ctx context.Context, s Store, t *Txn) error {
 		}
 		of, kv, err := readVolume(ctx, s, p.Volume)
 		t.If = append(t.If, Unchanged(kv))
-		if errors.Is(err, block.NotFound) { // its own groups bring it back
+		if errors.Is(err, block.NotFound) { // the ancestor's own groups will add it back to the catalog
 			return nil
 		}
 		if err != nil {
@@ -231,8 +231,8 @@ func (p *ParentMeta) keep(ctx context.Context, s Store, t *Txn) error {
 	return nil
 }
 
-// retain hides a snapshot that only its clones still need. It is renamed, since older builds would
-// consider its name taken.
+// retain hides a snapshot that only its clones still need. The snapshot is renamed, since older builds would
+// otherwise consider its name taken.
 func (s *Snapshot) retain() {
 	if !strings.HasSuffix(s.Name, removedName("", s.ID)) {
 		s.Name = removedName(s.Name, s.ID)

@@ -6,9 +6,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Guard proves in each transaction of a coordinator that it is still elected: the election key
-// still has the same creation revision and nonce. A transaction by a former coordinator changes
-// nothing (C2).
+// Guard makes each of a coordinator's transactions check that the coordinator is still elected: that the election
+// key still has the same creation revision and nonce. A transaction by a former coordinator changes nothing (C2).
 type Guard struct {
 	created Revision
 	value   []byte
@@ -27,8 +26,9 @@ func errDeposed(what string) error {
 	return block.Errorf(block.Fenced, "%s: this coordinator's time is over", what)
 }
 
-// Campaign tries to become the coordinator, under the lease. won is false while another one is
-// elected. Use a new nonce after any campaign that may have failed.
+// Campaign tries to become the coordinator, under the lease. won is false while another candidate is elected.
+// After an error, retry with the same nonce, so that Campaign recognizes a key that the failed call wrote.
+// After a win, use a new nonce for the next campaign.
 func Campaign(ctx context.Context, s Store, node block.NodeID, nonce uint64,
 	lease LeaseID) (g Guard, won bool, err error) {
 	value := encode(Leader{V: Format, Node: node, Nonce: nonce})
@@ -58,8 +58,8 @@ const MaxNewGroups = MaxTxnOps - 8
 
 // CreateGroups writes new groups, one for each list of places. Group ids come from the counter,
 // replica ids start at 1. The nodes then create the replicas and acknowledge them. If CreateGroups
-// fails with Unavailable, the groups may exist: list them, because a repeated call would create
-// more.
+// fails with Unavailable, the groups may have been created anyway. List the groups before retrying, because
+// another call would create additional ones.
 func CreateGroups(ctx context.Context, s Store, g Guard, places [][]Place) ([]GroupMeta, error) {
 	if len(places) > MaxNewGroups {
 		return nil, block.Errorf(block.Internal, "%d new groups in one transaction, the limit is %d",
@@ -180,8 +180,8 @@ func (g Guard) groupsStay(ctx context.Context, s Store, groups []block.GroupID) 
 	return conds, nil
 }
 
-// RemoveVolume removes the key of a volume in state Deleting, after all its groups have turned it
-// into a tombstone. It is not an error if the key is gone.
+// RemoveVolume removes the key of a volume in state Deleting, after all its groups have replaced their record
+// of the volume with a tombstone. It is not an error if the key is gone.
 func RemoveVolume(ctx context.Context, s Store, g Guard, id block.VolumeID) error {
 	return attempt(ctx, "remove the volume", func() (bool, error) {
 		v, kv, err := readVolume(ctx, s, id)

@@ -27,8 +27,8 @@ type Store struct {
 // New returns an empty store.
 func New() *Store { return &Store{roots: []*node{nil}} }
 
-// Crash returns the store as a crash may leave it: with everything flushed, and the first n batches
-// after that, or all if there are fewer. s does not change.
+// Crash returns a copy of the store as a crash may leave it. The copy has all flushed batches and up to n of
+// the later ones, oldest first. s does not change.
 func (s *Store) Crash(n int) *Store {
 	s.mu.Lock()
 	defer s.mu.Unlock()

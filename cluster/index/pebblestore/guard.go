@@ -11,21 +11,21 @@ import (
 
 // guard stands between Pebble and its files:
 //
-//   - A write that finds no room waits for it (Options.Room). Pebble itself would end the process if
-//     the write was to its manifest, and would otherwise retry without a pause.
-//   - Any other error of a write or a sync is final (L8). The store has failed, and the call never
-//     returns to Pebble. Pebble would ignore a failed sync of a table. After a failed sync of its
-//     manifest, it would end the process, which also serves other disks.
+//   - A write that finds the file system full waits for free space (Options.Room). Without the guard, Pebble
+//     would exit the process if the write was to its manifest, and would otherwise retry without a pause.
+//   - Any other error of a write or a sync is fatal for the store (L8), and the call never returns to Pebble.
+//     Without the guard, Pebble would ignore a failed sync of a table. After a failed sync of its manifest,
+//     it would exit the process, which also serves other disks.
 //
-// Pebble's goroutines hold no database lock while they write, except for the one that opens the
+// Pebble's goroutines hold no database lock while they write, except for the goroutine that opens the
 // database. A goroutine that waits therefore blocks no reader.
 type guard struct {
 	vfs.FS
 	s *Store
 }
 
-// do runs op, and retries it while the file system is full. It does not return after a final error, or
-// once Open or Close has given up on the database.
+// do runs op, and retries it while the file system is full. It does not return after a fatal error, or once
+// Open or Close has given up on the database.
 func (s *Store) do(op func() error) error {
 	try := func() error {
 		if s.abandoned.Load() {
@@ -100,7 +100,7 @@ func (g guard) OpenDir(name string) (vfs.File, error) {
 	return g.wrap(f, err)
 }
 
-// Remove implements vfs.FS. It returns errors, because Pebble tries again at its next start.
+// Remove implements vfs.FS. It passes errors on to Pebble, which retries the removal at its next start.
 func (g guard) Remove(name string) error {
 	if g.s.abandoned.Load() {
 		g.s.park(errAbandoned)
@@ -135,7 +135,7 @@ type guarded struct {
 	s *Store
 }
 
-// Write implements io.Writer. After waiting for room, it continues after the part that was already written.
+// Write implements io.Writer. If a partial write had to wait for room, Write resumes with the remaining bytes.
 func (f *guarded) Write(p []byte) (n int, err error) {
 	err = f.s.do(func() error {
 		m, err := f.File.Write(p[n:])

@@ -38,7 +38,7 @@ type Options struct {
 	// Log receives Pebble's messages. Nil discards them.
 	Log *slog.Logger
 	// Failed, if set, is called with the first error of background work, on one of Pebble's
-	// goroutines. The disk must then be given up (L8). Flush fails from then on.
+	// goroutines. The disk must then be treated as failed (L8). Flush fails from then on.
 	Failed func(error)
 }
 
@@ -48,18 +48,17 @@ const (
 	DefaultMemTableBytes = 32 << 20
 )
 
-// blockBytes is small because look-ups are single and random, and each reads and decodes a whole
-// block.
+// blockBytes is small because look-ups are random point reads, and each reads and decodes a whole block.
 const blockBytes = 4 << 10
 
 // storeFormat is the format version of the database: Pebble's number 24, which commit e341eb7 already writes.
 // Opening a store of an older version upgrades it, and older builds can then no longer open it. So
-// storeFormat is not Pebble's newest version. It may be raised only one release after the first release that
-// can read the new version. docs/compatibility.md lists the releases to which a downgrade is possible.
+// storeFormat is not Pebble's newest version. Raise it no earlier than one release after the first release
+// that can read the new version. docs/compatibility.md lists the releases to which a downgrade is possible.
 const storeFormat = pebble.FormatValueSeparation
 
-// Store is an index.Store over a Pebble database without a write-ahead log. Changes that were not
-// flushed are in the log of the disk.
+// Store is an index.Store over a Pebble database without a write-ahead log. Changes that were not flushed can
+// be recovered from the disk's log (package seglog).
 type Store struct {
 	db     *pebble.DB
 	failed func(error)
@@ -69,7 +68,7 @@ type Store struct {
 	broke chan struct{} // closed once err is set
 
 	flush    sync.Mutex      // one Flush at a time
-	flushing <-chan struct{} // of a Pebble flush that the last Flush did not wait for
+	flushing <-chan struct{} // signals the end of a Pebble flush that the last Flush did not wait for
 
 	// These fields belong to guard. A parked goroutine never continues.
 	room      *firnvfs.Reserve
@@ -78,7 +77,7 @@ type Store struct {
 	parked    chan struct{} // closed once a Pebble goroutine is parked
 	mu        sync.Mutex
 	serving   bool  // between Open and Close; under mu
-	parkedBy  error // why the first one is parked; under mu
+	parkedBy  error // why the first goroutine was parked; under mu
 }
 
 // Open opens or creates the store in dir. Kinds Busy if another process has it open, NoSpace, Corrupt,
@@ -264,8 +263,8 @@ func (s *Store) Commit(b index.Batch) error {
 }
 
 // Flush writes out the memtables. Pebble retries a failed flush forever, but Flush returns the
-// first error. Kind NoSpace if the flush waits for room: it continues by itself, and a later Flush
-// returns its result.
+// first error. Kind NoSpace if the flush is waiting for room. The flush then continues in the background, and
+// a later Flush returns its result.
 func (s *Store) Flush() error {
 	s.flush.Lock()
 	defer s.flush.Unlock()
@@ -274,8 +273,8 @@ func (s *Store) Flush() error {
 		return s.err
 	default:
 	}
-	// Do not start another flush while one waits for room. Each takes a memtable, and Pebble stops
-	// accepting writes after a few.
+	// Do not start another flush while one waits for room. Each flush ties up a memtable, and Pebble stops
+	// accepting writes when a few memtables are waiting.
 	if s.flushing != nil {
 		if err := s.await(s.flushing); err != nil {
 			return err
@@ -315,8 +314,8 @@ func (s *Store) await(done <-chan struct{}) error {
 // Snapshot returns a view of what is visible now.
 func (s *Store) Snapshot() index.Snapshot { return &snapshot{s.db.NewSnapshot()} }
 
-// Close closes the database without flushing. If the database has failed or waits for room, it
-// stays as a crash would leave it, and its goroutines stay until the process ends.
+// Close closes the database without flushing. If the database has failed or waits for room, its files are
+// left as a crash would leave them, and its goroutines remain until the process exits.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	s.serving = false
