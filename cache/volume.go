@@ -53,7 +53,7 @@ type Volume struct {
 	over      bool
 	size      int64
 	notes     uint64        // number of calls of note
-	noted     [cells]uint64 // for each cell, the value of notes when the cell was last noted
+	noted     [cells]uint64 // for each cell, the value of notes at its last recorded change
 	looking   bool          // a check for slow reads of the SSD is scheduled
 	late      int           // successive checks that abandoned reads
 }

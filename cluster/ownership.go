@@ -195,8 +195,8 @@ func (c *Client) releaseStale() {
 			c.loop.After(metaRetry, c.releaseStale)
 			return
 		}
-		// Keep any claim that arrived during the release. It may be newer, if the attachment was just
-		// about to rewrite its key.
+		// Keep any claim that arrived while the release was in flight. It may be newer than the released
+		// one, if the attachment was just about to rewrite its owner key.
 		if c.ownKeys[id] == key && key.nonce == nonce {
 			delete(c.ownKeys, id)
 		}

@@ -36,9 +36,9 @@ func (s *Server) freeDepth(discovery bool) int {
 	return least + min(max(free/part, 0), s.opt.QueueDepth-least)
 }
 
-// hasRoom reports whether bytes can be charged now. If nothing is charged to the unit yet, there is
-// always room for one task. So a session never waits for another session, or for another volume whose
-// storage is stalled. mu must be locked.
+// hasRoom reports whether bytes of memory can be charged to the session now. If this session has nothing
+// charged for the unit, one task is always admitted. So a session never waits for another session, or for
+// another volume whose storage is stalled. mu must be locked.
 func (n *session) hasRoom(u *scsi.Unit, bytes int64) bool {
 	return n.room[u] == 0 || len(n.waiting) == 0 && n.fits(bytes)
 }

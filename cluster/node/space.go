@@ -285,7 +285,8 @@ func (s *space) delay(rep *replica) time.Duration {
 	return time.Duration(min(1, over/(keepPercent-slowPercent)) * float64(maxDelay))
 }
 
-// writes counts the payload bytes that the replicas on a disk have proposed as leaders, per destination disk.
+// writes tracks the payload bytes proposed by the leaders on one disk. It keeps a separate count for each
+// disk that stores those bytes.
 type writes struct {
 	inflight map[block.DiskID]int64 // of unfinished proposals
 	since    map[block.DiskID]int64 // of proposals finished since the destination disk's last report

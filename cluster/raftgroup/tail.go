@@ -86,8 +86,9 @@ type retained struct {
 	bytes int64
 }
 
-// retain adds the entries that may now be evicted to the host's retention. Entries that must stay in memory
-// are left out: a hanging disk keeps many of them in memory, and each eviction would have to skip over them.
+// retain adds entries to the host's eviction queue once they may be evicted. Entries that must stay in
+// memory are not queued: when a disk hangs there are many of them, and each eviction would have to skip over
+// them.
 func (g *Group) retain() {
 	r := &g.host.retained
 	for i := max(g.retained+1, g.tail.first); i <= min(g.applied.Index, g.tail.last()); i++ {

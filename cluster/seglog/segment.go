@@ -203,8 +203,7 @@ func (p *pins) count() int {
 }
 
 // Pin protects every segment that holds anything now from being overwritten, so that locations
-// looked up now stay readable. Pin is called on the Loop. release must be called once, from any
-// goroutine.
+// looked up now stay readable. release must be called once, from any goroutine.
 func (l *Log) Pin() (release func()) {
 	clock := l.pins.take()
 	return func() { l.pins.release(clock) }

@@ -28,7 +28,7 @@ const (
 // write is a queued Write.
 type write struct {
 	r        *Replica
-	seq      uint32 // identifies its pending slots
+	seq      uint32 // marks its entries until they have a location; see pendingSlot
 	flags    uint8  // for its first section
 	hasHard  bool
 	hasTrunc bool

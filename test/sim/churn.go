@@ -170,7 +170,7 @@ func (h *churner) write(v *gateway.Volume) {
 	v.WriteAsync(h.c.ctx, p, from*stamp.SectorBytes, func(err error) {
 		if err != nil {
 			wr.Unknown()
-			return // poll gives up the step
+			return // churner.poll abandons the step when it times out
 		}
 		wr.Acked()
 		h.write(v)

@@ -7,7 +7,7 @@
 //	faults                   the faults
 //	workload, resize, churn  what clients do, and the checks of the results
 //	cache                    what gateways answer from memory
-//	linear, compare, finale  further checks, beside the exact history of test/stamp
+//	linear, compare          further checks, beside the exact history of test/stamp
 //
 //	go test ./test/sim -run TestSeed -seed 17     replays one seed
 //	FIRN_SIM_SEEDS=500 go test ./test/sim         runs many

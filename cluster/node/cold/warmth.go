@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// warmPeriod is the time within which reads of a chunk from the store count as one. A chunk
-	// comes back to the disks if it is read in two consecutive periods, at least half a period
-	// apart. So a single scan or a nightly backup brings nothing back.
+	// warmPeriod is the length of the periods in which reads from the object store are counted. All reads of
+	// a chunk in one period count as one. A chunk is recalled if it is read in two consecutive periods and
+	// those reads are at least half a period apart. So a single scan or a nightly backup recalls nothing.
 	warmPeriod = 10 * time.Minute
 	// maxWarm bounds the chunks remembered per period. Further chunks can be found in a later period.
 	maxWarm = 1 << 14

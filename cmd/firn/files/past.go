@@ -70,7 +70,8 @@ func (s *shown) note() string { return fmt.Sprintf("%s.%d", deviceNote, s.fsid) 
 
 func (p *past) top() string { return filepath.Join(p.place.data(), pastFolder) }
 
-// open mounts the empty folder. No host may be connected yet: it could swap the folder for a link.
+// open mounts an empty tmpfs on pastFolder. It must be called before any host connects, because a host could
+// replace the folder with a symbolic link.
 func (p *past) open() error {
 	p.shown, p.failed = map[string]*shown{}, map[string]time.Time{}
 	if st, err := os.Lstat(p.top()); err == nil {
