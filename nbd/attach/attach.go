@@ -115,6 +115,8 @@ type Config struct {
 	// Incarnation must be higher than that of any earlier device of this machine. The current time
 	// will do. See wire.Session.
 	Incarnation uint64
+	// Turns should be the same for all devices of a process that has many. nil means no limit.
+	Turns *Turns
 	// Kernel is the driver. nil means this machine's.
 	Kernel Kernel
 	// Log receives the device's messages. If it is nil, they are discarded.

@@ -44,7 +44,7 @@ func (d *Device) Run(ctx context.Context) error {
 			return nil
 		}
 		d.refresh()
-		err := d.restore(ctx, w.wake)
+		err := d.restore(ctx, w.add)
 		switch {
 		case errors.Is(err, errDisconnected):
 			d.cfg.Log.Info("the device was detached by somebody else", "device", d.Path())
@@ -395,9 +395,14 @@ func (d *Device) vacant(backend string) error {
 // worked. A refusal by policy also counts as an unknown name, because a server that checks access by name
 // may refuse the volume's old name.
 func (d *Device) info(ctx context.Context, addr string) (client.Export, error) {
+	pass, err := d.cfg.Turns.take(ctx, addr)
+	if err != nil {
+		return client.Export{}, err
+	}
 	ctx, cancel := context.WithTimeout(ctx, infoTime+d.cfg.slack)
 	defer cancel()
-	export, err := client.InfoTLS(ctx, addr, d.export(), d.cfg.tlsOf(addr))
+	export, err := client.InfoReached(ctx, addr, d.export(), d.cfg.tlsOf(addr), func() { pass(nil) })
+	pass(errors.Join(err, ctx.Err()))
 	d.mu.Lock()
 	backend, byID := d.status.Backend, d.byID
 	d.mu.Unlock()

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"net"
 	"os"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -118,88 +117,77 @@ func (s *slot) release() {
 	}
 }
 
-// watch detects when one of a device's connections ends.
+// watch detects when one of a device's connections ends. Arriving data must not wake it. Go's poller
+// cannot tell the two apart on a socket, so it polls an epoll instance that can. A blocking poll would cost
+// a thread for each device.
 type watch struct {
-	d *Device
-	// r becomes readable when the sockets have changed, or when the watch is closed.
-	r, w   int
-	closed atomic.Bool
-	over   chan struct{} // closed when run has returned
+	d     *Device
+	epoll *os.File
+	fd    int           // of epoll
+	over  chan struct{} // closed when run has returned
 }
 
 func newWatch(d *Device) (*watch, error) {
-	var p [2]int
-	if err := unix.Pipe2(p[:], unix.O_CLOEXEC|unix.O_NONBLOCK); err != nil {
-		return nil, os.NewSyscallError("pipe2", err)
+	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err != nil {
+		return nil, os.NewSyscallError("epoll_create1", err)
 	}
-	w := &watch{d: d, r: p[0], w: p[1], over: make(chan struct{})}
+	if err := unix.SetNonblock(fd, true); err != nil { // otherwise Go does not poll the file
+		return nil, errors.Join(os.NewSyscallError("fcntl", err), unix.Close(fd))
+	}
+	w := &watch{d: d, epoll: os.NewFile(uintptr(fd), "epoll"), fd: fd, over: make(chan struct{})}
+	w.add()
 	go w.run()
 	return w, nil
 }
 
-// wake makes the watch look at the sockets again.
-func (w *watch) wake() { unix.Write(w.w, []byte{0}) }
+// add watches the sockets that are new. None has to be removed: each is reported once, and epoll forgets
+// it when both this process and the driver have closed it.
+func (w *watch) add() {
+	w.d.mu.Lock()
+	defer w.d.mu.Unlock()
+	for _, s := range w.d.slots {
+		if s.dead || s.fd < 0 {
+			continue
+		}
+		event := unix.EpollEvent{Events: unix.EPOLLRDHUP | unix.EPOLLONESHOT}
+		if err := unix.EpollCtl(w.fd, unix.EPOLL_CTL_ADD, s.fd, &event); err != nil && err != unix.EEXIST {
+			w.failed(err)
+		}
+	}
+}
+
+func (w *watch) failed(err error) {
+	w.d.cfg.Log.Error("cannot watch the connections: lost ones are noticed late", "err", err)
+}
 
 func (w *watch) close() {
-	w.closed.Store(true)
-	w.wake()
+	w.epoll.SetReadDeadline(time.Unix(1, 0)) // if this fails, so has run
 	<-w.over
-	unix.Close(w.r)
-	unix.Close(w.w)
+	w.epoll.Close()
 }
 
-// run polls duplicates of the sockets, because the device may close its own at any time. The poll wakes
-// when a connection ends, but not when data arrives.
+// run notifies Run of each socket that has ended, until close.
 func (w *watch) run() {
 	defer close(w.over)
-	for !w.closed.Load() {
-		polled := []unix.PollFd{{Fd: int32(w.r), Events: unix.POLLIN}}
-		w.d.mu.Lock()
-		for _, s := range w.d.slots {
-			if s.dead || s.fd < 0 {
-				continue
+	var waitErr error
+	rc, err := w.epoll.SyscallConn()
+	if err == nil {
+		err = rc.Read(func(fd uintptr) (done bool) {
+			for {
+				var events [MaxConnections]unix.EpollEvent
+				switch n, err := unix.EpollWait(int(fd), events[:], 0); {
+				case err == unix.EINTR:
+				case err != nil || n == 0:
+					waitErr = err
+					return err != nil
+				default:
+					w.d.hurts()
+				}
 			}
-			if fd, err := unix.FcntlInt(uintptr(s.fd), unix.F_DUPFD_CLOEXEC, 3); err == nil {
-				polled = append(polled, unix.PollFd{Fd: int32(fd), Events: unix.POLLRDHUP})
-			}
-		}
-		w.d.mu.Unlock()
-		w.await(polled)
-		for _, p := range polled[1:] {
-			forget(p.Fd)
-		}
+		})
 	}
-}
-
-// await polls until wake is called. When a socket's connection ends, await notifies Run and keeps polling
-// the other sockets.
-func (w *watch) await(polled []unix.PollFd) {
-	for {
-		_, err := unix.Poll(polled, -1)
-		switch {
-		case errors.Is(err, unix.EINTR):
-			continue
-		case err != nil:
-			w.d.cfg.Log.Error("cannot watch the connections: lost ones are noticed late", "err", err)
-			return
-		}
-		if polled[0].Revents != 0 {
-			var p [64]byte
-			unix.Read(w.r, p[:])
-			return
-		}
-		for i := range polled[1:] {
-			if p := &polled[1+i]; p.Revents&hangup != 0 {
-				forget(p.Fd)
-				p.Fd = -1 // poll ignores it from now on
-				w.d.hurts()
-			}
-		}
-	}
-}
-
-func forget(fd int32) {
-	if fd >= 0 {
-		unix.Close(int(fd))
+	if !errors.Is(err, os.ErrDeadlineExceeded) {
+		w.failed(errors.Join(err, waitErr))
 	}
 }

@@ -13,8 +13,9 @@ import (
 	"firn.io/firn/nbd/client"
 )
 
-// tunnelBytes is the buffer size for each direction of a tunnel.
-const tunnelBytes = 256 << 10
+// tunnelBytes is the buffer size for each direction of a tunnel. It is the size of a TLS record:
+// crypto/tls reads and writes one at a time anyway, and a process may have hundreds of tunnels.
+const tunnelBytes = 16 << 10
 
 // secure reports whether connections to servers use TLS.
 func (c *Config) secure() bool { return c.TLS != nil || c.RenewedTLS != nil }

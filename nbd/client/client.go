@@ -127,7 +127,7 @@ func NamedTLS(config *tls.Config, addr string) *tls.Config {
 
 // Connect enters an export over nc, and takes over nc.
 func Connect(ctx context.Context, nc net.Conn, o Options) (*Conn, error) {
-	c, err := handshake(ctx, nc, o)
+	c, err := handshake(ctx, nc, bufio.NewReaderSize(nc, 256<<10), o)
 	if err != nil {
 		return nil, err
 	}
@@ -135,10 +135,10 @@ func Connect(ctx context.Context, nc net.Conn, o Options) (*Conn, error) {
 	return c, nil
 }
 
-// handshake enters an export. If it fails, it closes nc.
-func handshake(ctx context.Context, nc net.Conn, o Options) (*Conn, error) {
+// handshake enters an export. r reads from nc. If it fails, it closes nc.
+func handshake(ctx context.Context, nc net.Conn, r *bufio.Reader, o Options) (*Conn, error) {
 	stop := context.AfterFunc(ctx, func() { nc.Close() })
-	c := &Conn{nc: nc, r: bufio.NewReaderSize(nc, 256<<10), calls: map[uint64]*Call{}, over: make(chan struct{})}
+	c := &Conn{nc: nc, r: r, calls: map[uint64]*Call{}, over: make(chan struct{})}
 	err := c.enter(ctx, o)
 	if !stop() && err == nil {
 		err = ctx.Err()
@@ -177,7 +177,7 @@ func Enter(ctx context.Context, addr string, o Options) (net.Conn, Export, error
 		return nil, Export{}, err
 	}
 	o.Simple = true
-	c, err := handshake(ctx, nc, o)
+	c, err := handshake(ctx, nc, bufio.NewReader(nc), o)
 	if err != nil {
 		return nil, Export{}, err
 	}
@@ -216,6 +216,12 @@ func Info(ctx context.Context, addr, name string) (Export, error) {
 
 // InfoTLS is Info with TLS, if config is not nil.
 func InfoTLS(ctx context.Context, addr, name string, config *tls.Config) (Export, error) {
+	return InfoReached(ctx, addr, name, config, func() {})
+}
+
+// InfoReached is InfoTLS. It calls reached once the server has greeted and TLS has begun: what follows depends
+// on the export.
+func InfoReached(ctx context.Context, addr, name string, config *tls.Config, reached func()) (Export, error) {
 	nc, err := dial(ctx, addr)
 	if err != nil {
 		return Export{}, err
@@ -231,6 +237,7 @@ func InfoTLS(ctx context.Context, addr, name string, config *tls.Config) (Export
 			return Export{}, err
 		}
 	}
+	reached()
 	if err := c.infoOrGo(wire.OptInfo, name); err != nil {
 		return Export{}, err
 	}

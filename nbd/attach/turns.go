@@ -1,0 +1,80 @@
+package attach
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"firn.io/firn/internal/block"
+)
+
+// maxTurns is how many queries may be connecting to one server at a time.
+const maxTurns = 4
+
+// Turns makes many devices take turns when they query a server, which each does before it connects. If
+// hundreds came at once, as after the server's restart, their handshakes would slow each other beyond
+// infoTime or exceed the server's limit, and so would every later attempt.
+//
+// A turn ends before the export is named, so an export that does not answer delays no other. The zero value
+// is ready for use.
+type Turns struct {
+	mu      sync.Mutex
+	servers map[string]*line
+}
+
+// line is the queue for one server. Turns.mu guards reached and silent.
+type line struct {
+	turns chan struct{}
+	// reached counts the turns in which the server answered.
+	reached uint64
+	// silent is closed, and replaced, when a turn has timed out while the server answered nobody.
+	silent chan struct{}
+}
+
+// take waits for a turn. The first call of pass ends it: with nil if the server has answered, and with
+// context.DeadlineExceeded after a timeout. All who wait for a silent server fail with the first timeout, so
+// that they move on as fast as a single device would.
+func (t *Turns) take(ctx context.Context, addr string) (pass func(error), err error) {
+	if t == nil {
+		return func(error) {}, nil
+	}
+	l, silent := t.lineOf(addr)
+	select {
+	case l.turns <- struct{}{}:
+	case <-silent:
+		return nil, block.Errorf(block.Unavailable, "it has not answered another device within %v", infoTime)
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	before, passed := l.reached, false
+	return func(err error) {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		switch {
+		case passed:
+			return
+		case err == nil:
+			l.reached++
+		case errors.Is(err, context.DeadlineExceeded) && l.reached == before:
+			close(l.silent)
+			l.silent = make(chan struct{})
+		}
+		passed = true
+		<-l.turns
+	}, nil
+}
+
+func (t *Turns) lineOf(addr string) (l *line, silent <-chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.servers == nil {
+		t.servers = map[string]*line{}
+	}
+	if l = t.servers[addr]; l == nil {
+		l = &line{turns: make(chan struct{}, maxTurns), silent: make(chan struct{})}
+		t.servers[addr] = l
+	}
+	return l, l.silent
+}
