@@ -226,9 +226,9 @@ func pressure(t *testing.T, g *Guest, server *process.Role) {
 	g.Run("umount /eaten; umount /mnt; e2fsck -fn /dev/firn/vol >/dev/null 2>&1; firn detach vol")
 }
 
-// secured attaches a device whose server requires TLS and client certificates, so that the process
-// that keeps the device carries the data. Both that process and the server are killed.
-func secured(t *testing.T, g *Guest) {
+// securedServer starts a server that requires TLS and client certificates. The guest gets /etc/cert.pem and
+// /etc/key.pem.
+func securedServer(t testing.TB, g *Guest, args ...string) *process.Role {
 	dir := t.TempDir()
 	key, cert := filepath.Join(dir, "key.pem"), filepath.Join(dir, "cert.pem")
 	// One certificate serves as authority, server certificate and client certificate.
@@ -240,8 +240,14 @@ func secured(t *testing.T, g *Guest) {
 	}
 	g.copy(key, "/etc/key.pem")
 	g.copy(cert, "/etc/cert.pem")
-	server := process.Up(t, t.TempDir(), "--volume", "tls=256M", "--nbd-tls-cert", cert, "--nbd-tls-key", key,
-		"--nbd-tls-ca", cert)
+	return process.Up(t, t.TempDir(), append(args, "--nbd-tls-cert", cert, "--nbd-tls-key", key,
+		"--nbd-tls-ca", cert)...)
+}
+
+// secured attaches a device whose server requires TLS, so that the process that keeps the device carries the
+// data. Both that process and the server are killed.
+func secured(t *testing.T, g *Guest) {
+	server := securedServer(t, g, "--volume", "tls=256M")
 	if out, exit := g.Try("firn attach tls --gateway " + inGuest(server.NBD)); exit == 0 ||
 		!strings.Contains(out, "TLS") {
 		t.Errorf("in the clear: exit %d, %s", exit, out)

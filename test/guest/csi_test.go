@@ -46,6 +46,7 @@ func csiGuest(t *testing.T, server *process.Role, cfg Config, programs ...string
 	controller := process.Launch(t, process.Firn, "csi", "--controller", "--endpoint", "unix://"+n.socket,
 		"--api", server.API)
 	cfg.Programs = append(cfg.Programs, "blkid", "fsck", "fsck.ext4", "mount", "umount")
+	cfg.Modules = append(cfg.Modules, "loop")
 	n.Guest = storageGuest(t, cfg)
 	n.Run("hostname node-a")
 	controller.Await(controller.Stderr, "the CSI driver is ready")
@@ -104,9 +105,9 @@ func (n *csiNode) create(name, use string) string {
 }
 
 // TestCSI takes a volume through its life with real devices and mounts: a file system, growth while in
-// use, restarts of the driver, a raw block volume, and the loss of the node.
+// use, restarts of the driver, raw block volumes, the loss of the node, and many devices.
 func TestCSI(t *testing.T) {
-	if process.LeftToLong(t, "cmd/firn/csi") {
+	if process.LeftToLong(t, "cmd/firn/csi", "cmd/firn/attach", "test/guest/csi_keeper_test.go") {
 		return
 	}
 	server := process.Up(t, t.TempDir())
@@ -135,8 +136,6 @@ func TestCSI(t *testing.T) {
 	n.kill("$(cat /tmp/csi.pid) $(pidof firn)")
 	n.Run("echo meanwhile > /run/pod/1/mount/g; sync")
 	n.startNode("")
-	n.until("a process that keeps the device", `firn attach ls --json | grep -q '"kept": true'`)
-
 	n.smallKeeper()
 
 	size := fmt.Sprintf(`"volumeId":%q,"capacityRange":{"requiredBytes":"134217728"}`, id)
@@ -170,23 +169,27 @@ func TestCSI(t *testing.T) {
 
 	n.clone(id)
 	n.rawVolume()
+	n.rawReaders()
 	n.lost(id)
+	n.manyDevices()
 	if long {
 		n.sanity()
 	}
 }
 
-// smallKeeper checks the process of the only device. A node may have hundreds, so each must take little
-// memory of its own. All of its code must be in memory nevertheless.
+// smallKeeper waits for a keeper of the only device. It must take little memory of its own. All of its code
+// must be in memory nevertheless.
 func (n *csiNode) smallKeeper() {
+	// Until the keeper has written the device's state, that names the previous process.
+	n.until("a process that keeps the device",
+		`[ -e "/proc/$(firn attach ls --json | awk '/"pid":/ {print $2 + 0}')/exe" ]`)
 	var private, code, resident int
 	out := n.Run(fmt.Sprintf(`cd /proc/%d; awk '/^RssAnon/ {print $2}' status
 		awk '/ r-xp .*firn/ {on = 1} on && /^(Size|Rss):/ {print $2} /^VmFlags/ {on = 0}' smaps`, n.theAttached().PID))
 	if _, err := fmt.Sscan(out, &private, &code, &resident); err != nil || private > 24<<10 || resident != code {
-		n.t.Errorf("the process of a device has %d KiB of its own, and %d of %d KiB of its code: %v", private, resident,
-			code, err)
+		n.t.Errorf("the keeper has %d KiB of its own, and %d of %d KiB of its code: %v", private, resident, code, err)
 	}
-	process.Measured(n.t, "the process of a device has %.1f MiB of its own", float64(private)/1024)
+	process.Measured(n.t, "with one device, the keeper has %.1f MiB of its own", float64(private)/1024)
 }
 
 // clone mounts a larger copy of a mounted volume beside it, on the same node.
@@ -235,6 +238,58 @@ func (n *csiNode) rawVolume() {
 		n.t.Errorf("a file system on top of data: %s", out)
 	}
 	n.Run("! firn attach ls | grep " + id)
+}
+
+// loops counts the loop devices that are in use.
+const loops = "ls -d /sys/block/loop*/loop 2> /dev/null | wc -l"
+
+// rawReaders gives a raw block volume to pods that may only read it, beside one that writes.
+func (n *csiNode) rawReaders() {
+	id := n.create("pvc-readers", rawUse)
+	stage := fmt.Sprintf(`"volumeId":%q,"stagingTargetPath":"/run/raw"`, id)
+	publish := func(pod, mode, more string) string {
+		return fmt.Sprintf(`csicall /run/csi.sock Node/NodePublishVolume '{%s,"targetPath":"/run/pod/%s",%s%s}'`,
+			stage, pod, strings.Replace(rawUse, "SINGLE_NODE_WRITER", "SINGLE_NODE_"+mode, 1), more)
+	}
+	unpublish := func(pod string) {
+		n.node("Node/NodeUnpublishVolume", fmt.Sprintf(`{"volumeId":%q,"targetPath":"/run/pod/%s"}`, id, pod))
+	}
+	write := func(pod, text string) string {
+		return "echo " + text + " | dd of=/run/pod/" + pod + " bs=4k conv=sync,fsync,notrunc"
+	}
+	read := func(pod string) string { return "dd if=/run/pod/" + pod + " bs=4k count=1 2> /dev/null | head -n 1" }
+	const readOnly = `,"readonly":true`
+	n.node("Node/NodeStageVolume", "{"+stage+","+rawUse+"}")
+	n.Run(publish("flag", "MULTI_WRITER", readOnly))
+	n.refused(publish("alone", "SINGLE_WRITER", ""), "already in use at /run/pod/flag")
+	n.Run(publish("flag", "MULTI_WRITER", readOnly))
+	n.refused(publish("flag", "MULTI_WRITER", ""), "AlreadyExists")
+	n.Run(publish("mode", "READER_ONLY", ""))
+	n.Run(publish("writer", "MULTI_WRITER", ""))
+	n.prints(loops, "2")
+	n.Run(write("writer", "written"))
+	for _, pod := range []string{"flag", "mode"} {
+		n.refused(write(pod, "spoiled"), "")
+		n.refused("blockdev --setrw /run/pod/"+pod+"; "+write(pod, "spoiled"), "")
+		n.refused("blkdiscard -f /run/pod/"+pod, "")
+		// Some kernels take such a write into the page cache, and fail it later.
+		n.Try("fio --name=m --ioengine=mmap --rw=write --size=4k --end_fsync=1 --filename=/run/pod/" + pod)
+		n.prints("sync; "+read("writer"), "written")
+	}
+
+	// The next driver knows the readers, too.
+	n.kill("$(cat /tmp/csi.pid)")
+	n.startNode("")
+	size := fmt.Sprintf(`"volumeId":%q,"capacityRange":{"requiredBytes":"134217728"}`, id)
+	n.controller("ControllerExpandVolume", "{"+size+"}", &struct{}{})
+	n.node("Node/NodeExpandVolume", `{"volumePath":"/run/pod/writer",`+size+"}")
+	n.prints("for pod in flag mode; do blockdev --getsize64 /run/pod/$pod; done", "134217728\n134217728")
+	unpublish("flag")
+	n.prints("blockdev --flushbufs /run/pod/mode; "+read("mode"), "written")
+	unpublish("mode")
+	unpublish("writer")
+	n.until("the end of the loop devices", "[ $("+loops+") = 0 ]")
+	n.node("Node/NodeUnstageVolume", "{"+stage+"}")
 }
 
 // lost unpublishes a volume from a node that still uses it, as after its loss. The node can write no

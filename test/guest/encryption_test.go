@@ -185,7 +185,6 @@ func (n *csiNode) encrypted() {
 	n.kill("$(pidof firn)")
 	n.Run("echo meanwhile > /run/pod/1/g; sync")
 	n.startNode("")
-	n.until("a process that keeps the device", `firn attach ls --json | grep -q '"kept": true'`)
 	n.smallKeeper()
 	size := fmt.Sprintf(`"volumeId":%q,"capacityRange":{"requiredBytes":"134217728"}`, id)
 	n.controller("ControllerExpandVolume", "{"+size+"}", &struct{}{})
@@ -202,6 +201,12 @@ func (n *csiNode) encrypted() {
 	n.prints("uniq /run/pvc-2/f; cat /run/pvc-2/g; df -Pk /run/pvc-2 | awk 'END {print ($2 > 200000)}'",
 		secretText+"\nmeanwhile\n1")
 	n.keyIsHidden()
+	reader := fmt.Sprintf(`"volumeId":%q,"targetPath":"/run/pod/2"`, clone)
+	n.node("Node/NodePublishVolume", "{"+reader+`,"stagingTargetPath":"/run/pvc-2","readonly":true,`+rawUse+"}")
+	n.prints("blkid -p -o value -s TYPE /run/pod/2", "ext4")
+	n.refused("dd if=/dev/zero of=/run/pod/2 bs=4k count=1 conv=fsync,notrunc", "")
+	n.node("Node/NodeUnpublishVolume", "{"+reader+"}")
+	n.until("the end of the loop device", "[ $("+loops+") = 0 ]")
 	unstage(clone, "pvc-2")
 
 	// The node is cut off, and gets the volume back later.

@@ -83,6 +83,7 @@ type attached struct {
 	Backend    string
 	Gateway    string
 	Kept       bool
+	Keeper     bool
 	Live       int
 	Size       int64 `json:"size_bytes"`
 	Reconnects int

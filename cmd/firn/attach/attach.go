@@ -1,6 +1,6 @@
 // Package attach implements `firn attach` and `firn detach`. It runs the process that keeps a
-// volume's device connected, and keeps the files that show other processes what is attached.
-// Package nbd/attach drives the device itself.
+// volume's device connected, or the keeper, which does so for many, and it keeps the files that show
+// other processes what is attached. Package nbd/attach drives the device itself.
 package attach
 
 import (
@@ -89,7 +89,7 @@ func Command(c *console.Console) *cobra.Command {
 					return err
 				}
 			}
-			v, err := a.background(cmd.Context(), key, func(int) {})
+			v, err := a.background(cmd.Context(), key)
 			if err != nil {
 				return err
 			}
@@ -184,8 +184,10 @@ func (f *attachFlags) secure(cfg *attach.Config) (err error) {
 			}
 		}
 	}
-	if f.certificates, err = f.tls.Open("NBD", tls.VersionTLS12); err != nil {
-		return err
+	if f.certificates == nil { // the keeper's devices share theirs
+		if f.certificates, err = f.tls.Open("NBD", tls.VersionTLS12); err != nil {
+			return err
+		}
 	}
 	sessions := tls.NewLRUClientSessionCache(len(f.gateways))
 	cfg.RenewedTLS = func() *tls.Config {
@@ -203,10 +205,17 @@ type attachment struct {
 	cfg   attach.Config
 	flags attachFlags
 	files attachFiles
+	// adoptOnly forbids a new device.
+	adoptOnly bool
+	// key is the key that came with a request to the keeper. It replaces the one that flags name.
+	key []byte
 
 	// mu guards state, and the file that shows it.
 	mu    sync.Mutex
 	state View
+	// ended means that the file is no longer this attachment's. A call that was blocked in the kernel may
+	// still report a change.
+	ended bool
 	// recorded is signaled when state has changed.
 	recorded chan struct{}
 }
@@ -222,24 +231,34 @@ const (
 // isUnit reports whether systemd itself started this process, and not `firn attach`.
 func isUnit() bool { return os.Getenv(notifyEnv) != "" && os.Getenv(readyEnv) == "" }
 
-// attachOutcome is what the background process writes to readyFD.
+// attachOutcome is what the background process writes to readyFD, and what the keeper answers.
 type attachOutcome struct {
 	View  *View
 	Error string
 	Kind  block.Kind
 }
 
-// background starts this program again, in a session of its own, and waits until the device is ready. It
-// passes the new process's id to started. key is the encryption key, if the volume is encrypted.
-func (a *attachment) background(ctx context.Context, key []byte, started func(pid int)) (v View, err error) {
+func outcomeOf(v View, err error) attachOutcome {
+	if err != nil {
+		return attachOutcome{Error: err.Error(), Kind: block.KindOf(err)}
+	}
+	return attachOutcome{View: &v}
+}
+
+func (o attachOutcome) result() (View, error) {
+	if o.View == nil {
+		return View{}, block.Errorf(o.Kind, "%s", o.Error)
+	}
+	return *o.View, nil
+}
+
+// background starts this program again, in a session of its own, and waits until the device is ready.
+// key is the encryption key, if the volume is encrypted.
+func (a *attachment) background(ctx context.Context, key []byte) (v View, err error) {
 	if err := a.files.make(); err != nil {
 		return v, err
 	}
-	logFlags := os.O_CREATE | os.O_APPEND | os.O_WRONLY
-	if kept, err := a.files.kept(); err == nil && !kept {
-		logFlags |= os.O_TRUNC // while a device is kept, its process still writes to the log
-	}
-	log, err := os.OpenFile(a.files.path("log"), logFlags, 0o600)
+	log, err := a.files.openLog()
 	if err != nil {
 		return v, err
 	}
@@ -260,21 +279,15 @@ func (a *attachment) background(ctx context.Context, key []byte, started func(pi
 		keyIn.Write(key) // if the process has ended, its outcome says why
 		keyIn.Close()
 	})
-	cmd := exec.Command("/proc/self/exe", a.arguments()...)
-	cmd.Args[0] = "firn"
-	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = keyOut, log, log, []*os.File{w}
-	cmd.Dir = "/"
-	// The arguments already contain the settings of the configuration file. Its path may be
-	// relative, and would not be found from the new folder.
-	cmd.Env = append(os.Environ(), "FIRN_CONFIG=", readyEnv+"="+strconv.Itoa(readyFD))
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	cmd := again(a.arguments(), log, w)
+	cmd.Stdin = keyOut
+	cmd.Env = append(cmd.Env, readyEnv+"="+strconv.Itoa(readyFD))
 	err = cmd.Start()
 	w.Close()
 	keyOut.Close()
 	if err != nil {
 		return v, err
 	}
-	started(cmd.Process.Pid)
 	var o attachOutcome
 	err = a.Waiting(ctx, "attaching "+a.cfg.Export, func(ctx context.Context) error {
 		stop := context.AfterFunc(ctx, func() { cmd.Process.Signal(syscall.SIGTERM) })
@@ -287,10 +300,21 @@ func (a *attachment) background(ctx context.Context, key []byte, started func(pi
 	case err != nil:
 		text, _ := os.ReadFile(a.files.path("log"))
 		return v, block.Errorf(block.Internal, "the background process of the device ended: %v\n%s", err, text)
-	case o.View == nil:
-		return v, block.Errorf(o.Kind, "%s", o.Error)
 	}
-	return *o.View, nil
+	return o.result()
+}
+
+// again returns a command that runs this program in a session of its own.
+func again(args []string, log *os.File, extra ...*os.File) *exec.Cmd {
+	cmd := exec.Command("/proc/self/exe", args...)
+	cmd.Args[0] = "firn"
+	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = log, log, extra
+	cmd.Dir = "/"
+	// The arguments already contain the settings of the configuration file. Its path may be
+	// relative, and would not be found from the new folder.
+	cmd.Env = append(os.Environ(), "FIRN_CONFIG=")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	return cmd
 }
 
 // arguments returns the command line of the background process.
@@ -341,20 +365,20 @@ func (a *attachment) foreground(ctx context.Context) error {
 		}
 		return nil
 	}
-	err := a.keep(ctx, func(v View) error { return tell(attachOutcome{View: &v}) })
+	err := a.files.make()
+	if err == nil {
+		armor(a.log)
+		err = a.keep(ctx, func(v View) error { return tell(outcomeOf(v, nil)) })
+	}
 	if err != nil && !told {
-		err = errors.Join(err, tell(attachOutcome{Error: err.Error(), Kind: block.KindOf(err)}))
+		err = errors.Join(err, tell(outcomeOf(View{}, err)))
 	}
 	return err
 }
 
 // keep takes the volume's lock on this machine, attaches the device or takes over an existing one,
-// and runs it.
+// and runs it. When ctx ends, the device stays, unless the cause is errDetach.
 func (a *attachment) keep(ctx context.Context, ready func(View) error) error {
-	if err := a.files.make(); err != nil {
-		return err
-	}
-	armor(a.log)
 	lock, other, err := a.claim(ctx)
 	if err != nil {
 		return err
@@ -366,6 +390,24 @@ func (a *attachment) keep(ctx context.Context, ready func(View) error) error {
 		return ready(other)
 	}
 	defer lock.Close()
+	err = a.run(ctx, ready)
+	v := a.end()
+	if v.Device == "" || !errors.Is(context.Cause(ctx), errDetach) {
+		return err
+	}
+	if v.Encrypted { // the mapping may have been made since the caller looked
+		if err := mappingOf(v.Status).remove(true); err != nil {
+			return err
+		}
+	}
+	return a.files.disconnect()
+}
+
+// errDetach is the cause with which the keeper ends a device.
+var errDetach = errors.New("the volume is being detached")
+
+// run is keep once it has the lock.
+func (a *attachment) run(ctx context.Context, ready func(View) error) error {
 	d, takenUp, err := a.open(ctx)
 	if err != nil {
 		return err
@@ -388,6 +430,9 @@ func (a *attachment) keep(ctx context.Context, ready func(View) error) error {
 	}
 	if errors.Is(err, attach.ErrReplaced) {
 		return errors.Join(err, a.files.remove())
+	}
+	if errors.Is(context.Cause(ctx), errDetach) {
+		return nil
 	}
 	if ctx.Err() != nil && !a.view().Locked {
 		a.log.Info("stopped; the device stays, but a lost connection is not replaced until the volume is attached again",
@@ -412,7 +457,7 @@ func (a *attachment) announce(ready func(View) error) {
 // claim returns the volume's lock. If another process holds it, claim returns the state of that
 // process's attachment. In a systemd unit, claim instead ends that process and takes its lock. If
 // the unit's own process ended, systemd would stop the unit, which detaches the device.
-func (a *attachment) claim(ctx context.Context) (lock io.Closer, other View, err error) {
+func (a *attachment) claim(ctx context.Context) (lock *heldLock, other View, err error) {
 	lock, err = a.files.lock()
 	if !isKind(err, block.Busy) {
 		return lock, other, err
@@ -421,7 +466,7 @@ func (a *attachment) claim(ctx context.Context) (lock io.Closer, other View, err
 	if err != nil || !isUnit() {
 		return nil, other, err
 	}
-	if err = a.files.endKeeper(other); err == nil {
+	if err = a.files.letGo(false); err == nil {
 		lock, err = a.files.lock()
 	}
 	return lock, other, err
@@ -434,10 +479,7 @@ func (a *attachment) awaitOther(ctx context.Context) (View, error) {
 	defer cancel()
 	var v View
 	err := role.AwaitReady(ctx, func(context.Context) (err error) {
-		if v, err = a.files.view(); err == nil && v.Locked {
-			err = block.Errorf(block.Busy, "volume %s is attached here, but locked: run `firn detach %s` first",
-				v.Export, v.Export)
-		}
+		v, err = a.files.usable()
 		return err
 	})
 	return v, err
@@ -487,6 +529,8 @@ func (a *attachment) open(ctx context.Context) (d *attach.Device, takenUp bool, 
 		a.state.Encryption = last.Encryption
 		d, err = attach.Adopt(a.cfg, last.Status)
 		return d, true, err
+	} else if a.adoptOnly {
+		return nil, false, err
 	}
 	a.state.Encryption = Encryption{Encrypted: a.flags.key.encrypt, Locked: a.flags.key.encrypt}
 	ctx, cancel := context.WithTimeout(ctx, max(a.flags.wait, role.StartTime))

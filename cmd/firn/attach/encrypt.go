@@ -107,7 +107,7 @@ func (a *attachment) unlock(ctx context.Context, d *attach.Device, m mapping) er
 			return block.Errorf(block.Invalid,
 				"volume %s was attached with --encrypt and is locked: attach it again with its key", volume)
 		}
-		key, err := a.flags.key.read(ctx, volume, a.Err)
+		key, err := a.readKey(ctx)
 		if err != nil {
 			return err
 		}
@@ -135,6 +135,13 @@ func (a *attachment) unlock(ctx context.Context, d *attach.Device, m mapping) er
 		return m.finishFormat(ctx)
 	}
 	return nil
+}
+
+func (a *attachment) readKey(ctx context.Context) ([]byte, error) {
+	if a.key != nil {
+		return readKey(ctx, "the secret", bytes.NewReader(a.key))
+	}
+	return a.flags.key.read(ctx, a.cfg.Export, a.Err)
 }
 
 func wrongKey(volume string, key []byte) error {

@@ -2,25 +2,33 @@ package attach
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log/slog"
+	"net"
+	"os"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
 )
 
-// Machine attaches volumes to this machine for another command, exclusively. Each device has a process
-// of its own, as with `firn attach`, and outlives the command.
+// Machine attaches volumes to this machine for another command, exclusively. One process, the
+// keeper, has all these devices, and outlives the command.
 type Machine struct {
 	console *console.Console
 	log     *slog.Logger
 	flags   attachFlags
+	// keeper is the command that runs the keeper.
+	keeper *cobra.Command
 
 	mu sync.Mutex
 	// started holds the ids of the child processes that have not been reaped yet.
@@ -29,8 +37,11 @@ type Machine struct {
 
 // NewMachine returns a Machine. Add its flags to a command before that runs.
 func NewMachine(c *console.Console) *Machine {
-	return &Machine{console: c, flags: attachFlags{connections: 1, exclusive: true, logLevel: "info"}}
+	return &Machine{console: c, flags: machineFlags()}
 }
+
+// machineFlags returns the settings that all devices of a Machine have.
+func machineFlags() attachFlags { return attachFlags{connections: 1, exclusive: true} }
 
 // Flags adds the flags to cmd.
 func (m *Machine) Flags(cmd *cobra.Command) {
@@ -58,15 +69,111 @@ func (m *Machine) attachment(volume string) (*attachment, error) {
 	return &attachment{Console: m.console, log: m.log, cfg: cfg, flags: f, files: attachFiles{f.runDir, volume}}, err
 }
 
+// AddKeeper adds the hidden subcommand that runs the keeper to cmd. Attach and Adopt need it.
+func (m *Machine) AddKeeper(cmd *cobra.Command) {
+	m.keeper = keeperCommand(m.console)
+	cmd.AddCommand(m.keeper)
+}
+
 // Attach attaches a volume, given by its name or UUID. If it is attached, Attach makes sure that a
-// process keeps it connected. With a key, the volume is encrypted as with --encrypt.
+// process keeps it connected. With a key, the volume is encrypted as with --encrypt. If ctx ends, the
+// attempt goes on until Detach.
 func (m *Machine) Attach(ctx context.Context, volume string, key []byte) (View, error) {
-	a, err := m.attachment(volume)
+	return m.ask(ctx, request{Do: doAttach, Volume: volume, Key: key})
+}
+
+// Adopt makes sure that a process keeps the device of a volume connected. Kind NotFound if there is none.
+func (m *Machine) Adopt(ctx context.Context, volume string) error {
+	_, err := m.ask(ctx, request{Do: doAdopt, Volume: volume})
+	return err
+}
+
+const (
+	// keeperStarts is how many keepers one call may start.
+	keeperStarts = 3
+	// keeperLogBytes is the size beyond which a new keeper empties the log of earlier ones.
+	keeperLogBytes = 1 << 20
+)
+
+// ask sends a request with the Machine's settings to the keeper, which it starts if necessary.
+func (m *Machine) ask(ctx context.Context, r request) (View, error) {
+	a, err := m.attachment(r.Volume)
 	if err != nil {
 		return View{}, err
 	}
-	a.flags.key.encrypt = key != nil
-	return a.background(ctx, key, m.Started)
+	r.Gateways, r.TLS = a.flags.gateways, a.flags.tls
+	files := keeperFiles(a.flags.runDir)
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	for starts, begin := 0, time.Now(); ; <-tick.C {
+		v, err := r.send(ctx, files.dir)
+		if !errors.Is(err, errNoKeeper) {
+			return v, err
+		}
+		if starts == keeperStarts || time.Since(begin) > role.StartTime {
+			return v, block.Wrap(block.Unavailable, err, "attach %s (see %s)", r.Volume, files.path("log"))
+		}
+		if err := m.startKeeper(files); err == nil {
+			starts++
+		} else if !isKind(err, block.Busy) {
+			return v, err
+		}
+	}
+}
+
+// startKeeper starts the keeper. Kind Busy if there is one, which may be starting or ending. The keeper
+// inherits its lock and its socket, so requests can be sent at once.
+func (m *Machine) startKeeper(files attachFiles) error {
+	if len(files.path("sock")) > console.MaxSocketPath {
+		return block.Errorf(block.Invalid, "--run-dir %s is too long for the path of a socket: use a shorter one",
+			files.dir)
+	}
+	if err := files.make(); err != nil {
+		return err
+	}
+	lock, err := files.lock()
+	if err != nil {
+		return err
+	}
+	defer lock.file.Close() // without unlocking it
+	socket, err := listenAt(files.path("sock"))
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+	flags := os.O_CREATE | os.O_APPEND | os.O_WRONLY
+	if st, err := os.Stat(files.path("log")); err == nil && st.Size() > keeperLogBytes {
+		flags |= os.O_TRUNC
+	}
+	log, err := os.OpenFile(files.path("log"), flags, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	cmd := again(append(strings.Fields(m.keeper.CommandPath())[1:], files.dir), log, socket, lock.file)
+	cmd.Env = append(cmd.Env, notifyEnv+"=") // it is no unit of systemd
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	m.Started(cmd.Process.Pid)
+	return cmd.Process.Release()
+}
+
+// listenAt replaces the socket at path with a new one, to which only this user can connect.
+func listenAt(path string) (*os.File, error) {
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
+	if err != nil {
+		return nil, err
+	}
+	defer l.Close()
+	l.SetUnlinkOnClose(false)
+	if err := os.Chmod(path, 0o600); err != nil {
+		return nil, err
+	}
+	return l.File()
 }
 
 // Started notes a child process. A later call of the Machine collects its exit status.
@@ -104,7 +211,8 @@ func (m *Machine) Find(volume string) (View, error) {
 // Detach disconnects the device of a volume, if there is one. Kind Busy if it is in use.
 func (m *Machine) Detach(volume string) error {
 	if _, err := m.Find(volume); isKind(err, block.NotFound) {
-		return nil
+		// The keeper may still be attaching it, for a caller that has given up.
+		return attachFiles{m.flags.runDir, volume}.release(true)
 	} else if err != nil {
 		return err
 	}

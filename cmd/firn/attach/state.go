@@ -41,6 +41,8 @@ type View struct {
 	PID int `json:"pid"`
 	// Kept reports whether the process that replaces lost connections is running.
 	Kept bool `json:"kept"`
+	// Keeper means that this process is the keeper, which has other devices too.
+	Keeper bool `json:"keeper,omitempty"`
 }
 
 // nbdDevice returns the path of the NBD device.
@@ -74,9 +76,27 @@ func (f attachFiles) make() error {
 	return nil
 }
 
+// openLog opens the device's log. It empties the log, unless a process still writes to it.
+func (f attachFiles) openLog() (*os.File, error) {
+	flags := os.O_CREATE | os.O_APPEND | os.O_WRONLY
+	if kept, err := f.kept(); err == nil && !kept {
+		flags |= os.O_TRUNC
+	}
+	return os.OpenFile(f.path("log"), flags, 0o600)
+}
+
+// heldLock is a locked file.
+type heldLock struct{ file *os.File }
+
+// Close releases the lock. Closing the file is not enough: a child process that is being started has a
+// copy of it.
+func (l *heldLock) Close() error {
+	return errors.Join(unix.Flock(int(l.file.Fd()), unix.LOCK_UN), l.file.Close())
+}
+
 // lock takes the lock that a process holds while it keeps the device. The error is Busy if another
 // process holds it.
-func (f attachFiles) lock() (io.Closer, error) {
+func (f attachFiles) lock() (*heldLock, error) {
 	file, err := f.openLock()
 	if err != nil {
 		return nil, err
@@ -98,7 +118,7 @@ func (f attachFiles) lock() (io.Closer, error) {
 	if err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
-	return file, nil
+	return &heldLock{file}, nil
 }
 
 func (f attachFiles) openLock() (*os.File, error) {
@@ -141,11 +161,22 @@ func (a *attachment) view() View {
 	return a.state
 }
 
+// end stops the recording, and returns the last state.
+func (a *attachment) end() View {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.ended = true
+	return a.state
+}
+
 // record changes the state, and writes it to a file for `firn attach ls`, for udev, and for the next
 // process that takes over the device.
 func (a *attachment) record(change func(*View)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	if a.ended {
+		return
+	}
 	change(&a.state)
 	select {
 	case a.recorded <- struct{}{}:
@@ -194,6 +225,16 @@ func (f attachFiles) view() (View, error) {
 	v, err := f.connected()
 	if err == nil {
 		v.Kept, err = f.kept()
+	}
+	return v, err
+}
+
+// usable is like view, but the error is Busy if the device is locked.
+func (f attachFiles) usable() (View, error) {
+	v, err := f.view()
+	if err == nil && v.Locked {
+		err = block.Errorf(block.Busy, "volume %s is attached here, but locked: run `firn detach %s` first",
+			v.Export, v.Export)
 	}
 	return v, err
 }
@@ -378,13 +419,10 @@ func detachDevice(c *console.Console, dir, named string, force bool) (done bool,
 	}
 	files := attachFiles{dir, v.Export}
 	// End the process first. Otherwise it would replace the connections that end.
-	if err := files.endKeeper(v); err != nil {
+	if err := files.letGo(true); err != nil {
 		return true, err
 	}
-	if err := attach.Disconnect(v.Index); err != nil {
-		return true, err
-	}
-	if err := files.remove(); err != nil {
+	if err := files.disconnect(); err != nil {
 		return true, err
 	}
 	return true, c.Print(v, func(w io.Writer) { fmt.Fprintf(w, "%s is detached from %s\n", v.Export, v.Device) })
@@ -396,9 +434,31 @@ func errInUse(v View, why string) error {
 		v.Device, v.Export, why, v.Device)
 }
 
-// endKeeper ends the process that keeps a device, if there is one. The device stays.
-func (f attachFiles) endKeeper(v View) error {
-	if v.Kept {
+// disconnect ends a device that nobody keeps any more. It does not disconnect a device twice, because another
+// volume may get its index at any moment.
+func (f attachFiles) disconnect() error {
+	if v, err := f.connected(); err == nil {
+		if err := attach.Disconnect(v.Index); err != nil {
+			return err
+		}
+	} else if !isKind(err, block.NotFound) {
+		return err
+	}
+	return f.remove()
+}
+
+// letGo makes the process that keeps a device give it up: a process of its own ends, and the keeper goes on
+// with its other devices. The device stays, unless detach is set and the keeper has it.
+func (f attachFiles) letGo(detach bool) error {
+	// The state does not show yet if the keeper is just taking the device over, so always ask.
+	asked := f.release(detach)
+	switch v, err := f.view(); {
+	case isKind(err, block.NotFound):
+	case err != nil:
+		return err
+	case v.Keeper && asked != nil:
+		return asked
+	case v.Kept && !v.Keeper:
 		if err := syscall.Kill(v.PID, syscall.SIGTERM); err != nil {
 			return fmt.Errorf("end process %d, the background process of %s: %w", v.PID, v.Device, err)
 		}

@@ -32,9 +32,9 @@ attach and mount volumes.
 --controller creates, grows and removes volumes, through the admin API of a gateway.
 One instance is enough. --node runs on every machine that uses volumes, as root. It
 attaches them like 'firn attach --exclusive', and needs the programs mount, blkid,
-mkfs and fsck, and cryptsetup for encrypted volumes. Devices have processes of their
-own: they keep working while the driver is stopped, and it takes them over when it
-starts.`
+mkfs and fsck, and cryptsetup for encrypted volumes. A second process keeps all
+devices connected. They keep working while the driver is stopped, and it takes them
+over when it starts.`
 
 // flags are the flags of `firn csi`.
 type flags struct {
@@ -81,6 +81,7 @@ func Command(r *console.Remote, version string) *cobra.Command {
 		"the part of the Kubernetes cluster that can reach this Firn cluster; empty: all of it")
 	role.LogFlag(cmd, &f.logLevel, "info")
 	machine.Flags(cmd)
+	machine.AddKeeper(cmd)
 	r.Flags(cmd)
 	return cmd
 }

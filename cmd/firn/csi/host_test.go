@@ -46,6 +46,14 @@ func (h *fakeHost) Attach(_ context.Context, volume string, _ []byte) (v attach.
 	return v, nil
 }
 
+func (h *fakeHost) Adopt(context.Context, string) error { return nil }
+
+// Read-only raw block volumes are left to TestCSI, in a guest.
+func (h *fakeHost) AddReader(_, device, _ string) (string, error) { return device, nil }
+func (h *fakeHost) Readers(string) ([]string, error)              { return nil, nil }
+func (h *fakeHost) GrowReaders(string) error                      { return nil }
+func (h *fakeHost) RemoveReader(_, _ string) error                { return nil }
+
 func (h *fakeHost) Find(volume string) (attach.View, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -22,11 +22,23 @@ import (
 type host interface {
 	// Attach makes a volume a device that no other machine can use. With a key, it is encrypted.
 	Attach(ctx context.Context, volume string, key []byte) (attach.View, error)
+	// Adopt makes sure that a process keeps the device of a volume connected. Kind NotFound if there is none.
+	Adopt(ctx context.Context, volume string) error
 	// Find returns the device of a volume. Kind NotFound if there is none.
 	Find(volume string) (attach.View, error)
 	Attached() ([]attach.View, error)
 	// Detach ends the device of a volume, if there is one. Kind Busy if it is in use.
 	Detach(volume string) error
+
+	// AddReader returns a new device that has the data of a volume's device, and takes no writes. It is
+	// for the pod at target.
+	AddReader(volume, device, target string) (string, error)
+	// Readers returns the devices that AddReader has made for a volume.
+	Readers(volume string) ([]string, error)
+	// GrowReaders grows them to the size of the volume's device.
+	GrowReaders(volume string) error
+	// RemoveReader removes the one for target, if there is one.
+	RemoveReader(volume, target string) error
 
 	// Mount mounts a device, and makes a file system first if the device is empty.
 	Mount(device, target, fileSystem string, options []string) error
@@ -163,10 +175,6 @@ func (n *node) NodePublishVolume(_ context.Context,
 	raw := r.VolumeCapability.GetBlock() != nil
 	mode := r.VolumeCapability.AccessMode.Mode
 	readOnly := r.Readonly || mode == csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY
-	if raw && readOnly {
-		return nil, block.Errorf(block.Invalid,
-			"a raw block volume cannot be read-only for one pod: `firn volume set NAME read-only=on` makes it so for all")
-	}
 	end, err := n.begin("volume " + r.VolumeId)
 	if err != nil {
 		return nil, err
@@ -186,13 +194,13 @@ func (n *node) NodePublishVolume(_ context.Context,
 	switch at, as, err := n.host.Mounted(r.TargetPath); {
 	case err != nil:
 		return nil, err
-	case at != "" && !raw && (at != d.Device || as != readOnly):
+	case at != "" && (!raw && at != d.Device || as != readOnly):
 		return nil, block.Errorf(block.Exists, "%s has another mount already: unpublish it first", r.TargetPath)
 	case at != "":
 		return done, nil
 	}
 	if mode == csi.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER {
-		places, err := n.host.Places(source)
+		places, err := n.places(r.VolumeId, source)
 		if err != nil {
 			return nil, err
 		}
@@ -201,7 +209,45 @@ func (n *node) NodePublishVolume(_ context.Context,
 				strings.Join(places, ", "))
 		}
 	}
+	if raw && readOnly {
+		return done, n.publishReader(r.VolumeId, d.Device, r.TargetPath)
+	}
 	return done, n.host.Bind(source, r.TargetPath, readOnly)
+}
+
+// places returns the paths at which pods have a volume. source is its device or its staging path.
+func (n *node) places(volume, source string) (all []string, err error) {
+	readers, err := n.host.Readers(volume)
+	if err != nil {
+		return nil, err
+	}
+	for _, source := range append(readers, source) {
+		some, err := n.host.Places(source)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, some...)
+	}
+	return all, nil
+}
+
+// publishReader publishes a raw block volume so that writes fail.
+func (n *node) publishReader(volume, device, target string) error {
+	if err := n.host.RemoveReader(volume, target); err != nil { // an interrupted call may have left one
+		return err
+	}
+	reader, err := n.host.AddReader(volume, device, target)
+	if err != nil {
+		return err
+	}
+	if err := n.host.Bind(reader, target, true); err != nil {
+		// The loop device must outlast its mount, because another volume may get its number.
+		if unmountErr := n.host.Unmount(target); unmountErr != nil {
+			return errors.Join(err, unmountErr)
+		}
+		return errors.Join(err, n.host.RemoveReader(volume, target))
+	}
+	return nil
 }
 
 // NodeUnpublishVolume implements csi.NodeServer.
@@ -216,6 +262,9 @@ func (n *node) NodeUnpublishVolume(_ context.Context,
 	}
 	defer end()
 	if err := n.host.Unmount(r.TargetPath); err != nil {
+		return nil, err
+	}
+	if err := n.host.RemoveReader(r.VolumeId, r.TargetPath); err != nil {
 		return nil, err
 	}
 	if err := os.Remove(r.TargetPath); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -291,7 +340,9 @@ func (n *node) NodeExpandVolume(ctx context.Context,
 		}
 		return err
 	})
-	if err == nil && !isFile(r.VolumePath) {
+	if err == nil && isFile(r.VolumePath) {
+		err = n.host.GrowReaders(r.VolumeId)
+	} else if err == nil {
 		err = n.host.Grow(d.Device, r.VolumePath)
 	}
 	return &csi.NodeExpandVolumeResponse{CapacityBytes: d.Bytes}, err
@@ -314,7 +365,7 @@ func (n *node) NodeGetVolumeHealth(_ context.Context,
 	switch {
 	case !d.Kept:
 		report(health, csi.VolumeHealthErrorType_DEGRADED, "ConnectionNotKept",
-			"nobody replaces the connections of "+d.Device+" if they break: restart the driver on this node")
+			"nobody replaces the connections of "+d.Device+" if they break: see the log of the driver on this node")
 	case d.Live == 0:
 		report(health, csi.VolumeHealthErrorType_INACCESSIBLE, "NoGateway",
 			"reads and writes wait, since no gateway can be reached: "+d.Problem)
@@ -322,36 +373,35 @@ func (n *node) NodeGetVolumeHealth(_ context.Context,
 	return &csi.NodeGetVolumeHealthResponse{VolumeHealth: health}, nil
 }
 
-// atOnce is how many devices are taken over concurrently.
-const atOnce = 4
+const (
+	// atOnce is how many devices are taken over concurrently.
+	atOnce = 4
+	// keeperCheck is how often keepDevices looks for devices whose keeper has ended.
+	keeperCheck = 2 * time.Second
+)
 
-// keepDevices takes over the devices of an earlier driver, whose background processes ended with its
-// container. Until then the devices work, but lost connections are not replaced.
+// keepDevices takes over the devices of an earlier driver, whose processes ended with its container, and
+// later those of a keeper that ends. Until then the devices work, but lost connections are not replaced.
 func (n *node) keepDevices() (stop func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var tasks sync.WaitGroup
 	tasks.Go(func() { n.keepShared(ctx) })
 	tasks.Go(func() {
-		all, err := n.host.Attached()
-		if err != nil {
-			n.log.Warn("cannot tell which devices an earlier driver has left", "err", err)
-		}
-		left := make(chan string, len(all))
-		for _, d := range all {
-			if !d.Kept {
-				left <- d.Export
+		tick := time.NewTicker(keeperCheck)
+		defer tick.Stop()
+		var failed map[string]bool // nil until the devices have been listed once
+		for warned := false; ctx.Err() == nil; {
+			all, err := n.host.Attached()
+			if err == nil {
+				failed = n.adopt(ctx, all, failed)
+			} else if !warned {
+				n.log.Warn("cannot tell which devices have lost their process; still trying", "err", err)
 			}
-		}
-		close(left)
-		for range atOnce {
-			tasks.Go(func() {
-				for volume := range left {
-					if _, err := n.host.Attach(ctx, volume, nil); err != nil && ctx.Err() == nil {
-						n.log.Warn("cannot take up a device: its lost connections are not replaced", "uuid", volume,
-							"err", err)
-					}
-				}
-			})
+			warned = err != nil
+			select {
+			case <-ctx.Done():
+			case <-tick.C:
+			}
 		}
 	})
 	return func(context.Context) error {
@@ -359,4 +409,39 @@ func (n *node) keepDevices() (stop func(context.Context) error) {
 		tasks.Wait()
 		return nil
 	}
+}
+
+// adopt takes over the devices that nobody keeps, and returns the volumes for which that failed. before is
+// the result of the previous call, or nil. Only the first call takes devices that had a process of their
+// own, as those of older drivers do: later, such a device belongs to somebody's `firn attach`.
+func (n *node) adopt(ctx context.Context, all []attach.View, before map[string]bool) (failed map[string]bool) {
+	left := make(chan string, len(all))
+	for _, d := range all {
+		if !d.Kept && d.Exclusive && (d.Keeper || before == nil || before[d.Export]) {
+			left <- d.Export
+		}
+	}
+	close(left)
+	failed = map[string]bool{}
+	var mu sync.Mutex
+	var tasks sync.WaitGroup
+	for range atOnce {
+		tasks.Go(func() {
+			for volume := range left {
+				err := n.host.Adopt(ctx, volume)
+				if err == nil || errors.Is(err, block.NotFound) || ctx.Err() != nil {
+					continue
+				}
+				if !before[volume] {
+					n.log.Warn("cannot take up a device: its lost connections are not replaced; still trying",
+						"uuid", volume, "err", err)
+				}
+				mu.Lock()
+				failed[volume] = true
+				mu.Unlock()
+			}
+		})
+	}
+	tasks.Wait()
+	return failed
 }

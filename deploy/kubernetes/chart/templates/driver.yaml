@@ -187,7 +187,7 @@ spec:
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
       containers:
-        # Its memory must not be limited: the processes that keep the devices connected are in it, too.
+        # Its memory must not be limited: the process that keeps the devices connected is in it, too.
         - name: firn
           image: {{ .Values.image }}
           args: [csi, --node, "--endpoint=unix:///csi/csi.sock", "--driver={{ .Values.driver }}"]

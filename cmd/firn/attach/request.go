@@ -1,0 +1,131 @@
+package attach
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"syscall"
+	"time"
+
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+)
+
+// request is what the keeper is asked. A connection carries one request and one attachOutcome, as JSON. The
+// keeper may be of an older build than the sender, and refuses what it does not know.
+type request struct {
+	Do     string
+	Volume string
+	// Each request has its own settings, because the keeper outlives the command that started it.
+	Gateways []string          `json:",omitempty"`
+	TLS      console.CertFiles `json:",omitzero"`
+	Key      []byte            `json:",omitempty"`
+}
+
+// The values of request.Do. Repeating a request does no harm.
+const (
+	// doAttach takes over the volume's device, or attaches a new one.
+	doAttach = "attach"
+	// doAdopt only takes it over.
+	doAdopt = "adopt"
+	// doRelease leaves the device to another process.
+	doRelease = "release"
+	// doDetach disconnects it. The keeper does that itself, so that the device is never seen without a
+	// process, and taken over again.
+	doDetach = "detach"
+)
+
+const (
+	// maxMessageBytes limits a request and an answer.
+	maxMessageBytes = 4 * maxKeyBytes
+	// answerTime limits a request. The work that it has begun goes on.
+	answerTime = 2 * time.Minute
+	// releaseTime replaces answerTime for doRelease and doDetach.
+	releaseTime = 30 * time.Second
+)
+
+// keeperFiles returns the keeper's own files. No volume can have that name.
+func keeperFiles(dir string) attachFiles { return attachFiles{dir, "_keeper"} }
+
+// errNoKeeper means that no keeper runs, or that it ended before it answered.
+var errNoKeeper = errors.New("the process that keeps the devices does not run")
+
+// send sends a request to the keeper of the folder dir, and returns its answer.
+func (r request) send(ctx context.Context, dir string) (View, error) {
+	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	defer cancel()
+	text, err := json.Marshal(r)
+	if err != nil {
+		return View{}, err
+	}
+	defer clear(text)
+	var o attachOutcome
+	var dialer net.Dialer
+	nc, err := dialer.DialContext(ctx, "unix", keeperFiles(dir).path("sock"))
+	if err == nil {
+		defer nc.Close()
+		defer context.AfterFunc(ctx, func() { nc.Close() })()
+		if _, err = nc.Write(text); err == nil {
+			err = nc.(*net.UnixConn).CloseWrite()
+		}
+		if err == nil {
+			err = json.NewDecoder(io.LimitReader(nc, maxMessageBytes)).Decode(&o)
+		}
+	}
+	switch {
+	case err == nil:
+		return o.result()
+	case errors.Is(ctx.Err(), context.Canceled):
+		return View{}, block.Errorf(block.Canceled, "interrupted")
+	case ctx.Err() != nil:
+		return View{}, errNotYet(dir, r.Volume)
+	}
+	// EINVAL: the path is too long for a socket, so no keeper can have been started there.
+	for _, gone := range []error{fs.ErrNotExist, syscall.EINVAL, syscall.ECONNREFUSED, syscall.ECONNRESET,
+		syscall.EPIPE, io.EOF, io.ErrUnexpectedEOF} {
+		if errors.Is(err, gone) {
+			return View{}, fmt.Errorf("%w: %v", errNoKeeper, err)
+		}
+	}
+	return View{}, block.Wrap(block.Unavailable, err, "ask the process that keeps the devices")
+}
+
+func errNotYet(dir, volume string) error {
+	return block.Errorf(block.Unavailable, "the process that keeps the devices is still busy with volume %s: see %s",
+		volume, attachFiles{dir, volume}.path("log"))
+}
+
+// readRequest reads a request up to the end of from.
+func readRequest(from io.Reader) (r request, err error) {
+	text, err := io.ReadAll(io.LimitReader(from, maxMessageBytes))
+	defer clear(text)
+	if err == nil {
+		d := json.NewDecoder(bytes.NewReader(text))
+		d.DisallowUnknownFields()
+		err = d.Decode(&r)
+	}
+	if err != nil {
+		return r, block.Wrap(block.Invalid, err, "request to the process that keeps the devices")
+	}
+	return r, nil
+}
+
+// release makes the keeper give up the volume's device, and with detach, disconnect it. It does nothing if no
+// keeper has the volume.
+func (f attachFiles) release(detach bool) error {
+	r := request{Do: doRelease, Volume: f.name}
+	if detach {
+		r.Do = doDetach
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), releaseTime)
+	defer cancel()
+	if _, err := r.send(ctx, f.dir); !errors.Is(err, errNoKeeper) {
+		return err
+	}
+	return nil
+}
