@@ -181,7 +181,7 @@ func anywhere(path string) string {
 }
 
 // commands returns example commands with which other programs use a volume. The commands work unchanged,
-// except for the image file names and, where TLS is required, the placeholder DIR. device is the number of
+// except for the image file names and, where TLS is required, the folder DIR. device is the number of
 // the NBD device for nbd-client.
 func (f *fronts) commands(v readyView, of *clusterpb.Volume, device int) []string {
 	volume := of.Name

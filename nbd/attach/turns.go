@@ -32,8 +32,8 @@ type line struct {
 }
 
 // take waits for a turn. The first call of pass ends it: with nil if the server has answered, and with
-// context.DeadlineExceeded after a timeout. All who wait for a silent server fail with the first timeout, so
-// that they move on as fast as a single device would.
+// context.DeadlineExceeded after a timeout. If a turn times out and the server answered nobody meanwhile, all
+// waiters fail, so they move on as quickly as a single device would.
 func (t *Turns) take(ctx context.Context, addr string) (pass func(error), err error) {
 	if t == nil {
 		return func(error) {}, nil

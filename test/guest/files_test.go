@@ -180,7 +180,7 @@ func TestSharedFiles(t *testing.T) {
 	if process.LeftToLong(t, "cmd/firn/files") {
 		return
 	}
-	cluster := process.Up(t, t.TempDir(), "--volume", "other.fs=64M")
+	cluster := process.Up(t, t.TempDir(), "--volume", "other.fs=64M", "--tier", "file://"+t.TempDir(), "--memory", "0")
 	cluster.Command("fs", "create", "home", "320M")
 	g := bootFileGuest(t, cluster, Config{Programs: []string{"flock", "fallocate"},
 		Texts: map[string]string{"/writer": fileWriter, "/holder": fileHolder}})
@@ -238,7 +238,7 @@ func TestSharedFiles(t *testing.T) {
 	goOn("its return")
 
 	a.cutOff()
-	g.kill(a.sweeper() + " $(cat /tmp/a.pid)")
+	g.Run("kill -KILL " + a.sweeper() + " $(cat /tmp/a.pid)") // a thread may stay, waiting for the device
 	goOn("a dead machine")
 	a.rejoin()
 	g.standBy(a, b)
@@ -282,6 +282,14 @@ func TestSharedFiles(t *testing.T) {
 	g.Run(`n=0; for size in 64M 8M 1M 64K 4K; do
 		while /bin/fallocate -l $size /mnt/1/fill.$((n+=1)) 2> /dev/null; do echo .; done; done`)
 	g.standBy(b, a)
+	// The files go to the object store. The next server reads them from there.
+	var tier struct {
+		Cold int `json:"cold_bytes"`
+	}
+	out = cluster.Command("tier", "now", "home.fs", "--json")
+	if err := json.Unmarshal([]byte(out), &tier); err != nil || tier.Cold < 2<<20 {
+		t.Errorf("tier now: %v, %s", err, out)
+	}
 	g.signal(a, "TERM")
 	g.Run("firn fs umount /mnt/1; umount /mnt/2; firn fs mount home /mnt/3 --wait 3m" + fileServers)
 	g.until("a warning", "firn fs status home"+fileServers+" | grep -q 'firn fs grow'")

@@ -60,7 +60,8 @@ func (g *Guest) kill(pids string) {
 		g.t.Fatalf("no process to kill: %s", pids)
 	}
 	g.Try("kill -KILL " + list)
-	g.until("the end of "+pids, "(for p in "+list+"; do [ ! -e /proc/$p/exe ] || exit 1; done)")
+	g.until("the end of "+pids,
+		"(for p in "+list+"; do ! grep -qs '^State:.[^Z]' /proc/$p/task/*/status || exit 1; done)")
 }
 
 // storageGuest boots a guest with the programs and modules that the NBD tests need.

@@ -279,7 +279,7 @@ func (a *attachment) background(ctx context.Context, key []byte) (v View, err er
 		keyIn.Write(key) // if the process has ended, its outcome says why
 		keyIn.Close()
 	})
-	cmd := again(a.arguments(), log, w)
+	cmd := inBackground(a.arguments(), log, w)
 	cmd.Stdin = keyOut
 	cmd.Env = append(cmd.Env, readyEnv+"="+strconv.Itoa(readyFD))
 	err = cmd.Start()
@@ -304,16 +304,10 @@ func (a *attachment) background(ctx context.Context, key []byte) (v View, err er
 	return o.result()
 }
 
-// again returns a command that runs this program in a session of its own.
-func again(args []string, log *os.File, extra ...*os.File) *exec.Cmd {
-	cmd := exec.Command("/proc/self/exe", args...)
-	cmd.Args[0] = "firn"
+// inBackground returns a command that runs this program with its output in log.
+func inBackground(args []string, log *os.File, extra ...*os.File) *exec.Cmd {
+	cmd := role.Self(args...)
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = log, log, extra
-	cmd.Dir = "/"
-	// The arguments already contain the settings of the configuration file. Its path may be
-	// relative, and would not be found from the new folder.
-	cmd.Env = append(os.Environ(), "FIRN_CONFIG=")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	return cmd
 }
 

@@ -31,8 +31,8 @@ const (
 	// TLS. spareFiles are for the rest of the process.
 	filesPerDevice = 16
 	spareFiles     = 64
-	// garbagePercent replaces Go's 100. Each device queries its gateway all the time, so garbage always
-	// grows to this share of the heap and the stacks.
+	// garbagePercent is the keeper's GOGC. Devices poll their gateways constantly, so the heap always grows to
+	// the collector's target.
 	garbagePercent = 25
 	// idleTime is how often the keeper checks whether it is still needed.
 	idleTime = time.Minute
@@ -44,7 +44,7 @@ type keeper struct {
 	console *console.Console
 	log     *slog.Logger
 	dir     string
-	// room limits devices.
+	// room is the maximum number of devices.
 	room int
 	// keep is attachment.keep, except in tests.
 	keep func(a *attachment, ctx context.Context, ready func(View) error) error
@@ -56,7 +56,7 @@ type keeper struct {
 	devices map[string]*keptDevice
 	calls   int
 	closed  bool
-	// certificates were read from the files tls.
+	// certificates caches the contents of the files that tls names.
 	tls          console.CertFiles
 	certificates *console.Certificates
 }
@@ -84,6 +84,9 @@ func keeperCommand(c *console.Console) *cobra.Command {
 			armor(log)
 			debug.SetGCPercent(garbagePercent)
 			unix.CloseOnExec(lockFD)
+			// A thread that waits in the kernel for a device keeps the file open beyond the exit. Only the
+			// next keeper can end that wait.
+			defer unix.Flock(lockFD, unix.LOCK_UN)
 			socket := os.NewFile(socketFD, "socket")
 			l, err := net.FileListener(socket)
 			if err := errors.Join(err, socket.Close()); err != nil {
@@ -172,13 +175,13 @@ func (k *keeper) answer(life context.Context, nc net.Conn) {
 	switch {
 	case err != nil:
 	case crowded:
-		err = block.Errorf(block.Unavailable, "the process that keeps the devices has %d requests already", maxKept)
+		err = block.Errorf(block.Unavailable, "the keeper has %d requests already", maxKept)
 	case r.Do == doAttach || r.Do == doAdopt:
 		v, err = k.attach(ctx, life, r)
 	case r.Do == doRelease || r.Do == doDetach:
 		err = k.release(ctx, r)
 	default:
-		err = block.Errorf(block.Unsupported, "the process that keeps the devices cannot %.80q", r.Do)
+		err = block.Errorf(block.Unsupported, "the keeper cannot %.80q", r.Do)
 	}
 	if life.Err() == nil && nc.SetWriteDeadline(time.Now().Add(releaseTime)) == nil {
 		json.NewEncoder(nc).Encode(outcomeOf(v, err)) // the sender may have given up
@@ -266,8 +269,8 @@ func (k *keeper) begin(life context.Context, a *attachment) (d *keptDevice, isNe
 	}
 	if len(k.devices) >= k.room {
 		return nil, false, block.Errorf(block.NoSpace,
-			"this machine has %d devices, and can keep no more: the limit is %d, with %d open files for each (`ulimit -n`)",
-			len(k.devices), maxKept, filesPerDevice)
+			"this machine has %d devices and no room for more: detach one, or raise `ulimit -n` (%d open files per device, at most %d devices)",
+			len(k.devices), filesPerDevice, maxKept)
 	}
 	ctx, stop := context.WithCancelCause(life)
 	d = &keptDevice{stop: stop, ready: make(chan struct{}), over: make(chan struct{})}

@@ -150,7 +150,7 @@ func (m *Machine) startKeeper(files attachFiles) error {
 		return err
 	}
 	defer log.Close()
-	cmd := again(append(strings.Fields(m.keeper.CommandPath())[1:], files.dir), log, socket, lock.file)
+	cmd := inBackground(append(strings.Fields(m.keeper.CommandPath())[1:], files.dir), log, socket, lock.file)
 	cmd.Env = append(cmd.Env, notifyEnv+"=") // it is no unit of systemd
 	if err := cmd.Start(); err != nil {
 		return err

@@ -45,7 +45,7 @@ const (
 	maxMessageBytes = 4 * maxKeyBytes
 	// answerTime limits a request. The work that it has begun goes on.
 	answerTime = 2 * time.Minute
-	// releaseTime replaces answerTime for doRelease and doDetach.
+	// releaseTime limits how long a sender waits for doRelease or doDetach, and the writing of any answer.
 	releaseTime = 30 * time.Second
 )
 
@@ -53,7 +53,7 @@ const (
 func keeperFiles(dir string) attachFiles { return attachFiles{dir, "_keeper"} }
 
 // errNoKeeper means that no keeper runs, or that it ended before it answered.
-var errNoKeeper = errors.New("the process that keeps the devices does not run")
+var errNoKeeper = errors.New("the keeper does not run")
 
 // send sends a request to the keeper of the folder dir, and returns its answer.
 func (r request) send(ctx context.Context, dir string) (View, error) {
@@ -92,11 +92,11 @@ func (r request) send(ctx context.Context, dir string) (View, error) {
 			return View{}, fmt.Errorf("%w: %v", errNoKeeper, err)
 		}
 	}
-	return View{}, block.Wrap(block.Unavailable, err, "ask the process that keeps the devices")
+	return View{}, block.Wrap(block.Unavailable, err, "ask the keeper")
 }
 
 func errNotYet(dir, volume string) error {
-	return block.Errorf(block.Unavailable, "the process that keeps the devices is still busy with volume %s: see %s",
+	return block.Errorf(block.Unavailable, "the keeper is still busy with volume %s: see %s",
 		volume, attachFiles{dir, volume}.path("log"))
 }
 
@@ -110,7 +110,7 @@ func readRequest(from io.Reader) (r request, err error) {
 		err = d.Decode(&r)
 	}
 	if err != nil {
-		return r, block.Wrap(block.Invalid, err, "request to the process that keeps the devices")
+		return r, block.Wrap(block.Invalid, err, "request to the keeper")
 	}
 	return r, nil
 }

@@ -447,10 +447,10 @@ func (f attachFiles) disconnect() error {
 	return f.remove()
 }
 
-// letGo makes the process that keeps a device give it up: a process of its own ends, and the keeper goes on
-// with its other devices. The device stays, unless detach is set and the keeper has it.
+// letGo makes the device's process give it up. A dedicated process exits; the keeper drops only this device.
+// The device stays connected, unless detach is set and the keeper has it.
 func (f attachFiles) letGo(detach bool) error {
-	// The state does not show yet if the keeper is just taking the device over, so always ask.
+	// Always ask the keeper: the state file does not yet show a takeover in progress.
 	asked := f.release(detach)
 	switch v, err := f.view(); {
 	case isKind(err, block.NotFound):

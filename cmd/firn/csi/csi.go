@@ -32,9 +32,8 @@ attach and mount volumes.
 --controller creates, grows and removes volumes, through the admin API of a gateway.
 One instance is enough. --node runs on every machine that uses volumes, as root. It
 attaches them like 'firn attach --exclusive', and needs the programs mount, blkid,
-mkfs and fsck, and cryptsetup for encrypted volumes. A second process keeps all
-devices connected. They keep working while the driver is stopped, and it takes them
-over when it starts.`
+mkfs and fsck, and cryptsetup for encrypted volumes. A second process, the keeper,
+keeps the devices connected. They go on working while the driver is stopped.`
 
 // flags are the flags of `firn csi`.
 type flags struct {

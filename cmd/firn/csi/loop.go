@@ -3,6 +3,7 @@ package csi
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -41,6 +42,14 @@ func loopLabel(volume, target string) string {
 	return label
 }
 
+// loopMark returns the size limit of a volume's loop devices. It is far beyond any size, and only serves to
+// recognize them: sysfs shows it, while reading the label needs the device open. Opening the loop device of
+// another volume would hang as long as that volume does.
+func loopMark(volume string) uint64 {
+	sum := sha256.Sum256([]byte(volume))
+	return 1<<62 | binary.BigEndian.Uint64(sum[:])>>2&^0xffff
+}
+
 // AddReader implements host.
 func (m *machine) AddReader(volume, device, target string) (string, error) {
 	below, err := os.OpenFile(device, os.O_RDONLY|unix.O_DIRECT, 0) // the loop device has a page cache of its own
@@ -53,7 +62,7 @@ func (m *machine) AddReader(volume, device, target string) (string, error) {
 		return "", fmt.Errorf("block size of %s: %w", device, err)
 	}
 	config := unix.LoopConfig{Fd: uint32(below.Fd()), Size: blockBytes,
-		Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_READ_ONLY | unix.LO_FLAGS_DIRECT_IO}}
+		Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_READ_ONLY | unix.LO_FLAGS_DIRECT_IO, Sizelimit: loopMark(volume)}}
 	copy(config.Info.File_name[:], loopLabel(volume, target))
 	control, err := os.Open(loopControl)
 	if errors.Is(err, fs.ErrNotExist) && exec.Command("modprobe", "loop").Run() == nil {
@@ -61,7 +70,7 @@ func (m *machine) AddReader(volume, device, target string) (string, error) {
 	}
 	if err != nil {
 		return "", block.Wrap(block.Unsupported, err,
-			"a read-only raw block volume needs loop devices: run `modprobe loop` on the node")
+			"a read-only raw block volume needs loop devices: install the kernel module loop on the node")
 	}
 	defer control.Close()
 	for range loopTries {
@@ -86,7 +95,7 @@ func (m *machine) AddReader(volume, device, target string) (string, error) {
 
 // Readers implements host.
 func (m *machine) Readers(volume string) (all []string, err error) {
-	err = eachLoop(loopLabel(volume, ""), func(path string, _ int) error {
+	err = eachLoop(volume, "", func(path string, _ int) error {
 		all = append(all, path)
 		return nil
 	})
@@ -95,14 +104,14 @@ func (m *machine) Readers(volume string) (all []string, err error) {
 
 // GrowReaders implements host.
 func (m *machine) GrowReaders(volume string) error {
-	return eachLoop(loopLabel(volume, ""), func(_ string, fd int) error {
+	return eachLoop(volume, "", func(_ string, fd int) error {
 		return unix.IoctlSetInt(fd, unix.LOOP_SET_CAPACITY, 0)
 	})
 }
 
 // RemoveReader implements host. If the loop device is still open, the kernel removes it at the last close.
 func (m *machine) RemoveReader(volume, target string) error {
-	return eachLoop(loopLabel(volume, target), func(_ string, fd int) error {
+	return eachLoop(volume, target, func(_ string, fd int) error {
 		return unix.IoctlSetInt(fd, unix.LOOP_CLR_FD, 0)
 	})
 }
@@ -116,16 +125,16 @@ func onLoop(path string, fn func(fd int) error) error {
 	return fn(int(f.Fd()))
 }
 
-// eachLoop calls fn for each read-only loop device whose label begins with prefix. The device is open
-// meanwhile, so it cannot become another one.
-func eachLoop(prefix string, fn func(path string, fd int) error) error {
-	used, _ := filepath.Glob("/sys/block/loop*/loop/dio") // the pattern is valid
+// eachLoop calls fn for the volume's loop device at target, or for all of them if target is empty. The device
+// is open meanwhile, so it cannot become another one.
+func eachLoop(volume, target string, fn func(path string, fd int) error) error {
+	prefix, mark := loopLabel(volume, target), fmt.Sprintln(loopMark(volume))
+	used, _ := filepath.Glob("/sys/block/loop*/loop/sizelimit") // the pattern is valid
 	for _, file := range used {
-		dir := filepath.Dir(filepath.Dir(file))
-		// Asking for the label touches the file below, which may hang. So skip those that cannot be ours.
-		if ro, err := os.ReadFile(filepath.Join(dir, "ro")); err != nil || string(ro) != "1\n" {
+		if limit, err := os.ReadFile(file); err != nil || string(limit) != mark {
 			continue
 		}
+		dir := filepath.Dir(filepath.Dir(file))
 		path := "/dev/" + filepath.Base(dir)
 		err := onLoop(path, func(fd int) error {
 			info, err := unix.IoctlLoopGetStatus64(fd)

@@ -365,7 +365,7 @@ func (n *node) NodeGetVolumeHealth(_ context.Context,
 	switch {
 	case !d.Kept:
 		report(health, csi.VolumeHealthErrorType_DEGRADED, "ConnectionNotKept",
-			"nobody replaces the connections of "+d.Device+" if they break: see the log of the driver on this node")
+			"nobody replaces the connections of "+d.Device+" if they break: see the driver's log, or restart it")
 	case d.Live == 0:
 		report(health, csi.VolumeHealthErrorType_INACCESSIBLE, "NoGateway",
 			"reads and writes wait, since no gateway can be reached: "+d.Problem)
@@ -411,9 +411,10 @@ func (n *node) keepDevices() (stop func(context.Context) error) {
 	}
 }
 
-// adopt takes over the devices that nobody keeps, and returns the volumes for which that failed. before is
-// the result of the previous call, or nil. Only the first call takes devices that had a process of their
-// own, as those of older drivers do: later, such a device belongs to somebody's `firn attach`.
+// adopt takes over the exclusive devices that nobody keeps, and returns the volumes for which that failed.
+// before is the previous result, or nil on the first call. The first call also takes devices that had their
+// own process, as under older drivers. Later calls take only the keeper's devices and earlier failures: any
+// other device belongs to a user's `firn attach`.
 func (n *node) adopt(ctx context.Context, all []attach.View, before map[string]bool) (failed map[string]bool) {
 	left := make(chan string, len(all))
 	for _, d := range all {
@@ -433,7 +434,7 @@ func (n *node) adopt(ctx context.Context, all []attach.View, before map[string]b
 					continue
 				}
 				if !before[volume] {
-					n.log.Warn("cannot take up a device: its lost connections are not replaced; still trying",
+					n.log.Warn("cannot take over a device: its lost connections are not replaced; still trying",
 						"uuid", volume, "err", err)
 				}
 				mu.Lock()

@@ -84,7 +84,8 @@ func FuzzCalls(f *testing.F) {
 		if !bytes.Equal(out, slowly) || len(out) <= len(in)-maxCallBytes {
 			t.Fatalf("%d bytes became %d, and %d if they arrive one by one", len(in), len(out), len(slowly))
 		}
-		if !bytes.Contains(in, words(opDeallocate)) && !bytes.Contains(in, words(opSetattr)) && !bytes.HasPrefix(in, out) {
+		mayZero := bytes.Contains(in, words(opDeallocate)) || bytes.Contains(in, words(opSetattr))
+		if !mayZero && !bytes.HasPrefix(in, out) {
 			t.Fatal("a stream of other calls was changed")
 		}
 	})

@@ -11,7 +11,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -167,10 +166,8 @@ func (m *mounting) background(ctx context.Context, started func(pid int)) error 
 		return err
 	}
 	defer log.Close()
-	cmd := exec.Command("/proc/self/exe", args...)
-	cmd.Args[0], cmd.Dir, cmd.Stderr = "firn", "/", log
-	cmd.Env = append(os.Environ(), "FIRN_CONFIG=", readyEnv+"=1")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	cmd := role.Self(args...)
+	cmd.Stderr, cmd.Env = log, append(cmd.Env, readyEnv+"=1")
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return err

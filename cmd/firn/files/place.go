@@ -7,7 +7,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"runtime"
@@ -145,12 +144,11 @@ func unmount(target string) error {
 // keep the volume for a server that was killed, and no standby could take over. The sweeper shares
 // lock. stop lets it sweep, and waits for its end.
 func (p place) startSweeper(lock *os.File, stderr io.Writer) (stop func() error, err error) {
-	cmd := exec.Command("/proc/self/exe", "fs", "sweep", string(p))
-	cmd.Args[0], cmd.Dir, cmd.Stderr, cmd.ExtraFiles = "firn", "/", stderr, []*os.File{lock}
-	cmd.Env = append(os.Environ(), "FIRN_CONFIG=")
+	cmd := role.Self("fs", "sweep", string(p))
+	cmd.Stderr, cmd.ExtraFiles = stderr, []*os.File{lock}
 	// The pipe stays open as long as a thread of this process waits for the device. The signal comes
 	// nevertheless, but is lost if the sweeper is still starting.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGUSR1}
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGUSR1
 	alive, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, err
