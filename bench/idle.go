@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// Each node has idleDisks disks and idleReplicas replicas, which is about a hundred per disk.
-	idleDisks    = 3
+	// Each node has idleDisks disks and at least idleReplicas replicas. Volumes of three replicas get 33
+	// groups on each disk.
+	idleDisks    = 10
 	idleReplicas = 300
 	// idleSettling is how long the cluster is left unchanged before an idle node is measured. By
 	// then, the checkpoints after the creation of the groups are done.
