@@ -10,7 +10,6 @@ import (
 
 // ISCSIConfig is the complete iSCSI configuration made by operators, at one revision of the store.
 type ISCSIConfig struct {
-	Revision  Revision
 	Targets   map[string]*ISCSITarget
 	Accounts  map[string]*ISCSIAccount
 	Discovery ISCSIAuth
@@ -25,11 +24,11 @@ type ISCSIConfig struct {
 
 // LoadISCSI reads the configuration.
 func LoadISCSI(ctx context.Context, s Store) (*ISCSIConfig, error) {
-	kvs, at, err := s.List(ctx, ISCSIPrefix)
+	kvs, _, err := s.List(ctx, ISCSIPrefix)
 	if err != nil {
 		return nil, err
 	}
-	c := &ISCSIConfig{Revision: at, Targets: map[string]*ISCSITarget{}, Accounts: map[string]*ISCSIAccount{},
+	c := &ISCSIConfig{Targets: map[string]*ISCSITarget{}, Accounts: map[string]*ISCSIAccount{},
 		Uses: map[block.VolumeID][]string{}, Snapshots: map[block.VolumeID]bool{}, kvs: map[string]KV{}}
 	for _, kv := range kvs {
 		if err := c.take(kv); err != nil {

@@ -106,9 +106,6 @@ type ReplicaStatus struct {
 
 // Status is the state of a node at one moment.
 type Status struct {
-	ID   block.NodeID
-	Addr string
-	Zone string
 	// Registered is set if the metadata store has the current data of this node.
 	Registered bool
 	// Lease is set if the liveness lease is certainly valid.
@@ -144,8 +141,7 @@ func (s *Status) Leading() int {
 
 // Status returns the node's current state. It must be called on the Loop.
 func (n *Node) Status() Status {
-	s := Status{ID: n.cfg.ID, Addr: n.addr, Zone: n.cfg.Zone, Registered: n.register.done,
-		Retired: len(n.retired), Counters: n.counters}
+	s := Status{Registered: n.register.done, Retired: len(n.retired), Counters: n.counters}
 	if n.hosts != nil {
 		s.Lease, s.GivenKnown = n.session.Valid(), n.groups.Ready()
 	}

@@ -149,7 +149,6 @@ type Space struct {
 	HeldBytes   int64
 	FreeBytes   int64 // segments that are free or could still be created
 	ReusedBytes int64 // segments freed since open
-	MovedBytes  int64 // payload copied by collection since open
 	Pins        int   // held pins
 	Rotten      int   // segments with unreadable headers
 	// Refused means that the file system had no room when the log last tried to create a segment.
@@ -159,12 +158,12 @@ type Space struct {
 
 // Stats counts events since open.
 type Stats struct {
-	Batches, BatchBlocks, HeaderBlocks uint64
-	Entries, PayloadBytes              uint64
-	Moves, MoveBlocks                  uint64
-	ZeroedBytes                        uint64
-	Rewritten                          uint64 // freed segments that had rotten headers
-	Stalls                             uint64 // times that a write had to wait for a free segment
+	Batches, BatchBlocks  uint64
+	Entries, PayloadBytes uint64
+	Moves, MoveBlocks     uint64
+	ZeroedBytes           uint64
+	Rewritten             uint64 // freed segments that had rotten headers
+	Stalls                uint64 // times that a write had to wait for a free segment
 }
 
 // Damage names a replica whose log cannot be trusted (L4). It must never vote again under this id.

@@ -454,8 +454,7 @@ func (l *Log) Writing() uint64 {
 // by the log's cap.
 func (l *Log) Space() Space {
 	sp := Space{TotalBytes: int64(l.maxSegments) * l.sb.SegmentBytes, ReusedBytes: l.space.reused,
-		MovedBytes: int64(l.stats.MoveBlocks) * block.Size, Pins: l.pins.count(), Rotten: len(l.rotten),
-		Refused: l.space.refused}
+		Pins: l.pins.count(), Rotten: len(l.rotten), Refused: l.space.refused}
 	sp.FileBytes = int64(l.filesMade()) * l.sb.SegmentBytes
 	sp.ClaimedBytes = l.claimBlocks * block.Size
 	if l.owner != nil {

@@ -407,7 +407,6 @@ func (l *Log) finish() {
 	w.untold, w.quiet = h.records > 0, false
 	l.tellLater()
 	l.stats.Batches++
-	l.stats.HeaderBlocks += uint64(h.headerBlocks())
 	l.stats.BatchBlocks += uint64(h.headerBlocks() + h.payloadBlocks)
 	switch h.kind {
 	case kindTable:
