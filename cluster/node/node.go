@@ -130,7 +130,7 @@ type Pace struct {
 
 // DefaultPace suits disks of hundreds of gigabytes.
 var DefaultPace = Pace{
-	SegmentBytes:      64 << 20,
+	SegmentBytes:      seglog.DefaultSegmentBytes,
 	CheckpointUpdates: 1 << 20,
 	CheckpointBytes:   1 << 30,
 	CheckpointAge:     60 * time.Second,
