@@ -73,7 +73,7 @@ func report(rows []row) []string {
 	var lines []string
 	p := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	p("A volume of %d MiB, written once before. Client: fio with its nbd engine, one connection.", volumeBytes>>20)
-	p("Log bytes are batches: entries and headers. Survivors that collection moved and spare segments zeroed ahead are apart; index bytes include the checkpoint of what the job wrote, which is waited for after one job.")
+	p("Log bytes are batches: entries and headers. Survivors that collection moved and spare segments zeroed ahead are apart; after the random writes with 32 in flight, index bytes also include their checkpoint, and the gathering that follows.")
 	compare(rows, p)
 	tables(rows, p)
 	return lines

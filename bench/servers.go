@@ -253,9 +253,9 @@ func (c counters) minus(o counters) counters {
 	}
 }
 
-// settleTime bounds the wait for a checkpoint. A checkpoint is due when the oldest change is one
-// minute old.
-const settleTime = 2 * time.Minute
+// settleTime bounds the wait for a checkpoint. After random writes, idle nodes gather the scattered blocks,
+// which takes about a minute for each GiB. The last of those moves waits another minute for its checkpoint.
+const settleTime = 10 * time.Minute
 
 // settled waits until checkpoints hold everything that was written, and returns the counters. So
 // the index's writes for a job are counted with that job. For servers other than Firn the counters
