@@ -174,6 +174,7 @@ func TestServers(t *testing.T) {
 	root := newRoot(&console.Console{}, os.LookupEnv)
 	for args, want := range map[string]bool{
 		"up": true, "up --nodes 3": true, "--config up.yaml up": true, "--json gateway --id g": true,
+		"fs serve home": true, "fs mount home /mnt": true, "fs ls": false,
 		"node --id 1 --disk d": true, "node ls": false, "status": false, "attach up": false, "": false, "nodes": false,
 	} {
 		if serves(root, strings.Fields(args)) != want {

@@ -42,10 +42,11 @@ func main() {
 	os.Exit(run(ctx, console.System(), os.LookupEnv, os.Args[1:]))
 }
 
-// serves reports whether args start a server.
+// serves reports whether args start a process that carries I/O.
 func serves(root *cobra.Command, args []string) bool {
 	cmd, _, err := root.Find(args)
-	return err == nil && slices.Contains([]string{"firn up", "firn node", "firn gateway"}, cmd.CommandPath())
+	return err == nil && slices.Contains(
+		[]string{"firn up", "firn node", "firn gateway", "firn fs serve", "firn fs mount"}, cmd.CommandPath())
 }
 
 // run is the whole program. main and the tests call it.

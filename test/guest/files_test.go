@@ -186,9 +186,13 @@ func TestSharedFiles(t *testing.T) {
 		Texts: map[string]string{"/writer": fileWriter, "/holder": fileHolder}})
 	a, b := g.a, g.b
 	g.Run("mkdir /mnt/1 /mnt/2 /mnt/3; dd if=/dev/urandom of=/tmp/seed bs=64k count=3 status=none")
+	g.refused(strings.TrimSuffix(a.serve("home"), fileTLS)+" --listen :7421", "use --tls-cert")
+	g.Run("mv /lib/modules /lib/away")
+	g.refused(a.serve("home"), "this kernel has no module nfsd")
+	g.refused("firn fs mount home /mnt/1"+fileServers, "this kernel has no module nfsv4")
+	g.Run("mv /lib/away /lib/modules")
 	g.refused(a.serve("other"), "was not made by `firn fs create`")
 	g.refused(a.serve("nothing"), "there is no file system nothing")
-	g.refused(strings.TrimSuffix(a.serve("home"), fileTLS)+" --listen :7421", "use --tls-cert")
 	g.refused("firn fs mount home /mnt/1"+fileServers, "no machine serves home")
 
 	g.start(a, "serving")
@@ -196,6 +200,10 @@ func TestSharedFiles(t *testing.T) {
 		fileServers + "; echo 0 > /mnt/1/counter")
 	if out := g.Run("firn fs status home" + fileServers); !strings.Contains(out, "no server stands by") {
 		t.Errorf("a single server: %s", out)
+	}
+	if out := g.Run("cat /sys/class/bdi/$(findmnt -no MAJ:MIN /mnt/1 | tr -d ' ')/read_ahead_kb " +
+		"/sys/block/nbd$(cut -d ' ' -f 1 /run/a/home.fs/device)/queue/read_ahead_kb"); out != "4096\n4096" {
+		t.Errorf("KiB of read-ahead on the client and the server: %q", out)
 	}
 	if ports := g.Run("netstat -ltn"); strings.Contains(ports, ":2049") {
 		t.Errorf("an NFS port is open: %s", ports)

@@ -31,6 +31,10 @@ import (
 // volumeEnd ends the name of the volume of a file system.
 const volumeEnd = meta.FilesEnd
 
+// readAheadBytes is how far clients and servers read ahead in a file. With the kernel's default of 128 KiB, a
+// program that reads a large file waits for a round trip at each such step.
+const readAheadBytes = 4 << 20
+
 // Command returns `firn fs` with its subcommands.
 func Command(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{

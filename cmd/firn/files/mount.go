@@ -329,7 +329,19 @@ func (m *mounting) mount(host string, ip netip.Addr) error {
 	if err := t.do(func() error { return unix.Mount(m.name+sourceEnd, m.dir, "nfs4", flags, options) }); err != nil {
 		return fmt.Errorf("mount %s on %s: %w; `dmesg` may say why", m.name, m.dir, err)
 	}
+	if err := raiseReadAhead(m.dir); err != nil {
+		m.log.Warn("cannot raise the read-ahead of the mount, so large files are read more slowly", "err", err)
+	}
 	return nil
+}
+
+// raiseReadAhead sets the read-ahead of the mount on dir. It does not touch the file system, which may hang.
+func raiseReadAhead(dir string) error {
+	top, err := topMount(dir)
+	if top == nil {
+		return err
+	}
+	return tell(fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", top.Major, top.Minor), readAheadBytes>>10)
 }
 
 // inUse reports whether the kernel has a client for the relay at ip. That lasts until the last mount of
@@ -360,14 +372,22 @@ func resolve(dir string) (string, error) {
 	return dir, nil
 }
 
+// topMount returns the uppermost mount on dir, or nil if there is none.
+func topMount(dir string) (*mountinfo.Info, error) {
+	all, err := mountinfo.GetMounts(func(i *mountinfo.Info) (skip, stop bool) { return i.Mountpoint != dir, false })
+	if err != nil || len(all) == 0 {
+		return nil, err
+	}
+	return all[len(all)-1], nil
+}
+
 // mountedAt returns the file system on top of dir, and the address of its relay. The name is empty if
 // there is none.
 func mountedAt(dir string) (name string, ip netip.Addr, err error) {
-	all, err := mountinfo.GetMounts(func(i *mountinfo.Info) (skip, stop bool) { return i.Mountpoint != dir, false })
-	if err != nil || len(all) == 0 {
+	top, err := topMount(dir)
+	if top == nil {
 		return "", ip, err
 	}
-	top := all[len(all)-1]
 	name, ours := strings.CutSuffix(top.Source, sourceEnd)
 	for option := range strings.SplitSeq(top.VFSOptions, ",") {
 		if text, ok := strings.CutPrefix(option, "addr="); ok {

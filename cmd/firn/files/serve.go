@@ -268,6 +268,9 @@ func (s *server) mount(d *attach.Device) (bytes int64, err error) {
 	}
 	var head [512]byte
 	_, err = io.ReadFull(f, head[:])
+	if err := unix.IoctlSetInt(int(f.Fd()), unix.BLKRASET, readAheadBytes/512); err != nil {
+		s.log.Warn("cannot raise the read-ahead of the device, so large files are read more slowly", "err", err)
+	}
 	if err = errors.Join(err, f.Close()); err != nil {
 		return 0, err
 	}
