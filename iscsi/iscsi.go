@@ -173,8 +173,8 @@ const (
 
 // Stats are a Server's counters and its current state.
 type Stats struct {
-	// Accepted and Refused count connections, Logins and FailedLogins count logins.
-	Accepted, Refused, Logins, FailedLogins uint64
+	// Accepted counts connections, Logins and FailedLogins count logins.
+	Accepted, Logins, FailedLogins uint64
 	// Redirected counts logins that were sent to another portal.
 	Redirected uint64
 	// Denied counts the failed logins that were answered with a reason, by that reason.

@@ -84,7 +84,6 @@ func (s *Server) ServeConn(nc net.Conn) error {
 		s.mu.Unlock()
 		return ErrServerClosed
 	case len(s.conns) >= 2*s.opt.MaxSessions && !s.dropLogin():
-		s.stats.Refused++
 		s.mu.Unlock()
 		s.opt.Log.Warn("iSCSI connection refused: all are in use",
 			"addr", nc.RemoteAddr(), "connections", 2*s.opt.MaxSessions)
@@ -132,7 +131,6 @@ func (s *Server) dropLogin() bool {
 	if oldest == nil {
 		return false
 	}
-	s.stats.Refused++
 	s.opt.Log.Debug("iSCSI connection dropped for a newer one before it had logged in", "addr", oldest.addr)
 	delete(s.conns, oldest)
 	oldest.nc.Close()
@@ -318,18 +316,6 @@ func (s *Server) AbortTasks(u *scsi.Unit, by *scsi.Nexus, match func(*scsi.Nexus
 		n.abort(func(t *task) bool { return t.unit == u }, true, wait.Done)
 	}
 	wait.Wait()
-}
-
-// Leave ends all sessions that use the unit, without waiting for their end. Their initiators log in
-// again.
-func (s *Server) Leave(u *scsi.Unit) {
-	for _, n := range s.sharing(u) {
-		if n.c.isInterrupted() {
-			continue
-		}
-		n.log.Warn("a volume is no longer attached here; ending an iSCSI session that uses it")
-		n.c.interrupt()
-	}
 }
 
 // Disconnect ends all sessions that use the unit and returns their number. It waits until none of

@@ -219,9 +219,6 @@ func (g *Group) refuse(pr proposal, why wire.Status) {
 	if pr.payload != nil {
 		pr.payload.Release()
 	}
-	if why == wire.StatusBusy {
-		g.host.counters.Busy++
-	}
 	g.host.answer(answer{done: pr.done, status: why})
 }
 
@@ -400,9 +397,6 @@ func (g *Group) dropPending() {
 // end answers a proposal that Raft accepted. The tail owns its payload.
 func (g *Group) end(pr proposal, res wire.ApplyResult, st wire.Status) {
 	g.host.proposed -= pr.bytes
-	if st == wire.StatusDropped {
-		g.host.counters.Dropped++
-	}
 	g.host.answer(answer{done: pr.done, result: res, status: st})
 }
 

@@ -113,16 +113,13 @@ type Host struct {
 
 // Counters hold totals since the host started.
 type Counters struct {
-	Proposals, Dropped, Busy uint64
-	Applied                  uint64
-	Appends                  uint64 // writes to logs
-	MessagesIn, MessagesOut  uint64
-	MessagesBad              uint64 // did not decode, or addressed to a replica that is not here
-	Heartbeats               uint64 // messages, each for many groups
-	Offers                   uint64 // offers of a state copy, sent to followers that need truncated entries
-	WindowReads              uint64 // reads of the log for followers
-	ReadErrors               uint64
-	SlowDiskTicks            uint64 // ticks at which a disk was found slow
+	Applied     uint64
+	Appends     uint64 // writes to logs
+	MessagesOut uint64
+	MessagesBad uint64 // did not decode, or addressed to a replica that is not here
+	Heartbeats  uint64 // messages, each for many groups
+	WindowReads uint64 // reads of the log for followers
+	ReadErrors  uint64
 }
 
 // disk tracks the oldest unfinished write to one disk.
@@ -238,7 +235,6 @@ func (h *Host) watchDisk(d *disk) {
 	if !d.slow(h.ticks) {
 		return
 	}
-	h.counters.SlowDiskTicks++
 	if d.waits(h.ticks) == hangTicks {
 		h.cfg.Log.Warn("a disk hangs or is full: its replicas do not hold what is written until it takes writes again",
 			"disk", d.id, "waited", hangTicks*Tick)
@@ -343,7 +339,6 @@ func (h *Host) answer(a answer) {
 
 // Receive handles a message of TypeRaft or TypeHeartbeat from another node.
 func (h *Host) Receive(from block.NodeID, m transport.Message) {
-	h.counters.MessagesIn++
 	switch m.Type {
 	case transport.TypeRaft:
 		h.receiveRaft(from, m)

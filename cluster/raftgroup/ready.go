@@ -80,7 +80,6 @@ func (g *Group) propose() {
 			ents[i].Type = pb.EntryConfChangeV2.Enum()
 		}
 	}
-	g.host.counters.Proposals += uint64(len(batch))
 	m := &proposeMessage{kind: pb.MsgProp, from: uint64(g.cfg.Replica)}
 	m.Type, m.From, m.Entries = &m.kind, &m.from, ents
 	if err := g.raft.Step(&m.Message); err != nil {

@@ -39,7 +39,6 @@ func (g *Group) offer(m *pb.Message) {
 	}
 	g.forget(f)
 	f.offered = max(g.host.ticks, 1) // 0 means that no offer was made
-	g.host.counters.Offers++
 	at := m.GetSnapshot().GetMetadata()
 	from := g.cfg.Log.FirstIndex() - 1
 	told := &pb.Message{Type: m.Type, To: m.To, From: m.From, Term: m.Term, Index: at.Index, LogTerm: at.Term,

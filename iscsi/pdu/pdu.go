@@ -78,13 +78,12 @@ const (
 	Read     = 0x40 // command
 	Write    = 0x20 // command
 
-	AttrMask     = 0x07 // command: task attribute
-	AttrOrdered  = 2
-	AttrHead     = 3
-	DataStatus   = 0x01 // Data-In: the S bit, the PDU carries the status
-	BidiOverflow = 0x10
-	Overflow     = 0x04 // Response, Data-In
-	Underflow    = 0x02
+	AttrMask    = 0x07 // command: task attribute
+	AttrOrdered = 2
+	AttrHead    = 3
+	DataStatus  = 0x01 // Data-In: the S bit, the PDU carries the status
+	Overflow    = 0x04 // Response, Data-In
+	Underflow   = 0x02
 )
 
 // Header is a basic header segment in wire order. The zero Header is a NOP-Out.
@@ -138,7 +137,6 @@ const (
 	AtExpStatSN    = 28 // requests
 	AtExpCmdSN     = 28 // responses
 	AtMaxCmdSN     = 32 // responses
-	AtRefCmdSN     = 32 // task management
 	AtDataSN       = 36 // Data-In, Data-Out, Response (ExpDataSN), R2T (R2TSN), Reject
 	AtBufferOffset = 40 // Data-In, Data-Out, R2T
 	AtResidual     = 44 // Response, Data-In

@@ -20,7 +20,6 @@ const (
 	CheckCondition      Status = 0x02
 	Busy                Status = 0x08
 	ReservationConflict Status = 0x18
-	TaskSetFull         Status = 0x28
 	TaskAborted         Status = 0x40
 )
 

@@ -8,7 +8,6 @@ import (
 
 // Sense keys (SPC-4, 4.5.6).
 const (
-	keyNone      = 0x0
 	keyNotReady  = 0x2
 	keyMedium    = 0x3
 	keyHardware  = 0x4
@@ -62,12 +61,11 @@ const (
 	// AttentionCleared is queued for the other nexuses whose tasks CLEAR TASK SET aborted.
 	AttentionCleared Code = 0x2f00
 	// AttentionLUNs is queued when the target's logical units have changed.
-	AttentionLUNs            Code = 0x3f0e
-	ascInsufficientRegs      Code = 0x5504
-	ascInternal              Code = 0x4400
-	ascDataPhase             Code = 0x4b00
-	ascSetPortGroupsFailed   Code = 0x670a
-	ascInsufficientResources Code = 0x5503
+	AttentionLUNs          Code = 0x3f0e
+	ascInsufficientRegs    Code = 0x5504
+	ascInternal            Code = 0x4400
+	ascDataPhase           Code = 0x4b00
+	ascSetPortGroupsFailed Code = 0x670a
 )
 
 // sense is the content of a CHECK CONDITION. info is the INFORMATION field, if infoValid is set. field is the

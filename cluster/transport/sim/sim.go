@@ -23,8 +23,6 @@ type Faults struct {
 	// ended.
 	RepeatPerMille int
 	RepeatDelay    time.Duration
-	// BytesPerSecond limits the rate of each direction of a connection; 0 means no limit.
-	BytesPerSecond int64
 }
 
 // connectTimeout is how long a dialler takes to notice that nobody answers.
@@ -155,7 +153,7 @@ type route struct {
 }
 
 // Carry implements inproc.Route.
-func (r *route) Carry(to *inproc.Network, c transport.Class, bytes int, urgent bool, deliver, drop func()) {
+func (r *route) Carry(to *inproc.Network, c transport.Class, urgent bool, deliver, drop func()) {
 	n, w := r.net, r.net.world
 	from, dir := r.a, 0
 	if to == r.a {
@@ -171,9 +169,6 @@ func (r *route) Carry(to *inproc.Network, c transport.Class, bytes int, urgent b
 	}
 	d := n.faults.MinDelay + time.Duration(w.Rand().Int64N(int64(n.faults.MaxDelay-n.faults.MinDelay)+1))
 	at := w.Now().Add(d)
-	if rate := n.faults.BytesPerSecond; rate > 0 {
-		at = max(at, r.last[dir][c]).Add(time.Duration(int64(bytes) * int64(time.Second) / rate))
-	}
 	at = max(at, r.last[dir][c]+1)
 	if urgent {
 		at = max(at, r.last[dir][0], r.last[dir][1])

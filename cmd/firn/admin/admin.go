@@ -89,7 +89,6 @@ func New(cfg Config) *Server {
 type adminAPI struct {
 	clusterpb.UnimplementedAdminServer
 	*Server
-	nbd *nbd.Server
 }
 
 // Serve serves the API on l until stop is called. The API can close connections of the servers nbd and iscsi. iscsi
@@ -102,7 +101,7 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 	server := grpc.NewServer(grpc.Creds(s.creds), grpc.MaxRecvMsgSize(1<<20),
 		grpc.ChainUnaryInterceptor(console.KeepKinds, role.Addressed(s.id)),
 		grpc.ChainStreamInterceptor(streamed(console.KeepKinds), streamed(role.Addressed(s.id))))
-	clusterpb.RegisterAdminServer(server, adminAPI{Server: s, nbd: nbd})
+	clusterpb.RegisterAdminServer(server, adminAPI{Server: s})
 	clusterpb.RegisterSnapshotsServer(server, snapshotAPI{Server: s})
 	clusterpb.RegisterBackupsServer(server, backupAPI{Server: s})
 	clusterpb.RegisterFilesServer(server, filesAPI{Server: s})

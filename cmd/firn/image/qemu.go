@@ -28,8 +28,7 @@ type served struct {
 	bytes int64
 	dir   string
 	stop  context.CancelFunc
-	ended chan struct{} // closed when qemu-nbd has ended; then err and said are valid
-	err   error
+	ended chan struct{} // closed when qemu-nbd has ended; then said is valid
 	said  bytes.Buffer
 }
 
@@ -191,7 +190,7 @@ func openQEMU(ctx context.Context, look shape, format string) (*served, error) {
 		return nil, errors.Join(err, os.RemoveAll(s.dir))
 	}
 	go func() {
-		s.err = cmd.Wait()
+		_ = cmd.Wait() // said has the reason
 		close(s.ended)
 		stop()
 	}()
