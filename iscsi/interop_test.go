@@ -78,8 +78,8 @@ func device(bytes int64, blockBytes int) *blocktest.Device {
 		LogicalBlockBytes: blockBytes})
 }
 
-// TestConformance runs all of libiscsi's tests.
-func TestConformance(t *testing.T) {
+// TestLibiscsiSuite runs all of libiscsi's tests.
+func TestLibiscsiSuite(t *testing.T) {
 	t.Parallel()
 	for _, blockBytes := range []int{512, 4096} {
 		t.Run(strconv.Itoa(blockBytes), func(t *testing.T) {

@@ -263,10 +263,14 @@ func commandLine(cfg Config) string {
 	return strings.TrimSpace(always + cfg.Append)
 }
 
+// processor lacks fast string instructions. With them, Linux copies and clears memory by `rep movsb` and
+// `rep stosb`, which QEMU emulates one byte at a time.
+const processor = "max,la57=off,erms=off,fsrm=off"
+
 // arguments returns QEMU's arguments.
 func arguments(k *kernel, cfg Config, ramdisk, socket string) []string {
 	args := []string{
-		"-machine", "pc", "-accel", "tcg,thread=multi", "-cpu", "max,la57=off",
+		"-machine", "pc", "-accel", "tcg,thread=multi", "-cpu", processor,
 		"-m", orElse(cfg.MemoryMiB, 768), "-smp", orElse(cfg.CPUs, 2), "-uuid", machineUUID,
 		"-kernel", k.image(), "-initrd", ramdisk,
 		"-append", commandLine(cfg),

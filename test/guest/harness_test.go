@@ -11,7 +11,7 @@ import (
 )
 
 // TestMain builds firn without cgo, so that it also runs in the guest.
-func TestMain(m *testing.M) { os.Exit(process.Main(m, "CGO_ENABLED=0")) }
+func TestMain(m *testing.M) { os.Exit(process.Main(m)) }
 
 // long reports whether the long variants run.
 var long = process.Long

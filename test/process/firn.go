@@ -15,9 +15,9 @@ import (
 // Firn is the path of the program that Main has built.
 var Firn string
 
-// Main is for use in TestMain. It builds firn, with env added to the environment, runs the tests,
-// and returns their exit status.
-func Main(m *testing.M, env ...string) int {
+// Main is for use in TestMain. It builds firn, runs the tests, and returns their exit status. Like a
+// release, the build has no cgo, even if the tests do for the race detector.
+func Main(m *testing.M) int {
 	dir, err := os.MkdirTemp("", "firn-test-")
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -26,7 +26,7 @@ func Main(m *testing.M, env ...string) int {
 	defer os.RemoveAll(dir)
 	Firn = filepath.Join(dir, "firn")
 	build := exec.Command("go", "build", "-o", Firn, "firn.io/firn/cmd/firn")
-	build.Env, build.Stderr = append(os.Environ(), env...), os.Stderr
+	build.Env, build.Stderr = append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
 	if err := build.Run(); err != nil {
 		fmt.Fprintln(os.Stderr, "build firn:", err)
 		return 1

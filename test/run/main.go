@@ -17,6 +17,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"sort"
 	"strconv"
@@ -203,9 +204,10 @@ func selected() []part {
 		{"tools", func(r *report) { tools(r); s3(r) }, mainLane},
 		{"format", format, mainLane},
 		{"unit", unit, mainLane},
+		// These tests wait a lot, so they come while the idle lane still has work.
+		{"e2e", whole("-parallel", "4", "./test/e2e/..."), mainLane},
 		{"race", race, mainLane},
 		{"fuzz", fuzz, mainLane},
-		{"e2e", whole("-parallel", "4", "./test/e2e/..."), mainLane},
 		{"guest", whole("./test/guest/..."), guestLane},
 		{"vet", vet, idleLane},
 		{"sim", whole("./test/sim/..."), idleLane},
@@ -434,7 +436,8 @@ func testAll(r *report, all []string, flags ...string) {
 			others = append(others, p)
 		}
 	}
-	flags = append(flags, "-timeout", "30m")
+	// Many tests wait for timers or sockets, so there is room for one package more than there are processors.
+	flags = append(flags, "-timeout", "30m", "-p", strconv.Itoa(runtime.GOMAXPROCS(0)+1))
 	if *long { // Go's cache does not see what the subprocesses of a test read
 		flags = append(flags, "-count=1")
 	}
@@ -460,29 +463,41 @@ func unit(r *report) {
 	testAll(r, all)
 }
 
-// raced lists packages with their own goroutines and locks. counted lists further such packages whose
-// tests also count allocations. Counting does not work under the race detector, so the unit part runs
-// those packages too.
-var (
-	raced = []string{"./internal/loop/...", "./internal/payload/...", "./internal/vfs/...", "./cluster/transport/...",
-		"./cluster/node/...", "./cluster/", "./cluster/meta/...", "./gateway/...", "./tier/..."}
-	counted = []string{"./nbd/...", "./cmd/firn/..."}
-)
+// raced lists packages with their own goroutines and locks. All their tests run under the race detector.
+var raced = []string{"./internal/loop/...", "./internal/payload/...", "./internal/vfs", "./cluster/transport/...",
+	"./cluster/", "./cluster/meta/...", "./tier", "./cmd/firn/..."}
 
-// racedSkip lists tests that take minutes under the race detector: those that try every crash point, and
-// libiscsi's suite. The unit part runs that suite anyway, also against tgt.
-var racedSkip = []struct{ packages, tests string }{
-	{"./cluster/seglog", "TestCrashAtEveryCall|TestModelLong"},
-	{"./cluster/index/...", "TestCrashAtEveryCall"},
-	{"./iscsi/...", "TestConformance|TestMultipath|TestTgtBeside"},
+// partlyRaced lists further such packages. The unit part runs all their tests, and the race part leaves some out.
+var partlyRaced = []string{"./cluster/seglog", "./cluster/index/...", "./cluster/node/...", "./gateway/...",
+	"./iscsi/...", "./nbd/...", "./tier/backup"}
+
+// neverRaced lists tests that take long under the race detector, and gain little from it.
+var neverRaced = []string{
+	// These simulate a disk or a cluster on one goroutine.
+	"TestCrashAtEveryCall", "TestModelLong", "TestRandomOverlap",
+	// These measure memory, which the detector changes.
+	"TestRequestsAllocateNothing", "TestHostileClientsMemory",
+	// These mostly run other programs.
+	"TestEmbed", "TestLibiscsiSuite", "TestMultipath", "TestTgtBeside",
 }
+
+// racedLong lists tests that only a long run repeats under the race detector. They move much data, along paths
+// that other tests of their packages take as well.
+var racedLong = []string{"TestCatchUp(Beside|From|Survives|IsDurable)", "TestNodeDownDoesNotFillTheOthers",
+	"TestOverwritingOnAFullDisk", "TestBadDiskIsLeftOut", "TestRottenBlocksFreeTheirSegment", "TestLongChain",
+	"TestNbdcopy"}
 
 func race(r *report) {
-	testAll(r, slices.Concat(raced, counted), "-race")
-	for _, s := range racedSkip {
-		goTest(r, "-race", "-short", "-timeout", "30m", "-skip", s.tests, s.packages)
+	skip := neverRaced
+	if !*long {
+		skip = slices.Concat(neverRaced, racedLong)
 	}
+	testAll(r, raced, "-race")
+	testAll(r, partlyRaced, "-race", "-skip", strings.Join(skip, "|"))
 }
+
+// noVet keeps `go test` from repeating what the part vet does, once for each way to build a package.
+const noVet = "-vet=off"
 
 // event is a line of `go test -json`.
 type event struct {
@@ -493,9 +508,10 @@ type event struct {
 // goTest runs tests and counts each of them, including subtests. It prints the output of failed tests,
 // and every test's lines that begin with "measured:".
 func goTest(r *report, args ...string) {
-	cmd := r.command("go", append([]string{"test", "-json"}, args...)...)
+	cmd := r.command("go", append([]string{"test", "-json", noVet}, args...)...)
 	if slices.Contains(args, "-race") {
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=1")
+		// By default, each process sleeps for a second before it ends.
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=1", "GORACE=atexit_sleep_ms=0")
 	}
 	var complaints bytes.Buffer // not r.out, because the command would write to it concurrently
 	cmd.Stderr = &complaints
@@ -596,7 +612,7 @@ func fuzz(r *report) {
 		binary, built := binaries[pkg]
 		if !built {
 			binary = filepath.Join(dir, strings.ReplaceAll(pkg, "/", "-"))
-			out, err := r.output(r.command("go", "test", "-c", "-fuzz", ".", "-o", binary, "./"+pkg))
+			out, err := r.output(r.command("go", "test", "-c", noVet, "-fuzz", ".", "-o", binary, "./"+pkg))
 			if err != nil {
 				r.fail("build of the fuzz targets in %s: %v\n%s", pkg, err, tail(out, 60))
 				binary = ""
