@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -18,7 +19,7 @@ const (
 	speedTurns = 5
 	// smallBytes is the size of a small file, and streamMiB that of the large one.
 	smallBytes = 4096
-	streamMiB  = 32
+	streamMiB  = 128
 )
 
 // speedServer is a folder as two clients see it.
@@ -35,6 +36,40 @@ var speedJobs = []struct {
 	{"reading them on another client", "cat $reader/small.* > /tmp/read"},
 	{"writing a large file", "dd if=/tmp/large of=$writer/large bs=1M conv=fsync status=none"},
 	{"reading it on another client", "dd if=$reader/large of=/dev/null bs=1M status=none"},
+}
+
+// uses are what the guest's processor spends its time on. The rest is mostly the NFS client, XFS, nbd and the
+// program.
+var uses = [...]string{"relays", "firn fs serve", "nfsd", "interrupts", "idle", "the rest"}
+
+// usesScript prints the ticks of each of uses since the boot.
+const usesScript = `ps -o pid,args > /tmp/ps
+of() { awk '{n += $14+$15} END {print n}' $(awk "/$1/"' {print "/proc/" $1 "/stat"}' /tmp/ps); }
+awk -v r=$(of 'firn fs [m]ount') -v s=$(of 'firn fs [s]erve') -v n=$(of ' .nfsd.$') \
+	'/^cpu / {print r, s, n, $7+$8, $5+$6, $2+$3+$4-r-s-n}' /proc/stat`
+
+// profile holds the ticks of each of uses, 100 to a second.
+type profile [len(uses)]int
+
+// add adds the guest's ticks since its boot, times sign.
+func (p *profile) add(g *Guest, sign int) {
+	g.t.Helper()
+	in := strings.NewReader(g.Run(usesScript))
+	for i := range p {
+		var ticks int
+		if _, err := fmt.Fscan(in, &ticks); err != nil {
+			g.t.Fatalf("ticks of %s: %v", uses[i], err)
+		}
+		p[i] += sign * ticks
+	}
+}
+
+func (p profile) String() string {
+	var parts []string
+	for i, ticks := range p {
+		parts = append(parts, fmt.Sprintf("%s %.1f s", uses[i], float64(ticks)/100))
+	}
+	return strings.Join(parts, ", ")
 }
 
 // spread returns the median of values, and their range.
@@ -72,6 +107,7 @@ func compareSpeeds(g *Guest, servers []speedServer) {
 	g.Run(fmt.Sprintf("dd if=/dev/urandom of=/tmp/large bs=1M count=%d status=none", streamMiB))
 	g.Run(fmt.Sprintf("head -c %d /dev/urandom > /tmp/small", *smallFiles/speedTurns*smallBytes))
 	ratios := map[[2]int][]float64{}
+	profiles := make([]profile, len(speedJobs)*len(servers))
 	for turn := range speedTurns {
 		for j, job := range speedJobs {
 			seconds := make([]float64, len(servers))
@@ -80,10 +116,12 @@ func compareSpeeds(g *Guest, servers []speedServer) {
 				s := servers[i]
 				env := fmt.Sprintf("writer=%s/%d reader=%s/%[2]d; ", s.writer, turn, s.reader)
 				g.Run(env + "mkdir -p $writer; ls -d $reader; sync; echo 3 > /proc/sys/vm/drop_caches")
+				profiles[j*len(servers)+i].add(g, -1)
 				begin := time.Now()
 				// The dots keep a slow job from counting as one without progress.
 				g.Run(env + "while sleep 30 > /dev/null 2>&1; do echo .; done & trap \"kill $!\" EXIT; " + job.script)
 				seconds[i] = time.Since(begin).Seconds()
+				profiles[j*len(servers)+i].add(g, 1)
 				g.t.Logf("turn %d, %s, %s: %.1f s", turn, job.name, s.name, seconds[i])
 				g.Run(env + "[ ! -e /tmp/read ] || { cmp /tmp/read /tmp/small; rm /tmp/read; }")
 			}
@@ -96,6 +134,9 @@ func compareSpeeds(g *Guest, servers []speedServer) {
 		for i, s := range servers[1:] {
 			process.Measured(g.t, "%s, %s: %s of the rate of %s", job.name, s.name, spread(ratios[[2]int{j, i + 1}]),
 				servers[0].name)
+		}
+		for i, s := range servers {
+			process.Measured(g.t, "%s, %s: %v", job.name, s.name, profiles[j*len(servers)+i])
 		}
 	}
 }
