@@ -112,6 +112,9 @@ type Config struct {
 	// servers, Attach fails.
 	Host      string
 	Exclusive bool
+	// WriteThrough tells the kernel that the export has no volatile cache, which saves a round trip for each
+	// flush. Set it only if the servers make every write durable before they answer, as Firn's do.
+	WriteThrough bool
 	// Incarnation must be higher than that of any earlier device of this machine. The current time
 	// will do. See wire.Session.
 	Incarnation uint64
@@ -317,6 +320,9 @@ func (d *Device) attach(ctx context.Context) error {
 		return err
 	}
 	size, blockBytes := d.cfg.size(export)
+	if d.cfg.WriteThrough {
+		export.Flags &^= wire.SendFlush | wire.SendFUA
+	}
 	index, err := d.kernel.Connect(Setup{
 		Index: d.cfg.Index, Bytes: size, BlockBytes: blockBytes, Flags: uint64(export.Flags), FDs: fds,
 		Backend: backend, RequestTime: d.cfg.RequestTime, DeadTime: d.cfg.DeadTime,

@@ -502,7 +502,7 @@ func (d *Device) dropSilent() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for i := range d.slots {
-		if s := &d.slots[i]; !s.dead && silent(s.fd) {
+		if s := &d.slots[i]; !s.dead && silent(s.fd, silence) {
 			shutdown(s.fd)
 		}
 	}

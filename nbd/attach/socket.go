@@ -71,17 +71,24 @@ func setPatience(fd int) error {
 	return nil
 }
 
+// Silent reports whether the peer of a TCP connection has acknowledged nothing for the time limit, although data
+// was sent to it repeatedly.
+func Silent(conn net.Conn, limit time.Duration) (is bool) {
+	_ = onSocket(conn, func(fd int) { is = silent(fd, limit) }) // a closed connection is not silent
+	return is
+}
+
 // silent reports whether the server has acknowledged nothing for too long, although data was sent to it
 // repeatedly. TCP_USER_TIMEOUT cannot be used for this: it would also end the connection to a server that
 // acknowledges data but does not read it. Firn's servers stop reading while their storage is stalled.
-func silent(fd int) bool {
+func silent(fd int, limit time.Duration) bool {
 	i, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-	return err == nil && unheard(i)
+	return err == nil && unheard(i, limit)
 }
 
-func unheard(i *unix.TCPInfo) bool {
+func unheard(i *unix.TCPInfo, limit time.Duration) bool {
 	// One unanswered zero-window probe proves nothing: it may have been sent just now.
-	return (i.Retransmits > 0 || i.Probes > 1) && int64(i.Last_ack_recv) >= silence.Milliseconds()
+	return (i.Retransmits > 0 || i.Probes > 1) && int64(i.Last_ack_recv) >= limit.Milliseconds()
 }
 
 const hangup = unix.POLLRDHUP | unix.POLLHUP | unix.POLLERR | unix.POLLNVAL

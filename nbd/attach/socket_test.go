@@ -34,7 +34,8 @@ func TestServerThatReadsNothingKeepsItsConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	// With TCP_USER_TIMEOUT, the kernel would end a connection whose window stays closed.
-	if ms, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); ms != 0 || err != nil || silent(fd) {
+	if ms, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); ms != 0 || err != nil ||
+		silent(fd, silence) {
 		t.Errorf("given up after %d ms, or at once: %v", ms, err)
 	}
 
@@ -45,7 +46,7 @@ func TestServerThatReadsNothingKeepsItsConnection(t *testing.T) {
 			{Probes: 1, Last_ack_recv: 2 * late}},
 	} {
 		for _, i := range infos {
-			if unheard(&i) != want {
+			if unheard(&i, silence) != want {
 				t.Errorf("%d repetitions, %d probes, acknowledged %d ms ago: dead is %v", i.Retransmits, i.Probes,
 					i.Last_ack_recv, !want)
 			}

@@ -99,10 +99,7 @@ func (ts *tunnels) dropSilent() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	for t := range ts.live {
-		dead := false
-		// This fails only if the connection is already closed.
-		_ = onSocket(t.server.NetConn(), func(fd int) { dead = silent(fd) })
-		if dead {
+		if Silent(t.server.NetConn(), silence) {
 			t.end()
 		}
 	}

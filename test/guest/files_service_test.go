@@ -81,6 +81,21 @@ func TestFilesAsAService(t *testing.T) {
 	}
 	g.Run("cp " + past + "/monday/a/note /mnt/home/copy")
 
+	// The only server is replaced by one that the relay has never heard of.
+	g.Run("systemctl stop firn-fs@home; echo FIRN_LISTEN=127.0.0.1:7421 > /etc/default/firn-fs@home")
+	g.Run("systemctl start --no-block firn-fs@home; echo found > /mnt/home/a/note")
+
+	// A bind mount outlasts the mount and its relay, and gets the next one.
+	g.Run("mkdir /mnt/bound; mount --bind /mnt/home/a /mnt/bound")
+	relay := g.Run("systemctl show -P MainPID firn-fs-mount@home")
+	g.Run("systemctl restart --no-block firn-fs-mount@home")
+	g.until("the unmount", "! grep -q ' /mnt/home ' /proc/mounts")
+	g.Run("kill -KILL " + relay + "; echo again >> /mnt/bound/note") // systemd would wait 90 s
+	g.awaitUnit("firn-fs-mount@home.service")
+	if got := g.Run("umount /mnt/bound; cat /mnt/home/a/note"); got != "found\nagain" {
+		t.Errorf("after a new server and a new relay, the file has %q", got)
+	}
+
 	g.Run("systemctl stop --no-block firn-fs-mount@home firn-fs@home")
 	g.until("the end of all processes", "! pidof firn exe")
 	if left, _ := g.Try("grep -e home -e nbd /proc/mounts; ls /sys/block/nbd*/pid 2> /dev/null"); left != "" {

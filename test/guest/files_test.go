@@ -201,10 +201,8 @@ func TestSharedFiles(t *testing.T) {
 	if out := g.Run("firn fs status home" + fileServers); !strings.Contains(out, "no server stands by") {
 		t.Errorf("a single server: %s", out)
 	}
-	if out := g.Run("cat /sys/class/bdi/$(findmnt -no MAJ:MIN /mnt/1 | tr -d ' ')/read_ahead_kb " +
-		"/sys/block/nbd$(cut -d ' ' -f 1 /run/a/home.fs/device)/queue/read_ahead_kb"); out != "4096\n4096" {
-		t.Errorf("KiB of read-ahead on the client and the server: %q", out)
-	}
+	g.Run("grep -x 'write through' /sys/block/nbd$(cut -d ' ' -f 1 /run/a/home.fs/device)/queue/write_cache")
+	g.until("more readahead", "grep -qx 1024 /sys/class/bdi/$(findmnt -no MAJ:MIN /mnt/1 | tr -d ' ')/read_ahead_kb")
 	if ports := g.Run("netstat -ltn"); strings.Contains(ports, ":2049") {
 		t.Errorf("an NFS port is open: %s", ports)
 	}

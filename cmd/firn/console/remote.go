@@ -42,6 +42,9 @@ func (r *Remote) Flags(cmd *cobra.Command) {
 	r.tls.Register(cmd)
 }
 
+// Addr returns the address of the admin API.
+func (r *Remote) Addr() string { return r.addr }
+
 // TLS returns the TLS flags, for a command that also makes connections other than to the admin API.
 func (r *Remote) TLS() *TLSFlags { return &r.tls }
 

@@ -33,6 +33,9 @@ type clients struct {
 	ids []string
 	// seen are the clients that have come since this list was opened.
 	seen map[string]bool
+	// mayForget is asked before a client is dropped. Once it has said no, no reply of this NFS server may reach
+	// a client: the kernel gives away the locks of a client that the next server would still let reclaim them.
+	mayForget func() bool
 }
 
 // openClients opens the list in dir. volume is the UUID of the volume. A clone has another one, and
@@ -53,7 +56,8 @@ func openClients(dir, volume string) (*clients, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &clients{file: f, ids: make([]string, maxClients), seen: map[string]bool{}}
+	c := &clients{file: f, ids: make([]string, maxClients), seen: map[string]bool{},
+		mayForget: func() bool { return true }}
 	if len(text) != len(empty) || !bytes.Equal(text[:slotBytes], empty[:slotBytes]) {
 		// The head comes last: it declares the rest valid.
 		if err = c.write(empty[slotBytes:], slotBytes); err == nil {
@@ -134,13 +138,13 @@ func (c *clients) answer(call [upcallBytes]byte) (replies [][upcallBytes]byte, e
 		}
 	case cldRemove:
 		delete(c.seen, id)
-		if i := slices.Index(c.ids, id); i >= 0 && id != "" {
+		if i := slices.Index(c.ids, id); i >= 0 && id != "" && c.mayForget() {
 			err = c.set(i, "")
 		}
 	case cldGraceDone:
 		// From now on, others may get the locks of those that did not come. They must never reclaim.
 		for i, id := range c.ids {
-			if id != "" && !c.seen[id] && err == nil {
+			if id != "" && !c.seen[id] && err == nil && c.mayForget() {
 				err = c.set(i, "")
 			}
 		}

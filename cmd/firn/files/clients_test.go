@@ -1,6 +1,7 @@
 package files
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/nbd/attach"
 )
 
 // upcall sends a message of the kernel. It returns the ids in the replies before the last one, and the
@@ -57,6 +59,19 @@ func TestWhoMayReclaim(t *testing.T) {
 	restart("v", "a", "c") // the grace period was not over
 	do(cldCreate, "c", 0)
 	do(cldGraceDone, "", 0)
+	restart("v", "c")
+
+	// During an outage, neither the end of the grace period nor that of a lease drops a client.
+	f := newFront(quiet, nil, "home", "a")
+	ctx, end := context.WithCancelCause(t.Context())
+	c.mayForget = func() bool { return f.mayForget(ctx, end) }
+	f.changed(attach.Status{Live: 0})
+	do(cldGraceDone, "", 0)
+	f.changed(attach.Status{Live: 1})
+	do(cldRemove, "c", 0)
+	if why := context.Cause(ctx); why != errOutage {
+		t.Errorf("the run has kept a client that the kernel has dropped, and has ended with %v", why)
+	}
 	restart("v", "c")
 	restart("clone")
 	c.file.Close()

@@ -31,10 +31,6 @@ import (
 // volumeEnd ends the name of the volume of a file system.
 const volumeEnd = meta.FilesEnd
 
-// readAheadBytes is how far clients and servers read ahead in a file. With the kernel's default of 128 KiB, a
-// program that reads a large file waits for a round trip at each such step.
-const readAheadBytes = 4 << 20
-
 // Command returns `firn fs` with its subcommands.
 func Command(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{
@@ -102,13 +98,15 @@ func viewOf(v *clusterpb.Volume) view {
 func lsCommand(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the file systems", Args: cobra.NoArgs,
+		Long: `List the file systems: the volumes whose names end in .fs. Their contents are not read.
+A server refuses a volume that 'firn fs create' has not made, and leaves it as it is.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			views := []view{}
 			err := r.Call(cmd.Context(), "listing file systems",
 				func(ctx context.Context, api clusterpb.AdminClient) error {
 					answer, err := api.ListVolumes(ctx, &clusterpb.ListVolumesRequest{})
 					for _, v := range answer.GetVolumes() {
-						if _, ok := cutVolume(v.Name); ok {
+						if name, ok := cutVolume(v.Name); ok && checkName(name) == nil {
 							views = append(views, viewOf(v))
 						}
 					}
@@ -161,7 +159,8 @@ func growCommand(r *console.Remote) *cobra.Command {
 					name, console.FormatSize(v.SizeBytes))
 			}
 			return r.Print(viewOf(v), func(w io.Writer) {
-				fmt.Fprintf(w, "%s is %s now; its server follows within seconds\n", name, console.FormatSize(bytes))
+				fmt.Fprintf(w, "%s is %s now; XFS follows within seconds, or when a server next starts\n", v.Name,
+					console.FormatSize(bytes))
 			})
 		},
 	}
@@ -183,8 +182,8 @@ for a day. Unmount the file system everywhere and stop its servers first.`
 		}
 		err := remove(cmd, []string{args[0] + volumeEnd})
 		if errors.Is(err, block.Busy) {
-			return block.Wrap(block.Busy, err,
-				"%s is in use; if it is served, unmount it everywhere and stop `firn fs serve` first", args[0])
+			return block.Errorf(block.Busy, "%v. If %s is served, unmount it everywhere and stop `firn fs serve` first",
+				err, args[0])
 		}
 		return noSuch(args[0], err)
 	}

@@ -109,6 +109,17 @@ func (f *front) changed(s attach.Status) {
 	}
 }
 
+// mayForget reports whether the run of ctx may drop a client from its list. A client cannot reclaim or renew
+// while replies are held back, so in that case mayForget ends the run, and the client gets another grace period.
+func (f *front) mayForget(ctx context.Context, end context.CancelCauseFunc) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.held != nil {
+		end(errOutage)
+	}
+	return ctx.Err() == nil
+}
+
 // connected waits until the device has a connection. It fails once ctx has ended.
 func (f *front) connected(ctx context.Context) error {
 	f.mu.Lock()

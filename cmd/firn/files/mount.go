@@ -3,6 +3,7 @@ package files
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -33,6 +34,8 @@ const (
 	// relayPort is the port of all relays; each has a loopback address of its own. Only root can listen
 	// on it, so no user can stand in for a relay that has died.
 	relayPort = 742
+	// maxRelays limits the relays for one folder. All but one serve what is left of earlier mounts.
+	maxRelays = 64
 	// firstUserPort is the first port that users can bind. The kernel's client uses one below it.
 	firstUserPort = 1024
 	// sourceEnd ends the source of a mount, after the name of the file system.
@@ -145,7 +148,8 @@ func (m *mounting) show(v mountView) error {
 func (m *mounting) background(ctx context.Context, started func(pid int)) error {
 	t := m.servers.api.TLS()
 	args := []string{"fs", "mount", m.name, m.dir, "--foreground", "--read-only=" + strconv.FormatBool(m.readOnly),
-		"--wait", m.wait.String(), "--log-level", m.level, "--insecure=" + strconv.FormatBool(t.Insecure())}
+		"--wait", m.wait.String(), "--log-level", m.level, "--insecure=" + strconv.FormatBool(t.Insecure()),
+		"--api", m.servers.api.Addr()}
 	for _, addr := range m.servers.addrs {
 		args = append(args, "--server", console.Element(addr))
 	}
@@ -214,8 +218,6 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 	case err != nil:
 		return err
 	case fresh:
-		n := role.RandomNumber()
-		ip = netip.AddrFrom4([4]byte{127, 64 | byte(n>>8)&63, byte(n >> 16), byte(n >> 24)})
 		if warnings, err = m.find(ctx, r); err != nil {
 			return err
 		}
@@ -223,7 +225,16 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 		return block.Errorf(block.Busy, "file system %s is mounted on %s: unmount it, or choose another folder",
 			name, m.dir)
 	}
-	l, err := net.Listen("tcp4", netip.AddrPortFrom(ip, relayPort).String())
+	ips := []netip.Addr{ip}
+	if fresh {
+		ips = relayAddrs(m.name, m.dir)
+	}
+	var l net.Listener
+	for _, ip = range ips {
+		if l, err = net.Listen("tcp4", netip.AddrPortFrom(ip, relayPort).String()); !errors.Is(err, unix.EADDRINUSE) {
+			break
+		}
+	}
 	if !fresh && errors.Is(err, unix.EADDRINUSE) {
 		return ready(mountView{Name: m.name, Path: m.dir})
 	}
@@ -246,6 +257,8 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 	if err := ready(mountView{m.name, m.dir, os.Getpid(), warnings}); err != nil {
 		m.log.Warn("cannot report that the file system is mounted", "err", err)
 	}
+	pause(ctx, checkEvery) // where nfs-common is installed, udev sets the readahead of a new mount
+	m.raiseReadahead(ip)
 	for inUse(ip) && pause(ctx, checkEvery) {
 	}
 	m.unmountIdle(relaying, ip)
@@ -255,6 +268,22 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 		left -= seekEvery
 	}
 	return nil
+}
+
+// relayAddrs returns the addresses that a relay for a new mount on dir may have. They are the same each time,
+// and those that the kernel still uses come first. A bind mount or a container can outlast the mount on dir
+// and its relay, and waits until a relay has that address again.
+func relayAddrs(name, dir string) []netip.Addr {
+	var used, others []netip.Addr
+	for i := range maxRelays {
+		sum := sha256.Sum256(fmt.Appendf(nil, "%d %s %s", i, strings.ToLower(name), dir))
+		if ip := netip.AddrFrom4([4]byte{127, 64 | sum[0]&63, sum[1], sum[2]}); inUse(ip) {
+			used = append(used, ip)
+		} else {
+			others = append(others, ip)
+		}
+	}
+	return append(used, others...)
 }
 
 // unmountIdle unmounts the file system once no program uses it. It does not detach the mount: if this
@@ -276,8 +305,7 @@ func (m *mounting) unmountIdle(ctx context.Context, ip netip.Addr) {
 
 // checkReservedPorts returns an error if users may bind the ports that fromKernel trusts.
 func checkReservedPorts() error {
-	text, _ := os.ReadFile("/proc/sys/net/ipv4/ip_unprivileged_port_start") // without it, the default holds
-	if first, err := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && first < firstUserPort {
+	if first, ok := readNumber("/proc/sys/net/ipv4/ip_unprivileged_port_start"); ok && first < firstUserPort {
 		return block.Errorf(block.Denied,
 			"users of this machine may bind ports from %d on, so any of them could be root on the file system: set the sysctl net.ipv4.ip_unprivileged_port_start to %d",
 			first, firstUserPort)
@@ -311,7 +339,8 @@ func (m *mounting) find(ctx context.Context, r *relay) (warnings []string, err e
 
 // mount mounts the file system through the relay at ip. The kernel names a client after its host, and
 // the server ends the locks of one client when another comes with the same name. It would also send two
-// mounts of one client through the same relay. So each mount gets a name of its own.
+// mounts of one client through the same relay. So each mount gets a name of its own. If the kernel still
+// has a client for ip, the mount joins that one.
 func (m *mounting) mount(host string, ip netip.Addr) error {
 	t, err := newThread(fmt.Sprintf("%.40s-%016x", host, role.RandomNumber()), 0)
 	if err != nil {
@@ -329,19 +358,32 @@ func (m *mounting) mount(host string, ip netip.Addr) error {
 	if err := t.do(func() error { return unix.Mount(m.name+sourceEnd, m.dir, "nfs4", flags, options) }); err != nil {
 		return fmt.Errorf("mount %s on %s: %w; `dmesg` may say why", m.name, m.dir, err)
 	}
-	if err := raiseReadAhead(m.dir); err != nil {
-		m.log.Warn("cannot raise the read-ahead of the mount, so large files are read more slowly", "err", err)
-	}
 	return nil
 }
 
-// raiseReadAhead sets the read-ahead of the mount on dir. It does not touch the file system, which may hang.
-func raiseReadAhead(dir string) error {
-	top, err := topMount(dir)
-	if top == nil {
-		return err
+// raiseReadahead lets the mount read ahead by at least one whole request. With the kernel's default, a program
+// that reads a large file waits for a round trip every 128 KiB. Much more would slow down mapped files, because
+// each page fault reads that amount. It does not touch the file system, which may hang.
+func (m *mounting) raiseReadahead(ip netip.Addr) {
+	const wantKiB = nfsBlockBytes >> 10
+	top, _ := topMount(m.dir)
+	if _, at, _ := mountedAt(m.dir); top == nil || at != ip {
+		return
 	}
-	return tell(fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", top.Major, top.Minor), readAheadBytes>>10)
+	path := fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", top.Major, top.Minor)
+	if kib, ok := readNumber(path); ok && kib >= wantKiB {
+		return
+	}
+	if err := tell(path, wantKiB); err != nil {
+		m.log.Warn("cannot raise the mount's readahead, so large files are read more slowly", "err", err)
+	}
+}
+
+// readNumber returns the number in a file of the kernel, and reports whether there is one.
+func readNumber(path string) (int, bool) {
+	text, _ := os.ReadFile(path) // then the text is empty
+	n, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	return n, err == nil
 }
 
 // inUse reports whether the kernel has a client for the relay at ip. That lasts until the last mount of

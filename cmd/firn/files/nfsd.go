@@ -118,12 +118,13 @@ type nfsd struct {
 }
 
 // startNFS exports the file system that is mounted in p. volume is its UUID. fail is called if the list
-// of clients cannot be kept, before the kernel learns that.
-func startNFS(p place, volume string, fail func(error)) (*nfsd, error) {
+// of clients cannot be kept, before the kernel learns that. mayForget is that of clients.
+func startNFS(p place, volume string, fail func(error), mayForget func() bool) (*nfsd, error) {
 	list, err := openClients(p.state(), volume)
 	if err != nil {
 		return nil, fmt.Errorf("open the list of clients: %w", err)
 	}
+	list.mayForget = mayForget
 	// Clients reclaim their locks only from a server with the same name.
 	t, err := newThread("firn-"+volume, unix.CLONE_NEWNET)
 	if err != nil {

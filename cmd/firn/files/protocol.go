@@ -107,6 +107,14 @@ type secured struct{ *tls.Conn }
 
 func (c secured) Close() error { return c.NetConn().Close() }
 
+// socketOf returns conn without its TLS.
+func socketOf(conn net.Conn) net.Conn {
+	if s, ok := conn.(secured); ok {
+		return s.NetConn()
+	}
+	return conn
+}
+
 // carryBytes is the buffer for each direction of a connection.
 const carryBytes = 128 << 10
 

@@ -10,6 +10,7 @@ import (
 
 	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/nbd/attach"
 )
 
 const (
@@ -19,6 +20,11 @@ const (
 	seekEvery = 250 * time.Millisecond
 	// tellEvery is how often a relay logs that a server does not answer, while the kernel waits.
 	tellEvery = time.Minute
+	// lookUpEvery is how often a relay asks the cluster for new servers, while the kernel waits.
+	lookUpEvery = 3 * time.Second
+	// silentTime is how long the server's machine may leave data unacknowledged. TCP would keep trying for
+	// a quarter of an hour. An idle client speaks after two thirds of its lease, and this fits into the rest.
+	silentTime = leaseTime / 5
 	// maxRelayed limits the connections of a relay. All but the newest are ending.
 	maxRelayed = 16
 	// maxWatched limits the servers that a relay learns of in its life.
@@ -28,7 +34,7 @@ const (
 // relay leads the kernel's NFS client to the machine that serves. When that changes, the relay breaks
 // the connection; the kernel connects again, reclaims its locks, and repeats its requests.
 //
-// The relay never judges a server by its silence: that may be a slow volume. It leaves a server for
+// The relay never judges a server by a missing reply: that may be a slow volume. It leaves a server for
 // one that reports a later tenure, and never goes back.
 type relay struct {
 	log        *slog.Logger
@@ -57,6 +63,9 @@ type relay struct {
 func (r *relay) run(ctx context.Context, l net.Listener) {
 	r.watched = map[string]bool{}
 	r.watchAll(ctx, r.servers.addrs)
+	if r.servers.api != nil {
+		r.watchers.Go(func() { r.lookUp(ctx) })
+	}
 	serveEach(ctx, l, r.log, maxRelayed, func(conn net.Conn) {
 		if r.trusts(conn.RemoteAddr()) {
 			r.lead(ctx, conn)
@@ -74,6 +83,15 @@ func (r *relay) watchAll(ctx context.Context, addrs []string) {
 		if !r.watched[addr] && len(r.watched) < maxWatched {
 			r.watched[addr] = true
 			r.watchers.Go(func() { r.watch(ctx, addr) })
+		}
+	}
+}
+
+// lookUp finds a server that was started after all known ones were lost.
+func (r *relay) lookUp(ctx context.Context) {
+	for pause(ctx, lookUpEvery) {
+		if r.seeking() {
+			r.watchAll(ctx, r.servers.listed(ctx, r.name))
 		}
 	}
 }
@@ -151,9 +169,21 @@ func (r *relay) lead(ctx context.Context, conn net.Conn) {
 	if role.AwaitReady(ctx, func(ctx context.Context) (err error) {
 		server, err = r.link(ctx)
 		return err
-	}) == nil {
-		carry(ctx, conn, server, context.Context.Err)
+	}) != nil {
+		return
 	}
+	var listening sync.WaitGroup
+	listening.Go(func() {
+		for pause(ctx, silentTime/4) {
+			if attach.Silent(socketOf(server), silentTime) {
+				r.log.Warn("the connection to the file server is silent; connecting again", "volume", r.name+volumeEnd)
+				cancel()
+			}
+		}
+	})
+	carry(ctx, conn, server, context.Context.Err)
+	cancel()
+	listening.Wait()
 }
 
 // link connects to the best server.

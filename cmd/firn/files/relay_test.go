@@ -18,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/nbd/attach"
@@ -116,6 +118,28 @@ func TestRelayLearnsOfOtherServers(t *testing.T) {
 	if got := all.peers("home", "fs1:7420", report{Name: "home", Peers: []string{b.addr, "fs2:7420"}}); got != nil {
 		t.Errorf("the loopback of another machine, and a machine without TLS: %q", got)
 	}
+}
+
+// TestRelayLeavesASilentConnection: a firewall forgets a connection without a reset.
+func TestRelayLeavesASilentConnection(t *testing.T) {
+	s := newTestServer(t, "home", "a", nil)
+	s.take(t, "v", 1)
+	_, addr := startRelay(t, &servers{addrs: []string{s.addr}})
+	conn := call(t, addr)
+	expect(t, conn, "a")
+	s.mu.Lock()
+	for host := range s.hosts {
+		must(host.(*net.TCPConn).SyscallConn()).Control(func(fd uintptr) {
+			drop := unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}}
+			if err := unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &drop); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	s.mu.Unlock()
+	conn.Write(fragment(lastFragment, nil))
+	expect(t, conn, "")
+	expect(t, call(t, addr), "a")
 }
 
 func TestRelayFollowsTheVolume(t *testing.T) {

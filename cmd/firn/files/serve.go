@@ -91,7 +91,7 @@ func serveCommand(r *console.Remote) *cobra.Command {
 				return err
 			}
 			nbd, _ := cmd.Flags().GetStringSlice("gateway") // the flag exists
-			s.announcer.apis = firstAPIs(cmd.Flag("api").Value.String(), nbd)
+			s.announcer.apis = firstAPIs(s.announcer.api.Addr(), nbd)
 			certificates.LogTo(s.log)
 			return s.run(cmd.Context(), listen, certificates, c.Err)
 		},
@@ -173,6 +173,7 @@ func (s *server) compete(ctx context.Context) error {
 		if err == nil {
 			// With this name, `firn volume admit NAME HOST` lets no second server in beside the first.
 			cfg.Changed, cfg.Host = s.front.changed, cfg.Host+" (firn fs)"
+			cfg.WriteThrough = true
 			d, err = attach.Attach(ctx, cfg)
 		}
 		wait = tryEvery
@@ -268,9 +269,6 @@ func (s *server) mount(d *attach.Device) (bytes int64, err error) {
 	}
 	var head [512]byte
 	_, err = io.ReadFull(f, head[:])
-	if err := unix.IoctlSetInt(int(f.Fd()), unix.BLKRASET, readAheadBytes/512); err != nil {
-		s.log.Warn("cannot raise the read-ahead of the device, so large files are read more slowly", "err", err)
-	}
 	if err = errors.Join(err, f.Close()); err != nil {
 		return 0, err
 	}
@@ -312,7 +310,7 @@ func (s *server) export(ctx context.Context, d *attach.Device, cfg attach.Config
 	if err := s.front.connected(ctx); err != nil {
 		return err
 	}
-	n, err := startNFS(s.place, d.Status().Backend, end)
+	n, err := startNFS(s.place, d.Status().Backend, end, func() bool { return s.front.mayForget(ctx, end) })
 	if err != nil {
 		return err
 	}

@@ -61,12 +61,28 @@ func (s *servers) open(ctx context.Context, name string, wait time.Duration) (er
 
 // Show returns what the cluster knows of a file system's servers.
 func Show(ctx context.Context, api *console.Remote, name string) (f *clusterpb.FileSystem, err error) {
-	err = api.Dial(ctx, "asking for the servers", func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+	err = api.Waiting(ctx, "asking for the servers", func(ctx context.Context) (err error) {
+		f, err = show(ctx, api, name)
+		return err
+	})
+	return f, err
+}
+
+func show(ctx context.Context, api *console.Remote, name string) (f *clusterpb.FileSystem, err error) {
+	err = api.Reach(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
 		f, err = clusterpb.NewFilesClient(conn).ShowFileSystem(ctx,
 			&clusterpb.ShowFileSystemRequest{Volume: name + volumeEnd})
 		return err
 	})
 	return f, noSuch(name, err)
+}
+
+// listed returns the servers that the cluster knows, or none if this host cannot ask it.
+func (s *servers) listed(ctx context.Context, name string) []string {
+	ctx, cancel := context.WithTimeout(ctx, greetTime)
+	defer cancel()
+	f, _ := show(ctx, s.api, name)
+	return s.peers(name, s.api.Addr(), report{Name: name, Peers: addrsOf(f)})
 }
 
 func (s *servers) discover(ctx context.Context, name string) error {
