@@ -38,27 +38,27 @@ var speedJobs = []struct {
 	{"reading it on another client", "dd if=$reader/large of=/dev/null bs=1M status=none"},
 }
 
-// uses are what the guest's processor spends its time on. The rest is mostly the NFS client, XFS, nbd and the
-// program.
-var uses = [...]string{"relays", "firn fs serve", "nfsd", "interrupts", "idle", "the rest"}
+// consumers share the guest's processor. The rest is mostly the NFS client, XFS, nbd and the job itself. The time
+// of interrupts, which carry the network, is also counted for whatever they have interrupted.
+var consumers = [...]string{"relays", "firn fs serve", "nfsd", "the rest", "idle", "interrupts"}
 
-// usesScript prints the ticks of each of uses since the boot.
-const usesScript = `ps -o pid,args > /tmp/ps
+// ticksScript prints the ticks of each consumer since the boot.
+const ticksScript = `ps -o pid,args > /tmp/ps
 of() { awk '{n += $14+$15} END {print n}' $(awk "/$1/"' {print "/proc/" $1 "/stat"}' /tmp/ps); }
 awk -v r=$(of 'firn fs [m]ount') -v s=$(of 'firn fs [s]erve') -v n=$(of ' .nfsd.$') \
-	'/^cpu / {print r, s, n, $7+$8, $5+$6, $2+$3+$4-r-s-n}' /proc/stat`
+	'/^cpu / {print r, s, n, $2+$3+$4+$7+$8-r-s-n, $5+$6, $7+$8}' /proc/stat`
 
-// profile holds the ticks of each of uses, 100 to a second.
-type profile [len(uses)]int
+// profile holds the ticks of each consumer, 100 to a second.
+type profile [len(consumers)]int
 
 // add adds the guest's ticks since its boot, times sign.
 func (p *profile) add(g *Guest, sign int) {
 	g.t.Helper()
-	in := strings.NewReader(g.Run(usesScript))
+	in := strings.NewReader(g.Run(ticksScript))
 	for i := range p {
 		var ticks int
 		if _, err := fmt.Fscan(in, &ticks); err != nil {
-			g.t.Fatalf("ticks of %s: %v", uses[i], err)
+			g.t.Fatalf("ticks of %s: %v", consumers[i], err)
 		}
 		p[i] += sign * ticks
 	}
@@ -67,7 +67,7 @@ func (p *profile) add(g *Guest, sign int) {
 func (p profile) String() string {
 	var parts []string
 	for i, ticks := range p {
-		parts = append(parts, fmt.Sprintf("%s %.1f s", uses[i], float64(ticks)/100))
+		parts = append(parts, fmt.Sprintf("%s %.1f s", consumers[i], float64(ticks)/100))
 	}
 	return strings.Join(parts, ", ")
 }

@@ -21,7 +21,7 @@ import (
 var (
 	pjdfstestDir = flag.String("pjdfstest", "", "a checkout of https://github.com/pjd/pjdfstest")
 	xfstestsDir  = flag.String("xfstests", "", "a checkout of https://github.com/kdave/xfstests")
-	generic      = flag.String("generic", "", "the numbers of xfstests' generic tests to run, instead of genericTests")
+	generic      = flag.String("generic", "", "xfstests' generic tests to run instead of the short ones: numbers, or slow")
 )
 
 // pjdfstestKnown has the checks that fail with the stock NFS server as well, by file.
@@ -34,17 +34,22 @@ var pjdfstestKnown = map[string]struct{ checks, why string }{
 // of genericTests does.
 var genericKnown = map[string]string{}
 
-// genericTests are tests of xfstests' group quick that apply to NFS, and are short in an emulated machine.
+// genericTests and slowGenericTests are the tests of xfstests that apply to NFS, by their requirements. The first
+// are short in an emulated machine. Both leave out those that swap to NFS, because the server shares the kernel.
 const genericTests = `
-001 002 005 006 014 020 028 029 030 035 036 037 080 084 086 087 088 098 103 109 116 118 119 123 124
-125 126 128 130 131 132 134 135 138 139 140 141 142 143 144 146 148 150 151 152 161 169 178 179 181
-183 184 185 188 189 190 191 193 196 197 198 201 202 203 207 209 210 212 213 214 215 221 228 236 240
-245 246 247 248 249 253 254 257 258 284 285 286 287 289 290 291 292 296 303 306 308 309 313 314 317
-323 330 332 337 340 344 345 346 354 355 359 360 364 373 377 378 391 393 394 401 406 407 412 415 420
-423 426 428 430 431 432 433 434 436 437 439 443 445 446 448 450 451 452 460 463 467 477 478 486 490
-504 514 518 523 524 525 532 533 538 539 544 565 567 568 571 586 591 597 598 604 609 611 612 618 632
-633 634 637 638 639 647 657 658 659 660 663 664 665 673 680 683 684 694 696 701 706 708 728 729 749
-754 755 761 763`
+002 005 020 028 029 030 035 036 080 084 086 087 088 098 103 116 118 119 123 126 128 130 131 134 135
+138 139 140 141 144 146 148 169 178 179 181 184 193 198 202 203 210 212 213 214 215 221 228 236 240
+245 246 248 249 253 254 257 258 285 296 303 306 308 309 313 314 317 337 355 359 360 364 373 377 378
+393 394 401 407 412 420 423 428 430 431 432 433 434 436 439 443 445 448 450 452 463 467 477 486 490
+504 514 518 523 525 532 533 539 565 567 568 571 586 591 597 598 609 611 612 618 633 634 637 638 639
+647 680 683 684 694 696 701 706 708 728 729 754 755 763`
+
+const slowGenericTests = `
+001 006 007 011 013 014 037 069 070 074 075 089 091 100 109 112 113 117 124 125 127 129 132 133 142
+143 150 151 152 154 157 161 164 165 166 167 168 170 175 183 185 186 188 189 190 191 196 197 201 207
+208 209 239 242 243 247 263 284 286 287 289 290 291 292 310 323 330 332 339 340 344 345 346 354 358
+363 391 406 415 426 437 438 446 451 460 464 471 476 478 521 522 524 538 544 551 604 615 632 642 650
+657 658 659 660 663 664 665 670 671 672 673 676 707 733 736 749 750 759 760 761`
 
 // buildPackages are needed to build the suites, and to run pjdfstest.
 var buildPackages = []string{"autoconf", "automake", "gcc", "libacl1-dev", "libaio-dev", "libattr1-dev", "libtool-bin",
@@ -282,9 +287,9 @@ func checkGeneric(g *Guest, mount string, tests []string) (failed, declined []st
 }
 
 func runGeneric(t *testing.T, g *Guest) {
-	tests := strings.Fields(cmp.Or(*generic, genericTests))
+	tests := strings.Fields(strings.Replace(cmp.Or(*generic, genericTests), "slow", slowGenericTests, 1))
 	var allFailed, allDeclined []string
-	for some := range slices.Chunk(tests, 25) {
+	for some := range slices.Chunk(tests, 15) {
 		failed, declined := checkGeneric(g, "/mnt/1", some)
 		allFailed, allDeclined = append(allFailed, failed...), append(allDeclined, declined...)
 		if len(failed) == 0 {

@@ -263,7 +263,7 @@ func commandLine(cfg Config) string {
 	return strings.TrimSpace(always + cfg.Append)
 }
 
-// processor lacks fast string instructions. With them, Linux copies and clears memory by `rep movsb` and
+// processor turns off fast string instructions. With them, Linux copies and clears memory by `rep movsb` and
 // `rep stosb`, which QEMU emulates one byte at a time.
 const processor = "max,la57=off,erms=off,fsrm=off"
 

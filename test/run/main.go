@@ -481,9 +481,9 @@ var neverRaced = []string{
 	"TestEmbed", "TestLibiscsiSuite", "TestMultipath", "TestTgtBeside",
 }
 
-// racedLong lists tests that only a long run repeats under the race detector. They move much data, along paths
-// that other tests of their packages take as well.
-var racedLong = []string{"TestCatchUp(Beside|From|Survives|IsDurable)", "TestNodeDownDoesNotFillTheOthers",
+// racedLong lists tests that only a long run repeats under the race detector. They move a lot of data, along
+// paths that other tests of their packages take as well.
+var racedLong = []string{"TestCatchUp(Beside|FromReplicas|Survives|IsDurable)", "TestNodeDownDoesNotFillTheOthers",
 	"TestOverwritingOnAFullDisk", "TestBadDiskIsLeftOut", "TestRottenBlocksFreeTheirSegment", "TestLongChain",
 	"TestNbdcopy"}
 
