@@ -33,8 +33,8 @@ type clients struct {
 	ids []string
 	// seen are the clients that have come since this list was opened.
 	seen map[string]bool
-	// mayForget is asked before a client is dropped. Once it has said no, no reply of this NFS server may reach
-	// a client: the kernel gives away the locks of a client that the next server would still let reclaim them.
+	// mayForget is asked before a client is dropped. After a no, this server must send no more replies: it may
+	// give away locks that the client can still reclaim from the next server.
 	mayForget func() bool
 }
 

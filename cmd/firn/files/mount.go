@@ -92,7 +92,7 @@ func mountCommand(r *console.Remote) *cobra.Command {
 		Example: "  firn fs mount home /mnt/home --server fs1,fs2 \\\n" +
 			"    --tls-cert web1.pem --tls-key web1.key --tls-ca ca.pem",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			m.name = args[0]
+			m.name, m.servers.useAPI = args[0], cmd.Flags().Changed("api")
 			if m.log, err = role.StartLog(c, m.level); err != nil {
 				return err
 			}
@@ -148,8 +148,10 @@ func (m *mounting) show(v mountView) error {
 func (m *mounting) background(ctx context.Context, started func(pid int)) error {
 	t := m.servers.api.TLS()
 	args := []string{"fs", "mount", m.name, m.dir, "--foreground", "--read-only=" + strconv.FormatBool(m.readOnly),
-		"--wait", m.wait.String(), "--log-level", m.level, "--insecure=" + strconv.FormatBool(t.Insecure()),
-		"--api", m.servers.api.Addr()}
+		"--wait", m.wait.String(), "--log-level", m.level, "--insecure=" + strconv.FormatBool(t.Insecure())}
+	if m.servers.useAPI {
+		args = append(args, "--api", m.servers.api.Addr())
+	}
 	for _, addr := range m.servers.addrs {
 		args = append(args, "--server", console.Element(addr))
 	}
@@ -227,7 +229,7 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 	}
 	ips := []netip.Addr{ip}
 	if fresh {
-		ips = relayAddrs(m.name, m.dir)
+		ips = m.relayAddrs(r.best.ID)
 	}
 	var l net.Listener
 	for _, ip = range ips {
@@ -239,7 +241,9 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 		return ready(mountView{Name: m.name, Path: m.dir})
 	}
 	if err != nil {
-		return block.Wrap(block.Busy, err, "the relay needs port %d on loopback", relayPort)
+		return block.Wrap(block.Busy, err,
+			"the relay needs port %d on loopback: another program has it, or %d relays of earlier mounts still run",
+			relayPort, maxRelays)
 	}
 	relaying, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var tasks sync.WaitGroup
@@ -257,7 +261,7 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 	if err := ready(mountView{m.name, m.dir, os.Getpid(), warnings}); err != nil {
 		m.log.Warn("cannot report that the file system is mounted", "err", err)
 	}
-	pause(ctx, checkEvery) // where nfs-common is installed, udev sets the readahead of a new mount
+	pause(ctx, checkEvery) // let udev set its readahead first, or it would overwrite ours
 	m.raiseReadahead(ip)
 	for inUse(ip) && pause(ctx, checkEvery) {
 	}
@@ -270,13 +274,14 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 	return nil
 }
 
-// relayAddrs returns the addresses that a relay for a new mount on dir may have. They are the same each time,
-// and those that the kernel still uses come first. A bind mount or a container can outlast the mount on dir
-// and its relay, and waits until a relay has that address again.
-func relayAddrs(name, dir string) []netip.Addr {
+// relayAddrs returns the addresses that the relay of a new mount may have. A bind mount or a container can
+// outlast a mount and its relay, and then waits until a relay has that address again. So the addresses are the
+// same each time, and those that the kernel still uses come first. They depend on the volume's UUID, or old
+// programs could write into a backup that was restored under the same name.
+func (m *mounting) relayAddrs(volume string) []netip.Addr {
 	var used, others []netip.Addr
 	for i := range maxRelays {
-		sum := sha256.Sum256(fmt.Appendf(nil, "%d %s %s", i, strings.ToLower(name), dir))
+		sum := sha256.Sum256(fmt.Appendf(nil, "%d %s %t %s", i, volume, m.readOnly, m.dir))
 		if ip := netip.AddrFrom4([4]byte{127, 64 | sum[0]&63, sum[1], sum[2]}); inUse(ip) {
 			used = append(used, ip)
 		} else {
@@ -339,8 +344,8 @@ func (m *mounting) find(ctx context.Context, r *relay) (warnings []string, err e
 
 // mount mounts the file system through the relay at ip. The kernel names a client after its host, and
 // the server ends the locks of one client when another comes with the same name. It would also send two
-// mounts of one client through the same relay. So each mount gets a name of its own. If the kernel still
-// has a client for ip, the mount joins that one.
+// mounts of one client through the same relay. So each mount gets a name of its own, unless it joins
+// a client that the kernel still has for ip.
 func (m *mounting) mount(host string, ip netip.Addr) error {
 	t, err := newThread(fmt.Sprintf("%.40s-%016x", host, role.RandomNumber()), 0)
 	if err != nil {
@@ -367,7 +372,7 @@ func (m *mounting) mount(host string, ip netip.Addr) error {
 func (m *mounting) raiseReadahead(ip netip.Addr) {
 	const wantKiB = nfsBlockBytes >> 10
 	top, _ := topMount(m.dir)
-	if _, at, _ := mountedAt(m.dir); top == nil || at != ip {
+	if _, at := ownerOf(top); at != ip {
 		return
 	}
 	path := fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", top.Major, top.Minor)
@@ -427,8 +432,14 @@ func topMount(dir string) (*mountinfo.Info, error) {
 // there is none.
 func mountedAt(dir string) (name string, ip netip.Addr, err error) {
 	top, err := topMount(dir)
+	name, ip = ownerOf(top)
+	return name, ip, err
+}
+
+// ownerOf is like mountedAt, for a mount that may be nil.
+func ownerOf(top *mountinfo.Info) (name string, ip netip.Addr) {
 	if top == nil {
-		return "", ip, err
+		return "", ip
 	}
 	name, ours := strings.CutSuffix(top.Source, sourceEnd)
 	for option := range strings.SplitSeq(top.VFSOptions, ",") {
@@ -437,9 +448,9 @@ func mountedAt(dir string) (name string, ip netip.Addr, err error) {
 		}
 	}
 	if !ours || top.FSType != "nfs4" || !ip.IsLoopback() {
-		return "", netip.Addr{}, nil
+		return "", netip.Addr{}
 	}
-	return name, ip, nil
+	return name, ip
 }
 
 func umountCommand(c *console.Console) *cobra.Command {

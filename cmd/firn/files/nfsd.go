@@ -118,7 +118,7 @@ type nfsd struct {
 }
 
 // startNFS exports the file system that is mounted in p. volume is its UUID. fail is called if the list
-// of clients cannot be kept, before the kernel learns that. mayForget is that of clients.
+// of clients cannot be kept, before the kernel learns that. For mayForget, see clients.
 func startNFS(p place, volume string, fail func(error), mayForget func() bool) (*nfsd, error) {
 	list, err := openClients(p.state(), volume)
 	if err != nil {

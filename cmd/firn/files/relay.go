@@ -23,7 +23,7 @@ const (
 	// lookUpEvery is how often a relay asks the cluster for new servers, while the kernel waits.
 	lookUpEvery = 3 * time.Second
 	// silentTime is how long the server's machine may leave data unacknowledged. TCP would keep trying for
-	// a quarter of an hour. An idle client speaks after two thirds of its lease, and this fits into the rest.
+	// a quarter of an hour. An idle client renews after 10 s of its 15 s lease, which leaves 5 s to reconnect.
 	silentTime = leaseTime / 5
 	// maxRelayed limits the connections of a relay. All but the newest are ending.
 	maxRelayed = 16
@@ -63,7 +63,7 @@ type relay struct {
 func (r *relay) run(ctx context.Context, l net.Listener) {
 	r.watched = map[string]bool{}
 	r.watchAll(ctx, r.servers.addrs)
-	if r.servers.api != nil {
+	if r.servers.useAPI {
 		r.watchers.Go(func() { r.lookUp(ctx) })
 	}
 	serveEach(ctx, l, r.log, maxRelayed, func(conn net.Conn) {
@@ -174,16 +174,26 @@ func (r *relay) lead(ctx context.Context, conn net.Conn) {
 	}
 	var listening sync.WaitGroup
 	listening.Go(func() {
-		for pause(ctx, silentTime/4) {
-			if attach.Silent(socketOf(server), silentTime) {
-				r.log.Warn("the connection to the file server is silent; connecting again", "volume", r.name+volumeEnd)
-				cancel()
-			}
-		}
+		r.awaitSilence(ctx, socketOf(server))
+		cancel()
 	})
 	carry(ctx, conn, server, context.Context.Err)
 	cancel()
 	listening.Wait()
+}
+
+// awaitSilence returns when the server's machine has been silent for silentTime, or ctx has ended. It looks
+// several times, because on an idle connection a single lost packet looks like a long silence.
+func (r *relay) awaitSilence(ctx context.Context, socket net.Conn) {
+	const step = silentTime / 4
+	for silent := time.Duration(0); pause(ctx, step); {
+		if !attach.Silent(socket, step) {
+			silent = 0
+		} else if silent += step; silent >= silentTime {
+			r.log.Warn("the connection to the file server is silent; connecting again", "volume", r.name+volumeEnd)
+			return
+		}
+	}
 }
 
 // link connects to the best server.

@@ -22,6 +22,9 @@ type servers struct {
 	addrs        []string
 	api          *console.Remote
 	certificates *console.Certificates // nil: no TLS
+	// useAPI means that the user has named the API, or has left it to name the servers. Otherwise any user of
+	// this machine could listen at its default address.
+	useAPI bool
 }
 
 func (s *servers) register(cmd *cobra.Command, api *console.Remote) {
@@ -86,6 +89,7 @@ func (s *servers) listed(ctx context.Context, name string) []string {
 }
 
 func (s *servers) discover(ctx context.Context, name string) error {
+	s.useAPI = true
 	f, err := Show(ctx, s.api, name)
 	if s.addrs = addrsOf(f); err == nil && len(s.addrs) == 0 {
 		return block.Errorf(block.Unavailable,
