@@ -82,7 +82,7 @@ func TestFilesAsAService(t *testing.T) {
 	g.Run("cp " + past + "/monday/a/note /mnt/home/copy")
 
 	// The only server is replaced by one that the relay has never heard of.
-	g.Run("systemctl stop firn-fs@home; echo FIRN_LISTEN=127.0.0.1:7421 > /etc/default/firn-fs@home")
+	g.Run("systemctl stop firn-fs@home; echo FIRN_LISTEN=10.0.2.15:7421 > /etc/default/firn-fs@home")
 	g.Run("systemctl start --no-block firn-fs@home; echo found > /mnt/home/a/note")
 
 	// A bind mount outlasts the mount and its relay, and gets the next one.
