@@ -323,8 +323,8 @@ func (d *disk) bear() {
 			b.done(nil, err)
 		}
 	}
-	if d.failed != nil {
-		end(d.failed)
+	if err := cmp.Or(d.failed, d.node.ending()); err != nil { // a stopping node does not wait for new jobs
+		end(err)
 		return
 	}
 	reps := make([]*replica, len(births))
@@ -391,16 +391,16 @@ func (d *disk) close(done func(error)) {
 		d.finishClose(nil, done)
 		return
 	}
-	d.log.Close(d.node.wholeErr(func(err error) {
-		if d.failed != nil {
-			err = nil // already logged
-		}
-		d.finishClose(err, done)
-	}))
+	d.log.Close(d.node.wholeErr(func(err error) { d.finishClose(err, done) }))
 }
 
 func (d *disk) finishClose(err error, done func(error)) {
-	d.aside(loop.Merge, func() { err = cmp.Or(err, d.abandon()) }, func() { done(err) })
+	d.aside(loop.Merge, func() { err = cmp.Or(err, d.abandon()) }, func() {
+		if d.failed != nil {
+			err = nil // the failure was logged, and may have left a job of the index unfinished
+		}
+		done(err)
+	})
 }
 
 // abandon releases everything but the log, whose files are closed when the process ends. It blocks.
