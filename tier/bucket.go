@@ -24,9 +24,9 @@ type Bucket interface {
 	Get(ctx context.Context, name string, off, n int64) ([]byte, error)
 	// Delete removes a name. It is not an error if the name does not exist.
 	Delete(ctx context.Context, name string) error
-	// List calls the function each for every name in a folder, until each returns false. The folder is ""
-	// or a path that ends with a slash. Names of folders end with a slash. Names whose Put has not
-	// finished may be included.
+	// List calls the callback for every name in a folder, until the callback returns false. The folder is "" or
+	// a path that ends with a slash. Names of folders end with a slash. Names whose Put has not finished may be
+	// included.
 	List(ctx context.Context, folder string, each func(name string) bool) error
 	// Next returns the names of up to max objects in a folder that sort after the name `after`, in byte
 	// order. If there are fewer than max, there are no more. Next may return the name of a subfolder

@@ -9,8 +9,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// claimName is the object that names the process that claimed the store last. Builds that do not support
-// claims ignore the object, because its name begins with checkPrefix.
+// claimName is the name of the claim object, which records the last process to claim the store. Builds that do
+// not support claims ignore the object, because its name begins with checkPrefix.
 const claimName = checkPrefix + "claim"
 
 const maxClaimBytes = 4 << 10

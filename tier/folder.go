@@ -31,8 +31,9 @@ type folder struct {
 	calls chan struct{}
 }
 
-// NewFolder returns the bucket in the folder dir. Only MakeFolder creates dir. If dir is missing,
-// its disk may not be mounted, and cold data would fill the disk below the mount point.
+// NewFolder returns the bucket in the folder dir. Only MakeFolder creates dir. The bucket never does: a missing
+// dir may mean that its disk is not mounted, and creating it would let cold data fill the file system that holds
+// the mount point.
 func NewFolder(fs vfs.FS, dir string) Bucket {
 	return &folder{fs, path.Clean(dir), make(chan struct{}, folderCalls)}
 }
@@ -79,7 +80,8 @@ func (f *folder) fail(err error) error {
 	return block.Wrap(block.Unavailable, err, "%s", f)
 }
 
-// within runs do, but returns early if ctx ends.
+// within runs the function do in a goroutine and returns its result. It returns early if ctx ends or the call
+// times out.
 func within[T any](ctx context.Context, f *folder, do func() (T, error)) (none T, err error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

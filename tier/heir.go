@@ -44,7 +44,7 @@ func NewHeir(b, from Bucket, cluster block.ClusterID, newID func() [16]byte) *St
 // IsHeir reports whether the store was created by NewHeir.
 func (s *Store) IsHeir() bool { return s.former != nil }
 
-// Former returns the id of the store that this one replaces.
+// Former returns the id of the old store, which s replaces.
 func (s *Store) Former(ctx context.Context) (block.StoreID, error) { return s.former.identity(ctx) }
 
 // Adopt copies an object from the former store, unless this store already has it.

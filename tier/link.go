@@ -46,9 +46,9 @@ func amazon(region string) *url.URL {
 	return &url.URL{Scheme: "https", Host: host}
 }
 
-// link is the HTTP transport to a server. It redirects each request to the currently known endpoint and
-// signs it for that endpoint's region, because the minio library overrides the endpoint with one from its
-// own table of Amazon's regions.
+// link is the HTTP transport to a server. The minio library overrides the endpoint with one from its own table
+// of Amazon's regions. To undo that, link redirects each request to the currently known endpoint, and signs it
+// for that endpoint's region.
 type link struct {
 	keys  *credentials.Credentials
 	at    atomic.Pointer[place]

@@ -243,7 +243,7 @@ func (b *s3) Get(ctx context.Context, name string, off, n int64) ([]byte, error)
 	}
 }
 
-// get is one attempt of Get. heard grows while bytes arrive.
+// get is one attempt of Get. It adds the number of bytes received to the counter heard as they arrive.
 func (b *s3) get(ctx context.Context, name string, off, n int64, heard *atomic.Int64) (p []byte, err error) {
 	err = b.call(ctx, func(ctx context.Context) error {
 		p = nil

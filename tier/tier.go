@@ -30,9 +30,9 @@ type Store struct {
 	cluster block.ClusterID
 	newID   func() [16]byte
 	former  *Store // see NewHeir
-	// known is the id that Identify last read, or nil. If the store has another id now, for example
-	// because a disk is not mounted and its folder is empty, then writes and deletions fail, and a
-	// missing object does not count as deleted.
+	// known is the id that Identify last read, or nil. The store's id may later change or vanish, for example if
+	// its disk is not mounted. Writes and deletions then fail, and a missing object is reported as Unavailable
+	// instead of NotFound.
 	known atomic.Pointer[block.StoreID]
 }
 
@@ -87,8 +87,8 @@ func (s *Store) Identify(ctx context.Context, create bool) (block.StoreID, error
 	return id, nil
 }
 
-// found initializes a new store by giving it an id. It fails if the store already has objects. If a
-// second read finds an id, it returns that id instead.
+// found initializes a new store by giving it an id. It first checks again for an id, which another node may have
+// written meanwhile, and returns that id if there is one. It fails if the store has objects but no id.
 func (s *Store) found(ctx context.Context) (id block.StoreID, err error) {
 	if err := s.alone(ctx); err != nil {
 		return id, err
@@ -132,7 +132,8 @@ func (s *Store) emptied() error {
 		"%s: the objects of this cluster are gone, their store's id too; see that the right folder is mounted, or the right bucket named", s)
 }
 
-// same returns an error if this is not the store that Identify found.
+// same rereads the store's id, and returns an error unless it matches the id that Identify last read. Before the
+// first successful Identify, it returns nil.
 func (s *Store) same(ctx context.Context) error {
 	known := s.known.Load()
 	if known == nil {

@@ -33,7 +33,8 @@ func Open(address string, cluster block.ClusterID) (*Store, error) {
 	return New(b, cluster, block.NewUUID), nil
 }
 
-// OpenHeir is like Open, for a store that replaces the one at the URL from: see NewHeir.
+// OpenHeir is like Open, for a store that replaces an older one. The parameter from is the URL of the old store.
+// See NewHeir.
 func OpenHeir(address, from string, cluster block.ClusterID) (*Store, error) {
 	b, err := OpenBucket(address)
 	if err != nil {

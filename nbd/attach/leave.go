@@ -13,8 +13,8 @@ import (
 // That age is fixed when the request begins. So before this package closes a connection on purpose, it
 // lowers the age for new requests, and gives the older requests time to complete.
 const (
-	// hastyOne is the age at which requests are checked if there is only one connection. The kernel's
-	// timer starts out with a granularity of seconds, and becomes this precise only after settleOne.
+	// hastyOne is the lowered age for a device with only one connection. The kernel's timer starts out with a
+	// granularity of seconds, so it honours such a short age only after the time settleOne has passed.
 	hastyOne  = 100 * time.Millisecond
 	settleOne = 1700 * time.Millisecond
 	// hastenTime limits the wait for the call that sets hastyOne, because the kernel may wait for all
@@ -23,14 +23,14 @@ const (
 	// lastOne is the grace period for requests that began while the kernel was being told that the
 	// connection is lost.
 	lastOne = 20 * time.Millisecond
-	// hastySeveral replaces hastyOne if there are several connections. The kernel repeats a request of
-	// this age on another connection, and nothing fences the first copy. So all connections are closed
-	// long before a request can reach this age.
+	// hastySeveral is the lowered age for a device with several connections. The kernel resends a request that
+	// reaches this age on another connection, and nothing stops the first copy from taking effect later. To
+	// prevent that, leave closes all connections after settleSeveral, long before a request can reach this age.
 	hastySeveral  = time.Second
 	settleSeveral = 200 * time.Millisecond
 )
 
-// refusedAs reports whether a server refused an option with r.
+// refusedAs reports whether a server refused a handshake option with the reply code r.
 func refusedAs(err error, r wire.OptReply) bool {
 	var refused *client.OptionError
 	return errors.As(err, &refused) && refused.Reply == r
@@ -66,7 +66,7 @@ func (d *Device) leave(ctx context.Context, seen Status) {
 	d.shutAll()
 }
 
-// rest waits until over is closed, limit has passed, or a connection has ended.
+// rest waits until the channel over is closed, the time limit has passed, a connection has ended, or ctx ends.
 func (d *Device) rest(ctx context.Context, over <-chan struct{}, limit time.Duration) {
 	timer := time.NewTimer(limit)
 	defer timer.Stop()

@@ -92,7 +92,7 @@ func (d *Device) connected() bool {
 	return d.kernel.Connected(s.Index, s.Backend)
 }
 
-// hurts makes Run check the connections.
+// hurts signals Run that a connection may have ended, so that Run checks the connections. It does not block.
 func (d *Device) hurts() {
 	select {
 	case d.hurt <- struct{}{}:
@@ -151,8 +151,8 @@ func (d *Device) restore(ctx context.Context, added func()) error {
 			return d.end(err)
 		}
 		if text := err.Error(); text != said {
-			// Log this rarely, because logs may be kept in memory. Comparing the texts is not enough:
-			// they name a port, which may differ each time.
+			// Rate-limit this warning, because logs may be kept in memory. Logging only when the error text
+			// changes is not enough: the text includes a port number, which may differ on each attempt.
 			if now := d.cfg.Clock.Now(); said == "" || now.Sub(logged) > logEvery {
 				d.cfg.Log.Warn("cannot connect; still trying", "volume", d.cfg.Export, "err", err)
 				logged = now
@@ -329,8 +329,8 @@ func (d *Device) taken(i, fd int, before Status) {
 	d.changed()
 }
 
-// dialAny enters the export as connection 0 of a new incarnation. It tries the gateways one after
-// another, beginning with the one in use.
+// dialAny opens the export as connection 0 of a new incarnation (see wire.Session). It tries the gateways one
+// after another, beginning with the one in use.
 func (d *Device) dialAny(ctx context.Context) (int, client.Export, error) {
 	d.mu.Lock()
 	first := cmp.Or(d.next, d.status.Gateway)
@@ -364,11 +364,11 @@ func (d *Device) dialAny(ctx context.Context) (int, client.Export, error) {
 		d.cfg.Export)
 }
 
-// tryGateway first queries the export, which shows quickly whether the server is there at all. Entering
-// the export may take longer.
+// tryGateway first queries the export, which shows quickly whether the server is there at all. Only then does it
+// open the export, which may take longer.
 //
-// tryGateway does not enter a volume that is attached to another device of this machine. The server would
-// mistake that device's connections for stale ones of the same session, and close them.
+// tryGateway does not open a volume that is attached to another device of this machine. The server would mistake
+// that device's connections for stale ones of the same session, and close them.
 func (d *Device) tryGateway(ctx context.Context, addr string) (int, client.Export, error) {
 	export, err := d.info(ctx, addr)
 	if err == nil && d.Status().Index < 0 {
@@ -465,7 +465,8 @@ func (d *Device) options(addr string, number uint32) client.Options {
 	return client.Options{Export: d.export(), Session: session, Host: host, TLS: d.cfg.tlsOf(addr)}
 }
 
-// enter makes a connection that is ready for the kernel.
+// enter connects to addr, completes the NBD handshake, and returns a socket that can be handed to the kernel.
+// number is the connection's index within the session.
 func (d *Device) enter(ctx context.Context, addr string, number uint32) (int, client.Export, error) {
 	ctx, cancel := context.WithTimeout(ctx, enterTime)
 	defer cancel()

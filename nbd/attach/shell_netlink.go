@@ -44,12 +44,12 @@ const (
 const (
 	// deadForEver stands for "no limit", because the kernel requires a limit.
 	deadForEver = 100 * 365 * 24 * time.Hour
-	// lookEvery is for devices without a RequestTime. A request of that age makes the kernel check
-	// whether the request's connection was lost or replaced. A shorter time would fill the kernel's
-	// log, which gets a line for each check.
+	// lookEvery is the interval at which the kernel checks whether the connection of an unanswered request was
+	// lost or replaced. It applies to devices without a RequestTime. A shorter time would fill the kernel's log,
+	// which gets a line for each check.
 	lookEvery = 2 * time.Second
-	// requestTimeOld is the request time of a device without a RequestTime, if the driver does not
-	// detect replaced connections (before Linux 5.8).
+	// requestTimeOld is the fallback request timeout for old drivers, which do not detect replaced connections
+	// (before Linux 5.8). It applies only to devices without a RequestTime.
 	requestTimeOld = 5 * time.Second
 	// maxSectors is the device's maximum request size in KiB. The driver's default is 128.
 	maxSectors = 1024
@@ -165,8 +165,8 @@ func indexOf(data []byte) (int, error) {
 	return index, ad.Err()
 }
 
-// call sends one command. answered says that the kernel replies to this command. Otherwise call asks for
-// a netlink acknowledgement.
+// call sends one command. Pass answered as true if the kernel sends a reply to this command. If it is false,
+// call asks for a netlink acknowledgement instead.
 func (k *netlinkKernel) call(command uint8, answered bool, fill func(*netlink.AttributeEncoder)) ([]byte, error) {
 	ae := netlink.NewAttributeEncoder()
 	fill(ae)
@@ -296,8 +296,8 @@ func (k *netlinkKernel) RequestTime(index int, backend string, d time.Duration) 
 }
 
 // Lost implements Kernel. It sets a request time, so that the driver requeues a request at its next check
-// instead of waiting on the dead connection. The function taken also relies on the request time to
-// recognize the device's sockets.
+// instead of waiting on the dead connection. Reconnect needs a request time too: without one, it cannot see
+// whether the kernel has adopted a socket (see the function taken).
 func (k *netlinkKernel) Lost(index int, backend string) error {
 	if !repeats(index) {
 		return nil
@@ -319,8 +319,9 @@ func (k *netlinkKernel) Restored(index int, backend string, fd int) error {
 	return k.RequestTime(index, backend, 0)
 }
 
-// Watch implements Kernel. The driver resets the age to 30 s whenever a request time is set. Since Linux
-// 6.11, this call waits for requests in flight. The wait was removed in 6.12.121, 6.18.y and 6.19.
+// Watch implements Kernel. The driver resets the age at which it checks requests to 30 s whenever a request time
+// is set. Since Linux 6.11, this call waits for requests in flight. The wait was removed in 6.12.121, 6.18.y and
+// 6.19.
 func (k *netlinkKernel) Watch(index int, age time.Duration) error {
 	if !repeats(index) {
 		return nil

@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	// keepIdle and keepEvery, in seconds, and keepTries are the TCP keep-alive settings, which detect a
-	// dead idle connection. silence is the timeout for a connection with unacknowledged data: see silent.
+	// keepIdle, keepEvery (both in seconds) and keepTries are the TCP keep-alive settings, which detect a dead
+	// idle connection. The constant silence is the timeout for a connection with unacknowledged data (see the
+	// function silent).
 	keepIdle  = 5
 	keepEvery = 3
 	keepTries = 3
@@ -124,9 +125,10 @@ func (s *slot) release() {
 	}
 }
 
-// watch detects when one of a device's connections ends. Arriving data must not wake it. Go's poller
-// cannot tell the two apart on a socket, so it polls an epoll instance that can. A blocking poll would cost
-// a thread for each device.
+// watch detects when one of a device's connections ends. It must not wake up for incoming data, but Go's poller
+// cannot distinguish data from a hangup on a socket. So the sockets are registered, for hangups only, in a
+// separate epoll instance, and Go's poller waits on that instance. A blocking poll would cost a thread for each
+// device.
 type watch struct {
 	d     *Device
 	epoll *os.File
@@ -169,12 +171,12 @@ func (w *watch) failed(err error) {
 }
 
 func (w *watch) close() {
-	w.epoll.SetReadDeadline(time.Unix(1, 0)) // if this fails, so has run
+	w.epoll.SetReadDeadline(time.Unix(1, 0)) // stops w.run; if this call fails, w.run has failed too
 	<-w.over
 	w.epoll.Close()
 }
 
-// run notifies Run of each socket that has ended, until close.
+// run notifies Device.Run of each socket that has ended, until watch.close is called.
 func (w *watch) run() {
 	defer close(w.over)
 	var waitErr error

@@ -11,18 +11,18 @@ import (
 // maxTurns is how many queries may be connecting to one server at a time.
 const maxTurns = 4
 
-// Turns makes many devices take turns when they query a server, which each does before it connects. If
-// hundreds came at once, as after the server's restart, their handshakes would slow each other beyond
-// infoTime or exceed the server's limit, and so would every later attempt.
+// Turns limits how many devices query one server at a time. Each device queries the server before it connects.
+// If hundreds did so at once, as after a server restart, their handshakes would take longer than infoTime or
+// exceed the server's limit. Every later attempt would then fail in the same way.
 //
-// A turn ends before the export is named, so an export that does not answer delays no other. The zero value
-// is ready for use.
+// A device's turn ends before it sends the export's name, so an unresponsive export does not delay queries for
+// other exports. The zero value is ready for use.
 type Turns struct {
 	mu      sync.Mutex
 	servers map[string]*line
 }
 
-// line is the queue for one server. Turns.mu guards reached and silent.
+// line is the queue for one server. Turns.mu guards the fields reached and silent.
 type line struct {
 	turns chan struct{}
 	// reached counts the turns in which the server answered.
@@ -31,9 +31,10 @@ type line struct {
 	silent chan struct{}
 }
 
-// take waits for a turn. The first call of pass ends it: with nil if the server has answered, and with
-// context.DeadlineExceeded after a timeout. If a turn times out and the server answered nobody meanwhile, all
-// waiters fail, so they move on as quickly as a single device would.
+// take waits for a turn. The caller ends the turn by calling the returned function pass: with nil if the server
+// has answered, or with context.DeadlineExceeded after a timeout. Only the first call counts. If a turn times
+// out and the server answered nobody meanwhile, all waiters fail, so they move on as quickly as a single device
+// would.
 func (t *Turns) take(ctx context.Context, addr string) (pass func(error), err error) {
 	if t == nil {
 		return func(error) {}, nil

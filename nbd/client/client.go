@@ -1,7 +1,9 @@
-// Package client is an NBD client. It supports the fixed newstyle handshake, TLS, structured
-// replies, extended headers, base:allocation, and any number of requests in flight. Package attach
-// connects devices with it, and tests and benchmarks use it. It checks everything that the server
-// sends except the data itself.
+// Package client is an NBD client. It supports the fixed newstyle handshake, TLS, structured replies, extended
+// headers, base:allocation, and any number of requests in flight. Package attach connects devices with it, and
+// tests and benchmarks use it. It checks everything that the server sends except the data itself.
+//
+// To "enter" an export means to select it and finish the handshake, after which the connection carries I/O
+// requests.
 package client
 
 import (
@@ -33,19 +35,19 @@ type Options struct {
 	TLS *tls.Config
 	// Extended makes extended headers mandatory.
 	Extended bool
-	// ExportName enters the export by NBD_OPT_EXPORT_NAME, as old clients do. The client also does
+	// ExportName, if true, selects the export with NBD_OPT_EXPORT_NAME, as old clients do. The client also does
 	// that if the server does not support NBD_OPT_GO.
 	ExportName bool
-	// Session, if not zero, is sent to the server. The server then lets the client enter the export
-	// only once the connections that this one replaces have ended. A server that does not support
-	// the option is accepted too; Export.Session reports whether the server supports it.
+	// Session, if not zero, is sent to the server. The server then delays the end of the handshake until the
+	// older connections that this connection replaces have ended. A server that does not support the option is
+	// accepted too; Export.Session reports whether the server supports it.
 	Session wire.Session
 	// Host, if not zero, is sent to the server. A server that does not support the option is
 	// accepted, unless Host.Exclusive is set.
 	Host wire.Host
 }
 
-// Conn is a connection that has entered an export. Its methods may be called concurrently.
+// Conn is a connection to an export, with the handshake completed. Its methods may be called concurrently.
 type Conn struct {
 	nc      net.Conn
 	r       *bufio.Reader
@@ -89,8 +91,7 @@ func (e *OptionError) Error() string {
 	return fmt.Sprintf("NBD option %d refused with %#x: %s", e.Option, uint32(e.Reply), e.Text)
 }
 
-// Dial connects to addr ("HOST:PORT" or "unix:PATH") and enters an export. ctx limits the
-// handshake.
+// Dial connects to addr ("HOST:PORT" or "unix:PATH") and opens an export. ctx limits the handshake.
 func Dial(ctx context.Context, addr string, o Options) (*Conn, error) {
 	nc, err := dial(ctx, addr)
 	if err != nil {
@@ -125,7 +126,7 @@ func NamedTLS(config *tls.Config, addr string) *tls.Config {
 	return out
 }
 
-// Connect enters an export over nc, and takes over nc.
+// Connect opens an export over the existing connection nc, and takes ownership of nc.
 func Connect(ctx context.Context, nc net.Conn, o Options) (*Conn, error) {
 	c, err := handshake(ctx, nc, bufio.NewReaderSize(nc, 256<<10), o)
 	if err != nil {
@@ -135,7 +136,8 @@ func Connect(ctx context.Context, nc net.Conn, o Options) (*Conn, error) {
 	return c, nil
 }
 
-// handshake enters an export. r reads from nc. If it fails, it closes nc.
+// handshake runs the NBD handshake on nc and opens an export. r must read from nc. On failure, handshake closes
+// nc.
 func handshake(ctx context.Context, nc net.Conn, r *bufio.Reader, o Options) (*Conn, error) {
 	stop := context.AfterFunc(ctx, func() { nc.Close() })
 	c := &Conn{nc: nc, r: r, calls: map[uint64]*Call{}, over: make(chan struct{})}
@@ -167,10 +169,10 @@ func (c *Conn) startTLS(ctx context.Context, config *tls.Config) error {
 	return nil
 }
 
-// Enter enters an export with simple replies and returns the connection. No data from the server is left
-// in a buffer. The caller can pass the socket to a kernel. With Options.TLS the connection is a
-// *tls.Conn, which no kernel can use directly. ctx limits the handshake. If the server refuses, the error
-// is an *OptionError.
+// Enter connects to addr, opens an export with simple replies, and returns the raw connection. No data from the
+// server is left in a buffer, so the caller can pass the socket to a kernel. With Options.TLS the connection is
+// a *tls.Conn, which no kernel can use directly. ctx limits the handshake. If the server refuses, the error is
+// an *OptionError.
 func Enter(ctx context.Context, addr string, o Options) (net.Conn, Export, error) {
 	nc, err := dial(ctx, addr)
 	if err != nil {
@@ -209,7 +211,7 @@ func List(ctx context.Context, nc net.Conn) ([]Export, error) {
 	return exports, c.option(wire.OptAbort, nil, nil)
 }
 
-// Info queries an export without entering it.
+// Info queries an export without opening it.
 func Info(ctx context.Context, addr, name string) (Export, error) {
 	return InfoTLS(ctx, addr, name, nil)
 }
@@ -219,8 +221,8 @@ func InfoTLS(ctx context.Context, addr, name string, config *tls.Config) (Export
 	return InfoReached(ctx, addr, name, config, func() {})
 }
 
-// InfoReached is InfoTLS. It calls reached once the server has greeted and TLS has begun: what follows depends
-// on the export.
+// InfoReached is like InfoTLS, but calls reached after the server's greeting and the TLS handshake, if any. At
+// that point the server is known to respond, and any further delay is due to the export.
 func InfoReached(ctx context.Context, addr, name string, config *tls.Config, reached func()) (Export, error) {
 	nc, err := dial(ctx, addr)
 	if err != nil {
@@ -410,7 +412,7 @@ func (c *Conn) tellSession(s wire.Session) (bool, error) {
 	return err == nil, err
 }
 
-// Export returns what the server said about the export when it was entered.
+// Export returns what the server said about the export during the handshake.
 func (c *Conn) Export() Export { return c.info }
 
 // Close disconnects properly: the server first finishes the requests in flight. Unanswered calls

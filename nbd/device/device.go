@@ -46,8 +46,8 @@ func Info(g block.Geometry) nbd.Info {
 	}
 }
 
-// Export returns an export of d for a client that enters it. close is called when the client's
-// connection has ended.
+// Export returns an export of d for one client connection. close is called when the client's connection has
+// ended.
 func Export(d block.Device, close func()) *nbd.Export {
 	return &nbd.Export{Info: Info(d.Geometry()), Backend: Backend(d), Close: close}
 }

@@ -18,15 +18,15 @@ type Device struct {
 	next  chan int
 }
 
-// New returns a device that uses conns. There must be at least one connection, and all must have entered
-// the same export.
+// New returns a device that uses conns. There must be at least one connection, and all must be connected to the
+// same export.
 func New(conns ...*client.Conn) *Device {
 	d := &Device{conns: conns, next: make(chan int, 1)}
 	d.next <- 0
 	return d
 }
 
-// Geometry returns what the server said when the first connection entered the export.
+// Geometry returns what the server reported in the handshake of the first connection.
 func (d *Device) Geometry() block.Geometry {
 	e := d.conns[0].Export()
 	return block.Geometry{Name: e.Name, SizeBytes: int64(e.Bytes), LogicalBlockBytes: 512,

@@ -6,8 +6,8 @@ type Host struct {
 	Name string
 	// Exclusive asks that no other host may use the export while this one does.
 	Exclusive bool
-	// Tenure is 0 for a new device. Otherwise it is the tenure that the server reported when this device
-	// last entered the export.
+	// Tenure is 0 for a new device. Otherwise it is the tenure that the server reported when this device last
+	// connected to the export.
 	Tenure uint64
 }
 

@@ -123,7 +123,7 @@ func AppendSimpleReply(dst []byte, cookie uint64, e Errno) []byte {
 // Reply is the header of a simple reply, or of a chunk of a structured reply.
 type Reply struct {
 	Cookie uint64
-	// Simple means that Errno is set. Otherwise Type and Length are.
+	// Simple is true for a simple reply, which uses Errno. A chunk uses Type and Length instead.
 	Simple bool
 	Errno  Errno
 	// Done marks the last chunk. It is always set for a simple reply.

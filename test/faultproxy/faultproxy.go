@@ -82,8 +82,8 @@ func (p *Proxy) listen() error {
 // Addr returns the address for clients.
 func (p *Proxy) Addr() string { return p.addr }
 
-// Set changes the mode and the delay from now on. The delay applies to each read in each direction,
-// and only in mode Pass.
+// Set changes the mode and the delay from now on. The delay applies to each read, in each direction that the
+// mode does not block.
 func (p *Proxy) Set(m Mode, delay time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

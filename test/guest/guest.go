@@ -263,8 +263,8 @@ func commandLine(cfg Config) string {
 	return strings.TrimSpace(always + cfg.Append)
 }
 
-// processor turns off fast string instructions. With them, Linux copies and clears memory by `rep movsb` and
-// `rep stosb`, which QEMU emulates one byte at a time.
+// processor is QEMU's -cpu option. It turns off fast string instructions. With them, Linux copies and clears
+// memory by `rep movsb` and `rep stosb`, which QEMU emulates one byte at a time.
 const processor = "max,la57=off,erms=off,fsrm=off"
 
 // arguments returns QEMU's arguments.

@@ -22,11 +22,10 @@ const LongPassed = "test/long-passed"
 // WantsRecord is the message that a test logs to have a long run record its success in LongPassed.
 const WantsRecord = "a pass is recorded in " + LongPassed
 
-// LeftToLong reports whether the calling test should return at once because it runs only in `make
-// test-long`. If so, it notes that in the output of `make test`. checked lists the files and folders that
-// the test covers, relative to the repository root. If checked is not empty, the test also runs in `make
-// test` whenever those paths, or the test's own file, have changed since the commit that LongPassed
-// records for the test.
+// LeftToLong reports whether the calling test should return at once because it runs only in `make test-long`. If
+// so, it notes that in the output of `make test`. The argument checked lists the files and folders that the test
+// covers, relative to the repository root. If checked is not empty, the test also runs in `make test` whenever
+// those paths, or the test's own file, have changed since the commit that LongPassed records for the test.
 func LeftToLong(t testing.TB, checked ...string) bool {
 	t.Helper()
 	if Long {

@@ -93,7 +93,8 @@ func (a *attachment) readNear(off int64, n int, done func([]byte, error)) {
 // evict data.
 const aheadBytes = 2 << 20
 
-// goOn makes most reads begin where the previous one ended, like those of a sequential reader.
+// goOn returns the first sector of the next read. To imitate a sequential reader, that is usually the sector at
+// which the previous read ended. Otherwise it is the argument from.
 func (a *attachment) goOn(dice int, from, n, sectors int64) int64 {
 	if dice%8 != 0 && a.at+n <= sectors {
 		from = a.at

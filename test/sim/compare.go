@@ -74,10 +74,10 @@ func (c *Cluster) compare(r *Report) error {
 	if err = c.awaitObjects(); err == nil || !c.restored {
 		return err
 	}
-	// Restored metadata may lack the last claim on the store. The cluster then suspects that a copy of it
-	// uses the store (T9), and deletes no objects until an operator runs "firn tier claim". That includes
-	// finishing an interrupted deletion. The claim cannot hide a real loss: an object that is in use
-	// keeps its record, so the check still fails if that object is missing.
+	// Restored metadata may lack the last claim on the store. The cluster then suspects that a copy of it uses
+	// the store (T9), and deletes no objects until an operator runs "firn tier claim". Until then it does not
+	// finish interrupted deletions either, so do what the operator would do. The claim cannot hide a real loss:
+	// an object that is in use keeps its record, so the check still fails if that object is missing.
 	c.logf("the operator claims the object store: %v", err)
 	if err := meta.OwnStore(c.ctx, c.Meta.Client()); err != nil {
 		return err

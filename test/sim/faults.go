@@ -16,8 +16,8 @@ type faults struct {
 	counts  map[string]int
 }
 
-// fault is one kind of fault. strike returns false if the fault is not possible now. weight is its
-// relative frequency.
+// fault is one kind of fault. The function strike injects it, or returns false if that is not possible now.
+// weight is the fault's relative frequency.
 type fault struct {
 	name   string
 	weight int
@@ -120,7 +120,8 @@ func (f *faults) isolate(s *storage) bool {
 	return true
 }
 
-// isolate disconnects a node and its coordinator from all other processes. If cut is false, it reconnects them.
+// isolate disconnects a node and its coordinator from the other nodes and from all gateways. If cut is false, it
+// reconnects them.
 func (c *Cluster) isolate(s *storage, cut bool) {
 	for _, me := range []string{nodeName(s.id), coordinatorName(s.id)} {
 		for _, o := range c.names(nodeName(s.id)) {
@@ -397,7 +398,8 @@ func (f *faults) heal() {
 	c.logf("all faults end")
 }
 
-// names returns all processes on the network except those of one node.
+// names returns the network names of all gateways and nodes, except for the node named by the argument. It does
+// not include coordinators.
 func (c *Cluster) names(but string) []string {
 	var out []string
 	for _, s := range c.nodes {

@@ -42,8 +42,8 @@ type seat struct {
 // under load, for which it implements gateway.Surroundings.
 type process struct {
 	seat   *seat
-	loop   *loop.Sim   // the loop of client
-	loops  []*loop.Sim // loop, plus the second loop if Options.TwoLoops is set
+	loop   *loop.Sim   // the loop on which process.client runs
+	loops  []*loop.Sim // all loops: the one above, plus a second if Options.TwoLoops is set
 	meta   *meta.MemClient
 	client *cluster.Client // the client that serves the volume under load
 	beside *cluster.Client // the client of the last loop; it reads snapshots
@@ -61,9 +61,9 @@ type attachment struct {
 	volume *gateway.Volume
 	since  clock.Instant // when the volume became ready for the load
 	over   bool
-	// leaving means that the volume is being handed over, so the load starts no new operations.
-	// Operations in flight must succeed, unless forced is set. forced means that the hand-over was forced
-	// or took too long.
+	// leaving means that the volume is being handed over, so the load starts no new operations. Operations in
+	// flight must still succeed, unless the field forced is true, which it is if the hand-over was forced or
+	// took too long.
 	leaving, forced bool
 	at              int64 // the sector after the end of the last sequential read
 }
@@ -74,7 +74,7 @@ func (c *Cluster) addSeat(name string, up func(*attachment), died func(*process)
 	return s
 }
 
-// start starts the process. It attaches the volume whenever the seat is wanted.
+// start starts the process. The process attaches the volume whenever seat.wanted is true.
 func (s *seat) start() {
 	c := s.c
 	g := &process{seat: s, meta: c.Meta.Client()}
@@ -163,7 +163,7 @@ func (g *process) stay() {
 		Lost:  func(error) { g.loop.Post(g.stay) }})
 }
 
-// enter acquires the volume as soon as the seat is wanted, and again whenever the volume is lost.
+// enter acquires the volume as soon as seat.wanted is true, and again whenever the volume is lost.
 func (g *process) enter() {
 	c := g.seat.c
 	if !g.seat.wanted {

@@ -64,6 +64,6 @@ func (z *resizer) resize(a *attachment) {
 	})
 }
 
-// errNotNow is the result of a resize that was refused at once. It tells the workload that the resize was
-// not canceled by a hand-over.
+// errNotNow is the result of a resize that was refused because a snapshot was being taken. It is a distinct
+// value so that the workload does not mistake it for a cancellation by a hand-over.
 var errNotNow = block.Errorf(block.Canceled, "a snapshot is being taken")

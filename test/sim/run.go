@@ -59,8 +59,8 @@ type Report struct {
 	// Ended is the number of groups that were removed because no volume used them.
 	Ended int
 	Work  Work
-	// Survivors means that everything was read again after a total power failure, with one node
-	// missing.
+	// Survivors is true if the final check passed: all data was read back after all nodes lost power and one of
+	// them stayed down.
 	Survivors bool
 }
 
@@ -124,8 +124,8 @@ func (r Report) String() string {
 		r.Survivors)
 }
 
-// entropy guards crypto/rand.Reader. A run replaces the Reader with a seeded source, because the Raft
-// library draws its election timeouts from it. Only one run at a time may hold entropy.
+// entropy guards crypto/rand.Reader. A run replaces the Reader with a seeded source, because the Raft library
+// draws its election timeouts from it. The Reader is global, so each run holds this mutex throughout.
 var entropy sync.Mutex
 
 type seeded struct{ *randv2.ChaCha8 }
@@ -268,8 +268,8 @@ func (c *Cluster) verify(w *workload) error {
 	return w.fault
 }
 
-// finale cuts the power of all nodes, restarts all but one, and reads everything again.
-// Acknowledged data must be on any majority.
+// finale cuts the power of all nodes, restarts all but one, and reads everything again. Any majority of the
+// replicas must be able to serve all acknowledged data.
 func (c *Cluster) finale(w *workload) error {
 	for _, s := range c.nodes {
 		s.broken = s == c.victim

@@ -28,14 +28,14 @@ type snapper struct {
 	fault   error
 
 	shots   []*shot
-	pending *stamp.Cut // the cut of the snapshot in progress; by is the attachment that takes it
+	pending *stamp.Cut // checks the snapshot in progress, which the attachment snapper.by is taking
 	by      *attachment
 	reader  *shotReader
 
 	asked, taken, read, removed int
 	longest                     time.Duration
-	// listed counts the blocks that were listed as changed between two snapshots, and differing those
-	// that differ.
+	// listed counts the blocks that were reported as changed between two snapshots. differing counts the blocks
+	// whose content really differs.
 	listed, differing int
 }
 

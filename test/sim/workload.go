@@ -27,7 +27,7 @@ type workload struct {
 	inFlight map[*operation]struct{}
 	open     []change // unanswered changes, in order; they may still take effect
 	ended    uint64
-	failed   uint64        // included in ended; all failed for an excused reason
+	failed   uint64        // ended operations that failed with an error that the function excused allows
 	stall    time.Duration // longest duration of a successful operation
 	fault    error
 	trace    trace
@@ -82,7 +82,7 @@ func (w *workload) exported(now *attachment) {
 	w.open = kept
 }
 
-// change begins a change of n sectors. The caller must call answered with the outcome of the change.
+// change begins a change of n sectors. The caller must pass the outcome of the change to the returned function.
 func (w *workload) change(by *attachment, what string, from, n int64, p []byte) (op *operation, answered func(error)) {
 	op = w.begin(by, what, from*stamp.SectorBytes, n*stamp.SectorBytes)
 	wr := w.history.Begin(0, from, n, p)

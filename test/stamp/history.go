@@ -56,8 +56,8 @@ type write struct {
 	over instant
 }
 
-// landing is a write from the point of view of one of its sectors. While a write of many blocks is
-// in flight, it may have reached one block and not another.
+// landing is the state of one write in one of its sectors. It is tracked per sector because, while a write of
+// many blocks is in flight, it may have reached one block and not another.
 type landing struct {
 	*write
 	// seen is the end of the first read of this sector that returned the write.
@@ -69,9 +69,9 @@ func (l *landing) done() instant { return min(l.acked, l.seen) }
 // bound returns the instant by which the write has taken effect, if it ever does.
 func (l *landing) bound() instant { return min(l.done(), l.over) }
 
-// History records every write to one volume, and checks reads against them. A read must return the
-// value of a write that began before the read ended. No other write may both begin and end between the
-// end of that write and the start of the read. Once a read has returned a value, the write of that value
+// History records every write to one volume, and checks reads against them. A read must return the value of a
+// write that began before the read ended. That write must not be stale. It is stale if another write began after
+// it had ended, and ended before the read began. Once a read has returned a value, the write of that value
 // counts as done, so later reads never return an older one. All methods are safe for concurrent use.
 type History struct {
 	volume [16]byte

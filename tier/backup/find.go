@@ -52,16 +52,16 @@ func (s *Store) All(ctx context.Context) (all []*Manifest, bad []error, err erro
 	return s.read(ctx, entries)
 }
 
-// Find returns the newest backup of a volume taken at or before until. volume is a UUID, or the volume's name
-// at that time. Find first compares the name with each volume's newest backup at or before until. If none
-// matches, it searches the older backups too. The error is of kind NotFound if there is no match, and
-// Invalid if several volumes had that name.
+// Find returns a volume's newest backup that was taken no later than the cutoff time `until`. The argument
+// volume is a UUID, or the name that the volume had at that time. Find first looks for the name in each volume's
+// newest backup up to the cutoff. If none matches, it searches the older backups too. The error is of kind
+// NotFound if there is no match, and Invalid if several volumes had that name.
 func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Manifest, error) {
 	volumes, err := s.Volumes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var last, before, after [][]Entry // per volume, relative to until: the newest before, all before, all after
+	var last, before, after [][]Entry // per volume: the newest backup up to the cutoff, all up to it, all after it
 	for _, v := range volumes {
 		all, err := s.Backups(ctx, v)
 		if err != nil {

@@ -18,7 +18,8 @@ import (
 const (
 	// formatVersion is the version that this build writes, and the newest that it reads.
 	formatVersion = 1
-	// PartChunks is the number of chunks whose objects one table lists.
+	// PartChunks is the number of chunks in a part. A volume is divided into parts, and each part has one table,
+	// which lists the objects of its chunks.
 	PartChunks = 8192
 	// MaxObjects is how many objects a chunk may be spread over. At that limit, the newest are merged.
 	MaxObjects = 8

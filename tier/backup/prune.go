@@ -14,8 +14,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Keep is a retention policy for a volume's backups. Each rule keeps the newest backup in each of the
-// last count periods that have a backup.
+// Keep is a retention policy for a volume's backups. Each rule has a count N and a period, such as a day. It
+// keeps the newest backup in each of the last N periods that have a backup.
 type Keep []rule
 
 type rule struct {
@@ -68,8 +68,8 @@ type Pruned struct {
 	Deleted int
 }
 
-// Prune removes the backups of a volume that keep does not retain. It deletes objects that no backup
-// has needed for a day, and the leftovers of backups that died. Backups may run at the same time.
+// Prune removes the backups of a volume that the retention policy does not keep. It deletes objects that no
+// backup has needed for a day, and the leftovers of backups that died. Backups may run at the same time.
 func (s *Store) Prune(ctx context.Context, v block.VolumeID, keep Keep) (out Pruned, err error) {
 	marks, err := s.entries(ctx, v, running)
 	if err != nil {
@@ -166,8 +166,8 @@ func (s *Store) delete(ctx context.Context, name string) error {
 	return err
 }
 
-// prunePart deletes the objects and tables of a part that no backup in all needs. It deletes one only if
-// known returns true for the backup that wrote it, which means that this backup has ended.
+// prunePart deletes a part's objects and tables that none of the given manifests needs. It deletes only those
+// written by a backup that is known to have ended, as reported by the callback known.
 func (s *Store) prunePart(ctx context.Context, v block.VolumeID, part int, all []*Manifest,
 	known func(ID) bool) (int, error) {
 	needed := map[string]bool{}

@@ -57,7 +57,7 @@ type Content struct {
 	// tables caches the most recent tables, by part: the one for the current read, and the one for
 	// read-ahead.
 	tables map[int]Table
-	// ahead are the chunks that are being read, in their order.
+	// ahead holds the chunks that are being read ahead, in ascending order.
 	ahead []*fetch
 	free  [][]byte
 }
@@ -89,8 +89,8 @@ func (c *Content) Close() error {
 // Size returns the size of the disk in bytes.
 func (c *Content) Size() int64 { return c.m.SizeBytes }
 
-// next returns the first chunk at or after from that has objects, and those objects. objects is nil if
-// there is no such chunk.
+// next returns the first chunk that has objects, starting the search at the given chunk, together with those
+// objects. The slice is nil if there is no such chunk.
 func (c *Content) next(ctx context.Context, from block.Chunk) (at block.Chunk, objects []Object, err error) {
 	for _, ref := range c.m.Tables {
 		if ref.Part < int(from)/PartChunks {

@@ -36,7 +36,8 @@ const (
 type digest = [sha256.Size]byte
 
 // unfinished returns the backups whose objects may be reused, newest first. Those backups may still be running.
-// It omits backups that a complete backup has built on, since their marks would be renewed forever.
+// It omits backups that a finished backup has already built on. Otherwise each new backup would renew their
+// marks (see protect), and they would never expire.
 func (w *writing) unfinished(ctx context.Context) (out []ID, err error) {
 	marks, err := insist(ctx, w.Store, func() ([]Entry, error) { return w.entries(ctx, w.m.Volume, running) })
 	if err != nil {
@@ -60,9 +61,9 @@ func (w *writing) unfinished(ctx context.Context) (out []ID, err error) {
 	return out, nil
 }
 
-// protect keeps prune from deleting the objects of the resumed backups, for aliveFor. It writes two marks
-// for each of them. One marks the resumed backup as running, which protects it while it has no manifest.
-// The other names it as a base of this backup, which protects it if it gets a manifest.
+// protect keeps Prune from deleting the objects of the resumed backups, for the duration aliveFor. It writes two
+// marks for each of them. One marks the resumed backup as running, which protects it while it has no manifest.
+// The other names it as a base of the backup being written, which protects it if it gets a manifest.
 func (w *writing) protect(ctx context.Context) error {
 	for _, id := range w.resumed {
 		if err := w.Begin(ctx, w.m.Volume, w.m.ID, &Manifest{ID: id}); err != nil {
@@ -78,8 +79,8 @@ func (w *writing) protect(ctx context.Context) error {
 // receipts holds what is known about the objects in one part.
 type receipts struct {
 	part int
-	// earlier maps an object's digest to the backup that stored it. The field there lists the names in
-	// the part's folder when work on the part began. Neither changes afterwards.
+	// earlier maps an object's digest to the backup that stored it. The slice `there` holds the names that were
+	// in the part's folder when work on the part began. Neither field changes afterwards.
 	earlier map[digest]ID
 	there   []string
 

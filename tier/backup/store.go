@@ -28,8 +28,8 @@ const (
 	uuidLen     = 36
 )
 
-// A volume's folder is named volumePrefix plus its UUID, and has the subfolders below. Every other
-// subfolder holds one part of the volume.
+// A volume's folder is named volumePrefix plus its UUID. The other constants here name three of its subfolders.
+// Every other subfolder holds one part of the volume.
 const (
 	volumePrefix = "volume-"
 	manifests    = "manifests/"

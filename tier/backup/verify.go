@@ -81,8 +81,8 @@ func (s *Store) Verify(ctx context.Context, all []*Manifest, progress func(done,
 	return out, nil
 }
 
-// needed returns the objects of a part, each with the backups that need it. If note is set, it records
-// the error in each backup whose table is damaged.
+// needed maps each object of a part to the indexes of the given backups that need it. If the argument note is
+// true, it records the error in each backup whose table is damaged.
 func (s *Store) needed(ctx context.Context, all []Verified, part int, note bool) (map[placed][]int, error) {
 	out := map[placed][]int{}
 	for i := range all {

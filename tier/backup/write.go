@@ -18,10 +18,10 @@ import (
 // Disk is the snapshot that a backup is made of. Ranges are in bytes, ascending, and may reach beyond
 // what was asked for. Read is called concurrently.
 type Disk interface {
-	// Data calls the function each for the ranges that may hold something other than zeros.
+	// Data calls the callback for each range that may hold something other than zeros.
 	Data(ctx context.Context, from, to int64, each func(from, to int64)) error
-	// Changes calls the function each for the ranges that may differ from the backup that this one builds
-	// on. It returns an error of kind NotFound if the changes are unknown.
+	// Changes calls the callback for each range that may differ from the base backup, on which the new backup
+	// builds. It returns an error of kind NotFound if the changes are unknown.
 	Changes(ctx context.Context, from, to int64, each func(from, to int64)) error
 	// Read fills p from off, within the size of the disk.
 	Read(ctx context.Context, p []byte, off int64) error
@@ -44,15 +44,15 @@ func (s *Store) Begin(ctx context.Context, v block.VolumeID, id ID, base *Manife
 	return s.put(ctx, folderOf(v)+running+e.stamped()+"-"+e.base.String(), []byte("a backup runs\n"))
 }
 
-// Abandon records that a backup for which Begin was called has failed, so that its base's snapshot is
-// no longer kept for it. Without Abandon, the backup counts as running for aliveFor.
+// Abandon records that a backup has failed after Begin. The snapshot of its base backup then no longer has to be
+// kept for it. Without Abandon, the backup counts as running for aliveFor.
 func (s *Store) Abandon(ctx context.Context, v block.VolumeID, id ID) error {
 	e := Entry{ID: id, Taken: s.now()}
 	return s.bucket.Put(ctx, folderOf(v)+removed+e.stamped(), []byte("this backup has failed\n"))
 }
 
-// isAlive reports whether a note in the store is younger than aliveFor. A backup that died counts as
-// running until then.
+// isAlive reports whether e, a running mark or a removal note, is no older than aliveFor. A backup that died
+// counts as running until its last mark has reached that age.
 func (s *Store) isAlive(e Entry) bool { return s.now().Sub(e.Taken) <= aliveFor }
 
 // bitmap has a bit for each block of a chunk.
@@ -288,8 +288,9 @@ func (w *writing) check(ctx context.Context, part int) error {
 	return err
 }
 
-// chunk stores the changed blocks of a chunk, and returns the chunk's objects. need marks the blocks
-// that may differ from old. If whole is set, all blocks are stored.
+// chunk stores the changed blocks of a chunk, and returns the chunk's objects. The slice old holds the chunk's
+// objects in the base backup, and the bitmap need marks the blocks that may have changed since. If whole is
+// true, all blocks are stored.
 func (w *writing) chunk(ctx context.Context, sent *receipts, c block.Chunk, need *bitmap, old []Object,
 	whole bool) ([]Object, error) {
 	data := <-w.buffers
@@ -363,10 +364,11 @@ func (w *writing) chunk(ctx context.Context, sent *receipts, c block.Chunk, need
 	return append([]Object{o}, old...), err
 }
 
-// merge makes room for another object of a chunk. It adds the blocks of the newest objects to need, and
-// returns the objects that remain. If none remains, the chunk must be stored whole. The newest object is
-// always merged. An older object is merged only if all newer data together are at least as large as that
-// object, so that a small change seldom causes the whole chunk to be stored.
+// merge makes room for another object of a chunk. It marks the blocks of the newest objects in the bitmap need,
+// so that they are stored again in the new object, and returns the objects that remain. If none remains, the
+// chunk must be stored whole. The newest object is always merged. An older object is merged only if all newer
+// data together are at least as large as that object, so that a small change seldom causes the whole chunk to be
+// stored.
 func (w *writing) merge(ctx context.Context, c block.Chunk, need *bitmap, old []Object) ([]Object, error) {
 	n, newer := 1, need.bytes()+int64(old[0].Bytes)
 	for ; n < len(old) && int64(old[n].Bytes) <= newer; n++ {
@@ -401,8 +403,8 @@ var zeros [block.Size]byte
 
 func isZero(p []byte) bool { return bytes.Equal(p, zeros[:]) }
 
-// load reads the blocks of a chunk that need marks, or all of them if need is nil, into their places in
-// p. Bytes beyond the end of the disk are zeroed.
+// load reads blocks of a chunk into their places in p: those marked in the bitmap need, or all if the bitmap is
+// nil. Bytes beyond the end of the disk are zeroed.
 func (w *writing) load(ctx context.Context, p []byte, c block.Chunk, need *bitmap) error {
 	begin := block.Offset(c, 0)
 	size := int(min(block.ChunkBytes, w.m.SizeBytes-begin))
@@ -424,13 +426,13 @@ func (w *writing) load(ctx context.Context, p []byte, c block.Chunk, need *bitma
 	return nil
 }
 
-// Superseded returns the backups of a volume whose snapshots are no longer needed. held lists the backups
-// that still have a snapshot. A snapshot is needed if it belongs to the newest finished backup in held, to a
-// running backup, or to the base of a running backup. Backups of other stores are not returned.
+// Superseded returns the backups of a volume whose snapshots are no longer needed. The argument held lists the
+// backups that still have a snapshot. A snapshot is needed if it belongs to the newest finished backup in that
+// list, to a running backup, or to the base of a running backup. Backups of other stores are not returned.
 //
-// silent lists the running backups that began more than markEvery ago, and so should be reading their
-// snapshots by now. If such a snapshot has no reader, its backup was killed: remove the snapshot, and
-// call Superseded again without that backup.
+// The result silent lists the running backups that began more than markEvery ago, and so should be reading their
+// snapshots by now. If such a snapshot has no reader, its backup was killed: remove the snapshot, and call
+// Superseded again without that backup.
 func (s *Store) Superseded(ctx context.Context, v block.VolumeID, held []ID) (out, silent []ID, err error) {
 	finished, err := s.entries(ctx, v, manifests)
 	if err != nil {
