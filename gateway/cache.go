@@ -11,11 +11,11 @@ import (
 // ReadMemory and Hits, must be called on the volume's loop. Blocks are numbered from the start of
 // the volume.
 type Cache interface {
-	// Begin is called before all other methods. changing reports whether a change of any of the blocks [from,
-	// to) may be in flight. The Cache must call changing only on the volume's loop.
+	// Begin is called before all other methods. The callback "changing" reports whether a change of any of the
+	// blocks [from, to) may be in flight. The Cache must call it only on the volume's loop.
 	Begin(changing func(from, to uint64) bool)
-	// Drop must be called before a change of the blocks [from, to) is sent. From then until the change
-	// is answered, changing must report these blocks.
+	// Drop must be called before a change of the blocks [from, to) is sent. From then until the change is answered,
+	// the callback passed to Begin must return true for these blocks.
 	Drop(from, to uint64)
 	// Resize must be called before anyone sees a new size.
 	Resize(sizeBytes int64)
@@ -45,7 +45,8 @@ func (v *Volume) readBlocks(ctx context.Context, s span, done func([]payload.Pie
 	v.backend.Read(ctx, block.ChunkAt(off), block.IndexAt(off), count, done)
 }
 
-// sending must be called before the holder of m sends a change of the blocks s (K1).
+// sending records in m that a change is being sent, and drops the blocks of s from the cache. The holder of m must
+// call it before it sends a change of these blocks (K1).
 func (v *Volume) sending(m *mark, s span) {
 	m.sent = true
 	if v.cache != nil {

@@ -44,8 +44,8 @@ type edge struct {
 	piece  int // index in change.pieces
 	at     int // offset of the block in the piece's buffer
 	lo, hi int
-	// drop means that the change writes zeros here, and that the block need not be written if it
-	// already reads as zeros.
+	// drop is true if the change writes zeros here. The write of this block is then skipped if the block already
+	// reads as zeros.
 	drop bool
 }
 
@@ -264,7 +264,7 @@ func (c *change) addZero(from, to int64) {
 	p.kind, p.chunk, p.at, p.count = pieceZero, block.ChunkAt(from), block.IndexAt(from), int((to-from)/block.Size)
 }
 
-// start runs on the loop.
+// start checks the change, and then requests its claim or hands it to the merger. It runs on the loop.
 func (c *change) start() {
 	if err := c.check(); err != nil {
 		c.fail(err)

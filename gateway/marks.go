@@ -17,28 +17,28 @@ func spanOf(off, n int64) span {
 	return span{uint64(off / block.Size), uint64((off + n + block.Size - 1) / block.Size)}
 }
 
-// mark is one operation's claim on its blocks. granted is called at once, or when the earlier
-// claims on these blocks are released.
+// mark is one operation's claim on its blocks. Its callback, granted, is called at once if the blocks are free, and
+// otherwise when the earlier claims on them are released.
 type mark struct {
 	span
 	granted func()
 	sent    bool // its holder has sent a change
 
-	// before is the number of claims that this one waits for. after lists the claims that wait for
-	// this one, oldest first.
+	// The field "before" counts the claims that this claim waits for. The field "after" lists the claims that wait
+	// for this claim, oldest first.
 	before int
 	after  []*mark
 }
 
 // marks holds the claims on the blocks of a volume. Granted claims never overlap (W2). A claim also
 // waits for earlier claims that are still waiting, so claims are granted in order and none starves.
-// This is the only record of changes in flight. The cache consults it through changing.
+// This is the only record of changes in flight. The cache consults it through marks.changing.
 //
-// Each block has a queue of claims, but only the tail is stored: last maps blocks to the newest claim
-// on them. A new claim waits for the claims that it finds there. Each of those has waited for its
-// predecessor on the same blocks. So when a claim is granted, no earlier one is left. A new claim
-// replaces the runs that it covers, adds one run and splits at most two. The cost of claim and release
-// therefore depends on the overlapping runs, not on the number of waiting claims.
+// Each block has a queue of claims, but only the tail is stored: the field "last" maps runs of blocks to the newest
+// claim on them. A new claim waits for the claims that it finds there. Each of those has waited for its predecessor
+// on the same blocks. So when a claim is granted, no earlier one is left. A new claim replaces the runs that it
+// covers, adds one run and splits at most two. The cost of claiming and releasing therefore depends on the
+// overlapping runs, not on the number of waiting claims.
 type marks struct {
 	// last is sorted and disjoint. Blocks outside all runs are not claimed.
 	last []run
@@ -57,8 +57,9 @@ func (ms *marks) search(b uint64) int {
 	return sort.Search(len(ms.last), func(i int) bool { return ms.last[i].to > b })
 }
 
-// changing reports whether a change of any of the blocks [from, to) may be in flight. Only the newest
-// claim on each block is stored. If that claim is waiting, changing assumes that the holder has sent a change.
+// changing reports whether a change of any of the blocks [from, to) may be in flight. Only the newest claim on each
+// block is stored. If that claim is still waiting, an earlier claim holds the blocks, and is assumed to have sent a
+// change.
 func (ms *marks) changing(from, to uint64) bool {
 	for i := ms.search(from); i < len(ms.last) && ms.last[i].from < to; i++ {
 		if m := ms.last[i].of; m.sent || m.before > 0 {

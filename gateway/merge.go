@@ -28,7 +28,7 @@ type merger struct {
 	queue []*change
 	// left is how many changes of the current batch have not ended.
 	left int
-	// several means that the current or last batch consisted of more than one request.
+	// several is true if the current or last batch consisted of more than one request.
 	several bool
 	// gathering means that the next batch is waiting for mergeWait to pass.
 	gathering bool

@@ -21,9 +21,9 @@ const (
 	// The clients that were cut off reconnect at once. Without the pause, they would take the volume back
 	// before the clients that it was released for could get it.
 	yieldTime = 5 * time.Second
-	// askTime applies to a client that has moved here. It is how long this gateway waits for the owner
-	// to answer a release request before it tries to attach the volume anyway. The wait is short
-	// because the client has other gateways to try.
+	// askTime is how long this gateway waits for the owner to answer a release request with cause Moved. Then it
+	// tries to attach the volume anyway. The wait is short because the client that has moved here has other
+	// gateways to try.
 	askTime = 500 * time.Millisecond
 	// deferTime is how long a patient use (Use.Patient) waits before it attaches a volume that has become free,
 	// so that the gateway that asked for the release gets the volume first.
@@ -316,7 +316,8 @@ func (o *Ownership) rest() {
 	}
 }
 
-// tend sets a timer that attaches the volume for the patient uses, if no gateway has the volume by then.
+// tend sets a timer that attaches the volume for the waiting uses that have Use.Patient set, if no gateway has the
+// volume by then.
 func (o *Ownership) tend(after time.Duration) {
 	if o.retry != nil {
 		o.retry.Stop()
@@ -381,9 +382,9 @@ func (o *Ownership) seek(u *Use) {
 	})
 }
 
-// answered handles the answer to the release request that was sent for u. Even if the answer is Busy, the
-// attach starts and waits a while, since the connections of the other gateway's clients may be about to close.
-// Only an Ordered request fails at once on Busy.
+// answered handles the answer to the release request that was sent for u. Even if the answer is Busy, it starts to
+// attach: the attach waits a while for the volume, and the connections of the other gateway's clients may be about
+// to close. Only an Ordered request fails at once on Busy.
 func (o *Ownership) answered(u *Use, a Answer, clients int, err error) {
 	switch {
 	case errors.Is(err, block.Denied):
@@ -470,7 +471,8 @@ func (o *Ownership) lost(v *Volume, err error) {
 	o.left(err)
 }
 
-// left is called when the volume is no longer here. Uses that have not left get err.
+// left is called when the volume is no longer attached here. It ends each granted Use and passes err to its Lost
+// callback. Then it answers the waiting releases, and tries again to admit the waiting uses.
 func (o *Ownership) left(err error) {
 	if o.idle != nil {
 		o.idle.Stop()

@@ -13,8 +13,8 @@ import (
 
 var _ block.Device = (*Volume)(nil)
 
-// waiter lets a caller wait for an operation on the loop. If the operation is answered first, the caller owns
-// the operation again. If the caller gives up first, the loop keeps it and still finishes it.
+// waiter lets a caller wait for an operation on the loop. If the operation is answered first, ownership of it
+// returns to the caller. If the caller gives up first, the loop keeps the operation and still finishes it.
 type waiter struct {
 	state atomic.Int32
 	woken chan struct{} // has capacity 1
@@ -79,7 +79,7 @@ func newPending(v *Volume) *pending {
 	return p
 }
 
-// ended is called on the loop.
+// ended is called on the loop when the change has finished. It returns the change's budget and wakes the caller.
 func (p *pending) ended() {
 	p.v.budget.Release(p.weight)
 	if !p.answer() {
@@ -107,7 +107,8 @@ func (p *pending) left() {
 	p.part()
 }
 
-// part is called once when the caller no longer needs p, and once when the core does not. The second call recycles p.
+// part is called twice for an abandoned change: once when the caller has given up, and once when the change has
+// finished, in either order. The second call recycles p.
 func (p *pending) part() {
 	if p.parted {
 		p.recycle()
@@ -242,7 +243,8 @@ func (p *pendingRead) wait(ctx context.Context) bool {
 	return p.waiter.wait(ctx)
 }
 
-// ended is called on the loop.
+// ended is called on the loop when the read has finished. It wakes the caller, or cleans up if the caller has given
+// up.
 func (p *pendingRead) ended() {
 	if !p.answer() {
 		p.v.stats.abandoned.Add(1)

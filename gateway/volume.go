@@ -41,9 +41,9 @@ type Volume struct {
 	// any more. An operation larger than the whole budget takes all of it.
 	budget      *semaphore.Weighted
 	budgetBytes int64
-	// slow is a second budget. A read that has waited for slowAfter moves its share from budget to slow, so
-	// that it does not hold up other operations. This happens, for example, when an object store does not
-	// answer.
+	// slow is a second budget, for slow reads. A read that has waited for slowAfter moves its share from v.budget
+	// to v.slow, so that it does not hold up other operations. This happens, for example, when an object store does
+	// not answer.
 	slow      *semaphore.Weighted
 	slowAfter time.Duration
 	changes   sync.Pool // *pending

@@ -1,6 +1,6 @@
-// Package block is Firn's vocabulary: identifiers, sizes, positions, versions, the closed set of
-// error kinds, and the Device that frontends serve. It imports only the standard library, and every
-// other package may import it.
+// Package block is Firn's vocabulary: identifiers, sizes, positions, versions, the closed set of error kinds, and
+// the Device that frontends serve. It imports only the standard library and package payload, and every other
+// package may import it.
 package block
 
 import (

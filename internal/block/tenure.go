@@ -19,9 +19,9 @@ type Tenure struct {
 // it may be open at once.
 func (t Tenure) Frozen() bool { return t.Epoch == 0 && t.Nonce != 0 }
 
-// Continues reports whether t, the tenure that a new attachment has replaced, is the tenure old, so that the
-// volume has not changed in between. t.Seen must be higher than old.Seen: Raft indexes only rise, unless a
-// group's disks were rolled back to an older state.
+// Continues reports whether t and old describe the same tenure, which means that the volume has not changed since
+// old was recorded. t is the tenure that a new attachment has replaced. t.Seen must be higher than old.Seen: Raft
+// indexes only rise, unless a group's disks were rolled back to an older state.
 func (t Tenure) Continues(old Tenure) bool {
 	newer := t.Seen > old.Seen
 	t.Seen = old.Seen

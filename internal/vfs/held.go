@@ -90,8 +90,8 @@ func (l *holds) find(name string) (h *heldFolder, rel string) {
 	return h, rel
 }
 
-// in calls f with an open folder and a name relative to it. The folder is the held one that contains
-// name, or else the working directory. It retries f after EINTR.
+// in resolves name to an open folder and a path relative to it, and calls f with both. The folder is the held
+// folder that contains name, or else the working directory. f is retried after EINTR.
 func (s *OS) in(name string, f func(dir int, rel string) error) error {
 	again := func(dir int, rel string) error {
 		for {

@@ -59,7 +59,7 @@ func (p *Pool) giveBack() bool {
 	return len(victims) > 0
 }
 
-// OpenFiles returns how many files are open in the process.
+// OpenFiles returns how many file descriptors the pool has open.
 func (p *Pool) OpenFiles() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -127,7 +127,7 @@ type pooled struct {
 	cached  bool // Bypass(false) was called last
 }
 
-// take returns the file and reopens it if necessary. After a successful take, the caller must call give.
+// take returns the file and reopens it if necessary. If it succeeds, the caller must call h.give afterwards.
 func (h *pooled) take() (File, error) {
 	p := h.pool
 	p.mu.Lock()
@@ -196,7 +196,7 @@ func (h *pooled) use(do func(f File) error) error {
 	return do(f)
 }
 
-// change is like use, for calls that a Sync must follow.
+// change is like pooled.use, for calls that modify the file. The file then stays open until it has been synced.
 func (h *pooled) change(do func(f File) error) error {
 	return h.use(func(f File) error {
 		err := do(f)

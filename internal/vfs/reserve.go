@@ -30,7 +30,7 @@ type Reserve struct {
 	mu      sync.Mutex
 	held    int64 // bytes
 	drawn   bool  // part of the reserve was released and not yet refilled
-	serving bool  // Serve was called: a write that finds no space waits for it
+	serving bool  // Serve was called, so writes wait for free space instead of failing
 	ended   bool
 	waiting int
 	again   chan struct{} // closed and replaced when waiting writes should retry
@@ -132,8 +132,8 @@ func IsNoSpace(err error) bool {
 	return errors.Is(err, block.NoSpace) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// makeRoom reports whether to retry a write that found no space. waits records whether the caller
-// is counted in r.waiting.
+// makeRoom releases a step of the reserve or waits for space, and reports whether to retry a write that found no
+// space. *waits records whether the caller is counted in r.waiting.
 func (r *Reserve) makeRoom(waits *bool) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -95,7 +95,8 @@ type node struct {
 	dir  bool
 	file simData
 
-	// For folders: the current names, the durable names, and the changes that lead from durable to names.
+	// For folders: the current entries, the durable entries, and the unsynced changes that turn the durable entries
+	// into the current ones.
 	names   map[string]*node
 	durable map[string]*node
 	changes []change
@@ -170,7 +171,8 @@ func (s *Sim) SetCapacity(n int64) {
 // else.
 func (s *Sim) Kill(err error) { s.dead = err }
 
-// ask runs at the beginning of every call, with mu held.
+// ask returns the error that the Rule or Kill injects into the call c, or nil. It runs at the beginning of every
+// call, with mu held.
 func (s *Sim) ask(c Call) error {
 	if s.dead == nil && s.rule != nil {
 		if err := s.rule(c); err != nil {

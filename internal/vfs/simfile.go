@@ -38,7 +38,8 @@ type page struct {
 	// lost is data dropped by a failed sync. It is still readable, but never reaches the disk.
 	lost     *[simPage]byte
 	lostMask uint8
-	// before is the durable content from before the last sync that changed the page. It is kept only for stale reads.
+	// before holds the durable content as it was until the last sync that changed the page. It is kept only for
+	// stale reads.
 	before *[simPage]byte
 }
 

@@ -27,13 +27,14 @@ import (
 const (
 	// leaseTime is how long the locks of a silent client last.
 	leaseTime = 15 * time.Second
-	// graceTime is how long a new server waits for clients to reclaim, unless all have done so. An idle
-	// client notices the new server only when it renews its lease.
+	// graceTime is how long a new server waits for clients to reclaim their locks. The wait ends early once all
+	// have done so. It is longer than the lease, because an idle client notices the new server only when it renews
+	// its lease.
 	graceTime = 2 * leaseTime
 	// nfsThreads is how many requests are in flight at most.
 	nfsThreads = 32
-	// nfsBlockBytes is the largest read or write. The default depends on the machine's memory, but
-	// clients keep what their first server has told them.
+	// nfsBlockBytes is the largest read or write. It must be the same on all servers, because clients keep the
+	// limit that their first server gave them. The kernel's default would depend on the machine's memory.
 	nfsBlockBytes = 1 << 20
 	// nfsAddr is where the NFS server listens, in a network namespace that has nothing but loopback.
 	nfsAddr = "127.0.0.1:2049"
@@ -41,7 +42,7 @@ const (
 	// async, a request is durable before its reply.
 	exportFlags  = 0x2 | 0x400 | 0x2000
 	readOnlyFlag = 0x1
-	// caches is where the server looks up what is exported, and to whom.
+	// caches is the folder of the kernel's RPC caches, in which the server looks up what is exported, and to whom.
 	caches = "/proc/thread-self/net/rpc/"
 )
 
@@ -72,7 +73,8 @@ func newThread(host string, flags int) (*thread, error) {
 func (t *thread) run() {
 	runtime.LockOSThread() // for good, so that the thread ends with this goroutine
 	if unix.Gettid() == unix.Getpid() {
-		// The main thread never ends, and would keep the namespaces. While it is locked, run gets another.
+		// The main thread never ends, so it would keep the namespaces alive. Keep it locked, which forces the
+		// new goroutine onto another thread.
 		defer runtime.UnlockOSThread()
 		var other sync.WaitGroup
 		other.Go(t.run)
@@ -104,8 +106,8 @@ func (t *thread) close() {
 	t.ended.Wait()
 }
 
-// nfsd is an instance of the kernel's NFS server. It needs none of the usual daemons: its exports are
-// written into the kernel's caches, and track keeps its list of clients.
+// nfsd is an instance of the kernel's NFS server. It needs none of the usual daemons: its exports are written
+// straight into the kernel's caches, and the track method maintains its list of clients.
 type nfsd struct {
 	place  place
 	thread *thread
@@ -113,12 +115,12 @@ type nfsd struct {
 
 	stopTracking context.CancelFunc
 	tracking     sync.WaitGroup
-	// tracked means that the kernel has read the list of clients.
+	// tracked is true once the kernel has read the list of clients.
 	tracked atomic.Bool
 }
 
-// startNFS exports the file system that is mounted in p. volume is its UUID. fail is called if the list
-// of clients cannot be kept, before the kernel learns that. For mayForget, see clients.
+// startNFS exports the file system that is mounted in p. volume is the volume's UUID. If the list of clients cannot
+// be updated, fail is called before the kernel is told of the error. For mayForget, see clients.mayForget.
 func startNFS(p place, volume string, fail func(error), mayForget func() bool) (*nfsd, error) {
 	list, err := openClients(p.state(), volume)
 	if err != nil {
@@ -159,7 +161,8 @@ func tell(path string, line any) error {
 	return errors.Join(err, f.Close())
 }
 
-// configure runs in the server's namespace.
+// configure mounts the NFS server's control files, and sets its options, socket and root export. It must run in the
+// server's namespace.
 func (n *nfsd) configure() error {
 	p := n.place
 	if err := loopbackUp(); err != nil {
@@ -203,8 +206,9 @@ func (n *nfsd) configure() error {
 
 func cache(name string) string { return caches + name + "/channel" }
 
-// never returns the expiry of entries that nobody renews. Older kernels take only 32 bits, and will be
-// gone by the end of those.
+// never returns the expiry time, in Unix seconds, for cache entries that must not expire. Older kernels accept only
+// 32 bits, so it is the largest such value until two years before that date. By then those kernels will be out of
+// use.
 func never() int64 {
 	if soon := time.Now().AddDate(2, 0, 0); soon.Unix() > math.MaxInt32 {
 		return soon.AddDate(100, 0, 0).Unix()
@@ -212,7 +216,8 @@ func never() int64 {
 	return math.MaxInt32
 }
 
-// addExport runs in the server's namespace. File handles hold fsid, and do not depend on the device.
+// addExport exports path. It must run in the server's namespace. File handles identify the export by fsid, so they
+// do not depend on the device.
 func addExport(path string, fsid uint32, flags int) error {
 	return errors.Join(
 		tell(cache("nfsd.export"), fmt.Sprintf(`firn \x%x %d %d 65534 65534 %d`, path, never(), flags, fsid)),
@@ -228,8 +233,8 @@ func (n *nfsd) export(path string, fsid uint32) error {
 	return n.thread.do(func() error { return addExport(path, fsid, exportFlags|readOnlyFlag) })
 }
 
-// staleTime is how long the kernel remembers that an export has ended. It keeps clients waiting for up
-// to 30 s with handles that it knows nothing of.
+// staleTime is how long the kernel remembers that an export has ended, and so refuses its file handles at once. A
+// client that uses a handle of an unknown export is kept waiting for up to 30 s instead.
 const staleTime = 24 * time.Hour
 
 // unexport makes the handles of an export stale. The kernel lets go of the mount within a minute.
@@ -247,10 +252,11 @@ func refuseHandles(key string) error {
 	return tell(cache("nfsd.fh"), fmt.Sprintf("%s %d", key, time.Now().Add(staleTime).Unix()))
 }
 
-// maxQuestionBytes bounds the kernel's questions about handles that one call answers.
+// maxQuestionBytes limits how much of the kernel's pending file handle lookups one call of refuseOthers reads.
 const maxQuestionBytes = 64 << 10
 
-// refuseOthers makes the handles stale that clients are waiting for, except those with a known fsid.
+// refuseOthers answers the kernel's pending file handle lookups, which clients are waiting for. It declares a
+// handle stale unless its fsid is listed in known.
 func (n *nfsd) refuseOthers(known []uint32) error {
 	return n.thread.do(func() error {
 		f, err := os.Open(cache("nfsd.fh"))
@@ -284,9 +290,9 @@ func loopbackUp() error {
 	return unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, req)
 }
 
-// track answers the kernel's messages about clients. The pipe appears while the server starts, and the
-// kernel waits a second for its reader. The kernel waits forever for the reply to a message that was
-// read, so track goes on after an error of the list.
+// track answers the kernel's messages about clients, which arrive on a pipe. The pipe appears while the server
+// starts, and the kernel waits one second for a reader to open it. Once a message has been read, the kernel waits
+// forever for the reply, so track keeps replying even if the list of clients cannot be written.
 func (n *nfsd) track(ctx context.Context, fail func(error)) error {
 	var pipe *os.File
 	if err := role.AwaitReady(ctx, func(context.Context) (err error) {
@@ -345,7 +351,7 @@ func (n *nfsd) openFiles() (count int) {
 	return count
 }
 
-// stop waits for the requests in flight, and so for the device.
+// stop stops the NFS server. It waits for the requests in flight, so it blocks while the device does not answer.
 func (n *nfsd) stop() error {
 	err := errors.Join(n.place.stopThreads(), n.thread.do(func() error {
 		// If the server never ran, its export would keep the file system mounted.

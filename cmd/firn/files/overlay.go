@@ -15,12 +15,12 @@ const (
 	maxOverlayBytes = 4 << 30
 )
 
-// overlay is a snapshot that seems to be writable, as an nbd.Backend. XFS must replay its log before a
-// snapshot shows all that was confirmed. Those writes go to a file without a name, and never reach the
+// overlay is an nbd.Backend that makes a snapshot appear writable. XFS must replay its log before a snapshot shows
+// all acknowledged writes. What the replay writes goes to an unlinked temporary file, and never reaches the
 // cluster.
 type overlay struct {
 	bytes int64
-	// below reads from the snapshot.
+	// below is the function that reads from the underlying snapshot.
 	below func(p []byte, off int64) error
 
 	mu   sync.Mutex

@@ -37,7 +37,7 @@ const (
 	parallelReads = 8
 )
 
-// past shows the snapshots of a volume in pastFolder, read-only, during one run of the NFS server. That
+// past exposes the snapshots of a volume in pastFolder, read-only, during one run of the NFS server. That
 // folder is a tmpfs, and each snapshot is an export of its own below it:
 //
 //	nfsd ── XFS ── nbd ── overlay ── reader ── gateway
@@ -53,7 +53,7 @@ type past struct {
 	gateways *gateways
 
 	shown  map[string]*shown    // by the snapshot's id
-	failed map[string]time.Time // likewise
+	failed map[string]time.Time // when the mount last failed, by the snapshot's id
 }
 
 // shown is a snapshot that is mounted, or was about to be.
@@ -89,7 +89,8 @@ func (p *past) open() error {
 	return nil
 }
 
-// follow shows the snapshots in each of the answers until ctx ends. Then it unmounts everything.
+// follow keeps the mounted snapshots in step with the snapshot list in each of the gateway's answers. When ctx
+// ends, it unmounts everything.
 func (p *past) follow(ctx context.Context, answers <-chan *clusterpb.ReportFileServerResponse) {
 	for ctx.Err() == nil {
 		select {
@@ -122,8 +123,8 @@ func (p *past) match(ctx context.Context, list []*clusterpb.Snapshot) {
 	for _, one := range list {
 		known = append(known, fsidOf(one))
 	}
-	// Hosts may have files open in snapshots that were removed under an earlier server. Until those are
-	// refused, they reclaim nothing else, and their locks are at stake.
+	// Hosts may have files open in snapshots that were removed while an earlier server ran. Until this server
+	// refuses those file handles, the hosts reclaim nothing else, and so risk losing their locks.
 	refuse := func() {
 		if err := p.nfs.refuseOthers(known); err != nil {
 			p.log.Warn("cannot refuse the files of removed snapshots", "folder", p.top(), "err", err)
@@ -147,7 +148,8 @@ func fsidOf(one *clusterpb.Snapshot) uint32 {
 	return firstSnapshotID | binary.BigEndian.Uint32(id[:])%firstSnapshotID
 }
 
-// showTime bounds the mount of one snapshot. It may have been removed meanwhile, and others wait.
+// showTime limits how long mounting one snapshot may take. The snapshot may have been removed meanwhile, and the
+// other snapshots are waiting for their turn.
 const showTime = 2 * time.Minute
 
 func (p *past) show(ctx context.Context, one *clusterpb.Snapshot) (err error) {
@@ -171,32 +173,33 @@ func (p *past) show(ctx context.Context, one *clusterpb.Snapshot) (err error) {
 	if err != nil {
 		return err
 	}
-	// Hosts see only the folder data, as in the file system itself.
+	// Hosts see only the snapshot's dataFolder, just as in the live file system.
 	whole := p.place.staging()
 	if err := mount(device, whole, "xfs", unix.MS_RDONLY, "nouuid"); err != nil {
 		return err
 	}
 	data := filepath.Join(whole, dataFolder)
-	if _, err = os.Stat(data); errors.Is(err, fs.ErrNotExist) { // it was taken before the first server ran
+	if _, err = os.Stat(data); errors.Is(err, fs.ErrNotExist) { // the snapshot predates the first server
 		err = os.Mkdir(s.path, 0o755)
 	} else if err = mount(data, s.path, "", unix.MS_BIND, ""); err == nil {
 		err = p.nfs.export(s.path, s.fsid)
 	}
-	// The new time makes hosts forget what they have seen of the folder before it was mounted.
+	// Updating the modification time makes hosts drop what they cached of the folder before the mount.
 	if err = errors.Join(err, unmount(whole), os.Chtimes(p.top(), time.Now(), time.Now())); err == nil {
 		p.shown[one.Id] = s
 	}
 	return err
 }
 
-// attach makes a snapshot with an overlay a device, until ctx ends. It returns the device's path.
+// attach puts an overlay on a snapshot, and serves the result as an NBD device until ctx ends. It returns the
+// device's path.
 func (p *past) attach(ctx context.Context, s *shown, one *clusterpb.Snapshot) (_ string, err error) {
 	r := &reader{gateways: p.gateways, id: one.Id}
 	s.overlay, err = newOverlay(one.SizeBytes, func(p []byte, off int64) error { return r.read(ctx, p, off) })
 	if err != nil {
 		return "", err
 	}
-	// The path of a socket may have only 107 bytes, so it goes through the open folder.
+	// The path of a socket is limited to 107 bytes, so refer to the folder by its file descriptor.
 	dir, err := os.Open(string(p.place))
 	if err != nil {
 		return "", err
@@ -227,7 +230,8 @@ func (p *past) attach(ctx context.Context, s *shown, one *clusterpb.Snapshot) (_
 	if err := p.place.noteDevice(s.note(), d.Status().Index); err != nil {
 		return "", errors.Join(err, attach.Disconnect(d.Status().Index), d.Close())
 	}
-	// Nobody answers the device from then on, so a mount or a thread of the NFS server would wait forever.
+	// Disconnect the device when ctx ends. Nothing serves it after that, so a mount or a thread of the NFS server
+	// would otherwise wait for it forever.
 	s.tasks.Go(func() {
 		<-ctx.Done()
 		if err := p.place.disconnect(s.note()); err != nil {
@@ -237,7 +241,8 @@ func (p *past) attach(ctx context.Context, s *shown, one *clusterpb.Snapshot) (_
 	return d.Path(), d.Close()
 }
 
-// hide undoes show, however far that has come. Programs that have its files open get errors.
+// hide undoes a call of show, even one that failed halfway. Programs that have the snapshot's files open get
+// errors.
 func (p *past) hide(s *shown) {
 	err := errors.Join(p.nfs.unexport(s.path, s.fsid), unmount(s.path))
 	s.stop()

@@ -25,7 +25,8 @@ import (
 const (
 	// dataFolder is the folder of the XFS that hosts see.
 	dataFolder = "data"
-	// deviceNote is the file that names the volume's device. Those of snapshots begin with it.
+	// deviceNote is the name of the file that records the volume's device. The files that record the devices of
+	// snapshots have this name as a prefix.
 	deviceNote = "device"
 )
 
@@ -42,10 +43,10 @@ func (p place) state() string              { return p.path("xfs", "state") }
 func (p place) pipes() string              { return p.path("pipes") }
 func (p place) control(file string) string { return p.path("nfsd", file) }
 
-// lockTime is how long a server waits until what its predecessor left has been swept.
+// lockTime is how long a server waits for the lock, which its predecessor's sweeper holds while it cleans up.
 const lockTime = 5 * time.Second
 
-// lock takes the place for this process and its sweeper.
+// lock locks the folder p for this process and its sweeper (see startSweeper).
 func (p place) lock(ctx context.Context) (*os.File, error) {
 	if err := os.MkdirAll(string(p), 0o700); err != nil {
 		return nil, err
@@ -77,12 +78,13 @@ func identity(index int) string {
 	return id
 }
 
-// noteDevice records a device in the file note, for disconnect.
+// noteDevice records a device's identity in the file named by note, so that disconnect can find the device.
 func (p place) noteDevice(note string, index int) error {
 	return os.WriteFile(p.path(note), []byte(identity(index)), 0o600)
 }
 
-// disconnect ends a device, if it is still there. Requests in flight fail, and its volume is free.
+// disconnect disconnects the device recorded in the file named by note, if it is still connected. Requests in
+// flight fail, and the device's volume is released.
 func (p place) disconnect(note string) error {
 	text, err := os.ReadFile(p.path(note))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -108,8 +110,9 @@ func (p place) stopThreads() error {
 	return nil
 }
 
-// sweep ends what a dead server has left. For the file system, that is like a loss of power. The devices
-// go first: nobody would connect them again, so the rest might wait for them forever.
+// sweep removes the devices, NFS threads and mounts that a dead server has left. For the file system, that is like
+// a loss of power. The devices go first: nobody would reconnect them, so the other steps might block on them
+// forever.
 func (p place) sweep() error {
 	names, err := os.ReadDir(string(p))
 	for _, name := range names {
@@ -140,14 +143,15 @@ func unmount(target string) error {
 	return fmt.Errorf("unmount %s: %w", target, err)
 }
 
-// startSweeper starts a process that sweeps the place when this one ends. Without it, the kernel would
-// keep the volume for a server that was killed, and no standby could take over. The sweeper shares
-// lock. stop lets it sweep, and waits for its end.
+// startSweeper starts the sweeper, a process that calls p.sweep when this process ends. Without it, the kernel
+// would keep the volume for a server that was killed, and no standby could take over. The sweeper inherits the lock
+// file. The returned stop function tells it to sweep now, and waits for it to exit.
 func (p place) startSweeper(lock *os.File, stderr io.Writer) (stop func() error, err error) {
 	cmd := role.Self("fs", "sweep", string(p))
 	cmd.Stderr, cmd.ExtraFiles = stderr, []*os.File{lock}
-	// The pipe stays open as long as a thread of this process waits for the device. The signal comes
-	// nevertheless, but is lost if the sweeper is still starting.
+	// The sweeper learns of this process's death in two ways: its standard input closes, and it gets a signal. Both
+	// are needed. The pipe stays open as long as a thread of this process is blocked on the device. The signal is
+	// sent even then, but is lost if the sweeper is still starting.
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGUSR1
 	alive, err := cmd.StdinPipe()
 	if err != nil {

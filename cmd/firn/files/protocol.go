@@ -29,7 +29,8 @@ const (
 )
 
 type request struct {
-	// Run asks for a connection to that run of the NFS server. Host names the client, for people.
+	// Run, if set, asks for an NFS connection, and is the id of the wanted run of the NFS server (report.Run). Host
+	// is the client's name, for display.
 	Run  uint64 `json:"run,omitzero"`
 	Host string `json:"host,omitzero"`
 	// Details asks for the hosts and the number of open files.
@@ -52,11 +53,11 @@ type report struct {
 	Name string `json:"name"`
 	Host string `json:"host"`
 	Role string `json:"role"`
-	// Problem is why the role is waiting, or why the file system does not grow.
+	// Problem explains why the server has the role "waiting", or why the file system cannot grow.
 	Problem string `json:"problem,omitzero"`
 
-	// Advertised is the address under which the cluster knows this server, and Peers are the addresses
-	// of all that it knows for the file system.
+	// Advertised is the address under which the cluster knows this server. Peers are the addresses of all servers
+	// that the cluster knows for this file system.
 	Advertised string   `json:"advertised,omitzero"`
 	Peers      []string `json:"peers,omitzero"`
 
@@ -101,8 +102,8 @@ func receive(r io.Reader, limit uint32, v any) error {
 	return json.Unmarshal(text, v)
 }
 
-// secured is a TLS connection whose Close never waits for the other side, which may be paused. RPC
-// has lengths of its own, so it needs no notice of the end.
+// secured is a TLS connection whose Close never waits for the other side, which may be paused. It sends no
+// close_notify alert: RPC records carry their own lengths, so truncation is detected without one.
 type secured struct{ *tls.Conn }
 
 func (c secured) Close() error { return c.NetConn().Close() }

@@ -17,10 +17,10 @@ const (
 	// Then the next one is asked.
 	dialTime = 5 * time.Second
 	readTime = 30 * time.Second
-	// openTime is how long a read waits for any gateway to open its snapshot. Then it fails, and so do all
-	// that need a new connection in the next restTime. Opening needs etcd, and the file system itself does
-	// not. Reads that waited for etcd would take all threads of the NFS server, and hosts would lose
-	// their leases.
+	// openTime is how long a read waits for any gateway to open its snapshot. Then the read fails, and for the next
+	// restTime every read that needs a new connection fails at once. Opening a snapshot needs etcd, while the live
+	// file system does not. Without these limits, reads that wait for etcd would occupy all threads of the NFS
+	// server, and hosts would lose their leases.
 	openTime = leaseTime * 2 / 3
 	restTime = 2 * leaseTime
 	// lingerTime is how long a connection to a snapshot outlasts its last read. A snapshot that has a
@@ -31,13 +31,13 @@ const (
 // gateways opens snapshots for all readers of a server.
 type gateways struct {
 	cfg attach.Config
-	// openTime is the constant, except in tests.
+	// openTime equals the constant of the same name, except in tests.
 	openTime time.Duration
 
 	mu sync.Mutex
 	// next is the index of the gateway to ask.
 	next int
-	// failure is the error of the last open that gave up, at the time failed.
+	// failure is the error of the last call of open that gave up, and failed is when that happened.
 	failure error
 	failed  time.Time
 }
@@ -78,7 +78,8 @@ func (g *gateways) dial(ctx context.Context, addr, id string) (*client.Conn, err
 	return client.Dial(ctx, addr, o)
 }
 
-// leave moves on from a gateway that has failed, unless another reader has done so.
+// leave is called when the gateway with the given index has failed. It advances g.next to the following gateway,
+// unless another reader has done so already.
 func (g *gateways) leave(at int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -95,19 +96,20 @@ type reader struct {
 	mu   sync.Mutex
 	conn *client.Conn // or nil
 	at   int          // the index of its gateway
-	// busy counts the reads in flight, and used is when the last one ended.
+	// busy is the number of reads in flight. used is the time at which the last read ended.
 	busy int
 	used time.Time
 }
 
-// read waits for the data as long as some gateway opens the snapshot, as reads of the volume do.
+// read fills p from the snapshot. Like a read of the volume itself, it retries without a time limit, as long as
+// some gateway can open the snapshot.
 func (r *reader) read(ctx context.Context, p []byte, off int64) error {
 	for {
 		conn, err := r.take(ctx)
 		if err != nil {
 			return err
 		}
-		// A call that was given up keeps its buffer, so that cannot be p.
+		// Read into a separate buffer instead of p: a call that has timed out may still write to its buffer.
 		call := &client.Call{Command: wire.CmdRead, Off: uint64(off), Data: make([]byte, len(p))}
 		limited, cancel := context.WithTimeout(ctx, readTime)
 		err = conn.Do(limited, call)
@@ -124,7 +126,7 @@ func (r *reader) read(ctx context.Context, p []byte, off int64) error {
 	}
 }
 
-// take returns the connection, for one more read.
+// take returns the connection, opening it if necessary, and counts one more read in flight.
 func (r *reader) take(ctx context.Context) (_ *client.Conn, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// askEvery is how often a relay asks each server for its role, and seekEvery how often while the
-	// kernel waits for one.
+	// askEvery is how often a relay asks each server for its role. The shorter seekEvery applies instead while the
+	// kernel's NFS client is waiting for a server.
 	askEvery  = 2 * time.Second
 	seekEvery = 250 * time.Millisecond
 	// tellEvery is how often a relay logs that a server does not answer, while the kernel waits.
@@ -25,17 +25,18 @@ const (
 	// silentTime is how long the server's machine may leave data unacknowledged. TCP would keep trying for
 	// a quarter of an hour. An idle client renews after 10 s of its 15 s lease, which leaves 5 s to reconnect.
 	silentTime = leaseTime / 5
-	// maxRelayed limits the connections of a relay. All but the newest are ending.
+	// maxRelayed limits a relay's connections from the kernel. Only the newest is in use; the others are closing.
 	maxRelayed = 16
 	// maxWatched limits the servers that a relay learns of in its life.
 	maxWatched = 256
 )
 
-// relay leads the kernel's NFS client to the machine that serves. When that changes, the relay breaks
-// the connection; the kernel connects again, reclaims its locks, and repeats its requests.
+// relay is a proxy that connects the kernel's NFS client to whichever machine serves the file system. When another
+// machine takes over, the relay breaks the connection; the kernel connects again, reclaims its locks, and repeats
+// its requests.
 //
-// The relay never judges a server by a missing reply: that may be a slow volume. It leaves a server for
-// one that reports a later tenure, and never goes back.
+// The relay never abandons a server because a reply is missing: the volume may just be slow. It switches when
+// another server reports a later tenure, and never switches back to an earlier one.
 type relay struct {
 	log        *slog.Logger
 	servers    *servers
@@ -48,11 +49,13 @@ type relay struct {
 	mu sync.Mutex
 	// watched has the address of each server that a watcher asks.
 	watched map[string]bool
-	// addr is the server that gave the report best. Its Run is 0 while no server is known to serve. Its
-	// ID, once set, is that of the file system for good, whatever its name becomes.
+	// best is the report of the serving server with the latest tenure, and addr is that server's address. best.Run
+	// is 0 while no server is known to serve. Once set, best.ID never changes: it identifies the file system even
+	// if that is renamed.
 	addr string
 	best report
-	// hangUp ends the newest connection of the kernel. linked is the run that it leads to, or 0.
+	// hangUp ends the kernel's newest connection. linked is the id of the NFS server run that this connection is
+	// forwarded to, or 0 if there is none yet.
 	hangUp context.CancelFunc
 	linked uint64
 	// conns counts the connections of the kernel.
@@ -87,7 +90,8 @@ func (r *relay) watchAll(ctx context.Context, addrs []string) {
 	}
 }
 
-// lookUp finds a server that was started after all known ones were lost.
+// lookUp polls the cluster for new servers while the kernel is waiting for one. This finds a server that was
+// started after all known ones were lost.
 func (r *relay) lookUp(ctx context.Context) {
 	for pause(ctx, lookUpEvery) {
 		if r.seeking() {
@@ -145,7 +149,7 @@ func (r *relay) idle() bool {
 	return r.conns == 0
 }
 
-// lead carries a connection of the kernel to the server, as soon as there is one.
+// lead waits until a server is available, and then forwards conn, a connection from the kernel, to that server.
 func (r *relay) lead(ctx context.Context, conn net.Conn) {
 	if tcp, ok := conn.(*net.TCPConn); ok {
 		// The kernel connects again from the same port, which must not be in TIME_WAIT then.
@@ -196,7 +200,7 @@ func (r *relay) awaitSilence(ctx context.Context, socket net.Conn) {
 	}
 }
 
-// link connects to the best server.
+// link connects to the server that sent the report in r.best.
 func (r *relay) link(ctx context.Context) (net.Conn, error) {
 	r.mu.Lock()
 	addr, run := r.addr, r.best.Run

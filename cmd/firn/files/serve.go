@@ -64,7 +64,7 @@ type server struct {
 	growfs  string // the path of xfs_growfs
 	place   place
 	front   *front
-	// announcer has its api, apis and addr before the server runs.
+	// announcer's fields api, apis and addr are set before the server runs.
 	announcer announcer
 }
 
@@ -171,7 +171,8 @@ func (s *server) compete(ctx context.Context) error {
 		cfg, err := s.machine.Config(volume)
 		var d *attach.Device
 		if err == nil {
-			// With this name, `firn volume admit NAME HOST` lets no second server in beside the first.
+			// The suffix makes this server's host name differ from the machine's. So `firn volume admit NAME HOST`
+			// cannot let a second server in beside the first.
 			cfg.Changed, cfg.Host = s.front.changed, cfg.Host+" (firn fs)"
 			cfg.WriteThrough = true
 			d, err = attach.Attach(ctx, cfg)
@@ -208,15 +209,16 @@ func (s *server) compete(ctx context.Context) error {
 	return nil
 }
 
-// taken reports whether a gateway has refused the volume because another server has it. A refusal by an
-// access rule has the same code, so only the text tells.
+// taken reports whether a gateway has refused the volume because another server has it. A refusal by an access rule
+// has the same reply code, so only the message text distinguishes the two.
 func taken(err error) bool {
 	var refusal *client.OptionError
 	return errors.As(err, &refusal) && refusal.Reply == wire.RepErrPolicy &&
 		strings.Contains(refusal.Text, "exclusively")
 }
 
-// hold serves from a device until ctx ends or something fails, and returns why. Then the device is gone.
+// hold mounts the device d and serves its file system until ctx ends or something fails, and returns the reason.
+// When it returns, the device has been disconnected.
 func (s *server) hold(ctx context.Context, d *attach.Device, cfg attach.Config) error {
 	s.front.idle(waiting, "it is mounting the file system")
 	if err := s.place.noteDevice(deviceNote, d.Status().Index); err != nil {
@@ -275,8 +277,9 @@ func (s *server) mount(d *attach.Device) (bytes int64, err error) {
 	if bytes, err = readSuperblock(s.name, head); err != nil {
 		return 0, err
 	}
-	// nouuid: a clone has the same UUID, and so has what is left of an earlier device.
-	// wsync: the kernel's NFS server does not commit extended attributes, and no fsync of a client does.
+	// nouuid: a clone has the same XFS UUID, and so does a leftover mount of an earlier device.
+	// wsync: the kernel's NFS server does not commit changes to extended attributes, not even when a client calls
+	// fsync.
 	if err := mount(d.Path(), s.place.root(), "xfs", 0, "nouuid,wsync"); err != nil {
 		return 0, fmt.Errorf("%w; `dmesg` says why, and the volume must not be read-only", err)
 	}
@@ -291,8 +294,8 @@ func (s *server) mount(d *attach.Device) (bytes int64, err error) {
 	return bytes, os.MkdirAll(s.place.state(), 0o700)
 }
 
-// readSuperblock returns the size of a file system. Kind Invalid if head is not the first sector of one
-// that `firn fs create` has made.
+// readSuperblock returns the size of a file system. It returns an error of kind Invalid if head is not the first
+// sector of a file system made by `firn fs create`.
 func readSuperblock(name string, head [512]byte) (bytes int64, err error) {
 	const labelOffset, labelBytes = 108, 12
 	if string(head[:4]) != "XFSB" || strings.TrimRight(string(head[labelOffset:][:labelBytes]), "\x00") != label {

@@ -18,12 +18,12 @@ import (
 
 // servers are the machines that may serve a file system, and the way to reach them.
 type servers struct {
-	// addrs are those to begin with. Each of them names the others.
+	// addrs are the addresses of the servers to contact first. Each server reports the addresses of the others.
 	addrs        []string
 	api          *console.Remote
 	certificates *console.Certificates // nil: no TLS
-	// useAPI means that the user has named the API, or has left it to name the servers. Otherwise any user of
-	// this machine could listen at its default address.
+	// useAPI is true if the admin API may be asked for servers: the user gave --api, or gave no --server. Otherwise
+	// the API is not trusted, because any user of this machine could listen at its default address.
 	useAPI bool
 }
 
@@ -41,8 +41,8 @@ func withPort(addr, port string) string {
 	return addr
 }
 
-// open checks the flags, and completes the addresses. Without any, it asks the cluster, for as long as
-// wait.
+// open checks the flags, and adds the default port to addresses that lack one. If no address was given, it asks the
+// cluster for them. The parameter wait limits how long it retries.
 func (s *servers) open(ctx context.Context, name string, wait time.Duration) (err error) {
 	if s.certificates, err = s.api.TLS().Open(); err != nil {
 		return err
@@ -109,11 +109,11 @@ func (s *servers) check(addr string) error {
 	return s.api.TLS().Guard("--server", addr)
 }
 
-// peers returns the other servers of a file system that the one at addr has named, as far as this host
-// may use them.
+// peers returns the other servers that are listed in r, a report received from addr. It leaves out addresses that
+// this host may not use.
 func (s *servers) peers(name, addr string, r report) (out []string) {
 	for _, peer := range r.Peers[:min(len(r.Peers), meta.MaxFileServers)] {
-		// The loopback of another machine is not this one's.
+		// Skip a loopback address that a remote machine reported: here it would lead to the wrong machine.
 		if strings.EqualFold(r.Name, name) && peer != r.Advertised && s.check(peer) == nil &&
 			(console.IsLoopback(addr) || !console.IsLoopback(peer)) {
 			out = append(out, peer)

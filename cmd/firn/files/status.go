@@ -16,8 +16,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// unreachable is the role of a server that does not answer, and foreign that of one that is there for
-// another file system.
+// unreachable is the role shown for a server that does not answer. foreign is the role shown for a server that
+// belongs to another file system.
 const (
 	unreachable = "unreachable"
 	foreign     = "foreign"
@@ -57,7 +57,8 @@ func (s *servers) askAll(ctx context.Context, name string, addrs []string, req r
 	return out
 }
 
-// survey asks the servers of a file system about it, and the others that they name.
+// survey asks the known servers of a file system for their reports, and then any further servers that those reports
+// name.
 func (s *servers) survey(ctx context.Context, name string, req request) statusView {
 	v := statusView{Name: name, Servers: s.askAll(ctx, name, s.addrs, req), Warnings: []string{}}
 	var more []string

@@ -48,8 +48,8 @@ var images = []mark{
 	{64, "\x7f\x10\xda\xbe", "vdi", ""},
 }
 
-// others are the marks of archives, compressed files and unsupported formats that may contain a disk. None
-// of them can be imported directly.
+// others lists the magic numbers of archives, compressed files and unsupported formats that may contain a disk.
+// None of them can be imported directly.
 var others = []mark{
 	{0, "\x1f\x8b", "packed with gzip", "zcat FILE >OUT"},
 	{0, "\x1f\x9d", "packed with compress", "zcat FILE >OUT"},
@@ -99,7 +99,8 @@ func find(all []mark, head []byte) (mark, bool) {
 	return all[i], true
 }
 
-// foreign identifies a file by its head, if the file is known not to be a disk.
+// foreign reports whether head, the start of a file, shows that the file is not an importable disk image. If so,
+// the returned mark says what the file is.
 func foreign(head []byte) (mark, bool) {
 	if m, ok := find(others, head); ok {
 		return m, true
@@ -246,8 +247,8 @@ func refersByHead(format string, head []byte) bool {
 	return false
 }
 
-// leastBytes returns how long a file with this beginning must be, or 0 if only QEMU's own check can
-// tell. That check does not notice that the end of a VDI file is missing.
+// leastBytes returns the minimum file size that the header in head implies, or 0 if that is left to `qemu-img
+// check`. Only VDI needs this, because QEMU's check does not notice a truncated VDI file.
 func leastBytes(format string, head []byte) int64 {
 	if format != "vdi" || len(head) < headBytes {
 		return 0

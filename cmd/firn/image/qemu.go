@@ -22,13 +22,13 @@ import (
 // qemuTime limits how long a QEMU program may take to start, which includes reading the image's metadata tables.
 const qemuTime = 30 * time.Second
 
-// served is an image that qemu-nbd reads for this process.
+// served is a Source that reads an image through a qemu-nbd child process.
 type served struct {
 	conn  *client.Conn
 	bytes int64
 	dir   string
 	stop  context.CancelFunc
-	ended chan struct{} // closed when qemu-nbd has ended; then said is valid
+	ended chan struct{} // closed when qemu-nbd has exited; only then may its stderr (said) be read
 	said  bytes.Buffer
 }
 
@@ -124,7 +124,7 @@ func errEncrypted(path, format string) error {
 		path, format, console.Quote(strings.ReplaceAll(path, ",", ",,")), console.Quote(plain))
 }
 
-// beginning keeps the first bytes that are written to it.
+// beginning is an io.Writer that keeps only the first bytes written to it.
 type beginning []byte
 
 func (b *beginning) Write(p []byte) (int, error) {
@@ -190,7 +190,7 @@ func openQEMU(ctx context.Context, look shape, format string) (*served, error) {
 		return nil, errors.Join(err, os.RemoveAll(s.dir))
 	}
 	go func() {
-		_ = cmd.Wait() // said has the reason
+		_ = cmd.Wait() // the reason is in s.said
 		close(s.ended)
 		stop()
 	}()

@@ -93,7 +93,7 @@ func (f *file) Load(_ context.Context, p []byte, off int64) error {
 type stream struct {
 	io.Reader
 	bytes, at int64
-	// anything means that the user has said that this is a raw disk, whatever it looks like.
+	// anything is true if the user declared the input to be raw, so the format checks are skipped.
 	anything bool
 }
 

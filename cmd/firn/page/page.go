@@ -54,7 +54,7 @@ type cluster struct {
 // Site serves the status page.
 type Site struct {
 	source Source
-	turn   chan struct{} // holds one token; its holder may use last
+	turn   chan struct{} // a semaphore of capacity 1 that guards the field last
 	last   *cluster
 }
 
@@ -131,8 +131,8 @@ func (s *Site) historyAt(ctx context.Context, gateway, volume string) []*cluster
 	return nil
 }
 
-// Without writes the page for a process that has no cluster status to show. problem is why the process cannot
-// work now, or nil.
+// Without renders the page for a process that has no cluster status to show. problem is the reason why the process
+// cannot work now, or nil if it can.
 func Without(w http.ResponseWriter, problem error) {
 	v := &view{At: clockTime(time.Now()), Health: health{Level: levelOK, Verdict: "ready"}}
 	code := http.StatusOK

@@ -33,7 +33,7 @@ type plot struct {
 	Grid []float64
 	// Minutes is how many minutes ago the plot begins.
 	Minutes int
-	// None says why there are no lines, or is empty.
+	// None is the text that explains why the plot has no lines. It is empty if there are lines.
 	None string
 }
 

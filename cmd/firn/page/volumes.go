@@ -38,7 +38,7 @@ type row struct {
 	Commands []command
 }
 
-// recall sets Reads and Hits.
+// recall computes the cache hit rates from history, and stores them in r.Reads and r.Hits.
 func (r *row) recall(history []*clusterpb.Activity) {
 	var all, memory, ssd uint64
 	for _, s := range history {

@@ -217,14 +217,13 @@ func TakeFolder(ctx context.Context, dir string, parts *Stack) error {
 	return err
 }
 
-// AwaitPlace polls the function has until it returns nil, which means that this process is registered in the
-// cluster or may register. While etcd is unreachable or full, AwaitPlace keeps waiting and logs that. On any
-// other error it gives up after RegisterTime. By then, the lease of a dead process with the same id has
-// expired.
+// AwaitPlace waits until this process is registered in the cluster or may register. It polls the callback "has",
+// which returns nil in that case. While etcd is unreachable or full, AwaitPlace keeps waiting and logs that. On any
+// other error it gives up after RegisterTime. By then, the lease of a dead process with the same id has expired.
 func AwaitPlace(ctx context.Context, log *slog.Logger, has func(context.Context) error) error {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var wrong time.Time // when an error of another kind was first seen
+	var wrong time.Time // when an error other than Unavailable or NoSpace was first seen
 	tell := time.Now().Add(etcdQuiet)
 	return AwaitReady(waiting, func(ctx context.Context) error {
 		err := has(ctx)

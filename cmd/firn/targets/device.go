@@ -155,7 +155,8 @@ func (u *sharedUnit) resized(g block.Geometry) {
 	}
 }
 
-// known records the geometry from the metadata store. The unit reports it while the volume is not attached here.
+// known stores g, the geometry according to the metadata store. The unit reports that geometry while the volume is
+// not attached here.
 func (u *sharedUnit) known(g block.Geometry) {
 	before := u.geometry.Swap(&g)
 	if u.now.Load() == nil && before.SizeBytes != g.SizeBytes {

@@ -107,9 +107,8 @@ type Server struct {
 	serving  sync.WaitGroup
 	// enter returns a LUN for a session. Tests replace it.
 	enter func(context.Context, meta.ISCSILUN) (iscsi.LUN, error)
-	// implicit counts volumes that became active here because no gateway had them. explicit counts
-	// those that SET TARGET PORT GROUPS moved here, and handedOver those that it moved to another
-	// gateway.
+	// These fields count changes of a volume's active gateway. implicit: it became active here because no gateway
+	// had it. explicit: SET TARGET PORT GROUPS moved it here. handedOver: that command moved it to another gateway.
 	implicit, explicit, handedOver atomic.Uint64
 
 	mu    sync.Mutex
@@ -141,8 +140,8 @@ func (v *Server) share(ctx context.Context, g block.Geometry) (*sharedUnit, erro
 	return u, nil
 }
 
-// use adds one session to the use count of the volume's unit, and returns the unit. If the volume has no unit
-// yet, use installs made, or returns nil if made is nil.
+// use adds one session to the use count of the volume's unit, and returns the unit. If the volume has no unit yet,
+// it installs the new unit passed as "made". If that is nil too, it returns nil.
 func (v *Server) use(id block.VolumeID, made *sharedUnit) *sharedUnit {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -38,7 +38,8 @@ type targetConfig struct {
 
 	mu    sync.Mutex
 	known *meta.ISCSIConfig
-	// begun counts the reads that were started. read is the sequence number of the read that produced known.
+	// begun is the number of configuration reads started so far. The field "read" is the sequence number of the one
+	// whose result is in t.known.
 	begun, read uint64
 }
 
@@ -46,7 +47,7 @@ func newTargetConfig(store meta.Store) *targetConfig {
 	return &targetConfig{store: store, turn: make(chan struct{}, 1), lacking: make(chan struct{}, 1)}
 }
 
-// load returns a configuration that is at least as new as the call. Anybody who can reach the port can cause a
+// load returns a configuration whose read began after load was called. Anybody who can reach the port can cause a
 // load, so concurrent calls share their reads.
 func (t *targetConfig) load(ctx context.Context) (*meta.ISCSIConfig, error) {
 	t.mu.Lock()
@@ -210,7 +211,7 @@ func admitted(t *meta.ISCSITarget, who iscsi.Initiator) ([]meta.ISCSILUN, error)
 	return luns, nil
 }
 
-// proof returns how initiators must authenticate under auth.
+// proof returns the CHAP accounts with which initiators must authenticate, according to auth.
 func proof(c *meta.ISCSIConfig, auth *meta.ISCSIAuth, where string) (a iscsi.Access, err error) {
 	if !auth.CHAP {
 		return a, nil
@@ -284,8 +285,8 @@ type entrance struct {
 	v      *Server
 	target string
 	who    iscsi.Initiator
-	// made is true for a target that a user has created. Otherwise the target is automatic, and volume is the
-	// volume that it serves.
+	// made is true if a user created the target. Otherwise the target is automatic, and the field "volume"
+	// identifies the volume that it serves.
 	made   bool
 	volume block.VolumeID
 	// due holds the numbers of all LUNs that the session should see, including those that could not

@@ -29,8 +29,9 @@ const (
 // is active while the volume is attached here, and standby while another gateway has it. A snapshot
 // has no owner, so its unit is active at every gateway.
 //
-// gateway.Gateway decides who has the volume. One goroutine, keep, waits until no other gateway has the volume
-// and then acquires it (gateway.Use.Patient). keep repeats these steps:
+// gateway.Gateway decides who has the volume. One goroutine, which runs the keep method, waits until no other
+// gateway has the volume and then acquires it (gateway.Use.Patient). It repeats these steps, with the responsible
+// methods in parentheses:
 //
 //  1. Wait until the commands of the previous attachment have ended (silent).
 //  2. Wait for the volume (gateway.Enter).
@@ -39,8 +40,8 @@ const (
 //  5. Become standby when the volume is lost (part). A fenced request also makes the unit standby. So does
 //     retire, which then drains the requests in flight before the volume is handed over.
 //
-// Only keep makes the unit active. A login (settle) and SET TARGET PORT GROUPS (Activate) ask the gateway to
-// attach the volume, and wait for keep. Only Activate takes the volume from another gateway.
+// Only that goroutine makes the unit active. A login (settle) and SET TARGET PORT GROUPS (Activate) ask the gateway
+// to attach the volume, and then wait for the goroutine. Only Activate takes the volume from another gateway.
 //
 // The danger is a stale command. When a path fails, the initiator retries its commands at another gateway and
 // goes on to write newer data. If the volume then comes back, a command that is still here would overwrite that
@@ -52,8 +53,8 @@ const (
 //     meanwhile, however briefly. moves counts these sightings.
 //   - Unread in a socket, where it looks like a new one. Step 4 ends such sessions.
 //
-// Commands load the attachment from the field now, without taking mu. To wait for a change of state, call
-// change first and check the state afterwards, so that no signal is missed.
+// Commands load the current attachment from u.now, without taking mu. To wait for a change of state, get the
+// channel from u.change() first and check the state afterwards, so that no signal is missed.
 type sharedUnit struct {
 	v    *Server
 	id   block.VolumeID
