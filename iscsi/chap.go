@@ -43,7 +43,7 @@ type chap struct {
 
 var errAuthentication = errors.New("iscsi: CHAP authentication failed")
 
-// begin answers CHAP_A.
+// begin picks an algorithm from offers, the value of CHAP_A, and returns the keys that carry our challenge.
 func (c *chap) begin(offers string) ([]pdu.Pair, error) {
 	var number string
 	list := strings.Split(offers, ",")

@@ -21,7 +21,7 @@ type conn struct {
 	s    *Server
 	nc   net.Conn
 	addr netip.AddrPort
-	// number is higher for later connections.
+	// number is the connection's sequence number, in order of acceptance.
 	number uint64
 	in     *bufio.Reader
 	out    *sender
@@ -109,8 +109,9 @@ func (c *conn) readLogin() (*pdu.Header, []byte, error) {
 // errGone means that the initiator was silent for too long.
 var errGone = errors.New("iscsi: the initiator does not answer")
 
-// next reads a header, its additional segments and their digest into c.header and c.ahs. Between
-// PDUs it writes what is queued, and sends a ping to a silent initiator.
+// next reads the header and the additional header segments of the next PDU into c.header and c.ahs, and checks the
+// header digest. Before it waits for input, it writes the queued responses. It pings an initiator that stays
+// silent.
 func (c *conn) next(n *session) error {
 	send := c.out.room
 	if c.in.Buffered() < pdu.HeaderLen {

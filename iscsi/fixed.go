@@ -6,8 +6,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Fixed is a set of targets that never changes. Account says how initiators must authenticate. A
-// target's Close is called for each session that entered it.
+// Fixed is a set of targets that never changes. Its field Account says how initiators must authenticate. A
+// target's Close is called once for each session that opened the target.
 type Fixed struct {
 	Targets []Target
 	Account Access

@@ -69,10 +69,10 @@ type Target struct {
 	Name string
 	// LUNs are the target's units, in ascending order of their numbers. There may be none.
 	LUNs []LUN
-	// Review, if set, returns the LUNs that the session may use from now on. The parameter now holds the
-	// current LUNs. Review returns the LUNs that remain as they are, and opens any new ones. An error of kind
-	// Denied or NotFound means that the session may no longer use the target at all. On any error, no new LUN
-	// is left open. Calls do not overlap.
+	// Review, if set, rechecks the session's access. It receives the session's current LUNs and returns the LUNs
+	// that the session may use from now on. LUNs that stay are returned unchanged, and Review opens any new ones.
+	// An error of kind Denied or NotFound means that the session may no longer use the target at all. On any
+	// error, no new LUN is left open. Calls do not overlap.
 	Review func(ctx context.Context, now []LUN) ([]LUN, error)
 	// Away, if set, reports whether the LUN of that number exists but cannot be reached now. It is
 	// called for numbers that are not among the session's LUNs. It must not block.
@@ -111,15 +111,15 @@ type Options struct {
 	// SessionBytes limits the data that a session holds in memory, not counting unsolicited data.
 	// Default: 16 MiB.
 	SessionBytes int64
-	// TotalBytes is like SessionBytes, for all sessions together. Each session may exceed it by one task
-	// per unit. Unsolicited data has a separate limit of the same size, on top of each session's
-	// guaranteed share. Default: 512 MiB.
+	// TotalBytes limits the data that all sessions together hold in memory. Each session may exceed the limit by
+	// one task per unit. Unsolicited data is counted separately: each session has a guaranteed share of it, and
+	// beyond those shares all sessions together may hold another TotalBytes. Default: 512 MiB.
 	TotalBytes int64
 	// LoginTimeout limits a login (default: 15 s), and OpenTimeout the opening of its target
 	// (default: 10 s).
 	LoginTimeout, OpenTimeout time.Duration
-	// StallTimeout limits how long the rest of a message may take in either direction (default:
-	// 30 s). An initiator that is silent for PingInterval gets a ping (default: 20 s).
+	// StallTimeout limits how long it may take to send or receive a message once it has begun (default: 30 s). An
+	// initiator that is silent for PingInterval gets a ping (default: 20 s).
 	StallTimeout, PingInterval time.Duration
 	Log                        *slog.Logger
 	// Now is the clock. Tests replace it.

@@ -98,8 +98,8 @@ type login struct {
 	first     bool
 	access    Access
 	auth      chap
-	// secure is set once the security stage has nothing left to do. known is set once the initiator
-	// has authenticated, or if it does not need to.
+	// secure is true once the security stage is complete. known is true once the initiator has authenticated, or
+	// if no authentication is required.
 	secure, known bool
 	seen          map[string]bool
 	text          []byte
@@ -224,7 +224,7 @@ func encode(pairs []pdu.Pair) (text []byte) {
 	return text
 }
 
-// check compares a login PDU with the previous ones.
+// check validates a login PDU's version and stages, and that it belongs to the same login as the earlier PDUs.
 func (l *login) check(h *pdu.Header) error {
 	stage, next := int(h.Flags()>>2&3), int(h.Flags()&3)
 	if h[3] != 0 {
@@ -291,7 +291,7 @@ func (l *login) who() Initiator {
 var securityKeys = map[string]bool{"AuthMethod": true, "CHAP_A": true, "CHAP_N": true, "CHAP_R": true, "CHAP_I": true,
 	"CHAP_C": true}
 
-// keys answers the keys of a request.
+// keys negotiates the key=value pairs of a request and returns the pairs for the response.
 func (l *login) keys(stage int, pairs []pdu.Pair, values map[string]string) ([]pdu.Pair, error) {
 	var out []pdu.Pair
 	if stage == stageSecurity {

@@ -140,7 +140,7 @@ func pickDigest(value string, on *bool) (string, error) {
 	return v, nil
 }
 
-// choose returns the first of ours that is in the list, or Reject.
+// choose returns the first value in ours that the initiator's comma-separated list also contains, or Reject.
 func choose(list string, ours ...string) string {
 	offers := strings.Split(list, ",")
 	for _, o := range ours {

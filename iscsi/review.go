@@ -36,7 +36,7 @@ func (l *LUN) end() {
 // LUNs are aborted. Sessions that may no longer use their target are ended: Review waits until none of
 // their tasks can touch storage, or until ctx ends.
 //
-// A login in progress is reviewed once it has entered its target, so no session keeps access under old rules.
+// A login in progress is reviewed as soon as its session exists, so no session keeps access under old rules.
 func (s *Server) Review(ctx context.Context) error {
 	s.mu.Lock()
 	s.reviews++
@@ -98,7 +98,7 @@ func (n *session) review(ctx context.Context) {
 	}
 }
 
-// replace makes next the session's LUNs. n.change must be locked.
+// replace changes the session's LUNs to the list next. n.change must be locked.
 func (n *session) replace(next []LUN) {
 	now := n.reach()
 	went, came := missing(now, next), missing(next, now)
@@ -136,7 +136,7 @@ func (n *session) abandon(u *scsi.Unit) {
 	u.Detach(n.nexus)
 }
 
-// missing returns the elements of list that other does not contain with the same number and unit.
+// missing returns the LUNs that are in list but not in other. LUNs are compared by number and unit.
 func missing(list, other []LUN) (out []LUN) {
 	for _, l := range list {
 		if !slices.ContainsFunc(other, func(o LUN) bool { return o.Number == l.Number && o.Unit == l.Unit }) {

@@ -16,8 +16,8 @@ const (
 	// rivalTime is the longest gap between two logins that still count as one series. It is also the
 	// minimum time between two log messages.
 	rivalTime = time.Minute
-	// rivalLogins is the number of logins within rivalTime that must replace a live session before
-	// Firn reports rivals. One or two may come from a single machine whose network has failed.
+	// rivalLogins is how many logins of one series must each replace a live session before Firn reports rivals.
+	// One or two such logins may come from a single machine whose network has failed.
 	rivalLogins = 3
 	// rivalsTold is how long Server.Rivals keeps reporting rivals after their last login.
 	rivalsTold = 5 * time.Minute
@@ -48,7 +48,7 @@ type rivalry struct {
 	last, logged time.Time
 }
 
-// replaced records that the login l has ended old, a live session.
+// replaced records that the login l is ending the live session old, and logs a warning if that keeps happening.
 func (s *Server) replaced(old *session, l *login) {
 	if l.discovery || l.tsih != 0 || old.leaving.Err() != nil {
 		return

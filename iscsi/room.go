@@ -18,9 +18,10 @@ const leastDepth = 8
 
 // freeDepth returns the queue depth for a new session. The server's mu must be locked.
 //
-// The depth bounds unsolicited data, which the target must accept: up to one first burst per command.
-// Every session may hold leastDepth bursts. Beyond that, all sessions share TotalBytes, and each new
-// session gets a fraction of the remainder. A discovery session sends no write data and gets the minimum depth.
+// The depth bounds unsolicited data, which the target must accept: each command may bring up to FirstBurstLength
+// bytes. Every session is guaranteed a depth of leastDepth. The memory for any additional depth comes from a
+// shared pool of TotalBytes, and each new session gets a fraction of what is left in that pool. A discovery
+// session sends no write data and gets the minimum depth.
 //
 // Initiators could double this memory by marking writes as immediate, but no known initiator does.
 func (s *Server) freeDepth(discovery bool) int {
@@ -43,8 +44,8 @@ func (n *session) hasRoom(u *scsi.Unit, bytes int64) bool {
 	return n.room[u] == 0 || len(n.waiting) == 0 && n.fits(bytes)
 }
 
-// fits reports whether the limits of the session and of the server allow this many more bytes. mu
-// must be locked.
+// fits reports whether a further charge of the given size stays within both SessionBytes and TotalBytes. mu must
+// be locked.
 func (n *session) fits(bytes int64) bool {
 	return n.bytes+bytes <= n.s.opt.SessionBytes && n.s.charged.Load()+bytes <= n.s.opt.TotalBytes
 }

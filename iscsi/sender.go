@@ -14,12 +14,13 @@ const (
 	// Data shorter than copyBelow is copied into the batch, after its header. Longer data is written from its
 	// own buffer, which stays in use until the write. A few bytes are not worth tying up a whole buffer.
 	copyBelow = 16 << 10
-	// copyLentBelow is the same limit for lent memory. At 4 KiB, writing from the loan costs less
-	// than copying.
+	// copyLentBelow replaces copyBelow for a loan, which is memory borrowed from the device (block.Lent). At 4
+	// KiB, writing straight from the loan costs less than copying.
 	copyLentBelow = 2 << 10
 	// batchBytes is how much may be queued before the connection's reader has to wait.
 	batchBytes = 512 << 10
-	// writeBytes limits one system call, so that its deadline is meaningful.
+	// writeBytes limits the bytes of one system call, so that the write deadline catches a stalled initiator
+	// rather than a long transfer.
 	writeBytes = 1 << 20
 )
 
@@ -33,7 +34,7 @@ type sender struct {
 	p      *params
 	window func() (expCmdSN, maxCmdSN uint32)
 
-	// scratch is a header for the reading goroutine.
+	// scratch is a reusable header in which the reading goroutine builds its responses.
 	scratch pdu.Header
 
 	mu      sync.Mutex
@@ -67,8 +68,8 @@ func (b *outBatch) digest(sum uint32) {
 	b.n += pdu.DigestLen
 }
 
-// put appends data. Data shorter than below is copied. Longer data is kept by reference and must not
-// change until it has been written.
+// put appends data to the batch. If len(data) < below, the data is copied. Otherwise it is kept by reference, kept
+// is true, and the data must not change until it has been written.
 func (b *outBatch) put(data []byte, below int) (kept bool) {
 	if len(data) < below {
 		b.copy(data)
@@ -119,7 +120,7 @@ const (
 	takesStatSN outFlags = 1 << iota
 	// hasStatSN puts the next StatSN into the PDU without consuming it.
 	hasStatSN
-	// later only queues the PDU. A later call writes it out.
+	// later queues the PDU without writing it yet. It goes out with the next write to the connection.
 	later
 )
 
@@ -146,8 +147,8 @@ func (o *sender) send(h *pdu.Header, data []byte, f outFlags, done func()) {
 	}
 }
 
-// lend appends a PDU with a StatSN and n bytes of lent data, and releases the loans when they are no
-// longer needed. The PDU is only queued, as with the flag later.
+// lend appends a PDU that takes a StatSN and carries the n bytes held by loans. It releases the loans when they
+// are no longer needed. The PDU is queued but not written yet, as if it had the flag "later".
 func (o *sender) lend(h *pdu.Header, loans []block.Lent, n int) {
 	o.mu.Lock()
 	if o.err != nil {
@@ -205,7 +206,7 @@ func (o *sender) tail(n int, sum uint32) {
 	}
 }
 
-// release writes out the queue, unless another goroutine is already writing. If f contains later, it
+// release writes out the queue, unless another goroutine is already writing. If f has the flag "later", release
 // writes only if a full batch is queued. It is called with o.mu locked and unlocks it.
 func (o *sender) release(f outFlags) {
 	if o.writing || f&later != 0 && o.cur.n < batchBytes {
@@ -260,8 +261,8 @@ func (o *sender) write(b *outBatch) error {
 	return nil
 }
 
-// flush writes what is queued and then waits like room. The reader calls it before it waits for
-// input.
+// flush writes what is queued and then calls o.room, which blocks while the queue is too long. The reader calls
+// flush before it waits for input.
 func (o *sender) flush() error {
 	o.mu.Lock()
 	if o.cur.n == 0 && !o.writing {

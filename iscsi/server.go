@@ -103,10 +103,10 @@ func (s *Server) ServeConn(nc net.Conn) error {
 	return c.serve(s.life)
 }
 
-// dropLogin makes room for a new connection. It finds the host with the most connections that have not
-// entered a target, and closes the oldest of those. So a host whose connections stay silent, or stay in
-// discovery, only locks itself out. dropLogin reports whether it found a connection to close. s.mu must
-// be locked.
+// dropLogin makes room for a new connection by closing one that is not logged in to a target. It picks the host
+// with the most such connections, and closes that host's oldest. So a host whose connections stay silent, or stay
+// in discovery, only locks itself out. dropLogin reports whether it found a connection to close. s.mu must be
+// locked.
 func (s *Server) dropLogin() bool {
 	entered := make(map[*conn]bool, len(s.sessions))
 	for n := range s.sessions {
@@ -178,8 +178,8 @@ func (s *Server) newSession(ctx context.Context, l *login) (*session, error) {
 	return n, nil
 }
 
-// succeed ends the session that the login replaces, if there is one. It returns the unit attention
-// that the new session gets first.
+// succeed ends the session that the login replaces, if there is one, and waits for it to end. It returns the unit
+// attention to report to the new session's first command.
 func (s *Server) succeed(ctx context.Context, l *login) (first scsi.Code, err error) {
 	old, err := s.predecessor(l)
 	if old == nil || err != nil {
@@ -196,13 +196,13 @@ func (s *Server) succeed(ctx context.Context, l *login) (first scsi.Code, err er
 	}
 }
 
-// errOvertaken means that another login from the same initiator port created a session after this login
-// had looked for a predecessor. The two sessions must not coexist: the next login would end only one of
-// them, and old commands on the other could still write.
+// errOvertaken means that two logins from the same initiator port raced: the other one created its session after
+// ours had checked for a session to replace. The two sessions must not coexist. A later login would end only one
+// of them, and old commands on the other could still write.
 var errOvertaken = errors.New("iscsi: another login of this initiator port was faster")
 
-// register makes a session live. missed reports whether a review has begun since the target was
-// opened.
+// register adds the session to the server and starts it. reviews is the value that s.reviews had before the target
+// was opened. missed is true if Server.Review has been called since then, and so has not seen this session.
 func (s *Server) register(n *session, l *login, first scsi.Code, reviews uint64) (missed bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -262,8 +262,8 @@ func (n *session) isOf(l *login) bool {
 		(l.discovery || n.target.Name == l.target)
 }
 
-// freeTSIH returns an unused TSIH. It prefers the argument before, if that is nonzero and free. There are
-// always fewer sessions than TSIHs. s.mu must be locked.
+// freeTSIH returns an unused TSIH. If the session had a TSIH before and that one is free, freeTSIH returns it
+// again. The search ends because there are always fewer sessions than TSIHs. s.mu must be locked.
 func (s *Server) freeTSIH(before uint16) uint16 {
 	for tsih := before; ; {
 		taken := tsih == 0
@@ -304,8 +304,8 @@ func (s *Server) sharing(u *scsi.Unit) []*session {
 	return all
 }
 
-// AbortTasks aborts the tasks on u of all matching nexuses other than by, and waits for them to end. It
-// implements Unit.Abort.
+// AbortTasks aborts the tasks on u of each nexus for which match returns true, and waits for them to end. It
+// spares the nexus passed as by, which requested the abort. It implements Unit.Abort.
 func (s *Server) AbortTasks(u *scsi.Unit, by *scsi.Nexus, match func(*scsi.Nexus) bool) {
 	var wait sync.WaitGroup
 	for _, n := range s.sharing(u) {

@@ -41,8 +41,8 @@ type session struct {
 	isid      [6]byte
 	tsih, cid uint16
 	target    *Target
-	// units are the current LUNs; target.LUNs are the LUNs at login. To replace units, hold both mutexes,
-	// change and mu. Once left is set, units no longer changes.
+	// units are the current LUNs; target.LUNs are the LUNs at login. To replace units, lock both n.change and
+	// n.mu. left is set when the session detaches from its units, and after that the list no longer changes.
 	units  atomic.Pointer[[]LUN]
 	change sync.Mutex
 	left   bool
@@ -53,7 +53,8 @@ type session struct {
 	// ctx ends with the session. That cancels the operations that are still waiting for storage.
 	ctx    context.Context
 	cancel context.CancelFunc
-	// leaving ends when the session begins to end. It cancels calls to the session's target.
+	// leaving is canceled, by calling depart, when the session begins to end. That cancels calls to the session's
+	// target.
 	leaving context.Context
 	depart  context.CancelFunc
 	// ended is closed when no task can touch storage any more.
@@ -80,22 +81,22 @@ type session struct {
 	// r2ts are the outstanding R2Ts, by target task tag.
 	r2ts    map[uint32]*r2t
 	lastTag uint32
-	// ready are the tasks that wait for a worker, in order. workers counts the worker goroutines.
-	// lazy counts the workers that wait for a task or are about to look for one.
+	// ready is the queue of tasks that wait for a worker. workers counts the worker goroutines. lazy counts the
+	// idle workers: those that wait for a task or are about to look for one.
 	ready         []*task
 	workers, lazy int
 	wake          sync.Cond
 	// ordered counts the tasks with the ORDERED attribute.
 	ordered int
-	// bytes is the memory charged to the session, and room breaks it down by unit. waiting holds the
-	// tasks that are waiting for memory.
+	// bytes is the memory charged to the session. The map room holds the amount charged for each unit. waiting
+	// holds the tasks that are waiting for memory.
 	bytes    int64
 	room     map[*scsi.Unit]int64
 	waiting  []*task
 	closing  bool
 	draining bool
-	// doubted is the tag of a ping that must be answered before commands may start, or 0. doubts
-	// counts such pings.
+	// doubted is the tag of a ping that the initiator must answer before more commands may start, or 0 if there is
+	// no such ping (see siblings.go). doubts counts these pings, to give each its own tag.
 	doubted, doubts uint32
 	// entered is set once the login has been answered.
 	entered bool
@@ -418,9 +419,9 @@ func (n *session) end() {
 }
 
 // patience starts a timer that limits how long the session waits for its aborted tasks; stop cancels the timer.
-// The limit is half of OpenTimeout, the time that a login waits for the session that it replaces. If storage
-// has not answered by then, perhaps because a group has no majority, the session ends anyway. That is safe
-// because the device completes the remaining operations before any later ones.
+// The limit is OpenTimeout/2, because a login that replaces this session waits at most OpenTimeout for it to end.
+// If storage has not answered by then, perhaps because a group has no majority, the session ends anyway. That is
+// safe because the device completes the remaining operations before any later ones.
 func (n *session) patience() (stop func() bool) {
 	return time.AfterFunc(n.s.opt.OpenTimeout/2, func() {
 		n.c.nc.Close()

@@ -15,7 +15,8 @@ import "firn.io/firn/iscsi/pdu"
 // isDrawn reports whether an ISID has the random format (RFC 7143, 11.12.5).
 func isDrawn(isid [6]byte) bool { return isid[0]>>6 == 2 }
 
-// doubtSiblings pings the initiator's other sessions in the same target, before the session for l begins.
+// doubtSiblings pings the initiator's other sessions with the same target. Each starts no more commands until its
+// ping is answered. doubtSiblings is called before the session for l begins.
 func (s *Server) doubtSiblings(l *login) {
 	if l.discovery || !isDrawn(l.isid) {
 		return

@@ -33,13 +33,14 @@ type task struct {
 	cdb       []byte
 	room      [16]byte // memory for cdb
 
-	// buf holds the data of a write. It grows to need bytes once there is room for all the data. got is
-	// the number of bytes received so far; they arrive in order.
+	// buf holds the data of a write. need is the full length of that data, and buf grows to that length once the
+	// memory is available. got is the number of bytes received so far; they arrive in order.
 	buf  *payload.Buf // nil unless the command is a write
 	need int
 	got  int
-	// reads is the size of the buffer that the task needs in order to run. wants is how many bytes of memory
-	// the task is waiting for, and charged is how many it holds: see session.charge.
+	// reads is the size in bytes of the buffer that the task needs in order to run, such as for the data of a
+	// read. wants is the amount of memory that the task is waiting for, and charged is the amount that it holds:
+	// see session.charge.
 	reads, wants, charged int64
 	// payer is the unit that the charge is counted for.
 	payer *scsi.Unit
@@ -48,10 +49,11 @@ type task struct {
 	unsolicited bool
 	sent        int // unsolicited bytes received, including those beyond need
 	dataSN      uint32
-	// asked is the end of the data covered by R2Ts. open is the number of outstanding R2Ts.
+	// asked is the offset up to which R2Ts have requested data. open is the number of outstanding R2Ts.
 	asked, open int
 	r2tSN       uint32
-	// broken, if set, is the task's result, decided in advance. The command is then not run.
+	// broken, if set, is a failure that was determined before the command could run. The task is answered with
+	// this result, and the command is not run.
 	broken *scsi.Result
 
 	ctx     context.Context
@@ -60,7 +62,7 @@ type task struct {
 	aborted bool
 	// vacant counts the calls of vacate. The second call frees the command's place in the window.
 	vacant uint8
-	// answerAbort means that the initiator gets the status TASK ABORTED.
+	// answerAbort is true if the initiator must be told of the abort, with the status TASK ABORTED.
 	answerAbort bool
 	gone        []func()
 }
@@ -256,9 +258,9 @@ func (n *session) advance() {
 	}
 }
 
-// proceed requests the task's data, or queues the task if all its data has arrived. Even a broken task first
-// waits for its unsolicited data: the reading goroutine may be filling the task's buffer, and that buffer is
-// reused once the task has ended.
+// proceed requests the task's data, or queues the task if all its data has arrived. Even a task that has already
+// failed (t.broken) first waits for its unsolicited data: the reading goroutine may be filling the task's buffer,
+// and that buffer is reused once the task has ended.
 func (n *session) proceed(t *task) {
 	switch {
 	case t.unsolicited: // wait for the last Data-Out

@@ -59,8 +59,8 @@ func (n *session) resume() {
 	n.hire()
 }
 
-// work is the body of a worker. A worker that has been started or woken, but is not running yet, counts
-// as lazy, because it is about to take a task.
+// work is the body of a worker goroutine. A worker that has been started or woken, but is not running yet, still
+// counts as idle in n.lazy, because it is about to take a task.
 func (n *session) work() {
 	defer n.over.Done()
 	n.mu.Lock()
@@ -358,8 +358,8 @@ func (n *session) drop(t *task) *task {
 	return t
 }
 
-// quiesce waits until no task is left. If answer is set, it aborts only the tasks that are still waiting
-// for data; otherwise it aborts all tasks. The reading goroutine calls it.
+// quiesce waits until no task is left. If answer is true, it aborts only the tasks that are still waiting for
+// data, and lets the others finish and be answered. Otherwise it aborts all tasks. The reading goroutine calls it.
 func (n *session) quiesce(answer bool) {
 	over := make(chan struct{})
 	n.abort(func(t *task) bool { return !answer || t.stage == receiving }, false, func() {

@@ -39,7 +39,7 @@ func newAllowance(b *budget, limit int64) *allowance { return &allowance{b: b, l
 // bytes that the connection holds.
 func shared(held int64) int64 { return max(0, held-reserveBytes) }
 
-// need returns how much of the total another n bytes would use. The budget must be locked.
+// need returns how many of n further bytes would count against the shared total. The budget must be locked.
 func (a *allowance) need(n int64) int64 { return shared(a.held+n) - shared(a.held) }
 
 func (a *allowance) grant(n int64) {
@@ -91,8 +91,8 @@ func (a *allowance) giveUp(w *waiter, err error) (charge, error) {
 	return charge{}, err
 }
 
-// wake grants bytes to the waiters, in order of arrival. The budget must be locked. If too little of the
-// total is free for a waiter, later waiters are served only if they fit within their own reserve.
+// wake grants bytes to the waiters, in order of arrival. The budget must be locked. Once a waiter finds too little
+// of the shared total free, those behind it are served only if they stay within their own reserveBytes.
 func (b *budget) wake() {
 	short := false
 	b.waiting = slices.DeleteFunc(b.waiting, func(w *waiter) bool {

@@ -27,8 +27,8 @@ var (
 // keptPages is the memory of idle buffers in all bufferPages, in bytes.
 var keptPages atomic.Int64
 
-// pages are buffers outside the garbage collected heap. Clients that read no replies make the
-// server hold this memory. On the heap it would count twice, because the collector lets the heap
+// pages is a pool of buffers outside the garbage collected heap. Clients that do not read their replies can make
+// the server hold many buffers. On the heap, they would cost twice their size, because the collector lets the heap
 // grow to double its live size.
 type pages struct {
 	mu sync.Mutex
@@ -80,8 +80,8 @@ func (p *pages) put(b *buffer) {
 // buffer is pooled payload memory. It belongs to one request at a time.
 type buffer struct {
 	raw []byte
-	// from and to bound the bytes in use. The data starts at headroom; from is lower if a header
-	// precedes it.
+	// raw[from:to] is the part in use. The data starts at raw[headroom]. If a header precedes the data, the part
+	// in use starts at that header.
 	from, to int
 	class    int
 	charge   charge

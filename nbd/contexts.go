@@ -56,8 +56,8 @@ func contextsOf(ctx context.Context, e ContextExports, name string) (all []metaC
 	return all, err
 }
 
-// selected returns the contexts that the client has selected for the export it entered, without those
-// that the Backend does not support.
+// selected returns the contexts that the client has selected for the export it opened, without those that the
+// Backend does not support.
 func (h *handshake) selected() []metaContext {
 	if h.contextsFor != h.name {
 		return nil
@@ -77,8 +77,8 @@ type status struct {
 	states  []wire.State
 }
 
-// statuses returns the extents of [off, off+n) in each of the given contexts. Each context gets at least
-// one extent. The parameter most is an approximate limit on the total.
+// statuses returns the extents of [off, off+n) in each of the given contexts. Each context gets at least one
+// extent. The last parameter is an approximate limit on the number of extents in all contexts together.
 func (t *target) statuses(ctx context.Context, contexts []metaContext, off, n int64, most int) ([]status, error) {
 	out := make([]status, 0, len(contexts))
 	most = max(1, most/len(contexts))

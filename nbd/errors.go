@@ -93,9 +93,9 @@ func rawErrno(err error) wire.Errno {
 	return wire.EIO
 }
 
-// refusalOf translates an error of Exports. An error kind takes precedence over a timeout that may
-// have caused it: if storage did not answer in time, the client must not be told that the server is
-// stopping.
+// refusalOf returns the option reply for an error from Exports. A plain timeout or cancellation is reported as a
+// server shutdown. But if the error has one of Firn's kinds, the kind decides: when storage did not answer in
+// time, the client must not be told that the server is stopping.
 func refusalOf(err error) wire.OptReply {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

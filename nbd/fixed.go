@@ -6,9 +6,9 @@ import (
 	"io/fs"
 )
 
-// Fixed is a list of exports that never changes. The first is also the default export. Each needs a
-// Backend and Info.Name; Info.Bytes comes from the Backend. Close is called for each connection
-// that entered the export.
+// Fixed is a list of exports that never changes. The first is also the default export. Each needs a Backend and
+// Info.Name; Info.Bytes comes from the Backend. An export's Close is called once for each connection that opened
+// it.
 type Fixed []Export
 
 func (f Fixed) find(name string) (*Export, error) {

@@ -9,8 +9,8 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// handshake is the state of the option phase. It does no I/O of its own, and only calls Exports. The
-// method option handles one option and appends the answer to out.
+// handshake is the state of the option phase. It does no I/O of its own, and only calls Exports. Each call of
+// h.option handles one option and appends the answer to the buffer h.out.
 type handshake struct {
 	exports callTracker
 	open    func(name string) (*Export, error)
@@ -31,7 +31,7 @@ type handshake struct {
 	host wire.Host
 
 	out []byte
-	// entered is the export that the client may now use. name is the name it asked for.
+	// entered is the export that the client has opened and may now use. name is the name it asked for.
 	entered *Export
 	name    string
 }
@@ -61,7 +61,7 @@ func (h *handshake) admit(o wire.Option, n uint32) (read bool, err error) {
 	return true, nil
 }
 
-// option answers an option. If it returns an error, the connection ends once out is written.
+// option answers an option. If it returns an error, the connection ends once h.out has been written.
 func (h *handshake) option(ctx context.Context, o wire.Option, data []byte) error {
 	if barred, err := h.barred(o); barred {
 		return err

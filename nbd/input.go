@@ -50,7 +50,7 @@ func (in *input) peek(n int) ([]byte, error) {
 
 func (in *input) discard(n int) { in.r += n }
 
-// fill makes n bytes available. within says that they belong to a message that has begun.
+// fill reads until n bytes are buffered. The parameter within is true if they continue a partly received message.
 func (in *input) fill(n int, within bool) error {
 	if in.r == in.w {
 		in.r, in.w = 0, 0
@@ -103,8 +103,8 @@ func (in *input) skip(n int) error {
 	return nil
 }
 
-// read is the only place that reads the socket. within says that a message has begun, so the rest
-// of it must not stall.
+// read is the only place that reads the socket. The parameter within is true in the middle of a message; the read
+// then times out after in.stall.
 func (in *input) read(p []byte, within bool) (int, error) {
 	if in.idle != nil {
 		if err := in.idle(); err != nil {

@@ -8,14 +8,14 @@ import (
 
 // Stats are a server's counters since it was made, and its current state.
 type Stats struct {
-	// Connections is the number of open connections, and Entered the number of those that have entered an
-	// export. MaxConnections is Options.MaxConnections.
+	// Connections is the number of open connections, and Entered the number of those that have opened an export.
+	// MaxConnections is Options.MaxConnections.
 	Connections, Entered, MaxConnections int
 	// InFlightBytes is the payload held now.
 	InFlightBytes int64
 	// Accepted counts connections. Refused counts clients that were turned away at the connection limit,
 	// and connections that were dropped during the handshake to make room for newer ones.
-	// HandshakeFailures counts connections that ended before they entered an export, except by
+	// HandshakeFailures counts connections that ended before they opened an export, unless the client sent
 	// NBD_OPT_ABORT.
 	Accepted, Refused, HandshakeFailures uint64
 	// Violations counts connections that ended because the client broke the protocol or stalled in

@@ -2,9 +2,10 @@
 // and structured replies, extended headers and metadata contexts. It works over TCP and Unix
 // sockets. The specification is doc/proto.md of github.com/NetworkBlockDevice/nbd.
 //
-// A [Server] gets its exports from an [Exports]. It opens an export when a client enters it, and
-// closes the export when the client's connection ends. A [Backend] holds the data of an export. It
-// may implement optional interfaces, each of which switches on one feature of the protocol.
+// A [Server] gets its exports from an [Exports]. A client "enters" an export when it selects the export for I/O,
+// with NBD_OPT_GO or NBD_OPT_EXPORT_NAME. The server then opens the export, and closes it when the client's
+// connection ends. A [Backend] holds the data of an export. It may implement optional interfaces, each of which
+// switches on one feature of the protocol.
 //
 // Package nbd/device turns Firn's own devices into Backends; nbd/backend has Backends that store their
 // data in memory or in a file. Package nbd/server serves a single connection.
@@ -132,9 +133,9 @@ type Info struct {
 	// MaxBlock is the longest request that clients should send, in bytes. It must be a power of two. 0
 	// means 32 MiB, which is also the maximum.
 	MaxBlock int
-	// MaxPiece is the most bytes that one call of the Backend reads or writes, at least 4096. The
-	// server splits larger requests at multiples of 4, 16, 64, 256 KiB or 1 MiB, whichever is the
-	// largest within MaxPiece. 0 means no limit of the Backend's own.
+	// MaxPiece is the most bytes that one call of the Backend reads or writes, at least 4096. The server picks the
+	// largest of 4, 16, 64, 256 KiB and 1 MiB that does not exceed MaxPiece, and splits requests at multiples of
+	// that size. 0 means that the Backend has no limit of its own.
 	MaxPiece int
 	// Offers are the optional commands. [OffersOf] returns those of a Backend.
 	Offers Offers
@@ -177,7 +178,7 @@ func OffersOf(b Backend) Offers {
 	return offers
 }
 
-// Export is an export that one connection has entered.
+// Export is an export that has been opened for one connection.
 type Export struct {
 	// Info describes the export at the time of Open.
 	Info    Info
@@ -200,10 +201,9 @@ type Exports interface {
 	// List returns the exports for NBD_OPT_LIST. Only Name and Description are required. If List fills in
 	// all other fields too, it should set Info.Complete.
 	List(ctx context.Context) ([]Info, error)
-	// Info describes the export that Open would return, without entering it. The name "" means the
-	// default export.
+	// Info describes the export that Open would return, without opening it. The name "" means the default export.
 	Info(ctx context.Context, name string) (Info, error)
-	// Open enters the export. In Firn this attaches the volume.
+	// Open opens the named export for one connection. In Firn this attaches the volume.
 	Open(ctx context.Context, name string) (*Export, error)
 }
 

@@ -10,18 +10,18 @@ import (
 
 // Options configure a [Server]. Zero values mean the defaults.
 //
-// Whatever clients send, the server's memory use is bounded. At most 9/8 x MaxConnections connections can
-// enter exports, and each takes about 2 MiB, half of it payload. TotalBytes and another 80 MiB come on
-// top of that. Listing the exports takes extra memory, for up to 64 clients at once.
+// Whatever clients send, the server's memory use is bounded. At most 9/8 x MaxConnections connections can have an
+// export open, and each takes about 2 MiB, half of it payload. TotalBytes and another 80 MiB come on top of that.
+// Listing the exports takes extra memory, for up to 64 clients at once.
 type Options struct {
 	// TLS, if set, lets clients start TLS (NBD_OPT_STARTTLS). RequireTLS refuses all other options until
 	// the client has started TLS. With tls.RequireAndVerifyClientCert clients must show certificates;
 	// [ClientOf] passes them to Exports.
 	TLS        *tls.Config
 	RequireTLS bool
-	// MaxConnections limits how many connections from one host may have entered an export. The limit for
-	// all hosts together is one eighth higher. A client beyond the limit cannot enter an export, but can
-	// still list the exports. Default: 128.
+	// MaxConnections limits how many connections from one host may have an export open. The limit for all hosts
+	// together is one eighth higher. A client beyond the limit cannot open an export, but can still list the
+	// exports. Default: 128.
 	MaxConnections int
 	// HandshakeTimeout limits the time from accept to the transmission phase, not counting the time spent
 	// in Exports.Open. Once a client has sent NBD_OPT_LIST, the timeout restarts for each further option.
@@ -60,7 +60,7 @@ const (
 	maxTold = 4096
 	// maxOptionBytes limits the data of one option.
 	maxOptionBytes = 64 << 10
-	// maxGreeted limits the connections that have not entered an export yet.
+	// maxGreeted limits the connections that are still in the handshake and have not opened an export.
 	maxGreeted = 64
 	// maxSkipOption and maxSkipPayload limit the data that the server reads only to discard it. If
 	// there is more, it ends the connection.

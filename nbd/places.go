@@ -11,12 +11,13 @@ import (
 type stage uint8
 
 const (
-	// greeted connections are in the handshake. At the limit of maxGreeted, a new connection evicts an
-	// old one (see dropOldest), so that clients that connect and stay silent cannot lock others out.
+	// greeted is the stage of a connection during the handshake. If there are maxGreeted of them, a new connection
+	// evicts an old one (see dropOldest), so that clients that connect and stay silent cannot lock others out.
 	greeted stage = iota
-	// placed connections have entered an export, or are waiting to enter one. Each holds one place.
+	// placed is the stage of a connection that has opened an export or is opening one. Such a connection holds one
+	// of the server's limited number of places: see maxShare.
 	placed
-	// dropped connections are about to end.
+	// dropped is the stage of a connection that was evicted and is about to end.
 	dropped
 	numStages
 )
@@ -28,8 +29,8 @@ func (s *Server) move(c *conn, to stage) {
 	c.stage = to
 }
 
-// maxShare keeps one host from taking all places. A place is the right of one connection to enter an export. A
-// host may hold at most maxShare times as many places as are still free. The server has
+// maxShare keeps one host from taking all places. A place is the right of one connection to open an export. A host
+// gets no further place once it holds maxShare times as many places as are still free. The server has
 // MaxConnections*(1+1/maxShare) places, so a single host can get MaxConnections and still leave room for others.
 const maxShare = 8
 
@@ -75,7 +76,7 @@ func (s *Server) dropOldest() {
 	oldest.raw.Close()
 }
 
-// takePlace takes a place in an export for c, if one is free.
+// takePlace gives c a place, the right to open an export. It fails if the server or c's host is at its limit.
 func (s *Server) takePlace(c *conn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,8 +103,7 @@ func (s *Server) takePlace(c *conn) error {
 	return nil
 }
 
-// leavePlace frees the place of a client that could not enter its export. The client may then ask for
-// another export.
+// leavePlace frees the place of a client that could not open its export. The client may then ask for another export.
 func (s *Server) leavePlace(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

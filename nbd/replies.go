@@ -31,7 +31,7 @@ type replies struct {
 	queue   []outgoing
 	writing bool
 	err     error
-	// broken is set when err is. The reading goroutine checks it often, so it is atomic.
+	// broken is true once err is not nil. The reading goroutine checks it often, so it is atomic.
 	broken atomic.Bool
 	// queued counts the items given to the writer, and done counts those that it has finished. Items
 	// finish in the order in which they were queued.
@@ -62,8 +62,8 @@ func (w *replies) send(o outgoing) {
 	w.enqueue(o)
 }
 
-// sendAndWait is send for the goroutine that reads the connection. It returns once o is written,
-// which limits how much that goroutine can queue.
+// sendAndWait queues o and waits until it has been written. The goroutine that reads the connection uses it
+// instead of send, which limits how much that goroutine can queue.
 func (w *replies) sendAndWait(o outgoing) error {
 	w.mu.Lock()
 	ticket := w.queued + 1
@@ -144,7 +144,7 @@ func (w *replies) write() error {
 		if n == 0 {
 			continue
 		}
-		// Setting the deadline costs more than reading the clock.
+		// Setting the deadline costs more than reading the clock, so renew it only when half of it has passed.
 		if now := w.now(); w.deadline.Sub(now) < w.stall/2 {
 			w.deadline = now.Add(w.stall)
 			if err := w.nc.SetWriteDeadline(w.deadline); err != nil {

@@ -23,7 +23,7 @@ func (s *Server) Retire(ctx context.Context) error {
 	}
 }
 
-// none returns a channel that is closed when no connection has a session.
+// none returns a channel that is closed once no connection belongs to a Session.
 func (t *sessions) none() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -35,7 +35,7 @@ func (t *sessions) none() <-chan struct{} {
 	return gone
 }
 
-// tellGone closes the channel returned by none, if no session is left. t must be locked.
+// tellGone closes t.gone if no session is left. t must be locked.
 func (t *sessions) tellGone() {
 	if t.gone != nil && len(t.open) == 0 {
 		close(t.gone)

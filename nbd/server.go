@@ -53,9 +53,9 @@ type conn struct {
 	cancel  context.CancelFunc
 	// calling is set while the handshake is inside a method of Exports.
 	calling bool
-	// told is the last list of exports that was sent to the client. It is cleared when the client enters
-	// an export. Tools often list the exports and then ask about each one. The server answers from told,
-	// without more calls of Exports.
+	// told is the last list of exports that was sent to the client. Tools often list the exports and then ask
+	// about each one. The server answers those questions from this list, without calling Exports again. The list
+	// is cleared when the client opens an export.
 	told []Info
 	host netip.Addr
 	// stage and number are guarded by s.mu.
@@ -229,9 +229,9 @@ func (c *conn) startDrain() {
 	}()
 }
 
-// protect turns a panic into an error, because no client input may end the process. A panic inside
-// Exports or the Backend (calling is set) passes through: it means a broken invariant, and serving
-// must not go on.
+// protect turns a panic into an error, because no client input may end the process. It does not recover while
+// *calling is true, that is, from a panic inside Exports or the Backend. Such a panic means a broken invariant,
+// and serving must not go on.
 func protect(calling *bool, err *error) {
 	if *calling {
 		return
@@ -277,7 +277,7 @@ func (s *Server) countFailure(n *uint64) {
 	*n++
 }
 
-// handshake returns once the client has entered an export and has been told so.
+// handshake negotiates with the client, and returns once it has opened an export and sent the reply.
 func (c *conn) handshake(ctx context.Context) (_ *handshake, err error) {
 	defer protect(&c.calling, &err)
 	opt := &c.s.opt
@@ -367,8 +367,8 @@ func (c *conn) oneOption(ctx context.Context, h *handshake) error {
 	return err
 }
 
-// open enters an export. It has its own timeout, because attaching a volume and ending the
-// connections that this one replaces may take longer than a handshake should.
+// open opens the named export for this connection. It has its own timeout, because it may have to attach a volume
+// and end the client's older connections, which can take longer than a handshake should.
 func (c *conn) open(ctx context.Context, session Session, name string) (*Export, error) {
 	opt := &c.s.opt
 	if err := c.nc.SetDeadline(time.Time{}); err != nil {

@@ -66,8 +66,8 @@ func newGate(limit int) gate {
 	return gate{limit: limit, room: make(chan struct{}, 1), empty: make(chan struct{})}
 }
 
-// enter tries to admit a request. If full is true, the caller must wait for room and try again. If both
-// results are false, the gate is shut.
+// enter tries to admit a request. If full is true, the caller must wait for a signal on g.room and try again. If
+// both results are false, the gate is shut.
 func (g *gate) enter() (in, full bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -505,8 +505,8 @@ func (s *session) abandon(q *request, err error) error {
 	return s.abandonLeft(q, q.planned-len(q.pieces), err)
 }
 
-// abandonLeft is like abandon, but takes the number of pieces not yet dispatched. If left is 0, the
-// workers may already have ended q, so the caller must not touch it.
+// abandonLeft is like abandon, but the caller passes in left, the number of pieces not yet dispatched. If that
+// number is 0, the workers may already have ended q, so the caller must not touch q.
 func (s *session) abandonLeft(q *request, left int, err error) error {
 	if left > 0 {
 		q.mu.Lock()

@@ -29,7 +29,7 @@ type Client struct {
 
 type clientKey struct{}
 
-// ClientOf returns the client for which the server calls a method of Exports with ctx.
+// ClientOf returns the client stored in ctx. The server stores it in the context that it passes to Exports.
 func ClientOf(ctx context.Context) (Client, bool) {
 	c, ok := ctx.Value(clientKey{}).(Client)
 	return c, ok
@@ -43,7 +43,7 @@ var errOlder = fmt.Errorf("a newer incarnation of this session is connected: %w"
 type sessions struct {
 	mu   sync.Mutex
 	open map[[16]byte]map[*conn]Session
-	// gone is closed when open becomes empty. It is nil if nobody is waiting for that.
+	// gone is closed when the last session has ended. It is nil if nobody is waiting for that.
 	gone chan struct{}
 }
 
@@ -125,9 +125,9 @@ func (s *Server) EndSession(ctx context.Context, session Session) (int, error) {
 	return len(older), endAll(ctx, older)
 }
 
-// Disconnect ends the connections for which match returns true, and returns their number. match receives
-// the client and the Info that Exports.Open returned for it. The Info is zero if the client has not
-// entered an export yet.
+// Disconnect ends the connections for which match returns true, and returns their number. match receives the
+// client and the Info that Exports.Open returned for it. The Info is zero if the client has not opened an export
+// yet.
 //
 // When Disconnect returns, the connections' unread input is discarded, their requests have ended, and
 // their exports are closed. If a Backend ignores cancellation, Disconnect waits for its calls until ctx

@@ -10,8 +10,8 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// ErrTLSRequired is returned by an Exports' Info and Open for an export that only clients with TLS
-// may enter.
+// ErrTLSRequired is returned by Exports.Info and Exports.Open if a client without TLS asks for an export that
+// requires TLS.
 var ErrTLSRequired = errors.New("the export needs TLS")
 
 // errStartTLS means that the client sent NBD_OPT_STARTTLS and got its answer.

@@ -14,7 +14,7 @@ import (
 // keeper is a Backend that can keep the memory of a write, so that nobody has to copy it. Only
 // Firn's own devices are keepers.
 type keeper interface {
-	// WriteBuf is WriteContext for the bytes of b, without a copy. It takes over the caller's reference to b.
+	// WriteBuf is like WriteContext, but writes b without copying it. It takes over the caller's reference to b.
 	WriteBuf(ctx context.Context, b *payload.Buf, off int64, f Flags) error
 }
 

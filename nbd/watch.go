@@ -15,10 +15,10 @@ const watchTicks = 4
 // else. The watch polls the socket for a hangup, because a read would report EOF only after all earlier
 // requests had been read.
 //
-// A client may send requests followed by NBD_CMD_DISC and close the connection at once. Those requests
-// must still be carried out. So the watch gives up on a client only if, during a single wait, the client
-// has been gone for all of watch.patience. Without the watch, a hung volume would keep its attachment and
-// the connections of vanished clients forever (rule F6).
+// A client may send requests followed by NBD_CMD_DISC and close the connection at once. Those requests must still
+// be carried out. So a hangup alone is not enough: the watch gives up on a client only if the reading goroutine
+// stays in the same wait for about watch.patience after the hangup. Without the watch, a hung volume would keep
+// its attachment and the connections of vanished clients forever (rule F6).
 type watch struct {
 	nc       net.Conn
 	patience time.Duration
@@ -42,7 +42,7 @@ func (w *watch) stop() { w.timer.Stop() }
 // tick returns a channel that gets a value when it is time to call left.
 func (w *watch) tick() <-chan time.Time { return w.timer.C }
 
-// left reports whether the client is gone for good.
+// left checks the socket and reports whether the client has been gone long enough to give up on it.
 func (w *watch) left() bool {
 	w.timer.Reset(w.patience / watchTicks)
 	if !gone(w.nc) {

@@ -155,9 +155,9 @@ type FS interface {
 	// Hold opens a folder and pins it. Until Close, names below dir resolve inside that same folder, even if
 	// another one is renamed to its path or mounted over it. Hold fails with kind NotFound if dir is missing.
 	Hold(dir string) (Held, error)
-	// OverwritesInPlace reports whether the file system overwrites new files in dir, and in new
-	// folders below it, in place. A copy-on-write file system may keep the old data and fill up. If
-	// ask is set, OverwritesInPlace first asks the file system to overwrite in place from now on.
+	// OverwritesInPlace reports whether the file system updates data in place (no copy-on-write) for new files in
+	// dir and in new folders below it. A copy-on-write file system may keep the old data and fill up. If the
+	// parameter ask is true, OverwritesInPlace first asks the file system to overwrite in place from now on.
 	OverwritesInPlace(dir string, ask bool) (bool, error)
 	// Space returns the size and free space of the file system that holds dir.
 	Space(dir string) (Space, error)

@@ -133,8 +133,8 @@ func (c *Client) Close() error {
 	return err
 }
 
-// Do runs a command on LUN 0. It sends out, or receives data into in. If ctx ends first, the
-// command continues and still uses out and in.
+// Do runs a command on LUN 0. The buffer out holds the data to send, and the buffer in receives the target's data.
+// If ctx ends first, the command continues and still uses both buffers.
 func (c *Client) Do(ctx context.Context, cdb, out, in []byte) (Result, error) {
 	return c.DoAt(ctx, 0, cdb, out, in)
 }

@@ -189,7 +189,7 @@ func (d *Device) WriteZeroes(ctx context.Context, off, n int64, f block.Flags) e
 	})
 }
 
-// zero writes zeros at the edges of a range and calls inner for the whole blocks between them.
+// zero writes zeros to the partial blocks at both ends of a range, and calls inner for the whole blocks between.
 func (d *Device) zero(ctx context.Context, off, n int64, inner func(from, to int64) error) error {
 	if n == 0 {
 		return nil

@@ -29,10 +29,11 @@ type Paths interface {
 	State() AccessState
 	// Groups returns all groups, including this one, sorted by tag. It must not block.
 	Groups() []PortGroup
-	// Enter is called before a command touches the medium. If an implicit transition to active/optimized is
-	// about to happen, Enter waits for it. The command calls leave when it has ended. Until that call, the unit
-	// may stop being active here (Unit.Lost), but cannot become active again. The error is Fenced if the group
-	// is standby, and Unavailable or Busy if the condition may be temporary.
+	// Enter is called before a command touches the medium. If an implicit transition to active/optimized is about
+	// to happen, Enter waits for it. The command must call the returned function, leave, when it has ended.
+	// Between Enter and leave, the unit may stop being active on this gateway (Unit.Lost), but cannot become
+	// active again. The error is Fenced if the group is standby, and Unavailable or Busy if the condition may be
+	// temporary.
 	Enter(ctx context.Context) (leave func(), err error)
 	// Activate makes this group active/optimized. by is the nexus that sent SET TARGET PORT GROUPS.
 	Activate(ctx context.Context, by *Nexus) error
@@ -111,10 +112,10 @@ func (u *Unit) Lost() {
 	u.Attention(nil, attentionAccessState)
 }
 
-// Gained tells all nexuses except by, which may be nil, that the unit is now active here. It returns the
-// nexuses that existed when Lost was called. The transport must end their sessions, because it cannot tell
-// their old commands from new ones. The nexus by is exempt: all commands that it sent before requesting the
-// change have been answered.
+// Gained tells the nexuses that the unit is now active on this gateway. It returns the nexuses that existed when
+// Lost was called. The transport must end their sessions, because it cannot tell their old commands from new ones.
+// The parameter by is the nexus that requested the change, or nil. That nexus is neither told nor returned: all
+// commands that it sent before its request have been answered.
 func (u *Unit) Gained(by *Nexus) (stale []*Nexus) {
 	u.mu.Lock()
 	delete(u.stale, by)

@@ -4,17 +4,16 @@ package scsi
 type flags uint8
 
 const (
-	// always means that the command runs even while a unit attention is pending.
+	// always marks a command that runs even while a unit attention is pending.
 	always flags = 1 << iota
-	// reads and writes mean that the command reads or writes the medium. Reservations restrict such
-	// commands.
+	// The flags reads and writes mark commands that read or write the medium. Reservations restrict such commands.
 	reads
 	writes
 	// unreserved means that the command is allowed despite any persistent reservation. spc2 means that it is
 	// allowed despite a reservation by RESERVE.
 	unreserved
 	spc2
-	// pieces means that the command needs a buffer of optimalBytes.
+	// pieces marks a command that processes its blocks piece by piece, and so needs a buffer of optimalBytes.
 	pieces
 )
 
@@ -29,7 +28,7 @@ type command struct {
 	// usage has a 1 for each bit of the CDB that is evaluated, starting at byte 1. The bits of the
 	// service action hold its value.
 	usage []byte
-	// out returns how many bytes of data the command takes. If it is nil, the command takes none.
+	// out returns how many bytes the command takes from the initiator (Data-Out). It is nil if the command takes none.
 	out func(cdb []byte, blockBytes int64) int64
 	run func(*call)
 }
@@ -61,8 +60,8 @@ func find(cdb []byte) *command {
 	return nil
 }
 
-// listLength returns an out function for a command with a parameter list. at reads the list's
-// length from the CDB.
+// listLength returns the command.out function for a command with a parameter list. The argument is a function that
+// reads the list's length from the CDB.
 func listLength(at func([]byte) uint64) func([]byte, int64) int64 {
 	return func(cdb []byte, _ int64) int64 { return int64(min(at(cdb), maxParameterBytes)) }
 }
@@ -72,13 +71,13 @@ func at7(cdb []byte) uint64  { return uint64(be16(cdb[7:])) }
 func at5(cdb []byte) uint64  { return uint64(be32(cdb[5:])) }
 func at10(cdb []byte) uint64 { return uint64(be32(cdb[10:])) }
 
-// data is the out function of writes.
+// data returns the Data-Out length of a write, in bytes.
 func data(cdb []byte, blockBytes int64) int64 {
 	r, _ := parseRange(cdb)
 	return int64(r.blocks) * blockBytes
 }
 
-// verifyData is the out function of VERIFY, which takes data only if BYTCHK asks for a comparison.
+// verifyData returns the Data-Out length of VERIFY, which takes data only if BYTCHK asks for a comparison.
 func verifyData(cdb []byte, blockBytes int64) int64 {
 	r, _ := parseRange(cdb)
 	switch cdb[1] >> 1 & 3 {
@@ -90,7 +89,7 @@ func verifyData(cdb []byte, blockBytes int64) int64 {
 	return 0
 }
 
-// oneBlock is the out function of WRITE SAME. With NDOB the command takes no data.
+// oneBlock returns the Data-Out length of WRITE SAME: one block, or nothing if NDOB is set.
 func oneBlock(cdb []byte, blockBytes int64) int64 {
 	if cdb[0] == opWriteSame16 && cdb[1]&1 != 0 {
 		return 0
@@ -98,8 +97,7 @@ func oneBlock(cdb []byte, blockBytes int64) int64 {
 	return blockBytes
 }
 
-// compareData is the out function of COMPARE AND WRITE. The data to compare comes first, then the
-// data to write.
+// compareData returns the Data-Out length of COMPARE AND WRITE: the data to compare, followed by the data to write.
 func compareData(cdb []byte, blockBytes int64) int64 { return 2 * int64(cdb[13]) * blockBytes }
 
 var (

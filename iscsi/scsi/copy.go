@@ -153,7 +153,7 @@ func (k *call) extendedCopy() {
 		result.segments++
 		result.bytes += uint64(seg.blocks) * uint64(k.u.blockBytes())
 	}
-	if p[1]>>3&3 != 3 { // NLID: the list has no identifier
+	if p[1]>>3&3 != 3 { // keep the result, unless LIST ID USAGE says that the list has no identifier
 		k.u.mu.Lock()
 		k.u.copied[k.n] = result
 		k.u.mu.Unlock()

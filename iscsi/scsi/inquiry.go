@@ -59,8 +59,8 @@ func appendPadded(dst []byte, s string, n int) []byte {
 // REQUEST SENSE report that there is none. REPORT LUNS works at any LUN and returns luns. All other
 // commands fail.
 //
-// away means that the unit exists but cannot be reached now. The commands that would fail then get BUSY
-// instead, because an initiator drops a disk when it is told that the LUN is not supported.
+// If away is true, the unit exists but cannot be reached now. The commands that would fail then get BUSY instead,
+// because an initiator drops a disk when it is told that the LUN is not supported.
 func NoUnit(cdb []byte, luns []uint16, limit int64, away bool) Result {
 	k := &call{u: &Unit{}, cdb: cdb, limit: limit}
 	c := find(cdb)
@@ -155,8 +155,7 @@ func DecodeLUN(v uint64) (uint16, bool) {
 	return 0, false
 }
 
-// appendInquiry appends the standard INQUIRY data. ports means that the target device has several
-// ports.
+// appendInquiry appends the standard INQUIRY data. The parameter ports is true if the target device has several ports.
 func appendInquiry(dst []byte, peripheral byte, revision string, ports bool) []byte {
 	multip := byte(0)
 	if ports {

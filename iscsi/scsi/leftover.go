@@ -13,10 +13,10 @@ type byteRange struct{ off, n int64 }
 // maxLeftovers limits the ranges in Unit.leftovers. At the limit, they are merged into one range.
 const maxLeftovers = 1024
 
-// changed records the outcome of a write, trim or zeroing of the n bytes at off. If the session ended before
-// the operation did, the operation may still take effect, so changed remembers the range as a leftover. A host
-// that fences the session's initiator must wait for the leftovers, even though that initiator has no more tasks
-// in flight.
+// changed records the outcome of a write, trim or zeroing of the n bytes at off, and returns err. If the session
+// ended before the operation did, the operation may still take effect, so the range is added to Unit.leftovers.
+// Another host that fences the session's initiator must wait for such operations (see Settle), even though that
+// initiator has no more tasks in flight.
 func (k *call) changed(off, n int64, err error) error {
 	if err == nil || k.life.Err() == nil {
 		return err
@@ -70,8 +70,9 @@ func unsettled(err error) error {
 	return block.Wrap(block.Unavailable, err, "a write of an ended session is still unanswered")
 }
 
-// fenced calls Settle if a registration has been preempted since fenced last succeeded. The caller must hold
-// the token reservations.change (see acquire).
+// fenced completes the fencing of preempted initiators: it waits, in Settle, until their unfinished writes can no
+// longer take effect. It does nothing if no registration has been preempted since its last successful call. The
+// caller must hold the lock reservations.change (see acquire).
 func (u *Unit) fenced(ctx context.Context) error {
 	if !u.res.fencing {
 		return nil

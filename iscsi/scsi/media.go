@@ -123,8 +123,8 @@ func (k *call) writable() bool {
 }
 
 // incoming checks a command that changes a range, and returns the data for it. If ok is false, the command has
-// ended. An initiator may offer less data than the command takes, but only whole blocks. A partial block would
-// be dropped, although GOOD would claim that it was written.
+// ended. An initiator may offer less data than the command takes, but only whole blocks. An offer that ends in a
+// partial block is refused: that block would be dropped, although GOOD would claim that it was written.
 func (k *call) incoming() (r lbaRange, p []byte, ok bool) {
 	if r, ok = k.check(MaxTransferBytes); !ok || !k.writable() {
 		return r, nil, false

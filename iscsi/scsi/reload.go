@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// ReloadReservations rereads the persistent reservations, because another gateway may have changed them.
-// Nexuses that have lost a registration or reservation get a unit attention, and their tasks are aborted.
-// by is the nexus whose command triggered the reload, or nil. Its tasks are not aborted, because that
-// command would then wait for itself.
+// ReloadReservations rereads the persistent reservations, because another gateway may have changed them. Nexuses
+// that have lost a registration or reservation get a unit attention, and their tasks are aborted. The parameter by
+// is the nexus whose command triggered the reload, or nil. That nexus's tasks are not aborted, because the
+// triggering command is one of them and would wait for itself.
 func (u *Unit) ReloadReservations(ctx context.Context, by *Nexus) error {
 	r := u.res
 	release, err := r.acquire(ctx)
@@ -20,8 +20,8 @@ func (u *Unit) ReloadReservations(ctx context.Context, by *Nexus) error {
 	return err
 }
 
-// reload is ReloadReservations for a caller that already holds the token reservations.change. lost reports
-// whether the nexus by has lost a registration or reservation.
+// reload does the work of ReloadReservations. The caller must hold the lock reservations.change. lost is true if
+// the triggering nexus (by) has itself lost a registration or reservation.
 func (u *Unit) reload(ctx context.Context, by *Nexus) (lost bool, err error) {
 	r := u.res
 	before := r.snapshot()
@@ -58,9 +58,9 @@ func (u *Unit) obey(before, after prState, by *Nexus) (lost bool) {
 	return by != nil && losers(by)
 }
 
-// current makes sure that a standby port reports the reservations that are in force. The active gateway may
-// have changed them, or may not yet have read a change that was made here. So current reloads them and calls
-// agree. If either step fails, current ends the command and returns false.
+// current brings a standby port's view of the reservations up to date. The active gateway may have changed them,
+// or may not yet have read a change that was made here. So a standby port reloads them, and then waits until the
+// active gateway enforces them (Unit.agree). If either step fails, the command ends and the result is false.
 func (k *call) current() bool {
 	if k.u.active() {
 		return true
@@ -76,8 +76,8 @@ func (k *call) current() bool {
 	return true
 }
 
-// barred ends the command and returns true if the command conflicts with a reservation. A standby gateway is
-// not notified of changes, so there barred first checks that the reservation still exists.
+// barred ends the command and returns true if the command conflicts with a reservation. A standby gateway is not
+// notified of changes, so it reloads the reservations and checks again before it reports a conflict.
 func (k *call) barred(c *command) bool {
 	conflict := k.u.res.conflict(k.n, c, k.cdb)
 	if conflict && !k.u.active() {
@@ -93,9 +93,10 @@ func (k *call) barred(c *command) bool {
 	return conflict
 }
 
-// agree waits until the active group enforces this gateway's version of the reservations. No initiator may see
-// that version before then. The reason is that an initiator assumes that another host is fenced as soon as it
-// finds that host's key gone, or gets a conflict when it retries a partly failed command.
+// agree waits until the active port group enforces the reservations as this gateway knows them. Until then, no
+// initiator may see them, because it could conclude too early that another host is fenced. An initiator draws that
+// conclusion as soon as it finds the other host's key gone, or gets a conflict when it retries a partly failed
+// command.
 func (u *Unit) agree(ctx context.Context) error {
 	r := u.res
 	r.mu.Lock()

@@ -48,21 +48,22 @@ func validType(t byte) bool {
 
 var persistentUsage = []byte{0x1f, 0, 0, 0, 0, 0, 0xff, 0xff, 0x04}
 
-// reservations holds both kinds of reservations of a unit: persistent ones and those by RESERVE. A change of
-// the persistent ones is first saved in store, then applied to state, and only then is the command answered.
+// reservations holds both kinds of reservations of a unit: persistent ones and those made by the RESERVE command.
+// A change of the persistent ones is first saved in r.store, then applied to r.state, and only then is the command
+// answered.
 type reservations struct {
 	store Store
 	// change is a lock in the form of a single token. A command holds it while changing the state,
 	// including while it waits for preempted commands to end. See acquire.
 	change chan struct{}
-	// fencing means that registrations were preempted, and that commands sent under them may still take
-	// effect: see fenced. It is guarded by the change token.
+	// fencing is true if registrations were preempted and commands sent under them may still take effect: see
+	// Unit.fenced. It is guarded by the lock r.change.
 	fencing bool
 
 	mu      sync.Mutex
 	state   prState
 	version int64
-	// obeyed is the last version that the active group is known to have read. See agree.
+	// obeyed is the last version that the active port group is known to have read. See Unit.agree.
 	obeyed int64
 	// reserved is the nexus that reserved the unit by RESERVE, or nil.
 	reserved *Nexus
@@ -526,7 +527,7 @@ func (s *prState) preempt(id identity, kind byte, key uint64, abort bool) verdic
 	if !found {
 		return prConflict()
 	}
-	// takes means that the preempted key holds the reservation, which then passes to id.
+	// takes is true if the preempted key holds the reservation, which then passes to the preempting nexus.
 	takes := s.Type != 0 && (everyone || !s.allHold() && s.holderKey() == key)
 	oldType := s.Type
 	kept := s.Registrations[:0:0]

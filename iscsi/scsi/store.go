@@ -56,7 +56,7 @@ type prState struct {
 	Registrations []registration `json:"registrations"`
 	// Type is 0 if there is no reservation.
 	Type byte `json:"type"`
-	// Holder holds the reservation, unless all registrants do.
+	// Holder is the nexus that holds the reservation. It is zero for the types in which all registrants hold it.
 	Holder identity `json:"holder"`
 }
 

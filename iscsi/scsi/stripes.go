@@ -8,11 +8,11 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// stripes make commands that read blocks before they write them, such as COMPARE AND WRITE, atomic
-// with regard to all other writes of those blocks. Such a command holds the stripes of its blocks
-// exclusively, and other writes share them. Consecutive chunks belong to different stripes, as they
-// belong to different groups of the cluster. So a write that waits for one group holds up few
-// others.
+// stripes is a set of reader/writer locks. Each lock, or stripe, covers every stripeCount-th chunk of the unit.
+// The locks make read-modify-write commands, such as COMPARE AND WRITE, atomic with regard to all other writes of
+// the same blocks. Such a command holds the stripes of its blocks exclusively, and other writes share them.
+// Consecutive chunks belong to different stripes, just as they belong to different groups of the cluster. So a
+// write that waits for one group holds up few others.
 //
 // Stripes are always taken in ascending order, which prevents deadlocks, and each stripe is granted
 // in order of arrival. A waiting command gives up when it is aborted, because it may be waiting for

@@ -45,9 +45,9 @@ type Unit struct {
 	res      *reservations
 	stripes  stripes
 
-	// Abort, if set, must be set before the unit is used. It aborts the tasks of the matching
-	// nexuses and returns when they have ended. PREEMPT AND ABORT uses it. by is the nexus that
-	// sent that command; its own tasks are spared.
+	// Abort aborts the tasks of the matching nexuses and returns when they have ended. PREEMPT AND ABORT uses it.
+	// The parameter by is the nexus that sent that command; its own tasks are spared. Abort is optional, but must
+	// not be assigned once the unit is in use.
 	Abort func(by *Nexus, match func(*Nexus) bool)
 
 	// clean is set while no nexus has a unit attention pending and nothing is reserved. Only then
@@ -98,7 +98,7 @@ func (u *Unit) Close() {
 // Device returns the device.
 func (u *Unit) Device() block.Device { return u.dev }
 
-// Attach registers a nexus. first is the unit attention that its first command gets.
+// Attach registers a nexus, and queues the given unit attention for its first command.
 func (u *Unit) Attach(n *Nexus, first Code) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -191,8 +191,8 @@ type Request struct {
 	// Limit bytes.
 	In    []byte
 	Limit int64
-	// Change, if set, is the context for writes, trims and zeroing that have already started. If it ends,
-	// their outcome is unknown: they may still take effect at any later time.
+	// Change, if set, is the context under which writes, trims and zeroing run once they have started. If this
+	// context ends, their outcome is unknown: they may still take effect at any later time.
 	Change context.Context
 }
 
@@ -250,11 +250,13 @@ func (u *Unit) blocks() uint64 {
 	return uint64(g.SizeBytes / int64(g.LogicalBlockBytes))
 }
 
-// lendPart is the most bytes that one loan covers. No loan crosses an offset that is a multiple of lendPart.
+// lendPart is the most bytes that one loan (a block.Lent, memory borrowed from the device) covers. No loan crosses
+// an offset that is a multiple of lendPart.
 const lendPart = 64 << 10
 
-// Memory appends to dst the data of a read of n bytes, if memory holds all of it and nothing else
-// prevents an immediate answer. The caller must release the loans.
+// Memory tries to serve a READ command of n bytes from the device's cache in memory. It succeeds if all the data
+// is there and nothing else prevents an immediate answer. It then appends the data to dst as loans, which the
+// caller must release.
 func (u *Unit) Memory(cdb []byte, n int, dst []block.Lent) ([]block.Lent, bool) {
 	if !u.clean.Load() || !u.active() {
 		return dst, false

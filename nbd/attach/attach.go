@@ -48,7 +48,7 @@ const (
 	requestTimeSeveral = 30 * time.Second
 	// infoTime limits the first query to a server: is it there, and does it have the export?
 	infoTime = 2 * time.Second
-	// enterTime limits how long it takes to enter an export. A gateway that takes over a volume
+	// enterTime limits how long it takes to open an export. It is long because a gateway that takes over a volume
 	// first waits until the previous gateway's lease has certainly expired.
 	enterTime = 15 * time.Second
 	// takeTime limits how long the kernel may take to notice that this process has shut down a
@@ -118,7 +118,8 @@ type Config struct {
 	// Incarnation must be higher than that of any earlier device of this machine. The current time
 	// will do. See wire.Session.
 	Incarnation uint64
-	// Turns should be the same for all devices of a process that has many. nil means no limit.
+	// Turns limits how many devices query a server at once. A process with many devices should give them all the
+	// same Turns. nil means no limit.
 	Turns *Turns
 	// Kernel is the driver. nil means this machine's.
 	Kernel Kernel
@@ -179,8 +180,8 @@ type Device struct {
 	mu     sync.Mutex
 	status Status
 	slots  []slot
-	// byID means that the servers are asked for the volume's UUID, because its name is no longer
-	// Config.Export.
+	// byID is true if the volume is no longer named Config.Export. The device then requests it from the servers by
+	// its UUID.
 	byID bool
 	// downSince is when the last connection was lost, or 0 if there is a connection.
 	downSince clock.Instant
@@ -194,8 +195,8 @@ type Device struct {
 	// lost means that Kernel.Lost has been called, so the kernel requeues the requests in flight. Only
 	// Run uses it.
 	lost bool
-	// hasty means that the kernel's request time may differ from the one in Config (see leave.go).
-	// Only Run uses it.
+	// hasty is true if the kernel's request timeout may differ from Config.RequestTime, because it is shortened
+	// while the device leaves a server (see leave.go). Only Run uses it.
 	hasty   bool
 	growing bool
 	// hurt is signaled when a connection may be dead.
@@ -203,8 +204,8 @@ type Device struct {
 	// stopping is signaled when a server reports that it is shutting down. It carries the device's status
 	// from just before the query.
 	stopping chan Status
-	// queue serializes the calls of Kernel.Watch. age is the latest age that look was asked to pass to
-	// Kernel.Watch.
+	// queue is a mutex that serializes the calls of Kernel.Watch. age is the duration that the next of those calls
+	// will pass: the one most recently given to Device.look.
 	queue sync.Mutex
 	age   atomic.Int64
 	// telling serializes the calls of Config.Changed, so that the last call has the newest status.
@@ -382,7 +383,8 @@ func Adopt(cfg Config, last Status) (*Device, error) {
 		return nil, errors.Join(block.Wrap(block.Corrupt, err, "session of the device"), d.kernel.Close())
 	}
 	d.session, d.adopted = id, true
-	// The previous process may have been leaving a server, or may have had another RequestTime.
+	// The kernel's request timeout may not be ours: the previous process may have shortened it to leave a server,
+	// or may have had another RequestTime.
 	d.hasty = d.cfg.RequestTime != 0
 	gateways := d.status.Gateways
 	d.status = last

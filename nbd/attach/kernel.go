@@ -25,7 +25,7 @@ type Kernel interface {
 	// Lost tells the driver that the connection of a device without a RequestTime has ended. The driver
 	// requeues the unanswered requests and sends them on the next connection.
 	Lost(index int, backend string) error
-	// Restored ends the effect of Lost once the kernel has taken fd. fd is -1 if an older
+	// Restored undoes Lost. It is called once the kernel has accepted the new socket fd, or with fd -1 if an older
 	// connection turned out to be alive.
 	Restored(index int, backend string, fd int) error
 	// Watch is for a device without a RequestTime. It sets the age that a request must reach before the
@@ -132,8 +132,8 @@ func loadModule() error {
 		cmp.Or(strings.TrimSpace(string(out)), err.Error()), remedy)
 }
 
-// claimTime limits how long it takes to open a device. The kernel first checks whether somebody
-// else holds the device, which takes no time. Then it may read the partition table.
+// claimTime limits how long PathInUse waits for an exclusive open of a device. If somebody else holds the device,
+// the open fails at once. Otherwise the kernel may read the partition table, which can block.
 const claimTime = 2 * time.Second
 
 // InUse returns why a device should not be disconnected: it is mounted, used for swap, held by
