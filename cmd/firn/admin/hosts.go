@@ -85,7 +85,7 @@ func (h *hosts) remove(u *Use) (left int) {
 	return left
 }
 
-// names returns the names of the hosts that use a volume. It leaves out the host passed as but.
+// names returns the names of the hosts that use a volume, except the host given in the parameter "but".
 func (h *hosts) names(id block.VolumeID, but meta.Host) (names []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -229,9 +229,9 @@ func (h *hosts) tick(s *Server, a absence, epoch block.Epoch) (over bool, err er
 	return false, nil
 }
 
-// count advances the countdown of a by one second. back means that the host has reconnected. The other
-// results are set only once that countdown has expired: replaced means that the other host of a live
-// migration is connected here, and allGone means that the countdowns of all hosts have expired.
+// count advances an absent host's countdown by one second. back is true if the host has reconnected. The other
+// results are set only once the countdown has expired: replaced is true if the other host of a live migration is
+// connected here, and allGone is true if the countdowns of all hosts have expired.
 func (h *hosts) count(a absence, all []meta.Host) (back, replaced, allGone bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

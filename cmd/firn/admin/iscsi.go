@@ -34,9 +34,10 @@ func (s *Server) ISCSI(ctx context.Context) (*clusterpb.ListTargetsResponse, *cl
 	return all, sessions, err
 }
 
-// settle applies a configuration change, which is already in the catalog, to this gateway's sessions. It
-// returns how many sessions ended because of the change. before is what targets.Withdrawn returned before the
-// change. If applying the change fails, the change stays in force and the gateway retries later.
+// settle applies a configuration change, which is already in the catalog, to this gateway's sessions. It returns
+// how many sessions ended because of the change. For that count, the caller reads targets.Withdrawn before making
+// the change and passes the value as "before". If applying the change fails, the change stays in force and the
+// gateway retries later.
 func (a iscsiAPI) settle(ctx context.Context, before uint64) *clusterpb.SessionsEnded {
 	if err := a.targets.Review(ctx); err != nil {
 		a.log.Warn("cannot apply a change to all iSCSI sessions yet; trying again", "err", err)
@@ -209,8 +210,8 @@ func (a iscsiAPI) RemoveTarget(ctx context.Context,
 	return a.settle(ctx, before), nil
 }
 
-// unused returns an error if a target has sessions, or might have sessions at a gateway that does not answer.
-// If sees is not nil, only sessions for which sees returns true count.
+// unused returns an error if a target has sessions, or might have sessions at a gateway that does not answer. sees
+// is an optional filter: if it is not nil, only the sessions that it accepts are counted.
 func (a iscsiAPI) unused(ctx context.Context, target, what string, sees func(*clusterpb.ISCSISession) bool) error {
 	all, err := a.ListSessions(ctx, &clusterpb.ListSessionsRequest{Target: target})
 	if err != nil {

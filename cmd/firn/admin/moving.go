@@ -87,8 +87,9 @@ func clientsOf(n int) string {
 	return fmt.Sprintf("%d %s", n, console.Plural(n, "client"))
 }
 
-// detachLost ends an attachment whose owner key has expired with its lease, if the gateway has not
-// given the volume back.
+// detachLost handles a volume that has no owner key. If the key expired with its gateway's lease, that gateway
+// never released the volume and may still be serving it. detachLost then ends the attachment if force is set, and
+// returns an error otherwise.
 func (a adminAPI) detachLost(ctx context.Context, v meta.VolumeMeta,
 	force bool) (*clusterpb.DetachVolumeResponse, error) {
 	lost := v.CheckGivenBack()

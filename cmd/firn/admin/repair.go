@@ -65,8 +65,8 @@ func repairsOf(groups []meta.GroupMeta, nodes []*clusterpb.Node,
 	return out
 }
 
-// reasonOf returns why a replica is being replaced. left is the replica that leaves; left.Replica is 0 if a
-// replica is only being added.
+// reasonOf returns why a new replica is being made. The parameter "left" is the replica that it replaces;
+// left.Replica is 0 if the new replica is an additional one.
 func reasonOf(left meta.ReplicaMeta, nodes []*clusterpb.Node) string {
 	switch {
 	case left.Replica == 0:

@@ -27,7 +27,7 @@ type setPart interface {
 	close()
 }
 
-// share is a setPart with the indexes of its snapshots in the set.
+// share is one gateway's setPart. The field "at" holds the positions of that gateway's snapshots within the set.
 type share struct {
 	setPart
 	at []int
@@ -119,7 +119,7 @@ func (s *Server) shares(ctx context.Context, owners []string) (out []share, err 
 	return out, nil
 }
 
-// abandon removes a set unless it is finished, even if ctx has ended.
+// abandon removes the snapshots of a set, unless the set was finished. It runs even if ctx has ended.
 func (s *Server) abandon(ctx context.Context, set []meta.Member) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), role.AskTime)
 	defer cancel()

@@ -96,8 +96,8 @@ const statusTime = 2 * time.Second
 // volumesTime bounds listing all volumes, once etcd has answered. Listing 100,000 takes seconds.
 const volumesTime = 10 * time.Second
 
-// awayTime replaces statusTime while etcd is known to be unreachable. It is long enough to notice
-// that etcd is back.
+// awayTime is the shorter timeout that is used instead of statusTime while etcd is known to be unreachable. It is
+// still long enough to notice that etcd is back.
 const awayTime = 300 * time.Millisecond
 
 func (s *Server) statusHere() *clusterpb.StatusResponse {

@@ -25,8 +25,8 @@ type coldData struct {
 	// old is the error of a node whose build is too old to report, or nil.
 	old error
 	tierCheck
-	// refused is why a node does not accept the wire.TierOrder. stalled is why a node makes no progress with
-	// that order.
+	// refused is the reason why a node rejects the wire.TierOrder. stalled is the reason why a node makes no
+	// progress with that order.
 	refused, stalled string
 	// shared is the reason to suspect that a copy of the cluster uses the same store, or empty.
 	shared   string

@@ -22,7 +22,8 @@ type tierCheck struct {
 	folders map[string]bool // folders that belong to no known group
 	lost    []wire.TierRange
 	more    int
-	// snapshots holds the snapshots of each volume for which c.lost lists a range of a snapshot.
+	// snapshots holds the snapshots of each volume that has lost snapshot data. It supplies their names for
+	// messages.
 	snapshots map[block.VolumeID][]meta.Snapshot
 	// unable is the reason why a node that leads groups cannot check them, or empty.
 	unable string

@@ -157,8 +157,8 @@ func (a adminAPI) RemoveVolume(ctx context.Context,
 	return &clusterpb.RemoveVolumeResponse{}, err
 }
 
-// remove detaches a volume that has no clients, and calls end to remove it from the catalog. Unless id is
-// empty, the volume must have that id.
+// remove detaches a volume that has no clients, and then removes it from the catalog by calling the function
+// "end". Unless id is empty, the volume must have that id.
 func (s *Server) remove(ctx context.Context, name, id string,
 	end func(context.Context, meta.Store, string, block.VolumeID) (meta.VolumeMeta, error)) (meta.VolumeMeta, error) {
 	v, err := meta.FindVolume(ctx, s.store, name)
@@ -222,8 +222,8 @@ func (a adminAPI) Health(ctx context.Context, r *clusterpb.HealthRequest) (*clus
 		ClockMs: time.Now().UnixMilli()}, nil
 }
 
-// change changes settings of a volume through its owner (F8). It attaches the volume to this
-// gateway for that.
+// change changes a volume's settings. Only the volume's owner may do that (F8), so change first attaches the
+// volume to this gateway.
 func (s *Server) change(ctx context.Context, name string, want cluster.Settings) (meta.VolumeMeta, error) {
 	h, err := s.gateway.Open(ctx, name)
 	if err != nil {

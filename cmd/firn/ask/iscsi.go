@@ -179,8 +179,8 @@ func writeTargets(w io.Writer, v *clusterpb.ListTargetsResponse) {
 	}
 }
 
-// writeClosed prints which volumes in luns are no longer reachable over iSCSI, because they were just removed
-// from their only target. before holds all targets as they were before the removal.
+// writeClosed prints which volumes in luns are no longer reachable over iSCSI, because they were just removed from
+// their only target. The parameter "before" lists all targets as they were prior to the removal.
 func writeClosed(w io.Writer, before []*clusterpb.ISCSITarget, target string, luns ...*clusterpb.ISCSILUN) {
 	for _, l := range luns {
 		elsewhere := slices.ContainsFunc(before, func(t *clusterpb.ISCSITarget) bool {

@@ -45,8 +45,8 @@ func (p *importPlan) leave(format string, args ...any) {
 	p.Left = append(p.Left, fmt.Sprintf(format, args...))
 }
 
-// fields holds the remaining fields of a JSON object. The user is told about fields that were not
-// used.
+// fields holds the fields of a JSON object that the import has not consumed yet. Any that are left at the end are
+// reported to the user.
 type fields map[string]json.RawMessage
 
 // take decodes a field into v, if it exists, and removes it from f.

@@ -100,8 +100,8 @@ func (o *object) keepOnly(names ...string) {
 	*o = slices.DeleteFunc(*o, func(f field) bool { return !slices.Contains(names, f.name) })
 }
 
-// each applies show to each element and returns the results. The slice is never nil, which would be
-// null in JSON.
+// each converts every element of a slice with the function "show", and returns the results. It never returns nil,
+// because a nil slice would be null in JSON.
 func each[T, R any](all []T, show func(T) R) []R {
 	out := make([]R, len(all))
 	for i, one := range all {

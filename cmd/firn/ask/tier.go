@@ -112,7 +112,8 @@ const (
 	// orderPause is the interval at which the command resends its order. It must be shorter than
 	// wire.TierOrderTime.
 	orderPause = time.Second
-	// orderPatience is how long an order may go without progress before a reported problem makes the command fail.
+	// orderPatience is how long an order may go without progress. After that, the command fails as soon as a
+	// problem is reported.
 	orderPatience = 30 * time.Second
 )
 
@@ -187,8 +188,8 @@ type order struct {
 	hurdle
 }
 
-// hurdle prints why an order is waiting, once per wait. The text may be longer than a line of the terminal,
-// so it cannot be updated in place.
+// hurdle prints why an order is waiting, once at the start of each wait. The reason is not part of the progress
+// line: it may be longer than a line of the terminal, and then could not be updated in place.
 type hurdle struct{ shown bool }
 
 func (h *hurdle) show(r *console.Remote, why string) {

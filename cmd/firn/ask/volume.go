@@ -130,8 +130,8 @@ func (c *Creation) Request(cmd *cobra.Command, name string, bytes int64) (*clust
 		QuotaBytes: limit, TierAfterSeconds: after}, nil
 }
 
-// Create creates a volume, and tells the user if I/O to it has to wait. single means that the volume has only
-// one replica, although there are several nodes and the user did not ask for a single replica.
+// Create creates a volume, and tells the user if I/O to it has to wait. The result "single" is true if the volume
+// has only one replica, although there are several nodes and the user did not ask for a single replica.
 func Create(ctx context.Context, r *console.Remote,
 	req *clusterpb.CreateVolumeRequest) (v *clusterpb.Volume, single bool, err error) {
 	late := false

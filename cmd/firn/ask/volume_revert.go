@@ -17,8 +17,8 @@ import (
 // RevertView is a finished revert as --json shows it.
 type RevertView struct {
 	Volume string `json:"volume"`
-	// To and Kept are full names of snapshots. To is what the volume holds now, and is empty if the revert
-	// was abandoned. Kept is what the volume held before.
+	// To is the full name of the snapshot that the volume was reverted to. It is empty if the revert was
+	// abandoned. Kept is the full name of the snapshot that preserves the volume's previous content.
 	To          string `json:"to"`
 	Kept        string `json:"kept"`
 	CopiedBytes int64  `json:"copied_bytes"`

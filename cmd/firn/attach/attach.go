@@ -1,6 +1,6 @@
-// Package attach implements `firn attach` and `firn detach`. It runs the process that keeps a
-// volume's device connected, or the keeper, which does so for many, and it keeps the files that show
-// other processes what is attached. Package nbd/attach drives the device itself.
+// Package attach implements `firn attach` and `firn detach`. It contains the process that keeps one volume's
+// device connected, and the keeper, a process that does the same for many devices. It also maintains the state
+// files that tell other processes what is attached. Package nbd/attach drives the device itself.
 package attach
 
 import (
@@ -184,7 +184,7 @@ func (f *attachFlags) secure(cfg *attach.Config) (err error) {
 			}
 		}
 	}
-	if f.certificates == nil { // the keeper's devices share theirs
+	if f.certificates == nil { // already set if the keeper's devices share their certificates
 		if f.certificates, err = f.tls.Open("NBD", tls.VersionTLS12); err != nil {
 			return err
 		}
@@ -205,16 +205,17 @@ type attachment struct {
 	cfg   attach.Config
 	flags attachFlags
 	files attachFiles
-	// adoptOnly forbids a new device.
+	// adoptOnly is true if the attachment may only take over an existing device, and must not create one.
 	adoptOnly bool
-	// key is the key that came with a request to the keeper. It replaces the one that flags name.
+	// key is the encryption key that came with a request to the keeper. If set, it is used instead of --key-file
+	// or --key-command.
 	key []byte
 
-	// mu guards state, and the file that shows it.
+	// mu guards the state field and the state file.
 	mu    sync.Mutex
 	state View
-	// ended means that the file is no longer this attachment's. A call that was blocked in the kernel may
-	// still report a change.
+	// ended is true once this attachment no longer owns the state file. Later changes are ignored; a call that was
+	// blocked in the kernel may still report one.
 	ended bool
 	// recorded is signaled when state has changed.
 	recorded chan struct{}
@@ -274,7 +275,7 @@ func (a *attachment) background(ctx context.Context, key []byte) (v View, err er
 	}
 	var feeding sync.WaitGroup
 	defer feeding.Wait()
-	defer keyIn.Close() // the process does not read a key that it does not need
+	defer keyIn.Close() // unblocks the write if the process needs no key and never reads it
 	feeding.Go(func() {
 		keyIn.Write(key) // if the process has ended, its outcome says why
 		keyIn.Close()
@@ -370,8 +371,8 @@ func (a *attachment) foreground(ctx context.Context) error {
 	return err
 }
 
-// keep takes the volume's lock on this machine, attaches the device or takes over an existing one,
-// and runs it. When ctx ends, the device stays, unless the cause is errDetach.
+// keep takes the volume's lock on this machine, attaches the device or takes over an existing one, and keeps it
+// connected. When ctx ends, the device stays attached, unless ctx was canceled with the cause errDetach.
 func (a *attachment) keep(ctx context.Context, ready func(View) error) error {
 	lock, other, err := a.claim(ctx)
 	if err != nil {
@@ -389,7 +390,7 @@ func (a *attachment) keep(ctx context.Context, ready func(View) error) error {
 	if v.Device == "" || !errors.Is(context.Cause(ctx), errDetach) {
 		return err
 	}
-	if v.Encrypted { // the mapping may have been made since the caller looked
+	if v.Encrypted { // the mapping may have been created after the detaching process checked for it
 		if err := mappingOf(v.Status).remove(true); err != nil {
 			return err
 		}
@@ -397,10 +398,11 @@ func (a *attachment) keep(ctx context.Context, ready func(View) error) error {
 	return a.files.disconnect()
 }
 
-// errDetach is the cause with which the keeper ends a device.
+// errDetach is the cause with which the keeper cancels a device's context in order to disconnect the device.
 var errDetach = errors.New("the volume is being detached")
 
-// run is keep once it has the lock.
+// run does the main work of attachment.keep: it opens the device and keeps it connected. The caller holds the
+// volume's lock.
 func (a *attachment) run(ctx context.Context, ready func(View) error) error {
 	d, takenUp, err := a.open(ctx)
 	if err != nil {
@@ -436,7 +438,7 @@ func (a *attachment) run(ctx context.Context, ready func(View) error) error {
 	return err
 }
 
-// announce makes the device known.
+// announce creates the device's link in /dev/firn, logs the attachment, and calls ready.
 func (a *attachment) announce(ready func(View) error) {
 	v := a.view()
 	if err := a.files.link(v); err != nil {
@@ -448,9 +450,10 @@ func (a *attachment) announce(ready func(View) error) {
 	}
 }
 
-// claim returns the volume's lock. If another process holds it, claim returns the state of that
-// process's attachment. In a systemd unit, claim instead ends that process and takes its lock. If
-// the unit's own process ended, systemd would stop the unit, which detaches the device.
+// claim takes and returns the volume's lock. If another process holds the lock, claim returns no lock but the
+// state of that process's attachment. The exception is a process that runs as a systemd unit: it ends the other
+// process and takes over the lock. It must not simply exit, because systemd would then stop the unit, which
+// detaches the device.
 func (a *attachment) claim(ctx context.Context) (lock *heldLock, other View, err error) {
 	lock, err = a.files.lock()
 	if !isKind(err, block.Busy) {
@@ -479,9 +482,9 @@ func (a *attachment) awaitOther(ctx context.Context) (View, error) {
 	return v, err
 }
 
-// machine returns an identifier of this machine that survives a reset, or "". Copies of a virtual
-// machine often share one of the two files. The identifier needs both, so that no copy can take
-// over the session of another.
+// machine returns an identifier of this machine that survives a reset, or "". The identifier combines
+// /etc/machine-id and the DMI product UUID. Copies of a virtual machine often share one of the two, so both are
+// required: otherwise one copy could take over the session of another.
 func machine() (id string) {
 	for _, file := range []string{"/etc/machine-id", "/sys/class/dmi/id/product_uuid"} {
 		text, err := os.ReadFile(file)

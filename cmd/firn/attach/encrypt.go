@@ -32,8 +32,8 @@ func (v View) ReachedBytes() int64 {
 	return v.Bytes
 }
 
-// runEncrypted is Device.Run for an encrypted volume. It unlocks the volume, calls ready, and from then
-// on grows the mapping with the device. A device that cannot be unlocked is disconnected.
+// runEncrypted wraps Device.Run for an encrypted volume. It unlocks the volume, calls ready, and from then on
+// grows the dm-crypt mapping whenever the device grows. A device that cannot be unlocked is disconnected.
 func (a *attachment) runEncrypted(ctx context.Context, d *attach.Device, ready func()) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
@@ -73,8 +73,8 @@ func (a *attachment) runEncrypted(ctx context.Context, d *attach.Device, ready f
 	return err
 }
 
-// unlock creates the mapping, and formats the volume first if it is fresh. An earlier process may have
-// ended at any step.
+// unlock creates the dm-crypt mapping. It formats the volume first if isFresh says that this is needed. An earlier
+// process may have been interrupted at any of these steps, and unlock copes with that.
 func (a *attachment) unlock(ctx context.Context, d *attach.Device, m mapping) error {
 	connecting, cancel := context.WithTimeout(ctx, max(a.flags.wait, role.StartTime))
 	defer cancel()
@@ -154,7 +154,7 @@ func wrongKey(volume string, key []byte) error {
 		volume, ends)
 }
 
-// growAgain is the pause after a mapping could not be grown.
+// growAgain is how long to wait before retrying when a mapping could not be grown.
 const growAgain = 10 * time.Second
 
 // follow grows the mapping whenever its device has grown, until ctx ends.
@@ -187,7 +187,8 @@ func (v View) inUse() (why string, err error) {
 	return attach.InUse(v.Index)
 }
 
-// closeTime is how long a reader, such as udev after a change, may keep a mapping from being removed.
+// closeTime is how long lockDevice retries while the mapping is open. Readers such as udev open it briefly after
+// each change.
 const closeTime = 3 * time.Second
 
 // lockDevice removes the mapping of an attachment. If the mapping is open, the error is Busy; with force,

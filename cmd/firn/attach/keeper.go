@@ -25,10 +25,10 @@ const (
 	// socketFD and lockFD are the descriptors that the keeper inherits.
 	socketFD = 3
 	lockFD   = 4
-	// maxKept limits the keeper's devices, and the requests that it works on.
+	// maxKept is the keeper's limit both on devices and on concurrent requests.
 	maxKept = 2048
-	// filesPerDevice is how many descriptors a device may need at once, while it connects again through
-	// TLS. spareFiles are for the rest of the process.
+	// filesPerDevice is how many file descriptors a device may need at once while it reconnects over TLS.
+	// spareFiles is the number of descriptors reserved for the rest of the process.
 	filesPerDevice = 16
 	spareFiles     = 64
 	// garbagePercent is the keeper's GOGC. Devices poll their gateways constantly, so the heap always grows to
@@ -64,7 +64,8 @@ type keeper struct {
 // keptDevice is a volume that the keeper has, or is attaching.
 type keptDevice struct {
 	stop context.CancelCauseFunc
-	// ready is closed once view is set, and over once err is set.
+	// The channel "ready" is closed once view is set. The channel "over" is closed once the device's goroutine has
+	// finished and err is set.
 	ready, over chan struct{}
 	view        View
 	err         error
@@ -84,8 +85,9 @@ func keeperCommand(c *console.Console) *cobra.Command {
 			armor(log)
 			debug.SetGCPercent(garbagePercent)
 			unix.CloseOnExec(lockFD)
-			// A thread that waits in the kernel for a device keeps the file open beyond the exit. Only the
-			// next keeper can end that wait.
+			// Unlock explicitly. A thread that is blocked in the kernel on a device keeps the lock file open even
+			// after the process exits. Only the next keeper can unblock that thread, and it needs the lock to
+			// start.
 			defer unix.Flock(lockFD, unix.LOCK_UN)
 			socket := os.NewFile(socketFD, "socket")
 			l, err := net.FileListener(socket)
@@ -104,8 +106,8 @@ func keeperCommand(c *console.Console) *cobra.Command {
 	}
 }
 
-// makeRoom raises the limit on open files, if that is needed and permitted, and returns how many devices it
-// allows. With more, a new device could keep the others from connecting again.
+// makeRoom raises the limit on open files, if that is needed and permitted, and returns how many devices the limit
+// allows. Any further device could use up the descriptors that the others need to reconnect.
 func makeRoom() (devices int, err error) {
 	const wanted = maxKept*filesPerDevice + spareFiles
 	var limit unix.Rlimit
@@ -119,8 +121,8 @@ func makeRoom() (devices int, err error) {
 	return max(1, (int(limit.Cur)-spareFiles)/filesPerDevice), nil
 }
 
-// serve answers requests until ctx ends, or until the keeper has nothing to do at a tick of idle. The
-// devices stay.
+// serve answers requests until ctx ends, or until the channel "idle" ticks while the keeper has no devices and no
+// requests. The devices stay attached when serve returns.
 func (k *keeper) serve(ctx context.Context, l net.Listener, idle <-chan time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -188,7 +190,8 @@ func (k *keeper) answer(life context.Context, nc net.Conn) {
 	}
 }
 
-// attach returns once the volume's device is ready. ctx limits the wait, and life the device's goroutine.
+// attach attaches or takes over the volume's device, and returns once it is ready. ctx bounds only this wait. The
+// context "life" bounds the goroutine that keeps the device connected.
 func (k *keeper) attach(ctx, life context.Context, r request) (View, error) {
 	a, err := k.attachment(r)
 	if err != nil {
@@ -259,7 +262,8 @@ func (k *keeper) attachment(r request) (*attachment, error) {
 		adoptOnly: r.Do == doAdopt, key: r.Key, state: View{Keeper: true}}, nil
 }
 
-// begin starts to keep an attachment. If the keeper has that volume already, it returns that device instead.
+// begin starts the goroutine that keeps an attachment's device connected. If the keeper already has a device for
+// that volume, begin returns the existing device instead.
 func (k *keeper) begin(life context.Context, a *attachment) (d *keptDevice, isNew bool, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -286,7 +290,8 @@ func (k *keeper) begin(life context.Context, a *attachment) (d *keptDevice, isNe
 	return d, true, nil
 }
 
-// run keeps one device, and logs to the file that a process of its own would use.
+// run keeps one device connected. It logs to the device's own log file, as the background process of `firn attach`
+// would.
 func (k *keeper) run(ctx context.Context, a *attachment, d *keptDevice) error {
 	log, err := a.files.openLog()
 	if err != nil {
@@ -306,7 +311,7 @@ func (k *keeper) run(ctx context.Context, a *attachment, d *keptDevice) error {
 	return err
 }
 
-// release ends the goroutine of a volume, if it has one, and waits for it.
+// release stops the goroutine that keeps a volume's device connected, if there is one, and waits for it to finish.
 func (k *keeper) release(ctx context.Context, r request) error {
 	k.mu.Lock()
 	d := k.devices[r.Volume]

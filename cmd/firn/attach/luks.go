@@ -38,9 +38,9 @@ const (
 	luksMagic = "LUKS\xba\xbe"
 )
 
-// formatMark is in the first block after the header while a volume is being formatted. Formatting takes
-// several steps, and without the mark, the remains of an interrupted format would look like user data. The
-// last step overwrites the mark.
+// formatMark returns the marker that is stored in the first block after the LUKS header while a volume is being
+// formatted. Formatting takes several steps, and without the marker, the remains of an interrupted format would
+// look like user data. The last step overwrites the marker.
 func formatMark() []byte {
 	return bytes.Repeat([]byte("firn attach has not finished formatting this volume for LUKS2.\n\x00"), markBytes/64)
 }
@@ -169,9 +169,9 @@ func (m mapping) finishFormat(ctx context.Context) error {
 	})
 }
 
-// remove removes the mapping, if it exists. If it is open, the error is EBUSY; with later, the kernel
-// instead removes it at the last close. `cryptsetup close` would read the header first, and so wait
-// forever if no gateway answers.
+// remove removes the mapping, if it exists. If the mapping is open, the error is EBUSY, unless the parameter
+// "later" is true: then the kernel removes the mapping at the last close. remove uses an ioctl because
+// `cryptsetup close` reads the LUKS header first, and so would hang if no gateway answers.
 func (m mapping) remove(later bool) error {
 	control, err := os.OpenFile("/dev/mapper/control", os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) {
@@ -190,7 +190,7 @@ func (m mapping) remove(later bool) error {
 	if errno != 0 && errno != unix.ENXIO {
 		return fmt.Errorf("remove %s: %w", m.path(), errno)
 	}
-	// Without udev, cryptsetup has made the file.
+	// On a system without udev, cryptsetup created the device file itself, so it must be removed here.
 	if err := os.Remove(m.path()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

@@ -21,8 +21,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Machine attaches volumes to this machine for another command, exclusively. One process, the
-// keeper, has all these devices, and outlives the command.
+// Machine lets other commands, such as `firn csi`, attach volumes to this machine for exclusive use. A single
+// process, the keeper, keeps all these devices connected, and outlives the command.
 type Machine struct {
 	console *console.Console
 	log     *slog.Logger
@@ -35,7 +35,7 @@ type Machine struct {
 	started []int
 }
 
-// NewMachine returns a Machine. Add its flags to a command before that runs.
+// NewMachine returns a Machine. Register its flags with Machine.Flags before the command runs.
 func NewMachine(c *console.Console) *Machine {
 	return &Machine{console: c, flags: machineFlags()}
 }
@@ -75,14 +75,15 @@ func (m *Machine) AddKeeper(cmd *cobra.Command) {
 	cmd.AddCommand(m.keeper)
 }
 
-// Attach attaches a volume, given by its name or UUID. If it is attached, Attach makes sure that a
-// process keeps it connected. With a key, the volume is encrypted as with --encrypt. If ctx ends, the
-// attempt goes on until Detach.
+// Attach attaches a volume, given by its name or UUID. If the volume is already attached, Attach makes sure that a
+// process keeps it connected. With a key, the volume is encrypted as with --encrypt. If ctx ends, Attach returns,
+// but the keeper continues the attempt until Detach is called.
 func (m *Machine) Attach(ctx context.Context, volume string, key []byte) (View, error) {
 	return m.ask(ctx, request{Do: doAttach, Volume: volume, Key: key})
 }
 
-// Adopt makes sure that a process keeps the device of a volume connected. Kind NotFound if there is none.
+// Adopt makes sure that a process keeps the device of a volume connected. The error has kind NotFound if the
+// volume has no device.
 func (m *Machine) Adopt(ctx context.Context, volume string) error {
 	_, err := m.ask(ctx, request{Do: doAdopt, Volume: volume})
 	return err
@@ -91,7 +92,7 @@ func (m *Machine) Adopt(ctx context.Context, volume string) error {
 const (
 	// keeperStarts is how many keepers one call may start.
 	keeperStarts = 3
-	// keeperLogBytes is the size beyond which a new keeper empties the log of earlier ones.
+	// keeperLogBytes is the size above which the keeper's log file is truncated when a new keeper starts.
 	keeperLogBytes = 1 << 20
 )
 
@@ -121,8 +122,8 @@ func (m *Machine) ask(ctx context.Context, r request) (View, error) {
 	}
 }
 
-// startKeeper starts the keeper. Kind Busy if there is one, which may be starting or ending. The keeper
-// inherits its lock and its socket, so requests can be sent at once.
+// startKeeper starts the keeper. The error has kind Busy if a keeper is already running, even one that is just
+// starting or exiting. The new keeper inherits its lock and its listening socket, so requests can be sent at once.
 func (m *Machine) startKeeper(files attachFiles) error {
 	if len(files.path("sock")) > console.MaxSocketPath {
 		return block.Errorf(block.Invalid, "--run-dir %s is too long for the path of a socket: use a shorter one",
@@ -151,7 +152,7 @@ func (m *Machine) startKeeper(files attachFiles) error {
 	}
 	defer log.Close()
 	cmd := inBackground(append(strings.Fields(m.keeper.CommandPath())[1:], files.dir), log, socket, lock.file)
-	cmd.Env = append(cmd.Env, notifyEnv+"=") // it is no unit of systemd
+	cmd.Env = append(cmd.Env, notifyEnv+"=") // the keeper is not a systemd unit
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -176,7 +177,7 @@ func listenAt(path string) (*os.File, error) {
 	return l.File()
 }
 
-// Started notes a child process. A later call of the Machine collects its exit status.
+// Started records a child process, so that a later call of a Machine method can reap it.
 func (m *Machine) Started(pid int) {
 	m.reap()
 	m.mu.Lock()
@@ -200,15 +201,15 @@ func (m *Machine) Attached() ([]View, error) {
 	return listAttached(m.flags.runDir)
 }
 
-// Find returns the attachment of a volume. Kind NotFound if there is none.
+// Find returns the attachment of a volume. The error has kind NotFound if there is none.
 func (m *Machine) Find(volume string) (View, error) {
-	if meta.CheckVolumeName(volume) != nil { // it would be part of a path
+	if meta.CheckVolumeName(volume) != nil { // the name becomes part of a file path
 		return View{}, block.Errorf(block.NotFound, "there is no volume %.80q", volume)
 	}
 	return attachFiles{m.flags.runDir, volume}.view()
 }
 
-// Detach disconnects the device of a volume, if there is one. Kind Busy if it is in use.
+// Detach disconnects the device of a volume, if there is one. The error has kind Busy if the device is in use.
 func (m *Machine) Detach(volume string) error {
 	if _, err := m.Find(volume); isKind(err, block.NotFound) {
 		// The keeper may still be attaching it, for a caller that has given up.

@@ -37,8 +37,8 @@ func attachMetrics(d *attach.Device) role.Collector {
 	}
 }
 
-// serveHTTP serves the pages of --http, if that is set. A device that was taken over may be
-// mounted, so it is kept even if the address is in use.
+// serveHTTP serves the HTTP pages if --http is set. takenUp is true if the device was taken over from an earlier
+// process. Such a device may be mounted and must stay attached, so a failure to listen is then only logged.
 func (a *attachment) serveHTTP(d *attach.Device, takenUp bool) (stop func(), err error) {
 	if a.flags.http == "" {
 		return func() {}, nil

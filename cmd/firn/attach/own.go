@@ -8,8 +8,9 @@ import (
 	"firn.io/firn/nbd/attach"
 )
 
-// Config returns the configuration for a command that runs a new device in its own process, because the
-// command must react to each change of the device. `firn attach ls` does not list such a device.
+// Config returns the configuration for a new device that the calling command runs in its own process instead of in
+// the keeper. It is for commands that must react to each change of the device. `firn attach ls` does not list such
+// a device.
 func (m *Machine) Config(volume string) (attach.Config, error) {
 	a, err := m.attachment(volume)
 	if err != nil {

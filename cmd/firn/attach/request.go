@@ -16,8 +16,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// request is what the keeper is asked. A connection carries one request and one attachOutcome, as JSON. The
-// keeper may be of an older build than the sender, and refuses what it does not know.
+// request is a request to the keeper. A connection carries one request and one attachOutcome, as JSON. The keeper
+// may be of an older build than the sender, and refuses requests with fields or actions that it does not know.
 type request struct {
 	Do     string
 	Volume string
@@ -31,25 +31,25 @@ type request struct {
 const (
 	// doAttach takes over the volume's device, or attaches a new one.
 	doAttach = "attach"
-	// doAdopt only takes it over.
+	// doAdopt takes over an existing device, but never attaches a new one.
 	doAdopt = "adopt"
 	// doRelease leaves the device to another process.
 	doRelease = "release"
-	// doDetach disconnects it. The keeper does that itself, so that the device is never seen without a
-	// process, and taken over again.
+	// doDetach disconnects the device. The keeper does this itself. If it only released the device for the sender
+	// to disconnect, another process could find the device unattended in between, and take it over again.
 	doDetach = "detach"
 )
 
 const (
 	// maxMessageBytes limits a request and an answer.
 	maxMessageBytes = 4 * maxKeyBytes
-	// answerTime limits a request. The work that it has begun goes on.
+	// answerTime is the timeout of a request. Work that the request has started continues after the timeout.
 	answerTime = 2 * time.Minute
 	// releaseTime limits how long a sender waits for doRelease or doDetach, and the writing of any answer.
 	releaseTime = 30 * time.Second
 )
 
-// keeperFiles returns the keeper's own files. No volume can have that name.
+// keeperFiles returns the keeper's own files. Their base name, "_keeper", is not a valid volume name.
 func keeperFiles(dir string) attachFiles { return attachFiles{dir, "_keeper"} }
 
 // errNoKeeper means that no keeper runs, or that it ended before it answered.
@@ -100,7 +100,7 @@ func errNotYet(dir, volume string) error {
 		volume, attachFiles{dir, volume}.path("log"))
 }
 
-// readRequest reads a request up to the end of from.
+// readRequest reads its input to EOF, and decodes it as one request.
 func readRequest(from io.Reader) (r request, err error) {
 	text, err := io.ReadAll(io.LimitReader(from, maxMessageBytes))
 	defer clear(text)
@@ -115,8 +115,8 @@ func readRequest(from io.Reader) (r request, err error) {
 	return r, nil
 }
 
-// release makes the keeper give up the volume's device, and with detach, disconnect it. It does nothing if no
-// keeper has the volume.
+// release makes the keeper stop looking after the volume's device. If detach is true, the keeper also disconnects
+// the device. release does nothing if no keeper has the volume.
 func (f attachFiles) release(detach bool) error {
 	r := request{Do: doRelease, Volume: f.name}
 	if detach {

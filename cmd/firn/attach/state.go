@@ -25,15 +25,17 @@ import (
 )
 
 const (
-	// defaultRunDir is in memory. It vanishes at a restart, as the devices do.
+	// defaultRunDir is the default folder for the state files of attachments. It is in memory, so it vanishes at a
+	// reboot, as the devices do.
 	defaultRunDir = "/run/firn/attach"
-	// linkDir holds the stable paths.
+	// linkDir holds a symbolic link to each device, named after its volume.
 	linkDir = "/dev/firn"
 )
 
 // View is an attachment as --json shows it. Fields may be added, but never renamed.
 type View struct {
-	// Device is the one to use. With encryption, it has the plaintext.
+	// Device is the path of the device that programs should use. With encryption, it is the dm-crypt device, which
+	// shows the plaintext.
 	Device string `json:"device"`
 	Path   string `json:"path"`
 	attach.Status
@@ -41,7 +43,7 @@ type View struct {
 	PID int `json:"pid"`
 	// Kept reports whether the process that replaces lost connections is running.
 	Kept bool `json:"kept"`
-	// Keeper means that this process is the keeper, which has other devices too.
+	// Keeper is true if the process in PID is the keeper, which has other devices too.
 	Keeper bool `json:"keeper,omitempty"`
 }
 
@@ -88,8 +90,8 @@ func (f attachFiles) openLog() (*os.File, error) {
 // heldLock is a locked file.
 type heldLock struct{ file *os.File }
 
-// Close releases the lock. Closing the file is not enough: a child process that is being started has a
-// copy of it.
+// Close releases the lock. Closing the file is not enough: a child process that is just being started has a copy
+// of the descriptor, which would keep the lock held.
 func (l *heldLock) Close() error {
 	return errors.Join(unix.Flock(int(l.file.Fd()), unix.LOCK_UN), l.file.Close())
 }
@@ -109,7 +111,7 @@ func (f attachFiles) lock() (*heldLock, error) {
 		if !errors.Is(err, unix.EWOULDBLOCK) || unix.Flock(fd, unix.LOCK_SH|unix.LOCK_NB) != nil {
 			break
 		}
-		// Another process holds a shared lock, only to test it: see kept.
+		// Another process briefly holds a shared lock, only to test the lock: see attachFiles.kept.
 		unix.Flock(fd, unix.LOCK_UN)
 	}
 	if errors.Is(err, unix.EWOULDBLOCK) {
@@ -161,7 +163,7 @@ func (a *attachment) view() View {
 	return a.state
 }
 
-// end stops the recording, and returns the last state.
+// end makes attachment.record ignore further changes, and returns the last state.
 func (a *attachment) end() View {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -220,7 +222,7 @@ func (f attachFiles) connected() (View, error) {
 	return v, nil
 }
 
-// view is like connected, and Kept says whether a process still keeps the device.
+// view is like attachFiles.connected, but also sets View.Kept: whether a process still keeps the device connected.
 func (f attachFiles) view() (View, error) {
 	v, err := f.connected()
 	if err == nil {
@@ -229,7 +231,7 @@ func (f attachFiles) view() (View, error) {
 	return v, err
 }
 
-// usable is like view, but the error is Busy if the device is locked.
+// usable is like attachFiles.view, but the error is Busy if the device is encrypted and not unlocked.
 func (f attachFiles) usable() (View, error) {
 	v, err := f.view()
 	if err == nil && v.Locked {
@@ -239,7 +241,7 @@ func (f attachFiles) usable() (View, error) {
 	return v, err
 }
 
-// link creates the stable path where udev does not, and triggers udev.
+// link triggers udev for the device, and creates the volume's link in linkDir itself in case udev does not.
 func (f attachFiles) link(v View) error {
 	device, number := v.Device, deviceNumber(v.Device)
 	uevent := fmt.Sprintf("/sys/dev/block/%d:%d/uevent", unix.Major(number), unix.Minor(number))
@@ -266,8 +268,9 @@ func (f attachFiles) link(v View) error {
 	return err
 }
 
-// dropNames removes all links in dir that point to device, except the link named but. Stale links remain if
-// the device once belonged to another volume and was disconnected without `firn detach`.
+// dropNames removes all links in dir that point to device, except the one whose name is in the parameter "but".
+// Such stale links remain if the device once belonged to another volume and was disconnected without
+// `firn detach`.
 func dropNames(dir, device, but string) error {
 	links, err := os.ReadDir(dir)
 	if err != nil {
@@ -371,10 +374,10 @@ func attachUdev(c *console.Console, dir *string) *cobra.Command {
 // leaveTime is how long the process of a detached device may take to end.
 const leaveTime = 10 * time.Second
 
-// detachDevice ends an attachment on this machine. named is the volume or the device. done is false
-// if the caller must still detach the volume at its gateway. There are two such cases. Either
-// nothing here is attached under that name, or the volume is in use here and force is set. In the
-// second case the device stays, and its process follows the volume to its next gateway.
+// detachDevice ends an attachment on this machine. The parameter "named" is a volume name or a device path. The
+// result "done" is false if the caller must still detach the volume at its gateway. There are two such cases.
+// Either nothing here is attached under that name, or the volume is in use here and force is set. In the second
+// case the device stays, and its process follows the volume to its next gateway.
 func detachDevice(c *console.Console, dir, named string, force bool) (done bool, err error) {
 	views, err := listAttached(dir)
 	if err != nil {
@@ -434,8 +437,9 @@ func errInUse(v View, why string) error {
 		v.Device, v.Export, why, v.Device)
 }
 
-// disconnect ends a device that nobody keeps any more. It does not disconnect a device twice, because another
-// volume may get its index at any moment.
+// disconnect disconnects a device whose process has given it up, and removes its files. It first checks that the
+// device is still connected to this volume: once a device is disconnected, another volume may get its index at any
+// moment.
 func (f attachFiles) disconnect() error {
 	if v, err := f.connected(); err == nil {
 		if err := attach.Disconnect(v.Index); err != nil {
@@ -447,8 +451,8 @@ func (f attachFiles) disconnect() error {
 	return f.remove()
 }
 
-// letGo makes the device's process give it up. A dedicated process exits; the keeper drops only this device.
-// The device stays connected, unless detach is set and the keeper has it.
+// letGo makes the process that keeps the device connected give it up. A dedicated process exits; the keeper drops
+// only this device. The device stays connected, unless it belongs to the keeper and detach is true.
 func (f attachFiles) letGo(detach bool) error {
 	// Always ask the keeper: the state file does not yet show a takeover in progress.
 	asked := f.release(detach)
@@ -513,8 +517,8 @@ const armorEnv = "FIRN_ATTACH_ARMORED"
 // swapped out or dropped, its own allocations do not wait for writes to the device, and the kernel
 // kills it last when memory runs out. Steps that are not permitted are logged and skipped.
 //
-// The flag for allocations belongs to a thread and is inherited. So the process sets it and then
-// executes itself again.
+// The flag for allocations, PR_SET_IO_FLUSHER, applies to one thread, and new threads inherit it. To get it on all
+// threads, the process sets it and then executes itself again.
 func armor(log *slog.Logger) {
 	if os.Getenv(armorEnv) == "" {
 		runtime.LockOSThread()

@@ -212,9 +212,9 @@ func (j *job) attempt(ctx context.Context, m *store.Manifest) error {
 // abandonTime limits the cleanup after a failed backup.
 const abandonTime = 10 * time.Second
 
-// abandon records that a backup has failed, and removes the snapshot of its base if newer backups have
-// superseded it meanwhile. If abandon fails, later backups remove that snapshot. They do so only after a day
-// if the store has no record that this backup was abandoned.
+// abandon records in the store that a backup has failed. It then removes the snapshot of the backup that the
+// failed one built on, if newer backups have superseded it meanwhile. If abandon fails, later backups remove that
+// snapshot, but they wait for a day if the failure was not recorded.
 func (j *job) abandon(ctx context.Context, m *store.Manifest) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonTime)
 	defer cancel()
@@ -365,8 +365,9 @@ func (j *job) tidy(ctx context.Context, m *store.Manifest) error {
 	if err != nil {
 		return err
 	}
-	// Try to remove the snapshots of silent backups. Without force, that succeeds only if nobody is reading
-	// the snapshot, which means that its backup was killed.
+	// The backups in the list "silent" are recorded as running, and should be reading their snapshots by now. Try
+	// to remove those snapshots. Without force, that succeeds only if nobody is reading the snapshot, which means
+	// that its backup was killed.
 	left := slices.DeleteFunc(slices.Clone(held), func(id store.ID) bool {
 		return slices.Contains(silent, id) && j.remove(ctx, m.Name, id, false) == nil
 	})

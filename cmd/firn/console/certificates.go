@@ -68,7 +68,8 @@ func (s fileStamp) same(as fileStamp) bool {
 	return s.at.Equal(as.at) && s.bytes == as.bytes && os.SameFile(s.file, as.file)
 }
 
-// Open reads the named files. use says what they are for. least is the minimum version of TLS.
+// Open reads the files. The parameter "use" names their purpose in messages, and "least" is the minimum TLS
+// version.
 func (f CertFiles) Open(use string, least uint16) (*Certificates, error) {
 	c := &Certificates{files: f, use: use, least: least, log: slog.New(slog.DiscardHandler)}
 	c.mu.Lock()
@@ -269,7 +270,7 @@ func allows(file string, pair *tls.Certificate, among *x509.CertPool, use x509.E
 
 // Expiry says when the certificates in a file expire.
 type Expiry struct {
-	// Use is what the file is for: "gRPC", "NBD" or "etcd". The field What is "certificate" or "authorities";
+	// Use is the file's purpose: "gRPC", "NBD" or "etcd". The field named What is "certificate" or "authorities";
 	// one file may be both.
 	Use, What, File string
 	At              time.Time
@@ -298,9 +299,9 @@ func (c *Certificates) Expiries() (out []Expiry) {
 	return out
 }
 
-// chainsOf returns the chains from a certificate to the authorities in the pool among. There may be no such
-// chain, because the other side may verify the certificate with different authorities. Then chainsOf returns
-// one chain that holds only the certificate.
+// chainsOf returns the chains from a certificate to the authorities in the given pool. There may be no such chain,
+// because the other side may verify the certificate with different authorities. Then chainsOf returns one chain
+// that holds only the certificate.
 func chainsOf(pair *tls.Certificate, among *x509.CertPool) [][]*x509.Certificate {
 	options := x509.VerifyOptions{Roots: among, Intermediates: x509.NewCertPool(),
 		KeyUsages:   []x509.ExtKeyUsage{x509.ExtKeyUsageAny},

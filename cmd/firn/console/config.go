@@ -315,7 +315,8 @@ func (s spelled) Set(text string) error {
 	return s.Value.Set(text)
 }
 
-// Spell wraps the boolean and integer flags of cmd, and of all commands below it, in spelled.
+// Spell makes the boolean flags of cmd and its subcommands accept on, off, yes and no, and makes their integer
+// flags read numbers with leading zeros as decimal.
 func Spell(cmd *cobra.Command) {
 	wrap := func(f *pflag.Flag) {
 		_, list := f.Value.(pflag.SliceValue)

@@ -141,8 +141,8 @@ func (c *Console) Progress(line string) {
 	}
 }
 
-// Left estimates the remaining time of a task. The task has taken the time passed so far, done is the work
-// that it has completed, and all is its total work.
+// Left estimates the remaining time of a task from the elapsed time (passed), the amount of work completed (done)
+// and the total amount of work (all).
 func Left(passed time.Duration, done, all int64) time.Duration {
 	if done <= 0 {
 		return 0

@@ -20,7 +20,7 @@ type origin struct {
 	bytes            int64
 }
 
-// isOf reports whether v was made from the origin.
+// isOf reports whether v was created from this origin.
 func (o origin) isOf(v *clusterpb.Volume) bool {
 	volume, snapshot, _ := strings.Cut(v.Parent, "@")
 	return volume == o.volume && (o.snapshot == "" || snapshot == o.snapshot)

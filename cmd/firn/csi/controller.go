@@ -26,8 +26,8 @@ type controller struct {
 	csi.UnimplementedControllerServer
 	*driver
 	remote *console.Remote
-	// listing is held while a list of all volumes or snapshots is fetched. Kubernetes makes up to 100 calls
-	// at a time, and as many lists would take hundreds of MiB.
+	// listing serializes the calls that fetch a list of all volumes or snapshots. Kubernetes makes up to 100 calls
+	// at a time, and 100 such lists would take hundreds of MiB.
 	listing sync.Mutex
 }
 
@@ -77,7 +77,7 @@ func (c *controller) show(ctx context.Context, name string) (v *clusterpb.Volume
 	return v, err
 }
 
-// find finds a volume by its id. Kind NotFound if there is none.
+// find returns the volume with that id. The error has kind NotFound if there is none.
 func (c *controller) find(ctx context.Context, id string) (*clusterpb.Volume, error) {
 	if _, ok := folderOf(id); ok {
 		return nil, block.Errorf(block.Invalid,
@@ -86,7 +86,8 @@ func (c *controller) find(ctx context.Context, id string) (*clusterpb.Volume, er
 	if v, err := c.show(ctx, id); err == nil && v.Id == id || err != nil && !errors.Is(err, block.NotFound) {
 		return v, err
 	}
-	// Older gateways find volumes by name only, and a volume may have the id of another as its name.
+	// Fall back to searching the list. Older gateways look up volumes by name only, and the lookup may also have
+	// found a different volume whose name equals this id.
 	all, err := c.volumes(ctx)
 	if err != nil {
 		return nil, err
@@ -104,7 +105,7 @@ func errNoVolume(id string) error {
 
 func (c *controller) present(v *clusterpb.Volume) *csi.Volume { return c.placed(v.Id, v.SizeBytes) }
 
-// placed returns a volume with this driver's topology.
+// placed returns the CSI description of a volume, including this driver's topology.
 func (c *controller) placed(id string, bytes int64) *csi.Volume {
 	out := &csi.Volume{VolumeId: id, CapacityBytes: bytes}
 	if t := c.topology(); t != nil {
@@ -271,8 +272,8 @@ func (c *controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest)
 	return out, err
 }
 
-// page returns the elements that follow the one whose id is token, and the token for the next page. The
-// list is sorted by id, so elements may be added or removed between calls.
+// page returns the elements that follow the one whose id is token, and the token for the next page. The list must
+// be sorted by id. A token then stays valid even if elements are added or removed between calls.
 func page[T any](all []T, id func(T) string, token string, most int32) (some []T, next string, err error) {
 	if most < 0 {
 		return nil, "", block.Errorf(block.Invalid, "max_entries is %d", most)
@@ -313,8 +314,8 @@ func (c *controller) ValidateVolumeCapabilities(ctx context.Context,
 		VolumeContext: r.VolumeContext, VolumeCapabilities: r.VolumeCapabilities, Parameters: r.Parameters}}, nil
 }
 
-// GetCapacity implements csi.ControllerServer. Volumes take only the room that their data need, so the
-// sum of their sizes may be larger.
+// GetCapacity implements csi.ControllerServer. Volumes are thin-provisioned, so the sum of their sizes may exceed
+// the reported capacity.
 func (c *controller) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
 	if t := r.AccessibleTopology; len(t.GetSegments()) > 0 && !c.isIn(t) {
 		return &csi.GetCapacityResponse{}, nil
@@ -377,7 +378,8 @@ func (c *controller) ControllerExpandVolume(ctx context.Context,
 	return &csi.ControllerExpandVolumeResponse{CapacityBytes: size, NodeExpansionRequired: true}, err
 }
 
-// resize asks the gateway that has the volume, since no other one can change its size.
+// resize grows a volume. It sends the request to the gateway that owns the volume, since no other gateway can
+// change its size.
 func (c *controller) resize(ctx context.Context, v *clusterpb.Volume, size int64) error {
 	at := c.remote
 	if v.AttachedTo != "" {

@@ -98,7 +98,7 @@ type driver struct {
 	busy map[string]bool
 }
 
-// open opens the driver, in the form that role.ServeUntil needs.
+// open starts the driver. Its signature is the one that role.ServeUntil needs.
 func (d *driver) open(ctx context.Context, parts *role.Stack, failed func(error)) error {
 	socket, ok := strings.CutPrefix(d.endpoint, "unix:")
 	if socket = strings.TrimPrefix(socket, "//"); !ok || socket == "" {
@@ -170,8 +170,8 @@ func (d *driver) answer(ctx context.Context, req any, call *grpc.UnaryServerInfo
 	return nil, err
 }
 
-// begin claims a volume or snapshot for a call, until end is called. Kubernetes repeats calls that take
-// long.
+// begin reserves a volume or snapshot for one CSI call, until the returned function is called. It fails if another
+// call has the reservation. That happens because Kubernetes repeats a slow call while it is still running.
 func (d *driver) begin(what string) (end func(), err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

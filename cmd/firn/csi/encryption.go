@@ -7,14 +7,14 @@ import (
 )
 
 const (
-	// encryptedKey is a parameter of a StorageClass. Nodes get it in the volume's context: the cluster
-	// itself does not know which volumes are encrypted.
+	// encryptedKey is the StorageClass parameter that turns on encryption. It is passed to the Kubernetes nodes in
+	// the volume's context, because the Firn cluster does not know which volumes are encrypted.
 	encryptedKey = "encrypted"
 	// secretKey is the entry of the node-stage Secret that has the key.
 	secretKey = "key"
 )
 
-// isEncrypted reads the parameters of a StorageClass, or the context of a volume.
+// isEncrypted reports whether the parameters of a StorageClass, or the context of a volume, ask for encryption.
 func isEncrypted(parameters map[string]string) (bool, error) {
 	text, ok := parameters[encryptedKey]
 	if !ok {

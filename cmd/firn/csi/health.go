@@ -76,7 +76,7 @@ func (c *controller) ControllerGetVolumeHealth(ctx context.Context,
 	if err := missing("volume_id", r.VolumeId); err != nil {
 		return nil, err
 	}
-	if _, ok := folderOf(r.VolumeId); ok { // `firn health` watches its servers
+	if _, ok := folderOf(r.VolumeId); ok { // a shared folder: `firn health` checks the file servers
 		return &csi.ControllerGetVolumeHealthResponse{VolumeHealth: &csi.VolumeHealth{VolumeId: r.VolumeId}}, nil
 	}
 	all, err := c.health(ctx)

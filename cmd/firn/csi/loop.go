@@ -42,9 +42,9 @@ func loopLabel(volume, target string) string {
 	return label
 }
 
-// loopMark returns the size limit of a volume's loop devices. It is far beyond any size, and only serves to
-// recognize them: sysfs shows it, while reading the label needs the device open. Opening the loop device of
-// another volume would hang as long as that volume does.
+// loopMark returns a number that identifies a volume's loop devices. It is stored as their size limit, and is far
+// larger than any volume, so it limits nothing. sysfs shows the size limit, whereas reading the label requires
+// opening the device. Opening another volume's loop device would hang for as long as that volume hangs.
 func loopMark(volume string) uint64 {
 	sum := sha256.Sum256([]byte(volume))
 	return 1<<62 | binary.BigEndian.Uint64(sum[:])>>2&^0xffff
@@ -125,8 +125,8 @@ func onLoop(path string, fn func(fd int) error) error {
 	return fn(int(f.Fd()))
 }
 
-// eachLoop calls fn for the volume's loop device at target, or for all of them if target is empty. The device
-// is open meanwhile, so it cannot become another one.
+// eachLoop calls fn for the volume's loop device at target, or for all of them if target is empty. Each device is
+// held open during the call, so it cannot be reassigned to another volume meanwhile.
 func eachLoop(volume, target string, fn func(path string, fd int) error) error {
 	prefix, mark := loopLabel(volume, target), fmt.Sprintln(loopMark(volume))
 	used, _ := filepath.Glob("/sys/block/loop*/loop/sizelimit") // the pattern is valid

@@ -25,7 +25,7 @@ import (
 type machine struct {
 	*attach.Machine
 	mounts *mount.SafeFormatAndMount
-	// api knows the servers of shared file systems.
+	// api is the admin API, which is asked for the servers of shared file systems.
 	api *console.Remote
 }
 

@@ -20,29 +20,31 @@ import (
 
 // host holds the node role's operations on its machine. Volumes are identified by their ids.
 type host interface {
-	// Attach makes a volume a device that no other machine can use. With a key, it is encrypted.
+	// Attach attaches a volume as a device, for this machine's exclusive use. With a key, the volume is encrypted.
 	Attach(ctx context.Context, volume string, key []byte) (attach.View, error)
-	// Adopt makes sure that a process keeps the device of a volume connected. Kind NotFound if there is none.
+	// Adopt makes sure that a process keeps the device of a volume connected. The error has kind NotFound if the
+	// volume has no device.
 	Adopt(ctx context.Context, volume string) error
-	// Find returns the device of a volume. Kind NotFound if there is none.
+	// Find returns the device of a volume. The error has kind NotFound if there is none.
 	Find(volume string) (attach.View, error)
 	Attached() ([]attach.View, error)
-	// Detach ends the device of a volume, if there is one. Kind Busy if it is in use.
+	// Detach disconnects the device of a volume, if there is one. The error has kind Busy if the device is in use.
 	Detach(volume string) error
 
-	// AddReader returns a new device that has the data of a volume's device, and takes no writes. It is
-	// for the pod at target.
+	// AddReader creates a reader, which is a read-only device on top of a volume's device, and returns its path.
+	// The reader is for the pod whose target path is target.
 	AddReader(volume, device, target string) (string, error)
 	// Readers returns the devices that AddReader has made for a volume.
 	Readers(volume string) ([]string, error)
-	// GrowReaders grows them to the size of the volume's device.
+	// GrowReaders grows a volume's readers to the size of the volume's device.
 	GrowReaders(volume string) error
-	// RemoveReader removes the one for target, if there is one.
+	// RemoveReader removes the volume's reader for target, if there is one.
 	RemoveReader(volume, target string) error
 
 	// Mount mounts a device, and makes a file system first if the device is empty.
 	Mount(device, target, fileSystem string, options []string) error
-	// MountShared mounts a shared file system, or gives its mount at target a new relay.
+	// MountShared mounts a shared file system at target. If it is already mounted there but its relay (the process
+	// that connects the mount to the file server) has ended, MountShared starts a new relay.
 	MountShared(ctx context.Context, name, target string) error
 	// Bind makes source, a folder or a device, available at target, too.
 	Bind(source, target string, readOnly bool) error
@@ -84,8 +86,8 @@ func (n *node) NodeGetCapabilities(context.Context,
 	return out, nil
 }
 
-// NodeGetInfo implements csi.NodeServer. The id is the host name, by which Firn names the host that has
-// a volume.
+// NodeGetInfo implements csi.NodeServer. The node id is the host name, because Firn also uses the host name to say
+// which host has a volume.
 func (n *node) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
 	name, err := os.Hostname()
 	return &csi.NodeGetInfoResponse{NodeId: name, AccessibleTopology: n.topology()}, err
@@ -273,8 +275,8 @@ func (n *node) NodeUnpublishVolume(_ context.Context,
 	return &csi.NodeUnpublishVolumeResponse{}, nil
 }
 
-// at returns the device of a volume that is mounted at path. Kind NotFound if it is not. A folder has no
-// device.
+// at returns the device of a volume that is mounted at path. The error has kind NotFound if the volume is not
+// mounted there. For a folder of a shared file system, which has no device, the View is empty.
 func (n *node) at(volume, path string) (d attach.View, err error) {
 	if _, shared := folderOf(volume); !shared {
 		if d, err = n.host.Find(volume); err != nil {
@@ -312,10 +314,11 @@ func isFile(path string) bool {
 	return err == nil && !st.IsDir()
 }
 
-// growTime is how long a device may take to follow its volume.
+// growTime is how long a device may take to reach the new size after its volume has grown.
 const growTime = 30 * time.Second
 
-// NodeExpandVolume implements csi.NodeServer. The volume has grown already, and its device follows.
+// NodeExpandVolume implements csi.NodeServer. The controller has already grown the volume. This call waits for the
+// device to reach the new size, and then grows the file system or the read-only loop devices.
 func (n *node) NodeExpandVolume(ctx context.Context,
 	r *csi.NodeExpandVolumeRequest) (*csi.NodeExpandVolumeResponse, error) {
 	if err := missing("volume_id", r.VolumeId, "volume_path", r.VolumePath); err != nil {
@@ -355,7 +358,7 @@ func (n *node) NodeGetVolumeHealth(_ context.Context,
 		return nil, err
 	}
 	health := &csi.VolumeHealth{VolumeId: r.VolumeId}
-	if _, ok := folderOf(r.VolumeId); ok { // `firn health` watches its servers
+	if _, ok := folderOf(r.VolumeId); ok { // a shared folder: `firn health` checks the file servers
 		return &csi.NodeGetVolumeHealthResponse{VolumeHealth: health}, nil
 	}
 	d, err := n.host.Find(r.VolumeId)
@@ -380,8 +383,9 @@ const (
 	keeperCheck = 2 * time.Second
 )
 
-// keepDevices takes over the devices of an earlier driver, whose processes ended with its container, and
-// later those of a keeper that ends. Until then the devices work, but lost connections are not replaced.
+// keepDevices takes over, in the background, devices that have lost the process that kept them connected. At first
+// these are the devices of an earlier driver, whose processes ended with its container. Later they are the devices
+// of a keeper that has exited. Until it is taken over, a device works, but its lost connections are not replaced.
 func (n *node) keepDevices() (stop func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var tasks sync.WaitGroup
@@ -411,10 +415,10 @@ func (n *node) keepDevices() (stop func(context.Context) error) {
 	}
 }
 
-// adopt takes over the exclusive devices that nobody keeps, and returns the volumes for which that failed.
-// before is the previous result, or nil on the first call. The first call also takes devices that had their
-// own process, as under older drivers. Later calls take only the keeper's devices and earlier failures: any
-// other device belongs to a user's `firn attach`.
+// adopt takes over the exclusive devices that no process keeps connected, and returns the volumes for which that
+// failed. The parameter "before" is the previous call's result, or nil on the first call. The first call also
+// takes devices that had their own process, as under older drivers. Later calls take only the keeper's devices and
+// earlier failures: any other device belongs to a user's `firn attach`.
 func (n *node) adopt(ctx context.Context, all []attach.View, before map[string]bool) (failed map[string]bool) {
 	left := make(chan string, len(all))
 	for _, d := range all {

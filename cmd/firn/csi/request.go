@@ -34,7 +34,8 @@ func nameFor(name string) string {
 	return fmt.Sprintf("csi-%x", sha256.Sum256([]byte(name)))[:44]
 }
 
-// sizeFor returns the size for a request. least is a lower bound, such as the volume's current size, or 0.
+// sizeFor returns the volume size for a requested range. The parameter "least" is a lower bound, such as the
+// volume's current size, or 0.
 func sizeFor(r *csi.CapacityRange, least int64) (int64, error) {
 	required, limit := r.GetRequiredBytes(), r.GetLimitBytes()
 	size := int64(normalBytes)
@@ -54,8 +55,8 @@ func sizeFor(r *csi.CapacityRange, least int64) (int64, error) {
 	return size, nil
 }
 
-// own returns the parameters of a StorageClass that are for the driver, sorted as KEY=VALUE. The others
-// are for Kubernetes' own containers.
+// own returns the StorageClass parameters that are meant for this driver, as sorted KEY=VALUE strings. It leaves
+// out those that are meant for Kubernetes' sidecar containers.
 func own(parameters map[string]string) (out []string) {
 	for key, value := range parameters {
 		if !strings.HasPrefix(key, "csi.storage.k8s.io/") {
@@ -66,8 +67,8 @@ func own(parameters map[string]string) (out []string) {
 	return out
 }
 
-// creation returns the request for a new volume. The parameters are the flags of `firn volume create`,
-// and the one that isEncrypted reads.
+// creation returns the request for a new volume. The valid parameters are the flags of `firn volume create`, and
+// encryptedKey.
 func creation(name string, bytes int64, parameters map[string]string) (*clusterpb.CreateVolumeRequest, error) {
 	var volume ask.Creation
 	cmd := &cobra.Command{}

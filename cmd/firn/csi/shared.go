@@ -65,7 +65,8 @@ func (c *controller) createFolder(ctx context.Context, r *csi.CreateVolumeReques
 	return &csi.CreateVolumeResponse{Volume: c.placed(f.FileSystem+"/"+f.Name, r.CapacityRange.GetRequiredBytes())}, nil
 }
 
-// deleteFolder is DeleteVolume for a folder, which has gone with its file system if that was removed.
+// deleteFolder is DeleteVolume for a folder. It also succeeds if the whole file system has been removed, since the
+// folder is then gone too.
 func (c *controller) deleteFolder(ctx context.Context, f files.Folder) error {
 	if err := f.Remove(ctx, c.remote); err != nil && block.KindOf(err) != block.NotFound {
 		return err
@@ -73,7 +74,7 @@ func (c *controller) deleteFolder(ctx context.Context, f files.Folder) error {
 	return nil
 }
 
-// sharedCapacity is GetCapacity for a shared class. It is 0 while no machine serves.
+// sharedCapacity is GetCapacity for a shared class. The capacity is 0 while no machine serves the file system.
 func (c *controller) sharedCapacity(ctx context.Context, name string) (*csi.GetCapacityResponse, error) {
 	f, err := files.Show(ctx, c.remote, name)
 	if err != nil {
@@ -125,15 +126,16 @@ func (n *node) publishFolder(r *csi.NodePublishVolumeRequest, f files.Folder) er
 // relayCheck is how often keepShared looks for mounts without a relay.
 const relayCheck = 2 * time.Second
 
-// keepShared gives a new relay to each staged file system that has none, until ctx ends. Relays end with
-// the container of their driver, and pods wait meanwhile.
+// keepShared starts a new relay for each staged file system that has none, until ctx ends. A relay is the process
+// that connects a mount to the file server. Relays die with the driver's container, and the pods' I/O waits until
+// there is a new one.
 func (n *node) keepShared(ctx context.Context) {
 	tick := time.NewTicker(relayCheck)
 	defer tick.Stop()
 	for failed := false; ctx.Err() == nil; {
 		all, err := files.Mounts()
 		for dir, name := range all {
-			// kubelet's staging paths have the name of their driver.
+			// kubelet's staging paths contain the driver's name, so this selects this driver's mounts.
 			if strings.Contains(dir, "/"+n.name+"/") && files.LacksRelay(dir) {
 				err = errors.Join(err, n.host.MountShared(ctx, name, dir))
 			}

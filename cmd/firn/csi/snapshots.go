@@ -82,7 +82,7 @@ func (c *controller) CreateSnapshot(ctx context.Context,
 	return &csi.CreateSnapshotResponse{Snapshot: presentSnapshot(v.Id, s)}, nil
 }
 
-// findSnapshot finds a snapshot by its id. Kind NotFound if there is none.
+// findSnapshot returns the snapshot with that id. The error has kind NotFound if there is none.
 func (c *controller) findSnapshot(ctx context.Context, id string) (*clusterpb.Snapshot, error) {
 	volume, _, _ := strings.Cut(id, "@")
 	v, err := c.find(ctx, volume)
@@ -129,7 +129,7 @@ func (c *controller) ListSnapshots(ctx context.Context,
 	if err != nil {
 		return nil, err
 	}
-	ids := map[string]string{} // those in the trash are missing
+	ids := map[string]string{} // volume ids by name, without the volumes in the trash
 	for _, v := range volumes {
 		ids[v.Name] = v.Id
 	}

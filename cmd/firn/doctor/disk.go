@@ -20,7 +20,7 @@ const (
 	slowSync = 10 * time.Millisecond
 	// deadSync is the sync latency at which leadership moves away from a disk (L8).
 	deadSync = 500 * time.Millisecond
-	// A measurement ends when the number of writes reaches syncs, or when syncTime has passed.
+	// A measurement ends after a fixed number of writes (syncs) or after syncTime, whichever comes first.
 	syncs    = 32
 	syncTime = time.Second
 	syncSize = 4096

@@ -77,14 +77,14 @@ type Options struct {
 	Folder func(flag string) (string, error)
 }
 
-// port is an address that a server is to listen on. usual is the default port.
+// port is an address that a server is to listen on. The field "usual" is the default port number.
 type port struct{ flag, addr, usual string }
 
 // peer is a gateway that has answered.
 type peer struct {
 	name, version string
-	// ahead is how far the gateway's clock is ahead of this machine's. within is the error bound of
-	// that measurement.
+	// The field "ahead" is how far the gateway's clock is ahead of this machine's. The field "within" is the error
+	// bound of that measurement, or negative if the clock could not be measured.
 	ahead, within time.Duration
 }
 
@@ -102,8 +102,8 @@ type patient struct {
 	synchronized func() (bool, error)
 
 	etcd role.EtcdFlags
-	// api is the address of the gateway's API. named is set if it was given on the command line,
-	// and chosen if it is not the default.
+	// api is the address of the gateway's API. The field "named" is true if --api was given on the command line.
+	// The field "chosen" is true if it was set in any way, including the environment and --config.
 	api           string
 	named, chosen bool
 	status        func(context.Context) (*clusterpb.StatusResponse, error)
@@ -206,7 +206,7 @@ func Command(r *console.Remote, o Options) *cobra.Command {
 	return cmd
 }
 
-// ask sets the functions that ask gateways.
+// ask sets p.status and p.health to functions that call the admin API through r.
 func (p *patient) ask(r *console.Remote) {
 	quiet := r.At("")
 	quiet.Console = &console.Console{Out: io.Discard, Err: io.Discard} // the check shows its own progress

@@ -30,23 +30,25 @@ type announcer struct {
 	api   *console.Remote
 	// addr is where hosts reach this server.
 	addr string
-	// answers holds the latest answer, until the run of the NFS server takes it.
+	// answers holds the cluster's latest answer, until the goroutine that maintains .snapshots receives it.
 	answers chan *clusterpb.ReportFileServerResponse
 
-	// volume is the name of the volume. held is its id while this server serves it, since it may be
-	// renamed meanwhile.
+	// volume is the name of the volume. held is the volume's id while this server serves it. Reports use the id if
+	// it is set, since the volume may be renamed meanwhile.
 	volume, held string
-	// apis are the gateways to report to. The first one has answered last; "" stands for --api.
+	// apis lists the gateways to report to, starting with the one that answered most recently. "" stands for
+	// --api.
 	apis []string
 	// received and sent are the front's counters at the time of the last report.
 	received, sent int64
 	at             time.Time
 }
 
-// firstAPIs returns the gateways to report to before any has answered. If api is on one of the machines
-// in gateways, the others are likely to have the same port.
+// firstAPIs returns the admin API addresses to try until a gateway has answered. The first is always --api.
+// gateways holds the gateways' NBD addresses. If --api is on one of those hosts, the other hosts probably serve
+// the API on the same port, so they are added.
 func firstAPIs(api string, gateways []string) []string {
-	host, port, _ := net.SplitHostPort(api) // a bad one fails at its first use
+	host, port, _ := net.SplitHostPort(api) // an invalid address fails when it is first used
 	out, among := []string{""}, false
 	for _, g := range gateways {
 		if other, _, err := net.SplitHostPort(g); other == host {
@@ -77,7 +79,7 @@ func (a *announcer) run(ctx context.Context) {
 // leave reports that the server was stopped on purpose. run must have returned.
 func (a *announcer) leave(ctx context.Context) {
 	s := a.state()
-	// If this fails, the server counts as gone, which costs a warning of `firn health`.
+	// If this fails, the cluster considers the server lost, and `firn health` warns about it.
 	_ = a.report(context.WithoutCancel(ctx),
 		&clusterpb.FileServer{Addr: s.Addr, Host: s.Host, Role: clusterpb.FilesStopped})
 }
@@ -96,7 +98,7 @@ func (a *announcer) state() *clusterpb.FileServer {
 	return s
 }
 
-// report asks one gateway. After a failure, the next call asks another one.
+// report sends the server's state to one gateway. After a failure, the next call tries another gateway.
 func (a *announcer) report(ctx context.Context, s *clusterpb.FileServer) error {
 	ctx, cancel := context.WithTimeout(ctx, announceTime)
 	defer cancel()

@@ -14,32 +14,33 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// The list of clients is a file of slots (docs/format/fs.md). It is written in full when it is created,
-// and then only in place, so that it needs no space on a full file system. A slot lies within a
-// sector, and is never torn.
+// The list of clients is a file of fixed-size slots (docs/format/fs.md). It is written in full when it is created,
+// and afterwards only overwritten in place, so that updates work even on a full file system. A slot lies within
+// one sector, so it is never torn.
 const (
 	clientsMagic = "firn-fs clients "
 	clientsHead  = clientsMagic + "1\n"
 	slotBytes    = 256
-	// maxClients is the number of slots after the head. A slot is a length of one byte and an id.
+	// maxClients is the number of slots after the header. A slot holds a one-byte length and a client id.
 	maxClients = 8191
 )
 
-// clients lists the NFS clients that may hold locks. After a failover, the kernel lets only those
-// reclaim, and grants nothing new until they have done so or their time is over.
+// clients lists the NFS clients that may hold locks. After a failover, the kernel lets only these clients reclaim
+// locks, and grants no new locks until they have done so or the grace period is over.
 type clients struct {
 	file *os.File
 	// ids has the id in each slot after the head, or "".
 	ids []string
-	// seen are the clients that have come since this list was opened.
+	// seen holds the clients that have connected since this list was opened.
 	seen map[string]bool
-	// mayForget is asked before a client is dropped. After a no, this server must send no more replies: it may
-	// give away locks that the client can still reclaim from the next server.
+	// mayForget is called before a client is dropped from the list. If it returns false, the client stays listed,
+	// and this server must send no more replies: it might give away locks that the client can still reclaim from
+	// the next server.
 	mayForget func() bool
 }
 
-// openClients opens the list in dir. volume is the UUID of the volume. A clone has another one, and
-// begins without clients.
+// openClients opens the list in dir. volume is the UUID of the volume. A list that was written for another UUID is
+// reset, so a clone begins without clients.
 func openClients(dir, volume string) (*clients, error) {
 	path := filepath.Join(dir, "clients")
 	empty := make([]byte, (1+maxClients)*slotBytes)
@@ -59,7 +60,7 @@ func openClients(dir, volume string) (*clients, error) {
 	c := &clients{file: f, ids: make([]string, maxClients), seen: map[string]bool{},
 		mayForget: func() bool { return true }}
 	if len(text) != len(empty) || !bytes.Equal(text[:slotBytes], empty[:slotBytes]) {
-		// The head comes last: it declares the rest valid.
+		// Write the header last, because it marks the rest of the file as valid.
 		if err = c.write(empty[slotBytes:], slotBytes); err == nil {
 			err = c.write(empty[:slotBytes], 0)
 		}
@@ -104,8 +105,8 @@ const (
 	cldGetVersion = 5
 )
 
-// answer returns the replies to a message of the kernel, which waits for the last one. It returns
-// them with an error, too; the list must not be used after that.
+// answer handles one message from the kernel, and returns the replies to send. The kernel waits for the last
+// reply, so there are replies even if err is not nil. The list must not be used after an error.
 func (c *clients) answer(call [upcallBytes]byte) (replies [][upcallBytes]byte, err error) {
 	reply := func(status unix.Errno) {
 		binary.NativeEndian.PutUint16(call[statusOffset:], uint16(-int16(status)))
@@ -142,7 +143,8 @@ func (c *clients) answer(call [upcallBytes]byte) (replies [][upcallBytes]byte, e
 			err = c.set(i, "")
 		}
 	case cldGraceDone:
-		// From now on, others may get the locks of those that did not come. They must never reclaim.
+		// The grace period is over. The locks of clients that did not reconnect may now go to others, so those
+		// clients must never be allowed to reclaim them.
 		for i, id := range c.ids {
 			if id != "" && !c.seen[id] && err == nil && c.mayForget() {
 				err = c.set(i, "")

@@ -26,16 +26,19 @@ const (
 	// sequenceBytes and commitBytes are the lengths of those operations' arguments.
 	sequenceBytes, commitBytes = 32, 12
 	stateIDBytes               = 16
-	// sizeAttribute is a bit in the first word of a bitmap. No lower attribute can be set.
+	// sizeAttribute is the bit for the file size in the first word of an attribute bitmap. No attribute with a
+	// lower bit is writable, so the size is the first value in a SETATTR.
 	sizeAttribute = 1 << 4
 )
 
 const (
-	// maxCallBytes is more than such a call takes, with the longest credentials and handle.
+	// maxCallBytes exceeds the size of any call that needs a COMMIT, even with the longest credentials and file
+	// handle.
 	maxCallBytes = 2 << 10
 	// xfsBlockBytes is the block size of the file system.
 	xfsBlockBytes = 4096
-	// callBufferBytes holds a small WRITE whole. Most of a large one bypasses the buffer.
+	// callBufferBytes is the size of the read buffer. A small WRITE fits in whole; most of a large one bypasses
+	// the buffer.
 	callBufferBytes = 16 << 10
 )
 
@@ -43,8 +46,8 @@ const (
 type committing struct {
 	net.Conn
 	in *bufio.Reader
-	// changed is the unread part of a call that has got a COMMIT. left counts the unread bytes of any
-	// other fragment.
+	// changed holds the unread part of a call to which a COMMIT was added. left is the number of unread bytes in a
+	// fragment that is passed through unchanged.
 	changed []byte
 	left    int64
 	// continued is set if the next fragment does not begin a record.
@@ -92,8 +95,9 @@ func (c *committing) nextFragment() error {
 	return nil
 }
 
-// withCommit returns a copy of a record, with a COMMIT of the whole file at its end. It returns nil unless
-// the record is a COMPOUND that begins with SEQUENCE and PUTFH, as those of Linux do, and then zeroes.
+// withCommit returns a copy of an RPC record, with a COMMIT of the whole file appended. It returns nil if the
+// record needs no COMMIT. A record needs one if it is a COMPOUND that begins with SEQUENCE and PUTFH, as those of
+// Linux do, and its next operation may zero part of a block.
 func withCommit(record []byte) []byte {
 	r := xdr{rest: record}
 	r.skip(markBytes + 4) // and the id of the call
@@ -134,7 +138,7 @@ func zeroes(r *xdr) bool {
 	return r.word()%xfsBlockBytes != 0
 }
 
-// xdr reads the encoding of RFC 4506. It has failed for good once input was missing or not as expected.
+// xdr decodes XDR (RFC 4506). Once input is missing or not as expected, the field "failed" is set and stays set.
 type xdr struct {
 	rest   []byte
 	failed bool

@@ -20,11 +20,12 @@ import (
 )
 
 const (
-	// label is the XFS label of all file systems. A server mounts nothing else.
+	// label is the XFS label of every file system that Firn creates. A server refuses to mount a volume without
+	// it.
 	label = "firn-fs"
 	// leastBytes is the smallest size that mkfs.xfs accepts.
 	leastBytes = 300 << 20
-	// defaultSchedule is that of a new file system's snapshots.
+	// defaultSchedule is the default snapshot schedule of a new file system.
 	defaultSchedule = "hourly:24,daily:7"
 )
 
@@ -120,7 +121,8 @@ func format(ctx context.Context, bytes int64) (image.Source, error) {
 			"%s cannot hold a sparse file of %s; set TMPDIR to a folder on XFS or tmpfs", os.TempDir(),
 			console.FormatSize(bytes)), f.Close())
 	}
-	// Sectors of 4 KiB fit both block sizes of volumes, and spare the gateway partial writes of the log.
+	// Sectors of 4 KiB work with both logical block sizes of volumes. They also keep XFS from writing partial
+	// blocks to its log, which would be extra work for the gateway.
 	out, err := exec.CommandContext(ctx, mkfs, "-q", "-K", "-L", label, "-s", "size=4096", f.Name()).CombinedOutput()
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("mkfs.xfs failed in %s: %s", os.TempDir(), said(out, err)), f.Close())

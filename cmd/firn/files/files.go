@@ -28,7 +28,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// volumeEnd ends the name of the volume of a file system.
+// volumeEnd is the suffix that turns a file system's name into the name of its volume.
 const volumeEnd = meta.FilesEnd
 
 // Command returns `firn fs` with its subcommands.
@@ -64,7 +64,8 @@ func checkName(name string) error {
 	return meta.CheckVolumeName(name)
 }
 
-// cutVolume returns the name of the file system on a volume, and reports whether it is one for that.
+// cutVolume strips volumeEnd from a volume's name, which yields the file system's name. ok is false if the name
+// does not consist of a file system's name and that suffix.
 func cutVolume(volume string) (name string, ok bool) {
 	at := len(volume) - len(volumeEnd)
 	if at < 1 || !strings.EqualFold(volume[at:], volumeEnd) {
@@ -73,7 +74,8 @@ func cutVolume(volume string) (name string, ok bool) {
 	return volume[:at], true
 }
 
-// noSuch explains the error of a volume that was not found.
+// noSuch replaces a NotFound error for a volume with one that names the file system. Other errors are returned
+// unchanged.
 func noSuch(name string, err error) error {
 	if err == nil || block.KindOf(err) != block.NotFound {
 		return err
@@ -166,7 +168,7 @@ func growCommand(r *console.Remote) *cobra.Command {
 	}
 }
 
-// rmCommand is `firn volume rm` under the name of the file system.
+// rmCommand returns `firn fs rm`, which is `firn volume rm` but takes the name of a file system.
 func rmCommand(r *console.Remote) *cobra.Command {
 	volume := ask.Volume(r)
 	all := volume.Commands()
@@ -198,7 +200,7 @@ func needRoot(command string) error {
 	return nil
 }
 
-// needModule makes sure that the kernel has a kind of file system.
+// needModule makes sure that the kernel supports the file system type in kind. It loads the module if necessary.
 func needModule(module, kind string) error {
 	has := func() bool {
 		text, _ := os.ReadFile("/proc/filesystems") // if that fails, so does modprobe
@@ -225,7 +227,7 @@ func findProgram(name string) (string, error) {
 	return "", block.Errorf(block.Unsupported, "%s is not installed: install the package xfsprogs", name)
 }
 
-// said returns the first line of a program that has failed, or else the error.
+// said returns the first line of a failed program's output, or the text of err if there is no output.
 func said(out []byte, err error) string {
 	if line, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\n"); line != "" {
 		return line
@@ -233,7 +235,7 @@ func said(out []byte, err error) string {
 	return err.Error()
 }
 
-// pause waits, and reports whether ctx still lasts.
+// pause waits for d or until ctx ends. It returns false if ctx has ended.
 func pause(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -19,8 +19,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Folder is a folder at the top of a file system. The driver for Kubernetes gives one to each claim. The
-// server makes and removes it, so the driver's controller needs no mount.
+// Folder is a top-level folder of a file system. The CSI driver gives one to each PersistentVolumeClaim. The file
+// server creates and removes it, so the driver's controller does not have to mount the file system.
 type Folder struct{ FileSystem, Name string }
 
 // Check returns an error of kind Invalid if the names cannot be those of a Folder.
@@ -31,8 +31,8 @@ func (f Folder) Make(ctx context.Context, api *console.Remote) error {
 	return f.order(ctx, api, request{Make: f.Name})
 }
 
-// Remove deletes the folder with all that it holds, if it exists. Kind Unavailable if that takes more than
-// a few seconds: the server goes on, and a later call succeeds.
+// Remove deletes the folder and its contents, if it exists. If that takes more than a few seconds, the error has
+// kind Unavailable; the server continues deleting, and a later call succeeds.
 func (f Folder) Remove(ctx context.Context, api *console.Remote) error {
 	return f.order(ctx, api, request{Remove: f.Name})
 }
@@ -84,7 +84,7 @@ func (r *run) changeFolder(req request) error {
 	if err != nil {
 		return err
 	}
-	// The log of XFS is sequential, so the sync of the last change covers those before.
+	// XFS writes its log in order, so syncing the last change also makes the earlier ones durable.
 	dir, err := root.Open(cmp.Or(req.Make, "."))
 	if err != nil {
 		return err
@@ -92,8 +92,9 @@ func (r *run) changeFolder(req request) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-// Mount is `firn fs mount` for another command: it mounts a file system on dir, or gives the mount there
-// a new relay. started gets the id of the child process, whose exit status the caller must collect.
+// Mount does the work of `firn fs mount` for other commands: it mounts a file system on dir, or starts a new relay
+// for an existing mount there. It passes the relay's process id to the callback "started". The caller must reap
+// that process.
 func Mount(ctx context.Context, api *console.Remote, name, dir string, started func(pid int)) (err error) {
 	m := mounting{Console: &console.Console{Out: io.Discard, Err: io.Discard}, name: name, level: "info",
 		servers: servers{api: api}}
@@ -106,7 +107,7 @@ func Mount(ctx context.Context, api *console.Remote, name, dir string, started f
 	return m.background(ctx, started)
 }
 
-// Mounts returns the name of the file system on each folder of this machine that has one.
+// Mounts returns the Firn file systems that are mounted on this machine, as a map from mount point to name.
 func Mounts() (map[string]string, error) {
 	all, err := mountinfo.GetMounts(mountinfo.FSTypeFilter("nfs4"))
 	out := map[string]string{}

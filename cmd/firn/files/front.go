@@ -21,34 +21,35 @@ const (
 	maxConnections = 4096
 	// maxHostBytes is the length of a host name in Linux.
 	maxHostBytes = 64
-	// maxHoldTime is how long replies may be held back before the leases of clients are in doubt: they
-	// send no renewal while they wait for the last one. It must be below leaseTime.
+	// maxHoldTime is how long replies may be held back before the clients' NFS leases are at risk. A client sends
+	// no new lease renewal while it waits for the reply to the previous one. maxHoldTime must be below leaseTime.
 	maxHoldTime = 10 * time.Second
 )
 
-// errOutage ends a run whose clients may have lost their leases through no fault of theirs. The next
-// run begins with a grace period, in which nobody can take their locks.
+// errOutage is the cause for restarting the NFS server after an outage in which clients may have lost their leases
+// through no fault of their own. The restarted server begins with a grace period, in which nobody can take their
+// locks.
 var errOutage = errors.New("the volume was out of reach for too long")
 
-// run is one start of the NFS server.
+// run is one run of the kernel's NFS server, from its start until it stops.
 type run struct {
-	// ctx ends the connections of its clients.
+	// When ctx ends, the connections of this run's clients are closed.
 	ctx       context.Context
 	end       context.CancelCauseFunc
 	id        uint64
 	dial      func() (net.Conn, error)
 	openFiles func() int
-	// top is the folder that hosts see. removing is held while a folder in it is deleted.
+	// top is the exported folder. The mutex "removing" is held while one of its subfolders is being deleted.
 	top      string
 	removing sync.Mutex
 }
 
-// front is the port of a server. It reports the server's role, and carries connections to the NFS
-// server.
+// front serves a file server's listening port. It reports the server's role to whoever connects, and forwards
+// client connections to the kernel's NFS server.
 //
-// No reply passes while the device has no connection. A device learns that it was replaced only when
-// it tries to connect again, and fails its requests only after that. So clients never see those
-// errors, and a server that is cut off does not answer from its cache.
+// front holds back all NFS replies while the NBD device has no connection. If another server has taken over the
+// volume, the device learns of that only when it tries to reconnect, and fails its requests only after that. So
+// clients never see those I/O errors, and a server that is cut off does not answer from its cache.
 type front struct {
 	log *slog.Logger
 	tls *tls.Config // nil: no TLS
@@ -58,11 +59,11 @@ type front struct {
 	received, sent atomic.Int64
 
 	mu sync.Mutex
-	// state is the report without what follows from the fields below.
+	// state is the stored part of the server's report. front.now fills in the rest from the fields below.
 	state  report
 	device attach.Status
 	run    *run // the latest, which may have ended
-	// held is not nil while replies are held back, and is closed after that.
+	// held is non-nil while replies are held back. It is closed when they may pass again.
 	held      chan struct{}
 	heldSince time.Time
 	hosts     map[net.Conn]string
@@ -80,19 +81,20 @@ func (f *front) update(change func(*report)) {
 	change(&f.state)
 }
 
-// idle sets the role for the time in which no run lasts.
+// idle sets the role and problem that are reported while the NFS server is not running.
 func (f *front) idle(role, problem string) {
 	f.update(func(r *report) { r.Role, r.Problem = role, problem })
 }
 
-// begin lets clients use a run, until it ends.
+// begin makes r the current run of the NFS server. Clients are forwarded to it until it ends.
 func (f *front) begin(r *run) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.run, f.state.Role, f.state.Problem = r, waiting, ""
 }
 
-// changed is attach.Config.Changed.
+// changed is the callback for attach.Config.Changed. It holds back replies while the device has no connection, and
+// ends the run if the outage lasted for holdTime or longer.
 func (f *front) changed(s attach.Status) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -109,8 +111,9 @@ func (f *front) changed(s attach.Status) {
 	}
 }
 
-// mayForget reports whether the run of ctx may drop a client from its list. A client cannot reclaim or renew
-// while replies are held back, so in that case mayForget ends the run, and the client gets another grace period.
+// mayForget reports whether the NFS server may drop a client from its list of clients. ctx and end belong to the
+// server's run. While replies are held back, a client cannot reclaim locks or renew its lease. In that case
+// mayForget ends the run and returns false, so that the client gets another grace period.
 func (f *front) mayForget(ctx context.Context, end context.CancelCauseFunc) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -134,7 +137,8 @@ func (f *front) connected(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// now returns the report, and the run if the role is serving.
+// now returns the server's current report. It also returns the current run if the server is serving, and nil
+// otherwise.
 func (f *front) now(withHosts bool) (report, *run) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -204,7 +208,7 @@ func (f *front) answer(conn net.Conn) error {
 	return nil
 }
 
-// counted is the connection of a host, which adds to the counters of its front.
+// counted wraps a host's connection, and adds the bytes read and written to the front's counters.
 type counted struct {
 	net.Conn
 	front *front

@@ -34,11 +34,12 @@ const (
 	// relayPort is the port of all relays; each has a loopback address of its own. Only root can listen
 	// on it, so no user can stand in for a relay that has died.
 	relayPort = 742
-	// maxRelays limits the relays for one folder. All but one serve what is left of earlier mounts.
+	// maxRelays limits the number of relays for one mount point. One serves the current mount. The others serve
+	// earlier mounts that are still in use, for example through a bind mount.
 	maxRelays = 64
 	// firstUserPort is the first port that users can bind. The kernel's client uses one below it.
 	firstUserPort = 1024
-	// sourceEnd ends the source of a mount, after the name of the file system.
+	// sourceEnd is appended to a file system's name to form the source that the mount table shows.
 	sourceEnd = volumeEnd + ":/"
 	// logDir holds the logs of relays.
 	logDir = "/run/firn/fs"
@@ -111,7 +112,8 @@ func mountCommand(r *console.Remote) *cobra.Command {
 			if os.Getenv(readyEnv) == "" {
 				return m.keep(cmd.Context(), m.show)
 			}
-			// After the first outcome nobody reads, and a second one would raise SIGPIPE.
+			// Report only once: the parent stops reading after the first outcome, so a second write would raise
+			// SIGPIPE.
 			var once sync.Once
 			report := func(o outcome) { once.Do(func() { _ = json.NewEncoder(c.Out).Encode(o) }) }
 			err = m.keep(cmd.Context(), func(v mountView) error { report(outcome{View: v}); return nil })
@@ -200,8 +202,8 @@ func (m *mounting) background(ctx context.Context, started func(pid int)) error 
 	return m.show(o.View)
 }
 
-// keep mounts the file system, or takes over a mount whose relay has died. It relays until the kernel
-// has no use for that any more. The end of ctx unmounts.
+// keep mounts the file system, or takes over a mount whose relay has died. It then runs the relay until the kernel
+// no longer needs it. When ctx ends, keep unmounts the file system.
 func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error {
 	if err := cmp.Or(needModule("nfsv4", "nfs4"), checkReservedPorts()); err != nil {
 		return err
@@ -274,10 +276,11 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 	return nil
 }
 
-// relayAddrs returns the addresses that the relay of a new mount may have. A bind mount or a container can
-// outlast a mount and its relay, and then waits until a relay has that address again. So the addresses are the
-// same each time, and those that the kernel still uses come first. They depend on the volume's UUID, or old
-// programs could write into a backup that was restored under the same name.
+// relayAddrs returns the candidate loopback addresses for the relay of a new mount. A bind mount or a container
+// can outlast a mount and its relay, and then hangs until a relay listens on the old address again. So the
+// candidates are the same each time, and those that the kernel still uses come first. They are derived from the
+// volume's UUID, not its name. Otherwise programs left over from an old mount could write into a backup that was
+// restored under the same name.
 func (m *mounting) relayAddrs(volume string) []netip.Addr {
 	var used, others []netip.Addr
 	for i := range maxRelays {
@@ -291,8 +294,8 @@ func (m *mounting) relayAddrs(volume string) []netip.Addr {
 	return append(used, others...)
 }
 
-// unmountIdle unmounts the file system once no program uses it. It does not detach the mount: if this
-// process were killed then, no other relay could find it, and what programs have written would be lost.
+// unmountIdle unmounts the file system once no program uses it. It avoids a lazy unmount (MNT_DETACH): if this
+// process were killed after one, no new relay could find the mount, and what programs have written would be lost.
 func (m *mounting) unmountIdle(ctx context.Context, ip netip.Addr) {
 	for told := false; ; told = true {
 		if _, at, err := mountedAt(m.dir); err != nil || at != ip {
@@ -318,14 +321,15 @@ func checkReservedPorts() error {
 	return nil
 }
 
-// fromKernel reports whether only root can have made a connection. NFS believes who the client says
-// its user is, so a user who could talk to the relay could be anybody.
+// fromKernel reports whether a connection comes from a privileged port on loopback, which only root or the kernel
+// can use. NFS trusts the user id that a client sends, so a user who could talk to the relay could impersonate
+// anybody.
 func fromKernel(addr net.Addr) bool {
 	tcp, ok := addr.(*net.TCPAddr)
 	return ok && tcp.IP.IsLoopback() && tcp.Port < firstUserPort
 }
 
-// find waits until a machine serves, and tells r.
+// find waits until a machine serves the file system, and passes that server's address to the relay r.
 func (m *mounting) find(ctx context.Context, r *relay) (warnings []string, err error) {
 	if st, err := os.Stat(m.dir); err != nil || !st.IsDir() {
 		return nil, block.Errorf(block.Invalid, "%s is not a folder", m.dir)
@@ -342,10 +346,11 @@ func (m *mounting) find(ctx context.Context, r *relay) (warnings []string, err e
 	}
 }
 
-// mount mounts the file system through the relay at ip. The kernel names a client after its host, and
-// the server ends the locks of one client when another comes with the same name. It would also send two
-// mounts of one client through the same relay. So each mount gets a name of its own, unless it joins
-// a client that the kernel still has for ip.
+// mount mounts the file system through the relay at ip. The kernel derives the NFS client's name from the host
+// name, which causes two problems. The server drops a client's locks when another client arrives with the same
+// name, and the kernel would send two mounts with the same client name through the same relay. So each mount is
+// made under a unique host name. If the kernel still has an NFS client for ip, the mount joins that client
+// instead.
 func (m *mounting) mount(host string, ip netip.Addr) error {
 	t, err := newThread(fmt.Sprintf("%.40s-%016x", host, role.RandomNumber()), 0)
 	if err != nil {
@@ -386,20 +391,20 @@ func (m *mounting) raiseReadahead(ip netip.Addr) {
 
 // readNumber returns the number in a file of the kernel, and reports whether there is one.
 func readNumber(path string) (int, bool) {
-	text, _ := os.ReadFile(path) // then the text is empty
+	text, _ := os.ReadFile(path) // after an error the text is empty, and Atoi fails
 	n, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	return n, err == nil
 }
 
-// inUse reports whether the kernel has a client for the relay at ip. That lasts until the last mount of
-// it in any mount namespace is gone, and the last open file.
+// inUse reports whether the kernel has an NFS client for the relay at ip. That client exists until its last mount,
+// in any mount namespace, is gone and its last open file is closed.
 func inUse(ip netip.Addr) bool {
 	text, err := os.ReadFile("/proc/net/nfsfs/servers")
 	return err != nil || slices.Contains(strings.Fields(string(text)), fmt.Sprintf("%x", ip.As4()))
 }
 
-// resolve returns a folder as the table of mounts names it. It does not touch a mounted file system,
-// which may hang.
+// resolve returns the path of dir as it appears in the mount table. It does not touch a mounted file system, which
+// may hang.
 func resolve(dir string) (string, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
@@ -428,15 +433,16 @@ func topMount(dir string) (*mountinfo.Info, error) {
 	return all[len(all)-1], nil
 }
 
-// mountedAt returns the file system on top of dir, and the address of its relay. The name is empty if
-// there is none.
+// mountedAt returns the name of the Firn file system that is mounted on dir, and the address of its relay. The
+// name is empty if the uppermost mount on dir is not a Firn file system, or if nothing is mounted there.
 func mountedAt(dir string) (name string, ip netip.Addr, err error) {
 	top, err := topMount(dir)
 	name, ip = ownerOf(top)
 	return name, ip, err
 }
 
-// ownerOf is like mountedAt, for a mount that may be nil.
+// ownerOf returns the file system's name and the relay's address for a mount. The name is empty if top is nil or
+// not a Firn mount.
 func ownerOf(top *mountinfo.Info) (name string, ip netip.Addr) {
 	if top == nil {
 		return "", ip
@@ -444,7 +450,7 @@ func ownerOf(top *mountinfo.Info) (name string, ip netip.Addr) {
 	name, ours := strings.CutSuffix(top.Source, sourceEnd)
 	for option := range strings.SplitSeq(top.VFSOptions, ",") {
 		if text, ok := strings.CutPrefix(option, "addr="); ok {
-			ip, _ = netip.ParseAddr(text) // otherwise it is not loopback
+			ip, _ = netip.ParseAddr(text) // an invalid address fails the loopback check below
 		}
 	}
 	if !ours || top.FSType != "nfs4" || !ip.IsLoopback() {
