@@ -10,11 +10,11 @@ const hangAfter = 5 * time.Second
 // hang watches the writes of a disk's log.
 type hang struct {
 	write uint64 // the number of the write in progress at the last check
-	turns int    // turns of upkeep for which that write has been in progress
-	out   bool   // the write has taken too long
+	turns int    // number of upkeep ticks for which that write has been in progress
+	out   bool   // the write has exceeded hangAfter, so the disk counts as hung
 }
 
-// watchWrites determines whether the disk hangs. It counts turns of upkeep instead of time, so that
+// watchWrites determines whether the disk hangs. It counts upkeep ticks instead of reading the clock, so that
 // a pause of the whole process is not mistaken for a hang.
 func (d *disk) watchWrites() {
 	h, n := &d.hang, d.node

@@ -120,9 +120,10 @@ func (d *disk) health() wire.DiskHealth {
 	return h
 }
 
-// tellLess lowers the reported room to what the file system really has left, because the watermarks
-// ignore other users of the file system. It adds a reason if the operator configured a larger capacity
-// than that, or if little room is left.
+// tellLess lowers h.RoomBytes if the file system has less space left than the disk's capacity assumes. The
+// watermarks do not show such a shortage, because they ignore other users of the file system. If the disk is
+// otherwise healthy, tellLess also sets h.Reason to a warning, provided that the operator configured the
+// capacity or that little room is left.
 func (d *disk) tellLess(h *wire.DiskHealth) {
 	sp := d.log.Space()
 	there := sp.FileBytes + d.free

@@ -32,11 +32,12 @@ func (n *Node) Digests() ([]Digest, error) {
 	return out, nil
 }
 
-// CheckLive compares the live bits of every disk with the index, for the first `chunks` chunks of every
-// volume, in all its views. Each readable block must be live. It returns the number of readable blocks and
-// the number of live ones. The live count is higher while overwritten or hidden blocks have not been merged
-// or reaped. Once a replica has nothing left to merge or reap, each volume's usage, less its snapshots,
-// must equal the data in its newest view. Like Digests, CheckLive reads the index and blocks the Loop.
+// CheckLive compares each disk's live bits, which mark the blocks of the log that are in use, with the index.
+// It covers the first `chunks` chunks of every volume, in all views. Each readable block must be live. It
+// returns the number of readable blocks and the number of live ones. The live count is higher while
+// overwritten or hidden blocks have not been merged or reaped. Once a replica has nothing left to merge or
+// reap, each volume's usage, less its snapshots, must equal the data in its newest view. Like Digests,
+// CheckLive reads the index and blocks the Loop.
 func (n *Node) CheckLive(chunks block.Chunk) (readable, live int64, err error) {
 	for _, d := range n.disks {
 		if d.failed == nil {
@@ -99,7 +100,8 @@ func (n *Node) Generations(v block.VolumeID) (kept []block.Generation) {
 	return kept
 }
 
-// checkChunk returns how many blocks on this disk the newest view sees.
+// checkChunk checks the live bits of a chunk in every view. It returns the number of the chunk's blocks that
+// are on this disk and visible in the newest view.
 func (rep *replica) checkChunk(v block.VolumeID, c block.Chunk, seen map[seglog.Location]blockOf) (newest int64,
 	err error) {
 	for _, g := range rep.views(v) { // the newest view comes last

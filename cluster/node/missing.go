@@ -11,9 +11,9 @@ import (
 // maxNamedDisks bounds the disks named in one log message.
 const maxNamedDisks = 4
 
-// given returns two counts. The first is the number of replicas that were created on this node
-// according to the metadata store. The second, missing, counts those that are on none of the usable
-// disks, because their disk is not mounted, was exchanged or emptied, or has failed.
+// given returns the number of replicas that the metadata store records as created on this node. It also
+// returns how many of them are missing: they are on no usable disk, because their disk is not mounted, was
+// exchanged or emptied, or has failed.
 func (o *orders) given() (given, missing int) {
 	for _, id := range sortedKeys(o.groups) {
 		mine, here := o.here(id)

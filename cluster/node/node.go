@@ -45,8 +45,8 @@ type Config struct {
 	Disks []DiskConfig
 
 	FS vfs.FS
-	// OpenStore opens the store of a disk's index in dir, which exists. While the file system is full,
-	// the store uses the reserve in room to make its writes wait for space.
+	// OpenStore opens the store of a disk's index in dir, which exists. The argument room is the disk's space
+	// reserve. The store uses it to make its writes wait while the file system is full.
 	OpenStore func(dir string, room *vfs.Reserve) (index.Store, error)
 	Network   transport.Network
 	Meta      meta.Store
@@ -54,8 +54,9 @@ type Config struct {
 	// DiskLoop returns a Loop whose pools are used only for one disk's blocking work, so that a
 	// disk that hangs does not hold up the others. If nil, all disks use Loop.
 	DiskLoop func() loop.Loop
-	// Wire is the loop of Network, if DiskLoop returns independent loops. Loop must then be their
-	// loop.Whole or, in a simulation, the same as Wire. If Wire is nil, all work runs on Loop.
+	// Wire is the loop on which Network runs. Set it if DiskLoop gives each disk an independent loop. Loop
+	// must then be the loop.Whole that spans those loops or, in a simulation, the same loop as Wire. If Wire
+	// is nil, all work runs on Loop.
 	Wire loop.Loop
 	// Incarnation differs from that of every earlier process of this node.
 	Incarnation uint64
@@ -76,11 +77,12 @@ type Config struct {
 	// ColdKeep is how long the object store keeps objects that are no longer needed, if that is
 	// longer than Pace.ColdGrace. An older backup of the disks needs them.
 	ColdKeep time.Duration
-	// Heir is the same store as Cold, if that store replaces another one and still has objects to copy
-	// from it. Optional.
+	// Heir is set while the cluster is switching to a new object store, and objects remain to be copied from
+	// the former one. It must be the same store as Cold. Optional.
 	Heir cold.Heir
-	// Home returns marks that identify the machine and the disks' folders, and a description of both
-	// for operators. A copy of the folders has different marks. Home may block. Optional.
+	// Home returns where the node's data lives, so that a copy of the node can be detected. The strings in
+	// marks identify the machine and the disks' folders, and differ for a copy of the folders. The string
+	// place describes the location for operators. Home may block. Optional.
 	Home func() (marks []string, place string)
 	// Date is the clock for ColdAfter, in milliseconds since an instant that is the same at every
 	// start. It is read only if Cold is set.
@@ -95,8 +97,8 @@ type Config struct {
 type Pace struct {
 	// SegmentBytes is the segment size of a newly formatted disk.
 	SegmentBytes int64
-	// LogBytes bounds what the logs of a disk may claim before its replicas are checkpointed to
-	// truncate them. 0 means 5 % of the disk, at most 64 GiB.
+	// LogBytes bounds the disk space that the Raft logs on one disk may hold. Above this limit, the disk's
+	// replicas are checkpointed so that their logs can be truncated. 0 means 5 % of the disk, at most 64 GiB.
 	LogBytes int64
 	// CheckpointUpdates is the number of updates in memory, per disk, that starts checkpoints.
 	CheckpointUpdates int
@@ -164,8 +166,8 @@ type Node struct {
 	disks    []*disk                    // in the order of the configuration
 	replicas map[block.GroupID]*replica // changed only by setSeat
 	order    []*replica                 // cache of replicas, sorted by group; nil after a change
-	// retired holds inactive replicas that are not in replicas: replaced ones whose data have not
-	// been removed yet, and new ones that wait for the seat of an old one (seat.go).
+	// retired holds the replicas on this node that do not have their group's seat (seat.go): replaced ones
+	// whose data have not been removed yet, and new ones that wait for an old one to give up the seat.
 	retired map[seglog.ReplicaKey]*replica
 
 	peers    *peers

@@ -54,8 +54,8 @@ func (d *disk) open() error {
 	return d.recover()
 }
 
-// seize locks the folder for this process and keeps it open. If another folder later takes its
-// path, the disk's files are still read and written only in this one.
+// seize locks the folder for this process and keeps it open. If another folder later appears at the same
+// path, the disk keeps reading and writing its files in the original folder.
 func (d *disk) seize() (lock io.Closer, err error) {
 	fs, dir := d.node.cfg.FS, d.cfg.Dir
 	if err := fs.MkdirAll(dir); err != nil {
@@ -147,10 +147,9 @@ func mustNotBeGone(fs vfs.FS, dir string) error {
 	return nil
 }
 
-// mustBeMounted refuses an empty folder on the file system of its parent, if a disk was mounted
-// there when it was last in use. The folder is then the mount point of a disk that is not mounted,
-// and data written to it would fill another file system. If an empty disk is mounted there, it
-// replaces the old one.
+// mustBeMounted returns an error if a disk was mounted at the empty folder dir when it was last in use, but
+// nothing is mounted there now. Data written to dir would then fill the parent's file system. An empty disk
+// mounted at dir is accepted as the replacement of the old one.
 func mustBeMounted(fs vfs.FS, dir string) error {
 	was, known := seglog.Remembered(fs, dir)
 	if !known || !was.Mounted {
@@ -197,7 +196,7 @@ const (
 	maxOpenSegments = 2048
 	// watchInterval is how often a disk's folder is checked.
 	watchInterval = 2 * time.Second
-	// The reserve is this fraction of the disk, within bounds (see vfs.Reserve).
+	// The reserve (see vfs.Reserve) takes 1/reservePart of the disk, within the two bounds below.
 	reservePart     = 64
 	minReserveBytes = 1 << 20
 	maxReserveBytes = 64 << 20

@@ -35,13 +35,14 @@ type orders struct {
 	node   *Node
 	groups map[block.GroupID]meta.GroupMeta
 	busy   map[place]bool // an order is being carried out
-	// strays holds, for groups led here, the learners that are dropped because no order added them.
-	// The learners' nodes find out at the next update of the group's members (see reconcile).
+	// strays holds, for each group led here, the learners for which the catalog has no order. The leader
+	// drops such learners. Their nodes find out when the leader next writes the group's members to the
+	// catalog (see reconcile).
 	strays map[block.GroupID]*strays
 	// namesakes marks each group id for which the catalog orders a replica here, although this node
 	// already holds a different group with that id.
 	namesakes map[block.GroupID]bool
-	// told is the number of missing replicas at the last check (synced).
+	// told is the number of missing replicas that the last call of orders.synced found.
 	told int
 }
 
@@ -142,7 +143,7 @@ func (o *orders) follow(id block.GroupID) {
 			}
 		}
 		switch {
-		case rep == nil && !r.Dead() && r.GivenUp && g.MajorityLost(): // no leader will drop its row
+		case rep == nil && !r.Dead() && r.GivenUp && g.MajorityLost(): // no leader is left to drop it from the catalog
 			o.lose(id, r.Replica, d.id)
 		case rep == nil && (r.Dead() || r.GivenUp && !r.Created):
 		case rep == nil && r.Created:

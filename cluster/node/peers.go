@@ -21,10 +21,10 @@ type peerConn struct {
 	peers *peers
 	id    block.NodeID
 	peer  transport.Peer
-	// since and last are the first and the latest time at which the other node could not be reached.
+	// since is when the current outage of the other node began, and last is the time of the latest failure.
 	since, last clock.Instant
-	// told is the last error logged for this connection. The same error is not logged again before the
-	// time in until.
+	// told is the last error logged for this connection. The field until is the earliest time at which the
+	// same error is logged again.
 	told  string
 	until clock.Instant
 }
@@ -41,8 +41,8 @@ func newPeers(n *Node) *peers {
 	return &peers{node: n, addrs: make(map[block.NodeID]string), conns: make(map[block.NodeID]*peerConn)}
 }
 
-// listed returns the connections to all other nodes that the metadata store lists. Regular reports
-// go only to these, so that nobody keeps dialling a node that was removed.
+// listed returns the connections to all other nodes that the metadata store lists. Periodic reports are sent
+// only to these nodes, so that a node that was removed is not dialled again and again.
 func (ps *peers) listed() (out []transport.Peer) {
 	for _, id := range sortedKeys(ps.addrs) {
 		if ps.node.nodes.Get(meta.NodeKey(id)).Exists() {

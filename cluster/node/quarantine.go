@@ -20,11 +20,12 @@ import (
 //
 // Replicas that were found damaged must stay closed when their node starts, even before the node has
 // heard from the metadata store (L4). Replicas that were removed must never be created again, although
-// a store restored from a backup may order them (C1). Since replica ids of a group only increase, the
-// highest removed id of each group stands for all lower ones.
+// a store restored from a backup may order them (C1). Replica ids of a group only increase, so the file keeps
+// just the highest removed id of each group, and that entry bars all lower ids too.
 //
 // A node records a replica in this file before it tells the store. So the file may list replicas
-// that the store does not know about yet. For that reason, a disk whose file cannot be read is not used.
+// that the store does not know about yet. The store therefore cannot stand in for the file, and a disk whose
+// file cannot be read is not used.
 const (
 	quarantineName     = "quarantine"
 	maxQuarantineBytes = 1 << 20
@@ -114,7 +115,8 @@ func checkSum(name string, p []byte) (string, error) {
 	return string(p[:end]), nil
 }
 
-// put changes the list. It returns false if that changes nothing.
+// put adds a replica to the list with the given reason, or takes it off the list if reason is "". It reports
+// whether the list changed.
 func (q *quarantined) put(key seglog.ReplicaKey, reason string) bool {
 	was, in := q.list[key]
 	switch {

@@ -14,15 +14,16 @@ import (
 )
 
 const (
-	// quotaAge is how long changes may wait for a checkpoint in the groups of a volume that seems to
-	// have reached its quota. Only a checkpoint shows how much space overwrites and trims have freed.
+	// quotaAge is the longest time that a group's changes wait for a checkpoint if the group holds a volume
+	// that seems to have reached its quota. Only a checkpoint shows how much space overwrites and trims have
+	// freed.
 	quotaAge = 2 * time.Second
 	// usageTurns is the number of calls of quotas.count after which a leader resends a count that has not changed.
 	usageTurns = 20
 	// maxUsages bounds the groups in one message.
 	maxUsages = 1024
-	// usageKept is how long counts are kept for a volume without a known quota. Other nodes may
-	// have heard of its quota earlier than this one.
+	// usageKept is how long the counts received for a volume are kept although this node knows no quota for
+	// it. The sender may have learned of the quota before this node did.
 	usageKept = time.Minute
 )
 
@@ -45,13 +46,14 @@ type volumeUse struct {
 	quota  int64 // as of the last count; 0 if no group is led here
 	// admitted is how many bytes this node has admitted since the last count. All disks add to it.
 	admitted atomic.Int64
-	// fullFrom and overFrom are the times since which total.least and total.most have been at or
-	// above the quota. 0 means below it.
+	// fullFrom is when total.least reached the quota, and overFrom is when total.most did. Each is 0 while
+	// its value is below the quota.
 	fullFrom, overFrom clock.Instant
 	heard              clock.Instant
 }
 
-// usage holds the bounds that index.Replica.UsageBounds returns.
+// usage holds a lower and an upper bound for the bytes that a volume will use after the next checkpoint (see
+// index.Replica.UsageBounds).
 type usage struct{ least, most int64 }
 
 // groupUse is the usage of a volume in one group, as last counted by the group's leader.
@@ -112,7 +114,7 @@ func (q *quotas) count() {
 	}
 }
 
-// judge updates the times since which the volume has been at its quota.
+// judge compares the volume's usage with its quota, and updates u.fullFrom and u.overFrom.
 func (u *volumeUse) judge(now clock.Instant) {
 	since := func(from *clock.Instant, bytes int64) {
 		switch {

@@ -13,7 +13,8 @@ import (
 )
 
 // viaLeader answers o once this replica is confirmed as the leader, and has applied everything that was
-// acknowledged before the request arrived (F4). That is established by ReadIndex, not by the token.
+// acknowledged before the request arrived (F4). It relies on ReadIndex for both conditions, not on the
+// request's token.
 func (o *op) viaLeader() {
 	g := o.rep.group
 	if !g.Leading() {
@@ -45,8 +46,9 @@ func (o *op) serve() {
 	case o.req.Epoch == 0 && o.req.Generation != block.GenerationLatest:
 		o.serveSnapshot(&rec)
 	case rec.Epoch < o.req.Epoch:
-		// This replica has not applied the fence of the request's attachment. So the request's token is
-		// below that fence: with a higher token, the request would have waited for the fence.
+		// This replica has not yet applied the fence that began the request's attachment. That can happen
+		// only if the request's token is older than the fence. With a newer token, the request would have
+		// waited until the fence was applied.
 		o.refuse(wire.StatusNotReady, "the group has not applied that attachment")
 	case rec.Epoch > o.req.Epoch || rec.Nonce != o.req.Nonce:
 		o.refuse(wire.StatusFenced, "")
@@ -72,8 +74,8 @@ func (o *op) serveSnapshot(rec *wire.VolumeRecord) {
 	}
 }
 
-// fetch is one read of blocks, from its pinned view to its data. Its blocking part, run, shares
-// nothing with the Loop.
+// fetch holds the state of one read of blocks, from the index look-up until the data are in memory. Its
+// method run blocks, and shares no state with the Loop.
 type fetch struct {
 	log    *seglog.Log
 	lookup *index.Lookup
@@ -83,7 +85,7 @@ type fetch struct {
 	cold []cold.Part  // parts of data that are in the object store
 	err  error
 
-	// These back the slices of a one-block answer.
+	// These arrays back the slices of a one-block answer, which saves allocations.
 	oneRun [1]wire.Run
 	oneCRC [1]uint32
 	oneBuf [1]*payload.Buf

@@ -53,9 +53,9 @@ func (o *orders) membership(group *raftgroup.Group) meta.Membership {
 // reconcile handles a group that this node leads. It writes the group's members to the metadata store if the store
 // lacks them, and drops learners for which the store has no order. It returns false if the store needs no update.
 //
-// A majority must first confirm that this node led the group after the difference was found.
-// Otherwise a deposed leader could report a newer member as removed, and that member's node would
-// delete its data.
+// After finding a difference, and before writing to the store, reconcile has a majority confirm that this
+// node still leads the group. Otherwise a deposed leader could report a newer member as removed, and that
+// member's node would delete its data.
 func (o *orders) reconcile(rep *replica) bool {
 	n, id, conf := o.node, rep.key.Group, rep.group.Conf()
 	if rep.agreed == conf.Index || !n.groups.Ready() || !rep.group.Current() || conf.Joint() {
@@ -117,9 +117,9 @@ func (o *orders) namesake(g meta.GroupMeta) bool {
 	return is
 }
 
-// ofAnother reports whether the replica belongs to a different group with the same id as the
-// store's: the two began with different members. A replica that was created but never opened
-// belongs to neither.
+// ofAnother reports whether the replica belongs to a group other than g that merely has the same id. Two
+// groups are different if they began with different members. ofAnother returns false for a replica that was
+// created but never opened.
 func (rep *replica) ofAnother(g meta.GroupMeta) bool {
 	if !rep.wasOpen() {
 		return false
@@ -143,7 +143,8 @@ func unordered(conf raftgroup.Conf, g meta.GroupMeta) (strays []meta.MemberMeta)
 	return strays
 }
 
-// strays are learners for which there is no order.
+// strays holds the learners of one group for which the catalog has no order, and the time at which the wait
+// for their order began.
 type strays struct {
 	members []meta.MemberMeta
 	since   clock.Instant

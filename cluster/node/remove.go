@@ -19,8 +19,8 @@ import (
 // the group is empty (meta.EndGroup). Third, the replica is blank and can no longer join.
 //
 // A replica is not removed merely because the store does not know it, since the store may have been
-// restored (S8). Such a store may also have given out the id of a group twice. When the leader of one
-// of the two groups then reports its members, all members of the other group appear here as removed.
+// restored (S8). A restored store may also have given the same id to two groups. When the leader of one of
+// them writes its members to the store, the store lists all members of the other group as removed.
 // Those replicas hold the only copies of their group's data, so they are closed but kept.
 func (o *orders) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
 	n, key, at := o.node, seglog.ReplicaKey{Group: g.ID, Replica: r.Replica}, place{g.ID, d.id}

@@ -39,26 +39,29 @@ type replica struct {
 	dirtySince clock.Instant
 	dirty      bool
 
-	// behind is the index that some member had not reached at behindSince; 0 if none lagged.
+	// behind is a log index that some member still lacked at the time behindSince. It is 0 if no member was
+	// lagging (see truncatable).
 	behind      uint64
 	behindSince clock.Instant
 
-	// silentSince is when this replica, open and in a group with other members, last lost track of the
-	// leader. It is 0 while a leader is known. patience is how long it waits for a leader before it
-	// gives up the seat (seat.go).
+	// silentSince is when this replica, while open, last lost track of its group's leader. It is 0 while a
+	// leader is known. patience is how long the replica waits for a leader before it gives up the seat
+	// (seat.go).
 	silentSince clock.Instant
 	patience    time.Duration
 
 	raising bool // the group's feature level is being raised
 	values  map[block.VolumeID]knownValue
 	disks   []block.DiskID // disks of all the group's replicas; nil until orders.disksOf fills it in
-	// agreed is the Index of the Conf that the metadata store was last found to have. It is 0 if
-	// the store's members have changed since, and must be compared again (reconcile.go).
+	// agreed is the Raft index of the group's membership (Conf.Index) when that membership was last found to
+	// match the metadata store. It is reset to 0 when the store's entry changes, so that the two are compared
+	// again (reconcile.go).
 	agreed uint64
 }
 
-// knownValue caches the fields that the node needs from the volume value in the group's record (S8).
-// The value is decoded once per record.
+// knownValue caches the fields that the node needs from a volume's catalog entry. The group keeps an encoded
+// copy of that entry in VolumeRecord.VolumeValue (S8). The copy is decoded again only when the record's epoch
+// or settings counter changes.
 type knownValue struct {
 	epoch    block.Epoch
 	settings block.SettingsCounter
@@ -70,7 +73,7 @@ func newReplica(d *disk, state *index.Replica) *replica {
 	return &replica{node: d.node, disk: d, key: state.Key(), state: state, values: make(map[block.VolumeID]knownValue)}
 }
 
-// Key, State and Group let the packages below this one read the fields.
+// Key, State and Group are accessors for the subpackages catchup, cold and upkeep.
 func (rep *replica) Key() seglog.ReplicaKey  { return rep.key }
 func (rep *replica) State() *index.Replica   { return rep.state }
 func (rep *replica) Group() *raftgroup.Group { return rep.group }

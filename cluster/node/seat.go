@@ -23,11 +23,13 @@ import (
 //
 // While the node runs, the seat moves if the metadata store reports that its holder is out of the group for
 // good (orders.seat), or if the holder has known no leader for a long time (takeTurns). In the latter case
-// the group may need the other replica, which may have been made a voter without knowing it.
+// the group may need the closed replica for a majority: that replica may have been made a voter without
+// knowing it.
 
-// How long the holder of a seat may go without a leader before another replica gets its turn. This is
-// longer than elections take. The turn of the replica that is preferred at startup doubles each time,
-// up to maxSeatPatience, because moving the seat does not help a group without a majority.
+// seatPatience is how long the holder of a seat may go without a leader before the seat passes to another
+// replica. It is longer than an election takes. If the holder is the replica that takes precedence at
+// startup, its wait doubles each time it loses the seat, up to maxSeatPatience. The reason is that the group
+// may simply lack a majority, and moving the seat does not help then.
 const (
 	seatPatience    = 5 * time.Second
 	maxSeatPatience = time.Minute
@@ -54,9 +56,9 @@ func (n *Node) addReplica(rep *replica) {
 }
 
 // addTwin keeps one of two replicas with the same id on two disks. This happens if a restored metadata store
-// ordered the id again while the first disk was away. addTwin keeps the replica whose own state lists it,
-// with its disk, as a member. The other is a duplicate and stays closed, whatever happens to the one that
-// was kept (C1).
+// ordered the id again while the first disk was away. addTwin prefers the replica that is a member of the
+// group according to its own state (see isMember). The other is a duplicate and stays closed, whatever
+// happens to the one that was kept (C1).
 func (n *Node) addTwin(rep, twin *replica) {
 	other := rep
 	if rep.isMember() && !twin.isMember() {
@@ -70,8 +72,8 @@ func (n *Node) addTwin(rep, twin *replica) {
 	other.Logger().Warn("two disks have the same replica, and this one stays closed")
 }
 
-// isMember reports whether the replica, on its disk, is a member of its group according to its own
-// state.
+// isMember reports whether the membership stored in the replica's own state lists the replica's id together
+// with its disk.
 func (rep *replica) isMember() bool {
 	conf, err := raftgroup.DecodeConf(rep.state.Conf())
 	return err == nil && slices.ContainsFunc(conf.Members, func(m raftgroup.Member) bool {
@@ -79,7 +81,8 @@ func (rep *replica) isMember() bool {
 	})
 }
 
-// before reports whether rep takes precedence over o, of the same group, at a start.
+// before reports whether rep takes precedence over o for the seat when the node starts. Both must belong to
+// the same group.
 func (rep *replica) before(o *replica) bool {
 	switch {
 	case rep.damaged() != o.damaged():
@@ -141,7 +144,7 @@ func (n *Node) setSeat(g block.GroupID, rep *replica) {
 
 // seat tries to give rep the seat of its group, and reports whether rep has it. The current holder
 // keeps the seat unless its disk hangs or the metadata store indicates that it is out of the group for
-// good. A healthy member keeps the seat, and the order for the other replica is given up.
+// good. If the holder is a healthy member, rep stays closed, and the order for rep is given up.
 func (o *orders) seat(rep *replica, g meta.GroupMeta) bool {
 	n := o.node
 	was := n.replicas[g.ID]

@@ -85,7 +85,7 @@ func (n *Node) Closed(p transport.Peer, _ error) { delete(n.senders, p) }
 // op is one request until it is answered.
 type op struct {
 	node   *Node
-	disk   *disk // whose loop the request arrived on; nil: the node's loop
+	disk   *disk // the disk on whose loop the request runs; nil for the node's loop
 	peer   transport.Peer
 	req    wire.Request
 	oneCRC [1]uint32 // backs the checksums of req if it writes one block
@@ -95,7 +95,8 @@ type op struct {
 	rep     *replica
 	read    bool // counted in disk.reads
 	cold    bool // waiting for the object store
-	// telling is set while the gateway is regularly told about that wait.
+	// telling is true while the node sends the gateway periodic notices that the read is waiting for the
+	// object store.
 	telling bool
 }
 
@@ -255,7 +256,8 @@ func (o *op) badPayload(p *payload.Buf) bool {
 	return block.FirstBadCRC(o.req.Command.CRCs, p.Bytes()) >= 0
 }
 
-// checked continues check once the checksums are compared.
+// checked is the second half of op.check, and runs once the checksums have been compared. It refuses the
+// write if bad is true or the replica has closed, and otherwise passes it on to space.admit.
 func (o *op) checked(p *payload.Buf, bad bool) {
 	switch {
 	case bad:

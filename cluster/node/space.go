@@ -18,8 +18,9 @@ import (
 // Watermarks of a disk, in percent of its room (S7). The fill level is live data plus the space that
 // the logs claim.
 const (
-	// tierPercent is compared with the space that would still be taken if the logs were as short as possible.
-	// Above this watermark, if there is an object store, the oldest data become cold before they are due by age.
+	// tierPercent: if there is an object store, the oldest data become cold before they are due by age.
+	// Unlike the other watermarks, tierPercent ignores space that truncating the logs would free (see
+	// diskSpace.lasting).
 	tierPercent = 65
 	// collectPercent: collection takes precedence over all other work, and the operator is told.
 	collectPercent = 75
@@ -46,7 +47,7 @@ const (
 	// spaceInterval is how often nodes report to each other how full their disks are.
 	spaceInterval = 500 * time.Millisecond
 	// spaceStale is the age at which a report no longer causes refusals, because its node is
-	// probably down. The writes that the reporting node has missed are counted once it is back.
+	// probably down. Once that node is back, its reports include the writes that it missed.
 	spaceStale = 3 * time.Second
 	// maxSpaceDisks bounds the disks in one message.
 	maxSpaceDisks = 256
@@ -69,10 +70,11 @@ type diskSpace struct {
 type space struct {
 	node  *Node
 	known map[block.DiskID]diskSpace
-	// fullFrom is when a disk reached a watermark, if it has stayed above it ever since and the
-	// object store is not relieving it.
+	// fullFrom holds, for each disk and watermark, the time since which the disk has stayed at or above the
+	// watermark. The time is reset whenever moving data to the object store frees space on the disk.
 	fullFrom map[mark]clock.Instant
-	// spareUntil is the time until which space may still be freed: by gateways, or by earlier removals.
+	// spareUntil is the time until which space may still be freed without an operator: gateways may empty the
+	// trash or remove snapshots, and the space of earlier removals may still be being reclaimed.
 	spareUntil clock.Instant
 	quotas     *quotas
 }
@@ -115,8 +117,9 @@ func (s *space) tick() {
 	}
 }
 
-// snapshotsTakeRoom reports whether this node holds data that only snapshots use. Only gateways know
-// which snapshots are expendable.
+// snapshotsTakeRoom reports whether this node holds data that only snapshots use. A gateway may free that
+// space by removing a snapshot. The node cannot tell whether it will, because only gateways know which
+// snapshots may be removed.
 func (s *space) snapshotsTakeRoom() bool {
 	return slices.ContainsFunc(s.node.sorted(), func(rep *replica) bool {
 		return slices.ContainsFunc(rep.state.Volumes(),
@@ -239,8 +242,8 @@ func (s *space) refuse(o *op, p *payload.Buf, st wire.Status, why string) {
 }
 
 // overwrite proposes a write if all of its blocks already have data, on the disks or in the object
-// store. Otherwise it refuses the write. If the argument frees is set, it also refuses a write that
-// would free no space because a snapshot keeps the old blocks.
+// store. Otherwise it refuses the write. If the argument frees is true, the write must also free its old
+// blocks, so it is refused if a snapshot keeps any of them.
 func (s *space) overwrite(o *op, p *payload.Buf, st wire.Status, why string, frees bool) {
 	d, cmd, bytes := o.rep.disk, &o.req.Command, int64(p.Len())
 	if d.delayed > 0 && d.delayed+bytes > maxDelayedBytes {

@@ -14,9 +14,9 @@ const truncateEntries = 512
 // needs (L7). If the logs are too long, it also removes entries that a follower has needed for too
 // long.
 //
-// If need is false, it truncates a log only where that is worth a write: if many entries can be
-// removed, or if the group is idle and the truncation empties its log. An idle log can still have a
-// few entries that the followers had not yet acknowledged at the last checkpoint.
+// If the argument need is false, it truncates a log only where that is worth a write: if many entries can be
+// removed, or if the group is idle and the truncation empties its log. An idle log can still have a few
+// entries that the followers had not yet acknowledged at the last checkpoint.
 func (d *disk) truncate(need bool, done func(error)) {
 	waiting := 1
 	var first error
@@ -42,8 +42,8 @@ func (d *disk) truncate(need bool, done func(error)) {
 	ended(nil)
 }
 
-// slowestPatience is how long a log above its cap keeps entries for a member that lacks them. After
-// that, the member is filled from chunk tables.
+// slowestPatience is how long a log that exceeds its size cap keeps entries for a member that lacks them.
+// After that, the entries are removed, and the member must be filled from another replica's state (catch-up).
 const slowestPatience = 2 * time.Second
 
 // truncate removes the log up to and including index, which must be at most what truncatable
@@ -63,8 +63,9 @@ func (rep *replica) truncate(index uint64, done func(error)) {
 // that every member has reached. If the disk's logs exceed their cap, it is the index that was durable
 // slowestPatience ago, so that a member that is down or always slow cannot fill the others' disks.
 //
-// The log of a closed replica is truncated up to its durable state: nobody reads entries from it,
-// and a copy may need the room. Entries above that state stay, since they may count for a majority.
+// If space is short (pressed is true), the log of a closed replica is truncated up to its durably applied
+// index: nobody reads those entries, and a catch-up may need the room. Later entries stay, since they may
+// count towards a majority.
 func (rep *replica) truncatable(pressed bool) uint64 {
 	durable := rep.state.DurablyApplied()
 	if rep.group == nil {

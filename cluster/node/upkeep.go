@@ -62,7 +62,8 @@ func (d *disk) upkeep(now clock.Instant) {
 	d.reap()
 }
 
-// settle tells the log, once, that all replicas have read the entries that it recovered.
+// settle calls Log.Recovered once every replica on the disk has opened or halted. The log can then free the
+// memory that it kept from recovery to speed up their opening.
 func (d *disk) settle() {
 	if d.settled {
 		return

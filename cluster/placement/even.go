@@ -11,10 +11,12 @@ import (
 const (
 	// evenGap is the smallest difference in fill at which data moves between two disks.
 	evenGap = 0.10
-	// overshoot bounds how much one move may change the difference in fill, as a multiple of that difference.
-	// Any value below 2 makes every move reduce the difference, so balancing ends and no move is undone.
+	// overshoot limits the size of a move. If two disks differ in fill by some gap, a move between them may
+	// change that difference by at most overshoot times the gap. Any value below 2 makes every move reduce
+	// the difference, so balancing ends and no move is undone.
 	overshoot = 1.5
-	// leastStep is the smallest change in the difference in fill that is worth a move.
+	// leastStep is the minimum amount by which a move must change the difference in fill between its two
+	// disks.
 	leastStep = 0.001
 	// fullTarget is the highest fill to which a move may bring its destination, because copies stall
 	// above it (S7).
@@ -38,7 +40,7 @@ func NewFill() Fill {
 	return Fill{Disks: map[block.DiskID]Space{}, Groups: map[block.GroupID]int64{}}
 }
 
-// Holder is a disk with its data.
+// Holder describes a disk for Even, including how much data it holds.
 type Holder struct {
 	Disk
 	Space
@@ -50,7 +52,8 @@ type Holder struct {
 
 func (h *Holder) fill() float64 { return float64(h.HeldBytes) / float64(h.RoomBytes) }
 
-// Held is a group with its data. On has the indexes of the disks with its replicas.
+// Held describes a group for Even. Bytes is the size of the data in one replica. On lists the disks that hold
+// the group's replicas, as indexes into the slice of Holders.
 type Held struct {
 	Bytes int64
 	On    []int

@@ -15,7 +15,7 @@ const (
 	MaxWidth = 32
 )
 
-// Width returns how many groups a new span is spread over in a cluster with this many nodes.
+// Width returns how many groups a new span is spread over in a cluster with the given number of nodes.
 func Width(nodes int) int { return min(max(2*nodes, MinWidth), MaxWidth) }
 
 // Disk is a disk that can hold replicas.
@@ -115,8 +115,8 @@ func preferred(a, b *Disk, inZone map[string]int) bool {
 // Group is a group that can take spans.
 type Group struct {
 	ID block.GroupID
-	// LoadBytes is the sum of the shares of volume sizes that are assigned to the group. LimitBytes
-	// is a soft limit on LoadBytes (5 % of the group's smallest disk).
+	// LoadBytes is the volume capacity assigned to the group: each span that uses the group adds its share.
+	// LimitBytes is a soft limit on LoadBytes (5 % of the group's smallest disk).
 	LoadBytes, LimitBytes int64
 }
 
@@ -133,10 +133,11 @@ type Plan struct {
 	New   int
 }
 
-// PlanSpans chooses width groups for each span, the least loaded first. shares holds, for each span,
-// the bytes that each of its groups gets. If too few groups have room, it plans up to budget new groups
-// with the limit newLimit. Beyond that, it loads groups past their limits. A span is narrower than
-// width only if there are too few groups in total.
+// PlanSpans chooses width groups for each span, the least loaded first. shares[i] is the load, in bytes, that
+// span i adds to each of its groups. If too few groups have room, PlanSpans plans new ones, each with
+// LimitBytes set to newLimit. The argument budget is the maximum number of new groups. Once that is reached,
+// groups are loaded past their limits. A span is narrower than width only if there are too few groups in
+// total.
 func PlanSpans(groups []Group, width int, shares []int64, newLimit int64, budget int) Plan {
 	all := slices.Clone(groups)
 	var p Plan

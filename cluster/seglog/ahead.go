@@ -12,7 +12,8 @@ import (
 const (
 	// aheadSegments bounds, per worker, the segments whose headers were read but not replayed yet.
 	aheadSegments = 2
-	// maxWindow bounds one read, in bytes, where headers are close together.
+	// maxWindow is the maximum size in bytes of one read. Reads grow to this size where headers are close
+	// together.
 	maxWindow = 1 << 20
 	// maxKeptBytes bounds the header areas that a recovery keeps in memory for entries that must be
 	// applied again.
@@ -89,9 +90,9 @@ func (l *Log) batchAt(s *segment, at uint32, ahead chain) (batch, error) {
 	return l.readBatch(s.file, s.id, at)
 }
 
-// kept holds, by segment and block, the header areas with entries above the durably applied index.
-// Raft reads these entries again when the replicas open. Each replica reads only its own, and a batch
-// has entries of many replicas: without kept, the same area would be read many times.
+// kept caches the header areas that hold entries above the durably applied index, keyed by segment and block.
+// Raft reads these entries again when the replicas open. A batch has entries of many replicas, and each
+// replica reads its entries separately, so without this cache the same area would be read many times.
 type kept map[SegmentID]map[uint32][]byte
 
 // keep adds the header area of an accepted batch to Log.kept.

@@ -77,7 +77,7 @@ func (l *Log) encodeTable() {
 		}
 		e.section(r.laidSection(), 0)
 	}
-	for _, q := range w.queue { // removed in memory, but not yet on the disk
+	for _, q := range w.queue { // include replicas whose removal is queued but not yet written
 		if r := q.r; r.laid.exists && q.flags&sectionRemove != 0 {
 			e.section(r.laidSection(), 0)
 		}
@@ -91,7 +91,7 @@ func (l *Log) encodeTable() {
 	e.segments(claimed)
 	kept := w.voids[:0]
 	for _, v := range w.voids {
-		// Drop a void once a later batch in its segment has replaced the torn one.
+		// Keep a voided range only while a segment may still hold one of its batches.
 		if s := l.segment(v.segment); s != nil && s.mayHold(v) ||
 			v.segment == anySegment && slices.ContainsFunc(l.segs, func(s *segment) bool { return s.mayHold(v) }) {
 			kept = append(kept, v)
@@ -127,8 +127,9 @@ func (l *Log) successor(stream int) *segment {
 	return l.pick(2)
 }
 
-// urgent returns how many free segments survivors must leave for urgent writes: one, unless room is
-// already reserved for those writes.
+// urgent returns how many free segments collection must leave for urgent writes, such as truncations. That is
+// normally one. It is zero if the open segment is already reserved for those writes, or if the current run of
+// collection may take the last free segment.
 func (l *Log) urgent() int {
 	if s := l.w.open[fresh]; l.gc.last || s != nil && s.reserved {
 		return 0
@@ -138,8 +139,9 @@ func (l *Log) urgent() int {
 
 func (l *Log) segmentBlocks() uint32 { return uint32(l.sb.SegmentBytes / block.Size) }
 
-// cutsKept is how many consecutive recoveries can write their state table into an open segment when
-// the disk has no free one.
+// cutsKept is the number of state tables for which room is kept at the end of an open segment. Each recovery
+// writes one (see Log.cut), so up to cutsKept recoveries in a row can succeed on a disk without a free
+// segment.
 const cutsKept = 3
 
 // room returns how many blocks batches may still take in an open segment. A seal, and the state tables
@@ -225,8 +227,8 @@ func fitting(q *write, area int, blocks, room uint32, ord int) int {
 	return n
 }
 
-// laySection encodes the section for a part. The hard state waits for the last part, so that it is
-// never durable before its entries (L5).
+// laySection encodes the section for a part. A new hard state is written only with the last part of its
+// write, so that it is never durable before its entries (L5).
 func (l *Log) laySection(e *encoder, p *part) {
 	q := p.q
 	laid := &q.r.laid

@@ -23,8 +23,8 @@ const (
 	// fullVictim is the fraction of a segment that survivors may fill; headers take the rest.
 	// Collecting a victim fuller than this would gain nothing.
 	fullVictim = 15. / 16
-	// If the index still points at a segment after its survivors were moved, the segment is collected
-	// again after againAfter calls of Poke.
+	// againAfter is the number of calls of Poke after which a segment may be collected again, if the index
+	// still points at it although its survivors were moved.
 	againAfter = 4
 )
 
@@ -50,7 +50,8 @@ type collector struct {
 	unsaved bool // no checkpoint yet since the index last accepted moves
 	last    bool // the run may take the last free segment
 	dropped bool // the run ends early: its survivors have no room
-	// wait resumes a run that is waiting for budget.
+	// wait is the function that resumes a run which has paused for lack of budget. It is nil if no run is
+	// paused.
 	wait func()
 	// gathered is the done callback of a run that Gather started. It is nil in other runs.
 	gathered func()
@@ -243,7 +244,8 @@ type victimStep struct {
 	broken  bool // a header, or the seal, was not where it should be
 }
 
-// readVictim reads the headers of victim k from a block on and collects the live records.
+// readVictim reads the headers of victim k, starting at the block given by from, and collects the live
+// records.
 func (l *Log) readVictim(k int, from uint32) {
 	g := &l.gc
 	if k == len(g.victims) {
@@ -331,8 +333,9 @@ func (l *Log) anyLive(id SegmentID, from, n uint32) bool {
 	return false
 }
 
-// addLive appends to found the runs of live blocks in r. The payload of r begins at block at of the
-// segment. addLive skips the blocks that are marked in named, because other records cover them.
+// addLive finds the runs of live blocks in r, and appends them to *found. The argument at is the block of the
+// segment where r's payload begins. Blocks for which the slice named is true are skipped, because other
+// records cover them.
 func (l *Log) addLive(found *[]survivor, id SegmentID, r Record, at uint32, named []bool) {
 	n := uint32(len(r.CRCs))
 	live := func(i uint32) bool {
@@ -431,8 +434,8 @@ func (l *Log) tell(moves []Move) {
 	l.gc.unsaved = l.gc.unsaved || l.owner.LiveTotal() != was
 }
 
-// drop ends a run because other writes have taken the room for its survivors. The run's victims may
-// have become empty meanwhile, and can be freed only after the run.
+// drop ends a run because other writes have taken the room for its survivors. Waiting for room would not
+// help: the run's victims may have become empty meanwhile, but they cannot be freed until the run ends.
 func (l *Log) drop() {
 	i := slices.IndexFunc(l.w.moves, func(m *moveBatch) bool { return m.placed == nil })
 	if i < 0 {

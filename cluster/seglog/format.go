@@ -155,8 +155,9 @@ const (
 	sectionDamaged             // in a state table: an earlier recovery found the replica damaged (L4)
 )
 
-// section describes one replica in a batch: its complete state after the section, and entries.
-// Since the state is complete, a later section replaces an earlier one that is lost.
+// section is the part of a batch that belongs to one replica. It holds new entries, if any, and the replica's
+// complete state after them. Since the state is complete, a later section makes up for the state in an
+// earlier one that is lost.
 type section struct {
 	key   ReplicaKey
 	flags uint8
@@ -192,7 +193,7 @@ type segmentUse struct {
 	generation uint64
 }
 
-// void is an inclusive range of batch numbers that a recovery discarded, together with a segment that
+// void is an inclusive range of batch numbers that a recovery declared invalid, together with a segment that
 // may still hold such batches. A batch with one of these numbers is never accepted again (L3).
 //
 // If there are too many such segments to list, segment is anySegment.

@@ -2,15 +2,17 @@ package seglog
 
 import "firn.io/firn/internal/block"
 
-// idleBudget is how many bytes a collection may copy each time Gather finds that collection waiting for budget.
+// idleBudget is the copy budget, in bytes, that Gather grants to a collection that has paused for lack of
+// budget.
 const idleBudget = maxBudget / 2
 
 // Gather copies blocks to one place, sorted by volume, chunk and block, so that they can be read in a few
 // I/Os. It is a run of the collector without victims: the copies are reported to the index like survivors.
 // Gather does not copy blocks that the index no longer points at, nor any from segments with claims (L7).
 //
-// In blocks, From is the place of each record, and To is not used. The caller must pin the log before it
-// looks up the places, and hold the pin until done is called. done is never called before Gather returns.
+// Each element of blocks gives a record and, in From, its current location. Its field To is ignored. The
+// caller must pin the log before it looks up the places, and hold the pin until done is called. done is never
+// called before Gather returns.
 //
 // If the log is busy or short of segments, Gather copies nothing and returns false. If a collection is
 // waiting for writes to earn its budget, Gather resumes that collection, since the disk is idle.

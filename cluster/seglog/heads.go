@@ -130,8 +130,8 @@ func (r *recovery) findTable() error {
 }
 
 // findGone finds segments whose files are gone although the index points into them. Their content
-// counts as rotten. If their numbers were reused, the index would mistake new blocks for the lost
-// ones, and would free the new blocks when the lost ones are overwritten.
+// counts as rotten. They must stay allocated: if their ids were reused, the index would mistake new blocks
+// for the lost ones, and would free the new blocks when the lost ones are overwritten.
 func (r *recovery) findGone() {
 	l := r.l
 	if r.table.number == 0 || l.opt.Live == nil {
@@ -169,7 +169,7 @@ func (l *Log) remakeGone() (err error) {
 	return nil
 }
 
-// lives reports whether the durable index may point into a segment.
+// lives reports whether a segment may hold live blocks, that is, blocks that the durable index points at.
 func (l *Log) lives(s *segment) bool { return l.opt.Live == nil || l.opt.Live(s.id, 0) }
 
 // zeroHead reports whether a segment was never written. It checks two blocks: if only the head of a

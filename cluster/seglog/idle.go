@@ -14,8 +14,8 @@ import (
 const (
 	idleAfter   = 50 * time.Millisecond
 	zeroPiece   = 1 << 20
-	spareFiles  = 3 // the reserve for new data, and the next segment
-	surplusFree = 4 // number of free files to keep, plus a quarter of the number in use
+	spareFiles  = 3 // the next segment, plus the two that new data must leave free
+	surplusFree = 4 // keep this many free files, plus one for every four segments in use
 )
 
 type idler struct {
@@ -25,7 +25,8 @@ type idler struct {
 	zeroes  []byte // zeroPiece zeros, or nil; never changed
 }
 
-// rest schedules idle work after a pause, and replaces missing spares at once.
+// rest schedules idle work for when nothing has been written for idleAfter. If there are too few spare
+// segments, it starts to create one at once.
 func (l *Log) rest() {
 	if l.idle.timer == nil && l.err == nil && l.w.closing == nil {
 		l.idle.touched = false

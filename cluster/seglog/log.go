@@ -20,17 +20,17 @@ type Options struct {
 	// ok is false if the index does not know the replica. The answer determines which damage counts as
 	// rot (L2, L4) and where a lost log resumes (L6).
 	Applied func(ReplicaKey) (EntryID, bool)
-	// Live reports whether the durable index may point into a generation of a segment (0: any
-	// generation). It is called only during Open, when the head of a segment is unreadable or no other
-	// segment is free. Nil counts as always true.
+	// Live reports whether the durable index may point into the given generation of a segment (0: any
+	// generation). It is called only during Open: for segments whose file is missing or short, or whose head
+	// is not valid, and when no segment is free. Nil counts as always true.
 	Live func(SegmentID, uint64) bool
 	// Points reports whether the durable index points at a block of a segment. It is called only
 	// during Open. A block that the index points at was once synced, so it must not be mistaken for a
 	// torn write and overwritten (L2). Nil counts as always false.
 	Points func(SegmentID, uint16) bool
-	// Known lists the replicas in the index. If there are any, the log was used before: a log
-	// without a state table is then of kind Corrupt, instead of being started afresh. If part of
-	// the log has rotted, a replica missing from it counts as damaged (L4).
+	// Known lists the replicas in the index. If there are any, the log was used before, so Open fails with
+	// kind Corrupt if it finds no state table, instead of starting a new log. If part of the log has rotted,
+	// a listed replica that the log lacks counts as damaged (L4).
 	Known []ReplicaKey
 	// Parallel is how many goroutines read the disk during Open and in one ReadEach. With 0 or 1
 	// the caller's goroutine does all reads, in a reproducible order.
@@ -132,8 +132,9 @@ func (l *Log) Start(lp loop.Loop, owner Owner) {
 	l.collect()
 }
 
-// Create creates a replica whose log begins after the entry given by truncated. done is called as in
-// Append. Create panics if the replica exists (C1) or if the disk already has MaxReplicas.
+// Create creates a replica with an empty log. The argument truncated is the entry just before the log's first
+// one. done is called as in Append. Create panics if the replica exists (C1) or if the disk already has
+// MaxReplicas.
 func (l *Log) Create(key ReplicaKey, truncated EntryID, hard HardState, done func(error)) *Replica {
 	if l.replicas[key] != nil {
 		panic(fmt.Sprintf("seglog: replica %v is created twice", key))
@@ -188,8 +189,9 @@ func (l *Log) Remove(key ReplicaKey, done func(error)) {
 	l.enqueue(q)
 }
 
-// replaceQueued removes the queued writes of the replica that q removes, and answers them together
-// with q. Otherwise q could deadlock behind writes that are waiting for the room that only q can free.
+// replaceQueued takes a write q that removes a replica, and drops the replica's other writes from the queue.
+// Their callbacks run when q is done. If they stayed queued, q could deadlock behind writes that are waiting
+// for the room that only q can free.
 func (l *Log) replaceQueued(q *write) {
 	var answers []func(error)
 	l.w.queue = slices.DeleteFunc(l.w.queue, func(x *write) bool {

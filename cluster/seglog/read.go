@@ -43,8 +43,9 @@ func (l *Log) readArea(f io.ReaderAt, id SegmentID, at uint32) (h header, area [
 }
 
 // otherFormat returns an error of kind Unsupported if another build of Firn wrote the batch at the
-// given block in an unknown format. Every format keeps magic, version, identity, length and CRC where
-// format 1 has them. If the identity, length or CRC is wrong, the unknown version is the result of rot.
+// given block in an unknown format. Every format keeps magic, version, identity, length and CRC where format
+// 1 has them, so they can be checked even if the version is unknown. If the identity, length or CRC is wrong,
+// the unknown version is the result of rot, and otherFormat returns errNoBatch.
 func (l *Log) otherFormat(f io.ReaderAt, id SegmentID, at uint32, first []byte) error {
 	bytes := le.Uint32(first[72:])
 	h := header{segment: SegmentID(le.Uint32(first[40:])), block: le.Uint32(first[44:]), headerBytes: bytes}

@@ -2,8 +2,8 @@ package seglog
 
 import "fmt"
 
-// rebuilt is a replica during recovery. slots[i] is entry base+1+i. A slot without a segment is
-// missing.
+// rebuilt is the state of a replica's log while recovery reconstructs it. slots[i] is entry base+1+i. A slot
+// without a segment is missing.
 type rebuilt struct {
 	key   ReplicaKey
 	base  uint64
@@ -34,8 +34,9 @@ func (x *rebuilt) table(s *section) {
 	}
 }
 
-// expect checks the log against an entry that must be in it. If the log has a different entry at that
-// index, that entry was overwritten by a batch that has since rotted, so expect marks the slot as missing.
+// expect checks the log against an entry that must be in it. If recovery has found a different entry at that
+// index, the entry found is stale: it was replaced by a batch that has since rotted. expect then marks the
+// slot as missing.
 func (x *rebuilt) expect(id EntryID) {
 	if id.Index <= x.base || id.Index-x.base > uint64(len(x.slots)) {
 		return
@@ -72,8 +73,9 @@ func (x *rebuilt) place(i, term uint64, s slot, discard bool) {
 	x.slots, x.terms = append(x.slots[:at], s), append(x.terms[:at], term)
 }
 
-// build creates the replica with the entries above the truncation, which must reach up to last without
-// a hole. If the log does not hold the applied entry, the log restarts after that entry.
+// build creates the Replica from the recovered entries. They must run from the truncation point to x.last
+// without a hole. Otherwise the replica is marked as damaged, unless all missing entries are durably applied.
+// If the log does not hold the applied entry, the log restarts after that entry.
 func (x *rebuilt) build(l *Log, applied EntryID, known bool) *Replica {
 	rep := &Replica{log: l, key: x.key, trunc: x.trunc, hard: x.hard, durable: x.trunc.Index}
 	x.expect(x.last)

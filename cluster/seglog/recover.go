@@ -32,9 +32,10 @@ const minSegments = 8
 // that were open, from header to header in batch order. Batches older than the table only add
 // entries; newer ones change the state.
 //
-// At most one batch was in flight at the crash: the one after the last valid batch. If a chain breaks
-// before the position that its stream is known to have reached, that is rot. A break at that position
-// is a torn write or simply the end (L2).
+// At most one batch was in flight at the crash: the one after the last valid batch. The batches of a segment
+// form a chain, in which each header leads to the next. If a chain breaks before the position that its stream
+// is known to have reached, the cause is rot. A break at that position is a torn write or simply the end of
+// the log (L2).
 type recovery struct {
 	l     *Log
 	heads map[SegmentID]header // valid batches at block 0
@@ -158,8 +159,9 @@ func (r *recovery) void(number uint64) bool {
 	return false
 }
 
-// resync searches s, starting at block from, for the next valid header that has the given generation (0: any)
-// and a batch number greater than after. It fails with kind Unsupported if it finds a header in another format.
+// resync searches s for the next valid header, starting at the block given by from. The header must have the
+// given generation (0: any), and its batch number must exceed the argument after. resync fails with kind
+// Unsupported if it finds a header in another format.
 func (r *recovery) resync(s *segment, from uint32, generation, after uint64) (header, bool, error) {
 	const piece = 256
 	l := r.l
@@ -205,8 +207,9 @@ func (r *recovery) begin() {
 	}
 }
 
-// scanAll reads the claimed and the open segments: first those of the fresh stream in batch order,
-// then those of survivors, which may hold batches voided by a cut in a fresh segment.
+// scanAll reads the segments that are open or have claims. It reads those of the fresh stream first, in batch
+// order, and then those of the survivor stream. The order matters: a state table that an earlier recovery
+// wrote to the fresh stream (see Log.cut) may void batches of survivors.
 func (r *recovery) scanAll() error {
 	uses := append(slices.Clone(r.table.claimed), segmentUse{r.table.segment, r.table.generation})
 	slices.SortFunc(uses, func(a, b segmentUse) int {
@@ -323,12 +326,13 @@ type moved struct {
 	number uint64
 }
 
-// remember keeps the moves that the index may not know of. Without them, each crash would turn
-// everything copied since the last checkpoint into garbage, and a nearly full disk has no room to
-// copy it again.
+// remember saves in Log.moved the moves by collection that may be missing from the index after a crash.
+// Without them, each crash would turn everything copied since the last checkpoint into garbage, and a nearly
+// full disk has no room to copy it again.
 //
-// A move counts only if neither of its segments was reused since. The origin's history is unknown if its head
-// has rotted or its file is gone. The cut may itself reuse the target segment, so remember must run after it.
+// A move is saved only if neither its source nor its target segment has been reused since. That cannot be
+// checked if the source's head has rotted or its file is gone, so such a move is skipped too. Log.cut may
+// itself reuse the target segment, so remember must run after it.
 func (r *recovery) remember() {
 	for _, m := range r.moved {
 		from, to := r.l.segment(m.From.Segment), r.l.segment(m.To.Segment)
@@ -423,7 +427,7 @@ func (r *recovery) applied(b *batch) bool {
 // replay applies one batch of the fresh stream to the state.
 func (r *recovery) replay(b *batch) {
 	switch {
-	case b.kind == kindTable && b.number > r.table.number: // a cut within a segment
+	case b.kind == kindTable && b.number > r.table.number: // written within a segment by an earlier recovery
 		for _, v := range b.voids {
 			if !slices.Contains(r.voids, v) {
 				r.voids = append(r.voids, v)

@@ -9,7 +9,8 @@ import (
 )
 
 // slot is the location of an entry. Each entry above the truncation has one, which takes 16 bytes.
-// Until the entry is put into a batch, segment is 0, and (batch, ord) hold the number of its Write.
+// Until the entry is put into a batch, the field segment is 0, and the fields batch and ord hold the high and
+// low halves of the sequence number of its write.
 type slot struct {
 	segment SegmentID
 	bytes   uint32 // of payload
@@ -44,7 +45,8 @@ type Replica struct {
 	hard    HardState
 	durable uint64 // entries up to this index are durable
 
-	// laid is the state in the replica's last section that was put into a batch.
+	// laid is the replica's state as recorded in the latest batch that has a section for it. It does not
+	// reflect writes that are still queued.
 	laid struct {
 		exists bool
 		hard   HardState
@@ -115,7 +117,8 @@ func (r *Replica) Locate(i uint64) (loc Location, payloadBytes int, ok bool) {
 	return Location{s.segment, s.payload}, int(s.bytes), true
 }
 
-// cutFrom removes all entries from i on and adds their claims to ends.
+// cutFrom removes all entries from index i on. It appends their claims on segments to the slice ends, so that
+// the claims can be released later, and returns the slice.
 func (r *Replica) cutFrom(i uint64, ends []claimEnd) []claimEnd {
 	for j := i; j <= r.LastIndex(); j++ {
 		ends = appendClaimEnd(ends, *r.slot(j))

@@ -29,7 +29,8 @@ const (
 	// copyPatience is the timeout of a request, including any delay from the sender's rate limit.
 	copyPatience = 10 * time.Second
 	// copyPause is the pause between two attempts. It grows with the number of failed attempts, up to
-	// maxCopyPauses * copyPause. During the pause, leaders can report other replicas that are behind.
+	// maxCopyPauses * copyPause. A pausing copy does not count against maxInstalls, so the copy of another
+	// replica can start.
 	copyPause     = 500 * time.Millisecond
 	maxCopyPauses = 4
 	// roomPatience is how long an attempt waits for room on the disk. The next attempt gets a newer
@@ -114,8 +115,8 @@ func (rc *Receiver) Behind(rep Replica, leader block.NodeID, at uint64) {
 	rc.Start(rep, leader, at)
 }
 
-// Start closes a replica, and begins or resumes its copy from a view at the given index or later. It
-// asks leader first, unless leader is 0.
+// Start closes a replica, and begins or resumes filling it. The sender's view must have reached the Raft
+// index given by at. The node given by leader is asked first, unless it is 0.
 func (rc *Receiver) Start(rep Replica, leader block.NodeID, at uint64) {
 	if rc.all[rep.Key().Group] != nil {
 		return
@@ -314,7 +315,8 @@ func (in *install) over(attempt uint64) bool {
 	return in.attempt != attempt || in.rep.Disk().Failed() || in.receiver.stopping
 }
 
-// whenDrained runs fn once all state of the replica is on disk.
+// whenDrained runs fn once the replica has no changes left in memory and no index job in flight. It starts
+// checkpoints as needed. If whole is true, it also waits until State().Unmerged() is false.
 func (in *install) whenDrained(whole bool, fn func()) {
 	rep := in.rep
 	ready := rep.State().Drained() && !(whole && rep.State().Unmerged())
@@ -354,7 +356,8 @@ func (in *install) later(fn func()) {
 	})
 }
 
-// drain makes all applied entries durable. The resulting state is the one that rule C3 calls M.
+// drain makes all applied entries durable. The resulting state is the starting point of the copy, which rule
+// C3 calls M. drain then calls in.open.
 func (in *install) drain() {
 	if _, mixed := in.rep.State().Installing(); mixed {
 		in.whenDrained(false, in.open)
@@ -584,9 +587,9 @@ func (in *install) store(part []index.Need, blocks int, buf *payload.Buf) {
 	}))
 }
 
-// finish sets the remaining state to that of the view, and opens the replica once that state is
-// durable. If the replica opened earlier, a crash could leave a gap between its state and the start of
-// its log, and the sender of the missing part might be gone by then.
+// finish runs after all chunks are copied. It takes over the rest of the replica's state from the view, and
+// opens the replica once that state is durable. If the replica opened earlier, a crash could leave a gap
+// between its state and the start of its log, and by then no other replica might be left to fill the gap.
 func (in *install) finish() {
 	rep, rc := in.rep, in.receiver
 	in.run(in.copy.Finish(), func() {

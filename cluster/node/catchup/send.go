@@ -27,8 +27,8 @@ const (
 	// viewAge is the maximum age of a view. An open view keeps old state in the index. It also
 	// prevents the reuse of all segments of its disk that have become free since it was opened.
 	viewAge = 10 * time.Minute
-	// viewShort is the age at which a view is closed if its disk is short of segments. The reader
-	// keeps what it has received.
+	// viewShort is the age at which a view is closed if its disk is short of segments. The receiving node
+	// keeps its progress, and continues with another view.
 	viewShort = 5 * time.Second
 )
 

@@ -15,8 +15,8 @@ const (
 	calmFor = time.Second
 	// calmShare limits uploads while clients are busy: they may run for 1/calmShare of the time.
 	calmShare = 4
-	// calmWork caps how much of an upload's duration counts as work. On a slow link, the rest is spent
-	// waiting.
+	// calmWork is the maximum part of an upload's duration that counts as work when calmShare is applied. An
+	// upload that takes longer is on a slow link, and spends the rest of the time waiting.
 	calmWork = time.Second
 )
 
@@ -28,7 +28,8 @@ type calm struct {
 	restEnd clock.Instant // while clients are busy, no upload starts before this time
 }
 
-// look checks whether clients are busy. It is called at each upkeep.
+// look checks whether clients are busy. It is called at each upkeep tick. If filling is true, disks are
+// filling up, and the check is skipped so that uploads are not slowed.
 func (c *calm) look(now clock.Instant, filling bool) {
 	if !filling {
 		c.clients.Busy(now)

@@ -52,8 +52,8 @@ func (c *claims) pause() time.Duration {
 	return pause
 }
 
-// sole reports whether objects may be deleted: no check has found a copy for at least Config.Grace, and
-// the last check is recent.
+// sole reports whether objects may be deleted: all checks during at least the last Config.Grace have
+// succeeded without finding a copy, and the last check is recent.
 func (c *claims) sole(now clock.Instant) bool {
 	return c.seen != 0 && now.Sub(c.seen) < claimTimeout+2*c.pause() && now.Sub(c.alone) >= c.tier.cfg.Grace
 }
@@ -142,7 +142,7 @@ func (u *storeUser) look(ctx context.Context) (m meta.StoreMeta, err error) {
 		m, err = meta.ChangeStore(ctx, u.meta, func(m *meta.StoreMeta) {
 			strange = last != nil && !slices.Contains(m.Claims, last.ID)
 			if strange && !second {
-				return // read again: the claim may be older than this cluster's list
+				return // read again: the claim that was read may be out of date
 			}
 			if strange {
 				m.Other = last

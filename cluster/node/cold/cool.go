@@ -18,18 +18,19 @@ const (
 	// maxOlder bounds the snapshot objects uploaded per visit to a chunk, so that other chunks get
 	// their turn.
 	maxOlder = 8
-	// leastGrowing applies to a chunk that is still being written. Blocks that only the newest snapshot
-	// sees are not uploaded until there are at least this many. Otherwise every write could cost an object.
+	// leastGrowing is the minimum number of blocks worth uploading for the newest snapshot of a chunk that is
+	// still being written. Each overwrite can add to the blocks that only this snapshot sees, so without a
+	// minimum every write could cost an object.
 	leastGrowing = block.BlocksPerChunk / 8
 	// maxShared bounds the number of older objects that a chunk keeps using after an upload. An upload
 	// leaves blocks in an older object if a snapshot shares them.
 	maxShared = 8
 )
 
-// cooling is the work on one chunk: read it at a version, store it under a name that was never used,
-// and commit the object if the version is still the same (T1). Blocks that only snapshots see are then
-// uploaded in the same way, with one object per snapshot (T10). A crash after any step leaves either an
-// object that no record names, or one that is in use.
+// cooling holds the state of moving one chunk to the object store. The chunk is read at some version and
+// uploaded under a name that was never used. The object is then committed if the chunk still has that version
+// (T1). Blocks that only snapshots see are then uploaded in the same way, with one object per snapshot (T10).
+// A crash after any step leaves either an object that no record names, or one that is in use.
 type cooling struct {
 	cooler *cooler
 	of     chunkOf
@@ -49,7 +50,8 @@ type cooling struct {
 	objects []string
 }
 
-// look finds out what work a chunk needs, and starts it. Data up to the version due should become cold.
+// look finds out what work a chunk needs, and starts it. The argument due is the newest version whose data
+// should become cold.
 func (k *cooler) look(rep Replica, c index.ChunkState, due block.Version) {
 	t, v := k.tier, c.Volume
 	w := &cooling{cooler: k, of: chunkOf{rep.Key(), v, c.Chunk}, rep: rep, term: rep.Group().Term(),
@@ -107,8 +109,10 @@ func (k *cooler) look(rep Replica, c index.ChunkState, due block.Version) {
 func onDisk(r *index.Run) bool { return r.State == block.Data && r.Place.Kind != index.KindCold }
 
 // ownRuns returns the runs to store in the volume's own object. They include the data of older objects,
-// so that those objects can be deleted. But cold data of generations below own are left in place: a
-// snapshot shares them, and probably keeps their object alive.
+// so that those objects can be deleted. The argument own is the oldest generation that no snapshot sees. Cold
+// data of older generations are left where they are, because a snapshot shares them and probably keeps their
+// object alive anyway. If that would leave the chunk using more than maxShared older objects, those data are
+// included too.
 func ownRuns(runs []index.Run, own block.Generation) []index.Run {
 	objects := make(map[uint32]bool)
 	stays := func(r *index.Run) bool { return !onDisk(r) && r.Generation < own }
@@ -172,7 +176,8 @@ func (w *cooling) read(l *index.Lookup, runs []index.Run) error {
 	return err
 }
 
-// found continues once it is known where the chunk's data are.
+// found runs once the chunk has been looked up in the index. It schedules the chunk's unused objects for
+// deletion, and goes on to the uploads.
 func (w *cooling) found() {
 	k := w.cooler
 	if w.rep.Group() == nil {
@@ -290,8 +295,8 @@ func (w *cooling) upload() {
 	})
 }
 
-// commit proposes the object as the chunk's place. It gives up if the term has changed since the
-// chunk was read, because the answer of Storage.Taken is valid only in that term.
+// commit proposes the command that makes the chunk's record point at the uploaded object. It gives up if the
+// term has changed since the chunk was read, because the answer of Storage.Taken is valid only in that term.
 func (w *cooling) commit(c *wire.ColdCommit) {
 	t, g := w.cooler.tier, w.rep.Group()
 	if g == nil || !g.Leading() || g.Term() != w.term {
@@ -352,8 +357,9 @@ func (k *cooler) forgetDue(now clock.Instant) {
 	next(&k.kept, max(grace, k.tier.cfg.Keep/AgesKept))
 }
 
-// keeps reports whether the unused objects of a chunk must be kept for older backups of the disks.
-// since is when the objects were found to be unused.
+// keeps reports whether the unused objects of a chunk must stay in the store, because an older backup of the
+// disks may need them (Config.Keep). The argument since is the time at which the objects were found to be
+// unused.
 func (k *cooler) keeps(rep Replica, of chunkOf, s *index.Storage, since clock.Instant) bool {
 	keep := k.tier.cfg.Keep
 	if keep <= k.tier.cfg.Grace {
@@ -447,7 +453,7 @@ func (w *cooling) deleteObjects(of chunkOf, objects []index.ColdObject) {
 	})
 }
 
-// cutShort ends unfinished work on unused objects, and marks the chunk to be checked again.
+// cutShort ends the work on a chunk before it is complete, and marks the chunk to be checked again.
 func (w *cooling) cutShort(of chunkOf) {
 	w.rep.State().Unsettle(of.volume, of.chunk)
 	w.end()

@@ -33,9 +33,10 @@ const (
 	identifyAgain = time.Minute
 	// longestPause bounds the pause between two passes through all chunks.
 	longestPause = time.Minute
-	// ReliefLasts is how long the object store counts as relieving full disks after the last upload, or
-	// after disks began to fill up. Relieves extends this time by twice the duration of the last
-	// upload. So a store that accepts no uploads soon stops counting as relief.
+	// ReliefLasts is how long the node assumes that uploads are still freeing space on full disks. It is
+	// measured from the last upload, or from when disks began to fill up. Tier.Relieves adds twice the
+	// duration of the last upload to it. So if the store accepts no uploads, the node soon stops expecting
+	// space to be freed.
 	ReliefLasts = 15 * time.Second
 	// problemLasts is how long the store is considered unhealthy after its last error.
 	problemLasts = 15 * time.Second
@@ -75,7 +76,7 @@ type cooler struct {
 	took   time.Duration // duration of the last upload
 	named  uint64        // number of objects that were given a name
 
-	// thorough means that this pass also looks at chunks that are still being written. They may have
+	// thorough is true if the current pass also examines chunks that are still being written. They may have
 	// blocks that only snapshots see, or objects that nobody needs.
 	thorough   bool
 	thoroughAt clock.Instant // when the last such pass ended
@@ -119,9 +120,9 @@ func spareOf(unused []index.ColdObject) (s spare) {
 	return s
 }
 
-// coolOrder is an order to make a volume cold. It covers all data written before the order was given. Nodes that
-// lead none of the volume's groups receive it too: it makes them checkpoint sooner, which frees the disk space
-// of their replicas' copies.
+// coolOrder is an order to make a volume cold. It covers all data written before the order was given. Nodes
+// that lead none of the volume's groups receive the order too. It makes them checkpoint sooner, which frees
+// the disk space that the uploaded data took in their replicas.
 type coolOrder struct {
 	id      block.Nonce
 	until   clock.Instant
@@ -177,7 +178,8 @@ func (k *cooler) obstacle() error {
 	return nil
 }
 
-// below returns a node whose build does not know a feature level, if there is one.
+// below returns the id of another node whose build does not support the given feature level, and whether
+// there is such a node.
 func (k *cooler) below(level uint32) (block.NodeID, bool) {
 	for _, id := range slices.Sorted(maps.Keys(k.nodes)) {
 		if id != k.tier.cfg.ID && k.nodes[id].Level < level {
@@ -301,8 +303,8 @@ func (k *cooler) identify() {
 }
 
 // Registered tells the tier that the node has registered, and passes the store id that the metadata
-// store had recorded for the node. The first call logs an error if the node has cold data but no store.
-// Otherwise users would notice only that reads wait.
+// store had recorded for the node. The first call logs an error if the node has cold data but no object
+// store. Without that message, the only symptom would be reads that keep waiting.
 func (t *Tier) Registered(store block.StoreID) {
 	k := &t.cooler
 	if !k.registered && t.cfg.Store == nil && k.holds() {

@@ -7,9 +7,9 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// When a cluster switches to another object store, it copies all objects that its records name to the
-// new store. Reads copy objects on demand. The walk through all chunks, which visits each cold chunk
-// after a start, copies the rest.
+// When a cluster switches to another object store, it copies every object that its records name to the new
+// store. A read copies the object that it needs. The remaining objects are copied by the cooler, which visits
+// every cold chunk after the node starts.
 
 // inherit copies the objects that the chunk uses, and then calls next.
 func (w *cooling) inherit(next func()) {

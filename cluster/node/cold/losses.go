@@ -147,9 +147,10 @@ func (s *losses) lookAgain(rep Replica, q index.Query, object string, done func(
 	s.tier.loop.After(lossPause, judge)
 }
 
-// judge determines which blocks of q are lost because an object could not be read. Only a leader can do that,
-// with a view that it created after a majority had confirmed its leadership. An older view may name an object
-// that has been deleted since, because it was unused (T4). done is also told whether this replica leads.
+// judge determines which blocks of q are lost because an object could not be read. Only the leader can decide
+// that, and it must look up the blocks after a majority has confirmed its leadership. An earlier look-up may
+// name an object that has since become unused and was rightly deleted (T4). done receives the lost ranges,
+// and whether this replica leads.
 func (s *losses) judge(rep Replica, q index.Query, object string, done func(lost []loss, leads bool)) {
 	t := s.tier
 	if !leading(rep) {
@@ -192,8 +193,8 @@ func (s *losses) judge(rep Replica, q index.Query, object string, done func(lost
 	})
 }
 
-// within reports whether l lies in the blocks [first, first+count), and has the same replica, volume,
-// view, chunk and object as the argument of.
+// within reports whether l lies in the blocks [first, first+count), and whether the two losses have the same
+// replica, volume, view, chunk and object.
 func (l *loss) within(of loss, first block.Index, count uint16) bool {
 	return l.rep == of.rep && l.volume == of.volume && l.view == of.view && l.chunk == of.chunk &&
 		l.object == of.object && l.first >= first && int(l.first)+int(l.count) <= int(first)+int(count)

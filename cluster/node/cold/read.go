@@ -29,8 +29,8 @@ const (
 	coldPause, coldLongest = 250 * time.Millisecond, 5 * time.Second
 	// maxFrames bounds the number of cached frames, of at most 64 KiB each.
 	maxFrames = 256
-	// maxColdFetches bounds the concurrent reads of the store. While the store has trouble, up to
-	// maxColdTries more calls probe whether it works again.
+	// maxColdFetches bounds the concurrent reads from the store. While the store is failing, up to
+	// maxColdTries additional calls may run to probe whether it works again.
 	maxColdFetches, maxColdTries = 16, 8
 	// coldSilence is how long a call may go unanswered before the store counts as in trouble, provided
 	// that no other read succeeds and no data arrive meanwhile. This timeout is needed because a store
@@ -272,8 +272,8 @@ type coldRead struct {
 	tier  *Tier
 	pause time.Duration // before the next try
 	since clock.Instant
-	// lingered means that the read has waited for its neighbours. A read waits only once, so a retry
-	// fetches only its own frames.
+	// lingered is true if the read has already waited for adjacent reads to join it (join.go). A read waits
+	// only once, so a retry fetches only its own frames.
 	lingered bool
 }
 

@@ -15,15 +15,16 @@ const (
 	recallLooks = 16
 )
 
-// recall is the work on one chunk: fetch its blocks from the store, and propose them entry by entry
-// while they are still in an object (T6). It holds up to 4 MiB of blocks.
+// recall holds the state of bringing one chunk back from the object store. The chunk's blocks are fetched,
+// and then proposed one log entry at a time, provided that they are still cold (T6). It holds up to 4 MiB of
+// blocks.
 type recall struct {
 	recaller *recaller
 	of       chunkOf
 	rep      Replica
 	views    []block.Generation // views still to recall; the last one is in progress
 	looks    int
-	done     func(back bool) // back: none of the views has cold blocks in the chunk any more
+	done     func(back bool) // back is true if no view has cold blocks left in the chunk
 
 	version block.Version // at which the runs were looked up
 	runs    []block.ColdRun

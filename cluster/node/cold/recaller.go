@@ -26,8 +26,8 @@ type recaller struct {
 	atWork  map[chunkOf]bool
 	problem error // error of the last chunk that failed; nil once another chunk has been recalled
 	warmth  warmth
-	// over holds the ids of orders that were superseded by a later order in the opposite direction.
-	// Each id maps to the time at which it is forgotten.
+	// over holds the ids of superseded orders. An order to cool a volume supersedes an earlier order to
+	// recall it, and vice versa. Each id maps to the time at which its entry expires.
 	over map[block.Nonce]clock.Instant
 }
 
@@ -194,8 +194,9 @@ func (k *recaller) able(rep Replica, view block.Generation) bool {
 // holds reports whether a recall order keeps a volume from becoming cold.
 func (k *recaller) holds(v block.VolumeID) bool { return k.orders[v] != nil }
 
-// refuses returns why an order, in either direction, cannot be carried out, or "". If two orders
-// for a volume have opposite directions, the later one ends the earlier one.
+// refuses returns why an order to cool or to recall a volume cannot be carried out, or "" if it can. It also
+// registers or renews an accepted recall order. An order to cool a volume ends an earlier order to recall it,
+// and vice versa.
 func (k *recaller) refuses(order wire.TierOrder) string {
 	t, v := k.tier, order.Volume
 	until := t.loop.Now().Add(wire.TierOrderTime)

@@ -16,14 +16,16 @@ const Never time.Duration = math.MaxInt64
 // the time set for the volume or the node. While a disk lacks room, younger data become cold too, the
 // oldest first. Volumes set to never become cold are left alone.
 //
-// To take the oldest data first, the threshold ripeness.reach starts at the age of the oldest data. It
-// is halved whenever no data of at least that age are left.
+// To take the oldest data first, ripeness lowers an age threshold, the field reach, step by step. The
+// threshold starts at the age of the oldest data, and is halved whenever no hot data of at least that age are
+// left.
 type ripeness struct {
 	tier  *Tier
 	reach time.Duration // minimum age of data that become cold for lack of room; 0: no disk lacks room
 	moved uint64        // TierCounters.Uploaded when this pass through all chunks began
-	// due and early hold, for each volume in the group being walked, the newest version that should
-	// become cold. The version in due follows from the age setting, the one in early from a lack of room.
+	// Both maps hold, for each volume in the group being walked, the newest version that should become cold.
+	// The map due is based on the volume's age setting. The map early is based on the lower age that applies
+	// while a disk lacks room.
 	due, early map[block.VolumeID]block.Version
 }
 
@@ -55,8 +57,8 @@ func (r *ripeness) newest(rep Replica, v block.VolumeID) block.Version {
 }
 
 // youngest returns the minimum age of data that become cold for lack of room. Younger data may be
-// written again soon, and would only move back and forth. Once writers are slowed, a lower age is
-// enough.
+// written again soon, and would only move back and forth. The minimum is lowered once a disk is so full that
+// writes are delayed.
 func (r *ripeness) youngest(rep Replica) time.Duration {
 	if rep.Crowded() {
 		return r.tier.cfg.Youngest / CrowdedYoungest
@@ -64,12 +66,14 @@ func (r *ripeness) youngest(rep Replica) time.Duration {
 	return r.tier.cfg.Youngest
 }
 
-// CrowdedYoungest divides Config.Youngest on disks where writers are slowed.
+// CrowdedYoungest is the factor by which Config.Youngest is reduced when a disk is so full that writes are
+// delayed.
 const CrowdedYoungest = 6
 
-// AgesKept is how many samples of a disk's versions cover the youngest age at which data may become
-// cold. Older samples are further apart, by at most 1/AgesKept of their age. So data may become cold
-// late by that fraction of their age.
+// AgesKept sets the precision with which the age of data is known. A node estimates ages from samples, which
+// record the applied versions of a disk's replicas over time. It takes AgesKept samples within the youngest
+// age at which data may become cold. Older samples are thinned out, to gaps of at most 1/AgesKept of their
+// age. So data may become cold late by that fraction of their age.
 const AgesKept = 8
 
 // look checks whether a disk lacks room, and reports whether the shortage has just begun.

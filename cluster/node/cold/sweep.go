@@ -62,8 +62,8 @@ type sweepOrder struct {
 	until clock.Instant
 	done  map[block.GroupID]bool
 	check wire.TierCheck
-	// listed is set once check.Folders is known. Until then no group is reported as done, so the command
-	// cannot end without the folders.
+	// listed is true once check.Folders has been filled in. Until then no group is reported as done, so that
+	// the command does not finish before it has received that list.
 	listed bool
 }
 
@@ -289,8 +289,9 @@ func (w *sweep) void(name string) bool {
 	return failed && w.began.Sub(at) >= w.sweeper.tier.cfg.Grace
 }
 
-// sort selects which of the objects that no record names may be deleted: those of older terms, and
-// those whose upload has failed. Others of the current term may belong to uploads under way.
+// sort classifies the objects in spare, which no record names, and passes the orphans on for deletion. An
+// object is an orphan if it is from an older term, or if its upload has failed. Other objects of the current
+// term may belong to uploads that are still under way.
 func (w *sweep) sort(spare []string) {
 	var orphans []string
 	for _, name := range spare {

@@ -95,7 +95,7 @@ type Replica interface {
 
 	// ColdAfter returns how long data of a volume must be unwritten to become cold, if there is room.
 	ColdAfter(block.VolumeID) time.Duration
-	// Older returns the newest version that is known to be at least as old as d, or 0.
+	// Older returns the newest version that is known to have been applied at least d ago, or 0.
 	Older(d time.Duration) block.Version
 	// WantsTier reports whether a disk of the group is so full that its oldest data should become cold.
 	WantsTier() bool

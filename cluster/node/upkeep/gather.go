@@ -23,8 +23,8 @@ const (
 	gatherRest = 10 * time.Millisecond
 	// gatherLooks bounds how many chunks one step checks in memory.
 	gatherLooks = 4096
-	// gatherAhead limits copying between checkpoints, which free the blocks' old locations, to
-	// 1/gatherAhead of the disk's room.
+	// gatherAhead limits the data copied between two checkpoints to 1/gatherAhead of the disk's room. Until a
+	// checkpoint frees its old location, a copied block takes space twice.
 	gatherAhead = 64
 )
 
@@ -39,8 +39,8 @@ type Gatherer struct {
 	cfg     *Config
 	clients pace.Meter
 
-	// seen holds each replica's applied version when the last pass began, and next holds the same for
-	// the current pass. A replica that has no entry was created after that pass began.
+	// Both maps hold the applied version of each replica: seen as of the start of the last pass, and next as
+	// of the start of the current pass. A replica without an entry was created after the pass began.
 	seen, next map[seglog.ReplicaKey]block.Version
 	passing    bool
 	written    uint64 // bytes that clients had written when the last pass began
@@ -193,7 +193,8 @@ func (g *Gatherer) look() {
 	})
 }
 
-// scattered returns the runs that are in segments, or nil if they form fewer than `least` fragments.
+// scattered returns a Move for each of the runs that is stored in the disk's log. It returns nil if those
+// runs form fewer than `least` contiguous fragments, and so are not worth gathering.
 func scattered(key seglog.ReplicaKey, c *index.ChunkState, runs []index.Run, least int) (blocks []seglog.Move) {
 	pieces, next := 0, seglog.Location{}
 	crcs := make([]uint32, 0, gatherBlocks) // copied, since the index may keep them after the look-up has ended

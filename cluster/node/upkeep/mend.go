@@ -64,8 +64,8 @@ type mending struct {
 // rottenRun is a run of blocks that fail their checksums, with its location.
 type rottenRun struct {
 	seglog.Move
-	// generation is the generation of From's segment. Within one generation, From is written only
-	// once.
+	// generation is the generation of the segment that holds the rotten blocks (Move.From). While it is
+	// unchanged, the segment has not been reused, so that location still holds the same blocks.
 	generation uint64
 }
 

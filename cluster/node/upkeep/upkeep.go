@@ -63,8 +63,8 @@ type Disk interface {
 	CheckpointAll(done func(error))
 	// Room returns how many bytes data and logs may fill.
 	Room() int64
-	// Spare reports whether the disk can take that many more bytes without slowing clients or making
-	// data cold early.
+	// Spare reports whether the disk can take the given number of additional bytes without slowing clients or
+	// making data cold early.
 	Spare(bytes int64) bool
 
 	// RoomForCopy reports whether the disk accepts data from other replicas.
