@@ -8,7 +8,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// layer is where a candidate comes from. The lower value wins ties.
+// layer is the source of a candidate. If two candidates have the same generation and version, the one with
+// the lower layer counts as newer.
 type layer uint8
 
 const (
@@ -28,10 +29,10 @@ type candidate struct {
 	src     int    // index within its layer
 	cover   uint16 // its blocks, relative to the cell; for an extent in memory, only the live ones
 	live    uint16 // blocks that some view sees, relative to the cell
-	plain   uint16 // the value that live would have without range markers
+	plain   uint16 // like the field live, but computed as if there were no range markers
 	tied    bool   // a newer layer has the same (generation, written) for some of its blocks
 	local   bool   // its blocks have live bits, and are not in the older range
-	older   bool   // it is in the older range
+	older   bool   // it is in the older range: the keys of kindOlder, which only snapshots read
 	apart   uint16 // live blocks that belong in the older range; see separate
 }
 
@@ -159,7 +160,8 @@ func (c *cell) veils(to []veil) []veil {
 	return to
 }
 
-// ties reports whether a newer layer names the same bytes for some block of candidate i.
+// ties reports whether an extent in a newer layer has the same generation and version as candidate i and
+// covers one of its blocks. Both extents then hold the same data for that block.
 func (c *cell) ties(i int) bool {
 	k := &c.cands[i]
 	for j := i - 1; j >= 0 && c.cands[j].gen == k.gen && c.cands[j].written == k.written; j-- {

@@ -8,18 +8,18 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// maxViews bounds the runs of views in a volume's record, and the views that Views lists. The
-// catalog allows far fewer snapshots.
+// maxViews is the maximum number of runs of retained generations (genRun) in a volume's record. It is also
+// the maximum number of generations that Replica.Views returns. The catalog allows far fewer snapshots.
 const maxViews = 4096
 
 // retention describes which older generations still have views. The groups learn of a snapshot from
 // the first command of a higher generation, so every generation counts as retained until a CmdDrop drops it.
 //
-// When a volume grows into a new group, that group learns only of later drops. It retains all earlier
-// generations, perhaps thousands, although the group has no data of those generations. That is why the list
-// stores runs.
+// When a volume grows into a new group, that group misses all earlier CmdDrop commands. So it counts every
+// earlier generation as retained, although it has no data of them. There may be thousands, so the list
+// stores runs of generations instead of single ones.
 type retention struct {
-	// All generations starting at from, up to the current one, are retained.
+	// from is the start of the newest run: it and all later generations, up to the current one, are retained.
 	from block.Generation
 	// list holds the retained generations below from: ascending, and with gaps between the runs.
 	list []genRun
@@ -88,7 +88,8 @@ func (r *retention) listed() (n uint32) {
 	return n
 }
 
-// newest returns the newest retained generations below now, in ascending order. most limits their number.
+// newest returns the newest retained generations below the generation now, in ascending order. The argument
+// most is the maximum number to return.
 func (r *retention) newest(now block.Generation, most int) (out []block.Generation) {
 	for _, run := range slices.Backward(append(slices.Clone(r.list), genRun{r.from, now - 1})) {
 		for g := run.last + 1; g > run.first && len(out) < most; g-- {

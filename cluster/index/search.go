@@ -20,7 +20,8 @@ type Search struct {
 	moves   []seglog.Move
 }
 
-// searched is a replica to search, with the ids of its volumes by number.
+// searched is a replica that a Search has to examine. Its field volumes maps the volume numbers used in
+// index keys to volume ids.
 type searched struct {
 	key     seglog.ReplicaKey
 	local   localID

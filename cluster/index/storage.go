@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Storage determines, as of the last checkpoint, which of a chunk's objects are in use, and which of
-// its blocks on this disk only snapshots see.
+// Storage describes how one chunk is stored, as of the last checkpoint. It tells which of the chunk's cold
+// objects are in use, and which of its blocks on this disk are visible only to snapshots.
 type Storage struct {
 	db        *DB
 	snap      *sharedSnapshot
@@ -27,12 +27,13 @@ type Storage struct {
 	// Replica.Storage sets these two fields, so they are valid before Load.
 	Unmerged, Unswept bool
 
-	// Unused lists the objects that the record names but no extent refers to. An object that is unused at one
-	// Raft index is unused at all later indexes, on every replica (T4).
+	// Unused lists the objects that are in the chunk's record but that no extent refers to. An object that
+	// is unused at one Raft index is unused at all later indexes, on every replica (T4).
 	Unused []ColdObject
 	// Used has the names of the other objects.
 	Used []string
-	// Older has the blocks on this disk that only snapshots see, by ascending view.
+	// Older lists the blocks on this disk that only snapshots see. It has one entry per view, in ascending
+	// order of generation.
 	Older []Older
 	// Changed is the version at which the chunk last changed in any way. No object has become unused after
 	// that version, unless the volume has dropped views (see HasDropped).
@@ -43,7 +44,8 @@ type Storage struct {
 	Taken bool
 }
 
-// takenEntries bounds the entries between the decision to commit an object and its commit.
+// takenEntries is the assumed maximum number of Raft entries between the decision to commit an object and
+// the commit itself. Storage.Taken looks that many entries ahead.
 const takenEntries = 1 << 20
 
 // ColdObject is an object that a chunk's record names.

@@ -7,7 +7,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// usage counts a volume's checkpointed blocks on this disk. volumeDelta counts the newer ones.
+// usage counts a volume's checkpointed blocks on this disk. Blocks written since the last checkpoint are
+// counted in volumeDelta.
 type usage struct {
 	blocks int64 // live blocks
 	// older is how many of the live blocks are older versions of blocks, which only snapshots see. Range
@@ -16,8 +17,8 @@ type usage struct {
 	swept sweepMark
 }
 
-// sweepMark identifies the views for which a volume was last swept. Dropping a view always changes
-// it.
+// sweepMark is a fingerprint of the views that a volume retained when it was last swept, that is, cleared
+// of the extents of dropped views. Dropping a view always changes the fingerprint.
 type sweepMark struct {
 	from  block.Generation
 	views uint32
@@ -58,8 +59,8 @@ func decodeUsage(p []byte) (u usage, err error) {
 	return usage{int64(n[0]), int64(n[1]), sweepMark{block.Generation(n[2]), uint32(n[3])}}, nil
 }
 
-// saveUsage writes a volume's usage after the merger's job, and returns it. i is the volume's index in
-// the job. Call saveLive first.
+// saveUsage applies the changes of the merger's job to a volume's previous usage (was), adds the result to
+// the batch, and returns it. i is the volume's index in the job. Call saveLive first.
 func (m *merger) saveUsage(volume uint32, i int, was usage) usage {
 	now := was
 	now.blocks = max(0, was.blocks+int64(m.changes[i].blocks))
@@ -137,9 +138,8 @@ func (r *Replica) SnapshotUsage(v block.VolumeID) int64 {
 	return 0
 }
 
-// UsageBounds returns bounds for how many bytes the volume itself will use after a checkpoint,
-// excluding blocks that only snapshots see. Trims that are not checkpointed yet may bring the actual
-// figure below least.
+// UsageBounds returns bounds for how many bytes the volume itself will use after a checkpoint, excluding blocks that
+// only snapshots see. Trims that are not checkpointed yet may bring the actual figure below the lower bound.
 func (r *Replica) UsageBounds(v block.VolumeID) (least, most int64) {
 	vol := r.volumes[v]
 	if vol == nil {

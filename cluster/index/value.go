@@ -40,8 +40,8 @@ func setFormat(b Batch, format uint32) {
 	b.Set(key, appendUint32(nil, format))
 }
 
-// cellBlocks is the alignment that extents never cross. A look-up for a block therefore begins at
-// most 15 blocks before it.
+// cellBlocks is the number of blocks in a cell. An extent never crosses a cell boundary, so a look-up for a
+// block begins at most 15 blocks before that block.
 const cellBlocks = block.MaxExtentBlocks
 
 func corrupt(what string, p []byte) error {

@@ -94,9 +94,9 @@ func appendLocal(dst []byte, l localID, key []byte) []byte {
 	return append(appendHead(dst, l, 0)[:headLen-1], key...)
 }
 
-// Place returns the location and the CRCs of count blocks of an extent, starting at its block skip.
-// key is the extent's key as in a Record. Place blocks and may be called off the Loop. Kinds
-// NotFound, Invalid.
+// Place returns the location and the CRCs of part of an extent. The part begins skip blocks into the extent
+// and is count blocks long. key is the extent's key as in a Record. Place blocks and may be called off the
+// Loop. Kinds NotFound, Invalid.
 func (v *View) Place(key []byte, skip, count uint8) (at seglog.Location, crcs []uint32, err error) {
 	full := appendLocal(nil, v.local, key)
 	k, ok := decodeExtentKey(full)
@@ -125,9 +125,9 @@ func (v *View) Place(key []byte, skip, count uint8) (at seglog.Location, crcs []
 	return e.place.forward(uint16(skip)).At, e.crcs[skip : skip+count], nil
 }
 
-// Extent returns the query for count blocks of an extent, starting at its block skip. key is the
-// extent's key as in a Record. Extent returns false if the blocks cannot be part of an extent, or
-// if the replica does not have the volume.
+// Extent returns a Query for part of an extent. The part begins skip blocks into the extent and is count
+// blocks long. key is the extent's key as in a Record. Extent returns false if the blocks cannot be part of
+// an extent, or if the replica does not have the volume.
 func (r *Replica) Extent(key []byte, skip, count uint8) (Query, bool) {
 	k, ok := decodeExtentKey(appendLocal(nil, r.local, key))
 	if !ok || count == 0 || int(k.block)+int(skip)+int(count) > block.BlocksPerChunk {

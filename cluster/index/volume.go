@@ -33,7 +33,8 @@ func takeUint32(p *[]byte) uint32 {
 type volume struct {
 	number uint32
 	record wire.VolumeRecord
-	// The epoch and nonce that the current ones replaced. A repeated Fence returns them again.
+	// replacedEpoch and replacedNonce are the epoch and nonce from before the last Fence. They are kept so
+	// that a retry of that Fence returns them again.
 	replacedEpoch block.Epoch
 	replacedNonce block.Nonce
 	window        window
@@ -41,12 +42,12 @@ type volume struct {
 
 	floorVersion block.Version
 	chunks       chunkTable
-	markers      *markers // copied before a change if sharing is set
+	markers      *markers // copy-on-write while the field sharing is true
 	sharing      bool     // markers is shared with a job or with the saved field
 	saved        *markers // markers in the last merged checkpoint; never changed
 
 	dirty      bool // the record has changed since the last freeze
-	valueDirty bool // its VolumeValue has changed, too
+	valueDirty bool // record.VolumeValue has changed, too
 
 	delta, frozen *volumeDelta // nil when empty
 	stored        usage

@@ -8,10 +8,10 @@ import (
 // maxOpSeq is above every opSeq that a counter can reach.
 const maxOpSeq = block.OpSeq(1) << 62
 
-// window remembers the outcome of each operation at or above the floor, in two bits (W3). All operations
-// below the floor have been answered. An operation at or above floor+4096 is rejected, and no outcome is
-// recorded for it. For a refused operation, the bits only show that it was refused. The kind of refusal is
-// kept in a map, because refusals are rare.
+// window remembers the outcomes of a volume's recent operations, so that a retry takes effect only once (W3). It uses
+// two bits for each operation whose number is at or above the floor. All operations below the floor have been
+// answered. An operation at or above floor+4096 is rejected, and no outcome is recorded for it. For a refused
+// operation, the bits only show that it was refused. The kind of refusal is kept in a map, because refusals are rare.
 //
 // The bits are in a ring. Its number of entries is a power of two and grows with the sender's
 // concurrency. Entries outside [floor, floor+ring) are absent.
@@ -165,5 +165,5 @@ func decodeWindow(p []byte) (w window, rest []byte, ok bool) {
 	return w, p, true
 }
 
-// remembered reports whether o is a refusal that ends an operation.
+// remembered reports whether o is a final refusal, which is the only kind of refusal that a window stores.
 func remembered(o wire.Outcome) bool { return o.Definite() && o != wire.OutcomeApplied }

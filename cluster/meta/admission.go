@@ -28,8 +28,8 @@ type Admission struct {
 	// Since is the epoch at which the hosts were last replaced. A device that last saw a lower epoch is
 	// never admitted again.
 	Since block.Epoch `json:"since,omitempty"`
-	// Lapsed means that another host may replace Hosts. If one of Hosts returns before that happens, Hosts
-	// stay admitted.
+	// Lapsed is true if another host may replace the admitted hosts. If an admitted host reconnects before
+	// that happens, they all stay admitted.
 	Lapsed bool `json:"lapsed,omitempty"`
 	// Invited is the name of one more host that may join, for a live migration.
 	Invited string `json:"invited,omitempty"`
@@ -45,8 +45,8 @@ func (a Admission) HasName(name string) bool {
 	return slices.ContainsFunc(a.Hosts, func(h Host) bool { return h.Name == name })
 }
 
-// Admits reports whether a host may use the volume now. An invited host must still be added to
-// Hosts, unless it is an iSCSI initiator, whose name never changes.
+// Admits reports whether a host may use the volume now. It also returns true for an invited host. The
+// caller must still add such a host to Hosts, unless it is an iSCSI initiator, whose name never changes.
 func (a Admission) Admits(h Host) bool {
 	return len(a.Hosts) == 0 || a.Has(h.ID) || a.Invites(h)
 }
@@ -133,8 +133,9 @@ func LapseHosts(ctx context.Context, s Store, id block.VolumeID, epoch block.Epo
 	return err
 }
 
-// KeepHosts undoes LapseHosts when an admitted host returns before another has replaced it. Otherwise
-// the host could be replaced at once whenever it reconnects.
+// KeepHosts undoes LapseHosts when an admitted host returns before another has replaced it. The argument
+// back is the id of the returning host. If the admission stayed lapsed, another host could take over
+// without delay during any later reconnect.
 func KeepHosts(ctx context.Context, s Store, id block.VolumeID, back string) error {
 	_, err := changeAdmission(ctx, s, id, func(v *VolumeMeta, _ KV) error {
 		v.Admission.Lapsed = v.Admission.Lapsed && !v.Admission.Has(back)

@@ -11,9 +11,9 @@ import (
 // maxAttempts bounds the retries of a contended compare-and-set.
 const maxAttempts = 64
 
-// attempt calls try until try reports done, at most maxAttempts times. try reads keys, decides, and runs a
-// transaction that checks that those keys are unchanged. try returns false if the transaction's conditions
-// did not hold.
+// attempt is the retry loop of a compare-and-set. It calls the function try until that returns true or an
+// error, at most maxAttempts times. Each call should read keys and then run a transaction on the condition
+// that those keys are unchanged. It should return false if that condition did not hold.
 func attempt(ctx context.Context, what string, try func() (done bool, err error)) error {
 	for range maxAttempts {
 		done, err := try()

@@ -29,7 +29,7 @@ type ParentMeta struct {
 	SizeBytes int64 `json:"size"`
 }
 
-// View returns the parent as a Snapshot, for reading.
+// View returns a Snapshot value with which the parent's data can be read.
 func (p *ParentMeta) View() Snapshot {
 	return Snapshot{ID: p.Snapshot, Generation: p.Generation, SizeBytes: p.SizeBytes, State: SnapshotReady}
 }
@@ -97,9 +97,10 @@ func (n *NewVolume) adopt(ctx context.Context, s Store, t *Txn) (*ParentMeta, er
 	return &ParentMeta{Volume: v.ID, Generation: one.Generation, Snapshot: one.ID, SizeBytes: one.SizeBytes}, nil
 }
 
-// TemplateName returns the name of the snapshot that clones of a read-only volume are made from. The
-// name contains the settings counter, because the content cannot change unless the settings do. It also
-// contains a prefix of the volume's id, to avoid clashes with names that users choose.
+// TemplateName returns the name of the snapshot that clones of a read-only volume are made from. The name
+// contains the settings counter, so that different content gets a different name: the content can change
+// only if the volume is made writable, which raises the counter. It also contains a prefix of the volume's
+// id, to avoid clashes with names that users choose.
 func (v *VolumeMeta) TemplateName() string {
 	return fmt.Sprintf("template-%d-%x", v.Settings, v.ID[:4])
 }

@@ -97,8 +97,9 @@ func CreateGroups(ctx context.Context, s Store, g Guard, places [][]Place) ([]Gr
 	return out, err
 }
 
-// guarded runs a transaction whose only Else operation reads the election key. This distinguishes a
-// lost election from other failed conditions.
+// guarded runs a coordinator's transaction. The only operation in t.Else must be a read of the election
+// key. If the conditions fail, guarded uses that read to tell why: it returns an error of kind Fenced if
+// the coordinator is no longer elected, and otherwise false without an error.
 func guarded(ctx context.Context, s Store, what string, g Guard, t Txn) (done bool, at Revision, err error) {
 	r, err := s.Txn(ctx, t)
 	if err != nil || r.Succeeded {
@@ -114,7 +115,7 @@ func guarded(ctx context.Context, s Store, what string, g Guard, t Txn) (done bo
 // value. change may edit State, Waiting, Spans and Layout, or return false to leave the volume
 // unchanged. ChangeVolume returns the resulting volume and its revision.
 //
-// given lists the groups that change assigns to the volume, at most MaxGivenGroups. The error is
+// The argument given lists the groups that the callback assigns to the volume, at most MaxGivenGroups. The error is
 // NotFound if one of them has ended or is being removed, which the coordinator's view may not show yet.
 func ChangeVolume(ctx context.Context, s Store, g Guard, id block.VolumeID, change func(*VolumeMeta) bool,
 	given ...block.GroupID) (VolumeMeta, Revision, error) {
@@ -147,9 +148,9 @@ func ChangeVolume(ctx context.Context, s Store, g Guard, id block.VolumeID, chan
 // MaxGivenGroups bounds the groups that a volume gets in one transaction.
 const MaxGivenGroups = MaxTxnOps - 8
 
-// groupsStay returns the guard's conditions, plus conditions that fail if one of the groups is marked
-// as unused. Without them, a group's leader could end the group before the coordinator sees that a
-// volume uses it.
+// groupsStay returns the guard's conditions, plus conditions that fail if one of the groups is marked as
+// unused. Without the extra conditions, a group's leader could end the group before the coordinator sees
+// that a volume uses it.
 func (g Guard) groupsStay(ctx context.Context, s Store, groups []block.GroupID) ([]Cond, error) {
 	conds := g.Conds()
 	if len(groups) == 0 {

@@ -73,8 +73,8 @@ func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error
 // maxNamedVolumes bounds the volumes that an error names.
 const maxNamedVolumes = 5
 
-// dependents returns the names of the volumes that depend on the replicas selected by gone. A volume
-// depends on them if one of its groups would lose its majority without them.
+// dependents returns the names of the volumes in which a group would lose its majority if certain replicas
+// were lost. The callback gone returns true for those replicas.
 func dependents(ctx context.Context, s Store, groups []GroupMeta, gone func(ReplicaMeta) bool) (string, error) {
 	nodes, err := ListNodes(ctx, s)
 	if err != nil {

@@ -9,8 +9,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Drains names the nodes and disks that are being drained: the coordinator moves their replicas away
-// and gives them no new ones. Each drain has its own key, because a node rewrites its NodeMeta at each start.
+// Drains names the nodes and disks that are being drained: the coordinator moves their replicas away and
+// gives them no new ones. Each drain has its own key. A flag in NodeMeta would be lost, because a node
+// rewrites that value at each start.
 type Drains struct {
 	nodes map[block.NodeID]bool
 	disks map[block.DiskID]bool
@@ -134,8 +135,8 @@ func PlanDrain(ctx context.Context, s Store, at Storage) (replicas int, err erro
 	return replicas, nil
 }
 
-// checkSource returns an error of kind Invalid if the node is down and some volumes have no majority
-// without it. Their replicas could then not be rebuilt elsewhere.
+// checkSource checks that the replicas on a node or disk can be rebuilt elsewhere. It returns an error of
+// kind Invalid if the node is down and some volumes have no majority without those replicas.
 func checkSource(ctx context.Context, s Store, at Storage, groups []GroupMeta) error {
 	live, err := s.Get(ctx, LiveKey(at.Node))
 	if err != nil || live.Exists() {
@@ -196,8 +197,8 @@ func RemoveNode(ctx context.Context, s Store, id block.NodeID) error {
 	})
 }
 
-// forgetStorage removes the rows of the replicas on a node or disk from their groups. It returns an
-// error of kind Busy if a group still needs one of these replicas.
+// forgetStorage removes the replicas on a node or disk from the catalog records of their groups. It returns
+// an error of kind Busy if a group still needs one of these replicas.
 func forgetStorage(ctx context.Context, s Store, at Storage) error {
 	groups, err := list(ctx, s, GroupsPrefix, DecodeGroup) // includes groups that have ended
 	if err != nil {

@@ -41,7 +41,8 @@ func AddReplicas(ctx context.Context, s Store, g Guard, id block.GroupID, conf u
 	return order(ctx, s, g, id, conf, at, func(*GroupMeta) bool { return true })
 }
 
-// order orders new replicas, unless leave returns false. The callback leave marks the members that are to be replaced.
+// order writes an order for one new replica at each of the given places. The callback leave marks the
+// members that are to be replaced. If it returns false, nothing is ordered.
 func order(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, at []Place,
 	leave func(*GroupMeta) bool) error {
 	return attempt(ctx, "order a replica", func() (bool, error) {
@@ -93,12 +94,12 @@ func AbandonReplacement(ctx context.Context, s Store, g Guard, id block.GroupID,
 	})
 }
 
-// Membership is the members of a group as its leader has applied them. The group itself is
-// authoritative. The catalog only holds a copy, which a restore can set back (S8).
+// Membership lists the members of a group, according to the applied state of its leader. The group itself
+// is authoritative. The catalog only holds a copy, which a restore can set back (S8).
 type Membership struct {
 	// Index is the Raft index of the entry that decided the members (C2).
 	Index uint64
-	// First means that the group still has its first members.
+	// First is true if the members have not changed since the group was created.
 	First bool
 	// Last is the highest replica id that the group has assigned.
 	Last block.ReplicaID
@@ -117,8 +118,8 @@ func (m *Membership) version() uint64 {
 	return m.Index
 }
 
-// apply replaces the group's members in the catalog. Any other replica that the catalog lists is no
-// longer a member and never will be again, so its node is told to remove its data.
+// apply replaces the members in gm, the catalog's record of the group, with now.Members. Any other replica that the
+// catalog lists is no longer a member and never will be again, so its node is told to remove its data.
 func (now *Membership) apply(gm *GroupMeta) {
 	was := gm.Replicas
 	gm.Replicas = nil
@@ -176,8 +177,9 @@ func EndReplacement(ctx context.Context, s Store, id block.GroupID, joining bloc
 	})
 }
 
-// Agrees reports whether the catalog's value of a group matches these members, or is being changed
-// to match by a replacement.
+// Agrees reports whether the catalog's record g needs no correction, given the members that the group's
+// leader reports. That is so if g matches or is newer, if a replacement in progress will update it, or if
+// the group has ended.
 func (g *GroupMeta) Agrees(now Membership) bool {
 	switch {
 	case g.Ended:

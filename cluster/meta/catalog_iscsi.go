@@ -106,7 +106,7 @@ func (c *ISCSIConfig) kv(key string) KV {
 	return KV{Key: key}
 }
 
-// edit collects the keys changed by one configuration change.
+// edit builds the transaction for one change of the iSCSI configuration.
 type edit struct {
 	c *ISCSIConfig
 	t Txn
@@ -135,9 +135,9 @@ func (e *edit) putAuth(target string) {
 	e.putTarget(e.c.Targets[target])
 }
 
-// putUses stores a volume's list of targets, even if it is empty. Without the key, the volume would get
-// an automatic target, open to initiators that its last target kept out. Snapshots have no automatic
-// targets, so their empty lists are deleted.
+// putUses stores a volume's list of targets, even if it is empty. A volume without this key gets an
+// automatic target, which could admit initiators that the volume's last target kept out. Snapshots have no
+// automatic targets, so their empty lists are deleted.
 func (e *edit) putUses(id block.VolumeID, targets []string) {
 	if e.c.Snapshots[id] && len(targets) == 0 {
 		e.remove(ISCSIUsesKey(id))
@@ -163,7 +163,8 @@ func changeISCSI(ctx context.Context, s Store, what string, change func(c *ISCSI
 	})
 }
 
-// with returns the sorted list with a string added. Its counterpart, without, returns the list with the string removed.
+// with returns a sorted copy of list that includes the given string, or list itself if it already contains
+// the string.
 func with(list []string, one string) []string {
 	if slices.Contains(list, one) {
 		return list
@@ -240,8 +241,8 @@ func AddISCSILUN(ctx context.Context, s Store, target string, id block.VolumeID,
 	})
 }
 
-// addLUN adds a volume or a snapshot to a target. pin returns the name of that volume or snapshot, and
-// adds conditions that make the edit fail if it is removed concurrently.
+// addLUN adds a volume or a snapshot to a target. The callback pin returns the name of that volume or
+// snapshot, and adds conditions that make the edit fail if the volume or snapshot is removed concurrently.
 func addLUN(ctx context.Context, s Store, target string, id block.VolumeID, number int,
 	pin func(*edit) (name string, err error)) (out ISCSITarget, lun uint16, err error) {
 	if number > MaxLUN || number < AnyLUN {
@@ -273,7 +274,7 @@ func addLUN(ctx context.Context, s Store, target string, id block.VolumeID, numb
 	return out, lun, err
 }
 
-// room returns the LUN to assign to a volume: number, or the lowest free LUN if number is AnyLUN.
+// room returns the LUN to assign to a volume: the requested one, or the lowest free one if AnyLUN is requested.
 func (t *ISCSITarget) room(number int, id block.VolumeID, name string) (uint16, error) {
 	if len(t.LUNs) >= MaxTargetLUNs {
 		return 0, block.Errorf(block.NoSpace, "target %q has %d LUNs, which is the limit", t.Name, MaxTargetLUNs)

@@ -55,8 +55,8 @@ func SetISCSISecret(ctx context.Context, s Store, name string, secret Secret) (o
 	return out, err
 }
 
-// checkSecrets refuses the same secret for both directions. Otherwise anyone who can log in with it
-// could pose as the target (RFC 7143, 9.2.1).
+// checkSecrets returns an error if an initiator's account has the same CHAP secret as the target's mutual
+// account. Anyone who can log in with that secret could then pose as the target (RFC 7143, 9.2.1).
 func (c *ISCSIConfig) checkSecrets(target string) error {
 	auth, err := c.auth(target)
 	if err != nil {

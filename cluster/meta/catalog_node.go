@@ -10,8 +10,8 @@ import (
 // Registration holds the arguments of RegisterNode.
 type Registration struct {
 	Node NodeMeta
-	// Incarnation identifies this process, Boot the machine's current boot. The caller holds the
-	// locks of all its disks' folders.
+	// Incarnation identifies this process, and Boot identifies the machine's current boot. The caller must
+	// hold the lock on the folder of each of its disks.
 	Incarnation uint64
 	Boot        string
 	// HighestGroup is the highest group id among the node's replicas. RegisterNode raises the counter of
@@ -194,9 +194,9 @@ func RegisterGateway(ctx context.Context, s Store, g GatewayMeta, lease LeaseID)
 	})
 }
 
-// AckReplicaCreated records that the replica is durable on its disk. Repeating it is not an error.
-// Kind NotFound if the group is gone or does not list the replica there; the replica must not be
-// kept then. Kind Invalid if the replica was marked lost.
+// AckReplicaCreated records that the replica is durable on its disk. Repeating it is not an error. Kind
+// NotFound if the group is gone or does not list the replica on that disk; the replica must not be kept
+// then. Kind Invalid if the replica was marked lost.
 func AckReplicaCreated(ctx context.Context, s Store, g block.GroupID, r block.ReplicaID, disk block.DiskID) error {
 	return changeReplica(ctx, s, g, r, disk, func(_ *GroupMeta, m *ReplicaMeta) error {
 		if m.Dead() {

@@ -94,11 +94,11 @@ func attachable(v VolumeMeta) error {
 	return nil
 }
 
-// RaiseEpoch gives the owner with that nonce an epoch above seen, the highest epoch that a group
-// has reported when it refused the owner's Fence. Such a refusal happens after the store was restored
-// from a backup, because the store then assigns epochs that the groups have already seen. The new owner
-// must wait as after a forced removal (F3), and Acquired.Wait is set. Kind Fenced if the owner key no
-// longer belongs to the caller.
+// RaiseEpoch gives the owner with that nonce a new epoch, higher than the argument seen. That argument is
+// the highest epoch that any group reported when it refused the owner's Fence. Such a refusal happens after
+// the store was restored from a backup, because the store then assigns epochs that the groups have already
+// seen. The new owner must wait as after a forced removal (F3), and Acquired.Wait is set. Kind Fenced if
+// the owner key no longer belongs to the caller.
 func RaiseEpoch(ctx context.Context, s Store, id block.VolumeID, nonce block.Nonce,
 	seen block.Epoch) (Acquired, error) {
 	var out Acquired

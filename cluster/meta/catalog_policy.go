@@ -15,7 +15,7 @@ type Policy struct {
 	Replicas *int
 }
 
-// SetPolicy changes the policy of a volume, attached or not. Kinds of errors: NotFound, Invalid.
+// SetPolicy changes the policy of a volume, attached or not. Kinds of errors: NotFound, Invalid, Unsupported.
 func SetPolicy(ctx context.Context, s Store, name string, p Policy) (VolumeMeta, error) {
 	var out VolumeMeta
 	err := attempt(ctx, "change the volume", func() (bool, error) {

@@ -39,8 +39,8 @@ func DeleteVolume(ctx context.Context, s Store, name string) (VolumeMeta, error)
 	return removeVolume(ctx, s, name, block.VolumeID{}, (*VolumeMeta).delete)
 }
 
-// DeleteVolumeAs is like DeleteVolume, but only deletes the volume with that id. Kind NotFound:
-// another volume has the name now.
+// DeleteVolumeAs is like DeleteVolume, but deletes the named volume only if it has the given id. Kind
+// NotFound: another volume has the name now.
 func DeleteVolumeAs(ctx context.Context, s Store, name string, id block.VolumeID) (VolumeMeta, error) {
 	return removeVolume(ctx, s, name, id, (*VolumeMeta).delete)
 }
@@ -77,8 +77,9 @@ func (v *VolumeMeta) undelete(t *Txn) {
 	if v.State = Ready; len(v.Spans) < SpansFor(v.SizeBytes) {
 		v.State = Creating
 	}
-	// Undo the increment in delete. No group has seen that value, but a group may use the same number
-	// for settings that are newer than the backup.
+	// Undo the increment made by VolumeMeta.delete. No group has seen the incremented counter. But a group
+	// may have reached the same number through a change made after the backup, and the catalog must then
+	// count as older than that group.
 	v.Settings--
 	if v.Trash == nil {
 		v.trash()
@@ -87,8 +88,9 @@ func (v *VolumeMeta) undelete(t *Txn) {
 	t.Then = append(t.Then, Put(NameKey(v.Name), []byte(v.ID.String()), 0))
 }
 
-// removeVolume frees the name of an unused volume, and applies end to the volume. Unless id is zero,
-// the volume must have that id. If end renames the volume, the new name is reserved.
+// removeVolume frees the name of an unused volume. It calls the callback end, which marks the volume as
+// deleted or moves it to the trash. Unless id is zero, the volume must have that id. If the callback
+// renames the volume, the new name is reserved.
 func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 	end func(*VolumeMeta)) (VolumeMeta, error) {
 	var out VolumeMeta
@@ -111,7 +113,8 @@ func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 			return false, err
 		}
 		end(&v)
-		// A volume may go to the trash if all its clones are there. It may be deleted only after its clones.
+		// A volume may go to the trash if all its clones are in the trash. It may be deleted only after all
+		// its clones are deleted.
 		if err := checkClones(ctx, s, v.ID, Snapshot{}, v.State == Deleting); err != nil {
 			return false, err
 		}
@@ -131,8 +134,8 @@ func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 	return out, err
 }
 
-// unused returns the key that lists the LUNs of a volume. Kind Busy if the volume is a LUN, is
-// attached, or was not released by its last owner.
+// unused checks that a volume is not in use, and returns its ISCSIUses key for the caller's transaction to
+// compare. Kind Busy if the volume is a LUN, is attached, or was not released by its last owner.
 func unused(ctx context.Context, s Store, v VolumeMeta) (uses KV, err error) {
 	owner, err := s.Get(ctx, OwnerKey(v.ID))
 	if err != nil {
@@ -173,8 +176,8 @@ func DeleteOldestTrash(ctx context.Context, s Store) (VolumeMeta, error) {
 	return VolumeMeta{}, block.Errorf(block.NotFound, "the trash has no volume that can be deleted")
 }
 
-// EmptyTrash deletes the chosen volumes in the trash, clones before their parents. It skips volumes
-// that are in use or have other clones, and then returns an error of kind Busy that gives the reasons.
+// EmptyTrash deletes the chosen volumes in the trash, clones before their parents. It skips volumes that are in use
+// or have clones that are not deleted with them, and then returns an error of kind Busy that gives the reasons.
 func EmptyTrash(ctx context.Context, s Store, chosen []VolumeMeta) error {
 	for left := chosen; ; {
 		var stay []VolumeMeta

@@ -13,7 +13,7 @@ type RevertMeta struct {
 	// To is the snapshot that the volume goes back to.
 	To     block.Generation `json:"to"`
 	ToName string           `json:"to_name"`
-	// Kept is the snapshot of the volume as it was before.
+	// Kept is the snapshot that preserves the volume's content from before the revert.
 	Kept     block.Generation `json:"kept"`
 	KeptName string           `json:"kept_name"`
 	// DoneBytes is the offset below which the volume is certain to equal the snapshot To.

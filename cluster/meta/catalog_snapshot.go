@@ -49,7 +49,7 @@ type Snapshot struct {
 	State   SnapshotState `json:"state"`
 	// Taker is the nonce of the owner that takes the snapshot.
 	Taker block.Nonce `json:"taker,omitempty,string"`
-	// Set means that the snapshot belongs to a set that FinishSet has not finished.
+	// Set is true while the snapshot is a member of a set for which FinishSet has not succeeded yet.
 	Set bool `json:"set,omitempty"`
 	// Plan names the part of the volume's schedule that the snapshot belongs to. It is empty if the
 	// snapshot was taken on request.
@@ -77,8 +77,8 @@ func (s *Snapshot) Geometry(v VolumeMeta) block.Geometry {
 	return g
 }
 
-// SnapshotsMeta holds the snapshots of one volume. It has its own key, because gateways of older builds
-// would drop the list if it were part of the volume's value, which they rewrite.
+// SnapshotsMeta holds the snapshots of one volume. It has its own key instead of being part of VolumeMeta,
+// because gateways of older builds drop unknown fields when they rewrite a VolumeMeta.
 //
 // Every generation below the volume's current one has an entry until all groups have dropped it. A
 // group drops a generation only on a command, never because this list lacks it (S8).
@@ -170,8 +170,8 @@ func ListSnapshots(ctx context.Context, s Store) ([]SnapshotsMeta, error) {
 // Begin describes one snapshot for BeginSnapshots to start.
 type Begin struct {
 	Volume block.VolumeID
-	// By is the nonce of the volume's owner. Now is the generation that the owner writes with. If the
-	// store was restored, Now may be higher than the generation stored there.
+	// By is the nonce of the volume's owner. The field Now is the generation that the owner currently
+	// writes with. After a restore of the store, it may be higher than the generation in the catalog.
 	By  block.Nonce
 	Now block.Generation
 	// Want has the ID, the Name and the time of the snapshot. Its Epoch is not 0 if the volume was
@@ -292,11 +292,12 @@ func (b *Begin) begin(ctx context.Context, s Store, t *Txn) (out Begun, err erro
 	return Begun{v, taken}, nil
 }
 
-// recover adds the entries that a store restored from an older backup lacks: one for each generation from the
-// volume's current one up to, but not including, the generation now. kept lists, in ascending order, the
-// generations that a group still keeps. These become ready snapshots. The group has dropped the others, so they
-// get state SnapshotRemoving: other groups may still keep them, and without an entry their space would never be
-// freed. If not all entries fit, snapshots take priority over removals, and newer generations over older ones.
+// recover adds the snapshot entries that are missing after the store was restored from an older backup. It
+// adds one for each generation g with v.Generation <= g < now. The argument kept lists, in ascending order,
+// the generations that one of the volume's groups still keeps. These become ready snapshots. That group has
+// dropped the remaining generations, but other groups may still keep them. So these get entries in state
+// SnapshotRemoving, without which their space would never be freed. If not all entries fit, snapshots take
+// priority over removals, and newer generations over older ones.
 func (s *SnapshotsMeta) recover(v VolumeMeta, now block.Generation, kept []block.Generation) {
 	first := max(v.Generation, 1)
 	room := func() bool { return len(s.Snapshots) < MaxSnapshots-1 } // reserves one entry for the next snapshot
@@ -318,9 +319,9 @@ func (s *SnapshotsMeta) recover(v VolumeMeta, now block.Generation, kept []block
 	slices.SortFunc(s.Snapshots, func(a, b Snapshot) int { return cmp.Compare(a.Generation, b.Generation) })
 }
 
-// newest returns up to MaxSnapshots generations just below now. A caller of recover passes them as kept
-// if it does not know which generations were dropped. Dropped ones are then listed as ready, too. They
-// cannot be read, but they can be removed.
+// newest returns up to MaxSnapshots generations just below the given one. A caller that does not know which
+// generations were dropped passes the result to SnapshotsMeta.recover as the list of kept generations. Dropped
+// generations are then listed as ready snapshots, too. They cannot be read, but they can be removed.
 func newest(now block.Generation) (all []block.Generation) {
 	for g := now - min(now, MaxSnapshots); g < now; g++ {
 		all = append(all, g)
@@ -458,9 +459,9 @@ func RemoveSnapshot(ctx context.Context, s Store, volume, id block.VolumeID) err
 	})
 }
 
-// RecoverSnapshot marks a snapshot as ready after the gateway that was taking it has gone. It does
-// nothing if the entry no longer equals was. The snapshot is kept because it may have been finished
-// before the store was restored from a backup.
+// RecoverSnapshot marks a snapshot as ready after the gateway that was taking it has gone. The argument was is the
+// entry as the caller saw it; if the entry has changed since, nothing is done. The snapshot is kept because it may in
+// fact be finished: a restore of the store from a backup can set its state back to SnapshotTaking.
 func RecoverSnapshot(ctx context.Context, s Store, g Guard, volume block.VolumeID, was Snapshot) error {
 	return changeSnapshot(ctx, s, &g, volume, was.ID, func(one *Snapshot) bool {
 		if *one == was {
@@ -484,8 +485,8 @@ func ForgetSnapshot(ctx context.Context, s Store, g Guard, volume, id block.Volu
 // volume.
 func CutSnapshotName(name string) (volume, snapshot string, ok bool) { return strings.Cut(name, "@") }
 
-// FindSnapshot returns a snapshot that can be read, by its full name, and its volume. Kind NotFound
-// if there is none.
+// FindSnapshot looks up a ready snapshot by its full name, such as vm1@monday, and returns it with its
+// volume. Kind NotFound if there is none.
 func FindSnapshot(ctx context.Context, s Store, name string) (VolumeMeta, Snapshot, error) {
 	volume, snapshot, _ := CutSnapshotName(name)
 	v, err := FindVolume(ctx, s, volume)

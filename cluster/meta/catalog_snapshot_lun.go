@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// AddSnapshotLUN is AddISCSILUN for a snapshot of a volume. The LUN has the snapshot's UUID in place
-// of a volume's, so a gateway that does not know snapshots finds nothing to serve.
+// AddSnapshotLUN is like AddISCSILUN, but adds a snapshot of a volume. The LUN has the snapshot's UUID in
+// place of a volume's, so a gateway that does not know snapshots finds nothing to serve.
 func AddSnapshotLUN(ctx context.Context, s Store, target string, volume, id block.VolumeID,
 	number int) (out ISCSITarget, lun uint16, err error) {
 	return addLUN(ctx, s, target, id, number, func(e *edit) (string, error) {

@@ -14,14 +14,15 @@ const StoreKey = Root + "store"
 // maxClaims bounds StoreMeta.Claims. The claim in the object store is always among the newest.
 const maxClaims = 256
 
-// StoreMeta records which processes use the cluster's object store. A copy of the cluster starts with
-// the same record, and the two diverge from then on (T9).
+// StoreMeta records which processes use the cluster's object store. It serves to detect a copy of the
+// cluster that uses the same object store. The copy starts with the same record, but neither cluster's
+// record gets the other's later claims (T9).
 type StoreMeta struct {
 	V int `json:"v"`
 	// Claims has the ids of the claims made by this cluster's processes, the newest last. Each is
 	// recorded here before it is written to the object store.
 	Claims []string `json:"claims"`
-	// Homes tells where each node was when it last claimed the store.
+	// Homes records the machine and folders that each node ran on when it last claimed the store.
 	Homes map[block.NodeID]StoreHome `json:"homes"`
 	// Other is a claim that no process of this cluster has made. It shows that a copy of the cluster
 	// uses the same object store.
@@ -46,8 +47,8 @@ type StoreMove struct {
 // Shared reports whether a copy of the cluster might be using the same object store.
 func (m *StoreMeta) Shared() bool { return m.Other != nil || len(m.Moves) > 0 }
 
-// Enter records that a process of a node is about to claim the object store. fresh means that the store
-// has never been claimed, so no copy of the cluster can be using it.
+// Enter records that a process of a node is about to claim the object store. The argument fresh is true if
+// the store has never been claimed, so no copy of the cluster can be using it.
 func (m *StoreMeta) Enter(id string, node block.NodeID, home StoreHome, fresh bool) {
 	if fresh {
 		m.Homes, m.Other, m.Moves = nil, nil, nil
@@ -69,8 +70,8 @@ func (m *StoreMeta) Enter(id string, node block.NodeID, home StoreHome, fresh bo
 	m.Claims = m.Claims[max(0, len(m.Claims)-maxClaims):]
 }
 
-// Stay clears all recorded moves if the given node, which must have called Enter, has not moved. In a
-// copy of the cluster, every node would have moved.
+// Stay clears all recorded moves if the given node has not moved. In a copy of the cluster every node would
+// have moved, so one that has not shows that this is the original. The node must have called Enter.
 func (m *StoreMeta) Stay(node block.NodeID) {
 	if _, moved := m.Moves[node]; !moved {
 		m.Moves = nil

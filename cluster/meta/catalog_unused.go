@@ -12,12 +12,13 @@ import (
 //  2. The group's leader finds that the group holds no volume and no cold data, and sets
 //     GroupMeta.Ended. The leader must check this, because a restored etcd may lack volumes that the
 //     group still has (S8).
-//  3. Each node removes its replica and then its row. The last node removes the group's key.
+//  3. Each node removes its replica and then the replica's entry in GroupMeta.Replicas. The last node
+//     removes the group's key.
 //
 // The key stays until then, so that a replica whose node or disk was offline learns that it is no longer needed.
 
-// SetUnused records whether volumes use a group, as the coordinator sees it. If the group has no
-// replica left that could answer, or is Leaderless, it ends at once.
+// SetUnused records whether volumes use a group, as the coordinator sees it. An unused group ends at once
+// if it has no replica left that could answer, or is Leaderless.
 func SetUnused(ctx context.Context, s Store, g Guard, id block.GroupID, unused bool) error {
 	return attempt(ctx, "mark an unused group", func() (bool, error) {
 		gm, kv, err := readGroup(ctx, s, id)
@@ -80,8 +81,8 @@ func (g *GroupMeta) Leaderless() bool {
 	return 2*left <= members && len(g.Removed) == 0
 }
 
-// end marks a group as ended. The rows will vanish one by one, so Born keeps the first members, by
-// which nodes recognize the group.
+// end marks a group as ended. It also saves the group's first members in Born, because nodes recognize the
+// group by them and the entries of Replicas will now be removed one by one.
 func (g *GroupMeta) end() { g.Ended, g.Born = true, g.BirthMembers() }
 
 // EndGroup ends a group that was marked as unused. Its leader calls it once it is certain that the
@@ -107,8 +108,8 @@ func EndGroup(ctx context.Context, s Store, id block.GroupID, unused Revision) e
 	})
 }
 
-// drop removes the row of a replica that has no data left on its disk. It returns false if there is no
-// such row, or if the row must stay.
+// drop removes the entry of a replica that has no data left on its disk. It returns false if there is no
+// such entry, or if the replica is still a member of a group that has not ended.
 func (g *GroupMeta) drop(r block.ReplicaID, disk block.DiskID) bool {
 	had := len(g.Removed) + len(g.Replicas)
 	is := func(m ReplicaMeta) bool { return m.Replica == r && m.Disk == disk }

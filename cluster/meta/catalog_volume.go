@@ -62,8 +62,8 @@ func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn
 		return v, false, err
 	}
 	if n.Replicas == 0 {
-		// Nodes whose disk has failed or hangs count too. Otherwise the volume would still have
-		// only one replica after the repair.
+		// Count nodes whose disk has failed or hangs, too. Otherwise a volume created during such an outage
+		// could default to one replica, and would keep that count after the disk is repaired.
 		n.Replicas = min(3, len(nodes))
 		if n.Replicas == 2 {
 			n.Replicas = 1 // two replicas survive no more failures than one
@@ -213,13 +213,13 @@ func RenameVolume(ctx context.Context, s Store, name, to string) (VolumeMeta, er
 	return out, err
 }
 
-// UpdateVolume changes settings of a volume. change may edit SizeBytes, WantBytes, ReadOnly,
-// Revert, Generation or Epoch, or refuse with an error. If it changes the size or the policy but not
-// Settings, UpdateVolume raises Settings by one. Settings never falls.
+// UpdateVolume changes settings of a volume. change may edit SizeBytes, WantBytes, ReadOnly, Revert,
+// Generation or Epoch, or refuse with an error. If it changes SizeBytes or ReadOnly but not Settings,
+// UpdateVolume raises Settings by one. Settings never falls.
 //
-// If by is 0, the volume must have no owner; otherwise the error is Busy and names the owner. With
-// an owner, changes that the groups must know of go through that owner (F8). If by is not 0, the
-// caller must be the owner with that nonce; otherwise the error is Fenced.
+// The argument by is the caller's nonce if the caller owns the volume, and otherwise 0. With 0, the call
+// fails with kind Busy and names the owner if there is one, because changes that the groups must know of go
+// through the owner (F8). With a nonce, it fails with kind Fenced unless that nonce is the current owner's.
 func UpdateVolume(ctx context.Context, s Store, id block.VolumeID, by block.Nonce,
 	change func(*VolumeMeta) error) (VolumeMeta, error) {
 	var out VolumeMeta
@@ -334,8 +334,8 @@ func WantSize(ctx context.Context, s Store, id block.VolumeID, sizeBytes int64) 
 	return out, err
 }
 
-// AdoptSettings copies settings from the argument newer, an encoded VolumeMeta. It copies those that
-// groups store only as part of that encoding:
+// AdoptSettings updates v from a newer, encoded VolumeMeta. It copies only the changes for which a group's
+// record of the volume has no field of its own:
 //
 //   - The removal of the parent by a flatten. The groups then hold range markers wherever the parent's
 //     data would otherwise show through.

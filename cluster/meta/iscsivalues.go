@@ -32,10 +32,10 @@ const (
 	maxISCSIName   = 223
 )
 
-// ISCSIDiscovery means discovery wherever a target name is expected. It is not a valid iSCSI name.
+// ISCSIDiscovery can be passed in place of a target name to select discovery sessions. It is not a valid iSCSI name.
 const ISCSIDiscovery = "discovery"
 
-// Secret is a CHAP secret. It never appears in printed or logged values, whatever contains it.
+// Secret is a CHAP secret. It is hidden when printed or logged, even as part of another value.
 type Secret string
 
 const noSecret = "(secret)"

@@ -34,9 +34,9 @@ const (
 	CurrentLevel = LevelReverts
 )
 
-// RequireLevel returns an error of kind Unsupported if any live gateways or nodes have a lower level.
-// The error names them. Nodes count because a coordinator writes volumes too. feature is the subject of
-// the error text, as in "a snapshot".
+// RequireLevel returns an error of kind Unsupported if any live gateways or nodes have a lower level. The
+// error names them. Nodes are checked because any node may become the coordinator, which also writes volume
+// records. The argument feature names the feature in the error text, such as "a snapshot".
 func RequireLevel(ctx context.Context, s Store, level Level, feature string) error {
 	gateways, err := ListGateways(ctx, s)
 	if err != nil {

@@ -51,8 +51,8 @@ func NewMem(c clock.Clock) *Mem {
 	return &Mem{clock: c, rev: 1, keys: map[string]KV{}, leases: map[LeaseID]*memLease{}}
 }
 
-// Drive ticks the server from a loop of its own until that loop ends, so that watchers learn of
-// expired leases in time. It is called on the loop.
+// Drive calls Tick periodically on l until that loop ends, so that watchers learn of expired leases in
+// time. l is a loop set aside for the server, and Drive must be called on it.
 func (m *Mem) Drive(l loop.Loop) {
 	m.Tick()
 	l.After(100*time.Millisecond, func() { m.Drive(l) })
@@ -245,7 +245,7 @@ func (c *MemClient) SetCut(cut bool) {
 }
 
 // SetDeaf stops or resumes the delivery of watch notices to the process. Calls are still answered. This
-// imitates an etcd member that is behind while others keep the process's lease alive.
+// imitates a watch on an etcd member that lags, while other members still renew the process's lease.
 func (c *MemClient) SetDeaf(deaf bool) {
 	c.mem.mu.Lock()
 	defer c.mem.mu.Unlock()

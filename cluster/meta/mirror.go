@@ -15,9 +15,9 @@ const mirrorRetry = 500 * time.Millisecond
 // Mirror is a copy of all keys below a prefix, kept up to date by a watch. It may lag by any amount, so
 // every decision based on it must be checked by a transaction.
 //
-// changed is called on the loop for each key whose content differs from the last report. For a
-// deleted key it receives a KV in which only Key is set. After a resync only real differences are reported,
-// in key order. synced, if set, is called after every complete list and after every batch of changes.
+// The callback changed is called on the loop for each key whose content differs from the last report. For a deleted
+// key it receives a KV in which only Key is set. After a resync only real differences are reported, in key order. The
+// callback synced, if set, is called after every complete list and after every batch of changes.
 //
 // All methods but Get are called on the loop.
 type Mirror struct {
@@ -29,7 +29,7 @@ type Mirror struct {
 
 	ctx     context.Context // bounds the lists; set by Start
 	stop    func()
-	mu      sync.Mutex // held by Get, and to change keys
+	mu      sync.Mutex // held by Get, and while the map keys is modified
 	keys    map[string]KV
 	listing bool
 	again   bool // a resync arrived during a list
@@ -50,7 +50,7 @@ func (m *Mirror) Start(ctx context.Context) {
 	m.stop = m.store.Watch(m.loop, m.prefix, m.notice)
 }
 
-// Stop ends the mirror. changed and synced are not called again.
+// Stop ends the mirror. Its callbacks are not called again.
 func (m *Mirror) Stop() {
 	if m.stop != nil {
 		m.stop()
@@ -61,9 +61,9 @@ func (m *Mirror) Stop() {
 // Ready reports whether the prefix was listed at least once.
 func (m *Mirror) Ready() bool { return m.ready }
 
-// Restored counts how often a list showed the store, or one of its keys, at an older revision than
-// before: the store was restored from a backup. Comparing only the store's revision would not be
-// enough, because other writers, or the operator who restored it, may have raised it again.
+// Restored returns how many times the mirror has noticed that the store was restored from a backup. It notices this
+// when a list shows the store, or one of its keys, at an older revision than before. Comparing only the store's
+// revision would not be enough, because other writers, or the operator who restored it, may have raised it again.
 func (m *Mirror) Restored() int { return m.set }
 
 // Get returns the mirror's copy of a key. Any goroutine may call it.

@@ -75,7 +75,8 @@ func ReconcileVolume(ctx context.Context, s Store, id block.VolumeID, r VolumeRe
 			if err != nil {
 				return false, err
 			}
-			// Nothing says how large the volume was at each snapshot. Overestimating only adds zeros.
+			// The volume's size at each recovered snapshot is unknown, so use the largest known size. If
+			// that is too large, the extra part of the snapshot just reads as zeros.
 			largest := v
 			largest.SizeBytes = max(v.SizeBytes, r.SizeBytes)
 			all.recover(largest, r.Generation, r.Kept)
@@ -115,7 +116,7 @@ func (r *VolumeRecord) revive(ctx context.Context, s Store, id block.VolumeID) (
 	if err != nil {
 		return v, Txn{}, err
 	}
-	v.Epoch = 0 // makes raise treat the group's epoch as newer
+	v.Epoch = 0 // so that VolumeRecord.raise treats the group's epoch as newer
 	v.Generation = 0
 	t := Txn{
 		If:   []Cond{Absent(VolumeKey(id)), Unchanged(name)},
@@ -125,9 +126,10 @@ func (r *VolumeRecord) revive(ctx context.Context, s Store, id block.VolumeID) (
 	return v, t, err
 }
 
-// correct builds the initial transaction for a volume whose value is out of date. If the backup has the
-// volume in the trash, but it was attached since, then somebody has taken it out. correct does the
-// same, so that the volume is not deleted when its time in the trash expires.
+// correct builds the initial transaction for a volume whose value is out of date. If the restored catalog
+// has the volume in the trash but the group has seen a later attachment, somebody took the volume out of
+// the trash after the backup. The transaction then takes it out again, so that the volume is not deleted
+// when its time in the trash expires.
 func (r *VolumeRecord) correct(ctx context.Context, s Store, v *VolumeMeta, kv KV) (Txn, error) {
 	t := Txn{If: []Cond{Unchanged(kv)}}
 	if v.Trash == nil || r.Epoch <= v.Epoch {

@@ -15,8 +15,8 @@ import (
 // for those that users ask for.
 const MaxScheduled = 100
 
-// Plan is one part of a schedule: a snapshot in each hour, day, week or month, of which the newest
-// Keep are kept.
+// Plan is one part of a schedule. It takes one snapshot every hour, day, week or month. Keep is the number
+// of these snapshots to keep; older ones are removed.
 type Plan struct {
 	Every string `json:"every"`
 	Keep  int    `json:"keep"`
@@ -92,13 +92,15 @@ func (s *SnapshotsMeta) taken(plan string) (out []Snapshot) {
 	return out
 }
 
-// Due returns the snapshots that are due under the schedule of v. owned reports whether a gateway owns
-// the volume. No snapshot is due if the volume has no owner and nothing was written since the newest
+// Due returns the snapshots that are due under the schedule of v. The argument owned is true if a gateway
+// owns the volume. No snapshot is due if the volume has no owner and nothing was written since the newest
 // snapshot: identical snapshots of an idle volume would push out older ones with different content.
 func (s *SnapshotsMeta) Due(v VolumeMeta, owned bool, now time.Time) (out []Snapshot) {
 	now = now.UTC()
+	// A newest snapshot in state SnapshotTaking does not count. Its gateway died, and the volume must be
+	// attached again to finish it.
 	if n := len(s.Snapshots); n > 0 && !owned && s.Snapshots[n-1].Epoch == v.Epoch &&
-		s.Snapshots[n-1].State != SnapshotTaking { // its gateway died; the next attachment finishes the snapshot
+		s.Snapshots[n-1].State != SnapshotTaking {
 		return nil
 	}
 	for _, plan := range s.Schedule {

@@ -25,9 +25,9 @@ const (
 // keep-alive is sent, not when it is answered. It is measured on the loop's clock, which continues
 // while the machine sleeps (F3).
 //
-// If the lease is lost, because the store let it end or forgot it, the session gets a new one and
-// calls granted again. The keys of the old lease are gone and must be written again. While the
-// store does not answer, the session keeps trying.
+// If the lease is lost, because the store let it end or forgot it, the session gets a new one and passes it
+// to the callback granted. The keys of the old lease are gone and must be written again. While the store
+// does not answer, the session keeps trying.
 //
 // All methods except Term are called on the loop.
 type Session struct {
@@ -54,8 +54,8 @@ type Term struct {
 	Problem error
 }
 
-// NewSession returns a session that has not started. granted is called with each new lease. lost,
-// if not nil, is called when a lease ends before the session is stopped.
+// NewSession returns a session that has not started. The callback granted is called with each new lease.
+// The callback lost, if not nil, is called when a lease ends before the session is stopped.
 func NewSession(l loop.Loop, s Store, ttl time.Duration, granted func(LeaseID), lost func()) *Session {
 	out := &Session{loop: l, store: s, ttl: ttl, granted: granted, lost: lost}
 	out.term.Store(&Term{})

@@ -32,7 +32,7 @@ type EtcdConfig struct {
 
 // Time limits of calls to etcd. A context that ends earlier ends the call.
 const (
-	// etcdCallTime is usually longer than the members need to elect a new leader.
+	// etcdCallTime is the time limit of most calls. The members usually elect a new leader within it.
 	etcdCallTime      = 5 * time.Second
 	etcdKeepAliveTime = time.Second
 	etcdDialTime      = 2 * time.Second
@@ -41,9 +41,9 @@ const (
 	etcdPingTimeout = 2 * time.Second
 	etcdPage        = 10_000
 	watchRetry      = 300 * time.Millisecond
-	// watchLook is the interval at which a watch ticks. If the watch's member is not the preferred one
-	// (Etcd.best), each tick checks that the member still answers. For any member, every watchCheck-th tick checks
-	// whether the store was restored from a backup that lacks changes the watch has seen (see Etcd.behind).
+	// watchLook is the interval at which a watch ticks. If the watch's member is not the preferred one (Etcd.best),
+	// each tick checks that the member still answers. Once in watchCheck ticks, every watch also checks whether the
+	// store was restored from a backup and has lost changes that the watch has seen (see Etcd.behind).
 	watchLook  = 500 * time.Millisecond
 	watchCheck = 6
 )
@@ -81,9 +81,9 @@ type Etcd struct {
 	watching []*etcdWatch
 }
 
-// etcdWatch holds the newest change that a watch has seen, from its own stream or from a list. A
-// list can be ahead of the stream, and a restore may then keep the stream from ever reporting the
-// same change. Etcd.mu guards it.
+// etcdWatch holds the newest change that a watch has seen, from its own stream or from a list. Lists count
+// because a list can show a change before the stream does. If a restore then undoes that change, the stream
+// never reports it. Etcd.mu guards the struct.
 type etcdWatch struct {
 	prefix string
 	newest Change
@@ -241,7 +241,7 @@ func (e *Etcd) listOnce(ctx context.Context, prefix string) (kvs []KV, at Revisi
 	}
 }
 
-// listed records the newest key of a list in all watches of prefix.
+// listed takes the result of a list, and records its most recently changed key in every watch of the same prefix.
 func (e *Etcd) listed(prefix string, kvs []KV) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -274,7 +274,7 @@ func (e *Etcd) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 	c, cancel := context.WithTimeout(ctx, etcdCallTime)
 	defer cancel()
 	r, err := e.commit(c, &t)
-	for errors.Is(err, rpctypes.ErrNoLeader) && c.Err() == nil { // nothing was done
+	for errors.Is(err, rpctypes.ErrNoLeader) && c.Err() == nil { // the transaction did not run, so retry
 		r, err = e.commit(c, &t)
 	}
 	if err != nil {
@@ -510,11 +510,11 @@ func (e *Etcd) newest(ctx context.Context, prefix string) (Change, error) {
 	return Change{KV: fromRange(prefix, r)}, nil
 }
 
-// behind reports whether a watch must start again. This is the case if its member does not answer
-// and another one does, or if the store was set back. A store that was set back has a lower
-// revision than one already seen. If later changes have raised the revision again, the store still
-// lacks the newest change that the watch has reported. The newest change may also be missing
-// because the key's next change is on its way; that only costs an extra list.
+// behind reports whether a watch must start again. This is the case if its member does not answer and
+// another one does, or if the store was set back. A store that was set back has a lower revision than one
+// already seen. If later changes have raised the revision again, the store still lacks the newest change
+// that the watch has reported. A false alarm is possible if the key was deleted and the watch has not
+// reported that yet. It only costs an extra list.
 func (e *Etcd) behind(ctx context.Context, member *clientv3.Client, seen int64, newest Change) bool {
 	key := cmp.Or(newest.KV.Key, ClusterKey) // nothing was reported yet
 	c, cancel := context.WithTimeout(ctx, 2*etcdSilence)

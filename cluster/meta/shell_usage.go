@@ -50,9 +50,9 @@ func (u Usage) Alarm() bool {
 	return len(u.Alarms) > 0 || float64(u.Bytes) >= AlarmFraction*float64(quota)
 }
 
-// Outdated returns why the version must not be used, or "". In affected versions, a leader whose
-// disk hangs keeps confirming leases after the other members have elected a new leader (etcd issue
-// 15247). Then two gateways can each believe that they own a volume.
+// Outdated returns the reason why this etcd version is unsafe, or "" if it is safe. In affected versions, a
+// leader whose disk hangs keeps confirming leases after the other members have elected a new leader (etcd
+// issue 15247). Then two gateways can each believe that they own a volume.
 func (u Usage) Outdated() string {
 	v := release(u.Version)
 	switch {
@@ -67,7 +67,7 @@ func (u Usage) Outdated() string {
 // InstallEtcd tells operators what to do about an outdated version.
 const InstallEtcd = "install etcd 3.5.13 or newer (of 3.4: 3.4.31), one member after another: packages of your distribution may be older than those of https://github.com/etcd-io/etcd/releases"
 
-// NameMembers tells operators what to do about Unnamed.
+// NameMembers returns advice for operators to add the members listed in Usage.Unnamed to the configuration.
 func (u Usage) NameMembers() string {
 	return "give --etcd of every node and gateway all members, and restart them one after another; the others are " +
 		strings.Join(u.Unnamed, ",")
@@ -167,9 +167,9 @@ func (e *Etcd) embedded() bool {
 }
 
 // MakeRoom keeps an embedded etcd below its quota, since no operator can reach it. Once Usage.Alarm is
-// true, it compacts and defragments the database and clears the alarm. defragment must call the server
-// directly, since the client's Defragment does not work with an embedded etcd. shrunk means that the
-// database was rewritten to a new file.
+// true, it compacts and defragments the database and clears the alarm. The callback defragment must call
+// the server directly, since the client's Defragment does not work with an embedded etcd. The result shrunk
+// is true if the database was rewritten to a new file.
 func (e *Etcd) MakeRoom(ctx context.Context, defragment func() error) (shrunk bool, err error) {
 	u, err := e.Usage(ctx)
 	if err != nil || !u.Alarm() {

@@ -18,7 +18,8 @@
 //     called again with the same arguments, unless their comments say otherwise.
 //   - A lease only decides which gateway may try to write. The epoch decides whether the groups accept
 //     the write (F3). A key in the store alone never gives the right to change data.
-//   - Nothing is written periodically, and there is no key per chunk.
+//   - There is no key per chunk. Little is written periodically: mainly the reports of file servers and
+//     running backups, scheduled snapshots, and the countdown of the trash.
 //
 // Etcd should run with auto-compaction (--auto-compaction-mode=revision
 // --auto-compaction-retention=1000), because stock etcd never compacts, and with a quota of up to 8

@@ -107,7 +107,7 @@ type VolumeMeta struct {
 	unknown unknownFields
 }
 
-// TierNever is the VolumeMeta.TierAfter of a volume whose data never become cold.
+// TierNever is the value of VolumeMeta.TierAfter that keeps a volume's data from ever becoming cold.
 const TierNever = -1
 
 // MaxTierAfter is the largest VolumeMeta.TierAfter, in seconds: 100 years.
@@ -135,8 +135,7 @@ func (v *VolumeMeta) hold(o OwnerMeta) {
 	v.Holder, v.HolderGateway, v.HolderFolder = o.Nonce, o.Gateway, o.Folder
 }
 
-// HeldBy reports whether the last owner was a process of that gateway with that data folder, and
-// has not released the volume.
+// HeldBy reports whether the volume's last owner has not released it, and had the given gateway id and data folder.
 func (v *VolumeMeta) HeldBy(gateway, folder string) bool {
 	return v.Holder != 0 && v.HolderGateway == gateway && v.HolderFolder == folder && folder != ""
 }
@@ -239,9 +238,9 @@ type GroupMeta struct {
 	// Born lists the group's first members. It is set once the members have changed. A new replica also
 	// starts with these first members, and learns of the changes from the log.
 	Born []MemberMeta `json:"born,omitempty"`
-	// Removed lists replicas that, according to the group's leader, will never be members again,
-	// and whose nodes have not yet confirmed that the data are gone. Replicas that are not listed
-	// are kept (S8).
+	// Removed lists the replicas whose data are to be deleted, because the group's leader has reported that
+	// they will never be members again. An entry stays until its node confirms that the data are gone. A
+	// node does not delete a replica merely because the catalog does not list it (S8).
 	Removed []ReplicaMeta `json:"removed,omitempty"`
 	// Unused is set while no volume uses the group. It holds the term (Guard.Term) of the coordinator
 	// that set it. That coordinator assigns no volume to the group while the mark is set.
@@ -336,8 +335,8 @@ type LiveMeta struct {
 	V int `json:"v"`
 	// Incarnation is a random number, new at each start of the process.
 	Incarnation uint64 `json:"incarnation,string"`
-	// Boot is the machine's boot id. Two processes of the same boot that name the same disks cannot
-	// both hold the locks of these disks, so the newer one may replace the key of the older.
+	// Boot is the machine's boot id. A new process that has the same boot id and holds the locks of the
+	// same disks knows that the old process is dead, so it may replace this key.
 	Boot  string         `json:"boot"`
 	Addr  string         `json:"addr"`
 	Disks []block.DiskID `json:"disks,omitempty"`
@@ -351,9 +350,9 @@ type OwnerMeta struct {
 	Epoch   block.Epoch `json:"epoch"`
 	// Addr is where clients of that volume reach the gateway, for error messages and for peers.
 	Addr string `json:"addr"`
-	// Boot and Folder prove that a gateway is replacing its own key (F3). They are the machine's
-	// boot id and the id of the data folder that the gateway has locked. With an empty Folder there
-	// is no such proof.
+	// Boot is the machine's boot id, and Folder is the id of the data folder that the gateway has locked.
+	// If both match, a restarted gateway knows that this key is from its own dead process and may replace
+	// it (F3). An empty Folder never matches.
 	Boot   string `json:"boot,omitempty"`
 	Folder string `json:"folder,omitempty"`
 	// Reverts means that the attachment has no clients, and is for a revert of the volume.
@@ -392,8 +391,8 @@ func encode(v any) []byte {
 	return b
 }
 
-// decode decodes the value of kv and checks its format version. The argument at points to the version
-// field of the destination, into.
+// decode decodes the value of kv into the given struct and checks its format version. The last argument
+// must point to that struct's version field.
 func decode(kv KV, into any, at *int) error { return decodeUpTo(Format, kv, into, at) }
 
 // decodeUpTo is like decode, but accepts format versions up to format, which may be higher than Format.

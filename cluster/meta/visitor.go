@@ -27,8 +27,8 @@ const (
 	Succeeds
 )
 
-// Judge returns the verdict on a visitor before the volume is attached for it. Seats makes the final
-// check after the attach.
+// Judge returns the verdict on a visitor before the volume is attached for it. The final check, after the
+// attach, is made by Admission.Seats.
 func (a Admission) Judge(w Visitor) Verdict {
 	known := w.ID != "" && a.Has(w.ID)
 	switch {

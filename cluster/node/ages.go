@@ -13,8 +13,8 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// ages estimates the age of a version. It takes samples of the versions that the replicas of a disk
-// have applied, each with its time. So writes need no timestamps: the version of a chunk is enough.
+// ages estimates how long ago a version was written. It periodically records the time and the version that each
+// replica of a disk has applied. A chunk's age can then be looked up from its version, so writes need no timestamps.
 //
 // Older samples are thinned out, but an age stays accurate to within one eighth of its value.
 //
@@ -82,8 +82,8 @@ func (d *disk) sample() {
 	})
 }
 
-// thin removes each sample whose removal leaves a small enough gap: no longer than an eighth of the
-// gap's age, or no longer than the argument finest. Times are in milliseconds.
+// thin removes samples that are not needed for accuracy. A sample is removed if the time between its two neighbours
+// is at most an eighth of the newer neighbour's age, or at most the argument finest. Times are in milliseconds.
 func (a *ages) thin(now, finest int64) {
 	kept := a.samples[:0]
 	for i, s := range a.samples {

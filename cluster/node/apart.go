@@ -21,13 +21,14 @@ func (n *Node) whole(fn func()) {
 	fn()
 }
 
-// wholeErr returns a function for a disk's loop that calls done on the node's loop.
+// wholeErr wraps the callback done. The wrapper may be called on a disk's loop, and runs the callback on
+// the node's loop.
 func (n *Node) wholeErr(done func(error)) func(error) {
 	return func(err error) { n.whole(func() { done(err) }) }
 }
 
-// serve runs blocking work on the disk, and then done on the disk's loop. The disk stays open until
-// done has run.
+// serve runs a blocking function on the disk's workers, and then calls the callback done on the disk's
+// loop. The disk stays open until the callback has run.
 func (d *disk) serve(class loop.Class, work, done func()) {
 	d.loading++
 	d.loop.Do(class, work, func() {
@@ -36,8 +37,8 @@ func (d *disk) serve(class loop.Class, work, done func()) {
 	})
 }
 
-// work runs blocking work on the disk, and then done on the node's loop. The disk stays open until done
-// has run.
+// work runs a blocking function on the disk's workers, and then calls the callback done on the node's loop.
+// The disk stays open until the callback has run.
 func (d *disk) work(class loop.Class, work, done func()) {
 	d.loading++
 	d.aside(class, work, func() {
@@ -49,7 +50,7 @@ func (d *disk) work(class loop.Class, work, done func()) {
 // Load runs a blocking read of the disk, in the same way as disk.work.
 func (d *disk) Load(read, done func()) { d.work(loop.DiskRead, read, done) }
 
-// aside is like disk.work, but does not keep the disk open until done has run.
+// aside is like disk.work, but does not keep the disk open until the callback has run.
 func (d *disk) aside(class loop.Class, work, done func()) {
 	d.loop.Do(class, work, func() { d.node.whole(done) })
 }
@@ -135,7 +136,7 @@ func newOutbox(d *disk) *outbox {
 	return o
 }
 
-// outgoing is a queued message. Its destination is the field to or, if that is nil, the field node.
+// outgoing is a queued message. It is sent to the peer outgoing.to if that is set, and otherwise to outgoing.node.
 type outgoing struct {
 	to      transport.Peer
 	node    block.NodeID

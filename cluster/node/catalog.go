@@ -18,7 +18,7 @@ import (
 type catalog struct {
 	node   *Node
 	mirror *meta.Mirror
-	known  map[block.VolumeID]meta.VolumeMeta // without spans
+	known  map[block.VolumeID]meta.VolumeMeta // the mirrored volumes, with Spans cleared
 	// policies holds the volumes whose policy is not the default.
 	policies map[block.VolumeID]policy
 	// trash holds the volumes that are in the trash or being deleted.
@@ -86,7 +86,7 @@ func (c *catalog) changed(kv meta.KV) {
 		v.Spans = nil
 		c.known[id] = v
 	default:
-		c.known[id] = meta.VolumeMeta{State: meta.Deleting} // undecodable: this value agrees with any record
+		c.known[id] = meta.VolumeMeta{State: meta.Deleting} // undecodable: state Deleting prevents any correction
 	}
 }
 
@@ -138,9 +138,8 @@ func (c *catalog) agrees(id block.VolumeID, r *meta.VolumeRecord) bool {
 	return r.Agrees(&v)
 }
 
-// reconcile updates a volume in the store, once a majority has confirmed that this node led the
-// group after the difference was found. Otherwise a deposed leader could bring back a volume that
-// has since been deleted.
+// reconcile corrects a volume in the store from the group's record. It first has a majority confirm that this node
+// still leads the group. Without that check, a deposed leader could bring back a volume that has since been deleted.
 func (c *catalog) reconcile(rep *replica, id block.VolumeID) {
 	n := c.node
 	if c.busy[id] || len(c.busy) >= maxReconciling {

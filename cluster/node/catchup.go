@@ -41,8 +41,8 @@ func (d *disk) Log() *seglog.Log       { return d.log }
 func (d *disk) Failed() bool           { return d.failed != nil }
 func (d *disk) Flush(done func(error)) { d.checkpoint(nil, done) }
 
-// NeedRoom also requests a flush, because space that a copy has freed is usable only after a flush. On
-// an otherwise idle disk, nothing else would request the flush.
+// NeedRoom notes that a catch-up copy needs space on the disk. It also requests a flush, because space that a copy
+// has freed is usable only after a flush. On an otherwise idle disk, nothing else would request the flush.
 func (d *disk) NeedRoom() {
 	d.needSpace = true
 	d.needFlush = d.needFlush || d.index.Unflushed()
@@ -60,9 +60,9 @@ func (d *disk) Background(job *index.Job, done func(error)) {
 	})
 }
 
-// RoomForCopy reports whether the disk accepts more data from other replicas. It accepts data as long
-// as clients may write and collection has the free segments that it needs. The fill limit must not stop a
-// copy before segments run short, because collection starts only then, and nothing else would free space.
+// RoomForCopy reports whether the disk accepts more data from other replicas. It accepts data as long as
+// clients may write and collection has the free segments that it needs. A lower limit could stall a copy
+// forever: collection starts only when free segments run short, and nothing else would free space.
 func (d *disk) RoomForCopy() bool {
 	return d.taken()*100 < d.room()*keepPercent && d.log.Space().FreeBytes >= reserveSegments*d.sb.SegmentBytes
 }

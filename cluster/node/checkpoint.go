@@ -55,7 +55,8 @@ func (d *disk) reap() {
 // crowded reports whether writes are delayed for lack of room.
 func (d *disk) crowded() bool { return d.taken()*100 >= d.room()*slowPercent }
 
-// pressed reports whether the logs claim more than their cap, or free segments are short.
+// pressed reports whether the log entries that are not truncated yet take more than disk.logCap, or free
+// segments are short.
 func (d *disk) pressed() bool {
 	return d.needSpace || d.log.Space().ClaimedBytes > d.logCap()
 }
@@ -68,13 +69,13 @@ const markerAge = 10 * time.Second
 // or while the disk fills up. Only chunks without changes since the last checkpoint can become cold.
 const orderAge = time.Second
 
-// due returns the replicas to checkpoint now. These are all replicas with changes if one of these
-// holds:
+// due returns the replicas to checkpoint now. It returns every replica that has changes if any of the
+// following holds:
 //   - memory or the log exceeds its bounds;
 //   - room is short, and the reaper cannot process a range marker until a checkpoint includes it;
 //   - new data are refused, possibly because of the space that the log claims.
 //
-// Otherwise they are the replicas whose oldest change is too old.
+// Otherwise it returns the replicas whose oldest change has waited too long.
 func (d *disk) due(now clock.Instant) []*replica {
 	pace := &d.node.cfg.Pace
 	updates := 0

@@ -11,8 +11,8 @@ import (
 // heard nothing for longer would consider the node dead.
 const coldWord = 400 * time.Millisecond
 
-// readCold hands a read that has cold blocks over to the tier. From then on it uses no resources of
-// its disk. It runs on the node's loop.
+// readCold hands a read that has cold blocks over to the tier. From then on the read uses no resources of
+// its disk. readCold runs on the node's loop.
 func (o *op) readCold(f *fetch) {
 	if o.read {
 		o.endRead()

@@ -13,7 +13,7 @@ type owner struct{ disk *disk }
 // LiveBlocks implements seglog.Owner.
 func (o owner) LiveBlocks(seg seglog.SegmentID) int {
 	if o.disk.failed != nil {
-		return 1 // nothing may be overwritten any more
+		return 1 // report every segment as in use, so that none on a failed disk is overwritten
 	}
 	return o.disk.index.LiveBlocks(seg)
 }

@@ -26,8 +26,8 @@ const indexFolder = "index"
 // disk is one disk: its log, its index, and the replicas that it holds.
 type disk struct {
 	node *Node
-	// loop has worker pools of its own for this disk. Its callbacks run on the node's loop or, if
-	// Config.Wire is set, on a separate one.
+	// loop is the disk's loop. It has worker pools that serve only this disk. Its callbacks run on the
+	// node's loop or, if Config.Wire is set, on a separate one.
 	loop     loop.Loop
 	host     *raftgroup.Host // of the Raft groups of its replicas
 	out      *outbox         // nil if the disk has no loop of its own
@@ -191,8 +191,8 @@ func (d *disk) remakeStore(dir string, why error) (index.Store, error) {
 	return d.node.cfg.OpenStore(dir, d.reserve)
 }
 
-// The log leaves this much free in a file system if no capacity is configured. A full file system
-// stops the index and, if it runs in the same process, the metadata store.
+// If no capacity is configured, the log leaves spareBytes of the file system free, but no more than sparePercent of
+// its size. A full file system stops the index and, if it runs in the same process, the metadata store.
 const (
 	spareBytes   = 4 << 30
 	sparePercent = 10 // at most
@@ -225,7 +225,7 @@ func (d *disk) measure() error {
 	return nil
 }
 
-// start begins to write, and opens the replicas that were open before.
+// start starts the disk's log, and opens the replicas that were open before the restart.
 func (d *disk) start() {
 	if d.failed != nil {
 		return
@@ -458,14 +458,15 @@ func (d *disk) room() int64 {
 	return size - reserveSegments*d.sb.SegmentBytes
 }
 
-// taken returns how many bytes of room count as used (S7). Segments that the log claims count in
-// full, because their dead data cannot be collected before the log is truncated.
+// taken returns how many of the bytes of disk.room are in use (S7). A segment that holds Raft entries which
+// are not truncated yet counts in full, because its dead data cannot be collected until they are.
 func (d *disk) taken() int64 {
 	sp := d.log.Space()
 	return max(sp.LiveBytes, sp.HeldBytes-openSegments*d.sb.SegmentBytes)
 }
 
-// lasting returns how many bytes stay taken after the log has released all that it can.
+// lasting returns how many bytes would remain in use if the log were fully truncated and collected: the
+// live data plus the open segments.
 func (d *disk) lasting() int64 { return d.log.Space().LiveBytes + openSegments*d.sb.SegmentBytes }
 
 func (d *disk) logCap() int64 {

@@ -42,7 +42,7 @@
 //     The answer carries that index (R1).
 //   - The log of a replica is truncated only up to what a flushed checkpoint holds (L7). While the
 //     logs of the disk are below their maximum size, they also keep the entries that a follower
-//     still needs. A follower that needs older entries is filled from chunk tables.
+//     still needs. A follower that needs older entries gets a copy of the chunks instead (package catchup).
 //   - A replica whose state is partly its own and partly copied is in no group and serves nothing (C3).
 //   - A disk whose sync failed is never used again, not even after a restart (L8).
 package node

@@ -60,7 +60,8 @@ func (s *Store) do(op func() error) error {
 
 var errAbandoned = errors.New("the store was given up")
 
-// park blocks a Pebble goroutine forever, and gives Open and Close the reason.
+// park blocks the calling Pebble goroutine forever. It first records err, so that Open and Close stop
+// waiting for Pebble.
 func (s *Store) park(err error) {
 	s.mu.Lock()
 	s.note(err)

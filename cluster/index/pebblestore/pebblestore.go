@@ -51,10 +51,10 @@ const (
 // blockBytes is small because look-ups are random point reads, and each reads and decodes a whole block.
 const blockBytes = 4 << 10
 
-// storeFormat is the format version of the database: Pebble's number 24, which commit e341eb7 already writes.
-// Opening a store of an older version upgrades it, and older builds can then no longer open it. So
-// storeFormat is not Pebble's newest version. Raise it no earlier than one release after the first release
-// that can read the new version. docs/compatibility.md lists the releases to which a downgrade is possible.
+// storeFormat is the format version of the database: Pebble's number 24, which commit e341eb7 already writes. It is
+// fixed instead of following Pebble's newest version, because opening a store of an older version upgrades it, and
+// older builds can then no longer open it. Raise storeFormat only after an earlier release can already read the new
+// version. docs/compatibility.md lists the releases to which a downgrade is possible.
 const storeFormat = pebble.FormatValueSeparation
 
 // Store is an index.Store over a Pebble database without a write-ahead log. Changes that were not flushed can
@@ -70,7 +70,8 @@ type Store struct {
 	flush    sync.Mutex      // one Flush at a time
 	flushing <-chan struct{} // signals the end of a Pebble flush that the last Flush did not wait for
 
-	// These fields belong to guard. A parked goroutine never continues.
+	// The fields below are used by the type guard. "Parked" means that a Pebble goroutine is blocked
+	// forever (see Store.park).
 	room      *firnvfs.Reserve
 	lock      io.Closer
 	abandoned atomic.Bool   // Open or Close has returned before Pebble did
@@ -114,8 +115,8 @@ func Open(dir string, o Options) (*Store, error) {
 	return s, nil
 }
 
-// open opens the database. Where Pebble would end the process because it cannot write a manifest,
-// open returns an error.
+// open opens the database. If Pebble cannot write a manifest, it calls Fatalf, which normally ends the
+// process. open returns an error instead.
 func open(dir string, o *pebble.Options) (db *pebble.DB, err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -225,8 +226,8 @@ func (s *Store) options(o Options) *pebble.Options {
 	return p
 }
 
-// fail records the first error of background work. With Room set, a lack of space is not such an
-// error, because the work is tried again.
+// fail records the first error of background work. If Options.Room is set, fail ignores a lack of space,
+// because the work is tried again.
 func (s *Store) fail(err error) {
 	if firnvfs.IsNoSpace(err) && s.room != nil {
 		return

@@ -17,9 +17,9 @@ import (
 type Kind struct {
 	// New returns an empty store.
 	New func(t testing.TB) index.Store
-	// Crash returns an open store in a state that a crash may leave s in: it has all flushed batches and a
-	// prefix of the later ones. choice picks a number from 0 to n, for implementations that can choose the
-	// prefix. s is not used afterwards, and its snapshots are closed.
+	// Crash returns an open store in a state that a crash may leave s in: it has all flushed batches and a prefix of
+	// the later ones. An implementation that can control the length of that prefix calls choice(n), which returns a
+	// number from 0 to n. s is not used afterwards, and its snapshots are closed.
 	Crash func(t testing.TB, s index.Store, choice func(n int) int) index.Store
 }
 

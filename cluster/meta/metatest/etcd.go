@@ -32,7 +32,7 @@ type Etcd struct {
 
 	program         func(args ...string) *exec.Cmd
 	name, dir, peer string
-	cluster         string // its members, in etcd's format
+	cluster         string // all members of its cluster, as passed to --initial-cluster
 	cmd             *exec.Cmd
 	ended           chan struct{}
 	output          lockedBuffer
