@@ -22,14 +22,13 @@ const (
 	// maxFetch bounds the size of one request to the cluster. No request crosses a multiple of maxFetch, and
 	// therefore none crosses a chunk boundary.
 	maxFetch = block.MaxEntryBytes / block.Size
-	// near is how far a read may be from the expected position of its stream, since a client's
-	// reads may arrive out of order.
+	// near is the largest distance between a read and a stream's position at which the read still counts as
+	// part of the stream. Some slack is needed because a client's reads may arrive out of order.
 	near = maxFetch
 	// A stream starts after minReads adjacent reads. If earlier streams fetched too many blocks that clients
 	// never read, more adjacent reads are required, up to maxReads.
 	minReads, maxReads = 2, 64
-	// recentReads is how many recent reads are remembered, to find the one that the next read
-	// continues.
+	// recentReads is how many recent reads are remembered. A new read is compared with them to detect adjacent reads.
 	recentReads = 16
 	// A stream may be evicted once the volume has had idleReads reads since the stream's last read. A stream
 	// ends after idleTicks ticks without a read. Ticks are aheadTick apart.
@@ -47,7 +46,7 @@ type Ahead struct {
 	clients, warming aheadCounts
 }
 
-// aheadCounts has the counts of AheadStats, but in blocks.
+// aheadCounts holds the counters behind AheadStats. Amounts of data are in blocks instead of bytes.
 type aheadCounts struct{ fetches, fetched, used, reads atomic.Uint64 }
 
 // NewAhead returns an Ahead that holds at most the given number of bytes.

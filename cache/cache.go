@@ -17,11 +17,11 @@ import (
 
 // Cache holds the state that all volumes of a gateway share.
 //
-// It is a single-threaded core. If the volumes are on several loops, they take turns: to take or hold
-// the cache means to lock Shared. A Volume takes the cache in its exported methods, and releases it
-// around every call that may re-enter the cache: reads of its Source, and callbacks of the gateway. So
-// the callback of a read always starts with the cache unlocked. The state of a single Volume is used
-// only on that volume's loop.
+// A Cache is a single-threaded core. If the volumes are on several loops, only one loop at a time may use it.
+// In this package, "taking" or "holding" the cache means locking the Shared field. A Volume takes the cache in
+// its exported methods, and releases it around every call that may re-enter the cache: reads of its Source, and
+// callbacks of the gateway. So the callback of a read always starts with the cache unlocked. The state of a
+// single Volume is used only on that volume's loop.
 type Cache struct {
 	Memory *Memory
 	Ahead  *Ahead

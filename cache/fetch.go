@@ -11,7 +11,8 @@ import (
 // fetch is one request for blocks that a stream is expected to read. It also holds the answer.
 type fetch struct {
 	v *readahead
-	// The request was for count blocks, starting at block first. Of these, [from, to) may still be served.
+	// first is the first block that was requested. [from, to) is the part of the requested blocks that may
+	// still be served.
 	from, to, first uint64
 	count           int // blocks that were requested
 	unread          int // blocks in [from, to) that no read has used
@@ -161,7 +162,7 @@ func (r *joined) start() {
 	r.v.tickLater()
 }
 
-// giveUp answers a read whose caller has given up.
+// giveUp fails the read with kind Canceled if its caller has given up. Otherwise it does nothing.
 func (r *joined) giveUp() {
 	if r.done != nil && r.ctx.Err() != nil {
 		r.answer(nil, block.Wrap(block.Canceled, context.Cause(r.ctx), "the caller gave up"))

@@ -17,18 +17,19 @@ import (
 // evicts the blocks that it has just read.
 const MinBytes = 16 << 20
 
-// Memory holds blocks of all volumes of a gateway. When it is full, it evicts the oldest block. A block
-// that was read since it was added gets a second chance instead. A full Memory admits a block only at
-// its second recent miss, so that a scan does not evict the rest. Any goroutine may look up blocks.
-// Only the loop that holds the Cache adds them.
+// Memory holds blocks of all volumes of a gateway. When it is full, it evicts the oldest block. If that block
+// was read since it was added, it gets a second chance: it is reinserted instead of evicted. A full Memory
+// admits a block only when the block misses for the second time within a short period, so that a scan does not
+// evict the other blocks. Any goroutine may look up blocks. Only the loop that holds the Cache adds them.
 type Memory struct {
-	// ring needs bigcache 3.2.0, since 3.1.0 breaks beyond 4 GiB per shard. Never recover from its
-	// panics: they happen while it holds a lock.
+	// ring stores the blocks. It needs bigcache 3.2.0, since 3.1.0 breaks beyond 4 GiB per shard. Never recover
+	// from its panics: they happen while it holds a lock.
 	ring *bigcache.BigCache
 
-	// notes is indexed by a hash of the block. For a cached block, the note is wasRead if the block was
-	// read since it was added or last reinserted. For any other block, it is the sequence number of the
-	// block's last miss. Two blocks with the same hash share a note, which only costs misses.
+	// notes holds one value per block (its note), which decides admission and eviction. It is indexed by a hash
+	// of the block. For a cached block, the note equals the constant wasRead if the block was read since it was
+	// added or last reinserted. For any other block, it is the sequence number of the block's last miss. Two
+	// blocks with the same hash share a note, which only costs misses.
 	notes  []atomic.Uint32
 	window uint32 // capacity in blocks; a miss is recent until this many other misses have followed
 	ssd    *SSD   // takes the blocks that do not fit in the ring; may be nil
@@ -36,14 +37,14 @@ type Memory struct {
 
 	// Used only by the loop that holds the Cache.
 	space  uint64         // the last number that newSpace returned
-	live   map[uint64]int // for each space, how many regions of volumes use it
+	live   map[uint64]int // for each space (key prefix), how many regions of volumes use it
 	past   []past         // detached volumes, in the order in which they were detached
 	frozen map[block.VolumeID]*frozen
 	misses uint32 // the number of the last miss
 	full   bool   // blocks have been evicted
 	again  []entry
-	// came lists the blocks most recently added to the ring, for use by Close. Close avoids bigcache's
-	// iterator, which would copy each value twice.
+	// came is a circular list of the blocks most recently added to the ring. Close uses it to find the cached
+	// blocks. Close does not use bigcache's iterator, which would copy each value twice.
 	came    []heldBlock
 	oldest  int // index of the oldest entry in came
 	scratch [valueBytes]byte
@@ -54,9 +55,9 @@ type Memory struct {
 const (
 	// Each shard has its own lock. More shards mean less waiting among readers.
 	shards = 16
-	// A value is the content of a block and its checksum (R2), or holeBytes of zeros for a block that
-	// reads as zeros. Shorter values would allow more entries, and so enlarge the ring's index, which
-	// does not count towards the size limit.
+	// A value is the content of a block and its checksum (R2), or holeBytes of zeros for a block that reads as
+	// zeros. If blocks of zeros had shorter values, the ring would hold more entries. That would enlarge the
+	// ring's index, which does not count towards the size limit.
 	valueBytes = block.Size + 4
 	holeBytes  = 512
 	keyBytes   = 16

@@ -12,10 +12,10 @@ import (
 )
 
 // pacer tunes Go's garbage collector so that a cache does not take twice its size in memory. Go lets garbage
-// grow to GOGC percent of the live memory, and the cache counts as live. So the pacer lowers GOGC to allow
-// only as much garbage as there would be without the cache. In that calculation, the other live memory counts
-// as at least 1/leastGarbage of the cache's size, because each hit leaves 4 KiB of garbage, and a process
-// with little other live memory would collect too often.
+// grow to GOGC percent of the live memory, and the cache counts as live. So the pacer lowers GOGC to allow only
+// as much garbage as there would be without the cache. In that calculation, the live memory outside the cache
+// is assumed to be at least 1/leastGarbage of the cache's size. Each cache hit leaves 4 KiB of garbage, so
+// without this minimum a process with little other live memory would collect too often.
 type pacer struct {
 	loop    loop.Loop
 	memory  *Memory
@@ -53,8 +53,8 @@ func (p *pacer) pace() {
 	p.loop.After(paceEvery, p.pace)
 }
 
-// collectAt returns the GOGC that lets garbage grow to percent of the live memory other than the
-// cache.
+// collectAt returns the GOGC value at which garbage may grow to the given percentage of the live memory outside
+// the cache. The parameters live and cache are the sizes of all live memory and of the cache, in bytes.
 func collectAt(percent, live, cache uint64) int {
 	if live < cache { // there was no collection since the cache was allocated
 		live += cache

@@ -11,7 +11,7 @@ import (
 // other prefix are outdated. Only the loop that holds the Cache changes the prefixes.
 type spaces [regions]atomic.Uint64
 
-// past is a detached volume whose blocks are still held.
+// past describes a detached volume whose blocks are still in the cache.
 type past struct {
 	volume block.VolumeID
 	tenure block.Tenure
@@ -21,16 +21,16 @@ type past struct {
 // maxPast bounds the detached volumes that are remembered. Each takes 8 KiB.
 const maxPast = 256
 
-// frozen is a snapshot with open views. The views share its cached blocks, since all clones of an image
-// read the same snapshot.
+// frozen is the cache state of a snapshot that has open views. All views share the snapshot's cached blocks.
+// This matters because all clones of an image read the same snapshot.
 type frozen struct {
 	spaces *spaces
 	views  int
 }
 
-// resume returns the spaces for a new attachment. If the attachment continues the volume's last attachment on
-// this gateway (K3), resume returns the spaces of that one. Otherwise it allocates new spaces. All views of a
-// snapshot share their spaces.
+// resume returns the key prefixes (spaces) for a new attachment. If the new attachment continues the volume's
+// previous attachment on this gateway (K3), resume returns the previous attachment's spaces, so the cached
+// blocks stay usable. Otherwise it allocates new spaces. All views of a snapshot share their spaces.
 func (m *Memory) resume(id block.VolumeID, replaced block.Tenure) *spaces {
 	if !replaced.Frozen() {
 		return m.claim(id, replaced)
@@ -61,8 +61,8 @@ func (m *Memory) claim(id block.VolumeID, replaced block.Tenure) *spaces {
 	return t
 }
 
-// leave is called at the end of an attachment that used s. If keep is set, the cached blocks stay valid, so
-// that a later attachment that continues this one can reuse them.
+// leave is called at the end of an attachment that used s. If keep is true, the cached blocks stay valid, so
+// that a later attachment can reuse them if it continues tenure t.
 func (m *Memory) leave(id block.VolumeID, t block.Tenure, s *spaces, keep bool) {
 	if f := m.frozen[id]; f != nil && f.spaces == s {
 		if f.views--; f.views > 0 {
@@ -88,7 +88,8 @@ func (m *Memory) forget(s *spaces) {
 	}
 }
 
-// rename gives a region another space. Space 0 means none.
+// rename assigns a new key prefix (space) to a region, which invalidates the region's cached blocks. Space 0
+// means that the region has no prefix.
 func (m *Memory) rename(s *spaces, region int, space uint64) {
 	old := s[region].Swap(space)
 	if m.live[old]--; m.live[old] <= 0 {

@@ -13,7 +13,7 @@ const (
 	// prefetchBlocks is the size of one read of a Prefetch. Readahead combines them into larger
 	// requests.
 	prefetchBlocks = 32
-	// prefetchLooks bounds the look-ups in one turn of the loop.
+	// prefetchLooks bounds how many blocks a Prefetch looks up in the cache during one turn of the loop.
 	prefetchLooks = 64
 	// A Prefetch may fill memory faster than the SSD can take the blocks that memory evicts. The Prefetch
 	// then pauses for prefetchPause, up to maxPauses times.

@@ -39,7 +39,8 @@ func (v *Volume) current() bool {
 	return now < valid
 }
 
-// ask reads blocks that neither memory nor the SSD can serve, and caches the answer.
+// ask reads blocks that neither memory nor the SSD can serve, from readahead or the cluster. It caches the
+// result unless the read is longer than maxKept.
 func (v *Volume) ask(ctx context.Context, from uint64, count int, done func([]payload.Piece, error)) {
 	v.mem.missed.Add(1)
 	counts := &v.cache.Ahead.clients
@@ -58,14 +59,14 @@ func (v *Volume) ask(ctx context.Context, from uint64, count int, done func([]pa
 	})
 }
 
-// readSource reads from the cluster. Other loops may use the cache meanwhile.
+// readSource starts a read from the cluster. It unlocks the cache during the call, so other loops may use the cache.
 func (v *Volume) readSource(ctx context.Context, from uint64, count int, done func([]payload.Piece, error)) {
 	v.release()
 	v.source.Read(ctx, block.Chunk(from/block.BlocksPerChunk), block.Index(from%block.BlocksPerChunk), count, done)
 	v.take()
 }
 
-// answer calls the callback of a read. Other loops may use the cache meanwhile.
+// answer calls done, the callback of a read. It unlocks the cache during the call, so other loops may use the cache.
 func (v *Volume) answer(done func([]payload.Piece, error), got []payload.Piece, err error) {
 	v.release()
 	done(got, err)
@@ -116,8 +117,9 @@ func (v *Volume) readSSD(ctx context.Context, from uint64, count int, done func(
 	return true
 }
 
-// keep offers the blocks in got to memory, starting with block b. asked is the value that watch
-// returned before they were read.
+// keep offers blocks that were just read to the memory cache, except those whose cell may have changed during
+// the read. The parameter got holds the data, starting at block b. The parameter asked is the value that
+// Volume.watch returned before the read.
 func (v *Volume) keep(asked, b uint64, got []payload.Piece) {
 	for _, g := range got {
 		data := g.Data()

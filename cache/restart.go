@@ -288,7 +288,7 @@ func (s *SSD) tidy() error {
 	return nil
 }
 
-// Extend gives m an SSD: blocks for which m has no room go there. Call it before m is used.
+// Extend adds an SSD cache to m. The SSD stores the blocks that do not fit in memory. Call it before m is used.
 func (m *Memory) Extend(s *SSD) {
 	m.ssd = s
 	m.far = min(s.count.Load(), uint32(len(m.notes)/4))

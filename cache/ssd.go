@@ -38,25 +38,29 @@ const (
 	MaxSSDBytes = 512 << 30
 
 	batchSlots = 1 << 20 / block.Size
-	// keepReads is how many block reads a batch needs to get a second chance.
+	// keepReads is how often the blocks of a batch must have been read, in total, for the batch to get a second
+	// chance instead of being overwritten (see SSD.keep).
 	keepReads = batchSlots / 2
 	// maxBatches bounds the batches that wait to be written. While that many are waiting, the SSD admits nothing.
 	maxBatches = 4
 	// MaxSSDReads bounds the reads that wait for the device, including abandoned ones. Further
 	// reads go to the cluster.
 	MaxSSDReads = 32
-	// A read is abandoned after patientLooks checks, lookEvery apart, have found it waiting. The timeout
-	// counts checks instead of elapsed time, so that a pause of the process does not look like a slow device.
+	// Reads from the SSD are checked once every lookEvery. A read is abandoned when patientLooks checks have
+	// found it still waiting. The timeout counts checks instead of elapsed time, so that a pause of the process
+	// does not look like a slow device.
 	lookEvery    = 30 * time.Millisecond
 	patientLooks = 3
-	// bypassTime is how long the device is bypassed after an error, or after maxLate successive checks of one
-	// volume have each abandoned a read. The time doubles with each further failure, up to maxBypassTime.
+	// bypassTime is how long the device is bypassed after a failure. A failure is either an error, or a series
+	// of maxLate checks of one volume's reads in which every check abandoned a read. The time doubles with each
+	// further failure, up to maxBypassTime.
 	maxLate       = 8
 	bypassTime    = 10 * time.Second
 	maxBypassTime = 10 * time.Minute
 	// openSSDFiles bounds the files that are open for reading.
 	openSSDFiles = 64
-	// An SSD leaves sparePercent of its file system free, but at most spareBytes.
+	// The SSD cache leaves some of its file system free: sparePercent of the total size or spareBytes,
+	// whichever is less.
 	spareBytes   = 1 << 30
 	sparePercent = 2
 )
@@ -218,8 +222,9 @@ func (s *SSD) begin() bool {
 	return true
 }
 
-// keep gives the oldest batch a second chance if its blocks were read often enough. In that case it rejects
-// one batch's worth of new blocks. Without this, a working set larger than the SSD would cause a write for
+// keep reports whether to reject a new block in order to keep older ones. If the blocks of the oldest batch
+// were read often enough, that batch gets a second chance: it is skipped instead of overwritten, and one
+// batch's worth of new blocks is rejected. Otherwise, a working set larger than the SSD would cause a write for
 // almost every hit, which costs more than the hits save.
 func (s *SSD) keep() bool {
 	if s.refuse > 0 {

@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// The mark file identifies the folder as an SSD cache, so Firn may treat any file there with a cache
-// file's name as its own. The mark is made durable before any other file is created.
+// The mark file identifies the folder as an SSD cache. In a marked folder, Firn may overwrite or delete any
+// file that is named like a cache file. The mark is made durable before any other file is created.
 const (
 	markName = "firn-ssd"
 	markText = "firn SSD cache, version 1\n"

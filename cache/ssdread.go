@@ -23,7 +23,7 @@ type ssdRead struct {
 	err   error // set by run, off the loop; run also sets ssdSlot.bad
 }
 
-// ssdSlot is a slot as it was when the read began.
+// ssdSlot describes one slot to be read. It is a copy of the slot's metadata, taken when the read began.
 type ssdSlot struct {
 	at       int // index of the block in the read
 	slot     uint32
@@ -37,8 +37,8 @@ type ssdSlot struct {
 
 var errSlow = errors.New("it does not answer in time")
 
-// want adds block b to a read from the SSD. at is the block's place in the read. It returns false
-// if the SSD does not hold the block.
+// want adds block b to the SSD read r. The parameter at is the index of the block within r. It returns false if
+// the SSD does not hold the block.
 func (s *SSD) want(r *ssdRead, at int, space, b uint64) bool {
 	hash := hashOf(space, b)
 	slot, ok := s.slots.find(hash)

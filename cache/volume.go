@@ -10,8 +10,9 @@ import (
 )
 
 const (
-	// A Volume tracks changes per cell. It invalidates large ranges per region instead of block by
-	// block. Cell and region numbers are taken modulo cells and regions. A collision only costs a miss.
+	// A Volume tracks changes per cell. It invalidates large ranges per region instead of block by block. The
+	// constants cells and regions are the sizes of the tables, so cell and region numbers are taken modulo
+	// these sizes. A collision only costs a miss.
 	cellBlocks   = block.MaxExtentBlocks
 	cells        = 4096
 	regionBlocks = 16 * block.BlocksPerChunk
@@ -22,8 +23,8 @@ const (
 	// maxKept is the longest read, in blocks, whose answer is cached. Longer reads are taken to be
 	// sequential, and caching them would evict data that are read at random.
 	maxKept = 16
-	// leaseTrust is how long reads off the loop may rely on the loop's last check of the lease. After
-	// that, a read must go through the loop.
+	// leaseTrust is how long the loop's last check of the lease stays good for reads that run outside the loop
+	// (ReadMemory). After that, a read must go through the loop.
 	leaseTrust = 500 * time.Millisecond
 )
 
@@ -159,8 +160,9 @@ func (v *Volume) note(from, to uint64) {
 	}
 }
 
-// watch is called before reading n blocks starting at b. It returns the value to pass to unchanged. Cells
-// with a change in flight are noted at once, since that change may end before the answer comes.
+// watch must be called before reading n blocks starting at b. It returns the current change counter, which the
+// caller passes to Volume.unchanged after the read. If one of the cells has a change in flight, watch records
+// that change now, because the change may end before the read does.
 func (v *Volume) watch(b uint64, n int) (asked uint64) {
 	asked = v.notes
 	for at := b - b%cellBlocks; at < b+uint64(n); at += cellBlocks {
@@ -171,8 +173,9 @@ func (v *Volume) watch(b uint64, n int) (asked uint64) {
 	return asked
 }
 
-// unchanged reports whether the cells of the n blocks starting at b had no change in flight since watch
-// returned asked.
+// unchanged reports whether the n blocks starting at b are safe to cache: none of their cells has had a change
+// in flight since the call of Volume.watch, and the attachment has not ended. The parameter asked is the result
+// of that call.
 func (v *Volume) unchanged(asked, b uint64, n int) bool {
 	for i := b / cellBlocks; i <= (b+uint64(n)-1)/cellBlocks; i++ {
 		if v.noted[i%cells] > asked {

@@ -69,8 +69,8 @@ type attaching struct {
 	asked  clock.Instant // when the last Fences were sent
 	fenced clock.Instant // when the last of them was answered
 	tokens map[block.GroupID]block.Version
-	// replaced is the attachment that the last Fences replaced. If earlier Fences were refused, replaced may
-	// be an earlier epoch of this same attach. Nothing was read under such an epoch.
+	// replaced identifies the attachment that the groups had before the latest round of Fences. If an earlier round was
+	// refused, this may be an epoch that this same attach has tried. Nothing was read under such an epoch.
 	replaced holding
 	waited   bool
 	// ancestors lists the volume's ancestors, if it is a clone.
@@ -134,8 +134,8 @@ func (t *attaching) acquire() {
 	})
 }
 
-// notTheLease turns a NotFound caused by an expired lease into Unavailable, since a retry under the
-// next lease will work. If the volume itself is gone, the error stays NotFound.
+// notTheLease converts an error of kind NotFound to kind Unavailable if its cause is an expired lease, since a
+// retry under the next lease will work. If the volume itself is gone, the error stays NotFound.
 func notTheLease(ctx context.Context, s meta.Store, id block.VolumeID, err error) error {
 	if err == nil || block.KindOf(err) != block.NotFound {
 		return err
@@ -204,8 +204,8 @@ func noMajority(v meta.VolumeMeta, f fencing) error {
 // maxNamedGroups is how many groups an error names at most.
 const maxNamedGroups = 8
 
-// raise takes a higher epoch than any group has seen. This is needed when the epoch in the metadata store is
-// behind that of a group.
+// raise obtains an epoch higher than any that the groups have seen, and then fences again. This is needed when
+// the epoch in the metadata store is behind that of a group.
 func (t *attaching) raise(seen block.Epoch) {
 	if t.givenUp("attach") {
 		return
@@ -299,8 +299,8 @@ func (t *attaching) export() {
 	t.end(a, nil)
 }
 
-// meta retries a metadata call as long as it fails with Unavailable, and calls next when it succeeds. Any
-// other error ends the attach.
+// meta runs a call to the metadata store, retries it as long as it fails with kind Unavailable, and calls next
+// when it succeeds. Any other error ends the attach.
 func (t *attaching) meta(what string, call func() error, next func()) {
 	c := t.client
 	var err error
@@ -336,9 +336,8 @@ func (t *attaching) end(a *Attachment, err error) {
 		t.client.releaseOwner(t.id, t.nonce, 0, t.client.releaseLater)
 	}
 	if err != nil && !t.client.leads {
-		// The metadata store may still list the volume for an earlier process of this gateway. Only the
-		// client that the volume belongs to can release it, and this attempt has assigned the volume to
-		// this client (see Spread).
+		// The metadata store may still list the volume for an earlier process of this gateway. This attempt has
+		// assigned the volume to this client (see Spread), so no other client will release it.
 		t.client.loop.After(metaRetry, t.client.releaseStale)
 	}
 	t.done(a, err)

@@ -26,8 +26,8 @@ type Attachment struct {
 	vol    meta.VolumeMeta
 	owner  meta.OwnerMeta
 	lease  meta.LeaseID // the lease under which the owner key was last written
-	// proved is when the latest request that a leader has answered under this epoch was sent. The answer
-	// proves that at least one group had no newer Fence when the request was sent.
+	// proved is the send time of the most recent request that a leader has answered under this epoch. The
+	// answer proves that, at that time, at least one group had no newer Fence.
 	proved clock.Instant
 	// replaced is the tenure that ended when this one began.
 	replaced block.Tenure
@@ -71,7 +71,7 @@ func newAttachment(c *Client, v meta.VolumeMeta, ancestors []meta.VolumeMeta, o 
 	return a
 }
 
-// lay creates streams for the new groups of vol, and rebuilds layout.
+// lay creates a stream for each group of a.vol that has none yet, and rebuilds a.layout.
 func (a *Attachment) lay() {
 	byGroup := map[block.GroupID]*stream{}
 	for _, s := range a.streams {
@@ -106,9 +106,10 @@ func (a *Attachment) Volume() meta.VolumeMeta { return a.vol }
 // Owner returns the owner's record, with the attachment's epoch and nonce.
 func (a *Attachment) Owner() meta.OwnerMeta { return a.owner }
 
-// Tenure returns the attachment's tenure so far. A later attachment may reuse data cached under this one if the later
-// attachment's Replaced tenure continues this tenure (K3). During a change of settings the tenure has no nonce, so
-// that no later attachment can continue it: an unfinished shrink may have zeroed blocks whose old content is cached.
+// Tenure returns the attachment's tenure so far. A later attachment may reuse the data that this attachment
+// cached, provided that the result of its Replaced method continues the tenure returned here (K3). While
+// settings are being changed, the returned tenure has no nonce, so no later attachment can continue it. The
+// reason is that an unfinished shrink may have zeroed blocks whose old content is still cached.
 func (a *Attachment) Tenure() block.Tenure {
 	if a.frozen != nil { // a snapshot's cached data stays valid
 		return block.Tenure{Nonce: 1}
@@ -147,9 +148,10 @@ func (a *Attachment) current() bool { return a.client.loop.Now() < a.ValidUntil(
 // read under this attachment may be served from a cache (F4). The result is 0 while the owner key may be
 // gone, and after the end of the attachment.
 //
-// A valid lease is not enough: a gateway that takes the volume by force does not revoke the old lease, and
-// the metadata store may report the removal of the owner key late. But that gateway waits for one TTL after
-// its Fences, so the result is also limited to less than one TTL after a.proved.
+// A valid lease is not enough: a gateway that takes the volume by force does not revoke the old lease, and the
+// metadata store may report the removal of the owner key late. However, such a gateway waits for one lease TTL
+// after its Fences before it changes anything, and those Fences cannot have completed before the time a.proved.
+// So the result is also limited to less than one TTL after a.proved.
 func (a *Attachment) ValidUntil() clock.Instant {
 	if a.frozen != nil && a.over == nil {
 		return math.MaxInt64
@@ -161,7 +163,7 @@ func (a *Attachment) ValidUntil() clock.Instant {
 	return min(until, a.proved.Add(meta.OwnerTTL-meta.LeaseMargin))
 }
 
-// Geometry returns what clients see.
+// Geometry returns the geometry of the volume or snapshot, as clients see it.
 func (a *Attachment) Geometry() block.Geometry {
 	if a.frozen != nil {
 		return a.frozen.Geometry(a.vol)
@@ -183,8 +185,9 @@ func (a *Attachment) Watch(changed func(), ended func(error)) {
 	}
 }
 
-// command returns a new operation that changes content. If the operation is impossible, it returns
-// nil and done gets the error. end is the offset of the last block, which must be below size.
+// command returns a new operation that changes the volume's content, and the stream for chunk c. The parameter
+// end is the byte offset of the last block affected, and must be below size. If the operation is not allowed,
+// command returns nil and passes the error to done.
 func (a *Attachment) command(t wire.CommandType, c block.Chunk, end, size int64,
 	done func(error)) (*operation, *stream) {
 	err := a.over
@@ -312,8 +315,8 @@ func (a *Attachment) readable(c block.Chunk) (*stream, error) {
 	return s, nil
 }
 
-// piecesOf splits the buffers of a verified answer at the boundaries of runs and buffers. It takes
-// over the caller's references to the buffers.
+// piecesOf converts a verified answer into pieces and appends them to dst. A new piece begins with each run and
+// with each buffer. It takes over the caller's references to the buffers.
 func piecesOf(dst []payload.Piece, runs []wire.Run, bufs []*payload.Buf) []payload.Piece {
 	used, buf := 0, 0 // bytes of bufs[buf] that earlier pieces cover
 	for _, r := range runs {

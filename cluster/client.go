@@ -38,11 +38,11 @@ import (
 const (
 	// tickEvery is how often time-outs and retries are checked.
 	tickEvery = 50 * time.Millisecond
-	// silentCommand is the time-out for an attempt to send a command while the node sends nothing at all.
+	// silentCommand is how long one attempt waits for its answer if the node sends nothing at all.
 	silentCommand = time.Second
-	// slowCommand is the time-out for an attempt even if the node answers other requests, since an answer can
-	// be lost on a working connection. It doubles after each lost attempt, up to slowestCommand: the node may
-	// just be slow, and every attempt adds to its work.
+	// slowCommand is how long one attempt of a command waits if the node is answering other requests. A limit
+	// is needed even then, since an answer can be lost on a working connection. The time-out doubles after each
+	// lost attempt, up to slowestCommand: the node may just be slow, and every attempt adds to its work.
 	slowCommand    = 2 * time.Second
 	slowestCommand = 10 * time.Second
 	// slowRead is how long a read waits for the first replica. It doubles with each round, up to
@@ -66,8 +66,9 @@ type Config struct {
 	// OwnerAddr is where the gateway's clients connect. Other gateways include this address in their error
 	// messages. Empty means Gateway.Addr.
 	OwnerAddr string
-	// StrictReads makes the leader answer every read after a ReadIndex, which otherwise happens only when the
-	// lease has expired (F4). Set it on a machine whose clock may stop while other machines keep running.
+	// StrictReads sends every read to the group's leader, which confirms its leadership (Raft's ReadIndex)
+	// before it answers. Normally this happens only when the lease has expired (F4). Set it on a machine whose
+	// clock may stop while other machines keep running.
 	StrictReads bool
 	// Spread links this client to the gateway's other clients. It may be nil if there are none. Their
 	// configurations must be identical except for Loop and Network. The first client created leads the
@@ -89,12 +90,12 @@ type Client struct {
 	leads   bool // this is the first client of spread, and runs catalog and session
 	catalog *catalog
 	session *meta.Session // nil if there is no gateway
-	// unregistered is the logged reason why the gateway is not registered.
+	// unregistered is the registration error that was logged last, or "" once the gateway is registered.
 	unregistered string
 	// otherOwners maps a volume's id to the other gateway that has it. See OtherOwner.
 	otherOwners sync.Map
-	// ownKeys holds the owner keys that are attached to this process's lease. held lists the volumes that
-	// this gateway owned last and has not released. Both reflect the changes received from catalog so far.
+	// ownKeys lists the volumes whose owner key is bound to this process's lease. The field held lists the volumes that
+	// this gateway was the last to own and has not released. Both reflect the catalog changes received so far.
 	ownKeys, held map[block.VolumeID]claim
 	claims        uint64 // number of claims seen
 	releasing     bool   // a stale claim is being released

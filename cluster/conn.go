@@ -22,7 +22,7 @@ type conn struct {
 	heard clock.Instant // time of the latest answer
 	// suspect is the time until which other nodes are asked first, because this node was silent or slow.
 	suspect clock.Instant
-	// away is the reason why the node cannot be reached. It is cleared when the node answers again.
+	// away is the reason why the node cannot be reached, or "". It is cleared when the node answers again.
 	away string
 }
 
@@ -69,7 +69,7 @@ type call struct {
 	conn *conn
 	node block.NodeID // the node of conn; still set after the call has ended
 	sent clock.Instant
-	// waits is when the node last reported that it is fetching cold data for this call; 0: never.
+	// waits is the time of the node's last report that it is fetching cold data for this call, or 0 if there was none.
 	waits      clock.Instant
 	slow       time.Duration   // time-out that applies even if the node answers other calls
 	ctx        context.Context // cancels the call; may be nil

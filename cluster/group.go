@@ -20,19 +20,19 @@ type group struct {
 	replicas []block.NodeID
 	leader   block.NodeID // 0: unknown
 	refused  []block.NodeID
-	// silent is a leader that has sent nothing at all since it was sent a command, or 0. Requests to the
-	// other replicas then carry LeaderSilent, so that one of those replicas asks the leader to hand over.
+	// silent is the id of a leader that was sent a command and has sent nothing at all since, or 0. While it is set,
+	// requests to the other replicas carry the flag LeaderSilent, so that one of them asks the leader to hand over.
 	silent  block.NodeID
 	turn    int
 	retry   []*operation
 	probing bool
-	// leaderless counts the ticks at which commands were waiting, since a leader last accepted a command.
+	// leaderless counts the consecutive ticks at which commands were waiting and no leader was known.
 	leaderless int
 }
 
-// After eagerTicks ticks without a leader, the nodes are probed only once every patientTicks ticks. Each
-// probe sends a command of up to 1 MiB to all of them, and a group may lack a majority for hours while its
-// replicas still serve reads.
+// After eagerTicks ticks without a leader, the nodes are probed only once every patientTicks ticks. Probing is
+// expensive: each round sends a command of up to 1 MiB to all the nodes. It can also go on for hours, because a
+// group without a majority may stay in use while its replicas still serve reads.
 const (
 	eagerTicks   = 60
 	patientTicks = 10
@@ -86,8 +86,8 @@ func (g *group) refuse(node block.NodeID) {
 	}
 }
 
-// leads records the leader that another node named. That leader may not be in the catalog yet, because the
-// group learns of new members before the catalog does.
+// leads records node as the group's leader, after another node has named it as such. The node need not be in
+// the catalog yet, because the group learns of new members before the catalog does.
 func (g *group) leads(node block.NodeID) {
 	if node != 0 && !slices.Contains(g.refused, node) && !(node == g.silent && g.client.suspected(node)) {
 		g.leader = node

@@ -72,8 +72,9 @@ func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to 
 	older.mapSince(ctx, 0, from, to, into(&was))
 }
 
-// grown returns a copy of changes in which every hole at or beyond the offset end is turned into zeros. The
-// parameter at is the offset of the first extent in changes.
+// grown accounts for a volume that has grown since the older snapshot, whose size is end. It returns a copy of
+// changes in which every hole at or beyond that offset is turned into zeros. The parameter at is the offset of
+// the first extent in changes.
 func grown(changes []block.Extent, at, end int64) (out []block.Extent) {
 	for _, e := range changes {
 		if same := min(e.Bytes, max(0, end-at)); e.State == block.Hole && same < e.Bytes {

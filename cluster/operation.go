@@ -125,9 +125,10 @@ func (op *operation) attemptEnded(resp *wire.Response, bufs []*payload.Buf) {
 	op.again()
 }
 
-// void replaces a write with a command that has the same opSeq and that apply will refuse. Of the
-// write and its replacement, only the one that is applied first counts (W3). So either the write has
-// taken effect, or op ends with err. The write's payload is no longer needed in either case.
+// void turns a write into a no-op: a command with the same opSeq that is out of range, so the group rejects it
+// when applying it. An earlier attempt of the write may still be applied, but only the first command with a
+// given opSeq counts (W3). So either the write takes effect, or op ends with err. The write's payload is no
+// longer needed in either case.
 func (op *operation) void(err error) {
 	if op.buf == nil {
 		return // a command without a payload can be resent unchanged
@@ -140,7 +141,8 @@ func (op *operation) void(err error) {
 	op.buf = nil
 }
 
-// refused handles a refusal. If it returns an error, op ends with it.
+// refused handles a response whose status is not OK. It returns nil if op should be retried, and otherwise the
+// error that op should fail with.
 func (op *operation) refused(resp *wire.Response) error {
 	g := op.group
 	op.client.counters.answered(resp.Status)
@@ -201,7 +203,9 @@ func (op *operation) again() {
 // unwanted reports whether the caller has stopped waiting for op.
 func (op *operation) unwanted() bool { return op.ctx != nil && op.ctx.Err() != nil }
 
-// giveUp ends op if it is unwanted. op must not be in flight.
+// giveUp cancels op if the caller has stopped waiting for it. An operation without an opSeq ends at once. One
+// with an opSeq still needs a definite answer, so it stays queued, and a write is turned into a no-op (see
+// void). op must not be in flight.
 func (op *operation) giveUp() {
 	if !op.unwanted() {
 		return

@@ -89,7 +89,8 @@ func (a *Attachment) refresh() {
 	})
 }
 
-// refreshed copies the values that the attachment does not decide itself: the name and the layout.
+// refreshed updates a.vol from v, the volume's record in the metadata store. It copies only the values that
+// others may change while the volume is attached: the name, the layout and WantBytes.
 func (a *Attachment) refreshed(v meta.VolumeMeta) {
 	if v.Layout > a.vol.Layout {
 		a.vol.Layout = v.Layout
@@ -174,14 +175,13 @@ func (c *Client) releaseLater(err error) {
 // releaseStale releases volumes that the metadata store lists as owned by this gateway, but that are
 // not attached here.
 //
-// Nobody else may remove an owner key that this process's lease keeps alive (F6). Such a key can be
-// left over because the store did not answer when the attachment ended, or because the store was
-// restored from a backup. releaseStale also releases the volumes that an earlier process using this
-// folder left behind: until they are released, they cannot be removed or shrunk. The earlier process
-// has certainly ended once this one is registered.
+// Nobody else may remove an owner key that this process's lease keeps alive (F6). Such a key can be left over because
+// the store did not answer when the attachment ended, or because the store was restored from a backup. releaseStale
+// also releases the volumes that an earlier process using this folder left behind: until they are released, they cannot
+// be removed or shrunk. Once the current process is registered, the earlier process has certainly ended.
 //
-// The mirrors may be behind, so releaseStale identifies an attachment by its nonce, which no future
-// attachment will have.
+// The mirrors may be out of date, so releaseStale names the attachment to release by its nonce. No future
+// attachment will have the same nonce, so a newer one cannot be released by mistake.
 func (c *Client) releaseStale() {
 	id, nonce := c.stale()
 	if nonce == 0 || c.releasing || c.ctx.Err() != nil {
@@ -207,8 +207,8 @@ func (c *Client) releaseStale() {
 	})
 }
 
-// claim is a nonce under which the metadata store lists this gateway as a volume's owner. told is a
-// sequence number that distinguishes claims, since the store may list the same nonce again.
+// claim records that the metadata store lists this gateway as a volume's owner, under a given nonce. The field told is
+// a sequence number. It distinguishes two claims with the same nonce, since the store may list a nonce again.
 type claim struct {
 	nonce block.Nonce
 	told  uint64

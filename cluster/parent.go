@@ -47,9 +47,9 @@ func (a *Attachment) OverParent(over func(*Attachment) ParentView) {
 	}
 }
 
-// because returns the error to report in place of err: the reason why the attachment ended, if err is
-// not nil and the attachment has ended, and otherwise err itself. Ending an attachment also ends its
-// view of the parent, and the view's error would be misleading.
+// because chooses the error to report. If err is not nil and the attachment has ended, it returns the reason
+// why the attachment ended. Otherwise it returns err. Ending an attachment also ends its view of the parent,
+// and the view's error would be misleading.
 func (a *Attachment) because(err error) error {
 	if err != nil && a.over != nil {
 		return a.over
@@ -60,7 +60,7 @@ func (a *Attachment) because(err error) error {
 // covers reports whether holes at or after offset off may show the parent's data.
 func (p *parent) covers(off int64) bool { return p != nil && !p.over && off < p.end }
 
-// filling is a read of a clone that found holes.
+// filling is the state of a read of a clone while the holes in its answer are being read from the parent.
 type filling struct {
 	of    *Attachment
 	parts [][]payload.Piece
@@ -186,10 +186,10 @@ func overlay(a, b []block.Extent, state func(a, b block.ExtentState) block.Exten
 	return out
 }
 
-// maxHiding is how many chunks one change zeroes at the same time.
+// maxHiding bounds how many chunks, or ranges of chunks, one call of Attachment.hide zeroes concurrently.
 const maxHiding = 32
 
-// hiding is a change that zeroes whole chunks of a clone which may show data of the parent.
+// hiding is the state of a change that zeroes whole chunks of a clone, in a range where the parent may have data.
 //
 // Range markers are temporary: the reaper removes them together with the blocks they hid, and leaves a
 // hole. So each chunk in which the parent has data gets zero extents, which stay until they are
@@ -229,7 +229,7 @@ func (h *hiding) next() {
 
 // send zeroes the next chunks whose states are known.
 func (h *hiding) send() {
-	h.left = 1 // the extra count keeps ended from calling next before all commands are sent
+	h.left = 1 // the extra count keeps h.ended from calling h.next before all commands are sent
 	for n := 0; n < maxHiding && len(h.known) > 0; n++ {
 		from := h.at
 		if whole := block.Chunk(h.known[0].Bytes / block.ChunkBytes); h.known[0].State != block.Data && whole > 0 {
@@ -249,7 +249,8 @@ func (h *hiding) send() {
 	h.ended(nil)
 }
 
-// skip removes chunks from the front of known, and reports whether the parent has data in them.
+// skip advances h.at by the given number of chunks, and removes their extents from h.known. It reports whether
+// the parent has data in any of these chunks.
 func (h *hiding) skip(chunks block.Chunk) (data bool) {
 	h.at += chunks
 	for left := int64(chunks) * block.ChunkBytes; left > 0; {

@@ -180,7 +180,8 @@ func (q *query) checkLater(resp *wire.Response, bufs []*payload.Buf) {
 	})
 }
 
-// answer handles an answer. good says that the bytes in bufs match its checksums (R2).
+// answer handles a node's response to q. The parameter good is true if the bytes in bufs match the response's
+// checksums (R2).
 func (q *query) answer(resp *wire.Response, bufs []*payload.Buf, good bool) {
 	g := q.group
 	if g.leader == 0 {
@@ -254,13 +255,14 @@ func (q *query) isCorrupt() {
 	}
 }
 
-// mendRounds is how many rounds, a tick apart, may end with bad bytes from every replica before the
-// query fails. Each replica may have lost different blocks of the range, and repairs them from the
-// others once it has found them (L4).
+// mendRounds bounds the rounds, one tick apart, in which every replica returns bad bytes. After that, the query
+// fails. Retrying can help because the replicas may have lost different blocks of the range, and each replica
+// mends its bad blocks from the others once it has found them (L4).
 const mendRounds = 20
 
-// hopeless handles the case that no replica has a good copy. It delays the query while the replicas may still
-// repair their copies, and fails it after that. It returns false if another replica should be asked.
+// hopeless handles the case that every replica has returned bad bytes. It schedules another round while the
+// replicas may still mend their copies, and fails the query after that. In both cases it returns true. It does
+// nothing and returns false if some replica may still have a good copy.
 func (q *query) hopeless() bool {
 	for _, n := range q.group.replicas {
 		if !slices.Contains(q.corrupt, n) {

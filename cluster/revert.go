@@ -23,8 +23,8 @@ type Revert struct {
 	To meta.Snapshot
 	// Keep supplies the ID and the time for the snapshot that preserves the volume's current state.
 	Keep meta.Snapshot
-	// Continues means that the caller has seen this revert begin. The revert must then not be
-	// restarted: somebody else may have finished it, and clients may have written since.
+	// Continues is true if the caller knows that this revert has already begun. The revert must then not be
+	// started again: somebody else may have finished it, and clients may have written since.
 	Continues bool
 	// Abandon stops an unfinished revert and leaves the data as it is. The other fields are then ignored.
 	Abandon bool
@@ -98,8 +98,8 @@ func (r *reverting) begin() {
 	case v.ReadOnly:
 		r.end(errReadOnly(*v))
 	default:
-		// A restored metadata store may list a snapshot that the groups have dropped. That must be
-		// detected before the volume is locked.
+		// A restored metadata store may list a snapshot that the groups have dropped. Check that the snapshot
+		// can be read before marking the volume as half-reverted, which locks clients out.
 		probe := r.open()
 		probe.Map(r.ctx, 0, block.ChunkAt(r.order.To.SizeBytes-1)+1, func(_ []block.Extent, err error) {
 			probe.Close(func(error) {})
@@ -183,7 +183,7 @@ func (r *reverting) finish() {
 	r.a.StartSettings(r.ctx, Settings{reverted: true}, func(_ meta.VolumeMeta, err error) { r.end(err) })
 }
 
-// plan fills todo.
+// plan fills r.todo by combining the changes since the target snapshot with that snapshot's map.
 func (r *reverting) plan() {
 	from, to := block.ChunkAt(r.at), block.ChunkAt(r.out.SizeBytes-1)+1
 	var changes, source []block.Extent
@@ -216,7 +216,7 @@ func undo(change, source block.ExtentState) block.ExtentState {
 	return block.Hole
 }
 
-// skip takes n bytes off todo.
+// skip removes the first n bytes from r.todo.
 func (r *reverting) skip(n int64) {
 	for n > 0 {
 		e := &r.todo[0]
@@ -228,10 +228,10 @@ func (r *reverting) skip(n int64) {
 	}
 }
 
-// send starts the next changes of todo.
+// send starts the next batch of changes from r.todo.
 func (r *reverting) send() {
 	end := (r.out.SizeBytes + block.Size - 1) &^ (block.Size - 1)
-	r.left = 1 // the extra count keeps ended from calling next before all changes are sent
+	r.left = 1 // the extra count keeps r.ended from calling r.next before all changes are sent
 	for bytes := int64(0); len(r.todo) > 0 && r.at < end && r.left <= maxRevertChanges && bytes < maxRevertBytes; {
 		c, first, n := block.ChunkAt(r.at), block.IndexAt(r.at), min(r.todo[0].Bytes, end-r.at)
 		switch state := r.todo[0].State; {
@@ -284,7 +284,7 @@ func (r *reverting) ended(err error) {
 	}
 }
 
-// pause stores where the next step begins.
+// pause ends this step, after saving in the metadata store the offset at which the next step begins.
 func (r *reverting) pause() {
 	c, id, nonce, settings := r.a.client, r.a.vol.ID, r.a.owner.Nonce, r.a.vol.Settings
 	now := *r.a.vol.Revert

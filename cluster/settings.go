@@ -23,7 +23,7 @@ type Settings struct {
 	// parent.
 	Flat bool
 
-	// revert, if not nil, begins a revert. reverted ends it.
+	// revert, if not nil, marks the volume as half-reverted. Setting the field reverted clears that mark.
 	revert   *meta.RevertMeta
 	reverted bool
 }
@@ -355,7 +355,7 @@ func (s *settingsChange) end(err error) {
 	s.done(a.vol, err)
 }
 
-// waitingPatience is how long AwaitVolume lets a volume be blocked before it reports the reason to the user.
+// waitingPatience is how long AwaitVolume waits for a blocked volume before it gives up and reports the reason.
 const waitingPatience = 3 * time.Second
 
 // The pause between polls of a volume doubles each time. It starts short, because the coordinator needs
@@ -365,9 +365,10 @@ const (
 	slowestPoll = 2 * tickEvery
 )
 
-// AwaitVolume polls the volume until cond holds, then calls done. It gives up when ctx ends, or when
-// something other than the volume's groups has blocked the volume for waitingPatience. The error then
-// names the cause. The volume still becomes ready once that cause is gone.
+// AwaitVolume polls the volume until cond holds, then calls done. It gives up when ctx ends, or when the volume
+// has been blocked for the duration waitingPatience. Waiting for the volume's groups to be created does not
+// count as being blocked. The error names what blocks the volume. Even after an error, the volume becomes ready
+// once that cause is gone.
 func (c *Client) AwaitVolume(ctx context.Context, id block.VolumeID, cond func(meta.VolumeMeta) bool,
 	done func(meta.VolumeMeta, error)) {
 	var last meta.VolumeMeta

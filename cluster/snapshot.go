@@ -39,8 +39,9 @@ func (c *Client) StartSnapshot(ctx context.Context, id block.VolumeID, want meta
 // operation.renew). A single owner assigns the generations, so the snapshot captures one instant: once
 // a change of the new generation has been sent, no change that begins later is in the snapshot.
 //
-// If this process dies between these steps, the snapshot was never acknowledged. The next attachment still
-// marks it ready, because after a restore of the metadata store an acknowledged snapshot can look the same.
+// If this process dies between these steps, the snapshot was never acknowledged. It is still marked ready once
+// the volume has a new owner. It cannot safely be removed, because an acknowledged snapshot can also look
+// unfinished after the metadata store was restored from a backup.
 type taking struct {
 	a        *Attachment
 	ctx      context.Context
@@ -74,8 +75,9 @@ func (a *Attachment) canTake() error {
 	return nil
 }
 
-// begin ends the generation in the metadata store. Until the store has recorded that, no change may
-// carry the next generation. Otherwise, after a crash, the next owner would write into the snapshot.
+// begin records in the metadata store that the volume's current generation has ended. Until the store has
+// recorded that, no change may carry the next generation. Otherwise, after a crash, the next owner would write
+// into the snapshot.
 func (t *taking) begin() {
 	a := t.a
 	c, nonce, now := a.client, a.owner.Nonce, a.vol.Generation
@@ -99,7 +101,7 @@ func (t *taking) begin() {
 	})
 }
 
-// fence ends the generation in all groups.
+// fence sends the new generation to all groups, which then refuse changes of the snapshot's generation.
 func (t *taking) fence() {
 	a := t.a
 	ctx, giveUp := context.WithCancelCause(t.ctx)
@@ -190,9 +192,9 @@ func (op *operation) renew() {
 	s.begin(op)
 }
 
-// OpenSnapshot returns a read-only view of a snapshot that is ready. It needs no owner key, and the
-// volume may be in use anywhere, because a snapshot never changes. So any replica whose group has ended
-// the generation may answer, and answers may be cached forever. The view ends when the snapshot is
+// OpenSnapshot returns a read-only view of a snapshot that is ready. It needs no owner key, and the volume may
+// be in use anywhere, because a snapshot never changes. So any replica may answer once it knows that the
+// snapshot's generation has ended, and answers may be cached forever. The view ends when the snapshot is
 // removed. A clone also needs its ancestors (meta.Ancestors).
 func (c *Client) OpenSnapshot(v meta.VolumeMeta, s meta.Snapshot, ancestors ...meta.VolumeMeta) *Attachment {
 	a := newAttachment(c, v, ancestors, meta.OwnerMeta{}, 0)

@@ -71,8 +71,9 @@ func (h *Held) Release() {
 	}
 }
 
-// Take continues the snapshot once the metadata store has recorded it and raised the volume's
-// generation to next. It calls done on the loop when all groups have ended the snapshot's generation.
+// Take resumes the held changes and fences the volume's groups. Call it after the metadata store has recorded
+// the snapshot and raised the volume's generation. The parameter next is the new generation. Take calls done on
+// the loop when all groups have ended the snapshot's generation.
 func (h *Held) Take(ctx context.Context, next block.Generation, done func(error)) {
 	t := h.t
 	if t.over() {

@@ -86,7 +86,7 @@ func (s *Spread) lost(node block.NodeID) (news bool) {
 	return news
 }
 
-// back notes that a client has heard from a node. It returns false if no client had lost it.
+// back records that a client has heard from a node. It reports whether the node was marked as unreachable until now.
 func (s *Spread) back(node block.NodeID) (news bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -109,7 +109,8 @@ func (s *Spread) follower() func(block.VolumeID) {
 	return s.owners
 }
 
-// For returns the client that attaches a volume: this one, unless Config.Spread has others.
+// For returns the client that is responsible for attaching a volume. That is always c, unless Config.Spread
+// links c to other clients.
 func (c *Client) For(id block.VolumeID) *Client { return c.spread.client(id) }
 
 // Loop returns the client's loop.

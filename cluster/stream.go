@@ -35,7 +35,8 @@ func (s *stream) raise(v block.Version) {
 	s.token = max(s.token, v)
 }
 
-// begin accepts a content operation that is complete except for the fields that issue sets.
+// begin sends an operation that changes content, or queues it if it cannot be sent yet. The caller must have
+// filled in the command, except for the fields that stream.issue sets.
 func (s *stream) begin(op *operation) {
 	op.stream, op.group = s, s.group
 	if len(s.waiting) > 0 || s.att.held || s.next >= s.floor+wire.OpWindow {

@@ -22,7 +22,7 @@ const (
 	RepairDrain   = "drain"   // the old replica's disk or node is being drained
 	RepairBalance = "balance" // the old replica's disk is fuller than others
 	RepairAdded   = "added"   // a volume wants more replicas
-	RepairBehind  = "behind"  // the log no longer reaches back to what the replica has
+	RepairBehind  = "behind"  // the replica is too far behind to catch up from the log
 )
 
 // The states of a Repair. Each describes the new replica.

@@ -48,8 +48,8 @@ func (l *leadership) balance() {
 	l.replace(g, r, at, meta.BalanceReplica)
 }
 
-// calm reports whether no work except balancing is in progress or due: every group has all its replicas, and
-// no node is down. A node that has been down for AbsentAfter is ignored unless it still holds replicas.
+// calm reports whether the cluster is quiet enough for balancing: every group has all its replicas, and no node
+// is down. A node that has been down for AbsentAfter is ignored unless it still holds replicas.
 func (l *leadership) calm() bool {
 	if l.view.level(true) < meta.LevelBalances {
 		return false

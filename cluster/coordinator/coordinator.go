@@ -21,9 +21,10 @@
 //	a snapshot is to be removed, or its owner died --> CmdDrop in every group --> its entry removed
 //	a group is used by no volume --> marked --(its leader finds it empty)--> ended --(nodes)--> gone
 //
-// Steps outside the catalog (CmdDelete, CmdDrop) are idempotent. They happen only for volumes in
-// state Deleting and snapshots in state SnapshotRemoving. A volume or snapshot stays in that state until it is
-// removed, with one exception: after a restore from a backup, the store may learn of a clone that still needs it.
+// Steps outside the catalog (CmdDelete, CmdDrop) are idempotent. They happen only for volumes in state Deleting
+// and snapshots in state SnapshotRemoving. A volume or snapshot stays in that state until it is removed, with
+// one exception. After the store was restored from a backup, it may learn of a clone that still needs the
+// volume or snapshot, and the removal is then undone.
 package coordinator
 
 import (
@@ -90,8 +91,8 @@ type Config struct {
 	// MaxGroupsPerDisk bounds the replicas that new volumes put on a disk; 0 means
 	// DefaultMaxGroupsPerDisk.
 	MaxGroupsPerDisk int
-	// AbsentAfter is how long a disk may be missing from a running node before its replicas are
-	// replaced. It is also how long a node may be down before its new replicas that are not members yet are
+	// AbsentAfter is how long a disk may be missing from a running node before its replicas are replaced. It
+	// also applies to new replicas that are not members yet: if their node is down for this long, they are
 	// created elsewhere. 0 means DefaultAbsentAfter.
 	AbsentAfter time.Duration
 	// ReplaceAfter is how long a node may be away before its replicas are replaced. 0 means never:

@@ -27,7 +27,7 @@ func (d *deletion) id() block.VolumeID {
 	return d.snapshot.ID
 }
 
-// untold is a group that has not been sent a deletion yet.
+// untold is a queue entry for a deletion that has yet to be sent to one group.
 type untold struct {
 	deletion *deletion
 	group    block.GroupID
@@ -68,8 +68,9 @@ func (w *view) dead(id block.GroupID) bool {
 	return known && well == 0
 }
 
-// unlisted reports whether the store lacks a group although all nodes are alive. If this persists, a restore of
-// the store erased the group before the group's first election. Such a group holds no data, and will never answer.
+// unlisted reports whether a group is missing from the store although all nodes are alive. A group's leader
+// would add the missing record. So if the group stays missing, it never had a leader: a restore of the store
+// erased it before its first election. Such a group holds no data, and will never answer.
 func (l *leadership) unlisted(id block.GroupID) bool {
 	for n := range l.view.nodes {
 		if !l.view.live[n] {
@@ -98,9 +99,10 @@ func (l *leadership) endDeletion(id block.VolumeID) {
 	}
 }
 
-// tell sends a deletion to a group. A group that does not answer in time, because it has no
-// majority, goes to the end of the queue, so that the others do not wait for it. When a whole volume is deleted,
-// a group that times out is skipped instead if it was unlisted both before the request and after the time-out.
+// tell sends a deletion to a group. If the group does not answer in time, because it has no majority, it goes
+// to the end of the queue so that other groups do not wait for it. There is one exception, for the deletion of
+// a whole volume: the group is skipped if it was missing from the store (see leadership.unlisted) both before
+// the request and after the time-out.
 func (l *leadership) tell(u untold) {
 	d := u.deletion
 	l.telling++

@@ -24,8 +24,8 @@ type leadership struct {
 	mirrors []*meta.Mirror
 	// groupKeys is the mirror of the groups. Unlike the view, it includes groups that have ended.
 	groupKeys *meta.Mirror
-	// busy is true during a layout change and during the pause after a failed one. arrived is set
-	// after the change, and reports whether the mirrors show its result.
+	// busy is true during a layout change and during the pause after a failed one. The function arrived is set
+	// once the change has succeeded. It reports whether the mirrors show the change yet.
 	busy      bool
 	arrived   func() bool
 	scheduled bool
@@ -40,9 +40,9 @@ type leadership struct {
 	restored  int                             // the sum of the mirrors' Restored counts
 	telling   int                             // groups currently processing a deletion
 	measure   measure
-	// informed is set once all groups have had a chance to correct the store since the election or the
-	// last restore, whichever is later. From then on, if the store shows a volume in its first
-	// generation, the volume has no clones.
+	// informed is true once all groups have had a chance to add missing records to the store. That is counted
+	// from the election or from the store's last restore, whichever is later. From then on, a volume that the
+	// store shows in its first generation has never had a snapshot, and so has no clones.
 	informed bool
 }
 
@@ -182,7 +182,7 @@ func (l *leadership) volumeChanged(kv meta.KV) error {
 	return err
 }
 
-// schedule arranges for work to be called at the end of this turn of the loop.
+// schedule arranges for l.work to be called at the end of this turn of the loop.
 func (l *leadership) schedule() {
 	if l.over || l.scheduled {
 		return
@@ -272,8 +272,8 @@ func (l *leadership) layOut(v meta.VolumeMeta) {
 	}
 }
 
-// step runs one blocking step of a layout change. The next step waits until arrived reports that
-// the mirrors show the result. This way no plan is based on the state before the step.
+// step runs one blocking step of a layout change. The next step waits until the callback arrived returns true,
+// which means that the mirrors show the result. This way no plan is based on the state before the step.
 func (l *leadership) step(what string, run func() error, arrived func() bool) {
 	l.busy = true
 	var err error

@@ -9,8 +9,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// maxIncoming bounds the replicas that are moved or added to a disk at once, so that the replacement
-// of a lost replica never waits long behind them.
+// maxIncoming bounds how many replicas are being moved or added to one disk at the same time. It keeps the
+// disk's queue short, so that the replacement of a lost replica never has to wait long.
 const maxIncoming = 2
 
 // improve orders new replicas for one healthy group: additional ones if a volume wants more, or a

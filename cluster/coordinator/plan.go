@@ -12,9 +12,9 @@ import (
 // usage only a little.
 const groupFraction = 20
 
-// kinds is the number of different group sizes: 1, 3 and 5 members. Each size gets an equal share of a
-// disk's group limit, so that volumes with one replica, however large, leave room for volumes with
-// three. The shares matter because a large volume takes many groups even if it holds little data.
+// kinds is the number of different group sizes: 1, 3 and 5 members. The limit on groups per disk is divided equally
+// among these sizes, so that volumes with one replica, however large, leave room for volumes with three. One size could
+// otherwise use up the limit, because a large volume takes many groups even if it holds little data.
 const kinds = 3
 
 // layout is the next step for a volume that lacks spans. Exactly one field is set.

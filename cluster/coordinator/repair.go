@@ -97,8 +97,9 @@ func (l *leadership) watchAway() {
 	watch(l, l.away, away, l.c.cfg.AbsentAfter, l.c.cfg.ReplaceAfter)
 }
 
-// watch records in the map since when each item went missing, and deletes the items that are back. It schedules
-// a call of work for the times at which an item will have been missing for each of the given durations.
+// watch tracks how long items have been missing. It adds each newly missing item to the map named since, with
+// the current time, and deletes the items that are back. For each newly missing item, it also schedules l.work
+// to run after each of the given durations.
 func watch[K comparable](l *leadership, since map[K]clock.Instant, missing map[K]bool, after ...time.Duration) {
 	for k := range missing {
 		if _, known := since[k]; known {
@@ -146,10 +147,10 @@ func (l *leadership) hopeless(r meta.ReplicaMeta) bool {
 	return l.dead(r) || l.awayFor(r.Node, l.c.cfg.AbsentAfter)
 }
 
-// needless reports whether the joining replica is no longer needed, because the member that it was to
-// replace is back. This applies only if the joining replica has not been created yet, or if both are on
-// one node, which can open only one of them. A balancing move is needless once the group has lost a
-// replica, since the repair comes first.
+// needless reports whether a joining replica is no longer needed. For a replacement, that is so if the member
+// to be replaced is back, and either the joining replica has not been created yet or both are on the same node
+// (which can open only one of them). For a balancing move, it is so if the group has lost another replica,
+// since the repair comes first.
 func (l *leadership) needless(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
 	if moving(g) {
 		return slices.ContainsFunc(g.Replicas,

@@ -35,7 +35,8 @@ func (l *leadership) snapshotsChanged(kv meta.KV) error {
 // dropSnapshots removes the snapshots that are due for removal. It keeps a snapshot whose gateway died while
 // taking it: if the store was restored from a backup, the snapshot may in fact be finished and have clones.
 // Such a snapshot becomes ready once the volume has a new owner, because that owner fences all groups with a
-// higher generation before its first write. complete means that the store lists all clones.
+// higher generation before its first write. The parameter complete is true if the store is known to list all
+// clones. No deletion starts without that.
 func (l *leadership) dropSnapshots(complete bool) {
 	ids := make([]block.VolumeID, 0, len(l.view.snapshots))
 	for id := range l.view.snapshots {

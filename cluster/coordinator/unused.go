@@ -45,7 +45,8 @@ func (w *view) awaited() map[int]bool {
 	return sizes
 }
 
-// level returns the lowest level of all registered nodes or, with liveOnly, of those that are alive.
+// level returns the lowest catalog level (meta.Level) among the registered nodes. If liveOnly is true, it
+// considers only nodes that are alive.
 func (w *view) level(liveOnly bool) meta.Level {
 	lowest := meta.CurrentLevel
 	for id, n := range w.nodes {

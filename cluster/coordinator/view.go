@@ -20,7 +20,7 @@ type view struct {
 	snapshots map[block.VolumeID]meta.SnapshotsMeta
 	live      map[block.NodeID]bool
 	drains    meta.Drains
-	// load is the part of the volumes' sizes assigned to each group, in bytes.
+	// load is the provisioned size of each group, in bytes: the sum of the group's shares of all volumes that use it.
 	load map[block.GroupID]int64
 	// uses counts the spans that use each group. The array is indexed by the replica count of the span's volume.
 	uses map[block.GroupID][meta.MaxReplicas + 1]int
@@ -28,7 +28,8 @@ type view struct {
 	clones map[generation]int
 	// pending are the volumes that need work.
 	pending map[block.VolumeID]bool
-	// term is the value of GroupMeta.Unused in groups that this coordinator is removing.
+	// term identifies this coordinator's elected term. To mark a group for removal, the coordinator stores this
+	// value in GroupMeta.Unused.
 	term meta.Revision
 }
 
@@ -117,10 +118,9 @@ func (w *view) work() []meta.VolumeMeta {
 	return out
 }
 
-// disks returns the disks that can take new replicas, in a fixed order: present, healthy disks of
-// registered nodes or, with liveOnly, of nodes that are alive. Disks that are being drained are left
-// out. most is the limit of replicas per disk. If members is not 0, only groups with that many members
-// count against the limit.
+// disks returns the disks that can take new replicas, in a fixed order. These are the disks of registered nodes that
+// are present, healthy and not being drained. If liveOnly is true, the node must also be alive. The parameter most is
+// the limit of replicas per disk. If the parameter members is not 0, only groups of that size count against the limit.
 func (w *view) disks(members, most int, liveOnly bool) []placement.Disk {
 	held, taken := map[block.DiskID]int{}, map[block.DiskID]int{}
 	for _, g := range w.groups {

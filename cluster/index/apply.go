@@ -89,7 +89,8 @@ func (r *Replica) advance(index, term uint64) {
 	r.entries++
 }
 
-// applyContent checks a command against W3, then against W5, and carries it out.
+// applyContent applies a write, a zeroing or a range marker. It first checks the command's epoch and opSeq
+// (W3), and then whether the volume allows the change (W5).
 func (r *Replica) applyContent(cmd *wire.Command, loc seglog.Location, at block.Version) wire.Outcome {
 	v := r.volumes[cmd.Volume]
 	if v == nil || v.record.Tombstone {
@@ -115,8 +116,8 @@ func (r *Replica) applyContent(cmd *wire.Command, loc seglog.Location, at block.
 	return outcome
 }
 
-// judge checks a command against W3, and raises the window's floor to cmd.Floor. If the epoch, the floor or
-// the window already decides the outcome, judge returns that outcome and true.
+// judge checks a command's epoch and opSeq (W3), and raises the window's floor to cmd.Floor. If the command
+// must not be carried out, because it fails these checks or is a duplicate, judge returns its outcome and true.
 func (r *Replica) judge(v *volume, cmd *wire.Command) (wire.Outcome, bool) {
 	if cmd.Epoch != v.record.Epoch || cmd.Nonce != v.record.Nonce {
 		return wire.OutcomeOldEpoch, true
@@ -174,7 +175,7 @@ func plainPayload(cmd *wire.Command) bool {
 }
 
 // cells splits [first, first+count) at cell boundaries, which extents never cross, and calls f for each part.
-// done is the number of blocks before each part.
+// The argument done is the part's offset from the start of the range, in blocks.
 func cells(first, count uint16, f func(first uint16, count uint8, done uint16)) {
 	for done := uint16(0); done < count; {
 		b := first + done

@@ -14,7 +14,7 @@ type chunkTable struct {
 	pages map[uint32]*chunkPage
 	order []uint32 // page numbers, ascending
 	count int
-	// coldTotal is the sum of cold over all chunks.
+	// coldTotal is the number of blocks in the objects of all chunks: the sum of all entries of chunkPage.cold.
 	coldTotal int64
 }
 
@@ -26,8 +26,8 @@ type chunkPage struct {
 	extras *[pageChunks / 64]uint64
 	// cold holds the number of blocks in each chunk's objects. It is nil if there are no objects.
 	cold *[pageChunks]uint32
-	// done marks chunks that have not changed since Settle was called for them. bare marks chunks that are
-	// known to have no data on this disk. Neither is stored or replicated.
+	// done is a bitmap of the chunks that have not changed since Replica.Settle was called for them. bare is a
+	// bitmap of the chunks that are known to have no data on this disk. Neither is stored or replicated.
 	done, bare [pageChunks / 64]uint64
 	versions   []block.Version
 	// recalled holds, in the same order as versions, the version at which blocks of each chunk were last
@@ -106,7 +106,8 @@ func (t *chunkTable) remove(c block.Chunk) {
 	}
 }
 
-// describe updates the table from the fields of c's record other than its version. c must be in the table.
+// describe copies into the table what rec, the record of chunk c, says about objects and recalls. It does not
+// set the chunk's version. c must be in the table.
 func (t *chunkTable) describe(c block.Chunk, rec *chunkRecord) {
 	if !rec.plain() {
 		t.markExtras(c)
@@ -151,7 +152,8 @@ func (t *chunkTable) setCold(c block.Chunk, blocks int) {
 	p.done[i/64] &^= 1 << (i % 64)
 }
 
-// settle marks c as settled until it changes.
+// settle marks c as settled: its objects need no work until it changes. The parameter hot is true if some of
+// its data is on this disk.
 func (t *chunkTable) settle(c block.Chunk, hot bool) {
 	p, i := t.pages[uint32(c)/pageChunks], uint32(c)%pageChunks
 	if p == nil || !p.has(i) {
@@ -221,8 +223,8 @@ func (t *chunkTable) next(c block.Chunk) (block.Chunk, bool) {
 	return t.first(c, func(p *chunkPage, word uint32) uint64 { return p.present[word] })
 }
 
-// first returns the first chunk at or after c whose bit is set in marked. marked returns the bits
-// of 64 chunks, which are one word of a page.
+// first returns the first chunk at or after c that the callback selects. The callback is given a page and the
+// index of a 64-bit word in the page's bitmaps. It returns one bit for each of that word's 64 chunks.
 func (t *chunkTable) first(c block.Chunk, marked func(p *chunkPage, word uint32) uint64) (block.Chunk, bool) {
 	n, i := uint32(c)/pageChunks, uint32(c)%pageChunks
 	at, found := slices.BinarySearch(t.order, n)

@@ -11,16 +11,17 @@ import (
 // ColdLevel is the lowest feature level at which a group can have cold objects.
 const ColdLevel = 2
 
-// ViewLevel is the lowest feature level at which blocks that only snapshots see can move to and from
-// cold objects, and are stored in their own key range. That key range is local to each disk, but its use is
-// still tied to the level, so that a node can be downgraded as long as not all nodes have been upgraded.
+// ViewLevel is the lowest feature level with special handling of snapshot-only blocks, which are blocks that
+// only snapshots see. From this level on, they can move to and from cold objects, and they are stored in their
+// own key range. The key range is local to each disk, so it would not need a feature level. It is tied to one
+// anyway, so that a node can still be downgraded until all nodes have been upgraded.
 const ViewLevel = 5
 
-// movable reports whether a CmdCold or CmdRecall may relocate its blocks. The parameter at is the version
-// that the chunk had when the blocks were looked up. Each block must still be visible in some view, because
-// only then does every replica have both the block and whatever hides it from other views. If the blocks were
-// looked up in a snapshot, it is enough that the snapshot still exists, because a snapshot never changes
-// (T10). flags are the flags for the new extents.
+// movable reports whether a CmdCold or CmdRecall may relocate its blocks. The parameter at is the version that
+// the chunk had when the blocks were looked up. Each block must still be visible in some view. Only then is
+// every replica certain to still have the block, as well as the newer extents or markers that hide it from
+// other views. If the blocks were looked up in a snapshot, it is enough that the snapshot still exists, because
+// a snapshot never changes (T10). movable also returns the flags for the new extents.
 func (r *Replica) movable(v *volume, cmd *wire.Command, at block.Version) (flags uint8, ok bool) {
 	if _, known := v.chunks.get(cmd.Chunk); !known {
 		return 0, false
@@ -156,8 +157,8 @@ func (r *Replica) ColdUsage(v block.VolumeID) int64 {
 	return 0
 }
 
-// Object returns the name of a cold object that a run of the look-up points at. It may read the
-// store and block, like Load.
+// Object returns the name of the cold object with the given number, which must come from Place.Object of one of
+// the look-up's runs. Like Load, it may block because it reads the store.
 func (l *Lookup) Object(number uint32) (string, error) {
 	wanted := func(o object) bool { return o.number == number }
 	i := slices.IndexFunc(l.named, wanted)
@@ -209,8 +210,8 @@ type ChunkState struct {
 	Settled  bool // Settle was called since the chunk's last change
 }
 
-// NextChunk returns the first chunk of a volume at or after c that has not been settled since its
-// last change, or that was settled as hot.
+// NextChunk returns the first chunk of a volume, at or after c, that may need work. It skips a chunk only if
+// Settle has recorded that the chunk has no hot data, and the chunk has not changed since.
 func (r *Replica) NextChunk(id block.VolumeID, c block.Chunk) (ChunkState, bool) {
 	if v := r.volumes[id]; v != nil {
 		return v.nextChunk(c)

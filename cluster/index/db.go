@@ -30,7 +30,7 @@ type DB struct {
 	free     []*Lookup
 }
 
-// merged is a change that a job has committed to the store, and that has not been flushed yet.
+// merged describes a change that a job has committed to the store, and that has not been flushed yet.
 type merged struct {
 	replica *Replica
 	applied uint64

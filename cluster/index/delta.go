@@ -18,10 +18,10 @@ type volumeDelta struct {
 type chunkDelta struct {
 	// version is the version of the last change of content, or 0 if there was none.
 	version block.Version
-	// extras means that the chunk's stored record holds more than the chunk's version.
+	// extras is true if the chunk's stored record holds more than the chunk's version.
 	extras bool
-	// changed is the version of the last change of the chunk's objects, or 0 if there was none.
-	// named lists the objects added to the chunk's record, and forgotten lists the numbers of the objects
+	// changed is the version of the last change of the chunk's objects, or 0 if there was none. The field named
+	// lists the objects added to the chunk's record, and the field forgotten lists the numbers of the objects
 	// removed from it.
 	changed   block.Version
 	named     []object
@@ -113,10 +113,11 @@ func (c *chunkDelta) search(b uint16) int {
 	return lo
 }
 
-// insert adds e, unless newer extents of the delta hide all of it, and removes what e hides. It
-// calls dead for blocks of local extents that no view can see any more, with a mask relative to the
-// extent. These blocks leave the delta. On entry, e.live holds the blocks of e that may be visible.
-// insert clears the bits of blocks that are already hidden and returns the remaining mask, or 0 if it did not add e.
+// insert adds e, unless newer extents of the delta hide all of it, and removes what e hides. If blocks of a
+// local extent are no longer visible in any view, insert removes them from the delta and calls the callback
+// dead with the extent and a mask of these blocks, relative to the extent. On entry, e.live holds the blocks of
+// e that may be visible. insert clears the bits of blocks that are already hidden and returns the remaining
+// mask, or 0 if it did not add e.
 //
 // If the same bytes are in two places, the place that was inserted later wins. The exception is that a move
 // never replaces a place in a cold object, because collection may copy blocks before the object is committed

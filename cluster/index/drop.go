@@ -16,8 +16,8 @@ const SnapshotLevel = 4
 //
 // Only the end of a sweep is recorded. After a restart or a copy, an unfinished sweep starts over.
 
-// applyDrop removes the view of a generation. If that is the current generation, the volume advances to the
-// next. Otherwise a Fence that was issued before the drop but applied after it could restore the view.
+// applyDrop removes the view of a generation. If that is the current generation, the volume advances to the next one.
+// If it did not advance, a Fence that was issued before the drop but applied after it could restore the view.
 func (r *Replica) applyDrop(cmd *wire.Command) wire.Outcome {
 	v := r.volumes[cmd.Volume]
 	switch {
@@ -51,8 +51,8 @@ func (r *Replica) Sees(id block.VolumeID, g block.Generation) bool {
 	return v != nil && !v.record.Tombstone && v.sees(g)
 }
 
-// Keeps reports whether a snapshot still needs data of generation older after generation newer has
-// overwritten it.
+// Keeps reports whether a snapshot still needs a block that was written in one generation (older) and
+// overwritten in a later one (newer).
 func (r *Replica) Keeps(id block.VolumeID, older, newer block.Generation) bool {
 	v := r.volumes[id]
 	return v != nil && v.retained.needs(older, newer)

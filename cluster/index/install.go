@@ -9,17 +9,18 @@ import (
 
 // Installing a copy of another replica's state (C3).
 //
-// A replica that is too far behind its group's log takes over the state of another replica at index
-// S, chunk by chunk. It serves nothing in the meantime. The copy starts from M, the replica's own
-// state when the copy began, which must be completely in the store. A durable mark records M and S. The mark
-// is written before any other part of the copy, and removed by the batch that sets applied to S.
+// A replica that is too far behind its group's log copies the state of another replica, chunk by chunk. It
+// serves nothing in the meantime. Below, "the view" is the state being copied, and S is its Raft index. M is
+// the version of the replica's own state when the copy began; that state must be completely in the store. A
+// durable record, the mark, holds M and S. The mark is written before any other part of the copy, and removed
+// by the batch that sets the applied index to S.
 //
 // While the mark exists, the store holds some chunks in their state at S and others in their state at M. An
 // interrupted copy resumes from the same M, with a view at the same S or a later one. A chunk that was
 // already replaced is sent again only if it has changed since it was replaced. Even then, data that the replica
 // already has is not sent. A copy can also resume with a view between M and S, but then all chunks are sent.
 
-// installing is the mark of an incomplete copy.
+// installing is the content of the mark: the durable record that a copy has begun and is incomplete.
 type installing struct {
 	base   block.Version // M
 	target uint64        // S, the index of the view that chunks are copied from
@@ -72,8 +73,8 @@ type ChunkID struct {
 //	          Replace  a job
 //	Finish  a job; the copy is durable after the next flush
 //
-// Drained must hold before Begin, Compare, Replace and Finish. If collection has moved blocks in
-// the meantime, a normal checkpoint must therefore come first.
+// Replica.Drained must return true before each call of Begin, Compare, Replace and Finish. Blocks that
+// collection moves are added to the delta, so after such a move the caller must first make a normal checkpoint.
 type Copy struct {
 	r       *Replica
 	base    block.Version
@@ -108,8 +109,9 @@ type wanted struct {
 
 func (w *wanted) dropped() bool { return w.record == nil }
 
-// NewCopy returns a Copy that starts from the replica's own state, which must be completely in the store (Unmerged
-// is false). If an earlier copy was interrupted, the Copy starts from the M in that copy's mark instead.
+// NewCopy returns a Copy that starts from the replica's own state, which must be completely in the store
+// (Unmerged is false). If an earlier copy was interrupted, the new Copy starts from the same version as that
+// copy did, which the mark records.
 func (r *Replica) NewCopy() *Copy {
 	c := &Copy{r: r, base: block.MakeVersion(r.group.era, r.group.applied), volumes: make(map[uint32]*copyVolume),
 		byID: make(map[block.VolumeID]*copyVolume)}
@@ -276,9 +278,9 @@ func (c *Copy) Table(recs []Record) error {
 	return nil
 }
 
-// has reports whether an interrupted copy has already installed the view's version of the chunk. Only
-// a copy can make one of the replica's chunks newer than M. Without this check, a large replica would
-// compare all its data again at each attempt, and the view would expire first.
+// has reports whether an interrupted copy has already installed the view's version of the chunk. If one of the
+// replica's chunks is newer than c.base (M), a copy must have installed it. Without this check, a large replica
+// would compare all its data again at each attempt, and the view would expire first.
 func (c *Copy) has(id ChunkID, rec *chunkRecord) bool {
 	v := c.volumes[id.Volume].v
 	if v == nil || c.base == 0 || !rec.plain() {
@@ -361,11 +363,11 @@ func (c *Copy) Begin() *Job {
 	}
 }
 
-// Finish returns the job that completes the copy. In one batch, the job sets everything except chunks to the view's
-// state, removes the mark, and stores the new applied index. Each volume keeps the range markers of both the replica
-// and the view, and the higher of their floor versions, because only the replica's own reaper may retire its
-// markers. Volumes that the view does not have yet are removed. Applying the log creates them again, under
-// the same numbers.
+// Finish returns the job that completes the copy. In one batch, the job sets everything except chunks to the
+// view's state, removes the mark, and stores the new applied index. Each volume keeps its own range markers in
+// addition to the view's, because only the replica's own reaper may remove a marker. It also keeps the higher
+// of the two floor versions. Volumes that the view does not have yet are removed. Applying the log creates them
+// again, under the same numbers.
 func (c *Copy) Finish() *Job {
 	r := c.r
 	m := newMerger(r)

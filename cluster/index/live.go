@@ -10,8 +10,8 @@ import (
 // bitmap holds the live bits of a segment: which of its blocks the index points at.
 type bitmap []uint64
 
-// set ORs mask into b, with bit 0 of mask aligned to bit number at of b. It returns how many of these bits
-// were clear before.
+// set sets the bits of mask in b. The parameter at is the position in b that corresponds to bit 0 of mask. It
+// returns how many of these bits were clear before.
 func (b *bitmap) set(at uint16, mask uint16) int {
 	last := (int(at) + bits.Len16(mask) - 1) / 64
 	if last >= len(*b) {
@@ -167,7 +167,7 @@ func (l *liveBits) get(s seglog.SegmentID, at, mask uint16) uint16 {
 	return l.of(s).bits.get(at, mask)
 }
 
-// holds counts blocks per segment that must not be reused yet.
+// holds maps each segment to the number of its blocks that must not be reused yet.
 type holds map[seglog.SegmentID]int
 
 func (l *liveBits) hold(h holds) {

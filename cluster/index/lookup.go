@@ -64,8 +64,8 @@ func (r Run) Part(skip, count uint16) Run {
 	return r
 }
 
-// Lookup is one read of the index. It shows a consistent view: the state at the index that was applied when
-// the Lookup was created, no matter when the store is read (R1).
+// Lookup is one read of the index. It shows a consistent view: the replica's state at the moment when the
+// Lookup was created, no matter when the store is read (R1).
 //
 //	l := r.Lookup(q)
 //	if l.Pending() { loop.Do(DiskRead, func() { err = l.Load() }, use) } else { use() }
@@ -146,8 +146,8 @@ func (r *Replica) Lookup(q Query) *Lookup {
 		l.memory(v.frozen)
 	}
 	if marked {
-		// Nothing is newer than the chunk's version, and nothing in the store is newer than its
-		// checkpoint.
+		// The store need not be read if it cannot hold anything newer than the marker. That is so if the marker
+		// is at least as new as the chunk's last change, or newer than the last checkpoint.
 		final := written >= last || written > block.MakeVersion(r.group.era, r.committed)
 		for i := range l.slots {
 			if s := &l.slots[i]; s.offer(gen, written) {
@@ -224,7 +224,8 @@ func (l *Lookup) Load() error {
 	return l.load(true)
 }
 
-// load reads the main range of extents, or the older one.
+// load reads the query's extents from one key range of the store: from the older range if older is true, and
+// otherwise from the main range (see ranges.go).
 func (l *Lookup) load(older bool) error {
 	first := uint16(l.q.Block)
 	from := appendExtentPrefix(l.from[:0], l.local, l.volume, l.q.Chunk, first&^(cellBlocks-1))

@@ -7,7 +7,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// span is a part of a range marker that no newer marker of its generation covers.
+// span is a range of chunks covered by one range marker. It excludes chunks that a newer marker of the same
+// generation covers. It is unrelated to the 1 TiB spans of a volume's layout.
 type span struct {
 	from, to block.Chunk // to is exclusive
 	written  block.Version
@@ -101,8 +102,8 @@ func (m *markers) remove(g block.Generation, s span) {
 	}
 }
 
-// replace removes from [from, to) the spans for which cut returns true, and adds the spans listed
-// in with.
+// replace cuts the chunks [from, to) out of every span for which the callback returns true. It then adds the
+// given spans.
 func (l *markerLayer) replace(from, to block.Chunk, with []span, cut func(span) bool) {
 	lo := sort.Search(len(l.spans), func(i int) bool { return l.spans[i].to > from })
 	hi := sort.Search(len(l.spans), func(i int) bool { return l.spans[i].from >= to })

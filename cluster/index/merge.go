@@ -101,8 +101,8 @@ func (r *Replica) finishCheckpoint(f *frozen, m *merger, out mergeResult) {
 	r.settleJob(m, out.dead, f.applied)
 }
 
-// settleJob ends a job. Blocks that the job found dead are no longer live, but are held until a
-// flush. Deferred moves are then carried out.
+// settleJob ends a job. It clears the live bits of the blocks that the job found dead, but protects those
+// blocks from reuse until the next flush. It then applies the moves that were deferred during the job.
 func (r *Replica) settleJob(m *merger, dead []liveEdit, applied uint64) {
 	db := r.db
 	held := make(holds)
@@ -276,8 +276,8 @@ func (m *merger) saveChunk(volume uint32, c block.Chunk, d *chunkDelta, deleted 
 		rec.change(d)
 	}
 	if d.changed != 0 {
-		// If the record has no version, the reaper has removed it in the meantime. The volume's floor version
-		// then stands in for the chunk's version.
+		// If the record has no version, the reaper has removed the stored record in the meantime. The volume's
+		// floor version then stands in for the chunk's version.
 		e := coldEdit{chunk: c, blocks: coldBlocks(rec.objects),
 			gone: len(rec.objects) == 0 && (deleted || rec.version == 0)}
 		m.cold = append(m.cold, e)

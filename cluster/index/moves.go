@@ -8,14 +8,13 @@ import (
 )
 
 // ApplyMoves updates the index after collection has copied blocks from Move.From to Move.To. For each block
-// that is still live at From, the index then points at To. If a block is no longer live at From, its copy at
-// To is garbage. A move never changes the data that any view sees.
+// that is still live at its source (From), the index then points at the destination (To). If a block is no
+// longer live at its source, the copy is garbage. A move never changes the data that any view sees.
 //
-// If a replica has a job in flight, its moves are deferred until the job ends, because the job's merge may be
-// about to clear the live bit. Meanwhile the blocks at To count as referenced. The segment of From must not have
-// been recycled since its blocks were read. The block at From is not released until the checkpoint that holds the
-// move is durable. After a restart, the log reports its moves again, so that blocks already copied need not
-// be copied again.
+// If a replica has a job in flight, its moves are deferred until the job ends, because the job's merge may be about to
+// clear the live bit. Meanwhile the destination blocks count as referenced. The source segment must not have been
+// recycled since its blocks were read. A source block is not released until the checkpoint that holds the move is
+// durable. After a restart, the log reports its moves again, so that blocks already copied need not be copied again.
 func (db *DB) ApplyMoves(moves []seglog.Move) {
 	for i := range moves {
 		m := &moves[i]
@@ -46,7 +45,7 @@ func (r *Replica) resumeMoves() {
 	}
 }
 
-// move makes the index point at To for the blocks that are live at From.
+// move makes the index point at the destination m.To, for those blocks that are still live at the source m.From.
 func (r *Replica) move(m *seglog.Move) {
 	v := r.volumes[m.Volume]
 	if v == nil || v.record.Tombstone {
@@ -63,7 +62,8 @@ func (r *Replica) move(m *seglog.Move) {
 	})
 }
 
-// liveRuns splits a move at cell boundaries and into runs of blocks that are live at From.
+// liveRuns calls f for each run of the move's blocks that are still live at the source m.From. No run crosses a
+// cell boundary.
 func (r *Replica) liveRuns(m *seglog.Move, f func(part seglog.Move)) {
 	n := len(m.CRCs)
 	if n == 0 || int(m.Block)+n > block.BlocksPerChunk || int(m.From.Block)+n > 1<<16 || int(m.To.Block)+n > 1<<16 {

@@ -7,15 +7,15 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Named is a cold object named in a chunk's record.
+// Named identifies a cold object that a chunk's record refers to.
 type Named struct {
 	Volume block.VolumeID
 	Chunk  block.Chunk
 	Name   string
 }
 
-// Names lists the cold objects that a replica's chunk records name. Like a Lookup, it shows a consistent
-// view. It may still include objects forgotten since the last checkpoint.
+// Names lists the cold objects that a replica's chunk records refer to. Like a Lookup, it shows a consistent
+// view. It may still include objects that a CmdForget has removed since the last checkpoint.
 type Names struct {
 	db      *DB
 	snap    *sharedSnapshot // nil if the store has no records of the replica

@@ -140,12 +140,13 @@ func (c *cell) separate() (enter bool) {
 	return enter
 }
 
-// placeRuns calls f for each run of live blocks that belongs in one range.
+// placeRuns splits the blocks in the mask live into runs, and calls f for each run. The mask apart selects the
+// blocks that belong in the older range, and f is told which range the run belongs in.
 func placeRuns(live, apart uint16, f func(from, n uint8, older bool)) {
 	runs(live&^apart, func(from, n uint8) { f(from, n, false) })
 	runs(apart, func(from, n uint8) { f(from, n, true) })
 }
 
-// Snapshotted reports whether the replica, since it was opened, has applied a change to a volume that has had
-// a snapshot. If so, the group should be raised to ViewLevel.
+// Snapshotted reports whether the replica has applied a change to any volume after a snapshot of that volume was taken.
+// Only changes applied since the replica was opened count. If so, the group should be raised to ViewLevel.
 func (r *Replica) Snapshotted() bool { return r.snapshotted }

@@ -74,7 +74,7 @@ func (t *chunkTable) recalled(c block.Chunk) block.Version {
 	return p.recalled[p.rank(i)]
 }
 
-// NextCold returns the first chunk of a volume at or after c whose record names objects.
+// NextCold returns the first chunk of a volume, at or after c, that has cold objects.
 func (r *Replica) NextCold(id block.VolumeID, c block.Chunk) (block.Chunk, bool) {
 	v := r.volumes[id]
 	if v == nil || v.record.Tombstone {
@@ -93,8 +93,8 @@ func (r *Replica) NextCold(id block.VolumeID, c block.Chunk) (block.Chunk, bool)
 	})
 }
 
-// ColdLeft returns how many chunks of a volume at or after c have records that name objects. bytes is the size of
-// those objects, excluding chunks that were already recalled. A recall adds about that many bytes to this disk.
+// ColdLeft counts the chunks of a volume, at or after c, that have cold objects. The result bytes is the size of those
+// objects, excluding chunks that were already recalled. A recall adds about that many bytes to this disk.
 func (r *Replica) ColdLeft(id block.VolumeID, c block.Chunk) (chunks int, bytes int64) {
 	v := r.volumes[id]
 	if v == nil || v.record.Tombstone {

@@ -62,9 +62,9 @@ func (c *Copy) Next(count int) (ids []ChunkID) {
 // Ended reports whether Next found no more chunks.
 func (c *Copy) Ended() bool { return c.ended }
 
-// maxChunkRecords bounds the extents that a sender may claim for one chunk: one for each block in each
-// of 512 generations. That is four times the snapshots that the catalog allows, since removed
-// snapshots keep their extents until they are swept.
+// maxChunkRecords bounds the extents that a sender may claim for one chunk: one for each block in each of 512
+// generations. 512 is four times the number of snapshots that the catalog allows per volume. The margin is
+// needed because removed snapshots keep their extents until they are swept.
 const maxChunkRecords = 512 * block.BlocksPerChunk
 
 // Extents accepts records of a chunk's extents, in order. Kind Corrupt.
@@ -264,10 +264,11 @@ func (r *Replica) endJob(m *merger) {
 	r.resumeMoves()
 }
 
-// resolveCopy determines, cell by cell, which blocks of the view's extents are visible. It then invokes the
-// callback for the cell, passing the view's extents as "in". During the callback, m.found holds the replica's
-// own extents, "own" holds their live blocks (relative to each extent), and m.veils holds the cell's veils.
-// resolveCopy returns the amount by which usageChange.newest changes if the chunk is replaced.
+// resolveCopy goes through a chunk cell by cell. For each cell, it determines which blocks of the view's
+// extents are visible, and then invokes the callback. The callback's argument "in" holds the view's extents of
+// the cell. During the callback, m.found holds the replica's own extents of the cell, the argument "own" holds
+// a mask of live blocks for each of them (relative to the extent), and m.veils holds the cell's veils (see the
+// type veil). resolveCopy returns the amount by which usageChange.newest changes if the chunk is replaced.
 func (m *merger) resolveCopy(k *copyChunk,
 	each func(m *merger, base uint16, in []copyExtent, own []uint16) error) (newest int, err error) {
 	for base, i := uint16(0), 0; base < block.BlocksPerChunk; base += cellBlocks {
@@ -331,7 +332,8 @@ func (m *merger) ownCell(k *copyChunk, base uint16) ([]uint16, error) {
 	return own, nil
 }
 
-// ownPlace looks in m.found for the replica's own copy of block b of an extent of the view.
+// ownPlace returns the location of block b of e, an extent of the view, if the replica already has that block
+// on its disk. It searches the replica's own extents in m.found.
 func (m *merger) ownPlace(e *copyExtent, b uint8, own []uint16) (seglog.Location, bool) {
 	at := e.key.block + uint16(b)
 	for j := range m.found {

@@ -190,8 +190,8 @@ func (r *Replica) mark(v *volume, g block.Generation, s span) {
 	r.soil(v)
 }
 
-// ownMarkers copies the volume's markers if a job or the last checkpoint shares them, so that they
-// can be changed.
+// ownMarkers makes v.markers safe to change. It replaces them with a copy if they are shared with a job or with
+// the last checkpoint.
 func (r *Replica) ownMarkers(v *volume) {
 	if v.sharing {
 		v.markers, v.sharing = v.markers.clone(), false
