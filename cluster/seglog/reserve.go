@@ -2,9 +2,9 @@ package seglog
 
 import "slices"
 
-// Urgent writes continue when no segment is free for entries (S7). They are truncations and removals
-// of replicas, which free segments, and hard states, which let replicas keep voting and following. One
-// segment of the reserve is set aside for them.
+// Urgent writes are still written when no segment is free for entries (S7). Log truncations and replica
+// removals are urgent because they free segments. Hard states are urgent because they let replicas keep voting
+// and following. One segment of the reserve is set aside for urgent writes.
 
 // nextUrgent returns a queued write that may be written now, or nil.
 func (l *Log) nextUrgent() *write {

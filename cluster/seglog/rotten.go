@@ -4,9 +4,9 @@ package seglog
 // only the index can identify because their header is unreadable, and the segment becomes free. Otherwise
 // the segment's space would be lost until all blocks of the batch with the rotten header are overwritten.
 //
-// Unreadable data is dropped only where nothing needs it. A rotten header with entries above the
-// durably applied one makes a replica damaged. While a damaged replica is on the disk, no rotten
-// segment is freed, and each state table lists those segments.
+// Unreadable data is dropped only where nothing needs it. A replica counts as damaged if a rotten header held
+// entries above its durably applied index. While a damaged replica is on the disk, no rotten segment is freed,
+// and each state table lists those segments.
 
 // maxRetries bounds the growing delay between attempts to collect a segment that the index still
 // points at, for example because payloads in it have rotted too.
@@ -29,8 +29,8 @@ func (l *Log) forgetRot(s *segment) {
 	s.rotten, s.retries = false, 0
 }
 
-// distrusted reports whether any replica is damaged. Its missing entries may be the unreadable ones
-// in a rotten segment.
+// distrusted reports whether any replica is damaged. If so, the entries that the replica is missing may lie
+// under an unreadable header in a rotten segment.
 func (l *Log) distrusted() bool {
 	for _, r := range l.order {
 		if r.damage != "" {

@@ -133,8 +133,8 @@ type Owner interface {
 	// NeedSpace reports that segments are short and that a checkpoint or a truncation may free
 	// some. It may be called often.
 	NeedSpace()
-	// Damaged reports that a record's blocks failed their CRC when collection read them. They stay
-	// in place until the owner has stored good copies (Store) and points at those.
+	// Damaged reports that a record's blocks failed their CRC when collection or Scrub read them. They stay in
+	// place until the owner has stored good copies (Store) and points at those.
 	Damaged(r Record, at Location)
 }
 

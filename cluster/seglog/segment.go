@@ -56,8 +56,8 @@ type segment struct {
 	rotten bool // it has an unreadable header
 }
 
-// mayHold reports whether the segment may still hold batches of v, because it has not been written
-// since the recovery that voided them.
+// mayHold reports whether the segment may still hold batches in the voided range v. That is possible if the
+// segment has not been written since the recovery that voided the range.
 func (s *segment) mayHold(v void) bool {
 	return s.state != missing && !s.fresh && s.last <= v.to && s.generation <= v.to
 }
@@ -138,8 +138,9 @@ func (l *Log) setFile(s *segment, f vfs.File) {
 	s.file, s.fresh = f, true
 }
 
-// pins keep segments from being reused while their old content is read. Their clock counts freed
-// segments: a pin taken at clock c protects every segment freed at c or later.
+// pins keep segments from being reused while their old content is read. The field clock is a counter that
+// advances each time a segment is freed. A pin taken at clock value c protects every segment freed at c or
+// later.
 type pins struct {
 	mu    sync.Mutex
 	clock uint64
@@ -312,8 +313,8 @@ func (l *Log) inUse() []*segment {
 	return out
 }
 
-// usable returns the number of free segments as ready. possible also includes the segments that could
-// still be created.
+// usable returns two counts of segments. ready counts the free ones. possible counts the free ones plus those
+// whose files could still be created.
 func (l *Log) usable() (ready, possible int) {
 	ready = l.counts[free]
 	made := len(l.segs) - l.counts[missing] - ready
@@ -450,8 +451,8 @@ func (l *Log) Writing() uint64 {
 	return l.w.round.header.number
 }
 
-// Space reports how the disk is used. It scans only the segments with claims, whose number is bounded
-// by the log's cap.
+// Space reports how the disk is used. It scans only the segments that inUse returns. Few have claims, because
+// the node caps the space that Raft entries may claim.
 func (l *Log) Space() Space {
 	sp := Space{TotalBytes: int64(l.maxSegments) * l.sb.SegmentBytes, ReusedBytes: l.space.reused,
 		Pins: l.pins.count(), Rotten: len(l.rotten), Refused: l.space.refused}

@@ -18,8 +18,8 @@ const maxBatchBlocks = 4 << 20 / block.Size
 const stallRetry = 20 * time.Millisecond
 
 const (
-	// lookPart sets how often all segments of a large disk are scanned for ones to free or to
-	// collect: whenever 1/lookPart of them has been opened or sealed since the last scan.
+	// lookPart limits how often a large disk is scanned for segments to free or to collect. A scan runs once
+	// the number of opens and seals since the last scan reaches 1/lookPart of the number of segments.
 	lookPart = 1 << 11
 	// lookFree is the number of usable segments below which the scan runs whenever a segment is opened or sealed.
 	lookFree = 64
@@ -159,7 +159,7 @@ func (l *Log) initWriter() {
 	}
 }
 
-// enqueue adds a write. All writes of a turn go out together.
+// enqueue adds a write. Writes that are queued in the same turn of the loop go to the disk together.
 func (l *Log) enqueue(q *write) {
 	l.w.queue = append(l.w.queue, q)
 	l.pumpLater()
@@ -287,7 +287,8 @@ func (l *Log) prepare(stream int) bool {
 	} else if l.layMoves(s) {
 		return true
 	}
-	// A segment without a successor is not sealed: a recovery may need it to log its cut.
+	// Do not seal a segment unless another one can be opened after it. Recovery may need the remaining room to
+	// log the recovered state (see Log.cut).
 	if l.successor(stream) == nil && (stream != fresh || l.nextUrgent() == nil || l.pick(0) == nil) {
 		return false
 	}

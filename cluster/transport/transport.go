@@ -42,8 +42,8 @@ const (
 	Data
 )
 
-// QueueLimit returns the largest total queue of a peer, over both classes, at which a message of
-// this class is still accepted.
+// QueueLimit returns the limit, in bytes, that Send applies to a message of this class. Send refuses the
+// message if it would take the peer's queue, counting both classes, above the limit.
 func (c Class) QueueLimit() int64 {
 	if c == Control {
 		return MaxQueueBytes + controlBytes

@@ -67,8 +67,8 @@ type Command struct {
 	Generation block.Generation
 	Layout     block.LayoutVersion
 
-	// OpSeq and Floor are those of rule W3. Fence, Delete and Feature carry OpSeq 0, because they
-	// are idempotent.
+	// OpSeq numbers the operation, so that a retry takes effect only once. The gateway has the answers to all
+	// operations below Floor (W3). Fence, Delete and Feature carry OpSeq 0, because they are idempotent.
 	OpSeq block.OpSeq
 	Floor block.OpSeq
 

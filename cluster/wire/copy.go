@@ -51,7 +51,7 @@ type CopyRequest struct {
 	Runs []CopyRun
 }
 
-// CopyRun is Count blocks of an extent of the view, starting at its block Skip.
+// CopyRun selects blocks from the extent that Key names in the view: Count blocks, after the first Skip.
 type CopyRun struct {
 	Key         []byte
 	Skip, Count uint8

@@ -117,8 +117,8 @@ type NodeHealth struct {
 	Retired uint32
 	// Copies are the replicas that are being filled, or are waiting to be.
 	Copies []CopyHealth
-	// Given is how many replicas the metadata store assigns to the node, as far as the node knows.
-	// Missing is how many of them are not on its disks.
+	// Given is how many replicas the catalog assigns to the node, as far as the node knows. Missing is how many
+	// of them are not on its disks.
 	Given, Missing uint32
 	// Served are the replicas that take part in their groups.
 	Served []ServedReplica

@@ -82,7 +82,7 @@ type Request struct {
 	// LeaderOnly requests a ReadIndex at the leader, followed by a check of the epoch in the
 	// group's record (F4).
 	LeaderOnly bool
-	// Waits means that the sender understands StatusCold.
+	// Waits is true if the sender understands StatusCold, and keeps waiting for the final answer after it.
 	Waits bool
 }
 
@@ -162,7 +162,7 @@ type Response struct {
 	// Health is the answer to ReqHealth (see DecodeHealth), ReqTier (see DecodeTierReport) or ReqFill
 	// (see DecodeFill).
 	Health []byte
-	// Covered is for ReqMap: everything in [Chunk, Covered) of this group that is not in Runs is a
-	// hole.
+	// Covered is the end of the range that a ReqMap answer describes, [Request.Chunk, Covered). Within that
+	// range, every block of this group's chunks that is not in Runs is a hole.
 	Covered block.Chunk
 }

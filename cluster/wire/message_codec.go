@@ -9,8 +9,9 @@ import (
 // maxTextBytes bounds Response.Text. Longer texts are truncated.
 const maxTextBytes = 1 << 10
 
-// MaxMapChunks bounds the range of chunks in one ReqMap, so that a response's Covered can skip all
-// of it. The range counts all chunks, not only those of the group.
+// MaxMapChunks bounds the range of chunks in one ReqMap. It is a whole span, so that a single response can
+// report a span without data as one hole (see Response.Covered). The range counts all chunks, not only those of
+// the group.
 const MaxMapChunks = block.ChunksPerSpan
 
 const (

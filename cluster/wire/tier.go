@@ -77,9 +77,9 @@ type TierCheck struct {
 	// Missing counts objects that are needed, but are damaged or not in the store. Their ranges are
 	// in TierReport.Lost.
 	Missing uint64 `json:"missing"`
-	// Orphans counts objects that nobody needs. They are deleted automatically. Unsettled counts
-	// other objects of the leader's own term that no record names. They may belong to uploads under
-	// way.
+	// Orphans counts objects that nobody needs. They are deleted automatically. Unsettled counts objects from
+	// the leader's current term that no record names, but that are not orphans yet, because their uploads may
+	// still be under way.
 	Orphans   uint64 `json:"orphans"`
 	Unsettled uint64 `json:"unsettled"`
 	// Foreign counts names that Firn does not use, and objects of volumes that the group does not

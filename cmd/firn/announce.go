@@ -51,7 +51,8 @@ const maxAnnounced = 4
 // commandDirs lists the folders where sudo looks for programs, regardless of the user's PATH.
 var commandDirs = []string{"/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"}
 
-// called returns the command that runs the program at path from any folder, also under sudo.
+// called returns what to type to run the program at path from any folder, also under sudo: "firn" if the
+// program is installed in one of commandDirs, and otherwise the quoted path.
 func called(path string) string {
 	own, err := os.Stat(path)
 	for _, dir := range commandDirs {
@@ -172,7 +173,7 @@ func (f *fronts) apiFlags(addr string) string {
 	return out
 }
 
-// anywhere quotes a path so that it works in a shell in any folder.
+// anywhere makes a path absolute and quotes it for a shell, so that it works from any folder.
 func anywhere(path string) string {
 	if full, err := filepath.Abs(path); err == nil {
 		path = full

@@ -78,9 +78,9 @@ func checkDatabase(name string) (err error) {
 // rebuilt: etcd still lacks volumes or groups that are recorded on the disks.
 const anewName = "rebuilding"
 
-// formerCluster returns the id of the cluster that the nodes' disks belong to, or a new id. If the disks
-// exist but etcd's files do not, the groups rebuild the catalog (decision 13). In that case anew is true, at
-// this start and at every later one until rebuilt is called.
+// formerCluster returns the id of the cluster that the nodes' disks belong to, or a new id. If the disks exist
+// but etcd's files do not, the groups rebuild the catalog (decision 13). The result anew is then true, at this
+// start and at every later one, until the function rebuilt removes the marker file.
 func formerCluster(disk vfs.FS, dir string, nodes int) (id block.ClusterID, anew bool, err error) {
 	known := false
 	for i := range nodes {

@@ -85,11 +85,11 @@ type etcdRoom struct {
 	etcd *embeddedEtcd
 	dir  string
 	disk vfs.FS
-	// claimed is the allocated size of the database file. held reports whether the reserve is allocated.
+	// claimed is the allocated size of the database file. held is true once the reserve file is allocated.
 	claimed int64
 	held    bool
-	// crowded means that etcd is near its quota, and full that the file system is full. Each is set once
-	// the condition has been logged.
+	// crowded is true while etcd is near its quota and no room can be made. full is true while the file system
+	// is full. Both keep the condition from being logged more than once.
 	crowded, full bool
 }
 

@@ -95,8 +95,9 @@ type fronts struct {
 	flags            frontFlags
 }
 
-// listen opens the listeners. Its error names every address that could not be opened. The parameter on finds
-// the addresses at which other machines reach the listeners; it is nil if the cluster has no other machines.
+// listen opens the listeners. Its error names every address that could not be opened. The address.Machine is
+// used to find the addresses at which other machines reach the listeners; pass nil if the cluster has no other
+// machines.
 func (f *frontFlags) listen(ctx context.Context, parts *role.Stack, on *address.Machine) (*fronts, error) {
 	creds, err := f.tls.Creds("--api", f.api)
 	if err != nil {

@@ -55,9 +55,9 @@ func (f *iscsiFlags) listen(ctx context.Context, parts *role.Stack) (front iscsi
 	return front, nil
 }
 
-// iscsiFront is an iSCSI listener that does not serve yet. l is nil without iSCSI. portal, if set, is the
-// address that this gateway returns for itself in discovery. reached is the address that other gateways
-// return for this gateway.
+// iscsiFront is an iSCSI listener that does not serve yet. l is nil without iSCSI. The fields portal and
+// reached are both addresses of this gateway in iSCSI discovery. This gateway reports portal, if it is set; the
+// other gateways report reached.
 type iscsiFront struct {
 	l               net.Listener
 	portal, reached string

@@ -23,7 +23,7 @@ const maxGatewayLoops = 8
 var loopBusy = role.Describe("loop_busy_seconds_total",
 	"How long a loop has been busy, by measuring some of its turns. A loop uses one core at most.", "loop")
 
-// startLoop starts a loop, which parts will stop. Metrics show the loop under its name.
+// startLoop starts a loop, and registers its shutdown with parts. Metrics show the loop under its name.
 func startLoop(name string, metrics *prometheus.Registry, parts *role.Stack) *loop.System {
 	l := loop.NewSystem(clock.System{}, loop.DefaultLimits)
 	parts.Push(name+"'s loop", func(ctx context.Context) error { return stopLoop(ctx, l) })

@@ -5,7 +5,8 @@ import (
 	"github.com/spf13/cobra/doc"
 )
 
-// manualCommand writes the manual pages for packages. They are dated by SOURCE_DATE_EPOCH.
+// manualCommand returns the hidden command that writes the man pages for distribution packages. The pages take
+// their date from SOURCE_DATE_EPOCH.
 func manualCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "manual DIR", Short: "Write a manual page for each command to a folder", Args: cobra.ExactArgs(1),

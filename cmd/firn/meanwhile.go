@@ -22,16 +22,16 @@ import (
 // out a login after 15 s.
 const clientsMeanwhile = 2 * time.Second
 
-// meanwhile answers clients while the gateway waits for etcd. Its errors say what the gateway waits
-// for. The real servers cannot do that: they need data from etcd, such as the cluster's id and the
-// iSCSI portal group tag.
+// meanwhile is a stand-in server that answers clients while the gateway waits for etcd. Its errors say what the
+// gateway waits for. The real servers cannot do that: they need data from etcd, such as the cluster's id and
+// the iSCSI portal group tag.
 type meanwhile struct {
 	id, etcd string
 	fronts   *fronts
 }
 
-// answerMeanwhile serves the API at once, and NBD and iSCSI after patience, until stop is called.
-// stop leaves the listeners open for the real servers.
+// answerMeanwhile runs stand-in servers until stop is called. The one for the API starts at once. Those for NBD
+// and iSCSI start after the delay given by patience. stop leaves the listeners open for the real servers.
 func (f *fronts) answerMeanwhile(id, etcd string, patience time.Duration) (stop func()) {
 	m := &meanwhile{id, etcd, f}
 	over := make(chan struct{})

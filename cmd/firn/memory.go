@@ -53,8 +53,8 @@ func usableMemory() (int64, error) {
 	return int64(n), nil
 }
 
-// open creates the cache. l is the gateway's first loop; several means that the gateway has more loops. The
-// result is nil if the cache is disabled.
+// open creates the cache. l is the gateway's first loop, and several is true if the gateway has more than one
+// loop. The result is nil if the cache is disabled.
 func (m *memoryFlag) open(l *loop.System, several bool, below *ssdFlags, log *slog.Logger) (*caches, error) {
 	if m.bytes == 0 {
 		below.remove(log)

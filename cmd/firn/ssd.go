@@ -21,8 +21,8 @@ type ssdFlags struct {
 	dir   string
 	bytes console.Size
 	flags *pflag.FlagSet
-	// own is the role's default folder. hasOwn means that the role has one, even while own is still
-	// empty because the role's data folder is not known yet.
+	// own is the default cache folder, used without --ssd. It stays empty until the role's data folder is
+	// known. hasOwn is true from the start if the role has such a default.
 	own    string
 	hasOwn bool
 	// The default size is at most 1/share of the free space.
@@ -31,8 +31,8 @@ type ssdFlags struct {
 	data string
 }
 
-// register adds the flags for a role. own describes the default folder in the help text. If it is
-// empty, the role has no default folder.
+// register adds the flags for a role. The parameter own is the help text's description of the default folder,
+// or "" if the role has no default folder.
 func (s *ssdFlags) register(f *pflag.FlagSet, size, share int64, own string) {
 	s.flags, s.bytes, s.share, s.hasOwn = f, console.Size(size), share, own != ""
 	where := "also cache reads in this folder on an SSD, which no other gateway uses"
@@ -68,8 +68,8 @@ func (s *ssdFlags) check(memory console.Size) error {
 	return err
 }
 
-// openSSDTime is how long opening the folder may take, plus 1 s for each 16 GiB, since the index
-// must be read. If it takes longer, the device counts as broken.
+// openSSDTime is the base timeout for opening the SSD cache. 1 s is added for each 16 GiB of cache, since its
+// index must be read. After the timeout, the device counts as broken.
 const openSSDTime = 10 * time.Second
 
 // open opens the SSD cache, which runs on l. Volumes do not need the cache, so a broken or unmounted device

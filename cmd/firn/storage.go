@@ -50,7 +50,8 @@ type storageConfig struct {
 	replaceAfter time.Duration
 	// stay turns balancing off: replicas are not moved just to even out the disks.
 	stay bool
-	// cold stores data that were not written for coldAfter. If it is nil, no data become cold.
+	// cold is the object store to which data move once they have not been written for the duration coldAfter.
+	// If cold is nil, no data become cold.
 	cold      *tier.Store
 	coldAfter time.Duration
 	coldKeep  time.Duration // see node.Config.ColdKeep
@@ -206,8 +207,9 @@ func (s *storage) status() (st node.Status, ok bool) {
 	return st, ok
 }
 
-// ready returns why this node is not ready, or nil: the node has not started, or some of its replicas are
-// missing or do not follow their leaders yet. Until it is ready, no other node should be stopped.
+// ready returns nil if this node is ready. Otherwise it returns the reason: the node has not started, or some
+// of its replicas are missing or do not follow their leaders yet. Until this node is ready, no other node
+// should be stopped.
 func (s *storage) ready(ctx context.Context) error {
 	if err := s.started(ctx); err != nil {
 		return err

@@ -199,7 +199,8 @@ func newUp(c *console.Console) *cobra.Command {
 	return cmd
 }
 
-// open starts all parts in order. Even if it fails, everything that it has opened is on the stack parts.
+// open starts etcd, the nodes and the gateway, in that order. It registers the shutdown of everything that it
+// opens with parts, even if it fails.
 func (u *upFlags) open(ctx context.Context, c *console.Console, volumes []wanted, parts *role.Stack,
 	failed func(error)) error {
 	disk := vfs.NewOS()
@@ -339,7 +340,7 @@ func nodeFolder(i int) string { return fmt.Sprintf("node-%d", i+1) }
 // upNodes holds the storage nodes of one process.
 type upNodes []*storage
 
-// all returns a function that calls holds for each node and returns the first error.
+// all returns a function that runs the given check on each node in turn, and returns the first error.
 func (s upNodes) all(holds func(*storage, context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		for _, n := range s {
@@ -368,9 +369,9 @@ func (u *upFlags) claim(ctx context.Context, parts *role.Stack) (listeners *fron
 }
 
 // ensure creates the volumes that are missing, and returns when they can be attached. It creates all of them
-// before it waits for the first, so that the waits overlap. StartTime applies to each volume separately, so
-// that their number does not matter. If a volume is not ready in time, ensure prints a note and goes on, so
-// that the others can still be used.
+// before it waits for the first, so that the waits overlap. The timeout role.StartTime applies to each volume
+// separately, so that a long list of volumes does not exceed it. If a volume is not ready in time, ensure
+// prints a note and goes on, so that the others can still be used.
 func (s *served) ensure(ctx context.Context, c *console.Console, nodes int, volumes []wanted) error {
 	var made []block.VolumeID
 	for _, w := range volumes {

@@ -68,7 +68,7 @@ func NewFabric(c Carrier) *Fabric {
 	return f
 }
 
-// direct is a Carrier, and the Route between two networks.
+// direct is the default Carrier, which delivers at once. It also serves as the Route between networks a and b.
 type direct struct{ a, b *Network }
 
 func (direct) Connect(from, to *Network, _ Resets) Route { return direct{from, to} }
@@ -108,7 +108,7 @@ type listener struct {
 	ends    []*end // accepted ends; used on the loop
 }
 
-// Listen implements transport.Network. An address without a port, or with port 0, gets a free one.
+// Listen implements transport.Network. If addr is empty or ends in ":0", Listen appends a unique number to it.
 func (n *Network) Listen(_ context.Context, addr string, h transport.Handler) (string, func(), error) {
 	f := n.fabric
 	f.mu.Lock()
@@ -251,7 +251,8 @@ func (e *end) flush() {
 	}
 }
 
-// repeat delivers copies of ms late. If the connection is gone by then, answers to them are lost.
+// repeat delivers a second copy of ms later, if d asks for one. If the connection is gone by then, answers to
+// the copies are lost.
 func (c *conn) repeat(d Duplicator, peer *end, class transport.Class, ms []transport.Message) {
 	carry := d.Late(peer.net, class)
 	if carry == nil {

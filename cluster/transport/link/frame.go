@@ -46,7 +46,7 @@ const (
 // Limits bound what ReadFrame accepts.
 type Limits struct{ Bytes, Payloads int }
 
-// Whole has the limits of frames on an accepted connection.
+// Whole holds the full frame limits, which apply once a connection's greeting has been accepted.
 var Whole = Limits{Bytes: MaxFrameBytes, Payloads: maxPayloads}
 
 // AppendHead appends a frame of ms, without its payloads. They follow it in order.

@@ -20,10 +20,10 @@ import (
 // Conn is one connection that both sides have accepted. One goroutine sends and another one
 // receives. All errors have a kind.
 type Conn interface {
-	// Send writes one frame. It takes over the holds on the payloads.
+	// Send writes one frame. It takes over the caller's references to the payloads.
 	Send(ms []transport.Message) error
-	// Receive returns the messages of the next frame, and perhaps of some that follow it. It may use the
-	// array of spare for them.
+	// Receive returns the messages of the next frame, and perhaps of some that follow it. It may reuse the
+	// backing array of the slice spare for the result.
 	Receive(spare []transport.Message) ([]transport.Message, error)
 	// Close ends Send and Receive. It is called once and does not wait.
 	Close()
@@ -31,8 +31,9 @@ type Conn interface {
 
 // Direct is a Conn that a loop can write to itself, which saves waking the writer.
 type Direct interface {
-	// TrySend is like Send, but never waits. It may decline, and then leaves ms as they are. If it has
-	// taken them but could write only a part, the next Send writes the rest first; ms may be empty there.
+	// TrySend is like Send, but never waits. If taken is false, it wrote nothing and left ms untouched. If
+	// taken is true but finished is false, it wrote only a part of the frame. The next Send then writes the
+	// rest first, even if that Send has no messages of its own.
 	TrySend(ms []transport.Message) (taken, finished bool)
 }
 

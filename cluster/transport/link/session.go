@@ -9,10 +9,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// session is up to two connections of a peer, which end together. While the session is calm, the loop
-// writes its messages itself. Otherwise it queues them, and a writer per connection packs what has gathered
-// into frames. A reader per connection passes what arrives to the loop, and waits if the loop is framesAhead
-// frames behind.
+// session holds a peer's connections (at most two), which end together. While traffic is light (see
+// calmBatches), the loop writes messages to the connection itself. Otherwise it queues them, and a writer
+// goroutine per connection packs the queued messages into frames. A reader per connection passes what arrives
+// to the loop, and waits if the loop is framesAhead frames behind.
 type session struct {
 	net  *Network
 	peer *peer
@@ -45,8 +45,9 @@ type line struct {
 const (
 	// maxDirectBytes is the most that a loop writes itself. Copying more would delay its other work.
 	maxDirectBytes = 64 << 10
-	// A session is calm after calmBatches in a row of at most smallBatch messages. Larger batches show that
-	// input piles up. Then the writer's delay saves more system calls than waking it costs.
+	// A session counts as calm after calmBatches consecutive batches of at most smallBatch messages each. A
+	// larger batch shows that input is piling up. It then pays to wake the writer: messages accumulate while it
+	// wakes, and it sends them with fewer system calls.
 	calmBatches, smallBatch = 32, 2
 )
 
@@ -108,14 +109,15 @@ func (s *session) queue(c transport.Class, ms []transport.Message) []transport.M
 	return spare
 }
 
-// count takes note of a batch, on the loop.
+// count updates s.calm for a batch that was sent or received. It runs on the loop.
 func (s *session) count(ms []transport.Message) {
 	if s.calm = min(s.calm+1, calmBatches); len(ms) > smallBatch {
 		s.calm = 0
 	}
 }
 
-// sendDirectly reports whether the connection has taken ms as one frame. The caller holds s.mu.
+// sendDirectly tries to write ms as one frame, without going through the writer. It reports whether the
+// connection took them. The caller holds s.mu.
 func (s *session) sendDirectly(l *line, ms []transport.Message) bool {
 	if l.direct == nil || l.writing || l.unfinished || len(l.waiting) > 0 {
 		return false
@@ -206,8 +208,8 @@ func (s *session) write(c transport.Class, conn Conn) error {
 	}
 }
 
-// delivery takes received messages to the loop. It belongs to the loop from Enter until it is back in the
-// reader's channel.
+// delivery carries received messages to the loop. The loop owns it from the call of Loop.Enter until run puts
+// it back into the reader's channel of free deliveries.
 type delivery struct {
 	ms  []transport.Message
 	run func() // on the loop

@@ -43,7 +43,8 @@ type conn struct {
 	records *bufio.Writer // joins small parts into one TLS record; nil without TLS
 	// rest is the end of a frame that TrySend could not write. It goes before the next frame.
 	rest []byte
-	// socket is nil with TLS, whose writes cannot be tried. writeOnce writes parts to it and sets written.
+	// socket is the raw socket for TrySend. It is nil with TLS, which has no non-blocking write. writeOnce
+	// makes a single attempt to write c.parts to the socket, and stores the byte count in c.written.
 	socket    syscall.RawConn
 	writeOnce func(fd uintptr) bool
 	written   int
@@ -134,7 +135,8 @@ func (c *conn) TrySend(ms []transport.Message) (taken, finished bool) {
 	return true, c.rest == nil
 }
 
-// gather moves rest to parts, and adds a frame of ms. c.mu must be held.
+// gather fills c.parts with the buffers to write: c.rest, if any, followed by a new frame that holds ms. c.mu
+// must be held.
 func (c *conn) gather(ms []transport.Message) {
 	c.parts = c.parts[:0]
 	if c.rest != nil {
@@ -191,14 +193,15 @@ func (c *conn) Close() {
 	c.raw.Close()
 }
 
-// limitUnacked sets a limit like unackedTime for a TCP connection.
+// limitUnacked makes a TCP connection fail if sent bytes stay unacknowledged for longer than limit (see
+// unackedTime).
 func limitUnacked(nc net.Conn, limit time.Duration) {
 	t, ok := nc.(*net.TCPConn)
 	if !ok {
 		return
 	}
 	if raw, err := t.SyscallConn(); err == nil {
-		// If this fails, the beat still finds a dead peer, but later.
+		// If this fails, conn.tick still detects a dead peer by its silence, but later.
 		_ = raw.Control(func(fd uintptr) {
 			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(limit/time.Millisecond))
 		})

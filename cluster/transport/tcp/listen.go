@@ -87,7 +87,8 @@ func (l *listener) serve(raw net.Conn) {
 	next()
 }
 
-// enter returns false if the listener has stopped.
+// enter registers a new connection as awaiting its greeting, and evicts another such connection if there are
+// already maxGreeting. It returns false if the listener has stopped.
 func (l *listener) enter(raw net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -26,7 +26,7 @@ type Env struct {
 	// Wait returns true once cond holds, or false if it gives up. changed signals that cond may
 	// have changed.
 	Wait func(changed <-chan struct{}, cond func() bool) bool
-	// Listen is an address to listen on. Nobody listens on Nowhere.
+	// Listen is an address to listen on. Nowhere is an address on which nobody listens.
 	Listen, Nowhere string
 	// Reserve, if set, returns an address that no other process will take while the test is not listening on it.
 	Reserve func(testing.TB) string

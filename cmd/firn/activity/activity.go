@@ -18,7 +18,8 @@ const (
 	Samples  = 360
 	// MaxVolumes bounds the volumes that have their own history. Further volumes count only in the total.
 	MaxVolumes = 256
-	// beat is the interval that Now reports on.
+	// beat is the time between two readings of the volumes' statistics. Recorder.Now reports on the latest such
+	// period.
 	beat = 2 * time.Second
 )
 
@@ -29,7 +30,8 @@ type Recorder struct {
 
 	mu      sync.Mutex
 	volumes map[block.VolumeID]*volume
-	// others holds the times of volumes that are not in volumes, or were removed from it.
+	// others holds, by protocol, the latencies of all volumes without an entry in the volumes map, including
+	// those whose entry was dropped.
 	others map[string]*Times
 	all    track
 	seen   map[block.VolumeID]gateway.Stats // stats of the attached volumes at the last beat

@@ -53,7 +53,8 @@ func (a *answered) add(times map[string]*Times) {
 // period is the time that a beat or a sample covers.
 type period struct{ begin, end time.Time }
 
-// complete fills in c's end time and length, and the latencies of the requests between before and now.
+// complete fills in c's end time, length and latencies. The latencies are those of the requests answered
+// between the two readings, before and now.
 func (p period) complete(c *clusterpb.Activity, before, now *answered) *clusterpb.Activity {
 	c.EndMilliseconds, c.LengthMilliseconds = p.end.UnixMilli(), p.end.Sub(p.begin).Milliseconds()
 	reads, writes := now.reads.since(&before.reads), now.writes.since(&before.writes)

@@ -204,15 +204,16 @@ func (m Machine) route(ctx context.Context) netip.Addr {
 	return netip.Addr{}
 }
 
-// reachedOver returns a function that reports whether a listener can be reached at a given IP
-// address. every is the wildcard address that the listener is bound to, for IPv4, IPv6 or both.
+// reachedOver returns a function that reports whether a listener can be reached at a given IP address. The
+// argument is the wildcard address that the listener is bound to, for IPv4, IPv6 or both.
 func reachedOver(every net.Addr) func(netip.Addr) bool {
 	tcp, ok := every.(*net.TCPAddr)
 	only4 := ok && tcp.IP.To4() != nil
 	return func(ip netip.Addr) bool { return ip.Is4() || !only4 }
 }
 
-// own returns the addresses of this machine that other machines can use, if reached accepts them.
+// own returns this machine's global unicast addresses, keeping only those for which the filter reached returns
+// true.
 func (m Machine) own(reached func(netip.Addr) bool) ([]string, error) {
 	all, err := m.addresses()
 	if err != nil {

@@ -135,7 +135,8 @@ func streamed(around grpc.UnaryServerInterceptor) grpc.StreamServerInterceptor {
 	}
 }
 
-// together calls fn concurrently for each element of all, and returns the results in the order of all.
+// together calls fn concurrently for each element and waits for every call. It returns the results in slice
+// order.
 func together[T, R any](all []T, fn func(T) R) []R {
 	results := make([]R, len(all))
 	var running sync.WaitGroup
@@ -146,7 +147,8 @@ func together[T, R any](all []T, fn func(T) R) []R {
 	return results
 }
 
-// tryTogether is together for calls that may fail. It returns the first error in the order of all.
+// tryTogether calls fn concurrently for each element and waits for every call. It returns the first error in
+// slice order.
 func tryTogether[T any](all []T, fn func(T) error) error { return cmp.Or(together(all, fn)...) }
 
 // Ready returns the reason why no volume can be attached here now, or nil.

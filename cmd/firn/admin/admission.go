@@ -20,7 +20,7 @@ import (
 // Use is a client's use of a volume over NBD.
 type Use struct {
 	*gateway.Handle
-	// Tenure is what the client sends when it reconnects.
+	// Tenure is the volume's epoch when the client was admitted. The client sends it back when it reconnects.
 	Tenure uint64
 	// Others names the other hosts that use the volume.
 	Others string
@@ -61,9 +61,9 @@ const (
 
 // Admit opens a volume for an NBD client, if its host may use the volume (F9).
 //
-// The volume's record lists the admitted hosts. Admit reads the record again once the volume is
-// attached here. From then on a host can be removed only through another attachment, which fences
-// this one. So while etcd does not answer, the list that was read for the last client is still valid.
+// The volume's record lists the admitted hosts. Admit reads the record again once the volume is attached here.
+// From then on, removing a host takes a new attachment, which fences this gateway's attachment. So if etcd does
+// not answer, Admit can safely use the list that it read for the previous client.
 func (s *Server) Admit(ctx context.Context, name string) (*Use, error) {
 	client, _ := nbd.ClientOf(ctx)
 	who := visitorOf(client)
@@ -84,7 +84,8 @@ func (s *Server) Admit(ctx context.Context, name string) (*Use, error) {
 		if err == nil {
 			since := v.Admission.Since
 			if err = s.makeRoom(ctx, name, &v, who); v.Admission.Since > since {
-				// This host has taken the place of others, so the gateway need not yield to anybody.
+				// This host has just replaced the previous hosts, so order any gateway that still has the
+				// volume to release it.
 				use.Want = gateway.Release{Cause: gateway.Ordered, By: who.Name}
 			}
 		} else if s.hosts.known(name) && block.KindOf(err) == block.Unavailable {
@@ -300,8 +301,9 @@ func (a adminAPI) ReleaseVolume(ctx context.Context, r *clusterpb.ReleaseVolumeR
 	if r.Host != "" && !v.Admission.HasName(r.Host) {
 		return a.one(ctx)(v, nil)
 	}
-	// The owner first ends its requests in flight. If the next host has connected since the check above, it
-	// only has to reconnect, because ReleaseHosts checks the host again.
+	// Detach first, so that the owner ends its requests in flight. If another host has replaced r.Host since
+	// the check above, the detach disconnects that new host. It can simply reconnect: ReleaseHosts checks the
+	// host's name again, and so does not cut it off.
 	if _, err := a.DetachVolume(ctx, &clusterpb.DetachVolumeRequest{Name: r.Name, Force: true}); err != nil {
 		return nil, err
 	}

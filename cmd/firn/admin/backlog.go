@@ -28,7 +28,8 @@ func (s *Server) backlog(ctx context.Context, groups []meta.GroupMeta, nodes []*
 	return backlogOf(groups, wanted, nodes, repairs), nil
 }
 
-// backlogOf is backlog, given the number of replicas that volumes want in each group.
+// backlogOf computes the result of Server.backlog. wanted maps each group to the number of replicas that its
+// volumes ask for.
 func backlogOf(groups []meta.GroupMeta, wanted map[block.GroupID]int, nodes []*clusterpb.Node,
 	repairs []*clusterpb.Repair) *clusterpb.Backlog {
 	draining, average := map[string]bool{}, map[block.NodeID]int64{}

@@ -107,8 +107,8 @@ func (a adminAPI) WarmCache(ctx context.Context, r *clusterpb.WarmCacheRequest) 
 	return out, warm(ctx, v, out, most, time.Now().Add(warmTime))
 }
 
-// warm reads the volume from offset out.Next, until its end, until out.WarmedBytes reaches most, or
-// until the given time.
+// warm reads the volume's data into the cache, starting at offset out.Next. It stops at the end of the volume,
+// when out.WarmedBytes reaches the byte limit, or at the deadline.
 func warm(ctx context.Context, v *gateway.Handle, out *clusterpb.WarmCacheResponse, most int64, until time.Time) error {
 	for out.Next < out.SizeBytes {
 		extents, err := v.Extents(ctx, nil, out.Next, out.SizeBytes-out.Next, warmExtents)

@@ -38,8 +38,8 @@ type answer[T any] struct {
 	err   error
 }
 
-// call runs start on l and waits for its result. If ctx ends first and the call succeeds later, the result
-// is passed to late, unless late is nil.
+// call runs start on l and waits for its result. If ctx ends first and the call succeeds afterwards, the result
+// goes to the callback late, which may be nil.
 func call[T any](ctx context.Context, l loop.Loop, start func(done func(T, error)), late func(T)) (T, error) {
 	answers := make(chan answer[T], 1)
 	l.Post(func() { start(func(v T, err error) { answers <- answer[T]{v, err} }) })

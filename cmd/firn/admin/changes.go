@@ -23,8 +23,9 @@ func (c changed) Map(ctx context.Context, from, to block.Chunk, done func([]bloc
 	c.Changes(ctx, c.since, from, to, done)
 }
 
-// OpenChanges returns a view of newer whose Extents are the ranges that have changed since older, a
-// snapshot of the same volume: see cluster.Attachment.Changes. The view need not be closed.
+// OpenChanges compares two snapshots of one volume. It returns a view of the newer one, whose Extents method
+// reports the ranges that have changed since the older one (see cluster.Attachment.Changes). The view need not
+// be closed.
 func (c *Catalog) OpenChanges(ctx context.Context, v meta.VolumeMeta, newer, older meta.Snapshot) (*gateway.Volume,
 	error) {
 	client := c.client.For(v.ID)

@@ -17,7 +17,8 @@ import (
 type wellness struct {
 	served servedReplicas
 	copies map[uint32][]wire.CopyHealth
-	// used is, for each volume, how many bytes of it are held by the groups in led.
+	// used is the number of bytes that each volume occupies in the groups whose leaders have reported usage.
+	// led is the set of those groups.
 	used     map[block.VolumeID]int64
 	led      map[block.GroupID]bool
 	cold     coldData

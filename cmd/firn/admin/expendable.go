@@ -39,7 +39,7 @@ func (s *Server) expendable(ctx context.Context, c *coldData) (out []named, busy
 
 // expend removes the oldest expendable snapshot that has no clients. It does nothing until the previous
 // snapshot's space is free, so that no more are removed than necessary. It reports whether it removed a
-// snapshot or is waiting to.
+// snapshot, or has one to remove once that space is free.
 func (a snapshotAPI) expend(ctx context.Context, c *coldData) (some bool, err error) {
 	all, busy, err := a.expendable(ctx, c)
 	if err != nil || busy {

@@ -86,7 +86,8 @@ func presentFiles(volume string, id block.VolumeID, notes meta.FilesMeta, now ti
 	return out
 }
 
-// fileSystems returns the shared file systems on those of the volumes whose servers have reported.
+// fileSystems returns the shared file systems on the given volumes. It skips volumes for which no file server
+// has reported.
 func (s *Server) fileSystems(ctx context.Context, volumes []*clusterpb.Volume) ([]*clusterpb.FileSystem, error) {
 	all, err := meta.ListFiles(ctx, s.store)
 	if err != nil || len(all) == 0 {

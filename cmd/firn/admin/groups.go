@@ -125,8 +125,9 @@ func (s servedReplicas) condition(groups []meta.GroupMeta) condition {
 	return c
 }
 
-// judge is like condition, but also fills seen.unused, so that unused groups do not count as stuck. A group
-// outlives its last volume, and then no I/O waits for its majority.
+// judge returns the condition of the groups, like servedReplicas.condition. It also fills seen.unused, so that
+// groups without volumes do not count as stuck. A group remains after its last volume is deleted, but no I/O
+// waits if it then loses its majority.
 func (s *Server) judge(ctx context.Context, seen *servedReplicas, groups []meta.GroupMeta) (condition, error) {
 	c := seen.condition(groups)
 	if len(c.stuck) == 0 {
@@ -256,8 +257,9 @@ func askAll[T any](ctx context.Context, s *Server, ids []block.NodeID,
 // readyAskTime bounds the requests to nodes for a readiness probe.
 const readyAskTime = 300 * time.Millisecond
 
-// groupsReady returns an error if a group selected by which is used by a volume and has no majority. It asks
-// the nodes which replicas they serve. A node that answers counts as alive even without a lease.
+// groupsReady checks the groups that pass the given filter. It returns an error if one of them is used by a
+// volume and has no majority. It asks the nodes which replicas they serve. A node that answers counts as alive
+// even without a lease.
 func (s *Server) groupsReady(ctx context.Context, which func(block.GroupID) bool) error {
 	live, err := meta.ListLive(ctx, s.store)
 	if err != nil {
