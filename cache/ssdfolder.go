@@ -77,7 +77,7 @@ func isLeftOver(name string) bool {
 }
 
 // RemoveSSD removes the SSD cache in a folder, if there is one, and then the folder if it is empty.
-// Kind Busy: a process uses the cache.
+// It fails with Busy if a process uses the cache.
 func RemoveSSD(fs vfs.FS, dir string) error {
 	if marked, err := isMarked(fs, dir); err != nil || !marked {
 		return err

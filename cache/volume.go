@@ -59,7 +59,8 @@ type Volume struct {
 	late      int           // successive checks that abandoned reads
 }
 
-// For returns the cache of an attachment that runs on l. now is the clock of l. Any goroutine may call For.
+// For returns the cache of an attachment that runs on l. The argument now is the clock of l. Any goroutine may call
+// For.
 func (c *Cache) For(l loop.Loop, now clock.Clock, s Source) *Volume {
 	v := &Volume{cache: c, mem: c.Memory, source: s, home: l, loop: c.Loop(l), clock: now}
 	v.readahead = readahead{of: v, ahead: c.Ahead, need: minReads}

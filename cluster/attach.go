@@ -52,8 +52,8 @@ func (c *Client) attach(t *attaching) {
 //
 //	acquire the owner key -> fence every group -> update etcd if a group is ahead -> wait -> export
 //
-// If a Fence is refused, or if a group has newer settings than the metadata store, attaching updates the
-// store and fences every group again.
+// If a Fence is refused, or if a group has newer settings than the catalog, attaching updates the
+// catalog and fences every group again.
 type attaching struct {
 	client *Client
 	ctx    context.Context
@@ -228,8 +228,8 @@ func (t *attaching) adopt(newest wire.VolumeRecord) {
 	}, t.fence)
 }
 
-// raiseGeneration copies a newer generation from a group to the metadata store. This is needed when the
-// store was restored from a backup older than the last snapshot. The groups refuse older generations.
+// raiseGeneration copies a newer generation from a group to the catalog. This is needed when etcd was restored from
+// a backup older than the last snapshot. The groups refuse older generations.
 func (t *attaching) raiseGeneration(newest block.Generation) {
 	t.meta("adopt a newer generation", func() error {
 		v, err := meta.RaiseGeneration(t.ctx, t.client.cfg.Store, t.id, t.nonce, newest)

@@ -184,7 +184,7 @@ func TestForcedOwnerHearsOfIt(t *testing.T) {
 	_ = a
 }
 
-// TestStoreBehind: the groups know a higher epoch than the store, which was restored from a backup.
+// TestStoreBehind: the groups know a higher epoch than the catalog, which was restored from a backup.
 // The new owner takes a still higher epoch, and waits.
 func TestStoreBehind(t *testing.T) {
 	s := newScripted(t, 1<<30)
@@ -222,7 +222,7 @@ func TestSettingsOfADeadOwnerAreAdopted(t *testing.T) {
 	}
 }
 
-// TestLeaseLost: after the store has forgotten the lease, the owner key is written again with the
+// TestLeaseLost: after etcd has forgotten the lease, the owner key is written again with the
 // same epoch, and the attachment continues.
 func TestLeaseLost(t *testing.T) {
 	s := newScripted(t, 1<<30)
@@ -242,7 +242,7 @@ func TestLeaseLost(t *testing.T) {
 }
 
 // TestAnotherWasHereMeanwhile: while a write was in flight, another gateway had the volume. Then
-// the store was restored from a backup that still names this gateway. The write must not be resent
+// etcd was restored from a backup that still names this gateway. The write must not be resent
 // over the other gateway's newer data, and the next owner gets the volume.
 func TestAnotherWasHereMeanwhile(t *testing.T) {
 	s := newScripted(t, 1<<30)
@@ -271,7 +271,7 @@ func TestAnotherWasHereMeanwhile(t *testing.T) {
 	}
 }
 
-// TestForcedWhileTheStoreHardlyAnswers: the lease is alive but the owner key is gone, and the store
+// TestForcedWhileTheStoreHardlyAnswers: the lease is alive but the owner key is gone, and etcd
 // does not say who owns the volume. Then only leaders are trusted (F4).
 func TestForcedWhileTheStoreHardlyAnswers(t *testing.T) {
 	s := newScripted(t, 1<<30)
@@ -312,7 +312,7 @@ func TestEndedBeforeItIsWatched(t *testing.T) {
 	}
 }
 
-// TestDeletedVolume: tombstones in the groups together with a missing volume in the store end the
+// TestDeletedVolume: tombstones in the groups together with a missing volume in the catalog end the
 // attachment. A missing volume alone does not.
 func TestDeletedVolume(t *testing.T) {
 	s := newScripted(t, 1<<30)
@@ -416,7 +416,7 @@ func TestForcedWhileAttaching(t *testing.T) {
 	}
 }
 
-// TestCloseAsTheStoreComesBack: the store answers again before the lease has ended, while the
+// TestCloseAsTheStoreComesBack: etcd answers again before the lease has ended, while the
 // gateway still believes that it is away. The owner key must be deleted anyway, so that the volume
 // is free.
 func TestCloseAsTheStoreComesBack(t *testing.T) {

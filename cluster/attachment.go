@@ -400,7 +400,7 @@ func (a *Attachment) end(err error) {
 	}
 }
 
-// Close ends the attachment and removes the owner key. done is called when others can take the
+// Close ends the attachment and removes the owner key. The callback done is called when others can take the
 // volume, or with an error if the key will only vanish with its lease.
 func (a *Attachment) Close(done func(error)) {
 	c := a.client

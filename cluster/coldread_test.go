@@ -25,7 +25,7 @@ func (s *scripted) readers() (nodes []block.NodeID) {
 func TestTroubledNodesAreLeft(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	var well block.NodeID // the only one that reaches the store
+	var well block.NodeID // the only one that reaches the object store
 	var waiting []asked
 	var late time.Duration
 	s.script = func(q asked) bool {

@@ -22,9 +22,9 @@ func (c *Client) StoreProblem() error {
 	return c.session.Term().Problem
 }
 
-// NodeHealth asks a node for its health. It is called on the loop, and calls done there once. Kind
-// Unavailable when the node is unknown, or does not answer within a second or before ctx ends;
-// Unsupported when it is too old to report health.
+// NodeHealth asks a node for its health. Call it on the loop. It calls done once, also on the loop. It fails with
+// Unavailable if the node is unknown, if the node does not answer within a second, or if ctx ends first. It fails
+// with Unsupported if the node's build is too old to report health.
 func (c *Client) NodeHealth(ctx context.Context, id block.NodeID, done func(wire.NodeHealth, error)) {
 	askNode(c, ctx, id, &wire.Request{Kind: wire.ReqHealth}, wire.DecodeHealth, done)
 }

@@ -31,7 +31,7 @@ func (a *Attachment) Map(ctx context.Context, from, to block.Chunk, done func([]
 
 // Changes is like Map, but reports the changes since an older snapshot. Hole means unchanged, and Data means
 // written since. Zero means zeroed since, or beyond the end of the older snapshot. The receiver must be a
-// view of a snapshot, or an attachment without changes in flight. Kind NotFound: a snapshot was removed.
+// view of a snapshot, or an attachment without changes in flight. It fails with NotFound if a snapshot was removed.
 func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to block.Chunk,
 	done func([]block.Extent, error)) {
 	answered := func(got []block.Extent, err error) {

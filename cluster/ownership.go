@@ -10,7 +10,7 @@ import (
 
 // refuted ends the attachment after a group has answered that it holds another attachment's epoch, or that
 // the volume was deleted. Epochs only rise, and an attachment never takes a new one. So the attachment is
-// over, whatever the metadata store says: the store may have been restored from a backup that still names
+// over, whatever the catalog says: etcd may have been restored from a backup that still names
 // this gateway. Pending operations must not be resent, since they could overwrite the new owner's data.
 func (a *Attachment) refuted() {
 	c := a.client
@@ -30,7 +30,7 @@ func (a *Attachment) refuted() {
 }
 
 // checkOwner checks whether this attachment still owns the volume. If the owner key was deleted
-// because its lease expired, checkOwner writes the key again. While the store does not answer,
+// because its lease expired, checkOwner writes the key again. While etcd does not answer,
 // checkOwner retries, and I/O follows the rules for an attachment without a valid lease (F4).
 func (a *Attachment) checkOwner() {
 	a.lease = 0
@@ -164,7 +164,7 @@ func (c *Client) holds(id block.VolumeID, nonce block.Nonce) bool {
 	return a != nil && a.owner.Nonce == nonce || t != nil && t.nonce == nonce
 }
 
-// releaseLater schedules a retry if the removal of an owner key failed. If the store becomes
+// releaseLater schedules a retry if the removal of an owner key failed. If etcd becomes
 // reachable again before the lease expires, the key would otherwise stay.
 func (c *Client) releaseLater(err error) {
 	if err != nil {
@@ -172,11 +172,11 @@ func (c *Client) releaseLater(err error) {
 	}
 }
 
-// releaseStale releases volumes that the metadata store lists as owned by this gateway, but that are
+// releaseStale releases volumes that the catalog lists as owned by this gateway, but that are
 // not attached here.
 //
 // Nobody else may remove an owner key that this process's lease keeps alive (F6). Such a key can be left over because
-// the store did not answer when the attachment ended, or because the store was restored from a backup. releaseStale
+// etcd did not answer when the attachment ended, or because etcd was restored from a backup. releaseStale
 // also releases the volumes that an earlier process using this folder left behind: until they are released, they cannot
 // be removed or shrunk. Once the current process is registered, the earlier process has certainly ended.
 //
@@ -207,8 +207,8 @@ func (c *Client) releaseStale() {
 	})
 }
 
-// claim records that the metadata store lists this gateway as a volume's owner, under a given nonce. The field told is
-// a sequence number. It distinguishes two claims with the same nonce, since the store may list a nonce again.
+// claim records that the catalog lists this gateway as a volume's owner, under a given nonce. The field told is
+// a sequence number. It distinguishes two claims with the same nonce, since the catalog may list a nonce again.
 type claim struct {
 	nonce block.Nonce
 	told  uint64

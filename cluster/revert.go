@@ -292,7 +292,7 @@ func (r *reverting) pause() {
 	var err error
 	c.loop.Do(loop.Meta, func() {
 		_, err = meta.UpdateVolume(r.ctx, c.cfg.Store, id, nonce, func(v *meta.VolumeMeta) error {
-			if v.Settings == settings { // otherwise the store was restored, and has another revert or none
+			if v.Settings == settings { // otherwise etcd was restored, and has another revert or none
 				v.Revert = &now
 			}
 			return nil

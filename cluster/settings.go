@@ -29,7 +29,7 @@ type Settings struct {
 }
 
 // StartSettings changes a volume's settings. Only the owner may do that (F8), so if the volume is not
-// attached, this process attaches it for the change. done is called on the loop when the new settings
+// attached, this process attaches it for the change. The callback done is called on the loop when the new settings
 // apply everywhere. Errors are of kind Invalid, Busy (another gateway owns the volume), NotFound,
 // ReadOnly (for a shrink), Unavailable or Canceled.
 //

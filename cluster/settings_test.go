@@ -20,7 +20,7 @@ func (s *scripted) change(want Settings) *outcome {
 	return o
 }
 
-// TestGrow: the groups get the new size first, then the store, then clients (F8).
+// TestGrow: the groups get the new size first, then the catalog, then clients (F8).
 func TestGrow(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
@@ -146,7 +146,7 @@ func (s *scripted) writeHeld(a *Attachment) (w *outcome, held *asked) {
 }
 
 // TestShrink: new I/O beyond the end is refused, operations in flight there finish, the rest is
-// zeroed, then the groups get the new size, and then the store.
+// zeroed, then the groups get the new size, and then the catalog.
 func TestShrink(t *testing.T) {
 	const old, size = 64<<20 + 8192, 21<<20 + 4096
 	s := newScripted(t, old)
@@ -275,7 +275,7 @@ func TestSettingsRefused(t *testing.T) {
 	}
 }
 
-// TestSettingsSurviveTheStore: while the store is away the change waits. It finishes when the store
+// TestSettingsSurviveTheStore: while etcd is away the change waits. It finishes when etcd
 // is back.
 func TestSettingsSurviveTheStore(t *testing.T) {
 	s := newScripted(t, 1<<30)

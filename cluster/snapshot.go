@@ -75,7 +75,7 @@ func (a *Attachment) canTake() error {
 	return nil
 }
 
-// begin records in the metadata store that the volume's current generation has ended. Until the store has
+// begin records in the catalog that the volume's current generation has ended. Until the catalog has
 // recorded that, no change may carry the next generation. Otherwise, after a crash, the next owner would write
 // into the snapshot.
 func (t *taking) begin() {

@@ -130,8 +130,8 @@ func TestSpreadSharesItsMirror(t *testing.T) {
 	}
 }
 
-// TestSpreadGivesBack: the store did not answer when a volume was closed, so its owner key stayed.
-// The client that has the volume removes the key once the store is back.
+// TestSpreadGivesBack: etcd did not answer when a volume was closed, so its owner key stayed.
+// The client that has the volume removes the key once etcd is back.
 func TestSpreadGivesBack(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	_, second := s.spread()

@@ -55,7 +55,7 @@ type Backend interface {
 	// never extends beyond the range. The caller owns the slice. ctx works as in Read.
 	Map(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error))
 
-	// Close ends the attachment. Operations in flight fail with kind Canceled. done is called when
+	// Close ends the attachment. Operations in flight fail with kind Canceled. The callback done is called when
 	// other gateways can attach the volume.
 	Close(done func(error))
 }

@@ -100,7 +100,7 @@ type Surroundings interface {
 	Ask(ctx context.Context, gateway string, r Release, done func(a Answer, clients int, err error))
 	// Attach fences the volume for this gateway (F1). The Cache may be nil.
 	Attach(done func(Backend, Cache, error))
-	// End disconnects the clients that r applies to. done is called when their operations in flight
+	// End disconnects the clients that r applies to. The callback done is called when their operations in flight
 	// have ended, or after a time limit. For Moved, an error of kind Denied means that the client has a
 	// newer connection here.
 	End(r Release, done func(error))
@@ -588,8 +588,8 @@ func (o *Ownership) leave() {
 	})
 }
 
-// Close refuses new uses and releases the volume, even if it is in use. done is called when the volume is no
-// longer attached here.
+// Close refuses new uses and releases the volume, even if it is in use. The callback done is called when the volume
+// is no longer attached here.
 func (o *Ownership) Close(done func()) {
 	defer o.show()
 	o.closed = true

@@ -232,8 +232,8 @@ func (g *Gateway) openAs(name string) (block.Geometry, bool) {
 	return block.Geometry{}, false
 }
 
-// Open returns a use of the volume with that name, and attaches the volume here if necessary. Kinds
-// of errors: NotFound, Busy (the text names the gateway that has it), Unavailable, Canceled.
+// Open returns a use of the volume with that name, and attaches the volume here if necessary. It can fail with
+// NotFound, Busy (the text names the gateway that has the volume), Unavailable or Canceled.
 func (g *Gateway) Open(ctx context.Context, name string) (*Handle, error) {
 	return g.OpenFor(ctx, name, Use{})
 }

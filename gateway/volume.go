@@ -139,7 +139,7 @@ func (v *Volume) end(err error) {
 	}
 }
 
-// Detach ends the attachment. Call it on the loop. Operations in flight fail. done is called when
+// Detach ends the attachment. Call it on the loop. Operations in flight fail. The callback done is called when
 // other gateways can attach the volume.
 func (v *Volume) Detach(done func(error)) {
 	err := block.Errorf(block.Canceled, "volume %q was detached", v.Geometry().Name)

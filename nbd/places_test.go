@@ -10,7 +10,8 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// serveHosts serves a volume. from returns a connection that seems to come from another host.
+// serveHosts serves a volume. It returns a function, from, that makes a connection that seems to come from another
+// host.
 func serveHosts(t *testing.T, opt nbd.Options) (from func(host string) *raw) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

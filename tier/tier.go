@@ -196,7 +196,7 @@ func (s *Store) Put(ctx context.Context, name string, c *block.ColdChunk) ([]blo
 const tries = 2
 
 // Read returns the blocks of each frame. The frames must be adjacent in the object. Read returns
-// exactly what Put stored, or fails. Kind Corrupt means that the store is the right one and returns
+// exactly what Put stored, or fails. An error of kind Corrupt means that the store is the right one and returns
 // the same wrong bytes each time, so the data are lost.
 func (s *Store) Read(ctx context.Context, name string, frames []block.ColdFrame) ([][]byte, error) {
 	path, err := s.path(name)

@@ -174,7 +174,7 @@ func (n *node) obey(g meta.GroupMeta) {
 	}
 }
 
-// write repeats a write to the store until it succeeds or has nothing to change.
+// write repeats a write to the catalog until it succeeds or has nothing to change.
 func (n *node) write(do func() error) {
 	var err error
 	n.loop.Do(loop.Meta, func() { err = do() }, func() {

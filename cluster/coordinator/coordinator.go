@@ -23,7 +23,7 @@
 //
 // Steps outside the catalog (CmdDelete, CmdDrop) are idempotent. They happen only for volumes in state Deleting
 // and snapshots in state SnapshotRemoving. A volume or snapshot stays in that state until it is removed, with
-// one exception. After the store was restored from a backup, it may learn of a clone that still needs the
+// one exception. After etcd was restored from a backup, the catalog may learn of a clone that still needs the
 // volume or snapshot, and the removal is then undone.
 package coordinator
 
@@ -55,8 +55,8 @@ const (
 	// hintPatience is how long to wait at most for the mirrors of the catalog to show the result of a step.
 	hintPatience = 2 * time.Second
 	// settleTime is how long a coordinator waits before it assigns groups to volumes, after its
-	// election or after the store was restored from a backup. It does not wait if there are no groups
-	// yet. During the wait, the groups' leaders add the missing records to the store. Without the wait, a
+	// election or after etcd was restored from a backup. It does not wait if there are no groups
+	// yet. During the wait, the groups' leaders add the missing records to the catalog. Without the wait, a
 	// volume that got its groups after the backup was taken would be assigned different groups.
 	settleTime = 8 * time.Second
 	// relistEvery is how often the mirrors list all their keys again, in case a watch has missed a change.
@@ -207,7 +207,7 @@ func (c *Coordinator) Start(ctx context.Context) {
 func (c *Coordinator) Leading() bool { return c.lead != nil }
 
 // Stop ends the candidacy and releases the election key, so that another candidate can be elected at once. It
-// calls done when the store has answered or the request has failed.
+// calls done when etcd has answered or the request has failed.
 func (c *Coordinator) Stop(done func()) {
 	if c.stopped {
 		c.cfg.Loop.Post(done)

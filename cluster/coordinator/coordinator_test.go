@@ -270,7 +270,7 @@ func TestDeletionsPassByGroupsWithoutAMajority(t *testing.T) {
 	}
 }
 
-// TestADeletionThatARestoreUndidIsNotCarriedOut: the store was restored to a time before the
+// TestADeletionThatARestoreUndidIsNotCarriedOut: etcd was restored to a time before the
 // deletion, and no group had received it. The volume exists again and may be in use.
 func TestADeletionThatARestoreUndidIsNotCarriedOut(t *testing.T) {
 	c := newCluster(t, 15, 3)
@@ -465,7 +465,7 @@ func TestACrashAtEveryStep(t *testing.T) {
 	}
 }
 
-// TestFaultsEverywhere: nodes are killed, paused and cut off, the store becomes unavailable, and
+// TestFaultsEverywhere: nodes are killed, paused and cut off, etcd becomes unavailable, and
 // calls fail before or after they take effect. When the faults end, everything recovers.
 func TestFaultsEverywhere(t *testing.T) {
 	seeds := uint64(60)
@@ -534,7 +534,7 @@ func TestFaultsEverywhere(t *testing.T) {
 	}
 }
 
-// TestLosersCampaignAtOnePace: a candidate that has lost many campaigns calls the store as often as
+// TestLosersCampaignAtOnePace: a candidate that has lost many campaigns calls etcd as often as
 // one that has lost a single one.
 func TestLosersCampaignAtOnePace(t *testing.T) {
 	c := newCluster(t, 11, 3)
@@ -561,7 +561,7 @@ func TestLosersCampaignAtOnePace(t *testing.T) {
 	}
 }
 
-// TestNoLayoutsAfterARestore: the store is restored to a time before a volume got its groups, and
+// TestNoLayoutsAfterARestore: etcd is restored to a time before a volume got its groups, and
 // others immediately raise its revision above the last one seen (as `etcdctl snapshot restore
 // --bump-revision` does). The volume must not get other groups before those that hold its data can
 // report it.

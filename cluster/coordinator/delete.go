@@ -68,8 +68,8 @@ func (w *view) dead(id block.GroupID) bool {
 	return known && well == 0
 }
 
-// unlisted reports whether a group is missing from the store although all nodes are alive. A group's leader
-// would add the missing record. So if the group stays missing, it never had a leader: a restore of the store
+// unlisted reports whether a group is missing from the catalog although all nodes are alive. A group's leader
+// would add the missing record. So if the group stays missing, it never had a leader: a restore of etcd
 // erased it before its first election. Such a group holds no data, and will never answer.
 func (l *leadership) unlisted(id block.GroupID) bool {
 	for n := range l.view.nodes {
@@ -90,8 +90,8 @@ func (d *deletion) confirmed(l *leadership) {
 // deleting reports whether a deletion is still in progress.
 func (l *leadership) deleting(d *deletion) bool { return !l.over && l.deletes[d.id()] == d }
 
-// endDeletion stops the deletion of a volume or snapshot that is gone, or that exists again because the
-// store was restored from a backup. The deletion must not be sent to any more groups.
+// endDeletion stops the deletion of a volume or snapshot that is gone, or that exists again because etcd was
+// restored from a backup. The deletion must not be sent to any more groups.
 func (l *leadership) endDeletion(id block.VolumeID) {
 	if d := l.deletes[id]; d != nil {
 		d.cancel()
@@ -101,7 +101,7 @@ func (l *leadership) endDeletion(id block.VolumeID) {
 
 // tell sends a deletion to a group. If the group does not answer in time, because it has no majority, it goes
 // to the end of the queue so that other groups do not wait for it. There is one exception, for the deletion of
-// a whole volume: the group is skipped if it was missing from the store (see leadership.unlisted) both before
+// a whole volume: the group is skipped if it was missing from the catalog (see leadership.unlisted) both before
 // the request and after the time-out.
 func (l *leadership) tell(u untold) {
 	d := u.deletion

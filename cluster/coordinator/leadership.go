@@ -36,13 +36,13 @@ type leadership struct {
 	away      map[block.NodeID]clock.Instant  // when this coordinator first saw the node down
 	unused    map[block.GroupID]clock.Instant // when this coordinator first found no volume in the group
 	settled   clock.Instant                   // when layout changes may begin; 0: unknown yet
-	complete  clock.Instant                   // when the store will list all clones; 0: a group has no majority
+	complete  clock.Instant                   // when the catalog will list all clones; 0: a group has no majority
 	restored  int                             // the sum of the mirrors' Restored counts
 	telling   int                             // groups currently processing a deletion
 	measure   measure
-	// informed is true once all groups have had a chance to add missing records to the store. That is counted
-	// from the election or from the store's last restore, whichever is later. From then on, a volume that the
-	// store shows in its first generation has never had a snapshot, and so has no clones.
+	// informed is true once all groups have had a chance to add missing records to the catalog. That is counted
+	// from the election or from etcd's last restore, whichever is later. From then on, a volume that the
+	// catalog shows in its first generation has never had a snapshot, and so has no clones.
 	informed bool
 }
 
@@ -234,14 +234,15 @@ func (l *leadership) work() {
 	}
 }
 
-// isSettled reports whether the groups have had time to add any missing volumes and groups to the store.
+// isSettled reports whether the groups' leaders have had time to re-create any records of volumes and groups that
+// the catalog lacks, as it may after a restore of etcd.
 func (l *leadership) isSettled() bool {
 	restored, now := 0, l.c.cfg.Loop.Now()
 	for _, m := range l.mirrors {
 		restored += m.Restored()
 	}
 	if l.settled == 0 || restored > l.restored {
-		// The store may have been restored to a time before there were any groups.
+		// The catalog may have been restored to a time before there were any groups.
 		wait := restored > l.restored
 		for _, g := range l.view.groups {
 			wait = wait || g.Created()
@@ -284,7 +285,7 @@ func (l *leadership) step(what string, run func() error, arrived func() bool) {
 			l.arrived = arrived
 			l.c.cfg.Loop.After(hintPatience, func() {
 				if !l.over && l.busy && !arrived() {
-					l.relist() // the watch event was lost, or the store was restored
+					l.relist() // the watch event was lost, or etcd was restored
 					l.free()
 				}
 			})

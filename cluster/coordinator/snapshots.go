@@ -33,9 +33,9 @@ func (l *leadership) snapshotsChanged(kv meta.KV) error {
 }
 
 // dropSnapshots removes the snapshots that are due for removal. It keeps a snapshot whose gateway died while
-// taking it: if the store was restored from a backup, the snapshot may in fact be finished and have clones.
+// taking it: if etcd was restored from a backup, the snapshot may in fact be finished and have clones.
 // Such a snapshot becomes ready once the volume has a new owner, because that owner fences all groups with a
-// higher generation before its first write. The parameter complete is true if the store is known to list all
+// higher generation before its first write. The parameter complete is true if the catalog is known to list all
 // clones. No deletion starts without that.
 func (l *leadership) dropSnapshots(complete bool) {
 	ids := make([]block.VolumeID, 0, len(l.view.snapshots))
@@ -68,7 +68,7 @@ func (l *leadership) dropSnapshots(complete bool) {
 	}
 }
 
-// hasAllClones reports whether the store certainly lists all clones. After a restore from a backup,
+// hasAllClones reports whether the catalog certainly lists all clones. After a restore from a backup,
 // each group reports the clones that the backup lacks as soon as it has a leader.
 func (l *leadership) hasAllClones() bool {
 	now := l.c.cfg.Loop.Now()

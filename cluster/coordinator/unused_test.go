@@ -105,7 +105,7 @@ func TestNoVolumeGetsAGroupThatEnds(t *testing.T) {
 }
 
 // TestNoVolumeGetsAGroupThatHasEnded: a coordinator that does not see the end of a group, because the
-// store is slow, gives it no volume.
+// catalog is slow, gives it no volume.
 func TestNoVolumeGetsAGroupThatHasEnded(t *testing.T) {
 	c := newCluster(t, 23, 3)
 	old := c.create(10*gib, 3)

@@ -75,7 +75,7 @@ func (db *DB) refresh() {
 }
 
 // Create adds a replica. Until its first checkpoint is flushed, it exists only in memory and
-// DurablyApplied is 0. Kind Exists.
+// DurablyApplied is 0. Create fails with Exists if the replica is already on this disk.
 func (db *DB) Create(key seglog.ReplicaKey, c Creation) (*Replica, error) {
 	if db.replicas[key] != nil {
 		return nil, block.Errorf(block.Exists, "replica %d of group %d is on this disk already", key.Replica, key.Group)

@@ -142,7 +142,7 @@ func (id ChunkID) Range() (from, to []byte) {
 		appendExtentPrefix(nil, 0, id.Volume, id.Chunk+1, 0)[headLen-1:]
 }
 
-// Head accepts records of HeadRange. Kinds Corrupt, Unsupported.
+// Head accepts records of HeadRange. It fails with Corrupt or Unsupported if it cannot use a record.
 func (c *Copy) Head(recs []Record) error {
 	for _, rec := range recs {
 		if err := c.head(appendLocal(nil, 0, rec.Key), rec.Value); err != nil {
@@ -210,8 +210,8 @@ func (v *volume) loadMarker(g block.Generation, s span, key []byte) error {
 }
 
 // HeadDone checks the head records and returns the replica's state after the copy: its applied index
-// and term, and the encoded members. Kinds Corrupt, Unsupported; Unavailable if the view is older than
-// the replica's state.
+// and term, and the encoded members. It fails with Corrupt or Unsupported if it cannot use the records, and with
+// Unavailable if the view is older than the replica's state.
 func (c *Copy) HeadDone() (index, term uint64, conf []byte, err error) {
 	r, g := c.r, c.group
 	if g == nil {

@@ -11,8 +11,10 @@ import (
 )
 
 // StartCheckpoint freezes the state at Applied and returns the job that merges it into the store.
-// The checkpoint is not durable until a flush has completed. That flush must start after Job.Finish. StartCheckpoint
-// returns nil if nothing was applied since the last checkpoint, or if a job of this replica is in flight.
+// The checkpoint is not durable until a flush has completed. That flush must start after Job.Finish.
+// StartCheckpoint returns nil if a job of this replica is in flight, if the replica was removed, or if there is
+// nothing to merge. There is nothing to merge if the store already has the replica and, since the last checkpoint,
+// no entry was applied and no extent, range marker or volume record changed.
 func (r *Replica) StartCheckpoint() *Job {
 	if r.busy || r.removed || r.catalog && r.entries == 0 && r.updates == 0 && len(r.dirty) == 0 {
 		return nil

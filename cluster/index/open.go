@@ -9,8 +9,8 @@ import (
 )
 
 // Open loads from a store everything that the index keeps in memory: volume and group records, range markers,
-// chunk versions and live bits. It blocks, and is called before the Loop runs. Kinds Corrupt, Unsupported,
-// and those of the store's errors.
+// chunk versions and live bits. It blocks, and is called before the Loop runs. It can fail with Corrupt, with
+// Unsupported, or with an error from the store.
 func Open(store Store, opts Options) (*DB, error) {
 	db := &DB{store: store, opts: opts, replicas: make(map[seglog.ReplicaKey]*Replica)}
 	db.refresh()

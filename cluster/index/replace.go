@@ -67,7 +67,7 @@ func (c *Copy) Ended() bool { return c.ended }
 // needed because removed snapshots keep their extents until they are swept.
 const maxChunkRecords = 512 * block.BlocksPerChunk
 
-// Extents accepts records of a chunk's extents, in order. Kind Corrupt.
+// Extents accepts records of a chunk's extents, in order. It fails with Corrupt if the records are invalid.
 func (c *Copy) Extents(id ChunkID, recs []Record) error {
 	for _, k := range c.chunks {
 		if k.id != id {

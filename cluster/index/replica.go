@@ -17,7 +17,7 @@ type Creation struct {
 	// Conf is the encoded membership, which includes the counter of replica ids. This package does
 	// not interpret it.
 	Conf []byte
-	// Era is part of every Version.
+	// Era is the group's era: see Replica.Era.
 	Era uint16
 }
 
@@ -84,7 +84,8 @@ func (r *Replica) DurablyApplied() uint64 { return r.durable }
 // Conf returns the current membership, encoded. The caller must not change it.
 func (r *Replica) Conf() []byte { return r.group.conf }
 
-// Era returns the era of the replica's versions.
+// Era returns the group's era: the number in the upper 16 bits of each of its versions, above the Raft index (S4).
+// A version of a higher era is newer than any of a lower era, whatever their Raft indexes are.
 func (r *Replica) Era() uint16 { return r.group.era }
 
 // Feature returns the group's feature level.

@@ -12,7 +12,7 @@ type Store interface {
 	// Commit makes the batch visible. It does not wait for a sync, but may wait for room. The batch
 	// must not be used afterwards.
 	Commit(Batch) error
-	// Flush returns once all batches committed before the call are durable. Kind NoSpace if the file
+	// Flush returns once all batches committed before the call are durable. It fails with NoSpace if the file
 	// system is full: committed batches then stay visible, and a later Flush makes them durable.
 	Flush() error
 	// Snapshot returns a view of what is visible now. It is valid until its Close.

@@ -180,7 +180,7 @@ func (p Place) forward(n uint16) Place {
 
 // object is a cold object that a chunk's extents may point at.
 type object struct {
-	number uint32 // unique within the chunk, never reused
+	number uint32 // unique among the chunk's objects; numbers wrap after 2^32 entries (see Storage.Taken)
 	blocks uint16 // number of blocks that it holds
 	bytes  uint64 // its size in the object store
 	name   string

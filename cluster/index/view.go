@@ -8,8 +8,9 @@ import (
 )
 
 // Record is one record of a replica as it is sent to another replica. Key and Value are as in
-// docs/format/index.md, except that Key lacks the local id and so begins with its kind. All extents have
-// kindExtent, and their places are those of the sender's disk.
+// docs/format/index.md, except that Key lacks the local id and so begins with its kind. Every extent is sent with
+// kindExtent in its key, even one that is stored as kindOlder. The locations in an extent refer to the sender's
+// disk.
 type Record struct {
 	Key, Value []byte
 }
@@ -63,7 +64,7 @@ func copied(kind byte) bool {
 
 // Scan returns the records with keys in [from, to), in order. It returns as many as fit into maxBytes, but
 // always includes the first. next is the key at which to continue, or nil at the end. Scan blocks and may be
-// called off the Loop. Kind Invalid for a range that is not sent to other replicas.
+// called off the Loop. It fails with Invalid for a range that is not sent to other replicas.
 func (v *View) Scan(from, to []byte, maxBytes int) (recs []Record, next []byte, err error) {
 	if len(from) == 0 || len(to) == 0 || len(from) > extentLen || len(to) > extentLen || bytes.Compare(from, to) >= 0 ||
 		!copied(from[0]) || from[0] < kindLive && to[0] > kindLive ||
@@ -96,7 +97,8 @@ func appendLocal(dst []byte, l localID, key []byte) []byte {
 
 // Place returns the location and the CRCs of part of an extent. The part begins skip blocks into the extent
 // and is count blocks long. key is the extent's key as in a Record. Place blocks and may be called off the
-// Loop. Kinds NotFound, Invalid.
+// Loop. It fails with NotFound if there is no such extent, and with Invalid if the key is malformed, or if the part
+// is empty, exceeds the extent or is not stored as plain blocks on this disk.
 func (v *View) Place(key []byte, skip, count uint8) (at seglog.Location, crcs []uint32, err error) {
 	full := appendLocal(nil, v.local, key)
 	k, ok := decodeExtentKey(full)

@@ -162,7 +162,7 @@ func InviteHost(ctx context.Context, s Store, id block.VolumeID, host string) (V
 	})
 }
 
-// JoinHost adds an invited host to those that use the volume. Kind Denied: it is not invited.
+// JoinHost adds an invited host to those that use the volume. It fails with Denied if the host is not invited.
 func JoinHost(ctx context.Context, s Store, id block.VolumeID, h Host) (VolumeMeta, error) {
 	return changeAdmission(ctx, s, id, func(v *VolumeMeta, _ KV) error {
 		switch {

@@ -151,7 +151,7 @@ func ListGateways(ctx context.Context, s Store) ([]GatewayMeta, error) {
 	return list(ctx, s, GatewaysPrefix, DecodeGateway)
 }
 
-// GetGroup returns a group. Kind NotFound if there is none with that id.
+// GetGroup returns a group. It fails with NotFound if there is none with that id.
 func GetGroup(ctx context.Context, s Store, id block.GroupID) (GroupMeta, error) {
 	kv, err := s.Get(ctx, GroupKey(id))
 	if err != nil {
@@ -163,7 +163,7 @@ func GetGroup(ctx context.Context, s Store, id block.GroupID) (GroupMeta, error)
 	return DecodeGroup(kv)
 }
 
-// GetVolume returns a volume in any state. Kind NotFound if there is none with that id.
+// GetVolume returns a volume in any state. It fails with NotFound if there is none with that id.
 func GetVolume(ctx context.Context, s Store, id block.VolumeID) (VolumeMeta, error) {
 	v, _, err := readVolume(ctx, s, id)
 	return v, err
@@ -182,7 +182,7 @@ func readVolume(ctx context.Context, s Store, id block.VolumeID) (VolumeMeta, KV
 }
 
 // FindVolume returns the volume with that name. It ignores case, and does not find volumes that are being
-// deleted. Kind NotFound if there is none.
+// deleted. It fails with NotFound if there is none.
 func FindVolume(ctx context.Context, s Store, name string) (VolumeMeta, error) {
 	v, _, err := findVolume(ctx, s, name)
 	return v, err

@@ -112,7 +112,7 @@ func (m *BackupsMeta) Report(r Backup, now time.Time) {
 	m.Stores = append(m.Stores, b)
 }
 
-// ChangeBackups changes the notes about a volume's backups. change may be called several times. Kind
+// ChangeBackups changes the notes about a volume's backups. change may be called several times. It fails with
 // NotFound if there is no such volume.
 func ChangeBackups(ctx context.Context, s Store, volume block.VolumeID, change func(*BackupsMeta)) error {
 	return attempt(ctx, "note a backup", func() (bool, error) {

@@ -151,7 +151,7 @@ func checkSource(ctx context.Context, s Store, at Storage, groups []GroupMeta) e
 		at.Node, names)
 }
 
-// FindStorage returns the node with that id or, if disk is not zero, the one that has the disk. Kind
+// FindStorage returns the node with that id or, if disk is not zero, the one that has the disk. It fails with
 // NotFound if there is none.
 func FindStorage(ctx context.Context, s Store, node block.NodeID, disk block.DiskID) (NodeMeta, error) {
 	nodes, err := ListNodes(ctx, s)

@@ -69,7 +69,7 @@ func (c *ISCSIConfig) take(kv KV) error {
 	return nil
 }
 
-// Target returns a target. Kind NotFound if there is none with that name.
+// Target returns a target. It fails with NotFound if there is none with that name.
 func (c *ISCSIConfig) Target(name string) (*ISCSITarget, error) {
 	if t := c.Targets[name]; t != nil {
 		return t, nil
@@ -79,7 +79,7 @@ func (c *ISCSIConfig) Target(name string) (*ISCSITarget, error) {
 		name)
 }
 
-// Account returns an account. Kind NotFound if there is none with that name.
+// Account returns an account. It fails with NotFound if there is none with that name.
 func (c *ISCSIConfig) Account(name string) (*ISCSIAccount, error) {
 	if a := c.Accounts[name]; a != nil {
 		return a, nil
@@ -178,7 +178,7 @@ func without(list []string, one string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return s == one })
 }
 
-// CreateISCSITarget creates a target that has no LUNs yet. rules say which initiators it admits. Kind
+// CreateISCSITarget creates a target that has no LUNs yet. rules say which initiators it admits. It fails with
 // Exists if the name is taken.
 func CreateISCSITarget(ctx context.Context, s Store, name string, rules ...ISCSIRule) (out ISCSITarget, err error) {
 	if err := CheckISCSITargetName(name); err != nil {
@@ -227,7 +227,7 @@ func RemoveISCSITarget(ctx context.Context, s Store, name string) error {
 // AnyLUN makes AddISCSILUN choose the lowest free LUN.
 const AnyLUN = -1
 
-// AddISCSILUN adds a volume to a target, under a given LUN or AnyLUN. Kind Exists if the LUN is
+// AddISCSILUN adds a volume to a target, under a given LUN or AnyLUN. It fails with Exists if the LUN is
 // taken or the volume is already in the target.
 func AddISCSILUN(ctx context.Context, s Store, target string, id block.VolumeID,
 	number int) (out ISCSITarget, lun uint16, err error) {

@@ -8,7 +8,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// CreateISCSIAccount creates an account that is not assigned to any target yet. Kind Exists if the
+// CreateISCSIAccount creates an account that is not assigned to any target yet. It fails with Exists if the
 // name is taken.
 func CreateISCSIAccount(ctx context.Context, s Store, name string, secret Secret,
 	mutual bool) (out ISCSIAccount, err error) {
@@ -145,8 +145,8 @@ func UnassignISCSIAccount(ctx context.Context, s Store, name, target string) (ou
 	return out, err
 }
 
-// SetISCSIChap sets whether a target, or ISCSIDiscovery, requires initiators to authenticate. Kind
-// Busy if it is turned off while accounts are assigned.
+// SetISCSIChap sets whether a target, or ISCSIDiscovery, requires initiators to authenticate. It fails with Busy if
+// authentication is turned off while accounts are assigned.
 func SetISCSIChap(ctx context.Context, s Store, target string, on bool) error {
 	return changeISCSI(ctx, s, "change CHAP", func(c *ISCSIConfig, e *edit) error {
 		auth, err := c.auth(target)
@@ -163,8 +163,8 @@ func SetISCSIChap(ctx context.Context, s Store, target string, on bool) error {
 	})
 }
 
-// RemoveISCSIAccount removes an account. Kind Busy if targets name it and force is not set. With
-// force it is first unassigned, and those targets still require CHAP.
+// RemoveISCSIAccount removes an account. It fails with Busy if targets name the account and force is not set. With
+// force the account is first unassigned, and those targets still require CHAP.
 func RemoveISCSIAccount(ctx context.Context, s Store, name string, force bool) error {
 	for {
 		var target string

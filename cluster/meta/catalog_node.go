@@ -22,7 +22,7 @@ type Registration struct {
 // RegisterNode records the node and marks it alive under lease, which belongs to this process. It
 // is called at start and again for each new lease.
 //
-// Kind Busy if another process with that id may be alive. The key of an earlier process with the
+// It fails with Busy if another process with that id may be alive. The key of an earlier process with the
 // same boot id and disks is replaced at once: the caller holds the locks of these disks, so that
 // process is dead. Otherwise the caller retries until the lease of the other process has ended. If
 // that process is dead, this takes at most NodeTTL.
@@ -135,8 +135,7 @@ func mergeDisks(now, known []DiskMeta) []DiskMeta {
 	return out
 }
 
-// SetDiskFailed permanently marks a disk as failed (L8). Kind NotFound if the node never registered
-// it.
+// SetDiskFailed permanently marks a disk as failed (L8). It fails with NotFound if the node never registered the disk.
 func SetDiskFailed(ctx context.Context, s Store, node block.NodeID, disk block.DiskID) error {
 	return attempt(ctx, "mark the disk as failed", func() (bool, error) {
 		kv, err := s.Get(ctx, NodeKey(node))
@@ -163,9 +162,9 @@ func SetDiskFailed(ctx context.Context, s Store, node block.NodeID, disk block.D
 	})
 }
 
-// RegisterGateway records a gateway under its lease, at start and again for each new lease. Kind
-// Busy if another process with that id is alive. The key of an earlier process with the same boot
-// id and data folder is replaced at once, since the caller holds the folder's lock.
+// RegisterGateway records a gateway under its lease, at start and again for each new lease. It fails with Busy if
+// another process with that id is alive. The key of an earlier process with the same boot id and data folder is
+// replaced at once, since the caller holds the folder's lock.
 func RegisterGateway(ctx context.Context, s Store, g GatewayMeta, lease LeaseID) error {
 	if err := CheckGatewayID(g.ID); err != nil {
 		return err
@@ -194,9 +193,9 @@ func RegisterGateway(ctx context.Context, s Store, g GatewayMeta, lease LeaseID)
 	})
 }
 
-// AckReplicaCreated records that the replica is durable on its disk. Repeating it is not an error. Kind
-// NotFound if the group is gone or does not list the replica on that disk; the replica must not be kept
-// then. Kind Invalid if the replica was marked lost.
+// AckReplicaCreated records that the replica is durable on its disk. Repeating it is not an error. It fails with
+// NotFound if the group is gone or does not list the replica on that disk; the replica must not be kept then. It
+// fails with Invalid if the replica was marked lost.
 func AckReplicaCreated(ctx context.Context, s Store, g block.GroupID, r block.ReplicaID, disk block.DiskID) error {
 	return changeReplica(ctx, s, g, r, disk, func(_ *GroupMeta, m *ReplicaMeta) error {
 		if m.Dead() {

@@ -22,8 +22,8 @@ type Acquired struct {
 // o.Epoch is ignored. A repeated call with the same nonce returns the result of the first.
 //
 // An owner key with the same gateway id, Boot and Folder as o is replaced at once: the caller holds
-// the lock of that folder, so the older process is dead. Kind Busy, naming the owner, while another
-// gateway owns the volume, and during a revert unless o performs it. Kind Unavailable while the volume
+// the lock of that folder, so the older process is dead. It fails with Busy, naming the owner, while another
+// gateway owns the volume, and during a revert unless o performs it. It fails with Unavailable while the volume
 // is being created, and when the lease has ended.
 func AcquireOwner(ctx context.Context, s Store, id block.VolumeID, o OwnerMeta, lease LeaseID) (Acquired, error) {
 	if o.Nonce == 0 || lease == 0 {
@@ -97,8 +97,8 @@ func attachable(v VolumeMeta) error {
 // RaiseEpoch gives the owner with that nonce a new epoch, higher than the argument seen. That argument is
 // the highest epoch that any group reported when it refused the owner's Fence. Such a refusal happens after
 // the store was restored from a backup, because the store then assigns epochs that the groups have already
-// seen. The new owner must wait as after a forced removal (F3), and Acquired.Wait is set. Kind Fenced if
-// the owner key no longer belongs to the caller.
+// seen. The new owner must wait as after a forced removal (F3), and Acquired.Wait is set. RaiseEpoch fails with
+// Fenced if the owner key no longer belongs to the caller.
 func RaiseEpoch(ctx context.Context, s Store, id block.VolumeID, nonce block.Nonce,
 	seen block.Epoch) (Acquired, error) {
 	var out Acquired
@@ -243,7 +243,7 @@ func ReleaseOwner(ctx context.Context, s Store, id block.VolumeID, nonce block.N
 //
 // nonce selects the owner, since another one may have the volume by now; 0 selects the current owner.
 // ForceOwner also removes an owner whose key expired with its lease before it released the volume. It
-// returns the removed owner. Kind NotFound if that owner does not have the volume.
+// returns the removed owner. It fails with NotFound if that owner does not have the volume.
 func ForceOwner(ctx context.Context, s Store, id block.VolumeID, nonce block.Nonce) (OwnerMeta, error) {
 	var out OwnerMeta
 	err := attempt(ctx, "detach the volume by force", func() (bool, error) {

@@ -39,8 +39,8 @@ func DeleteVolume(ctx context.Context, s Store, name string) (VolumeMeta, error)
 	return removeVolume(ctx, s, name, block.VolumeID{}, (*VolumeMeta).delete)
 }
 
-// DeleteVolumeAs is like DeleteVolume, but deletes the named volume only if it has the given id. Kind
-// NotFound: another volume has the name now.
+// DeleteVolumeAs is like DeleteVolume, but deletes the named volume only if it has the given id. It fails with
+// NotFound if another volume has the name now.
 func DeleteVolumeAs(ctx context.Context, s Store, name string, id block.VolumeID) (VolumeMeta, error) {
 	return removeVolume(ctx, s, name, id, (*VolumeMeta).delete)
 }
@@ -135,7 +135,7 @@ func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 }
 
 // unused checks that a volume is not in use, and returns its ISCSIUses key for the caller's transaction to
-// compare. Kind Busy if the volume is a LUN, is attached, or was not released by its last owner.
+// compare. It fails with Busy if the volume is a LUN, is attached, or was not released by its last owner.
 func unused(ctx context.Context, s Store, v VolumeMeta) (uses KV, err error) {
 	owner, err := s.Get(ctx, OwnerKey(v.ID))
 	if err != nil {
@@ -160,7 +160,7 @@ func ListTrash(ctx context.Context, s Store) ([]VolumeMeta, error) {
 }
 
 // DeleteOldestTrash deletes the volume that has been in the trash the longest, and returns it. It skips
-// volumes that have clones, or that have an owner after a restore of the store. Kind NotFound: no
+// volumes that have clones, or that have an owner after a restore of the store. It fails with NotFound if no
 // volume can be deleted.
 func DeleteOldestTrash(ctx context.Context, s Store) (VolumeMeta, error) {
 	all, err := ListTrash(ctx, s)
@@ -258,7 +258,8 @@ func (v *VolumeMeta) leaveTrash(ctx context.Context, s Store, t *Txn) error {
 	return err
 }
 
-// FindTrash returns the volume in the trash that has, or had, that name. Kind Invalid if several volumes had that name.
+// FindTrash returns the volume in the trash that has, or had, that name. It fails with Invalid if several volumes
+// had that name.
 func FindTrash(ctx context.Context, s Store, name string) (VolumeMeta, error) {
 	all, err := ListTrash(ctx, s)
 	if err != nil {

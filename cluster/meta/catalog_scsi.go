@@ -16,8 +16,8 @@ func Reservations(ctx context.Context, s Store, id block.VolumeID) ([]byte, Revi
 	return kv.Value, kv.Modified, err
 }
 
-// PutReservations replaces the reservations, and returns the new revision. at is the revision at
-// which the caller read them. Kind Busy if they have changed since, NotFound if the volume is gone.
+// PutReservations replaces the reservations, and returns the new revision. The argument at is the revision at
+// which the caller read them. It fails with Busy if they have changed since, and with NotFound if the volume is gone.
 func PutReservations(ctx context.Context, s Store, id block.VolumeID, text []byte, at Revision) (Revision, error) {
 	if len(text) > MaxReservationsBytes {
 		return 0, block.Errorf(block.NoSpace, "persistent reservations of %d bytes, the limit is %d",

@@ -330,7 +330,7 @@ func newest(now block.Generation) (all []block.Generation) {
 }
 
 // RaiseGeneration gives a volume the generation that its groups have, if the store was restored from
-// an older backup. It adds entries for the snapshots that the backup lacks. by is the owner's nonce.
+// an older backup. It adds entries for the snapshots that the backup lacks. The argument by is the owner's nonce.
 func RaiseGeneration(ctx context.Context, s Store, id block.VolumeID, by block.Nonce,
 	now block.Generation) (v VolumeMeta, err error) {
 	err = attempt(ctx, "adopt a newer generation", func() (bool, error) {
@@ -384,9 +384,9 @@ func checkSnapshotNodes(ctx context.Context, s Store) error {
 	return err
 }
 
-// changeSnapshot changes the entry with that id, or removes it if change returns false. Kind
-// NotFound if there is none. If g is not nil, the caller must be the coordinator. An entry that has
-// clones becomes SnapshotRetained instead of SnapshotRemoving.
+// changeSnapshot changes the entry with that id, or removes it if change returns false. It fails with NotFound if
+// there is none. If g is not nil, the caller must be the coordinator. An entry that has clones becomes
+// SnapshotRetained instead of SnapshotRemoving.
 func changeSnapshot(ctx context.Context, s Store, g *Guard, volume, id block.VolumeID,
 	change func(*Snapshot) (keep bool)) error {
 	const what = "change a snapshot"
@@ -433,8 +433,8 @@ func changeSnapshot(ctx context.Context, s Store, g *Guard, volume, id block.Vol
 
 var errNoSnapshot = block.Errorf(block.NotFound, "the snapshot was removed")
 
-// FinishSnapshot makes a snapshot ready, after all groups have ended its generation. Kind NotFound:
-// it was removed in the meantime.
+// FinishSnapshot makes a snapshot ready, after all groups have ended its generation. It fails with NotFound if the
+// snapshot was removed in the meantime.
 func FinishSnapshot(ctx context.Context, s Store, volume, id block.VolumeID) error {
 	gone := false
 	err := changeSnapshot(ctx, s, nil, volume, id, func(one *Snapshot) bool {
@@ -486,7 +486,7 @@ func ForgetSnapshot(ctx context.Context, s Store, g Guard, volume, id block.Volu
 func CutSnapshotName(name string) (volume, snapshot string, ok bool) { return strings.Cut(name, "@") }
 
 // FindSnapshot looks up a ready snapshot by its full name, such as vm1@monday, and returns it with its
-// volume. Kind NotFound if there is none.
+// volume. It fails with NotFound if there is none.
 func FindSnapshot(ctx context.Context, s Store, name string) (VolumeMeta, Snapshot, error) {
 	volume, snapshot, _ := CutSnapshotName(name)
 	v, err := FindVolume(ctx, s, volume)

@@ -15,7 +15,8 @@ type Member struct{ Volume, Snapshot block.VolumeID }
 
 // FinishSet makes the snapshots of a set ready, in one transaction. The caller knows that writes to all
 // the volumes were paused at the same time, and that all groups have ended their generations. It may
-// repeat the call. Kind Unavailable if one of the snapshots was abandoned; in that case the set never becomes ready.
+// repeat the call. FinishSet fails with Unavailable if one of the snapshots was abandoned; in that case the set
+// never becomes ready.
 func FinishSet(ctx context.Context, s Store, set []Member) error {
 	return attempt(ctx, "finish the snapshots", func() (bool, error) {
 		var t Txn

@@ -23,8 +23,8 @@ type PortTagMeta struct {
 
 // PortTag returns the gateway's target portal group tag, 1 to MaxPortTag. It also serves as target
 // port group and relative target port. The first call permanently assigns the lowest free tag,
-// because initiators and persistent reservations identify the gateway's port by it. Kind NoSpace
-// when none is free.
+// because initiators and persistent reservations identify the gateway's port by it. It fails with NoSpace when none
+// is free.
 func PortTag(ctx context.Context, s Store, gateway string) (uint16, error) {
 	if err := CheckGatewayID(gateway); err != nil {
 		return 0, err

@@ -43,7 +43,7 @@ func (r *VolumeRecord) Agrees(v *VolumeMeta) bool {
 // volume. It adds a missing volume, updates an older value, adds entries for the snapshots that the
 // backup lacks, and repeats a deletion that the restore has undone. If the catalog already agrees, it
 // changes nothing, and corrected is false. If another volume has the name by now, the start of the
-// volume's id is appended to the name. Kind Invalid if the record does not describe a volume.
+// volume's id is appended to the name. It fails with Invalid if the record does not describe a volume.
 func ReconcileVolume(ctx context.Context, s Store, id block.VolumeID, r VolumeRecord) (corrected bool, err error) {
 	err = attempt(ctx, "reconcile a volume", func() (bool, error) {
 		v, kv, err := readVolume(ctx, s, id)

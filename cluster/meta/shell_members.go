@@ -13,12 +13,12 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// etcdSilence is how long a member may take to answer before another one is asked too. A paused
+// etcdSilence is how long an etcd member may take to answer before another one is asked too. A paused
 // member, or one whose machine vanished, accepts requests and never answers. gRPC notices this
 // after 12 s at the earliest, but a lease lasts only 3 s.
 const etcdSilence = 300 * time.Millisecond
 
-// ask calls the members until one answers, and also returns that member. It starts with the one
+// ask calls the etcd members until one answers, and also returns that member. It starts with the one
 // that answered last. It moves on to the next one when a member is silent or cannot answer, for
 // example because it is cut off from the others. So a request may be carried out more than once.
 func ask[T any](ctx context.Context, e *Etcd, limit time.Duration,
@@ -53,7 +53,7 @@ func ask[T any](ctx context.Context, e *Etcd, limit time.Duration,
 	silence := time.NewTicker(etcdSilence)
 	defer silence.Stop()
 	askNext()
-	var why error // from a member that could not answer
+	var why error // from an etcd member that could not answer
 	for failed := 0; ; {
 		select {
 		case a := <-answers:
@@ -65,7 +65,7 @@ func ask[T any](ctx context.Context, e *Etcd, limit time.Duration,
 			if ctx.Err() == nil {
 				why = a.err
 			}
-			// Try the next member at once after a failure. Once every member has failed, the ticker
+			// Try the next etcd member at once after a failure. Once every member has failed, the ticker
 			// paces the attempts.
 			if failed++; failed < len(e.members) {
 				askNext()
@@ -82,7 +82,7 @@ func ask[T any](ctx context.Context, e *Etcd, limit time.Duration,
 	}
 }
 
-// definite reports whether an error is etcd's actual answer, not a failure of one member to answer
+// definite reports whether an error is etcd's actual answer, not a failure of one etcd member to answer
 // now.
 func definite(err error) bool {
 	var said rpctypes.EtcdError

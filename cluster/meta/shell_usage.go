@@ -14,16 +14,15 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Usage describes the state of the etcd cluster: the fullest database and the oldest version of its
-// members.
+// Usage describes the state of the etcd cluster: the fullest database and the oldest version among the etcd members.
 type Usage struct {
 	// Bytes is the size of the database, and QuotaBytes its limit. Beyond the limit the whole etcd
-	// cluster refuses writes. QuotaBytes is 0 if the member does not report it (before 3.6); stock
+	// cluster refuses writes. QuotaBytes is 0 if the etcd member does not report it (before 3.6); stock
 	// etcd then has a quota of 2 GiB.
 	Bytes, QuotaBytes int64
-	// Alarms are the members' alarms, without duplicates.
+	// Alarms are the etcd members' alarms, without duplicates.
 	Alarms []string
-	// Version is the lowest version among the members, such as 3.5.21.
+	// Version is the lowest version among the etcd members, such as 3.5.21.
 	Version string
 	// Embedded means that etcd runs in this process, which calls MakeRoom.
 	Embedded bool
@@ -51,7 +50,7 @@ func (u Usage) Alarm() bool {
 }
 
 // Outdated returns the reason why this etcd version is unsafe, or "" if it is safe. In affected versions, a
-// leader whose disk hangs keeps confirming leases after the other members have elected a new leader (etcd
+// leader whose disk hangs keeps confirming leases after the other etcd members have elected a new leader (etcd
 // issue 15247). Then two gateways can each believe that they own a volume.
 func (u Usage) Outdated() string {
 	v := release(u.Version)
@@ -67,7 +66,7 @@ func (u Usage) Outdated() string {
 // InstallEtcd tells operators what to do about an outdated version.
 const InstallEtcd = "install etcd 3.5.13 or newer (of 3.4: 3.4.31), one member after another: packages of your distribution may be older than those of https://github.com/etcd-io/etcd/releases"
 
-// NameMembers returns advice for operators to add the members listed in Usage.Unnamed to the configuration.
+// NameMembers returns advice for operators to add the etcd members listed in Usage.Unnamed to the configuration.
 func (u Usage) NameMembers() string {
 	return "give --etcd of every node and gateway all members, and restart them one after another; the others are " +
 		strings.Join(u.Unnamed, ",")
@@ -80,7 +79,7 @@ func release(version string) (v [3]int) {
 	return v
 }
 
-// Usage asks all members for their status at once and combines the answers that arrive. It is for
+// Usage asks all etcd members for their status at once and combines the answers that arrive. It is for
 // metrics and `firn health`, about once a minute.
 func (e *Etcd) Usage(ctx context.Context) (Usage, error) {
 	type member struct {
@@ -126,7 +125,7 @@ func (e *Etcd) Usage(ctx context.Context) (Usage, error) {
 	return out, nil
 }
 
-// unnamed returns the addresses of the other members if this process was configured with only one. It returns
+// unnamed returns the addresses of the other etcd members if this process was configured with only one. It returns
 // nil if no member advertises the configured address, which may then be a load balancer for all of them.
 func (e *Etcd) unnamed(ctx context.Context) (others []string) {
 	if len(e.members) != 1 || e.embedded() {
@@ -151,7 +150,7 @@ func (e *Etcd) unnamed(ctx context.Context) (others []string) {
 		switch {
 		case slices.ContainsFunc(m.ClientURLs, func(url string) bool { return host(url) == named }):
 			known = true
-		case len(m.ClientURLs) > 0: // a member that has not started yet has no URLs
+		case len(m.ClientURLs) > 0: // an etcd member that has not started yet has no URLs
 			others = append(others, m.ClientURLs[0])
 		}
 	}

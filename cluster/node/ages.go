@@ -26,7 +26,8 @@ type ages struct {
 	writing bool
 }
 
-// sample records what the replicas had applied at one time, in milliseconds of Config.Date.
+// sample records the version that each replica of a disk had applied at one moment. The field at is that moment, in
+// milliseconds as Config.Date returns them.
 type sample struct {
 	at      int64
 	applied map[seglog.ReplicaKey]block.Version
@@ -50,7 +51,8 @@ func (a *ages) older(key seglog.ReplicaKey, now int64, d time.Duration) (v block
 	return v
 }
 
-// sample takes a sample if the last one is old enough.
+// sample records the version that each replica of the disk has applied by now, unless the last sample is too
+// recent. From time to time it also saves the samples to their file.
 func (d *disk) sample() {
 	n, a := d.node, &d.ages
 	now, after := n.cfg.Date(), n.cfg.ColdAfter

@@ -16,7 +16,7 @@ import (
 func TestLostIndex(t *testing.T) {
 	for _, tc := range []struct {
 		name string
-		// order has the store's flags for the replica.
+		// order has the catalog's flags for the replica.
 		created, open, lost bool
 	}{
 		{name: "not acknowledged"},

@@ -10,11 +10,11 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// catalog follows the volumes in the metadata store and compares them with the records of the
-// groups that this node leads. If a restored store lacks a volume or has an older version of it,
-// catalog corrects the store from those records (S8). If the store brings back a volume that a
+// catalog follows the volumes in etcd and compares them with the records of the
+// groups that this node leads. If a restored etcd lacks a volume or has an older version of it,
+// this type corrects etcd from those records (S8). If etcd brings back a volume that a
 // group knows as deleted, the volume is deleted again. No other differences can occur, because a
-// group learns of a volume only after the store has it.
+// group learns of a volume only after etcd has it.
 type catalog struct {
 	node   *Node
 	mirror *meta.Mirror
@@ -55,7 +55,7 @@ func policyOf(v *meta.VolumeMeta) policy {
 	return p
 }
 
-// policy returns the policy of a volume: the current one from the metadata store. Until the store has
+// policy returns the policy of a volume: the current one from etcd. Until etcd has
 // been reached, it returns the policy that the group recorded at the last Fence (S8).
 func (c *catalog) policy(rep *replica, v block.VolumeID) policy {
 	if c.mirror != nil && c.mirror.Ready() {
@@ -138,7 +138,7 @@ func (c *catalog) agrees(id block.VolumeID, r *meta.VolumeRecord) bool {
 	return r.Agrees(&v)
 }
 
-// reconcile corrects a volume in the store from the group's record. It first has a majority confirm that this node
+// reconcile corrects a volume in the catalog from the group's record. It first has a majority confirm that this node
 // still leads the group. Without that check, a deposed leader could bring back a volume that has since been deleted.
 func (c *catalog) reconcile(rep *replica, id block.VolumeID) {
 	n := c.node

@@ -117,10 +117,10 @@ func (d *disk) due(now clock.Instant) []*replica {
 	return old
 }
 
-// checkpoint merges the replicas one after the other, flushes the store, and truncates the logs up
-// to what is then durable. If the file system is full, it retries until there is room. done is
-// called with the first error. An error of kind NoSpace means that the node is stopping while there
-// is no room. Any other error has taken the disk out of use.
+// checkpoint merges the replicas one after the other, flushes the index's store, and truncates the logs up
+// to what is then durable. If the file system is full, it retries until there is room. It calls done with the first
+// error. An error of kind NoSpace means that the node is stopping while there is no room. Any other error has taken
+// the disk out of use.
 func (d *disk) checkpoint(reps []*replica, done func(error)) {
 	d.busy = true
 	finish := func(err error) {

@@ -252,7 +252,7 @@ func (l *lab) live() (n int64) {
 	return n
 }
 
-// A volume becomes cold by order. Its blocks leave every disk, can be read from the store, and can
+// A volume becomes cold by order. Its blocks leave every disk, can be read from the object store, and can
 // be overwritten. Once no data of an object are in use, the object is deleted.
 func TestColdByOrder(t *testing.T) {
 	t.Parallel()
@@ -380,7 +380,7 @@ func withoutStore(t *testing.T) (*shelf, *lab, *attached) {
 	return s, l, a
 }
 
-// While the store is unreachable, reads of cold data wait, and other reads do not. When it is back,
+// While the object store is unreachable, reads of cold data wait, and other reads do not. When it is back,
 // all of them are answered.
 func TestStoreAway(t *testing.T) {
 	t.Parallel()
@@ -501,7 +501,7 @@ func TestColdByAge(t *testing.T) {
 	l.eventually("it is cold", func() bool { return s.count() == 1 })
 }
 
-// A node's connection to the store swallows all requests. All reads that wait for the same frame
+// A node's connection to the object store swallows all requests. All reads that wait for the same frame
 // then fail together, not after one time-out each, since other nodes may reach the store.
 func TestReadersOfOneFrameGiveUpTogether(t *testing.T) {
 	t.Parallel()

@@ -65,7 +65,7 @@ type disk struct {
 	settled   bool  // the log was told that recovery is over
 	saved     int64 // log bytes written when the newest checkpoint began
 	busy      bool  // a chain of index jobs is running
-	needFlush bool  // the reaper has changed the store since the last flush
+	needFlush bool  // the reaper has changed the index's store since the last flush
 	needSpace bool  // the log asked for free segments
 	short     bool  // the file system had no room at the last check
 	filling   bool  // the reserve is being filled

@@ -309,7 +309,7 @@ func (n *Node) ID() block.NodeID { return n.cfg.ID }
 
 // Stop shuts the node down gracefully: it moves leadership to other nodes, checkpoints what is in
 // memory, closes the disks and gives up the lease. A disk that hangs is left as a crash would leave it,
-// and stays locked. done is called on the Loop. Stop may be called once, after Start has succeeded.
+// and stays locked. The callback done is called on the Loop. Stop may be called once, after Start has succeeded.
 func (n *Node) Stop(done func(error)) {
 	n.stopping = true
 	n.tier.Stop()

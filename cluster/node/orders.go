@@ -10,12 +10,12 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// orders creates each replica that the metadata store orders on this node, exactly once (C1), and
+// orders creates each replica that the catalog orders on this node, exactly once (C1), and
 // removes those that are no longer members:
 //  1. A replica that is ordered, not acknowledged and not here is made durable: first its state in
 //     the index, then its identity in the log.
-//  2. Its acknowledgement (Created) is written to the store. Only then does it open, so that it
-//     cannot vote before the store knows that it exists.
+//  2. Its acknowledgement (Created) is written to the catalog. Only then does it open, so that it
+//     cannot vote before the catalog knows that it exists.
 //  3. A replica that is acknowledged but not on its disk is lost. It is marked as lost and never
 //     made again, since it may have cast votes that it no longer remembers.
 //  4. A replica whose log or state cannot be trusted is marked as damaged, if its group has a
@@ -29,7 +29,7 @@ import (
 // (seat.go).
 //
 // A replica on the disk that has been open before (as its hard state or its applied index shows)
-// needs nothing from the store to open again, because it was acknowledged. Replicas that the store
+// needs nothing from the catalog to open again, because it was acknowledged. Replicas that the catalog
 // does not know are kept (S8).
 type orders struct {
 	node   *Node
@@ -89,8 +89,8 @@ func (o *orders) changed(kv meta.KV) {
 	o.follow(g.ID)
 }
 
-// leftovers returns replicas here that were never open and whose order is gone from the store (see
-// forgotten). Nobody relies on them, and a restored store may have given their ids to replicas on
+// leftovers returns replicas here that were never open and whose order is gone from the catalog (see
+// forgotten). Nobody relies on them, and a restored catalog may have given their ids to replicas on
 // other nodes.
 func (o *orders) leftovers(g meta.GroupMeta) (out []meta.ReplicaMeta) {
 	for _, d := range o.node.disks {
@@ -244,8 +244,8 @@ func (o *orders) lose(id block.GroupID, replica block.ReplicaID, disk block.Disk
 		func() {})
 }
 
-// tell records something about a group in the metadata store, by calling write. It retries until the
-// write succeeds or the store reports that the order is gone. done runs after a success.
+// tell records something about a group in the catalog, by calling write. It retries until the
+// write succeeds or the catalog reports that the order is gone. done runs after a success.
 func (o *orders) tell(at place, write func() error, done func()) {
 	o.tellOr(at, write, done, func(error) {})
 }

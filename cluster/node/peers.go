@@ -55,7 +55,7 @@ func (ps *peers) listed() (out []transport.Peer) {
 }
 
 // changed handles a change in the mirror of nodes. A node whose entry disappears keeps its
-// connection, since the store may have been restored. Only a change of address closes the connection.
+// connection, since etcd may have been restored. Only a change of address closes the connection.
 func (ps *peers) changed(kv meta.KV) {
 	if !kv.Exists() {
 		return

@@ -19,12 +19,12 @@ import (
 // the CRC32C of everything before it.
 //
 // Replicas that were found damaged must stay closed when their node starts, even before the node has
-// heard from the metadata store (L4). Replicas that were removed must never be created again, although
-// a store restored from a backup may order them (C1). Replica ids of a group only increase, so the file keeps
-// just the highest removed id of each group, and that entry bars all lower ids too.
+// heard from the catalog (L4). Replicas that were removed must never be created again, although a catalog restored
+// from a backup may order them (C1). Replica ids of a group only increase, so the file keeps just the highest
+// removed id of each group, and that entry bars all lower ids too.
 //
-// A node records a replica in this file before it tells the store. So the file may list replicas
-// that the store does not know about yet. The store therefore cannot stand in for the file, and a disk whose
+// A node records a replica in this file before it tells the catalog. So the file may list replicas
+// that the catalog does not know about yet. The catalog therefore cannot stand in for the file, and a disk whose
 // file cannot be read is not used.
 const (
 	quarantineName     = "quarantine"
@@ -176,7 +176,7 @@ func (q *quarantined) bars(key seglog.ReplicaKey) bool {
 	return false
 }
 
-// confine adds a replica to the disk's list, or removes it if reason is "". done is called once
+// confine adds a replica to the disk's list, or removes it if reason is "". The callback done is called once
 // that is durable, or with the error that failed the disk.
 func (d *disk) confine(key seglog.ReplicaKey, reason string, done func(error)) {
 	q := &d.quarantine

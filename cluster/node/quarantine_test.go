@@ -63,7 +63,7 @@ func TestASecondGroupOfTheSameIDIsNotMade(t *testing.T) {
 }
 
 // TestASecondGroupOfTheSameIDIsKept: all nodes of the first group were away while its id was given
-// out again. Now the leader of the first group has written its own members to the store, and listed
+// out again. Now the leader of the first group has written its own members to the catalog, and listed
 // those of the second group as removed.
 func TestASecondGroupOfTheSameIDIsKept(t *testing.T) {
 	t.Parallel()

@@ -32,7 +32,7 @@ func (c *client) recall(v block.VolumeID, id block.Nonce) (left int, why string)
 }
 
 // A cold volume comes back by order, including what was overwritten in the meantime. After that,
-// the store holds nothing of it, and every replica reads without the store.
+// the object store holds nothing of it, and every replica reads without the store.
 func TestRecallByOrder(t *testing.T) {
 	t.Parallel()
 	s := newShelf()
@@ -134,7 +134,7 @@ func TestRecallNeedsRoom(t *testing.T) {
 	})
 }
 
-// Chunks that are read from the store in two consecutive periods come back by themselves. Chunks that
+// Chunks that are read from the object store in two consecutive periods come back by themselves. Chunks that
 // are scanned once do not.
 func TestOftenReadComesBack(t *testing.T) {
 	t.Parallel()

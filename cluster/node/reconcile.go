@@ -11,9 +11,9 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// The metadata store may be restored from a backup that is older than a group or its current members.
+// The catalog may be restored from a backup that is older than a group or its current members.
 // Then the group's own record is authoritative (S8). Its leader rewrites any missing or outdated entry
-// in the store, provided that nobody has changed the entry in the meantime. Replica ids that the store
+// in the catalog, provided that nobody has changed the entry in the meantime. Replica ids that the catalog
 // gives out a second time are void, because the group knows which ids it has used (C1).
 
 func confMembers(members []meta.MemberMeta) (out []raftgroup.Member) {
@@ -50,10 +50,10 @@ func (o *orders) membership(group *raftgroup.Group) meta.Membership {
 	return now
 }
 
-// reconcile handles a group that this node leads. It writes the group's members to the metadata store if the store
-// lacks them, and drops learners for which the store has no order. It returns false if the store needs no update.
+// reconcile handles a group that this node leads. It writes the group's members to the catalog if the catalog
+// lacks them, and drops learners for which the catalog has no order. It returns false if the catalog needs no update.
 //
-// After finding a difference, and before writing to the store, reconcile has a majority confirm that this
+// After finding a difference, and before writing to the catalog, reconcile has a majority confirm that this
 // node still leads the group. Otherwise a deposed leader could report a newer member as removed, and that
 // member's node would delete its data.
 func (o *orders) reconcile(rep *replica) bool {
@@ -100,8 +100,8 @@ func (o *orders) tellMembers(id block.GroupID, now meta.Membership) {
 	o.tell(place{group: id}, func() error { return meta.ReconcileGroup(n.ctx, n.cfg.Meta, id, now) }, func() {})
 }
 
-// namesake reports whether the store's group is a different one from the group that this node holds
-// under the same id. A restored store may give out a group id again. No replica is created or
+// namesake reports whether the catalog's group is a different one from the group that this node holds
+// under the same id. A restored catalog may give out a group id again. No replica is created or
 // acknowledged for such a group.
 func (o *orders) namesake(g meta.GroupMeta) bool {
 	n, is := o.node, false
@@ -154,7 +154,7 @@ type strays struct {
 // received the order yet.
 const strayPatience = 10 * time.Second
 
-// watchStrays drops learners whose order the store has lost.
+// watchStrays drops learners whose order the catalog has lost.
 func (o *orders) watchStrays(rep *replica, found []meta.MemberMeta, agrees bool) {
 	id, now := rep.key.Group, o.node.loop.Now()
 	s := o.strays[id]

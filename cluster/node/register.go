@@ -52,8 +52,8 @@ func (r *registration) counted(kv meta.KV) {
 	}
 }
 
-// stands handles a change of a node's entry in the store. If the entry of this node has become
-// wrong, for example because the store was restored, the node registers again.
+// stands handles a change of a node's entry in the catalog. If the entry of this node has become
+// wrong, for example because etcd was restored, the node registers again.
 func (r *registration) stands(kv meta.KV) {
 	n := r.node
 	if kv.Key != meta.NodeKey(n.cfg.ID) || !r.done {
@@ -96,7 +96,7 @@ func (r *registration) update() {
 	}, Incarnation: n.cfg.Incarnation, Boot: n.cfg.Boot}
 	for _, d := range n.disks {
 		if d.absent {
-			continue // the store keeps its last entry for the disk
+			continue // the catalog keeps its last entry for the disk
 		}
 		reg.Node.Disks = append(reg.Node.Disks,
 			meta.DiskMeta{ID: d.id, CapacityBytes: d.size(), Failed: d.failed != nil, Absent: d.hang.out})

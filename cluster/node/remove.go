@@ -11,16 +11,16 @@ import (
 
 // remove permanently deletes the local remains of a replica that is no longer a member of its group: first
 // its log, so that the disk's log can be truncated, then its state, so that its blocks become free. Only then
-// is the metadata store told, so that after a crash at any step the removal starts again.
+// is the catalog told, so that after a crash at any step the removal starts again.
 //
 // This never removes the last copy of any data. A replica is removed in three cases. First, the group's
 // leader has found that the replica is not in the committed membership (meta.EndReplacement); removal then
 // waits until all members exist and are healthy (meta.GroupMeta.Whole). Second, the leader has found that
 // the group is empty (meta.EndGroup). Third, the replica is blank and can no longer join.
 //
-// A replica is not removed merely because the store does not know it, since the store may have been
-// restored (S8). A restored store may also have given the same id to two groups. When the leader of one of
-// them writes its members to the store, the store lists all members of the other group as removed.
+// A replica is not removed merely because the catalog does not know it, since etcd may have been
+// restored (S8). A restored catalog may also have given the same id to two groups. When the leader of one of
+// them writes its members to the catalog, the catalog lists all members of the other group as removed.
 // Those replicas hold the only copies of their group's data, so they are closed but kept.
 func (o *orders) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
 	n, key, at := o.node, seglog.ReplicaKey{Group: g.ID, Replica: r.Replica}, place{g.ID, d.id}
@@ -56,7 +56,7 @@ func (o *orders) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
 			rep.Logger().Info("a replica that is no longer needed has been removed", "bytes", bytes)
 		}
 		o.tell(at, func() error { return meta.ForgetReplica(n.ctx, n.cfg.Meta, g.ID, r.Replica, d.id) }, func() {})
-		// Update the local copy too: if the store did not know the replica, the watch reports no change.
+		// Update the local copy too: if the catalog did not know the replica, the watch reports no change.
 		if now, ok := o.groups[g.ID]; ok {
 			now.Removed = slices.DeleteFunc(slices.Clone(now.Removed),
 				func(k meta.ReplicaMeta) bool { return k.Member() == r.Member() })

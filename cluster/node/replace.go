@@ -25,7 +25,7 @@ func (o *orders) pursue() {
 }
 
 // replace carries out one order. Once the new replica has been created, the group admits it, and
-// the outcome is written to the store. If the order was given up, the group undoes it.
+// the outcome is written to the catalog. If the order was given up, the group undoes it.
 func (o *orders) replace(g meta.GroupMeta, group *raftgroup.Group) {
 	order := raftgroup.Order{Base: cmp.Or(g.ConfVersion, raftgroup.InitialIndex)}
 	var joining meta.ReplicaMeta

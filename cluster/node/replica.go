@@ -54,7 +54,7 @@ type replica struct {
 	values  map[block.VolumeID]knownValue
 	disks   []block.DiskID // disks of all the group's replicas; nil until orders.disksOf fills it in
 	// agreed is the Raft index of the group's membership (Conf.Index) when that membership was last found to
-	// match the metadata store. It is reset to 0 when the store's entry changes, so that the two are compared
+	// match the catalog. It is reset to 0 when the catalog's entry changes, so that the two are compared
 	// again (reconcile.go).
 	agreed uint64
 }

@@ -115,8 +115,8 @@ type Status struct {
 	// Retired is the number of replicas here that are not in Replicas: replaced ones whose data
 	// have not been removed yet, and new ones that wait for an older one to end.
 	Retired int
-	// Given is the number of replicas that the metadata store assigns to the node, and Missing is how many of
-	// them are not on its usable disks. GivenKnown is true once the store has been read, which makes both
+	// Given is the number of replicas that the catalog assigns to the node, and Missing is how many of
+	// them are not on its usable disks. GivenKnown is true once the catalog has been read, which makes both
 	// numbers valid.
 	Given, Missing int
 	GivenKnown     bool

@@ -94,7 +94,7 @@ func (l *lab) termOf(g block.GroupID) (leader block.NodeID, term uint64) {
 	return leader, term
 }
 
-// check compares the store with all groups of a volume, as `firn tier fsck` does.
+// check compares the object store with all groups of a volume, as `firn tier fsck` does.
 func (c *client) check(groups []block.GroupID) (sum wire.TierCheck) {
 	c.l.t.Helper()
 	c.orderID++
@@ -199,7 +199,7 @@ func TestSweepBesideAnUpload(t *testing.T) {
 	}
 }
 
-// The store keeps an object, but its answer is lost. The leader uploads the chunk again. It later
+// The object store keeps an object, but its answer is lost. The leader uploads the chunk again. It later
 // deletes the first object, even if it has led without interruption.
 func TestFailedUploadsAreDeleted(t *testing.T) {
 	t.Parallel()
@@ -401,7 +401,7 @@ func TestLossesAfterARestart(t *testing.T) {
 	})
 }
 
-// A node that cannot reach the store tells the clients that wait there for cold blocks.
+// A node that cannot reach the object store tells the clients that wait there for cold blocks.
 func TestTroubleIsTold(t *testing.T) {
 	t.Parallel()
 	s, l, a := withoutStore(t)
@@ -417,7 +417,7 @@ func TestTroubleIsTold(t *testing.T) {
 	}
 }
 
-// The store was away until a read gave up, and nobody has read cold data since. The store must be
+// The object store was away until a read gave up, and nobody has read cold data since. The store must be
 // checked again all the same.
 func TestCheckAfterAnOutage(t *testing.T) {
 	t.Parallel()

@@ -5,8 +5,8 @@ import (
 	"firn.io/firn/cluster/wire"
 )
 
-// end marks rep's group as ended in the metadata store. The caller has found that rep leads the group, and
-// that the store lists the group as unused. The group must also prove to be empty, because a store that was
+// end marks rep's group as ended in the catalog. The caller has found that rep leads the group, and
+// that the catalog lists the group as unused. The group must also prove to be empty, because a catalog that was
 // restored from a backup may lack volumes that the group has (S8). The nodes then remove the group's replicas
 // (see orders.clear).
 func (o *orders) end(rep *replica, unused meta.Revision) {

@@ -11,7 +11,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// groupKeys returns all groups of the store, including those that have ended.
+// groupKeys returns all groups of the catalog, including those that have ended.
 func (l *lab) groupKeys() (out []meta.GroupMeta) {
 	l.t.Helper()
 	kvs, _, err := l.meta.Client().List(l.ctx, meta.GroupsPrefix)
@@ -65,7 +65,7 @@ func (l *lab) forgetVolume(v meta.VolumeMeta) {
 	}
 }
 
-// TestUnusedGroupsAreRemoved: a group ends once it holds nothing, whatever the store says, and a node
+// TestUnusedGroupsAreRemoved: a group ends once it holds nothing, whatever the catalog says, and a node
 // that was away removes its replicas later.
 func TestUnusedGroupsAreRemoved(t *testing.T) {
 	t.Parallel()

@@ -126,7 +126,7 @@ type GroupConfig struct {
 	// changed.
 	Changed func(*Group)
 	// Behind, if set, is called on a follower that needs entries which the leader's log no longer has. The
-	// call repeats every second or two until the follower has caught up. at is the leader's last applied
+	// call repeats every second or two until the follower has caught up. The argument at is the leader's last applied
 	// entry; the state may be copied from any replica that has applied at least that far. The callback may
 	// ignore the call. Otherwise it closes the group, copies the state from another replica and opens the
 	// group again. The log needs no repair: opening empties a log that ends below the applied index (L6).

@@ -144,8 +144,9 @@ func (l *Log) segmentBlocks() uint32 { return uint32(l.sb.SegmentBytes / block.S
 // segment.
 const cutsKept = 3
 
-// room returns how many blocks batches may still take in an open segment. A seal, and the state tables
-// of recoveries after crashes, must always fit after those batches.
+// room returns how many blocks of an open segment are still available for new batches. It excludes the space kept
+// at the end of the segment: one block for the seal (the empty batch that ends a segment), and enough for cutsKept
+// state tables, since each recovery after a crash writes one.
 func (l *Log) room(s *segment) uint32 {
 	keep := 1 + cutsKept*l.tableBlocks()
 	if free := l.segmentBlocks() - s.next; free > keep {

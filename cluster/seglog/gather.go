@@ -11,8 +11,8 @@ const idleBudget = maxBudget / 2
 // Gather does not copy blocks that the index no longer points at, nor any from segments with claims (L7).
 //
 // Each element of blocks gives a record and, in From, its current location. Its field To is ignored. The
-// caller must pin the log before it looks up the places, and hold the pin until done is called. done is never
-// called before Gather returns.
+// caller must pin the log before it looks up the places, and hold the pin until done is called. The callback done
+// is never called before Gather returns.
 //
 // If the log is busy or short of segments, Gather copies nothing and returns false. If a collection is
 // waiting for writes to earn its budget, Gather resumes that collection, since the disk is idle.

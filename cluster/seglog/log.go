@@ -133,7 +133,7 @@ func (l *Log) Start(lp loop.Loop, owner Owner) {
 }
 
 // Create creates a replica with an empty log. The argument truncated is the entry just before the log's first
-// one. done is called as in Append. Create panics if the replica exists (C1) or if the disk already has
+// one. The callback done is called as in Append. Create panics if the replica exists (C1) or if the disk already has
 // MaxReplicas.
 func (l *Log) Create(key ReplicaKey, truncated EntryID, hard HardState, done func(error)) *Replica {
 	if l.replicas[key] != nil {
@@ -170,7 +170,7 @@ func (l *Log) dropReplica(r *Replica) {
 }
 
 // Remove deletes a replica and its log, including writes still in the queue. Blocks that the index
-// points at stay live until the index drops them. done is called as in Append.
+// points at stay live until the index drops them. The callback done is called as in Append.
 func (l *Log) Remove(key ReplicaKey, done func(error)) {
 	if l.refused(done) {
 		return
@@ -225,7 +225,7 @@ func (l *Log) refused(done func(error)) bool {
 	return true
 }
 
-// Close refuses further writes, waits for the queued ones and closes the files. done is called on
+// Close refuses further writes, waits for the queued ones and closes the files. The callback done is called on
 // the Loop.
 func (l *Log) Close(done func(error)) {
 	if l.w.closing != nil {

@@ -173,7 +173,7 @@ func (r *Replica) push(term uint64, s slot) {
 	}
 }
 
-// Append queues w. done is called on the Loop, after Append has returned, once w and all earlier
+// Append queues w. The callback done is called on the Loop, after Append has returned, once w and all earlier
 // writes of the replica are durable. An error is final for the whole disk (L8). Until done is
 // called, the log owns w's slices. The log takes its own references to the payloads.
 func (r *Replica) Append(w Write, done func(error)) {

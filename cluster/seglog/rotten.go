@@ -1,12 +1,13 @@
 package seglog
 
-// A segment with a rotten header is rewritten (L4): collection moves its live blocks, including those that
-// only the index can identify because their header is unreadable, and the segment becomes free. Otherwise
-// the segment's space would be lost until all blocks of the batch with the rotten header are overwritten.
+// Each batch begins with a header that says what its blocks are. If a batch header rots, its segment is rewritten
+// (L4): collection moves the segment's live blocks, and the segment becomes free. To identify the blocks of the
+// batch whose header is unreadable, collection asks the index (the map from blocks to their places). Without the
+// rewrite, the segment's space would be lost until all blocks of that batch are overwritten.
 //
 // Unreadable data is dropped only where nothing needs it. A replica counts as damaged if a rotten header held
-// entries above its durably applied index. While a damaged replica is on the disk, no rotten segment is freed,
-// and each state table lists those segments.
+// Raft entries newer than the last one that the replica has durably applied. While a damaged replica is on the
+// disk, no rotten segment is freed, and each state table lists those segments.
 
 // maxRetries bounds the growing delay between attempts to collect a segment that the index still
 // points at, for example because payloads in it have rotted too.

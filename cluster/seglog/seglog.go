@@ -124,7 +124,7 @@ type Owner interface {
 	Describe(key ReplicaKey, id EntryID, data []byte) []Record
 	// Find lists the runs of blocks that the index points at in a segment whose headers cannot be
 	// read. From is the location of each run. Find may take long, and may miss runs that are newer
-	// than the last checkpoint. done is always called, later, on the Loop.
+	// than the last checkpoint. The callback done is always called, later, on the Loop.
 	Find(seg SegmentID, done func([]Move))
 	// ApplyMoves points the index at To wherever it still points at From (compare-and-set). A copy
 	// that no longer matches is garbage. ApplyMoves never fails: the owner keeps any work that it

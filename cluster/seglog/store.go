@@ -12,8 +12,9 @@ const MaxStoreBlocks = moveBlocks
 // that collection moves.
 //
 // placed is called on the Loop for each durable batch, with To set in its records. It must update the index at
-// once, because only references from the index keep the new blocks' segment from being reused. done is called
-// after the last batch, or with an error, which is final for the disk. Until then the log owns moves and bytes.
+// once, because only references from the index keep the new blocks' segment from being reused. The callback done is
+// called after the last batch, or with an error, which is final for the disk. Until then the log owns moves and
+// bytes.
 //
 // The caller makes sure that there is room. These blocks may use every free segment except one,
 // which votes and truncations need.

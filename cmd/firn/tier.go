@@ -65,8 +65,8 @@ func (f *tierFlags) check() error {
 	return nil
 }
 
-// makeFolder creates the folder of the store if it is missing, unless a node of the cluster has used the store
-// before. In that case the folder exists somewhere, and is probably just not mounted.
+// makeFolder creates the folder of the object store if it is missing, unless a node of the cluster has used the
+// object store before. In that case the folder exists somewhere, and is probably just not mounted.
 func (f *tierFlags) makeFolder(ctx context.Context, log *slog.Logger, nodes meta.Store) error {
 	known, err := meta.ListNodes(ctx, nodes)
 	if err != nil || f.from == "" && slices.ContainsFunc(known,
@@ -88,7 +88,7 @@ func (f *tierFlags) makeFolder(ctx context.Context, log *slog.Logger, nodes meta
 	return nil
 }
 
-// open returns the cluster's part of the store, or nil if no store is configured. It checks the store in the
+// open returns the cluster's part of the object store, or nil if no store is configured. It checks the store in the
 // background and only logs the result, since hot data can be served without the store.
 func (f *tierFlags) open(ctx context.Context, cluster block.ClusterID, nodes meta.Store,
 	parts *role.Stack) (*tier.Store, error) {

@@ -1,7 +1,13 @@
-// Package lint tests the rules for the source: which package may import which, what a
-// single-threaded core must not contain, which calls are banned and what replaces them, that every
-// package and exported name is documented, that files stay small, that the mutants apply, and that
-// the docs name only what exists. It only reads files, so it is quick: `go test ./internal/lint`.
+// Package lint tests the rules for the source:
+//   - which package may import which;
+//   - what a single-threaded core must not contain;
+//   - which calls are banned, and what replaces them;
+//   - that every package and exported name is documented;
+//   - that files stay small;
+//   - that the mutants (patches in test/mutants that add bugs on purpose) still apply to the source;
+//   - that the docs name only what exists.
+//
+// It only reads files, so it is quick: `go test ./internal/lint`.
 // Commands and flags in the docs are checked in cmd/firn.
 package lint
 

@@ -66,7 +66,7 @@ type Loop interface {
 	Defer(fn func())
 
 	// Do runs work off the loop, then posts done. work may block. It must not share state with the
-	// loop except what it captures. done is called exactly once, unless the loop stops first.
+	// loop except what it captures. The callback done is called exactly once, unless the loop stops first.
 	Do(c Class, work func(), done func())
 
 	// After posts fn when d has passed, unless the timer is stopped first.

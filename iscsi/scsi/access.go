@@ -35,7 +35,7 @@ type Paths interface {
 	// active again. The error is Fenced if the group is standby, and Unavailable or Busy if the condition may be
 	// temporary.
 	Enter(ctx context.Context) (leave func(), err error)
-	// Activate makes this group active/optimized. by is the nexus that sent SET TARGET PORT GROUPS.
+	// Activate makes this group active/optimized. The argument by is the nexus that sent SET TARGET PORT GROUPS.
 	Activate(ctx context.Context, by *Nexus) error
 	// ReservationsChanged is called when a command has changed the persistent reservations. It returns
 	// once the active group enforces the new reservations.

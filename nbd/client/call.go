@@ -18,7 +18,8 @@ type Call struct {
 	Command wire.Command
 	Flags   wire.CommandFlags
 	Off     uint64
-	// Bytes is the length of a command without payload.
+	// Bytes is how many bytes from Off the command covers, for a command such as trim or block status. Reads and
+	// writes ignore it and use len(Data).
 	Bytes uint64
 	// Data is the buffer for a read, or the data of a write. It belongs to the Conn until Done is
 	// called.

@@ -72,8 +72,8 @@ func (a *archive) program(name string) error {
 // library matches a line of ldd that names a library with its path, or the loader.
 var library = regexp.MustCompile(`(?m)^\s+(?:\S+ => )?(/\S+) \(0x`)
 
-// executable adds a program of the host under the given name, and the libraries that it needs. at
-// is the program's path on the host.
+// executable adds a program of the host under the given name, and the libraries that it needs. The argument at is
+// the program's path on the host.
 func (a *archive) executable(name, at string) error {
 	if err := a.file(name, at); err != nil {
 		return err

@@ -77,7 +77,7 @@ func (l *Load) ResetStall() { l.longest.Store(0) }
 // Run works on dev until ctx ends, a read is wrong or, with ErrorsEnd, an operation fails. It
 // returns the first such error. A wrong read counts even if it was in flight when ctx ended. Run
 // may be called again, also with another connection to the same volume: the outcome of operations
-// that were in flight when ctx ended stays unknown. now returns the time and is used only to
+// that were in flight when ctx ended stays unknown. The argument now returns the time and is used only to
 // measure stalls.
 func (l *Load) Run(ctx context.Context, dev Device, now func() time.Duration) error {
 	ctx, cancel := context.WithCancel(ctx)

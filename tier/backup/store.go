@@ -46,7 +46,7 @@ type Store struct {
 	pause func(ctx context.Context, d time.Duration) error
 }
 
-// Open returns the store at a URL of the form that --tier takes. It does not connect. now is the clock.
+// Open returns the store at a URL of the form that --tier takes. It does not connect. The argument now is the clock.
 func Open(address string, now func() time.Time) (*Store, error) {
 	b, err := tier.OpenBucket(address)
 	if err != nil {

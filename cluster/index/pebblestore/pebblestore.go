@@ -81,9 +81,9 @@ type Store struct {
 	parkedBy  error // why the first goroutine was parked; under mu
 }
 
-// Open opens or creates the store in dir. Kinds Busy if another process has it open, NoSpace, Corrupt,
-// Unsupported (written by another build), Internal. If the store is corrupt, nothing but Pebble's own
-// metadata is written to it.
+// Open opens or creates the store in dir. It fails with Busy if another process has the store open, and with
+// Unsupported if another build wrote it. It can also fail with NoSpace, Corrupt or Internal. If the store is
+// corrupt, nothing but Pebble's own metadata is written to it.
 func Open(dir string, o Options) (*Store, error) {
 	s := &Store{failed: o.Failed, broke: make(chan struct{}), room: o.Room, parked: make(chan struct{})}
 	p := s.options(o)
@@ -264,7 +264,7 @@ func (s *Store) Commit(b index.Batch) error {
 }
 
 // Flush writes out the memtables. Pebble retries a failed flush forever, but Flush returns the
-// first error. Kind NoSpace if the flush is waiting for room. The flush then continues in the background, and
+// first error. It fails with NoSpace if the flush is waiting for room. The flush then continues in the background, and
 // a later Flush returns its result.
 func (s *Store) Flush() error {
 	s.flush.Lock()

@@ -77,7 +77,8 @@ type Replica interface {
 type Disk interface {
 	Log() *seglog.Log
 	Failed() bool
-	// Load runs a blocking read, and then done.
+	// Load runs the function read off the loop, where it may block on the disk. After read returns, Load calls
+	// done on the loop.
 	Load(read, done func())
 	// Background runs a job of the index. If done gets an error, the disk has been taken out of use.
 	Background(job *index.Job, done func(error))

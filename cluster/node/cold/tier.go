@@ -84,7 +84,7 @@ type Replica interface {
 
 	// Failed reports whether the replica's disk has failed.
 	Failed() bool
-	// Load runs a blocking read of the disk, and then done.
+	// Load runs a blocking read of the disk off the loop, and then calls done on the loop.
 	Load(read, done func())
 	// Pin keeps the blocks on the disk in their places until unpin is called.
 	Pin() (unpin func())

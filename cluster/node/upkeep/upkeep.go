@@ -50,7 +50,7 @@ type Disk interface {
 	Replica(block.GroupID) Replica
 	// Ended reports whether the disk has failed or the node is stopping.
 	Ended() bool
-	// Work runs blocking work, and then done. The disk stays open until done has run.
+	// Work runs blocking work, and then calls done. The disk stays open until done has run.
 	Work(class loop.Class, work, done func())
 	// Whole runs fn on the node's loop.
 	Whole(fn func())

@@ -75,7 +75,7 @@ type Machine struct {
 	log       *slog.Logger
 }
 
-// ThisMachine returns the machine that this process runs on. toward lists the endpoints of its
+// ThisMachine returns the machine that this process runs on. The argument toward lists the endpoints of its
 // etcd.
 func ThisMachine(log *slog.Logger, toward string) *Machine {
 	return &Machine{toward, net.InterfaceAddrs, log}

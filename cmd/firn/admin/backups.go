@@ -103,8 +103,8 @@ func (s *Server) backupsOfAll(ctx context.Context,
 	return out, err
 }
 
-// maxBackupProblems bounds the backups that get a separate warning, because a single unreachable
-// store fails the backups of all volumes.
+// maxBackupProblems bounds the backups that get a separate warning, because a single unreachable object store fails
+// the backups of all volumes.
 const maxBackupProblems = 5
 
 // backupProblems reports backups that have failed or are overdue.

@@ -43,8 +43,8 @@ func (s *Server) tend(ctx context.Context) {
 	}
 }
 
-// keepSchedule takes the snapshots that are due for the volumes attached to this gateway. The gateway
-// that comes first in the list also takes those of unattached volumes.
+// keepSchedule takes the snapshots that are due for the volumes attached to this gateway. The running gateway whose
+// id sorts first also takes the snapshots of unattached volumes.
 func (a snapshotAPI) keepSchedule(ctx context.Context, now time.Time) error {
 	return a.scheduled(ctx, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) error {
 		if owner == "" {
@@ -83,7 +83,7 @@ func (a snapshotAPI) keepSchedule(ctx context.Context, now time.Time) error {
 	})
 }
 
-// first reports whether this gateway comes first in the list of running gateways. That gateway performs the
+// first reports whether this gateway's id sorts first among those of the running gateways. That gateway performs the
 // cluster-wide tasks.
 func (s *Server) first(ctx context.Context) (bool, error) {
 	gateways, err := meta.ListGateways(ctx, s.store)

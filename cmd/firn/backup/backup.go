@@ -96,7 +96,7 @@ func done(w io.Writer, m *store.Manifest) {
 type job struct {
 	*console.Remote
 	store *store.Store
-	// url is the store's URL as it was before the first request. The store's own URL may change if that
+	// url is the object store's URL as it was before the first request. The store's own URL may change if that
 	// request reveals that the bucket is in another region.
 	url   string
 	reach image.Reach
@@ -212,7 +212,7 @@ func (j *job) attempt(ctx context.Context, m *store.Manifest) error {
 // abandonTime limits the cleanup after a failed backup.
 const abandonTime = 10 * time.Second
 
-// abandon records in the store that a backup has failed. It then removes the snapshot of the backup that the
+// abandon records in the object store that a backup has failed. It then removes the snapshot of the backup that the
 // failed one built on, if newer backups have superseded it meanwhile. If abandon fails, later backups remove that
 // snapshot, but they wait for a day if the failure was not recorded.
 func (j *job) abandon(ctx context.Context, m *store.Manifest) {

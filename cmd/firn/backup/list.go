@@ -21,7 +21,7 @@ type backupView struct {
 	Volume    string `json:"volume"`
 	Taken     string `json:"taken"`
 	SizeBytes int64  `json:"size_bytes"`
-	// StoredBytes is how much this backup added to the store.
+	// StoredBytes is how much this backup added to the object store.
 	StoredBytes int64  `json:"stored_bytes"`
 	ID          string `json:"id"`
 	VolumeID    string `json:"volume_id"`

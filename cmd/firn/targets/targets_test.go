@@ -220,7 +220,7 @@ func (a *arriving) Done() <-chan struct{} {
 	return a.Context.Done()
 }
 
-// TestLatestWhileStoreIsAway checks that the last known configuration is used while the store does
+// TestLatestWhileStoreIsAway checks that the last known configuration is used while etcd does
 // not answer.
 func TestLatestWhileStoreIsAway(t *testing.T) {
 	t.Parallel()

@@ -632,7 +632,7 @@ func TestLoopDoesNotWaitForALogin(t *testing.T) {
 func TestResizedUnseen(t *testing.T) {
 	t.Parallel()
 	b := newBench(t)
-	for _, s := range b.sides { // the store keeps the old size, so only the test reports sizes
+	for _, s := range b.sides { // the catalog keeps the old size, so only the test reports sizes
 		s.Loop.Call(func() { s.targets.view.volumeChanged = func(block.Geometry) {} })
 	}
 	b.sides[0].enter(t)

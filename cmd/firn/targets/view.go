@@ -32,7 +32,7 @@ type iscsiView struct {
 	admissionChanged func()
 }
 
-// start follows the store until stop is called. It is called once.
+// start follows the catalog until stop is called. It is called once.
 func (w *iscsiView) start(ctx context.Context, l *loop.System) (stop func()) {
 	w.gateways = map[string]meta.GatewayMeta{}
 	w.admissions = map[block.VolumeID]meta.Admission{}
@@ -78,7 +78,7 @@ func (w *iscsiView) onVolume(kv meta.KV) {
 	}
 }
 
-// owner reads the volume's owner from the store. It returns "" if there is none.
+// owner reads the volume's owner from the catalog. It returns "" if there is none.
 func (w *iscsiView) owner(ctx context.Context, id block.VolumeID) (gateway string, err error) {
 	kv, err := w.store.Get(ctx, meta.OwnerKey(id))
 	if err != nil || !kv.Exists() {
