@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net"
 	"net/netip"
+	"slices"
 	"sort"
 	"strings"
 	"sync"
@@ -391,19 +392,11 @@ func (s *Server) CloseSession(ctx context.Context, tsih uint16) (bool, error) {
 // Shutdown stops accepting, asks the initiators to log out (Async Message 1), waits for the tasks
 // in flight, and closes the connections. If ctx ends first, it calls Close and returns ctx's error.
 func (s *Server) Shutdown(ctx context.Context) error {
-	s.stop((*conn).startDrain)
-	over := make(chan struct{})
-	go func() {
+	return accept.Drain(ctx, func() {
+		s.stop((*conn).startDrain)
 		s.over.Wait()
-		close(over)
-	}()
-	select {
-	case <-over:
 		s.kill()
-		return nil
-	case <-ctx.Done():
-		return errors.Join(ctx.Err(), s.Close())
-	}
+	}, s.Close)
 }
 
 // Close ends all connections and returns when they have ended.
@@ -419,10 +412,15 @@ func (s *Server) Close() error {
 func (s *Server) stop(end func(*conn)) {
 	s.mu.Lock()
 	s.closing = true
-	for c := range s.conns {
-		end(c)
-	}
+	conns := slices.Collect(maps.Keys(s.conns))
 	s.mu.Unlock()
+	// A request to log out blocks if the initiator does not read. That must not delay Close or the requests to
+	// other initiators. The listeners stay open meanwhile, but ServeConn refuses new connections.
+	var asked sync.WaitGroup
+	for _, c := range conns {
+		asked.Go(func() { end(c) })
+	}
+	asked.Wait()
 	s.listeners.Close()
 }
 

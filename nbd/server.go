@@ -176,19 +176,11 @@ func (s *Server) Stats() Stats {
 // exception: they get no answer to new requests, and resend them to this server or another one. If ctx
 // ends first, Shutdown calls Close and returns ctx's error.
 func (s *Server) Shutdown(ctx context.Context) error {
-	s.stop((*conn).startDrain)
-	over := make(chan struct{})
-	go func() {
+	return accept.Drain(ctx, func() {
+		s.stop((*conn).startDrain)
 		s.over.Wait()
-		close(over)
-	}()
-	select {
-	case <-over:
 		s.kill()
-		return nil
-	case <-ctx.Done():
-		return errors.Join(ctx.Err(), s.Close())
-	}
+	}, s.Close)
 }
 
 // Close ends all connections at once and returns when they have ended. Requests in flight are

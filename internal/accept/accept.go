@@ -1,4 +1,4 @@
-// Package accept opens a server's listeners and accepts their connections. It survives temporary
+// Package accept opens a server's listeners, accepts their connections, and drains them. It survives temporary
 // errors, such as too many open files.
 package accept
 
@@ -115,5 +115,23 @@ func (s *Listeners) closed() bool {
 		return true
 	default:
 		return false
+	}
+}
+
+// Drain calls drain, which ends a server's connections in an orderly way, and waits for it. If ctx ends first,
+// Drain calls abort, which must make drain return, and returns the errors of ctx and abort.
+func Drain(ctx context.Context, drain func(), abort func() error) error {
+	drained := make(chan struct{})
+	go func() {
+		defer close(drained)
+		drain()
+	}()
+	select {
+	case <-drained:
+		return nil
+	case <-ctx.Done():
+		err := errors.Join(ctx.Err(), abort())
+		<-drained
+		return err
 	}
 }
