@@ -11,7 +11,7 @@ import (
 const (
 	// recallBlocks bounds the blocks of one entry, because client writes queue behind that entry in the log.
 	recallBlocks = 64
-	// recallLooks bounds how often one recall looks up its chunk again after clients have changed the chunk.
+	// recallLooks bounds the look-ups for one view of a chunk that clients keep changing.
 	recallLooks = 16
 )
 
@@ -53,7 +53,8 @@ func (w *recall) next() {
 
 // look determines which blocks of the chunk are in objects, and continues with them.
 func (w *recall) look() {
-	if w.looks++; w.recaller.tier.stopping || w.rep.Group() == nil {
+	w.looks++
+	if w.looks > recallLooks || w.recaller.tier.stopping || w.rep.Group() == nil {
 		w.end(false)
 		return
 	}
@@ -166,15 +167,11 @@ func (w *recall) propose() {
 	bytes := p.Len()
 	w.rep.Propose(cmd, p, func(res wire.ApplyResult, st wire.Status) {
 		switch {
-		case st == wire.StatusBusy && w.looks < recallLooks:
+		case st == wire.StatusBusy:
 			t.loop.After(t.cfg.Upkeep, w.look)
 		case st != wire.StatusOK:
 			w.end(false)
 		case res.Outcome != wire.OutcomeApplied: // a client has changed the chunk, or the snapshot is gone
-			if w.looks == recallLooks {
-				w.end(false)
-				return
-			}
 			w.look()
 		default:
 			t.counters.Recalled += uint64(bytes)
