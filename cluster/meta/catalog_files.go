@@ -90,7 +90,7 @@ func (m *FilesMeta) Report(r FileServer, now time.Time) bool {
 	if i := slices.IndexFunc(m.Servers, same); i >= 0 {
 		was := m.Servers[i]
 		if was.Role == r.Role && was.Tenure == r.Tenure && was.Hosts == r.Hosts && was.SizeBytes == r.SizeBytes &&
-			was.Age(now).Abs() < fileServerRefresh {
+			was.Problem == r.Problem && was.Age(now).Abs() < fileServerRefresh {
 			return false
 		}
 	}
@@ -102,7 +102,7 @@ func (m *FilesMeta) Report(r FileServer, now time.Time) bool {
 }
 
 // ReportFileServer stores a server's report, made at time now, and returns the notes about all servers.
-// Kind NotFound if there is no such volume.
+// It fails with NotFound if there is no such volume.
 func ReportFileServer(ctx context.Context, s Store, volume block.VolumeID, r FileServer,
 	now time.Time) (m FilesMeta, err error) {
 	err = attempt(ctx, "note a file server", func() (bool, error) {

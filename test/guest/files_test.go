@@ -181,7 +181,11 @@ func TestSharedFiles(t *testing.T) {
 		return
 	}
 	cluster := process.Up(t, t.TempDir(), "--volume", "other.fs=64M", "--tier", "file://"+t.TempDir(), "--memory", "0")
-	cluster.Command("fs", "create", "home", "320M")
+	created := process.Try(t, process.Firn, "fs", "create", "home", "320M", "--quota", "200M", "--api", cluster.API)
+	if created.Exit != 0 || !strings.Contains(created.Stderr, "`firn volume set home.fs quota=none`") {
+		t.Fatalf("a quota below the size: %+v", created)
+	}
+	cluster.Command("volume", "set", "home.fs", "quota=none")
 	g := bootFileGuest(t, cluster, Config{Programs: []string{"flock", "fallocate"},
 		Texts: map[string]string{"/writer": fileWriter, "/holder": fileHolder}})
 	a, b := g.a, g.b

@@ -41,6 +41,10 @@ func TestFileServers(t *testing.T) {
 	if report("a", "serving", 1, 400) {
 		t.Error("new figures are written at once")
 	}
+	if !notes.Report(meta.FileServer{Addr: "a:7420", Host: "a", Role: "serving", Tenure: 1, SizeBytes: 1000,
+		FreeBytes: 400, Problem: "xfs_growfs failed"}, now) {
+		t.Error("a new problem is not written at once")
+	}
 	report("b", "serving", 2, 500)
 	check("b serving, a gone", "programs wait if b is lost")
 	now = now.Add(meta.FileServerSilence + time.Second)

@@ -63,6 +63,11 @@ An existing volume is never formatted.
 			if err != nil {
 				return err
 			}
+			if req.QuotaBytes > 0 && req.QuotaBytes < bytes {
+				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the quota is below the size. If the volume reaches the quota, "+
+					"programs get I/O errors instead of \"No space left on device\". "+
+					"To remove the quota, run `firn volume set %s quota=none`\n", req.Name)
+			}
 			var empty image.Source
 			if err := r.Waiting(ctx, "running mkfs.xfs", func(ctx context.Context) (err error) {
 				empty, err = format(ctx, bytes)
