@@ -30,6 +30,9 @@ type EtcdConfig struct {
 	Creds credentials.TransportCredentials
 }
 
+// EtcdPage is the most keys that List asks for in one call.
+const EtcdPage = 10_000
+
 // Time limits of calls to etcd. A context that ends earlier ends the call.
 const (
 	// etcdCallTime is the time limit of most calls. The members usually elect a new leader within it.
@@ -39,7 +42,6 @@ const (
 	// etcdPingEvery is the shortest ping interval that stock etcd allows a client.
 	etcdPingEvery   = 5 * time.Second
 	etcdPingTimeout = 2 * time.Second
-	etcdPage        = 10_000
 	watchRetry      = 300 * time.Millisecond
 	// watchLook is the interval at which a watch ticks. If the watch's member is not the preferred one (Etcd.best),
 	// each tick checks that the member still answers. Once in watchCheck ticks, every watch also checks whether the
@@ -224,7 +226,7 @@ func (e *Etcd) listOnce(ctx context.Context, prefix string) (kvs []KV, at Revisi
 	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix))
 	from := prefix
 	for {
-		r, _, err := e.get(ctx, from, end, clientv3.WithLimit(etcdPage), clientv3.WithRev(int64(at)))
+		r, _, err := e.get(ctx, from, end, clientv3.WithLimit(EtcdPage), clientv3.WithRev(int64(at)))
 		if err != nil {
 			return nil, 0, err
 		}
@@ -356,7 +358,7 @@ func etcdOps(ops []Op) []clientv3.Op {
 
 // Grant implements Store.
 func (e *Etcd) Grant(ctx context.Context, ttl time.Duration) (LeaseID, error) {
-	// If a slow member grants a second lease, that lease expires by itself.
+	// ask may call several etcd members, and each may grant a lease. The unused leases expire.
 	r, _, err := ask(ctx, e, etcdCallTime,
 		func(ctx context.Context, c *clientv3.Client) (*clientv3.LeaseGrantResponse, error) {
 			return c.Grant(ctx, int64((ttl+time.Second-1)/time.Second))

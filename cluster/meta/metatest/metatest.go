@@ -157,7 +157,7 @@ func testList(t *testing.T, e *env) {
 }
 
 func testManyPages(t *testing.T, e *env) {
-	const n = 2050
+	const n = meta.EtcdPage + 50
 	for i := 0; i < n; i += 100 {
 		var ops []meta.Op
 		for j := i; j < min(i+100, n); j++ {
