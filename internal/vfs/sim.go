@@ -426,7 +426,11 @@ func (s *Sim) Rename(from, to string) error {
 	if n == nil {
 		return simError(block.NotFound, iofs.ErrNotExist, "rename", from)
 	}
-	if old := td.names[tb]; old != nil && old != n {
+	old := td.names[tb]
+	if old == n {
+		return nil
+	}
+	if old != nil {
 		s.used -= old.bytes()
 	}
 	if fd == td {

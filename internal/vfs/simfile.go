@@ -96,6 +96,7 @@ func (p *page) sync(keep bool) {
 		}
 	}
 	p.durable = p.dirty
+	p.lostMask &^= p.mask
 	p.dirty, p.mask, p.older = nil, 0, nil
 }
 

@@ -173,6 +173,11 @@ func TestFailedSyncIsFinal(t *testing.T) {
 			t.Fatal("a sync that succeeded later wrote what the failed one had dropped")
 		}
 	}
+	write(t, f, 'c', 0, 512)
+	f.Sync()
+	if f.ReadAt(p, 0); p[0] != 'c' {
+		t.Fatalf("a sector that was written and synced again reads %q", p)
+	}
 }
 
 func TestFullDisk(t *testing.T) {

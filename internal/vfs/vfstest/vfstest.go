@@ -109,6 +109,7 @@ func (s suite) names(t *testing.T) {
 	}
 	list("a", "b", "y", "z")
 	must(t, s.fs.Rename(s.path("a/z"), s.path("a/y")))
+	must(t, s.fs.Rename(s.path("a/y"), s.path("a/y")))
 	list("a", "b", "y")
 	must(t, s.fs.Rename(s.path("a/y"), s.path("a/b/y")))
 	list("a", "b")
