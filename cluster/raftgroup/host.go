@@ -113,10 +113,8 @@ type Host struct {
 
 // Counters hold totals since the host started.
 type Counters struct {
-	Applied     uint64
 	Appends     uint64 // writes to logs
 	MessagesOut uint64
-	MessagesBad uint64 // did not decode, or addressed to a replica that is not here
 	Heartbeats  uint64 // messages, each for many groups
 	WindowReads uint64 // reads of the log for followers
 	ReadErrors  uint64
@@ -346,7 +344,6 @@ func (h *Host) Receive(from block.NodeID, m transport.Message) {
 		h.receiveBeats(from, m)
 		m.Release()
 	default:
-		h.counters.MessagesBad++
 		m.Release()
 	}
 }

@@ -302,7 +302,6 @@ func (g *Group) apply(m *pb.Message) {
 			g.keepCommit()
 		}
 		g.applied = id
-		g.host.counters.Applied++
 		for len(g.pending) > 0 && g.pending[0].index <= id.Index {
 			pr := g.pending[0]
 			g.pending = queue.Shift(g.pending)
