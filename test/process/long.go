@@ -16,7 +16,8 @@ import (
 var Long = os.Getenv("FIRN_TEST_LONG") != ""
 
 // LongPassed is the path, relative to the repository root, of a file with one line per slow test. The
-// line holds the commit at which the test's long variant last passed, and the test's name.
+// line holds the commit at which the test's long variant last passed, and the test's name. The fuzz targets of
+// a package count as one test, named "fuzz:" and the package's folder.
 const LongPassed = "test/long-passed"
 
 // WantsRecord is the message that a test logs to have a long run record its success in LongPassed.
@@ -36,7 +37,7 @@ func LeftToLong(t testing.TB, checked ...string) bool {
 	}
 	if len(checked) > 0 {
 		_, own, _, _ := runtime.Caller(1)
-		if changed(filepath.Join(filepath.Dir(own), "..", ".."), t.Name(), append(checked, own)) {
+		if Changed(filepath.Join(filepath.Dir(own), "..", ".."), t.Name(), append(checked, own)) {
 			return false
 		}
 	}
@@ -73,10 +74,10 @@ func RecordLong(top, commit string, results map[string]bool) error {
 	return os.WriteFile(filepath.Join(top, LongPassed), text, 0o644)
 }
 
-// changed reports whether any of the paths in the repository at top has changed since the commit that
+// Changed reports whether any of the paths in the repository at top has changed since the commit that
 // LongPassed records for the test. It also returns true if it cannot tell, for example if the commit is
 // unknown or a path was renamed.
-func changed(top, test string, paths []string) bool {
+func Changed(top, test string, paths []string) bool {
 	commit := passedAt(top)[test]
 	if commit == "" {
 		return true

@@ -26,7 +26,7 @@ func TestChanged(t *testing.T) {
 	}
 	check := func(what string, want bool, paths ...string) {
 		t.Helper()
-		if got := changed(top, "TestSlow", paths); got != want {
+		if got := Changed(top, "TestSlow", paths); got != want {
 			t.Errorf("%s: changed is %v", what, got)
 		}
 	}

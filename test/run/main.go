@@ -85,7 +85,7 @@ type report struct {
 	processor time.Duration
 	// slow holds the duration of each top-level test.
 	slow []slowTest
-	// recorded maps each test that logged process.WantsRecord to whether it passed.
+	// recorded maps each test that logged process.WantsRecord, and each fuzzed package, to whether it passed.
 	recorded map[string]bool
 }
 
@@ -145,8 +145,12 @@ var (
 	seeds    = flag.Int("seeds", 0, "how many seeds the simulation runs (default 50, with -long 200)")
 )
 
+// fuzzAll is true if packages are fuzzed even though they have not changed.
+var fuzzAll bool
+
 func main() {
 	flag.Parse()
+	fuzzAll = *long || *fuzzRuns > 0 // before the flag gets its default
 	if *long {
 		os.Setenv("FIRN_TEST_LONG", "1")
 		*fuzzRuns, *seeds = cmp.Or(*fuzzRuns, 30_000), cmp.Or(*seeds, 200)
@@ -591,6 +595,9 @@ func goTest(r *report, args ...string) {
 // number of inputs, not a time: with a time limit, the fuzzer sometimes fails with "context deadline
 // exceeded" because an input is still being processed when the time ends.
 //
+// Go's fuzzer cannot be seeded, and needs a build of its own. So a short run fuzzes only the packages that have
+// changed since a long run fuzzed them, unless -fuzzruns is given. The unit part always runs the seed corpora.
+//
 // It builds one test binary for each package that has targets. `go test -fuzz` would build one for
 // each target, and `go test -list` one for each package of the project.
 func fuzz(r *report) {
@@ -605,12 +612,18 @@ func fuzz(r *report) {
 		return
 	}
 	defer os.RemoveAll(dir)
-	binaries := map[string]string{} // by package folder; "" if the build failed
+	binaries := map[string]string{} // by package folder; "" if the package is left out or did not build
 	for line := range strings.Lines(string(out)) {
 		file, target, _ := strings.Cut(strings.TrimSpace(line), ":func ")
 		pkg := filepath.Dir(file)
-		binary, built := binaries[pkg]
-		if !built {
+		record := "fuzz:" + pkg
+		binary, seen := binaries[pkg]
+		switch {
+		case seen:
+		case !fuzzAll && !process.Changed(".", record, []string{":(glob)" + pkg + "/*.go"}):
+			fmt.Fprintf(&r.out, "  measured: fuzzing %s is left to make test-long\n", pkg)
+			binaries[pkg] = ""
+		default:
 			binary = filepath.Join(dir, strings.ReplaceAll(pkg, "/", "-"))
 			out, err := r.output(r.command("go", "test", "-c", noVet, "-fuzz", ".", "-o", binary, "./"+pkg))
 			if err != nil {
@@ -618,6 +631,9 @@ func fuzz(r *report) {
 				binary = ""
 			}
 			binaries[pkg] = binary
+			if *long {
+				r.recorded[record] = binary != ""
+			}
 		}
 		if binary == "" {
 			continue
@@ -627,6 +643,9 @@ func fuzz(r *report) {
 		cmd.Dir = pkg
 		if out, err := r.output(cmd); err != nil {
 			r.fail("%s in %s: %v\n%s", target, pkg, err, tail(out, 60))
+			if *long {
+				r.recorded[record] = false
+			}
 			continue
 		}
 		r.pass()
