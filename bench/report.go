@@ -135,7 +135,7 @@ type aim struct {
 
 var aims = []aim{
 	{"4 KiB random reads, 1 in flight", "4 KiB random read, 1", perSecond, "%.0f/s", [2]float64{10_000, 5_000}, false},
-	{"4 KiB random reads, 32 in flight", "4 KiB random read, 32", perSecond, "%.0f/s", [2]float64{30_000, 18_000},
+	{"4 KiB random reads, 32 in flight", "4 KiB random read, 32", perSecond, "%.0f/s", [2]float64{30_000, 20_000},
 		false},
 	{"4 KiB random writes, 1 in flight", "4 KiB random write, 1", perSecond, "%.0f/s", [2]float64{2_300, 1_400}, false},
 	{"4 KiB random writes, 32 in flight", "4 KiB random write, 32", perSecond, "%.0f/s", [2]float64{13_000, 8_000},
