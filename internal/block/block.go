@@ -171,8 +171,8 @@ type (
 const GenerationLatest Generation = math.MaxUint32
 
 // Version combines an era (16 bits) and a Raft index (48 bits). It orders everything that happens
-// to a chunk. It never goes backwards: a move to another group, a restore or an unsafe recovery
-// raises the era.
+// to a chunk. It never goes backwards. The era never changes yet. Higher eras are reserved for operations that
+// restart the Raft index, such as an unsafe recovery.
 type Version uint64
 
 // MaxRaftIndex is the highest Raft index that fits in a Version.
