@@ -57,6 +57,11 @@ type Attachment struct {
 	// held is set while new changes are held back, so that snapshots of several volumes capture the same instant.
 	held     bool
 	draining func() // during a shrink, called each time an operation ends
+
+	// modified is set once a change of the content or the settings has begun under this attachment.
+	modified bool
+	// scheduled is the id of the newest scheduled snapshot that this attachment took, or zero.
+	scheduled block.VolumeID
 }
 
 // newAttachment returns an attachment of v. If v is a clone, ancestors must list its meta.Ancestors.
@@ -202,6 +207,7 @@ func (a *Attachment) command(t wire.CommandType, c block.Chunk, end, size int64,
 		a.client.loop.Post(func() { done(err) })
 		return nil, nil
 	}
+	a.modified = true
 	op := a.client.newOperation()
 	op.done = done
 	op.req.Kind, op.req.Group = wire.ReqPropose, s.group.id
@@ -413,9 +419,11 @@ func (a *Attachment) Close(done func(error)) {
 		c.loop.Post(func() { done(nil) })
 		return
 	}
-	c.releaseOwner(a.vol.ID, a.owner.Nonce, 0, func(err error) {
-		c.releaseLater(err)
-		done(err)
+	a.markIdle(func() {
+		c.releaseOwner(a.vol.ID, a.owner.Nonce, 0, func(err error) {
+			c.releaseLater(err)
+			done(err)
+		})
 	})
 }
 

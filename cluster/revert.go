@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -142,7 +143,7 @@ func (r *reverting) keep() {
 // mark tells the groups and the metadata store that the volume is half-reverted. A volume that has shrunk
 // since the snapshot grows again.
 func (r *reverting) mark(kept block.Generation, keptName string) {
-	to := &r.order.To
+	to, was := &r.order.To, r.a.vol.Revert
 	want := Settings{SizeBytes: max(r.a.vol.SizeBytes, to.SizeBytes),
 		revert: &meta.RevertMeta{To: to.Generation, ToName: to.Name, Kept: kept, KeptName: keptName}}
 	r.a.StartSettings(r.ctx, want, func(_ meta.VolumeMeta, err error) {
@@ -150,7 +151,28 @@ func (r *reverting) mark(kept block.Generation, keptName string) {
 			r.end(err)
 			return
 		}
-		r.copy()
+		r.confirm(was)
+	})
+}
+
+// confirm checks that the snapshots are still ready. The mark keeps them from being removed, but only since it
+// reached the metadata store. If the check fails, nothing was written yet, and the volume gets back its earlier
+// mark, which is nil if it had none.
+func (r *reverting) confirm(was *meta.RevertMeta) {
+	c, v := r.a.client, r.a.vol
+	needed := []block.Generation{r.order.To.Generation}
+	if was == nil && v.Revert != nil {
+		needed = append(needed, v.Revert.Kept)
+	}
+	var err error
+	c.loop.Do(loop.Meta, func() { err = meta.CheckReadyForRevert(r.ctx, c.cfg.Store, v, needed) }, func() {
+		if err == nil {
+			r.copy()
+			return
+		}
+		r.a.StartSettings(r.ctx, Settings{revert: was, reverted: was == nil}, func(_ meta.VolumeMeta, failed error) {
+			r.end(cmp.Or(failed, err))
+		})
 	})
 }
 
@@ -194,7 +216,10 @@ func (r *reverting) plan() {
 		}
 		r.next()
 	})
-	r.a.Changes(r.ctx, r.order.To, from, to, func(got []block.Extent, err error) {
+	// A revert copies whole blocks, so the changes must not be split where the snapshot ends within a block.
+	since := r.order.To
+	since.SizeBytes = (since.SizeBytes + block.Size - 1) &^ (block.Size - 1)
+	r.a.Changes(r.ctx, since, from, to, func(got []block.Extent, err error) {
 		changes = got
 		part(err)
 	})

@@ -138,6 +138,9 @@ func (t *taking) finish() {
 		case t.over():
 		case err == nil:
 			t.snapshot.State, t.snapshot.Taker = meta.SnapshotReady, 0
+			if t.snapshot.Plan != "" {
+				t.a.scheduled = t.snapshot.ID
+			}
 			t.end(nil)
 		case block.KindOf(err) == block.Unavailable && t.ctx.Err() == nil:
 			c.loop.After(metaRetry, t.finish)
@@ -175,6 +178,18 @@ func (t *taking) end(err error) {
 	t.a.taking = nil
 	t.a.resume()
 	t.done(t.snapshot, err)
+}
+
+// markIdle tells the catalog if the attachment took a scheduled snapshot and never changed the volume, and then
+// calls next. The attachment must have ended, since a client could otherwise still write under its epoch. A failure
+// only costs one more snapshot.
+func (a *Attachment) markIdle(next func()) {
+	c, volume, id, epoch := a.client, a.vol.ID, a.scheduled, a.owner.Epoch
+	if a.modified || id.IsZero() || c.session.Term().Problem != nil {
+		next()
+		return
+	}
+	c.loop.Do(loop.Meta, func() { _ = meta.MarkIdle(c.ctx, c.cfg.Store, volume, id, epoch) }, next)
 }
 
 // renew sends an operation again under the volume's newest generation, because a group has refused

@@ -1,7 +1,9 @@
 package meta
 
 import (
+	"context"
 	"errors"
+	"slices"
 
 	"firn.io/firn/internal/block"
 )
@@ -44,6 +46,37 @@ func (v *VolumeMeta) CheckNoRevertNeeds(one Snapshot) error {
 	if r := v.Revert; r != nil && (r.To == one.Generation || r.Kept == one.Generation) {
 		return block.Errorf(block.Busy, "an unfinished revert needs %s@%s: first finish it with `firn volume revert %s@%s`",
 			v.Name, one.Name, v.Name, r.ToName)
+	}
+	return nil
+}
+
+// keepForRevert returns an error of kind Busy if a revert needs the snapshot. Otherwise it makes t fail if a revert
+// marks the volume first. A volume that is deleted needs no snapshots.
+func keepForRevert(ctx context.Context, s Store, volume block.VolumeID, one Snapshot, t *Txn) error {
+	v, kv, err := readVolume(ctx, s, volume)
+	if errors.Is(err, block.NotFound) || err == nil && v.State == Deleting {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	t.If = append(t.If, Unchanged(kv))
+	return v.CheckNoRevertNeeds(one)
+}
+
+// CheckReadyForRevert returns an error of kind NotFound unless v has a ready snapshot of each of these generations.
+func CheckReadyForRevert(ctx context.Context, s Store, v VolumeMeta, needed []block.Generation) error {
+	all, err := GetSnapshots(ctx, s, v.ID)
+	if err != nil {
+		return err
+	}
+	for _, g := range needed {
+		ready := func(one Snapshot) bool { return one.Generation == g && one.State == SnapshotReady }
+		if !slices.ContainsFunc(all.Snapshots, ready) {
+			return block.Errorf(block.NotFound,
+				"a snapshot that the revert of volume %q needs was just removed: see `firn snapshot ls %s`",
+				v.Name, v.Name)
+		}
 	}
 	return nil
 }

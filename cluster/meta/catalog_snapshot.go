@@ -57,9 +57,9 @@ type Snapshot struct {
 	// Due is the time by which the next backup should take a newer snapshot, in seconds since 1970. It
 	// is 0 if the snapshot was not taken for a backup, or if the time is unknown.
 	Due int64 `json:"due,omitempty"`
-	// Epoch is the epoch of the attachment that took the snapshot, if the volume was attached only for
-	// that purpose. While the volume still has this epoch and no owner, nothing was written since the
-	// snapshot. Epoch is 0 for any other attachment, whose clients may have gone on writing.
+	// Epoch is the epoch of the attachment that took a scheduled snapshot, once that attachment has ended
+	// without changing the volume (see MarkIdle). While the volume still has this epoch and no owner,
+	// nothing was written since the snapshot. In all other cases Epoch is 0.
 	Epoch block.Epoch `json:"epoch,omitempty"`
 	// Cloned counts all clones ever made from the snapshot, so that each new clone changes the stored value.
 	Cloned uint64 `json:"cloned,omitempty"`
@@ -174,8 +174,7 @@ type Begin struct {
 	// writes with. After a restore of the store, it may be higher than the generation in the catalog.
 	By  block.Nonce
 	Now block.Generation
-	// Want has the ID, the Name and the time of the snapshot. Its Epoch is not 0 if the volume was
-	// attached only for the snapshot.
+	// Want has the ID, the Name and the time of the snapshot.
 	Want Snapshot
 }
 
@@ -282,9 +281,6 @@ func (b *Begin) begin(ctx context.Context, s Store, t *Txn) (out Begun, err erro
 	taken := b.Want
 	taken.Generation, taken.SizeBytes = max(v.Generation, b.Now), v.SizeBytes
 	taken.State, taken.Taker = SnapshotTaking, b.By
-	if taken.Epoch != 0 {
-		taken.Epoch = v.Epoch
-	}
 	v.Generation = taken.Generation + 1
 	all.Snapshots = append(all.Snapshots, taken)
 	t.If = append(t.If, Unchanged(vkv), Unchanged(owner), Unchanged(kv))
@@ -403,12 +399,15 @@ func changeSnapshot(ctx context.Context, s Store, g *Guard, volume, id block.Vol
 		if i < 0 {
 			return false, errNoSnapshot
 		}
-		was := all.Snapshots[i]
+		was, t := all.Snapshots[i], Txn{If: []Cond{Unchanged(kv)}}
 		if !change(&all.Snapshots[i]) {
 			all.Snapshots = slices.Delete(all.Snapshots, i, i+1)
 		} else if all.Snapshots[i] == was {
 			return true, nil
 		} else if all.Snapshots[i].State == SnapshotRemoving && was.State != SnapshotRemoving {
+			if err := keepForRevert(ctx, s, volume, was, &t); err != nil {
+				return false, err
+			}
 			if err := CheckNoSnapshotLUN(ctx, s, volume, was); err != nil {
 				return false, err
 			}
@@ -420,7 +419,7 @@ func changeSnapshot(ctx context.Context, s Store, g *Guard, volume, id block.Vol
 				return false, err
 			}
 		}
-		t := Txn{If: []Cond{Unchanged(kv)}, Then: []Op{all.put()}}
+		t.Then = []Op{all.put()}
 		if g == nil {
 			r, err := s.Txn(ctx, t)
 			return r.Succeeded, err
@@ -451,7 +450,7 @@ func FinishSnapshot(ctx context.Context, s Store, volume, id block.VolumeID) err
 
 // RemoveSnapshot starts the removal of a snapshot. Its name is free at once. The coordinator drops
 // its generation in the groups, and then removes the entry. A snapshot that has clones is retained
-// until the last one is flattened or gone.
+// until the last one is flattened or gone. It fails with Busy if an unfinished revert needs the snapshot.
 func RemoveSnapshot(ctx context.Context, s Store, volume, id block.VolumeID) error {
 	return changeSnapshot(ctx, s, nil, volume, id, func(one *Snapshot) bool {
 		one.State, one.Taker = SnapshotRemoving, 0

@@ -41,3 +41,21 @@ func TestAHalfRevertedVolumeIsRefused(t *testing.T) {
 		t.Errorf("after the revert: %s", value)
 	}
 }
+
+// A revert marks the volume after the removal of its snapshot has read the volume.
+func TestRevertDuringARemoval(t *testing.T) {
+	f, v, s := cloneable(t)
+	racing := &racingStore{Store: f.s, before: func() {
+		_, err := meta.UpdateVolume(ctx, f.s, v.ID, 0, func(v *meta.VolumeMeta) error {
+			v.Revert = &meta.RevertMeta{To: s.Generation, ToName: s.Name, Kept: 2, KeptName: "before"}
+			return nil
+		})
+		f.ok(err)
+	}}
+	f.want(meta.RemoveSnapshot(ctx, racing, v.ID, s.ID), block.Busy, "an unfinished revert needs vm1@monday")
+	f.wantState(v, s, meta.SnapshotReady)
+
+	_, err := meta.DeleteVolume(ctx, f.s, "vm1")
+	f.ok(err)
+	f.ok(meta.RemoveSnapshot(ctx, f.s, v.ID, s.ID))
+}

@@ -113,14 +113,19 @@ func (s *SnapshotsMeta) Due(v VolumeMeta, owned bool, now time.Time) (out []Snap
 			if n := len(taken); n > 0 && taken[n-1].Name == name {
 				continue
 			}
-			due := Snapshot{Name: name, Plan: p.every, Created: now.Unix()}
-			if !owned {
-				due.Epoch = v.Epoch + 1
-			}
-			out = append(out, due)
+			out = append(out, Snapshot{Name: name, Plan: p.every, Created: now.Unix()})
 		}
 	}
 	return out
+}
+
+// MarkIdle records that the attachment that took a snapshot, under that epoch, has ended without changing the
+// volume. No further snapshot is then due until the volume is attached again.
+func MarkIdle(ctx context.Context, s Store, volume, id block.VolumeID, epoch block.Epoch) error {
+	return changeSnapshot(ctx, s, nil, volume, id, func(one *Snapshot) bool {
+		one.Epoch = epoch
+		return true
+	})
 }
 
 // Surplus returns the scheduled snapshots that exceed their plan's Keep. If a plan is removed from the

@@ -34,7 +34,7 @@ func TestSchedule(t *testing.T) {
 			v.Epoch++ // it is attached for the snapshots
 		}
 		for _, one := range due {
-			if one.State = meta.SnapshotReady; one.Epoch != 0 {
+			if one.State = meta.SnapshotReady; !owned {
 				one.Epoch = v.Epoch
 			}
 			s.Snapshots = append(s.Snapshots, one)

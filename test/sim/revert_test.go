@@ -219,3 +219,90 @@ func TestRevertThatCannotEnd(t *testing.T) {
 		return cmp.Or(err, k.open())
 	})
 }
+
+// withClone runs f with a small clone "vm", which is attached.
+func withClone(t *testing.T, seed uint64, f func(k *cloned) error) {
+	o := small(seed)
+	o.VolumeBytes, o.Writers, o.Pause = 8<<20, 1, 500*time.Millisecond
+	script(t, o, func(c *Cluster, l *load) error {
+		of, image, err := snapshotNow(c, l)
+		if err != nil {
+			return err
+		}
+		k, err := c.clone(of, "vm", image)
+		if err != nil {
+			return err
+		}
+		return f(k)
+	})
+}
+
+// grow adds n bytes to the clone, which is attached.
+func (k *cloned) grow(n int64) error {
+	k.size, k.content = k.size+n, append(k.content, make([]byte, n)...)
+	_, err := k.on(func(done func(error)) {
+		k.a.StartSettings(k.c.ctx, cluster.Settings{SizeBytes: k.size},
+			func(_ meta.VolumeMeta, err error) { done(err) })
+	})
+	return err
+}
+
+// A snapshot ends in the middle of a block that holds data. That block is unchanged at the first revert. Before
+// the second one, the volume grows and the rest of the block is written. Then a clone of the snapshot is flattened.
+func TestRevertToASizeWithinABlock(t *testing.T) {
+	withClone(t, 97, func(k *cloned) error {
+		fill := func(b byte, off int64) error { return k.change(bytes.Repeat([]byte{b}, 1024), off, false) }
+		last, nothing := k.size, func() error { return nil }
+		if err := cmp.Or(k.grow(1024), fill(1, last), k.snapshot("monday")); err != nil {
+			return err
+		}
+		monday := bytes.Clone(k.content)
+		if err := fill(2, 0); err != nil {
+			return err
+		}
+		if _, err := k.revert("vm@monday", monday, nothing); err != nil {
+			return err
+		}
+		if err := cmp.Or(k.check(), k.grow(2*block.Size-1024), fill(3, last+1024)); err != nil {
+			return err
+		}
+		grown := append(bytes.Clone(monday), make([]byte, 2*block.Size-1024)...)
+		if _, err := k.revert("vm@monday", grown, nothing); err != nil {
+			return err
+		}
+		if err := k.check(); err != nil {
+			return err
+		}
+		flat, err := k.c.clone("vm@monday", "flat", monday)
+		if err != nil {
+			return err
+		}
+		return cmp.Or(flat.flatten(nothing), flat.check())
+	})
+}
+
+// A snapshot is removed after a revert has looked it up. The revert fails, and leaves the volume as it was.
+func TestRevertToASnapshotJustRemoved(t *testing.T) {
+	withClone(t, 96, func(k *cloned) error {
+		c := k.c
+		if err := k.snapshot("monday"); err != nil {
+			return err
+		}
+		if _, err := c.clone("vm@monday", "other", k.content); err != nil { // keeps the snapshot readable
+			return err
+		}
+		_, monday, err := meta.FindSnapshot(c.ctx, c.Meta.Client(), "vm@monday")
+		if err := cmp.Or(err, k.change(bytes.Repeat([]byte{1}, block.Size), 0, false), k.close(),
+			meta.RemoveSnapshot(c.ctx, c.Meta.Client(), k.id, monday.ID)); err != nil {
+			return err
+		}
+		_, err = k.on(func(done func(error)) {
+			k.g.client.For(k.id).StartRevert(c.ctx, k.id, cluster.Revert{To: monday, Keep: meta.Snapshot{ID: c.uuid()}},
+				func(_ cluster.Reverted, err error) { done(err) })
+		})
+		if !errors.Is(err, block.NotFound) {
+			return fmt.Errorf("a revert to a removed snapshot: %v", err)
+		}
+		return k.check()
+	})
+}
