@@ -16,8 +16,9 @@ import (
 // returned, that name can be read. Before that, a reader gets the whole object or nothing. There are no
 // conditional writes.
 type Bucket interface {
-	// Put stores p under a name that was never used. It returns nil once the bucket has confirmed
-	// that it holds p. After an error, the bucket may or may not hold p. Put does not change p.
+	// Put stores p under a name. Only a store's id and its claim are ever replaced by other bytes. Put returns nil
+	// once the bucket has confirmed that it holds p. After an error, the bucket may or may not hold p. Put does not
+	// change p.
 	Put(ctx context.Context, name string, p []byte) error
 	// Get returns the n bytes at off, or fewer if the object ends before that. The error is of kind
 	// NotFound if there is no such name.
@@ -25,8 +26,8 @@ type Bucket interface {
 	// Delete removes a name. It is not an error if the name does not exist.
 	Delete(ctx context.Context, name string) error
 	// List calls the callback for every name in a folder, until the callback returns false. The folder is "" or
-	// a path that ends with a slash. Names of folders end with a slash. Names whose Put has not finished may be
-	// included.
+	// a path that ends with a slash. Names of folders end with a slash. Names whose Put has not finished are
+	// left out.
 	List(ctx context.Context, folder string, each func(name string) bool) error
 	// Next returns the names of up to max objects in a folder that sort after the name `after`, in byte
 	// order. If there are fewer than max, there are no more. Next may return the name of a subfolder

@@ -205,7 +205,7 @@ func (f *folder) Delete(ctx context.Context, name string) error {
 
 // List implements Bucket.
 func (f *folder) List(ctx context.Context, under string, each func(name string) bool) error {
-	names, err := f.Next(ctx, under, "", math.MaxInt)
+	names, err := f.list(ctx, under, "", math.MaxInt, false)
 	for _, name := range names {
 		if !each(name) {
 			break
@@ -216,6 +216,11 @@ func (f *folder) List(ctx context.Context, under string, each func(name string) 
 
 // Next implements Bucket.
 func (f *folder) Next(ctx context.Context, under, after string, max int) ([]string, error) {
+	return f.list(ctx, under, after, max, true)
+}
+
+// list works like Next. If unfinished is false, it leaves out the names that have only a temporary file.
+func (f *folder) list(ctx context.Context, under, after string, max int, unfinished bool) ([]string, error) {
 	return within(ctx, f, func() ([]string, error) {
 		dir := path.Join(f.dir, under)
 		names, err := f.fs.List(dir)
@@ -241,6 +246,8 @@ func (f *folder) Next(ctx context.Context, under, after string, max int) ([]stri
 			switch {
 			case err != nil && block.KindOf(err) != block.NotFound:
 				return nil, err
+			case err != nil && !unfinished:
+				continue
 			case err == nil && info.IsDir:
 				name += "/"
 			}

@@ -402,7 +402,7 @@ func TestFaultsAreSeen(t *testing.T) {
 }
 
 // TestFolderCrashes checks the state after a crash. If Put returned, the object must exist. If not,
-// it must exist completely or not at all, and must be listed if it takes space.
+// it must exist completely or not at all. List must name it only if it can be read.
 func TestFolderCrashes(t *testing.T) {
 	ctx := t.Context()
 	powerOff := errors.New("the power is off")
@@ -430,14 +430,16 @@ func TestFolderCrashes(t *testing.T) {
 		if missing == nil && !bytes.Equal(got, want) || err == nil && missing != nil {
 			t.Fatalf("crash %d: Put said %v, and there are %d bytes, %v", at, err, len(got), missing)
 		}
+		listed := false
+		if err := after.List(ctx, "a/b/", func(string) bool { listed = true; return true }); err != nil ||
+			listed != (missing == nil) {
+			t.Fatalf("crash %d: listed is %v (%v), and Get says %v", at, listed, err, missing)
+		}
 		if err := after.Delete(ctx, "a/b/new"); err != nil {
 			t.Fatal(err)
 		}
-		if err := after.List(ctx, "a/b/", func(name string) bool {
-			t.Errorf("crash %d: %s is left", at, name)
-			return true
-		}); err != nil {
-			t.Fatal(err)
+		if left, err := after.Next(ctx, "a/b/", "", 1); err != nil || len(left) > 0 {
+			t.Fatalf("crash %d: %v is left, %v", at, left, err)
 		}
 		if err == nil {
 			return

@@ -319,6 +319,28 @@ func TestFind(t *testing.T) {
 		!strings.Contains(err.Error(), b.volume.String()) {
 		t.Errorf("two volumes of that name: %v", err)
 	}
+	damageNewest := func() {
+		t.Helper()
+		m, err := b.backup(t, d, nil)
+		if err == nil {
+			err = b.bucket.Put(t.Context(), folderOf(b.volume)+manifests+Entry{ID: m.ID, Taken: m.Taken}.stamped(),
+				[]byte("rot"))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	damageNewest()
+	if m, err := b.Find(t.Context(), "vm1", b.time); !errors.Is(err, block.Invalid) {
+		t.Errorf("two volumes of that name, one with a damaged manifest: %v, %v", m, err)
+	}
+	b.volume, b.name = block.NewUUID(), "vm2"
+	if _, err := b.backup(t, d, nil); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := b.Find(t.Context(), "vm2", b.time); err != nil {
+		t.Errorf("beside a damaged manifest of another name: %v", err)
+	}
 }
 
 // TestFindRenamed finds the backups of a volume by each name that it had.

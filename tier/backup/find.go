@@ -81,6 +81,9 @@ func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Mani
 	if err == nil && len(named) == 0 {
 		named, bad, err = s.named(ctx, volume, before)
 	}
+	if err == nil && len(named) == 1 && len(bad) > 0 {
+		named, err = s.namesakes(ctx, named[0], volume, before)
+	}
 	switch {
 	case err != nil:
 		return nil, err
@@ -107,6 +110,28 @@ func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Mani
 			volume, s, earliest.Taken.Local().Format(time.DateTime))
 	}
 	return nil, block.Errorf(block.NotFound, "%s has no backup of %s: `firn backup ls` shows what it has", s, volume)
+}
+
+// namesakes returns m, and for each other volume its first readable manifest in lists, if that has the given name.
+// So a damaged manifest does not hide that two volumes had the name, which would restore the wrong one.
+func (s *Store) namesakes(ctx context.Context, m *Manifest, name string, lists [][]Entry) ([]*Manifest, error) {
+	out := []*Manifest{m}
+	for _, list := range lists {
+		for _, e := range list {
+			other, err := s.Manifest(ctx, e)
+			if isBad(err) {
+				continue
+			}
+			if err != nil {
+				return nil, err
+			}
+			if other.Volume != m.Volume && strings.EqualFold(other.Name, name) {
+				out = append(out, other)
+			}
+			break
+		}
+	}
+	return out, nil
 }
 
 // named returns the first manifest in each list whose volume has the given name or UUID. An unreadable

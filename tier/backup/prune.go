@@ -1,10 +1,13 @@
 package backup
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -46,7 +49,7 @@ func ParseKeep(text string) (k Keep, err error) {
 	return k, nil
 }
 
-// surplus returns the entries that no rule keeps. The newest one is always kept.
+// surplus returns the entries that no rule keeps. Every rule keeps the newest one.
 func (k Keep) surplus(all []Entry, zone *time.Location) []Entry {
 	kept := map[ID]bool{}
 	for _, r := range k {
@@ -98,8 +101,7 @@ func (s *Store) Prune(ctx context.Context, v block.VolumeID, keep Keep) (out Pru
 		if has(gone, e.ID) {
 			continue
 		}
-		note := Entry{ID: e.ID, Taken: s.now()}
-		if err := s.put(ctx, folderOf(v)+removed+note.stamped(), []byte("this backup is removed\n")); err != nil {
+		if err := s.noteRemoval(ctx, v, e.ID); err != nil {
 			return out, err
 		}
 		out.Removed = append(out.Removed, e)
@@ -132,29 +134,49 @@ func (s *Store) Prune(ctx context.Context, v block.VolumeID, keep Keep) (out Pru
 	if err != nil {
 		return out, err
 	}
+	used := map[ID]bool{}
 	for _, folder := range folders {
 		part, err := strconv.Atoi(strings.TrimSuffix(folder, "/"))
 		if err != nil {
 			continue
 		}
-		n, err := s.prunePart(ctx, v, part, all, known)
+		n, err := s.prunePart(ctx, v, part, all, known, used)
 		if out.Deleted += n; err != nil {
 			return out, err
 		}
 	}
+	// Objects may outlive the backup that stored them. That backup must stay known until they are deleted.
+	for _, id := range slices.SortedFunc(maps.Keys(used), func(a, b ID) int { return bytes.Compare(a[:], b[:]) }) {
+		if !has(finished, id) && !has(gone, id) && !has(runs, id) {
+			if err := s.noteRemoval(ctx, v, id); err != nil {
+				return out, err
+			}
+		}
+	}
 	for _, e := range marks {
-		if !s.isAlive(e) {
+		// A killed backup leaves a snapshot. A later backup removes it only if it finds the mark (see Superseded).
+		tidied := slices.ContainsFunc(finished,
+			func(f Entry) bool { return f.ID == e.ID || f.Taken.Sub(e.Taken) > markEvery })
+		if !s.isAlive(e) && (tidied || has(gone, e.ID)) {
 			if err := s.delete(ctx, folderOf(v)+running+e.stamped()+"-"+e.base.String()); err != nil {
 				return out, err
 			}
 		}
 	}
 	for _, e := range expired {
+		if used[e.ID] {
+			continue
+		}
 		if err := s.delete(ctx, folderOf(v)+removed+e.stamped()); err != nil {
 			return out, err
 		}
 	}
 	return out, nil
+}
+
+func (s *Store) noteRemoval(ctx context.Context, v block.VolumeID, id ID) error {
+	note := Entry{ID: id, Taken: s.now()}
+	return s.put(ctx, folderOf(v)+removed+note.stamped(), []byte("this backup is removed\n"))
 }
 
 func has(all []Entry, id ID) bool {
@@ -167,9 +189,10 @@ func (s *Store) delete(ctx context.Context, name string) error {
 }
 
 // prunePart deletes a part's objects and tables that none of the given manifests needs. It deletes only those
-// written by a backup that is known to have ended, as reported by the callback known.
+// written by a backup that is known to have ended, as reported by the callback known. It adds to the set used
+// each backup that has stored a needed object.
 func (s *Store) prunePart(ctx context.Context, v block.VolumeID, part int, all []*Manifest,
-	known func(ID) bool) (int, error) {
+	known func(ID) bool, used map[ID]bool) (int, error) {
 	needed := map[string]bool{}
 	for _, m := range all {
 		t, err := s.table(ctx, m, part)
@@ -181,22 +204,23 @@ func (s *Store) prunePart(ctx context.Context, v block.VolumeID, part int, all [
 		for i, objects := range t {
 			for _, o := range objects {
 				needed[objectName(v, block.Chunk(part*PartChunks+i), o.Backup)] = true
+				used[o.Backup] = true
 			}
 		}
 	}
 	folder := partOf(v, part)
-	names, err := s.list(ctx, folder)
+	names, err := s.bucket.Next(ctx, folder, "", math.MaxInt) // unlike List, it includes unfinished uploads
 	if err != nil {
 		return 0, err
 	}
 	names = slices.DeleteFunc(names, func(name string) bool {
-		_, of, _ := strings.Cut(name, "-")
+		_, of, _ := strings.Cut(strings.TrimPrefix(name, folder), "-")
 		var id ID
-		return id.UnmarshalText([]byte(of)) != nil || needed[folder+name] || !known(id)
+		return id.UnmarshalText([]byte(of)) != nil || needed[name] || !known(id)
 	})
 	var deleted atomic.Int64
 	err = each(ctx, len(names), func(ctx context.Context, i int) error {
-		err := s.delete(ctx, folder+names[i])
+		err := s.delete(ctx, names[i])
 		if err == nil {
 			deleted.Add(1)
 		}

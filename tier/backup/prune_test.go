@@ -141,6 +141,7 @@ func TestPrune(t *testing.T) {
 	}
 	needed := map[string]bool{folderOf(b.volume) + manifests + Entry{ID: last.ID, Taken: last.Taken}.stamped(): true,
 		tableName(b.volume, last.ID, 0): true}
+	used := map[string]bool{} // backups that stored a needed object; their notes stay
 	table, err := b.table(t.Context(), last, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -148,16 +149,87 @@ func TestPrune(t *testing.T) {
 	for c, objects := range table {
 		for _, o := range objects {
 			needed[objectName(b.volume, block.Chunk(c), o.Backup)] = true
+			used[o.Backup.String()] = true
 		}
 	}
 	for _, name := range b.bucket.Names() {
-		if !needed[name] {
+		if !needed[name] && !(strings.Contains(name, removed) && used[name[len(name)-uuidLen:]]) {
 			t.Errorf("%s is left", name)
 		}
 		delete(needed, name)
 	}
 	if len(needed) > 0 {
 		t.Errorf("missing: %v", needed)
+	}
+}
+
+// pruneTwice removes all backups but the newest, and deletes what they leave a day later.
+func (b *bench) pruneTwice(t *testing.T) {
+	t.Helper()
+	for range 2 {
+		if _, err := b.Prune(t.Context(), b.volume, keep(t, "1d")); err != nil {
+			t.Fatal(err)
+		}
+		b.time = b.time.Add(25 * time.Hour)
+	}
+}
+
+// TestObjectsThatOutliveTheirBackup checks that an object is deleted in the end, even if it was still needed
+// when the backup that stored it was removed. That also holds if an earlier build has deleted that backup's note.
+func TestObjectsThatOutliveTheirBackup(t *testing.T) {
+	for _, earlierBuild := range []bool{false, true} {
+		b, d := newBench(8), &disk{data: make([]byte, 9<<20)}
+		r := rand.New(rand.NewPCG(8, 1))
+		backup := func(base *Manifest) *Manifest {
+			t.Helper()
+			d.write(r, 10)
+			m, err := b.backup(t, d, base)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return m
+		}
+		second := backup(backup(nil))
+		b.pruneTwice(t)
+		for _, name := range b.bucket.Names() {
+			if earlierBuild && strings.Contains(name, removed) {
+				if err := b.bucket.Delete(t.Context(), name); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		b.pruneTwice(t)
+		if got, err := b.restored(t, second); err != nil || !bytes.Equal(got, d.data) {
+			t.Errorf("the second backup is not what was there: %v", err)
+		}
+		full := backup(nil)
+		b.pruneTwice(t)
+		for _, name := range b.bucket.Names() {
+			if !strings.HasSuffix(name, full.ID.String()) {
+				t.Errorf("earlier build %v: %s is left", earlierBuild, name)
+			}
+		}
+	}
+}
+
+// TestPruneBeforeTheNextBackup checks that the snapshot of a killed backup is still removed if prune comes first.
+func TestPruneBeforeTheNextBackup(t *testing.T) {
+	b, d := newBench(9), &disk{data: make([]byte, 1<<20)}
+	killed := block.NewUUID()
+	if err := b.Begin(t.Context(), b.volume, killed, nil); err != nil {
+		t.Fatal(err)
+	}
+	b.pruneTwice(t)
+	next, err := b.backup(t, d, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if out, _, err := b.Superseded(t.Context(), b.volume, []ID{killed, next.ID}); !slices.Equal(out, []ID{killed}) {
+		t.Errorf("superseded are %v, %v; want the killed backup", out, err)
+	}
+	b.pruneTwice(t)
+	if names := b.bucket.Names(); len(names) != 1 {
+		t.Errorf("the store has more than a manifest: %v", names)
 	}
 }
 

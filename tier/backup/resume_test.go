@@ -109,8 +109,9 @@ func TestResume(t *testing.T) {
 		b.mustPrune(t)
 		b.holds(t, m, d)
 	}
-	if left := b.bucket.Names(); len(left) != 4+2 {
-		t.Errorf("beside 4 objects, a table and a manifest, something is left: %v", left)
+	if left := b.bucket.Names(); len(left) != 4+2+2 {
+		t.Errorf("beside 4 objects, a table, a manifest and the notes of two earlier backups, something is left: %v",
+			left)
 	}
 }
 
