@@ -167,6 +167,19 @@ func DeleteOldestTrash(ctx context.Context, s Store) (VolumeMeta, error) {
 	if err != nil {
 		return VolumeMeta{}, err
 	}
+	// Volumes that were removed within one hour have the same time left. Each got a new name key at its removal.
+	names, _, err := s.List(ctx, NamesPrefix)
+	if err != nil {
+		return VolumeMeta{}, err
+	}
+	named := make(map[string]Revision, len(names))
+	for _, kv := range names {
+		named[kv.Key] = kv.Created
+	}
+	slices.SortStableFunc(all, func(a, b VolumeMeta) int {
+		return cmp.Or(cmp.Compare(a.Trash.Hours, b.Trash.Hours),
+			cmp.Compare(named[NameKey(a.Name)], named[NameKey(b.Name)]))
+	})
 	for _, v := range all {
 		gone, err := DeleteVolumeAs(ctx, s, v.Name, v.ID)
 		if !errors.Is(err, block.Busy) && !errors.Is(err, block.NotFound) {

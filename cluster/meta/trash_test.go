@@ -141,3 +141,20 @@ func TestDeleteOldestTrash(t *testing.T) {
 	_, err = meta.DeleteOldestTrash(ctx, f.s)
 	f.want(err, block.NotFound, "no volume that can be deleted")
 }
+
+// TestTrashOfOneHourGoesInOrder checks that volumes with the same time left are deleted in the order of removal.
+func TestTrashOfOneHourGoesInOrder(t *testing.T) {
+	f, _, _ := cloneable(t)
+	order := []meta.VolumeMeta{f.ready("scratch"), f.ready("db"), f.ready("web")}
+	for _, v := range order {
+		_, err := meta.TrashVolume(ctx, f.s, v.Name, v.ID)
+		f.ok(err)
+	}
+	for _, v := range order {
+		gone, err := meta.DeleteOldestTrash(ctx, f.s)
+		f.ok(err)
+		if gone.ID != v.ID {
+			t.Fatalf("%s was deleted before %s", gone.Trash.Name, v.Name)
+		}
+	}
+}
