@@ -323,6 +323,7 @@ when they reconnect. A volume with clients is shrunk only with --force.
 					"+%s grows the volume, --shrink makes it smaller: give the new size itself", more)
 			}
 			var v *clusterpb.Volume
+			late := false
 			err = r.Call(cmd.Context(), "resizing "+args[0],
 				func(ctx context.Context, api clusterpb.AdminClient) (err error) {
 					if grow {
@@ -337,8 +338,14 @@ when they reconnect. A volume with clients is shrunk only with --force.
 					}
 					v, err = api.ResizeVolume(ctx, &clusterpb.ResizeVolumeRequest{Name: args[0], SizeBytes: bytes,
 						Shrink: shrink, Force: force})
+					late = console.Unanswered(ctx, err)
 					return err
 				})
+			if late && grow {
+				return block.Errorf(block.KindOf(err),
+					"%v; the volume may still grow. To try again without growing it twice, run `firn volume resize %s %d`",
+					err, args[0], bytes)
+			}
 			if err != nil {
 				return err
 			}

@@ -63,11 +63,6 @@ An existing volume is never formatted.
 			if err != nil {
 				return err
 			}
-			if req.QuotaBytes > 0 && req.QuotaBytes < bytes {
-				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the quota is below the size. If the volume reaches the quota, "+
-					"programs get I/O errors instead of \"No space left on device\". "+
-					"To remove the quota, run `firn volume set %s quota=none`\n", req.Name)
-			}
 			var empty image.Source
 			if err := r.Waiting(ctx, "running mkfs.xfs", func(ctx context.Context) (err error) {
 				empty, err = format(ctx, bytes)
@@ -79,6 +74,11 @@ An existing volume is never formatted.
 			v, _, err := filling.Run(ctx, r, empty, req)
 			if err != nil {
 				return err
+			}
+			if req.QuotaBytes > 0 && req.QuotaBytes < bytes {
+				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the quota is below the size. If the volume reaches the quota, "+
+					"programs get I/O errors instead of \"No space left on device\". "+
+					"To remove the quota, run `firn volume set %s quota=none`\n", req.Name)
 			}
 			if err := setSchedule(ctx, r, v.Name, schedule); err != nil {
 				return err

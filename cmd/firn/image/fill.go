@@ -69,7 +69,7 @@ func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 			from.Size(), v.SizeBytes)
 	}
 	c := copying{from: from, size: v.SizeBytes, resumed: f.Resume, progress: Progress(r, name)}
-	err = f.fill(ctx, r, &c, v.Name)
+	err = f.fill(ctx, r, &c, v.Id)
 	r.Progress("")
 	if err != nil {
 		return nil, 0, f.unfinished(ctx, r, err, part)
@@ -140,9 +140,10 @@ func (f *Filling) prepare(ctx context.Context, r *console.Remote, name string,
 	return v, false, err
 }
 
-// fill copies the source to a volume, over NBD.
-func (f *Filling) fill(ctx context.Context, r *console.Remote, c *copying, name string) error {
-	conn, err := f.Dial(ctx, r, name)
+// fill copies the source to a volume, over NBD. It opens the volume by its UUID: the NBD address may lead to
+// another cluster, which may have a volume of the same name.
+func (f *Filling) fill(ctx context.Context, r *console.Remote, c *copying, id string) error {
+	conn, err := f.Dial(ctx, r, id)
 	if err != nil {
 		return err
 	}
