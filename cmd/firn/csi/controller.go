@@ -403,7 +403,7 @@ func (c *controller) resize(ctx context.Context, v *clusterpb.Volume, size int64
 }
 
 // ControllerModifyVolume implements csi.ControllerServer. The parameters of a VolumeAttributesClass are
-// the settings of `firn volume set`.
+// settings of `firn volume set`, except for the schedule.
 func (c *controller) ControllerModifyVolume(ctx context.Context,
 	r *csi.ControllerModifyVolumeRequest) (*csi.ControllerModifyVolumeResponse, error) {
 	done := &csi.ControllerModifyVolumeResponse{}

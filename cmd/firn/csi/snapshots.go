@@ -68,7 +68,11 @@ func (c *controller) CreateSnapshot(ctx context.Context,
 		if all[i].Volume != v.Name {
 			return nil, block.Errorf(block.Exists, "there is a snapshot %s already, of volume %s", name, all[i].Volume)
 		}
-		return &csi.CreateSnapshotResponse{Snapshot: presentSnapshot(v.Id, all[i])}, nil
+		// Kubernetes keeps the first id that it gets. A snapshot that is not ready may be left over from an
+		// interrupted call, and is then replaced by one with another id.
+		if all[i].State == "ready" {
+			return &csi.CreateSnapshotResponse{Snapshot: presentSnapshot(v.Id, all[i])}, nil
+		}
 	}
 	var s *clusterpb.Snapshot
 	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) (err error) {
@@ -76,6 +80,9 @@ func (c *controller) CreateSnapshot(ctx context.Context,
 			&clusterpb.CreateSnapshotRequest{Name: v.Name + "@" + name})
 		return err
 	})
+	if errors.Is(err, block.Exists) { // an earlier call is finishing it; the next one will find it
+		err = block.Errorf(block.Unavailable, "snapshot %s@%s is still being taken", v.Name, name)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -10,7 +10,7 @@ settings:
   # Without TLS. For TLS, see docs/howto/kubernetes.md.
   FIRN_INSECURE: "true"
 
-# Several Firn clusters need a driver with a name of its own each.
+# The driver's name. The chart's other objects have fixed names, so it can be installed only once.
 driver: csi.firn.io
 
 storageClass: firn
