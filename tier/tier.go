@@ -29,7 +29,7 @@ type Store struct {
 	bucket  Bucket
 	cluster block.ClusterID
 	newID   func() [16]byte
-	former  *Store // see NewHeir
+	heir    *heir // the same as bucket, or nil: see NewHeir
 	// known is the id that Identify last read, or nil. The store's id may later change or vanish, for example if
 	// its disk is not mounted. Writes and deletions then fail, and a missing object is reported as Unavailable
 	// instead of NotFound.
@@ -336,7 +336,11 @@ func (s *Store) Owner(ctx context.Context, name string) (id block.VolumeID, err 
 	if err != nil {
 		return id, err
 	}
-	p, err := s.bucket.Get(ctx, path, 0, maxObjectBytes+1)
+	b := s.bucket
+	if s.heir != nil {
+		b = s.heir.Bucket // the name comes from a listing of the new store, so the old one is not needed
+	}
+	p, err := b.Get(ctx, path, 0, maxObjectBytes+1)
 	if err != nil {
 		return id, err
 	}

@@ -20,6 +20,7 @@ import (
 	"firn.io/firn/cluster/index/pebblestore"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/node"
+	"firn.io/firn/cluster/node/cold"
 	"firn.io/firn/cluster/raftgroup"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/transport/inproc"
@@ -45,6 +46,7 @@ type machine struct {
 	// second is the folder of a second disk; optional. Then each disk has a loop of its own.
 	second string
 	cold   *shelf        // optional
+	heir   cold.Heir     // optional
 	scrub  time.Duration // Pace.ScrubTime; optional
 	// meta wraps the metadata store that the node uses; optional.
 	meta func(meta.Store) meta.Store
@@ -181,6 +183,7 @@ func (m *machine) tryStart() error {
 	}
 	if m.cold != nil {
 		cfg.Cold, cfg.ColdAfter, cfg.ColdKeep = m.cold, coldLabAfter, m.lab.keep
+		cfg.Heir = m.heir
 		cfg.Date = func() int64 {
 			m.lab.dates.Add(1)
 			return time.Now().UnixMilli() + m.lab.ahead.Load()/int64(time.Millisecond)

@@ -1,7 +1,6 @@
 package cold
 
 import (
-	"cmp"
 	"context"
 	"encoding/binary"
 	"slices"
@@ -44,7 +43,7 @@ type cooling struct {
 	hot    bool          // some blocks are on this disk
 	final  bool          // this visit has found all the work needed at this version
 	began  clock.Instant
-	unused spare // unused objects of the chunk
+	unused []index.ColdObject // unused objects of the chunk
 	// objects lists the objects that the chunk uses. It is set only if they may have to be copied from
 	// a former store.
 	objects []string
@@ -80,7 +79,7 @@ func (k *cooler) look(rep Replica, c index.ChunkState, due block.Version) {
 		if err := storage.Load(); err != nil {
 			return err
 		}
-		w.unused = spareOf(storage.Unused)
+		w.unused = storage.Unused
 		if t.cfg.Heir != nil {
 			w.objects = storage.Used
 		}
@@ -99,6 +98,7 @@ func (k *cooler) look(rep Replica, c index.ChunkState, due block.Version) {
 	}, func(ok bool) {
 		storage.Release()
 		if !ok {
+			k.adopts++ // the chunk may have objects to copy from the former store
 			w.end()
 			return
 		}
@@ -184,12 +184,12 @@ func (w *cooling) found() {
 		w.end()
 		return
 	}
-	if w.unused.objects > 0 {
+	if len(w.unused) > 0 {
 		if _, known := k.known[w.of]; !known && len(k.known) >= maxDoomed {
 			w.end() // the chunk stays unsettled, so it is found again
 			return
 		}
-		k.doom(w.of, w.unused)
+		k.doom(w.of, spareOf(w.unused, k.tier.loop.Now()))
 	}
 	if at, _ := w.rep.State().ChunkVersion(w.of.volume, w.of.chunk); at != w.chunk.Version {
 		w.chunk.Data = nil
@@ -357,16 +357,31 @@ func (k *cooler) forgetDue(now clock.Instant) {
 	next(&k.kept, max(grace, k.tier.cfg.Keep/AgesKept))
 }
 
-// keeps reports whether the unused objects of a chunk must stay in the store, because an older backup of the
-// disks may need them (Config.Keep). The argument since is the time at which the objects were found to be
-// unused.
-func (k *cooler) keeps(rep Replica, of chunkOf, s *index.Storage, since clock.Instant) bool {
-	keep := k.tier.cfg.Keep
-	if keep <= k.tier.cfg.Grace {
-		return false
+// expired returns the unused objects of a chunk that may be deleted. The others stay in the store, because an
+// older backup of the disks may need them (Config.Keep), and are checked again later. The argument was tells
+// since when objects are known to be unused.
+func (k *cooler) expired(rep Replica, of chunkOf, s *index.Storage, was spare) (due []index.ColdObject) {
+	keep, now := k.tier.cfg.Keep, k.tier.loop.Now()
+	if keep <= k.tier.cfg.Grace || s.Changed <= rep.Older(keep) && !rep.State().HasDropped(of.volume) {
+		return s.Unused
 	}
-	return s.Changed > rep.Older(keep) ||
-		rep.State().HasDropped(of.volume) && k.tier.loop.Now().Sub(since) < keep
+	all := spareOf(s.Unused, now)
+	all.backdate(was)
+	var kept spare
+	for i, o := range all {
+		if now.Sub(o.since) >= keep && len(due) < wire.MaxForgotten {
+			due = append(due, s.Unused[i])
+		} else {
+			kept = append(kept, o)
+		}
+	}
+	if found, known := k.known[of]; known { // the walk has found the chunk again meanwhile
+		found.backdate(kept)
+	} else if len(kept) > 0 {
+		k.known[of] = kept
+		k.kept = append(k.kept, doomed{of, now})
+	}
+	return due
 }
 
 // forget deletes the unused objects of a chunk, and then removes their names from the chunk's
@@ -399,19 +414,14 @@ func (k *cooler) forget(of chunkOf, unused spare) {
 			w.cutShort(of)
 			return
 		}
-		if k.keeps(rep, of, storage, unused.since) {
-			if _, known := k.known[of]; !known {
-				now := spareOf(storage.Unused)
-				now.since = unused.since
-				k.known[of] = now
-				k.kept = append(k.kept, doomed{of, t.loop.Now()})
-			}
+		due := k.expired(rep, of, storage, unused)
+		if len(due) == 0 {
 			w.end()
 			return
 		}
 		rep.ReadIndex(func(leads bool) {
 			if leads {
-				w.deleteObjects(of, storage.Unused[:min(len(storage.Unused), wire.MaxForgotten)])
+				w.deleteObjects(of, due[:min(len(due), wire.MaxForgotten)])
 			} else {
 				w.cutShort(of)
 			}
@@ -465,6 +475,6 @@ func (k *cooler) doom(of chunkOf, unused spare) {
 	if !known {
 		k.doomed = append(k.doomed, doomed{of, k.tier.loop.Now()})
 	}
-	unused.since = cmp.Or(was.since, unused.since, k.tier.loop.Now())
+	unused.backdate(was)
 	k.known[of] = unused
 }

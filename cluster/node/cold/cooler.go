@@ -53,6 +53,7 @@ type cooler struct {
 
 	store      block.StoreID // as read from the object store; zero until then
 	remembered block.StoreID // the id that the metadata store had when this node registered
+	former     block.StoreID // the id of the former store, if it had to be read
 	registered bool          // the node has registered
 	asking     bool          // the id is being read
 	askAt      clock.Instant // when to read it next
@@ -66,7 +67,6 @@ type cooler struct {
 	ripe   ripeness
 	led    bool             // this pass has found a group led by this node
 	adopts int              // objects that this pass has looked for in the former store
-	whole  bool             // the last pass found nothing to copy from the former store
 	passAt clock.Instant    // when the next pass begins
 	busy   int              // number of chunks being moved
 	atWork map[chunkOf]bool // chunks counted in busy that may be uploaded
@@ -81,6 +81,11 @@ type cooler struct {
 	thorough   bool
 	thoroughAt clock.Instant // when the last such pass ended
 	views      bool          // all nodes know index.ViewLevel
+
+	// walked has the groups that this pass has begun, and covered those of the last pass, if that found nothing
+	// to copy from the former store. Both give the term in which this node led the group.
+	walked, covered map[block.GroupID]uint64
+	wasCopying      bool // what copying returned in the last turn of upkeep
 
 	rates  rates
 	orders map[block.VolumeID]*coolOrder
@@ -107,17 +112,37 @@ type doomed struct {
 	at clock.Instant // when the objects were found, or last checked
 }
 
-// spare holds the number and total size of unused objects.
-type spare struct {
-	objects, bytes uint64
-	since          clock.Instant // when the first of them was found; 0: now
+// spare holds the unused objects of a chunk.
+type spare []spareObject
+
+type spareObject struct {
+	number uint32
+	bytes  uint64
+	since  clock.Instant // when it was found to be unused
 }
 
-func spareOf(unused []index.ColdObject) (s spare) {
+// spareOf returns objects that are found to be unused now.
+func spareOf(unused []index.ColdObject, now clock.Instant) (s spare) {
 	for _, o := range unused {
-		s.objects, s.bytes = s.objects+1, s.bytes+o.Bytes
+		s = append(s, spareObject{o.Number, o.Bytes, now})
 	}
 	return s
+}
+
+// backdate gives each object its time in was, if it is there with an earlier one.
+func (s spare) backdate(was spare) {
+	for i := range s {
+		if j := slices.IndexFunc(was, func(o spareObject) bool { return o.number == s[i].number }); j >= 0 {
+			s[i].since = min(s[i].since, was[j].since)
+		}
+	}
+}
+
+func (s spare) bytes() (n uint64) {
+	for _, o := range s {
+		n += o.bytes
+	}
+	return n
 }
 
 // coolOrder is an order to make a volume cold. It covers all data written before the order was given. Nodes
@@ -133,7 +158,8 @@ func newCooler(t *Tier) cooler {
 	return cooler{tier: t, ripe: newRipeness(t), width: pace.Width{Now: 1, Most: maxCooling},
 		calm:  calm{clients: pace.Meter{Count: t.host.LogWrites, Limit: busyWrites}},
 		nodes: make(map[block.NodeID]meta.NodeMeta), orders: make(map[block.VolumeID]*coolOrder),
-		known: make(map[chunkOf]spare), atWork: make(map[chunkOf]bool)}
+		known: make(map[chunkOf]spare), atWork: make(map[chunkOf]bool),
+		walked: make(map[block.GroupID]uint64), covered: make(map[block.GroupID]uint64)}
 }
 
 // NodeChanged handles a change in the mirror of nodes.
@@ -242,6 +268,7 @@ func (k *cooler) upkeep(now clock.Instant) {
 		return
 	}
 	t.host.SampleAges()
+	k.followCopy()
 	k.rates.take(now, &t.counters)
 	k.calm.look(now, k.ripe.reach > 0)
 	for id, o := range k.orders {
@@ -270,13 +297,14 @@ func (k *cooler) identify() {
 	t := k.tier
 	k.asking = true
 	create := !k.holds() || t.cfg.Heir != nil
-	var id, former block.StoreID
+	remembered, former := k.remembered, k.former
+	var id block.StoreID
 	var err error
 	t.loop.Do(loop.Cold, func() {
 		ctx, cancel := context.WithTimeout(t.ctx, coldTimeout)
 		defer cancel()
 		id, err = t.cfg.Store.Identify(ctx, create)
-		if err == nil && id != k.remembered && t.cfg.Heir != nil {
+		if err == nil && id != remembered && former != remembered && t.cfg.Heir != nil {
 			former, err = t.cfg.Heir.Former(ctx)
 		}
 	}, func() {
@@ -295,6 +323,7 @@ func (k *cooler) identify() {
 			k.problem = nil
 			t.coldReads.works() // there may be no cold read to show the recovery
 		}
+		k.former = former
 		if id != k.store {
 			k.store = id
 			t.host.Register()
@@ -359,6 +388,9 @@ func (k *cooler) walk() {
 		ok := k.able(rep)
 		if ok {
 			k.led = true
+			if k.at == (index.Walk{}) {
+				k.entered(rep)
+			}
 			c, ok = rep.State().Next(&k.at)
 		}
 		if !ok {

@@ -2,8 +2,10 @@ package cold
 
 import (
 	"context"
+	"maps"
 	"slices"
 
+	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/loop"
 )
 
@@ -32,6 +34,7 @@ func (w *cooling) inherit(next func()) {
 		err = nil
 	}, func() {
 		if err != nil {
+			k.adopts++ // another pass may have begun, and skipped the chunk
 			k.backOff(err)
 			w.end() // the next pass finds the chunk again
 			return
@@ -40,26 +43,48 @@ func (w *cooling) inherit(next func()) {
 	})
 }
 
-// inherited is called after each pass through all chunks. If the pass found nothing to copy, this node
-// no longer needs the former store, unless it becomes the leader of other groups.
+// entered is called when the walk begins with a group that this node leads. The pass covers the group only if
+// the leader has already applied all that earlier leaders have committed.
+func (k *cooler) entered(rep Replica) {
+	if g := rep.Group(); k.tier.cfg.Heir != nil && g.Applied().Term == g.Term() {
+		k.walked[rep.Key().Group] = g.Term()
+	}
+}
+
+// inherited is called after each pass through all chunks. If the pass found nothing to copy, the groups that it
+// walked no longer need the former store.
 func (k *cooler) inherited() {
+	clear(k.covered)
+	if k.adopts == 0 && k.busy == 0 {
+		maps.Copy(k.covered, k.walked)
+	}
+	clear(k.walked)
+	k.adopts = 0
+}
+
+// copying reports whether this node may still need the former store: it leads a group in a term that the last
+// pass has not covered, or it knows no leader of one of its groups.
+func (k *cooler) copying() bool {
 	t := k.tier
 	if t.cfg.Heir == nil {
-		return
+		return false
 	}
-	was := k.whole
-	k.whole = k.adopts == 0 && k.busy == 0 && !slices.ContainsFunc(t.host.Replicas(), func(rep Replica) bool {
-		if rep.Group() == nil {
+	return k.store == (block.StoreID{}) || slices.ContainsFunc(t.host.Replicas(), func(rep Replica) bool {
+		g := rep.Group()
+		if g == nil {
 			return true
 		}
-		leader, _, known := rep.Group().Leader()
-		return !known || leader == 0 || rep.Group().Leading() && !k.able(rep)
+		leader, _, known := g.Leader()
+		return !known || leader == 0 || g.Leading() && (rep.Failed() || k.covered[rep.Key().Group] != g.Term())
 	})
-	k.adopts = 0
-	if !k.whole {
+}
+
+// followCopy brings the next pass forward while objects may have to be copied, and logs the end of the copy.
+func (k *cooler) followCopy() {
+	t, was := k.tier, k.wasCopying
+	if k.wasCopying = k.copying(); k.wasCopying {
 		k.passAt = min(k.passAt, k.soon())
-	}
-	if k.whole && !was {
+	} else if was {
 		t.cfg.Log.Info("the new object store has all cold data of the groups that this node leads",
 			"store", t.cfg.Heir)
 	}

@@ -21,7 +21,7 @@ func (t *Tier) Report(order wire.TierOrder) []byte {
 		UploadRate: k.rates.up, FetchRate: k.rates.down}
 	if t.cfg.Store != nil {
 		r.URL, r.Problem, r.Shared = fmt.Sprint(t.cfg.Store), k.trouble(), t.claims.shared()
-		r.Copying = t.cfg.Heir != nil && !k.whole
+		r.Copying = k.copying()
 	}
 	if v != (block.VolumeID{}) {
 		r.Refused = t.recaller.refuses(order)
@@ -34,7 +34,7 @@ func (t *Tier) Report(order wire.TierOrder) []byte {
 		k.orders[v].until = t.loop.Now().Add(wire.TierOrderTime)
 	}
 	for _, s := range k.known {
-		r.Spare, r.SpareBytes = r.Spare+s.objects, r.SpareBytes+s.bytes
+		r.Spare, r.SpareBytes = r.Spare+uint64(len(s)), r.SpareBytes+s.bytes()
 	}
 	t.losses.report(&r)
 	t.sweeper.report(&r, order)

@@ -292,6 +292,9 @@ func (w *sweep) void(name string) bool {
 // sort classifies the objects in spare, which no record names, and passes the orphans on for deletion. An
 // object is an orphan if it is from an older term, or if its upload has failed. Other objects of the current
 // term may belong to uploads that are still under way.
+//
+// If the disks were restored from a backup, a later backup may need the orphans of older terms. They became
+// orphans before this term, so they stay until it has lasted for Config.Keep.
 func (w *sweep) sort(spare []string) {
 	var orphans []string
 	for _, name := range spare {
@@ -307,6 +310,9 @@ func (w *sweep) sort(spare []string) {
 	w.found.Orphans += uint64(len(orphans))
 	if !w.deletes {
 		orphans = nil
+	}
+	if w.began.Sub(w.reign.since) < w.sweeper.tier.cfg.Keep {
+		orphans = slices.DeleteFunc(orphans, func(name string) bool { return !w.void(name) })
 	}
 	w.delete(orphans)
 }
