@@ -1,6 +1,7 @@
 package coordinator_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -174,4 +175,107 @@ func TestALostDiskIsForgotten(t *testing.T) {
 	c.until("the volume is gone", 30*time.Second, func() bool { return c.gone(id) })
 	c.until("its groups are gone", 3*time.Minute, func() bool { return c.keys() == 0 })
 	c.must(meta.RemoveNode(background, c.admin, 2))
+}
+
+// TestADiskOfADeadNodeIsEmptied: its replicas are made anew from the others, as in the drain of the whole node.
+func TestADiskOfADeadNodeIsEmptied(t *testing.T) {
+	c := newCluster(t, 33, 4)
+	id := c.create(10*gib, 3)
+	c.until("the volume is ready", 5*time.Second, func() bool { return c.state(id) == meta.Ready })
+	c.nodes[3].kill()
+	c.until("it is dead", 30*time.Second, func() bool { return c.live() == 3 && c.leader() != nil })
+	at := meta.Storage{Node: 4, Disk: c.nodes[3].disks[0].ID}
+	if replicas, err := meta.PlanDrain(background, c.admin, at); err != nil || replicas == 0 {
+		t.Fatalf("%d replicas would move: %v", replicas, err)
+	}
+	c.must(meta.SetDrain(background, c.admin, at, true))
+	c.until("nothing counts on it", 3*time.Minute, func() bool { return c.held(4) == 0 })
+	c.check()
+}
+
+// stall creates a volume and calls begin, after which no copy ends. It returns a group whose new replica exists,
+// and that replica.
+func (c *cluster) stall(begin func(first meta.ReplicaMeta)) (g meta.GroupMeta, joining meta.ReplicaMeta) {
+	id := c.create(10*gib, 3)
+	c.until("the volume is ready", 5*time.Second, func() bool { return c.state(id) == meta.Ready })
+	for _, n := range c.nodes {
+		n.slow = true
+	}
+	begin(c.groups()[0].Replicas[0])
+	c.until("a replica joins", 10*time.Second, func() bool {
+		for _, g = range c.groups() {
+			for _, joining = range g.Replicas {
+				if joining.Joining && joining.Created {
+					return true
+				}
+			}
+		}
+		return false
+	})
+	return g, joining
+}
+
+// resumeWithout waits until a joining replica is given up. Then it lets copies end.
+func (c *cluster) resumeWithout(id block.GroupID, joining meta.ReplicaMeta) {
+	c.t.Helper()
+	c.until("the copy is given up", 10*time.Second, func() bool {
+		g, err := meta.GetGroup(background, c.admin, id)
+		c.must(err)
+		return !slices.Contains(g.Replicas, joining)
+	})
+	for _, n := range c.nodes {
+		n.slow = false
+		n.restart()
+	}
+}
+
+// TestACopyToADrainedDiskIsGivenUp: a drain frees a repair that stands still on a full disk.
+func TestACopyToADrainedDiskIsGivenUp(t *testing.T) {
+	c := newCluster(t, 35, 5)
+	var failed block.DiskID
+	g, joining := c.stall(func(r meta.ReplicaMeta) {
+		failed = r.Disk
+		c.must(meta.SetDiskFailed(background, c.admin, r.Node, r.Disk))
+	})
+	c.must(meta.SetDrain(background, c.admin, meta.Storage{Node: joining.Node, Disk: joining.Disk}, true))
+	c.resumeWithout(g.ID, joining)
+	c.until("the groups are whole", 2*time.Minute,
+		func() bool { return c.whole(3, failed) && c.whole(3, joining.Disk) })
+	c.check()
+}
+
+// TestARepairComesFirst: the copy of a drain or of added replicas gives way when its group loses a member.
+func TestARepairComesFirst(t *testing.T) {
+	for name, replicas := range map[string]int{"drain": 3, "growth": 5} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 36, 6)
+			g, joining := c.stall(func(r meta.ReplicaMeta) {
+				c.must(c.setReplicas("vol1", replicas))
+				c.must(meta.SetDrain(background, c.admin, meta.Storage{Node: r.Node}, name == "drain"))
+			})
+			lost := g.Replicas[slices.IndexFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return !r.Leaving })]
+			c.must(meta.SetDiskFailed(background, c.admin, lost.Node, lost.Disk))
+			c.resumeWithout(g.ID, joining)
+			c.until("the groups are whole", 2*time.Minute, func() bool { return c.whole(replicas, lost.Disk) })
+			c.check()
+		})
+	}
+}
+
+// TestARepairDoesNotGiveWayToAnother: the two would cancel each other forever.
+func TestARepairDoesNotGiveWayToAnother(t *testing.T) {
+	c := newCluster(t, 37, 7)
+	id := c.create(10*gib, 5)
+	c.until("the volume is ready", 5*time.Second, func() bool { return c.state(id) == meta.Ready })
+	for _, n := range c.nodes {
+		n.slow = true
+	}
+	for _, r := range c.groups()[0].Replicas[:2] {
+		c.must(meta.SetDiskFailed(background, c.admin, r.Node, r.Disk))
+	}
+	c.until("a repair begins", 10*time.Second, func() bool { return c.groups()[0].Joining() })
+	c.world.RunFor(10 * time.Second)
+	if s := c.leader().coord.Status(); s.GivenUp > 0 {
+		t.Errorf("%+v", s)
+	}
 }

@@ -50,13 +50,7 @@ func (l *leadership) mend(g meta.GroupMeta) bool {
 		}
 		return false
 	}
-	left := 0
-	for _, r := range g.Replicas {
-		if !l.gone(r) {
-			left++
-		}
-	}
-	if 2*left <= len(g.Replicas) {
+	if !l.hasMajority(g) {
 		return false // no majority is left to accept a new replica: see firn health
 	}
 	for _, r := range g.Replicas {
@@ -71,6 +65,17 @@ func (l *leadership) mend(g meta.GroupMeta) bool {
 		}
 	}
 	return false
+}
+
+// hasMajority reports whether most members of a group are not gone.
+func (l *leadership) hasMajority(g meta.GroupMeta) bool {
+	left := 0
+	for _, r := range g.Replicas {
+		if !r.Joining && !l.gone(r) {
+			left++
+		}
+	}
+	return 2*left > membersOf(g)
 }
 
 // watchAbsent records when each disk went missing from its running node.
@@ -135,26 +140,32 @@ func (l *leadership) dead(r meta.ReplicaMeta) bool {
 }
 
 // gone reports whether a member must be replaced. If its node is merely down or slow, the coordinator
-// waits for ReplaceAfter, or for AbsentAfter if the node is being drained.
+// waits for ReplaceAfter, or for AbsentAfter if the node or the member's disk is being drained.
 func (l *leadership) gone(r meta.ReplicaMeta) bool {
-	return l.dead(r) || l.view.drains.HasNode(r.Node) && l.awayFor(r.Node, l.c.cfg.AbsentAfter) ||
+	return l.dead(r) || l.view.drains.Has(r.Node, r.Disk) && l.awayFor(r.Node, l.c.cfg.AbsentAfter) ||
 		l.c.cfg.ReplaceAfter > 0 && l.awayFor(r.Node, l.c.cfg.ReplaceAfter)
 }
 
 // hopeless reports whether a replica that is not a member yet should be created elsewhere. Such a replica has
-// no data worth waiting for.
+// no data worth waiting for. One on a disk that is being drained would have to move again, and if the disk is
+// full, its copy would never end.
 func (l *leadership) hopeless(r meta.ReplicaMeta) bool {
-	return l.dead(r) || l.awayFor(r.Node, l.c.cfg.AbsentAfter)
+	return l.dead(r) || l.awayFor(r.Node, l.c.cfg.AbsentAfter) || l.view.drains.Has(r.Node, r.Disk)
 }
 
 // needless reports whether a joining replica is no longer needed. For a replacement, that is so if the member
 // to be replaced is back, and either the joining replica has not been created yet or both are on the same node
 // (which can open only one of them). For a balancing move, it is so if the group has lost another replica,
-// since the repair comes first.
+// since the repair comes first. The same holds for a drain and for added replicas, if the group can be repaired.
 func (l *leadership) needless(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
+	lostAnother := slices.ContainsFunc(g.Replicas,
+		func(r meta.ReplicaMeta) bool { return !r.Joining && !r.Leaving && l.gone(r) })
 	if moving(g) {
-		return slices.ContainsFunc(g.Replicas,
-			func(r meta.ReplicaMeta) bool { return !r.Joining && !r.Leaving && l.gone(r) })
+		return lostAnother
+	}
+	repairing := slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Leaving && l.gone(r) })
+	if lostAnother && !repairing && l.hasMajority(g) {
+		return true
 	}
 	for _, r := range g.Replicas {
 		if r.Leaving && l.back(r) && !l.view.drains.Has(r.Node, r.Disk) &&

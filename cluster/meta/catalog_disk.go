@@ -2,15 +2,17 @@ package meta
 
 import (
 	"context"
+	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"firn.io/firn/internal/block"
 )
 
 // RemoveDisk makes the cluster forget a disk that will never return: its replicas count as lost. The
-// disk must not be in use. If volumes would lose data for good, RemoveDisk returns an error of kind
-// Busy that names them, unless force is set.
+// disk must not be in use. If volumes would lose data for good, or might because other nodes are down,
+// RemoveDisk returns an error of kind Busy that names them, unless force is set.
 func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error {
 	n, err := FindStorage(ctx, s, 0, id)
 	if err != nil {
@@ -30,14 +32,8 @@ func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error
 		return err
 	}
 	if !force {
-		names, err := dependents(ctx, s, groups, Storage{n.ID, id}.holds)
-		if err != nil {
+		if err := checkRemoval(ctx, s, groups, Storage{n.ID, id}, n.Disks[i].Failed); err != nil {
 			return err
-		}
-		if names != "" {
-			return block.Errorf(block.Busy,
-				"without disk %s, data of these volumes is lost for good: %s. Bring it back, or remove it with --force",
-				id, names)
 		}
 	}
 	for _, g := range groups {
@@ -70,12 +66,67 @@ func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error
 	})
 }
 
+// checkRemoval returns an error of kind Busy if volumes need a disk for a majority. Nodes that are down may never
+// return, so their replicas do not count, unless the disk has failed and is of no use anyway.
+func checkRemoval(ctx context.Context, s Store, groups []GroupMeta, at Storage, failed bool) error {
+	names, err := dependents(ctx, s, groups, at.holds, nil)
+	if err == nil && names != "" {
+		return block.Errorf(block.Busy,
+			"without disk %s, data of these volumes is lost for good: %s. Bring it back, or remove it with --force",
+			at.Disk, names)
+	}
+	if err != nil || failed {
+		return err
+	}
+	down, err := downPeers(ctx, s, groups, at)
+	if err != nil || len(down) == 0 {
+		return err
+	}
+	if names, err = dependents(ctx, s, groups, at.holds, down); err != nil || names == "" {
+		return err
+	}
+	var ids []string
+	for _, id := range down {
+		ids = append(ids, strconv.FormatUint(uint64(id), 10))
+	}
+	return block.Errorf(block.Busy,
+		"without disk %s, these volumes depend on nodes that are down (%s): %s. Bring the disk or those nodes back, or remove it with --force",
+		at.Disk, strings.Join(ids, ", "), names)
+}
+
+// downPeers returns the other nodes that are down and share a group with a disk, by ascending id.
+func downPeers(ctx context.Context, s Store, groups []GroupMeta, at Storage) (down []block.NodeID, err error) {
+	peers := map[block.NodeID]bool{}
+	for _, g := range groups {
+		if g.Ended || !slices.ContainsFunc(g.Replicas, at.holds) {
+			continue
+		}
+		for _, r := range g.Replicas {
+			if r.Node != at.Node && !r.Dead() && !r.Joining {
+				peers[r.Node] = true
+			}
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(peers)) {
+		live, err := s.Get(ctx, LiveKey(id))
+		if err != nil {
+			return nil, err
+		}
+		if !live.Exists() {
+			down = append(down, id)
+		}
+	}
+	return down, nil
+}
+
 // maxNamedVolumes bounds the volumes that an error names.
 const maxNamedVolumes = 5
 
 // dependents returns the names of the volumes in which a group would lose its majority if certain replicas
-// were lost. The callback gone returns true for those replicas.
-func dependents(ctx context.Context, s Store, groups []GroupMeta, gone func(ReplicaMeta) bool) (string, error) {
+// were lost. The callback gone returns true for those replicas. Replicas on the nodes in down do not count
+// for a majority.
+func dependents(ctx context.Context, s Store, groups []GroupMeta, gone func(ReplicaMeta) bool,
+	down []block.NodeID) (string, error) {
 	nodes, err := ListNodes(ctx, s)
 	if err != nil {
 		return "", err
@@ -94,7 +145,7 @@ func dependents(ctx context.Context, s Store, groups []GroupMeta, gone func(Repl
 			if r.Dead() || r.Joining {
 				continue
 			}
-			if here = here || gone(r); !gone(r) && !out[r.Disk] {
+			if here = here || gone(r); !gone(r) && !out[r.Disk] && !slices.Contains(down, r.Node) {
 				others++
 			}
 		}

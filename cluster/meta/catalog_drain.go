@@ -142,7 +142,7 @@ func checkSource(ctx context.Context, s Store, at Storage, groups []GroupMeta) e
 	if err != nil || live.Exists() {
 		return err
 	}
-	names, err := dependents(ctx, s, groups, at.holds)
+	names, err := dependents(ctx, s, groups, at.holds, nil)
 	if err != nil || names == "" {
 		return err
 	}
