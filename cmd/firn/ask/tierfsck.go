@@ -34,7 +34,7 @@ func writeCheck(w io.Writer, c *clusterpb.TierCheck) {
 	fmt.Fprintf(w, "%d %s in the store, compared with %d %s\n", c.Listed, console.Plural(int(c.Listed), "object"),
 		c.Groups, console.Plural(int(c.Groups), "group"))
 	if c.Orphans > 0 {
-		fmt.Fprintf(w, "%d that nobody needs: they are deleted within a day\n", c.Orphans)
+		fmt.Fprintf(w, "%d that nobody needs: they are deleted within a day, or after --tier-keep\n", c.Orphans)
 	}
 	if c.Unsettled > 0 {
 		fmt.Fprintf(w, "%d that no volume refers to yet: uploads under way, or failed ones\n", c.Unsettled)
