@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"firn.io/firn/internal/block"
 )
 
@@ -137,9 +139,9 @@ func loadModule() error {
 const claimTime = 2 * time.Second
 
 // InUse returns why a device should not be disconnected: it is mounted, used for swap, held by
-// another driver, or open for writing, for example by a virtual machine. It returns "" if there is
-// no reason. InUse does not wait for a device that does not answer: the first three reasons are
-// found without reading it.
+// another driver, below a writable loop device, or open for writing, for example by a virtual
+// machine. It returns "" if there is no reason. InUse does not wait for a device that does not
+// answer: all reasons are found without reading it.
 func InUse(index int) (why string, err error) { return PathInUse(devicePath(index)) }
 
 // PathInUse is InUse for any block device, such as one that is stacked on an NBD device.
@@ -167,18 +169,54 @@ func PathInUse(path string) (why string, err error) {
 	case errors.Is(err, os.ErrNotExist):
 		return "", nil
 	case err == nil:
-		return writerOf(path), nil
+		return cmp.Or(loopOn(path), writerOf(path)), nil
 	}
 	return "", err
+}
+
+// loopOn describes a loop device that can write to a device or one of its partitions. A read-only one is ignored,
+// like any other reader.
+func loopOn(path string) string {
+	files, _ := filepath.Glob(filepath.Join(sysBlock, "loop*", "loop", "backing_file")) // the pattern is valid
+	for _, file := range files {
+		below, err := os.ReadFile(file)
+		if err != nil || !isPartOf(strings.TrimSpace(string(below)), path) {
+			continue
+		}
+		dir := filepath.Dir(filepath.Dir(file))
+		if readOnly, err := os.ReadFile(filepath.Join(dir, "ro")); err == nil && string(readOnly) == "0\n" {
+			return "in use by the loop device /dev/" + filepath.Base(dir)
+		}
+	}
+	return ""
+}
+
+// sysFolder returns the folder in sysfs of the block device at path, or "".
+func sysFolder(path string) string {
+	var st unix.Stat_t
+	if unix.Stat(path, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFBLK {
+		return ""
+	}
+	number := uint64(st.Rdev)
+	dir, _ := filepath.EvalSymlinks(fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(number), unix.Minor(number)))
+	return dir
 }
 
 // writerOf describes a process that has a device, or one of its partitions, open for writing. Readers are
 // ignored: they have nothing to lose, and udev reads the device after each change.
 func writerOf(path string) string {
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*") // the pattern is valid
+	device := sysFolder(path)
 	for _, link := range links {
 		at, err := os.Readlink(link)
-		if err != nil || !isPartOf(at, path) {
+		found := err == nil && isPartOf(at, path)
+		// A container may have the device under another name. Files outside /dev are not examined, because they
+		// may be on a mount that hangs.
+		if !found && device != "" && strings.HasPrefix(at, "/dev/") {
+			dir := sysFolder(link)
+			found = dir == device || filepath.Dir(dir) == device
+		}
+		if !found {
 			continue
 		}
 		process := filepath.Dir(filepath.Dir(link))

@@ -94,6 +94,67 @@ func forsaken(t *testing.T, g *Guest, server *process.Role) *process.Role {
 	return server.Again()
 }
 
+// dirtyPages detaches a device that a reader holds open, so that the data of a finished writer is still in memory.
+func dirtyPages(t *testing.T, g *Guest, server *process.Role) {
+	attach := "firn attach vol --gateway " + inGuest(server.NBD)
+	const write = "dd if=/tmp/cached of=/dev/firn/vol bs=4k seek=1024 conv=notrunc 2>/dev/null"
+	g.Run("dd if=/dev/urandom of=/tmp/cached bs=4k count=16 2>/dev/null")
+	g.Run(attach + "; exec 9</dev/firn/vol; " + write + "; firn detach vol")
+	g.Run(attach + "; dd if=/dev/firn/vol bs=4k skip=1024 count=16 2>/dev/null | cmp - /tmp/cached")
+
+	// While the server is silent, only a device with dirty pages is refused.
+	g.Run("firn attach small --gateway " + inGuest(server.NBD) + "; head -c 1 /dev/firn/small >/dev/null")
+	server.Signal(syscall.SIGSTOP)
+	defer server.Signal(syscall.SIGCONT)
+	g.Run("exec 9</dev/firn/small; firn detach small")
+	out, exit := g.Try("exec 9</dev/firn/vol; " + write + "; firn detach vol")
+	server.Signal(syscall.SIGCONT)
+	if exit != 5 || !strings.Contains(out, "not written within") {
+		t.Errorf("detach with dirty pages and a silent server: exit %d, %s", exit, out)
+	}
+	g.Run("firn detach vol")
+}
+
+// hiddenWriters checks that a device is in use if it can be written through a loop device or under another name.
+func hiddenWriters(t *testing.T, g *Guest, server *process.Role) {
+	device := g.Run("firn attach vol --gateway " + inGuest(server.NBD))
+	if out, exit := g.Try("mknod /dev/other b $(tr : ' ' < /sys/block/" + filepath.Base(device) +
+		"/dev); exec 9<>/dev/other; firn detach vol"); exit != 5 || !strings.Contains(out, "open for writing by") {
+		t.Errorf("detach with a writer under another name: exit %d, %s", exit, out)
+	}
+	g.Run("rm /dev/other; modprobe loop; losetup /dev/loop0 " + device)
+	if out, exit := g.Try("firn detach vol"); exit != 5 || !strings.Contains(out, "/dev/loop0") {
+		t.Errorf("detach below a loop device: exit %d, %s", exit, out)
+	}
+	g.Run("losetup -d /dev/loop0; losetup -r /dev/loop1 " + device + "; firn detach vol; losetup -d /dev/loop1")
+}
+
+// keptGateways checks that a device keeps its gateways unless a takeover names others.
+func keptGateways(t *testing.T, g *Guest, server *process.Role) {
+	one := inGuest(server.NBD)
+	two := one + "," + one
+	attach := func(command, want string, warns bool) {
+		t.Helper()
+		out := g.Run(command)
+		if got := strings.Join(g.theAttached().Gateways, ","); got != want ||
+			strings.Contains(out, "not applied") != warns {
+			t.Errorf("%s: the gateways are %s, want %s; it says: %s", command, got, want, out)
+		}
+	}
+	kill := func() {
+		t.Helper()
+		g.Run(fmt.Sprint("kill -9 ", g.theAttached().PID))
+		g.until("the end of the process", `firn attach ls --json | grep -q '"kept": false'`)
+	}
+	attach("firn attach vol --gateway "+two, two, false)
+	attach("firn attach vol --gateway "+one, two, true)
+	kill()
+	attach("firn attach vol", two, false)
+	kill()
+	attach("FIRN_GATEWAY="+one+" firn attach vol", one, false)
+	g.Run("firn detach vol")
+}
+
 // several attaches a device with four connections. The long variant also kills the server.
 func several(t *testing.T, g *Guest, server *process.Role) *process.Role {
 	g.Run("firn attach vol --connections 4 --request-time 3s --gateway " + inGuest(server.NBD))
@@ -261,6 +322,9 @@ func secured(t *testing.T, g *Guest) {
 	server.Kill()
 	server.Again()
 	g.Run(fmt.Sprint("kill -9 ", g.theAttached().PID))
+	if out, exit := g.Try("firn attach tls"); exit != 2 || !strings.Contains(out, "--tls-ca") {
+		t.Errorf("a takeover without TLS: exit %d, %s", exit, out)
+	}
 	if at := g.Run(attach); at != device {
 		t.Errorf("attached again as %s, was %s", at, device)
 	}

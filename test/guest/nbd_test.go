@@ -82,6 +82,7 @@ type attached struct {
 	Device     string
 	Backend    string
 	Gateway    string
+	Gateways   []string
 	Kept       bool
 	Keeper     bool
 	Live       int
@@ -153,6 +154,7 @@ func TestNBDOnLinux612(t *testing.T) {
 // tryNBD runs the named tests, or all of them if names is nil.
 func tryNBD(t *testing.T, cfg Config, names []string) {
 	server := process.Up(t, t.TempDir(), "--volume", "vol=1G", "--volume", "small=64M")
+	cfg.Modules = append(cfg.Modules, "loop")
 	boot := storageGuest(t, cfg)
 	gateway := inGuest(server.NBD)
 	each := func(name string, f func(t *testing.T, g *Guest)) {
@@ -269,6 +271,9 @@ func tryNBD(t *testing.T, cfg Config, names []string) {
 
 	each("partitions", func(t *testing.T, g *Guest) { partitions(t, g, server) })
 	each("forsaken", func(t *testing.T, g *Guest) { server = forsaken(t, g, server) })
+	each("dirty", func(t *testing.T, g *Guest) { dirtyPages(t, g, server) })
+	each("hidden", func(t *testing.T, g *Guest) { hiddenWriters(t, g, server) })
+	each("gateways", func(t *testing.T, g *Guest) { keptGateways(t, g, server) })
 	each("stock", func(t *testing.T, g *Guest) { stockClient(t, g, server) })
 	each("several", func(t *testing.T, g *Guest) { server = several(t, g, server) })
 	each("adopt", func(t *testing.T, g *Guest) { server = adopt(t, g, server) })

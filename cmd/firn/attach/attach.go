@@ -15,6 +15,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -41,6 +42,8 @@ type attachFlags struct {
 	tls                         console.CertFiles
 	certificates                *console.Certificates
 	key                         keyFlags
+	// defaultGateway is true if no flag, environment variable or configuration file has set gateways.
+	defaultGateway bool
 }
 
 const attachLong = `Attach a volume as a block device of this machine: /dev/nbdN, and /dev/firn/NAME.
@@ -52,7 +55,7 @@ error, unless --dead-time limits the pause. If the volume grows, the device grow
 
 Attaching an attached volume changes nothing. If the background process was stopped
 or killed, the device works until its connections break; run the same command again
-to keep it connected.
+to keep it connected. Without --gateway, it keeps the gateways that it had.
 
 With --encrypt, /dev/firn/NAME is a dm-crypt device, and only ciphertext leaves this
 machine. An empty volume gets a LUKS2 header first; one with other data is refused.
@@ -74,6 +77,7 @@ func Command(c *console.Console) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			f.defaultGateway = !cmd.Flags().Changed("gateway")
 			cfg, err := f.config(args[0])
 			if err != nil {
 				return err
@@ -319,8 +323,10 @@ func (a *attachment) arguments() []string {
 		"--connections", strconv.Itoa(f.connections), "--block-size", strconv.Itoa(f.blockSize),
 		"--request-time", f.requestTime.String(), "--dead-time", f.deadTime.String(), "--wait", f.wait.String(),
 		"--log-level", f.logLevel}
-	for _, g := range f.gateways {
-		args = append(args, "--gateway", console.Element(g))
+	if !f.defaultGateway {
+		for _, g := range f.gateways {
+			args = append(args, "--gateway", console.Element(g))
+		}
 	}
 	if f.exclusive {
 		args = append(args, "--exclusive")
@@ -338,6 +344,11 @@ func (a *attachment) show(v View) error {
 	if v.Others != "" && !v.Exclusive {
 		fmt.Fprintf(a.Err, "firn: warning: volume %s is also in use by %s; a file system that both mount is lost (see --exclusive)\n",
 			v.Export, v.Others)
+	}
+	if !a.flags.defaultGateway && !slices.Equal(v.Gateways, a.flags.gateways) {
+		fmt.Fprintf(a.Err,
+			"firn: warning: --gateway was not applied, because volume %s is already attached with %s; to change that, run `firn detach %[1]s` first\n",
+			v.Export, strings.Join(v.Gateways, ","))
 	}
 	if v.ReadOnly && !strings.Contains(v.Export, "@") {
 		fmt.Fprintf(a.Err, "firn: volume %[1]s is read-only: to write, attach a clone (`firn volume clone %[1]s NAME`)\n",
@@ -463,6 +474,9 @@ func (a *attachment) claim(ctx context.Context) (lock *heldLock, other View, err
 	if err != nil || !isUnit() {
 		return nil, other, err
 	}
+	if err := a.mustKeepTLS(other); err != nil {
+		return nil, other, err
+	}
 	if err = a.files.letGo(false); err == nil {
 		lock, err = a.files.lock()
 	}
@@ -512,6 +526,17 @@ func (a *attachment) mustMatch(v View) error {
 		"volume %s is already attached here without %s: run `firn detach %s` first", v.Export, flag, v.Export)
 }
 
+// mustKeepTLS returns an error if taking over the device would turn its TLS off. The keeper is exempt: it follows
+// the settings of its driver, and a refusal would stall the volumes of running pods.
+func (a *attachment) mustKeepTLS(v View) error {
+	if !v.TLS || a.flags.tls.CA != "" || a.view().Keeper {
+		return nil
+	}
+	return block.Errorf(block.Invalid,
+		"volume %[1]s is attached here with TLS, which this command would turn off: give --tls-ca and its other TLS flags again, or run `firn detach %[1]s` first",
+		v.Export)
+}
+
 // open takes over the device that an earlier process left, or attaches a new one.
 func (a *attachment) open(ctx context.Context) (d *attach.Device, takenUp bool, err error) {
 	a.cfg.Log, a.cfg.Changed, a.recorded = a.log, a.changed, make(chan struct{}, 1)
@@ -519,8 +544,11 @@ func (a *attachment) open(ctx context.Context) (d *attach.Device, takenUp bool, 
 		return nil, false, err
 	}
 	if last, err := a.files.connected(); err == nil {
-		if err := a.mustMatch(last); err != nil {
+		if err := cmp.Or(a.mustMatch(last), a.mustKeepTLS(last)); err != nil {
 			return nil, false, err
+		}
+		if a.flags.defaultGateway && len(last.Gateways) > 0 {
+			a.cfg.Gateways = last.Gateways
 		}
 		a.log.Info("taking over a device that is already attached", "volume", a.cfg.Export, "device", last.Device)
 		a.state.Encryption = last.Encryption

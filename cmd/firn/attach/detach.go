@@ -22,14 +22,15 @@ type detachedView struct {
 // Detach returns `firn detach`, which detaches a device of this machine, or a volume from its
 // gateway.
 func Detach(r *console.Remote) *cobra.Command {
-	var force bool
+	var force, flushOnly bool
 	var runDir string
 	cmd := &cobra.Command{
 		Use: "detach NAME|DEVICE", Short: "Detach a device of this machine, or a volume from its gateway",
 		Args: cobra.ExactArgs(1),
 		Long: `If 'firn attach' attached the volume on this machine, disconnect its device. A
-device in use (mounted, or open for writing, as by a virtual machine) stays. To
-disconnect it anyway, name the DEVICE and add --force; its requests then fail.
+device in use (mounted, or open for writing, as by a virtual machine) stays. So
+does one whose cached writes cannot be written to the volume. To disconnect it
+anyway, name the DEVICE and add --force; its requests then fail.
 
 Otherwise detach the volume from its gateway, so that another gateway can attach
 it at once. Without --force this fails if the volume has clients. With --force the
@@ -39,6 +40,9 @@ what it still sends, and the next gateway waits until the old one has certainly
 stopped serving.`,
 		Example: "  firn detach vm1\n  firn detach /dev/nbd0\n  firn detach vm1 --force",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if flushOnly {
+				return flushInherited(args[0])
+			}
 			if done, err := detachDevice(r.Console, runDir, args[0], force); done || err != nil {
 				return err
 			}
@@ -66,7 +70,9 @@ stopped serving.`,
 	}
 	cmd.Flags().BoolVar(&force, "force", false,
 		"detach even if there are clients (they are cut off) or the gateway does not answer")
-	console.FlagOnly(cmd, "force")
+	cmd.Flags().BoolVar(&flushOnly, flushFlag, false, "only write the dirty pages of inherited files")
+	cmd.Flags().Lookup(flushFlag).Hidden = true
+	console.FlagOnly(cmd, "force", flushFlag)
 	cmd.Flags().StringVar(&runDir, "run-dir", defaultRunDir, "folder with the state of this machine's attachments")
 	r.Flags(cmd)
 	return cmd

@@ -344,6 +344,9 @@ func (v View) notes() string {
 	if v.Locked {
 		return "locked"
 	}
+	if !v.Kept && v.TLS {
+		return "requests wait: run `firn attach " + v.Export + "` again, with its TLS flags"
+	}
 	if !v.Kept {
 		return "lost connections are not replaced: run `firn attach " + v.Export + "` again"
 	}
@@ -413,6 +416,11 @@ func detachDevice(c *console.Console, dir, named string, force bool) (done bool,
 			return false, nil
 		case !force:
 			return true, errInUse(v, why)
+		}
+	}
+	if !force {
+		if err := v.flush(); err != nil {
+			return true, err
 		}
 	}
 	if v.Encrypted {
