@@ -244,6 +244,17 @@ func TestACopyToADrainedDiskIsGivenUp(t *testing.T) {
 	c.check()
 }
 
+// TestADrainSparesARepairWithoutAnotherPlace checks that a drain does not leave a group degraded.
+func TestADrainSparesARepairWithoutAnotherPlace(t *testing.T) {
+	c := newCluster(t, 38, 4)
+	_, joining := c.stall(func(r meta.ReplicaMeta) { c.must(meta.SetDiskFailed(background, c.admin, r.Node, r.Disk)) })
+	c.must(meta.SetDrain(background, c.admin, meta.Storage{Node: joining.Node}, true))
+	c.world.RunFor(10 * time.Second)
+	if s := c.leader().coord.Status(); s.GivenUp > 0 {
+		t.Errorf("%+v", s)
+	}
+}
+
 // TestARepairComesFirst: the copy of a drain or of added replicas gives way when its group loses a member.
 func TestARepairComesFirst(t *testing.T) {
 	for name, replicas := range map[string]int{"drain": 3, "growth": 5} {

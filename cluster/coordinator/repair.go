@@ -43,7 +43,7 @@ func (l *leadership) repair() {
 func (l *leadership) mend(g meta.GroupMeta) bool {
 	if g.Joining() {
 		for _, r := range g.Replicas {
-			if r.Joining && !r.GivenUp && (l.hopeless(r) || l.needless(g, r)) {
+			if r.Joining && !r.GivenUp && (l.hopeless(r) || l.needless(g, r) || l.misplaced(g, r)) {
 				l.giveUp(g, r)
 				return true
 			}
@@ -147,10 +147,25 @@ func (l *leadership) gone(r meta.ReplicaMeta) bool {
 }
 
 // hopeless reports whether a replica that is not a member yet should be created elsewhere. Such a replica has
-// no data worth waiting for. One on a disk that is being drained would have to move again, and if the disk is
-// full, its copy would never end.
+// no data worth waiting for.
 func (l *leadership) hopeless(r meta.ReplicaMeta) bool {
-	return l.dead(r) || l.awayFor(r.Node, l.c.cfg.AbsentAfter) || l.view.drains.Has(r.Node, r.Disk)
+	return l.dead(r) || l.awayFor(r.Node, l.c.cfg.AbsentAfter)
+}
+
+// misplaced reports whether a joining replica should be given up because its disk is being drained. It would have
+// to move again, and if the disk is full, its copy would never end. A repair goes on if it has no other place.
+func (l *leadership) misplaced(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
+	if !l.view.drains.Has(joining.Node, joining.Disk) {
+		return false
+	}
+	i := slices.IndexFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Leaving && l.gone(r) })
+	if i < 0 {
+		return true
+	}
+	lost := g.Replicas[i]
+	g.Replicas = slices.DeleteFunc(slices.Clone(g.Replicas), func(r meta.ReplicaMeta) bool { return r.Joining })
+	_, elsewhere := l.placeFor(g, lost, l.sound())
+	return elsewhere
 }
 
 // needless reports whether a joining replica is no longer needed. For a replacement, that is so if the member
