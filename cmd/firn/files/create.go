@@ -78,7 +78,7 @@ An existing volume is never formatted.
 			if req.QuotaBytes > 0 && req.QuotaBytes < bytes {
 				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the quota is below the size. If the volume reaches the quota, "+
 					"programs get I/O errors instead of \"No space left on device\". "+
-					"To remove the quota, run `firn volume set %s quota=none`\n", req.Name)
+					"To remove the quota, run `firn volume set %s quota=none`\n", v.Name)
 			}
 			if err := setSchedule(ctx, r, v.Name, schedule); err != nil {
 				return err
