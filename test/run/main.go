@@ -489,7 +489,7 @@ var neverRaced = []string{
 // paths that other tests of their packages take as well.
 var racedLong = []string{"TestCatchUp(Beside|FromReplicas|Survives|IsDurable)", "TestNodeDownDoesNotFillTheOthers",
 	"TestOverwritingOnAFullDisk", "TestBadDiskIsLeftOut", "TestRottenBlocksFreeTheirSegment", "TestLongChain",
-	"TestNbdcopy"}
+	"TestNbdcopy", "TestHistories", "TestAnyRottenHeader"}
 
 func race(r *report) {
 	skip := neverRaced
