@@ -277,8 +277,8 @@ func (b *tierBench) objects(ctx context.Context) (names []string, err error) {
 	var walk func(folder string) error
 	walk = func(folder string) error {
 		var folders []string
-		err := b.bucket.List(ctx, folder, func(name string) bool {
-			if strings.HasSuffix(name, "/") {
+		err := b.bucket.List(ctx, folder, func(item tier.Item) bool {
+			if name := item.Name; strings.HasSuffix(name, "/") {
 				folders = append(folders, name)
 			} else if !strings.HasSuffix(name, "store-id") && !strings.Contains(name, "check-") {
 				names = append(names, name)

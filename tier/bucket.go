@@ -3,6 +3,7 @@ package tier
 import (
 	"context"
 	"strings"
+	"time"
 
 	"firn.io/firn/internal/block"
 )
@@ -25,10 +26,10 @@ type Bucket interface {
 	Get(ctx context.Context, name string, off, n int64) ([]byte, error)
 	// Delete removes a name. It is not an error if the name does not exist.
 	Delete(ctx context.Context, name string) error
-	// List calls the callback for every name in a folder, until the callback returns false. The folder is "" or
+	// List calls the callback for every item in a folder, until the callback returns false. The folder is "" or
 	// a path that ends with a slash. Names of folders end with a slash. Names whose Put has not finished are
 	// left out.
-	List(ctx context.Context, folder string, each func(name string) bool) error
+	List(ctx context.Context, folder string, each func(Item) bool) error
 	// Next returns the names of up to max objects in a folder that sort after the name `after`, in byte
 	// order. If there are fewer than max, there are no more. Next may return the name of a subfolder
 	// instead of the objects in it, and names whose Put has not finished.
@@ -38,6 +39,16 @@ type Bucket interface {
 	Heard() uint64
 	// String returns the bucket's URL, without secrets.
 	String() string
+}
+
+// Item is an object or a subfolder in a listing. A subfolder has only a name.
+type Item struct {
+	Name string
+	Size int64 // bytes
+	// Stored is when the object was last written, by the store's own clock. It is zero if the store does not say.
+	Stored time.Time
+	// Archived is set if the object's storage class allows no reads until somebody retrieves it.
+	Archived bool
 }
 
 // maxName bounds the length of a name in bytes. S3 allows 1024, including the prefix.

@@ -204,10 +204,10 @@ func (f *folder) Delete(ctx context.Context, name string) error {
 }
 
 // List implements Bucket.
-func (f *folder) List(ctx context.Context, under string, each func(name string) bool) error {
-	names, err := f.list(ctx, under, "", math.MaxInt, false)
-	for _, name := range names {
-		if !each(name) {
+func (f *folder) List(ctx context.Context, under string, each func(Item) bool) error {
+	items, err := f.list(ctx, under, "", math.MaxInt, false)
+	for _, item := range items {
+		if !each(item) {
 			break
 		}
 	}
@@ -215,13 +215,17 @@ func (f *folder) List(ctx context.Context, under string, each func(name string) 
 }
 
 // Next implements Bucket.
-func (f *folder) Next(ctx context.Context, under, after string, max int) ([]string, error) {
-	return f.list(ctx, under, after, max, true)
+func (f *folder) Next(ctx context.Context, under, after string, max int) (names []string, err error) {
+	items, err := f.list(ctx, under, after, max, true)
+	for _, item := range items {
+		names = append(names, item.Name)
+	}
+	return names, err
 }
 
 // list works like Next. If unfinished is false, it leaves out the names that have only a temporary file.
-func (f *folder) list(ctx context.Context, under, after string, max int, unfinished bool) ([]string, error) {
-	return within(ctx, f, func() ([]string, error) {
+func (f *folder) list(ctx context.Context, under, after string, max int, unfinished bool) ([]Item, error) {
+	return within(ctx, f, func() ([]Item, error) {
 		dir := path.Join(f.dir, under)
 		names, err := f.fs.List(dir)
 		if err != nil {
@@ -234,7 +238,7 @@ func (f *folder) list(ctx context.Context, under, after string, max int, unfinis
 			names[i] = strings.TrimSuffix(name, vfs.TempSuffix)
 		}
 		slices.Sort(names)
-		var found []string
+		var found []Item
 		for _, name := range slices.Compact(names) {
 			if len(found) >= max {
 				break
@@ -249,9 +253,9 @@ func (f *folder) list(ctx context.Context, under, after string, max int, unfinis
 			case err != nil && !unfinished:
 				continue
 			case err == nil && info.IsDir:
-				name += "/"
+				name, info = name+"/", vfs.Info{}
 			}
-			found = append(found, under+name)
+			found = append(found, Item{Name: under + name, Size: info.Size, Stored: info.Modified})
 		}
 		return found, nil
 	})

@@ -24,17 +24,21 @@ type Faults struct {
 	Short, Wrong float64
 	// Blink makes the first Get of each object find nothing.
 	Blink bool
+	// Full makes every Put fail with ErrFull. Locked makes every Delete fail with ErrLocked.
+	Full, Locked bool
 	// Slow bounds how long a call takes. See Latency.
 	Slow time.Duration
 }
 
 // Memory is a Bucket in memory with configurable faults, for tests and the simulator. It uses no
-// goroutine and no clock, and all randomness comes from the rand given to NewMemory.
+// goroutine and no clock but that of SetClock, and all randomness comes from the rand given to NewMemory.
 type Memory struct {
 	mu      sync.Mutex
 	rand    *rand.Rand
 	faults  Faults
 	objects map[string][]byte
+	items   map[string]Item // of the objects
+	now     func() time.Time
 	used    map[string]bool // every name that was ever stored
 	reused  string
 	blinked map[string]bool // see Faults.Blink
@@ -42,7 +46,25 @@ type Memory struct {
 
 // NewMemory returns an empty bucket. It uses r only during calls of its methods.
 func NewMemory(r *rand.Rand) *Memory {
-	return &Memory{rand: r, objects: map[string][]byte{}, used: map[string]bool{}}
+	return &Memory{rand: r, objects: map[string][]byte{}, items: map[string]Item{}, used: map[string]bool{},
+		now: func() (none time.Time) { return none }}
+}
+
+// SetClock sets the store's own clock, which dates the objects stored from now on. Until then, they have no date.
+func (m *Memory) SetClock(now func() time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.now = now
+}
+
+// Archive moves an object to an archive class, in which it is listed but cannot be read.
+func (m *Memory) Archive(name string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if item, ok := m.items[name]; ok {
+		item.Archived = true
+		m.items[name] = item
+	}
 }
 
 // SetFaults sets the faults for all later calls.
@@ -105,11 +127,15 @@ func (m *Memory) call(ctx context.Context, do func() error) error {
 // Put implements Bucket.
 func (m *Memory) Put(ctx context.Context, name string, p []byte) error {
 	return m.call(ctx, func() error {
+		if m.faults.Full {
+			return refusal(ErrFull, "%s is full", m)
+		}
 		if base := path.Base(name); m.used[name] && base != identityName && base != claimName {
 			m.reused = name
 		}
 		m.used[name] = true
 		m.objects[name] = slices.Clone(p)
+		m.items[name] = Item{Name: name, Size: int64(len(p)), Stored: m.now()}
 		return nil
 	})
 }
@@ -123,6 +149,9 @@ func (m *Memory) Get(ctx context.Context, name string, off, n int64) (p []byte, 
 		}
 		if !ok {
 			return block.Errorf(block.NotFound, "%s has no %s", m, name)
+		}
+		if m.items[name].Archived {
+			return refusal(ErrArchived, "%s: %s is archived", m, name)
 		}
 		off = min(off, int64(len(object)))
 		p = slices.Clone(object[off:min(off+n, int64(len(object)))])
@@ -143,25 +172,30 @@ func (m *Memory) Get(ctx context.Context, name string, off, n int64) (p []byte, 
 // Delete implements Bucket.
 func (m *Memory) Delete(ctx context.Context, name string) error {
 	return m.call(ctx, func() error {
+		if m.faults.Locked {
+			return refusal(ErrLocked, "%s: %s is locked", m, name)
+		}
 		delete(m.objects, name)
+		delete(m.items, name)
 		return nil
 	})
 }
 
 // List implements Bucket.
-func (m *Memory) List(ctx context.Context, folder string, each func(name string) bool) error {
-	var found []string
+func (m *Memory) List(ctx context.Context, folder string, each func(Item) bool) error {
+	var found []Item
 	err := m.call(ctx, func() error {
 		for _, name := range m.names() {
 			rest, ok := strings.CutPrefix(name, folder)
 			if !ok {
 				continue
 			}
+			item := m.items[name]
 			if first, _, deeper := strings.Cut(rest, "/"); deeper {
-				name = folder + first + "/"
+				item = Item{Name: folder + first + "/"}
 			}
-			if len(found) == 0 || found[len(found)-1] != name {
-				found = append(found, name)
+			if len(found) == 0 || found[len(found)-1].Name != item.Name {
+				found = append(found, item)
 			}
 		}
 		return nil
@@ -169,8 +203,8 @@ func (m *Memory) List(ctx context.Context, folder string, each func(name string)
 	if err != nil {
 		return err
 	}
-	for _, name := range found {
-		if !each(name) {
+	for _, item := range found {
+		if !each(item) {
 			break
 		}
 	}

@@ -296,7 +296,7 @@ func (b *s3) Delete(ctx context.Context, name string) error {
 }
 
 // List implements Bucket.
-func (b *s3) List(ctx context.Context, folder string, each func(name string) bool) error {
+func (b *s3) List(ctx context.Context, folder string, each func(Item) bool) error {
 	return b.call(ctx, func(ctx context.Context) error {
 		ctx, cancel := context.WithCancel(ctx) // ends the listing
 		defer cancel()
@@ -308,12 +308,17 @@ func (b *s3) List(ctx context.Context, folder string, each func(name string) boo
 			if !ok {
 				return b.stray()
 			}
-			if !each(name) {
+			if !each(Item{name, o.Size, o.LastModified, isArchive(o)}) {
 				break
 			}
 		}
 		return nil
 	})
+}
+
+// isArchive reports whether an object is in one of Amazon's archive classes. Glacier Instant Retrieval is none.
+func isArchive(o minio.ObjectInfo) bool {
+	return o.StorageClass == "GLACIER" || o.StorageClass == "DEEP_ARCHIVE"
 }
 
 func (b *s3) stray() error {

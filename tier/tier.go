@@ -156,9 +156,9 @@ func (s *Store) same(ctx context.Context) error {
 // alone returns an error if the bucket holds objects of other clusters.
 func (s *Store) alone(ctx context.Context) error {
 	other := ""
-	err := s.bucket.List(ctx, "", func(name string) bool {
-		id, isFolder := strings.CutSuffix(name, "/")
-		if _, err := block.ParseUUID(id); isFolder && err == nil && name != s.folder() {
+	err := s.bucket.List(ctx, "", func(item Item) bool {
+		id, isFolder := strings.CutSuffix(item.Name, "/")
+		if _, err := block.ParseUUID(id); isFolder && err == nil && item.Name != s.folder() {
 			other = id
 		}
 		return other == ""
@@ -317,8 +317,9 @@ func (s *Store) Folders(ctx context.Context) ([]string, error) {
 }
 
 func (s *Store) names(ctx context.Context) (names []string, err error) {
-	err = s.bucket.List(ctx, s.folder(), func(name string) bool {
-		if name = strings.TrimPrefix(name, s.folder()); name != identityName && !strings.HasPrefix(name, checkPrefix) {
+	err = s.bucket.List(ctx, s.folder(), func(item Item) bool {
+		name := strings.TrimPrefix(item.Name, s.folder())
+		if name != identityName && !strings.HasPrefix(name, checkPrefix) {
 			names = append(names, name)
 		}
 		return len(names) < maxFolders

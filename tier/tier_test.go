@@ -29,7 +29,7 @@ func checkBucket(t *testing.T, b Bucket) {
 	ctx := t.Context()
 	list := func(folder string) (names []string) {
 		t.Helper()
-		if err := b.List(ctx, folder, func(name string) bool { names = append(names, name); return true }); err != nil {
+		if err := b.List(ctx, folder, func(i Item) bool { names = append(names, i.Name); return true }); err != nil {
 			t.Fatal(err)
 		}
 		slices.Sort(names)
@@ -76,7 +76,7 @@ func checkBucket(t *testing.T, b Bucket) {
 		}
 	}
 	calls := 0
-	if err := b.List(ctx, "", func(string) bool { calls++; return false }); err != nil || calls != 1 {
+	if err := b.List(ctx, "", func(Item) bool { calls++; return false }); err != nil || calls != 1 {
 		t.Errorf("%d calls after the first wanted no more, %v", calls, err)
 	}
 	for _, c := range []struct {
@@ -431,7 +431,7 @@ func TestFolderCrashes(t *testing.T) {
 			t.Fatalf("crash %d: Put said %v, and there are %d bytes, %v", at, err, len(got), missing)
 		}
 		listed := false
-		if err := after.List(ctx, "a/b/", func(string) bool { listed = true; return true }); err != nil ||
+		if err := after.List(ctx, "a/b/", func(Item) bool { listed = true; return true }); err != nil ||
 			listed != (missing == nil) {
 			t.Fatalf("crash %d: listed is %v (%v), and Get says %v", at, listed, err, missing)
 		}

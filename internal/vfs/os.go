@@ -7,6 +7,7 @@ import (
 	"os"
 	"path"
 	"sort"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -227,7 +228,7 @@ func (s *OS) Stat(name string) (Info, error) {
 	}
 	info := Info{Name: path.Base(name), IsDir: st.Mode&unix.S_IFMT == unix.S_IFDIR, Device: uint64(st.Dev)}
 	if !info.IsDir {
-		info.Size = st.Size
+		info.Size, info.Modified = st.Size, time.Unix(st.Mtim.Unix())
 	}
 	return info, nil
 }

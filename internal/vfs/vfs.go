@@ -11,6 +11,7 @@ import (
 	"path"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"firn.io/firn/internal/block"
 )
@@ -113,6 +114,8 @@ type Info struct {
 	IsDir bool
 	// Device identifies the file system, or is 0 if the operating system does not say.
 	Device uint64
+	// Modified is when the file was last written. It is zero on a simulated disk.
+	Modified time.Time
 }
 
 // Space is the capacity of the file system that holds a folder.

@@ -90,7 +90,7 @@ func objectName(v block.VolumeID, c block.Chunk, id ID) string {
 // insist makes a request, and retries it while the store is unavailable.
 func insist[T any](ctx context.Context, s *Store, do func() (T, error)) (v T, err error) {
 	for wait := firstPause; ; wait *= 2 {
-		if v, err = do(); err == nil || block.KindOf(err) != block.Unavailable || wait > lastPause {
+		if v, err = do(); err == nil || !tier.Passing(err) || wait > lastPause {
 			return v, err
 		}
 		if s.pause(ctx, wait) != nil {
@@ -133,8 +133,8 @@ func (s *Store) about(name string, err error) error {
 // list returns the names in a folder, without the folder's prefix.
 func (s *Store) list(ctx context.Context, folder string) ([]string, error) {
 	found := map[string]bool{} // a listing that is retried reports names twice
-	err := s.bucket.List(ctx, folder, func(name string) bool {
-		found[strings.TrimPrefix(name, folder)] = true
+	err := s.bucket.List(ctx, folder, func(item tier.Item) bool {
+		found[strings.TrimPrefix(item.Name, folder)] = true
 		return true
 	})
 	if err != nil {
