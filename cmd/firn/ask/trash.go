@@ -39,7 +39,8 @@ func viewTrash(list []*clusterpb.TrashedVolume) []TrashedView {
 }
 
 func volumeRm(r *console.Remote) *cobra.Command {
-	var yes, now bool
+	var now bool
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Put a volume into the trash, or delete it with --now", Args: cobra.ExactArgs(1),
 		Long: `Put a volume into the trash. Its name is free at once, and 'firn trash restore NAME' brings
@@ -54,17 +55,17 @@ the volume back for a day. Then its data is deleted. With --now, that happens im
 			if err != nil {
 				return err
 			}
-			if !yes {
-				what := "This puts volume %s (%s) into the trash. It is deleted after a day, or sooner if disks fill up."
-				if now {
-					what = "This removes volume %s (%s) and all its data for good."
-				}
-				if now && v.Snapshots > 0 {
-					what = "This removes volume %s (%s), all its data and its snapshots for good."
-				}
-				if err := confirm(r, fmt.Sprintf(what, v.Name, console.FormatSize(v.SizeBytes)), v.Name); err != nil {
-					return err
-				}
+			what := "This puts volume %s (%s) into the trash. It is deleted after a day, or sooner if disks fill up."
+			if now {
+				what = "This removes volume %s (%s) and all its data for good."
+			}
+			if now && v.Snapshots > 0 {
+				what = "This removes volume %s (%s), all its data and its snapshots for good."
+			}
+			q := console.Question{Text: fmt.Sprintf(what, v.Name, console.FormatSize(v.SizeBytes)), Word: v.Name,
+				Always: true}
+			if err := r.Confirm(cmd.Context(), consent, q); err != nil {
+				return err
 			}
 			if now {
 				err = r.Call(cmd.Context(), "removing "+args[0],
@@ -89,19 +90,10 @@ the volume back for a day. Then its data is deleted. With --now, that happens im
 				v.Name, v.Name)
 		},
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	consent.Register(cmd)
 	cmd.Flags().BoolVar(&now, "now", false, "delete the data immediately, and for good")
-	console.FlagOnly(cmd, "yes", "now")
+	console.FlagOnly(cmd, "now")
 	return cmd
-}
-
-// confirm asks the user to type word. The error has kind Canceled if the user types anything else.
-func confirm(r *console.Remote, text, word string) error {
-	sure, err := r.Ask(text, word)
-	if err == nil && !sure {
-		err = block.Errorf(block.Canceled, "nothing was removed")
-	}
-	return err
 }
 
 // callTrash is like Remote.Call, but for the trash API. Gateways of older builds have no trash.
@@ -175,18 +167,17 @@ the one that 'firn trash ls' shows.`,
 }
 
 func trashEmpty(r *console.Remote) *cobra.Command {
-	var yes bool
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "empty [NAME...]", Short: "Delete volumes in the trash for good; without a name, all of them",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !yes {
-				what, word := "everything in the trash", "empty"
-				if len(args) > 0 {
-					what, word = strings.Join(args, ", "), args[0]
-				}
-				if err := confirm(r, "This deletes "+what+" for good.", word); err != nil {
-					return err
-				}
+			what, word := "everything in the trash", "empty"
+			if len(args) > 0 {
+				what, word = strings.Join(args, ", "), args[0]
+			}
+			q := console.Question{Text: "This deletes " + what + " for good.", Word: word, Always: true}
+			if err := r.Confirm(cmd.Context(), consent, q); err != nil {
+				return err
 			}
 			var answer *clusterpb.ListTrashResponse
 			err := callTrash(cmd.Context(), r, "emptying the trash",
@@ -203,7 +194,6 @@ func trashEmpty(r *console.Remote) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
-	console.FlagOnly(cmd, "yes")
+	consent.Register(cmd)
 	return cmd
 }

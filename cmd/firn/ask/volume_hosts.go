@@ -9,11 +9,10 @@ import (
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/internal/block"
 )
 
 func volumeRelease(r *console.Remote) *cobra.Command {
-	var yes bool
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "release NAME", Short: "Cut off the hosts that use a volume, for good", Args: cobra.ExactArgs(1),
 		Long: `Cut off all hosts that use a volume, so that another one can attach it at once. Nothing
@@ -30,19 +29,14 @@ attach it again.`,
 			if err != nil {
 				return err
 			}
-			if !yes {
-				hosts := "all hosts that use volume " + v.Name
-				if len(v.ExclusiveTo) > 0 {
-					hosts = fmt.Sprintf("volume %s from host %s", v.Name, strings.Join(v.ExclusiveTo, " and "))
-				}
-				sure, err := r.Ask(fmt.Sprintf("This cuts off %s. Data that programs there have not yet written are lost.",
-					hosts), v.Name)
-				if err != nil {
-					return err
-				}
-				if !sure {
-					return block.Errorf(block.Canceled, "nothing was changed")
-				}
+			hosts := "all hosts that use volume " + v.Name
+			if len(v.ExclusiveTo) > 0 {
+				hosts = fmt.Sprintf("volume %s from host %s", v.Name, strings.Join(v.ExclusiveTo, " and "))
+			}
+			text := fmt.Sprintf("This cuts off %s. Data that programs there have not yet written are lost.", hosts)
+			err = r.Confirm(cmd.Context(), consent, console.Question{Text: text, Word: v.Name, Always: true})
+			if err != nil {
+				return err
 			}
 			err = r.Call(cmd.Context(), "releasing "+args[0],
 				func(ctx context.Context, api clusterpb.AdminClient) (err error) {
@@ -55,8 +49,7 @@ attach it again.`,
 			return done(r, v, "%s is free", v.Name)
 		},
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
-	console.FlagOnly(cmd, "yes")
+	consent.Register(cmd)
 	return cmd
 }
 

@@ -25,7 +25,8 @@ type RevertView struct {
 }
 
 func volumeRevert(r *console.Remote) *cobra.Command {
-	var abandon, yes bool
+	var abandon bool
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "revert VOLUME@SNAPSHOT", Short: "Take a volume back to one of its snapshots", Args: cobra.ExactArgs(1),
 		Long: `Give a volume that nobody uses the content of one of its snapshots. It keeps its name, UUID,
@@ -40,7 +41,7 @@ is done. If the command is interrupted, repeat it, or revert to before-revert-N 
 			view := RevertView{To: args[0]}
 			view.Volume, _, _ = meta.CutSnapshotName(args[0])
 			if abandon {
-				return view.abandon(cmd.Context(), r, yes)
+				return view.abandon(cmd.Context(), r, consent)
 			}
 			err := view.run(cmd.Context(), r)
 			r.Progress("")
@@ -55,22 +56,16 @@ is done. If the command is interrupted, repeat it, or revert to before-revert-N 
 	}
 	cmd.Flags().BoolVar(&abandon, "abandon", false,
 		"end an unfinished revert of VOLUME where it is, if it can be neither finished nor undone")
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "with --abandon: do not ask")
-	console.FlagOnly(cmd, "abandon", "yes")
+	console.FlagOnly(cmd, "abandon")
+	consent.Register(cmd)
 	return cmd
 }
 
 // abandon ends an unfinished revert.
-func (v *RevertView) abandon(ctx context.Context, r *console.Remote, yes bool) error {
-	if !yes {
-		sure, err := r.Ask(fmt.Sprintf("This leaves %s partly reverted, which may damage its file system. It undoes nothing.",
-			v.Volume), v.Volume)
-		if err != nil {
-			return err
-		}
-		if !sure {
-			return block.Errorf(block.Canceled, "nothing was changed")
-		}
+func (v *RevertView) abandon(ctx context.Context, r *console.Remote, consent console.Consent) error {
+	if err := r.Confirm(ctx, consent, console.Question{Word: v.Volume, Always: true, Text: fmt.Sprintf(
+		"This leaves %s partly reverted, which may damage its file system. It undoes nothing.", v.Volume)}); err != nil {
+		return err
 	}
 	err := callSnapshots(ctx, r, "abandoning the revert of "+v.Volume,
 		func(ctx context.Context, api clusterpb.SnapshotsClient) error {

@@ -32,15 +32,21 @@ type Console struct {
 	InTerminal bool
 	// JSON selects JSON for results and errors.
 	JSON bool
+	// questions receives questions instead of Err, if it is set.
+	questions io.Writer
 }
 
 // System returns a Console on the process's standard input, output and error.
 func System() *Console {
-	return &Console{
+	c := &Console{
 		In: os.Stdin, Out: os.Stdout, Err: os.Stderr,
 		terminal:   term.IsTerminal(int(os.Stderr.Fd())),
 		InTerminal: term.IsTerminal(int(os.Stdin.Fd())),
 	}
+	if c.InTerminal && !c.terminal { // nobody would see a question that only goes to a file
+		c.questions = io.MultiWriter(os.Stderr, os.Stdin)
+	}
+	return c
 }
 
 // Print writes v as JSON if --json was given. Otherwise it calls text.
@@ -87,20 +93,6 @@ func (c *Console) Complain(err error) {
 	e.SetIndent("", "  ")
 	// If standard error cannot be written, there is nowhere to report it.
 	_ = e.Encode(errorView{err.Error(), block.KindOf(err).String(), ExitCode(err)})
-}
-
-// Ask asks a question on the terminal, and reports whether the answer is want.
-func (c *Console) Ask(question, want string) (bool, error) {
-	if !c.InTerminal {
-		return false, block.Errorf(block.Invalid, "%s\nThere is no terminal to ask on; repeat the command with --yes",
-			question)
-	}
-	fmt.Fprintf(c.Err, "%s\nType %q to continue: ", question, want)
-	line, err := bufio.NewReader(c.In).ReadString('\n')
-	if err != nil {
-		return false, block.Wrap(block.Canceled, err, "no answer")
-	}
-	return strings.TrimSpace(line) == want, nil
 }
 
 // progressAfter is how long an operation may take before progress is shown.
