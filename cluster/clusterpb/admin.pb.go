@@ -118,6 +118,9 @@ type Volume struct {
 	SnapshotBytes *int64 `protobuf:"varint,50,opt,name=snapshot_bytes,json=snapshotBytes,proto3,oneof" json:"snapshot_bytes,omitempty"`
 	// The full name of the snapshot that it is a clone of, or empty.
 	Parent string `protobuf:"bytes,40,opt,name=parent,proto3" json:"parent,omitempty"`
+	// How many volumes a clone reads through: its parent's, that one's parent's, and so on. Lists
+	// leave it out.
+	Ancestors uint32 `protobuf:"varint,49,opt,name=ancestors,proto3" json:"ancestors,omitempty"`
 	// The full name of the snapshot that an unfinished revert goes back to, or empty.
 	RevertingTo string `protobuf:"bytes,41,opt,name=reverting_to,json=revertingTo,proto3" json:"reverting_to,omitempty"`
 	// It is read-only, and has the snapshot for its clones. Only Status, ListVolumes and ShowVolume set it.
@@ -324,6 +327,13 @@ func (x *Volume) GetParent() string {
 		return x.Parent
 	}
 	return ""
+}
+
+func (x *Volume) GetAncestors() uint32 {
+	if x != nil {
+		return x.Ancestors
+	}
+	return 0
 }
 
 func (x *Volume) GetRevertingTo() string {
@@ -4303,7 +4313,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\rfirn.admin.v1\"\x1f\n" +
 	"\tErrorKind\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\rR\x04kind\"\x83\a\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\"\xa1\a\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -4338,7 +4348,8 @@ const file_admin_proto_rawDesc = "" +
 	"\tsnapshots\x18\x19 \x01(\rR\tsnapshots\x12!\n" +
 	"\fexclusive_to\x18\x1e \x03(\tR\vexclusiveTo\x12*\n" +
 	"\x0esnapshot_bytes\x182 \x01(\x03H\x03R\rsnapshotBytes\x88\x01\x01\x12\x16\n" +
-	"\x06parent\x18( \x01(\tR\x06parent\x12!\n" +
+	"\x06parent\x18( \x01(\tR\x06parent\x12\x1c\n" +
+	"\tancestors\x181 \x01(\rR\tancestors\x12!\n" +
 	"\freverting_to\x18) \x01(\tR\vrevertingTo\x12\x1a\n" +
 	"\btemplate\x18* \x01(\bR\btemplate\x125\n" +
 	"\abackups\x18F \x03(\v2\x1b.firn.admin.v1.VolumeBackupR\abackupsB\r\n" +

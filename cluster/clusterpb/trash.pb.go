@@ -27,7 +27,9 @@ type TrashRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The volume that is meant, if the name belongs to another one by now.
-	Id            string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Id string `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	// Also if it has clones outside the trash. It is then kept there for as long as they need it.
+	DespiteClones bool `protobuf:"varint,10,opt,name=despite_clones,json=despiteClones,proto3" json:"despite_clones,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -74,6 +76,13 @@ func (x *TrashRequest) GetId() string {
 		return x.Id
 	}
 	return ""
+}
+
+func (x *TrashRequest) GetDespiteClones() bool {
+	if x != nil {
+		return x.DespiteClones
+	}
+	return false
 }
 
 type TrashedVolume struct {
@@ -322,10 +331,12 @@ var File_trash_proto protoreflect.FileDescriptor
 
 const file_trash_proto_rawDesc = "" +
 	"\n" +
-	"\vtrash.proto\x12\rfirn.admin.v1\x1a\vadmin.proto\"2\n" +
+	"\vtrash.proto\x12\rfirn.admin.v1\x1a\vadmin.proto\"Y\n" +
 	"\fTrashRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
-	"\x02id\x18\x02 \x01(\tR\x02id\"f\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12%\n" +
+	"\x0edespite_clones\x18\n" +
+	" \x01(\bR\rdespiteClones\"f\n" +
 	"\rTrashedVolume\x12-\n" +
 	"\x06volume\x18\x01 \x01(\v2\x15.firn.admin.v1.VolumeR\x06volume\x12\x10\n" +
 	"\x03was\x18\x02 \x01(\tR\x03was\x12\x14\n" +

@@ -36,19 +36,25 @@ func (v *VolumeMeta) checkNotInTrash() error {
 // is attached, was not released by its last owner, or is a LUN of an iSCSI target; NotFound if no
 // volume has that name, perhaps because an earlier call took effect although it returned an error.
 func DeleteVolume(ctx context.Context, s Store, name string) (VolumeMeta, error) {
-	return removeVolume(ctx, s, name, block.VolumeID{}, (*VolumeMeta).delete)
+	return removeVolume(ctx, s, name, block.VolumeID{}, (*VolumeMeta).delete, false)
 }
 
 // DeleteVolumeAs is like DeleteVolume, but deletes the named volume only if it has the given id. It fails with
 // NotFound if another volume has the name now.
 func DeleteVolumeAs(ctx context.Context, s Store, name string, id block.VolumeID) (VolumeMeta, error) {
-	return removeVolume(ctx, s, name, id, (*VolumeMeta).delete)
+	return removeVolume(ctx, s, name, id, (*VolumeMeta).delete, false)
 }
 
 // TrashVolume frees the volume's name and puts the volume into the trash. Otherwise it is like
 // DeleteVolumeAs.
 func TrashVolume(ctx context.Context, s Store, name string, id block.VolumeID) (VolumeMeta, error) {
-	return removeVolume(ctx, s, name, id, (*VolumeMeta).trash)
+	return removeVolume(ctx, s, name, id, (*VolumeMeta).trash, false)
+}
+
+// TrashParent is like TrashVolume, but also takes a volume whose clones are in use. Nothing deletes it from the
+// trash before its last clone is flattened or deleted (S12).
+func TrashParent(ctx context.Context, s Store, name string, id block.VolumeID) (VolumeMeta, error) {
+	return removeVolume(ctx, s, name, id, (*VolumeMeta).trash, true)
 }
 
 func (v *VolumeMeta) trash() {
@@ -90,9 +96,9 @@ func (v *VolumeMeta) undelete(t *Txn) {
 
 // removeVolume frees the name of an unused volume. It calls the callback end, which marks the volume as
 // deleted or moves it to the trash. Unless id is zero, the volume must have that id. If the callback
-// renames the volume, the new name is reserved.
+// renames the volume, the new name is reserved. despiteClones matters only for the trash.
 func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
-	end func(*VolumeMeta)) (VolumeMeta, error) {
+	end func(*VolumeMeta), despiteClones bool) (VolumeMeta, error) {
 	var out VolumeMeta
 	err := attempt(ctx, "remove the volume", func() (bool, error) {
 		v, kv, err := namedVolume(ctx, s, name)
@@ -115,8 +121,10 @@ func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 		end(&v)
 		// A volume may go to the trash if all its clones are in the trash. It may be deleted only after all
 		// its clones are deleted.
-		if err := checkClones(ctx, s, v.ID, Snapshot{}, v.State == Deleting); err != nil {
-			return false, err
+		if v.State == Deleting || !despiteClones {
+			if err := checkClones(ctx, s, v.ID, Snapshot{}, v.State == Deleting); err != nil {
+				return false, err
+			}
 		}
 		out = v
 		t := Txn{

@@ -107,9 +107,7 @@ func (n *csiNode) create(name, use string) string {
 // TestCSI takes a volume through its life with real devices and mounts: a file system, growth while in
 // use, restarts of the driver, raw block volumes, the loss of the node, and many devices.
 func TestCSI(t *testing.T) {
-	if process.LeftToLong(t, "cmd/firn/csi", "cmd/firn/attach", "test/guest/csi_keeper_test.go") {
-		return
-	}
+	process.LeftToLong(t, "cmd/firn/csi", "cmd/firn/attach", "test/guest/csi_keeper_test.go")
 	server := process.Up(t, t.TempDir())
 	var programs []string
 	if long {
@@ -152,8 +150,12 @@ func TestCSI(t *testing.T) {
 		t.Errorf("health: %s", out)
 	}
 
+	// A monitoring pod has private copies of all mounts.
+	n.Run("unshare -m --propagation private sh -c 'echo $$ > /tmp/agent.pid; exec sleep 1000000' > /dev/null 2>&1 &")
+	n.until("the copy of the mount", "grep -q /run/stage /proc/$(cat /tmp/agent.pid)/mounts && [ -s /tmp/agent.pid ]")
 	n.node("Node/NodeUnpublishVolume", fmt.Sprintf(`{"volumeId":%q,"targetPath":"/run/pod/1/mount"}`, id))
 	n.node("Node/NodeUnstageVolume", "{"+stage+"}")
+	n.kill("$(cat /tmp/agent.pid)")
 	if left := n.Run("ls -d /run/stage /run/pod/1; ls /run/pod/1; firn attach ls --json"); left !=
 		"/run/pod/1\n/run/stage\n[]" {
 		t.Errorf("after the volume was unstaged: %s", left)

@@ -15,7 +15,11 @@ type trashAPI struct {
 
 // Remove implements clusterpb.TrashAdminServer.
 func (a trashAPI) Remove(ctx context.Context, r *clusterpb.TrashRequest) (*clusterpb.TrashedVolume, error) {
-	v, err := a.remove(ctx, r.Name, r.Id, meta.TrashVolume)
+	trash := meta.TrashVolume
+	if r.DespiteClones {
+		trash = meta.TrashParent
+	}
+	v, err := a.remove(ctx, r.Name, r.Id, trash)
 	if err != nil {
 		return nil, err
 	}

@@ -249,6 +249,8 @@ func (s *Server) one(ctx context.Context) func(meta.VolumeMeta, error) (*cluster
 		out := s.present(v, owners, s.clientsHere())
 		if v.Parent != nil {
 			out.Parent, err = s.parentOf(ctx, v)
+			above, _ := meta.Ancestors(ctx, s.store, v) // a restored etcd may briefly lack one
+			out.Ancestors = uint32(len(above))
 		}
 		return out, err
 	}

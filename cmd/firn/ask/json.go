@@ -37,6 +37,7 @@ func objectOf(m proto.Message) object {
 	case *clusterpb.Volume:
 		o.dropEmpty(m, "replicas", "waits", "kept_by", "exclusive_to", "quota_bytes", "schedule", "snapshots",
 			"parent", "template", "reverting_to", "backups")
+		o.drop("ancestors")
 		o.rename("snapshots", "snapshot_count")
 		o.rename("schedule", "snapshots")
 		o.rename("tier_after_seconds", "tier")

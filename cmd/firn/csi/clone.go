@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
 )
 
@@ -18,10 +19,21 @@ import (
 type origin struct {
 	volume, snapshot string // names
 	bytes            int64
+	blockSize        uint32
+	// endsChain is true if a clone of it can have no clones of its own, and is therefore flattened.
+	endsChain bool
+}
+
+func originIn(v *clusterpb.Volume) origin {
+	return origin{volume: v.GetName(), bytes: v.GetSizeBytes(), blockSize: v.GetBlockSize(),
+		endsChain: v.GetAncestors()+1 >= meta.MaxAncestors}
 }
 
 // isOf reports whether v was created from this origin.
 func (o origin) isOf(v *clusterpb.Volume) bool {
+	if v.Parent == "" && o.endsChain {
+		return true
+	}
 	volume, snapshot, _ := strings.Cut(v.Parent, "@")
 	return volume == o.volume && (o.snapshot == "" || snapshot == o.snapshot)
 }
@@ -31,11 +43,13 @@ func (c *controller) originOf(ctx context.Context, source *csi.VolumeContentSour
 	case source == nil:
 		return origin{}, nil
 	case source.GetSnapshot() != nil:
-		s, err := c.findSnapshot(ctx, source.GetSnapshot().SnapshotId)
-		return origin{s.GetVolume(), s.GetName(), s.GetSizeBytes()}, err
+		v, s, err := c.findSnapshot(ctx, source.GetSnapshot().SnapshotId)
+		from := originIn(v)
+		from.snapshot, from.bytes = s.GetName(), s.GetSizeBytes()
+		return from, err
 	case source.GetVolume() != nil:
 		v, err := c.find(ctx, source.GetVolume().VolumeId)
-		return origin{volume: v.GetName(), bytes: v.GetSizeBytes()}, err
+		return originIn(v), err
 	}
 	return origin{}, block.Errorf(block.Invalid, "the volume_content_source names neither a snapshot nor a volume")
 }

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/ask"
 	"firn.io/firn/cmd/firn/attach"
 	"firn.io/firn/cmd/firn/console"
@@ -29,6 +30,13 @@ type controller struct {
 	// listing serializes the calls that fetch a list of all volumes or snapshots. Kubernetes makes up to 100 calls
 	// at a time, and 100 such lists would take hundreds of MiB.
 	listing sync.Mutex
+	chains  *flattener
+}
+
+func newController(d *driver, remote *console.Remote) *controller {
+	c := &controller{driver: d, remote: remote}
+	c.chains = newFlattener(c)
+	return c
 }
 
 // ControllerGetCapabilities implements csi.ControllerServer.
@@ -134,7 +142,9 @@ func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 		return nil, block.Errorf(block.Invalid, "encryption cannot be changed later: set it in the StorageClass")
 	}
 	least := from.bytes
-	if encrypted {
+	if from.volume == "" {
+		least = smallest(r.VolumeCapabilities, encrypted)
+	} else if encrypted {
 		least = max(least, attach.MinEncryptedBytes)
 	}
 	size, err := sizeFor(r.CapacityRange, least)
@@ -150,6 +160,11 @@ func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 	req, err := creation(nameFor(r.Name), size, parameters)
 	if err != nil {
 		return nil, err
+	}
+	if _, named := parameters["block-size"]; named && from.volume != "" && req.BlockSize != from.blockSize {
+		return nil, block.Errorf(block.Invalid,
+			"a copy has the blocks of its origin, %d bytes, but its class asks for %d: use the class of the origin",
+			from.blockSize, req.BlockSize)
 	}
 	end, err := c.begin("volume " + req.Name)
 	if err != nil {
@@ -170,6 +185,9 @@ func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 	}
 	if err == nil && from.volume != "" {
 		err = c.setLimits(ctx, req)
+	}
+	if err == nil && v.Ancestors >= meta.MaxAncestors {
+		err = c.chains.endChain(ctx, v)
 	}
 	if err != nil {
 		return nil, err
@@ -220,7 +238,8 @@ func (c *controller) existing(ctx context.Context, req *clusterpb.CreateVolumeRe
 	return v, nil
 }
 
-// DeleteVolume implements csi.ControllerServer. The volume stays in the trash for a day.
+// DeleteVolume implements csi.ControllerServer. The volume stays in the trash for a day, or for as
+// long as clones need it. Firn's own snapshots go there with it.
 func (c *controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
 	done := &csi.DeleteVolumeResponse{}
 	if err := missing("volume_id", r.VolumeId); err != nil {
@@ -241,15 +260,23 @@ func (c *controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeReques
 	if err != nil {
 		return nil, err
 	}
-	if snapshots, err := c.snapshots(ctx, v.Name); err != nil {
+	snapshots, err := c.snapshots(ctx, v.Name)
+	if err != nil {
 		return nil, err
-	} else if n := len(snapshots); n > 0 {
-		return nil, block.Errorf(block.Busy,
-			"volume %s has %d %s: delete its VolumeSnapshots, or run `firn snapshot rm '%s@*'`", v.Name, n,
-			console.Plural(n, "snapshot"), v.Name)
 	}
+	snapshots = slices.DeleteFunc(snapshots, func(s *clusterpb.Snapshot) bool { return isFirns(s.Name) })
+	if n := len(snapshots); n > 0 {
+		return nil, block.Errorf(block.Busy,
+			"volume %s is kept for %d %s, such as %s: it goes once its VolumeSnapshots are deleted; `firn snapshot ls %s` also lists those that were taken by hand",
+			v.Name, n, console.Plural(n, "snapshot"), snapshots[0].Name, v.Name)
+	}
+	if err := c.chains.cancel(ctx, v.Id); err != nil {
+		return nil, err
+	}
+	defer c.chains.wake()
 	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
-		_, err := clusterpb.NewTrashAdminClient(conn).Remove(ctx, &clusterpb.TrashRequest{Name: v.Name, Id: v.Id})
+		_, err := clusterpb.NewTrashAdminClient(conn).Remove(ctx,
+			&clusterpb.TrashRequest{Name: v.Name, Id: v.Id, DespiteClones: true})
 		return err
 	})
 	if err != nil && !errors.Is(err, block.NotFound) {

@@ -126,8 +126,6 @@ func TestController(t *testing.T) {
 			_, err = api.ControllerUnpublishVolume(t.Context(), &csi.ControllerUnpublishVolumeRequest{VolumeId: id})
 			must(t, err)
 		}
-		_, err = api.DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id})
-		wantCode(t, err, codes.FailedPrecondition, "clone")
 		for _, id := range []string{clone, id} {
 			_, err = api.DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id})
 			must(t, err)

@@ -60,7 +60,7 @@ func Command(r *console.Remote, version string) *cobra.Command {
 			klog.SetSlogLogger(log) // mount-utils logs there
 			d := &driver{log: log, flags: f, version: version, busy: map[string]bool{}}
 			if f.controls {
-				d.controller = &controller{driver: d, remote: r}
+				d.controller = newController(d, r)
 			}
 			if f.attaches {
 				if err := machine.Open(log); err != nil {
@@ -111,6 +111,9 @@ func (d *driver) open(ctx context.Context, parts *role.Stack, failed func(error)
 	parts.PushListener("socket", l)
 	if d.node != nil {
 		parts.Push("devices", d.node.keepDevices())
+	}
+	if d.controller != nil {
+		parts.Push("flattening", d.controller.chains.start())
 	}
 	server := d.server()
 	var running sync.WaitGroup

@@ -79,7 +79,10 @@ func (m *machine) Mount(device, target, fileSystem string, options []string) err
 	fresh := map[string][]string{"ext3": {"-E", "nodiscard"}, "ext4": {"-E", "nodiscard"}, "xfs": {"-K"}}
 	err = m.mounts.FormatAndMountSensitiveWithFormatOptions(device, target, fileSystem, options, nil, fresh[fileSystem])
 	if err == nil && found != "" && !slices.Contains(options, "ro") {
-		err = m.Grow(device, target) // a clone may be larger than its snapshot
+		// A clone may be larger than its snapshot. If the mount stayed, a repeated call would take it for done.
+		if err = m.Grow(device, target); err != nil {
+			err = errors.Join(err, m.Unmount(target))
+		}
 	}
 	return err
 }

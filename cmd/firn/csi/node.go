@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
+	"golang.org/x/sys/unix"
 
 	"firn.io/firn/cmd/firn/attach"
 	"firn.io/firn/cmd/firn/role"
@@ -116,7 +117,7 @@ func (n *node) NodeStageVolume(ctx context.Context,
 	defer end()
 	if _, err := n.host.Find(r.VolumeId); errors.Is(err, block.NotFound) {
 		// A device that was cut off blocks a new one until it is unmounted.
-		if err := n.host.Unmount(r.StagingTargetPath); err != nil {
+		if err := n.unstage(r.StagingTargetPath); err != nil {
 			return nil, err
 		}
 	}
@@ -154,10 +155,24 @@ func (n *node) NodeUnstageVolume(_ context.Context,
 		return nil, err
 	}
 	defer end()
-	if err := n.host.Unmount(r.StagingTargetPath); err != nil {
+	if err := n.unstage(r.StagingTargetPath); err != nil {
 		return nil, err
 	}
 	return &csi.NodeUnstageVolumeResponse{}, n.host.Detach(r.VolumeId)
+}
+
+// unstage ends the mount at a staging path in all mount namespaces. A pod that mounts a parent of kubelet's
+// folder, as monitoring agents do, has a private copy of the mount, which keeps the device busy. Linux ends such
+// copies when their mount point is removed, so unstage replaces the empty folder.
+func (n *node) unstage(path string) error {
+	if err := n.host.Unmount(path); err != nil {
+		return err
+	}
+	st, err := os.Stat(path)
+	if err != nil || unix.Rmdir(path) != nil {
+		return nil // if a copy is left, detaching says that the device is in use
+	}
+	return os.Mkdir(path, st.Mode().Perm())
 }
 
 // NodePublishVolume implements csi.NodeServer.

@@ -13,6 +13,7 @@ import (
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/ask"
+	"firn.io/firn/cmd/firn/attach"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 )
@@ -22,6 +23,8 @@ const (
 	unitBytes = 1 << 20
 	// normalBytes is the size of a volume for which none is requested.
 	normalBytes = 1 << 30
+	// minXFSBytes is the smallest device that mkfs.xfs takes, from version 5.19 on.
+	minXFSBytes = 300 << 20
 )
 
 // nameFor returns the name of the volume or snapshot that Kubernetes calls name, which may have 128
@@ -31,7 +34,20 @@ func nameFor(name string) string {
 	if name == strings.ToLower(name) && meta.CheckVolumeName(name) == nil {
 		return name
 	}
-	return fmt.Sprintf("csi-%x", sha256.Sum256([]byte(name)))[:44]
+	return hashedName(name)
+}
+
+func hashedName(name string) string { return fmt.Sprintf("csi-%x", sha256.Sum256([]byte(name)))[:44] }
+
+// smallest returns the size of the smallest empty volume that can be used in all these ways, or 0.
+func smallest(uses []*csi.VolumeCapability, encrypted bool) (bytes int64) {
+	if slices.ContainsFunc(uses, func(c *csi.VolumeCapability) bool { return c.GetMount().GetFsType() == "xfs" }) {
+		bytes = minXFSBytes
+	}
+	if encrypted {
+		bytes += attach.MinEncryptedBytes
+	}
+	return bytes
 }
 
 // sizeFor returns the volume size for a requested range. The parameter "least" is a lower bound, such as the
@@ -46,6 +62,11 @@ func sizeFor(r *csi.CapacityRange, least int64) (int64, error) {
 		size = 0
 	case limit > 0:
 		size = min(size, limit/unitBytes*unitBytes)
+	}
+	if limit > 0 && least > limit && required <= limit {
+		return 0, block.Errorf(block.OutOfRange,
+			"the volume needs %s for its data, its file system or its encryption, but the limit is %s: raise the limit",
+			console.FormatSize(least), console.FormatSize(limit))
 	}
 	if size = max(size, least); size <= 0 || required < 0 || limit < 0 || limit > 0 && size > limit {
 		return 0, block.Errorf(block.OutOfRange,

@@ -2,6 +2,7 @@ package csi
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"log/slog"
 	"net"
@@ -34,7 +35,9 @@ func startDriver(t *testing.T, api string, args ...string) (d *driver, socket st
 	}
 	d = &driver{log: slog.New(slog.DiscardHandler), flags: flags{name: "csi.firn.io", zone: "a"}, version: "test",
 		busy: map[string]bool{}}
-	d.controller = &controller{driver: d, remote: remote}
+	d.controller = newController(d, remote)
+	stop := d.controller.chains.start()
+	t.Cleanup(func() { stop(context.Background()) })
 	d.node = &node{driver: d, host: newFakeHost(func(id string) (int64, error) {
 		v, err := d.controller.find(t.Context(), id)
 		return v.GetSizeBytes(), err

@@ -3,6 +3,7 @@ package csi
 import (
 	"context"
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -16,6 +17,14 @@ import (
 
 // fullName returns the name by which Firn knows a snapshot.
 func fullName(s *clusterpb.Snapshot) string { return s.Volume + "@" + s.Name }
+
+// firnsNames matches the names of the snapshots that backups, schedules, reverts, templates and the driver's own
+// clones take.
+var firnsNames = regexp.MustCompile(
+	`^(backup-[0-9a-f]{8}-|(hourly|daily|weekly|monthly)-\d{4}-|before-revert-\d|template-\d+-|for-)`)
+
+// isFirns reports whether Firn has taken a snapshot of that name for itself. No VolumeSnapshot gets such a name.
+func isFirns(name string) bool { return firnsNames.MatchString(name) }
 
 // snapshotID returns the id of a snapshot: the UUIDs of volume and snapshot.
 func snapshotID(volume string, s *clusterpb.Snapshot) string { return volume + "@" + s.Id }
@@ -51,6 +60,9 @@ func (c *controller) CreateSnapshot(ctx context.Context,
 		return nil, block.Errorf(block.Invalid, "unknown parameter %.80q: a VolumeSnapshotClass has none", p[0])
 	}
 	name := nameFor(r.Name)
+	if isFirns(name) {
+		name = hashedName(name)
+	}
 	end, err := c.begin("snapshot " + name)
 	if err != nil {
 		return nil, err
@@ -89,22 +101,22 @@ func (c *controller) CreateSnapshot(ctx context.Context,
 	return &csi.CreateSnapshotResponse{Snapshot: presentSnapshot(v.Id, s)}, nil
 }
 
-// findSnapshot returns the snapshot with that id. The error has kind NotFound if there is none.
-func (c *controller) findSnapshot(ctx context.Context, id string) (*clusterpb.Snapshot, error) {
+// findSnapshot returns the snapshot with that id, and its volume. The error has kind NotFound if there is none.
+func (c *controller) findSnapshot(ctx context.Context, id string) (*clusterpb.Volume, *clusterpb.Snapshot, error) {
 	volume, _, _ := strings.Cut(id, "@")
 	v, err := c.find(ctx, volume)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	all, err := c.snapshots(ctx, v.Name)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	i := slices.IndexFunc(all, func(s *clusterpb.Snapshot) bool { return snapshotID(v.Id, s) == id })
 	if i < 0 {
-		return nil, block.Errorf(block.NotFound, "volume %s has no snapshot with the id %.80q", v.Name, id)
+		return nil, nil, block.Errorf(block.NotFound, "volume %s has no snapshot with the id %.80q", v.Name, id)
 	}
-	return all[i], nil
+	return v, all[i], nil
 }
 
 // DeleteSnapshot implements csi.ControllerServer.
@@ -119,7 +131,8 @@ func (c *controller) DeleteSnapshot(ctx context.Context,
 		return nil, err
 	}
 	defer end()
-	s, err := c.findSnapshot(ctx, r.SnapshotId)
+	defer c.chains.wake()
+	_, s, err := c.findSnapshot(ctx, r.SnapshotId)
 	if err == nil {
 		err = c.removeSnapshot(ctx, fullName(s))
 	}
