@@ -14,7 +14,7 @@ build: ## Build ./firn
 check: ## Format, vet, unit tests and a few seeds, at most 5 minutes: what to run before a commit
 	go run ./test/run -only format,vet,unit,sim -seeds 3
 
-test: ## Everything, with real clients and processes: what CI runs
+test: ## What CI runs: real clients and processes too, and the slow tests whose subject has changed
 	go run ./test/run
 
 test-long: ## Everything in its long variants, about 100 minutes on two cores

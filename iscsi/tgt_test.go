@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"firn.io/firn/iscsi/iscsitest"
+	"firn.io/firn/test/process"
 )
 
 // TestTgtBeside runs libiscsi's tests on tgt, an established target, and reads the output with the
@@ -17,10 +18,7 @@ import (
 // results.
 func TestTgtBeside(t *testing.T) {
 	t.Parallel()
-	if os.Getenv("FIRN_TEST_LONG") == "" {
-		t.Log("measured: TestTgtBeside is left to make test-long")
-		return
-	}
+	process.LeftToLong(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

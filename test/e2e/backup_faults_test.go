@@ -342,9 +342,7 @@ func TestBackupInUse(t *testing.T) {
 // TestRestoreIntoAFullCluster: the restore says what to do, and resumes once there is room.
 func TestRestoreIntoAFullCluster(t *testing.T) {
 	t.Parallel()
-	if process.LeftToLong(t) {
-		return
-	}
+	process.LeftToLong(t)
 	url := "file://" + t.TempDir()
 	b := &backedUp{t: t, Role: process.Up(t, t.TempDir(), "--capacity", "512M", "--volume", "vm1=1G")}
 	var status struct {
@@ -391,9 +389,7 @@ print(copied)
 // TestOtherBackupTools runs what docs/backup.md says about other tools, in the long variant.
 func TestOtherBackupTools(t *testing.T) {
 	t.Parallel()
-	if process.LeftToLong(t) {
-		return
-	}
+	process.LeftToLong(t)
 	dir := t.TempDir()
 	up := process.Up(t, t.TempDir(), "--volume", "small=64M", "--volume", "large=9G")
 	host, port, _ := strings.Cut(up.NBD, ":")

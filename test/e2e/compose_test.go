@@ -241,10 +241,8 @@ func TestStockEtcd(t *testing.T) {
 // version. It writes over NBD and reads over iSCSI, runs the queries of alerts and dashboards, loses
 // a node and a gateway, and moves data to S3 and back.
 func TestComposition(t *testing.T) {
-	if process.LeftToLong(t, "docker-compose.yml", "Dockerfile", "Makefile", "deploy/etcd", "deploy/probe",
-		"deploy/prometheus") {
-		return
-	}
+	process.LeftToLong(t, "docker-compose.yml", "Dockerfile", "Makefile", "deploy/etcd", "deploy/probe",
+		"deploy/prometheus")
 	c := newComposition(t, "docker-compose", releasedFile)
 	c.compose("up", "--detach")
 	c.threeNodes()
@@ -384,9 +382,7 @@ func TestComposition(t *testing.T) {
 // TestComposeV2 starts the services from nothing with Compose v2. `up --wait` fails if one of them
 // is unhealthy, or has exited although no other one waits for its end.
 func TestComposeV2(t *testing.T) {
-	if process.LeftToLong(t) { // building Compose takes minutes
-		return
-	}
+	process.LeftToLong(t) // building Compose takes minutes
 	program, err := process.InstallCompose()
 	if err != nil {
 		t.Fatal(err)

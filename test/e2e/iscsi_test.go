@@ -226,9 +226,7 @@ func TestISCSITargets(t *testing.T) {
 // TestISCSIAccounts covers CHAP for targets and for discovery, and checks that secrets are never
 // shown.
 func TestISCSIAccounts(t *testing.T) {
-	if process.LeftToLong(t, "iscsi") {
-		return
-	}
+	process.LeftToLong(t, "iscsi")
 	t.Parallel()
 	s := upISCSI(t, "--volume", "db=64M")
 	const secret, second, mutual, scan = "correct-horse-battery", "another-horse-battery", "the-target-says-this",
@@ -363,9 +361,7 @@ func TestISCSIImport(t *testing.T) {
 // TestLibiscsiOnVolumes runs all of libiscsi's tests on volumes with 512-byte and 4096-byte blocks.
 func TestLibiscsiOnVolumes(t *testing.T) {
 	t.Parallel()
-	if process.LeftToLong(t) {
-		return
-	}
+	process.LeftToLong(t)
 	s := upISCSI(t)
 	for _, blockBytes := range []int{512, 4096} {
 		name := fmt.Sprint("b", blockBytes)

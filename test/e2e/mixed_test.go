@@ -13,9 +13,7 @@ import (
 // hand volumes to each other, in both directions: for a client that moves, by order of an
 // initiator, and by `firn detach`.
 func TestVolumesMoveBetweenReleases(t *testing.T) {
-	if process.LeftToLong(t, "docs/protocol") { // it builds the earlier release
-		return
-	}
+	process.LeftToLong(t, betweenProcesses...) // it builds the earlier release
 	dir := t.TempDir()
 	_, etcd := process.Etcd(t, filepath.Join(dir, "etcd"))
 	process.Node(t, etcd, 1, "--disk", filepath.Join(dir, "node1")+"=20G")

@@ -202,9 +202,7 @@ func TestTierOtherWays(t *testing.T) {
 // TestTierOutageOverISCSI checks that a cold read over iSCSI is answered with BUSY before the
 // initiator gives it up, and that it succeeds when the object store is back.
 func TestTierOutageOverISCSI(t *testing.T) {
-	if process.LeftToLong(t) { // the test takes as long as an initiator would wait
-		return
-	}
+	process.LeftToLong(t) // the test takes as long as an initiator would wait
 	s3 := process.S3(t, t.TempDir())
 	proxy := startProxy(t, s3.Addr)
 	s := process.Up(t, t.TempDir(), "--tier", s3.URL("cold", proxy.Addr()), "--tier-after", "never", "--memory", "0",

@@ -49,9 +49,7 @@ func (a *authority) keepRenewing(server, client string) {
 // expired, and beyond. Meanwhile each node restarts, so that new connections are made all the time.
 // No request may fail.
 func TestCertificatesOfAMinute(t *testing.T) {
-	if process.LeftToLong(t) { // it takes longer than a minute
-		return
-	}
+	process.LeftToLong(t) // it takes longer than a minute
 	dir := t.TempDir()
 	a := newAuthority(t)
 	a.life = time.Minute

@@ -165,9 +165,7 @@ func checkSnapshotSets(t testing.TB, volumes [2]string, at, asked [2]*process.Ro
 // nodes. The gateway that has the other volume removes the whole set.
 func TestLeaderOfASetIsKilled(t *testing.T) {
 	t.Parallel()
-	if process.LeftToLong(t) {
-		return
-	}
+	process.LeftToLong(t)
 	c := startCluster(t)
 	leader, other := c.gateway, process.Gateway(t, c.etcdURL, c.dir, "gw2")
 	leader.Command("volume", "create", "db", "16M")

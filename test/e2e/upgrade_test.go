@@ -3,6 +3,7 @@ package e2e
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,14 +11,18 @@ import (
 	"firn.io/firn/test/stamp"
 )
 
+// A change of these, or of what they import, can break an upgrade.
+var (
+	betweenProcesses = []string{"docs/protocol", "cluster", "gateway", "cmd/firn/peers"}
+	stored           = []string{"docs/format", "cluster", "tier"}
+)
+
 // TestRollingUpgrade upgrades a cluster of the first release under load: first its nodes, one after
 // the other, then its gateways. After that, a node and a gateway go back to the first release. As
 // long as that node runs it, nothing may become cold, although the other nodes have an object store
 // and an order.
 func TestRollingUpgrade(t *testing.T) {
-	if process.LeftToLong(t, "docs/protocol") { // it builds the first release
-		return
-	}
+	process.LeftToLong(t, betweenProcesses...) // it builds the first release
 	f := startReleased(t, process.Released(t, "e341eb7"))
 	old, store := f.nodes[0].Program(), filepath.Join(f.dir, "cold")
 	tier := []string{"--tier", "file://" + store, "--tier-after", "never"}
@@ -73,9 +78,7 @@ func TestRollingUpgrade(t *testing.T) {
 // TestUpgradeToSnapshots upgrades a cluster of 0ab793a under load. Snapshots are refused until all
 // nodes know them. A gateway of 0ab793a then writes and changes a volume without harm to its snapshot.
 func TestUpgradeToSnapshots(t *testing.T) {
-	if process.LeftToLong(t) {
-		return
-	}
+	process.LeftToLong(t)
 	f := startReleased(t, process.Released(t, "0ab793a"))
 	f.upgrade(&f.gateways[1], process.Firn)
 	old, upgraded := f.gateways[0], f.gateways[1]
@@ -118,9 +121,7 @@ func TestUpgradeToSnapshots(t *testing.T) {
 // TestUpgradeWithColdData upgrades the nodes of a cluster of de1e032 that has cold data, and takes one
 // of them back. Old and new nodes must read the same objects.
 func TestUpgradeWithColdData(t *testing.T) {
-	if process.LeftToLong(t) {
-		return
-	}
+	process.LeftToLong(t)
 	old := process.Released(t, "de1e032")
 	f := startReleased(t, old, "--tier", "file://"+t.TempDir(), "--tier-after", "never")
 	g := f.gateways[0]
@@ -136,6 +137,47 @@ func TestUpgradeWithColdData(t *testing.T) {
 		upgrade(i, process.Firn)
 	}
 	upgrade(0, old)
+	f.settle()
+	f.finish()
+}
+
+// TestUpgradeWithBackups upgrades a cluster of 53edff99 under load. It has a clone, a volume in the trash and a
+// backup. Each build restores what the other has backed up.
+func TestUpgradeWithBackups(t *testing.T) {
+	process.LeftToLong(t, slices.Concat(betweenProcesses, stored)...)
+	old := process.Released(t, "53edff99")
+	f := startReleased(t, old)
+	store := "file://" + t.TempDir()
+	run := func(program string, args ...string) {
+		t.Helper()
+		process.Run(t, program, append(args, "--api", f.gateways[0].API)...)
+	}
+	restores := func(program, to string) {
+		t.Helper()
+		run(program, "restore", store, "quiet", "--to", filepath.Join(f.dir, to))
+		process.Run(t, "cmp", f.dir+"/quiet.img", filepath.Join(f.dir, to))
+	}
+	run(old, "snapshot", "create", "quiet@a")
+	run(old, "volume", "clone", "quiet@a", "clone")
+	run(old, "volume", "rm", "clone", "--yes")
+	run(old, "backup", "quiet", store)
+	restores(process.Firn, "first.raw")
+	for i := range f.nodes {
+		f.upgrade(&f.nodes[i], process.Firn)
+	}
+	run(process.Firn, "backup", "quiet", store) // through a gateway of the release
+	for i := range f.gateways {
+		f.upgrade(&f.gateways[i], process.Firn)
+	}
+	run(process.Firn, "trash", "restore", "clone")
+	process.Run(t, "nbdcopy", f.gateways[0].URI("clone"), f.dir+"/clone.img")
+	process.Run(t, "cmp", f.dir+"/quiet.img", f.dir+"/clone.img")
+	image(t, f.dir+"/quiet.img", 32<<20, 11)
+	process.Run(t, "nbdcopy", f.dir+"/quiet.img", f.gateways[0].URI("quiet"))
+	run(process.Firn, "backup", "quiet", store)
+	process.Run(t, process.Firn, "backup", "verify", store)
+	restores(process.Firn, "second.raw")
+	restores(old, "third.raw")
 	f.settle()
 	f.finish()
 }

@@ -12,9 +12,7 @@ import (
 // volume, writes to it, and leaves. When the first machine goes on, nothing that it has in memory may
 // reach the volume.
 func TestPausedHostIsReplaced(t *testing.T) {
-	if process.LeftToLong(t, "nbd", "cmd/firn/attach", "gateway") {
-		return
-	}
+	process.LeftToLong(t, "nbd", "cmd/firn/attach", "gateway")
 	server := process.Up(t, t.TempDir(), "--volume", "vol=64M")
 	attach := "firn attach vol --exclusive --gateway " + inGuest(server.NBD)
 	a, b := storageGuest(t, Config{MemoryMiB: 512, CPUs: 1}), storageGuest(t, Config{MemoryMiB: 512, CPUs: 1})

@@ -13,9 +13,7 @@ import (
 // through the cluster, the cluster reports on it, and .snapshots has yesterday's files, also for a
 // program that reads them while the server is killed.
 func TestFilesAsAService(t *testing.T) {
-	if process.LeftToLong(t, "cmd/firn/files", "deploy/systemd") {
-		return
-	}
+	process.LeftToLong(t, "cmd/firn/files", "deploy/systemd")
 	cluster := process.Up(t, t.TempDir())
 	cluster.Command("fs", "create", "home", "320M")
 	cfg := systemdConfig(t, "firn-fs@.service", "firn-fs-mount@.service")

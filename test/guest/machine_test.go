@@ -11,9 +11,7 @@ import (
 // one over iSCSI, and waits while the gateway is killed and restarted. The machine does not notice.
 // It writes data, loses power, and must find all of the data when libvirt starts it again.
 func TestMachine(t *testing.T) {
-	if process.LeftToLong(t, "docs/howto/libvirt.md") {
-		return
-	}
+	process.LeftToLong(t, "docs/howto/libvirt.md")
 	const page = "../../docs/howto/libvirt.md"
 	listen := process.Addr(t)
 	server := process.Up(t, t.TempDir(), "--volume", "vm1=256M", "--volume", "vm2=256M", "--iscsi", listen)

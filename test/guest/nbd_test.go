@@ -133,18 +133,14 @@ func mib(n int) string { return strconv.Itoa(n) + "m" }
 
 // TestNBD runs everything that needs only one server, in one boot.
 func TestNBD(t *testing.T) {
-	if process.LeftToLong(t, "nbd", "cmd/firn/attach", "test/guest/attach_test.go") {
-		return
-	}
+	process.LeftToLong(t, "nbd", "cmd/firn/attach", "test/guest/attach_test.go")
 	tryNBD(t, Config{CPUs: 4}, nil)
 }
 
 // TestNBDOnLinux612 runs the short variants of tests for which the driver and the block layer of
 // Debian 13 behave differently.
 func TestNBDOnLinux612(t *testing.T) {
-	if process.LeftToLong(t) {
-		return
-	}
+	process.LeftToLong(t)
 	long = false
 	defer func() { long = true }()
 	tryNBD(t, Config{Kernel: kernel612},

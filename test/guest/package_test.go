@@ -104,9 +104,7 @@ func (h *host) launch(script string) *process.Process {
 // was tried before. Then it upgrades, removes and purges the package, and installs it again. The
 // volume must outlive all of it.
 func TestPackage(t *testing.T) {
-	if process.LeftToLong(t, "deploy/debian", "deploy/release", "deploy/licences", "deploy/etc", "deploy/systemd") {
-		return
-	}
+	process.LeftToLong(t, "deploy/debian", "deploy/release", "deploy/licences", "deploy/etc", "deploy/systemd")
 	t.Parallel()
 	h := newHost(t)
 	packages(t, h.root)
@@ -161,9 +159,7 @@ exec switch_root /mnt /sbin/init
 // TestPackageOnAServer does the same on a machine with systemd, which serves a volume to itself and
 // mounts it at boot.
 func TestPackageOnAServer(t *testing.T) {
-	if process.LeftToLong(t) {
-		return
-	}
+	process.LeftToLong(t)
 	root := debian(t)
 	packages(t, root)
 	for name, text := range map[string]string{

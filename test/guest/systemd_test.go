@@ -130,9 +130,7 @@ func (g *Guest) powerOff() {
 // while its process is still running, and present again after the next boot. In the long variant,
 // synced data also survives a power failure.
 func TestReboot(t *testing.T) {
-	if process.LeftToLong(t, "deploy/systemd", "cmd/firn/attach") {
-		return
-	}
+	process.LeftToLong(t, "deploy/systemd", "cmd/firn/attach")
 	server := process.Up(t, t.TempDir(), "--volume", "db=256M")
 	g := systemdGuest(t, inGuest(server.NBD))
 	g.awaitUnit("firn-attach@db.service")

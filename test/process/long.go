@@ -23,26 +23,60 @@ const LongPassed = "test/long-passed"
 // WantsRecord is the message that a test logs to have a long run record its success in LongPassed.
 const WantsRecord = "a pass is recorded in " + LongPassed
 
-// LeftToLong reports whether the calling test should return at once because it runs only in `make test-long`. If
-// so, it notes that in the output of `make test`. The argument checked lists the files and folders that the test
-// covers, relative to the repository root. If checked is not empty, the test also runs in `make test` whenever
-// those paths, or the test's own file, have changed since the commit that LongPassed records for the test.
-func LeftToLong(t testing.TB, checked ...string) bool {
+// Deferred is the reason with which LeftToLong skips a test. `make test` counts such a test as deferred, and
+// any other skipped test as failed.
+const Deferred = "deferred to make test-long"
+
+// LeftToLong ends the calling test as deferred, unless this is a long run or the test's subject has changed since
+// the commit that LongPassed records for it. The subject is the test's own file, the files and folders in checked,
+// relative to the repository root, and all that the packages in these folders import. A test without checked is
+// always deferred.
+func LeftToLong(t testing.TB, checked ...string) {
 	t.Helper()
 	if Long {
 		if len(checked) > 0 {
 			t.Log(WantsRecord)
 		}
-		return false
+		return
 	}
 	if len(checked) > 0 {
 		_, own, _, _ := runtime.Caller(1)
-		if Changed(filepath.Join(filepath.Dir(own), "..", ".."), t.Name(), append(checked, own)) {
-			return false
+		top := filepath.Join(filepath.Dir(own), "..", "..")
+		sources, err := Sources(top, checked)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if Changed(top, t.Name(), slices.Concat(checked, sources, []string{own})) {
+			return
 		}
 	}
-	Measured(t, "%s is left to make test-long", t.Name())
-	return true
+	t.Skip(Deferred)
+}
+
+// Sources returns the module's files from which the packages in and below the given folders are built, with all
+// that they import, and go.mod if there are any. It ignores paths without packages.
+func Sources(top string, paths []string) ([]string, error) {
+	args := []string{"-C", top, "list", "-deps", "-f",
+		`{{if and .Module .Module.Main}}{{range .GoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}` +
+			`{{range .EmbedFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}{{end}}`}
+	flags := len(args)
+	for _, path := range paths {
+		if st, err := os.Stat(filepath.Join(top, path)); err == nil && st.IsDir() {
+			args = append(args, "./"+path+"/...")
+		}
+	}
+	if len(args) == flags {
+		return nil, nil
+	}
+	out, err := exec.Command("go", args...).Output()
+	if err != nil {
+		return nil, fmt.Errorf("list the imports of %s: %w", paths, err)
+	}
+	files := strings.FieldsFunc(string(out), func(r rune) bool { return r == '\n' })
+	if len(files) > 0 {
+		files = append(files, "go.mod")
+	}
+	return files, nil
 }
 
 // passedAt returns the commits in LongPassed, by test. If the file is missing, the map is empty.
@@ -86,8 +120,7 @@ func Changed(top, test string, paths []string) bool {
 		out, err := exec.Command("git", slices.Concat([]string{"-C", top}, args, []string{"--"}, paths)...).Output()
 		return err != nil || len(out) > 0
 	}
-	return slices.ContainsFunc(paths, func(path string) bool {
-		return exec.Command("git", "-C", top, "ls-files", "--error-unmatch", "--", path).Run() != nil
-	}) || lists("ls-files", "--others", "--exclude-standard") ||
+	known := exec.Command("git", append([]string{"-C", top, "ls-files", "--error-unmatch", "--"}, paths...)...)
+	return known.Run() != nil || lists("ls-files", "--others", "--exclude-standard") ||
 		lists("diff", "--name-only", commit)
 }

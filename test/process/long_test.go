@@ -63,3 +63,21 @@ func TestChanged(t *testing.T) {
 	record("0123456789abcdef0123456789abcdef01234567", "TestSlow", true)
 	check("unknown commit", true, "a/file")
 }
+
+// TestSources: a slow test runs when something changes that its subject imports.
+func TestSources(t *testing.T) {
+	files, err := Sources("../..", []string{"docs/protocol", "Makefile", "cluster/raftgroup"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	all := strings.Join(files, "\n")
+	for part, want := range map[string]bool{"/cluster/raftgroup/": true, "/cluster/wire/": true, "go.mod": true,
+		"/iscsi/": false, "_test.go": false, "/pkg/mod/": false} {
+		if strings.Contains(all, part) != want {
+			t.Errorf("%s is among the sources: %v", part, !want)
+		}
+	}
+	if files, err := Sources("../..", []string{"docs/protocol", "Makefile"}); len(files) > 0 || err != nil {
+		t.Errorf("paths without packages: %v, %v", files, err)
+	}
+}

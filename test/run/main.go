@@ -1,8 +1,8 @@
 // Command run is the complete test command of Firn (`make test`). It installs the Debian packages
 // that the end-to-end tests use, or lists the missing ones and fails, and it builds the S3 server
 // for the tests. Then it runs the parts in three lanes, prints the time and the failures of each, and
-// ends with the line "N passed, N failed". Nothing is skipped: a test that cannot run here counts
-// as failed.
+// ends with the line "N passed, N failed". A test that is left to `make test-long` counts as
+// deferred, and is named before that line. A test that cannot run here counts as failed.
 package main
 
 import (
@@ -53,6 +53,7 @@ type summary struct {
 	mu             sync.Mutex
 	passed, failed int
 	failures       []string
+	deferred       []string
 	recorded       map[string]bool
 }
 
@@ -66,8 +67,10 @@ func (s *summary) run(p part) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	fmt.Printf("%s%s%-8s %-5s %6.1f s   %d passed, %d failed; %.0f s of processor time\n", &r.out, r.slowest(), p.name,
-		length, time.Since(begin).Seconds(), r.passed, r.failed, r.processor.Seconds())
+	fmt.Printf("%s%s%-8s %-5s %6.1f s   %d passed, %d failed, %d deferred; %.0f s of processor time\n", &r.out,
+		r.slowest(), p.name, length, time.Since(begin).Seconds(), r.passed, r.failed, len(r.deferred),
+		r.processor.Seconds())
+	s.deferred = append(s.deferred, r.deferred...)
 	s.passed, s.failed, s.failures = s.passed+r.passed, s.failed+r.failed, append(s.failures, r.failures...)
 	maps.Copy(s.recorded, r.recorded)
 }
@@ -77,6 +80,8 @@ type report struct {
 	passed, failed int
 	// failures holds the first lines of every failure, for the summary at the end.
 	failures []string
+	// deferred names the tests that were left to a long run.
+	deferred []string
 	// out holds measurements until the part ends. Failures are printed at once.
 	out bytes.Buffer
 	// idle gives the part's commands the lowest priority.
@@ -140,7 +145,7 @@ func (r *report) fail(format string, args ...any) {
 var (
 	long     = flag.Bool("long", false, "run the long variants too (FIRN_TEST_LONG=1)")
 	only     = flag.String("only", "", "run only these parts, separated by commas")
-	pattern  = flag.String("run", "", "in the parts e2e, guest and sim, run only the tests that match this pattern")
+	pattern  = flag.String("run", "", "in the parts e2e, life, guest and sim, run only the tests that match this pattern")
 	fuzzRuns = flag.Int("fuzzruns", 0, "how many inputs each fuzz target tries (default 10000, with -long 30000)")
 	seeds    = flag.Int("seeds", 0, "how many seeds the simulation runs (default 50, with -long 200)")
 )
@@ -191,6 +196,10 @@ func main() {
 		fmt.Printf("commit %s: `make test` then leaves out the slow tests that passed, until their files change\n",
 			process.LongPassed)
 	}
+	if n := len(total.deferred); n > 0 {
+		slices.Sort(total.deferred)
+		fmt.Printf("%d %s: %s\n", n, process.Deferred, strings.Join(total.deferred, ", "))
+	}
 	fmt.Printf("total          %6.1f s\n", time.Since(start).Seconds())
 	fmt.Printf("%d passed, %d failed\n", total.passed, total.failed)
 	if total.failed > 0 {
@@ -210,6 +219,7 @@ func selected() []part {
 		{"unit", unit, mainLane},
 		// These tests wait a lot, so they come while the idle lane still has work.
 		{"e2e", whole("-parallel", "4", "./test/e2e/..."), mainLane},
+		{"life", whole("./test/life/..."), mainLane},
 		{"race", race, mainLane},
 		{"fuzz", fuzz, mainLane},
 		{"guest", whole("./test/guest/..."), guestLane},
@@ -425,7 +435,7 @@ func packages(r *report) []string {
 	}
 	return slices.DeleteFunc(strings.Fields(string(out)), func(p string) bool {
 		return strings.Contains(p, "/test/sim") || strings.Contains(p, "/test/e2e") ||
-			strings.Contains(p, "/test/guest")
+			strings.Contains(p, "/test/guest") || strings.Contains(p, "/test/life")
 	})
 }
 
@@ -563,7 +573,9 @@ func goTest(r *report, args ...string) {
 			}
 			delete(outputs, key)
 		case "skip":
-			if e.Test != "" {
+			if out := outputs[key]; out != nil && strings.Contains(out.String(), ": "+process.Deferred+"\n") {
+				r.deferred = append(r.deferred, e.Test)
+			} else if e.Test != "" {
 				r.fail("%s skipped itself; a test that cannot run is a failure\n%s", key, outputs[key])
 			}
 		case "fail", "build-fail":
@@ -621,7 +633,7 @@ func fuzz(r *report) {
 		switch {
 		case seen:
 		case !fuzzAll && !process.Changed(".", record, []string{":(glob)" + pkg + "/*.go"}):
-			fmt.Fprintf(&r.out, "  measured: fuzzing %s is left to make test-long\n", pkg)
+			r.deferred = append(r.deferred, record)
 			binaries[pkg] = ""
 		default:
 			binary = filepath.Join(dir, strings.ReplaceAll(pkg, "/", "-"))
