@@ -10,12 +10,12 @@ import (
 
 // Bucket stores bytes under names, which are paths that checkName accepts. Its methods are safe for
 // concurrent use and return soon after ctx has ended. Kinds of errors: NotFound (for a name, never
-// for the bucket), Denied, and Unavailable for temporary failures. The error messages say where the
-// problem is and what to do. They contain no secrets.
+// for the bucket), Denied, and Unavailable if nothing is lost but the call fails for now (see
+// Passing). The error messages say where the problem is and what to do. They contain no secrets.
 //
 // Bucket demands only weak guarantees, so that every store can provide them. Once Put of a new name has
-// returned, that name can be read. Before that, a reader gets the whole object or nothing. There are no
-// conditional writes.
+// returned, that name can be read. Before that, a reader gets the whole object or nothing. Nothing
+// depends on conditional writes.
 type Bucket interface {
 	// Put stores p under a name. Only a store's id and its claim are ever replaced by other bytes. Put returns nil
 	// once the bucket has confirmed that it holds p. After an error, the bucket may or may not hold p. Put does not

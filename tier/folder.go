@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"io"
 	"math"
 	"path"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"firn.io/firn/internal/block"
@@ -47,7 +49,25 @@ func (f *folder) String() string { return "file://" + f.dir }
 func (f *folder) exists() error {
 	_, err := f.fs.Stat(f.dir)
 	if err != nil && block.KindOf(err) == block.NotFound {
-		return block.Errorf(block.Unavailable, "there is no such folder: mount it, or make a new one with mkdir")
+		return refusal(ErrRefused, "there is no such folder: mount it, or make a new one with mkdir")
+	}
+	return err
+}
+
+// absent returns nil if dir, which could not be found, really is not there. A link to a disk that is not mounted
+// cannot be found either, but is no empty folder. It may block.
+func (f *folder) absent(dir string) error {
+	if dir == f.dir {
+		return cmp.Or(f.exists(), block.Errorf(block.Unavailable, "the folder was away for a moment"))
+	}
+	names, err := f.fs.List(path.Dir(dir))
+	if errors.Is(err, block.NotFound) {
+		return f.absent(path.Dir(dir))
+	}
+	if slices.Contains(names, path.Base(dir)) {
+		if _, err := f.fs.Stat(dir); err != nil { // otherwise it was made just now
+			return refusal(ErrRefused, "%s is a link that leads nowhere: mount what it points to", dir)
+		}
 	}
 	return err
 }
@@ -69,13 +89,17 @@ func MakeFolder(ctx context.Context, b Bucket) (made bool, err error) {
 
 // fail converts an error of the file system to one of a Bucket's kinds.
 func (f *folder) fail(err error) error {
-	switch kind := block.KindOf(err); kind {
-	case block.NotFound:
+	switch kind := block.KindOf(err); {
+	case kind == block.NotFound:
 		return err
-	case block.Denied:
+	case kind == block.Denied:
 		return block.Wrap(kind, err, "%s: Firn's user may not use the folder", f)
-	case block.NoSpace:
-		return block.Wrap(block.Unavailable, err, "%s: the file system is full", f)
+	case kind == block.NoSpace && !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE):
+		return &refused{block.Wrap(block.Unavailable, err,
+			"%s: the file system is full, or a quota on it is used up: make room there", f), ErrFull}
+	case errors.Is(err, syscall.EROFS):
+		return &refused{block.Wrap(block.Unavailable, err,
+			"%s: the file system is read-only: mount it for writing; if it was, see the disk's health", f), ErrReadOnly}
 	}
 	return block.Wrap(block.Unavailable, err, "%s", f)
 }
@@ -179,6 +203,9 @@ func (f *folder) Get(ctx context.Context, name string, off, n int64) ([]byte, er
 		if err == io.EOF {
 			err = nil
 		}
+		if errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG) || errors.Is(err, syscall.EISDIR) {
+			err = &refused{block.Wrap(block.Unavailable, err, "see the disk's health"), ErrUnreadable}
+		}
 		return p[:got], err
 	})
 }
@@ -230,7 +257,7 @@ func (f *folder) list(ctx context.Context, under, after string, max int, unfinis
 		names, err := f.fs.List(dir)
 		if err != nil {
 			if block.KindOf(err) == block.NotFound {
-				err = f.exists()
+				err = f.absent(dir)
 			}
 			return nil, err
 		}

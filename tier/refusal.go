@@ -17,6 +17,8 @@ var (
 	ErrLocked = errors.New("the object is locked")
 	// ErrArchived means that the object must be retrieved from an archive before it can be read.
 	ErrArchived = errors.New("the object is archived")
+	// ErrUnreadable means that a folder has the object, but its file system fails to read it.
+	ErrUnreadable = errors.New("the object cannot be read")
 	// ErrRefused stands for every other reason that the store states.
 	ErrRefused = errors.New("the store refuses")
 )

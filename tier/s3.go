@@ -4,17 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/md5"
-	"crypto/sha256"
-	"encoding/base64"
-	"encoding/binary"
-	"encoding/hex"
 	"fmt"
-	"hash"
 	"io"
 	"net/url"
-	"runtime"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -49,16 +41,17 @@ func (c s3Config) place(region string) place {
 }
 
 // s3 is a Bucket on a server that speaks S3. It uses only features that all such servers have:
-// buckets named in the path, not in the host name; one PUT per object, signed as a whole; no conditional
-// requests.
+// buckets named in the path, not in the host name; one PUT per object, signed as a whole. It does
+// not depend on conditional requests.
 type s3 struct {
 	s3Config
 	core     *minio.Core
 	link     *link
 	proxyFor proxyFunc
-	// plain is set once the server has refused the checksum header, and accepted the object without it.
-	plain atomic.Bool
-	hedge atomic.Int64 // nanoseconds that a read may receive nothing before it is sent again
+	// headers are the optional headers of a PUT. One is dropped once the server has refused it, and accepted the
+	// object without it.
+	headers atomic.Uint32
+	hedge   atomic.Int64 // nanoseconds that a read may receive nothing before it is sent again
 }
 
 // newS3 returns a bucket. environment returns the environment's proxy for a request.
@@ -68,12 +61,13 @@ func newS3(c s3Config, environment proxyFunc) (*s3, error) {
 	l := newLink(at, keys, proxyFor)
 	core, err := minio.NewCore(at.endpoint.Host, &minio.Options{
 		Creds: keys, Secure: at.endpoint.Scheme == "https", Region: at.region, BucketLookup: minio.BucketLookupPath,
-		MaxRetries: s3Tries, Transport: xmlErrors{l},
+		MaxRetries: s3Tries, Transport: s3Answers{l},
 	})
 	if err != nil {
 		return nil, malformed("endpoint=%s is not the address of a server", at.endpoint.Redacted())
 	}
 	b := &s3{s3Config: c, core: core, link: l, proxyFor: proxyFor}
+	b.headers.Store(withChecksum)
 	b.hedge.Store(int64(hedgeAfter))
 	return b, nil
 }
@@ -128,56 +122,6 @@ func (b *s3) moves(from *place, err error) bool {
 	return true
 }
 
-// Put implements Bucket. It checks the ETag or the checksum that the server computed. If neither
-// matches, it reads the object back.
-func (b *s3) Put(ctx context.Context, name string, p []byte) error {
-	sum, sha := digest(md5.New(), p), digest(sha256.New(), p)
-	crc := base64.StdEncoding.EncodeToString(binary.BigEndian.AppendUint32(nil, block.CRC(p)))
-	var info minio.UploadInfo
-	put := func(ctx context.Context, checksum map[string]string) (err error) {
-		info, err = b.core.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(p), int64(len(p)),
-			base64.StdEncoding.EncodeToString(sum), hex.EncodeToString(sha), minio.PutObjectOptions{
-				// Pass the hash of the whole object, so that the body is sent unchanged. Otherwise it
-				// would be sent in signed chunks, and some servers store the signatures too.
-				DisableContentSha256: true, UserMetadata: checksum, ContentType: "application/octet-stream",
-			})
-		return err
-	}
-	err := b.call(ctx, func(ctx context.Context) error {
-		if !b.plain.Load() {
-			err := put(ctx, map[string]string{"X-Amz-Checksum-Crc32c": crc})
-			if !refusesHeader(err) {
-				return err
-			}
-		}
-		err := put(ctx, nil)
-		if err == nil {
-			b.plain.Store(true)
-		}
-		return err
-	})
-	if err != nil || info.ETag == hex.EncodeToString(sum) || info.ChecksumCRC32C == crc {
-		return err
-	}
-	got, err := b.Get(ctx, name, 0, int64(len(p))+1)
-	if err == nil && !bytes.Equal(got, p) {
-		err = block.Errorf(block.Unavailable,
-			"%s: %s was stored and reads otherwise: this server does not keep what it is sent", b, name)
-	}
-	return err
-}
-
-// digest returns the hash of p. It lets other goroutines run after each cell. Go cannot preempt the
-// assembly code that hashes a slice, so hashing a whole object at once would hold up requests for hot
-// data for milliseconds.
-func digest(h hash.Hash, p []byte) []byte {
-	for cell := range slices.Chunk(p, cellBytes) {
-		h.Write(cell)
-		runtime.Gosched()
-	}
-	return h.Sum(nil)
-}
-
 const (
 	// hedgeAfter is how long a read may receive nothing before it is sent a second time. Its connection
 	// may be dead, or the server behind that connection may be slow.
@@ -189,6 +133,11 @@ const (
 
 // Get implements Bucket.
 func (b *s3) Get(ctx context.Context, name string, off, n int64) ([]byte, error) {
+	return b.getVersion(ctx, name, "", off, n)
+}
+
+// getVersion is Get for one version of an object. The version "" is the current one.
+func (b *s3) getVersion(ctx context.Context, name, version string, off, n int64) ([]byte, error) {
 	type answer struct {
 		p     []byte
 		err   error
@@ -200,7 +149,7 @@ func (b *s3) Get(ctx context.Context, name string, off, n int64) ([]byte, error)
 	ask := func(again bool) {
 		waiting++
 		go func() {
-			p, err := b.get(ctx, name, off, n, &heard)
+			p, err := b.get(ctx, name, version, off, n, &heard)
 			answers <- answer{p, err, again}
 		}()
 	}
@@ -226,7 +175,7 @@ func (b *s3) Get(ctx context.Context, name string, off, n int64) ([]byte, error)
 			ask(true)
 		case a := <-answers:
 			waiting--
-			if a.err != nil && block.KindOf(a.err) == block.Unavailable && waiting > 0 {
+			if a.err != nil && Passing(a.err) && waiting > 0 {
 				continue // the other request may succeed
 			}
 			switch {
@@ -244,10 +193,11 @@ func (b *s3) Get(ctx context.Context, name string, off, n int64) ([]byte, error)
 }
 
 // get is one attempt of Get. It adds the number of bytes received to the counter heard as they arrive.
-func (b *s3) get(ctx context.Context, name string, off, n int64, heard *atomic.Int64) (p []byte, err error) {
+func (b *s3) get(ctx context.Context, name, version string, off, n int64,
+	heard *atomic.Int64) (p []byte, err error) {
 	err = b.call(ctx, func(ctx context.Context) error {
 		p = nil
-		var opts minio.GetObjectOptions
+		opts := minio.GetObjectOptions{VersionID: version}
 		if err := opts.SetRange(off, off+n-1); err != nil {
 			return err
 		}
@@ -293,67 +243,4 @@ func (b *s3) Delete(ctx context.Context, name string) error {
 		return nil
 	}
 	return err
-}
-
-// List implements Bucket.
-func (b *s3) List(ctx context.Context, folder string, each func(Item) bool) error {
-	return b.call(ctx, func(ctx context.Context) error {
-		ctx, cancel := context.WithCancel(ctx) // ends the listing
-		defer cancel()
-		for o := range b.core.ListObjectsIter(ctx, b.bucket, minio.ListObjectsOptions{Prefix: b.prefix + folder}) {
-			if o.Err != nil {
-				return o.Err
-			}
-			name, ok := strings.CutPrefix(o.Key, b.prefix)
-			if !ok {
-				return b.stray()
-			}
-			if !each(Item{name, o.Size, o.LastModified, isArchive(o)}) {
-				break
-			}
-		}
-		return nil
-	})
-}
-
-// isArchive reports whether an object is in one of Amazon's archive classes. Glacier Instant Retrieval is none.
-func isArchive(o minio.ObjectInfo) bool {
-	return o.StorageClass == "GLACIER" || o.StorageClass == "DEEP_ARCHIVE"
-}
-
-func (b *s3) stray() error {
-	return block.Errorf(block.Unavailable, "%s: the server lists names with another prefix than it was asked for", b)
-}
-
-// Next implements Bucket.
-func (b *s3) Next(ctx context.Context, folder, after string, max int) (names []string, err error) {
-	o := minio.ListObjectsOptions{Prefix: b.prefix + folder, Recursive: true, MaxKeys: min(max, s3Page)}
-	if after != "" {
-		o.StartAfter = b.prefix + after
-	}
-	err = b.call(ctx, func(ctx context.Context) error {
-		ctx, cancel := context.WithCancel(ctx)
-		defer cancel()
-		names = nil
-		for found := range b.core.ListObjectsIter(ctx, b.bucket, o) {
-			if found.Err != nil {
-				return found.Err
-			}
-			name, ok := strings.CutPrefix(found.Key, b.prefix)
-			if !ok {
-				return b.stray()
-			}
-			if name > after { // some servers ignore StartAfter
-				names = append(names, name)
-			}
-			if len(names) == max {
-				break
-			}
-		}
-		return nil
-	})
-	if err != nil {
-		return nil, err
-	}
-	return names, nil
 }

@@ -44,6 +44,8 @@ type Store struct {
 	now    func() time.Time
 	// pause waits before a request is retried.
 	pause func(ctx context.Context, d time.Duration) error
+	// Retrying, if set, is told why a request is about to be retried. Calls may be concurrent.
+	Retrying func(why error)
 }
 
 // Open returns the store at a URL of the form that --tier takes. It does not connect. The argument now is the clock.
@@ -52,6 +54,7 @@ func Open(address string, now func() time.Time) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	tier.AddOnly(b)
 	return New(b, now, Pause), nil
 }
 
@@ -69,7 +72,7 @@ func Pause(ctx context.Context, d time.Duration) error {
 
 // New returns the store in a bucket. pause waits between retries, like Pause.
 func New(b tier.Bucket, now func() time.Time, pause func(context.Context, time.Duration) error) *Store {
-	return &Store{b, now, pause}
+	return &Store{bucket: b, now: now, pause: pause}
 }
 
 // String returns the URL, without secrets.
@@ -92,6 +95,9 @@ func insist[T any](ctx context.Context, s *Store, do func() (T, error)) (v T, er
 	for wait := firstPause; ; wait *= 2 {
 		if v, err = do(); err == nil || !tier.Passing(err) || wait > lastPause {
 			return v, err
+		}
+		if s.Retrying != nil && ctx.Err() == nil {
+			s.Retrying(err)
 		}
 		if s.pause(ctx, wait) != nil {
 			return v, err
