@@ -3,162 +3,237 @@ package backup
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"firn.io/firn/internal/block"
 )
 
-// isBad reports whether err means that an object is unusable, as opposed to a failure of the store.
-func isBad(err error) bool {
-	return errors.Is(err, block.Corrupt) || errors.Is(err, block.Unsupported) || errors.Is(err, block.NotFound)
+// Name returns the volume's name when the backup was made, or "" if the manifest cannot be read.
+func (e Entry) Name() string {
+	if e.Manifest == nil {
+		return ""
+	}
+	return e.Manifest.Name
 }
 
-// read reads manifests. It returns those that can be read, in the order of entries, and an error for
-// each of the others.
-func (s *Store) read(ctx context.Context, entries []Entry) (out []*Manifest, bad []error, err error) {
-	found := make([]*Manifest, len(entries))
-	var mu sync.Mutex
-	err = each(ctx, len(entries), func(ctx context.Context, i int) (err error) {
-		found[i], err = s.Manifest(ctx, entries[i])
-		if isBad(err) {
-			mu.Lock()
-			defer mu.Unlock()
-			bad = append(bad, err)
-			return nil
+// abbreviates reports whether text is a UUID, or enough of its beginning.
+func abbreviates(text string, id fmt.Stringer) bool {
+	return len(text) >= shortID && strings.HasPrefix(id.String(), strings.ToLower(text))
+}
+
+// Is reports whether text is the backup's id, whole or short.
+func (e Entry) Is(text string) bool { return abbreviates(text, e.ID) }
+
+func (e Entry) called(name string) bool {
+	return e.Manifest != nil && strings.EqualFold(e.Name(), name)
+}
+
+// Select returns the History of each volume that text may mean: those that had this name in one of their backups, or
+// else the one with this UUID, whole or short. If text is the id of a backup, it returns only that backup. The error
+// is of kind NotFound if there is nothing, or that of an unreadable manifest which may be meant.
+func (s *Store) Select(ctx context.Context, text string) ([][]Entry, error) {
+	if id, err := block.ParseUUID(text); err == nil {
+		if found, err := s.histories(ctx, []block.VolumeID{id}); err != nil || len(found) > 0 {
+			return found, err
 		}
-		return err
-	})
-	return slices.DeleteFunc(found, func(m *Manifest) bool { return m == nil }), bad, err
-}
-
-// All returns the manifests of all backups, by volume, oldest first. bad has an error for each manifest
-// that cannot be read.
-func (s *Store) All(ctx context.Context) (all []*Manifest, bad []error, err error) {
-	volumes, err := s.Volumes(ctx)
+	}
+	all, err := s.Histories(ctx)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	var entries []Entry
-	for _, v := range volumes {
-		of, err := s.Backups(ctx, v)
-		if err != nil {
-			return nil, nil, err
+	var named, identified [][]Entry
+	var bad []error
+	for _, of := range all {
+		if slices.ContainsFunc(of, func(e Entry) bool { return e.called(text) }) {
+			named = append(named, of)
 		}
-		entries = append(entries, of...)
+		if abbreviates(text, of[0].Volume) {
+			identified = append(identified, of)
+		}
+		for _, e := range of {
+			if e.Is(text) {
+				identified = append(identified, []Entry{e})
+			}
+		}
+		if last := of[len(of)-1]; last.Err != nil {
+			bad = append(bad, last.Err)
+		}
 	}
-	return s.read(ctx, entries)
+	switch {
+	case len(named) > 0:
+		return named, nil
+	case len(identified) > 1:
+		return nil, block.Errorf(block.Invalid,
+			"%d ids in %s begin with %s: write more of it, as `firn backup ls --json` shows it", len(identified), s, text)
+	case len(identified) == 1:
+		return identified, nil
+	case len(bad) > 0:
+		return nil, errors.Join(bad...)
+	}
+	return nil, s.noBackup(text)
+}
+
+func (s *Store) noBackup(volume string) error {
+	return block.Errorf(block.NotFound, "%s has no backup of %s: `firn backup ls` shows what it has", s, volume)
+}
+
+// Ambiguous returns the error for a name that several volumes had.
+func (s *Store) Ambiguous(name string, volumes [][]Entry) error {
+	ids := make([]string, len(volumes))
+	for i, of := range volumes {
+		ids[i] = of[0].Volume.String()
+	}
+	return block.Errorf(block.Invalid,
+		"%s has backups of %d volumes that were called %s: write one of the UUIDs %s instead; `firn backup ls` shows when each was taken",
+		s, len(volumes), name, strings.Join(ids, ", "))
 }
 
 // Find returns a volume's newest backup that was taken no later than the cutoff time `until`. The argument
-// volume is a UUID, or the name that the volume had at that time. Find first looks for the name in each volume's
-// newest backup up to the cutoff. If none matches, it searches the older backups too. The error is of kind
-// NotFound if there is no match, and Invalid if several volumes had that name.
+// volume is as for Select. A name is first looked for in each volume's newest backup up to the cutoff, and then in
+// the older ones. A removed backup is found only by its id. The error is of kind NotFound if there is no match,
+// and Invalid if several volumes had that name.
 func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Manifest, error) {
+	found, err := s.lastCalled(ctx, volume, until)
+	if err == nil && len(found) == 0 {
+		found, err = s.Select(ctx, volume)
+	}
+	if err != nil {
+		return nil, err
+	}
+	byName := slices.ContainsFunc(slices.Concat(found...), func(e Entry) bool { return e.called(volume) })
+	if e := found[0][0]; !byName && e.Is(volume) {
+		return chosen(e, found[0])
+	}
+	var lately, once [][]Entry // the backups up to the cutoff, of volumes that had the name then or before
+	var first time.Time
+	match := func(e Entry) bool { return !byName || e.called(volume) }
+	for _, of := range found {
+		intime := upTo(of, until)
+		if last, _ := lastReadable(intime); len(intime) > 0 && match(last) {
+			lately = append(lately, intime)
+		}
+		if slices.ContainsFunc(intime, match) {
+			once = append(once, intime)
+		}
+		for _, e := range Listed(of) {
+			if match(e) && (first.IsZero() || e.Date.Before(first)) {
+				first = e.Date
+			}
+		}
+	}
+	if len(lately) == 0 {
+		lately = once
+	}
+	switch {
+	case len(lately) > 1:
+		return nil, s.Ambiguous(volume, lately)
+	case len(lately) == 0 && first.IsZero():
+		return nil, s.noBackup(volume)
+	case len(lately) == 0:
+		return nil, block.Errorf(block.NotFound, "the first backup of %s in %s is of %s: name that date, or a later one",
+			volume, s, first.Local().Format(time.DateTime))
+	}
+	of := lately[0]
+	i := len(of) - 1
+	for !match(of[i]) && of[i].Err == nil { // an unreadable manifest may be the match
+		i--
+	}
+	if good, ok := lastReadable(of[:i]); ok && of[i].Err != nil {
+		return nil, block.Wrap(block.KindOf(of[i].Err), of[i].Err,
+			"the backup of %s cannot be read; for the one before it, of %s, write %s instead of %s",
+			of[i].Taken.Local().Format(DateFormat), good.Taken.Local().Format(DateFormat), good.ID.Short(), volume)
+	}
+	whole := found[slices.IndexFunc(found, func(all []Entry) bool { return all[0].Volume == of[0].Volume })]
+	return chosen(of[i], whole)
+}
+
+// chosen returns the manifest of e, with warnings about e and the other backups of its volume.
+func chosen(e Entry, all []Entry) (*Manifest, error) {
+	if e.Err != nil {
+		return nil, e.Err
+	}
+	m := *e.Manifest
+	for _, other := range all {
+		if other.Doubt != "" && (!other.Removed || other.ID == e.ID) {
+			m.Warnings = append(m.Warnings, other.Warning())
+		}
+	}
+	if e.Removed {
+		m.Warnings = append(m.Warnings, e.String()+" is removed: a prune may delete its data at any time")
+	}
+	return &m, nil
+}
+
+// upTo returns the listed backups up to the newest one that was taken no later than until. A backup with a wrong
+// date counts by its estimated one, unless until names the minute that lists show for it.
+func upTo(all []Entry, until time.Time) []Entry {
+	all = Listed(all)
+	n := 0
+	for i, e := range slices.Backward(all) {
+		if e.Doubt != "" && !e.Taken.After(until) && until.Sub(e.Taken) < time.Minute {
+			return all[:i+1]
+		}
+		if !e.Date.After(until) {
+			n = max(n, i+1)
+		}
+	}
+	return all[:n]
+}
+
+func lastReadable(all []Entry) (Entry, bool) {
+	for _, e := range slices.Backward(all) {
+		if e.Err == nil {
+			return e, true
+		}
+	}
+	return Entry{}, false
+}
+
+// lastCalled is a shortcut for Select that reads few manifests of the other volumes. It returns the History of each
+// volume whose newest backup up to the cutoff has the name.
+func (s *Store) lastCalled(ctx context.Context, name string, until time.Time) ([][]Entry, error) {
+	if _, err := block.ParseUUID(name); err == nil {
+		return nil, nil
+	}
 	volumes, err := s.Volumes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	var last, before, after [][]Entry // per volume: the newest backup up to the cutoff, all up to it, all after it
-	for _, v := range volumes {
-		all, err := s.Backups(ctx, v)
-		if err != nil {
-			return nil, err
+	likely := make([]bool, len(volumes))
+	err = each(ctx, len(volumes), func(ctx context.Context, i int) error {
+		all, err := s.entries(ctx, volumes[i], manifests)
+		if err != nil || len(all) == 0 {
+			return err
 		}
-		i := len(all)
-		for i > 0 && all[i-1].Taken.After(until) {
-			i--
-		}
-		after = append(after, all[i:])
-		intime := slices.Clone(all[:i])
-		slices.Reverse(intime)
-		before = append(before, intime)
-		last = append(last, intime[:min(1, i)])
-	}
-	named, bad, err := s.named(ctx, volume, last)
-	if err == nil && len(named) == 0 {
-		named, bad, err = s.named(ctx, volume, before)
-	}
-	if err == nil && len(named) == 1 && len(bad) > 0 {
-		named, err = s.namesakes(ctx, named[0], volume, before)
-	}
-	switch {
-	case err != nil:
-		return nil, err
-	case len(named) == 1:
-		return named[0], nil
-	case len(named) > 1:
-		ids := make([]string, len(named))
-		for i, m := range named {
-			ids[i] = m.Volume.String()
-		}
-		return nil, block.Errorf(block.Invalid,
-			"%s has backups of %d volumes that were called %s: write one of the UUIDs %s instead; `firn backup ls` shows when each was taken",
-			s, len(named), volume, strings.Join(ids, ", "))
-	case len(bad) > 0: // an unreadable manifest may be the match
-		return nil, errors.Join(bad...)
-	}
-	late, _, err := s.named(ctx, volume, after)
-	if err != nil {
-		return nil, err
-	}
-	if len(late) > 0 {
-		earliest := slices.MinFunc(late, func(a, b *Manifest) int { return a.Taken.Compare(b.Taken) })
-		return nil, block.Errorf(block.NotFound, "the first backup of %s in %s is of %s: name that date, or a later one",
-			volume, s, earliest.Taken.Local().Format(time.DateTime))
-	}
-	return nil, block.Errorf(block.NotFound, "%s has no backup of %s: `firn backup ls` shows what it has", s, volume)
-}
-
-// namesakes returns m, and for each other volume its first readable manifest in lists, if that has the given name.
-// So a damaged manifest does not hide that two volumes had the name, which would restore the wrong one.
-func (s *Store) namesakes(ctx context.Context, m *Manifest, name string, lists [][]Entry) ([]*Manifest, error) {
-	out := []*Manifest{m}
-	for _, list := range lists {
-		for _, e := range list {
-			other, err := s.Manifest(ctx, e)
-			if isBad(err) {
-				continue
-			}
-			if err != nil {
-				return nil, err
-			}
-			if other.Volume != m.Volume && strings.EqualFold(other.Name, name) {
-				out = append(out, other)
-			}
-			break
-		}
-	}
-	return out, nil
-}
-
-// named returns the first manifest in each list whose volume has the given name or UUID. An unreadable
-// manifest may be the match, so it ends the search in its list.
-func (s *Store) named(ctx context.Context, volume string, lists [][]Entry) (out []*Manifest, bad []error, err error) {
-	found, wrong := make([]*Manifest, len(lists)), make([]error, len(lists))
-	id, notID := block.ParseUUID(volume)
-	err = each(ctx, len(lists), func(ctx context.Context, i int) error {
-		for _, e := range lists[i] {
-			if notID == nil && e.Volume != id {
-				return nil
-			}
+		// Whichever clock was wrong, the newest backup is the last by one of them, or the one before that.
+		n := len(slices.DeleteFunc(slices.Clone(all), func(e Entry) bool { return e.Taken.After(until) }))
+		received := slices.MaxFunc(all, func(a, b Entry) int { return a.Stored.Compare(b.Stored) })
+		for _, e := range append(all[max(0, n-2):n:n], received) {
 			m, err := s.Manifest(ctx, e)
-			if isBad(err) {
-				wrong[i] = err
+			if likely[i] = isBad(err) || err == nil && strings.EqualFold(m.Name, name); likely[i] {
 				return nil
 			}
 			if err != nil {
 				return err
 			}
-			if notID == nil || strings.EqualFold(m.Name, volume) {
-				found[i] = m
-				return nil
-			}
 		}
 		return nil
 	})
-	return slices.DeleteFunc(found, func(m *Manifest) bool { return m == nil }),
-		slices.DeleteFunc(wrong, func(err error) bool { return err == nil }), err
+	if err != nil {
+		return nil, err
+	}
+	var some []block.VolumeID
+	for i, v := range volumes {
+		if likely[i] {
+			some = append(some, v)
+		}
+	}
+	found, err := s.histories(ctx, some)
+	return slices.DeleteFunc(found, func(of []Entry) bool {
+		last, _ := lastReadable(upTo(of, until))
+		return !last.called(name)
+	}), err
 }

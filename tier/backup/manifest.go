@@ -38,6 +38,9 @@ type ID [16]byte
 
 func (id ID) String() string { return block.FormatUUID(id) }
 
+// Short returns the first digits of the id, which are enough to name a backup.
+func (id ID) Short() string { return id.String()[:shortID] }
+
 // MarshalText implements encoding.TextMarshaler.
 func (id ID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
 
@@ -64,8 +67,15 @@ type Manifest struct {
 	StoredBytes int64 `json:"stored_bytes"`
 	// ReusedBytes is the size of the objects that it has reused from interrupted backups.
 	ReusedBytes int64 `json:"reused_bytes,omitempty"`
+	// Sequence is higher than that of each backup of the volume that was complete when this one began. It is 0 in
+	// backups of older builds.
+	Sequence uint64 `json:"sequence,omitempty"`
+	// Follows names earlier backups that Sequence says nothing about.
+	Follows []ID `json:"follows,omitempty"`
 	// Tables are in the order of their parts. A part without data has none.
 	Tables []TableRef `json:"tables"`
+	// Warnings is not stored. Find fills it with what the user should know about its choice.
+	Warnings []string `json:"-"`
 }
 
 // Settings holds the volume's settings. The fields have the same meaning and units as in the admin API.

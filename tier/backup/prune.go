@@ -55,7 +55,7 @@ func (k Keep) surplus(all []Entry, zone *time.Location) []Entry {
 	for _, r := range k {
 		seen := map[string]bool{}
 		for _, e := range slices.Backward(all) {
-			if p := r.period(e.Taken.In(zone)); !seen[p] && len(seen) < r.count {
+			if p := r.period(cmp.Or(e.Date, e.Taken).In(zone)); !seen[p] && len(seen) < r.count {
 				seen[p], kept[e.ID] = true, true
 			}
 		}
@@ -82,7 +82,7 @@ func (s *Store) Prune(ctx context.Context, v block.VolumeID, keep Keep) (out Pru
 	if err != nil {
 		return out, err
 	}
-	finished, err := s.entries(ctx, v, manifests)
+	finished, err := s.History(ctx, v)
 	if err != nil {
 		return out, err
 	}
@@ -113,8 +113,8 @@ func (s *Store) Prune(ctx context.Context, v block.VolumeID, keep Keep) (out Pru
 			slices.ContainsFunc(runs, func(r Entry) bool { return r.base == e.ID })
 	})
 	needed := slices.DeleteFunc(slices.Clone(finished), func(e Entry) bool { return has(expired, e.ID) })
-	all, bad, err := s.read(ctx, needed)
-	if err = cmp.Or(err, errors.Join(bad...)); err != nil {
+	all, bad := Manifests(needed)
+	if err = errors.Join(bad...); err != nil {
 		return out, block.Wrap(block.KindOf(err), err,
 			"nothing of volume %s is deleted, because nobody knows what a damaged backup needs; remove its manifest if `firn backup verify` says the same",
 			v)
@@ -157,7 +157,7 @@ func (s *Store) Prune(ctx context.Context, v block.VolumeID, keep Keep) (out Pru
 		// A killed backup leaves a snapshot. A later backup removes it only if it finds the mark (see Superseded).
 		tidied := slices.ContainsFunc(finished,
 			func(f Entry) bool { return f.ID == e.ID || f.Taken.Sub(e.Taken) > markEvery })
-		if !s.isAlive(e) && (tidied || has(gone, e.ID)) {
+		if !s.isAlive(e) && (tidied || has(gone, e.ID)) || has(surplus, e.ID) && !has(runs, e.ID) {
 			if err := s.delete(ctx, folderOf(v)+running+e.stamped()+"-"+e.base.String()); err != nil {
 				return out, err
 			}

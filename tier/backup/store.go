@@ -2,10 +2,13 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"firn.io/firn/internal/block"
@@ -20,12 +23,14 @@ const (
 	// retry, and the request fails once it would exceed lastPause.
 	firstPause = time.Second
 	lastPause  = 2 * time.Minute
-	// reads is how many times a seemingly damaged object is read, since the damage may have happened in
-	// transit.
+	// reads is how many times a seemingly damaged or missing object is read, since the answer may have been
+	// wrong.
 	reads = 3
 	// stampFormat is the format of times in names. They are in UTC.
 	stampFormat = "20060102T150405Z"
 	uuidLen     = 36
+	// shortID is how many characters of a UUID are enough to name a backup or a volume.
+	shortID = 8
 )
 
 // A volume's folder is named volumePrefix plus its UUID. The other constants here name three of its subfolders.
@@ -46,6 +51,8 @@ type Store struct {
 	pause func(ctx context.Context, d time.Duration) error
 	// Retrying, if set, is told why a request is about to be retried. Calls may be concurrent.
 	Retrying func(why error)
+	// answered is set once the store has answered a listing.
+	answered atomic.Bool
 }
 
 // Open returns the store at a URL of the form that --tier takes. It does not connect. The argument now is the clock.
@@ -117,6 +124,9 @@ func (s *Store) get(ctx context.Context, name string, n int, check func([]byte) 
 	for range reads {
 		var p []byte
 		p, err = insist(ctx, s, func() ([]byte, error) { return s.bucket.Get(ctx, name, 0, int64(n)+1) })
+		if errors.Is(err, block.NotFound) {
+			continue
+		}
 		if err != nil {
 			break
 		}
@@ -136,28 +146,47 @@ func (s *Store) about(name string, err error) error {
 	return err
 }
 
-// list returns the names in a folder, without the folder's prefix.
-func (s *Store) list(ctx context.Context, folder string) ([]string, error) {
-	found := map[string]bool{} // a listing that is retried reports names twice
-	err := s.bucket.List(ctx, folder, func(item tier.Item) bool {
-		found[strings.TrimPrefix(item.Name, folder)] = true
+// listInto adds the items of a folder to found, by their names without the folder's prefix.
+func (s *Store) listInto(ctx context.Context, folder string, found map[string]tier.Item) error {
+	return s.bucket.List(ctx, folder, func(item tier.Item) bool {
+		found[strings.TrimPrefix(item.Name, folder)] = item
 		return true
 	})
-	if err != nil {
+}
+
+// list returns the names in a folder, without the folder's prefix.
+func (s *Store) list(ctx context.Context, folder string) ([]string, error) {
+	found := map[string]tier.Item{}
+	if err := s.listInto(ctx, folder, found); err != nil {
 		return nil, err
 	}
-	names := make([]string, 0, len(found))
-	for name := range found {
-		names = append(names, name)
+	return slices.Sorted(maps.Keys(found)), nil
+}
+
+// listTwice returns what either of two listings of a folder has, so that one incomplete answer hides nothing.
+// It retries only if the store has answered before, so that a wrong URL fails at once.
+func (s *Store) listTwice(ctx context.Context, folder string) (map[string]tier.Item, error) {
+	found := map[string]tier.Item{}
+	for range 2 {
+		once := func() (struct{}, error) { return struct{}{}, s.listInto(ctx, folder, found) }
+		var err error
+		if s.answered.Load() {
+			_, err = insist(ctx, s, once)
+		} else {
+			_, err = once()
+		}
+		if err != nil {
+			return nil, err
+		}
+		s.answered.Store(true)
 	}
-	slices.Sort(names)
-	return names, nil
+	return found, nil
 }
 
 // Volumes returns the volumes that have a folder in the store.
 func (s *Store) Volumes(ctx context.Context) (out []block.VolumeID, err error) {
-	names, err := s.list(ctx, "")
-	for _, name := range names {
+	found, err := s.listTwice(ctx, "")
+	for _, name := range slices.Sorted(maps.Keys(found)) {
 		if id, ok := strings.CutPrefix(strings.TrimSuffix(name, "/"), volumePrefix); ok {
 			if id, err := block.ParseUUID(id); err == nil {
 				out = append(out, id)
@@ -167,48 +196,53 @@ func (s *Store) Volumes(ctx context.Context) (out []block.VolumeID, err error) {
 	return out, err
 }
 
-// Entry is a backup in the list of a volume's backups.
+// Entry is a backup in the list of a volume's backups, or a note about one.
 type Entry struct {
 	Volume block.VolumeID
 	ID     ID
-	Taken  time.Time
+	// Taken is the time in the name, by the clock of whoever wrote it. Stored is the store's own time, or zero.
+	Taken, Stored time.Time
+
+	// The other exported fields are set by History and Backups.
+
+	// Manifest is nil if it cannot be read. Err says why.
+	Manifest *Manifest
+	Err      error
+	// Date is Taken, or an estimate if Taken is known to be wrong. Doubt says what speaks against Taken, if anything.
+	Date  time.Time
+	Doubt string
+	// Removed is set for a backup that prune has unlisted, and not yet deleted.
+	Removed bool
+
+	// name is the object's full name.
+	name string
 	// base is set for a running backup: it is the backup that the running backup builds on.
 	base ID
 }
 
 func (e Entry) stamped() string { return e.Taken.UTC().Format(stampFormat) + "-" + e.ID.String() }
 
-// entries lists a subfolder of a volume and parses each name as an Entry. It ignores names that do not parse.
+// entries lists a subfolder of a volume and parses each name as an Entry. It ignores names that do not parse. The
+// result is in the order of the names.
 func (s *Store) entries(ctx context.Context, v block.VolumeID, folder string) (out []Entry, err error) {
-	names, err := s.list(ctx, folderOf(v)+folder)
-	for _, name := range names {
+	found, err := s.listTwice(ctx, folderOf(v)+folder)
+	for _, name := range slices.Sorted(maps.Keys(found)) {
 		stamp, ids, _ := strings.Cut(name, "-")
 		at, bad := time.Parse(stampFormat, stamp)
 		if bad != nil || len(ids) < uuidLen {
 			continue
 		}
-		e := Entry{Volume: v, Taken: at}
+		e := Entry{Volume: v, Taken: at, Stored: found[name].Stored, name: folderOf(v) + folder + name}
 		if e.ID.UnmarshalText([]byte(ids[:uuidLen])) != nil {
 			continue
 		}
-		if rest := ids[uuidLen:]; rest != "" && e.base.UnmarshalText([]byte(strings.TrimPrefix(rest, "-"))) != nil {
+		if rest := ids[uuidLen:]; rest != "" &&
+			(folder != running || e.base.UnmarshalText([]byte(strings.TrimPrefix(rest, "-"))) != nil) {
 			continue
 		}
 		out = append(out, e)
 	}
 	return out, err
-}
-
-// Backups returns the backups of a volume, oldest first, without those that were removed.
-func (s *Store) Backups(ctx context.Context, v block.VolumeID) ([]Entry, error) {
-	gone, err := s.entries(ctx, v, removed)
-	if err != nil {
-		return nil, err
-	}
-	all, err := s.entries(ctx, v, manifests)
-	return slices.DeleteFunc(all, func(e Entry) bool {
-		return slices.ContainsFunc(gone, func(r Entry) bool { return r.ID == e.ID })
-	}), err
 }
 
 // firstRead is the size of the first read of a manifest. Most manifests are smaller.
@@ -220,9 +254,12 @@ func (s *Store) Manifest(ctx context.Context, e Entry) (m *Manifest, err error) 
 	name := folderOf(e.Volume) + manifests + e.stamped()
 	for range reads {
 		var p []byte
-		p, err = s.bucket.Get(ctx, name, 0, firstRead)
+		p, err = insist(ctx, s, func() ([]byte, error) { return s.bucket.Get(ctx, name, 0, firstRead) })
 		if err == nil && len(p) == firstRead {
-			p, err = s.bucket.Get(ctx, name, 0, maxManifestBytes)
+			p, err = insist(ctx, s, func() ([]byte, error) { return s.bucket.Get(ctx, name, 0, maxManifestBytes) })
+		}
+		if errors.Is(err, block.NotFound) {
+			continue
 		}
 		if err != nil {
 			break

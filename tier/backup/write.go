@@ -100,7 +100,10 @@ func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progres
 		w.buffers <- nil
 	}
 	m.Format, m.Tables, m.StoredBytes, m.ReusedBytes = formatVersion, nil, 0, 0
-	var err error
+	err := s.number(ctx, m, base)
+	if err != nil {
+		return err
+	}
 	if w.resumed, err = w.unfinished(ctx); err != nil {
 		return err
 	}
@@ -434,7 +437,7 @@ func (w *writing) load(ctx context.Context, p []byte, c block.Chunk, need *bitma
 // snapshots by now. If such a snapshot has no reader, its backup was killed: remove the snapshot, and call
 // Superseded again without that backup.
 func (s *Store) Superseded(ctx context.Context, v block.VolumeID, held []ID) (out, silent []ID, err error) {
-	finished, err := s.entries(ctx, v, manifests)
+	finished, err := s.History(ctx, v)
 	if err != nil {
 		return nil, nil, err
 	}
