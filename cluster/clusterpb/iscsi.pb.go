@@ -24,6 +24,58 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type InheritAccessRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	Origin        *Origin                `protobuf:"bytes,2,opt,name=origin,proto3" json:"origin,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InheritAccessRequest) Reset() {
+	*x = InheritAccessRequest{}
+	mi := &file_iscsi_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InheritAccessRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InheritAccessRequest) ProtoMessage() {}
+
+func (x *InheritAccessRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_iscsi_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InheritAccessRequest.ProtoReflect.Descriptor instead.
+func (*InheritAccessRequest) Descriptor() ([]byte, []int) {
+	return file_iscsi_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *InheritAccessRequest) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
+func (x *InheritAccessRequest) GetOrigin() *Origin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
 type ISCSILUN struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Target   string                 `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
@@ -38,7 +90,7 @@ type ISCSILUN struct {
 
 func (x *ISCSILUN) Reset() {
 	*x = ISCSILUN{}
-	mi := &file_iscsi_proto_msgTypes[0]
+	mi := &file_iscsi_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -50,7 +102,7 @@ func (x *ISCSILUN) String() string {
 func (*ISCSILUN) ProtoMessage() {}
 
 func (x *ISCSILUN) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[0]
+	mi := &file_iscsi_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -63,7 +115,7 @@ func (x *ISCSILUN) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ISCSILUN.ProtoReflect.Descriptor instead.
 func (*ISCSILUN) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{0}
+	return file_iscsi_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *ISCSILUN) GetTarget() string {
@@ -114,7 +166,7 @@ type ISCSIRule struct {
 
 func (x *ISCSIRule) Reset() {
 	*x = ISCSIRule{}
-	mi := &file_iscsi_proto_msgTypes[1]
+	mi := &file_iscsi_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -126,7 +178,7 @@ func (x *ISCSIRule) String() string {
 func (*ISCSIRule) ProtoMessage() {}
 
 func (x *ISCSIRule) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[1]
+	mi := &file_iscsi_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -139,7 +191,7 @@ func (x *ISCSIRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ISCSIRule.ProtoReflect.Descriptor instead.
 func (*ISCSIRule) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{1}
+	return file_iscsi_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ISCSIRule) GetInitiator() string {
@@ -172,7 +224,7 @@ type LUNMask struct {
 
 func (x *LUNMask) Reset() {
 	*x = LUNMask{}
-	mi := &file_iscsi_proto_msgTypes[2]
+	mi := &file_iscsi_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -184,7 +236,7 @@ func (x *LUNMask) String() string {
 func (*LUNMask) ProtoMessage() {}
 
 func (x *LUNMask) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[2]
+	mi := &file_iscsi_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -197,7 +249,7 @@ func (x *LUNMask) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LUNMask.ProtoReflect.Descriptor instead.
 func (*LUNMask) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{2}
+	return file_iscsi_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *LUNMask) GetNumbers() []uint32 {
@@ -225,7 +277,7 @@ type ISCSITarget struct {
 
 func (x *ISCSITarget) Reset() {
 	*x = ISCSITarget{}
-	mi := &file_iscsi_proto_msgTypes[3]
+	mi := &file_iscsi_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -237,7 +289,7 @@ func (x *ISCSITarget) String() string {
 func (*ISCSITarget) ProtoMessage() {}
 
 func (x *ISCSITarget) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[3]
+	mi := &file_iscsi_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -250,7 +302,7 @@ func (x *ISCSITarget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ISCSITarget.ProtoReflect.Descriptor instead.
 func (*ISCSITarget) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{3}
+	return file_iscsi_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ISCSITarget) GetName() string {
@@ -321,7 +373,7 @@ type ISCSIAccount struct {
 
 func (x *ISCSIAccount) Reset() {
 	*x = ISCSIAccount{}
-	mi := &file_iscsi_proto_msgTypes[4]
+	mi := &file_iscsi_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -333,7 +385,7 @@ func (x *ISCSIAccount) String() string {
 func (*ISCSIAccount) ProtoMessage() {}
 
 func (x *ISCSIAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[4]
+	mi := &file_iscsi_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -346,7 +398,7 @@ func (x *ISCSIAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ISCSIAccount.ProtoReflect.Descriptor instead.
 func (*ISCSIAccount) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{4}
+	return file_iscsi_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ISCSIAccount) GetName() string {
@@ -380,7 +432,7 @@ type SessionsEnded struct {
 
 func (x *SessionsEnded) Reset() {
 	*x = SessionsEnded{}
-	mi := &file_iscsi_proto_msgTypes[5]
+	mi := &file_iscsi_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -392,7 +444,7 @@ func (x *SessionsEnded) String() string {
 func (*SessionsEnded) ProtoMessage() {}
 
 func (x *SessionsEnded) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[5]
+	mi := &file_iscsi_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -405,7 +457,7 @@ func (x *SessionsEnded) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SessionsEnded.ProtoReflect.Descriptor instead.
 func (*SessionsEnded) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{5}
+	return file_iscsi_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *SessionsEnded) GetSessions() uint32 {
@@ -425,7 +477,7 @@ type CreateTargetRequest struct {
 
 func (x *CreateTargetRequest) Reset() {
 	*x = CreateTargetRequest{}
-	mi := &file_iscsi_proto_msgTypes[6]
+	mi := &file_iscsi_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -437,7 +489,7 @@ func (x *CreateTargetRequest) String() string {
 func (*CreateTargetRequest) ProtoMessage() {}
 
 func (x *CreateTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[6]
+	mi := &file_iscsi_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -450,7 +502,7 @@ func (x *CreateTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTargetRequest.ProtoReflect.Descriptor instead.
 func (*CreateTargetRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{6}
+	return file_iscsi_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CreateTargetRequest) GetName() string {
@@ -475,7 +527,7 @@ type ListTargetsRequest struct {
 
 func (x *ListTargetsRequest) Reset() {
 	*x = ListTargetsRequest{}
-	mi := &file_iscsi_proto_msgTypes[7]
+	mi := &file_iscsi_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -487,7 +539,7 @@ func (x *ListTargetsRequest) String() string {
 func (*ListTargetsRequest) ProtoMessage() {}
 
 func (x *ListTargetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[7]
+	mi := &file_iscsi_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -500,7 +552,7 @@ func (x *ListTargetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTargetsRequest.ProtoReflect.Descriptor instead.
 func (*ListTargetsRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{7}
+	return file_iscsi_proto_rawDescGZIP(), []int{8}
 }
 
 type ListTargetsResponse struct {
@@ -512,15 +564,18 @@ type ListTargetsResponse struct {
 	DiscoveryMutual   string   `protobuf:"bytes,4,opt,name=discovery_mutual,json=discoveryMutual,proto3" json:"discovery_mutual,omitempty"`
 	// Whether the answering gateway serves iSCSI, and whether it presents volumes that are in no
 	// target as targets of their own.
-	Serving       bool `protobuf:"varint,5,opt,name=serving,proto3" json:"serving,omitempty"`
-	Automatic     bool `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`
+	Serving   bool `protobuf:"varint,5,opt,name=serving,proto3" json:"serving,omitempty"`
+	Automatic bool `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`
+	// The gateways that last started with --nbd-allow. While there are any, no gateway has automatic
+	// targets.
+	NbdRules      []string `protobuf:"bytes,7,rep,name=nbd_rules,json=nbdRules,proto3" json:"nbd_rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListTargetsResponse) Reset() {
 	*x = ListTargetsResponse{}
-	mi := &file_iscsi_proto_msgTypes[8]
+	mi := &file_iscsi_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -532,7 +587,7 @@ func (x *ListTargetsResponse) String() string {
 func (*ListTargetsResponse) ProtoMessage() {}
 
 func (x *ListTargetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[8]
+	mi := &file_iscsi_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -545,7 +600,7 @@ func (x *ListTargetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTargetsResponse.ProtoReflect.Descriptor instead.
 func (*ListTargetsResponse) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{8}
+	return file_iscsi_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ListTargetsResponse) GetTargets() []*ISCSITarget {
@@ -590,6 +645,13 @@ func (x *ListTargetsResponse) GetAutomatic() bool {
 	return false
 }
 
+func (x *ListTargetsResponse) GetNbdRules() []string {
+	if x != nil {
+		return x.NbdRules
+	}
+	return nil
+}
+
 type ShowTargetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -599,7 +661,7 @@ type ShowTargetRequest struct {
 
 func (x *ShowTargetRequest) Reset() {
 	*x = ShowTargetRequest{}
-	mi := &file_iscsi_proto_msgTypes[9]
+	mi := &file_iscsi_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -611,7 +673,7 @@ func (x *ShowTargetRequest) String() string {
 func (*ShowTargetRequest) ProtoMessage() {}
 
 func (x *ShowTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[9]
+	mi := &file_iscsi_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -624,7 +686,7 @@ func (x *ShowTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowTargetRequest.ProtoReflect.Descriptor instead.
 func (*ShowTargetRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{9}
+	return file_iscsi_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ShowTargetRequest) GetName() string {
@@ -645,7 +707,7 @@ type SetTargetRequest struct {
 
 func (x *SetTargetRequest) Reset() {
 	*x = SetTargetRequest{}
-	mi := &file_iscsi_proto_msgTypes[10]
+	mi := &file_iscsi_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -657,7 +719,7 @@ func (x *SetTargetRequest) String() string {
 func (*SetTargetRequest) ProtoMessage() {}
 
 func (x *SetTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[10]
+	mi := &file_iscsi_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -670,7 +732,7 @@ func (x *SetTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTargetRequest.ProtoReflect.Descriptor instead.
 func (*SetTargetRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{10}
+	return file_iscsi_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SetTargetRequest) GetName() string {
@@ -704,7 +766,7 @@ type RemoveTargetRequest struct {
 
 func (x *RemoveTargetRequest) Reset() {
 	*x = RemoveTargetRequest{}
-	mi := &file_iscsi_proto_msgTypes[11]
+	mi := &file_iscsi_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -716,7 +778,7 @@ func (x *RemoveTargetRequest) String() string {
 func (*RemoveTargetRequest) ProtoMessage() {}
 
 func (x *RemoveTargetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[11]
+	mi := &file_iscsi_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -729,7 +791,7 @@ func (x *RemoveTargetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveTargetRequest.ProtoReflect.Descriptor instead.
 func (*RemoveTargetRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{11}
+	return file_iscsi_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RemoveTargetRequest) GetName() string {
@@ -759,7 +821,7 @@ type AddLUNRequest struct {
 
 func (x *AddLUNRequest) Reset() {
 	*x = AddLUNRequest{}
-	mi := &file_iscsi_proto_msgTypes[12]
+	mi := &file_iscsi_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -771,7 +833,7 @@ func (x *AddLUNRequest) String() string {
 func (*AddLUNRequest) ProtoMessage() {}
 
 func (x *AddLUNRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[12]
+	mi := &file_iscsi_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -784,7 +846,7 @@ func (x *AddLUNRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddLUNRequest.ProtoReflect.Descriptor instead.
 func (*AddLUNRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{12}
+	return file_iscsi_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *AddLUNRequest) GetTarget() string {
@@ -821,7 +883,7 @@ type RemoveLUNRequest struct {
 
 func (x *RemoveLUNRequest) Reset() {
 	*x = RemoveLUNRequest{}
-	mi := &file_iscsi_proto_msgTypes[13]
+	mi := &file_iscsi_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -833,7 +895,7 @@ func (x *RemoveLUNRequest) String() string {
 func (*RemoveLUNRequest) ProtoMessage() {}
 
 func (x *RemoveLUNRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[13]
+	mi := &file_iscsi_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -846,7 +908,7 @@ func (x *RemoveLUNRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveLUNRequest.ProtoReflect.Descriptor instead.
 func (*RemoveLUNRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{13}
+	return file_iscsi_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RemoveLUNRequest) GetTarget() string {
@@ -887,7 +949,7 @@ type AddRuleRequest struct {
 
 func (x *AddRuleRequest) Reset() {
 	*x = AddRuleRequest{}
-	mi := &file_iscsi_proto_msgTypes[14]
+	mi := &file_iscsi_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -899,7 +961,7 @@ func (x *AddRuleRequest) String() string {
 func (*AddRuleRequest) ProtoMessage() {}
 
 func (x *AddRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[14]
+	mi := &file_iscsi_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -912,7 +974,7 @@ func (x *AddRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddRuleRequest.ProtoReflect.Descriptor instead.
 func (*AddRuleRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{14}
+	return file_iscsi_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AddRuleRequest) GetTarget() string {
@@ -939,7 +1001,7 @@ type RemoveRuleRequest struct {
 
 func (x *RemoveRuleRequest) Reset() {
 	*x = RemoveRuleRequest{}
-	mi := &file_iscsi_proto_msgTypes[15]
+	mi := &file_iscsi_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -951,7 +1013,7 @@ func (x *RemoveRuleRequest) String() string {
 func (*RemoveRuleRequest) ProtoMessage() {}
 
 func (x *RemoveRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[15]
+	mi := &file_iscsi_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -964,7 +1026,7 @@ func (x *RemoveRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRuleRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRuleRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{15}
+	return file_iscsi_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RemoveRuleRequest) GetTarget() string {
@@ -992,7 +1054,7 @@ type CreateAccountRequest struct {
 
 func (x *CreateAccountRequest) Reset() {
 	*x = CreateAccountRequest{}
-	mi := &file_iscsi_proto_msgTypes[16]
+	mi := &file_iscsi_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1004,7 +1066,7 @@ func (x *CreateAccountRequest) String() string {
 func (*CreateAccountRequest) ProtoMessage() {}
 
 func (x *CreateAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[16]
+	mi := &file_iscsi_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1017,7 +1079,7 @@ func (x *CreateAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateAccountRequest.ProtoReflect.Descriptor instead.
 func (*CreateAccountRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{16}
+	return file_iscsi_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CreateAccountRequest) GetName() string {
@@ -1049,7 +1111,7 @@ type ListAccountsRequest struct {
 
 func (x *ListAccountsRequest) Reset() {
 	*x = ListAccountsRequest{}
-	mi := &file_iscsi_proto_msgTypes[17]
+	mi := &file_iscsi_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1061,7 +1123,7 @@ func (x *ListAccountsRequest) String() string {
 func (*ListAccountsRequest) ProtoMessage() {}
 
 func (x *ListAccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[17]
+	mi := &file_iscsi_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1074,7 +1136,7 @@ func (x *ListAccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccountsRequest.ProtoReflect.Descriptor instead.
 func (*ListAccountsRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{17}
+	return file_iscsi_proto_rawDescGZIP(), []int{18}
 }
 
 type ListAccountsResponse struct {
@@ -1086,7 +1148,7 @@ type ListAccountsResponse struct {
 
 func (x *ListAccountsResponse) Reset() {
 	*x = ListAccountsResponse{}
-	mi := &file_iscsi_proto_msgTypes[18]
+	mi := &file_iscsi_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1098,7 +1160,7 @@ func (x *ListAccountsResponse) String() string {
 func (*ListAccountsResponse) ProtoMessage() {}
 
 func (x *ListAccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[18]
+	mi := &file_iscsi_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1111,7 +1173,7 @@ func (x *ListAccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccountsResponse.ProtoReflect.Descriptor instead.
 func (*ListAccountsResponse) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{18}
+	return file_iscsi_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListAccountsResponse) GetAccounts() []*ISCSIAccount {
@@ -1131,7 +1193,7 @@ type SetSecretRequest struct {
 
 func (x *SetSecretRequest) Reset() {
 	*x = SetSecretRequest{}
-	mi := &file_iscsi_proto_msgTypes[19]
+	mi := &file_iscsi_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1143,7 +1205,7 @@ func (x *SetSecretRequest) String() string {
 func (*SetSecretRequest) ProtoMessage() {}
 
 func (x *SetSecretRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[19]
+	mi := &file_iscsi_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1156,7 +1218,7 @@ func (x *SetSecretRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSecretRequest.ProtoReflect.Descriptor instead.
 func (*SetSecretRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{19}
+	return file_iscsi_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SetSecretRequest) GetName() string {
@@ -1185,7 +1247,7 @@ type AssignAccountRequest struct {
 
 func (x *AssignAccountRequest) Reset() {
 	*x = AssignAccountRequest{}
-	mi := &file_iscsi_proto_msgTypes[20]
+	mi := &file_iscsi_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1197,7 +1259,7 @@ func (x *AssignAccountRequest) String() string {
 func (*AssignAccountRequest) ProtoMessage() {}
 
 func (x *AssignAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[20]
+	mi := &file_iscsi_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1210,7 +1272,7 @@ func (x *AssignAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignAccountRequest.ProtoReflect.Descriptor instead.
 func (*AssignAccountRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{20}
+	return file_iscsi_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AssignAccountRequest) GetName() string {
@@ -1244,7 +1306,7 @@ type RemoveAccountRequest struct {
 
 func (x *RemoveAccountRequest) Reset() {
 	*x = RemoveAccountRequest{}
-	mi := &file_iscsi_proto_msgTypes[21]
+	mi := &file_iscsi_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1256,7 +1318,7 @@ func (x *RemoveAccountRequest) String() string {
 func (*RemoveAccountRequest) ProtoMessage() {}
 
 func (x *RemoveAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[21]
+	mi := &file_iscsi_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1269,7 +1331,7 @@ func (x *RemoveAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAccountRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAccountRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{21}
+	return file_iscsi_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RemoveAccountRequest) GetName() string {
@@ -1298,7 +1360,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_iscsi_proto_msgTypes[22]
+	mi := &file_iscsi_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1310,7 +1372,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[22]
+	mi := &file_iscsi_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1323,7 +1385,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{22}
+	return file_iscsi_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListSessionsRequest) GetTarget() string {
@@ -1360,7 +1422,7 @@ type ISCSISession struct {
 
 func (x *ISCSISession) Reset() {
 	*x = ISCSISession{}
-	mi := &file_iscsi_proto_msgTypes[23]
+	mi := &file_iscsi_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1434,7 @@ func (x *ISCSISession) String() string {
 func (*ISCSISession) ProtoMessage() {}
 
 func (x *ISCSISession) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[23]
+	mi := &file_iscsi_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1447,7 @@ func (x *ISCSISession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ISCSISession.ProtoReflect.Descriptor instead.
 func (*ISCSISession) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{23}
+	return file_iscsi_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ISCSISession) GetGateway() string {
@@ -1469,7 +1531,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_iscsi_proto_msgTypes[24]
+	mi := &file_iscsi_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1481,7 +1543,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[24]
+	mi := &file_iscsi_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1494,7 +1556,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{24}
+	return file_iscsi_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*ISCSISession {
@@ -1523,7 +1585,7 @@ type CloseSessionRequest struct {
 
 func (x *CloseSessionRequest) Reset() {
 	*x = CloseSessionRequest{}
-	mi := &file_iscsi_proto_msgTypes[25]
+	mi := &file_iscsi_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1535,7 +1597,7 @@ func (x *CloseSessionRequest) String() string {
 func (*CloseSessionRequest) ProtoMessage() {}
 
 func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_iscsi_proto_msgTypes[25]
+	mi := &file_iscsi_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1548,7 +1610,7 @@ func (x *CloseSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseSessionRequest.ProtoReflect.Descriptor instead.
 func (*CloseSessionRequest) Descriptor() ([]byte, []int) {
-	return file_iscsi_proto_rawDescGZIP(), []int{25}
+	return file_iscsi_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CloseSessionRequest) GetGateway() string {
@@ -1576,7 +1638,10 @@ var File_iscsi_proto protoreflect.FileDescriptor
 
 const file_iscsi_proto_rawDesc = "" +
 	"\n" +
-	"\viscsi.proto\x12\rfirn.admin.v1\"\x8e\x01\n" +
+	"\viscsi.proto\x12\rfirn.admin.v1\x1a\vadmin.proto\"b\n" +
+	"\x14InheritAccessRequest\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12-\n" +
+	"\x06origin\x18\x02 \x01(\v2\x15.firn.admin.v1.OriginR\x06origin\"\x8e\x01\n" +
 	"\bISCSILUN\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\rR\x06number\x12\x1b\n" +
@@ -1608,14 +1673,15 @@ const file_iscsi_proto_rawDesc = "" +
 	"\x13CreateTargetRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
 	"\x05rules\x18\x02 \x03(\v2\x18.firn.admin.v1.ISCSIRuleR\x05rules\"\x14\n" +
-	"\x12ListTargetsRequest\"\x84\x02\n" +
+	"\x12ListTargetsRequest\"\xa1\x02\n" +
 	"\x13ListTargetsResponse\x124\n" +
 	"\atargets\x18\x01 \x03(\v2\x1a.firn.admin.v1.ISCSITargetR\atargets\x12%\n" +
 	"\x0ediscovery_chap\x18\x02 \x01(\bR\rdiscoveryChap\x12-\n" +
 	"\x12discovery_accounts\x18\x03 \x03(\tR\x11discoveryAccounts\x12)\n" +
 	"\x10discovery_mutual\x18\x04 \x01(\tR\x0fdiscoveryMutual\x12\x18\n" +
 	"\aserving\x18\x05 \x01(\bR\aserving\x12\x1c\n" +
-	"\tautomatic\x18\x06 \x01(\bR\tautomatic\"'\n" +
+	"\tautomatic\x18\x06 \x01(\bR\tautomatic\x12\x1b\n" +
+	"\tnbd_rules\x18\a \x03(\tR\bnbdRules\"'\n" +
 	"\x11ShowTargetRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"v\n" +
 	"\x10SetTargetRequest\x12\x12\n" +
@@ -1683,7 +1749,7 @@ const file_iscsi_proto_rawDesc = "" +
 	"\x13CloseSessionRequest\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x12\n" +
 	"\x04tsih\x18\x02 \x01(\rR\x04tsih\x12\x1c\n" +
-	"\tforwarded\x18\x03 \x01(\bR\tforwarded2\x81\n" +
+	"\tforwarded\x18\x03 \x01(\bR\tforwarded2\xd5\n" +
 	"\n" +
 	"\n" +
 	"ISCSIAdmin\x12N\n" +
@@ -1704,7 +1770,8 @@ const file_iscsi_proto_rawDesc = "" +
 	"\rAssignAccount\x12#.firn.admin.v1.AssignAccountRequest\x1a\x1c.firn.admin.v1.SessionsEnded\x12R\n" +
 	"\rRemoveAccount\x12#.firn.admin.v1.RemoveAccountRequest\x1a\x1c.firn.admin.v1.SessionsEnded\x12W\n" +
 	"\fListSessions\x12\".firn.admin.v1.ListSessionsRequest\x1a#.firn.admin.v1.ListSessionsResponse\x12O\n" +
-	"\fCloseSession\x12\".firn.admin.v1.CloseSessionRequest\x1a\x1b.firn.admin.v1.ISCSISessionB Z\x1efirn.io/firn/cluster/clusterpbb\x06proto3"
+	"\fCloseSession\x12\".firn.admin.v1.CloseSessionRequest\x1a\x1b.firn.admin.v1.ISCSISession\x12R\n" +
+	"\rInheritAccess\x12#.firn.admin.v1.InheritAccessRequest\x1a\x1c.firn.admin.v1.SessionsEndedB Z\x1efirn.io/firn/cluster/clusterpbb\x06proto3"
 
 var (
 	file_iscsi_proto_rawDescOnce sync.Once
@@ -1718,82 +1785,87 @@ func file_iscsi_proto_rawDescGZIP() []byte {
 	return file_iscsi_proto_rawDescData
 }
 
-var file_iscsi_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_iscsi_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_iscsi_proto_goTypes = []any{
-	(*ISCSILUN)(nil),             // 0: firn.admin.v1.ISCSILUN
-	(*ISCSIRule)(nil),            // 1: firn.admin.v1.ISCSIRule
-	(*LUNMask)(nil),              // 2: firn.admin.v1.LUNMask
-	(*ISCSITarget)(nil),          // 3: firn.admin.v1.ISCSITarget
-	(*ISCSIAccount)(nil),         // 4: firn.admin.v1.ISCSIAccount
-	(*SessionsEnded)(nil),        // 5: firn.admin.v1.SessionsEnded
-	(*CreateTargetRequest)(nil),  // 6: firn.admin.v1.CreateTargetRequest
-	(*ListTargetsRequest)(nil),   // 7: firn.admin.v1.ListTargetsRequest
-	(*ListTargetsResponse)(nil),  // 8: firn.admin.v1.ListTargetsResponse
-	(*ShowTargetRequest)(nil),    // 9: firn.admin.v1.ShowTargetRequest
-	(*SetTargetRequest)(nil),     // 10: firn.admin.v1.SetTargetRequest
-	(*RemoveTargetRequest)(nil),  // 11: firn.admin.v1.RemoveTargetRequest
-	(*AddLUNRequest)(nil),        // 12: firn.admin.v1.AddLUNRequest
-	(*RemoveLUNRequest)(nil),     // 13: firn.admin.v1.RemoveLUNRequest
-	(*AddRuleRequest)(nil),       // 14: firn.admin.v1.AddRuleRequest
-	(*RemoveRuleRequest)(nil),    // 15: firn.admin.v1.RemoveRuleRequest
-	(*CreateAccountRequest)(nil), // 16: firn.admin.v1.CreateAccountRequest
-	(*ListAccountsRequest)(nil),  // 17: firn.admin.v1.ListAccountsRequest
-	(*ListAccountsResponse)(nil), // 18: firn.admin.v1.ListAccountsResponse
-	(*SetSecretRequest)(nil),     // 19: firn.admin.v1.SetSecretRequest
-	(*AssignAccountRequest)(nil), // 20: firn.admin.v1.AssignAccountRequest
-	(*RemoveAccountRequest)(nil), // 21: firn.admin.v1.RemoveAccountRequest
-	(*ListSessionsRequest)(nil),  // 22: firn.admin.v1.ListSessionsRequest
-	(*ISCSISession)(nil),         // 23: firn.admin.v1.ISCSISession
-	(*ListSessionsResponse)(nil), // 24: firn.admin.v1.ListSessionsResponse
-	(*CloseSessionRequest)(nil),  // 25: firn.admin.v1.CloseSessionRequest
+	(*InheritAccessRequest)(nil), // 0: firn.admin.v1.InheritAccessRequest
+	(*ISCSILUN)(nil),             // 1: firn.admin.v1.ISCSILUN
+	(*ISCSIRule)(nil),            // 2: firn.admin.v1.ISCSIRule
+	(*LUNMask)(nil),              // 3: firn.admin.v1.LUNMask
+	(*ISCSITarget)(nil),          // 4: firn.admin.v1.ISCSITarget
+	(*ISCSIAccount)(nil),         // 5: firn.admin.v1.ISCSIAccount
+	(*SessionsEnded)(nil),        // 6: firn.admin.v1.SessionsEnded
+	(*CreateTargetRequest)(nil),  // 7: firn.admin.v1.CreateTargetRequest
+	(*ListTargetsRequest)(nil),   // 8: firn.admin.v1.ListTargetsRequest
+	(*ListTargetsResponse)(nil),  // 9: firn.admin.v1.ListTargetsResponse
+	(*ShowTargetRequest)(nil),    // 10: firn.admin.v1.ShowTargetRequest
+	(*SetTargetRequest)(nil),     // 11: firn.admin.v1.SetTargetRequest
+	(*RemoveTargetRequest)(nil),  // 12: firn.admin.v1.RemoveTargetRequest
+	(*AddLUNRequest)(nil),        // 13: firn.admin.v1.AddLUNRequest
+	(*RemoveLUNRequest)(nil),     // 14: firn.admin.v1.RemoveLUNRequest
+	(*AddRuleRequest)(nil),       // 15: firn.admin.v1.AddRuleRequest
+	(*RemoveRuleRequest)(nil),    // 16: firn.admin.v1.RemoveRuleRequest
+	(*CreateAccountRequest)(nil), // 17: firn.admin.v1.CreateAccountRequest
+	(*ListAccountsRequest)(nil),  // 18: firn.admin.v1.ListAccountsRequest
+	(*ListAccountsResponse)(nil), // 19: firn.admin.v1.ListAccountsResponse
+	(*SetSecretRequest)(nil),     // 20: firn.admin.v1.SetSecretRequest
+	(*AssignAccountRequest)(nil), // 21: firn.admin.v1.AssignAccountRequest
+	(*RemoveAccountRequest)(nil), // 22: firn.admin.v1.RemoveAccountRequest
+	(*ListSessionsRequest)(nil),  // 23: firn.admin.v1.ListSessionsRequest
+	(*ISCSISession)(nil),         // 24: firn.admin.v1.ISCSISession
+	(*ListSessionsResponse)(nil), // 25: firn.admin.v1.ListSessionsResponse
+	(*CloseSessionRequest)(nil),  // 26: firn.admin.v1.CloseSessionRequest
+	(*Origin)(nil),               // 27: firn.admin.v1.Origin
 }
 var file_iscsi_proto_depIdxs = []int32{
-	2,  // 0: firn.admin.v1.ISCSIRule.mask:type_name -> firn.admin.v1.LUNMask
-	0,  // 1: firn.admin.v1.ISCSITarget.luns:type_name -> firn.admin.v1.ISCSILUN
-	1,  // 2: firn.admin.v1.ISCSITarget.rules:type_name -> firn.admin.v1.ISCSIRule
-	1,  // 3: firn.admin.v1.CreateTargetRequest.rules:type_name -> firn.admin.v1.ISCSIRule
-	3,  // 4: firn.admin.v1.ListTargetsResponse.targets:type_name -> firn.admin.v1.ISCSITarget
-	1,  // 5: firn.admin.v1.AddRuleRequest.rule:type_name -> firn.admin.v1.ISCSIRule
-	1,  // 6: firn.admin.v1.RemoveRuleRequest.rule:type_name -> firn.admin.v1.ISCSIRule
-	4,  // 7: firn.admin.v1.ListAccountsResponse.accounts:type_name -> firn.admin.v1.ISCSIAccount
-	23, // 8: firn.admin.v1.ListSessionsResponse.sessions:type_name -> firn.admin.v1.ISCSISession
-	6,  // 9: firn.admin.v1.ISCSIAdmin.CreateTarget:input_type -> firn.admin.v1.CreateTargetRequest
-	7,  // 10: firn.admin.v1.ISCSIAdmin.ListTargets:input_type -> firn.admin.v1.ListTargetsRequest
-	9,  // 11: firn.admin.v1.ISCSIAdmin.ShowTarget:input_type -> firn.admin.v1.ShowTargetRequest
-	10, // 12: firn.admin.v1.ISCSIAdmin.SetTarget:input_type -> firn.admin.v1.SetTargetRequest
-	11, // 13: firn.admin.v1.ISCSIAdmin.RemoveTarget:input_type -> firn.admin.v1.RemoveTargetRequest
-	12, // 14: firn.admin.v1.ISCSIAdmin.AddLUN:input_type -> firn.admin.v1.AddLUNRequest
-	13, // 15: firn.admin.v1.ISCSIAdmin.RemoveLUN:input_type -> firn.admin.v1.RemoveLUNRequest
-	14, // 16: firn.admin.v1.ISCSIAdmin.AddRule:input_type -> firn.admin.v1.AddRuleRequest
-	15, // 17: firn.admin.v1.ISCSIAdmin.RemoveRule:input_type -> firn.admin.v1.RemoveRuleRequest
-	16, // 18: firn.admin.v1.ISCSIAdmin.CreateAccount:input_type -> firn.admin.v1.CreateAccountRequest
-	17, // 19: firn.admin.v1.ISCSIAdmin.ListAccounts:input_type -> firn.admin.v1.ListAccountsRequest
-	19, // 20: firn.admin.v1.ISCSIAdmin.SetSecret:input_type -> firn.admin.v1.SetSecretRequest
-	20, // 21: firn.admin.v1.ISCSIAdmin.AssignAccount:input_type -> firn.admin.v1.AssignAccountRequest
-	21, // 22: firn.admin.v1.ISCSIAdmin.RemoveAccount:input_type -> firn.admin.v1.RemoveAccountRequest
-	22, // 23: firn.admin.v1.ISCSIAdmin.ListSessions:input_type -> firn.admin.v1.ListSessionsRequest
-	25, // 24: firn.admin.v1.ISCSIAdmin.CloseSession:input_type -> firn.admin.v1.CloseSessionRequest
-	3,  // 25: firn.admin.v1.ISCSIAdmin.CreateTarget:output_type -> firn.admin.v1.ISCSITarget
-	8,  // 26: firn.admin.v1.ISCSIAdmin.ListTargets:output_type -> firn.admin.v1.ListTargetsResponse
-	3,  // 27: firn.admin.v1.ISCSIAdmin.ShowTarget:output_type -> firn.admin.v1.ISCSITarget
-	3,  // 28: firn.admin.v1.ISCSIAdmin.SetTarget:output_type -> firn.admin.v1.ISCSITarget
-	5,  // 29: firn.admin.v1.ISCSIAdmin.RemoveTarget:output_type -> firn.admin.v1.SessionsEnded
-	0,  // 30: firn.admin.v1.ISCSIAdmin.AddLUN:output_type -> firn.admin.v1.ISCSILUN
-	0,  // 31: firn.admin.v1.ISCSIAdmin.RemoveLUN:output_type -> firn.admin.v1.ISCSILUN
-	5,  // 32: firn.admin.v1.ISCSIAdmin.AddRule:output_type -> firn.admin.v1.SessionsEnded
-	5,  // 33: firn.admin.v1.ISCSIAdmin.RemoveRule:output_type -> firn.admin.v1.SessionsEnded
-	4,  // 34: firn.admin.v1.ISCSIAdmin.CreateAccount:output_type -> firn.admin.v1.ISCSIAccount
-	18, // 35: firn.admin.v1.ISCSIAdmin.ListAccounts:output_type -> firn.admin.v1.ListAccountsResponse
-	4,  // 36: firn.admin.v1.ISCSIAdmin.SetSecret:output_type -> firn.admin.v1.ISCSIAccount
-	5,  // 37: firn.admin.v1.ISCSIAdmin.AssignAccount:output_type -> firn.admin.v1.SessionsEnded
-	5,  // 38: firn.admin.v1.ISCSIAdmin.RemoveAccount:output_type -> firn.admin.v1.SessionsEnded
-	24, // 39: firn.admin.v1.ISCSIAdmin.ListSessions:output_type -> firn.admin.v1.ListSessionsResponse
-	23, // 40: firn.admin.v1.ISCSIAdmin.CloseSession:output_type -> firn.admin.v1.ISCSISession
-	25, // [25:41] is the sub-list for method output_type
-	9,  // [9:25] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	27, // 0: firn.admin.v1.InheritAccessRequest.origin:type_name -> firn.admin.v1.Origin
+	3,  // 1: firn.admin.v1.ISCSIRule.mask:type_name -> firn.admin.v1.LUNMask
+	1,  // 2: firn.admin.v1.ISCSITarget.luns:type_name -> firn.admin.v1.ISCSILUN
+	2,  // 3: firn.admin.v1.ISCSITarget.rules:type_name -> firn.admin.v1.ISCSIRule
+	2,  // 4: firn.admin.v1.CreateTargetRequest.rules:type_name -> firn.admin.v1.ISCSIRule
+	4,  // 5: firn.admin.v1.ListTargetsResponse.targets:type_name -> firn.admin.v1.ISCSITarget
+	2,  // 6: firn.admin.v1.AddRuleRequest.rule:type_name -> firn.admin.v1.ISCSIRule
+	2,  // 7: firn.admin.v1.RemoveRuleRequest.rule:type_name -> firn.admin.v1.ISCSIRule
+	5,  // 8: firn.admin.v1.ListAccountsResponse.accounts:type_name -> firn.admin.v1.ISCSIAccount
+	24, // 9: firn.admin.v1.ListSessionsResponse.sessions:type_name -> firn.admin.v1.ISCSISession
+	7,  // 10: firn.admin.v1.ISCSIAdmin.CreateTarget:input_type -> firn.admin.v1.CreateTargetRequest
+	8,  // 11: firn.admin.v1.ISCSIAdmin.ListTargets:input_type -> firn.admin.v1.ListTargetsRequest
+	10, // 12: firn.admin.v1.ISCSIAdmin.ShowTarget:input_type -> firn.admin.v1.ShowTargetRequest
+	11, // 13: firn.admin.v1.ISCSIAdmin.SetTarget:input_type -> firn.admin.v1.SetTargetRequest
+	12, // 14: firn.admin.v1.ISCSIAdmin.RemoveTarget:input_type -> firn.admin.v1.RemoveTargetRequest
+	13, // 15: firn.admin.v1.ISCSIAdmin.AddLUN:input_type -> firn.admin.v1.AddLUNRequest
+	14, // 16: firn.admin.v1.ISCSIAdmin.RemoveLUN:input_type -> firn.admin.v1.RemoveLUNRequest
+	15, // 17: firn.admin.v1.ISCSIAdmin.AddRule:input_type -> firn.admin.v1.AddRuleRequest
+	16, // 18: firn.admin.v1.ISCSIAdmin.RemoveRule:input_type -> firn.admin.v1.RemoveRuleRequest
+	17, // 19: firn.admin.v1.ISCSIAdmin.CreateAccount:input_type -> firn.admin.v1.CreateAccountRequest
+	18, // 20: firn.admin.v1.ISCSIAdmin.ListAccounts:input_type -> firn.admin.v1.ListAccountsRequest
+	20, // 21: firn.admin.v1.ISCSIAdmin.SetSecret:input_type -> firn.admin.v1.SetSecretRequest
+	21, // 22: firn.admin.v1.ISCSIAdmin.AssignAccount:input_type -> firn.admin.v1.AssignAccountRequest
+	22, // 23: firn.admin.v1.ISCSIAdmin.RemoveAccount:input_type -> firn.admin.v1.RemoveAccountRequest
+	23, // 24: firn.admin.v1.ISCSIAdmin.ListSessions:input_type -> firn.admin.v1.ListSessionsRequest
+	26, // 25: firn.admin.v1.ISCSIAdmin.CloseSession:input_type -> firn.admin.v1.CloseSessionRequest
+	0,  // 26: firn.admin.v1.ISCSIAdmin.InheritAccess:input_type -> firn.admin.v1.InheritAccessRequest
+	4,  // 27: firn.admin.v1.ISCSIAdmin.CreateTarget:output_type -> firn.admin.v1.ISCSITarget
+	9,  // 28: firn.admin.v1.ISCSIAdmin.ListTargets:output_type -> firn.admin.v1.ListTargetsResponse
+	4,  // 29: firn.admin.v1.ISCSIAdmin.ShowTarget:output_type -> firn.admin.v1.ISCSITarget
+	4,  // 30: firn.admin.v1.ISCSIAdmin.SetTarget:output_type -> firn.admin.v1.ISCSITarget
+	6,  // 31: firn.admin.v1.ISCSIAdmin.RemoveTarget:output_type -> firn.admin.v1.SessionsEnded
+	1,  // 32: firn.admin.v1.ISCSIAdmin.AddLUN:output_type -> firn.admin.v1.ISCSILUN
+	1,  // 33: firn.admin.v1.ISCSIAdmin.RemoveLUN:output_type -> firn.admin.v1.ISCSILUN
+	6,  // 34: firn.admin.v1.ISCSIAdmin.AddRule:output_type -> firn.admin.v1.SessionsEnded
+	6,  // 35: firn.admin.v1.ISCSIAdmin.RemoveRule:output_type -> firn.admin.v1.SessionsEnded
+	5,  // 36: firn.admin.v1.ISCSIAdmin.CreateAccount:output_type -> firn.admin.v1.ISCSIAccount
+	19, // 37: firn.admin.v1.ISCSIAdmin.ListAccounts:output_type -> firn.admin.v1.ListAccountsResponse
+	5,  // 38: firn.admin.v1.ISCSIAdmin.SetSecret:output_type -> firn.admin.v1.ISCSIAccount
+	6,  // 39: firn.admin.v1.ISCSIAdmin.AssignAccount:output_type -> firn.admin.v1.SessionsEnded
+	6,  // 40: firn.admin.v1.ISCSIAdmin.RemoveAccount:output_type -> firn.admin.v1.SessionsEnded
+	25, // 41: firn.admin.v1.ISCSIAdmin.ListSessions:output_type -> firn.admin.v1.ListSessionsResponse
+	24, // 42: firn.admin.v1.ISCSIAdmin.CloseSession:output_type -> firn.admin.v1.ISCSISession
+	6,  // 43: firn.admin.v1.ISCSIAdmin.InheritAccess:output_type -> firn.admin.v1.SessionsEnded
+	27, // [27:44] is the sub-list for method output_type
+	10, // [10:27] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_iscsi_proto_init() }
@@ -1801,16 +1873,17 @@ func file_iscsi_proto_init() {
 	if File_iscsi_proto != nil {
 		return
 	}
-	file_iscsi_proto_msgTypes[10].OneofWrappers = []any{}
-	file_iscsi_proto_msgTypes[12].OneofWrappers = []any{}
+	file_admin_proto_init()
+	file_iscsi_proto_msgTypes[11].OneofWrappers = []any{}
 	file_iscsi_proto_msgTypes[13].OneofWrappers = []any{}
+	file_iscsi_proto_msgTypes[14].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_iscsi_proto_rawDesc), len(file_iscsi_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -38,6 +38,7 @@ const (
 	ISCSIAdmin_RemoveAccount_FullMethodName = "/firn.admin.v1.ISCSIAdmin/RemoveAccount"
 	ISCSIAdmin_ListSessions_FullMethodName  = "/firn.admin.v1.ISCSIAdmin/ListSessions"
 	ISCSIAdmin_CloseSession_FullMethodName  = "/firn.admin.v1.ISCSIAdmin/CloseSession"
+	ISCSIAdmin_InheritAccess_FullMethodName = "/firn.admin.v1.ISCSIAdmin/InheritAccess"
 )
 
 // ISCSIAdminClient is the client API for ISCSIAdmin service.
@@ -67,6 +68,8 @@ type ISCSIAdminClient interface {
 	// ListSessions returns the sessions of all gateways.
 	ListSessions(ctx context.Context, in *ListSessionsRequest, opts ...grpc.CallOption) (*ListSessionsResponse, error)
 	CloseSession(ctx context.Context, in *CloseSessionRequest, opts ...grpc.CallOption) (*ISCSISession, error)
+	// InheritAccess does for an existing volume what CreateVolumeRequest.origin does for a new one.
+	InheritAccess(ctx context.Context, in *InheritAccessRequest, opts ...grpc.CallOption) (*SessionsEnded, error)
 }
 
 type iSCSIAdminClient struct {
@@ -237,6 +240,16 @@ func (c *iSCSIAdminClient) CloseSession(ctx context.Context, in *CloseSessionReq
 	return out, nil
 }
 
+func (c *iSCSIAdminClient) InheritAccess(ctx context.Context, in *InheritAccessRequest, opts ...grpc.CallOption) (*SessionsEnded, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SessionsEnded)
+	err := c.cc.Invoke(ctx, ISCSIAdmin_InheritAccess_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ISCSIAdminServer is the server API for ISCSIAdmin service.
 // All implementations must embed UnimplementedISCSIAdminServer
 // for forward compatibility.
@@ -264,6 +277,8 @@ type ISCSIAdminServer interface {
 	// ListSessions returns the sessions of all gateways.
 	ListSessions(context.Context, *ListSessionsRequest) (*ListSessionsResponse, error)
 	CloseSession(context.Context, *CloseSessionRequest) (*ISCSISession, error)
+	// InheritAccess does for an existing volume what CreateVolumeRequest.origin does for a new one.
+	InheritAccess(context.Context, *InheritAccessRequest) (*SessionsEnded, error)
 	mustEmbedUnimplementedISCSIAdminServer()
 }
 
@@ -321,6 +336,9 @@ func (UnimplementedISCSIAdminServer) ListSessions(context.Context, *ListSessions
 }
 func (UnimplementedISCSIAdminServer) CloseSession(context.Context, *CloseSessionRequest) (*ISCSISession, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloseSession not implemented")
+}
+func (UnimplementedISCSIAdminServer) InheritAccess(context.Context, *InheritAccessRequest) (*SessionsEnded, error) {
+	return nil, status.Error(codes.Unimplemented, "method InheritAccess not implemented")
 }
 func (UnimplementedISCSIAdminServer) mustEmbedUnimplementedISCSIAdminServer() {}
 func (UnimplementedISCSIAdminServer) testEmbeddedByValue()                    {}
@@ -631,6 +649,24 @@ func _ISCSIAdmin_CloseSession_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ISCSIAdmin_InheritAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(InheritAccessRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ISCSIAdminServer).InheritAccess(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ISCSIAdmin_InheritAccess_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ISCSIAdminServer).InheritAccess(ctx, req.(*InheritAccessRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // ISCSIAdmin_ServiceDesc is the grpc.ServiceDesc for ISCSIAdmin service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -701,6 +737,10 @@ var ISCSIAdmin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CloseSession",
 			Handler:    _ISCSIAdmin_CloseSession_Handler,
+		},
+		{
+			MethodName: "InheritAccess",
+			Handler:    _ISCSIAdmin_InheritAccess_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

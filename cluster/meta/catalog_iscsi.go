@@ -18,6 +18,8 @@ type ISCSIConfig struct {
 	Uses map[block.VolumeID][]string
 	// Snapshots marks the keys of Uses that are snapshots rather than volumes.
 	Snapshots map[block.VolumeID]bool
+	// NBDRules lists the gateways that close all volumes with --nbd-allow, sorted.
+	NBDRules []string
 
 	kvs map[string]KV
 }
@@ -60,6 +62,8 @@ func (c *ISCSIConfig) take(kv KV) error {
 			c.Snapshots[id] = true
 		}
 		return err
+	case strings.HasPrefix(kv.Key, ISCSINBDRulesPrefix):
+		c.NBDRules = append(c.NBDRules, strings.TrimPrefix(kv.Key, ISCSINBDRulesPrefix))
 	case kv.Key == ISCSIDiscoveryKey:
 		var d discovery
 		err := decode(kv, &d, &d.V)
@@ -236,7 +240,7 @@ func AddISCSILUN(ctx context.Context, s Store, target string, id block.VolumeID,
 		if err == nil && v.State == Deleting {
 			err = block.Errorf(block.NotFound, "volume %q is being deleted", v.Name)
 		}
-		e.t.If = append(e.t.If, Unchanged(volume))
+		e.mark(v, volume)
 		return v.Name, err
 	})
 }

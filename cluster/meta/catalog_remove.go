@@ -118,6 +118,7 @@ func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 		if err != nil {
 			return false, err
 		}
+		v.Closed = v.Closed || uses.Exists() // the key goes, and the volume may come back
 		end(&v)
 		// A volume may go to the trash if all its clones are in the trash. It may be deleted only after all
 		// its clones are deleted.

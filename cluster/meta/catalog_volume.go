@@ -19,6 +19,8 @@ type NewVolume struct {
 	Replicas  int // 0 means 3, or 1 if there are fewer than 3 nodes
 	// QuotaBytes and TierAfter are as in VolumeMeta.
 	QuotaBytes, TierAfter int64
+	// Closed is as in VolumeMeta. A clone of a closed volume is closed anyway.
+	Closed bool
 	// CloneOf is the full name of the snapshot to clone, if any. A clone has the block size of the snapshot's
 	// volume. Replicas then defaults to that volume's replica count, and SizeBytes to the snapshot's size.
 	CloneOf string
@@ -76,6 +78,9 @@ func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn
 	v = VolumeMeta{
 		V: Format, ID: n.ID, Name: n.Name, SizeBytes: n.SizeBytes, BlockSize: n.BlockSize, Replicas: n.Replicas,
 		QuotaBytes: n.QuotaBytes, TierAfter: n.TierAfter, Generation: 1, Settings: 1, State: Creating, Parent: parent,
+	}
+	if err := closeNew(ctx, s, &v, n.Closed, &t); err != nil {
+		return v, false, err
 	}
 	t.If = append(t.If, Absent(NameKey(v.Name)), Absent(VolumeKey(v.ID)))
 	t.Then = append(t.Then, Put(NameKey(v.Name), []byte(v.ID.String()), 0), Put(VolumeKey(v.ID), EncodeVolume(v), 0))

@@ -35,6 +35,8 @@ const (
 	ISCSITargetsPrefix  = ISCSIPrefix + "target/"  // <iSCSI name>: ISCSITarget
 	ISCSIAccountsPrefix = ISCSIPrefix + "account/" // <name>: ISCSIAccount
 	ISCSIUsesPrefix     = ISCSIPrefix + "volume/"  // <volume id>: ISCSIUses
+	// ISCSINBDRulesPrefix, followed by a gateway's id, exists if that gateway last started with --nbd-allow.
+	ISCSINBDRulesPrefix = ISCSIPrefix + "nbd-rules/"
 	// ISCSIDiscoveryKey holds how initiators authenticate for discovery.
 	ISCSIDiscoveryKey = ISCSIPrefix + "discovery"
 )

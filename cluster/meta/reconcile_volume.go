@@ -170,6 +170,7 @@ func (r *VolumeRecord) raise(v *VolumeMeta) error {
 			if was.Holder == r.Nonce {
 				owner.Gateway, owner.Folder = was.HolderGateway, was.HolderFolder
 			}
+			v.Closed = v.Closed || was.Closed
 			if was.Admission.Since >= v.Admission.Since {
 				v.Admission = was.Admission // hosts that were replaced since the backup stay out
 			}

@@ -90,6 +90,9 @@ type VolumeMeta struct {
 	Forced bool `json:"forced,omitempty"`
 	// Admission says which hosts may use the volume.
 	Admission Admission `json:"admission,omitzero"`
+	// Closed means that the volume has no automatic iSCSI target: it has been in a target, or is a copy of a
+	// closed volume. It is never cleared. ISCSIConfig.Closed tells whether a volume is closed now.
+	Closed bool `json:"closed,omitempty"`
 	// Parent is set if the volume is a clone.
 	Parent *ParentMeta `json:"parent,omitempty"`
 	// Revert is set from before the first write of a revert until after the last. Starting or ending a

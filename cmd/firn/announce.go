@@ -210,7 +210,7 @@ func (f *fronts) commands(v readyView, of *clusterpb.Volume, device int) []strin
 				at, device, volume, of.BlockSize))
 		}
 	}
-	if v.ISCSI != "" && f.iscsi.auto {
+	if v.ISCSI != "" && f.iscsi.auto && !of.Closed {
 		out = append(out, fmt.Sprintf("sudo iscsiadm -m discovery -t st -p %s && sudo iscsiadm -m node -T %s -l",
 			v.ISCSI, targets.AutomaticName(volume)))
 	}

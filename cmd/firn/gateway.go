@@ -111,7 +111,8 @@ func (f *frontFlags) listen(ctx context.Context, parts *role.Stack, on *address.
 	if err != nil {
 		return nil, err
 	}
-	out.certificates = &admin.Certificates{Own: []*console.Certificates{grpc, out.access.certificates}, GRPC: grpc}
+	out.certificates = &admin.Certificates{Own: []*console.Certificates{grpc, out.access.certificates}, GRPC: grpc,
+		NBD: out.access.certificates}
 	var noNBD, noAPI, noISCSI, noHTTP error
 	for _, c := range out.certificates.Own {
 		c.LogTo(parts.Log)
@@ -210,6 +211,10 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 		func(ctx context.Context) error { return front.iscsi.register(ctx, cfg.store, &self) }); err != nil {
 		return nil, err
 	}
+	if err := role.AwaitPlace(ctx, parts.Log,
+		func(ctx context.Context) error { return front.shareNBDRules(ctx, cfg.store, cfg.id) }); err != nil {
+		return nil, err
+	}
 	network := func(l loop.Loop, name string) transport.Network {
 		return cfg.network(l, transport.Identity{Hello: transport.Hello{Cluster: cfg.cluster, Session: session}}, name)
 	}
@@ -278,6 +283,7 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 			Listener:  front.iscsi.l,
 			Portal:    front.iscsi.portal,
 			Automatic: front.iscsi.auto,
+			NBDRules:  front.access.allow != nil,
 			Sessions:  front.iscsi.sessions,
 		})
 	}
@@ -392,7 +398,7 @@ func (f *gatewayFlags) open(ctx context.Context, c *console.Console, parts *role
 		return err
 	}
 	listeners.certificates.Own = append(listeners.certificates.Own, listeners.certificates.Etcd)
-	listeners.certificates.EtcdAddrs = f.etcd.TLSAddrs()
+	listeners.certificates.EtcdAddrs, listeners.certificates.PlainEtcd = f.etcd.TLSAddrs(), f.etcd.Exposed()
 	stopAnswering := listeners.answerMeanwhile(f.id, f.etcd.Endpoints, clientsMeanwhile)
 	store, clusterID, err := f.etcd.Open(ctx, c, listeners.page, parts)
 	stopAnswering()

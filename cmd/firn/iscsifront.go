@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -30,7 +31,7 @@ func (f *iscsiFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.advertise, "advertise-iscsi", "",
 		"HOST:PORT at which initiators reach --iscsi (default: its address, or this machine's)")
 	cmd.Flags().BoolVar(&f.auto, "iscsi-auto", true,
-		"offer each volume that 'firn iscsi' never put in a target as a target open to everybody")
+		"offer each volume that no access rules close as a target open to everybody")
 	cmd.Flags().IntVar(&f.sessions, "iscsi-sessions", 1024,
 		"iSCSI sessions that this gateway may have; an initiator has one for each target")
 }
@@ -76,4 +77,19 @@ func (f iscsiFront) register(ctx context.Context, store meta.Store, g *meta.Gate
 	}
 	g.Tag, g.ISCSI = tag, f.reached
 	return nil
+}
+
+// shareNBDRules tells the other gateways whether this one closes the volumes with --nbd-allow. It warns if any
+// gateway's rules take this one's automatic targets away.
+func (f *fronts) shareNBDRules(ctx context.Context, store meta.Store, id string) error {
+	if err := meta.SetNBDRules(ctx, store, id, f.access.allow != nil); err != nil || !f.iscsi.auto {
+		return err
+	}
+	c, err := meta.LoadISCSI(ctx, store)
+	if err == nil && len(c.NBDRules) > 0 {
+		f.log.Warn("there are no automatic iSCSI targets, since --nbd-allow closes all volumes",
+			"gateway", strings.Join(c.NBDRules, ","), "remedy",
+			"put volumes into targets with `firn iscsi lun add`; --iscsi-auto=false ends this warning")
+	}
+	return err
 }

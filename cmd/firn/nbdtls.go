@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"maps"
 	"slices"
 	"strings"
 
@@ -11,6 +13,7 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/cmd/firn/image"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/nbd"
 )
@@ -72,6 +75,7 @@ func (f *nbdTLSFlags) access() (a nbdAccess, err error) {
 		volume = strings.ToLower(volume) // names that differ only in case are the same volume
 		a.allow[volume] = append(a.allow[volume], name)
 	}
+	coverParts(a.allow)
 	if mode == "off" {
 		return a, nil
 	}
@@ -81,6 +85,16 @@ func (f *nbdTLSFlags) access() (a nbdAccess, err error) {
 	}
 	a.tls, a.require = a.certificates.Listening(), mode == "require"
 	return a, nil
+}
+
+// coverParts extends each rule to the name that its volume has while it is imported or restored, unless that
+// name has rules of its own.
+func coverParts(allow map[string][]string) {
+	for volume, names := range maps.Clone(allow) {
+		if part := strings.ToLower(volume + image.PartEnd); allow[part] == nil {
+			allow[part] = names
+		}
+	}
 }
 
 // guard returns e, restricted to the volumes that each client may use.
@@ -160,5 +174,5 @@ func (g guardedExports) Open(ctx context.Context, name string) (*nbd.Export, err
 	if err != nil {
 		return nil, err
 	}
-	return g.Exports.Open(ctx, info.Name)
+	return g.Exports.Open(ctx, cmp.Or(name, info.Name)) // a UUID stays one, since its name may pass to another volume
 }

@@ -86,3 +86,14 @@ func TestAllowedByUUID(t *testing.T) {
 		<-over
 	}
 }
+
+func TestRulesCoverParts(t *testing.T) {
+	t.Parallel()
+	allow := map[string][]string{"vm1": {"a"}, "home.fs": {"b"}, "db": {"c"}, "db.part": {"d"}}
+	coverParts(allow)
+	for volume, want := range map[string]string{"vm1.part": "a", "home.fs.part": "b", "db.part": "d", "vm2.part": ""} {
+		if got := strings.Join(allow[volume], ","); got != want {
+			t.Errorf("%s is open to %q, want %q", volume, got, want)
+		}
+	}
+}

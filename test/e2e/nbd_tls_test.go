@@ -114,7 +114,7 @@ func TestNBDTLS(t *testing.T) {
 	s := process.Up(t, dir+"/data", "--volume", "hers=64M", "--volume", "both=64M",
 		"--nbd-tls-cert", server+"/server-cert.pem", "--nbd-tls-key", server+"/server-key.pem",
 		"--nbd-tls-ca", server+"/ca-cert.pem", "--nbd-allow", "hers=alice", "--nbd-allow", "both=alice",
-		"--nbd-allow", "both=bob", "--nbd-allow", "*=admin")
+		"--nbd-allow", "both=bob", "--nbd-allow", "later=bob", "--nbd-allow", "*=admin")
 	uri := func(volume, certificates string) string {
 		return "nbds://" + s.NBD + "/" + volume + "?tls-certificates=" + certificates
 	}
@@ -131,6 +131,9 @@ func TestNBDTLS(t *testing.T) {
 		"--nbd-tls-cert", admin+"/client-cert.pem", "--nbd-tls-key", admin+"/client-key.pem")
 	process.Run(t, "nbdcopy", uri("new", admin), dir+"/new.img")
 	process.Run(t, "cmp", dir+"/in.img", dir+"/new.img")
+
+	s.Command("volume", "import", dir+"/in.img", "Later", "--nbd-tls-ca", bob+"/ca-cert.pem",
+		"--nbd-tls-cert", bob+"/client-cert.pem", "--nbd-tls-key", bob+"/client-key.pem")
 
 	host, port, _ := strings.Cut(s.NBD, ":")
 	qemu := []string{"--object", "tls-creds-x509,id=tls,endpoint=client,dir=" + alice,

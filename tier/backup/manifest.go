@@ -88,6 +88,8 @@ type Settings struct {
 	TierAfterSeconds int64 `json:"tier_after_seconds,omitempty"`
 	// Snapshots is the volume's snapshot schedule, such as daily:7.
 	Snapshots string `json:"snapshots,omitempty"`
+	// Closed means that access rules guarded the volume.
+	Closed bool `json:"closed,omitempty"`
 }
 
 // TableRef identifies a table, with a size and hash to verify its content.

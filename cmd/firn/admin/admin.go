@@ -7,6 +7,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -67,7 +68,7 @@ type Server struct {
 	expire   *Certificates
 	caches   Caches
 	activity *activity.Recorder
-	// clients returns this gateway's clientProblems and cacheProblems.
+	// clients returns this gateway's clientProblems, cacheProblems and exposures.
 	clients func() []*clusterpb.Problem
 	targets *targets.Server // nil before Serve, and without iSCSI
 	hosts   *hosts
@@ -96,7 +97,8 @@ type adminAPI struct {
 func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, failed func(error)) (stop func()) {
 	s.targets = iscsi
 	s.clients = func() []*clusterpb.Problem {
-		return append(clientProblems(s.id, nbd.Stats(), iscsi.Initiators()), s.cacheProblems()...)
+		return slices.Concat(clientProblems(s.id, nbd.Stats(), iscsi.Initiators()), s.cacheProblems(),
+			s.expire.exposures(s.id))
 	}
 	server := grpc.NewServer(grpc.Creds(s.creds), grpc.MaxRecvMsgSize(1<<20),
 		grpc.ChainUnaryInterceptor(console.KeepKinds, role.Addressed(s.id)),

@@ -28,6 +28,9 @@ type Certificates struct {
 	// nodes and gateways, Etcd for the members of etcd at EtcdAddrs. Either may be nil.
 	GRPC, Etcd *console.Certificates
 	EtcdAddrs  []string
+	// NBD is nil if NBD has no TLS. PlainEtcd lists the members of etcd beyond loopback that have none.
+	NBD       *console.Certificates
+	PlainEtcd []string
 
 	mu    sync.Mutex
 	at    time.Time

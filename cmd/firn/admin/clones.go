@@ -113,6 +113,9 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 	if out.Next, err = f.missing(ctx); err != nil || out.Next < f.end {
 		return out, err
 	}
+	if err := meta.KeepClosed(ctx, a.store, v.ID); err != nil {
+		return out, err
+	}
 	_, err = call(ctx, f.client.Loop(), func(done func(meta.VolumeMeta, error)) {
 		f.client.StartSettings(ctx, v.ID, cluster.Settings{Flat: true}, done)
 	}, nil)

@@ -73,7 +73,7 @@ func (a iscsiAPI) ListTargets(ctx context.Context,
 	d := &c.Discovery
 	out := &clusterpb.ListTargetsResponse{DiscoveryChap: d.CHAP, DiscoveryAccounts: d.Accounts,
 		DiscoveryMutual: d.Mutual, Serving: a.targets != nil}
-	out.Automatic = a.targets.Automatic()
+	out.Automatic, out.NbdRules = a.targets.Automatic() && len(c.NBDRules) == 0, c.NBDRules
 	for _, t := range c.Targets {
 		out.Targets = append(out.Targets, a.present(t, volumes))
 	}

@@ -17,9 +17,13 @@ import (
 // CreateVolume implements clusterpb.AdminServer. Creating a volume needs only etcd, so the response also says
 // whether the nodes are ready to serve the volume.
 func (a adminAPI) CreateVolume(ctx context.Context, r *clusterpb.CreateVolumeRequest) (*clusterpb.Volume, error) {
+	closed, err := a.inheritsClosed(ctx, r.Origin)
+	if err != nil {
+		return nil, err
+	}
 	v, err := a.catalog.CreateVolume(ctx, meta.NewVolume{
 		ID: block.NewUUID(), Name: r.Name, SizeBytes: r.SizeBytes, BlockSize: int(r.BlockSize),
-		Replicas: int(r.Replicas), QuotaBytes: r.QuotaBytes, TierAfter: r.TierAfterSeconds,
+		Replicas: int(r.Replicas), QuotaBytes: r.QuotaBytes, TierAfter: r.TierAfterSeconds, Closed: closed,
 	})
 	out, err := a.one(ctx)(v, err)
 	if err != nil {
@@ -247,6 +251,9 @@ func (s *Server) one(ctx context.Context) func(meta.VolumeMeta, error) (*cluster
 			return nil, err
 		}
 		out := s.present(v, owners, s.clientsHere())
+		if out.Closed, err = s.closed(ctx, v); err != nil {
+			return nil, err
+		}
 		if v.Parent != nil {
 			out.Parent, err = s.parentOf(ctx, v)
 			above, _ := meta.Ancestors(ctx, s.store, v) // a restored etcd may briefly lack one
@@ -317,6 +324,10 @@ func (s *Server) volumesAndTrash(ctx context.Context) (volumes, trash []*cluster
 	for _, of := range snapshots {
 		byVolume[of.Volume] = of
 	}
+	closed, err := s.closedAmong(ctx, all)
+	if err != nil {
+		return nil, nil, err
+	}
 	clients := s.clientsHere()
 	for _, v := range all {
 		if v.State == meta.Deleting {
@@ -325,7 +336,7 @@ func (s *Server) volumesAndTrash(ctx context.Context) (volumes, trash []*cluster
 		shown := s.present(v, owners, clients)
 		own := byVolume[v.ID]
 		shown.Snapshots, shown.Template = uint32(len(own.Listed())), v.IsTemplate(own)
-		shown.Backups = backups[v.ID]
+		shown.Backups, shown.Closed = backups[v.ID], closed(v.ID)
 		shown.Parent = parentName(v, all, snapshots)
 		if v.Trash == nil {
 			volumes = append(volumes, shown)

@@ -77,7 +77,8 @@ initiator's name, by its network, by CHAP. Until a target has an acl, nobody may
 to it. Changes take effect at once, for open sessions too.
 
 Once a volume has been a LUN of such a target, it no longer has an automatic target
-(--iscsi-auto of 'firn up' and 'firn gateway').`,
+(--iscsi-auto of 'firn up' and 'firn gateway'), and neither have its clones and restored
+backups. With --nbd-allow there are no automatic targets.`,
 		Example: `  firn iscsi target create vms
   firn iscsi lun add vms db
   firn iscsi acl add vms --initiator iqn.1993-08.org.debian:01:host-a
@@ -172,6 +173,9 @@ func writeTargets(w io.Writer, v *clusterpb.ListTargetsResponse) {
 	switch {
 	case !v.Serving:
 		fmt.Fprintln(w, "the gateway that answered serves no iSCSI: start it with --iscsi ADDR")
+	case len(v.NbdRules) > 0:
+		fmt.Fprintf(w, "there are no automatic targets, since --nbd-allow of gateway %s closes all volumes\n",
+			strings.Join(v.NbdRules, ", "))
 	case v.Automatic:
 		fmt.Fprintf(w,
 			"volumes that were never in one are targets of their own, open to everybody: %sVOLUME (--iscsi-auto=false ends that)\n",

@@ -38,6 +38,7 @@ func objectOf(m proto.Message) object {
 		o.dropEmpty(m, "replicas", "waits", "kept_by", "exclusive_to", "quota_bytes", "schedule", "snapshots",
 			"parent", "template", "reverting_to", "backups")
 		o.drop("ancestors")
+		o.dropEmpty(m, "closed")
 		o.rename("snapshots", "snapshot_count")
 		o.rename("schedule", "snapshots")
 		o.rename("tier_after_seconds", "tier")
@@ -91,6 +92,7 @@ func objectOf(m proto.Message) object {
 	case *clusterpb.ISCSITarget:
 		o.set("rules", rulesOf(m))
 	case *clusterpb.ListTargetsResponse:
+		o.dropEmpty(m, "nbd_rules")
 		o.drop("discovery_chap", "discovery_accounts", "discovery_mutual")
 		o.set("discovery", object{{"chap", m.DiscoveryChap}, {"accounts", append([]string{}, m.DiscoveryAccounts...)},
 			{"mutual", m.DiscoveryMutual}})

@@ -269,6 +269,9 @@ func writeVolume(w io.Writer, v *clusterpb.Volume) {
 	if v.Parent != "" {
 		fmt.Fprintf(w, "clone of\t%s\n", v.Parent)
 	}
+	if v.Closed {
+		fmt.Fprintln(w, "closed\tit has no automatic iSCSI target, and neither have its copies")
+	}
 	if v.Template {
 		fmt.Fprintf(w, "template\t`firn volume clone %s NAME` makes a writable copy\n", v.Name)
 	}

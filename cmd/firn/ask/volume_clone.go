@@ -44,6 +44,7 @@ A TEMPLATE is a read-only volume, such as 'firn volume import --template' makes.
 			if err != nil {
 				return err
 			}
+			SayClosed(cmd.Context(), r, v)
 			return done(r, v, "created %s, %s, a clone of %s", v.Name, console.FormatSize(v.SizeBytes), v.Parent)
 		},
 	}

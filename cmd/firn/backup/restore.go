@@ -119,6 +119,7 @@ func (f *restoring) run(ctx context.Context, address, volume string) error {
 	}
 	req := &clusterpb.CreateVolumeRequest{Name: name, SizeBytes: m.SizeBytes, BlockSize: m.Settings.BlockSize,
 		TierAfterSeconds: m.Settings.TierAfterSeconds}
+	req.Origin = &clusterpb.Origin{VolumeId: m.Volume.String(), Closed: m.Settings.Closed}
 	if req.Replicas, err = f.replicas(ctx, m); err != nil {
 		return err
 	}

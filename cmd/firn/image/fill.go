@@ -63,6 +63,9 @@ func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 	if err != nil {
 		return nil, 0, err
 	}
+	if err := ask.InheritAccess(ctx, r, v, req.Origin); err != nil {
+		return nil, 0, f.unfinished(ctx, r, err, part)
+	}
 	if v.SizeBytes != from.Size() {
 		fmt.Fprintf(r.Err,
 			"firn: the image has %d bytes; the volume gets %d, a multiple of its block size, and the rest reads as zeros\n",
@@ -93,6 +96,9 @@ func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 	}
 	if single {
 		fmt.Fprintln(r.Err, ask.OneReplica(name))
+	}
+	if req.Origin != nil {
+		ask.SayClosed(ctx, r, v)
 	}
 	v.Template = f.Template
 	return v, c.written, nil

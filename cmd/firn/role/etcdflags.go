@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -98,6 +99,19 @@ func (e *EtcdFlags) TLSAddrs() (out []string) {
 			out = append(out, strings.TrimRight(addr, "/"))
 		}
 	}
+	return out
+}
+
+// Exposed returns the endpoints beyond loopback that are used without TLS, sorted.
+func (e *EtcdFlags) Exposed() (out []string) {
+	secured := e.tls != (console.CertFiles{}) || len(e.TLSAddrs()) > 0 // applies to endpoints without a scheme
+	for _, endpoint := range e.endpoints() {
+		addr, plain := strings.CutPrefix(endpoint, "http://")
+		if addr = strings.TrimRight(addr, "/"); (plain || !secured) && !console.IsLoopback(addr) {
+			out = append(out, addr)
+		}
+	}
+	slices.Sort(out)
 	return out
 }
 

@@ -27,11 +27,14 @@ const probeTimeout = 700 * time.Millisecond
 type HTTPFlags struct {
 	Addr     string
 	profiles bool
+	hosts    []string
 }
 
 // Register adds the flags to set. what describes the pages.
 func (f *HTTPFlags) Register(set *pflag.FlagSet, byDefault, what string) {
 	set.StringVar(&f.Addr, "http", byDefault, what+"; empty: nowhere")
+	set.StringSliceVar(&f.hosts, "http-host", nil,
+		"on loopback, --http also shows its page under this `NAME`, such as a proxy's; may be repeated")
 	set.BoolVar(&f.profiles, "pprof", false, "also serve Go's profiles on --http, at /debug/pprof/")
 }
 
@@ -42,6 +45,8 @@ type Page struct {
 	Metrics  *prometheus.Registry
 	profiles bool
 	log      *slog.Logger
+	// hosts are the names, besides loopback's, under which the page and profiles are served on loopback.
+	hosts []string
 
 	mu sync.Mutex
 	// ready returns why the role cannot work now, or nil.
@@ -79,7 +84,11 @@ func (o *Page) now() (ready func(context.Context) error, status http.Handler) {
 // OpenHTTP serves the pages of a role that is starting, and registers their shutdown with parts. If the
 // address is empty it serves nothing.
 func OpenHTTP(f HTTPFlags, parts *Stack) (net.Listener, *Page, error) {
-	o := &Page{Metrics: newMetrics(), profiles: f.profiles, log: parts.Log}
+	hosts, err := f.hostNames()
+	if err != nil {
+		return nil, nil, err
+	}
+	o := &Page{Metrics: newMetrics(), profiles: f.profiles, log: parts.Log, hosts: hosts}
 	o.WaitsFor("it is still starting")
 	if f.Addr == "" {
 		return nil, o, nil
@@ -116,11 +125,11 @@ func (o *Page) handler() http.Handler {
 	mux.Handle("GET /metrics", promhttp.HandlerFor(o.Metrics, promhttp.HandlerOpts{}))
 	if o.profiles {
 		// Leave out the page with the command line, because arguments may be private.
-		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
-		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
-		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
+		mux.HandleFunc("GET /debug/pprof/", o.named(pprof.Index))
+		mux.HandleFunc("GET /debug/pprof/profile", o.named(pprof.Profile))
+		mux.HandleFunc("GET /debug/pprof/trace", o.named(pprof.Trace))
 	}
-	mux.HandleFunc("GET /{$}", o.page)
+	mux.HandleFunc("GET /{$}", o.named(o.page))
 	return mux
 }
 

@@ -43,8 +43,10 @@ type Config struct {
 	// of the listener's address.
 	Listener net.Listener
 	Portal   string
-	// Automatic offers each volume that was never in a target as a target of its own.
+	// Automatic offers each volume that is not closed as a target of its own.
 	Automatic bool
+	// NBDRules means that the gateway runs with --nbd-allow, which closes all volumes.
+	NBDRules bool
 	// Sessions is the maximum number of concurrent sessions.
 	Sessions int
 }
@@ -54,7 +56,7 @@ type Config struct {
 func New(ctx context.Context, cfg Config) (targets *Server, stop func(context.Context) error) {
 	view := &iscsiView{self: cfg.ID, tag: cfg.Tag, store: cfg.Store}
 	targets = &Server{log: cfg.Log, gateway: cfg.Gateway, store: cfg.Store, view: view, others: cfg.Others,
-		timed: cfg.Timed, auto: cfg.Automatic, config: newTargetConfig(cfg.Store),
+		timed: cfg.Timed, auto: cfg.Automatic, nbdRules: cfg.NBDRules, config: newTargetConfig(cfg.Store),
 		listener: cfg.Listener, units: map[block.VolumeID]*sharedUnit{}}
 	targets.enter = targets.attach
 	view.volumeChanged, view.admissionChanged = targets.volumeChanged, targets.config.again
@@ -90,7 +92,7 @@ func (v *Server) Accept(failed func(error)) {
 }
 
 // Server offers the targets that users have created and, if Config.Automatic is set, one target for each volume
-// that is in none of them (targets.go). The sessions of a volume share one unit. Some methods accept a nil
+// that is in none of them (automatic.go). The sessions of a volume share one unit. Some methods accept a nil
 // receiver, which stands for a gateway without iSCSI.
 type Server struct {
 	log     *slog.Logger
@@ -102,6 +104,8 @@ type Server struct {
 	server  *iscsi.Server
 	auto    bool
 	config  *targetConfig
+	// nbdRules is Config.NBDRules.
+	nbdRules bool
 
 	listener net.Listener
 	serving  sync.WaitGroup
@@ -230,7 +234,7 @@ func (v *Server) Withdrawn() uint64 {
 
 // Automatic reports whether volumes that are in no target are offered as targets of their own. v
 // may be nil.
-func (v *Server) Automatic() bool { return v != nil && v.auto }
+func (v *Server) Automatic() bool { return v != nil && v.auto && !v.nbdRules }
 
 // Sessions returns the sessions of all targets. v may be nil.
 func (v *Server) Sessions() []iscsi.SessionInfo {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -35,6 +34,8 @@ type targetConfig struct {
 	turn chan struct{}
 	// lacking is signaled when sessions need another review after a pause.
 	lacking chan struct{}
+	// away is set if the last call of now got no answer from etcd.
+	away atomic.Bool
 
 	mu    sync.Mutex
 	known *meta.ISCSIConfig
@@ -97,7 +98,7 @@ func (t *targetConfig) now(ctx context.Context) (*meta.ISCSIConfig, error) {
 	ctx, cancel := context.WithTimeout(ctx, configTime)
 	defer cancel()
 	c, err := t.load(ctx)
-	if err == nil {
+	if t.away.Store(err != nil); err == nil {
 		return c, nil
 	}
 	if c = t.latest(); c != nil && (block.KindOf(err) == block.Unavailable || ctx.Err() != nil) {
@@ -120,59 +121,14 @@ func (v *Server) List(ctx context.Context, who iscsi.Initiator) ([]string, error
 		}
 	}
 	if v.auto {
-		all, err := v.gateway.List(ctx)
+		more, err := v.automaticNames(ctx, c)
 		if err != nil {
 			return nil, err
 		}
-		for _, g := range all {
-			if name := AutomaticName(g.Name); automatic(c, name, g.ID) == nil {
-				names = append(names, name)
-			}
-		}
+		names = append(names, more...)
 	}
 	slices.Sort(names)
 	return names, nil
-}
-
-// AutomaticName returns the name of a volume's automatic target. iSCSI names have no upper case.
-func AutomaticName(volume string) string { return iscsi.NamePrefix + strings.ToLower(volume) }
-
-// automatic returns an error if the volume is not available as the automatic target of that name.
-// Once somebody has put a volume into a target, that target's rules say who may enter, and an
-// automatic target must not bypass them.
-func automatic(c *meta.ISCSIConfig, name string, id block.VolumeID) error {
-	if c.Targets[name] != nil {
-		return block.Errorf(block.Denied, "target %q has since been made by command", name)
-	}
-	targets, said := c.Uses[id]
-	switch {
-	case len(targets) > 0:
-		return block.Errorf(block.Denied,
-			"the volume of the automatic target %q is a LUN of %s: initiators must log in there",
-			name, strings.Join(targets, ", "))
-	case said:
-		return block.Errorf(block.Denied,
-			"the volume of the automatic target %q was removed from a target with access rules: add it to a target with `firn iscsi lun add`", name)
-	}
-	return nil
-}
-
-// findAutomatic returns the volume of an automatic target.
-func (v *Server) findAutomatic(ctx context.Context, c *meta.ISCSIConfig, target string) (block.VolumeID, error) {
-	name, ok := strings.CutPrefix(target, iscsi.NamePrefix)
-	if !ok || !v.auto {
-		return block.VolumeID{}, block.Errorf(block.NotFound,
-			"there is no target %.223q; `firn iscsi target ls` lists them", target)
-	}
-	g, err := v.gateway.Find(ctx, name)
-	if err != nil {
-		return block.VolumeID{}, err
-	}
-	if isSnapshot(g) { // an automatic target would bypass the rules of the targets of the snapshot's volume
-		return block.VolumeID{}, block.Errorf(block.NotFound,
-			"snapshot %s has no automatic target: add it to a target with `firn iscsi lun add`", g.Name)
-	}
-	return g.ID, automatic(c, target, g.ID)
 }
 
 func isSnapshot(g block.Geometry) bool {

@@ -25,6 +25,7 @@ type iscsiView struct {
 	gateways map[string]meta.GatewayMeta
 	// admissions holds the volumes that are restricted to certain hosts.
 	admissions map[block.VolumeID]meta.Admission
+	lineages   map[block.VolumeID]meta.Lineage
 
 	// volumeChanged is called on the loop, without mu held.
 	volumeChanged func(block.Geometry)
@@ -36,6 +37,7 @@ type iscsiView struct {
 func (w *iscsiView) start(ctx context.Context, l *loop.System) (stop func()) {
 	w.gateways = map[string]meta.GatewayMeta{}
 	w.admissions = map[block.VolumeID]meta.Admission{}
+	w.lineages = map[block.VolumeID]meta.Lineage{}
 	mirrors := []*meta.Mirror{
 		meta.NewMirror(l, w.store, meta.GatewaysPrefix, w.onGateway, nil),
 		meta.NewMirror(l, w.store, meta.VolumesPrefix, w.onVolume, nil),
@@ -67,10 +69,12 @@ func (w *iscsiView) onGateway(kv meta.KV) {
 }
 
 func (w *iscsiView) onVolume(kv meta.KV) {
-	if !kv.Exists() {
+	v, err := meta.DecodeVolume(kv)
+	if !kv.Exists() || err != nil {
+		w.noteLineage(kv.Key, nil)
 		return
 	}
-	if v, err := meta.DecodeVolume(kv); err == nil && v.State == meta.Ready {
+	if w.noteLineage(kv.Key, &v); v.State == meta.Ready {
 		if w.admit(v.ID, v.Admission) {
 			w.admissionChanged()
 		}

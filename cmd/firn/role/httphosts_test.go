@@ -1,0 +1,67 @@
+package role
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"testing"
+
+	"firn.io/firn/cmd/firn/console"
+)
+
+func TestNamesOfThePage(t *testing.T) {
+	hosts, err := (&HTTPFlags{Addr: "myself:7480", hosts: []string{"Firn.Example.com:443"}}).hostNames()
+	if err != nil {
+		t.Fatal(err)
+	}
+	o := &Page{Metrics: newMetrics(), profiles: true, hosts: hosts}
+	o.Set(func(context.Context) error { return nil }, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	status := func(local, host, path string) int {
+		r := httptest.NewRequestWithContext(context.WithValue(t.Context(), http.LocalAddrContextKey,
+			&net.TCPAddr{IP: net.ParseIP(local)}), http.MethodGet, path, nil)
+		r.Host = host
+		w := httptest.NewRecorder()
+		o.handler().ServeHTTP(w, r)
+		return w.Code
+	}
+	for _, host := range []string{"localhost", "LOCALHOST.:80", "a.localhost", "127.0.0.1:7480", "127.1.2.3", "[::1]:7480",
+		"[::1]", "myself:7480", "firn.example.com"} {
+		if got := status("127.0.0.1", host, "/"); got != http.StatusOK {
+			t.Errorf("%s: %d", host, got)
+		}
+	}
+	for _, host := range []string{"other.example:7480", "localhost.other.example", "127.0.0.1.other.example",
+		"a.firn.example.com", "192.0.2.1"} {
+		for path, want := range map[string]int{"/": 403, "/debug/pprof/": 403, "/metrics": 200, "/healthz": 200, "/readyz": 200} {
+			if got := status("::1", host, path); got != want {
+				t.Errorf("%s%s: %d, want %d", host, path, got, want)
+			}
+		}
+		if got := status("192.0.2.1", host, "/"); got != http.StatusOK {
+			t.Errorf("%s, not over loopback: %d", host, got)
+		}
+	}
+	for _, text := range []string{"", "*", "https://firn.example.com", "a b"} {
+		if _, err := (&HTTPFlags{hosts: []string{text}}).hostNames(); err == nil {
+			t.Errorf("--http-host %q is accepted", text)
+		}
+	}
+}
+
+func TestExposedEtcd(t *testing.T) {
+	for _, c := range []struct {
+		flags EtcdFlags
+		want  []string
+	}{
+		{EtcdFlags{Endpoints: "http://127.0.0.1:2379/,localhost:2379,http://[::1]:2379"}, nil},
+		{EtcdFlags{Endpoints: "http://b:2379, a:2379"}, []string{"a:2379", "b:2379"}},
+		{EtcdFlags{Endpoints: "https://a:2379,http://b:2379,c:2379"}, []string{"b:2379"}},
+		{EtcdFlags{Endpoints: "a:2379", tls: console.CertFiles{CA: "ca.pem"}}, nil},
+	} {
+		if got := c.flags.Exposed(); !slices.Equal(got, c.want) {
+			t.Errorf("%s: %v", c.flags.Endpoints, got)
+		}
+	}
+}
