@@ -2,6 +2,7 @@ package ask
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -34,7 +35,7 @@ func InheritAccess(ctx context.Context, r *console.Remote, v *clusterpb.Volume, 
 		_, err := api.InheritAccess(ctx, &clusterpb.InheritAccessRequest{VolumeId: v.Id, Origin: origin})
 		return err
 	})
-	if block.KindOf(err) != block.Unsupported {
+	if !errors.Is(err, block.Unsupported) {
 		return err
 	}
 	if origin.Closed { // getting the data back matters more than waiting for an upgrade
