@@ -181,8 +181,8 @@ func readVolume(ctx context.Context, s Store, id block.VolumeID) (VolumeMeta, KV
 	return v, kv, err
 }
 
-// FindVolume returns the volume with that name. It ignores case, and does not find volumes that are being
-// deleted. It fails with NotFound if there is none.
+// FindVolume returns the volume with that name or, if no volume has that name, with that UUID. It ignores case,
+// and does not find volumes that are being deleted. It fails with NotFound if there is none.
 func FindVolume(ctx context.Context, s Store, name string) (VolumeMeta, error) {
 	v, _, err := findVolume(ctx, s, name)
 	return v, err
@@ -210,7 +210,7 @@ func namedVolume(ctx context.Context, s Store, name string) (VolumeMeta, KV, err
 		return VolumeMeta{}, KV{}, err
 	}
 	if !kv.Exists() {
-		return VolumeMeta{}, KV{}, none
+		return volumeByID(ctx, s, name, none)
 	}
 	id, err := block.ParseUUID(string(kv.Value))
 	if err != nil {

@@ -14,25 +14,12 @@ import (
 // disk must not be in use. If volumes would lose data for good, or might because other nodes are down,
 // RemoveDisk returns an error of kind Busy that names them, unless force is set.
 func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error {
-	n, err := FindStorage(ctx, s, 0, id)
-	if err != nil {
-		return err
-	}
-	live, err := s.Get(ctx, LiveKey(n.ID))
-	if err != nil {
-		return err
-	}
-	i := slices.IndexFunc(n.Disks, func(d DiskMeta) bool { return d.ID == id })
-	if d := n.Disks[i]; live.Exists() && !d.Failed && !d.Absent {
-		return block.Errorf(block.Busy,
-			"disk %s is in use: empty it with `firn disk drain %s`, and start node %d without it", id, id, n.ID)
-	}
-	groups, err := list(ctx, s, GroupsPrefix, DecodeGroup) // includes groups that have ended
+	n, failed, groups, err := unusedDisk(ctx, s, id)
 	if err != nil {
 		return err
 	}
 	if !force {
-		if err := checkRemoval(ctx, s, groups, Storage{n.ID, id}, n.Disks[i].Failed); err != nil {
+		if err := checkRemoval(ctx, s, groups, Storage{n.ID, id}, failed); err != nil {
 			return err
 		}
 	}
@@ -66,32 +53,80 @@ func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error
 	})
 }
 
-// checkRemoval returns an error of kind Busy if volumes need a disk for a majority. Nodes that are down may never
-// return, so their replicas do not count, unless the disk has failed and is of no use anyway.
+// unusedDisk returns the node of a disk, whether the disk has failed, and all groups, including those that have
+// ended. It fails with Busy if the disk is in use.
+func unusedDisk(ctx context.Context, s Store,
+	id block.DiskID) (n NodeMeta, failed bool, groups []GroupMeta, err error) {
+	if n, err = FindStorage(ctx, s, 0, id); err != nil {
+		return n, false, nil, err
+	}
+	live, err := s.Get(ctx, LiveKey(n.ID))
+	if err != nil {
+		return n, false, nil, err
+	}
+	d := n.Disks[slices.IndexFunc(n.Disks, func(d DiskMeta) bool { return d.ID == id })]
+	if live.Exists() && !d.Failed && !d.Absent {
+		return n, false, nil, block.Errorf(block.Busy,
+			"disk %s is in use: empty it with `firn disk drain %s`, and start node %d without it", id, id, n.ID)
+	}
+	groups, err = list(ctx, s, GroupsPrefix, DecodeGroup)
+	return n, d.Failed, groups, err
+}
+
+// DiskLoss says what the removal of a disk costs.
+type DiskLoss struct {
+	// Lost lists the volumes that have no majority without the disk.
+	Lost []VolumeMeta
+	// AtRisk lists the other volumes that have none without the disk and the nodes in Down.
+	AtRisk []VolumeMeta
+	Down   []block.NodeID
+}
+
+// PlanDiskRemoval returns what RemoveDisk with force would cost. It changes nothing.
+func PlanDiskRemoval(ctx context.Context, s Store, id block.DiskID) (DiskLoss, error) {
+	n, failed, groups, err := unusedDisk(ctx, s, id)
+	if err != nil {
+		return DiskLoss{}, err
+	}
+	return lossWithout(ctx, s, groups, Storage{n.ID, id}, failed)
+}
+
+// lossWithout finds the volumes that need a disk for a majority. Nodes that are down may never return, so their
+// replicas do not count, unless the disk has failed and is of no use anyway.
+func lossWithout(ctx context.Context, s Store, groups []GroupMeta, at Storage, failed bool) (loss DiskLoss, err error) {
+	if loss.Lost, err = dependents(ctx, s, groups, at.holds, nil); err != nil || failed {
+		return loss, err
+	}
+	if loss.Down, err = downPeers(ctx, s, groups, at); err != nil || len(loss.Down) == 0 {
+		return loss, err
+	}
+	loss.AtRisk, err = dependents(ctx, s, groups, at.holds, loss.Down)
+	loss.AtRisk = slices.DeleteFunc(loss.AtRisk, func(v VolumeMeta) bool {
+		return slices.ContainsFunc(loss.Lost, func(lost VolumeMeta) bool { return lost.ID == v.ID })
+	})
+	return loss, err
+}
+
+// checkRemoval returns an error of kind Busy if volumes need a disk for a majority.
 func checkRemoval(ctx context.Context, s Store, groups []GroupMeta, at Storage, failed bool) error {
-	names, err := dependents(ctx, s, groups, at.holds, nil)
-	if err == nil && names != "" {
+	loss, err := lossWithout(ctx, s, groups, at, failed)
+	switch {
+	case err != nil:
+		return err
+	case len(loss.Lost) > 0:
 		return block.Errorf(block.Busy,
-			"without disk %s, data of these volumes is lost for good: %s. Bring it back, or remove it with --force",
-			at.Disk, names)
-	}
-	if err != nil || failed {
-		return err
-	}
-	down, err := downPeers(ctx, s, groups, at)
-	if err != nil || len(down) == 0 {
-		return err
-	}
-	if names, err = dependents(ctx, s, groups, at.holds, down); err != nil || names == "" {
-		return err
+			"without disk %s, data of these volumes is lost for good: %s. Bring it back. Only if it will never return, give up their data with --force",
+			at.Disk, someNames(loss.Lost))
+	case len(loss.AtRisk) == 0:
+		return nil
 	}
 	var ids []string
-	for _, id := range down {
+	for _, id := range loss.Down {
 		ids = append(ids, strconv.FormatUint(uint64(id), 10))
 	}
 	return block.Errorf(block.Busy,
-		"without disk %s, these volumes depend on nodes that are down (%s): %s. Bring the disk or those nodes back, or remove it with --force",
-		at.Disk, strings.Join(ids, ", "), names)
+		"without disk %s, these volumes depend on nodes that are down (%s): %s. Bring the disk or those nodes back. With --force, their data is lost for good unless those nodes return",
+		at.Disk, strings.Join(ids, ", "), someNames(loss.AtRisk))
 }
 
 // downPeers returns the other nodes that are down and share a group with a disk, by ascending id.
@@ -122,14 +157,14 @@ func downPeers(ctx context.Context, s Store, groups []GroupMeta, at Storage) (do
 // maxNamedVolumes bounds the volumes that an error names.
 const maxNamedVolumes = 5
 
-// dependents returns the names of the volumes in which a group would lose its majority if certain replicas
+// dependents returns the volumes in which a group would lose its majority if certain replicas
 // were lost. The callback gone returns true for those replicas. Replicas on the nodes in down do not count
 // for a majority.
 func dependents(ctx context.Context, s Store, groups []GroupMeta, gone func(ReplicaMeta) bool,
-	down []block.NodeID) (string, error) {
+	down []block.NodeID) ([]VolumeMeta, error) {
 	nodes, err := ListNodes(ctx, s)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	out := map[block.DiskID]bool{}
 	for _, n := range nodes {
@@ -153,16 +188,21 @@ func dependents(ctx context.Context, s Store, groups []GroupMeta, gone func(Repl
 	}
 	volumes, err := ListVolumes(ctx, s)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
+	return slices.DeleteFunc(volumes, func(v VolumeMeta) bool {
+		return v.State == Deleting || !slices.ContainsFunc(v.Groups(), func(g block.GroupID) bool { return needs[g] })
+	}), nil
+}
+
+// someNames names the first few volumes, for an error.
+func someNames(volumes []VolumeMeta) string {
 	var names []string
-	for _, v := range volumes {
-		if v.State != Deleting && slices.ContainsFunc(v.Groups(), func(g block.GroupID) bool { return needs[g] }) {
-			names = append(names, v.Name)
-		}
+	for _, v := range volumes[:min(len(volumes), maxNamedVolumes)] {
+		names = append(names, v.Name)
 	}
-	if len(names) > maxNamedVolumes {
-		names = append(names[:maxNamedVolumes], "...")
+	if len(volumes) > maxNamedVolumes {
+		names = append(names, "...")
 	}
-	return strings.Join(names, ", "), nil
+	return strings.Join(names, ", ")
 }

@@ -142,13 +142,13 @@ func checkSource(ctx context.Context, s Store, at Storage, groups []GroupMeta) e
 	if err != nil || live.Exists() {
 		return err
 	}
-	names, err := dependents(ctx, s, groups, at.holds, nil)
-	if err != nil || names == "" {
+	lost, err := dependents(ctx, s, groups, at.holds, nil)
+	if err != nil || len(lost) == 0 {
 		return err
 	}
 	return block.Errorf(block.Invalid,
 		"node %d is down, and these volumes have no majority without it: %s. Bring it back. Only if it will never return, give up their data with `firn disk rm ID --force` for each of its disks",
-		at.Node, names)
+		at.Node, someNames(lost))
 }
 
 // FindStorage returns the node with that id or, if disk is not zero, the one that has the disk. It fails with

@@ -64,7 +64,7 @@ func (v *VolumeMeta) trash() {
 
 // removedName returns the name of a removed volume or snapshot whose data is still kept.
 func removedName(name string, id block.VolumeID) string {
-	suffix := ".removed-" + id.String()[:8]
+	suffix := ".removed-" + id.String()[:shortID]
 	return strings.TrimRight(name[:min(len(name), MaxVolumeName-len(suffix))], "-_.") + suffix
 }
 
@@ -119,6 +119,7 @@ func removeVolume(ctx context.Context, s Store, name string, id block.VolumeID,
 			return false, err
 		}
 		v.Closed = v.Closed || uses.Exists() // the key goes, and the volume may come back
+		name := v.Name                       // the argument may be a UUID
 		end(&v)
 		// A volume may go to the trash if all its clones are in the trash. It may be deleted only after all
 		// its clones are deleted.
@@ -280,8 +281,8 @@ func (v *VolumeMeta) leaveTrash(ctx context.Context, s Store, t *Txn) error {
 	return err
 }
 
-// FindTrash returns the volume in the trash that has, or had, that name. It fails with Invalid if several volumes
-// had that name.
+// FindTrash returns the volume in the trash that has, or had, that name, or else that UUID. It fails with
+// Invalid if several volumes had that name.
 func FindTrash(ctx context.Context, s Store, name string) (VolumeMeta, error) {
 	all, err := ListTrash(ctx, s)
 	if err != nil {
@@ -295,6 +296,13 @@ func FindTrash(ctx context.Context, s Store, name string) (VolumeMeta, error) {
 		}
 		if strings.EqualFold(v.Trash.Name, name) {
 			found, names = append(found, v), append(names, v.Name)
+		}
+	}
+	if len(found) == 0 {
+		for _, v := range all {
+			if Identifies(name, v.ID.String()) {
+				found, names = append(found, v), append(names, v.Name)
+			}
 		}
 	}
 	switch len(found) {

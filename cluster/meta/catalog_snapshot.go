@@ -485,9 +485,16 @@ func ForgetSnapshot(ctx context.Context, s Store, g Guard, volume, id block.Volu
 func CutSnapshotName(name string) (volume, snapshot string, ok bool) { return strings.Cut(name, "@") }
 
 // FindSnapshot looks up a ready snapshot by its full name, such as vm1@monday, and returns it with its
-// volume. It fails with NotFound if there is none.
+// volume. A UUID can stand for either name, and that of the snapshot for both. It fails with NotFound if there is none.
 func FindSnapshot(ctx context.Context, s Store, name string) (VolumeMeta, Snapshot, error) {
-	volume, snapshot, _ := CutSnapshotName(name)
+	volume, snapshot, named := CutSnapshotName(name)
+	if !named && IsSnapshot(name) {
+		v, one, err := SnapshotByID(ctx, s, name)
+		if err != nil {
+			return v, one, err
+		}
+		volume, snapshot = v.ID.String(), name
+	}
 	v, err := FindVolume(ctx, s, volume)
 	if err != nil {
 		return v, Snapshot{}, err
@@ -496,7 +503,10 @@ func FindSnapshot(ctx context.Context, s Store, name string) (VolumeMeta, Snapsh
 	if err != nil {
 		return v, Snapshot{}, err
 	}
-	one, there := all.Find(snapshot)
+	one, there := all.withID(snapshot)
+	if !there {
+		one, there = all.Find(snapshot)
+	}
 	if !there || one.State != SnapshotReady {
 		return v, Snapshot{}, block.Errorf(block.NotFound, "volume %q has no snapshot %.80q; `firn snapshot ls %s` lists them",
 			v.Name, snapshot, v.Name)

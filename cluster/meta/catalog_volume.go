@@ -201,6 +201,7 @@ func RenameVolume(ctx context.Context, s Store, name, to string) (VolumeMeta, er
 		if out = v; v.Name == to {
 			return true, nil
 		}
+		name := v.Name // the argument may be a UUID
 		v.Name = to
 		out = v
 		t := Txn{If: []Cond{Unchanged(kv)}, Then: []Op{Put(kv.Key, EncodeVolume(v), 0)}}

@@ -109,6 +109,7 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 	clusterpb.RegisterFilesServer(server, filesAPI{Server: s})
 	clusterpb.RegisterISCSIAdminServer(server, iscsiAPI{Server: s})
 	clusterpb.RegisterTrashAdminServer(server, trashAPI{Server: s})
+	clusterpb.RegisterPreviewsServer(server, previewAPI{Server: s})
 	clusterpb.RegisterPeerServer(server, peers.API{Log: s.log, Self: s.id, Gateway: s.gateway,
 		Reservations: iscsi.ReloadReservations, Hosts: s.usersHere})
 	var running sync.WaitGroup

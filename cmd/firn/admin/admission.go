@@ -12,6 +12,7 @@ import (
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/nbd"
@@ -46,6 +47,7 @@ func visitorOf(c nbd.Client) visitor {
 			v.Name = host
 		}
 	}
+	v.Name = console.Printable(v.Name)
 	if c.Session != (nbd.Session{}) {
 		v.ID = hex.EncodeToString(c.Session.ID[:])
 	}

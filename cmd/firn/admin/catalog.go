@@ -89,20 +89,7 @@ func (c *Catalog) epoch(ctx context.Context, id block.VolumeID) (block.Epoch, er
 // find finds a volume by its name or, if no volume has that name, by its UUID. The UUID lets a client
 // that uses the volume find it again after a rename.
 func (c *Catalog) find(ctx context.Context, name string) (meta.VolumeMeta, error) {
-	v, err := meta.FindVolume(ctx, c.store, name)
-	if !errors.Is(err, block.NotFound) {
-		return v, err
-	}
-	id, notUUID := block.ParseUUID(name)
-	if notUUID != nil {
-		return v, err
-	}
-	if v, idErr := meta.GetVolume(ctx, c.store, id); idErr == nil && v.State != meta.Deleting && v.Trash == nil {
-		return v, nil
-	} else if idErr != nil && !errors.Is(idErr, block.NotFound) {
-		return v, idErr
-	}
-	return v, err
+	return meta.FindVolume(ctx, c.store, name)
 }
 
 // snapshot finds a readable snapshot by its UUID. It fails with kind NotFound if there is none.

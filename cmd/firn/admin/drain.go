@@ -14,7 +14,7 @@ import (
 func (a adminAPI) Drain(ctx context.Context, r *clusterpb.DrainRequest) (*clusterpb.DrainResponse, error) {
 	at := meta.Storage{Node: block.NodeID(r.Node)}
 	if r.Disk != "" {
-		disk, err := parseDisk(r.Disk)
+		disk, err := a.findDisk(ctx, r.Disk)
 		if err != nil {
 			return nil, err
 		}
@@ -40,18 +40,34 @@ func (a adminAPI) Drain(ctx context.Context, r *clusterpb.DrainRequest) (*cluste
 	return out, meta.SetDrain(ctx, a.store, at, true)
 }
 
-func parseDisk(text string) (block.DiskID, error) {
-	id, err := block.ParseUUID(text)
-	if err != nil {
-		err = block.Errorf(block.Invalid, "disk %q: give its whole id; `firn status` lists them", text)
+// findDisk returns the UUID of a disk, given all of it, or a beginning that only one disk has.
+func (s *Server) findDisk(ctx context.Context, text string) (block.DiskID, error) {
+	if id, err := block.ParseUUID(text); err == nil {
+		return id, nil
 	}
-	return id, err
+	nodes, err := meta.ListNodes(ctx, s.store)
+	if err != nil {
+		return block.DiskID{}, err
+	}
+	var found []block.DiskID
+	for _, n := range nodes {
+		for _, d := range n.Disks {
+			if meta.Identifies(text, d.ID.String()) {
+				found = append(found, d.ID)
+			}
+		}
+	}
+	if len(found) != 1 {
+		return block.DiskID{}, block.Errorf(block.Invalid, "disk %.80q: give its whole id; `firn status` lists them",
+			text)
+	}
+	return found[0], nil
 }
 
 // RemoveDisk implements clusterpb.AdminServer.
 func (a adminAPI) RemoveDisk(ctx context.Context,
 	r *clusterpb.RemoveDiskRequest) (*clusterpb.RemoveDiskResponse, error) {
-	id, err := parseDisk(r.Disk)
+	id, err := a.findDisk(ctx, r.Disk)
 	if err != nil {
 		return nil, err
 	}

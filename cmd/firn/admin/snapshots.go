@@ -214,6 +214,10 @@ type named struct {
 // matching returns the snapshots that match VOLUME@NAME. NAME may contain wildcards.
 func (s *Server) matching(ctx context.Context, name string) ([]named, error) {
 	volume, pattern, ok := meta.CutSnapshotName(name)
+	if !ok && meta.IsSnapshot(name) {
+		v, one, err := meta.SnapshotByID(ctx, s.store, name)
+		return []named{{v, one}}, err
+	}
 	if !ok {
 		return nil, block.Errorf(block.Invalid,
 			"%.80q is not a snapshot: write VOLUME@NAME; `firn volume rm` removes volumes", name)
@@ -232,7 +236,7 @@ func (s *Server) matching(ctx context.Context, name string) ([]named, error) {
 		if bad != nil {
 			return nil, block.Errorf(block.Invalid, "%.80q: use * and ? as wildcards", name)
 		}
-		if fits && !one.Removed() {
+		if (fits || strings.EqualFold(pattern, one.ID.String())) && !one.Removed() {
 			out = append(out, named{v, one})
 		}
 	}
@@ -243,12 +247,19 @@ func (s *Server) matching(ctx context.Context, name string) ([]named, error) {
 	return out, err
 }
 
-// RemoveSnapshots implements clusterpb.SnapshotsServer.
-func (a snapshotAPI) RemoveSnapshots(ctx context.Context,
-	r *clusterpb.RemoveSnapshotsRequest) (*clusterpb.ListSnapshotsResponse, error) {
+// removable returns the snapshots that the names match, or an error if the catalog says that one is needed.
+func (s *Server) removable(ctx context.Context, names []string) ([]named, error) {
 	var doomed []named
-	for _, name := range r.Names {
-		found, err := a.matching(ctx, name)
+	for _, name := range names {
+		var found []named
+		var err error
+		if _, notID := block.ParseUUID(name); notID == nil && len(doomed) > 0 {
+			// A UUID alone needs a search of all volumes. Most often it belongs to the previous one.
+			found, _ = s.matching(ctx, doomed[len(doomed)-1].volume.ID.String()+"@"+name)
+		}
+		if len(found) == 0 {
+			found, err = s.matching(ctx, name)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -262,9 +273,19 @@ func (a snapshotAPI) RemoveSnapshots(ctx context.Context,
 		if err := one.volume.CheckNoRevertNeeds(one.Snapshot); err != nil {
 			return nil, err
 		}
-		if err := meta.CheckNoSnapshotLUN(ctx, a.store, one.volume.ID, one.Snapshot); err != nil {
+		if err := meta.CheckNoSnapshotLUN(ctx, s.store, one.volume.ID, one.Snapshot); err != nil {
 			return nil, err
 		}
+	}
+	return doomed, nil
+}
+
+// RemoveSnapshots implements clusterpb.SnapshotsServer.
+func (a snapshotAPI) RemoveSnapshots(ctx context.Context,
+	r *clusterpb.RemoveSnapshotsRequest) (*clusterpb.ListSnapshotsResponse, error) {
+	doomed, err := a.removable(ctx, r.Names)
+	if err != nil {
+		return nil, err
 	}
 	volumes, err := meta.ListVolumes(ctx, a.store)
 	if err != nil {

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"slices"
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
@@ -45,22 +46,28 @@ func (a trashAPI) Restore(ctx context.Context, r *clusterpb.RestoreRequest) (*cl
 	return a.one(ctx)(meta.RestoreVolume(ctx, a.store, r.Name, r.NewName))
 }
 
+// inTrash returns the volumes in the trash that have these names or UUIDs, or all of them if there are no names.
+func (s *Server) inTrash(ctx context.Context, names []string) (chosen []meta.VolumeMeta, err error) {
+	if len(names) == 0 {
+		return meta.ListTrash(ctx, s.store)
+	}
+	for _, name := range names {
+		v, err := meta.FindTrash(ctx, s.store, name)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(chosen, func(c meta.VolumeMeta) bool { return c.ID == v.ID }) {
+			chosen = append(chosen, v)
+		}
+	}
+	return chosen, nil
+}
+
 // Empty implements clusterpb.TrashAdminServer.
 func (a trashAPI) Empty(ctx context.Context, r *clusterpb.EmptyTrashRequest) (*clusterpb.ListTrashResponse, error) {
-	var chosen []meta.VolumeMeta
-	if len(r.Names) == 0 {
-		all, err := meta.ListTrash(ctx, a.store)
-		if err != nil {
-			return nil, err
-		}
-		chosen = all
-	}
-	for _, name := range r.Names {
-		v, err := meta.FindTrash(ctx, a.store, name)
-		if err != nil {
-			return nil, err
-		}
-		chosen = append(chosen, v)
+	chosen, err := a.inTrash(ctx, r.Names)
+	if err != nil {
+		return nil, err
 	}
 	if err := meta.EmptyTrash(ctx, a.store, chosen); err != nil {
 		return nil, err

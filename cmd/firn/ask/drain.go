@@ -67,10 +67,15 @@ status' shows what moves and how long it takes.`,
 
 func diskRm(r *console.Remote) *cobra.Command {
 	req := &clusterpb.RemoveDiskRequest{}
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "rm ID", Short: "Forget a disk that will never return", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req.Disk = args[0]
+			if req.Disk = args[0]; req.Force {
+				if err := confirmDiskLoss(cmd.Context(), r, consent, req); err != nil {
+					return err
+				}
+			}
 			err := r.Call(cmd.Context(), "removing the disk",
 				func(ctx context.Context, api clusterpb.AdminClient) error {
 					_, err := api.RemoveDisk(ctx, req)
@@ -85,6 +90,7 @@ func diskRm(r *console.Remote) *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&req.Force, "force", false, "also if volumes lose data for good")
+	consent.Register(cmd)
 	return cmd
 }
 

@@ -142,35 +142,57 @@ func heldBySnapshots(ctx context.Context, r *console.Remote, volume string) (byt
 
 func snapshotRm(r *console.Remote) *cobra.Command {
 	var force bool
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "rm VOLUME@NAME...", Short: "Remove snapshots, and free what only they hold",
 		Args: cobra.MinimumNArgs(1),
-		Long: `Remove snapshots. NAME may have the wildcards * and ?, in quotes. The names are free at once,
-and the space soon after. The volume and its other snapshots stay as they are. The data of a
-snapshot that has clones stays until the last of them is flattened or gone.`,
-		Example: "  firn snapshot rm vm1@monday\n  firn snapshot rm 'vm1@daily-*'",
+		Long: `Remove snapshots for good. NAME may have the wildcards * and ?, in quotes; --dry-run shows
+what they match. The names are free at once, and the space soon after. The volume and its
+other snapshots stay as they are. The data of a snapshot that has clones stays until the last
+of them is flattened or gone.`,
+		Example: "  firn snapshot rm vm1@monday\n  firn snapshot rm 'vm1@daily-*' --dry-run",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var answer *clusterpb.ListSnapshotsResponse
-			err := callSnapshots(cmd.Context(), r, "removing "+strings.Join(args, " "),
+			ctx, req := cmd.Context(), &clusterpb.RemoveSnapshotsRequest{Names: args, Force: force}
+			answer, err := preview(ctx, r, consent, clusterpb.PreviewsClient.RemoveSnapshots, req)
+			if err != nil {
+				return err
+			}
+			if consent.DryRun {
+				return printRemoved(r, "would remove", answer.Snapshots)
+			}
+			q := console.Question{Text: "This removes these snapshots for good:", Items: args}
+			if answer != nil {
+				q.Text = "This removes " + counted(len(answer.Snapshots), "snapshot") + " for good:"
+				q.Items, req.Names = snapshotLines(answer.Snapshots), each(answer.Snapshots, (*clusterpb.Snapshot).GetId)
+			}
+			if err := r.Confirm(ctx, consent, q); err != nil {
+				return err
+			}
+			err = callSnapshots(ctx, r, "removing "+strings.Join(args, " "),
 				func(ctx context.Context, api clusterpb.SnapshotsClient) (err error) {
-					answer, err = api.RemoveSnapshots(ctx, &clusterpb.RemoveSnapshotsRequest{Names: args, Force: force})
+					answer, err = api.RemoveSnapshots(ctx, req)
 					return err
 				})
 			if err != nil {
 				return err
 			}
-			return r.Print(listOf(answer.Snapshots), func(w io.Writer) {
-				for _, s := range answer.Snapshots {
-					stays := ""
-					if n := len(s.Clones); n > 0 {
-						stays = fmt.Sprintf("; its data stays for %d %s", n, console.Plural(n, "clone"))
-					}
-					fmt.Fprintf(w, "removed %s@%s%s\n", s.Volume, s.Name, stays)
-				}
-			})
+			return printRemoved(r, "removed", answer.Snapshots)
 		},
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "cut off clients of the snapshot")
 	console.FlagOnly(cmd, "force")
+	consent.RegisterWithDryRun(cmd)
 	return cmd
+}
+
+func printRemoved(r *console.Remote, verb string, all []*clusterpb.Snapshot) error {
+	return r.Print(listOf(all), func(w io.Writer) {
+		for _, s := range all {
+			stays := ""
+			if n := len(s.Clones); n > 0 {
+				stays = "; its data stays for " + counted(n, "clone")
+			}
+			fmt.Fprintf(w, "%s %s@%s%s\n", verb, s.Volume, s.Name, stays)
+		}
+	})
 }

@@ -12,7 +12,8 @@ import (
 )
 
 func tierClaim(r *console.Remote) *cobra.Command {
-	return &cobra.Command{
+	var consent console.Consent
+	cmd := &cobra.Command{
 		Use: "claim", Short: "Confirm that no copy of this cluster uses its object store", Args: cobra.NoArgs,
 		Long: `Confirm that no copy of this cluster uses its object store.
 
@@ -21,6 +22,10 @@ the same objects as the original. Once one of them has noticed the other, neithe
 objects. Run this on the one that stays, when the other one is gone for good. Objects
 that nobody needs are then deleted after 10 minutes, unless the other one is noticed again.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := r.Confirm(cmd.Context(), consent, console.Question{
+				Text: "This lets the cluster delete all objects that it does not need itself. A copy of it that still needs them loses its cold data for good."}); err != nil {
+				return err
+			}
 			claim := func(ctx context.Context, api clusterpb.AdminClient) error {
 				_, err := api.ClaimTier(ctx, &clusterpb.TierRequest{})
 				return err
@@ -34,4 +39,6 @@ that nobody needs are then deleted after 10 minutes, unless the other one is not
 			})
 		},
 	}
+	consent.Register(cmd)
+	return cmd
 }

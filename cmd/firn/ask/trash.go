@@ -46,28 +46,14 @@ func volumeRm(r *console.Remote) *cobra.Command {
 		Long: `Put a volume into the trash. Its name is free at once, and 'firn trash restore NAME' brings
 the volume back for a day. Then its data is deleted. With --now, that happens immediately.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var v *clusterpb.Volume
-			err := r.Call(cmd.Context(), "asking for "+args[0],
-				func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-					v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: args[0]})
-					return err
-				})
+			v, err := lookUp(cmd.Context(), r, args[0])
 			if err != nil {
 				return err
 			}
-			what := "This puts volume %s (%s) into the trash. It is deleted after a day, or sooner if disks fill up."
 			if now {
-				what = "This removes volume %s (%s) and all its data for good."
-			}
-			if now && v.Snapshots > 0 {
-				what = "This removes volume %s (%s), all its data and its snapshots for good."
-			}
-			q := console.Question{Text: fmt.Sprintf(what, v.Name, console.FormatSize(v.SizeBytes)), Word: v.Name,
-				Always: true}
-			if err := r.Confirm(cmd.Context(), consent, q); err != nil {
-				return err
-			}
-			if now {
+				if err := confirmDeletion(cmd.Context(), r, consent, v); err != nil {
+					return err
+				}
 				err = r.Call(cmd.Context(), "removing "+args[0],
 					func(ctx context.Context, api clusterpb.AdminClient) error {
 						_, err := api.RemoveVolume(ctx, &clusterpb.RemoveVolumeRequest{Name: v.Name, Id: v.Id})
@@ -77,6 +63,12 @@ the volume back for a day. Then its data is deleted. With --now, that happens im
 					return err
 				}
 				return done(r, v, "removed %s", v.Name)
+			}
+			err = r.Confirm(cmd.Context(), consent, console.Question{Word: v.Name, Always: true, Text: fmt.Sprintf(
+				"This puts volume %s (%s) into the trash. It is deleted after a day, or sooner if disks fill up.",
+				v.Name, console.FormatSize(v.SizeBytes))})
+			if err != nil {
+				return err
 			}
 			err = callTrash(cmd.Context(), r, "removing "+args[0],
 				func(ctx context.Context, api clusterpb.TrashAdminClient) error {
@@ -103,7 +95,7 @@ func callTrash(ctx context.Context, r *console.Remote, what string,
 		err := fn(ctx, clusterpb.NewTrashAdminClient(conn))
 		if status.Code(err) == codes.Unimplemented {
 			return console.ToStatus(block.Errorf(block.Unsupported,
-				"this gateway runs an older build, which has no trash: upgrade it, or delete volumes for good with `firn volume rm --now`"))
+				"this gateway runs an older build, which has no trash: upgrade it. Until then there is only `firn volume rm --now`, which cannot be undone"))
 		}
 		return err
 	})
@@ -171,29 +163,59 @@ func trashEmpty(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "empty [NAME...]", Short: "Delete volumes in the trash for good; without a name, all of them",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			what, word := "everything in the trash", "empty"
-			if len(args) > 0 {
-				what, word = strings.Join(args, ", "), args[0]
-			}
-			q := console.Question{Text: "This deletes " + what + " for good.", Word: word, Always: true}
-			if err := r.Confirm(cmd.Context(), consent, q); err != nil {
-				return err
-			}
-			var answer *clusterpb.ListTrashResponse
-			err := callTrash(cmd.Context(), r, "emptying the trash",
-				func(ctx context.Context, api clusterpb.TrashAdminClient) (err error) {
-					answer, err = api.Empty(ctx, &clusterpb.EmptyTrashRequest{Names: args})
-					return err
-				})
+			ctx, req := cmd.Context(), &clusterpb.EmptyTrashRequest{Names: args}
+			answer, err := preview(ctx, r, consent, clusterpb.PreviewsClient.EmptyTrash, req)
 			if err != nil {
 				return err
 			}
+			if consent.DryRun {
+				return r.Print(viewTrash(answer.Volumes), func(w io.Writer) {
+					for _, t := range answer.Volumes {
+						fmt.Fprintln(w, "would delete", trashLine(t))
+					}
+				})
+			}
+			// A request without names would also delete what has come since the preview.
+			if answer == nil || len(answer.Volumes) > 0 {
+				if answer, err = emptyTrash(ctx, r, consent, args, answer.GetVolumes()); err != nil {
+					return err
+				}
+			}
 			views := viewTrash(answer.Volumes)
-			return r.Print(views, func(w io.Writer) {
-				fmt.Fprintf(w, "deleted %d %s\n", len(views), console.Plural(len(views), "volume"))
-			})
+			return r.Print(views, func(w io.Writer) { fmt.Fprintln(w, "deleted", counted(len(views), "volume")) })
 		},
 	}
-	consent.Register(cmd)
+	consent.RegisterWithDryRun(cmd)
 	return cmd
+}
+
+// emptyTrash asks, and deletes the volumes in shown. Without a preview, it deletes those of names.
+func emptyTrash(ctx context.Context, r *console.Remote, consent console.Consent, names []string,
+	shown []*clusterpb.TrashedVolume) (answer *clusterpb.ListTrashResponse, err error) {
+	what, word := "everything in the trash", "empty"
+	if len(names) > 0 {
+		what, word = strings.Join(names, ", "), names[0]
+	}
+	q := console.Question{Text: "This deletes " + what + " for good.", Items: each(shown, trashLine), Word: word,
+		Always: true}
+	if err := r.Confirm(ctx, consent, q); err != nil {
+		return nil, err
+	}
+	if len(shown) > 0 {
+		names = each(shown, func(t *clusterpb.TrashedVolume) string { return t.Volume.Id })
+	}
+	err = callTrash(ctx, r, "emptying the trash", func(ctx context.Context, api clusterpb.TrashAdminClient) error {
+		answer, err = api.Empty(ctx, &clusterpb.EmptyTrashRequest{Names: names})
+		return err
+	})
+	return answer, err
+}
+
+// trashLine describes a volume in the trash that is about to be deleted.
+func trashLine(t *clusterpb.TrashedVolume) string {
+	line := fmt.Sprintf("%s (%s), now %s", t.Was, console.FormatSize(t.Volume.SizeBytes), t.Volume.Name)
+	if n := int(t.Volume.Snapshots); n > 0 {
+		line += ", with " + counted(n, "snapshot")
+	}
+	return line
 }

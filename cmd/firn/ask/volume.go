@@ -200,11 +200,7 @@ func volumeCreate(r *console.Remote) *cobra.Command {
 
 // volumeKept tells the user that the volume already existed. bytes is the requested size.
 func volumeKept(ctx context.Context, r *console.Remote, name string, bytes int64) error {
-	var v *clusterpb.Volume
-	err := r.Call(ctx, "asking for "+name, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-		v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: name})
-		return err
-	})
+	v, err := lookUp(ctx, r, name)
 	if err != nil {
 		return err
 	}
@@ -238,12 +234,7 @@ func volumeShow(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "show NAME", Short: "Show everything about a volume", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var answer *clusterpb.Volume
-			err := r.Call(cmd.Context(), "asking for "+args[0],
-				func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-					answer, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: args[0]})
-					return err
-				})
+			answer, err := lookUp(cmd.Context(), r, args[0])
 			if err != nil {
 				return err
 			}
@@ -308,6 +299,7 @@ func writeBackup(w io.Writer, b *clusterpb.VolumeBackup) {
 
 func volumeResize(r *console.Remote) *cobra.Command {
 	var shrink, force bool
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "resize NAME SIZE|+SIZE", Short: "Grow a volume, or shrink it with --shrink", Args: nameAndSize,
 		Long: `Grow a volume to SIZE, or by +SIZE; shrink it with --shrink. Devices of 'firn attach'
@@ -325,25 +317,34 @@ when they reconnect. A volume with clients is shrunk only with --force.
 				return block.Errorf(block.Invalid,
 					"+%s grows the volume, --shrink makes it smaller: give the new size itself", more)
 			}
-			var v *clusterpb.Volume
+			v, err := lookUp(cmd.Context(), r, args[0])
+			if err != nil {
+				return err
+			}
+			if grow {
+				// If two commands grow the volume at the same time, one of them may have no effect.
+				// The race can never shrink the volume.
+				if bytes += v.SizeBytes; bytes < 0 {
+					return block.Errorf(block.Invalid, "+%s: no volume is so large", more)
+				}
+			}
+			if shrink && bytes > 0 && bytes < v.SizeBytes {
+				err := r.Confirm(cmd.Context(), consent, console.Question{Word: v.Name, Text: fmt.Sprintf(
+					"This shrinks volume %s from %s to %s. The data in its last %s is lost for good, and a file system that reaches there is damaged.",
+					v.Name, console.FormatSize(v.SizeBytes), console.FormatSize(bytes), console.FormatSize(v.SizeBytes-bytes))})
+				if err != nil {
+					return err
+				}
+			}
 			late := false
-			err = r.Call(cmd.Context(), "resizing "+args[0],
-				func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-					if grow {
-						if v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: args[0]}); err != nil {
-							return err
-						}
-						// If two commands grow the volume at the same time, one of them may have no effect.
-						// The race can never shrink the volume.
-						if bytes += v.SizeBytes; bytes < 0 {
-							return console.ToStatus(block.Errorf(block.Invalid, "+%s: no volume is so large", more))
-						}
-					}
-					v, err = api.ResizeVolume(ctx, &clusterpb.ResizeVolumeRequest{Name: args[0], SizeBytes: bytes,
+			err = r.Call(cmd.Context(), "resizing "+args[0], func(ctx context.Context, api clusterpb.AdminClient) error {
+				return byID(ctx, api, v, func(name string) (err error) {
+					v, err = api.ResizeVolume(ctx, &clusterpb.ResizeVolumeRequest{Name: name, SizeBytes: bytes,
 						Shrink: shrink, Force: force})
 					late = console.Unanswered(ctx, err)
 					return err
 				})
+			})
 			if late && grow {
 				return block.Errorf(block.KindOf(err),
 					"%v; the volume may still grow. To try again without growing it twice, run `firn volume resize %s %d`",
@@ -358,6 +359,7 @@ when they reconnect. A volume with clients is shrunk only with --force.
 	cmd.Flags().BoolVar(&shrink, "shrink", false, "allow a smaller size; the data beyond it is lost")
 	cmd.Flags().BoolVar(&force, "force", false, "shrink even while clients are connected")
 	console.FlagOnly(cmd, "shrink", "force")
+	consent.Register(cmd)
 	return cmd
 }
 

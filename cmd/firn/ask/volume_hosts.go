@@ -20,12 +20,7 @@ that they have sent takes effect later. Their devices of 'firn attach' fail and 
 connect again, not even if the host was paused meanwhile. To use the volume there again,
 attach it again.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var v *clusterpb.Volume
-			err := r.Call(cmd.Context(), "asking for "+args[0],
-				func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-					v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: args[0]})
-					return err
-				})
+			v, err := lookUp(cmd.Context(), r, args[0])
 			if err != nil {
 				return err
 			}
@@ -38,11 +33,12 @@ attach it again.`,
 			if err != nil {
 				return err
 			}
-			err = r.Call(cmd.Context(), "releasing "+args[0],
-				func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-					v, err = api.ReleaseVolume(ctx, &clusterpb.ReleaseVolumeRequest{Name: args[0]})
+			err = r.Call(cmd.Context(), "releasing "+args[0], func(ctx context.Context, api clusterpb.AdminClient) error {
+				return byID(ctx, api, v, func(name string) (err error) {
+					v, err = api.ReleaseVolume(ctx, &clusterpb.ReleaseVolumeRequest{Name: name})
 					return err
 				})
+			})
 			if err != nil {
 				return err
 			}

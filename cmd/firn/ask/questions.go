@@ -1,0 +1,172 @@
+package ask
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+)
+
+// preview asks what a request would delete, if somebody will read that. The answer is nil otherwise, and also
+// if the gateway runs an older build: the question then repeats the command's arguments. --dry-run fails at
+// such a gateway.
+func preview[Q, A any](ctx context.Context, r *console.Remote, consent console.Consent,
+	method func(clusterpb.PreviewsClient, context.Context, Q, ...grpc.CallOption) (*A, error),
+	request Q) (answer *A, err error) {
+	if !r.Asks(consent) && !consent.DryRun {
+		return nil, nil
+	}
+	err = r.Dial(ctx, "asking what would go", func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		answer, err = method(clusterpb.NewPreviewsClient(conn), ctx, request)
+		return err
+	})
+	if errors.Is(err, block.Unsupported) && !consent.DryRun {
+		return nil, nil
+	}
+	return answer, err
+}
+
+// lookUp returns the volume with that name or UUID.
+func lookUp(ctx context.Context, r *console.Remote, name string) (v *clusterpb.Volume, err error) {
+	err = r.Call(ctx, "asking for "+name, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
+		v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: name})
+		return err
+	})
+	return v, err
+}
+
+// byID calls fn with the UUID of v, so that a rename since the lookup changes nothing (O4). Gateways of older
+// builds take UUIDs only in ShowVolume. For them, fn is called again with the volume's present name.
+func byID(ctx context.Context, api clusterpb.AdminClient, v *clusterpb.Volume, fn func(name string) error) error {
+	if err := fn(v.Id); status.Code(err) != codes.NotFound {
+		return err
+	}
+	now, err := api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: v.Id})
+	if err != nil {
+		return err
+	}
+	return fn(now.Name)
+}
+
+// counted returns a number with its noun, such as "3 snapshots".
+func counted(n int, noun string) string { return fmt.Sprintf("%d %s", n, console.Plural(n, noun)) }
+
+// snapshotLines describes snapshots for a question.
+func snapshotLines(all []*clusterpb.Snapshot) (lines []string) {
+	for _, s := range all {
+		line := s.Volume + "@" + s.Name
+		if s.Created != 0 {
+			line += ", taken " + time.Unix(s.Created, 0).Format("2006-01-02 15:04")
+		}
+		if len(s.Clones) > 0 {
+			line += ", cloned as " + strings.Join(s.Clones, ", ")
+		}
+		lines = append(lines, line)
+	}
+	return lines
+}
+
+// snapshotsOf returns the snapshots of a volume that are not being removed.
+func snapshotsOf(ctx context.Context, r *console.Remote, v *clusterpb.Volume) (all []*clusterpb.Snapshot, err error) {
+	err = r.Dial(ctx, "listing snapshots", func(ctx context.Context, conn *grpc.ClientConn) error {
+		return byID(ctx, clusterpb.NewAdminClient(conn), v, func(name string) error {
+			answer, err := clusterpb.NewSnapshotsClient(conn).ListSnapshots(ctx,
+				&clusterpb.ListSnapshotsRequest{Volume: name})
+			all = answer.GetSnapshots()
+			return err
+		})
+	})
+	if errors.Is(err, block.Unsupported) { // that build has no snapshots
+		return nil, nil
+	}
+	return slices.DeleteFunc(all, func(s *clusterpb.Snapshot) bool { return s.State == "removing" }), err
+}
+
+// confirmDeletion asks before a volume is deleted with its snapshots.
+func confirmDeletion(ctx context.Context, r *console.Remote, consent console.Consent, v *clusterpb.Volume) error {
+	q := console.Question{Word: v.Name, Always: true,
+		Text: fmt.Sprintf("This removes volume %s (%s) and all its data for good.", v.Name,
+			console.FormatSize(v.SizeBytes))}
+	if v.Snapshots > 0 {
+		q.Text = fmt.Sprintf("This removes volume %s (%s), all its data and its snapshots for good.", v.Name,
+			console.FormatSize(v.SizeBytes))
+	}
+	if !r.Asks(consent) {
+		return r.Confirm(ctx, consent, q)
+	}
+	shown, err := snapshotsOf(ctx, r, v)
+	if err != nil {
+		return err
+	}
+	q.Items = snapshotLines(shown)
+	if err := r.Confirm(ctx, consent, q); err != nil {
+		return err
+	}
+	now, err := snapshotsOf(ctx, r, v)
+	if err != nil {
+		return err
+	}
+	return noneAdded(shown, now)
+}
+
+// listed is a volume or a snapshot that a question names.
+type listed interface {
+	GetId() string
+	GetName() string
+}
+
+// noneAdded returns an error if more would go now than the question has shown.
+func noneAdded[T listed](shown, now []T) error {
+	for _, one := range now {
+		if !slices.ContainsFunc(shown, func(s T) bool { return s.GetId() == one.GetId() }) {
+			return block.Errorf(block.Busy,
+				"nothing was changed: %s would be lost too, and was not listed; repeat the command to see the new list",
+				one.GetName())
+		}
+	}
+	return nil
+}
+
+// confirmDiskLoss asks before `firn disk rm --force`, and completes the disk's UUID in req.
+func confirmDiskLoss(ctx context.Context, r *console.Remote, consent console.Consent,
+	req *clusterpb.RemoveDiskRequest) error {
+	shown, err := preview(ctx, r, consent, clusterpb.PreviewsClient.RemoveDisk, req)
+	if err != nil {
+		return err
+	}
+	if shown == nil {
+		return r.Confirm(ctx, consent, console.Question{
+			Text: "This gives up disk " + req.Disk + ". Volumes that cannot do without it lose data for good."})
+	}
+	req.Disk = shown.Disk
+	q := console.Question{Text: "This gives up disk " + req.Disk + " for good. No volume needs it."}
+	for _, v := range shown.Lost {
+		q.Items = append(q.Items, fmt.Sprintf("%s (%s) loses data for good", v.Name, console.FormatSize(v.SizeBytes)))
+	}
+	for _, v := range shown.AtRisk {
+		q.Items = append(q.Items, fmt.Sprintf("%s (%s) loses data unless the nodes that are down return", v.Name,
+			console.FormatSize(v.SizeBytes)))
+	}
+	if len(q.Items) > 0 {
+		q.Text = "This gives up disk " + req.Disk + ", even if it returns later:"
+	}
+	if err := r.Confirm(ctx, consent, q); err != nil {
+		return err
+	}
+	now, err := preview(ctx, r, consent, clusterpb.PreviewsClient.RemoveDisk, req)
+	if err != nil {
+		return err
+	}
+	return errors.Join(noneAdded(shown.Lost, now.GetLost()),
+		noneAdded(slices.Concat(shown.Lost, shown.AtRisk), now.GetAtRisk()))
+}
