@@ -35,6 +35,8 @@ var completed = map[string][]listNames{
 	"volume resize":  {volumeNames},
 	"volume rename":  {volumeNames},
 	"volume rm":      {volumeNames},
+	"volume release": {volumeNames},
+	"volume admit":   {volumeNames},
 
 	"snapshot create": {volumeNames},
 	"snapshot ls":     {volumeNames},
@@ -117,7 +119,7 @@ func exportNames(ctx context.Context, cmd *cobra.Command, _ *console.Remote) (na
 	}
 	exports, err := client.List(ctx, conn)
 	for _, e := range exports {
-		names = append(names, e.Name)
+		names = append(names, console.Printable(e.Name))
 	}
 	return names, err
 }

@@ -7,17 +7,13 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"os"
 	"os/signal"
 	"slices"
-	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"firn.io/firn/cmd/firn/ask"
 	"firn.io/firn/cmd/firn/attach"
@@ -51,15 +47,16 @@ func serves(root *cobra.Command, args []string) bool {
 
 // run is the whole program. main and the tests call it.
 func run(ctx context.Context, c *console.Console, lookup func(string) (string, bool), args []string) int {
+	c.Guard()
 	root := newRoot(c, lookup)
-	root.SetArgs(args)
+	root.SetArgs(console.PlainURLs(args))
 	root.SetOut(c.Out)
 	root.SetErr(c.Err)
-	err := root.ExecuteContext(ctx)
+	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
 		return 0
 	}
-	c.Complain(err)
+	c.Complain(withHint(cmd, err))
 	return console.ExitCode(err)
 }
 
@@ -72,8 +69,9 @@ and iSCSI.
 
 Start with:  firn up --volume demo=10G
 
-Every flag can also come from the environment (FIRN_NBD for --nbd) or from the
-file of --config, a YAML map of flag names.`,
+Settings can also come from the environment (FIRN_NBD for --nbd) or from the
+file of --config, a YAML map of flag names. Flags that give consent or choose
+what a command does, such as --force and --yes, count only on the command line.`,
 		Version:       version(),
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -83,13 +81,7 @@ file of --config, a YAML map of flag names.`,
 	}
 	root.PersistentFlags().String("config", "", "read flags from this YAML file")
 	root.PersistentFlags().BoolVar(&c.JSON, "json", false, "print JSON")
-	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		if meant := meantFlag(cmd, err); meant != "" {
-			return block.Errorf(block.Invalid, "%s; --%s may be meant, `%s --help` lists all",
-				console.Human(err), meant, cmd.CommandPath())
-		}
-		return block.Errorf(block.Invalid, "%s; see `%s --help`", console.Human(err), cmd.CommandPath())
-	})
+	root.SetFlagErrorFunc(flagError)
 	remote := &console.Remote{Console: c}
 	volume := ask.Volume(remote)
 	volume.AddCommand(image.Import(remote))
@@ -105,6 +97,7 @@ file of --config, a YAML map of flag names.`,
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 	console.Spell(root)
+	onlySettingsAreConfigured(root)
 	usageIsInvalid(root)
 	helpIsOfCommands(root)
 	completeNames(root, remote, lookup)
@@ -120,65 +113,11 @@ func newDoctor(r *console.Remote) *cobra.Command {
 		}})
 }
 
-// alsoCalled lists names that other programs use for Firn's commands.
-var alsoCalled = map[string][]string{
-	"attach": {"mount", "map", "connect"},
-	"create": {"add", "new", "make"},
-	"doctor": {"check", "diagnose"},
-	"detach": {"umount", "unmount", "unmap", "disconnect"},
-	"ls":     {"list"},
-	"rename": {"mv", "move"},
-	"resize": {"grow", "extend", "expand", "shrink"},
-	"rm":     {"remove", "delete", "del", "destroy"},
-	"show":   {"info", "get"},
-	"status": {"info", "ps"},
-	"up":     {"start", "run", "serve"},
-	"top":    {"iostat", "perf"},
-	"volume": {"create", "ls", "list", "rm", "resize"},
-}
-
-// unknownCommand returns an error that suggests the command that was probably meant, if there is
-// one.
-func unknownCommand(cmd *cobra.Command, name string) error {
-	cmd.SuggestionsMinimumDistance = 1
-	if meant := cmd.SuggestionsFor(name); len(meant) == 1 {
-		return block.Errorf(block.Invalid, "unknown command %q; `%s %s` may be meant, `%s --help` lists all", name,
-			cmd.CommandPath(), meant[0], cmd.CommandPath())
-	}
-	for _, elsewhere := range cmd.Root().Commands() {
-		if elsewhere.Name() == name {
-			return block.Errorf(block.Invalid, "unknown command %q; `%s` may be meant", name, elsewhere.CommandPath())
-		}
-	}
-	return block.Errorf(block.Invalid, "unknown command %q; see `%s --help`", name, cmd.CommandPath())
-}
-
-// meantFlag returns the flag that was probably meant instead of an unknown one: a flag whose name begins the
-// same way, or a long flag that was typed with a single dash.
-func meantFlag(cmd *cobra.Command, err error) string {
-	var unknown *pflag.NotExistError
-	if !errors.As(err, &unknown) {
-		return ""
-	}
-	typed, _, _ := strings.Cut(cmp.Or(unknown.GetSpecifiedShortnames(), unknown.GetSpecifiedName()), "=")
-	var meant []string
-	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		if len(typed) > 2 && (strings.HasPrefix(f.Name, typed) || strings.HasPrefix(typed, f.Name)) {
-			meant = append(meant, f.Name)
-		}
-	})
-	if len(meant) != 1 {
-		return ""
-	}
-	return meant[0]
-}
-
 // usageIsInvalid gives errors about arguments the kind Invalid, including those of commands that
 // only have subcommands.
 func usageIsInvalid(cmd *cobra.Command) {
-	cmd.SuggestFor = alsoCalled[cmd.Name()]
 	if cmd.HasSubCommands() && cmd.RunE == nil {
-		cmd.Args = cobra.ArbitraryArgs
+		cmd.Args, cmd.Annotations = cobra.ArbitraryArgs, map[string]string{groupOnly: "true"}
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				return unknownCommand(cmd, args[0])

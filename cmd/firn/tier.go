@@ -32,9 +32,9 @@ func (f *tierFlags) register(set *pflag.FlagSet) {
 	set.StringVar(&f.from, "tier-from", "",
 		"with a new --tier: copy the cold data of this cluster from the object store at `URL`, which stays as it is")
 	set.Var(&f.keep, "tier-keep",
-		"keep objects for this `TIME` after they are no longer needed, so that backups of the disks up to that age still find their cold data")
+		"keep objects for this `TIME` after they are no longer needed, so that backups of the disks up to that age still find their cold data; m is minutes, mo months")
 	set.Var(&f.after, "tier-after",
-		"move data not written for this `TIME` there: 12h, 7d, 4w; never: only by 'firn tier now'")
+		"move data not written for this `TIME` there: 30min, 12h, 7d, 4w, 6mo; never: only by 'firn tier now'")
 }
 
 // check refuses a malformed URL before anything is started.

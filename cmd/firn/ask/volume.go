@@ -111,6 +111,7 @@ func (c *Creation) Register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&c.quota, "quota", "none", "most that one copy of its data may take on the disks, as `SIZE`")
 	cmd.Flags().StringVar(&c.tier, "tier", "default",
 		"move data not written for this `TIME` to the object store: 30d, never or default (--tier-after)")
+	console.IgnoreSetting(cmd, "tier", `^$|[:/]`) // for a server, FIRN_TIER is the URL of the object store
 }
 
 // Request returns the request for a volume. Its errors are of kind Invalid.

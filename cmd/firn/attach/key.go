@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 )
 
@@ -71,7 +72,7 @@ func (k *keyFlags) read(ctx context.Context, volume string, stderr io.Writer) ([
 func (k *keyFlags) run(ctx context.Context, volume string, stderr io.Writer) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", k.command)
 	cmd.Env = append(os.Environ(), "FIRN_VOLUME="+volume)
-	cmd.Stdin, cmd.Stderr = os.Stdin, stderr
+	cmd.Stdin, cmd.Stderr = os.Stdin, console.Unguarded(stderr)
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()

@@ -3,15 +3,18 @@ package console
 import (
 	"fmt"
 	"math"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/spf13/pflag"
 
 	"firn.io/firn/internal/block"
 )
 
 // Age is a flag value: how long data must go unwritten to become cold. It accepts the syntax of
-// time.ParseDuration, a number of days or weeks, or "never".
+// time.ParseDuration, a number with one of timeUnits, or "never".
 type Age time.Duration
 
 const (
@@ -24,6 +27,78 @@ const (
 	minAge = Age(time.Minute)
 )
 
+// timeUnits holds the units that time.ParseDuration lacks. Those of three letters or more may end in s.
+var timeUnits = map[string]time.Duration{
+	"sec": time.Second, "second": time.Second, "min": time.Minute, "minute": time.Minute, "hour": time.Hour,
+	"d": day, "day": day, "w": 7 * day, "week": 7 * day, "mo": 30 * day, "month": 30 * day,
+	"y": 365 * day, "year": 365 * day,
+}
+
+var numberAndUnit = regexp.MustCompile(`^([-+]?[0-9.]+) *([a-z]{3,}?|[a-z]{1,2}\b)s?$`)
+
+// parseTime parses a length of time in lower case. The unit m is minutes.
+func parseTime(text string) (time.Duration, error) {
+	m := numberAndUnit.FindStringSubmatch(text)
+	if m == nil {
+		return time.ParseDuration(text)
+	}
+	length, ok := timeUnits[m[2]]
+	if !ok {
+		return time.ParseDuration(m[1] + strings.TrimLeft(text[len(m[1]):], " "))
+	}
+	n, err := strconv.ParseFloat(m[1], 64)
+	if err == nil && math.Abs(n) >= float64(math.MaxInt64/length) {
+		err = strconv.ErrRange
+	}
+	return time.Duration(n * float64(length)), err
+}
+
+var bareMinutes = regexp.MustCompile(`^([0-9.]+) *[mM]$`)
+
+// Minutes spells out a time such as 6m, which could be read as months. It returns "" for all other texts.
+func Minutes(text string) string {
+	switch m := bareMinutes.FindStringSubmatch(strings.TrimSpace(text)); {
+	case m == nil:
+		return ""
+	case m[1] == "1":
+		return "1 minute"
+	default:
+		return m[1] + " minutes"
+	}
+}
+
+// aged is the value of a flag that takes an Age. It remembers how that was written.
+type aged struct {
+	pflag.Value
+	written string
+}
+
+// takesAge reports whether f is an Age, or a string that the help calls TIME.
+func takesAge(f *pflag.Flag) bool {
+	_, age := f.Value.(interface{ isAge() })
+	name, _ := pflag.UnquoteUsage(f)
+	return age || name == "TIME" && f.Value.Type() == "string"
+}
+
+func (a *Age) isAge() {}
+
+// Set implements pflag.Value.
+func (a *aged) Set(text string) error {
+	a.written = strings.TrimSpace(text)
+	return a.Value.Set(text)
+}
+
+// minutesNote says what the value of f means, if it could be read as months.
+func minutesNote(f *pflag.Flag) string {
+	a, ok := f.Value.(*aged)
+	if !ok || Minutes(a.written) == "" {
+		return ""
+	}
+	number := strings.TrimRight(a.written, " mM")
+	return fmt.Sprintf("--%s %s is %s: write %smo for months, or %smin to leave no doubt", f.Name, a.written,
+		Minutes(a.written), number, number)
+}
+
 // Set implements pflag.Value.
 func (a *Age) Set(text string) error {
 	text = strings.ToLower(strings.TrimSpace(text))
@@ -31,20 +106,11 @@ func (a *Age) Set(text string) error {
 		*a = Never
 		return nil
 	}
-	d, err := time.ParseDuration(text)
-	for unit, length := range map[string]time.Duration{"d": day, "w": time.Duration(Week)} {
-		if number, ok := strings.CutSuffix(text, unit); ok {
-			var n float64
-			if n, err = strconv.ParseFloat(number, 64); err == nil && math.Abs(n) >= float64(math.MaxInt64/length) {
-				err = strconv.ErrRange
-			}
-			d = time.Duration(n * float64(length))
-		}
-	}
+	d, err := parseTime(text)
 	least := minAge
 	switch {
 	case err != nil:
-		return block.Errorf(block.Invalid, "%q is not a time; write it as 12h, 7d or 4w, or never", text)
+		return block.Errorf(block.Invalid, "%q is not a time; write it as 12h, 7d or 4w, 30min or 6mo, or never", text)
 	case d == 0:
 		return block.Errorf(block.Invalid,
 			"0 would move data that are still being written; write never to move data only by `firn tier now`, or give at least %v", &least)

@@ -2,10 +2,12 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/csv"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sort"
 	"strings"
 
@@ -16,66 +18,91 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// onlyFlag marks the flags given to FlagOnly.
-const onlyFlag = "firn_only_flag"
-
-// FlagOnly marks flags of cmd that Configure must not set. They must be given on the command line
-// each time: a flag that confirms a loss of data must not take effect because it was left in the
-// environment.
-func FlagOnly(cmd *cobra.Command, names ...string) {
-	for _, name := range names {
-		f := cmd.Flags().Lookup(name)
-		f.Annotations = map[string][]string{onlyFlag: {"true"}}
-	}
-}
-
 func environmentName(flag string) string {
 	return "FIRN_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
 // Configure sets the flags that the command line left out: from the environment (FIRN_NBD for
 // --nbd), otherwise from the file of --config, whose keys are flag names. One file may serve
-// several commands, so a key may be a flag of any command.
+// several commands, so a key may be a flag of any command. Flags of [FlagOnly] stay as they are.
 func Configure(cmd *cobra.Command, lookup func(string) (string, bool)) error {
 	path, _ := cmd.Flags().GetString("config")
 	if path == "" {
 		path, _ = lookup("FIRN_CONFIG")
-		path, _ = unquote(path)
+		path, _ = fromEnvFile(path)
 	}
-	var file map[string]yaml.Node
-	if path != "" {
-		text, err := ReadText(path)
-		if err != nil {
-			return block.Wrap(block.Invalid, err, "configuration")
-		}
-		if file, err = parseConfig(text); err != nil {
-			return block.Wrap(block.Invalid, err, "configuration %s%s", path, oddSpace(text))
-		}
-		known := map[string]bool{}
-		collectFlags(cmd.Root(), known)
-		if err := checkKeys(file, known); err != nil {
-			return block.Wrap(block.Invalid, err, "configuration %s", path)
-		}
+	file, err := readConfig(cmd.Root(), path)
+	if err != nil {
+		return err
 	}
-	var failed error
+	var notes []string
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if v, ok := file[f.Name]; ok && f.Changed {
 			tellOverruled(cmd, path, f, &v)
 		}
-		if failed != nil || f.Changed || f.Annotations[onlyFlag] != nil || f.Name == "config" || f.Name == "help" {
-			return
+		note := ""
+		switch {
+		case err != nil, f.Changed, f.Name == "config", f.Name == "help", f.Name == "version":
+		case f.Annotations[onlyFlag] != nil:
+			note, err = untyped(f, lookup, path, file)
+		default:
+			err = configure(cmd, f, lookup, path, file)
 		}
-		if text, ok := lookup(environmentName(f.Name)); ok {
-			if err := setFromEnvironment(cmd, f, text); err != nil {
-				failed = block.Errorf(block.Invalid, "environment %s: %s", environmentName(f.Name), Human(err))
-			}
-		} else if v, ok := file[f.Name]; ok {
-			if err := setFromFile(cmd, f, &v); err != nil {
-				failed = block.Errorf(block.Invalid, "configuration %s: %s: %s", path, f.Name, Human(err))
-			}
+		if note = cmp.Or(note, minutesNote(f)); note != "" {
+			notes = append(notes, note)
 		}
 	})
-	return failed
+	if json, _ := cmd.Flags().GetBool("json"); err == nil && !json {
+		for _, note := range notes {
+			fmt.Fprintf(cmd.ErrOrStderr(), "firn: %s\n", note)
+		}
+	}
+	return err
+}
+
+// maxQuoted limits the characters of an error that quotes from a file.
+const maxQuoted = 400
+
+// readConfig returns the values in the file at path, or none if path is empty.
+func readConfig(root *cobra.Command, path string) (map[string]yaml.Node, error) {
+	if path == "" {
+		return nil, nil
+	}
+	text, err := ReadText(path)
+	if err != nil {
+		return nil, block.Wrap(block.Invalid, err, "configuration")
+	}
+	file, err := parseConfig(text)
+	if err != nil {
+		return nil, block.Errorf(block.Invalid, "configuration %s%s: %s", path, oddSpace(text),
+			Cut(oneLine(err.Error()), maxQuoted))
+	}
+	known := map[string]bool{}
+	collectFlags(root, known)
+	if err := checkKeys(file, known); err != nil {
+		return nil, block.Wrap(block.Invalid, err, "configuration %s", path)
+	}
+	return file, nil
+}
+
+// configure sets one flag from the environment, or else from the file at path.
+func configure(cmd *cobra.Command, f *pflag.Flag, lookup func(string) (string, bool), path string,
+	file map[string]yaml.Node) error {
+	text, set := lookup(environmentName(f.Name))
+	if text, quoted := fromEnvFile(text); set && !ignored(f, text) {
+		if err := setFromEnvironment(cmd, f, text, quoted); err != nil {
+			return block.Errorf(block.Invalid, "environment %s: %s", environmentName(f.Name), Human(err))
+		}
+		return nil
+	}
+	v, set := file[f.Name]
+	if text, err := plain(&v); !set || err == nil && ignored(f, text) {
+		return nil
+	}
+	if err := setFromFile(cmd, f, &v); err != nil {
+		return block.Errorf(block.Invalid, "configuration %s: %s: %s", path, f.Name, Cut(Human(err), maxQuoted))
+	}
+	return nil
 }
 
 // tellOverruled warns if the command line overrides a value in a server's configuration file. The command
@@ -123,6 +150,9 @@ func oddSpace(text []byte) string {
 // parseConfig reads a map from flag names to values. It keeps the values as they are written,
 // because YAML's own types would turn the text 1.10 into 1.1, and 010 into 8.
 func parseConfig(text []byte) (file map[string]yaml.Node, err error) {
+	if len(text) > maxConfigBytes {
+		return nil, fmt.Errorf("it is larger than %s, so it is probably the wrong file", FormatSize(maxConfigBytes))
+	}
 	documents := yaml.NewDecoder(bytes.NewReader(text))
 	var shape, more yaml.Node
 	if err := documents.Decode(&shape); errors.Is(err, io.EOF) {
@@ -138,22 +168,28 @@ func parseConfig(text []byte) (file map[string]yaml.Node, err error) {
 	} else if root.Kind != yaml.MappingNode {
 		return nil, errors.New("it is not a list of flags, one a line, such as `nbd: 127.0.0.1:10809`")
 	}
-	var twice *yaml.TypeError
-	if err = shape.Decode(&file); errors.As(err, &twice) {
-		err = fmt.Errorf("%s; a flag that may be repeated takes a list, such as `volume: [a=1G, b=2G]`",
-			strings.Join(twice.Errors, ", "))
+	if err := new(expansion).check(&shape, 0); err != nil {
+		return nil, err
 	}
+	err = shape.Decode(&file)
 	return file, err
 }
 
-// checkKeys returns an error for keys that are not flags.
+// maxUnknownKeys is how many unknown keys an error names.
+const maxUnknownKeys = 5
+
+// checkKeys returns an error for keys that are not settings. known says for each flag whether it is one.
 func checkKeys(file map[string]yaml.Node, known map[string]bool) error {
 	var unknown []string
 	for key := range file {
-		if known[key] {
+		setting, flag := known[key]
+		if setting || flag && slices.Contains(toleratedKeys, key) {
 			continue
 		}
-		if meant := strings.ReplaceAll(strings.ToLower(strings.TrimLeft(key, "-")), "_", "-"); known[meant] {
+		meant := strings.ReplaceAll(strings.ToLower(strings.TrimLeft(key, "-")), "_", "-")
+		if key = Cut(oneLine(key), 80); flag {
+			key += " (it counts only on the command line)"
+		} else if known[meant] {
 			key += fmt.Sprintf(" (%s may be meant)", meant)
 		}
 		unknown = append(unknown, key)
@@ -162,15 +198,14 @@ func checkKeys(file map[string]yaml.Node, known map[string]bool) error {
 		return nil
 	}
 	sort.Strings(unknown)
+	if more := len(unknown) - maxUnknownKeys; more > 0 {
+		unknown = append(unknown[:maxUnknownKeys], fmt.Sprintf("and %d more", more))
+	}
 	return fmt.Errorf("unknown key %s; keys are the names of flags", strings.Join(unknown, ", "))
 }
 
 func collectFlags(cmd *cobra.Command, into map[string]bool) {
-	add := func(f *pflag.Flag) {
-		if f.Annotations[onlyFlag] == nil {
-			into[f.Name] = true
-		}
-	}
+	add := func(f *pflag.Flag) { into[f.Name] = into[f.Name] || f.Annotations[onlyFlag] == nil }
 	cmd.Flags().VisitAll(add)
 	cmd.PersistentFlags().VisitAll(add)
 	for _, sub := range cmd.Commands() {
@@ -181,18 +216,19 @@ func collectFlags(cmd *cobra.Command, into map[string]bool) {
 // errEmpty is the error for an empty value of a flag that needs one.
 var errEmpty = errors.New("it is empty: give it a value, or leave it out")
 
-// setFromEnvironment sets a flag from an environment variable. It strips enclosing quotes and Windows line
-// endings, which a container's env file leaves in the value.
-func setFromEnvironment(cmd *cobra.Command, f *pflag.Flag, text string) error {
-	text = strings.TrimRight(text, "\r\n")
-	inner, quoted := unquote(text)
+// setFromEnvironment sets a flag from an environment variable. quoted means that text was in quotes.
+func setFromEnvironment(cmd *cobra.Command, f *pflag.Flag, text string, quoted bool) error {
 	list, ok := f.Value.(pflag.SliceValue)
-	if !ok || inner == "" {
-		return setFlag(cmd, f, inner)
+	if !ok || text == "" {
+		return setFlag(cmd, f, text)
 	}
-	all, err := splitList(inner, quoted)
+	// Only the elements of a stringArray can contain commas.
+	all, err := splitList(text, quoted && f.Value.Type() == "stringArray")
 	if err != nil {
 		return err
+	}
+	for i := range all {
+		all[i] = trimBlanks(all[i])
 	}
 	f.Changed = true
 	return list.Replace(all)
@@ -294,20 +330,25 @@ func setFlag(cmd *cobra.Command, f *pflag.Flag, text string) error {
 	return cmd.Flags().Set(f.Name, text)
 }
 
-// spelled is a flag value that also accepts on and off for true and false. It reads numbers with
-// leading zeros as decimal.
+// spelled is a flag value that also accepts on and off for true and false, and the units of an Age for a
+// duration. It reads numbers with leading zeros as decimal.
 type spelled struct{ pflag.Value }
 
 // Set implements pflag.Value.
 func (s spelled) Set(text string) error {
-	if s.Type() == "bool" {
+	switch digits := strings.TrimLeft(text, "0"); {
+	case s.Type() == "bool":
 		switch strings.ToLower(text) {
 		case "on", "yes":
 			text = "true"
 		case "off", "no":
 			text = "false"
 		}
-	} else if digits := strings.TrimLeft(text, "0"); digits != text {
+	case s.Type() == "duration":
+		if d, err := parseTime(text); err == nil {
+			text = d.String()
+		}
+	case digits != text:
 		if text = digits; digits == "" || digits[0] < '0' || digits[0] > '9' {
 			text = "0" + digits
 		}
@@ -315,13 +356,34 @@ func (s spelled) Set(text string) error {
 	return s.Value.Set(text)
 }
 
-// Spell makes the boolean flags of cmd and its subcommands accept on, off, yes and no, and makes their integer
-// flags read numbers with leading zeros as decimal.
+// addresses is the value of a flag that takes a list separated by commas. It drops blanks around the elements.
+type addresses struct {
+	pflag.Value
+	pflag.SliceValue
+}
+
+// Set implements pflag.Value.
+func (a addresses) Set(text string) error {
+	if err := a.Value.Set(text); err != nil {
+		return err
+	}
+	return a.Replace(elements(strings.Join(a.GetSlice(), ",")))
+}
+
+// Spell makes the flags of cmd and its subcommands accept what people write: on, off, yes and no for switches,
+// decimal numbers with leading zeros, days for durations, and blanks in lists. It also lets Configure say what an
+// Age such as 6m means.
 func Spell(cmd *cobra.Command) {
 	wrap := func(f *pflag.Flag) {
-		_, list := f.Value.(pflag.SliceValue)
-		if t := strings.TrimPrefix(f.Value.Type(), "u"); !list && (t == "bool" || strings.HasPrefix(t, "int")) {
+		list, isList := f.Value.(pflag.SliceValue)
+		switch t := strings.TrimPrefix(f.Value.Type(), "u"); {
+		case t == "stringSlice" && isList:
+			f.Value = addresses{f.Value, list}
+		case isList:
+		case t == "bool", t == "duration", strings.HasPrefix(t, "int"):
 			f.Value = spelled{f.Value}
+		case takesAge(f):
+			f.Value = &aged{Value: f.Value}
 		}
 	}
 	cmd.Flags().VisitAll(wrap)

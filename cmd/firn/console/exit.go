@@ -81,7 +81,7 @@ func FromStatus(err error, addr string) error {
 	st := status.Convert(err)
 	for _, d := range st.Details() {
 		if k, ok := d.(*clusterpb.ErrorKind); ok {
-			return block.Errorf(block.Kind(k.Kind), "%s", st.Message())
+			return block.Errorf(block.Kind(k.Kind), "%s", oneLine(st.Message()))
 		}
 	}
 	switch st.Code() {

@@ -6,7 +6,6 @@ package console
 import (
 	"bufio"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -54,12 +53,10 @@ func (c *Console) Print(v any, text func(w io.Writer)) error {
 	if !c.JSON {
 		out := bufio.NewWriter(c.Out) // a tabwriter writes each cell by itself
 		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-		text(w)
+		text(guarded{w})
 		return errors.Join(w.Flush(), out.Flush())
 	}
-	e := json.NewEncoder(c.Out)
-	e.SetIndent("", "  ")
-	return e.Encode(v)
+	return writeJSON(c.Out, v)
 }
 
 // errorView is an error as --json writes it to standard error. Exit is the exit code, and Kind is the name of
@@ -86,13 +83,11 @@ func (c *Console) Complain(err error) {
 		return
 	}
 	if !c.JSON {
-		fmt.Fprintf(c.Err, "firn: %v\n", err)
+		fmt.Fprintf(guarded{c.Err}, "firn: %v\n", err)
 		return
 	}
-	e := json.NewEncoder(c.Err)
-	e.SetIndent("", "  ")
 	// If standard error cannot be written, there is nowhere to report it.
-	_ = e.Encode(errorView{err.Error(), block.KindOf(err).String(), ExitCode(err)})
+	_ = writeJSON(c.Err, errorView{err.Error(), block.KindOf(err).String(), ExitCode(err)})
 }
 
 // progressAfter is how long an operation may take before progress is shown.
@@ -113,13 +108,13 @@ func (c *Console) Waiting(ctx context.Context, what string, fn func(context.Cont
 		select {
 		case err := <-done:
 			if shown {
-				fmt.Fprint(c.Err, "\r\x1b[K")
+				c.Progress("")
 			}
 			return err
 		case <-tick.C:
 			if passed := time.Since(start); passed >= progressAfter {
 				shown = true
-				fmt.Fprintf(c.Err, "\r%s, %d s so far\x1b[K", what, int(passed.Seconds()))
+				c.Progress(fmt.Sprintf("%s, %d s so far", what, int(passed.Seconds())))
 			}
 		}
 	}
@@ -129,7 +124,7 @@ func (c *Console) Waiting(ctx context.Context, what string, fn func(context.Cont
 // clears it.
 func (c *Console) Progress(line string) {
 	if c.terminal {
-		fmt.Fprintf(c.Err, "\r%s\x1b[K", line)
+		fmt.Fprintf(Unguarded(c.Err), "\r%s\x1b[K", oneLine(line))
 	}
 }
 
@@ -145,7 +140,7 @@ func Left(passed time.Duration, done, all int64) time.Duration {
 // Notice shows a line that stays on a terminal, above the progress.
 func (c *Console) Notice(line string) {
 	if c.terminal {
-		fmt.Fprintf(c.Err, "\r%s\x1b[K\n", line)
+		fmt.Fprintf(Unguarded(c.Err), "\r%s\x1b[K\n", oneLine(line))
 	}
 }
 

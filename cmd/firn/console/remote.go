@@ -79,7 +79,8 @@ func (r *Remote) Reach(ctx context.Context, fn func(context.Context, *grpc.Clien
 	if err != nil {
 		return err
 	}
-	conn, err := grpc.NewClient(r.addr, grpc.WithTransportCredentials(creds), grpc.WithNoProxy(), LongAnswers())
+	conn, err := grpc.NewClient(r.addr, grpc.WithTransportCredentials(creds), grpc.WithNoProxy(), LongAnswers(),
+		grpc.WithUnaryInterceptor(plainAnswers))
 	if err != nil {
 		return block.Wrap(block.Invalid, err, "API address %q", r.addr)
 	}

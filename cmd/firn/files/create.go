@@ -91,7 +91,7 @@ An existing volume is never formatted.
 	}
 	volume.Register(cmd)
 	filling.Register(cmd)
-	cmd.Flags().StringVar(&schedule, "snapshots", defaultSchedule,
+	console.ListVar(cmd.Flags(), &schedule, "snapshots", defaultSchedule,
 		"how many snapshots to keep in the folder "+pastFolder+": hourly, daily, weekly and monthly ones, or none")
 	return cmd
 }

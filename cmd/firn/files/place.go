@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/nbd/attach"
@@ -148,7 +149,7 @@ func unmount(target string) error {
 // file. The returned stop function tells it to sweep now, and waits for it to exit.
 func (p place) startSweeper(lock *os.File, stderr io.Writer) (stop func() error, err error) {
 	cmd := role.Self("fs", "sweep", string(p))
-	cmd.Stderr, cmd.ExtraFiles = stderr, []*os.File{lock}
+	cmd.Stderr, cmd.ExtraFiles = console.Unguarded(stderr), []*os.File{lock}
 	// The sweeper learns of this process's death in two ways: its standard input closes, and it gets a signal. Both
 	// are needed. The pipe stays open as long as a thread of this process is blocked on the device. The signal is
 	// sent even then, but is lost if the sweeper is still starting.

@@ -39,7 +39,7 @@ type EtcdFlags struct {
 
 // Register adds the flags to f.
 func (e *EtcdFlags) Register(f *pflag.FlagSet) {
-	f.StringVar(&e.Endpoints, "etcd", "", "etcd endpoints, separated by commas")
+	console.ListVar(f, &e.Endpoints, "etcd", "", "etcd endpoints, separated by commas; may be repeated")
 	f.StringVar(&e.tls.CA, "etcd-cacert", "", "PEM authorities of etcd's certificate (default: the system's)")
 	f.StringVar(&e.tls.Cert, "etcd-cert", "", "PEM certificate to show to etcd")
 	f.StringVar(&e.tls.Key, "etcd-key", "", "PEM key of --etcd-cert")

@@ -1,0 +1,111 @@
+package console
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"gopkg.in/yaml.v3"
+
+	"firn.io/firn/internal/block"
+)
+
+// Annotations of flags.
+const (
+	// onlyFlag marks the flags given to FlagOnly.
+	onlyFlag = "firn_only_flag"
+	// notOurs holds the pattern given to IgnoreSetting.
+	notOurs = "firn_not_ours"
+)
+
+func annotate(f *pflag.Flag, key, value string) {
+	if f.Annotations == nil {
+		f.Annotations = map[string][]string{}
+	}
+	f.Annotations[key] = []string{value}
+}
+
+// FlagOnly marks flags of cmd that Configure must not set. They must be given on the command line
+// each time: a flag that confirms a loss of data must not take effect because it was left in the
+// environment (O2).
+func FlagOnly(cmd *cobra.Command, names ...string) {
+	for _, name := range names {
+		annotate(cmd.Flag(name), onlyFlag, "true")
+	}
+}
+
+// IgnoreSetting makes Configure pass over the values that match pattern, for one flag of cmd. They are meant for
+// another command's flag of the same name.
+func IgnoreSetting(cmd *cobra.Command, name, pattern string) {
+	annotate(cmd.Flag(name), notOurs, pattern)
+}
+
+func ignored(f *pflag.Flag, text string) bool {
+	pattern := f.Annotations[notOurs]
+	return pattern != nil && regexp.MustCompile(pattern[0]).MatchString(text)
+}
+
+// toleratedKeys were settings in earlier releases, so a file that servers read may have them. They have no
+// effect.
+var toleratedKeys = []string{"dry-run", "expendable", "force", "undo"}
+
+// untyped handles a switch that counts only on the command line, if the environment or the file turns it on. It
+// returns a note that this has no effect. For --dry-run it returns an error: whoever set it expects that nothing
+// changes, and a script that does not know of it expects the change.
+func untyped(f *pflag.Flag, lookup func(string) (string, bool), path string, file map[string]yaml.Node) (string, error) {
+	text, set := lookup(environmentName(f.Name))
+	source := environmentName(f.Name)
+	if v, ok := file[f.Name]; ok && !set {
+		text, _ = plain(&v) // what is no plain value turns nothing on
+		source = path + ": " + f.Name
+	}
+	text, _ = fromEnvFile(text)
+	switch on := slices.Contains([]string{"true", "t", "1", "on", "yes"}, strings.ToLower(text)); {
+	case !on || f.Value.Type() != "bool":
+		return "", nil
+	case f.Name == "dry-run":
+		return "", block.Errorf(block.Invalid,
+			"nothing was done: %s is set, but --dry-run counts only on the command line; add --dry-run or --dry-run=false",
+			source)
+	}
+	return fmt.Sprintf("%s has no effect: --%s counts only on the command line", source, f.Name), nil
+}
+
+// blank reports whether r is white space, or one of the invisible characters that editors and web pages add.
+func blank(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' || r == '\u200b' }
+
+// trimBlanks takes the blanks off a value, unless they belong to the name of a file or folder that exists:
+// data may be in it.
+func trimBlanks(text string) string {
+	trimmed := strings.TrimFunc(text, blank)
+	if trimmed != text && trimmed != "" {
+		if _, err := os.Lstat(strings.TrimPrefix(text, "file://")); err == nil {
+			return text
+		}
+	}
+	return trimmed
+}
+
+// fromEnvFile returns a value without what env files leave around it: blanks, Windows line endings, and a pair
+// of quotes. It reports whether there were quotes.
+func fromEnvFile(text string) (value string, quoted bool) {
+	value, quoted = unquote(trimBlanks(strings.TrimRight(text, "\r\n")))
+	return trimBlanks(value), quoted
+}
+
+// PlainURLs returns args, with the URLs of object stores among them cleaned like values from the environment.
+// Services and cron jobs pass them on from env files.
+func PlainURLs(args []string) []string {
+	out := append([]string{}, args...)
+	for i, arg := range out {
+		if value, _ := fromEnvFile(arg); strings.HasPrefix(value, "file://") || strings.HasPrefix(value, "s3://") {
+			out[i] = value
+		}
+	}
+	return out
+}
