@@ -22,7 +22,7 @@ type history struct {
 
 // isBad reports whether err means that an object is unusable, as opposed to a failure of the store.
 func isBad(err error) bool {
-	return errors.Is(err, block.Corrupt) || errors.Is(err, block.Unsupported) || errors.Is(err, block.NotFound) ||
+	return isDamage(err) || errors.Is(err, block.Unsupported) || errors.Is(err, tier.ErrUnreadable) ||
 		errors.Is(err, tier.ErrArchived)
 }
 

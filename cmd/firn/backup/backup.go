@@ -75,7 +75,7 @@ hours. --timeout bounds single requests, not the whole command.`,
 	cmd.Flags().BoolVar(&j.full, "full", false, "store everything again, for when older backups are damaged")
 	console.FlagOnly(cmd, "all", "full")
 	j.reach.Register(cmd)
-	cmd.AddCommand(list(r), verify(r), prune(r), dismiss(r))
+	cmd.AddCommand(list(r), verify(r), prune(r), remove(r), dismiss(r))
 	return cmd
 }
 

@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -95,81 +94,4 @@ func report(r *console.Remote, found []store.Verified, bad []error) error {
 			damaged, map[bool]string{true: "backup is", false: "backups are"}[damaged == 1])
 	}
 	return errors.Join(append(bad, err)...)
-}
-
-// prunedView is what `firn backup prune` has done, as --json shows it.
-type prunedView struct {
-	Removed        []backupView `json:"removed"`
-	DeletedObjects int          `json:"deleted_objects"`
-}
-
-func prune(r *console.Remote) *cobra.Command {
-	var text string
-	cmd := &cobra.Command{
-		Use: "prune URL --keep RULES", Short: "Remove old backups", Args: cobra.ExactArgs(1),
-		Long: `Remove old backups of all volumes in an object store. --keep 7d,4w,12m keeps the newest
-backup of each of the last 7 days that have one, of 4 weeks and of 12 months. Hours (h)
-and years (y) are possible, too. The newest backup of a volume always stays.
-
-Removed backups are no longer listed. Their data is deleted by the first prune that runs
-a day later or more, as far as no other backup needs it. Backups may run at the same time.
-The keys must be allowed to delete objects.`,
-		Example: "  firn backup prune s3://bucket/backups --keep 7d,4w,12m",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if text == "" {
-				return block.Errorf(block.Invalid, "say with --keep which backups stay, for example --keep 7d,4w,12m")
-			}
-			keep, err := store.ParseKeep(text)
-			if err != nil {
-				return err
-			}
-			s, err := store.Open(args[0], time.Now)
-			if err != nil {
-				return err
-			}
-			out := prunedView{Removed: []backupView{}}
-			err = r.Waiting(cmd.Context(), "removing old backups", func(ctx context.Context) error {
-				return out.prune(ctx, s, keep)
-			})
-			if err != nil {
-				return err
-			}
-			return r.Print(out, func(w io.Writer) {
-				for _, v := range out.Removed {
-					at, _ := time.Parse(time.RFC3339, v.Taken) // cannot fail: view formatted it
-					fmt.Fprintf(w, "removed %s of %s\n", v.Volume, at.Local().Format(minutes))
-				}
-				fmt.Fprintf(w, "deleted %d %s that no backup has needed for a day\n", out.DeletedObjects,
-					console.Plural(out.DeletedObjects, "object"))
-			})
-		},
-	}
-	cmd.Flags().StringVar(&text, "keep", "", "which backups stay, as `RULES` such as 7d,4w,12m")
-	console.FlagOnly(cmd, "keep")
-	return cmd
-}
-
-// prune removes the old backups of each volume.
-func (v *prunedView) prune(ctx context.Context, s *store.Store, keep store.Keep) error {
-	all, _, err := s.All(ctx) // s.Prune reports damaged backups
-	if err != nil {
-		return err
-	}
-	volumes, err := s.Volumes(ctx)
-	var failed []error
-	for _, id := range volumes {
-		done, err := s.Prune(ctx, id, keep)
-		if err != nil {
-			failed = append(failed, err)
-		}
-		for _, e := range done.Removed {
-			for _, m := range all {
-				if m.ID == e.ID {
-					v.Removed = append(v.Removed, view(m))
-				}
-			}
-		}
-		v.DeletedObjects += done.Deleted
-	}
-	return errors.Join(append(failed, err)...)
 }
