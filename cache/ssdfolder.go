@@ -33,7 +33,19 @@ func claim(fs vfs.FS, dir string) (io.Closer, error) {
 			return nil, err
 		}
 	}
+	conceal(fs, dir)
 	return vfs.Lock(fs, dir)
+}
+
+// conceal keeps other users from the files of a cache that an older build has made. Errors are left to
+// opening these files, since a file system without permissions can hold a cache, too.
+func conceal(fs vfs.FS, dir string) {
+	names, _ := fs.List(dir)
+	for _, name := range names {
+		if isSlots(name) || isLeftOver(name) || name == indexName {
+			_ = vfs.Conceal(fs, path.Join(dir, name))
+		}
+	}
 }
 
 func isMarked(fs vfs.FS, dir string) (bool, error) {

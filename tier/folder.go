@@ -10,6 +10,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -31,13 +32,15 @@ type folder struct {
 	fs    vfs.FS
 	dir   string
 	calls chan struct{}
+	// concealed is set once conceal has run.
+	concealed atomic.Bool
 }
 
 // NewFolder returns the bucket in the folder dir. Only MakeFolder creates dir. The bucket never does: a missing
 // dir may mean that its disk is not mounted, and creating it would let cold data fill the file system that holds
 // the mount point.
 func NewFolder(fs vfs.FS, dir string) Bucket {
-	return &folder{fs, path.Clean(dir), make(chan struct{}, folderCalls)}
+	return &folder{fs: fs, dir: path.Clean(dir), calls: make(chan struct{}, folderCalls)}
 }
 
 // Heard implements Bucket.
@@ -146,6 +149,7 @@ func within[T any](ctx context.Context, f *folder, do func() (T, error)) (none T
 func (f *folder) Put(ctx context.Context, name string, p []byte) error {
 	file := path.Join(f.dir, name)
 	_, err := within(ctx, f, func() (struct{}, error) {
+		f.conceal()
 		err := vfs.WriteFileAtomic(f.fs, file, p)
 		if err != nil && block.KindOf(err) == block.NotFound {
 			if err = f.exists(); err == nil {

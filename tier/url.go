@@ -80,7 +80,7 @@ func openFolder(u *url.URL) (Bucket, error) {
 	case u.RawQuery != "" || u.Fragment != "":
 		return nil, malformed("a folder takes no ? or #; write %%3F or %%23 for those in its name")
 	}
-	return NewFolder(vfs.NewOS(), u.Path), nil
+	return NewFolder(vfs.NewShared(u.Path), u.Path), nil
 }
 
 func parseS3(u *url.URL) (c s3Config, err error) {

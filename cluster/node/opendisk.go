@@ -48,6 +48,9 @@ func (d *disk) open() error {
 	if err := d.identify(); err != nil {
 		return err
 	}
+	if err := errors.Join(seglog.Conceal(fs, dir), vfs.Conceal(fs, path.Join(dir, indexFolder))); err != nil {
+		d.logger().Warn("other users of this machine may be able to read the data", "folder", dir, "err", err)
+	}
 	if d.failed != nil {
 		return nil
 	}

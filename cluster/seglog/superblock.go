@@ -199,3 +199,6 @@ func Remembered(fs vfs.FS, dir string) (n Note, ok bool) {
 	n.Mounted = string(bytes.TrimSpace(rest)) == mountedLine
 	return n, err == nil
 }
+
+// Conceal keeps other users of the machine from the segments of the disk in dir.
+func Conceal(fs vfs.FS, dir string) error { return vfs.Conceal(fs, path.Join(dir, logFolder)) }

@@ -219,6 +219,11 @@ func (u *upFlags) open(ctx context.Context, c *console.Console, volumes []wanted
 	if err != nil {
 		return err
 	}
+	for _, name := range []string{"etcd", "ssd"} { // the cache may not be opened; nodes see to their own folders
+		if err := vfs.Conceal(disk, filepath.Join(u.data, name)); err != nil {
+			parts.Log.Warn("other users of this machine may be able to read the data", "folder", u.data, "err", err)
+		}
+	}
 	var etcd *embeddedEtcd
 	err = c.Waiting(ctx, "opening etcd", func(ctx context.Context) (err error) {
 		etcd, err = startEtcd(ctx, filepath.Join(u.data, "etcd"), etcdQuotaBytes, parts.Log, failed)

@@ -69,7 +69,7 @@ func (s *OS) Open(name string, f Flags, c Class) (File, error) {
 		mode |= os.O_TRUNC
 	}
 	if f&Direct != 0 {
-		file, err := s.openFile(name, mode|unix.O_DIRECT, 0o644)
+		file, err := s.openFile(name, mode|unix.O_DIRECT, fileMode)
 		if err == nil {
 			return s.direct(file, c)
 		}
@@ -79,7 +79,7 @@ func (s *OS) Open(name string, f Flags, c Class) (File, error) {
 		// The failed call may have created the file.
 		mode &^= os.O_EXCL
 	}
-	file, err := s.openFile(name, mode, 0o644)
+	file, err := s.openFile(name, mode, fileMode)
 	if err != nil {
 		return nil, fail(err, "open", name)
 	}
@@ -198,7 +198,7 @@ func (s *OS) MkdirAll(dir string) error {
 			return err
 		}
 	}
-	err := s.in(dir, func(d int, rel string) error { return unix.Mkdirat(d, rel, 0o755) })
+	err := s.in(dir, func(d int, rel string) error { return unix.Mkdirat(d, rel, folderMode) })
 	if err != nil && !errors.Is(err, iofs.ErrExist) {
 		return fail(err, "make folder", dir)
 	}
@@ -236,7 +236,7 @@ func (s *OS) Stat(name string) (Info, error) {
 // Lock implements FS with flock. The lock ends with the process, and also excludes other holders in
 // the same process.
 func (s *OS) Lock(name string) (io.Closer, error) {
-	f, err := s.openFile(name, os.O_RDWR|os.O_CREATE, 0o644)
+	f, err := s.openFile(name, os.O_RDWR|os.O_CREATE, fileMode)
 	if err != nil {
 		return nil, fail(err, "open lock", name)
 	}

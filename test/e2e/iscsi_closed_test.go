@@ -43,7 +43,7 @@ func TestCopiesStayClosed(t *testing.T) {
 
 	s.Command("volume", "flatten", "early")
 	s.Command("volume", "rename", "early", "flat")
-	s.Command("volume", "rm", "flat")
+	s.Command("volume", "rm", "flat", "--yes")
 	s.Command("trash", "restore", "flat")
 	closed(s, "flat")
 
