@@ -3,6 +3,7 @@ package files
 import (
 	"bufio"
 	"encoding/binary"
+	"errors"
 	"net"
 	"slices"
 )
@@ -42,10 +43,12 @@ const (
 	callBufferBytes = 16 << 10
 )
 
-// committing is the connection of a client. Reads return its calls, with a COMMIT added where needed.
+// committing is the connection of a client. Reads return its calls, with a COMMIT added where needed,
+// and without those of other programs than NFS, which it refuses.
 type committing struct {
 	net.Conn
-	in *bufio.Reader
+	in  *bufio.Reader
+	out replies
 	// changed holds the unread part of a call to which a COMMIT was added. left is the number of unread bytes in a
 	// fragment that is passed through unchanged.
 	changed []byte
@@ -55,11 +58,13 @@ type committing struct {
 }
 
 func addCommits(client net.Conn) *committing {
-	return &committing{Conn: client, in: bufio.NewReaderSize(client, callBufferBytes)}
+	return &committing{Conn: client, in: bufio.NewReaderSize(client, callBufferBytes), out: replies{client: client}}
 }
 
+func (c *committing) Write(p []byte) (int, error) { return c.out.Write(p) }
+
 func (c *committing) Read(p []byte) (int, error) {
-	if len(c.changed) == 0 && c.left == 0 {
+	for len(c.changed) == 0 && c.left == 0 {
 		if err := c.nextFragment(); err != nil {
 			return 0, err
 		}
@@ -85,6 +90,10 @@ func (c *committing) nextFragment() error {
 		record, err := c.in.Peek(int(size))
 		if err != nil {
 			return err
+		}
+		if reply := refusal(record); reply != nil {
+			_, err = c.in.Discard(len(record))
+			return errors.Join(err, c.out.insert(reply))
 		}
 		if c.changed = withCommit(record); c.changed != nil {
 			_, err = c.in.Discard(len(record))

@@ -73,19 +73,22 @@ func TestWhichCallsGetACommit(t *testing.T) {
 }
 
 // FuzzCalls checks that a stream is passed on in the same way however it arrives, and that only what is
-// incomplete at its end is missing.
+// refused, or incomplete at its end, is missing.
 func FuzzCalls(f *testing.F) {
 	f.Add(punch)
+	f.Add(slices.Concat(localIO, punch))
 	f.Add(setattr(1<<4, 4000))
 	f.Add(slices.Concat(fragment(0, punch), punch, punch[:40]))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		out, _ := io.ReadAll(addCommits(sending{r: bytes.NewReader(in)}))
-		slowly, _ := io.ReadAll(addCommits(sending{r: iotest.OneByteReader(bytes.NewReader(in))}))
-		if !bytes.Equal(out, slowly) || len(out) <= len(in)-maxCallBytes {
+		client := &talking{r: bytes.NewReader(in)}
+		out, _ := io.ReadAll(addCommits(client))
+		slowly, _ := io.ReadAll(addCommits(&talking{r: iotest.OneByteReader(bytes.NewReader(in))}))
+		refused := client.got.Len() / len(unavailable)
+		if !bytes.Equal(out, slowly) || len(out) <= len(in)-(1+refused)*maxCallBytes {
 			t.Fatalf("%d bytes became %d, and %d if they arrive one by one", len(in), len(out), len(slowly))
 		}
 		mayZero := bytes.Contains(in, words(opDeallocate)) || bytes.Contains(in, words(opSetattr))
-		if !mayZero && !bytes.HasPrefix(in, out) {
+		if !mayZero && refused == 0 && !bytes.HasPrefix(in, out) {
 			t.Fatal("a stream of other calls was changed")
 		}
 	})

@@ -126,11 +126,23 @@ func format(ctx context.Context, bytes int64) (image.Source, error) {
 			"%s cannot hold a sparse file of %s; set TMPDIR to a folder on XFS or tmpfs", os.TempDir(),
 			console.FormatSize(bytes)), f.Close())
 	}
+	options, err := XFSOptions(ctx, f.Name())
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
 	// Sectors of 4 KiB work with both logical block sizes of volumes. They also keep XFS from writing partial
 	// blocks to its log, which would be extra work for the gateway.
-	out, err := exec.CommandContext(ctx, mkfs, "-q", "-K", "-L", label, "-s", "size=4096", f.Name()).CombinedOutput()
+	options = append(options, "-q", "-K", "-L", label, "-s", "size=4096", f.Name())
+	out, err := exec.CommandContext(ctx, mkfs, options...).CombinedOutput()
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("mkfs.xfs failed in %s: %s", os.TempDir(), said(out, err)), f.Close())
+	}
+	var head [512]byte
+	if _, err = f.ReadAt(head[:], 0); err == nil {
+		err = checkFeatures(head)
+	}
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
 	}
 	return image.OpenRaw(f)
 }

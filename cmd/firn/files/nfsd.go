@@ -35,6 +35,7 @@ const (
 	nfsThreads = 32
 	// nfsBlockBytes is the largest read or write. It must be the same on all servers, because clients keep the
 	// limit that their first server gave them. The kernel's default would depend on the machine's memory.
+	// The kernel has one value for all its servers.
 	nfsBlockBytes = 1 << 20
 	// nfsAddr is where the NFS server listens, in a network namespace that has nothing but loopback.
 	nfsAddr = "127.0.0.1:2049"
@@ -186,6 +187,11 @@ func (n *nfsd) configure() error {
 		return err
 	}
 	defer socket.Close()
+	// Up to Linux 6.13, the server otherwise closes its oldest connection beyond (threads + 3) * 20. Later
+	// kernels have neither that limit nor this file.
+	if err := tell(p.control("max_connections"), maxConnections); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
 	for _, setting := range []struct {
 		path string
 		line any

@@ -180,7 +180,7 @@ func (p *past) show(ctx context.Context, one *clusterpb.Snapshot) (err error) {
 	}
 	data := filepath.Join(whole, dataFolder)
 	if _, err = os.Stat(data); errors.Is(err, fs.ErrNotExist) { // the snapshot predates the first server
-		err = os.Mkdir(s.path, 0o755)
+		err = errors.Join(os.Mkdir(s.path, 0o755), os.Chmod(s.path, 0o755)) // whatever the umask is
 	} else if err = mount(data, s.path, "", unix.MS_BIND, ""); err == nil {
 		err = p.nfs.export(s.path, s.fsid)
 	}

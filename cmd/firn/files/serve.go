@@ -281,7 +281,7 @@ func (s *server) mount(d *attach.Device) (bytes int64, err error) {
 	// wsync: the kernel's NFS server does not commit changes to extended attributes, not even when a client calls
 	// fsync.
 	if err := mount(d.Path(), s.place.root(), "xfs", 0, "nouuid,wsync"); err != nil {
-		return 0, fmt.Errorf("%w; `dmesg` says why, and the volume must not be read-only", err)
+		return 0, mountFailed(err, head)
 	}
 	if err := os.Mkdir(s.place.data(), 0o755); err == nil {
 		err = os.Chmod(s.place.data(), 0o755) // whatever the umask is
