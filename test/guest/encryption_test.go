@@ -102,6 +102,18 @@ func encryptedAttach(t *testing.T, g *Guest, server *process.Role) {
 	g.Run("firn detach used")
 	g.refused(encrypt+"used", "holds data and has no LUKS header")
 
+	// The header turns into one without encryption after it was checked.
+	g.Run(`mkdir /tmp/late; cat > /tmp/late/cryptsetup << 'END'
+#!/bin/sh
+[ "$1" = open ] || exec /bin/cryptsetup "$@"
+for name; do device=$last last=$name; done
+exec /sbin/dmsetup create --noudevsync "$name" --table "0 2048 linear $device 8192"
+END
+		chmod +x /tmp/late/cryptsetup`)
+	server.Command("volume", "create", "changed", "16M")
+	g.refused("PATH=/tmp/late:$PATH "+encrypt+"changed", "a data segment without a cipher")
+	g.until("the end of its mapping", "! ls /sys/block | grep dm-")
+
 	// The process dies between the header and the end of the format.
 	g.Run(`mkdir /tmp/dying; printf '#!/bin/sh\n/bin/cryptsetup "$@"; kill -9 $PPID\n' > /tmp/dying/cryptsetup
 		chmod +x /tmp/dying/cryptsetup`)

@@ -125,11 +125,17 @@ func (a *attachment) unlock(ctx context.Context, d *attach.Device, m mapping) er
 				return err
 			}
 		}
+		if err := checkHeader(ctx, d.Path(), volume); err != nil {
+			return err
+		}
 		if err := m.open(ctx, d.Path(), key); errors.Is(err, errWrongKey) {
 			return wrongKey(volume, key)
 		} else if err != nil {
 			return err
 		}
+	}
+	if err := m.check(volume); err != nil {
+		return err
 	}
 	if fresh {
 		return m.finishFormat(ctx)

@@ -202,10 +202,17 @@ var errWrongKey = errors.New("the key is wrong")
 
 // cryptsetup runs that program with key as its standard input.
 func cryptsetup(ctx context.Context, key []byte, args ...string) error {
+	_, err := cryptsetupOutput(ctx, key, args...)
+	return err
+}
+
+// cryptsetupOutput is like cryptsetup, and returns what the program has printed.
+func cryptsetupOutput(ctx context.Context, key []byte, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, "cryptsetup", args...)
-	cmd.Stdin = bytes.NewReader(key)
-	return interruptible(ctx, func() error {
-		out, err := cmd.CombinedOutput()
+	cmd.Stdin, cmd.Env = bytes.NewReader(key), append(os.Environ(), "LC_ALL=C")
+	var out []byte
+	err := interruptible(ctx, func() (err error) {
+		out, err = cmd.CombinedOutput()
 		var exit *exec.ExitError
 		switch {
 		case err == nil:
@@ -218,6 +225,10 @@ func cryptsetup(ctx context.Context, key []byte, args ...string) error {
 		}
 		return fmt.Errorf("cryptsetup %s: %w: %s", args[0], err, bytes.TrimSpace(out))
 	})
+	if err != nil { // after an interruption, out may still be written
+		return nil, err
+	}
+	return out, nil
 }
 
 // interruptible runs fn, but waits for it only until ctx ends. I/O to a device without a gateway cannot

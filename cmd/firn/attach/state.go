@@ -248,7 +248,11 @@ func (f attachFiles) link(v View) error {
 	if err := os.WriteFile(uevent, []byte("change"), 0); err != nil {
 		return err
 	}
-	if err := os.MkdirAll(linkDir, 0o755); err != nil {
+	if err := os.Mkdir(linkDir, 0o755); err == nil {
+		if err := os.Chmod(linkDir, 0o755); err != nil { // whatever the umask is
+			return err
+		}
+	} else if !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	if err := dropNames(linkDir, v.nbdDevice(), f.name); err != nil {
