@@ -113,6 +113,7 @@ func TestPackage(t *testing.T) {
 		t.Errorf("firn, firn-node and firn-gateway are\n%s", enabled)
 	}
 	h.run("systemd-analyze verify --man=no /lib/systemd/system/firn*.service; ls /usr/share/man/man1/firn-up.1.gz")
+	h.run("ls /etc/needrestart/conf.d/firn.conf /lib/systemd/system/firn-in-use@.target")
 	h.run("systemd-analyze security --offline=true --threshold=20 firn.service firn-node.service firn-gateway.service")
 	h.run("for s in /usr/share/bash-completion/completions/firn /var/lib/dpkg/info/firn.p*; do bash -n $s; done")
 

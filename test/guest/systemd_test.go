@@ -100,7 +100,7 @@ func systemdConfig(t testing.TB, ours ...string) Config {
 	for _, name := range stockUnits {
 		cfg.Files[units+name] = units + name
 	}
-	for _, name := range ours {
+	for _, name := range append(ours, "firn-boot.service", "firn-in-use@.target") {
 		cfg.Texts["/etc/systemd/system/"+name] = deployed(t, name)
 	}
 	return cfg
@@ -151,6 +151,7 @@ func TestReboot(t *testing.T) {
 	if out, _ := g.Try("dmesg | grep -iE 'recovery|EXT4-fs error|I/O error'"); out != "" {
 		t.Errorf("it was not unmounted in order:\n%s", out)
 	}
+	g.awaitUnit("firn-in-use@db.target")
 	// After a kill, systemd restarts the process, which takes over the device.
 	before := g.theAttached()
 	g.Run("systemctl kill -s KILL firn-attach@db.service")
@@ -240,10 +241,12 @@ func TestUnit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"After=firn-attach@db.service", "Requires=firn-attach@db.service",
-		"Before=remote-fs.target"} {
+	for _, want := range []string{"After=firn-attach@db.service", "Requires=firn-attach@db.service"} {
 		if !strings.Contains(string(mount), want+"\n") {
 			t.Errorf("the mount lacks %s:\n%s", want, mount)
 		}
+	}
+	if strings.Contains(string(mount), "Before=remote-fs.target") {
+		t.Errorf("logins wait for the mount:\n%s", mount)
 	}
 }
