@@ -91,7 +91,7 @@ func (f *nbdTLSFlags) access() (a nbdAccess, err error) {
 // name has rules of its own.
 func coverParts(allow map[string][]string) {
 	for volume, names := range maps.Clone(allow) {
-		if part := strings.ToLower(volume + image.PartEnd); allow[part] == nil {
+		if part := strings.ToLower(image.PartName(volume)); allow[part] == nil {
 			allow[part] = names
 		}
 	}

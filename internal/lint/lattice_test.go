@@ -123,7 +123,7 @@ var owners = map[string][]string{
 	"github.com/anishathalye/porcupine": {"test", "cluster", "gateway"},
 	"github.com/chromedp":               {"test"},
 	"github.com/allegro/bigcache":       {"cache"},
-	"github.com/klauspost/compress":     {"tier"},
+	"github.com/klauspost/compress":     {"tier", "cmd/firn/image"},
 	"github.com/minio/minio-go":         {"tier"},
 	"golang.org/x/crypto/x509roots":     {"tier"},
 	"gopkg.in/ini.v1":                   {"tier"},

@@ -35,6 +35,8 @@ type Options struct {
 	TLS *tls.Config
 	// Extended makes extended headers mandatory.
 	Extended bool
+	// PreferExtended asks for extended headers, but accepts a server that lacks them.
+	PreferExtended bool
 	// ExportName, if true, selects the export with NBD_OPT_EXPORT_NAME, as old clients do. The client also does
 	// that if the server does not support NBD_OPT_GO.
 	ExportName bool
@@ -373,11 +375,15 @@ func (c *Conn) enter(ctx context.Context, o Options) error {
 // structure asks for structured replies and for base:allocation.
 func (c *Conn) structure(o Options) error {
 	option, headers := wire.OptStructuredReply, wire.StructuredReplies
-	if o.Extended {
+	if o.Extended || o.PreferExtended {
 		option, headers = wire.OptExtendedHeaders, wire.ExtendedHeaders
 	}
 	if err := c.option(option, nil, nil); err != nil {
 		if isUnknown(err) && !o.Extended {
+			if o.PreferExtended {
+				o.PreferExtended = false
+				return c.structure(o)
+			}
 			return nil
 		}
 		return err

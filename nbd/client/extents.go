@@ -2,18 +2,26 @@ package client
 
 import (
 	"context"
+	"math"
 
 	"firn.io/firn/nbd/wire"
 )
 
-// statusBytes is how many bytes of the export one block status request covers.
-const statusBytes = 1 << 30
+// statusBytes is how many bytes of the export the first block status request covers. With extended headers, each
+// further request within a hole covers statusGrowth times as much.
+const (
+	statusBytes  = 1 << 30
+	statusGrowth = 16
+)
 
 // NextData returns the first range between off and size that may hold something other than zeros. If
 // there is none, the range is empty and begins at size.
 func (c *Conn) NextData(ctx context.Context, off, size int64) (from, to int64, err error) {
-	for off < size {
-		call := Call{Command: wire.CmdBlockStatus, Off: uint64(off), Bytes: uint64(min(statusBytes, size-off))}
+	for window := int64(statusBytes); off < size; {
+		call := Call{Command: wire.CmdBlockStatus, Off: uint64(off), Bytes: uint64(min(window, size-off))}
+		if c.headers == wire.ExtendedHeaders && window < math.MaxInt64/statusGrowth {
+			window *= statusGrowth
+		}
 		if err := c.Do(ctx, &call); err != nil {
 			return 0, 0, err
 		}

@@ -4,18 +4,25 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sort"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/tier"
 )
 
 // object reads and checks an object of a chunk.
-func (s *Store) object(ctx context.Context, v block.VolumeID, c block.Chunk, o Object) (out *tier.Object, err error) {
+func (s *Store) object(ctx context.Context, v block.VolumeID, c block.Chunk, o Object) (*tier.Object, error) {
+	return s.decoded(ctx, v, c, o, false)
+}
+
+// decoded is like object. If guessed is set, o comes from a listing, and has no CRC.
+func (s *Store) decoded(ctx context.Context, v block.VolumeID, c block.Chunk, o Object,
+	guessed bool) (out *tier.Object, err error) {
 	err = s.get(ctx, objectName(v, c, o.Backup), int(o.Bytes), func(p []byte) (err error) {
 		if out, err = tier.Decode(p); err != nil {
 			return err
 		}
-		if len(p) != int(o.Bytes) || footerCRC(p) != o.CRC || out.Volume != v || out.Chunk != c {
+		if len(p) != int(o.Bytes) || !guessed && footerCRC(p) != o.CRC || out.Volume != v || out.Chunk != c {
 			return block.Errorf(block.Corrupt, "this is another object than the backup has stored")
 		}
 		return nil
@@ -26,12 +33,19 @@ func (s *Store) object(ctx context.Context, v block.VolumeID, c block.Chunk, o O
 // content fills p with a chunk. The error is of kind Corrupt for a damaged object, NotFound for a
 // missing one.
 func (s *Store) content(ctx context.Context, v block.VolumeID, c block.Chunk, objects []Object, p []byte) error {
+	_, err := s.overlay(ctx, v, c, objects, false, p)
+	return err
+}
+
+// overlay is like content, and returns the blocks that the objects hold. It stops at the first object that it cannot
+// read, since that one may have replaced any block of the older ones. The blocks so far are right.
+func (s *Store) overlay(ctx context.Context, v block.VolumeID, c block.Chunk, objects []Object, guessed bool,
+	p []byte) (have bitmap, err error) {
 	clear(p)
-	var have bitmap
 	for _, o := range objects {
-		got, err := s.object(ctx, v, c, o)
+		got, err := s.decoded(ctx, v, c, o, guessed)
 		if err != nil {
-			return err
+			return have, err
 		}
 		data := got.Data
 		for _, r := range got.Runs {
@@ -44,7 +58,7 @@ func (s *Store) content(ctx context.Context, v block.VolumeID, c block.Chunk, ob
 			}
 		}
 	}
-	return nil
+	return have, nil
 }
 
 // Content reads the disk that a backup holds, from its beginning to its end. Its methods must not be
@@ -60,6 +74,8 @@ type Content struct {
 	// ahead holds the chunks that are being read ahead, in ascending order.
 	ahead []*fetch
 	free  [][]byte
+	// salvage is nil unless Salvage was called.
+	salvage *salvage
 }
 
 // fetch is a chunk that is being read.
@@ -92,13 +108,11 @@ func (c *Content) Size() int64 { return c.m.SizeBytes }
 // next returns the first chunk that has objects, starting the search at the given chunk, together with those
 // objects. The slice is nil if there is no such chunk.
 func (c *Content) next(ctx context.Context, from block.Chunk) (at block.Chunk, objects []Object, err error) {
-	for _, ref := range c.m.Tables {
-		if ref.Part < int(from)/PartChunks {
-			continue
-		}
+	first := sort.Search(len(c.m.Tables), func(i int) bool { return c.m.Tables[i].Part >= int(from)/PartChunks })
+	for _, ref := range c.m.Tables[first:] {
 		t, known := c.tables[ref.Part]
 		if !known {
-			if t, err = c.s.table(ctx, c.m, ref.Part); err != nil {
+			if t, err = c.table(ctx, ref); err != nil {
 				return 0, nil, err
 			}
 			for len(c.tables) > 1 {
@@ -174,10 +188,6 @@ func (c *Content) fetch(ctx context.Context, at block.Chunk) (*fetch, error) {
 	f := c.ahead[0]
 	select {
 	case <-f.done:
-		if f.err != nil && isDamage(f.err) {
-			return nil, block.Wrap(block.Corrupt, f.err,
-				"this backup is damaged, and `firn backup verify` tells which ones are good")
-		}
 		return f, f.err
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -193,8 +203,12 @@ func (c *Content) begin(at block.Chunk, objects []Object) {
 		f.data = make([]byte, block.ChunkBytes)
 	}
 	c.ahead = append(c.ahead, f)
+	var lostTable error
+	if c.salvage != nil {
+		lostTable = c.salvage.lost[int(at)/PartChunks]
+	}
 	go func() {
 		defer close(f.done)
-		f.err = c.s.content(c.ctx, c.m.Volume, at, objects, f.data)
+		f.err = c.read(at, objects, lostTable, f.data)
 	}()
 }

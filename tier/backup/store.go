@@ -65,6 +65,15 @@ func Open(address string, now func() time.Time) (*Store, error) {
 	return New(b, now, Pause), nil
 }
 
+// AsOf makes s read the store as it was at the given time, by the versions of its objects. Call it before s is used.
+func (s *Store) AsOf(at time.Time) error {
+	past, err := tier.AsOf(s.bucket, at)
+	if err == nil {
+		s.bucket = past
+	}
+	return err
+}
+
 // Pause waits for d. If ctx ends first, it returns ctx's error.
 func Pause(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)

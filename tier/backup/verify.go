@@ -33,15 +33,19 @@ func isDamage(err error) bool { return errors.Is(err, block.Corrupt) || errors.I
 // other error ends Verify.
 func (s *Store) Verify(ctx context.Context, all []*Manifest, progress func(done, all int64)) ([]Verified, error) {
 	out := make([]Verified, len(all))
-	last := 0
+	var withData []int // the parts for which a backup has a table
 	for i, m := range all {
 		out[i].Manifest = m
-		last = max(last, parts(m.SizeBytes))
+		for _, ref := range m.Tables {
+			withData = append(withData, ref.Part)
+		}
 	}
+	slices.Sort(withData)
+	withData = slices.Compact(withData)
 	var mu sync.Mutex
 	var done, total int64
 	for _, read := range []bool{false, true} {
-		for part := range last {
+		for _, part := range withData {
 			needed, err := s.needed(ctx, out, part, read)
 			if err != nil {
 				return nil, err
@@ -61,7 +65,7 @@ func (s *Store) Verify(ctx context.Context, all []*Manifest, progress func(done,
 				mu.Lock()
 				defer mu.Unlock()
 				if err != nil {
-					if !isDamage(err) {
+					if !isLost(err) {
 						return err
 					}
 					for _, i := range needed[o] {
@@ -86,8 +90,11 @@ func (s *Store) Verify(ctx context.Context, all []*Manifest, progress func(done,
 func (s *Store) needed(ctx context.Context, all []Verified, part int, note bool) (map[placed][]int, error) {
 	out := map[placed][]int{}
 	for i := range all {
+		if _, has := all[i].table(part); !has {
+			continue
+		}
 		t, err := s.table(ctx, all[i].Manifest, part)
-		if err != nil && !isDamage(err) {
+		if err != nil && !isLost(err) {
 			return nil, err
 		}
 		if err != nil && note {

@@ -53,7 +53,7 @@ hours. --timeout bounds single requests, not the whole command.`,
 			if len(args) > 1 && swapped(args[len(args)-1], args[0]) {
 				return block.Errorf(block.Invalid, "the volume comes first: firn backup VOLUME URL")
 			}
-			s, err := store.Open(args[len(args)-1], time.Now)
+			s, err := openStore(r, args[len(args)-1])
 			if err != nil {
 				return err
 			}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -30,7 +29,7 @@ func verify(r *console.Remote) *cobra.Command {
 would. No cluster is needed. Damaged backups are named, and the exit status is 11.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			frugal()
-			s, err := store.Open(args[0], time.Now)
+			s, err := openStore(r, args[0])
 			if err != nil {
 				return err
 			}

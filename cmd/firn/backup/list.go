@@ -62,7 +62,7 @@ cluster is needed. restore, verify and rm take the id of a backup in place of VO
 
 ` + urlHelp,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := store.Open(args[0], time.Now)
+			s, err := openStore(r, args[0])
 			if err != nil {
 				return err
 			}

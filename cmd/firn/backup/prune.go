@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -137,7 +136,7 @@ func (f *pruning) run(ctx context.Context, address string) error {
 	if err != nil {
 		return err
 	}
-	s, err := store.Open(address, time.Now)
+	s, err := openStore(f.Remote, address)
 	if err != nil {
 		return err
 	}

@@ -57,7 +57,7 @@ func (f *removing) run(ctx context.Context, address, volume string, words []stri
 	case f.force && !f.all:
 		return block.Errorf(block.Invalid, "--force goes only with --all")
 	}
-	s, err := store.Open(address, time.Now)
+	s, err := openStore(f.Remote, address)
 	if err != nil {
 		return err
 	}

@@ -2,9 +2,10 @@ package backup
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
+	"os"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,7 +21,9 @@ import (
 // restoring holds the flags of `firn restore`.
 type restoring struct {
 	*console.Remote
-	at, name, file string
+	at, asOf, name, file string
+	replicas             uint32
+	salvage              bool
 	image.Filling
 }
 
@@ -31,84 +34,140 @@ func Restore(r *console.Remote) *cobra.Command {
 		Use: "restore URL VOLUME", Short: "Make a volume from a backup", Args: cobra.ExactArgs(2),
 		Long: `Make a new volume from a backup: the newest one, or the newest by the date of --at. Any
 cluster will do, also an empty one. With --to, write a raw disk image instead, which
-needs no cluster.
+needs no cluster; --to - writes it to standard output.
 
 ` + urlHelp + `
 
-VOLUME is its name when the backup was made, or its UUID. The new volume is called
+VOLUME is its name when the backup was made, its UUID, or a backup's id. The new one is
 NAME.part until all data are durable, and then NAME. If the restore is interrupted,
 repeat the command with --resume: it continues with NAME.part, and writes only blocks
-that differ. An existing volume or file is never overwritten.`,
+that differ. An existing volume or file is never overwritten.
+
+With --salvage, a damaged backup is restored as far as possible. What is lost reads as
+zeros; those ranges are listed, and the exit status is 11.`,
 		Example: "  firn restore s3://bucket/backups vm1\n  firn restore s3://bucket/backups vm1 --at '2026-12-24 03:00' --name vm1-old\n  firn restore file:///mnt/backups vm1 --to vm1.raw",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			frugal()
+			if err := f.check(cmd); err != nil {
+				return err
+			}
 			return f.run(cmd.Context(), args[0], args[1])
 		},
 	}
 	r.Flags(cmd)
-	cmd.Flags().StringVar(&f.at, "at", "", "take the newest backup by that `DATE`, in local time: 2026-12-24 or '2026-12-24 03:00'")
+	cmd.Flags().StringVar(&f.at, "at", "", "take the newest backup by that `DATE`, such as 2026-12-24 or '2026-12-24 03:00', or the one with that id")
+	cmd.Flags().StringVar(&f.asOf, "as-of", "", "read a bucket with versioning as it was at that `DATE`")
+	cmd.Flags().Uint32Var(&f.replicas, "replicas", 0, "copies of the data: 1, 3 or 5 (default: as in the backup)")
+	cmd.Flags().BoolVar(&f.salvage, "salvage", false, "go past lost and damaged objects, and list the holes")
 	cmd.Flags().StringVar(&f.name, "name", "", "name of the new volume (default: that in the backup)")
-	cmd.Flags().StringVar(&f.file, "to", "", "write a raw disk image to this `FILE` instead")
+	cmd.Flags().StringVar(&f.file, "to", "", "write a raw disk image to this `FILE` instead; - is standard output")
 	f.Register(cmd)
-	console.FlagOnly(cmd, "at", "name", "to")
+	console.FlagOnly(cmd, "at", "as-of", "name", "to", "replicas", "salvage")
 	return cmd
 }
 
-// until returns the last second of the day or minute that date names, or the named second itself. For an
-// empty date it returns a time in the far future.
-func until(date string, zone *time.Location) (time.Time, error) {
-	if date == "" {
-		return time.Unix(1<<40, 0), nil
+// toPipe is the value of --to for standard output.
+const toPipe = "-"
+
+// check returns an error if the flags do not go together.
+func (f *restoring) check(cmd *cobra.Command) error {
+	given := cmd.Flags().Changed
+	switch {
+	case given("to") && f.file == "":
+		return block.Errorf(block.Invalid, "--to needs the name of a file, or - for standard output")
+	case f.file != "" && f.name != "":
+		return block.Errorf(block.Invalid, "--to writes a file, and --name names a volume: give one of them")
+	case f.file != "" && given("replicas"):
+		return block.Errorf(block.Invalid, "--to writes a file, and --replicas is for a volume: give one of them")
+	case given("replicas") && f.replicas != 1 && f.replicas != 3 && f.replicas != 5:
+		return block.Errorf(block.Invalid, "--replicas %d: use 1, 3 or 5", f.replicas)
+	case f.file == toPipe && f.Resume:
+		return block.Errorf(block.Invalid, "standard output cannot be resumed: leave --resume out, or name a file")
+	case f.file == toPipe && console.IsTerminal(os.Stdout):
+		return block.Errorf(block.Invalid, "standard output is a terminal: pipe the image to a program, or name a file")
 	}
-	for layout, length := range map[string]time.Duration{
-		time.DateOnly: 0, minutes: time.Minute, "2006-01-02T15:04": time.Minute,
-		time.DateTime: time.Second, "2006-01-02T15:04:05": time.Second, time.RFC3339: time.Second,
-	} {
-		if at, err := time.ParseInLocation(layout, date, zone); err == nil {
-			if layout == time.DateOnly { // a day has 23 or 25 hours when the clocks change
-				length = at.AddDate(0, 0, 1).Sub(at)
-			}
-			return at.Add(length - time.Second), nil
-		}
+	return image.CheckFileName(f.file)
+}
+
+// isID reports whether text can be a backup's id, whole or short.
+func isID(text string) bool {
+	const short = 8
+	return len(text) >= short && strings.Trim(strings.ToLower(text[:short]), "0123456789abcdef") == "" &&
+		strings.Trim(strings.ToLower(text), "0123456789abcdef-") == ""
+}
+
+// find returns the backup of a volume that --at names.
+func (f *restoring) find(ctx context.Context, s *store.Store, volume string) (*store.Manifest, error) {
+	by, err := until(f.at, time.Local)
+	if err == nil {
+		return s.Find(ctx, volume, by)
 	}
-	return time.Time{}, block.Errorf(block.Invalid, "--at %q is no date: write it as 2026-12-24 or '2026-12-24 03:00'", date)
+	if !isID(f.at) {
+		return nil, block.Wrap(block.Invalid, err, "--at")
+	}
+	all, err := s.Select(ctx, volume)
+	if err != nil {
+		return nil, err
+	}
+	found := slices.DeleteFunc(slices.Concat(all...), func(e store.Entry) bool { return !e.Is(f.at) })
+	if len(found) != 1 {
+		return nil, block.Errorf(block.NotFound,
+			"%d backups of %s have an id that begins with %s: `firn backup ls` shows the ids; a date is written as 2026-12-24",
+			len(found), volume, f.at)
+	}
+	return s.Find(ctx, found[0].ID.String(), found[0].Taken)
 }
 
 func (f *restoring) run(ctx context.Context, address, volume string) error {
-	by, err := until(f.at, time.Local)
-	if err != nil {
-		return err
-	}
-	if f.file != "" && f.name != "" {
-		return block.Errorf(block.Invalid, "--to writes a file, and --name names a volume: give one of them")
-	}
 	if swapped(address, volume) {
 		return block.Errorf(block.Invalid, "the URL comes first: firn restore URL VOLUME")
 	}
-	s, err := store.Open(address, time.Now)
+	s, err := openStore(f.Remote, address)
 	if err != nil {
 		return err
 	}
+	if f.asOf != "" {
+		then, err := until(f.asOf, time.Local)
+		if err == nil {
+			err = s.AsOf(then)
+		}
+		if err != nil {
+			return block.Wrap(block.Invalid, err, "--as-of")
+		}
+	}
 	var m *store.Manifest
 	err = f.Waiting(ctx, "looking for the backup", func(ctx context.Context) (err error) {
-		m, err = s.Find(ctx, volume, by)
+		m, err = f.find(ctx, s, volume)
 		return err
 	})
 	if err != nil {
 		return err
 	}
+	for _, warning := range m.Warnings {
+		fmt.Fprintln(f.Err, "firn:", warning)
+	}
 	from := s.Open(ctx, m)
 	defer from.Close()
-	taken := m.Taken.Local().Format(minutes)
+	if f.salvage {
+		from.Salvage()
+	}
+	taken := m.Taken.Local().Format(store.DateFormat)
+	if f.file == toPipe {
+		if err := image.ToPipe(ctx, f.Remote, from, os.Stdout); err != nil {
+			return err
+		}
+		aside := *f.Console
+		aside.Out = f.Err
+		return f.conclude(&aside, view(m), fmt.Sprintf("%s of %s to standard output: %s", m.Name, taken,
+			console.FormatSize(m.SizeBytes)), from.Holes())
+	}
 	if f.file != "" {
 		written, err := image.ToFile(ctx, f.Remote, from, f.file, f.Resume)
 		if err != nil {
 			return err
 		}
-		return f.Print(view(m), func(w io.Writer) {
-			fmt.Fprintf(w, "restored %s of %s to %s: %s, of which %s were written\n", m.Name, taken, f.file,
-				console.FormatSize(m.SizeBytes), console.FormatSize(written))
-		})
+		return f.conclude(f.Console, view(m), fmt.Sprintf("%s of %s to %s: %s, of which %s were written", m.Name, taken,
+			f.file, console.FormatSize(m.SizeBytes), console.FormatSize(written)), from.Holes())
 	}
 	name := m.Name
 	if f.name != "" {
@@ -120,60 +179,64 @@ func (f *restoring) run(ctx context.Context, address, volume string) error {
 	req := &clusterpb.CreateVolumeRequest{Name: name, SizeBytes: m.SizeBytes, BlockSize: m.Settings.BlockSize,
 		TierAfterSeconds: m.Settings.TierAfterSeconds}
 	req.Origin = &clusterpb.Origin{VolumeId: m.Volume.String(), Closed: m.Settings.Closed}
-	if req.Replicas, err = f.replicas(ctx, m); err != nil {
+	if req.Replicas, err = f.replicasFor(ctx, m); err != nil {
 		return err
 	}
+	f.Original = m.Volume.String()
+	f.Settle = func(ctx context.Context, v *clusterpb.Volume) error { return f.settle(ctx, v, m.Settings) }
 	v, written, err := f.Run(ctx, f.Remote, from, req)
 	if err != nil {
 		return err
 	}
-	if v, err = f.settle(ctx, v, m.Settings); err != nil {
-		return block.Errorf(block.KindOf(err),
-			"volume %s is restored, but not all of its settings (`firn volume set`): %v", name, err)
-	}
-	return f.Print(ask.JSON(v), func(w io.Writer) {
-		fmt.Fprintf(w, "restored %s of %s: %s, of which %s were written, %d %s\n", v.Name, taken,
-			console.FormatSize(v.SizeBytes), console.FormatSize(written), v.Replicas,
-			console.Plural(int(v.Replicas), "replica"))
-	})
+	return f.conclude(f.Console, ask.JSON(v), fmt.Sprintf("%s of %s: %s, of which %s were written, %d %s", v.Name, taken,
+		console.FormatSize(v.SizeBytes), console.FormatSize(written), v.Replicas,
+		console.Plural(int(v.Replicas), "replica")), from.Holes())
 }
 
-// replicas returns the new volume's replica count: the original's, or 0 for the cluster's default if there
-// are too few nodes.
-func (f *restoring) replicas(ctx context.Context, m *store.Manifest) (uint32, error) {
-	var nodes *clusterpb.ListNodesResponse
-	err := f.Call(ctx, "listing nodes", func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-		nodes, err = api.ListNodes(ctx, &clusterpb.ListNodesRequest{})
-		return err
-	})
-	if err != nil {
-		return 0, err
+// replicasFor returns the new volume's replica count: that of --replicas, the original's, or 0 for the cluster's
+// default if there are too few nodes.
+func (f *restoring) replicasFor(ctx context.Context, m *store.Manifest) (uint32, error) {
+	if f.replicas != 0 || f.Resume {
+		return f.replicas, nil
 	}
-	if len(nodes.Nodes) < int(m.Settings.Replicas) {
-		return 0, nil
+	_, nodes, err := image.CountNodes(ctx, f.Remote)
+	if err != nil || nodes < int(m.Settings.Replicas) {
+		return 0, err
 	}
 	return m.Settings.Replicas, nil
 }
 
 // settle applies the settings that would have interfered with writing the data: snapshot schedule, quota
-// and read-only.
-func (f *restoring) settle(ctx context.Context, v *clusterpb.Volume, s store.Settings) (*clusterpb.Volume, error) {
-	var wrong error
-	if s.Snapshots != "" && s.Snapshots != "none" {
+// and read-only. It leaves alone those that v already has.
+func (f *restoring) settle(ctx context.Context, v *clusterpb.Volume, s store.Settings) error {
+	scheduled := func(schedule string) bool { return schedule != "" && schedule != "none" }
+	if scheduled(s.Snapshots) && !scheduled(v.Schedule) {
 		j := job{Remote: f.Remote}
-		wrong = j.snapshots(ctx, "setting the schedule",
-			func(ctx context.Context, api clusterpb.SnapshotsClient) error {
-				_, err := api.SetSchedule(ctx, &clusterpb.SetScheduleRequest{Volume: v.Name, Schedule: s.Snapshots})
+		err := image.ByID(ctx, f.Remote, v, func(volume string) error {
+			return j.snapshots(ctx, "setting the schedule", func(ctx context.Context, api clusterpb.SnapshotsClient) error {
+				_, err := api.SetSchedule(ctx, &clusterpb.SetScheduleRequest{Volume: volume, Schedule: s.Snapshots})
 				return err
 			})
+		})
+		if err != nil {
+			return err
+		}
 	}
-	if s.QuotaBytes == 0 && !s.ReadOnly {
-		return v, wrong
+	req := &clusterpb.SetVolumeRequest{}
+	if s.QuotaBytes != 0 && v.QuotaBytes == 0 {
+		req.QuotaBytes = &s.QuotaBytes
 	}
-	err := f.Call(ctx, "setting the quota", func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-		v, err = api.SetVolume(ctx, &clusterpb.SetVolumeRequest{Name: v.Name, QuotaBytes: &s.QuotaBytes,
-			ReadOnly: &s.ReadOnly})
-		return err
+	if s.ReadOnly && !v.ReadOnly {
+		req.ReadOnly = &s.ReadOnly
+	}
+	if req.QuotaBytes == nil && req.ReadOnly == nil {
+		return nil
+	}
+	return image.ByID(ctx, f.Remote, v, func(volume string) error {
+		return f.Call(ctx, "applying the settings", func(ctx context.Context, api clusterpb.AdminClient) error {
+			req.Name = volume
+			_, err := api.SetVolume(ctx, req)
+			return err
+		})
 	})
-	return v, errors.Join(wrong, err)
 }

@@ -48,6 +48,9 @@ func System() *Console {
 	return c
 }
 
+// IsTerminal reports whether f is a terminal.
+func IsTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
+
 // Print writes v as JSON if --json was given. Otherwise it calls text.
 func (c *Console) Print(v any, text func(w io.Writer)) error {
 	if !c.JSON {

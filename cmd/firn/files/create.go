@@ -71,6 +71,9 @@ An existing volume is never formatted.
 				return err
 			}
 			defer empty.Close()
+			filling.Settle = func(ctx context.Context, v *clusterpb.Volume) error {
+				return image.ByID(ctx, r, v, func(volume string) error { return setSchedule(ctx, r, volume, schedule) })
+			}
 			v, _, err := filling.Run(ctx, r, empty, req)
 			if err != nil {
 				return err
@@ -79,9 +82,6 @@ An existing volume is never formatted.
 				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the quota is below the size. If the volume reaches the quota, "+
 					"programs get I/O errors instead of \"No space left on device\". "+
 					"To remove the quota, run `firn volume set %s quota=none`\n", v.Name)
-			}
-			if err := setSchedule(ctx, r, v.Name, schedule); err != nil {
-				return err
 			}
 			return r.Print(viewOf(v), func(w io.Writer) {
 				fmt.Fprintf(w, "created %s, %s, %d %s; run `firn fs serve %s` on two machines\n", name,
@@ -97,16 +97,11 @@ An existing volume is never formatted.
 }
 
 func setSchedule(ctx context.Context, r *console.Remote, volume, schedule string) error {
-	err := r.Dial(ctx, "scheduling snapshots", func(ctx context.Context, conn *grpc.ClientConn) error {
+	return r.Dial(ctx, "scheduling snapshots", func(ctx context.Context, conn *grpc.ClientConn) error {
 		_, err := clusterpb.NewSnapshotsClient(conn).SetSchedule(ctx,
 			&clusterpb.SetScheduleRequest{Volume: volume, Schedule: schedule})
 		return err
 	})
-	if err != nil {
-		return block.Wrap(block.KindOf(err), err, "%s was created, but gets no snapshots until you run `firn volume set %s snapshots=%s`",
-			volume, volume, schedule)
-	}
-	return nil
 }
 
 // format returns the image of an empty file system, in a sparse file without a name. mkfs.xfs never

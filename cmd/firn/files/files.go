@@ -24,7 +24,6 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/ask"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/image"
 	"firn.io/firn/internal/block"
 )
 
@@ -58,7 +57,7 @@ func checkName(name string) error {
 		return block.Errorf(block.Invalid, "%.80s is the name of a volume; its file system is called %.80s",
 			name, short)
 	}
-	if most := meta.MaxVolumeName - len(volumeEnd+image.PartEnd); len(name) > most {
+	if most := meta.MaxVolumeName - len(volumeEnd); len(name) > most {
 		return block.Errorf(block.Invalid, "the name of a file system has at most %d characters", most)
 	}
 	return meta.CheckVolumeName(name)

@@ -22,6 +22,8 @@ func isZero(p []byte) bool { return bytes.Equal(p, zeros[:len(p)]) }
 // target is what an image is copied to. Its methods are called concurrently.
 type target interface {
 	Read(ctx context.Context, p []byte, off int64) error
+	// held is like Source.Next.
+	held(ctx context.Context, off int64) (from, to int64, err error)
 	write(ctx context.Context, p []byte, off int64) error
 	// sync returns once everything that was written is durable.
 	sync(ctx context.Context) error
@@ -33,11 +35,14 @@ type copying struct {
 	to   target
 	// size is the size of the volume, which may be larger than the image.
 	size int64
-	// resumed means that the volume may already hold a part of the image. Then the whole volume is
-	// compared with the image, holes included, and only blocks that differ are written.
+	// resumed means that the volume may already hold a part of the image. Then the two are compared
+	// wherever one of them has data, and only blocks that differ are written.
 	resumed bool
 	// progress is called with the bytes read so far, and the total bytes to read.
 	progress func(done, all int64)
+
+	// inImage and inTarget are the next data of each side, in the current pass over the disk.
+	inImage, inTarget extent
 
 	mu      sync.Mutex
 	written int64
@@ -48,21 +53,43 @@ type piece struct {
 	off  int64
 }
 
-// next returns the next range to copy, in whole blocks.
-func (c *copying) next(ctx context.Context, off int64) (from, to int64, err error) {
-	if c.resumed {
-		return off, c.size, nil
+// extent is a range of a disk that may hold non-zero data.
+type extent struct{ from, to int64 }
+
+// advance makes e the first extent at or after off of a disk of that size, in whole blocks. If there is none, e is
+// empty, at the end of the disk. It calls next, which is like Source.Next, only if off has passed e.
+func (e *extent) advance(ctx context.Context, next func(context.Context, int64) (int64, int64, error),
+	off, size int64) error {
+	if off >= e.to {
+		from, to, err := next(ctx, off)
+		if err != nil {
+			return err
+		}
+		if from >= to {
+			from, to = size, size
+		} else {
+			from, to = from/block.Size*block.Size, (to+block.Size-1)/block.Size*block.Size
+		}
+		*e = extent{min(from, size), min(to, size)}
 	}
-	from, to, err = c.from.Next(ctx, off)
-	if err != nil || from >= to {
-		return c.size, c.size, err
-	}
-	from, to = max(off, from/block.Size*block.Size), (to+block.Size-1)/block.Size*block.Size
-	return min(from, c.size), min(to, c.size), nil
+	e.from = max(e.from, off)
+	return nil
 }
 
-// data returns how many bytes of the image may be non-zero.
+// next returns the next range to copy. Offsets must ascend.
+func (c *copying) next(ctx context.Context, off int64) (from, to int64, err error) {
+	if err = c.inImage.advance(ctx, c.from.Next, off, c.size); err != nil || !c.resumed {
+		return c.inImage.from, c.inImage.to, err
+	}
+	if err = c.inTarget.advance(ctx, c.to.held, off, c.size); c.inTarget.from < c.inImage.from {
+		return c.inTarget.from, c.inTarget.to, err
+	}
+	return c.inImage.from, c.inImage.to, err
+}
+
+// data returns how many bytes there are to copy.
 func (c *copying) data(ctx context.Context) (all int64, err error) {
+	defer func() { c.inImage, c.inTarget = extent{}, extent{} }()
 	for off := int64(0); off < c.size; {
 		from, to, err := c.next(ctx, off)
 		if err != nil {

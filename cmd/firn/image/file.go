@@ -5,6 +5,8 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -13,7 +15,7 @@ import (
 )
 
 // rawFile is a raw image that is being written.
-type rawFile struct{ *os.File }
+type rawFile struct{ *file }
 
 // Read implements target.
 func (f rawFile) Read(_ context.Context, p []byte, off int64) error {
@@ -21,12 +23,37 @@ func (f rawFile) Read(_ context.Context, p []byte, off int64) error {
 	return err
 }
 
+func (f rawFile) held(ctx context.Context, off int64) (int64, int64, error) { return f.Next(ctx, off) }
+
 func (f rawFile) write(_ context.Context, p []byte, off int64) error {
 	_, err := f.WriteAt(p, off)
 	return err
 }
 
 func (f rawFile) sync(context.Context) error { return f.Sync() }
+
+// otherNames are the extensions that promise something else than a raw disk, besides those of formats.
+var otherNames = strings.Fields(`qcow qed vpc avhd avhdx hds dmg simg ova ovf vma tar tgz tbz2 txz tzst cpio zip 7z rar
+	gz gzip z xz lzma lz lzo lz4 zst zstd bz2 br gpg age`)
+
+// CheckFileName returns an error if the name of a raw image that is to be written says another format.
+func CheckFileName(path string) error {
+	named := strings.TrimPrefix(strings.ToLower(filepath.Ext(path)), ".")
+	plain := console.Quote(strings.TrimSuffix(path, filepath.Ext(path)) + ".raw")
+	switch {
+	case named == raw:
+	case slices.Contains(formats, named):
+		return block.Errorf(block.Invalid,
+			"%s is named like a %s image, but --to writes only raw ones: use --to %s, and then `qemu-img convert -f raw -O %s %s %s`",
+			path, named, plain, strings.NewReplacer("vhdx", "vhdx", "vhd", "vpc").Replace(named), plain,
+			console.Quote(path))
+	case slices.Contains(otherNames, named):
+		return block.Errorf(block.Invalid,
+			"%s is named like a .%s file, but --to writes only raw images: use a name that ends with .raw, or --to - and a pipe, as in `--to - | gzip >FILE.gz`",
+			path, named)
+	}
+	return nil
+}
 
 // ToFile writes a source to a raw image. The file is named PATH.part until all of it is durable.
 // With resume, ToFile continues that file. An existing image is never overwritten. written is how
@@ -40,9 +67,9 @@ func ToFile(ctx context.Context, r *console.Remote, from Source, path string, re
 	}
 	part, flags := path+PartEnd, os.O_RDWR|os.O_CREATE|os.O_EXCL
 	if resume {
-		flags = os.O_RDWR
+		flags = os.O_RDWR | unix.O_NOFOLLOW
 	}
-	file, err := os.OpenFile(part, flags, 0o600)
+	out, err := os.OpenFile(part, flags, 0o600)
 	switch {
 	case errors.Is(err, os.ErrExist):
 		return 0, block.Errorf(block.Exists,
@@ -52,11 +79,17 @@ func ToFile(ctx context.Context, r *console.Remote, from Source, path string, re
 	case err != nil:
 		return 0, block.Wrap(block.Invalid, err, "image")
 	}
-	c := copying{from: from, to: rawFile{file}, size: from.Size(), resumed: resume, progress: Progress(r, path)}
-	if err = file.Truncate(c.size); err == nil {
+	c := copying{from: from, to: rawFile{&file{out, from.Size()}}, size: from.Size(), resumed: resume,
+		progress: Progress(r, path)}
+	_ = out.Chmod(0o600) // for a file that somebody has copied here; not all file systems have modes
+	if err = out.Truncate(c.size); err == nil {
 		err = c.run(ctx)
+	} else if !resume {
+		return 0, errors.Join(block.Wrap(block.NoSpace, err,
+			"this file system cannot hold a file of %s: use another one, or --to - and a pipe",
+			console.FormatSize(c.size)), out.Close(), os.Remove(part))
 	}
-	err = errors.Join(err, file.Close())
+	err = errors.Join(err, out.Close())
 	r.Progress("")
 	if err == nil {
 		err = unix.Renameat2(unix.AT_FDCWD, part, unix.AT_FDCWD, path, unix.RENAME_NOREPLACE)
@@ -73,15 +106,28 @@ func ToFile(ctx context.Context, r *console.Remote, from Source, path string, re
 	if err == nil {
 		return c.written, nil
 	}
-	kind := block.KindOf(err)
+	kind, err := fileProblem(ctx, err)
+	return 0, block.Errorf(kind, "%v. What was written is in %s: repeat the command with %s to go on, or remove it",
+		err, part, resumeFlags(kind))
+}
+
+// fileProblem returns the kind and the text of an error that has ended the writing of an image.
+func fileProblem(ctx context.Context, err error) (block.Kind, error) {
 	switch {
 	case ctx.Err() != nil:
-		kind, err = block.Canceled, errors.New("interrupted")
-	case errors.Is(err, unix.ENOSPC):
-		kind = block.NoSpace
+		return block.Canceled, errors.New("interrupted")
+	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EDQUOT):
+		return block.NoSpace, err
 	}
-	return 0, block.Errorf(kind, "%v. What was written is in %s: repeat the command with --resume to go on, or remove it",
-		err, part)
+	return block.KindOf(err), err
+}
+
+// resumeFlags returns the flags with which to go on after an error of that kind. Only backups are found corrupt.
+func resumeFlags(kind block.Kind) string {
+	if kind == block.Corrupt {
+		return "--resume --salvage"
+	}
+	return "--resume"
 }
 
 func syncFolder(path string) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -17,9 +18,6 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// PartEnd is the name suffix of an incomplete volume or file.
-const PartEnd = ".part"
-
 // Filling makes new volumes from a Source. A volume gets its final name once all of its data are durable.
 type Filling struct {
 	// What names the operation in messages: import or restore.
@@ -27,6 +25,11 @@ type Filling struct {
 	Resume bool
 	// Template makes the volume a template.
 	Template bool
+	// Settle, if set, applies the settings that would have interfered with writing the data. It runs before the
+	// volume gets its name, and again if the work is resumed after that.
+	Settle func(context.Context, *clusterpb.Volume) error
+	// Original is the UUID of the volume that the source was made from, if any. Resume never goes on with it.
+	Original string
 	Reach
 }
 
@@ -42,11 +45,6 @@ func (f *Filling) Check(name string) error {
 	if err := meta.CheckVolumeName(name); err != nil {
 		return err
 	}
-	if len(name)+len(PartEnd) > meta.MaxVolumeName {
-		return block.Errorf(block.Invalid,
-			"%s: the new volume's name has at most %d characters; `firn volume rename` gives a longer one",
-			name, meta.MaxVolumeName-len(PartEnd))
-	}
 	_, err := f.config()
 	return err
 }
@@ -54,7 +52,7 @@ func (f *Filling) Check(name string) error {
 // Run makes the volume that req describes, and fills it. written is how much was written.
 func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 	req *clusterpb.CreateVolumeRequest) (v *clusterpb.Volume, written int64, err error) {
-	name, part := req.Name, req.Name+PartEnd
+	name, part := req.Name, PartName(req.Name)
 	req.Name = part
 	if rest := req.SizeBytes % max(1, int64(req.BlockSize)); rest > 0 {
 		req.SizeBytes += int64(req.BlockSize) - rest
@@ -63,8 +61,11 @@ func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 	if err != nil {
 		return nil, 0, err
 	}
-	if err := ask.InheritAccess(ctx, r, v, req.Origin); err != nil {
-		return nil, 0, f.unfinished(ctx, r, err, part)
+	named := strings.EqualFold(v.Name, name) // it may be any volume, until its data have been compared
+	if !named {
+		if err := ask.InheritAccess(ctx, r, v, req.Origin); err != nil {
+			return nil, 0, f.unfinished(ctx, r, err, part)
+		}
 	}
 	if v.SizeBytes != from.Size() {
 		fmt.Fprintf(r.Err,
@@ -72,25 +73,25 @@ func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 			from.Size(), v.SizeBytes)
 	}
 	c := copying{from: from, size: v.SizeBytes, resumed: f.Resume, progress: Progress(r, name)}
-	err = f.fill(ctx, r, &c, v.Id)
+	err = f.fill(ctx, r, &c, v.Id, named || v.ReadOnly)
 	r.Progress("")
-	if err != nil {
+	switch {
+	case errors.Is(err, errDiffers) && named:
+		return nil, 0, f.errTaken(name, ", with other data")
+	case errors.Is(err, errDiffers):
+		return nil, 0, block.Errorf(block.Invalid,
+			"volume %s is read-only and has other data: it is from another %s; remove it (`firn volume rm %s`), and leave --resume out",
+			part, f.What, part)
+	case err != nil && named:
+		return nil, 0, err
+	case err != nil:
 		return nil, 0, f.unfinished(ctx, r, err, part)
 	}
-	if f.Template {
-		err = r.Dial(ctx, "making "+part+" a template", func(ctx context.Context, conn *grpc.ClientConn) error {
-			_, err := clusterpb.NewSnapshotsClient(conn).MakeTemplate(ctx, &clusterpb.MakeTemplateRequest{Volume: part})
-			return err
-		})
-		if err != nil {
-			return nil, 0, f.unfinished(ctx, r, err, part)
-		}
+	if err := f.settle(ctx, r, v); err != nil {
+		return nil, 0, block.Errorf(block.KindOf(err),
+			"%v. Volume %s has all data, but not all settings: repeat the command with --resume", err, v.Name)
 	}
-	err = r.Call(ctx, "renaming "+part, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-		v, err = api.RenameVolume(ctx, &clusterpb.RenameVolumeRequest{Name: part, NewName: name})
-		return err
-	})
-	if err != nil {
+	if v, err = f.rename(ctx, r, v, name); err != nil {
 		return nil, 0, block.Errorf(block.KindOf(err),
 			"%v. The %s is complete, and `firn volume rename %s NAME` gives it its name", err, f.What, part)
 	}
@@ -104,56 +105,49 @@ func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 	return v, c.written, nil
 }
 
-func show(ctx context.Context, r *console.Remote, name string) (v *clusterpb.Volume, err error) {
-	err = r.Call(ctx, "asking for "+name, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-		v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: name})
-		return err
+// settle gives a volume that has all its data the rest of its settings.
+func (f *Filling) settle(ctx context.Context, r *console.Remote, v *clusterpb.Volume) error {
+	if f.Settle != nil {
+		if err := f.Settle(ctx, v); err != nil {
+			return err
+		}
+	}
+	if !f.Template {
+		return nil
+	}
+	return ByID(ctx, r, v, func(volume string) error {
+		return r.Dial(ctx, "making "+v.Name+" a template", func(ctx context.Context, conn *grpc.ClientConn) error {
+			_, err := clusterpb.NewSnapshotsClient(conn).MakeTemplate(ctx, &clusterpb.MakeTemplateRequest{Volume: volume})
+			return err
+		})
 	})
-	return v, err
 }
 
-// prepare creates the volume, or finds the one that an interrupted run has left.
-func (f *Filling) prepare(ctx context.Context, r *console.Remote, name string,
-	req *clusterpb.CreateVolumeRequest) (v *clusterpb.Volume, single bool, err error) {
-	if _, err := show(ctx, r, name); !errors.Is(err, block.NotFound) {
-		if err == nil {
-			err = block.Errorf(block.Exists, "there is a volume %s already, which stays as it is: choose another name%s",
-				name, map[string]string{"restore": " with --name"}[f.What])
-		}
-		return nil, false, err
+// rename gives v its final name, unless it has that already, and returns it as it is then.
+func (f *Filling) rename(ctx context.Context, r *console.Remote, v *clusterpb.Volume,
+	name string) (out *clusterpb.Volume, err error) {
+	if strings.EqualFold(v.Name, name) {
+		return show(ctx, r, v.Id)
 	}
-	if !f.Resume {
-		v, single, err = ask.Create(ctx, r, req)
-		if errors.Is(err, block.Exists) {
-			err = block.Errorf(block.Exists,
-				"there is a volume %s, which an interrupted %s may have left: add --resume to go on with it, or remove it (`firn volume rm %s`)",
-				req.Name, f.What, req.Name)
-		}
-		return v, single, err
-	}
-	v, err = show(ctx, r, req.Name)
-	switch {
-	case errors.Is(err, block.NotFound):
-		err = block.Errorf(block.NotFound, "there is no volume %s to go on with: leave --resume out", req.Name)
-	case err != nil:
-	case v.Clients > 0:
-		err = block.Errorf(block.Busy, "volume %s has a client: the %s may be running still", req.Name, f.What)
-	case v.SizeBytes != req.SizeBytes:
-		err = block.Errorf(block.Invalid,
-			"volume %s has %d bytes, and this %s needs %d: it is from another one; remove it (`firn volume rm %s`), and leave --resume out",
-			req.Name, v.SizeBytes, f.What, req.SizeBytes, req.Name)
-	}
-	return v, false, err
+	err = ByID(ctx, r, v, func(volume string) error {
+		return r.Call(ctx, "renaming "+v.Name, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
+			out, err = api.RenameVolume(ctx, &clusterpb.RenameVolumeRequest{Name: volume, NewName: name})
+			return err
+		})
+	})
+	return out, err
 }
 
 // fill copies the source to a volume, over NBD. It opens the volume by its UUID: the NBD address may lead to
-// another cluster, which may have a volume of the same name.
-func (f *Filling) fill(ctx context.Context, r *console.Remote, c *copying, id string) error {
+// another cluster, which may have a volume of the same name. If done is set, it only compares the two.
+func (f *Filling) fill(ctx context.Context, r *console.Remote, c *copying, id string, done bool) error {
 	conn, err := f.Dial(ctx, r, id)
 	if err != nil {
 		return err
 	}
-	c.to = Export{conn}
+	if c.to = (Export{conn}); done {
+		c.to = finished{Export{conn}}
+	}
 	if err := c.run(ctx); err != nil {
 		conn.Abort()
 		return err
@@ -188,13 +182,13 @@ func (f *Filling) unfinished(ctx context.Context, r *console.Remote, err error, 
 			v = &clusterpb.Volume{Name: part}
 		}
 		kind, err = block.NoSpace, noSpace(v)
-	case kind == block.Invalid, kind == block.Corrupt: // the source is at fault, so a retry would fail the same way
+	case kind == block.Invalid: // the source is at fault, so a retry would fail the same way
 		return block.Errorf(kind, "%v. What was written is in volume %s: remove it with `firn volume rm %s`",
 			err, part, part)
 	}
 	return block.Errorf(kind,
-		"%v. What was written is in volume %s: repeat the command with --resume to go on, or remove it (`firn volume rm %s`)",
-		err, part, part)
+		"%v. What was written is in volume %s: repeat the command with %s to go on, or remove it (`firn volume rm %s`)",
+		err, part, resumeFlags(kind), part)
 }
 
 // noSpace says why a volume takes no new data.

@@ -69,6 +69,7 @@ var others = []mark{
 	{0, "VMA\x00", "a backup of Proxmox VE", "vma extract FILE OUT"},
 	{0, "partclone-image", "an image of partclone", "partclone.restore -C -s FILE -o OUT"},
 	{0, "rbd image v", "an export of Ceph", "rbd import --export-format 2 FILE IMAGE && rbd export IMAGE OUT"},
+	{0, "\x3a\xff\x26\xed", "a sparse image of Android", "simg2img FILE OUT.raw"},
 	{0, "QFI\xfb\x00\x00\x00\x01", "a qcow image of version 1", "qemu-img convert -f qcow -O raw FILE OUT.raw"},
 	{0, "QED\x00", "a QED image", "qemu-img convert -f qed -O raw FILE OUT.raw"},
 	{0, "WithoutFreeSpace", "a Parallels image", "qemu-img convert -f parallels -O raw FILE OUT.raw"},

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,6 +18,7 @@ import (
 	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/nbd/client"
+	"firn.io/firn/nbd/wire"
 )
 
 // qemuTime limits how long a QEMU program may take to start, which includes reading the image's metadata tables.
@@ -24,6 +26,7 @@ const qemuTime = 30 * time.Second
 
 // served is a Source that reads an image through a qemu-nbd child process.
 type served struct {
+	path  string
 	conn  *client.Conn
 	bytes int64
 	dir   string
@@ -173,7 +176,11 @@ func openQEMU(ctx context.Context, look shape, format string) (*served, error) {
 	if err := checkWhole(ctx, absolute, format, head); err != nil {
 		return nil, err
 	}
-	s := &served{bytes: d.Bytes, ended: make(chan struct{})}
+	lastPacked, err := checkEnd(ctx, absolute, format)
+	if err != nil {
+		return nil, cmp.Or(ctx.Err(), errDamaged(path, err.Error()))
+	}
+	s := &served{path: path, bytes: d.Bytes, ended: make(chan struct{})}
 	if s.dir, err = os.MkdirTemp("", "firn-import-"); err != nil {
 		return nil, err
 	}
@@ -204,6 +211,12 @@ func openQEMU(ctx context.Context, look shape, format string) (*served, error) {
 		s.Close()
 		return nil, block.Errorf(block.Invalid, "qemu-nbd cannot serve %s: %s", path, reason(&s.said, err))
 	}
+	if lastPacked > 0 { // images are packed in the order of the disk, so this is what a cut hits first
+		if err := s.Load(ctx, make([]byte, 1), lastPacked-1); err != nil {
+			s.Close()
+			return nil, cmp.Or(ctx.Err(), errDamaged(path, "its last compressed data cannot be read"))
+		}
+	}
 	return s, nil
 }
 
@@ -226,5 +239,9 @@ func (s *served) Next(ctx context.Context, off int64) (from, to int64, err error
 
 // Load implements Source.
 func (s *served) Load(ctx context.Context, p []byte, off int64) error {
-	return Export{s.conn}.Read(ctx, p, off)
+	err := Export{s.conn}.Read(ctx, p, off)
+	if errors.Is(err, wire.EIO) || errors.Is(err, wire.EINVAL) {
+		return errDamaged(s.path, fmt.Sprintf("QEMU cannot read it at byte %d of the disk", off))
+	}
+	return err
 }

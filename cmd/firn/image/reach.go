@@ -3,6 +3,7 @@ package image
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -67,7 +68,8 @@ func (a *Reach) Dial(ctx context.Context, r *console.Remote, export string) (con
 	err = r.Waiting(ctx, "connecting to "+addr, func(ctx context.Context) (err error) {
 		ctx, cancel := context.WithTimeout(ctx, connectTime)
 		defer cancel()
-		conn, err = client.Dial(ctx, addr, client.Options{Export: export, TLS: client.NamedTLS(config, addr)})
+		conn, err = client.Dial(ctx, addr, client.Options{Export: export, TLS: client.NamedTLS(config, addr),
+			PreferExtended: true})
 		return err
 	})
 	if err != nil {
@@ -92,6 +94,25 @@ func (e Export) write(ctx context.Context, p []byte, off int64) error {
 func (e Export) sync(ctx context.Context) error {
 	return e.Do(ctx, &client.Call{Command: wire.CmdFlush})
 }
+
+// held implements target.
+func (e Export) held(ctx context.Context, off int64) (from, to int64, err error) {
+	size := int64(e.Conn.Export().Bytes)
+	if from, to, err = e.NextData(ctx, off, size); errors.Is(err, wire.EINVAL) { // the server reports no holes
+		return off, size, nil
+	}
+	return from, to, err
+}
+
+// errDiffers is the error of a write to a finished volume.
+var errDiffers = errors.New("the volume differs from the image")
+
+// finished is a volume whose data are complete and durable. It can only be compared.
+type finished struct{ Export }
+
+func (finished) write(context.Context, []byte, int64) error { return errDiffers }
+
+func (finished) sync(context.Context) error { return nil }
 
 // Next returns the first range at or after off that may hold non-zero data. If there is none, it returns an
 // empty range at size.
