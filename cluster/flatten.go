@@ -15,7 +15,7 @@ func (c *Client) StartInherited(ctx context.Context, id block.VolumeID, from, to
 	done func([]block.Extent, error)) {
 	a := c.attachments[id]
 	if a == nil {
-		c.loop.Post(func() { done(nil, block.Errorf(block.Busy, "volume %s is not attached here any more", id)) })
+		c.loop.Post(func() { done(nil, errDetached(id)) })
 		return
 	}
 	p := a.parent
@@ -29,12 +29,34 @@ func (c *Client) StartInherited(ctx context.Context, id block.VolumeID, from, to
 			return
 		}
 		p.view.Map(ctx, from, from+block.Chunk(length(own)/block.ChunkBytes), func(parents []block.Extent, err error) {
-			done(overlay(own, parents, func(own, parents block.ExtentState) block.ExtentState {
-				if own == block.Hole && parents == block.Data {
-					return block.Data
-				}
-				return block.Hole
-			}), a.because(err))
+			done(overlay(own, parents, inherited), a.because(err))
 		})
 	})
+}
+
+// StartFlattenCost finds what flattening a clone that is attached here would write, and calls done on the loop.
+func (c *Client) StartFlattenCost(ctx context.Context, id block.VolumeID, done func(Cost, error)) {
+	var cost Cost
+	a := c.attachments[id]
+	if a == nil {
+		c.loop.Post(func() { done(cost, errDetached(id)) })
+		return
+	}
+	walk(ctx, a.vol.SizeBytes, []mapper{a.writtenSince(0), a.Map},
+		func(at int64, maps [][]block.Extent, next func(error)) {
+			cost.take(&a.vol, at, overlay(maps[0], maps[1], inherited), maps[0])
+			next(nil)
+		}, func(err error) { done(cost, a.because(err)) })
+}
+
+// inherited returns Data where a clone shows its parent's data, and otherwise Hole.
+func inherited(own, parents block.ExtentState) block.ExtentState {
+	if own == block.Hole && parents == block.Data {
+		return block.Data
+	}
+	return block.Hole
+}
+
+func errDetached(id block.VolumeID) error {
+	return block.Errorf(block.Busy, "volume %s is not attached here any more", id)
 }

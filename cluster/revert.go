@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -31,6 +32,11 @@ type Revert struct {
 	Abandon bool
 	// Lasts is roughly how long one step spends copying.
 	Lasts time.Duration
+	// Admit, if not nil, is called on the loop with the cost of what is left to do, before this step changes
+	// anything. Its error ends the step.
+	Admit func(Cost) error
+	// Doubts are ranges in which the snapshot may be unreadable. They are tried before Admit is called.
+	Doubts []Range
 }
 
 // Reverted is the result of one step of a revert.
@@ -45,8 +51,8 @@ type Reverted struct {
 
 // StartRevert takes one step of a revert (S13), and calls done on the loop. It attaches the volume
 // itself, so the volume must not be in use. Any process can take the next step, even after a crash. An
-// order for another snapshot replaces an unfinished revert. Errors are of kind ReadOnly or NoSpace,
-// or of the kinds that StartAttach and StartSnapshot return.
+// order for another snapshot replaces an unfinished revert. Errors are of kind ReadOnly, NoSpace or Corrupt,
+// or of the kinds that Revert.Admit, StartAttach and StartSnapshot return.
 func (c *Client) StartRevert(ctx context.Context, id block.VolumeID, order Revert, done func(Reverted, error)) {
 	c.attach(&attaching{client: c, ctx: ctx, id: id, began: c.loop.Now(), reverts: true,
 		done: func(a *Attachment, err error) {
@@ -60,12 +66,14 @@ func (c *Client) StartRevert(ctx context.Context, id block.VolumeID, order Rever
 }
 
 // reverting is one step of a revert. A whole revert works like this:
-//  1. Take a snapshot of the volume's present state.
-//  2. Mark the volume as half-reverted in its settings.
-//  3. Write back what has changed since the target snapshot, in order of offset.
-//  4. Clear the mark.
+//  1. Find out whether the target snapshot can be read, and what the revert costs (O5).
+//  2. Take a snapshot of the volume's present state.
+//  3. Mark the volume as half-reverted in its settings. Only then grow it, if it has shrunk.
+//  4. Trim what the target snapshot does not have. So the volume never holds more than it does at the end.
+//  5. Write back what has changed since the target snapshot, in order of offset.
+//  6. Clear the mark.
 //
-// Step 3 uses ordinary writes under a new epoch, so caches (K3) and lists of changed blocks stay correct.
+// Steps 4 and 5 use ordinary changes under a new epoch, so caches (K3) and lists of changed blocks stay correct.
 type reverting struct {
 	a     *Attachment
 	ctx   context.Context
@@ -73,8 +81,13 @@ type reverting struct {
 	done  func(Reverted, error)
 
 	source *Attachment // the snapshot
-	until  clock.Instant
-	at     int64 // everything below this offset is done or in flight
+	// kept is the snapshot of the present state, if this step has taken it.
+	kept  meta.Snapshot
+	until clock.Instant
+	// trimming is set during the pass over the volume that only trims.
+	trimming bool
+	from     int64 // where this step began the pass
+	at       int64 // the pass is done or in flight below this offset
 	// todo is the work from offset r.at onward: data is copied, zeros are written, and holes are skipped.
 	todo []block.Extent
 	left int // changes in flight
@@ -84,14 +97,19 @@ type reverting struct {
 
 func (r *reverting) begin() {
 	v := &r.a.vol
+	if !r.order.Abandon {
+		r.source = r.open()
+	}
 	switch {
 	case r.order.Abandon && v.Revert == nil:
 		r.end(meta.ErrNotReverting(v.Name))
 	case r.order.Abandon:
 		r.out.Kept = v.Revert.KeptName
 		r.finish()
+	case v.Revert != nil && v.Revert.To == r.order.To.Generation && r.order.Admit == nil:
+		r.grow(r.end)
 	case v.Revert != nil && v.Revert.To == r.order.To.Generation:
-		r.copy()
+		r.survey(func() { r.grow(r.end) })
 	case r.order.Continues:
 		r.end(block.Errorf(block.Busy,
 			"another command has finished or changed the revert of volume %q: see `firn volume show %s`",
@@ -99,18 +117,62 @@ func (r *reverting) begin() {
 	case v.ReadOnly:
 		r.end(errReadOnly(*v))
 	default:
-		// A restored metadata store may list a snapshot that the groups have dropped. Check that the snapshot
-		// can be read before marking the volume as half-reverted, which locks clients out.
-		probe := r.open()
-		probe.Map(r.ctx, 0, block.ChunkAt(r.order.To.SizeBytes-1)+1, func(_ []block.Extent, err error) {
-			probe.Close(func(error) {})
+		r.survey(func() { r.confirm(r.keep, r.end, r.order.To.Generation) })
+	}
+}
+
+// survey calls next if the revert can end. A restored metadata store may list a snapshot that the groups have
+// dropped, so the whole snapshot is mapped, whether or not anybody asks for the cost.
+func (r *reverting) survey(next func()) {
+	a := r.a
+	mappers := []mapper{r.changes, r.source.Map, a.writtenSince(0)}
+	if a.vol.Revert != nil {
+		mappers = append(mappers, r.unkept)
+	}
+	var cost Cost
+	walk(r.ctx, max(a.vol.SizeBytes, r.order.To.SizeBytes), mappers,
+		func(at int64, maps [][]block.Extent, next func(error)) {
+			todo := overlay(maps[0], maps[1], undo)
+			if a.vol.Revert != nil {
+				cost.add(&a.vol, where(at, todo, maps[3], func(todo, unkept block.ExtentState) bool {
+					return todo != block.Hole && unkept == block.Data
+				}), -1)
+			}
+			r.source.probe(r.ctx, cost.take(&a.vol, at, todo, maps[2]), r.order.Doubts, next)
+		}, func(err error) {
+			if err == nil && r.order.Admit != nil {
+				err = r.order.Admit(cost)
+			}
 			if err != nil {
-				r.end(err)
+				r.end(a.because(err))
 				return
 			}
-			r.keep()
+			next()
 		})
-	}
+}
+
+// changes maps what has changed since the target snapshot.
+func (r *reverting) changes(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
+	// A revert copies whole blocks, so the changes must not be split where the snapshot ends within a block.
+	since := r.order.To
+	since.SizeBytes = (since.SizeBytes + block.Size - 1) &^ (block.Size - 1)
+	r.a.Changes(ctx, since, from, to, func(got []block.Extent, err error) {
+		if errors.Is(err, block.NotFound) {
+			err = block.Errorf(block.NotFound, "snapshot %s was removed", r.source.Geometry().Name)
+		}
+		done(got, err)
+	})
+}
+
+// unkept maps what an unfinished revert has written. No snapshot keeps that, so its room comes back when it is
+// trimmed or written again.
+func (r *reverting) unkept(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
+	r.a.mapSince(ctx, r.a.vol.Revert.Kept, from, to, func(got []block.Extent, err error) {
+		if errors.Is(err, errSinceGone) {
+			got, err = []block.Extent{{Bytes: block.Offset(to-from, 0), State: block.Hole}}, nil
+		}
+		done(got, err)
+	})
 }
 
 // open opens the snapshot that the volume goes back to.
@@ -136,51 +198,75 @@ func (r *reverting) keep() {
 			r.end(err)
 			return
 		}
+		r.kept = kept
 		r.mark(kept.Generation, kept.Name)
 	})
 }
 
-// mark tells the groups and the metadata store that the volume is half-reverted. A volume that has shrunk
-// since the snapshot grows again.
+// mark tells the groups and the metadata store that the volume is half-reverted. The mark keeps the snapshots from
+// being removed, but only since it reached the metadata store, so they are checked once more.
 func (r *reverting) mark(kept block.Generation, keptName string) {
 	to, was := &r.order.To, r.a.vol.Revert
-	want := Settings{SizeBytes: max(r.a.vol.SizeBytes, to.SizeBytes),
-		revert: &meta.RevertMeta{To: to.Generation, ToName: to.Name, Kept: kept, KeptName: keptName}}
+	needed := []block.Generation{to.Generation}
+	if was == nil {
+		needed = append(needed, kept)
+	}
+	refuse := func(why error) { r.unmark(was, why) }
+	want := Settings{revert: &meta.RevertMeta{To: to.Generation, ToName: to.Name, Kept: kept, KeptName: keptName}}
 	r.a.StartSettings(r.ctx, want, func(_ meta.VolumeMeta, err error) {
 		if err != nil {
 			r.end(err)
 			return
 		}
-		r.confirm(was)
+		r.confirm(func() { r.grow(refuse) }, refuse, needed...)
 	})
 }
 
-// confirm checks that the snapshots are still ready. The mark keeps them from being removed, but only since it
-// reached the metadata store. If the check fails, nothing was written yet, and the volume gets back its earlier
-// mark, which is nil if it had none.
-func (r *reverting) confirm(was *meta.RevertMeta) {
+// confirm calls next if the snapshots of these generations are ready, and otherwise refuse.
+func (r *reverting) confirm(next func(), refuse func(error), needed ...block.Generation) {
 	c, v := r.a.client, r.a.vol
-	needed := []block.Generation{r.order.To.Generation}
-	if was == nil && v.Revert != nil {
-		needed = append(needed, v.Revert.Kept)
-	}
 	var err error
 	c.loop.Do(loop.Meta, func() { err = meta.CheckReadyForRevert(r.ctx, c.cfg.Store, v, needed) }, func() {
-		if err == nil {
-			r.copy()
+		if err != nil {
+			refuse(err)
 			return
 		}
-		r.a.StartSettings(r.ctx, Settings{revert: was, reverted: was == nil}, func(_ meta.VolumeMeta, failed error) {
-			r.end(cmp.Or(failed, err))
-		})
+		next()
 	})
 }
 
-func (r *reverting) copy() {
-	a := r.a
-	r.source = r.open()
-	r.at, r.until = a.vol.Revert.DoneBytes, a.client.loop.Now().Add(r.order.Lasts)
-	r.out = Reverted{Kept: a.vol.Revert.KeptName, DoneBytes: r.at, SizeBytes: a.vol.SizeBytes}
+// unmark ends a step that was refused after its mark and before its first write. The volume gets back its earlier
+// mark, which is nil if it had none. The snapshot that the step took is removed: the volume still has its content.
+func (r *reverting) unmark(was *meta.RevertMeta, why error) {
+	c, id := r.a.client, r.a.vol.ID
+	r.a.StartSettings(r.ctx, Settings{revert: was, reverted: was == nil}, func(_ meta.VolumeMeta, err error) {
+		if err != nil || r.kept.ID.IsZero() {
+			r.end(cmp.Or(err, why))
+			return
+		}
+		// If this fails, the volume has one snapshot more, which harms nothing.
+		c.loop.Do(loop.Meta, func() { _ = meta.RemoveSnapshot(c.ctx, c.cfg.Store, id, r.kept.ID) }, func() { r.end(why) })
+	})
+}
+
+// grow gives a volume that has shrunk since the snapshot its size back, and then begins to write.
+func (r *reverting) grow(refuse func(error)) {
+	want := Settings{SizeBytes: max(r.a.vol.SizeBytes, r.order.To.SizeBytes)}
+	r.a.StartSettings(r.ctx, want, func(_ meta.VolumeMeta, err error) {
+		if err != nil {
+			refuse(err)
+			return
+		}
+		v := &r.a.vol
+		r.until = r.a.client.loop.Now().Add(r.order.Lasts)
+		r.out = Reverted{Kept: v.Revert.KeptName, DoneBytes: v.Revert.DoneBytes, SizeBytes: v.SizeBytes}
+		r.pass(true, max(v.Revert.DoneBytes, v.Revert.TrimmedBytes))
+	})
+}
+
+// pass begins a pass over the volume at offset from.
+func (r *reverting) pass(trimming bool, from int64) {
+	r.trimming, r.from, r.at, r.todo = trimming, from, from, nil
 	r.next()
 }
 
@@ -189,9 +275,11 @@ func (r *reverting) next() {
 	switch {
 	case r.err != nil:
 		r.end(r.a.because(r.err))
+	case r.at >= r.out.SizeBytes && r.trimming:
+		r.pass(false, r.out.DoneBytes)
 	case r.at >= r.out.SizeBytes:
 		r.finish()
-	case r.at > r.out.DoneBytes && r.a.client.loop.Now() >= r.until:
+	case r.at > r.from && r.a.client.loop.Now() >= r.until:
 		r.pause()
 	case len(r.todo) == 0:
 		r.plan()
@@ -208,24 +296,12 @@ func (r *reverting) finish() {
 // plan fills r.todo by combining the changes since the target snapshot with that snapshot's map.
 func (r *reverting) plan() {
 	from, to := block.ChunkAt(r.at), block.ChunkAt(r.out.SizeBytes-1)+1
-	var changes, source []block.Extent
-	part := gather(2, func(err error) {
+	mapAll(r.ctx, from, to, []mapper{r.changes, r.source.Map}, func(maps [][]block.Extent, err error) {
 		if r.err = err; err == nil {
-			r.todo = overlay(changes, source, undo)
+			r.todo = overlay(maps[0], maps[1], undo)
 			r.skip(r.at - block.Offset(from, 0))
 		}
 		r.next()
-	})
-	// A revert copies whole blocks, so the changes must not be split where the snapshot ends within a block.
-	since := r.order.To
-	since.SizeBytes = (since.SizeBytes + block.Size - 1) &^ (block.Size - 1)
-	r.a.Changes(r.ctx, since, from, to, func(got []block.Extent, err error) {
-		changes = got
-		part(err)
-	})
-	r.source.Map(r.ctx, from, to, func(got []block.Extent, err error) {
-		source = got
-		part(err)
 	})
 }
 
@@ -260,7 +336,7 @@ func (r *reverting) send() {
 	for bytes := int64(0); len(r.todo) > 0 && r.at < end && r.left <= maxRevertChanges && bytes < maxRevertBytes; {
 		c, first, n := block.ChunkAt(r.at), block.IndexAt(r.at), min(r.todo[0].Bytes, end-r.at)
 		switch state := r.todo[0].State; {
-		case state == block.Data:
+		case state == block.Data && !r.trimming:
 			n = min(n, block.MaxEntryBytes-r.at%block.MaxEntryBytes)
 			bytes += n
 			r.left++
@@ -313,7 +389,9 @@ func (r *reverting) ended(err error) {
 func (r *reverting) pause() {
 	c, id, nonce, settings := r.a.client, r.a.vol.ID, r.a.owner.Nonce, r.a.vol.Settings
 	now := *r.a.vol.Revert
-	now.DoneBytes = r.at
+	if now.TrimmedBytes = r.at; !r.trimming {
+		now.TrimmedBytes, now.DoneBytes = (r.out.SizeBytes+block.Size-1)&^(block.Size-1), r.at
+	}
 	var err error
 	c.loop.Do(loop.Meta, func() {
 		_, err = meta.UpdateVolume(r.ctx, c.cfg.Store, id, nonce, func(v *meta.VolumeMeta) error {
@@ -329,7 +407,7 @@ func (r *reverting) end(err error) {
 	if r.source != nil {
 		r.source.Close(func(error) {})
 	}
-	if err == nil {
+	if err == nil && !r.trimming {
 		r.out.DoneBytes = min(r.at, r.out.SizeBytes)
 	}
 	r.a.Close(func(error) { r.done(r.out, err) })

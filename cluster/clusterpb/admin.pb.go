@@ -123,6 +123,11 @@ type Volume struct {
 	Ancestors uint32 `protobuf:"varint,49,opt,name=ancestors,proto3" json:"ancestors,omitempty"`
 	// The full name of the snapshot that an unfinished revert goes back to, or empty.
 	RevertingTo string `protobuf:"bytes,41,opt,name=reverting_to,json=revertingTo,proto3" json:"reverting_to,omitempty"`
+	// How many replicas its groups have, at least and at most, if that differs from replicas: more are
+	// being filled, or another volume there has asked for more. Only Status, ListVolumes and
+	// ShowVolume set them.
+	LeastReplicas uint32 `protobuf:"varint,43,opt,name=least_replicas,json=leastReplicas,proto3" json:"least_replicas,omitempty"`
+	MostReplicas  uint32 `protobuf:"varint,44,opt,name=most_replicas,json=mostReplicas,proto3" json:"most_replicas,omitempty"`
 	// It is read-only, and has the snapshot for its clones. Only Status, ListVolumes and ShowVolume set it.
 	Template bool `protobuf:"varint,42,opt,name=template,proto3" json:"template,omitempty"`
 	// Its backups to each store, the newest one first. Only Status, ListVolumes and ShowVolume set it.
@@ -344,6 +349,20 @@ func (x *Volume) GetRevertingTo() string {
 		return x.RevertingTo
 	}
 	return ""
+}
+
+func (x *Volume) GetLeastReplicas() uint32 {
+	if x != nil {
+		return x.LeastReplicas
+	}
+	return 0
+}
+
+func (x *Volume) GetMostReplicas() uint32 {
+	if x != nil {
+		return x.MostReplicas
+	}
+	return 0
 }
 
 func (x *Volume) GetTemplate() bool {
@@ -731,7 +750,7 @@ type SetVolumeRequest struct {
 	ReadOnly         *bool                  `protobuf:"varint,2,opt,name=read_only,json=readOnly,proto3,oneof" json:"read_only,omitempty"`
 	QuotaBytes       *int64                 `protobuf:"varint,3,opt,name=quota_bytes,json=quotaBytes,proto3,oneof" json:"quota_bytes,omitempty"`                     // as in Volume
 	TierAfterSeconds *int64                 `protobuf:"varint,4,opt,name=tier_after_seconds,json=tierAfterSeconds,proto3,oneof" json:"tier_after_seconds,omitempty"` // as in Volume
-	// Not below the present number. The call returns before the new replicas are filled.
+	// The call returns before new replicas are filled, and after surplus ones have left their groups.
 	Replicas      *uint32 `protobuf:"varint,5,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -802,6 +821,105 @@ func (x *SetVolumeRequest) GetReplicas() uint32 {
 	return 0
 }
 
+// VolumePlan is what a SetVolumeRequest would do. Replicas belong to groups, which volumes share.
+type VolumePlan struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The volume as it is now.
+	Volume *Volume `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	// The size of all new copies together, and the other volumes whose data they include.
+	CopyBytes   int64    `protobuf:"varint,2,opt,name=copy_bytes,json=copyBytes,proto3" json:"copy_bytes,omitempty"`
+	CopiedAlong []string `protobuf:"bytes,3,rep,name=copied_along,json=copiedAlong,proto3" json:"copied_along,omitempty"`
+	// The number of replicas of groups that would be deleted, and the other volumes that would lose
+	// copies which they have not asked for.
+	RemovedReplicas uint32   `protobuf:"varint,4,opt,name=removed_replicas,json=removedReplicas,proto3" json:"removed_replicas,omitempty"`
+	ThinnedAlong    []string `protobuf:"bytes,5,rep,name=thinned_along,json=thinnedAlong,proto3" json:"thinned_along,omitempty"`
+	// The volumes for whose sake some groups would keep more replicas.
+	KeptFor []string `protobuf:"bytes,6,rep,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
+	// The volumes that a clone reads through, and that have fewer replicas than it would.
+	WeakerAncestors []string `protobuf:"bytes,7,rep,name=weaker_ancestors,json=weakerAncestors,proto3" json:"weaker_ancestors,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *VolumePlan) Reset() {
+	*x = VolumePlan{}
+	mi := &file_admin_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *VolumePlan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*VolumePlan) ProtoMessage() {}
+
+func (x *VolumePlan) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use VolumePlan.ProtoReflect.Descriptor instead.
+func (*VolumePlan) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *VolumePlan) GetVolume() *Volume {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
+func (x *VolumePlan) GetCopyBytes() int64 {
+	if x != nil {
+		return x.CopyBytes
+	}
+	return 0
+}
+
+func (x *VolumePlan) GetCopiedAlong() []string {
+	if x != nil {
+		return x.CopiedAlong
+	}
+	return nil
+}
+
+func (x *VolumePlan) GetRemovedReplicas() uint32 {
+	if x != nil {
+		return x.RemovedReplicas
+	}
+	return 0
+}
+
+func (x *VolumePlan) GetThinnedAlong() []string {
+	if x != nil {
+		return x.ThinnedAlong
+	}
+	return nil
+}
+
+func (x *VolumePlan) GetKeptFor() []string {
+	if x != nil {
+		return x.KeptFor
+	}
+	return nil
+}
+
+func (x *VolumePlan) GetWeakerAncestors() []string {
+	if x != nil {
+		return x.WeakerAncestors
+	}
+	return nil
+}
+
 type ResizeVolumeRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -816,7 +934,7 @@ type ResizeVolumeRequest struct {
 
 func (x *ResizeVolumeRequest) Reset() {
 	*x = ResizeVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -828,7 +946,7 @@ func (x *ResizeVolumeRequest) String() string {
 func (*ResizeVolumeRequest) ProtoMessage() {}
 
 func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[9]
+	mi := &file_admin_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -841,7 +959,7 @@ func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{9}
+	return file_admin_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ResizeVolumeRequest) GetName() string {
@@ -882,7 +1000,7 @@ type RenameVolumeRequest struct {
 
 func (x *RenameVolumeRequest) Reset() {
 	*x = RenameVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -894,7 +1012,7 @@ func (x *RenameVolumeRequest) String() string {
 func (*RenameVolumeRequest) ProtoMessage() {}
 
 func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[10]
+	mi := &file_admin_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -907,7 +1025,7 @@ func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RenameVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{10}
+	return file_admin_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RenameVolumeRequest) GetName() string {
@@ -935,7 +1053,7 @@ type RemoveVolumeRequest struct {
 
 func (x *RemoveVolumeRequest) Reset() {
 	*x = RemoveVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -947,7 +1065,7 @@ func (x *RemoveVolumeRequest) String() string {
 func (*RemoveVolumeRequest) ProtoMessage() {}
 
 func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[11]
+	mi := &file_admin_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -960,7 +1078,7 @@ func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{11}
+	return file_admin_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RemoveVolumeRequest) GetName() string {
@@ -985,7 +1103,7 @@ type RemoveVolumeResponse struct {
 
 func (x *RemoveVolumeResponse) Reset() {
 	*x = RemoveVolumeResponse{}
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1115,7 @@ func (x *RemoveVolumeResponse) String() string {
 func (*RemoveVolumeResponse) ProtoMessage() {}
 
 func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[12]
+	mi := &file_admin_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1128,7 @@ func (x *RemoveVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{12}
+	return file_admin_proto_rawDescGZIP(), []int{13}
 }
 
 type DetachVolumeRequest struct {
@@ -1025,7 +1143,7 @@ type DetachVolumeRequest struct {
 
 func (x *DetachVolumeRequest) Reset() {
 	*x = DetachVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1155,7 @@ func (x *DetachVolumeRequest) String() string {
 func (*DetachVolumeRequest) ProtoMessage() {}
 
 func (x *DetachVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[13]
+	mi := &file_admin_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1168,7 @@ func (x *DetachVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachVolumeRequest.ProtoReflect.Descriptor instead.
 func (*DetachVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{13}
+	return file_admin_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DetachVolumeRequest) GetName() string {
@@ -1086,7 +1204,7 @@ type DetachVolumeResponse struct {
 
 func (x *DetachVolumeResponse) Reset() {
 	*x = DetachVolumeResponse{}
-	mi := &file_admin_proto_msgTypes[14]
+	mi := &file_admin_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1098,7 +1216,7 @@ func (x *DetachVolumeResponse) String() string {
 func (*DetachVolumeResponse) ProtoMessage() {}
 
 func (x *DetachVolumeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[14]
+	mi := &file_admin_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1111,7 +1229,7 @@ func (x *DetachVolumeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachVolumeResponse.ProtoReflect.Descriptor instead.
 func (*DetachVolumeResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{14}
+	return file_admin_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DetachVolumeResponse) GetGateway() string {
@@ -1140,7 +1258,7 @@ type ReleaseVolumeRequest struct {
 
 func (x *ReleaseVolumeRequest) Reset() {
 	*x = ReleaseVolumeRequest{}
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1152,7 +1270,7 @@ func (x *ReleaseVolumeRequest) String() string {
 func (*ReleaseVolumeRequest) ProtoMessage() {}
 
 func (x *ReleaseVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[15]
+	mi := &file_admin_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1165,7 +1283,7 @@ func (x *ReleaseVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{15}
+	return file_admin_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReleaseVolumeRequest) GetName() string {
@@ -1193,7 +1311,7 @@ type AdmitHostRequest struct {
 
 func (x *AdmitHostRequest) Reset() {
 	*x = AdmitHostRequest{}
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1205,7 +1323,7 @@ func (x *AdmitHostRequest) String() string {
 func (*AdmitHostRequest) ProtoMessage() {}
 
 func (x *AdmitHostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[16]
+	mi := &file_admin_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1218,7 +1336,7 @@ func (x *AdmitHostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitHostRequest.ProtoReflect.Descriptor instead.
 func (*AdmitHostRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{16}
+	return file_admin_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AdmitHostRequest) GetName() string {
@@ -1247,7 +1365,7 @@ type EndSessionRequest struct {
 
 func (x *EndSessionRequest) Reset() {
 	*x = EndSessionRequest{}
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1259,7 +1377,7 @@ func (x *EndSessionRequest) String() string {
 func (*EndSessionRequest) ProtoMessage() {}
 
 func (x *EndSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[17]
+	mi := &file_admin_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1272,7 +1390,7 @@ func (x *EndSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionRequest.ProtoReflect.Descriptor instead.
 func (*EndSessionRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{17}
+	return file_admin_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *EndSessionRequest) GetVolumeId() string {
@@ -1306,7 +1424,7 @@ type EndSessionResponse struct {
 
 func (x *EndSessionResponse) Reset() {
 	*x = EndSessionResponse{}
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1318,7 +1436,7 @@ func (x *EndSessionResponse) String() string {
 func (*EndSessionResponse) ProtoMessage() {}
 
 func (x *EndSessionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[18]
+	mi := &file_admin_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1331,7 +1449,7 @@ func (x *EndSessionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndSessionResponse.ProtoReflect.Descriptor instead.
 func (*EndSessionResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{18}
+	return file_admin_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *EndSessionResponse) GetConnections() uint32 {
@@ -1364,7 +1482,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1376,7 +1494,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[19]
+	mi := &file_admin_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1389,7 +1507,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{19}
+	return file_admin_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Disk) GetId() string {
@@ -1498,7 +1616,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1510,7 +1628,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[20]
+	mi := &file_admin_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1523,7 +1641,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{20}
+	return file_admin_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Node) GetId() uint32 {
@@ -1638,7 +1756,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1650,7 +1768,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[21]
+	mi := &file_admin_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1663,7 +1781,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{21}
+	return file_admin_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DrainRequest) GetNode() uint32 {
@@ -1706,7 +1824,7 @@ type DrainResponse struct {
 
 func (x *DrainResponse) Reset() {
 	*x = DrainResponse{}
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1718,7 +1836,7 @@ func (x *DrainResponse) String() string {
 func (*DrainResponse) ProtoMessage() {}
 
 func (x *DrainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[22]
+	mi := &file_admin_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1731,7 +1849,7 @@ func (x *DrainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainResponse.ProtoReflect.Descriptor instead.
 func (*DrainResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{22}
+	return file_admin_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *DrainResponse) GetNode() uint32 {
@@ -1764,7 +1882,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_admin_proto_msgTypes[23]
+	mi := &file_admin_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1776,7 +1894,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[23]
+	mi := &file_admin_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1789,7 +1907,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{23}
+	return file_admin_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RemoveNodeRequest) GetNode() uint32 {
@@ -1807,7 +1925,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_admin_proto_msgTypes[24]
+	mi := &file_admin_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1819,7 +1937,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[24]
+	mi := &file_admin_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1832,7 +1950,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{24}
+	return file_admin_proto_rawDescGZIP(), []int{25}
 }
 
 type RemoveDiskRequest struct {
@@ -1845,7 +1963,7 @@ type RemoveDiskRequest struct {
 
 func (x *RemoveDiskRequest) Reset() {
 	*x = RemoveDiskRequest{}
-	mi := &file_admin_proto_msgTypes[25]
+	mi := &file_admin_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1857,7 +1975,7 @@ func (x *RemoveDiskRequest) String() string {
 func (*RemoveDiskRequest) ProtoMessage() {}
 
 func (x *RemoveDiskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[25]
+	mi := &file_admin_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1870,7 +1988,7 @@ func (x *RemoveDiskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDiskRequest.ProtoReflect.Descriptor instead.
 func (*RemoveDiskRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{25}
+	return file_admin_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RemoveDiskRequest) GetDisk() string {
@@ -1895,7 +2013,7 @@ type RemoveDiskResponse struct {
 
 func (x *RemoveDiskResponse) Reset() {
 	*x = RemoveDiskResponse{}
-	mi := &file_admin_proto_msgTypes[26]
+	mi := &file_admin_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1907,7 +2025,7 @@ func (x *RemoveDiskResponse) String() string {
 func (*RemoveDiskResponse) ProtoMessage() {}
 
 func (x *RemoveDiskResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[26]
+	mi := &file_admin_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1920,7 +2038,7 @@ func (x *RemoveDiskResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDiskResponse.ProtoReflect.Descriptor instead.
 func (*RemoveDiskResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{26}
+	return file_admin_proto_rawDescGZIP(), []int{27}
 }
 
 // NodeTier is what a node reports about the object store for cold data.
@@ -1956,7 +2074,7 @@ type NodeTier struct {
 
 func (x *NodeTier) Reset() {
 	*x = NodeTier{}
-	mi := &file_admin_proto_msgTypes[27]
+	mi := &file_admin_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1968,7 +2086,7 @@ func (x *NodeTier) String() string {
 func (*NodeTier) ProtoMessage() {}
 
 func (x *NodeTier) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[27]
+	mi := &file_admin_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1981,7 +2099,7 @@ func (x *NodeTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeTier.ProtoReflect.Descriptor instead.
 func (*NodeTier) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{27}
+	return file_admin_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *NodeTier) GetUrl() string {
@@ -2104,7 +2222,7 @@ type TierRequest struct {
 
 func (x *TierRequest) Reset() {
 	*x = TierRequest{}
-	mi := &file_admin_proto_msgTypes[28]
+	mi := &file_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2116,7 +2234,7 @@ func (x *TierRequest) String() string {
 func (*TierRequest) ProtoMessage() {}
 
 func (x *TierRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[28]
+	mi := &file_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2129,7 +2247,7 @@ func (x *TierRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierRequest.ProtoReflect.Descriptor instead.
 func (*TierRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{28}
+	return file_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TierRequest) GetVolume() string {
@@ -2172,7 +2290,7 @@ type TierResponse struct {
 
 func (x *TierResponse) Reset() {
 	*x = TierResponse{}
-	mi := &file_admin_proto_msgTypes[29]
+	mi := &file_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2184,7 +2302,7 @@ func (x *TierResponse) String() string {
 func (*TierResponse) ProtoMessage() {}
 
 func (x *TierResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[29]
+	mi := &file_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2197,7 +2315,7 @@ func (x *TierResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierResponse.ProtoReflect.Descriptor instead.
 func (*TierResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{29}
+	return file_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TierResponse) GetVolumes() []*Volume {
@@ -2264,7 +2382,7 @@ type TierCheck struct {
 
 func (x *TierCheck) Reset() {
 	*x = TierCheck{}
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2276,7 +2394,7 @@ func (x *TierCheck) String() string {
 func (*TierCheck) ProtoMessage() {}
 
 func (x *TierCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2289,7 +2407,7 @@ func (x *TierCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierCheck.ProtoReflect.Descriptor instead.
 func (*TierCheck) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{30}
+	return file_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TierCheck) GetGroups() uint32 {
@@ -2386,7 +2504,7 @@ type TierRange struct {
 
 func (x *TierRange) Reset() {
 	*x = TierRange{}
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2398,7 +2516,7 @@ func (x *TierRange) String() string {
 func (*TierRange) ProtoMessage() {}
 
 func (x *TierRange) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2411,7 +2529,7 @@ func (x *TierRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierRange.ProtoReflect.Descriptor instead.
 func (*TierRange) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{31}
+	return file_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TierRange) GetVolume() string {
@@ -2480,7 +2598,7 @@ type CacheStats struct {
 
 func (x *CacheStats) Reset() {
 	*x = CacheStats{}
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2492,7 +2610,7 @@ func (x *CacheStats) String() string {
 func (*CacheStats) ProtoMessage() {}
 
 func (x *CacheStats) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2505,7 +2623,7 @@ func (x *CacheStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheStats.ProtoReflect.Descriptor instead.
 func (*CacheStats) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{32}
+	return file_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CacheStats) GetMemoryBytes() int64 {
@@ -2627,7 +2745,7 @@ type CacheVolume struct {
 
 func (x *CacheVolume) Reset() {
 	*x = CacheVolume{}
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2639,7 +2757,7 @@ func (x *CacheVolume) String() string {
 func (*CacheVolume) ProtoMessage() {}
 
 func (x *CacheVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2652,7 +2770,7 @@ func (x *CacheVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheVolume.ProtoReflect.Descriptor instead.
 func (*CacheVolume) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{33}
+	return file_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CacheVolume) GetName() string {
@@ -2691,7 +2809,7 @@ type CacheRequest struct {
 
 func (x *CacheRequest) Reset() {
 	*x = CacheRequest{}
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2703,7 +2821,7 @@ func (x *CacheRequest) String() string {
 func (*CacheRequest) ProtoMessage() {}
 
 func (x *CacheRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2716,7 +2834,7 @@ func (x *CacheRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheRequest.ProtoReflect.Descriptor instead.
 func (*CacheRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{34}
+	return file_admin_proto_rawDescGZIP(), []int{35}
 }
 
 type CacheResponse struct {
@@ -2730,7 +2848,7 @@ type CacheResponse struct {
 
 func (x *CacheResponse) Reset() {
 	*x = CacheResponse{}
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2742,7 +2860,7 @@ func (x *CacheResponse) String() string {
 func (*CacheResponse) ProtoMessage() {}
 
 func (x *CacheResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2755,7 +2873,7 @@ func (x *CacheResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheResponse.ProtoReflect.Descriptor instead.
 func (*CacheResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{35}
+	return file_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CacheResponse) GetGateway() string {
@@ -2789,7 +2907,7 @@ type DropCacheRequest struct {
 
 func (x *DropCacheRequest) Reset() {
 	*x = DropCacheRequest{}
-	mi := &file_admin_proto_msgTypes[36]
+	mi := &file_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2801,7 +2919,7 @@ func (x *DropCacheRequest) String() string {
 func (*DropCacheRequest) ProtoMessage() {}
 
 func (x *DropCacheRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[36]
+	mi := &file_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2814,7 +2932,7 @@ func (x *DropCacheRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropCacheRequest.ProtoReflect.Descriptor instead.
 func (*DropCacheRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{36}
+	return file_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DropCacheRequest) GetVolume() string {
@@ -2834,7 +2952,7 @@ type DropCacheResponse struct {
 
 func (x *DropCacheResponse) Reset() {
 	*x = DropCacheResponse{}
-	mi := &file_admin_proto_msgTypes[37]
+	mi := &file_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2846,7 +2964,7 @@ func (x *DropCacheResponse) String() string {
 func (*DropCacheResponse) ProtoMessage() {}
 
 func (x *DropCacheResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[37]
+	mi := &file_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2859,7 +2977,7 @@ func (x *DropCacheResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropCacheResponse.ProtoReflect.Descriptor instead.
 func (*DropCacheResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{37}
+	return file_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DropCacheResponse) GetVolumes() uint32 {
@@ -2882,7 +3000,7 @@ type WarmCacheRequest struct {
 
 func (x *WarmCacheRequest) Reset() {
 	*x = WarmCacheRequest{}
-	mi := &file_admin_proto_msgTypes[38]
+	mi := &file_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2894,7 +3012,7 @@ func (x *WarmCacheRequest) String() string {
 func (*WarmCacheRequest) ProtoMessage() {}
 
 func (x *WarmCacheRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[38]
+	mi := &file_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2907,7 +3025,7 @@ func (x *WarmCacheRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmCacheRequest.ProtoReflect.Descriptor instead.
 func (*WarmCacheRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{38}
+	return file_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *WarmCacheRequest) GetVolume() string {
@@ -2946,7 +3064,7 @@ type WarmCacheResponse struct {
 
 func (x *WarmCacheResponse) Reset() {
 	*x = WarmCacheResponse{}
-	mi := &file_admin_proto_msgTypes[39]
+	mi := &file_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2958,7 +3076,7 @@ func (x *WarmCacheResponse) String() string {
 func (*WarmCacheResponse) ProtoMessage() {}
 
 func (x *WarmCacheResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[39]
+	mi := &file_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2971,7 +3089,7 @@ func (x *WarmCacheResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmCacheResponse.ProtoReflect.Descriptor instead.
 func (*WarmCacheResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{39}
+	return file_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *WarmCacheResponse) GetWarmedBytes() int64 {
@@ -3032,7 +3150,7 @@ type Repair struct {
 
 func (x *Repair) Reset() {
 	*x = Repair{}
-	mi := &file_admin_proto_msgTypes[40]
+	mi := &file_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3044,7 +3162,7 @@ func (x *Repair) String() string {
 func (*Repair) ProtoMessage() {}
 
 func (x *Repair) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[40]
+	mi := &file_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3057,7 +3175,7 @@ func (x *Repair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repair.ProtoReflect.Descriptor instead.
 func (*Repair) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{40}
+	return file_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Repair) GetGroup() uint64 {
@@ -3166,7 +3284,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_admin_proto_msgTypes[41]
+	mi := &file_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3178,7 +3296,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[41]
+	mi := &file_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3191,7 +3309,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{41}
+	return file_admin_proto_rawDescGZIP(), []int{42}
 }
 
 type ListNodesResponse struct {
@@ -3203,7 +3321,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_admin_proto_msgTypes[42]
+	mi := &file_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3215,7 +3333,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[42]
+	mi := &file_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3228,7 +3346,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{42}
+	return file_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3246,7 +3364,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_admin_proto_msgTypes[43]
+	mi := &file_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3258,7 +3376,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[43]
+	mi := &file_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3271,7 +3389,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{43}
+	return file_admin_proto_rawDescGZIP(), []int{44}
 }
 
 type StatusResponse struct {
@@ -3312,7 +3430,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_admin_proto_msgTypes[44]
+	mi := &file_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3324,7 +3442,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[44]
+	mi := &file_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3337,7 +3455,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{44}
+	return file_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -3494,7 +3612,7 @@ type FileSystem struct {
 
 func (x *FileSystem) Reset() {
 	*x = FileSystem{}
-	mi := &file_admin_proto_msgTypes[45]
+	mi := &file_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +3624,7 @@ func (x *FileSystem) String() string {
 func (*FileSystem) ProtoMessage() {}
 
 func (x *FileSystem) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[45]
+	mi := &file_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +3637,7 @@ func (x *FileSystem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileSystem.ProtoReflect.Descriptor instead.
 func (*FileSystem) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{45}
+	return file_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *FileSystem) GetName() string {
@@ -3572,7 +3690,7 @@ type FileServer struct {
 
 func (x *FileServer) Reset() {
 	*x = FileServer{}
-	mi := &file_admin_proto_msgTypes[46]
+	mi := &file_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3584,7 +3702,7 @@ func (x *FileServer) String() string {
 func (*FileServer) ProtoMessage() {}
 
 func (x *FileServer) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[46]
+	mi := &file_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3597,7 +3715,7 @@ func (x *FileServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileServer.ProtoReflect.Descriptor instead.
 func (*FileServer) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{46}
+	return file_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *FileServer) GetAddr() string {
@@ -3692,7 +3810,7 @@ type Backlog struct {
 
 func (x *Backlog) Reset() {
 	*x = Backlog{}
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3704,7 +3822,7 @@ func (x *Backlog) String() string {
 func (*Backlog) ProtoMessage() {}
 
 func (x *Backlog) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3717,7 +3835,7 @@ func (x *Backlog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backlog.ProtoReflect.Descriptor instead.
 func (*Backlog) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{47}
+	return file_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Backlog) GetReplicas() uint32 {
@@ -3754,7 +3872,7 @@ type Gateway struct {
 
 func (x *Gateway) Reset() {
 	*x = Gateway{}
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3766,7 +3884,7 @@ func (x *Gateway) String() string {
 func (*Gateway) ProtoMessage() {}
 
 func (x *Gateway) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3779,7 +3897,7 @@ func (x *Gateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gateway.ProtoReflect.Descriptor instead.
 func (*Gateway) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{48}
+	return file_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Gateway) GetId() string {
@@ -3823,7 +3941,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3835,7 +3953,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3848,7 +3966,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{49}
+	return file_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Problem) GetSeverity() string {
@@ -3882,7 +4000,7 @@ type HealthRequest struct {
 
 func (x *HealthRequest) Reset() {
 	*x = HealthRequest{}
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3894,7 +4012,7 @@ func (x *HealthRequest) String() string {
 func (*HealthRequest) ProtoMessage() {}
 
 func (x *HealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3907,7 +4025,7 @@ func (x *HealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthRequest.ProtoReflect.Descriptor instead.
 func (*HealthRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{50}
+	return file_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *HealthRequest) GetOwnClients() bool {
@@ -3931,7 +4049,7 @@ type HealthResponse struct {
 
 func (x *HealthResponse) Reset() {
 	*x = HealthResponse{}
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3943,7 +4061,7 @@ func (x *HealthResponse) String() string {
 func (*HealthResponse) ProtoMessage() {}
 
 func (x *HealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3956,7 +4074,7 @@ func (x *HealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthResponse.ProtoReflect.Descriptor instead.
 func (*HealthResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{51}
+	return file_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *HealthResponse) GetHealthy() bool {
@@ -4000,7 +4118,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4012,7 +4130,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4025,7 +4143,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{52}
+	return file_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ActivityRequest) GetOwn() bool {
@@ -4054,7 +4172,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4066,7 +4184,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4079,7 +4197,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{53}
+	return file_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ActivityResponse) GetGateways() []*GatewayActivity {
@@ -4113,7 +4231,7 @@ type GatewayActivity struct {
 
 func (x *GatewayActivity) Reset() {
 	*x = GatewayActivity{}
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4125,7 +4243,7 @@ func (x *GatewayActivity) String() string {
 func (*GatewayActivity) ProtoMessage() {}
 
 func (x *GatewayActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4138,7 +4256,7 @@ func (x *GatewayActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayActivity.ProtoReflect.Descriptor instead.
 func (*GatewayActivity) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{54}
+	return file_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GatewayActivity) GetGateway() string {
@@ -4188,7 +4306,7 @@ type VolumeActivity struct {
 
 func (x *VolumeActivity) Reset() {
 	*x = VolumeActivity{}
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4200,7 +4318,7 @@ func (x *VolumeActivity) String() string {
 func (*VolumeActivity) ProtoMessage() {}
 
 func (x *VolumeActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4213,7 +4331,7 @@ func (x *VolumeActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeActivity.ProtoReflect.Descriptor instead.
 func (*VolumeActivity) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{55}
+	return file_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *VolumeActivity) GetName() string {
@@ -4268,7 +4386,7 @@ type Activity struct {
 
 func (x *Activity) Reset() {
 	*x = Activity{}
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4280,7 +4398,7 @@ func (x *Activity) String() string {
 func (*Activity) ProtoMessage() {}
 
 func (x *Activity) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4293,7 +4411,7 @@ func (x *Activity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activity.ProtoReflect.Descriptor instead.
 func (*Activity) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{56}
+	return file_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Activity) GetEndMilliseconds() int64 {
@@ -4386,7 +4504,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\rfirn.admin.v1\"\x1f\n" +
 	"\tErrorKind\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\rR\x04kind\"\xb9\a\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\"\x85\b\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -4423,7 +4541,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x0esnapshot_bytes\x182 \x01(\x03H\x03R\rsnapshotBytes\x88\x01\x01\x12\x16\n" +
 	"\x06parent\x18( \x01(\tR\x06parent\x12\x1c\n" +
 	"\tancestors\x181 \x01(\rR\tancestors\x12!\n" +
-	"\freverting_to\x18) \x01(\tR\vrevertingTo\x12\x1a\n" +
+	"\freverting_to\x18) \x01(\tR\vrevertingTo\x12%\n" +
+	"\x0eleast_replicas\x18+ \x01(\rR\rleastReplicas\x12#\n" +
+	"\rmost_replicas\x18, \x01(\rR\fmostReplicas\x12\x1a\n" +
 	"\btemplate\x18* \x01(\bR\btemplate\x125\n" +
 	"\abackups\x18F \x03(\v2\x1b.firn.admin.v1.VolumeBackupR\abackups\x12\x16\n" +
 	"\x06closed\x18P \x01(\bR\x06closedB\r\n" +
@@ -4468,7 +4588,17 @@ const file_admin_proto_rawDesc = "" +
 	"_read_onlyB\x0e\n" +
 	"\f_quota_bytesB\x15\n" +
 	"\x13_tier_after_secondsB\v\n" +
-	"\t_replicas\"v\n" +
+	"\t_replicas\"\x93\x02\n" +
+	"\n" +
+	"VolumePlan\x12-\n" +
+	"\x06volume\x18\x01 \x01(\v2\x15.firn.admin.v1.VolumeR\x06volume\x12\x1d\n" +
+	"\n" +
+	"copy_bytes\x18\x02 \x01(\x03R\tcopyBytes\x12!\n" +
+	"\fcopied_along\x18\x03 \x03(\tR\vcopiedAlong\x12)\n" +
+	"\x10removed_replicas\x18\x04 \x01(\rR\x0fremovedReplicas\x12#\n" +
+	"\rthinned_along\x18\x05 \x03(\tR\fthinnedAlong\x12\x19\n" +
+	"\bkept_for\x18\x06 \x03(\tR\akeptFor\x12)\n" +
+	"\x10weaker_ancestors\x18\a \x03(\tR\x0fweakerAncestors\"v\n" +
 	"\x13ResizeVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
@@ -4771,13 +4901,15 @@ const file_admin_proto_rawDesc = "" +
 	"\x14read_p99_nanoseconds\x18\n" +
 	" \x01(\x03R\x12readP99Nanoseconds\x122\n" +
 	"\x15write_p50_nanoseconds\x18\v \x01(\x03R\x13writeP50Nanoseconds\x122\n" +
-	"\x15write_p99_nanoseconds\x18\f \x01(\x03R\x13writeP99Nanoseconds2\xa4\x0e\n" +
+	"\x15write_p99_nanoseconds\x18\f \x01(\x03R\x13writeP99Nanoseconds2\xee\x0e\n" +
 	"\x05Admin\x12I\n" +
 	"\fCreateVolume\x12\".firn.admin.v1.CreateVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12T\n" +
 	"\vListVolumes\x12!.firn.admin.v1.ListVolumesRequest\x1a\".firn.admin.v1.ListVolumesResponse\x12E\n" +
 	"\n" +
 	"ShowVolume\x12 .firn.admin.v1.ShowVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12C\n" +
-	"\tSetVolume\x12\x1f.firn.admin.v1.SetVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12I\n" +
+	"\tSetVolume\x12\x1f.firn.admin.v1.SetVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12H\n" +
+	"\n" +
+	"PlanVolume\x12\x1f.firn.admin.v1.SetVolumeRequest\x1a\x19.firn.admin.v1.VolumePlan\x12I\n" +
 	"\fResizeVolume\x12\".firn.admin.v1.ResizeVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12I\n" +
 	"\fRenameVolume\x12\".firn.admin.v1.RenameVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12W\n" +
 	"\fRemoveVolume\x12\".firn.admin.v1.RemoveVolumeRequest\x1a#.firn.admin.v1.RemoveVolumeResponse\x12W\n" +
@@ -4814,7 +4946,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_admin_proto_goTypes = []any{
 	(*ErrorKind)(nil),            // 0: firn.admin.v1.ErrorKind
 	(*Volume)(nil),               // 1: firn.admin.v1.Volume
@@ -4825,137 +4957,141 @@ var file_admin_proto_goTypes = []any{
 	(*ListVolumesResponse)(nil),  // 6: firn.admin.v1.ListVolumesResponse
 	(*ShowVolumeRequest)(nil),    // 7: firn.admin.v1.ShowVolumeRequest
 	(*SetVolumeRequest)(nil),     // 8: firn.admin.v1.SetVolumeRequest
-	(*ResizeVolumeRequest)(nil),  // 9: firn.admin.v1.ResizeVolumeRequest
-	(*RenameVolumeRequest)(nil),  // 10: firn.admin.v1.RenameVolumeRequest
-	(*RemoveVolumeRequest)(nil),  // 11: firn.admin.v1.RemoveVolumeRequest
-	(*RemoveVolumeResponse)(nil), // 12: firn.admin.v1.RemoveVolumeResponse
-	(*DetachVolumeRequest)(nil),  // 13: firn.admin.v1.DetachVolumeRequest
-	(*DetachVolumeResponse)(nil), // 14: firn.admin.v1.DetachVolumeResponse
-	(*ReleaseVolumeRequest)(nil), // 15: firn.admin.v1.ReleaseVolumeRequest
-	(*AdmitHostRequest)(nil),     // 16: firn.admin.v1.AdmitHostRequest
-	(*EndSessionRequest)(nil),    // 17: firn.admin.v1.EndSessionRequest
-	(*EndSessionResponse)(nil),   // 18: firn.admin.v1.EndSessionResponse
-	(*Disk)(nil),                 // 19: firn.admin.v1.Disk
-	(*Node)(nil),                 // 20: firn.admin.v1.Node
-	(*DrainRequest)(nil),         // 21: firn.admin.v1.DrainRequest
-	(*DrainResponse)(nil),        // 22: firn.admin.v1.DrainResponse
-	(*RemoveNodeRequest)(nil),    // 23: firn.admin.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),   // 24: firn.admin.v1.RemoveNodeResponse
-	(*RemoveDiskRequest)(nil),    // 25: firn.admin.v1.RemoveDiskRequest
-	(*RemoveDiskResponse)(nil),   // 26: firn.admin.v1.RemoveDiskResponse
-	(*NodeTier)(nil),             // 27: firn.admin.v1.NodeTier
-	(*TierRequest)(nil),          // 28: firn.admin.v1.TierRequest
-	(*TierResponse)(nil),         // 29: firn.admin.v1.TierResponse
-	(*TierCheck)(nil),            // 30: firn.admin.v1.TierCheck
-	(*TierRange)(nil),            // 31: firn.admin.v1.TierRange
-	(*CacheStats)(nil),           // 32: firn.admin.v1.CacheStats
-	(*CacheVolume)(nil),          // 33: firn.admin.v1.CacheVolume
-	(*CacheRequest)(nil),         // 34: firn.admin.v1.CacheRequest
-	(*CacheResponse)(nil),        // 35: firn.admin.v1.CacheResponse
-	(*DropCacheRequest)(nil),     // 36: firn.admin.v1.DropCacheRequest
-	(*DropCacheResponse)(nil),    // 37: firn.admin.v1.DropCacheResponse
-	(*WarmCacheRequest)(nil),     // 38: firn.admin.v1.WarmCacheRequest
-	(*WarmCacheResponse)(nil),    // 39: firn.admin.v1.WarmCacheResponse
-	(*Repair)(nil),               // 40: firn.admin.v1.Repair
-	(*ListNodesRequest)(nil),     // 41: firn.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),    // 42: firn.admin.v1.ListNodesResponse
-	(*StatusRequest)(nil),        // 43: firn.admin.v1.StatusRequest
-	(*StatusResponse)(nil),       // 44: firn.admin.v1.StatusResponse
-	(*FileSystem)(nil),           // 45: firn.admin.v1.FileSystem
-	(*FileServer)(nil),           // 46: firn.admin.v1.FileServer
-	(*Backlog)(nil),              // 47: firn.admin.v1.Backlog
-	(*Gateway)(nil),              // 48: firn.admin.v1.Gateway
-	(*Problem)(nil),              // 49: firn.admin.v1.Problem
-	(*HealthRequest)(nil),        // 50: firn.admin.v1.HealthRequest
-	(*HealthResponse)(nil),       // 51: firn.admin.v1.HealthResponse
-	(*ActivityRequest)(nil),      // 52: firn.admin.v1.ActivityRequest
-	(*ActivityResponse)(nil),     // 53: firn.admin.v1.ActivityResponse
-	(*GatewayActivity)(nil),      // 54: firn.admin.v1.GatewayActivity
-	(*VolumeActivity)(nil),       // 55: firn.admin.v1.VolumeActivity
-	(*Activity)(nil),             // 56: firn.admin.v1.Activity
+	(*VolumePlan)(nil),           // 9: firn.admin.v1.VolumePlan
+	(*ResizeVolumeRequest)(nil),  // 10: firn.admin.v1.ResizeVolumeRequest
+	(*RenameVolumeRequest)(nil),  // 11: firn.admin.v1.RenameVolumeRequest
+	(*RemoveVolumeRequest)(nil),  // 12: firn.admin.v1.RemoveVolumeRequest
+	(*RemoveVolumeResponse)(nil), // 13: firn.admin.v1.RemoveVolumeResponse
+	(*DetachVolumeRequest)(nil),  // 14: firn.admin.v1.DetachVolumeRequest
+	(*DetachVolumeResponse)(nil), // 15: firn.admin.v1.DetachVolumeResponse
+	(*ReleaseVolumeRequest)(nil), // 16: firn.admin.v1.ReleaseVolumeRequest
+	(*AdmitHostRequest)(nil),     // 17: firn.admin.v1.AdmitHostRequest
+	(*EndSessionRequest)(nil),    // 18: firn.admin.v1.EndSessionRequest
+	(*EndSessionResponse)(nil),   // 19: firn.admin.v1.EndSessionResponse
+	(*Disk)(nil),                 // 20: firn.admin.v1.Disk
+	(*Node)(nil),                 // 21: firn.admin.v1.Node
+	(*DrainRequest)(nil),         // 22: firn.admin.v1.DrainRequest
+	(*DrainResponse)(nil),        // 23: firn.admin.v1.DrainResponse
+	(*RemoveNodeRequest)(nil),    // 24: firn.admin.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),   // 25: firn.admin.v1.RemoveNodeResponse
+	(*RemoveDiskRequest)(nil),    // 26: firn.admin.v1.RemoveDiskRequest
+	(*RemoveDiskResponse)(nil),   // 27: firn.admin.v1.RemoveDiskResponse
+	(*NodeTier)(nil),             // 28: firn.admin.v1.NodeTier
+	(*TierRequest)(nil),          // 29: firn.admin.v1.TierRequest
+	(*TierResponse)(nil),         // 30: firn.admin.v1.TierResponse
+	(*TierCheck)(nil),            // 31: firn.admin.v1.TierCheck
+	(*TierRange)(nil),            // 32: firn.admin.v1.TierRange
+	(*CacheStats)(nil),           // 33: firn.admin.v1.CacheStats
+	(*CacheVolume)(nil),          // 34: firn.admin.v1.CacheVolume
+	(*CacheRequest)(nil),         // 35: firn.admin.v1.CacheRequest
+	(*CacheResponse)(nil),        // 36: firn.admin.v1.CacheResponse
+	(*DropCacheRequest)(nil),     // 37: firn.admin.v1.DropCacheRequest
+	(*DropCacheResponse)(nil),    // 38: firn.admin.v1.DropCacheResponse
+	(*WarmCacheRequest)(nil),     // 39: firn.admin.v1.WarmCacheRequest
+	(*WarmCacheResponse)(nil),    // 40: firn.admin.v1.WarmCacheResponse
+	(*Repair)(nil),               // 41: firn.admin.v1.Repair
+	(*ListNodesRequest)(nil),     // 42: firn.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),    // 43: firn.admin.v1.ListNodesResponse
+	(*StatusRequest)(nil),        // 44: firn.admin.v1.StatusRequest
+	(*StatusResponse)(nil),       // 45: firn.admin.v1.StatusResponse
+	(*FileSystem)(nil),           // 46: firn.admin.v1.FileSystem
+	(*FileServer)(nil),           // 47: firn.admin.v1.FileServer
+	(*Backlog)(nil),              // 48: firn.admin.v1.Backlog
+	(*Gateway)(nil),              // 49: firn.admin.v1.Gateway
+	(*Problem)(nil),              // 50: firn.admin.v1.Problem
+	(*HealthRequest)(nil),        // 51: firn.admin.v1.HealthRequest
+	(*HealthResponse)(nil),       // 52: firn.admin.v1.HealthResponse
+	(*ActivityRequest)(nil),      // 53: firn.admin.v1.ActivityRequest
+	(*ActivityResponse)(nil),     // 54: firn.admin.v1.ActivityResponse
+	(*GatewayActivity)(nil),      // 55: firn.admin.v1.GatewayActivity
+	(*VolumeActivity)(nil),       // 56: firn.admin.v1.VolumeActivity
+	(*Activity)(nil),             // 57: firn.admin.v1.Activity
 }
 var file_admin_proto_depIdxs = []int32{
 	2,  // 0: firn.admin.v1.Volume.backups:type_name -> firn.admin.v1.VolumeBackup
 	4,  // 1: firn.admin.v1.CreateVolumeRequest.origin:type_name -> firn.admin.v1.Origin
 	1,  // 2: firn.admin.v1.ListVolumesResponse.volumes:type_name -> firn.admin.v1.Volume
-	19, // 3: firn.admin.v1.Node.disks:type_name -> firn.admin.v1.Disk
-	27, // 4: firn.admin.v1.Node.tier:type_name -> firn.admin.v1.NodeTier
-	1,  // 5: firn.admin.v1.TierResponse.volumes:type_name -> firn.admin.v1.Volume
-	20, // 6: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
-	49, // 7: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
-	30, // 8: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
-	31, // 9: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
-	32, // 10: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
-	33, // 11: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
-	20, // 12: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
-	20, // 13: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
-	1,  // 14: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
-	49, // 15: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
-	40, // 16: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
-	48, // 17: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
-	32, // 18: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
-	47, // 19: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
-	45, // 20: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
-	46, // 21: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
-	49, // 22: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
-	54, // 23: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
-	56, // 24: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
-	55, // 25: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
-	56, // 26: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
-	56, // 27: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
-	3,  // 28: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
-	5,  // 29: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
-	7,  // 30: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
-	8,  // 31: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
-	9,  // 32: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
-	10, // 33: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
-	11, // 34: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
-	13, // 35: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
-	17, // 36: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
-	15, // 37: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
-	16, // 38: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
-	41, // 39: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
-	21, // 40: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
-	23, // 41: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
-	25, // 42: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
-	43, // 43: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
-	50, // 44: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
-	52, // 45: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
-	28, // 46: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
-	28, // 47: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
-	28, // 48: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
-	34, // 49: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
-	36, // 50: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
-	38, // 51: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
-	1,  // 52: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
-	6,  // 53: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
-	1,  // 54: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
-	1,  // 55: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
-	1,  // 56: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
-	1,  // 57: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
-	12, // 58: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
-	14, // 59: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
-	18, // 60: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
-	1,  // 61: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
-	1,  // 62: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
-	42, // 63: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
-	22, // 64: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
-	24, // 65: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
-	26, // 66: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
-	44, // 67: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
-	51, // 68: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
-	53, // 69: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
-	29, // 70: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
-	29, // 71: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
-	29, // 72: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
-	35, // 73: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
-	37, // 74: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
-	39, // 75: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
-	52, // [52:76] is the sub-list for method output_type
-	28, // [28:52] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	1,  // 3: firn.admin.v1.VolumePlan.volume:type_name -> firn.admin.v1.Volume
+	20, // 4: firn.admin.v1.Node.disks:type_name -> firn.admin.v1.Disk
+	28, // 5: firn.admin.v1.Node.tier:type_name -> firn.admin.v1.NodeTier
+	1,  // 6: firn.admin.v1.TierResponse.volumes:type_name -> firn.admin.v1.Volume
+	21, // 7: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
+	50, // 8: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
+	31, // 9: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
+	32, // 10: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
+	33, // 11: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
+	34, // 12: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
+	21, // 13: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
+	21, // 14: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
+	1,  // 15: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
+	50, // 16: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
+	41, // 17: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
+	49, // 18: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
+	33, // 19: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
+	48, // 20: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
+	46, // 21: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
+	47, // 22: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
+	50, // 23: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
+	55, // 24: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
+	57, // 25: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
+	56, // 26: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
+	57, // 27: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
+	57, // 28: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
+	3,  // 29: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
+	5,  // 30: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
+	7,  // 31: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
+	8,  // 32: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	8,  // 33: firn.admin.v1.Admin.PlanVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	10, // 34: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
+	11, // 35: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
+	12, // 36: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
+	14, // 37: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
+	18, // 38: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
+	16, // 39: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
+	17, // 40: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
+	42, // 41: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
+	22, // 42: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
+	24, // 43: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
+	26, // 44: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
+	44, // 45: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
+	51, // 46: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
+	53, // 47: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
+	29, // 48: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
+	29, // 49: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
+	29, // 50: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
+	35, // 51: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
+	37, // 52: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
+	39, // 53: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
+	1,  // 54: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
+	6,  // 55: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
+	1,  // 56: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
+	1,  // 57: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
+	9,  // 58: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
+	1,  // 59: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
+	1,  // 60: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
+	13, // 61: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
+	15, // 62: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
+	19, // 63: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
+	1,  // 64: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
+	1,  // 65: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
+	43, // 66: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
+	23, // 67: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
+	25, // 68: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
+	27, // 69: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
+	45, // 70: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
+	52, // 71: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
+	54, // 72: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
+	30, // 73: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
+	30, // 74: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
+	30, // 75: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
+	36, // 76: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
+	38, // 77: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
+	40, // 78: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
+	54, // [54:79] is the sub-list for method output_type
+	29, // [29:54] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -4965,16 +5101,16 @@ func file_admin_proto_init() {
 	}
 	file_admin_proto_msgTypes[1].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[8].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[29].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[44].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[52].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[30].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[45].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[53].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   57,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -27,6 +27,7 @@ const (
 	Admin_ListVolumes_FullMethodName   = "/firn.admin.v1.Admin/ListVolumes"
 	Admin_ShowVolume_FullMethodName    = "/firn.admin.v1.Admin/ShowVolume"
 	Admin_SetVolume_FullMethodName     = "/firn.admin.v1.Admin/SetVolume"
+	Admin_PlanVolume_FullMethodName    = "/firn.admin.v1.Admin/PlanVolume"
 	Admin_ResizeVolume_FullMethodName  = "/firn.admin.v1.Admin/ResizeVolume"
 	Admin_RenameVolume_FullMethodName  = "/firn.admin.v1.Admin/RenameVolume"
 	Admin_RemoveVolume_FullMethodName  = "/firn.admin.v1.Admin/RemoveVolume"
@@ -60,8 +61,10 @@ type AdminClient interface {
 	// ListVolumes returns the volumes sorted by name.
 	ListVolumes(ctx context.Context, in *ListVolumesRequest, opts ...grpc.CallOption) (*ListVolumesResponse, error)
 	ShowVolume(ctx context.Context, in *ShowVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
-	// SetVolume changes settings. They apply to every later write.
+	// SetVolume changes settings. They apply to every later write. It checks all of them first.
 	SetVolume(ctx context.Context, in *SetVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
+	// PlanVolume makes the checks of SetVolume, and says what that would do. It changes nothing.
+	PlanVolume(ctx context.Context, in *SetVolumeRequest, opts ...grpc.CallOption) (*VolumePlan, error)
 	// ResizeVolume returns when every group has the new size.
 	ResizeVolume(ctx context.Context, in *ResizeVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
 	RenameVolume(ctx context.Context, in *RenameVolumeRequest, opts ...grpc.CallOption) (*Volume, error)
@@ -155,6 +158,16 @@ func (c *adminClient) SetVolume(ctx context.Context, in *SetVolumeRequest, opts 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Volume)
 	err := c.cc.Invoke(ctx, Admin_SetVolume_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) PlanVolume(ctx context.Context, in *SetVolumeRequest, opts ...grpc.CallOption) (*VolumePlan, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(VolumePlan)
+	err := c.cc.Invoke(ctx, Admin_PlanVolume_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -372,8 +385,10 @@ type AdminServer interface {
 	// ListVolumes returns the volumes sorted by name.
 	ListVolumes(context.Context, *ListVolumesRequest) (*ListVolumesResponse, error)
 	ShowVolume(context.Context, *ShowVolumeRequest) (*Volume, error)
-	// SetVolume changes settings. They apply to every later write.
+	// SetVolume changes settings. They apply to every later write. It checks all of them first.
 	SetVolume(context.Context, *SetVolumeRequest) (*Volume, error)
+	// PlanVolume makes the checks of SetVolume, and says what that would do. It changes nothing.
+	PlanVolume(context.Context, *SetVolumeRequest) (*VolumePlan, error)
 	// ResizeVolume returns when every group has the new size.
 	ResizeVolume(context.Context, *ResizeVolumeRequest) (*Volume, error)
 	RenameVolume(context.Context, *RenameVolumeRequest) (*Volume, error)
@@ -444,6 +459,9 @@ func (UnimplementedAdminServer) ShowVolume(context.Context, *ShowVolumeRequest) 
 }
 func (UnimplementedAdminServer) SetVolume(context.Context, *SetVolumeRequest) (*Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method SetVolume not implemented")
+}
+func (UnimplementedAdminServer) PlanVolume(context.Context, *SetVolumeRequest) (*VolumePlan, error) {
+	return nil, status.Error(codes.Unimplemented, "method PlanVolume not implemented")
 }
 func (UnimplementedAdminServer) ResizeVolume(context.Context, *ResizeVolumeRequest) (*Volume, error) {
 	return nil, status.Error(codes.Unimplemented, "method ResizeVolume not implemented")
@@ -594,6 +612,24 @@ func _Admin_SetVolume_Handler(srv interface{}, ctx context.Context, dec func(int
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).SetVolume(ctx, req.(*SetVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_PlanVolume_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).PlanVolume(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_PlanVolume_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).PlanVolume(ctx, req.(*SetVolumeRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -980,6 +1016,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SetVolume",
 			Handler:    _Admin_SetVolume_Handler,
+		},
+		{
+			MethodName: "PlanVolume",
+			Handler:    _Admin_PlanVolume_Handler,
 		},
 		{
 			MethodName: "ResizeVolume",

@@ -348,11 +348,13 @@ func (x *RevertVolumeRequest) GetAbandon() bool {
 }
 
 type RevertVolumeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kept          string                 `protobuf:"bytes,1,opt,name=kept,proto3" json:"kept,omitempty"`      // the full name of the snapshot that has the state before the revert
-	Next          int64                  `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`     // how far the revert has come, in bytes
-	Size          int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`     // the end; when next is there, the revert is finished
-	Copied        int64                  `protobuf:"varint,4,opt,name=copied,proto3" json:"copied,omitempty"` // bytes
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Kept   string                 `protobuf:"bytes,1,opt,name=kept,proto3" json:"kept,omitempty"`      // the full name of the snapshot that has the state before the revert
+	Next   int64                  `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`     // how far the revert has come, in bytes
+	Size   int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`     // the end; when next is there, the revert is finished
+	Copied int64                  `protobuf:"varint,4,opt,name=copied,proto3" json:"copied,omitempty"` // bytes
+	// The UUIDs of the volume and the snapshot, as the name for the next request. Older gateways leave it out.
+	To            string `protobuf:"bytes,5,opt,name=to,proto3" json:"to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -415,11 +417,20 @@ func (x *RevertVolumeResponse) GetCopied() int64 {
 	return 0
 }
 
+func (x *RevertVolumeResponse) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
 type FlattenVolumeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	From          int64                  `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"` // the offset in bytes at which to begin
-	PassedOn      bool                   `protobuf:"varint,3,opt,name=passed_on,json=passedOn,proto3" json:"passed_on,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Name     string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	From     int64                  `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"` // the offset in bytes at which to begin
+	PassedOn bool                   `protobuf:"varint,3,opt,name=passed_on,json=passedOn,proto3" json:"passed_on,omitempty"`
+	// If set, the UUID of the volume, which counts instead of the name. Older gateways ignore it.
+	Id            string `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -475,11 +486,21 @@ func (x *FlattenVolumeRequest) GetPassedOn() bool {
 	return false
 }
 
+func (x *FlattenVolumeRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
 type FlattenVolumeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Next          int64                  `protobuf:"varint,1,opt,name=next,proto3" json:"next,omitempty"`     // where to continue
-	Size          int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`     // the end; when next is there, the volume is no clone any more
-	Copied        int64                  `protobuf:"varint,3,opt,name=copied,proto3" json:"copied,omitempty"` // bytes
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Next   int64                  `protobuf:"varint,1,opt,name=next,proto3" json:"next,omitempty"`     // where to continue
+	Size   int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`     // the end; when next is there, the volume is no clone any more
+	Copied int64                  `protobuf:"varint,3,opt,name=copied,proto3" json:"copied,omitempty"` // bytes
+	Id     string                 `protobuf:"bytes,4,opt,name=id,proto3" json:"id,omitempty"`          // for the next request; older gateways leave it out
+	// The snapshots of backups that were removed. The next backups are full ones.
+	Removed       []string `protobuf:"bytes,5,rep,name=removed,proto3" json:"removed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -533,6 +554,20 @@ func (x *FlattenVolumeResponse) GetCopied() int64 {
 		return x.Copied
 	}
 	return 0
+}
+
+func (x *FlattenVolumeResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *FlattenVolumeResponse) GetRemoved() []string {
+	if x != nil {
+		return x.Removed
+	}
+	return nil
 }
 
 type CreateSnapshotRequest struct {
@@ -1426,20 +1461,24 @@ const file_snapshot_proto_rawDesc = "" +
 	"\x13RevertVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tcontinues\x18\x02 \x01(\bR\tcontinues\x12\x18\n" +
-	"\aabandon\x18\x03 \x01(\bR\aabandon\"j\n" +
+	"\aabandon\x18\x03 \x01(\bR\aabandon\"z\n" +
 	"\x14RevertVolumeResponse\x12\x12\n" +
 	"\x04kept\x18\x01 \x01(\tR\x04kept\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\x03R\x04next\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x03R\x04size\x12\x16\n" +
-	"\x06copied\x18\x04 \x01(\x03R\x06copied\"[\n" +
+	"\x06copied\x18\x04 \x01(\x03R\x06copied\x12\x0e\n" +
+	"\x02to\x18\x05 \x01(\tR\x02to\"k\n" +
 	"\x14FlattenVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x03R\x04from\x12\x1b\n" +
-	"\tpassed_on\x18\x03 \x01(\bR\bpassedOn\"W\n" +
+	"\tpassed_on\x18\x03 \x01(\bR\bpassedOn\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\"\x81\x01\n" +
 	"\x15FlattenVolumeResponse\x12\x12\n" +
 	"\x04next\x18\x01 \x01(\x03R\x04next\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x16\n" +
-	"\x06copied\x18\x03 \x01(\x03R\x06copied\"z\n" +
+	"\x06copied\x18\x03 \x01(\x03R\x06copied\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\tR\x02id\x12\x18\n" +
+	"\aremoved\x18\x05 \x03(\tR\aremoved\"z\n" +
 	"\x15CreateSnapshotRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tpassed_on\x18\x02 \x01(\bR\bpassedOn\x12\x10\n" +

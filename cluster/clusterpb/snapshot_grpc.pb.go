@@ -58,14 +58,16 @@ type SnapshotsClient interface {
 	// last clone. It removes all or none. Kind busy if one of them has clients at some gateway.
 	RemoveSnapshots(ctx context.Context, in *RemoveSnapshotsRequest, opts ...grpc.CallOption) (*ListSnapshotsResponse, error)
 	// CloneSnapshot creates a volume that shows a snapshot until it is written, and returns when the
-	// volume can be attached.
+	// volume can be attached. It first checks that the snapshot can be read.
 	CloneSnapshot(ctx context.Context, in *CloneSnapshotRequest, opts ...grpc.CallOption) (*Volume, error)
 	// MakeTemplate makes a volume read-only, and takes the snapshot that its clones are made from.
 	MakeTemplate(ctx context.Context, in *MakeTemplateRequest, opts ...grpc.CallOption) (*Volume, error)
 	// RevertVolume takes one step of giving a volume the content of one of its snapshots. From the first
-	// step to the last, the volume cannot be attached. Kind busy if it is in use.
+	// step to the last, the volume cannot be attached. Kind busy if it is in use. The first step fails
+	// with kind no space, and changes nothing, if the disks or the quota lack room for the whole revert.
 	RevertVolume(ctx context.Context, in *RevertVolumeRequest, opts ...grpc.CallOption) (*RevertVolumeResponse, error)
 	// FlattenVolume copies a part of what a clone still reads from its parent. The last call ends the tie.
+	// A call from offset 0 fails with kind no space if the disks or the quota lack room for all that is left.
 	// Any gateway can be asked; it passes the request on to the one that has the volume.
 	FlattenVolume(ctx context.Context, in *FlattenVolumeRequest, opts ...grpc.CallOption) (*FlattenVolumeResponse, error)
 	// SetSchedule changes which snapshots of a volume are taken regularly.
@@ -232,14 +234,16 @@ type SnapshotsServer interface {
 	// last clone. It removes all or none. Kind busy if one of them has clients at some gateway.
 	RemoveSnapshots(context.Context, *RemoveSnapshotsRequest) (*ListSnapshotsResponse, error)
 	// CloneSnapshot creates a volume that shows a snapshot until it is written, and returns when the
-	// volume can be attached.
+	// volume can be attached. It first checks that the snapshot can be read.
 	CloneSnapshot(context.Context, *CloneSnapshotRequest) (*Volume, error)
 	// MakeTemplate makes a volume read-only, and takes the snapshot that its clones are made from.
 	MakeTemplate(context.Context, *MakeTemplateRequest) (*Volume, error)
 	// RevertVolume takes one step of giving a volume the content of one of its snapshots. From the first
-	// step to the last, the volume cannot be attached. Kind busy if it is in use.
+	// step to the last, the volume cannot be attached. Kind busy if it is in use. The first step fails
+	// with kind no space, and changes nothing, if the disks or the quota lack room for the whole revert.
 	RevertVolume(context.Context, *RevertVolumeRequest) (*RevertVolumeResponse, error)
 	// FlattenVolume copies a part of what a clone still reads from its parent. The last call ends the tie.
+	// A call from offset 0 fails with kind no space if the disks or the quota lack room for all that is left.
 	// Any gateway can be asked; it passes the request on to the one that has the volume.
 	FlattenVolume(context.Context, *FlattenVolumeRequest) (*FlattenVolumeResponse, error)
 	// SetSchedule changes which snapshots of a volume are taken regularly.

@@ -65,7 +65,7 @@ func (l *leadership) calm() bool {
 		}
 	}
 	for id, g := range l.view.groups {
-		if membersOf(g) < l.view.wanted(id) || !g.Created() || g.Joining() && !moving(g) {
+		if membersOf(g) < l.view.wanted(id) || !g.Created() || g.Joining() && !moving(g) || len(g.Surplus) > 0 {
 			return false
 		}
 		for _, r := range g.Replicas {

@@ -57,12 +57,27 @@ func TestAVolumeGetsMoreReplicas(t *testing.T) {
 		return true
 	})
 	c.check()
-	if err := c.setReplicas("vol1", 1); err == nil || !strings.Contains(err.Error(), "cannot have fewer") {
-		t.Errorf("fewer replicas: %v", err)
-	}
 	if v := c.volume(id); v.Replicas != 3 || len(v.Spans) != 1 {
 		t.Errorf("%+v", v)
 	}
+}
+
+func TestUnfinishedReplicasAreGivenUpIfNobodyWantsThem(t *testing.T) {
+	c := newCluster(t, 39, 3)
+	id := c.create(10*gib, 1)
+	c.until("the volume is ready", 5*time.Second, func() bool { return c.state(id) == meta.Ready })
+	for _, n := range c.nodes {
+		n.slow = true
+	}
+	growing := func() bool {
+		return slices.ContainsFunc(c.groups(), func(g meta.GroupMeta) bool { return g.Growing() })
+	}
+	c.must(c.setReplicas("vol1", 3))
+	c.until("replicas are ordered", 10*time.Second, growing)
+	c.must(c.setReplicas("vol1", 1))
+	c.until("they are given up", 10*time.Second, func() bool {
+		return !slices.ContainsFunc(c.groups(), func(g meta.GroupMeta) bool { return len(g.Replicas) != 1 })
+	})
 }
 
 // held returns how many replicas the groups have on a node.

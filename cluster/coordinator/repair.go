@@ -172,9 +172,13 @@ func (l *leadership) misplaced(g meta.GroupMeta, joining meta.ReplicaMeta) bool 
 // to be replaced is back, and either the joining replica has not been created yet or both are on the same node
 // (which can open only one of them). For a balancing move, it is so if the group has lost another replica,
 // since the repair comes first. The same holds for a drain and for added replicas, if the group can be repaired.
+// Added replicas are also needless once no volume asks for them.
 func (l *leadership) needless(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
 	lostAnother := slices.ContainsFunc(g.Replicas,
 		func(r meta.ReplicaMeta) bool { return !r.Joining && !r.Leaving && l.gone(r) })
+	if g.Growing() && membersOf(g) >= l.view.wanted(g.ID) {
+		return true
+	}
 	if moving(g) {
 		return lostAnother
 	}

@@ -176,7 +176,7 @@ func (w *view) candidates(replicas int) (out []placement.Group, ready int) {
 	var coming []placement.Group
 	crowded := w.crowded(replicas)
 	for id, g := range w.groups {
-		if membersOf(g) != replicas || g.Unused == w.term {
+		if membersOf(g) != replicas || g.Unused == w.term || len(g.Surplus) > 0 {
 			continue
 		}
 		well, possible, smallest := 0, true, int64(1<<62)
@@ -191,7 +191,8 @@ func (w *view) candidates(replicas int) (out []placement.Group, ready int) {
 			smallest = min(smallest, capacity[r.Disk])
 		}
 		p := placement.Group{ID: id, LoadBytes: w.load[id], LimitBytes: limitOf(smallest)}
-		if slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return crowded[r.Disk] }) {
+		if w.wanted(id) > replicas || // all that is written to the group is about to be copied
+			slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return crowded[r.Disk] }) {
 			p.LimitBytes = 0 // prefer other groups; new groups go to the emptiest disks
 		}
 		switch {

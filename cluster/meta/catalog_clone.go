@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,23 +112,53 @@ func (v *VolumeMeta) IsTemplate(snapshots SnapshotsMeta) bool {
 	return v.ReadOnly && there && one.State == SnapshotReady
 }
 
-// CheckFlat returns an error of kind Busy if a clone cannot be flattened, because it has snapshots or
+// CheckFlat returns an error of kind Busy if a clone's tie cannot end now, because it has snapshots or
 // clones of its own that still need its parent.
 func CheckFlat(ctx context.Context, s Store, id block.VolumeID) error {
+	_, err := PlanFlatten(ctx, s, id, func(Snapshot) bool { return false })
+	return err
+}
+
+// PlanFlatten is like CheckFlat, but snapshots for which spare is true are no obstacle. It returns them, and the
+// caller must remove them before the tie ends. A schedule is an obstacle, since it takes a snapshot at any time.
+func PlanFlatten(ctx context.Context, s Store, id block.VolumeID, spare func(Snapshot) bool) ([]Snapshot, error) {
 	v, err := GetVolume(ctx, s, id)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	all, err := GetSnapshots(ctx, s, id)
-	if slices.ContainsFunc(all.Snapshots, func(one Snapshot) bool { return !one.Removed() }) {
-		return block.Errorf(block.Busy,
-			"volume %q has snapshots, which need its parent too: first remove them with `firn snapshot rm '%s@*'`",
-			v.Name, v.Name)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil && len(all.Snapshots) > 0 { // clones of removed snapshots read the parent through v
-		err = CheckNoClones(ctx, s, id, Snapshot{})
+	var spares []Snapshot
+	var history []string
+	for _, one := range all.Snapshots {
+		switch {
+		case one.Removed():
+		case spare(one):
+			spares = append(spares, one)
+		default:
+			history = append(history, one.Name)
+		}
 	}
-	return err
+	stop := fmt.Sprintf("stop its schedule with `firn volume set %s snapshots=none`", v.Name)
+	switch {
+	case len(history) > 0:
+		instead := "remove them"
+		if len(all.Schedule) > 0 {
+			instead = stop + " and " + instead
+		}
+		return nil, block.Errorf(block.Busy,
+			"volume %q has snapshots, which need its parent too: %s. To keep them, flatten a clone of a new snapshot instead. This volume can be flattened only if you %s, which loses that history for good",
+			v.Name, strings.Join(firstFew(history), ", "), instead)
+	case len(all.Schedule) > 0:
+		return nil, block.Errorf(block.Busy,
+			"volume %q is about to get snapshots, which would need its parent too: %s, flatten it, and then set snapshots=%s again",
+			v.Name, stop, all.Schedule)
+	case len(all.Snapshots) > 0: // clones of removed snapshots read the parent through v
+		return spares, cmp.Or(CheckNoClones(ctx, s, id, Snapshot{}), CheckNoSnapshotLUN(ctx, s, id, spares...))
+	}
+	return nil, nil
 }
 
 // Clones filters a list of volumes. It returns those that were cloned from snapshots of the given volume and

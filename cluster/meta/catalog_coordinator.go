@@ -171,10 +171,10 @@ func (g Guard) groupsStay(ctx context.Context, s Store, groups []block.GroupID) 
 			if err != nil {
 				return nil, err
 			}
-			ends = gm.Ended || gm.Unused == g.created
+			ends = gm.Ended || gm.Unused == g.created || len(gm.Surplus) > 0
 		}
 		if ends {
-			return nil, block.Errorf(block.NotFound, "group %d is being removed", groups[i])
+			return nil, block.Errorf(block.NotFound, "group %d is being removed, or loses replicas", groups[i])
 		}
 		conds = append(conds, Unchanged(kv))
 	}

@@ -53,7 +53,7 @@ func order(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64,
 		if gm.ConfVersion != conf || gm.Joining() || gm.Ended || !leave(&gm) {
 			return true, nil
 		}
-		gm.Born = gm.BirthMembers()
+		gm.Born, gm.Surplus = gm.BirthMembers(), nil
 		for _, r := range gm.Replicas {
 			gm.LastReplica = max(gm.LastReplica, r.Replica)
 		}
@@ -122,7 +122,7 @@ func (m *Membership) version() uint64 {
 // catalog lists is no longer a member and never will be again, so its node is told to remove its data.
 func (now *Membership) apply(gm *GroupMeta) {
 	was := gm.Replicas
-	gm.Replicas = nil
+	gm.Replicas, gm.Surplus = nil, nil
 	for _, m := range now.Members {
 		row := ReplicaMeta{Node: m.Node, Disk: m.Disk, Replica: m.Replica, Created: true}
 		if i := slices.IndexFunc(was, func(r ReplicaMeta) bool { return r.Member() == m }); i >= 0 {

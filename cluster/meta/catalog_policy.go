@@ -11,7 +11,8 @@ import (
 // them from the catalog. A nil field leaves the setting unchanged.
 type Policy struct {
 	QuotaBytes, TierAfter *int64 // see VolumeMeta
-	// Replicas must not be below the current count. If it is higher, the coordinator orders the missing replicas.
+	// Replicas: the coordinator orders those that the volume's groups lack. A lower count removes none
+	// (see ShrinkGroup).
 	Replicas *int
 }
 
@@ -23,23 +24,10 @@ func SetPolicy(ctx context.Context, s Store, name string, p Policy) (VolumeMeta,
 		if err != nil {
 			return false, err
 		}
-		if p.QuotaBytes != nil {
-			v.QuotaBytes = *p.QuotaBytes
-		}
-		if p.TierAfter != nil {
-			v.TierAfter = *p.TierAfter
-		}
-		if p.Replicas != nil && *p.Replicas != v.Replicas {
-			if err := checkMore(ctx, s, v, *p.Replicas); err != nil {
-				return false, err
-			}
-			v.Replicas = *p.Replicas
-		}
-		if err := cmp.Or(checkQuota(v.QuotaBytes), checkTierAfter(v.TierAfter)); err != nil {
+		if out, err = p.Applied(ctx, s, v); err != nil {
 			return false, err
 		}
-		out = v
-		b := EncodeVolume(v)
+		b := EncodeVolume(out)
 		if string(b) == string(kv.Value) {
 			return true, nil
 		}
@@ -49,15 +37,30 @@ func SetPolicy(ctx context.Context, s Store, name string, p Policy) (VolumeMeta,
 	return out, err
 }
 
-// checkMore returns an error if the volume cannot get that many replicas.
-func checkMore(ctx context.Context, s Store, v VolumeMeta, replicas int) error {
+// Applied returns v with the policy, or the reason why SetPolicy would refuse it. It stores nothing.
+func (p Policy) Applied(ctx context.Context, s Store, v VolumeMeta) (VolumeMeta, error) {
+	if p.QuotaBytes != nil {
+		v.QuotaBytes = *p.QuotaBytes
+	}
+	if p.TierAfter != nil {
+		v.TierAfter = *p.TierAfter
+	}
+	if p.Replicas != nil && *p.Replicas != v.Replicas {
+		if err := checkReplicas(ctx, s, v, *p.Replicas); err != nil {
+			return v, err
+		}
+		v.Replicas = *p.Replicas
+	}
+	return v, cmp.Or(checkQuota(v.QuotaBytes), checkTierAfter(v.TierAfter))
+}
+
+// checkReplicas returns an error if the volume cannot get that many replicas.
+func checkReplicas(ctx context.Context, s Store, v VolumeMeta, replicas int) error {
 	if replicas < 1 || replicas > MaxReplicas || replicas%2 == 0 {
 		return block.Errorf(block.Invalid, "%d replicas: use 1, 3 or 5", replicas)
 	}
 	if replicas < v.Replicas {
-		return block.Errorf(block.Unsupported,
-			"volume %q has %d replicas and cannot have fewer: copy it to a new volume with --replicas %d",
-			v.Name, v.Replicas, replicas)
+		return RequireLevel(ctx, s, LevelShrinks, "a lower number of replicas")
 	}
 	if err := checkNodes(ctx, s, replicas); err != nil {
 		return err

@@ -20,6 +20,8 @@ type RevertMeta struct {
 	KeptName string           `json:"kept_name"`
 	// DoneBytes is the offset below which the volume is certain to equal the snapshot To.
 	DoneBytes int64 `json:"done,omitempty"`
+	// TrimmedBytes is the offset below which the volume is certain to have no data where To has none.
+	TrimmedBytes int64 `json:"trimmed,omitempty"`
 }
 
 // ErrReverting is wrapped by the error that CheckNotReverting returns.
@@ -31,7 +33,7 @@ func (v *VolumeMeta) CheckNotReverting() error {
 		return nil
 	}
 	return block.Wrap(block.Busy, ErrReverting,
-		"volume %q is being reverted; if that was interrupted, finish it with `firn volume revert %s@%s`, or undo it with `firn volume revert %s@%s`",
+		"volume %q is being reverted; if that was interrupted, finish it with `firn volume revert %s@%s`, or undo it with `firn volume revert %s@%s`; `firn health` has other ways out",
 		v.Name, v.Name, v.Revert.ToName, v.Name, v.Revert.KeptName)
 }
 

@@ -30,8 +30,10 @@ const (
 	LevelBalances Level = 4
 	// LevelReverts: the process knows VolumeMeta.Revert.
 	LevelReverts Level = 5
+	// LevelShrinks: the node knows GroupMeta.Surplus, and the change of members that carries it out.
+	LevelShrinks Level = 6
 	// CurrentLevel is the level of this build.
-	CurrentLevel = LevelReverts
+	CurrentLevel = LevelShrinks
 )
 
 // RequireLevel returns an error of kind Unsupported if any live gateways or nodes have a lower level. The

@@ -245,6 +245,8 @@ type GroupMeta struct {
 	// they will never be members again. An entry stays until its node confirms that the data are gone. A
 	// node does not delete a replica merely because the catalog does not list it (S8).
 	Removed []ReplicaMeta `json:"removed,omitempty"`
+	// Surplus lists members that the group's leader is to remove without a replacement (see ShrinkGroup).
+	Surplus []block.ReplicaID `json:"surplus,omitempty"`
 	// Unused is set while no volume uses the group. It holds the term (Guard.Term) of the coordinator
 	// that set it. That coordinator assigns no volume to the group while the mark is set.
 	Unused Revision `json:"unused,omitempty"`
@@ -456,7 +458,8 @@ func DecodeVolume(kv KV) (v VolumeMeta, err error) {
 	case v.Parent != nil && (v.Parent.Volume.IsZero() || v.Parent.Volume == v.ID || v.Parent.Generation == 0 ||
 		v.Parent.SizeBytes <= 0 || v.Parent.SizeBytes > v.SizeBytes):
 		return bad("a clone of an impossible snapshot")
-	case v.Revert != nil && (v.Revert.To == 0 || v.Revert.DoneBytes < 0 || v.Revert.DoneBytes%block.Size != 0):
+	case v.Revert != nil && (v.Revert.To == 0 || v.Revert.DoneBytes < 0 || v.Revert.DoneBytes%block.Size != 0 ||
+		v.Revert.TrimmedBytes < 0 || v.Revert.TrimmedBytes%block.Size != 0):
 		return bad("an impossible revert")
 	case len(v.Admission.Hosts) > MaxAdmitted:
 		return bad("a volume with too many hosts")

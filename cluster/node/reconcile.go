@@ -94,9 +94,13 @@ func (o *orders) reconcile(rep *replica) bool {
 
 func (o *orders) tellMembers(id block.GroupID, now meta.Membership) {
 	n := o.node
-	n.counters.Reconciled++
-	n.cfg.Log.Warn("the catalog does not know the members of a group, and is corrected; was etcd restored from a backup?",
-		"group", id)
+	if len(o.groups[id].Surplus) > 0 {
+		n.cfg.Log.Info("a group has fewer replicas now", "group", id, "replicas", len(now.Members))
+	} else {
+		n.counters.Reconciled++
+		n.cfg.Log.Warn("the catalog does not know the members of a group, and is corrected; was etcd restored from a backup?",
+			"group", id)
+	}
 	o.tell(place{group: id}, func() error { return meta.ReconcileGroup(n.ctx, n.cfg.Meta, id, now) }, func() {})
 }
 

@@ -12,12 +12,14 @@ import (
 func (o *orders) pursue() {
 	for _, rep := range o.node.sorted() {
 		id := rep.key.Group
-		if !rep.leading() || o.busy[place{group: id}] || o.reconcile(rep) {
+		if !rep.leading() || o.busy[place{group: id}] || o.unsealed(rep) || o.reconcile(rep) {
 			continue
 		}
 		switch g, known := o.groups[id]; {
 		case known && g.Joining():
 			o.replace(g, rep.group)
+		case known && len(g.Surplus) > 0 && !g.Ended:
+			o.shrink(g, rep)
 		case known && g.Unused != 0 && !g.Ended:
 			o.end(rep, g.Unused)
 		}

@@ -47,6 +47,8 @@ type Group struct {
 	askedFor uint64
 	changing uint64 // index of the last membership change that this leader proposed
 	slowest  uint64 // the lowest match index of all members, as reported by the leader
+	sealed   uint64 // index of the last conf for which Seal has succeeded
+	sealing  bool   // the entry of Seal is in flight
 
 	tail     tail
 	retained uint64           // index of the last tail entry that is in Host.retained

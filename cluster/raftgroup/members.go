@@ -34,6 +34,9 @@ const (
 	Leave ChangeKind = 3
 	// DropLearner removes the learners in Remove.
 	DropLearner ChangeKind = 4
+	// Shrink removes the voters in Remove, in a joint change like Replace. It is a kind of its own so that older
+	// builds halt: they would take a Replace without new members for void, and go on with other members.
+	Shrink ChangeKind = 5
 )
 
 // Change is a membership change. It takes effect only on the conf that it was decided on.
@@ -63,7 +66,7 @@ func (c *Conf) after(ch *Change, index uint64) (Conf, bool) {
 			next.Members = append(next.Members, Member{Replica: m.Replica, Node: m.Node, Disk: m.Disk, Role: Learner})
 			next.LastReplica = m.Replica
 		}
-	case Replace:
+	case Replace, Shrink:
 		for _, m := range ch.Members {
 			i := at(m.Replica)
 			if i < 0 || next.Members[i].Role != Learner || !next.Members[i].same(m) {
@@ -118,7 +121,7 @@ const (
 func encodeChange(ch *Change) ([]byte, error) {
 	ctx := binary.LittleEndian.AppendUint64([]byte{changeVersion, byte(ch.Kind)}, ch.Base)
 	cc := &pb.ConfChangeV2{Transition: pb.ConfChangeTransitionAuto.Enum()}
-	if ch.Kind == Replace {
+	if ch.Kind == Replace || ch.Kind == Shrink {
 		cc.Transition = pb.ConfChangeTransitionJointExplicit.Enum()
 	}
 	single := func(t pb.ConfChangeType, r block.ReplicaID) {
@@ -152,7 +155,7 @@ func (ch *Change) whole() bool {
 		return added && !removed
 	case Replace:
 		return added
-	case DropLearner:
+	case DropLearner, Shrink:
 		return removed && !added
 	}
 	return !added && !removed // Leave
@@ -185,7 +188,7 @@ func decodeChange(data []byte) (Change, *pb.ConfChangeV2, error) {
 		return bad("a context of an impossible length")
 	}
 	ch := Change{Kind: ChangeKind(p[1]), Base: binary.LittleEndian.Uint64(p[2:])}
-	if p[0] != changeVersion || ch.Kind < AddLearner || ch.Kind > DropLearner {
+	if p[0] != changeVersion || ch.Kind < AddLearner || ch.Kind > Shrink {
 		return Change{}, nil, block.Errorf(block.Unsupported, "change of members: version %d, kind %d", p[0], p[1])
 	}
 	for p = p[changeHead:]; len(p) > 0; p = p[changeMember:] {

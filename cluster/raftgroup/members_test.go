@@ -186,6 +186,8 @@ func TestAChangeOfMembersDecidedOnOthersIsVoid(t *testing.T) {
 			Members: []raftgroup.Member{{Replica: 3, Node: 4}}}, // a reused id
 		{Kind: raftgroup.Replace, Base: was.Index, Members: []raftgroup.Member{{Replica: 4, Node: 4}}},
 		{Kind: raftgroup.Leave, Base: was.Index},
+		{Kind: raftgroup.Shrink, Base: was.Index, Remove: []block.ReplicaID{1, 2, 3}},
+		{Kind: raftgroup.Shrink, Base: was.Index - 1, Remove: []block.ReplicaID{2, 3}},
 		{Kind: raftgroup.Replace, Base: was.Index, Remove: []block.ReplicaID{1, 2, 3}},
 	} {
 		status := wire.StatusOK

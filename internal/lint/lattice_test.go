@@ -86,7 +86,7 @@ var lattice = map[string][]string{
 	"cmd/firn/targets": {"cmd/firn/console", "cmd/firn/peers", "cmd/firn/role", "internal/...", "cluster/clusterpb", "cluster/meta",
 		"gateway", "iscsi/..."},
 	"cmd/firn/admin": {"cmd/firn/activity", "cmd/firn/console", "cmd/firn/peers", "cmd/firn/role", "cmd/firn/targets", "internal/...",
-		"cluster", "cluster/clusterpb", "cluster/meta", "cluster/wire", "gateway", "nbd"},
+		"cluster", "cluster/clusterpb", "cluster/meta", "cluster/placement", "cluster/wire", "gateway", "nbd"},
 	"cmd/firn": {"cmd/firn/...", "internal/...", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...",
 		"tier"},
 	"cmd/firn/doctor": {"cmd/firn/admin", "cmd/firn/console", "cmd/firn/role", "internal/...", "cluster/clusterpb",

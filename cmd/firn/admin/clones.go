@@ -1,9 +1,12 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"firn.io/firn/cluster"
@@ -15,15 +18,74 @@ import (
 
 // CloneSnapshot implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) CloneSnapshot(ctx context.Context, r *clusterpb.CloneSnapshotRequest) (*clusterpb.Volume, error) {
-	of := r.Name
-	if _, _, ok := meta.CutSnapshotName(of); !ok {
-		var err error
-		if of, err = a.templateSnapshot(ctx, of); err != nil {
-			return nil, err
-		}
+	of, err := a.origin(ctx, r.Name)
+	if err != nil {
+		return nil, err
 	}
 	return a.one(ctx)(a.catalog.CreateVolume(ctx, meta.NewVolume{ID: block.NewUUID(), Name: r.Volume,
-		SizeBytes: r.SizeBytes, Replicas: int(r.Replicas), CloneOf: of}))
+		SizeBytes: r.SizeBytes, Replicas: int(r.Replicas), CloneOf: of.byID()}))
+}
+
+// byID returns a full name of the snapshot that no rename and no other snapshot can take over (O4).
+func (n named) byID() string { return n.volume.ID.String() + "@" + n.ID.String() }
+
+// origin returns the snapshot that a clone is to be made from, and has checked that it can be read. name is that of
+// a snapshot or a template.
+func (a snapshotAPI) origin(ctx context.Context, name string) (of named, err error) {
+	if _, _, snapshot := meta.CutSnapshotName(name); !snapshot {
+		v, err := meta.FindVolume(ctx, a.store, name)
+		if err == nil {
+			return a.templateSnapshot(ctx, v.ID)
+		}
+		if !meta.IsSnapshot(name) || !errors.Is(err, block.NotFound) {
+			return of, err
+		}
+	}
+	if of.volume, of.Snapshot, err = meta.FindSnapshot(ctx, a.store, name); err != nil {
+		return of, err
+	}
+	return of, a.readable(ctx, of.volume, of.Snapshot)
+}
+
+// readableTime is how long the groups of a snapshot have to say that they keep it. It is longer than an election.
+const readableTime = 15 * time.Second
+
+// errDropped is wrapped by the error about a snapshot that the catalog lists, and its groups have dropped.
+var errDropped = errors.New("its data is gone, perhaps because it was removed before etcd was restored")
+
+// readable returns an error unless a snapshot can be read (O5).
+func (s *Server) readable(ctx context.Context, v meta.VolumeMeta, one meta.Snapshot) error {
+	ancestors, err := meta.Ancestors(ctx, s.store, v)
+	if err != nil {
+		return err
+	}
+	var lost []cluster.Range
+	nodes, err := meta.ListNodes(ctx, s.store)
+	if slices.ContainsFunc(nodes, func(n meta.NodeMeta) bool { return n.Store != (block.StoreID{}) }) {
+		var r room
+		r, err = s.room(ctx)
+		lost = r.lostOf(append(slices.Clone(ancestors), v))
+	}
+	if err != nil {
+		return err
+	}
+	asking, cancel := context.WithTimeout(ctx, readableTime)
+	defer cancel()
+	client, name := s.catalog.client.For(one.ID), one.Geometry(v).Name
+	_, err = call(asking, client.Loop(), func(done func(struct{}, error)) {
+		client.StartCheckSnapshot(asking, v, one, ancestors, lost, func(err error) { done(struct{}{}, err) })
+	}, nil)
+	switch {
+	case err == nil || ctx.Err() != nil:
+		return err
+	case asking.Err() != nil:
+		return block.Errorf(block.Unavailable, "%s cannot be read now, since its groups do not answer: `firn health` says why",
+			name)
+	case errors.Is(err, block.NotFound):
+		return block.Wrap(block.NotFound, errDropped, "%s cannot be read; `firn snapshot rm %s` takes it off the list",
+			name, name)
+	}
+	return block.Wrap(block.KindOf(err), err, "%s cannot be read", name)
 }
 
 // clonesOf returns the names of those clones of a volume that were made from its snapshot s.
@@ -79,16 +141,16 @@ const (
 // FlattenVolume implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) FlattenVolume(ctx context.Context,
 	r *clusterpb.FlattenVolumeRequest) (*clusterpb.FlattenVolumeResponse, error) {
-	v, err := meta.FindVolume(ctx, a.store, r.Name)
+	v, err := meta.FindVolume(ctx, a.store, cmp.Or(r.Id, r.Name))
 	switch {
 	case err != nil:
 		return nil, err
 	case v.Parent == nil && r.From == 0:
 		return nil, block.Errorf(block.Invalid, "volume %q is no clone: it needs no other volume", v.Name)
 	case v.Parent == nil: // another call has just finished flattening the volume
-		return &clusterpb.FlattenVolumeResponse{Next: v.SizeBytes, Size: v.SizeBytes}, nil
+		return &clusterpb.FlattenVolumeResponse{Next: v.SizeBytes, Size: v.SizeBytes, Id: v.ID.String()}, nil
 	}
-	if err := meta.CheckFlat(ctx, a.store, v.ID); err != nil {
+	if _, err := meta.PlanFlatten(ctx, a.store, v.ID, ofBackup); err != nil {
 		return nil, err
 	}
 	owner, err := a.ownerOf(ctx, []named{{volume: v}})
@@ -96,7 +158,7 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 		return nil, err
 	}
 	if owner != "" && owner != a.id && !r.PassedOn {
-		r.PassedOn = true
+		r.PassedOn, r.Name, r.Id = true, v.Name, v.ID.String()
 		return passOn(ctx, a.Server, flattenLimit, owner, clusterpb.SnapshotsClient.FlattenVolume, r)
 	}
 	h, err := a.gateway.Open(ctx, v.ID.String())
@@ -105,7 +167,12 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 	}
 	defer h.Release()
 	f := flattening{client: a.catalog.client.For(v.ID), volume: h.Volume, end: v.Parent.SizeBytes}
-	out := &clusterpb.FlattenVolumeResponse{Size: f.end}
+	if r.From <= 0 {
+		if err := a.roomToFlatten(ctx, v); err != nil {
+			return nil, err
+		}
+	}
+	out := &clusterpb.FlattenVolumeResponse{Size: f.end, Id: v.ID.String()}
 	if out.Next, out.Copied, err = f.copy(ctx, min(max(r.From, 0), f.end)); err != nil || out.Next < f.end {
 		return out, err
 	}
@@ -116,10 +183,71 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 	if err := meta.KeepClosed(ctx, a.store, v.ID); err != nil {
 		return out, err
 	}
+	if out.Removed, err = a.removeBackupSnapshots(ctx, v); err != nil {
+		return out, err
+	}
 	_, err = call(ctx, f.client.Loop(), func(done func(meta.VolumeMeta, error)) {
 		f.client.StartSettings(ctx, v.ID, cluster.Settings{Flat: true}, done)
 	}, nil)
 	return out, err
+}
+
+// roomToFlatten returns an error of kind NoSpace unless the quota and the disks have room for what a clone, which
+// is attached here, still inherits.
+func (s *Server) roomToFlatten(ctx context.Context, v meta.VolumeMeta) error {
+	client := s.catalog.client.For(v.ID)
+	cost, err := call(ctx, client.Loop(),
+		func(done func(cluster.Cost, error)) { client.StartFlattenCost(ctx, v.ID, done) }, nil)
+	if err != nil {
+		return err
+	}
+	room, err := s.room(ctx)
+	if err != nil {
+		return err
+	}
+	return room.admits(v, "the flatten", cost)
+}
+
+// ofBackup reports whether a snapshot is there only so that the next backup can tell what has changed.
+func ofBackup(s meta.Snapshot) bool {
+	id, is := strings.CutPrefix(s.Name, "backup-")
+	_, err := block.ParseUUID(id)
+	return is && err == nil
+}
+
+// removeBackupSnapshots removes the snapshots that backups have left on a clone whose tie is about to end, and
+// returns their names. It fails with Busy while a backup may need one.
+func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMeta) (names []string, err error) {
+	spares, err := meta.PlanFlatten(ctx, a.store, v.ID, ofBackup)
+	if err != nil || len(spares) == 0 {
+		return nil, err
+	}
+	backups, err := meta.GetBackups(ctx, a.store, v.ID)
+	if err != nil {
+		return nil, err
+	}
+	var all []named
+	for _, one := range spares {
+		all = append(all, named{v, one})
+	}
+	running := slices.ContainsFunc(backups.Stores, func(b meta.Backup) bool { return b.At(time.Now()).Heard != 0 })
+	if !running {
+		err = a.closeEverywhere(ctx, all, false)
+	}
+	if running || errors.Is(err, block.Busy) {
+		return nil, block.Errorf(block.Busy,
+			"all data of volume %q is copied, but a backup is using its snapshot: repeat the command when that is done", v.Name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, one := range spares {
+		if err := meta.RemoveSnapshot(ctx, a.store, v.ID, one.ID); err != nil && !errors.Is(err, block.NotFound) {
+			return names, err
+		}
+		names = append(names, one.Geometry(v).Name)
+	}
+	return names, nil
 }
 
 // flattening copies into a clone the data that the clone still reads from its parent.

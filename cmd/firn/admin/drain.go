@@ -5,8 +5,6 @@ import (
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cluster/wire"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 )
 
@@ -34,7 +32,11 @@ func (a adminAPI) Drain(ctx context.Context, r *clusterpb.DrainRequest) (*cluste
 		return nil, err
 	}
 	out.Replicas = uint32(replicas)
-	if out.Bytes, err = a.movable(ctx, at); err != nil || r.DryRun {
+	room, err := a.room(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if out.Bytes, err = a.forecast(ctx, &room).drain(at); err != nil || r.DryRun {
 		return out, err
 	}
 	return out, meta.SetDrain(ctx, a.store, at, true)
@@ -72,35 +74,6 @@ func (a adminAPI) RemoveDisk(ctx context.Context,
 		return nil, err
 	}
 	return &clusterpb.RemoveDiskResponse{}, meta.RemoveDisk(ctx, a.store, id, r.Force)
-}
-
-// movable returns how much data is on a node or disk. It returns an error of kind NoSpace if the
-// other nodes have no room for that data.
-func (a adminAPI) movable(ctx context.Context, at meta.Storage) (bytes int64, err error) {
-	nodes, err := a.nodes(ctx)
-	if err != nil {
-		return 0, err
-	}
-	a.addHealth(ctx, nodes, wire.TierOrder{})
-	free, known := int64(0), true
-	for _, n := range nodes {
-		known = known && (n.Answered || !n.Alive)
-		for _, d := range n.Disks {
-			switch {
-			case n.Id != uint32(at.Node):
-				if n.Alive && !n.Draining {
-					free += d.FreeBytes()
-				}
-			case at.Disk.IsZero() || d.Id == at.Disk.String():
-				bytes += d.LiveBytes
-			}
-		}
-	}
-	if known && bytes > free {
-		return bytes, block.Errorf(block.NoSpace, "%s would have to move, and the other nodes have room for %s: add a node first",
-			console.FormatSize(bytes), console.FormatSize(free))
-	}
-	return bytes, nil
 }
 
 // RemoveNode implements clusterpb.AdminServer.

@@ -252,7 +252,9 @@ func (a iscsiAPI) AddLUN(ctx context.Context, r *clusterpb.AddLUNRequest) (*clus
 		_, got, err = meta.AddISCSILUN(ctx, a.store, r.Target, v.ID, number)
 	} else {
 		g = s.Geometry(v)
-		_, got, err = meta.AddSnapshotLUN(ctx, a.store, r.Target, v.ID, s.ID, number)
+		if err = a.readable(ctx, v, *s); err == nil {
+			_, got, err = meta.AddSnapshotLUN(ctx, a.store, r.Target, v.ID, s.ID, number)
+		}
 	}
 	if err != nil {
 		return nil, err

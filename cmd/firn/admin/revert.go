@@ -2,17 +2,29 @@ package admin
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 )
 
 // revertTime is roughly how long one RevertVolume takes.
 const revertTime = time.Second
+
+// What a revert has trimmed counts against the quota for some seconds more. A step that has run out of room is
+// therefore repeated within these limits, as long as the rest would fit.
+const (
+	roomAttempts = 5
+	roomPause    = 3 * time.Second
+)
 
 // RevertVolume implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) RevertVolume(ctx context.Context,
@@ -27,7 +39,7 @@ func (a snapshotAPI) RevertVolume(ctx context.Context,
 		}
 		return a.revert(ctx, v, cluster.Revert{Abandon: true})
 	}
-	if _, _, ok := meta.CutSnapshotName(r.Name); !ok {
+	if !meta.IsSnapshot(r.Name) {
 		return nil, block.Errorf(block.Invalid, "%.80q is not a snapshot: write VOLUME@NAME; `firn snapshot ls` lists them",
 			r.Name)
 	}
@@ -44,7 +56,55 @@ func (a snapshotAPI) RevertVolume(ctx context.Context,
 		}
 	}
 	keep := meta.Snapshot{ID: block.NewUUID(), Created: time.Now().Unix()}
-	return a.revert(ctx, v, cluster.Revert{To: to, Keep: keep, Continues: r.Continues, Lasts: revertTime})
+	out, err := a.revertWithinRoom(ctx, v, cluster.Revert{To: to, Keep: keep, Continues: r.Continues, Lasts: revertTime})
+	if err != nil {
+		return nil, a.whatNow(ctx, v, err)
+	}
+	out.To = named{v, to}.byID()
+	return out, nil
+}
+
+// revertWithinRoom takes one step of a revert. The first step of a command begins only if all the rest fits (O5).
+func (s *Server) revertWithinRoom(ctx context.Context, v meta.VolumeMeta,
+	order cluster.Revert) (*clusterpb.RevertVolumeResponse, error) {
+	for attempt := 1; ; attempt++ {
+		var refused atomic.Bool
+		if !order.Continues || attempt > 1 {
+			room, err := s.room(ctx)
+			if err != nil {
+				return nil, err
+			}
+			ancestors, err := meta.Ancestors(ctx, s.store, v)
+			if err != nil {
+				return nil, err
+			}
+			order.Doubts = room.doubts(append(ancestors, v))
+			order.Admit = func(cost cluster.Cost) error {
+				err := room.admits(v, "the revert", cost)
+				refused.Store(err != nil)
+				return err
+			}
+		}
+		out, err := s.revert(ctx, v, order)
+		if !errors.Is(err, block.NoSpace) || refused.Load() {
+			return out, err
+		}
+		full := block.Errorf(block.NoSpace,
+			"the revert of volume %q has run out of room: `firn health` shows full disks and quotas", v.Name)
+		// Each attempt may wait for half a minute, and the caller must still get the answer.
+		if end, set := ctx.Deadline(); attempt == roomAttempts || set && time.Until(end) < 30*time.Second {
+			return nil, full
+		}
+		select {
+		case <-time.After(roomPause):
+		case <-ctx.Done():
+			return nil, full
+		}
+		if v, err = meta.GetVolume(ctx, s.store, v.ID); err != nil {
+			return nil, err
+		}
+		order.Continues = true
+	}
 }
 
 // revert takes one step of a revert.
@@ -58,6 +118,75 @@ func (s *Server) revert(ctx context.Context, v meta.VolumeMeta,
 	}
 	return &clusterpb.RevertVolumeResponse{Kept: v.Name + "@" + step.Kept, Next: step.DoneBytes, Size: step.SizeBytes,
 		Copied: step.CopiedBytes}, nil
+}
+
+// whatNow adds the volume's state to the error of a revert that cannot simply be repeated.
+func (s *Server) whatNow(ctx context.Context, v meta.VolumeMeta, why error) error {
+	kind := block.KindOf(why)
+	if kind != block.NoSpace && kind != block.Corrupt {
+		return why
+	}
+	v, err := meta.GetVolume(ctx, s.store, v.ID)
+	if err != nil {
+		return why
+	}
+	if v.Revert == nil {
+		return block.Errorf(kind, "%v. Nothing was changed", why)
+	}
+	snapshots, err := meta.GetSnapshots(ctx, s.store, v.ID)
+	if err != nil {
+		return why
+	}
+	return block.Errorf(kind, "%v. %s is partly reverted and cannot be used: %s", why, v.Name, waysOut(v, snapshots))
+}
+
+// waysOut tells how to end the unfinished revert of v. It names only snapshots that are there, by their present
+// names: a restored etcd may have given them others.
+func waysOut(v meta.VolumeMeta, snapshots meta.SnapshotsMeta) string {
+	var ways []string
+	whole := ""
+	for _, way := range []struct {
+		does string
+		to   block.Generation
+	}{{"finishes", v.Revert.To}, {"undoes", v.Revert.Kept}} {
+		for _, one := range snapshots.Snapshots {
+			if one.Generation == way.to && one.State == meta.SnapshotReady {
+				whole = one.Geometry(v).Name
+				ways = append(ways, fmt.Sprintf("`firn volume revert %s` %s it", whole, way.does))
+			}
+		}
+	}
+	if whole != "" {
+		ways = append(ways, fmt.Sprintf("`firn volume clone %s NEW` gives a whole copy that needs no room", whole))
+	}
+	return strings.Join(append(ways,
+		fmt.Sprintf("`firn volume revert --abandon %s` unlocks it as it is, half old and half new", v.Name)), "; ")
+}
+
+// revertProblems reports the volumes that a revert has locked (O3). Between two steps, nothing tells a running revert
+// from one whose command was killed.
+func (s *Server) revertProblems(ctx context.Context, volumes []*clusterpb.Volume) (out []*clusterpb.Problem, err error) {
+	for _, shown := range volumes {
+		if shown.RevertingTo == "" {
+			continue
+		}
+		v, err := meta.FindVolume(ctx, s.store, shown.Id)
+		if errors.Is(err, block.NotFound) || err == nil && v.Revert == nil {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		snapshots, err := meta.GetSnapshots(ctx, s.store, v.ID)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, &clusterpb.Problem{Severity: clusterpb.SeverityError,
+			What: fmt.Sprintf("volume %s is locked: its revert to %s is unfinished, at %s of %s", v.Name,
+				shown.RevertingTo, console.FormatSize(v.Revert.DoneBytes), console.FormatSize(v.SizeBytes)),
+			Remedy: "wait if the command is still running. Otherwise " + waysOut(v, snapshots)})
+	}
+	return out, nil
 }
 
 // vacate detaches a volume whose last client has just left. The error has kind Busy if the volume is, or may

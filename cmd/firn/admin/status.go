@@ -131,6 +131,7 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	st.Nodes = nodes
 	w.addUsage(st.Volumes...)
 	w.addUsage(trash...)
+	addReplicas(groups, st.Volumes...)
 	st.TrashVolumes, st.TrashBytes = uint32(len(trash)), usedBy(trash)
 	gateways, err := meta.ListGateways(ctx, s.store) // those with a valid lease
 	if err != nil {
@@ -156,6 +157,11 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	st.Problems = append(st.Problems, w.cold.problems(nodes)...)
 	st.Problems = append(st.Problems, w.cold.losses(st.Volumes)...)
 	st.Problems = append(st.Problems, gatewayProblems(s.id, st.Gateways)...)
+	locked, err := s.revertProblems(ctx, st.Volumes)
+	if err != nil {
+		return nil, err
+	}
+	st.Problems = append(st.Problems, locked...)
 	late, err := s.overdue(ctx, time.Now())
 	if err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -23,10 +24,10 @@ func (a snapshotAPI) MakeTemplate(ctx context.Context, r *clusterpb.MakeTemplate
 		return nil, err
 	}
 	readOnly := true
-	if v, err = a.change(ctx, r.Volume, cluster.Settings{ReadOnly: &readOnly}); err != nil {
+	if v, err = a.change(ctx, v.ID, cluster.Settings{ReadOnly: &readOnly}); err != nil {
 		return nil, err
 	}
-	_, err = a.templateSnapshot(ctx, r.Volume)
+	_, err = a.templateSnapshot(ctx, v.ID)
 	return a.one(ctx)(v, err)
 }
 
@@ -37,31 +38,46 @@ const (
 	templatePause    = 100 * time.Millisecond
 )
 
-// templateSnapshot returns the full name of a snapshot with the content of a read-only volume. It takes
-// one if there is none.
-func (a snapshotAPI) templateSnapshot(ctx context.Context, name string) (string, error) {
-	for attempt := 1; ; attempt++ {
-		v, err := meta.FindVolume(ctx, a.store, name)
-		if err != nil {
-			return "", err
+// templateSnapshot returns a snapshot with the content of a read-only volume, and has checked that it can be read.
+// It takes one if there is none.
+func (a snapshotAPI) templateSnapshot(ctx context.Context, id block.VolumeID) (one named, err error) {
+	for attempt := 1; attempt <= templateAttempts; attempt++ {
+		var v meta.VolumeMeta
+		if v, err = meta.FindVolume(ctx, a.store, id.String()); err != nil {
+			return one, err
 		}
 		if !v.ReadOnly {
-			return "", block.Errorf(block.Invalid,
+			return one, block.Errorf(block.Invalid,
 				"%s is not a snapshot, and not read-only like a template: take a snapshot with `firn snapshot create %s@NAME`, and clone that",
 				v.Name, v.Name)
 		}
-		full := v.Name + "@" + v.TemplateName()
-		if _, _, err := meta.FindSnapshot(ctx, a.store, full); !errors.Is(err, block.NotFound) {
-			return full, err
+		full := id.String() + "@" + v.TemplateName()
+		if one.volume, one.Snapshot, err = meta.FindSnapshot(ctx, a.store, full); err == nil {
+			if err = a.readable(ctx, one.volume, one.Snapshot); !errors.Is(err, errDropped) {
+				return one, err
+			}
+			// The template is whole, so a new snapshot can take the place of the entry that a restored etcd has.
+			if err = meta.RemoveSnapshot(ctx, a.store, id, one.ID); err != nil && !errors.Is(err, block.NotFound) {
+				return one, err
+			}
+		} else if !errors.Is(err, block.NotFound) {
+			return one, err
+		}
+		if meta.RequireLevel(ctx, a.store, meta.LevelShrinks, "") != nil {
+			full = v.Name + "@" + v.TemplateName() // the request may be passed on to a gateway that knows only names
 		}
 		_, err = a.CreateSnapshots(ctx, &clusterpb.CreateSnapshotsRequest{Names: []string{full}})
-		if attempt == templateAttempts || !errors.Is(err, block.Exists) && !errors.Is(err, block.Busy) {
-			return full, err
-		}
-		select {
-		case <-time.After(templatePause):
-		case <-ctx.Done():
-			return "", err
+		switch {
+		case err == nil:
+		case !errors.Is(err, block.Exists) && !errors.Is(err, block.Busy):
+			return one, err
+		default:
+			select {
+			case <-time.After(templatePause):
+			case <-ctx.Done():
+				return one, err
+			}
 		}
 	}
+	return one, cmp.Or(err, block.Errorf(block.Busy, "the template's snapshot is removed again and again"))
 }

@@ -67,70 +67,26 @@ func (a adminAPI) ShowVolume(ctx context.Context, r *clusterpb.ShowVolumeRequest
 	return v, a.measure(ctx, v)
 }
 
-// SetVolume implements clusterpb.AdminServer.
-func (a adminAPI) SetVolume(ctx context.Context, r *clusterpb.SetVolumeRequest) (*clusterpb.Volume, error) {
-	policy := meta.Policy{QuotaBytes: r.QuotaBytes, TierAfter: r.TierAfterSeconds}
-	if r.Replicas != nil {
-		replicas := int(*r.Replicas)
-		policy.Replicas = &replicas
-		if err := a.roomFor(ctx, r.Name, replicas); err != nil {
-			return nil, err
-		}
-	}
-	if r.ReadOnly == nil && policy == (meta.Policy{}) {
-		return nil, block.Errorf(block.Invalid, "no setting was given")
-	}
-	v, err := meta.SetPolicy(ctx, a.store, r.Name, policy)
-	if err == nil && r.ReadOnly != nil {
-		if _, err = a.change(ctx, r.Name, cluster.Settings{ReadOnly: r.ReadOnly}); err == nil {
-			// The gateway that has the volume may not know the new policy yet.
-			v, err = meta.FindVolume(ctx, a.store, r.Name)
-		}
-	}
-	return a.one(ctx)(v, err)
-}
-
-// roomFor returns an error of kind NoSpace if the disks certainly lack the room for that many replicas
-// of a volume.
-func (a adminAPI) roomFor(ctx context.Context, name string, replicas int) error {
-	v, err := a.one(ctx)(meta.FindVolume(ctx, a.store, name))
-	if err != nil || replicas <= int(v.Replicas) {
-		return err
-	}
-	nodes, err := a.nodes(ctx)
-	if err != nil {
-		return err
-	}
-	w := a.addHealth(ctx, nodes, wire.TierOrder{})
-	w.addUsage(v)
-	more := replicas - int(v.Replicas)
-	if free, known := clusterpb.FreeForData(nodes, more); known && len(nodes) >= replicas && v.GetUsedBytes() > free {
-		return block.Errorf(block.NoSpace,
-			"%d more replicas of volume %q need %s each, and the disks have room for %s: add disks or nodes",
-			more, name, console.FormatSize(v.GetUsedBytes()), console.FormatSize(free))
-	}
-	return nil
-}
-
 // ResizeVolume implements clusterpb.AdminServer.
 func (a adminAPI) ResizeVolume(ctx context.Context, r *clusterpb.ResizeVolumeRequest) (*clusterpb.Volume, error) {
 	if r.SizeBytes <= 0 {
 		return nil, block.Errorf(block.Invalid, "size %d: it must be above 0", r.SizeBytes)
 	}
-	if r.Shrink && !r.Force {
-		if err := a.shrinkable(ctx, r.Name, r.SizeBytes); err != nil {
-			return nil, err
-		}
+	v, err := meta.FindVolume(ctx, a.store, r.Name)
+	if err == nil && r.Shrink && !r.Force {
+		err = a.shrinkable(ctx, v, r.SizeBytes)
 	}
-	return a.one(ctx)(a.change(ctx, r.Name, cluster.Settings{SizeBytes: r.SizeBytes, Shrink: r.Shrink}))
+	if err != nil {
+		return nil, err
+	}
+	return a.one(ctx)(a.change(ctx, v.ID, cluster.Settings{SizeBytes: r.SizeBytes, Shrink: r.Shrink}))
 }
 
 // shrinkable returns an error if clients use the volume, since their file systems may extend beyond
 // the new end.
-func (a adminAPI) shrinkable(ctx context.Context, name string, bytes int64) error {
-	v, err := meta.FindVolume(ctx, a.store, name)
-	if err != nil || bytes >= v.SizeBytes {
-		return err
+func (a adminAPI) shrinkable(ctx context.Context, v meta.VolumeMeta, bytes int64) error {
+	if bytes >= v.SizeBytes {
+		return nil
 	}
 	for _, o := range a.gateway.Volumes() {
 		switch {
@@ -228,13 +184,12 @@ func (a adminAPI) Health(ctx context.Context, r *clusterpb.HealthRequest) (*clus
 
 // change changes a volume's settings. Only the volume's owner may do that (F8), so change first attaches the
 // volume to this gateway.
-func (s *Server) change(ctx context.Context, name string, want cluster.Settings) (meta.VolumeMeta, error) {
-	h, err := s.gateway.Open(ctx, name)
+func (s *Server) change(ctx context.Context, id block.VolumeID, want cluster.Settings) (meta.VolumeMeta, error) {
+	h, err := s.gateway.Open(ctx, id.String())
 	if err != nil {
 		return meta.VolumeMeta{}, err
 	}
 	defer h.Release()
-	id := h.Geometry().ID
 	client := s.catalog.client.For(id)
 	return call(ctx, client.Loop(),
 		func(done func(meta.VolumeMeta, error)) { client.StartSettings(ctx, id, want, done) }, nil)
@@ -347,7 +302,7 @@ func (s *Server) volumesAndTrash(ctx context.Context) (volumes, trash []*cluster
 	return volumes, trash, nil
 }
 
-// measure adds the volumes' usage, as far as the nodes report it.
+// measure adds the volumes' usage, as far as the nodes report it, and the replicas that they have.
 func (s *Server) measure(ctx context.Context, volumes ...*clusterpb.Volume) error {
 	nodes, err := s.nodes(ctx)
 	if err != nil {
@@ -355,7 +310,9 @@ func (s *Server) measure(ctx context.Context, volumes ...*clusterpb.Volume) erro
 	}
 	w := s.addHealth(ctx, nodes, wire.TierOrder{})
 	w.addUsage(volumes...)
-	return nil
+	groups, err := meta.ListGroups(ctx, s.store)
+	addReplicas(groups, volumes...)
+	return err
 }
 
 // singleCopies reports volumes with a single replica, if there are enough nodes for three.
@@ -366,7 +323,8 @@ func singleCopies(volumes []*clusterpb.Volume, nodes []*clusterpb.Node) []*clust
 			up++
 		}
 	}
-	single := slices.DeleteFunc(slices.Clone(volumes), func(v *clusterpb.Volume) bool { return v.Replicas > 1 })
+	single := slices.DeleteFunc(slices.Clone(volumes),
+		func(v *clusterpb.Volume) bool { return max(v.Replicas, v.LeastReplicas) > 1 })
 	if up < 3 || len(single) == 0 {
 		return nil
 	}

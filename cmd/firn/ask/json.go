@@ -36,7 +36,7 @@ func objectOf(m proto.Message) object {
 	switch m := m.(type) {
 	case *clusterpb.Volume:
 		o.dropEmpty(m, "replicas", "waits", "kept_by", "exclusive_to", "quota_bytes", "schedule", "snapshots",
-			"parent", "template", "reverting_to", "backups")
+			"parent", "template", "reverting_to", "least_replicas", "most_replicas", "backups")
 		o.drop("ancestors")
 		o.dropEmpty(m, "closed")
 		o.rename("snapshots", "snapshot_count")

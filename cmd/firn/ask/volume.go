@@ -38,6 +38,9 @@ func volumeNotes(v *clusterpb.Volume) string {
 	if len(v.ExclusiveTo) > 0 {
 		out = append(out, "exclusive to "+strings.Join(v.ExclusiveTo, " and "))
 	}
+	if note := replicaNote(v); note != "" {
+		out = append(out, note)
+	}
 	if v.QuotaBytes > 0 {
 		out = append(out, "quota "+console.FormatSize(v.QuotaBytes))
 	}
@@ -254,6 +257,9 @@ func writeVolume(w io.Writer, v *clusterpb.Volume) {
 		v.Name, v.Id, console.FormatSize(v.SizeBytes), v.SizeBytes, sizeOrDash(v.UsedBytes), quota,
 		sizeOrDash(v.ColdBytes), formatTier(v.TierAfterSeconds), v.BlockSize, v.Replicas, console.OnOff(v.ReadOnly),
 		v.State)
+	if note := replicaNote(v); note != "" {
+		fmt.Fprintf(w, "its groups\t%s\n", note)
+	}
 	if v.Schedule != "" {
 		fmt.Fprintf(w, "snapshots\t%d, which alone hold %s of the used space; schedule %s\n", v.Snapshots,
 			sizeOrDash(v.SnapshotBytes), v.Schedule)

@@ -1,6 +1,7 @@
 package ask
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -58,23 +59,32 @@ func volumeFlatten(r *console.Remote) *cobra.Command {
 		Use: "flatten NAME", Short: "Copy what a clone still reads from its snapshot", Args: cobra.ExactArgs(1),
 		Long: `Copy what a clone still reads from its snapshot, while the clone is in use. Afterwards it is a
 volume like any other, and no longer needs the snapshot. If the command is interrupted, the next
-one goes on.
+one goes on. If the disks or the quota lack the room for all of it, nothing is copied.
+
+The clone must have no schedule, and no snapshots except those of 'firn backup'. These are
+removed at the end, so the next backup is a full one.
 
 --timeout bounds each request, not the whole command.`,
 		Example: "  firn volume flatten test",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			begun, copied := time.Now(), int64(0)
+			begun, copied, id := time.Now(), int64(0), ""
 			for next, size := int64(0), int64(1); next < size; {
 				var answer *clusterpb.FlattenVolumeResponse
 				err := callSnapshots(cmd.Context(), r, "copying to "+args[0],
 					func(ctx context.Context, api clusterpb.SnapshotsClient) (err error) {
-						answer, err = api.FlattenVolume(ctx, &clusterpb.FlattenVolumeRequest{Name: args[0], From: next})
+						answer, err = api.FlattenVolume(ctx,
+							&clusterpb.FlattenVolumeRequest{Name: args[0], Id: id, From: next})
 						return err
 					})
 				if err != nil {
 					return err
 				}
 				next, size, copied = answer.Next, answer.Size, copied+answer.Copied
+				id = cmp.Or(id, answer.Id)
+				for _, name := range answer.Removed {
+					r.Progress("")
+					fmt.Fprintf(r.Err, "firn: removed %s, so the next backup to its store is a full one\n", name)
+				}
 				r.Progress(fmt.Sprintf("%s of %s, %s left", console.FormatSize(next), console.FormatSize(size),
 					console.Left(time.Since(begun), next, size)))
 			}
@@ -82,7 +92,7 @@ one goes on.
 			var v *clusterpb.Volume
 			err := r.Call(cmd.Context(), "asking for "+args[0],
 				func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-					v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: args[0]})
+					v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: cmp.Or(id, args[0])})
 					return err
 				})
 			if err != nil {

@@ -1,12 +1,14 @@
 package ask
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
@@ -33,7 +35,9 @@ func volumeRevert(r *console.Remote) *cobra.Command {
 settings and all snapshots. Its present state is kept as a new snapshot, before-revert-N.
 
 What has changed since the snapshot is written back, and the volume cannot be used until that
-is done. If the command is interrupted, repeat it, or revert to before-revert-N instead.
+is done. If the disks or the quota lack the room for it, nothing is changed. If the command is
+interrupted, repeat it, or revert to before-revert-N instead. If neither works, clone one of the
+two snapshots, or use --abandon.
 
 --timeout bounds each request, not the whole command.`,
 		Example: "  firn volume revert vm1@monday",
@@ -63,16 +67,22 @@ is done. If the command is interrupted, repeat it, or revert to before-revert-N 
 
 // abandon ends an unfinished revert.
 func (v *RevertView) abandon(ctx context.Context, r *console.Remote, consent console.Consent) error {
+	meant, err := lookUp(ctx, r, v.Volume)
+	if err != nil {
+		return err
+	}
 	if err := r.Confirm(ctx, consent, console.Question{Word: v.Volume, Always: true, Text: fmt.Sprintf(
 		"This leaves %s partly reverted, which may damage its file system. It undoes nothing.", v.Volume)}); err != nil {
 		return err
 	}
-	err := callSnapshots(ctx, r, "abandoning the revert of "+v.Volume,
-		func(ctx context.Context, api clusterpb.SnapshotsClient) error {
-			answer, err := api.RevertVolume(ctx, &clusterpb.RevertVolumeRequest{Name: v.Volume, Abandon: true})
+	err = r.Dial(ctx, "abandoning the revert of "+v.Volume, func(ctx context.Context, conn *grpc.ClientConn) error {
+		return byID(ctx, clusterpb.NewAdminClient(conn), meant, func(name string) error {
+			answer, err := clusterpb.NewSnapshotsClient(conn).RevertVolume(ctx,
+				&clusterpb.RevertVolumeRequest{Name: name, Abandon: true})
 			v.To, v.Kept = "", answer.GetKept()
 			return err
 		})
+	})
 	if err != nil {
 		return err
 	}
@@ -86,22 +96,25 @@ func (v *RevertView) abandon(ctx context.Context, r *console.Remote, consent con
 func (v *RevertView) run(ctx context.Context, r *console.Remote) error {
 	var begun time.Time
 	var first int64 // the rate is measured from this offset, since an earlier command may have done a part
+	req := &clusterpb.RevertVolumeRequest{Name: v.To}
 	for {
 		var answer *clusterpb.RevertVolumeResponse
 		err := callSnapshots(ctx, r, "reverting "+v.Volume,
 			func(ctx context.Context, api clusterpb.SnapshotsClient) (err error) {
-				answer, err = api.RevertVolume(ctx, &clusterpb.RevertVolumeRequest{Name: v.To, Continues: v.Kept != ""})
+				answer, err = api.RevertVolume(ctx, req)
 				return err
 			})
 		if err != nil {
 			return err
 		}
+		req.Continues, req.Name = true, cmp.Or(answer.To, req.Name)
+		v.Volume, _, _ = meta.CutSnapshotName(answer.Kept) // the argument may be a UUID
 		v.Kept, v.CopiedBytes = answer.Kept, v.CopiedBytes+answer.Copied
 		if answer.Next >= answer.Size {
 			return nil
 		}
 		line := fmt.Sprintf("%s of %s", console.FormatSize(answer.Next), console.FormatSize(answer.Size))
-		if begun.IsZero() {
+		if begun.IsZero() || answer.Next == first { // it stays there while the revert trims
 			begun, first = time.Now(), answer.Next
 		} else {
 			line += fmt.Sprintf(", %s left", console.Left(time.Since(begun), answer.Next-first, answer.Size-first))
@@ -113,9 +126,8 @@ func (v *RevertView) run(ctx context.Context, r *console.Remote) error {
 // unfinished extends err with advice on how to continue, if err may have left the volume half-reverted.
 func (v *RevertView) unfinished(err error) error {
 	switch kind := block.KindOf(err); kind {
-	case block.NoSpace:
-		return block.Errorf(kind, "%v; %s cannot be used until you make room, or raise its quota, and repeat the command",
-			err, v.Volume)
+	case block.NoSpace, block.Corrupt: // the gateway has said what became of the volume
+		return err
 	case block.Busy, block.Invalid, block.NotFound, block.ReadOnly, block.Unsupported, block.Exists:
 		return err
 	default:

@@ -1,6 +1,7 @@
 package ask
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -9,6 +10,9 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
@@ -17,16 +21,19 @@ import (
 )
 
 func volumeSet(r *console.Remote) *cobra.Command {
-	return &cobra.Command{
+	var consent console.Consent
+	cmd := &cobra.Command{
 		Use: "set NAME SETTING=VALUE...", Short: "Change settings of a volume", Args: cobra.MinimumNArgs(2),
 		Long: `Change settings of a volume. They take effect within seconds, even while it is in use.
+If one of them is refused, none is changed.
 
   read-only=on|off   whether writes are refused
   quota=SIZE|none    how much one copy of its data may take on the disks. At the quota,
                      new data is refused with "no space"; existing data can still be
                      read, trimmed and overwritten
-  replicas=3|5       more copies of its data. They are filled while it is in use;
-                     'firn status' shows how far they are
+  replicas=1|3|5     copies of its data. More are filled while it is in use, along with
+                     the volumes that share its groups; 'firn status' shows how far they
+                     are. For fewer, it asks first, and keeps those that others need
   tier=TIME|never|default
                      move data not written for this time to the object store;
                      never: only by 'firn tier now'; default: the nodes'
@@ -48,41 +55,116 @@ func volumeSet(r *console.Remote) *cobra.Command {
 					return err
 				}
 			}
-			if schedule != "" {
-				err := callSnapshots(cmd.Context(), r, "changing "+args[0],
-					func(ctx context.Context, api clusterpb.SnapshotsClient) error {
-						_, err := api.SetSchedule(ctx,
-							&clusterpb.SetScheduleRequest{Volume: args[0], Schedule: schedule})
-						return err
-					})
-				if err != nil {
-					return err
-				}
-			}
-			var v *clusterpb.Volume
-			err := r.Call(cmd.Context(), "changing "+args[0],
-				func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-					if schedule != "" && len(args) == 2 {
-						v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: args[0]})
-					} else {
-						v, err = api.SetVolume(ctx, req)
-					}
-					return err
-				})
-			if err != nil {
-				return err
-			}
-			now := settings(req, v)
-			if schedule != "" {
-				now = append(now, "snapshots="+schedule)
-			}
-			next := ""
-			if req.Replicas != nil {
-				next = "; `firn status` shows copies that are still being filled"
-			}
-			return done(r, v, "%s: %s%s", v.Name, strings.Join(now, ", "), next)
+			return setVolume(cmd.Context(), r, consent, req, schedule)
 		},
 	}
+	consent.Register(cmd)
+	return cmd
+}
+
+// setVolume has all settings checked, asks if replicas or snapshots would go, and then changes them. schedule is empty if that
+// stays as it is.
+func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, req *clusterpb.SetVolumeRequest,
+	schedule string) error {
+	var plan *clusterpb.VolumePlan
+	err := r.Call(ctx, "checking "+req.Name, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
+		if plan, err = api.PlanVolume(ctx, req); status.Code(err) == codes.Unimplemented &&
+			len(status.Convert(err).Details()) == 0 {
+			return nil // an older gateway, which removes no replicas
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	v := plan.GetVolume()
+	name := req.Name
+	req.Name = cmp.Or(v.GetId(), name)
+	if plan.GetRemovedReplicas() > 0 {
+		if err := r.Confirm(ctx, consent, fewerQuestion(plan, req.GetReplicas())); err != nil {
+			return err
+		}
+	}
+	if schedule != "" {
+		if err := confirmSchedule(ctx, r, consent, req.Name, schedule); err != nil {
+			return err
+		}
+	}
+	others := req.ReadOnly != nil || req.Replicas != nil || req.QuotaBytes != nil || req.TierAfterSeconds != nil
+	if others {
+		err = r.Call(ctx, "changing "+name, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
+			v, err = api.SetVolume(ctx, req)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	now := settings(req, v)
+	if schedule != "" {
+		err = r.Dial(ctx, "changing "+name, func(ctx context.Context, conn *grpc.ClientConn) error {
+			_, err := clusterpb.NewSnapshotsClient(conn).SetSchedule(ctx,
+				&clusterpb.SetScheduleRequest{Volume: req.Name, Schedule: schedule})
+			if err == nil && !others {
+				v, err = clusterpb.NewAdminClient(conn).ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: req.Name})
+			}
+			return err
+		})
+		if err != nil && others {
+			return block.Wrap(block.KindOf(err), err, "%s is set, but not the schedule", strings.Join(now, ", "))
+		}
+		if err != nil {
+			return err
+		}
+		now = append(now, "snapshots="+schedule)
+	}
+	for _, line := range planNotes(plan, v.Name) {
+		fmt.Fprintln(r.Err, "firn: "+line)
+	}
+	next := ""
+	if req.Replicas != nil && plan.GetRemovedReplicas() == 0 && v.Replicas >= plan.GetVolume().GetReplicas() {
+		next = "; `firn status` shows copies that are still being filled"
+	}
+	return done(r, v, "%s: %s%s", v.Name, strings.Join(now, ", "), next)
+}
+
+// confirmSchedule asks before a volume gets a schedule that keeps fewer snapshots than it has.
+func confirmSchedule(ctx context.Context, r *console.Remote, consent console.Consent, volume, schedule string) error {
+	doomed, err := preview(ctx, r, consent, clusterpb.PreviewsClient.SetSchedule,
+		&clusterpb.SetScheduleRequest{Volume: volume, Schedule: schedule})
+	if err != nil || len(doomed.GetSnapshots()) == 0 {
+		return err
+	}
+	return r.Confirm(ctx, consent, console.Question{Items: snapshotLines(doomed.Snapshots),
+		Text: fmt.Sprintf("This schedule removes %s for good:", counted(len(doomed.Snapshots), "snapshot"))})
+}
+
+// fewerQuestion describes the removal of replicas.
+func fewerQuestion(plan *clusterpb.VolumePlan, replicas uint32) console.Question {
+	q := console.Question{Items: plan.ThinnedAlong, Text: fmt.Sprintf("This deletes %s of the groups of %s.",
+		counted(int(plan.RemovedReplicas), "replica"), plan.Volume.Name)}
+	if replicas == 1 {
+		q.Text += " With 1 replica, the volume is lost with any of its disks."
+	}
+	if len(q.Items) > 0 {
+		q.Text += " These volumes share the groups, and keep only the replicas that they are set to:"
+	}
+	return q
+}
+
+// planNotes tells what a change of replicas has meant for other volumes.
+func planNotes(plan *clusterpb.VolumePlan, name string) (lines []string) {
+	add := func(names []string, format string, args ...any) {
+		if len(names) > 0 {
+			lines = append(lines, fmt.Sprintf(format, args...)+": "+strings.Join(names, ", "))
+		}
+	}
+	add(plan.GetCopiedAlong(), "the new copies take %s in all, and include volumes that share groups with %s",
+		console.FormatSize(plan.GetCopyBytes()), name)
+	add(plan.GetThinnedAlong(), "volumes that share groups with %s keep only the replicas that they are set to", name)
+	add(plan.GetKeptFor(), "some groups of %s keep more replicas for other volumes", name)
+	add(plan.GetWeakerAncestors(), "until %s is flattened, it depends on volumes with fewer replicas", name)
+	return lines
 }
 
 // TakeSetting adds a setting, such as read-only=on, to the request.
@@ -101,7 +183,7 @@ func TakeSetting(req *clusterpb.SetVolumeRequest, setting string) error {
 	case "replicas":
 		n, err := strconv.ParseUint(value, 10, 32)
 		if err != nil {
-			return block.Errorf(block.Invalid, "%q: use replicas=3 or replicas=5", setting)
+			return block.Errorf(block.Invalid, "%q: use replicas=1, 3 or 5", setting)
 		}
 		replicas := uint32(n)
 		req.Replicas = &replicas
@@ -119,7 +201,7 @@ func TakeSetting(req *clusterpb.SetVolumeRequest, setting string) error {
 		req.TierAfterSeconds = &seconds
 	default:
 		return block.Errorf(block.Invalid,
-			"no setting %q; there are read-only=on|off, replicas=3|5, quota=SIZE|none, tier=TIME|never|default and snapshots=SCHEDULE|none",
+			"no setting %q; there are read-only=on|off, replicas=1|3|5, quota=SIZE|none, tier=TIME|never|default and snapshots=SCHEDULE|none",
 			setting)
 	}
 	return nil
@@ -185,4 +267,19 @@ func formatQuota(bytes int64) string {
 		return "none"
 	}
 	return console.FormatSize(bytes)
+}
+
+// replicaNote tells how many replicas a volume has, if that is not the number that it is set to.
+func replicaNote(v *clusterpb.Volume) string {
+	count := fmt.Sprintf("%d %s", v.MostReplicas, console.Plural(int(v.MostReplicas), "replica"))
+	if v.LeastReplicas != v.MostReplicas {
+		count = fmt.Sprintf("%d to %s", v.LeastReplicas, count)
+	}
+	switch {
+	case v.MostReplicas == 0:
+		return ""
+	case v.LeastReplicas < v.Replicas:
+		return count + " so far"
+	}
+	return count + " in shared groups"
 }

@@ -180,7 +180,7 @@ func (f *flattener) copy(v *clusterpb.Volume, one *flatten) error {
 		f.slots <- struct{}{}
 		err := f.c.remote.Reach(f.ctx, func(ctx context.Context, conn *grpc.ClientConn) error {
 			step, err := clusterpb.NewSnapshotsClient(conn).FlattenVolume(ctx,
-				&clusterpb.FlattenVolumeRequest{Name: v.Name, From: next})
+				&clusterpb.FlattenVolumeRequest{Name: v.Name, Id: v.Id, From: next})
 			next, size = step.GetNext(), step.GetSize()
 			return err
 		})
