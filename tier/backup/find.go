@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,8 +94,8 @@ func (s *Store) Ambiguous(name string, volumes [][]Entry) error {
 
 // Find returns a volume's newest backup that was taken no later than the cutoff time `until`. The argument
 // volume is as for Select. A name is first looked for in each volume's newest backup up to the cutoff, and then in
-// the older ones. A removed backup is found only by its id. The error is of kind NotFound if there is no match,
-// and Invalid if several volumes had that name.
+// the older ones. A removed backup is found by its id, or as upTo says. The error is of kind NotFound if there is
+// no match, and Invalid if several volumes had that name.
 func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Manifest, error) {
 	found, err := s.lastCalled(ctx, volume, until)
 	if err == nil && len(found) == 0 {
@@ -147,7 +148,16 @@ func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Mani
 			of[i].Taken.Local().Format(DateFormat), good.Taken.Local().Format(DateFormat), good.ID.Short(), volume)
 	}
 	whole := found[slices.IndexFunc(found, func(all []Entry) bool { return all[0].Volume == of[0].Volume })]
-	return chosen(of[i], whole)
+	m, err := chosen(of[i], whole)
+	for _, e := range slices.Backward(whole[slices.IndexFunc(whole, func(e Entry) bool { return e.ID == of[i].ID })+1:]) {
+		if err == nil && e.Removed && e.Err == nil && !e.Date.After(until) {
+			m.Warnings = append(m.Warnings, fmt.Sprintf(
+				"the backup of %s is nearer to that date; it is removed, but not yet deleted: for that one, write %s instead of %s",
+				e.Taken.Local().Format(DateFormat), e.ID.Short(), volume))
+			break
+		}
+	}
+	return m, err
 }
 
 // chosen returns the manifest of e, with warnings about e and the other backups of its volume.
@@ -167,20 +177,28 @@ func chosen(e Entry, all []Entry) (*Manifest, error) {
 	return &m, nil
 }
 
-// upTo returns the listed backups up to the newest one that was taken no later than until. A backup with a wrong
-// date counts by its estimated one, unless until names the minute that lists show for it.
+// upTo returns the backups up to the newest listed one that was taken no later than until, or else the newest removed
+// one. A backup with a wrong date counts by its estimated one. If until names the minute that lists show for a backup
+// that is removed or wrongly dated, and for no other, the result ends with that backup.
 func upTo(all []Entry, until time.Time) []Entry {
-	all = Listed(all)
-	n := 0
-	for i, e := range slices.Backward(all) {
-		if e.Doubt != "" && !e.Taken.After(until) && until.Sub(e.Taken) < time.Minute {
-			return all[:i+1]
+	listed, gone, shown := 0, 0, 0 // each is the length of a possible result
+	for i, e := range all {
+		switch {
+		case e.Date.After(until):
+		case e.Removed:
+			gone = i + 1
+		default:
+			listed = i + 1
 		}
-		if !e.Date.After(until) {
-			n = max(n, i+1)
+		if !e.Taken.After(until) && until.Sub(e.Taken) < time.Minute && (!e.Removed || shown == 0 || all[shown-1].Removed) {
+			shown = i + 1
 		}
 	}
-	return all[:n]
+	n := cmp.Or(shown, listed, gone)
+	if n == 0 {
+		return nil
+	}
+	return append(Listed(all[:n-1]), all[n-1])
 }
 
 func lastReadable(all []Entry) (Entry, bool) {

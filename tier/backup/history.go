@@ -83,15 +83,19 @@ func (h *history) isNewest(i int) bool {
 }
 
 // unlisted reports whether the i-th backup is removed. Keys that only add objects can write a note, too, so a note
-// counts only where prune could have written it: prune never removes the newest backup, and deletes the marks of
-// those that it removes. Older builds left the marks.
+// counts only where prune could have written it: prune never removes the newest backup, dates its notes truly, and
+// deletes the marks of those that it removes. Older builds left the marks.
 func (h *history) unlisted(i int) bool {
 	e := h.backups[i]
 	note, noted := h.note(e.ID)
 	if !noted || h.isNewest(i) {
 		return false
 	}
-	return !has(h.marks, e.ID) || e.sequence() == 0 && note.Stored.Sub(note.Taken) <= clockSlack
+	backdated := note.Stored.Sub(note.Taken) > aliveFor/2
+	if has(h.marks, e.ID) {
+		return e.sequence() == 0 && !backdated
+	}
+	return !backdated || note.Stored.Sub(e.Stored).Abs() < resumeFor // in a copy of a store, all objects are new
 }
 
 // note returns the last note about a backup, with the latest times that any of its notes has.

@@ -89,13 +89,14 @@ func (b *bench) wantListed(t *testing.T, want ...*Manifest) []Entry {
 // TestOneWrongClock: whichever backup has a wrong date, and whichever build made it, the order stays, the date is
 // named, and a date finds the backup that was the newest then.
 func TestOneWrongClock(t *testing.T) {
+	t.Parallel()
 	const backups = 4
 	for _, builds := range []string{"nnnn", "oooo", "oonn", "nnoo", "onon"} {
 		for _, wrong := range []clocks{{year, 0}, {-year, 0}, {year, year}, {-year, -year}, {0, year}, {0, -year},
 			{36 * time.Hour, 0}, {-36 * time.Hour, 0}} {
 			for at := range backups {
 				t.Run(fmt.Sprint(builds, wrong, at), func(t *testing.T) {
-					b, d := dated(1), &disk{data: make([]byte, 64<<10)}
+					b, d := dated(1), &disk{data: make([]byte, block.Size)}
 					var made []*Manifest
 					var times []time.Time
 					var base *Manifest

@@ -324,6 +324,32 @@ func TestAddedObjects(t *testing.T) {
 	}
 }
 
+// TestFindRemoved: a date finds a removed backup if it names that one, or if no other is as old. Otherwise Find says
+// that it is there. A back-dated note hides nothing.
+func TestFindRemoved(t *testing.T) {
+	s := newSeries(t, 1, 4)
+	s.mustPruneAs(t, 2*day, "7d")
+	note := func(i int, ago time.Duration) {
+		s.put(t, folderOf(s.volume)+removed+Entry{ID: s.made[i].ID, Taken: s.time.Add(-ago)}.stamped(), []byte(noteRemoved))
+	}
+	note(0, 0)
+	note(1, 2*day)
+	note(2, 0)
+	note(3, 0)
+	s.wantListed(t, s.made[1], s.made[3])
+	for _, c := range []struct {
+		near  int
+		after time.Duration
+		want  int
+		says  string
+	}{{0, time.Hour, 0, "is removed"}, {2, 0, 2, "is removed"}, {2, time.Hour, 1, s.made[2].ID.Short()}} {
+		m, err := s.Find(t.Context(), s.name, s.made[c.near].Taken.Add(c.after))
+		if err != nil || m.ID != s.made[c.want].ID || !strings.Contains(strings.Join(m.Warnings, ""), c.says) {
+			t.Errorf("%+v finds %+v: %v", c, m, err)
+		}
+	}
+}
+
 // TestPruneWithWrongClocks: a wrong date takes no other backup's place, and prune's own clock ends no day of grace.
 func TestPruneWithWrongClocks(t *testing.T) {
 	for _, wrong := range []time.Duration{year, -year} {

@@ -45,6 +45,8 @@ type pruner struct {
 	hurry, ignoreRuns bool
 	// at is the time by which notes and marks are old: the earlier of this machine's and the store's.
 	at time.Time
+	// storeTime is the store's time, or zero if nobody has asked.
+	storeTime time.Time
 	// ended holds the backups whose manifests are gone on purpose, so that their tables protect nothing.
 	ended map[ID]bool
 	out   Pruned
@@ -209,7 +211,7 @@ func (p *pruner) askClock(ctx context.Context) error {
 		return err
 	}
 	if i := slices.IndexFunc(found, func(e Entry) bool { return e.ID == probe.ID }); i >= 0 {
-		probe = found[i]
+		probe, p.storeTime = found[i], found[i].Stored
 	}
 	// Some stores give all objects one time, which is before they were written.
 	stopped := !slices.ContainsFunc(all, func(e Entry) bool { return !e.Stored.Equal(probe.Stored) }) &&
@@ -218,7 +220,9 @@ func (p *pruner) askClock(ctx context.Context) error {
 		p.out.Warnings = append(p.out.Warnings, "this machine's clock is ahead of the store's, which counts instead: set it right")
 		p.at = probe.Stored.In(p.at.Location())
 	}
-	return p.deleteAll(ctx, found, func(e Entry) bool { return e.ID == probe.ID || p.isOld(e) })
+	err = p.deleteAll(ctx, found, func(e Entry) bool { return e.ID == probe.ID || p.isOld(e) })
+	p.locked, p.lock = 0, nil // a later prune deletes the probe
+	return err
 }
 
 // relist deletes the notes about a backup that stays.
@@ -263,12 +267,12 @@ const (
 	noteLast = "this backup was the newest, and is removed\n"
 )
 
-// noteRemoval writes a note. Its date is no earlier than the store's newest manifest, in case the clock is behind.
+// noteRemoval writes a note. Its date is no earlier than any time seen of the store, in case the clock is behind.
 func (p *pruner) noteRemoval(ctx context.Context, id ID, text string) error {
 	if p.dryRun {
 		return nil
 	}
-	note := Entry{ID: id, Taken: p.at}
+	note := Entry{ID: id, Taken: later(p.at, p.storeTime)}
 	for _, e := range p.backups {
 		note.Taken = later(note.Taken, e.Stored)
 	}

@@ -92,5 +92,15 @@ func (s *Store) Forget(ctx context.Context, v block.VolumeID) error {
 	if err == nil {
 		err = p.deleteAll(ctx, notes, func(Entry) bool { return true })
 	}
-	return errors.Join(err, p.lockError())
+	if err = errors.Join(err, p.lockError()); err != nil || !strings.HasPrefix(s.String(), "file:") {
+		return err
+	}
+	// A file system still has the empty folders. It refuses to delete one that has been filled again.
+	for folder := range folders {
+		if strings.HasSuffix(folder, "/") {
+			_ = s.bucket.Delete(ctx, folderOf(v)+strings.TrimSuffix(folder, "/"))
+		}
+	}
+	_ = s.bucket.Delete(ctx, strings.TrimSuffix(folderOf(v), "/"))
+	return nil
 }
