@@ -275,8 +275,9 @@ func TestManifestsNotListed(t *testing.T) {
 		s.Store.bucket = hiding{s.bucket, word}
 		s.mustPruneAs(t, 2*day, "7d")
 		s.Store.bucket = s.bucket
-		s.mustPruneAs(t, 2*day, "7d")
 		s.wantWhole(t, "after listings without "+word, s.made...)
+		s.mustPruneAs(t, 2*day, "7d")
+		s.wantWhole(t, "after the next prune", s.made...)
 		s.wantListed(t, s.made...)
 	}
 	s.lose(t, manifests, s.made[2].ID.String())
