@@ -390,7 +390,7 @@ func (o *Ownership) answered(u *Use, a Answer, clients int, err error) {
 	case errors.Is(err, block.Denied):
 	case a == Busy && u.Want.Cause == Ordered:
 		err = block.Errorf(block.Busy,
-			"volume %q has %d clients at gateway %q that cannot move: disconnect them, or cut them off with `firn detach %s --force`",
+			"volume %q has %d clients at gateway %q that cannot move: disconnect them, or cut them off with `firn detach %s --force`, which loses what they have not yet written",
 			u.Volume, clients, u.asked, u.Volume)
 	default:
 		if err != nil {

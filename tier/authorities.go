@@ -2,7 +2,6 @@ package tier
 
 import (
 	"crypto/x509"
-	"os"
 
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 
@@ -13,8 +12,8 @@ import (
 // AWS_CA_BUNDLE names, or else the machine's. If the machine has none, as in a minimal container, it
 // returns the built-in public roots.
 func authorities(machine func() (*x509.CertPool, error)) (*x509.CertPool, error) {
-	if file := os.Getenv("AWS_CA_BUNDLE"); file != "" {
-		p, err := os.ReadFile(file)
+	if file := variable("AWS_CA_BUNDLE"); file != "" {
+		p, err := readAtMost(file, maxBundleBytes)
 		if err != nil {
 			return nil, block.Errorf(block.Denied, "the certificate authorities of AWS_CA_BUNDLE cannot be read: %v",
 				err)

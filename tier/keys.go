@@ -46,7 +46,7 @@ func (k *keyChain) RetrieveWithCredContext(cc *credentials.CredContext) (none cr
 
 // fromFile reads the keys from the shared credentials file.
 func (k *keyChain) fromFile(cc *credentials.CredContext) (v credentials.Value, err error) {
-	file := os.Getenv("AWS_SHARED_CREDENTIALS_FILE")
+	file := variable("AWS_SHARED_CREDENTIALS_FILE")
 	if file == "" {
 		home, err := os.UserHomeDir()
 		if err != nil {
@@ -54,7 +54,7 @@ func (k *keyChain) fromFile(cc *credentials.CredContext) (v credentials.Value, e
 		}
 		file = filepath.Join(home, ".aws", "credentials")
 	}
-	content, err := os.ReadFile(file)
+	content, err := readAtMost(file, maxCredentialsBytes)
 	if err != nil {
 		return v, unreadable(file, err)
 	}
@@ -67,13 +67,13 @@ func (k *keyChain) fromFile(cc *credentials.CredContext) (v credentials.Value, e
 	if err != nil { // do not return err, because it quotes a line of the file
 		return say("gives no keys for S3: a line in it is neither [SECTION] nor NAME = VALUE")
 	}
-	profile := cmp.Or(os.Getenv("AWS_PROFILE"), "default")
+	profile := cmp.Or(variable("AWS_PROFILE"), "default")
 	section, err := sections.GetSection(profile)
 	if err != nil {
 		section, err = sections.GetSection("profile " + profile)
 	}
 	switch {
-	case err != nil && os.Getenv("AWS_PROFILE") != "":
+	case err != nil && variable("AWS_PROFILE") != "":
 		return say("has no section [%s], which AWS_PROFILE names: correct AWS_PROFILE, or add the section", profile)
 	case err != nil:
 		return say("gives no keys for S3: it has no section [default], and AWS_PROFILE names no other")
@@ -86,7 +86,7 @@ func (k *keyChain) fromFile(cc *credentials.CredContext) (v credentials.Value, e
 		return v, nil
 	}
 	// The profile may get its keys from an external program or a login instead.
-	k.source = &credentials.FileAWSCredentials{Filename: file}
+	k.source = &credentials.FileAWSCredentials{Filename: file, Profile: profile}
 	if v, err = k.source.RetrieveWithCredContext(cc); err != nil || v.AccessKeyID == "" || v.SecretAccessKey == "" {
 		return say("gives no keys for S3: it needs aws_access_key_id and aws_secret_access_key in the section [%s]",
 			profile)

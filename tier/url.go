@@ -4,7 +4,6 @@ import (
 	"context"
 	"net/http"
 	"net/url"
-	"os"
 	"path"
 	"strings"
 
@@ -122,9 +121,9 @@ func parseS3(u *url.URL) (c s3Config, err error) {
 	if c.region != "" && !isRegion(c.region) {
 		return c, malformed("region= is a word such as eu-central-1")
 	}
-	if c.endpoint == nil && os.Getenv("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") != "true" {
+	if c.endpoint == nil && variable("AWS_IGNORE_CONFIGURED_ENDPOINT_URLS") != "true" {
 		for _, name := range []string{"AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"} {
-			if value := strings.TrimSpace(os.Getenv(name)); value != "" && c.endpoint == nil {
+			if value := variable(name); value != "" && c.endpoint == nil {
 				if c.endpoint, err = parseEndpoint(value); err != nil {
 					return c, block.Wrap(block.Invalid, err, "%s", name)
 				}
@@ -142,8 +141,8 @@ func firstRegion(c s3Config) string {
 			return region
 		}
 	}
-	for _, region := range []string{c.region, os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")} {
-		if region = strings.TrimSpace(region); isRegion(region) {
+	for _, region := range []string{c.region, variable("AWS_REGION"), variable("AWS_DEFAULT_REGION")} {
+		if isRegion(region) {
 			return region
 		}
 	}

@@ -212,7 +212,7 @@ func forgetStorage(ctx context.Context, s Store, at Storage) error {
 	}
 	if counts > 0 && lost {
 		return block.Errorf(block.Busy,
-			"the lost replicas of node %d are still listed: remove volumes that had no other copy, and try again in a few minutes; `firn status` shows repairs",
+			"the lost replicas of node %d are still listed: if their disks will never return, remove volumes that had no other copy, and try again in a few minutes; `firn status` shows repairs",
 			at.Node)
 	}
 	if counts > 0 {

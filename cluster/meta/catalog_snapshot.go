@@ -271,12 +271,12 @@ func (b *Begin) begin(ctx context.Context, s Store, t *Txn) (out Begun, err erro
 	all.recover(v, b.Now, newest(b.Now))
 	if _, there := all.Find(b.Want.Name); there {
 		return out, block.Errorf(block.Exists,
-			"there is a snapshot %s@%s already: choose another name, or remove it with `firn snapshot rm %s@%s`",
+			"there is a snapshot %s@%s already: choose another name, or remove it with `firn snapshot rm %s@%s`, which cannot be undone",
 			v.Name, b.Want.Name, v.Name, b.Want.Name)
 	}
 	if len(all.Snapshots) >= MaxSnapshots {
 		return out, block.Errorf(block.Invalid,
-			"volume %q has %d snapshots, which is the limit: remove some with `firn snapshot rm`", v.Name, MaxSnapshots)
+			"volume %q has %d snapshots, which is the limit: remove some with `firn snapshot rm`, which cannot be undone", v.Name, MaxSnapshots)
 	}
 	taken := b.Want
 	taken.Generation, taken.SizeBytes = max(v.Generation, b.Now), v.SizeBytes

@@ -221,12 +221,12 @@ func (s *Server) replaceHosts(ctx context.Context, v *meta.VolumeMeta, who visit
 		}
 		if answer == gateway.Busy {
 			return s.naming(ctx, v, block.Errorf(block.Busy,
-				"volume %q has %s at gateway %q: disconnect them, or cut them off with `firn volume release %s`",
+				"volume %q has %s at gateway %q: disconnect them, or cut them off with `firn volume release %s`, which loses what they have not yet written",
 				v.Name, clientsOf(clients), owner, v.Name))
 		}
 	}
 	if err := s.gateway.Detach(ctx, v.ID, false); errors.Is(err, block.Busy) {
-		return block.Errorf(block.Busy, "volume %q is in use by host %s: detach it there, or cut it off with `firn volume release %s`",
+		return block.Errorf(block.Busy, "volume %q is in use by host %s: detach it there, or cut it off with `firn volume release %s`, which loses what it has not yet written",
 			v.Name, cmp.Or(strings.Join(s.usersHere(v.ID), ", "), "(unknown)"), v.Name)
 	} else if err != nil && !errors.Is(err, block.NotFound) {
 		return err
@@ -287,7 +287,7 @@ func (s *Server) refuse(ctx context.Context, name string, v *meta.VolumeMeta) er
 			v.Name, v.Admission.Names(), left)
 	}
 	return block.Errorf(block.Busy,
-		"volume %q is used exclusively by host %s: detach it there, or cut that host off with `firn volume release %s`",
+		"volume %q is used exclusively by host %s: detach it there, or cut that host off with `firn volume release %s`, which loses what it has not yet written",
 		v.Name, v.Admission.Names(), v.Name)
 }
 

@@ -193,7 +193,7 @@ func healthProblems(n *clusterpb.Node, h *wire.NodeHealth) (out []*clusterpb.Pro
 	problem := func(severity, remedy, what string, args ...any) {
 		out = append(out, &clusterpb.Problem{Severity: severity, What: fmt.Sprintf(what, args...), Remedy: remedy})
 	}
-	less := "delete what is not needed: data in volumes, snapshots (`firn snapshot ls`), the trash (`firn trash empty`)"
+	less := "delete what is not needed, which cannot be undone: data in volumes, snapshots (`firn snapshot ls`), the trash (`firn trash empty`)"
 	if n.GetTier().GetUrl() != "" {
 		less += ", move a volume to the object store (`firn tier now NAME`)"
 	}

@@ -41,7 +41,7 @@ func (a adminAPI) DetachVolume(ctx context.Context,
 		return out, nil
 	case err == nil && answer == gateway.Busy:
 		return nil, block.Errorf(block.Busy,
-			"volume %q has %s at gateway %q: disconnect them, or cut them off with --force",
+			"volume %q has %s at gateway %q: disconnect them, or cut them off with --force, which loses what they have not yet written",
 			v.Name, clientsOf(clients), owner.Gateway)
 	case err == nil:
 		if now, err := meta.GetVolume(ctx, a.store, v.ID); err == nil && v.Holder != 0 && now.Holder == 0 {

@@ -168,7 +168,7 @@ func (c *tierCheck) losses(volumes []*clusterpb.Volume) (out []*clusterpb.Proble
 		}
 		kind, remedy := "volume", "overwrite these ranges completely"
 		if strings.Contains(all[0].Volume, "@") {
-			kind, remedy = "snapshot", "remove the snapshot"
+			kind, remedy = "snapshot", "remove the snapshot, which also gives up the rest of it for good"
 		}
 		out = append(out, &clusterpb.Problem{Severity: clusterpb.SeverityError,
 			What:   fmt.Sprintf("%s %q: the object store has lost %s", kind, all[0].Volume, strings.Join(texts, ", ")),

@@ -93,7 +93,7 @@ func (a adminAPI) shrinkable(ctx context.Context, v meta.VolumeMeta, bytes int64
 		case o.Geometry.ID != v.ID:
 		case o.Clients > 0:
 			return block.Errorf(block.Busy,
-				"volume %q has %d %s at gateway %s, which may be using the data that shrinking removes: disconnect them first, or shrink with --force",
+				"volume %q has %d %s at gateway %s, which may be using the data that shrinking removes: disconnect them first, or shrink with --force, which may damage their file system for good",
 				v.Name, o.Clients, console.Plural(o.Clients, "client"), a.id)
 		default:
 			return nil
@@ -143,7 +143,7 @@ func (s *Server) remove(ctx context.Context, name, id string,
 	if err := s.gateway.Detach(ctx, v.ID, false); err != nil && block.KindOf(err) != block.NotFound {
 		if block.KindOf(err) == block.Busy {
 			return v, block.Errorf(block.Busy,
-				"volume %q is attached: it has clients at gateway %s; `firn detach %s` detaches it from this machine, and with --force from all others",
+				"volume %q is attached: it has clients at gateway %s; `firn detach %s` detaches it from this machine, and with --force from all others, which lose what they have not yet written",
 				v.Name, s.id, v.Name)
 		}
 		return v, err

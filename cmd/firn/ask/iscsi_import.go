@@ -42,7 +42,7 @@ type importPlan struct {
 }
 
 func (p *importPlan) leave(format string, args ...any) {
-	p.Left = append(p.Left, fmt.Sprintf(format, args...))
+	p.Left = append(p.Left, console.Printable(fmt.Sprintf(format, args...)))
 }
 
 // fields holds the fields of a JSON object that the import has not consumed yet. Any that are left at the end are

@@ -163,7 +163,8 @@ of them is flattened or gone.`,
 			q := console.Question{Text: "This removes these snapshots for good:", Items: args}
 			if answer != nil {
 				q.Text = "This removes " + counted(len(answer.Snapshots), "snapshot") + " for good:"
-				q.Items, req.Names = snapshotLines(answer.Snapshots), each(answer.Snapshots, (*clusterpb.Snapshot).GetId)
+				q.Items = snapshotLines(answer.Snapshots)
+				req.Names = each(answer.Snapshots, (*clusterpb.Snapshot).GetId)
 			}
 			if err := r.Confirm(ctx, consent, q); err != nil {
 				return err

@@ -229,7 +229,7 @@ func writeStatus(w io.Writer, s *clusterpb.StatusResponse) {
 	}
 	if s.TrashVolumes > 0 {
 		fmt.Fprintln(w)
-		fmt.Fprintf(w, "trash: %d %s, USED %s; `firn trash ls` lists them, `firn trash empty` frees their space\n",
+		fmt.Fprintf(w, "trash: %d %s, USED %s; `firn trash ls` lists them, `firn trash empty` frees their space, and cannot be undone\n",
 			s.TrashVolumes, console.Plural(int(s.TrashVolumes), "volume"), sizeOrDash(s.TrashBytes))
 	}
 	if len(s.Repairs) > 0 {

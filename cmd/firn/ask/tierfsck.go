@@ -64,7 +64,7 @@ func writeCheck(w io.Writer, c *clusterpb.TierCheck) {
 	}
 	fmt.Fprintln(w, "\nRestore the objects from a backup of the store, or overwrite these ranges completely.")
 	if slices.ContainsFunc(c.Lost, func(r *clusterpb.TierRange) bool { return strings.Contains(r.Volume, "@") }) {
-		fmt.Fprintln(w, "A snapshot cannot be overwritten: remove it instead.")
+		fmt.Fprintln(w, "A snapshot cannot be overwritten: remove it instead. That cannot be undone, so first copy what you need of it.")
 	}
 }
 

@@ -338,20 +338,22 @@ when they reconnect. A volume with clients is shrunk only with --force.
 			if shrink && bytes > 0 && bytes < v.SizeBytes {
 				err := r.Confirm(cmd.Context(), consent, console.Question{Word: v.Name, Text: fmt.Sprintf(
 					"This shrinks volume %s from %s to %s. The data in its last %s is lost for good, and a file system that reaches there is damaged.",
-					v.Name, console.FormatSize(v.SizeBytes), console.FormatSize(bytes), console.FormatSize(v.SizeBytes-bytes))})
+					v.Name, console.FormatSize(v.SizeBytes), console.FormatSize(bytes),
+					console.FormatSize(v.SizeBytes-bytes))})
 				if err != nil {
 					return err
 				}
 			}
 			late := false
-			err = r.Call(cmd.Context(), "resizing "+args[0], func(ctx context.Context, api clusterpb.AdminClient) error {
+			resize := func(ctx context.Context, api clusterpb.AdminClient) error {
 				return byID(ctx, api, v, func(name string) (err error) {
 					v, err = api.ResizeVolume(ctx, &clusterpb.ResizeVolumeRequest{Name: name, SizeBytes: bytes,
 						Shrink: shrink, Force: force})
 					late = console.Unanswered(ctx, err)
 					return err
 				})
-			})
+			}
+			err = r.Call(cmd.Context(), "resizing "+v.Name, resize)
 			if late && grow {
 				return block.Errorf(block.KindOf(err),
 					"%v; the volume may still grow. To try again without growing it twice, run `firn volume resize %s %d`",

@@ -33,13 +33,13 @@ attach it again.`,
 			if err != nil {
 				return err
 			}
-			err = r.Call(cmd.Context(), "releasing "+args[0], func(ctx context.Context, api clusterpb.AdminClient) error {
+			release := func(ctx context.Context, api clusterpb.AdminClient) error {
 				return byID(ctx, api, v, func(name string) (err error) {
 					v, err = api.ReleaseVolume(ctx, &clusterpb.ReleaseVolumeRequest{Name: name})
 					return err
 				})
-			})
-			if err != nil {
+			}
+			if err := r.Call(cmd.Context(), "releasing "+v.Name, release); err != nil {
 				return err
 			}
 			return done(r, v, "%s is free", v.Name)

@@ -24,6 +24,7 @@ type detachedView struct {
 func Detach(r *console.Remote) *cobra.Command {
 	var force, flushOnly bool
 	var runDir string
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "detach NAME|DEVICE", Short: "Detach a device of this machine, or a volume from its gateway",
 		Args: cobra.ExactArgs(1),
@@ -42,6 +43,12 @@ stopped serving.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if flushOnly {
 				return flushInherited(args[0])
+			}
+			if force {
+				if err := r.Confirm(cmd.Context(), consent, console.Question{Text: "This cuts off all that use " +
+					args[0] + ". Data that they have not yet written are lost."}); err != nil {
+					return err
+				}
 			}
 			if done, err := detachDevice(r.Console, runDir, args[0], force); done || err != nil {
 				return err
@@ -74,6 +81,7 @@ stopped serving.`,
 	cmd.Flags().Lookup(flushFlag).Hidden = true
 	console.FlagOnly(cmd, "force", flushFlag)
 	cmd.Flags().StringVar(&runDir, "run-dir", defaultRunDir, "folder with the state of this machine's attachments")
+	consent.Register(cmd)
 	r.Flags(cmd)
 	return cmd
 }

@@ -57,7 +57,8 @@ var toleratedKeys = []string{"dry-run", "expendable", "force", "undo"}
 // untyped handles a switch that counts only on the command line, if the environment or the file turns it on. It
 // returns a note that this has no effect. For --dry-run it returns an error: whoever set it expects that nothing
 // changes, and a script that does not know of it expects the change.
-func untyped(f *pflag.Flag, lookup func(string) (string, bool), path string, file map[string]yaml.Node) (string, error) {
+func untyped(f *pflag.Flag, lookup func(string) (string, bool), path string,
+	file map[string]yaml.Node) (string, error) {
 	text, set := lookup(environmentName(f.Name))
 	source := environmentName(f.Name)
 	if v, ok := file[f.Name]; ok && !set {

@@ -461,6 +461,7 @@ func ownerOf(top *mountinfo.Info) (name string, ip netip.Addr) {
 
 func umountCommand(c *console.Console) *cobra.Command {
 	var force bool
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "umount FOLDER", Short: "Unmount a file system", Args: cobra.ExactArgs(1),
 		Long: `Unmount a file system; its relay then ends by itself. umount(8) does the same. If no
@@ -481,11 +482,15 @@ programs have not synced.`,
 			flags := 0
 			if force {
 				flags = unix.MNT_FORCE | unix.MNT_DETACH
+				if err := c.Confirm(cmd.Context(), consent, console.Question{Text: "This unmounts " + name + " from " +
+					dir + " at once. Data that have not reached its server are lost."}); err != nil {
+					return err
+				}
 			}
 			err = c.Waiting(cmd.Context(), "unmounting "+name,
 				func(context.Context) error { return unix.Unmount(dir, flags) })
 			if errors.Is(err, unix.EBUSY) {
-				return block.Errorf(block.Busy, "%s is in use: end the programs that use it (`fuser -m %s`), or add --force",
+				return block.Errorf(block.Busy, "%s is in use: end the programs that use it (`fuser -m %s`), or add --force, which loses what they have not yet written",
 					dir, console.Quote(dir))
 			}
 			if err != nil {
@@ -497,5 +502,6 @@ programs have not synced.`,
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "unmount even if it is in use; requests that wait fail")
 	console.FlagOnly(cmd, "force")
+	consent.Register(cmd)
 	return cmd
 }

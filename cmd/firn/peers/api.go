@@ -83,7 +83,7 @@ func (a API) HandOver(ctx context.Context, q *clusterpb.HandOverRequest) (*clust
 	}
 	answer, clients, err := a.release(ctx, id, gateway.Release{Cause: gateway.Ordered, By: q.Initiator}, q.Gateway)
 	if answer == gateway.Busy {
-		return nil, block.Errorf(block.Busy, "the volume has %d clients at gateway %q that cannot move: disconnect them, or cut them off with `firn detach --force`",
+		return nil, block.Errorf(block.Busy, "the volume has %d clients at gateway %q that cannot move: disconnect them, or cut them off with `firn detach --force`, which loses what they have not yet written",
 			clients, a.Self)
 	}
 	return &clusterpb.HandOverResponse{}, err
