@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/iscsi/iscsitest"
 	"firn.io/firn/test/process"
 )
 
@@ -111,7 +112,7 @@ func TestNBDTLS(t *testing.T) {
 	server, alice, bob, admin := a.folder("server", "127.0.0.1"), a.folder("client", "alice"),
 		a.folder("client", "bob"), a.folder("client", "admin")
 	stranger := newAuthority(t).folder("client", "alice")
-	s := process.Up(t, dir+"/data", "--volume", "hers=64M", "--volume", "both=64M",
+	s := process.Up(t, dir+"/data", "--volume", "hers=64M", "--volume", "both=64M", "--iscsi", process.Addr(t),
 		"--nbd-tls-cert", server+"/server-cert.pem", "--nbd-tls-key", server+"/server-key.pem",
 		"--nbd-tls-ca", server+"/ca-cert.pem", "--nbd-allow", "hers=alice", "--nbd-allow", "both=alice",
 		"--nbd-allow", "both=bob", "--nbd-allow", "later=bob", "--nbd-allow", "*=admin")
@@ -155,6 +156,10 @@ func TestNBDTLS(t *testing.T) {
 		if r.Exit == 0 || !strings.Contains(strings.ToLower(r.Stderr), c.want) {
 			t.Errorf("%s: exit %d, %s%s", c.name, r.Exit, r.Stdout, r.Stderr)
 		}
+	}
+	(&iscsiServer{Role: s, t: t}).denied(0x0202, iscsitest.Login{Initiator: hostA, Target: iqn + "hers"})
+	if out := s.Command("iscsi", "target", "ls"); !strings.Contains(out, "--nbd-allow of gateway up closes all volumes") {
+		t.Errorf("the list of targets: %s", out)
 	}
 	list := process.Run(t, "nbdinfo", "--list", uri("", bob))
 	if !strings.Contains(list, `export="both"`) || strings.Contains(list, `export="hers"`) {

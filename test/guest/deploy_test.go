@@ -55,7 +55,8 @@ func TestUnitsHaveAUMask(t *testing.T) {
 	}
 	for _, unit := range units {
 		text := deployed(t, filepath.Base(unit))
-		if strings.Contains(text, "ExecStart=/usr/bin/firn") && !regexp.MustCompile(`(?m)^UMask=00[07]7$`).MatchString(text) {
+		if strings.Contains(text, "ExecStart=/usr/bin/firn") &&
+			!regexp.MustCompile(`(?m)^UMask=00[07]7$`).MatchString(text) {
 			t.Errorf("%s has no umask that keeps others out", unit)
 		}
 	}

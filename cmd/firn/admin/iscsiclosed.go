@@ -50,7 +50,8 @@ func (s *Server) inheritsClosed(ctx context.Context, origin *clusterpb.Origin) (
 }
 
 // InheritAccess implements clusterpb.ISCSIAdminServer.
-func (a iscsiAPI) InheritAccess(ctx context.Context, r *clusterpb.InheritAccessRequest) (*clusterpb.SessionsEnded, error) {
+func (a iscsiAPI) InheritAccess(ctx context.Context,
+	r *clusterpb.InheritAccessRequest) (*clusterpb.SessionsEnded, error) {
 	id, err := block.ParseUUID(r.VolumeId)
 	if err != nil {
 		return nil, block.Wrap(block.Invalid, err, "id of the volume")

@@ -46,7 +46,8 @@ func TestHeadersThatHideNothing(t *testing.T) {
 	}
 	refused := func(why string) {
 		t.Helper()
-		if err := checkHeader(t.Context(), file, "db"); !errors.Is(err, block.Denied) || !strings.Contains(err.Error(), why) {
+		err := checkHeader(t.Context(), file, "db")
+		if !errors.Is(err, block.Denied) || !strings.Contains(err.Error(), why) {
 			t.Errorf("a header with %s: %v", why, err)
 		}
 	}
@@ -64,7 +65,8 @@ func TestHeadersThatHideNothing(t *testing.T) {
 	}
 	quick := []string{"--batch-mode", "--key-file", "-", "--pbkdf", "pbkdf2", "--pbkdf-force-iterations", "1000", file}
 	ok(os.WriteFile(file, good, 0o600))
-	ok(cryptsetup(t.Context(), key, append([]string{"reencrypt", "--init-only", "--force-offline-reencrypt"}, quick...)...))
+	ok(cryptsetup(t.Context(), key,
+		append([]string{"reencrypt", "--init-only", "--force-offline-reencrypt"}, quick...)...))
 	refused("an unfinished reencryption")
 
 	ok(cryptsetup(t.Context(), key, append([]string{"luksFormat", "--type", "luks1"}, quick...)...))

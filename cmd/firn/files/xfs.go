@@ -55,7 +55,8 @@ func tooNew(head [512]byte) string {
 	bits := binary.BigEndian.Uint32(head[incompatOffset:]) &^ incompatKnown
 	for _, f := range newerFeatures {
 		if bits&f.incompat != 0 {
-			names, bits = append(names, fmt.Sprintf("%s (%#x, Linux %s)", f.name, f.incompat, f.linux)), bits&^f.incompat
+			names = append(names, fmt.Sprintf("%s (%#x, Linux %s)", f.name, f.incompat, f.linux))
+			bits &^= f.incompat
 		}
 	}
 	if bits != 0 {

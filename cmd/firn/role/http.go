@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"firn.io/firn/cmd/firn/address"
+	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/page"
 	"firn.io/firn/internal/block"
 )
@@ -45,7 +46,8 @@ type Page struct {
 	Metrics  *prometheus.Registry
 	profiles bool
 	log      *slog.Logger
-	// hosts are the names, besides loopback's, under which the page and profiles are served on loopback.
+	// hosts are the names, besides loopback's, under which the status page and profiles are served. It is nil
+	// if the listener is not on loopback, and then any name will do.
 	hosts []string
 
 	mu sync.Mutex
@@ -88,7 +90,7 @@ func OpenHTTP(f HTTPFlags, parts *Stack) (net.Listener, *Page, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	o := &Page{Metrics: newMetrics(), profiles: f.profiles, log: parts.Log, hosts: hosts}
+	o := &Page{Metrics: newMetrics(), profiles: f.profiles, log: parts.Log}
 	o.WaitsFor("it is still starting")
 	if f.Addr == "" {
 		return nil, o, nil
@@ -96,6 +98,9 @@ func OpenHTTP(f HTTPFlags, parts *Stack) (net.Listener, *Page, error) {
 	l, err := address.Listen("--http", f.Addr)
 	if err != nil {
 		return nil, nil, err
+	}
+	if console.IsLoopback(l.Addr().String()) {
+		o.hosts = hosts
 	}
 	stop := o.serveHTTP(l)
 	parts.Push("HTTP", func(context.Context) error { stop(); return nil })
@@ -129,7 +134,7 @@ func (o *Page) handler() http.Handler {
 		mux.HandleFunc("GET /debug/pprof/profile", o.named(pprof.Profile))
 		mux.HandleFunc("GET /debug/pprof/trace", o.named(pprof.Trace))
 	}
-	mux.HandleFunc("GET /{$}", o.named(o.page))
+	mux.HandleFunc("GET /{$}", o.page)
 	return mux
 }
 
@@ -137,7 +142,7 @@ func (o *Page) handler() http.Handler {
 func (o *Page) page(w http.ResponseWriter, r *http.Request) {
 	ready, status := o.now()
 	if status != nil {
-		status.ServeHTTP(w, r)
+		o.named(status.ServeHTTP)(w, r)
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), probeTimeout)

@@ -33,14 +33,12 @@ func (f *HTTPFlags) hostNames() ([]string, error) {
 	return names, nil
 }
 
-// named wraps next so that a connection over loopback is answered only if it asks for one of loopback's
+// named wraps next so that a listener on loopback answers only requests for one of loopback's
 // names or of o.hosts. Any web site can point its own name at 127.0.0.1, and a browser on this machine then
 // lets that site read the answers (DNS rebinding).
 func (o *Page) named(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		local, _ := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
-		if host := hostOf(r.Host); local != nil && local.IP.IsLoopback() && !isLoopbackName(host) &&
-			!slices.Contains(o.hosts, host) {
+		if host := hostOf(r.Host); o.hosts != nil && !isLoopbackName(host) && !slices.Contains(o.hosts, host) {
 			http.Error(w, fmt.Sprintf("this page does not answer to the name %q: use localhost, or add the name to --http-host",
 				host), http.StatusForbidden)
 			return

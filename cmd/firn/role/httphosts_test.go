@@ -2,7 +2,7 @@ package role
 
 import (
 	"context"
-	"net"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -12,35 +12,36 @@ import (
 )
 
 func TestNamesOfThePage(t *testing.T) {
-	hosts, err := (&HTTPFlags{Addr: "myself:7480", hosts: []string{"Firn.Example.com:443"}}).hostNames()
+	parts := &Stack{Log: slog.New(slog.DiscardHandler)}
+	_, o, err := OpenHTTP(HTTPFlags{Addr: "127.0.0.1:0", profiles: true, hosts: []string{"Firn.Example.com:443"}}, parts)
 	if err != nil {
 		t.Fatal(err)
 	}
-	o := &Page{Metrics: newMetrics(), profiles: true, hosts: hosts}
+	defer parts.Close()
 	o.Set(func(context.Context) error { return nil }, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
-	status := func(local, host, path string) int {
-		r := httptest.NewRequestWithContext(context.WithValue(t.Context(), http.LocalAddrContextKey,
-			&net.TCPAddr{IP: net.ParseIP(local)}), http.MethodGet, path, nil)
+	beyond := &Page{Metrics: o.Metrics, status: o.status}
+	status := func(o *Page, host, path string) int {
+		r := httptest.NewRequest(http.MethodGet, path, nil)
 		r.Host = host
 		w := httptest.NewRecorder()
 		o.handler().ServeHTTP(w, r)
 		return w.Code
 	}
 	for _, host := range []string{"localhost", "LOCALHOST.:80", "a.localhost", "127.0.0.1:7480", "127.1.2.3", "[::1]:7480",
-		"[::1]", "myself:7480", "firn.example.com"} {
-		if got := status("127.0.0.1", host, "/"); got != http.StatusOK {
+		"[::1]", "firn.example.com"} {
+		if got := status(o, host, "/"); got != http.StatusOK {
 			t.Errorf("%s: %d", host, got)
 		}
 	}
 	for _, host := range []string{"other.example:7480", "localhost.other.example", "127.0.0.1.other.example",
 		"a.firn.example.com", "192.0.2.1"} {
 		for path, want := range map[string]int{"/": 403, "/debug/pprof/": 403, "/metrics": 200, "/healthz": 200, "/readyz": 200} {
-			if got := status("::1", host, path); got != want {
+			if got := status(o, host, path); got != want {
 				t.Errorf("%s%s: %d, want %d", host, path, got, want)
 			}
 		}
-		if got := status("192.0.2.1", host, "/"); got != http.StatusOK {
-			t.Errorf("%s, not over loopback: %d", host, got)
+		if got := status(beyond, host, "/"); got != http.StatusOK {
+			t.Errorf("%s, not on loopback: %d", host, got)
 		}
 	}
 	for _, text := range []string{"", "*", "https://firn.example.com", "a b"} {
