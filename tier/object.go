@@ -111,22 +111,12 @@ func Decode(p []byte) (*Object, error) {
 		return nil, block.Errorf(block.Unsupported,
 			"the object has format %d, this build of Firn knows %d: use a newer one", v, objectVersion)
 	}
-	tail := p[len(p)-tailBytes:]
-	if le.Uint32(tail[60:]) != footerMagic || le.Uint32(tail[56:]) != uint32(len(p)) {
-		return nil, corruptObject("its end is missing")
+	footer, err := footerOf(p, len(p))
+	if err != nil {
+		return nil, err
 	}
+	size, tail := len(footer), p[len(p)-tailBytes:]
 	runs, blocks, frames := le.Uint32(tail[44:]), le.Uint32(tail[48:]), le.Uint32(tail[52:])
-	if runs > block.BlocksPerChunk || blocks > block.BlocksPerChunk || frames > cellsPerChunk {
-		return nil, corruptObject("a chunk has less than its %d runs, %d blocks or %d frames", runs, blocks, frames)
-	}
-	size := int(runs*runBytes + blocks*4 + frames*frameInfoBytes + tailBytes)
-	if size > len(p)-headBytes {
-		return nil, corruptObject("its footer is longer than itself")
-	}
-	footer := p[len(p)-size:]
-	if crc := size - 4; block.CRC(footer[:crc]) != le.Uint32(footer[crc:]) {
-		return nil, corruptObject("the checksum of its footer is wrong")
-	}
 	if !zeros(p[6:8]) || le.Uint16(p[4:]) != objectVersion ||
 		le.Uint16(tail[64:]) != objectVersion || !zeros(tail[66:68]) {
 		return nil, corruptObject("its format version is wrong")

@@ -134,7 +134,9 @@ type Volume struct {
 	Backups []*VolumeBackup `protobuf:"bytes,70,rep,name=backups,proto3" json:"backups,omitempty"`
 	// Access rules guard its data: those of a target, of --nbd-allow, or of the volume that it is a copy
 	// of. It has no automatic iSCSI target, and neither have its clones and restored backups.
-	Closed        bool `protobuf:"varint,80,opt,name=closed,proto3" json:"closed,omitempty"`
+	Closed bool `protobuf:"varint,80,opt,name=closed,proto3" json:"closed,omitempty"`
+	// An import or a restore has created it, and has not given it its final name yet.
+	Unfinished    bool `protobuf:"varint,71,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -386,6 +388,13 @@ func (x *Volume) GetClosed() bool {
 	return false
 }
 
+func (x *Volume) GetUnfinished() bool {
+	if x != nil {
+		return x.Unfinished
+	}
+	return false
+}
+
 // VolumeBackup says how a volume's backups to one store fare. Times are in seconds since 1970, or 0.
 type VolumeBackup struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -394,8 +403,10 @@ type VolumeBackup struct {
 	Taken   int64                  `protobuf:"varint,3,opt,name=taken,proto3" json:"taken,omitempty"` // the time of the snapshot in the last complete backup
 	Running bool                   `protobuf:"varint,4,opt,name=running,proto3" json:"running,omitempty"`
 	// When and why a backup has failed since.
-	Failed        int64  `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
-	Error         string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
+	Failed int64  `protobuf:"varint,5,opt,name=failed,proto3" json:"failed,omitempty"`
+	Error  string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
+	// Set if the store no longer has the last complete backup: missing or damaged. The state is then failed.
+	Lost          string `protobuf:"bytes,7,opt,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -472,8 +483,16 @@ func (x *VolumeBackup) GetError() string {
 	return ""
 }
 
+func (x *VolumeBackup) GetLost() string {
+	if x != nil {
+		return x.Lost
+	}
+	return ""
+}
+
 type CreateVolumeRequest struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
+	Unfinished       bool                   `protobuf:"varint,71,opt,name=unfinished,proto3" json:"unfinished,omitempty"` // as in Volume
 	Name             string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	SizeBytes        int64                  `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	BlockSize        uint32                 `protobuf:"varint,3,opt,name=block_size,json=blockSize,proto3" json:"block_size,omitempty"`                        // 0 is 512
@@ -513,6 +532,13 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
 	return file_admin_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *CreateVolumeRequest) GetUnfinished() bool {
+	if x != nil {
+		return x.Unfinished
+	}
+	return false
 }
 
 func (x *CreateVolumeRequest) GetName() string {
@@ -4504,7 +4530,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\rfirn.admin.v1\"\x1f\n" +
 	"\tErrorKind\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\rR\x04kind\"\x85\b\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\"\xa5\b\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -4546,19 +4572,26 @@ const file_admin_proto_rawDesc = "" +
 	"\rmost_replicas\x18, \x01(\rR\fmostReplicas\x12\x1a\n" +
 	"\btemplate\x18* \x01(\bR\btemplate\x125\n" +
 	"\abackups\x18F \x03(\v2\x1b.firn.admin.v1.VolumeBackupR\abackups\x12\x16\n" +
-	"\x06closed\x18P \x01(\bR\x06closedB\r\n" +
+	"\x06closed\x18P \x01(\bR\x06closed\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18G \x01(\bR\n" +
+	"unfinishedB\r\n" +
 	"\v_used_bytesB\r\n" +
 	"\v_cold_bytesB\r\n" +
 	"\v_due_chunksB\x11\n" +
-	"\x0f_snapshot_bytes\"\x98\x01\n" +
+	"\x0f_snapshot_bytes\"\xac\x01\n" +
 	"\fVolumeBackup\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x14\n" +
 	"\x05taken\x18\x03 \x01(\x03R\x05taken\x12\x18\n" +
 	"\arunning\x18\x04 \x01(\bR\arunning\x12\x16\n" +
 	"\x06failed\x18\x05 \x01(\x03R\x06failed\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"\x81\x02\n" +
-	"\x13CreateVolumeRequest\x12\x12\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\x12\x12\n" +
+	"\x04lost\x18\a \x01(\tR\x04lost\"\xa1\x02\n" +
+	"\x13CreateVolumeRequest\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18G \x01(\bR\n" +
+	"unfinished\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x12\x1d\n" +

@@ -31,8 +31,12 @@ type ReportBackupRequest struct {
 	// How often backups are made. 0: as reported before, if ever.
 	EverySeconds int64 `protobuf:"varint,3,opt,name=every_seconds,json=everySeconds,proto3" json:"every_seconds,omitempty"`
 	// At most one of these is set. Without any, the backup runs.
-	Taken         int64  `protobuf:"varint,4,opt,name=taken,proto3" json:"taken,omitempty"` // it is done, with a snapshot of this time, in seconds since 1970
-	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`  // it has failed, for this reason
+	Taken    int64  `protobuf:"varint,4,opt,name=taken,proto3" json:"taken,omitempty"`       // it is done, with a snapshot of this time, in seconds since 1970
+	Error    string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`        // it has failed, for this reason
+	Expected bool   `protobuf:"varint,8,opt,name=expected,proto3" json:"expected,omitempty"` // it has not begun, but is overdue if it never does
+	// With taken: the UUID of the backup, and its place in the order of the volume's backups.
+	Id            string `protobuf:"bytes,6,opt,name=id,proto3" json:"id,omitempty"`
+	Sequence      uint64 `protobuf:"varint,7,opt,name=sequence,proto3" json:"sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -102,6 +106,27 @@ func (x *ReportBackupRequest) GetError() string {
 	return ""
 }
 
+func (x *ReportBackupRequest) GetExpected() bool {
+	if x != nil {
+		return x.Expected
+	}
+	return false
+}
+
+func (x *ReportBackupRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ReportBackupRequest) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
 type ReportBackupResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -138,16 +163,284 @@ func (*ReportBackupResponse) Descriptor() ([]byte, []int) {
 	return file_backup_proto_rawDescGZIP(), []int{1}
 }
 
-type DismissBackupsRequest struct {
+type ListBackupsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"` // its name
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBackupsRequest) Reset() {
+	*x = ListBackupsRequest{}
+	mi := &file_backup_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBackupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBackupsRequest) ProtoMessage() {}
+
+func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backup_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
+func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
+	return file_backup_proto_rawDescGZIP(), []int{2}
+}
+
+type ListBackupsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Backups       []*LastBackup          `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListBackupsResponse) Reset() {
+	*x = ListBackupsResponse{}
+	mi := &file_backup_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListBackupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListBackupsResponse) ProtoMessage() {}
+
+func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_backup_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
+func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
+	return file_backup_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *ListBackupsResponse) GetBackups() []*LastBackup {
+	if x != nil {
+		return x.Backups
+	}
+	return nil
+}
+
+// LastBackup is the last complete backup of a volume in a store.
+type LastBackup struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	Volume   string                 `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"` // its name now
+	Store    string                 `protobuf:"bytes,3,opt,name=store,proto3" json:"store,omitempty"`
+	Taken    int64                  `protobuf:"varint,4,opt,name=taken,proto3" json:"taken,omitempty"` // 0: there is none yet
+	// id and sequence are unset if an older build has reported the backup.
+	Id            string `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
+	Sequence      uint64 `protobuf:"varint,6,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Lost          string `protobuf:"bytes,7,opt,name=lost,proto3" json:"lost,omitempty"` // as in VolumeBackup
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LastBackup) Reset() {
+	*x = LastBackup{}
+	mi := &file_backup_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LastBackup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LastBackup) ProtoMessage() {}
+
+func (x *LastBackup) ProtoReflect() protoreflect.Message {
+	mi := &file_backup_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LastBackup.ProtoReflect.Descriptor instead.
+func (*LastBackup) Descriptor() ([]byte, []int) {
+	return file_backup_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *LastBackup) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
+func (x *LastBackup) GetVolume() string {
+	if x != nil {
+		return x.Volume
+	}
+	return ""
+}
+
+func (x *LastBackup) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *LastBackup) GetTaken() int64 {
+	if x != nil {
+		return x.Taken
+	}
+	return 0
+}
+
+func (x *LastBackup) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *LastBackup) GetSequence() uint64 {
+	if x != nil {
+		return x.Sequence
+	}
+	return 0
+}
+
+func (x *LastBackup) GetLost() string {
+	if x != nil {
+		return x.Lost
+	}
+	return ""
+}
+
+type CorrectBackupRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Was   *LastBackup            `protobuf:"bytes,1,opt,name=was,proto3" json:"was,omitempty"` // as ListBackups has returned it
+	// Its taken, id, sequence and lost count. Without taken, all backups were removed on purpose.
+	Is            *LastBackup `protobuf:"bytes,2,opt,name=is,proto3" json:"is,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CorrectBackupRequest) Reset() {
+	*x = CorrectBackupRequest{}
+	mi := &file_backup_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CorrectBackupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CorrectBackupRequest) ProtoMessage() {}
+
+func (x *CorrectBackupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backup_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CorrectBackupRequest.ProtoReflect.Descriptor instead.
+func (*CorrectBackupRequest) Descriptor() ([]byte, []int) {
+	return file_backup_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *CorrectBackupRequest) GetWas() *LastBackup {
+	if x != nil {
+		return x.Was
+	}
+	return nil
+}
+
+func (x *CorrectBackupRequest) GetIs() *LastBackup {
+	if x != nil {
+		return x.Is
+	}
+	return nil
+}
+
+type CorrectBackupResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CorrectBackupResponse) Reset() {
+	*x = CorrectBackupResponse{}
+	mi := &file_backup_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CorrectBackupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CorrectBackupResponse) ProtoMessage() {}
+
+func (x *CorrectBackupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_backup_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CorrectBackupResponse.ProtoReflect.Descriptor instead.
+func (*CorrectBackupResponse) Descriptor() ([]byte, []int) {
+	return file_backup_proto_rawDescGZIP(), []int{6}
+}
+
+type DismissBackupsRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"` // its name
+	// The store to forget. Empty: those that `firn health` warns of, and the snapshots of unknown stores.
+	Store string `protobuf:"bytes,2,opt,name=store,proto3" json:"store,omitempty"`
+	// In place of volume. It may be in the trash.
+	VolumeId      string `protobuf:"bytes,3,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	DryRun        bool   `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DismissBackupsRequest) Reset() {
 	*x = DismissBackupsRequest{}
-	mi := &file_backup_proto_msgTypes[2]
+	mi := &file_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -159,7 +452,7 @@ func (x *DismissBackupsRequest) String() string {
 func (*DismissBackupsRequest) ProtoMessage() {}
 
 func (x *DismissBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[2]
+	mi := &file_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -172,7 +465,7 @@ func (x *DismissBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DismissBackupsRequest.ProtoReflect.Descriptor instead.
 func (*DismissBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{2}
+	return file_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *DismissBackupsRequest) GetVolume() string {
@@ -182,16 +475,38 @@ func (x *DismissBackupsRequest) GetVolume() string {
 	return ""
 }
 
+func (x *DismissBackupsRequest) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
+func (x *DismissBackupsRequest) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
+func (x *DismissBackupsRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
 type DismissBackupsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Stores        []string               `protobuf:"bytes,1,rep,name=stores,proto3" json:"stores,omitempty"`
+	Snapshots     []string               `protobuf:"bytes,2,rep,name=snapshots,proto3" json:"snapshots,omitempty"` // the full names of those that were removed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DismissBackupsResponse) Reset() {
 	*x = DismissBackupsResponse{}
-	mi := &file_backup_proto_msgTypes[3]
+	mi := &file_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -203,7 +518,7 @@ func (x *DismissBackupsResponse) String() string {
 func (*DismissBackupsResponse) ProtoMessage() {}
 
 func (x *DismissBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[3]
+	mi := &file_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -216,7 +531,7 @@ func (x *DismissBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DismissBackupsResponse.ProtoReflect.Descriptor instead.
 func (*DismissBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{3}
+	return file_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DismissBackupsResponse) GetStores() []string {
@@ -226,24 +541,56 @@ func (x *DismissBackupsResponse) GetStores() []string {
 	return nil
 }
 
+func (x *DismissBackupsResponse) GetSnapshots() []string {
+	if x != nil {
+		return x.Snapshots
+	}
+	return nil
+}
+
 var File_backup_proto protoreflect.FileDescriptor
 
 const file_backup_proto_rawDesc = "" +
 	"\n" +
-	"\fbackup.proto\x12\x0efirn.backup.v1\"\x99\x01\n" +
+	"\fbackup.proto\x12\x0efirn.backup.v1\"\xe1\x01\n" +
 	"\x13ReportBackupRequest\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\tR\x05store\x12#\n" +
 	"\revery_seconds\x18\x03 \x01(\x03R\feverySeconds\x12\x14\n" +
 	"\x05taken\x18\x04 \x01(\x03R\x05taken\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"\x16\n" +
-	"\x14ReportBackupResponse\"/\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1a\n" +
+	"\bexpected\x18\b \x01(\bR\bexpected\x12\x0e\n" +
+	"\x02id\x18\x06 \x01(\tR\x02id\x12\x1a\n" +
+	"\bsequence\x18\a \x01(\x04R\bsequence\"\x16\n" +
+	"\x14ReportBackupResponse\"\x14\n" +
+	"\x12ListBackupsRequest\"K\n" +
+	"\x13ListBackupsResponse\x124\n" +
+	"\abackups\x18\x01 \x03(\v2\x1a.firn.backup.v1.LastBackupR\abackups\"\xad\x01\n" +
+	"\n" +
+	"LastBackup\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x16\n" +
+	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x14\n" +
+	"\x05store\x18\x03 \x01(\tR\x05store\x12\x14\n" +
+	"\x05taken\x18\x04 \x01(\x03R\x05taken\x12\x0e\n" +
+	"\x02id\x18\x05 \x01(\tR\x02id\x12\x1a\n" +
+	"\bsequence\x18\x06 \x01(\x04R\bsequence\x12\x12\n" +
+	"\x04lost\x18\a \x01(\tR\x04lost\"p\n" +
+	"\x14CorrectBackupRequest\x12,\n" +
+	"\x03was\x18\x01 \x01(\v2\x1a.firn.backup.v1.LastBackupR\x03was\x12*\n" +
+	"\x02is\x18\x02 \x01(\v2\x1a.firn.backup.v1.LastBackupR\x02is\"\x17\n" +
+	"\x15CorrectBackupResponse\"{\n" +
 	"\x15DismissBackupsRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\"0\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x14\n" +
+	"\x05store\x18\x02 \x01(\tR\x05store\x12\x1b\n" +
+	"\tvolume_id\x18\x03 \x01(\tR\bvolumeId\x12\x17\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"N\n" +
 	"\x16DismissBackupsResponse\x12\x16\n" +
-	"\x06stores\x18\x01 \x03(\tR\x06stores2\xc5\x01\n" +
+	"\x06stores\x18\x01 \x03(\tR\x06stores\x12\x1c\n" +
+	"\tsnapshots\x18\x02 \x03(\tR\tsnapshots2\xfb\x02\n" +
 	"\aBackups\x12Y\n" +
-	"\fReportBackup\x12#.firn.backup.v1.ReportBackupRequest\x1a$.firn.backup.v1.ReportBackupResponse\x12_\n" +
+	"\fReportBackup\x12#.firn.backup.v1.ReportBackupRequest\x1a$.firn.backup.v1.ReportBackupResponse\x12V\n" +
+	"\vListBackups\x12\".firn.backup.v1.ListBackupsRequest\x1a#.firn.backup.v1.ListBackupsResponse\x12\\\n" +
+	"\rCorrectBackup\x12$.firn.backup.v1.CorrectBackupRequest\x1a%.firn.backup.v1.CorrectBackupResponse\x12_\n" +
 	"\x0eDismissBackups\x12%.firn.backup.v1.DismissBackupsRequest\x1a&.firn.backup.v1.DismissBackupsResponseB Z\x1efirn.io/firn/cluster/clusterpbb\x06proto3"
 
 var (
@@ -258,23 +605,35 @@ func file_backup_proto_rawDescGZIP() []byte {
 	return file_backup_proto_rawDescData
 }
 
-var file_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_backup_proto_goTypes = []any{
 	(*ReportBackupRequest)(nil),    // 0: firn.backup.v1.ReportBackupRequest
 	(*ReportBackupResponse)(nil),   // 1: firn.backup.v1.ReportBackupResponse
-	(*DismissBackupsRequest)(nil),  // 2: firn.backup.v1.DismissBackupsRequest
-	(*DismissBackupsResponse)(nil), // 3: firn.backup.v1.DismissBackupsResponse
+	(*ListBackupsRequest)(nil),     // 2: firn.backup.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),    // 3: firn.backup.v1.ListBackupsResponse
+	(*LastBackup)(nil),             // 4: firn.backup.v1.LastBackup
+	(*CorrectBackupRequest)(nil),   // 5: firn.backup.v1.CorrectBackupRequest
+	(*CorrectBackupResponse)(nil),  // 6: firn.backup.v1.CorrectBackupResponse
+	(*DismissBackupsRequest)(nil),  // 7: firn.backup.v1.DismissBackupsRequest
+	(*DismissBackupsResponse)(nil), // 8: firn.backup.v1.DismissBackupsResponse
 }
 var file_backup_proto_depIdxs = []int32{
-	0, // 0: firn.backup.v1.Backups.ReportBackup:input_type -> firn.backup.v1.ReportBackupRequest
-	2, // 1: firn.backup.v1.Backups.DismissBackups:input_type -> firn.backup.v1.DismissBackupsRequest
-	1, // 2: firn.backup.v1.Backups.ReportBackup:output_type -> firn.backup.v1.ReportBackupResponse
-	3, // 3: firn.backup.v1.Backups.DismissBackups:output_type -> firn.backup.v1.DismissBackupsResponse
-	2, // [2:4] is the sub-list for method output_type
-	0, // [0:2] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	4, // 0: firn.backup.v1.ListBackupsResponse.backups:type_name -> firn.backup.v1.LastBackup
+	4, // 1: firn.backup.v1.CorrectBackupRequest.was:type_name -> firn.backup.v1.LastBackup
+	4, // 2: firn.backup.v1.CorrectBackupRequest.is:type_name -> firn.backup.v1.LastBackup
+	0, // 3: firn.backup.v1.Backups.ReportBackup:input_type -> firn.backup.v1.ReportBackupRequest
+	2, // 4: firn.backup.v1.Backups.ListBackups:input_type -> firn.backup.v1.ListBackupsRequest
+	5, // 5: firn.backup.v1.Backups.CorrectBackup:input_type -> firn.backup.v1.CorrectBackupRequest
+	7, // 6: firn.backup.v1.Backups.DismissBackups:input_type -> firn.backup.v1.DismissBackupsRequest
+	1, // 7: firn.backup.v1.Backups.ReportBackup:output_type -> firn.backup.v1.ReportBackupResponse
+	3, // 8: firn.backup.v1.Backups.ListBackups:output_type -> firn.backup.v1.ListBackupsResponse
+	6, // 9: firn.backup.v1.Backups.CorrectBackup:output_type -> firn.backup.v1.CorrectBackupResponse
+	8, // 10: firn.backup.v1.Backups.DismissBackups:output_type -> firn.backup.v1.DismissBackupsResponse
+	7, // [7:11] is the sub-list for method output_type
+	3, // [3:7] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_backup_proto_init() }
@@ -288,7 +647,7 @@ func file_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backup_proto_rawDesc), len(file_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

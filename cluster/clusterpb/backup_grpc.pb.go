@@ -23,6 +23,8 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	Backups_ReportBackup_FullMethodName   = "/firn.backup.v1.Backups/ReportBackup"
+	Backups_ListBackups_FullMethodName    = "/firn.backup.v1.Backups/ListBackups"
+	Backups_CorrectBackup_FullMethodName  = "/firn.backup.v1.Backups/CorrectBackup"
 	Backups_DismissBackups_FullMethodName = "/firn.backup.v1.Backups/DismissBackups"
 )
 
@@ -30,12 +32,17 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Backups keeps notes for health checks. No backup and no restore depends on them.
+// Backups keeps notes for health checks, and against which commands check a store. No restore depends
+// on them.
 type BackupsClient interface {
 	// ReportBackup notes that a backup runs, is done or has failed. One that runs reports every 5
 	// minutes, and counts as failed after 15 minutes without a report.
 	ReportBackup(ctx context.Context, in *ReportBackupRequest, opts ...grpc.CallOption) (*ReportBackupResponse, error)
-	// DismissBackups forgets a volume's backups to those stores where they are failed or overdue.
+	// ListBackups returns the last backup of each volume in each store, also of volumes in the trash.
+	ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error)
+	// CorrectBackup notes what a store really has. It does nothing if another backup is the last by now.
+	CorrectBackup(ctx context.Context, in *CorrectBackupRequest, opts ...grpc.CallOption) (*CorrectBackupResponse, error)
+	// DismissBackups forgets a volume's backups to some stores, and removes their snapshots.
 	DismissBackups(ctx context.Context, in *DismissBackupsRequest, opts ...grpc.CallOption) (*DismissBackupsResponse, error)
 }
 
@@ -57,6 +64,26 @@ func (c *backupsClient) ReportBackup(ctx context.Context, in *ReportBackupReques
 	return out, nil
 }
 
+func (c *backupsClient) ListBackups(ctx context.Context, in *ListBackupsRequest, opts ...grpc.CallOption) (*ListBackupsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListBackupsResponse)
+	err := c.cc.Invoke(ctx, Backups_ListBackups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *backupsClient) CorrectBackup(ctx context.Context, in *CorrectBackupRequest, opts ...grpc.CallOption) (*CorrectBackupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CorrectBackupResponse)
+	err := c.cc.Invoke(ctx, Backups_CorrectBackup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *backupsClient) DismissBackups(ctx context.Context, in *DismissBackupsRequest, opts ...grpc.CallOption) (*DismissBackupsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DismissBackupsResponse)
@@ -71,12 +98,17 @@ func (c *backupsClient) DismissBackups(ctx context.Context, in *DismissBackupsRe
 // All implementations must embed UnimplementedBackupsServer
 // for forward compatibility.
 //
-// Backups keeps notes for health checks. No backup and no restore depends on them.
+// Backups keeps notes for health checks, and against which commands check a store. No restore depends
+// on them.
 type BackupsServer interface {
 	// ReportBackup notes that a backup runs, is done or has failed. One that runs reports every 5
 	// minutes, and counts as failed after 15 minutes without a report.
 	ReportBackup(context.Context, *ReportBackupRequest) (*ReportBackupResponse, error)
-	// DismissBackups forgets a volume's backups to those stores where they are failed or overdue.
+	// ListBackups returns the last backup of each volume in each store, also of volumes in the trash.
+	ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error)
+	// CorrectBackup notes what a store really has. It does nothing if another backup is the last by now.
+	CorrectBackup(context.Context, *CorrectBackupRequest) (*CorrectBackupResponse, error)
+	// DismissBackups forgets a volume's backups to some stores, and removes their snapshots.
 	DismissBackups(context.Context, *DismissBackupsRequest) (*DismissBackupsResponse, error)
 	mustEmbedUnimplementedBackupsServer()
 }
@@ -90,6 +122,12 @@ type UnimplementedBackupsServer struct{}
 
 func (UnimplementedBackupsServer) ReportBackup(context.Context, *ReportBackupRequest) (*ReportBackupResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportBackup not implemented")
+}
+func (UnimplementedBackupsServer) ListBackups(context.Context, *ListBackupsRequest) (*ListBackupsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListBackups not implemented")
+}
+func (UnimplementedBackupsServer) CorrectBackup(context.Context, *CorrectBackupRequest) (*CorrectBackupResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CorrectBackup not implemented")
 }
 func (UnimplementedBackupsServer) DismissBackups(context.Context, *DismissBackupsRequest) (*DismissBackupsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DismissBackups not implemented")
@@ -133,6 +171,42 @@ func _Backups_ReportBackup_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backups_ListBackups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListBackupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).ListBackups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_ListBackups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).ListBackups(ctx, req.(*ListBackupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Backups_CorrectBackup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CorrectBackupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).CorrectBackup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_CorrectBackup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).CorrectBackup(ctx, req.(*CorrectBackupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Backups_DismissBackups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DismissBackupsRequest)
 	if err := dec(in); err != nil {
@@ -161,6 +235,14 @@ var Backups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReportBackup",
 			Handler:    _Backups_ReportBackup_Handler,
+		},
+		{
+			MethodName: "ListBackups",
+			Handler:    _Backups_ListBackups_Handler,
+		},
+		{
+			MethodName: "CorrectBackup",
+			Handler:    _Backups_CorrectBackup_Handler,
 		},
 		{
 			MethodName: "DismissBackups",

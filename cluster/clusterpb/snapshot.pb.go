@@ -81,8 +81,10 @@ type Snapshot struct {
 	Created   int64                  `protobuf:"varint,5,opt,name=created,proto3" json:"created,omitempty"` // in seconds since 1970
 	State     string                 `protobuf:"bytes,6,opt,name=state,proto3" json:"state,omitempty"`      // taking, ready or removing
 	// clones are the volumes that were made from it, and need it.
-	Clones        []string `protobuf:"bytes,20,rep,name=clones,proto3" json:"clones,omitempty"`
-	Expendable    bool     `protobuf:"varint,50,opt,name=expendable,proto3" json:"expendable,omitempty"` // removed early if disks fill up
+	Clones     []string `protobuf:"bytes,20,rep,name=clones,proto3" json:"clones,omitempty"`
+	Expendable bool     `protobuf:"varint,50,opt,name=expendable,proto3" json:"expendable,omitempty"` // removed early if disks fill up
+	// The URL of the store for whose backup it was taken. Empty: none, or unknown.
+	Store         string `protobuf:"bytes,70,opt,name=store,proto3" json:"store,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -171,6 +173,13 @@ func (x *Snapshot) GetExpendable() bool {
 		return x.Expendable
 	}
 	return false
+}
+
+func (x *Snapshot) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
 }
 
 type CloneSnapshotRequest struct {
@@ -577,8 +586,10 @@ type CreateSnapshotRequest struct {
 	PassedOn bool `protobuf:"varint,2,opt,name=passed_on,json=passedOn,proto3" json:"passed_on,omitempty"`
 	// due is when the next backup should have taken a newer one, in seconds since 1970. After that,
 	// there is a warning. 0: never.
-	Due           int64 `protobuf:"varint,9,opt,name=due,proto3" json:"due,omitempty"`
-	Expendable    bool  `protobuf:"varint,50,opt,name=expendable,proto3" json:"expendable,omitempty"` // as in Snapshot
+	Due int64 `protobuf:"varint,9,opt,name=due,proto3" json:"due,omitempty"`
+	// As in Snapshot. At the limit of snapshots, that of another backup makes room; kind busy meanwhile.
+	Store         string `protobuf:"bytes,70,opt,name=store,proto3" json:"store,omitempty"`
+	Expendable    bool   `protobuf:"varint,50,opt,name=expendable,proto3" json:"expendable,omitempty"` // as in Snapshot
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -634,6 +645,13 @@ func (x *CreateSnapshotRequest) GetDue() int64 {
 	return 0
 }
 
+func (x *CreateSnapshotRequest) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
+}
+
 func (x *CreateSnapshotRequest) GetExpendable() bool {
 	if x != nil {
 		return x.Expendable
@@ -646,6 +664,7 @@ type CreateSnapshotsRequest struct {
 	Names         []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"` // full names
 	PassedOn      bool                   `protobuf:"varint,2,opt,name=passed_on,json=passedOn,proto3" json:"passed_on,omitempty"`
 	Due           int64                  `protobuf:"varint,9,opt,name=due,proto3" json:"due,omitempty"`                // as in CreateSnapshotRequest
+	Store         string                 `protobuf:"bytes,70,opt,name=store,proto3" json:"store,omitempty"`            // as in CreateSnapshotRequest
 	Expendable    bool                   `protobuf:"varint,50,opt,name=expendable,proto3" json:"expendable,omitempty"` // as in Snapshot
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -700,6 +719,13 @@ func (x *CreateSnapshotsRequest) GetDue() int64 {
 		return x.Due
 	}
 	return 0
+}
+
+func (x *CreateSnapshotsRequest) GetStore() string {
+	if x != nil {
+		return x.Store
+	}
+	return ""
 }
 
 func (x *CreateSnapshotsRequest) GetExpendable() bool {
@@ -1437,7 +1463,7 @@ var File_snapshot_proto protoreflect.FileDescriptor
 
 const file_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x0esnapshot.proto\x12\x10firn.snapshot.v1\x1a\vadmin.proto\"\xcd\x01\n" +
+	"\x0esnapshot.proto\x12\x10firn.snapshot.v1\x1a\vadmin.proto\"\xe3\x01\n" +
 	"\bSnapshot\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
@@ -1449,7 +1475,8 @@ const file_snapshot_proto_rawDesc = "" +
 	"\x06clones\x18\x14 \x03(\tR\x06clones\x12\x1e\n" +
 	"\n" +
 	"expendable\x182 \x01(\bR\n" +
-	"expendable\"}\n" +
+	"expendable\x12\x14\n" +
+	"\x05store\x18F \x01(\tR\x05store\"}\n" +
 	"\x14CloneSnapshotRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x1d\n" +
@@ -1478,18 +1505,20 @@ const file_snapshot_proto_rawDesc = "" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x16\n" +
 	"\x06copied\x18\x03 \x01(\x03R\x06copied\x12\x0e\n" +
 	"\x02id\x18\x04 \x01(\tR\x02id\x12\x18\n" +
-	"\aremoved\x18\x05 \x03(\tR\aremoved\"z\n" +
+	"\aremoved\x18\x05 \x03(\tR\aremoved\"\x90\x01\n" +
 	"\x15CreateSnapshotRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tpassed_on\x18\x02 \x01(\bR\bpassedOn\x12\x10\n" +
-	"\x03due\x18\t \x01(\x03R\x03due\x12\x1e\n" +
+	"\x03due\x18\t \x01(\x03R\x03due\x12\x14\n" +
+	"\x05store\x18F \x01(\tR\x05store\x12\x1e\n" +
 	"\n" +
 	"expendable\x182 \x01(\bR\n" +
-	"expendable\"}\n" +
+	"expendable\"\x93\x01\n" +
 	"\x16CreateSnapshotsRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1b\n" +
 	"\tpassed_on\x18\x02 \x01(\bR\bpassedOn\x12\x10\n" +
-	"\x03due\x18\t \x01(\x03R\x03due\x12\x1e\n" +
+	"\x03due\x18\t \x01(\x03R\x03due\x12\x14\n" +
+	"\x05store\x18F \x01(\tR\x05store\x12\x1e\n" +
 	"\n" +
 	"expendable\x182 \x01(\bR\n" +
 	"expendable\"\xbc\x01\n" +

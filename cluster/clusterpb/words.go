@@ -38,7 +38,13 @@ const (
 const (
 	BackupOK      = "ok"
 	BackupOverdue = "overdue" // the next backup is late by more than half the interval
-	BackupFailed  = "failed"  // the most recent attempt failed
+	BackupFailed  = "failed"  // the most recent attempt failed, or the store has lost the last backup
+)
+
+// The ways in which a store has lost a backup.
+const (
+	BackupMissing = "missing" // it has no manifest
+	BackupDamaged = "damaged" // something that it needs is gone or has changed
 )
 
 // BackupState returns the worst state among the volume's backups.

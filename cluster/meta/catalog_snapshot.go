@@ -57,6 +57,8 @@ type Snapshot struct {
 	// Due is the time by which the next backup should take a newer snapshot, in seconds since 1970. It
 	// is 0 if the snapshot was not taken for a backup, or if the time is unknown.
 	Due int64 `json:"due,omitempty"`
+	// Store is the URL of the store for whose backup the snapshot was taken. Older builds drop it.
+	Store string `json:"store,omitempty"`
 	// Epoch is the epoch of the attachment that took a scheduled snapshot, once that attachment has ended
 	// without changing the volume (see MarkIdle). While the volume still has this epoch and no owner,
 	// nothing was written since the snapshot. In all other cases Epoch is 0.

@@ -21,6 +21,8 @@ type NewVolume struct {
 	QuotaBytes, TierAfter int64
 	// Closed is as in VolumeMeta. A clone of a closed volume is closed anyway.
 	Closed bool
+	// Unfinished is as in VolumeMeta.
+	Unfinished bool
 	// CloneOf is the full name of the snapshot to clone, if any. A clone has the block size of the snapshot's
 	// volume. Replicas then defaults to that volume's replica count, and SizeBytes to the snapshot's size.
 	CloneOf string
@@ -82,6 +84,7 @@ func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn
 	if err := closeNew(ctx, s, &v, n.Closed, &t); err != nil {
 		return v, false, err
 	}
+	v.Unfinished = n.Unfinished
 	t.If = append(t.If, Absent(NameKey(v.Name)), Absent(VolumeKey(v.ID)))
 	t.Then = append(t.Then, Put(NameKey(v.Name), []byte(v.ID.String()), 0), Put(VolumeKey(v.ID), EncodeVolume(v), 0))
 	t.Else = []Op{Read(VolumeKey(v.ID)), Read(NameKey(v.Name))}
@@ -202,7 +205,7 @@ func RenameVolume(ctx context.Context, s Store, name, to string) (VolumeMeta, er
 			return true, nil
 		}
 		name := v.Name // the argument may be a UUID
-		v.Name = to
+		v.Name, v.Unfinished = to, false
 		out = v
 		t := Txn{If: []Cond{Unchanged(kv)}, Then: []Op{Put(kv.Key, EncodeVolume(v), 0)}}
 		if NameKey(name) != NameKey(to) {

@@ -83,6 +83,8 @@ type VolumeMeta struct {
 	// HolderGateway and HolderFolder are that owner's OwnerMeta.Gateway and OwnerMeta.Folder.
 	HolderGateway string `json:"holder_gateway,omitempty"`
 	HolderFolder  string `json:"holder_folder,omitempty"`
+	// Unfinished is set by an import or a restore that creates the volume, and cleared by the next rename.
+	Unfinished bool `json:"unfinished,omitempty"`
 	// Trash is set while the volume is in the trash.
 	Trash *TrashMeta `json:"trash,omitempty"`
 	// Forced is set when an owner was removed by force. It is cleared when a later owner has waited

@@ -94,7 +94,7 @@ var lattice = map[string][]string{
 	"cmd/firn/image": {"cmd/firn/ask", "cmd/firn/console", "cmd/firn/role", "internal/...", "cluster/clusterpb",
 		"cluster/meta", "nbd/client", "nbd/wire"},
 	"cmd/firn/backup": {"cmd/firn/ask", "cmd/firn/console", "cmd/firn/image", "internal/...", "cluster/clusterpb",
-		"tier/backup"},
+		"cluster/meta", "tier/backup"},
 
 	"test/sim": {"internal/...", "cache", "cluster/...", "gateway", "test/...", "tier"},
 	"test/...": {"internal/...", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...", "test/...", "tier"},

@@ -37,11 +37,14 @@ func (d *disk) Data(_ context.Context, from, to int64, each func(from, to int64)
 	return nil
 }
 
-func (d *disk) Changes(_ context.Context, from, to int64, each func(from, to int64)) error {
+func (d *disk) Changes(_ context.Context, from, to int64, each func(from, to int64, zero bool)) error {
 	if d.changed == nil {
 		return block.Errorf(block.NotFound, "the snapshot is gone")
 	}
-	d.ranges(from, to, func(i int) bool { return d.changed[i] }, each)
+	d.ranges(from, to, func(i int) bool { return d.changed[i] }, func(from, to int64) {
+		p := d.data[from:min(to, int64(len(d.data)))]
+		each(from, to, bytes.Equal(p, zeros[:len(p)]))
+	})
 	return nil
 }
 

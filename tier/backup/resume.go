@@ -3,8 +3,8 @@ package backup
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -79,10 +79,10 @@ func (w *writing) protect(ctx context.Context) error {
 // receipts holds what is known about the objects in one part.
 type receipts struct {
 	part int
-	// earlier maps an object's digest to the backup that stored it. The slice `there` holds the names that were
+	// earlier maps an object's digest to the backup that stored it. `there` is what was
 	// in the part's folder when work on the part began. Neither field changes afterwards.
 	earlier map[digest]ID
-	there   []string
+	there   listing
 
 	mu sync.Mutex
 	// pending holds the digests that are in no receipt yet, and bytes is the size of their objects.
@@ -101,20 +101,21 @@ func (w *writing) receiptsOf(ctx context.Context, part int) (*receipts, error) {
 	}
 	folder := partOf(w.m.Volume, part)
 	var err error
-	if r.there, err = insist(ctx, w.Store, func() ([]string, error) { return w.list(ctx, folder) }); err != nil {
+	if r.there, err = w.listPart(ctx, part); err != nil {
 		return nil, err
 	}
-	return r, each(ctx, len(r.there), func(ctx context.Context, i int) error {
-		kind, of, _ := strings.Cut(r.there[i], "-")
+	names := slices.Sorted(maps.Keys(r.there))
+	return r, each(ctx, len(names), func(ctx context.Context, i int) error {
+		kind, of, _ := strings.Cut(names[i], "-")
 		var id ID
 		if !strings.HasPrefix(kind, receiptPrefix) || id.UnmarshalText([]byte(of)) != nil ||
 			!slices.Contains(w.resumed, id) {
 			return nil
 		}
 		p, err := insist(ctx, w.Store, func() ([]byte, error) {
-			return w.bucket.Get(ctx, folder+r.there[i], 0, receiptObjects*sha256.Size)
+			return w.bucket.Get(ctx, folder+names[i], 0, receiptObjects*sha256.Size)
 		})
-		if errors.Is(err, block.NotFound) {
+		if isBad(err) {
 			return nil
 		}
 		r.mu.Lock()
@@ -130,11 +131,12 @@ func (w *writing) receiptsOf(ctx context.Context, part int) (*receipts, error) {
 func (w *writing) store(ctx context.Context, r *receipts, c block.Chunk, p []byte) (Object, error) {
 	o, hash := Object{Backup: w.m.ID, Bytes: uint32(len(p)), CRC: footerCRC(p)}, sha256.Sum256(p)
 	if id, sent := r.earlier[hash]; sent {
-		name := strings.TrimPrefix(objectName(w.m.Volume, c, id), partOf(w.m.Volume, r.part))
-		if _, there := slices.BinarySearch(r.there, name); there {
+		earlier := Object{Backup: id, Bytes: o.Bytes, CRC: o.CRC}
+		if err := w.usable(ctx, r.there, c, earlier); err == nil {
 			w.count(&w.m.ReusedBytes, len(p))
-			o.Backup = id
-			return o, nil
+			return earlier, nil
+		} else if !isBad(err) {
+			return o, err
 		}
 	}
 	if err := w.put(ctx, objectName(w.m.Volume, c, w.m.ID), p); err != nil {

@@ -4,10 +4,8 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
-	"errors"
-	"math/bits"
+	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -21,8 +19,8 @@ type Disk interface {
 	// Data calls the callback for each range that may hold something other than zeros.
 	Data(ctx context.Context, from, to int64, each func(from, to int64)) error
 	// Changes calls the callback for each range that may differ from the base backup, on which the new backup
-	// builds. It returns an error of kind NotFound if the changes are unknown.
-	Changes(ctx context.Context, from, to int64, each func(from, to int64)) error
+	// builds. If zero is set, the range reads as zeros. The error is of kind NotFound if the changes are unknown.
+	Changes(ctx context.Context, from, to int64, each func(from, to int64, zero bool)) error
 	// Read fills p from off, within the size of the disk.
 	Read(ctx context.Context, p []byte, off int64) error
 }
@@ -55,21 +53,6 @@ func (s *Store) Abandon(ctx context.Context, v block.VolumeID, id ID) error {
 // counts as running until its last mark has reached that age.
 func (s *Store) isAlive(e Entry) bool { return s.now().Sub(e.Taken) <= aliveFor }
 
-// bitmap has a bit for each block of a chunk.
-type bitmap [block.BlocksPerChunk / 64]uint64
-
-func (b *bitmap) set(i int)      { b[i/64] |= 1 << (i % 64) }
-func (b *bitmap) has(i int) bool { return b[i/64]>>(i%64)&1 == 1 }
-func (b *bitmap) empty() bool    { return *b == bitmap{} }
-
-// bytes returns the size of the blocks whose bits are set.
-func (b *bitmap) bytes() (n int64) {
-	for _, word := range b {
-		n += int64(bits.OnesCount64(word)) * block.Size
-	}
-	return n
-}
-
 // writing is a backup that is being written.
 type writing struct {
 	*Store
@@ -81,6 +64,8 @@ type writing struct {
 	progress func(done, all int64)
 	// resumed are the interrupted backups whose objects are reused.
 	resumed []ID
+	// again counts the chunks that are stored again, because the objects of base are not usable.
+	again losses
 
 	buffers chan []byte
 
@@ -92,7 +77,7 @@ type writing struct {
 
 // Write makes the backup that m describes, for which Begin was called. It stores the data that differ
 // from base, or everything if base is nil, and completes m. It reuses objects from interrupted backups.
-// progress is called with the bytes done so far and the total to be read.
+// progress is called with the bytes done so far and the total to be read. m.Warnings says what the store had lost.
 func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progress func(done, all int64)) error {
 	w := &writing{Store: s, m: m, base: base, disk: disk, progress: progress, marked: s.now(),
 		buffers: make(chan []byte, workers)}
@@ -110,85 +95,124 @@ func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progres
 	if err := w.protect(ctx); err != nil {
 		return err
 	}
-	need := make([]bitmap, PartChunks)
+	var todo []int
 	for part := range parts(m.SizeBytes) {
-		if err := w.mark(ctx, part, need); err != nil {
-			return err
-		}
-		for i := range need {
-			w.all += need[i].bytes()
-		}
-	}
-	for part := range parts(m.SizeBytes) {
-		if err := w.part(ctx, part, need); err != nil {
-			return err
-		}
-	}
-	if err := each(ctx, parts(m.SizeBytes), w.check); err != nil {
-		return err
-	}
-	p, err := m.encode()
-	if err != nil {
-		return err
-	}
-	return s.put(ctx, folderOf(m.Volume)+manifests+Entry{ID: m.ID, Taken: m.Taken}.stamped(), p)
-}
-
-// mark sets the bits of the blocks of a part that may have to be stored.
-func (w *writing) mark(ctx context.Context, part int, need []bitmap) error {
-	clear(need)
-	begin := int64(part) * partBytes
-	end := min(begin+partBytes, w.m.SizeBytes)
-	set := func(from, to int64) {
-		from, to = max(from, begin)-begin, min(to, end)-begin
-		for b := from / block.Size; b*block.Size < to; b++ {
-			need[b/block.BlocksPerChunk].set(int(b % block.BlocksPerChunk))
-		}
-	}
-	if w.base != nil && !w.compare {
-		err := w.disk.Changes(ctx, begin, end, set)
-		if err == nil || !errors.Is(err, block.NotFound) {
-			return err
-		}
-		w.compare = true
-		clear(need)
-	}
-	return w.disk.Data(ctx, begin, end, set)
-}
-
-// part stores a part's objects, and then its table.
-func (w *writing) part(ctx context.Context, part int, need []bitmap) (err error) {
-	if err := w.mark(ctx, part, need); err != nil {
-		return err
-	}
-	chunks := chunksOf(w.m.SizeBytes, part)
-	table, lost := make(Table, chunks), map[int]bool{}
-	if w.base != nil {
-		old, err := w.table(ctx, w.base, part)
-		if err == nil {
-			copy(table, old)
-			lost, err = w.lost(ctx, part, table)
-		} else if isDamage(err) {
-			// The store has lost the table, so store all data of this part again.
-			err = w.disk.Data(ctx, int64(part)*partBytes, min(int64(part+1)*partBytes, w.m.SizeBytes),
-				func(from, to int64) {
-					for c := from / block.ChunkBytes; c*block.ChunkBytes < to; c++ {
-						if i := int(c) - part*PartChunks; i >= 0 && i < chunks {
-							lost[i] = true
-						}
-					}
-				})
-		}
+		changes, err := w.changes(ctx, part, nil, false)
 		if err != nil {
 			return err
 		}
+		for _, c := range changes {
+			w.all += c.data.bytes()
+		}
+		if len(changes) > 0 || w.inherits(part) {
+			todo = append(todo, part)
+		}
+		if err := w.advance(ctx, 0); err != nil {
+			return err
+		}
+	}
+	for _, part := range todo {
+		if err := w.part(ctx, part); err != nil {
+			return err
+		}
+	}
+	w.warn()
+	err = each(ctx, len(m.Tables), func(ctx context.Context, i int) error { return w.check(ctx, m.Tables[i].Part) })
+	if err != nil {
+		return err
+	}
+	return w.finish(ctx)
+}
+
+// inherits reports whether the base backup has data in a part.
+func (w *writing) inherits(part int) (ok bool) {
+	if w.base != nil {
+		_, ok = w.base.table(part)
+	}
+	return ok
+}
+
+func countChunks(n int) string {
+	if n == 1 {
+		return "1 chunk"
+	}
+	return fmt.Sprintf("%d chunks", n)
+}
+
+// warn says why data were stored that had not changed.
+func (w *writing) warn() {
+	if n := w.again.lost; n > 0 {
+		w.m.Warnings = append(w.m.Warnings, fmt.Sprintf(
+			"%s has lost or damaged what older backups stored of %s of %s; this backup does without it, and `firn backup verify` tells which ones are damaged",
+			w, countChunks(n), w.m.Name))
+	}
+	if n := w.again.archived; n > 0 {
+		w.m.Warnings = append(w.m.Warnings, fmt.Sprintf(
+			"%s has archived what older backups stored of %s of %s; this backup does without it. Exempt the prefix from the bucket's rules for archiving",
+			w, countChunks(n), w.m.Name))
+	}
+}
+
+// finish stores the manifest, and reads it back (O3).
+func (w *writing) finish(ctx context.Context) error {
+	p, err := w.m.encode()
+	if err != nil {
+		return err
+	}
+	name := folderOf(w.m.Volume) + manifests + Entry{ID: w.m.ID, Taken: w.m.Taken}.stamped()
+	if err := w.put(ctx, name, p); err != nil {
+		return err
+	}
+	return notKept("manifest", w.get(ctx, name, len(p), func(got []byte) error {
+		if !bytes.Equal(got, p) {
+			return damaged("it differs from what was written")
+		}
+		return nil
+	}))
+}
+
+// notKept explains the error from reading something back that the store has just accepted.
+func notKept(what string, err error) error {
+	if isDamage(err) {
+		return block.Errorf(block.Unavailable,
+			"the store has accepted the backup's %s, but does not give it back (%v): repeat the backup, and check the store",
+			what, err)
+	}
+	return err
+}
+
+// part stores a part's objects, and then its table.
+func (w *writing) part(ctx context.Context, part int) (err error) {
+	table := make(Table, chunksOf(w.m.SizeBytes, part))
+	var noTable error
+	if w.inherits(part) {
+		old, err := w.table(ctx, w.base, part)
+		if err != nil && !isBad(err) {
+			return err
+		}
+		copy(table, old)
+		noTable = err
+	}
+	lost, err := w.unusable(ctx, part, table)
+	if err != nil {
+		return err
+	}
+	changes, err := w.changes(ctx, part, table, noTable != nil)
+	if err != nil {
+		return err
 	}
 	var todo []int
-	for i := range chunks {
-		if !need[i].empty() || lost[i] || w.compare && len(table[i]) > 0 {
+	for i := range table {
+		_, changed := changes[i]
+		if changed && noTable != nil {
+			lost[i] = noTable
+		}
+		// The tables of older builds also name objects of which no block counts.
+		if changed || lost[i] != nil || len(table[i]) > 1 && w.base.Sequence == 0 {
 			todo = append(todo, i)
 		}
 	}
+	w.again.add(lost...)
 	var sent *receipts
 	if len(todo) > 0 {
 		if sent, err = w.receiptsOf(ctx, part); err != nil {
@@ -202,14 +226,9 @@ func (w *writing) part(ctx context.Context, part int, need []bitmap) (err error)
 	}
 	err = each(ctx, len(todo), func(ctx context.Context, n int) (err error) {
 		i := todo[n]
-		c := block.Chunk(part*PartChunks + i)
-		old, bytes := table[i], need[i].bytes()
-		if lost[i] {
-			old = nil
-		}
-		table[i], err = w.chunk(ctx, sent, c, &need[i], old, lost[i])
+		table[i], err = w.chunk(ctx, sent, block.Chunk(part*PartChunks+i), changes[i], table[i], lost[i] != nil)
 		if err == nil {
-			err = w.advance(ctx, bytes)
+			err = w.advance(ctx, changes[i].data.bytes())
 		}
 		return err
 	})
@@ -243,105 +262,112 @@ func (w *writing) advance(ctx context.Context, bytes int64) error {
 	return w.protect(ctx)
 }
 
-// lost returns the chunks for which table t lists an object that is missing from the store.
-func (w *writing) lost(ctx context.Context, part int, t Table) (map[int]bool, error) {
-	there := map[string]bool{}
-	out := map[int]bool{}
-	if !slices.ContainsFunc(t, func(o []Object) bool { return len(o) > 0 }) {
-		return out, nil
-	}
-	folder := partOf(w.m.Volume, part)
-	names, err := insist(ctx, w.Store, func() ([]string, error) { return w.list(ctx, folder) })
-	if err != nil {
-		return nil, err
-	}
-	for _, name := range names {
-		there[name] = true
-	}
-	for i, objects := range t {
-		for _, o := range objects {
-			name := objectName(w.m.Volume, block.Chunk(part*PartChunks+i), o.Backup)
-			if there[strings.TrimPrefix(name, folder)] || out[i] {
-				continue
-			}
-			// A listing may be stale, so confirm with a read that the object is missing.
-			_, err := insist(ctx, w.Store, func() ([]byte, error) { return w.bucket.Get(ctx, name, 0, 1) })
-			if errors.Is(err, block.NotFound) {
-				out[i] = true
-			} else if err != nil {
-				return nil, err
-			}
-		}
-	}
-	return out, nil
-}
-
-// check makes sure that the store has all objects of a part.
+// check makes sure that the store has the table of a part, and all objects that it names.
 func (w *writing) check(ctx context.Context, part int) error {
 	t, err := w.table(ctx, w.m, part)
 	if err != nil {
-		return err
+		return notKept("table", err)
 	}
-	lost, err := w.lost(ctx, part, t)
-	if err == nil && len(lost) > 0 {
+	why, err := w.unusable(ctx, part, t)
+	var found losses
+	found.add(why...)
+	switch {
+	case err != nil:
+	case found.lost > 0:
 		err = block.Errorf(block.Unavailable,
-			"%s has lost objects of %d %s while the backup was made: repeat it, and look at who deletes there",
-			w, len(lost), map[bool]string{true: "chunk", false: "chunks"}[len(lost) == 1])
+			"%s has lost objects of %s while the backup was made: repeat it, and look at who deletes there",
+			w, countChunks(found.lost))
+	case found.archived > 0:
+		err = block.Errorf(block.Unavailable,
+			"%s has archived objects of %s while the backup was made, so no restore could read them: exempt the prefix from the bucket's rules for archiving",
+			w, countChunks(found.archived))
 	}
 	return err
 }
 
 // chunk stores the changed blocks of a chunk, and returns the chunk's objects. The slice old holds the chunk's
-// objects in the base backup, and the bitmap need marks the blocks that may have changed since. If whole is
-// true, all blocks are stored.
-func (w *writing) chunk(ctx context.Context, sent *receipts, c block.Chunk, need *bitmap, old []Object,
+// objects in the base backup. If whole is true, they are not usable, and all blocks are stored.
+func (w *writing) chunk(ctx context.Context, sent *receipts, c block.Chunk, change changed, old []Object,
 	whole bool) ([]Object, error) {
+	inside := blocks(0, (w.m.SizeBytes-block.Offset(c, 0)+block.Size-1)/block.Size)
+	outside := blocks(0, block.BlocksPerChunk).without(inside)
+	zero := change.zero.without(change.data)
+	if inside.without(zero).empty() {
+		return nil, nil
+	}
 	data := <-w.buffers
 	if data == nil {
 		data = make([]byte, block.ChunkBytes)
 	}
 	defer func() { w.buffers <- data }()
-	if w.compare && len(old) > 0 {
-		before := make([]byte, block.ChunkBytes)
-		if err := w.load(ctx, data, c, nil); err != nil {
+	clear(data)
+	need, known := change.data.with(zero), zero // data is right for the blocks in known
+	var err error
+	if w.compare && !whole && len(old) > 0 {
+		if err := w.load(ctx, data, c, change.data); err != nil {
 			return nil, err
 		}
-		err := w.content(ctx, w.m.Volume, c, old, before)
-		switch {
-		case err != nil && isDamage(err):
-			whole = true
-		case err != nil:
-			return nil, err
-		}
-		*need = bitmap{}
-		for i := range block.BlocksPerChunk {
-			if !bytes.Equal(blockAt(data, i), blockAt(before, i)) {
-				need.set(i)
-			}
-		}
-		if !whole && need.empty() {
+		known = need
+		need, err = w.differing(ctx, c, data, old)
+	}
+	var rest []held
+	if need = need.without(outside); err == nil && !whole {
+		if need.empty() && len(old) == 1 {
 			return old, nil
 		}
+		rest, err = w.counting(ctx, c, old, need.with(outside))
 	}
-	if !whole && len(old) >= MaxObjects {
-		var err error
-		if old, err = w.merge(ctx, c, need, old); err != nil {
-			return nil, err
-		}
-		whole = len(old) == 0
-	}
-	if whole {
-		need, old = nil, nil
-	}
-	if err := w.load(ctx, data, c, need); err != nil {
+	if isBad(err) {
+		w.mu.Lock()
+		w.again.add(err)
+		w.mu.Unlock()
+	} else if err != nil {
 		return nil, err
 	}
+	if whole || err != nil {
+		need = inside
+	}
+	if len(rest) >= MaxObjects && !need.without(zero.without(blocksIn(rest))).empty() {
+		need, rest = merge(need, rest)
+		need = need.without(outside)
+	}
+	if err := w.load(ctx, data, c, need.without(known)); err != nil {
+		return nil, err
+	}
+	var objects []Object
+	for _, o := range rest {
+		objects = append(objects, o.Object)
+	}
+	p, err := w.pack(c, data, need, blocksIn(rest))
+	if p == nil || err != nil {
+		return objects, err
+	}
+	o, err := w.store(ctx, sent, c, p)
+	return append([]Object{o}, objects...), err
+}
+
+// differing returns the blocks in which data differ from a chunk with these objects.
+func (w *writing) differing(ctx context.Context, c block.Chunk, data []byte, objects []Object) (out bitmap, err error) {
+	before := make([]byte, block.ChunkBytes)
+	if err := w.content(ctx, w.m.Volume, c, objects, before); err != nil {
+		return out, err
+	}
+	for i := range block.BlocksPerChunk {
+		if !bytes.Equal(blockAt(data, i), blockAt(before, i)) {
+			out.set(i)
+		}
+	}
+	return out, nil
+}
+
+// pack returns the object with those blocks of data that are in need, or nil if it would be empty. It leaves out
+// zeros unless they hide a block of older objects: a block that is in no object reads as zero. It overwrites data.
+func (w *writing) pack(c block.Chunk, data []byte, need, older bitmap) ([]byte, error) {
 	object := block.ColdChunk{Cluster: w.m.Cluster, Volume: w.m.Volume, Chunk: c}
 	n := 0
 	for i := range block.BlocksPerChunk {
 		p := blockAt(data, i)
-		// Without older objects, zero blocks can be omitted: a block that is in no object reads as zero.
-		if need != nil && !need.has(i) || len(old) == 0 && isZero(p) {
+		if !need.has(i) || !older.has(i) && isZero(p) {
 			continue
 		}
 		last := len(object.Runs) - 1
@@ -355,46 +381,12 @@ func (w *writing) chunk(ctx context.Context, sent *receipts, c block.Chunk, need
 		n++
 	}
 	if n == 0 {
-		return old, nil
+		return nil, nil
 	}
 	object.Data = data[:n*block.Size]
 	object.CRCs = block.AppendCRCs(nil, object.Data)
 	p, _, err := tier.Encode(&object)
-	if err != nil {
-		return nil, err
-	}
-	o, err := w.store(ctx, sent, c, p)
-	return append([]Object{o}, old...), err
-}
-
-// merge makes room for another object of a chunk. It marks the blocks of the newest objects in the bitmap need,
-// so that they are stored again in the new object, and returns the objects that remain. If none remains, the
-// chunk must be stored whole. The newest object is always merged. An older object is merged only if all newer
-// data together are at least as large as that object, so that a small change seldom causes the whole chunk to be
-// stored.
-func (w *writing) merge(ctx context.Context, c block.Chunk, need *bitmap, old []Object) ([]Object, error) {
-	n, newer := 1, need.bytes()+int64(old[0].Bytes)
-	for ; n < len(old) && int64(old[n].Bytes) <= newer; n++ {
-		newer += int64(old[n].Bytes)
-	}
-	if n == len(old) {
-		return nil, nil
-	}
-	for _, o := range old[:n] {
-		got, err := w.object(ctx, w.m.Volume, c, o)
-		if isDamage(err) {
-			return nil, nil
-		}
-		if err != nil {
-			return nil, err
-		}
-		for _, r := range got.Runs {
-			for i := range int(r.Count) {
-				need.set(int(r.Block) + i)
-			}
-		}
-	}
-	return old[n:], nil
+	return p, err
 }
 
 // footerCRC returns the checksum at the end of an object. It covers the checksums of all its blocks.
@@ -406,15 +398,13 @@ var zeros [block.Size]byte
 
 func isZero(p []byte) bool { return bytes.Equal(p, zeros[:]) }
 
-// load reads blocks of a chunk into their places in p: those marked in the bitmap need, or all if the bitmap is
-// nil. Bytes beyond the end of the disk are zeroed.
-func (w *writing) load(ctx context.Context, p []byte, c block.Chunk, need *bitmap) error {
+// load reads the blocks of a chunk that are in need into their places in p, up to the end of the disk.
+func (w *writing) load(ctx context.Context, p []byte, c block.Chunk, need bitmap) error {
 	begin := block.Offset(c, 0)
 	size := int(min(block.ChunkBytes, w.m.SizeBytes-begin))
-	clear(p[size:])
 	for i := 0; i*block.Size < size; {
 		from := i
-		for i*block.Size < size && (need == nil || need.has(i)) {
+		for i*block.Size < size && need.has(i) {
 			i++
 		}
 		if i == from {
@@ -458,7 +448,7 @@ func (s *Store) Superseded(ctx context.Context, v block.VolumeID, held []ID) (ou
 	}
 	begun := map[ID]bool{}    // began more than markEvery ago
 	for _, e := range marks { // oldest first
-		if s.now().Sub(e.Taken) > markEvery {
+		if s.now().Sub(e.Taken).Abs() > markEvery { // a mark from the future comes from a wrong clock
 			begun[e.ID] = true
 		}
 		if has(finished, e.ID) || has(over, e.ID) || !s.isAlive(e) || begun[e.ID] && !slices.Contains(held, e.ID) {
@@ -470,7 +460,7 @@ func (s *Store) Superseded(ctx context.Context, v block.VolumeID, held []ID) (ou
 		needed[e.ID], needed[e.base] = true, true
 	}
 	for _, id := range held {
-		if !needed[id] && (has(finished, id) || has(marks, id)) {
+		if !needed[id] && (has(finished, id) || has(marks, id) || has(over, id)) {
 			out = append(out, id)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -23,52 +24,182 @@ type backupAPI struct {
 	*Server
 }
 
+// checkBackupID returns an error unless id is empty or a UUID.
+func checkBackupID(id string) (err error) {
+	if id != "" {
+		_, err = block.ParseUUID(id)
+	}
+	return err
+}
+
+// change changes the notes about a volume's backups, and removes the snapshots of the stores that are forgotten.
+// A snapshot that cannot be removed now goes with a later report.
+func (a backupAPI) change(ctx context.Context, volume string, change func(*meta.BackupsMeta) []meta.Backup) error {
+	id, err := block.ParseUUID(volume)
+	if err != nil {
+		return err
+	}
+	defer a.scraped.expire()
+	var forgotten []meta.Backup
+	if err := meta.ChangeBackups(ctx, a.store, id, func(m *meta.BackupsMeta) { forgotten = change(m) }); err != nil {
+		return err
+	}
+	if snapshots, notes, err := a.backupSnapshots(ctx, id); err == nil {
+		for _, one := range strays(snapshots, notes, forgotten, false) {
+			_ = a.removeBackupSnapshot(ctx, one)
+		}
+	}
+	return nil
+}
+
 // ReportBackup implements clusterpb.BackupsServer.
 func (a backupAPI) ReportBackup(ctx context.Context,
 	r *clusterpb.ReportBackupRequest) (*clusterpb.ReportBackupResponse, error) {
-	id, err := block.ParseUUID(r.VolumeId)
-	if err != nil {
+	if err := checkBackupID(r.Id); err != nil {
 		return nil, err
 	}
-	defer a.scraped.expire()
-	return &clusterpb.ReportBackupResponse{}, meta.ChangeBackups(ctx, a.store, id, func(m *meta.BackupsMeta) {
-		m.Report(meta.Backup{Store: r.Store, Every: r.EverySeconds, Taken: r.Taken, Error: r.Error}, time.Now())
-	})
+	b := meta.Backup{Store: console.Printable(r.Store), Every: r.EverySeconds, Taken: r.Taken, ID: r.Id,
+		Sequence: r.Sequence, Error: console.Printable(r.Error)}
+	if r.Expected {
+		b.Since = time.Now().Unix()
+	}
+	return &clusterpb.ReportBackupResponse{},
+		a.change(ctx, r.VolumeId, func(m *meta.BackupsMeta) []meta.Backup { return m.Report(b, time.Now()) })
 }
 
-// DismissBackups implements clusterpb.BackupsServer.
-func (a backupAPI) DismissBackups(ctx context.Context,
-	r *clusterpb.DismissBackupsRequest) (*clusterpb.DismissBackupsResponse, error) {
-	v, err := meta.FindVolume(ctx, a.store, r.Volume)
+// ListBackups implements clusterpb.BackupsServer.
+func (a backupAPI) ListBackups(ctx context.Context,
+	_ *clusterpb.ListBackupsRequest) (*clusterpb.ListBackupsResponse, error) {
+	notes, err := meta.ListBackups(ctx, a.store)
 	if err != nil {
 		return nil, err
 	}
-	defer a.scraped.expire()
-	out, now := &clusterpb.DismissBackupsResponse{}, time.Now()
-	err = meta.ChangeBackups(ctx, a.store, v.ID, func(m *meta.BackupsMeta) {
-		out.Stores = nil
-		m.Stores = slices.DeleteFunc(m.Stores, func(b meta.Backup) bool {
-			warns := presentBackup(b, now).State != clusterpb.BackupOK
-			if warns {
-				out.Stores = append(out.Stores, b.Store)
-			}
-			return warns
-		})
-	})
+	of := map[block.VolumeID][]meta.Backup{}
+	for _, one := range notes {
+		of[one.Volume] = one.Stores
+	}
+	out := &clusterpb.ListBackupsResponse{}
+	volumes, err := meta.ListVolumes(ctx, a.store)
+	for _, v := range volumes {
+		if v.State == meta.Deleting {
+			continue
+		}
+		for _, b := range of[v.ID] {
+			out.Backups = append(out.Backups, &clusterpb.LastBackup{VolumeId: v.ID.String(), Volume: v.Name,
+				Store: b.Store, Taken: b.Taken, Id: b.ID, Sequence: b.Sequence, Lost: b.Lost})
+		}
+	}
 	return out, err
+}
+
+// CorrectBackup implements clusterpb.BackupsServer.
+func (a backupAPI) CorrectBackup(ctx context.Context,
+	r *clusterpb.CorrectBackupRequest) (*clusterpb.CorrectBackupResponse, error) {
+	of := func(b *clusterpb.LastBackup) meta.Backup {
+		return meta.Backup{Store: b.GetStore(), Taken: b.GetTaken(), ID: b.GetId(), Sequence: b.GetSequence(),
+			Lost: b.GetLost()}
+	}
+	was, is := of(r.Was), of(r.Is)
+	if err := checkBackupID(is.ID); err != nil {
+		return nil, err
+	}
+	if is.Lost != "" && is.Lost != clusterpb.BackupMissing && is.Lost != clusterpb.BackupDamaged {
+		return nil, block.Errorf(block.Invalid, "a lost backup is missing or damaged, not %.80q", is.Lost)
+	}
+	return &clusterpb.CorrectBackupResponse{}, a.change(ctx, r.Was.GetVolumeId(),
+		func(m *meta.BackupsMeta) []meta.Backup { return m.Correct(was, is, time.Now()) })
+}
+
+// DismissBackups implements clusterpb.BackupsServer. It removes the snapshots first: those of older builds are
+// recognized only by the notes.
+func (a backupAPI) DismissBackups(ctx context.Context,
+	r *clusterpb.DismissBackupsRequest) (*clusterpb.DismissBackupsResponse, error) {
+	v, err := a.dismissed(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	snapshots, notes, err := a.backupSnapshots(ctx, v.ID)
+	if err != nil {
+		return nil, err
+	}
+	out, now := &clusterpb.DismissBackupsResponse{}, time.Now()
+	var forgotten []meta.Backup
+	notes = slices.DeleteFunc(notes, func(b meta.Backup) bool {
+		goes := b.Store == r.Store || r.Store == "" && warns(presentBackup(b, now), now)
+		if goes {
+			forgotten, out.Stores = append(forgotten, b), append(out.Stores, b.Store)
+		}
+		return goes
+	})
+	if v.Trash != nil { // its snapshots go with it
+		snapshots = nil
+	}
+	var left []error
+	for _, one := range strays(snapshots, notes, forgotten, r.Store == "") {
+		if !r.DryRun {
+			if err := a.removeBackupSnapshot(ctx, one); err != nil {
+				left = append(left, err)
+				continue
+			}
+		}
+		out.Snapshots = append(out.Snapshots, v.Name+"@"+one.Name)
+	}
+	if r.DryRun {
+		return out, nil
+	}
+	defer a.scraped.expire()
+	err = meta.ChangeBackups(ctx, a.store, v.ID, func(m *meta.BackupsMeta) {
+		m.Stores = slices.DeleteFunc(m.Stores, func(b meta.Backup) bool { return slices.Contains(out.Stores, b.Store) })
+	})
+	if err == nil && len(left) > 0 {
+		err = block.Errorf(block.KindOf(left[0]),
+			"the warnings about %s have ended, but %d of its backups' snapshots cannot be removed now: %v", v.Name,
+			len(left), left[0])
+	}
+	return out, err
+}
+
+// dismissed returns the volume that r names.
+func (a backupAPI) dismissed(ctx context.Context, r *clusterpb.DismissBackupsRequest) (meta.VolumeMeta, error) {
+	if r.VolumeId == "" {
+		return meta.FindVolume(ctx, a.store, r.Volume)
+	}
+	id, err := block.ParseUUID(r.VolumeId)
+	if err != nil {
+		return meta.VolumeMeta{}, err
+	}
+	return meta.GetVolume(ctx, a.store, id)
 }
 
 func presentBackup(b meta.Backup, now time.Time) *clusterpb.VolumeBackup {
 	b = b.At(now)
 	out := &clusterpb.VolumeBackup{Store: b.Store, State: clusterpb.BackupOK, Taken: b.Taken, Running: b.Heard != 0,
-		Failed: b.Failed, Error: b.Error}
+		Failed: b.Failed, Error: b.Error, Lost: b.Lost}
 	switch {
-	case b.Failed != 0:
+	case b.Failed != 0 || b.Lost != "":
 		out.State = clusterpb.BackupFailed
 	case b.Overdue(now):
 		out.State = clusterpb.BackupOverdue
 	}
 	return out
+}
+
+// isAhead reports whether a wrong clock has dated the last backup.
+func isAhead(b *clusterpb.VolumeBackup, now time.Time) bool {
+	return meta.Backup{Taken: b.Taken}.Ahead(now)
+}
+
+// warns reports whether `firn health` warns of b.
+func warns(b *clusterpb.VolumeBackup, now time.Time) bool {
+	return b.State != clusterpb.BackupOK || isAhead(b, now)
+}
+
+// reliedOn returns the time of the last backup, or 0 if there is none, it is lost, or its time is wrong.
+func reliedOn(b *clusterpb.VolumeBackup, now time.Time) int64 {
+	if b.Lost != "" || isAhead(b, now) {
+		return 0
+	}
+	return b.Taken
 }
 
 // presentBackups returns the status of a volume's backups, newest first. Older builds of `firn backup` do
@@ -77,7 +208,9 @@ func presentBackups(notes meta.BackupsMeta, snapshots []meta.Snapshot, now time.
 	for _, b := range notes.Stores {
 		out = append(out, presentBackup(b, now))
 	}
-	slices.SortStableFunc(out, func(a, b *clusterpb.VolumeBackup) int { return cmp.Compare(b.Taken, a.Taken) })
+	slices.SortStableFunc(out, func(a, b *clusterpb.VolumeBackup) int {
+		return cmp.Compare(reliedOn(b, now), reliedOn(a, now))
+	})
 	for _, one := range slices.Backward(snapshots) {
 		if notes.V == 0 && one.State == meta.SnapshotReady && one.Due != 0 {
 			b := meta.Backup{Taken: one.Created, Every: (one.Due - one.Created) * 2 / 3}
@@ -107,17 +240,17 @@ func (s *Server) backupsOfAll(ctx context.Context,
 // the backups of all volumes.
 const maxBackupProblems = 5
 
-// backupProblems reports backups that have failed or are overdue.
+// backupProblems reports backups that have failed, are lost or overdue, or are dated in the future.
 func backupProblems(volumes []*clusterpb.Volume) (out []*clusterpb.Problem) {
-	more := 0
+	more, now := 0, time.Now()
 	for _, v := range volumes {
 		for _, b := range v.Backups {
 			switch {
-			case b.State == clusterpb.BackupOK:
+			case !warns(b, now):
 			case len(out) == maxBackupProblems:
 				more++
 			default:
-				out = append(out, backupProblem(v.Name, b))
+				out = append(out, backupProblem(v.Name, b, now))
 			}
 		}
 	}
@@ -129,19 +262,43 @@ func backupProblems(volumes []*clusterpb.Volume) (out []*clusterpb.Problem) {
 	return out
 }
 
-func backupProblem(volume string, b *clusterpb.VolumeBackup) *clusterpb.Problem {
+func backupProblem(volume string, b *clusterpb.VolumeBackup, now time.Time) *clusterpb.Problem {
 	at := func(seconds int64) string { return time.Unix(seconds, 0).UTC().Format("2006-01-02 15:04 UTC") }
 	what := fmt.Sprintf("volume %s has no backup since %s", volume, at(b.Taken))
-	if b.State == clusterpb.BackupFailed {
-		what = fmt.Sprintf("the backup of volume %s failed at %s: %s", volume, at(b.Failed), b.Error)
-	}
 	next := fmt.Sprintf("run `firn backup %s %s`", volume, console.Quote(cmp.Or(b.Store, "URL")))
+	switch {
+	case b.Lost != "":
+		what = fmt.Sprintf("the last backup of volume %s, of %s, is %s in %s", volume, at(b.Taken), b.Lost, b.Store)
+		if b.Failed != 0 {
+			what += fmt.Sprintf(", and the one at %s failed: %s", at(b.Failed), b.Error)
+		}
+		if b.Lost == clusterpb.BackupMissing {
+			next = "see that the store is mounted, and " + next
+		}
+	case b.State == clusterpb.BackupFailed:
+		what = fmt.Sprintf("the backup of volume %s failed at %s: %s", volume, at(b.Failed), b.Error)
+	case b.Taken == 0:
+		what = fmt.Sprintf("the first backup of volume %s is overdue", volume)
+	case isAhead(b, now):
+		what = fmt.Sprintf("the last backup of volume %s is dated %s, ahead of now, so its age is unknown", volume,
+			at(b.Taken))
+		next = "check the clocks of the gateways, and " + next
+	}
 	if b.Running {
 		next = "wait for the one that is running"
 	}
-	return &clusterpb.Problem{Severity: clusterpb.SeverityWarning, What: what,
+	// Older builds have recorded the text of a store as it came.
+	return &clusterpb.Problem{Severity: clusterpb.SeverityWarning, What: console.Printable(what),
 		Remedy: fmt.Sprintf("%s; if there will be no more backups to that store, `firn backup dismiss %s`", next,
-			volume)}
+			strings.TrimSpace(volume+" "+quoted(b.Store)))}
+}
+
+// quoted returns a store's URL as an argument for a shell, or nothing if the URL is unknown.
+func quoted(store string) string {
+	if store == "" {
+		return ""
+	}
+	return console.Quote(store)
 }
 
 var (
@@ -211,7 +368,7 @@ func (s *Server) BackupMetrics() role.Collector {
 		count := map[string]int{clusterpb.BackupOK: 0, clusterpb.BackupOverdue: 0, clusterpb.BackupFailed: 0}
 		for _, v := range c.volumes {
 			count[v.BackupState()]++
-			if taken := v.Backups[0].Taken; taken != 0 {
+			if taken := reliedOn(v.Backups[0], time.Now()); taken != 0 {
 				emit(backupTaken, prometheus.GaugeValue, float64(taken), v.Name)
 			}
 		}

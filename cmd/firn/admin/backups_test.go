@@ -30,7 +30,8 @@ func TestBackupStates(t *testing.T) {
 	}
 	step("a typing error", 0, meta.Backup{Store: "typo", Error: "no bucket"}, "typo failed")
 	step("the first one begins", 0, meta.Backup{Store: "far", Every: day}, "typo failed, far ok running")
-	step("and is done", time.Minute, meta.Backup{Store: "far", Taken: now.Unix()}, "far ok")
+	step("and is done", time.Minute, meta.Backup{Store: "far", Taken: now.Unix()}, "far ok, typo failed")
+	notes.Stores = notes.Stores[1:] // dismissed
 	step("the next one begins", 24*time.Hour, meta.Backup{Store: "far"}, "far ok running")
 	step("and is killed", meta.BackupSilence+time.Second, meta.Backup{}, "far failed")
 	step("another store works", 0, meta.Backup{Store: "near", Taken: now.Unix()}, "near ok, far failed")

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"firn.io/firn/cluster"
@@ -206,13 +205,6 @@ func (s *Server) roomToFlatten(ctx context.Context, v meta.VolumeMeta) error {
 		return err
 	}
 	return room.admits(v, "the flatten", cost)
-}
-
-// ofBackup reports whether a snapshot is there only so that the next backup can tell what has changed.
-func ofBackup(s meta.Snapshot) bool {
-	id, is := strings.CutPrefix(s.Name, "backup-")
-	_, err := block.ParseUUID(id)
-	return is && err == nil
 }
 
 // removeBackupSnapshots removes the snapshots that backups have left on a clone whose tie is about to end, and

@@ -26,14 +26,14 @@ type snapshotAPI struct {
 
 func presentSnapshot(v meta.VolumeMeta, s meta.Snapshot) *clusterpb.Snapshot {
 	return &clusterpb.Snapshot{Volume: v.Name, Name: s.Name, Id: s.ID.String(), SizeBytes: s.SizeBytes,
-		Created: s.Created, State: string(s.State), Expendable: s.Expendable}
+		Created: s.Created, State: string(s.State), Expendable: s.Expendable, Store: s.Store}
 }
 
 // CreateSnapshot implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) CreateSnapshot(ctx context.Context,
 	r *clusterpb.CreateSnapshotRequest) (*clusterpb.Snapshot, error) {
 	all, err := a.CreateSnapshots(ctx, &clusterpb.CreateSnapshotsRequest{Names: []string{r.Name}, PassedOn: r.PassedOn,
-		Due: r.Due, Expendable: r.Expendable})
+		Due: r.Due, Expendable: r.Expendable, Store: r.Store})
 	if err != nil {
 		return nil, err
 	}
@@ -57,6 +57,9 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 				one.volume.Name)
 		}
 		one.Due, one.Expendable = r.Due, r.Expendable
+		if err := a.prepareForBackup(ctx, &one, r.Store); err != nil {
+			return nil, err
+		}
 		wanted = append(wanted, one)
 	}
 	owner, err := a.ownerOf(ctx, wanted)
@@ -196,6 +199,9 @@ func (a snapshotAPI) ListSnapshots(ctx context.Context,
 	for _, v := range volumes {
 		clones := meta.Clones(all, v.ID)
 		snapshots := of[v.ID]
+		if err := a.nameStores(ctx, &snapshots); err != nil {
+			return nil, err
+		}
 		for _, s := range snapshots.Listed() {
 			shown := presentSnapshot(v, s)
 			shown.Clones = clonesOf(s, clones)

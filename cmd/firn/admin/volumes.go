@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"firn.io/firn/cluster"
@@ -24,6 +25,7 @@ func (a adminAPI) CreateVolume(ctx context.Context, r *clusterpb.CreateVolumeReq
 	v, err := a.catalog.CreateVolume(ctx, meta.NewVolume{
 		ID: block.NewUUID(), Name: r.Name, SizeBytes: r.SizeBytes, BlockSize: int(r.BlockSize),
 		Replicas: int(r.Replicas), QuotaBytes: r.QuotaBytes, TierAfter: r.TierAfterSeconds, Closed: closed,
+		Unfinished: r.Unfinished,
 	})
 	out, err := a.one(ctx)(v, err)
 	if err != nil {
@@ -236,6 +238,7 @@ func (s *Server) present(v meta.VolumeMeta, owners map[block.VolumeID]meta.Owner
 		AttachedTo: owners[v.ID].Gateway, Waits: v.Waiting, Clients: uint32(clients[v.ID]),
 		QuotaBytes: v.QuotaBytes, TierAfterSeconds: v.TierAfter,
 	}
+	out.Unfinished = v.Unfinished && strings.HasSuffix(v.Name, ".part") // older gateways rename without clearing it
 	if out.AttachedTo == "" && v.CheckGivenBack() != nil {
 		out.KeptBy = v.HolderGateway
 	}

@@ -40,16 +40,18 @@ func objectOf(m proto.Message) object {
 		o.drop("ancestors")
 		o.dropEmpty(m, "closed")
 		o.rename("snapshots", "snapshot_count")
+		o.dropEmpty(m, "unfinished")
 		o.rename("schedule", "snapshots")
 		o.rename("tier_after_seconds", "tier")
 		o.set("tier", formatTier(m.TierAfterSeconds))
 	case *clusterpb.VolumeBackup:
 		o.set("taken", formatTime(m.Taken))
 		o.set("failed", formatTime(m.Failed))
-		o.dropEmpty(m, "taken", "failed", "error")
+		o.dropEmpty(m, "taken", "failed", "error", "lost")
 	case *clusterpb.Snapshot:
 		o.dropEmpty(m, "clones", "expendable")
 		o.set("created", formatTime(m.Created))
+		o.dropEmpty(m, "store")
 	case *clusterpb.Node:
 		o.drop("answered", "halted_reason")
 		if !m.Answered {

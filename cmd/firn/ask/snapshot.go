@@ -105,7 +105,7 @@ func snapshotLs(r *console.Remote) *cobra.Command {
 				held = heldBySnapshots(cmd.Context(), r, args[0])
 			}
 			return r.Print(listOf(all), func(w io.Writer) {
-				fmt.Fprintln(w, "SNAPSHOT\tSIZE\tTAKEN\tSTATE\tCLONES")
+				fmt.Fprintln(w, "SNAPSHOT\tSIZE\tTAKEN\tSTATE\tCLONES\tBACKUP IN")
 				for _, v := range all {
 					taken := "-"
 					if v.Created != 0 {
@@ -115,8 +115,8 @@ func snapshotLs(r *console.Remote) *cobra.Command {
 					if v.Expendable {
 						state += ", expendable"
 					}
-					fmt.Fprintf(w, "%s@%s\t%s\t%s\t%s\t%s\n", v.Volume, v.Name, console.FormatSize(v.SizeBytes), taken,
-						state, console.OrDash(strings.Join(v.Clones, ",")))
+					fmt.Fprintf(w, "%s@%s\t%s\t%s\t%s\t%s\t%s\n", v.Volume, v.Name, console.FormatSize(v.SizeBytes), taken,
+						state, console.OrDash(strings.Join(v.Clones, ",")), console.OrDash(v.Store))
 				}
 				if held > 0 {
 					fmt.Fprintf(w, "\nThey keep %s on the disks that %s no longer has.\n", console.FormatSize(held),

@@ -295,7 +295,10 @@ func writeBackup(w io.Writer, b *clusterpb.VolumeBackup) {
 		last = time.Unix(b.Taken, 0).Format("2006-01-02 15:04")
 	}
 	fmt.Fprintf(w, "last backup\t%s in %s", last, cmp.Or(b.Store, "an object store"))
-	if b.State != clusterpb.BackupOK {
+	if b.Lost != "" {
+		fmt.Fprintf(w, ", but it is %s there", b.Lost)
+	}
+	if b.State != clusterpb.BackupOK && (b.Lost == "" || b.Failed != 0) {
 		fmt.Fprintf(w, "; next one: %s", b.State)
 	}
 	if b.Running {

@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/image"
 	"firn.io/firn/internal/block"
@@ -40,13 +42,17 @@ func Command(r *console.Remote) *cobra.Command {
 		},
 		Long: `Take a snapshot of a volume, which may be in use, and store its data. From the second
 backup on, only what has changed is stored; still, every backup is complete by itself.
-With --all and without VOLUME, back up all volumes, one after the other.
+With --all and without VOLUME, back up all volumes, one after the other, and name those
+that are left out because they are still being made.
 
 ` + urlHelp + `
 
 The snapshot of the last backup stays until the next one is done, and tells that one
 what has changed. An interrupted backup resumes if you repeat the command within 19
-hours. --timeout bounds single requests, not the whole command.`,
+hours. --timeout bounds single requests, not the whole command.
+
+If the store has none of the backups that the cluster has made there, its disk may not be
+mounted, and nothing is stored. --full starts anew there.`,
 		Example: "  firn backup vm1 's3://bucket/backups?endpoint=https://s3.example:9000'\n  firn backup ls file:///mnt/backups",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			frugal()
@@ -57,10 +63,13 @@ hours. --timeout bounds single requests, not the whole command.`,
 			if err != nil {
 				return err
 			}
-			if j.store, j.url = s, s.String(); all {
+			if j.known, err = askCluster(cmd.Context(), r, s); err != nil {
+				return err
+			}
+			if j.store = s; all {
 				return j.all(cmd.Context())
 			}
-			m, err := j.run(cmd.Context(), args[0])
+			m, err := j.run(cmd.Context(), args[0], "")
 			r.Progress("")
 			if err != nil {
 				return err
@@ -72,7 +81,7 @@ hours. --timeout bounds single requests, not the whole command.`,
 	cmd.Flags().BoolVar(&all, "all", false, "back up all volumes")
 	cmd.Flags().Var(&j.every, "every",
 		"how often you make one, as `TIME` such as 1d: firn health warns when the next one is late by half of that")
-	cmd.Flags().BoolVar(&j.full, "full", false, "store everything again, for when older backups are damaged")
+	cmd.Flags().BoolVar(&j.full, "full", false, "store everything again, also in a store that has lost its backups")
 	console.FlagOnly(cmd, "all", "full")
 	j.reach.Register(cmd)
 	cmd.AddCommand(list(r), verify(r), prune(r), remove(r), dismiss(r))
@@ -96,9 +105,7 @@ func done(w io.Writer, m *store.Manifest) {
 type job struct {
 	*console.Remote
 	store *store.Store
-	// url is the object store's URL as it was before the first request. The store's own URL may change if that
-	// request reveals that the bucket is in another region.
-	url   string
+	known *known
 	reach image.Reach
 	full  bool
 	// every is how often the volume is backed up.
@@ -117,9 +124,6 @@ func (p *period) Set(text string) error {
 	return nil
 }
 
-// snapshotPrefix, followed by a backup's UUID, is the name of that backup's snapshot.
-const snapshotPrefix = "backup-"
-
 func (j *job) snapshots(ctx context.Context, what string,
 	fn func(context.Context, clusterpb.SnapshotsClient) error) error {
 	return j.Dial(ctx, what, func(ctx context.Context, conn *grpc.ClientConn) error {
@@ -137,76 +141,145 @@ func (j *job) all(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	views, failed, kind := []backupView{}, 0, block.Internal
+	var ready []*clusterpb.Volume
 	for _, v := range there.Volumes {
-		// Skip volumes that are still being created, imported or restored: they have no data of their own.
-		if v.State != "ready" || strings.HasSuffix(v.Name, image.PartEnd) {
-			continue
+		switch {
+		case v.State != "ready":
+			fmt.Fprintf(j.Err, "firn: %s is left out: it is still being created\n", v.Name)
+		case v.Unfinished:
+			fmt.Fprintf(j.Err, "firn: %s is left out: its import or restore is not finished\n", v.Name)
+		default:
+			ready = append(ready, v)
+			j.announce(ctx, v.Id)
 		}
-		m, err := j.run(ctx, v.Name)
+	}
+	views, failed, kind := []backupView{}, 0, block.Internal
+	for _, v := range ready {
+		m, err := j.run(ctx, v.Name, v.Id)
 		j.Progress("")
-		if ctx.Err() != nil {
-			return err
-		}
-		if err != nil {
+		switch {
+		case ctx.Err() != nil:
+			return cmp.Or(err, block.Errorf(block.Canceled, "interrupted after %s: repeat the command", v.Name))
+		case m == nil && errors.Is(err, block.NotFound):
+			fmt.Fprintf(j.Err, "firn: %s is left out: it was removed meanwhile\n", v.Name)
+		case err != nil:
 			failed++
 			kind = block.KindOf(err)
 			fmt.Fprintf(j.Err, "firn: %s is not backed up: %v\n", v.Name, err)
-			continue
-		}
-		if views = append(views, view(m)); !j.JSON {
-			done(j.Out, m)
+		default:
+			if views = append(views, view(m)); !j.JSON {
+				done(j.Out, m)
+			}
 		}
 	}
 	if j.JSON {
 		err = j.Print(views, nil)
 	}
-	if failed > 0 {
+	switch {
+	case failed > 0:
 		err = block.Errorf(kind, "%d of %d volumes are not backed up: repair that, and repeat the command", failed,
 			failed+len(views))
+	case len(views) == 0:
+		err = block.Errorf(block.NotFound, "nothing was backed up: the cluster at %s has no finished volume", j.Addr())
 	}
 	return err
 }
 
-// run backs up a volume.
-func (j *job) run(ctx context.Context, name string) (*store.Manifest, error) {
-	m, err := j.describe(ctx, name)
+// making is the backup of one volume.
+type making struct {
+	*job
+	m *store.Manifest
+	// url is what the cluster calls the store.
+	url string
+	// shadowed is set if the volume's UUID is the name of another volume, and so leads to that one.
+	shadowed bool
+}
+
+// run backs up the volume with that UUID or, if id is empty, with that name. It returns no manifest if it has not
+// found the volume.
+func (j *job) run(ctx context.Context, name, id string) (*store.Manifest, error) {
+	b, err := j.describe(ctx, name, id)
 	if err != nil {
 		return nil, err
 	}
-	return m, j.reported(ctx, m, func() error { return j.attempt(ctx, m) })
-}
-
-// attempt makes the backup that m describes, and tidies up.
-func (j *job) attempt(ctx context.Context, m *store.Manifest) error {
-	there, err := j.list(ctx, m.Name)
-	if err != nil {
-		return err
+	if err := b.reported(ctx, func() error { return b.attempt(ctx) }); err != nil {
+		return b.m, err
 	}
-	base, older, err := j.base(ctx, m.Volume, there)
-	if err != nil {
-		return err
-	}
-	if err := j.store.Begin(ctx, m.Volume, m.ID, base); err != nil {
-		return err
-	}
-	if err := j.write(ctx, m, base, older); err != nil {
-		if ctx.Err() != nil {
-			err = block.Errorf(block.Canceled, "interrupted, and no backup was made: repeat the command to resume")
-		}
-		// The snapshot is useless without the backup, and nobody else reads it.
-		if left := j.remove(context.WithoutCancel(ctx), m.Name, m.ID, true); left != nil {
-			err = block.Errorf(block.KindOf(err), "%v. Its snapshot is left, so remove that, too: `firn snapshot rm %s@%s%s`",
-				err, m.Name, snapshotPrefix, m.ID)
-		}
-		j.abandon(ctx, m)
-		return err
-	}
-	if err := j.tidy(ctx, m); err != nil {
+	if err := b.tidy(ctx); err != nil {
 		fmt.Fprintf(j.Err, "firn: the backup is complete, but a snapshot of an older one is left, until the next backup: %v\n",
 			err)
 	}
-	return nil
+	return b.m, nil
+}
+
+// attempt makes the backup. If that fails, it tidies up.
+func (b *making) attempt(ctx context.Context) error {
+	m := b.m
+	damaged, err := b.checkStore(ctx)
+	if err != nil {
+		return err
+	}
+	there, err := b.list(ctx)
+	if err != nil {
+		return err
+	}
+	base, older, err := b.base(ctx, there, damaged)
+	if err != nil {
+		return err
+	}
+	if err := b.store.Begin(ctx, m.Volume, m.ID, base); err != nil {
+		return err
+	}
+	err = b.write(ctx, base, older)
+	for _, warning := range m.Warnings {
+		b.warn("%s", warning)
+	}
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil {
+		err = block.Errorf(block.Canceled, "interrupted, and no backup was made: repeat the command to resume")
+	}
+	// The snapshot is useless without the backup, and nobody else reads it.
+	if left := b.remove(context.WithoutCancel(ctx), m.ID, true); left != nil {
+		err = block.Errorf(block.KindOf(err), "%v. Its snapshot is left, so remove that, too: `firn snapshot rm %s@%s`",
+			err, m.Name, snapshotOf(m.ID))
+	}
+	b.abandon(ctx)
+	return err
+}
+
+func (j *job) warn(format string, args ...any) {
+	j.Progress("")
+	fmt.Fprintf(j.Err, "firn: "+format+"\n", args...)
+}
+
+// checkStore compares the store with what the cluster knows of it (O3). damaged reports that something in the
+// volume's last backup was found damaged.
+func (b *making) checkStore(ctx context.Context) (damaged bool, err error) {
+	k, recognized := b.known, false
+	var lost error
+	for _, last := range k.of(func(last *clusterpb.LastBackup) bool { return last.VolumeId == b.m.Volume.String() }) {
+		fate, err := k.check(ctx, last, nil)
+		if err != nil {
+			return false, err
+		}
+		recognized = recognized || fate != store.Bare
+		damaged = damaged || fate == store.Kept && last.Lost == clusterpb.BackupDamaged
+		lost = cmp.Or(lost, k.lost(last, fate))
+	}
+	if b.full {
+		return false, nil
+	}
+	if !recognized {
+		if err := k.recognize(ctx); err != nil {
+			return false, err
+		}
+	}
+	if lost != nil {
+		b.warn("%v. This backup does without it", lost)
+	}
+	return damaged, nil
 }
 
 // abandonTime limits the cleanup after a failed backup.
@@ -215,31 +288,25 @@ const abandonTime = 10 * time.Second
 // abandon records in the object store that a backup has failed. It then removes the snapshot of the backup that the
 // failed one built on, if newer backups have superseded it meanwhile. If abandon fails, later backups remove that
 // snapshot, but they wait for a day if the failure was not recorded.
-func (j *job) abandon(ctx context.Context, m *store.Manifest) {
+func (b *making) abandon(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonTime)
 	defer cancel()
-	if j.store.Abandon(ctx, m.Volume, m.ID) == nil {
-		_ = j.tidy(ctx, m)
+	if b.store.Abandon(ctx, b.m.Volume, b.m.ID) == nil {
+		_ = b.tidy(ctx)
 	}
 }
 
-// list returns the snapshots of a volume.
-func (j *job) list(ctx context.Context, volume string) ([]*clusterpb.Snapshot, error) {
-	var there *clusterpb.ListSnapshotsResponse
-	err := j.snapshots(ctx, "listing snapshots", func(ctx context.Context, api clusterpb.SnapshotsClient) (err error) {
-		there, err = api.ListSnapshots(ctx, &clusterpb.ListSnapshotsRequest{Volume: volume})
-		return err
-	})
-	return there.GetSnapshots(), err
-}
-
-// describe returns the manifest of a new backup, without the fields that come from its snapshot.
-func (j *job) describe(ctx context.Context, name string) (*store.Manifest, error) {
+// describe finds a volume as run does, and starts its manifest, without the fields that come from the snapshot.
+func (j *job) describe(ctx context.Context, name, id string) (*making, error) {
 	m := &store.Manifest{ID: block.NewUUID()}
 	var v *clusterpb.Volume
 	var status *clusterpb.StatusResponse
 	err := j.Call(ctx, "asking for "+name, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
-		if v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: name}); err == nil {
+		v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: cmp.Or(id, name)})
+		if err == nil && id != "" && v.Id != id { // another volume has that UUID as its name
+			v, err = api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: name})
+		}
+		if err == nil {
 			status, err = api.Status(ctx, &clusterpb.StatusRequest{})
 		}
 		return err
@@ -247,50 +314,58 @@ func (j *job) describe(ctx context.Context, name string) (*store.Manifest, error
 	if err != nil {
 		return nil, err
 	}
+	if id != "" && v.Id != id {
+		return nil, renamed(name)
+	}
 	m.Name = v.Name
 	m.Settings = store.Settings{BlockSize: v.BlockSize, Replicas: v.Replicas, ReadOnly: v.ReadOnly,
-		QuotaBytes: v.QuotaBytes, TierAfterSeconds: v.TierAfterSeconds, Snapshots: v.Schedule, Closed: v.Closed}
-	return m, errors.Join(m.Volume.UnmarshalText([]byte(v.Id)), m.Cluster.UnmarshalText([]byte(status.ClusterId)))
+		QuotaBytes: v.QuotaBytes, TierAfterSeconds: v.TierAfterSeconds, Snapshots: v.Schedule}
+	b := &making{job: j, m: m, url: j.known.urlFor(v.Id)}
+	b.shadowed = slices.ContainsFunc(status.Volumes, func(other *clusterpb.Volume) bool {
+		return other.Id != v.Id && strings.EqualFold(other.Name, v.Id)
+	})
+	return b, errors.Join(m.Volume.UnmarshalText([]byte(v.Id)), m.Cluster.UnmarshalText([]byte(status.ClusterId)))
 }
 
-// base returns the backup that a new one builds on, and the full name of that backup's snapshot. The name
-// is empty if the snapshot is gone.
-func (j *job) base(ctx context.Context, v block.VolumeID, there []*clusterpb.Snapshot) (newest *store.Manifest,
+// base returns the backup that a new one builds on, and the name of that backup's snapshot. The name is empty if
+// all data must be compared: the snapshot is gone, or the argument damaged is set.
+func (b *making) base(ctx context.Context, there []*clusterpb.Snapshot, damaged bool) (newest *store.Manifest,
 	older string, err error) {
-	all, err := j.store.Backups(ctx, v)
+	all, err := b.store.Backups(ctx, b.m.Volume)
 	if err == nil && len(all) > 0 {
-		// Backups are ordered by their snapshot's time in whole seconds, so wait for the next second.
-		err = store.Pause(ctx, min(time.Second, time.Until(all[len(all)-1].Taken.Add(time.Second))))
+		last := all[len(all)-1]
+		if warning := last.Warning(); warning != "" {
+			b.warn("%s", warning)
+		}
+		// Older builds and --at tell backups apart by their time in whole seconds, so wait for the next second.
+		err = store.Pause(ctx, min(time.Second, time.Until(last.Taken.Add(time.Second))))
 	}
-	if err != nil || j.full {
+	if err != nil || b.full {
 		return nil, "", err
 	}
 	for _, e := range slices.Backward(all) {
 		i := slices.IndexFunc(there, func(s *clusterpb.Snapshot) bool {
-			return s.State == "ready" && s.Name == snapshotPrefix+e.ID.String()
+			return !damaged && s.State == "ready" && s.Name == snapshotOf(e.ID)
 		})
-		if i < 0 && newest != nil {
-			continue
-		}
-		m, err := j.store.Manifest(ctx, e)
-		if errors.Is(err, block.Corrupt) || errors.Is(err, block.NotFound) {
-			fmt.Fprintf(j.Err, "firn: the backup of %s is damaged, and this one does without it: %v\n",
-				e.Taken.Local().Format(time.DateTime), err)
-			continue
-		}
-		if err != nil {
-			return nil, "", err
-		}
-		if i >= 0 && there[i].Id == m.Snapshot.String() {
-			return m, there[i].Volume + "@" + there[i].Name, nil
-		}
-		if newest == nil {
-			newest = m
+		switch {
+		case i < 0 && newest != nil:
+		case errors.Is(e.Err, block.Unsupported):
+			return nil, "", e.Err
+		case e.Err != nil:
+			b.warn("the backup of %s cannot be read, and this one does without it: %v",
+				e.Taken.Local().Format(time.DateTime), e.Err)
+		case i >= 0 && there[i].Id == e.Manifest.Snapshot.String():
+			return e.Manifest, there[i].Name, nil
+		case newest == nil:
+			newest = e.Manifest
 		}
 	}
-	if newest != nil {
-		fmt.Fprintln(j.Err,
-			"firn: the snapshot of the last backup is gone, so all data are read and compared with that backup")
+	switch {
+	case newest == nil:
+	case damaged:
+		b.warn("the last backup of %s is damaged, so all data are read and compared with that backup", b.m.Name)
+	default:
+		b.warn("the snapshot of the last backup is gone, so all data are read and compared with that backup")
 	}
 	return newest, "", nil
 }
@@ -321,131 +396,35 @@ func inTurn(ctx context.Context, pause func(context.Context, time.Duration) erro
 }
 
 // write takes the snapshot, and stores it.
-func (j *job) write(ctx context.Context, m, base *store.Manifest, older string) error {
-	name := m.Name + "@" + snapshotPrefix + m.ID.String()
+func (b *making) write(ctx context.Context, base *store.Manifest, older string) error {
+	m, name := b.m, snapshotOf(b.m.ID)
 	var taken *clusterpb.Snapshot
 	err := inTurn(ctx, store.Pause, func() error {
-		return j.snapshots(ctx, "taking "+name, func(ctx context.Context, api clusterpb.SnapshotsClient) (err error) {
-			taken, err = api.CreateSnapshot(ctx, &clusterpb.CreateSnapshotRequest{Name: name, Due: j.due(time.Now())})
-			return err
-		})
+		return b.about(ctx, "taking "+m.Name+"@"+name,
+			func(ctx context.Context, api clusterpb.SnapshotsClient, volume string) (err error) {
+				taken, err = api.CreateSnapshot(ctx,
+					&clusterpb.CreateSnapshotRequest{Name: volume + "@" + name, Due: b.due(time.Now()), Store: b.url})
+				return err
+			})
 	})
 	if err != nil {
 		return err
 	}
 	m.SizeBytes, m.Taken = taken.SizeBytes, time.Unix(taken.Created, 0).UTC()
+	if (meta.Backup{Taken: taken.Created}).Ahead(time.Now()) {
+		b.warn("the gateway dates this backup %s, ahead of this machine's clock: see that the clocks are right",
+			m.Taken.Local().Format(time.DateTime))
+	}
 	if err := m.Snapshot.UnmarshalText([]byte(taken.Id)); err != nil {
 		return err
 	}
-	conn, err := j.reach.Dial(ctx, j.Remote, name)
+	conn, err := b.reach.Dial(ctx, b.Remote, taken.Id)
 	if err != nil {
 		return err
 	}
 	defer conn.Abort()
-	d := &disk{Export: image.Export{Conn: conn}, job: j, older: older, newer: name}
-	return j.store.Write(ctx, m, base, d, image.Progress(j.Remote, m.Name))
-}
-
-// tidy removes snapshots that were taken for backups to this store and are no longer needed. It fetches a
-// fresh list of snapshots, since other backups may have ended meanwhile.
-func (j *job) tidy(ctx context.Context, m *store.Manifest) error {
-	there, err := j.list(ctx, m.Name)
-	if err != nil {
-		return err
-	}
-	var held []store.ID
-	for _, s := range there {
-		var id store.ID
-		text, ok := strings.CutPrefix(s.Name, snapshotPrefix)
-		if ok && s.State == "ready" && id.UnmarshalText([]byte(text)) == nil {
-			held = append(held, id)
-		}
-	}
-	done, silent, err := j.store.Superseded(ctx, m.Volume, held)
-	if err != nil {
-		return err
-	}
-	// The backups in the list "silent" are recorded as running, and should be reading their snapshots by now. Try
-	// to remove those snapshots. Without force, that succeeds only if nobody is reading the snapshot, which means
-	// that its backup was killed.
-	left := slices.DeleteFunc(slices.Clone(held), func(id store.ID) bool {
-		return slices.Contains(silent, id) && j.remove(ctx, m.Name, id, false) == nil
-	})
-	if len(left) < len(held) {
-		done, _, err = j.store.Superseded(ctx, m.Volume, left)
-	}
-	for _, id := range done {
-		err = errors.Join(err, j.remove(ctx, m.Name, id, false))
-	}
-	return err
-}
-
-// remove removes the snapshot of a backup, if it exists. force cuts off whoever reads it.
-func (j *job) remove(ctx context.Context, volume string, id store.ID, force bool) error {
-	name := volume + "@" + snapshotPrefix + id.String()
-	err := j.snapshots(ctx, "removing "+name, func(ctx context.Context, api clusterpb.SnapshotsClient) error {
-		_, err := api.RemoveSnapshots(ctx, &clusterpb.RemoveSnapshotsRequest{Names: []string{name}, Force: force})
-		return err
-	})
-	if errors.Is(err, block.NotFound) {
-		return nil
-	}
-	return err
-}
-
-// disk is a snapshot that is backed up.
-type disk struct {
-	image.Export
-	*job
-	older, newer string
-	// page is the last response of DiffSnapshots. It begins at the offset in d.from.
-	page *clusterpb.DiffSnapshotsResponse
-	from int64
-}
-
-// Data implements store.Disk.
-func (d *disk) Data(ctx context.Context, from, to int64, each func(from, to int64)) error {
-	for from < to {
-		begin, end, err := d.Next(ctx, from, to)
-		if err != nil {
-			return err
-		}
-		if begin < end {
-			each(begin, end)
-		}
-		from = end
-	}
-	return nil
-}
-
-// Changes implements store.Disk.
-func (d *disk) Changes(ctx context.Context, from, to int64, each func(from, to int64)) error {
-	if d.older == "" {
-		return block.Errorf(block.NotFound, "the snapshot of the last backup is gone")
-	}
-	for from < to {
-		if d.page == nil || from < d.from || from >= d.page.Next {
-			err := d.snapshots(ctx, "comparing "+d.older+" with "+d.newer,
-				func(ctx context.Context, api clusterpb.SnapshotsClient) (err error) {
-					d.page, err = api.DiffSnapshots(ctx,
-						&clusterpb.DiffSnapshotsRequest{Older: d.older, Newer: d.newer, From: from})
-					return err
-				})
-			if err != nil {
-				return err
-			}
-			if d.from = from; d.page.Next <= from {
-				return block.Errorf(block.Internal, "the gateway does not say what has changed from %d on", from)
-			}
-		}
-		for _, c := range d.page.Changes {
-			if c.Offset < to && c.Offset+c.Length > from {
-				each(c.Offset, c.Offset+c.Length)
-			}
-		}
-		from = d.page.Next
-	}
-	return nil
+	d := &disk{Export: image.Export{Conn: conn}, making: b, older: older, newer: name}
+	return b.store.Write(ctx, m, base, d, image.Progress(b.Remote, m.Name))
 }
 
 // swapped reports whether the arguments for a URL and a volume were given the wrong way round.

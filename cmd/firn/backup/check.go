@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/image"
 	"firn.io/firn/internal/block"
@@ -25,43 +27,78 @@ type verifiedView struct {
 func verify(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "verify URL [VOLUME]", Short: "Read and check everything that backups need", Args: cobra.RangeArgs(1, 2),
-		Long: `Read all objects that the backups need, or those of one volume, and check them as a restore
-would. No cluster is needed. Damaged backups are named, and the exit status is 11.`,
+		Long: `Read all objects that the backups need, or those of one volume or one backup, and check them
+as a restore would. Damaged backups are named, and the exit status is 11. It is 3 if there is
+no backup to check.
+
+No cluster is needed. If one answers at --api, the last backups that it has made there must be
+in the store, too, and 'firn health' learns of those that are lost or damaged.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			frugal()
 			s, err := openStore(r, args[0])
 			if err != nil {
 				return err
 			}
-			all, bad, err := s.All(cmd.Context())
-			if err != nil {
-				return err
-			}
-			var found []store.Verified
-			for len(all) > 0 {
-				n := 1
-				for n < len(all) && all[n].Volume == all[0].Volume {
-					n++
-				}
-				of := all[:n]
-				all = all[n:]
-				if name := of[n-1].Name; len(args) < 2 || strings.EqualFold(name, args[1]) ||
-					strings.EqualFold(of[0].Volume.String(), args[1]) {
-					some, err := s.Verify(cmd.Context(), of, image.Progress(r, name))
-					r.Progress("")
-					if err != nil {
-						return err
-					}
-					found = append(found, some...)
-				}
-			}
-			if len(args) == 2 && len(found) == 0 && len(bad) == 0 {
-				return block.Errorf(block.NotFound, "%s has no backup of %s: `firn backup ls` shows what it has", s,
-					args[1])
-			}
-			return report(r, found, bad)
+			return askAnyCluster(cmd.Context(), r, s).verify(cmd.Context(), strings.Join(args[1:], ""))
 		},
 	}
+}
+
+// verify checks the backups that text selects, or all if it is empty, and reports the result.
+func (k *known) verify(ctx context.Context, text string) error {
+	var selected [][]store.Entry
+	none := block.Errorf(block.NotFound, "%s has no backup to check: see that the URL is right, and the store mounted",
+		k.store)
+	err := k.Waiting(ctx, "reading the backups", func(ctx context.Context) (err error) {
+		if text == "" {
+			selected, err = k.store.Histories(ctx)
+		} else if selected, err = k.store.Select(ctx, text); errors.Is(err, block.NotFound) {
+			none, err = err, nil
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	var found []store.Verified
+	var bad []error
+	var volumes []block.VolumeID
+	for _, of := range selected {
+		if !of[0].Is(text) { // the loss of a later backup says nothing about the one that is asked for
+			of, volumes = store.Listed(of), append(volumes, of[0].Volume)
+		}
+		for _, e := range of {
+			if warning := e.Warning(); warning != "" {
+				fmt.Fprintln(k.Err, "firn:", warning)
+			}
+		}
+		all, unread := store.Manifests(of)
+		if bad = append(bad, unread...); len(all) == 0 {
+			continue
+		}
+		some, err := k.store.Verify(ctx, all, image.Progress(k.Remote, all[len(all)-1].Name))
+		k.Progress("")
+		if err != nil {
+			return err
+		}
+		found = append(found, some...)
+	}
+	wanted := named(text, volumes...)
+	if text == "" {
+		wanted = func(*clusterpb.LastBackup) bool { return true }
+	}
+	lost, err := k.losses(ctx, wanted, found)
+	switch {
+	case len(found)+len(bad) > 0:
+		err = errors.Join(report(k.Remote, found, bad), err)
+	case err == nil && len(lost) == 0:
+		return none
+	}
+	if len(lost) > 0 {
+		lost = append(lost, block.Errorf(block.Corrupt,
+			"make a new backup; if there will be none to that store, `firn backup dismiss VOLUME URL` ends this error"))
+	}
+	return errors.Join(append(lost, err)...)
 }
 
 // report prints what was verified. bad has an error for each manifest that cannot be read.

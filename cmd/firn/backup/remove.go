@@ -32,7 +32,8 @@ whole. VOLUME is a name or a UUID. BACKUP is an id or a date as ` + "`firn backu
 them; an id needs no VOLUME. With --all, delete all backups of the volume.
 
 No cluster is needed. The keys must be allowed to delete objects. Backups may run at the
-same time. On a terminal, rm lists what will go, and asks.`,
+same time. On a terminal, rm lists what will go, and asks. If a cluster answers at --api,
+it learns that these backups are not lost.`,
 		Example: "  firn backup rm s3://bucket/backups vm1 '2026-12-24 03:00'\n" +
 			"  firn backup rm s3://bucket/backups vm1 --all --dry-run",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -88,6 +89,9 @@ func (f *removing) run(ctx context.Context, address, volume string, words []stri
 	})
 	if err != nil && len(done.Erased)+done.Deleted == 0 {
 		return err
+	}
+	if !what.DryRun && tellRemoved(ctx, f.Remote, s, v, f.all) && err == nil {
+		err = s.Forget(ctx, v)
 	}
 	if err != nil {
 		err = block.Wrap(block.KindOf(err), err, "not all is deleted; `firn backup prune` deletes what no backup needs")

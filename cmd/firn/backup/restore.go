@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -136,10 +137,14 @@ func (f *restoring) run(ctx context.Context, address, volume string) error {
 		}
 	}
 	var m *store.Manifest
+	k := askAnyCluster(ctx, f.Remote, s)
 	err = f.Waiting(ctx, "looking for the backup", func(ctx context.Context) (err error) {
 		m, err = f.find(ctx, s, volume)
 		return err
 	})
+	if f.asOf == "" && (err == nil || errors.Is(err, block.NotFound)) { // the past says nothing about losses
+		k.warnOfLoss(ctx, volume, m)
+	}
 	if err != nil {
 		return err
 	}

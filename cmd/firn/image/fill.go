@@ -53,7 +53,7 @@ func (f *Filling) Check(name string) error {
 func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 	req *clusterpb.CreateVolumeRequest) (v *clusterpb.Volume, written int64, err error) {
 	name, part := req.Name, PartName(req.Name)
-	req.Name = part
+	req.Name, req.Unfinished = part, true
 	if rest := req.SizeBytes % max(1, int64(req.BlockSize)); rest > 0 {
 		req.SizeBytes += int64(req.BlockSize) - rest
 	}

@@ -109,10 +109,13 @@ func backupsOf(v *clusterpb.Volume, now time.Time) (newest string, stores []back
 		if b.Taken != 0 {
 			text = spell(now.Sub(time.Unix(b.Taken, 0))) + " ago"
 		}
+		if b.Lost != "" {
+			text += ", but " + b.Lost
+		}
 		if i == 0 {
 			newest = text
 		}
-		if b.State == clusterpb.BackupFailed {
+		if b.State == clusterpb.BackupFailed && b.Failed != 0 {
 			text += fmt.Sprintf("; one failed %s ago: %s", spell(now.Sub(time.Unix(b.Failed, 0))), b.Error)
 		}
 		store, _, _ := strings.Cut(b.Store, "?")
