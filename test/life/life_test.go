@@ -1,0 +1,185 @@
+package life
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"firn.io/firn/nbd/wire"
+	"firn.io/firn/test/process"
+)
+
+var (
+	seedList    = flag.String("seed", "", "run these seeds, separated by commas, instead of the fixed ones")
+	freshCount  = flag.Int("fresh", map[bool]int{true: 10}[process.Long], "how many fresh seeds to add")
+	stepCount   = flag.Int("steps", 0, "steps of each run (default: those of its climate)")
+	firnPath    = flag.String("firn", "", "the program under test (default: built from this tree)")
+	releasePath = flag.String("release", "", "a build of "+faultyRelease+" (default: built from the history)")
+	goOn        = flag.Bool("go-on", false, "go on after violations that leave the model intact")
+	trace       = flag.Bool("trace", false, "print each step at once")
+	emptyTier   = flag.Bool("empty-tier", process.Long, "wait until the tier is empty, which takes up to 20 minutes")
+	patience    = flag.Duration("patience", process.Patience, "how long to wait for what must come")
+)
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	os.Setenv("AWS_ACCESS_KEY_ID", tierKey)
+	os.Setenv("AWS_SECRET_ACCESS_KEY", "secret")
+	if process.Firn = *firnPath; process.Firn != "" {
+		os.Exit(m.Run())
+	}
+	os.Exit(process.Main(m))
+}
+
+// operations is the table. A new feature joins with an entry in one of its parts.
+var operations = slices.Concat(volumeOperations, snapshotOperations, backupOperations, clusterOperations,
+	iscsiOperations)
+
+// theme is a set of features.
+type theme uint
+
+const (
+	volumes theme = 1 << iota
+	backups
+	cold
+	full
+	etcd
+	always = ^theme(0)
+)
+
+// climate is what a run is mostly about. A run that drew from everything alike would rarely get deep into anything.
+type climate struct {
+	themes       theme
+	steps, nodes int
+	cache        string
+	// races is set if commands also meet, and are killed, at moments that the seed does not determine.
+	races bool
+}
+
+// climateOf takes the themes from the last digit of a seed. Seeds that end with 5 to 9 have races.
+func climateOf(seed uint64) climate {
+	c := []climate{
+		{themes: volumes, steps: 70, nodes: 4, cache: "16M"},
+		{themes: backups, steps: 70, nodes: 1, cache: "0"},
+		{themes: cold | full, steps: 36, nodes: 1, cache: "0"},
+		{themes: etcd, steps: 40, nodes: 1, cache: "0"},
+		{themes: always, steps: 100, nodes: 3, cache: "16M"},
+	}[seed%5]
+	c.races = seed%10 >= 5
+	if *stepCount > 0 {
+		c.steps = *stepCount
+	}
+	return c
+}
+
+func (c climate) weight(op operation) float64 {
+	switch {
+	case op.theme&c.themes != 0:
+		return op.weight
+	case op.costly:
+		return 0
+	}
+	return op.weight / 8
+}
+
+func newWorld(t *testing.T, p *program, seed uint64, goesOn bool) *world {
+	w := &world{t: t, program: p, seed: seed, climate: climateOf(seed), dir: t.TempDir(), store: newStore(),
+		model: &model{}, past: map[string]content{}, lastListed: map[string]*listedVolume{},
+		decoded: map[*object]decoded{}, begun: time.Now(), goesOn: goesOn}
+	t.Cleanup(w.store.Close)
+	return w
+}
+
+// try runs parts of a life, until one of them ends with a violation.
+func (w *world) try(parts ...func()) {
+	defer func() {
+		w.disconnect(func(*nbdClient) bool { return true })
+		if r := recover(); r != nil && r != (over{}) {
+			panic(r)
+		}
+	}()
+	for _, part := range parts {
+		part()
+	}
+}
+
+// live starts a cluster with two volumes, and takes the steps.
+func (w *world) live() {
+	w.start()
+	for i := range 2 {
+		d := w.dice(fmt.Sprint("first volume ", i))
+		name, _ := w.newName(d)
+		size := d.size()
+		w.alone(&step{args: []string{"volume", "create", name, fmt.Sprint(size)},
+			does: []effect{adds(name, content{make(image, size/sector)})}})
+		w.alone(w.write(w.model.byName(name), wire.CmdWrite, 0, size-mib, w.stamp()))
+	}
+	for w.number = 1; w.number <= w.climate.steps; w.number++ {
+		w.advance()
+	}
+}
+
+// each runs seeds as subtests, seedsAtOnce at a time. They mostly wait, so there may be more of them than cores.
+// One that calls idle lets the next one begin.
+func each(t *testing.T, seeds []uint64, run func(t *testing.T, seed uint64, idle func())) {
+	var running sync.WaitGroup
+	turns := make(chan struct{}, seedsAtOnce)
+	for _, seed := range seeds {
+		turns <- struct{}{}
+		idle := sync.OnceFunc(func() { <-turns })
+		running.Go(func() {
+			defer idle()
+			t.Run(fmt.Sprint(seed), func(t *testing.T) { run(t, seed, idle) })
+		})
+	}
+	running.Wait()
+}
+
+// fixedSeeds are those of `make test`. They have no races.
+var fixedSeeds = []uint64{10, 11, 12, 13}
+
+const seedsAtOnce = 4
+
+func TestSeeds(t *testing.T) {
+	seeds := slices.Clone(fixedSeeds)
+	if *seedList != "" {
+		seeds = nil
+		for word := range strings.SplitSeq(*seedList, ",") {
+			seed, err := strconv.ParseUint(word, 10, 64)
+			if err != nil {
+				t.Fatalf("-seed: %v", err)
+			}
+			seeds = append(seeds, seed)
+		}
+	}
+	first := rand.Uint64N(1e9) // seeds in a row have all climates
+	for i := range uint64(*freshCount) {
+		seeds = append(seeds, first+i)
+	}
+	p := examine(t, process.Firn)
+	each(t, seeds, func(t *testing.T, seed uint64, idle func()) {
+		w := newWorld(t, p, seed, *goOn)
+		parts := []func(){w.live, w.end}
+		if *emptyTier {
+			parts = append(parts, idle, w.awaitEmptyTier)
+		}
+		w.try(parts...)
+		if len(w.violations) == 0 {
+			return
+		}
+		v := w.violations[0]
+		replay := fmt.Sprintf("go test ./test/life -run TestSeeds -v -seed %d -steps %d", seed, w.climate.steps)
+		if *firnPath != "" {
+			replay += " -firn " + *firnPath
+		}
+		t.Errorf("seed %d, step %d: %s: %s\n\n%s\n\nreplay it with: %s", seed, v.step, v.kind, v.text,
+			strings.Join(w.history, "\n"), replay)
+	})
+}

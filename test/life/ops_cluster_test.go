@@ -1,0 +1,266 @@
+package life
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/nbd/client"
+	"firn.io/firn/nbd/wire"
+)
+
+// ballastName is the volume that fills the disks. The model does not have it.
+const ballastName = "ballast"
+
+// fill writes to the ballast until the disks refuse, and then frees spare bytes.
+func (w *world) fill(spare int64) error {
+	w.filled, w.ballast = true, true
+	w.insist("volume", "create", ballastName, "512M", "--tier", "never", "--if-missing")
+	c, err := w.dial(ballastName)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	data := make(image, 2*mib/sector).written(0, 2*mib, 1).bytes(0, 2*mib)
+	for off := uint64(0); err == nil; off += 2 * mib {
+		err = w.do(c, &client.Call{Command: wire.CmdWrite, Off: off, Data: data})
+	}
+	if !errors.Is(err, wire.ENOSPC) {
+		return err
+	}
+	return w.do(c, &client.Call{Command: wire.CmdTrim, Bytes: uint64(spare)})
+}
+
+func (w *world) unfill() error {
+	w.insist("volume", "rm", ballastName, "--now", "--yes")
+	w.ballast = false
+	return nil
+}
+
+// shows plans a command that only shows something.
+func shows(line string) func(*world, dice) *step {
+	return func(*world, dice) *step { return &step{args: strings.Fields(line), sure: true} }
+}
+
+// drains plans the beginning or the end of a drain. id returns how the command names a node or its disk.
+func drains(what string, id func(*clusterpb.Node) string) func(*world, dice) *step {
+	return func(w *world, d dice) *step {
+		if w.climate.nodes < 4 {
+			return nil
+		}
+		nodes := ask(w, w.admin().ListNodes).Nodes
+		s := &step{args: []string{what, "drain", id(pick(d, nodes...))}, does: []effect{forget}}
+		if n := find(nodes, func(n *clusterpb.Node) bool { return n.Draining || n.Disks[0].Draining }); n != nil {
+			s.args = []string{what, "drain", id(n), "--undo"}
+		}
+		return s
+	}
+}
+
+// forgets plans the removal of a node or disk that is in use, which must be refused.
+func forgets(what string, id func(*clusterpb.Node) string) func(*world, dice) *step {
+	return func(w *world, d dice) *step {
+		n := pick(d, ask(w, w.admin().ListNodes).Nodes...)
+		return &step{args: []string{what, "rm", id(n)}, does: []effect{func(*model) bool { return false }}}
+	}
+}
+
+func nodeID(n *clusterpb.Node) string { return fmt.Sprint(n.Id) }
+func diskID(n *clusterpb.Node) string { return n.Disks[0].Id }
+
+// needsTier reports whether reading a volume makes the nodes read from the tier.
+func (w *world) needsTier(v *volume) bool {
+	w.insist("cache", "drop")
+	before := w.store.coldReadCount()
+	_, err := w.read(v.name)
+	return err == nil && w.store.coldReadCount() > before
+}
+
+var clusterOperations = []operation{
+	{name: "up", weight: 1.5, theme: always, plan: func(w *world, d dice) *step {
+		kill := d.oneIn(2)
+		return &step{text: map[bool]string{true: "kill -9", false: "kill"}[kill] + " firn up; firn up",
+			does: []effect{forget}, do: func() error {
+				w.stop(kill)
+				w.start()
+				return nil
+			}}
+	}},
+	{name: "(copy etcd)", weight: 8, theme: etcd, costly: true, plan: func(w *world, d dice) *step {
+		if w.saved != nil || w.ballast || find(w.model.volumes, isLocked) != nil ||
+			find(w.model.volumes, func(v *volume) bool { return len(v.snapshots) > 0 }) == nil {
+			return nil
+		}
+		return &step{text: "kill firn up; cp -a $DIR/data/etcd $DIR/etcd; firn up", do: w.copyEtcd}
+	}},
+	{name: "(restore etcd)", weight: 8, theme: etcd, costly: true, plan: func(w *world, d dice) *step {
+		if w.saved == nil || w.number < w.savedAt+8 || w.ballast || find(w.model.volumes, isLocked) != nil {
+			return nil
+		}
+		return &step{text: "kill firn up; mv $DIR/etcd $DIR/data/etcd; firn up", do: w.restoreEtcd,
+			does: []effect{forget}}
+	}},
+	{name: "(fill the disks)", weight: 10, theme: full, costly: true, plan: func(w *world, d dice) *step {
+		if w.filled || len(w.model.trash()) == 0 && w.number < w.climate.steps*2/3 || w.number < w.climate.steps/3 {
+			return nil
+		}
+		spare := pick[int64](d, 2*mib, 8*mib, 16*mib)
+		return &step{text: fmt.Sprintf("(nbd) fill the disks, but for %d MiB", spare/mib), does: []effect{forget},
+			do: func() error { return w.fill(spare) }}
+	}},
+	{name: "(make room)", weight: 10, theme: full, costly: true, plan: func(w *world, d dice) *step {
+		if !w.ballast {
+			return nil
+		}
+		return &step{text: "(make room)", do: w.unfill}
+	}},
+
+	{name: "tier now", weight: 12, theme: cold, costly: true, plan: func(w *world, d dice) *step {
+		v := w.preferred(d, func(v *volume) bool { return len(v.snapshots) > 0 },
+			func(v *volume) bool { return !v.cold })
+		if v == nil {
+			return nil
+		}
+		return &step{args: []string{"tier", "now", v.name}, subject: v, requests: 4, does: []effect{forget},
+			check: func(o *outcome) {
+				if !o.disturbed() {
+					w.model.byID(v.id).cold = true
+				}
+			}}
+	}},
+	{name: "tier recall", weight: 8, theme: cold, costly: true, plan: func(w *world, d dice) *step {
+		v := w.preferred(d, w.isClone, unlocked)
+		if v == nil {
+			return nil
+		}
+		warms := []effect{func(m *model) bool { // its parents, too
+			for _, v := range m.volumes {
+				v.cold = false
+			}
+			return true
+		}}
+		return &step{args: []string{"tier", "recall", v.name}, subject: v, requests: 4, does: warms, leaves: warms,
+			check: func(o *outcome) {
+				// Full disks move data to the tier again, and so may the order of a `tier now` that was killed.
+				if !o.disturbed() && !w.filled && !w.hasBroken("tier now") && w.needsTier(v) {
+					w.report(stillCold, "reading %s makes requests to the store", v.name)
+				}
+			}}
+	}},
+	{name: "tier fsck", weight: 2, theme: cold, costly: true, plan: func(w *world, d dice) *step {
+		return &step{args: []string{"tier", "fsck"}, requests: 4, does: []effect{forget},
+			sure: len(w.model.volumes) > 0}
+	}},
+	{name: "tier claim", weight: 1, theme: cold | etcd, plan: func(*world, dice) *step {
+		return &step{args: []string{"tier", "claim"}}
+	}},
+	{name: "tier status", weight: 1, theme: cold, plan: shows("tier status")},
+	{name: "object show", weight: 1, theme: cold, plan: func(w *world, d dice) *step {
+		name := pick(d, w.coldData()...)
+		if name == "" {
+			return nil
+		}
+		return &step{args: []string{"object", "show", w.store.url(name)}}
+	}},
+
+	{name: "node drain", weight: 2, theme: volumes, plan: drains("node", nodeID)},
+	{name: "disk drain", weight: 2, theme: volumes, plan: drains("disk", diskID)},
+	{name: "node rm", weight: 0.3, theme: volumes, plan: forgets("node", nodeID)},
+	{name: "disk rm", weight: 0.3, theme: volumes, plan: forgets("disk", diskID)},
+	{name: "node ls", weight: 0.3, theme: volumes, plan: shows("node ls")},
+	{name: "status", weight: 0.5, theme: volumes, plan: shows("status")},
+	{name: "top", weight: 0.3, theme: volumes, plan: shows("top --once")},
+	{name: "cache stats", weight: 0.3, theme: volumes, plan: shows("cache stats")},
+	{name: "fs ls", weight: 0.3, theme: volumes, plan: shows("fs ls")},
+	{name: "health", weight: 0.5, theme: always, plan: func(*world, dice) *step {
+		return &step{args: []string{"health"}}
+	}},
+	{name: "volume ls", weight: 0.5, theme: volumes, plan: func(w *world, d dice) *step {
+		return w.lists([]string{"volume", "ls"}, func(v *volume) []string {
+			return map[bool][]string{false: {v.id}}[v.trashed]
+		})
+	}},
+	{name: "trash ls", weight: 0.5, theme: volumes, plan: func(w *world, d dice) *step {
+		return w.lists([]string{"trash", "ls"}, func(v *volume) []string {
+			return map[bool][]string{true: {v.id}}[v.trashed]
+		})
+	}},
+}
+
+func isLocked(v *volume) bool { return v.locked }
+
+func (w *world) copyEtcd() error {
+	w.stop(false)
+	err := os.CopyFS(filepath.Join(w.dir, "etcd"), os.DirFS(filepath.Join(w.dir, "data", "etcd")))
+	w.must(err)
+	w.saved, w.savedAt = w.model.clone(), w.number
+	w.start()
+	return nil
+}
+
+// restoreEtcd puts the copy of etcd back. The groups must bring back each volume with its size, and each snapshot.
+// Names, settings and the trash may be those of the copy, so the model takes them over.
+func (w *world) restoreEtcd() error {
+	w.stop(false)
+	etcd := filepath.Join(w.dir, "data", "etcd")
+	w.must(errors.Join(os.RemoveAll(etcd), os.Rename(filepath.Join(w.dir, "etcd"), etcd)))
+	w.start()
+	w.await(wrongCatalog, func() string {
+		w.seen = w.look()
+		m, lacks := w.recovered()
+		if lacks != "" {
+			return lacks + ". Listed:" + w.seen.String()
+		}
+		w.model = m
+		return ""
+	})
+	w.saved = nil
+	for _, b := range w.backups {
+		b.known = false
+	}
+	return nil
+}
+
+// recovered returns the model after a restore of etcd, or what the catalog still lacks.
+func (w *world) recovered() (*model, string) {
+	m := w.model.clone()
+	for _, l := range w.seen.volumes {
+		if m.byID(l.Id) == nil {
+			return nil, fmt.Sprintf("the deleted volume %s is back", l.Name)
+		}
+	}
+	for _, v := range m.volumes {
+		l := w.seen.byID(v.id)
+		if l == nil || l.SizeBytes != v.data.size() {
+			return nil, fmt.Sprintf("volume %s is not back with its size", v.name)
+		}
+		v.name, v.trashed, v.settings = l.Name, l.trashed, nil
+		var now, before []*snapshot
+		if old := w.saved.byID(v.id); old != nil {
+			before = old.snapshots
+		}
+		owed := len(filter(v.snapshots, func(s *snapshot) bool { return !s.ghost && !s.passing() }))
+		for _, got := range l.snapshots {
+			same := func(s *snapshot) bool { return s.id == got.Id }
+			if s := find(v.snapshots, same); s != nil {
+				if now = append(now, s); !s.ghost && !s.passing() {
+					owed--
+				}
+			} else if s := find(before, same); s != nil {
+				now = append(now, &snapshot{id: s.id, name: s.name, data: s.data, ghost: true})
+			} else if strings.HasPrefix(got.Name, "recovered-") {
+				owed-- // the judge compares it with the volume's past
+			} else {
+				now = append(now, &snapshot{id: got.Id, name: got.Name, data: w.past[v.id].resized(got.SizeBytes),
+					ghost: true}) // a schedule took it as the copy was made
+			}
+		}
+		if v.snapshots = now; owed > 0 {
+			return nil, fmt.Sprintf("%d snapshots of %s are not back", owed, v.name)
+		}
+	}
+	return m, ""
+}

@@ -1,0 +1,42 @@
+package life
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"testing"
+
+	"firn.io/firn/test/process"
+)
+
+// faultyRelease destroyed data, and called lost backups good, in ways that no other test had shown.
+const faultyRelease = "53edff99"
+
+// tellingSeeds found its faults.
+var tellingSeeds = []uint64{20, 21, 22, 23, 31}
+
+// TestFindsTheFaultsOfARelease tests the test: its sequences and invariants must find five kinds of faults there.
+func TestFindsTheFaultsOfARelease(t *testing.T) {
+	path := *releasePath
+	if path == "" {
+		process.LeftToLong(t)
+		path = process.Released(t, faultyRelease)
+	}
+	p := examine(t, path)
+	var mu sync.Mutex
+	found := map[kind]bool{}
+	each(t, tellingSeeds, func(t *testing.T, seed uint64, _ func()) {
+		w := newWorld(t, p, seed, true)
+		w.try(w.live)
+		mu.Lock()
+		defer mu.Unlock()
+		for _, v := range w.violations {
+			t.Logf("step %d: %s: %s", v.step, v.kind, v.text)
+			found[v.kind] = true
+		}
+	})
+	if kinds := slices.Sorted(maps.Keys(found)); len(kinds) < 5 {
+		t.Errorf("the seeds find only %q. If the table's entries have changed, record other seeds", kinds)
+	}
+	process.Measured(t, "test/life finds %d kinds of faults in %s", len(found), faultyRelease)
+}
