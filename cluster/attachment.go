@@ -58,8 +58,8 @@ type Attachment struct {
 	held     bool
 	draining func() // during a shrink, called each time an operation ends
 
-	// modified is set once a change of the content or the settings has begun under this attachment.
-	modified bool
+	// modified is the generation of the last change of the content or the settings under this attachment, or 0.
+	modified block.Generation
 	// scheduled is the id of the newest scheduled snapshot that this attachment took, or zero.
 	scheduled block.VolumeID
 }
@@ -207,7 +207,6 @@ func (a *Attachment) command(t wire.CommandType, c block.Chunk, end, size int64,
 		a.client.loop.Post(func() { done(err) })
 		return nil, nil
 	}
-	a.modified = true
 	op := a.client.newOperation()
 	op.done = done
 	op.req.Kind, op.req.Group = wire.ReqPropose, s.group.id
@@ -388,6 +387,7 @@ func (a *Attachment) end(err error) {
 		delete(c.attachments, a.vol.ID)
 	}
 	c.attached = slices.DeleteFunc(c.attached, func(b *Attachment) bool { return a == b })
+	c.views = slices.DeleteFunc(c.views, func(b *Attachment) bool { return a == b })
 	for _, s := range a.streams {
 		s.abort(err)
 	}

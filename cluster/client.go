@@ -118,6 +118,7 @@ type Client struct {
 	attachments map[block.VolumeID]*Attachment
 	attaching   map[block.VolumeID]*attaching
 	attached    []*Attachment   // in the order they were attached
+	views       []*Attachment   // the snapshots that follow their volume's name
 	resp        wire.Response   // reused for each response
 	pieces      []payload.Piece // reused for each read
 	freeOps     []*operation
@@ -360,6 +361,9 @@ func (c *Client) volumeChanged(kv meta.KV) {
 	}
 	if a := c.attachments[id]; a != nil && known {
 		a.refreshed(v)
+	}
+	if known {
+		c.renameViews(v)
 	}
 }
 

@@ -81,7 +81,7 @@ func (a *Attachment) StartSettings(ctx context.Context, want Settings, done func
 		a.client.loop.Post(func() { done(a.vol, nil) })
 		return
 	}
-	a.setting, a.modified = s, true
+	a.setting, a.modified = s, a.vol.Generation
 	switch {
 	case s.vol.Parent != a.vol.Parent:
 		s.flatten()

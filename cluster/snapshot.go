@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"slices"
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
@@ -180,16 +181,33 @@ func (t *taking) end(err error) {
 	t.done(t.snapshot, err)
 }
 
-// markIdle tells the catalog if the attachment took a scheduled snapshot and never changed the volume, and then
-// calls next. The attachment must have ended, since a client could otherwise still write under its epoch. A failure
-// only costs one more snapshot.
+// unchanged returns a function that reports whether the volume is certainly as a scheduled snapshot shows it.
+// The function describes this moment, and may be called off the loop.
+func (a *Attachment) unchanged() func(meta.Snapshot) bool {
+	modified, own, before := a.modified, a.scheduled, a.replaced.Epoch
+	return func(s meta.Snapshot) bool {
+		return modified <= s.Generation && (s.ID == own || s.Epoch != 0 && s.Epoch == before)
+	}
+}
+
+// Idle reports whether a volume is attached here, and has not changed since one of these scheduled snapshots.
+// It is called on the loop.
+func (c *Client) Idle(id block.VolumeID, snapshots []meta.Snapshot) bool {
+	a := c.attachments[id]
+	return a != nil && slices.ContainsFunc(snapshots, a.unchanged())
+}
+
+// markIdle tells the catalog if the volume has not changed since a scheduled snapshot, and then calls next. The
+// attachment must have ended, since a client could otherwise still write under its epoch. A failure only costs one
+// more snapshot.
 func (a *Attachment) markIdle(next func()) {
-	c, volume, id, epoch := a.client, a.vol.ID, a.scheduled, a.owner.Epoch
-	if a.modified || id.IsZero() || c.session.Term().Problem != nil {
+	c, volume, epoch, unchanged := a.client, a.vol.ID, a.owner.Epoch, a.unchanged()
+	never := a.scheduled.IsZero() && (a.modified != 0 || a.vol.Generation <= 1)
+	if never || a.modified == a.vol.Generation || c.session.Term().Problem != nil {
 		next()
 		return
 	}
-	c.loop.Do(loop.Meta, func() { _ = meta.MarkIdle(c.ctx, c.cfg.Store, volume, id, epoch) }, next)
+	c.loop.Do(loop.Meta, func() { _ = meta.MarkIdle(c.ctx, c.cfg.Store, volume, epoch, unchanged) }, next)
 }
 
 // renew sends an operation again under the volume's newest generation, because a group has refused
@@ -215,6 +233,20 @@ func (c *Client) OpenSnapshot(v meta.VolumeMeta, s meta.Snapshot, ancestors ...m
 	a := newAttachment(c, v, ancestors, meta.OwnerMeta{}, 0)
 	a.frozen, a.bound = &s, s.SizeBytes
 	return a
+}
+
+// FollowName makes the view of a snapshot take its volume's new name after each rename. The view must then be
+// closed. It is called on the loop.
+func (a *Attachment) FollowName() { a.client.views = append(a.client.views, a) }
+
+// renameViews gives the open snapshots of a volume its name.
+func (c *Client) renameViews(v meta.VolumeMeta) {
+	for _, a := range c.views {
+		if a.vol.ID == v.ID && a.vol.Name != v.Name {
+			a.vol.Name = v.Name
+			a.changed()
+		}
+	}
 }
 
 // DropInGroup drops an older generation of a volume in a group. The coordinator uses it. It calls

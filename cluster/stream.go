@@ -77,6 +77,7 @@ func (s *stream) issue(op *operation) {
 	c.Epoch, c.Nonce, c.Layout = s.att.owner.Epoch, s.att.owner.Nonce, s.att.vol.Layout
 	c.Generation, c.OpSeq, c.Floor = s.att.vol.Generation, s.next, s.floor
 	s.next++
+	s.att.modified = c.Generation
 	s.group.submit(op)
 }
 

@@ -2241,7 +2241,9 @@ type TierRequest struct {
 	Order uint64 `protobuf:"varint,2,opt,name=order,proto3" json:"order,omitempty"`
 	// With an order and no volume: compare the object store with what the cluster needs. The caller
 	// repeats the order until no group is left.
-	Check         bool `protobuf:"varint,3,opt,name=check,proto3" json:"check,omitempty"`
+	Check bool `protobuf:"varint,3,opt,name=check,proto3" json:"check,omitempty"`
+	// The volume's id from the first answer. If it is set, the name is not looked up again.
+	VolumeId      string `protobuf:"bytes,4,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2297,6 +2299,13 @@ func (x *TierRequest) GetCheck() bool {
 	return false
 }
 
+func (x *TierRequest) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
 type TierResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// If the request names a volume, only that one.
@@ -2309,7 +2318,16 @@ type TierResponse struct {
 	// the leader has not answered.
 	LeftChunks *uint64 `protobuf:"varint,4,opt,name=left_chunks,json=leftChunks,proto3,oneof" json:"left_chunks,omitempty"`
 	// The answer to check. Older gateways leave it out.
-	Check         *TierCheck `protobuf:"bytes,5,opt,name=check,proto3" json:"check,omitempty"`
+	Check *TierCheck `protobuf:"bytes,5,opt,name=check,proto3" json:"check,omitempty"`
+	// For a recall of a clone: the volumes that it reads from. They are recalled with it.
+	Parents []*Volume `protobuf:"bytes,6,rep,name=parents,proto3" json:"parents,omitempty"`
+	// If the request names no volume: the volumes in the trash, and the cold data of volumes that
+	// are not listed at all, such as deleted ones.
+	Trash             []*Volume `protobuf:"bytes,7,rep,name=trash,proto3" json:"trash,omitempty"`
+	UnlistedColdBytes int64     `protobuf:"varint,8,opt,name=unlisted_cold_bytes,json=unlistedColdBytes,proto3" json:"unlisted_cold_bytes,omitempty"`
+	// If the request names no volume: the groups whose cold data is unknown, since no leader has
+	// reported all of it.
+	SilentGroups  uint32 `protobuf:"varint,9,opt,name=silent_groups,json=silentGroups,proto3" json:"silent_groups,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2379,10 +2397,39 @@ func (x *TierResponse) GetCheck() *TierCheck {
 	return nil
 }
 
+func (x *TierResponse) GetParents() []*Volume {
+	if x != nil {
+		return x.Parents
+	}
+	return nil
+}
+
+func (x *TierResponse) GetTrash() []*Volume {
+	if x != nil {
+		return x.Trash
+	}
+	return nil
+}
+
+func (x *TierResponse) GetUnlistedColdBytes() int64 {
+	if x != nil {
+		return x.UnlistedColdBytes
+	}
+	return 0
+}
+
+func (x *TierResponse) GetSilentGroups() uint32 {
+	if x != nil {
+		return x.SilentGroups
+	}
+	return 0
+}
+
 // TierCheck shows how far a check of the object store is, and what it has found so far.
 type TierCheck struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The number of groups, and how many of them have not been compared yet.
+	// The number of groups, and how many of them have not been compared yet. left is at least 1 until
+	// the store's folders have been listed, too.
 	Groups uint32 `protobuf:"varint,1,opt,name=groups,proto3" json:"groups,omitempty"`
 	Left   uint32 `protobuf:"varint,2,opt,name=left,proto3" json:"left,omitempty"`
 	// The number of names in the store.
@@ -2523,7 +2570,9 @@ type TierRange struct {
 	// The object's path below the store's URL and the cluster's id.
 	Object string `protobuf:"bytes,4,opt,name=object,proto3" json:"object,omitempty"`
 	// The object exists, but holds other bytes.
-	Damaged       bool `protobuf:"varint,5,opt,name=damaged,proto3" json:"damaged,omitempty"`
+	Damaged bool `protobuf:"varint,5,opt,name=damaged,proto3" json:"damaged,omitempty"`
+	// Clones that may read the range, too.
+	Clones        []string `protobuf:"bytes,6,rep,name=clones,proto3" json:"clones,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2591,6 +2640,13 @@ func (x *TierRange) GetDamaged() bool {
 		return x.Damaged
 	}
 	return false
+}
+
+func (x *TierRange) GetClones() []string {
+	if x != nil {
+		return x.Clones
+	}
+	return nil
 }
 
 // CacheStats shows what the caches of a gateway hold, and what they have done since its start.
@@ -3083,7 +3139,9 @@ type WarmCacheResponse struct {
 	Next      int64 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`
 	SizeBytes int64 `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// How much data the cache can hold.
-	RoomBytes     int64 `protobuf:"varint,4,opt,name=room_bytes,json=roomBytes,proto3" json:"room_bytes,omitempty"`
+	RoomBytes int64 `protobuf:"varint,4,opt,name=room_bytes,json=roomBytes,proto3" json:"room_bytes,omitempty"`
+	// The id of the volume or snapshot. Later requests give it in place of the name.
+	Id            string `protobuf:"bytes,5,opt,name=id,proto3" json:"id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3144,6 +3202,13 @@ func (x *WarmCacheResponse) GetRoomBytes() int64 {
 		return x.RoomBytes
 	}
 	return 0
+}
+
+func (x *WarmCacheResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
 }
 
 // Repair is a replica that replaces another one, or that is being filled because it fell behind the
@@ -3443,6 +3508,9 @@ type StatusResponse struct {
 	// latter is absent if unknown.
 	TrashVolumes uint32 `protobuf:"varint,15,opt,name=trash_volumes,json=trashVolumes,proto3" json:"trash_volumes,omitempty"`
 	TrashBytes   *int64 `protobuf:"varint,16,opt,name=trash_bytes,json=trashBytes,proto3,oneof" json:"trash_bytes,omitempty"`
+	// The data in the object store, including that of the trash and of deleted volumes. Absent if
+	// unknown.
+	ColdBytes *int64 `protobuf:"varint,70,opt,name=cold_bytes,json=coldBytes,proto3,oneof" json:"cold_bytes,omitempty"`
 	// Absent if nothing is drained or added.
 	Backlog *Backlog `protobuf:"bytes,20,opt,name=backlog,proto3" json:"backlog,omitempty"`
 	// The groups that degraded_groups and stuck_groups count, ascending. Older builds leave them out.
@@ -3592,6 +3660,13 @@ func (x *StatusResponse) GetTrashVolumes() uint32 {
 func (x *StatusResponse) GetTrashBytes() int64 {
 	if x != nil && x.TrashBytes != nil {
 		return *x.TrashBytes
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetColdBytes() int64 {
+	if x != nil && x.ColdBytes != nil {
+		return *x.ColdBytes
 	}
 	return 0
 }
@@ -4731,18 +4806,23 @@ const file_admin_proto_rawDesc = "" +
 	"fetch_rate\x18\r \x01(\x04R\tfetchRate\x12#\n" +
 	"\rspare_objects\x18\x0e \x01(\x04R\fspareObjects\x12\x1f\n" +
 	"\vspare_bytes\x18\x0f \x01(\x04R\n" +
-	"spareBytes\"Q\n" +
+	"spareBytes\"n\n" +
 	"\vTierRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x14\n" +
 	"\x05order\x18\x02 \x01(\x04R\x05order\x12\x14\n" +
-	"\x05check\x18\x03 \x01(\bR\x05check\"\x84\x02\n" +
+	"\x05check\x18\x03 \x01(\bR\x05check\x12\x1b\n" +
+	"\tvolume_id\x18\x04 \x01(\tR\bvolumeId\"\xb7\x03\n" +
 	"\fTierResponse\x12/\n" +
 	"\avolumes\x18\x01 \x03(\v2\x15.firn.admin.v1.VolumeR\avolumes\x12)\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x13.firn.admin.v1.NodeR\x05nodes\x122\n" +
 	"\bproblems\x18\x03 \x03(\v2\x16.firn.admin.v1.ProblemR\bproblems\x12$\n" +
 	"\vleft_chunks\x18\x04 \x01(\x04H\x00R\n" +
 	"leftChunks\x88\x01\x01\x12.\n" +
-	"\x05check\x18\x05 \x01(\v2\x18.firn.admin.v1.TierCheckR\x05checkB\x0e\n" +
+	"\x05check\x18\x05 \x01(\v2\x18.firn.admin.v1.TierCheckR\x05check\x12/\n" +
+	"\aparents\x18\x06 \x03(\v2\x15.firn.admin.v1.VolumeR\aparents\x12+\n" +
+	"\x05trash\x18\a \x03(\v2\x15.firn.admin.v1.VolumeR\x05trash\x12.\n" +
+	"\x13unlisted_cold_bytes\x18\b \x01(\x03R\x11unlistedColdBytes\x12#\n" +
+	"\rsilent_groups\x18\t \x01(\rR\fsilentGroupsB\x0e\n" +
 	"\f_left_chunks\"\xb6\x02\n" +
 	"\tTierCheck\x12\x16\n" +
 	"\x06groups\x18\x01 \x01(\rR\x06groups\x12\x12\n" +
@@ -4756,13 +4836,14 @@ const file_admin_proto_rawDesc = "" +
 	"\x04lost\x18\t \x03(\v2\x18.firn.admin.v1.TierRangeR\x04lost\x12\x1b\n" +
 	"\tlost_more\x18\n" +
 	" \x01(\x04R\blostMore\x12\x18\n" +
-	"\aproblem\x18\v \x01(\tR\aproblem\"\x83\x01\n" +
+	"\aproblem\x18\v \x01(\tR\aproblem\"\x9b\x01\n" +
 	"\tTierRange\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12\x14\n" +
 	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12\x16\n" +
 	"\x06object\x18\x04 \x01(\tR\x06object\x12\x18\n" +
-	"\adamaged\x18\x05 \x01(\bR\adamaged\"\xd0\x04\n" +
+	"\adamaged\x18\x05 \x01(\bR\adamaged\x12\x16\n" +
+	"\x06clones\x18\x06 \x03(\tR\x06clones\"\xd0\x04\n" +
 	"\n" +
 	"CacheStats\x12!\n" +
 	"\fmemory_bytes\x18\x01 \x01(\x03R\vmemoryBytes\x12\x1d\n" +
@@ -4801,14 +4882,15 @@ const file_admin_proto_rawDesc = "" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x03R\x04from\x12\x1d\n" +
 	"\n" +
-	"most_bytes\x18\x03 \x01(\x03R\tmostBytes\"\x88\x01\n" +
+	"most_bytes\x18\x03 \x01(\x03R\tmostBytes\"\x98\x01\n" +
 	"\x11WarmCacheResponse\x12!\n" +
 	"\fwarmed_bytes\x18\x01 \x01(\x03R\vwarmedBytes\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\x03R\x04next\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\x1d\n" +
 	"\n" +
-	"room_bytes\x18\x04 \x01(\x03R\troomBytes\"\x8c\x03\n" +
+	"room_bytes\x18\x04 \x01(\x03R\troomBytes\x12\x0e\n" +
+	"\x02id\x18\x05 \x01(\tR\x02id\"\x8c\x03\n" +
 	"\x06Repair\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\x04R\x05group\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x12\n" +
@@ -4830,7 +4912,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x10ListNodesRequest\">\n" +
 	"\x11ListNodesResponse\x12)\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x13.firn.admin.v1.NodeR\x05nodes\"\x0f\n" +
-	"\rStatusRequest\"\xc3\x06\n" +
+	"\rStatusRequest\"\xf6\x06\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -4850,12 +4932,15 @@ const file_admin_proto_rawDesc = "" +
 	"\x05cache\x18\x0e \x01(\v2\x19.firn.admin.v1.CacheStatsR\x05cache\x12#\n" +
 	"\rtrash_volumes\x18\x0f \x01(\rR\ftrashVolumes\x12$\n" +
 	"\vtrash_bytes\x18\x10 \x01(\x03H\x00R\n" +
-	"trashBytes\x88\x01\x01\x120\n" +
+	"trashBytes\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"cold_bytes\x18F \x01(\x03H\x01R\tcoldBytes\x88\x01\x01\x120\n" +
 	"\abacklog\x18\x14 \x01(\v2\x16.firn.admin.v1.BacklogR\abacklog\x12,\n" +
 	"\x12degraded_group_ids\x18# \x03(\x04R\x10degradedGroupIds\x12&\n" +
 	"\x0fstuck_group_ids\x18$ \x03(\x04R\rstuckGroupIds\x12<\n" +
 	"\ffile_systems\x18< \x03(\v2\x19.firn.admin.v1.FileSystemR\vfileSystemsB\x0e\n" +
-	"\f_trash_bytes\"\x8a\x01\n" +
+	"\f_trash_bytesB\r\n" +
+	"\v_cold_bytes\"\x8a\x01\n" +
 	"\n" +
 	"FileSystem\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -5051,80 +5136,82 @@ var file_admin_proto_depIdxs = []int32{
 	21, // 7: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
 	50, // 8: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
 	31, // 9: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
-	32, // 10: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
-	33, // 11: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
-	34, // 12: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
-	21, // 13: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
-	21, // 14: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
-	1,  // 15: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
-	50, // 16: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
-	41, // 17: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
-	49, // 18: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
-	33, // 19: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
-	48, // 20: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
-	46, // 21: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
-	47, // 22: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
-	50, // 23: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
-	55, // 24: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
-	57, // 25: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
-	56, // 26: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
-	57, // 27: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
-	57, // 28: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
-	3,  // 29: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
-	5,  // 30: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
-	7,  // 31: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
-	8,  // 32: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
-	8,  // 33: firn.admin.v1.Admin.PlanVolume:input_type -> firn.admin.v1.SetVolumeRequest
-	10, // 34: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
-	11, // 35: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
-	12, // 36: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
-	14, // 37: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
-	18, // 38: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
-	16, // 39: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
-	17, // 40: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
-	42, // 41: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
-	22, // 42: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
-	24, // 43: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
-	26, // 44: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
-	44, // 45: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
-	51, // 46: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
-	53, // 47: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
-	29, // 48: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
-	29, // 49: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
-	29, // 50: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
-	35, // 51: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
-	37, // 52: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
-	39, // 53: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
-	1,  // 54: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
-	6,  // 55: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
-	1,  // 56: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
-	1,  // 57: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
-	9,  // 58: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
-	1,  // 59: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
-	1,  // 60: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
-	13, // 61: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
-	15, // 62: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
-	19, // 63: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
-	1,  // 64: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
-	1,  // 65: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
-	43, // 66: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
-	23, // 67: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
-	25, // 68: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
-	27, // 69: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
-	45, // 70: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
-	52, // 71: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
-	54, // 72: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
-	30, // 73: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
-	30, // 74: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
-	30, // 75: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
-	36, // 76: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
-	38, // 77: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
-	40, // 78: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
-	54, // [54:79] is the sub-list for method output_type
-	29, // [29:54] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	1,  // 10: firn.admin.v1.TierResponse.parents:type_name -> firn.admin.v1.Volume
+	1,  // 11: firn.admin.v1.TierResponse.trash:type_name -> firn.admin.v1.Volume
+	32, // 12: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
+	33, // 13: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
+	34, // 14: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
+	21, // 15: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
+	21, // 16: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
+	1,  // 17: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
+	50, // 18: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
+	41, // 19: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
+	49, // 20: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
+	33, // 21: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
+	48, // 22: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
+	46, // 23: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
+	47, // 24: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
+	50, // 25: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
+	55, // 26: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
+	57, // 27: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
+	56, // 28: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
+	57, // 29: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
+	57, // 30: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
+	3,  // 31: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
+	5,  // 32: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
+	7,  // 33: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
+	8,  // 34: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	8,  // 35: firn.admin.v1.Admin.PlanVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	10, // 36: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
+	11, // 37: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
+	12, // 38: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
+	14, // 39: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
+	18, // 40: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
+	16, // 41: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
+	17, // 42: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
+	42, // 43: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
+	22, // 44: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
+	24, // 45: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
+	26, // 46: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
+	44, // 47: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
+	51, // 48: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
+	53, // 49: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
+	29, // 50: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
+	29, // 51: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
+	29, // 52: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
+	35, // 53: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
+	37, // 54: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
+	39, // 55: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
+	1,  // 56: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
+	6,  // 57: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
+	1,  // 58: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
+	1,  // 59: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
+	9,  // 60: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
+	1,  // 61: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
+	1,  // 62: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
+	13, // 63: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
+	15, // 64: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
+	19, // 65: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
+	1,  // 66: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
+	1,  // 67: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
+	43, // 68: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
+	23, // 69: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
+	25, // 70: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
+	27, // 71: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
+	45, // 72: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
+	52, // 73: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
+	54, // 74: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
+	30, // 75: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
+	30, // 76: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
+	30, // 77: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
+	36, // 78: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
+	38, // 79: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
+	40, // 80: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
+	56, // [56:81] is the sub-list for method output_type
+	31, // [31:56] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }

@@ -32,6 +32,15 @@ func HotAndCold(volumes []*Volume) (hot, cold int64) {
 	return hot, cold
 }
 
+// Totals returns the data on the disks and in the object store, with the trash and deleted volumes. known is
+// false if the cold data of some group is not counted.
+func (t *TierResponse) Totals() (hot, cold int64, known bool) {
+	all := slices.Concat(t.Volumes, t.Trash)
+	hot, cold = HotAndCold(all)
+	return hot, cold + t.UnlistedColdBytes, t.SilentGroups == 0 &&
+		!slices.ContainsFunc(all, func(v *Volume) bool { return len(v.Groups) > 0 && v.ColdBytes == nil })
+}
+
 // FillPercent is how full the disk is, or 0 if that is unknown.
 func (d *Disk) FillPercent() float64 {
 	if d.RoomBytes <= 0 {

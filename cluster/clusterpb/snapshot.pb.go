@@ -660,12 +660,14 @@ func (x *CreateSnapshotRequest) GetExpendable() bool {
 }
 
 type CreateSnapshotsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Names         []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"` // full names
-	PassedOn      bool                   `protobuf:"varint,2,opt,name=passed_on,json=passedOn,proto3" json:"passed_on,omitempty"`
-	Due           int64                  `protobuf:"varint,9,opt,name=due,proto3" json:"due,omitempty"`                // as in CreateSnapshotRequest
-	Store         string                 `protobuf:"bytes,70,opt,name=store,proto3" json:"store,omitempty"`            // as in CreateSnapshotRequest
-	Expendable    bool                   `protobuf:"varint,50,opt,name=expendable,proto3" json:"expendable,omitempty"` // as in Snapshot
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Names    []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"` // full names
+	PassedOn bool                   `protobuf:"varint,2,opt,name=passed_on,json=passedOn,proto3" json:"passed_on,omitempty"`
+	Due      int64                  `protobuf:"varint,9,opt,name=due,proto3" json:"due,omitempty"`     // as in CreateSnapshotRequest
+	Store    string                 `protobuf:"bytes,70,opt,name=store,proto3" json:"store,omitempty"` // as in CreateSnapshotRequest
+	// volume_ids, if set, has the volume of each name, which is then not looked up.
+	VolumeIds     []string `protobuf:"bytes,3,rep,name=volume_ids,json=volumeIds,proto3" json:"volume_ids,omitempty"`
+	Expendable    bool     `protobuf:"varint,50,opt,name=expendable,proto3" json:"expendable,omitempty"` // as in Snapshot
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -726,6 +728,13 @@ func (x *CreateSnapshotsRequest) GetStore() string {
 		return x.Store
 	}
 	return ""
+}
+
+func (x *CreateSnapshotsRequest) GetVolumeIds() []string {
+	if x != nil {
+		return x.VolumeIds
+	}
+	return nil
 }
 
 func (x *CreateSnapshotsRequest) GetExpendable() bool {
@@ -1148,6 +1157,7 @@ func (x *SetScheduleRequest) GetSchedule() string {
 
 type SetScheduleResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Problem       string                 `protobuf:"bytes,1,opt,name=problem,proto3" json:"problem,omitempty"` // why the first snapshots could not be taken, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1182,10 +1192,20 @@ func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
 	return file_snapshot_proto_rawDescGZIP(), []int{17}
 }
 
+func (x *SetScheduleResponse) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
 type CloseSnapshotsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Ids           []string               `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
-	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Ids   []string               `protobuf:"bytes,1,rep,name=ids,proto3" json:"ids,omitempty"`
+	Force bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`
+	// hold, if not 0, makes new clients of the snapshots wait while the caller removes them. That
+	// ends with a request that has the same hold and no ids, or after 10 seconds.
+	Hold          uint64 `protobuf:"varint,3,opt,name=hold,proto3" json:"hold,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1234,6 +1254,13 @@ func (x *CloseSnapshotsRequest) GetForce() bool {
 	return false
 }
 
+func (x *CloseSnapshotsRequest) GetHold() uint64 {
+	if x != nil {
+		return x.Hold
+	}
+	return 0
+}
+
 type CloseSnapshotsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -1271,10 +1298,13 @@ func (*CloseSnapshotsResponse) Descriptor() ([]byte, []int) {
 }
 
 type DiffSnapshotsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Older         string                 `protobuf:"bytes,1,opt,name=older,proto3" json:"older,omitempty"` // full names
-	Newer         string                 `protobuf:"bytes,2,opt,name=newer,proto3" json:"newer,omitempty"`
-	From          int64                  `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"` // the offset in bytes at which to begin
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Older string                 `protobuf:"bytes,1,opt,name=older,proto3" json:"older,omitempty"` // full names
+	Newer string                 `protobuf:"bytes,2,opt,name=newer,proto3" json:"newer,omitempty"`
+	From  int64                  `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"` // the offset in bytes at which to begin
+	// The ids from the first answer. If they are set, the names are not looked up again.
+	OlderId       string `protobuf:"bytes,4,opt,name=older_id,json=olderId,proto3" json:"older_id,omitempty"`
+	NewerId       string `protobuf:"bytes,5,opt,name=newer_id,json=newerId,proto3" json:"newer_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1328,6 +1358,20 @@ func (x *DiffSnapshotsRequest) GetFrom() int64 {
 		return x.From
 	}
 	return 0
+}
+
+func (x *DiffSnapshotsRequest) GetOlderId() string {
+	if x != nil {
+		return x.OlderId
+	}
+	return ""
+}
+
+func (x *DiffSnapshotsRequest) GetNewerId() string {
+	if x != nil {
+		return x.NewerId
+	}
+	return ""
 }
 
 type DiffSnapshotsResponse struct {
@@ -1513,12 +1557,14 @@ const file_snapshot_proto_rawDesc = "" +
 	"\x05store\x18F \x01(\tR\x05store\x12\x1e\n" +
 	"\n" +
 	"expendable\x182 \x01(\bR\n" +
-	"expendable\"\x93\x01\n" +
+	"expendable\"\xb2\x01\n" +
 	"\x16CreateSnapshotsRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x1b\n" +
 	"\tpassed_on\x18\x02 \x01(\bR\bpassedOn\x12\x10\n" +
 	"\x03due\x18\t \x01(\x03R\x03due\x12\x14\n" +
-	"\x05store\x18F \x01(\tR\x05store\x12\x1e\n" +
+	"\x05store\x18F \x01(\tR\x05store\x12\x1d\n" +
+	"\n" +
+	"volume_ids\x18\x03 \x03(\tR\tvolumeIds\x12\x1e\n" +
 	"\n" +
 	"expendable\x182 \x01(\bR\n" +
 	"expendable\"\xbc\x01\n" +
@@ -1552,16 +1598,20 @@ const file_snapshot_proto_rawDesc = "" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"H\n" +
 	"\x12SetScheduleRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1a\n" +
-	"\bschedule\x18\x02 \x01(\tR\bschedule\"\x15\n" +
-	"\x13SetScheduleResponse\"?\n" +
+	"\bschedule\x18\x02 \x01(\tR\bschedule\"/\n" +
+	"\x13SetScheduleResponse\x12\x18\n" +
+	"\aproblem\x18\x01 \x01(\tR\aproblem\"S\n" +
 	"\x15CloseSnapshotsRequest\x12\x10\n" +
 	"\x03ids\x18\x01 \x03(\tR\x03ids\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"\x18\n" +
-	"\x16CloseSnapshotsResponse\"V\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\x12\x12\n" +
+	"\x04hold\x18\x03 \x01(\x04R\x04hold\"\x18\n" +
+	"\x16CloseSnapshotsResponse\"\x8c\x01\n" +
 	"\x14DiffSnapshotsRequest\x12\x14\n" +
 	"\x05older\x18\x01 \x01(\tR\x05older\x12\x14\n" +
 	"\x05newer\x18\x02 \x01(\tR\x05newer\x12\x12\n" +
-	"\x04from\x18\x03 \x01(\x03R\x04from\"\xc9\x01\n" +
+	"\x04from\x18\x03 \x01(\x03R\x04from\x12\x19\n" +
+	"\bolder_id\x18\x04 \x01(\tR\aolderId\x12\x19\n" +
+	"\bnewer_id\x18\x05 \x01(\tR\anewerId\"\xc9\x01\n" +
 	"\x15DiffSnapshotsResponse\x120\n" +
 	"\x05older\x18\x01 \x01(\v2\x1a.firn.snapshot.v1.SnapshotR\x05older\x120\n" +
 	"\x05newer\x18\x02 \x01(\v2\x1a.firn.snapshot.v1.SnapshotR\x05newer\x128\n" +

@@ -40,7 +40,7 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Errors carry a gRPC status with an ErrorKind among its details. The full name of a snapshot is
-// VOLUME@NAME.
+// VOLUME@NAME. To take, list, compare, schedule or remove snapshots, VOLUME may be a UUID.
 type SnapshotsClient interface {
 	// CreateSnapshot returns when the snapshot can be read. Any gateway can be asked; it passes the
 	// request on to the one that has the volume.
@@ -216,7 +216,7 @@ func (c *snapshotsClient) CloseSnapshots(ctx context.Context, in *CloseSnapshots
 // for forward compatibility.
 //
 // Errors carry a gRPC status with an ErrorKind among its details. The full name of a snapshot is
-// VOLUME@NAME.
+// VOLUME@NAME. To take, list, compare, schedule or remove snapshots, VOLUME may be a UUID.
 type SnapshotsServer interface {
 	// CreateSnapshot returns when the snapshot can be read. Any gateway can be asked; it passes the
 	// request on to the one that has the volume.

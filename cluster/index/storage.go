@@ -35,6 +35,8 @@ type Storage struct {
 	// Older lists the blocks on this disk that only snapshots see. It has one entry per view, in ascending
 	// order of generation.
 	Older []Older
+	// Held divides the same blocks by the views that see them.
+	Held []Held
 	// Changed is the version at which the chunk last changed in any way. No object has become unused after
 	// that version, unless the volume has dropped views (see HasDropped).
 	Changed block.Version
@@ -63,6 +65,12 @@ type Older struct {
 	// Growing means that there is no newer snapshot, so writes to the volume can still add blocks to the set.
 	Growing bool
 	cells   [block.BlocksPerChunk / cellBlocks]uint16
+}
+
+// Held is a number of blocks that only the views from First to Last see.
+type Held struct {
+	First, Last block.Generation
+	Blocks      int
 }
 
 // Has reports whether b is in the set.
@@ -149,6 +157,7 @@ func (s *Storage) addOlder(m *merger, base uint16) {
 				o := s.older(s.keep.last(above[b]))
 				o.cells[base/cellBlocks] |= 1 << b
 				o.Blocks, o.Written = o.Blocks+1, max(o.Written, k.written)
+				s.hold(k.gen, o.View)
 			}
 		}
 		for all := k.cover; all != 0; all &= all - 1 {
@@ -156,6 +165,15 @@ func (s *Storage) addOlder(m *merger, base uint16) {
 		}
 		covered |= k.cover
 	}
+}
+
+// hold adds a block to s.Held.
+func (s *Storage) hold(first, last block.Generation) {
+	i := slices.IndexFunc(s.Held, func(h Held) bool { return h.First == first && h.Last == last })
+	if i < 0 {
+		i, s.Held = len(s.Held), append(s.Held, Held{First: first, Last: last})
+	}
+	s.Held[i].Blocks++
 }
 
 // older returns the entry of s.Older for view g, and adds it if necessary.

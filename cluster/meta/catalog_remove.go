@@ -20,6 +20,7 @@ type TrashMeta struct {
 	Name string `json:"name"`
 	// Hours is how many more hours the volume is kept. The coordinator counts them down, so that a
 	// wrong system clock cannot delete a volume early.
+	// At 0, the volume waits for a gateway to delete it (see AgeTrash).
 	Hours int `json:"hours"`
 }
 
@@ -169,18 +170,16 @@ func ListTrash(ctx context.Context, s Store) ([]VolumeMeta, error) {
 	return Trashed(all), nil
 }
 
-// DeleteOldestTrash deletes the volume that has been in the trash the longest, and returns it. It skips
-// volumes that have clones, or that have an owner after a restore of the store. It fails with NotFound if no
-// volume can be deleted.
-func DeleteOldestTrash(ctx context.Context, s Store) (VolumeMeta, error) {
+// OldestTrash returns the volumes in the trash, in the order of their removal. No date plays a part in it.
+func OldestTrash(ctx context.Context, s Store) ([]VolumeMeta, error) {
 	all, err := ListTrash(ctx, s)
 	if err != nil {
-		return VolumeMeta{}, err
+		return nil, err
 	}
 	// Volumes that were removed within one hour have the same time left. Each got a new name key at its removal.
 	names, _, err := s.List(ctx, NamesPrefix)
 	if err != nil {
-		return VolumeMeta{}, err
+		return nil, err
 	}
 	named := make(map[string]Revision, len(names))
 	for _, kv := range names {
@@ -190,23 +189,18 @@ func DeleteOldestTrash(ctx context.Context, s Store) (VolumeMeta, error) {
 		return cmp.Or(cmp.Compare(a.Trash.Hours, b.Trash.Hours),
 			cmp.Compare(named[NameKey(a.Name)], named[NameKey(b.Name)]))
 	})
-	for _, v := range all {
-		gone, err := DeleteVolumeAs(ctx, s, v.Name, v.ID)
-		if !errors.Is(err, block.Busy) && !errors.Is(err, block.NotFound) {
-			return gone, err
-		}
-	}
-	return VolumeMeta{}, block.Errorf(block.NotFound, "the trash has no volume that can be deleted")
+	return all, nil
 }
 
-// EmptyTrash deletes the chosen volumes in the trash, clones before their parents. It skips volumes that are in use
-// or have clones that are not deleted with them, and then returns an error of kind Busy that gives the reasons.
-func EmptyTrash(ctx context.Context, s Store, chosen []VolumeMeta) error {
+// EmptyTrash calls remove, which is like DeleteVolumeAs, for the chosen volumes in the trash, clones before their
+// parents. It skips volumes that are in use or have clones that are not deleted with them, and then returns an
+// error of kind Busy that gives the reasons.
+func EmptyTrash(chosen []VolumeMeta, remove func(VolumeMeta) error) error {
 	for left := chosen; ; {
 		var stay []VolumeMeta
 		var why []string
 		for _, v := range left {
-			_, err := DeleteVolumeAs(ctx, s, v.Name, v.ID)
+			err := remove(v)
 			switch {
 			case errors.Is(err, block.Busy):
 				stay, why = append(stay, v), append(why, err.Error())
@@ -328,7 +322,8 @@ func Trashed(volumes []VolumeMeta) (out []VolumeMeta) {
 }
 
 // AgeTrash subtracts hours from a volume's remaining time in the trash. A volume without time left is
-// marked for deletion. It is no error if the volume is not in the trash, or has an owner.
+// marked for deletion, unless it has snapshots: only gateways know whether those have clients, so one of
+// them deletes it (O1). It is no error if the volume is not in the trash, or has an owner.
 func AgeTrash(ctx context.Context, s Store, g Guard, id block.VolumeID, hours int) error {
 	return attempt(ctx, "delete a volume in the trash", func() (bool, error) {
 		v, kv, err := readVolume(ctx, s, id)
@@ -338,9 +333,13 @@ func AgeTrash(ctx context.Context, s Store, g Guard, id block.VolumeID, hours in
 		if err != nil {
 			return false, err
 		}
+		snapshots, err := GetSnapshots(ctx, s, id)
+		if err != nil {
+			return false, err
+		}
 		t := Txn{If: append(g.Conds(), Unchanged(kv)), Else: []Op{Read(ElectionKey)}}
-		if v.Trash.Hours > hours {
-			v.Trash = &TrashMeta{Name: v.Trash.Name, Hours: v.Trash.Hours - hours}
+		if v.Trash.Hours > hours || len(snapshots.Readable()) > 0 {
+			v.Trash = &TrashMeta{Name: v.Trash.Name, Hours: max(0, v.Trash.Hours-hours)}
 		} else {
 			uses, err := unused(ctx, s, v)
 			if err == nil {

@@ -59,9 +59,9 @@ type Snapshot struct {
 	Due int64 `json:"due,omitempty"`
 	// Store is the URL of the store for whose backup the snapshot was taken. Older builds drop it.
 	Store string `json:"store,omitempty"`
-	// Epoch is the epoch of the attachment that took a scheduled snapshot, once that attachment has ended
-	// without changing the volume (see MarkIdle). While the volume still has this epoch and no owner,
-	// nothing was written since the snapshot. In all other cases Epoch is 0.
+	// Epoch is that of the last attachment that has ended with the volume unchanged since this scheduled
+	// snapshot (see MarkIdle), or 0. While the volume still has this epoch and no owner, nothing was written
+	// since the snapshot.
 	Epoch block.Epoch `json:"epoch,omitempty"`
 	// Cloned counts all clones ever made from the snapshot, so that each new clone changes the stored value.
 	Cloned uint64 `json:"cloned,omitempty"`
@@ -90,6 +90,8 @@ type SnapshotsMeta struct {
 	Snapshots []Snapshot     `json:"snapshots"` // ascending by generation
 	// Schedule says which snapshots are taken regularly.
 	Schedule Schedule `json:"schedule,omitempty"`
+	// Tended only serves warnings, so it does no harm that older builds drop it.
+	Tended Tending `json:"tended,omitzero"`
 }
 
 // SnapshotsKey returns the key of a volume's SnapshotsMeta.
@@ -141,6 +143,11 @@ func (s *SnapshotsMeta) Find(name string) (Snapshot, bool) {
 func (s *SnapshotsMeta) Listed() []Snapshot {
 	retained := func(one Snapshot) bool { return one.State == SnapshotRetained }
 	return slices.DeleteFunc(slices.Clone(s.Snapshots), retained)
+}
+
+// Readable returns the snapshots that clients can open.
+func (s *SnapshotsMeta) Readable() []Snapshot {
+	return slices.DeleteFunc(slices.Clone(s.Snapshots), func(one Snapshot) bool { return one.State != SnapshotReady })
 }
 
 // put returns the operation that stores s.

@@ -237,7 +237,7 @@ func TestACloneThatComesBackKeepsItsParentsVolume(t *testing.T) {
 	}
 	other, err := meta.TrashVolume(ctx, f.s, "other", f.ready("other").ID)
 	f.ok(err)
-	f.want(meta.EmptyTrash(ctx, f.s, []meta.VolumeMeta{back, other}), block.Busy, "deleted 1 of 2")
+	f.want(f.emptyTrash(back, other), block.Busy, "deleted 1 of 2")
 	_, err = meta.FindTrash(ctx, f.s, "other")
 	f.want(err, block.NotFound, "other")
 
@@ -245,7 +245,7 @@ func TestACloneThatComesBackKeepsItsParentsVolume(t *testing.T) {
 	f.ok(err)
 	c, err = meta.TrashVolume(ctx, f.s, "test", c.ID)
 	f.ok(err)
-	f.ok(meta.EmptyTrash(ctx, f.s, []meta.VolumeMeta{back, c}))
+	f.ok(f.emptyTrash(back, c))
 	if left, err := meta.ListTrash(ctx, f.s); err != nil || len(left) > 0 {
 		t.Fatal(left, err)
 	}

@@ -92,40 +92,87 @@ func (s *SnapshotsMeta) taken(plan string) (out []Snapshot) {
 	return out
 }
 
-// Due returns the snapshots that are due under the schedule of v. The argument owned is true if a gateway
-// owns the volume. No snapshot is due if the volume has no owner and nothing was written since the newest
-// snapshot: identical snapshots of an idle volume would push out older ones with different content.
-func (s *SnapshotsMeta) Due(v VolumeMeta, owned bool, now time.Time) (out []Snapshot) {
-	now = now.UTC()
-	// A newest snapshot in state SnapshotTaking does not count. Its gateway died, and the volume must be
-	// attached again to finish it.
-	if n := len(s.Snapshots); n > 0 && !owned && s.Snapshots[n-1].Epoch == v.Epoch &&
-		s.Snapshots[n-1].State != SnapshotTaking {
-		return nil
+// Tending is what became of a schedule lately. Times are in seconds since 1970.
+type Tending struct {
+	// Since is when the schedule was set. It is 0 if an older build did that.
+	Since int64 `json:"since,omitempty"`
+	// Idle is when the volume's owner last found that nothing has changed since a scheduled snapshot.
+	Idle int64 `json:"idle,omitempty"`
+	// Failure is why the last attempt to take a snapshot has failed, or empty.
+	Failure string `json:"failure,omitempty"`
+}
+
+// idle reports whether a volume without an owner is unchanged since a scheduled snapshot.
+func (s *SnapshotsMeta) idle(v VolumeMeta) bool {
+	// If the newest snapshot is in state SnapshotTaking, its gateway died, and the volume must be attached
+	// again to finish it.
+	if n := len(s.Snapshots); n > 0 && s.Snapshots[n-1].State == SnapshotTaking {
+		return false
 	}
+	return slices.ContainsFunc(s.Snapshots, func(one Snapshot) bool {
+		return one.State == SnapshotReady && one.Epoch != 0 && one.Epoch == v.Epoch
+	})
+}
+
+// Due returns the snapshots that are due under the schedule of v. The argument owned is true if a gateway
+// owns the volume. If it has no owner and nothing was written since a scheduled snapshot, only Firsts are
+// due: identical snapshots of an idle volume would push out older ones with different content.
+func (s *SnapshotsMeta) Due(v VolumeMeta, owned bool, now time.Time) (out []Snapshot) {
 	for _, plan := range s.Schedule {
 		for _, p := range periods {
 			if p.every != plan.Every {
 				continue
 			}
-			name := p.every + "-" + p.name(now)
-			taken := s.taken(p.every)
-			if n := len(taken); n > 0 && taken[n-1].Name == name {
-				continue
+			if name := s.nextName(v, p.every, p.every+"-"+p.name(now.UTC())); name != "" {
+				out = append(out, Snapshot{Name: name, Plan: p.every, Created: now.Unix()})
 			}
-			out = append(out, Snapshot{Name: name, Plan: p.every, Created: now.Unix()})
 		}
+	}
+	if !owned && s.idle(v) {
+		return s.Firsts(out)
 	}
 	return out
 }
 
-// MarkIdle records that the attachment that took a snapshot, under that epoch, has ended without changing the
-// volume. No further snapshot is then due until the volume is attached again.
-func MarkIdle(ctx context.Context, s Store, volume, id block.VolumeID, epoch block.Epoch) error {
-	return changeSnapshot(ctx, s, nil, volume, id, func(one *Snapshot) bool {
-		one.Epoch = epoch
-		return true
-	})
+// Firsts returns those of the due snapshots whose plan has none yet.
+func (s *SnapshotsMeta) Firsts(due []Snapshot) []Snapshot {
+	return slices.DeleteFunc(slices.Clone(due), func(one Snapshot) bool { return len(s.taken(one.Plan)) > 0 })
+}
+
+// nextName returns the name of a plan's snapshot for a period, or "" if the period has one. Dates only name
+// snapshots; which one is the newest follows from the generations (O4).
+func (s *SnapshotsMeta) nextName(v VolumeMeta, plan, period string) string {
+	of := func(one Snapshot) bool { return one.Name == period || strings.HasPrefix(one.Name, period+".") }
+	taken := s.taken(plan)
+	n := len(taken)
+	// The second case is a clock that is back from the future. One that keeps jumping must not use up the plan.
+	if n > 0 && of(taken[n-1]) || n > 1 && of(taken[n-2]) && taken[n-2].Created < taken[n-1].Created {
+		return ""
+	}
+	switch other, there := s.Find(period); {
+	case !there || other.State != SnapshotReady:
+		return period
+	case other.Plan == "": // a user's snapshot of that name counts as the scheduled one
+		return ""
+	}
+	return fmt.Sprintf("%s.%d", period, v.Generation) // a wrong clock has used the name
+}
+
+// MarkIdle records that an attachment has ended under that epoch, with the volume as the newest scheduled
+// snapshot for which unchanged is true shows it. No further snapshot is then due until the volume is attached
+// again. If there is no such snapshot, MarkIdle does nothing.
+func MarkIdle(ctx context.Context, s Store, volume block.VolumeID, epoch block.Epoch,
+	unchanged func(Snapshot) bool) error {
+	all, err := GetSnapshots(ctx, s, volume)
+	for _, one := range slices.Backward(all.Snapshots) {
+		if one.State == SnapshotReady && unchanged(one) {
+			return changeSnapshot(ctx, s, nil, volume, one.ID, func(one *Snapshot) bool {
+				one.Epoch = epoch
+				return true
+			})
+		}
+	}
+	return err
 }
 
 // Surplus returns the scheduled snapshots that exceed their plan's Keep. If a plan is removed from the
@@ -138,18 +185,35 @@ func (s *SnapshotsMeta) Surplus() (out []Snapshot) {
 	return out
 }
 
+// firstWithin is how soon after SetSchedule the first snapshots must be there.
+const firstWithin = 2 * time.Minute
+
 // Overdue returns the plan whose next snapshot is more than one period late, and how late it is. plan
-// is empty if there is none.
+// is empty if there is none. A plan that has never taken one is overdue, too (O3), with a late of 0. So is one
+// that fails while its newest snapshot is dated in the future.
 func (s *SnapshotsMeta) Overdue(v VolumeMeta, owned bool, now time.Time) (plan string, late time.Duration) {
+	ago := func(seconds int64) time.Duration { return now.Sub(time.Unix(seconds, 0)) }
+	fails := s.Tended.Failure != ""
 	for _, due := range s.Due(v, owned, now) {
 		taken := s.taken(due.Plan)
 		if len(taken) == 0 {
-			continue // the schedule is new
+			if fails || ago(s.Tended.Since).Abs() > firstWithin {
+				return due.Plan, 0
+			}
+			continue
 		}
 		for _, p := range periods {
-			age := now.Sub(time.Unix(taken[len(taken)-1].Created, 0))
-			if p.every == due.Plan && age > 2*p.lasts && age-p.lasts > late {
+			if p.every != due.Plan {
+				continue
+			}
+			age := ago(taken[len(taken)-1].Created)
+			if idle := ago(s.Tended.Idle); idle > -p.lasts && idle < age {
+				age = max(0, idle)
+			}
+			if age > 2*p.lasts && age-p.lasts > late {
 				plan, late = p.every, age-p.lasts
+			} else if age < 0 && fails && plan == "" {
+				plan = p.every
 			}
 		}
 	}
@@ -158,19 +222,39 @@ func (s *SnapshotsMeta) Overdue(v VolumeMeta, owned bool, now time.Time) (plan s
 
 // SetSchedule changes the schedule of a volume. Kinds of errors: NotFound; Unsupported if a node
 // does not know snapshots.
-func SetSchedule(ctx context.Context, s Store, name string, to Schedule) (VolumeMeta, error) {
+func SetSchedule(ctx context.Context, s Store, volume block.VolumeID, to Schedule, now time.Time) error {
+	var tended Tending
 	if len(to) > 0 {
 		if err := checkSnapshotNodes(ctx, s); err != nil {
-			return VolumeMeta{}, err
+			return err
 		}
+		tended.Since = now.Unix()
 	}
-	var out VolumeMeta
-	err := attempt(ctx, "change the schedule", func() (bool, error) {
-		v, vkv, err := findVolume(ctx, s, name)
+	return changeSchedule(ctx, s, volume, func(all *SnapshotsMeta) { all.Schedule, all.Tended = to, tended })
+}
+
+// maxFailure bounds Tending.Failure, in bytes.
+const maxFailure = 512
+
+// Tend records Tending.Idle and Tending.Failure of a volume that has a schedule.
+func Tend(ctx context.Context, s Store, volume block.VolumeID, idle int64, failure string) error {
+	return changeSchedule(ctx, s, volume, func(all *SnapshotsMeta) {
+		if len(all.Schedule) > 0 {
+			all.Tended.Idle, all.Tended.Failure = idle, strings.ToValidUTF8(failure[:min(len(failure), maxFailure)], "")
+		}
+	})
+}
+
+func changeSchedule(ctx context.Context, s Store, volume block.VolumeID, change func(*SnapshotsMeta)) error {
+	return attempt(ctx, "change the schedule", func() (bool, error) {
+		v, vkv, err := readVolume(ctx, s, volume)
 		if err != nil {
 			return false, err
 		}
-		kv, err := s.Get(ctx, SnapshotsKey(v.ID))
+		if v.State == Deleting {
+			return false, block.Errorf(block.NotFound, "volume %q is being deleted", v.Name)
+		}
+		kv, err := s.Get(ctx, SnapshotsKey(volume))
 		if err != nil {
 			return false, err
 		}
@@ -178,9 +262,11 @@ func SetSchedule(ctx context.Context, s Store, name string, to Schedule) (Volume
 		if err != nil {
 			return false, err
 		}
-		out, all.Schedule = v, to
+		schedule, tended := all.Schedule, all.Tended
+		if change(&all); slices.Equal(schedule, all.Schedule) && tended == all.Tended {
+			return true, nil
+		}
 		r, err := s.Txn(ctx, Txn{If: []Cond{Unchanged(kv), Unchanged(vkv)}, Then: []Op{all.put()}})
 		return r.Succeeded, err
 	})
-	return out, err
 }

@@ -88,20 +88,20 @@ func TestSchedule(t *testing.T) {
 func TestSetSchedule(t *testing.T) {
 	f := newFixture(t, 1)
 	v := f.ready("demo")
-	_, err := meta.SetSchedule(ctx, f.s, "demo", meta.Schedule{{Every: "daily", Keep: 7}})
+	err := meta.SetSchedule(ctx, f.s, v.ID, meta.Schedule{{Every: "daily", Keep: 7}}, time.Now())
 	f.want(err, block.Unsupported, "older build")
 	r := f.registration(1, 1)
 	r.Node.Level = meta.SnapshotNodeLevel
 	_, err = meta.RegisterNode(ctx, f.s, r, f.lease(time.Hour))
 	f.ok(err)
-	_, err = meta.SetSchedule(ctx, f.s, "demo", meta.Schedule{{Every: "daily", Keep: 7}})
+	err = meta.SetSchedule(ctx, f.s, v.ID, meta.Schedule{{Every: "daily", Keep: 7}}, time.Now())
 	f.ok(err)
 	all, err := meta.GetSnapshots(ctx, f.s, v.ID)
 	f.ok(err)
 	if all.Schedule.String() != "daily:7" || len(all.Due(v, true, time.Now())) != 1 {
 		t.Fatalf("%+v", all)
 	}
-	_, err = meta.SetSchedule(ctx, f.s, "demo", nil)
+	err = meta.SetSchedule(ctx, f.s, v.ID, nil, time.Now())
 	f.ok(err)
 	if kv, err := f.s.Get(ctx, meta.SnapshotsKey(v.ID)); err != nil || kv.Exists() {
 		t.Fatal("a volume without snapshots and schedule keeps its key", err)

@@ -111,8 +111,8 @@ func TestTrashOfABackup(t *testing.T) {
 }
 
 // A restored store has the parent of a clone in the trash again. The other volumes there can still be
-// deleted to make room.
-func TestDeleteOldestTrash(t *testing.T) {
+// deleted.
+func TestTrashKeepsTheParentOfAReturnedClone(t *testing.T) {
 	f, parent, _ := cloneable(t)
 	other := f.ready("younger")
 	for _, v := range []meta.VolumeMeta{parent, other} {
@@ -133,13 +133,38 @@ func TestDeleteOldestTrash(t *testing.T) {
 	if len(all) != 2 || all[0].ID != parent.ID {
 		t.Fatalf("%+v", all)
 	}
-	gone, err := meta.DeleteOldestTrash(ctx, f.s)
+	f.want(f.emptyTrash(all...), block.Busy, "deleted 1 of 2")
+	all, err = meta.ListTrash(ctx, f.s)
 	f.ok(err)
-	if gone.ID != other.ID || gone.Trash.Name != "younger" {
-		t.Errorf("%+v", gone)
+	if len(all) != 1 || all[0].ID != parent.ID {
+		t.Errorf("%+v", all)
 	}
-	_, err = meta.DeleteOldestTrash(ctx, f.s)
-	f.want(err, block.NotFound, "no volume that can be deleted")
+}
+
+func (f *fixture) emptyTrash(chosen ...meta.VolumeMeta) error {
+	return meta.EmptyTrash(chosen, func(v meta.VolumeMeta) error {
+		_, err := meta.DeleteVolumeAs(ctx, f.s, v.Name, v.ID)
+		return err
+	})
+}
+
+// The coordinator cannot know whether a snapshot has clients, so it leaves the volume to a gateway.
+func TestVolumeWithSnapshotsDoesNotExpireByItself(t *testing.T) {
+	f, v, _ := cloneable(t)
+	_, err := meta.TrashVolume(ctx, f.s, v.Name, v.ID)
+	f.ok(err)
+	guard, won, err := meta.Campaign(ctx, f.s, 1, 7, f.lease(time.Hour))
+	if err != nil || !won {
+		t.Fatal(won, err)
+	}
+	for range 2 {
+		f.ok(meta.AgeTrash(ctx, f.s, guard, v.ID, meta.TrashHours))
+	}
+	all, err := meta.ListTrash(ctx, f.s)
+	f.ok(err)
+	if len(all) != 1 || all[0].Trash.Hours != 0 {
+		t.Fatalf("%+v", all)
+	}
 }
 
 // TestTrashOfOneHourGoesInOrder checks that volumes with the same time left are deleted in the order of removal.
@@ -150,11 +175,11 @@ func TestTrashOfOneHourGoesInOrder(t *testing.T) {
 		_, err := meta.TrashVolume(ctx, f.s, v.Name, v.ID)
 		f.ok(err)
 	}
-	for _, v := range order {
-		gone, err := meta.DeleteOldestTrash(ctx, f.s)
-		f.ok(err)
-		if gone.ID != v.ID {
-			t.Fatalf("%s was deleted before %s", gone.Trash.Name, v.Name)
+	all, err := meta.OldestTrash(ctx, f.s)
+	f.ok(err)
+	for i, v := range order {
+		if all[i].ID != v.ID {
+			t.Fatalf("%s comes before %s", all[i].Trash.Name, v.Name)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"firn.io/firn/cluster/node/cold"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
 	"firn.io/firn/internal/vfs"
 )
@@ -24,12 +25,18 @@ type ages struct {
 	samples []sample // oldest first
 	saved   int64    // time of the last write of the file, as in sample.at
 	writing bool
+	// began is when this process took its first sample, and ran the value of sample.ran at that moment.
+	began clock.Instant
+	ran   int64
 }
 
 // sample records the version that each replica of a disk had applied at one moment. The field at is that moment, in
 // milliseconds as Config.Date returns them.
 type sample struct {
-	at      int64
+	at int64
+	// ran is for how many milliseconds nodes had run with this disk by then. No calendar can change it, so it
+	// is the time by which objects are deleted (O4).
+	ran     int64
 	applied map[seglog.ReplicaKey]block.Version
 }
 
@@ -51,6 +58,25 @@ func (a *ages) older(key seglog.ReplicaKey, now int64, d time.Duration) (v block
 	return v
 }
 
+// running returns the value of sample.ran at an instant.
+func (a *ages) running(now clock.Instant) int64 {
+	if a.began == 0 {
+		a.began = now
+	}
+	return a.ran + now.Sub(a.began).Milliseconds()
+}
+
+// outlasted is like older, but counts only the time for which the node has run.
+func (a *ages) outlasted(key seglog.ReplicaKey, now clock.Instant, d time.Duration) (v block.Version) {
+	ran := a.running(now)
+	for i := range a.samples {
+		if s := &a.samples[i]; ran-s.ran >= d.Milliseconds() {
+			v = max(v, s.applied[key])
+		}
+	}
+	return v
+}
+
 // sample records the version that each replica of the disk has applied by now, unless the last sample is too
 // recent. From time to time it also saves the samples to their file.
 func (d *disk) sample() {
@@ -60,7 +86,7 @@ func (d *disk) sample() {
 	if last := len(a.samples) - 1; last >= 0 && now-a.samples[last].at < finest && now >= a.samples[last].at {
 		return
 	}
-	s := sample{at: now, applied: make(map[seglog.ReplicaKey]block.Version)}
+	s := sample{at: now, ran: a.running(n.loop.Now()), applied: make(map[seglog.ReplicaKey]block.Version)}
 	for _, rep := range d.held() {
 		s.applied[rep.key] = rep.state.AppliedVersion()
 	}
@@ -102,7 +128,7 @@ func (a *ages) thin(now, finest int64) {
 
 func (a *ages) encode() (p []byte) {
 	for _, s := range a.samples {
-		p = fmt.Appendf(p, "at %d\n", s.at)
+		p = fmt.Appendf(p, "at %d\nran %d\n", s.at, s.ran)
 		for _, key := range sortedFunc(s.applied, seglog.ReplicaKey.Compare) {
 			p = fmt.Appendf(p, "%d %d %d\n", key.Group, key.Replica, s.applied[key])
 		}
@@ -129,6 +155,8 @@ func (a *ages) load(fs vfs.FS, dir string) error {
 		var v block.Version
 		if n, _ := fmt.Sscanf(line, "at %d\n", &at); n == 1 {
 			a.samples = append(a.samples, sample{at: at, applied: make(map[seglog.ReplicaKey]block.Version)})
+		} else if n, _ := fmt.Sscanf(line, "ran %d\n", &at); n == 1 && len(a.samples) > 0 {
+			a.samples[len(a.samples)-1].ran, a.ran = at, max(a.ran, at)
 		} else if n, _ := fmt.Sscanf(line, "%d %d %d\n", &key.Group, &key.Replica, &v); n == 3 && len(a.samples) > 0 {
 			a.samples[len(a.samples)-1].applied[key] = v
 		}

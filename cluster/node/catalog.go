@@ -23,9 +23,11 @@ type catalog struct {
 	policies map[block.VolumeID]policy
 	// trash holds the volumes that are in the trash or being deleted.
 	trash map[block.VolumeID]bool
-	after block.GroupID // the sweep continues after this group
-	busy  map[block.VolumeID]bool
-	told  map[block.VolumeID]string // the last problem that was logged for each volume
+	// pinned holds the volumes that clones with meta.TierNever read from. It is nil after a change.
+	pinned map[block.VolumeID]bool
+	after  block.GroupID // the sweep continues after this group
+	busy   map[block.VolumeID]bool
+	told   map[block.VolumeID]string // the last problem that was logged for each volume
 }
 
 const (
@@ -64,6 +66,27 @@ func (c *catalog) policy(rep *replica, v block.VolumeID) policy {
 	return rep.known(v).policy
 }
 
+// staysHot reports whether a clone that is never to become cold reads from the volume, or whether that is not
+// known yet.
+func (c *catalog) staysHot(v block.VolumeID) bool {
+	if c.mirror == nil || !c.mirror.Ready() {
+		return true
+	}
+	if c.pinned == nil {
+		c.pinned = make(map[block.VolumeID]bool)
+		for id, p := range c.policies {
+			clone := c.known[id]
+			if p.coldAfter != NeverCold || clone.State == meta.Deleting {
+				continue
+			}
+			for ; clone.Parent != nil && !c.pinned[clone.Parent.Volume]; clone = c.known[clone.Parent.Volume] {
+				c.pinned[clone.Parent.Volume] = true
+			}
+		}
+	}
+	return c.pinned[v]
+}
+
 // changed handles a change in the mirror of volumes.
 func (c *catalog) changed(kv meta.KV) {
 	id, err := meta.ParseVolumeKey(kv.Key)
@@ -73,6 +96,7 @@ func (c *catalog) changed(kv meta.KV) {
 	v, err := meta.DecodeVolume(kv)
 	delete(c.policies, id)
 	delete(c.trash, id)
+	c.pinned = nil
 	if kv.Exists() && err == nil && (v.Trash != nil || v.State == meta.Deleting) {
 		c.trash[id] = true
 	}

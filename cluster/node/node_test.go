@@ -73,6 +73,8 @@ type lab struct {
 	nodes       []*machine
 	// ahead is how far the test has moved the machines' clocks ahead, in nanoseconds.
 	ahead atomic.Int64
+	// misdated is how far their calendars are wrong besides, in nanoseconds.
+	misdated atomic.Int64
 	// dates counts how often nodes with an object store have read the date. They do so at least
 	// once in each turn of upkeep.
 	dates atomic.Int64
@@ -186,7 +188,7 @@ func (m *machine) tryStart() error {
 		cfg.Heir = m.heir
 		cfg.Date = func() int64 {
 			m.lab.dates.Add(1)
-			return time.Now().UnixMilli() + m.lab.ahead.Load()/int64(time.Millisecond)
+			return time.Now().UnixMilli() + (m.lab.ahead.Load()+m.lab.misdated.Load())/int64(time.Millisecond)
 		}
 		cfg.Pace.ColdGrace = cmp.Or(m.lab.grace, 50*time.Millisecond)
 	}

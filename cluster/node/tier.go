@@ -7,6 +7,7 @@ import (
 
 	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/node/cold"
+	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 )
 
@@ -97,6 +98,29 @@ func (h tierHost) LacksRoom(v block.VolumeID) string {
 	return ""
 }
 
+func (h tierHost) Filling() (out []cold.Disk) {
+	for _, d := range h.node.disks {
+		if !d.usable() {
+			continue
+		}
+		if health := d.health(); health.RoomBytes > 0 && health.LiveBytes >= health.RoomBytes/100*collectPercent {
+			one := cold.Disk{ID: d.id}
+			for _, rep := range d.replicas() {
+				one.Replicas = append(one.Replicas, rep)
+			}
+			out = append(out, one)
+		}
+	}
+	return out
+}
+
+// Trashed does not believe a catalog that is behind the group: the volume may have left the trash since the
+// backup from which etcd was restored (S8).
+func (h tierHost) Trashed(v *wire.VolumeRecord) bool {
+	c := h.node.catalog
+	return c.trash[v.Volume] && c.known[v.Volume].Epoch >= v.Epoch
+}
+
 // The methods from here on are the part of cold.Replica that only the tier needs.
 
 func (rep *replica) Raising() bool          { return rep.raising }
@@ -117,11 +141,18 @@ func (rep *replica) Rotten(q index.Query) {
 }
 
 func (rep *replica) ColdAfter(v block.VolumeID) time.Duration {
+	if rep.node.catalog.staysHot(v) {
+		return NeverCold
+	}
 	return cmp.Or(rep.node.catalog.policy(rep, v).coldAfter, rep.node.cfg.ColdAfter)
 }
 
 func (rep *replica) Older(d time.Duration) block.Version {
 	return rep.disk.ages.older(rep.key, rep.node.cfg.Date(), d)
+}
+
+func (rep *replica) Outlasted(d time.Duration) block.Version {
+	return rep.disk.ages.outlasted(rep.key, rep.node.loop.Now(), d)
 }
 
 // Full returns why the group's disks or the volume's quota have no room for recalled data, or "".

@@ -10,14 +10,14 @@ import (
 // restored from a backup may lack volumes that the group has (S8). The nodes then remove the group's replicas
 // (see orders.clear).
 func (o *orders) end(rep *replica, unused meta.Revision) {
-	if !rep.empty() {
+	if !rep.empty() || !o.node.tier.Vacated(rep) {
 		return
 	}
 	n, at := o.node, place{group: rep.key.Group}
 	o.busy[at] = true
 	rep.ReadIndex(func(leads bool) {
 		delete(o.busy, at)
-		if leads && rep.group != nil && !n.stopping && rep.empty() {
+		if leads && rep.group != nil && !n.stopping && rep.empty() && n.tier.Vacated(rep) {
 			o.tell(at, func() error { return meta.EndGroup(n.ctx, n.cfg.Meta, at.group, unused) }, func() {})
 		}
 	})

@@ -19,7 +19,8 @@ type TierReport struct {
 	// Led are the groups that the node leads. Volumes covers only these groups.
 	Led []block.GroupID `json:"led,omitempty"`
 	// Volumes lists each volume that has cold data, chunks due to become cold, or data that only
-	// snapshots see. It also lists the volume named in the order, if any.
+	// snapshots see. The volume named in the order, if any, comes first. If the list has MaxHealthVolumes
+	// elements, others may be left out.
 	Volumes []TierVolume `json:"volumes,omitempty"`
 	// Refused is why the node does not carry out the order, or empty.
 	Refused string `json:"refused,omitempty"`
@@ -55,6 +56,8 @@ type TierReport struct {
 	Copying bool `json:"copying,omitempty"`
 	// Sweeping means that the node is freeing the space of removed snapshots.
 	Sweeping bool `json:"sweeping,omitempty"`
+	// Filling has the disks that live data fill to the watermark of collection or beyond.
+	Filling []DiskUse `json:"filling,omitempty"`
 }
 
 // TierRange is a part of a volume that an object should hold.
@@ -89,6 +92,9 @@ type TierCheck struct {
 	// Folders are folders that belong to no group known to the cluster. Every node reports the same
 	// ones.
 	Folders []string `json:"folders,omitempty"`
+	// Strays counts the objects in those folders. Unsurveyed means that the node has not listed them yet.
+	Strays     uint64 `json:"strays,omitempty"`
+	Unsurveyed bool   `json:"unsurveyed,omitempty"`
 	// Problem is why the comparison makes no progress now, or empty.
 	Problem string `json:"problem,omitempty"`
 }

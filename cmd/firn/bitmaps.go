@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"strings"
 	"sync"
 
@@ -24,12 +23,8 @@ func (e exports) Contexts(ctx context.Context, name string) (names []string, err
 	if _, notUUID := block.ParseUUID(name); !snapshot && notUUID != nil {
 		return nil, nil
 	}
-	info, err := e.Info(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	b, err := e.bitmaps(ctx, info.Name)
-	for _, s := range b.older {
+	_, _, older, err := e.catalog.OlderSnapshots(ctx, name)
+	for _, s := range older {
 		names = append(names, dirtyBitmap+s.Name)
 	}
 	return names, err
@@ -47,16 +42,13 @@ type bitmaps struct {
 }
 
 // bitmaps returns the dirty bitmaps of an export. Only snapshots have any.
-func (e exports) bitmaps(ctx context.Context, name string) (*bitmaps, error) {
+func (e exports) bitmaps(ctx context.Context, g block.Geometry) (*bitmaps, error) {
 	b := &bitmaps{catalog: e.catalog, since: map[string]*gateway.Volume{}}
-	if _, _, ok := meta.CutSnapshotName(name); !ok {
+	if _, _, ok := meta.CutSnapshotName(g.Name); !ok {
 		return b, nil
 	}
 	var err error
-	b.volume, b.newer, b.older, err = e.catalog.OlderSnapshots(ctx, name)
-	if errors.Is(err, block.NotFound) {
-		return b, nil // the volume was renamed since the snapshot was opened
-	}
+	b.volume, b.newer, b.older, err = e.catalog.OlderSnapshots(ctx, g.ID.String())
 	return b, err
 }
 

@@ -56,7 +56,7 @@ func (e exports) Open(ctx context.Context, name string) (*nbd.Export, error) {
 	if err != nil {
 		return nil, err
 	}
-	b, err := e.bitmaps(ctx, u.Geometry().Name)
+	b, err := e.bitmaps(ctx, u.Geometry())
 	if err != nil {
 		u.Release()
 		return nil, err

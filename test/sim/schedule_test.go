@@ -16,7 +16,7 @@ import (
 func TestScheduleAfterAnAttachmentForASnapshot(t *testing.T) {
 	withClone(t, 95, func(k *cloned) error {
 		c, store := k.c, k.c.Meta.Client()
-		_, err := meta.SetSchedule(c.ctx, store, "vm", meta.Schedule{{Every: "daily", Keep: 7}})
+		err := meta.SetSchedule(c.ctx, store, k.id, meta.Schedule{{Every: "daily", Keep: 7}}, time.Time{})
 		if err := cmp.Or(err, k.close()); err != nil {
 			return err
 		}
@@ -55,6 +55,51 @@ func TestScheduleAfterAnAttachmentForASnapshot(t *testing.T) {
 			}
 			if next, err = due(); err != nil || len(next) != then.due {
 				return fmt.Errorf("after %s, %d snapshots are due, not %d: %v", then.what, len(next), then.due, err)
+			}
+		}
+		return nil
+	})
+}
+
+// Clients that only read leave a volume idle, whether they stay or come and go. So do snapshots on request.
+func TestScheduleOfAVolumeThatIsOnlyRead(t *testing.T) {
+	withClone(t, 96, func(k *cloned) error {
+		c, store := k.c, k.c.Meta.Client()
+		take := func(name, plan string) error {
+			one := meta.Snapshot{ID: c.uuid(), Name: name, Plan: plan}
+			_, err := k.on(func(done func(error)) {
+				k.a.StartSnapshot(c.ctx, one, func(_ meta.Snapshot, err error) { done(err) })
+			})
+			return err
+		}
+		write := func() error { return k.change(bytes.Repeat([]byte{1}, block.Size), 0, false) }
+		read := func() error { return k.read(0, block.Size, nil) }
+		again := func() error { return cmp.Or(k.close(), k.open()) }
+		for _, then := range []struct {
+			what string
+			do   func() error
+			idle bool
+		}{
+			{"a write and a snapshot", func() error { return cmp.Or(write(), take("first", "daily")) }, true},
+			{"a read", read, true},
+			{"another client", func() error { return cmp.Or(again(), read()) }, true},
+			{"a snapshot on request", func() error { return cmp.Or(take("mine", ""), again()) }, true},
+			{"a write", write, false},
+			{"a write and a snapshot on request", func() error { return take("yours", "") }, false},
+			{"a client that wrote", again, false},
+			{"the next snapshot", func() error { return take("second", "daily") }, true},
+		} {
+			if err := then.do(); err != nil {
+				return err
+			}
+			all, err := meta.GetSnapshots(c.ctx, store, k.id)
+			idle := false
+			_, failed := k.on(func(done func(error)) {
+				idle = k.g.client.For(k.id).Idle(k.id, all.Readable())
+				done(nil)
+			})
+			if err := cmp.Or(err, failed); err != nil || idle != then.idle {
+				return fmt.Errorf("after %s, the volume is idle: %v; %v", then.what, idle, err)
 			}
 		}
 		return nil

@@ -297,10 +297,12 @@ func (w *cooling) upload() {
 
 // commit proposes the command that makes the chunk's record point at the uploaded object. It gives up if the
 // term has changed since the chunk was read, because the answer of Storage.Taken is valid only in that term.
+// It also gives up during a recall, which may have passed the chunk.
 func (w *cooling) commit(c *wire.ColdCommit) {
 	t, g := w.cooler.tier, w.rep.Group()
-	if g == nil || !g.Leading() || g.Term() != w.term {
-		w.end()
+	if g == nil || !g.Leading() || g.Term() != w.term || t.recaller.holds(w.of.volume) {
+		w.older = nil
+		w.discard(c.Name)
 		return
 	}
 	cmd := &wire.Command{Type: wire.CmdCold, Cluster: t.cfg.Cluster, Volume: w.of.volume, Chunk: w.of.chunk, Cold: c}
@@ -362,7 +364,7 @@ func (k *cooler) forgetDue(now clock.Instant) {
 // since when objects are known to be unused.
 func (k *cooler) expired(rep Replica, of chunkOf, s *index.Storage, was spare) (due []index.ColdObject) {
 	keep, now := k.tier.cfg.Keep, k.tier.loop.Now()
-	if keep <= k.tier.cfg.Grace || s.Changed <= rep.Older(keep) && !rep.State().HasDropped(of.volume) {
+	if keep <= k.tier.cfg.Grace || s.Changed <= rep.Outlasted(keep) && !rep.State().HasDropped(of.volume) {
 		return s.Unused
 	}
 	all := spareOf(s.Unused, now)

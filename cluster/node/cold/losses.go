@@ -152,20 +152,25 @@ func (s *losses) lookAgain(rep Replica, q index.Query, object string, done func(
 // name an object that has since become unused and was rightly deleted (T4). done receives the lost ranges,
 // and whether this replica leads.
 func (s *losses) judge(rep Replica, q index.Query, object string, done func(lost []loss, leads bool)) {
+	s.examine(rep, q, object, func(lost []loss, leads bool, _ error) { done(lost, leads) })
+}
+
+// examine is judge, but also passes on the error that has kept it from a decision.
+func (s *losses) examine(rep Replica, q index.Query, object string, done func(lost []loss, leads bool, err error)) {
 	t := s.tier
 	if !leading(rep) {
-		done(nil, false)
+		done(nil, false, nil)
 		return
 	}
 	rep.ReadIndex(func(leads bool) {
 		if !leads || t.stopping || rep.Failed() {
-			done(nil, false)
+			done(nil, false, nil)
 			return
 		}
 		of := loss{rep: rep, volume: q.Volume, view: q.Generation, chunk: q.Chunk, object: object}
 		if !sees(rep, q.Volume, q.Generation) {
 			s.found(of, q, nil)
-			done(nil, true)
+			done(nil, true, nil)
 			return
 		}
 		var uses []coldUse
@@ -174,12 +179,12 @@ func (s *losses) judge(rep Replica, q index.Query, object string, done func(lost
 			return err
 		}, func(err error) {
 			if err != nil {
-				done(nil, true)
+				done(nil, true, err)
 				return
 			}
 			if len(uses) == 0 {
 				s.found(of, q, nil)
-				done(nil, true)
+				done(nil, true, nil)
 				return
 			}
 			var lost []loss
@@ -187,7 +192,7 @@ func (s *losses) judge(rep Replica, q index.Query, object string, done func(lost
 				if err == nil {
 					s.found(of, q, lost)
 				}
-				done(lost, true)
+				done(lost, true, err)
 			})
 		})
 	})

@@ -38,10 +38,11 @@ func (t *Tier) Report(order wire.TierOrder) []byte {
 	}
 	t.losses.report(&r)
 	t.sweeper.report(&r, order)
+	t.census.report(&r)
 	volumes := make(map[block.VolumeID]*wire.TierVolume)
 	for _, rep := range t.host.Replicas() {
 		r.Sweeping = r.Sweeping || rep.State().Sweeping()
-		if !leading(rep) {
+		if !leading(rep) || rep.Group().Applied().Term != rep.Group().Term() { // a new leader may be behind
 			continue
 		}
 		r.Led = append(r.Led, rep.Key().Group)
@@ -68,6 +69,10 @@ func (t *Tier) Report(order wire.TierOrder) []byte {
 			volumes[id].Due += due
 			volumes[id].Snapshots += older
 		}
+	}
+	if v != (block.VolumeID{}) {
+		r.Volumes = append(r.Volumes, *cmp.Or(volumes[v], &wire.TierVolume{Volume: v}))
+		delete(volumes, v)
 	}
 	for _, id := range slices.SortedFunc(maps.Keys(volumes), compareVolumes) {
 		r.Volumes = append(r.Volumes, *volumes[id])

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"firn.io/firn/cluster/index"
@@ -54,6 +55,10 @@ type reign struct {
 	// failure. The store may have received them nevertheless. They were never proposed, so no
 	// record will ever name them.
 	void map[string]clock.Instant
+	// vacated is the applied version at which a sweep found the group without volumes and objects, or 0.
+	// vacateAt is when the next sweep is due if the group is to end.
+	vacated  block.Version
+	vacateAt clock.Instant
 }
 
 // sweepOrder is an order from `firn tier fsck`.
@@ -64,7 +69,7 @@ type sweepOrder struct {
 	check wire.TierCheck
 	// listed is true once check.Folders has been filled in. Until then no group is reported as done, so that
 	// the command does not finish before it has received that list.
-	listed bool
+	listed, listing bool
 }
 
 func newSweeper(t *Tier) sweeper { return sweeper{tier: t, terms: make(map[block.GroupID]*reign)} }
@@ -124,43 +129,68 @@ func (s *sweeper) report(r *wire.TierReport, order wire.TierOrder) {
 	o := &s.order
 	if o.id != order.ID {
 		*o = sweepOrder{id: order.ID, done: make(map[block.GroupID]bool)}
+	}
+	if !o.listed && !o.listing && t.groups.Ready() {
 		s.strangers()
 	}
 	o.until = t.loop.Now().Add(wire.TierOrderTime)
 	check := o.check
-	if o.listed {
+	if check.Unsurveyed = !o.listed; o.listed {
 		check.Groups = slices.Sorted(maps.Keys(o.done))
 	}
 	r.Check = &check
 }
 
-// strangers looks for folders in the store that belong to no group.
+// strangers looks for folders in the store that belong to no group, and counts their objects. If that fails,
+// the next repetition of the order tries again.
 func (s *sweeper) strangers() {
 	t, id := s.tier, s.order.id
-	var names []string
+	s.order.listing = true
+	known := map[string]bool{}
+	for _, key := range t.groups.Keys() {
+		if g, err := meta.ParseGroupKey(key); err == nil {
+			known[folderOf(g)] = true
+		}
+	}
+	for _, rep := range t.host.Replicas() {
+		known[folderOf(rep.Key().Group)] = true
+	}
+	var folders []string
+	var strays uint64
 	var err error
-	t.loop.Do(loop.Cold, func() {
-		ctx, cancel := context.WithTimeout(t.ctx, sweepTimeout)
-		defer cancel()
-		names, err = t.cfg.Store.Folders(ctx)
-	}, func() {
-		if s.order.id != id {
+	t.loop.Do(loop.Cold, func() { folders, strays, err = strangeFolders(t.ctx, t.cfg.Store, known) }, func() {
+		o := &s.order
+		if o.id != id {
 			return
 		}
-		s.order.listed = true
-		if err != nil || !t.groups.Ready() {
-			return // the sweeps report the error
+		o.listing, o.listed, o.check.Problem = false, err == nil, ""
+		if err != nil {
+			o.check.Problem = err.Error()
+			return
 		}
-		for _, name := range names {
-			var g block.GroupID
-			_, bad := fmt.Sscanf(name, "%d/", &g)
-			if bad != nil || name != folderOf(g) || t.host.Replica(g) == nil &&
-				!t.groups.Get(meta.GroupKey(g)).Exists() {
-				s.order.check.Folders = append(s.order.check.Folders, name)
-			}
-		}
-		s.order.check.Folders = s.order.check.Folders[:min(len(s.order.check.Folders), wire.MaxTierNames)]
+		o.check.Folders, o.check.Strays = folders, strays
 	})
+}
+
+// strangeFolders returns the first names at the top of the store that are not known, without empty folders. It
+// counts up to sweepNames objects in each. It blocks.
+func strangeFolders(ctx context.Context, store Store, known map[string]bool) (out []string, objects uint64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
+	defer cancel()
+	names, err := store.Folders(ctx)
+	for _, name := range names {
+		if err != nil || known[name] || len(out) == wire.MaxTierNames {
+			continue
+		}
+		inside := []string{name}
+		if strings.HasSuffix(name, "/") {
+			inside, err = store.List(ctx, name, name, sweepNames)
+		}
+		if len(inside) > 0 {
+			out, objects = append(out, name), objects+uint64(len(inside))
+		}
+	}
+	return out, objects, err
 }
 
 // sweep compares one group with the store, one part of the listing at a time.
@@ -172,11 +202,20 @@ type sweep struct {
 	began   clock.Instant
 	deletes bool // the leader's term is old enough, and no copy of the cluster uses the store
 	found   wire.TierCheck
+	deleted uint64 // of found.Orphans
+	// gaps means that a part of the comparison was left out, so that the sweep proves nothing.
+	gaps bool
+	// vacant means that the group had no volume from the beginning on, at the version in applied.
+	vacant  bool
+	applied block.Version
+	quiet   clock.Instant // see sweeper.quietAt
 
 	after   string // the part begins after this name
 	names   []string
 	last    bool // this is the last part
 	missing []index.Named
+	// unjudged means that some part had more missing objects than were examined.
+	unjudged bool
 }
 
 func (s *sweeper) begin(rep Replica, order block.Nonce) {
@@ -185,6 +224,7 @@ func (s *sweeper) begin(rep Replica, order block.Nonce) {
 		after: folderOf(rep.Key().Group)}
 	// After Config.Grace, the previous leader has given up its last upload.
 	w.deletes = w.began.Sub(r.since) >= s.tier.cfg.Grace && s.tier.claims.sole(w.began)
+	w.vacant, w.applied, w.quiet = vacant(rep), rep.State().AppliedVersion(), s.quietAt(rep.Key().Group, r)
 	s.now = w
 	w.list()
 }
@@ -245,9 +285,11 @@ func (w *sweep) compare() {
 	}
 	w.rep.ReadIndex(func(leads bool) {
 		if !leads || !w.leads() {
+			w.gaps = true
 			w.end(nil)
 			return
 		}
+		w.vacant = w.vacant && vacant(w.rep)
 		names := w.rep.State().Names()
 		var spare []string
 		var err error
@@ -270,8 +312,11 @@ func (w *sweep) match(names *index.Names) (spare []string, err error) {
 		switch {
 		case found:
 			named[i] = true
-		case o.Name > w.after && (w.last || o.Name < w.names[len(w.names)-1]) && len(w.missing) < sweepMissing:
+		case o.Name <= w.after || !w.last && o.Name > w.names[len(w.names)-1]:
+		case len(w.missing) < sweepMissing:
 			w.missing = append(w.missing, o)
+		default:
+			w.unjudged = true
 		}
 	})
 	for i, name := range w.names {
@@ -291,7 +336,7 @@ func (w *sweep) void(name string) bool {
 
 // sort classifies the objects in spare, which no record names, and passes the orphans on for deletion. An
 // object is an orphan if it is from an older term, or if its upload has failed. Other objects of the current
-// term may belong to uploads that are still under way.
+// term may belong to uploads that are still under way, unless the group has no volume left.
 //
 // If the disks were restored from a backup, a later backup may need the orphans of older terms. They became
 // orphans before this term, so they stay until it has lasted for Config.Keep.
@@ -301,7 +346,7 @@ func (w *sweep) sort(spare []string) {
 		switch term, ok := termOf(w.rep.Key().Group, name); {
 		case !ok || term > w.reign.term:
 			w.foreign(name)
-		case term == w.reign.term && !w.void(name):
+		case term == w.reign.term && !w.void(name) && !w.vacant:
 			w.found.Unsettled++
 		default:
 			orphans = append(orphans, name)
@@ -367,6 +412,7 @@ func (w *sweep) delete(orphans []string) {
 		}
 	}, func() {
 		t.counters.Orphans += uint64(deleted)
+		w.deleted += uint64(deleted)
 		w.found.Orphans -= uint64(len(strange))
 		for _, name := range strange {
 			w.foreign(name)
@@ -396,7 +442,12 @@ func (w *sweep) look() {
 func (w *sweep) judge(o index.Named, views []block.Generation) {
 	last := len(views) - 1
 	q := chunkOf{w.rep.Key(), o.Volume, o.Chunk}.query(views[last])
-	w.sweeper.tier.losses.judge(w.rep, q, o.Name, func(lost []loss, leads bool) {
+	w.sweeper.tier.losses.examine(w.rep, q, o.Name, func(lost []loss, leads bool, err error) {
+		if err != nil {
+			w.end(err)
+			return
+		}
+		w.gaps = w.gaps || !leads
 		if len(lost) == 0 && leads && last > 0 {
 			w.judge(o, views[:last])
 			return
@@ -426,13 +477,15 @@ func (w *sweep) end(err error) {
 		t.cooler.backOff(err)
 	}
 	id := w.rep.Key().Group
+	whole := err == nil && w.leads() && !w.gaps && (!w.unjudged || w.found.Missing > 0)
 	if r := s.terms[id]; r != nil && r.term == w.reign.term {
+		w.noteVacancy(r, whole)
 		pause := sweepEvery
 		if err != nil || !w.deletes && !t.claims.known.Shared() {
 			pause = t.cfg.Grace
 		}
 		r.next = t.loop.Now().Add(pause)
-		if err == nil && w.deletes && w.last && w.leads() {
+		if whole && w.deletes && w.last {
 			maps.DeleteFunc(r.void, func(name string, _ clock.Instant) bool { return w.void(name) })
 		}
 	}
@@ -442,7 +495,7 @@ func (w *sweep) end(err error) {
 	}
 	if o.check.Problem = ""; err != nil {
 		o.check.Problem = err.Error()
-	} else if w.leads() { // otherwise the new leader carries out the order
+	} else if whole { // otherwise the group is swept again, perhaps by a new leader
 		o.done[id] = true
 		o.check.Add(&w.found)
 	}

@@ -8,6 +8,7 @@
 //	sweeper    compares the store's listing with the index, to find orphans and missing objects
 //	losses     keeps the ranges that the store has lost
 //	claims     stops all deletions while a copy of the cluster may use the same store
+//	census     counts what the trash and expendable snapshots take on disks that are filling up
 //
 // A Tier is a single-threaded core on the node's loop. It sees the node only through Node and Replica.
 package cold
@@ -64,6 +65,10 @@ type Node interface {
 	Oldest() time.Duration
 	// LacksRoom returns a message about a disk without room for all cold data of a volume, or "".
 	LacksRoom(block.VolumeID) string
+	// Filling returns the disks that are close to making gateways delete from the trash.
+	Filling() []Disk
+	// Trashed reports whether the volume of a group's record is in the trash or being deleted.
+	Trashed(*wire.VolumeRecord) bool
 }
 
 // Replica is the interface through which a Tier uses a replica. All callbacks run on the node's loop.
@@ -97,6 +102,8 @@ type Replica interface {
 	ColdAfter(block.VolumeID) time.Duration
 	// Older returns the newest version that is known to have been applied at least d ago, or 0.
 	Older(d time.Duration) block.Version
+	// Outlasted is like Older, but trusts no calendar: it counts only the time for which the node has run.
+	Outlasted(d time.Duration) block.Version
 	// WantsTier reports whether a disk of the group is so full that its oldest data should become cold.
 	WantsTier() bool
 	// Crowded reports whether the group's writers are slowed for lack of room.
@@ -135,6 +142,7 @@ type Tier struct {
 	sweeper   sweeper
 	losses    losses
 	claims    claims
+	census    census
 }
 
 // New returns a Tier that does nothing until Start. It does not use the loop.
@@ -142,6 +150,7 @@ func New(host Node, cfg Config) *Tier {
 	t := &Tier{host: host, cfg: cfg, loop: cfg.Loop}
 	t.cooler, t.coldReads, t.recaller = newCooler(t), newColdReads(t), newRecaller(t)
 	t.sweeper, t.losses.tier, t.claims = newSweeper(t), t, newClaims(t)
+	t.census.tier = t
 	return t
 }
 

@@ -121,6 +121,7 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 	life, end := context.WithCancel(context.Background())
 	running.Go(func() { s.tend(life) })
 	running.Go(func() { (&relief{Server: s}).run(life) })
+	running.Go(func() { s.expireTrash(life) })
 	return func() {
 		end()
 		server.Stop()

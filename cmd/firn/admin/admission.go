@@ -96,7 +96,11 @@ func (s *Server) Admit(ctx context.Context, name string) (*Use, error) {
 		if err != nil {
 			return nil, err
 		}
-		h, err := s.gateway.OpenFor(ctx, name, use)
+		which := name
+		if !v.ID.IsZero() {
+			which = v.ID.String() // the host was admitted to this volume, whichever has the name by now (O4)
+		}
+		h, err := s.gateway.OpenFor(ctx, which, use)
 		if err != nil {
 			return nil, s.naming(ctx, &v, err)
 		}

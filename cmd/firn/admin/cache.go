@@ -99,7 +99,7 @@ func (a adminAPI) WarmCache(ctx context.Context, r *clusterpb.WarmCacheRequest) 
 	}
 	defer v.Release()
 	out := &clusterpb.WarmCacheResponse{Next: max(0, r.From), SizeBytes: v.Geometry().SizeBytes,
-		RoomBytes: stats.RoomBytes + stats.SsdBytes}
+		RoomBytes: stats.RoomBytes + stats.SsdBytes, Id: v.Geometry().ID.String()}
 	most := out.RoomBytes
 	if r.MostBytes > 0 {
 		most = min(most, r.MostBytes)

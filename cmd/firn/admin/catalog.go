@@ -19,11 +19,12 @@ type Catalog struct {
 	loop   *loop.System
 	store  meta.Store
 	client *cluster.Client
+	holds  holds
 }
 
 // NewCatalog returns a Catalog. client must run on l.
 func NewCatalog(l *loop.System, store meta.Store, client *cluster.Client) *Catalog {
-	return &Catalog{l, store, client}
+	return &Catalog{loop: l, store: store, client: client}
 }
 
 // StoreProblem returns the reason why etcd did not answer the last request, or nil.
@@ -92,14 +93,31 @@ func (c *Catalog) find(ctx context.Context, name string) (meta.VolumeMeta, error
 	return meta.FindVolume(ctx, c.store, name)
 }
 
+// meant returns the volume with that id. Only if id is empty does it look for the name.
+func (c *Catalog) meant(ctx context.Context, name, id string) (meta.VolumeMeta, error) {
+	if id == "" {
+		return c.find(ctx, name)
+	}
+	uuid, err := block.ParseUUID(id)
+	if err != nil {
+		return meta.VolumeMeta{}, block.Wrap(block.Invalid, err, "id of volume %.80q", name)
+	}
+	v, err := meta.GetVolume(ctx, c.store, uuid)
+	if errors.Is(err, block.NotFound) || err == nil && v.State == meta.Deleting {
+		err = block.Errorf(block.NotFound, "volume %.80q was deleted in the meantime", name)
+	}
+	return v, err
+}
+
 // snapshot finds a readable snapshot by its UUID. It fails with kind NotFound if there is none.
 func (c *Catalog) snapshot(ctx context.Context, id block.VolumeID) (v meta.VolumeMeta, s meta.Snapshot, err error) {
 	all, err := meta.ListSnapshots(ctx, c.store)
 	for _, of := range all {
 		for _, one := range of.Snapshots {
 			if one.ID == id && one.State == meta.SnapshotReady {
-				v, err = meta.GetVolume(ctx, c.store, of.Volume)
-				return v, one, err
+				if v, err = meta.GetVolume(ctx, c.store, of.Volume); err != nil || v.State != meta.Deleting {
+					return v, one, err
+				}
 			}
 		}
 	}
@@ -134,6 +152,23 @@ func (c *Catalog) openSnapshot(ctx context.Context, client *cluster.Client, v me
 		func(done func(*cluster.Attachment, error)) { done(client.OpenSnapshot(v, s, ancestors...), nil) }, nil)
 }
 
+// attachSnapshot returns a view of a snapshot for the gateway's clients. It must be closed.
+func (c *Catalog) attachSnapshot(ctx context.Context, client *cluster.Client,
+	id block.VolumeID) (*cluster.Attachment, error) {
+	if err := c.holds.await(ctx, id); err != nil {
+		return nil, err
+	}
+	v, s, err := c.snapshot(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	a, err := c.openSnapshot(ctx, client, v, s)
+	if err == nil {
+		client.Loop().Post(a.FollowName)
+	}
+	return a, err
+}
+
 // Storage returns the catalog in the form that the gateway needs. cacheOf returns the cache of an
 // attachment, or nil.
 func (c *Catalog) Storage(cacheOf func(*cluster.Attachment) gateway.Cache) gateway.Storage {
@@ -144,11 +179,7 @@ func (c *Catalog) Storage(cacheOf func(*cluster.Attachment) gateway.Cache) gatew
 				func(done func(*cluster.Attachment, error)) { client.StartAttach(ctx, id, done) },
 				func(a *cluster.Attachment) { client.Loop().Post(func() { a.Close(func(error) {}) }) })
 			if errors.Is(err, block.NotFound) {
-				var v meta.VolumeMeta
-				var s meta.Snapshot
-				if v, s, err = c.snapshot(ctx, id); err == nil {
-					a, err = c.openSnapshot(ctx, client, v, s)
-				}
+				a, err = c.attachSnapshot(ctx, client, id)
 			}
 			if err != nil {
 				return nil, nil, err
@@ -161,7 +192,7 @@ func (c *Catalog) Storage(cacheOf func(*cluster.Attachment) gateway.Cache) gatew
 				return s.Geometry(v), err
 			}
 			if err == nil && v.State != meta.Ready {
-				err = block.Errorf(block.Unavailable, "volume %q is not ready yet: %s", name,
+				err = block.Errorf(block.Unavailable, "volume %q is not ready yet: %s", v.Name,
 					cmp.Or(v.Waiting, "it is being created"))
 			}
 			return v.Geometry(), cmp.Or(err, v.CheckNotReverting())

@@ -1,8 +1,11 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
+	"strings"
 	"time"
 
 	"firn.io/firn/cluster"
@@ -39,50 +42,85 @@ func (c *Catalog) OpenChanges(ctx context.Context, v meta.VolumeMeta, newer, old
 	}, nil)
 }
 
-// OlderSnapshots looks up a snapshot by its full name. It also returns the volume and the volume's
-// older snapshots.
+// OlderSnapshots looks up a snapshot by its UUID or its full name. It also returns the volume and the volume's
+// older snapshots. A volume has none.
 func (c *Catalog) OlderSnapshots(ctx context.Context, name string) (v meta.VolumeMeta, newer meta.Snapshot,
 	older []meta.Snapshot, err error) {
-	if v, newer, err = meta.FindSnapshot(ctx, c.store, name); err != nil {
+	v, found, err := c.findAny(ctx, name)
+	if err != nil || found == nil {
 		return v, newer, nil, err
 	}
 	all, err := meta.GetSnapshots(ctx, c.store, v.ID)
-	for _, one := range all.Snapshots {
-		if one.State == meta.SnapshotReady && one.Generation < newer.Generation {
-			older = append(older, one)
-		}
-	}
-	return v, newer, older, err
+	return v, *found, slices.DeleteFunc(all.Readable(),
+		func(one meta.Snapshot) bool { return one.Generation >= found.Generation }), err
 }
 
-// snapshotPair finds two snapshots of one volume.
-func (s *Server) snapshotPair(ctx context.Context, older, newer string) (v meta.VolumeMeta, a, b meta.Snapshot,
-	err error) {
+// snapshotPair finds the two snapshots of a request, which are of one volume.
+func (s *Server) snapshotPair(ctx context.Context, r *clusterpb.DiffSnapshotsRequest) (v meta.VolumeMeta,
+	a, b meta.Snapshot, err error) {
+	older, newer := r.Older, r.Newer
 	for _, name := range []string{older, newer} {
 		if _, _, ok := meta.CutSnapshotName(name); !ok {
 			return v, a, b, block.Errorf(block.Invalid, "%.80q is not a snapshot: write VOLUME@NAME", name)
 		}
 	}
-	v, b, err = meta.FindSnapshot(ctx, s.store, newer)
+	if v, err = s.volumeOfPair(ctx, r); err != nil {
+		return v, a, b, err
+	}
+	all, err := meta.GetSnapshots(ctx, s.store, v.ID)
 	if err != nil {
 		return v, a, b, err
 	}
-	of, _, _ := meta.CutSnapshotName(older)
-	if other, err := meta.FindVolume(ctx, s.store, of); err != nil {
-		return v, a, b, err
-	} else if other.ID != v.ID {
-		return v, a, b, block.Errorf(block.Invalid, "%s and %s are snapshots of different volumes: compare two of one volume",
-			older, newer)
+	find := func(full, id string) (meta.Snapshot, bool) {
+		_, name, _ := meta.CutSnapshotName(full)
+		for _, one := range all.Readable() {
+			if strings.EqualFold(cmp.Or(id, name), one.ID.String()) || id == "" && strings.EqualFold(one.Name, name) {
+				return one, true
+			}
+		}
+		return meta.Snapshot{Name: name}, false
 	}
-	if _, a, err = meta.FindSnapshot(ctx, s.store, older); errors.Is(err, block.NotFound) {
+	a, hasOlder := find(older, r.OlderId)
+	b, hasNewer := find(newer, r.NewerId)
+	switch {
+	case !hasNewer:
+		err = block.Errorf(block.NotFound, "volume %q has no snapshot %.80q; `firn snapshot ls %s` lists them",
+			v.Name, b.Name, v.Name)
+	case !hasOlder:
 		err = block.Errorf(block.NotFound, "%v. If the name may be wrong, see `firn snapshot ls %s`",
 			cluster.GoneSince(older), v.Name)
-	}
-	if err == nil && a.Generation > b.Generation {
+	case a.Generation > b.Generation:
 		err = block.Errorf(block.Invalid, "%s is newer than %s: write `firn snapshot diff %s %s`", older, newer, newer,
 			older)
 	}
 	return v, a, b, err
+}
+
+// volumeOfPair returns the volume whose snapshots a request names.
+func (s *Server) volumeOfPair(ctx context.Context, r *clusterpb.DiffSnapshotsRequest) (meta.VolumeMeta, error) {
+	if r.NewerId != "" {
+		id, err := block.ParseUUID(r.NewerId)
+		if err != nil {
+			return meta.VolumeMeta{}, block.Wrap(block.Invalid, err, "id of the newer snapshot")
+		}
+		v, _, err := s.catalog.snapshot(ctx, id)
+		if errors.Is(err, block.NotFound) {
+			err = block.Errorf(block.NotFound, "%.130s was removed in the meantime", r.Newer)
+		}
+		return v, err
+	}
+	name, _, _ := meta.CutSnapshotName(r.Newer)
+	of, _, _ := meta.CutSnapshotName(r.Older)
+	v, err := s.catalog.find(ctx, name)
+	if err != nil || strings.EqualFold(of, name) {
+		return v, err
+	}
+	other, err := s.catalog.find(ctx, of)
+	if err == nil && other.ID != v.ID {
+		err = block.Errorf(block.Invalid, "%s and %s are snapshots of different volumes: compare two of one volume",
+			r.Older, r.Newer)
+	}
+	return v, err
 }
 
 const (
@@ -94,7 +132,7 @@ const (
 // DiffSnapshots implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) DiffSnapshots(ctx context.Context,
 	r *clusterpb.DiffSnapshotsRequest) (*clusterpb.DiffSnapshotsResponse, error) {
-	v, older, newer, err := a.snapshotPair(ctx, r.Older, r.Newer)
+	v, older, newer, err := a.snapshotPair(ctx, r)
 	if err != nil {
 		return nil, err
 	}

@@ -224,7 +224,7 @@ func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMet
 	}
 	running := slices.ContainsFunc(backups.Stores, func(b meta.Backup) bool { return b.At(time.Now()).Heard != 0 })
 	if !running {
-		err = a.closeEverywhere(ctx, all, false)
+		err = a.removeSnapshots(ctx, all, false)
 	}
 	if running || errors.Is(err, block.Busy) {
 		return nil, block.Errorf(block.Busy,
@@ -234,9 +234,6 @@ func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMet
 		return nil, err
 	}
 	for _, one := range spares {
-		if err := meta.RemoveSnapshot(ctx, a.store, v.ID, one.ID); err != nil && !errors.Is(err, block.NotFound) {
-			return names, err
-		}
 		names = append(names, one.Geometry(v).Name)
 	}
 	return names, nil

@@ -24,8 +24,8 @@ const (
 	reliefSettles, reliefStuck = 4 * time.Second, 15 * time.Second
 )
 
-// relief makes room on nearly full disks. It deletes the oldest volumes in the trash, and then expendable
-// snapshots, one at a time.
+// relief makes room on nearly full disks. It deletes volumes in the trash, and then expendable snapshots, as a
+// crowding chooses them.
 type relief struct {
 	*Server
 	last  block.VolumeID // the volume that was deleted last
@@ -50,7 +50,7 @@ func (r *relief) run(ctx context.Context) {
 	}
 }
 
-// look checks the disks, and deletes one volume or snapshot if necessary. It reports whether another deletion
+// look checks the disks, and deletes volumes or snapshots if necessary. It reports whether another deletion
 // may be due soon.
 func (r *relief) look(ctx context.Context, now time.Time) (more bool, err error) {
 	if first, err := r.first(ctx); err != nil || !first {
@@ -67,18 +67,84 @@ func (r *relief) look(ctx context.Context, now time.Time) (more bool, err error)
 	if r.freeing(ctx, nodes, now) {
 		return true, nil
 	}
-	oldest, err := meta.DeleteOldestTrash(ctx, r.store)
-	if errors.Is(err, block.NotFound) {
-		if more, err = (snapshotAPI{Server: r.Server}).expend(ctx, &w.cold); more {
+	volumes, err := meta.ListVolumes(ctx, r.store)
+	if err != nil {
+		return false, err
+	}
+	for _, disk := range crowdings(nodes, w.cold.filling, volumes) {
+		if disk.need <= 0 {
+			more = true
+			continue
+		}
+		some, err := r.takeTrash(ctx, &disk, volumes)
+		if err == nil && !some {
+			some, err = r.expend(ctx, &disk, volumes, w.cold.sweeping)
+		}
+		if some {
 			r.at = now
 		}
-		return more, err
+		if some || err != nil {
+			return true, err
+		}
+		more = more || len(disk.held) > 0
 	}
-	if err == nil {
-		r.last, r.at = oldest.ID, now
-		r.log.Warn("deleted a volume from the trash early, because a disk is nearly full", "volume", oldest.Trash.Name)
+	return more, nil
+}
+
+// takeTrash deletes what the disk needs from the trash. It passes over volumes that are in use, and reports whether
+// it has deleted any.
+func (r *relief) takeTrash(ctx context.Context, disk *crowding, volumes []meta.VolumeMeta) (some bool, err error) {
+	if len(disk.trash) == 0 {
+		return false, nil
 	}
-	return true, err
+	trash, err := meta.OldestTrash(ctx, r.store)
+	for err == nil && !some {
+		chosen := disk.fromTrash(trash, volumes)
+		if len(chosen) == 0 {
+			break
+		}
+		for _, family := range chosen {
+			switch err := r.deleteFamily(ctx, family); {
+			case err == nil:
+				some = true
+			case !passable(err):
+				return some, err
+			}
+			delete(disk.trash, family[0].ID)
+		}
+	}
+	return some, err
+}
+
+// deleteFamily deletes a volume in the trash with its clones, unless any of them is in use.
+func (r *relief) deleteFamily(ctx context.Context, family []meta.VolumeMeta) error {
+	var ids []block.VolumeID
+	for _, v := range family {
+		if err := meta.CheckUnused(ctx, r.store, v); err != nil {
+			return err
+		}
+		ids = append(ids, v.ID)
+	}
+	snapshots, err := r.snapshotsOf(ctx, ids...)
+	if err != nil {
+		return err
+	}
+	return r.withoutClients(ctx, snapshots, false, "wait", func(ctx context.Context) error {
+		return meta.EmptyTrash(family, func(v meta.VolumeMeta) error {
+			_, err := meta.DeleteVolumeAs(ctx, r.store, v.Name, v.ID)
+			if err == nil {
+				r.last = v.ID
+				r.log.Warn("deleted a volume from the trash early, because a disk is nearly full",
+					"volume", v.Trash.Name)
+			}
+			return err
+		})
+	})
+}
+
+// passable reports whether an error of a deletion leaves others worth a try: its object is gone, or may be in use.
+func passable(err error) bool {
+	return errors.Is(err, block.Busy) || errors.Is(err, block.NotFound) || errors.Is(err, block.Unavailable)
 }
 
 // freeing reports whether the last deletion may still free more space.
@@ -110,5 +176,7 @@ func crowded(nodes []*clusterpb.Node) bool {
 // crowdedDisk reports whether live data fill a disk to the point where writes are slowed or refused. Space
 // held by the log does not count, since the next checkpoints free it without any loss.
 func crowdedDisk(d *clusterpb.Disk) bool {
-	return !d.Failed && d.RoomBytes > 0 && d.LiveBytes >= d.RoomBytes/100*clusterpb.SlowPercent
+	return !d.Failed && d.RoomBytes > 0 && d.LiveBytes >= crowdedFrom(d)
 }
+
+func crowdedFrom(d *clusterpb.Disk) int64 { return d.RoomBytes / 100 * clusterpb.SlowPercent }

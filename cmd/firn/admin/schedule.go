@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,8 +12,12 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// tendEvery is how often a gateway looks for scheduled snapshots that are due.
-const tendEvery = 15 * time.Second
+const (
+	// tendEvery is how often a gateway looks for scheduled snapshots that are due.
+	tendEvery = 15 * time.Second
+	// idleEvery is how often the owner of an idle volume renews meta.Tending.Idle. It is below the shortest period.
+	idleEvery = 30 * time.Minute
+)
 
 // SetSchedule implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) SetSchedule(ctx context.Context,
@@ -21,10 +26,20 @@ func (a snapshotAPI) SetSchedule(ctx context.Context,
 	if err != nil {
 		return nil, err
 	}
-	if _, err = meta.SetSchedule(ctx, a.store, r.Volume, schedule); err == nil {
-		err = a.keepSchedule(ctx, time.Now()) // the first snapshots are due at once
+	set, err := a.catalog.find(ctx, r.Volume)
+	if err != nil {
+		return nil, err
 	}
-	return &clusterpb.SetScheduleResponse{}, err
+	if err := meta.SetSchedule(ctx, a.store, set.ID, schedule, time.Now()); err != nil {
+		return nil, err
+	}
+	out := &clusterpb.SetScheduleResponse{}
+	return out, a.scheduled(ctx, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) (err error) {
+		if v.ID == set.ID && (owner == "" || owner == a.id) { // the first snapshots are due at once
+			out.Problem, err = a.keepSchedule(ctx, v, s, owner != "", time.Now())
+		}
+		return err
+	})
 }
 
 // tend takes and removes scheduled snapshots until ctx ends.
@@ -34,7 +49,7 @@ func (s *Server) tend(ctx context.Context) {
 	for {
 		select {
 		case now := <-tick.C:
-			if err := (snapshotAPI{Server: s}).keepSchedule(ctx, now); err != nil && ctx.Err() == nil {
+			if err := s.keepSchedules(ctx, now); err != nil && ctx.Err() == nil {
 				s.log.Warn("cannot look for scheduled snapshots; trying again", "err", err)
 			}
 		case <-ctx.Done():
@@ -43,44 +58,81 @@ func (s *Server) tend(ctx context.Context) {
 	}
 }
 
-// keepSchedule takes the snapshots that are due for the volumes attached to this gateway. The running gateway whose
-// id sorts first also takes the snapshots of unattached volumes.
-func (a snapshotAPI) keepSchedule(ctx context.Context, now time.Time) error {
-	return a.scheduled(ctx, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) error {
-		if owner == "" {
-			if first, err := a.first(ctx); err != nil || !first {
-				return err
-			}
-		} else if owner != a.id {
-			return nil
-		}
-		for _, due := range s.Due(v, owner != "", now) {
-			due.ID = block.NewUUID()
-			// If the name exists, a user has already taken that snapshot, and it counts as the scheduled one.
-			if _, err := a.takeSnapshot(ctx, named{v, due}); err != nil && !errors.Is(err, block.Exists) {
-				a.log.Warn("cannot take a scheduled snapshot; trying again", "volume", v.Name, "err", err)
-				return nil
-			}
-		}
-		s, err := meta.GetSnapshots(ctx, a.store, v.ID)
-		if err != nil {
-			return err
-		}
-		for _, old := range s.Surplus() {
-			if errors.Is(meta.CheckNoSnapshotLUN(ctx, a.store, v.ID, old), block.Busy) {
-				continue // the snapshot is removed once no target has it as a LUN
-			}
-			if errors.Is(meta.CheckNoClones(ctx, a.store, v.ID, old), block.Busy) {
-				continue // the snapshot is removed once it has no clones
-			}
-			name := v.Name + "@" + old.Name
-			_, err := a.RemoveSnapshots(ctx, &clusterpb.RemoveSnapshotsRequest{Names: []string{name}})
-			if err != nil && !errors.Is(err, block.NotFound) {
-				a.log.Warn("cannot remove an old scheduled snapshot; trying again", "volume", name, "err", err)
-			}
+// keepSchedules keeps the schedules of the volumes attached to this gateway. The running gateway whose id sorts
+// first also keeps those of unattached volumes.
+func (s *Server) keepSchedules(ctx context.Context, now time.Time) error {
+	first, err := s.first(ctx)
+	if err != nil {
+		return err
+	}
+	var failed error // of one volume, which must not hold up the others
+	err = s.scheduled(ctx, func(v meta.VolumeMeta, all meta.SnapshotsMeta, owner string) error {
+		if owner == s.id || owner == "" && first {
+			_, err := s.keepSchedule(ctx, v, all, owner != "", now)
+			failed = cmp.Or(failed, err)
 		}
 		return nil
 	})
+	return cmp.Or(err, failed)
+}
+
+// keepSchedule takes the snapshots of a volume that are due, and removes those that its schedule no longer keeps.
+// owned means that the volume is attached here. failure is why a snapshot could not be taken.
+func (s *Server) keepSchedule(ctx context.Context, v meta.VolumeMeta, all meta.SnapshotsMeta, owned bool,
+	now time.Time) (failure string, err error) {
+	due, idleAt := all.Due(v, owned, now), all.Tended.Idle
+	if len(due) > 0 {
+		// The volume may also have been attached here since the owners were listed.
+		client, readable := s.catalog.client.For(v.ID), all.Readable()
+		idle, err := call(ctx, client.Loop(),
+			func(done func(bool, error)) { done(client.Idle(v.ID, readable), nil) }, nil)
+		if err != nil {
+			return "", err
+		}
+		if idle {
+			if due = all.Firsts(due); now.Sub(time.Unix(idleAt, 0)).Abs() >= idleEvery {
+				idleAt = now.Unix()
+			}
+		}
+	}
+	for _, one := range due {
+		one.ID = block.NewUUID()
+		taking, cancel := context.WithTimeout(ctx, snapshotTime)
+		_, err := s.takeSnapshot(taking, named{v, one})
+		cancel()
+		if err != nil && !errors.Is(err, block.Exists) { // otherwise somebody else has just taken it
+			if failure = err.Error(); failure != all.Tended.Failure {
+				s.log.Warn("cannot take a scheduled snapshot; trying again", "volume", v.Name, "err", err)
+			}
+			break
+		}
+	}
+	if failure != all.Tended.Failure || idleAt != all.Tended.Idle {
+		if err := meta.Tend(ctx, s.store, v.ID, idleAt, failure); err != nil {
+			return failure, err
+		}
+	}
+	return failure, s.removeSurplus(ctx, v)
+}
+
+// removeSurplus removes the snapshots that a volume's schedule no longer keeps. Those that have clones or clients,
+// or are LUNs, stay until that has ended.
+func (s *Server) removeSurplus(ctx context.Context, v meta.VolumeMeta) error {
+	all, err := meta.GetSnapshots(ctx, s.store, v.ID)
+	if err != nil {
+		return err
+	}
+	for _, old := range all.Surplus() {
+		err := meta.CheckNoClones(ctx, s.store, v.ID, old)
+		if err == nil {
+			err = s.removeSnapshots(ctx, []named{{v, old}}, false)
+		}
+		if err != nil && !errors.Is(err, block.Busy) {
+			s.log.Warn("cannot remove an old scheduled snapshot; trying again", "volume", v.Name+"@"+old.Name,
+				"err", err)
+		}
+	}
+	return nil
 }
 
 // first reports whether this gateway's id sorts first among those of the running gateways. That gateway performs the
@@ -126,13 +178,21 @@ func (s *Server) scheduled(ctx context.Context,
 // overdue reports volumes whose scheduled snapshots are overdue.
 func (s *Server) overdue(ctx context.Context, now time.Time) (out []*clusterpb.Problem, err error) {
 	err = s.scheduled(ctx, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) error {
-		if plan, late := s.Overdue(v, owner != "", now); plan != "" {
-			out = append(out, &clusterpb.Problem{Severity: clusterpb.SeverityWarning,
-				What: fmt.Sprintf("the %s snapshot of volume %s is overdue by %v", plan, v.Name,
-					late.Round(time.Minute)),
-				Remedy: fmt.Sprintf("take one with `firn snapshot create %s@now`, which says what is in the way",
-					v.Name)})
+		plan, late := s.Overdue(v, owner != "", now)
+		if plan == "" {
+			return nil
 		}
+		p := &clusterpb.Problem{Severity: clusterpb.SeverityWarning,
+			What:   fmt.Sprintf("the %s snapshot of volume %s is overdue", plan, v.Name),
+			Remedy: fmt.Sprintf("take one with `firn snapshot create %s@now`, which says what is in the way", v.Name)}
+		if late > 0 {
+			p.What += fmt.Sprintf(" by %v", late.Round(time.Minute))
+		}
+		if s.Tended.Failure != "" {
+			p.What += ": " + s.Tended.Failure
+			p.Remedy = "the schedule goes on by itself once that is out of the way"
+		}
+		out = append(out, p)
 		return nil
 	})
 	return out, err

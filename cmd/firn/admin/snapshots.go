@@ -13,7 +13,6 @@ import (
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
 )
@@ -47,8 +46,9 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 		return nil, err
 	}
 	var wanted []named
-	for _, full := range r.Names {
-		one, err := a.wanted(ctx, full)
+	ids := append(slices.Clone(r.VolumeIds), make([]string, len(r.Names))...)[:len(r.Names)]
+	for i, full := range r.Names {
+		one, err := a.wanted(ctx, full, ids[i])
 		if err != nil {
 			return nil, err
 		}
@@ -60,14 +60,14 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 		if err := a.prepareForBackup(ctx, &one, r.Store); err != nil {
 			return nil, err
 		}
-		wanted = append(wanted, one)
+		wanted, ids[i] = append(wanted, one), one.volume.ID.String()
 	}
 	owner, err := a.ownerOf(ctx, wanted)
 	if err != nil {
 		return nil, err
 	}
 	if owner != "" && owner != a.id && !r.PassedOn {
-		r.PassedOn = true
+		r.PassedOn, r.VolumeIds = true, ids
 		return passOn(ctx, a.Server, snapshotTime, owner, clusterpb.SnapshotsClient.CreateSnapshots, r)
 	}
 	if len(wanted) > 1 {
@@ -102,7 +102,8 @@ func passOn[Q, A any](ctx context.Context, s *Server, limit time.Duration, owner
 }
 
 // wanted checks the name VOLUME@NAME, looks up the volume, and returns the snapshot that is to be taken.
-func (s *Server) wanted(ctx context.Context, full string) (one named, err error) {
+// id is that of the volume, or empty.
+func (s *Server) wanted(ctx context.Context, full, id string) (one named, err error) {
 	volume, name, ok := meta.CutSnapshotName(full)
 	if !ok {
 		return one, block.Errorf(block.Invalid, "%.80q has no name for the snapshot: write %s@NAME", full, full)
@@ -113,7 +114,7 @@ func (s *Server) wanted(ctx context.Context, full string) (one named, err error)
 	if err := meta.CheckSnapshotName(name); err != nil {
 		return one, err
 	}
-	one.volume, err = meta.FindVolume(ctx, s.store, volume)
+	one.volume, err = s.catalog.meant(ctx, volume, id)
 	one.Snapshot = meta.Snapshot{ID: block.NewUUID(), Name: name, Created: time.Now().Unix()}
 	return one, err
 }
@@ -173,7 +174,7 @@ func (a snapshotAPI) ListSnapshots(ctx context.Context,
 	var err error
 	if r.Volume != "" {
 		var v meta.VolumeMeta
-		v, err = meta.FindVolume(ctx, a.store, r.Volume)
+		v, err = a.catalog.find(ctx, r.Volume)
 		volumes = append(volumes, v)
 	} else {
 		volumes, err = meta.ListVolumes(ctx, a.store)
@@ -231,7 +232,7 @@ func (s *Server) matching(ctx context.Context, name string) ([]named, error) {
 	if volume == "" {
 		return nil, noVolumeName(name)
 	}
-	v, err := meta.FindVolume(ctx, s.store, volume)
+	v, err := s.catalog.find(ctx, volume)
 	if err != nil {
 		return nil, err
 	}
@@ -275,15 +276,20 @@ func (s *Server) removable(ctx context.Context, names []string) ([]named, error)
 			}
 		}
 	}
+	return doomed, s.checkUnneeded(ctx, doomed)
+}
+
+// checkUnneeded returns an error of kind Busy if a revert needs one of the snapshots, or if one is a LUN.
+func (s *Server) checkUnneeded(ctx context.Context, doomed []named) error {
 	for _, one := range doomed {
 		if err := one.volume.CheckNoRevertNeeds(one.Snapshot); err != nil {
-			return nil, err
+			return err
 		}
 		if err := meta.CheckNoSnapshotLUN(ctx, s.store, one.volume.ID, one.Snapshot); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return doomed, nil
+	return nil
 }
 
 // RemoveSnapshots implements clusterpb.SnapshotsServer.
@@ -297,15 +303,11 @@ func (a snapshotAPI) RemoveSnapshots(ctx context.Context,
 	if err != nil {
 		return nil, err
 	}
-	if err := a.closeEverywhere(ctx, doomed, r.Force); err != nil {
+	if err := a.removeSnapshots(ctx, doomed, r.Force); err != nil {
 		return nil, err
 	}
 	out := &clusterpb.ListSnapshotsResponse{}
 	for _, one := range doomed {
-		err := meta.RemoveSnapshot(ctx, a.store, one.volume.ID, one.ID)
-		if err != nil && !errors.Is(err, block.NotFound) {
-			return nil, err
-		}
 		one.State = meta.SnapshotRemoving
 		shown := presentSnapshot(one.volume, one.Snapshot)
 		shown.Clones = clonesOf(one.Snapshot, meta.Clones(volumes, one.volume.ID))
@@ -314,59 +316,22 @@ func (a snapshotAPI) RemoveSnapshots(ctx context.Context,
 	return out, nil
 }
 
-// closeEverywhere closes the snapshots at all gateways. Without force, it fails if a snapshot has clients, or
-// if a gateway does not answer and so may have clients.
-func (a snapshotAPI) closeEverywhere(ctx context.Context, all []named, force bool) error {
-	req := &clusterpb.CloseSnapshotsRequest{Force: force}
-	for _, one := range all {
-		req.Ids = append(req.Ids, one.ID.String())
-	}
-	gateways, err := meta.ListGateways(ctx, a.store)
-	if err != nil {
+// removeSnapshots removes snapshots by their ids, unless any of them is in use. force cuts clients off.
+func (s *Server) removeSnapshots(ctx context.Context, doomed []named, force bool) error {
+	if err := s.checkUnneeded(ctx, doomed); err != nil {
 		return err
 	}
-	for _, g := range gateways {
-		if g.ID == a.id {
-			_, err = a.CloseSnapshots(ctx, req)
-		} else {
-			err = role.AskGateway(ctx, role.AskTime, a.creds, g,
-				func(ctx context.Context, conn grpc.ClientConnInterface) error {
-					_, err := clusterpb.NewSnapshotsClient(conn).CloseSnapshots(ctx, req)
-					return err
-				})
-		}
-		switch {
-		case err == nil, errors.Is(err, block.Unsupported): // an older gateway serves no snapshots
-		case errors.Is(err, block.Unavailable) && force:
-		case errors.Is(err, block.Unavailable):
-			return block.Errorf(block.Unavailable,
-				"gateway %s does not answer, and may have clients of the snapshot: try again, or use --force", g.ID)
-		default:
-			return err
-		}
+	var ids []block.VolumeID
+	for _, one := range doomed {
+		ids = append(ids, one.ID)
 	}
-	return nil
-}
-
-// CloseSnapshots implements clusterpb.SnapshotsServer.
-func (a snapshotAPI) CloseSnapshots(ctx context.Context,
-	r *clusterpb.CloseSnapshotsRequest) (*clusterpb.CloseSnapshotsResponse, error) {
-	for _, o := range a.gateway.Volumes() {
-		g := o.Geometry
-		if !slices.Contains(r.Ids, g.ID.String()) {
-			continue
-		}
-		if o.Clients > 0 && !r.Force {
-			them := "them"
-			if o.Clients == 1 {
-				them = "it"
+	return s.withoutClients(ctx, ids, force, "use --force", func(ctx context.Context) error {
+		for _, one := range doomed {
+			err := meta.RemoveSnapshot(ctx, s.store, one.volume.ID, one.ID)
+			if err != nil && !errors.Is(err, block.NotFound) {
+				return err
 			}
-			return nil, block.Errorf(block.Busy, "%s has %d %s at gateway %s: disconnect %s, or use --force", g.Name,
-				o.Clients, console.Plural(o.Clients, "client"), a.id, them)
 		}
-		if err := a.gateway.Detach(ctx, g.ID, r.Force); err != nil && !errors.Is(err, block.NotFound) {
-			return nil, err
-		}
-	}
-	return &clusterpb.CloseSnapshotsResponse{}, nil
+		return nil
+	})
 }

@@ -133,6 +133,9 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	w.addUsage(trash...)
 	addReplicas(groups, st.Volumes...)
 	st.TrashVolumes, st.TrashBytes = uint32(len(trash)), usedBy(trash)
+	if cold, silent := w.cold.total(groups, slices.Concat(st.Volumes, trash)); silent == 0 {
+		st.ColdBytes = &cold
+	}
 	gateways, err := meta.ListGateways(ctx, s.store) // those with a valid lease
 	if err != nil {
 		return nil, err
@@ -155,7 +158,7 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	st.Problems = append(st.Problems, singleCopies(st.Volumes, st.Nodes)...)
 	st.Problems = append(st.Problems, quotaProblems(st.Volumes)...)
 	st.Problems = append(st.Problems, w.cold.problems(nodes)...)
-	st.Problems = append(st.Problems, w.cold.losses(st.Volumes)...)
+	st.Problems = append(st.Problems, w.cold.losses(slices.Concat(st.Volumes, trash))...)
 	st.Problems = append(st.Problems, gatewayProblems(s.id, st.Gateways)...)
 	locked, err := s.revertProblems(ctx, st.Volumes)
 	if err != nil {

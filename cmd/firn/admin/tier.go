@@ -3,9 +3,12 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+
+	"google.golang.org/protobuf/proto"
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
@@ -17,7 +20,9 @@ import (
 // coldData is what the nodes report about data in the object store.
 type coldData struct {
 	// led holds the groups whose leaders have reported. The per-volume totals below cover only these groups.
-	led       map[block.GroupID]bool
+	led map[block.GroupID]bool
+	// cut holds, for each group in a report that may have left volumes out, the volumes that the report has.
+	cut       map[block.GroupID]map[block.VolumeID]bool
 	bytes     map[block.VolumeID]int64
 	left      map[block.VolumeID]uint64
 	due       map[block.VolumeID]uint64 // in chunks
@@ -33,6 +38,7 @@ type coldData struct {
 	sweeping bool // a node is freeing what removed snapshots held
 	// copying lists the nodes that are still copying objects from the former store (--tier-from).
 	copying []string
+	filling []wire.DiskUse
 }
 
 // askTiers asks the nodes about cold data, and passes the order on to them if there is one.
@@ -46,7 +52,8 @@ func (s *Server) askTiers(ctx context.Context, ids []block.NodeID, order wire.Ti
 // answer, since their health status already shows that.
 func takeTiers(nodes []*clusterpb.Node, answers []nodeAnswer[wire.TierReport]) coldData {
 	c := coldData{led: map[block.GroupID]bool{}, bytes: map[block.VolumeID]int64{}, left: map[block.VolumeID]uint64{},
-		due: map[block.VolumeID]uint64{}, snapshots: map[block.VolumeID]int64{}}
+		due: map[block.VolumeID]uint64{}, snapshots: map[block.VolumeID]int64{},
+		cut: map[block.GroupID]map[block.VolumeID]bool{}}
 	for i, a := range answers {
 		if a.err != nil {
 			if c.old == nil && block.KindOf(a.err) == block.Unsupported {
@@ -79,10 +86,15 @@ func takeTiers(nodes []*clusterpb.Node, answers []nodeAnswer[wire.TierReport]) c
 		if r.Copying {
 			c.copying = append(c.copying, fmt.Sprint(nodes[i].Id))
 		}
+		c.filling = append(c.filling, r.Filling...)
+		listed := map[block.VolumeID]bool{}
 		for _, g := range r.Led {
-			c.led[g] = true
+			if c.led[g] = true; len(r.Volumes) >= wire.MaxHealthVolumes {
+				c.cut[g] = listed
+			}
 		}
 		for _, v := range r.Volumes {
+			listed[v.Volume] = true
 			c.bytes[v.Volume] += v.Cold
 			c.left[v.Volume] += uint64(v.Left)
 			c.due[v.Volume] += uint64(v.Due)
@@ -92,11 +104,40 @@ func takeTiers(nodes []*clusterpb.Node, answers []nodeAnswer[wire.TierReport]) c
 	return c
 }
 
-// knows returns the id of a volume, and reports whether all of the volume's groups are in c.led.
+// knows returns the id of a volume, and reports whether all of the volume's groups have reported on it.
 func (c *coldData) knows(v *clusterpb.Volume) (block.VolumeID, bool) {
 	id, err := block.ParseUUID(v.Id)
-	return id, err == nil && len(v.Groups) > 0 &&
-		!slices.ContainsFunc(v.Groups, func(g uint64) bool { return !c.led[block.GroupID(g)] })
+	return id, err == nil && len(v.Groups) > 0 && !slices.ContainsFunc(v.Groups, func(g uint64) bool {
+		listed, cut := c.cut[block.GroupID(g)]
+		return !c.led[block.GroupID(g)] || cut && !listed[id]
+	})
+}
+
+// neededGroups returns the groups that may have cold data. A restored catalog may lack some that volumes use.
+func neededGroups(groups []meta.GroupMeta, volumes []*clusterpb.Volume) map[block.GroupID]bool {
+	all := map[block.GroupID]bool{}
+	for _, g := range groups {
+		all[g.ID] = true
+	}
+	for _, v := range volumes {
+		for _, g := range v.Groups {
+			all[block.GroupID(g)] = true
+		}
+	}
+	return all
+}
+
+// total returns all cold data that the nodes have reported, and how many groups that leaves out (O3).
+func (c *coldData) total(groups []meta.GroupMeta, volumes []*clusterpb.Volume) (bytes int64, silent uint32) {
+	for _, b := range c.bytes {
+		bytes += b
+	}
+	for g := range neededGroups(groups, volumes) {
+		if !c.led[g] || c.cut[g] != nil {
+			silent++
+		}
+	}
+	return bytes, silent
 }
 
 func (c *coldData) addUsage(v *clusterpb.Volume) {
@@ -163,11 +204,10 @@ func says(n int) string {
 
 // Tier implements clusterpb.AdminServer.
 func (a adminAPI) Tier(ctx context.Context, r *clusterpb.TierRequest) (*clusterpb.TierResponse, error) {
-	order := wire.TierOrder{ID: block.Nonce(r.Order)}
-	if r.Volume == "" && !r.Check {
-		order.ID = 0
+	if r.Volume == "" {
+		return a.tierStatus(ctx, r)
 	}
-	return a.tier(ctx, r, order)
+	return a.move(ctx, r, false)
 }
 
 // Recall implements clusterpb.AdminServer.
@@ -175,7 +215,7 @@ func (a adminAPI) Recall(ctx context.Context, r *clusterpb.TierRequest) (*cluste
 	if r.Volume == "" {
 		return nil, block.Errorf(block.Invalid, "no volume is named")
 	}
-	return a.tier(ctx, r, wire.TierOrder{ID: block.Nonce(r.Order), Recall: true})
+	return a.move(ctx, r, true)
 }
 
 // ClaimTier implements clusterpb.AdminServer.
@@ -187,54 +227,122 @@ func (a adminAPI) ClaimTier(ctx context.Context, _ *clusterpb.TierRequest) (*clu
 var errNoStore = block.Errorf(block.Unsupported,
 	"no node has an object store, so nothing can become cold: start them with --tier")
 
-func (a adminAPI) tier(ctx context.Context, r *clusterpb.TierRequest,
-	order wire.TierOrder) (*clusterpb.TierResponse, error) {
-	var out clusterpb.TierResponse
-	var err error
-	if r.Volume == "" {
-		out.Volumes, err = a.Volumes(ctx)
-	} else {
-		var v meta.VolumeMeta
-		if v, err = meta.FindVolume(ctx, a.store, r.Volume); err == nil && v.State != meta.Ready {
-			err = block.Errorf(block.Unavailable, "volume %q is not ready: %s", v.Name, v.State)
-		}
-		order.Volume, out.Volumes = v.ID, []*clusterpb.Volume{a.present(v, nil, a.clientsHere())}
-	}
-	if err != nil {
+// storeless reports whether all nodes have said that they have no object store.
+func storeless(nodes []*clusterpb.Node) bool {
+	return !slices.ContainsFunc(nodes, func(n *clusterpb.Node) bool { return n.Tier == nil || n.Tier.Url != "" })
+}
+
+// tierStatus describes all cold data, and passes on an order to check the object store.
+func (a adminAPI) tierStatus(ctx context.Context, r *clusterpb.TierRequest) (out *clusterpb.TierResponse, err error) {
+	out = &clusterpb.TierResponse{}
+	if out.Volumes, out.Trash, err = a.volumesAndTrash(ctx); err != nil {
 		return nil, err
 	}
 	if out.Nodes, err = a.nodes(ctx); err != nil {
 		return nil, err
 	}
-	w := a.addHealth(ctx, out.Nodes, order)
-	w.addUsage(out.Volumes...)
-	out.Problems = append(w.cold.problems(out.Nodes), w.cold.losses(out.Volumes)...)
-	none := !slices.ContainsFunc(out.Nodes, func(n *clusterpb.Node) bool { return n.Tier == nil || n.Tier.Url != "" })
-	if r.Volume == "" {
-		if r.Check && none {
-			return nil, errNoStore
-		}
-		if r.Check {
-			out.Check, err = w.cold.answer(ctx, a.store, &out)
-		}
-		return &out, err
+	groups, err := meta.ListGroups(ctx, a.store)
+	if err != nil {
+		return nil, err
 	}
-	if w.cold.old != nil {
-		return nil, w.cold.old
+	var order wire.TierOrder
+	if r.Check {
+		order.ID = block.Nonce(r.Order)
 	}
-	if none {
+	w, all := a.addHealth(ctx, out.Nodes, order), slices.Concat(out.Volumes, out.Trash)
+	w.addUsage(all...)
+	out.Problems = append(w.cold.problems(out.Nodes), w.cold.losses(all)...)
+	out.UnlistedColdBytes, out.SilentGroups = w.cold.total(groups, all)
+	for _, v := range all {
+		id, _ := w.cold.knows(v)
+		out.UnlistedColdBytes -= w.cold.bytes[id]
+	}
+	if r.Check && storeless(out.Nodes) {
 		return nil, errNoStore
 	}
-	if w.cold.refused != "" {
-		return nil, block.Errorf(block.Busy, "%s", w.cold.refused)
+	if r.Check {
+		out.Check, err = w.cold.answer(ctx, a.store, out)
 	}
-	if w.cold.stalled != "" {
-		out.Problems = append(out.Problems,
-			&clusterpb.Problem{Severity: clusterpb.SeverityWarning, What: w.cold.stalled})
+	return out, err
+}
+
+// moved returns the volumes that an order is for: the named one and, for a recall, those that it reads from.
+func (a adminAPI) moved(ctx context.Context, r *clusterpb.TierRequest, recall bool) ([]meta.VolumeMeta, error) {
+	v, err := a.catalog.meant(ctx, r.Volume, r.VolumeId)
+	if errors.Is(err, block.NotFound) && recall && r.VolumeId == "" {
+		if trashed, other := meta.FindTrash(ctx, a.store, r.Volume); !errors.Is(other, block.NotFound) {
+			v, err = trashed, other
+		}
 	}
-	if _, known := w.cold.knows(out.Volumes[0]); known {
-		left := w.cold.left[order.Volume]
-		out.LeftChunks = &left
+	if err == nil && v.State != meta.Ready {
+		err = block.Errorf(block.Unavailable, "volume %q is not ready: %s", v.Name, v.State)
 	}
-	return &out, nil
+	if err != nil || !recall {
+		return []meta.VolumeMeta{v}, err
+	}
+	ancestors, err := meta.Ancestors(ctx, a.store, v)
+	return append([]meta.VolumeMeta{v}, ancestors...), err
+}
+
+// move passes on an order to make a volume cold, or to recall it.
+func (a adminAPI) move(ctx context.Context, r *clusterpb.TierRequest, recall bool) (*clusterpb.TierResponse, error) {
+	volumes, err := a.moved(ctx, r, recall)
+	if err != nil {
+		return nil, err
+	}
+	nodes, err := a.nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// All at once: with a node that does not answer, one order would run out while the others are given.
+	all := together(volumes, func(v meta.VolumeMeta) (p movement) {
+		for _, n := range nodes {
+			p.nodes = append(p.nodes, proto.CloneOf(n))
+		}
+		w := a.addHealth(ctx, p.nodes, wire.TierOrder{Volume: v.ID, ID: block.Nonce(r.Order), Recall: recall})
+		p.volume, p.cold = a.present(v, nil, a.clientsHere()), w.cold
+		w.addUsage(p.volume)
+		return p
+	})
+	return progressOf(all)
+}
+
+// movement is the nodes' answer to the order for one volume.
+type movement struct {
+	volume *clusterpb.Volume
+	nodes  []*clusterpb.Node
+	cold   coldData
+}
+
+// progressOf adds up the answers for a volume and its ancestors.
+func progressOf(all []movement) (*clusterpb.TierResponse, error) {
+	first := &all[0]
+	out := &clusterpb.TierResponse{Nodes: first.nodes, LeftChunks: new(uint64)}
+	var volumes []*clusterpb.Volume
+	var stalled string
+	for i, p := range all {
+		switch {
+		case p.cold.old != nil:
+			return nil, p.cold.old
+		case storeless(p.nodes):
+			return nil, errNoStore
+		case p.cold.refused != "" && i > 0:
+			return nil, block.Errorf(block.Busy, "%s reads from %s: %s", first.volume.Name, p.volume.Name,
+				p.cold.refused)
+		case p.cold.refused != "":
+			return nil, block.Errorf(block.Busy, "%s", p.cold.refused)
+		}
+		volumes, stalled = append(volumes, p.volume), cmp.Or(stalled, p.cold.stalled)
+		if id, known := p.cold.knows(p.volume); !known {
+			out.LeftChunks = nil
+		} else if out.LeftChunks != nil {
+			*out.LeftChunks += p.cold.left[id]
+		}
+	}
+	out.Volumes, out.Parents = volumes[:1], volumes[1:]
+	out.Problems = append(first.cold.problems(out.Nodes), first.cold.losses(volumes)...)
+	if stalled != "" {
+		out.Problems = append(out.Problems, &clusterpb.Problem{Severity: clusterpb.SeverityWarning, What: stalled})
+	}
+	return out, nil
 }

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -68,5 +69,45 @@ func TestTiers(t *testing.T) {
 	if d := takeTiers([]*clusterpb.Node{{}},
 		[]nodeAnswer[wire.TierReport]{{err: block.Errorf(block.Unsupported, "old")}}); d.old == nil {
 		t.Error("an older build is not told of")
+	}
+}
+
+// What a node has not reported is unknown, not 0 (O3).
+func TestColdThatNobodyReports(t *testing.T) {
+	v, parent := &clusterpb.Volume{Id: idOf("v").String(), Groups: []uint64{1}},
+		&clusterpb.Volume{Id: idOf("parent").String(), Groups: []uint64{2}}
+	reports := func(groups []block.GroupID, volumes ...wire.TierVolume) movement {
+		nodes := []*clusterpb.Node{{Id: 1}}
+		return movement{nodes: nodes, cold: takeTiers(nodes,
+			[]nodeAnswer[wire.TierReport]{{said: wire.TierReport{URL: "u", Led: groups, Volumes: volumes}}})}
+	}
+	cold := wire.TierVolume{Volume: idOf("parent"), Cold: 10, Left: 3}
+	for _, c := range []struct {
+		name   string
+		said   movement
+		silent uint32
+		left   string
+	}{
+		{"all answer", reports([]block.GroupID{1, 2}, cold), 0, "3"},
+		{"the parent's group does not", reports([]block.GroupID{1}), 1, "unknown"},
+		{"the report is cut", reports([]block.GroupID{1, 2}, make([]wire.TierVolume, wire.MaxHealthVolumes)...), 2,
+			"unknown"},
+	} {
+		if _, silent := c.said.cold.total(nil, []*clusterpb.Volume{v, parent}); silent != c.silent {
+			t.Errorf("%s: %d groups are silent", c.name, silent)
+		}
+		all := []movement{c.said, c.said}
+		all[0].volume, all[1].volume = v, parent
+		answer, err := progressOf(all)
+		if err != nil {
+			t.Fatal(err)
+		}
+		left := "unknown"
+		if answer.LeftChunks != nil {
+			left = fmt.Sprint(*answer.LeftChunks)
+		}
+		if left != c.left {
+			t.Errorf("%s: a recall of the clone has %s chunks left", c.name, left)
+		}
 	}
 }

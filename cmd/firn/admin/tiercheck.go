@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -20,11 +21,16 @@ type tierCheck struct {
 	found   wire.TierCheck
 	checked map[block.GroupID]bool
 	folders map[string]bool // folders that belong to no known group
-	lost    []wire.TierRange
-	more    int
+	// strays counts the objects in those folders. surveyed means that some node has listed them.
+	strays   uint64
+	surveyed bool
+	lost     []wire.TierRange
+	more     int
 	// snapshots holds the snapshots of each volume that has lost snapshot data. It supplies their names for
 	// messages.
 	snapshots map[block.VolumeID][]meta.Snapshot
+	// volumes are those of the catalog, if anything is lost. They supply the names of clones.
+	volumes []meta.VolumeMeta
 	// unable is the reason why a node that leads groups cannot check them, or empty.
 	unable string
 	// without is the id of a node that leads groups but has no object store, or 0.
@@ -54,6 +60,7 @@ func (c *tierCheck) take(id block.NodeID, r *wire.TierReport) {
 	for _, name := range r.Check.Folders {
 		c.folders[name] = true
 	}
+	c.strays, c.surveyed = max(c.strays, r.Check.Strays), c.surveyed || !r.Check.Unsurveyed
 	c.found.Add(r.Check)
 	c.found.Problem = cmp.Or(c.found.Problem, r.Check.Problem)
 }
@@ -70,26 +77,31 @@ func (c *tierCheck) answer(ctx context.Context, store meta.Store,
 	if err != nil {
 		return nil, err
 	}
-	f := &c.found
+	f, volumes := &c.found, slices.Concat(t.Volumes, t.Trash)
+	needed := neededGroups(groups, volumes)
+	maps.Copy(needed, c.checked)
 	out := &clusterpb.TierCheck{
-		Groups:    uint32(len(groups)),
-		Listed:    f.Listed,
+		Groups:    uint32(len(needed)),
+		Listed:    f.Listed + c.strays,
 		Missing:   f.Missing,
 		Orphans:   f.Orphans,
 		Unsettled: f.Unsettled,
-		Foreign:   f.Foreign + uint64(len(c.folders)),
+		Foreign:   f.Foreign + max(c.strays, uint64(len(c.folders))),
 		Names:     f.Names,
-		Lost:      c.ranges(t.Volumes),
+		Lost:      c.ranges(volumes),
 		LostMore:  uint64(c.more),
 	}
 	for name := range c.folders {
 		out.Names = append(out.Names, name)
 	}
 	slices.Sort(out.Names)
-	for _, g := range groups {
-		if !c.checked[g.ID] {
+	for g := range needed {
+		if !c.checked[g] {
 			out.Left++
 		}
+	}
+	if !c.surveyed {
+		out.Left = max(out.Left, 1)
 	}
 	if out.Left > 0 {
 		out.Problem = cmp.Or(c.unable, f.Problem)
@@ -104,6 +116,9 @@ func (c *tierCheck) answer(ctx context.Context, store meta.Store,
 // snapshots by their generations.
 func (c *tierCheck) nameSnapshots(ctx context.Context, store meta.Store) {
 	c.snapshots = map[block.VolumeID][]meta.Snapshot{}
+	if len(c.lost) > 0 {
+		c.volumes, _ = meta.ListVolumes(ctx, store)
+	}
 	for _, l := range c.lost {
 		if _, known := c.snapshots[l.Volume]; l.Snapshot != 0 && !known {
 			all, _ := meta.GetSnapshots(ctx, store, l.Volume)
@@ -125,6 +140,20 @@ func (c *tierCheck) suffix(l wire.TierRange) string {
 	return fmt.Sprintf("@generation-%d", l.Snapshot)
 }
 
+// clonesOf returns the names of the clones that may read a lost range. A range is reported for the newest view
+// that needs its object, so older snapshots may need it too.
+func (c *tierCheck) clonesOf(l wire.TierRange) (names []string) {
+	for _, v := range meta.Clones(c.volumes, l.Volume) {
+		if l.Snapshot == 0 || v.Parent.Generation <= l.Snapshot {
+			names = append(names, v.Name)
+			for _, below := range descendants(c.volumes, v.ID) {
+				names = append(names, below.Name)
+			}
+		}
+	}
+	return names[:min(len(names), wire.MaxTierNames)]
+}
+
 // ranges returns the lost ranges, with the names of their volumes or snapshots.
 func (c *tierCheck) ranges(volumes []*clusterpb.Volume) (out []*clusterpb.TierRange) {
 	names := map[string]string{}
@@ -134,7 +163,7 @@ func (c *tierCheck) ranges(volumes []*clusterpb.Volume) (out []*clusterpb.TierRa
 	for _, l := range c.lost {
 		id := l.Volume.String()
 		out = append(out, &clusterpb.TierRange{Volume: cmp.Or(names[id], id) + c.suffix(l), Offset: l.Offset,
-			Bytes: l.Bytes, Object: l.Object, Damaged: l.Damaged})
+			Bytes: l.Bytes, Object: l.Object, Damaged: l.Damaged, Clones: c.clonesOf(l)})
 	}
 	slices.SortStableFunc(out, func(a, b *clusterpb.TierRange) int {
 		return cmp.Or(strings.Compare(a.Volume, b.Volume), cmp.Compare(a.Offset, b.Offset))
@@ -165,6 +194,9 @@ func (c *tierCheck) losses(volumes []*clusterpb.Volume) (out []*clusterpb.Proble
 		}
 		if n > shownLosses {
 			texts = append(texts, fmt.Sprintf("and %d other ranges, which `firn tier fsck` lists", n-shownLosses))
+		}
+		if clones := all[0].Clones; len(clones) > 0 {
+			texts = append(texts, "which clones may read too: "+strings.Join(clones, ", "))
 		}
 		kind, remedy := "volume", "overwrite these ranges completely"
 		if strings.Contains(all[0].Volume, "@") {

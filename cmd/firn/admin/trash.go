@@ -2,10 +2,13 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"slices"
+	"time"
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/internal/block"
 )
 
 // trashAPI implements clusterpb.TrashAdminServer.
@@ -69,10 +72,54 @@ func (a trashAPI) Empty(ctx context.Context, r *clusterpb.EmptyTrashRequest) (*c
 	if err != nil {
 		return nil, err
 	}
-	if err := meta.EmptyTrash(ctx, a.store, chosen); err != nil {
+	if err := meta.EmptyTrash(chosen, func(v meta.VolumeMeta) error {
+		_, err := a.deleteVolume(ctx, a.store, v.Name, v.ID)
+		return err
+	}); err != nil {
 		return nil, err
 	}
 	return a.trashedAll(chosen), nil
+}
+
+// expireEvery is how often the first gateway looks for volumes whose time in the trash is over.
+const expireEvery = time.Minute
+
+// expireTrash deletes the volumes that the coordinator leaves to gateways (see meta.AgeTrash), until ctx ends.
+func (s *Server) expireTrash(ctx context.Context) {
+	var expired map[block.VolumeID]bool
+	for {
+		select {
+		case <-time.After(expireEvery):
+		case <-ctx.Done():
+			return
+		}
+		var err error
+		if expired, err = s.deleteExpired(ctx, expired); err != nil && ctx.Err() == nil && !errors.Is(err, block.Busy) {
+			s.log.Warn("cannot delete a volume whose time in the trash is over; trying again", "err", err)
+		}
+	}
+}
+
+// deleteExpired returns the volumes whose time in the trash is over, and deletes those that the last call has
+// returned, too. In between, the groups can correct a catalog that was restored from a backup (S8).
+func (s *Server) deleteExpired(ctx context.Context,
+	before map[block.VolumeID]bool) (expired map[block.VolumeID]bool, err error) {
+	if first, err := s.first(ctx); err != nil || !first {
+		return nil, err
+	}
+	all, err := meta.ListTrash(ctx, s.store)
+	if err != nil {
+		return nil, err
+	}
+	expired = map[block.VolumeID]bool{}
+	all = slices.DeleteFunc(all, func(v meta.VolumeMeta) bool {
+		expired[v.ID] = v.Trash.Hours == 0
+		return !expired[v.ID] || !before[v.ID]
+	})
+	return expired, meta.EmptyTrash(all, func(v meta.VolumeMeta) error {
+		_, err := s.deleteVolume(ctx, s.store, v.Name, v.ID)
+		return err
+	})
 }
 
 func (s *Server) trashedAll(all []meta.VolumeMeta) *clusterpb.ListTrashResponse {

@@ -115,7 +115,7 @@ func (a adminAPI) RenameVolume(ctx context.Context, r *clusterpb.RenameVolumeReq
 // RemoveVolume implements clusterpb.AdminServer.
 func (a adminAPI) RemoveVolume(ctx context.Context,
 	r *clusterpb.RemoveVolumeRequest) (*clusterpb.RemoveVolumeResponse, error) {
-	_, err := a.remove(ctx, r.Name, r.Id, meta.DeleteVolumeAs)
+	_, err := a.remove(ctx, r.Name, r.Id, a.deleteVolume)
 	return &clusterpb.RemoveVolumeResponse{}, err
 }
 

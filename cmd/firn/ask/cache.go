@@ -1,6 +1,7 @@
 package ask
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -156,10 +157,10 @@ even after the volume is detached, unless another gateway takes the volume.
 				err := r.Call(cmd.Context(), "warming the cache",
 					func(ctx context.Context, api clusterpb.AdminClient) (err error) {
 						if w.data == nil {
-							w.measure(api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: w.name}))
+							w.measure(api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: cmp.Or(w.id, w.name)}))
 						}
-						answer, err = api.WarmCache(ctx, &clusterpb.WarmCacheRequest{Volume: w.name, From: w.next,
-							MostBytes: w.room - w.warmed})
+						answer, err = api.WarmCache(ctx, &clusterpb.WarmCacheRequest{Volume: cmp.Or(w.id, w.name),
+							From: w.next, MostBytes: w.room - w.warmed})
 						return err
 					})
 				if cmd.Context().Err() != nil {
@@ -190,6 +191,7 @@ even after the volume is detached, unless another gateway takes the volume.
 // warming is the state of a running `firn cache warm`.
 type warming struct {
 	name  string
+	id    string // from the first answer on, so that a rename changes nothing
 	begun time.Time
 	data  *int64 // how much data the volume holds, or nil if unknown
 
@@ -207,7 +209,7 @@ func (w *warming) measure(v *clusterpb.Volume, err error) {
 }
 
 func (w *warming) take(a *clusterpb.WarmCacheResponse) {
-	w.asked = true
+	w.asked, w.id = true, a.Id
 	w.next, w.size, w.room = a.Next, a.SizeBytes, a.RoomBytes
 	w.warmed += a.WarmedBytes
 }

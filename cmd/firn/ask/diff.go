@@ -52,7 +52,8 @@ func (d *diff) run(ctx context.Context, older, newer string) error {
 		err := callSnapshots(ctx, d.Remote, "comparing "+older+" with "+newer,
 			func(ctx context.Context, api clusterpb.SnapshotsClient) (err error) {
 				answer, err = api.DiffSnapshots(ctx,
-					&clusterpb.DiffSnapshotsRequest{Older: older, Newer: newer, From: next})
+					&clusterpb.DiffSnapshotsRequest{Older: older, Newer: newer, From: next,
+						OlderId: first.GetOlder().GetId(), NewerId: first.GetNewer().GetId()})
 				return err
 			})
 		if err != nil {

@@ -86,6 +86,8 @@ func objectOf(m proto.Message) object {
 		o.drop("left", "problem")
 		o.rename("listed", "objects")
 		o.rename("names", "foreign_names")
+	case *clusterpb.TierRange:
+		o.dropEmpty(m, "clones")
 	case *clusterpb.ISCSILUN:
 		o.rename("number", "lun")
 	case *clusterpb.ISCSIRule:
@@ -122,7 +124,8 @@ func (o *object) showStatus(s *clusterpb.StatusResponse) {
 	o.dropEmpty(s, "file_systems")
 	o.set("healthy", clusterpb.Healthy(s.Problems))
 	if s.Partial { // leave out what only etcd and the nodes know
-		o.drop("nodes", "gateways", "groups", "degraded_groups", "stuck_groups", "repairs", "backlog")
+		o.drop("nodes", "gateways", "groups", "degraded_groups", "stuck_groups", "repairs", "backlog",
+			"cold_bytes")
 		o.set("volumes", each(s.Volumes, func(v *clusterpb.Volume) object {
 			o := objectOf(v)
 			o.drop("replicas", "generation", "epoch", "groups", "used_bytes", "cold_bytes", "snapshot_bytes",
@@ -145,15 +148,21 @@ func (o *object) showStatus(s *clusterpb.StatusResponse) {
 
 // showTier reduces volumes and nodes to the fields that concern the object store.
 func (o *object) showTier(t *clusterpb.TierResponse) {
-	hot, cold := clusterpb.HotAndCold(t.Volumes)
+	hot, cold, known := t.Totals()
 	*o = append(object{{"url", clusterpb.TierURL(t.Nodes)}, {"hot_bytes", hot}, {"cold_bytes", cold}}, *o...)
-	o.drop("left_chunks", "check")
-	o.set("volumes", each(t.Volumes, func(v *clusterpb.Volume) object {
+	o.drop("left_chunks", "check", "parents")
+	if !known {
+		o.drop("hot_bytes", "cold_bytes")
+	}
+	short := func(v *clusterpb.Volume) object {
 		o := objectOf(v)
 		o.keepOnly("name", "id", "used_bytes", "cold_bytes", "tier", "due_chunks")
 		o.rename("used_bytes", "hot_bytes")
 		return o
-	}))
+	}
+	o.set("volumes", each(t.Volumes, short))
+	o.set("trash", each(t.Trash, short))
+	o.dropEmpty(t, "trash", "unlisted_cold_bytes", "silent_groups")
 	o.set("nodes", each(t.Nodes, func(n *clusterpb.Node) object {
 		o := object{{"id", n.Id}}
 		if n.Tier != nil {

@@ -112,7 +112,7 @@ func fakeGateway(t *testing.T, sets func(protoreflect.FieldDescriptor) bool) str
 		answer := fill(kind.New(), sets).Interface()
 		switch a := answer.(type) { // make commands that repeat their call end
 		case *clusterpb.TierResponse:
-			if a.Check != nil {
+			if a.SilentGroups = 0; a.Check != nil { // with silent groups, there are no sums
 				a.Check.Left = 0
 			}
 		case *clusterpb.DiffSnapshotsResponse:

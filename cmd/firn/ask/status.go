@@ -205,8 +205,11 @@ func writeStatus(w io.Writer, s *clusterpb.StatusResponse) {
 		fmt.Fprintf(w, "%d of %d %s up, %d %s, %d %s\n", up, len(s.Nodes), console.Plural(len(s.Nodes), "node"),
 			s.Groups, console.Plural(int(s.Groups), "group"), len(s.Volumes), console.Plural(len(s.Volumes), "volume"))
 		if store := clusterpb.TierURL(s.Nodes); store != "" {
-			_, cold := clusterpb.HotAndCold(s.Volumes)
-			fmt.Fprintf(w, "%s cold, in %s; `firn tier status` tells more\n", console.FormatSize(cold), store)
+			cold := "an unknown amount"
+			if s.ColdBytes != nil {
+				cold = console.FormatSize(*s.ColdBytes)
+			}
+			fmt.Fprintf(w, "%s cold, in %s; `firn tier status` tells more\n", cold, store)
 		}
 		fmt.Fprintln(w)
 		writeNodes(w, s.Nodes)

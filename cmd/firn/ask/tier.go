@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -18,16 +19,25 @@ import (
 func writeTier(w io.Writer, t *clusterpb.TierResponse) {
 	fmt.Fprintf(w, "object store %s\n", cmp.Or(clusterpb.TierURL(t.Nodes), "none: nodes take one with --tier"))
 	fmt.Fprintln(w, "\nVOLUME\tHOT\tCOLD\tDUE\tTIER")
-	for _, vol := range t.Volumes {
-		due := "-"
+	for i, vol := range slices.Concat(t.Volumes, t.Trash) {
+		name, due := vol.Name, "-"
+		if i >= len(t.Volumes) {
+			name += " (in the trash)"
+		}
 		if vol.DueChunks != nil {
 			due = fmt.Sprintf("%d %s", *vol.DueChunks, console.Plural(int(*vol.DueChunks), "chunk"))
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", vol.Name, sizeOrDash(vol.UsedBytes), sizeOrDash(vol.ColdBytes), due,
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", name, sizeOrDash(vol.UsedBytes), sizeOrDash(vol.ColdBytes), due,
 			formatTier(vol.TierAfterSeconds))
 	}
-	hot, cold := clusterpb.HotAndCold(t.Volumes)
-	fmt.Fprintf(w, "all of them\t%s\t%s\n", console.FormatSize(hot), console.FormatSize(cold))
+	if t.UnlistedColdBytes > 0 {
+		fmt.Fprintf(w, "deleted volumes\t-\t%s\n", console.FormatSize(t.UnlistedColdBytes))
+	}
+	if hot, cold, known := t.Totals(); known {
+		fmt.Fprintf(w, "all of them\t%s\t%s\n", console.FormatSize(hot), console.FormatSize(cold))
+	} else {
+		fmt.Fprint(w, "all of them\t-\t-\n\nthe sums are unknown, since not all groups have reported; `firn health` tells more\n")
+	}
 	var objects, bytes uint64
 	for _, n := range t.Nodes {
 		objects, bytes = objects+n.Tier.GetSpareObjects(), bytes+n.Tier.GetSpareBytes()
@@ -84,7 +94,8 @@ func tierStatus(r *console.Remote) *cobra.Command {
 
 HOT is about what one copy takes on the disks of the nodes. COLD is what is in the
 object store, before its compression. DUE is what is old enough to move there, in chunks
-of up to 4 MiB, and TIER how old that is: see 'firn volume set'.`,
+of up to 4 MiB, and TIER how old that is: see 'firn volume set'. The sums include the
+trash and deleted volumes. A dash means that a group has not reported.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			answer, err := askTier(cmd.Context(), r, &clusterpb.TierRequest{}, false)
 			if err != nil {
@@ -148,7 +159,8 @@ func tierRecall(r *console.Remote) *cobra.Command {
 		Use: "recall NAME", Short: "Bring all data of a volume back from the object store",
 		Args: cobra.ExactArgs(1),
 		Long: `Bring all data of a volume back from the object store, and return when the disks
-have all of it. The volume stays in use. The objects are deleted about ten
+have all of it. That includes its snapshots, and all volumes that a clone reads from.
+NAME may be in the trash. The volume stays in use. The objects are deleted about ten
 minutes later: until then COLD in ` + "`firn tier status`" + ` still counts them. The data stays
 on the disks for the time of --tier-after, unless the disks fill up. Ctrl-C cancels the
 order; what came back stays on the disks.
@@ -163,9 +175,12 @@ order; what came back stays on the disks.
 			}
 			return r.Print(JSON(v), func(w io.Writer) {
 				fmt.Fprintf(w, "%s: all of it is on the disks\n", v.Name)
-				if v.GetColdBytes() > 0 {
+				for _, p := range o.parents {
+					fmt.Fprintf(w, "so is %s, which it reads from\n", p.Name)
+				}
+				if _, cold := clusterpb.HotAndCold(append(o.parents, v)); cold > 0 {
 					fmt.Fprintf(w, "its objects, of %s, are deleted in about ten minutes, or after --tier-keep\n",
-						console.FormatSize(*v.ColdBytes))
+						console.FormatSize(cold))
 				}
 			})
 		},
@@ -178,6 +193,9 @@ type order struct {
 	back bool   // this is a recall
 	id   uint64 // distinguishes this order from earlier ones for the same volume
 	now  func() time.Time
+
+	volume  string              // the volume's id, from the first answer on
+	parents []*clusterpb.Volume // as of the last answer
 
 	begun time.Time // when the first count of remaining chunks arrived
 	first uint64    // the first count
@@ -203,7 +221,7 @@ func (h *hurdle) show(r *console.Remote, why string) {
 func (o *order) run(ctx context.Context, r *console.Remote) (*clusterpb.Volume, error) {
 	o.moved = o.now()
 	for {
-		answer, err := askTier(ctx, r, &clusterpb.TierRequest{Volume: o.name, Order: o.id}, o.back)
+		answer, err := askTier(ctx, r, &clusterpb.TierRequest{Volume: o.name, VolumeId: o.volume, Order: o.id}, o.back)
 		if ctx.Err() != nil {
 			return nil, o.interrupted()
 		}
@@ -248,6 +266,12 @@ func (o *order) take(a *clusterpb.TierResponse, failed error) (done bool, err er
 	before := o.none
 	o.why, o.none = failed, false
 	if a != nil {
+		for _, v := range a.Volumes {
+			if o.volume != "" && v.Id != o.volume { // an older gateway goes by the name
+				return false, block.Errorf(block.Busy, "the name %s now belongs to another volume: try again", o.name)
+			}
+			o.volume, o.parents = v.Id, a.Parents
+		}
 		switch {
 		case a.LeftChunks == nil:
 			o.why = block.Errorf(block.Unavailable,

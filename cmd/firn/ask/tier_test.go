@@ -65,3 +65,30 @@ func TestOrder(t *testing.T) {
 		}
 	}
 }
+
+// The sums include the trash and deleted volumes, and are not shown while a group is silent (O3).
+func TestTierSums(t *testing.T) {
+	some := int64(1 << 20)
+	a := &clusterpb.TierResponse{Trash: []*clusterpb.Volume{{Name: "old", ColdBytes: &some}}, UnlistedColdBytes: some}
+	for silent, want := range []string{"all of them\t0\t2M\n", "all of them\t-\t-\n"} {
+		a.SilentGroups = uint32(silent)
+		var text strings.Builder
+		writeTier(&text, a)
+		if !strings.Contains(text.String(), want) || (objectOf(a).index("cold_bytes") < 0) != (silent > 0) {
+			t.Errorf("with %d silent groups:\n%s", silent, &text)
+		}
+	}
+}
+
+// An order stays with the volume that the name meant at first.
+func TestOrderKeepsItsVolume(t *testing.T) {
+	o, a := order{name: "v", now: time.Now}, left(1)
+	a.Volumes = []*clusterpb.Volume{{Id: "first"}}
+	if _, err := o.take(a, nil); err != nil || o.volume != "first" {
+		t.Fatalf("%q, %v", o.volume, err)
+	}
+	a.Volumes[0].Id = "second"
+	if _, err := o.take(a, nil); err == nil {
+		t.Error("the order goes on with another volume")
+	}
+}

@@ -20,6 +20,9 @@ import (
 // whole reports whether the object store has lost nothing.
 func whole(c *clusterpb.TierCheck) bool { return c.Missing == 0 && len(c.Lost) == 0 }
 
+// compared returns how many groups have been compared.
+func compared(c *clusterpb.TierCheck) uint32 { return c.Groups - min(c.Left, c.Groups) }
+
 // badObjects returns the number of objects that are missing or damaged. c.Missing does not include damaged
 // objects, which are found only when they are read.
 func badObjects(c *clusterpb.TierCheck) int {
@@ -45,6 +48,9 @@ func writeCheck(w io.Writer, c *clusterpb.TierCheck) {
 			fmt.Fprintf(w, "  %s\n", name)
 		}
 	}
+	if c.Groups == 0 {
+		return
+	}
 	if whole(c) {
 		fmt.Fprintln(w, "nothing is missing")
 		return
@@ -62,6 +68,13 @@ func writeCheck(w io.Writer, c *clusterpb.TierCheck) {
 	if c.LostMore > 0 {
 		fmt.Fprintf(w, "and %d others\n", c.LostMore)
 	}
+	var clones []string
+	for _, r := range c.Lost {
+		clones = append(clones, r.Clones...)
+	}
+	if slices.Sort(clones); len(clones) > 0 {
+		fmt.Fprintf(w, "\nThese clones may read them too: %s\n", strings.Join(slices.Compact(clones), ", "))
+	}
 	fmt.Fprintln(w, "\nRestore the objects from a backup of the store, or overwrite these ranges completely.")
 	if slices.ContainsFunc(c.Lost, func(r *clusterpb.TierRange) bool { return strings.Contains(r.Volume, "@") }) {
 		fmt.Fprintln(w, "A snapshot cannot be overwritten: remove it instead. That cannot be undone, so first copy what you need of it.")
@@ -77,8 +90,9 @@ not belong there. Objects are not read: damage is shown if a read has found it. 
 are not changed. The nodes delete objects that nobody needs, some of them during the
 check and the others later.
 
-The exit status is 11 if anything is missing or damaged. --timeout bounds each request,
-not the whole command.`,
+The exit status is 11 if anything is missing or damaged. The check also fails if it
+cannot compare every group, or if there is none. --timeout bounds each request, not the
+whole command.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c := check{id: rand.Uint64() | 1, now: time.Now}
 			found, err := c.run(cmd.Context(), r)
@@ -88,6 +102,10 @@ not the whole command.`,
 			}
 			if err = r.Print(JSON(found), func(w io.Writer) { writeCheck(w, found) }); err == nil && !whole(found) {
 				err = console.Shown(block.Errorf(block.Corrupt, "the object store has lost data"))
+			}
+			if err == nil && found.Groups == 0 {
+				err = block.Errorf(block.NotFound,
+					"nothing was checked: the cluster has no volume and no group; if it should, start all its nodes")
 			}
 			return err
 		},
@@ -142,7 +160,7 @@ func (c *check) take(a *clusterpb.TierResponse, failed error) (done bool, err er
 		if a.Check.Left == 0 {
 			return true, nil
 		}
-		if n := uint64(a.Check.Groups-a.Check.Left) + a.Check.Listed; n > c.best {
+		if n := uint64(compared(a.Check)) + a.Check.Listed; n > c.best {
 			c.best, c.moved = n, c.now()
 		}
 		why = cmp.Or(a.Check.Problem, why)
@@ -160,7 +178,7 @@ func (c *check) String() string {
 	if c.last == nil {
 		return "the check begins"
 	}
-	done := c.last.Groups - c.last.Left
+	done := compared(c.last)
 	text := fmt.Sprintf("%d of %d groups, %d %s", done, c.last.Groups, c.last.Listed,
 		console.Plural(int(c.last.Listed), "object"))
 	if done > 0 {

@@ -103,8 +103,11 @@ func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, 
 	now := settings(req, v)
 	if schedule != "" {
 		err = r.Dial(ctx, "changing "+name, func(ctx context.Context, conn *grpc.ClientConn) error {
-			_, err := clusterpb.NewSnapshotsClient(conn).SetSchedule(ctx,
+			set, err := clusterpb.NewSnapshotsClient(conn).SetSchedule(ctx,
 				&clusterpb.SetScheduleRequest{Volume: req.Name, Schedule: schedule})
+			if why := set.GetProblem(); why != "" {
+				fmt.Fprintf(r.Err, "firn: warning: the schedule has taken no snapshot yet: %s\n", why)
+			}
 			if err == nil && !others {
 				v, err = clusterpb.NewAdminClient(conn).ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: req.Name})
 			}

@@ -190,8 +190,12 @@ func placesOf(s *clusterpb.StatusResponse) (out []place) {
 	}
 	if store := clusterpb.TierURL(s.Nodes); store != "" {
 		hot, cold := clusterpb.HotAndCold(s.Volumes)
+		cold = max(cold, s.GetColdBytes()) // with the trash
 		store, _, _ = strings.Cut(store, "?")
 		share := "nothing yet"
+		if s.ColdBytes == nil {
+			share = "unknown"
+		}
 		if cold > 0 {
 			share = fmt.Sprintf("%s, %.0f %% of all data",
 				console.FormatSize(cold), 100*float64(cold)/float64(hot+cold))
