@@ -200,7 +200,7 @@ func TestAsOf(t *testing.T) {
 		}
 		fmt.Fprint(w, "<ListVersionsResult>")
 		for _, v := range []string{"Version a 3", "Version a 1", "Version ab 1", "DeleteMarker b 3", "Version b 1",
-			"Version c 3"} {
+			"Version c 5", "Version c 3"} {
 			if v := strings.Fields(v); strings.HasPrefix("p/"+v[1], r.URL.Query().Get("prefix")) {
 				fmt.Fprintf(w, "<%s><Key>p/%s</Key><VersionId>%[2]s%s</VersionId><LastModified>2026-12-0%[3]sT00:00:00Z</LastModified></%[1]s>",
 					v[0], v[1], v[2])
@@ -222,7 +222,10 @@ func TestAsOf(t *testing.T) {
 		if err != nil || strings.Join(got, " ") != want {
 			t.Errorf("day %d: %q, %v; want %s", day, got, err, want)
 		}
-		_, err = b.Get(t.Context(), map[int]string{2: "c", 4: "b"}[day], 0, 10)
+		if p, err := b.Get(t.Context(), "c", 0, 10); err != nil || string(p) != "c3" {
+			t.Errorf("day %d: the first version of c is %q, %v", day, p, err)
+		}
+		_, err = b.Get(t.Context(), map[int]string{2: "d", 4: "b"}[day], 0, 10)
 		wantKind(t, err, block.NotFound, "")
 	}
 }

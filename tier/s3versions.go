@@ -27,21 +27,24 @@ func AsOf(b Bucket, at time.Time) (Bucket, error) {
 }
 
 // current calls each for the version that was current of every name with the given prefix, and for every subfolder.
-func (b past) current(ctx context.Context, prefix string, each func(minio.ObjectInfo) bool) error {
+// With orFirst, a name that has only later versions counts with the first of them.
+func (b past) current(ctx context.Context, prefix string, orFirst bool, each func(minio.ObjectInfo) bool) error {
 	var names []string
 	var newest map[string]minio.ObjectInfo
 	err := b.now.call(ctx, func(ctx context.Context) error {
 		names, newest = nil, map[string]minio.ObjectInfo{}
 		return b.now.walk(ctx, minio.ListObjectsOptions{Prefix: prefix, WithVersions: true},
 			func(o minio.ObjectInfo) bool {
-				if o.LastModified.After(b.at) {
+				late := o.LastModified.After(b.at)
+				if late && (!orFirst || o.IsDeleteMarker) {
 					return true
 				}
 				other, known := newest[o.Key]
 				if !known {
 					names = append(names, o.Key)
 				}
-				if !known || o.LastModified.After(other.LastModified) { // of equal times, the newer is listed first
+				// Newer versions are listed first.
+				if !known || other.LastModified.After(b.at) || !late && o.LastModified.After(other.LastModified) {
 					newest[o.Key] = o
 				}
 				return true
@@ -60,12 +63,12 @@ func (b past) current(ctx context.Context, prefix string, each func(minio.Object
 
 // List implements Bucket. It includes subfolders that were still empty.
 func (b past) List(ctx context.Context, folder string, each func(Item) bool) error {
-	return b.current(ctx, folder, func(o minio.ObjectInfo) bool { return each(itemOf(o)) })
+	return b.current(ctx, folder, false, func(o minio.ObjectInfo) bool { return each(itemOf(o)) })
 }
 
 // Next implements Bucket.
 func (b past) Next(ctx context.Context, folder, after string, max int) (names []string, err error) {
-	err = b.current(ctx, folder, func(o minio.ObjectInfo) bool {
+	err = b.current(ctx, folder, false, func(o minio.ObjectInfo) bool {
 		if o.Key > after {
 			names = append(names, o.Key)
 		}
@@ -75,10 +78,11 @@ func (b past) Next(ctx context.Context, folder, after string, max int) (names []
 	return names[:min(max, len(names))], err
 }
 
-// Get implements Bucket.
+// Get implements Bucket. Of a name that has only later versions, it reads the first, because some servers date a
+// version by when it was replaced.
 func (b past) Get(ctx context.Context, name string, off, n int64) ([]byte, error) {
 	version, found := "", false
-	err := b.current(ctx, name, func(o minio.ObjectInfo) bool {
+	err := b.current(ctx, name, true, func(o minio.ObjectInfo) bool {
 		version, found = o.VersionID, o.Key == name
 		return !found
 	})
