@@ -10,7 +10,7 @@ import (
 
 // Bucket stores bytes under names, which are paths that checkName accepts. Its methods are safe for
 // concurrent use and return soon after ctx has ended. Kinds of errors: NotFound (for a name, never
-// for the bucket), Denied, and Unavailable if nothing is lost but the call fails for now (see
+// for the bucket), Denied, and Unavailable if nothing is lost but the call fails (see
 // Passing). The error messages say where the problem is and what to do. They contain no secrets.
 //
 // Bucket demands only weak guarantees, so that every store can provide them. Once Put of a new name has

@@ -66,7 +66,8 @@ func TestRestoreToAPipe(t *testing.T) {
 		t.Fatal(err)
 	}
 	restore := func(args ...string) process.Result {
-		return process.Try(t, process.Firn, append([]string{"restore", url, "vm", "--to", "-", "--api", up.API}, args...)...)
+		return process.Try(t, process.Firn,
+			append([]string{"restore", url, "vm", "--to", "-", "--api", up.API}, args...)...)
 	}
 	rest := strings.Repeat("\x00", 5*mib) + strings.Repeat("y", mib)
 	if r := restore("--at", made.ID[:8]); r.Exit != 0 || r.Stdout != strings.Repeat("x", 4*mib)+rest {

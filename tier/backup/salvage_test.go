@@ -127,7 +127,8 @@ func TestArchivedEndsAtOnce(t *testing.T) {
 func TestVerifySkipsEmptyParts(t *testing.T) {
 	b, m := newBench(1), &Manifest{SizeBytes: maxDiskBytes}
 	allocations := testing.AllocsPerRun(1, func() {
-		if found, err := b.Verify(t.Context(), []*Manifest{m}, func(int64, int64) {}); err != nil || found[0].Err != nil {
+		found, err := b.Verify(t.Context(), []*Manifest{m}, func(int64, int64) {})
+		if err != nil || found[0].Err != nil {
 			t.Error(found, err)
 		}
 	})

@@ -193,8 +193,8 @@ func (f *restoring) run(ctx context.Context, address, volume string) error {
 	if err != nil {
 		return err
 	}
-	return f.conclude(f.Console, ask.JSON(v), fmt.Sprintf("%s of %s: %s, of which %s were written, %d %s", v.Name, taken,
-		console.FormatSize(v.SizeBytes), console.FormatSize(written), v.Replicas,
+	return f.conclude(f.Console, ask.JSON(v), fmt.Sprintf("%s of %s: %s, of which %s were written, %d %s",
+		v.Name, taken, console.FormatSize(v.SizeBytes), console.FormatSize(written), v.Replicas,
 		console.Plural(int(v.Replicas), "replica")), from.Holes())
 }
 
@@ -218,7 +218,7 @@ func (f *restoring) settle(ctx context.Context, v *clusterpb.Volume, s store.Set
 	if scheduled(s.Snapshots) && !scheduled(v.Schedule) {
 		j := job{Remote: f.Remote}
 		err := image.ByID(ctx, f.Remote, v, func(volume string) error {
-			return j.snapshots(ctx, "setting the schedule", func(ctx context.Context, api clusterpb.SnapshotsClient) error {
+			return j.snapshots(ctx, "scheduling", func(ctx context.Context, api clusterpb.SnapshotsClient) error {
 				_, err := api.SetSchedule(ctx, &clusterpb.SetScheduleRequest{Volume: volume, Schedule: s.Snapshots})
 				return err
 			})

@@ -89,7 +89,8 @@ func TestPartName(t *testing.T) {
 func TestFileNames(t *testing.T) {
 	for name, advice := range map[string]string{"vm.raw": "", "vm": "", "a.gz/vm.img": "", "vm.2026-12-24": "",
 		"vm.QCOW2": "-O qcow2 vm.raw vm.QCOW2", "vm.vhd": "-O vpc", "vm.vhdx": "-O vhdx", "vm.raw.zst": "--to -"} {
-		if err := CheckFileName(name); (err == nil) != (advice == "") || err != nil && !strings.Contains(err.Error(), advice) {
+		err := CheckFileName(name)
+		if (err == nil) != (advice == "") || err != nil && !strings.Contains(err.Error(), advice) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -117,7 +117,8 @@ func (f *Filling) settle(ctx context.Context, r *console.Remote, v *clusterpb.Vo
 	}
 	return ByID(ctx, r, v, func(volume string) error {
 		return r.Dial(ctx, "making "+v.Name+" a template", func(ctx context.Context, conn *grpc.ClientConn) error {
-			_, err := clusterpb.NewSnapshotsClient(conn).MakeTemplate(ctx, &clusterpb.MakeTemplateRequest{Volume: volume})
+			_, err := clusterpb.NewSnapshotsClient(conn).MakeTemplate(ctx,
+				&clusterpb.MakeTemplateRequest{Volume: volume})
 			return err
 		})
 	})
