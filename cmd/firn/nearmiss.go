@@ -181,9 +181,9 @@ const groupOnly = "firn_group_only"
 // like a command, as in `firn backup list URL`. A volume may have any name, so that is decided only now.
 func withHint(cmd *cobra.Command, err error) error {
 	args := cmd.Flags().Args()
-	kind := block.KindOf(err)
-	if len(args) == 0 || cmd.Annotations[groupOnly] != "" ||
-		!slices.Contains([]block.Kind{block.Invalid, block.NotFound, block.Unavailable, block.Denied}, kind) {
+	// The other kinds of error come from a volume that exists.
+	unknown := []block.Kind{block.Invalid, block.NotFound, block.Unavailable, block.Denied, block.Unsupported}
+	if len(args) == 0 || cmd.Annotations[groupOnly] != "" || !slices.Contains(unknown, block.KindOf(err)) {
 		return err
 	}
 	if hint := mayBeMeant(meantNearby(cmd, strings.ToLower(args[0]))); hint != "" {

@@ -188,6 +188,29 @@ func TestDiskLossIsListed(t *testing.T) {
 	d.expect(0, rm+" --force", "y", nil, "late (1G) loses", "is removed")
 }
 
+func TestShorterScheduleAsks(t *testing.T) {
+	t.Parallel()
+	d := newDesk(t)
+	d.volume("v", "daily-1", "daily-2", "daily-3", "weekly-1", "weekly-2", "mine")
+	said := d.expect(declined, "volume set v snapshots=daily:2 snapshots=weekly:1", "n", nil, "v@daily-1", "v@weekly-1")
+	if strings.Contains(said, "mine") || strings.Contains(said, "daily-3") {
+		t.Errorf("snapshots that stay are listed:\n%s", said)
+	}
+	if said := d.script("volume show v"); strings.Contains(said, "daily") {
+		t.Errorf("the schedule was set after a no:\n%s", said)
+	}
+}
+
+func TestTierInMinutes(t *testing.T) {
+	t.Parallel()
+	d := newDesk(t)
+	d.volume("v")
+	d.script("volume set v tier=6m", "tier=6m (6 minutes)", "write 6mo for months")
+	d.script("volume show v", "6m (6 minutes)")
+	d.script("volume show v --json", `"tier": "6m"`)
+	d.script("volume set v tier=6mo", "tier=180d")
+}
+
 // olderGateway has no previews, and takes UUIDs only in ShowVolume. It has one volume.
 type olderGateway struct {
 	clusterpb.UnimplementedAdminServer

@@ -294,6 +294,9 @@ func TestNearMisses(t *testing.T) {
 		"volume rm v -f":                   "--yes may be meant",
 		"snapshot rm v@s -f":               "--force may be meant",
 		"snapshot rm v@s --dry_run":        "--dry-run may be meant",
+		"volume set v size=1G":             "`firn volume resize NAME SIZE`",
+		"volume create 1G v":               "the name comes first",
+		"volume ls v":                      "it takes no arguments",
 		"volume ls -o json":                "--json may be meant",
 		"volume rename v w -y":             "asks no question",
 	} {

@@ -99,6 +99,10 @@ func planGotgt(text []byte, volumes map[string]string) (*importPlan, error) {
 		}
 		maps.Copy(targets, some)
 	}
+	if len(targets) > meta.MaxISCSITargets {
+		return nil, block.Errorf(block.Invalid, "it has %d targets, at most %d are possible", len(targets),
+			meta.MaxISCSITargets)
+	}
 	p.rest(top, "the file")
 	used := map[uint64]bool{}
 	for _, name := range slices.Sorted(maps.Keys(targets)) {
@@ -113,6 +117,9 @@ func planGotgt(text []byte, volumes map[string]string) (*importPlan, error) {
 	}
 	return p, nil
 }
+
+// maxImportedPath is the longest path that Linux accepts. Many LUNs may repeat it.
+const maxImportedPath = 4096
 
 // storages returns the path for each device id.
 func (p *importPlan) storages(top fields) (map[uint64]string, error) {
@@ -138,6 +145,10 @@ func (p *importPlan) storages(top fields) (map[uint64]string, error) {
 		if _, twice := paths[id]; !hasID || twice {
 			return nil, block.Errorf(block.Invalid,
 				"storage %d has no deviceID, or the same one as another storage: %d", i, id)
+		}
+		if len(where) > maxImportedPath {
+			return nil, block.Errorf(block.Invalid, "storage %d has a path of %d bytes, which no file has",
+				id, len(where))
 		}
 		paths[id] = where
 		if !online {

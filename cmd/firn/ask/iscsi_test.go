@@ -2,6 +2,7 @@ package ask
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,6 +15,26 @@ import (
 	"firn.io/firn/internal/block"
 	"firn.io/firn/iscsi"
 )
+
+// TestImportOfHugeFiles checks that a file is refused if its plan would be far larger than the file.
+func TestImportOfHugeFiles(t *testing.T) {
+	targets := map[string]struct{}{}
+	for i := range 2000 {
+		targets[fmt.Sprint("iqn.2026-11.io.firn:t", i)] = struct{}{}
+	}
+	for want, file := range map[string]map[string]any{
+		"a path of 5000 bytes": {"storages": []map[string]any{{"deviceID": 1, "path": strings.Repeat("x", 5000)}}},
+		"2000 targets":         {"iscsitargets": targets},
+	} {
+		text, err := json.Marshal(file)
+		if err == nil {
+			_, err = planGotgt(text, nil)
+		}
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%v; want %q", err, want)
+		}
+	}
+}
 
 // TestPlanGotgt checks that both formats of gotgt's configuration are read, that everything left
 // out is reported, and that invalid files are refused.

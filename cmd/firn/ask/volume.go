@@ -176,6 +176,9 @@ func volumeCreate(r *console.Remote) *cobra.Command {
 		Example: "  firn volume create db 100G --replicas 3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			bytes, err := console.ParseSize(strings.Join(args[1:], " "))
+			if _, bad := console.ParseSize(args[0]); err != nil && bad == nil {
+				return block.Errorf(block.Invalid, "the name comes first: firn volume create NAME SIZE")
+			}
 			if err != nil {
 				return err
 			}
@@ -255,7 +258,7 @@ func writeVolume(w io.Writer, v *clusterpb.Volume) {
 	fmt.Fprintf(w,
 		"name\t%s\nid\t%s\nsize\t%s (%d bytes)\nused\t%s\nquota\t%s\ncold\t%s\ntier\t%s\nblock size\t%d\nreplicas\t%d\nread-only\t%s\nstate\t%s\n",
 		v.Name, v.Id, console.FormatSize(v.SizeBytes), v.SizeBytes, sizeOrDash(v.UsedBytes), quota,
-		sizeOrDash(v.ColdBytes), formatTier(v.TierAfterSeconds), v.BlockSize, v.Replicas, console.OnOff(v.ReadOnly),
+		sizeOrDash(v.ColdBytes), spellTier(v.TierAfterSeconds), v.BlockSize, v.Replicas, console.OnOff(v.ReadOnly),
 		v.State)
 	if note := replicaNote(v); note != "" {
 		fmt.Fprintf(w, "its groups\t%s\n", note)

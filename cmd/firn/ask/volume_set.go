@@ -37,7 +37,7 @@ If one of them is refused, none is changed.
   tier=TIME|never|default
                      move data not written for this time to the object store;
                      never: only by 'firn tier now'; default: the nodes'
-                     --tier-after
+                     --tier-after. TIME is such as 30min, 12h, 30d or 6mo
   snapshots=SCHEDULE|none
                      take snapshots regularly, and keep the newest of each kind:
                      hourly:24,daily:7,weekly:4,monthly:12`,
@@ -47,12 +47,16 @@ If one of them is refused, none is changed.
 			schedule := ""
 			for _, setting := range args[1:] {
 				if value, given := strings.CutPrefix(setting, "snapshots="); given {
-					if _, err := meta.ParseSchedule(value); err != nil {
+					schedule = console.AddToList(schedule, value)
+					if _, err := meta.ParseSchedule(schedule); err != nil {
 						return err
 					}
-					schedule = value
 				} else if err := TakeSetting(req, setting); err != nil {
 					return err
+				} else if value, given := strings.CutPrefix(setting, "tier="); given && !r.JSON {
+					if note := console.NotMonths("tier=", value); note != "" {
+						fmt.Fprintln(r.Err, "firn:", note)
+					}
 				}
 			}
 			return setVolume(cmd.Context(), r, consent, req, schedule)
@@ -202,6 +206,10 @@ func TakeSetting(req *clusterpb.SetVolumeRequest, setting string) error {
 			return err
 		}
 		req.TierAfterSeconds = &seconds
+	case "size":
+		return block.Errorf(block.Invalid, "no setting %q; `firn volume resize NAME SIZE` may be meant", setting)
+	case "name":
+		return block.Errorf(block.Invalid, "no setting %q; `firn volume rename NAME NEW-NAME` may be meant", setting)
 	default:
 		return block.Errorf(block.Invalid,
 			"no setting %q; there are read-only=on|off, replicas=1|3|5, quota=SIZE|none, tier=TIME|never|default and snapshots=SCHEDULE|none",
@@ -248,6 +256,15 @@ func formatTier(seconds int64) string {
 	return a.String()
 }
 
+// spellTier is formatTier for people, who might read 6m as months.
+func spellTier(seconds int64) string {
+	text := formatTier(seconds)
+	if minutes := console.Minutes(text); minutes != "" {
+		text += " (" + minutes + ")"
+	}
+	return text
+}
+
 // settings returns the requested settings with their current values.
 func settings(req *clusterpb.SetVolumeRequest, v *clusterpb.Volume) (out []string) {
 	if req.ReadOnly != nil {
@@ -260,7 +277,7 @@ func settings(req *clusterpb.SetVolumeRequest, v *clusterpb.Volume) (out []strin
 		out = append(out, "quota="+formatQuota(v.QuotaBytes))
 	}
 	if req.TierAfterSeconds != nil {
-		out = append(out, "tier="+formatTier(v.TierAfterSeconds))
+		out = append(out, "tier="+spellTier(v.TierAfterSeconds))
 	}
 	return out
 }

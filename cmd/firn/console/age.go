@@ -90,13 +90,20 @@ func (a *aged) Set(text string) error {
 
 // minutesNote says what the value of f means, if it could be read as months.
 func minutesNote(f *pflag.Flag) string {
-	a, ok := f.Value.(*aged)
-	if !ok || Minutes(a.written) == "" {
+	if a, ok := f.Value.(*aged); ok {
+		return NotMonths("--"+f.Name+" ", a.written)
+	}
+	return ""
+}
+
+// NotMonths returns a note for somebody who wrote an Age such as 6m after prefix. It is empty for all other texts.
+func NotMonths(prefix, written string) string {
+	if Minutes(written) == "" {
 		return ""
 	}
-	number := strings.TrimRight(a.written, " mM")
-	return fmt.Sprintf("--%s %s is %s: write %smo for months, or %smin to leave no doubt", f.Name, a.written,
-		Minutes(a.written), number, number)
+	number := strings.Trim(written, " mM")
+	return fmt.Sprintf("%s%s is %s: write %smo for months, or %[4]smin to leave no doubt", prefix, written,
+		Minutes(written), number)
 }
 
 // Set implements pflag.Value.

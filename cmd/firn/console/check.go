@@ -56,6 +56,7 @@ var humanTexts = []struct {
 	{regexp.MustCompile(`strconv\.ParseBool: parsing ".*": invalid syntax`), "use true or false"},
 	{regexp.MustCompile(`time: (?:invalid|missing unit in|unknown unit ".*" in) duration ".*"`),
 		"write it as 30s, 5m (minutes) or 1h"},
+	{regexp.MustCompile(`^unknown command (".*") for ".*"$`), "it takes no arguments, and has no command $1"},
 	{regexp.MustCompile(`accepts (\d+) arg\(s\), received (\d+)`), "it takes $1 arguments, $2 were given"},
 	{regexp.MustCompile(`requires at least (\d+) arg\(s\), only received (\d+)`),
 		"it takes at least $1 arguments, $2 were given"},

@@ -73,7 +73,8 @@ func (c *Console) Confirm(ctx context.Context, given Consent, q Question) error 
 	fmt.Fprintf(cmp.Or(c.questions, c.Err), "%s\nType %q to continue: ", text, word)
 	answer, err := c.answer(ctx)
 	if err != nil {
-		return block.Wrap(block.Canceled, err, "nothing was changed: no answer")
+		fmt.Fprintln(c.Err) // Ctrl-C and Ctrl-D end no line
+		return block.Errorf(block.Canceled, "no answer, so nothing was changed")
 	}
 	if answer == word || q.Word == "" && (strings.EqualFold(answer, "y") || strings.EqualFold(answer, word)) {
 		return nil

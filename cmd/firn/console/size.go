@@ -27,6 +27,9 @@ func ParseSize(s string) (int64, error) {
 	bad := block.Errorf(block.Invalid,
 		"%q is not a size; write it as 10G, 512M or 4096 (binary units: 10G, 10GB and 10GiB are the same)", s)
 	t := strings.ToUpper(strings.TrimSpace(s))
+	if bytes, ok := strings.CutSuffix(t, " BYTES"); ok && strings.Trim(bytes, "0123456789") == "" {
+		t = bytes
+	}
 	t = strings.TrimSuffix(strings.TrimSuffix(t, "B"), "I")
 	shift := 0
 	if n := len(t); n > 0 {
