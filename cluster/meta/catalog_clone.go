@@ -172,6 +172,19 @@ func Clones(all []VolumeMeta, of block.VolumeID) (out []VolumeMeta) {
 	return out
 }
 
+// Descendants is like Clones, but also returns the clones' clones, and so on.
+func Descendants(all []VolumeMeta, of block.VolumeID) (out []VolumeMeta) {
+	level := Clones(all, of)
+	for range MaxAncestors {
+		var next []VolumeMeta
+		for _, v := range level {
+			next = append(next, Clones(all, v.ID)...)
+		}
+		out, level = append(out, level...), next
+	}
+	return out
+}
+
 // CheckNoClones returns an error of kind Busy if clones depend on the given snapshot of a volume. A
 // zero Snapshot stands for all of the volume's snapshots.
 //

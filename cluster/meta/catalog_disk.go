@@ -190,9 +190,16 @@ func dependents(ctx context.Context, s Store, groups []GroupMeta, gone func(Repl
 	if err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(volumes, func(v VolumeMeta) bool {
-		return v.State == Deleting || !slices.ContainsFunc(v.Groups(), func(g block.GroupID) bool { return needs[g] })
-	}), nil
+	hit := map[block.VolumeID]bool{}
+	for _, v := range volumes {
+		hit[v.ID] = slices.ContainsFunc(v.Groups(), func(g block.GroupID) bool { return needs[g] })
+	}
+	for range MaxAncestors { // a clone loses what it reads from its ancestors
+		for _, v := range volumes {
+			hit[v.ID] = hit[v.ID] || v.Parent != nil && hit[v.Parent.Volume]
+		}
+	}
+	return slices.DeleteFunc(volumes, func(v VolumeMeta) bool { return v.State == Deleting || !hit[v.ID] }), nil
 }
 
 // someNames names the first few volumes, for an error.

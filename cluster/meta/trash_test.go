@@ -183,3 +183,19 @@ func TestTrashOfOneHourGoesInOrder(t *testing.T) {
 		}
 	}
 }
+
+// A disk that only has the parent, which is in the trash, costs the clone its data too.
+func TestRemoveDiskNamesClones(t *testing.T) {
+	f, parent, _ := cloneable(t)
+	f.put(born(1))
+	_, err := f.clone("vm1@monday", "web", 0)
+	f.ok(err)
+	_, err = meta.TrashParent(ctx, f.s, parent.Name, parent.ID)
+	f.ok(err)
+	for n := range block.NodeID(3) {
+		_, err := f.s.Txn(ctx, meta.Txn{Then: []meta.Op{meta.Delete(meta.LiveKey(n + 1))}})
+		f.ok(err)
+	}
+	f.ok(meta.SetDiskFailed(ctx, f.s, 2, block.DiskID{2}))
+	f.want(meta.RemoveDisk(ctx, f.s, block.DiskID{3}, false), block.Busy, ", web.")
+}

@@ -33,6 +33,10 @@ func TestRecallOfACloneWhoseParentIsInTheTrash(t *testing.T) {
 		"volume rm c --yes", "volume rm p --yes", "trash restore c"} {
 		succeeds(t, s, strings.Fields(command)...)
 	}
+	if out := s.Command("volume", "show", "c", "--json"); strings.Contains(out, `"epoch": 0`) ||
+		!strings.Contains(out, `"epoch": `) {
+		t.Errorf("the groups of the clone do not know that it has left the trash: %s", out)
+	}
 	out := strings.Join(strings.Fields(s.Command("tier", "status")), " ")
 	if !strings.Contains(out, "(in the trash) 0 4M") || !strings.Contains(out, "all of them 0 4M") {
 		t.Errorf("the status leaves the parent out: %s", out)

@@ -57,7 +57,7 @@ func (c *crowding) fromTrash(trash, volumes []meta.VolumeMeta) (out [][]meta.Vol
 		if c.trash[v.ID] == 0 {
 			continue
 		}
-		switch family := append([]meta.VolumeMeta{v}, descendants(volumes, v.ID)...); {
+		switch family := append([]meta.VolumeMeta{v}, meta.Descendants(volumes, v.ID)...); {
 		case len(family) == 1:
 			out, over = append(out, family), over+c.trash[v.ID]
 		case last == nil && len(meta.Trashed(family)) == len(family):
@@ -71,19 +71,6 @@ func (c *crowding) fromTrash(trash, volumes []meta.VolumeMeta) (out [][]meta.Vol
 		if bytes := c.trash[out[i][0].ID]; bytes <= over {
 			out, over = slices.Delete(out, i, i+1), over-bytes
 		}
-	}
-	return out
-}
-
-// descendants returns the clones of a volume, their clones, and so on.
-func descendants(volumes []meta.VolumeMeta, of block.VolumeID) (out []meta.VolumeMeta) {
-	level := meta.Clones(volumes, of)
-	for range meta.MaxAncestors {
-		var next []meta.VolumeMeta
-		for _, v := range level {
-			next = append(next, meta.Clones(volumes, v.ID)...)
-		}
-		out, level = append(out, level...), next
 	}
 	return out
 }

@@ -146,7 +146,7 @@ func (c *tierCheck) clonesOf(l wire.TierRange) (names []string) {
 	for _, v := range meta.Clones(c.volumes, l.Volume) {
 		if l.Snapshot == 0 || v.Parent.Generation <= l.Snapshot {
 			names = append(names, v.Name)
-			for _, below := range descendants(c.volumes, v.ID) {
+			for _, below := range meta.Descendants(c.volumes, v.ID) {
 				names = append(names, below.Name)
 			}
 		}

@@ -46,7 +46,35 @@ func (a trashAPI) List(ctx context.Context, _ *clusterpb.ListTrashRequest) (*clu
 
 // Restore implements clusterpb.TrashAdminServer.
 func (a trashAPI) Restore(ctx context.Context, r *clusterpb.RestoreRequest) (*clusterpb.Volume, error) {
-	return a.one(ctx)(meta.RestoreVolume(ctx, a.store, r.Name, r.NewName))
+	v, err := meta.RestoreVolume(ctx, a.store, r.Name, r.NewName)
+	if err == nil {
+		if err := a.witness(ctx, v); err != nil {
+			a.log.Warn("until the volume is next attached, a restore of etcd would put it back into the trash",
+				"volume", v.Name, "err", err)
+		}
+	}
+	return a.one(ctx)(v, err)
+}
+
+// witnessTime bounds Server.witness.
+const witnessTime = 5 * time.Second
+
+// witness attaches a volume that has left the trash for a moment, so that its groups have a newer epoch than any
+// backup of etcd that has it in the trash. Such a backup is then corrected (S8), and does not delete the volume.
+func (s *Server) witness(ctx context.Context, v meta.VolumeMeta) error {
+	ctx, cancel := context.WithTimeout(ctx, witnessTime)
+	defer cancel()
+	groups := v.Groups()
+	if err := s.groupsReady(ctx, func(g block.GroupID) bool { return slices.Contains(groups, g) }); err != nil {
+		return err
+	}
+	h, err := s.gateway.Open(ctx, v.ID.String())
+	if err != nil {
+		return err
+	}
+	h.Release()
+	_ = s.gateway.Detach(ctx, v.ID, false) // fails if a client has come meanwhile
+	return nil
 }
 
 // inTrash returns the volumes in the trash that have these names or UUIDs, or all of them if there are no names.

@@ -68,7 +68,7 @@ func writeNodes(w io.Writer, ns []*clusterpb.Node) {
 			state = "up"
 		}
 		switch {
-		case n.Draining && n.Answered && n.Replicas+n.RetiredReplicas == 0:
+		case n.Draining && n.Answered && n.Replicas+n.RetiredReplicas+n.GivenReplicas == 0:
 			state += ", empty"
 		case n.Draining:
 			state += ", draining"

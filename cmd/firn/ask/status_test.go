@@ -174,3 +174,15 @@ func TestRepairsAreListed(t *testing.T) {
 		}
 	}
 }
+
+// A node whose disk is not mounted holds nothing, but the cluster still counts on it.
+func TestDrainedNodeWithoutItsDiskIsNotEmpty(t *testing.T) {
+	for missing, want := range []string{"up, empty", "up, draining"} {
+		var out strings.Builder
+		writeNodes(&out, []*clusterpb.Node{{Alive: true, Answered: true, Draining: true,
+			GivenReplicas: uint32(missing), MissingReplicas: uint32(missing)}})
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("with %d missing:\n%s", missing, &out)
+		}
+	}
+}
