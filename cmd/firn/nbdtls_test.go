@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"firn.io/firn/cmd/firn/image"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/block/blocktest"
 	"firn.io/firn/nbd"
@@ -90,7 +91,12 @@ func TestAllowedByUUID(t *testing.T) {
 func TestRulesCoverParts(t *testing.T) {
 	t.Parallel()
 	allow := map[string][]string{"vm1": {"a"}, "home.fs": {"b"}, "db": {"c"}, "db.part": {"d"}}
+	long := strings.Repeat("n", 63)
+	allow[long] = []string{"e"}
 	coverParts(allow)
+	if got := allow[strings.ToLower(image.PartName(strings.ToUpper(long)))]; len(got) != 1 {
+		t.Errorf("the part of a long name is open to %v", got)
+	}
 	for volume, want := range map[string]string{"vm1.part": "a", "home.fs.part": "b", "db.part": "d", "vm2.part": ""} {
 		if got := strings.Join(allow[volume], ","); got != want {
 			t.Errorf("%s is open to %q, want %q", volume, got, want)
