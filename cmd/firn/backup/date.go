@@ -16,12 +16,18 @@ var clocks = map[string]time.Duration{
 // zones are the layouts of what may follow such a date.
 var zones = []string{"", "Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " Z07", " -0700 MST", " MST"}
 
-// until returns the end of the day, minute or second that date names. A date without a zone is in the given one.
-// For an empty date it returns a time in the far future.
+// until returns the last instant of the period that date names. For an empty date it returns a time in the far future.
 func until(date string, zone *time.Location) (time.Time, error) {
 	if date == "" {
 		return time.Unix(1<<40, 0), nil
 	}
+	_, next, err := parseDate(date, zone)
+	return next.Add(-time.Nanosecond), err
+}
+
+// parseDate returns the beginning of the day, minute or second that date names, and that of the next one. A date without
+// a zone is in the given one.
+func parseDate(date string, zone *time.Location) (begin, next time.Time, err error) {
 	for layout, length := range clocks {
 		for _, suffix := range zones {
 			at, err := time.ParseInLocation(layout+suffix, strings.TrimSpace(date), zone)
@@ -30,7 +36,7 @@ func until(date string, zone *time.Location) (time.Time, error) {
 			}
 			// Package time takes an abbreviation that is not of the local zone for UTC.
 			if name, _ := at.Zone(); suffix == " MST" && at.Location() != zone && name != "UTC" && name != "GMT" {
-				return time.Time{}, block.Errorf(block.Invalid,
+				return begin, next, block.Errorf(block.Invalid,
 					"%q: %s is not this machine's time zone: write its offset instead, such as +01:00", date, name)
 			}
 			if length == 0 { // a day has 23 or 25 hours when the clocks change
@@ -39,9 +45,10 @@ func until(date string, zone *time.Location) (time.Time, error) {
 			if later := at.Add(time.Hour); suffix == "" && later.Format(time.DateTime) == at.Format(time.DateTime) {
 				at = later // the hour comes twice when the clocks go back
 			}
-			return at.Truncate(time.Second).Add(length - time.Nanosecond), nil
+			begin = at.Truncate(time.Second)
+			return begin, begin.Add(length), nil
 		}
 	}
-	return time.Time{}, block.Errorf(block.Invalid,
+	return begin, next, block.Errorf(block.Invalid,
 		"%q is no date: write it as 2026-12-24, '2026-12-24 03:00' or 2026-12-24T03:00:00Z", date)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -152,20 +151,11 @@ func (f *removing) choose(ctx context.Context, s *store.Store, volume string,
 	return chosen[0].Volume, chosen, nil
 }
 
-var withSeconds = regexp.MustCompile(`[ Tt]\d\d?:\d\d:\d\d`)
-
 // pick returns the one backup that has this id, or was taken on this day, in this minute or in this second.
 func pick(all []store.Entry, word string, zone *time.Location) (store.Entry, error) {
 	word = strings.TrimSpace(word)
 	found := slices.DeleteFunc(slices.Clone(all), func(e store.Entry) bool { return !e.Is(word) })
-	if end, err := until(word, zone); len(found) == 0 && err == nil && word != "" {
-		next := end.Add(time.Second)
-		begin := next.AddDate(0, 0, -1)
-		if withSeconds.MatchString(word) {
-			begin = end
-		} else if strings.Contains(word, ":") {
-			begin = next.Add(-time.Minute)
-		}
+	if begin, next, err := parseDate(word, zone); len(found) == 0 && err == nil {
 		found = slices.DeleteFunc(slices.Clone(all), func(e store.Entry) bool {
 			return e.Taken.Before(begin) || !e.Taken.Before(next)
 		})
