@@ -319,7 +319,7 @@ func (j *job) describe(ctx context.Context, name, id string) (*making, error) {
 	}
 	m.Name = v.Name
 	m.Settings = store.Settings{BlockSize: v.BlockSize, Replicas: v.Replicas, ReadOnly: v.ReadOnly,
-		QuotaBytes: v.QuotaBytes, TierAfterSeconds: v.TierAfterSeconds, Snapshots: v.Schedule}
+		QuotaBytes: v.QuotaBytes, TierAfterSeconds: v.TierAfterSeconds, Snapshots: v.Schedule, Closed: v.Closed}
 	b := &making{job: j, m: m, url: j.known.urlFor(v.Id)}
 	b.shadowed = slices.ContainsFunc(status.Volumes, func(other *clusterpb.Volume) bool {
 		return other.Id != v.Id && strings.EqualFold(other.Name, v.Id)

@@ -13,7 +13,8 @@ import (
 
 func TestNamesOfThePage(t *testing.T) {
 	parts := &Stack{Log: slog.New(slog.DiscardHandler)}
-	_, o, err := OpenHTTP(HTTPFlags{Addr: "127.0.0.1:0", profiles: true, hosts: []string{"Firn.Example.com:443"}}, parts)
+	flags := HTTPFlags{Addr: "127.0.0.1:0", profiles: true, hosts: []string{"Firn.Example.com:443"}}
+	_, o, err := OpenHTTP(flags, parts)
 	if err != nil {
 		t.Fatal(err)
 	}
