@@ -174,7 +174,7 @@ func (b *backupBench) speed(ctx context.Context) error {
 				return err
 			})
 		}},
-		{what: "`firn backup`", do: firn("backup", "bench", b.address)},
+		{what: "`firn backup`", do: firn("backup", "bench", b.address, "--full")},
 		{what: "`firn restore --to FILE`", plain: 1, do: firn("restore", b.address, "bench", "--to", file)},
 		{what: "`firn restore`, into a volume", plain: 1, do: firn("restore", b.address, "bench", "--name", "back")},
 	}

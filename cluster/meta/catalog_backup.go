@@ -39,7 +39,7 @@ func BackupText(text string) string {
 
 // Backup is the status of a volume's backups to one store. Times are in seconds since 1970, or 0.
 type Backup struct {
-	// Store is the URL, without secrets.
+	// Store is the URL, without secrets. It is empty if the command was given no valid one.
 	Store string `json:"store"`
 	// Taken is the time of the snapshot in the last complete backup.
 	Taken int64 `json:"taken,omitempty"`
@@ -148,6 +148,9 @@ func (m *BackupsMeta) Report(r Backup, now time.Time) (forgotten []Backup) {
 	case r.Taken > 0 && r.Sequence > 0 && r.Sequence < b.Sequence && b.Lost == "": // a later one has overtaken it
 		b.Heard, b.Failed, b.Error = 0, 0, ""
 	case r.Taken > 0:
+		if i := m.index(""); i >= 0 && b.Taken == 0 && b.Every > 0 { // the invalid URL has been corrected
+			m.Stores = slices.Delete(m.Stores, i, i+1)
+		}
 		b = Backup{Store: b.Store, Every: b.Every, Taken: r.Taken, ID: r.ID, Sequence: r.Sequence}
 	case r.Error != "":
 		b.Heard, b.Failed, b.Error = 0, now.Unix(), BackupText(r.Error)

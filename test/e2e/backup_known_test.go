@@ -62,10 +62,13 @@ func TestLostBackups(t *testing.T) {
 	b.ends(3, "nothing was backed up", "backup", "--all", url)
 	b.ends(3, "no backup to check", "backup", "verify", url)
 	b.Command("volume", "create", "vm1", "8M")
+	b.ends(2, "put file:// before", "backup", "--all", "--every", "1d", at("store"))
+	b.warned("put file:// before")
 	for _, pattern := range []string{"1", "2"} {
 		process.Run(t, "qemu-io", "-f", "raw", "-c", "write -P "+pattern+" 0 64k", b.URI("vm1"))
-		b.Command("backup", "vm1", url)
+		b.Command("backup", "vm1", url, "--every", "1d")
 	}
+	b.warned("")
 	b.ends(3, "no backup of vm2", "backup", "verify", url, "vm2")
 
 	must(os.Remove(only("store/*/manifests/*")))
@@ -129,8 +132,10 @@ func TestSnapshotsOfBackupsEnd(t *testing.T) {
 	t.Parallel()
 	b := &backedUp{t: t, Role: process.Up(t, t.TempDir(), "--volume", "vm1=1M")}
 	count := func() int { return strings.Count(b.Command("snapshot", "ls", "vm1"), " ready ") }
+	var url string
 	for range meta.MaxBackupStores + 2 {
-		b.Command("backup", "vm1", "file://"+t.TempDir())
+		url = "file://" + t.TempDir()
+		b.Command("backup", "vm1", url)
 	}
 	if n := count(); n != meta.MaxBackupStores {
 		t.Errorf("%d snapshots are left", n)
@@ -152,13 +157,6 @@ func TestSnapshotsOfBackupsEnd(t *testing.T) {
 		if _, err := clusterpb.NewSnapshotsClient(conn).CreateSnapshot(t.Context(),
 			&clusterpb.CreateSnapshotRequest{Name: name}); err != nil {
 			t.Fatal(err)
-		}
-	}
-	again := strings.Fields(b.Command("snapshot", "ls", "vm1"))
-	url := ""
-	for _, word := range again {
-		if strings.HasPrefix(word, "file://") {
-			url = word
 		}
 	}
 	b.ends(0, "vm1 has 2 snapshots of backups to stores that the cluster does not know", "backup", "vm1", url)

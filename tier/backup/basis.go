@@ -43,8 +43,8 @@ func (s *Store) blocksOf(ctx context.Context, v block.VolumeID, c block.Chunk, o
 type listing map[string]tier.Item
 
 func (w *writing) listPart(ctx context.Context, part int) (listing, error) {
-	found := listing{}
-	return insist(ctx, w.Store, func() (listing, error) { return found, w.listInto(ctx, partOf(w.m.Volume, part), found) })
+	found, folder := listing{}, partOf(w.m.Volume, part)
+	return insist(ctx, w.Store, func() (listing, error) { return found, w.listInto(ctx, folder, found) })
 }
 
 // usable returns nil if a backup can build on an object (O3). An error for which isBad holds says why it cannot.

@@ -40,6 +40,7 @@ func TestUnusableObjects(t *testing.T) {
 			return errors.Join(err, b.bucket.Put(t.Context(), name, append(p, 0)[:max(0, len(p)+by)]))
 		}
 	}
+	mislist := func(b *bench, _ string) error { b.Store.bucket = sizeless{b.bucket}; return nil }
 	archive := func(b *bench, name string) error { b.bucket.Archive(name); return nil }
 	for _, c := range []struct {
 		name, says string
@@ -52,7 +53,7 @@ func TestUnusableObjects(t *testing.T) {
 		{"archived", "archived", false, archive},
 		{"cut table", "lost or damaged", true, resize(-1)},
 		{"archived table", "archived", true, archive},
-		{"wrong listing", "", false, func(b *bench, _ string) error { b.Store.bucket = sizeless{b.bucket}; return nil }},
+		{"wrong listing", "", false, mislist},
 	} {
 		for _, interrupted := range []bool{false, true} {
 			if interrupted && c.table {
@@ -167,7 +168,7 @@ func TestCoveredObjects(t *testing.T) {
 	}
 }
 
-// TestCoveredObjectsOfOlderBuilds: the first backup after one of an older build drops them also where nothing has changed.
+// TestCoveredObjectsOfOlderBuilds: the next backup drops them also where nothing has changed.
 func TestCoveredObjectsOfOlderBuilds(t *testing.T) {
 	b, d := newBench(1), &disk{data: make([]byte, 1<<20)}
 	var objects []Object
@@ -290,4 +291,8 @@ func TestLocate(t *testing.T) {
 	want("without its manifest, known by its time", dated(last), Missing)
 	must(b.Abandon(t.Context(), b.volume, last.ID))
 	want("with a note that it is removed", last, Ended)
+	empty, failed := newBench(2), ID{1}
+	must(errors.Join(empty.Begin(t.Context(), b.volume, failed, last), empty.Abandon(t.Context(), b.volume, failed)))
+	b = empty
+	want("in a mount point, after an attempt", last, Bare)
 }

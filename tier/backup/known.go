@@ -44,7 +44,7 @@ const (
 	Ended
 	// Missing means that the store has lost it.
 	Missing
-	// Bare means that the store has no trace of any backup of the volume, as if it were another store.
+	// Bare means that the store has no backup of the volume, and no trace of this one, as if it were another store.
 	Bare
 )
 
@@ -70,7 +70,9 @@ func (s *Store) Locate(ctx context.Context, k Known) (fate Fate, last *Entry, er
 	if err != nil {
 		return 0, nil, err
 	}
-	if len(h.backups)+len(h.marks)+len(h.notes) == 0 {
+	// What later attempts have left proves nothing: they may have written to a mount point.
+	traced := func(e Entry) bool { return e.ID == k.ID || k.ID == ID{} && !e.Taken.After(k.Taken) }
+	if len(h.backups) == 0 && !slices.ContainsFunc(h.marks, traced) && !has(h.notes, k.ID) {
 		return Bare, nil, nil
 	}
 	left := slices.DeleteFunc(Listed(h.backups), func(e Entry) bool { return e.Err != nil })

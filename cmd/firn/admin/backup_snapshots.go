@@ -60,7 +60,8 @@ func (s *Server) removeBackupSnapshot(ctx context.Context, one meta.Snapshot) er
 
 // nameStores fills in the stores of the snapshots that older builds have taken for their last backups.
 func (s *Server) nameStores(ctx context.Context, of *meta.SnapshotsMeta) error {
-	if !slices.ContainsFunc(of.Snapshots, func(one meta.Snapshot) bool { return readyOfBackup(one) && one.Store == "" }) {
+	unnamed := func(one meta.Snapshot) bool { return ofBackup(one) && one.Store == "" }
+	if !slices.ContainsFunc(of.Snapshots, unnamed) {
 		return nil
 	}
 	notes, err := meta.GetBackups(ctx, s.store, of.Volume)

@@ -115,8 +115,8 @@ func snapshotLs(r *console.Remote) *cobra.Command {
 					if v.Expendable {
 						state += ", expendable"
 					}
-					fmt.Fprintf(w, "%s@%s\t%s\t%s\t%s\t%s\t%s\n", v.Volume, v.Name, console.FormatSize(v.SizeBytes), taken,
-						state, console.OrDash(strings.Join(v.Clones, ",")), console.OrDash(v.Store))
+					fmt.Fprintf(w, "%s@%s\t%s\t%s\t%s\t%s\t%s\n", v.Volume, v.Name, console.FormatSize(v.SizeBytes),
+						taken, state, console.OrDash(strings.Join(v.Clones, ",")), console.OrDash(v.Store))
 				}
 				if held > 0 {
 					fmt.Fprintf(w, "\nThey keep %s on the disks that %s no longer has.\n", console.FormatSize(held),

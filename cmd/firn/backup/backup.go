@@ -61,6 +61,7 @@ mounted, and nothing is stored. --full starts anew there.`,
 			}
 			s, err := openStore(r, args[len(args)-1])
 			if err != nil {
+				j.reportURL(cmd.Context(), args[:len(args)-1], err)
 				return err
 			}
 			if j.known, err = askCluster(cmd.Context(), r, s); err != nil {

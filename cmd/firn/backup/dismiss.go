@@ -77,7 +77,8 @@ func (d *dismissing) requests(ctx context.Context, volume, address string,
 			return []*clusterpb.DismissBackupsRequest{{Volume: volume, VolumeId: id}}, err
 		}
 	}
-	if address != "" && !slices.ContainsFunc(all, func(last *clusterpb.LastBackup) bool { return last.Store == address }) {
+	exact := func(last *clusterpb.LastBackup) bool { return last.Store == address }
+	if address != "" && !slices.ContainsFunc(all, exact) {
 		s, err := store.Open(address, time.Now)
 		if err != nil {
 			return nil, err
@@ -109,7 +110,7 @@ func (d *dismissing) send(ctx context.Context, requests []*clusterpb.DismissBack
 	for _, r := range requests {
 		r.DryRun = dryRun
 		var done *clusterpb.DismissBackupsResponse
-		failed := d.Dial(ctx, "forgetting backups of "+r.Volume, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		failed := d.Dial(ctx, "dismissing "+r.Volume, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
 			done, err = clusterpb.NewBackupsClient(conn).DismissBackups(ctx, r)
 			return err
 		})

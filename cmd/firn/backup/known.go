@@ -72,7 +72,8 @@ func askAnyCluster(ctx context.Context, r *console.Remote, s *store.Store) *know
 	defer cancel()
 	k, err := askCluster(ctx, r, s)
 	if err != nil && (r.Addr() != console.DefaultAPI || errors.Is(ctx.Err(), context.DeadlineExceeded)) {
-		fmt.Fprintf(r.Err, "firn: the cluster at %s cannot be asked, so a lost last backup would go unnoticed\n", r.Addr())
+		fmt.Fprintf(r.Err, "firn: the cluster at %s cannot be asked, so a lost last backup would go unnoticed\n",
+			r.Addr())
 	}
 	return k
 }
@@ -109,7 +110,8 @@ func (k *known) of(wanted func(*clusterpb.LastBackup) bool) []*clusterpb.LastBac
 
 // expects reports whether the cluster has heard of a volume's backups to the store.
 func (k *known) expects(volume string) bool {
-	return slices.ContainsFunc(k.all, func(last *clusterpb.LastBackup) bool { return last.VolumeId == volume && k.here(last) })
+	return slices.ContainsFunc(k.all,
+		func(last *clusterpb.LastBackup) bool { return last.VolumeId == volume && k.here(last) })
 }
 
 // urlFor returns the spelling of the store's URL under which the cluster keeps a volume's backups.

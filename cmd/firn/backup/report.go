@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -38,6 +39,26 @@ func (j *job) send(ctx context.Context, volume, url string, r *clusterpb.ReportB
 func (j *job) announce(ctx context.Context, volume string) {
 	if k := j.known; j.every.Age != console.Never && !k.older && !k.expects(volume) {
 		_ = j.send(ctx, volume, k.urlFor(volume), &clusterpb.ReportBackupRequest{Expected: true})
+	}
+}
+
+// reportURL reports that regular backups have failed because their URL names no store. Nobody watches such a command,
+// and nothing else would tell. names has the volume, or is empty for all.
+func (j *job) reportURL(ctx context.Context, names []string, why error) {
+	if j.every.Age == console.Never {
+		return
+	}
+	var there *clusterpb.ListVolumesResponse
+	_ = j.Call(ctx, "listing volumes", func(ctx context.Context, api clusterpb.AdminClient) (err error) {
+		there, err = api.ListVolumes(ctx, &clusterpb.ListVolumesRequest{})
+		return err
+	})
+	for _, v := range there.GetVolumes() {
+		if len(names) == 0 && !v.Unfinished || slices.ContainsFunc(names, func(name string) bool {
+			return strings.EqualFold(name, v.Name) || strings.EqualFold(name, v.Id)
+		}) {
+			_ = j.send(ctx, v.Id, "", &clusterpb.ReportBackupRequest{Error: strings.ToValidUTF8(why.Error(), "?")})
+		}
 	}
 }
 
