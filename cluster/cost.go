@@ -34,7 +34,8 @@ func mapAll(ctx context.Context, from, to block.Chunk, mappers []mapper, done fu
 			shortest.Bytes = min(shortest.Bytes, length(m))
 		}
 		for i := range maps {
-			maps[i] = overlay(maps[i], []block.Extent{shortest}, func(is, _ block.ExtentState) block.ExtentState { return is })
+			maps[i] = overlay(maps[i], []block.Extent{shortest},
+				func(is, _ block.ExtentState) block.ExtentState { return is })
 		}
 		done(maps, err)
 	})

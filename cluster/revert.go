@@ -245,7 +245,8 @@ func (r *reverting) unmark(was *meta.RevertMeta, why error) {
 			return
 		}
 		// If this fails, the volume has one snapshot more, which harms nothing.
-		c.loop.Do(loop.Meta, func() { _ = meta.RemoveSnapshot(c.ctx, c.cfg.Store, id, r.kept.ID) }, func() { r.end(why) })
+		c.loop.Do(loop.Meta, func() { _ = meta.RemoveSnapshot(c.ctx, c.cfg.Store, id, r.kept.ID) },
+			func() { r.end(why) })
 	})
 }
 

@@ -191,6 +191,23 @@ func (q *quotas) reason(rep *replica, v block.VolumeID) string {
 		q.node.catalog.known[v].Name, q.node.catalog.policy(rep, v).quota>>20)
 }
 
+// refusesRecall returns why the volume's cold data do not fit into its quota, or "". It counts only the groups on
+// this node, and none with snapshots: their cold data may be outside the quota.
+func (q *quotas) refusesRecall(v block.VolumeID) string {
+	quota, need := q.node.catalog.policies[v].quota, int64(0)
+	for _, rep := range q.node.sorted() {
+		if quota > 0 && !slices.ContainsFunc(rep.state.Views(v), func(g block.Generation) bool { return g > 0 }) {
+			_, bytes := rep.state.ColdLeft(v, 0)
+			need += bytes
+		}
+	}
+	if need*100 <= quota*recallQuotaPercent {
+		return ""
+	}
+	return fmt.Sprintf("at least %d MiB would come back, and a recall fills the volume's quota of %d MiB up to %d %%: raise it with `firn volume set`",
+		(need+1<<20-1)>>20, quota>>20, recallQuotaPercent)
+}
+
 // admitted counts a write that is being proposed.
 func (q *quotas) admitted(v block.VolumeID, bytes int) {
 	if u := q.volumes[v]; u != nil {

@@ -132,6 +132,10 @@ func TestRecallNeedsRoom(t *testing.T) {
 		_, why := c.recall(v.ID, 77)
 		return strings.Contains(why, "the volume needs 64 MiB there")
 	})
+	l.setPolicy("demo", meta.Policy{QuotaBytes: new(int64(64 << 20))})
+	if _, why := c.recall(v.ID, 78); !strings.Contains(why, "quota of 64 MiB") {
+		t.Errorf("a recall beyond the quota: %q", why)
+	}
 }
 
 // Chunks that are read from the object store in two consecutive periods come back by themselves. Chunks that

@@ -81,6 +81,9 @@ func (h tierHost) Oldest() (age time.Duration) {
 }
 
 func (h tierHost) LacksRoom(v block.VolumeID) string {
+	if why := h.node.space.quotas.refusesRecall(v); why != "" {
+		return why
+	}
 	for _, d := range h.node.disks {
 		if !d.usable() {
 			continue

@@ -163,7 +163,7 @@ func FuzzChange(f *testing.F) {
 		{Kind: AddLearner, Members: []Member{{Replica: 4, Node: 40}}},
 		{Kind: Replace, Members: []Member{{Replica: 4, Node: 40}}, Remove: []block.ReplicaID{2}},
 		{Kind: Leave},
-		{Kind: Shrink, Remove: []block.ReplicaID{2, 3}},
+		{Kind: Shrink, Remove: []block.ReplicaID{3, 4}},
 		{Kind: DropLearner, Remove: []block.ReplicaID{4}},
 	} {
 		ch.Base = three.Index

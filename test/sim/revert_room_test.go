@@ -21,7 +21,8 @@ const mib = 1 << 20
 func withHalves(t *testing.T, seed uint64, f func(k *cloned, monday meta.Snapshot) error) {
 	withClone(t, seed, func(k *cloned) error {
 		half := func(b byte, off int64) error {
-			return cmp.Or(k.change(make([]byte, k.size), 0, true), k.change(bytes.Repeat([]byte{b}, 16*mib), off, false))
+			return cmp.Or(k.change(make([]byte, k.size), 0, true),
+				k.change(bytes.Repeat([]byte{b}, 16*mib), off, false))
 		}
 		if err := cmp.Or(k.flatten(func() error { return nil }), k.close(), k.open(), k.grow(32*mib-k.size), half(1, 0),
 			k.snapshot("monday"), half(2, 16*mib), k.close()); err != nil {
@@ -39,7 +40,8 @@ func withHalves(t *testing.T, seed uint64, f func(k *cloned, monday meta.Snapsho
 func (k *cloned) order(order cluster.Revert) (step cluster.Reverted, err error) {
 	order.Keep.ID = k.c.uuid()
 	_, err = k.on(func(done func(error)) {
-		k.g.client.For(k.id).StartRevert(k.c.ctx, k.id, order, func(r cluster.Reverted, err error) { step = r; done(err) })
+		k.g.client.For(k.id).StartRevert(k.c.ctx, k.id, order,
+			func(r cluster.Reverted, err error) { step = r; done(err) })
 	})
 	return step, err
 }
@@ -152,7 +154,8 @@ func TestCheckOfADroppedSnapshot(t *testing.T) {
 		ancestors, err := meta.Ancestors(c.ctx, s, v)
 		check := func() error {
 			_, err := k.on(func(done func(error)) {
-				k.g.client.For(k.id).StartCheckSnapshot(c.ctx, v, monday, ancestors, []cluster.Range{{Offset: mib, Bytes: mib}}, done)
+				k.g.client.For(k.id).StartCheckSnapshot(c.ctx, v, monday, ancestors,
+					[]cluster.Range{{Offset: mib, Bytes: mib}}, done)
 			})
 			return err
 		}

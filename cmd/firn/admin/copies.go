@@ -162,7 +162,8 @@ func (f *forecast) drain(at meta.Storage) (bytes int64, err error) {
 		}
 	}
 	if lack := f.overfills(places, clusterpb.KeepPercent); lack != "" {
-		return bytes, block.Errorf(block.NoSpace, "the replicas that would have to move need %s: add a node first", lack)
+		return bytes, block.Errorf(block.NoSpace, "the replicas that would have to move need %s: add a node first",
+			lack)
 	}
 	return bytes, nil
 }

@@ -182,7 +182,8 @@ func (c *recount) fewer(plan *clusterpb.VolumePlan) (out []shrink, err error) {
 		case g.Growing():
 		case g.Joining():
 			return nil, block.Errorf(block.Busy,
-				"a replica of volume %q is being moved or replaced: try again when `firn status` shows no repair", c.v.Name)
+				"a replica of volume %q is being moved or replaced: try again when `firn status` shows no repair",
+				c.v.Name)
 		default:
 			if one.surplus, err = c.surplus(g, keep[g.ID], held); err != nil {
 				return nil, err
@@ -218,6 +219,15 @@ func (c *recount) surplus(g meta.GroupMeta, keep int, held map[block.DiskID]int)
 		return nil, block.Errorf(block.Unavailable,
 			"only %d of the %d replicas of group %d work, so none can be removed: `firn health` says why",
 			len(working), g.Members(), g.ID)
+	}
+	if len(g.Surplus) == g.Members()-keep { // an earlier order holds, unless it waits for a member that is down
+		ordered := slices.DeleteFunc(slices.Clone(working), func(d placement.Disk) bool {
+			return slices.ContainsFunc(g.Replicas,
+				func(m meta.ReplicaMeta) bool { return m.Disk == d.Disk && slices.Contains(g.Surplus, m.Replica) })
+		})
+		if len(ordered) == keep {
+			sound = ordered
+		}
 	}
 	for range keep {
 		d, ok := placement.PlaceReplica(sound, staying)

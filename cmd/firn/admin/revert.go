@@ -56,7 +56,8 @@ func (a snapshotAPI) RevertVolume(ctx context.Context,
 		}
 	}
 	keep := meta.Snapshot{ID: block.NewUUID(), Created: time.Now().Unix()}
-	out, err := a.revertWithinRoom(ctx, v, cluster.Revert{To: to, Keep: keep, Continues: r.Continues, Lasts: revertTime})
+	out, err := a.revertWithinRoom(ctx, v,
+		cluster.Revert{To: to, Keep: keep, Continues: r.Continues, Lasts: revertTime})
 	if err != nil {
 		return nil, a.whatNow(ctx, v, err)
 	}
@@ -165,7 +166,8 @@ func waysOut(v meta.VolumeMeta, snapshots meta.SnapshotsMeta) string {
 
 // revertProblems reports the volumes that a revert has locked (O3). Between two steps, nothing tells a running revert
 // from one whose command was killed.
-func (s *Server) revertProblems(ctx context.Context, volumes []*clusterpb.Volume) (out []*clusterpb.Problem, err error) {
+func (s *Server) revertProblems(ctx context.Context,
+	volumes []*clusterpb.Volume) (out []*clusterpb.Problem, err error) {
 	for _, shown := range volumes {
 		if shown.RevertingTo == "" {
 			continue

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/clusterpb"
@@ -31,12 +32,17 @@ func (s *Server) room(ctx context.Context) (r room, err error) {
 	}
 	// A node that is merely slow would otherwise count as having room.
 	silent := func(n *clusterpb.Node) bool { return r.served.alive[block.NodeID(n.Id)] && !n.Answered }
-	for range settleTries {
-		if r.nodes, r.wellness, _, err = s.wellness(ctx, r.groups); err != nil || !slices.ContainsFunc(r.nodes, silent) {
-			break
+	for try := 1; ; try++ {
+		r.nodes, r.wellness, _, err = s.wellness(ctx, r.groups)
+		if err != nil || try == settleTries || !slices.ContainsFunc(r.nodes, silent) {
+			return r, err
+		}
+		select {
+		case <-time.After(settlePause):
+		case <-ctx.Done():
+			return r, nil
 		}
 	}
-	return r, err
 }
 
 // disk returns what a node reports about a disk, or nil if it has not.

@@ -140,6 +140,11 @@ func TestFewerReplicasSpareWhatOthersNeed(t *testing.T) {
 		!slices.Equal(plan.ThinnedAlong, []string{"rider"}) {
 		t.Errorf("%s, %v, %v", got, plan, err)
 	}
+	r.groups[2].Surplus = []block.ReplicaID{1, 2}
+	if shrinks, err = c.fewer(plan); err != nil || !slices.Equal(shrinks[0].surplus, r.groups[2].Surplus) {
+		t.Errorf("an order is changed without need: %v, %v", shrinks, err)
+	}
+	r.groups[2].Surplus = []block.ReplicaID{1, 3}
 	r.served.alive[2] = false
 	if shrinks, err = c.fewer(plan); err != nil || !slices.Contains(shrinks[0].surplus, 2) {
 		t.Errorf("a replica that is down stays: %v, %v", shrinks, err)
@@ -162,8 +167,10 @@ func TestADrainNeedsRoomWhereReplicasMayGo(t *testing.T) {
 
 func TestReplicasThatVolumesHave(t *testing.T) {
 	r := roomOf(nil, []block.NodeID{1}, []block.NodeID{1, 2, 3})
-	plain, rider := &clusterpb.Volume{Replicas: 1, Groups: []uint64{1}}, &clusterpb.Volume{Replicas: 1, Groups: []uint64{1, 2}}
-	if addReplicas(r.groups, plain, rider); plain.MostReplicas != 0 || rider.LeastReplicas != 1 || rider.MostReplicas != 3 {
+	plain := &clusterpb.Volume{Replicas: 1, Groups: []uint64{1}}
+	rider := &clusterpb.Volume{Replicas: 1, Groups: []uint64{1, 2}}
+	addReplicas(r.groups, plain, rider)
+	if plain.MostReplicas != 0 || rider.LeastReplicas != 1 || rider.MostReplicas != 3 {
 		t.Errorf("%v, %v", plain, rider)
 	}
 }

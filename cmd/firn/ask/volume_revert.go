@@ -72,7 +72,8 @@ func (v *RevertView) abandon(ctx context.Context, r *console.Remote, consent con
 		return err
 	}
 	if err := r.Confirm(ctx, consent, console.Question{Word: v.Volume, Always: true, Text: fmt.Sprintf(
-		"This leaves %s partly reverted, which may damage its file system. It undoes nothing.", v.Volume)}); err != nil {
+		"This leaves %s partly reverted, which may damage its file system. It undoes nothing.",
+		v.Volume)}); err != nil {
 		return err
 	}
 	err = r.Dial(ctx, "abandoning the revert of "+v.Volume, func(ctx context.Context, conn *grpc.ClientConn) error {
@@ -108,7 +109,10 @@ func (v *RevertView) run(ctx context.Context, r *console.Remote) error {
 			return err
 		}
 		req.Continues, req.Name = true, cmp.Or(answer.To, req.Name)
-		v.Volume, _, _ = meta.CutSnapshotName(answer.Kept) // the argument may be a UUID
+		v.Volume, _, _ = meta.CutSnapshotName(answer.Kept) // it may have been renamed
+		if _, snapshot, named := meta.CutSnapshotName(v.To); named {
+			v.To = v.Volume + "@" + snapshot
+		}
 		v.Kept, v.CopiedBytes = answer.Kept, v.CopiedBytes+answer.Copied
 		if answer.Next >= answer.Size {
 			return nil

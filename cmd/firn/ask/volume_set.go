@@ -66,8 +66,8 @@ If one of them is refused, none is changed.
 	return cmd
 }
 
-// setVolume has all settings checked, asks if replicas or snapshots would go, and then changes them. schedule is empty if that
-// stays as it is.
+// setVolume has all settings checked, asks if replicas or snapshots would go, and then changes them.
+// schedule is empty if that stays as it is.
 func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, req *clusterpb.SetVolumeRequest,
 	schedule string) error {
 	var plan *clusterpb.VolumePlan
