@@ -60,6 +60,7 @@ func TestExpendableSnapshotsMakeRoom(t *testing.T) {
 	}
 	write()
 	s.Command("snapshot", "create", "vm1@kept")
+	s.Command("snapshot", "create", "--expendable", "vm1@same") // frees nothing, as long as the other one stays
 	taken, told := 0, false
 	process.Until(t, "the oldest snapshot to go, with a warning", func() bool {
 		if write() { // otherwise there is no room at the moment
@@ -72,8 +73,9 @@ func TestExpendableSnapshotsMakeRoom(t *testing.T) {
 	})
 	process.Until(t, "the volume to be written over", write)
 	if out := s.Command("snapshot", "ls", "vm1"); !strings.Contains(out, "vm1@kept ") ||
+		!strings.Contains(out, "vm1@same ") ||
 		!strings.Contains(out, fmt.Sprintf("vm1@%d ", taken-1)) {
-		t.Errorf("of 1 + %d snapshots, these are left:\n%s", taken, out)
+		t.Errorf("of 2 + %d snapshots, these are left:\n%s", taken, out)
 	}
 }
 
@@ -81,14 +83,15 @@ func TestExpendableSnapshotsMakeRoom(t *testing.T) {
 func TestTrashMakesRoom(t *testing.T) {
 	t.Parallel()
 	s := process.Up(t, t.TempDir(), "--capacity", "1G", "--ssd-size", "0",
-		"--volume", "old=512M", "--volume", "new=512M")
+		"--volume", "old=512M", "--volume", "new=512M", "--volume", "blank=1M")
+	s.Command("volume", "rm", "blank", "--yes") // frees nothing
 	process.Run(t, "qemu-io", "-f", "raw", "-c", "write 0 400M", s.URI("old"))
 	process.Until(t, "the volume to be in the trash", func() bool {
 		return process.Try(t, process.Firn, "volume", "rm", "old", "--yes", "--api", s.API).Exit == 0
 	})
 	process.Run(t, "qemu-io", "-f", "raw", "-c", "write 0 400M", s.URI("new"))
-	if out := s.Command("trash", "ls"); strings.Contains(out, "old") {
-		t.Errorf("the disk cannot hold all this:\n%s", out)
+	if out := s.Command("trash", "ls"); strings.Contains(out, "old") || !strings.Contains(out, "blank") {
+		t.Errorf("the wrong volumes are in the trash:\n%s", out)
 	}
 }
 
