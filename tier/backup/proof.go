@@ -2,7 +2,6 @@ package backup
 
 import (
 	"context"
-	"encoding/binary"
 	"maps"
 	"slices"
 	"strings"
@@ -91,7 +90,8 @@ func (s *Store) inspectPart(ctx context.Context, v block.VolumeID, part int, all
 	// A listing may be wrong, so each object has the last word.
 	objects := slices.Collect(maps.Keys(suspects))
 	return each(ctx, len(objects), func(ctx context.Context, i int) error {
-		return f.blame(s.checkEnd(ctx, v, objects[i]), false, suspects[objects[i]]...)
+		_, err := s.blocksOf(ctx, v, objects[i].chunk, objects[i].Object)
+		return f.blame(err, false, suspects[objects[i]]...)
 	})
 }
 
@@ -103,21 +103,6 @@ func (t Table) placed(part int) (out []placed) {
 		}
 	}
 	return out
-}
-
-// checkEnd checks that an object ends where its table says, with the checksum that the table has.
-func (s *Store) checkEnd(ctx context.Context, v block.VolumeID, o placed) error {
-	name, crc := objectName(v, o.chunk, o.Backup), binary.LittleEndian.AppendUint32(nil, o.CRC)
-	p, err := insist(ctx, s, func() ([]byte, error) {
-		return s.bucket.Get(ctx, name, max(0, int64(o.Bytes)-int64(len(crc))), int64(len(crc))+1)
-	})
-	if err == nil && slices.Equal(p, crc) {
-		return nil
-	}
-	if err == nil || isBad(err) {
-		_, err = s.object(ctx, v, o.chunk, o.Object)
-	}
-	return err
 }
 
 // readHeirs reads what takes the place of the backups that go: the objects of the next whole backup that stays, as

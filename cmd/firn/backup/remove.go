@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	store "firn.io/firn/tier/backup"
@@ -89,7 +90,7 @@ func (f *removing) run(ctx context.Context, address, volume string, words []stri
 	if err != nil && len(done.Erased)+done.Deleted == 0 {
 		return err
 	}
-	if !what.DryRun && tellRemoved(ctx, f.Remote, s, v, f.all) && err == nil {
+	if !what.DryRun && (tellRemoved(ctx, f.Remote, s, v, f.all) || f.unknown(ctx, chosen)) && err == nil {
 		err = s.Forget(ctx, v)
 	}
 	if err != nil {
@@ -100,6 +101,28 @@ func (f *removing) run(ctx context.Context, address, volume string, words []stri
 			"What it needs stays, until a later `firn backup prune` finds it unused")
 	}
 	return errors.Join(err, printPruned(f.Remote, done, "", what.DryRun, "no other backup needs"))
+}
+
+// unknown reports whether the cluster that made the backups answers, and knows of no backup of their volume, as
+// after the volume was deleted.
+func (f *removing) unknown(ctx context.Context, removed []store.Entry) bool {
+	if len(removed) == 0 || removed[len(removed)-1].Manifest == nil {
+		return false
+	}
+	m := removed[len(removed)-1].Manifest
+	ctx, cancel := context.WithTimeout(ctx, optionalTime)
+	defer cancel()
+	var status *clusterpb.StatusResponse
+	err := f.Call(ctx, "asking the cluster", func(ctx context.Context, api clusterpb.AdminClient) (err error) {
+		status, err = api.Status(ctx, &clusterpb.StatusRequest{})
+		return err
+	})
+	if err != nil || status.ClusterId != m.Cluster.String() {
+		return false
+	}
+	all, older, err := lastBackups(ctx, f.Remote)
+	return err == nil && !older &&
+		!slices.ContainsFunc(all, func(last *clusterpb.LastBackup) bool { return last.VolumeId == m.Volume.String() })
 }
 
 // choose resolves the arguments to backups of one volume.
