@@ -68,7 +68,8 @@ func (s *Store) Select(ctx context.Context, text string) ([][]Entry, error) {
 		return named, nil
 	case len(identified) > 1:
 		return nil, block.Errorf(block.Invalid,
-			"%d ids in %s begin with %s: write more of it, as `firn backup ls --json` shows it", len(identified), s, text)
+			"%d ids in %s begin with %s: write more of it, as `firn backup ls --json` shows it",
+			len(identified), s, text)
 	case len(identified) == 1:
 		return identified, nil
 	case len(bad) > 0:
@@ -149,7 +150,8 @@ func (s *Store) Find(ctx context.Context, volume string, until time.Time) (*Mani
 	}
 	whole := found[slices.IndexFunc(found, func(all []Entry) bool { return all[0].Volume == of[0].Volume })]
 	m, err := chosen(of[i], whole)
-	for _, e := range slices.Backward(whole[slices.IndexFunc(whole, func(e Entry) bool { return e.ID == of[i].ID })+1:]) {
+	newer := whole[slices.IndexFunc(whole, func(e Entry) bool { return e.ID == of[i].ID })+1:]
+	for _, e := range slices.Backward(newer) {
 		if err == nil && e.Removed && e.Err == nil && !e.Date.After(until) {
 			m.Warnings = append(m.Warnings, fmt.Sprintf(
 				"the backup of %s is nearer to that date; it is removed, but not yet deleted: for that one, write %s instead of %s",
@@ -190,7 +192,8 @@ func upTo(all []Entry, until time.Time) []Entry {
 		default:
 			listed = i + 1
 		}
-		if !e.Taken.After(until) && until.Sub(e.Taken) < time.Minute && (!e.Removed || shown == 0 || all[shown-1].Removed) {
+		if !e.Taken.After(until) && until.Sub(e.Taken) < time.Minute &&
+			(!e.Removed || shown == 0 || all[shown-1].Removed) {
 			shown = i + 1
 		}
 	}

@@ -11,7 +11,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Keep is a retention policy for a volume's backups. It keeps what any of its rules keeps, so policies add up by append.
+// Keep is a retention policy for a volume's backups. It keeps what any of its rules keeps.
 type Keep []rule
 
 // rule keeps the newest backup in each of the last count periods that have a backup. With within, it keeps all
@@ -53,7 +53,8 @@ func parseRule(word string) (r rule, ok bool) {
 	n, err := strconv.Atoi(strings.TrimSuffix(word, rest))
 	rest = strings.TrimSpace(rest)
 	for letter, u := range units {
-		if rest == letter || rest == u.adjective || strings.TrimSuffix(rest, "s") == u.noun || rest == "mo" && letter == "m" {
+		if rest == letter || rest == u.adjective || strings.TrimSuffix(rest, "s") == u.noun ||
+			rest == "mo" && letter == "m" {
 			return rule{count: n, unit: u}, err == nil && n > 0
 		}
 	}

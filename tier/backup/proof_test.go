@@ -116,7 +116,8 @@ func TestDamageDisplacesNothing(t *testing.T) {
 		if first == nil || !strings.Contains(first.Error(), s.made[2].ID.Short()) {
 			t.Errorf("a %s is not named: %v", what, first)
 		}
-		if _, err := s.Remove(t.Context(), s.volume, Removal{Backups: []ID{s.made[1].ID}}); !errors.Is(err, block.Corrupt) {
+		if _, err := s.Remove(t.Context(), s.volume,
+			Removal{Backups: []ID{s.made[1].ID}}); !errors.Is(err, block.Corrupt) {
 			t.Errorf("with a %s, the last good backup is removed: %v", what, err)
 		}
 		if what != "newer format" { // a damaged backup ends like any other
@@ -242,7 +243,8 @@ func TestOneLieOrKill(t *testing.T) {
 						s.mustPruneAs(t, 2*day, "2d")
 					}
 					s.wantListed(t, s.made[3:]...)
-					got := slices.DeleteFunc(s.bucket.Names(), func(name string) bool { return strings.Contains(name, removed) })
+					got := slices.DeleteFunc(s.bucket.Names(),
+						func(name string) bool { return strings.Contains(name, removed) })
 					if fault == "none" {
 						s.wantWhole(t, when, s.made[3:]...)
 						want = got
@@ -263,11 +265,12 @@ type hiding struct {
 }
 
 func (b hiding) List(ctx context.Context, folder string, each func(tier.Item) bool) error {
-	return b.Bucket.List(ctx, folder, func(item tier.Item) bool { return strings.Contains(item.Name, b.word) || each(item) })
+	return b.Bucket.List(ctx, folder,
+		func(item tier.Item) bool { return strings.Contains(item.Name, b.word) || each(item) })
 }
 
-// TestManifestsNotListed: even if all listings of one prune lack manifests, their data stays. If they are lost for good,
-// it ends, and no note says that they were removed on purpose.
+// TestManifestsNotListed: even if all listings of one prune lack manifests, their data stays. If they are lost
+// for good, it ends, and no note says that they were removed on purpose.
 func TestManifestsNotListed(t *testing.T) {
 	s := newSeries(t, 1, 3)
 	for _, word := range []string{manifests, Entry{ID: s.made[2].ID, Taken: s.made[2].Taken}.stamped()} {
@@ -301,7 +304,8 @@ func TestAddedObjects(t *testing.T) {
 		s := newSeries(t, 1, 1)
 		s.mustPruneAs(t, age, "1y")
 		real := s.made[0]
-		s.put(t, folderOf(s.volume)+removed+Entry{ID: real.ID, Taken: s.time.Add(-9 * day)}.stamped(), []byte(noteRemoved))
+		s.put(t, folderOf(s.volume)+removed+Entry{ID: real.ID, Taken: s.time.Add(-9 * day)}.stamped(),
+			[]byte(noteRemoved))
 		s.wantListed(t, real)
 		forged := *real
 		forged.ID, forged.Tables, forged.Taken, forged.Sequence = block.NewUUID(), nil, real.Taken.Add(time.Second), 2
@@ -310,7 +314,8 @@ func TestAddedObjects(t *testing.T) {
 			s.mustPruneAs(t, 11*time.Hour, "7d,4w,12m")
 			s.wantWhole(t, "within a day of the forgery", real)
 		}
-		if m, err := s.Find(t.Context(), real.ID.Short(), forever); err != nil || m.ID != real.ID || len(m.Warnings) != 1 {
+		if m, err := s.Find(t.Context(), real.ID.Short(), forever); err != nil || m.ID != real.ID ||
+			len(m.Warnings) != 1 {
 			t.Errorf("the removed backup is found as %+v: %v", m, err)
 		}
 		within, err := ParseWithin("1w")
@@ -318,7 +323,8 @@ func TestAddedObjects(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.time = s.time.Add(2 * day)
-		if out, err := s.Prune(t.Context(), s.volume, append(keep(t, "1d"), within...)); err != nil || len(out.Relisted) != 1 {
+		if out, err := s.Prune(t.Context(), s.volume, append(keep(t, "1d"), within...)); err != nil ||
+			len(out.Relisted) != 1 {
 			t.Errorf("with all of a week: %+v, %v", out, err)
 		}
 		s.wantListed(t, real, &forged)
@@ -331,7 +337,8 @@ func TestFindRemoved(t *testing.T) {
 	s := newSeries(t, 1, 4)
 	s.mustPruneAs(t, 2*day, "7d")
 	note := func(i int, ago time.Duration) {
-		s.put(t, folderOf(s.volume)+removed+Entry{ID: s.made[i].ID, Taken: s.time.Add(-ago)}.stamped(), []byte(noteRemoved))
+		s.put(t, folderOf(s.volume)+removed+Entry{ID: s.made[i].ID, Taken: s.time.Add(-ago)}.stamped(),
+			[]byte(noteRemoved))
 	}
 	note(0, 0)
 	note(1, 2*day)
@@ -404,7 +411,8 @@ func TestFullAndLockedStores(t *testing.T) {
 	s := newSeries(t, 1, 3)
 	last := s.next(t, false)
 	s.bucket.SetFaults(tier.Faults{Locked: true})
-	if _, err := s.PruneAs(t.Context(), s.volume, Pruning{Keep: keep(t, "3d"), Now: true}); !errors.Is(err, tier.ErrLocked) {
+	if _, err := s.PruneAs(t.Context(), s.volume,
+		Pruning{Keep: keep(t, "3d"), Now: true}); !errors.Is(err, tier.ErrLocked) {
 		t.Errorf("in a locked store: %v", err)
 	}
 	s.wantWhole(t, "in a locked store", s.made...)
@@ -442,7 +450,8 @@ func TestRemove(t *testing.T) {
 		}
 		s.mustPruneAs(t, 2*day, "1d")
 		names := s.bucket.Names()
-		if !slices.ContainsFunc(names, func(name string) bool { return strings.Contains(name, s.made[2].ID.String()) }) ||
+		if !slices.ContainsFunc(names,
+			func(name string) bool { return strings.Contains(name, s.made[2].ID.String()) }) ||
 			slices.ContainsFunc(names, func(name string) bool { return !strings.Contains(name, removed) }) {
 			t.Errorf("%v: want only notes, with that of the newest backup: %v", order, names)
 		}

@@ -119,7 +119,8 @@ func (p *pruner) prune(ctx context.Context, how Pruning) error {
 	}
 	if len(p.backups) > 0 && len(p.damage) == len(p.backups) {
 		return errors.Join(append(damaged, block.Errorf(block.Corrupt,
-			"nothing of volume %s is removed or deleted, because none of its backups is whole: make a new one", p.volume))...)
+			"nothing of volume %s is removed or deleted, because none of its backups is whole: make a new one",
+			p.volume))...)
 	}
 	blind := slices.ContainsFunc(p.backups, func(e Entry) bool { return p.opaque[e.ID] && !has(erase, e.ID) })
 	if blind { // nothing can be deleted, so the backups that are due can at most be unlisted

@@ -21,7 +21,8 @@ type Removal struct {
 }
 
 // Remove deletes backups for good, and all objects that no other backup needs. It works in a full store. It refuses
-// to delete the last whole backup if damaged ones would stay (O1). Backups may run at the same time, unless Force is set.
+// to delete the last whole backup if damaged ones would stay (O1). Backups may run at the same time, unless
+// Force is set.
 func (s *Store) Remove(ctx context.Context, v block.VolumeID, what Removal) (Pruned, error) {
 	p, err := s.newPruner(ctx, v, what.DryRun)
 	if err != nil {

@@ -71,7 +71,8 @@ func (p *pruner) resurvey(ctx context.Context) (err error) {
 	if p.history, err = p.survey(ctx, p.volume); err != nil {
 		return err
 	}
-	p.backups = slices.DeleteFunc(p.backups, func(e Entry) bool { return p.ended[e.ID] && errors.Is(e.Err, block.NotFound) })
+	p.backups = slices.DeleteFunc(p.backups,
+		func(e Entry) bool { return p.ended[e.ID] && errors.Is(e.Err, block.NotFound) })
 	for _, e := range p.backups {
 		if i := slices.IndexFunc(p.out.Erased, func(gone Entry) bool { return gone.name == e.name }); i >= 0 {
 			p.out.Erased = slices.Delete(p.out.Erased, i, i+1)
@@ -143,7 +144,8 @@ func (p *pruner) sweepPart(ctx context.Context, part int, all []*Manifest, w swe
 	folder := partOf(p.volume, part)
 	owners := map[string]ID{}
 	for range 2 { // unlike List, Next includes unfinished uploads
-		names, err := insist(ctx, p.Store, func() ([]string, error) { return p.bucket.Next(ctx, folder, "", math.MaxInt) })
+		names, err := insist(ctx, p.Store,
+			func() ([]string, error) { return p.bucket.Next(ctx, folder, "", math.MaxInt) })
 		if err != nil {
 			return err
 		}
@@ -242,7 +244,8 @@ func (p *pruner) tidy(ctx context.Context, w swept) error {
 		// would tell the cluster that a lost backup was removed on purpose.
 		if !has(p.backups, id) && !has(p.notes, id) && !w.runs[id] && !w.used[id] && !p.ended[id] && !p.dryRun {
 			name := folderOf(p.volume) + running + Entry{ID: id, Taken: p.at}.stamped() + "-" + id.String()
-			if err := p.put(ctx, name, []byte("this backup has no manifest\n")); err != nil && !errors.Is(err, tier.ErrFull) {
+			if err := p.put(ctx, name, []byte("this backup has no manifest\n")); err != nil &&
+				!errors.Is(err, tier.ErrFull) {
 				return err
 			}
 		}

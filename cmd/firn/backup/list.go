@@ -78,7 +78,9 @@ cluster is needed. restore, verify and rm take the id of a backup in place of VO
 			if err != nil {
 				return err
 			}
-			slices.SortStableFunc(found, func(a, b []store.Entry) int { return a[len(a)-1].Date.Compare(b[len(b)-1].Date) })
+			slices.SortStableFunc(found, func(a, b []store.Entry) int {
+				return a[len(a)-1].Date.Compare(b[len(b)-1].Date)
+			})
 			all := slices.Concat(found...)
 			if !withRemoved {
 				all = store.Listed(all)

@@ -37,7 +37,8 @@ func entryViews(all []store.Entry) []backupView {
 
 // title names a backup in a line of its own.
 func title(e store.Entry) string {
-	return fmt.Sprintf("%s of %s (%s)", cmp.Or(e.Name(), e.Volume.String()), e.Taken.Local().Format(minutes), e.ID.Short())
+	return fmt.Sprintf("%s of %s (%s)", cmp.Or(e.Name(), e.Volume.String()), e.Taken.Local().Format(minutes),
+		e.ID.Short())
 }
 
 func among(all []store.Entry, e store.Entry) bool {
@@ -49,7 +50,8 @@ func printPruned(r *console.Remote, done store.Pruned, keep string, dryRun bool,
 	for _, text := range slices.Compact(done.Warnings) {
 		fmt.Fprintf(r.Err, "firn: %s\n", text)
 	}
-	out := prunedView{entryViews(done.Removed), entryViews(done.Erased), entryViews(done.Relisted), done.Deleted, keep, dryRun}
+	out := prunedView{entryViews(done.Removed), entryViews(done.Erased), entryViews(done.Relisted), done.Deleted,
+		keep, dryRun}
 	removed, deleted, listed := "removed", "deleted", "listed"
 	if dryRun {
 		removed, deleted, listed = "would remove", "would delete", "would list"
@@ -64,7 +66,11 @@ func printPruned(r *console.Remote, done store.Pruned, keep string, dryRun bool,
 			}
 		}
 		for _, e := range done.Erased {
-			fmt.Fprintf(w, "%s %s for good\n", map[bool]string{true: removed, false: deleted}[among(done.Removed, e)], title(e))
+			verb := deleted
+			if among(done.Removed, e) {
+				verb = removed
+			}
+			fmt.Fprintf(w, "%s %s for good\n", verb, title(e))
 		}
 		fmt.Fprintf(w, "%s %d %s that %s\n", deleted, done.Deleted, console.Plural(done.Deleted, "object"), objects)
 		if keep != "" {

@@ -142,7 +142,8 @@ func (f *removing) choose(ctx context.Context, s *store.Store, volume string,
 	byID := len(all) == 1 && last.Is(volume) && !strings.EqualFold(last.Name(), volume)
 	switch {
 	case byID && (f.all || len(words) > 0):
-		return v, nil, block.Errorf(block.Invalid, "%s is one backup: write the volume's name or UUID in its place", volume)
+		return v, nil, block.Errorf(block.Invalid,
+			"%s is one backup: write the volume's name or UUID in its place", volume)
 	case byID:
 		return last.Volume, all, nil
 	case !f.all && len(words) == 0:
@@ -180,7 +181,8 @@ func pick(all []store.Entry, word string, zone *time.Location) (store.Entry, err
 	found := slices.DeleteFunc(slices.Clone(all), func(e store.Entry) bool { return !e.Is(word) })
 	if begin, next, err := parseDate(word, zone); len(found) == 0 && err == nil {
 		found = slices.DeleteFunc(slices.Clone(all), func(e store.Entry) bool {
-			return e.Taken.Before(begin) || !e.Taken.Before(next)
+			// A list shows the same date twice when the clocks go back.
+			return e.Taken.In(zone).Format(minutes) != word && (e.Taken.Before(begin) || !e.Taken.Before(next))
 		})
 		if listed := store.Listed(found); len(listed) > 0 {
 			found = listed

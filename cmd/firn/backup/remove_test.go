@@ -21,7 +21,8 @@ func TestPick(t *testing.T) {
 			t.Errorf("%s picks %s: %v", word, e.ID, err)
 		}
 	}
-	for word, want := range map[string]block.Kind{"": block.NotFound, "a1": block.NotFound, "2026-12-25": block.NotFound,
+	for word, want := range map[string]block.Kind{"": block.NotFound, "a1": block.NotFound,
+		"2026-12-25":       block.NotFound,
 		"2026-12-23 23:59": block.NotFound, "20261223T120000Z": block.NotFound,
 		"2026-12-24": block.Invalid, "2026-12-24 15:00": block.Invalid} {
 		if e, err := pick(all, word, zone); err == nil || block.KindOf(err) != want {
@@ -37,7 +38,8 @@ func TestPolicy(t *testing.T) {
 	if keep, err := f.policy(); err != nil || keep.String() != want {
 		t.Errorf("the policy is %q: %v", keep, err)
 	}
-	for _, f := range []pruning{{}, {keep: []string{"7d", ""}}, {within: []string{"7d,4w"}}, {within: []string{"90min"}}} {
+	for _, f := range []pruning{{}, {keep: []string{"7d", ""}}, {within: []string{"7d,4w"}},
+		{within: []string{"90min"}}} {
 		if keep, err := f.policy(); err == nil {
 			t.Errorf("%v and %v are taken as %q", f.keep, f.within, keep)
 		}
