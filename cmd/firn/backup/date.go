@@ -25,8 +25,8 @@ func until(date string, zone *time.Location) (time.Time, error) {
 	return next.Add(-time.Nanosecond), err
 }
 
-// parseDate returns the beginning of the day, minute or second that date names, and that of the next one. A date without
-// a zone is in the given one.
+// parseDate returns the beginning of the day, minute or second that date names, and that of the next one. A date
+// without a zone is in the given one.
 func parseDate(date string, zone *time.Location) (begin, next time.Time, err error) {
 	for layout, length := range clocks {
 		for _, suffix := range zones {
