@@ -58,12 +58,18 @@ func (c *Catalog) OlderSnapshots(ctx context.Context, name string) (v meta.Volum
 // snapshotPair finds the two snapshots of a request, which are of one volume.
 func (s *Server) snapshotPair(ctx context.Context, r *clusterpb.DiffSnapshotsRequest) (v meta.VolumeMeta,
 	a, b meta.Snapshot, err error) {
-	older, newer := r.Older, r.Newer
-	for _, name := range []string{older, newer} {
-		if _, _, ok := meta.CutSnapshotName(name); !ok {
-			return v, a, b, block.Errorf(block.Invalid, "%.80q is not a snapshot: write VOLUME@NAME", name)
+	for _, name := range []*string{&r.Older, &r.Newer} {
+		if !meta.IsSnapshot(*name) {
+			return v, a, b, block.Errorf(block.Invalid, "%.80q is not a snapshot: write VOLUME@NAME", *name)
+		}
+		if _, _, named := meta.CutSnapshotName(*name); !named {
+			if v, _, err = meta.SnapshotByID(ctx, s.store, *name); err != nil {
+				return v, a, b, err
+			}
+			*name = v.ID.String() + "@" + *name
 		}
 	}
+	older, newer := r.Older, r.Newer
 	if v, err = s.volumeOfPair(ctx, r); err != nil {
 		return v, a, b, err
 	}

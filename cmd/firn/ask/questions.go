@@ -68,6 +68,9 @@ func snapshotLines(all []*clusterpb.Snapshot) (lines []string) {
 		if s.Created != 0 {
 			line += ", taken " + time.Unix(s.Created, 0).Format("2006-01-02 15:04")
 		}
+		if s.Store != "" {
+			line += ", kept for the next backup to " + s.Store
+		}
 		if len(s.Clones) > 0 {
 			line += ", cloned as " + strings.Join(s.Clones, ", ")
 		}

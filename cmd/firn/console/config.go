@@ -385,6 +385,12 @@ func Spell(cmd *cobra.Command) {
 		case takesAge(f):
 			f.Value = &aged{Value: f.Value}
 		}
+		// The help leaves out a default of zero, but knows these forms of it only for the library's own types.
+		if f.DefValue == "0s" {
+			f.DefValue = "0"
+		} else if f.DefValue == "[]" && f.Value.Type() == "stringSlice" {
+			f.DefValue = ""
+		}
 	}
 	cmd.Flags().VisitAll(wrap)
 	cmd.PersistentFlags().VisitAll(wrap)
