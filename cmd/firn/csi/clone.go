@@ -18,6 +18,7 @@ import (
 // origin is the source of a new volume's content: a snapshot, a volume as it is now, or nothing.
 type origin struct {
 	volume, snapshot string // names
+	volumeID         string
 	bytes            int64
 	blockSize        uint32
 	// endsChain is true if a clone of it can have no clones of its own, and is therefore flattened.
@@ -25,7 +26,7 @@ type origin struct {
 }
 
 func originIn(v *clusterpb.Volume) origin {
-	return origin{volume: v.GetName(), bytes: v.GetSizeBytes(), blockSize: v.GetBlockSize(),
+	return origin{volume: v.GetName(), volumeID: v.GetId(), bytes: v.GetSizeBytes(), blockSize: v.GetBlockSize(),
 		endsChain: v.GetAncestors()+1 >= meta.MaxAncestors}
 }
 
@@ -60,7 +61,16 @@ func (c *controller) originOf(ctx context.Context, source *csi.VolumeContentSour
 // one that an interrupted call has left.
 func (c *controller) clone(ctx context.Context, from origin,
 	req *clusterpb.CreateVolumeRequest) (v *clusterpb.Volume, err error) {
-	name := from.volume + "@" + from.snapshot
+	err = byID(from.volumeID, from.volume, func(volume string) (err error) {
+		v, err = c.cloneOf(ctx, volume, from, req)
+		return err
+	})
+	return v, err
+}
+
+func (c *controller) cloneOf(ctx context.Context, volume string, from origin,
+	req *clusterpb.CreateVolumeRequest) (v *clusterpb.Volume, err error) {
+	name := volume + "@" + from.snapshot
 	if from.snapshot == "" {
 		name += nameFor("for-" + req.Name)
 		defer func() {

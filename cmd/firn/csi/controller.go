@@ -107,6 +107,16 @@ func (c *controller) find(ctx context.Context, id string) (*clusterpb.Volume, er
 	return all[i], nil
 }
 
+// byID makes a call with a volume's id in place of its name, so that a rename cannot redirect it (O4). Older
+// gateways know only names.
+func byID(id, name string, call func(name string) error) error {
+	err := call(id)
+	if errors.Is(err, block.NotFound) || status.Code(err) == codes.NotFound {
+		return call(name)
+	}
+	return err
+}
+
 func errNoVolume(id string) error {
 	return block.Errorf(block.NotFound, "there is no volume with the id %.80q", id)
 }
@@ -184,7 +194,8 @@ func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 		v, err = c.existing(ctx, req, r.CapacityRange, from)
 	}
 	if err == nil && from.volume != "" {
-		err = c.setLimits(ctx, req)
+		err = c.set(ctx, v, &clusterpb.SetVolumeRequest{QuotaBytes: &req.QuotaBytes,
+			TierAfterSeconds: &req.TierAfterSeconds}) // other volumes get these when they are created
 	}
 	if err == nil && v.Ancestors >= meta.MaxAncestors {
 		err = c.chains.endChain(ctx, v)
@@ -200,12 +211,14 @@ func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 	return &csi.CreateVolumeResponse{Volume: out}, nil
 }
 
-// setLimits sets a clone's quota and tiering age, which other volumes get when they are created.
-func (c *controller) setLimits(ctx context.Context, req *clusterpb.CreateVolumeRequest) error {
+// set changes settings of v.
+func (c *controller) set(ctx context.Context, v *clusterpb.Volume, req *clusterpb.SetVolumeRequest) error {
 	return c.remote.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {
-		_, err := api.SetVolume(ctx, &clusterpb.SetVolumeRequest{Name: req.Name, QuotaBytes: &req.QuotaBytes,
-			TierAfterSeconds: &req.TierAfterSeconds})
-		return err
+		return byID(v.Id, v.Name, func(name string) error {
+			req.Name = name
+			_, err := api.SetVolume(ctx, req)
+			return err
+		})
 	})
 }
 
@@ -260,7 +273,7 @@ func (c *controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeReques
 	if err != nil {
 		return nil, err
 	}
-	snapshots, err := c.snapshots(ctx, v.Name)
+	snapshots, err := c.snapshotsOf(ctx, v)
 	if err != nil {
 		return nil, err
 	}
@@ -424,8 +437,10 @@ func (c *controller) resize(ctx context.Context, v *clusterpb.Volume, size int64
 		}
 	}
 	return at.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {
-		_, err := api.ResizeVolume(ctx, &clusterpb.ResizeVolumeRequest{Name: v.Name, SizeBytes: size})
-		return err
+		return byID(v.Id, v.Name, func(name string) error {
+			_, err := api.ResizeVolume(ctx, &clusterpb.ResizeVolumeRequest{Name: name, SizeBytes: size})
+			return err
+		})
 	})
 }
 
@@ -441,7 +456,7 @@ func (c *controller) ControllerModifyVolume(ctx context.Context,
 	if err != nil {
 		return nil, err
 	}
-	req := &clusterpb.SetVolumeRequest{Name: v.Name}
+	req := &clusterpb.SetVolumeRequest{}
 	settings := own(r.MutableParameters)
 	for _, setting := range settings {
 		if err := ask.TakeSetting(req, setting); err != nil {
@@ -451,8 +466,5 @@ func (c *controller) ControllerModifyVolume(ctx context.Context,
 	if len(settings) == 0 {
 		return done, nil
 	}
-	return done, c.remote.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {
-		_, err := api.SetVolume(ctx, req)
-		return err
-	})
+	return done, c.set(ctx, v, req)
 }

@@ -77,6 +77,13 @@ func (m *machine) Mount(device, target, fileSystem string, options []string) err
 	}
 	// A new volume has nothing to discard.
 	fresh := map[string][]string{"ext3": {"-E", "nodiscard"}, "ext4": {"-E", "nodiscard"}, "xfs": {"-K"}}
+	if fileSystem == "xfs" && found == "" { // the next node may have an older kernel
+		pinned, err := files.XFSOptions(context.Background(), device)
+		if err != nil {
+			return err
+		}
+		fresh["xfs"] = append(fresh["xfs"], pinned...)
+	}
 	err = m.mounts.FormatAndMountSensitiveWithFormatOptions(device, target, fileSystem, options, nil, fresh[fileSystem])
 	if err == nil && found != "" && !slices.Contains(options, "ro") {
 		// A clone may be larger than its snapshot. If the mount stayed, a repeated call would take it for done.

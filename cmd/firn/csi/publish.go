@@ -62,7 +62,9 @@ func (c *controller) ControllerUnpublishVolume(ctx context.Context,
 		return done, nil // no node has it, or another one does; older gateways would not check that
 	}
 	return done, c.remote.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {
-		_, err := api.ReleaseVolume(ctx, &clusterpb.ReleaseVolumeRequest{Name: v.Name, Host: r.NodeId})
-		return err
+		return byID(v.Id, v.Name, func(name string) error {
+			_, err := api.ReleaseVolume(ctx, &clusterpb.ReleaseVolumeRequest{Name: name, Host: r.NodeId})
+			return err
+		})
 	})
 }

@@ -45,6 +45,14 @@ func (c *controller) snapshots(ctx context.Context, volume string) (all []*clust
 	return all, err
 }
 
+func (c *controller) snapshotsOf(ctx context.Context, v *clusterpb.Volume) (all []*clusterpb.Snapshot, err error) {
+	err = byID(v.Id, v.Name, func(name string) (err error) {
+		all, err = c.snapshots(ctx, name)
+		return err
+	})
+	return all, err
+}
+
 func presentSnapshot(volume string, s *clusterpb.Snapshot) *csi.Snapshot {
 	return &csi.Snapshot{SnapshotId: snapshotID(volume, s), SourceVolumeId: volume, SizeBytes: s.SizeBytes,
 		CreationTime: &timestamppb.Timestamp{Seconds: s.Created}, ReadyToUse: s.State == "ready"}
@@ -87,10 +95,12 @@ func (c *controller) CreateSnapshot(ctx context.Context,
 		}
 	}
 	var s *clusterpb.Snapshot
-	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		s, err = clusterpb.NewSnapshotsClient(conn).CreateSnapshot(ctx,
-			&clusterpb.CreateSnapshotRequest{Name: v.Name + "@" + name})
-		return err
+	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
+		return byID(v.Id, v.Name, func(volume string) (err error) {
+			s, err = clusterpb.NewSnapshotsClient(conn).CreateSnapshot(ctx,
+				&clusterpb.CreateSnapshotRequest{Name: volume + "@" + name})
+			return err
+		})
 	})
 	if errors.Is(err, block.Exists) { // an earlier call is finishing it; the next one will find it
 		err = block.Errorf(block.Unavailable, "snapshot %s@%s is still being taken", v.Name, name)
@@ -108,7 +118,7 @@ func (c *controller) findSnapshot(ctx context.Context, id string) (*clusterpb.Vo
 	if err != nil {
 		return nil, nil, err
 	}
-	all, err := c.snapshots(ctx, v.Name)
+	all, err := c.snapshotsOf(ctx, v)
 	if err != nil {
 		return nil, nil, err
 	}
