@@ -35,6 +35,7 @@ type backup struct {
 
 	condition condition
 	objects   []string // the tables, and the objects of which a block counts
+	covered   string   // an object below one of its own, of which no block counts
 	listed    bool     // it has its manifest, and no note in removed/
 	lost      bool     // the store has lost its manifest
 	known     bool     // the cluster must know it as the last backup of its volume
@@ -86,7 +87,7 @@ func (w *world) decodeObject(o *object) decoded {
 
 // inspect reads a backup, and notes its condition. Volumes are small, so they have one table at most.
 func (w *world) inspect(b *backup, objects map[string]*object) image {
-	b.condition, b.objects = broken, nil
+	b.condition, b.objects, b.covered = broken, nil, ""
 	m, ok := readManifest(objects[b.manifest])
 	if !ok {
 		return nil
@@ -107,7 +108,7 @@ func (w *world) inspect(b *backup, objects map[string]*object) image {
 	p := ids[16*le.Uint32(table.data[8:]):]
 	for chunk := range le.Uint32(table.data[12:]) {
 		found := map[int]bool{}
-		count := p[0]
+		count, own := p[0], false
 		for p = p[1:]; count > 0; count, p = count-1, p[10:] {
 			name := fmt.Sprintf("%s%d-%v", folder, chunk, block.VolumeID(ids[16*int(le.Uint16(p)):][:16]))
 			o, before := objects[name], len(found)
@@ -121,12 +122,14 @@ func (w *world) inspect(b *backup, objects map[string]*object) image {
 			}
 			for i, stamps := range blocks {
 				if !found[i] && i*blockSectors < len(im) {
-					found[i] = true
 					copy(im[i*blockSectors:], stamps)
 				}
+				found[i] = true
 			}
-			if len(found) > before {
+			if own = own || strings.HasSuffix(name, b.id); len(found) > before {
 				b.objects = append(b.objects, name)
+			} else if own {
+				b.covered = name
 			}
 		}
 	}

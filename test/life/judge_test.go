@@ -160,6 +160,8 @@ func (w *world) judge(outcomes ...*outcome) {
 	for _, o := range outcomes {
 		if o.Exit == 0 && o.check != nil {
 			o.check(o)
+		} else if o.Exit != 0 && o.failed != nil {
+			o.failed(o)
 		}
 	}
 }

@@ -14,13 +14,13 @@ func (w *world) listedBackups() []*backup {
 	return filter(w.backups, func(b *backup) bool { return b.listed })
 }
 
-// someBackup picks a listed backup. Newer ones are likelier.
+// someBackup picks a listed backup, mostly the newest.
 func (w *world) someBackup(d dice) *backup {
 	all := w.listedBackups()
-	if len(all) == 0 {
-		return nil
+	if len(all) > 0 && !d.oneIn(3) {
+		return all[len(all)-1]
 	}
-	return all[max(d.IntN(len(all)), d.IntN(len(all)))]
+	return pick(d, all...)
 }
 
 // reportedBackup is a backup as commands print it.
@@ -36,7 +36,9 @@ func (w *world) confirm(o *outcome, r reportedBackup) *backup {
 	case !b.listed || b.condition == broken || b.condition == rotten && slices.Contains(o.args, "--full"):
 		w.report(badBackup, "%v", b)
 	default:
-		b.known = !o.disturbed()
+		if b.known = !o.disturbed(); b.known && b.covered != "" && !w.damaged {
+			w.report(deadWeight, "%v names %s", b, b.covered)
+		}
 	}
 	return b
 }
@@ -60,8 +62,8 @@ func (w *world) restores(d dice, use func(s *step, images []image) (got func() i
 		d.oneIn(2) {
 		s.args[2] = newest.name
 	}
-	exact := true
-	if d.oneIn(3) {
+	exact, dated := true, d.oneIn(4)
+	if dated {
 		s.args, newest = append(s.args, "--at", chosen.taken.Format(time.RFC3339)), chosen
 		// Dates choose exactly only while they are in order.
 		exact = !slices.ContainsFunc(all, func(b *backup) bool {
@@ -70,7 +72,8 @@ func (w *world) restores(d dice, use func(s *step, images []image) (got func() i
 		})
 	}
 	tied := filter(due, func(b *backup) bool { return b.step == newest.step })
-	s.sure = exact && len(tied) == 1 && newest.listed && newest.condition == whole && !w.tierLied
+	s.sure = exact && len(tied) == 1 && newest.listed && newest.condition == whole &&
+		!slices.ContainsFunc(all, func(b *backup) bool { return b.step > newest.step && b.condition != whole })
 	var images []image
 	for _, b := range all {
 		images = append(images, b.data...)
@@ -84,13 +87,67 @@ func (w *world) restores(d dice, use func(s *step, images []image) (got func() i
 		holds := func(b *backup) bool { return b.data.differs(im) == "" }
 		switch {
 		case im == nil || slices.ContainsFunc(tied, holds):
+		case !dated && slices.ContainsFunc(all, func(b *backup) bool { return b.step > newest.step && holds(b) }):
+			// Its removal broke off.
 		case !slices.ContainsFunc(images, func(other image) bool { return slices.Equal(other, im) }):
 			w.fail(wrongData, "what is restored %s", newest.data.differs(im))
 		case !exact || o.paired || o.broke:
+		case o.slow && (newest.lost || o.lied):
 		case o.lied && (!newest.known || o.Stderr != ""): // only the cluster can know that a listing lacks it
 		case newest.condition != whole && o.Stderr != "":
 		default:
 			w.report(staleRestore, "it is not %v", newest)
+		}
+	}
+	return s
+}
+
+func restoresVolume(flags ...string) func(*world, dice) *step {
+	return func(w *world, d dice) *step {
+		if !w.roomForVolume() {
+			return nil
+		}
+		name, _ := w.newName(d)
+		return w.restores(d, func(s *step, images []image) func() image {
+			s.args = slices.Concat(s.args, []string{"--name", name}, flags)
+			w.fills(s, name, images...)
+			return func() image {
+				if v := w.model.byName(name); v != nil {
+					return v.data[0]
+				}
+				return nil
+			}
+		})
+	}
+}
+
+// salvages plans a restore that goes past damage. It must give the backup's data, but for the holes that it lists.
+func salvages(w *world, d dice) *step {
+	b := pick(d, filter(w.listedBackups(), func(b *backup) bool { return b.condition != whole })...)
+	if b == nil {
+		return nil
+	}
+	s := &step{args: []string{"restore", w.store.url(backupPrefix), b.id, "--salvage"}, requests: 14}
+	file := w.toFile(s)
+	s.check = func(o *outcome) {
+		var said struct {
+			Holes []struct {
+				Offset int64 `json:"offset_bytes"`
+				Length int64 `json:"length_bytes"`
+			}
+		}
+		w.decode(o, &said)
+		want := b.data
+		for _, h := range said.Holes {
+			want = want.each(func(im image) image { return im.written(h.Offset, h.Length, 0) })
+		}
+		if how := want.differs(w.readFile(file)); how != "" {
+			w.fail(wrongData, "what is salvaged %s, with the holes %v", how, said.Holes)
+		}
+	}
+	s.failed = func(o *outcome) {
+		if !o.broke && strings.Contains(o.Stdout, `"holes"`) {
+			s.check(o)
 		}
 	}
 	return s
@@ -102,11 +159,11 @@ func prunes(mayGo func(w *world, b *backup) bool, flags ...string) func(*world, 
 		if len(w.backups) == 0 {
 			return nil
 		}
-		before := w.store.below(backupPrefix)
+		before, now := w.store.below(backupPrefix), slices.Contains(flags, "--now")
 		return &step{args: slices.Concat([]string{"backup", "prune", w.store.url(backupPrefix), "--keep",
 			pick(d, "1d", "7d,4w", "1h")}, flags), requests: 16,
-			unlists: func(b *backup) bool { return b.listed && w.succeeded(b) && mayGo(w, b) },
-			graces:  true,
+			unlists: func(b *backup) bool { return (b.listed || now) && w.succeeded(b) && mayGo(w, b) },
+			graces:  !now,
 			check: func(o *outcome) {
 				if slices.Contains(flags, "--dry-run") && !o.paired &&
 					!maps.Equal(before, w.store.below(backupPrefix)) {
@@ -117,23 +174,24 @@ func prunes(mayGo func(w *world, b *backup) bool, flags ...string) func(*world, 
 }
 
 var backupOperations = []operation{
-	{name: "backup", weight: 26, theme: backups, plan: func(w *world, d dice) *step {
-		v := w.volume(d)
-		if v == nil {
-			return nil
-		}
-		flags := strings.Fields(pick(d, "", "", "", "", "--every 1d", "--full"))
-		s := &step{args: append([]string{"backup", v.name, w.store.url(backupPrefix)}, flags...), subject: v,
-			requests: 24, sure: !v.locked && !w.damaged && len(w.backups) == 0, check: func(o *outcome) {
-				var r reportedBackup
-				w.decode(o, &r)
-				w.confirm(o, r)
-			}}
-		if d.oneIn(6) {
-			s.skew = pick(d, 400*day, -400*day, -3*day)
-		}
-		return s
-	}},
+	{name: "backup", weight: 26, theme: backups, then: "(write), (damage a backup)",
+		plan: func(w *world, d dice) *step {
+			v := w.volume(d)
+			if v == nil {
+				return nil
+			}
+			flags := strings.Fields(pick(d, "", "", "", "", "--every 1d", "--full"))
+			s := &step{args: append([]string{"backup", v.name, w.store.url(backupPrefix)}, flags...), subject: v,
+				requests: 24, sure: !v.locked && !w.damaged && len(w.backups) == 0, check: func(o *outcome) {
+					var r reportedBackup
+					w.decode(o, &r)
+					w.confirm(o, r)
+				}}
+			if d.oneIn(5) {
+				s.skew = pick(d, 400*day, -400*day, -3*day)
+			}
+			return s
+		}},
 	{name: "backup --all", weight: 3, theme: backups, plan: func(w *world, d dice) *step {
 		if w.ballast {
 			return nil
@@ -156,22 +214,9 @@ var backupOperations = []operation{
 				}
 			}}
 	}},
-	{name: "restore", weight: 5, theme: backups, plan: func(w *world, d dice) *step {
-		if !w.roomForVolume() {
-			return nil
-		}
-		name, _ := w.newName(d)
-		return w.restores(d, func(s *step, images []image) func() image {
-			s.args = append(s.args, "--name", name)
-			w.fills(s, name, images...)
-			return func() image {
-				if v := w.model.byName(name); v != nil {
-					return v.data[0]
-				}
-				return nil
-			}
-		})
-	}},
+	{name: "restore", weight: 4, theme: backups, plan: restoresVolume()},
+	{name: "restore --replicas", weight: 1, theme: backups, plan: restoresVolume("--replicas", "1")},
+	{name: "restore --to --salvage", weight: 1, theme: backups, plan: salvages},
 	{name: "restore --to", weight: 9, theme: backups, plan: func(w *world, d dice) *step {
 		return w.restores(d, func(s *step, _ []image) func() image {
 			file := w.toFile(s)
@@ -179,17 +224,24 @@ var backupOperations = []operation{
 		})
 	}},
 	{name: "backup verify", weight: 7, theme: backups, plan: func(w *world, d dice) *step {
-		listed := w.listedBackups()
-		bad := find(w.backups, func(b *backup) bool { return b.listed && b.condition != whole || b.lost && b.known })
+		lost := find(w.backups, func(b *backup) bool { return b.lost && b.known })
+		bad := find(w.backups, func(b *backup) bool { return b.listed && b.condition != whole })
 		return &step{args: []string{"backup", "verify", w.store.url(backupPrefix)}, requests: 10,
-			sure: len(listed) > 0 && bad == nil && !w.damaged,
+			sure: len(w.listedBackups()) > 0 && bad == nil && !w.damaged && !w.hasBroken("backup"),
 			check: func(o *outcome) {
 				switch {
 				case o.disturbed():
 				case bad != nil:
-					w.report(falseVerdict, "%v", bad)
-				case len(listed) == 0:
+					w.report(falseVerdict, "%v is damaged", bad)
+				case lost != nil && !o.slow:
+					w.report(falseVerdict, "%v is lost", lost)
+				case len(w.backups) == 0:
 					w.report(emptyVerdict, "the store has no backup")
+				}
+			},
+			failed: func(o *outcome) {
+				if lost != nil && !o.disturbed() && !o.slow && !w.complains(w.model.byID(lost.volume), "backup") {
+					w.report(falseHealth, "verify has run, and %v is lost", lost)
 				}
 			}}
 	}},
@@ -203,6 +255,8 @@ var backupOperations = []operation{
 		}}
 	}},
 	{name: "backup prune", weight: 14, theme: backups, plan: prunes(func(*world, *backup) bool { return true })},
+	{name: "backup prune --now", weight: 4, theme: backups,
+		plan: prunes(func(*world, *backup) bool { return true }, "--now", "--yes")},
 	{name: "backup prune --dry-run", weight: 1, theme: backups,
 		plan: prunes(func(*world, *backup) bool { return false }, "--dry-run")},
 	{name: "backup prune --keep-within", weight: 2, theme: backups,
@@ -212,7 +266,10 @@ var backupOperations = []operation{
 		if b == nil {
 			return nil
 		}
-		if d.oneIn(4) {
+		if bad := find(w.listedBackups(), func(b *backup) bool { return b.condition != whole }); bad != nil {
+			b = bad
+		}
+		if d.oneIn(6) {
 			return w.removesBackups(b.volume, "--all")
 		}
 		return w.removesBackups(b.volume, b.id)
@@ -225,38 +282,39 @@ var backupOperations = []operation{
 		return s
 	}},
 
-	{name: "(two days pass)", weight: 7, theme: backups, plan: func(w *world, d dice) *step {
+	{name: "(two days pass)", weight: 7, theme: backups, then: "backup prune", plan: func(w *world, d dice) *step {
 		if len(w.backups) == 0 {
 			return nil
 		}
 		return &step{text: "(store) two days pass", do: w.passDays}
 	}},
-	{name: "(damage a backup)", weight: 6, theme: backups, plan: func(w *world, d dice) *step {
-		b := w.someBackup(d)
-		if b == nil || b.condition != whole {
-			return nil
-		}
-		name := pick(d, b.objects...)
-		if name == "" || d.oneIn(4) {
-			name = b.manifest
-		}
-		o, how := w.store.below(name)[name], pick(d, "loses", "loses", "cuts", "flips a bit of")
-		return &step{text: fmt.Sprintf("(store) %s %s, which %v needs", how, name, b), do: func() error {
-			switch data := slices.Clone(o.data); how {
-			case "loses":
-				w.store.set(name, nil)
-				b.lost = name == b.manifest
-			case "cuts":
-				w.store.set(name, &object{data[:pick(d, 0, len(data)/2)], o.stored})
-			default:
-				data[len(data)/2] ^= 1
-				w.store.set(name, &object{data, o.stored})
+	{name: "(damage a backup)", weight: 6, theme: backups,
+		then: "backup, backup prune, backup verify, restore --to, restore --to --salvage, backup rm", plan: func(w *world, d dice) *step {
+			b := w.someBackup(d)
+			if b == nil || b.condition != whole {
+				return nil
 			}
-			w.damaged = true
-			w.survey()
-			return nil
-		}}
-	}},
+			name := pick(d, b.objects...)
+			if name == "" || d.oneIn(4) {
+				name = b.manifest
+			}
+			o, how := w.store.below(name)[name], pick(d, "loses", "loses", "cuts", "flips a bit of")
+			return &step{text: fmt.Sprintf("(store) %s %s, which %v needs", how, name, b), do: func() error {
+				switch data := slices.Clone(o.data); how {
+				case "loses":
+					w.store.set(name, nil)
+					b.lost = name == b.manifest
+				case "cuts":
+					w.store.set(name, &object{data[:pick(d, 0, len(data)/2)], o.stored})
+				default:
+					data[len(data)/2] ^= 1
+					w.store.set(name, &object{data, o.stored})
+				}
+				w.damaged = true
+				w.survey()
+				return nil
+			}}
+		}},
 }
 
 // removesBackups plans `backup rm`. which is the id of a backup, or --all.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"firn.io/firn/cluster/clusterpb"
@@ -73,7 +74,9 @@ func diskID(n *clusterpb.Node) string { return n.Disks[0].Id }
 
 // needsTier reports whether reading a volume makes the nodes read from the tier.
 func (w *world) needsTier(v *volume) bool {
-	w.insist("cache", "drop")
+	if w.climate.cache != "0" {
+		w.insist("cache", "drop")
+	}
 	before := w.store.coldReadCount()
 	_, err := w.read(v.name)
 	return err == nil && w.store.coldReadCount() > before
@@ -89,28 +92,32 @@ var clusterOperations = []operation{
 				return nil
 			}}
 	}},
-	{name: "(copy etcd)", weight: 8, theme: etcd, costly: true, plan: func(w *world, d dice) *step {
-		if w.saved != nil || w.ballast || find(w.model.volumes, isLocked) != nil ||
-			find(w.model.volumes, func(v *volume) bool { return len(v.snapshots) > 0 }) == nil {
-			return nil
-		}
-		return &step{text: "kill firn up; cp -a $DIR/data/etcd $DIR/etcd; firn up", do: w.copyEtcd}
-	}},
-	{name: "(restore etcd)", weight: 8, theme: etcd, costly: true, plan: func(w *world, d dice) *step {
-		if w.saved == nil || w.number < w.savedAt+8 || w.ballast || find(w.model.volumes, isLocked) != nil {
-			return nil
-		}
-		return &step{text: "kill firn up; mv $DIR/etcd $DIR/data/etcd; firn up", do: w.restoreEtcd,
-			does: []effect{forget}}
-	}},
-	{name: "(fill the disks)", weight: 10, theme: full, costly: true, plan: func(w *world, d dice) *step {
-		if w.filled || len(w.model.trash()) == 0 && w.number < w.climate.steps*2/3 || w.number < w.climate.steps/3 {
-			return nil
-		}
-		spare := pick[int64](d, 2*mib, 8*mib, 16*mib)
-		return &step{text: fmt.Sprintf("(nbd) fill the disks, but for %d MiB", spare/mib), does: []effect{forget},
-			do: func() error { return w.fill(spare) }}
-	}},
+	{name: "(copy etcd)", weight: 40, theme: etcd, costly: true, then: "snapshot rm, volume rm, volume resize",
+		plan: func(w *world, d dice) *step {
+			if w.saved != nil || w.ballast || find(w.model.volumes, isLocked) != nil ||
+				find(w.model.volumes, func(v *volume) bool { return len(v.snapshots) > 0 }) == nil {
+				return nil
+			}
+			return &step{text: "kill firn up; cp -a $DIR/data/etcd $DIR/etcd; firn up", do: w.copyEtcd}
+		}},
+	{name: "(restore etcd)", weight: 30, theme: etcd, costly: true, then: "volume clone, volume revert",
+		plan: func(w *world, d dice) *step {
+			if w.saved == nil || w.number < w.savedAt+8 || w.ballast || find(w.model.volumes, isLocked) != nil {
+				return nil
+			}
+			before := w.model
+			return &step{text: "kill firn up; mv $DIR/etcd $DIR/data/etcd; firn up", do: w.restoreEtcd,
+				does: []effect{forget}, check: func(*outcome) { w.judgeRecovered(before) }}
+		}},
+	{name: "(fill the disks)", weight: 40, theme: full, costly: true, then: "volume revert, volume flatten",
+		plan: func(w *world, d dice) *step {
+			if w.filled || len(w.model.trash()) == 0 && w.number < w.climate.steps*2/3 || w.number < w.climate.steps/3 {
+				return nil
+			}
+			spare := pick[int64](d, 2*mib, 8*mib, 16*mib)
+			return &step{text: fmt.Sprintf("(nbd) fill the disks, but for %d MiB", spare/mib), does: []effect{forget},
+				do: func() error { return w.fill(spare) }}
+		}},
 	{name: "(make room)", weight: 10, theme: full, costly: true, plan: func(w *world, d dice) *step {
 		if !w.ballast {
 			return nil
@@ -118,19 +125,20 @@ var clusterOperations = []operation{
 		return &step{text: "(make room)", do: w.unfill}
 	}},
 
-	{name: "tier now", weight: 12, theme: cold, costly: true, plan: func(w *world, d dice) *step {
-		v := w.preferred(d, func(v *volume) bool { return len(v.snapshots) > 0 },
-			func(v *volume) bool { return !v.cold })
-		if v == nil {
-			return nil
-		}
-		return &step{args: []string{"tier", "now", v.name}, subject: v, requests: 4, does: []effect{forget},
-			check: func(o *outcome) {
-				if !o.disturbed() {
-					w.model.byID(v.id).cold = true
-				}
-			}}
-	}},
+	{name: "tier now", weight: 12, theme: cold, costly: true, then: "tier recall, volume rm, volume revert",
+		plan: func(w *world, d dice) *step {
+			v := w.preferred(d, func(v *volume) bool { return len(v.snapshots) > 0 },
+				func(v *volume) bool { return !v.cold })
+			if v == nil {
+				return nil
+			}
+			return &step{args: []string{"tier", "now", v.name}, subject: v, requests: 4, does: []effect{forget},
+				check: func(o *outcome) {
+					if !o.disturbed() {
+						w.model.byID(v.id).cold = true
+					}
+				}}
+		}},
 	{name: "tier recall", weight: 8, theme: cold, costly: true, plan: func(w *world, d dice) *step {
 		v := w.preferred(d, w.isClone, unlocked)
 		if v == nil {
@@ -263,4 +271,18 @@ func (w *world) recovered() (*model, string) {
 		}
 	}
 	return m, ""
+}
+
+// judgeRecovered checks that each snapshot is back, under whatever name. It may have another size by now.
+func (w *world) judgeRecovered(before *model) {
+	for _, v := range w.model.live() {
+		for _, was := range before.byID(v.id).snapshots {
+			if !was.ghost && !was.passing() && !slices.ContainsFunc(v.snapshots, func(s *snapshot) bool {
+				size := min(s.data.size(), was.data.size())
+				return was.data.resized(size).differs(s.data[0].resized(size)) == ""
+			}) {
+				w.fail(wrongData, "no snapshot of %s holds what @%s held", v.name, was.name)
+			}
+		}
+	}
 }

@@ -77,24 +77,25 @@ func abandon(v *volume) *step {
 }
 
 var snapshotOperations = []operation{
-	{name: "snapshot create", weight: 10, theme: volumes | cold | etcd, plan: func(w *world, d dice) *step {
-		roomy := func(v *volume) bool { return len(v.snapshots) < maxSnapshots }
-		v := w.volume(d, roomy)
-		if v == nil {
-			return nil
-		}
-		name, expendable := pick(d, "a", "b", "c", "d", "e", "f"), d.oneIn(5)
-		s := &step{args: []string{"snapshot", "create", v.name + "@" + name}, subject: v,
-			sure: !v.locked && v.snapshot(name) == nil, does: []effect{takes(v, name, expendable)}}
-		if other := w.volume(d, roomy); other != v && d.oneIn(3) {
-			s.args = append(s.args, other.name+"@"+name)
-			s.does, s.sure = []effect{all(s.does[0], takes(other, name, expendable))}, false // fails on a slow machine
-		}
-		if expendable {
-			s.args = append(s.args, "--expendable")
-		}
-		return s
-	}},
+	{name: "snapshot create", weight: 10, theme: volumes | cold | etcd, then: "(write), volume clone, (connect)",
+		plan: func(w *world, d dice) *step {
+			roomy := func(v *volume) bool { return len(v.snapshots) < maxSnapshots }
+			v := w.volume(d, roomy)
+			if v == nil {
+				return nil
+			}
+			name, expendable := pick(d, "a", "b", "c", "d", "e", "f"), d.oneIn(5)
+			s := &step{args: []string{"snapshot", "create", v.name + "@" + name}, subject: v,
+				sure: !v.locked && v.snapshot(name) == nil, does: []effect{takes(v, name, expendable)}}
+			if other := w.volume(d, roomy); other != v && d.oneIn(3) {
+				s.args = append(s.args, other.name+"@"+name)
+				s.does, s.sure = []effect{all(s.does[0], takes(other, name, expendable))}, false // fails on a slow machine
+			}
+			if expendable {
+				s.args = append(s.args, "--expendable")
+			}
+			return s
+		}},
 	{name: "snapshot rm", weight: 6, theme: volumes | etcd, plan: func(w *world, d dice) *step {
 		v, one := w.snapshot(d)
 		if v == nil {
@@ -145,21 +146,22 @@ var snapshotOperations = []operation{
 				}
 			}}
 	}},
-	{name: "volume clone", weight: 7, theme: volumes | cold | etcd, plan: func(w *world, d dice) *step {
-		v, from := w.snapshot(d)
-		if !w.roomForVolume() || v == nil {
-			return nil
-		}
-		name, free := w.newName(d)
-		s := &step{args: []string{"volume", "clone", v.name + "@" + from.name, name}, subject: v,
-			sure: free && !from.ghost && !from.passing() && !w.isClone(v)}
-		data := from.data
-		if d.oneIn(4) && data.size() < 12*mib {
-			s.args, data = append(s.args, "--size", "12M"), data.resized(12*mib)
-		}
-		s.does = []effect{adds(name, data)}
-		return s
-	}},
+	{name: "volume clone", weight: 7, theme: volumes | cold | etcd, then: "tier now, tier recall",
+		plan: func(w *world, d dice) *step {
+			v, from := w.snapshot(d)
+			if !w.roomForVolume() || v == nil {
+				return nil
+			}
+			name, free := w.newName(d)
+			s := &step{args: []string{"volume", "clone", v.name + "@" + from.name, name}, subject: v,
+				sure: free && !from.ghost && !from.passing() && !w.isClone(v)}
+			data := from.data
+			if d.oneIn(4) && data.size() < 12*mib {
+				s.args, data = append(s.args, "--size", "12M"), data.resized(12*mib)
+			}
+			s.does = []effect{adds(name, data)}
+			return s
+		}},
 	{name: "volume clone (template)", weight: 4, theme: volumes | etcd, plan: func(w *world, d dice) *step {
 		v := w.volume(d, unlocked, func(v *volume) bool { return v.settings.readOnly })
 		if !w.roomForVolume() || v == nil {

@@ -16,7 +16,7 @@ const maxVolumes, maxSnapshots = 5, 4
 
 var volumeNames = []string{"web", "mail", "logs", "home", "base", "test", "db.part"}
 
-// volume picks a live volume that fits all conditions. Older ones, which have more of a past, are likelier.
+// volume picks a live volume that fits all conditions. That of the last step is likeliest, then older ones.
 func (w *world) volume(d dice, conditions ...func(*volume) bool) *volume {
 	some := w.model.live()
 	for _, ok := range conditions {
@@ -24,6 +24,9 @@ func (w *world) volume(d dice, conditions ...func(*volume) bool) *volume {
 	}
 	if len(some) == 0 {
 		return nil
+	}
+	if v := find(some, func(v *volume) bool { return v.id == w.focus }); v != nil && !d.oneIn(3) {
+		return v
 	}
 	return some[min(d.IntN(len(some)), d.IntN(len(some)))]
 }
@@ -198,23 +201,24 @@ var volumeOperations = []operation{
 	{name: "(read everything)", weight: 2, theme: always, plan: func(*world, dice) *step {
 		return &step{text: "(nbd) read everything", do: func() error { return nil }, does: []effect{forget}}
 	}},
-	{name: "(connect)", weight: 6, theme: volumes, plan: func(w *world, d dice) *step {
-		v := w.preferred(d, func(v *volume) bool { return len(v.snapshots) > 0 }, unlocked)
-		if v == nil || len(w.clients) == 2 {
-			return nil
-		}
-		c, export := &nbdClient{volume: v.id}, v.name
-		s := pick(d, filter(v.snapshots, func(s *snapshot) bool { return !s.passing() && !s.ghost })...)
-		if s != nil && !d.oneIn(4) {
-			c.snapshot, export = s.id, v.name+"@"+s.name
-		}
-		return &step{text: "(nbd) a client connects to " + export + ", and stays", do: func() (err error) {
-			if c.Conn, err = w.dial(export); err == nil {
-				w.clients = append(w.clients, c)
+	{name: "(connect)", weight: 6, theme: volumes, then: "volume rm --now, volume rm, snapshot rm",
+		plan: func(w *world, d dice) *step {
+			v := w.preferred(d, func(v *volume) bool { return len(v.snapshots) > 0 }, unlocked)
+			if v == nil || len(w.clients) == 2 {
+				return nil
 			}
-			return err
-		}}
-	}},
+			c, export := &nbdClient{volume: v.id}, v.name
+			s := pick(d, filter(v.snapshots, func(s *snapshot) bool { return !s.passing() && !s.ghost })...)
+			if s != nil && !d.oneIn(4) {
+				c.snapshot, export = s.id, v.name+"@"+s.name
+			}
+			return &step{text: "(nbd) a client connects to " + export + ", and stays", do: func() (err error) {
+				if c.Conn, err = w.dial(export); err == nil {
+					w.clients = append(w.clients, c)
+				}
+				return err
+			}}
+		}},
 	{name: "(disconnect)", weight: 3, theme: always, plan: func(w *world, d dice) *step {
 		c := pick(d, w.clients...)
 		if c == nil {
@@ -289,7 +293,7 @@ var volumeOperations = []operation{
 		case n < 2:
 			return "read-only=on", func(s *settings) { s.readOnly = true }
 		case n < 5:
-			quota := pick[int64](d, 2*mib, 5*mib, 9*mib)
+			quota := pick[int64](d, 4*mib, 6*mib, 9*mib)
 			return fmt.Sprint("quota=", quota), func(s *settings) { s.quota = quota }
 		case n == 5:
 			return "tier=never", func(s *settings) { s.tier = -1 }
@@ -307,15 +311,16 @@ var volumeOperations = []operation{
 		return &step{args: []string{"volume", "set", v.name, fmt.Sprint("replicas=", n)}, subject: v,
 			does: []effect{forget}}
 	}},
-	{name: "volume rm", weight: 5, theme: volumes | full, plan: func(w *world, d dice) *step {
-		v := w.preferred(d, func(v *volume) bool { return v.cold })
-		if v == nil || len(w.model.live()) == 1 {
-			return nil
-		}
-		return &step{args: []string{"volume", "rm", v.name, "--yes"}, subject: v,
-			sure: !v.locked && !w.inUse(v) && !w.hasClones(v) && !w.hasTargets(),
-			does: []effect{on(v, func(v *volume) { v.trashed = true })}}
-	}},
+	{name: "volume rm", weight: 5, theme: volumes | full, then: "trash restore, trash empty",
+		plan: func(w *world, d dice) *step {
+			v := w.preferred(d, func(v *volume) bool { return v.cold })
+			if v == nil || len(w.model.live()) == 1 {
+				return nil
+			}
+			return &step{args: []string{"volume", "rm", v.name, "--yes"}, subject: v,
+				sure: !v.locked && !w.inUse(v) && !w.hasClones(v) && !w.hasTargets(),
+				does: []effect{on(v, func(v *volume) { v.trashed = true })}}
+		}},
 	{name: "volume rm --now", weight: 5, theme: volumes, plan: func(w *world, d dice) *step {
 		v := w.preferred(d, w.inUse)
 		if v == nil || len(w.model.live()) == 1 {

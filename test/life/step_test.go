@@ -23,12 +23,16 @@ type operation struct {
 	weight float64
 	theme  theme
 	costly bool
+	// then names the operations that it is most likely to get in the way of. They are drawn more often in the
+	// next steps.
+	then string
 	// plan returns a step that fits the model, or nil.
 	plan func(w *world, d dice) *step
 }
 
 // step is one use of an operation. Its zero values mean: it changes nothing, and may be refused.
 type step struct {
+	then string   // of its operation
 	args []string // the command line
 	// do takes the place of a command, and text describes it. Nothing disturbs such a step, and it runs
 	// beside a command only if it is a write.
@@ -47,6 +51,8 @@ type step struct {
 	sure bool
 	// check looks at what a successful step has reported. The model is up to date by then.
 	check func(*outcome)
+	// failed is like check, for a step that has failed.
+	failed func(*outcome)
 	// again returns the command line that repeats a step which broke off, if that is another one.
 	again func() []string
 	// cuts is set if the step may cut off the clients of its subject, and unlists tells which good backups it
@@ -65,6 +71,8 @@ type outcome struct {
 	broke  bool // it or the cluster was killed, so its exit status says nothing
 	paired bool // another step ran meanwhile
 	lied   bool // the store lied to it
+	// slow is set if it ran for so long that it may have done without the cluster, as `verify` and `restore` do.
+	slow bool
 }
 
 func (o *outcome) disturbed() bool { return o.broke || o.paired || o.lied }
@@ -91,6 +99,9 @@ func pick[T any](d dice, choices ...T) (one T) {
 	return one
 }
 
+// An operation gets followWeight more for each of the last followSteps steps whose operation names it.
+const followWeight, followSteps = 30, 2
+
 // draw plans a step. The operations race, each with dice of its own, so a new entry in the table changes only the
 // steps that it wins.
 func (w *world) draw(purpose string, fits func(*step) bool) *step {
@@ -102,6 +113,11 @@ func (w *world) draw(purpose string, fits func(*step) bool) *step {
 	var race []runner
 	for _, op := range w.program.operations {
 		if weight := w.climate.weight(op); weight > 0 {
+			for _, recent := range w.recent {
+				if slices.Contains(strings.Split(recent, ", "), op.name) {
+					weight += followWeight
+				}
+			}
 			d := w.dice(purpose + op.name)
 			race = append(race, runner{op, d, -math.Log(1-d.Float64()) / weight})
 		}
@@ -109,6 +125,7 @@ func (w *world) draw(purpose string, fits func(*step) bool) *step {
 	slices.SortFunc(race, func(a, b runner) int { return cmp.Compare(a.time, b.time) })
 	for _, r := range race {
 		if s := r.plan(w, r.dice); s != nil && fits(s) {
+			s.then = r.then
 			return s
 		}
 	}
@@ -118,6 +135,10 @@ func (w *world) draw(purpose string, fits func(*step) bool) *step {
 // advance takes one step, with a disturbance or without.
 func (w *world) advance() {
 	s, d := w.draw("", func(*step) bool { return true }), w.dice("disturbance")
+	w.recent = append(w.recent[max(0, len(w.recent)+1-followSteps):], s.then)
+	if s.subject != nil {
+		w.focus = s.subject.id
+	}
 	if s.do != nil {
 		w.alone(s)
 		return
@@ -178,6 +199,7 @@ func (w *world) perform(s *step) *outcome {
 
 func (w *world) ended(s *step, c *command) *outcome {
 	o := &outcome{step: s, Result: w.wait(c)}
+	o.slow = time.Since(c.begun) >= 5*time.Second
 	if o.broke = o.Exit == exitNoAnswer || o.Exit < 0; o.Exit > 0 {
 		w.note("  %s", summary(o.Result))
 	}

@@ -33,7 +33,7 @@ const (
 	underClient   kind = "something was deleted under its client"
 	falseSuccess  kind = "a command reports what it has not done"
 	falseRefusal  kind = "a command fails without a reason"
-	falseHealth   kind = "health is silent about a volume that cannot be used"
+	falseHealth   kind = "health is silent about a locked volume or a lost backup"
 	stillCold     kind = "a recalled volume still needs the tier"
 	badBackup     kind = "a backup that was reported as made cannot be restored"
 	backupHarmed  kind = "a command has damaged a good backup"
@@ -41,6 +41,7 @@ const (
 	staleRestore  kind = "restore silently gives older data than the newest backup's"
 	falseVerdict  kind = "verify succeeds although a backup is damaged or lost"
 	emptyVerdict  kind = "verify succeeds although it has checked nothing"
+	deadWeight    kind = "a new backup keeps an object of which no block counts"
 	leftOut       kind = "backup --all silently leaves out a volume"
 	leak          kind = "space does not come back"
 	crashed       kind = "a process has crashed"
@@ -81,7 +82,9 @@ type world struct {
 	filled, ballast, tierLied, damaged bool
 	broken                             []string // the command lines that broke off
 
-	number     int // of the step
+	number     int      // of the step
+	recent     []string // operation.then of the last steps
+	focus      string   // the subject of the last step that had one
 	stamps     uint32
 	commands   int
 	begun      time.Time
@@ -184,11 +187,13 @@ type command struct {
 	gate           *gate
 	stdout, stderr bytes.Buffer
 	stopAPI        func()
+	begun          time.Time
 }
 
 // launch starts a command. Its environment leads it to the gate, and to nothing else on this machine.
 func (w *world) launch(g *gate, args []string) *command {
-	c := &command{gate: g, cmd: exec.Command(w.program.path, append(slices.Clone(args), "--json")...)}
+	c := &command{gate: g, begun: time.Now(),
+		cmd: exec.Command(w.program.path, append(slices.Clone(args), "--json")...)}
 	api, stop, err := g.serveAPI(w.conn.Load)
 	w.must(err)
 	w.commands++
