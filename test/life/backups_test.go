@@ -218,17 +218,22 @@ func (w *world) succeeded(b *backup) bool {
 
 const day = 24 * time.Hour
 
-// passDays makes everything in the store of the backups two days older, but for the dates of the backups.
-func (w *world) passDays() error {
+// passDays plans that everything in the store of the backups becomes older, but for the dates of the backups.
+func (w *world) passDays(n int) *step {
+	return &step{text: fmt.Sprintf("(store) %d days pass", n),
+		do: func() error { return w.age(time.Duration(n) * day) }}
+}
+
+func (w *world) age(by time.Duration) error {
 	const stamp = "20060102T150405Z"
 	for name, o := range w.store.below(backupPrefix) {
 		w.store.set(name, nil)
 		i := strings.LastIndex(name, "/") + 1
 		date, rest, _ := strings.Cut(name[i:], "-")
 		if at, err := time.Parse(stamp, date); err == nil && !strings.HasSuffix(name[:i], "/manifests/") {
-			name = name[:i] + at.Add(-2*day).Format(stamp) + "-" + rest
+			name = name[:i] + at.Add(-by).Format(stamp) + "-" + rest
 		}
-		older := &object{o.data, o.stored.Add(-2 * day)}
+		older := &object{o.data, o.stored.Add(-by)}
 		if d, ok := w.decoded[o]; ok {
 			w.decoded[older] = d
 		}

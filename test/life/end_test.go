@@ -82,8 +82,8 @@ func (w *world) endBackups() {
 		}
 		return nil
 	})
-	if len(w.store.below(backupPrefix)) > 0 { // the notes in removed/ stay for a day
-		w.alone(&step{text: "(store) two days pass", do: w.passDays})
+	if len(w.store.below(backupPrefix)) > 0 { // the notes in removed/ stay for up to 90 days
+		w.alone(w.passDays(91))
 		w.insist("backup", "prune", w.store.url(backupPrefix), "--keep", "1d")
 	}
 	if left := w.store.below(backupPrefix); len(left) > 0 {

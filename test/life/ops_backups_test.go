@@ -286,10 +286,11 @@ var backupOperations = []operation{
 		if len(w.backups) == 0 {
 			return nil
 		}
-		return &step{text: "(store) two days pass", do: w.passDays}
+		return w.passDays(2)
 	}},
 	{name: "(damage a backup)", weight: 6, theme: backups,
-		then: "backup, backup prune, backup verify, restore --to, restore --to --salvage, backup rm", plan: func(w *world, d dice) *step {
+		then: "backup, backup prune, backup verify, restore --to, restore --to --salvage, backup rm",
+		plan: func(w *world, d dice) *step {
 			b := w.someBackup(d)
 			if b == nil || b.condition != whole {
 				return nil

@@ -74,7 +74,11 @@ func diskID(n *clusterpb.Node) string { return n.Disks[0].Id }
 
 // needsTier reports whether reading a volume makes the nodes read from the tier.
 func (w *world) needsTier(v *volume) bool {
-	if w.climate.cache != "0" {
+	if w.isClone(v) { // the nodes still have its parent's frames in memory, from the last comparison
+		w.note("kill firn up; firn up")
+		w.stop(false)
+		w.start()
+	} else if w.climate.cache != "0" {
 		w.insist("cache", "drop")
 	}
 	before := w.store.coldReadCount()

@@ -89,7 +89,8 @@ var snapshotOperations = []operation{
 				sure: !v.locked && v.snapshot(name) == nil, does: []effect{takes(v, name, expendable)}}
 			if other := w.volume(d, roomy); other != v && d.oneIn(3) {
 				s.args = append(s.args, other.name+"@"+name)
-				s.does, s.sure = []effect{all(s.does[0], takes(other, name, expendable))}, false // fails on a slow machine
+				s.does, s.sure = []effect{all(s.does[0], takes(other, name, expendable))},
+					false // fails on a slow machine
 			}
 			if expendable {
 				s.args = append(s.args, "--expendable")

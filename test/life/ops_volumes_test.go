@@ -297,11 +297,15 @@ var volumeOperations = []operation{
 			return fmt.Sprint("quota=", quota), func(s *settings) { s.quota = quota }
 		case n == 5:
 			return "tier=never", func(s *settings) { s.tier = -1 }
-		case n == 6:
-			return "tier=default", func(s *settings) { s.tier = 0 }
 		}
-		return pick(d, "snapshots=hourly:2", "snapshots=none"), func(*settings) {}
+		return "tier=default", func(s *settings) { s.tier = 0 }
 	})},
+	{name: "volume set (schedule)", weight: 2, theme: volumes, plan: func(w *world, d dice) *step {
+		if !w.climate.races { // a schedule acts when it pleases
+			return nil
+		}
+		return about("volume set", pick(d, "snapshots=hourly:2", "snapshots=none"))(w, d)
+	}},
 	{name: "volume set (replicas)", weight: 4, theme: volumes, plan: func(w *world, d dice) *step {
 		v := w.volume(d)
 		if v == nil || w.climate.nodes < 3 {
