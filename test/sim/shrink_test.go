@@ -46,7 +46,7 @@ func (c *Cluster) awaitMembers(n int) error {
 func TestFewerReplicas(t *testing.T) {
 	for n := range 2 * moveSeeds() {
 		o := small(uint64(151 + n))
-		o.Nodes = 3 + n%2*2
+		o.Nodes, o.Writers, o.Pause = 3+n%2*2, 2, 100*time.Millisecond
 		script(t, o, func(c *Cluster, l *load) error {
 			keep := o.Nodes - 2
 			c.runFor(time.Second)
