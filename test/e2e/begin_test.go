@@ -1,6 +1,9 @@
 package e2e
 
 import (
+	"cmp"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -82,4 +85,36 @@ func TestNothingBeginsThatCannotEnd(t *testing.T) {
 	}
 	qemuIO(t, s.URI("d"), "read -P 1 0 12M", "write -P 3 12M 1M")
 	qemuIO(t, s.URI("v"), "read -P 0 0 16M", "read -P 2 16M 4M")
+}
+
+// TestCloneOfADroppedSnapshot puts etcd back to a copy that lists snapshots which were removed since. They are not
+// cloned, and a template takes a new one.
+func TestCloneOfADroppedSnapshot(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	etcd, old := filepath.Join(dir, "data", "etcd"), filepath.Join(dir, "old")
+	s := process.Up(t, filepath.Join(dir, "data"), "--volume", "t=8M", "--memory", "0")
+	restart := func(from, to string) {
+		t.Helper()
+		if err := cmp.Or(s.Stop(), os.RemoveAll(to)); err != nil {
+			t.Fatal(err)
+		}
+		process.Run(t, "cp", "-a", from, to)
+		s = s.Again()
+	}
+	qemuIO(t, s.URI("t"), "write -P 5 0 8M")
+	s.Command("volume", "set", "t", "read-only=on")
+	s.Command("snapshot", "create", "t@a")
+	s.Command("volume", "clone", "t", "first")
+	s.Command("volume", "rm", "first", "--now", "--yes")
+	restart(etcd, old)
+	s.Command("snapshot", "rm", "t@*")
+	process.Until(t, "the groups to drop the snapshots", func() bool {
+		return !strings.Contains(s.Command("snapshot", "ls", "t"), "t@") &&
+			!strings.Contains(s.Command("volume", "ls"), "snapshot")
+	})
+	restart(old, etcd)
+	wantRefusal(t, s, 3, "t@a cannot be read", "volume", "clone", "t@a", "second")
+	s.Command("volume", "clone", "t", "second")
+	qemuIO(t, s.URI("second"), "read -P 5 0 8M")
 }

@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/placement"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
 )
 
 // percent is a hundredth of a disk of roomOf.
@@ -184,5 +185,20 @@ func TestWaysOutNameSnapshotsThatAreThere(t *testing.T) {
 	if strings.Contains(got, "monday") || !strings.Contains(got, "`firn volume revert vm@recovered-2` undoes") ||
 		!strings.Contains(got, "--abandon vm") {
 		t.Error(got)
+	}
+}
+
+func TestALockedVolumeIsNotHealthy(t *testing.T) {
+	s, v := &Server{store: meta.NewMem(clock.System{}).Client()}, volumeIn("vm", 1, 1)
+	v.SizeBytes, v.BlockSize = 8*percent, 512
+	v.Revert = &meta.RevertMeta{To: 1, ToName: "monday", Kept: 2, KeptName: "before-revert-2", DoneBytes: percent}
+	put := meta.Put(meta.VolumeKey(v.ID), meta.EncodeVolume(v), 0)
+	if _, err := s.store.Txn(t.Context(), meta.Txn{Then: []meta.Op{put}}); err != nil {
+		t.Fatal(err)
+	}
+	got, err := s.revertProblems(t.Context(), []*clusterpb.Volume{{Name: "other"}, s.present(v, nil, nil)})
+	if err != nil || len(got) != 1 || clusterpb.Healthy(got) || !strings.Contains(got[0].What, "vm is locked") ||
+		!strings.Contains(got[0].Remedy, "--abandon vm") {
+		t.Errorf("%v, %v", got, err)
 	}
 }
