@@ -35,7 +35,7 @@ func (s *OS) conceal(name string) error {
 		if err := unix.Fstatat(dir, rel, &st, 0); err != nil || st.Mode&0o077 == 0 {
 			return err
 		}
-		return unix.Fchmodat(dir, rel, st.Mode&0o7700, 0)
+		return unix.Fchmodat(dir, rel, st.Mode&0o700, 0)
 	})
 }
 
@@ -107,6 +107,9 @@ func (s shared) make(name string, open func(dir int, base string) (int, error)) 
 	if unix.Fstat(dir, &folder) != nil {
 		return false
 	}
+	if path.Dir(name) != path.Clean(s.below) {
+		folder.Mode |= unix.S_ISGID // down here, only make lets a group write, and it may have lost that bit
+	}
 	owner, group := heirs(&folder, unix.Geteuid(), unix.Getegid())
 	if owner < 0 && group < 0 {
 		return false
@@ -127,7 +130,9 @@ func (s shared) make(name string, open func(dir int, base string) (int, error)) 
 	if unix.Fchown(fd, owner, group) == nil && group >= 0 {
 		mode |= mode & 0o700 >> 3
 	}
-	_ = unix.Fchmod(fd, mode)
+	if unix.Fchmod(fd, mode) != nil { // systemd's RestrictSUIDSGID= refuses even to keep that bit
+		_ = unix.Fchmod(fd, mode&^unix.S_ISGID)
+	}
 	return true
 }
 

@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -87,5 +89,50 @@ func TestSharedFolder(t *testing.T) {
 	check(t, f.Close())
 	if got := access(t, outside); got != before {
 		t.Errorf("the file behind a link was given away: %s", got)
+	}
+}
+
+// restrictSetgid makes chmod refuse the setgid bit in this goroutine, as RestrictSUIDSGID= does in Firn's units.
+func restrictSetgid(t *testing.T) {
+	runtime.LockOSThread() // the thread ends with the goroutine
+	const (
+		load, equal = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K
+		second      = 24 // offset of that argument
+	)
+	filter := []unix.SockFilter{
+		{Code: load},
+		{Code: equal, K: unix.SYS_FCHMOD, Jf: 2},
+		{Code: load, K: second},
+		{Code: unix.BPF_JMP | unix.BPF_JA, K: 2},
+		{Code: equal, K: unix.SYS_FCHMODAT, Jf: 3},
+		{Code: load, K: second + 8},
+		{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: unix.S_ISGID, Jf: 1},
+		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
+		{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW},
+	}
+	check(t, unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0))
+	if _, _, errno := unix.Syscall(unix.SYS_PRCTL, unix.PR_SET_SECCOMP, unix.SECCOMP_MODE_FILTER,
+		uintptr(unsafe.Pointer(&unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}))); errno != 0 {
+		t.Fatal(errno)
+	}
+}
+
+// TestSharedByService checks that a service that may not set the setgid bit still shares and conceals.
+func TestSharedByService(t *testing.T) {
+	top, me := t.TempDir(), fmt.Sprintf("%d:%d ", os.Geteuid(), os.Getegid())
+	check(t, unix.Chmod(top, 0o2770))
+	check(t, os.Mkdir(top+"/old", 0o755))
+	check(t, os.Mkdir(top+"/private", 0o755))
+	restrictSetgid(t)
+	fs := NewShared(top)
+	check(t, fs.MkdirAll(top+"/a/b"))
+	check(t, WriteFileAtomic(fs, top+"/a/b/file", []byte("x")))
+	check(t, Conceal(fs, top+"/old"))
+	check(t, Conceal(NewOS(), top+"/private"))
+	for name, want := range map[string]string{"/a": "770", "/a/b": "770", "/a/b/file": "660", "/old": "770",
+		"/private": "700"} {
+		if got := access(t, top+name); got != me+want {
+			t.Errorf("%s: %s, want %s", name, got, me+want)
+		}
 	}
 }
