@@ -121,6 +121,21 @@ func TestReasonsOfStores(t *testing.T) {
 	}
 }
 
+// TestMisleadingWords checks that an error's code goes before the words in its message.
+func TestMisleadingWords(t *testing.T) {
+	withKeys(t)
+	b := open(t, answering(t, 404, nil,
+		"<Error><Code>NoSuchBucket</Code><Message>Bucket not found: immutable-backups</Message></Error>"))
+	if err := b.Delete(t.Context(), "x"); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "no bucket") {
+		t.Errorf("a missing bucket: %v", err)
+	}
+	b = open(t, answering(t, 400, nil,
+		"<Error><Code>ThrottlingException</Code><Message>The quota of requests is used up</Message></Error>"))
+	if err := b.Delete(t.Context(), "x"); err == nil || !Passing(err) {
+		t.Errorf("too many requests: %v", err)
+	}
+}
+
 // refusing is a file system in which no file can be opened.
 type refusing struct {
 	vfs.FS

@@ -55,9 +55,11 @@ func (b *s3) reasonOf(answer minio.ErrorResponse) (reason error, advice string) 
 	if answer.StatusCode == http.StatusInsufficientStorage {
 		text = "insufficient storage"
 	}
-	// A quota of requests passes by itself. A refusal by policy quotes names, which may have any words in them.
+	// A quota of requests passes by itself. A refusal by policy quotes names, which may have any words in them, and
+	// so does the answer for a missing bucket.
 	if answer.StatusCode == http.StatusTooManyRequests || strings.HasPrefix(answer.Code, "SlowDown") ||
-		strings.Contains(text, "not authorized") {
+		slices.Contains(inTransit, answer.Code) || strings.Contains(text, "not authorized") ||
+		answer.Code == minio.NoSuchBucket {
 		return nil, ""
 	}
 	text = strings.ReplaceAll(text, strings.ToLower(b.bucket+"/"+b.prefix), "")
