@@ -232,7 +232,7 @@ func (s *Store) lastCalled(ctx context.Context, name string, until time.Time) ([
 		// Whichever clock was wrong, the newest backup is the last by one of them, or the one before that.
 		n := len(slices.DeleteFunc(slices.Clone(all), func(e Entry) bool { return e.Taken.After(until) }))
 		received := slices.MaxFunc(all, func(a, b Entry) int { return a.Stored.Compare(b.Stored) })
-		for _, e := range append(all[max(0, n-2):n:n], received) {
+		for _, e := range slices.Compact(append(all[max(0, n-2):n:n], received)) {
 			m, err := s.Manifest(ctx, e)
 			if likely[i] = isBad(err) || err == nil && strings.EqualFold(m.Name, name); likely[i] {
 				return nil

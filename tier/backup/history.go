@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"firn.io/firn/internal/block"
@@ -42,13 +43,21 @@ func (s *Store) survey(ctx context.Context, v block.VolumeID) (h *history, err e
 	}
 	err = each(ctx, len(all), func(ctx context.Context, i int) error {
 		e := &all[i]
-		if e.Manifest, e.Err = s.Manifest(ctx, *e); isBad(e.Err) {
+		e.Manifest, e.Err = remembered(s, e.name, func() (*Manifest, error) { return s.Manifest(ctx, *e) })
+		if isBad(e.Err) {
 			return nil
 		}
 		return e.Err
 	})
 	if err != nil {
 		return nil, err
+	}
+	if gone := func(e Entry) bool { return errors.Is(e.Err, block.NotFound) }; slices.ContainsFunc(all, gone) {
+		still, err := s.entries(ctx, v, manifests) // a prune may have deleted them since the listing
+		if err != nil {
+			return nil, err
+		}
+		all = slices.DeleteFunc(all, func(e Entry) bool { return gone(e) && !has(still, e.ID) })
 	}
 	h.backups = originals(all)
 	if err := s.order(ctx, h); err != nil {
@@ -58,6 +67,26 @@ func (s *Store) survey(ctx context.Context, v block.VolumeID) (h *history, err e
 		h.backups[i].Removed = h.unlisted(i)
 	}
 	return h, nil
+}
+
+// Remember makes s read the manifest of each listed backup only once from now on, and drops what it has remembered
+// so far. It is for the time of one backup, which asks for the history several times. Checks must not use it.
+func (s *Store) Remember() { s.memory.Store(&sync.Map{}) }
+
+// remembered calls read, unless Remember was called and a read with the same key has succeeded since.
+func remembered[T any](s *Store, key any, read func() (T, error)) (T, error) {
+	memory := s.memory.Load()
+	if memory == nil {
+		return read()
+	}
+	if v, ok := memory.Load(key); ok {
+		return v.(T), nil
+	}
+	v, err := read()
+	if err == nil {
+		memory.Store(key, v)
+	}
+	return v, err
 }
 
 // originals returns one entry for each id: of several, the readable one that the store received first.
@@ -185,37 +214,37 @@ func Manifests(entries []Entry) (all []*Manifest, bad []error) {
 	return all, bad
 }
 
-// number gives a new backup its place after all complete ones. The caller has marked it as running, so from now on
-// Remove spares what it builds on; number fails if Remove came first.
+// number gives a new backup its place after all complete ones, and after m.Sequence. The caller has marked it as
+// running, so from now on Remove spares what it builds on; number fails if Remove came first.
 func (s *Store) number(ctx context.Context, m, base *Manifest) error {
 	s.answered.Store(true)
 	all, err := s.History(ctx, m.Volume)
 	if err != nil {
 		return err
 	}
-	var highest, unread uint64
+	highest, unread := min(m.Sequence, maxSequence), uint64(0)
 	if base != nil {
 		if !has(all, base.ID) {
 			return block.Errorf(block.Unavailable,
 				"%s: the backup that this one builds on was removed just now: repeat the command", s)
 		}
-		highest = min(base.Sequence, maxSequence)
+		highest = max(highest, base.Sequence)
 	}
-	var ahead []Entry // unnumbered, and their dates would put them after m
+	unordered := func(e Entry) bool { return cmp.Or(e.sequence(), maxSequence) == maxSequence }
+	var ahead []Entry // no number puts them before m, and their dates would put them after it
 	for _, e := range all {
 		highest = max(highest, e.sequence())
 		if e.Err != nil {
 			unread++
 		}
-		if e.sequence() == 0 && !e.Taken.Before(m.Taken) {
+		if unordered(e) && !e.Taken.Before(m.Taken) {
 			ahead = append(ahead, e)
 		}
 	}
 	m.Sequence, m.Follows = min(highest+unread+1, maxSequence), nil
 	slices.SortFunc(ahead, func(a, b Entry) int { return b.Taken.Compare(a.Taken) })
 	for _, e := range slices.Concat(all[max(0, len(all)-1):], ahead) {
-		if len(m.Follows) < maxFollows && cmp.Or(e.sequence(), maxSequence) == maxSequence &&
-			!slices.Contains(m.Follows, e.ID) {
+		if len(m.Follows) < maxFollows && unordered(e) && !slices.Contains(m.Follows, e.ID) {
 			m.Follows = append(m.Follows, e.ID)
 		}
 	}

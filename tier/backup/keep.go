@@ -123,17 +123,22 @@ func (k Keep) recent(e Entry, now time.Time) bool {
 }
 
 // spare returns the backups that the policy does without. The rules are applied to all backups, to the whole ones,
-// and to the whole ones with a trusted date. What stays in any of these rounds stays. So a backup that is damaged or
-// wrongly dated takes no other's place, and still ends when its time has come.
+// to the whole ones with a trusted date, and to the whole ones by their own dates, since the wrong ones may have been
+// trusted. What stays in any of these rounds stays. So a backup that is damaged or wrongly dated takes no other's
+// place, and still ends when its time has come.
 func (k Keep) spare(h *history, damage map[ID]error, now time.Time) map[ID]bool {
 	whole := slices.DeleteFunc(slices.Clone(h.backups), func(e Entry) bool { return damage[e.ID] != nil })
 	trusted := slices.DeleteFunc(slices.Clone(whole), func(e Entry) bool { return e.Doubt != "" })
+	literal := slices.Clone(whole)
+	for i := range literal {
+		literal[i].Date = literal[i].Taken
+	}
 	out := map[ID]bool{}
 	if len(whole) == 0 {
 		return out
 	}
 	rounds := map[ID]int{} // in which a backup stays
-	for _, round := range [][]Entry{h.backups, whole, trusted} {
+	for _, round := range [][]Entry{h.backups, whole, trusted, literal} {
 		for _, e := range round {
 			rounds[e.ID]++
 		}

@@ -152,6 +152,7 @@ func parseManifest(p []byte) (*Manifest, error) {
 	if m.Name == "" || len(m.Name) > maxName || strings.Trim(m.Name, nameLetters) != "" {
 		return nil, damaged("%.80q is no name of a volume", m.Name)
 	}
+	m.Sequence = min(m.Sequence, maxSequence)
 	next := 0
 	for _, t := range m.Tables {
 		if t.Part < next || t.Part >= parts(m.SizeBytes) || t.Bytes <= 0 || t.Bytes > maxTableBytes {

@@ -26,7 +26,7 @@ func (e Entry) sequence() uint64 {
 	if e.Manifest == nil {
 		return 0
 	}
-	return min(e.Manifest.Sequence, maxSequence)
+	return e.Manifest.Sequence
 }
 
 // Warning returns a sentence about the backup's date if that is suspicious, and otherwise "".
@@ -98,29 +98,33 @@ func witnessed(e Entry, begun time.Time) time.Time {
 // builtOn adds to after the backups whose objects each unnumbered backup uses.
 func (s *Store) builtOn(ctx context.Context, all []Entry, after map[ID][]ID) error {
 	found := make([][]ID, len(all))
-	err := each(ctx, len(all), func(ctx context.Context, i int) error {
-		m := all[i].Manifest
-		if m == nil || m.Sequence > 0 {
-			return nil
+	err := each(ctx, len(all), func(ctx context.Context, i int) (err error) {
+		if m := all[i].Manifest; m != nil && m.Sequence == 0 {
+			found[i], err = remembered(s, m.ID, func() ([]ID, error) { return s.lenders(ctx, m) })
 		}
-		seen := map[ID]bool{m.ID: true}
-		for _, ref := range m.Tables[:min(len(m.Tables), evidenceTables)] {
-			t, err := s.table(ctx, m, ref.Part)
-			if err != nil && !isBad(err) {
-				return err
-			}
-			for _, o := range slices.Concat(t...) {
-				if !seen[o.Backup] {
-					seen[o.Backup], found[i] = true, append(found[i], o.Backup)
-				}
-			}
-		}
-		return nil
+		return err
 	})
 	for i, e := range all {
 		after[e.ID] = append(after[e.ID], found[i]...)
 	}
 	return err
+}
+
+// lenders returns the other backups whose objects the first tables of m name.
+func (s *Store) lenders(ctx context.Context, m *Manifest) (out []ID, err error) {
+	seen := map[ID]bool{m.ID: true}
+	for _, ref := range m.Tables[:min(len(m.Tables), evidenceTables)] {
+		t, err := s.table(ctx, m, ref.Part)
+		if err != nil && !isBad(err) {
+			return nil, err
+		}
+		for _, o := range slices.Concat(t...) {
+			if !seen[o.Backup] {
+				seen[o.Backup], out = true, append(out, o.Backup)
+			}
+		}
+	}
+	return out, nil
 }
 
 // arrange sorts backups so that each follows those that after names for it, and those with a lower sequence number.

@@ -21,6 +21,8 @@ type findings struct {
 	// read holds the objects that were read, and found good. archived holds the names of those that cannot be read.
 	read     map[placed]bool
 	archived map[string]bool
+	// owners holds backups that are known to have stored objects. So each has a mark by now, or does not run.
+	owners map[ID]bool
 }
 
 // blame records err against backups if it means damage, and otherwise returns it.
@@ -39,7 +41,8 @@ func (f *findings) blame(err error, opaque bool, ids ...ID) error {
 // inspect checks that the manifests and tables of the backups can be read, and that the store has each of their
 // objects, in the right size.
 func (s *Store) inspect(ctx context.Context, h *history) (*findings, error) {
-	f := &findings{damage: map[ID]error{}, opaque: map[ID]bool{}, read: map[placed]bool{}, archived: map[string]bool{}}
+	f := &findings{damage: map[ID]error{}, opaque: map[ID]bool{}, read: map[placed]bool{}, archived: map[string]bool{},
+		owners: map[ID]bool{}}
 	users := map[int][]*Manifest{} // by part
 	for _, e := range h.backups {
 		if e.Err != nil {
@@ -78,6 +81,7 @@ func (s *Store) inspectPart(ctx context.Context, v block.VolumeID, part int, all
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		for _, o := range t.placed(part) {
+			f.owners[o.Backup] = true
 			if there[strings.TrimPrefix(objectName(v, o.chunk, o.Backup), folder)].Size != int64(o.Bytes) {
 				suspects[o] = append(suspects[o], all[i].ID)
 			}

@@ -43,6 +43,8 @@ type pruner struct {
 	dryRun bool
 	// hurry is set if no removal waits for its day. ignoreRuns is set if marks protect nothing.
 	hurry, ignoreRuns bool
+	// leftovers is set if all of the volume is to go, so that a table without a manifest protects nothing.
+	leftovers bool
 	// at is the time by which notes and marks are old: the earlier of this machine's and the store's.
 	at time.Time
 	// storeTime is the store's time, or zero if nobody has asked.

@@ -12,7 +12,8 @@ import (
 // Removal says which backups of a volume to delete.
 type Removal struct {
 	Backups []ID
-	// Leftovers also deletes what failed backups have stored, although the next backup could reuse it.
+	// Leftovers also deletes what backups without a manifest have stored, unless they run, although the next backup
+	// could reuse it.
 	Leftovers bool
 	// Force takes no backup for a running one, and so deletes all that no manifest needs.
 	Force bool
@@ -28,7 +29,7 @@ func (s *Store) Remove(ctx context.Context, v block.VolumeID, what Removal) (Pru
 	if err != nil {
 		return Pruned{}, err
 	}
-	p.hurry, p.ignoreRuns = true, what.Force
+	p.hurry, p.ignoreRuns, p.leftovers = true, what.Force, what.Leftovers
 	err = p.remove(ctx, what)
 	return p.out, errors.Join(err, p.lockError())
 }
@@ -54,6 +55,15 @@ func (p *pruner) remove(ctx context.Context, what Removal) error {
 		failed := func(e Entry) bool { return has(p.notes, e.ID) && !has(p.backups, e.ID) }
 		// A backup that reuses the objects of a failed one names it as a base, which still protects them.
 		if err := p.deleteAll(ctx, p.marks, failed); err != nil {
+			return err
+		}
+		err := p.eachPart(ctx, func(_ int, owners map[string]ID) error {
+			for _, id := range owners {
+				p.owners[id] = true
+			}
+			return nil
+		})
+		if err != nil {
 			return err
 		}
 	}

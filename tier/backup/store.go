@@ -53,6 +53,8 @@ type Store struct {
 	Retrying func(why error)
 	// answered is set once the store has answered a listing.
 	answered atomic.Bool
+	// memory is set by Remember.
+	memory atomic.Pointer[sync.Map]
 }
 
 // Open returns the store at a URL of the form that --tier takes. It does not connect. The argument now is the clock.

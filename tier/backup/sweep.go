@@ -20,7 +20,7 @@ const lastNoteFor = 90 * 24 * time.Hour
 
 // swept is what a sweep has learned about the backups that stored the objects.
 type swept struct {
-	// runs holds the running backups and their bases. known holds the backups that have a note or mark.
+	// runs holds the running backups and their bases. known holds those that are not new.
 	runs, known map[ID]bool
 	// used holds those with an object that a manifest needs. left holds those with any other object that stays.
 	used, left map[ID]bool
@@ -113,9 +113,21 @@ func (p *pruner) sweep(ctx context.Context) error {
 	for _, e := range p.marks {
 		p.ended[e.ID] = p.ended[e.ID] || e.base == e.ID && !w.runs[e.ID]
 	}
+	for id := range p.owners {
+		w.known[id], p.ended[id] = true, p.ended[id] || p.leftovers && !w.runs[id]
+	}
 	for _, m := range all {
 		w.known[m.ID], p.ended[m.ID] = true, false
 	}
+	err := p.eachPart(ctx, func(part int, owners map[string]ID) error { return p.sweepPart(ctx, part, owners, all, w) })
+	if err != nil {
+		return err
+	}
+	return p.tidy(ctx, w)
+}
+
+// eachPart lists each part of the volume. It calls do with the backup that has stored each object, by their names.
+func (p *pruner) eachPart(ctx context.Context, do func(part int, owners map[string]ID) error) error {
 	folders, err := p.listTwice(ctx, folderOf(p.volume))
 	if err != nil {
 		return err
@@ -125,11 +137,26 @@ func (p *pruner) sweep(ctx context.Context) error {
 		if err != nil || part < 0 || part >= parts(maxDiskBytes) {
 			continue
 		}
-		if err := p.sweepPart(ctx, part, all, w); err != nil {
+		folder, owners := partOf(p.volume, part), map[string]ID{}
+		for range 2 { // unlike List, Next includes unfinished uploads
+			names, err := insist(ctx, p.Store,
+				func() ([]string, error) { return p.bucket.Next(ctx, folder, "", math.MaxInt) })
+			if err != nil {
+				return err
+			}
+			for _, name := range names {
+				_, of, _ := strings.Cut(strings.TrimPrefix(name, folder), "-")
+				var id ID
+				if id.UnmarshalText([]byte(of)) == nil {
+					owners[name] = id
+				}
+			}
+		}
+		if err := do(part, owners); err != nil {
 			return err
 		}
 	}
-	return p.tidy(ctx, w)
+	return nil
 }
 
 func (p *pruner) blindError(why error) error {
@@ -140,23 +167,7 @@ func (p *pruner) blindError(why error) error {
 
 // sweepPart deletes those objects and tables of a part that no backup needs, if the backup that stored them is known
 // and does not run.
-func (p *pruner) sweepPart(ctx context.Context, part int, all []*Manifest, w swept) error {
-	folder := partOf(p.volume, part)
-	owners := map[string]ID{}
-	for range 2 { // unlike List, Next includes unfinished uploads
-		names, err := insist(ctx, p.Store,
-			func() ([]string, error) { return p.bucket.Next(ctx, folder, "", math.MaxInt) })
-		if err != nil {
-			return err
-		}
-		for _, name := range names {
-			_, of, _ := strings.Cut(strings.TrimPrefix(name, folder), "-")
-			var id ID
-			if id.UnmarshalText([]byte(of)) == nil {
-				owners[name] = id
-			}
-		}
-	}
+func (p *pruner) sweepPart(ctx context.Context, part int, owners map[string]ID, all []*Manifest, w swept) error {
 	needed := map[string]bool{}
 	need := func(id ID, t Table, users map[ID]bool) {
 		p.mu.Lock()
@@ -241,8 +252,10 @@ func (p *pruner) tidy(ctx context.Context, w swept) error {
 	}
 	for id := range maps.Keys(w.left) {
 		// A mark that names a backup as its own base starts the day after which it counts as ended. A note
-		// would tell the cluster that a lost backup was removed on purpose.
-		if !has(p.backups, id) && !has(p.notes, id) && !w.runs[id] && !w.used[id] && !p.ended[id] && !p.dryRun {
+		// would tell the cluster that a lost backup was removed on purpose. Listings without any manifest start no
+		// such day: nothing shows that they work.
+		unwanted := p.leftovers || len(p.backups) > 0 && !w.runs[id]
+		if unwanted && !has(p.backups, id) && !has(p.notes, id) && !w.used[id] && !p.ended[id] && !p.dryRun {
 			name := folderOf(p.volume) + running + Entry{ID: id, Taken: p.at}.stamped() + "-" + id.String()
 			if err := p.put(ctx, name, []byte("this backup has no manifest\n")); err != nil &&
 				!errors.Is(err, tier.ErrFull) {
@@ -256,7 +269,8 @@ func (p *pruner) tidy(ctx context.Context, w swept) error {
 		}
 		// A killed backup leaves a snapshot. A later backup removes it only if it finds the mark (see Superseded).
 		tidied := slices.ContainsFunc(p.backups, func(b Entry) bool { return b.Date.Sub(e.Taken) > markEvery })
-		return p.ignoreRuns || !p.isRun(e) && !w.left[e.ID] && (tidied || e.base == e.ID || has(p.notes, e.ID))
+		return p.ignoreRuns || !p.isRun(e) && !w.left[e.ID] &&
+			(tidied || p.leftovers || e.base == e.ID || has(p.notes, e.ID))
 	})
 	if err != nil {
 		return err

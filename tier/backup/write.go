@@ -78,6 +78,7 @@ type writing struct {
 // Write makes the backup that m describes, for which Begin was called. It stores the data that differ
 // from base, or everything if base is nil, and completes m. It reuses objects from interrupted backups.
 // progress is called with the bytes done so far and the total to be read. m.Warnings says what the store had lost.
+// On entry, m.Sequence is that of an earlier backup which the store may fail to show, or 0.
 func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progress func(done, all int64)) error {
 	w := &writing{Store: s, m: m, base: base, disk: disk, progress: progress, marked: s.now(),
 		buffers: make(chan []byte, workers)}

@@ -203,6 +203,7 @@ func (j *job) run(ctx context.Context, name, id string) (*store.Manifest, error)
 	if err != nil {
 		return nil, err
 	}
+	j.store.Remember()
 	if err := b.reported(ctx, func() error { return b.attempt(ctx) }); err != nil {
 		return b.m, err
 	}
@@ -265,6 +266,7 @@ func (b *making) checkStore(ctx context.Context) (damaged bool, err error) {
 		if err != nil {
 			return false, err
 		}
+		b.m.Sequence = max(b.m.Sequence, last.Sequence) // the store may show that backup again later
 		recognized = recognized || fate != store.Bare
 		damaged = damaged || fate == store.Kept && last.Lost == clusterpb.BackupDamaged
 		lost = cmp.Or(lost, k.lost(last, fate))
