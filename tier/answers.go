@@ -76,7 +76,8 @@ func expected(r *http.Request, resp *http.Response) (what string, most int64, fi
 		}
 	case query.Has("versions"):
 		return "the listing", maxListingBytes, func(p []byte) bool {
-			return isListing(p, "ListVersionsResult", query.Get("key-marker")+query.Get("version-id-marker"))
+			from := query.Get("key-marker") + query.Get("version-id-marker")
+			return isListing(p, "ListVersionsResult", from) || isListing(p, "ListBucketVersionsResult", from)
 		}
 	case r.Method == http.MethodDelete: // a PUT is confirmed by its checksum, or by reading it back
 		return "the confirmation", sniffBytes, func(p []byte) bool { return len(bytes.TrimSpace(p)) == 0 }

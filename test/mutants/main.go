@@ -28,7 +28,7 @@ import (
 )
 
 // least is the minimum number of mutants, so that a lost patch fails the run.
-const least = 26
+const least = 48
 
 const testLimit = "10m"
 

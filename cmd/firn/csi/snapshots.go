@@ -21,7 +21,7 @@ func fullName(s *clusterpb.Snapshot) string { return s.Volume + "@" + s.Name }
 // firnsNames matches the names of the snapshots that backups, schedules, reverts, templates and the driver's own
 // clones take.
 var firnsNames = regexp.MustCompile(
-	`^(backup-[0-9a-f]{8}-|(hourly|daily|weekly|monthly)-\d{4}-|before-revert-\d|template-\d+-|for-)`)
+	`^(backup-[0-9a-f]{8}-|(hourly|daily|weekly|monthly)-\d{4}-|before-revert-\d|template-\d+-|for-(pvc|csi)-)`)
 
 // isFirns reports whether Firn has taken a snapshot of that name for itself. No VolumeSnapshot gets such a name.
 func isFirns(name string) bool { return firnsNames.MatchString(name) }
