@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"net/http"
 	"os"
@@ -125,6 +126,45 @@ func TestLostBackups(t *testing.T) {
 	if out := b.Command("snapshot", "ls"); strings.Contains(out, " ready ") {
 		t.Errorf("after the store was dismissed:\n%s", out)
 	}
+}
+
+// TestBackupsOutOfSight: a backup that was made while the disk was away is still the newest when the two are joined
+// (O4). A restore names the cluster's last backup if an added manifest takes its place.
+func TestBackupsOutOfSight(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	store, disk := filepath.Join(dir, "store"), filepath.Join(dir, "disk")
+	b, url := &backedUp{t: t, Role: process.Up(t, t.TempDir())}, "file://"+store
+	process.Run(t, "mkdir", store)
+	b.Command("volume", "create", "vm1", "8M")
+	b.Command("backup", "vm1", url)
+	b.Command("backup", "vm1", url)
+	process.Run(t, "mv", store, disk)
+	process.Run(t, "mkdir", store)
+	process.Run(t, "qemu-io", "-f", "raw", "-c", "write -P 3 0 64k", b.URI("vm1"))
+	b.Command("backup", "vm1", url, "--full")
+	last, err := filepath.Glob(filepath.Join(store, "*/manifests/*"))
+	if err != nil || len(last) != 1 {
+		t.Fatalf("the manifests are %v: %v", last, err)
+	}
+	process.Run(t, "cp", "-a", disk+"/.", store)
+	if out := b.ends(0, "", "restore", url, "vm1", "--to", filepath.Join(dir, "real")); strings.Contains(out, "firn:") {
+		t.Errorf("restore warns: %s", out)
+	}
+	process.Run(t, "qemu-io", "-f", "raw", "-c", "read -P 3 0 64k", filepath.Join(dir, "real"))
+
+	p, err := os.ReadFile(last[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	id, other := last[0][len(last[0])-36:], block.FormatUUID(block.NewUUID())
+	text, _, _ := strings.Cut(string(p), `"sequence"`)
+	text = strings.Replace(text, id, other, 1) + `"sequence":99}`
+	added := fmt.Appendf(nil, "%s\n%x\n", text, sha256.Sum256([]byte(text)))
+	if err := os.WriteFile(strings.Replace(last[0], id, other, 1), added, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	b.ends(0, "write "+id[:8], "restore", url, "vm1", "--to", filepath.Join(dir, "added"))
 }
 
 // TestSnapshotsOfBackupsEnd: they go with their stores, and make room at the limit.

@@ -280,6 +280,25 @@ func (k *known) warnOfLoss(ctx context.Context, volume string, m *store.Manifest
 	for _, why := range lost {
 		fmt.Fprintf(k.Err, "firn: %v%s\n", why, instead)
 	}
+	if m != nil {
+		k.warnOfStranger(ctx, m)
+	}
+}
+
+// warnOfStranger warns if m claims to follow the last backup that the cluster has made, which the store still has.
+// Whoever may add objects can write such a manifest.
+func (k *known) warnOfStranger(ctx context.Context, m *store.Manifest) {
+	for _, last := range k.of(named("", m.Volume)) {
+		b := knownOf(last)
+		if b.Sequence == 0 || b.ID == m.ID || m.Sequence < b.Sequence && (m.Sequence > 0 || !m.Taken.After(b.Taken)) {
+			continue
+		}
+		if fate, _, err := k.store.Locate(ctx, b); err == nil && fate == store.Kept {
+			fmt.Fprintf(k.Err,
+				"firn: this restores backup %s, but the last one of %s that the cluster knows is of %s: for that one, write %s in place of the volume\n",
+				m.ID.Short(), last.Volume, b.Taken.Local().Format(minutes), b.ID.Short())
+		}
+	}
 }
 
 // tellRemoved tells the cluster, if one answers, that backups of a volume were removed on purpose. The notes about
