@@ -27,12 +27,12 @@ var alsoCalled = map[string][]string{
 	"doctor":   {"check", "diagnose"},
 	"drain":    {"evacuate", "empty", "decommission"},
 	"drop":     {"clear", "flush", "purge"},
-	"empty":    {"purge", "clear", "rm", "remove", "delete"},
+	"empty":    {"purge", "prune", "clean", "clear", "rm", "remove", "delete"},
 	"fs":       {"nfs", "share", "filesystem"},
 	"fsck":     {"check", "verify", "scrub"},
 	"grow":     {"resize", "extend", "expand"},
 	"ls":       {"list"},
-	"prune":    {"forget", "expire", "gc"},
+	"prune":    {"forget", "expire", "gc", "purge", "clean", "cleanup"},
 	"rename":   {"mv", "move"},
 	"resize":   {"grow", "extend", "expand", "shrink"},
 	"restore":  {"undelete", "recover", "undo"},
@@ -73,6 +73,7 @@ var elsewhere = map[string]string{
 	"node show":         "node ls",
 	"node status":       "node ls",
 	"restore ls":        "backup ls URL",
+	"snapshot prune":    "snapshot rm VOLUME@PATTERN",
 	"snapshot restore":  "volume revert VOLUME@SNAPSHOT",
 	"snapshot schedule": "volume set NAME snapshots=SCHEDULE",
 	"snapshot show":     "snapshot ls",
@@ -167,6 +168,10 @@ func mayBeMeant(meant []string) string {
 // unknownCommand returns an error that suggests the command that was probably meant, if there is one.
 func unknownCommand(cmd *cobra.Command, name string) error {
 	typed := strings.ToLower(name)
+	if slices.Contains([]string{"stop", "down", "shutdown"}, typed) && !cmd.HasParent() {
+		return block.Errorf(block.Invalid,
+			"unknown command %q; Ctrl-C or SIGTERM stops a server, and `systemctl stop` its service", name)
+	}
 	hint := cmp.Or(mayBeMeant(meantNearby(cmd, typed)), mayBeMeant(meantAnywhere(cmd.Root(), typed)))
 	if hint == "" {
 		return block.Errorf(block.Invalid, "unknown command %q; see `%s --help`", name, cmd.CommandPath())

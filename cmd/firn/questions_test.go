@@ -270,3 +270,36 @@ func TestPatternsHaveDryRun(t *testing.T) {
 		}
 	})
 }
+
+// busyTarget is a gateway with one iSCSI session. It removes nothing.
+type busyTarget struct {
+	clusterpb.UnimplementedISCSIAdminServer
+}
+
+func (busyTarget) ListTargets(context.Context, *clusterpb.ListTargetsRequest) (*clusterpb.ListTargetsResponse, error) {
+	return &clusterpb.ListTargetsResponse{}, nil
+}
+
+func (busyTarget) ListSessions(context.Context,
+	*clusterpb.ListSessionsRequest) (*clusterpb.ListSessionsResponse, error) {
+	return &clusterpb.ListSessionsResponse{Sessions: []*clusterpb.ISCSISession{
+		{Gateway: "g", Tsih: 3, Initiator: "host-a", Target: "iqn.2026-11.io.firn:t", Account: "a"}}}, nil
+}
+
+func TestCuttingOffSessionsAsks(t *testing.T) {
+	t.Parallel()
+	d := &desk{T: t}
+	server, l, ended := grpc.NewServer(), d.listen(), make(chan error)
+	clusterpb.RegisterISCSIAdminServer(server, busyTarget{})
+	go func() { ended <- server.Serve(l) }()
+	defer func() { server.Stop(); <-ended }()
+
+	const sent = 13 // the request has reached the gateway, which does not support it
+	for _, line := range []string{"iscsi target rm t", "iscsi lun rm t v", "iscsi account rm a"} {
+		d.expect(declined, line+" --force", "n", nil, "g/3: host-a")
+		d.expect(sent, line+" --force", "y", nil)
+		d.expect(sent, line+" --force -y", "n", nil)
+		d.expect(sent, line+" --force", "", nil)
+	}
+	d.expect(sent, "iscsi target rm idle --force", "n", nil)
+}

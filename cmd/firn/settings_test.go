@@ -96,7 +96,9 @@ func TestConsentIsTyped(t *testing.T) {
 				t.Errorf("%v: %s gives consent", f, source)
 			case f.Name == "dry-run" && err == nil:
 				t.Errorf("%v: the command would change something, although %s asks for a dry run", f, source)
-			case value == "true" && !strings.Contains(fmt.Sprint(said, err), "only on the command line"):
+			case strings.HasPrefix(f.Name, "keep") && err == nil:
+				t.Errorf("%v: the command would delete what %s asks to keep", f, source)
+			case value != "false" && !strings.Contains(fmt.Sprint(said, err), "only on the command line"):
 				t.Errorf("%v: nobody is told that %s has no effect: %q, %v", f, source, said, err)
 			}
 		}
@@ -296,6 +298,10 @@ func TestNearMisses(t *testing.T) {
 		"snapshot rm v@s --dry_run":        "--dry-run may be meant",
 		"volume set v size=1G":             "`firn volume resize NAME SIZE`",
 		"volume create 1G v":               "the name comes first",
+		"stop":                             "Ctrl-C",
+		"backup purge file:///none":        "`firn backup prune`",
+		"snapshot prune v":                 "`firn snapshot rm VOLUME@PATTERN`",
+		"trash prune":                      "`firn trash empty`",
 		"volume ls v":                      "it takes no arguments",
 		"volume ls -o json":                "--json may be meant",
 		"volume rename v w -y":             "asks no question",

@@ -303,6 +303,7 @@ func writeEnded(w io.Writer, s *clusterpb.SessionsEnded, format string, args ...
 
 func targetRm(r *console.Remote) *cobra.Command {
 	var force bool
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "rm TARGET", Short: "Remove a target; its volumes stay", Args: cobra.ExactArgs(1),
 		Long: "Remove a target; its volumes stay. A target with sessions is only removed with --force.\n\n" +
@@ -312,6 +313,13 @@ func targetRm(r *console.Remote) *cobra.Command {
 			before, err := allTargets(cmd.Context(), r)
 			if err != nil {
 				return err
+			}
+			if force {
+				err := confirmCut(cmd.Context(), r, consent, "This removes "+name+", and ends these sessions.",
+					func(s *clusterpb.ISCSISession) bool { return strings.EqualFold(s.Target, name) })
+				if err != nil {
+					return err
+				}
 			}
 			s, err := fetch(cmd.Context(), r, "removing the target",
 				func(ctx context.Context, api clusterpb.ISCSIAdminClient) (*clusterpb.SessionsEnded, error) {
@@ -331,6 +339,7 @@ func targetRm(r *console.Remote) *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove it even if it has sessions; they end")
+	consent.Register(cmd)
 	console.FlagOnly(cmd, "force")
 	return cmd
 }
@@ -431,6 +440,7 @@ func lunLs(r *console.Remote) *cobra.Command {
 func lunRm(r *console.Remote) *cobra.Command {
 	var lun string
 	var force bool
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "rm TARGET VOLUME | rm TARGET --lun N", Short: "Remove a volume from a target; the volume itself stays",
 		Args: cobra.RangeArgs(1, 2),
@@ -451,6 +461,14 @@ func lunRm(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			if force {
+				err := confirmCut(cmd.Context(), r, consent,
+					"This removes the LUN from "+req.Target+". Those of its sessions that see it lose a disk.",
+					func(s *clusterpb.ISCSISession) bool { return strings.EqualFold(s.Target, req.Target) })
+				if err != nil {
+					return err
+				}
+			}
 			l, err := fetch(cmd.Context(), r, "removing the LUN",
 				func(ctx context.Context, api clusterpb.ISCSIAdminClient) (*clusterpb.ISCSILUN, error) {
 					return api.RemoveLUN(ctx, req)
@@ -466,6 +484,7 @@ func lunRm(r *console.Remote) *cobra.Command {
 	}
 	cmd.Flags().StringVar(&lun, "lun", "", "number of the LUN, instead of VOLUME")
 	cmd.Flags().BoolVar(&force, "force", false, "remove it even while sessions see it")
+	consent.Register(cmd)
 	console.FlagOnly(cmd, "lun", "force")
 	return cmd
 }

@@ -347,10 +347,19 @@ initiator. A mutual account replaces the previous one.
 
 func accountRm(r *console.Remote) *cobra.Command {
 	var force bool
+	var consent console.Consent
 	cmd := &cobra.Command{
 		Use: "rm NAME", Short: "Remove an account", Args: cobra.ExactArgs(1),
 		Long: "Remove an account. One that is assigned is only removed with --force: sessions\nthat logged in with it end, and CHAP stays required where it was assigned.",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if force {
+				err := confirmCut(cmd.Context(), r, consent,
+					"This removes account "+args[0]+" with its secret, and ends these sessions.",
+					func(s *clusterpb.ISCSISession) bool { return s.Account == args[0] })
+				if err != nil {
+					return err
+				}
+			}
 			s, err := fetch(cmd.Context(), r, "removing the account",
 				func(ctx context.Context, api clusterpb.ISCSIAdminClient) (*clusterpb.SessionsEnded, error) {
 					return api.RemoveAccount(ctx, &clusterpb.RemoveAccountRequest{Name: args[0], Force: force})
@@ -362,6 +371,7 @@ func accountRm(r *console.Remote) *cobra.Command {
 		},
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove it even if it is assigned")
+	consent.Register(cmd)
 	console.FlagOnly(cmd, "force")
 	return cmd
 }

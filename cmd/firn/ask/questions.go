@@ -173,3 +173,32 @@ func confirmDiskLoss(ctx context.Context, r *console.Remote, consent console.Con
 	return errors.Join(noneAdded(shown.Lost, now.GetLost()),
 		noneAdded(slices.Concat(shown.Lost, shown.AtRisk), now.GetAtRisk()))
 }
+
+// confirmCut asks before --force takes disks from the iSCSI sessions that hit selects, if there are any.
+func confirmCut(ctx context.Context, r *console.Remote, consent console.Consent, text string,
+	hit func(*clusterpb.ISCSISession) bool) error {
+	if !r.Asks(consent) {
+		return nil
+	}
+	all, err := fetch(ctx, r, "listing sessions",
+		func(ctx context.Context, api clusterpb.ISCSIAdminClient) (*clusterpb.ListSessionsResponse, error) {
+			return api.ListSessions(ctx, &clusterpb.ListSessionsRequest{})
+		})
+	if err != nil {
+		return err
+	}
+	q := console.Question{Text: text + " Data that they have not yet written are lost."}
+	for _, s := range all.Sessions {
+		if hit(s) {
+			q.Items = append(q.Items, fmt.Sprintf("%s: %s at %s, LUNs %s", sessionID(s), s.Initiator, s.Address,
+				console.OrDash(formatLUNs(s.Luns))))
+		}
+	}
+	for _, gateway := range all.Silent {
+		q.Items = append(q.Items, "any at gateway "+gateway+", which does not answer")
+	}
+	if len(q.Items) == 0 {
+		return nil
+	}
+	return r.Confirm(ctx, consent, q)
+}

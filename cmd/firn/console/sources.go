@@ -54,9 +54,9 @@ func ignored(f *pflag.Flag, text string) bool {
 // effect.
 var toleratedKeys = []string{"dry-run", "expendable", "force", "undo"}
 
-// untyped handles a switch that counts only on the command line, if the environment or the file turns it on. It
-// returns a note that this has no effect. For --dry-run it returns an error: whoever set it expects that nothing
-// changes, and a script that does not know of it expects the change.
+// untyped handles a flag that counts only on the command line, if the environment or the file sets it. It
+// returns a note that this has no effect. For --dry-run and the rules of what to keep it returns an error: whoever
+// set them expects that data is spared, and a script that does not know of them expects the change.
 func untyped(f *pflag.Flag, lookup func(string) (string, bool), path string,
 	file map[string]yaml.Node) (string, error) {
 	text, set := lookup(environmentName(f.Name))
@@ -67,8 +67,12 @@ func untyped(f *pflag.Flag, lookup func(string) (string, bool), path string,
 	}
 	text, _ = fromEnvFile(text)
 	switch on := slices.Contains([]string{"true", "t", "1", "on", "yes"}, strings.ToLower(text)); {
-	case !on || f.Value.Type() != "bool":
+	case text == "", !on && f.Value.Type() == "bool":
 		return "", nil
+	case strings.HasPrefix(f.Name, "keep"):
+		return "", block.Errorf(block.Invalid,
+			"nothing was done: %s is set, but --%s counts only on the command line; write it there, or unset it",
+			source, f.Name)
 	case f.Name == "dry-run":
 		return "", block.Errorf(block.Invalid,
 			"nothing was done: %s is set, but --dry-run counts only on the command line; add --dry-run or --dry-run=false",
