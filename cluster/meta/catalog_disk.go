@@ -101,9 +101,11 @@ func lossWithout(ctx context.Context, s Store, groups []GroupMeta, at Storage, f
 		return loss, err
 	}
 	loss.AtRisk, err = dependents(ctx, s, groups, at.holds, loss.Down)
-	loss.AtRisk = slices.DeleteFunc(loss.AtRisk, func(v VolumeMeta) bool {
-		return slices.ContainsFunc(loss.Lost, func(lost VolumeMeta) bool { return lost.ID == v.ID })
-	})
+	lost := map[block.VolumeID]bool{}
+	for _, v := range loss.Lost {
+		lost[v.ID] = true
+	}
+	loss.AtRisk = slices.DeleteFunc(loss.AtRisk, func(v VolumeMeta) bool { return lost[v.ID] })
 	return loss, err
 }
 

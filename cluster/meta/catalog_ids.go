@@ -30,6 +30,17 @@ func volumeByID(ctx context.Context, s Store, text string, none error) (VolumeMe
 	return v, kv, err
 }
 
+// Address returns a text by which FindVolume finds the volume with that id. It is the UUID, which a rename does
+// not change (O4), unless another volume has that UUID as its name.
+func Address(ctx context.Context, s Store, id block.VolumeID) (string, error) {
+	kv, err := s.Get(ctx, NameKey(id.String()))
+	if err != nil || !kv.Exists() {
+		return id.String(), err
+	}
+	v, _, err := volumeByID(ctx, s, id.String(), block.Errorf(block.NotFound, "volume %s was deleted", id))
+	return v.Name, err
+}
+
 // IsSnapshot reports whether text has the form of a snapshot's full name, or of a UUID.
 func IsSnapshot(text string) bool {
 	_, _, named := CutSnapshotName(text)

@@ -508,6 +508,13 @@ func FindSnapshot(ctx context.Context, s Store, name string) (VolumeMeta, Snapsh
 	if err != nil {
 		return v, Snapshot{}, err
 	}
+	if _, notID := block.ParseUUID(volume); notID == nil && !strings.EqualFold(volume, v.ID.String()) {
+		// That was a name. It may also be the UUID of the volume that has this snapshot.
+		other, one, err := SnapshotByID(ctx, s, snapshot)
+		if err == nil && strings.EqualFold(volume, other.ID.String()) && one.State == SnapshotReady {
+			return other, one, nil
+		}
+	}
 	all, err := GetSnapshots(ctx, s, v.ID)
 	if err != nil {
 		return v, Snapshot{}, err

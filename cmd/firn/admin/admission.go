@@ -96,11 +96,12 @@ func (s *Server) Admit(ctx context.Context, name string) (*Use, error) {
 		if err != nil {
 			return nil, err
 		}
-		which := name
-		if !v.ID.IsZero() {
-			which = v.ID.String() // the host was admitted to this volume, whichever has the name by now (O4)
+		var h *gateway.Handle
+		if v.ID.IsZero() {
+			h, err = s.gateway.OpenFor(ctx, name, use)
+		} else { // the host was admitted to this volume, whichever has the name by now (O4)
+			h, err = s.open(ctx, v.ID, use)
 		}
-		h, err := s.gateway.OpenFor(ctx, which, use)
 		if err != nil {
 			return nil, s.naming(ctx, &v, err)
 		}
@@ -137,6 +138,9 @@ func (s *Server) record(ctx context.Context, name string) (meta.VolumeMeta, erro
 func (s *Server) enter(ctx context.Context, h *gateway.Handle, who visitor) (*Use, error) {
 	g := h.Geometry()
 	v, err := s.record(ctx, g.ID.String())
+	if err == nil && v.ID != g.ID { // another volume has that UUID as its name
+		v, err = meta.GetVolume(ctx, s.store, g.ID)
+	}
 	a, epoch := v.Admission, v.Epoch
 	if err != nil {
 		known := false

@@ -66,7 +66,11 @@ func (s *Server) snapshotPair(ctx context.Context, r *clusterpb.DiffSnapshotsReq
 			if v, _, err = meta.SnapshotByID(ctx, s.store, *name); err != nil {
 				return v, a, b, err
 			}
-			*name = v.ID.String() + "@" + *name
+			of, err := meta.Address(ctx, s.store, v.ID)
+			if err != nil {
+				return v, a, b, err
+			}
+			*name = of + "@" + *name
 		}
 	}
 	older, newer := r.Older, r.Newer

@@ -1,7 +1,6 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -140,7 +139,7 @@ const (
 // FlattenVolume implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) FlattenVolume(ctx context.Context,
 	r *clusterpb.FlattenVolumeRequest) (*clusterpb.FlattenVolumeResponse, error) {
-	v, err := meta.FindVolume(ctx, a.store, cmp.Or(r.Id, r.Name))
+	v, err := a.catalog.meant(ctx, r.Name, r.Id)
 	switch {
 	case err != nil:
 		return nil, err
@@ -160,7 +159,7 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 		r.PassedOn, r.Name, r.Id = true, v.Name, v.ID.String()
 		return passOn(ctx, a.Server, flattenLimit, owner, clusterpb.SnapshotsClient.FlattenVolume, r)
 	}
-	h, err := a.gateway.Open(ctx, v.ID.String())
+	h, err := a.open(ctx, v.ID, gateway.Use{})
 	if err != nil {
 		return nil, err
 	}

@@ -24,6 +24,9 @@ import (
 // holdTime is how long a gateway makes new clients wait for a removal whose end it never hears of.
 const holdTime = 10 * time.Second
 
+// removalsPerHold is how many snapshots a slow etcd removes within holdTime. The hold is then renewed for the rest.
+const removalsPerHold = 64
+
 // holds are the removals of snapshots that are under way. The zero value has none.
 type holds struct {
 	mu  sync.Mutex

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -71,6 +72,7 @@ func (r *relief) look(ctx context.Context, now time.Time) (more bool, err error)
 	if err != nil {
 		return false, err
 	}
+	var failed error // on one disk, which must not hold up the others
 	for _, disk := range crowdings(nodes, w.cold.filling, volumes) {
 		if disk.need <= 0 {
 			more = true
@@ -82,31 +84,33 @@ func (r *relief) look(ctx context.Context, now time.Time) (more bool, err error)
 		}
 		if some {
 			r.at = now
-		}
-		if some || err != nil {
 			return true, err
 		}
-		more = more || len(disk.held) > 0
+		more, failed = more || len(disk.held) > 0, cmp.Or(failed, err)
 	}
-	return more, nil
+	return more, failed
 }
 
 // takeTrash deletes what the disk needs from the trash. It passes over volumes that are in use, and reports whether
-// it has deleted any.
+// it has deleted any. Once a gateway has failed to answer, it tries only volumes without snapshots, since writes
+// cannot wait for that gateway again and again.
 func (r *relief) takeTrash(ctx context.Context, disk *crowding, volumes []meta.VolumeMeta) (some bool, err error) {
 	if len(disk.trash) == 0 {
 		return false, nil
 	}
 	trash, err := meta.OldestTrash(ctx, r.store)
+	var unanswered error
 	for err == nil && !some {
 		chosen := disk.fromTrash(trash, volumes)
 		if len(chosen) == 0 {
-			break
+			return false, unanswered
 		}
 		for _, family := range chosen {
-			switch err := r.deleteFamily(ctx, family); {
+			switch err := r.deleteFamily(ctx, family, unanswered); {
 			case err == nil:
 				some = true
+			case errors.Is(err, block.Unavailable), errors.Is(err, block.Invalid): // see role.AskGateway
+				unanswered = err
 			case !passable(err):
 				return some, err
 			}
@@ -116,8 +120,9 @@ func (r *relief) takeTrash(ctx context.Context, disk *crowding, volumes []meta.V
 	return some, err
 }
 
-// deleteFamily deletes a volume in the trash with its clones, unless any of them is in use.
-func (r *relief) deleteFamily(ctx context.Context, family []meta.VolumeMeta) error {
+// deleteFamily deletes a volume in the trash with its clones, unless any of them is in use. If unanswered
+// is set, it returns that instead of asking the gateways.
+func (r *relief) deleteFamily(ctx context.Context, family []meta.VolumeMeta, unanswered error) error {
 	var ids []block.VolumeID
 	for _, v := range family {
 		if err := meta.CheckUnused(ctx, r.store, v); err != nil {
@@ -128,6 +133,9 @@ func (r *relief) deleteFamily(ctx context.Context, family []meta.VolumeMeta) err
 	snapshots, err := r.snapshotsOf(ctx, ids...)
 	if err != nil {
 		return err
+	}
+	if unanswered != nil && len(snapshots) > 0 {
+		return unanswered
 	}
 	return r.withoutClients(ctx, snapshots, false, "wait", func(ctx context.Context) error {
 		return meta.EmptyTrash(family, func(v meta.VolumeMeta) error {
@@ -142,9 +150,9 @@ func (r *relief) deleteFamily(ctx context.Context, family []meta.VolumeMeta) err
 	})
 }
 
-// passable reports whether an error of a deletion leaves others worth a try: its object is gone, or may be in use.
+// passable reports whether an error of a deletion leaves others worth a try: its object is gone, or in use.
 func passable(err error) bool {
-	return errors.Is(err, block.Busy) || errors.Is(err, block.NotFound) || errors.Is(err, block.Unavailable)
+	return errors.Is(err, block.Busy) || errors.Is(err, block.NotFound)
 }
 
 // freeing reports whether the last deletion may still free more space.

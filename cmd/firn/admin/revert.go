@@ -172,7 +172,7 @@ func (s *Server) revertProblems(ctx context.Context,
 		if shown.RevertingTo == "" {
 			continue
 		}
-		v, err := meta.FindVolume(ctx, s.store, shown.Id)
+		v, err := s.catalog.meant(ctx, shown.Name, shown.Id)
 		if errors.Is(err, block.NotFound) || err == nil && v.Revert == nil {
 			continue
 		}

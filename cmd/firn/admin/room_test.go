@@ -190,6 +190,7 @@ func TestWaysOutNameSnapshotsThatAreThere(t *testing.T) {
 
 func TestALockedVolumeIsNotHealthy(t *testing.T) {
 	s, v := &Server{store: meta.NewMem(clock.System{}).Client()}, volumeIn("vm", 1, 1)
+	s.catalog = &Catalog{store: s.store}
 	v.SizeBytes, v.BlockSize = 8*percent, 512
 	v.Revert = &meta.RevertMeta{To: 1, ToName: "monday", Kept: 2, KeptName: "before-revert-2", DoneBytes: percent}
 	put := meta.Put(meta.VolumeKey(v.ID), meta.EncodeVolume(v), 0)

@@ -61,7 +61,11 @@ func (a adminAPI) SetVolume(ctx context.Context, r *clusterpb.SetVolumeRequest) 
 		}
 	}
 	id := v.ID
-	if v, err = meta.SetPolicy(ctx, a.store, id.String(), policy); err != nil && r.ReadOnly != nil {
+	name, err := meta.Address(ctx, a.store, id)
+	if err == nil {
+		v, err = meta.SetPolicy(ctx, a.store, name, policy)
+	}
+	if err != nil && r.ReadOnly != nil {
 		return nil, block.Wrap(block.KindOf(err), err, "read-only is set, but the other settings are not")
 	}
 	if err == nil && plan.RemovedReplicas > 0 {

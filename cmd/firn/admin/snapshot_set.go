@@ -173,7 +173,7 @@ func (p *localPart) open(ctx context.Context, members []*clusterpb.SetMember) er
 		if m.Gateway != p.s.id {
 			continue
 		}
-		h, err := p.s.gateway.Open(ctx, m.VolumeId)
+		h, err := p.s.open(ctx, volume, gateway.Use{})
 		if err != nil {
 			return err
 		}

@@ -14,6 +14,7 @@ import (
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/role"
+	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 )
 
@@ -147,7 +148,7 @@ const snapshotTime = 20 * time.Second
 // takeSnapshot takes a snapshot through the volume's attachment to this gateway. It attaches the
 // volume if necessary.
 func (s *Server) takeSnapshot(ctx context.Context, one named) (meta.Snapshot, error) {
-	h, err := s.gateway.Open(ctx, one.volume.ID.String())
+	h, err := s.open(ctx, one.volume.ID, gateway.Use{})
 	if err != nil {
 		return one.Snapshot, err
 	}
@@ -325,13 +326,20 @@ func (s *Server) removeSnapshots(ctx context.Context, doomed []named, force bool
 	for _, one := range doomed {
 		ids = append(ids, one.ID)
 	}
-	return s.withoutClients(ctx, ids, force, "use --force", func(ctx context.Context) error {
-		for _, one := range doomed {
-			err := meta.RemoveSnapshot(ctx, s.store, one.volume.ID, one.ID)
-			if err != nil && !errors.Is(err, block.NotFound) {
-				return err
+	for some := range slices.Chunk(doomed, removalsPerHold) {
+		err := s.withoutClients(ctx, ids, force, "use --force", func(ctx context.Context) error {
+			for _, one := range some {
+				err := meta.RemoveSnapshot(ctx, s.store, one.volume.ID, one.ID)
+				if err != nil && !errors.Is(err, block.NotFound) {
+					return err
+				}
 			}
+			return nil
+		})
+		if err != nil {
+			return err
 		}
-		return nil
-	})
+		ids = ids[len(some):]
+	}
+	return nil
 }

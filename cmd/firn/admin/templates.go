@@ -41,9 +41,13 @@ const (
 // templateSnapshot returns a snapshot with the content of a read-only volume, and has checked that it can be read.
 // It takes one if there is none.
 func (a snapshotAPI) templateSnapshot(ctx context.Context, id block.VolumeID) (one named, err error) {
+	name, err := meta.Address(ctx, a.store, id)
+	if err != nil {
+		return one, err
+	}
 	for attempt := 1; attempt <= templateAttempts; attempt++ {
 		var v meta.VolumeMeta
-		if v, err = meta.FindVolume(ctx, a.store, id.String()); err != nil {
+		if v, err = meta.FindVolume(ctx, a.store, name); err != nil {
 			return one, err
 		}
 		if !v.ReadOnly {
@@ -51,7 +55,7 @@ func (a snapshotAPI) templateSnapshot(ctx context.Context, id block.VolumeID) (o
 				"%s is not a snapshot, and not read-only like a template: take a snapshot with `firn snapshot create %s@NAME`, and clone that",
 				v.Name, v.Name)
 		}
-		full := id.String() + "@" + v.TemplateName()
+		full := name + "@" + v.TemplateName()
 		if one.volume, one.Snapshot, err = meta.FindSnapshot(ctx, a.store, full); err == nil {
 			if err = a.readable(ctx, one.volume, one.Snapshot); !errors.Is(err, errDropped) {
 				return one, err

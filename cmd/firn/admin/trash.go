@@ -8,6 +8,7 @@ import (
 
 	"firn.io/firn/cluster/clusterpb"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 )
 
@@ -68,7 +69,7 @@ func (s *Server) witness(ctx context.Context, v meta.VolumeMeta) error {
 	if err := s.groupsReady(ctx, func(g block.GroupID) bool { return slices.Contains(groups, g) }); err != nil {
 		return err
 	}
-	h, err := s.gateway.Open(ctx, v.ID.String())
+	h, err := s.open(ctx, v.ID, gateway.Use{})
 	if err != nil {
 		return err
 	}
@@ -135,19 +136,38 @@ func (s *Server) deleteExpired(ctx context.Context,
 	if first, err := s.first(ctx); err != nil || !first {
 		return nil, err
 	}
-	all, err := meta.ListTrash(ctx, s.store)
+	volumes, err := meta.ListVolumes(ctx, s.store)
 	if err != nil {
 		return nil, err
 	}
 	expired = map[block.VolumeID]bool{}
-	all = slices.DeleteFunc(all, func(v meta.VolumeMeta) bool {
+	due := slices.DeleteFunc(meta.Trashed(volumes), func(v meta.VolumeMeta) bool {
 		expired[v.ID] = v.Trash.Hours == 0
 		return !expired[v.ID] || !before[v.ID]
 	})
-	return expired, meta.EmptyTrash(all, func(v meta.VolumeMeta) error {
+	return expired, meta.EmptyTrash(withoutAncestors(due, volumes), func(v meta.VolumeMeta) error {
 		_, err := s.deleteVolume(ctx, s.store, v.Name, v.ID)
 		return err
 	})
+}
+
+// withoutAncestors removes from due the volumes that any other volume reads from. They may stay in the trash for
+// years, and each attempt to delete one would ask all gateways and list all volumes.
+func withoutAncestors(due, volumes []meta.VolumeMeta) []meta.VolumeMeta {
+	parents := map[block.VolumeID]*meta.ParentMeta{}
+	for _, v := range due {
+		parents[v.ID] = v.Parent
+	}
+	needed := map[block.VolumeID]bool{}
+	for _, v := range volumes {
+		if _, goes := parents[v.ID]; goes || v.State == meta.Deleting {
+			continue
+		}
+		for p := v.Parent; p != nil && !needed[p.Volume]; p = parents[p.Volume] {
+			needed[p.Volume] = true
+		}
+	}
+	return slices.DeleteFunc(due, func(v meta.VolumeMeta) bool { return needed[v.ID] })
 }
 
 func (s *Server) trashedAll(all []meta.VolumeMeta) *clusterpb.ListTrashResponse {

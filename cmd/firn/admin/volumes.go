@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 )
 
@@ -187,7 +188,7 @@ func (a adminAPI) Health(ctx context.Context, r *clusterpb.HealthRequest) (*clus
 // change changes a volume's settings. Only the volume's owner may do that (F8), so change first attaches the
 // volume to this gateway.
 func (s *Server) change(ctx context.Context, id block.VolumeID, want cluster.Settings) (meta.VolumeMeta, error) {
-	h, err := s.gateway.Open(ctx, id.String())
+	h, err := s.open(ctx, id, gateway.Use{})
 	if err != nil {
 		return meta.VolumeMeta{}, err
 	}
@@ -195,6 +196,25 @@ func (s *Server) change(ctx context.Context, id block.VolumeID, want cluster.Set
 	client := s.catalog.client.For(id)
 	return call(ctx, client.Loop(),
 		func(done func(meta.VolumeMeta, error)) { client.StartSettings(ctx, id, want, done) }, nil)
+}
+
+// open is gateway.OpenFor by UUID. It never opens another volume, which has that UUID as its name (O4).
+func (s *Server) open(ctx context.Context, id block.VolumeID, use gateway.Use) (*gateway.Handle, error) {
+	g, err := s.gateway.Find(ctx, id.String())
+	if g.ID != id && !g.ID.IsZero() {
+		var name string
+		if name, err = meta.Address(ctx, s.store, id); err == nil {
+			g, err = s.gateway.Find(ctx, name)
+		}
+		if err == nil && g.ID != id {
+			err = block.Errorf(block.Unavailable, "volume %s was renamed just now: try again", id)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	use.Volume = g.Name
+	return s.gateway.Enter(ctx, id, use)
 }
 
 // one returns a function that converts the result of a catalog call to the API's response.

@@ -45,10 +45,23 @@ func lookUp(ctx context.Context, r *console.Remote, name string) (v *clusterpb.V
 	return v, err
 }
 
+// address returns the UUID of v, or its name if another volume has that UUID as its name.
+func address(ctx context.Context, api clusterpb.AdminClient, v *clusterpb.Volume) (string, error) {
+	found, err := api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: v.Id})
+	if err == nil && found.Id != v.Id {
+		return v.Name, nil
+	}
+	return v.Id, err
+}
+
 // byID calls fn with the UUID of v, so that a rename since the lookup changes nothing (O4). Gateways of older
 // builds take UUIDs only in ShowVolume. For them, fn is called again with the volume's present name.
 func byID(ctx context.Context, api clusterpb.AdminClient, v *clusterpb.Volume, fn func(name string) error) error {
-	if err := fn(v.Id); status.Code(err) != codes.NotFound {
+	name, err := address(ctx, api, v)
+	if err != nil {
+		return err
+	}
+	if err := fn(name); name != v.Id || status.Code(err) != codes.NotFound {
 		return err
 	}
 	now, err := api.ShowVolume(ctx, &clusterpb.ShowVolumeRequest{Name: v.Id})

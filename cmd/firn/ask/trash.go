@@ -201,8 +201,8 @@ func emptyTrash(ctx context.Context, r *console.Remote, consent console.Consent,
 	if err := r.Confirm(ctx, consent, q); err != nil {
 		return nil, err
 	}
-	if len(shown) > 0 {
-		names = each(shown, func(t *clusterpb.TrashedVolume) string { return t.Volume.Id })
+	if len(shown) > 0 { // a name in the trash belongs to one volume for good; a UUID may be another one's former name
+		names = each(shown, func(t *clusterpb.TrashedVolume) string { return t.Volume.Name })
 	}
 	err = callTrash(ctx, r, "emptying the trash", func(ctx context.Context, api clusterpb.TrashAdminClient) error {
 		answer, err = api.Empty(ctx, &clusterpb.EmptyTrashRequest{Names: names})

@@ -1,7 +1,6 @@
 package ask
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -71,10 +70,14 @@ If one of them is refused, none is changed.
 func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, req *clusterpb.SetVolumeRequest,
 	schedule string) error {
 	var plan *clusterpb.VolumePlan
+	name := req.Name
 	err := r.Call(ctx, "checking "+req.Name, func(ctx context.Context, api clusterpb.AdminClient) (err error) {
 		if plan, err = api.PlanVolume(ctx, req); status.Code(err) == codes.Unimplemented &&
 			len(status.Convert(err).Details()) == 0 {
 			return nil // an older gateway, which removes no replicas
+		}
+		if err == nil {
+			req.Name, err = address(ctx, api, plan.Volume)
 		}
 		return err
 	})
@@ -82,8 +85,6 @@ func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, 
 		return err
 	}
 	v := plan.GetVolume()
-	name := req.Name
-	req.Name = cmp.Or(v.GetId(), name)
 	if plan.GetRemovedReplicas() > 0 {
 		if err := r.Confirm(ctx, consent, fewerQuestion(plan, req.GetReplicas())); err != nil {
 			return err
