@@ -21,7 +21,7 @@ func SayClosed(ctx context.Context, r *console.Remote, v *clusterpb.Volume) {
 		return
 	}
 	fmt.Fprintf(r.Err,
-		"firn: %[1]s is closed like its source, and has no automatic iSCSI target: add it to a target with `firn iscsi lun add TARGET %[1]s`, or open it to everybody with `firn iscsi target create %[2]s --any && firn iscsi lun add %[2]s %[1]s`\n",
+		"firn: %[1]s is closed, like its source or by --nbd-allow, and has no automatic iSCSI target: add it to a target with `firn iscsi lun add TARGET %[1]s`, or open it to everybody with `firn iscsi target create %[2]s --any && firn iscsi lun add %[2]s %[1]s`\n",
 		v.Name, strings.ToLower(v.Name))
 }
 
