@@ -22,8 +22,9 @@ import (
 // gate is what all requests of one command pass, to the admin API and to the store. It can hold the command at
 // one of them. So a seed chooses where a command is killed or overtaken, and the machine's speed does not.
 type gate struct {
-	holdAt int  // the number of the request, from 1 on; 0: none
-	served bool // hold its answer, not the request
+	holdAt  int  // the number of the request, from 1 on; 0: none
+	served  bool // hold its answer, not the request
+	ofNodes bool // count the requests of the nodes to the tier, not those of the command
 	// The lie answers the request number lieAt of those with the verb whose names contain part.
 	lie        *lie
 	verb, part string
@@ -33,11 +34,10 @@ type gate struct {
 	reached chan string   // gets the request that is held
 	opened  chan struct{} // closed when the command may go on, or is dead
 
-	mu            sync.Mutex
-	count, asked  int
-	dead          bool
-	liedAbout     string
-	nodesCountToo bool // the nodes' requests to the tier count as the command's
+	mu           sync.Mutex
+	count, asked int
+	dead         bool
+	liedAbout    string
 }
 
 func newGate() *gate { return &gate{reached: make(chan string, 1), opened: make(chan struct{})} }
@@ -46,7 +46,7 @@ func newGate() *gate { return &gate{reached: make(chan string, 1), opened: make(
 func (g *gate) pass(what string, ofNodes bool, serve func()) bool {
 	g.mu.Lock()
 	n := 0
-	if !ofNodes || g.nodesCountToo {
+	if ofNodes == g.ofNodes {
 		g.count++
 		n = g.count
 	}

@@ -86,7 +86,7 @@ func (w *world) allowed(o *outcome) []effect {
 		return does
 	case o.broke:
 		return slices.Concat(does, []effect{nothing}, o.leaves, o.breaks)
-	case o.disturbed() || w.filled || w.tierLied:
+	case o.disturbed() || w.filled || w.tierLied():
 		return slices.Concat([]effect{nothing}, o.leaves, o.breaks)
 	}
 	return append([]effect{nothing}, o.leaves...)
@@ -300,7 +300,7 @@ func (w *world) matchData(m *model, reads map[string]image) *objection {
 			}
 			if err != nil {
 				no := objectTo(unreadable, "%s: %v", export, err)
-				no.wait = w.tierLied || !errors.Is(err, wire.EIO)
+				no.wait = w.tierLied() || !errors.Is(err, wire.EIO)
 				return no
 			}
 			reads[export] = got

@@ -147,18 +147,23 @@ var fixedSeeds = []uint64{10, 11, 12, 13}
 
 const seedsAtOnce = 4
 
-func TestSeeds(t *testing.T) {
-	seeds := slices.Clone(fixedSeeds)
-	if *seedList != "" {
-		seeds = nil
-		for word := range strings.SplitSeq(*seedList, ",") {
-			seed, err := strconv.ParseUint(word, 10, 64)
-			if err != nil {
-				t.Fatalf("-seed: %v", err)
-			}
-			seeds = append(seeds, seed)
-		}
+// chosenOr returns the seeds of -seed, or else the given ones.
+func chosenOr(t *testing.T, given []uint64) (seeds []uint64) {
+	if *seedList == "" {
+		return slices.Clone(given)
 	}
+	for word := range strings.SplitSeq(*seedList, ",") {
+		seed, err := strconv.ParseUint(word, 10, 64)
+		if err != nil {
+			t.Fatalf("-seed: %v", err)
+		}
+		seeds = append(seeds, seed)
+	}
+	return seeds
+}
+
+func TestSeeds(t *testing.T) {
+	seeds := chosenOr(t, fixedSeeds)
 	first := rand.Uint64N(1e9) // seeds in a row have all climates
 	for i := range uint64(*freshCount) {
 		seeds = append(seeds, first+i)

@@ -14,6 +14,11 @@ func (w *world) listedBackups() []*backup {
 	return filter(w.backups, func(b *backup) bool { return b.listed })
 }
 
+// allWhole reports whether all backups that a volume has or had are whole.
+func (w *world) allWhole(volume string) bool {
+	return !slices.ContainsFunc(w.backups, func(b *backup) bool { return b.volume == volume && b.condition != whole })
+}
+
 // someBackup picks a listed backup, mostly the newest.
 func (w *world) someBackup(d dice) *backup {
 	all := w.listedBackups()
@@ -36,7 +41,7 @@ func (w *world) confirm(o *outcome, r reportedBackup) *backup {
 	case !b.listed || b.condition == broken || b.condition == rotten && slices.Contains(o.args, "--full"):
 		w.report(badBackup, "%v", b)
 	default:
-		if b.known = !o.disturbed(); b.known && b.covered != "" && !w.damaged {
+		if b.known = !o.disturbed(); b.known && b.covered != "" && w.allWhole(b.volume) {
 			w.report(deadWeight, "%v names %s", b, b.covered)
 		}
 	}
@@ -182,7 +187,8 @@ var backupOperations = []operation{
 			}
 			flags := strings.Fields(pick(d, "", "", "", "", "--every 1d", "--full"))
 			s := &step{args: append([]string{"backup", v.name, w.store.url(backupPrefix)}, flags...), subject: v,
-				requests: 24, sure: !v.locked && !w.damaged && len(w.backups) == 0, check: func(o *outcome) {
+				requests: 24, sure: !v.locked && !w.damaged && (len(w.backups) == 0 || len(w.listedBackups()) > 0),
+				check: func(o *outcome) {
 					var r reportedBackup
 					w.decode(o, &r)
 					w.confirm(o, r)
@@ -299,7 +305,7 @@ var backupOperations = []operation{
 			if name == "" || d.oneIn(4) {
 				name = b.manifest
 			}
-			o, how := w.store.below(name)[name], pick(d, "loses", "loses", "cuts", "flips a bit of")
+			o, how := w.store.below(name)[name], pick(d, "loses", "loses", "cuts", "cuts", "flips a bit of")
 			return &step{text: fmt.Sprintf("(store) %s %s, which %v needs", how, name, b), do: func() error {
 				switch data := slices.Clone(o.data); how {
 				case "loses":

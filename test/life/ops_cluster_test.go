@@ -136,7 +136,7 @@ var clusterOperations = []operation{
 			if v == nil {
 				return nil
 			}
-			return &step{args: []string{"tier", "now", v.name}, subject: v, requests: 4, does: []effect{forget},
+			return &step{args: []string{"tier", "now", v.name}, subject: v, requests: 4, usesTier: true,
 				check: func(o *outcome) {
 					if !o.disturbed() {
 						w.model.byID(v.id).cold = true
@@ -154,7 +154,8 @@ var clusterOperations = []operation{
 			}
 			return true
 		}}
-		return &step{args: []string{"tier", "recall", v.name}, subject: v, requests: 4, does: warms, leaves: warms,
+		return &step{args: []string{"tier", "recall", v.name}, subject: v, requests: 4, usesTier: true, does: warms,
+			leaves: warms,
 			check: func(o *outcome) {
 				// Full disks move data to the tier again, and so may the order of a `tier now` that was killed.
 				if !o.disturbed() && !w.filled && !w.hasBroken("tier now") && w.needsTier(v) {

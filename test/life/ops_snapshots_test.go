@@ -51,7 +51,7 @@ func (w *world) revert(v *volume, to *snapshot) *step {
 			v.set(slices.Concat(v.data, to.data).resized(size(v)))
 		})
 	}
-	return &step{args: []string{"volume", "revert", v.name + "@" + to.name}, subject: v, requests: 3,
+	return &step{args: []string{"volume", "revert", v.name + "@" + to.name}, subject: v, requests: 3, usesTier: true,
 		sure: !v.settings.readOnly && v.settings.quota == 0 && !w.inUse(v) && !to.ghost && !to.passing() && !v.locked,
 		does: []effect{on(v, func(v *volume) {
 			v.locked = false
@@ -180,7 +180,8 @@ var snapshotOperations = []operation{
 			return nil
 		}
 		warms := []effect{on(v, func(v *volume) { v.cold = false })}
-		return &step{args: []string{"volume", "flatten", v.name}, subject: v, does: warms, leaves: warms,
+		return &step{args: []string{"volume", "flatten", v.name}, subject: v, usesTier: true, does: warms,
+			leaves: warms,
 			check: func(o *outcome) {
 				if l := w.seen.byID(v.id); l != nil && l.Parent != "" {
 					w.fail(falseSuccess, "%s is still a clone of %s", l.Name, l.Parent)

@@ -25,7 +25,7 @@ func TestFindsTheFaultsOfARelease(t *testing.T) {
 	p := examine(t, path)
 	var mu sync.Mutex
 	found := map[kind]bool{}
-	each(t, tellingSeeds, func(t *testing.T, seed uint64, _ func()) {
+	each(t, chosenOr(t, tellingSeeds), func(t *testing.T, seed uint64, _ func()) {
 		w := newWorld(t, p, seed, true)
 		w.try(w.live)
 		mu.Lock()

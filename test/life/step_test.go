@@ -42,6 +42,7 @@ type step struct {
 
 	subject  *volume // is read afterwards, even if it should not have changed
 	requests int     // about how many the command makes, if more than two
+	usesTier bool    // it may make the nodes move cold data, and can be killed there
 	skew     time.Duration
 
 	// After success, the model has one of the effects in does. After a refusal it is unchanged, or has one
@@ -102,6 +103,10 @@ func pick[T any](d dice, choices ...T) (one T) {
 // An operation gets followWeight more for each of the last followSteps steps whose operation names it.
 const followWeight, followSteps = 30, 2
 
+func (d dice) lie(verb string) *lie {
+	return new(pick(d, filter(lies, func(l lie) bool { return strings.Contains(l.verbs, verb) })...))
+}
+
 // draw plans a step. The operations race, each with dice of its own, so a new entry in the table changes only the
 // steps that it wins.
 func (w *world) draw(purpose string, fits func(*step) bool) *step {
@@ -148,20 +153,27 @@ func (w *world) advance() {
 	at := 1 + d.IntN(max(s.requests, 1+d.IntN(2)))
 	usesStore := slices.Contains(s.args, w.store.url(backupPrefix))
 	switch n := d.IntN(100); {
+	case s.usesTier && w.climate.themes&cold != 0 && n >= 65:
+		g.holdAt, g.ofNodes = 1+d.IntN(2), true
+		w.interrupt(s, g, d.oneIn(2), 0)
 	case n < 15:
 		g.holdAt = at
 		w.together(s, g, w.climate.races && d.oneIn(2))
 	case n < 30:
-		g.holdAt, g.nodesCountToo = at, true
+		g.holdAt = at
 		var delay time.Duration
 		if w.climate.races && d.oneIn(2) {
 			delay = time.Duration(1+d.IntN(20_000)) * time.Microsecond
 		}
 		w.interrupt(s, g, n < 18, delay)
-	case n < 65 && usesStore || n < 45 && w.climate.themes&cold != 0:
+	case n < 65 && !usesStore && w.climate.themes&cold != 0:
+		g.verb, g.lieAt = pick(d, "GET", "GET", "PUT"), 1
+		g.lie = d.lie(g.verb)
+		w.deceive(s, g)
+	case n < 65 && usesStore:
 		g.verb = pick(d, "LIST", "LIST", "GET", "PUT", "DELETE")
-		g.lie = new(pick(d, filter(lies, func(l lie) bool { return strings.Contains(l.verbs, g.verb) })...))
-		if g.lieAt = 1 + d.IntN(1+d.IntN(6)); usesStore && g.verb != "DELETE" && d.oneIn(2) {
+		g.lie = d.lie(g.verb)
+		if g.lieAt = 1 + d.IntN(1+d.IntN(6)); g.verb != "DELETE" && d.oneIn(2) {
 			g.part, g.lieAt = "manifests/", 1+d.IntN(1+d.IntN(4))
 		}
 		w.deceive(s, g)
@@ -211,7 +223,7 @@ func (w *world) alone(s *step) {
 	w.await(falseRefusal, func() string {
 		o := w.perform(s)
 		w.judge(o)
-		if o.Exit == 0 || !s.sure || w.filled || w.tierLied {
+		if o.Exit == 0 || !s.sure || w.filled || w.tierLied() {
 			return ""
 		}
 		if o.Exit == exitInUse {
@@ -256,7 +268,7 @@ func (w *world) together(first *step, g *gate, race bool) {
 	w.judge(a, b)
 }
 
-// interrupt kills a command or the cluster at a request, or a delay after it. Then it repeats the command.
+// interrupt kills a command or the cluster at a request, or a delay after it. Then it mostly repeats the command.
 func (w *world) interrupt(s *step, g *gate, cluster bool, delay time.Duration) {
 	w.note("%v", s)
 	w.store.route(tierKey, g)
@@ -292,6 +304,9 @@ func (w *world) interrupt(s *step, g *gate, cluster bool, delay time.Duration) {
 	if w.judge(o); o.Exit == 0 || at == "" {
 		return
 	}
+	if cluster && w.dice("repeat").oneIn(2) { // nothing of it can still be under way, so it may be left as it is
+		return
+	}
 	repeat := *s
 	if s.again != nil {
 		repeat.args = s.again()
@@ -304,15 +319,20 @@ func (w *world) interrupt(s *step, g *gate, cluster bool, delay time.Duration) {
 // deceive runs a command while the store lies once: to the command, or to the nodes.
 func (w *world) deceive(s *step, g *gate) {
 	w.note("%v", s)
-	told := func() bool {
-		w.tierLied = w.tierLied || strings.Contains(g.lied(), tierPrefix)
-		return g.lied() != ""
-	}
+	w.liars = append(w.liars, g)
 	w.store.route(tierKey, g)
+	defer w.store.route(tierKey, nil) // the judge's reads may get the lie, too
+	defer func() {
+		if g.lied() != "" {
+			w.note("    # the store has answered %s with %s", g.lied(), g.lie.name)
+		}
+	}()
 	o := w.ended(s, w.launch(g, s.args))
-	w.store.route(tierKey, nil)
-	if o.lied = told(); o.lied {
-		w.note("    # the store has answered %s with %s", g.lied(), g.lie.name)
-	}
+	o.lied = g.lied() != ""
 	w.judge(o)
+}
+
+// tierLied reports whether the nodes have ever got a lie. They may then fail reads for a while.
+func (w *world) tierLied() bool {
+	return slices.ContainsFunc(w.liars, func(g *gate) bool { return strings.Contains(g.lied(), " "+tierPrefix) })
 }

@@ -79,8 +79,9 @@ type world struct {
 	savedAt    int    // the step that made the copy
 
 	// What has happened so far, and excuses some failures.
-	filled, ballast, tierLied, damaged bool
-	broken                             []string // the command lines that broke off
+	filled, ballast, damaged bool
+	liars                    []*gate
+	broken                   []string // the command lines that broke off
 
 	number     int      // of the step
 	recent     []string // operation.then of the last steps
