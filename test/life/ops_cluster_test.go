@@ -115,7 +115,7 @@ var clusterOperations = []operation{
 		}},
 	{name: "(fill the disks)", weight: 40, theme: full, costly: true, then: "volume revert, volume flatten",
 		plan: func(w *world, d dice) *step {
-			if w.filled || len(w.model.trash()) == 0 && w.number < w.climate.steps*2/3 || w.number < w.climate.steps/3 {
+			if w.filled || len(w.model.trash()) == 0 && w.number < 24 || w.number < 12 {
 				return nil
 			}
 			spare := pick[int64](d, 2*mib, 8*mib, 16*mib)
