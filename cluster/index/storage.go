@@ -20,7 +20,7 @@ type Storage struct {
 	keep      retention
 	now       block.Generation // the volume's current generation
 	forgotten []uint32         // objects that were forgotten after the checkpoint
-	next      uint32
+	next      uint32           // the number of an object that the next entry commits
 
 	// Unmerged means that memory has changes to the chunk that no checkpoint holds yet. Unswept means
 	// that the chunk may have extents of dropped views. In both cases, more objects may soon be unused.
@@ -85,7 +85,8 @@ func (r *Replica) Storage(id block.VolumeID, c block.Chunk) *Storage {
 	}
 	v.sharing = true
 	s := &Storage{db: r.db, snap: r.db.acquire(), local: r.local, volume: v.number, chunk: c, markers: v.markers,
-		keep: v.retention(), next: uint32(r.group.applied), Unswept: v.sweeping.since != 0 && c >= v.sweeping.next}
+		keep: v.retention(), next: uint32(r.group.applied) + 1,
+		Unswept: v.sweeping.since != 0 && c >= v.sweeping.next}
 	s.keep.list, s.now = slices.Clone(s.keep.list), v.record.Generation
 	for _, d := range []*volumeDelta{v.delta, v.frozen} {
 		if d != nil && d.chunks[c] != nil {

@@ -106,3 +106,15 @@ func TestDeadBlockStaysDead(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// The object of the last entry stands in the way of no other. In an idle group no further entry comes, so the rest
+// of the chunk would never become cold.
+func TestNewestObjectTakesNoNumber(t *testing.T) {
+	t.Parallel()
+	g := newTrimmedSnapshot(t, index.ViewLevel)
+	g.want(wire.OutcomeApplied, g.uploadView("a", 1))
+	g.merge()
+	if s := g.storage(); s.Taken || len(s.Used) != 1 {
+		t.Errorf("after the commit of an object: %+v", s)
+	}
+}
