@@ -50,10 +50,8 @@ func (w *world) end() {
 		return nil
 	})
 	w.endBackups()
+	w.awaitDeletions()
 	w.await(leak, func() string {
-		if l := w.look(); l.ending {
-			return "volumes or snapshots are still being deleted"
-		}
 		for _, n := range ask(w, w.admin().ListNodes).Nodes {
 			if d := n.Disks[0]; d.State == "" || d.LiveBytes > 0 {
 				return fmt.Sprintf("the disk of node %d (%s) has %d bytes of live data", n.Id, d.State, d.LiveBytes)
@@ -63,6 +61,15 @@ func (w *world) end() {
 	})
 	w.note("# the disks are empty")
 	w.endTier()
+}
+
+func (w *world) awaitDeletions() {
+	w.await(leak, func() string {
+		if w.look().ending {
+			return "volumes or snapshots are still being deleted"
+		}
+		return ""
+	})
 }
 
 // endBackups removes the backups of all volumes.

@@ -217,6 +217,7 @@ func (w *world) copyEtcd() error {
 // restoreEtcd puts the copy of etcd back. The groups must bring back each volume with its size, and each snapshot.
 // Names, settings and the trash may be those of the copy, so the model takes them over.
 func (w *world) restoreEtcd() error {
+	w.awaitDeletions() // one that has not reached the groups would be undone
 	w.stop(false)
 	etcd := filepath.Join(w.dir, "data", "etcd")
 	w.must(errors.Join(os.RemoveAll(etcd), os.Rename(filepath.Join(w.dir, "etcd"), etcd)))

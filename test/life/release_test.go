@@ -13,7 +13,7 @@ import (
 const faultyRelease = "53edff99"
 
 // tellingSeeds found its faults.
-var tellingSeeds = []uint64{20, 21, 22, 23, 31}
+var tellingSeeds = []uint64{21, 22, 40, 41, 42, 50}
 
 // TestFindsTheFaultsOfARelease tests the test: its sequences and invariants must find five kinds of faults there.
 func TestFindsTheFaultsOfARelease(t *testing.T) {

@@ -159,7 +159,7 @@ func (w *world) start() {
 		w.server = w.server.Again()
 	} else {
 		w.server = process.ServeBy(w.t, w.program.path, "up", "--json", "--data", filepath.Join(w.dir, "data"),
-			"--nbd", process.Addr(w.t), "--api", process.Addr(w.t), "--http", "", "--capacity", "512M",
+			"--nbd", process.Addr(w.t), "--api", process.Addr(w.t), "--http", "", "--capacity", "640M",
 			"--nodes", fmt.Sprint(w.climate.nodes), "--memory", w.climate.cache, "--ssd-size", "0",
 			"--tier", w.store.url(tierPrefix))
 	}
