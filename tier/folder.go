@@ -46,7 +46,10 @@ func NewFolder(fs vfs.FS, dir string) Bucket {
 // Heard implements Bucket.
 func (f *folder) Heard() uint64 { return 0 }
 
-func (f *folder) String() string { return "file://" + f.dir }
+// inURL escapes the characters of a path that have another meaning in a URL.
+var inURL = strings.NewReplacer("%", "%25", "#", "%23", "?", "%3F")
+
+func (f *folder) String() string { return "file://" + inURL.Replace(f.dir) }
 
 // exists returns an error if the folder itself is missing. It may block.
 func (f *folder) exists() error {

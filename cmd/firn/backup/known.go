@@ -85,10 +85,13 @@ func sameStore(a, b string) bool { return a == b || place(a) == place(b) }
 // endpoint's case and scheme. At Amazon, the endpoint follows from the region.
 func place(address string) string {
 	if dir, ok := strings.CutPrefix(address, "file://"); ok {
-		if real, err := filepath.EvalSymlinks(dir); err == nil {
-			return "file://" + real
+		if plain, err := url.PathUnescape(dir); err == nil { // older builds wrote paths without escapes
+			dir = plain
 		}
-		return address
+		if real, err := filepath.EvalSymlinks(dir); err == nil {
+			dir = real
+		}
+		return "file://" + dir
 	}
 	bucket, query, _ := strings.Cut(address, "?")
 	values, _ := url.ParseQuery(query) // what cannot be read names no endpoint

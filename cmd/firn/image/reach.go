@@ -72,6 +72,11 @@ func (a *Reach) Dial(ctx context.Context, r *console.Remote, export string) (con
 			PreferExtended: true})
 		return err
 	})
+	if refusal, ok := errors.AsType[*client.OptionError](err); ok && refusal.Reply == wire.RepErrPolicy {
+		return nil, block.Wrap(block.Unavailable, err,
+			"the gateway's NBD at %s refuses this client; with --nbd-allow there, a rule for the volume's name must name the certificate in --nbd-tls-cert",
+			addr)
+	}
 	if err != nil {
 		return nil, block.Wrap(block.Unavailable, err,
 			"no way to the gateway's NBD at %s; --nbd names another address, and --nbd-tls-ca switches TLS on", addr)
