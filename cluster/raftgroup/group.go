@@ -202,7 +202,7 @@ func (g *Group) ProposeEncoded(data []byte, p *payload.Buf, done func(wire.Apply
 		g.refuse(pr, wire.StatusInvalid)
 	case !g.Leading() || g.closed:
 		g.refuse(pr, wire.StatusNotLeader)
-	case h.proposed > 0 && h.proposed+pr.bytes > h.limits.ProposedBytes:
+	case g.outgoing(), h.proposed > 0 && h.proposed+pr.bytes > h.limits.ProposedBytes:
 		g.refuse(pr, wire.StatusBusy)
 	default:
 		h.proposed += pr.bytes

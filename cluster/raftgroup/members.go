@@ -284,12 +284,18 @@ func (g *Group) DropLearners(ids []block.ReplicaID) {
 	g.ChangeMembers(Change{Kind: DropLearner, Base: g.conf.Index, Remove: ids}, func(uint64, wire.Status) {})
 }
 
-// leaveJoint ends an applied joint change, whichever leader began it.
+// leaveJoint ends an applied joint change, whichever leader began it. A new leader first learns whether its log has
+// that end already.
 func (g *Group) leaveJoint() {
-	if g.Leading() && g.conf.joint() && g.changing <= g.applied.Index {
+	if g.Leading() && g.conf.joint() && g.Current() {
 		g.ChangeMembers(Change{Kind: Leave, Base: g.conf.Index}, func(uint64, wire.Status) {})
 	}
 }
+
+// outgoing reports whether a joint change is removing this replica. As a leader, it then takes no commands, so that
+// the end of the change is the last entry in its log. The members that stay may miss the news that this entry is
+// committed. They then need this replica's vote, which it would deny them if its log were longer (C2).
+func (g *Group) outgoing() bool { return !g.conf.Votes(g.cfg.Replica) }
 
 // confMark is the first byte of a membership change in the log. A command begins with the version
 // of its envelope, which is never this value.

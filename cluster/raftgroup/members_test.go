@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/raftgroup"
+	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/transport/sim"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
@@ -579,4 +580,31 @@ func TestAnOrderOfAUsedIDIsVoid(t *testing.T) {
 	if now := c.elect(1).host.Group(1).Conf(); now.Index != conf.Index {
 		t.Errorf("the members are %+v", now)
 	}
+}
+
+// A leader that is being removed ends the joint change under load, and the member that stays misses the news that
+// this is committed. It then needs the vote of that leader, which no longer campaigns itself.
+func TestTheLastMemberIsElectedByOneThatHasLeft(t *testing.T) {
+	c := newChurn(t, 12)
+	c.ok(c.propose(c.elect(1), 1, 1))
+	l := c.elect(1)
+	stays, other := c.procs[l.id%3], c.procs[(l.id+1)%3]
+	other.crash()
+	hasBoth := func() bool {
+		return len(slices.DeleteFunc(slices.Clone(stays.logs[1].view.ents),
+			func(e raftgroup.LogEntry) bool { return len(e.Data) == 0 || e.Data[0] != 0xff })) == 2
+	}
+	stays.heard = func(block.NodeID, *transport.Message) bool { return !hasBoth() }
+	l.loop.Post(func() {
+		g := l.host.Group(1)
+		g.ChangeMembers(raftgroup.Change{Kind: raftgroup.Shrink, Base: g.Conf().Index,
+			Remove: []block.ReplicaID{l.replica(1), other.replica(1)}}, func(uint64, wire.Status) {})
+	})
+	c.until("the proposal to end the joint change", time.Second, hasBoth)
+	c.propose(l, 1, 1)
+	c.until("the removal", time.Second, func() bool { return len(l.host.Group(1).Conf().Members) == 1 })
+	c.world.RunFor(time.Second)
+	stays.heard = nil
+	c.until("an election of the last member", 10*time.Second, func() bool { return c.leader(1) == stays })
+	c.ok(c.propose(stays, 1, 1))
 }
