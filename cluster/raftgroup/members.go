@@ -271,6 +271,10 @@ func (g *Group) applyChange(id EntryID, e *pb.Entry) error {
 		}
 		return !member
 	})
+	if g.alone() { // reads that wait for answers to heartbeats would wait forever
+		g.askReads, g.reading = append(g.reading, g.askReads...), nil
+		g.host.mark(g)
+	}
 	return nil
 }
 

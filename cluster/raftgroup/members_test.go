@@ -608,3 +608,20 @@ func TestTheLastMemberIsElectedByOneThatHasLeft(t *testing.T) {
 	c.until("an election of the last member", 10*time.Second, func() bool { return c.leader(1) == stays })
 	c.ok(c.propose(stays, 1, 1))
 }
+
+// A read waits for heartbeats while the last other members are removed. A single member sends none.
+func TestAReadOutlivesTheOtherMembers(t *testing.T) {
+	c := newChurn(t, 13)
+	c.ok(c.propose(c.elect(1), 1, 1))
+	l := c.elect(1)
+	g, confirmed := l.host.Group(1), false
+	l.heard = func(_ block.NodeID, m *transport.Message) bool { return m.Type == transport.TypeRaft }
+	l.loop.Post(func() {
+		g.ReadIndex(func(_ uint64, ok bool) { confirmed = ok })
+		g.ChangeMembers(raftgroup.Change{Kind: raftgroup.Shrink, Base: g.Conf().Index,
+			Remove: []block.ReplicaID{c.procs[l.id%3].replica(1), c.procs[(l.id+1)%3].replica(1)}},
+			func(uint64, wire.Status) {})
+	})
+	c.until("the removal", time.Second, func() bool { return len(g.Conf().Members) == 1 })
+	c.until("the answer to the read", 10*time.Second, func() bool { return confirmed })
+}
