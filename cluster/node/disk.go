@@ -69,6 +69,7 @@ type disk struct {
 	needSpace bool  // the log asked for free segments
 	short     bool  // the file system had no room at the last check
 	filling   bool  // the reserve is being filled
+	auditing  bool  // a replica is being read by an audit
 	watching  bool  // the folder is being checked
 	watched   clock.Instant
 	promised  bool  // the operator has configured the capacity

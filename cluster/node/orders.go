@@ -76,6 +76,9 @@ func (o *orders) changed(kv meta.KV) {
 		o.node.cfg.Log.Error("cannot read a group in the catalog, which is ignored", "group", id, "err", err)
 		return
 	}
+	if rep := o.node.replicas[g.ID]; rep != nil && len(g.Surplus) == 0 {
+		rep.audit = nil
+	}
 	g.Removed = append(g.Removed, o.leftovers(g)...)
 	here := func(r meta.ReplicaMeta) bool { return r.Node == o.node.cfg.ID }
 	if !slices.ContainsFunc(g.Replicas, here) && !slices.ContainsFunc(g.Removed, here) {

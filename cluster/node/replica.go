@@ -50,6 +50,9 @@ type replica struct {
 	silentSince clock.Instant
 	patience    time.Duration
 
+	// audit is set while the replica is about to become the only one (shrink.go).
+	audit *audit
+
 	raising bool // the group's feature level is being raised
 	values  map[block.VolumeID]knownValue
 	disks   []block.DiskID // disks of all the group's replicas; nil until orders.disksOf fills it in

@@ -31,7 +31,10 @@ func (o *orders) shrink(g meta.GroupMeta, rep *replica) {
 			func() {})
 		return
 	}
-	rep.group.PursueShrink(base, g.Surplus)
+	// Several replicas mend one another later. A surplus leader first hands over to the one that stays.
+	if staying > 1 || slices.Contains(g.Surplus, rep.key.Replica) || rep.audited() {
+		rep.group.PursueShrink(base, g.Surplus)
+	}
 }
 
 // unsealed reports whether a group has shrunk, and the catalog must not learn of that yet: the removed members

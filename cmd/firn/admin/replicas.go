@@ -273,7 +273,8 @@ func (s *Server) planReplicas(ctx context.Context, v meta.VolumeMeta, was int, p
 	return err
 }
 
-// Removing replicas takes a few entries in each group. shed looks every shedPause, for shedTime at most.
+// Removing replicas takes a few entries in each group. Before that, a replica that is to be the only one reads all
+// its data. shed looks every shedPause, for shedTime at most.
 const (
 	shedPause = 250 * time.Millisecond
 	shedTime  = 45 * time.Second
@@ -291,7 +292,9 @@ func (s *Server) shed(ctx context.Context, id block.VolumeID) error {
 			return nil
 		}
 		if ctx.Err() == nil {
-			trouble = cmp.Or(err, fmt.Errorf("%d %s did not answer the order", left, console.Plural(left, "group")))
+			trouble = cmp.Or(err, fmt.Errorf(
+				"the order stands for %d %s; a last replica first reads and mends all its data, which takes time", left,
+				console.Plural(left, "group")))
 		}
 		select {
 		case <-time.After(shedPause):
