@@ -26,7 +26,7 @@ const unknownUser = "XAdminUserNotFound"
 // to which they would apply the condition.
 func (b *s3) refusesHeader(err error) bool {
 	answer := minio.ToErrorResponse(err)
-	if reason, _ := b.reasonOf(answer); reason != nil {
+	if _, reason := b.reasonOf(answer); reason != nil {
 		return false
 	}
 	return answer.StatusCode == http.StatusBadRequest && answer.Code != minio.AuthorizationHeaderMalformed ||
@@ -49,8 +49,8 @@ var reasons = []struct {
 		"no space left", "storage cap"}, "raise the quota of the bucket or its owner, or make room there"},
 }
 
-// reasonOf returns the reason that an answer states for a refusal and what to do about it, or nil.
-func (b *s3) reasonOf(answer minio.ErrorResponse) (reason error, advice string) {
+// reasonOf returns what to do about a refusal, and the reason that the answer states for it, or nil.
+func (b *s3) reasonOf(answer minio.ErrorResponse) (advice string, reason error) {
 	text := strings.ToLower(answer.Code + " " + answer.Message)
 	if answer.StatusCode == http.StatusInsufficientStorage {
 		text = "insufficient storage"
@@ -60,15 +60,15 @@ func (b *s3) reasonOf(answer minio.ErrorResponse) (reason error, advice string) 
 	if answer.StatusCode == http.StatusTooManyRequests || strings.HasPrefix(answer.Code, "SlowDown") ||
 		slices.Contains(inTransit, answer.Code) || strings.Contains(text, "not authorized") ||
 		answer.Code == minio.NoSuchBucket {
-		return nil, ""
+		return "", nil
 	}
 	text = strings.ReplaceAll(text, strings.ToLower(b.bucket+"/"+b.prefix), "")
 	for _, r := range reasons {
 		if slices.ContainsFunc(r.words, func(word string) bool { return strings.Contains(text, word) }) {
-			return r.reason, r.advice
+			return r.advice, r.reason
 		}
 	}
-	return nil, ""
+	return "", nil
 }
 
 // inTransit are the codes below 500 of requests that were damaged or delayed on their way, or met another one.
@@ -133,7 +133,7 @@ func (b *s3) explain(ctx context.Context, err error) error {
 	what := oneLine(answer.Message)
 	said := oneLine(strings.TrimSuffix(answer.Code+": "+what, ": "))
 	answer.Region = oneLine(answer.Region)
-	if reason, advice := b.reasonOf(answer); reason != nil {
+	if advice, reason := b.reasonOf(answer); reason != nil {
 		return lasting(reason, "%v (%s): %s", reason, said, advice)
 	}
 	switch answer.Code {

@@ -165,15 +165,6 @@ func (s *Store) listInto(ctx context.Context, folder string, found map[string]ti
 	})
 }
 
-// list returns the names in a folder, without the folder's prefix.
-func (s *Store) list(ctx context.Context, folder string) ([]string, error) {
-	found := map[string]tier.Item{}
-	if err := s.listInto(ctx, folder, found); err != nil {
-		return nil, err
-	}
-	return slices.Sorted(maps.Keys(found)), nil
-}
-
 // listTwice returns what either of two listings of a folder has, so that one incomplete answer hides nothing.
 // It retries only if the store has answered before, so that a wrong URL fails at once.
 func (s *Store) listTwice(ctx context.Context, folder string) (map[string]tier.Item, error) {
