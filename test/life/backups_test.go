@@ -204,11 +204,6 @@ func (w *world) judgeBackups(outcomes []*outcome) {
 	}
 }
 
-// backupsOf returns the backups of a volume that are listed, oldest first.
-func (w *world) backupsOf(volume string) []*backup {
-	return filter(w.backups, func(b *backup) bool { return b.volume == volume && b.listed })
-}
-
 // succeeded reports whether another backup of the volume can take the place of b, as far as a listing shows.
 func (w *world) succeeded(b *backup) bool {
 	return slices.ContainsFunc(w.backups, func(n *backup) bool {

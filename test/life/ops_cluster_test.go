@@ -217,7 +217,6 @@ func (w *world) copyEtcd() error {
 // restoreEtcd puts the copy of etcd back. The groups must bring back each volume with its size, and each snapshot.
 // Names, settings and the trash may be those of the copy, so the model takes them over.
 func (w *world) restoreEtcd() error {
-	w.awaitDeletions() // one that has not reached the groups would be undone
 	w.stop(false)
 	etcd := filepath.Join(w.dir, "data", "etcd")
 	w.must(errors.Join(os.RemoveAll(etcd), os.Rename(filepath.Join(w.dir, "etcd"), etcd)))
@@ -225,6 +224,9 @@ func (w *world) restoreEtcd() error {
 	w.await(wrongCatalog, func() string {
 		w.seen = w.look()
 		m, lacks := w.recovered()
+		if lacks == "" {
+			lacks = w.deleteAgain(m)
+		}
 		if lacks != "" {
 			return lacks + ". Listed:" + w.seen.String()
 		}
@@ -238,14 +240,25 @@ func (w *world) restoreEtcd() error {
 	return nil
 }
 
+// deleteAgain deletes the volumes that are listed although m lacks them, and names one. A restore of etcd undoes
+// a deletion that had not reached the groups yet, and no command tells when it has.
+func (w *world) deleteAgain(m *model) (back string) {
+	for _, l := range filter(w.seen.volumes, func(l *listedVolume) bool { return m.byID(l.Id) == nil }) {
+		if w.hasTargets() { // it may be a LUN again
+			w.firn("iscsi", "target", "rm", target, "--force")
+		}
+		if back = "the deleted volume " + l.Name + " is back"; l.trashed {
+			w.firn("trash", "empty", l.Name, "--yes")
+		} else {
+			w.firn("volume", "rm", l.Name, "--now", "--yes")
+		}
+	}
+	return back
+}
+
 // recovered returns the model after a restore of etcd, or what the catalog still lacks.
 func (w *world) recovered() (*model, string) {
 	m := w.model.clone()
-	for _, l := range w.seen.volumes {
-		if m.byID(l.Id) == nil {
-			return nil, fmt.Sprintf("the deleted volume %s is back", l.Name)
-		}
-	}
 	for _, v := range m.volumes {
 		l := w.seen.byID(v.id)
 		if l == nil || l.SizeBytes != v.data.size() {

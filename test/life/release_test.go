@@ -1,6 +1,7 @@
 package life
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -12,8 +13,9 @@ import (
 // faultyRelease destroyed data, and called lost backups good, in ways that no other test had shown.
 const faultyRelease = "53edff99"
 
-// tellingSeeds found its faults.
-var tellingSeeds = []uint64{21, 22, 40, 41, 42, 50}
+// tellingSeeds have found seven kinds of its faults, within these numbers of steps. Entries for commands and flags
+// that it lacks do not change their sequences.
+var tellingSeeds = map[uint64]int{21: 45, 22: 12, 40: 5, 41: 60, 50: 55}
 
 // TestFindsTheFaultsOfARelease tests the test: its sequences and invariants must find five kinds of faults there.
 func TestFindsTheFaultsOfARelease(t *testing.T) {
@@ -25,8 +27,9 @@ func TestFindsTheFaultsOfARelease(t *testing.T) {
 	p := examine(t, path)
 	var mu sync.Mutex
 	found := map[kind]bool{}
-	each(t, chosenOr(t, tellingSeeds), func(t *testing.T, seed uint64, _ func()) {
+	each(t, chosenOr(t, slices.Sorted(maps.Keys(tellingSeeds))), func(t *testing.T, seed uint64, _ func()) {
 		w := newWorld(t, p, seed, true)
+		w.climate.steps = cmp.Or(tellingSeeds[seed], w.climate.steps)
 		w.try(w.live)
 		mu.Lock()
 		defer mu.Unlock()
