@@ -83,8 +83,13 @@ func TestFullDisks(t *testing.T) {
 		return []string{"--disk", smallFileSystem(t, filepath.Join(dir, fmt.Sprintf("disk%d", i+1)), size)}
 	})
 	c.gateway.Command("volume", "create", "v", "4G")
-	c.gateway.Command("volume", "create", "removed", "64M")
-	c.gateway.Command("volume", "rm", "removed", "--yes")
+	for _, name := range []string{"unwritten", "removed"} {
+		c.gateway.Command("volume", "create", name, "64M")
+	}
+	process.Run(t, "qemu-io", "-f", "raw", "-c", "write -P 1 0 8M", c.gateway.URI("removed"))
+	for _, name := range []string{"unwritten", "removed"} {
+		c.gateway.Command("volume", "rm", name, "--yes")
+	}
 	m := mib{stamp.NewHistory([16]byte{}), roam(t, "v", c.gateway.NBD)}
 
 	begin, filled := time.Now(), int64(0)
@@ -100,8 +105,11 @@ func TestFullDisks(t *testing.T) {
 	if filled < size>>20/4 || filled > size>>20 {
 		t.Errorf("%d MiB could be written", filled)
 	}
-	process.Until(t, "the end of the trash on full disks",
-		func() bool { return !strings.Contains(c.gateway.Command("trash", "ls"), "removed") })
+	process.Until(t, "the end of what the trash has on full disks",
+		func() bool { return !strings.Contains(c.gateway.Command("trash", "ls"), "removed.removed") })
+	if out := c.gateway.Command("trash", "ls"); !strings.Contains(out, "unwritten") {
+		t.Errorf("a volume that frees nothing has left the trash: %s", out)
+	}
 	for i := range filled {
 		if err := m.check(ctx, i); err != nil {
 			t.Fatalf("MiB %d of a full disk: %v", i, err)
