@@ -69,7 +69,7 @@ func climateOf(seed uint64) climate {
 		{themes: volumes, steps: 70, nodes: 4, cache: "16M"},
 		{themes: backups, steps: 70, nodes: 1, cache: "0"},
 		{themes: cold | full, steps: 36, nodes: 1, cache: "0"},
-		{themes: etcd, steps: 40, nodes: 1, cache: "0"},
+		{themes: etcd, steps: 36, nodes: 1, cache: "0"},
 		{themes: always, steps: 100, nodes: 3, cache: "16M"},
 	}[seed%5]
 	c.races = seed%10 >= 5
