@@ -15,7 +15,7 @@ func TestPausedHostIsReplaced(t *testing.T) {
 	process.LeftToLong(t, "nbd", "cmd/firn/attach", "gateway")
 	server := process.Up(t, t.TempDir(), "--volume", "vol=64M")
 	attach := "firn attach vol --exclusive --gateway " + inGuest(server.NBD)
-	a, b := storageGuest(t, Config{MemoryMiB: 512, CPUs: 1}), storageGuest(t, Config{MemoryMiB: 512, CPUs: 1})
+	a, b := storageGuest(t, Config{MemoryMiB: 640, CPUs: 1}), storageGuest(t, Config{MemoryMiB: 640, CPUs: 1})
 	a.Run("hostname host-a; " + attach +
 		"; mkfs.ext4 -q /dev/firn/vol; mount /dev/firn/vol /mnt; echo a > /mnt/a; sync")
 	out, exit := b.Try("hostname host-b; " + attach)

@@ -16,7 +16,7 @@ func TestSnapshotsOfAFileSystem(t *testing.T) {
 	process.LeftToLong(t, "nbd/attach", "cmd/firn/attach", "gateway")
 	dir := t.TempDir()
 	server := process.Up(t, filepath.Join(dir, "data"), "--volume", "vol=128M")
-	g := storageGuest(t, Config{MemoryMiB: 512, CPUs: 1})
+	g := storageGuest(t, Config{MemoryMiB: 640, CPUs: 1})
 	attach := "firn attach --gateway " + inGuest(server.NBD) + " "
 	g.Run(attach + "vol; mkfs.ext4 -q /dev/firn/vol; mount /dev/firn/vol /mnt")
 	const snapshots, files = 4, 5 // files before each snapshot

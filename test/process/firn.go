@@ -16,7 +16,8 @@ import (
 var Firn string
 
 // Main is for use in TestMain. It builds firn, runs the tests, and returns their exit status. Like a
-// release, the build has no cgo, even if the tests do for the race detector.
+// release, the build has no cgo, even if the tests do for the race detector, and no DWARF, which would
+// take memory in guests.
 func Main(m *testing.M) int {
 	dir, err := os.MkdirTemp("", "firn-test-")
 	if err != nil {
@@ -25,7 +26,7 @@ func Main(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	Firn = filepath.Join(dir, "firn")
-	build := exec.Command("go", "build", "-o", Firn, "firn.io/firn/cmd/firn")
+	build := exec.Command("go", "build", "-ldflags=-w", "-o", Firn, "firn.io/firn/cmd/firn")
 	build.Env, build.Stderr = append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
 	if err := build.Run(); err != nil {
 		fmt.Fprintln(os.Stderr, "build firn:", err)
