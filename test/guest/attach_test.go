@@ -132,7 +132,7 @@ func hiddenWriters(t *testing.T, g *Guest, server *process.Role) {
 // keptGateways checks that a device keeps its gateways unless a takeover names others.
 func keptGateways(t *testing.T, g *Guest, server *process.Role) {
 	one := inGuest(server.NBD)
-	two := one + "," + one
+	two := one + ",127.0.0.1:1" // a standby that is down
 	attach := func(command, want string, warns bool) {
 		t.Helper()
 		out := g.Run(command)
