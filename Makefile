@@ -73,7 +73,7 @@ release: ## Build static programs and Debian packages for amd64 and arm64, in di
 proto: ## Generate the admin API's code
 	go install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 	go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
-	go generate ./cluster/clusterpb
+	go generate ./api
 
 fmt: ## Format the source
 	gofmt -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$')

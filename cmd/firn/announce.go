@@ -10,27 +10,28 @@ import (
 	"path/filepath"
 	"strings"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/address"
-	"firn.io/firn/cmd/firn/ask"
-	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/targets"
+	"firn.io/firn/cmd/firn/cli"
+	"firn.io/firn/gateway/targets"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
 )
 
 // readyView is what a role prints with --json once it is ready. NBD, ISCSI, API and HTTP are the addresses
 // where clients reach the role: the advertised ones, or the loopback address if a listener is bound to all
 // addresses.
 type readyView struct {
-	Ready   bool                        `json:"ready"`
-	Cluster string                      `json:"cluster_id"`
-	NBD     string                      `json:"nbd,omitempty"`
-	ISCSI   string                      `json:"iscsi,omitempty"`
-	API     string                      `json:"api,omitempty"`
-	HTTP    string                      `json:"http,omitempty"`
-	Listen  string                      `json:"listen,omitempty"`
-	Volumes ask.List[*clusterpb.Volume] `json:"volumes,omitempty"`
+	Ready   bool                  `json:"ready"`
+	Cluster string                `json:"cluster_id"`
+	NBD     string                `json:"nbd,omitempty"`
+	ISCSI   string                `json:"iscsi,omitempty"`
+	API     string                `json:"api,omitempty"`
+	HTTP    string                `json:"http,omitempty"`
+	Listen  string                `json:"listen,omitempty"`
+	Volumes cli.List[*api.Volume] `json:"volumes,omitempty"`
 }
 
 func (f *fronts) view(cluster block.ClusterID) readyView {
@@ -60,7 +61,7 @@ func called(path string) string {
 			return "firn"
 		}
 	}
-	return console.Quote(path)
+	return textfmt.Quote(path)
 }
 
 // self returns the shell command that runs this program.
@@ -89,12 +90,12 @@ func (f *fronts) write(w io.Writer, v readyView) {
 			break
 		}
 		if volume.State == string(meta.Creating) {
-			fmt.Fprintf(w, "\n%s, %s: not ready yet: %s\n", volume.Name, console.FormatSize(volume.SizeBytes),
+			fmt.Fprintf(w, "\n%s, %s: not ready yet: %s\n", volume.Name, units.FormatSize(volume.SizeBytes),
 				cmp.Or(volume.Waits, "it is being created"))
 			continue
 		}
-		fmt.Fprintf(w, "\n%s, %s, %d %s. To mount it here:\n", volume.Name, console.FormatSize(volume.SizeBytes),
-			volume.Replicas, console.Plural(int(volume.Replicas), "replica"))
+		fmt.Fprintf(w, "\n%s, %s, %d %s. To mount it here:\n", volume.Name, units.FormatSize(volume.SizeBytes),
+			volume.Replicas, textfmt.Plural(int(volume.Replicas), "replica"))
 		for _, command := range f.mount(v, firn, volume.Name) {
 			fmt.Fprintf(w, "  %s\n", command)
 		}
@@ -112,8 +113,8 @@ const lastDevice = 15
 // mount returns the commands that attach a new volume, make a file system on it and mount that.
 func (f *fronts) mount(v readyView, firn, volume string) []string {
 	attach := "sudo " + firn + " attach " + volume
-	if v.NBD != console.DefaultNBD {
-		attach += " --gateway " + console.Quote(console.Element(v.NBD))
+	if v.NBD != api.DefaultNBD {
+		attach += " --gateway " + textfmt.Quote(textfmt.Element(v.NBD))
 	}
 	if f.access.require {
 		attach += " --tls-ca DIR/ca-cert.pem"
@@ -162,12 +163,12 @@ func (f *fronts) creation(v readyView) string {
 // apiFlags returns the flags that a command needs to reach the API at addr.
 func (f *fronts) apiFlags(addr string) string {
 	out, t := "", &f.flags.tls
-	if addr != console.DefaultAPI {
+	if addr != api.DefaultAPI {
 		out += " --api " + addr
 	}
 	if t.Cert != "" {
 		out += fmt.Sprintf(" --tls-cert %s --tls-key %s --tls-ca %s", anywhere(t.Cert), anywhere(t.Key), anywhere(t.CA))
-	} else if !console.IsLoopback(addr) {
+	} else if !address.IsLoopback(addr) {
 		out += " --insecure"
 	}
 	return out
@@ -178,15 +179,15 @@ func anywhere(path string) string {
 	if full, err := filepath.Abs(path); err == nil {
 		path = full
 	}
-	return console.Quote(path)
+	return textfmt.Quote(path)
 }
 
 // commands returns example commands with which other programs use a volume. The commands work unchanged,
 // except for the image file names and, where TLS is required, the folder DIR. device is the number of
 // the NBD device for nbd-client.
-func (f *fronts) commands(v readyView, of *clusterpb.Volume, device int) []string {
+func (f *fronts) commands(v readyView, of *api.Volume, device int) []string {
 	volume := of.Name
-	quoted := console.Quote(f.uri(v.NBD, volume))
+	quoted := textfmt.Quote(f.uri(v.NBD, volume))
 	out := []string{"nbdinfo " + quoted, "nbdcopy disk.img " + quoted}
 	host, port, err := net.SplitHostPort(v.NBD)
 	path, unix := strings.CutPrefix(v.NBD, "unix:")
@@ -201,7 +202,7 @@ func (f *fronts) commands(v readyView, of *clusterpb.Volume, device int) []strin
 		out = append(out, "qemu-img convert -n -O raw disk.qcow2 "+quoted)
 		at := host + " " + port
 		if unix {
-			at = "-unix " + console.Quote(path)
+			at = "-unix " + textfmt.Quote(path)
 		}
 		if unix || err == nil {
 			// nbd-client does not ask the server for the block size, so pass it with -b. With a wrong block

@@ -9,11 +9,10 @@ import (
 	"strings"
 	"testing"
 
-	"firn.io/firn/cluster/clusterpb"
-	"firn.io/firn/cmd/firn/address"
-	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/role"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
+	"firn.io/firn/internal/daemon"
 )
 
 // TestAnnouncedCommands checks that the printed commands work.
@@ -69,7 +68,7 @@ func TestAnnouncedCommands(t *testing.T) {
 		}, []string{"127.0.0.1:" + port(all)}},
 		"TLS": {fronts{nbd: loopback, api: api, access: nbdAccess{require: true},
 			flags: frontFlags{nbdTLS: nbdTLSFlags{ca: "x"}, advertiseNBD: "gw1:10809",
-				tls: console.TLSFlags{Cert: "/my certs/c.pem", Key: "k.pem", CA: "/a.pem"}}}, []string{
+				tls: certs.Mutual{Cert: "/my certs/c.pem", Key: "k.pem", CA: "/a.pem"}}}, []string{
 			"NBD   gw1:10809   (TLS; DIR below has ca-cert.pem, client-cert.pem, client-key.pem)\n",
 			"  nbdinfo 'nbds://gw1:10809/v?tls-certificates=DIR'\n",
 			"  qemu-img convert -n --object tls-creds-x509,id=t,endpoint=client,dir=DIR --target-image-opts disk.qcow2 driver=nbd,host=gw1,port=10809,export=v,tls-creds=t\n",
@@ -87,7 +86,7 @@ func TestAnnouncedCommands(t *testing.T) {
 	} {
 		var out bytes.Buffer
 		v := c.f.view(block.ClusterID{})
-		v.Volumes = []*clusterpb.Volume{{Name: "v", SizeBytes: 1 << 30, BlockSize: 512, Replicas: 1},
+		v.Volumes = []*api.Volume{{Name: "v", SizeBytes: 1 << 30, BlockSize: 512, Replicas: 1},
 			{Name: "large", SizeBytes: 1 << 30, BlockSize: 4096, Replicas: 1}}
 		c.f.write(&out, v)
 		for _, want := range c.want {
@@ -121,7 +120,7 @@ func TestFirstVolume(t *testing.T) {
 
 // TestStatusSpellsAUnixSocket checks that the address in `firn status` can be passed to --gateway.
 func TestStatusSpellsAUnixSocket(t *testing.T) {
-	parts := role.Stack{Log: slog.New(slog.DiscardHandler)}
+	parts := daemon.Stack{Log: slog.New(slog.DiscardHandler)}
 	path := filepath.Join(t.TempDir(), "s")
 	f := frontFlags{nbd: "unix:" + path, api: "127.0.0.1:0"}
 	opened, err := f.listen(t.Context(), &parts, nil)

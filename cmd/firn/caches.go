@@ -6,13 +6,13 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cache"
 	"firn.io/firn/cluster"
-	"firn.io/firn/cluster/clusterpb"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/loop"
 )
 
@@ -49,13 +49,13 @@ func (c *caches) stop(ctx context.Context, log *slog.Logger) error {
 }
 
 // Stats implements admin.Caches.
-func (c *caches) Stats() *clusterpb.CacheStats {
+func (c *caches) Stats() *api.CacheStats {
 	if c == nil {
-		return &clusterpb.CacheStats{}
+		return &api.CacheStats{}
 	}
 	m, a := c.Memory.Stats(), c.Ahead.Stats()
 	room, ssd := c.Memory.Room()
-	return &clusterpb.CacheStats{
+	return &api.CacheStats{
 		MemoryBytes:           c.bytes,
 		RoomBytes:             room,
 		HeldBytes:             int64(m.Blocks) * block.Size,
@@ -93,11 +93,11 @@ func (c *caches) Drop(id block.VolumeID) {
 const aheadShare = 8
 
 var (
-	aheadFetches = role.Describe("readahead_requests_total",
+	aheadFetches = daemon.Describe("readahead_requests_total",
 		"Requests to the cluster for what sequential readers will read next.")
-	aheadBytes = role.Describe("readahead_bytes_total",
+	aheadBytes = daemon.Describe("readahead_bytes_total",
 		"Bytes that readahead fetched, and those of them that clients have read.", "what")
-	aheadReads = role.Describe("readahead_reads_total", "Reads of volumes that readahead answered.")
+	aheadReads = daemon.Describe("readahead_reads_total", "Reads of volumes that readahead answered.")
 )
 
 func aheadMetrics(a *cache.Ahead, emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {

@@ -13,10 +13,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/accept/accepttest"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
 )
 
 // probe is a command that records its flags.
@@ -88,11 +89,11 @@ func TestBadConfiguration(t *testing.T) {
 		switch {
 		case want == "" && err != nil:
 			t.Errorf("%q: %v", text, err)
-		case want != "" && (err == nil || !strings.Contains(err.Error(), want) || console.ExitCode(err) != 2):
+		case want != "" && (err == nil || !strings.Contains(err.Error(), want) || api.ExitCode(err) != 2):
 			t.Errorf("%q: %v; want %q", text, err, want)
 		}
 	}
-	if _, _, _, err := probe([]string{"--config", "/does/not/exist"}, nil); err == nil || console.ExitCode(err) != 2 {
+	if _, _, _, err := probe([]string{"--config", "/does/not/exist"}, nil); err == nil || api.ExitCode(err) != 2 {
 		t.Errorf("%v", err)
 	}
 }
@@ -229,8 +230,8 @@ func TestOpenErrorNamesItsCause(t *testing.T) {
 		{block.Errorf(block.Unavailable, "disk failed"), 6, "disk failed"},
 	} {
 		got := openError(cfg, c.err)
-		if console.ExitCode(got) != c.exit || !strings.Contains(got.Error(), c.text) {
-			t.Errorf("%v: exit %d, %v; want %d and %q", c.err, console.ExitCode(got), got, c.exit, c.text)
+		if api.ExitCode(got) != c.exit || !strings.Contains(got.Error(), c.text) {
+			t.Errorf("%v: exit %d, %v; want %d and %q", c.err, api.ExitCode(got), got, c.exit, c.text)
 		}
 	}
 }
@@ -258,7 +259,7 @@ func TestRefusedStartLeavesNothing(t *testing.T) {
 		if code != 5 || !strings.Contains(errs.String(), flag+" "+taken.Addr().String()) {
 			t.Errorf("%s: exit %d, %s", args[0], code, errs.String())
 		}
-		if !role.Missing(dir) {
+		if !daemon.Missing(dir) {
 			t.Errorf("the refused start of %s left %s", args[0], dir)
 		}
 	}
@@ -283,7 +284,7 @@ func TestTooSmallDiskLeavesNothing(t *testing.T) {
 		if code != 2 || !strings.Contains(errs.String(), "at least 512M") {
 			t.Errorf("%s: exit %d, %s", args[0], code, errs.String())
 		}
-		if !role.Missing(dir) {
+		if !daemon.Missing(dir) {
 			t.Errorf("the refused start of %s left %s", args[0], dir)
 		}
 	}

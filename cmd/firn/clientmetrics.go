@@ -5,25 +5,25 @@ import (
 
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/role"
+	"firn.io/firn/internal/daemon"
 )
 
 var (
-	clientRequests = role.Describe("client_requests_total", "Requests of the gateway to nodes, retries included.",
+	clientRequests = daemon.Describe("client_requests_total", "Requests of the gateway to nodes, retries included.",
 		"kind")
-	clientRetries = role.Describe("client_retries_total", "Requests that were not the first attempt.", "kind")
-	clientTrouble = role.Describe("client_trouble_total", "What made the gateway try again, or give up.", "why")
-	etcdAnswers   = role.Describe("etcd_up", "1: a member of etcd answered when it was last asked.")
-	etcdBytes     = role.Describe("etcd_database_bytes", "Size of the fullest member's database.")
-	etcdQuota     = role.Describe("etcd_quota_bytes", "What that may grow to; 0: it does not say.")
-	etcdAlarms    = role.Describe("etcd_alarms", "Alarms that members of etcd have raised.")
-	etcdAlarm     = role.Describe("etcd_alarm",
+	clientRetries = daemon.Describe("client_retries_total", "Requests that were not the first attempt.", "kind")
+	clientTrouble = daemon.Describe("client_trouble_total", "What made the gateway try again, or give up.", "why")
+	etcdAnswers   = daemon.Describe("etcd_up", "1: a member of etcd answered when it was last asked.")
+	etcdBytes     = daemon.Describe("etcd_database_bytes", "Size of the fullest member's database.")
+	etcdQuota     = daemon.Describe("etcd_quota_bytes", "What that may grow to; 0: it does not say.")
+	etcdAlarms    = daemon.Describe("etcd_alarms", "Alarms that members of etcd have raised.")
+	etcdAlarm     = daemon.Describe("etcd_alarm",
 		"1: operators should look after etcd (60 % of the quota, or an alarm).")
 )
 
 // clientMetrics returns the combined metrics of a gateway's cluster clients. It queries each client
 // on its loop.
-func clientMetrics(clients []clientLoop) role.Collector {
+func clientMetrics(clients []clientLoop) daemon.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		var c cluster.Counters
 		for _, one := range clients {
@@ -50,7 +50,7 @@ func clientMetrics(clients []clientLoop) role.Collector {
 }
 
 // etcdMetrics returns metrics that show how full etcd is.
-func etcdMetrics(usage func() (meta.Usage, error)) role.Collector {
+func etcdMetrics(usage func() (meta.Usage, error)) daemon.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		u, err := usage()
 		if err != nil {

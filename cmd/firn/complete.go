@@ -9,8 +9,10 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
 	"firn.io/firn/nbd/client"
 )
 
@@ -69,10 +71,10 @@ var takesFiles = map[string]bool{"detach": true, "iscsi import": true, "volume i
 	"fs mount": true, "fs umount": true}
 
 func volumeNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
-	err = r.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {
-		answer, err := api.ListVolumes(ctx, &clusterpb.ListVolumesRequest{})
+	err = r.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) error {
+		answer, err := rpc.ListVolumes(ctx, &api.ListVolumesRequest{})
 		for _, v := range answer.GetVolumes() {
-			names = append(names, v.Name+"\t"+console.FormatSize(v.SizeBytes))
+			names = append(names, v.Name+"\t"+units.FormatSize(v.SizeBytes))
 		}
 		return err
 	})
@@ -81,7 +83,7 @@ func volumeNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (name
 
 func snapshotNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
 	err = r.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
-		answer, err := clusterpb.NewSnapshotsClient(conn).ListSnapshots(ctx, &clusterpb.ListSnapshotsRequest{})
+		answer, err := api.NewSnapshotsClient(conn).ListSnapshots(ctx, &api.ListSnapshotsRequest{})
 		for _, s := range answer.GetSnapshots() {
 			names = append(names, s.Volume+"@"+s.Name)
 		}
@@ -92,7 +94,7 @@ func snapshotNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (na
 
 func targetNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
 	err = r.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
-		answer, err := clusterpb.NewISCSIAdminClient(conn).ListTargets(ctx, &clusterpb.ListTargetsRequest{})
+		answer, err := api.NewISCSIAdminClient(conn).ListTargets(ctx, &api.ListTargetsRequest{})
 		for _, t := range answer.GetTargets() {
 			names = append(names, t.Name)
 		}
@@ -119,7 +121,7 @@ func exportNames(ctx context.Context, cmd *cobra.Command, _ *console.Remote) (na
 	}
 	exports, err := client.List(ctx, conn)
 	for _, e := range exports {
-		names = append(names, console.Printable(e.Name))
+		names = append(names, textfmt.Printable(e.Name))
 	}
 	return names, err
 }

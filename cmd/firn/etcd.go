@@ -14,8 +14,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/vfs"
 )
@@ -159,5 +159,5 @@ func (lastWords) Sync() error { return nil }
 
 // OnWrite ends the process after etcd's fatal message is logged, without printing a stack trace.
 func (lastWords) OnWrite(*zapcore.CheckedEntry, []zapcore.Field) {
-	os.Exit(console.ExitCode(block.Unavailable))
+	os.Exit(api.ExitCode(block.Unavailable))
 }

@@ -12,8 +12,8 @@ import (
 	"go.etcd.io/bbolt"
 
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
 )
 
 // TestEtcdThatStops checks that failed is called when the embedded etcd stops by itself, but not
@@ -80,7 +80,7 @@ func TestEtcdThatIsFull(t *testing.T) {
 		t.Errorf("after a restart: %v", err)
 	}
 	fill(e)
-	if err := role.AwaitReady(ctx, func(context.Context) error { return put(e) }); err != nil {
+	if err := daemon.AwaitReady(ctx, func(context.Context) error { return put(e) }); err != nil {
 		t.Error(err)
 	}
 }

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"firn.io/firn/cluster/seglog"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/vfs"
 )
 
@@ -30,7 +30,7 @@ func damagedEtcd(dir string, err error) error {
 	return block.Errorf(kind,
 		"the embedded etcd does not start: %v; its log is etcd.log in %s. If its files are damaged, put that folder back from a copy, or move it away (mv %s %s) and start again: "+
 			"the volumes then come back from the nodes' disks, but iSCSI targets, access rules and accounts do not",
-		err, dir, console.Quote(dir), console.Quote(dir+".damaged"))
+		err, dir, textfmt.Quote(dir), textfmt.Quote(dir+".damaged"))
 }
 
 // checkDatabase reads etcd's whole database, to find damage before etcd does. Etcd reads the database in its

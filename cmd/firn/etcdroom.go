@@ -8,8 +8,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
 	"firn.io/firn/internal/vfs"
 )
 
@@ -49,8 +50,8 @@ func beginAnew(disk vfs.FS, dir string, state upState) error {
 	} else if sp.FreeBytes < needed {
 		return block.Errorf(block.NoSpace,
 			"the file system of %s has %s free, and a start with %d %s takes %s before anything is stored: make room, or name another folder with --data",
-			console.Quote(dir), console.FormatSize(sp.FreeBytes), state.Nodes, console.Plural(state.Nodes, "node"),
-			console.FormatSize(needed))
+			textfmt.Quote(dir), units.FormatSize(sp.FreeBytes), state.Nodes, textfmt.Plural(state.Nodes, "node"),
+			units.FormatSize(needed))
 	}
 	return nil
 }

@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 
-	"firn.io/firn/cmd/firn/admin"
+	"firn.io/firn/control"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/nbd"
@@ -14,10 +14,10 @@ import (
 // its first client opens the export.
 type exports struct {
 	gateway *gateway.Gateway
-	catalog *admin.Catalog
+	catalog *control.Catalog
 	timed   func(block.Device) (d block.Device, done func())
 	// admit opens a volume, if the client may use it.
-	admit func(ctx context.Context, name string) (*admin.Use, error)
+	admit func(ctx context.Context, name string) (*control.Use, error)
 }
 
 // List implements nbd.Exports.

@@ -7,15 +7,15 @@ import (
 
 	"firn.io/firn/cluster/node"
 	"firn.io/firn/cluster/wire"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
 )
 
 // fillInterval is the time between two checks of a node's disks.
 const fillInterval = 2 * time.Second
 
 // tellFill logs when a disk fills up and when it has space again, until the role ends.
-func tellFill(status func() (node.Status, bool), log *slog.Logger, parts *role.Stack) {
+func tellFill(status func() (node.Status, bool), log *slog.Logger, parts *daemon.Stack) {
 	over, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)

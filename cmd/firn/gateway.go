@@ -15,22 +15,24 @@ import (
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/credentials"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/transport"
-	"firn.io/firn/cmd/firn/activity"
-	"firn.io/firn/cmd/firn/address"
-	"firn.io/firn/cmd/firn/admin"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/page"
-	"firn.io/firn/cmd/firn/peers"
-	"firn.io/firn/cmd/firn/role"
-	"firn.io/firn/cmd/firn/targets"
+	"firn.io/firn/control"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/activity"
+	"firn.io/firn/gateway/peers"
+	"firn.io/firn/gateway/targets"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/loop"
 	"firn.io/firn/nbd"
+	"firn.io/firn/web"
 )
 
 const defaultHTTP = "127.0.0.1:7480"
@@ -46,8 +48,8 @@ type frontFlags struct {
 	nbd, api                string
 	advertise, advertiseNBD string
 	nbdConnections          int
-	http                    role.HTTPFlags
-	tls                     console.TLSFlags
+	http                    daemon.HTTPFlags
+	tls                     certs.Mutual
 	nbdTLS                  nbdTLSFlags
 	iscsi                   iscsiFlags
 	memory                  memoryFlag
@@ -55,8 +57,8 @@ type frontFlags struct {
 }
 
 func (f *frontFlags) register(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.nbd, "nbd", console.DefaultNBD, "serve NBD here: HOST:PORT or unix:PATH")
-	cmd.Flags().StringVar(&f.api, "api", console.DefaultAPI,
+	cmd.Flags().StringVar(&f.nbd, "nbd", api.DefaultNBD, "serve NBD here: HOST:PORT or unix:PATH")
+	cmd.Flags().StringVar(&f.api, "api", api.DefaultAPI,
 		"serve the admin API here, for commands and other gateways")
 	cmd.Flags().StringVar(&f.advertise, "advertise", "",
 		"HOST:PORT at which other gateways reach --api (default: its address, or this machine's)")
@@ -65,7 +67,7 @@ func (f *frontFlags) register(cmd *cobra.Command) {
 	cmd.Flags().IntVar(&f.nbdConnections, "nbd-connections", 128,
 		"NBD connections to volumes that one host may have; each may take 2 MiB of memory")
 	f.http.Register(cmd.Flags(), defaultHTTP, "serve /healthz, /readyz, /metrics and the status page here")
-	f.tls.Register(cmd)
+	console.TLSFlags(cmd.PersistentFlags(), &f.tls)
 	f.nbdTLS.register(cmd.Flags())
 	f.iscsi.register(cmd)
 	f.memory.register(cmd.Flags())
@@ -76,8 +78,8 @@ func (f *frontFlags) check() error {
 	if f.nbdConnections < 1 {
 		return block.Errorf(block.Invalid, "--nbd-connections %d: at least one must be possible", f.nbdConnections)
 	}
-	return errors.Join(console.CheckAddress("--nbd", f.nbd), console.CheckAddress("--api", f.api),
-		console.CheckAddress("--http", f.http.Addr), f.iscsi.check(), f.memory.check(), f.ssd.check(f.memory.bytes))
+	return errors.Join(address.Check("--nbd", f.nbd), address.Check("--api", f.api),
+		address.Check("--http", f.http.Addr), f.iscsi.check(), f.memory.check(), f.ssd.check(f.memory.bytes))
 }
 
 // fronts holds listeners that do not serve yet. They are opened first, so that a taken port is
@@ -87,10 +89,10 @@ type fronts struct {
 	nbd, api, http net.Listener // http may be nil
 	creds          credentials.TransportCredentials
 	access         nbdAccess
-	certificates   *admin.Certificates
+	certificates   *control.Certificates
 	// apiAddr and nbdAddr are the addresses at which others reach api and nbd.
 	apiAddr, nbdAddr string
-	page             *role.Page
+	page             *daemon.Page
 	iscsi            iscsiFront
 	flags            frontFlags
 }
@@ -98,7 +100,7 @@ type fronts struct {
 // listen opens the listeners. Its error names every address that could not be opened. The address.Machine is
 // used to find the addresses at which other machines reach the listeners; pass nil if the cluster has no other
 // machines.
-func (f *frontFlags) listen(ctx context.Context, parts *role.Stack, on *address.Machine) (*fronts, error) {
+func (f *frontFlags) listen(ctx context.Context, parts *daemon.Stack, on *address.Machine) (*fronts, error) {
 	creds, err := f.tls.Creds("--api", f.api)
 	if err != nil {
 		return nil, err
@@ -111,7 +113,7 @@ func (f *frontFlags) listen(ctx context.Context, parts *role.Stack, on *address.
 	if err != nil {
 		return nil, err
 	}
-	out.certificates = &admin.Certificates{Own: []*console.Certificates{grpc, out.access.certificates}, GRPC: grpc,
+	out.certificates = &control.Certificates{Own: []*certs.Certificates{grpc, out.access.certificates}, GRPC: grpc,
 		NBD: out.access.certificates}
 	var noNBD, noAPI, noISCSI, noHTTP error
 	for _, c := range out.certificates.Own {
@@ -129,7 +131,7 @@ func (f *frontFlags) listen(ctx context.Context, parts *role.Stack, on *address.
 		parts.PushListener("API listener", out.api)
 	}
 	out.iscsi, noISCSI = f.iscsi.listen(ctx, parts)
-	out.http, out.page, noHTTP = role.OpenHTTP(f.http, parts)
+	out.http, out.page, noHTTP = daemon.OpenHTTP(f.http, parts)
 	if err := errors.Join(noNBD, noAPI, noISCSI, noHTTP); err != nil {
 		return nil, err
 	}
@@ -170,8 +172,8 @@ type served struct {
 	session uint64
 	cluster block.ClusterID
 	store   meta.Store
-	catalog *admin.Catalog
-	api     *admin.Server
+	catalog *control.Catalog
+	api     *control.Server
 	// activity records what clients do.
 	activity *activity.Recorder
 	// acceptClients begins to serve NBD and iSCSI. Until then, new connections wait.
@@ -196,22 +198,22 @@ type gatewayConfig struct {
 
 // openGateway starts a gateway and its frontends, and registers their shutdown with parts. The caller must
 // call acceptClients.
-func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, failed func(error)) (*served, error) {
-	boot, err := role.BootID()
+func openGateway(ctx context.Context, cfg gatewayConfig, parts *daemon.Stack, failed func(error)) (*served, error) {
+	boot, err := daemon.BootID()
 	if err != nil {
 		return nil, err
 	}
 	l := startLoop("gateway", cfg.metrics, parts)
 
-	session := role.RandomNumber()
+	session := daemon.RandomNumber()
 	front := cfg.fronts
 	self := meta.GatewayMeta{ID: cfg.id, Incarnation: session, Addr: front.apiAddr, NBD: front.nbdAddr, Boot: boot,
 		Folder: cfg.folder}
-	if err := role.AwaitPlace(ctx, parts.Log,
+	if err := daemon.AwaitPlace(ctx, parts.Log,
 		func(ctx context.Context) error { return front.iscsi.register(ctx, cfg.store, &self) }); err != nil {
 		return nil, err
 	}
-	if err := role.AwaitPlace(ctx, parts.Log,
+	if err := daemon.AwaitPlace(ctx, parts.Log,
 		func(ctx context.Context) error { return front.shareNBDRules(ctx, cfg.store, cfg.id) }); err != nil {
 		return nil, err
 	}
@@ -227,7 +229,7 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 		Gateway:     self,
 	}, network, cfg.metrics, parts)
 	s := &served{log: parts.Log, id: cfg.id, session: session, cluster: cfg.cluster, store: cfg.store,
-		catalog: admin.NewCatalog(l, cfg.store, clients[0].client)}
+		catalog: control.NewCatalog(l, cfg.store, clients[0].client)}
 	near := &neighbours{log: parts.Log, client: clients[0].client, ready: make(chan struct{}),
 		Others: &peers.Others{Self: cfg.id, Store: cfg.store, Creds: front.creds}}
 	caches, err := front.flags.memory.open(l, len(clients) > 1, &front.flags.ssd, parts.Log)
@@ -248,8 +250,8 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 	s.activity = activity.New(volumes.Volumes, protocols...)
 	stopActivity := s.activity.Start()
 	parts.Push("record of activity", func(context.Context) error { stopActivity(); return nil })
-	usage := admin.NewEtcdUsage(cfg.store.Usage, clock.System{})
-	s.api = admin.New(admin.Config{
+	usage := control.NewEtcdUsage(cfg.store.Usage, clock.System{})
+	s.api = control.New(control.Config{
 		Log:          parts.Log,
 		ID:           cfg.id,
 		Cluster:      cfg.cluster,
@@ -295,14 +297,14 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 	parts.Push("iSCSI server", stopISCSI)
 	cfg.metrics.MustRegister(gatewayMetrics(volumes, server), iscsi.Metrics(), s.activity, cacheMetrics(caches))
 	cfg.metrics.MustRegister(clientMetrics(clients), etcdMetrics(usage.Latest), s.api.BackupMetrics(),
-		role.CertificateMetrics(front.certificates.Own...))
+		daemon.CertificateMetrics(front.certificates.Own...))
 	front.page.Set(func(ctx context.Context) error {
 		err := s.ready(ctx)
 		if err == nil && cfg.ready != nil {
 			err = cfg.ready(ctx)
 		}
 		return err
-	}, page.New(page.Source{Status: s.api.Status, ISCSI: s.api.ISCSI, Activity: s.api.Activity,
+	}, web.New(web.Source{Status: s.api.Status, ISCSI: s.api.ISCSI, Activity: s.api.Activity,
 		History: s.activity.History, Flags: front.apiFlags(address.Reached(front.api.Addr()))}))
 	parts.Push("devices of `firn attach`",
 		func(ctx context.Context) error { return awaitMoves(ctx, parts.Log, server) })
@@ -312,13 +314,13 @@ func openGateway(ctx context.Context, cfg gatewayConfig, parts *role.Stack, fail
 
 // newNBD returns an NBD server for volumes. The server starts to serve when accept is called, and stops when
 // the role ends.
-func (f *fronts) newNBD(volumes nbd.Exports, parts *role.Stack, failed func(error)) (_ *nbd.Server, accept func()) {
+func (f *fronts) newNBD(volumes nbd.Exports, parts *daemon.Stack, failed func(error)) (_ *nbd.Server, accept func()) {
 	server := nbd.NewServer(f.access.guard(volumes), nbd.Options{
 		MaxConnections: f.flags.nbdConnections, Log: parts.Log, TLS: f.access.tls, RequireTLS: f.access.require})
 	var serving sync.WaitGroup
 	parts.Push("NBD server", func(ctx context.Context) error {
 		defer serving.Wait()
-		return role.StopClients(ctx, parts.Log, "NBD", server.Shutdown)
+		return daemon.StopClients(ctx, parts.Log, "NBD", server.Shutdown)
 	})
 	return server, func() {
 		serving.Go(func() {
@@ -340,7 +342,7 @@ func (s *served) ready(ctx context.Context) error {
 // gatewayFlags holds the flags of `firn gateway`.
 type gatewayFlags struct {
 	id, data string
-	etcd     role.EtcdFlags
+	etcd     daemon.EtcdFlags
 	fronts   frontFlags
 	strict   bool
 	logLevel string
@@ -353,7 +355,7 @@ func newGateway(c *console.Console) *cobra.Command {
 		Args:    cobra.NoArgs,
 		Example: "  firn gateway --id gw1 --data /var/lib/firn-gateway --etcd http://etcd:2379 \\\n    --tls-cert gw.pem --tls-key gw.key --tls-ca ca.pem",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := role.StartLog(c, flags.logLevel)
+			log, err := daemon.StartLog(c, flags.logLevel)
 			if err != nil {
 				return err
 			}
@@ -363,8 +365,8 @@ func newGateway(c *console.Console) *cobra.Command {
 			if err := errors.Join(meta.CheckGatewayID(flags.id), flags.fronts.check(), flags.etcd.Check()); err != nil {
 				return err
 			}
-			return role.ServeUntil(cmd.Context(), log,
-				func(ctx context.Context, parts *role.Stack, failed func(error)) error {
+			return daemon.ServeUntil(cmd.Context(), log,
+				func(ctx context.Context, parts *daemon.Stack, failed func(error)) error {
 					return flags.open(ctx, c, parts, failed)
 				})
 		},
@@ -377,16 +379,16 @@ func newGateway(c *console.Console) *cobra.Command {
 	flags.fronts.ssd.register(f, 10<<30, 2, "")
 	f.BoolVar(&flags.strict, "strict-reads", false,
 		"read only from leaders, and cache nothing; for a virtual machine that may be paused")
-	role.LogFlag(cmd, &flags.logLevel, "info")
+	daemon.LogFlag(cmd, &flags.logLevel, "info")
 	return cmd
 }
 
 // open starts the gateway and waits until it is registered. It pushes everything that it opens onto parts,
 // even if it fails.
-func (f *gatewayFlags) open(ctx context.Context, c *console.Console, parts *role.Stack, failed func(error)) error {
-	fresh := role.Missing(f.data)
+func (f *gatewayFlags) open(ctx context.Context, c *console.Console, parts *daemon.Stack, failed func(error)) error {
+	fresh := daemon.Missing(f.data)
 	if !fresh {
-		if err := role.TakeFolder(ctx, f.data, parts); err != nil {
+		if err := daemon.TakeFolder(ctx, f.data, parts); err != nil {
 			return err
 		}
 	}
@@ -446,17 +448,17 @@ func (f *gatewayFlags) open(ctx context.Context, c *console.Console, parts *role
 
 // claimNew creates the data folder of a new gateway. It is called after all other checks, because a
 // start that is refused must not leave a folder behind.
-func claimNew(ctx context.Context, c *console.Console, store meta.Store, id, data string, parts *role.Stack) error {
+func claimNew(ctx context.Context, c *console.Console, store meta.Store, id, data string, parts *daemon.Stack) error {
 	free := func(ctx context.Context) error {
 		_, err := gatewayIs(ctx, store, id, 0)
 		return err
 	}
 	if err := c.Waiting(ctx, "registering", func(ctx context.Context) error {
-		return role.AwaitPlace(ctx, parts.Log, free)
+		return daemon.AwaitPlace(ctx, parts.Log, free)
 	}); err != nil {
 		return err
 	}
-	return role.TakeFolder(ctx, data, parts)
+	return daemon.TakeFolder(ctx, data, parts)
 }
 
 // required returns an error if one of the named flags was not set, on the command line or
@@ -473,7 +475,7 @@ func required(cmd *cobra.Command, names ...string) error {
 // awaitRegistered waits until the gateway is registered under its id. The error has kind Busy if another
 // process has been registered under that id for longer than a lease lasts.
 func (s *served) awaitRegistered(ctx context.Context) error {
-	return role.AwaitPlace(ctx, s.log, s.registered)
+	return daemon.AwaitPlace(ctx, s.log, s.registered)
 }
 
 func (s *served) registered(ctx context.Context) error {

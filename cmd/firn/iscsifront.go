@@ -9,9 +9,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/address"
-	"firn.io/firn/cmd/firn/role"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/iscsi"
 )
 
@@ -43,7 +43,7 @@ func (f *iscsiFlags) check() error {
 	return nil
 }
 
-func (f *iscsiFlags) listen(ctx context.Context, parts *role.Stack) (front iscsiFront, err error) {
+func (f *iscsiFlags) listen(ctx context.Context, parts *daemon.Stack) (front iscsiFront, err error) {
 	if f.addr == "" {
 		return front, nil
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"firn.io/firn/cmd/firn/activity"
+	"firn.io/firn/gateway/activity"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/payload"
 )

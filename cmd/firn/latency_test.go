@@ -3,8 +3,8 @@ package main
 import (
 	"testing"
 
-	"firn.io/firn/cmd/firn/activity"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/activity"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/block/blocktest"
 )

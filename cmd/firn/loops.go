@@ -11,8 +11,8 @@ import (
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/node"
 	"firn.io/firn/cluster/transport"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/loop"
 )
 
@@ -20,11 +20,11 @@ import (
 // connections to nodes.
 const maxGatewayLoops = 8
 
-var loopBusy = role.Describe("loop_busy_seconds_total",
+var loopBusy = daemon.Describe("loop_busy_seconds_total",
 	"How long a loop has been busy, by measuring some of its turns. A loop uses one core at most.", "loop")
 
 // startLoop starts a loop, and registers its shutdown with parts. Metrics show the loop under its name.
-func startLoop(name string, metrics *prometheus.Registry, parts *role.Stack) *loop.System {
+func startLoop(name string, metrics *prometheus.Registry, parts *daemon.Stack) *loop.System {
 	l := loop.NewSystem(clock.System{}, loop.DefaultLimits)
 	parts.Push(name+"'s loop", func(ctx context.Context) error { return stopLoop(ctx, l) })
 	countLoop(name, l, metrics)
@@ -33,7 +33,7 @@ func startLoop(name string, metrics *prometheus.Registry, parts *role.Stack) *lo
 
 // countLoop exports a loop's busy time as a metric.
 func countLoop(name string, l *loop.System, metrics *prometheus.Registry) {
-	metrics.MustRegister(role.Collector(
+	metrics.MustRegister(daemon.Collector(
 		func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 			emit(loopBusy, prometheus.CounterValue, l.Busy().Seconds(), name)
 		}))
@@ -51,7 +51,7 @@ type nodeLoops struct {
 const diskLoopCores = 3
 
 // startNodeLoops starts the loops of a node.
-func startNodeLoops(name string, disks []node.DiskConfig, metrics *prometheus.Registry, parts *role.Stack) nodeLoops {
+func startNodeLoops(name string, disks []node.DiskConfig, metrics *prometheus.Registry, parts *daemon.Stack) nodeLoops {
 	if len(disks) < 2 || runtime.GOMAXPROCS(0) < diskLoopCores {
 		l := startLoop(name, metrics, parts)
 		return nodeLoops{l, l, func() loop.Loop { return l.Lane(loop.DefaultLimits) }}
@@ -96,7 +96,7 @@ type clientLoop struct {
 // The first client runs on l. network returns the network for a loop.
 func startClients(ctx context.Context, l *loop.System, first cluster.Config,
 	network func(l loop.Loop, name string) transport.Network, metrics *prometheus.Registry,
-	parts *role.Stack) []clientLoop {
+	parts *daemon.Stack) []clientLoop {
 	var out []clientLoop
 	first.Spread = &cluster.Spread{}
 	for i := range min(runtime.GOMAXPROCS(0), maxGatewayLoops) {

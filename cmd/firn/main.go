@@ -15,21 +15,22 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/ask"
-	"firn.io/firn/cmd/firn/attach"
-	"firn.io/firn/cmd/firn/backup"
+	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/csi"
 	"firn.io/firn/cmd/firn/doctor"
-	"firn.io/firn/cmd/firn/files"
-	"firn.io/firn/cmd/firn/image"
-	"firn.io/firn/cmd/firn/role"
+	"firn.io/firn/host/attach"
+	"firn.io/firn/host/backup"
+	"firn.io/firn/host/csi"
+	"firn.io/firn/host/image"
+	"firn.io/firn/host/nfs"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
 )
 
 func main() {
 	if serves(newRoot(console.System(), os.LookupEnv), os.Args[1:]) {
-		role.AllowSlack()
+		daemon.AllowSlack()
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
@@ -57,7 +58,7 @@ func run(ctx context.Context, c *console.Console, lookup func(string) (string, b
 		return 0
 	}
 	c.Complain(withHint(cmd, err))
-	return console.ExitCode(err)
+	return api.ExitCode(err)
 }
 
 func newRoot(c *console.Console, lookup func(string) (string, bool)) *cobra.Command {
@@ -83,16 +84,16 @@ what a command does, such as --force and --yes, count only on the command line.`
 	root.PersistentFlags().BoolVar(&c.JSON, "json", false, "print JSON")
 	root.SetFlagErrorFunc(flagError)
 	remote := &console.Remote{Console: c}
-	volume := ask.Volume(remote)
+	volume := cli.Volume(remote)
 	volume.AddCommand(image.Import(remote))
 	root.AddCommand(
 		newUp(c), newNode(c, remote), newGateway(c),
-		volume, ask.Trash(remote), ask.Snapshot(remote), ask.Disk(remote), ask.ISCSI(remote),
+		volume, cli.Trash(remote), cli.Snapshot(remote), cli.Disk(remote), cli.ISCSI(remote),
 		backup.Command(remote), backup.Restore(remote),
 		attach.Command(c), attach.Detach(remote), csi.Command(remote, version()),
-		ask.Status(remote), ask.Health(remote), ask.Top(remote), newDoctor(remote), ask.Tier(remote),
-		ask.Cache(remote), objectCommand(c), versionCommand(c),
-		files.Command(remote), exitCodes(), manualCommand(),
+		cli.Status(remote), cli.Health(remote), cli.Top(remote), newDoctor(remote), cli.Tier(remote),
+		cli.Cache(remote), objectCommand(c), versionCommand(c),
+		nfs.Command(remote), exitCodes(), manualCommand(),
 	)
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()

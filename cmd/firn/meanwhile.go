@@ -10,8 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"firn.io/firn/cluster/clusterpb"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/api"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/iscsi"
 	"firn.io/firn/nbd"
@@ -53,10 +52,10 @@ func (f *fronts) answerMeanwhile(id, etcd string, patience time.Duration) (stop 
 			<-over
 		})
 	}
-	api := grpc.NewServer(grpc.Creds(f.creds), grpc.MaxRecvMsgSize(1<<20), grpc.UnaryInterceptor(m.answer),
-		grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return console.ToStatus(m.problem()) }))
-	clusterpb.RegisterAdminServer(api, clusterpb.UnimplementedAdminServer{})
-	standIn(f.api, 0, api.Serve, api.Stop)
+	rpc := grpc.NewServer(grpc.Creds(f.creds), grpc.MaxRecvMsgSize(1<<20), grpc.UnaryInterceptor(m.answer),
+		grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return api.ToStatus(m.problem()) }))
+	api.RegisterAdminServer(rpc, api.UnimplementedAdminServer{})
+	standIn(f.api, 0, rpc.Serve, rpc.Stop)
 	clients := nbd.NewServer(f.access.guard(m), nbd.Options{TLS: f.access.tls, RequireTLS: f.access.require})
 	standIn(f.nbd, patience, clients.Serve, func() { _ = clients.Close() })
 	if f.iscsi.l != nil {
@@ -110,19 +109,19 @@ func (m *meanwhile) problem() error {
 // answer handles requests to the API. It answers those for status and health, and refuses all
 // others.
 func (m *meanwhile) answer(_ context.Context, _ any, info *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
-	problems := []*clusterpb.Problem{{
-		Severity: clusterpb.SeverityError, What: fmt.Sprintf("gateway %s runs and waits for etcd at %s", m.id, m.etcd),
+	problems := []*api.Problem{{
+		Severity: api.SeverityError, What: fmt.Sprintf("gateway %s runs and waits for etcd at %s", m.id, m.etcd),
 		Remedy: fmt.Sprintf("start it, or correct --etcd of the gateway (%v)", m.why()),
 	}}
 	problems = append(problems, m.fronts.certificates.OwnProblems(time.Now())...)
 	switch info.FullMethod {
-	case clusterpb.Admin_Status_FullMethodName:
-		return &clusterpb.StatusResponse{Version: version(), Gateway: m.id, NbdAddr: m.fronts.nbdAddr, Partial: true,
+	case api.Admin_Status_FullMethodName:
+		return &api.StatusResponse{Version: version(), Gateway: m.id, NbdAddr: m.fronts.nbdAddr, Partial: true,
 			Problems: problems}, nil
-	case clusterpb.Admin_Health_FullMethodName:
-		return &clusterpb.HealthResponse{Problems: problems}, nil
+	case api.Admin_Health_FullMethodName:
+		return &api.HealthResponse{Problems: problems}, nil
 	}
-	return nil, console.ToStatus(m.problem())
+	return nil, api.ToStatus(m.problem())
 }
 
 // List implements nbd.Exports.

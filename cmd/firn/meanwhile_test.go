@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/iscsi"
 	"firn.io/firn/iscsi/iscsitest"
 	"firn.io/firn/nbd"
@@ -36,7 +36,7 @@ func answersWhileItWaits(t *testing.T, nbdAt, scheme string) {
 		return l
 	}
 	f := &fronts{log: slog.New(slog.DiscardHandler), nbd: listenOn(scheme + nbdAt), api: listenOn("127.0.0.1:0"),
-		iscsi: iscsiFront{l: listenOn("127.0.0.1:0")}, creds: insecure.NewCredentials(), page: &role.Page{}}
+		iscsi: iscsiFront{l: listenOn("127.0.0.1:0")}, creds: insecure.NewCredentials(), page: &daemon.Page{}}
 	nbdAddr := scheme + f.nbd.Addr().String()
 	f.page.WaitsFor("etcd at http://nowhere:2379 does not answer")
 	stop := f.answerMeanwhile("gw1", "http://nowhere:2379", 0)

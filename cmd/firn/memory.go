@@ -9,14 +9,14 @@ import (
 	"github.com/spf13/pflag"
 
 	"firn.io/firn/cache"
-	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/units"
 )
 
 // memoryFlag is the size of a gateway's cache in memory.
-type memoryFlag struct{ bytes console.Size }
+type memoryFlag struct{ bytes units.Size }
 
 func (m *memoryFlag) register(f *pflag.FlagSet) {
 	m.bytes = 256 << 20
@@ -30,12 +30,12 @@ func (m *memoryFlag) check() error {
 	if m.bytes < cache.MinBytes {
 		return block.Errorf(block.Invalid,
 			"--memory %s is too little to be useful: give at least %s, or 0 for no cache",
-			m.bytes.String(), console.FormatSize(cache.MinBytes))
+			m.bytes.String(), units.FormatSize(cache.MinBytes))
 	}
 	has, err := usableMemory()
 	if err == nil && int64(m.bytes) > has {
 		err = block.Errorf(block.Invalid, "--memory %s is more than the %s that this machine or container has",
-			m.bytes.String(), console.FormatSize(has))
+			m.bytes.String(), units.FormatSize(has))
 	}
 	return err
 }
@@ -94,19 +94,19 @@ const leastRest = 64 << 20
 func crowds(m *cache.Memory, limit int64) bool { return limit-m.MostBytes() < leastRest }
 
 var (
-	cacheReads = role.Describe("cache_reads_total",
+	cacheReads = daemon.Describe("cache_reads_total",
 		"Reads of volumes, by answer: lent (from memory, at once), copied (from memory, in the gateway's turn), ssd (from the SSD), cluster (not cached).", "answer")
-	cacheHeld = role.Describe("cache_held_bytes",
+	cacheHeld = daemon.Describe("cache_held_bytes",
 		"Volumes' bytes that the cache holds in each layer (memory, ssd), including outdated ones that are never served.", "layer")
-	cacheDamaged = role.Describe("cache_damaged_blocks_total",
+	cacheDamaged = daemon.Describe("cache_damaged_blocks_total",
 		"Blocks in the cache that did not match their checksum, and were read from the cluster instead.", "layer")
-	cacheWritten  = role.Describe("cache_ssd_written_bytes_total", "Bytes that were written to the SSD cache.")
-	cacheBypassed = role.Describe("cache_ssd_bypassed_total",
+	cacheWritten  = daemon.Describe("cache_ssd_written_bytes_total", "Bytes that were written to the SSD cache.")
+	cacheBypassed = daemon.Describe("cache_ssd_bypassed_total",
 		"How often the SSD cache was left alone for a while, because its device failed or did not answer in time.")
 )
 
 // cacheMetrics returns the metrics of a gateway's caches. There are none if c is nil.
-func cacheMetrics(c *caches) role.Collector {
+func cacheMetrics(c *caches) daemon.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		if c == nil {
 			return

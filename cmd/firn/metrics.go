@@ -5,90 +5,90 @@ import (
 
 	"firn.io/firn/cluster/coordinator"
 	"firn.io/firn/cluster/node"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/vfs"
 	"firn.io/firn/nbd"
 	"firn.io/firn/nbd/wire"
 )
 
 var (
-	diskWritten = role.Describe("disk_written_bytes_total",
+	diskWritten = daemon.Describe("disk_written_bytes_total",
 		"Bytes written to disk, by class of file: log, index, other.", "node", "class")
-	diskRead   = role.Describe("disk_read_bytes_total", "Bytes read from disk.", "node", "class")
-	diskSyncs  = role.Describe("disk_syncs_total", "Syncs of files and folders.", "node", "class")
-	diskSize   = role.Describe("disk_size_bytes", "What Firn may fill of the disk.", "node", "disk")
-	diskTaken  = role.Describe("disk_taken_bytes", "What is taken of it.", "node", "disk")
-	diskLive   = role.Describe("disk_live_bytes", "Live data.", "node", "disk")
-	diskLogOut = role.Describe("disk_log_written_bytes_total",
+	diskRead   = daemon.Describe("disk_read_bytes_total", "Bytes read from disk.", "node", "class")
+	diskSyncs  = daemon.Describe("disk_syncs_total", "Syncs of files and folders.", "node", "class")
+	diskSize   = daemon.Describe("disk_size_bytes", "What Firn may fill of the disk.", "node", "disk")
+	diskTaken  = daemon.Describe("disk_taken_bytes", "What is taken of it.", "node", "disk")
+	diskLive   = daemon.Describe("disk_live_bytes", "Live data.", "node", "disk")
+	diskLogOut = daemon.Describe("disk_log_written_bytes_total",
 		"Bytes that the log wrote: batch (entries and all headers), moved (survivors of collection), zeroed (spare segments, ahead of their use).",
 		"node", "disk", "what")
-	diskPending = role.Describe("disk_pending_updates", "Updates of the index that no checkpoint holds yet.",
+	diskPending = daemon.Describe("disk_pending_updates", "Updates of the index that no checkpoint holds yet.",
 		"node", "disk")
-	diskLog  = role.Describe("disk_log_bytes", "What the Raft logs claim.", "node", "disk")
-	diskRoom = role.Describe("disk_room_bytes",
+	diskLog  = daemon.Describe("disk_log_bytes", "What the Raft logs claim.", "node", "disk")
+	diskRoom = daemon.Describe("disk_room_bytes",
 		"What live data and logs may take of it: watermarks count from this.", "node", "disk")
-	diskState = role.Describe("disk_state",
+	diskState = daemon.Describe("disk_state",
 		"1 ok, 2 filling (75 %), 3 slow (85 %), 4 full (90 %: new data are refused), 5 failed.", "node", "disk")
-	diskCorrupt = role.Describe("disk_corrupt_reads_total", "Reads and moves of blocks that failed their checksums.",
+	diskCorrupt = daemon.Describe("disk_corrupt_reads_total", "Reads and moves of blocks that failed their checksums.",
 		"node", "disk")
-	diskRotten = role.Describe("disk_rotten_segments",
+	diskRotten = daemon.Describe("disk_rotten_segments",
 		"Segments of the log with headers that cannot be read: they are rewritten.", "node", "disk")
-	diskRewritten = role.Describe("disk_rewritten_segments_total",
+	diskRewritten = daemon.Describe("disk_rewritten_segments_total",
 		"Segments with rotten headers that were rewritten and set free.", "node", "disk")
-	diskReserve = role.Describe("disk_reserve_bytes",
+	diskReserve = daemon.Describe("disk_reserve_bytes",
 		"Room held back for the index and for a start when others have filled the file system: drawn on then.",
 		"node", "disk")
-	diskFailed   = role.Describe("disk_failed", "1: the disk failed and takes no part.", "node", "disk")
-	nodeReplicas = role.Describe("node_replicas", "Replicas on the node.", "node")
-	nodeMissing  = role.Describe("node_missing_replicas",
+	diskFailed   = daemon.Describe("disk_failed", "1: the disk failed and takes no part.", "node", "disk")
+	nodeReplicas = daemon.Describe("node_replicas", "Replicas on the node.", "node")
+	nodeMissing  = daemon.Describe("node_missing_replicas",
 		"Replicas that the cluster gives the node, and that are not on its usable disks.", "node")
-	nodeLeading = role.Describe("node_leading", "Groups that the node leads.", "node")
-	nodeUpkeep  = role.Describe("node_upkeep_total", "Work in the background.", "node", "what")
-	catchups    = role.Describe("catchup_total",
+	nodeLeading = daemon.Describe("node_leading", "Groups that the node leads.", "node")
+	nodeUpkeep  = daemon.Describe("node_upkeep_total", "Work in the background.", "node", "what")
+	catchups    = daemon.Describe("catchup_total",
 		"Replicas filled from another one's state, by event: begun, done, failed_attempt; and views given to others.",
 		"node", "event")
-	catchupBytes = role.Describe("catchup_bytes_total", "Data of such replicas, in: taken, out: given.",
+	catchupBytes = daemon.Describe("catchup_bytes_total", "Data of such replicas, in: taken, out: given.",
 		"node", "direction")
-	catchupNow    = role.Describe("catchup_replicas", "Replicas that are being filled, or wait for it.", "node")
-	catchupChunks = role.Describe("catchup_chunks_left", "Chunks that these still lack, as far as known.", "node")
-	catchupLeft   = role.Describe("catchup_seconds_left",
+	catchupNow    = daemon.Describe("catchup_replicas", "Replicas that are being filled, or wait for it.", "node")
+	catchupChunks = daemon.Describe("catchup_chunks_left", "Chunks that these still lack, as far as known.", "node")
+	catchupLeft   = daemon.Describe("catchup_seconds_left",
 		"The longest time that one of them will take at its pace until now.", "node")
-	nodeRetired = role.Describe("node_retired_replicas",
+	nodeRetired = daemon.Describe("node_retired_replicas",
 		"Replicas that were replaced, and whose data is still to be removed.", "node")
-	coordLeading = role.Describe("coordinator_leading", "1: the coordinator runs here.", "node")
-	coordGroups  = role.Describe("coordinator_groups",
+	coordLeading = daemon.Describe("coordinator_leading", "1: the coordinator runs here.", "node")
+	coordGroups  = daemon.Describe("coordinator_groups",
 		"Groups, by state: all, degraded (a replica is not there, not well, or being replaced), stuck (no majority: I/O waits). Only where the coordinator runs.",
 		"node", "state")
-	coordRepairs = role.Describe("coordinator_repairs_total", "Replacements of replicas, by event: ordered, given_up.",
+	coordRepairs = daemon.Describe("coordinator_repairs_total", "Replacements of replicas, by event: ordered, given_up.",
 		"node", "event")
-	nodeNoSpace   = role.Describe("node_no_space_total", "Writes refused for want of room.", "node")
-	nodeScrubbed  = role.Describe("node_scrubbed_bytes_total", "Bytes read only to find blocks that have rotted.", "node")
-	nodeCorrupt   = role.Describe("node_corrupt_reads_total", "Reads that failed their checksums.", "node")
-	volumeWritten = role.Describe("volume_written_bytes_total", "Bytes that clients wrote.", "volume")
-	volumeRead    = role.Describe("volume_read_bytes_total", "Bytes that clients read.", "volume")
-	volumeOps     = role.Describe("volume_operations_total", "Operations of clients.", "volume", "operation")
-	volumeZeroed  = role.Describe("volume_zeroed_bytes_total", "Bytes that clients trimmed or made zero.", "volume")
-	volumeEdges   = role.Describe("volume_edge_reads_total", "Blocks read for the sake of unaligned changes.", "volume")
-	volumeWaited  = role.Describe("volume_waited_total", "Changes that waited for another one of the same blocks.",
+	nodeNoSpace   = daemon.Describe("node_no_space_total", "Writes refused for want of room.", "node")
+	nodeScrubbed  = daemon.Describe("node_scrubbed_bytes_total", "Bytes read only to find blocks that have rotted.", "node")
+	nodeCorrupt   = daemon.Describe("node_corrupt_reads_total", "Reads that failed their checksums.", "node")
+	volumeWritten = daemon.Describe("volume_written_bytes_total", "Bytes that clients wrote.", "volume")
+	volumeRead    = daemon.Describe("volume_read_bytes_total", "Bytes that clients read.", "volume")
+	volumeOps     = daemon.Describe("volume_operations_total", "Operations of clients.", "volume", "operation")
+	volumeZeroed  = daemon.Describe("volume_zeroed_bytes_total", "Bytes that clients trimmed or made zero.", "volume")
+	volumeEdges   = daemon.Describe("volume_edge_reads_total", "Blocks read for the sake of unaligned changes.", "volume")
+	volumeWaited  = daemon.Describe("volume_waited_total", "Changes that waited for another one of the same blocks.",
 		"volume")
-	volumeLeft = role.Describe("volume_abandoned_total", "Operations whose client was gone before they ended.",
+	volumeLeft = daemon.Describe("volume_abandoned_total", "Operations whose client was gone before they ended.",
 		"volume")
-	volumeJoined = role.Describe("volume_joined_zeroes_total",
+	volumeJoined = daemon.Describe("volume_joined_zeroes_total",
 		"Large trims and zeroes (requests) that were carried out together (joins).", "volume", "what")
-	volumeClients = role.Describe("volume_clients", "Clients connected here.", "volume")
-	nbdOpen       = role.Describe("nbd_connections", "Open NBD connections.")
-	nbdAccepted   = role.Describe("nbd_accepted_total", "Accepted NBD connections.")
-	nbdBad        = role.Describe("nbd_bad_connections_total", "Connections that ended for a reason.", "reason")
-	nbdEncrypted  = role.Describe("nbd_tls_total", "NBD connections that started TLS.")
-	nbdInFlight   = role.Describe("nbd_in_flight_bytes", "Payload that NBD connections hold.")
-	nbdRequests   = role.Describe("nbd_requests_total", "NBD requests.", "command")
-	nbdErrors     = role.Describe("nbd_errors_total", "NBD errors.", "errno")
+	volumeClients = daemon.Describe("volume_clients", "Clients connected here.", "volume")
+	nbdOpen       = daemon.Describe("nbd_connections", "Open NBD connections.")
+	nbdAccepted   = daemon.Describe("nbd_accepted_total", "Accepted NBD connections.")
+	nbdBad        = daemon.Describe("nbd_bad_connections_total", "Connections that ended for a reason.", "reason")
+	nbdEncrypted  = daemon.Describe("nbd_tls_total", "NBD connections that started TLS.")
+	nbdInFlight   = daemon.Describe("nbd_in_flight_bytes", "Payload that NBD connections hold.")
+	nbdRequests   = daemon.Describe("nbd_requests_total", "NBD requests.", "command")
+	nbdErrors     = daemon.Describe("nbd_errors_total", "NBD errors.", "errno")
 )
 
 // nodeMetrics returns the metrics of a node. status asks for the node's status on its loop.
-func nodeMetrics(id string, fs vfs.FS, status func() (node.Status, bool)) role.Collector {
+func nodeMetrics(id string, fs vfs.FS, status func() (node.Status, bool)) daemon.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		for c := vfs.Class(0); c < vfs.NumClasses; c++ {
 			n := fs.Counts(c)
@@ -151,7 +151,7 @@ func nodeMetrics(id string, fs vfs.FS, status func() (node.Status, bool)) role.C
 }
 
 // coordinatorMetrics returns the metrics of a node's Coordinator, whether or not it is the elected one.
-func coordinatorMetrics(id string, status func() (coordinator.Status, bool)) role.Collector {
+func coordinatorMetrics(id string, status func() (coordinator.Status, bool)) daemon.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		s, ok := status()
 		if !ok {
@@ -191,7 +191,7 @@ func emitCatchUp(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...s
 	emit(catchupLeft, prometheus.GaugeValue, left, id)
 }
 
-func gatewayMetrics(g *gateway.Gateway, server *nbd.Server) role.Collector {
+func gatewayMetrics(g *gateway.Gateway, server *nbd.Server) daemon.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		for _, v := range g.Volumes() {
 			name := v.Geometry.Name

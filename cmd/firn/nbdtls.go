@@ -12,9 +12,9 @@ import (
 	"github.com/spf13/pflag"
 
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/image"
+	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
 	"firn.io/firn/nbd"
 )
 
@@ -39,7 +39,7 @@ func (f *nbdTLSFlags) register(flags *pflag.FlagSet) {
 // nbdAccess defines who may use NBD, and how.
 type nbdAccess struct {
 	tls          *tls.Config
-	certificates *console.Certificates
+	certificates *certs.Certificates
 	require      bool
 	// allow maps names of volumes, in lower case, to names of clients. If it is nil, everybody may
 	// use every volume.
@@ -79,7 +79,7 @@ func (f *nbdTLSFlags) access() (a nbdAccess, err error) {
 	if mode == "off" {
 		return a, nil
 	}
-	if a.certificates, err = (console.CertFiles{Cert: f.cert, Key: f.key, CA: f.ca}).Open("NBD",
+	if a.certificates, err = (certs.Files{Cert: f.cert, Key: f.key, CA: f.ca}).Open("NBD",
 		tls.VersionTLS12); err != nil {
 		return a, err
 	}

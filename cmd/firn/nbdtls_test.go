@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"firn.io/firn/cmd/firn/image"
+	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/block/blocktest"
 	"firn.io/firn/nbd"

@@ -7,9 +7,9 @@ import (
 	"log/slog"
 
 	"firn.io/firn/cluster"
-	"firn.io/firn/cmd/firn/peers"
-	"firn.io/firn/cmd/firn/targets"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/peers"
+	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/nbd"
 )

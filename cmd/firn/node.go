@@ -17,12 +17,14 @@ import (
 	"firn.io/firn/cluster/node"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/transport"
-	"firn.io/firn/cmd/firn/address"
-	"firn.io/firn/cmd/firn/ask"
+	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/role"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/units"
 )
 
 const (
@@ -35,7 +37,7 @@ const (
 func parseDisk(text string) (node.DiskConfig, error) {
 	d := node.DiskConfig{Dir: text}
 	if at := strings.LastIndexByte(text, '='); at >= 0 && !strings.Contains(text[at:], "/") {
-		n, err := console.ParseSize(text[at+1:])
+		n, err := units.ParseSize(text[at+1:])
 		if err != nil {
 			return d, block.Wrap(block.Invalid, err,
 				"--disk %s (a folder with '=' in its name is written with '/' at the end)", text)
@@ -55,7 +57,7 @@ func parseDisk(text string) (node.DiskConfig, error) {
 // of 0 means the whole disk.
 func checkCapacity(n int64) error {
 	if least := seglog.MinBytes(seglog.Superblock{SegmentBytes: node.DefaultPace.SegmentBytes}); n != 0 && n < least {
-		return block.Errorf(block.Invalid, "a disk needs at least %s", console.FormatSize(least))
+		return block.Errorf(block.Invalid, "a disk needs at least %s", units.FormatSize(least))
 	}
 	return nil
 }
@@ -64,10 +66,10 @@ func checkCapacity(n int64) error {
 type nodeFlags struct {
 	id                      uint32
 	disks                   []string
-	etcd                    role.EtcdFlags
+	etcd                    daemon.EtcdFlags
 	listen, advertise, zone string
-	http                    role.HTTPFlags
-	tls                     console.TLSFlags
+	http                    daemon.HTTPFlags
+	tls                     certs.Mutual
 	replaceAfter            time.Duration
 	balance                 bool
 	tier                    tierFlags
@@ -81,7 +83,7 @@ func newNode(c *console.Console, r *console.Remote) *cobra.Command {
 		Args:    cobra.NoArgs,
 		Example: "  firn node --id 1 --disk /srv/disk1 --disk /srv/disk2=2T --etcd http://etcd:2379 \\\n    --listen 10.0.0.1:7410 --tls-cert n1.pem --tls-key n1.key --tls-ca ca.pem",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := role.StartLog(c, flags.logLevel)
+			log, err := daemon.StartLog(c, flags.logLevel)
 			if err != nil {
 				return err
 			}
@@ -99,8 +101,8 @@ func newNode(c *console.Console, r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return role.ServeUntil(cmd.Context(), log,
-				func(ctx context.Context, parts *role.Stack, _ func(error)) error {
+			return daemon.ServeUntil(cmd.Context(), log,
+				func(ctx context.Context, parts *daemon.Stack, _ func(error)) error {
 					return flags.open(ctx, c, disks, certificates, parts)
 				})
 		},
@@ -119,9 +121,9 @@ func newNode(c *console.Console, r *console.Remote) *cobra.Command {
 	f.BoolVar(&flags.balance, "balance", true,
 		"move replicas from full disks to emptier ones; --balance=false on all nodes: never")
 	flags.tier.register(f)
-	flags.tls.RegisterOn(f)
-	role.LogFlag(cmd, &flags.logLevel, "info")
-	for _, sub := range []*cobra.Command{ask.NodeLs(r), ask.NodeDrain(r), ask.NodeRm(r)} {
+	console.TLSFlags(f, &flags.tls)
+	daemon.LogFlag(cmd, &flags.logLevel, "info")
+	for _, sub := range []*cobra.Command{cli.NodeLs(r), cli.NodeDrain(r), cli.NodeRm(r)} {
 		r.Flags(sub)
 		cmd.AddCommand(sub)
 	}
@@ -132,7 +134,7 @@ func (f *nodeFlags) check() error {
 	if f.id == 0 || f.id > meta.MaxNodeID {
 		return block.Errorf(block.Invalid, "--id %d: use 1 to %d", f.id, meta.MaxNodeID)
 	}
-	if err := errors.Join(console.CheckAddress("--listen", f.listen), console.CheckAddress("--http", f.http.Addr),
+	if err := errors.Join(address.Check("--listen", f.listen), address.Check("--http", f.http.Addr),
 		f.etcd.Check()); err != nil {
 		return err
 	}
@@ -176,9 +178,9 @@ func (f *nodeFlags) diskConfigs() ([]node.DiskConfig, error) {
 // open starts the node and waits until it is ready. It pushes everything that it opens onto parts, even if it
 // fails.
 func (f *nodeFlags) open(ctx context.Context, c *console.Console, disks []node.DiskConfig,
-	certificates *console.Certificates, parts *role.Stack) error {
+	certificates *certs.Certificates, parts *daemon.Stack) error {
 	certificates.LogTo(parts.Log)
-	web, page, noHTTP := role.OpenHTTP(f.http, parts)
+	web, page, noHTTP := daemon.OpenHTTP(f.http, parts)
 	advertise, err := address.ThisMachine(parts.Log, f.etcd.Endpoints).NodeAddress(ctx, f.listen, f.advertise)
 	if err := errors.Join(noHTTP, err); err != nil {
 		return err
@@ -194,13 +196,13 @@ func (f *nodeFlags) open(ctx context.Context, c *console.Console, disks []node.D
 	if err != nil {
 		return err
 	}
-	page.Metrics.MustRegister(role.CertificateMetrics(certificates, etcdCertificates))
+	page.Metrics.MustRegister(daemon.CertificateMetrics(certificates, etcdCertificates))
 	id := block.NodeID(f.id)
-	if slices.ContainsFunc(disks, func(d node.DiskConfig) bool { return role.Missing(d.Dir) }) {
+	if slices.ContainsFunc(disks, func(d node.DiskConfig) bool { return daemon.Missing(d.Dir) }) {
 		// A start that is refused must not leave a new folder behind.
 		free := func(ctx context.Context) error { return nodeFree(ctx, store, id, 0) }
 		if err := c.Waiting(ctx, "registering", func(ctx context.Context) error {
-			return role.AwaitPlace(ctx, parts.Log, free)
+			return daemon.AwaitPlace(ctx, parts.Log, free)
 		}); err != nil {
 			return err
 		}

@@ -9,6 +9,8 @@ import (
 
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
 	"firn.io/firn/tier"
 )
 
@@ -73,7 +75,7 @@ func (v objectView) write(w io.Writer) {
 	fmt.Fprintf(w, "cluster\t%s\nvolume\t%s\n", v.Cluster, v.Volume)
 	fmt.Fprintf(w, "chunk\t%d, which begins at byte %d\nversion\t%s\n", v.Chunk, v.OffsetBytes, v.Version)
 	fmt.Fprintf(w, "holds\t%d %s, %s, in %s\nchecked\tevery checksum is right\n\n", v.Blocks,
-		console.Plural(v.Blocks, "block"), console.FormatSize(v.DataBytes), console.FormatSize(v.ObjectBytes))
+		textfmt.Plural(v.Blocks, "block"), units.FormatSize(v.DataBytes), units.FormatSize(v.ObjectBytes))
 	fmt.Fprintln(w, "BLOCKS\tWRITTEN\tGENERATION")
 	// Runs that are split only at the border of a cell are shown as one.
 	for i := 0; i < len(v.Runs); {

@@ -15,10 +15,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/admin"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/control"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
@@ -36,7 +36,7 @@ func newDesk(t *testing.T) *desk {
 	d := &desk{T: t, store: meta.NewMem(clock.System{}).Client()}
 	l := loop.NewSystem(clock.System{}, loop.DefaultLimits)
 	t.Cleanup(func() { l.Stop() })
-	s := admin.New(admin.Config{ID: "g", Store: d.store, Catalog: admin.NewCatalog(l, d.store, nil),
+	s := control.New(control.Config{ID: "g", Store: d.store, Catalog: control.NewCatalog(l, d.store, nil),
 		Gateway: gateway.New(gateway.Options{Loop: l}), Creds: insecure.NewCredentials()})
 	t.Cleanup(s.Serve(d.listen(), nil, nil, func(error) {}))
 	return d
@@ -213,7 +213,7 @@ func TestTierInMinutes(t *testing.T) {
 
 // olderGateway has no previews, and takes UUIDs only in ShowVolume. It has one volume.
 type olderGateway struct {
-	clusterpb.UnimplementedAdminServer
+	api.UnimplementedAdminServer
 	name    chan string // holds the volume's name
 	resized chan string
 }
@@ -224,16 +224,16 @@ func (g *olderGateway) named() string {
 	return name
 }
 
-func (g *olderGateway) ShowVolume(context.Context, *clusterpb.ShowVolumeRequest) (*clusterpb.Volume, error) {
-	return &clusterpb.Volume{Name: g.named(), Id: block.VolumeID{1}.String(), SizeBytes: 2 << 30}, nil
+func (g *olderGateway) ShowVolume(context.Context, *api.ShowVolumeRequest) (*api.Volume, error) {
+	return &api.Volume{Name: g.named(), Id: block.VolumeID{1}.String(), SizeBytes: 2 << 30}, nil
 }
 
-func (g *olderGateway) ResizeVolume(_ context.Context, r *clusterpb.ResizeVolumeRequest) (*clusterpb.Volume, error) {
+func (g *olderGateway) ResizeVolume(_ context.Context, r *api.ResizeVolumeRequest) (*api.Volume, error) {
 	if _, err := block.ParseUUID(r.Name); err == nil {
-		return nil, console.ToStatus(block.Errorf(block.NotFound, "no such volume"))
+		return nil, api.ToStatus(block.Errorf(block.NotFound, "no such volume"))
 	}
 	g.resized <- r.Name
-	return &clusterpb.Volume{Name: r.Name, SizeBytes: r.SizeBytes}, nil
+	return &api.Volume{Name: r.Name, SizeBytes: r.SizeBytes}, nil
 }
 
 func TestQuestionsAtAnOlderGateway(t *testing.T) {
@@ -242,7 +242,7 @@ func TestQuestionsAtAnOlderGateway(t *testing.T) {
 	g := &olderGateway{name: make(chan string, 1), resized: make(chan string, 8)}
 	g.name <- "v"
 	server, l, ended := grpc.NewServer(), d.listen(), make(chan error)
-	clusterpb.RegisterAdminServer(server, g)
+	api.RegisterAdminServer(server, g)
 	go func() { ended <- server.Serve(l) }()
 	defer func() { server.Stop(); <-ended }()
 
@@ -273,16 +273,16 @@ func TestPatternsHaveDryRun(t *testing.T) {
 
 // busyTarget is a gateway with one iSCSI session. It removes nothing.
 type busyTarget struct {
-	clusterpb.UnimplementedISCSIAdminServer
+	api.UnimplementedISCSIAdminServer
 }
 
-func (busyTarget) ListTargets(context.Context, *clusterpb.ListTargetsRequest) (*clusterpb.ListTargetsResponse, error) {
-	return &clusterpb.ListTargetsResponse{}, nil
+func (busyTarget) ListTargets(context.Context, *api.ListTargetsRequest) (*api.ListTargetsResponse, error) {
+	return &api.ListTargetsResponse{}, nil
 }
 
 func (busyTarget) ListSessions(context.Context,
-	*clusterpb.ListSessionsRequest) (*clusterpb.ListSessionsResponse, error) {
-	return &clusterpb.ListSessionsResponse{Sessions: []*clusterpb.ISCSISession{
+	*api.ListSessionsRequest) (*api.ListSessionsResponse, error) {
+	return &api.ListSessionsResponse{Sessions: []*api.ISCSISession{
 		{Gateway: "g", Tsih: 3, Initiator: "host-a", Target: "iqn.2026-11.io.firn:t", Account: "a"}}}, nil
 }
 
@@ -290,7 +290,7 @@ func TestCuttingOffSessionsAsks(t *testing.T) {
 	t.Parallel()
 	d := &desk{T: t}
 	server, l, ended := grpc.NewServer(), d.listen(), make(chan error)
-	clusterpb.RegisterISCSIAdminServer(server, busyTarget{})
+	api.RegisterISCSIAdminServer(server, busyTarget{})
 	go func() { ended <- server.Serve(l) }()
 	defer func() { server.Stop(); <-ended }()
 

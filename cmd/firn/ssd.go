@@ -9,17 +9,18 @@ import (
 	"github.com/spf13/pflag"
 
 	"firn.io/firn/cache"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
 	"firn.io/firn/internal/vfs"
 )
 
 // ssdFlags holds the folder and the size of a gateway's cache on an SSD.
 type ssdFlags struct {
 	dir   string
-	bytes console.Size
+	bytes units.Size
 	flags *pflag.FlagSet
 	// own is the default cache folder, used without --ssd. It stays empty until the role's data folder is
 	// known. hasOwn is true from the start if the role has such a default.
@@ -34,7 +35,7 @@ type ssdFlags struct {
 // register adds the flags for a role. The parameter own is the help text's description of the default folder,
 // or "" if the role has no default folder.
 func (s *ssdFlags) register(f *pflag.FlagSet, size, share int64, own string) {
-	s.flags, s.bytes, s.share, s.hasOwn = f, console.Size(size), share, own != ""
+	s.flags, s.bytes, s.share, s.hasOwn = f, units.Size(size), share, own != ""
 	where := "also cache reads in this folder on an SSD, which no other gateway uses"
 	if own != "" {
 		where += " (default: " + own + ")"
@@ -43,17 +44,17 @@ func (s *ssdFlags) register(f *pflag.FlagSet, size, share int64, own string) {
 	f.Var(&s.bytes, "ssd-size", "size of the cache on the SSD; the default is reduced if there is little room; 0: none")
 }
 
-func (s *ssdFlags) check(memory console.Size) error {
+func (s *ssdFlags) check(memory units.Size) error {
 	switch {
 	case s.flags == nil || s.bytes == 0:
 		return nil
 	case s.bytes < cache.SSDFileBytes:
 		return block.Errorf(block.Invalid,
 			"--ssd-size %s is too little to be useful: give at least %s, or 0 for nothing",
-			s.bytes.String(), console.FormatSize(cache.SSDFileBytes))
+			s.bytes.String(), units.FormatSize(cache.SSDFileBytes))
 	case s.bytes > cache.MaxSSDBytes:
 		return block.Errorf(block.Invalid, "--ssd-size %s is more than %s",
-			s.bytes.String(), console.FormatSize(cache.MaxSSDBytes))
+			s.bytes.String(), units.FormatSize(cache.MaxSSDBytes))
 	case memory == 0 && s.dir != "":
 		return block.Errorf(block.Invalid, "--ssd needs --memory: what is read often is kept there")
 	case s.dir == "" && !s.hasOwn && s.flags.Changed("ssd-size"):
@@ -63,7 +64,7 @@ func (s *ssdFlags) check(memory console.Size) error {
 	if table := cache.SSDMemory(int64(s.bytes)); err == nil && table > has/4 {
 		err = block.Errorf(block.Invalid,
 			"--ssd-size %s takes %s of memory to know what is where, and this machine or container has %s",
-			s.bytes.String(), console.FormatSize(table), console.FormatSize(has))
+			s.bytes.String(), units.FormatSize(table), units.FormatSize(has))
 	}
 	return err
 }
@@ -111,11 +112,11 @@ func (s *ssdFlags) open(l loop.Loop, log *slog.Logger) (ssd *cache.SSD, trouble,
 	switch {
 	case s.dir != "" && block.KindOf(got.err) == block.Busy:
 		return nil, nil, block.Wrap(block.Busy, got.err,
-			"--ssd %s: each gateway needs a folder of its own", console.Quote(dir))
+			"--ssd %s: each gateway needs a folder of its own", textfmt.Quote(dir))
 	case s.dir != "" && note == ssdNote{}:
 		return nil, nil, block.Errorf(block.Invalid,
 			"--ssd %s cannot be used: %v; name another folder that this user may write to, or leave --ssd out",
-			console.Quote(dir), got.err)
+			textfmt.Quote(dir), got.err)
 	}
 	log.Warn("the gateway runs without its SSD cache", "folder", dir, "err", got.err)
 	return nil, got.err, nil

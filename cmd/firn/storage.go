@@ -19,10 +19,10 @@ import (
 	"firn.io/firn/cluster/node"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/transport/tcp"
-	"firn.io/firn/cmd/firn/address"
-	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/role"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/loop"
 	"firn.io/firn/internal/vfs"
 	"firn.io/firn/internal/vfs/pebblefs"
@@ -72,7 +72,7 @@ type storage struct {
 }
 
 // tcpNetwork returns a network between processes, which uses the certificates unless they are nil.
-func tcpNetwork(l loop.Loop, id transport.Identity, certificates *console.Certificates,
+func tcpNetwork(l loop.Loop, id transport.Identity, certificates *certs.Certificates,
 	log *slog.Logger) transport.Network {
 	o := tcp.Options{Loop: l, Identity: id, Log: log}
 	if certificates != nil {
@@ -97,15 +97,15 @@ func openError(cfg storageConfig, err error) error {
 
 // openStorage opens a node's disks. The node joins the cluster only in start. If start is never
 // called, the disks are left as after a crash.
-func openStorage(ctx context.Context, cfg storageConfig, parts *role.Stack) (*storage, error) {
-	boot, err := role.BootID()
+func openStorage(ctx context.Context, cfg storageConfig, parts *daemon.Stack) (*storage, error) {
+	boot, err := daemon.BootID()
 	if err != nil {
 		return nil, err
 	}
 	name := fmt.Sprintf("node %d", cfg.id)
 	loops := startNodeLoops(name, cfg.disks, cfg.metrics, parts)
 
-	session := role.RandomNumber()
+	session := daemon.RandomNumber()
 	network := cfg.network(loops.main, transport.Identity{Hello: transport.Hello{Cluster: cfg.cluster, Node: cfg.id,
 		Session: session}}, name)
 	fs, log := vfs.NewOS(), parts.Log.With("node", cfg.id)
@@ -144,7 +144,7 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *role.Stack) (*st
 		config.Home = func() ([]string, string) { return homeOf(cfg.disks) }
 	}
 	var n *node.Node
-	err = role.WhileBusy(ctx, func() error {
+	err = daemon.WhileBusy(ctx, func() error {
 		n, err = node.Open(life, config)
 		return err
 	})
@@ -155,7 +155,7 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *role.Stack) (*st
 }
 
 // start starts the node and its Coordinator, and registers their shutdown with parts.
-func (s *storage) start(ctx context.Context, cfg storageConfig, parts *role.Stack) error {
+func (s *storage) start(ctx context.Context, cfg storageConfig, parts *daemon.Stack) error {
 	var err error
 	if !s.loops.node.Call(func() { err = s.node.Start() }) || err != nil {
 		return openError(cfg, err)
@@ -169,7 +169,7 @@ func (s *storage) start(ctx context.Context, cfg storageConfig, parts *role.Stac
 
 // startClient starts a client on its loop, and registers its shutdown with parts. The client outlives ctx,
 // which ends when the process is asked to stop.
-func startClient(ctx context.Context, name string, cfg cluster.Config, parts *role.Stack) *cluster.Client {
+func startClient(ctx context.Context, name string, cfg cluster.Config, parts *daemon.Stack) *cluster.Client {
 	c := cluster.New(cfg)
 	cfg.Loop.Post(func() { c.Start(context.WithoutCancel(ctx)) })
 	parts.Push(name, func(ctx context.Context) error { return await(ctx, cfg.Loop, c.Stop) })
@@ -178,10 +178,10 @@ func startClient(ctx context.Context, name string, cfg cluster.Config, parts *ro
 
 // coordinate makes the node a candidate for coordinator. The coordinator has its own client, which
 // deletes data in the groups.
-func (s *storage) coordinate(ctx context.Context, cfg storageConfig, parts *role.Stack) {
+func (s *storage) coordinate(ctx context.Context, cfg storageConfig, parts *daemon.Stack) {
 	name := fmt.Sprintf("node %d's coordinator", s.node.ID())
 	network := cfg.network(s.loops.main, transport.Identity{Hello: transport.Hello{Cluster: cfg.cluster,
-		Session: role.RandomNumber()}}, name)
+		Session: daemon.RandomNumber()}}, name)
 	client := startClient(ctx, name+"'s client",
 		cluster.Config{Loop: s.loops.main, Store: cfg.store, Network: network, Cluster: cfg.cluster, Log: s.log}, parts)
 	config := coordinator.Config{Loop: s.loops.main, Store: cfg.store, Node: s.node.ID(), Deleter: client,
@@ -274,7 +274,7 @@ func (s *storage) started(context.Context) error {
 // awaitStarted waits until the node has started. The error has kind Busy if another process has been running
 // as that node for longer than a lease lasts.
 func (s *storage) awaitStarted(ctx context.Context) error {
-	err := role.AwaitPlace(ctx, s.log, s.started)
+	err := daemon.AwaitPlace(ctx, s.log, s.started)
 	if err == nil {
 		return nil
 	}

@@ -11,9 +11,9 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/node"
-	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
+	"firn.io/firn/internal/units"
 	"firn.io/firn/tier"
 )
 
@@ -21,12 +21,12 @@ import (
 type tierFlags struct {
 	url   string
 	from  string
-	after console.Age
-	keep  console.Age
+	after units.Age
+	keep  units.Age
 }
 
 func (f *tierFlags) register(set *pflag.FlagSet) {
-	f.after, f.keep = console.Week, console.Age(node.DefaultPace.ColdGrace)
+	f.after, f.keep = units.Week, units.Age(node.DefaultPace.ColdGrace)
 	set.StringVar(&f.url, "tier", "",
 		"object store for data that is no longer written: file:///DIR or s3://BUCKET/PREFIX?endpoint=`URL`")
 	set.StringVar(&f.from, "tier-from", "",
@@ -39,7 +39,7 @@ func (f *tierFlags) register(set *pflag.FlagSet) {
 
 // check refuses a malformed URL before anything is started.
 func (f *tierFlags) check() error {
-	if f.keep == console.Never {
+	if f.keep == units.Never {
 		return block.Errorf(block.Invalid, "--tier-keep needs a time, such as 7d")
 	}
 	if f.url == "" && f.from != "" {
@@ -91,7 +91,7 @@ func (f *tierFlags) makeFolder(ctx context.Context, log *slog.Logger, nodes meta
 // open returns the cluster's part of the object store, or nil if no store is configured. It checks the store in the
 // background and only logs the result, since hot data can be served without the store.
 func (f *tierFlags) open(ctx context.Context, cluster block.ClusterID, nodes meta.Store,
-	parts *role.Stack) (*tier.Store, error) {
+	parts *daemon.Stack) (*tier.Store, error) {
 	if f.url == "" {
 		return nil, nil
 	}
@@ -126,17 +126,17 @@ func (f *tierFlags) open(ctx context.Context, cluster block.ClusterID, nodes met
 }
 
 var (
-	tierObjects = role.Describe("tier_objects_total",
+	tierObjects = daemon.Describe("tier_objects_total",
 		"Objects of cold data that the node uploaded (one per chunk), read (whole or in part) and deleted, those that nobody needed and were deleted as orphaned, and calls of the object store that failed.",
 		"node", "what")
-	tierBytes = role.Describe("tier_bytes_total",
+	tierBytes = daemon.Describe("tier_bytes_total",
 		"Bytes of objects that the node uploaded, and of blocks that it read from the object store, or brought back to the disks (recalled).",
 		"node", "what")
-	tierLost = role.Describe("tier_lost_ranges",
+	tierLost = daemon.Describe("tier_lost_ranges",
 		"Ranges of volumes that cannot be read because the object store has lost them, as leaders of their groups know.",
 		"node")
-	tierWaiting = role.Describe("tier_waiting_reads", "Reads of clients that wait for the object store.", "node")
-	tierProblem = role.Describe("tier_problem",
+	tierWaiting = daemon.Describe("tier_waiting_reads", "Reads of clients that wait for the object store.", "node")
+	tierProblem = daemon.Describe("tier_problem",
 		"1: the object store is in trouble, or nodes do not agree on it: `firn health` says why.", "node")
 )
 

@@ -19,11 +19,13 @@ import (
 	"firn.io/firn/cluster/node"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/transport/inproc"
-	"firn.io/firn/cmd/firn/ask"
+	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
 	"firn.io/firn/internal/vfs"
 )
 
@@ -127,7 +129,7 @@ func parseWanted(texts []string) ([]wanted, error) {
 		if err := meta.CheckVolumeName(name); err != nil {
 			return nil, block.Wrap(block.Invalid, err, "--volume %s", text)
 		}
-		n, err := console.ParseSize(sizeText)
+		n, err := units.ParseSize(sizeText)
 		if err == nil {
 			err = meta.CheckSize(n, 512)
 		}
@@ -147,7 +149,7 @@ func parseWanted(texts []string) ([]wanted, error) {
 type upFlags struct {
 	data     string
 	nodes    int
-	capacity console.Size
+	capacity units.Size
 	volumes  []string
 	wire     bool
 	tier     tierFlags
@@ -162,7 +164,7 @@ func newUp(c *console.Console) *cobra.Command {
 		Example: "  firn up --volume demo=10G\n" +
 			"  firn up --nodes 3 --data /srv/firn --volume vm1=100G --volume vm2=100G",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := role.StartLog(c, flags.logLevel)
+			log, err := daemon.StartLog(c, flags.logLevel)
 			if err != nil {
 				return err
 			}
@@ -179,8 +181,8 @@ func newUp(c *console.Console) *cobra.Command {
 			if cmd.Flags().Changed("nodes") && (flags.nodes < 1 || flags.nodes > maxUpNodes) {
 				return block.Errorf(block.Invalid, "--nodes %d: use 1 to %d", flags.nodes, maxUpNodes)
 			}
-			return role.ServeUntil(cmd.Context(), log,
-				func(ctx context.Context, parts *role.Stack, failed func(error)) error {
+			return daemon.ServeUntil(cmd.Context(), log,
+				func(ctx context.Context, parts *daemon.Stack, failed func(error)) error {
 					return flags.open(ctx, c, volumes, parts, failed)
 				})
 		},
@@ -195,13 +197,13 @@ func newUp(c *console.Console) *cobra.Command {
 	flags.tier.register(f)
 	flags.fronts.register(cmd)
 	flags.fronts.ssd.register(f, 1<<30, 16, "ssd in --data")
-	role.LogFlag(cmd, &flags.logLevel, "warn")
+	daemon.LogFlag(cmd, &flags.logLevel, "warn")
 	return cmd
 }
 
 // open starts etcd, the nodes and the gateway, in that order. It registers the shutdown of everything that it
 // opens with parts, even if it fails.
-func (u *upFlags) open(ctx context.Context, c *console.Console, volumes []wanted, parts *role.Stack,
+func (u *upFlags) open(ctx context.Context, c *console.Console, volumes []wanted, parts *daemon.Stack,
 	failed func(error)) error {
 	disk := vfs.NewOS()
 	listeners, err := u.claim(ctx, parts)
@@ -293,10 +295,10 @@ func (u *upFlags) open(ctx context.Context, c *console.Console, volumes []wanted
 			return err
 		}
 	}
-	starting, cancel := context.WithTimeout(ctx, role.StartTime)
+	starting, cancel := context.WithTimeout(ctx, daemon.StartTime)
 	defer cancel()
 	if err := c.Waiting(starting, "starting", func(ctx context.Context) error {
-		return role.AwaitReady(ctx, nodes.all((*storage).started))
+		return daemon.AwaitReady(ctx, nodes.all((*storage).started))
 	}); err != nil {
 		return err
 	}
@@ -304,7 +306,7 @@ func (u *upFlags) open(ctx context.Context, c *console.Console, volumes []wanted
 		parts.Log.Warn("the files of the embedded etcd are gone: its catalog is rebuilt from the disks. Volumes that were never attached, the last renames, iSCSI targets, access rules and accounts are gone; until you make them again, --iscsi-auto=false keeps volumes closed to initiators")
 		if err := c.Waiting(starting, "rebuilding the catalog",
 			func(ctx context.Context) error {
-				return role.AwaitReady(ctx, nodes.all((*storage).reconciled))
+				return daemon.AwaitReady(ctx, nodes.all((*storage).reconciled))
 			}); err != nil {
 			return err
 		}
@@ -360,9 +362,9 @@ func (s upNodes) all(holds func(*storage, context.Context) error) func(context.C
 // claim locks the data folder and opens the ports. If the folder exists, it is locked first: if another `firn
 // up` is running, the error then names that process, and not just a port. If the folder is missing, it is
 // created last, so that no folder is left behind when a port is in use.
-func (u *upFlags) claim(ctx context.Context, parts *role.Stack) (listeners *fronts, err error) {
-	if !role.Missing(u.data) {
-		if err := role.TakeFolder(ctx, u.data, parts); err != nil {
+func (u *upFlags) claim(ctx context.Context, parts *daemon.Stack) (listeners *fronts, err error) {
+	if !daemon.Missing(u.data) {
+		if err := daemon.TakeFolder(ctx, u.data, parts); err != nil {
 			return nil, err
 		}
 		return u.fronts.listen(ctx, parts, nil)
@@ -370,7 +372,7 @@ func (u *upFlags) claim(ctx context.Context, parts *role.Stack) (listeners *fron
 	if listeners, err = u.fronts.listen(ctx, parts, nil); err != nil {
 		return nil, err
 	}
-	return listeners, role.TakeFolder(ctx, u.data, parts)
+	return listeners, daemon.TakeFolder(ctx, u.data, parts)
 }
 
 // ensure creates the volumes that are missing, and returns when they can be attached. It creates all of them
@@ -390,7 +392,7 @@ func (s *served) ensure(ctx context.Context, c *console.Console, nodes int, volu
 		}
 	}
 	for _, id := range made {
-		waiting, cancel := context.WithTimeout(ctx, role.StartTime)
+		waiting, cancel := context.WithTimeout(ctx, daemon.StartTime)
 		_, err := s.catalog.AwaitReady(waiting, id)
 		cancel()
 		if errors.Is(err, block.Unavailable) {
@@ -408,13 +410,13 @@ func (s *served) ensure(ctx context.Context, c *console.Console, nodes int, volu
 // its size and its replicas. If a new volume would differ in these, ensureOne prints a note.
 func (s *served) ensureOne(ctx context.Context, c *console.Console, nodes int, w wanted,
 	id block.VolumeID) (created bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, role.StartTime)
+	ctx, cancel := context.WithTimeout(ctx, daemon.StartTime)
 	defer cancel()
 	v, err := meta.FindVolume(ctx, s.store, w.name)
 	if err == nil {
 		if v.SizeBytes != w.bytes {
 			fmt.Fprintf(c.Err, "firn: volume %s is there with %s and keeps that; `firn volume resize` changes it\n",
-				w.name, console.FormatSize(v.SizeBytes))
+				w.name, units.FormatSize(v.SizeBytes))
 		}
 		if v.Replicas == 1 && nodes >= 3 {
 			fmt.Fprintf(c.Err,
@@ -429,7 +431,7 @@ func (s *served) ensureOne(ctx context.Context, c *console.Console, nodes int, w
 		return false, err
 	}
 	if nodes == 2 { // the user asked for several nodes, but two are not enough for three replicas
-		fmt.Fprintln(c.Err, ask.OneReplica(w.name))
+		fmt.Fprintln(c.Err, cli.OneReplica(w.name))
 	}
 	return true, nil
 }
@@ -442,7 +444,7 @@ func (s *served) announce(ctx context.Context, c *console.Console, dir string, n
 	v := listeners.view(s.cluster)
 	v.Volumes = all
 	return c.Print(v, func(w io.Writer) {
-		fmt.Fprintf(w, "firn up: %d %s, data in %s\n\n", nodes, console.Plural(nodes, "node"), anywhere(dir))
+		fmt.Fprintf(w, "firn up: %d %s, data in %s\n\n", nodes, textfmt.Plural(nodes, "node"), anywhere(dir))
 		listeners.write(w, v)
 		if len(v.Volumes) == 0 {
 			fmt.Fprintf(w, "\nno volumes yet: %s\n", listeners.creation(v))

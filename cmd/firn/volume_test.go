@@ -11,10 +11,11 @@ import (
 
 	"google.golang.org/grpc/credentials/insecure"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/admin"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/control"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
@@ -55,7 +56,7 @@ func TestVolumesAreCreatedTogether(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	watched := &creations{Store: store, left: 3, all: cancel}
-	s := &served{store: watched, catalog: admin.NewCatalog(l, watched,
+	s := &served{store: watched, catalog: control.NewCatalog(l, watched,
 		cluster.New(cluster.Config{Loop: l, Store: store}))}
 	err = s.ensure(ctx, &console.Console{Err: io.Discard}, 1, []wanted{{"a", 1 << 20}, {"b", 1 << 20}, {"c", 1 << 20}})
 	if err == nil || watched.left != 0 {
@@ -95,7 +96,7 @@ func TestRemovesWhatWasShown(t *testing.T) {
 	put("v", block.VolumeID{1})
 	l := loop.NewSystem(clock.System{}, loop.DefaultLimits)
 	defer l.Stop()
-	s := admin.New(admin.Config{ID: "g", Store: store, Catalog: admin.NewCatalog(l, store, nil),
+	s := control.New(control.Config{ID: "g", Store: store, Catalog: control.NewCatalog(l, store, nil),
 		Gateway: gateway.New(gateway.Options{Loop: l}),
 		Creds:   insecure.NewCredentials()})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -118,7 +119,7 @@ func TestRemovesWhatWasShown(t *testing.T) {
 		}
 		put("v", block.VolumeID{2})
 	}
-	if code := rm("v\n", swap); code != console.ExitCode(block.NotFound) {
+	if code := rm("v\n", swap); code != api.ExitCode(block.NotFound) {
 		t.Errorf("exit %d", code)
 	}
 	for name, id := range map[string]block.VolumeID{"w": {1}, "v": {2}} {

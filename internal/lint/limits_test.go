@@ -53,7 +53,7 @@ func TestWatermarks(t *testing.T) {
 	}
 	for shown, used := range map[string]string{"TierPercent": "tierPercent", "CollectPercent": "collectPercent",
 		"SlowPercent": "slowPercent", "KeepPercent": "keepPercent", "RefusePercent": "refusePercent"} {
-		if s, u := c.value("cluster/clusterpb", shown), c.value("cluster/node", used); s == nil || u == nil ||
+		if s, u := c.value("api", shown), c.value("cluster/node", used); s == nil || u == nil ||
 			!constant.Compare(s, token.EQL, u) {
 			t.Errorf("clusterpb.%s is %v, and the node's is %v", shown, s, u)
 		}

@@ -23,7 +23,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/test/process"
 	"firn.io/firn/test/stamp"
 )
@@ -265,7 +265,7 @@ func TestBackupToABadStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if _, err := clusterpb.NewBackupsClient(conn).ReportBackup(t.Context(), &clusterpb.ReportBackupRequest{
+	if _, err := api.NewBackupsClient(conn).ReportBackup(t.Context(), &api.ReportBackupRequest{
 		VolumeId: v.ID, Store: v.Backups[0].Store, EverySeconds: 1, Taken: 1}); err != nil {
 		t.Fatal(err)
 	}

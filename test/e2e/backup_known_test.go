@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/test/process"
@@ -194,8 +194,8 @@ func TestSnapshotsOfBackupsEnd(t *testing.T) {
 		if i >= others-3 { // as older builds have left them
 			name = "vm1@backup-" + block.FormatUUID(block.NewUUID())
 		}
-		if _, err := clusterpb.NewSnapshotsClient(conn).CreateSnapshot(t.Context(),
-			&clusterpb.CreateSnapshotRequest{Name: name}); err != nil {
+		if _, err := api.NewSnapshotsClient(conn).CreateSnapshot(t.Context(),
+			&api.CreateSnapshotRequest{Name: name}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/test/process"
 )
@@ -47,22 +47,22 @@ func TestNothingBeginsThatCannotEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	api := clusterpb.NewAdminClient(conn)
-	c, err := api.ShowVolume(t.Context(), &clusterpb.ShowVolumeRequest{Name: "c"})
+	rpc := api.NewAdminClient(conn)
+	c, err := rpc.ShowVolume(t.Context(), &api.ShowVolumeRequest{Name: "c"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	s.Command("volume", "rename", "c", "d")
 	s.Command("volume", "clone", "v@a", "c")
 	for next, size := int64(0), int64(1); next < size; {
-		step, err := clusterpb.NewSnapshotsClient(conn).FlattenVolume(t.Context(),
-			&clusterpb.FlattenVolumeRequest{Name: "c", Id: c.Id, From: next})
+		step, err := api.NewSnapshotsClient(conn).FlattenVolume(t.Context(),
+			&api.FlattenVolumeRequest{Name: "c", Id: c.Id, From: next})
 		if err != nil {
 			t.Fatal(err)
 		}
 		next, size = step.Next, step.Size
 	}
-	d, err := api.ResizeVolume(t.Context(), &clusterpb.ResizeVolumeRequest{Name: c.Id, SizeBytes: 64 << 20})
+	d, err := rpc.ResizeVolume(t.Context(), &api.ResizeVolumeRequest{Name: c.Id, SizeBytes: 64 << 20})
 	if err != nil || d.Name != "d" || d.Parent != "" {
 		t.Errorf("by its UUID: %v, %v", d, err)
 	}

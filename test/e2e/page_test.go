@@ -17,9 +17,9 @@ import (
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
 
-	"firn.io/firn/cluster/clusterpb"
-	statuspage "firn.io/firn/cmd/firn/page"
+	"firn.io/firn/api"
 	"firn.io/firn/test/process"
+	statuspage "firn.io/firn/web"
 )
 
 // screenshots is where TestPages leaves its pictures, for people to look at. Git ignores it.
@@ -117,13 +117,13 @@ func TestPages(t *testing.T) {
 	t.Parallel()
 	away := sample(3)
 	away.Partial, away.Nodes, away.Gateways = true, nil, nil
-	away.Problems = []*clusterpb.Problem{{Severity: clusterpb.SeverityError, What: "etcd does not answer",
+	away.Problems = []*api.Problem{{Severity: api.SeverityError, What: "etcd does not answer",
 		Remedy: "volumes can be attached, created and changed again when it answers"}}
 	for _, v := range away.Volumes {
 		v.AttachedTo, v.Replicas, v.UsedBytes, v.ColdBytes, v.DueChunks = "gw1", 0, nil, nil, nil
 	}
 	pages := http.NewServeMux()
-	for name, s := range map[string]*clusterpb.StatusResponse{"healthy": sample(5), "troubled": troubled(),
+	for name, s := range map[string]*api.StatusResponse{"healthy": sample(5), "troubled": troubled(),
 		"many": sample(2000), "empty": sample(0), "etcd-away": away} {
 		pages.Handle("/"+name, siteOf(s))
 	}

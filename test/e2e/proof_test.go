@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/test/process"
 )
 
@@ -104,8 +104,8 @@ func TestScheduleThatTakesNothing(t *testing.T) {
 	}
 	defer conn.Close()
 	for i := range 128 {
-		if _, err := clusterpb.NewSnapshotsClient(conn).CreateSnapshot(t.Context(),
-			&clusterpb.CreateSnapshotRequest{Name: fmt.Sprint("vm@", i)}); err != nil {
+		if _, err := api.NewSnapshotsClient(conn).CreateSnapshot(t.Context(),
+			&api.CreateSnapshotRequest{Name: fmt.Sprint("vm@", i)}); err != nil {
 			t.Fatal(err)
 		}
 	}

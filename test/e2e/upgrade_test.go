@@ -13,7 +13,7 @@ import (
 
 // A change of these, or of what they import, can break an upgrade.
 var (
-	betweenProcesses = []string{"docs/protocol", "cluster", "gateway", "cmd/firn/peers"}
+	betweenProcesses = []string{"docs/protocol", "cluster", "gateway", "gateway/peers"}
 	stored           = []string{"docs/format", "cluster", "tier"}
 )
 

@@ -12,7 +12,7 @@ import (
 // volume, writes to it, and leaves. When the first machine goes on, nothing that it has in memory may
 // reach the volume.
 func TestPausedHostIsReplaced(t *testing.T) {
-	process.LeftToLong(t, "nbd", "cmd/firn/attach", "gateway")
+	process.LeftToLong(t, "nbd", "host/attach", "gateway")
 	server := process.Up(t, t.TempDir(), "--volume", "vol=64M")
 	attach := "firn attach vol --exclusive --gateway " + inGuest(server.NBD)
 	a, b := storageGuest(t, Config{MemoryMiB: 640, CPUs: 1}), storageGuest(t, Config{MemoryMiB: 640, CPUs: 1})

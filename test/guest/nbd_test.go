@@ -133,7 +133,7 @@ func mib(n int) string { return strconv.Itoa(n) + "m" }
 
 // TestNBD runs everything that needs only one server, in one boot.
 func TestNBD(t *testing.T) {
-	process.LeftToLong(t, "nbd", "cmd/firn/attach", "test/guest/attach_test.go")
+	process.LeftToLong(t, "nbd", "host/attach", "test/guest/attach_test.go")
 	tryNBD(t, Config{CPUs: 4}, nil)
 }
 

@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/emptypb"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 )
 
 // gate is what all requests of one command pass, to the admin API and to the store. It can hold the command at
@@ -121,7 +121,7 @@ func (g *gate) serveAPI(conn func() *grpc.ClientConn) (addr string, stop func(),
 			}
 			var out proto.Message = &emptypb.Empty{}
 			if path.Base(method) == "CreateSnapshot" {
-				out = &clusterpb.Snapshot{}
+				out = &api.Snapshot{}
 			}
 			var trailer metadata.MD
 			err := status.Error(codes.Canceled, "the command is dead")
@@ -133,7 +133,7 @@ func (g *gate) serveAPI(conn func() *grpc.ClientConn) (addr string, stop func(),
 			if stream.SetTrailer(trailer); err != nil {
 				return err
 			}
-			if s, ok := out.(*clusterpb.Snapshot); ok {
+			if s, ok := out.(*api.Snapshot); ok {
 				s.Created += int64(g.skew / time.Second)
 			}
 			return stream.SendMsg(out)

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"
 )
@@ -19,9 +19,9 @@ type listed struct {
 }
 
 type listedVolume struct {
-	*clusterpb.Volume
+	*api.Volume
 	trashed   bool
-	snapshots []*clusterpb.Snapshot
+	snapshots []*api.Snapshot
 }
 
 func (l listed) byID(id string) *listedVolume {
@@ -53,10 +53,10 @@ func (w *world) look() (l listed) {
 				l.volumes = append(l.volumes, &listedVolume{Volume: v})
 			}
 		}
-		for _, v := range ask(w, clusterpb.NewTrashAdminClient(w.conn.Load()).List).Volumes {
+		for _, v := range ask(w, api.NewTrashAdminClient(w.conn.Load()).List).Volumes {
 			l.volumes = append(l.volumes, &listedVolume{Volume: v.Volume, trashed: true})
 		}
-		for _, s := range ask(w, clusterpb.NewSnapshotsClient(w.conn.Load()).ListSnapshots).Snapshots {
+		for _, s := range ask(w, api.NewSnapshotsClient(w.conn.Load()).ListSnapshots).Snapshots {
 			v := find(l.volumes, func(v *listedVolume) bool { return v.Name == s.Volume })
 			if v == nil || s.State == "removing" {
 				l.ending = true
@@ -260,7 +260,7 @@ func (w *world) matchListing(m *model, held []*model) *objection {
 func (w *world) matchSnapshots(v *volume, l *listedVolume, held []*model) *objection {
 	var kept []*snapshot
 	for _, s := range v.snapshots {
-		got := find(l.snapshots, func(got *clusterpb.Snapshot) bool {
+		got := find(l.snapshots, func(got *api.Snapshot) bool {
 			return got.Name == s.name && (s.id == "" || s.id == got.Id)
 		})
 		if got != nil {
@@ -371,7 +371,7 @@ func (w *world) judgeClients() {
 
 // complains reports whether health has a problem that names the volume and has the word in it.
 func (w *world) complains(v *volume, word string) bool {
-	return slices.ContainsFunc(ask(w, w.admin().Health).Problems, func(p *clusterpb.Problem) bool {
+	return slices.ContainsFunc(ask(w, w.admin().Health).Problems, func(p *api.Problem) bool {
 		return strings.Contains(p.What, v.name) && strings.Contains(p.What+p.Remedy, word)
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"
 )
@@ -47,14 +47,14 @@ func shows(line string) func(*world, dice) *step {
 }
 
 // drains plans the beginning or the end of a drain. id returns how the command names a node or its disk.
-func drains(what string, id func(*clusterpb.Node) string) func(*world, dice) *step {
+func drains(what string, id func(*api.Node) string) func(*world, dice) *step {
 	return func(w *world, d dice) *step {
 		if w.climate.nodes < 4 {
 			return nil
 		}
 		nodes := ask(w, w.admin().ListNodes).Nodes
 		s := &step{args: []string{what, "drain", id(pick(d, nodes...))}, does: []effect{forget}}
-		if n := find(nodes, func(n *clusterpb.Node) bool { return n.Draining || n.Disks[0].Draining }); n != nil {
+		if n := find(nodes, func(n *api.Node) bool { return n.Draining || n.Disks[0].Draining }); n != nil {
 			s.args = []string{what, "drain", id(n), "--undo"}
 		}
 		return s
@@ -62,15 +62,15 @@ func drains(what string, id func(*clusterpb.Node) string) func(*world, dice) *st
 }
 
 // forgets plans the removal of a node or disk that is in use, which must be refused.
-func forgets(what string, id func(*clusterpb.Node) string) func(*world, dice) *step {
+func forgets(what string, id func(*api.Node) string) func(*world, dice) *step {
 	return func(w *world, d dice) *step {
 		n := pick(d, ask(w, w.admin().ListNodes).Nodes...)
 		return &step{args: []string{what, "rm", id(n)}, does: []effect{func(*model) bool { return false }}}
 	}
 }
 
-func nodeID(n *clusterpb.Node) string { return fmt.Sprint(n.Id) }
-func diskID(n *clusterpb.Node) string { return n.Disks[0].Id }
+func nodeID(n *api.Node) string { return fmt.Sprint(n.Id) }
+func diskID(n *api.Node) string { return n.Disks[0].Id }
 
 // needsTier reports whether reading a volume makes the nodes read from the tier.
 func (w *world) needsTier(v *volume) bool {

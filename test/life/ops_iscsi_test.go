@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 )
 
 // One target and one account are enough for iSCSI to meet the other features. Sessions are in test/e2e.
@@ -15,8 +15,8 @@ const target, account = "iqn.2020-01.org.example:disks", "host-a"
 
 // iscsiFacts describes the targets and accounts.
 func (w *world) iscsiFacts() (facts []string) {
-	api := clusterpb.NewISCSIAdminClient(w.conn.Load())
-	for _, t := range ask(w, api.ListTargets).Targets {
+	rpc := api.NewISCSIAdminClient(w.conn.Load())
+	for _, t := range ask(w, rpc.ListTargets).Targets {
 		facts = append(facts, "target", fmt.Sprint("redirect ", t.Redirect))
 		for _, l := range t.Luns {
 			facts = append(facts, fmt.Sprint("lun ", l.Number))
@@ -28,7 +28,7 @@ func (w *world) iscsiFacts() (facts []string) {
 			facts = append(facts, "assigned")
 		}
 	}
-	if len(ask(w, api.ListAccounts).Accounts) > 0 {
+	if len(ask(w, rpc.ListAccounts).Accounts) > 0 {
 		facts = append(facts, "account")
 	}
 	return facts

@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"
 	"firn.io/firn/test/process"
@@ -179,7 +179,7 @@ func (w *world) stop(kill bool) {
 	}
 }
 
-func (w *world) admin() clusterpb.AdminClient { return clusterpb.NewAdminClient(w.conn.Load()) }
+func (w *world) admin() api.AdminClient { return api.NewAdminClient(w.conn.Load()) }
 
 // command is a running command.
 type command struct {
@@ -195,13 +195,13 @@ type command struct {
 func (w *world) launch(g *gate, args []string) *command {
 	c := &command{gate: g, begun: time.Now(),
 		cmd: exec.Command(w.program.path, append(slices.Clone(args), "--json")...)}
-	api, stop, err := g.serveAPI(w.conn.Load)
+	rpc, stop, err := g.serveAPI(w.conn.Load)
 	w.must(err)
 	w.commands++
 	key := fmt.Sprint("command", w.commands)
 	w.store.route(key, g)
 	c.stopAPI, c.cmd.Dir, c.cmd.Stdout, c.cmd.Stderr = stop, w.dir, &c.stdout, &c.stderr
-	c.cmd.Env = []string{"FIRN_API=" + api, "FIRN_TIMEOUT=" + patience.String(), "HOME=" + w.dir, "TZ=UTC",
+	c.cmd.Env = []string{"FIRN_API=" + rpc, "FIRN_TIMEOUT=" + patience.String(), "HOME=" + w.dir, "TZ=UTC",
 		"FIRN_RUN_DIR=" + w.dir, "AWS_ACCESS_KEY_ID=" + key, "AWS_SECRET_ACCESS_KEY=secret"}
 	c.Group, err = process.Start(c.cmd)
 	w.must(err)

@@ -16,6 +16,9 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfile"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
 )
 
 func environmentName(flag string) string {
@@ -68,14 +71,14 @@ func readConfig(root *cobra.Command, path string) (map[string]yaml.Node, error) 
 	if path == "" {
 		return nil, nil
 	}
-	text, err := ReadText(path)
+	text, err := textfile.Read(path)
 	if err != nil {
 		return nil, block.Wrap(block.Invalid, err, "configuration")
 	}
 	file, err := parseConfig(text)
 	if err != nil {
 		return nil, block.Errorf(block.Invalid, "configuration %s%s: %s", path, oddSpace(text),
-			Cut(oneLine(err.Error()), maxQuoted))
+			Cut(textfmt.OneLine(err.Error()), maxQuoted))
 	}
 	known := map[string]bool{}
 	collectFlags(root, known)
@@ -151,7 +154,7 @@ func oddSpace(text []byte) string {
 // because YAML's own types would turn the text 1.10 into 1.1, and 010 into 8.
 func parseConfig(text []byte) (file map[string]yaml.Node, err error) {
 	if len(text) > maxConfigBytes {
-		return nil, fmt.Errorf("it is larger than %s, so it is probably the wrong file", FormatSize(maxConfigBytes))
+		return nil, fmt.Errorf("it is larger than %s, so it is probably the wrong file", units.FormatSize(maxConfigBytes))
 	}
 	documents := yaml.NewDecoder(bytes.NewReader(text))
 	var shape, more yaml.Node
@@ -187,7 +190,7 @@ func checkKeys(file map[string]yaml.Node, known map[string]bool) error {
 			continue
 		}
 		meant := strings.ReplaceAll(strings.ToLower(strings.TrimLeft(key, "-")), "_", "-")
-		if key = Cut(oneLine(key), 80); flag {
+		if key = Cut(textfmt.OneLine(key), 80); flag {
 			key += " (it counts only on the command line)"
 		} else if known[meant] {
 			key += fmt.Sprintf(" (%s may be meant)", meant)
@@ -345,7 +348,7 @@ func (s spelled) Set(text string) error {
 			text = "false"
 		}
 	case s.Type() == "duration":
-		if d, err := parseTime(text); err == nil {
+		if d, err := units.ParseTime(text); err == nil {
 			text = d.String()
 		}
 	case digits != text:

@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+
+	"firn.io/firn/internal/textfile/textfiletest"
+	"firn.io/firn/internal/units"
 )
 
 // flagged is a command with one flag of each kind, and their values.
@@ -16,7 +19,7 @@ type flagged struct {
 	on          bool
 	number      int
 	id          uint32
-	size        Size
+	size        units.Size
 	*cobra.Command
 }
 
@@ -76,7 +79,7 @@ func TestValuesAsWritten(t *testing.T) {
 		if err != nil || line.String() != c.want {
 			t.Errorf("--%s=%s: %s, %v; want %s", c.flag, c.value, line, err, c.want)
 		}
-		path := written(t, c.flag+": "+c.value+"\n")
+		path := textfiletest.Written(t, c.flag+": "+c.value+"\n")
 		err = Configure(file.Command, only("FIRN_CONFIG", path))
 		if err != nil || file.String() != c.want {
 			t.Errorf("%s: %s in a file: %s, %v; want %s", c.flag, c.value, file, err, c.want)
@@ -110,7 +113,7 @@ func TestListsAsWritten(t *testing.T) {
 		"list: []": "[]", "list:": "[]", "x: &a 010\nlist: [*a]": "", "text: &a 010\nlist: [*a, b]": `["010" "b"]`,
 	} {
 		f := newFlagged()
-		path := written(t, text)
+		path := textfiletest.Written(t, text)
 		err := Configure(f.Command, only("FIRN_CONFIG", path))
 		if got := fmt.Sprintf("%q", f.list); (err == nil) != (want != "") || err == nil && got != want {
 			t.Errorf("%s: %s, %v; want %s", text, got, err, want)
@@ -134,7 +137,7 @@ func TestQuotesOfEnvFiles(t *testing.T) {
 func TestQuotedConfig(t *testing.T) {
 	t.Parallel()
 	f := newFlagged()
-	if err := Configure(f.Command, only("FIRN_CONFIG", `"`+written(t, "text: x")+`"`)); err != nil || f.text != "x" {
+	if err := Configure(f.Command, only("FIRN_CONFIG", `"`+textfiletest.Written(t, "text: x")+`"`)); err != nil || f.text != "x" {
 		t.Errorf("%q, %v", f.text, err)
 	}
 }
@@ -162,7 +165,7 @@ func TestOverruledSettings(t *testing.T) {
 		var errs strings.Builder
 		f.SetErr(&errs)
 		if err := errors.Join(f.ParseFlags([]string{c.line}),
-			Configure(f.Command, only("FIRN_CONFIG", written(t, c.file)))); err != nil {
+			Configure(f.Command, only("FIRN_CONFIG", textfiletest.Written(t, c.file)))); err != nil {
 			t.Fatal(err)
 		}
 		if got := errs.String(); (got != "") != (c.want != "") || !strings.Contains(got, c.want) {

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
 )
 
 // Consent holds the flags of a command that does something which cannot be undone (O2).
@@ -61,9 +62,9 @@ func (c *Console) Confirm(ctx context.Context, given Consent, q Question) error 
 	if given.Yes || given.DryRun || !c.InTerminal && !q.Always {
 		return nil
 	}
-	text := Printable(q.Text)
+	text := textfmt.Printable(q.Text)
 	for _, item := range q.Items {
-		text += "\n  " + Printable(item)
+		text += "\n  " + textfmt.Printable(item)
 	}
 	if !c.InTerminal {
 		return block.Errorf(block.Invalid, "%s\nThere is no terminal to ask on; repeat the command with --yes", text)

@@ -10,14 +10,14 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"strings"
 	"text/tabwriter"
 	"time"
 
 	"golang.org/x/term"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
 )
 
 // Console is where a command reads and writes.
@@ -90,7 +90,7 @@ func (c *Console) Complain(err error) {
 		return
 	}
 	// If standard error cannot be written, there is nowhere to report it.
-	_ = writeJSON(c.Err, errorView{err.Error(), block.KindOf(err).String(), ExitCode(err)})
+	_ = writeJSON(c.Err, errorView{err.Error(), block.KindOf(err).String(), api.ExitCode(err)})
 }
 
 // progressAfter is how long an operation may take before progress is shown.
@@ -127,91 +127,13 @@ func (c *Console) Waiting(ctx context.Context, what string, fn func(context.Cont
 // clears it.
 func (c *Console) Progress(line string) {
 	if c.terminal {
-		fmt.Fprintf(Unguarded(c.Err), "\r%s\x1b[K", oneLine(line))
+		fmt.Fprintf(Unguarded(c.Err), "\r%s\x1b[K", textfmt.OneLine(line))
 	}
-}
-
-// Left estimates the remaining time of a task from the elapsed time (passed), the amount of work completed (done)
-// and the total amount of work (all).
-func Left(passed time.Duration, done, all int64) time.Duration {
-	if done <= 0 {
-		return 0
-	}
-	return time.Duration(float64(passed) / float64(done) * float64(max(0, all-done))).Round(time.Second)
 }
 
 // Notice shows a line that stays on a terminal, above the progress.
 func (c *Console) Notice(line string) {
 	if c.terminal {
-		fmt.Fprintf(Unguarded(c.Err), "\r%s\x1b[K\n", oneLine(line))
+		fmt.Fprintf(Unguarded(c.Err), "\r%s\x1b[K\n", textfmt.OneLine(line))
 	}
-}
-
-// Plural returns word if n is 1, and otherwise its plural, such as "nodes".
-func Plural(n int, word string) string {
-	if n == 1 {
-		return word
-	}
-	return word + "s"
-}
-
-// Verdict summarizes a cluster's health, given its numbers of errors and warnings.
-func Verdict(errors, warnings int) string {
-	switch {
-	case errors > 0:
-		return fmt.Sprintf("not healthy: %d %s, %d %s",
-			errors, Plural(errors, "error"), warnings, Plural(warnings, "warning"))
-	case warnings > 0:
-		return fmt.Sprintf("healthy, with %d %s", warnings, Plural(warnings, "warning"))
-	}
-	return "healthy"
-}
-
-// RoomForNewData says how much new data the nodes have room for. It is empty if that is unknown.
-func RoomForNewData(nodes []*clusterpb.Node) string {
-	var texts []string
-	for _, f := range clusterpb.FreeByReplicas(nodes) {
-		texts = append(texts, fmt.Sprintf("%s with %d %s", FormatSize(f.Bytes), f.Replicas,
-			Plural(f.Replicas, "replica")))
-	}
-	if len(texts) == 0 {
-		return ""
-	}
-	return "room for new data: " + strings.Join(texts, ", or ")
-}
-
-// OrDash returns s, or "-" if s is empty.
-func OrDash(s string) string {
-	if s == "" {
-		return "-"
-	}
-	return s
-}
-
-// Quote quotes word as one argument for a shell.
-func Quote(word string) string {
-	plain := func(r rune) bool {
-		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' ||
-			strings.ContainsRune("_@%+=:,./-", r)
-	}
-	if word != "" && !strings.ContainsFunc(word, func(r rune) bool { return !plain(r) }) {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-}
-
-// Element quotes value as one element of a comma-separated flag.
-func Element(value string) string {
-	if !strings.ContainsAny(value, ",\"") {
-		return value
-	}
-	return `"` + strings.ReplaceAll(value, `"`, `""`) + `"`
-}
-
-// OnOff returns "on" or "off", which is how boolean settings are written.
-func OnOff(b bool) string {
-	if b {
-		return "on"
-	}
-	return "off"
 }

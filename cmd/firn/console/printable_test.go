@@ -15,8 +15,11 @@ import (
 
 	"google.golang.org/grpc"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfile/textfiletest"
+	"firn.io/firn/internal/units"
 )
 
 // foreign has an escape sequence, a C1 control, a bidi override and other controls, and one harmless letter.
@@ -56,15 +59,15 @@ func TestForeignTextControlsNothing(t *testing.T) {
 func TestAnswersAddNoRows(t *testing.T) {
 	t.Parallel()
 	const text, want = "a\nb\tc\x1b", "a; b c\ufffd"
-	answer := &clusterpb.ListVolumesResponse{Volumes: []*clusterpb.Volume{
+	answer := &api.ListVolumesResponse{Volumes: []*api.Volume{
 		{Name: "v", Waits: text, ExclusiveTo: []string{"h", text}}}}
-	err := plainAnswers(t.Context(), "", nil, answer, nil,
+	err := client.PlainAnswers(t.Context(), "", nil, answer, nil,
 		func(context.Context, string, any, any, *grpc.ClientConn, ...grpc.CallOption) error { return nil })
 	if v := answer.Volumes[0]; err != nil || v.Name != "v" || v.Waits != want ||
 		!slices.Equal(v.ExclusiveTo, []string{"h", want}) {
 		t.Errorf("%v, %v", v, err)
 	}
-	if got := FromStatus(ToStatus(block.Errorf(block.Busy, text)), "").Error(); got != want {
+	if got := api.FromStatus(api.ToStatus(block.Errorf(block.Busy, text)), "").Error(); got != want {
 		t.Errorf("%q", got)
 	}
 }
@@ -74,7 +77,7 @@ func TestBlanksOfEnvFiles(t *testing.T) {
 	for _, form := range []string{"%s ", " %s", "\t%s \r", "%s\u00a0", "\ufeff%s", ` "%s" `, `'%s '`, "%s\r\n"} {
 		f := newFlagged()
 		values := map[string]string{"FIRN_TEXT": "x y", "FIRN_ON": "off", "FIRN_NUMBER": "7", "FIRN_SIZE": "1K",
-			"FIRN_LIST": "a=1 ,b=2", "FIRN_HOSTS": "a , b", "FIRN_CONFIG": written(t, "id: 9")}
+			"FIRN_LIST": "a=1 ,b=2", "FIRN_HOSTS": "a , b", "FIRN_CONFIG": textfiletest.Written(t, "id: 9")}
 		err := Configure(f.Command, func(name string) (string, bool) {
 			value, ok := values[name]
 			return fmt.Sprintf(form, value), ok
@@ -105,12 +108,13 @@ func TestFolderWithABlankStays(t *testing.T) {
 
 func TestSpelledTimes(t *testing.T) {
 	t.Parallel()
+	const day = 24 * time.Hour
 	for text, want := range map[string]time.Duration{
-		"6m": 6 * time.Minute, "6min": 6 * time.Minute, Minutes("6m"): 6 * time.Minute, Minutes("1m"): time.Minute,
+		"6m": 6 * time.Minute, "6min": 6 * time.Minute, units.Minutes("6m"): 6 * time.Minute, units.Minutes("1m"): time.Minute,
 		"6mo": 180 * day, "6 months": 180 * day, "1y": 365 * day, "23 h": 23 * time.Hour, "2 days": 2 * day,
 		"90000ms": 90 * time.Second, "1h0m0s": time.Hour,
 	} {
-		var a Age
+		var a units.Age
 		if err := a.Set(text); err != nil || time.Duration(a) != want {
 			t.Errorf("%q: %v, %v", text, time.Duration(a), err)
 		}
@@ -125,8 +129,8 @@ func FuzzConfiguration(f *testing.F) {
 		file, _ := parseConfig([]byte(text))
 		for _, v := range file {
 			if value, err := plain(&v); err == nil {
-				var a Age
-				if a.Set(value) == nil && a < minAge {
+				var a units.Age
+				if a.Set(value) == nil && a < units.Age(time.Minute) {
 					t.Errorf("%q is %v", value, &a)
 				}
 			}

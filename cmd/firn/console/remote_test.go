@@ -9,17 +9,17 @@ import (
 
 	"google.golang.org/grpc"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 )
 
 // crowded is a gateway whose list of volumes is longer than stock gRPC takes.
 type crowded struct {
-	clusterpb.UnimplementedAdminServer
+	api.UnimplementedAdminServer
 }
 
-func (crowded) ListVolumes(context.Context, *clusterpb.ListVolumesRequest) (*clusterpb.ListVolumesResponse, error) {
-	v := &clusterpb.Volume{Name: strings.Repeat("v", 1000)}
-	out := &clusterpb.ListVolumesResponse{}
+func (crowded) ListVolumes(context.Context, *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
+	v := &api.Volume{Name: strings.Repeat("v", 1000)}
+	out := &api.ListVolumesResponse{}
 	for range 10_000 {
 		out.Volumes = append(out.Volumes, v)
 	}
@@ -33,12 +33,12 @@ func TestLongAnswers(t *testing.T) {
 		t.Fatal(err)
 	}
 	server := grpc.NewServer()
-	clusterpb.RegisterAdminServer(server, crowded{})
+	api.RegisterAdminServer(server, crowded{})
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(l) }()
 	r := &Remote{Console: &Console{}, addr: l.Addr().String(), timeout: time.Minute}
-	err = r.Call(t.Context(), "", func(ctx context.Context, api clusterpb.AdminClient) error {
-		answer, err := api.ListVolumes(ctx, &clusterpb.ListVolumesRequest{})
+	err = r.Call(t.Context(), "", func(ctx context.Context, rpc api.AdminClient) error {
+		answer, err := rpc.ListVolumes(ctx, &api.ListVolumesRequest{})
 		if len(answer.GetVolumes()) != 10_000 {
 			t.Errorf("%d volumes", len(answer.GetVolumes()))
 		}

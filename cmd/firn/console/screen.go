@@ -12,6 +12,7 @@ import (
 	"golang.org/x/term"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
 )
 
 // Screen is a full-screen terminal display, for a command whose output refreshes. Keys are read without
@@ -64,7 +65,7 @@ func (s *Screen) Show(text string) {
 		if i > 0 {
 			b.WriteString("\r\n")
 		}
-		b.WriteString(Cut(Printable(line), columns))
+		b.WriteString(Cut(textfmt.Printable(line), columns))
 		b.WriteString("\x1b[K")
 	}
 	b.WriteString("\x1b[J")

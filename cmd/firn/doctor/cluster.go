@@ -6,18 +6,18 @@ import (
 	"strings"
 	"time"
 
-	"firn.io/firn/cluster/clusterpb"
-	"firn.io/firn/cmd/firn/admin"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/api"
+	"firn.io/firn/control"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/units"
 )
 
 // problems converts the problems that `firn health` reports to findings.
-func problems(all []*clusterpb.Problem) (out []finding) {
+func problems(all []*api.Problem) (out []finding) {
 	for _, p := range all {
 		f := finding{State: warn, What: p.What, Remedy: p.Remedy}
-		if p.Severity == clusterpb.SeverityError {
+		if p.Severity == api.SeverityError {
 			f.State = fail
 		}
 		out = append(out, f)
@@ -37,7 +37,7 @@ func checkEtcd(ctx context.Context, p *patient) []finding {
 			Remedy: "start it, or correct --etcd: `etcdctl --endpoints " + p.etcd.Endpoints + " endpoint status`"}}
 	}
 	defer store.Close()
-	usage := admin.NewEtcdUsage(store.Usage, clock.System{})
+	usage := control.NewEtcdUsage(store.Usage, clock.System{})
 	out := problems(usage.Problems())
 	u, err := usage.Latest()
 	if err != nil {
@@ -45,7 +45,7 @@ func checkEtcd(ctx context.Context, p *patient) []finding {
 	}
 	if len(out) == 0 {
 		out = []finding{{State: ok, What: fmt.Sprintf("etcd %s answers, and holds %s",
-			u.Version, console.FormatSize(u.Bytes))}}
+			u.Version, units.FormatSize(u.Bytes))}}
 	}
 	return out
 }

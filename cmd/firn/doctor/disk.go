@@ -12,7 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
 )
 
 const (
@@ -51,7 +52,7 @@ func (p *patient) disk(dir string) finding {
 	switch {
 	case errors.Is(err, os.ErrPermission):
 		return finding{State: fail, What: fmt.Sprintf("%s: this user may not write there", dir),
-			Remedy: "sudo install -d -o " + fmt.Sprint(os.Getuid()) + " " + console.Quote(dir)}
+			Remedy: "sudo install -d -o " + fmt.Sprint(os.Getuid()) + " " + textfmt.Quote(dir)}
 	case err != nil:
 		return finding{State: fail, What: fmt.Sprintf("%s: %v", dir, err),
 			Remedy: "name a folder on another disk, and look at this one with `sudo dmesg | tail`"}
@@ -151,19 +152,19 @@ func checkSpace(_ context.Context, p *patient) (out []finding) {
 			continue
 		}
 		f := finding{State: ok, What: fmt.Sprintf("%s: %s free of %s",
-			dir, console.FormatSize(sp.FreeBytes), console.FormatSize(sp.TotalBytes))}
+			dir, units.FormatSize(sp.FreeBytes), units.FormatSize(sp.TotalBytes))}
 		used := exists(filepath.Join(dir, "up.json")) || exists(filepath.Join(dir, "disk.json"))
 		switch {
 		case used: // the folder's logs have allocated their space, and `firn health` knows how full it is
 		case sp.FreeBytes < p.RoomBytes:
 			f.State, f.What = fail, f.What+fmt.Sprintf("; a start takes %s before anything is stored",
-				console.FormatSize(p.RoomBytes))
+				units.FormatSize(p.RoomBytes))
 		case sp.FreeBytes < 4*p.RoomBytes:
 			f.State, f.What = warn, f.What+"; that leaves little for data"
 		}
 		if f.State != ok {
 			f.Remedy = "name a folder with more room (`df -h` lists them), or make some: `sudo du -xh --max-depth=2 " +
-				console.Quote(existing(dir)) + " | sort -h | tail`"
+				textfmt.Quote(existing(dir)) + " | sort -h | tail`"
 		}
 		out = append(out, f)
 	}

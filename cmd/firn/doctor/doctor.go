@@ -14,10 +14,11 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/role"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
+	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/vfs"
 )
 
@@ -101,14 +102,14 @@ type patient struct {
 	// synchronized reports whether the kernel believes that its clock is right.
 	synchronized func() (bool, error)
 
-	etcd role.EtcdFlags
+	etcd daemon.EtcdFlags
 	// api is the address of the gateway's API. The field "named" is true if --api was given on the command line.
 	// The field "chosen" is true if it was set in any way, including the environment and --config.
 	api           string
 	named, chosen bool
-	status        func(context.Context) (*clusterpb.StatusResponse, error)
+	status        func(context.Context) (*api.StatusResponse, error)
 	// health asks the gateway at addr for its own state. An empty addr means p.api.
-	health func(ctx context.Context, addr string) (*clusterpb.HealthResponse, error)
+	health func(ctx context.Context, addr string) (*api.HealthResponse, error)
 	// peers are the gateways that checkGateway has found.
 	peers []peer
 }
@@ -198,7 +199,7 @@ func Command(r *console.Remote, o Options) *cobra.Command {
 	f := cmd.Flags()
 	f.StringArrayVar(&disks, "disk", nil,
 		"folder of a node, or --data of firn up; may be repeated (default ./firn-data without --api and --etcd)")
-	f.StringVar(&nbd, "nbd", console.DefaultNBD, "address to serve NBD on")
+	f.StringVar(&nbd, "nbd", api.DefaultNBD, "address to serve NBD on")
 	f.StringVar(&http, "http", o.HTTP, "address to serve the HTTP pages on")
 	f.StringVar(&iscsi, "iscsi", "", "address to serve iSCSI on")
 	f.StringVar(&listen, "listen", "", "address for a node to listen on")
@@ -210,16 +211,16 @@ func Command(r *console.Remote, o Options) *cobra.Command {
 func (p *patient) ask(r *console.Remote) {
 	quiet := r.At("")
 	quiet.Console = &console.Console{Out: io.Discard, Err: io.Discard} // the check shows its own progress
-	p.status = func(ctx context.Context) (s *clusterpb.StatusResponse, err error) {
-		err = quiet.Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {
-			s, err = api.Status(ctx, &clusterpb.StatusRequest{})
+	p.status = func(ctx context.Context) (s *api.StatusResponse, err error) {
+		err = quiet.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) error {
+			s, err = rpc.Status(ctx, &api.StatusRequest{})
 			return err
 		})
 		return s, err
 	}
-	p.health = func(ctx context.Context, addr string) (h *clusterpb.HealthResponse, err error) {
-		err = quiet.At(addr).Call(ctx, "", func(ctx context.Context, api clusterpb.AdminClient) error {
-			h, err = api.Health(ctx, &clusterpb.HealthRequest{OwnClients: true})
+	p.health = func(ctx context.Context, addr string) (h *api.HealthResponse, err error) {
+		err = quiet.At(addr).Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) error {
+			h, err = rpc.Health(ctx, &api.HealthRequest{OwnClients: true})
 			return err
 		})
 		return h, err
@@ -257,9 +258,9 @@ func (p *patient) report(ctx context.Context, c *console.Console) error {
 		switch {
 		case failures > 0:
 			fmt.Fprintf(w, "\n%d %s, %d %s\n",
-				failures, console.Plural(failures, "failure"), warnings, console.Plural(warnings, "warning"))
+				failures, textfmt.Plural(failures, "failure"), warnings, textfmt.Plural(warnings, "warning"))
 		case warnings > 0:
-			fmt.Fprintf(w, "\nnothing failed, %d %s\n", warnings, console.Plural(warnings, "warning"))
+			fmt.Fprintf(w, "\nnothing failed, %d %s\n", warnings, textfmt.Plural(warnings, "warning"))
 		default:
 			fmt.Fprintln(w, "\nall is well")
 		}
@@ -276,9 +277,9 @@ func (f finding) write(w io.Writer) {
 		label = "FAIL"
 	}
 	// Process names and error texts come from outside Firn, so make them printable.
-	fmt.Fprintf(w, "%-4s  %-9s  %s\n", label, f.Check, console.Printable(strings.ReplaceAll(f.What, "\n", "; ")))
+	fmt.Fprintf(w, "%-4s  %-9s  %s\n", label, f.Check, textfmt.Printable(strings.ReplaceAll(f.What, "\n", "; ")))
 	if f.Remedy != "" {
-		fmt.Fprintf(w, "%17s%s\n", "", console.Printable(f.Remedy))
+		fmt.Fprintf(w, "%17s%s\n", "", textfmt.Printable(f.Remedy))
 	}
 }
 

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"firn.io/firn/cluster/clusterpb"
+	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/vfs"
@@ -179,14 +179,14 @@ func TestSpaceCheck(t *testing.T) {
 // TestClusterChecks asks gateways that are simulated by the test.
 func TestClusterChecks(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	healthy := &clusterpb.StatusResponse{Gateway: "gw1",
-		Gateways: []*clusterpb.Gateway{{Id: "gw1", ApiAddr: "a"}, {Id: "gw2", ApiAddr: "b"},
+	healthy := &api.StatusResponse{Gateway: "gw1",
+		Gateways: []*api.Gateway{{Id: "gw1", ApiAddr: "a"}, {Id: "gw2", ApiAddr: "b"},
 			{Id: "gw3", ApiAddr: "away"}}}
-	ill := &clusterpb.StatusResponse{Gateway: "gw1",
-		Problems: []*clusterpb.Problem{{Severity: clusterpb.SeverityWarning, What: "old"},
-			{Severity: clusterpb.SeverityError, What: "dead", Remedy: "start it"}}}
+	ill := &api.StatusResponse{Gateway: "gw1",
+		Problems: []*api.Problem{{Severity: api.SeverityWarning, What: "old"},
+			{Severity: api.SeverityError, What: "dead", Remedy: "start it"}}}
 	for name, c := range map[string]struct {
-		status        *clusterpb.StatusResponse
+		status        *api.StatusResponse
 		named, chosen bool
 		ahead         time.Duration // of gw2
 		version       string
@@ -208,18 +208,18 @@ func TestClusterChecks(t *testing.T) {
 	} {
 		p := &patient{Options: Options{Version: "1"}, named: c.named, chosen: c.chosen,
 			now: func() time.Time { return now }, synchronized: func() (bool, error) { return c.synchronized, nil },
-			status: func(context.Context) (*clusterpb.StatusResponse, error) {
+			status: func(context.Context) (*api.StatusResponse, error) {
 				if c.status == nil {
 					return nil, errors.New("no answer")
 				}
 				return c.status, nil
 			},
-			health: func(_ context.Context, addr string) (*clusterpb.HealthResponse, error) {
+			health: func(_ context.Context, addr string) (*api.HealthResponse, error) {
 				switch addr {
 				case "":
-					return &clusterpb.HealthResponse{Version: "1", ClockMs: now.UnixMilli()}, nil
+					return &api.HealthResponse{Version: "1", ClockMs: now.UnixMilli()}, nil
 				case "b":
-					return &clusterpb.HealthResponse{Version: c.version, ClockMs: now.Add(c.ahead).UnixMilli()}, nil
+					return &api.HealthResponse{Version: c.version, ClockMs: now.Add(c.ahead).UnixMilli()}, nil
 				}
 				return nil, errors.New("no way to " + addr)
 			}}
@@ -238,7 +238,7 @@ func TestClusterChecks(t *testing.T) {
 // TestUnusableCertificate checks that a certificate with which nobody can be asked is a failure, even
 // on a machine that needs no gateway.
 func TestUnusableCertificate(t *testing.T) {
-	p := &patient{status: func(context.Context) (*clusterpb.StatusResponse, error) {
+	p := &patient{status: func(context.Context) (*api.StatusResponse, error) {
 		return nil, block.Errorf(block.Invalid, "n1.pem is for servers only")
 	}}
 	if found := checkGateway(t.Context(), p); len(found) != 1 || found[0].State != fail ||
@@ -259,9 +259,9 @@ func TestExitStatus(t *testing.T) {
 		}
 		var out strings.Builder
 		err := (&patient{}).report(t.Context(), &console.Console{Out: &out, Err: &out})
-		if console.ExitCode(err) != exit || !strings.Contains(out.String(), "this\n") ||
+		if api.ExitCode(err) != exit || !strings.Contains(out.String(), "this\n") ||
 			!strings.Contains(out.String(), "do that\n") || strings.Contains(out.String(), "\x1b") {
-			t.Errorf("%s: exit %d\n%s", state, console.ExitCode(err), out.String())
+			t.Errorf("%s: exit %d\n%s", state, api.ExitCode(err), out.String())
 		}
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/textfmt"
 )
 
 // read returns the contents of a system file without surrounding white space, or "" if it cannot be read.
@@ -45,7 +45,7 @@ func checkNBD(_ context.Context, p *patient) []finding {
 	busy, _ := filepath.Glob(p.path("sys/block/nbd*/pid"))
 	most := p.read("sys/module/nbd/parameters/nbds_max")
 	f := finding{State: ok, What: fmt.Sprintf("the module nbd is loaded; %d %s in use, nbds_max is %s", len(busy),
-		console.Plural(len(busy), "device"), console.OrDash(most))}
+		textfmt.Plural(len(busy), "device"), textfmt.OrDash(most))}
 	if n, err := strconv.Atoi(most); err == nil && len(busy) >= n {
 		f.State, f.What = warn, f.What+": `firn attach` makes more devices, nbd-client and qemu-nbd do not"
 		f.Remedy = fmt.Sprintf("echo options nbd nbds_max=%d | sudo tee /etc/modprobe.d/nbd.conf   # from the next start on",
@@ -79,7 +79,7 @@ func checkMultipath(_ context.Context, p *patient) (out []finding) {
 		device := filepath.Base(filepath.Dir(filepath.Dir(holder)))
 		out = append(out, finding{State: fail, What: fmt.Sprintf("multipathd has taken /dev/%s", device),
 			Remedy: fmt.Sprintf(`add the line  blacklist { devnode "^nbd" }  to /etc/multipath.conf, then: sudo systemctl restart multipathd && sudo multipath -f %s`,
-				console.Quote(p.read(dm+"name")))})
+				textfmt.Quote(p.read(dm+"name")))})
 	}
 	if out == nil {
 		out = []finding{{State: ok, What: "multipathd has taken no NBD device"}}

@@ -1,6 +1,0 @@
-// Package clusterpb is the generated code of the admin API (admin.proto and the other .proto files),
-// which the command line uses to talk to a gateway. It also has constants and calculations that both
-// sides use. `make proto` regenerates the code.
-package clusterpb
-
-//go:generate protoc --go_out=. --go_opt=paths=source_relative --go-grpc_out=. --go-grpc_opt=paths=source_relative admin.proto backup.proto files.proto iscsi.proto peer.proto preview.proto snapshot.proto trash.proto

@@ -1,0 +1,201 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
+)
+
+// Snapshot returns `firn snapshot` with its subcommands.
+func Snapshot(r *console.Remote) *cobra.Command {
+	cmd := &cobra.Command{Use: "snapshot", Short: "Take, list and remove snapshots of volumes",
+		Long: `A snapshot is a volume as it was at one instant. It is called VOLUME@NAME, and every gateway
+offers it over NBD under that name, read-only.`}
+	r.Flags(cmd)
+	cmd.AddCommand(snapshotCreate(r), snapshotLs(r), snapshotDiff(r), snapshotRm(r))
+	return cmd
+}
+
+// callSnapshots is like Remote.Call, but for the snapshots API.
+func callSnapshots(ctx context.Context, r *console.Remote, what string,
+	fn func(context.Context, api.SnapshotsClient) error) error {
+	return r.Dial(ctx, what, func(ctx context.Context, conn *grpc.ClientConn) error {
+		return fn(ctx, api.NewSnapshotsClient(conn))
+	})
+}
+
+func snapshotCreate(r *console.Remote) *cobra.Command {
+	var expendable bool
+	cmd := &cobra.Command{
+		Use: "create VOLUME@NAME...", Short: "Take a snapshot of a volume, or of several at one instant",
+		Args: cobra.MinimumNArgs(1),
+		Long: `Take a snapshot of a volume, while it is in use or not. It holds every write that was answered
+before, as a power cut would leave them. Clients are not held up.
+
+Several volumes are taken at one instant, all or none. New writes to them wait for some
+milliseconds, and for a second at most.`,
+		Example: "  firn snapshot create vm1@monday\n  firn snapshot create db@monday log@monday",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 1 {
+				return createSet(cmd.Context(), r, args, expendable)
+			}
+			var s *api.Snapshot
+			err := callSnapshots(cmd.Context(), r, "taking "+args[0],
+				func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
+					req := &api.CreateSnapshotRequest{Name: args[0], Expendable: expendable}
+					s, err = rpc.CreateSnapshot(ctx, req)
+					return err
+				})
+			if err != nil {
+				return err
+			}
+			return r.Print(JSON(s), func(w io.Writer) {
+				fmt.Fprintf(w, "created %s@%s, %s\n", s.Volume, s.Name, units.FormatSize(s.SizeBytes))
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&expendable, "expendable", false, "if disks fill up, remove it before writes are refused")
+	return cmd
+}
+
+// createSet takes snapshots of several volumes at one instant.
+func createSet(ctx context.Context, r *console.Remote, names []string, expendable bool) error {
+	var answer *api.ListSnapshotsResponse
+	err := callSnapshots(ctx, r, "taking "+strings.Join(names, " "),
+		func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
+			req := &api.CreateSnapshotsRequest{Names: names, Expendable: expendable}
+			answer, err = rpc.CreateSnapshots(ctx, req)
+			return err
+		})
+	if err != nil {
+		return err
+	}
+	return r.Print(listOf(answer.Snapshots), func(w io.Writer) {
+		for _, s := range answer.Snapshots {
+			fmt.Fprintf(w, "created %s@%s, %s\n", s.Volume, s.Name, units.FormatSize(s.SizeBytes))
+		}
+	})
+}
+
+func snapshotLs(r *console.Remote) *cobra.Command {
+	return &cobra.Command{
+		Use: "ls [VOLUME]", Short: "List snapshots", Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			var answer *api.ListSnapshotsResponse
+			err := callSnapshots(cmd.Context(), r, "listing snapshots",
+				func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
+					req := &api.ListSnapshotsRequest{Volume: strings.Join(args, "")}
+					answer, err = rpc.ListSnapshots(ctx, req)
+					return err
+				})
+			if err != nil {
+				return err
+			}
+			all := answer.Snapshots
+			held := int64(0)
+			if len(args) == 1 && len(all) > 0 && !r.JSON {
+				held = heldBySnapshots(cmd.Context(), r, args[0])
+			}
+			return r.Print(listOf(all), func(w io.Writer) {
+				fmt.Fprintln(w, "SNAPSHOT\tSIZE\tTAKEN\tSTATE\tCLONES\tBACKUP IN")
+				for _, v := range all {
+					taken := "-"
+					if v.Created != 0 {
+						taken = time.Unix(v.Created, 0).Format("2006-01-02 15:04")
+					}
+					state := v.State
+					if v.Expendable {
+						state += ", expendable"
+					}
+					fmt.Fprintf(w, "%s@%s\t%s\t%s\t%s\t%s\t%s\n", v.Volume, v.Name, units.FormatSize(v.SizeBytes),
+						taken, state, textfmt.OrDash(strings.Join(v.Clones, ",")), textfmt.OrDash(v.Store))
+				}
+				if held > 0 {
+					fmt.Fprintf(w, "\nThey keep %s on the disks that %s no longer has.\n", units.FormatSize(held),
+						all[0].Volume)
+				}
+			})
+		},
+	}
+}
+
+// heldBySnapshots returns how many bytes are held only by a volume's snapshots, or 0 if that is unknown.
+func heldBySnapshots(ctx context.Context, r *console.Remote, volume string) (bytes int64) {
+	err := r.Call(ctx, "asking for "+volume, func(ctx context.Context, rpc api.AdminClient) error {
+		v, err := rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: volume})
+		bytes = v.GetSnapshotBytes()
+		return err
+	})
+	if err != nil { // not fatal: the listing itself succeeded
+		return 0
+	}
+	return bytes
+}
+
+func snapshotRm(r *console.Remote) *cobra.Command {
+	var force bool
+	var consent console.Consent
+	cmd := &cobra.Command{
+		Use: "rm VOLUME@NAME...", Short: "Remove snapshots, and free what only they hold",
+		Args: cobra.MinimumNArgs(1),
+		Long: `Remove snapshots for good. NAME may have the wildcards * and ?, in quotes; --dry-run shows
+what they match. The names are free at once, and the space soon after. The volume and its
+other snapshots stay as they are. The data of a snapshot that has clones stays until the last
+of them is flattened or gone.`,
+		Example: "  firn snapshot rm vm1@monday\n  firn snapshot rm 'vm1@daily-*' --dry-run",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx, req := cmd.Context(), &api.RemoveSnapshotsRequest{Names: args, Force: force}
+			answer, err := preview(ctx, r, consent, api.PreviewsClient.RemoveSnapshots, req)
+			if err != nil {
+				return err
+			}
+			if consent.DryRun {
+				return printRemoved(r, "would remove", answer.Snapshots)
+			}
+			q := console.Question{Text: "This removes these snapshots for good:", Items: args}
+			if answer != nil {
+				q.Text = "This removes " + counted(len(answer.Snapshots), "snapshot") + " for good:"
+				q.Items = snapshotLines(answer.Snapshots)
+				req.Names = each(answer.Snapshots, (*api.Snapshot).GetId)
+			}
+			if err := r.Confirm(ctx, consent, q); err != nil {
+				return err
+			}
+			err = callSnapshots(ctx, r, "removing "+strings.Join(args, " "),
+				func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
+					answer, err = rpc.RemoveSnapshots(ctx, req)
+					return err
+				})
+			if err != nil {
+				return err
+			}
+			return printRemoved(r, "removed", answer.Snapshots)
+		},
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "cut off clients of the snapshot")
+	console.FlagOnly(cmd, "force")
+	consent.RegisterWithDryRun(cmd)
+	return cmd
+}
+
+func printRemoved(r *console.Remote, verb string, all []*api.Snapshot) error {
+	return r.Print(listOf(all), func(w io.Writer) {
+		for _, s := range all {
+			stays := ""
+			if n := len(s.Clones); n > 0 {
+				stays = "; its data stays for " + counted(n, "clone")
+			}
+			fmt.Fprintf(w, "%s %s@%s%s\n", verb, s.Volume, s.Name, stays)
+		}
+	})
+}

@@ -1,0 +1,314 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
+)
+
+func writeTier(w io.Writer, t *api.TierResponse) {
+	fmt.Fprintf(w, "object store %s\n", cmp.Or(api.TierURL(t.Nodes), "none: nodes take one with --tier"))
+	fmt.Fprintln(w, "\nVOLUME\tHOT\tCOLD\tDUE\tTIER")
+	for i, vol := range slices.Concat(t.Volumes, t.Trash) {
+		name, due := vol.Name, "-"
+		if i >= len(t.Volumes) {
+			name += " (in the trash)"
+		}
+		if vol.DueChunks != nil {
+			due = fmt.Sprintf("%d %s", *vol.DueChunks, textfmt.Plural(int(*vol.DueChunks), "chunk"))
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", name, sizeOrDash(vol.UsedBytes), sizeOrDash(vol.ColdBytes), due,
+			formatTier(vol.TierAfterSeconds))
+	}
+	if t.UnlistedColdBytes > 0 {
+		fmt.Fprintf(w, "deleted volumes\t-\t%s\n", units.FormatSize(t.UnlistedColdBytes))
+	}
+	if hot, cold, known := t.Totals(); known {
+		fmt.Fprintf(w, "all of them\t%s\t%s\n", units.FormatSize(hot), units.FormatSize(cold))
+	} else {
+		fmt.Fprint(w, "all of them\t-\t-\n\nthe sums are unknown, since not all groups have reported; `firn health` tells more\n")
+	}
+	var objects, bytes uint64
+	for _, n := range t.Nodes {
+		objects, bytes = objects+n.Tier.GetSpareObjects(), bytes+n.Tier.GetSpareBytes()
+	}
+	if objects > 0 {
+		fmt.Fprintf(w, "\n%d %s of %s are no longer needed, and kept for the time of --tier-keep\n", objects,
+			textfmt.Plural(int(objects), "object"), units.FormatSize(int64(bytes)))
+	}
+	gap := "\n"
+	for _, n := range t.Nodes {
+		if up, down := n.Tier.GetUploadRate(), n.Tier.GetFetchRate(); up+down > 0 {
+			fmt.Fprintf(w, "%snode %d: %s/s to the store, %s/s from it\n", gap, n.Id,
+				units.FormatSize(int64(up)), units.FormatSize(int64(down)))
+			gap = ""
+		}
+	}
+	fmt.Fprintln(w, "\nSINCE START OF NODE\tUPLOADED\tREAD BACK\tRECALLED\tDELETED\tERRORS\tREADS WAIT")
+	for _, n := range t.Nodes {
+		did := n.Tier
+		if did == nil {
+			fmt.Fprintf(w, "%d\t-\t-\t-\t-\t-\t-\n", n.Id)
+			continue
+		}
+		fmt.Fprintf(w, "%d\t%d %s, %s\t%s\t%s\t%d %s\t%d\t%d\n", n.Id, did.UploadedChunks,
+			textfmt.Plural(int(did.UploadedChunks), "chunk"), units.FormatSize(int64(did.UploadedBytes)),
+			units.FormatSize(int64(did.FetchedBytes)), units.FormatSize(int64(did.RecalledBytes)),
+			did.DeletedObjects, textfmt.Plural(int(did.DeletedObjects), "object"), did.Errors, did.WaitingReads)
+	}
+	if len(t.Problems) > 0 {
+		fmt.Fprintln(w)
+		writeProblems(w, t.Problems)
+	}
+}
+
+func sizeOrDash(bytes *int64) string {
+	if bytes == nil {
+		return "-"
+	}
+	return units.FormatSize(*bytes)
+}
+
+// Tier returns `firn tier` with its subcommands.
+func Tier(r *console.Remote) *cobra.Command {
+	cmd := &cobra.Command{Use: "tier", Short: "Show cold data in the object store, and move data there and back"}
+	r.Flags(cmd)
+	cmd.AddCommand(tierStatus(r), tierNow(r), tierRecall(r), tierFsck(r), tierClaim(r))
+	return cmd
+}
+
+func tierStatus(r *console.Remote) *cobra.Command {
+	return &cobra.Command{
+		Use: "status", Short: "Show what is hot, what is cold, and the state of the object store", Args: cobra.NoArgs,
+		Long: `Show what is hot, what is cold, and the state of the object store.
+
+HOT is about what one copy takes on the disks of the nodes. COLD is what is in the
+object store, before its compression. DUE is what is old enough to move there, in chunks
+of up to 4 MiB, and TIER how old that is: see 'firn volume set'. The sums include the
+trash and deleted volumes. A dash means that a group has not reported.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			answer, err := askTier(cmd.Context(), r, &api.TierRequest{}, false)
+			if err != nil {
+				return err
+			}
+			return r.Print(JSON(answer), func(w io.Writer) { writeTier(w, answer) })
+		},
+	}
+}
+
+func askTier(ctx context.Context, r *console.Remote, q *api.TierRequest,
+	recall bool) (answer *api.TierResponse, err error) {
+	err = r.Call(ctx, "asking for cold data", func(ctx context.Context, rpc api.AdminClient) (err error) {
+		if recall {
+			answer, err = rpc.Recall(ctx, q)
+		} else {
+			answer, err = rpc.Tier(ctx, q)
+		}
+		return err
+	})
+	return answer, err
+}
+
+const (
+	// orderPause is the interval at which the command resends its order. It must be shorter than
+	// wire.TierOrderTime.
+	orderPause = time.Second
+	// orderPatience is how long an order may go without progress. After that, the command fails as soon as a
+	// problem is reported.
+	orderPatience = 30 * time.Second
+)
+
+func tierNow(r *console.Remote) *cobra.Command {
+	return &cobra.Command{
+		Use: "now NAME", Short: "Move all data of a volume to the object store", Args: cobra.ExactArgs(1),
+		Long: `Move all data of a volume to the object store, and return when the data is there and
+no longer on the disks. The volume stays in use; data written after the command
+starts stays on the disks. Ctrl-C cancels the order; what was moved stays in the store.
+
+--timeout bounds each request, not the whole command.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			o := order{name: args[0], id: rand.Uint64(), now: time.Now}
+			v, err := o.run(cmd.Context(), r)
+			r.Progress("")
+			if err != nil {
+				return err
+			}
+			return r.Print(JSON(v), func(w io.Writer) {
+				fmt.Fprintf(w, "%s: %s in the object store\n", v.Name, sizeOrDash(v.ColdBytes))
+				if v.GetUsedBytes() > 0 {
+					fmt.Fprintf(w, "%s stay on the disks, in chunks that were written meanwhile\n",
+						units.FormatSize(*v.UsedBytes))
+				}
+			})
+		},
+	}
+}
+
+func tierRecall(r *console.Remote) *cobra.Command {
+	return &cobra.Command{
+		Use: "recall NAME", Short: "Bring all data of a volume back from the object store",
+		Args: cobra.ExactArgs(1),
+		Long: `Bring all data of a volume back from the object store, and return when the disks
+have all of it. That includes its snapshots, and all volumes that a clone reads from.
+NAME may be in the trash. The volume stays in use. The objects are deleted about ten
+minutes later: until then COLD in ` + "`firn tier status`" + ` still counts them. The data stays
+on the disks for the time of --tier-after, unless the disks fill up. Ctrl-C cancels the
+order; what came back stays on the disks.
+
+--timeout bounds each request, not the whole command.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			o := order{name: args[0], back: true, id: rand.Uint64(), now: time.Now}
+			v, err := o.run(cmd.Context(), r)
+			r.Progress("")
+			if err != nil {
+				return err
+			}
+			return r.Print(JSON(v), func(w io.Writer) {
+				fmt.Fprintf(w, "%s: all of it is on the disks\n", v.Name)
+				for _, p := range o.parents {
+					fmt.Fprintf(w, "so is %s, which it reads from\n", p.Name)
+				}
+				if _, cold := api.HotAndCold(append(o.parents, v)); cold > 0 {
+					fmt.Fprintf(w, "its objects, of %s, are deleted in about ten minutes, or after --tier-keep\n",
+						units.FormatSize(cold))
+				}
+			})
+		},
+	}
+}
+
+// order is the state of a running `firn tier now` or `firn tier recall`.
+type order struct {
+	name string
+	back bool   // this is a recall
+	id   uint64 // distinguishes this order from earlier ones for the same volume
+	now  func() time.Time
+
+	volume  string        // the volume's id, from the first answer on
+	parents []*api.Volume // as of the last answer
+
+	begun time.Time // when the first count of remaining chunks arrived
+	first uint64    // the first count
+	left  uint64    // the lowest count so far
+	moved time.Time // when left last decreased
+	none  bool      // the last answer reported that nothing is left
+	why   error     // the problem in the last answer, or nil
+	hurdle
+}
+
+// hurdle prints why an order is waiting, once at the start of each wait. The reason is not part of the progress
+// line: it may be longer than a line of the terminal, and then could not be updated in place.
+type hurdle struct{ shown bool }
+
+func (h *hurdle) show(r *console.Remote, why string) {
+	if why != "" && !h.shown {
+		r.Notice("waiting: " + why)
+	}
+	h.shown = why != ""
+}
+
+// run resends the order until no chunks are left to move. Then it returns the volume.
+func (o *order) run(ctx context.Context, r *console.Remote) (*api.Volume, error) {
+	o.moved = o.now()
+	for {
+		answer, err := askTier(ctx, r, &api.TierRequest{Volume: o.name, VolumeId: o.volume, Order: o.id}, o.back)
+		if ctx.Err() != nil {
+			return nil, o.interrupted()
+		}
+		if err != nil && (block.KindOf(err) != block.Unavailable || o.begun.IsZero()) {
+			return nil, err
+		}
+		if done, err := o.take(answer, err); err != nil {
+			return nil, err
+		} else if done {
+			return answer.Volumes[0], nil
+		}
+		if o.none {
+			continue
+		}
+		if o.why != nil {
+			o.show(r, o.why.Error())
+		} else {
+			o.show(r, "")
+		}
+		r.Progress(o.String())
+		select {
+		case <-time.After(orderPause):
+		case <-ctx.Done():
+			return nil, o.interrupted()
+		}
+	}
+}
+
+func (o *order) interrupted() error {
+	if o.back {
+		return block.Errorf(block.Canceled,
+			"interrupted: what was brought back stays on the disks, and nodes stop bringing back %s within 10 s",
+			o.name)
+	}
+	return block.Errorf(block.Canceled,
+		"interrupted: what was moved stays in the object store, and nodes stop moving %s within 10 s", o.name)
+}
+
+// take processes an answer, or the error that came instead. The order is done after two answers in a row
+// report no chunks left. One answer is not enough, because the volume's usage in it may be stale.
+func (o *order) take(a *api.TierResponse, failed error) (done bool, err error) {
+	before := o.none
+	o.why, o.none = failed, false
+	if a != nil {
+		for _, v := range a.Volumes {
+			if o.volume != "" && v.Id != o.volume { // an older gateway goes by the name
+				return false, block.Errorf(block.Busy, "the name %s now belongs to another volume: try again", o.name)
+			}
+			o.volume, o.parents = v.Id, a.Parents
+		}
+		switch {
+		case a.LeftChunks == nil:
+			o.why = block.Errorf(block.Unavailable,
+				"a group of volume %s has no leader that answers; `firn health` tells more", o.name)
+		case *a.LeftChunks == 0:
+			o.none = true
+			return before, nil
+		case o.begun.IsZero():
+			o.begun, o.first, o.left = o.now(), *a.LeftChunks, *a.LeftChunks
+		case *a.LeftChunks < o.left:
+			o.left, o.moved = *a.LeftChunks, o.now()
+		}
+		if len(a.Problems) > 0 {
+			o.why = block.Errorf(block.Unavailable, "%s", a.Problems[0].What)
+		}
+	}
+	if o.why != nil && o.now().Sub(o.moved) >= orderPatience {
+		what := "become cold"
+		if o.back {
+			what = "come back"
+		}
+		return false, block.Errorf(block.KindOf(o.why), "%s does not %s: %v", o.name, what, o.why)
+	}
+	return false, nil
+}
+
+// String returns the progress as text for the terminal.
+func (o *order) String() string {
+	text := o.name + ": begins"
+	if !o.begun.IsZero() {
+		text = fmt.Sprintf("%s: %d of %d %s left", o.name, o.left, o.first, textfmt.Plural(int(o.first), "chunk"))
+	}
+	if done := o.first - o.left; done > 0 {
+		left := time.Duration(float64(o.now().Sub(o.begun)) / float64(done) * float64(o.left))
+		text += fmt.Sprintf(", about %v", left.Round(time.Second))
+	}
+	return text
+}

@@ -1,0 +1,190 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
+)
+
+// whole reports whether the object store has lost nothing.
+func whole(c *api.TierCheck) bool { return c.Missing == 0 && len(c.Lost) == 0 }
+
+// compared returns how many groups have been compared.
+func compared(c *api.TierCheck) uint32 { return c.Groups - min(c.Left, c.Groups) }
+
+// badObjects returns the number of objects that are missing or damaged. c.Missing does not include damaged
+// objects, which are found only when they are read.
+func badObjects(c *api.TierCheck) int {
+	objects := map[string]bool{}
+	for _, r := range c.Lost {
+		objects[r.Object] = true
+	}
+	return max(int(c.Missing), len(objects))
+}
+
+func writeCheck(w io.Writer, c *api.TierCheck) {
+	fmt.Fprintf(w, "%d %s in the store, compared with %d %s\n", c.Listed, textfmt.Plural(int(c.Listed), "object"),
+		c.Groups, textfmt.Plural(int(c.Groups), "group"))
+	if c.Orphans > 0 {
+		fmt.Fprintf(w, "%d that nobody needs: they are deleted within a day, or after --tier-keep\n", c.Orphans)
+	}
+	if c.Unsettled > 0 {
+		fmt.Fprintf(w, "%d that no volume refers to yet: uploads under way, or failed ones\n", c.Unsettled)
+	}
+	if c.Foreign > 0 {
+		fmt.Fprintf(w, "%d that this cluster does not know, and leaves alone:\n", c.Foreign)
+		for _, name := range c.Names {
+			fmt.Fprintf(w, "  %s\n", name)
+		}
+	}
+	if c.Groups == 0 {
+		return
+	}
+	if whole(c) {
+		fmt.Fprintln(w, "nothing is missing")
+		return
+	}
+	fmt.Fprintf(w, "\n%d %s missing or damaged. These ranges cannot be read:\n\n", badObjects(c),
+		textfmt.Plural(badObjects(c), "object"))
+	fmt.Fprintln(w, "VOLUME\tOFFSET\tBYTES\tOBJECT")
+	for _, r := range c.Lost {
+		note := ""
+		if r.Damaged {
+			note = " (damaged)"
+		}
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s%s\n", r.Volume, r.Offset, r.Bytes, r.Object, note)
+	}
+	if c.LostMore > 0 {
+		fmt.Fprintf(w, "and %d others\n", c.LostMore)
+	}
+	var clones []string
+	for _, r := range c.Lost {
+		clones = append(clones, r.Clones...)
+	}
+	if slices.Sort(clones); len(clones) > 0 {
+		fmt.Fprintf(w, "\nThese clones may read them too: %s\n", strings.Join(slices.Compact(clones), ", "))
+	}
+	fmt.Fprintln(w, "\nRestore the objects from a backup of the store, or overwrite these ranges completely.")
+	if slices.ContainsFunc(c.Lost, func(r *api.TierRange) bool { return strings.Contains(r.Volume, "@") }) {
+		fmt.Fprintln(w, "A snapshot cannot be overwritten: remove it instead. That cannot be undone, so first copy what you need of it.")
+	}
+}
+
+func tierFsck(r *console.Remote) *cobra.Command {
+	return &cobra.Command{
+		Use: "fsck", Short: "Compare the object store with what the volumes need", Args: cobra.NoArgs,
+		Long: `Compare the object store with what the volumes need. This shows which ranges of volumes
+are lost because their objects are missing, which objects nobody needs, and what does
+not belong there. Objects are not read: damage is shown if a read has found it. Volumes
+are not changed. The nodes delete objects that nobody needs, some of them during the
+check and the others later.
+
+The exit status is 11 if anything is missing or damaged. The check also fails if it
+cannot compare every group, or if there is none. --timeout bounds each request, not the
+whole command.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			c := check{id: rand.Uint64() | 1, now: time.Now}
+			found, err := c.run(cmd.Context(), r)
+			r.Progress("")
+			if err != nil {
+				return err
+			}
+			if err = r.Print(JSON(found), func(w io.Writer) { writeCheck(w, found) }); err == nil && !whole(found) {
+				err = console.Shown(block.Errorf(block.Corrupt, "the object store has lost data"))
+			}
+			if err == nil && found.Groups == 0 {
+				err = block.Errorf(block.NotFound,
+					"nothing was checked: the cluster has no volume and no group; if it should, start all its nodes")
+			}
+			return err
+		},
+	}
+}
+
+// check is the state of a running `firn tier fsck`.
+type check struct {
+	id  uint64 // distinguishes this check from others
+	now func() time.Time
+
+	begun time.Time
+	best  uint64    // the highest number of groups and objects compared so far
+	moved time.Time // when best last increased
+	last  *api.TierCheck
+	hurdle
+}
+
+// run resends the check request until all groups have been compared with the object store.
+func (c *check) run(ctx context.Context, r *console.Remote) (*api.TierCheck, error) {
+	c.begun, c.moved = c.now(), c.now()
+	for {
+		answer, err := askTier(ctx, r, &api.TierRequest{Order: c.id, Check: true}, false)
+		if ctx.Err() != nil {
+			return nil, block.Errorf(block.Canceled, "interrupted: the volumes were not changed")
+		}
+		if err != nil && (block.KindOf(err) != block.Unavailable || c.last == nil) {
+			return nil, err
+		}
+		if done, err := c.take(answer, err); done || err != nil {
+			return c.last, err
+		}
+		c.show(r, c.last.Problem)
+		r.Progress(c.String())
+		select {
+		case <-time.After(orderPause):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// take processes an answer, or the error that came instead. It reports whether the check is
+// complete.
+func (c *check) take(a *api.TierResponse, failed error) (done bool, err error) {
+	why := "the groups that are left have no leader that answers; `firn health` tells more"
+	if a != nil {
+		if a.Check == nil {
+			return false, block.Errorf(block.Unsupported,
+				"the gateway runs an older build, which cannot check the object store: upgrade it")
+		}
+		c.last = a.Check
+		if a.Check.Left == 0 {
+			return true, nil
+		}
+		if n := uint64(compared(a.Check)) + a.Check.Listed; n > c.best {
+			c.best, c.moved = n, c.now()
+		}
+		why = cmp.Or(a.Check.Problem, why)
+	} else {
+		why = failed.Error()
+	}
+	if c.now().Sub(c.moved) >= orderPatience {
+		return false, block.Errorf(block.Unavailable, "the object store cannot be checked: %s", why)
+	}
+	return false, nil
+}
+
+// String returns the progress as text for the terminal.
+func (c *check) String() string {
+	if c.last == nil {
+		return "the check begins"
+	}
+	done := compared(c.last)
+	text := fmt.Sprintf("%d of %d groups, %d %s", done, c.last.Groups, c.last.Listed,
+		textfmt.Plural(int(c.last.Listed), "object"))
+	if done > 0 {
+		left := time.Duration(float64(c.now().Sub(c.begun)) / float64(done) * float64(c.last.Left))
+		text += fmt.Sprintf(", about %v", left.Round(time.Second))
+	}
+	return text
+}

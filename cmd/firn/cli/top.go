@@ -1,0 +1,293 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
+)
+
+// ratesView holds the request rates, throughput and latencies of clients.
+type ratesView struct {
+	ReadsPerSecond        float64 `json:"reads_per_second"`
+	WritesPerSecond       float64 `json:"writes_per_second"`
+	ReadBytesPerSecond    float64 `json:"read_bytes_per_second"`
+	WrittenBytesPerSecond float64 `json:"written_bytes_per_second"`
+	// The latencies are null if there were no requests.
+	ReadP50Seconds  *float64 `json:"read_p50_seconds"`
+	ReadP99Seconds  *float64 `json:"read_p99_seconds"`
+	WriteP50Seconds *float64 `json:"write_p50_seconds"`
+	WriteP99Seconds *float64 `json:"write_p99_seconds"`
+	// HitPercent is the percentage of reads that the gateway's cache answered.
+	HitPercent *float64 `json:"hit_percent"`
+}
+
+func viewRates(a *api.Activity) (v ratesView) {
+	if a.GetLengthMilliseconds() <= 0 {
+		return v
+	}
+	v.ReadsPerSecond, v.WritesPerSecond = a.PerSecond(a.Reads), a.PerSecond(a.Writes)
+	v.ReadBytesPerSecond, v.WrittenBytesPerSecond = a.PerSecond(a.ReadBytes), a.PerSecond(a.WrittenBytes)
+	seconds := func(nanos int64) *float64 {
+		if nanos <= 0 {
+			return nil
+		}
+		s := time.Duration(nanos).Seconds()
+		return &s
+	}
+	v.ReadP50Seconds, v.ReadP99Seconds = seconds(a.ReadP50Nanoseconds), seconds(a.ReadP99Nanoseconds)
+	v.WriteP50Seconds, v.WriteP99Seconds = seconds(a.WriteP50Nanoseconds), seconds(a.WriteP99Nanoseconds)
+	if a.Reads > 0 {
+		hits := percent(a.MemoryReads+a.SsdReads, a.Reads)
+		v.HitPercent = &hits
+	}
+	return v
+}
+
+func (v *ratesView) iops() float64 { return v.ReadsPerSecond + v.WritesPerSecond }
+
+// slowest returns the higher of the read and write P99 latencies, or 0.
+func (v *ratesView) slowest() float64 {
+	var slowest float64
+	for _, s := range []*float64{v.ReadP99Seconds, v.WriteP99Seconds} {
+		if s != nil {
+			slowest = max(slowest, *s)
+		}
+	}
+	return slowest
+}
+
+type topGatewayView struct {
+	Gateway string `json:"gateway"`
+	// Problem is why the gateway did not answer. If it is set, the gateway's volumes are not listed.
+	Problem string `json:"problem,omitempty"`
+	ratesView
+}
+
+type topVolumeView struct {
+	Name    string `json:"name"`
+	ID      string `json:"id"`
+	Gateway string `json:"gateway"`
+	Clients uint32 `json:"clients"`
+	ratesView
+}
+
+// topView is the result of `firn top`.
+type topView struct {
+	Gateways []topGatewayView `json:"gateways"`
+	// Problem is why gateways may be missing.
+	Problem string          `json:"problem,omitempty"`
+	Volumes []topVolumeView `json:"volumes"`
+}
+
+// topOrders maps each value of --sort to its comparison. Every order except "name" puts the largest value first.
+var topOrders = map[string]func(a, b *topVolumeView) int{
+	"iops":    func(a, b *topVolumeView) int { return cmp.Compare(b.iops(), a.iops()) },
+	"read":    func(a, b *topVolumeView) int { return cmp.Compare(b.ReadBytesPerSecond, a.ReadBytesPerSecond) },
+	"write":   func(a, b *topVolumeView) int { return cmp.Compare(b.WrittenBytesPerSecond, a.WrittenBytesPerSecond) },
+	"latency": func(a, b *topVolumeView) int { return cmp.Compare(b.slowest(), a.slowest()) },
+	"name":    func(a, b *topVolumeView) int { return 0 },
+}
+
+func viewTop(r *api.ActivityResponse, order func(a, b *topVolumeView) int) topView {
+	v := topView{Gateways: []topGatewayView{}, Problem: r.Problem, Volumes: []topVolumeView{}}
+	for _, g := range r.Gateways {
+		v.Gateways = append(v.Gateways, topGatewayView{g.Gateway, g.Problem, viewRates(g.All)})
+		for _, vol := range g.Volumes {
+			v.Volumes = append(v.Volumes, topVolumeView{vol.Name, vol.Id, g.Gateway, vol.Clients,
+				viewRates(vol.Activity)})
+		}
+	}
+	slices.SortFunc(v.Volumes, func(a, b topVolumeView) int {
+		return cmp.Or(order(&a, &b), strings.Compare(a.Name, b.Name), strings.Compare(a.Gateway, b.Gateway))
+	})
+	return v
+}
+
+// topNumbers is the format of the numeric columns, which lie between a volume's name and its gateway's name.
+const topNumbers = " %5s %7s %7s %5s %5s %5s %5s %4s "
+
+// write writes the table. If columns is not 0, names are truncated so that lines fit in that many columns.
+func (v *topView) write(w io.Writer, columns int) {
+	var all ratesView
+	for _, g := range v.Gateways {
+		all.ReadsPerSecond += g.ReadsPerSecond
+		all.WritesPerSecond += g.WritesPerSecond
+		all.ReadBytesPerSecond += g.ReadBytesPerSecond
+		all.WrittenBytesPerSecond += g.WrittenBytesPerSecond
+	}
+	fmt.Fprintf(w, "%d attached %s at %d %s: %s IOPS, %s/s read, %s/s written\n", len(v.Volumes),
+		textfmt.Plural(len(v.Volumes), "volume"), len(v.Gateways), textfmt.Plural(len(v.Gateways), "gateway"),
+		formatCount(all.iops()), formatBytes(all.ReadBytesPerSecond), formatBytes(all.WrittenBytesPerSecond))
+	for _, g := range v.Gateways {
+		if g.Problem != "" {
+			fmt.Fprintf(w, "gateway %s: %s\n", textfmt.Printable(g.Gateway), textfmt.Printable(g.Problem))
+		}
+	}
+	if v.Problem != "" {
+		fmt.Fprintln(w, textfmt.Printable(v.Problem))
+	}
+	header := fmt.Sprintf(topNumbers, "IOPS", "READ/S", "WRITE/S", "R P50", "R P99", "W P50", "W P99", "HITS")
+	names, gateways := len("VOLUME"), len("GATEWAY")
+	for _, vol := range v.Volumes {
+		names, gateways = max(names, len(vol.Name)), max(gateways, len(vol.Gateway))
+	}
+	if left := columns - len(header); columns > 0 && names+gateways > left {
+		gateways = max(min(gateways, left/3), left-names)
+		names = left - gateways
+	}
+	fmt.Fprintf(w, "\n%-*s%sGATEWAY\n", names, "VOLUME", header)
+	for _, vol := range v.Volumes {
+		hits := "-"
+		if vol.HitPercent != nil {
+			hits = fmt.Sprintf("%.0f%%", *vol.HitPercent)
+		}
+		fmt.Fprintf(w, "%-*s", names, console.Cut(textfmt.Printable(vol.Name), names))
+		fmt.Fprintf(w, topNumbers, formatCount(vol.iops()), formatBytes(vol.ReadBytesPerSecond),
+			formatBytes(vol.WrittenBytesPerSecond), formatLatency(vol.ReadP50Seconds),
+			formatLatency(vol.ReadP99Seconds), formatLatency(vol.WriteP50Seconds), formatLatency(vol.WriteP99Seconds),
+			hits)
+		fmt.Fprintln(w, console.Cut(textfmt.Printable(vol.Gateway), gateways))
+	}
+}
+
+func formatBytes(rate float64) string { return units.FormatSize(int64(math.Round(rate))) }
+
+// formatCount returns a rate in at most 5 characters.
+func formatCount(rate float64) string {
+	switch {
+	case rate > 0 && rate < 9.95:
+		return fmt.Sprintf("%.1f", rate)
+	case rate < 99999.5:
+		return fmt.Sprintf("%.0f", rate)
+	case rate < 999999.5:
+		return fmt.Sprintf("%.0fk", rate/1e3)
+	}
+	return fmt.Sprintf("%.1fM", rate/1e6)
+}
+
+// formatLatency returns a time in at most 5 characters.
+func formatLatency(seconds *float64) string {
+	if seconds == nil {
+		return "-"
+	}
+	switch s := *seconds; {
+	case s < .0009995:
+		return fmt.Sprintf("%.0fµs", s*1e6)
+	case s < .00995:
+		return fmt.Sprintf("%.1fms", s*1e3)
+	case s < .9995:
+		return fmt.Sprintf("%.0fms", s*1e3)
+	default:
+		return fmt.Sprintf("%.1fs", s)
+	}
+}
+
+// topEvery is how often the live table is refreshed. It matches a gateway's measuring interval.
+const topEvery = 2 * time.Second
+
+// topPatience limits how long the live table waits for an answer, because key presses are not handled during
+// that wait.
+const topPatience = 5 * time.Second
+
+// Top returns `firn top`.
+func Top(r *console.Remote) *cobra.Command {
+	var once bool
+	var by string
+	cmd := &cobra.Command{
+		Use: "top", Short: "Show which volumes are busy, and how long clients wait", Args: cobra.NoArgs,
+		Long: `Show what clients do with the volumes of all gateways, and how long they wait for
+answers. The busiest volume comes first. On a terminal the table is refreshed every 2 s until you
+press q. Otherwise, and with --once or --json, it is printed once.
+
+  IOPS             reads and writes per second
+  READ/S, WRITE/S  bytes per second
+  R P50, R P99     half of the reads, and 99% of them, were answered within this
+                   time; W P50 and W P99 are the same for writes
+  HITS             how many of the reads the gateway's cache answered
+  GATEWAY          the gateway that has the volume attached`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			order := topOrders[by]
+			if order == nil {
+				return block.Errorf(block.Invalid, "--sort %s: use iops, read, write, latency or name", by)
+			}
+			load := func(ctx context.Context) (topView, error) {
+				var answer *api.ActivityResponse
+				err := r.Call(ctx, "asking for the activity",
+					func(ctx context.Context, rpc api.AdminClient) (err error) {
+						answer, err = rpc.Activity(ctx, &api.ActivityRequest{})
+						return err
+					})
+				if err != nil {
+					return topView{}, err
+				}
+				return viewTop(answer, order), nil
+			}
+			v, err := load(cmd.Context())
+			if err != nil {
+				return err
+			}
+			var screen *console.Screen
+			if !once && !r.JSON {
+				if screen, err = r.Screen(); err != nil {
+					return err
+				}
+			}
+			if screen == nil {
+				return r.Print(v, func(w io.Writer) { v.write(w, 0) })
+			}
+			defer screen.Close()
+			return live(cmd.Context(), screen, v, load)
+		},
+	}
+	cmd.Flags().BoolVar(&once, "once", false, "print the table once")
+	cmd.Flags().StringVar(&by, "sort", "iops", "order: highest iops, read, write or latency first, or by name")
+	_ = cmd.RegisterFlagCompletionFunc("sort", cobra.FixedCompletions(slices.Sorted(maps.Keys(topOrders)),
+		cobra.ShellCompDirectiveNoFileComp)) // fails only if the flag does not exist
+	r.Flags(cmd)
+	return cmd
+}
+
+// live shows the table until the user ends it. While no gateway answers, it shows the last table
+// and the reason.
+func live(ctx context.Context, screen *console.Screen, v topView, load func(context.Context) (topView, error)) error {
+	var problem error
+	for {
+		var b strings.Builder
+		fmt.Fprintf(&b, "%s, q quits\n", time.Now().Format(time.TimeOnly))
+		if problem != nil {
+			fmt.Fprintf(&b, "outdated: %v\n", problem)
+		}
+		columns, _ := screen.Size()
+		v.write(&b, columns)
+		screen.Show(b.String())
+		for until := time.Now().Add(topEvery); ; {
+			key, err := screen.Key(ctx, time.Until(until))
+			if err != nil || key == 'q' || key == 'Q' {
+				return nil // Ctrl-C is a normal way to end the table
+			}
+			if key == 0 {
+				break
+			}
+		}
+		asking, cancel := context.WithTimeout(ctx, topPatience)
+		newer, err := load(asking)
+		cancel()
+		if problem = err; err == nil {
+			v = newer
+		}
+	}
+}

@@ -1,0 +1,308 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
+)
+
+func volumeSet(r *console.Remote) *cobra.Command {
+	var consent console.Consent
+	cmd := &cobra.Command{
+		Use: "set NAME SETTING=VALUE...", Short: "Change settings of a volume", Args: cobra.MinimumNArgs(2),
+		Long: `Change settings of a volume. They take effect within seconds, even while it is in use.
+If one of them is refused, none is changed.
+
+  read-only=on|off   whether writes are refused
+  quota=SIZE|none    how much one copy of its data may take on the disks. At the quota,
+                     new data is refused with "no space"; existing data can still be
+                     read, trimmed and overwritten
+  replicas=1|3|5     copies of its data. More are filled while it is in use, along with
+                     the volumes that share its groups; 'firn status' shows how far they
+                     are. For fewer, it asks first, and keeps those that others need
+  tier=TIME|never|default
+                     move data not written for this time to the object store;
+                     never: only by 'firn tier now'; default: the nodes'
+                     --tier-after. TIME is such as 30min, 12h, 30d or 6mo
+  snapshots=SCHEDULE|none
+                     take snapshots regularly, and keep the newest of each kind:
+                     hourly:24,daily:7,weekly:4,monthly:12`,
+		Example: "  firn volume set db quota=100G",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req := &api.SetVolumeRequest{Name: args[0]}
+			schedule := ""
+			for _, setting := range args[1:] {
+				if value, given := strings.CutPrefix(setting, "snapshots="); given {
+					schedule = console.AddToList(schedule, value)
+					if _, err := meta.ParseSchedule(schedule); err != nil {
+						return err
+					}
+				} else if err := TakeSetting(req, setting); err != nil {
+					return err
+				} else if value, given := strings.CutPrefix(setting, "tier="); given && !r.JSON {
+					if note := units.NotMonths("tier=", value); note != "" {
+						fmt.Fprintln(r.Err, "firn:", note)
+					}
+				}
+			}
+			return setVolume(cmd.Context(), r, consent, req, schedule)
+		},
+	}
+	consent.Register(cmd)
+	return cmd
+}
+
+// setVolume has all settings checked, asks if replicas or snapshots would go, and then changes them.
+// schedule is empty if that stays as it is.
+func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, req *api.SetVolumeRequest,
+	schedule string) error {
+	var plan *api.VolumePlan
+	name := req.Name
+	err := r.Call(ctx, "checking "+req.Name, func(ctx context.Context, rpc api.AdminClient) (err error) {
+		if plan, err = rpc.PlanVolume(ctx, req); status.Code(err) == codes.Unimplemented &&
+			len(status.Convert(err).Details()) == 0 {
+			return nil // an older gateway, which removes no replicas
+		}
+		if err == nil {
+			req.Name, err = address(ctx, rpc, plan.Volume)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	v := plan.GetVolume()
+	if plan.GetRemovedReplicas() > 0 {
+		if err := r.Confirm(ctx, consent, fewerQuestion(plan, req.GetReplicas())); err != nil {
+			return err
+		}
+	}
+	if schedule != "" {
+		if err := confirmSchedule(ctx, r, consent, req.Name, schedule); err != nil {
+			return err
+		}
+	}
+	others := req.ReadOnly != nil || req.Replicas != nil || req.QuotaBytes != nil || req.TierAfterSeconds != nil
+	if others {
+		err = r.Call(ctx, "changing "+name, func(ctx context.Context, rpc api.AdminClient) (err error) {
+			v, err = rpc.SetVolume(ctx, req)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	now := settings(req, v)
+	if schedule != "" {
+		err = r.Dial(ctx, "changing "+name, func(ctx context.Context, conn *grpc.ClientConn) error {
+			set, err := api.NewSnapshotsClient(conn).SetSchedule(ctx,
+				&api.SetScheduleRequest{Volume: req.Name, Schedule: schedule})
+			if why := set.GetProblem(); why != "" {
+				fmt.Fprintf(r.Err, "firn: warning: the schedule has taken no snapshot yet: %s\n", why)
+			}
+			if err == nil && !others {
+				v, err = api.NewAdminClient(conn).ShowVolume(ctx, &api.ShowVolumeRequest{Name: req.Name})
+			}
+			return err
+		})
+		if err != nil && others {
+			return block.Wrap(block.KindOf(err), err, "%s is set, but not the schedule", strings.Join(now, ", "))
+		}
+		if err != nil {
+			return err
+		}
+		now = append(now, "snapshots="+schedule)
+	}
+	for _, line := range planNotes(plan, v.Name) {
+		fmt.Fprintln(r.Err, "firn: "+line)
+	}
+	next := ""
+	if req.Replicas != nil && plan.GetRemovedReplicas() == 0 && v.Replicas >= plan.GetVolume().GetReplicas() {
+		next = "; `firn status` shows copies that are still being filled"
+	}
+	return done(r, v, "%s: %s%s", v.Name, strings.Join(now, ", "), next)
+}
+
+// confirmSchedule asks before a volume gets a schedule that keeps fewer snapshots than it has.
+func confirmSchedule(ctx context.Context, r *console.Remote, consent console.Consent, volume, schedule string) error {
+	doomed, err := preview(ctx, r, consent, api.PreviewsClient.SetSchedule,
+		&api.SetScheduleRequest{Volume: volume, Schedule: schedule})
+	if err != nil || len(doomed.GetSnapshots()) == 0 {
+		return err
+	}
+	return r.Confirm(ctx, consent, console.Question{Items: snapshotLines(doomed.Snapshots),
+		Text: fmt.Sprintf("This schedule removes %s for good:", counted(len(doomed.Snapshots), "snapshot"))})
+}
+
+// fewerQuestion describes the removal of replicas.
+func fewerQuestion(plan *api.VolumePlan, replicas uint32) console.Question {
+	q := console.Question{Items: plan.ThinnedAlong, Text: fmt.Sprintf("This deletes %s of the groups of %s.",
+		counted(int(plan.RemovedReplicas), "replica"), plan.Volume.Name)}
+	if replicas == 1 {
+		q.Text += " With 1 replica, the volume is lost with any of its disks."
+	}
+	if len(q.Items) > 0 {
+		q.Text += " These volumes share the groups, and keep only the replicas that they are set to:"
+	}
+	return q
+}
+
+// planNotes tells what a change of replicas has meant for other volumes.
+func planNotes(plan *api.VolumePlan, name string) (lines []string) {
+	add := func(names []string, format string, args ...any) {
+		if len(names) > 0 {
+			lines = append(lines, fmt.Sprintf(format, args...)+": "+strings.Join(names, ", "))
+		}
+	}
+	add(plan.GetCopiedAlong(), "the new copies take %s in all, and include volumes that share groups with %s",
+		units.FormatSize(plan.GetCopyBytes()), name)
+	add(plan.GetThinnedAlong(), "volumes that share groups with %s keep only the replicas that they are set to", name)
+	add(plan.GetKeptFor(), "some groups of %s keep more replicas for other volumes", name)
+	add(plan.GetWeakerAncestors(), "until %s is flattened, it depends on volumes with fewer replicas", name)
+	return lines
+}
+
+// TakeSetting adds a setting, such as read-only=on, to the request.
+func TakeSetting(req *api.SetVolumeRequest, setting string) error {
+	key, value, given := strings.Cut(setting, "=")
+	if !given && slices.Contains([]string{"read-only", "replicas", "quota", "tier"}, key) {
+		return block.Errorf(block.Invalid, "%q has no value: write it as %s=VALUE, without blanks", key, key)
+	}
+	switch key {
+	case "read-only":
+		on := value == "on"
+		if !on && value != "off" {
+			return block.Errorf(block.Invalid, "%q: use read-only=on or read-only=off", setting)
+		}
+		req.ReadOnly = &on
+	case "replicas":
+		n, err := strconv.ParseUint(value, 10, 32)
+		if err != nil {
+			return block.Errorf(block.Invalid, "%q: use replicas=1, 3 or 5", setting)
+		}
+		replicas := uint32(n)
+		req.Replicas = &replicas
+	case "quota":
+		bytes, err := parseQuota(value)
+		if err != nil {
+			return err
+		}
+		req.QuotaBytes = &bytes
+	case "tier":
+		seconds, err := parseTier(value)
+		if err != nil {
+			return err
+		}
+		req.TierAfterSeconds = &seconds
+	case "size":
+		return block.Errorf(block.Invalid, "no setting %q; `firn volume resize NAME SIZE` may be meant", setting)
+	case "name":
+		return block.Errorf(block.Invalid, "no setting %q; `firn volume rename NAME NEW-NAME` may be meant", setting)
+	default:
+		return block.Errorf(block.Invalid,
+			"no setting %q; there are read-only=on|off, replicas=1|3|5, quota=SIZE|none, tier=TIME|never|default and snapshots=SCHEDULE|none",
+			setting)
+	}
+	return nil
+}
+
+// parseQuota parses a quota. It returns 0 for none.
+func parseQuota(text string) (bytes int64, err error) {
+	if text == "none" {
+		return 0, nil
+	}
+	if bytes, err = units.ParseSize(text); err == nil && bytes == 0 {
+		err = block.Errorf(block.Invalid, "a quota of 0 is not possible; write none for no quota")
+	}
+	return bytes, err
+}
+
+// parseTier parses a duration, and returns it as for clusterpb.Volume.TierAfterSeconds: in seconds, with 0
+// for "default" and -1 for "never".
+func parseTier(text string) (int64, error) {
+	if text == "default" {
+		return 0, nil
+	}
+	var a units.Age
+	if err := a.Set(text); err != nil {
+		return 0, block.Errorf(block.Invalid, "%v; or write default", err)
+	}
+	if a == units.Never {
+		return -1, nil
+	}
+	return int64(time.Duration(a) / time.Second), nil
+}
+
+func formatTier(seconds int64) string {
+	a := units.Age(time.Duration(seconds) * time.Second)
+	switch {
+	case seconds == 0:
+		return "default"
+	case seconds < 0:
+		a = units.Never
+	}
+	return a.String()
+}
+
+// spellTier is formatTier for people, who might read 6m as months.
+func spellTier(seconds int64) string {
+	text := formatTier(seconds)
+	if minutes := units.Minutes(text); minutes != "" {
+		text += " (" + minutes + ")"
+	}
+	return text
+}
+
+// settings returns the requested settings with their current values.
+func settings(req *api.SetVolumeRequest, v *api.Volume) (out []string) {
+	if req.ReadOnly != nil {
+		out = append(out, "read-only="+textfmt.OnOff(v.ReadOnly))
+	}
+	if req.Replicas != nil {
+		out = append(out, fmt.Sprintf("replicas=%d", v.Replicas))
+	}
+	if req.QuotaBytes != nil {
+		out = append(out, "quota="+formatQuota(v.QuotaBytes))
+	}
+	if req.TierAfterSeconds != nil {
+		out = append(out, "tier="+spellTier(v.TierAfterSeconds))
+	}
+	return out
+}
+
+func formatQuota(bytes int64) string {
+	if bytes == 0 {
+		return "none"
+	}
+	return units.FormatSize(bytes)
+}
+
+// replicaNote tells how many replicas a volume has, if that is not the number that it is set to.
+func replicaNote(v *api.Volume) string {
+	count := fmt.Sprintf("%d %s", v.MostReplicas, textfmt.Plural(int(v.MostReplicas), "replica"))
+	if v.LeastReplicas != v.MostReplicas {
+		count = fmt.Sprintf("%d to %s", v.LeastReplicas, count)
+	}
+	switch {
+	case v.MostReplicas == 0:
+		return ""
+	case v.LeastReplicas < v.Replicas:
+		return count + " so far"
+	}
+	return count + " in shared groups"
+}

@@ -1,0 +1,310 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cluster"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/gateway"
+	"firn.io/firn/internal/block"
+)
+
+// CloneSnapshot implements clusterpb.SnapshotsServer.
+func (a snapshotAPI) CloneSnapshot(ctx context.Context, r *api.CloneSnapshotRequest) (*api.Volume, error) {
+	of, err := a.origin(ctx, r.Name)
+	if err != nil {
+		return nil, err
+	}
+	return a.one(ctx)(a.catalog.CreateVolume(ctx, meta.NewVolume{ID: block.NewUUID(), Name: r.Volume,
+		SizeBytes: r.SizeBytes, Replicas: int(r.Replicas), CloneOf: of.byID()}))
+}
+
+// byID returns a full name of the snapshot that no rename and no other snapshot can take over (O4).
+func (n named) byID() string { return n.volume.ID.String() + "@" + n.ID.String() }
+
+// origin returns the snapshot that a clone is to be made from, and has checked that it can be read. name is that of
+// a snapshot or a template.
+func (a snapshotAPI) origin(ctx context.Context, name string) (of named, err error) {
+	if _, _, snapshot := meta.CutSnapshotName(name); !snapshot {
+		v, err := meta.FindVolume(ctx, a.store, name)
+		if err == nil {
+			return a.templateSnapshot(ctx, v.ID)
+		}
+		if !meta.IsSnapshot(name) || !errors.Is(err, block.NotFound) {
+			return of, err
+		}
+	}
+	if of.volume, of.Snapshot, err = meta.FindSnapshot(ctx, a.store, name); err != nil {
+		return of, err
+	}
+	return of, a.readable(ctx, of.volume, of.Snapshot)
+}
+
+// readableTime is how long the groups of a snapshot have to say that they keep it. It is longer than an election.
+const readableTime = 15 * time.Second
+
+// errDropped is wrapped by the error about a snapshot that the catalog lists, and its groups have dropped.
+var errDropped = errors.New("its data is gone, perhaps because it was removed before etcd was restored")
+
+// readable returns an error unless a snapshot can be read (O5).
+func (s *Server) readable(ctx context.Context, v meta.VolumeMeta, one meta.Snapshot) error {
+	ancestors, err := meta.Ancestors(ctx, s.store, v)
+	if err != nil {
+		return err
+	}
+	var lost []cluster.Range
+	nodes, err := meta.ListNodes(ctx, s.store)
+	if slices.ContainsFunc(nodes, func(n meta.NodeMeta) bool { return n.Store != (block.StoreID{}) }) {
+		var r room
+		r, err = s.room(ctx)
+		lost = r.lostOf(append(slices.Clone(ancestors), v))
+	}
+	if err != nil {
+		return err
+	}
+	asking, cancel := context.WithTimeout(ctx, readableTime)
+	defer cancel()
+	client, name := s.catalog.client.For(one.ID), one.Geometry(v).Name
+	_, err = call(asking, client.Loop(), func(done func(struct{}, error)) {
+		client.StartCheckSnapshot(asking, v, one, ancestors, lost, func(err error) { done(struct{}{}, err) })
+	}, nil)
+	switch {
+	case err == nil || ctx.Err() != nil:
+		return err
+	case asking.Err() != nil:
+		return block.Errorf(block.Unavailable, "%s cannot be read now, since its groups do not answer: `firn health` says why",
+			name)
+	case errors.Is(err, block.NotFound):
+		return block.Wrap(block.NotFound, errDropped, "%s cannot be read; `firn snapshot rm %s` takes it off the list",
+			name, name)
+	}
+	return block.Wrap(block.KindOf(err), err, "%s cannot be read", name)
+}
+
+// clonesOf returns the names of those clones of a volume that were made from its snapshot s.
+func clonesOf(s meta.Snapshot, clones []meta.VolumeMeta) (names []string) {
+	for _, c := range clones {
+		if c.Parent.Generation == s.Generation {
+			names = append(names, c.Name)
+		}
+	}
+	return names
+}
+
+// parentOf returns the full name of a clone's parent.
+func (s *Server) parentOf(ctx context.Context, v meta.VolumeMeta) (string, error) {
+	of, err := meta.GetVolume(ctx, s.store, v.Parent.Volume)
+	if err != nil {
+		return "", err
+	}
+	snapshots, err := meta.GetSnapshots(ctx, s.store, of.ID)
+	return parentName(v, []meta.VolumeMeta{of}, []meta.SnapshotsMeta{snapshots}), err
+}
+
+// parentName returns the full name of a clone's parent, or "" if v is not a clone.
+func parentName(v meta.VolumeMeta, volumes []meta.VolumeMeta, snapshots []meta.SnapshotsMeta) string {
+	p := v.Parent
+	if p == nil {
+		return ""
+	}
+	volume, name := p.Volume.String(), fmt.Sprint(p.Generation) // a restored etcd may briefly lack the names
+	if i := slices.IndexFunc(volumes, func(o meta.VolumeMeta) bool { return o.ID == p.Volume }); i >= 0 {
+		volume = volumes[i].Name
+	}
+	for _, of := range snapshots {
+		for _, one := range of.Snapshots {
+			if of.Volume == p.Volume && one.Generation == p.Generation {
+				name = one.Name
+			}
+		}
+	}
+	return volume + "@" + name
+}
+
+const (
+	// flattenTime is roughly how long one FlattenVolume takes. flattenCopies is how many pieces it
+	// copies concurrently, and is low so that clients of the volume hardly notice.
+	flattenTime   = time.Second
+	flattenCopies = 4
+	// flattenLimit is the timeout of a FlattenVolume that is passed on to another gateway. It is long
+	// because the last call of a flatten scans the whole volume.
+	flattenLimit = time.Minute
+)
+
+// FlattenVolume implements clusterpb.SnapshotsServer.
+func (a snapshotAPI) FlattenVolume(ctx context.Context,
+	r *api.FlattenVolumeRequest) (*api.FlattenVolumeResponse, error) {
+	v, err := a.catalog.meant(ctx, r.Name, r.Id)
+	switch {
+	case err != nil:
+		return nil, err
+	case v.Parent == nil && r.From == 0:
+		return nil, block.Errorf(block.Invalid, "volume %q is no clone: it needs no other volume", v.Name)
+	case v.Parent == nil: // another call has just finished flattening the volume
+		return &api.FlattenVolumeResponse{Next: v.SizeBytes, Size: v.SizeBytes, Id: v.ID.String()}, nil
+	}
+	if _, err := meta.PlanFlatten(ctx, a.store, v.ID, ofBackup); err != nil {
+		return nil, err
+	}
+	owner, err := a.ownerOf(ctx, []named{{volume: v}})
+	if err != nil {
+		return nil, err
+	}
+	if owner != "" && owner != a.id && !r.PassedOn {
+		r.PassedOn, r.Name, r.Id = true, v.Name, v.ID.String()
+		return passOn(ctx, a.Server, flattenLimit, owner, api.SnapshotsClient.FlattenVolume, r)
+	}
+	h, err := a.open(ctx, v.ID, gateway.Use{})
+	if err != nil {
+		return nil, err
+	}
+	defer h.Release()
+	f := flattening{client: a.catalog.client.For(v.ID), volume: h.Volume, end: v.Parent.SizeBytes}
+	if r.From <= 0 {
+		if err := a.roomToFlatten(ctx, v); err != nil {
+			return nil, err
+		}
+	}
+	out := &api.FlattenVolumeResponse{Size: f.end, Id: v.ID.String()}
+	if out.Next, out.Copied, err = f.copy(ctx, min(max(r.From, 0), f.end)); err != nil || out.Next < f.end {
+		return out, err
+	}
+	// The caller may not have started at offset 0, so check the whole volume for data that is still inherited.
+	if out.Next, err = f.missing(ctx); err != nil || out.Next < f.end {
+		return out, err
+	}
+	if err := meta.KeepClosed(ctx, a.store, v.ID); err != nil {
+		return out, err
+	}
+	if out.Removed, err = a.removeBackupSnapshots(ctx, v); err != nil {
+		return out, err
+	}
+	_, err = call(ctx, f.client.Loop(), func(done func(meta.VolumeMeta, error)) {
+		f.client.StartSettings(ctx, v.ID, cluster.Settings{Flat: true}, done)
+	}, nil)
+	return out, err
+}
+
+// roomToFlatten returns an error of kind NoSpace unless the quota and the disks have room for what a clone, which
+// is attached here, still inherits.
+func (s *Server) roomToFlatten(ctx context.Context, v meta.VolumeMeta) error {
+	client := s.catalog.client.For(v.ID)
+	cost, err := call(ctx, client.Loop(),
+		func(done func(cluster.Cost, error)) { client.StartFlattenCost(ctx, v.ID, done) }, nil)
+	if err != nil {
+		return err
+	}
+	room, err := s.room(ctx)
+	if err != nil {
+		return err
+	}
+	return room.admits(v, "the flatten", cost)
+}
+
+// removeBackupSnapshots removes the snapshots that backups have left on a clone whose tie is about to end, and
+// returns their names. It fails with Busy while a backup may need one.
+func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMeta) (names []string, err error) {
+	spares, err := meta.PlanFlatten(ctx, a.store, v.ID, ofBackup)
+	if err != nil || len(spares) == 0 {
+		return nil, err
+	}
+	backups, err := meta.GetBackups(ctx, a.store, v.ID)
+	if err != nil {
+		return nil, err
+	}
+	var all []named
+	for _, one := range spares {
+		all = append(all, named{v, one})
+	}
+	running := slices.ContainsFunc(backups.Stores, func(b meta.Backup) bool { return b.At(time.Now()).Heard != 0 })
+	if !running {
+		err = a.removeSnapshots(ctx, all, false)
+	}
+	if running || errors.Is(err, block.Busy) {
+		return nil, block.Errorf(block.Busy,
+			"all data of volume %q is copied, but a backup is using its snapshot: repeat the command when that is done", v.Name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, one := range spares {
+		names = append(names, one.Geometry(v).Name)
+	}
+	return names, nil
+}
+
+// flattening copies into a clone the data that the clone still reads from its parent.
+type flattening struct {
+	client *cluster.Client
+	volume *gateway.Volume
+	end    int64 // size of the parent
+}
+
+// inherited returns the clone's extents, starting at the chunk that contains off. Ranges that still show
+// the parent's data have the state Data.
+func (f *flattening) inherited(ctx context.Context, off int64) ([]block.Extent, error) {
+	return call(ctx, f.client.Loop(), func(done func([]block.Extent, error)) {
+		f.client.StartInherited(ctx, f.volume.Geometry().ID, block.ChunkAt(off), block.ChunkAt(f.end-1)+1, done)
+	}, nil)
+}
+
+// missing returns the first offset at which the clone still needs its parent, or f.end if there is none.
+func (f *flattening) missing(ctx context.Context) (int64, error) {
+	for at := int64(0); at < f.end; {
+		extents, err := f.inherited(ctx, at)
+		if err != nil {
+			return at, err
+		}
+		for _, e := range extents {
+			if e.State == block.Data {
+				return at, nil
+			}
+			at += e.Bytes
+		}
+	}
+	return f.end, nil
+}
+
+// copy copies inherited data for about flattenTime, starting at offset from. It returns where to continue.
+func (f *flattening) copy(ctx context.Context, from int64) (next, copied int64, err error) {
+	until := time.Now().Add(flattenTime)
+	for next = from; next < f.end && time.Now().Before(until); {
+		extents, err := f.inherited(ctx, next)
+		if err != nil {
+			return next, copied, err
+		}
+		at := block.Offset(block.ChunkAt(next), 0)
+		for _, e := range extents {
+			end := min(at+e.Bytes, f.end)
+			for at = max(at, next); e.State == block.Data && at < end && time.Now().Before(until); {
+				to := min(end, (at/gateway.MaxPieceBytes+flattenCopies)*gateway.MaxPieceBytes)
+				if err := f.rewrite(ctx, at, to); err != nil {
+					return next, copied, err
+				}
+				copied += to - at
+				at, next = to, to
+			}
+			if e.State == block.Data && at < end {
+				return next, copied, nil
+			}
+			at = end
+			next = max(next, end)
+		}
+	}
+	return next, copied, nil
+}
+
+// rewrite copies the pieces of [from, to) at the same time.
+func (f *flattening) rewrite(ctx context.Context, from, to int64) error {
+	end := func(at int64) int64 { return min(to, (at/gateway.MaxPieceBytes+1)*gateway.MaxPieceBytes) }
+	var pieces []int64
+	for at := from; at < to; at = end(at) {
+		pieces = append(pieces, at)
+	}
+	return tryTogether(pieces, func(at int64) error { return f.volume.Rewrite(ctx, at, end(at)-at) })
+}

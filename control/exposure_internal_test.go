@@ -1,0 +1,38 @@
+package control
+
+import (
+	"crypto/tls"
+	"encoding/pem"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"firn.io/firn/api"
+	"firn.io/firn/internal/certs"
+)
+
+// TestExposures checks that both are named, and that neither makes the cluster unhealthy.
+func TestExposures(t *testing.T) {
+	t.Parallel()
+	web := httptest.NewTLSServer(nil) // for its certificate
+	web.Close()
+	files := certs.Files{CA: filepath.Join(t.TempDir(), "ca.pem")}
+	text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: web.Certificate().Raw})
+	if err := os.WriteFile(files.CA, text, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	authority, err := files.Open("test", tls.VersionTLS12)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := (&Certificates{GRPC: authority}).exposures("g"); len(got) > 0 {
+		t.Errorf("nothing is exposed: %v", got)
+	}
+	got := (&Certificates{GRPC: authority, NBD: authority, PlainEtcd: []string{"db1:2379"}}).exposures("g")
+	if len(got) != 2 || !strings.Contains(got[0].What, "--nbd-tls-ca") || !strings.Contains(got[1].What, "db1:2379") ||
+		!api.Healthy(got) {
+		t.Errorf("%v", got)
+	}
+}

@@ -1,0 +1,252 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/gateway"
+	"firn.io/firn/internal/block"
+)
+
+// lapseTicks is how many seconds a host must be gone before another one may take its place.
+const lapseTicks = 10
+
+// hosts tracks which hosts use volumes at this gateway over NBD, and how long hosts with exclusive use have
+// been disconnected.
+type hosts struct {
+	ctx    context.Context // ends all countdowns
+	cancel context.CancelFunc
+	tasks  sync.WaitGroup
+
+	mu     sync.Mutex
+	uses   map[*Use]meta.Host
+	latest map[block.VolumeID]entrance
+	// gone holds the seconds left until an absent host may be replaced. An expired countdown stays at 1.
+	gone map[absence]int
+}
+
+// entrance is a volume's state at the time when its last client was admitted.
+type entrance struct {
+	volume    *gateway.Volume // identifies the attachment
+	admission meta.Admission
+	epoch     block.Epoch
+}
+
+// absence identifies a host that is admitted to a volume but not connected.
+type absence struct {
+	volume block.VolumeID
+	host   string
+}
+
+func newHosts() *hosts {
+	h := &hosts{uses: map[*Use]meta.Host{}, latest: map[block.VolumeID]entrance{}, gone: map[absence]int{}}
+	h.ctx, h.cancel = context.WithCancel(context.Background())
+	return h
+}
+
+// stop cancels all countdowns and waits for them to end.
+func (h *hosts) stop() {
+	h.cancel()
+	h.tasks.Wait()
+}
+
+// add records a use, and returns the names of the other hosts that use the volume.
+func (h *hosts) add(u *Use, who meta.Host, a meta.Admission, epoch block.Epoch) (others []string) {
+	id := u.Geometry().ID
+	others = h.names(id, who)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.uses[u] = who
+	h.latest[id] = entrance{u.Volume, a, epoch}
+	return others
+}
+
+// remove removes a use, and returns how many uses of the volume its host still has. It returns -1 if the
+// use was already removed.
+func (h *hosts) remove(u *Use) (left int) {
+	id := u.Geometry().ID
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	who, ok := h.uses[u]
+	if !ok {
+		return -1
+	}
+	delete(h.uses, u)
+	for other, host := range h.uses {
+		if host == who && other.Geometry().ID == id {
+			left++
+		}
+	}
+	return left
+}
+
+// names returns the names of the hosts that use a volume, except the host given in the parameter "but".
+func (h *hosts) names(id block.VolumeID, but meta.Host) (names []string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for u, host := range h.uses {
+		if host != but && u.Geometry().ID == id {
+			names = append(names, host.Name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// present reports whether a host uses the volume here. The caller holds mu.
+func (h *hosts) present(a absence) bool {
+	for u, host := range h.uses {
+		if host.ID == a.host && u.Geometry().ID == a.volume {
+			return true
+		}
+	}
+	return false
+}
+
+// known reports whether a client has been admitted here to the volume with that name or UUID.
+func (h *hosts) known(name string) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, e := range h.latest {
+		if g := e.volume.Geometry(); strings.EqualFold(g.Name, name) || g.ID.String() == name {
+			return true
+		}
+	}
+	return false
+}
+
+// of returns the admission and epoch that were recorded for the last client of this attachment.
+func (h *hosts) of(v *gateway.Volume) (a meta.Admission, epoch block.Epoch, ok bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	e := h.latest[v.Geometry().ID]
+	return e.admission, e.epoch, e.volume == v
+}
+
+// forget drops the records of volumes that are no longer open.
+func (h *hosts) forget(open []gateway.OpenVolume) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for id := range h.latest {
+		if !slices.ContainsFunc(open, func(o gateway.OpenVolume) bool { return o.Geometry.ID == id }) {
+			delete(h.latest, id)
+		}
+	}
+}
+
+// left returns the seconds until another host can replace the hosts of v. It returns 0 if this gateway runs
+// no countdown, because one of the hosts is connected here or another gateway has the volume.
+func (h *hosts) left(v *meta.VolumeMeta) (seconds int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, host := range v.Admission.Hosts {
+		n := h.gone[absence{v.ID, host.ID}]
+		if n == 0 {
+			return 0
+		}
+		seconds = max(seconds, n)
+	}
+	return seconds
+}
+
+// leave records that a host has detached a volume cleanly.
+func (h *hosts) leave(s *Server, a absence, epoch block.Epoch) {
+	h.tasks.Go(func() {
+		ctx, cancel := context.WithTimeout(h.ctx, recordTime)
+		defer cancel()
+		if meta.LeaveHost(ctx, s.store, a.volume, a.host, epoch) != nil {
+			h.await(s, a, epoch)
+		}
+	})
+}
+
+// awaitAll starts a countdown for each of a volume's admitted hosts that is not connected here.
+func (h *hosts) awaitAll(s *Server, v *meta.VolumeMeta) {
+	for _, host := range v.Admission.Hosts {
+		h.await(s, absence{v.ID, host.ID}, v.Epoch)
+	}
+}
+
+// await starts the countdown for an absent host. The countdown advances only while etcd answers, since
+// without etcd no gateway could attach the volume for the host. It does not advance while this gateway is
+// paused. It ends if the volume's epoch changes: then a gateway has attached the volume, perhaps for that
+// host.
+func (h *hosts) await(s *Server, a absence, epoch block.Epoch) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.gone[a] > 0 || h.present(a) || h.ctx.Err() != nil {
+		return
+	}
+	h.gone[a] = lapseTicks
+	h.tasks.Go(func() {
+		defer func() {
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			delete(h.gone, a)
+		}()
+		tick := time.NewTicker(time.Second)
+		defer tick.Stop()
+		for {
+			select {
+			case <-tick.C:
+			case <-h.ctx.Done():
+				return
+			}
+			if over, err := h.tick(s, a, epoch); over && err == nil {
+				return
+			}
+		}
+	})
+}
+
+// tick advances the countdown by one second, and reports whether the countdown is over.
+func (h *hosts) tick(s *Server, a absence, epoch block.Epoch) (over bool, err error) {
+	ctx, cancel := context.WithTimeout(h.ctx, recordTime)
+	defer cancel()
+	v, err := meta.GetVolume(ctx, s.store, a.volume)
+	switch {
+	case errors.Is(err, block.NotFound):
+		return true, nil
+	case err != nil:
+		return false, err
+	case v.Epoch != epoch || v.Admission.Lapsed || !v.Admission.Has(a.host):
+		return true, nil
+	}
+	back, replaced, allGone := h.count(a, v.Admission.Hosts)
+	switch {
+	case back:
+		return true, nil
+	case replaced:
+		return true, meta.LeaveHost(ctx, s.store, a.volume, a.host, epoch)
+	case allGone:
+		return true, meta.LapseHosts(ctx, s.store, a.volume, epoch)
+	}
+	return false, nil
+}
+
+// count advances an absent host's countdown by one second. back is true if the host has reconnected. The other
+// results are set only once the countdown has expired: replaced is true if the other host of a live migration is
+// connected here, and allGone is true if the countdowns of all hosts have expired.
+func (h *hosts) count(a absence, all []meta.Host) (back, replaced, allGone bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.present(a) {
+		return true, false, false
+	}
+	if h.gone[a] > 1 {
+		h.gone[a]--
+		return false, false, false
+	}
+	allGone = true
+	for _, host := range all {
+		other := absence{a.volume, host.ID}
+		replaced = replaced || h.present(other)
+		allGone = allGone && h.gone[other] == 1
+	}
+	return false, replaced, allGone
+}

@@ -1,0 +1,199 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/internal/block"
+)
+
+const (
+	// tendEvery is how often a gateway looks for scheduled snapshots that are due.
+	tendEvery = 15 * time.Second
+	// idleEvery is how often the owner of an idle volume renews meta.Tending.Idle. It is below the shortest period.
+	idleEvery = 30 * time.Minute
+)
+
+// SetSchedule implements clusterpb.SnapshotsServer.
+func (a snapshotAPI) SetSchedule(ctx context.Context,
+	r *api.SetScheduleRequest) (*api.SetScheduleResponse, error) {
+	schedule, err := meta.ParseSchedule(r.Schedule)
+	if err != nil {
+		return nil, err
+	}
+	set, err := a.catalog.find(ctx, r.Volume)
+	if err != nil {
+		return nil, err
+	}
+	if err := meta.SetSchedule(ctx, a.store, set.ID, schedule, time.Now()); err != nil {
+		return nil, err
+	}
+	out := &api.SetScheduleResponse{}
+	return out, a.scheduled(ctx, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) (err error) {
+		if v.ID == set.ID && (owner == "" || owner == a.id) { // the first snapshots are due at once
+			out.Problem, err = a.keepSchedule(ctx, v, s, owner != "", time.Now())
+		}
+		return err
+	})
+}
+
+// tend takes and removes scheduled snapshots until ctx ends.
+func (s *Server) tend(ctx context.Context) {
+	tick := time.NewTicker(tendEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case now := <-tick.C:
+			if err := s.keepSchedules(ctx, now); err != nil && ctx.Err() == nil {
+				s.log.Warn("cannot look for scheduled snapshots; trying again", "err", err)
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// keepSchedules keeps the schedules of the volumes attached to this gateway. The running gateway whose id sorts
+// first also keeps those of unattached volumes.
+func (s *Server) keepSchedules(ctx context.Context, now time.Time) error {
+	first, err := s.first(ctx)
+	if err != nil {
+		return err
+	}
+	var failed error // of one volume, which must not hold up the others
+	err = s.scheduled(ctx, func(v meta.VolumeMeta, all meta.SnapshotsMeta, owner string) error {
+		if owner == s.id || owner == "" && first {
+			_, err := s.keepSchedule(ctx, v, all, owner != "", now)
+			failed = cmp.Or(failed, err)
+		}
+		return nil
+	})
+	return cmp.Or(err, failed)
+}
+
+// keepSchedule takes the snapshots of a volume that are due, and removes those that its schedule no longer keeps.
+// owned means that the volume is attached here. failure is why a snapshot could not be taken.
+func (s *Server) keepSchedule(ctx context.Context, v meta.VolumeMeta, all meta.SnapshotsMeta, owned bool,
+	now time.Time) (failure string, err error) {
+	due, idleAt := all.Due(v, owned, now), all.Tended.Idle
+	if len(due) > 0 {
+		// The volume may also have been attached here since the owners were listed.
+		client, readable := s.catalog.client.For(v.ID), all.Readable()
+		idle, err := call(ctx, client.Loop(),
+			func(done func(bool, error)) { done(client.Idle(v.ID, readable), nil) }, nil)
+		if err != nil {
+			return "", err
+		}
+		if idle {
+			if due = all.Firsts(due); now.Sub(time.Unix(idleAt, 0)).Abs() >= idleEvery {
+				idleAt = now.Unix()
+			}
+		}
+	}
+	for _, one := range due {
+		one.ID = block.NewUUID()
+		taking, cancel := context.WithTimeout(ctx, snapshotTime)
+		_, err := s.takeSnapshot(taking, named{v, one})
+		cancel()
+		if err != nil && !errors.Is(err, block.Exists) { // otherwise somebody else has just taken it
+			if failure = err.Error(); failure != all.Tended.Failure {
+				s.log.Warn("cannot take a scheduled snapshot; trying again", "volume", v.Name, "err", err)
+			}
+			break
+		}
+	}
+	if failure != all.Tended.Failure || idleAt != all.Tended.Idle {
+		if err := meta.Tend(ctx, s.store, v.ID, idleAt, failure); err != nil {
+			return failure, err
+		}
+	}
+	return failure, s.removeSurplus(ctx, v)
+}
+
+// removeSurplus removes the snapshots that a volume's schedule no longer keeps. Those that have clones or clients,
+// or are LUNs, stay until that has ended.
+func (s *Server) removeSurplus(ctx context.Context, v meta.VolumeMeta) error {
+	all, err := meta.GetSnapshots(ctx, s.store, v.ID)
+	if err != nil {
+		return err
+	}
+	for _, old := range all.Surplus() {
+		err := meta.CheckNoClones(ctx, s.store, v.ID, old)
+		if err == nil {
+			err = s.removeSnapshots(ctx, []named{{v, old}}, false)
+		}
+		if err != nil && !errors.Is(err, block.Busy) {
+			s.log.Warn("cannot remove an old scheduled snapshot; trying again", "volume", v.Name+"@"+old.Name,
+				"err", err)
+		}
+	}
+	return nil
+}
+
+// first reports whether this gateway's id sorts first among those of the running gateways. That gateway performs the
+// cluster-wide tasks.
+func (s *Server) first(ctx context.Context) (bool, error) {
+	gateways, err := meta.ListGateways(ctx, s.store)
+	return err == nil && len(gateways) > 0 && gateways[0].ID == s.id, err
+}
+
+// scheduled calls fn for each volume that has a schedule. owner is empty if no gateway has the
+// volume.
+func (s *Server) scheduled(ctx context.Context,
+	fn func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) error) error {
+	all, err := meta.ListSnapshots(ctx, s.store)
+	if err != nil {
+		return err
+	}
+	var owners map[block.VolumeID]meta.OwnerMeta
+	for _, one := range all {
+		if len(one.Schedule) == 0 {
+			continue
+		}
+		if owners == nil {
+			if owners, err = meta.ListOwners(ctx, s.store); err != nil {
+				return err
+			}
+		}
+		v, err := meta.GetVolume(ctx, s.store, one.Volume)
+		if errors.Is(err, block.NotFound) ||
+			err == nil && (v.State != meta.Ready || v.Trash != nil || v.Revert != nil) {
+			continue
+		}
+		if err == nil {
+			err = fn(v, one, owners[v.ID].Gateway)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// overdue reports volumes whose scheduled snapshots are overdue.
+func (s *Server) overdue(ctx context.Context, now time.Time) (out []*api.Problem, err error) {
+	err = s.scheduled(ctx, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) error {
+		plan, late := s.Overdue(v, owner != "", now)
+		if plan == "" {
+			return nil
+		}
+		p := &api.Problem{Severity: api.SeverityWarning,
+			What:   fmt.Sprintf("the %s snapshot of volume %s is overdue", plan, v.Name),
+			Remedy: fmt.Sprintf("take one with `firn snapshot create %s@now`, which says what is in the way", v.Name)}
+		if late > 0 {
+			p.What += fmt.Sprintf(" by %v", late.Round(time.Minute))
+		}
+		if s.Tended.Failure != "" {
+			p.What += ": " + s.Tended.Failure
+			p.Remedy = "the schedule goes on by itself once that is out of the way"
+		}
+		out = append(out, p)
+		return nil
+	})
+	return out, err
+}

@@ -1,0 +1,306 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cluster"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/peers"
+	"firn.io/firn/internal/block"
+)
+
+// setPart is one gateway's part in a set of snapshots. Its steps are those of clusterpb.SetStep.
+type setPart interface {
+	step(context.Context, *api.SetStep) (*api.SetAnswer, error)
+	// close releases the volumes, so that writes and other snapshots can proceed.
+	close()
+}
+
+// share is one gateway's setPart. The field "at" holds the positions of that gateway's snapshots within the set.
+type share struct {
+	setPart
+	at []int
+}
+
+// takeSet takes snapshots of several volumes at one instant: see cluster.Held. Volumes without an owner are
+// attached to this gateway. After an error, none of the snapshots remains, unless etcd committed FinishSet
+// and only its response was lost.
+func (s *Server) takeSet(ctx context.Context, all []named) (err error) {
+	owned, err := meta.ListOwners(ctx, s.store)
+	if err != nil {
+		return err
+	}
+	owners := make([]string, len(all))
+	set := make([]meta.Member, len(all))
+	begin := make([]meta.Begin, len(all))
+	var members []*api.SetMember
+	for i, one := range all {
+		owners[i] = cmp.Or(owned[one.volume.ID].Gateway, s.id)
+		set[i] = meta.Member{Volume: one.volume.ID, Snapshot: one.ID}
+		begin[i] = meta.Begin{Volume: one.volume.ID, Want: one.Snapshot}
+		begin[i].Want.Set = true
+		members = append(members,
+			&api.SetMember{VolumeId: one.volume.ID.String(), SnapshotId: one.ID.String(), Gateway: owners[i]})
+	}
+	shares, err := s.shares(ctx, owners)
+	defer func() {
+		_ = tryTogether(shares, func(p share) error { p.close(); return nil })
+		if err != nil {
+			s.abandon(ctx, set)
+		}
+	}()
+	if err != nil {
+		return err
+	}
+	if err := tryTogether(shares, func(p share) error {
+		_, err := p.step(ctx, &api.SetStep{Kind: api.SetStep_OPEN, Members: members})
+		return err
+	}); err != nil {
+		return err
+	}
+	if err := tryTogether(shares, func(p share) error {
+		got, err := p.step(ctx, &api.SetStep{Kind: api.SetStep_HOLD})
+		if err == nil && len(got.Held) != len(p.at) {
+			return block.Errorf(block.Internal, "a gateway holds %d of %d volumes", len(got.Held), len(p.at))
+		}
+		for j, h := range got.GetHeld() {
+			begin[p.at[j]].By, begin[p.at[j]].Now = block.Nonce(h.Nonce), block.Generation(h.Generation)
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	begun, err := meta.BeginSnapshots(ctx, s.store, begin)
+	if err != nil {
+		return err
+	}
+	if err := tryTogether(shares, func(p share) error {
+		step := &api.SetStep{Kind: api.SetStep_TAKE}
+		for _, i := range p.at {
+			step.Generations = append(step.Generations, uint64(begun[i].Volume.Generation))
+		}
+		_, err := p.step(ctx, step)
+		return err
+	}); err != nil {
+		return err
+	}
+	for i, b := range begun {
+		all[i].Snapshot, all[i].State = b.Snapshot, meta.SnapshotReady
+	}
+	return meta.FinishSet(ctx, s.store, set)
+}
+
+// shares returns one share for each distinct gateway in owners. The caller closes the shares, even after an error.
+func (s *Server) shares(ctx context.Context, owners []string) (out []share, err error) {
+	for i, id := range owners {
+		if j := slices.IndexFunc(out, func(p share) bool { return owners[p.at[0]] == id }); j >= 0 {
+			out[j].at = append(out[j].at, i)
+			continue
+		}
+		var p setPart = &localPart{s: s}
+		if id != s.id {
+			if p, err = s.remotePart(ctx, id); err != nil {
+				return out, err
+			}
+		}
+		out = append(out, share{p, []int{i}})
+	}
+	return out, nil
+}
+
+// abandon removes the snapshots of a set, unless the set was finished. It runs even if ctx has ended.
+func (s *Server) abandon(ctx context.Context, set []meta.Member) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), peers.AskTime)
+	defer cancel()
+	if err := meta.AbandonSet(ctx, s.store, set); err != nil {
+		s.log.Warn("cannot remove snapshots that were not taken at one instant", "err", err,
+			"remedy", "remove those that `firn snapshot ls` lists as taking, or as recovered-N")
+	}
+}
+
+// localPart is this gateway's part in a set.
+type localPart struct {
+	s       *Server
+	next    api.SetStep_Kind
+	set     []meta.Member
+	volumes []*heldVolume
+}
+
+type heldVolume struct {
+	*gateway.Handle
+	client *cluster.Client
+	held   *cluster.Held // nil before HOLD
+	next   block.Generation
+}
+
+func (p *localPart) step(ctx context.Context, q *api.SetStep) (*api.SetAnswer, error) {
+	switch kind := q.Kind; {
+	case kind != p.next:
+	case kind == api.SetStep_OPEN && len(q.Members) <= meta.MaxSnapshotSet:
+		p.next++
+		return &api.SetAnswer{}, p.open(ctx, q.Members)
+	case kind == api.SetStep_HOLD:
+		p.next++
+		return p.hold(ctx)
+	case kind == api.SetStep_TAKE && len(q.Generations) == len(p.volumes):
+		p.next++
+		return &api.SetAnswer{}, p.take(ctx, q.Generations)
+	}
+	return nil, block.Errorf(block.Invalid, "step %v of a set of snapshots is out of order or malformed", q.Kind)
+}
+
+// open opens the members that are assigned to this gateway, and attaches them if necessary. They stay
+// attached until close.
+func (p *localPart) open(ctx context.Context, members []*api.SetMember) error {
+	for _, m := range members {
+		volume, badVolume := block.ParseUUID(m.VolumeId)
+		snapshot, badSnapshot := block.ParseUUID(m.SnapshotId)
+		if err := cmp.Or(badVolume, badSnapshot); err != nil {
+			return block.Wrap(block.Invalid, err, "member of a set of snapshots")
+		}
+		p.set = append(p.set, meta.Member{Volume: volume, Snapshot: snapshot})
+		if m.Gateway != p.s.id {
+			continue
+		}
+		h, err := p.s.open(ctx, volume, gateway.Use{})
+		if err != nil {
+			return err
+		}
+		p.volumes = append(p.volumes, &heldVolume{Handle: h, client: p.s.catalog.client.For(volume)})
+	}
+	return nil
+}
+
+func (p *localPart) hold(ctx context.Context) (*api.SetAnswer, error) {
+	out := &api.SetAnswer{}
+	for _, v := range p.volumes {
+		h, err := call(ctx, v.client.Loop(),
+			func(done func(*cluster.Held, error)) { v.client.StartHold(v.Geometry().ID, done) },
+			func(h *cluster.Held) { v.client.Loop().Post(h.Release) })
+		if err != nil {
+			return nil, err
+		}
+		v.held = h
+		out.Held = append(out.Held, &api.HeldVolume{Nonce: uint64(h.By), Generation: uint64(h.Now)})
+	}
+	return out, nil
+}
+
+func (p *localPart) take(ctx context.Context, next []uint64) error {
+	for i, v := range p.volumes {
+		v.next = block.Generation(next[i])
+	}
+	return tryTogether(p.volumes, func(v *heldVolume) error {
+		_, err := call(ctx, v.client.Loop(), func(done func(struct{}, error)) {
+			v.held.Take(ctx, v.next, func(err error) { done(struct{}{}, err) })
+		}, nil)
+		return err
+	})
+}
+
+func (p *localPart) close() {
+	for _, v := range p.volumes {
+		if v.held != nil {
+			v.client.Loop().Post(v.held.Release)
+		}
+		v.Release()
+	}
+}
+
+// JoinSet implements clusterpb.SnapshotsServer.
+func (a snapshotAPI) JoinSet(stream api.Snapshots_JoinSetServer) (err error) {
+	ctx, p := stream.Context(), &localPart{s: a.Server}
+	defer func() {
+		p.close()
+		if err != nil { // the gateway that coordinates the set may be dead
+			a.abandon(ctx, p.set)
+		}
+	}()
+	for {
+		q, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		answer, err := p.step(ctx, q)
+		if err == nil {
+			err = stream.Send(answer)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// setTime is the timeout for another gateway's whole part in a set: its steps, and the calls to etcd between them.
+const setTime = snapshotTime + 3*peers.AskTime
+
+// remotePart is another gateway's part in a set.
+type remotePart struct {
+	gateway meta.GatewayMeta
+	open    func() (api.Snapshots_JoinSetClient, error)
+	stream  api.Snapshots_JoinSetClient // nil before the first step
+	end     func()                      // aborts the stream
+}
+
+func (s *Server) remotePart(ctx context.Context, id string) (*remotePart, error) {
+	g, err := s.registered(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	ctx, conn, end, err := peers.DialGateway(ctx, setTime, s.creds, g)
+	return &remotePart{gateway: g, end: end, open: func() (api.Snapshots_JoinSetClient, error) {
+		return api.NewSnapshotsClient(conn).JoinSet(ctx)
+	}}, err
+}
+
+func (p *remotePart) step(_ context.Context, q *api.SetStep) (answer *api.SetAnswer, err error) {
+	limit := peers.AskTime
+	if q.Kind == api.SetStep_TAKE {
+		limit = snapshotTime
+	}
+	defer time.AfterFunc(limit, p.end).Stop()
+	if p.stream == nil {
+		p.stream, err = p.open()
+	}
+	if err == nil {
+		_ = p.stream.Send(q) // if Send fails, Recv returns the reason
+		answer, err = p.stream.Recv()
+	}
+	return answer, ownerError(p.gateway, err)
+}
+
+// ownerError converts the gRPC status of a call to a volume's owner into an error with a kind.
+func ownerError(g meta.GatewayMeta, err error) error {
+	known, st := api.FromStatus(err, g.Addr), status.Convert(err)
+	switch {
+	case err == nil || len(st.Details()) > 0 || errors.Is(known, api.ErrNoTLS):
+		return known
+	case st.Code() == codes.Unimplemented:
+		return block.Errorf(block.Unsupported,
+			"a volume is attached to gateway %s, whose older build cannot do this: upgrade it first", g.ID)
+	}
+	return block.Errorf(block.Unavailable,
+		"a volume is attached to gateway %s, which does not answer at %s: try again, or see `firn health`",
+		g.ID, g.Addr)
+}
+
+func (p *remotePart) close() {
+	defer p.end()
+	if p.stream != nil && p.stream.CloseSend() == nil {
+		defer time.AfterFunc(peers.AskTime, p.end).Stop()
+		_, _ = p.stream.Recv() // the stream ends once the volumes are ready for another snapshot
+	}
+}

@@ -1,0 +1,337 @@
+package attach
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"net"
+	"os"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/accept"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
+	"firn.io/firn/internal/daemon"
+	"firn.io/firn/nbd/attach"
+)
+
+const (
+	// socketFD and lockFD are the descriptors that the keeper inherits.
+	socketFD = 3
+	lockFD   = 4
+	// maxKept is the keeper's limit both on devices and on concurrent requests.
+	maxKept = 2048
+	// filesPerDevice is how many file descriptors a device may need at once while it reconnects over TLS.
+	// spareFiles is the number of descriptors reserved for the rest of the process.
+	filesPerDevice = 16
+	spareFiles     = 64
+	// garbagePercent is the keeper's GOGC. Devices poll their gateways constantly, so the heap always grows to
+	// the collector's target.
+	garbagePercent = 25
+	// idleTime is how often the keeper checks whether it is still needed.
+	idleTime = time.Minute
+)
+
+// keeper keeps many devices in one process. Each is an attachment like that of `firn attach`, with its own
+// lock, state, log and goroutines, so devices do not wait for each other.
+type keeper struct {
+	console *console.Console
+	log     *slog.Logger
+	dir     string
+	// room is the maximum number of devices.
+	room int
+	// keep is attachment.keep, except in tests.
+	keep func(a *attachment, ctx context.Context, ready func(View) error) error
+
+	turns attach.Turns
+	// tasks are the goroutines of devices and calls.
+	tasks   sync.WaitGroup
+	mu      sync.Mutex
+	devices map[string]*keptDevice
+	calls   int
+	closed  bool
+	// certificates caches the contents of the files that tls names.
+	tls          certs.Files
+	certificates *certs.Certificates
+}
+
+// keptDevice is a volume that the keeper has, or is attaching.
+type keptDevice struct {
+	stop context.CancelCauseFunc
+	// The channel "ready" is closed once view is set. The channel "over" is closed once the device's goroutine has
+	// finished and err is set.
+	ready, over chan struct{}
+	view        View
+	err         error
+}
+
+func keeperCommand(c *console.Console) *cobra.Command {
+	return &cobra.Command{
+		Use: "keeper DIR", Short: "Keep the devices of this machine connected", Args: cobra.ExactArgs(1), Hidden: true,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			log, err := daemon.StartLog(c, "info")
+			if err != nil {
+				return err
+			}
+			if on, err := unix.GetsockoptInt(socketFD, unix.SOL_SOCKET, unix.SO_ACCEPTCONN); err != nil || on == 0 {
+				return block.Errorf(block.Invalid, "only `%s` itself can start this", cmd.Parent().CommandPath())
+			}
+			armor(log)
+			debug.SetGCPercent(garbagePercent)
+			unix.CloseOnExec(lockFD)
+			// Unlock explicitly. A thread that is blocked in the kernel on a device keeps the lock file open even
+			// after the process exits. Only the next keeper can unblock that thread, and it needs the lock to
+			// start.
+			defer unix.Flock(lockFD, unix.LOCK_UN)
+			socket := os.NewFile(socketFD, "socket")
+			l, err := net.FileListener(socket)
+			if err := errors.Join(err, socket.Close()); err != nil {
+				return err
+			}
+			room, err := makeRoom()
+			if err != nil {
+				return err
+			}
+			k := &keeper{console: c, log: log, dir: args[0], room: room, keep: (*attachment).keep}
+			idle := time.NewTicker(idleTime)
+			defer idle.Stop()
+			return k.serve(cmd.Context(), l, idle.C)
+		},
+	}
+}
+
+// makeRoom raises the limit on open files, if that is needed and permitted, and returns how many devices the limit
+// allows. Any further device could use up the descriptors that the others need to reconnect.
+func makeRoom() (devices int, err error) {
+	const wanted = maxKept*filesPerDevice + spareFiles
+	var limit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
+		return 0, os.NewSyscallError("getrlimit", err)
+	}
+	if limit.Cur >= wanted ||
+		unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: wanted, Max: max(wanted, limit.Max)}) == nil {
+		return maxKept, nil
+	}
+	return max(1, (int(limit.Cur)-spareFiles)/filesPerDevice), nil
+}
+
+// serve answers requests until ctx ends, or until the channel "idle" ticks while the keeper has no devices and no
+// requests. The devices stay attached when serve returns.
+func (k *keeper) serve(ctx context.Context, l net.Listener, idle <-chan time.Time) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	k.devices = map[string]*keptDevice{}
+	listeners := accept.New()
+	var err error
+	k.tasks.Go(func() {
+		defer cancel()
+		err = listeners.Serve(l, k.log, func(nc net.Conn) { k.answer(ctx, nc) })
+	})
+	for closed := false; !closed; {
+		select {
+		case <-ctx.Done():
+		case <-idle:
+		}
+		k.mu.Lock()
+		closed = ctx.Err() != nil || len(k.devices)+k.calls == 0
+		k.closed = closed
+		k.mu.Unlock()
+	}
+	listeners.Close()
+	k.tasks.Wait()
+	if errors.Is(err, accept.ErrClosed) {
+		return nil
+	}
+	return err
+}
+
+// answer serves one connection. A keeper that is ending gives no answer, so that the sender starts a new one.
+func (k *keeper) answer(life context.Context, nc net.Conn) {
+	defer nc.Close()
+	k.mu.Lock()
+	if k.closed {
+		k.mu.Unlock()
+		return
+	}
+	k.calls++
+	crowded := k.calls > maxKept
+	k.tasks.Add(1)
+	k.mu.Unlock()
+	defer k.tasks.Done()
+	defer func() {
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.calls--
+	}()
+	ctx, cancel := context.WithTimeout(life, answerTime)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { nc.SetReadDeadline(time.Now()) })()
+	var v View
+	r, err := readRequest(nc)
+	switch {
+	case err != nil:
+	case crowded:
+		err = block.Errorf(block.Unavailable, "the keeper has %d requests already", maxKept)
+	case r.Do == doAttach || r.Do == doAdopt:
+		v, err = k.attach(ctx, life, r)
+	case r.Do == doRelease || r.Do == doDetach:
+		err = k.release(ctx, r)
+	default:
+		err = block.Errorf(block.Unsupported, "the keeper cannot %.80q", r.Do)
+	}
+	if life.Err() == nil && nc.SetWriteDeadline(time.Now().Add(releaseTime)) == nil {
+		json.NewEncoder(nc).Encode(outcomeOf(v, err)) // the sender may have given up
+	}
+}
+
+// attach attaches or takes over the volume's device, and returns once it is ready. ctx bounds only this wait. The
+// context "life" bounds the goroutine that keeps the device connected.
+func (k *keeper) attach(ctx, life context.Context, r request) (View, error) {
+	a, err := k.attachment(r)
+	if err != nil {
+		return View{}, err
+	}
+	for ctx.Err() == nil {
+		d, isNew, err := k.begin(life, a)
+		if err != nil {
+			return View{}, err
+		}
+		select {
+		case <-ctx.Done():
+		case <-d.over:
+		case <-d.ready:
+		}
+		switch {
+		case isNew && isClosed(d.ready):
+			return d.view, nil
+		case isNew && isClosed(d.over):
+			if d.err == nil {
+				return View{}, block.Errorf(block.Unavailable, "volume %s was detached meanwhile", r.Volume)
+			}
+			return View{}, d.err
+		case isClosed(d.ready) && !isClosed(d.over):
+			if v, err := a.files.usable(); err == nil {
+				return v, a.mustMatch(v)
+			} else if !isKind(err, block.NotFound) {
+				return v, err
+			}
+		}
+		// An earlier request has failed, or its device is ending.
+		select {
+		case <-ctx.Done():
+		case <-d.over:
+		}
+	}
+	return View{}, errNotYet(k.dir, r.Volume)
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// attachment checks a request, and returns its attachment, which has no log yet.
+func (k *keeper) attachment(r request) (*attachment, error) {
+	f := machineFlags()
+	f.runDir, f.gateways, f.tls = k.dir, r.Gateways, r.TLS
+	k.mu.Lock()
+	if k.tls == r.TLS {
+		f.certificates = k.certificates
+	}
+	k.mu.Unlock()
+	cfg, err := f.config(r.Volume)
+	if err != nil {
+		return nil, err
+	}
+	f.certificates.LogTo(k.log)
+	k.mu.Lock()
+	k.tls, k.certificates = f.tls, f.certificates
+	k.mu.Unlock()
+	f.key.encrypt, cfg.Turns = r.Key != nil, &k.turns
+	return &attachment{Console: k.console, cfg: cfg, flags: f, files: attachFiles{f.runDir, r.Volume},
+		adoptOnly: r.Do == doAdopt, key: r.Key, state: View{Keeper: true}}, nil
+}
+
+// begin starts the goroutine that keeps an attachment's device connected. If the keeper already has a device for
+// that volume, begin returns the existing device instead.
+func (k *keeper) begin(life context.Context, a *attachment) (d *keptDevice, isNew bool, err error) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	volume := a.cfg.Export
+	if d := k.devices[volume]; d != nil {
+		return d, false, nil
+	}
+	if len(k.devices) >= k.room {
+		return nil, false, block.Errorf(block.NoSpace,
+			"this machine has %d devices and no room for more: detach one, or raise `ulimit -n` (%d open files per device, at most %d devices)",
+			len(k.devices), filesPerDevice, maxKept)
+	}
+	ctx, stop := context.WithCancelCause(life)
+	d = &keptDevice{stop: stop, ready: make(chan struct{}), over: make(chan struct{})}
+	k.devices[volume] = d
+	k.tasks.Go(func() {
+		defer stop(nil)
+		d.err = k.run(ctx, a, d)
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		delete(k.devices, volume)
+		close(d.over)
+	})
+	return d, true, nil
+}
+
+// run keeps one device connected. It logs to the device's own log file, as the background process of `firn attach`
+// would.
+func (k *keeper) run(ctx context.Context, a *attachment, d *keptDevice) error {
+	log, err := a.files.openLog()
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	a.log = slog.New(slog.NewTextHandler(log, nil))
+	err = k.keep(a, ctx, func(v View) error {
+		clear(a.key)
+		d.view = v
+		close(d.ready)
+		return nil
+	})
+	if err != nil {
+		a.log.Warn("the device is not kept", "volume", a.cfg.Export, "err", err)
+	}
+	return err
+}
+
+// release stops the goroutine that keeps a volume's device connected, if there is one, and waits for it to finish.
+func (k *keeper) release(ctx context.Context, r request) error {
+	k.mu.Lock()
+	d := k.devices[r.Volume]
+	k.mu.Unlock()
+	if d == nil {
+		return nil
+	}
+	var cause error
+	if r.Do == doDetach {
+		cause = errDetach
+	}
+	d.stop(cause)
+	select {
+	case <-ctx.Done():
+		return errNotYet(k.dir, r.Volume)
+	case <-d.over:
+	}
+	if isClosed(d.ready) && !errors.Is(d.err, attach.ErrReplaced) {
+		return d.err
+	}
+	return nil // there is no device to let go of
+}

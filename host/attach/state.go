@@ -1,0 +1,580 @@
+package attach
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"sort"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
+	"firn.io/firn/nbd/attach"
+)
+
+const (
+	// defaultRunDir is the default folder for the state files of attachments. It is in memory, so it vanishes at a
+	// reboot, as the devices do.
+	defaultRunDir = "/run/firn/attach"
+	// linkDir holds a symbolic link to each device, named after its volume.
+	linkDir = "/dev/firn"
+)
+
+// View is an attachment as --json shows it. Fields may be added, but never renamed.
+type View struct {
+	// Device is the path of the device that programs should use. With encryption, it is the dm-crypt device, which
+	// shows the plaintext.
+	Device string `json:"device"`
+	Path   string `json:"path"`
+	attach.Status
+	Encryption
+	PID int `json:"pid"`
+	// Kept reports whether the process that replaces lost connections is running.
+	Kept bool `json:"kept"`
+	// Keeper is true if the process in PID is the keeper, which has other devices too.
+	Keeper bool `json:"keeper,omitempty"`
+}
+
+// nbdDevice returns the path of the NBD device.
+func (v View) nbdDevice() string { return fmt.Sprintf("/dev/nbd%d", v.Index) }
+
+// deviceNumber returns the number of the device at path, or 0.
+func deviceNumber(path string) uint64 {
+	var st unix.Stat_t
+	if unix.Stat(path, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFBLK {
+		return 0
+	}
+	return uint64(st.Rdev)
+}
+
+// isAt reports whether path leads to View.Device.
+func (v View) isAt(path string) bool {
+	number := deviceNumber(path)
+	return number != 0 && number == deviceNumber(v.Device)
+}
+
+// attachFiles are the files that describe one volume's attachment.
+type attachFiles struct{ dir, name string }
+
+func (f attachFiles) path(kind string) string { return filepath.Join(f.dir, f.name+"."+kind) }
+
+func (f attachFiles) make() error {
+	if err := os.MkdirAll(f.dir, 0o700); err != nil {
+		return block.Wrap(block.Denied, err,
+			"folder for attachments; run this as root, or choose another folder with --run-dir")
+	}
+	return nil
+}
+
+// openLog opens the device's log. It empties the log, unless a process still writes to it.
+func (f attachFiles) openLog() (*os.File, error) {
+	flags := os.O_CREATE | os.O_APPEND | os.O_WRONLY
+	if kept, err := f.kept(); err == nil && !kept {
+		flags |= os.O_TRUNC
+	}
+	return os.OpenFile(f.path("log"), flags, 0o600)
+}
+
+// heldLock is a locked file.
+type heldLock struct{ file *os.File }
+
+// Close releases the lock. Closing the file is not enough: a child process that is just being started has a copy
+// of the descriptor, which would keep the lock held.
+func (l *heldLock) Close() error {
+	return errors.Join(unix.Flock(int(l.file.Fd()), unix.LOCK_UN), l.file.Close())
+}
+
+// lock takes the lock that a process holds while it keeps the device. The error is Busy if another
+// process holds it.
+func (f attachFiles) lock() (*heldLock, error) {
+	file, err := f.openLock()
+	if err != nil {
+		return nil, err
+	}
+	fd := int(file.Fd())
+	tick := time.NewTicker(time.Millisecond)
+	defer tick.Stop()
+	for ; ; <-tick.C {
+		err = unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB)
+		if !errors.Is(err, unix.EWOULDBLOCK) || unix.Flock(fd, unix.LOCK_SH|unix.LOCK_NB) != nil {
+			break
+		}
+		// Another process briefly holds a shared lock, only to test the lock: see attachFiles.kept.
+		unix.Flock(fd, unix.LOCK_UN)
+	}
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		err = block.Errorf(block.Busy, "volume %s is already attached on this machine", f.name)
+	}
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return &heldLock{file}, nil
+}
+
+func (f attachFiles) openLock() (*os.File, error) {
+	return os.OpenFile(f.path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
+}
+
+// kept reports whether a process keeps the device.
+func (f attachFiles) kept() (bool, error) {
+	file, err := f.openLock()
+	if err != nil {
+		return false, err
+	}
+	defer file.Close()
+	err = unix.Flock(int(file.Fd()), unix.LOCK_SH|unix.LOCK_NB)
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return true, nil
+	}
+	return false, err
+}
+
+func isKind(err error, k block.Kind) bool { return err != nil && block.KindOf(err) == k }
+
+// changed records the device's status.
+func (a *attachment) changed(s attach.Status) {
+	if s.Index < 0 {
+		return
+	}
+	a.record(func(v *View) {
+		v.Status, v.Path, v.PID, v.Kept = s, filepath.Join(linkDir, s.Export), os.Getpid(), true
+		if v.Device = v.nbdDevice(); v.Encrypted {
+			v.Device, v.EncryptedDevice = mappingOf(s).path(), v.Device
+		}
+	})
+}
+
+// view returns the state of this process's attachment.
+func (a *attachment) view() View {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.state
+}
+
+// end makes attachment.record ignore further changes, and returns the last state.
+func (a *attachment) end() View {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.ended = true
+	return a.state
+}
+
+// record changes the state, and writes it to a file for `firn attach ls`, for udev, and for the next
+// process that takes over the device.
+func (a *attachment) record(change func(*View)) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.ended {
+		return
+	}
+	change(&a.state)
+	select {
+	case a.recorded <- struct{}{}:
+	default:
+	}
+	f := a.files
+	text, err := json.MarshalIndent(a.state, "", "  ")
+	if err == nil {
+		err = os.WriteFile(f.path("new"), append(text, '\n'), 0o600)
+	}
+	if err == nil {
+		err = os.Rename(f.path("new"), f.path("json"))
+	}
+	if err != nil {
+		a.log.Warn("cannot write the state of the attachment", "volume", a.cfg.Export, "err", err)
+	}
+}
+
+// read returns the last written status. The error is NotFound if there is none.
+func (f attachFiles) read() (v View, err error) {
+	text, err := os.ReadFile(f.path("json"))
+	if errors.Is(err, fs.ErrNotExist) {
+		return v, block.Errorf(block.NotFound, "volume %s is not attached on this machine", f.name)
+	}
+	if err == nil {
+		err = json.Unmarshal(text, &v)
+	}
+	return v, err
+}
+
+// connected returns the last written status if the device is still connected.
+func (f attachFiles) connected() (View, error) {
+	v, err := f.read()
+	if err != nil {
+		return v, err
+	}
+	if !attach.IsConnected(v.Index, v.Backend) {
+		return v, block.Errorf(block.NotFound, "volume %s is no longer attached on this machine", f.name)
+	}
+	v.Locked = v.Locked || v.Encrypted && !mappingOf(v.Status).covers(v.Index)
+	return v, nil
+}
+
+// view is like attachFiles.connected, but also sets View.Kept: whether a process still keeps the device connected.
+func (f attachFiles) view() (View, error) {
+	v, err := f.connected()
+	if err == nil {
+		v.Kept, err = f.kept()
+	}
+	return v, err
+}
+
+// usable is like attachFiles.view, but the error is Busy if the device is encrypted and not unlocked.
+func (f attachFiles) usable() (View, error) {
+	v, err := f.view()
+	if err == nil && v.Locked {
+		err = block.Errorf(block.Busy, "volume %s is attached here, but locked: run `firn detach %s` first",
+			v.Export, v.Export)
+	}
+	return v, err
+}
+
+// link triggers udev for the device, and creates the volume's link in linkDir itself in case udev does not.
+func (f attachFiles) link(v View) error {
+	device, number := v.Device, deviceNumber(v.Device)
+	uevent := fmt.Sprintf("/sys/dev/block/%d:%d/uevent", unix.Major(number), unix.Minor(number))
+	if err := os.WriteFile(uevent, []byte("change"), 0); err != nil {
+		return err
+	}
+	if err := os.Mkdir(linkDir, 0o755); err == nil {
+		if err := os.Chmod(linkDir, 0o755); err != nil { // whatever the umask is
+			return err
+		}
+	} else if !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	if err := dropNames(linkDir, v.nbdDevice(), f.name); err != nil {
+		return err
+	}
+	path := filepath.Join(linkDir, f.name)
+	if at, err := os.Readlink(path); err == nil && filepath.Base(at) == filepath.Base(device) {
+		return nil
+	}
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	err := os.Symlink("../"+strings.TrimPrefix(device, "/dev/"), path)
+	if errors.Is(err, fs.ErrExist) { // udev was faster
+		err = nil
+	}
+	return err
+}
+
+// dropNames removes all links in dir that point to device, except the one whose name is in the parameter "but".
+// Such stale links remain if the device once belonged to another volume and was disconnected without
+// `firn detach`.
+func dropNames(dir, device, but string) error {
+	links, err := os.ReadDir(dir)
+	if err != nil {
+		return err
+	}
+	for _, l := range links {
+		path := filepath.Join(dir, l.Name())
+		if at, err := os.Readlink(path); err != nil || l.Name() == but || filepath.Base(at) != filepath.Base(device) {
+			continue
+		}
+		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+// remove deletes the files of an ended attachment. The lock file stays, because another process may
+// hold it.
+func (f attachFiles) remove() error {
+	var errs []error
+	for _, path := range []string{f.path("json"), filepath.Join(linkDir, f.name)} {
+		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// listAttached returns the attachments of this machine, sorted by name.
+func listAttached(dir string) ([]View, error) {
+	paths, err := filepath.Glob(filepath.Join(dir, "*.json"))
+	if err != nil {
+		return nil, err
+	}
+	sort.Strings(paths)
+	views := []View{}
+	for _, path := range paths {
+		v, err := attachFiles{dir, strings.TrimSuffix(filepath.Base(path), ".json")}.view()
+		switch {
+		case isKind(err, block.NotFound):
+		case err != nil:
+			return nil, err
+		default:
+			views = append(views, v)
+		}
+	}
+	return views, nil
+}
+
+func attachLs(c *console.Console, dir *string) *cobra.Command {
+	return &cobra.Command{
+		Use: "ls", Short: "List the volumes that are attached on this machine", Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			views, err := listAttached(*dir)
+			if err != nil {
+				return err
+			}
+			return c.Print(views, func(w io.Writer) {
+				fmt.Fprintln(w, "VOLUME\tDEVICE\tSIZE\tGATEWAY\tCONNECTIONS\tRECONNECTS\tNOTES")
+				for _, v := range views {
+					fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d/%d\t%d\t%s\n", v.Export, v.Device, units.FormatSize(v.Bytes),
+						v.Gateway, v.Live, v.Connections, v.Reconnects, v.notes())
+				}
+			})
+		},
+	}
+}
+
+func (v View) notes() string {
+	if v.Locked {
+		return "locked"
+	}
+	if !v.Kept && v.TLS {
+		return "requests wait: run `firn attach " + v.Export + "` again, with its TLS flags"
+	}
+	if !v.Kept {
+		return "lost connections are not replaced: run `firn attach " + v.Export + "` again"
+	}
+	return textfmt.OrDash(v.Problem)
+}
+
+// attachUdev is used by the udev rule that Firn ships.
+func attachUdev(c *console.Console, dir *string) *cobra.Command {
+	return &cobra.Command{
+		Use: "udev DEVICE", Short: "Print the volume of a device for udev", Args: cobra.ExactArgs(1), Hidden: true,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			views, err := listAttached(*dir)
+			if err != nil {
+				return err
+			}
+			for _, v := range views {
+				// The NBD device of an encrypted volume gets no name: mkfs would destroy the header.
+				if !v.Locked && v.isAt("/dev/"+filepath.Base(args[0])) {
+					fmt.Fprintf(c.Out, "FIRN_VOLUME=%s\nFIRN_VOLUME_ID=%s\n", v.Export, v.Backend)
+					return nil
+				}
+			}
+			return block.Errorf(block.NotFound, "%s is not a Firn volume", args[0])
+		},
+	}
+}
+
+// leaveTime is how long the process of a detached device may take to end.
+const leaveTime = 10 * time.Second
+
+// detachDevice ends an attachment on this machine. The parameter "named" is a volume name or a device path. The
+// result "done" is false if the caller must still detach the volume at its gateway. There are two such cases.
+// Either nothing here is attached under that name, or the volume is in use here and force is set. In the second
+// case the device stays, and its process follows the volume to its next gateway.
+func detachDevice(c *console.Console, dir, named string, force bool) (done bool, err error) {
+	views, err := listAttached(dir)
+	if err != nil {
+		return false, err
+	}
+	index, isDevice := attach.ParseDevice(named)
+	isDevice = isDevice && strings.Contains(named, "/")
+	found := -1
+	for i, v := range views {
+		if v.Encrypted && strings.Contains(named, "/") && v.isAt(named) {
+			index, isDevice = v.Index, true
+		}
+		if isDevice && v.Index == index || !isDevice && v.Export == named {
+			found = i
+		}
+	}
+	if found < 0 {
+		if isDevice && attach.IsConnected(index, "") {
+			return true, block.Errorf(block.NotFound,
+				"%s was not connected by firn attach; disconnect it with `nbd-client -d %s`", named, named)
+		}
+		if isDevice {
+			return true, block.Errorf(block.NotFound, "%s is not attached", named)
+		}
+		return false, nil
+	}
+	v := views[found]
+	if why, err := v.inUse(); err != nil || why != "" {
+		switch {
+		case err != nil:
+			return true, err
+		case force && !isDevice:
+			return false, nil
+		case !force:
+			return true, errInUse(v, why)
+		}
+	}
+	if !force {
+		if err := v.flush(); err != nil {
+			return true, err
+		}
+	}
+	if v.Encrypted {
+		if err := lockDevice(v, force && isDevice); err != nil {
+			return true, err
+		}
+	}
+	files := attachFiles{dir, v.Export}
+	// End the process first. Otherwise it would replace the connections that end.
+	if err := files.letGo(true); err != nil {
+		return true, err
+	}
+	if err := files.disconnect(); err != nil {
+		return true, err
+	}
+	return true, c.Print(v, func(w io.Writer) { fmt.Fprintf(w, "%s is detached from %s\n", v.Export, v.Device) })
+}
+
+func errInUse(v View, why string) error {
+	return block.Errorf(block.Busy,
+		"%s (volume %s) is %s; end that first, or run `firn detach %s --force`, which makes its requests fail",
+		v.Device, v.Export, why, v.Device)
+}
+
+// disconnect disconnects a device whose process has given it up, and removes its files. It first checks that the
+// device is still connected to this volume: once a device is disconnected, another volume may get its index at any
+// moment.
+func (f attachFiles) disconnect() error {
+	if v, err := f.connected(); err == nil {
+		if err := attach.Disconnect(v.Index); err != nil {
+			return err
+		}
+	} else if !isKind(err, block.NotFound) {
+		return err
+	}
+	return f.remove()
+}
+
+// letGo makes the process that keeps the device connected give it up. A dedicated process exits; the keeper drops
+// only this device. The device stays connected, unless it belongs to the keeper and detach is true.
+func (f attachFiles) letGo(detach bool) error {
+	// Always ask the keeper: the state file does not yet show a takeover in progress.
+	asked := f.release(detach)
+	switch v, err := f.view(); {
+	case isKind(err, block.NotFound):
+	case err != nil:
+		return err
+	case v.Keeper && asked != nil:
+		return asked
+	case v.Kept && !v.Keeper:
+		if err := syscall.Kill(v.PID, syscall.SIGTERM); err != nil {
+			return fmt.Errorf("end process %d, the background process of %s: %w", v.PID, v.Device, err)
+		}
+	}
+	return f.awaitRelease()
+}
+
+// awaitRelease waits until no process keeps the device.
+func (f attachFiles) awaitRelease() error {
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	deadline := time.After(leaveTime)
+	for {
+		lock, err := f.lock()
+		if err == nil {
+			return lock.Close()
+		}
+		if !isKind(err, block.Busy) {
+			return err
+		}
+		select {
+		case <-tick.C:
+		case <-deadline:
+			return block.Errorf(block.Busy, "the background process of %s does not end", f.name)
+		}
+	}
+}
+
+// notifyEnv names the socket for messages to systemd.
+const notifyEnv = "NOTIFY_SOCKET"
+
+// NotifySystemd sends a message to systemd if that started the process (sd_notify(3)).
+func NotifySystemd(state string) error {
+	path := os.Getenv(notifyEnv)
+	if path == "" {
+		return nil
+	}
+	if strings.HasPrefix(path, "@") {
+		path = "\x00" + path[1:]
+	}
+	conn, err := net.Dial("unixgram", path)
+	if err != nil {
+		return err
+	}
+	_, err = conn.Write([]byte(state))
+	return errors.Join(err, conn.Close())
+}
+
+const armorEnv = "FIRN_ATTACH_ARMORED"
+
+// armor prepares this process for running while the kernel waits for the device. Its memory is not
+// swapped out or dropped, its own allocations do not wait for writes to the device, and the kernel
+// kills it last when memory runs out. Steps that are not permitted are logged and skipped.
+//
+// The flag for allocations, PR_SET_IO_FLUSHER, applies to one thread, and new threads inherit it. To get it on all
+// threads, the process sets it and then executes itself again.
+func armor(log *slog.Logger) {
+	if os.Getenv(armorEnv) == "" {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		if err := unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0); err != nil {
+			log.Warn("memory allocations may wait for writes to the device", "err", err)
+		} else {
+			err := syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), armorEnv+"=1"))
+			log.Warn("cannot execute this program again", "err", err)
+		}
+	}
+	if err := lockMemory(); err != nil {
+		log.Warn("cannot lock memory", "err", err)
+	}
+	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0); err != nil {
+		log.Warn("this process may be killed when memory runs out", "err", err)
+	}
+}
+
+// lockMemory locks each page of this process in memory when it is first used. File-backed pages are read in
+// at once, because reading them later might need the device; the processes of all devices share them. Other
+// pages are not faulted in: the Go runtime maps about 70 MiB of private memory that it hardly touches.
+func lockMemory() error {
+	maps, err := os.ReadFile("/proc/self/maps")
+	if err != nil {
+		return err
+	}
+	if err := unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT); err != nil {
+		return err
+	}
+	for line := range strings.Lines(string(maps)) {
+		var from, to uintptr
+		var access string
+		if _, err := fmt.Sscanf(line, "%x-%x %s", &from, &to, &access); err != nil {
+			return err
+		}
+		if access[0] != 'r' || !strings.Contains(line, " /") {
+			continue
+		}
+		if _, _, errno := unix.Syscall(unix.SYS_MLOCK, from, to-from, 0); errno != 0 {
+			return errno
+		}
+	}
+	return nil
+}

@@ -1,0 +1,99 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"firn.io/firn/api"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/units"
+)
+
+// reportEvery is how often a running backup reports to the cluster. After three such intervals without a
+// report, `firn health` considers the backup dead.
+const reportEvery = 5 * time.Minute
+
+// send reports to the cluster how a backup fares.
+func (j *job) send(ctx context.Context, volume, url string, r *api.ReportBackupRequest) error {
+	r.VolumeId, r.Store = volume, url
+	if j.every.Age != units.Never {
+		r.EverySeconds = int64(time.Duration(j.every.Age).Seconds())
+	}
+	ctx, cancel := context.WithTimeout(ctx, abandonTime)
+	defer cancel()
+	return j.Dial(ctx, "reporting the backup", func(ctx context.Context, conn *grpc.ClientConn) error {
+		_, err := api.NewBackupsClient(conn).ReportBackup(ctx, r)
+		return err
+	})
+}
+
+// announce tells the cluster that a volume is to get regular backups. The first one is then overdue even if the
+// command never gets to it.
+func (j *job) announce(ctx context.Context, volume string) {
+	if k := j.known; j.every.Age != units.Never && !k.older && !k.expects(volume) {
+		_ = j.send(ctx, volume, k.urlFor(volume), &api.ReportBackupRequest{Expected: true})
+	}
+}
+
+// reportURL reports that regular backups have failed because their URL names no store. Nobody watches such a command,
+// and nothing else would tell. names has the volume, or is empty for all.
+func (j *job) reportURL(ctx context.Context, names []string, why error) {
+	if j.every.Age == units.Never {
+		return
+	}
+	var there *api.ListVolumesResponse
+	_ = j.Call(ctx, "listing volumes", func(ctx context.Context, rpc api.AdminClient) (err error) {
+		there, err = rpc.ListVolumes(ctx, &api.ListVolumesRequest{})
+		return err
+	})
+	for _, v := range there.GetVolumes() {
+		if len(names) == 0 && !v.Unfinished || slices.ContainsFunc(names, func(name string) bool {
+			return strings.EqualFold(name, v.Name) || strings.EqualFold(name, v.Id)
+		}) {
+			_ = j.send(ctx, v.Id, "", &api.ReportBackupRequest{Error: strings.ToValidUTF8(why.Error(), "?")})
+		}
+	}
+}
+
+// reported calls run, which makes the backup, and reports its status to the cluster. A report that
+// fails does not fail the backup.
+func (b *making) reported(ctx context.Context, run func() error) error {
+	ctx, m := context.WithoutCancel(ctx), b.m
+	send := func(r *api.ReportBackupRequest) error { return b.send(ctx, m.Volume.String(), b.url, r) }
+	_ = send(&api.ReportBackupRequest{}) // if this report is lost, the final one makes up for it
+	ended := make(chan struct{})
+	var beating sync.WaitGroup
+	beating.Go(func() {
+		tick := time.NewTicker(reportEvery)
+		defer tick.Stop()
+		for {
+			select {
+			case <-tick.C:
+				_ = send(&api.ReportBackupRequest{})
+			case <-ended:
+				return
+			}
+		}
+	})
+	err := run()
+	close(ended)
+	beating.Wait()
+	if err != nil {
+		// If this report is lost too, the backup counts as failed once it has been silent long enough.
+		_ = send(&api.ReportBackupRequest{Error: strings.ToValidUTF8(err.Error(), "?")})
+		return err
+	}
+	err = send(&api.ReportBackupRequest{Taken: m.Taken.Unix(), Id: m.ID.String(), Sequence: m.Sequence})
+	if err != nil && !errors.Is(err, block.Unsupported) { // older gateways take no reports
+		fmt.Fprintf(b.Err, "firn: the backup is complete, but `firn health` does not know, and may warn until the next one: %v\n",
+			err)
+	}
+	return nil
+}

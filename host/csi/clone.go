@@ -1,0 +1,110 @@
+package csi
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/internal/block"
+)
+
+// origin is the source of a new volume's content: a snapshot, a volume as it is now, or nothing.
+type origin struct {
+	volume, snapshot string // names
+	volumeID         string
+	bytes            int64
+	blockSize        uint32
+	// endsChain is true if a clone of it can have no clones of its own, and is therefore flattened.
+	endsChain bool
+}
+
+func originIn(v *api.Volume) origin {
+	return origin{volume: v.GetName(), volumeID: v.GetId(), bytes: v.GetSizeBytes(), blockSize: v.GetBlockSize(),
+		endsChain: v.GetAncestors()+1 >= meta.MaxAncestors}
+}
+
+// isOf reports whether v was created from this origin.
+func (o origin) isOf(v *api.Volume) bool {
+	if v.Parent == "" && o.endsChain {
+		return true
+	}
+	volume, snapshot, _ := strings.Cut(v.Parent, "@")
+	return volume == o.volume && (o.snapshot == "" || snapshot == o.snapshot)
+}
+
+func (c *controller) originOf(ctx context.Context, source *csi.VolumeContentSource) (origin, error) {
+	switch {
+	case source == nil:
+		return origin{}, nil
+	case source.GetSnapshot() != nil:
+		v, s, err := c.findSnapshot(ctx, source.GetSnapshot().SnapshotId)
+		from := originIn(v)
+		from.snapshot, from.bytes = s.GetName(), s.GetSizeBytes()
+		return from, err
+	case source.GetVolume() != nil:
+		v, err := c.find(ctx, source.GetVolume().VolumeId)
+		return originIn(v), err
+	}
+	return origin{}, block.Errorf(block.Invalid, "the volume_content_source names neither a snapshot nor a volume")
+}
+
+// clone creates a volume from an origin. If the origin is a volume, clone takes a temporary
+// snapshot and removes it afterwards. The cluster keeps that snapshot, unlisted, for as long as the
+// clone needs it. The snapshot is named after the clone, so a repeated call finds and removes the
+// one that an interrupted call has left.
+func (c *controller) clone(ctx context.Context, from origin,
+	req *api.CreateVolumeRequest) (v *api.Volume, err error) {
+	err = byID(from.volumeID, from.volume, func(volume string) (err error) {
+		v, err = c.cloneOf(ctx, volume, from, req)
+		return err
+	})
+	return v, err
+}
+
+func (c *controller) cloneOf(ctx context.Context, volume string, from origin,
+	req *api.CreateVolumeRequest) (v *api.Volume, err error) {
+	name := volume + "@" + from.snapshot
+	if from.snapshot == "" {
+		name += nameFor("for-" + req.Name)
+		defer func() {
+			if left := c.removeSnapshot(context.WithoutCancel(ctx), name); left != nil &&
+				(err == nil || errors.Is(err, block.Exists)) {
+				err = block.Wrap(block.Unavailable, left, "remove the snapshot that volume %s was cloned from",
+					req.Name)
+			}
+		}()
+	}
+	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		rpc := api.NewSnapshotsClient(conn)
+		if from.snapshot == "" {
+			_, err = rpc.CreateSnapshot(ctx, &api.CreateSnapshotRequest{Name: name})
+			if err != nil && status.Code(err) != codes.AlreadyExists {
+				return err
+			}
+		}
+		v, err = rpc.CloneSnapshot(ctx, &api.CloneSnapshotRequest{Name: name, Volume: req.Name,
+			SizeBytes: req.SizeBytes, Replicas: req.Replicas})
+		return err
+	})
+	return v, err
+}
+
+// removeSnapshot removes the snapshot with that full name, if it exists.
+func (c *controller) removeSnapshot(ctx context.Context, name string) error {
+	err := c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
+		_, err := api.NewSnapshotsClient(conn).RemoveSnapshots(ctx,
+			&api.RemoveSnapshotsRequest{Names: []string{name}})
+		return err
+	})
+	if errors.Is(err, block.NotFound) {
+		return nil
+	}
+	return err
+}

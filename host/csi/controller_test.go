@@ -1,0 +1,253 @@
+package csi
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+
+	"firn.io/firn/internal/accept/accepttest"
+	"firn.io/firn/nbd/client"
+	"firn.io/firn/nbd/wire"
+	"firn.io/firn/test/process"
+)
+
+var writer = &csi.VolumeCapability{AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{}},
+	AccessMode: &csi.VolumeCapability_AccessMode{Mode: csi.VolumeCapability_AccessMode_SINGLE_NODE_WRITER}}
+
+func dial(t *testing.T, socket string) *grpc.ClientConn {
+	t.Helper()
+	conn, err := grpc.NewClient("unix:"+socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+func claim(name string, parameters map[string]string) *csi.CreateVolumeRequest {
+	return &csi.CreateVolumeRequest{Name: name, Parameters: parameters,
+		VolumeCapabilities: []*csi.VolumeCapability{writer}, CapacityRange: &csi.CapacityRange{RequiredBytes: 1 << 20}}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func wantCode(t *testing.T, err error, code codes.Code, text string) {
+	t.Helper()
+	if status.Code(err) != code || !strings.Contains(status.Convert(err).Message(), text) {
+		t.Errorf("%v; want %v, %q", err, code, text)
+	}
+}
+
+// enter uses a volume as the device of a node does.
+func enter(t *testing.T, up *process.Role, id, node string) *client.Conn {
+	t.Helper()
+	session := wire.Session{Incarnation: 1}
+	copy(session.ID[:], node)
+	c, err := client.Dial(t.Context(), up.NBD,
+		client.Options{Export: id, Session: session, Host: wire.Host{Name: node, Exclusive: true}})
+	must(t, err)
+	t.Cleanup(func() { c.Abort() })
+	return c
+}
+
+func put(t *testing.T, c *client.Conn, text string) error {
+	return c.Do(t.Context(), &client.Call{Command: wire.CmdWrite, Data: fmt.Appendf(nil, "%-4096s", text)})
+}
+
+func TestController(t *testing.T) {
+	up := process.Up(t, t.TempDir())
+	d, socket := startDriver(t, up.API)
+	api, nodeAPI := csi.NewControllerClient(dial(t, socket)), csi.NewNodeClient(dial(t, socket))
+	create := func(t *testing.T, r *csi.CreateVolumeRequest) *csi.Volume {
+		t.Helper()
+		created, err := api.CreateVolume(t.Context(), r)
+		must(t, err)
+		return created.Volume
+	}
+
+	t.Run("a late unpublish spares the next node", func(t *testing.T) {
+		id := create(t, claim("moving", nil)).VolumeId
+		first := enter(t, up, id, "node-a")
+		_, err := api.ControllerUnpublishVolume(t.Context(),
+			&csi.ControllerUnpublishVolumeRequest{VolumeId: id, NodeId: "node-a"})
+		must(t, err)
+		next := enter(t, up, id, "node-b")
+		// A second controller has looked at the volume before all that.
+		must(t, d.controller.remote.Call(t.Context(), "", func(ctx context.Context, api api.AdminClient) error {
+			_, err := api.ReleaseVolume(ctx, &api.ReleaseVolumeRequest{Name: "moving", Host: "node-a"})
+			return err
+		}))
+		if a, b := put(t, first, "a"), put(t, next, "b"); a == nil || b != nil {
+			t.Errorf("node-a writes with %v, and node-b with %v", a, b)
+		}
+	})
+
+	t.Run("a clone of a volume in use", func(t *testing.T) {
+		id := create(t, claim("origin", nil)).VolumeId
+		c := enter(t, up, id, "node-a")
+		must(t, put(t, c, "before"))
+		r := claim(strings.Repeat("x", 128), nil)
+		r.VolumeContentSource = &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{
+			Volume: &csi.VolumeContentSource_VolumeSource{VolumeId: id}}}
+		clone := create(t, r).VolumeId
+		must(t, put(t, c, "after"))
+		if again := create(t, r).VolumeId; again != clone {
+			t.Errorf("the same request made %s and %s", clone, again)
+		}
+		_, err := api.CreateVolume(t.Context(), claim(r.Name, nil))
+		wantCode(t, err, codes.AlreadyExists, "origin@")
+		left, err := api.ListSnapshots(t.Context(), &csi.ListSnapshotsRequest{})
+		if err != nil || len(left.Entries) > 0 {
+			t.Errorf("snapshots are left: %v, %v", left, err)
+		}
+		copied, p := enter(t, up, clone, "node-b"), make([]byte, 4096)
+		must(t, copied.Do(t.Context(), &client.Call{Command: wire.CmdRead, Data: p}))
+		if got := strings.TrimSpace(string(p)); got != "before" {
+			t.Errorf("the clone has %.20q", got)
+		}
+		for _, id := range []string{id, clone} {
+			_, err = api.ControllerUnpublishVolume(t.Context(), &csi.ControllerUnpublishVolumeRequest{VolumeId: id})
+			must(t, err)
+		}
+		for _, id := range []string{clone, id} {
+			_, err = api.DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id})
+			must(t, err)
+		}
+	})
+
+	t.Run("a volume is encrypted only as asked", func(t *testing.T) {
+		v := create(t, claim("secret", map[string]string{"encrypted": "true"}))
+		if v.CapacityBytes != 8<<20 {
+			t.Errorf("no room for a header: %v", v)
+		}
+		stage := &csi.NodeStageVolumeRequest{VolumeId: v.VolumeId, StagingTargetPath: t.TempDir(),
+			VolumeCapability: writer, VolumeContext: v.VolumeContext}
+		_, err := nodeAPI.NodeStageVolume(t.Context(), stage)
+		wantCode(t, err, codes.InvalidArgument, "node-stage-secret-name")
+		stage.VolumeContext, stage.Secrets = nil, map[string]string{"key": "k"}
+		_, err = nodeAPI.NodeStageVolume(t.Context(), stage)
+		wantCode(t, err, codes.InvalidArgument, "would not be encrypted")
+		_, err = api.CreateVolume(t.Context(), claim("unsure", map[string]string{"encrypted": "yes"}))
+		wantCode(t, err, codes.InvalidArgument, `write "true" or "false"`)
+	})
+
+	t.Run("capacity by zone", func(t *testing.T) {
+		for zone, some := range map[string]bool{"a": true, "b": false} {
+			got, err := api.GetCapacity(t.Context(), &csi.GetCapacityRequest{
+				AccessibleTopology: &csi.Topology{Segments: map[string]string{"csi.firn.io/zone": zone}}})
+			if err != nil || (got.AvailableCapacity > 0) != some {
+				t.Errorf("zone %s: %v, %v", zone, got, err)
+			}
+		}
+	})
+}
+
+// TestHealth: Kubernetes learns which volumes suffer from the loss of a node.
+func TestHealth(t *testing.T) {
+	dir := t.TempDir()
+	_, etcd := process.Etcd(t, filepath.Join(dir, "etcd"))
+	var nodes []*process.Role
+	for i := 1; i <= 3; i++ {
+		nodes = append(nodes, process.Node(t, etcd, i, "--disk", fmt.Sprintf("%s/node%d=2G", dir, i)))
+	}
+	_, socket := startDriver(t, process.Gateway(t, etcd, dir, "gw1").API)
+	api := csi.NewControllerClient(dial(t, socket))
+	created, err := api.CreateVolume(t.Context(), claim("v", map[string]string{"replicas": "3"}))
+	must(t, err)
+	for lost, want := range []string{"", "ReplicaMissing", "NoMajority"} {
+		if lost > 0 {
+			nodes[lost].Kill()
+		}
+		process.Until(t, fmt.Sprintf("the reason %q", want), func() bool {
+			one, err := api.ControllerGetVolumeHealth(t.Context(),
+				&csi.ControllerGetVolumeHealthRequest{VolumeId: created.Volume.VolumeId})
+			reasons := ""
+			for _, h := range one.GetVolumeHealth().GetHealthStatuses() {
+				reasons += h.Reason
+			}
+			all, errAll := api.ControllerListVolumeHealth(t.Context(), &csi.ControllerListVolumeHealthRequest{})
+			return err == nil && errAll == nil && reasons == want && len(all.Entries) == min(lost, 1)
+		})
+	}
+}
+
+// TestMissingCertificate: the request is not at fault.
+func TestMissingCertificate(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "tls.crt")
+	_, socket := startDriver(t, accepttest.Refusing(t), "--tls-cert", file, "--tls-key", file, "--tls-ca", file)
+	_, err := csi.NewControllerClient(dial(t, socket)).CreateVolume(t.Context(), claim("v", nil))
+	wantCode(t, err, codes.FailedPrecondition, file)
+}
+
+// TestManyVolumes: the controller's memory stays small while it serves as many calls at a time as
+// Kubernetes' provisioner makes. The long variant has 5,000 volumes.
+func TestManyVolumes(t *testing.T) {
+	const workers, limitKiB = 100, 100 << 10
+	count := 20
+	if os.Getenv("FIRN_TEST_LONG") != "" {
+		count = 5000
+	}
+	dir, err := os.MkdirTemp("", "csi") // a socket's path has at most 107 bytes
+	must(t, err)
+	defer os.RemoveAll(dir)
+	up, socket := process.Up(t, t.TempDir()), filepath.Join(dir, "s")
+	controller := process.Launch(t, process.Firn, "csi", "--controller", "--endpoint", "unix://"+socket,
+		"--api", up.API, "--timeout", "5m")
+	controller.Await(controller.Stderr, "the CSI driver is ready")
+	api, begin := csi.NewControllerClient(dial(t, socket)), time.Now()
+	each := func(n int, call func(i int) error) {
+		t.Helper()
+		var calls errgroup.Group
+		calls.SetLimit(workers)
+		for i := range n {
+			calls.Go(func() error { return call(i) })
+		}
+		must(t, calls.Wait())
+	}
+	ids := make([]string, count)
+	each(count, func(i int) error {
+		created, err := api.CreateVolume(t.Context(), claim(fmt.Sprintf("pvc-%036d", i), nil))
+		ids[i] = created.GetVolume().GetVolumeId()
+		return err
+	})
+	took := time.Since(begin)
+	each(min(count, 2*workers), func(i int) error {
+		if i%2 == 0 {
+			_, err := api.ControllerPublishVolume(t.Context(),
+				&csi.ControllerPublishVolumeRequest{VolumeId: ids[i], NodeId: "node-a", VolumeCapability: writer})
+			return err
+		}
+		all, err := api.ListVolumes(t.Context(), &csi.ListVolumesRequest{})
+		if err == nil && len(all.Entries) != count {
+			err = fmt.Errorf("%d volumes are listed", len(all.Entries))
+		}
+		return err
+	})
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", controller.PID()))
+	must(t, err)
+	_, line, _ := strings.Cut(string(text), "VmHWM:")
+	var peak int
+	_, err = fmt.Sscan(line, &peak)
+	must(t, err)
+	process.Measured(t, "%d volumes were created in %.1f s; the controller's peak memory is %d MiB", count,
+		took.Seconds(), peak>>10)
+	if peak > limitKiB {
+		t.Errorf("the controller took %d MiB", peak>>10)
+	}
+}

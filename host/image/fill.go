@@ -1,0 +1,204 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cmd/firn/cli"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
+	"firn.io/firn/internal/units"
+	"firn.io/firn/nbd/wire"
+)
+
+// Filling makes new volumes from a Source. A volume gets its final name once all of its data are durable.
+type Filling struct {
+	// What names the operation in messages: import or restore.
+	What   string
+	Resume bool
+	// Template makes the volume a template.
+	Template bool
+	// Settle, if set, applies the settings that would have interfered with writing the data. It runs before the
+	// volume gets its name, and again if the work is resumed after that.
+	Settle func(context.Context, *api.Volume) error
+	// Original is the UUID of the volume that the source was made from, if any. Resume never goes on with it.
+	Original string
+	Reach
+}
+
+// Register adds the flags to cmd.
+func (f *Filling) Register(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&f.Resume, "resume", false, "continue an interrupted "+f.What)
+	console.FlagOnly(cmd, "resume")
+	f.Reach.Register(cmd)
+}
+
+// Check returns an error if the flags, or the name of the new volume, cannot be used.
+func (f *Filling) Check(name string) error {
+	if err := meta.CheckVolumeName(name); err != nil {
+		return err
+	}
+	_, err := f.config()
+	return err
+}
+
+// Run makes the volume that req describes, and fills it. written is how much was written.
+func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
+	req *api.CreateVolumeRequest) (v *api.Volume, written int64, err error) {
+	name, part := req.Name, PartName(req.Name)
+	req.Name, req.Unfinished = part, true
+	if rest := req.SizeBytes % max(1, int64(req.BlockSize)); rest > 0 {
+		req.SizeBytes += int64(req.BlockSize) - rest
+	}
+	v, single, err := f.prepare(ctx, r, name, req)
+	if err != nil {
+		return nil, 0, err
+	}
+	named := strings.EqualFold(v.Name, name) // it may be any volume, until its data have been compared
+	if !named {
+		if err := cli.InheritAccess(ctx, r, v, req.Origin); err != nil {
+			return nil, 0, f.unfinished(ctx, r, err, part)
+		}
+	}
+	if v.SizeBytes != from.Size() {
+		fmt.Fprintf(r.Err,
+			"firn: the image has %d bytes; the volume gets %d, a multiple of its block size, and the rest reads as zeros\n",
+			from.Size(), v.SizeBytes)
+	}
+	c := copying{from: from, size: v.SizeBytes, resumed: f.Resume, progress: Progress(r, name)}
+	err = f.fill(ctx, r, &c, v.Id, named || v.ReadOnly)
+	r.Progress("")
+	switch {
+	case errors.Is(err, errDiffers) && named:
+		return nil, 0, f.errTaken(name, ", with other data")
+	case errors.Is(err, errDiffers):
+		return nil, 0, block.Errorf(block.Invalid,
+			"volume %s is read-only and has other data: it is from another %s; remove it (`firn volume rm %s`), and leave --resume out",
+			part, f.What, part)
+	case err != nil && named:
+		return nil, 0, err
+	case err != nil:
+		return nil, 0, f.unfinished(ctx, r, err, part)
+	}
+	if err := f.settle(ctx, r, v); err != nil {
+		return nil, 0, block.Errorf(block.KindOf(err),
+			"%v. Volume %s has all data, but not all settings: repeat the command with --resume", err, v.Name)
+	}
+	if v, err = f.rename(ctx, r, v, name); err != nil {
+		return nil, 0, block.Errorf(block.KindOf(err),
+			"%v. The %s is complete, and `firn volume rename %s NAME` gives it its name", err, f.What, part)
+	}
+	if single {
+		fmt.Fprintln(r.Err, cli.OneReplica(name))
+	}
+	if req.Origin != nil {
+		cli.SayClosed(ctx, r, v)
+	}
+	v.Template = f.Template
+	return v, c.written, nil
+}
+
+// settle gives a volume that has all its data the rest of its settings.
+func (f *Filling) settle(ctx context.Context, r *console.Remote, v *api.Volume) error {
+	if f.Settle != nil {
+		if err := f.Settle(ctx, v); err != nil {
+			return err
+		}
+	}
+	if !f.Template {
+		return nil
+	}
+	return ByID(ctx, r, v, func(volume string) error {
+		return r.Dial(ctx, "making "+v.Name+" a template", func(ctx context.Context, conn *grpc.ClientConn) error {
+			_, err := api.NewSnapshotsClient(conn).MakeTemplate(ctx,
+				&api.MakeTemplateRequest{Volume: volume})
+			return err
+		})
+	})
+}
+
+// rename gives v its final name, unless it has that already, and returns it as it is then.
+func (f *Filling) rename(ctx context.Context, r *console.Remote, v *api.Volume,
+	name string) (out *api.Volume, err error) {
+	if strings.EqualFold(v.Name, name) {
+		return show(ctx, r, v.Id)
+	}
+	err = ByID(ctx, r, v, func(volume string) error {
+		return r.Call(ctx, "renaming "+v.Name, func(ctx context.Context, rpc api.AdminClient) (err error) {
+			out, err = rpc.RenameVolume(ctx, &api.RenameVolumeRequest{Name: volume, NewName: name})
+			return err
+		})
+	})
+	return out, err
+}
+
+// fill copies the source to a volume, over NBD. It opens the volume by its UUID: the NBD address may lead to
+// another cluster, which may have a volume of the same name. If done is set, it only compares the two.
+func (f *Filling) fill(ctx context.Context, r *console.Remote, c *copying, id string, done bool) error {
+	conn, err := f.Dial(ctx, r, id)
+	if err != nil {
+		return err
+	}
+	if c.to = (Export{conn}); done {
+		c.to = finished{Export{conn}}
+	}
+	if err := c.run(ctx); err != nil {
+		conn.Abort()
+		return err
+	}
+	return conn.Close()
+}
+
+// progressEvery limits how often a terminal shows progress.
+const progressEvery = 200 * time.Millisecond
+
+// Progress returns a function that shows how many bytes have been read (done) out of the total (all).
+func Progress(r *console.Remote, name string) func(done, all int64) {
+	begun, shown := time.Now(), time.Time{}
+	return func(done, all int64) {
+		if now := time.Now(); now.Sub(shown) >= progressEvery {
+			shown = now
+			r.Progress(fmt.Sprintf("%s: %s of %s read, about %v left", name, units.FormatSize(done),
+				units.FormatSize(all), progress.Left(now.Sub(begun), done, all)))
+		}
+	}
+}
+
+// unfinished extends err with advice on how to continue.
+func (f *Filling) unfinished(ctx context.Context, r *console.Remote, err error, part string) error {
+	kind := block.KindOf(err)
+	switch {
+	case ctx.Err() != nil:
+		kind, err = block.Canceled, errors.New("interrupted")
+	case errors.Is(err, wire.ENOSPC):
+		v, unknown := show(ctx, r, part)
+		if unknown != nil {
+			v = &api.Volume{Name: part}
+		}
+		kind, err = block.NoSpace, noSpace(v)
+	case kind == block.Invalid: // the source is at fault, so a retry would fail the same way
+		return block.Errorf(kind, "%v. What was written is in volume %s: remove it with `firn volume rm %s`",
+			err, part, part)
+	}
+	return block.Errorf(kind,
+		"%v. What was written is in volume %s: repeat the command with %s to go on, or remove it (`firn volume rm %s`)",
+		err, part, resumeFlags(kind), part)
+}
+
+// noSpace says why a volume takes no new data.
+func noSpace(v *api.Volume) error {
+	if v.QuotaBytes > 0 && (v.UsedBytes == nil || v.NearQuota()) {
+		return fmt.Errorf("no space: the volume has reached its quota of %s, so raise that (`firn volume set %s quota=SIZE`)",
+			units.FormatSize(v.QuotaBytes), v.Name)
+	}
+	return errors.New("no space: the cluster's disks are too full, so make room or add a disk")
+}

@@ -1,0 +1,127 @@
+package image
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
+	"firn.io/firn/nbd/client"
+	"firn.io/firn/nbd/wire"
+)
+
+// Reach says how to reach a gateway's exports over NBD.
+type Reach struct {
+	addr string
+	tls  certs.Files
+}
+
+// Register adds the flags to cmd.
+func (a *Reach) Register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&a.addr, "nbd", "", "NBD address of the gateway (default: the one that it reports)")
+	cmd.Flags().StringVar(&a.tls.CA, "nbd-tls-ca", "",
+		"PEM authorities of the gateway's NBD certificate; makes TLS mandatory")
+	cmd.Flags().StringVar(&a.tls.Cert, "nbd-tls-cert", "", "PEM certificate to show over NBD; needs --nbd-tls-ca")
+	cmd.Flags().StringVar(&a.tls.Key, "nbd-tls-key", "", "PEM key of --nbd-tls-cert")
+}
+
+func (a *Reach) config() (*tls.Config, error) {
+	if a.tls == (certs.Files{}) {
+		return nil, nil
+	}
+	if a.tls.CA == "" || (a.tls.Cert == "") != (a.tls.Key == "") {
+		return nil, block.Errorf(block.Invalid,
+			"--nbd-tls-cert and --nbd-tls-key must be given together, and need --nbd-tls-ca")
+	}
+	certificates, err := a.tls.Open("NBD", tls.VersionTLS12)
+	if err != nil {
+		return nil, err
+	}
+	return certificates.Config(), nil
+}
+
+// connectTime limits the NBD handshake. The gateway attaches the volume meanwhile.
+const connectTime = 30 * time.Second
+
+// Dial connects to the NBD export of a volume or a snapshot.
+func (a *Reach) Dial(ctx context.Context, r *console.Remote, export string) (conn *client.Conn, err error) {
+	config, err := a.config()
+	if err != nil {
+		return nil, err
+	}
+	addr := a.addr
+	if addr == "" {
+		err := r.Call(ctx, "asking for the status", func(ctx context.Context, rpc api.AdminClient) error {
+			s, err := rpc.Status(ctx, &api.StatusRequest{})
+			addr = s.GetNbdAddr()
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	err = r.Waiting(ctx, "connecting to "+addr, func(ctx context.Context) (err error) {
+		ctx, cancel := context.WithTimeout(ctx, connectTime)
+		defer cancel()
+		conn, err = client.Dial(ctx, addr, client.Options{Export: export, TLS: client.NamedTLS(config, addr),
+			PreferExtended: true})
+		return err
+	})
+	if refusal, ok := errors.AsType[*client.OptionError](err); ok && refusal.Reply == wire.RepErrPolicy {
+		return nil, block.Wrap(block.Unavailable, err,
+			"the gateway's NBD at %s refuses this client; with --nbd-allow there, a rule for the volume's name must name the certificate in --nbd-tls-cert",
+			addr)
+	}
+	if err != nil {
+		return nil, block.Wrap(block.Unavailable, err,
+			"no way to the gateway's NBD at %s; --nbd names another address, and --nbd-tls-ca switches TLS on", addr)
+	}
+	return conn, nil
+}
+
+// Export is a volume or a snapshot that Dial has connected to.
+type Export struct{ *client.Conn }
+
+// Read fills p from off.
+func (e Export) Read(ctx context.Context, p []byte, off int64) error {
+	return e.Do(ctx, &client.Call{Command: wire.CmdRead, Off: uint64(off), Data: p})
+}
+
+func (e Export) write(ctx context.Context, p []byte, off int64) error {
+	return e.Do(ctx, &client.Call{Command: wire.CmdWrite, Off: uint64(off), Data: p})
+}
+
+func (e Export) sync(ctx context.Context) error {
+	return e.Do(ctx, &client.Call{Command: wire.CmdFlush})
+}
+
+// held implements target.
+func (e Export) held(ctx context.Context, off int64) (from, to int64, err error) {
+	size := int64(e.Conn.Export().Bytes)
+	if from, to, err = e.NextData(ctx, off, size); errors.Is(err, wire.EINVAL) { // the server reports no holes
+		return off, size, nil
+	}
+	return from, to, err
+}
+
+// errDiffers is the error of a write to a finished volume.
+var errDiffers = errors.New("the volume differs from the image")
+
+// finished is a volume whose data are complete and durable. It can only be compared.
+type finished struct{ Export }
+
+func (finished) write(context.Context, []byte, int64) error { return errDiffers }
+
+func (finished) sync(context.Context) error { return nil }
+
+// Next returns the first range at or after off that may hold non-zero data. If there is none, it returns an
+// empty range at size.
+func (e Export) Next(ctx context.Context, off, size int64) (from, to int64, err error) {
+	return e.NextData(ctx, off, size)
+}

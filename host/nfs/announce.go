@@ -1,0 +1,135 @@
+package nfs
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"net"
+	"slices"
+	"time"
+
+	"google.golang.org/grpc"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/console"
+)
+
+const (
+	// announceEvery is how often a server reports to the cluster, and learns of snapshots.
+	announceEvery = 5 * time.Second
+	// announceTime bounds one report.
+	announceTime = 5 * time.Second
+)
+
+// announcer reports a server to the cluster, and learns the other servers and the snapshots from the
+// answer. Serving does not depend on it: without the admin API, only health checks, discovery and
+// .snapshots are missing.
+type announcer struct {
+	log   *slog.Logger
+	front *front
+	api   *console.Remote
+	// addr is where hosts reach this server.
+	addr string
+	// answers holds the cluster's latest answer, until the goroutine that maintains .snapshots receives it.
+	answers chan *api.ReportFileServerResponse
+
+	// volume is the name of the volume. held is the volume's id while this server serves it. Reports use the id if
+	// it is set, since the volume may be renamed meanwhile.
+	volume, held string
+	// apis lists the gateways to report to, starting with the one that answered most recently. "" stands for
+	// --api.
+	apis []string
+	// received and sent are the front's counters at the time of the last report.
+	received, sent int64
+	at             time.Time
+}
+
+// firstAPIs returns the admin API addresses to try until a gateway has answered. The first is always --api.
+// gateways holds the gateways' NBD addresses. If --api is on one of those hosts, the other hosts probably serve
+// the API on the same port, so they are added.
+func firstAPIs(rpc string, gateways []string) []string {
+	host, port, _ := net.SplitHostPort(rpc) // an invalid address fails when it is first used
+	out, among := []string{""}, false
+	for _, g := range gateways {
+		if other, _, err := net.SplitHostPort(g); other == host {
+			among = true
+		} else if err == nil && other != "unix" {
+			out = append(out, net.JoinHostPort(other, port))
+		}
+	}
+	if !among {
+		return out[:1]
+	}
+	return out
+}
+
+// run reports until ctx ends.
+func (a *announcer) run(ctx context.Context) {
+	a.at = time.Now()
+	for failures, ok := 0, true; ok; ok = pause(ctx, announceEvery) {
+		err := a.report(ctx, a.state())
+		if err == nil {
+			failures = 0
+		} else if failures++; failures == len(a.apis) && ctx.Err() == nil {
+			a.log.Warn("cannot report this file server to the cluster", "volume", a.volume, "err", err)
+		}
+	}
+}
+
+// leave reports that the server was stopped on purpose. run must have returned.
+func (a *announcer) leave(ctx context.Context) {
+	s := a.state()
+	// If this fails, the cluster considers the server lost, and `firn health` warns about it.
+	_ = a.report(context.WithoutCancel(ctx),
+		&api.FileServer{Addr: s.Addr, Host: s.Host, Role: api.FilesStopped})
+}
+
+func (a *announcer) state() *api.FileServer {
+	r, run := a.front.now(true)
+	a.held = r.ID
+	s := &api.FileServer{Addr: a.addr, Host: r.Host, Role: r.Role, Problem: r.Problem, Tenure: r.Tenure,
+		SizeBytes: r.SizeBytes, FreeBytes: r.FreeBytes, Hosts: uint32(len(r.Hosts))}
+	received, sent, seconds := a.front.received.Load(), a.front.sent.Load(), max(1, time.Since(a.at).Seconds())
+	if run != nil {
+		s.OpenFiles = uint32(run.openFiles())
+		s.ReceivedRate, s.SentRate = int64(float64(received-a.received)/seconds), int64(float64(sent-a.sent)/seconds)
+	}
+	a.received, a.sent, a.at = received, sent, time.Now()
+	return s
+}
+
+// report sends the server's state to one gateway. After a failure, the next call tries another gateway.
+func (a *announcer) report(ctx context.Context, s *api.FileServer) error {
+	ctx, cancel := context.WithTimeout(ctx, announceTime)
+	defer cancel()
+	var answer *api.ReportFileServerResponse
+	err := a.api.At(a.apis[0]).Reach(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		answer, err = api.NewFilesClient(conn).ReportFileServer(ctx,
+			&api.ReportFileServerRequest{Volume: cmp.Or(a.held, a.volume), Server: s})
+		return err
+	})
+	if err != nil {
+		a.apis = append(a.apis[1:], a.apis[0])
+		return err
+	}
+	good := a.apis[0]
+	others := slices.DeleteFunc(append(answer.ApiAddrs, ""), func(addr string) bool { return addr == good })
+	a.apis = append([]string{good}, others...)
+	a.front.update(func(r *report) { r.Peers = addrsOf(answer.FileSystem) })
+	select {
+	case <-a.answers:
+	default:
+	}
+	a.answers <- answer
+	return nil
+}
+
+// addrsOf returns the addresses of all servers that a file system has had lately.
+func addrsOf(f *api.FileSystem) (out []string) {
+	for _, s := range f.GetServers() {
+		if !slices.Contains(out, s.Addr) {
+			out = append(out, s.Addr)
+		}
+	}
+	return out
+}

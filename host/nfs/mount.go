@@ -1,0 +1,508 @@
+package nfs
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/moby/sys/mountinfo"
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"firn.io/firn/cmd/firn/console"
+	machine "firn.io/firn/host/attach"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
+	"firn.io/firn/internal/textfmt"
+)
+
+const (
+	// relayPort is the port of all relays; each has a loopback address of its own. Only root can listen
+	// on it, so no user can stand in for a relay that has died.
+	relayPort = 742
+	// maxRelays limits the number of relays for one mount point. One serves the current mount. The others serve
+	// earlier mounts that are still in use, for example through a bind mount.
+	maxRelays = 64
+	// firstUserPort is the first port that users can bind. The kernel's client uses one below it.
+	firstUserPort = 1024
+	// sourceEnd is appended to a file system's name to form the source that the mount table shows.
+	sourceEnd = volumeEnd + ":/"
+	// logDir holds the logs of relays.
+	logDir = "/run/firn/fs"
+	// readyEnv is set for a background process. It writes its outcome to its standard output.
+	readyEnv = "FIRN_FS_READY"
+	// goodbyeTime is how long the kernel may take to end its session after the last unmount.
+	goodbyeTime = time.Minute
+)
+
+const mountLong = `Mount a file system with the kernel's NFS client. A small background process, the relay,
+connects it to the machine that serves. While there is none, programs wait. The gateway at
+--api knows the servers. A host that may not use the admin API names one of them in --server,
+and learns the others from it.
+
+The relay ends when the file system is unmounted. If it was killed, programs wait until
+the same command is run again.`
+
+// mounting is `firn fs mount`.
+type mounting struct {
+	*console.Console
+	log                  *slog.Logger
+	name, dir, level     string
+	servers              servers
+	readOnly, foreground bool
+	wait                 time.Duration
+}
+
+// mountView is a mount as --json shows it. Fields may be added, but never renamed.
+type mountView struct {
+	Name string `json:"name"`
+	Path string `json:"path"`
+	// PID is that of the relay, if this command has started it.
+	PID int `json:"pid,omitzero"`
+	// Warnings name what may keep a failover from working.
+	Warnings []string `json:"warnings,omitzero"`
+}
+
+// outcome is what a background process tells the command that started it.
+type outcome struct {
+	View  mountView
+	Error string
+	Kind  block.Kind
+}
+
+func mountCommand(r *console.Remote) *cobra.Command {
+	c := r.Console
+	m := mounting{Console: c}
+	cmd := &cobra.Command{
+		Use: "mount NAME FOLDER", Short: "Mount a file system on this machine", Args: cobra.ExactArgs(2),
+		Long: mountLong,
+		Example: "  firn fs mount home /mnt/home --server fs1,fs2 \\\n" +
+			"    --tls-cert web1.pem --tls-key web1.key --tls-ca ca.pem",
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			m.name, m.servers.useAPI = args[0], cmd.Flags().Changed("api")
+			if m.log, err = daemon.StartLog(c, m.level); err != nil {
+				return err
+			}
+			if err := cmp.Or(checkName(m.name), needRoot("mount")); err != nil {
+				return err
+			}
+			if m.dir, err = resolve(args[1]); err != nil {
+				return err
+			}
+			if err := m.servers.open(cmd.Context(), m.name, m.wait); err != nil {
+				return err
+			}
+			if !m.foreground {
+				return m.background(cmd.Context(), func(int) {})
+			}
+			if os.Getenv(readyEnv) == "" {
+				return m.keep(cmd.Context(), m.show)
+			}
+			// Report only once: the parent stops reading after the first outcome, so a second write would raise
+			// SIGPIPE.
+			var once sync.Once
+			report := func(o outcome) { once.Do(func() { _ = json.NewEncoder(c.Out).Encode(o) }) }
+			err = m.keep(cmd.Context(), func(v mountView) error { report(outcome{View: v}); return nil })
+			if err != nil {
+				report(outcome{Error: err.Error(), Kind: block.KindOf(err)})
+			}
+			return err
+		},
+	}
+	m.servers.register(cmd, r)
+	cmd.Flags().BoolVar(&m.readOnly, "read-only", false, "mount it read-only")
+	cmd.Flags().DurationVar(&m.wait, "wait", 0, "how long to keep trying if no machine serves at first")
+	cmd.Flags().BoolVar(&m.foreground, "foreground", false,
+		"run the relay in the foreground, and unmount at SIGTERM, as under systemd")
+	daemon.LogFlag(cmd, &m.level, "info")
+	return cmd
+}
+
+func (m *mounting) show(v mountView) error {
+	return m.Print(v, func(w io.Writer) {
+		if v.PID == 0 {
+			fmt.Fprintf(w, "%s is mounted on %s already; to change its servers or options, unmount it first\n",
+				v.Name, v.Path)
+			return
+		}
+		fmt.Fprintf(w, "%s is mounted on %s\n", v.Name, v.Path)
+		for _, text := range v.Warnings {
+			fmt.Fprintf(w, "warning: %s\n", text)
+		}
+	})
+}
+
+// background starts this program again as the relay, and waits until the file system is mounted.
+func (m *mounting) background(ctx context.Context, started func(pid int)) error {
+	t := m.servers.api.TLS()
+	args := []string{"fs", "mount", m.name, m.dir, "--foreground", "--read-only=" + strconv.FormatBool(m.readOnly),
+		"--wait", m.wait.String(), "--log-level", m.level, "--insecure=" + strconv.FormatBool(t.Insecure)}
+	if m.servers.useAPI {
+		args = append(args, "--api", m.servers.api.Addr())
+	}
+	for _, addr := range m.servers.addrs {
+		args = append(args, "--server", textfmt.Element(addr))
+	}
+	for _, flag := range [][2]string{{"--tls-cert", t.Cert}, {"--tls-key", t.Key}, {"--tls-ca", t.CA}} {
+		if flag[1] != "" { // the relay runs in another folder
+			var err error
+			if flag[1], err = filepath.Abs(flag[1]); err != nil {
+				return err
+			}
+		}
+		args = append(args, flag[:]...)
+	}
+	if err := os.MkdirAll(logDir, 0o700); err != nil {
+		return err
+	}
+	log, err := os.OpenFile(filepath.Join(logDir, m.name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	cmd := daemon.Self(args...)
+	cmd.Stderr, cmd.Env = log, append(cmd.Env, readyEnv+"=1")
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	defer out.Close()
+	defer cmd.Process.Release()
+	started(cmd.Process.Pid)
+	var o outcome
+	err = m.Waiting(ctx, "mounting "+m.name, func(ctx context.Context) error {
+		defer context.AfterFunc(ctx, func() { cmd.Process.Signal(syscall.SIGTERM) })()
+		return json.NewDecoder(out).Decode(&o)
+	})
+	switch {
+	case ctx.Err() != nil:
+		return block.Errorf(block.Canceled, "interrupted")
+	case err != nil:
+		return block.Wrap(block.Internal, err, "the relay has ended; see %s", log.Name())
+	case o.Error != "":
+		return block.Errorf(o.Kind, "%s", o.Error)
+	}
+	return m.show(o.View)
+}
+
+// keep mounts the file system, or takes over a mount whose relay has died. It then runs the relay until the kernel
+// no longer needs it. When ctx ends, keep unmounts the file system.
+func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error {
+	if err := cmp.Or(needModule("nfsv4", "nfs4"), checkReservedPorts()); err != nil {
+		return err
+	}
+	machine.Armor(m.log)
+	m.servers.certificates.LogTo(m.log)
+	host, err := os.Hostname()
+	if err != nil {
+		return err
+	}
+	r := &relay{log: m.log, servers: &m.servers, name: m.name, host: host, trusts: fromKernel}
+	name, ip, err := mountedAt(m.dir)
+	fresh := name == ""
+	var warnings []string
+	switch {
+	case err != nil:
+		return err
+	case fresh:
+		if warnings, err = m.find(ctx, r); err != nil {
+			return err
+		}
+	case !strings.EqualFold(name, m.name):
+		return block.Errorf(block.Busy, "file system %s is mounted on %s: unmount it, or choose another folder",
+			name, m.dir)
+	}
+	ips := []netip.Addr{ip}
+	if fresh {
+		ips = m.relayAddrs(r.best.ID)
+	}
+	var l net.Listener
+	for _, ip = range ips {
+		if l, err = net.Listen("tcp4", netip.AddrPortFrom(ip, relayPort).String()); !errors.Is(err, unix.EADDRINUSE) {
+			break
+		}
+	}
+	if !fresh && errors.Is(err, unix.EADDRINUSE) {
+		return ready(mountView{Name: m.name, Path: m.dir})
+	}
+	if err != nil {
+		return block.Wrap(block.Busy, err,
+			"the relay needs port %d on loopback: another program has it, or %d relays of earlier mounts still run",
+			relayPort, maxRelays)
+	}
+	relaying, stop := context.WithCancel(context.WithoutCancel(ctx))
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	defer stop()
+	tasks.Go(func() { r.run(relaying, l) })
+	if fresh {
+		if err := m.mount(host, ip); err != nil {
+			return err
+		}
+	}
+	if err := machine.NotifySystemd("READY=1"); err != nil {
+		m.log.Warn("cannot report that the file system is mounted", "err", err)
+	}
+	if err := ready(mountView{m.name, m.dir, os.Getpid(), warnings}); err != nil {
+		m.log.Warn("cannot report that the file system is mounted", "err", err)
+	}
+	pause(ctx, checkEvery) // let udev set its readahead first, or it would overwrite ours
+	m.raiseReadahead(ip)
+	for inUse(ip) && pause(ctx, checkEvery) {
+	}
+	m.unmountIdle(relaying, ip)
+	for inUse(ip) && pause(relaying, checkEvery) {
+	}
+	for left := goodbyeTime; left > 0 && pause(relaying, seekEvery) && !r.idle(); {
+		left -= seekEvery
+	}
+	return nil
+}
+
+// relayAddrs returns the candidate loopback addresses for the relay of a new mount. A bind mount or a container
+// can outlast a mount and its relay, and then hangs until a relay listens on the old address again. So the
+// candidates are the same each time, and those that the kernel still uses come first. They are derived from the
+// volume's UUID, not its name. Otherwise programs left over from an old mount could write into a backup that was
+// restored under the same name.
+func (m *mounting) relayAddrs(volume string) []netip.Addr {
+	var used, others []netip.Addr
+	for i := range maxRelays {
+		sum := sha256.Sum256(fmt.Appendf(nil, "%d %s %t %s", i, volume, m.readOnly, m.dir))
+		if ip := netip.AddrFrom4([4]byte{127, 64 | sum[0]&63, sum[1], sum[2]}); inUse(ip) {
+			used = append(used, ip)
+		} else {
+			others = append(others, ip)
+		}
+	}
+	return append(used, others...)
+}
+
+// unmountIdle unmounts the file system once no program uses it. It avoids a lazy unmount (MNT_DETACH): if this
+// process were killed after one, no new relay could find the mount, and what programs have written would be lost.
+func (m *mounting) unmountIdle(ctx context.Context, ip netip.Addr) {
+	for told := false; ; told = true {
+		if _, at, err := mountedAt(m.dir); err != nil || at != ip {
+			return
+		}
+		err := unix.Unmount(m.dir, 0)
+		if err != nil && !told {
+			m.log.Warn("cannot unmount the file system", "folder", m.dir, "err", err)
+		}
+		if !errors.Is(err, unix.EBUSY) || !pause(ctx, checkEvery) {
+			return
+		}
+	}
+}
+
+// checkReservedPorts returns an error if users may bind the ports that fromKernel trusts.
+func checkReservedPorts() error {
+	if first, ok := readNumber("/proc/sys/net/ipv4/ip_unprivileged_port_start"); ok && first < firstUserPort {
+		return block.Errorf(block.Denied,
+			"users of this machine may bind ports from %d on, so any of them could be root on the file system: set the sysctl net.ipv4.ip_unprivileged_port_start to %d",
+			first, firstUserPort)
+	}
+	return nil
+}
+
+// fromKernel reports whether a connection comes from a privileged port on loopback, which only root or the kernel
+// can use. NFS trusts the user id that a client sends, so a user who could talk to the relay could impersonate
+// anybody.
+func fromKernel(addr net.Addr) bool {
+	tcp, ok := addr.(*net.TCPAddr)
+	return ok && tcp.IP.IsLoopback() && tcp.Port < firstUserPort
+}
+
+// find waits until a machine serves the file system, and passes that server's address to the relay r.
+func (m *mounting) find(ctx context.Context, r *relay) (warnings []string, err error) {
+	if st, err := os.Stat(m.dir); err != nil || !st.IsDir() {
+		return nil, block.Errorf(block.Invalid, "%s is not a folder", m.dir)
+	}
+	for end := time.Now().Add(m.wait); ; {
+		v := m.servers.survey(ctx, m.name, request{})
+		if v.Server != "" {
+			r.learn(v.Server, v.best)
+			return v.Warnings, nil
+		}
+		if time.Now().After(end) || !pause(ctx, tryEvery) {
+			return nil, v.unserved()
+		}
+	}
+}
+
+// mount mounts the file system through the relay at ip. The kernel derives the NFS client's name from the host
+// name, which causes two problems. The server drops a client's locks when another client arrives with the same
+// name, and the kernel would send two mounts with the same client name through the same relay. So each mount is
+// made under a unique host name. If the kernel still has an NFS client for ip, the mount joins that client
+// instead.
+func (m *mounting) mount(host string, ip netip.Addr) error {
+	t, err := newThread(fmt.Sprintf("%.40s-%016x", host, daemon.RandomNumber()), 0)
+	if err != nil {
+		return err
+	}
+	defer t.close()
+	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
+	if m.readOnly {
+		flags |= unix.MS_RDONLY
+	}
+	// lookupcache: otherwise a host that has looked for a file in vain would not find it for up to a minute
+	// after another host has made it.
+	options := fmt.Sprintf("vers=4.2,hard,proto=tcp,sec=sys,lookupcache=positive,addr=%s,port=%d,clientaddr=127.0.0.1",
+		ip, relayPort)
+	if err := t.do(func() error { return unix.Mount(m.name+sourceEnd, m.dir, "nfs4", flags, options) }); err != nil {
+		return fmt.Errorf("mount %s on %s: %w; `dmesg` may say why", m.name, m.dir, err)
+	}
+	return nil
+}
+
+// raiseReadahead lets the mount read ahead by at least one whole request. With the kernel's default, a program
+// that reads a large file waits for a round trip every 128 KiB. Much more would slow down mapped files, because
+// each page fault reads that amount. It does not touch the file system, which may hang.
+func (m *mounting) raiseReadahead(ip netip.Addr) {
+	const wantKiB = nfsBlockBytes >> 10
+	top, _ := topMount(m.dir)
+	if _, at := ownerOf(top); at != ip {
+		return
+	}
+	path := fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", top.Major, top.Minor)
+	if kib, ok := readNumber(path); ok && kib >= wantKiB {
+		return
+	}
+	if err := tell(path, wantKiB); err != nil {
+		m.log.Warn("cannot raise the mount's readahead, so large files are read more slowly", "err", err)
+	}
+}
+
+// readNumber returns the number in a file of the kernel, and reports whether there is one.
+func readNumber(path string) (int, bool) {
+	text, _ := os.ReadFile(path) // after an error the text is empty, and Atoi fails
+	n, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	return n, err == nil
+}
+
+// inUse reports whether the kernel has an NFS client for the relay at ip. That client exists until its last mount,
+// in any mount namespace, is gone and its last open file is closed.
+func inUse(ip netip.Addr) bool {
+	text, err := os.ReadFile("/proc/net/nfsfs/servers")
+	return err != nil || slices.Contains(strings.Fields(string(text)), fmt.Sprintf("%x", ip.As4()))
+}
+
+// resolve returns the path of dir as it appears in the mount table. It does not touch a mounted file system, which
+// may hang.
+func resolve(dir string) (string, error) {
+	dir, err := filepath.Abs(dir)
+	if err != nil {
+		return "", err
+	}
+	parent, err := filepath.EvalSymlinks(filepath.Dir(dir))
+	if err == nil {
+		dir = filepath.Join(parent, filepath.Base(dir))
+		if name, _, _ := mountedAt(dir); name != "" {
+			return dir, nil
+		}
+		dir, err = filepath.EvalSymlinks(dir)
+	}
+	if err != nil {
+		return "", block.Wrap(block.Invalid, err, "name a folder that exists")
+	}
+	return dir, nil
+}
+
+// topMount returns the uppermost mount on dir, or nil if there is none.
+func topMount(dir string) (*mountinfo.Info, error) {
+	all, err := mountinfo.GetMounts(func(i *mountinfo.Info) (skip, stop bool) { return i.Mountpoint != dir, false })
+	if err != nil || len(all) == 0 {
+		return nil, err
+	}
+	return all[len(all)-1], nil
+}
+
+// mountedAt returns the name of the Firn file system that is mounted on dir, and the address of its relay. The
+// name is empty if the uppermost mount on dir is not a Firn file system, or if nothing is mounted there.
+func mountedAt(dir string) (name string, ip netip.Addr, err error) {
+	top, err := topMount(dir)
+	name, ip = ownerOf(top)
+	return name, ip, err
+}
+
+// ownerOf returns the file system's name and the relay's address for a mount. The name is empty if top is nil or
+// not a Firn mount.
+func ownerOf(top *mountinfo.Info) (name string, ip netip.Addr) {
+	if top == nil {
+		return "", ip
+	}
+	name, ours := strings.CutSuffix(top.Source, sourceEnd)
+	for option := range strings.SplitSeq(top.VFSOptions, ",") {
+		if text, ok := strings.CutPrefix(option, "addr="); ok {
+			ip, _ = netip.ParseAddr(text) // an invalid address fails the loopback check below
+		}
+	}
+	if !ours || top.FSType != "nfs4" || !ip.IsLoopback() {
+		return "", netip.Addr{}
+	}
+	return name, ip
+}
+
+func umountCommand(c *console.Console) *cobra.Command {
+	var force bool
+	var consent console.Consent
+	cmd := &cobra.Command{
+		Use: "umount FOLDER", Short: "Unmount a file system", Args: cobra.ExactArgs(1),
+		Long: `Unmount a file system; its relay then ends by itself. umount(8) does the same. If no
+server will come back, --force makes the requests that wait fail, and loses what
+programs have not synced.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			dir, err := resolve(args[0])
+			if err = cmp.Or(needRoot("umount"), err); err != nil {
+				return err
+			}
+			name, _, err := mountedAt(dir)
+			if err != nil {
+				return err
+			}
+			if name == "" {
+				return block.Errorf(block.NotFound, "`firn fs mount` has mounted nothing on %s", dir)
+			}
+			flags := 0
+			if force {
+				flags = unix.MNT_FORCE | unix.MNT_DETACH
+				if err := c.Confirm(cmd.Context(), consent, console.Question{Text: "This unmounts " + name + " from " +
+					dir + " at once. Data that have not reached its server are lost."}); err != nil {
+					return err
+				}
+			}
+			err = c.Waiting(cmd.Context(), "unmounting "+name,
+				func(context.Context) error { return unix.Unmount(dir, flags) })
+			if errors.Is(err, unix.EBUSY) {
+				return block.Errorf(block.Busy, "%s is in use: end the programs that use it (`fuser -m %s`), or add --force, which loses what they have not yet written",
+					dir, textfmt.Quote(dir))
+			}
+			if err != nil {
+				return fmt.Errorf("unmount %s: %w", dir, err)
+			}
+			return c.Print(mountView{Name: name, Path: dir},
+				func(w io.Writer) { fmt.Fprintf(w, "%s is unmounted from %s\n", name, dir) })
+		},
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "unmount even if it is in use; requests that wait fail")
+	console.FlagOnly(cmd, "force")
+	consent.Register(cmd)
+	return cmd
+}

@@ -1,0 +1,376 @@
+package nfs
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/console"
+	machine "firn.io/firn/host/attach"
+	"firn.io/firn/internal/accept"
+	"firn.io/firn/internal/address"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
+	"firn.io/firn/internal/daemon"
+	"firn.io/firn/nbd/attach"
+	"firn.io/firn/nbd/client"
+	"firn.io/firn/nbd/wire"
+)
+
+const (
+	// tryEvery is how often a standby asks for the volume.
+	tryEvery = time.Second
+	// yieldTime is how long a server that has failed leaves the volume to the others.
+	yieldTime = 5 * time.Second
+	// checkEvery is how often a server looks at its file system.
+	checkEvery = 2 * time.Second
+	// unmountTime is how long a server that stops waits for its device. Then it disconnects the device,
+	// which loses nothing that was confirmed to a client.
+	unmountTime = 10 * time.Second
+)
+
+const serveLong = `Serve a file system, or stand by while another machine does. Run this as root on two
+machines or more. When the one that serves is lost, another takes its place, and
+programs on the clients only notice a pause. The old one can never write again.
+
+Clients reach the file system only through --listen, with 'firn fs mount'. No NFS port
+is opened. Beyond loopback, --listen needs TLS or --insecure. Whoever can connect has
+all rights to all files.
+
+The server reports to the gateway at --api, with the same certificates. That lets hosts
+find it, 'firn health' watch it, and the folder .snapshots show the volume's snapshots.
+
+Each file system needs its own 'firn fs serve', and on one machine its own port.`
+
+// server is `firn fs serve`.
+type server struct {
+	log     *slog.Logger
+	name    string
+	machine *machine.Machine
+	growfs  string // the path of xfs_growfs
+	place   place
+	front   *front
+	// announcer's fields api, apis and addr are set before the server runs.
+	announcer announcer
+}
+
+func serveCommand(r *console.Remote) *cobra.Command {
+	c, tls := r.Console, r.TLS()
+	s := server{machine: machine.NewMachine(c), announcer: announcer{api: r}}
+	var listen, level string
+	cmd := &cobra.Command{
+		Use: "serve NAME", Short: "Serve a file system, or stand by for it", Args: cobra.ExactArgs(1), Long: serveLong,
+		Example: "  firn fs serve home --listen :7420 --gateway gw1:10809,gw2:10809 --api gw1:7400 \\\n" +
+			"    --tls-cert fs1.pem --tls-key fs1.key --tls-ca ca.pem",
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			s.name = args[0]
+			if s.log, err = daemon.StartLog(c, level); err != nil {
+				return err
+			}
+			certificates, err := tls.Open()
+			err = cmp.Or(checkName(s.name), err, address.Check("--listen", listen),
+				tls.Guard("--listen", listen), s.machine.Open(s.log), needRoot("serve"))
+			if err != nil {
+				return err
+			}
+			if s.announcer.addr, err = advertised(s.announcer.addr, listen); err != nil {
+				return err
+			}
+			nbd, _ := cmd.Flags().GetStringSlice("gateway") // the flag exists
+			s.announcer.apis = firstAPIs(s.announcer.api.Addr(), nbd)
+			certificates.LogTo(s.log)
+			return s.run(cmd.Context(), listen, certificates, c.Err)
+		},
+	}
+	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:"+defaultPort, "address for firn fs mount and firn fs status")
+	cmd.Flags().StringVar(&s.announcer.addr, "advertise", "",
+		"address at which hosts reach --listen (default: its host, or this machine's name)")
+	s.machine.Flags(cmd)
+	daemon.LogFlag(cmd, &level, "info")
+	return cmd
+}
+
+// advertised returns the address under which a server reports itself.
+func advertised(flag, listen string) (string, error) {
+	host, port, err := net.SplitHostPort(listen)
+	if ip := net.ParseIP(host); flag == "" && err == nil && (host == "" || ip.IsUnspecified()) {
+		host, err = os.Hostname()
+	}
+	addr := withPort(cmp.Or(flag, host), port)
+	return addr, cmp.Or(err, address.Check("--advertise", addr))
+}
+
+func (s *server) run(ctx context.Context, listen string, certificates *certs.Certificates, stderr io.Writer) error {
+	// A standby must not find out only at a failover that it lacks something.
+	var err error
+	s.growfs, err = findProgram("xfs_growfs")
+	if err = cmp.Or(needModule("nfsd", "nfsd"), needModule("xfs", "xfs"), err); err != nil {
+		return err
+	}
+	machine.Armor(s.log)
+	dir, err := filepath.Abs(filepath.Join(s.machine.RunDir(), strings.ToLower(s.name)+volumeEnd))
+	if err != nil {
+		return err
+	}
+	s.place = place(dir)
+	lock, err := s.place.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if err := s.place.sweep(); err != nil {
+		return err
+	}
+	host, err := os.Hostname()
+	if err != nil {
+		return err
+	}
+	l, err := accept.Listen(ctx, listen)
+	if err != nil {
+		return block.Wrap(block.Busy, err, "--listen %s; each file system needs a port of its own", listen)
+	}
+	defer l.Close()
+	stopSweeper, err := s.place.startSweeper(lock, stderr)
+	if err != nil {
+		return err
+	}
+	s.front = newFront(s.log, certificates.Listening(), s.name, host)
+	s.front.update(func(r *report) { r.Advertised = s.announcer.addr })
+	ctx, cancel := context.WithCancel(ctx)
+	var answering sync.WaitGroup
+	answering.Go(func() { s.front.serve(ctx, l) })
+	a := &s.announcer
+	a.log, a.front, a.volume, a.answers = s.log, s.front, s.name+volumeEnd,
+		make(chan *api.ReportFileServerResponse, 1)
+	answering.Go(func() { a.run(ctx) })
+	err = s.compete(ctx)
+	cancel()
+	answering.Wait()
+	a.leave(ctx)
+	return errors.Join(err, stopSweeper())
+}
+
+// compete asks for the volume until ctx ends, and serves whenever it gets it.
+func (s *server) compete(ctx context.Context) error {
+	volume, logged := s.name+volumeEnd, ""
+	for first, wait := true, time.Duration(0); pause(ctx, wait); first = false {
+		cfg, err := s.machine.Config(volume)
+		var d *attach.Device
+		if err == nil {
+			// The suffix makes this server's host name differ from the machine's. So `firn volume admit NAME HOST`
+			// cannot let a second server in beside the first.
+			cfg.Changed, cfg.Host = s.front.changed, cfg.Host+" (firn fs)"
+			cfg.WriteThrough = true
+			d, err = attach.Attach(ctx, cfg)
+		}
+		wait = tryEvery
+		switch {
+		case err == nil:
+			err, wait, logged = s.hold(ctx, d, cfg), yieldTime, ""
+			if ctx.Err() != nil {
+				return nil
+			}
+			if kind := block.KindOf(err); kind == block.Invalid || kind == block.Unsupported {
+				return err
+			}
+			s.front.idle(waiting, err.Error())
+			s.log.Warn("this machine no longer serves the file system", "volume", volume, "err", err)
+		case ctx.Err() != nil:
+		case errors.Is(err, block.Unsupported), first && block.KindOf(err) == block.NotFound:
+			return noSuch(s.name, err)
+		case taken(err):
+			s.front.idle(standby, "")
+			if logged != standby {
+				s.log.Info("standing by", "volume", volume, "err", err)
+			}
+			logged = standby
+		default:
+			s.front.idle(waiting, noSuch(s.name, err).Error())
+			if logged != waiting {
+				s.log.Warn("cannot ask for the volume of the file system; still trying", "volume", volume, "err", err)
+			}
+			logged = waiting
+		}
+	}
+	return nil
+}
+
+// taken reports whether a gateway has refused the volume because another server has it. A refusal by an access rule
+// has the same reply code, so only the message text distinguishes the two.
+func taken(err error) bool {
+	var refusal *client.OptionError
+	return errors.As(err, &refusal) && refusal.Reply == wire.RepErrPolicy &&
+		strings.Contains(refusal.Text, "exclusively")
+}
+
+// hold mounts the device d and serves its file system until ctx ends or something fails, and returns the reason.
+// When it returns, the device has been disconnected.
+func (s *server) hold(ctx context.Context, d *attach.Device, cfg attach.Config) error {
+	s.front.idle(waiting, "it is mounting the file system")
+	if err := s.place.noteDevice(deviceNote, d.Status().Index); err != nil {
+		return errors.Join(err, attach.Disconnect(d.Status().Index), d.Close())
+	}
+	// The end of ctx closes the clients' connections. Only after that may the device be disconnected.
+	ctx, fail := context.WithCancelCause(ctx)
+	keeping, letGo := context.WithCancel(context.WithoutCancel(ctx))
+	var tasks sync.WaitGroup
+	tasks.Go(func() {
+		fail(cmp.Or(d.Run(keeping), errors.New("somebody has disconnected the device")))
+		if err := s.place.disconnect(deviceNote); err != nil {
+			s.log.Warn("cannot disconnect the device of the file system", "device", d.Path(), "err", err)
+		}
+	})
+	tasks.Go(func() {
+		<-ctx.Done()
+		pause(keeping, unmountTime)
+		letGo()
+	})
+	bytes, err := s.mount(d)
+	if err == nil {
+		tasks.Go(func() { fail(s.check(ctx, d, bytes)) })
+		for err = errOutage; errors.Is(err, errOutage); {
+			err = s.export(ctx, d, cfg)
+		}
+	}
+	fail(err)
+	// The kernel releases the NFS server's files a moment later. Only then is an unmount clean.
+	_ = daemon.WhileBusy(keeping, func() error {
+		if errors.Is(unix.Unmount(s.place.root(), 0), unix.EBUSY) {
+			return block.Busy
+		}
+		return nil
+	})
+	err = errors.Join(context.Cause(ctx), unmount(s.place.root()))
+	letGo()
+	tasks.Wait()
+	return errors.Join(err, d.Close())
+}
+
+// mount mounts the volume, and returns the size that its file system had at the last checkpoint.
+func (s *server) mount(d *attach.Device) (bytes int64, err error) {
+	if others := d.Status().Others; others != "" { // after `firn volume admit`
+		return 0, block.Errorf(block.Busy, "%s uses the volume, too, and two mounts would destroy it", others)
+	}
+	f, err := os.Open(d.Path())
+	if err != nil {
+		return 0, err
+	}
+	var head [512]byte
+	_, err = io.ReadFull(f, head[:])
+	if err = errors.Join(err, f.Close()); err != nil {
+		return 0, err
+	}
+	if bytes, err = readSuperblock(s.name, head); err != nil {
+		return 0, err
+	}
+	// nouuid: a clone has the same XFS UUID, and so does a leftover mount of an earlier device.
+	// wsync: the kernel's NFS server does not commit changes to extended attributes, not even when a client calls
+	// fsync.
+	if err := mount(d.Path(), s.place.root(), "xfs", 0, "nouuid,wsync"); err != nil {
+		return 0, mountFailed(err, head)
+	}
+	if err := os.Mkdir(s.place.data(), 0o755); err == nil {
+		err = os.Chmod(s.place.data(), 0o755) // whatever the umask is
+		if err != nil {
+			return 0, err
+		}
+	} else if !errors.Is(err, os.ErrExist) {
+		return 0, err
+	}
+	return bytes, os.MkdirAll(s.place.state(), 0o700)
+}
+
+// readSuperblock returns the size of a file system. It returns an error of kind Invalid if head is not the first
+// sector of a file system made by `firn fs create`.
+func readSuperblock(name string, head [512]byte) (bytes int64, err error) {
+	const labelOffset, labelBytes = 108, 12
+	if string(head[:4]) != "XFSB" || strings.TrimRight(string(head[labelOffset:][:labelBytes]), "\x00") != label {
+		return 0, block.Errorf(block.Invalid,
+			"volume %s was not made by `firn fs create`, and stays as it is: rename it (`firn volume rename`), or create the file system under another name",
+			name+volumeEnd)
+	}
+	return int64(binary.BigEndian.Uint32(head[4:])) * int64(binary.BigEndian.Uint64(head[8:])), nil
+}
+
+// export runs the NFS server once, and returns why it has ended.
+func (s *server) export(ctx context.Context, d *attach.Device, cfg attach.Config) error {
+	ctx, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	if err := s.front.connected(ctx); err != nil {
+		return err
+	}
+	n, err := startNFS(s.place, d.Status().Backend, end, func() bool { return s.front.mayForget(ctx, end) })
+	if err != nil {
+		return err
+	}
+	var showing sync.WaitGroup
+	snapshots := &past{log: s.log, place: s.place, nfs: n, volume: d.Status().Backend,
+		gateways: &gateways{cfg: cfg, openTime: openTime, next: max(0, slices.Index(cfg.Gateways, d.Status().Gateway))}}
+	if err := snapshots.open(); err != nil {
+		s.log.Warn("cannot show a snapshot in the file system", "volume", s.name+volumeEnd, "err", err)
+	} else {
+		showing.Go(func() { snapshots.follow(ctx, s.announcer.answers) })
+	}
+	s.front.begin(&run{ctx: ctx, end: end, id: daemon.RandomNumber(), dial: n.dial, openFiles: n.openFiles,
+		top: s.place.data()})
+	s.log.Info("serving the file system", "volume", s.name+volumeEnd, "device", d.Path(), "epoch", d.Status().Tenure)
+	<-ctx.Done()
+	s.front.idle(waiting, "its NFS server is stopping")
+	s.log.Info("stopping the NFS server", "volume", s.name+volumeEnd, "err", context.Cause(ctx))
+	showing.Wait()
+	return cmp.Or(n.stop(), context.Cause(ctx))
+}
+
+// check grows the file system with its device, and reports its space. It returns when XFS has shut down
+// after an error, or ctx ends. bytes is the size of the file system.
+func (s *server) check(ctx context.Context, d *attach.Device, bytes int64) error {
+	full := false
+	for ok := true; ok; ok = pause(ctx, checkEvery) {
+		if size := d.Status().Bytes; size > bytes {
+			bytes = size
+			s.grow(size)
+		}
+		var st unix.Statfs_t
+		if _, err := os.Stat(s.place.data()); err != nil {
+			return fmt.Errorf("XFS has shut down; see `dmesg` and `firn health`: %w", err)
+		}
+		if err := unix.Statfs(s.place.root(), &st); err != nil {
+			return err
+		}
+		size, free := int64(st.Blocks)*int64(st.Bsize), int64(st.Bavail)*int64(st.Bsize)
+		s.front.update(func(r *report) { r.SizeBytes, r.FreeBytes = size, free })
+		was := full
+		if full = api.NearlyFull(size, free); full && !was {
+			s.log.Warn("the file system is nearly full", "volume", s.name+volumeEnd, "room", free,
+				"remedy", "delete files, or run `firn fs grow "+s.name+" SIZE`")
+		}
+	}
+	return ctx.Err()
+}
+
+func (s *server) grow(bytes int64) {
+	problem := ""
+	if out, err := exec.Command(s.growfs, "-d", s.place.root()).CombinedOutput(); err != nil {
+		problem = "xfs_growfs failed: " + strings.TrimSpace(string(out))
+		s.log.Warn("cannot grow the file system with its volume", "volume", s.name+volumeEnd, "err", problem)
+	} else {
+		s.log.Info("the file system has the size of its volume", "volume", s.name+volumeEnd, "bytes", bytes)
+	}
+	s.front.update(func(r *report) { r.Problem = problem })
+}

@@ -1,0 +1,163 @@
+package nfs
+
+import (
+	"context"
+	"crypto/tls"
+	"net"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/address"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
+)
+
+// servers are the machines that may serve a file system, and the way to reach them.
+type servers struct {
+	// addrs are the addresses of the servers to contact first. Each server reports the addresses of the others.
+	addrs        []string
+	api          *console.Remote
+	certificates *certs.Certificates // nil: no TLS
+	// useAPI is true if the admin API may be asked for servers: the user gave --api, or gave no --server. Otherwise
+	// the API is not trusted, because any user of this machine could listen at its default address.
+	useAPI bool
+}
+
+func (s *servers) register(cmd *cobra.Command, rpc *console.Remote) {
+	s.api = rpc
+	cmd.Flags().StringSliceVar(&s.addrs, "server", nil,
+		"machines that run firn fs serve for the file system, as HOST or HOST:PORT (default: ask --api)")
+}
+
+// withPort returns addr, with port if it has none.
+func withPort(addr, port string) string {
+	if _, _, err := net.SplitHostPort(addr); err != nil && addr != "" {
+		return net.JoinHostPort(strings.Trim(addr, "[]"), port)
+	}
+	return addr
+}
+
+// open checks the flags, and adds the default port to addresses that lack one. If no address was given, it asks the
+// cluster for them. The parameter wait limits how long it retries.
+func (s *servers) open(ctx context.Context, name string, wait time.Duration) (err error) {
+	if s.certificates, err = s.api.TLS().Open(); err != nil {
+		return err
+	}
+	for end := time.Now().Add(wait); len(s.addrs) == 0; {
+		if err := s.discover(ctx, name); err != nil &&
+			(block.KindOf(err) != block.Unavailable || time.Now().After(end) || !pause(ctx, tryEvery)) {
+			return err
+		}
+	}
+	for i, addr := range s.addrs {
+		s.addrs[i] = withPort(addr, defaultPort)
+		if err := s.check(s.addrs[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Show returns what the cluster knows of a file system's servers.
+func Show(ctx context.Context, rpc *console.Remote, name string) (f *api.FileSystem, err error) {
+	err = rpc.Waiting(ctx, "asking for the servers", func(ctx context.Context) (err error) {
+		f, err = show(ctx, rpc, name)
+		return err
+	})
+	return f, err
+}
+
+func show(ctx context.Context, rpc *console.Remote, name string) (f *api.FileSystem, err error) {
+	err = rpc.Reach(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
+		f, err = api.NewFilesClient(conn).ShowFileSystem(ctx,
+			&api.ShowFileSystemRequest{Volume: name + volumeEnd})
+		return err
+	})
+	return f, noSuch(name, err)
+}
+
+// listed returns the servers that the cluster knows, or none if this host cannot ask it.
+func (s *servers) listed(ctx context.Context, name string) []string {
+	ctx, cancel := context.WithTimeout(ctx, greetTime)
+	defer cancel()
+	f, _ := show(ctx, s.api, name)
+	return s.peers(name, s.api.Addr(), report{Name: name, Peers: addrsOf(f)})
+}
+
+func (s *servers) discover(ctx context.Context, name string) error {
+	s.useAPI = true
+	f, err := Show(ctx, s.api, name)
+	if s.addrs = addrsOf(f); err == nil && len(s.addrs) == 0 {
+		return block.Errorf(block.Unavailable,
+			"the cluster knows no server of %s: run `firn fs serve %s`, or name its machines in --server", name, name)
+	}
+	if err != nil && block.KindOf(err) != block.NotFound {
+		return block.Wrap(block.KindOf(err), err,
+			"cannot ask for the servers of %s, which --server can name instead", name)
+	}
+	return err
+}
+
+func (s *servers) check(addr string) error {
+	if err := address.Check("--server", addr); err != nil {
+		return err
+	}
+	return s.api.TLS().Guard("--server", addr)
+}
+
+// peers returns the other servers that are listed in r, a report received from addr. It leaves out addresses that
+// this host may not use.
+func (s *servers) peers(name, addr string, r report) (out []string) {
+	for _, peer := range r.Peers[:min(len(r.Peers), meta.MaxFileServers)] {
+		// Skip a loopback address that a remote machine reported: here it would lead to the wrong machine.
+		if strings.EqualFold(r.Name, name) && peer != r.Advertised && s.check(peer) == nil &&
+			(address.IsLoopback(addr) || !address.IsLoopback(peer)) {
+			out = append(out, peer)
+		}
+	}
+	return out
+}
+
+// greet connects to a server, and returns its report.
+func (s *servers) greet(ctx context.Context, addr string, req request) (conn net.Conn, r report, err error) {
+	ctx, cancel := context.WithTimeout(ctx, greetTime)
+	defer cancel()
+	var d net.Dialer
+	raw, err := d.DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, r, err
+	}
+	stop := context.AfterFunc(ctx, func() { raw.Close() })
+	conn = raw
+	if s.certificates != nil {
+		config := s.certificates.Config().Clone()
+		config.ServerName, _, _ = net.SplitHostPort(addr) // it was dialed
+		conn = secured{tls.Client(raw, config)}
+	}
+	if err = send(conn, req); err == nil {
+		err = receive(conn, maxReportBytes, &r)
+	}
+	if !stop() {
+		return nil, r, block.Errorf(block.Unavailable, "no answer within %v", greetTime)
+	}
+	if err != nil {
+		raw.Close()
+		return nil, r, block.Wrap(block.Unavailable, err, "no report (both sides need the same --tls-ca, or none)")
+	}
+	return conn, r, nil
+}
+
+// ask returns the report of a server.
+func (s *servers) ask(ctx context.Context, addr string, req request) (report, error) {
+	conn, r, err := s.greet(ctx, addr, req)
+	if err == nil {
+		conn.Close()
+	}
+	return r, err
+}

@@ -1,0 +1,29 @@
+package certs
+
+import (
+	"bytes"
+	"crypto/x509"
+	"slices"
+)
+
+// Accepts reports whether c accepts certificates from one of other's authorities: c has an authority with the
+// same key, or one that has signed it. Either may be nil.
+func (c *Certificates) Accepts(other *Certificates) bool {
+	ours := c.authoritiesNow()
+	return slices.ContainsFunc(other.authoritiesNow(), func(theirs *x509.Certificate) bool {
+		return slices.ContainsFunc(ours, func(a *x509.Certificate) bool {
+			return bytes.Equal(a.RawSubjectPublicKeyInfo, theirs.RawSubjectPublicKeyInfo) ||
+				theirs.CheckSignatureFrom(a) == nil
+		})
+	})
+}
+
+func (c *Certificates) authoritiesNow() []*x509.Certificate {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.renew()
+	return c.authorities
+}

@@ -1,0 +1,172 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/pprof"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/spf13/pflag"
+
+	"firn.io/firn/internal/address"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/web"
+)
+
+// probeTimeout bounds a readiness probe. Orchestrators give it one second by default.
+const probeTimeout = 700 * time.Millisecond
+
+// HTTPFlags say where a role serves its HTTP pages, and whether they include profiles.
+type HTTPFlags struct {
+	Addr     string
+	profiles bool
+	hosts    []string
+}
+
+// Register adds the flags to set. what describes the pages.
+func (f *HTTPFlags) Register(set *pflag.FlagSet, byDefault, what string) {
+	set.StringVar(&f.Addr, "http", byDefault, what+"; empty: nowhere")
+	set.StringSliceVar(&f.hosts, "http-host", nil,
+		"on loopback, --http also shows its page under this `NAME`, such as a proxy's; may be repeated")
+	set.BoolVar(&f.profiles, "pprof", false, "also serve Go's profiles on --http, at /debug/pprof/")
+}
+
+// Page is the state behind a role's HTTP pages. It exists from before the role is ready until after
+// it has stopped.
+type Page struct {
+	// Metrics are served at /metrics. Whoever opens the role registers its metrics here.
+	Metrics  *prometheus.Registry
+	profiles bool
+	log      *slog.Logger
+	// hosts are the names, besides loopback's, under which the status page and profiles are served. It is nil
+	// if the listener is not on loopback, and then any name will do.
+	hosts []string
+
+	mu sync.Mutex
+	// ready returns why the role cannot work now, or nil.
+	ready func(context.Context) error
+	// status is the status page. It is nil for roles without one.
+	status http.Handler
+}
+
+// Set replaces two things: ready, which reports whether the role can work, and the status page, which may be
+// nil. Both must be safe for concurrent calls.
+func (o *Page) Set(ready func(context.Context) error, status http.Handler) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.ready, o.status = ready, status
+}
+
+// WaitsFor sets the reason why the role is not ready.
+func (o *Page) WaitsFor(format string, args ...any) {
+	err := block.Errorf(block.Unavailable, format, args...)
+	o.Set(func(context.Context) error { return err }, nil)
+}
+
+// Problem returns why the role cannot work now, or nil.
+func (o *Page) Problem(ctx context.Context) error {
+	ready, _ := o.now()
+	return ready(ctx)
+}
+
+func (o *Page) now() (ready func(context.Context) error, status http.Handler) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.ready, o.status
+}
+
+// OpenHTTP serves the pages of a role that is starting, and registers their shutdown with parts. If the
+// address is empty it serves nothing.
+func OpenHTTP(f HTTPFlags, parts *Stack) (net.Listener, *Page, error) {
+	hosts, err := f.hostNames()
+	if err != nil {
+		return nil, nil, err
+	}
+	o := &Page{Metrics: newMetrics(), profiles: f.profiles, log: parts.Log}
+	o.WaitsFor("it is still starting")
+	if f.Addr == "" {
+		return nil, o, nil
+	}
+	l, err := address.Listen("--http", f.Addr)
+	if err != nil {
+		return nil, nil, err
+	}
+	if address.IsLoopback(l.Addr().String()) {
+		o.hosts = hosts
+	}
+	stop := o.serveHTTP(l)
+	parts.Push("HTTP", func(context.Context) error { stop(); return nil })
+	return l, o, nil
+}
+
+func newMetrics() *prometheus.Registry {
+	r := prometheus.NewRegistry()
+	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return r
+}
+
+// handler serves /healthz (the process runs), /readyz (the role can work), /metrics, profiles if
+// enabled, and a status page for people.
+func (o *Page) handler() http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, r *http.Request) { w.Write([]byte("ok\n")) })
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), probeTimeout)
+		defer cancel()
+		if err := o.Problem(ctx); err != nil {
+			http.Error(w, err.Error(), http.StatusServiceUnavailable)
+			return
+		}
+		w.Write([]byte("ok\n"))
+	})
+	mux.Handle("GET /metrics", promhttp.HandlerFor(o.Metrics, promhttp.HandlerOpts{}))
+	if o.profiles {
+		// Leave out the page with the command line, because arguments may be private.
+		mux.HandleFunc("GET /debug/pprof/", o.named(pprof.Index))
+		mux.HandleFunc("GET /debug/pprof/profile", o.named(pprof.Profile))
+		mux.HandleFunc("GET /debug/pprof/trace", o.named(pprof.Trace))
+	}
+	mux.HandleFunc("GET /{$}", o.page)
+	return mux
+}
+
+// page serves the status page. For a role without one, it shows whether the role is ready.
+func (o *Page) page(w http.ResponseWriter, r *http.Request) {
+	ready, status := o.now()
+	if status != nil {
+		o.named(status.ServeHTTP)(w, r)
+		return
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), probeTimeout)
+	defer cancel()
+	web.Without(w, ready(ctx))
+}
+
+// serveHTTP serves o on l until stop is called.
+func (o *Page) serveHTTP(l net.Listener) (stop func()) {
+	server := &http.Server{Handler: o.handler(), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute,
+		MaxHeaderBytes: 16 << 10}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+			o.log.Error("the HTTP server has stopped: probes and metrics fail until the process starts again",
+				"err", err)
+		}
+	}()
+	return func() {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+		defer cancel()
+		if server.Shutdown(ctx) != nil {
+			server.Close()
+		}
+		<-done
+	}
+}

@@ -1,0 +1,69 @@
+package daemon
+
+import (
+	"context"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"testing"
+
+	"firn.io/firn/internal/certs"
+)
+
+func TestNamesOfThePage(t *testing.T) {
+	parts := &Stack{Log: slog.New(slog.DiscardHandler)}
+	flags := HTTPFlags{Addr: "127.0.0.1:0", profiles: true, hosts: []string{"Firn.Example.com:443"}}
+	_, o, err := OpenHTTP(flags, parts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer parts.Close()
+	o.Set(func(context.Context) error { return nil }, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	beyond := &Page{Metrics: o.Metrics, status: o.status}
+	status := func(o *Page, host, path string) int {
+		r := httptest.NewRequest(http.MethodGet, path, nil)
+		r.Host = host
+		w := httptest.NewRecorder()
+		o.handler().ServeHTTP(w, r)
+		return w.Code
+	}
+	for _, host := range []string{"localhost", "LOCALHOST.:80", "a.localhost", "127.0.0.1:7480", "127.1.2.3", "[::1]:7480",
+		"[::1]", "firn.example.com"} {
+		if got := status(o, host, "/"); got != http.StatusOK {
+			t.Errorf("%s: %d", host, got)
+		}
+	}
+	for _, host := range []string{"other.example:7480", "localhost.other.example", "127.0.0.1.other.example",
+		"a.firn.example.com", "192.0.2.1"} {
+		for path, want := range map[string]int{"/": 403, "/debug/pprof/": 403, "/metrics": 200, "/healthz": 200, "/readyz": 200} {
+			if got := status(o, host, path); got != want {
+				t.Errorf("%s%s: %d, want %d", host, path, got, want)
+			}
+		}
+		if got := status(beyond, host, "/"); got != http.StatusOK {
+			t.Errorf("%s, not on loopback: %d", host, got)
+		}
+	}
+	for _, text := range []string{"", "*", "https://firn.example.com", "a b"} {
+		if _, err := (&HTTPFlags{hosts: []string{text}}).hostNames(); err == nil {
+			t.Errorf("--http-host %q is accepted", text)
+		}
+	}
+}
+
+func TestExposedEtcd(t *testing.T) {
+	for _, c := range []struct {
+		flags EtcdFlags
+		want  []string
+	}{
+		{EtcdFlags{Endpoints: "http://127.0.0.1:2379/,localhost:2379,http://[::1]:2379"}, nil},
+		{EtcdFlags{Endpoints: "http://b:2379, a:2379"}, []string{"a:2379", "b:2379"}},
+		{EtcdFlags{Endpoints: "https://a:2379,http://b:2379,c:2379"}, []string{"b:2379"}},
+		{EtcdFlags{Endpoints: "a:2379", tls: certs.Files{CA: "ca.pem"}}, nil},
+	} {
+		if got := c.flags.Exposed(); !slices.Equal(got, c.want) {
+			t.Errorf("%s: %v", c.flags.Endpoints, got)
+		}
+	}
+}

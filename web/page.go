@@ -1,0 +1,187 @@
+// Package web renders the status page of a gateway. The HTML is self-contained, and works without scripts.
+// The page only shows the cluster, and changes nothing.
+package web
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	_ "embed" // for the template and its files
+	"encoding/base64"
+	"html/template"
+	"net/http"
+	"sync"
+	"time"
+
+	"firn.io/firn/api"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
+)
+
+const (
+	// answerTime bounds the requests to the cluster for one page. Requests about clients have the shorter
+	// limit clientsTime, because the page is useful without them.
+	answerTime  = 15 * time.Second
+	clientsTime = 3 * time.Second
+	// shareTime is how long an answer is reused for other readers of the page.
+	shareTime = time.Second
+)
+
+// Source is where a page gets its content.
+type Source struct {
+	Status func(context.Context) (*api.StatusResponse, error)
+	// ISCSI returns the targets, and the sessions of all gateways.
+	ISCSI func(context.Context) (*api.ListTargetsResponse, *api.ListSessionsResponse, error)
+	// Activity returns what clients are doing at all gateways. History returns what clients did at this
+	// gateway in the last hour. It covers one volume, or all volumes if volume is empty.
+	Activity func(context.Context, *api.ActivityRequest) (*api.ActivityResponse, error)
+	History  func(volume string) []*api.Activity
+	// Flags holds the flags that commands on this machine need to reach this gateway, quoted for a shell
+	// and with a space before each. They are empty if commands need none.
+	Flags string
+}
+
+// cluster is one answer of a Source.
+type cluster struct {
+	at       time.Time
+	status   *api.StatusResponse
+	targets  *api.ListTargetsResponse
+	sessions *api.ListSessionsResponse
+	noISCSI  error // why targets and sessions are not known, or nil
+	activity *api.ActivityResponse
+	flags    flags
+}
+
+// Site serves the status page.
+type Site struct {
+	source Source
+	turn   chan struct{} // a semaphore of capacity 1 that guards the field last
+	last   *cluster
+}
+
+// New returns a Site.
+func New(s Source) *Site { return &Site{source: s, turn: make(chan struct{}, 1)} }
+
+// ask returns the state of the cluster. Many users may keep the page open, so requests that arrive at about
+// the same time share one answer.
+func (s *Site) ask(ctx context.Context) (*cluster, error) {
+	select {
+	case s.turn <- struct{}{}:
+		defer func() { <-s.turn }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if s.last != nil && time.Since(s.last.at) < shareTime {
+		return s.last, nil
+	}
+	// Other readers get the answer too, so the end of this request must not cancel it.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), answerTime)
+	defer cancel()
+	c := &cluster{flags: flags(s.source.Flags)}
+	var wait sync.WaitGroup
+	clients, end := context.WithTimeout(ctx, clientsTime)
+	defer end()
+	wait.Go(func() { c.targets, c.sessions, c.noISCSI = s.source.ISCSI(clients) })
+	wait.Go(func() {
+		c.activity, _ = s.source.Activity(clients, &api.ActivityRequest{}) // after an error, the page lacks rates
+	})
+	var err error
+	if c.status, err = s.source.Status(ctx); err != nil || c.status.Partial {
+		end() // the other requests would fail too
+	}
+	wait.Wait()
+	if err != nil {
+		return nil, err
+	}
+	c.at = time.Now()
+	s.last = c
+	return c, nil
+}
+
+// ServeHTTP implements http.Handler.
+func (s *Site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), answerTime)
+	defer cancel()
+	c, err := s.ask(ctx)
+	if err != nil {
+		Without(w, err)
+		return
+	}
+	q := askedBy(r.URL.Query())
+	v := viewOf(c, s.source.History, q)
+	history, at := s.source.History(q.volume), "this gateway"
+	if v.Volume != nil {
+		if there := v.Volume.AttachedTo; there != "" && there != c.status.Gateway {
+			history, at = s.historyAt(ctx, there, q.volume), "gateway "+there
+		}
+		v.Volume.recall(history)
+	}
+	v.Plots, v.PlotsAt = plotsOf(history, time.Now()), at
+	write(w, http.StatusOK, v)
+}
+
+// historyAt returns what clients did with a volume at another gateway. The result is empty if that
+// gateway does not answer.
+func (s *Site) historyAt(ctx context.Context, gateway, volume string) []*api.Activity {
+	all, _ := s.source.Activity(ctx, &api.ActivityRequest{History: &volume})
+	for _, g := range all.GetGateways() {
+		if g.Gateway == gateway {
+			return g.History
+		}
+	}
+	return nil
+}
+
+// Without renders the page for a process that has no cluster status to show. problem is the reason why the process
+// cannot work now, or nil if it can.
+func Without(w http.ResponseWriter, problem error) {
+	v := &view{At: clockTime(time.Now()), Health: health{Level: levelOK, Verdict: "ready"}}
+	code := http.StatusOK
+	if problem != nil {
+		v.Health = health{Level: levelError, Verdict: "not ready",
+			Problems: []*api.Problem{{Severity: api.SeverityError, What: problem.Error()}}}
+		code = http.StatusServiceUnavailable
+	}
+	write(w, code, v)
+}
+
+var (
+	//go:embed page.html
+	pageHTML string
+	//go:embed page.css
+	pageCSS string
+	//go:embed page.js
+	pageJS string
+
+	page = template.Must(template.New("page").Funcs(template.FuncMap{
+		"size": units.FormatSize, "css": func() template.CSS { return template.CSS(pageCSS) },
+		"js":     func() template.JS { return template.JS(pageJS) },
+		"plural": func(n uint32, word string) string { return textfmt.Plural(int(n), word) }, "spans": spansOf,
+		"half": func(n int) int { return n / 2 },
+	}).Parse(pageHTML))
+
+	// policy lets the browser run and apply only what is embedded here.
+	policy = "default-src 'none'; style-src " + hashOf(pageCSS) + "; script-src " + hashOf(pageJS) +
+		"; img-src data:; connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+)
+
+func hashOf(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return "'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
+}
+
+func write(w http.ResponseWriter, code int, v *view) {
+	var text bytes.Buffer
+	if err := page.Execute(&text, v); err != nil {
+		http.Error(w, "the status page cannot be made: "+err.Error(), http.StatusInternalServerError)
+		return
+	}
+	h := w.Header()
+	h.Set("Content-Type", "text/html; charset=utf-8")
+	h.Set("Content-Security-Policy", policy)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Referrer-Policy", "no-referrer")
+	h.Set("Cache-Control", "no-store")
+	w.WriteHeader(code)
+	_, _ = w.Write(text.Bytes()) // the browser may have disconnected
+}
