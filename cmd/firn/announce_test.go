@@ -32,7 +32,7 @@ func TestAnnouncedCommands(t *testing.T) {
 	}
 	loopback, all, socket := listen("tcp", "127.0.0.1:0"), listen("tcp", "0.0.0.0:0"),
 		listen("unix", filepath.Join(t.TempDir(), "my socket+,"))
-	api, allAPI, iscsi := listen("tcp", "127.0.0.1:0"), listen("tcp", "0.0.0.0:0"), listen("tcp", "0.0.0.0:0")
+	localAPI, allAPI, iscsi := listen("tcp", "127.0.0.1:0"), listen("tcp", "0.0.0.0:0"), listen("tcp", "0.0.0.0:0")
 	here, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
@@ -42,9 +42,9 @@ func TestAnnouncedCommands(t *testing.T) {
 		want []string
 		not  []string
 	}{
-		"loopback": {fronts{nbd: loopback, api: api}, []string{
+		"loopback": {fronts{nbd: loopback, api: localAPI}, []string{
 			"NBD   127.0.0.1:" + port(loopback) + "\n",
-			self() + " status --api 127.0.0.1:" + port(api) + "\n",
+			self() + " status --api 127.0.0.1:" + port(localAPI) + "\n",
 			"  sudo " + self() + " attach v --gateway 127.0.0.1:" + port(loopback) +
 				"\n  sudo mkfs.ext4 /dev/firn/v   # the first time: it erases the volume\n  sudo mount /dev/firn/v /mnt\n",
 			"  nbdinfo nbd://127.0.0.1:" + port(loopback) + "/v\n",
@@ -62,11 +62,11 @@ func TestAnnouncedCommands(t *testing.T) {
 			"  sudo iscsiadm -m discovery -t st -p 127.0.0.1:" + port(iscsi) +
 				" && sudo iscsiadm -m node -T iqn.2026-11.io.firn:v -l\n",
 		}, []string{"[::]", "0.0.0.0"}},
-		"advertised": {fronts{nbd: all, api: api, flags: frontFlags{advertiseNBD: "gw1:10809"}}, []string{
+		"advertised": {fronts{nbd: all, api: localAPI, flags: frontFlags{advertiseNBD: "gw1:10809"}}, []string{
 			"NBD   gw1:10809\n", "  nbdinfo nbd://gw1:10809/v\n", " sudo nbd-client gw1 10809 /dev/nbd15 -N v -b 512\n",
 			" /dev/nbd14 -N large -b 4096\n",
 		}, []string{"127.0.0.1:" + port(all)}},
-		"TLS": {fronts{nbd: loopback, api: api, access: nbdAccess{require: true},
+		"TLS": {fronts{nbd: loopback, api: localAPI, access: nbdAccess{require: true},
 			flags: frontFlags{nbdTLS: nbdTLSFlags{ca: "x"}, advertiseNBD: "gw1:10809",
 				tls: certs.Mutual{Cert: "/my certs/c.pem", Key: "k.pem", CA: "/a.pem"}}}, []string{
 			"NBD   gw1:10809   (TLS; DIR below has ca-cert.pem, client-cert.pem, client-key.pem)\n",
@@ -75,13 +75,13 @@ func TestAnnouncedCommands(t *testing.T) {
 			" --tls-cert '/my certs/c.pem' --tls-key " + here + "/k.pem --tls-ca /a.pem\n",
 			" attach v --gateway gw1:10809 --tls-ca DIR/ca-cert.pem --tls-cert DIR/client-cert.pem --tls-key DIR/client-key.pem\n",
 		}, []string{" nbd://", "nbd-client"}},
-		"unix": {fronts{nbd: socket, api: api}, []string{
+		"unix": {fronts{nbd: socket, api: localAPI}, []string{
 			"NBD   unix:" + socket.Addr().String() + "\n", "  nbdinfo 'nbd+unix:///v?socket=%2F",
 			"%2Fmy%20socket%2B%2C'\n", " attach v --gateway '\"unix:" + socket.Addr().String() + "\"'\n",
 			" sudo nbd-client -unix '" + socket.Addr().String() + "' /dev/nbd15 -N v -b 512\n",
 			" /dev/nbd14 -N large -b 4096\n",
 		}, nil},
-		"unix, TLS": {fronts{nbd: socket, api: api, access: nbdAccess{require: true}},
+		"unix, TLS": {fronts{nbd: socket, api: localAPI, access: nbdAccess{require: true}},
 			[]string{"  nbdinfo 'nbds+unix:///v?socket=", "&tls-certificates=DIR'"}, []string{"qemu-img"}},
 	} {
 		var out bytes.Buffer

@@ -180,7 +180,7 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	if s.Listener, err = iscsi.Listen(t.Context(), "127.0.0.1:0"); err != nil {
 		t.Fatal(err)
 	}
-	api, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -188,7 +188,7 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 		s.Tag, err = meta.PortTag(t.Context(), s.Store, id)
 	}
 	if err == nil {
-		self := meta.GatewayMeta{ID: id, Incarnation: 1, Addr: api.Addr().String(), Tag: s.Tag,
+		self := meta.GatewayMeta{ID: id, Incarnation: 1, Addr: l.Addr().String(), Tag: s.Tag,
 			ISCSI: s.Listener.Addr().String()}
 		err = meta.RegisterGateway(t.Context(), s.Store, self, s.lease)
 	}
@@ -208,7 +208,7 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	api.RegisterPeerServer(server, peers.API{Log: s.Log, Self: id, Gateway: s.Gateway,
 		Reservations: s.targets.ReloadReservations})
 	answering := make(chan error, 1)
-	go func() { answering <- server.Serve(api) }()
+	go func() { answering <- server.Serve(l) }()
 	t.Cleanup(func() {
 		server.Stop()
 		if err := <-answering; err != nil && !errors.Is(err, grpc.ErrServerStopped) { // it had not begun yet

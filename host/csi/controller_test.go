@@ -73,10 +73,10 @@ func put(t *testing.T, c *client.Conn, text string) error {
 func TestController(t *testing.T) {
 	up := process.Up(t, t.TempDir())
 	d, socket := startDriver(t, up.API)
-	api, nodeAPI := csi.NewControllerClient(dial(t, socket)), csi.NewNodeClient(dial(t, socket))
+	rpc, nodeAPI := csi.NewControllerClient(dial(t, socket)), csi.NewNodeClient(dial(t, socket))
 	create := func(t *testing.T, r *csi.CreateVolumeRequest) *csi.Volume {
 		t.Helper()
-		created, err := api.CreateVolume(t.Context(), r)
+		created, err := rpc.CreateVolume(t.Context(), r)
 		must(t, err)
 		return created.Volume
 	}
@@ -84,13 +84,13 @@ func TestController(t *testing.T) {
 	t.Run("a late unpublish spares the next node", func(t *testing.T) {
 		id := create(t, claim("moving", nil)).VolumeId
 		first := enter(t, up, id, "node-a")
-		_, err := api.ControllerUnpublishVolume(t.Context(),
+		_, err := rpc.ControllerUnpublishVolume(t.Context(),
 			&csi.ControllerUnpublishVolumeRequest{VolumeId: id, NodeId: "node-a"})
 		must(t, err)
 		next := enter(t, up, id, "node-b")
 		// A second controller has looked at the volume before all that.
-		must(t, d.controller.remote.Call(t.Context(), "", func(ctx context.Context, api api.AdminClient) error {
-			_, err := api.ReleaseVolume(ctx, &api.ReleaseVolumeRequest{Name: "moving", Host: "node-a"})
+		must(t, d.controller.remote.Call(t.Context(), "", func(ctx context.Context, rpc api.AdminClient) error {
+			_, err := rpc.ReleaseVolume(ctx, &api.ReleaseVolumeRequest{Name: "moving", Host: "node-a"})
 			return err
 		}))
 		if a, b := put(t, first, "a"), put(t, next, "b"); a == nil || b != nil {
@@ -110,9 +110,9 @@ func TestController(t *testing.T) {
 		if again := create(t, r).VolumeId; again != clone {
 			t.Errorf("the same request made %s and %s", clone, again)
 		}
-		_, err := api.CreateVolume(t.Context(), claim(r.Name, nil))
+		_, err := rpc.CreateVolume(t.Context(), claim(r.Name, nil))
 		wantCode(t, err, codes.AlreadyExists, "origin@")
-		left, err := api.ListSnapshots(t.Context(), &csi.ListSnapshotsRequest{})
+		left, err := rpc.ListSnapshots(t.Context(), &csi.ListSnapshotsRequest{})
 		if err != nil || len(left.Entries) > 0 {
 			t.Errorf("snapshots are left: %v, %v", left, err)
 		}
@@ -122,11 +122,11 @@ func TestController(t *testing.T) {
 			t.Errorf("the clone has %.20q", got)
 		}
 		for _, id := range []string{id, clone} {
-			_, err = api.ControllerUnpublishVolume(t.Context(), &csi.ControllerUnpublishVolumeRequest{VolumeId: id})
+			_, err = rpc.ControllerUnpublishVolume(t.Context(), &csi.ControllerUnpublishVolumeRequest{VolumeId: id})
 			must(t, err)
 		}
 		for _, id := range []string{clone, id} {
-			_, err = api.DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id})
+			_, err = rpc.DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id})
 			must(t, err)
 		}
 	})
@@ -143,13 +143,13 @@ func TestController(t *testing.T) {
 		stage.VolumeContext, stage.Secrets = nil, map[string]string{"key": "k"}
 		_, err = nodeAPI.NodeStageVolume(t.Context(), stage)
 		wantCode(t, err, codes.InvalidArgument, "would not be encrypted")
-		_, err = api.CreateVolume(t.Context(), claim("unsure", map[string]string{"encrypted": "yes"}))
+		_, err = rpc.CreateVolume(t.Context(), claim("unsure", map[string]string{"encrypted": "yes"}))
 		wantCode(t, err, codes.InvalidArgument, `write "true" or "false"`)
 	})
 
 	t.Run("capacity by zone", func(t *testing.T) {
 		for zone, some := range map[string]bool{"a": true, "b": false} {
-			got, err := api.GetCapacity(t.Context(), &csi.GetCapacityRequest{
+			got, err := rpc.GetCapacity(t.Context(), &csi.GetCapacityRequest{
 				AccessibleTopology: &csi.Topology{Segments: map[string]string{"csi.firn.io/zone": zone}}})
 			if err != nil || (got.AvailableCapacity > 0) != some {
 				t.Errorf("zone %s: %v, %v", zone, got, err)
@@ -167,21 +167,21 @@ func TestHealth(t *testing.T) {
 		nodes = append(nodes, process.Node(t, etcd, i, "--disk", fmt.Sprintf("%s/node%d=2G", dir, i)))
 	}
 	_, socket := startDriver(t, process.Gateway(t, etcd, dir, "gw1").API)
-	api := csi.NewControllerClient(dial(t, socket))
-	created, err := api.CreateVolume(t.Context(), claim("v", map[string]string{"replicas": "3"}))
+	rpc := csi.NewControllerClient(dial(t, socket))
+	created, err := rpc.CreateVolume(t.Context(), claim("v", map[string]string{"replicas": "3"}))
 	must(t, err)
 	for lost, want := range []string{"", "ReplicaMissing", "NoMajority"} {
 		if lost > 0 {
 			nodes[lost].Kill()
 		}
 		process.Until(t, fmt.Sprintf("the reason %q", want), func() bool {
-			one, err := api.ControllerGetVolumeHealth(t.Context(),
+			one, err := rpc.ControllerGetVolumeHealth(t.Context(),
 				&csi.ControllerGetVolumeHealthRequest{VolumeId: created.Volume.VolumeId})
 			reasons := ""
 			for _, h := range one.GetVolumeHealth().GetHealthStatuses() {
 				reasons += h.Reason
 			}
-			all, errAll := api.ControllerListVolumeHealth(t.Context(), &csi.ControllerListVolumeHealthRequest{})
+			all, errAll := rpc.ControllerListVolumeHealth(t.Context(), &csi.ControllerListVolumeHealthRequest{})
 			return err == nil && errAll == nil && reasons == want && len(all.Entries) == min(lost, 1)
 		})
 	}
@@ -210,7 +210,7 @@ func TestManyVolumes(t *testing.T) {
 	controller := process.Launch(t, process.Firn, "csi", "--controller", "--endpoint", "unix://"+socket,
 		"--api", up.API, "--timeout", "5m")
 	controller.Await(controller.Stderr, "the CSI driver is ready")
-	api, begin := csi.NewControllerClient(dial(t, socket)), time.Now()
+	rpc, begin := csi.NewControllerClient(dial(t, socket)), time.Now()
 	each := func(n int, call func(i int) error) {
 		t.Helper()
 		var calls errgroup.Group
@@ -222,18 +222,18 @@ func TestManyVolumes(t *testing.T) {
 	}
 	ids := make([]string, count)
 	each(count, func(i int) error {
-		created, err := api.CreateVolume(t.Context(), claim(fmt.Sprintf("pvc-%036d", i), nil))
+		created, err := rpc.CreateVolume(t.Context(), claim(fmt.Sprintf("pvc-%036d", i), nil))
 		ids[i] = created.GetVolume().GetVolumeId()
 		return err
 	})
 	took := time.Since(begin)
 	each(min(count, 2*workers), func(i int) error {
 		if i%2 == 0 {
-			_, err := api.ControllerPublishVolume(t.Context(),
+			_, err := rpc.ControllerPublishVolume(t.Context(),
 				&csi.ControllerPublishVolumeRequest{VolumeId: ids[i], NodeId: "node-a", VolumeCapability: writer})
 			return err
 		}
-		all, err := api.ListVolumes(t.Context(), &csi.ListVolumesRequest{})
+		all, err := rpc.ListVolumes(t.Context(), &csi.ListVolumesRequest{})
 		if err == nil && len(all.Entries) != count {
 			err = fmt.Errorf("%d volumes are listed", len(all.Entries))
 		}

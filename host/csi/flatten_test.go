@@ -18,16 +18,16 @@ import (
 func TestClaims(t *testing.T) {
 	up := process.Up(t, t.TempDir())
 	d, socket := startDriver(t, up.API)
-	api := csi.NewControllerClient(dial(t, socket))
+	rpc := csi.NewControllerClient(dial(t, socket))
 	create := func(r *csi.CreateVolumeRequest) string {
 		t.Helper()
-		created, err := api.CreateVolume(t.Context(), r)
+		created, err := rpc.CreateVolume(t.Context(), r)
 		must(t, err)
 		return created.Volume.VolumeId
 	}
 	snapshot := func(id, name string) string {
 		t.Helper()
-		taken, err := api.CreateSnapshot(t.Context(), &csi.CreateSnapshotRequest{Name: name, SourceVolumeId: id})
+		taken, err := rpc.CreateSnapshot(t.Context(), &csi.CreateSnapshotRequest{Name: name, SourceVolumeId: id})
 		must(t, err)
 		return taken.Snapshot.SnapshotId
 	}
@@ -38,7 +38,7 @@ func TestClaims(t *testing.T) {
 		return r
 	}
 	remove := func(id string) error {
-		_, err := api.DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id})
+		_, err := rpc.DeleteVolume(t.Context(), &csi.DeleteVolumeRequest{VolumeId: id})
 		return err
 	}
 	show := func(id string) *api.Volume {
@@ -79,7 +79,7 @@ func TestClaims(t *testing.T) {
 	}
 	other := from(last, "other-blocks")
 	other.Parameters = map[string]string{"block-size": "4096"}
-	_, err := api.CreateVolume(t.Context(), other)
+	_, err := rpc.CreateVolume(t.Context(), other)
 	wantCode(t, err, codes.InvalidArgument, "blocks of its origin")
 
 	// Only the VolumeSnapshot holds the old claim. Its clone is flattened once it is the only one.
@@ -88,7 +88,7 @@ func TestClaims(t *testing.T) {
 	up.Command("backup", show(old).Name, "file://"+t.TempDir())
 	up.Command("snapshot", "create", show(old).Name+"@daily-2026-01-01")
 	wantCode(t, remove(old), codes.FailedPrecondition, "1 snapshot, such as snapshot-9")
-	_, err = api.DeleteSnapshot(t.Context(), &csi.DeleteSnapshotRequest{SnapshotId: last})
+	_, err = rpc.DeleteSnapshot(t.Context(), &csi.DeleteSnapshotRequest{SnapshotId: last})
 	must(t, err)
 	must(t, remove(old))
 	use(sibling, hasData)
@@ -108,7 +108,7 @@ func TestClaims(t *testing.T) {
 	small.VolumeCapabilities = []*csi.VolumeCapability{{AccessMode: writer.AccessMode,
 		AccessType: &csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{FsType: "xfs"}}}}
 	small.CapacityRange.LimitBytes = 100 << 20
-	_, err = api.CreateVolume(t.Context(), small)
+	_, err = rpc.CreateVolume(t.Context(), small)
 	wantCode(t, err, codes.OutOfRange, "needs 300M")
 	small.CapacityRange.LimitBytes = 0
 	if got := show(create(small)).SizeBytes; got != minXFSBytes {

@@ -12,7 +12,8 @@ import (
 // changes, not to make a build pass.
 //
 //	internal/payload < internal/block < internal/* < leaves (wire, transport, seglog, meta, placement)
-//	  < index < raftgroup < node;  leaves < cluster;  internal < gateway, nbd;  all < cmd/firn
+//	  < index < raftgroup < node;  leaves < cluster;  internal < gateway, nbd
+//	api < client < gateway/* < control, host, web < server < cmd/firn
 var lattice = map[string][]string{
 	"internal/payload":         {},
 	"internal/block":           {"internal/payload"},
@@ -26,6 +27,14 @@ var lattice = map[string][]string{
 	"internal/vfs":             {"internal/block", "internal/clock"},
 	"internal/vfs/vfstest":     {"internal/block", "internal/vfs"},
 	"internal/vfs/pebblefs":    {"internal/block", "internal/vfs"},
+
+	"internal/textfmt":      {},
+	"internal/progress":     {},
+	"internal/units":        {"internal/block"},
+	"internal/textfile/...": {"internal/block", "internal/units"},
+	"internal/address":      {"internal/accept", "internal/block"},
+	"internal/certs":        {"internal/address", "internal/block", "internal/textfile", "internal/textfmt"},
+	"internal/daemon":       {"internal/..."},
 
 	"cluster/wire":            {"internal/..."},
 	"cluster/transport":       {"internal/..."},
@@ -49,7 +58,6 @@ var lattice = map[string][]string{
 	"cluster/node/pace":   {"internal/clock"},
 	"cluster/node/upkeep": {"internal/...", "cluster/wire", "cluster/seglog", "cluster/index", "cluster/node/pace"},
 	"cluster":             {"internal/...", "cluster/wire", "cluster/transport", "cluster/meta", "cluster/placement"},
-	"api":                 {},
 
 	"cache":      {"internal/..."},
 	"gateway":    {"internal/..."},
@@ -68,58 +76,49 @@ var lattice = map[string][]string{
 	"deploy/etcd":  {},
 	"deploy/probe": {},
 
-	"cmd/firn/console": {"internal/...", "api"},
-	"gateway/activity": {"internal/...", "api", "gateway"},
-	"internal/address": {"cmd/firn/console", "internal/..."},
-	"cmd/firn/cli":     {"cmd/firn/console", "internal/...", "api", "cluster/meta", "iscsi"},
-	"web":              {"gateway/activity", "cmd/firn/console", "internal/...", "api"},
-	"internal/daemon": {"internal/address", "cmd/firn/console", "web", "internal/...", "api",
-		"cluster/meta"},
-	"host/attach": {"cmd/firn/console", "internal/daemon", "internal/...", "api", "cluster/meta",
-		"nbd/attach", "nbd/client", "nbd/wire"},
-	"host/csi": {"internal/address", "cmd/firn/cli", "host/attach", "cmd/firn/console", "internal/daemon",
-		"host/nfs", "internal/...", "api", "cluster/meta", "nbd"},
-	"host/nfs": {"cmd/firn/cli", "host/attach", "cmd/firn/console", "host/image", "internal/daemon",
-		"internal/...", "api", "cluster/meta", "nbd/attach", "nbd/client", "nbd/server", "nbd/wire"},
-	"gateway/peers": {"cmd/firn/console", "internal/daemon", "internal/...", "api", "cluster/meta",
-		"gateway"},
-	"gateway/targets": {"cmd/firn/console", "gateway/peers", "internal/daemon", "internal/...", "api", "cluster/meta",
-		"gateway", "iscsi/..."},
-	"control": {"gateway/activity", "cmd/firn/console", "gateway/peers", "internal/daemon", "gateway/targets", "internal/...",
-		"cluster", "api", "cluster/meta", "cluster/placement", "cluster/wire", "gateway", "nbd"},
-	"cmd/firn": {"cmd/firn/...", "internal/...", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...",
-		"tier"},
-	"cmd/firn/doctor": {"control", "cmd/firn/console", "internal/daemon", "internal/...", "api",
-		"cluster/meta"},
-	"host/image": {"cmd/firn/cli", "cmd/firn/console", "internal/daemon", "internal/...", "api",
-		"cluster/meta", "nbd/client", "nbd/wire"},
-	"host/backup": {"cmd/firn/cli", "cmd/firn/console", "host/image", "internal/...", "api",
-		"cluster/meta", "tier/backup"},
+	"api":    {"internal/..."},
+	"client": {"internal/...", "api"},
+
+	"gateway/...": {"internal/...", "api", "cluster/meta", "gateway/...", "iscsi/...", "nbd/..."},
+	"control/...": {"internal/...", "api", "cluster", "cluster/meta", "cluster/placement", "cluster/wire",
+		"control/...", "gateway/..."},
+	"web": {"internal/...", "api", "client", "gateway/activity"},
+	// Of cluster/meta, host and the commands use only the rules for names and settings.
+	"host/...": {"internal/...", "api", "client", "cluster/meta", "host/...", "iscsi", "nbd/...", "tier/backup"},
+	"server/...": {"internal/...", "api", "client", "cache", "cluster/...", "control/...", "gateway/...", "iscsi/...",
+		"nbd/...", "server/...", "tier", "web"},
+
+	"cmd/firn/console": {"internal/...", "api", "client"},
+	"cmd/firn/cli": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/console", "host/...", "iscsi",
+		"tier/backup"},
+	"cmd/firn": {"internal/...", "api", "client", "cmd/firn/...", "host/...", "server/..."},
 
 	"test/sim": {"internal/...", "cache", "cluster/...", "gateway", "test/...", "tier"},
-	"test/...": {"internal/...", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...", "test/...", "tier"},
+	"test/...": {"internal/...", "api", "client", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...", "test/...", "tier"},
 	"bench":    {"internal/...", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...", "test/...", "tier"},
 }
 
 // strangers must not import one another, even in tests: frontends and storage know nothing of each
-// other. Only cmd/firn, test/ and bench/ join them.
+// other. Only the folders above them in the lattice join them.
 var strangers = []string{"nbd", "iscsi", "cache", "cluster", "tier"}
 
 // owners lists the only folders that may import certain external modules, so that each module can
 // be replaced in one place.
 var owners = map[string][]string{
-	"go.etcd.io/raft/v3":                {"cluster/raftgroup"},
-	"go.etcd.io/etcd/client/v3":         {"cluster/meta"},
-	"go.etcd.io/etcd/api/v3":            {"cluster/meta"},
-	"go.etcd.io/etcd/server/v3":         {"cmd/firn", "cluster/meta", "deploy/etcd"},
-	"go.etcd.io/bbolt":                  {"cmd/firn"},
-	"github.com/cockroachdb/pebble":     {"cluster/index/pebblestore", "internal/vfs/pebblefs"},
-	"github.com/spf13/cobra":            {"cmd/firn"},
-	"github.com/spf13/pflag":            {"cmd/firn"},
-	"github.com/prometheus":             {"cmd/firn"},
-	"gopkg.in/yaml.v3":                  {"cmd/firn"},
-	"google.golang.org/grpc":            {"cluster/transport", "api", "cmd/firn", "cluster/meta", "test/guest"},
-	"google.golang.org/protobuf":        {"api", "cmd/firn", "cluster/raftgroup", "test/guest"},
+	"go.etcd.io/raft/v3":            {"cluster/raftgroup"},
+	"go.etcd.io/etcd/client/v3":     {"cluster/meta"},
+	"go.etcd.io/etcd/api/v3":        {"cluster/meta"},
+	"go.etcd.io/etcd/server/v3":     {"server", "cluster/meta", "deploy/etcd"},
+	"go.etcd.io/bbolt":              {"server"},
+	"github.com/cockroachdb/pebble": {"cluster/index/pebblestore", "internal/vfs/pebblefs"},
+	"github.com/spf13/cobra":        {"cmd/firn"},
+	"github.com/spf13/pflag":        {"cmd/firn"},
+	"github.com/prometheus":         {"internal/daemon", "server", "control", "gateway", "host"},
+	"gopkg.in/yaml.v3":              {"cmd/firn"},
+	"google.golang.org/grpc": {"cluster/transport", "cluster/meta", "api", "client", "control", "gateway", "host",
+		"server", "internal/certs", "cmd/firn", "test/guest"},
+	"google.golang.org/protobuf": {"cluster/raftgroup", "api", "client", "control", "gateway", "host", "server",
+		"cmd/firn", "test/guest"},
 	"github.com/anishathalye/porcupine": {"test", "cluster", "gateway"},
 	"github.com/chromedp":               {"test"},
 	"github.com/allegro/bigcache":       {"cache"},

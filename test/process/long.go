@@ -41,7 +41,13 @@ func LeftToLong(t testing.TB, checked ...string) {
 	}
 	if len(checked) > 0 {
 		_, own, _, _ := runtime.Caller(1)
-		top := filepath.Join(filepath.Dir(own), "..", "..")
+		top, err := filepath.Abs("../..")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if path, trimmed := strings.CutPrefix(own, "firn.io/firn/"); trimmed { // built with -trimpath
+			own = filepath.Join(top, path)
+		}
 		sources, err := Sources(top, checked)
 		if err != nil {
 			t.Fatal(err)
