@@ -15,10 +15,10 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/attach"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/settings"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -459,13 +459,13 @@ func (c *controller) ControllerModifyVolume(ctx context.Context,
 		return nil, err
 	}
 	req := &api.SetVolumeRequest{}
-	settings := own(r.MutableParameters)
-	for _, setting := range settings {
-		if err := cli.TakeSetting(req, setting); err != nil {
+	given := own(r.MutableParameters)
+	for _, setting := range given {
+		if err := settings.Apply(req, setting); err != nil {
 			return nil, err
 		}
 	}
-	if len(settings) == 0 {
+	if len(given) == 0 {
 		return done, nil
 	}
 	return done, c.set(ctx, v, req)

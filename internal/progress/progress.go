@@ -24,3 +24,15 @@ type Reporter interface {
 	// Waiting runs fn, and shows what is being waited for if that takes long.
 	Waiting(ctx context.Context, what string, fn func(context.Context) error) error
 }
+
+// Discard is a Reporter that shows nothing.
+var Discard Reporter = discard{}
+
+type discard struct{}
+
+func (discard) Progress(string) {}
+func (discard) Notice(string)   {}
+
+func (discard) Waiting(ctx context.Context, _ string, fn func(context.Context) error) error {
+	return fn(ctx)
+}

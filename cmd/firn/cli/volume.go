@@ -16,6 +16,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/settings"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -124,11 +125,11 @@ func (c *Creation) Request(cmd *cobra.Command, name string, bytes int64) (*api.C
 	if cmd.Flags().Changed("replicas") && c.replicas == 0 {
 		return nil, block.Errorf(block.Invalid, "--replicas 0: use 1, 3 or 5")
 	}
-	limit, err := parseQuota(c.quota)
+	limit, err := settings.ParseQuota(c.quota)
 	if err != nil {
 		return nil, err
 	}
-	after, err := parseTier(c.tier)
+	after, err := settings.ParseTier(c.tier)
 	if err != nil {
 		return nil, err
 	}

@@ -3,8 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -17,6 +15,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/settings"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -52,7 +51,7 @@ If one of them is refused, none is changed.
 					if _, err := meta.ParseSchedule(schedule); err != nil {
 						return err
 					}
-				} else if err := TakeSetting(req, setting); err != nil {
+				} else if err := settings.Apply(req, setting); err != nil {
 					return err
 				} else if value, given := strings.CutPrefix(setting, "tier="); given && !r.JSON {
 					if note := units.NotMonths("tier=", value); note != "" {
@@ -107,7 +106,7 @@ func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, 
 			return err
 		}
 	}
-	now := settings(req, v)
+	now := currentSettings(req, v)
 	if schedule != "" {
 		err = r.Dial(ctx, "changing "+name, func(ctx context.Context, conn *grpc.ClientConn) error {
 			set, err := api.NewSnapshotsClient(conn).SetSchedule(ctx,
@@ -177,77 +176,6 @@ func planNotes(plan *api.VolumePlan, name string) (lines []string) {
 	return lines
 }
 
-// TakeSetting adds a setting, such as read-only=on, to the request.
-func TakeSetting(req *api.SetVolumeRequest, setting string) error {
-	key, value, given := strings.Cut(setting, "=")
-	if !given && slices.Contains([]string{"read-only", "replicas", "quota", "tier"}, key) {
-		return block.Errorf(block.Invalid, "%q has no value: write it as %s=VALUE, without blanks", key, key)
-	}
-	switch key {
-	case "read-only":
-		on := value == "on"
-		if !on && value != "off" {
-			return block.Errorf(block.Invalid, "%q: use read-only=on or read-only=off", setting)
-		}
-		req.ReadOnly = &on
-	case "replicas":
-		n, err := strconv.ParseUint(value, 10, 32)
-		if err != nil {
-			return block.Errorf(block.Invalid, "%q: use replicas=1, 3 or 5", setting)
-		}
-		replicas := uint32(n)
-		req.Replicas = &replicas
-	case "quota":
-		bytes, err := parseQuota(value)
-		if err != nil {
-			return err
-		}
-		req.QuotaBytes = &bytes
-	case "tier":
-		seconds, err := parseTier(value)
-		if err != nil {
-			return err
-		}
-		req.TierAfterSeconds = &seconds
-	case "size":
-		return block.Errorf(block.Invalid, "no setting %q; `firn volume resize NAME SIZE` may be meant", setting)
-	case "name":
-		return block.Errorf(block.Invalid, "no setting %q; `firn volume rename NAME NEW-NAME` may be meant", setting)
-	default:
-		return block.Errorf(block.Invalid,
-			"no setting %q; there are read-only=on|off, replicas=1|3|5, quota=SIZE|none, tier=TIME|never|default and snapshots=SCHEDULE|none",
-			setting)
-	}
-	return nil
-}
-
-// parseQuota parses a quota. It returns 0 for none.
-func parseQuota(text string) (bytes int64, err error) {
-	if text == "none" {
-		return 0, nil
-	}
-	if bytes, err = units.ParseSize(text); err == nil && bytes == 0 {
-		err = block.Errorf(block.Invalid, "a quota of 0 is not possible; write none for no quota")
-	}
-	return bytes, err
-}
-
-// parseTier parses a duration, and returns it as for clusterpb.Volume.TierAfterSeconds: in seconds, with 0
-// for "default" and -1 for "never".
-func parseTier(text string) (int64, error) {
-	if text == "default" {
-		return 0, nil
-	}
-	var a units.Age
-	if err := a.Set(text); err != nil {
-		return 0, block.Errorf(block.Invalid, "%v; or write default", err)
-	}
-	if a == units.Never {
-		return -1, nil
-	}
-	return int64(time.Duration(a) / time.Second), nil
-}
-
 func formatTier(seconds int64) string {
 	a := units.Age(time.Duration(seconds) * time.Second)
 	switch {
@@ -268,8 +196,8 @@ func spellTier(seconds int64) string {
 	return text
 }
 
-// settings returns the requested settings with their current values.
-func settings(req *api.SetVolumeRequest, v *api.Volume) (out []string) {
+// currentSettings returns the requested settings with their current values.
+func currentSettings(req *api.SetVolumeRequest, v *api.Volume) (out []string) {
 	if req.ReadOnly != nil {
 		out = append(out, "read-only="+textfmt.OnOff(v.ReadOnly))
 	}

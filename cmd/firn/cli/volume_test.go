@@ -5,11 +5,12 @@ import (
 	"testing"
 
 	"firn.io/firn/api"
+	"firn.io/firn/internal/settings"
 )
 
 // People write `firn volume set db quota 100G`, as other programs want it.
 func TestSettingWithoutItsValue(t *testing.T) {
-	err := TakeSetting(&api.SetVolumeRequest{}, "quota")
+	err := settings.Apply(&api.SetVolumeRequest{}, "quota")
 	if err == nil || !strings.Contains(err.Error(), "quota=VALUE") {
 		t.Error(err)
 	}
@@ -44,13 +45,13 @@ func TestSettings(t *testing.T) {
 		{"color=blue", ""},
 	} {
 		var req api.SetVolumeRequest
-		if err := TakeSetting(&req, tc.setting); (err != nil) != (tc.said == "") {
+		if err := settings.Apply(&req, tc.setting); (err != nil) != (tc.said == "") {
 			t.Errorf("%s: %v", tc.setting, err)
 			continue
 		}
 		v := &api.Volume{ReadOnly: req.GetReadOnly(), QuotaBytes: req.GetQuotaBytes(),
 			TierAfterSeconds: req.GetTierAfterSeconds()}
-		if got := strings.Join(settings(&req, v), ", "); got != tc.said {
+		if got := strings.Join(currentSettings(&req, v), ", "); got != tc.said {
 			t.Errorf("%s: %q is said", tc.setting, got)
 		}
 	}
