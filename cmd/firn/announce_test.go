@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"firn.io/firn/api"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 
+	"firn.io/firn/api"
 	"firn.io/firn/internal/accept/accepttest"
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"

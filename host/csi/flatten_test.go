@@ -8,6 +8,7 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"
