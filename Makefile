@@ -29,14 +29,14 @@ mutants: ## Break promises of the storage on purpose, one at a time: the tests m
 fuzz: ## Every fuzz target, a million inputs each
 	go run ./test/run -only fuzz -fuzzruns 1000000
 
-bench: ## Measure side by side with nbdkit and qemu-nbd; see docs/benchmarks.md
+bench: ## Measure side by side with nbdkit and qemu-nbd; see docs/reference/benchmarks.md
 	go run ./bench
 
-fs-suites: ## Run pjdfstest and xfstests on `firn fs`: PJDFSTEST=dir XFSTESTS=dir; see docs/files.md
+fs-suites: ## Run pjdfstest and xfstests on `firn fs`: PJDFSTEST=dir XFSTESTS=dir; see docs/reference/files.md
 	go test -tags suites ./test/guest -v -count=1 -timeout 0 -parallel 4 -run 'TestFileSuites/$(ONLY)' \
 		-pjdfstest "$(abspath $(PJDFSTEST))" -xfstests "$(abspath $(XFSTESTS))" -generic "$(GENERIC)"
 
-fs-bench: ## Measure `firn fs` beside the stock NFS server, with FILES=n small files; see docs/benchmarks.md
+fs-bench: ## Measure `firn fs` beside the stock NFS server, with FILES=n small files; see docs/reference/benchmarks.md
 	go test -tags suites ./test/guest -v -count=1 -timeout 0 -run TestFileSpeed -files $(or $(FILES),10000)
 
 # Builds static programs in $(IMAGES)/dist. Each image contains only its programs from there.

@@ -1,6 +1,6 @@
 # Everything on one machine: etcd, three storage nodes, two gateways with NBD and iSCSI,
 # an S3 server with a bucket for cold data, a volume "demo", and Prometheus with alerts.
-# docs/demo.md is a tour of it.
+# docs/guide/howto/demo.md is a tour of it.
 #
 #   make images && docker-compose up -d
 #
@@ -25,7 +25,7 @@
 #
 # Traffic between the containers is not encrypted (--insecure), and the keys of the S3
 # server are in this file. That is acceptable because the containers' network exists only
-# on this machine. For any other network, docs/operations.md explains what to change.
+# on this machine. For any other network, docs/reference/operations.md explains what to change.
 version: "3.7"
 
 # No service is root or has capabilities, and each writes to nothing but its volume.

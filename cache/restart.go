@@ -17,7 +17,7 @@ import (
 )
 
 // The index file tells the next process what the slots of an SSD hold. It exists only while no
-// process uses the SSD (docs/format/ssd.md).
+// process uses the SSD (docs/internals/format/ssd.md).
 const (
 	indexName    = "index"
 	indexMagic   = "firn SSD"

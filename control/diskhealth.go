@@ -205,7 +205,7 @@ func healthProblems(n *api.Node, h *wire.NodeHealth) (out []*api.Problem) {
 			case "":
 			case wire.KeepsOverwritten:
 				problem(api.SeverityWarning,
-					"replace the disk by an empty folder, where Firn turns that off, one disk at a time: see docs/operations.md",
+					"replace the disk by an empty folder, where Firn turns that off, one disk at a time: see docs/reference/operations.md",
 					"disk %s of node %d: %s", d.Id, n.Id, d.Reason)
 			default:
 				problem(api.SeverityWarning,

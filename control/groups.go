@@ -168,7 +168,7 @@ func (c condition) problems() (out []*api.Problem) {
 		Remedy: "stop no other node until they are whole: bring back the nodes that are down, and check that each node has its right disks (--disk) mounted"}
 	if len(c.stuck) > 0 {
 		p.What += fmt.Sprintf(" (%s): I/O to their chunks waits", nameGroups(c.stuck))
-		p.Remedy = "bring back the nodes that are down, and the disks that nodes started without; I/O then resumes by itself. Where replicas are lost for good, see docs/repair.md"
+		p.Remedy = "bring back the nodes that are down, and the disks that nodes started without; I/O then resumes by itself. Where replicas are lost for good, see docs/reference/repair.md"
 	}
 	return append(out, p)
 }

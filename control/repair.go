@@ -129,7 +129,7 @@ func groupProblems(groups []meta.GroupMeta, nodes []*api.Node, seen servedReplic
 		out = append(out, &api.Problem{Severity: api.SeverityError,
 			What: fmt.Sprintf("%d %s lost, damaged, or on a failed or missing disk, and not being replaced yet",
 				gone, pluralIs(gone, "replica")),
-			Remedy: "if this lasts for more than a minute, a new replica has no place: it needs a majority of the group's other replicas, and a node that is up, has a disk with room and holds none of them. Check that the right disks are mounted; see docs/repair.md"})
+			Remedy: "if this lasts for more than a minute, a new replica has no place: it needs a majority of the group's other replicas, and a node that is up, has a disk with room and holds none of them. Check that the right disks are mounted; see docs/reference/repair.md"})
 	}
 	if repairing > 0 {
 		out = append(out, &api.Problem{Severity: api.SeverityWarning,

@@ -244,7 +244,7 @@ func nodeProblems(nodes []*api.Node, groups []meta.GroupMeta) (out []*api.Proble
 		} else if !n.Alive {
 			out = append(out, &api.Problem{Severity: api.SeverityError,
 				What:   fmt.Sprintf("node %d at %s is down", n.Id, n.Addr),
-				Remedy: "start it again with the same --id and --disk; it catches up by itself. If its disks are lost, start it with the same --id and empty ones, see docs/repair.md"})
+				Remedy: "start it again with the same --id and --disk; it catches up by itself. If its disks are lost, start it with the same --id and empty ones, see docs/reference/repair.md"})
 		}
 		for _, d := range n.Disks {
 			if d.Failed {

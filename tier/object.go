@@ -8,7 +8,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// The object format is described in docs/format/object.md. Numbers are little-endian.
+// The object format is described in docs/internals/format/object.md. Numbers are little-endian.
 const (
 	objectVersion = 1
 	objectMagic   = 0x4f4e5246 // "FRNO", at the start

@@ -1,6 +1,6 @@
 // Package index holds the replicated state of all groups on one disk. Apply changes it, reads query
 // it, and a restart loads it. The package is a single-threaded core. It implements rules S, W3, W5
-// and F2 of docs/rules.md; docs/format/index.md describes the stored bytes.
+// and F2 of docs/internals/rules.md; docs/internals/format/index.md describes the stored bytes.
 //
 // A DB holds the replicas of one disk in one Store. The state of a Replica has three layers, newest
 // first:

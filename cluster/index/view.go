@@ -8,8 +8,8 @@ import (
 )
 
 // Record is one record of a replica as it is sent to another replica. Key and Value are as in
-// docs/format/index.md, except that Key lacks the local id and so begins with its kind. Every extent is sent with
-// kindExtent in its key, even one that is stored as kindOlder. The locations in an extent refer to the sender's
+// docs/internals/format/index.md, except that Key lacks the local id and so begins with its kind. Every extent is sent
+// with kindExtent in its key, even one that is stored as kindOlder. The locations in an extent refer to the sender's
 // disk.
 type Record struct {
 	Key, Value []byte

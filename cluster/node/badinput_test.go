@@ -99,7 +99,7 @@ func editSuperblock(t *testing.T, dir, field string, value any) {
 	})
 }
 
-// eachHeader changes the batch headers of a disk's log, as described in docs/format/seglog.md.
+// eachHeader changes the batch headers of a disk's log, as described in docs/internals/format/seglog.md.
 func eachHeader(t *testing.T, dir string, change func(header []byte)) {
 	for _, name := range files(t, dir, "log/*.seg") {
 		edit(t, name, func(p []byte) []byte {

@@ -409,7 +409,7 @@ func TestCommandsAreEncodedOnce(t *testing.T) {
 	v := l.volume("solo", 16<<20)
 	c := newClient(l)
 	a := c.attach(v, 1)
-	const at, mark = 28 + 88, "the 24 bytes without use" // see docs/protocol/cluster.md
+	const at, mark = 28 + 88, "the 24 bytes without use" // see docs/internals/protocol/cluster.md
 	c.mark = func(header []byte) { copy(header[at:], mark) }
 	a.write(0, 0, pattern(5, 1))
 	g, _ := v.Group(0)

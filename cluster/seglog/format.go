@@ -6,7 +6,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// The format of a batch (docs/format/seglog.md): a header area of whole blocks, made of a fixed
+// The format of a batch (docs/internals/format/seglog.md): a header area of whole blocks, made of a fixed
 // part and records, then the payloads of the records in the same order. Each payload begins on a
 // block.
 const (

@@ -1,6 +1,6 @@
 // Package seglog keeps everything on a disk of a node in one append-only log of recycled segments.
 // The log is both the Raft log of all replicas on the disk and the store of their data (rules L,
-// docs/format/seglog.md). A payload is written once; garbage collection later moves the blocks that
+// docs/internals/format/seglog.md). A payload is written once; garbage collection later moves the blocks that
 // are still live.
 //
 // A Log is a single-threaded core: after Start its methods are called on the Loop, except where

@@ -2,7 +2,7 @@
 // (Entry.Data of a Raft entry), and the requests and responses between gateways and nodes.
 //
 // It consists of pure codecs for little-endian bytes. Decoders never panic, and never allocate
-// memory for a length that they have not checked. docs/protocol/cluster.md shows the byte layouts.
+// memory for a length that they have not checked. docs/internals/protocol/cluster.md shows the byte layouts.
 package wire
 
 import (

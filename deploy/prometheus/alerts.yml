@@ -2,7 +2,7 @@
 #
 #   rule_files: [alerts.yml]
 #
-# The rules expect the scrape job "firn" (docs/metrics.md). "critical": clients wait or fail, or
+# The rules expect the scrape job "firn" (docs/reference/metrics.md). "critical": clients wait or fail, or
 # data is at risk, now. "warning": somebody should look within a day. `firn health` gives more
 # detail about most of them.
 groups:
@@ -69,7 +69,7 @@ groups:
           description: >-
             Stop no other node. `firn status` shows the repairs and their time left. If there are
             none, bring back the node or disk that is away, or give the cluster another one:
-            docs/repair.md.
+            docs/reference/repair.md.
 
       - alert: FirnReplicasMissing
         expr: firn_node_missing_replicas > 0
@@ -89,7 +89,7 @@ groups:
           summary: "Disk {{ $labels.disk }} of node {{ $labels.node }} has failed, or hangs"
           description: >-
             Its replicas are recreated on other disks that have room. `firn status` says what is
-            wrong. Replace the disk: docs/repair.md.
+            wrong. Replace the disk: docs/reference/repair.md.
 
       - alert: FirnDiskFull
         expr: firn_disk_state == 4
@@ -137,7 +137,7 @@ groups:
           summary: "The object store has lost data. Ranges that cannot be read: {{ $value }}"
           description: >-
             `firn health` names the volumes and ranges. Put the objects back from a backup of the
-            store, or write the ranges again: docs/tier.md.
+            store, or write the ranges again: docs/reference/tier.md.
 
       - alert: FirnBackupFailed
         expr: max without (instance) (firn_backup_volumes{state="failed"}) > 0
@@ -147,7 +147,7 @@ groups:
           summary: "Volumes whose last backup has failed: {{ $value }}"
           description: >-
             `firn health` names the volumes and the reason. Repair that, and repeat the backup:
-            docs/backup.md.
+            docs/reference/backup.md.
 
       - alert: FirnBackupOverdue
         expr: max without (instance) (firn_backup_volumes{state="overdue"}) > 0

@@ -14,9 +14,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// The list of clients is a file of fixed-size slots (docs/format/fs.md). It is written in full when it is created,
-// and afterwards only overwritten in place, so that updates work even on a full file system. A slot lies within
-// one sector, so it is never torn.
+// The list of clients is a file of fixed-size slots (docs/internals/format/fs.md). It is written in full when it is
+// created, and afterwards only overwritten in place, so that updates work even on a full file system. A slot lies
+// within one sector, so it is never torn.
 const (
 	clientsMagic = "firn-fs clients "
 	clientsHead  = clientsMagic + "1\n"

@@ -1,4 +1,4 @@
-// Package nfs implements `firn fs`: file systems that many hosts share (docs/files.md). The kernel's
+// Package nfs implements `firn fs`: file systems that many hosts share (docs/reference/files.md). The kernel's
 // XFS and NFS do the work. This package decides which machine serves, keeps a replaced server from
 // answering, and leads each client to the current one.
 //

@@ -151,7 +151,7 @@ func (c Chunk) Span() Span { return Span(c / ChunksPerSpan) }
 
 // Numbers used by the consistency rules.
 type (
-	// Epoch counts the attachments of a volume (the F rules in docs/rules.md).
+	// Epoch counts the attachments of a volume (the F rules in docs/internals/rules.md).
 	Epoch uint64
 	// Nonce distinguishes two attachments that got the same epoch from a restored etcd.
 	Nonce uint64
@@ -159,7 +159,7 @@ type (
 	Generation uint32
 	// OpSeq numbers the entries of one (volume, group, epoch), from 1 (W3).
 	OpSeq uint64
-	// LayoutVersion counts changes of a volume's spans (docs/decisions/0007).
+	// LayoutVersion counts changes of a volume's spans (docs/internals/decisions/0007).
 	LayoutVersion uint64
 	// SettingsCounter rises with each change of a volume's size or policy (F2).
 	SettingsCounter uint64

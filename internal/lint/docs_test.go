@@ -159,7 +159,7 @@ func TestMetricsInDocs(t *testing.T) {
 	}
 }
 
-// TestNamesInArchitecture: if the first cell of a row in docs/architecture.md is a package, the
+// TestNamesInArchitecture: if the first cell of a row in docs/internals/architecture.md is a package, the
 // second must name functions of that package, as `receiver.function`.
 func TestNamesInArchitecture(t *testing.T) {
 	functions := map[string]bool{}
@@ -179,17 +179,17 @@ func TestNamesInArchitecture(t *testing.T) {
 	row := regexp.MustCompile("^\\| `([a-z/]+)` \\| ([^|]*`[A-Za-z]+\\.[A-Za-z]+`[^|]*) \\|")
 	name := regexp.MustCompile("`([A-Za-z]+\\.[A-Za-z]+)`")
 	rows := 0
-	for i, line := range pages(t)["docs/architecture.md"].prose {
+	for i, line := range pages(t)["docs/internals/architecture.md"].prose {
 		if m := row.FindStringSubmatch(line); m != nil {
 			rows++
 			for _, n := range name.FindAllStringSubmatch(m[2], -1) {
 				if !functions[m[1]+" "+n[1]] {
-					t.Errorf("docs/architecture.md:%d: %s has no %s", i+1, m[1], n[1])
+					t.Errorf("docs/internals/architecture.md:%d: %s has no %s", i+1, m[1], n[1])
 				}
 			}
 		}
 	}
 	if rows < 10 {
-		t.Errorf("docs/architecture.md names the functions of %d hops only", rows)
+		t.Errorf("docs/internals/architecture.md names the functions of %d hops only", rows)
 	}
 }

@@ -10,11 +10,11 @@ import (
 	"testing"
 )
 
-// units of docs/limits.md. Times are in nanoseconds, like time.Duration.
+// units of docs/reference/limits.md. Times are in nanoseconds, like time.Duration.
 var units = map[string]int64{"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40, "s": 1e9,
 	"min": 60e9}
 
-// TestLimitsInDocs compares the values in docs/limits.md with the constants named there.
+// TestLimitsInDocs compares the values in docs/reference/limits.md with the constants named there.
 func TestLimitsInDocs(t *testing.T) {
 	c := constants{}
 	for _, f := range repository(t) {
@@ -24,11 +24,11 @@ func TestLimitsInDocs(t *testing.T) {
 	}
 	row := regexp.MustCompile("^\\|[^|]*\\| ([0-9]+) ?([A-Za-z]*) \\|[^|]*\\| `([a-z/]+)\\.([A-Za-z]+)` \\|$")
 	rows := 0
-	for i, line := range pages(t)["docs/limits.md"].prose {
+	for i, line := range pages(t)["docs/reference/limits.md"].prose {
 		m := row.FindStringSubmatch(line)
 		if m == nil {
 			if strings.HasSuffix(line, "` |") && !strings.Contains(line, "| `--") {
-				t.Errorf("docs/limits.md:%d: this row does not read as: what, number and unit, beyond it, constant",
+				t.Errorf("docs/reference/limits.md:%d: this row does not read as: what, number and unit, beyond it, constant",
 					i+1)
 			}
 			continue
@@ -37,11 +37,11 @@ func TestLimitsInDocs(t *testing.T) {
 		unit, known := units[m[2]]
 		want := constant.BinaryOp(constant.MakeFromLiteral(m[1], token.INT, 0), token.MUL, constant.MakeInt64(unit))
 		if got := c.value(m[3], m[4]); !known || got == nil || !constant.Compare(got, token.EQL, want) {
-			t.Errorf("docs/limits.md:%d says %s %s; %s.%s is %v", i+1, m[1], m[2], m[3], m[4], got)
+			t.Errorf("docs/reference/limits.md:%d says %s %s; %s.%s is %v", i+1, m[1], m[2], m[3], m[4], got)
 		}
 	}
 	if rows < 20 {
-		t.Errorf("only %d rows of docs/limits.md name a constant", rows)
+		t.Errorf("only %d rows of docs/reference/limits.md name a constant", rows)
 	}
 }
 

@@ -139,13 +139,13 @@ func TestLoggersAreHandedDown(t *testing.T) {
 	}
 }
 
-// firstColumn returns the texts in `code` in the first column of the tables in docs/messages.md,
+// firstColumn returns the texts in `code` in the first column of the tables in docs/reference/messages.md,
 // with their lines. If below is set, it looks only below the heading, and otherwise only above it.
 func firstColumn(t *testing.T, heading string, below bool) map[string]int {
 	t.Helper()
 	row := regexp.MustCompile("^\\| `([^`]+)` \\|")
 	found, inside := map[string]int{}, false
-	for i, line := range pages(t)["docs/messages.md"].prose {
+	for i, line := range pages(t)["docs/reference/messages.md"].prose {
 		if strings.HasPrefix(line, "#") {
 			inside = line == heading
 		}
@@ -154,34 +154,35 @@ func firstColumn(t *testing.T, heading string, below bool) map[string]int {
 		}
 	}
 	if len(found) < 10 {
-		t.Errorf("docs/messages.md has %d rows only", len(found))
+		t.Errorf("docs/reference/messages.md has %d rows only", len(found))
 	}
 	return found
 }
 
 const keysHeading = "## Keys"
 
-// TestKeysOfLogs: docs/messages.md lists all keys of log messages, and no others.
+// TestKeysOfLogs: docs/reference/messages.md lists all keys of log messages, and no others.
 func TestKeysOfLogs(t *testing.T) {
 	known, used := firstColumn(t, keysHeading, true), map[string]bool{}
 	for _, c := range logCalls(t) {
 		for _, key := range c.keys {
 			used[key] = true
 			if known[key] == 0 {
-				t.Errorf("%s: the key %q is not in docs/messages.md: use one that is, or explain it there", c.at, key)
+				t.Errorf("%s: the key %q is not in docs/reference/messages.md: use one that is, or explain it there",
+					c.at, key)
 			}
 		}
 	}
 	for key, line := range known {
 		if !used[key] {
-			t.Errorf("docs/messages.md:%d: no message has the key %s", line, key)
+			t.Errorf("docs/reference/messages.md:%d: no message has the key %s", line, key)
 		}
 	}
 }
 
-// TestMessagesInDocs: the texts in the first columns of docs/messages.md must be in log messages,
+// TestMessagesInDocs: the texts in the first columns of docs/reference/messages.md must be in log messages,
 // so that anyone who changes a message finds its advice. An error means that a person must act, so
-// docs/messages.md must list every one.
+// docs/reference/messages.md must list every one.
 func TestMessagesInDocs(t *testing.T) {
 	all, listed := logCalls(t), firstColumn(t, keysHeading, false)
 	for text, line := range listed {
@@ -190,7 +191,7 @@ func TestMessagesInDocs(t *testing.T) {
 			found = found || strings.Contains(c.message, text)
 		}
 		if !found {
-			t.Errorf("docs/messages.md:%d: no log message contains %q any more", line, text)
+			t.Errorf("docs/reference/messages.md:%d: no log message contains %q any more", line, text)
 		}
 	}
 	for _, c := range all {
@@ -199,7 +200,7 @@ func TestMessagesInDocs(t *testing.T) {
 			found = found || strings.Contains(c.message, text)
 		}
 		if !found {
-			t.Errorf("%s: docs/messages.md does not say what to do about the error %q", c.at, c.message)
+			t.Errorf("%s: docs/reference/messages.md does not say what to do about the error %q", c.at, c.message)
 		}
 	}
 }

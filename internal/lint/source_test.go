@@ -139,7 +139,7 @@ func TestNothingUnfinished(t *testing.T) {
 		}
 		for i, line := range strings.Split(string(f.source), "\n") {
 			if m := marks.FindString(line); m != "" {
-				t.Errorf("%s:%d: %q: finish it, or record why it stands in docs/decisions", f.path, i+1, m)
+				t.Errorf("%s:%d: %q: finish it, or record why it stands in docs/internals/decisions", f.path, i+1, m)
 			}
 		}
 	}

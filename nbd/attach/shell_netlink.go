@@ -100,7 +100,7 @@ func openFamily(name string) (Kernel, error) {
 }
 
 // errNoNetlink means that the driver is too old for netlink. There is no fallback to its ioctls:
-// see docs/decisions/0009-no-ioctl.md.
+// see docs/internals/decisions/0009-no-ioctl.md.
 var errNoNetlink = block.Errorf(block.Unsupported,
 	"this kernel's NBD driver has no netlink interface, which is needed to replace lost connections: use Linux 4.12 or newer, or `nbd-client` for a device that fails when its connection breaks")
 

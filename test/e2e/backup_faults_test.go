@@ -386,7 +386,7 @@ client.disconnect()
 print(copied)
 `
 
-// TestOtherBackupTools runs what docs/backup.md says about other tools, in the long variant.
+// TestOtherBackupTools runs what docs/reference/backup.md says about other tools, in the long variant.
 func TestOtherBackupTools(t *testing.T) {
 	t.Parallel()
 	process.LeftToLong(t)

@@ -237,7 +237,7 @@ func TestStockEtcd(t *testing.T) {
 	}
 }
 
-// TestComposition follows docs/demo.md with docker-compose.yml, started on the data of the released
+// TestComposition follows docs/guide/howto/demo.md with docker-compose.yml, started on the data of the released
 // version. It writes over NBD and reads over iSCSI, runs the queries of alerts and dashboards, loses
 // a node and a gateway, and moves data to S3 and back.
 func TestComposition(t *testing.T) {

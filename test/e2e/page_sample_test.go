@@ -92,7 +92,7 @@ func troubled() *api.StatusResponse {
 			What:   "volume db-0001 uses 93% of its quota; at that, it takes no new data",
 			Remedy: "trim or delete data in it, or raise the quota: `firn volume set db-0001 quota=SIZE`"},
 		{Severity: api.SeverityError, What: "node 2 at 10.0.0.2:7410 is down",
-			Remedy: "start it again with the same --id and --disk; it catches up by itself. If its disks are lost: with the same --id and an empty one, see docs/repair.md"},
+			Remedy: "start it again with the same --id and --disk; it catches up by itself. If its disks are lost: with the same --id and an empty one, see docs/reference/repair.md"},
 		{Severity: api.SeverityError, What: "12 of 64 groups are degraded, 0 have no majority",
 			Remedy: "stop no other node until they are whole: bring back the nodes that are down, and check that each node has its right disks (--disk) mounted"},
 	}

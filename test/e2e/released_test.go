@@ -17,7 +17,7 @@ import (
 
 // TestOpensReleasedData opens data that earlier builds wrote and that every later build must be
 // able to open. Each archive is the folder of a `firn up --nodes 3` that was killed. testdata has
-// one for each commit that docs/format names. The archive of e341eb7 has disk log 2, index 1 and
+// one for each commit that docs/internals/format names. The archive of e341eb7 has disk log 2, index 1 and
 // the catalog. That of f09e8f6 has index 2 and, in the folder "cold", objects of cold data. That
 // of 55e4ca8 has index 4, and a snapshot whose blocks the volume has overwritten.
 func TestOpensReleasedData(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 
 // A change of these, or of what they import, can break an upgrade.
 var (
-	betweenProcesses = []string{"docs/protocol", "cluster", "gateway", "gateway/peers"}
-	stored           = []string{"docs/format", "cluster", "tier"}
+	betweenProcesses = []string{"docs/internals/protocol", "cluster", "gateway", "gateway/peers"}
+	stored           = []string{"docs/internals/format", "cluster", "tier"}
 )
 
 // TestRollingUpgrade upgrades a cluster of the first release under load: first its nodes, one after

@@ -108,7 +108,7 @@ func suitesConfig(t *testing.T, pjdfstest, xfstests string) Config {
 // buildSuite builds a suite in its checkout dir, which has the file mark, and returns dir.
 func buildSuite(t *testing.T, name, dir, mark, script string) string {
 	if _, err := os.Stat(filepath.Join(dir, mark)); err != nil || !filepath.IsAbs(dir) {
-		t.Fatalf("%q is not the absolute path of a checkout of %s; see docs/files.md", dir, name)
+		t.Fatalf("%q is not the absolute path of a checkout of %s; see docs/reference/files.md", dir, name)
 	}
 	commit := process.Run(t, "sh", "-c", `git --git-dir="$0/.git" rev-parse HEAD || echo unknown`, dir)
 	t.Logf("%s is at commit %s", name, commit)
@@ -176,7 +176,7 @@ func checkCrash(g *fileGuest) {
 // fsxRound uses the page cache and mmap on client 1, and O_DIRECT on client 2.
 //
 // It leaves out -c, with which fsx drops the kernel's caches. That has kept a standby in the same kernel
-// from mounting the volume (docs/files.md, "Known faults").
+// from mounting the volume (docs/reference/files.md, "Known faults").
 const fsxRound = `[ $1 = 1 ] || how="-Z -R -W -r 4096 -w 4096 -t 4096"
 /xfstests/ltp/fsx -q -N 200 -S $2 -P /tmp $how /mnt/$1/fsx.$1`
 

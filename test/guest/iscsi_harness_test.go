@@ -77,10 +77,10 @@ func iscsiGuest(t testing.TB, cfg Config) *Guest {
 	return g
 }
 
-// multipathConf returns the configuration from docs/howto.
+// multipathConf returns the configuration from docs/guide/howto.
 func multipathConf(t testing.TB) string {
 	t.Helper()
-	return howtoBlock(t, "../../docs/howto/open-iscsi-multipath.md", "# multipath.conf")
+	return howtoBlock(t, "../../docs/guide/howto/open-iscsi-multipath.md", "# multipath.conf")
 }
 
 // portals is a cluster with two gateways, each behind a proxy.

@@ -7,12 +7,12 @@ import (
 	"firn.io/firn/test/process"
 )
 
-// TestMachine runs a virtual machine as docs/howto describes. QEMU gives it one volume over NBD and
+// TestMachine runs a virtual machine as docs/guide/howto describes. QEMU gives it one volume over NBD and
 // one over iSCSI, and waits while the gateway is killed and restarted. The machine does not notice.
 // It writes data, loses power, and must find all of the data when libvirt starts it again.
 func TestMachine(t *testing.T) {
-	process.LeftToLong(t, "docs/howto/libvirt.md")
-	const page = "../../docs/howto/libvirt.md"
+	process.LeftToLong(t, "docs/guide/howto/libvirt.md")
+	const page = "../../docs/guide/howto/libvirt.md"
 	listen := process.Addr(t)
 	server := process.Up(t, t.TempDir(), "--volume", "vm1=256M", "--volume", "vm2=256M", "--iscsi", listen)
 	told := func(begins string) string {

@@ -71,7 +71,7 @@ func decode(t *testing.T, text string) (all []runtime.Object) {
 func examples(t *testing.T) (all []runtime.Object) {
 	t.Helper()
 	block := regexp.MustCompile("(?s)```yaml\n(apiVersion.*?)```")
-	for _, found := range block.FindAllStringSubmatch(read(t, "docs/howto/kubernetes.md"), -1) {
+	for _, found := range block.FindAllStringSubmatch(read(t, "docs/guide/howto/kubernetes.md"), -1) {
 		all = append(all, decode(t, found[1])...)
 	}
 	return all

@@ -25,7 +25,7 @@ const (
 )
 
 // backup is a backup whose manifest is or was in the store. The test reads backups by itself, as
-// docs/format/backup.md describes them, so that it knows their condition whatever Firn says.
+// docs/internals/format/backup.md describes them, so that it knows their condition whatever Firn says.
 type backup struct {
 	id, volume, name string // name is that of the volume
 	manifest         string

@@ -100,7 +100,7 @@ func TestEveryCommandTakesPart(t *testing.T) {
 			return
 		}
 		if !onlyGroups && !inTable[command] && exceptions[command] == "" {
-			t.Errorf("firn %s takes no part in test/life: give it an entry in the table (docs/reliability.md)", command)
+			t.Errorf("firn %s takes no part in test/life: give it an entry in the table (docs/reference/reliability.md)", command)
 		}
 		for _, name := range below {
 			walk(strings.TrimSpace(command + " " + name))

@@ -66,7 +66,7 @@ func TestChanged(t *testing.T) {
 
 // TestSources: a slow test runs when something changes that its subject imports.
 func TestSources(t *testing.T) {
-	files, err := Sources("../..", []string{"docs/protocol", "Makefile", "cluster/raftgroup"})
+	files, err := Sources("../..", []string{"docs/internals/protocol", "Makefile", "cluster/raftgroup"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +77,7 @@ func TestSources(t *testing.T) {
 			t.Errorf("%s is among the sources: %v", part, !want)
 		}
 	}
-	if files, err := Sources("../..", []string{"docs/protocol", "Makefile"}); len(files) > 0 || err != nil {
+	if files, err := Sources("../..", []string{"docs/internals/protocol", "Makefile"}); len(files) > 0 || err != nil {
 		t.Errorf("paths without packages: %v, %v", files, err)
 	}
 }

@@ -85,7 +85,7 @@ func (c *Cluster) resume(l *load) {
 	}
 }
 
-// Magic value of a batch header, and the offset of the batch number in it (docs/format/seglog.md).
+// Magic value of a batch header, and the offset of the batch number in it (docs/internals/format/seglog.md).
 const (
 	headerMagic  = 0x4c4e5246
 	headerNumber = 56

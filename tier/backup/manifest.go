@@ -1,5 +1,5 @@
 // Package backup keeps backups of volumes in an object store, from which they can be restored without
-// the original cluster. docs/format/backup.md describes the contents of the store.
+// the original cluster. docs/internals/format/backup.md describes the contents of the store.
 package backup
 
 import (

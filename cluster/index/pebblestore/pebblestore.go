@@ -54,7 +54,7 @@ const blockBytes = 4 << 10
 // storeFormat is the format version of the database: Pebble's number 24, which commit e341eb7 already writes. It is
 // fixed instead of following Pebble's newest version, because opening a store of an older version upgrades it, and
 // older builds can then no longer open it. Raise storeFormat only after an earlier release can already read the new
-// version. docs/compatibility.md lists the releases to which a downgrade is possible.
+// version. docs/reference/upgrades.md lists the releases to which a downgrade is possible.
 const storeFormat = pebble.FormatValueSeparation
 
 // Store is an index.Store over a Pebble database without a write-ahead log. Changes that were not flushed can

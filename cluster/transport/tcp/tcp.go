@@ -1,6 +1,6 @@
 // Package tcp is the transport between processes: frames over plain TCP or TLS. Each peer has two
 // connections, one for data and one for votes and heartbeats. The same port takes the gRPC streams
-// of older builds, and an older peer is dialled by gRPC. docs/protocol/transport.md says how each
+// of older builds, and an older peer is dialled by gRPC. docs/internals/protocol/transport.md says how each
 // side recognizes the other.
 package tcp
 

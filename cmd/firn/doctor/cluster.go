@@ -150,7 +150,7 @@ func checkVersions(_ context.Context, p *patient) (out []finding) {
 		if g.version != p.Version {
 			out = append(out, finding{State: warn,
 				What:   fmt.Sprintf("gateway %s runs firn %s, and this is %s", g.name, g.version, p.Version),
-				Remedy: "install the same build on all machines; see docs/compatibility.md"})
+				Remedy: "install the same build on all machines; see docs/reference/upgrades.md"})
 		}
 	}
 	if out == nil {

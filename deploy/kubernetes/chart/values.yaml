@@ -7,7 +7,7 @@ settings:
   FIRN_API: firn.example.com:7400
   # The NBD servers of the gateways, in order of preference.
   FIRN_GATEWAY: gw1.example.com:10809,gw2.example.com:10809
-  # Without TLS. For TLS, see docs/howto/kubernetes.md.
+  # Without TLS. For TLS, see docs/guide/howto/kubernetes.md.
   FIRN_INSECURE: "true"
 
 # The driver's name. The chart's other objects have fixed names, so it can be installed only once.
