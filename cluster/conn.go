@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/payload"
 )
 
@@ -119,16 +120,10 @@ func (c *Client) nodeChanged(kv meta.KV) {
 	}
 }
 
-// coldLevel is the lowest feature level at which nodes support Request.Waits and ReqTier.
-const coldLevel = 2
-
-// recallLevel is the lowest feature level at which nodes support ReqRecall.
-const recallLevel = 3
-
 // start assigns an id to a request and sends it. If it returns false, nothing was sent.
 func (c *Client) start(cl *call, cn *conn, q *wire.Request, p *payload.Buf) bool {
 	c.lastID++
-	q.ID, q.Waits = c.lastID, cn.level >= coldLevel && q.Kind == wire.ReqRead
+	q.ID, q.Waits = c.lastID, cn.level >= feature.ColdData.GroupLevel() && q.Kind == wire.ReqRead
 	m := transport.Message{Type: transport.TypeRequest, Header: wire.AppendRequest(c.headers.New(192), q)}
 	if p != nil {
 		m.Payloads = []*payload.Buf{p.Retain()}

@@ -7,6 +7,7 @@ import (
 	"firn.io/firn/cluster/placement"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/payload"
 )
 
@@ -49,9 +50,9 @@ func (c *Client) NodeFill(ctx context.Context, id block.NodeID, done func(placem
 // leads, and lasts for wire.TierOrderTime. Otherwise NodeTier behaves like NodeHealth.
 func (c *Client) NodeTier(ctx context.Context, id block.NodeID, order wire.TierOrder,
 	done func(wire.TierReport, error)) {
-	kind, level, lacks := wire.ReqTier, uint32(coldLevel), "knows no cold data"
+	kind, level, lacks := wire.ReqTier, feature.ColdData.GroupLevel(), "knows no cold data"
 	if order.Recall {
-		kind, level, lacks = wire.ReqRecall, recallLevel, "cannot take data back from the object store"
+		kind, level, lacks = wire.ReqRecall, feature.Recall.GroupLevel(), "cannot take data back from the object store"
 	}
 	if cn := c.connTo(id); cn != nil && cn.level < level {
 		c.loop.Post(func() {

@@ -6,13 +6,14 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // TestNodeTier: a node receives the order for a volume. A node with an older build, which would not
 // understand the request, is not asked.
 func TestNodeTier(t *testing.T) {
 	s := newScripted(t, 1<<30)
-	n := meta.NodeMeta{ID: 2, Addr: "2", Level: coldLevel}
+	n := meta.NodeMeta{ID: 2, Addr: "2", Level: feature.ColdData.GroupLevel()}
 	if _, err := s.store.Txn(t.Context(),
 		meta.Txn{Then: []meta.Op{meta.Put(meta.NodeKey(2), meta.EncodeNode(n), 0)}}); err != nil {
 		t.Fatal(err)

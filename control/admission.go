@@ -14,6 +14,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/nbd"
 )
@@ -213,7 +214,7 @@ func (s *Server) makeRoom(ctx context.Context, name string, v *meta.VolumeMeta, 
 func (s *Server) replaceHosts(ctx context.Context, v *meta.VolumeMeta, who visitor) error {
 	var hosts []meta.Host
 	if who.Exclusive {
-		if err := meta.RequireLevel(ctx, s.store, meta.LevelExclusive, "exclusive use of a volume"); err != nil {
+		if err := meta.Require(ctx, s.store, feature.Exclusive); err != nil {
 			return err
 		}
 		hosts = []meta.Host{who.Host}
@@ -301,7 +302,7 @@ func (s *Server) refuse(ctx context.Context, name string, v *meta.VolumeMeta) er
 
 // ReleaseVolume implements clusterpb.AdminServer.
 func (a adminAPI) ReleaseVolume(ctx context.Context, r *api.ReleaseVolumeRequest) (*api.Volume, error) {
-	if err := meta.RequireLevel(ctx, a.store, meta.LevelExclusive, "`firn volume release`"); err != nil {
+	if err := meta.Require(ctx, a.store, feature.Release); err != nil {
 		return nil, err
 	}
 	v, err := meta.FindVolume(ctx, a.store, r.Name)

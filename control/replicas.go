@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/placement"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/textfmt"
 )
 
@@ -268,7 +269,7 @@ func (s *Server) planReplicas(ctx context.Context, v meta.VolumeMeta, was int, p
 	}
 	shrinks, err := c.fewer(plan)
 	if err == nil && len(shrinks) > 0 {
-		err = meta.RequireLevel(ctx, s.store, meta.LevelShrinks, "a lower number of replicas")
+		err = meta.Require(ctx, s.store, feature.FewerReplicas)
 	}
 	return err
 }
@@ -320,7 +321,7 @@ func (s *Server) orderShrinks(ctx context.Context, id block.VolumeID) (int, erro
 	if err != nil || len(shrinks) == 0 {
 		return 0, err
 	}
-	if err := meta.RequireLevel(ctx, s.store, meta.LevelShrinks, "a lower number of replicas"); err != nil {
+	if err := meta.Require(ctx, s.store, feature.FewerReplicas); err != nil {
 		return 0, err
 	}
 	for _, one := range shrinks {

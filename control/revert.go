@@ -13,6 +13,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/units"
 )
 
@@ -48,7 +49,7 @@ func (a snapshotAPI) RevertVolume(ctx context.Context,
 		return nil, err
 	}
 	if v.Revert == nil && !r.Continues {
-		if err := meta.RequireLevel(ctx, a.store, meta.LevelReverts, "a revert"); err != nil {
+		if err := meta.Require(ctx, a.store, feature.Revert); err != nil {
 			return nil, err
 		}
 		if err := a.vacate(ctx, v); err != nil {

@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // MakeTemplate implements clusterpb.SnapshotsServer.
@@ -67,7 +68,7 @@ func (a snapshotAPI) templateSnapshot(ctx context.Context, id block.VolumeID) (o
 		} else if !errors.Is(err, block.NotFound) {
 			return one, err
 		}
-		if meta.RequireLevel(ctx, a.store, meta.LevelShrinks, "") != nil {
+		if meta.Require(ctx, a.store, feature.FewerReplicas) != nil {
 			full = v.Name + "@" + v.TemplateName() // the request may be passed on to a gateway that knows only names
 		}
 		_, err = a.CreateSnapshots(ctx, &api.CreateSnapshotsRequest{Names: []string{full}})

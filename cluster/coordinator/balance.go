@@ -9,6 +9,7 @@ import (
 	"firn.io/firn/cluster/placement"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
 )
 
 // Gauge asks nodes how full they are.
@@ -51,7 +52,7 @@ func (l *leadership) balance() {
 // calm reports whether the cluster is quiet enough for balancing: every group has all its replicas, and no node
 // is down. A node that has been down for AbsentAfter is ignored unless it still holds replicas.
 func (l *leadership) calm() bool {
-	if l.view.level(true) < meta.LevelBalances {
+	if !l.view.knows(feature.Balance, true) {
 		return false
 	}
 	for id := range l.view.live {

@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/placement"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/loop"
 )
 
@@ -121,7 +122,7 @@ func (n *node) start() {
 	l, s := n.loop, meta.Store(n.client)
 	reg := meta.Registration{
 		Node: meta.NodeMeta{ID: n.id, Addr: fmt.Sprintf("node%d:7410", n.id), Zone: n.zone, Disks: n.disks,
-			Level: meta.SnapshotNodeLevel},
+			Level: feature.Snapshots.GroupLevel()},
 		Incarnation: n.c.world.Rand().Uint64(), Boot: "boot",
 	}
 	var register func(lease meta.LeaseID)

@@ -7,6 +7,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/placement"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // maxIncoming bounds how many replicas are being moved or added to one disk at the same time. It keeps the
@@ -17,7 +18,7 @@ const maxIncoming = 2
 // replacement for a replica on a disk that is being drained. It does nothing while a node runs an older
 // build, because that node would cancel these orders if it became the coordinator.
 func (l *leadership) improve() {
-	if l.busy || l.view.level(true) < meta.LevelKeepsFields {
+	if l.busy || !l.view.knows(feature.MoveReplicas, true) {
 		return
 	}
 	var targets []placement.Disk

@@ -6,6 +6,7 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // dismiss takes the next step to remove an unused group, or cancels the removal if the group is needed
@@ -22,7 +23,7 @@ func (l *leadership) dismiss() {
 	if l.busy {
 		return
 	}
-	able := l.view.level(false) >= meta.LevelKeepsFields
+	able := l.view.knows(feature.RemoveGroups, false)
 	for _, id := range slices.Sorted(maps.Keys(l.view.groups)) {
 		g, term := l.view.groups[id], l.guard.Term()
 		since, idle := l.unused[id]
@@ -45,16 +46,15 @@ func (w *view) awaited() map[int]bool {
 	return sizes
 }
 
-// level returns the lowest catalog level (meta.Level) among the registered nodes. If liveOnly is true, it
+// knows reports whether all registered nodes have the feature's catalog level. If liveOnly is true, it
 // considers only nodes that are alive.
-func (w *view) level(liveOnly bool) meta.Level {
-	lowest := meta.CurrentLevel
+func (w *view) knows(f feature.Feature, liveOnly bool) bool {
 	for id, n := range w.nodes {
-		if !liveOnly || w.live[id] {
-			lowest = min(lowest, n.Catalog)
+		if (!liveOnly || w.live[id]) && n.Catalog < f.CatalogLevel() {
+			return false
 		}
 	}
-	return lowest
+	return true
 }
 
 func (l *leadership) markUnused(g meta.GroupMeta, unused bool) {

@@ -6,11 +6,8 @@ import (
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
-
-// FeatureLevel is the highest feature level that this build knows. Commands of a higher level halt
-// the replica.
-const FeatureLevel = ViewLevel
 
 // Apply applies the command at index, which must be one above the last applied index. loc is the
 // place of the command's payload, if it has one, in the log of this disk. Apply is deterministic
@@ -35,10 +32,10 @@ func (r *Replica) Apply(index, term uint64, cmd *wire.Command, loc seglog.Locati
 	case wire.CmdDrop:
 		res.Outcome = r.applyDrop(cmd)
 	case wire.CmdFeature:
-		if cmd.Feature > FeatureLevel {
+		if cmd.Feature > feature.CurrentGroupLevel() {
 			return res, block.Errorf(block.Unsupported,
 				"group %d was raised to feature level %d, this build knows %d: run a newer one",
-				r.key.Group, cmd.Feature, FeatureLevel)
+				r.key.Group, cmd.Feature, feature.CurrentGroupLevel())
 		}
 		r.group.feature = max(r.group.feature, cmd.Feature)
 		res.Outcome = wire.OutcomeApplied

@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 var vol = block.VolumeID{7}
@@ -325,7 +326,7 @@ func TestSensibleCommands(t *testing.T) {
 func TestUnknownCommandsHalt(t *testing.T) {
 	t.Parallel()
 	g := newGroup(t, memstore.New())
-	for _, cmd := range []wire.Command{{Type: 200}, {Type: wire.CmdFeature, Feature: index.FeatureLevel + 1}} {
+	for _, cmd := range []wire.Command{{Type: 200}, {Type: wire.CmdFeature, Feature: feature.CurrentGroupLevel() + 1}} {
 		if _, err := g.r.Apply(firstIndex+1, 6, &cmd, g.at); !errors.Is(err, block.Unsupported) {
 			t.Errorf("%+v: %v", cmd, err)
 		}
@@ -469,7 +470,7 @@ func TestMoveHiddenByAMarker(t *testing.T) {
 	if g.db.LiveBlocks(9) != 1 {
 		t.Fatal("the older generation's block did not move")
 	}
-	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.SnapshotLevel})
+	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.Snapshots.GroupLevel()})
 	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdDrop})
 	if g.r.StartReap(100) != nil {
 		t.Fatal("the reaper does not wait for a checkpoint with the move and the drop")

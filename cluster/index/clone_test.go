@@ -7,6 +7,7 @@ import (
 	"firn.io/firn/cluster/index/memstore"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // zeroed fails the test unless the whole chunk reads as zeros that were written, in a view, and is
@@ -40,7 +41,7 @@ func TestZeroExtentsStay(t *testing.T) {
 	store := memstore.New()
 	g := newGroup(t, store)
 	g.want(wire.OutcomeApplied, fence(1, 1))
-	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.SnapshotLevel})
+	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.Snapshots.GroupLevel()})
 	g.want(wire.OutcomeApplied, g.at0(1, 1, wire.CmdWrite))
 	zero := func(gen block.Generation) {
 		for c := range block.Chunk(2) {

@@ -6,16 +6,8 @@ import (
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
-
-// ColdLevel is the lowest feature level at which a group can have cold objects.
-const ColdLevel = 2
-
-// ViewLevel is the lowest feature level with special handling of snapshot-only blocks, which are blocks that
-// only snapshots see. From this level on, they can move to and from cold objects, and they are stored in their
-// own key range. The key range is local to each disk, so it would not need a feature level. It is tied to one
-// anyway, so that a node can still be downgraded until all nodes have been upgraded.
-const ViewLevel = 5
 
 // movable reports whether a CmdCold or CmdRecall may relocate its blocks. The parameter at is the version that
 // the chunk had when the blocks were looked up. Each block must still be visible in some view. Only then is
@@ -27,7 +19,7 @@ func (r *Replica) movable(v *volume, cmd *wire.Command, at block.Version) (flags
 		return 0, false
 	}
 	if g := cmd.View(); g != block.GenerationLatest {
-		return extentOlder, r.group.feature >= ViewLevel && v.sees(g)
+		return extentOlder, r.group.feature >= feature.ColdSnapshots.GroupLevel() && v.sees(g)
 	}
 	return 0, v.version(cmd.Chunk) == at
 }
@@ -44,7 +36,7 @@ func (r *Replica) applyCold(cmd *wire.Command, at block.Version) wire.Outcome {
 		return wire.OutcomeNoVolume
 	}
 	flags, ok := r.movable(v, cmd, c.Version)
-	if !ok || r.group.feature < ColdLevel {
+	if !ok || r.group.feature < feature.ColdData.GroupLevel() {
 		return wire.OutcomeInvalid
 	}
 	d := r.touch(v, cmd.Chunk)
@@ -79,7 +71,7 @@ func (r *Replica) applyForget(cmd *wire.Command, at block.Version) wire.Outcome 
 	if v == nil {
 		return wire.OutcomeNoVolume
 	}
-	if _, known := v.chunks.get(cmd.Chunk); !known || r.group.feature < ColdLevel {
+	if _, known := v.chunks.get(cmd.Chunk); !known || r.group.feature < feature.ColdData.GroupLevel() {
 		return wire.OutcomeInvalid
 	}
 	d := r.touch(v, cmd.Chunk)

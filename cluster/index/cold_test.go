@@ -10,12 +10,13 @@ import (
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // newColdGroup returns a group with a volume, at the feature level for cold objects.
 func newColdGroup(t *testing.T, store index.Store) *group {
 	g := newGroup(t, store)
-	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.ColdLevel})
+	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.ColdData.GroupLevel()})
 	g.want(wire.OutcomeApplied, fence(1, 1))
 	return g
 }
@@ -228,7 +229,7 @@ func TestFormatRisesWithTheLevel(t *testing.T) {
 	if p := format(); !bytes.Equal(p, []byte{1, 0, 0, 0}) {
 		t.Errorf("format %x", p)
 	}
-	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.ColdLevel})
+	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.ColdData.GroupLevel()})
 	g.merge()
 	if p := format(); !bytes.Equal(p, []byte{2, 0, 0, 0}) {
 		t.Errorf("format %x", p)

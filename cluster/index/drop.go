@@ -5,10 +5,8 @@ import (
 
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
-
-// SnapshotLevel is the lowest feature level at which generations can be dropped.
-const SnapshotLevel = 4
 
 // Snapshots. A snapshot is a generation that no longer receives writes. The view of an older generation stays
 // readable until a CmdDrop drops that generation. A sweep of the volume's index then removes the extents that
@@ -23,7 +21,7 @@ func (r *Replica) applyDrop(cmd *wire.Command) wire.Outcome {
 	switch {
 	case v == nil || v.record.Tombstone:
 		return wire.OutcomeNoVolume
-	case r.group.feature < SnapshotLevel || cmd.Generation >= block.GenerationLatest-1:
+	case r.group.feature < feature.Snapshots.GroupLevel() || cmd.Generation >= block.GenerationLatest-1:
 		return wire.OutcomeInvalid
 	}
 	now := max(v.record.Generation, cmd.Generation+1)

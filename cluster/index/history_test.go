@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 const firstIndex, firstTerm = 10, 5
@@ -696,7 +697,7 @@ func history(t *rapid.T, generations bool) {
 	m := newMachine(t, generations)
 	m.narrow = generations && rapid.Bool().Draw(t, "narrow")
 	raise := func(level uint32) { m.propose(entry{cmd: &wire.Command{Type: wire.CmdFeature, Feature: level}}) }
-	raise(rapid.SampledFrom([]uint32{index.SnapshotLevel, index.FeatureLevel}).Draw(t, "level"))
+	raise(rapid.SampledFrom([]uint32{feature.Snapshots.GroupLevel(), feature.CurrentGroupLevel()}).Draw(t, "level"))
 	which := func(t *rapid.T) int { return rapid.IntRange(0, 1).Draw(t, "of") }
 	with := func(f func(t *rapid.T)) func(*rapid.T) {
 		return func(t *rapid.T) { m.t = t; f(t) }
@@ -751,7 +752,7 @@ func history(t *rapid.T, generations bool) {
 		"forget":  with(func(*rapid.T) { m.forget() }),
 		"forget2": with(func(*rapid.T) { m.forgetAgain() }),
 		"drop":    with(func(*rapid.T) { m.drop() }),
-		"raise":   with(func(*rapid.T) { raise(index.FeatureLevel) }),
+		"raise":   with(func(*rapid.T) { raise(feature.CurrentGroupLevel()) }),
 		"leave":   with(func(*rapid.T) { m.leave() }),
 		"copy":    with(func(*rapid.T) { m.copyStep() }),
 		"copy2":   with(func(t *rapid.T) { m.copySome(rapid.IntRange(1, 30).Draw(t, "steps")) }),

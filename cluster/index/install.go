@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // Installing a copy of another replica's state (C3).
@@ -218,10 +219,10 @@ func (c *Copy) HeadDone() (index, term uint64, conf []byte, err error) {
 		return 0, 0, nil, block.Errorf(block.Corrupt, "index: a view without a group record")
 	}
 	switch {
-	case g.feature > FeatureLevel:
+	case g.feature > feature.CurrentGroupLevel():
 		return 0, 0, nil, block.Errorf(block.Unsupported,
 			"group %d is at feature level %d, this build knows %d: run a newer one",
-			r.key.Group, g.feature, FeatureLevel)
+			r.key.Group, g.feature, feature.CurrentGroupLevel())
 	case g.applied < r.group.applied || g.era < r.group.era:
 		return 0, 0, nil, block.Errorf(block.Unavailable,
 			"group %d: a view at %d of era %d, the replica needs one at %d or later",

@@ -3,9 +3,9 @@ package index_test
 import (
 	"fmt"
 
-	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // model is the replicated state in its simplest form. It keeps everything that was ever written,
@@ -74,7 +74,7 @@ func (m *model) apply(cmd *wire.Command) wire.Outcome {
 		return wire.OutcomeNoVolume
 	}
 	if g := cmd.View(); g != block.GenerationLatest {
-		if v.dropped[g] || m.level < index.ViewLevel {
+		if v.dropped[g] || m.level < feature.ColdSnapshots.GroupLevel() {
 			return wire.OutcomeInvalid
 		}
 		return wire.OutcomeApplied

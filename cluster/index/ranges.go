@@ -148,5 +148,5 @@ func placeRuns(live, apart uint16, f func(from, n uint8, older bool)) {
 }
 
 // Snapshotted reports whether the replica has applied a change to any volume after a snapshot of that volume was taken.
-// Only changes applied since the replica was opened count. If so, the group should be raised to ViewLevel.
+// Only changes applied since the replica was opened count. If so, the group should be raised to feature.ColdSnapshots.
 func (r *Replica) Snapshotted() bool { return r.snapshotted }

@@ -4,10 +4,8 @@ import (
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
-
-// RecallLevel is the lowest feature level at which blocks can be recalled from cold objects.
-const RecallLevel = 3
 
 // applyRecall makes blocks of a chunk point at the entry's payload at loc (T6). Its effect
 // depends only on the log, and not on where this replica has the blocks now.
@@ -17,7 +15,7 @@ func (r *Replica) applyRecall(cmd *wire.Command, loc seglog.Location, at block.V
 		return wire.OutcomeNoVolume
 	}
 	flags, ok := r.movable(v, cmd, cmd.Recall.Version)
-	if !ok || r.group.feature < RecallLevel || !plainPayload(cmd) {
+	if !ok || r.group.feature < feature.Recall.GroupLevel() || !plainPayload(cmd) {
 		return wire.OutcomeInvalid
 	}
 	d := r.touch(v, cmd.Chunk)

@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // recallOf returns the command that brings the cold runs back to a chunk at version at, or nil if
@@ -104,7 +105,7 @@ func (g *group) recall() wire.Command {
 // newRecallGroup returns a group with block 7 of chunk 0 in object a.
 func newRecallGroup(t *testing.T) *group {
 	g := newColdGroup(t, memstore.New())
-	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.RecallLevel})
+	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.Recall.GroupLevel()})
 	g.want(wire.OutcomeApplied, g.next(write(1, 0, 0, 7)))
 	g.merge()
 	g.want(wire.OutcomeApplied, g.upload("a"))
@@ -177,7 +178,7 @@ func TestRecallAfterAChange(t *testing.T) {
 func TestMoveAfterTheRecall(t *testing.T) {
 	t.Parallel()
 	g := newColdGroup(t, memstore.New())
-	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.RecallLevel})
+	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.Recall.GroupLevel()})
 	res := g.want(wire.OutcomeApplied, g.next(write(1, 0, 0, 7)))
 	from := g.placeOf(7).At
 	g.merge()

@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/cluster/index/pebblestore"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // withSnapshots returns a volume whose blocks were all written 101 times, 4 KiB at a time, so that the
@@ -18,7 +19,7 @@ import (
 func withSnapshots(t testing.TB, store index.Store, blocks uint64, snapshots int, sparse bool) *bench {
 	l := &bench{extents: blocks}
 	l.start(t, store)
-	l.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.FeatureLevel})
+	l.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.CurrentGroupLevel()})
 	l.index++
 	const passes = 101
 	for g := range passes {

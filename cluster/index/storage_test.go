@@ -7,6 +7,7 @@ import (
 	"firn.io/firn/cluster/index/memstore"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // newTrimmedSnapshot returns a group with a snapshot of generation 1 that has three blocks. The volume
@@ -28,7 +29,7 @@ func newTrimmedSnapshot(t *testing.T, level uint32) *group {
 // unused once the snapshot is gone.
 func TestSnapshotBecomesCold(t *testing.T) {
 	t.Parallel()
-	g := newTrimmedSnapshot(t, index.ViewLevel)
+	g := newTrimmedSnapshot(t, feature.ColdSnapshots.GroupLevel())
 	if o := g.storage().Older; len(o) != 1 || o[0].View != 1 || o[0].Blocks != 3 || !o[0].Growing {
 		t.Fatalf("only snapshots see %+v", o)
 	}
@@ -64,7 +65,7 @@ func TestSnapshotBecomesCold(t *testing.T) {
 // Once a snapshot is gone, nothing may be left that hides its blocks. So they must not get a new place.
 func TestCommitAfterADrop(t *testing.T) {
 	t.Parallel()
-	g := newTrimmedSnapshot(t, index.ViewLevel)
+	g := newTrimmedSnapshot(t, feature.ColdSnapshots.GroupLevel())
 	commit := g.uploadView("a", 1)
 	other := g.next(write(1, 0, 0, 100)) // keeps the chunk's record
 	other.Generation = 2
@@ -82,7 +83,7 @@ func TestCommitAfterADrop(t *testing.T) {
 
 func TestViewsNeedTheirLevel(t *testing.T) {
 	t.Parallel()
-	g := newTrimmedSnapshot(t, index.SnapshotLevel)
+	g := newTrimmedSnapshot(t, feature.Snapshots.GroupLevel())
 	g.want(wire.OutcomeInvalid, g.uploadView("a", 1))
 }
 
@@ -91,7 +92,7 @@ func TestViewsNeedTheirLevel(t *testing.T) {
 func TestDeadBlockStaysDead(t *testing.T) {
 	t.Parallel()
 	g := newColdGroup(t, memstore.New())
-	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.ViewLevel})
+	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.ColdSnapshots.GroupLevel()})
 	put := func(gen block.Generation, b block.Index, count uint16) {
 		cmd := g.next(write(1, 0, 0, b))
 		cmd.Generation, cmd.Count = gen, count
@@ -111,7 +112,7 @@ func TestDeadBlockStaysDead(t *testing.T) {
 // of the chunk would never become cold.
 func TestNewestObjectTakesNoNumber(t *testing.T) {
 	t.Parallel()
-	g := newTrimmedSnapshot(t, index.ViewLevel)
+	g := newTrimmedSnapshot(t, feature.ColdSnapshots.GroupLevel())
 	g.want(wire.OutcomeApplied, g.uploadView("a", 1))
 	g.merge()
 	if s := g.storage(); s.Taken || len(s.Used) != 1 {

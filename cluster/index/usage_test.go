@@ -3,10 +3,10 @@ package index_test
 import (
 	"testing"
 
-	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/index/memstore"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // TestSnapshotUsage follows what only a snapshot sees from the first overwrite to the end of the
@@ -55,7 +55,7 @@ func TestSnapshotUsage(t *testing.T) {
 	}
 	first := fence(1, 1)
 	first.Generation = 1
-	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.SnapshotLevel})
+	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.Snapshots.GroupLevel()})
 	g.want(wire.OutcomeApplied, first)
 	for b := range block.Index(4) {
 		put(1, b)
@@ -99,7 +99,7 @@ func TestSnapshotUsage(t *testing.T) {
 	if n := formats(); n != 2 {
 		t.Errorf("%d records of a format below the level of the older range", n)
 	}
-	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: index.ViewLevel})
+	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.ColdSnapshots.GroupLevel()})
 	g.checkpoint()
 	if n := formats(); n != 3 {
 		t.Errorf("%d records of a format at the level of the older range", n)

@@ -4,27 +4,28 @@ import (
 	"encoding/binary"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // Format versions of the whole store. A build refuses to open a version that it does not know.
 const (
 	formatFirst = 1
 	// formatCold allows cold objects. A store is raised to it when the first of its groups reaches
-	// ColdLevel. Until then, older builds can open the store.
+	// feature.ColdData. Until then, older builds can open the store.
 	formatCold = 2
 	// formatOlder allows the long form of usage. It is recorded under a separate key (see setFormat).
 	formatOlder = 3
 	// formatApart allows kindOlder. A store is raised to it when the first of its groups reaches
-	// ViewLevel. It is also recorded under a separate key.
+	// feature.ColdSnapshots. It is also recorded under a separate key.
 	formatApart = 4
 )
 
 // formatOf returns the format version that a group needs at the given feature level.
 func formatOf(level uint32) uint32 {
 	switch {
-	case level >= ViewLevel:
+	case level >= feature.ColdSnapshots.GroupLevel():
 		return formatApart
-	case level >= ColdLevel:
+	case level >= feature.ColdData.GroupLevel():
 		return formatCold
 	}
 	return formatFirst

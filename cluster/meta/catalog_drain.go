@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // Drains names the nodes and disks that are being drained: the coordinator moves their replicas away and
@@ -84,7 +85,7 @@ func SetDrain(ctx context.Context, s Store, at Storage, on bool) error {
 // PlanDrain returns how many replicas must leave a node or a disk. It returns an error of kind
 // Invalid, which says why, if the other nodes cannot take them.
 func PlanDrain(ctx context.Context, s Store, at Storage) (replicas int, err error) {
-	if err := RequireLevel(ctx, s, LevelKeepsFields, "moving replicas"); err != nil {
+	if err := Require(ctx, s, feature.MoveReplicas); err != nil {
 		return 0, err
 	}
 	nodes, err := ListNodes(ctx, s)

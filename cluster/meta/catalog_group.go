@@ -20,7 +20,7 @@ func ReplaceReplica(ctx context.Context, s Store, g Guard, id block.GroupID, con
 }
 
 // BalanceReplica is like ReplaceReplica, but nothing is wrong with the old replica (see
-// ReplicaMeta.Balance). All nodes must have LevelBalances.
+// ReplicaMeta.Balance). All nodes must know feature.Balance.
 func BalanceReplica(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, old block.ReplicaID,
 	at Place) error {
 	return order(ctx, s, g, id, conf, []Place{at}, func(gm *GroupMeta) bool { return gm.leave(old, true) })

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // Registration holds the arguments of RegisterNode.
@@ -31,7 +32,7 @@ type Registration struct {
 // that are missing from the registration are kept and marked Absent.
 func RegisterNode(ctx context.Context, s Store, r Registration, lease LeaseID) (NodeMeta, error) {
 	n := r.Node
-	n.Catalog = CurrentLevel
+	n.Catalog = feature.CurrentCatalogLevel()
 	if n.ID == 0 || n.ID > MaxNodeID {
 		return NodeMeta{}, block.Errorf(block.Invalid, "node id %d: use 1 to %d", n.ID, MaxNodeID)
 	}
@@ -169,7 +170,7 @@ func RegisterGateway(ctx context.Context, s Store, g GatewayMeta, lease LeaseID)
 	if err := CheckGatewayID(g.ID); err != nil {
 		return err
 	}
-	g.V, g.Level = Format, CurrentLevel
+	g.V, g.Level = Format, feature.CurrentCatalogLevel()
 	return attempt(ctx, "register the gateway", func() (bool, error) {
 		kv, err := s.Get(ctx, GatewayKey(g.ID))
 		if err != nil {

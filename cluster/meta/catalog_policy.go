@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // Policy holds the volume settings that can be changed without involving the owner, since nodes read
@@ -60,12 +61,12 @@ func checkReplicas(ctx context.Context, s Store, v VolumeMeta, replicas int) err
 		return block.Errorf(block.Invalid, "%d replicas: use 1, 3 or 5", replicas)
 	}
 	if replicas < v.Replicas {
-		return RequireLevel(ctx, s, LevelShrinks, "a lower number of replicas")
+		return Require(ctx, s, feature.FewerReplicas)
 	}
 	if err := checkNodes(ctx, s, replicas); err != nil {
 		return err
 	}
-	return RequireLevel(ctx, s, LevelKeepsFields, "another number of replicas")
+	return Require(ctx, s, feature.MoreReplicas)
 }
 
 func checkTierAfter(seconds int64) error {

@@ -15,7 +15,7 @@ import (
 
 // ShrinkGroup orders the removal of members without a replacement. conf is the ConfVersion on which the order is
 // based (C2). If the members have changed since, or are changing, ShrinkGroup changes nothing and returns no
-// error. It replaces an earlier order. All nodes must have LevelShrinks.
+// error. It replaces an earlier order. All nodes must know feature.FewerReplicas.
 func ShrinkGroup(ctx context.Context, s Store, id block.GroupID, conf uint64, surplus []block.ReplicaID) error {
 	return changeSurplus(ctx, s, id, conf, func(gm *GroupMeta) bool {
 		if gm.Joining() || gm.Ended || slices.Equal(gm.Surplus, surplus) {

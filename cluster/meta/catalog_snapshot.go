@@ -10,13 +10,11 @@ import (
 	"strings"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // MaxSnapshots bounds the snapshots of one volume, including those that are being removed.
 const MaxSnapshots = 128
-
-// SnapshotNodeLevel is the lowest feature level of a node that can remove snapshots.
-const SnapshotNodeLevel = 4
 
 // SnapshotState is a stage in the life of a snapshot.
 type SnapshotState string
@@ -112,7 +110,7 @@ func DecodeSnapshots(kv KV) (s SnapshotsMeta, err error) {
 		s.Volume, err = ParseSnapshotsKey(kv.Key)
 		return s, err
 	}
-	if err = decodeUpTo(cloneFormat, kv, &s, &s.V); err != nil {
+	if err = decodeUpTo(feature.Clones.RecordVersion(), kv, &s, &s.V); err != nil {
 		return SnapshotsMeta{}, err
 	}
 	last := block.Generation(0)
@@ -157,7 +155,7 @@ func (s *SnapshotsMeta) put() Op {
 	}
 	s.V = Format
 	if slices.ContainsFunc(s.Snapshots, func(one Snapshot) bool { return one.Cloned > 0 }) {
-		s.V = cloneFormat
+		s.V = feature.Clones.RecordVersion()
 	}
 	return Put(SnapshotsKey(s.Volume), encode(s), 0)
 }
@@ -220,7 +218,7 @@ func BeginSnapshots(ctx context.Context, s Store, all []Begin) (out []Begun, err
 			return nil, err
 		}
 	}
-	if err := checkSnapshotNodes(ctx, s); err != nil {
+	if err := Require(ctx, s, feature.Snapshots); err != nil {
 		return nil, err
 	}
 	err = attempt(ctx, "take a snapshot", func() (bool, error) {
@@ -370,24 +368,6 @@ func RaiseGeneration(ctx context.Context, s Store, id block.VolumeID, by block.N
 // CheckSnapshotName returns an error of kind Invalid if name is not a legal name of a snapshot. The
 // rules are those of volume names.
 func CheckSnapshotName(name string) error { return checkName("snapshot name", name, MaxVolumeName) }
-
-// checkSnapshotNodes returns an error if a live node runs a build that cannot remove snapshots. It
-// ignores nodes that are down, since they may be gone for good. If one of them comes back with an older
-// build, its replicas halt with a message.
-func checkSnapshotNodes(ctx context.Context, s Store) error {
-	nodes, err := ListNodes(ctx, s)
-	if err != nil {
-		return err
-	}
-	live, err := ListLive(ctx, s)
-	for _, n := range nodes {
-		if _, alive := live[n.ID]; alive && n.Level < SnapshotNodeLevel {
-			return block.Errorf(block.Unsupported,
-				"node %d runs an older build, which does not know snapshots: upgrade it first", n.ID)
-		}
-	}
-	return err
-}
 
 // changeSnapshot changes the entry with that id, or removes it if change returns false. It fails with NotFound if
 // there is none. If g is not nil, the caller must be the coordinator. An entry that has clones becomes

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // NewVolume holds the settings of a volume to create.
@@ -34,7 +35,7 @@ type NewVolume struct {
 // snapshot, and Unsupported if some gateways or nodes do not support clones; the error names them.
 func CreateVolume(ctx context.Context, s Store, n NewVolume) (v VolumeMeta, err error) {
 	if n.CloneOf != "" {
-		if err := RequireLevel(ctx, s, LevelClones, "a clone"); err != nil {
+		if err := Require(ctx, s, feature.Clones); err != nil {
 			return v, err
 		}
 	}

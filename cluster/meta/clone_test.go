@@ -8,6 +8,7 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // cloneable returns a volume with a snapshot, and a fixture whose nodes know clones.
@@ -15,7 +16,7 @@ func cloneable(t *testing.T) (*fixture, meta.VolumeMeta, meta.Snapshot) {
 	f := newFixture(t, 0)
 	for n := range block.NodeID(3) {
 		r := f.registration(n+1, uint64(n+1))
-		r.Node.Level = meta.SnapshotNodeLevel
+		r.Node.Level = feature.Snapshots.GroupLevel()
 		_, err := meta.RegisterNode(ctx, f.s, r, f.lease(time.Hour))
 		f.ok(err)
 	}

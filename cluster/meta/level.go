@@ -7,39 +7,41 @@ import (
 	"strings"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
-// Level says which features a gateway or a node supports. Each level includes all lower ones. Each
-// process registers its level. Call RequireLevel before using a feature that older builds would ignore.
-//
-// A process of an older build may still start later. So a volume that such a process must not touch
-// also needs a higher format version: see EncodeVolume.
-type Level uint32
+// Require returns an error of kind Unsupported unless all live gateways and nodes know the feature. The error
+// names those to upgrade. Nodes that are down are ignored, since they may be gone for good. If one of them
+// comes back with an older build, it refuses the records of the feature, and its replicas halt with a message.
+func Require(ctx context.Context, s Store, f feature.Feature) error {
+	if f.CatalogLevel() > 0 {
+		if err := requireCatalogLevel(ctx, s, f); err != nil {
+			return err
+		}
+	}
+	if f.GroupLevel() > 0 {
+		return requireGroupLevel(ctx, s, f)
+	}
+	return nil
+}
 
-const (
-	// LevelKeepsFields: the process preserves unknown fields of a volume's record. Processes of older
-	// builds drop them, and have level 0. Nodes of this level also remove the replicas of groups that
-	// have ended, and can raise a group's replica count.
-	LevelKeepsFields Level = 1
-	// LevelExclusive: the process knows VolumeMeta.Admission.
-	LevelExclusive Level = 2
-	// LevelClones: the process knows VolumeMeta.Parent.
-	LevelClones Level = 3
-	// LevelBalances: the node knows ReplicaMeta.Balance, and reports how full its disks are.
-	// Coordinators of older builds would cancel orders marked Balance.
-	LevelBalances Level = 4
-	// LevelReverts: the process knows VolumeMeta.Revert.
-	LevelReverts Level = 5
-	// LevelShrinks: the node knows GroupMeta.Surplus, and the change of members that carries it out.
-	LevelShrinks Level = 6
-	// CurrentLevel is the level of this build.
-	CurrentLevel = LevelShrinks
-)
+func requireGroupLevel(ctx context.Context, s Store, f feature.Feature) error {
+	nodes, err := ListNodes(ctx, s)
+	if err != nil {
+		return err
+	}
+	live, err := ListLive(ctx, s)
+	for _, n := range nodes {
+		if _, alive := live[n.ID]; alive && n.Level < f.GroupLevel() {
+			return block.Errorf(block.Unsupported,
+				"node %d runs an older build, which does not know %s: upgrade it first", n.ID, f)
+		}
+	}
+	return err
+}
 
-// RequireLevel returns an error of kind Unsupported if any live gateways or nodes have a lower level. The
-// error names them. Nodes are checked because any node may become the coordinator, which also writes volume
-// records. The argument feature names the feature in the error text, such as "a snapshot".
-func RequireLevel(ctx context.Context, s Store, level Level, feature string) error {
+// requireCatalogLevel checks nodes too, because any node may become the coordinator, which writes volume records.
+func requireCatalogLevel(ctx context.Context, s Store, f feature.Feature) error {
 	gateways, err := ListGateways(ctx, s)
 	if err != nil {
 		return err
@@ -54,19 +56,19 @@ func RequireLevel(ctx context.Context, s Store, level Level, feature string) err
 	}
 	var older []string
 	for _, g := range gateways {
-		if g.Level < level {
+		if g.Level < f.CatalogLevel() {
 			older = append(older, fmt.Sprintf("gateway %q", g.ID))
 		}
 	}
 	for _, n := range nodes {
-		if _, alive := live[n.ID]; alive && n.Catalog < level {
+		if _, alive := live[n.ID]; alive && n.Catalog < f.CatalogLevel() {
 			older = append(older, fmt.Sprintf("node %d", n.ID))
 		}
 	}
 	if len(older) == 0 {
 		return nil
 	}
-	return block.Errorf(block.Unsupported, "%s needs a newer build everywhere: first upgrade %s", feature,
+	return block.Errorf(block.Unsupported, "%s needs a newer build everywhere: first upgrade %s", f,
 		strings.Join(firstFew(older), ", "))
 }
 

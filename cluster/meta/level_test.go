@@ -8,6 +8,7 @@ import (
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
 )
 
 // TestFieldsOfNewerBuildsAreKept: a volume's record may be written by several builds in turn.
@@ -37,7 +38,6 @@ func TestFieldsOfNewerBuildsAreKept(t *testing.T) {
 func TestLevelIsRequiredOfAllWhoAreAlive(t *testing.T) {
 	t.Parallel()
 	ctx, s := context.Background(), NewMem(clock.System{}).Client()
-	const feature = "a snapshot"
 	old := []Op{
 		Put(GatewayKey("gw-old"), encode(GatewayMeta{V: Format, ID: "gw-old"}), 0),
 		Put(NodeKey(3), EncodeNode(NodeMeta{ID: 3}), 0),
@@ -57,17 +57,24 @@ func TestLevelIsRequiredOfAllWhoAreAlive(t *testing.T) {
 	if _, err := RegisterNode(ctx, s, Registration{Node: NodeMeta{ID: 1}, Incarnation: 1}, lease); err != nil {
 		t.Fatal(err)
 	}
-	err = RequireLevel(ctx, s, CurrentLevel, feature)
+	err = Require(ctx, s, feature.Jobs)
 	if !errors.Is(err, block.Unsupported) || !strings.HasSuffix(err.Error(), `upgrade gateway "gw-old", node 3`) {
 		t.Errorf("with an old gateway and an old node: %v", err)
 	}
 	if _, err := s.Txn(ctx, Txn{Then: []Op{Delete(GatewayKey("gw-old")), Delete(LiveKey(3))}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := RequireLevel(ctx, s, CurrentLevel, feature); err != nil {
+	if err := Require(ctx, s, feature.Jobs); err != nil {
 		t.Errorf("the old ones are gone: %v", err)
 	}
-	if err := RequireLevel(ctx, s, CurrentLevel+1, feature); !errors.Is(err, block.Unsupported) {
-		t.Errorf("a level that nobody has: %v", err)
+	previous := GatewayMeta{V: Format, ID: "gw-old", Level: feature.Jobs.CatalogLevel() - 1}
+	if _, err := s.Txn(ctx, Txn{Then: []Op{Put(GatewayKey("gw-old"), encode(previous), 0)}}); err != nil {
+		t.Fatal(err)
+	}
+	if err := Require(ctx, s, feature.Jobs); !errors.Is(err, block.Unsupported) {
+		t.Errorf("with a gateway one level below: %v", err)
+	}
+	if err := Require(ctx, s, feature.Clones); err != nil {
+		t.Errorf("a feature that this gateway knows: %v", err)
 	}
 }

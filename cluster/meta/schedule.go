@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // MaxScheduled bounds the snapshots that the schedule of a volume keeps. The rest of MaxSnapshots is
@@ -225,7 +226,7 @@ func (s *SnapshotsMeta) Overdue(v VolumeMeta, owned bool, now time.Time) (plan s
 func SetSchedule(ctx context.Context, s Store, volume block.VolumeID, to Schedule, now time.Time) error {
 	var tended Tending
 	if len(to) > 0 {
-		if err := checkSnapshotNodes(ctx, s); err != nil {
+		if err := Require(ctx, s, feature.Snapshots); err != nil {
 			return err
 		}
 		tended.Since = now.Unix()

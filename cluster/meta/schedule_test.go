@@ -7,6 +7,7 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 func TestParseSchedule(t *testing.T) {
@@ -91,7 +92,7 @@ func TestSetSchedule(t *testing.T) {
 	err := meta.SetSchedule(ctx, f.s, v.ID, meta.Schedule{{Every: "daily", Keep: 7}}, time.Now())
 	f.want(err, block.Unsupported, "older build")
 	r := f.registration(1, 1)
-	r.Node.Level = meta.SnapshotNodeLevel
+	r.Node.Level = feature.Snapshots.GroupLevel()
 	_, err = meta.RegisterNode(ctx, f.s, r, f.lease(time.Hour))
 	f.ok(err)
 	err = meta.SetSchedule(ctx, f.s, v.ID, meta.Schedule{{Every: "daily", Keep: 7}}, time.Now())

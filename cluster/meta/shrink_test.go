@@ -6,11 +6,12 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 func TestFewerReplicasNeedNewNodes(t *testing.T) {
 	f, v, _ := cloneable(t)
-	old := meta.NodeMeta{ID: 1, Catalog: meta.LevelReverts}
+	old := meta.NodeMeta{ID: 1, Catalog: feature.Revert.CatalogLevel()}
 	_, err := f.s.Txn(ctx, meta.Txn{Then: []meta.Op{meta.Put(meta.NodeKey(1), meta.EncodeNode(old), 0)}})
 	f.ok(err)
 	_, err = meta.SetPolicy(ctx, f.s, v.Name, meta.Policy{Replicas: new(1), QuotaBytes: new(int64(1 << 30))})

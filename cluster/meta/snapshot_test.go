@@ -7,6 +7,7 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 func (f *fixture) begin(volume block.VolumeID, by block.Nonce, now block.Generation,
@@ -31,7 +32,7 @@ func TestSnapshots(t *testing.T) {
 	f.want(err, block.Unsupported, "node 1 runs an older build, which does not know snapshots")
 	for n := range block.NodeID(3) {
 		r := f.registration(n+1, uint64(n+1))
-		r.Node.Level = meta.SnapshotNodeLevel
+		r.Node.Level = feature.Snapshots.GroupLevel()
 		_, err = meta.RegisterNode(ctx, f.s, r, f.lease(time.Hour))
 		f.ok(err)
 	}

@@ -7,24 +7,12 @@ import (
 	"strconv"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // Format is the version of the values that this build writes, in their field "v". Values with a
-// higher version are refused with kind Unsupported.
+// higher version are refused with kind Unsupported, except those of a feature.Feature's RecordVersion.
 const Format = 1
-
-// exclusiveFormat is the version of a volume that is restricted to certain hosts. Builds that do not
-// know VolumeMeta.Admission refuse it, and so cannot let other hosts in.
-const exclusiveFormat = 2
-
-// cloneFormat is the version of a clone, and of the snapshots of a volume that has clones. Builds that
-// do not know VolumeMeta.Parent refuse them: they would read zeros in place of the parent's data, or
-// remove the parent.
-const cloneFormat = 3
-
-// revertFormat is the version of a volume during a revert. Builds that do not know VolumeMeta.Revert
-// refuse it, and so cannot serve a half-reverted volume.
-const revertFormat = 4
 
 // ClusterMeta describes the whole cluster. It is written once.
 type ClusterMeta struct {
@@ -334,7 +322,7 @@ type NodeMeta struct {
 	// the node never had one.
 	Store block.StoreID `json:"store,omitzero"`
 	// Catalog is the node's level of catalog features. RegisterNode sets it.
-	Catalog Level `json:"catalog,omitempty"`
+	Catalog feature.CatalogLevel `json:"catalog,omitempty"`
 }
 
 // LiveMeta is the value of a node's liveness key.
@@ -380,7 +368,7 @@ type GatewayMeta struct {
 	Boot   string `json:"boot,omitempty"`
 	Folder string `json:"folder,omitempty"`
 	// Level says which features the gateway knows. RegisterGateway sets it.
-	Level Level `json:"level,omitempty"`
+	Level feature.CatalogLevel `json:"level,omitempty"`
 }
 
 // Leader is the value of the election key.
@@ -423,20 +411,20 @@ func decodeUpTo(format int, kv KV, into any, at *int) error {
 // EncodeVolume returns the stored form of v.
 func EncodeVolume(v VolumeMeta) []byte {
 	if v.V = Format; len(v.Admission.Hosts) > 0 {
-		v.V = exclusiveFormat
+		v.V = feature.Exclusive.RecordVersion()
 	}
 	if v.Parent != nil {
-		v.V = cloneFormat
+		v.V = feature.Clones.RecordVersion()
 	}
 	if v.Revert != nil {
-		v.V = revertFormat
+		v.V = feature.Revert.RecordVersion()
 	}
 	return encode(v)
 }
 
 // DecodeVolume decodes a volume and checks that it is valid.
 func DecodeVolume(kv KV) (v VolumeMeta, err error) {
-	if err = decodeUpTo(revertFormat, kv, &v, &v.V); err != nil {
+	if err = decodeUpTo(feature.CurrentRecordVersion(), kv, &v, &v.V); err != nil {
 		return VolumeMeta{}, err
 	}
 	bad := func(why string) (VolumeMeta, error) {

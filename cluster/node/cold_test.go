@@ -11,12 +11,12 @@ import (
 	"testing"
 	"time"
 
-	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/transport/inproc"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
 )
 
 // shelf is an object store in memory.
@@ -434,7 +434,7 @@ func TestNothingIsColdUntilAllAgree(t *testing.T) {
 			}
 		})
 	}
-	old.Level, old.Store = index.ColdLevel, one.id
+	old.Level, old.Store = feature.ColdData.GroupLevel(), one.id
 	if _, err := l.meta.Client().Txn(l.ctx,
 		meta.Txn{Then: []meta.Op{meta.Put(meta.NodeKey(9), meta.EncodeNode(old), 0)}}); err != nil {
 		t.Fatal(err)

@@ -7,12 +7,12 @@ import (
 	"testing"
 	"time"
 
-	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/transport/inproc"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
 )
 
 // recall orders a volume back from the object store. It returns how many chunks are left, and why a
@@ -98,7 +98,7 @@ func TestRecallNeedsAllNodes(t *testing.T) {
 	c := newClient(l)
 	c.attach(v, 1).write(0, 0, pattern(1, 100))
 	l.eventually("all is cold", func() bool { return c.allCold(v.ID) })
-	old := meta.NodeMeta{V: 1, ID: 9, Addr: "node9", Level: index.ColdLevel, Store: s.id}
+	old := meta.NodeMeta{V: 1, ID: 9, Addr: "node9", Level: feature.ColdData.GroupLevel(), Store: s.id}
 	if _, err := l.meta.Client().Txn(l.ctx,
 		meta.Txn{Then: []meta.Op{meta.Put(meta.NodeKey(9), meta.EncodeNode(old), 0)}}); err != nil {
 		t.Fatal(err)
@@ -202,7 +202,7 @@ func TestSnapshotsMoveOnceAllNodesKnowHow(t *testing.T) {
 	}
 	register(0)
 	l.eventually("the node is known", func() bool { return c.hasProblem(v.ID, "node 9 runs an older build") })
-	register(index.SnapshotLevel)
+	register(feature.Snapshots.GroupLevel())
 	a := c.attach(v, 1)
 	a.write(0, 0, pattern(1, 100))
 	a.v.Generation++
@@ -212,6 +212,6 @@ func TestSnapshotsMoveOnceAllNodesKnowHow(t *testing.T) {
 	if s.count() != 1 || l.live() != 100*block.Size {
 		t.Errorf("%d objects, and %d bytes on the disk", s.count(), l.live())
 	}
-	register(index.ViewLevel)
+	register(feature.ColdSnapshots.GroupLevel())
 	l.eventually("the snapshot is cold", func() bool { return c.allCold(v.ID) && l.live() == 0 })
 }

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"time"
 
-	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/loop"
 )
 
@@ -63,7 +63,7 @@ func (r *registration) stands(kv meta.KV) {
 	if err != nil && kv.Exists() {
 		return
 	}
-	if nm.Addr != n.addr || nm.Zone != n.cfg.Zone || nm.Level != index.FeatureLevel ||
+	if nm.Addr != n.addr || nm.Zone != n.cfg.Zone || nm.Level != feature.CurrentGroupLevel() ||
 		n.tier.StoreID() != (block.StoreID{}) && nm.Store != n.tier.StoreID() ||
 		slices.ContainsFunc(n.disks, func(d *disk) bool { return !d.absent && !d.registered(nm) }) {
 		r.update()
@@ -91,7 +91,7 @@ func (r *registration) update() {
 		ID:    n.cfg.ID,
 		Addr:  n.addr,
 		Zone:  n.cfg.Zone,
-		Level: index.FeatureLevel,
+		Level: feature.CurrentGroupLevel(),
 		Store: n.tier.StoreID(),
 	}, Incarnation: n.cfg.Incarnation, Boot: n.cfg.Boot}
 	for _, d := range n.disks {

@@ -3,10 +3,10 @@ package node
 import (
 	"slices"
 
-	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/loop"
 	"firn.io/firn/internal/payload"
 )
@@ -217,9 +217,9 @@ func (n *Node) propose(o *op, m transport.Message) {
 			g.AskForLead()
 		}
 		o.refuse(wire.StatusNotLeader, "")
-	case cmd.Type == wire.CmdDrop && o.rep.state.Feature() < index.SnapshotLevel:
+	case cmd.Type == wire.CmdDrop && o.rep.state.Feature() < feature.Snapshots.GroupLevel():
 		rep := o.rep
-		n.whole(func() { rep.LeadsAt(index.SnapshotLevel) }) // starts to raise the feature level
+		n.whole(func() { rep.LeadsAt(feature.Snapshots.GroupLevel()) }) // starts to raise the feature level
 		o.refuse(wire.StatusBusy, "")
 	case p != nil:
 		o.check(p)

@@ -20,6 +20,7 @@ var lattice = map[string][]string{
 	"internal/accept":          {},
 	"internal/accept/...":      {},
 	"internal/clock":           {},
+	"internal/feature":         {},
 	"internal/lint":            {},
 	"internal/queue":           {},
 	"internal/block/blocktest": {"internal/block", "internal/payload"},

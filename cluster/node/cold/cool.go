@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/loop"
 )
 
@@ -211,7 +212,7 @@ func (w *cooling) next() {
 		w.end()
 		return
 	}
-	if k.tier.stopping || !k.views || !w.rep.LeadsAt(index.ViewLevel) {
+	if k.tier.stopping || !k.views || !w.rep.LeadsAt(feature.ColdSnapshots.GroupLevel()) {
 		w.cutShort(w.of)
 		return
 	}

@@ -13,6 +13,7 @@ import (
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/loop"
 )
 
@@ -45,7 +46,7 @@ const (
 // cooler moves chunks that have not been written for a long time to the object store, and deletes
 // objects that are no longer used, for the groups that this node leads (rules T).
 //
-// It does nothing until all nodes listed in the metadata store support index.ColdLevel and have read
+// It does nothing until all nodes listed in the metadata store support feature.ColdData and have read
 // the same id from their object stores (T5).
 type cooler struct {
 	tier  *Tier
@@ -80,7 +81,7 @@ type cooler struct {
 	// blocks that only snapshots see, or objects that nobody needs.
 	thorough   bool
 	thoroughAt clock.Instant // when the last such pass ended
-	views      bool          // all nodes know index.ViewLevel
+	views      bool          // all nodes know feature.ColdSnapshots
 
 	// walked has the groups that this pass has begun, and covered those of the last pass, if that found nothing
 	// to copy from the former store. Both give the term in which this node led the group.
@@ -188,7 +189,7 @@ func (k *cooler) obstacle() error {
 	for _, id := range slices.Sorted(maps.Keys(k.nodes)) {
 		switch other := k.nodes[id]; {
 		case id == t.cfg.ID:
-		case other.Level < index.ColdLevel:
+		case other.Level < feature.ColdData.GroupLevel():
 			return block.Errorf(block.Unavailable,
 				"node %d runs an older build, which cannot read cold data: nothing becomes cold until it is upgraded",
 				id)
@@ -215,12 +216,12 @@ func (k *cooler) below(level uint32) (block.NodeID, bool) {
 	return 0, false
 }
 
-// checkViews finds out whether all nodes support index.ViewLevel. Until they do, chunks are marked as
+// checkViews finds out whether all nodes support feature.ColdSnapshots. Until they do, chunks are marked as
 // settled even if snapshots still have blocks on the disks. Once they do, checkViews raises the feature
 // level of groups whose volumes have snapshots, with or without an object store.
 func (k *cooler) checkViews() {
 	t, was := k.tier, k.views
-	_, older := k.below(index.ViewLevel)
+	_, older := k.below(feature.ColdSnapshots.GroupLevel())
 	if k.views = t.nodes.Ready() && !older; !k.views {
 		return
 	}
@@ -229,7 +230,7 @@ func (k *cooler) checkViews() {
 			rep.State().UnsettleAll()
 		}
 		if rep.State().Snapshotted() {
-			rep.LeadsAt(index.ViewLevel)
+			rep.LeadsAt(feature.ColdSnapshots.GroupLevel())
 		}
 	}
 }
@@ -419,9 +420,9 @@ func (k *cooler) replica(reps []Replica) Replica {
 	return reps[i]
 }
 
-// able reports whether a replica leads a group at index.ColdLevel. If the group's level is lower,
+// able reports whether a replica leads a group at feature.ColdData. If the group's level is lower,
 // able starts to raise it.
-func (k *cooler) able(rep Replica) bool { return rep.LeadsAt(index.ColdLevel) }
+func (k *cooler) able(rep Replica) bool { return rep.LeadsAt(feature.ColdData.GroupLevel()) }
 
 // version returns the newest version that the order makes cold in a replica's group, or 0.
 func (o *coolOrder) version(rep Replica) block.Version {

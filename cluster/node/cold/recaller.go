@@ -8,6 +8,7 @@ import (
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
 )
 
 const (
@@ -63,7 +64,7 @@ func (k *recaller) obstacle() error {
 	if !t.nodes.Ready() {
 		return block.Errorf(block.Unavailable, "the metadata store has not said yet which nodes there are")
 	}
-	if id, older := t.cooler.below(index.RecallLevel); older {
+	if id, older := t.cooler.below(feature.Recall.GroupLevel()); older {
 		return block.Errorf(block.Unavailable,
 			"node %d runs an older build, which cannot take data back from the object store: upgrade it", id)
 	}
@@ -186,9 +187,9 @@ func (k *recaller) begin(rep Replica, v block.VolumeID, c block.Chunk, views []b
 // group's level is lower, able starts to raise it.
 func (k *recaller) able(rep Replica, view block.Generation) bool {
 	if view == block.GenerationLatest {
-		return rep.LeadsAt(index.RecallLevel)
+		return rep.LeadsAt(feature.Recall.GroupLevel())
 	}
-	return k.tier.cooler.views && rep.LeadsAt(index.ViewLevel)
+	return k.tier.cooler.views && rep.LeadsAt(feature.ColdSnapshots.GroupLevel())
 }
 
 // holds reports whether a recall order keeps a volume from becoming cold.

@@ -13,6 +13,7 @@ import (
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
 	"firn.io/firn/internal/loop"
 )
 
@@ -97,7 +98,7 @@ func (s *sweeper) upkeep(now clock.Instant) {
 				void: make(map[string]clock.Instant)}
 			s.terms[id] = r
 		}
-		if due == nil && now >= r.next && rep.State().Feature() >= index.ColdLevel {
+		if due == nil && now >= r.next && rep.State().Feature() >= feature.ColdData.GroupLevel() {
 			due = rep
 		}
 		if ordered == nil && s.order.id != 0 && !s.order.done[id] {

@@ -1,10 +1,10 @@
 package cold
 
 import (
-	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
 )
 
 // Only a group's leader can prove that nobody needs an object in the group's folder (T7): the catalog may have
@@ -14,7 +14,7 @@ import (
 // Vacated reports whether the group that rep leads, and that holds nothing, has left nothing in the object store
 // either. If that is not known yet, Vacated brings the next sweep forward.
 func (t *Tier) Vacated(rep Replica) bool {
-	if t.cfg.Store == nil || rep.State().Feature() < index.ColdLevel {
+	if t.cfg.Store == nil || rep.State().Feature() < feature.ColdData.GroupLevel() {
 		return true
 	}
 	r := t.sweeper.terms[rep.Key().Group]
