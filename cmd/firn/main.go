@@ -22,7 +22,6 @@ import (
 	"firn.io/firn/host/attach"
 	"firn.io/firn/host/backup"
 	"firn.io/firn/host/csi"
-	"firn.io/firn/host/image"
 	"firn.io/firn/host/nfs"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
@@ -85,7 +84,7 @@ what a command does, such as --force and --yes, count only on the command line.`
 	root.SetFlagErrorFunc(flagError)
 	remote := &console.Remote{Console: c}
 	volume := cli.Volume(remote)
-	volume.AddCommand(image.Import(remote))
+	volume.AddCommand(cli.VolumeImport(remote))
 	root.AddCommand(
 		newUp(c), newNode(c, remote), newGateway(c),
 		volume, cli.Trash(remote), cli.Snapshot(remote), cli.Disk(remote), cli.ISCSI(remote),

@@ -18,6 +18,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
@@ -85,7 +86,7 @@ mounted, and nothing is stored. --full starts anew there.`,
 		"how often you make one, as `TIME` such as 1d: firn health warns when the next one is late by half of that")
 	cmd.Flags().BoolVar(&j.full, "full", false, "store everything again, also in a store that has lost its backups")
 	console.FlagOnly(cmd, "all", "full")
-	j.reach.Register(cmd)
+	cli.ReachFlags(cmd, &j.reach)
 	cmd.AddCommand(list(r), verify(r), prune(r), remove(r), dismiss(r))
 	return cmd
 }
@@ -422,7 +423,12 @@ func (b *making) write(ctx context.Context, base *store.Manifest, older string) 
 	if err := m.Snapshot.UnmarshalText([]byte(taken.Id)); err != nil {
 		return err
 	}
-	conn, err := b.reach.Dial(ctx, b.Remote, taken.Id)
+	c, err := b.Client()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	conn, err := b.reach.Dial(ctx, image.Remote{Client: c, Reporter: b.Remote}, taken.Id)
 	if err != nil {
 		return err
 	}

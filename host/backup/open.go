@@ -1,11 +1,14 @@
 package backup
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"time"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/image"
 	"firn.io/firn/internal/textfmt"
 	store "firn.io/firn/tier/backup"
 )
@@ -31,4 +34,18 @@ func openStore(r *console.Remote, address string) (*store.Store, error) {
 		}
 	}
 	return s, nil
+}
+
+// withClient calls fn with a client of the cluster.
+func withClient(r *console.Remote, fn func(image.Remote) error) error {
+	c, err := r.Client()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return fn(image.Remote{Client: c, Reporter: r})
+}
+
+func byID(ctx context.Context, r *console.Remote, v *api.Volume, do func(volume string) error) error {
+	return withClient(r, func(r image.Remote) error { return image.ByID(ctx, r, v, do) })
 }

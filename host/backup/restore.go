@@ -64,7 +64,7 @@ zeros; those ranges are listed, and the exit status is 11.`,
 	cmd.Flags().BoolVar(&f.salvage, "salvage", false, "go past lost and damaged objects, and list the holes")
 	cmd.Flags().StringVar(&f.name, "name", "", "name of the new volume (default: that in the backup)")
 	cmd.Flags().StringVar(&f.file, "to", "", "write a raw disk image to this `FILE` instead; - is standard output")
-	f.Register(cmd)
+	cli.FillFlags(cmd, &f.Filling)
 	console.FlagOnly(cmd, "at", "as-of", "name", "to", "replicas", "salvage")
 	return cmd
 }
@@ -186,15 +186,26 @@ func (f *restoring) run(ctx context.Context, address, volume string) error {
 	req := &api.CreateVolumeRequest{Name: name, SizeBytes: m.SizeBytes, BlockSize: m.Settings.BlockSize,
 		TierAfterSeconds: m.Settings.TierAfterSeconds}
 	req.Origin = &api.Origin{VolumeId: m.Volume.String(), Closed: m.Settings.Closed}
-	if req.Replicas, err = f.replicasFor(ctx, m); err != nil {
+	c, err := f.Client()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	r := image.Remote{Client: c, Reporter: f.Remote}
+	if req.Replicas, err = f.replicasFor(ctx, r, m); err != nil {
 		return err
 	}
 	f.Original = m.Volume.String()
 	f.Settle = func(ctx context.Context, v *api.Volume) error { return f.settle(ctx, v, m.Settings) }
-	v, written, err := f.Run(ctx, f.Remote, from, req)
+	made, err := f.Run(ctx, r, from, req)
 	if err != nil {
 		return err
 	}
+	v, written := made.Volume, made.Written
+	if made.Single {
+		fmt.Fprintln(f.Err, cli.OneReplica(name))
+	}
+	cli.SayClosed(ctx, f.Remote, v)
 	return f.conclude(f.Console, cli.JSON(v), fmt.Sprintf("%s of %s: %s, of which %s were written, %d %s",
 		v.Name, taken, units.FormatSize(v.SizeBytes), units.FormatSize(written), v.Replicas,
 		textfmt.Plural(int(v.Replicas), "replica")), from.Holes())
@@ -202,11 +213,11 @@ func (f *restoring) run(ctx context.Context, address, volume string) error {
 
 // replicasFor returns the new volume's replica count: that of --replicas, the original's, or 0 for the cluster's
 // default if there are too few nodes.
-func (f *restoring) replicasFor(ctx context.Context, m *store.Manifest) (uint32, error) {
+func (f *restoring) replicasFor(ctx context.Context, r image.Remote, m *store.Manifest) (uint32, error) {
 	if f.replicas != 0 || f.Resume {
 		return f.replicas, nil
 	}
-	_, nodes, err := image.CountNodes(ctx, f.Remote)
+	_, nodes, err := image.CountNodes(ctx, r)
 	if err != nil || nodes < int(m.Settings.Replicas) {
 		return 0, err
 	}
@@ -219,7 +230,7 @@ func (f *restoring) settle(ctx context.Context, v *api.Volume, s store.Settings)
 	scheduled := func(schedule string) bool { return schedule != "" && schedule != "none" }
 	if scheduled(s.Snapshots) && !scheduled(v.Schedule) {
 		j := job{Remote: f.Remote}
-		err := image.ByID(ctx, f.Remote, v, func(volume string) error {
+		err := byID(ctx, f.Remote, v, func(volume string) error {
 			return j.snapshots(ctx, "scheduling", func(ctx context.Context, rpc api.SnapshotsClient) error {
 				_, err := rpc.SetSchedule(ctx, &api.SetScheduleRequest{Volume: volume, Schedule: s.Snapshots})
 				return err
@@ -239,7 +250,7 @@ func (f *restoring) settle(ctx context.Context, v *api.Volume, s store.Settings)
 	if req.QuotaBytes == nil && req.ReadOnly == nil {
 		return nil
 	}
-	return image.ByID(ctx, f.Remote, v, func(volume string) error {
+	return byID(ctx, f.Remote, v, func(volume string) error {
 		return f.Call(ctx, "applying the settings", func(ctx context.Context, rpc api.AdminClient) error {
 			req.Name = volume
 			_, err := rpc.SetVolume(ctx, req)

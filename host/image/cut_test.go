@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
 )
 
 // TestCutImages checks that each kind of image opens when it is whole, and not when it ends within its last data.
@@ -37,7 +37,7 @@ func TestCutImages(t *testing.T) {
 				t.Fatalf("%v: %s", err, out)
 			}
 			open := func() error {
-				from, err := (&importFlags{}).open(t.Context(), &console.Remote{Console: &console.Console{}}, path)
+				from, err := Open(t.Context(), progress.Discard, Input{Path: path})
 				if err != nil {
 					return err
 				}

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -60,7 +60,7 @@ func CheckFileName(path string) error {
 // ToFile writes a source to a raw image. The file is named PATH.part until all of it is durable.
 // With resume, ToFile continues that file. An existing image is never overwritten. written is how
 // much was written.
-func ToFile(ctx context.Context, r *console.Remote, from Source, path string, resume bool) (written int64, err error) {
+func ToFile(ctx context.Context, r progress.Reporter, from Source, path string, resume bool) (written int64, err error) {
 	taken := func() error {
 		return block.Errorf(block.Exists, "there is a file %s already, which stays as it is: choose another name", path)
 	}

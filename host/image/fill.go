@@ -7,13 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
-
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/cli"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/units"
@@ -35,14 +30,16 @@ type Filling struct {
 	Reach
 }
 
-// Register adds the flags to cmd.
-func (f *Filling) Register(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.Resume, "resume", false, "continue an interrupted "+f.What)
-	console.FlagOnly(cmd, "resume")
-	f.Reach.Register(cmd)
+// Result is a volume that has been filled.
+type Result struct {
+	Volume *api.Volume
+	// Written is how many bytes were written.
+	Written int64
+	// Single reports that the volume has one replica, although there are several nodes and nobody asked for that.
+	Single bool
 }
 
-// Check returns an error if the flags, or the name of the new volume, cannot be used.
+// Check returns an error if the options, or the name of the new volume, cannot be used.
 func (f *Filling) Check(name string) error {
 	if err := meta.CheckVolumeName(name); err != nil {
 		return err
@@ -51,9 +48,8 @@ func (f *Filling) Check(name string) error {
 	return err
 }
 
-// Run makes the volume that req describes, and fills it. written is how much was written.
-func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
-	req *api.CreateVolumeRequest) (v *api.Volume, written int64, err error) {
+// Run makes the volume that req describes, and fills it.
+func (f *Filling) Run(ctx context.Context, r Remote, from Source, req *api.CreateVolumeRequest) (*Result, error) {
 	name, part := req.Name, PartName(req.Name)
 	req.Name, req.Unfinished = part, true
 	if rest := req.SizeBytes % max(1, int64(req.BlockSize)); rest > 0 {
@@ -61,17 +57,16 @@ func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 	}
 	v, single, err := f.prepare(ctx, r, name, req)
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
 	named := strings.EqualFold(v.Name, name) // it may be any volume, until its data have been compared
 	if !named {
-		if err := cli.InheritAccess(ctx, r, v, req.Origin); err != nil {
-			return nil, 0, f.unfinished(ctx, r, err, part)
+		if err := inheritAccess(ctx, r, v, req.Origin); err != nil {
+			return nil, f.unfinished(ctx, r, err, part)
 		}
 	}
 	if v.SizeBytes != from.Size() {
-		fmt.Fprintf(r.Err,
-			"firn: the image has %d bytes; the volume gets %d, a multiple of its block size, and the rest reads as zeros\n",
+		r.Warnf("the image has %d bytes; the volume gets %d, a multiple of its block size, and the rest reads as zeros",
 			from.Size(), v.SizeBytes)
 	}
 	c := copying{from: from, size: v.SizeBytes, resumed: f.Resume, progress: Progress(r, name)}
@@ -79,36 +74,30 @@ func (f *Filling) Run(ctx context.Context, r *console.Remote, from Source,
 	r.Progress("")
 	switch {
 	case errors.Is(err, errDiffers) && named:
-		return nil, 0, f.errTaken(name, ", with other data")
+		return nil, f.errTaken(name, ", with other data")
 	case errors.Is(err, errDiffers):
-		return nil, 0, block.Errorf(block.Invalid,
+		return nil, block.Errorf(block.Invalid,
 			"volume %s is read-only and has other data: it is from another %s; remove it (`firn volume rm %s`), and leave --resume out",
 			part, f.What, part)
 	case err != nil && named:
-		return nil, 0, err
+		return nil, err
 	case err != nil:
-		return nil, 0, f.unfinished(ctx, r, err, part)
+		return nil, f.unfinished(ctx, r, err, part)
 	}
 	if err := f.settle(ctx, r, v); err != nil {
-		return nil, 0, block.Errorf(block.KindOf(err),
+		return nil, block.Errorf(block.KindOf(err),
 			"%v. Volume %s has all data, but not all settings: repeat the command with --resume", err, v.Name)
 	}
 	if v, err = f.rename(ctx, r, v, name); err != nil {
-		return nil, 0, block.Errorf(block.KindOf(err),
+		return nil, block.Errorf(block.KindOf(err),
 			"%v. The %s is complete, and `firn volume rename %s NAME` gives it its name", err, f.What, part)
 	}
-	if single {
-		fmt.Fprintln(r.Err, cli.OneReplica(name))
-	}
-	if req.Origin != nil {
-		cli.SayClosed(ctx, r, v)
-	}
 	v.Template = f.Template
-	return v, c.written, nil
+	return &Result{Volume: v, Written: c.written, Single: single}, nil
 }
 
 // settle gives a volume that has all its data the rest of its settings.
-func (f *Filling) settle(ctx context.Context, r *console.Remote, v *api.Volume) error {
+func (f *Filling) settle(ctx context.Context, r Remote, v *api.Volume) error {
 	if f.Settle != nil {
 		if err := f.Settle(ctx, v); err != nil {
 			return err
@@ -118,32 +107,29 @@ func (f *Filling) settle(ctx context.Context, r *console.Remote, v *api.Volume) 
 		return nil
 	}
 	return ByID(ctx, r, v, func(volume string) error {
-		return r.Dial(ctx, "making "+v.Name+" a template", func(ctx context.Context, conn *grpc.ClientConn) error {
-			_, err := api.NewSnapshotsClient(conn).MakeTemplate(ctx,
-				&api.MakeTemplateRequest{Volume: volume})
-			return err
-		})
+		_, err := progress.Call(ctx, r, "making "+v.Name+" a template", r.Client.Snapshots.MakeTemplate,
+			&api.MakeTemplateRequest{Volume: volume})
+		return err
 	})
 }
 
 // rename gives v its final name, unless it has that already, and returns it as it is then.
-func (f *Filling) rename(ctx context.Context, r *console.Remote, v *api.Volume,
+func (f *Filling) rename(ctx context.Context, r Remote, v *api.Volume,
 	name string) (out *api.Volume, err error) {
 	if strings.EqualFold(v.Name, name) {
-		return show(ctx, r, v.Id)
+		return r.Volume(ctx, v.Id)
 	}
 	err = ByID(ctx, r, v, func(volume string) error {
-		return r.Call(ctx, "renaming "+v.Name, func(ctx context.Context, rpc api.AdminClient) (err error) {
-			out, err = rpc.RenameVolume(ctx, &api.RenameVolumeRequest{Name: volume, NewName: name})
-			return err
-		})
+		out, err = progress.Call(ctx, r, "renaming "+v.Name, r.Client.Admin.RenameVolume,
+			&api.RenameVolumeRequest{Name: volume, NewName: name})
+		return err
 	})
 	return out, err
 }
 
 // fill copies the source to a volume, over NBD. It opens the volume by its UUID: the NBD address may lead to
 // another cluster, which may have a volume of the same name. If done is set, it only compares the two.
-func (f *Filling) fill(ctx context.Context, r *console.Remote, c *copying, id string, done bool) error {
+func (f *Filling) fill(ctx context.Context, r Remote, c *copying, id string, done bool) error {
 	conn, err := f.Dial(ctx, r, id)
 	if err != nil {
 		return err
@@ -162,7 +148,7 @@ func (f *Filling) fill(ctx context.Context, r *console.Remote, c *copying, id st
 const progressEvery = 200 * time.Millisecond
 
 // Progress returns a function that shows how many bytes have been read (done) out of the total (all).
-func Progress(r *console.Remote, name string) func(done, all int64) {
+func Progress(r progress.Reporter, name string) func(done, all int64) {
 	begun, shown := time.Now(), time.Time{}
 	return func(done, all int64) {
 		if now := time.Now(); now.Sub(shown) >= progressEvery {
@@ -174,13 +160,13 @@ func Progress(r *console.Remote, name string) func(done, all int64) {
 }
 
 // unfinished extends err with advice on how to continue.
-func (f *Filling) unfinished(ctx context.Context, r *console.Remote, err error, part string) error {
+func (f *Filling) unfinished(ctx context.Context, r Remote, err error, part string) error {
 	kind := block.KindOf(err)
 	switch {
 	case ctx.Err() != nil:
 		kind, err = block.Canceled, errors.New("interrupted")
 	case errors.Is(err, wire.ENOSPC):
-		v, unknown := show(ctx, r, part)
+		v, unknown := r.Volume(ctx, part)
 		if unknown != nil {
 			v = &api.Volume{Name: part}
 		}

@@ -8,9 +8,8 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/cli"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/textfmt"
 )
 
@@ -27,26 +26,6 @@ func PartName(name string) string {
 	return strings.TrimRight(name[:meta.MaxVolumeName-len(end)], ".") + end
 }
 
-func show(ctx context.Context, r *console.Remote, name string) (v *api.Volume, err error) {
-	err = r.Call(ctx, "asking for "+name, func(ctx context.Context, rpc api.AdminClient) (err error) {
-		v, err = rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: name})
-		return err
-	})
-	return v, err
-}
-
-// ByID calls do with the UUID of v, so that a rename meanwhile changes nothing (O4). Older gateways take only names
-// in most requests. For them, it calls do again with the name that v has now.
-func ByID(ctx context.Context, r *console.Remote, v *api.Volume, do func(volume string) error) error {
-	err := do(v.Id)
-	if errors.Is(err, block.NotFound) {
-		if now, unknown := show(ctx, r, v.Id); unknown == nil {
-			return do(now.Name)
-		}
-	}
-	return err
-}
-
 // errTaken says that the new volume's name is in use. why may add something about that volume.
 func (f *Filling) errTaken(name, why string) error {
 	return block.Errorf(block.Exists, "there is a volume %s already%s, which stays as it is: choose another name%s",
@@ -55,9 +34,9 @@ func (f *Filling) errTaken(name, why string) error {
 
 // prepare creates the volume that req describes, or finds the one that an interrupted run has left. That one may
 // already have its final name.
-func (f *Filling) prepare(ctx context.Context, r *console.Remote, name string,
+func (f *Filling) prepare(ctx context.Context, r Remote, name string,
 	req *api.CreateVolumeRequest) (v *api.Volume, single bool, err error) {
-	if v, err := show(ctx, r, name); err == nil {
+	if v, err := r.Volume(ctx, name); err == nil {
 		if !f.Resume || v.Clients > 0 || v.SizeBytes != req.SizeBytes || v.Id == f.Original {
 			return nil, false, f.errTaken(name, "")
 		}
@@ -68,7 +47,7 @@ func (f *Filling) prepare(ctx context.Context, r *console.Remote, name string,
 	if !f.Resume {
 		return f.create(ctx, r, req)
 	}
-	v, err = show(ctx, r, req.Name)
+	v, err = r.Volume(ctx, req.Name)
 	switch {
 	case errors.Is(err, block.NotFound):
 		err = block.Errorf(block.NotFound, "there is no volume %s to go on with: leave --resume out", req.Name)
@@ -80,14 +59,14 @@ func (f *Filling) prepare(ctx context.Context, r *console.Remote, name string,
 			"volume %s has %d bytes, and this %s needs %d: it is from another one; remove it (`firn volume rm %s`), and leave --resume out",
 			req.Name, v.SizeBytes, f.What, req.SizeBytes, req.Name)
 	case req.Replicas != 0 && req.Replicas != v.Replicas:
-		fmt.Fprintf(r.Err, "firn: volume %s keeps its %d %s; `firn volume set %s replicas=%d` changes that afterwards\n",
+		r.Warnf("volume %s keeps its %d %s; `firn volume set %s replicas=%d` changes that afterwards",
 			v.Name, v.Replicas, textfmt.Plural(int(v.Replicas), "replica"), name, req.Replicas)
 	}
 	return v, false, err
 }
 
 // create makes the volume. If it could not be written now, create refuses, and leaves no volume behind (O5).
-func (f *Filling) create(ctx context.Context, r *console.Remote,
+func (f *Filling) create(ctx context.Context, r Remote,
 	req *api.CreateVolumeRequest) (v *api.Volume, single bool, err error) {
 	up, all, err := CountNodes(ctx, r)
 	if err != nil {
@@ -101,7 +80,14 @@ func (f *Filling) create(ctx context.Context, r *console.Remote,
 		return nil, false, f.errNodes(fmt.Sprintf("%d %s cannot be written", replicas,
 			textfmt.Plural(replicas, "replica")), up, all)
 	}
-	v, single, err = cli.Create(ctx, r, req)
+	err = r.Waiting(ctx, "creating "+req.Name, func(ctx context.Context) (err error) {
+		v, single, err = r.Client.CreateVolume(ctx, req)
+		return err
+	})
+	if v.GetWaits() != "" {
+		r.Warnf("volume %s is there, but reads and writes wait: %s. They resume by themselves once that is repaired",
+			v.Name, v.Waits)
+	}
 	switch {
 	case errors.Is(err, block.Exists):
 		return nil, false, block.Errorf(block.Exists,
@@ -109,7 +95,7 @@ func (f *Filling) create(ctx context.Context, r *console.Remote,
 			req.Name, f.What, req.Name)
 	case errors.Is(err, block.Unavailable):
 		// Only a volume that has never been ready is sure to be empty.
-		left, unknown := show(ctx, r, req.Name)
+		left, unknown := r.Volume(ctx, req.Name)
 		if unknown != nil || left.State != string(meta.Creating) || left.Waits == "" {
 			return nil, false, err
 		}
@@ -124,10 +110,8 @@ func (f *Filling) create(ctx context.Context, r *console.Remote,
 		return v, single, nil
 	}
 	refusal := f.errNodes("the volume could not be written ("+v.Waits+")", up, all)
-	if err := r.Call(ctx, "removing "+v.Name, func(ctx context.Context, rpc api.AdminClient) error {
-		_, err := rpc.RemoveVolume(ctx, &api.RemoveVolumeRequest{Name: v.Name, Id: v.Id})
-		return err
-	}); err != nil {
+	if _, err := progress.Call(ctx, r, "removing "+v.Name, r.Client.Admin.RemoveVolume,
+		&api.RemoveVolumeRequest{Name: v.Name, Id: v.Id}); err != nil {
 		return nil, false, block.Errorf(block.Unavailable, "%v. Remove the empty volume first (`firn volume rm %s`)",
 			refusal, v.Name)
 	}
@@ -155,16 +139,20 @@ func (f *Filling) errNodes(why string, up, all int) error {
 		all, advice)
 }
 
-// CountNodes returns how many nodes run, and how many the cluster has.
-func CountNodes(ctx context.Context, r *console.Remote) (up, all int, err error) {
-	err = r.Call(ctx, "listing nodes", func(ctx context.Context, rpc api.AdminClient) error {
-		nodes, err := rpc.ListNodes(ctx, &api.ListNodesRequest{})
-		for _, n := range nodes.GetNodes() {
-			if all++; n.Alive || n.Answered {
-				up++
-			}
-		}
+// inheritAccess makes sure that v, which is about to be filled from origin, is closed if the origin is. origin
+// may be nil.
+func inheritAccess(ctx context.Context, r Remote, v *api.Volume, origin *api.Origin) error {
+	if origin == nil || v.Closed {
+		return nil
+	}
+	_, err := progress.Call(ctx, r, "closing "+v.Name, r.Client.ISCSI.InheritAccess,
+		&api.InheritAccessRequest{VolumeId: v.Id, Origin: origin})
+	if !errors.Is(err, block.Unsupported) {
 		return err
-	})
-	return up, all, err
+	}
+	if origin.Closed { // getting the data back matters more than waiting for an upgrade
+		r.Warnf("the source is closed, but this gateway is too old to close the copy: with automatic iSCSI targets, everybody can read it until `firn iscsi lun add TARGET %s`",
+			v.Name)
+	}
+	return nil
 }

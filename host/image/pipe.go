@@ -4,14 +4,14 @@ import (
 	"context"
 	"io"
 
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
 )
 
 // ToPipe writes all of a source to out, as a raw image.
-func ToPipe(ctx context.Context, r *console.Remote, from Source, out io.Writer) error {
+func ToPipe(ctx context.Context, r progress.Reporter, from Source, out io.Writer) error {
 	defer r.Progress("")
-	buffer, progress := make([]byte, pieceBytes), Progress(r, "standard output")
+	buffer, report := make([]byte, pieceBytes), Progress(r, "standard output")
 	var data extent
 	for off, size := int64(0), from.Size(); off < size; {
 		err := data.advance(ctx, from.Next, off, size)
@@ -28,7 +28,7 @@ func ToPipe(ctx context.Context, r *console.Remote, from Source, out io.Writer) 
 			return block.Errorf(kind, "%v. The output is incomplete: it ends after %d of %d bytes", err, off, size)
 		}
 		off += int64(len(p))
-		progress(off, size)
+		report(off, size)
 	}
 	return nil
 }

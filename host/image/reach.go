@@ -6,40 +6,31 @@ import (
 	"errors"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
+	"firn.io/firn/internal/progress"
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"
 )
 
 // Reach says how to reach a gateway's exports over NBD.
 type Reach struct {
-	addr string
-	tls  certs.Files
-}
-
-// Register adds the flags to cmd.
-func (a *Reach) Register(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&a.addr, "nbd", "", "NBD address of the gateway (default: the one that it reports)")
-	cmd.Flags().StringVar(&a.tls.CA, "nbd-tls-ca", "",
-		"PEM authorities of the gateway's NBD certificate; makes TLS mandatory")
-	cmd.Flags().StringVar(&a.tls.Cert, "nbd-tls-cert", "", "PEM certificate to show over NBD; needs --nbd-tls-ca")
-	cmd.Flags().StringVar(&a.tls.Key, "nbd-tls-key", "", "PEM key of --nbd-tls-cert")
+	// Addr is the NBD address. If it is empty, the gateway is asked.
+	Addr string
+	// TLS makes TLS mandatory, unless it is zero.
+	TLS certs.Files
 }
 
 func (a *Reach) config() (*tls.Config, error) {
-	if a.tls == (certs.Files{}) {
+	if a.TLS == (certs.Files{}) {
 		return nil, nil
 	}
-	if a.tls.CA == "" || (a.tls.Cert == "") != (a.tls.Key == "") {
+	if a.TLS.CA == "" || (a.TLS.Cert == "") != (a.TLS.Key == "") {
 		return nil, block.Errorf(block.Invalid,
 			"--nbd-tls-cert and --nbd-tls-key must be given together, and need --nbd-tls-ca")
 	}
-	certificates, err := a.tls.Open("NBD", tls.VersionTLS12)
+	certificates, err := a.TLS.Open("NBD", tls.VersionTLS12)
 	if err != nil {
 		return nil, err
 	}
@@ -50,21 +41,18 @@ func (a *Reach) config() (*tls.Config, error) {
 const connectTime = 30 * time.Second
 
 // Dial connects to the NBD export of a volume or a snapshot.
-func (a *Reach) Dial(ctx context.Context, r *console.Remote, export string) (conn *client.Conn, err error) {
+func (a *Reach) Dial(ctx context.Context, r Remote, export string) (conn *client.Conn, err error) {
 	config, err := a.config()
 	if err != nil {
 		return nil, err
 	}
-	addr := a.addr
+	addr := a.Addr
 	if addr == "" {
-		err := r.Call(ctx, "asking for the status", func(ctx context.Context, rpc api.AdminClient) error {
-			s, err := rpc.Status(ctx, &api.StatusRequest{})
-			addr = s.GetNbdAddr()
-			return err
-		})
+		s, err := progress.Call(ctx, r, "asking for the status", r.Client.Admin.Status, &api.StatusRequest{})
 		if err != nil {
 			return nil, err
 		}
+		addr = s.NbdAddr
 	}
 	err = r.Waiting(ctx, "connecting to "+addr, func(ctx context.Context) (err error) {
 		ctx, cancel := context.WithTimeout(ctx, connectTime)

@@ -73,12 +73,22 @@ An existing volume is never formatted.
 				return err
 			}
 			defer empty.Close()
-			filling.Settle = func(ctx context.Context, v *api.Volume) error {
-				return image.ByID(ctx, r, v, func(volume string) error { return setSchedule(ctx, r, volume, schedule) })
-			}
-			v, _, err := filling.Run(ctx, r, empty, req)
+			c, err := r.Client()
 			if err != nil {
 				return err
+			}
+			defer c.Close()
+			remote := image.Remote{Client: c, Reporter: r}
+			filling.Settle = func(ctx context.Context, v *api.Volume) error {
+				return image.ByID(ctx, remote, v, func(volume string) error { return setSchedule(ctx, r, volume, schedule) })
+			}
+			made, err := filling.Run(ctx, remote, empty, req)
+			if err != nil {
+				return err
+			}
+			v := made.Volume
+			if made.Single {
+				fmt.Fprintln(r.Err, cli.OneReplica(v.Name))
 			}
 			if req.QuotaBytes > 0 && req.QuotaBytes < bytes {
 				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the quota is below the size. If the volume reaches the quota, "+
@@ -92,7 +102,7 @@ An existing volume is never formatted.
 		},
 	}
 	volume.Register(cmd)
-	filling.Register(cmd)
+	cli.FillFlags(cmd, &filling)
 	console.ListVar(cmd.Flags(), &schedule, "snapshots", defaultSchedule,
 		"how many snapshots to keep in the folder "+pastFolder+": hourly, daily, weekly and monthly ones, or none")
 	return cmd

@@ -21,6 +21,8 @@ type Reporter interface {
 	Progress(line string)
 	// Notice shows a line that stays.
 	Notice(line string)
+	// Warn tells of something that does not end the work. Unlike a notice, it also reaches logs and scripts.
+	Warn(text string)
 	// Waiting runs fn, and shows what is being waited for if that takes long.
 	Waiting(ctx context.Context, what string, fn func(context.Context) error) error
 }
@@ -32,6 +34,7 @@ type discard struct{}
 
 func (discard) Progress(string) {}
 func (discard) Notice(string)   {}
+func (discard) Warn(string)     {}
 
 func (discard) Waiting(ctx context.Context, _ string, fn func(context.Context) error) error {
 	return fn(ctx)

@@ -131,6 +131,12 @@ func (c *Console) Progress(line string) {
 	}
 }
 
+// Warn writes a warning to standard error, in place of the progress.
+func (c *Console) Warn(text string) {
+	c.Progress("")
+	fmt.Fprintln(c.Err, "firn:", text)
+}
+
 // Notice shows a line that stays on a terminal, above the progress.
 func (c *Console) Notice(line string) {
 	if c.terminal {

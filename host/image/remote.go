@@ -1,0 +1,49 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"firn.io/firn/api"
+	"firn.io/firn/client"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
+)
+
+// Remote is a cluster, with whoever waits for the work on it.
+type Remote struct {
+	Client *client.Client
+	progress.Reporter
+}
+
+// Warnf formats a warning.
+func (r Remote) Warnf(format string, args ...any) { r.Warn(fmt.Sprintf(format, args...)) }
+
+// Volume returns the volume with that name or UUID.
+func (r Remote) Volume(ctx context.Context, name string) (*api.Volume, error) {
+	return progress.Call(ctx, r, "asking for "+name, r.Client.Admin.ShowVolume, &api.ShowVolumeRequest{Name: name})
+}
+
+// ByID calls do with the UUID of v, so that a rename meanwhile changes nothing (O4). Older gateways take only names
+// in most requests. For them, it calls do again with the name that v has now.
+func ByID(ctx context.Context, r Remote, v *api.Volume, do func(volume string) error) error {
+	err := do(v.Id)
+	if errors.Is(err, block.NotFound) {
+		if now, unknown := r.Volume(ctx, v.Id); unknown == nil {
+			return do(now.Name)
+		}
+	}
+	return err
+}
+
+// CountNodes returns how many nodes run, and how many the cluster has.
+func CountNodes(ctx context.Context, r Remote) (up, all int, err error) {
+	nodes, err := progress.Call(ctx, r, "listing nodes", r.Client.Admin.ListNodes, &api.ListNodesRequest{})
+	for _, n := range nodes.GetNodes() {
+		if all++; n.Alive || n.Answered {
+			up++
+		}
+	}
+	return up, all, err
+}
