@@ -646,7 +646,12 @@ func (x *Origin) GetClosed() bool {
 }
 
 type ListVolumesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The most items to return. 0: all, sorted by name. Pages are sorted by id, so that a rename hides nothing.
+	// Gateways up to 0.3.0 ignore both fields and return all.
+	PageSize uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	// next_page_token of the previous page, from any gateway.
+	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -681,9 +686,24 @@ func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
 	return file_admin_proto_rawDescGZIP(), []int{5}
 }
 
+func (x *ListVolumesRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListVolumesRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
 type ListVolumesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volumes       []*Volume              `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	NextPageToken string                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"` // empty: this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -723,6 +743,13 @@ func (x *ListVolumesResponse) GetVolumes() []*Volume {
 		return x.Volumes
 	}
 	return nil
+}
+
+func (x *ListVolumesResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
 }
 
 type ShowVolumeRequest struct {
@@ -4679,10 +4706,14 @@ const file_admin_proto_rawDesc = "" +
 	"\x06origin\x18\x14 \x01(\v2\x15.firn.admin.v1.OriginR\x06origin\"=\n" +
 	"\x06Origin\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x16\n" +
-	"\x06closed\x18\x02 \x01(\bR\x06closed\"\x14\n" +
-	"\x12ListVolumesRequest\"F\n" +
+	"\x06closed\x18\x02 \x01(\bR\x06closed\"P\n" +
+	"\x12ListVolumesRequest\x12\x1b\n" +
+	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"n\n" +
 	"\x13ListVolumesResponse\x12/\n" +
-	"\avolumes\x18\x01 \x03(\v2\x15.firn.admin.v1.VolumeR\avolumes\"'\n" +
+	"\avolumes\x18\x01 \x03(\v2\x15.firn.admin.v1.VolumeR\avolumes\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"'\n" +
 	"\x11ShowVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x84\x02\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
@@ -5019,15 +5050,15 @@ const file_admin_proto_rawDesc = "" +
 	"\x14read_p99_nanoseconds\x18\n" +
 	" \x01(\x03R\x12readP99Nanoseconds\x122\n" +
 	"\x15write_p50_nanoseconds\x18\v \x01(\x03R\x13writeP50Nanoseconds\x122\n" +
-	"\x15write_p99_nanoseconds\x18\f \x01(\x03R\x13writeP99Nanoseconds2\xee\x0e\n" +
+	"\x15write_p99_nanoseconds\x18\f \x01(\x03R\x13writeP99Nanoseconds2\x96\x0f\n" +
 	"\x05Admin\x12I\n" +
-	"\fCreateVolume\x12\".firn.admin.v1.CreateVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12T\n" +
-	"\vListVolumes\x12!.firn.admin.v1.ListVolumesRequest\x1a\".firn.admin.v1.ListVolumesResponse\x12E\n" +
+	"\fCreateVolume\x12\".firn.admin.v1.CreateVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12Y\n" +
+	"\vListVolumes\x12!.firn.admin.v1.ListVolumesRequest\x1a\".firn.admin.v1.ListVolumesResponse\"\x03\x90\x02\x01\x12J\n" +
 	"\n" +
-	"ShowVolume\x12 .firn.admin.v1.ShowVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12C\n" +
-	"\tSetVolume\x12\x1f.firn.admin.v1.SetVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12H\n" +
+	"ShowVolume\x12 .firn.admin.v1.ShowVolumeRequest\x1a\x15.firn.admin.v1.Volume\"\x03\x90\x02\x01\x12C\n" +
+	"\tSetVolume\x12\x1f.firn.admin.v1.SetVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12M\n" +
 	"\n" +
-	"PlanVolume\x12\x1f.firn.admin.v1.SetVolumeRequest\x1a\x19.firn.admin.v1.VolumePlan\x12I\n" +
+	"PlanVolume\x12\x1f.firn.admin.v1.SetVolumeRequest\x1a\x19.firn.admin.v1.VolumePlan\"\x03\x90\x02\x01\x12I\n" +
 	"\fResizeVolume\x12\".firn.admin.v1.ResizeVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12I\n" +
 	"\fRenameVolume\x12\".firn.admin.v1.RenameVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12W\n" +
 	"\fRemoveVolume\x12\".firn.admin.v1.RemoveVolumeRequest\x1a#.firn.admin.v1.RemoveVolumeResponse\x12W\n" +
@@ -5035,20 +5066,20 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"EndSession\x12 .firn.admin.v1.EndSessionRequest\x1a!.firn.admin.v1.EndSessionResponse\x12K\n" +
 	"\rReleaseVolume\x12#.firn.admin.v1.ReleaseVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12C\n" +
-	"\tAdmitHost\x12\x1f.firn.admin.v1.AdmitHostRequest\x1a\x15.firn.admin.v1.Volume\x12N\n" +
-	"\tListNodes\x12\x1f.firn.admin.v1.ListNodesRequest\x1a .firn.admin.v1.ListNodesResponse\x12B\n" +
+	"\tAdmitHost\x12\x1f.firn.admin.v1.AdmitHostRequest\x1a\x15.firn.admin.v1.Volume\x12S\n" +
+	"\tListNodes\x12\x1f.firn.admin.v1.ListNodesRequest\x1a .firn.admin.v1.ListNodesResponse\"\x03\x90\x02\x01\x12B\n" +
 	"\x05Drain\x12\x1b.firn.admin.v1.DrainRequest\x1a\x1c.firn.admin.v1.DrainResponse\x12Q\n" +
 	"\n" +
 	"RemoveNode\x12 .firn.admin.v1.RemoveNodeRequest\x1a!.firn.admin.v1.RemoveNodeResponse\x12Q\n" +
 	"\n" +
-	"RemoveDisk\x12 .firn.admin.v1.RemoveDiskRequest\x1a!.firn.admin.v1.RemoveDiskResponse\x12E\n" +
-	"\x06Status\x12\x1c.firn.admin.v1.StatusRequest\x1a\x1d.firn.admin.v1.StatusResponse\x12E\n" +
-	"\x06Health\x12\x1c.firn.admin.v1.HealthRequest\x1a\x1d.firn.admin.v1.HealthResponse\x12K\n" +
-	"\bActivity\x12\x1e.firn.admin.v1.ActivityRequest\x1a\x1f.firn.admin.v1.ActivityResponse\x12?\n" +
+	"RemoveDisk\x12 .firn.admin.v1.RemoveDiskRequest\x1a!.firn.admin.v1.RemoveDiskResponse\x12J\n" +
+	"\x06Status\x12\x1c.firn.admin.v1.StatusRequest\x1a\x1d.firn.admin.v1.StatusResponse\"\x03\x90\x02\x01\x12J\n" +
+	"\x06Health\x12\x1c.firn.admin.v1.HealthRequest\x1a\x1d.firn.admin.v1.HealthResponse\"\x03\x90\x02\x01\x12P\n" +
+	"\bActivity\x12\x1e.firn.admin.v1.ActivityRequest\x1a\x1f.firn.admin.v1.ActivityResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\x04Tier\x12\x1a.firn.admin.v1.TierRequest\x1a\x1b.firn.admin.v1.TierResponse\x12A\n" +
 	"\x06Recall\x12\x1a.firn.admin.v1.TierRequest\x1a\x1b.firn.admin.v1.TierResponse\x12D\n" +
-	"\tClaimTier\x12\x1a.firn.admin.v1.TierRequest\x1a\x1b.firn.admin.v1.TierResponse\x12B\n" +
-	"\x05Cache\x12\x1b.firn.admin.v1.CacheRequest\x1a\x1c.firn.admin.v1.CacheResponse\x12N\n" +
+	"\tClaimTier\x12\x1a.firn.admin.v1.TierRequest\x1a\x1b.firn.admin.v1.TierResponse\x12G\n" +
+	"\x05Cache\x12\x1b.firn.admin.v1.CacheRequest\x1a\x1c.firn.admin.v1.CacheResponse\"\x03\x90\x02\x01\x12N\n" +
 	"\tDropCache\x12\x1f.firn.admin.v1.DropCacheRequest\x1a .firn.admin.v1.DropCacheResponse\x12N\n" +
 	"\tWarmCache\x12\x1f.firn.admin.v1.WarmCacheRequest\x1a .firn.admin.v1.WarmCacheResponseB\x12Z\x10firn.io/firn/apib\x06proto3"
 

@@ -586,10 +586,10 @@ const file_backup_proto_rawDesc = "" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"N\n" +
 	"\x16DismissBackupsResponse\x12\x16\n" +
 	"\x06stores\x18\x01 \x03(\tR\x06stores\x12\x1c\n" +
-	"\tsnapshots\x18\x02 \x03(\tR\tsnapshots2\xfb\x02\n" +
+	"\tsnapshots\x18\x02 \x03(\tR\tsnapshots2\x80\x03\n" +
 	"\aBackups\x12Y\n" +
-	"\fReportBackup\x12#.firn.backup.v1.ReportBackupRequest\x1a$.firn.backup.v1.ReportBackupResponse\x12V\n" +
-	"\vListBackups\x12\".firn.backup.v1.ListBackupsRequest\x1a#.firn.backup.v1.ListBackupsResponse\x12\\\n" +
+	"\fReportBackup\x12#.firn.backup.v1.ReportBackupRequest\x1a$.firn.backup.v1.ReportBackupResponse\x12[\n" +
+	"\vListBackups\x12\".firn.backup.v1.ListBackupsRequest\x1a#.firn.backup.v1.ListBackupsResponse\"\x03\x90\x02\x01\x12\\\n" +
 	"\rCorrectBackup\x12$.firn.backup.v1.CorrectBackupRequest\x1a%.firn.backup.v1.CorrectBackupResponse\x12_\n" +
 	"\x0eDismissBackups\x12%.firn.backup.v1.DismissBackupsRequest\x1a&.firn.backup.v1.DismissBackupsResponseB\x12Z\x10firn.io/firn/apib\x06proto3"
 

@@ -196,10 +196,10 @@ const file_files_proto_rawDesc = "" +
 	"\tsnapshots\x18\x02 \x03(\v2\x1a.firn.snapshot.v1.SnapshotR\tsnapshots\x12\x1b\n" +
 	"\tapi_addrs\x18\x03 \x03(\tR\bapiAddrs\"/\n" +
 	"\x15ShowFileSystemRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume2\xbf\x01\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume2\xc4\x01\n" +
 	"\x05Files\x12c\n" +
-	"\x10ReportFileServer\x12&.firn.files.v1.ReportFileServerRequest\x1a'.firn.files.v1.ReportFileServerResponse\x12Q\n" +
-	"\x0eShowFileSystem\x12$.firn.files.v1.ShowFileSystemRequest\x1a\x19.firn.admin.v1.FileSystemB\x12Z\x10firn.io/firn/apib\x06proto3"
+	"\x10ReportFileServer\x12&.firn.files.v1.ReportFileServerRequest\x1a'.firn.files.v1.ReportFileServerResponse\x12V\n" +
+	"\x0eShowFileSystem\x12$.firn.files.v1.ShowFileSystemRequest\x1a\x19.firn.admin.v1.FileSystem\"\x03\x90\x02\x01B\x12Z\x10firn.io/firn/apib\x06proto3"
 
 var (
 	file_files_proto_rawDescOnce sync.Once

@@ -1749,14 +1749,14 @@ const file_iscsi_proto_rawDesc = "" +
 	"\x13CloseSessionRequest\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x12\n" +
 	"\x04tsih\x18\x02 \x01(\rR\x04tsih\x12\x1c\n" +
-	"\tforwarded\x18\x03 \x01(\bR\tforwarded2\xd5\n" +
+	"\tforwarded\x18\x03 \x01(\bR\tforwarded2\xe9\n" +
 	"\n" +
 	"\n" +
 	"ISCSIAdmin\x12N\n" +
-	"\fCreateTarget\x12\".firn.admin.v1.CreateTargetRequest\x1a\x1a.firn.admin.v1.ISCSITarget\x12T\n" +
-	"\vListTargets\x12!.firn.admin.v1.ListTargetsRequest\x1a\".firn.admin.v1.ListTargetsResponse\x12J\n" +
+	"\fCreateTarget\x12\".firn.admin.v1.CreateTargetRequest\x1a\x1a.firn.admin.v1.ISCSITarget\x12Y\n" +
+	"\vListTargets\x12!.firn.admin.v1.ListTargetsRequest\x1a\".firn.admin.v1.ListTargetsResponse\"\x03\x90\x02\x01\x12O\n" +
 	"\n" +
-	"ShowTarget\x12 .firn.admin.v1.ShowTargetRequest\x1a\x1a.firn.admin.v1.ISCSITarget\x12H\n" +
+	"ShowTarget\x12 .firn.admin.v1.ShowTargetRequest\x1a\x1a.firn.admin.v1.ISCSITarget\"\x03\x90\x02\x01\x12H\n" +
 	"\tSetTarget\x12\x1f.firn.admin.v1.SetTargetRequest\x1a\x1a.firn.admin.v1.ISCSITarget\x12P\n" +
 	"\fRemoveTarget\x12\".firn.admin.v1.RemoveTargetRequest\x1a\x1c.firn.admin.v1.SessionsEnded\x12?\n" +
 	"\x06AddLUN\x12\x1c.firn.admin.v1.AddLUNRequest\x1a\x17.firn.admin.v1.ISCSILUN\x12E\n" +
@@ -1764,12 +1764,12 @@ const file_iscsi_proto_rawDesc = "" +
 	"\aAddRule\x12\x1d.firn.admin.v1.AddRuleRequest\x1a\x1c.firn.admin.v1.SessionsEnded\x12L\n" +
 	"\n" +
 	"RemoveRule\x12 .firn.admin.v1.RemoveRuleRequest\x1a\x1c.firn.admin.v1.SessionsEnded\x12Q\n" +
-	"\rCreateAccount\x12#.firn.admin.v1.CreateAccountRequest\x1a\x1b.firn.admin.v1.ISCSIAccount\x12W\n" +
-	"\fListAccounts\x12\".firn.admin.v1.ListAccountsRequest\x1a#.firn.admin.v1.ListAccountsResponse\x12I\n" +
+	"\rCreateAccount\x12#.firn.admin.v1.CreateAccountRequest\x1a\x1b.firn.admin.v1.ISCSIAccount\x12\\\n" +
+	"\fListAccounts\x12\".firn.admin.v1.ListAccountsRequest\x1a#.firn.admin.v1.ListAccountsResponse\"\x03\x90\x02\x01\x12I\n" +
 	"\tSetSecret\x12\x1f.firn.admin.v1.SetSecretRequest\x1a\x1b.firn.admin.v1.ISCSIAccount\x12R\n" +
 	"\rAssignAccount\x12#.firn.admin.v1.AssignAccountRequest\x1a\x1c.firn.admin.v1.SessionsEnded\x12R\n" +
-	"\rRemoveAccount\x12#.firn.admin.v1.RemoveAccountRequest\x1a\x1c.firn.admin.v1.SessionsEnded\x12W\n" +
-	"\fListSessions\x12\".firn.admin.v1.ListSessionsRequest\x1a#.firn.admin.v1.ListSessionsResponse\x12O\n" +
+	"\rRemoveAccount\x12#.firn.admin.v1.RemoveAccountRequest\x1a\x1c.firn.admin.v1.SessionsEnded\x12\\\n" +
+	"\fListSessions\x12\".firn.admin.v1.ListSessionsRequest\x1a#.firn.admin.v1.ListSessionsResponse\"\x03\x90\x02\x01\x12O\n" +
 	"\fCloseSession\x12\".firn.admin.v1.CloseSessionRequest\x1a\x1b.firn.admin.v1.ISCSISession\x12R\n" +
 	"\rInheritAccess\x12#.firn.admin.v1.InheritAccessRequest\x1a\x1c.firn.admin.v1.SessionsEndedB\x12Z\x10firn.io/firn/apib\x06proto3"
 

@@ -93,14 +93,14 @@ const file_preview_proto_rawDesc = "" +
 	"\bDiskLoss\x12\x12\n" +
 	"\x04disk\x18\x01 \x01(\tR\x04disk\x12)\n" +
 	"\x04lost\x18\x02 \x03(\v2\x15.firn.admin.v1.VolumeR\x04lost\x12.\n" +
-	"\aat_risk\x18\x03 \x03(\v2\x15.firn.admin.v1.VolumeR\x06atRisk2\xe9\x02\n" +
-	"\bPreviews\x12d\n" +
-	"\x0fRemoveSnapshots\x12(.firn.snapshot.v1.RemoveSnapshotsRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\x12\\\n" +
-	"\vSetSchedule\x12$.firn.snapshot.v1.SetScheduleRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\x12P\n" +
+	"\aat_risk\x18\x03 \x03(\v2\x15.firn.admin.v1.VolumeR\x06atRisk2\xfd\x02\n" +
+	"\bPreviews\x12i\n" +
+	"\x0fRemoveSnapshots\x12(.firn.snapshot.v1.RemoveSnapshotsRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\"\x03\x90\x02\x01\x12a\n" +
+	"\vSetSchedule\x12$.firn.snapshot.v1.SetScheduleRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\"\x03\x90\x02\x01\x12U\n" +
 	"\n" +
-	"EmptyTrash\x12 .firn.admin.v1.EmptyTrashRequest\x1a .firn.admin.v1.ListTrashResponse\x12G\n" +
+	"EmptyTrash\x12 .firn.admin.v1.EmptyTrashRequest\x1a .firn.admin.v1.ListTrashResponse\"\x03\x90\x02\x01\x12L\n" +
 	"\n" +
-	"RemoveDisk\x12 .firn.admin.v1.RemoveDiskRequest\x1a\x17.firn.admin.v1.DiskLossB\x12Z\x10firn.io/firn/apib\x06proto3"
+	"RemoveDisk\x12 .firn.admin.v1.RemoveDiskRequest\x1a\x17.firn.admin.v1.DiskLoss\"\x03\x90\x02\x01B\x12Z\x10firn.io/firn/apib\x06proto3"
 
 var (
 	file_preview_proto_rawDescOnce sync.Once

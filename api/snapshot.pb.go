@@ -963,7 +963,9 @@ func (x *HeldVolume) GetGeneration() uint64 {
 
 type ListSnapshotsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"` // empty: all volumes
+	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`                      // empty: all volumes
+	PageSize      uint32                 `protobuf:"varint,2,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"` // as in ListVolumesRequest
+	PageToken     string                 `protobuf:"bytes,3,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1005,9 +1007,24 @@ func (x *ListSnapshotsRequest) GetVolume() string {
 	return ""
 }
 
+func (x *ListSnapshotsRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListSnapshotsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
 type ListSnapshotsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Snapshots     []*Snapshot            `protobuf:"bytes,1,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	NextPageToken string                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"` // empty: this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1047,6 +1064,13 @@ func (x *ListSnapshotsResponse) GetSnapshots() []*Snapshot {
 		return x.Snapshots
 	}
 	return nil
+}
+
+func (x *ListSnapshotsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
 }
 
 type RemoveSnapshotsRequest struct {
@@ -1588,11 +1612,15 @@ const file_snapshot_proto_rawDesc = "" +
 	"\x05nonce\x18\x01 \x01(\x04R\x05nonce\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\".\n" +
+	"generation\"j\n" +
 	"\x14ListSnapshotsRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\"Q\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x1b\n" +
+	"\tpage_size\x18\x02 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x03 \x01(\tR\tpageToken\"y\n" +
 	"\x15ListSnapshotsResponse\x128\n" +
-	"\tsnapshots\x18\x01 \x03(\v2\x1a.firn.snapshot.v1.SnapshotR\tsnapshots\"D\n" +
+	"\tsnapshots\x18\x01 \x03(\v2\x1a.firn.snapshot.v1.SnapshotR\tsnapshots\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"D\n" +
 	"\x16RemoveSnapshotsRequest\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"H\n" +
@@ -1620,19 +1648,19 @@ const file_snapshot_proto_rawDesc = "" +
 	"\fChangedRange\x12\x16\n" +
 	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x16\n" +
 	"\x06length\x18\x02 \x01(\x03R\x06length\x12\x12\n" +
-	"\x04zero\x18\x03 \x01(\bR\x04zero2\xd9\b\n" +
+	"\x04zero\x18\x03 \x01(\bR\x04zero2\xe3\b\n" +
 	"\tSnapshots\x12U\n" +
 	"\x0eCreateSnapshot\x12'.firn.snapshot.v1.CreateSnapshotRequest\x1a\x1a.firn.snapshot.v1.Snapshot\x12d\n" +
 	"\x0fCreateSnapshots\x12(.firn.snapshot.v1.CreateSnapshotsRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\x12E\n" +
-	"\aJoinSet\x12\x19.firn.snapshot.v1.SetStep\x1a\x1b.firn.snapshot.v1.SetAnswer(\x010\x01\x12`\n" +
-	"\rListSnapshots\x12&.firn.snapshot.v1.ListSnapshotsRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\x12d\n" +
+	"\aJoinSet\x12\x19.firn.snapshot.v1.SetStep\x1a\x1b.firn.snapshot.v1.SetAnswer(\x010\x01\x12e\n" +
+	"\rListSnapshots\x12&.firn.snapshot.v1.ListSnapshotsRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\"\x03\x90\x02\x01\x12d\n" +
 	"\x0fRemoveSnapshots\x12(.firn.snapshot.v1.RemoveSnapshotsRequest\x1a'.firn.snapshot.v1.ListSnapshotsResponse\x12N\n" +
 	"\rCloneSnapshot\x12&.firn.snapshot.v1.CloneSnapshotRequest\x1a\x15.firn.admin.v1.Volume\x12L\n" +
 	"\fMakeTemplate\x12%.firn.snapshot.v1.MakeTemplateRequest\x1a\x15.firn.admin.v1.Volume\x12]\n" +
 	"\fRevertVolume\x12%.firn.snapshot.v1.RevertVolumeRequest\x1a&.firn.snapshot.v1.RevertVolumeResponse\x12`\n" +
 	"\rFlattenVolume\x12&.firn.snapshot.v1.FlattenVolumeRequest\x1a'.firn.snapshot.v1.FlattenVolumeResponse\x12Z\n" +
-	"\vSetSchedule\x12$.firn.snapshot.v1.SetScheduleRequest\x1a%.firn.snapshot.v1.SetScheduleResponse\x12`\n" +
-	"\rDiffSnapshots\x12&.firn.snapshot.v1.DiffSnapshotsRequest\x1a'.firn.snapshot.v1.DiffSnapshotsResponse\x12c\n" +
+	"\vSetSchedule\x12$.firn.snapshot.v1.SetScheduleRequest\x1a%.firn.snapshot.v1.SetScheduleResponse\x12e\n" +
+	"\rDiffSnapshots\x12&.firn.snapshot.v1.DiffSnapshotsRequest\x1a'.firn.snapshot.v1.DiffSnapshotsResponse\"\x03\x90\x02\x01\x12c\n" +
 	"\x0eCloseSnapshots\x12'.firn.snapshot.v1.CloseSnapshotsRequest\x1a(.firn.snapshot.v1.CloseSnapshotsResponseB\x12Z\x10firn.io/firn/apib\x06proto3"
 
 var (

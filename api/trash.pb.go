@@ -150,6 +150,8 @@ func (x *TrashedVolume) GetHours() int32 {
 
 type ListTrashRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	PageSize      uint32                 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"` // as in ListVolumesRequest
+	PageToken     string                 `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -184,9 +186,24 @@ func (*ListTrashRequest) Descriptor() ([]byte, []int) {
 	return file_trash_proto_rawDescGZIP(), []int{2}
 }
 
+func (x *ListTrashRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListTrashRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
 type ListTrashResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volumes       []*TrashedVolume       `protobuf:"bytes,1,rep,name=volumes,proto3" json:"volumes,omitempty"`
+	NextPageToken string                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"` // empty: this is the last page
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -226,6 +243,13 @@ func (x *ListTrashResponse) GetVolumes() []*TrashedVolume {
 		return x.Volumes
 	}
 	return nil
+}
+
+func (x *ListTrashResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
 }
 
 type RestoreRequest struct {
@@ -340,19 +364,23 @@ const file_trash_proto_rawDesc = "" +
 	"\rTrashedVolume\x12-\n" +
 	"\x06volume\x18\x01 \x01(\v2\x15.firn.admin.v1.VolumeR\x06volume\x12\x10\n" +
 	"\x03was\x18\x02 \x01(\tR\x03was\x12\x14\n" +
-	"\x05hours\x18\x03 \x01(\x05R\x05hours\"\x12\n" +
-	"\x10ListTrashRequest\"K\n" +
+	"\x05hours\x18\x03 \x01(\x05R\x05hours\"N\n" +
+	"\x10ListTrashRequest\x12\x1b\n" +
+	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"s\n" +
 	"\x11ListTrashResponse\x126\n" +
-	"\avolumes\x18\x01 \x03(\v2\x1c.firn.admin.v1.TrashedVolumeR\avolumes\"?\n" +
+	"\avolumes\x18\x01 \x03(\v2\x1c.firn.admin.v1.TrashedVolumeR\avolumes\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"?\n" +
 	"\x0eRestoreRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bnew_name\x18\x02 \x01(\tR\anewName\")\n" +
 	"\x11EmptyTrashRequest\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names2\xaa\x02\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names2\xaf\x02\n" +
 	"\n" +
 	"TrashAdmin\x12C\n" +
-	"\x06Remove\x12\x1b.firn.admin.v1.TrashRequest\x1a\x1c.firn.admin.v1.TrashedVolume\x12I\n" +
-	"\x04List\x12\x1f.firn.admin.v1.ListTrashRequest\x1a .firn.admin.v1.ListTrashResponse\x12?\n" +
+	"\x06Remove\x12\x1b.firn.admin.v1.TrashRequest\x1a\x1c.firn.admin.v1.TrashedVolume\x12N\n" +
+	"\x04List\x12\x1f.firn.admin.v1.ListTrashRequest\x1a .firn.admin.v1.ListTrashResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aRestore\x12\x1d.firn.admin.v1.RestoreRequest\x1a\x15.firn.admin.v1.Volume\x12K\n" +
 	"\x05Empty\x12 .firn.admin.v1.EmptyTrashRequest\x1a .firn.admin.v1.ListTrashResponseB\x12Z\x10firn.io/firn/apib\x06proto3"
 

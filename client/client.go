@@ -1,15 +1,22 @@
 // Package client is the Go client of Firn's admin API.
+//
+// A [Client] has one field for each service of package api, and methods for common tasks. Errors have a kind, such as
+// [ErrNotFound], for errors.Is.
+//
+// A call goes to the gateway that answered last. If that cannot be reached, the others are tried in turn. A request
+// that only reads also moves on if its connection breaks. A change that was sent is never repeated: without an
+// answer, it fails with [ErrOutcomeUnknown]. If no gateway can be reached, a call fails at once, or waits for one if it
+// has the option grpc.WaitForReady(true).
 package client
 
 import (
-	"cmp"
-	"context"
+	"net"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/status"
 
 	"firn.io/firn/api"
 	"firn.io/firn/internal/block"
@@ -18,16 +25,23 @@ import (
 // DefaultTimeout limits a call if Config.Timeout is 0.
 const DefaultTimeout = time.Minute
 
+// DefaultPageSize is the number of items in a page of a list if Config.PageSize is 0.
+const DefaultPageSize = 5000
+
 // Config says how to reach a cluster.
 type Config struct {
-	// Gateways are addresses of the admin API, as HOST:PORT.
+	// Gateways are addresses of the admin API, as HOST:PORT. The default is api.DefaultAPI.
 	Gateways []string
 	// Credentials secure the connections. If nil, they are not encrypted.
 	Credentials credentials.TransportCredentials
-	// Timeout limits each call.
+	// Timeout limits each call, with all its attempts.
 	Timeout time.Duration
 	// Printable replaces line ends and control characters in all strings of responses, for programs that print them.
 	Printable bool
+	// PageSize is the number of items that the iterators ask for at a time.
+	PageSize uint32
+	// Interceptor, if set, wraps each unary call with all its attempts. Its ClientConn is nil.
+	Interceptor grpc.UnaryClientInterceptor
 }
 
 // Client calls the gateways of one cluster. It is safe for concurrent use.
@@ -40,8 +54,7 @@ type Client struct {
 	Files     api.FilesClient
 	Previews  api.PreviewsClient
 
-	cfg  Config
-	conn *grpc.ClientConn
+	router *router
 }
 
 // New returns a client. It connects at the first call.
@@ -52,13 +65,14 @@ func New(cfg Config) (*Client, error) {
 	if cfg.Credentials == nil {
 		cfg.Credentials = insecure.NewCredentials()
 	}
-	c := &Client{cfg: cfg}
-	conn, err := grpc.NewClient(cfg.Gateways[0], grpc.WithTransportCredentials(cfg.Credentials), grpc.WithNoProxy(),
-		api.LongAnswers(), grpc.WithUnaryInterceptor(c.invoke))
-	if err != nil {
-		return nil, block.Wrap(block.Invalid, err, "API address %q", cfg.Gateways[0])
+	cfg.Gateways = slices.Clone(cfg.Gateways)
+	for _, addr := range cfg.Gateways {
+		if _, _, err := net.SplitHostPort(addr); err != nil {
+			return nil, block.Errorf(block.Invalid, "API address %q: write it as HOST:PORT", addr)
+		}
 	}
-	c.conn = conn
+	conn := &router{cfg: cfg, conns: newConnPool(cfg.Credentials)}
+	c := &Client{router: conn}
 	c.Admin, c.Snapshots = api.NewAdminClient(conn), api.NewSnapshotsClient(conn)
 	c.Trash, c.ISCSI = api.NewTrashAdminClient(conn), api.NewISCSIAdminClient(conn)
 	c.Backups, c.Files, c.Previews = api.NewBackupsClient(conn), api.NewFilesClient(conn), api.NewPreviewsClient(conn)
@@ -66,38 +80,17 @@ func New(cfg Config) (*Client, error) {
 }
 
 // Gateway returns the address of the gateway that gets the next call.
-func (c *Client) Gateway() string { return c.cfg.Gateways[0] }
+func (c *Client) Gateway() string { return c.router.cfg.Gateways[c.router.first.Load()] }
 
 // At returns a client with the same settings for one gateway. The caller closes it.
 func (c *Client) At(addr string) (*Client, error) {
-	cfg := c.cfg
+	cfg := c.router.cfg
 	cfg.Gateways = []string{addr}
 	return New(cfg)
 }
 
 // Close ends all calls and connections.
-func (c *Client) Close() error { return c.conn.Close() }
-
-func (c *Client) invoke(ctx context.Context, method string, request, response any, conn *grpc.ClientConn,
-	invoke grpc.UnaryInvoker, options ...grpc.CallOption) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.cfg.Timeout, DefaultTimeout))
-	defer cancel()
-	if c.cfg.Printable {
-		err = PlainAnswers(ctx, method, request, response, conn, invoke, options...)
-	} else {
-		err = invoke(ctx, method, request, response, conn, options...)
-	}
-	if err != nil {
-		return callError{api.FromStatus(err, c.Gateway()), status.Convert(err)}
-	}
+func (c *Client) Close() error {
+	c.router.conns.close()
 	return nil
 }
-
-// callError has the kind and text that the gateway gave it, and keeps the status of the call.
-type callError struct {
-	error
-	status *status.Status
-}
-
-func (e callError) Unwrap() error              { return e.error }
-func (e callError) GRPCStatus() *status.Status { return e.status }

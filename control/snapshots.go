@@ -210,6 +210,9 @@ func (a snapshotAPI) ListSnapshots(ctx context.Context,
 			out.Snapshots = append(out.Snapshots, shown)
 		}
 	}
+	if err == nil {
+		out.Snapshots, out.NextPageToken, err = pageOf(r, out.Snapshots, (*api.Snapshot).GetId)
+	}
 	return out, err
 }
 

@@ -32,12 +32,16 @@ func (a trashAPI) Remove(ctx context.Context, r *api.TrashRequest) (*api.Trashed
 }
 
 // List implements clusterpb.TrashAdminServer.
-func (a trashAPI) List(ctx context.Context, _ *api.ListTrashRequest) (*api.ListTrashResponse, error) {
+func (a trashAPI) List(ctx context.Context, r *api.ListTrashRequest) (*api.ListTrashResponse, error) {
 	all, err := meta.ListTrash(ctx, a.store)
 	if err != nil || len(all) == 0 {
 		return &api.ListTrashResponse{}, err
 	}
 	out := a.trashedAll(all)
+	out.Volumes, out.NextPageToken, err = pageOf(r, out.Volumes, func(t *api.TrashedVolume) string { return t.Volume.Id })
+	if err != nil {
+		return nil, err
+	}
 	volumes := make([]*api.Volume, 0, len(all))
 	for _, v := range out.Volumes {
 		volumes = append(volumes, v.Volume)

@@ -41,12 +41,16 @@ func (a adminAPI) CreateVolume(ctx context.Context, r *api.CreateVolumeRequest) 
 
 // ListVolumes implements clusterpb.AdminServer.
 func (a adminAPI) ListVolumes(ctx context.Context,
-	_ *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
+	r *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
 	volumes, err := a.Volumes(ctx)
-	if err == nil {
-		err = a.measure(ctx, volumes...)
+	if err != nil {
+		return nil, err
 	}
-	return &api.ListVolumesResponse{Volumes: volumes}, err
+	volumes, next, err := pageOf(r, volumes, (*api.Volume).GetId)
+	if err != nil {
+		return nil, err
+	}
+	return &api.ListVolumesResponse{Volumes: volumes, NextPageToken: next}, a.measure(ctx, volumes...)
 }
 
 // ShowVolume implements clusterpb.AdminServer.

@@ -48,6 +48,7 @@ func serves(root *cobra.Command, args []string) bool {
 // run is the whole program. main and the tests call it.
 func run(ctx context.Context, c *console.Console, lookup func(string) (string, bool), args []string) int {
 	c.Guard()
+	defer c.Close()
 	root := newRoot(c, lookup)
 	root.SetArgs(console.PlainURLs(args))
 	root.SetOut(c.Out)

@@ -33,6 +33,8 @@ type Console struct {
 	JSON bool
 	// questions receives questions instead of Err, if it is set.
 	questions io.Writer
+	// clients are those of [Remote.API].
+	clients []io.Closer
 }
 
 // System returns a Console on the process's standard input, output and error.

@@ -20,17 +20,27 @@ type Remote struct {
 	addr    string
 	timeout time.Duration
 	tls     certs.Mutual
+	shared  *client.Client
 }
 
 // Flags adds the flags of every command that calls the API.
 func (r *Remote) Flags(cmd *cobra.Command) {
-	cmd.PersistentFlags().StringVar(&r.addr, "api", api.DefaultAPI, "address of the admin API of a gateway or of firn up")
+	cmd.PersistentFlags().StringVar(&r.addr, "api", api.DefaultAPI,
+		"address of the admin API of a gateway or of firn up; of several, separated by commas, one that answers is used")
 	cmd.PersistentFlags().DurationVar(&r.timeout, "timeout", time.Minute, "give up after this long")
 	TLSFlags(cmd.PersistentFlags(), &r.tls)
 }
 
-// Addr returns the address of the admin API.
+// Addr returns the value of --api, which may be a list.
 func (r *Remote) Addr() string { return r.addr }
+
+// Addrs returns the addresses of --api. There is at least one, which may be invalid.
+func (r *Remote) Addrs() []string {
+	if all := elements(r.addr); len(all) > 0 {
+		return all
+	}
+	return []string{""}
+}
 
 // TLS returns the TLS flags, for a command that also makes connections other than to the admin API.
 func (r *Remote) TLS() *certs.Mutual { return &r.tls }
@@ -38,6 +48,7 @@ func (r *Remote) TLS() *certs.Mutual { return &r.tls }
 // At returns a copy of r that calls the gateway at addr. If addr is empty, the copy keeps the address of --api.
 func (r *Remote) At(addr string) *Remote {
 	other := *r
+	other.shared = nil
 	if addr != "" {
 		other.addr = addr
 	}
@@ -46,14 +57,42 @@ func (r *Remote) At(addr string) *Remote {
 
 // Client returns a client of the gateways that the flags name. The caller closes it.
 func (r *Remote) Client() (*client.Client, error) {
-	if err := address.Check("--api", r.addr); err != nil {
-		return nil, err
+	cfg := client.Config{Gateways: r.Addrs(), Timeout: r.timeout, Printable: true}
+	for _, addr := range cfg.Gateways {
+		err := address.Check("--api", addr)
+		if err == nil {
+			cfg.Credentials, err = r.tls.Creds("--api", addr)
+		}
+		if err != nil {
+			return nil, err
+		}
 	}
-	creds, err := r.tls.Creds("--api", r.addr)
+	return client.New(cfg)
+}
+
+// API returns the client that all calls of the command share. [Console.Close] closes it. If the flags are invalid,
+// its calls fail with the reason.
+func (r *Remote) API() *client.Client {
+	if r.shared != nil {
+		return r.shared
+	}
+	c, err := r.Client()
 	if err != nil {
-		return nil, err
+		refuse := func(context.Context, string, any, any, *grpc.ClientConn, grpc.UnaryInvoker, ...grpc.CallOption) error {
+			return err
+		}
+		c, _ = client.New(client.Config{Interceptor: refuse}) // fails only for an invalid address
 	}
-	return client.New(client.Config{Gateways: []string{r.addr}, Credentials: creds, Timeout: r.timeout, Printable: true})
+	r.shared, r.clients = c, append(r.clients, c)
+	return c
+}
+
+// Close ends the connections of the command.
+func (c *Console) Close() {
+	for _, one := range c.clients {
+		_ = one.Close() // all results are in
+	}
+	c.clients = nil
 }
 
 // Call connects and runs fn. On a terminal it shows that it is waiting. The returned error has the
