@@ -13,16 +13,14 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/cli"
+	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/gateway/targets"
-	"firn.io/firn/internal/address"
-	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
+	"firn.io/firn/server"
 )
 
-// readyView is what a role prints with --json once it is ready. NBD, ISCSI, API and HTTP are the addresses
-// where clients reach the role: the advertised ones, or the loopback address if a listener is bound to all
-// addresses.
+// readyView is what a role prints with --json once it is ready.
 type readyView struct {
 	Ready   bool                  `json:"ready"`
 	Cluster string                `json:"cluster_id"`
@@ -34,16 +32,19 @@ type readyView struct {
 	Volumes cli.List[*api.Volume] `json:"volumes,omitempty"`
 }
 
-func (f *fronts) view(cluster block.ClusterID) readyView {
-	v := readyView{Ready: true, Cluster: cluster.String(), API: address.Reached(f.api.Addr()),
-		NBD: cmp.Or(f.flags.advertiseNBD, address.Reached(f.nbd.Addr()))}
-	if f.iscsi.l != nil {
-		v.ISCSI = cmp.Or(f.iscsi.portal, address.Reached(f.iscsi.l.Addr()))
-	}
-	if f.http != nil {
-		v.HTTP = address.Reached(f.http.Addr())
-	}
-	return v
+// printReady prints that a role is ready. text writes what comes before that.
+func printReady(c *console.Console, s server.Started, text func(io.Writer)) error {
+	v := readyView{true, s.Cluster.String(), s.NBD, s.ISCSI, s.API, s.HTTP, s.Listen, s.Volumes}
+	return c.Print(v, func(w io.Writer) {
+		text(w)
+		fmt.Fprintln(w, "\nready; Ctrl-C stops")
+	})
+}
+
+// announcement tells how to use a gateway that has started.
+type announcement struct {
+	server.Started
+	cfg *server.FrontendConfig
 }
 
 // maxAnnounced bounds the number of volumes for which commands are shown.
@@ -73,20 +74,20 @@ func self() string {
 	return called(path)
 }
 
-func (f *fronts) write(w io.Writer, v readyView) {
+func (a announcement) write(w io.Writer) {
 	firn := self()
-	fmt.Fprintf(w, "NBD   %s%s\n", v.NBD, f.notes(v))
-	if v.ISCSI != "" {
+	fmt.Fprintf(w, "NBD   %s%s\n", a.NBD, a.notes())
+	if a.ISCSI != "" {
 		// With -s, iscsi-ls would ask every gateway for sizes, and fail at the first standby path.
-		fmt.Fprintf(w, "iSCSI %s   iscsi-ls iscsi://%s\n", v.ISCSI, v.ISCSI)
+		fmt.Fprintf(w, "iSCSI %s   iscsi-ls iscsi://%s\n", a.ISCSI, a.ISCSI)
 	}
-	fmt.Fprintf(w, "API   %s   %s status%s%s\n", v.API, firn, f.apiFlags(v.API), f.apiNote(v))
-	if v.HTTP != "" {
-		fmt.Fprintf(w, "HTTP  http://%s\n", v.HTTP)
+	fmt.Fprintf(w, "API   %s   %s status%s%s\n", a.API, firn, a.cfg.ClientFlags(a.API), a.apiNote())
+	if a.HTTP != "" {
+		fmt.Fprintf(w, "HTTP  http://%s\n", a.HTTP)
 	}
-	for i, volume := range v.Volumes {
+	for i, volume := range a.Volumes {
 		if i == maxAnnounced {
-			fmt.Fprintf(w, "\nand %d more: %s volume ls%s\n", len(v.Volumes)-i, firn, f.apiFlags(v.API))
+			fmt.Fprintf(w, "\nand %d more: %s volume ls%s\n", len(a.Volumes)-i, firn, a.cfg.ClientFlags(a.API))
 			break
 		}
 		if volume.State == string(meta.Creating) {
@@ -96,11 +97,11 @@ func (f *fronts) write(w io.Writer, v readyView) {
 		}
 		fmt.Fprintf(w, "\n%s, %s, %d %s. To mount it here:\n", volume.Name, units.FormatSize(volume.SizeBytes),
 			volume.Replicas, textfmt.Plural(int(volume.Replicas), "replica"))
-		for _, command := range f.mount(v, firn, volume.Name) {
+		for _, command := range a.mount(firn, volume.Name) {
 			fmt.Fprintf(w, "  %s\n", command)
 		}
 		fmt.Fprintln(w, "By other programs:")
-		for _, command := range f.commands(v, volume, lastDevice-i) {
+		for _, command := range a.commands(volume, lastDevice-i) {
 			fmt.Fprintf(w, "  %s\n", command)
 		}
 	}
@@ -111,15 +112,15 @@ func (f *fronts) write(w io.Writer, v readyView) {
 const lastDevice = 15
 
 // mount returns the commands that attach a new volume, make a file system on it and mount that.
-func (f *fronts) mount(v readyView, firn, volume string) []string {
+func (a announcement) mount(firn, volume string) []string {
 	attach := "sudo " + firn + " attach " + volume
-	if v.NBD != api.DefaultNBD {
-		attach += " --gateway " + textfmt.Quote(textfmt.Element(v.NBD))
+	if a.NBD != api.DefaultNBD {
+		attach += " --gateway " + textfmt.Quote(textfmt.Element(a.NBD))
 	}
-	if f.access.require {
+	if a.NBDRequiresTLS {
 		attach += " --tls-ca DIR/ca-cert.pem"
 	}
-	if f.access.require && f.flags.nbdTLS.ca != "" {
+	if a.NBDRequiresTLS && a.cfg.NBDTLS.CA != "" {
 		attach += " --tls-cert DIR/client-cert.pem --tls-key DIR/client-key.pem"
 	}
 	return []string{attach, "sudo mkfs.ext4 /dev/firn/" + volume + "   # the first time: it erases the volume",
@@ -127,18 +128,18 @@ func (f *fronts) mount(v readyView, firn, volume string) []string {
 }
 
 // notes returns what a client has to know about the NBD address.
-func (f *fronts) notes(v readyView) string {
+func (a announcement) notes() string {
 	var notes []string
-	if f.flags.advertiseNBD == "" && address.Everywhere(f.nbd.Addr()) {
+	if a.cfg.AdvertiseNBD == "" && a.NBDEverywhere {
 		notes = append(notes, "and the machine's other addresses")
-		if f.nbdAddr != "" && f.nbdAddr != v.NBD {
-			notes = append(notes, "others are told "+f.nbdAddr)
+		if a.AdvertisedNBD != "" && a.AdvertisedNBD != a.NBD {
+			notes = append(notes, "others are told "+a.AdvertisedNBD)
 		}
 	}
-	if f.access.require {
+	if a.NBDRequiresTLS {
 		notes = append(notes, "TLS; DIR below has ca-cert.pem")
 	}
-	if f.access.require && f.flags.nbdTLS.ca != "" {
+	if a.NBDRequiresTLS && a.cfg.NBDTLS.CA != "" {
 		notes = append(notes, "client-cert.pem, client-key.pem")
 	}
 	if len(notes) == 0 {
@@ -147,54 +148,32 @@ func (f *fronts) notes(v readyView) string {
 	return "   (" + strings.Join(notes, ", ") + ")"
 }
 
-// apiNote returns a note with the API's advertised address, if that differs from v.API.
-func (f *fronts) apiNote(v readyView) string {
-	if f.apiAddr == "" || f.apiAddr == v.API {
+// apiNote returns a note with the API's advertised address, if that differs from a.API.
+func (a announcement) apiNote() string {
+	if a.AdvertisedAPI == "" || a.AdvertisedAPI == a.API {
 		return ""
 	}
-	return "   (others are told " + f.apiAddr + ")"
+	return "   (others are told " + a.AdvertisedAPI + ")"
 }
 
 // creation returns the command that creates a first volume.
-func (f *fronts) creation(v readyView) string {
-	return self() + " volume create demo 10G" + f.apiFlags(v.API)
-}
-
-// apiFlags returns the flags that a command needs to reach the API at addr.
-func (f *fronts) apiFlags(addr string) string {
-	out, t := "", &f.flags.tls
-	if addr != api.DefaultAPI {
-		out += " --api " + addr
-	}
-	if t.Cert != "" {
-		out += fmt.Sprintf(" --tls-cert %s --tls-key %s --tls-ca %s", anywhere(t.Cert), anywhere(t.Key), anywhere(t.CA))
-	} else if !address.IsLoopback(addr) {
-		out += " --insecure"
-	}
-	return out
-}
-
-// anywhere makes a path absolute and quotes it for a shell, so that it works from any folder.
-func anywhere(path string) string {
-	if full, err := filepath.Abs(path); err == nil {
-		path = full
-	}
-	return textfmt.Quote(path)
+func (a announcement) creation() string {
+	return self() + " volume create demo 10G" + a.cfg.ClientFlags(a.API)
 }
 
 // commands returns example commands with which other programs use a volume. The commands work unchanged,
 // except for the image file names and, where TLS is required, the folder DIR. device is the number of
 // the NBD device for nbd-client.
-func (f *fronts) commands(v readyView, of *api.Volume, device int) []string {
+func (a announcement) commands(of *api.Volume, device int) []string {
 	volume := of.Name
-	quoted := textfmt.Quote(f.uri(v.NBD, volume))
+	quoted := textfmt.Quote(a.uri(a.NBD, volume))
 	out := []string{"nbdinfo " + quoted, "nbdcopy disk.img " + quoted}
-	host, port, err := net.SplitHostPort(v.NBD)
-	path, unix := strings.CutPrefix(v.NBD, "unix:")
+	host, port, err := net.SplitHostPort(a.NBD)
+	path, unix := strings.CutPrefix(a.NBD, "unix:")
 	switch {
-	case f.access.require && unix:
+	case a.NBDRequiresTLS && unix:
 		// QEMU supports TLS over Unix sockets only with a host name.
-	case f.access.require:
+	case a.NBDRequiresTLS:
 		out = append(out,
 			fmt.Sprintf("qemu-img convert -n --object tls-creds-x509,id=t,endpoint=client,dir=DIR --target-image-opts disk.qcow2 driver=nbd,host=%s,port=%s,export=%s,tls-creds=t",
 				host, port, volume))
@@ -211,17 +190,17 @@ func (f *fronts) commands(v readyView, of *api.Volume, device int) []string {
 				at, device, volume, of.BlockSize))
 		}
 	}
-	if v.ISCSI != "" && f.iscsi.auto && !of.Closed {
+	if a.ISCSI != "" && a.cfg.ISCSI.Auto && !of.Closed {
 		out = append(out, fmt.Sprintf("sudo iscsiadm -m discovery -t st -p %s && sudo iscsiadm -m node -T %s -l",
-			v.ISCSI, targets.AutomaticName(volume)))
+			a.ISCSI, targets.AutomaticName(volume)))
 	}
 	return out
 }
 
 // uri returns the URI of an export, as libnbd expects it.
-func (f *fronts) uri(addr, volume string) string {
+func (a announcement) uri(addr, volume string) string {
 	scheme, query := "nbd", url.Values{}
-	if f.access.require {
+	if a.NBDRequiresTLS {
 		scheme = "nbds"
 		query.Set("tls-certificates", "DIR")
 	}

@@ -2,8 +2,7 @@
 // as a gateway that serves volumes over NBD and iSCSI, or as both in one process (`firn up`). It is
 // also the command-line tool for them.
 //
-// Only this package knows the concrete types of all parts of Firn. It reads flags and
-// configuration, opens the parts in order, and closes them in reverse.
+// The packages below cmd hold only flags, help and output. The work is done by server, host and client.
 package main
 
 import (
@@ -25,6 +24,7 @@ import (
 	"firn.io/firn/host/nfs"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
+	"firn.io/firn/server"
 )
 
 func main() {
@@ -106,10 +106,10 @@ what a command does, such as --force and --yes, count only on the command line.`
 }
 
 func newDoctor(r *console.Remote) *cobra.Command {
-	return doctor.Command(r, doctor.Options{Version: version(), HTTP: defaultHTTP,
-		RoomBytes: newEtcdBytes + newNodeBytes,
+	return doctor.Command(r, doctor.Options{Version: version(), HTTP: server.DefaultHTTP,
+		RoomBytes: server.NewUpBytes, EtcdFlags: etcdFlags,
 		Folder: func(flag string) (string, error) {
-			d, err := parseDisk(flag)
+			d, err := server.ParseDisk(flag)
 			return d.Dir, err
 		}})
 }

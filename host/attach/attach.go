@@ -77,7 +77,7 @@ func Command(c *console.Console) *cobra.Command {
 			"  firn attach db --encrypt --key-file /etc/firn/db.key\n" +
 			"  firn attach db@monday   # a snapshot, read-only",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := daemon.StartLog(c, f.logLevel)
+			log, err := console.StartLog(c, f.logLevel)
 			if err != nil {
 				return err
 			}
@@ -125,7 +125,7 @@ func Command(c *console.Console) *cobra.Command {
 	f.key.register(cmd)
 	flags.BoolVar(&f.foreground, "foreground", false, "stay in the foreground, as under systemd")
 	flags.StringVar(&f.http, "http", "", "serve /healthz, /readyz and /metrics of this attachment here; empty: nowhere")
-	daemon.LogFlag(cmd, &f.logLevel, "info")
+	console.LogFlag(cmd, &f.logLevel, "info")
 	cmd.PersistentFlags().StringVar(&f.runDir, "run-dir", defaultRunDir,
 		"folder with the state of this machine's attachments")
 	cmd.AddCommand(attachLs(c, &f.runDir), attachUdev(c, &f.runDir))

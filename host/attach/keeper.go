@@ -18,7 +18,6 @@ import (
 	"firn.io/firn/internal/accept"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
-	"firn.io/firn/internal/daemon"
 	"firn.io/firn/nbd/attach"
 )
 
@@ -76,7 +75,7 @@ func keeperCommand(c *console.Console) *cobra.Command {
 	return &cobra.Command{
 		Use: "keeper DIR", Short: "Keep the devices of this machine connected", Args: cobra.ExactArgs(1), Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := daemon.StartLog(c, "info")
+			log, err := console.StartLog(c, "info")
 			if err != nil {
 				return err
 			}

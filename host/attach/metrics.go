@@ -44,7 +44,7 @@ func (a *attachment) serveHTTP(d *attach.Device, takenUp bool) (stop func(), err
 		return func() {}, nil
 	}
 	parts := daemon.Stack{Log: a.log}
-	_, page, err := daemon.OpenHTTP(daemon.HTTPFlags{Addr: a.flags.http}, &parts)
+	_, page, err := daemon.OpenHTTP(daemon.HTTPConfig{Addr: a.flags.http}, &parts)
 	if err != nil && takenUp {
 		a.log.Warn("the device is kept, but its HTTP pages are not served", "addr", a.flags.http, "err", err)
 		return func() {}, nil

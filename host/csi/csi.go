@@ -51,7 +51,7 @@ func Command(r *console.Remote, version string) *cobra.Command {
 		Example: "  firn csi --controller --endpoint unix:///csi/csi.sock --api gw1:7400\n" +
 			"  firn csi --node --endpoint unix:///csi/csi.sock --gateway gw1:10809,gw2:10809",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := daemon.StartLog(r.Console, f.logLevel)
+			log, err := console.StartLog(r.Console, f.logLevel)
 			if err != nil {
 				return err
 			}
@@ -79,7 +79,7 @@ func Command(r *console.Remote, version string) *cobra.Command {
 		"name of the driver; several Firn clusters need a name each")
 	cmd.Flags().StringVar(&f.zone, "zone", "",
 		"the part of the Kubernetes cluster that can reach this Firn cluster; empty: all of it")
-	daemon.LogFlag(cmd, &f.logLevel, "info")
+	console.LogFlag(cmd, &f.logLevel, "info")
 	machine.Flags(cmd)
 	machine.AddKeeper(cmd)
 	r.Flags(cmd)

@@ -95,7 +95,7 @@ func mountCommand(r *console.Remote) *cobra.Command {
 			"    --tls-cert web1.pem --tls-key web1.key --tls-ca ca.pem",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			m.name, m.servers.useAPI = args[0], cmd.Flags().Changed("api")
-			if m.log, err = daemon.StartLog(c, m.level); err != nil {
+			if m.log, err = console.StartLog(c, m.level); err != nil {
 				return err
 			}
 			if err := cmp.Or(checkName(m.name), needRoot("mount")); err != nil {
@@ -129,7 +129,7 @@ func mountCommand(r *console.Remote) *cobra.Command {
 	cmd.Flags().DurationVar(&m.wait, "wait", 0, "how long to keep trying if no machine serves at first")
 	cmd.Flags().BoolVar(&m.foreground, "foreground", false,
 		"run the relay in the foreground, and unmount at SIGTERM, as under systemd")
-	daemon.LogFlag(cmd, &m.level, "info")
+	console.LogFlag(cmd, &m.level, "info")
 	return cmd
 }
 

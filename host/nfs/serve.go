@@ -80,7 +80,7 @@ func serveCommand(r *console.Remote) *cobra.Command {
 			"    --tls-cert fs1.pem --tls-key fs1.key --tls-ca ca.pem",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			s.name = args[0]
-			if s.log, err = daemon.StartLog(c, level); err != nil {
+			if s.log, err = console.StartLog(c, level); err != nil {
 				return err
 			}
 			certificates, err := tls.Open()
@@ -102,7 +102,7 @@ func serveCommand(r *console.Remote) *cobra.Command {
 	cmd.Flags().StringVar(&s.announcer.addr, "advertise", "",
 		"address at which hosts reach --listen (default: its host, or this machine's name)")
 	s.machine.Flags(cmd)
-	daemon.LogFlag(cmd, &level, "info")
+	console.LogFlag(cmd, &level, "info")
 	return cmd
 }
 

@@ -1,6 +1,5 @@
-// Package daemon holds what all serving processes of firn share: the log, the data folder, the
-// orderly start and stop of their parts, HTTP pages, the connection to etcd, and calls between
-// gateways.
+// Package daemon holds what all serving processes of firn share: the data folder, the orderly start and stop of
+// their parts, metrics, and HTTP probes.
 package daemon
 
 import (
@@ -19,9 +18,7 @@ import (
 	"time"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
-	"github.com/spf13/cobra"
 
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/vfs"
@@ -32,6 +29,10 @@ const (
 	StartTime = 30 * time.Second
 	// RegisterTime is how long a role waits for its id if another process uses it.
 	RegisterTime = 10 * time.Second
+	// EtcdQuiet is how long a role waits for etcd before it logs that it is waiting. EtcdRepeat is how often
+	// it repeats the message.
+	EtcdQuiet  = 3 * time.Second
+	EtcdRepeat = 30 * time.Second
 	// stopTime limits an orderly stop. Each part may take the time that is left, but at least leastPartTime
 	// and at most partTime, so that a part that hangs leaves time for the others. Unfinished work is left to
 	// the next start, which recovers everything that was acknowledged.
@@ -144,23 +145,6 @@ func ServeUntil(ctx context.Context, log *slog.Logger, open func(context.Context
 	return err
 }
 
-// StartLog returns the log of this process, on standard error. Libraries that log by themselves use
-// it, too.
-func StartLog(c *console.Console, level string) (*slog.Logger, error) {
-	var l slog.Level
-	if err := l.UnmarshalText([]byte(level)); err != nil {
-		return nil, block.Errorf(block.Invalid, "--log-level %q: use debug, info, warn or error", level)
-	}
-	log := slog.New(slog.NewTextHandler(c.Err, &slog.HandlerOptions{Level: l}))
-	slog.SetDefault(log)
-	return log, nil
-}
-
-// LogFlag adds --log-level to cmd, for StartLog.
-func LogFlag(cmd *cobra.Command, level *string, normal string) {
-	cmd.Flags().StringVar(level, "log-level", normal, "lowest level to log: debug, info, warn or error")
-}
-
 const (
 	pidName = "firn.pid"
 	// lockTime is how long to wait for a folder in use. A killed process holds its locks until the
@@ -225,7 +209,7 @@ func AwaitPlace(ctx context.Context, log *slog.Logger, has func(context.Context)
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var wrong time.Time // when an error other than Unavailable or NoSpace was first seen
-	tell := time.Now().Add(etcdQuiet)
+	tell := time.Now().Add(EtcdQuiet)
 	return AwaitReady(waiting, func(ctx context.Context) error {
 		err := has(ctx)
 		if err == nil || ctx.Err() != nil {
@@ -237,7 +221,7 @@ func AwaitPlace(ctx context.Context, log *slog.Logger, has func(context.Context)
 			wrong = time.Time{}
 			if now.After(tell) {
 				log.Warn("waiting for etcd to take this process into the cluster", "err", err)
-				tell = now.Add(etcdRepeat)
+				tell = now.Add(EtcdRepeat)
 			}
 		case wrong.IsZero():
 			wrong = now

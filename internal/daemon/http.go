@@ -13,29 +13,24 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
-	"github.com/spf13/pflag"
 
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/web"
 )
 
 // probeTimeout bounds a readiness probe. Orchestrators give it one second by default.
 const probeTimeout = 700 * time.Millisecond
 
-// HTTPFlags say where a role serves its HTTP pages, and whether they include profiles.
-type HTTPFlags struct {
-	Addr     string
-	profiles bool
-	hosts    []string
-}
-
-// Register adds the flags to set. what describes the pages.
-func (f *HTTPFlags) Register(set *pflag.FlagSet, byDefault, what string) {
-	set.StringVar(&f.Addr, "http", byDefault, what+"; empty: nowhere")
-	set.StringSliceVar(&f.hosts, "http-host", nil,
-		"on loopback, --http also shows its page under this `NAME`, such as a proxy's; may be repeated")
-	set.BoolVar(&f.profiles, "pprof", false, "also serve Go's profiles on --http, at /debug/pprof/")
+// HTTPConfig says where a role serves its HTTP pages.
+type HTTPConfig struct {
+	Addr string // empty: nowhere
+	// Profiles adds Go's profiles.
+	Profiles bool
+	// Hosts are more names under which a listener on loopback shows the status page and profiles.
+	Hosts []string
+	// Summary draws the page of a role without a status page; problem is nil if the role is ready. If Summary is
+	// nil, that page is the same as /readyz.
+	Summary func(w http.ResponseWriter, problem error)
 }
 
 // Page is the state behind a role's HTTP pages. It exists from before the role is ready until after
@@ -44,6 +39,7 @@ type Page struct {
 	// Metrics are served at /metrics. Whoever opens the role registers its metrics here.
 	Metrics  *prometheus.Registry
 	profiles bool
+	summary  func(http.ResponseWriter, error)
 	log      *slog.Logger
 	// hosts are the names, besides loopback's, under which the status page and profiles are served. It is nil
 	// if the listener is not on loopback, and then any name will do.
@@ -84,12 +80,12 @@ func (o *Page) now() (ready func(context.Context) error, status http.Handler) {
 
 // OpenHTTP serves the pages of a role that is starting, and registers their shutdown with parts. If the
 // address is empty it serves nothing.
-func OpenHTTP(f HTTPFlags, parts *Stack) (net.Listener, *Page, error) {
+func OpenHTTP(f HTTPConfig, parts *Stack) (net.Listener, *Page, error) {
 	hosts, err := f.hostNames()
 	if err != nil {
 		return nil, nil, err
 	}
-	o := &Page{Metrics: newMetrics(), profiles: f.profiles, log: parts.Log}
+	o := &Page{Metrics: newMetrics(), profiles: f.Profiles, summary: f.Summary, log: parts.Log}
 	o.WaitsFor("it is still starting")
 	if f.Addr == "" {
 		return nil, o, nil
@@ -120,11 +116,7 @@ func (o *Page) handler() http.Handler {
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), probeTimeout)
 		defer cancel()
-		if err := o.Problem(ctx); err != nil {
-			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-			return
-		}
-		w.Write([]byte("ok\n"))
+		writeReadiness(w, o.Problem(ctx))
 	})
 	mux.Handle("GET /metrics", promhttp.HandlerFor(o.Metrics, promhttp.HandlerOpts{}))
 	if o.profiles {
@@ -146,7 +138,19 @@ func (o *Page) page(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), probeTimeout)
 	defer cancel()
-	web.Without(w, ready(ctx))
+	if o.summary != nil {
+		o.summary(w, ready(ctx))
+		return
+	}
+	writeReadiness(w, ready(ctx))
+}
+
+func writeReadiness(w http.ResponseWriter, problem error) {
+	if problem != nil {
+		http.Error(w, problem.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	w.Write([]byte("ok\n"))
 }
 
 // serveHTTP serves o on l until stop is called.

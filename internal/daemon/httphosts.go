@@ -20,9 +20,9 @@ func hostOf(header string) string {
 }
 
 // hostNames returns the names of --http-host, and the one that --http itself has.
-func (f *HTTPFlags) hostNames() ([]string, error) {
+func (f *HTTPConfig) hostNames() ([]string, error) {
 	names := []string{hostOf(f.Addr)}
-	for _, text := range f.hosts {
+	for _, text := range f.Hosts {
 		name := hostOf(strings.TrimSpace(text))
 		if _, err := netip.ParseAddr(name); err != nil &&
 			(name == "" || strings.Contains(text, "/") || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "") {

@@ -5,15 +5,12 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"testing"
-
-	"firn.io/firn/internal/certs"
 )
 
 func TestNamesOfThePage(t *testing.T) {
 	parts := &Stack{Log: slog.New(slog.DiscardHandler)}
-	flags := HTTPFlags{Addr: "127.0.0.1:0", profiles: true, hosts: []string{"Firn.Example.com:443"}}
+	flags := HTTPConfig{Addr: "127.0.0.1:0", Profiles: true, Hosts: []string{"Firn.Example.com:443"}}
 	_, o, err := OpenHTTP(flags, parts)
 	if err != nil {
 		t.Fatal(err)
@@ -46,24 +43,8 @@ func TestNamesOfThePage(t *testing.T) {
 		}
 	}
 	for _, text := range []string{"", "*", "https://firn.example.com", "a b"} {
-		if _, err := (&HTTPFlags{hosts: []string{text}}).hostNames(); err == nil {
+		if _, err := (&HTTPConfig{Hosts: []string{text}}).hostNames(); err == nil {
 			t.Errorf("--http-host %q is accepted", text)
-		}
-	}
-}
-
-func TestExposedEtcd(t *testing.T) {
-	for _, c := range []struct {
-		flags EtcdFlags
-		want  []string
-	}{
-		{EtcdFlags{Endpoints: "http://127.0.0.1:2379/,localhost:2379,http://[::1]:2379"}, nil},
-		{EtcdFlags{Endpoints: "http://b:2379, a:2379"}, []string{"a:2379", "b:2379"}},
-		{EtcdFlags{Endpoints: "https://a:2379,http://b:2379,c:2379"}, []string{"b:2379"}},
-		{EtcdFlags{Endpoints: "a:2379", tls: certs.Files{CA: "ca.pem"}}, nil},
-	} {
-		if got := c.flags.Exposed(); !slices.Equal(got, c.want) {
-			t.Errorf("%s: %v", c.flags.Endpoints, got)
 		}
 	}
 }

@@ -2,6 +2,7 @@
 package textfmt
 
 import (
+	"path/filepath"
 	"strings"
 )
 
@@ -31,6 +32,14 @@ func Quote(word string) string {
 		return word
 	}
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+}
+
+// QuotePath makes a path absolute and quotes it for a shell, so that it works from any folder.
+func QuotePath(path string) string {
+	if full, err := filepath.Abs(path); err == nil {
+		path = full
+	}
+	return Quote(path)
 }
 
 // Element quotes value as one element of a comma-separated flag.

@@ -14,12 +14,14 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"github.com/spf13/pflag"
+
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/vfs"
+	"firn.io/firn/server"
 )
 
 // state is the result of a check. The values are part of the JSON.
@@ -74,6 +76,7 @@ type Options struct {
 	HTTP string
 	// RoomBytes is the space that `firn up` takes before any data are written.
 	RoomBytes int64
+	EtcdFlags func(*pflag.FlagSet, *server.EtcdConfig)
 	// Folder returns the folder of a --disk flag.
 	Folder func(flag string) (string, error)
 }
@@ -102,7 +105,7 @@ type patient struct {
 	// synchronized reports whether the kernel believes that its clock is right.
 	synchronized func() (bool, error)
 
-	etcd daemon.EtcdFlags
+	etcd server.EtcdConfig
 	// api is the address of the gateway's API. The field "named" is true if --api was given on the command line.
 	// The field "chosen" is true if it was set in any way, including the environment and --config.
 	api           string
@@ -203,7 +206,7 @@ func Command(r *console.Remote, o Options) *cobra.Command {
 	f.StringVar(&http, "http", o.HTTP, "address to serve the HTTP pages on")
 	f.StringVar(&iscsi, "iscsi", "", "address to serve iSCSI on")
 	f.StringVar(&listen, "listen", "", "address for a node to listen on")
-	p.etcd.Register(f)
+	o.EtcdFlags(f, &p.etcd)
 	return cmd
 }
 

@@ -1,0 +1,89 @@
+package server
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/credentials/insecure"
+
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/daemon"
+	"firn.io/firn/iscsi"
+	"firn.io/firn/iscsi/iscsitest"
+	"firn.io/firn/nbd"
+	"firn.io/firn/nbd/client"
+)
+
+// TestAnswersWhileItWaitsForEtcd checks that a gateway that waits for etcd tells its clients, and
+// that the next server can use its listeners.
+func TestAnswersWhileItWaitsForEtcd(t *testing.T) {
+	t.Run("tcp", func(t *testing.T) { answersWhileItWaits(t, "127.0.0.1:0", "") })
+	t.Run("unix", func(t *testing.T) { answersWhileItWaits(t, t.TempDir()+"/s", "unix:") })
+}
+
+func answersWhileItWaits(t *testing.T, nbdAt, scheme string) {
+	listenOn := func(addr string) net.Listener {
+		l, err := nbd.Listen(t.Context(), addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { l.Close() })
+		return l
+	}
+	f := &fronts{log: slog.New(slog.DiscardHandler), nbd: listenOn(scheme + nbdAt), api: listenOn("127.0.0.1:0"),
+		iscsi: iscsiFront{l: listenOn("127.0.0.1:0")}, creds: insecure.NewCredentials(), page: &daemon.Page{}}
+	nbdAddr := scheme + f.nbd.Addr().String()
+	f.page.WaitsFor("etcd at http://nowhere:2379 does not answer")
+	stop := f.answerMeanwhile("gw1", "http://nowhere:2379", 0)
+
+	firn := func(args string) (int, string) {
+		var out strings.Builder
+		con := &console.Console{In: strings.NewReader(""), Out: &out, Err: &out}
+		code := run(t.Context(), con, func(string) (string, bool) { return "", false },
+			strings.Fields(args+" --api "+f.api.Addr().String()))
+		return code, out.String()
+	}
+	for args, exit := range map[string]int{"status": 0, "health": 1, "volume ls": 6, "snapshot ls": 6} {
+		begin := time.Now()
+		code, text := firn(args)
+		if took := time.Since(begin); code != exit ||
+			!strings.Contains(text, "runs and waits for etcd at http://nowhere:2379") || took > 20*time.Second {
+			t.Errorf("firn %s: exit %d after %v:\n%s", args, code, took, text)
+		}
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if _, err := client.Dial(ctx, nbdAddr, client.Options{Export: "demo"}); err == nil ||
+		!strings.Contains(err.Error(), "waits for etcd") {
+		t.Errorf("an NBD client is told %v", err)
+	}
+	if _, err := iscsitest.Dial(ctx, f.iscsi.l.Addr().String(), "iqn.2026-11.io.firn.test:a",
+		iscsi.NamePrefix+"demo"); err == nil || !strings.Contains(err.Error(), "0301") {
+		t.Errorf("an iSCSI initiator is told %v", err)
+	}
+	stop()
+
+	// The next server has the listeners to itself.
+	server := nbd.NewServer(noExports{}, nbd.Options{})
+	go func() { _ = server.Serve(f.nbd) }()
+	defer server.Close()
+	if _, err := client.Dial(ctx, nbdAddr, client.Options{Export: "demo"}); err == nil ||
+		!strings.Contains(err.Error(), "no such thing") {
+		t.Errorf("after the wait an NBD client is told %v", err)
+	}
+}
+
+type noExports struct{}
+
+func (noExports) err() error { return block.Errorf(block.NotFound, "no such thing") }
+
+func (n noExports) List(context.Context) ([]nbd.Info, error) { return nil, n.err() }
+
+func (n noExports) Info(context.Context, string) (nbd.Info, error) { return nbd.Info{}, n.err() }
+
+func (n noExports) Open(context.Context, string) (*nbd.Export, error) { return nil, n.err() }

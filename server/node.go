@@ -1,0 +1,202 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/cluster/node"
+	"firn.io/firn/cluster/seglog"
+	"firn.io/firn/cluster/transport"
+	"firn.io/firn/internal/address"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
+	"firn.io/firn/internal/daemon"
+	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/units"
+)
+
+// ParseDisk parses DIR or DIR=SIZE. A '=' that is followed by a '/' belongs to the path. So a
+// folder with '=' in its own name must be written with a '/' at the end.
+func ParseDisk(text string) (node.DiskConfig, error) {
+	d := node.DiskConfig{Dir: text}
+	if at := strings.LastIndexByte(text, '='); at >= 0 && !strings.Contains(text[at:], "/") {
+		n, err := units.ParseSize(text[at+1:])
+		if err != nil {
+			return d, block.Wrap(block.Invalid, err,
+				"--disk %s (a folder with '=' in its name is written with '/' at the end)", text)
+		}
+		if err := checkCapacity(n); err != nil {
+			return d, block.Wrap(block.Invalid, err, "--disk %s", text)
+		}
+		d.Dir, d.CapacityBytes = text[:at], n
+	}
+	if d.Dir == "" {
+		return d, block.Errorf(block.Invalid, "--disk %q: write it as DIR or DIR=SIZE", text)
+	}
+	return d, nil
+}
+
+// checkCapacity rejects a disk capacity that is too small, before anything is created on the disk. A capacity
+// of 0 means the whole disk.
+func checkCapacity(n int64) error {
+	if least := seglog.MinBytes(seglog.Superblock{SegmentBytes: node.DefaultPace.SegmentBytes}); n != 0 && n < least {
+		return block.Errorf(block.Invalid, "a disk needs at least %s", units.FormatSize(least))
+	}
+	return nil
+}
+
+// NodeConfig is the configuration of `firn node`.
+type NodeConfig struct {
+	// ID is unique in the cluster, and never changes.
+	ID uint32
+	// Disks are folders, each as DIR or DIR=SIZE.
+	Disks []string
+	Etcd  EtcdConfig
+	// Advertise is where others reach Listen, if that cannot be found out.
+	Listen, Advertise string
+	// Zone is the failure zone. Replicas are spread over zones.
+	Zone string
+	HTTP daemon.HTTPConfig
+	TLS  certs.Mutual
+	// ReplaceAfter is how long a node may be down before its replicas are replaced. 0 means forever.
+	ReplaceAfter time.Duration
+	// Balance moves replicas from full disks to emptier ones.
+	Balance bool
+	Tier    TierConfig
+}
+
+// Run stores replicas until ctx ends.
+func (f NodeConfig) Run(ctx context.Context, p Process) error {
+	if err := f.check(); err != nil {
+		return err
+	}
+	certificates, err := f.TLS.Open()
+	if err != nil {
+		return err
+	}
+	disks, err := f.diskConfigs()
+	if err != nil {
+		return err
+	}
+	return daemon.ServeUntil(ctx, p.Log, func(ctx context.Context, parts *daemon.Stack, _ func(error)) error {
+		return f.open(ctx, p, disks, certificates, parts)
+	})
+}
+
+func (f *NodeConfig) check() error {
+	if f.ID == 0 || f.ID > meta.MaxNodeID {
+		return block.Errorf(block.Invalid, "--id %d: use 1 to %d", f.ID, meta.MaxNodeID)
+	}
+	if err := errors.Join(address.Check("--listen", f.Listen), address.Check("--http", f.HTTP.Addr),
+		f.Etcd.Check()); err != nil {
+		return err
+	}
+	if err := f.TLS.Guard("--listen", f.Listen); err != nil {
+		return err
+	}
+	return errors.Join(checkReplaceAfter(f.ReplaceAfter), f.Tier.check())
+}
+
+// checkReplaceAfter refuses a time that is so short that restarts would cause replacements.
+func checkReplaceAfter(d time.Duration) error {
+	if d != 0 && d < minReplaceAfter {
+		return block.Errorf(block.Invalid,
+			"--replace-after %v: a node that restarts or is slow is not lost; use at least %v, or 0 for never",
+			d, minReplaceAfter)
+	}
+	return nil
+}
+
+const minReplaceAfter = time.Minute
+
+func (f *NodeConfig) diskConfigs() ([]node.DiskConfig, error) {
+	var out []node.DiskConfig
+	for _, text := range f.Disks {
+		d, err := ParseDisk(text)
+		if err != nil {
+			return nil, err
+		}
+		if slices.ContainsFunc(out, func(o node.DiskConfig) bool {
+			return filepath.Clean(o.Dir) == filepath.Clean(d.Dir)
+		}) {
+			return nil, block.Errorf(block.Invalid, "--disk %s is given twice", d.Dir)
+		}
+		out = append(out, d)
+	}
+	return out, nil
+}
+
+// open starts the node and waits until it is ready. It pushes everything that it opens onto parts, even if it
+// fails.
+func (f *NodeConfig) open(ctx context.Context, p Process, disks []node.DiskConfig,
+	certificates *certs.Certificates, parts *daemon.Stack) error {
+	certificates.LogTo(parts.Log)
+	web, page, noHTTP := openHTTP(f.HTTP, parts)
+	advertise, err := address.ThisMachine(parts.Log, f.Etcd.Endpoints).NodeAddress(ctx, f.Listen, f.Advertise)
+	if err := errors.Join(noHTTP, err); err != nil {
+		return err
+	}
+	if err := f.TLS.CheckServer("--listen", cmp.Or(advertise, f.Listen)); err != nil {
+		return err
+	}
+	store, clusterID, err := f.Etcd.open(ctx, p.Progress, page, parts)
+	if err != nil {
+		return err
+	}
+	etcdCertificates, err := f.Etcd.Certificates()
+	if err != nil {
+		return err
+	}
+	page.Metrics.MustRegister(daemon.CertificateMetrics(certificates, etcdCertificates))
+	id := block.NodeID(f.ID)
+	if slices.ContainsFunc(disks, func(d node.DiskConfig) bool { return daemon.Missing(d.Dir) }) {
+		// A start that is refused must not leave a new folder behind.
+		free := func(ctx context.Context) error { return nodeFree(ctx, store, id, 0) }
+		if err := p.Progress.Waiting(ctx, "registering", func(ctx context.Context) error {
+			return daemon.AwaitPlace(ctx, parts.Log, free)
+		}); err != nil {
+			return err
+		}
+	}
+	cold, err := f.Tier.open(ctx, clusterID, store, parts)
+	if err != nil {
+		return err
+	}
+	cfg := storageConfig{
+		id: id, cluster: clusterID, listen: f.Listen, advertise: advertise, zone: f.Zone, disks: disks,
+		store: store, replaceAfter: f.ReplaceAfter, stay: !f.Balance, metrics: page.Metrics, cold: cold,
+		coldAfter: time.Duration(f.Tier.After),
+		coldKeep:  time.Duration(f.Tier.Keep),
+		network: func(l loop.Loop, id transport.Identity, _ string) transport.Network {
+			return tcpNetwork(l, id, certificates, parts.Log)
+		},
+	}
+	var s *storage
+	err = p.Progress.Waiting(ctx, "opening the disks", func(ctx context.Context) (err error) {
+		s, err = openStorage(ctx, cfg, parts)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if err := s.start(ctx, cfg, parts); err != nil {
+		return err
+	}
+	v := Started{Cluster: clusterID, Listen: s.node.Addr()}
+	if web != nil {
+		v.HTTP = web.Addr().String()
+	}
+	page.Set(s.ready, nil)
+	parts.Push("readiness", func(context.Context) error { page.WaitsFor("it is stopping"); return nil })
+	if err := p.Progress.Waiting(ctx, "starting", s.awaitStarted); err != nil {
+		return err
+	}
+	addProcessors(len(disks))
+	return p.Ready(v)
+}
