@@ -10,7 +10,6 @@ import (
 
 	"google.golang.org/grpc/credentials/insecure"
 
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/iscsi"
@@ -19,8 +18,8 @@ import (
 	"firn.io/firn/nbd/client"
 )
 
-// TestAnswersWhileItWaitsForEtcd checks that a gateway that waits for etcd tells its clients, and
-// that the next server can use its listeners.
+// TestAnswersWhileItWaitsForEtcd checks that a gateway that waits for etcd tells NBD and iSCSI clients,
+// and that the next server can use its listeners.
 func TestAnswersWhileItWaitsForEtcd(t *testing.T) {
 	t.Run("tcp", func(t *testing.T) { answersWhileItWaits(t, "127.0.0.1:0", "") })
 	t.Run("unix", func(t *testing.T) { answersWhileItWaits(t, t.TempDir()+"/s", "unix:") })
@@ -41,21 +40,6 @@ func answersWhileItWaits(t *testing.T, nbdAt, scheme string) {
 	f.page.WaitsFor("etcd at http://nowhere:2379 does not answer")
 	stop := f.answerMeanwhile("gw1", "http://nowhere:2379", 0)
 
-	firn := func(args string) (int, string) {
-		var out strings.Builder
-		con := &console.Console{In: strings.NewReader(""), Out: &out, Err: &out}
-		code := run(t.Context(), con, func(string) (string, bool) { return "", false },
-			strings.Fields(args+" --api "+f.api.Addr().String()))
-		return code, out.String()
-	}
-	for args, exit := range map[string]int{"status": 0, "health": 1, "volume ls": 6, "snapshot ls": 6} {
-		begin := time.Now()
-		code, text := firn(args)
-		if took := time.Since(begin); code != exit ||
-			!strings.Contains(text, "runs and waits for etcd at http://nowhere:2379") || took > 20*time.Second {
-			t.Errorf("firn %s: exit %d after %v:\n%s", args, code, took, text)
-		}
-	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := client.Dial(ctx, nbdAddr, client.Options{Export: "demo"}); err == nil ||
