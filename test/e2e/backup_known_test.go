@@ -119,9 +119,12 @@ func TestLostBackups(t *testing.T) {
 	b.ends(0, "never", "backup", "dismiss", "vm1")
 	b.warned("")
 	b.Command("backup", "rm", url, "db.part", "--all", "--yes")
-	if out := b.ends(0, "good", "backup", "verify", url) + b.Command("snapshot", "ls"); strings.Contains(out, "db.part") {
+	if out := b.ends(0, "good", "backup", "verify", url); strings.Contains(out, "db.part") {
 		t.Errorf("after all backups of db.part were removed on purpose:\n%s", out)
 	}
+	process.Until(t, "the snapshot of db.part to go", func() bool { // it is listed while it is being removed
+		return !strings.Contains(b.Command("snapshot", "ls"), "db.part")
+	})
 	b.ends(0, "removed vm1@backup-", "backup", "dismiss", "--all", link)
 	if out := b.Command("snapshot", "ls"); strings.Contains(out, " ready ") {
 		t.Errorf("after the store was dismissed:\n%s", out)
