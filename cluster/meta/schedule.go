@@ -4,12 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/feature"
+	"firn.io/firn/internal/units"
 )
 
 // MaxScheduled bounds the snapshots that the schedule of a volume keeps. The rest of MaxSnapshots is
@@ -42,7 +42,7 @@ var periods = []struct {
 	{"monthly", 31 * 24 * time.Hour, func(t time.Time) string { return t.Format("2006-01") }},
 }
 
-// ParseSchedule parses a schedule such as hourly:24,daily:7. It returns nil for the text "none".
+// ParseSchedule parses a schedule such as hourly:24,daily:7 or 24h,7d. It returns nil for the text "none".
 func ParseSchedule(text string) (Schedule, error) {
 	if text == "none" {
 		return nil, nil
@@ -50,16 +50,15 @@ func ParseSchedule(text string) (Schedule, error) {
 	var out Schedule
 	total := 0
 	for part := range strings.SplitSeq(text, ",") {
-		every, count, _ := strings.Cut(part, ":")
-		keep, err := strconv.Atoi(count)
+		every, keep, ok := units.ParseRetention(part)
 		known := false
 		for _, p := range periods {
 			known = known || p.every == every
 		}
 		twice := slices.ContainsFunc(out, func(p Plan) bool { return p.Every == every })
-		if err != nil || !known || twice || keep < 1 {
+		if !ok || !known || twice {
 			return nil, block.Errorf(block.Invalid,
-				"%.80q is not a schedule: write how many hourly, daily, weekly or monthly snapshots to keep, as in hourly:24,daily:7, or none",
+				"%.80q is not a schedule: write how many hourly, daily, weekly or monthly snapshots to keep, as in hourly:24,daily:7 or 24h,7d, or none",
 				text)
 		}
 		if total += min(keep, MaxScheduled+1); total > MaxScheduled {

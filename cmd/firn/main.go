@@ -97,6 +97,8 @@ what a command does, such as --force and --yes, count only on the command line.`
 	)
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
+	addAliases(root)
+	groupCommands(root)
 	console.Spell(root)
 	onlySettingsAreConfigured(root)
 	usageIsInvalid(root)

@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/units"
 )
 
 // Keep is a retention policy for a volume's backups. It keeps what any of its rules keeps.
@@ -30,38 +30,32 @@ type unit struct {
 	back   func(t time.Time, n int) time.Time
 }
 
-var units = map[string]*unit{
-	"h": {"hour", "hourly", func(t time.Time) string { return t.Format("2006-01-02 15") },
+var periods = map[string]*unit{
+	"hourly": {"hour", "hourly", func(t time.Time) string { return t.Format("2006-01-02 15") },
 		func(t time.Time, n int) time.Time { return t.Add(-time.Duration(n) * time.Hour) }},
-	"d": {"day", "daily", func(t time.Time) string { return t.Format(time.DateOnly) },
+	"daily": {"day", "daily", func(t time.Time) string { return t.Format(time.DateOnly) },
 		func(t time.Time, n int) time.Time { return t.AddDate(0, 0, -n) }},
-	"w": {"week", "weekly", func(t time.Time) string { year, week := t.ISOWeek(); return fmt.Sprint(year, week) },
+	"weekly": {"week", "weekly", func(t time.Time) string { year, week := t.ISOWeek(); return fmt.Sprint(year, week) },
 		func(t time.Time, n int) time.Time { return t.AddDate(0, 0, -7*n) }},
-	"m": {"month", "monthly", func(t time.Time) string { return t.Format("2006-01") },
+	"monthly": {"month", "monthly", func(t time.Time) string { return t.Format("2006-01") },
 		func(t time.Time, n int) time.Time { return t.AddDate(0, -n, 0) }},
-	"y": {"year", "yearly", func(t time.Time) string { return t.Format("2006") },
+	"yearly": {"year", "yearly", func(t time.Time) string { return t.Format("2006") },
 		func(t time.Time, n int) time.Time { return t.AddDate(-n, 0, 0) }},
 }
 
 // maxWithin bounds the count of a rule with within, so that its beginning does not overflow.
 const maxWithin = 1_000_000
 
-// parseRule parses a count and the letter of a unit. It takes mo for m, and the words that String prints.
-func parseRule(word string) (r rule, ok bool) {
-	word = strings.ToLower(strings.TrimSpace(word))
-	rest := strings.TrimLeft(word, "0123456789")
-	n, err := strconv.Atoi(strings.TrimSuffix(word, rest))
-	rest = strings.TrimSpace(rest)
-	for letter, u := range units {
-		if rest == letter || rest == u.adjective || strings.TrimSuffix(rest, "s") == u.noun ||
-			rest == "mo" && letter == "m" {
-			return rule{count: n, unit: u}, err == nil && n > 0
-		}
+// parseRule parses a count and a unit, such as 7d or daily:7. It also takes the words that String prints.
+func parseRule(word string) (rule, bool) {
+	period, count, ok := units.ParseRetention(word)
+	if !ok {
+		return rule{}, false
 	}
-	return r, false
+	return rule{count: count, unit: periods[period]}, true
 }
 
-// ParseKeep parses a list such as 7d,4w,12m: hours, days, weeks, months and years.
+// ParseKeep parses a list such as 7d,4w,12m or daily:7,weekly:4,monthly:12.
 func ParseKeep(text string) (k Keep, err error) {
 	for _, word := range strings.Split(text, ",") {
 		r, ok := parseRule(word)
@@ -78,7 +72,7 @@ func ParseKeep(text string) (k Keep, err error) {
 // ParseWithin parses a time such as 14d, and returns the policy that keeps all backups of that time.
 func ParseWithin(text string) (Keep, error) {
 	r, ok := parseRule(text)
-	if r.within = true; !ok || r.count > maxWithin {
+	if r.within = true; !ok || r.count > maxWithin || strings.Contains(text, ":") {
 		return nil, block.Errorf(block.Invalid,
 			"%q is no time in which all backups stay: write it as 48h, 14d, 4w, 6m (months) or 1y", text)
 	}
