@@ -220,7 +220,7 @@ func (t *attaching) raise(seen block.Epoch) {
 // needed when the previous owner died in the middle of changing them.
 func (t *attaching) adopt(newest wire.VolumeRecord) {
 	t.meta("adopt newer settings", func() error {
-		v, err := adoptSettings(t.ctx, t.client.cfg.Store, t.id, t.nonce, newest)
+		v, err := adoptSettings(t.ctx, t.client.cfg.Store, t.id, t.nonce, newest, meta.Policy{})
 		if err == nil {
 			t.got.Volume = v
 		}
@@ -250,8 +250,9 @@ func (t *attaching) findAncestors() {
 }
 
 func adoptSettings(ctx context.Context, s meta.Store, id block.VolumeID, nonce block.Nonce,
-	rec wire.VolumeRecord) (meta.VolumeMeta, error) {
+	rec wire.VolumeRecord, policy meta.Policy) (meta.VolumeMeta, error) {
 	return meta.UpdateVolume(ctx, s, id, nonce, func(v *meta.VolumeMeta) error {
+		policy.Apply(v)
 		if rec.Settings <= v.Settings {
 			return nil
 		}

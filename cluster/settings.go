@@ -22,6 +22,8 @@ type Settings struct {
 	// Flat makes a clone independent of its parent. The clone must no longer inherit any data from the
 	// parent.
 	Flat bool
+	// Policy is stored in the same transaction as the rest. The caller has checked it (meta.Policy.Applied).
+	Policy meta.Policy
 
 	// revert, if not nil, marks the volume as half-reverted. Setting the field reverted clears that mark.
 	revert   *meta.RevertMeta
@@ -78,7 +80,7 @@ func (a *Attachment) StartSettings(ctx context.Context, want Settings, done func
 	}
 	if s.vol.SizeBytes == a.vol.SizeBytes && s.vol.ReadOnly == a.vol.ReadOnly && s.vol.Parent == a.vol.Parent &&
 		s.vol.Revert == a.vol.Revert {
-		a.client.loop.Post(func() { done(a.vol, nil) })
+		s.storePolicy()
 		return
 	}
 	a.setting, a.modified = s, a.vol.Generation
@@ -92,6 +94,22 @@ func (a *Attachment) StartSettings(ctx context.Context, want Settings, done func
 	default:
 		s.fence()
 	}
+}
+
+// storePolicy is the whole change if the groups need not hear of it.
+func (s *settingsChange) storePolicy() {
+	c, v, nonce := s.a.client, s.a.vol, s.a.owner.Nonce
+	if s.want.Policy == (meta.Policy{}) {
+		c.loop.Post(func() { s.done(v, nil) })
+		return
+	}
+	var err error
+	c.loop.Do(loop.Meta, func() {
+		v, err = meta.UpdateVolume(s.ctx, c.cfg.Store, v.ID, nonce, func(v *meta.VolumeMeta) error {
+			s.want.Policy.Apply(v)
+			return nil
+		})
+	}, func() { s.done(v, err) })
 }
 
 // check computes the new settings, or returns why they are impossible.
@@ -316,13 +334,16 @@ func (s *settingsChange) store() {
 	rec := wire.VolumeRecord{Volume: s.vol.ID, Size: s.vol.SizeBytes, ReadOnly: s.vol.ReadOnly,
 		Settings: s.vol.Settings, VolumeValue: meta.EncodeVolume(s.vol)}
 	nonce := a.owner.Nonce
-	c.loop.Do(loop.Meta, func() { v, err = adoptSettings(c.ctx, c.cfg.Store, a.vol.ID, nonce, rec) }, func() {
+	c.loop.Do(loop.Meta, func() {
+		v, err = adoptSettings(c.ctx, c.cfg.Store, rec.Volume, nonce, rec, s.want.Policy)
+	}, func() {
 		switch {
 		case s.over():
 		case err == nil:
 			a.vol.SizeBytes, a.vol.WantBytes = v.SizeBytes, v.WantBytes
 			a.vol.ReadOnly, a.vol.Settings = v.ReadOnly, v.Settings
 			a.vol.Revert, a.vol.Admission = v.Revert, v.Admission
+			a.vol.QuotaBytes, a.vol.TierAfter, a.vol.Replicas = v.QuotaBytes, v.TierAfter, v.Replicas
 			if a.vol.Parent = v.Parent; a.parent != nil && v.Parent == nil {
 				a.parent.over = true
 			}

@@ -91,6 +91,9 @@ func (s *Server) Admit(ctx context.Context, name string) (*Use, error) {
 				// volume to release it.
 				use.Want = gateway.Release{Cause: gateway.Ordered, By: who.Name}
 			}
+			if err == nil && v.JustReleased() {
+				s.gateway.EndYield(v.ID)
+			}
 		} else if s.hosts.known(name) && block.KindOf(err) == block.Unavailable {
 			err = nil
 		}

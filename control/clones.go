@@ -151,14 +151,15 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 	if _, err := meta.PlanFlatten(ctx, a.store, v.ID, ofBackup); err != nil {
 		return nil, err
 	}
-	owner, err := a.ownerOf(ctx, []named{{volume: v}})
-	if err != nil {
-		return nil, err
-	}
-	if owner != "" && owner != a.id && !r.PassedOn {
-		r.PassedOn, r.Name, r.Id = true, v.Name, v.ID.String()
-		return passOn(ctx, a.Server, flattenLimit, owner, api.SnapshotsClient.FlattenVolume, r)
-	}
+	f := forward{volumes: []block.VolumeID{v.ID}, method: api.Snapshots_FlattenVolume_FullMethodName, request: r,
+		limit: flattenLimit, passedOn: r.PassedOn}
+	r.PassedOn, r.Name, r.Id = true, v.Name, v.ID.String()
+	return atOwner(ctx, a.Server, f, func() (*api.FlattenVolumeResponse, error) { return a.flattenHere(ctx, v, r) })
+}
+
+// flattenHere takes one step of flattening a clone, which it attaches to this gateway.
+func (a snapshotAPI) flattenHere(ctx context.Context, v meta.VolumeMeta,
+	r *api.FlattenVolumeRequest) (*api.FlattenVolumeResponse, error) {
 	h, err := a.open(ctx, v.ID, gateway.Use{})
 	if err != nil {
 		return nil, err

@@ -195,7 +195,7 @@ func (s *Server) revertProblems(ctx context.Context,
 // vacate detaches a volume whose last client has just left. The error has kind Busy if the volume is, or may
 // be, in use.
 func (s *Server) vacate(ctx context.Context, v meta.VolumeMeta) error {
-	owner, err := s.ownerOf(ctx, []named{{volume: v}})
+	owner, err := s.ownerOf(ctx, v.ID)
 	if err != nil {
 		return err
 	}

@@ -54,22 +54,20 @@ func (a adminAPI) SetVolume(ctx context.Context, r *api.SetVolumeRequest) (*api.
 	if err != nil {
 		return nil, err
 	}
-	// No check tells whether the volume can be attached here, so the setting that needs that comes first (O5).
-	if r.ReadOnly != nil {
-		if _, err := a.change(ctx, v.ID, cluster.Settings{ReadOnly: r.ReadOnly}); err != nil {
-			return nil, err
+	finish := func(changed meta.VolumeMeta, err error) (*api.Volume, error) {
+		if err == nil && plan.RemovedReplicas > 0 {
+			err = a.shed(ctx, v.ID)
 		}
+		return a.one(ctx)(changed, err)
 	}
-	id := v.ID
-	name, err := meta.Address(ctx, a.store, id)
-	if err == nil {
-		v, err = meta.SetPolicy(ctx, a.store, name, policy)
+	if r.ReadOnly != nil { // the owner stores the other settings in the same transaction (O5)
+		return a.settingsAtOwner(ctx, v.ID, api.Admin_SetVolume_FullMethodName, r, func() (*api.Volume, error) {
+			return finish(a.change(ctx, v.ID, cluster.Settings{ReadOnly: r.ReadOnly, Policy: policy}))
+		})
 	}
-	if err != nil && r.ReadOnly != nil {
-		return nil, block.Wrap(block.KindOf(err), err, "read-only is set, but the other settings are not")
+	name, err := meta.Address(ctx, a.store, v.ID)
+	if err != nil {
+		return nil, err
 	}
-	if err == nil && plan.RemovedReplicas > 0 {
-		err = a.shed(ctx, id)
-	}
-	return a.one(ctx)(v, err)
+	return finish(meta.SetPolicy(ctx, a.store, name, policy))
 }

@@ -9,12 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
-	"firn.io/firn/gateway/peers"
 	"firn.io/firn/internal/block"
 )
 
@@ -63,18 +60,27 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 		}
 		wanted, ids[i] = append(wanted, one), one.volume.ID.String()
 	}
-	owner, err := a.ownerOf(ctx, wanted)
-	if err != nil {
-		return nil, err
+	f := forward{method: api.Snapshots_CreateSnapshots_FullMethodName, request: r, limit: snapshotTime,
+		passedOn: r.PassedOn}
+	for _, one := range wanted {
+		f.volumes = append(f.volumes, one.volume.ID)
 	}
-	if owner != "" && owner != a.id && !r.PassedOn {
-		r.PassedOn, r.VolumeIds = true, ids
-		return passOn(ctx, a.Server, snapshotTime, owner, api.SnapshotsClient.CreateSnapshots, r)
+	r.PassedOn, r.VolumeIds = true, ids
+	return atOwner(ctx, a.Server, f, func() (*api.ListSnapshotsResponse, error) {
+		return a.takeSnapshots(ctx, slices.Clone(wanted))
+	})
+}
+
+// takeSnapshots takes snapshots at one instant. Each call gives them new ids, since a set that has failed may
+// have left the earlier ones in the catalog.
+func (s *Server) takeSnapshots(ctx context.Context, wanted []named) (_ *api.ListSnapshotsResponse, err error) {
+	for i := range wanted {
+		wanted[i].ID = block.NewUUID()
 	}
 	if len(wanted) > 1 {
-		err = a.takeSet(ctx, wanted)
+		err = s.takeSet(ctx, wanted)
 	} else {
-		wanted[0].Snapshot, err = a.takeSnapshot(ctx, wanted[0])
+		wanted[0].Snapshot, err = s.takeSnapshot(ctx, wanted[0])
 	}
 	if err != nil {
 		return nil, err
@@ -84,22 +90,6 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 		out.Snapshots = append(out.Snapshots, presentSnapshot(one.volume, one.Snapshot))
 	}
 	return out, nil
-}
-
-// passOn sends a request to the gateway that owns its volumes.
-func passOn[Q, A any](ctx context.Context, s *Server, limit time.Duration, owner string,
-	method func(api.SnapshotsClient, context.Context, Q, ...grpc.CallOption) (*A, error), q Q) (*A, error) {
-	g, err := s.registered(ctx, owner)
-	if err != nil {
-		return nil, err
-	}
-	ctx, conn, end, err := peers.DialGateway(ctx, limit, s.creds, g)
-	if err != nil {
-		return nil, err
-	}
-	defer end()
-	answer, err := method(api.NewSnapshotsClient(conn), ctx, q)
-	return answer, ownerError(g, err)
 }
 
 // wanted checks the name VOLUME@NAME, looks up the volume, and returns the snapshot that is to be taken.
@@ -116,29 +106,12 @@ func (s *Server) wanted(ctx context.Context, full, id string) (one named, err er
 		return one, err
 	}
 	one.volume, err = s.catalog.meant(ctx, volume, id)
-	one.Snapshot = meta.Snapshot{ID: block.NewUUID(), Name: name, Created: time.Now().Unix()}
+	one.Snapshot = meta.Snapshot{Name: name, Created: time.Now().Unix()}
 	return one, err
 }
 
 func noVolumeName(full string) error {
 	return block.Errorf(block.Invalid, "%.80q does not name the volume: write VOLUME%s", full, full)
-}
-
-// ownerOf returns the gateway that owns these volumes, ignoring volumes without an owner. It returns "" if
-// there is no owner, or more than one.
-func (s *Server) ownerOf(ctx context.Context, all []named) (owner string, err error) {
-	owners, err := meta.ListOwners(ctx, s.store)
-	for _, one := range all {
-		o, owned := owners[one.volume.ID]
-		switch {
-		case !owned:
-		case owner == "":
-			owner = o.Gateway
-		case owner != o.Gateway:
-			return "", nil
-		}
-	}
-	return owner, err
 }
 
 // snapshotTime limits how long another gateway may take for a snapshot. The volume's groups may have to elect

@@ -19,17 +19,17 @@ func (a snapshotAPI) MakeTemplate(ctx context.Context, r *api.MakeTemplateReques
 	if err != nil {
 		return nil, err
 	}
-	// The client that filled the volume may still be disconnecting. Busy is ignored here: if a client stays
-	// connected to another gateway, the call of a.change below reports that.
+	// The client that filled the volume may still be disconnecting. If it stays, its gateway makes the change.
 	if err := a.vacate(ctx, v); err != nil && !errors.Is(err, block.Busy) {
 		return nil, err
 	}
-	readOnly := true
-	if v, err = a.change(ctx, v.ID, cluster.Settings{ReadOnly: &readOnly}); err != nil {
-		return nil, err
-	}
-	_, err = a.templateSnapshot(ctx, v.ID)
-	return a.one(ctx)(v, err)
+	return a.settingsAtOwner(ctx, v.ID, api.Snapshots_MakeTemplate_FullMethodName, r, func() (*api.Volume, error) {
+		changed, err := a.change(ctx, v.ID, cluster.Settings{ReadOnly: new(true)})
+		if err == nil {
+			_, err = a.templateSnapshot(ctx, v.ID)
+		}
+		return a.one(ctx)(changed, err)
+	})
 }
 
 // If the first clones of a volume are made concurrently, one request takes the snapshot. The other requests

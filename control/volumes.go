@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -80,13 +81,17 @@ func (a adminAPI) ResizeVolume(ctx context.Context, r *api.ResizeVolumeRequest) 
 		return nil, block.Errorf(block.Invalid, "size %d: it must be above 0", r.SizeBytes)
 	}
 	v, err := meta.FindVolume(ctx, a.store, r.Name)
-	if err == nil && r.Shrink && !r.Force {
-		err = a.shrinkable(ctx, v, r.SizeBytes)
-	}
 	if err != nil {
 		return nil, err
 	}
-	return a.one(ctx)(a.change(ctx, v.ID, cluster.Settings{SizeBytes: r.SizeBytes, Shrink: r.Shrink}))
+	return a.settingsAtOwner(ctx, v.ID, api.Admin_ResizeVolume_FullMethodName, r, func() (*api.Volume, error) {
+		if r.Shrink && !r.Force {
+			if err := a.shrinkable(ctx, v, r.SizeBytes); err != nil {
+				return nil, err
+			}
+		}
+		return a.one(ctx)(a.change(ctx, v.ID, cluster.Settings{SizeBytes: r.SizeBytes, Shrink: r.Shrink}))
+	})
 }
 
 // shrinkable returns an error if clients use the volume, since their file systems may extend beyond
@@ -146,14 +151,19 @@ func (s *Server) remove(ctx context.Context, name, id string,
 	if err := meta.CheckNoLUN(ctx, s.store, v); err != nil {
 		return v, err
 	}
-	// Detach now, so that a volume whose last client has just left can be removed without waiting.
-	if err := s.gateway.Detach(ctx, v.ID, false); err != nil && block.KindOf(err) != block.NotFound {
-		if block.KindOf(err) == block.Busy {
-			return v, block.Errorf(block.Busy,
-				"volume %q is attached: it has clients at gateway %s; `firn detach %s` detaches it from this machine, and with --force from all others, which lose what they have not yet written",
-				v.Name, s.id, v.Name)
-		}
+	// Detach now, so that a volume whose last client has just left can be removed without waiting. If the owner
+	// does not answer, the catalog refuses the removal.
+	owner, err := s.ownerOf(ctx, v.ID)
+	if err != nil {
 		return v, err
+	}
+	owner = cmp.Or(owner, s.id)
+	if answer, _, err := s.release(ctx, owner, v, false); err != nil && owner == s.id {
+		return v, err
+	} else if answer == gateway.Busy {
+		return v, block.Errorf(block.Busy,
+			"volume %q is attached: it has clients at gateway %s; `firn detach %s` detaches it from this machine, and with --force from all others, which lose what they have not yet written",
+			v.Name, owner, v.Name)
 	}
 	return end(ctx, s.store, name, meant)
 }
@@ -190,7 +200,7 @@ func (a adminAPI) Health(ctx context.Context, r *api.HealthRequest) (*api.Health
 }
 
 // change changes a volume's settings. Only the volume's owner may do that (F8), so change first attaches the
-// volume to this gateway.
+// volume to this gateway. Call it through atOwner.
 func (s *Server) change(ctx context.Context, id block.VolumeID, want cluster.Settings) (meta.VolumeMeta, error) {
 	h, err := s.open(ctx, id, gateway.Use{})
 	if err != nil {

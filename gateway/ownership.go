@@ -153,6 +153,15 @@ func (o *Ownership) yieldsFor(now clock.Instant) time.Duration {
 	return 0
 }
 
+// EndYield ends the pause after a forced release, when the clients that were cut off are kept out by other means.
+func (o *Ownership) EndYield() {
+	if o.yields != 0 {
+		o.yields = 0
+		o.show()
+		o.OwnerChanged() // patient uses need not wait any longer
+	}
+}
+
 // Use is one client's use of a volume, from Enter to Leave.
 type Use struct {
 	// Volume is the volume's name, for the log.

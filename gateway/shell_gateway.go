@@ -184,6 +184,16 @@ func (g *Gateway) Yields(id block.VolumeID) time.Duration {
 	return o.yieldsFor(clock.System{}.Now())
 }
 
+// EndYield is Ownership.EndYield. It takes effect before any later Enter.
+func (g *Gateway) EndYield(id block.VolumeID) {
+	g.mu.Lock()
+	o := g.known[id]
+	g.mu.Unlock()
+	if o != nil {
+		o.loop.Post(o.EndYield)
+	}
+}
+
 // Handle is one client's use of an open volume.
 type Handle struct {
 	*Volume

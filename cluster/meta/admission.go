@@ -94,6 +94,9 @@ func (v *VolumeMeta) replaceHosts(hosts ...Host) {
 	v.Admission = Admission{Hosts: hosts, Since: v.Epoch}
 }
 
+// JustReleased reports whether the volume's hosts were replaced or released, and no gateway has attached it since.
+func (v VolumeMeta) JustReleased() bool { return v.Epoch != 0 && v.Admission.Since == v.Epoch }
+
 // ReleaseHosts opens the volume to any host, but the devices of the current hosts are never admitted
 // again. The caller should have detached the volume. If a gateway owns it anyway, that owner is removed by
 // force, as with ForceOwner. If host is not "", nothing changes unless an admitted host has that name.

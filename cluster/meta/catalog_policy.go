@@ -40,19 +40,26 @@ func SetPolicy(ctx context.Context, s Store, name string, p Policy) (VolumeMeta,
 
 // Applied returns v with the policy, or the reason why SetPolicy would refuse it. It stores nothing.
 func (p Policy) Applied(ctx context.Context, s Store, v VolumeMeta) (VolumeMeta, error) {
+	if p.Replicas != nil && *p.Replicas != v.Replicas {
+		if err := checkReplicas(ctx, s, v, *p.Replicas); err != nil {
+			return v, err
+		}
+	}
+	p.Apply(&v)
+	return v, cmp.Or(checkQuota(v.QuotaBytes), checkTierAfter(v.TierAfter))
+}
+
+// Apply gives v the policy, which Applied must have accepted.
+func (p Policy) Apply(v *VolumeMeta) {
 	if p.QuotaBytes != nil {
 		v.QuotaBytes = *p.QuotaBytes
 	}
 	if p.TierAfter != nil {
 		v.TierAfter = *p.TierAfter
 	}
-	if p.Replicas != nil && *p.Replicas != v.Replicas {
-		if err := checkReplicas(ctx, s, v, *p.Replicas); err != nil {
-			return v, err
-		}
+	if p.Replicas != nil {
 		v.Replicas = *p.Replicas
 	}
-	return v, cmp.Or(checkQuota(v.QuotaBytes), checkTierAfter(v.TierAfter))
 }
 
 // checkReplicas returns an error if the volume cannot get that many replicas.
