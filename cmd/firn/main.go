@@ -18,10 +18,7 @@ import (
 	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/doctor"
-	"firn.io/firn/host/attach"
 	"firn.io/firn/host/backup"
-	"firn.io/firn/host/csi"
-	"firn.io/firn/host/nfs"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/server"
@@ -90,10 +87,10 @@ what a command does, such as --force and --yes, count only on the command line.`
 		newUp(c), newNode(c, remote), newGateway(c),
 		volume, cli.Trash(remote), cli.Snapshot(remote), cli.Disk(remote), cli.ISCSI(remote),
 		backup.Command(remote), backup.Restore(remote),
-		attach.Command(c), attach.Detach(remote), csi.Command(remote, version()),
+		cli.Attach(c), cli.Detach(remote), cli.CSI(remote, version()),
 		cli.Status(remote), cli.Health(remote), cli.Top(remote), newDoctor(remote), cli.Tier(remote),
 		cli.Cache(remote), objectCommand(c), versionCommand(c),
-		nfs.Command(remote), exitCodes(), manualCommand(),
+		cli.FS(remote), exitCodes(), manualCommand(),
 	)
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()

@@ -1,218 +1,74 @@
-// Package attach implements `firn attach` and `firn detach`. It contains the process that keeps one volume's
+// Package attach makes volumes devices of this machine. It contains the process that keeps one volume's
 // device connected, and the keeper, a process that does the same for many devices. It also maintains the state
 // files that tell other processes what is attached. Package nbd/attach drives the device itself.
+//
+// Child processes are the running program again, which must have the commands of firn: `attach`, `detach` and
+// `csi keeper`.
 package attach
 
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"errors"
-	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
 
-	"github.com/spf13/cobra"
-
-	"firn.io/firn/api"
-	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/daemon"
+	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/nbd/attach"
 )
 
-type attachFlags struct {
-	gateways                    []string
-	connections                 int
-	device                      string
-	blockSize                   int
-	deadTime, wait, requestTime time.Duration
-	foreground, exclusive       bool
-	http, runDir, logLevel      string
-	tls                         certs.Files
-	certificates                *certs.Certificates
-	key                         keyFlags
-	// defaultGateway is true if no flag, environment variable or configuration file has set gateways.
-	defaultGateway bool
+// Start attaches a volume or a snapshot, and returns once its device is ready. A background process keeps the
+// device connected. Attaching an attached volume changes nothing.
+func Start(ctx context.Context, name string, o *Options, log *slog.Logger, waits progress.Reporter) (View, error) {
+	a, err := newAttachment(name, o, log)
+	if err != nil {
+		return View{}, err
+	}
+	var key []byte
+	if o.Key.Encrypt {
+		if key, err = o.Key.read(ctx, name, o.Stderr); err != nil {
+			return View{}, err
+		}
+	}
+	return a.background(ctx, key, waits)
 }
 
-const attachLong = `Attach a volume as a block device of this machine: /dev/nbdN, and /dev/firn/NAME.
-
-A small background process keeps the device connected. If the gateway fails, it
-connects to the same gateway again or to another one of --gateway, and the kernel
-repeats all unanswered requests. Programs that use the device notice a pause but no
-error, unless --dead-time limits the pause. If the volume grows, the device grows too.
-
-Attaching an attached volume changes nothing. If the background process was stopped
-or killed, the device works until its connections break; run the same command again
-to keep it connected. Without --gateway, it keeps the gateways that it had.
-
-With --encrypt, /dev/firn/NAME is a dm-crypt device, and only ciphertext leaves this
-machine. An empty volume gets a LUKS2 header first; one with other data is refused.
-Without the key, nobody can read the volume, its snapshots or its backups.
-
-'firn detach NAME' detaches the volume.`
-
-// Command returns `firn attach` and its subcommands.
-func Command(c *console.Console) *cobra.Command {
-	var f attachFlags
-	cmd := &cobra.Command{
-		Use: "attach NAME", Short: "Attach a volume as a block device of this machine", Args: cobra.ExactArgs(1),
-		Long: attachLong,
-		Example: "  firn attach db\n  firn attach db --gateway gw1:10809,gw2:10809\n  mkfs.ext4 /dev/firn/db\n" +
-			"  firn attach db --encrypt --key-file /etc/firn/db.key\n" +
-			"  firn attach db@monday   # a snapshot, read-only",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := console.StartLog(c, f.logLevel)
-			if err != nil {
-				return err
-			}
-			f.defaultGateway = !cmd.Flags().Changed("gateway")
-			cfg, err := f.config(args[0])
-			if err != nil {
-				return err
-			}
-			f.certificates.LogTo(log)
-			a := &attachment{Console: c, log: log, cfg: cfg, flags: f, files: attachFiles{f.runDir, cfg.Export}}
-			if f.foreground {
-				return a.foreground(cmd.Context())
-			}
-			var key []byte
-			if f.key.encrypt {
-				if key, err = f.key.read(cmd.Context(), cfg.Export, c.Err); err != nil {
-					return err
-				}
-			}
-			v, err := a.background(cmd.Context(), key)
-			if err != nil {
-				return err
-			}
-			return a.show(v)
-		},
+// Keep is like Start, but keeps the device connected in this process, until it is detached or ctx ends. It calls
+// ready once the device is ready, unless Start has started this process and gets the outcome instead. Keep executes
+// the program again, as Armor does.
+func Keep(ctx context.Context, name string, o *Options, log *slog.Logger, ready func(View) error) error {
+	a, err := newAttachment(name, o, log)
+	if err != nil {
+		return err
 	}
-	flags := cmd.Flags()
-	flags.StringSliceVar(&f.gateways, "gateway", []string{api.DefaultNBD},
-		"NBD addresses of gateways, in order of preference")
-	flags.IntVar(&f.connections, "connections", 1,
-		"number of parallel connections; more are faster, but slower to fail over")
-	flags.StringVar(&f.device, "device", "", "device to use, /dev/nbdN (default: any free one)")
-	flags.IntVar(&f.blockSize, "block-size", 0,
-		"logical block size of the device in bytes, 512 or 4096 (default: the volume's)")
-	flags.BoolVar(&f.exclusive, "exclusive", false,
-		"keep all other hosts off the volume until this one detaches it, or has been gone for some seconds")
-	console.FlagOnly(cmd, "exclusive")
-	flags.DurationVar(&f.requestTime, "request-time", 0,
-		"resend unanswered requests on a new connection after this long (default: never; 30s with several connections)")
-	flags.DurationVar(&f.deadTime, "dead-time", 0, "fail requests after this long without a gateway; 0: they wait")
-	flags.DurationVar(&f.wait, "wait", 0, "how long to keep trying if no gateway answers at first")
-	flags.StringVar(&f.tls.CA, "tls-ca", "", "PEM authorities of the gateways' certificates; makes TLS mandatory")
-	flags.StringVar(&f.tls.Cert, "tls-cert", "", "PEM certificate to show to gateways; needs --tls-ca")
-	flags.StringVar(&f.tls.Key, "tls-key", "", "PEM key of --tls-cert")
-	f.key.register(cmd)
-	flags.BoolVar(&f.foreground, "foreground", false, "stay in the foreground, as under systemd")
-	flags.StringVar(&f.http, "http", "", "serve /healthz, /readyz and /metrics of this attachment here; empty: nowhere")
-	console.LogFlag(cmd, &f.logLevel, "info")
-	cmd.PersistentFlags().StringVar(&f.runDir, "run-dir", defaultRunDir,
-		"folder with the state of this machine's attachments")
-	cmd.AddCommand(attachLs(c, &f.runDir), attachUdev(c, &f.runDir))
-	return cmd
+	return a.foreground(ctx, ready)
 }
 
-func (f *attachFlags) config(name string) (attach.Config, error) {
-	cfg := attach.Config{Export: name, Gateways: f.gateways, Connections: f.connections, Index: -1,
-		BlockBytes: f.blockSize, RequestTime: f.requestTime, DeadTime: f.deadTime, Exclusive: f.exclusive}
-	volume, snapshot, isSnapshot := meta.CutSnapshotName(name)
-	err := meta.CheckVolumeName(volume)
-	if isSnapshot {
-		err = cmp.Or(err, meta.CheckSnapshotName(snapshot))
+func newAttachment(name string, o *Options, log *slog.Logger) (*attachment, error) {
+	cfg, err := o.config(name)
+	if err != nil {
+		return nil, err
 	}
-	switch {
-	case err != nil:
-		return cfg, err
-	case isSnapshot && f.exclusive:
-		return cfg, block.Errorf(block.Invalid,
-			"%s is a snapshot, which nobody can write: attach it without --exclusive", name)
-	}
-	if err := f.key.check(); err != nil {
-		return cfg, err
-	}
-	if f.runDir, err = filepath.Abs(f.runDir); err != nil { // the background process runs in another folder
-		return cfg, err
-	}
-	for i, g := range f.gateways {
-		if path, unix := strings.CutPrefix(g, "unix:"); unix && path != "" {
-			if path, err = filepath.Abs(path); err != nil {
-				return cfg, err
-			}
-			f.gateways[i] = "unix:" + path
-		}
-		if err := address.Check("--gateway", f.gateways[i]); err != nil {
-			return cfg, err
-		}
-	}
-	if f.device != "" {
-		index, ok := attach.ParseDevice(f.device)
-		if !ok {
-			return cfg, block.Errorf(block.Invalid, "--device %q: write /dev/nbdN", f.device)
-		}
-		cfg.Index = index
-	}
-	return cfg, f.secure(&cfg)
-}
-
-// secure sets up TLS if the flags ask for it. It makes the file paths absolute, because the
-// background process runs in another folder.
-func (f *attachFlags) secure(cfg *attach.Config) (err error) {
-	switch {
-	case f.tls == (certs.Files{}):
-		return nil
-	case f.tls.CA == "":
-		return block.Errorf(block.Invalid, "--tls-cert and --tls-key need --tls-ca, which verifies the gateways")
-	case (f.tls.Cert == "") != (f.tls.Key == ""):
-		return block.Errorf(block.Invalid, "--tls-cert and --tls-key must be given together")
-	}
-	for _, file := range []*string{&f.tls.CA, &f.tls.Cert, &f.tls.Key} {
-		if *file != "" {
-			if *file, err = filepath.Abs(*file); err != nil {
-				return err
-			}
-		}
-	}
-	if f.certificates == nil { // already set if the keeper's devices share their certificates
-		if f.certificates, err = f.tls.Open("NBD", tls.VersionTLS12); err != nil {
-			return err
-		}
-	}
-	sessions := tls.NewLRUClientSessionCache(len(f.gateways))
-	cfg.RenewedTLS = func() *tls.Config {
-		config := f.certificates.Config().Clone()
-		config.ClientSessionCache = sessions
-		return config
-	}
-	return nil
+	o.certificates.LogTo(log)
+	return &attachment{log: log, cfg: cfg, options: *o, files: attachFiles{o.RunDir, name}}, nil
 }
 
 // attachment is a volume's attachment to this machine, in the process that keeps its device.
 type attachment struct {
-	*console.Console
-	log   *slog.Logger
-	cfg   attach.Config
-	flags attachFlags
-	files attachFiles
+	log     *slog.Logger
+	cfg     attach.Config
+	options Options
+	files   attachFiles
 	// adoptOnly is true if the attachment may only take over an existing device, and must not create one.
 	adoptOnly bool
 	// key is the encryption key that came with a request to the keeper. If set, it is used instead of --key-file
@@ -263,7 +119,7 @@ func (o attachOutcome) result() (View, error) {
 
 // background starts this program again, in a session of its own, and waits until the device is ready.
 // key is the encryption key, if the volume is encrypted.
-func (a *attachment) background(ctx context.Context, key []byte) (v View, err error) {
+func (a *attachment) background(ctx context.Context, key []byte, waits progress.Reporter) (v View, err error) {
 	if err := a.files.make(); err != nil {
 		return v, err
 	}
@@ -298,7 +154,7 @@ func (a *attachment) background(ctx context.Context, key []byte) (v View, err er
 		return v, err
 	}
 	var o attachOutcome
-	err = a.Waiting(ctx, "attaching "+a.cfg.Export, func(ctx context.Context) error {
+	err = waits.Waiting(ctx, "attaching "+a.cfg.Export, func(ctx context.Context) error {
 		stop := context.AfterFunc(ctx, func() { cmd.Process.Signal(syscall.SIGTERM) })
 		defer stop()
 		return json.NewDecoder(r).Decode(&o)
@@ -322,48 +178,31 @@ func inBackground(args []string, log *os.File, extra ...*os.File) *exec.Cmd {
 
 // arguments returns the command line of the background process.
 func (a *attachment) arguments() []string {
-	f := a.flags
-	args := []string{"attach", a.cfg.Export, "--foreground", "--run-dir", f.runDir,
-		"--connections", strconv.Itoa(f.connections), "--block-size", strconv.Itoa(f.blockSize),
-		"--request-time", f.requestTime.String(), "--dead-time", f.deadTime.String(), "--wait", f.wait.String(),
-		"--log-level", f.logLevel}
-	if !f.defaultGateway {
-		for _, g := range f.gateways {
+	o := a.options
+	args := []string{"attach", a.cfg.Export, "--foreground", "--run-dir", o.RunDir,
+		"--connections", strconv.Itoa(o.Connections), "--block-size", strconv.Itoa(o.BlockSize),
+		"--request-time", o.RequestTime.String(), "--dead-time", o.DeadTime.String(), "--wait", o.Wait.String(),
+		"--log-level", o.LogLevel}
+	if !o.DefaultGateways {
+		for _, g := range o.Gateways {
 			args = append(args, "--gateway", textfmt.Element(g))
 		}
 	}
-	if f.exclusive {
+	if o.Exclusive {
 		args = append(args, "--exclusive")
 	}
 	keyFile := ""
-	if f.key.encrypt {
+	if o.Key.Encrypt {
 		keyFile = standardInput
 	}
 	// Pass empty values too, because the environment may set these flags for another command.
-	return append(args, "--device", f.device, "--http", f.http, "--tls-ca", f.tls.CA, "--tls-cert", f.tls.Cert,
-		"--tls-key", f.tls.Key, "--encrypt="+strconv.FormatBool(f.key.encrypt), "--key-file", keyFile, "--key-command", "")
-}
-
-func (a *attachment) show(v View) error {
-	if v.Others != "" && !v.Exclusive {
-		fmt.Fprintf(a.Err, "firn: warning: volume %s is also in use by %s; a file system that both mount is lost (see --exclusive)\n",
-			v.Export, v.Others)
-	}
-	if !a.flags.defaultGateway && !slices.Equal(v.Gateways, a.flags.gateways) {
-		fmt.Fprintf(a.Err,
-			"firn: warning: --gateway was not applied, because volume %s is already attached with %s; to change that, run `firn detach %[1]s` first\n",
-			v.Export, strings.Join(v.Gateways, ","))
-	}
-	if v.ReadOnly && !strings.Contains(v.Export, "@") {
-		fmt.Fprintf(a.Err, "firn: volume %[1]s is read-only: to write, attach a clone (`firn volume clone %[1]s NAME`)\n",
-			v.Export)
-	}
-	return a.Print(v, func(w io.Writer) { fmt.Fprintln(w, v.Device) })
+	return append(args, "--device", o.Device, "--http", o.HTTP, "--tls-ca", o.TLS.CA, "--tls-cert", o.TLS.Cert,
+		"--tls-key", o.TLS.Key, "--encrypt="+strconv.FormatBool(o.Key.Encrypt), "--key-file", keyFile, "--key-command", "")
 }
 
 // foreground attaches the volume, reports the outcome to whoever started this process, and keeps
 // the device until it is detached or a signal arrives.
-func (a *attachment) foreground(ctx context.Context) error {
+func (a *attachment) foreground(ctx context.Context, ready func(View) error) error {
 	told := false
 	tell := func(o attachOutcome) error {
 		if told = true; os.Getenv(readyEnv) != "" {
@@ -371,7 +210,7 @@ func (a *attachment) foreground(ctx context.Context) error {
 			return errors.Join(json.NewEncoder(w).Encode(o), w.Close())
 		}
 		if o.View != nil {
-			return errors.Join(a.show(*o.View), NotifySystemd("READY=1\nSTATUS="+o.View.Device))
+			return errors.Join(ready(*o.View), NotifySystemd("READY=1\nSTATUS="+o.View.Device))
 		}
 		return nil
 	}
@@ -519,9 +358,9 @@ func machine() (id string) {
 func (a *attachment) mustMatch(v View) error {
 	var flag string
 	switch {
-	case a.flags.exclusive && !v.Exclusive:
+	case a.options.Exclusive && !v.Exclusive:
 		flag = "--exclusive"
-	case a.flags.key.encrypt && !v.Encrypted:
+	case a.options.Key.Encrypt && !v.Encrypted:
 		flag = "--encrypt"
 	default:
 		return nil
@@ -533,7 +372,7 @@ func (a *attachment) mustMatch(v View) error {
 // mustKeepTLS returns an error if taking over the device would turn its TLS off. The keeper is exempt: it follows
 // the settings of its driver, and a refusal would stall the volumes of running pods.
 func (a *attachment) mustKeepTLS(v View) error {
-	if !v.TLS || a.flags.tls.CA != "" || a.view().Keeper {
+	if !v.TLS || a.options.TLS.CA != "" || a.view().Keeper {
 		return nil
 	}
 	return block.Errorf(block.Invalid,
@@ -551,7 +390,7 @@ func (a *attachment) open(ctx context.Context) (d *attach.Device, takenUp bool, 
 		if err := cmp.Or(a.mustMatch(last), a.mustKeepTLS(last)); err != nil {
 			return nil, false, err
 		}
-		if a.flags.defaultGateway && len(last.Gateways) > 0 {
+		if a.options.DefaultGateways && len(last.Gateways) > 0 {
 			a.cfg.Gateways = last.Gateways
 		}
 		a.log.Info("taking over a device that is already attached", "volume", a.cfg.Export, "device", last.Device)
@@ -561,14 +400,14 @@ func (a *attachment) open(ctx context.Context) (d *attach.Device, takenUp bool, 
 	} else if a.adoptOnly {
 		return nil, false, err
 	}
-	a.state.Encryption = Encryption{Encrypted: a.flags.key.encrypt, Locked: a.flags.key.encrypt}
-	ctx, cancel := context.WithTimeout(ctx, max(a.flags.wait, daemon.StartTime))
+	a.state.Encryption = Encryption{Encrypted: a.options.Key.Encrypt, Locked: a.options.Key.Encrypt}
+	ctx, cancel := context.WithTimeout(ctx, max(a.options.Wait, daemon.StartTime))
 	defer cancel()
 	start := time.Now()
 	a.cfg.Machine, a.cfg.Incarnation = machine(), uint64(start.UnixNano())
 	waitErr := daemon.AwaitReady(ctx, func(ctx context.Context) error {
 		d, err = attach.Attach(ctx, a.cfg)
-		if err != nil && (block.KindOf(err) != block.Unavailable || time.Since(start) > a.flags.wait) {
+		if err != nil && (block.KindOf(err) != block.Unavailable || time.Since(start) > a.options.Wait) {
 			cancel() // waiting does not help any more
 		}
 		return err

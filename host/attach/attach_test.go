@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
 	"firn.io/firn/nbd/attach"
@@ -26,20 +25,20 @@ func TestAttachTLSFlags(t *testing.T) {
 		"authority missing":   {CA: t.TempDir() + "/ca.pem"},
 		"certificate missing": {CA: t.TempDir() + "/ca.pem", Cert: "c.pem", Key: "k.pem"},
 	} {
-		f := attachFlags{tls: files}
+		f := Options{TLS: files}
 		if _, err := f.config("vol"); block.KindOf(err) != block.Invalid {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	f := attachFlags{}
+	f := Options{}
 	if cfg, err := f.config("vol"); err != nil || cfg.TLS != nil {
 		t.Errorf("without TLS: %+v, %v", cfg, err)
 	}
-	f = attachFlags{tls: certs.Files{CA: "ca.pem"}}
+	f = Options{TLS: certs.Files{CA: "ca.pem"}}
 	if _, err := f.config("vol"); err == nil {
 		t.Error("no such file, and no error")
 	}
-	a := &attachment{log: slog.New(slog.DiscardHandler), cfg: attach.Config{Export: "vol"}, flags: f}
+	a := &attachment{log: slog.New(slog.DiscardHandler), cfg: attach.Config{Export: "vol"}, options: f}
 	args := a.arguments()
 	if at := slices.Index(args, "--tls-ca"); at < 0 || !filepath.IsAbs(args[at+1]) ||
 		filepath.Base(args[at+1]) != "ca.pem" {
@@ -50,28 +49,23 @@ func TestAttachTLSFlags(t *testing.T) {
 // TestAttachPaths checks that the background process finds sockets and its files, whatever their
 // names and wherever the command was started.
 func TestAttachPaths(t *testing.T) {
-	c := Command(&console.Console{})
-	var f attachFlags
-	f.gateways, f.runDir = []string{"unix:my run/nbd,1", "gw1:10809"}, "my run"
+	var f Options
+	f.Gateways, f.RunDir = []string{"unix:my run/nbd,1", "gw1:10809"}, "my run"
 	if _, err := f.config("vol"); err != nil {
 		t.Fatal(err)
 	}
-	a := &attachment{log: slog.New(slog.DiscardHandler), cfg: attach.Config{Export: "vol"}, flags: f}
-	if err := c.ParseFlags(a.arguments()[1:]); err != nil {
-		t.Fatal(err)
-	}
+	a := &attachment{log: slog.New(slog.DiscardHandler), cfg: attach.Config{Export: "vol"}, options: f}
 	here, err := filepath.Abs("my run")
 	if err != nil {
 		t.Fatal(err)
 	}
-	gateways, err := c.Flags().GetStringSlice("gateway")
-	if err != nil || !slices.Equal(gateways, []string{"unix:" + here + "/nbd,1", "gw1:10809"}) {
-		t.Errorf("%q, %v", gateways, err)
+	line := strings.Join(a.arguments(), "\n")
+	for _, want := range []string{"--gateway\n\"unix:" + here + "/nbd,1\"\n--gateway\ngw1:10809\n", "--run-dir\n" + here + "\n"} {
+		if !strings.Contains(line, want) {
+			t.Errorf("%q lacks %q", line, want)
+		}
 	}
-	if dir, err := c.Flags().GetString("run-dir"); dir != here || err != nil {
-		t.Errorf("%q, %v", dir, err)
-	}
-	f.gateways = []string{"unix:/" + strings.Repeat("x", 107)}
+	f.Gateways = []string{"unix:/" + strings.Repeat("x", 107)}
 	if _, err := f.config("vol"); err == nil || !strings.Contains(err.Error(), "at most 107 bytes") {
 		t.Errorf("a long path: %v", err)
 	}

@@ -1,87 +1,136 @@
 package attach
 
 import (
-	"context"
 	"fmt"
-	"io"
+	"strings"
+	"syscall"
+	"time"
 
-	"github.com/spf13/cobra"
-
-	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/nbd/attach"
 )
 
-// detachedView is what `firn detach --json` prints. Gateway is empty if the volume was not
-// attached.
-type detachedView struct {
-	Volume  string `json:"volume"`
-	Gateway string `json:"gateway"`
-	Removed bool   `json:"removed"`
+// leaveTime is how long the process of a detached device may take to end.
+const leaveTime = 10 * time.Second
+
+// Detach ends an attachment on this machine, and returns it. The parameter "named" is a volume or a device path.
+// The result "done" is false if the caller must still detach the volume at its gateway. There are two such cases.
+// Either nothing here is attached under that name, or the volume is in use here and force is set. In the second
+// case the device stays, and its process follows the volume to its next gateway.
+func Detach(dir, named string, force bool) (v View, done bool, err error) {
+	views, err := List(dir)
+	if err != nil {
+		return v, false, err
+	}
+	index, isDevice := attach.ParseDevice(named)
+	isDevice = isDevice && strings.Contains(named, "/")
+	found := -1
+	for i, v := range views {
+		if v.Encrypted && strings.Contains(named, "/") && v.isAt(named) {
+			index, isDevice = v.Index, true
+		}
+		if isDevice && v.Index == index || !isDevice && v.Export == named {
+			found = i
+		}
+	}
+	if found < 0 {
+		if isDevice && attach.IsConnected(index, "") {
+			return v, true, block.Errorf(block.NotFound,
+				"%s was not connected by firn attach; disconnect it with `nbd-client -d %s`", named, named)
+		}
+		if isDevice {
+			return v, true, block.Errorf(block.NotFound, "%s is not attached", named)
+		}
+		return v, false, nil
+	}
+	v = views[found]
+	if why, err := v.inUse(); err != nil || why != "" {
+		switch {
+		case err != nil:
+			return v, true, err
+		case force && !isDevice:
+			return v, false, nil
+		case !force:
+			return v, true, errInUse(v, why)
+		}
+	}
+	if !force {
+		if err := v.flush(); err != nil {
+			return v, true, err
+		}
+	}
+	if v.Encrypted {
+		if err := lockDevice(v, force && isDevice); err != nil {
+			return v, true, err
+		}
+	}
+	files := attachFiles{dir, v.Export}
+	// End the process first. Otherwise it would replace the connections that end.
+	if err := files.letGo(true); err != nil {
+		return v, true, err
+	}
+	if err := files.disconnect(); err != nil {
+		return v, true, err
+	}
+	return v, true, nil
 }
 
-// Detach returns `firn detach`, which detaches a device of this machine, or a volume from its
-// gateway.
-func Detach(r *console.Remote) *cobra.Command {
-	var force, flushOnly bool
-	var runDir string
-	var consent console.Consent
-	cmd := &cobra.Command{
-		Use: "detach NAME|DEVICE", Short: "Detach a device of this machine, or a volume from its gateway",
-		Args: cobra.ExactArgs(1),
-		Long: `If 'firn attach' attached the volume on this machine, disconnect its device. A
-device in use (mounted, or open for writing, as by a virtual machine) stays. So
-does one whose cached writes cannot be written to the volume. To disconnect it
-anyway, name the DEVICE and add --force; its requests then fail.
+func errInUse(v View, why string) error {
+	return block.Errorf(block.Busy,
+		"%s (volume %s) is %s; end that first, or run `firn detach %s --force`, which makes its requests fail",
+		v.Device, v.Export, why, v.Device)
+}
 
-Otherwise detach the volume from its gateway, so that another gateway can attach
-it at once. Without --force this fails if the volume has clients. With --force the
-clients are cut off, and the gateway does not attach the volume again for some
-seconds. A gateway that does not answer loses the volume too: the nodes refuse
-what it still sends, and the next gateway waits until the old one has certainly
-stopped serving.`,
-		Example: "  firn detach vm1\n  firn detach /dev/nbd0\n  firn detach vm1 --force",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if flushOnly {
-				return flushInherited(args[0])
-			}
-			if force {
-				if err := r.Confirm(cmd.Context(), consent, console.Question{Text: "This cuts off all that use " +
-					args[0] + ". Data that they have not yet written are lost."}); err != nil {
-					return err
-				}
-			}
-			if done, err := detachDevice(r.Console, runDir, args[0], force); done || err != nil {
-				return err
-			}
-			var answer *api.DetachVolumeResponse
-			err := r.Call(cmd.Context(), "detaching "+args[0],
-				func(ctx context.Context, rpc api.AdminClient) (err error) {
-					answer, err = rpc.DetachVolume(ctx, &api.DetachVolumeRequest{Name: args[0], Force: force})
-					return err
-				})
-			if err != nil {
-				return err
-			}
-			v := detachedView{Volume: args[0], Gateway: answer.Gateway, Removed: answer.Removed}
-			return r.Print(v, func(w io.Writer) {
-				switch {
-				case v.Gateway == "":
-					fmt.Fprintf(w, "%s is not attached\n", v.Volume)
-				case v.Removed:
-					fmt.Fprintf(w, "%s was taken from gateway %s, which does not answer\n", v.Volume, v.Gateway)
-				default:
-					fmt.Fprintf(w, "%s is detached from gateway %s\n", v.Volume, v.Gateway)
-				}
-			})
-		},
+// disconnect disconnects a device whose process has given it up, and removes its files. It first checks that the
+// device is still connected to this volume: once a device is disconnected, another volume may get its index at any
+// moment.
+func (f attachFiles) disconnect() error {
+	if v, err := f.connected(); err == nil {
+		if err := attach.Disconnect(v.Index); err != nil {
+			return err
+		}
+	} else if !isKind(err, block.NotFound) {
+		return err
 	}
-	cmd.Flags().BoolVar(&force, "force", false,
-		"detach even if there are clients (they are cut off) or the gateway does not answer")
-	cmd.Flags().BoolVar(&flushOnly, flushFlag, false, "only write the dirty pages of inherited files")
-	cmd.Flags().Lookup(flushFlag).Hidden = true
-	console.FlagOnly(cmd, "force", flushFlag)
-	cmd.Flags().StringVar(&runDir, "run-dir", defaultRunDir, "folder with the state of this machine's attachments")
-	consent.Register(cmd)
-	r.Flags(cmd)
-	return cmd
+	return f.remove()
+}
+
+// letGo makes the process that keeps the device connected give it up. A dedicated process exits; the keeper drops
+// only this device. The device stays connected, unless it belongs to the keeper and detach is true.
+func (f attachFiles) letGo(detach bool) error {
+	// Always ask the keeper: the state file does not yet show a takeover in progress.
+	asked := f.release(detach)
+	switch v, err := f.view(); {
+	case isKind(err, block.NotFound):
+	case err != nil:
+		return err
+	case v.Keeper && asked != nil:
+		return asked
+	case v.Kept && !v.Keeper:
+		if err := syscall.Kill(v.PID, syscall.SIGTERM); err != nil {
+			return fmt.Errorf("end process %d, the background process of %s: %w", v.PID, v.Device, err)
+		}
+	}
+	return f.awaitRelease()
+}
+
+// awaitRelease waits until no process keeps the device.
+func (f attachFiles) awaitRelease() error {
+	tick := time.NewTicker(20 * time.Millisecond)
+	defer tick.Stop()
+	deadline := time.After(leaveTime)
+	for {
+		lock, err := f.lock()
+		if err == nil {
+			return lock.Close()
+		}
+		if !isKind(err, block.Busy) {
+			return err
+		}
+		select {
+		case <-tick.C:
+		case <-deadline:
+			return block.Errorf(block.Busy, "the background process of %s does not end", f.name)
+		}
+	}
 }

@@ -76,7 +76,7 @@ func (a *attachment) runEncrypted(ctx context.Context, d *attach.Device, ready f
 // unlock creates the dm-crypt mapping. It formats the volume first if isFresh says that this is needed. An earlier
 // process may have been interrupted at any of these steps, and unlock copes with that.
 func (a *attachment) unlock(ctx context.Context, d *attach.Device, m mapping) error {
-	connecting, cancel := context.WithTimeout(ctx, max(a.flags.wait, daemon.StartTime))
+	connecting, cancel := context.WithTimeout(ctx, max(a.options.Wait, daemon.StartTime))
 	defer cancel()
 	err := daemon.AwaitReady(connecting, func(context.Context) error { // a device that was taken over connects again
 		if s := d.Status(); s.Live == 0 {
@@ -103,7 +103,7 @@ func (a *attachment) unlock(ctx context.Context, d *attach.Device, m mapping) er
 			volume, others)
 	}
 	if !m.covers(d.Status().Index) {
-		if !a.flags.key.encrypt {
+		if !a.options.Key.Encrypt {
 			return block.Errorf(block.Invalid,
 				"volume %s was attached with --encrypt and is locked: attach it again with its key", volume)
 		}
@@ -147,7 +147,7 @@ func (a *attachment) readKey(ctx context.Context) ([]byte, error) {
 	if a.key != nil {
 		return readKey(ctx, "the secret", bytes.NewReader(a.key))
 	}
-	return a.flags.key.read(ctx, a.cfg.Export, a.Err)
+	return a.options.Key.read(ctx, a.cfg.Export, a.options.Stderr)
 }
 
 func wrongKey(volume string, key []byte) error {

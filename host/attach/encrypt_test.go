@@ -145,20 +145,20 @@ func TestKeys(t *testing.T) {
 		}
 	}
 	for _, c := range []struct {
-		flags     keyFlags
+		flags     KeyOptions
 		key, fail string
 	}{
-		{keyFlags{true, dir + "/db", ""}, "a\x00b\n", ""},
-		{keyFlags{true, "", "cat " + dir + "/$FIRN_VOLUME"}, "a\x00b\n", ""},
-		{keyFlags{true, "", ""}, "", "needs --key-file or --key-command"},
-		{keyFlags{true, "f", "c"}, "", "either"},
-		{keyFlags{false, "f", ""}, "", "add --encrypt"},
-		{keyFlags{true, dir + "/missing", ""}, "", "no such file"},
-		{keyFlags{true, dir + "/empty", ""}, "", "is empty"},
-		{keyFlags{true, "/dev/zero", ""}, "", "is no key"},
-		{keyFlags{true, "", "yes"}, "", "is no key"},
-		{keyFlags{true, "", "true"}, "", "is empty"},
-		{keyFlags{true, "", "echo hunter2; exit 3"}, "", "gave no key for volume db: exit status 3"},
+		{KeyOptions{true, dir + "/db", ""}, "a\x00b\n", ""},
+		{KeyOptions{true, "", "cat " + dir + "/$FIRN_VOLUME"}, "a\x00b\n", ""},
+		{KeyOptions{true, "", ""}, "", "needs --key-file or --key-command"},
+		{KeyOptions{true, "f", "c"}, "", "either"},
+		{KeyOptions{false, "f", ""}, "", "add --encrypt"},
+		{KeyOptions{true, dir + "/missing", ""}, "", "no such file"},
+		{KeyOptions{true, dir + "/empty", ""}, "", "is empty"},
+		{KeyOptions{true, "/dev/zero", ""}, "", "is no key"},
+		{KeyOptions{true, "", "yes"}, "", "is no key"},
+		{KeyOptions{true, "", "true"}, "", "is empty"},
+		{KeyOptions{true, "", "echo hunter2; exit 3"}, "", "gave no key for volume db: exit status 3"},
 	} {
 		var key []byte
 		err := c.flags.check()

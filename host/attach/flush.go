@@ -22,8 +22,8 @@ const (
 	// openTime limits the wait for opening a device. The kernel may read the partition table first, which blocks
 	// while no gateway answers.
 	openTime = 2 * time.Second
-	// flushFlag is the hidden flag of `firn detach` that runs flushInherited. The argument is the number of files.
-	flushFlag = "flush-inherited"
+	// FlushFlag is the hidden flag of `firn detach` that runs FlushInherited. The argument is the number of files.
+	FlushFlag = "flush-inherited"
 )
 
 // flush writes the dirty pages of the NBD device and its partitions to the volume. The kernel does that only at the
@@ -88,11 +88,11 @@ func closeAll(files []*os.File) {
 	}
 }
 
-// flushInChild runs flushInherited in a child process, and closes the files. No signal interrupts a wait for
+// flushInChild runs FlushInherited in a child process, and closes the files. No signal interrupts a wait for
 // writes, so a process that waited itself could not exit after the time limit.
 func flushInChild(files []*os.File) error {
 	var said strings.Builder
-	cmd := daemon.Self("detach", "--"+flushFlag, strconv.Itoa(len(files)))
+	cmd := daemon.Self("detach", "--"+FlushFlag, strconv.Itoa(len(files)))
 	cmd.ExtraFiles, cmd.Stderr = files, &said
 	err := cmd.Start()
 	closeAll(files)
@@ -112,11 +112,11 @@ func flushInChild(files []*os.File) error {
 	return err
 }
 
-// flushInherited writes the dirty pages of the count files that follow standard error, and waits for them.
+// FlushInherited writes the dirty pages of the count files that follow standard error, and waits for them.
 //
 // It does not use fsync, which always sends a request, and so would wait for a gateway even if no page is dirty.
 // That request is not needed: a gateway makes each write durable before it answers.
-func flushInherited(count string) error {
+func FlushInherited(count string) error {
 	n, err := strconv.Atoi(count)
 	for fd := 3; fd < 3+n && err == nil; fd++ {
 		// Discard any old write error, which may be that of an earlier volume on this device. The range is beyond

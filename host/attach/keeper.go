@@ -11,10 +11,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/accept"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
@@ -41,9 +39,8 @@ const (
 // keeper keeps many devices in one process. Each is an attachment like that of `firn attach`, with its own
 // lock, state, log and goroutines, so devices do not wait for each other.
 type keeper struct {
-	console *console.Console
-	log     *slog.Logger
-	dir     string
+	log *slog.Logger
+	dir string
 	// room is the maximum number of devices.
 	room int
 	// keep is attachment.keep, except in tests.
@@ -71,39 +68,32 @@ type keptDevice struct {
 	err         error
 }
 
-func keeperCommand(c *console.Console) *cobra.Command {
-	return &cobra.Command{
-		Use: "keeper DIR", Short: "Keep the devices of this machine connected", Args: cobra.ExactArgs(1), Hidden: true,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := console.StartLog(c, "info")
-			if err != nil {
-				return err
-			}
-			if on, err := unix.GetsockoptInt(socketFD, unix.SOL_SOCKET, unix.SO_ACCEPTCONN); err != nil || on == 0 {
-				return block.Errorf(block.Invalid, "only `%s` itself can start this", cmd.Parent().CommandPath())
-			}
-			armor(log)
-			debug.SetGCPercent(garbagePercent)
-			unix.CloseOnExec(lockFD)
-			// Unlock explicitly. A thread that is blocked in the kernel on a device keeps the lock file open even
-			// after the process exits. Only the next keeper can unblock that thread, and it needs the lock to
-			// start.
-			defer unix.Flock(lockFD, unix.LOCK_UN)
-			socket := os.NewFile(socketFD, "socket")
-			l, err := net.FileListener(socket)
-			if err := errors.Join(err, socket.Close()); err != nil {
-				return err
-			}
-			room, err := makeRoom()
-			if err != nil {
-				return err
-			}
-			k := &keeper{console: c, log: log, dir: args[0], room: room, keep: (*attachment).keep}
-			idle := time.NewTicker(idleTime)
-			defer idle.Stop()
-			return k.serve(cmd.Context(), l, idle.C)
-		},
+// RunKeeper is the keeper's process, which Machine starts as `firn csi keeper DIR`. It returns when ctx ends, or
+// when it has no devices any more.
+func RunKeeper(ctx context.Context, dir string, log *slog.Logger) error {
+	if on, err := unix.GetsockoptInt(socketFD, unix.SOL_SOCKET, unix.SO_ACCEPTCONN); err != nil || on == 0 {
+		return block.Errorf(block.Invalid, "only `firn csi` itself can start this")
 	}
+	armor(log)
+	debug.SetGCPercent(garbagePercent)
+	unix.CloseOnExec(lockFD)
+	// Unlock explicitly. A thread that is blocked in the kernel on a device keeps the lock file open even
+	// after the process exits. Only the next keeper can unblock that thread, and it needs the lock to
+	// start.
+	defer unix.Flock(lockFD, unix.LOCK_UN)
+	socket := os.NewFile(socketFD, "socket")
+	l, err := net.FileListener(socket)
+	if err := errors.Join(err, socket.Close()); err != nil {
+		return err
+	}
+	room, err := makeRoom()
+	if err != nil {
+		return err
+	}
+	k := &keeper{log: log, dir: dir, room: room, keep: (*attachment).keep}
+	idle := time.NewTicker(idleTime)
+	defer idle.Stop()
+	return k.serve(ctx, l, idle.C)
 }
 
 // makeRoom raises the limit on open files, if that is needed and permitted, and returns how many devices the limit
@@ -242,23 +232,22 @@ func isClosed(c <-chan struct{}) bool {
 
 // attachment checks a request, and returns its attachment, which has no log yet.
 func (k *keeper) attachment(r request) (*attachment, error) {
-	f := machineFlags()
-	f.runDir, f.gateways, f.tls = k.dir, r.Gateways, r.TLS
+	o := MachineOptions{Gateways: r.Gateways, RunDir: k.dir, TLS: r.TLS}.device()
 	k.mu.Lock()
 	if k.tls == r.TLS {
-		f.certificates = k.certificates
+		o.certificates = k.certificates
 	}
 	k.mu.Unlock()
-	cfg, err := f.config(r.Volume)
+	cfg, err := o.config(r.Volume)
 	if err != nil {
 		return nil, err
 	}
-	f.certificates.LogTo(k.log)
+	o.certificates.LogTo(k.log)
 	k.mu.Lock()
-	k.tls, k.certificates = f.tls, f.certificates
+	k.tls, k.certificates = o.TLS, o.certificates
 	k.mu.Unlock()
-	f.key.encrypt, cfg.Turns = r.Key != nil, &k.turns
-	return &attachment{Console: k.console, cfg: cfg, flags: f, files: attachFiles{f.runDir, r.Volume},
+	o.Key.Encrypt, cfg.Turns = r.Key != nil, &k.turns
+	return &attachment{cfg: cfg, options: o, files: attachFiles{o.RunDir, r.Volume},
 		adoptOnly: r.Do == doAdopt, key: r.Key, state: View{Keeper: true}}, nil
 }
 

@@ -7,9 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 
-	"github.com/spf13/cobra"
-
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 )
 
@@ -22,57 +19,50 @@ const (
 	standardInput = "-"
 )
 
-// keyFlags say whether a volume is encrypted, and where its key comes from.
-type keyFlags struct {
-	encrypt       bool
-	file, command string
+// KeyOptions say whether a volume is encrypted, and where its key comes from.
+type KeyOptions struct {
+	Encrypt bool
+	// File holds the key; "-" is standard input. Command is a shell command that prints it.
+	File, Command string
 }
 
-func (k *keyFlags) register(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&k.encrypt, "encrypt", false,
-		"encrypt on this machine, with LUKS2; an empty volume is formatted first")
-	cmd.Flags().StringVar(&k.file, "key-file", "", "file with the key for --encrypt; -: standard input")
-	cmd.Flags().StringVar(&k.command, "key-command", "",
-		"shell command that prints the key for --encrypt; $FIRN_VOLUME names the volume")
-}
-
-func (k *keyFlags) check() (err error) {
+func (k *KeyOptions) check() (err error) {
 	switch {
-	case k.file != "" && k.command != "":
+	case k.File != "" && k.Command != "":
 		return block.Errorf(block.Invalid, "give either --key-file or --key-command")
-	case k.encrypt && k.file == "" && k.command == "":
+	case k.Encrypt && k.File == "" && k.Command == "":
 		return block.Errorf(block.Invalid,
 			"--encrypt needs --key-file or --key-command; `openssl rand -hex 32 > FILE` makes a key")
-	case !k.encrypt && (k.file != "" || k.command != ""):
+	case !k.Encrypt && (k.File != "" || k.Command != ""):
 		return block.Errorf(block.Invalid, "a key is given, but nothing would be encrypted: add --encrypt")
-	case k.file != "" && k.file != standardInput:
-		k.file, err = filepath.Abs(k.file)
+	case k.File != "" && k.File != standardInput:
+		k.File, err = filepath.Abs(k.File)
 	}
 	return err
 }
 
 // read returns the key of a volume, byte for byte: a final newline is part of it, as for cryptsetup.
 // The key command's complaints go to stderr.
-func (k *keyFlags) read(ctx context.Context, volume string, stderr io.Writer) ([]byte, error) {
+func (k *KeyOptions) read(ctx context.Context, volume string, stderr io.Writer) ([]byte, error) {
 	switch {
-	case k.command != "":
+	case k.Command != "":
 		return k.run(ctx, volume, stderr)
-	case k.file == standardInput:
+	case k.File == standardInput:
 		return readKey(ctx, "standard input", os.Stdin)
 	}
-	f, err := os.Open(k.file)
+	f, err := os.Open(k.File)
 	if err != nil {
 		return nil, block.Wrap(block.Invalid, err, "--key-file")
 	}
 	defer f.Close()
-	return readKey(ctx, "--key-file "+k.file, f)
+	return readKey(ctx, "--key-file "+k.File, f)
 }
 
 // run runs the key command. Errors do not quote it, because it may contain a secret.
-func (k *keyFlags) run(ctx context.Context, volume string, stderr io.Writer) ([]byte, error) {
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", k.command)
+func (k *KeyOptions) run(ctx context.Context, volume string, stderr io.Writer) ([]byte, error) {
+	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", k.Command)
 	cmd.Env = append(os.Environ(), "FIRN_VOLUME="+volume)
-	cmd.Stdin, cmd.Stderr = os.Stdin, console.Unguarded(stderr)
+	cmd.Stdin, cmd.Stderr = os.Stdin, stderr
 	out, err := cmd.StdoutPipe()
 	if err == nil {
 		err = cmd.Start()

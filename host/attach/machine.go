@@ -3,78 +3,57 @@ package attach
 import (
 	"context"
 	"errors"
-	"io"
 	"log/slog"
 	"net"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
 
-	"github.com/spf13/cobra"
-
-	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/daemon"
 )
 
 // Machine lets other commands, such as `firn csi`, attach volumes to this machine for exclusive use. A single
 // process, the keeper, keeps all these devices connected, and outlives the command.
 type Machine struct {
-	console *console.Console
 	log     *slog.Logger
-	flags   attachFlags
-	// keeper is the command that runs the keeper.
-	keeper *cobra.Command
+	options MachineOptions
 
 	mu sync.Mutex
 	// started holds the ids of the child processes that have not been reaped yet.
 	started []int
 }
 
-// NewMachine returns a Machine. Register its flags with Machine.Flags before the command runs.
-func NewMachine(c *console.Console) *Machine {
-	return &Machine{console: c, flags: machineFlags()}
+// MachineOptions are those Options of a Machine's devices that can be chosen.
+type MachineOptions struct {
+	Gateways []string
+	RunDir   string
+	TLS      certs.Files
 }
 
-// machineFlags returns the settings that all devices of a Machine have.
-func machineFlags() attachFlags { return attachFlags{connections: 1, exclusive: true} }
-
-// Flags adds the flags to cmd.
-func (m *Machine) Flags(cmd *cobra.Command) {
-	f := cmd.Flags()
-	f.StringSliceVar(&m.flags.gateways, "gateway", []string{api.DefaultNBD},
-		"NBD addresses of gateways, in order of preference")
-	f.StringVar(&m.flags.runDir, "run-dir", defaultRunDir, "folder with the state of this machine's attachments")
-	f.StringVar(&m.flags.tls.CA, "nbd-tls-ca", "",
-		"PEM authorities of the gateways' NBD certificates; makes TLS mandatory")
-	f.StringVar(&m.flags.tls.Cert, "nbd-tls-cert", "", "PEM certificate to show over NBD; needs --nbd-tls-ca")
-	f.StringVar(&m.flags.tls.Key, "nbd-tls-key", "", "PEM key of --nbd-tls-cert")
+// device returns the options of one device.
+func (o MachineOptions) device() Options {
+	return Options{Gateways: slices.Clone(o.Gateways), RunDir: o.RunDir, TLS: o.TLS, Connections: 1, Exclusive: true}
 }
 
-// Open checks the flags.
-func (m *Machine) Open(log *slog.Logger) error {
-	m.log = log
-	_, err := m.attachment("volume")
-	return err
+// NewMachine checks the options, and returns a Machine.
+func NewMachine(o MachineOptions, log *slog.Logger) (*Machine, error) {
+	m := &Machine{log: log, options: o}
+	if _, err := m.attachment("volume"); err != nil {
+		return nil, err
+	}
+	return m, nil
 }
 
 func (m *Machine) attachment(volume string) (*attachment, error) {
-	f := m.flags
-	f.gateways = slices.Clone(f.gateways)
-	cfg, err := f.config(volume)
-	return &attachment{Console: m.console, log: m.log, cfg: cfg, flags: f, files: attachFiles{f.runDir, volume}}, err
-}
-
-// AddKeeper adds the hidden subcommand that runs the keeper to cmd. Attach and Adopt need it.
-func (m *Machine) AddKeeper(cmd *cobra.Command) {
-	m.keeper = keeperCommand(m.console)
-	cmd.AddCommand(m.keeper)
+	o := m.options.device()
+	cfg, err := o.config(volume)
+	return &attachment{log: m.log, cfg: cfg, options: o, files: attachFiles{o.RunDir, volume}}, err
 }
 
 // Attach attaches a volume, given by its name or UUID. If the volume is already attached, Attach makes sure that a
@@ -104,8 +83,8 @@ func (m *Machine) ask(ctx context.Context, r request) (View, error) {
 	if err != nil {
 		return View{}, err
 	}
-	r.Gateways, r.TLS = a.flags.gateways, a.flags.tls
-	files := keeperFiles(a.flags.runDir)
+	r.Gateways, r.TLS = a.options.Gateways, a.options.TLS
+	files := keeperFiles(a.options.RunDir)
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for starts, begin := 0, time.Now(); ; <-tick.C {
@@ -153,7 +132,7 @@ func (m *Machine) startKeeper(files attachFiles) error {
 		return err
 	}
 	defer log.Close()
-	cmd := inBackground(append(strings.Fields(m.keeper.CommandPath())[1:], files.dir), log, socket, lock.file)
+	cmd := inBackground([]string{"csi", "keeper", files.dir}, log, socket, lock.file)
 	cmd.Env = append(cmd.Env, notifyEnv+"=") // the keeper is not a systemd unit
 	if err := cmd.Start(); err != nil {
 		return err
@@ -200,7 +179,7 @@ func (m *Machine) reap() {
 // Attached returns the attachments of this machine, sorted by volume.
 func (m *Machine) Attached() ([]View, error) {
 	m.reap()
-	return listAttached(m.flags.runDir)
+	return List(m.options.RunDir)
 }
 
 // Find returns the attachment of a volume. The error has kind NotFound if there is none.
@@ -208,20 +187,18 @@ func (m *Machine) Find(volume string) (View, error) {
 	if meta.CheckVolumeName(volume) != nil { // the name becomes part of a file path
 		return View{}, block.Errorf(block.NotFound, "there is no volume %.80q", volume)
 	}
-	return attachFiles{m.flags.runDir, volume}.view()
+	return attachFiles{m.options.RunDir, volume}.view()
 }
 
 // Detach disconnects the device of a volume, if there is one. The error has kind Busy if the device is in use.
 func (m *Machine) Detach(volume string) error {
 	if _, err := m.Find(volume); isKind(err, block.NotFound) {
 		// The keeper may still be attaching it, for a caller that has given up.
-		return attachFiles{m.flags.runDir, volume}.release(true)
+		return attachFiles{m.options.RunDir, volume}.release(true)
 	} else if err != nil {
 		return err
 	}
-	quiet := *m.console
-	quiet.Out = io.Discard
-	_, err := detachDevice(&quiet, m.flags.runDir, volume, false)
+	_, _, err := Detach(m.options.RunDir, volume, false)
 	m.reap()
 	if isKind(err, block.NotFound) {
 		return nil

@@ -40,19 +40,19 @@ func attachMetrics(d *attach.Device) daemon.Collector {
 // serveHTTP serves the HTTP pages if --http is set. takenUp is true if the device was taken over from an earlier
 // process. Such a device may be mounted and must stay attached, so a failure to listen is then only logged.
 func (a *attachment) serveHTTP(d *attach.Device, takenUp bool) (stop func(), err error) {
-	if a.flags.http == "" {
+	if a.options.HTTP == "" {
 		return func() {}, nil
 	}
 	parts := daemon.Stack{Log: a.log}
-	_, page, err := daemon.OpenHTTP(daemon.HTTPConfig{Addr: a.flags.http}, &parts)
+	_, page, err := daemon.OpenHTTP(daemon.HTTPConfig{Addr: a.options.HTTP}, &parts)
 	if err != nil && takenUp {
-		a.log.Warn("the device is kept, but its HTTP pages are not served", "addr", a.flags.http, "err", err)
+		a.log.Warn("the device is kept, but its HTTP pages are not served", "addr", a.options.HTTP, "err", err)
 		return func() {}, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	page.Metrics.MustRegister(attachMetrics(d), daemon.CertificateMetrics(a.flags.certificates))
+	page.Metrics.MustRegister(attachMetrics(d), daemon.CertificateMetrics(a.options.certificates))
 	page.Set(func(context.Context) error {
 		if s := d.Status(); s.Live == 0 {
 			return block.Errorf(block.Unavailable, "the device has no connection: %s", s.Problem)

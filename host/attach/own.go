@@ -16,14 +16,14 @@ func (m *Machine) Config(volume string) (attach.Config, error) {
 	if err != nil {
 		return attach.Config{}, err
 	}
-	a.flags.certificates.LogTo(m.log)
+	a.options.certificates.LogTo(m.log)
 	a.cfg.Log, a.cfg.Machine, a.cfg.Incarnation = m.log, machine(), uint64(time.Now().UnixNano())
 	a.cfg.Host, err = os.Hostname()
 	return a.cfg, err
 }
 
 // RunDir returns the folder with the state of this machine's attachments.
-func (m *Machine) RunDir() string { return m.flags.runDir }
+func (m *Machine) RunDir() string { return m.options.RunDir }
 
 // Armor protects a process that the kernel's writeback depends on. It re-executes the program, so call it
 // before anything is started.

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -16,20 +15,16 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/textfmt"
-	"firn.io/firn/internal/units"
 	"firn.io/firn/nbd/attach"
 )
 
 const (
-	// defaultRunDir is the default folder for the state files of attachments. It is in memory, so it vanishes at a
+	// DefaultRunDir is the default folder for the state files of attachments. It is in memory, so it vanishes at a
 	// reboot, as the devices do.
-	defaultRunDir = "/run/firn/attach"
+	DefaultRunDir = "/run/firn/attach"
 	// linkDir holds a symbolic link to each device, named after its volume.
 	linkDir = "/dev/firn"
 )
@@ -306,8 +301,8 @@ func (f attachFiles) remove() error {
 	return errors.Join(errs...)
 }
 
-// listAttached returns the attachments of this machine, sorted by name.
-func listAttached(dir string) ([]View, error) {
+// List returns the attachments whose state is in dir, sorted by name.
+func List(dir string) ([]View, error) {
 	paths, err := filepath.Glob(filepath.Join(dir, "*.json"))
 	if err != nil {
 		return nil, err
@@ -327,182 +322,19 @@ func listAttached(dir string) ([]View, error) {
 	return views, nil
 }
 
-func attachLs(c *console.Console, dir *string) *cobra.Command {
-	return &cobra.Command{
-		Use: "ls", Short: "List the volumes that are attached on this machine", Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			views, err := listAttached(*dir)
-			if err != nil {
-				return err
-			}
-			return c.Print(views, func(w io.Writer) {
-				fmt.Fprintln(w, "VOLUME\tDEVICE\tSIZE\tGATEWAY\tCONNECTIONS\tRECONNECTS\tNOTES")
-				for _, v := range views {
-					fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d/%d\t%d\t%s\n", v.Export, v.Device, units.FormatSize(v.Bytes),
-						v.Gateway, v.Live, v.Connections, v.Reconnects, v.notes())
-				}
-			})
-		},
-	}
-}
-
-func (v View) notes() string {
-	if v.Locked {
-		return "locked"
-	}
-	if !v.Kept && v.TLS {
-		return "requests wait: run `firn attach " + v.Export + "` again, with its TLS flags"
-	}
-	if !v.Kept {
-		return "lost connections are not replaced: run `firn attach " + v.Export + "` again"
-	}
-	return textfmt.OrDash(v.Problem)
-}
-
-// attachUdev is used by the udev rule that Firn ships.
-func attachUdev(c *console.Console, dir *string) *cobra.Command {
-	return &cobra.Command{
-		Use: "udev DEVICE", Short: "Print the volume of a device for udev", Args: cobra.ExactArgs(1), Hidden: true,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			views, err := listAttached(*dir)
-			if err != nil {
-				return err
-			}
-			for _, v := range views {
-				// The NBD device of an encrypted volume gets no name: mkfs would destroy the header.
-				if !v.Locked && v.isAt("/dev/"+filepath.Base(args[0])) {
-					fmt.Fprintf(c.Out, "FIRN_VOLUME=%s\nFIRN_VOLUME_ID=%s\n", v.Export, v.Backend)
-					return nil
-				}
-			}
-			return block.Errorf(block.NotFound, "%s is not a Firn volume", args[0])
-		},
-	}
-}
-
-// leaveTime is how long the process of a detached device may take to end.
-const leaveTime = 10 * time.Second
-
-// detachDevice ends an attachment on this machine. The parameter "named" is a volume name or a device path. The
-// result "done" is false if the caller must still detach the volume at its gateway. There are two such cases.
-// Either nothing here is attached under that name, or the volume is in use here and force is set. In the second
-// case the device stays, and its process follows the volume to its next gateway.
-func detachDevice(c *console.Console, dir, named string, force bool) (done bool, err error) {
-	views, err := listAttached(dir)
+// At returns the attachment whose device has that name in /dev. The error has kind NotFound if there is none.
+func At(dir, device string) (View, error) {
+	views, err := List(dir)
 	if err != nil {
-		return false, err
+		return View{}, err
 	}
-	index, isDevice := attach.ParseDevice(named)
-	isDevice = isDevice && strings.Contains(named, "/")
-	found := -1
-	for i, v := range views {
-		if v.Encrypted && strings.Contains(named, "/") && v.isAt(named) {
-			index, isDevice = v.Index, true
-		}
-		if isDevice && v.Index == index || !isDevice && v.Export == named {
-			found = i
+	for _, v := range views {
+		// The NBD device of an encrypted volume gets no name: mkfs would destroy the header.
+		if !v.Locked && v.isAt("/dev/"+filepath.Base(device)) {
+			return v, nil
 		}
 	}
-	if found < 0 {
-		if isDevice && attach.IsConnected(index, "") {
-			return true, block.Errorf(block.NotFound,
-				"%s was not connected by firn attach; disconnect it with `nbd-client -d %s`", named, named)
-		}
-		if isDevice {
-			return true, block.Errorf(block.NotFound, "%s is not attached", named)
-		}
-		return false, nil
-	}
-	v := views[found]
-	if why, err := v.inUse(); err != nil || why != "" {
-		switch {
-		case err != nil:
-			return true, err
-		case force && !isDevice:
-			return false, nil
-		case !force:
-			return true, errInUse(v, why)
-		}
-	}
-	if !force {
-		if err := v.flush(); err != nil {
-			return true, err
-		}
-	}
-	if v.Encrypted {
-		if err := lockDevice(v, force && isDevice); err != nil {
-			return true, err
-		}
-	}
-	files := attachFiles{dir, v.Export}
-	// End the process first. Otherwise it would replace the connections that end.
-	if err := files.letGo(true); err != nil {
-		return true, err
-	}
-	if err := files.disconnect(); err != nil {
-		return true, err
-	}
-	return true, c.Print(v, func(w io.Writer) { fmt.Fprintf(w, "%s is detached from %s\n", v.Export, v.Device) })
-}
-
-func errInUse(v View, why string) error {
-	return block.Errorf(block.Busy,
-		"%s (volume %s) is %s; end that first, or run `firn detach %s --force`, which makes its requests fail",
-		v.Device, v.Export, why, v.Device)
-}
-
-// disconnect disconnects a device whose process has given it up, and removes its files. It first checks that the
-// device is still connected to this volume: once a device is disconnected, another volume may get its index at any
-// moment.
-func (f attachFiles) disconnect() error {
-	if v, err := f.connected(); err == nil {
-		if err := attach.Disconnect(v.Index); err != nil {
-			return err
-		}
-	} else if !isKind(err, block.NotFound) {
-		return err
-	}
-	return f.remove()
-}
-
-// letGo makes the process that keeps the device connected give it up. A dedicated process exits; the keeper drops
-// only this device. The device stays connected, unless it belongs to the keeper and detach is true.
-func (f attachFiles) letGo(detach bool) error {
-	// Always ask the keeper: the state file does not yet show a takeover in progress.
-	asked := f.release(detach)
-	switch v, err := f.view(); {
-	case isKind(err, block.NotFound):
-	case err != nil:
-		return err
-	case v.Keeper && asked != nil:
-		return asked
-	case v.Kept && !v.Keeper:
-		if err := syscall.Kill(v.PID, syscall.SIGTERM); err != nil {
-			return fmt.Errorf("end process %d, the background process of %s: %w", v.PID, v.Device, err)
-		}
-	}
-	return f.awaitRelease()
-}
-
-// awaitRelease waits until no process keeps the device.
-func (f attachFiles) awaitRelease() error {
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	deadline := time.After(leaveTime)
-	for {
-		lock, err := f.lock()
-		if err == nil {
-			return lock.Close()
-		}
-		if !isKind(err, block.Busy) {
-			return err
-		}
-		select {
-		case <-tick.C:
-		case <-deadline:
-			return block.Errorf(block.Busy, "the background process of %s does not end", f.name)
-		}
-	}
+	return View{}, block.Errorf(block.NotFound, "%s is not a Firn volume", device)
 }
 
 // notifyEnv names the socket for messages to systemd.

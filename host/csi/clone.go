@@ -6,11 +6,11 @@ import (
 	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
 )
@@ -81,15 +81,14 @@ func (c *controller) cloneOf(ctx context.Context, volume string, from origin,
 			}
 		}()
 	}
-	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		rpc := api.NewSnapshotsClient(conn)
+	err = c.remote.Call(func(rpc *client.Client) (err error) {
 		if from.snapshot == "" {
-			_, err = rpc.CreateSnapshot(ctx, &api.CreateSnapshotRequest{Name: name})
+			_, err = rpc.Snapshots.CreateSnapshot(ctx, &api.CreateSnapshotRequest{Name: name})
 			if err != nil && status.Code(err) != codes.AlreadyExists {
 				return err
 			}
 		}
-		v, err = rpc.CloneSnapshot(ctx, &api.CloneSnapshotRequest{Name: name, Volume: req.Name,
+		v, err = rpc.Snapshots.CloneSnapshot(ctx, &api.CloneSnapshotRequest{Name: name, Volume: req.Name,
 			SizeBytes: req.SizeBytes, Replicas: req.Replicas})
 		return err
 	})
@@ -98,8 +97,8 @@ func (c *controller) cloneOf(ctx context.Context, volume string, from origin,
 
 // removeSnapshot removes the snapshot with that full name, if it exists.
 func (c *controller) removeSnapshot(ctx context.Context, name string) error {
-	err := c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
-		_, err := api.NewSnapshotsClient(conn).RemoveSnapshots(ctx,
+	err := c.remote.Call(func(rpc *client.Client) error {
+		_, err := rpc.Snapshots.RemoveSnapshots(ctx,
 			&api.RemoveSnapshotsRequest{Names: []string{name}})
 		return err
 	})

@@ -9,14 +9,14 @@ import (
 	"sync"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/attach"
+	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/settings"
 	"firn.io/firn/internal/textfmt"
@@ -28,15 +28,15 @@ import (
 type controller struct {
 	csi.UnimplementedControllerServer
 	*driver
-	remote *console.Remote
+	remote remote.Cluster
 	// listing serializes the calls that fetch a list of all volumes or snapshots. Kubernetes makes up to 100 calls
 	// at a time, and 100 such lists would take hundreds of MiB.
 	listing sync.Mutex
 	chains  *flattener
 }
 
-func newController(d *driver, remote *console.Remote) *controller {
-	c := &controller{driver: d, remote: remote}
+func newController(d *driver, cluster remote.Cluster) *controller {
+	c := &controller{driver: d, remote: cluster}
 	c.chains = newFlattener(c)
 	return c
 }
@@ -69,8 +69,8 @@ func (c *controller) ControllerGetCapabilities(context.Context,
 func (c *controller) volumes(ctx context.Context) (all []*api.Volume, err error) {
 	c.listing.Lock()
 	defer c.listing.Unlock()
-	err = c.remote.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) error {
-		answer, err := rpc.ListVolumes(ctx, &api.ListVolumesRequest{})
+	err = c.remote.Call(func(rpc *client.Client) error {
+		answer, err := rpc.Admin.ListVolumes(ctx, &api.ListVolumesRequest{})
 		all = answer.GetVolumes()
 		return err
 	})
@@ -80,8 +80,8 @@ func (c *controller) volumes(ctx context.Context) (all []*api.Volume, err error)
 
 // show returns the volume with that name or id.
 func (c *controller) show(ctx context.Context, name string) (v *api.Volume, err error) {
-	err = c.remote.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) (err error) {
-		v, err = rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: name})
+	err = c.remote.Call(func(rpc *client.Client) (err error) {
+		v, err = rpc.Admin.ShowVolume(ctx, &api.ShowVolumeRequest{Name: name})
 		return err
 	})
 	return v, err
@@ -187,8 +187,8 @@ func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 	if from.volume != "" {
 		v, err = c.clone(ctx, from, req)
 	} else {
-		err = c.remote.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) (err error) {
-			v, err = rpc.CreateVolume(ctx, req)
+		err = c.remote.Call(func(rpc *client.Client) (err error) {
+			v, err = rpc.Admin.CreateVolume(ctx, req)
 			return err
 		})
 	}
@@ -215,10 +215,10 @@ func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 
 // set changes settings of v.
 func (c *controller) set(ctx context.Context, v *api.Volume, req *api.SetVolumeRequest) error {
-	return c.remote.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) error {
+	return c.remote.Call(func(rpc *client.Client) error {
 		return byID(v.Id, v.Name, func(name string) error {
 			req.Name = name
-			_, err := rpc.SetVolume(ctx, req)
+			_, err := rpc.Admin.SetVolume(ctx, req)
 			return err
 		})
 	})
@@ -289,8 +289,8 @@ func (c *controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeReques
 		return nil, err
 	}
 	defer c.chains.wake()
-	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
-		_, err := api.NewTrashAdminClient(conn).Remove(ctx,
+	err = c.remote.Call(func(rpc *client.Client) error {
+		_, err := rpc.Trash.Remove(ctx,
 			&api.TrashRequest{Name: v.Name, Id: v.Id, DespiteClones: true})
 		return err
 	})
@@ -370,8 +370,8 @@ func (c *controller) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest)
 		return nil, err
 	}
 	var nodes []*api.Node
-	err = c.remote.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) error {
-		answer, err := rpc.ListNodes(ctx, &api.ListNodesRequest{})
+	err = c.remote.Call(func(rpc *client.Client) error {
+		answer, err := rpc.Admin.ListNodes(ctx, &api.ListNodesRequest{})
 		nodes = answer.GetNodes()
 		return err
 	})
@@ -423,13 +423,13 @@ func (c *controller) ControllerExpandVolume(ctx context.Context,
 // resize grows a volume. It sends the request to the gateway that owns the volume, since no other gateway can
 // change its size.
 func (c *controller) resize(ctx context.Context, v *api.Volume, size int64) error {
-	at := c.remote
+	owner := ""
 	if v.AttachedTo != "" {
-		err := at.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) error {
-			s, err := rpc.Status(ctx, &api.StatusRequest{})
+		err := c.remote.Call(func(rpc *client.Client) error {
+			s, err := rpc.Admin.Status(ctx, &api.StatusRequest{})
 			for _, g := range s.GetGateways() {
 				if g.Id == v.AttachedTo && g.Id != s.Gateway {
-					at = c.remote.At(g.ApiAddr)
+					owner = g.ApiAddr
 				}
 			}
 			return err
@@ -438,9 +438,9 @@ func (c *controller) resize(ctx context.Context, v *api.Volume, size int64) erro
 			return err
 		}
 	}
-	return at.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) error {
+	return c.remote.CallAt(owner, func(rpc *client.Client) error {
 		return byID(v.Id, v.Name, func(name string) error {
-			_, err := rpc.ResizeVolume(ctx, &api.ResizeVolumeRequest{Name: name, SizeBytes: size})
+			_, err := rpc.Admin.ResizeVolume(ctx, &api.ResizeVolumeRequest{Name: name, SizeBytes: size})
 			return err
 		})
 	})

@@ -1,7 +1,6 @@
 package csi
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -18,6 +17,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/internal/accept/accepttest"
+	"firn.io/firn/internal/certs"
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"
 	"firn.io/firn/test/process"
@@ -90,10 +90,11 @@ func TestController(t *testing.T) {
 		must(t, err)
 		next := enter(t, up, id, "node-b")
 		// A second controller has looked at the volume before all that.
-		must(t, d.controller.remote.Call(t.Context(), "", func(ctx context.Context, rpc api.AdminClient) error {
-			_, err := rpc.ReleaseVolume(ctx, &api.ReleaseVolumeRequest{Name: "moving", Host: "node-a"})
-			return err
-		}))
+		second, err := d.controller.remote.Connect("")
+		must(t, err)
+		defer second.Close()
+		_, err = second.Admin.ReleaseVolume(t.Context(), &api.ReleaseVolumeRequest{Name: "moving", Host: "node-a"})
+		must(t, err)
 		if a, b := put(t, first, "a"), put(t, next, "b"); a == nil || b != nil {
 			t.Errorf("node-a writes with %v, and node-b with %v", a, b)
 		}
@@ -191,7 +192,7 @@ func TestHealth(t *testing.T) {
 // TestMissingCertificate: the request is not at fault.
 func TestMissingCertificate(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "tls.crt")
-	_, socket := startDriver(t, accepttest.Refusing(t), "--tls-cert", file, "--tls-key", file, "--tls-ca", file)
+	_, socket := startDriverWith(t, accepttest.Refusing(t), &certs.Mutual{Cert: file, Key: file, CA: file})
 	_, err := csi.NewControllerClient(dial(t, socket)).CreateVolume(t.Context(), claim("v", nil))
 	wantCode(t, err, codes.FailedPrecondition, file)
 }

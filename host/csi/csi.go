@@ -1,4 +1,4 @@
-// Package csi implements `firn csi`, a driver for the Container Storage Interface, through which
+// Package csi is a driver for the Container Storage Interface, through which
 // Kubernetes uses Firn's volumes. The controller role calls the admin API. The node role
 // attaches volumes to its machine, and mounts them.
 package csi
@@ -12,85 +12,60 @@ import (
 	"sync"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
-	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"k8s.io/klog/v2"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/client"
 	"firn.io/firn/host/attach"
+	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/nbd"
 )
 
-const long = `Serve the Container Storage Interface (CSI), so that Kubernetes can create,
-attach and mount volumes.
-
---controller creates, grows and removes volumes, through the admin API of a gateway.
-One instance is enough. --node runs on every machine that uses volumes, as root. It
-attaches them like 'firn attach --exclusive', and needs the programs mount, blkid,
-mkfs and fsck, and cryptsetup for encrypted volumes. A second process, the keeper,
-keeps the devices connected. They go on working while the driver is stopped.`
-
-// flags are the flags of `firn csi`.
-type flags struct {
-	endpoint, name, zone, logLevel string
-	controls, attaches             bool
+// Config says what a driver does.
+type Config struct {
+	// Endpoint is the socket to serve, as unix:///PATH.
+	Endpoint string
+	// Name is the driver's name in Kubernetes, and Version that of the program.
+	Name, Version string
+	// Zone is the part of the Kubernetes cluster that can reach the Firn cluster, or empty for all of it.
+	Zone string
+	// Controller and Node select the roles.
+	Controller, Node bool
+	// Machine says how the node role attaches volumes.
+	Machine attach.MachineOptions
 }
 
-// Command returns `firn csi`. version is that of the program.
-func Command(r *console.Remote, version string) *cobra.Command {
-	var f flags
-	machine := attach.NewMachine(r.Console)
-	cmd := &cobra.Command{
-		Use: "csi", Short: "Serve volumes to Kubernetes, as a CSI driver", Args: cobra.NoArgs, Long: long,
-		Example: "  firn csi --controller --endpoint unix:///csi/csi.sock --api gw1:7400\n" +
-			"  firn csi --node --endpoint unix:///csi/csi.sock --gateway gw1:10809,gw2:10809",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			log, err := console.StartLog(r.Console, f.logLevel)
-			if err != nil {
-				return err
-			}
-			if !f.controls && !f.attaches {
-				return block.Errorf(block.Invalid, "give --controller, --node or both")
-			}
-			klog.SetSlogLogger(log) // mount-utils logs there
-			d := &driver{log: log, flags: f, version: version, busy: map[string]bool{}}
-			if f.controls {
-				d.controller = newController(d, r)
-			}
-			if f.attaches {
-				if err := machine.Open(log); err != nil {
-					return err
-				}
-				d.node = &node{driver: d, host: newMachine(machine, r)}
-			}
-			return daemon.ServeUntil(cmd.Context(), log, d.open)
-		},
+// Run serves the driver until ctx ends.
+func Run(ctx context.Context, cluster remote.Cluster, cfg Config, log *slog.Logger) error {
+	if !cfg.Controller && !cfg.Node {
+		return block.Errorf(block.Invalid, "give --controller, --node or both")
 	}
-	cmd.Flags().StringVar(&f.endpoint, "endpoint", "unix:///csi/csi.sock", "socket to serve")
-	cmd.Flags().BoolVar(&f.controls, "controller", false, "create, grow and remove volumes")
-	cmd.Flags().BoolVar(&f.attaches, "node", false, "attach and mount volumes on this machine")
-	cmd.Flags().StringVar(&f.name, "driver", "csi.firn.io",
-		"name of the driver; several Firn clusters need a name each")
-	cmd.Flags().StringVar(&f.zone, "zone", "",
-		"the part of the Kubernetes cluster that can reach this Firn cluster; empty: all of it")
-	console.LogFlag(cmd, &f.logLevel, "info")
-	machine.Flags(cmd)
-	machine.AddKeeper(cmd)
-	r.Flags(cmd)
-	return cmd
+	klog.SetSlogLogger(log) // mount-utils logs there
+	d := &driver{log: log, endpoint: cfg.Endpoint, name: cfg.Name, zone: cfg.Zone, version: cfg.Version,
+		busy: map[string]bool{}}
+	if cfg.Controller {
+		d.controller = newController(d, cluster)
+	}
+	if cfg.Node {
+		machine, err := attach.NewMachine(cfg.Machine, log)
+		if err != nil {
+			return err
+		}
+		d.node = &node{driver: d, host: newMachine(machine, cluster)}
+	}
+	return daemon.ServeUntil(ctx, log, d.open)
 }
 
 // driver is what both roles share.
 type driver struct {
-	log *slog.Logger
-	flags
-	version string
+	log                           *slog.Logger
+	endpoint, name, zone, version string
 	// controller and node are nil if this process does not have the role.
 	controller *controller
 	node       *node
@@ -157,12 +132,13 @@ func (d *driver) answer(ctx context.Context, req any, call *grpc.UnaryServerInfo
 	}
 	if call.Server == any(d.controller) && errors.Is(err, block.Invalid) {
 		// The fault may be in the driver's own settings, such as a missing certificate, and not in the request.
-		nothing := func(context.Context, *grpc.ClientConn) error { return nil }
-		if unfit := d.controller.remote.Dial(ctx, "", nothing); unfit != nil {
+		nothing := func(*client.Client) error { return nil }
+		if unfit := d.controller.remote.Call(nothing); unfit != nil {
 			err = status.Errorf(codes.FailedPrecondition, "correct the settings of the driver: %s", unfit)
 		}
 	}
-	if _, coded := status.FromError(err); !coded {
+	// An error of the admin API has a status too, but its kind and text are what count.
+	if _, coded := status.FromError(err); !coded || block.KindOf(err) != block.Internal {
 		s := status.Convert(api.ToStatus(err))
 		code := s.Code()
 		if code == codes.Unimplemented { // in CSI, this code means that the call is not supported at all

@@ -8,9 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/internal/block"
 )
 
@@ -178,8 +177,8 @@ func (f *flattener) copy(v *api.Volume, one *flatten) error {
 			return block.Errorf(block.Busy, "volume %s is being deleted", v.Name)
 		}
 		f.slots <- struct{}{}
-		err := f.c.remote.Reach(f.ctx, func(ctx context.Context, conn *grpc.ClientConn) error {
-			step, err := api.NewSnapshotsClient(conn).FlattenVolume(ctx,
+		err := f.c.remote.Call(func(rpc *client.Client) error {
+			step, err := rpc.Snapshots.FlattenVolume(f.ctx,
 				&api.FlattenVolumeRequest{Name: v.Name, Id: v.Id, From: next})
 			next, size = step.GetNext(), step.GetSize()
 			return err

@@ -9,6 +9,7 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
 	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
 )
@@ -24,8 +25,8 @@ func (c *controller) health(ctx context.Context) ([]*csi.VolumeHealth, error) {
 	c.listing.Lock()
 	defer c.listing.Unlock()
 	var st *api.StatusResponse
-	err := c.remote.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) (err error) {
-		st, err = rpc.Status(ctx, &api.StatusRequest{})
+	err := c.remote.Call(func(rpc *client.Client) (err error) {
+		st, err = rpc.Admin.Status(ctx, &api.StatusRequest{})
 		return err
 	})
 	switch {

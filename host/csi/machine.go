@@ -15,10 +15,11 @@ import (
 	"k8s.io/mount-utils"
 	"k8s.io/utils/exec"
 
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/attach"
 	"firn.io/firn/host/nfs"
+	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
 )
 
 // machine is the host that this process runs on.
@@ -26,10 +27,10 @@ type machine struct {
 	*attach.Machine
 	mounts *mount.SafeFormatAndMount
 	// api is the admin API, which is asked for the servers of shared file systems.
-	api *console.Remote
+	api remote.Cluster
 }
 
-func newMachine(m *attach.Machine, api *console.Remote) *machine {
+func newMachine(m *attach.Machine, api remote.Cluster) *machine {
 	return &machine{Machine: m, api: api, mounts: mount.NewSafeFormatAndMount(mount.NewWithoutSystemd(""), exec.New())}
 }
 
@@ -96,7 +97,9 @@ func (m *machine) Mount(device, target, fileSystem string, options []string) err
 
 // MountShared implements host.
 func (m *machine) MountShared(ctx context.Context, name, target string) error {
-	return nfs.Mount(ctx, m.api, name, target, m.Started)
+	_, err := nfs.Mount(ctx, m.api, nfs.MountOptions{Name: name, Dir: target, LogLevel: "info"}, progress.Discard,
+		m.Started)
+	return err
 }
 
 // Bind implements host.

@@ -10,6 +10,7 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
 	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/internal/block"
 )
 
@@ -61,9 +62,9 @@ func (c *controller) ControllerUnpublishVolume(ctx context.Context,
 	if len(v.ExclusiveTo) == 0 || r.NodeId != "" && !slices.Contains(v.ExclusiveTo, r.NodeId) {
 		return done, nil // no node has it, or another one does; older gateways would not check that
 	}
-	return done, c.remote.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) error {
+	return done, c.remote.Call(func(rpc *client.Client) error {
 		return byID(v.Id, v.Name, func(name string) error {
-			_, err := rpc.ReleaseVolume(ctx, &api.ReleaseVolumeRequest{Name: name, Host: r.NodeId})
+			_, err := rpc.Admin.ReleaseVolume(ctx, &api.ReleaseVolumeRequest{Name: name, Host: r.NodeId})
 			return err
 		})
 	})

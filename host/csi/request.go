@@ -2,20 +2,19 @@ package csi
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
-	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/cli"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/attach"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/settings"
 	"firn.io/firn/internal/units"
 )
 
@@ -92,23 +91,43 @@ func own(parameters map[string]string) (out []string) {
 // creation returns the request for a new volume. The valid parameters are the flags of `firn volume create`, and
 // encryptedKey.
 func creation(name string, bytes int64, parameters map[string]string) (*api.CreateVolumeRequest, error) {
-	var volume cli.Creation
-	cmd := &cobra.Command{}
-	volume.Register(cmd)
-	cmd.Flags().Bool(encryptedKey, false, "")
+	req := &api.CreateVolumeRequest{Name: name, SizeBytes: bytes, BlockSize: 512}
 	for _, p := range own(parameters) {
-		key, value, _ := strings.Cut(p, "=")
-		if cmd.Flags().Lookup(key) == nil {
-			var known []string
-			cmd.Flags().VisitAll(func(f *pflag.Flag) { known = append(known, f.Name) })
-			return nil, block.Errorf(block.Invalid, "unknown parameter %.80q: a StorageClass can have %s", key,
-				strings.Join(known, ", "))
+		var err error
+		switch key, value, _ := strings.Cut(p, "="); key {
+		case "block-size":
+			req.BlockSize, err = parseCount(key, value)
+		case encryptedKey:
+			_, err = isEncrypted(map[string]string{key: value})
+		case "quota":
+			req.QuotaBytes, err = settings.ParseQuota(value)
+		case "replicas":
+			if req.Replicas, err = parseCount(key, value); err == nil && req.Replicas == 0 {
+				err = block.Errorf(block.Invalid, "parameter replicas is 0: use 1, 3 or 5")
+			}
+		case "tier":
+			req.TierAfterSeconds, err = settings.ParseTier(value)
+		default:
+			err = block.Errorf(block.Invalid,
+				"unknown parameter %.80q: a StorageClass can have block-size, encrypted, quota, replicas, tier", key)
 		}
-		if err := cmd.Flags().Set(key, value); err != nil {
-			return nil, block.Errorf(block.Invalid, "parameter %s: %s", key, console.Human(err))
+		if err != nil {
+			return nil, err
 		}
 	}
-	return volume.Request(cmd, name, bytes)
+	return req, nil
+}
+
+// parseCount parses the value of a parameter that is a whole number.
+func parseCount(key, value string) (uint32, error) {
+	n, err := strconv.ParseUint(value, 0, 32)
+	switch {
+	case errors.Is(err, strconv.ErrRange):
+		return 0, block.Errorf(block.Invalid, "parameter %s is %.80q: that number is out of range", key, value)
+	case err != nil:
+		return 0, block.Errorf(block.Invalid, "parameter %s is %.80q: a whole number is needed", key, value)
+	}
+	return uint32(n), nil
 }
 
 // checkUses returns an error of kind Invalid if a volume cannot be used in one of these ways.

@@ -1,7 +1,7 @@
 package csi
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -14,10 +14,11 @@ import (
 	"github.com/kubernetes-csi/csi-test/v5/pkg/sanity"
 	"github.com/onsi/ginkgo/v2"
 	"github.com/onsi/gomega"
-	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/client"
+	"firn.io/firn/host/remote"
+	"firn.io/firn/internal/certs"
 	"firn.io/firn/test/process"
 )
 
@@ -25,17 +26,23 @@ func TestMain(m *testing.M) { os.Exit(process.Main(m)) }
 
 // startDriver starts a driver with both roles, and returns its socket. It uses the cluster at api, and
 // no devices.
-func startDriver(t *testing.T, api string, args ...string) (d *driver, socket string) {
+func startDriver(t *testing.T, api string) (d *driver, socket string) {
 	t.Helper()
-	remote := &console.Remote{Console: &console.Console{Out: &bytes.Buffer{}, Err: &bytes.Buffer{}}}
-	cmd := &cobra.Command{}
-	remote.Flags(cmd)
-	if err := cmd.ParseFlags(append(args, "--api", api)); err != nil {
-		t.Fatal(err)
-	}
-	d = &driver{log: slog.New(slog.DiscardHandler), flags: flags{name: "csi.firn.io", zone: "a"}, version: "test",
+	return startDriverWith(t, api, &certs.Mutual{})
+}
+
+func startDriverWith(t *testing.T, api string, tls *certs.Mutual) (d *driver, socket string) {
+	t.Helper()
+	d = &driver{log: slog.New(slog.DiscardHandler), name: "csi.firn.io", zone: "a", version: "test",
 		busy: map[string]bool{}}
-	d.controller = newController(d, remote)
+	d.controller = newController(d, remote.Cluster{API: api, TLS: tls, Connect: func(addr string) (*client.Client, error) {
+		addr = cmp.Or(addr, api)
+		creds, err := tls.Creds("--api", addr)
+		if err != nil {
+			return nil, err
+		}
+		return client.New(client.Config{Gateways: []string{addr}, Credentials: creds})
+	}})
 	stop := d.controller.chains.start()
 	t.Cleanup(func() { stop(context.Background()) })
 	d.node = &node{driver: d, host: newFakeHost(func(id string) (int64, error) {

@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
-	"google.golang.org/grpc"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/internal/block"
 )
 
@@ -36,8 +36,8 @@ func (c *controller) snapshots(ctx context.Context, volume string) (all []*api.S
 		c.listing.Lock()
 		defer c.listing.Unlock()
 	}
-	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
-		answer, err := api.NewSnapshotsClient(conn).ListSnapshots(ctx,
+	err = c.remote.Call(func(rpc *client.Client) error {
+		answer, err := rpc.Snapshots.ListSnapshots(ctx,
 			&api.ListSnapshotsRequest{Volume: volume})
 		all = slices.DeleteFunc(answer.GetSnapshots(), func(s *api.Snapshot) bool { return s.State == "removing" })
 		return err
@@ -95,9 +95,9 @@ func (c *controller) CreateSnapshot(ctx context.Context,
 		}
 	}
 	var s *api.Snapshot
-	err = c.remote.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
+	err = c.remote.Call(func(rpc *client.Client) error {
 		return byID(v.Id, v.Name, func(volume string) (err error) {
-			s, err = api.NewSnapshotsClient(conn).CreateSnapshot(ctx,
+			s, err = rpc.Snapshots.CreateSnapshot(ctx,
 				&api.CreateSnapshotRequest{Name: volume + "@" + name})
 			return err
 		})

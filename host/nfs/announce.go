@@ -8,10 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/client"
+	"firn.io/firn/host/remote"
 )
 
 const (
@@ -27,7 +26,7 @@ const (
 type announcer struct {
 	log   *slog.Logger
 	front *front
-	api   *console.Remote
+	api   remote.Cluster
 	// addr is where hosts reach this server.
 	addr string
 	// answers holds the cluster's latest answer, until the goroutine that maintains .snapshots receives it.
@@ -103,8 +102,8 @@ func (a *announcer) report(ctx context.Context, s *api.FileServer) error {
 	ctx, cancel := context.WithTimeout(ctx, announceTime)
 	defer cancel()
 	var answer *api.ReportFileServerResponse
-	err := a.api.At(a.apis[0]).Reach(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		answer, err = api.NewFilesClient(conn).ReportFileServer(ctx,
+	err := a.api.CallAt(a.apis[0], func(rpc *client.Client) (err error) {
+		answer, err = rpc.Files.ReportFileServer(ctx,
 			&api.ReportFileServerRequest{Volume: cmp.Or(a.held, a.volume), Server: s})
 		return err
 	})

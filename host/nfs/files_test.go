@@ -2,16 +2,15 @@ package nfs
 
 import (
 	"errors"
-	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/certs"
 )
 
 func TestOnlyOurFileSystemsAreMounted(t *testing.T) {
@@ -32,33 +31,13 @@ func TestOnlyOurFileSystemsAreMounted(t *testing.T) {
 	}
 }
 
-func TestBadInput(t *testing.T) {
-	silent := must(net.Listen("tcp", "127.0.0.1:0"))
-	defer silent.Close()
-	for line, want := range map[string]string{
-		"create home 100M":                           "at least 300",
-		"create home.fs 1G":                          "its file system is called home",
-		"create " + strings.Repeat("x", 250) + " 1G": "at most",
-		"grow ../home 1G":                            "volume name",
-		"create home 1G --snapshots yearly:3":        "yearly",
-		"rm home@monday":                             "not allowed",
-	} {
-		cmd := Command(&console.Remote{Console: &console.Console{Out: io.Discard, Err: io.Discard}})
-		cmd.SetArgs(append(strings.Fields(line), "--api", silent.Addr().String()))
-		cmd.SilenceErrors, cmd.SilenceUsage = true, true
-		if err := cmd.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%.40s: %v", line, err)
-		}
-	}
-}
-
 func TestServerAddresses(t *testing.T) {
-	s := servers{api: &console.Remote{}, addrs: []string{"localhost", "::1", "[::1]", "127.0.0.1:7"}}
+	s := servers{api: remote.Cluster{TLS: &certs.Mutual{}}, addrs: []string{"localhost", "::1", "[::1]", "127.0.0.1:7"}}
 	if err := s.open(t.Context(), "home", 0); err != nil ||
 		!slices.Equal(s.addrs, []string{"localhost:7420", "[::1]:7420", "[::1]:7420", "127.0.0.1:7"}) {
 		t.Errorf("%q, %v", s.addrs, err)
 	}
-	s = servers{api: &console.Remote{}, addrs: []string{"fs1"}}
+	s = servers{api: remote.Cluster{TLS: &certs.Mutual{}}, addrs: []string{"fs1"}}
 	if err := s.open(t.Context(), "home", 0); err == nil || !strings.Contains(err.Error(), "--insecure") {
 		t.Errorf("another machine without TLS: %v", err)
 	}
@@ -85,7 +64,7 @@ func TestFolders(t *testing.T) {
 	if mode := must(os.Stat(r.top + "/a")).Mode(); mode != os.ModeDir|0o777 {
 		t.Errorf("a new folder has the mode %v", mode)
 	}
-	for _, bad := range []request{{Make: "link"}, {Remove: "."}, {Remove: pastFolder}, {Remove: "link/kept"}} {
+	for _, bad := range []request{{Make: "link"}, {Remove: "."}, {Remove: SnapshotFolder}, {Remove: "link/kept"}} {
 		if r.changeFolder(bad) == nil {
 			t.Errorf("%+v is done", bad)
 		}

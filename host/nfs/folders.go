@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io"
 	"io/fs"
 	"net"
 	"net/netip"
@@ -15,8 +14,9 @@ import (
 	"github.com/moby/sys/mountinfo"
 
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
 )
 
 // Folder is a top-level folder of a file system. The CSI driver gives one to each PersistentVolumeClaim. The file
@@ -24,21 +24,21 @@ import (
 type Folder struct{ FileSystem, Name string }
 
 // Check returns an error of kind Invalid if the names cannot be those of a Folder.
-func (f Folder) Check() error { return cmp.Or(checkName(f.FileSystem), meta.CheckVolumeName(f.Name)) }
+func (f Folder) Check() error { return cmp.Or(CheckName(f.FileSystem), meta.CheckVolumeName(f.Name)) }
 
 // Make creates the folder durably, unless it exists. Every user may write to it.
-func (f Folder) Make(ctx context.Context, api *console.Remote) error {
-	return f.order(ctx, api, request{Make: f.Name})
+func (f Folder) Make(ctx context.Context, cluster remote.Cluster) error {
+	return f.order(ctx, cluster, request{Make: f.Name})
 }
 
 // Remove deletes the folder and its contents, if it exists. If that takes more than a few seconds, the error has
 // kind Unavailable; the server continues deleting, and a later call succeeds.
-func (f Folder) Remove(ctx context.Context, api *console.Remote) error {
-	return f.order(ctx, api, request{Remove: f.Name})
+func (f Folder) Remove(ctx context.Context, cluster remote.Cluster) error {
+	return f.order(ctx, cluster, request{Remove: f.Name})
 }
 
-func (f Folder) order(ctx context.Context, api *console.Remote, req request) error {
-	s := servers{api: api}
+func (f Folder) order(ctx context.Context, cluster remote.Cluster, req request) error {
+	s := servers{api: cluster, waits: progress.Discard}
 	if err := cmp.Or(f.Check(), s.open(ctx, f.FileSystem, 0)); err != nil {
 		return err
 	}
@@ -66,7 +66,7 @@ func (r *run) changeFolder(req request) error {
 		defer r.removing.Unlock()
 	}
 	name := cmp.Or(req.Make, req.Remove)
-	if err := meta.CheckVolumeName(name); err != nil { // rules out paths and pastFolder
+	if err := meta.CheckVolumeName(name); err != nil { // rules out paths and SnapshotFolder
 		return err
 	}
 	root, err := os.OpenRoot(r.top) // hosts may have put links there
@@ -90,21 +90,6 @@ func (r *run) changeFolder(req request) error {
 		return err
 	}
 	return errors.Join(dir.Sync(), dir.Close())
-}
-
-// Mount does the work of `firn fs mount` for other commands: it mounts a file system on dir, or starts a new relay
-// for an existing mount there. It passes the relay's process id to the callback "started". The caller must reap
-// that process.
-func Mount(ctx context.Context, api *console.Remote, name, dir string, started func(pid int)) (err error) {
-	m := mounting{Console: &console.Console{Out: io.Discard, Err: io.Discard}, name: name, level: "info",
-		servers: servers{api: api}}
-	if m.dir, err = resolve(dir); err != nil {
-		return err
-	}
-	if err := m.servers.open(ctx, name, 0); err != nil {
-		return err
-	}
-	return m.background(ctx, started)
 }
 
 // Mounts returns the Firn file systems that are mounted on this machine, as a map from mount point to name.

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"net/netip"
@@ -21,13 +20,13 @@ import (
 	"time"
 
 	"github.com/moby/sys/mountinfo"
-	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"firn.io/firn/cmd/firn/console"
 	machine "firn.io/firn/host/attach"
+	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
+	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/textfmt"
 )
 
@@ -50,26 +49,32 @@ const (
 	goodbyeTime = time.Minute
 )
 
-const mountLong = `Mount a file system with the kernel's NFS client. A small background process, the relay,
-connects it to the machine that serves. While there is none, programs wait. The gateway at
---api knows the servers. A host that may not use the admin API names one of them in --server,
-and learns the others from it.
-
-The relay ends when the file system is unmounted. If it was killed, programs wait until
-the same command is run again.`
-
-// mounting is `firn fs mount`.
-type mounting struct {
-	*console.Console
-	log                  *slog.Logger
-	name, dir, level     string
-	servers              servers
-	readOnly, foreground bool
-	wait                 time.Duration
+// MountOptions say what is mounted, and how.
+type MountOptions struct {
+	// Name is that of the file system, and Dir the mount point.
+	Name, Dir string
+	// Servers are the servers to contact first. If there are none, the cluster is asked.
+	Servers []string
+	// UseAPI allows asking the cluster for further servers although Servers names some.
+	UseAPI   bool
+	ReadOnly bool
+	// Wait is how long to keep trying if no machine serves at first.
+	Wait time.Duration
+	// LogLevel is that of the background process.
+	LogLevel string
 }
 
-// mountView is a mount as --json shows it. Fields may be added, but never renamed.
-type mountView struct {
+// mounting is a mount, in its relay or in the process that starts the relay.
+type mounting struct {
+	log              *slog.Logger
+	name, dir, level string
+	servers          servers
+	readOnly         bool
+	wait             time.Duration
+}
+
+// Mounted is a mount as --json shows it. Fields may be added, but never renamed.
+type Mounted struct {
 	Name string `json:"name"`
 	Path string `json:"path"`
 	// PID is that of the relay, if this command has started it.
@@ -80,80 +85,66 @@ type mountView struct {
 
 // outcome is what a background process tells the command that started it.
 type outcome struct {
-	View  mountView
+	View  Mounted
 	Error string
 	Kind  block.Kind
 }
 
-func mountCommand(r *console.Remote) *cobra.Command {
-	c := r.Console
-	m := mounting{Console: c}
-	cmd := &cobra.Command{
-		Use: "mount NAME FOLDER", Short: "Mount a file system on this machine", Args: cobra.ExactArgs(2),
-		Long: mountLong,
-		Example: "  firn fs mount home /mnt/home --server fs1,fs2 \\\n" +
-			"    --tls-cert web1.pem --tls-key web1.key --tls-ca ca.pem",
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			m.name, m.servers.useAPI = args[0], cmd.Flags().Changed("api")
-			if m.log, err = console.StartLog(c, m.level); err != nil {
-				return err
-			}
-			if err := cmp.Or(checkName(m.name), needRoot("mount")); err != nil {
-				return err
-			}
-			if m.dir, err = resolve(args[1]); err != nil {
-				return err
-			}
-			if err := m.servers.open(cmd.Context(), m.name, m.wait); err != nil {
-				return err
-			}
-			if !m.foreground {
-				return m.background(cmd.Context(), func(int) {})
-			}
-			if os.Getenv(readyEnv) == "" {
-				return m.keep(cmd.Context(), m.show)
-			}
-			// Report only once: the parent stops reading after the first outcome, so a second write would raise
-			// SIGPIPE.
-			var once sync.Once
-			report := func(o outcome) { once.Do(func() { _ = json.NewEncoder(c.Out).Encode(o) }) }
-			err = m.keep(cmd.Context(), func(v mountView) error { report(outcome{View: v}); return nil })
-			if err != nil {
-				report(outcome{Error: err.Error(), Kind: block.KindOf(err)})
-			}
-			return err
-		},
+func newMounting(ctx context.Context, cluster remote.Cluster, o MountOptions,
+	waits progress.Reporter) (m *mounting, err error) {
+	if err := cmp.Or(CheckName(o.Name), needRoot("mount")); err != nil {
+		return nil, err
 	}
-	m.servers.register(cmd, r)
-	cmd.Flags().BoolVar(&m.readOnly, "read-only", false, "mount it read-only")
-	cmd.Flags().DurationVar(&m.wait, "wait", 0, "how long to keep trying if no machine serves at first")
-	cmd.Flags().BoolVar(&m.foreground, "foreground", false,
-		"run the relay in the foreground, and unmount at SIGTERM, as under systemd")
-	console.LogFlag(cmd, &m.level, "info")
-	return cmd
+	m = &mounting{name: o.Name, level: o.LogLevel, readOnly: o.ReadOnly, wait: o.Wait,
+		servers: servers{api: cluster, addrs: slices.Clone(o.Servers), useAPI: o.UseAPI, waits: waits}}
+	if m.dir, err = resolve(o.Dir); err != nil {
+		return nil, err
+	}
+	return m, m.servers.open(ctx, m.name, m.wait)
 }
 
-func (m *mounting) show(v mountView) error {
-	return m.Print(v, func(w io.Writer) {
-		if v.PID == 0 {
-			fmt.Fprintf(w, "%s is mounted on %s already; to change its servers or options, unmount it first\n",
-				v.Name, v.Path)
-			return
-		}
-		fmt.Fprintf(w, "%s is mounted on %s\n", v.Name, v.Path)
-		for _, text := range v.Warnings {
-			fmt.Fprintf(w, "warning: %s\n", text)
-		}
-	})
+// Mount mounts a file system, or starts a new relay for an existing mount. It passes the relay's process id to
+// started. A caller that goes on running must reap that process.
+func Mount(ctx context.Context, cluster remote.Cluster, o MountOptions, waits progress.Reporter,
+	started func(pid int)) (Mounted, error) {
+	m, err := newMounting(ctx, cluster, o, waits)
+	if err != nil {
+		return Mounted{}, err
+	}
+	return m.background(ctx, waits, started)
+}
+
+// Relay is like Mount, but runs the relay in this process, and unmounts when ctx ends. It calls ready once the file
+// system is mounted, unless Mount has started this process and gets the outcome instead. Relay executes the program
+// again, as attach.Armor does.
+func Relay(ctx context.Context, cluster remote.Cluster, o MountOptions, waits progress.Reporter, log *slog.Logger,
+	ready func(Mounted) error) error {
+	m, err := newMounting(ctx, cluster, o, waits)
+	if err != nil {
+		return err
+	}
+	m.log = log
+	if os.Getenv(readyEnv) == "" {
+		return m.keep(ctx, ready)
+	}
+	// Report only once: the parent stops reading after the first outcome, so a second write would raise SIGPIPE.
+	var once sync.Once
+	report := func(o outcome) { once.Do(func() { _ = json.NewEncoder(os.Stdout).Encode(o) }) }
+	err = m.keep(ctx, func(v Mounted) error { report(outcome{View: v}); return nil })
+	if err != nil {
+		report(outcome{Error: err.Error(), Kind: block.KindOf(err)})
+	}
+	return err
 }
 
 // background starts this program again as the relay, and waits until the file system is mounted.
-func (m *mounting) background(ctx context.Context, started func(pid int)) error {
-	t := m.servers.api.TLS()
+func (m *mounting) background(ctx context.Context, waits progress.Reporter,
+	started func(pid int)) (v Mounted, err error) {
+	t := m.servers.api.TLS
 	args := []string{"fs", "mount", m.name, m.dir, "--foreground", "--read-only=" + strconv.FormatBool(m.readOnly),
 		"--wait", m.wait.String(), "--log-level", m.level, "--insecure=" + strconv.FormatBool(t.Insecure)}
 	if m.servers.useAPI {
-		args = append(args, "--api", m.servers.api.Addr())
+		args = append(args, "--api", m.servers.api.API)
 	}
 	for _, addr := range m.servers.addrs {
 		args = append(args, "--server", textfmt.Element(addr))
@@ -162,50 +153,50 @@ func (m *mounting) background(ctx context.Context, started func(pid int)) error 
 		if flag[1] != "" { // the relay runs in another folder
 			var err error
 			if flag[1], err = filepath.Abs(flag[1]); err != nil {
-				return err
+				return v, err
 			}
 		}
 		args = append(args, flag[:]...)
 	}
 	if err := os.MkdirAll(logDir, 0o700); err != nil {
-		return err
+		return v, err
 	}
 	log, err := os.OpenFile(filepath.Join(logDir, m.name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
-		return err
+		return v, err
 	}
 	defer log.Close()
 	cmd := daemon.Self(args...)
 	cmd.Stderr, cmd.Env = log, append(cmd.Env, readyEnv+"=1")
 	out, err := cmd.StdoutPipe()
 	if err != nil {
-		return err
+		return v, err
 	}
 	if err := cmd.Start(); err != nil {
-		return err
+		return v, err
 	}
 	defer out.Close()
 	defer cmd.Process.Release()
 	started(cmd.Process.Pid)
 	var o outcome
-	err = m.Waiting(ctx, "mounting "+m.name, func(ctx context.Context) error {
+	err = waits.Waiting(ctx, "mounting "+m.name, func(ctx context.Context) error {
 		defer context.AfterFunc(ctx, func() { cmd.Process.Signal(syscall.SIGTERM) })()
 		return json.NewDecoder(out).Decode(&o)
 	})
 	switch {
 	case ctx.Err() != nil:
-		return block.Errorf(block.Canceled, "interrupted")
+		return v, block.Errorf(block.Canceled, "interrupted")
 	case err != nil:
-		return block.Wrap(block.Internal, err, "the relay has ended; see %s", log.Name())
+		return v, block.Wrap(block.Internal, err, "the relay has ended; see %s", log.Name())
 	case o.Error != "":
-		return block.Errorf(o.Kind, "%s", o.Error)
+		return v, block.Errorf(o.Kind, "%s", o.Error)
 	}
-	return m.show(o.View)
+	return o.View, nil
 }
 
 // keep mounts the file system, or takes over a mount whose relay has died. It then runs the relay until the kernel
 // no longer needs it. When ctx ends, keep unmounts the file system.
-func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error {
+func (m *mounting) keep(ctx context.Context, ready func(Mounted) error) error {
 	if err := cmp.Or(needModule("nfsv4", "nfs4"), checkReservedPorts()); err != nil {
 		return err
 	}
@@ -241,7 +232,7 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 		}
 	}
 	if !fresh && errors.Is(err, unix.EADDRINUSE) {
-		return ready(mountView{Name: m.name, Path: m.dir})
+		return ready(Mounted{Name: m.name, Path: m.dir})
 	}
 	if err != nil {
 		return block.Wrap(block.Busy, err,
@@ -261,7 +252,7 @@ func (m *mounting) keep(ctx context.Context, ready func(mountView) error) error 
 	if err := machine.NotifySystemd("READY=1"); err != nil {
 		m.log.Warn("cannot report that the file system is mounted", "err", err)
 	}
-	if err := ready(mountView{m.name, m.dir, os.Getpid(), warnings}); err != nil {
+	if err := ready(Mounted{m.name, m.dir, os.Getpid(), warnings}); err != nil {
 		m.log.Warn("cannot report that the file system is mounted", "err", err)
 	}
 	pause(ctx, checkEvery) // let udev set its readahead first, or it would overwrite ours
@@ -460,49 +451,36 @@ func ownerOf(top *mountinfo.Info) (name string, ip netip.Addr) {
 	return name, ip
 }
 
-func umountCommand(c *console.Console) *cobra.Command {
-	var force bool
-	var consent console.Consent
-	cmd := &cobra.Command{
-		Use: "umount FOLDER", Short: "Unmount a file system", Args: cobra.ExactArgs(1),
-		Long: `Unmount a file system; its relay then ends by itself. umount(8) does the same. If no
-server will come back, --force makes the requests that wait fail, and loses what
-programs have not synced.`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			dir, err := resolve(args[0])
-			if err = cmp.Or(needRoot("umount"), err); err != nil {
-				return err
-			}
-			name, _, err := mountedAt(dir)
-			if err != nil {
-				return err
-			}
-			if name == "" {
-				return block.Errorf(block.NotFound, "`firn fs mount` has mounted nothing on %s", dir)
-			}
-			flags := 0
-			if force {
-				flags = unix.MNT_FORCE | unix.MNT_DETACH
-				if err := c.Confirm(cmd.Context(), consent, console.Question{Text: "This unmounts " + name + " from " +
-					dir + " at once. Data that have not reached its server are lost."}); err != nil {
-					return err
-				}
-			}
-			err = c.Waiting(cmd.Context(), "unmounting "+name,
-				func(context.Context) error { return unix.Unmount(dir, flags) })
-			if errors.Is(err, unix.EBUSY) {
-				return block.Errorf(block.Busy, "%s is in use: end the programs that use it (`fuser -m %s`), or add --force, which loses what they have not yet written",
-					dir, textfmt.Quote(dir))
-			}
-			if err != nil {
-				return fmt.Errorf("unmount %s: %w", dir, err)
-			}
-			return c.Print(mountView{Name: name, Path: dir},
-				func(w io.Writer) { fmt.Fprintf(w, "%s is unmounted from %s\n", name, dir) })
-		},
+// Unmount unmounts the file system on dir, and returns what it was. With force, it does so even if the file system
+// is in use, and unsynced data are lost. It then calls confirm first, whose error stops it.
+func Unmount(ctx context.Context, dir string, force bool, confirm func(Mounted) error,
+	waits progress.Reporter) (v Mounted, err error) {
+	dir, err = resolve(dir)
+	if err = cmp.Or(needRoot("umount"), err); err != nil {
+		return v, err
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "unmount even if it is in use; requests that wait fail")
-	console.FlagOnly(cmd, "force")
-	consent.Register(cmd)
-	return cmd
+	name, _, err := mountedAt(dir)
+	if err != nil {
+		return v, err
+	}
+	if name == "" {
+		return v, block.Errorf(block.NotFound, "`firn fs mount` has mounted nothing on %s", dir)
+	}
+	flags := 0
+	if force {
+		flags = unix.MNT_FORCE | unix.MNT_DETACH
+		if err := confirm(Mounted{Name: name, Path: dir}); err != nil {
+			return v, err
+		}
+	}
+	err = waits.Waiting(ctx, "unmounting "+name,
+		func(context.Context) error { return unix.Unmount(dir, flags) })
+	if errors.Is(err, unix.EBUSY) {
+		return v, block.Errorf(block.Busy, "%s is in use: end the programs that use it (`fuser -m %s`), or add --force, which loses what they have not yet written",
+			dir, textfmt.Quote(dir))
+	}
+	if err != nil {
+		return v, fmt.Errorf("unmount %s: %w", dir, err)
+	}
+	return Mounted{Name: name, Path: dir}, nil
 }

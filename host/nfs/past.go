@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	// pastFolder is where hosts find the snapshots, at the top of the file system.
-	pastFolder = ".snapshots"
+	// SnapshotFolder is where hosts find the snapshots, at the top of the file system.
+	SnapshotFolder = ".snapshots"
 	// pastID is the fsid of that folder. The file system has 0, and snapshots have firstSnapshotID or
 	// more. File handles hold these numbers, so all servers must choose the same.
 	pastID          = 1
@@ -37,7 +37,7 @@ const (
 	parallelReads = 8
 )
 
-// past exposes the snapshots of a volume in pastFolder, read-only, during one run of the NFS server. That
+// past exposes the snapshots of a volume in SnapshotFolder, read-only, during one run of the NFS server. That
 // folder is a tmpfs, and each snapshot is an export of its own below it:
 //
 //	nfsd ── XFS ── nbd ── overlay ── reader ── gateway
@@ -68,16 +68,16 @@ type shown struct {
 
 func (s *shown) note() string { return fmt.Sprintf("%s.%d", deviceNote, s.fsid) }
 
-func (p *past) top() string { return filepath.Join(p.place.data(), pastFolder) }
+func (p *past) top() string { return filepath.Join(p.place.data(), SnapshotFolder) }
 
-// open mounts an empty tmpfs on pastFolder. It must be called before any host connects, because a host could
+// open mounts an empty tmpfs on SnapshotFolder. It must be called before any host connects, because a host could
 // replace the folder with a symbolic link.
 func (p *past) open() error {
 	p.shown, p.failed = map[string]*shown{}, map[string]time.Time{}
 	if st, err := os.Lstat(p.top()); err == nil {
 		names, _ := os.ReadDir(p.top()) // if that fails, so does the mount
 		if !st.IsDir() || len(names) > 0 {
-			return block.Errorf(block.Exists, "%s is in the way: rename it, and restart this server", pastFolder)
+			return block.Errorf(block.Exists, "%s is in the way: rename it, and restart this server", SnapshotFolder)
 		}
 	}
 	if err := mount("firn", p.top(), "tmpfs", 0, "mode=755,size=1m"); err != nil {

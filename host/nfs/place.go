@@ -14,10 +14,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/nbd/attach"
@@ -149,7 +147,7 @@ func unmount(target string) error {
 // file. The returned stop function tells it to sweep now, and waits for it to exit.
 func (p place) startSweeper(lock *os.File, stderr io.Writer) (stop func() error, err error) {
 	cmd := daemon.Self("fs", "sweep", string(p))
-	cmd.Stderr, cmd.ExtraFiles = console.Unguarded(stderr), []*os.File{lock}
+	cmd.Stderr, cmd.ExtraFiles = stderr, []*os.File{lock}
 	// The sweeper learns of this process's death in two ways: its standard input closes, and it gets a signal. Both
 	// are needed. The pipe stays open as long as a thread of this process is blocked on the device. The signal is
 	// sent even then, but is lost if the sweeper is still starting.
@@ -170,20 +168,15 @@ func (p place) startSweeper(lock *os.File, stderr io.Writer) (stop func() error,
 	return func() error { return errors.Join(alive.Close(), <-result) }, <-result
 }
 
-func sweepCommand() *cobra.Command {
-	return &cobra.Command{
-		Use: "sweep FOLDER", Short: "Free the volume once the firn fs serve that started this has ended",
-		Args: cobra.ExactArgs(1), Hidden: true,
-		RunE: func(_ *cobra.Command, args []string) error {
-			signal.Ignore(syscall.SIGINT, syscall.SIGTERM) // the server gets them, too, and stops in order
-			ended := make(chan os.Signal, 2)
-			signal.Notify(ended, syscall.SIGUSR1)
-			go func() { // ends with the process
-				_, _ = io.Copy(io.Discard, os.Stdin)
-				ended <- nil
-			}()
-			<-ended
-			return place(args[0]).sweep()
-		},
-	}
+// Sweep is the sweeper's process, which Serve starts as `firn fs sweep DIR`.
+func Sweep(dir string) error {
+	signal.Ignore(syscall.SIGINT, syscall.SIGTERM) // the server gets them, too, and stops in order
+	ended := make(chan os.Signal, 2)
+	signal.Notify(ended, syscall.SIGUSR1)
+	go func() { // ends with the process
+		_, _ = io.Copy(io.Discard, os.Stdin)
+		ended <- nil
+	}()
+	<-ended
+	return place(dir).sweep()
 }

@@ -20,7 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/nbd/attach"
@@ -107,7 +107,7 @@ func expect(t *testing.T, conn net.Conn, want string) {
 // TestRelayLearnsOfOtherServers: a host that knows one server also finds those that come later.
 func TestRelayLearnsOfOtherServers(t *testing.T) {
 	a, b := newTestServer(t, "home", "a", nil), newTestServer(t, "home", "b", nil)
-	all := &servers{addrs: []string{a.addr}, api: &console.Remote{}}
+	all := &servers{addrs: []string{a.addr}, api: remote.Cluster{TLS: &certs.Mutual{}}}
 	_, addr := startRelay(t, all)
 	conn := call(t, addr)
 	b.take(t, "v", 1)

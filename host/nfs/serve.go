@@ -17,12 +17,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
 	machine "firn.io/firn/host/attach"
+	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/accept"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
@@ -45,20 +44,7 @@ const (
 	unmountTime = 10 * time.Second
 )
 
-const serveLong = `Serve a file system, or stand by while another machine does. Run this as root on two
-machines or more. When the one that serves is lost, another takes its place, and
-programs on the clients only notice a pause. The old one can never write again.
-
-Clients reach the file system only through --listen, with 'firn fs mount'. No NFS port
-is opened. Beyond loopback, --listen needs TLS or --insecure. Whoever can connect has
-all rights to all files.
-
-The server reports to the gateway at --api, with the same certificates. That lets hosts
-find it, 'firn health' watch it, and the folder .snapshots show the volume's snapshots.
-
-Each file system needs its own 'firn fs serve', and on one machine its own port.`
-
-// server is `firn fs serve`.
+// server serves one file system, or stands by.
 type server struct {
 	log     *slog.Logger
 	name    string
@@ -70,40 +56,35 @@ type server struct {
 	announcer announcer
 }
 
-func serveCommand(r *console.Remote) *cobra.Command {
-	c, tls := r.Console, r.TLS()
-	s := server{machine: machine.NewMachine(c), announcer: announcer{api: r}}
-	var listen, level string
-	cmd := &cobra.Command{
-		Use: "serve NAME", Short: "Serve a file system, or stand by for it", Args: cobra.ExactArgs(1), Long: serveLong,
-		Example: "  firn fs serve home --listen :7420 --gateway gw1:10809,gw2:10809 --api gw1:7400 \\\n" +
-			"    --tls-cert fs1.pem --tls-key fs1.key --tls-ca ca.pem",
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			s.name = args[0]
-			if s.log, err = console.StartLog(c, level); err != nil {
-				return err
-			}
-			certificates, err := tls.Open()
-			err = cmp.Or(checkName(s.name), err, address.Check("--listen", listen),
-				tls.Guard("--listen", listen), s.machine.Open(s.log), needRoot("serve"))
-			if err != nil {
-				return err
-			}
-			if s.announcer.addr, err = advertised(s.announcer.addr, listen); err != nil {
-				return err
-			}
-			nbd, _ := cmd.Flags().GetStringSlice("gateway") // the flag exists
-			s.announcer.apis = firstAPIs(s.announcer.api.Addr(), nbd)
-			certificates.LogTo(s.log)
-			return s.run(cmd.Context(), listen, certificates, c.Err)
-		},
+// DefaultListen is the default of ServeOptions.Listen.
+const DefaultListen = "127.0.0.1:" + defaultPort
+
+// ServeOptions say how a file system is served.
+type ServeOptions struct {
+	// Listen is the address for hosts. Advertise is where they reach it, if not at its host or this machine's name.
+	Listen, Advertise string
+	Machine           machine.MachineOptions
+	// Stderr is the standard error of the sweeper.
+	Stderr io.Writer
+}
+
+// Serve serves a file system, or stands by while another machine does, until ctx ends. It executes the program
+// again, as attach.Armor does.
+func Serve(ctx context.Context, cluster remote.Cluster, name string, o ServeOptions, log *slog.Logger) error {
+	certificates, errTLS := cluster.TLS.Open()
+	m, errMachine := machine.NewMachine(o.Machine, log)
+	if err := cmp.Or(CheckName(name), errTLS, address.Check("--listen", o.Listen),
+		cluster.TLS.Guard("--listen", o.Listen), errMachine, needRoot("serve")); err != nil {
+		return err
 	}
-	cmd.Flags().StringVar(&listen, "listen", "127.0.0.1:"+defaultPort, "address for firn fs mount and firn fs status")
-	cmd.Flags().StringVar(&s.announcer.addr, "advertise", "",
-		"address at which hosts reach --listen (default: its host, or this machine's name)")
-	s.machine.Flags(cmd)
-	console.LogFlag(cmd, &level, "info")
-	return cmd
+	addr, err := advertised(o.Advertise, o.Listen)
+	if err != nil {
+		return err
+	}
+	s := server{log: log, name: name, machine: m,
+		announcer: announcer{api: cluster, addr: addr, apis: firstAPIs(cluster.API, o.Machine.Gateways)}}
+	certificates.LogTo(log)
+	return s.run(ctx, o.Listen, certificates, o.Stderr)
 }
 
 // advertised returns the address under which a server reports itself.

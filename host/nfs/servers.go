@@ -7,32 +7,27 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
-
 	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
+	"firn.io/firn/internal/progress"
 )
 
 // servers are the machines that may serve a file system, and the way to reach them.
 type servers struct {
 	// addrs are the addresses of the servers to contact first. Each server reports the addresses of the others.
 	addrs        []string
-	api          *console.Remote
+	api          remote.Cluster
 	certificates *certs.Certificates // nil: no TLS
 	// useAPI is true if the admin API may be asked for servers: the user gave --api, or gave no --server. Otherwise
 	// the API is not trusted, because any user of this machine could listen at its default address.
 	useAPI bool
-}
-
-func (s *servers) register(cmd *cobra.Command, rpc *console.Remote) {
-	s.api = rpc
-	cmd.Flags().StringSliceVar(&s.addrs, "server", nil,
-		"machines that run firn fs serve for the file system, as HOST or HOST:PORT (default: ask --api)")
+	// waits shows that open asks the cluster.
+	waits progress.Reporter
 }
 
 // withPort returns addr, with port if it has none.
@@ -43,10 +38,10 @@ func withPort(addr, port string) string {
 	return addr
 }
 
-// open checks the flags, and adds the default port to addresses that lack one. If no address was given, it asks the
+// open checks the addresses, and adds the default port to addresses that lack one. If no address was given, it asks the
 // cluster for them. The parameter wait limits how long it retries.
 func (s *servers) open(ctx context.Context, name string, wait time.Duration) (err error) {
-	if s.certificates, err = s.api.TLS().Open(); err != nil {
+	if s.certificates, err = s.api.TLS.Open(); err != nil {
 		return err
 	}
 	for end := time.Now().Add(wait); len(s.addrs) == 0; {
@@ -65,17 +60,10 @@ func (s *servers) open(ctx context.Context, name string, wait time.Duration) (er
 }
 
 // Show returns what the cluster knows of a file system's servers.
-func Show(ctx context.Context, rpc *console.Remote, name string) (f *api.FileSystem, err error) {
-	err = rpc.Waiting(ctx, "asking for the servers", func(ctx context.Context) (err error) {
-		f, err = show(ctx, rpc, name)
-		return err
-	})
-	return f, err
-}
 
-func show(ctx context.Context, rpc *console.Remote, name string) (f *api.FileSystem, err error) {
-	err = rpc.Reach(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		f, err = api.NewFilesClient(conn).ShowFileSystem(ctx,
+func Show(ctx context.Context, cluster remote.Cluster, name string) (f *api.FileSystem, err error) {
+	err = cluster.Call(func(rpc *client.Client) (err error) {
+		f, err = rpc.Files.ShowFileSystem(ctx,
 			&api.ShowFileSystemRequest{Volume: name + volumeEnd})
 		return err
 	})
@@ -86,13 +74,17 @@ func show(ctx context.Context, rpc *console.Remote, name string) (f *api.FileSys
 func (s *servers) listed(ctx context.Context, name string) []string {
 	ctx, cancel := context.WithTimeout(ctx, greetTime)
 	defer cancel()
-	f, _ := show(ctx, s.api, name)
-	return s.peers(name, s.api.Addr(), report{Name: name, Peers: addrsOf(f)})
+	f, _ := Show(ctx, s.api, name)
+	return s.peers(name, s.api.API, report{Name: name, Peers: addrsOf(f)})
 }
 
 func (s *servers) discover(ctx context.Context, name string) error {
 	s.useAPI = true
-	f, err := Show(ctx, s.api, name)
+	var f *api.FileSystem
+	err := s.waits.Waiting(ctx, "asking for the servers", func(ctx context.Context) (err error) {
+		f, err = Show(ctx, s.api, name)
+		return err
+	})
 	if s.addrs = addrsOf(f); err == nil && len(s.addrs) == 0 {
 		return block.Errorf(block.Unavailable,
 			"the cluster knows no server of %s: run `firn fs serve %s`, or name its machines in --server", name, name)
@@ -108,7 +100,7 @@ func (s *servers) check(addr string) error {
 	if err := address.Check("--server", addr); err != nil {
 		return err
 	}
-	return s.api.TLS().Guard("--server", addr)
+	return s.api.TLS.Guard("--server", addr)
 }
 
 // peers returns the other servers that are listed in r, a report received from addr. It leaves out addresses that

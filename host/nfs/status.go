@@ -4,16 +4,14 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"sync"
 
-	"github.com/spf13/cobra"
-
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -25,24 +23,25 @@ const (
 	foreign     = "foreign"
 )
 
-// statusView is what `firn fs status --json` prints. Fields may be added, but never renamed.
-type statusView struct {
+// Status is what `firn fs status --json` prints. Fields may be added, but never renamed.
+type Status struct {
 	Name string `json:"name"`
 	// Server is the address of the one that serves, or empty.
-	Server   string       `json:"server"`
-	Servers  []serverView `json:"servers"`
-	Warnings []string     `json:"warnings"`
+	Server   string         `json:"server"`
+	Servers  []ServerStatus `json:"servers"`
+	Warnings []string       `json:"warnings"`
 
 	best report // of Server
 }
 
-type serverView struct {
+// ServerStatus is what one server says about itself, or why it does not.
+type ServerStatus struct {
 	Addr string `json:"addr"`
 	report
 }
 
-func (s *servers) askAll(ctx context.Context, name string, addrs []string, req request) []serverView {
-	out := make([]serverView, len(addrs))
+func (s *servers) askAll(ctx context.Context, name string, addrs []string, req request) []ServerStatus {
+	out := make([]ServerStatus, len(addrs))
 	var asking sync.WaitGroup
 	for i, addr := range addrs {
 		asking.Go(func() {
@@ -52,7 +51,7 @@ func (s *servers) askAll(ctx context.Context, name string, addrs []string, req r
 			} else if !strings.EqualFold(r.Name, name) {
 				r = report{Name: r.Name, Host: r.Host, Role: foreign, Problem: "it is a server of " + r.Name}
 			}
-			out[i] = serverView{addr, r}
+			out[i] = ServerStatus{addr, r}
 		})
 	}
 	asking.Wait()
@@ -61,14 +60,14 @@ func (s *servers) askAll(ctx context.Context, name string, addrs []string, req r
 
 // survey asks the known servers of a file system for their reports, and then any further servers that those reports
 // name.
-func (s *servers) survey(ctx context.Context, name string, req request) statusView {
-	v := statusView{Name: name, Servers: s.askAll(ctx, name, s.addrs, req), Warnings: []string{}}
+func (s *servers) survey(ctx context.Context, name string, req request) Status {
+	v := Status{Name: name, Servers: s.askAll(ctx, name, s.addrs, req), Warnings: []string{}}
 	var more []string
 	for _, one := range v.Servers {
 		more = append(more, s.peers(name, one.Addr, one.report)...)
 	}
 	more = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(more))), func(addr string) bool {
-		return slices.ContainsFunc(v.Servers, func(s serverView) bool { return s.Addr == addr || s.Advertised == addr })
+		return slices.ContainsFunc(v.Servers, func(s ServerStatus) bool { return s.Addr == addr || s.Advertised == addr })
 	})
 	v.Servers = append(v.Servers, s.askAll(ctx, name, more, req)...)
 	spare := false
@@ -99,7 +98,7 @@ func (s *servers) survey(ctx context.Context, name string, req request) statusVi
 }
 
 // unserved returns an error if no machine serves.
-func (v statusView) unserved() error {
+func (v Status) unserved() error {
 	if v.Server != "" {
 		return nil
 	}
@@ -112,44 +111,24 @@ func (v statusView) unserved() error {
 		v.Name, strings.Join(each, "; "), v.Name)
 }
 
-func (v statusView) write(w io.Writer) {
-	fmt.Fprintln(w, "SERVER\tHOST\tROLE\tNOTES")
-	for _, s := range v.Servers {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", s.Addr, textfmt.OrDash(textfmt.Printable(s.Host)),
-			textfmt.Printable(s.Role), textfmt.OrDash(textfmt.Printable(s.Problem)))
-	}
-	if b := v.best; v.Server != "" {
-		fmt.Fprintf(w, "\nsize\t%s\nfree\t%s\nopen files\t%d\nhosts\t%s\n", units.FormatSize(b.SizeBytes),
-			units.FormatSize(b.FreeBytes), b.OpenFiles,
-			textfmt.OrDash(textfmt.Printable(strings.Join(b.Hosts, ", "))))
-	}
-	for _, text := range v.Warnings {
-		fmt.Fprintln(w, "warning:", text)
-	}
-}
+// Serving returns the report of the server that serves. It is empty if there is none.
+func (v Status) Serving() ServerStatus { return ServerStatus{v.Server, v.best} }
 
-func statusCommand(c *console.Remote) *cobra.Command {
-	var s servers
-	cmd := &cobra.Command{
-		Use: "status NAME", Short: "Show the servers, hosts and space of a file system", Args: cobra.ExactArgs(1),
-		Long: `Ask the servers of a file system which of them serves, which hosts use it, and how full
-it is. This fails if none serves, and warns if none stands by.`,
-		Example: "  firn fs status home\n  firn fs status home --server fs1",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := checkName(args[0]); err != nil {
-				return err
-			}
-			if err := s.open(cmd.Context(), args[0], 0); err != nil {
-				return err
-			}
-			var v statusView
-			err := c.Waiting(cmd.Context(), "asking the servers", func(ctx context.Context) error {
-				v = s.survey(ctx, args[0], request{Details: true})
-				return v.unserved()
-			})
-			return cmp.Or(c.Print(v, v.write), err)
-		},
+// Survey asks the servers of a file system for their reports. It begins with those at addrs, or else with those
+// that the cluster knows. If it has asked them and none serves, it returns both their status and an error.
+func Survey(ctx context.Context, cluster remote.Cluster, name string, addrs []string,
+	waits progress.Reporter) (*Status, error) {
+	if err := CheckName(name); err != nil {
+		return nil, err
 	}
-	s.register(cmd, c)
-	return cmd
+	s := servers{api: cluster, addrs: slices.Clone(addrs), waits: waits}
+	if err := s.open(ctx, name, 0); err != nil {
+		return nil, err
+	}
+	var v Status
+	err := waits.Waiting(ctx, "asking the servers", func(ctx context.Context) error {
+		v = s.survey(ctx, name, request{Details: true})
+		return v.unserved()
+	})
+	return &v, err
 }

@@ -1,4 +1,4 @@
-package csi
+package cli
 
 import (
 	"bytes"
@@ -19,7 +19,7 @@ import (
 	"firn.io/firn/cmd/firn/console"
 )
 
-var write = flag.Bool("write-manifests", false, "write the manifests that the chart makes to deploy/kubernetes")
+var writeManifests = flag.Bool("write-manifests", false, "write the manifests that the chart makes to deploy/kubernetes")
 
 const deploy = "../../../deploy/kubernetes"
 
@@ -70,17 +70,17 @@ func render(t *testing.T, name string, change func(values map[string]any)) strin
 // TestManifests: the plain manifests are what the chart makes of its values, and the driver has the flags
 // that they give it.
 func TestManifests(t *testing.T) {
-	command := Command(&console.Remote{Console: &console.Console{}}, "")
+	command := CSI(&console.Remote{Console: &console.Console{}}, "")
 	for _, name := range []string{"driver.yaml", "snapshots.yaml"} {
 		text := render(t, name, func(values map[string]any) { values["snapshots"] = true })
 		path := filepath.Join(deploy, name)
-		if *write {
+		if *writeManifests {
 			if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if plain, err := os.ReadFile(path); err != nil || string(plain) != text {
-			t.Errorf("%s is not what the chart makes (%v): run `go test ./host/csi -run TestManifests -write-manifests`",
+			t.Errorf("%s is not what the chart makes (%v): run `go test ./cmd/firn/cli -run TestManifests -write-manifests`",
 				path, err)
 		}
 		objects := 0
@@ -115,7 +115,7 @@ func checkPod(t *testing.T, name string, p pod) {
 	t.Helper()
 	for _, c := range p.Containers {
 		if c.Name == "firn" {
-			command := Command(&console.Remote{Console: &console.Console{}}, "")
+			command := CSI(&console.Remote{Console: &console.Console{}}, "")
 			if err := command.ParseFlags(c.Args[1:]); err != nil || c.Args[0] != "csi" {
 				t.Errorf("%s: firn %v: %v", name, c.Args, err)
 			}
