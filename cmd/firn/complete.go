@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
@@ -71,35 +70,26 @@ var takesFiles = map[string]bool{"detach": true, "iscsi import": true, "volume i
 	"fs mount": true, "fs umount": true}
 
 func volumeNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
-	err = r.Call(ctx, "", func(ctx context.Context, rpc api.AdminClient) error {
-		answer, err := rpc.ListVolumes(ctx, &api.ListVolumesRequest{})
-		for _, v := range answer.GetVolumes() {
-			names = append(names, v.Name+"\t"+units.FormatSize(v.SizeBytes))
-		}
-		return err
-	})
+	answer, err := r.API().Admin.ListVolumes(ctx, &api.ListVolumesRequest{})
+	for _, v := range answer.GetVolumes() {
+		names = append(names, v.Name+"\t"+units.FormatSize(v.SizeBytes))
+	}
 	return names, err
 }
 
 func snapshotNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
-	err = r.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
-		answer, err := api.NewSnapshotsClient(conn).ListSnapshots(ctx, &api.ListSnapshotsRequest{})
-		for _, s := range answer.GetSnapshots() {
-			names = append(names, s.Volume+"@"+s.Name)
-		}
-		return err
-	})
+	answer, err := r.API().Snapshots.ListSnapshots(ctx, &api.ListSnapshotsRequest{})
+	for _, s := range answer.GetSnapshots() {
+		names = append(names, s.Volume+"@"+s.Name)
+	}
 	return names, err
 }
 
 func targetNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
-	err = r.Dial(ctx, "", func(ctx context.Context, conn *grpc.ClientConn) error {
-		answer, err := api.NewISCSIAdminClient(conn).ListTargets(ctx, &api.ListTargetsRequest{})
-		for _, t := range answer.GetTargets() {
-			names = append(names, t.Name)
-		}
-		return err
-	})
+	answer, err := r.API().ISCSI.ListTargets(ctx, &api.ListTargetsRequest{})
+	for _, t := range answer.GetTargets() {
+		names = append(names, t.Name)
+	}
 	return names, err
 }
 

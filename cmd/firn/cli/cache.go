@@ -84,12 +84,7 @@ func cacheStats(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "stats", Short: "Show what the gateway's cache holds, and how many reads it answers", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var answer *api.CacheResponse
-			err := r.Call(cmd.Context(), "asking for the cache",
-				func(ctx context.Context, rpc api.AdminClient) (err error) {
-					answer, err = rpc.Cache(ctx, &api.CacheRequest{})
-					return err
-				})
+			answer, err := call(cmd.Context(), r, "asking for the cache", r.API().Admin.Cache, &api.CacheRequest{})
 			if err != nil {
 				return err
 			}
@@ -112,12 +107,7 @@ still count in "firn cache stats" until other blocks replace them.`,
 						"the name is empty: name a volume, or leave the name out to drop everything")
 				}
 			}
-			var answer *api.DropCacheResponse
-			err := r.Call(cmd.Context(), "dropping the cache",
-				func(ctx context.Context, rpc api.AdminClient) (err error) {
-					answer, err = rpc.DropCache(ctx, req)
-					return err
-				})
+			answer, err := call(cmd.Context(), r, "dropping the cache", r.API().Admin.DropCache, req)
 			if err != nil {
 				return err
 			}

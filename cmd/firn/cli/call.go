@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 )
 
@@ -17,6 +18,18 @@ func call[Q, A any](ctx context.Context, r *console.Remote, what string, send me
 	err = r.Waiting(ctx, what, func(ctx context.Context) (err error) {
 		response, err = send(ctx, request)
 		return err
+	})
+	return response, err
+}
+
+// callByID is call for a volume that was looked up before. A rename meanwhile changes nothing (O4).
+func callByID[Q, A any](ctx context.Context, r *console.Remote, what string, send method[Q, A], v *api.Volume,
+	request func(name string) Q) (response A, err error) {
+	err = r.Waiting(ctx, what, func(ctx context.Context) error {
+		return r.API().ByID(ctx, v, func(name string) (err error) {
+			response, err = send(ctx, request(name))
+			return err
+		})
 	})
 	return response, err
 }

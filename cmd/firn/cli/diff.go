@@ -50,14 +50,9 @@ type diff struct {
 func (d *diff) run(ctx context.Context, older, newer string) error {
 	var first *api.DiffSnapshotsResponse
 	for next := int64(0); first == nil || next < first.Newer.SizeBytes; {
-		var answer *api.DiffSnapshotsResponse
-		err := callSnapshots(ctx, d.Remote, "comparing "+older+" with "+newer,
-			func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
-				answer, err = rpc.DiffSnapshots(ctx,
-					&api.DiffSnapshotsRequest{Older: older, Newer: newer, From: next,
-						OlderId: first.GetOlder().GetId(), NewerId: first.GetNewer().GetId()})
-				return err
-			})
+		answer, err := call(ctx, d.Remote, "comparing "+older+" with "+newer, d.API().Snapshots.DiffSnapshots,
+			&api.DiffSnapshotsRequest{Older: older, Newer: newer, From: next,
+				OlderId: first.GetOlder().GetId(), NewerId: first.GetNewer().GetId()})
 		if err != nil {
 			return err
 		}

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"strconv"
@@ -78,11 +77,7 @@ func diskRm(r *console.Remote) *cobra.Command {
 					return err
 				}
 			}
-			err := r.Call(cmd.Context(), "removing the disk",
-				func(ctx context.Context, rpc api.AdminClient) error {
-					_, err := rpc.RemoveDisk(ctx, req)
-					return err
-				})
+			_, err := call(cmd.Context(), r, "removing the disk", r.API().Admin.RemoveDisk, req)
 			if err != nil {
 				return err
 			}
@@ -100,12 +95,7 @@ func diskRm(r *console.Remote) *cobra.Command {
 // completes req.
 func drain(r *console.Remote, req *api.DrainRequest, cmd *cobra.Command) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		var answer *api.DrainResponse
-		err := r.Call(cmd.Context(), "asking the cluster",
-			func(ctx context.Context, rpc api.AdminClient) (err error) {
-				answer, err = rpc.Drain(ctx, req)
-				return err
-			})
+		answer, err := call(cmd.Context(), r, "asking the cluster", r.API().Admin.Drain, req)
 		if err != nil {
 			return err
 		}
@@ -143,11 +133,8 @@ func NodeRm(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			err = r.Call(cmd.Context(), "removing the node",
-				func(ctx context.Context, rpc api.AdminClient) error {
-					_, err := rpc.RemoveNode(ctx, &api.RemoveNodeRequest{Node: id})
-					return err
-				})
+			_, err = call(cmd.Context(), r, "removing the node", r.API().Admin.RemoveNode,
+				&api.RemoveNodeRequest{Node: id})
 			if err != nil {
 				return err
 			}

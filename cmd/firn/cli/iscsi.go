@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
@@ -92,24 +91,6 @@ backups. With --nbd-allow there are no automatic targets.`,
 	return cmd
 }
 
-// callISCSI is like Remote.Call, but for the iSCSI API.
-func callISCSI(ctx context.Context, r *console.Remote, what string,
-	fn func(context.Context, api.ISCSIAdminClient) error) error {
-	return r.Dial(ctx, what, func(ctx context.Context, conn *grpc.ClientConn) error {
-		return fn(ctx, api.NewISCSIAdminClient(conn))
-	})
-}
-
-// fetch sends one request to the iSCSI API and returns the answer.
-func fetch[T any](ctx context.Context, r *console.Remote, what string,
-	ask func(context.Context, api.ISCSIAdminClient) (T, error)) (answer T, err error) {
-	err = callISCSI(ctx, r, what, func(ctx context.Context, rpc api.ISCSIAdminClient) (err error) {
-		answer, err = ask(ctx, rpc)
-		return err
-	})
-	return answer, err
-}
-
 func iscsiTarget(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "target", Short: "Create, show, change and remove targets"}
 	cmd.AddCommand(targetCreate(r), targetLs(r), targetShow(r), targetSet(r), targetRm(r))
@@ -137,10 +118,7 @@ here, or with 'firn iscsi acl add'.
 				}
 				req.Rules = []*api.ISCSIRule{one}
 			}
-			t, err := fetch(cmd.Context(), r, "creating the target",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ISCSITarget, error) {
-					return rpc.CreateTarget(ctx, req)
-				})
+			t, err := call(cmd.Context(), r, "creating the target", r.API().ISCSI.CreateTarget, req)
 			if err != nil {
 				return err
 			}
@@ -158,10 +136,7 @@ here, or with 'firn iscsi acl add'.
 
 // allTargets returns all targets that were created with `firn iscsi`, and the settings of discovery.
 func allTargets(ctx context.Context, r *console.Remote) (*api.ListTargetsResponse, error) {
-	return fetch(ctx, r, "listing targets",
-		func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ListTargetsResponse, error) {
-			return rpc.ListTargets(ctx, &api.ListTargetsRequest{})
-		})
+	return call(ctx, r, "listing targets", r.API().ISCSI.ListTargets, &api.ListTargetsRequest{})
 }
 
 func writeTargets(w io.Writer, v *api.ListTargetsResponse) {
@@ -215,10 +190,7 @@ func targetLs(r *console.Remote) *cobra.Command {
 
 // oneTarget returns one target.
 func oneTarget(ctx context.Context, r *console.Remote, name string) (*api.ISCSITarget, error) {
-	return fetch(ctx, r, "asking for the target",
-		func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ISCSITarget, error) {
-			return rpc.ShowTarget(ctx, &api.ShowTargetRequest{Name: name})
-		})
+	return call(ctx, r, "asking for the target", r.API().ISCSI.ShowTarget, &api.ShowTargetRequest{Name: name})
 }
 
 func targetShow(r *console.Remote) *cobra.Command {
@@ -272,10 +244,7 @@ QEMU. Leave it off for multipath (dm-multipath, MPIO), which needs a path to eac
 				return block.Errorf(block.Invalid,
 					"%s has no setting %q; there is chap=on|off and, for targets, redirect=on|off", args[0], args[1])
 			}
-			t, err := fetch(cmd.Context(), r, "changing the target",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ISCSITarget, error) {
-					return rpc.SetTarget(ctx, req)
-				})
+			t, err := call(cmd.Context(), r, "changing the target", r.API().ISCSI.SetTarget, req)
 			if err != nil {
 				return err
 			}
@@ -323,10 +292,8 @@ func targetRm(r *console.Remote) *cobra.Command {
 					return err
 				}
 			}
-			s, err := fetch(cmd.Context(), r, "removing the target",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.SessionsEnded, error) {
-					return rpc.RemoveTarget(ctx, &api.RemoveTargetRequest{Name: name, Force: force})
-				})
+			s, err := call(cmd.Context(), r, "removing the target", r.API().ISCSI.RemoveTarget,
+				&api.RemoveTargetRequest{Name: name, Force: force})
 			if err != nil {
 				return err
 			}
@@ -385,11 +352,8 @@ A snapshot, given as VOLUME@NAME, is a read-only LUN. It cannot be removed while
 			if err != nil {
 				return err
 			}
-			l, err := fetch(cmd.Context(), r, "adding the LUN",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ISCSILUN, error) {
-					return rpc.AddLUN(ctx, &api.AddLUNRequest{Target: targetName(args[0]), Volume: args[1],
-						Number: number})
-				})
+			l, err := call(cmd.Context(), r, "adding the LUN", r.API().ISCSI.AddLUN,
+				&api.AddLUNRequest{Target: targetName(args[0]), Volume: args[1], Number: number})
 			if err != nil {
 				return err
 			}
@@ -471,10 +435,7 @@ func lunRm(r *console.Remote) *cobra.Command {
 					return err
 				}
 			}
-			l, err := fetch(cmd.Context(), r, "removing the LUN",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ISCSILUN, error) {
-					return rpc.RemoveLUN(ctx, req)
-				})
+			l, err := call(cmd.Context(), r, "removing the LUN", r.API().ISCSI.RemoveLUN, req)
 			if err != nil {
 				return err
 			}

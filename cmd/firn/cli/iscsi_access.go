@@ -3,7 +3,6 @@ package cli
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"fmt"
 	"io"
 	"os"
@@ -86,10 +85,8 @@ func aclAdd(r *console.Remote) *cobra.Command {
 				return err
 			}
 			name := targetName(args[0])
-			s, err := fetch(cmd.Context(), r, "adding the rule",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.SessionsEnded, error) {
-					return rpc.AddRule(ctx, &api.AddRuleRequest{Target: name, Rule: one})
-				})
+			s, err := call(cmd.Context(), r, "adding the rule", r.API().ISCSI.AddRule,
+				&api.AddRuleRequest{Target: name, Rule: one})
 			if err != nil {
 				return err
 			}
@@ -122,10 +119,8 @@ func aclRm(r *console.Remote) *cobra.Command {
 				return err
 			}
 			name := targetName(args[0])
-			s, err := fetch(cmd.Context(), r, "removing the rule",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.SessionsEnded, error) {
-					return rpc.RemoveRule(ctx, &api.RemoveRuleRequest{Target: name, Rule: one})
-				})
+			s, err := call(cmd.Context(), r, "removing the rule", r.API().ISCSI.RemoveRule,
+				&api.RemoveRuleRequest{Target: name, Rule: one})
 			if err != nil {
 				return err
 			}
@@ -242,11 +237,8 @@ func accountCreate(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a, err := fetch(cmd.Context(), r, "creating the account",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ISCSIAccount, error) {
-					return rpc.CreateAccount(ctx, &api.CreateAccountRequest{Name: args[0], Secret: text,
-						Mutual: mutual})
-				})
+			a, err := call(cmd.Context(), r, "creating the account", r.API().ISCSI.CreateAccount,
+				&api.CreateAccountRequest{Name: args[0], Secret: text, Mutual: mutual})
 			if err != nil {
 				return err
 			}
@@ -266,10 +258,8 @@ func accountLs(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the accounts and their targets", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			all, err := fetch(cmd.Context(), r, "listing accounts",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ListAccountsResponse, error) {
-					return rpc.ListAccounts(ctx, &api.ListAccountsRequest{})
-				})
+			all, err := call(cmd.Context(), r, "listing accounts", r.API().ISCSI.ListAccounts,
+				&api.ListAccountsRequest{})
 			if err != nil {
 				return err
 			}
@@ -297,10 +287,8 @@ func accountSetSecret(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a, err := fetch(cmd.Context(), r, "changing the secret",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ISCSIAccount, error) {
-					return rpc.SetSecret(ctx, &api.SetSecretRequest{Name: args[0], Secret: text})
-				})
+			a, err := call(cmd.Context(), r, "changing the secret", r.API().ISCSI.SetSecret,
+				&api.SetSecretRequest{Name: args[0], Secret: text})
 			if err != nil {
 				return err
 			}
@@ -334,11 +322,8 @@ initiator. A mutual account replaces the previous one.
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		place := accountPlace(args[1])
-		s, err := fetch(cmd.Context(), r, "changing the account",
-			func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.SessionsEnded, error) {
-				return rpc.AssignAccount(ctx, &api.AssignAccountRequest{Name: args[0], Target: place,
-					Remove: remove})
-			})
+		s, err := call(cmd.Context(), r, "changing the account", r.API().ISCSI.AssignAccount,
+			&api.AssignAccountRequest{Name: args[0], Target: place, Remove: remove})
 		if err != nil {
 			return err
 		}
@@ -362,10 +347,8 @@ func accountRm(r *console.Remote) *cobra.Command {
 					return err
 				}
 			}
-			s, err := fetch(cmd.Context(), r, "removing the account",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.SessionsEnded, error) {
-					return rpc.RemoveAccount(ctx, &api.RemoveAccountRequest{Name: args[0], Force: force})
-				})
+			s, err := call(cmd.Context(), r, "removing the account", r.API().ISCSI.RemoveAccount,
+				&api.RemoveAccountRequest{Name: args[0], Force: force})
 			if err != nil {
 				return err
 			}
@@ -397,10 +380,7 @@ func sessionLs(r *console.Remote) *cobra.Command {
 			if len(args) > 0 {
 				req.Target = targetName(args[0])
 			}
-			all, err := fetch(cmd.Context(), r, "listing sessions",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ListSessionsResponse, error) {
-					return rpc.ListSessions(ctx, req)
-				})
+			all, err := call(cmd.Context(), r, "listing sessions", r.API().ISCSI.ListSessions, req)
 			if err != nil {
 				return err
 			}
@@ -435,10 +415,8 @@ func sessionClose(r *console.Remote) *cobra.Command {
 				return block.Errorf(block.Invalid,
 					"session %q: write it as `firn iscsi session ls` does, GATEWAY/NUMBER", args[0])
 			}
-			s, err := fetch(cmd.Context(), r, "closing the session",
-				func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ISCSISession, error) {
-					return rpc.CloseSession(ctx, &api.CloseSessionRequest{Gateway: gateway, Tsih: uint32(n)})
-				})
+			s, err := call(cmd.Context(), r, "closing the session", r.API().ISCSI.CloseSession,
+				&api.CloseSessionRequest{Gateway: gateway, Tsih: uint32(n)})
 			if err != nil {
 				return err
 			}

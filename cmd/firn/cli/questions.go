@@ -8,10 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
@@ -22,16 +18,12 @@ import (
 // preview asks what a request would delete, if somebody will read that. The answer is nil otherwise, and also
 // if the gateway runs an older build: the question then repeats the command's arguments. --dry-run fails at
 // such a gateway.
-func preview[Q, A any](ctx context.Context, r *console.Remote, consent console.Consent,
-	method func(api.PreviewsClient, context.Context, Q, ...grpc.CallOption) (*A, error),
-	request Q) (answer *A, err error) {
+func preview[Q, A any](ctx context.Context, r *console.Remote, consent console.Consent, send method[Q, *A],
+	request Q) (*A, error) {
 	if !r.Asks(consent) && !consent.DryRun {
 		return nil, nil
 	}
-	err = r.Dial(ctx, "asking what would go", func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		answer, err = method(api.NewPreviewsClient(conn), ctx, request)
-		return err
-	})
+	answer, err := call(ctx, r, "asking what would go", send, request)
 	if errors.Is(err, block.Unsupported) && !consent.DryRun {
 		return nil, nil
 	}
@@ -39,38 +31,8 @@ func preview[Q, A any](ctx context.Context, r *console.Remote, consent console.C
 }
 
 // lookUp returns the volume with that name or UUID.
-func lookUp(ctx context.Context, r *console.Remote, name string) (v *api.Volume, err error) {
-	err = r.Call(ctx, "asking for "+name, func(ctx context.Context, rpc api.AdminClient) (err error) {
-		v, err = rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: name})
-		return err
-	})
-	return v, err
-}
-
-// address returns the UUID of v, or its name if another volume has that UUID as its name.
-func address(ctx context.Context, rpc api.AdminClient, v *api.Volume) (string, error) {
-	found, err := rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: v.Id})
-	if err == nil && found.Id != v.Id {
-		return v.Name, nil
-	}
-	return v.Id, err
-}
-
-// byID calls fn with the UUID of v, so that a rename since the lookup changes nothing (O4). Gateways of older
-// builds take UUIDs only in ShowVolume. For them, fn is called again with the volume's present name.
-func byID(ctx context.Context, rpc api.AdminClient, v *api.Volume, fn func(name string) error) error {
-	name, err := address(ctx, rpc, v)
-	if err != nil {
-		return err
-	}
-	if err := fn(name); name != v.Id || status.Code(err) != codes.NotFound {
-		return err
-	}
-	now, err := rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: v.Id})
-	if err != nil {
-		return err
-	}
-	return fn(now.Name)
+func lookUp(ctx context.Context, r *console.Remote, name string) (*api.Volume, error) {
+	return call(ctx, r, "asking for "+name, r.API().Admin.ShowVolume, &api.ShowVolumeRequest{Name: name})
 }
 
 // counted returns a number with its noun, such as "3 snapshots".
@@ -95,19 +57,13 @@ func snapshotLines(all []*api.Snapshot) (lines []string) {
 }
 
 // snapshotsOf returns the snapshots of a volume that are not being removed.
-func snapshotsOf(ctx context.Context, r *console.Remote, v *api.Volume) (all []*api.Snapshot, err error) {
-	err = r.Dial(ctx, "listing snapshots", func(ctx context.Context, conn *grpc.ClientConn) error {
-		return byID(ctx, api.NewAdminClient(conn), v, func(name string) error {
-			answer, err := api.NewSnapshotsClient(conn).ListSnapshots(ctx,
-				&api.ListSnapshotsRequest{Volume: name})
-			all = answer.GetSnapshots()
-			return err
-		})
-	})
+func snapshotsOf(ctx context.Context, r *console.Remote, v *api.Volume) ([]*api.Snapshot, error) {
+	answer, err := callByID(ctx, r, "listing snapshots", r.API().Snapshots.ListSnapshots, v,
+		func(name string) *api.ListSnapshotsRequest { return &api.ListSnapshotsRequest{Volume: name} })
 	if errors.Is(err, block.Unsupported) { // that build has no snapshots
 		return nil, nil
 	}
-	return slices.DeleteFunc(all, func(s *api.Snapshot) bool { return s.State == "removing" }), err
+	return slices.DeleteFunc(answer.GetSnapshots(), func(s *api.Snapshot) bool { return s.State == "removing" }), err
 }
 
 // confirmDeletion asks before a volume is deleted with its snapshots.
@@ -158,7 +114,7 @@ func noneAdded[T listed](shown, now []T) error {
 // confirmDiskLoss asks before `firn disk rm --force`, and completes the disk's UUID in req.
 func confirmDiskLoss(ctx context.Context, r *console.Remote, consent console.Consent,
 	req *api.RemoveDiskRequest) error {
-	shown, err := preview(ctx, r, consent, api.PreviewsClient.RemoveDisk, req)
+	shown, err := preview(ctx, r, consent, r.API().Previews.RemoveDisk, req)
 	if err != nil {
 		return err
 	}
@@ -181,7 +137,7 @@ func confirmDiskLoss(ctx context.Context, r *console.Remote, consent console.Con
 	if err := r.Confirm(ctx, consent, q); err != nil {
 		return err
 	}
-	now, err := preview(ctx, r, consent, api.PreviewsClient.RemoveDisk, req)
+	now, err := preview(ctx, r, consent, r.API().Previews.RemoveDisk, req)
 	if err != nil {
 		return err
 	}
@@ -195,10 +151,7 @@ func confirmCut(ctx context.Context, r *console.Remote, consent console.Consent,
 	if !r.Asks(consent) {
 		return nil
 	}
-	all, err := fetch(ctx, r, "listing sessions",
-		func(ctx context.Context, rpc api.ISCSIAdminClient) (*api.ListSessionsResponse, error) {
-			return rpc.ListSessions(ctx, &api.ListSessionsRequest{})
-		})
+	all, err := call(ctx, r, "listing sessions", r.API().ISCSI.ListSessions, &api.ListSessionsRequest{})
 	if err != nil {
 		return err
 	}

@@ -49,13 +49,8 @@ milliseconds, and for a second at most.`,
 			if len(args) > 1 {
 				return createSet(cmd.Context(), r, args, expendable)
 			}
-			var s *api.Snapshot
-			err := callSnapshots(cmd.Context(), r, "taking "+args[0],
-				func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
-					req := &api.CreateSnapshotRequest{Name: args[0], Expendable: expendable}
-					s, err = rpc.CreateSnapshot(ctx, req)
-					return err
-				})
+			s, err := call(cmd.Context(), r, "taking "+args[0], r.API().Snapshots.CreateSnapshot,
+				&api.CreateSnapshotRequest{Name: args[0], Expendable: expendable})
 			if err != nil {
 				return err
 			}
@@ -70,13 +65,8 @@ milliseconds, and for a second at most.`,
 
 // createSet takes snapshots of several volumes at one instant.
 func createSet(ctx context.Context, r *console.Remote, names []string, expendable bool) error {
-	var answer *api.ListSnapshotsResponse
-	err := callSnapshots(ctx, r, "taking "+strings.Join(names, " "),
-		func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
-			req := &api.CreateSnapshotsRequest{Names: names, Expendable: expendable}
-			answer, err = rpc.CreateSnapshots(ctx, req)
-			return err
-		})
+	answer, err := call(ctx, r, "taking "+strings.Join(names, " "), r.API().Snapshots.CreateSnapshots,
+		&api.CreateSnapshotsRequest{Names: names, Expendable: expendable})
 	if err != nil {
 		return err
 	}
@@ -91,13 +81,8 @@ func snapshotLs(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls [VOLUME]", Short: "List snapshots", Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var answer *api.ListSnapshotsResponse
-			err := callSnapshots(cmd.Context(), r, "listing snapshots",
-				func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
-					req := &api.ListSnapshotsRequest{Volume: strings.Join(args, "")}
-					answer, err = rpc.ListSnapshots(ctx, req)
-					return err
-				})
+			answer, err := call(cmd.Context(), r, "listing snapshots", r.API().Snapshots.ListSnapshots,
+				&api.ListSnapshotsRequest{Volume: strings.Join(args, "")})
 			if err != nil {
 				return err
 			}
@@ -130,16 +115,9 @@ func snapshotLs(r *console.Remote) *cobra.Command {
 }
 
 // heldBySnapshots returns how many bytes are held only by a volume's snapshots, or 0 if that is unknown.
-func heldBySnapshots(ctx context.Context, r *console.Remote, volume string) (bytes int64) {
-	err := r.Call(ctx, "asking for "+volume, func(ctx context.Context, rpc api.AdminClient) error {
-		v, err := rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: volume})
-		bytes = v.GetSnapshotBytes()
-		return err
-	})
-	if err != nil { // not fatal: the listing itself succeeded
-		return 0
-	}
-	return bytes
+func heldBySnapshots(ctx context.Context, r *console.Remote, volume string) int64 {
+	v, _ := lookUp(ctx, r, volume) // not fatal: the listing itself succeeded
+	return v.GetSnapshotBytes()
 }
 
 func snapshotRm(r *console.Remote) *cobra.Command {
@@ -155,7 +133,7 @@ of them is flattened or gone.`,
 		Example: "  firn snapshot rm vm1@monday\n  firn snapshot rm 'vm1@daily-*' --dry-run",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, req := cmd.Context(), &api.RemoveSnapshotsRequest{Names: args, Force: force}
-			answer, err := preview(ctx, r, consent, api.PreviewsClient.RemoveSnapshots, req)
+			answer, err := preview(ctx, r, consent, r.API().Previews.RemoveSnapshots, req)
 			if err != nil {
 				return err
 			}
@@ -171,11 +149,7 @@ of them is flattened or gone.`,
 			if err := r.Confirm(ctx, consent, q); err != nil {
 				return err
 			}
-			err = callSnapshots(ctx, r, "removing "+strings.Join(args, " "),
-				func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
-					answer, err = rpc.RemoveSnapshots(ctx, req)
-					return err
-				})
+			answer, err = call(ctx, r, "removing "+strings.Join(args, " "), r.API().Snapshots.RemoveSnapshots, req)
 			if err != nil {
 				return err
 			}

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -148,12 +147,7 @@ func NodeLs(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "ls", Short: "List the storage nodes", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var answer *api.ListNodesResponse
-			err := r.Call(cmd.Context(), "listing nodes",
-				func(ctx context.Context, rpc api.AdminClient) (err error) {
-					answer, err = rpc.ListNodes(ctx, &api.ListNodesRequest{})
-					return err
-				})
+			answer, err := call(cmd.Context(), r, "listing nodes", r.API().Admin.ListNodes, &api.ListNodesRequest{})
 			if err != nil {
 				return err
 			}
@@ -172,12 +166,7 @@ func Status(r *console.Remote) *cobra.Command {
 The last line is the verdict of 'firn health'. The exit status is 0 if there was an
 answer, whatever the verdict; that of 'firn health' depends on the verdict.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var s *api.StatusResponse
-			err := r.Call(cmd.Context(), "asking for the status",
-				func(ctx context.Context, rpc api.AdminClient) (err error) {
-					s, err = rpc.Status(ctx, &api.StatusRequest{})
-					return err
-				})
+			s, err := call(cmd.Context(), r, "asking for the status", r.API().Admin.Status, &api.StatusRequest{})
 			if err != nil {
 				return err
 			}
@@ -266,12 +255,7 @@ func Health(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "health", Short: "Succeed if all is well, else say what is wrong", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var h *api.HealthResponse
-			err := r.Call(cmd.Context(), "asking for the health",
-				func(ctx context.Context, rpc api.AdminClient) (err error) {
-					h, err = rpc.Health(ctx, &api.HealthRequest{})
-					return err
-				})
+			h, err := call(cmd.Context(), r, "asking for the health", r.API().Admin.Health, &api.HealthRequest{})
 			if err != nil {
 				return err
 			}

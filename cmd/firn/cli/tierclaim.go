@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"fmt"
 	"io"
 
@@ -26,11 +25,7 @@ that nobody needs are then deleted after 10 minutes, unless the other one is not
 				Text: "This lets the cluster delete all objects that it does not need itself. A copy of it that still needs them loses its cold data for good."}); err != nil {
 				return err
 			}
-			claim := func(ctx context.Context, rpc api.AdminClient) error {
-				_, err := rpc.ClaimTier(ctx, &api.TierRequest{})
-				return err
-			}
-			err := r.Call(cmd.Context(), "claiming the object store", claim)
+			_, err := call(cmd.Context(), r, "claiming the object store", r.API().Admin.ClaimTier, &api.TierRequest{})
 			if err != nil {
 				return err
 			}

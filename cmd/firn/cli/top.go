@@ -225,12 +225,7 @@ press q. Otherwise, and with --once or --json, it is printed once.
 				return block.Errorf(block.Invalid, "--sort %s: use iops, read, write, latency or name", by)
 			}
 			load := func(ctx context.Context) (topView, error) {
-				var answer *api.ActivityResponse
-				err := r.Call(ctx, "asking for the activity",
-					func(ctx context.Context, rpc api.AdminClient) (err error) {
-						answer, err = rpc.Activity(ctx, &api.ActivityRequest{})
-						return err
-					})
+				answer, err := call(ctx, r, "asking for the activity", r.API().Admin.Activity, &api.ActivityRequest{})
 				if err != nil {
 					return topView{}, err
 				}

@@ -2,16 +2,15 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
@@ -55,11 +54,8 @@ the volume back for a day. Then its data is deleted. With --now, that happens im
 				if err := confirmDeletion(cmd.Context(), r, consent, v); err != nil {
 					return err
 				}
-				err = r.Call(cmd.Context(), "removing "+args[0],
-					func(ctx context.Context, rpc api.AdminClient) error {
-						_, err := rpc.RemoveVolume(ctx, &api.RemoveVolumeRequest{Name: v.Name, Id: v.Id})
-						return err
-					})
+				_, err = call(cmd.Context(), r, "removing "+args[0], r.API().Admin.RemoveVolume,
+					&api.RemoveVolumeRequest{Name: v.Name, Id: v.Id})
 				if err != nil {
 					return err
 				}
@@ -71,11 +67,8 @@ the volume back for a day. Then its data is deleted. With --now, that happens im
 			if err != nil {
 				return err
 			}
-			err = callTrash(cmd.Context(), r, "removing "+args[0],
-				func(ctx context.Context, rpc api.TrashAdminClient) error {
-					_, err := rpc.Remove(ctx, &api.TrashRequest{Name: v.Name, Id: v.Id})
-					return err
-				})
+			_, err = callTrash(cmd.Context(), r, "removing "+args[0], r.API().Trash.Remove,
+				&api.TrashRequest{Name: v.Name, Id: v.Id})
 			if err != nil {
 				return err
 			}
@@ -89,17 +82,14 @@ the volume back for a day. Then its data is deleted. With --now, that happens im
 	return cmd
 }
 
-// callTrash is like Remote.Call, but for the trash API. Gateways of older builds have no trash.
-func callTrash(ctx context.Context, r *console.Remote, what string,
-	fn func(context.Context, api.TrashAdminClient) error) error {
-	return r.Dial(ctx, what, func(ctx context.Context, conn *grpc.ClientConn) error {
-		err := fn(ctx, api.NewTrashAdminClient(conn))
-		if status.Code(err) == codes.Unimplemented {
-			return api.ToStatus(block.Errorf(block.Unsupported,
-				"this gateway runs an older build, which has no trash: upgrade it. Until then there is only `firn volume rm --now`, which cannot be undone"))
-		}
-		return err
-	})
+// callTrash is call for the trash, which older gateways do not have.
+func callTrash[Q, A any](ctx context.Context, r *console.Remote, what string, send method[Q, A], request Q) (A, error) {
+	response, err := call(ctx, r, what, send, request)
+	if errors.Is(err, client.ErrUnknownMethod) {
+		err = block.Errorf(block.Unsupported,
+			"this gateway runs an older build, which has no trash: upgrade it. Until then there is only `firn volume rm --now`, which cannot be undone")
+	}
+	return response, err
 }
 
 // Trash returns `firn trash` with its subcommands.
@@ -114,12 +104,7 @@ func trashLs(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the volumes in the trash", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var answer *api.ListTrashResponse
-			err := callTrash(cmd.Context(), r, "listing the trash",
-				func(ctx context.Context, rpc api.TrashAdminClient) (err error) {
-					answer, err = rpc.List(ctx, &api.ListTrashRequest{})
-					return err
-				})
+			answer, err := callTrash(cmd.Context(), r, "listing the trash", r.API().Trash.List, &api.ListTrashRequest{})
 			if err != nil {
 				return err
 			}
@@ -145,12 +130,7 @@ the one that 'firn trash ls' shows.`,
 			if len(args) > 1 {
 				req.NewName = args[1]
 			}
-			var v *api.Volume
-			err := callTrash(cmd.Context(), r, "restoring "+args[0],
-				func(ctx context.Context, rpc api.TrashAdminClient) (err error) {
-					v, err = rpc.Restore(ctx, req)
-					return err
-				})
+			v, err := callTrash(cmd.Context(), r, "restoring "+args[0], r.API().Trash.Restore, req)
 			if err != nil {
 				return err
 			}
@@ -165,7 +145,7 @@ func trashEmpty(r *console.Remote) *cobra.Command {
 		Use: "empty [NAME...]", Short: "Delete volumes in the trash for good; without a name, all of them",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, req := cmd.Context(), &api.EmptyTrashRequest{Names: args}
-			answer, err := preview(ctx, r, consent, api.PreviewsClient.EmptyTrash, req)
+			answer, err := preview(ctx, r, consent, r.API().Previews.EmptyTrash, req)
 			if err != nil {
 				return err
 			}
@@ -205,10 +185,7 @@ func emptyTrash(ctx context.Context, r *console.Remote, consent console.Consent,
 	if len(shown) > 0 { // a name in the trash belongs to one volume for good; a UUID may be another one's former name
 		names = each(shown, func(t *api.TrashedVolume) string { return t.Volume.Name })
 	}
-	err = callTrash(ctx, r, "emptying the trash", func(ctx context.Context, rpc api.TrashAdminClient) error {
-		answer, err = rpc.Empty(ctx, &api.EmptyTrashRequest{Names: names})
-		return err
-	})
+	answer, err = callTrash(ctx, r, "emptying the trash", r.API().Trash.Empty, &api.EmptyTrashRequest{Names: names})
 	return answer, err
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/settings"
@@ -141,22 +142,10 @@ func (c *Creation) Request(cmd *cobra.Command, name string, bytes int64) (*api.C
 // has only one replica, although there are several nodes and the user did not ask for a single replica.
 func Create(ctx context.Context, r *console.Remote,
 	req *api.CreateVolumeRequest) (v *api.Volume, single bool, err error) {
-	late := false
-	err = r.Call(ctx, "creating "+req.Name, func(ctx context.Context, rpc api.AdminClient) (err error) {
-		v, err = rpc.CreateVolume(ctx, req)
-		late = api.Unanswered(ctx, err)
-		if err == nil && v.Replicas == 1 && req.Replicas == 0 {
-			// Ignore errors: the node count only decides whether a note is printed.
-			if nodes, err := rpc.ListNodes(ctx, &api.ListNodesRequest{}); err == nil {
-				single = len(nodes.Nodes) > 1
-			}
-		}
+	err = r.Waiting(ctx, "creating "+req.Name, func(ctx context.Context) (err error) {
+		v, single, err = r.API().CreateVolume(ctx, req)
 		return err
 	})
-	if late {
-		return nil, false, block.Errorf(block.KindOf(err),
-			"%v; the volume may exist already, or soon: `firn volume show %s` tells", err, req.Name)
-	}
 	if err != nil {
 		return nil, false, err
 	}
@@ -226,12 +215,8 @@ func volumeLs(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the volumes", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var answer *api.ListVolumesResponse
-			err := r.Call(cmd.Context(), "listing volumes",
-				func(ctx context.Context, rpc api.AdminClient) (err error) {
-					answer, err = rpc.ListVolumes(ctx, &api.ListVolumesRequest{})
-					return err
-				})
+			answer, err := call(cmd.Context(), r, "listing volumes", r.API().Admin.ListVolumes,
+				&api.ListVolumesRequest{})
 			if err != nil {
 				return err
 			}
@@ -353,17 +338,11 @@ when they reconnect. A volume with clients is shrunk only with --force.
 					return err
 				}
 			}
-			late := false
-			resize := func(ctx context.Context, rpc api.AdminClient) error {
-				return byID(ctx, rpc, v, func(name string) (err error) {
-					v, err = rpc.ResizeVolume(ctx, &api.ResizeVolumeRequest{Name: name, SizeBytes: bytes,
-						Shrink: shrink, Force: force})
-					late = api.Unanswered(ctx, err)
-					return err
+			v, err = callByID(cmd.Context(), r, "resizing "+v.Name, r.API().Admin.ResizeVolume, v,
+				func(name string) *api.ResizeVolumeRequest {
+					return &api.ResizeVolumeRequest{Name: name, SizeBytes: bytes, Shrink: shrink, Force: force}
 				})
-			}
-			err = r.Call(cmd.Context(), "resizing "+v.Name, resize)
-			if late && grow {
+			if grow && errors.Is(err, client.ErrOutcomeUnknown) {
 				return block.Errorf(block.KindOf(err),
 					"%v; the volume may still grow. To try again without growing it twice, run `firn volume resize %s %d`",
 					err, args[0], bytes)
@@ -385,12 +364,8 @@ func volumeRename(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "rename NAME NEW-NAME", Short: "Give a volume another name", Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var v *api.Volume
-			err := r.Call(cmd.Context(), "renaming "+args[0],
-				func(ctx context.Context, rpc api.AdminClient) (err error) {
-					v, err = rpc.RenameVolume(ctx, &api.RenameVolumeRequest{Name: args[0], NewName: args[1]})
-					return err
-				})
+			v, err := call(cmd.Context(), r, "renaming "+args[0], r.API().Admin.RenameVolume,
+				&api.RenameVolumeRequest{Name: args[0], NewName: args[1]})
 			if err != nil {
 				return err
 			}

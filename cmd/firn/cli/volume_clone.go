@@ -31,19 +31,8 @@ A TEMPLATE is a read-only volume, such as 'firn volume import --template' makes.
 			if cmd.Flags().Changed("replicas") && replicas == 0 {
 				return block.Errorf(block.Invalid, "--replicas 0: use 1, 3 or 5")
 			}
-			var v *api.Volume
-			late := false
-			err := callSnapshots(cmd.Context(), r, "creating "+args[1],
-				func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
-					v, err = rpc.CloneSnapshot(ctx, &api.CloneSnapshotRequest{Name: args[0], Volume: args[1],
-						SizeBytes: int64(size), Replicas: replicas})
-					late = api.Unanswered(ctx, err)
-					return err
-				})
-			if late {
-				return block.Errorf(block.KindOf(err),
-					"%v; the volume may exist already, or soon: `firn volume show %s` tells", err, args[1])
-			}
+			v, err := call(cmd.Context(), r, "creating "+args[1], r.API().CloneSnapshot,
+				&api.CloneSnapshotRequest{Name: args[0], Volume: args[1], SizeBytes: int64(size), Replicas: replicas})
 			if err != nil {
 				return err
 			}

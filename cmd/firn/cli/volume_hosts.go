@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"fmt"
 	"strings"
 
@@ -33,13 +32,9 @@ attach it again.`,
 			if err != nil {
 				return err
 			}
-			release := func(ctx context.Context, rpc api.AdminClient) error {
-				return byID(ctx, rpc, v, func(name string) (err error) {
-					v, err = rpc.ReleaseVolume(ctx, &api.ReleaseVolumeRequest{Name: name})
-					return err
-				})
-			}
-			if err := r.Call(cmd.Context(), "releasing "+v.Name, release); err != nil {
+			v, err = callByID(cmd.Context(), r, "releasing "+v.Name, r.API().Admin.ReleaseVolume, v,
+				func(name string) *api.ReleaseVolumeRequest { return &api.ReleaseVolumeRequest{Name: name} })
+			if err != nil {
 				return err
 			}
 			return done(r, v, "%s is free", v.Name)
@@ -58,12 +53,8 @@ a virtual machine. HOST is the host's name, or that of an iSCSI initiator. After
 migration, 'firn detach NAME' on the first host leaves the volume to the second one.`,
 		Example: "  firn volume admit vm1 host-b",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var v *api.Volume
-			err := r.Call(cmd.Context(), "admitting "+args[1],
-				func(ctx context.Context, rpc api.AdminClient) (err error) {
-					v, err = rpc.AdmitHost(ctx, &api.AdmitHostRequest{Name: args[0], Host: args[1]})
-					return err
-				})
+			v, err := call(cmd.Context(), r, "admitting "+args[1], r.API().Admin.AdmitHost,
+				&api.AdmitHostRequest{Name: args[0], Host: args[1]})
 			if err != nil {
 				return err
 			}

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
@@ -78,17 +77,12 @@ func (v *RevertView) abandon(ctx context.Context, r *console.Remote, consent con
 		v.Volume)}); err != nil {
 		return err
 	}
-	err = r.Dial(ctx, "abandoning the revert of "+v.Volume, func(ctx context.Context, conn *grpc.ClientConn) error {
-		return byID(ctx, api.NewAdminClient(conn), meant, func(name string) error {
-			answer, err := api.NewSnapshotsClient(conn).RevertVolume(ctx,
-				&api.RevertVolumeRequest{Name: name, Abandon: true})
-			v.To, v.Kept = "", answer.GetKept()
-			return err
-		})
-	})
+	answer, err := callByID(ctx, r, "abandoning the revert of "+v.Volume, r.API().Snapshots.RevertVolume, meant,
+		func(name string) *api.RevertVolumeRequest { return &api.RevertVolumeRequest{Name: name, Abandon: true} })
 	if err != nil {
 		return err
 	}
+	v.To, v.Kept = "", answer.Kept
 	return r.Print(v, func(w io.Writer) {
 		fmt.Fprintf(w, "%s can be used again. It is partly reverted, so check its file system; its previous state is %s\n",
 			v.Volume, v.Kept)

@@ -2,16 +2,15 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
@@ -70,18 +69,13 @@ If one of them is refused, none is changed.
 // schedule is empty if that stays as it is.
 func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, req *api.SetVolumeRequest,
 	schedule string) error {
-	var plan *api.VolumePlan
 	name := req.Name
-	err := r.Call(ctx, "checking "+req.Name, func(ctx context.Context, rpc api.AdminClient) (err error) {
-		if plan, err = rpc.PlanVolume(ctx, req); status.Code(err) == codes.Unimplemented &&
-			len(status.Convert(err).Details()) == 0 {
-			return nil // an older gateway, which removes no replicas
-		}
-		if err == nil {
-			req.Name, err = address(ctx, rpc, plan.Volume)
-		}
-		return err
-	})
+	plan, err := call(ctx, r, "checking "+name, r.API().Admin.PlanVolume, req)
+	if errors.Is(err, client.ErrUnknownMethod) {
+		err = nil // an older gateway, which removes no replicas
+	} else if err == nil {
+		req.Name, err = r.API().Ref(ctx, plan.Volume)
+	}
 	if err != nil {
 		return err
 	}
@@ -98,27 +92,21 @@ func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, 
 	}
 	others := req.ReadOnly != nil || req.Replicas != nil || req.QuotaBytes != nil || req.TierAfterSeconds != nil
 	if others {
-		err = r.Call(ctx, "changing "+name, func(ctx context.Context, rpc api.AdminClient) (err error) {
-			v, err = rpc.SetVolume(ctx, req)
-			return err
-		})
+		v, err = call(ctx, r, "changing "+name, r.API().Admin.SetVolume, req)
 		if err != nil {
 			return err
 		}
 	}
 	now := currentSettings(req, v)
 	if schedule != "" {
-		err = r.Dial(ctx, "changing "+name, func(ctx context.Context, conn *grpc.ClientConn) error {
-			set, err := api.NewSnapshotsClient(conn).SetSchedule(ctx,
-				&api.SetScheduleRequest{Volume: req.Name, Schedule: schedule})
-			if why := set.GetProblem(); why != "" {
-				fmt.Fprintf(r.Err, "firn: warning: the schedule has taken no snapshot yet: %s\n", why)
-			}
-			if err == nil && !others {
-				v, err = api.NewAdminClient(conn).ShowVolume(ctx, &api.ShowVolumeRequest{Name: req.Name})
-			}
-			return err
-		})
+		set, err := call(ctx, r, "changing "+name, r.API().Snapshots.SetSchedule,
+			&api.SetScheduleRequest{Volume: req.Name, Schedule: schedule})
+		if why := set.GetProblem(); why != "" {
+			fmt.Fprintf(r.Err, "firn: warning: the schedule has taken no snapshot yet: %s\n", why)
+		}
+		if err == nil && !others {
+			v, err = lookUp(ctx, r, req.Name)
+		}
 		if err != nil && others {
 			return block.Wrap(block.KindOf(err), err, "%s is set, but not the schedule", strings.Join(now, ", "))
 		}
@@ -139,7 +127,7 @@ func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, 
 
 // confirmSchedule asks before a volume gets a schedule that keeps fewer snapshots than it has.
 func confirmSchedule(ctx context.Context, r *console.Remote, consent console.Consent, volume, schedule string) error {
-	doomed, err := preview(ctx, r, consent, api.PreviewsClient.SetSchedule,
+	doomed, err := preview(ctx, r, consent, r.API().Previews.SetSchedule,
 		&api.SetScheduleRequest{Volume: volume, Schedule: schedule})
 	if err != nil || len(doomed.GetSnapshots()) == 0 {
 		return err
