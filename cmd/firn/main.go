@@ -18,7 +18,6 @@ import (
 	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/cmd/firn/doctor"
-	"firn.io/firn/host/backup"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/server"
@@ -86,7 +85,7 @@ what a command does, such as --force and --yes, count only on the command line.`
 	root.AddCommand(
 		newUp(c), newNode(c, remote), newGateway(c),
 		volume, cli.Trash(remote), cli.Snapshot(remote), cli.Disk(remote), cli.ISCSI(remote),
-		backup.Command(remote), backup.Restore(remote),
+		cli.Backup(remote), cli.Restore(remote),
 		cli.Attach(c), cli.Detach(remote), cli.CSI(remote, version()),
 		cli.Status(remote), cli.Health(remote), cli.Top(remote), newDoctor(remote), cli.Tier(remote),
 		cli.Cache(remote), objectCommand(c), versionCommand(c),

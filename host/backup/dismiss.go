@@ -3,73 +3,47 @@ package backup
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"slices"
 	"time"
 
-	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
-
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
 	store "firn.io/firn/tier/backup"
 )
 
-// dismissedView is what `firn backup dismiss` has done for a volume, as --json shows it.
-type dismissedView struct {
-	Volume    string   `json:"volume"`
-	Stores    []string `json:"stores"`
-	Snapshots []string `json:"snapshots"`
+// Dismissed is what the cluster has forgotten of a volume's backups: their stores, and the snapshots that it kept for them.
+type Dismissed struct {
+	Volume            string
+	Stores, Snapshots []string
 }
 
-// dismissing holds the flags of `firn backup dismiss`.
+// DismissOptions say which backups the cluster forgets.
+type DismissOptions struct {
+	// Volume is a name or a UUID. All stands for all volumes.
+	Volume string
+	All    bool
+	// URL names the store. If it is empty, each store that the cluster warns of is meant.
+	URL    string
+	DryRun bool
+	// Confirm, if set, is asked before snapshots are removed, and ends the work with its error.
+	Confirm func(snapshots []string) error
+}
+
 type dismissing struct {
-	*console.Remote
-	all     bool
-	consent console.Consent
-}
-
-func dismiss(r *console.Remote) *cobra.Command {
-	d := dismissing{Remote: r}
-	cmd := &cobra.Command{
-		Use: "dismiss VOLUME [URL]", Short: "Forget a store that gets no more backups of a volume",
-		Args: func(cmd *cobra.Command, args []string) error {
-			if d.all {
-				return cobra.MaximumNArgs(1)(cmd, args)
-			}
-			return cobra.RangeArgs(1, 2)(cmd, args)
-		},
-		Long: `Make the cluster forget a volume's backups to a store that will get no more. That ends the
-warnings about them, and removes the snapshot of the last one. The backups stay in the store.
-
-Without URL, forget each store that 'firn health' warns of, and remove the snapshots of
-backups whose store is unknown. With --all and without VOLUME, do that for all volumes.`,
-		Example: "  firn backup dismiss vm1\n  firn backup dismiss --all file:///mnt/old",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if d.all {
-				args = append([]string{""}, args...)
-			}
-			return d.run(cmd.Context(), args[0], append(args, "")[1])
-		},
-	}
-	cmd.Flags().BoolVar(&d.all, "all", false, "for all volumes")
-	console.FlagOnly(cmd, "all")
-	d.consent.RegisterWithDryRun(cmd)
-	return cmd
+	image.Remote
+	DismissOptions
 }
 
 // requests returns a request for each volume that is meant, or for each of its spellings of the store's URL.
-func (d *dismissing) requests(ctx context.Context, volume, address string,
+func (d *dismissing) requests(ctx context.Context,
 	all []*api.LastBackup) (out []*api.DismissBackupsRequest, err error) {
+	volume, address := d.DismissOptions.Volume, d.URL
 	id, spelled := "", address
-	if !d.all {
-		err := d.Call(ctx, "asking for "+volume, func(ctx context.Context, rpc api.AdminClient) error {
-			v, err := rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: volume})
-			id = v.GetId()
-			return err
-		})
+	if !d.All {
+		v, err := d.Remote.Volume(ctx, volume)
+		id = v.GetId()
 		if i := slices.IndexFunc(all, named(volume)); i >= 0 && errors.Is(err, block.NotFound) { // it is in the trash
 			id, err = all[i].VolumeId, nil
 		}
@@ -88,7 +62,7 @@ func (d *dismissing) requests(ctx context.Context, volume, address string,
 	for _, last := range all {
 		r := &api.DismissBackupsRequest{Volume: last.Volume, VolumeId: last.VolumeId}
 		switch {
-		case !d.all && last.VolumeId != id:
+		case !d.All && last.VolumeId != id:
 		case address != "" && sameStore(last.Store, spelled):
 			r.Store = last.Store
 			out = append(out, r)
@@ -105,20 +79,15 @@ func (d *dismissing) requests(ctx context.Context, volume, address string,
 
 // send makes the requests. If one fails, it continues with the others.
 func (d *dismissing) send(ctx context.Context, requests []*api.DismissBackupsRequest,
-	dryRun bool) (out []dismissedView, err error) {
-	out = []dismissedView{}
+	dryRun bool) (out []Dismissed, err error) {
 	for _, r := range requests {
 		r.DryRun = dryRun
-		var done *api.DismissBackupsResponse
-		failed := d.Dial(ctx, "dismissing "+r.Volume, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-			done, err = api.NewBackupsClient(conn).DismissBackups(ctx, r)
-			return err
-		})
+		done, failed := progress.Call(ctx, d, "dismissing "+r.Volume, d.Client.Backups.DismissBackups, r)
 		if err = errors.Join(err, failed); failed != nil {
 			continue
 		}
 		if len(out) == 0 || out[len(out)-1].Volume != r.Volume {
-			out = append(out, dismissedView{r.Volume, []string{}, []string{}})
+			out = append(out, Dismissed{r.Volume, []string{}, []string{}})
 		}
 		v := &out[len(out)-1]
 		v.Stores, v.Snapshots = append(v.Stores, done.Stores...), append(v.Snapshots, done.Snapshots...)
@@ -126,70 +95,39 @@ func (d *dismissing) send(ctx context.Context, requests []*api.DismissBackupsReq
 	return out, err
 }
 
-func (d *dismissing) run(ctx context.Context, volume, address string) error {
-	if swapped(address, volume) {
-		return block.Errorf(block.Invalid, "the volume comes first: firn backup dismiss VOLUME URL, or --all for all volumes")
-	}
-	all, older, err := lastBackups(ctx, d.Remote)
+// Dismiss makes the cluster forget backups to a store that gets no more. They stay in the store. It may return results
+// with an error, if it has done a part.
+func Dismiss(ctx context.Context, r image.Remote, o DismissOptions) ([]Dismissed, error) {
+	d := dismissing{r, o}
+	all, older, err := lastBackups(ctx, r)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if older && (address != "" || d.consent.DryRun) { // it would ignore them
-		return block.Errorf(block.Unsupported,
-			"%s takes neither a URL nor --dry-run here: upgrade it, or name a newer gateway with --api", d.Addr())
+	if older && (o.URL != "" || o.DryRun) { // it would ignore them
+		return nil, block.Errorf(block.Unsupported,
+			"%s takes neither a URL nor --dry-run here: upgrade it, or name a newer gateway with --api", r.Client.Gateway())
 	}
-	requests, err := d.requests(ctx, volume, address, all)
+	requests, err := d.requests(ctx, all)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if !older && d.Asks(d.consent) {
+	if !older && o.Confirm != nil {
 		if err := d.confirm(ctx, requests); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	done, failed := d.send(ctx, requests, d.consent.DryRun)
-	if failed != nil && len(done) == 0 {
-		return failed
-	}
-	var shown any = done
-	if !d.all {
-		shown = done[0]
-	}
-	return errors.Join(failed, d.Print(shown, func(w io.Writer) { d.write(w, done) }))
+	return d.send(ctx, requests, o.DryRun)
 }
 
 // confirm asks before snapshots are removed.
 func (d *dismissing) confirm(ctx context.Context, requests []*api.DismissBackupsRequest) error {
 	plan, err := d.send(ctx, requests, true)
-	q := console.Question{Text: "This removes these snapshots for good. The backups stay in their stores."}
+	var snapshots []string
 	for _, v := range plan {
-		q.Items = append(q.Items, v.Snapshots...)
+		snapshots = append(snapshots, v.Snapshots...)
 	}
-	if err != nil || len(q.Items) == 0 {
+	if err != nil || len(snapshots) == 0 {
 		return err
 	}
-	return d.Confirm(ctx, d.consent, q)
-}
-
-func (d *dismissing) write(w io.Writer, done []dismissedView) {
-	forgot, removed, n := "no more backups of %s to %s are expected\n", "removed %s\n", 0
-	if d.consent.DryRun {
-		forgot, removed = "would forget the backups of %s to %s\n", "would remove %s\n"
-	}
-	for _, v := range done {
-		for _, url := range v.Stores {
-			fmt.Fprintf(w, forgot, v.Volume, url)
-		}
-		for _, name := range v.Snapshots {
-			fmt.Fprintf(w, removed, name)
-		}
-		n += len(v.Stores) + len(v.Snapshots)
-	}
-	if n == 0 {
-		of := ""
-		if !d.all {
-			of = " of " + done[0].Volume
-		}
-		fmt.Fprintf(w, "no warning about backups%s is left; add a store's URL to forget it all the same\n", of)
-	}
+	return d.Confirm(snapshots)
 }

@@ -3,25 +3,23 @@ package backup
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/url"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
 	store "firn.io/firn/tier/backup"
 )
 
 // known is what a cluster knows of its backups, with the store that is checked against it (O3). The cluster is
 // asked before the store, so that a backup which ends meanwhile does not look lost.
 type known struct {
-	*console.Remote
+	image.Remote
 	store *store.Store
 	// url is the store's URL as it was before the first request. The store's own URL may change if that
 	// request reveals that the bucket is in another region.
@@ -33,30 +31,23 @@ type known struct {
 }
 
 // lastBackups asks the cluster for the last backup of each volume in each store.
-func lastBackups(ctx context.Context, r *console.Remote) (all []*api.LastBackup, older bool, err error) {
-	const what = "asking the cluster for its backups"
-	err = r.Dial(ctx, what, func(ctx context.Context, conn *grpc.ClientConn) error {
-		answer, err := api.NewBackupsClient(conn).ListBackups(ctx, &api.ListBackupsRequest{})
-		all = answer.GetBackups()
-		return err
-	})
+func lastBackups(ctx context.Context, r image.Remote) (all []*api.LastBackup, older bool, err error) {
+	response, err := progress.Call(ctx, r, "asking the cluster for its backups", r.Client.Backups.ListBackups,
+		&api.ListBackupsRequest{})
 	if !errors.Is(err, block.Unsupported) {
-		return all, false, err
+		return response.GetBackups(), false, err
 	}
-	err = r.Call(ctx, what, func(ctx context.Context, rpc api.AdminClient) error {
-		answer, err := rpc.ListVolumes(ctx, &api.ListVolumesRequest{})
-		for _, v := range answer.GetVolumes() {
-			for _, b := range v.Backups {
-				all = append(all, &api.LastBackup{VolumeId: v.Id, Volume: v.Name, Store: b.Store, Taken: b.Taken})
-			}
+	volumes, err := listVolumes(ctx, r)
+	for _, v := range volumes {
+		for _, b := range v.Backups {
+			all = append(all, &api.LastBackup{VolumeId: v.Id, Volume: v.Name, Store: b.Store, Taken: b.Taken})
 		}
-		return err
-	})
+	}
 	return all, true, err
 }
 
 // askCluster returns what the cluster knows. With an error, that is nothing.
-func askCluster(ctx context.Context, r *console.Remote, s *store.Store) (k *known, err error) {
+func askCluster(ctx context.Context, r image.Remote, s *store.Store) (k *known, err error) {
 	k = &known{Remote: r, store: s, url: s.String()}
 	k.all, k.older, err = lastBackups(ctx, r)
 	return k, err
@@ -67,15 +58,22 @@ const optionalTime = 5 * time.Second
 
 // askAnyCluster is like askCluster, for commands that need no cluster. Nobody need be at the default address. If
 // another one does not answer, the user is told.
-func askAnyCluster(ctx context.Context, r *console.Remote, s *store.Store) *known {
+func askAnyCluster(ctx context.Context, r image.Remote, s *store.Store) *known {
+	if r.Client == nil {
+		return &known{Remote: r, store: s, url: s.String()}
+	}
 	ctx, cancel := context.WithTimeout(ctx, optionalTime)
 	defer cancel()
 	k, err := askCluster(ctx, r, s)
-	if err != nil && (r.Addr() != api.DefaultAPI || errors.Is(ctx.Err(), context.DeadlineExceeded)) {
-		fmt.Fprintf(r.Err, "firn: the cluster at %s cannot be asked, so a lost last backup would go unnoticed\n",
-			r.Addr())
+	if addr := r.Client.Gateway(); err != nil && (addr != api.DefaultAPI || errors.Is(ctx.Err(), context.DeadlineExceeded)) {
+		WarnUnreachable(r, addr)
 	}
 	return k
+}
+
+// WarnUnreachable says what follows if work that needs no cluster cannot ask the one at addr.
+func WarnUnreachable(r progress.Reporter, addr string) {
+	r.Warn("the cluster at " + addr + " cannot be asked, so a lost last backup would go unnoticed")
 }
 
 // sameStore reports whether two URLs, as stores print them, lead to the same place.
@@ -183,10 +181,8 @@ func (k *known) replace(ctx context.Context, last *api.LastBackup, newest *store
 func (k *known) correct(ctx context.Context, was, is *api.LastBackup) (told bool) {
 	ctx, cancel := context.WithTimeout(ctx, optionalTime)
 	defer cancel()
-	return k.Reach(ctx, func(ctx context.Context, conn *grpc.ClientConn) error {
-		_, err := api.NewBackupsClient(conn).CorrectBackup(ctx, &api.CorrectBackupRequest{Was: was, Is: is})
-		return err
-	}) == nil
+	_, err := k.Client.Backups.CorrectBackup(ctx, &api.CorrectBackupRequest{Was: was, Is: is})
+	return err == nil
 }
 
 // lost returns an error of kind Corrupt if that fate means that the store lacks a backup, and otherwise nil.
@@ -281,7 +277,7 @@ func (k *known) warnOfLoss(ctx context.Context, volume string, m *store.Manifest
 	}
 	lost, _ := k.losses(ctx, wanted, nil) // if the store fails, so will the restore
 	for _, why := range lost {
-		fmt.Fprintf(k.Err, "firn: %v%s\n", why, instead)
+		k.Warnf("%v%s", why, instead)
 	}
 	if m != nil {
 		k.warnOfStranger(ctx, m)
@@ -297,8 +293,7 @@ func (k *known) warnOfStranger(ctx context.Context, m *store.Manifest) {
 			continue
 		}
 		if fate, _, err := k.store.Locate(ctx, b); err == nil && fate == store.Kept {
-			fmt.Fprintf(k.Err,
-				"firn: this restores backup %s, but the last one of %s that the cluster knows is of %s: for that one, write %s in place of the volume\n",
+			k.Warnf("this restores backup %s, but the last one of %s that the cluster knows is of %s: for that one, write %s in place of the volume",
 				m.ID.Short(), last.Volume, b.Taken.Local().Format(minutes), b.ID.Short())
 		}
 	}
@@ -307,7 +302,7 @@ func (k *known) warnOfStranger(ctx context.Context, m *store.Manifest) {
 // tellRemoved tells the cluster, if one answers, that backups of a volume were removed on purpose. The notes about
 // them must still be in the store. told reports that the cluster knows the volume's backups there, and counts on none
 // that is gone. If all were meant, one that was lost before counts as removed, too.
-func tellRemoved(ctx context.Context, r *console.Remote, s *store.Store, volume block.VolumeID, all bool) (told bool) {
+func tellRemoved(ctx context.Context, r image.Remote, s *store.Store, volume block.VolumeID, all bool) (told bool) {
 	k := askAnyCluster(ctx, r, s)
 	for _, last := range k.of(named("", volume)) {
 		fate, newest, err := s.Locate(ctx, knownOf(last))

@@ -33,14 +33,13 @@ func TestPick(t *testing.T) {
 
 // TestPolicy: repeated flags add up, and the words say what m means.
 func TestPolicy(t *testing.T) {
-	f := pruning{keep: []string{"7d", "4w,12m"}, within: []string{"6m"}}
 	const want = "7 daily, 4 weekly, 12 monthly, all of the last 6 months"
-	if keep, err := f.policy(); err != nil || keep.String() != want {
+	if keep, err := ParsePolicy([]string{"7d", "4w,12m"}, []string{"6m"}); err != nil || keep.String() != want {
 		t.Errorf("the policy is %q: %v", keep, err)
 	}
-	for _, f := range []pruning{{}, {keep: []string{"7d", ""}}, {within: []string{"7d,4w"}},
+	for _, f := range []struct{ keep, within []string }{{}, {keep: []string{"7d", ""}}, {within: []string{"7d,4w"}},
 		{within: []string{"90min"}}} {
-		if keep, err := f.policy(); err == nil {
+		if keep, err := ParsePolicy(f.keep, f.within); err == nil {
 			t.Errorf("%v and %v are taken as %q", f.keep, f.within, keep)
 		}
 	}

@@ -3,17 +3,14 @@ package backup
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"firn.io/firn/api"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/units"
+	"firn.io/firn/internal/progress"
 )
 
 // reportEvery is how often a running backup reports to the cluster. After three such intervals without a
@@ -21,39 +18,31 @@ import (
 const reportEvery = 5 * time.Minute
 
 // send reports to the cluster how a backup fares.
-func (j *job) send(ctx context.Context, volume, url string, r *api.ReportBackupRequest) error {
+func (j *session) send(ctx context.Context, volume, url string, r *api.ReportBackupRequest) error {
 	r.VolumeId, r.Store = volume, url
-	if j.every.Age != units.Never {
-		r.EverySeconds = int64(time.Duration(j.every.Age).Seconds())
-	}
+	r.EverySeconds = int64(j.Every.Seconds())
 	ctx, cancel := context.WithTimeout(ctx, abandonTime)
 	defer cancel()
-	return j.Dial(ctx, "reporting the backup", func(ctx context.Context, conn *grpc.ClientConn) error {
-		_, err := api.NewBackupsClient(conn).ReportBackup(ctx, r)
-		return err
-	})
+	_, err := progress.Call(ctx, j, "reporting the backup", j.Client.Backups.ReportBackup, r)
+	return err
 }
 
 // announce tells the cluster that a volume is to get regular backups. The first one is then overdue even if the
 // command never gets to it.
-func (j *job) announce(ctx context.Context, volume string) {
-	if k := j.known; j.every.Age != units.Never && !k.older && !k.expects(volume) {
+func (j *session) announce(ctx context.Context, volume string) {
+	if k := j.known; j.Every != 0 && !k.older && !k.expects(volume) {
 		_ = j.send(ctx, volume, k.urlFor(volume), &api.ReportBackupRequest{Expected: true})
 	}
 }
 
 // reportURL reports that regular backups have failed because their URL names no store. Nobody watches such a command,
 // and nothing else would tell. names has the volume, or is empty for all.
-func (j *job) reportURL(ctx context.Context, names []string, why error) {
-	if j.every.Age == units.Never {
+func (j *session) reportURL(ctx context.Context, names []string, why error) {
+	if j.Every == 0 {
 		return
 	}
-	var there *api.ListVolumesResponse
-	_ = j.Call(ctx, "listing volumes", func(ctx context.Context, rpc api.AdminClient) (err error) {
-		there, err = rpc.ListVolumes(ctx, &api.ListVolumesRequest{})
-		return err
-	})
-	for _, v := range there.GetVolumes() {
+	volumes, _ := listVolumes(ctx, j.Remote)
+	for _, v := range volumes {
 		if len(names) == 0 && !v.Unfinished || slices.ContainsFunc(names, func(name string) bool {
 			return strings.EqualFold(name, v.Name) || strings.EqualFold(name, v.Id)
 		}) {
@@ -92,7 +81,7 @@ func (b *making) reported(ctx context.Context, run func() error) error {
 	}
 	err = send(&api.ReportBackupRequest{Taken: m.Taken.Unix(), Id: m.ID.String(), Sequence: m.Sequence})
 	if err != nil && !errors.Is(err, block.Unsupported) { // older gateways take no reports
-		fmt.Fprintf(b.Err, "firn: the backup is complete, but `firn health` does not know, and may warn until the next one: %v\n",
+		b.Warnf("the backup is complete, but `firn health` does not know, and may warn until the next one: %v",
 			err)
 	}
 	return nil

@@ -26,14 +26,13 @@ func renamed(name string) error {
 func (b *making) about(ctx context.Context, what string,
 	ask func(ctx context.Context, rpc api.SnapshotsClient, volume string) error) error {
 	id := b.m.Volume.String()
-	return byID(ctx, b.Remote, &api.Volume{Id: id}, func(volume string) (err error) {
+	return image.ByID(ctx, b.Remote, &api.Volume{Id: id}, func(volume string) (err error) {
 		if b.shadowed {
 			if volume, err = b.name(ctx); err != nil {
 				return err
 			}
 		}
-		err = b.snapshots(ctx, what,
-			func(ctx context.Context, rpc api.SnapshotsClient) error { return ask(ctx, rpc, volume) })
+		err = b.Waiting(ctx, what, func(ctx context.Context) error { return ask(ctx, b.Client.Snapshots, volume) })
 		if err != nil || volume == id {
 			return err
 		}
@@ -47,15 +46,11 @@ func (b *making) about(ctx context.Context, what string,
 
 // name returns what the volume is called now.
 func (b *making) name(ctx context.Context) (string, error) {
-	var there *api.ListVolumesResponse
-	err := b.Call(ctx, "listing volumes", func(ctx context.Context, rpc api.AdminClient) (err error) {
-		there, err = rpc.ListVolumes(ctx, &api.ListVolumesRequest{})
-		return err
-	})
+	volumes, err := listVolumes(ctx, b.Remote)
 	if err != nil {
 		return "", err
 	}
-	for _, v := range there.Volumes {
+	for _, v := range volumes {
 		if v.Id == b.m.Volume.String() {
 			return v.Name, nil
 		}
@@ -119,7 +114,7 @@ func (b *making) tidy(ctx context.Context) error {
 		err = errors.Join(err, b.remove(ctx, id, false))
 	}
 	if unknown > 0 && !b.known.older {
-		b.warn("%s has %d %s of backups to stores that the cluster does not know: `firn backup dismiss %[1]s` frees the space",
+		b.Warnf("%s has %d %s of backups to stores that the cluster does not know: `firn backup dismiss %[1]s` frees the space",
 			b.m.Name, unknown, textfmt.Plural(unknown, "snapshot"))
 	}
 	return err
