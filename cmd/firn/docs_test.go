@@ -18,7 +18,8 @@ import (
 // others lists flags in the docs that belong to other programs.
 var others = map[string]string{
 	"--auto-compaction-mode": "etcd", "--auto-compaction-retention": "etcd", "--bump-revision": "etcdutl",
-	"--initial-cluster": "etcd", "--quota-backend-bytes": "etcd", "--volumes": "docker-compose",
+	"--initial-cluster-state": "etcd",
+	"--initial-cluster":       "etcd", "--quota-backend-bytes": "etcd", "--volumes": "docker-compose",
 }
 
 // TestCommandsInDocs checks that each `firn` command on a page exists and has the flags shown, and
@@ -64,7 +65,7 @@ func TestCommandsInDocs(t *testing.T) {
 		}
 	}
 	limit := regexp.MustCompile("(?m)^\\|[^|]*\\| ([^|]*) \\|[^|]*\\| `(--[a-z-]+)` \\|$")
-	for _, m := range limit.FindAllStringSubmatch(markdown(t)["limits.md"], -1) {
+	for _, m := range limit.FindAllStringSubmatch(markdown(t)["docs/reference/limits.md"], -1) {
 		for _, f := range flags[m[2]] {
 			if !strings.Contains(" "+m[1], " "+strings.TrimSuffix(f.DefValue, "s")) {
 				t.Errorf("limits.md: %s is %s; a command has %s by default", m[2], m[1], f.DefValue)
@@ -98,7 +99,7 @@ func markdown(t *testing.T) map[string]string {
 	out := map[string]string{}
 	read := func(name string) error {
 		text, err := os.ReadFile(name)
-		out[filepath.Base(name)] = string(text)
+		out[strings.TrimPrefix(name, "../../")] = string(text)
 		return err
 	}
 	err := filepath.WalkDir("../../docs", func(name string, d fs.DirEntry, err error) error {

@@ -138,6 +138,64 @@ func TestWidthOfDocs(t *testing.T) {
 	}
 }
 
+// maxGuideWords bounds what a user must read: README.md and the pages of the guide, with their code
+// and tables. The how-tos, in a folder below the guide, are optional.
+const maxGuideWords = 8000
+
+func TestLengthOfGuide(t *testing.T) {
+	words, counted := 0, 0
+	for _, p := range pages(t) {
+		if p.path == "README.md" || path.Dir(p.path) == "docs/guide" {
+			words += len(strings.Fields(strings.Join(p.lines, "\n")))
+			counted++
+		}
+	}
+	if counted < 5 {
+		t.Errorf("the guide has only %d pages", counted)
+	}
+	if words > maxGuideWords {
+		t.Errorf("README.md and docs/guide have %d words, %d too many; move details to docs/reference", words,
+			words-maxGuideWords)
+	}
+}
+
+// TestPagesAreListed: the index of the guide and that of the reference link to each of their pages.
+func TestPagesAreListed(t *testing.T) {
+	all := pages(t)
+	for _, dir := range []string{"docs/guide/", "docs/reference/"} {
+		index := strings.Join(all[dir+"README.md"].prose, "\n")
+		for _, p := range all {
+			name, below := strings.CutPrefix(p.path, dir)
+			if below && name != "README.md" && !strings.Contains(index, "]("+name+")") {
+				t.Errorf("%sREADME.md does not list %s", dir, name)
+			}
+		}
+	}
+}
+
+// TestReleasesHaveNumbers: pages for users name releases by number. Only the page on upgrades names commits.
+func TestReleasesHaveNumbers(t *testing.T) {
+	const upgrades = "docs/reference/upgrades.md"
+	all := pages(t)
+	row := regexp.MustCompile(`(?m)^\| (\d+\.\d+\.\d+) \| ([0-9a-f]{7})[0-9a-f]* \|`)
+	releases := row.FindAllStringSubmatch(strings.Join(all[upgrades].prose, "\n"), -1)
+	if len(releases) == 0 {
+		t.Fatalf("%s has no table of releases", upgrades)
+	}
+	for _, p := range all {
+		if p.path == upgrades || strings.HasPrefix(p.path, "docs/internals/format/") {
+			continue
+		}
+		for i, line := range p.lines {
+			for _, r := range releases {
+				if strings.Contains(line, r[2]) {
+					t.Errorf("%s:%d: write %s for %s", p.path, i+1, r[1], r[2])
+				}
+			}
+		}
+	}
+}
+
 // TestMetricsInDocs: every metric named in a page must be in the source, where "firn_" is omitted.
 func TestMetricsInDocs(t *testing.T) {
 	quoted := map[string]bool{}

@@ -49,7 +49,7 @@ printf '%s\n' "${COMPREPLY[@]}"`
 	}
 }
 
-// TestOtherCompletions installs the scripts for zsh and fish as docs/reference/operations.md says, and
+// TestOtherCompletions installs the scripts for zsh and fish as docs/reference/commands.md says, and
 // completes a command and the name of a volume. In zsh it presses Tab, and then runs the line.
 func TestOtherCompletions(t *testing.T) {
 	t.Parallel()

@@ -15,7 +15,7 @@ import (
 	"firn.io/firn/test/process"
 )
 
-// TestFromOneServerToThree follows "From one server to several" in docs/reference/operations.md: nodes, a
+// TestFromOneServerToThree follows docs/guide/howto/one-server-to-several.md: nodes, a
 // gateway and an etcd of three members take over the folder of `firn up`. Its volume must be there
 // at once. Once it has three replicas, it and the gateway must survive the loss of the first server.
 func TestFromOneServerToThree(t *testing.T) {

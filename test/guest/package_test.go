@@ -128,7 +128,7 @@ func TestPackage(t *testing.T) {
 	tried := h.launch("cd /root; exec firn up --volume db=64M")
 	tried.Kill()
 	h.run("cd /root; sudo() { \"$@\"; }; systemctl() { :; }\n" +
-		howtoBlock(t, "../../docs/reference/operations.md", "sudo systemctl stop firn"))
+		howtoBlock(t, "../../docs/guide/install.md", "sudo systemctl stop firn"))
 	server = h.serve()
 	h.run("firn volume show db; echo 'memory: 64M' >> /etc/firn/up.yaml")
 	server.Kill()

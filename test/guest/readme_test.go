@@ -22,13 +22,15 @@ func TestReadme(t *testing.T) {
 	g := storageGuest(t, Config{MemoryMiB: 1536, Disks: []string{disk},
 		Texts: map[string]string{"/bin/sudo": "#!/bin/sh\nexec \"$@\"\n"}})
 	g.Run("mkfs.ext4 -q /dev/vda; mkdir /home; mount /dev/vda /home")
-	build, start, _ := strings.Cut(strings.TrimSpace(howtoBlock(t, readme, "go build ./cmd/firn")), "\n")
+	// The guest has firn installed, and no Go.
+	start := strings.TrimPrefix(strings.TrimSpace(howtoBlock(t, readme, "go run ./cmd/firn up")), "go run ./cmd/")
+	build, use, _ := strings.Cut(howtoBlock(t, readme, "go build ./cmd/firn"), "\n")
 	if !strings.HasSuffix(build, "/usr/bin/") || strings.Contains(start, "\n") {
 		t.Fatalf("not the line that installs firn and the one that starts it:\n%s\n%s", build, start)
 	}
 	up := g.Start("cd /home; " + start)
 	up.Await("\nready")
-	g.Run(howtoBlock(t, readme, "sudo firn attach demo"))
+	g.Run(use)
 	writer := g.Start("set -e; for i in $(seq 30); do dd if=/dev/urandom of=/mnt/$i bs=64k count=4 conv=fsync 2>/dev/null; echo $i is written; done")
 	writer.Await("10 is written")
 	g.Run("kill -9 $(cat /home/firn-data/firn.pid)")

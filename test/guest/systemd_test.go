@@ -23,10 +23,10 @@ func deployed(t testing.TB, name string) string {
 	return string(text)
 }
 
-// fstab returns the line of docs/reference/attach.md that mounts a volume at boot.
+// fstab returns the line of docs/guide/hosts.md that mounts a volume at boot.
 func fstab(t testing.TB) string {
 	t.Helper()
-	return howtoBlock(t, "../../docs/reference/attach.md", "/dev/firn/db ")
+	return howtoBlock(t, "../../docs/guide/hosts.md", "/dev/firn/db ")
 }
 
 // stockUnits are the Debian units that a machine needs to start up and shut down.
