@@ -300,7 +300,9 @@ type RevertVolumeRequest struct {
 	// continues is set after the first step. Kind busy if somebody else has ended that revert.
 	Continues bool `protobuf:"varint,2,opt,name=continues,proto3" json:"continues,omitempty"`
 	// abandon ends an unfinished revert where it is. name is then that of the volume.
-	Abandon       bool `protobuf:"varint,3,opt,name=abandon,proto3" json:"abandon,omitempty"`
+	Abandon bool `protobuf:"varint,3,opt,name=abandon,proto3" json:"abandon,omitempty"`
+	// mark_only ends the step once the volume is locked for the revert. Older gateways ignore it.
+	MarkOnly      bool `protobuf:"varint,4,opt,name=mark_only,json=markOnly,proto3" json:"mark_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -352,6 +354,13 @@ func (x *RevertVolumeRequest) GetContinues() bool {
 func (x *RevertVolumeRequest) GetAbandon() bool {
 	if x != nil {
 		return x.Abandon
+	}
+	return false
+}
+
+func (x *RevertVolumeRequest) GetMarkOnly() bool {
+	if x != nil {
+		return x.MarkOnly
 	}
 	return false
 }
@@ -1552,11 +1561,12 @@ const file_snapshot_proto_rawDesc = "" +
 	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\x1a\n" +
 	"\breplicas\x18\x04 \x01(\rR\breplicas\"-\n" +
 	"\x13MakeTemplateRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\tR\x06volume\"a\n" +
+	"\x06volume\x18\x01 \x01(\tR\x06volume\"~\n" +
 	"\x13RevertVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
 	"\tcontinues\x18\x02 \x01(\bR\tcontinues\x12\x18\n" +
-	"\aabandon\x18\x03 \x01(\bR\aabandon\"z\n" +
+	"\aabandon\x18\x03 \x01(\bR\aabandon\x12\x1b\n" +
+	"\tmark_only\x18\x04 \x01(\bR\bmarkOnly\"z\n" +
 	"\x14RevertVolumeResponse\x12\x12\n" +
 	"\x04kept\x18\x01 \x01(\tR\x04kept\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\x03R\x04next\x12\x12\n" +

@@ -10,6 +10,7 @@
 package client
 
 import (
+	"cmp"
 	"net"
 	"slices"
 	"time"
@@ -53,6 +54,7 @@ type Client struct {
 	Backups   api.BackupsClient
 	Files     api.FilesClient
 	Previews  api.PreviewsClient
+	Jobs      api.JobsClient
 
 	router *router
 }
@@ -76,8 +78,12 @@ func New(cfg Config) (*Client, error) {
 	c.Admin, c.Snapshots = api.NewAdminClient(conn), api.NewSnapshotsClient(conn)
 	c.Trash, c.ISCSI = api.NewTrashAdminClient(conn), api.NewISCSIAdminClient(conn)
 	c.Backups, c.Files, c.Previews = api.NewBackupsClient(conn), api.NewFilesClient(conn), api.NewPreviewsClient(conn)
+	c.Jobs = api.NewJobsClient(conn)
 	return c, nil
 }
+
+// Timeout returns the limit of each call.
+func (c *Client) Timeout() time.Duration { return cmp.Or(c.router.cfg.Timeout, DefaultTimeout) }
 
 // Gateway returns the address of the gateway that gets the next call.
 func (c *Client) Gateway() string { return c.router.cfg.Gateways[c.router.first.Load()] }

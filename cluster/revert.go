@@ -30,6 +30,8 @@ type Revert struct {
 	Continues bool
 	// Abandon stops an unfinished revert and leaves the data as it is. The other fields are then ignored.
 	Abandon bool
+	// MarkOnly ends the step before its first write, so that the caller can record that the revert has begun.
+	MarkOnly bool
 	// Lasts is roughly how long one step spends copying.
 	Lasts time.Duration
 	// Admit, if not nil, is called on the loop with the cost of what is left to do, before this step changes
@@ -261,6 +263,11 @@ func (r *reverting) grow(refuse func(error)) {
 		v := &r.a.vol
 		r.until = r.a.client.loop.Now().Add(r.order.Lasts)
 		r.out = Reverted{Kept: v.Revert.KeptName, DoneBytes: v.Revert.DoneBytes, SizeBytes: v.SizeBytes}
+		if r.order.MarkOnly {
+			r.trimming = true
+			r.end(nil)
+			return
+		}
 		r.pass(true, max(v.Revert.DoneBytes, v.Revert.TrimmedBytes))
 	})
 }

@@ -15,6 +15,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/job"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/activity"
 	"firn.io/firn/gateway/peers"
@@ -71,6 +72,7 @@ type Server struct {
 	targets *targets.Server // nil before Serve, and without iSCSI
 	hosts   *hosts
 	scraped scrapedBackups
+	jobs    *job.Runner // nil before Serve
 }
 
 // New returns a server that does not serve yet.
@@ -93,7 +95,7 @@ type adminAPI struct {
 // Serve serves the API on l until stop is called. The API can close connections of the servers nbd and iscsi. iscsi
 // is nil for a gateway without iSCSI. If the API server stops unexpectedly, Serve calls failed with the reason.
 func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, failed func(error)) (stop func()) {
-	s.targets = iscsi
+	s.targets, s.jobs = iscsi, s.newJobRunner()
 	s.clients = func() []*api.Problem {
 		return slices.Concat(clientProblems(s.id, nbd.Stats(), iscsi.Initiators()), s.cacheProblems(),
 			s.expire.exposures(s.id))
@@ -107,6 +109,7 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 	api.RegisterFilesServer(server, filesAPI{Server: s})
 	api.RegisterISCSIAdminServer(server, iscsiAPI{Server: s})
 	api.RegisterTrashAdminServer(server, trashAPI{Server: s})
+	api.RegisterJobsServer(server, jobsAPI{Server: s})
 	api.RegisterPreviewsServer(server, previewAPI{Server: s})
 	api.RegisterPeerServer(server, peers.API{Log: s.log, Self: s.id, Gateway: s.gateway,
 		Reservations: iscsi.ReloadReservations, Hosts: s.usersHere})
@@ -117,6 +120,7 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 		}
 	})
 	life, end := context.WithCancel(context.Background())
+	running.Go(func() { s.runJobs(life) })
 	running.Go(func() { s.tend(life) })
 	running.Go(func() { (&relief{Server: s}).run(life) })
 	running.Go(func() { s.expireTrash(life) })

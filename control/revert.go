@@ -30,6 +30,36 @@ const (
 // RevertVolume implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) RevertVolume(ctx context.Context,
 	r *api.RevertVolumeRequest) (*api.RevertVolumeResponse, error) {
+	if r.Abandon || !r.Continues {
+		if err := a.displaceRevertJob(ctx, r); err != nil {
+			return nil, err
+		}
+	}
+	return a.revertStep(ctx, r)
+}
+
+// displaceRevertJob ends the job of a revert that a caller takes into its own hands. The job would otherwise report
+// success when the mark is gone, however that came about.
+func (s *Server) displaceRevertJob(ctx context.Context, r *api.RevertVolumeRequest) error {
+	v, _, err := s.catalog.findAny(ctx, r.Name)
+	if err != nil || v.Revert == nil {
+		return nil // the step reports what is wrong
+	}
+	return s.jobs.Displace(ctx, api.JobRevert, v.ID, block.Errorf(block.Busy,
+		"another command has abandoned or taken over the revert of volume %q: see `firn volume show %s`", v.Name, v.Name))
+}
+
+// revertTarget finds the snapshot that a revert goes back to.
+func (s *Server) revertTarget(ctx context.Context, name string) (v meta.VolumeMeta, to meta.Snapshot, err error) {
+	if !meta.IsSnapshot(name) {
+		return v, to, block.Errorf(block.Invalid,
+			"%.80q is not a snapshot: write VOLUME@NAME; `firn snapshot ls` lists them", name)
+	}
+	return meta.FindSnapshot(ctx, s.store, name)
+}
+
+// revertStep is RevertVolume for a job.
+func (a snapshotAPI) revertStep(ctx context.Context, r *api.RevertVolumeRequest) (*api.RevertVolumeResponse, error) {
 	if r.Abandon {
 		v, err := meta.FindVolume(ctx, a.store, r.Name)
 		if err == nil && v.Revert == nil {
@@ -40,11 +70,7 @@ func (a snapshotAPI) RevertVolume(ctx context.Context,
 		}
 		return a.revert(ctx, v, cluster.Revert{Abandon: true})
 	}
-	if !meta.IsSnapshot(r.Name) {
-		return nil, block.Errorf(block.Invalid, "%.80q is not a snapshot: write VOLUME@NAME; `firn snapshot ls` lists them",
-			r.Name)
-	}
-	v, to, err := meta.FindSnapshot(ctx, a.store, r.Name)
+	v, to, err := a.revertTarget(ctx, r.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +84,7 @@ func (a snapshotAPI) RevertVolume(ctx context.Context,
 	}
 	keep := meta.Snapshot{ID: block.NewUUID(), Created: time.Now().Unix()}
 	out, err := a.revertWithinRoom(ctx, v,
-		cluster.Revert{To: to, Keep: keep, Continues: r.Continues, Lasts: revertTime})
+		cluster.Revert{To: to, Keep: keep, Continues: r.Continues, MarkOnly: r.MarkOnly, Lasts: revertTime})
 	if err != nil {
 		return nil, a.whatNow(ctx, v, err)
 	}

@@ -90,7 +90,7 @@ var lattice = map[string][]string{
 		"nbd/...", "server/...", "tier", "web"},
 
 	"cmd/firn/console": {"internal/...", "api", "client"},
-	"cmd/firn/cli": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/console", "host/...", "iscsi",
+	"cmd/firn/cli": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/console", "control/job", "host/...", "iscsi",
 		"tier/backup"},
 	"cmd/firn": {"internal/...", "api", "client", "cmd/firn/...", "host/...", "server/..."},
 

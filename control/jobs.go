@@ -1,0 +1,212 @@
+package control
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/job"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/feature"
+)
+
+// jobsAPI implements the API for jobs.
+type jobsAPI struct {
+	api.UnimplementedJobsServer
+	*Server
+}
+
+// jobWait is how long GetJob waits for a job to end.
+const jobWait = time.Second
+
+func (s *Server) newJobRunner() *job.Runner {
+	admin, snapshots := adminAPI{Server: s}, snapshotAPI{Server: s}
+	calls := job.Calls{Revert: snapshots.revertStep, Flatten: snapshots.FlattenVolume, Offload: admin.Tier,
+		Recall: admin.Recall, Warm: admin.WarmCache, Show: admin.ShowVolume,
+		Volume: func(ctx context.Context, id block.VolumeID) (meta.VolumeMeta, error) {
+			return s.catalog.meant(ctx, id.String(), id.String())
+		}}
+	return job.NewRunner(job.Config{Log: s.log, Gateway: s.id, Store: s.store, Clock: clock.System{},
+		Kinds: calls.Kinds()})
+}
+
+// runJobs runs this gateway's share of the jobs until ctx ends.
+func (s *Server) runJobs(ctx context.Context) {
+	stop := s.store.Watch(s.catalog.loop, meta.JobKeysPrefix, func(meta.Notice) { s.jobs.Wake() })
+	s.jobs.Run(ctx)
+	s.catalog.loop.Call(stop)
+}
+
+// StartJob implements api.JobsServer.
+func (a jobsAPI) StartJob(ctx context.Context, r *api.StartJobRequest) (*api.Job, error) {
+	id := block.NewUUID()
+	if r.Id != "" {
+		var err error
+		if id, err = block.ParseUUID(r.Id); err != nil {
+			return nil, block.Wrap(block.Invalid, err, "id of the job")
+		}
+	}
+	if err := meta.Require(ctx, a.store, feature.Jobs); err != nil {
+		return nil, err
+	}
+	record, err := a.planJob(ctx, r.Kind, r.Name)
+	if err != nil {
+		return nil, err
+	}
+	record.ID, record.Kind = block.FormatUUID(id), r.Kind
+	return a.jobs.Start(ctx, record)
+}
+
+// planJob resolves the name in a request. From here on, a job goes by UUIDs (O4).
+func (s *Server) planJob(ctx context.Context, kind, name string) (meta.JobMeta, error) {
+	switch kind {
+	case api.JobRevert:
+		v, to, err := s.revertTarget(ctx, name)
+		return meta.JobMeta{Volume: v.ID, Name: v.Name, Target: name,
+			Cursor: meta.JobCursor{Snapshot: named{v, to}.byID()}}, err
+	case api.JobFlatten:
+		v, err := s.catalog.find(ctx, name)
+		return meta.JobMeta{Volume: v.ID, Name: v.Name}, err
+	case api.JobOffload, api.JobRecall:
+		volumes, err := adminAPI{Server: s}.moved(ctx, &api.TierRequest{Volume: name}, kind == api.JobRecall)
+		if err != nil {
+			return meta.JobMeta{}, err
+		}
+		return meta.JobMeta{Volume: volumes[0].ID, Name: volumes[0].Name}, nil
+	case api.JobWarm:
+		if _, err := s.cacheNeeded(); err != nil {
+			return meta.JobMeta{}, err
+		}
+		g, err := s.gateway.Find(ctx, name)
+		return meta.JobMeta{Volume: g.ID, Name: g.Name, Pinned: s.id}, err
+	}
+	return meta.JobMeta{}, block.Errorf(block.Invalid,
+		"a job of kind %.80q cannot be started: use revert, flatten, offload, recall or warm", kind)
+}
+
+// ListJobs implements api.JobsServer.
+func (a jobsAPI) ListJobs(ctx context.Context, _ *api.ListJobsRequest) (*api.ListJobsResponse, error) {
+	jobs, err := a.jobs.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	drains, err := a.drainJobs(ctx)
+	return &api.ListJobsResponse{Jobs: append(drains, jobs...)}, err
+}
+
+// GetJob implements api.JobsServer.
+func (a jobsAPI) GetJob(ctx context.Context, r *api.GetJobRequest) (*api.Job, error) {
+	if strings.HasPrefix(r.Id, drainPrefix) {
+		return a.drainJob(ctx, r.Id)
+	}
+	var wait time.Duration
+	if r.Wait {
+		wait = jobWait
+		if deadline, set := ctx.Deadline(); set {
+			wait = min(wait, time.Until(deadline)/2)
+		}
+	}
+	return a.jobs.Get(ctx, r.Id, wait)
+}
+
+// CancelJob implements api.JobsServer.
+func (a jobsAPI) CancelJob(ctx context.Context, r *api.CancelJobRequest) (*api.Job, error) {
+	if !strings.HasPrefix(r.Id, drainPrefix) {
+		return a.jobs.Cancel(ctx, r.Id)
+	}
+	j, err := a.drainJob(ctx, r.Id)
+	if err != nil || j.State != api.JobRunning {
+		return j, err
+	}
+	undo := &api.DrainRequest{Undo: true}
+	if _, err := fmt.Sscanf(j.Target, "node %d", &undo.Node); err != nil {
+		undo.Disk = strings.TrimPrefix(j.Target, "disk ")
+	}
+	_, err = adminAPI{Server: a.Server}.Drain(ctx, undo)
+	j.State, j.LeftSeconds = api.JobCanceled, 0
+	return j, err
+}
+
+// ReportJob implements api.JobsServer.
+func (a jobsAPI) ReportJob(ctx context.Context, r *api.Job) (*api.Job, error) {
+	if err := meta.Require(ctx, a.store, feature.Jobs); err != nil {
+		return nil, err
+	}
+	return a.jobs.Report(ctx, r)
+}
+
+// drainPrefix begins the id of a drain. Drains have no record as jobs: the coordinator runs them.
+const drainPrefix = "drain-"
+
+func (s *Server) drainJob(ctx context.Context, id string) (*api.Job, error) {
+	drains, err := s.drainJobs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if i := slices.IndexFunc(drains, func(j *api.Job) bool { return j.Id == id }); i >= 0 {
+		return drains[i], nil
+	}
+	return nil, block.Errorf(block.NotFound, "there is no job %.80q; `firn job ls --all` lists them", id)
+}
+
+// drainJobs shows drains as jobs. Nothing records how much a drain had to move, so Total is what is left.
+func (s *Server) drainJobs(ctx context.Context) (out []*api.Job, err error) {
+	drains, noDrains := meta.ListDrains(ctx, s.store)
+	nodes, noNodes := meta.ListNodes(ctx, s.store)
+	if err := errors.Join(noDrains, noNodes); err != nil {
+		return nil, err
+	}
+	var drained []meta.Storage
+	for _, n := range nodes {
+		if drains.HasNode(n.ID) {
+			drained = append(drained, meta.Storage{Node: n.ID})
+			continue
+		}
+		for _, d := range n.Disks {
+			if drains.Has(n.ID, d.ID) {
+				drained = append(drained, meta.Storage{Node: n.ID, Disk: d.ID})
+			}
+		}
+	}
+	if len(drained) == 0 {
+		return nil, nil
+	}
+	groups, err := meta.ListGroups(ctx, s.store)
+	if err != nil {
+		return nil, err
+	}
+	for _, at := range drained {
+		out = append(out, presentDrain(at, groups))
+	}
+	if slices.ContainsFunc(out, func(j *api.Job) bool { return j.State == api.JobRunning }) {
+		status, _ := s.Status(ctx) // without it, only the time left is unknown
+		for _, j := range out {
+			if j.State == api.JobRunning {
+				j.LeftSeconds = int64(status.GetBacklog().GetLeftSeconds())
+			}
+		}
+	}
+	return out, nil
+}
+
+func presentDrain(at meta.Storage, groups []meta.GroupMeta) *api.Job {
+	j := &api.Job{Id: fmt.Sprint(drainPrefix, at.Node), Kind: api.JobDrain, State: api.JobDone,
+		Target: fmt.Sprint("node ", at.Node), Unit: api.UnitReplicas}
+	if !at.Disk.IsZero() {
+		j.Id, j.Target = drainPrefix+at.Disk.String()[:8], "disk "+at.Disk.String()
+	}
+	for _, g := range groups {
+		for _, r := range g.Replicas {
+			if r.Node == at.Node && (at.Disk.IsZero() || r.Disk == at.Disk) {
+				j.State, j.Total = api.JobRunning, j.Total+1
+			}
+		}
+	}
+	return j
+}
