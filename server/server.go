@@ -56,10 +56,8 @@ type Process struct {
 	Log *slog.Logger
 	// Version is the build that a gateway reports.
 	Version string
-	// Progress shows what the start waits for.
+	// Progress shows what the start waits for, and warnings that do not stop it.
 	Progress progress.Reporter
-	// Note tells the user of something that does not stop the start.
-	Note func(line string)
 	// Ready is called once, when the role serves. An error stops the role.
 	Ready func(Started) error
 }

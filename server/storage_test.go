@@ -3,8 +3,12 @@ package server
 import (
 	"context"
 	"errors"
+	"net"
+	"strings"
 	"testing"
+	"time"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cluster/node"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
@@ -45,6 +49,41 @@ func TestDiskPaths(t *testing.T) {
 		got, err := ParseDisk(text)
 		if refused := want.Dir == ""; refused != errors.Is(err, block.Invalid) || !refused && got != want {
 			t.Errorf("%q: %+v, %v; want %+v", text, got, err, want)
+		}
+	}
+}
+
+func TestOpenErrorNamesItsCause(t *testing.T) {
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	_, inUse := net.Listen("tcp", taken.Addr().String())
+	cfg := storageConfig{listen: taken.Addr().String()}
+	for _, c := range []struct {
+		err  error
+		exit int
+		text string
+	}{
+		{block.Wrap(block.Unavailable, inUse, "listen"), 5, "choose another address with --listen"},
+		{block.Wrap(block.Unavailable, block.Errorf(block.Invalid, "too small"), "no usable disk"), 2, "too small"},
+		{block.Errorf(block.NotFound, "make folder /proc/x"), 2, "/proc/x"},
+		{block.Errorf(block.Busy, "folder in use"), 5, "folder in use"},
+		{block.Errorf(block.Unavailable, "disk failed"), 6, "disk failed"},
+	} {
+		got := openError(cfg, c.err)
+		if api.ExitCode(got) != c.exit || !strings.Contains(got.Error(), c.text) {
+			t.Errorf("%v: exit %d, %v; want %d and %q", c.err, api.ExitCode(got), got, c.exit, c.text)
+		}
+	}
+}
+
+func TestReplaceAfter(t *testing.T) {
+	for d, ok := range map[time.Duration]bool{0: true, time.Second: false, 59 * time.Second: false, time.Minute: true,
+		24 * time.Hour: true, -time.Hour: false} {
+		if err := checkReplaceAfter(d); (err == nil) != ok {
+			t.Errorf("%v: %v", d, err)
 		}
 	}
 }

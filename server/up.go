@@ -314,7 +314,7 @@ func (u *UpConfig) open(ctx context.Context, p Process, volumes []wanted, parts 
 		return err
 	}
 	if err := p.Progress.Waiting(ctx, "creating volumes",
-		func(ctx context.Context) error { return s.ensure(ctx, p.Note, state.Nodes, volumes) }); err != nil {
+		func(ctx context.Context) error { return s.ensure(ctx, p.Progress.Warn, state.Nodes, volumes) }); err != nil {
 		return err
 	}
 	if err := p.Progress.Waiting(ctx, "registering", s.awaitRegistered); err != nil {
@@ -368,12 +368,12 @@ func (u *UpConfig) claim(ctx context.Context, version string, parts *daemon.Stac
 // ensure creates the volumes that are missing, and returns when they can be attached. It creates all of them
 // before it waits for the first, so that the waits overlap. The timeout role.StartTime applies to each volume
 // separately, so that a long list of volumes does not exceed it. If a volume is not ready in time, ensure
-// gives a note and goes on, so that the others can still be used.
-func (s *served) ensure(ctx context.Context, note func(string), nodes int, volumes []wanted) error {
+// warns and goes on, so that the others can still be used.
+func (s *served) ensure(ctx context.Context, warn func(string), nodes int, volumes []wanted) error {
 	var made []block.VolumeID
 	for _, w := range volumes {
 		id := block.NewUUID()
-		created, err := s.ensureOne(ctx, note, nodes, w, id)
+		created, err := s.ensureOne(ctx, warn, nodes, w, id)
 		if err != nil {
 			return err
 		}
@@ -386,7 +386,7 @@ func (s *served) ensure(ctx context.Context, note func(string), nodes int, volum
 		_, err := s.catalog.AwaitReady(waiting, id)
 		cancel()
 		if errors.Is(err, block.Unavailable) {
-			note(err.Error())
+			warn(err.Error())
 			continue
 		}
 		if err != nil {
@@ -397,19 +397,19 @@ func (s *served) ensure(ctx context.Context, note func(string), nodes int, volum
 }
 
 // ensureOne creates the volume w with that id, unless a volume of that name exists. An existing volume keeps
-// its size and its replicas. If a new volume would differ in these, ensureOne gives a note.
-func (s *served) ensureOne(ctx context.Context, note func(string), nodes int, w wanted,
+// its size and its replicas. If a new volume would differ in these, ensureOne warns.
+func (s *served) ensureOne(ctx context.Context, warn func(string), nodes int, w wanted,
 	id block.VolumeID) (created bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, daemon.StartTime)
 	defer cancel()
 	v, err := meta.FindVolume(ctx, s.store, w.name)
 	if err == nil {
 		if v.SizeBytes != w.bytes {
-			note(fmt.Sprintf("volume %s is there with %s and keeps that; `firn volume resize` changes it",
+			warn(fmt.Sprintf("volume %s is there with %s and keeps that; `firn volume resize` changes it",
 				w.name, units.FormatSize(v.SizeBytes)))
 		}
 		if v.Replicas == 1 && nodes >= 3 {
-			note(fmt.Sprintf(
+			warn(fmt.Sprintf(
 				"volume %s has 1 replica, and is lost with its disk; `firn volume set %s replicas=3` adds two", w.name, w.name))
 		}
 		return false, nil
@@ -421,7 +421,7 @@ func (s *served) ensureOne(ctx context.Context, note func(string), nodes int, w 
 		return false, err
 	}
 	if nodes == 2 { // the user asked for several nodes, but two are not enough for three replicas
-		note(fmt.Sprintf("volume %s has 1 replica, and is lost with its disk; volumes made on 3 nodes or more have 3",
+		warn(fmt.Sprintf("volume %s has 1 replica, and is lost with its disk; volumes made on 3 nodes or more have 3",
 			w.name))
 	}
 	return true, nil

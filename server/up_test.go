@@ -2,15 +2,19 @@ package server
 
 import (
 	"context"
+	"errors"
+	"log/slog"
 	"testing"
 	"time"
 
+	"firn.io/firn/client"
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/control"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/progress"
 )
 
 // TestVolumesAreCreatedTogether checks that `firn up` creates all its volumes before it waits for the
@@ -54,4 +58,32 @@ func (c *creations) Txn(ctx context.Context, t meta.Txn) (meta.TxnResult, error)
 		c.all()
 	}
 	return r, err
+}
+
+// TestUpInAnotherProgram runs a cluster from the defaults, with no command line. An error of Ready stops it.
+func TestUpInAnotherProgram(t *testing.T) {
+	cfg := DefaultUp()
+	cfg.Data, cfg.Volumes = t.TempDir(), []string{"demo=1G"}
+	cfg.Frontend.NBD, cfg.Frontend.API, cfg.Frontend.HTTP.Addr = "127.0.0.1:0", "127.0.0.1:0", ""
+	cfg.Frontend.SSD.Bytes = 0
+	enough := errors.New("enough")
+	use := func(s Started) error {
+		c, err := client.New(client.Config{Gateways: []string{s.API}})
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		v, err := c.Volume(t.Context(), "demo")
+		if err != nil {
+			return err
+		}
+		if v.SizeBytes != 1<<30 || s.Nodes != 1 || len(s.Volumes) != 1 {
+			t.Errorf("%v in %+v", v, s)
+		}
+		return enough
+	}
+	err := cfg.Run(t.Context(), Process{Log: slog.New(slog.DiscardHandler), Progress: progress.Discard, Ready: use})
+	if !errors.Is(err, enough) {
+		t.Error(err)
+	}
 }

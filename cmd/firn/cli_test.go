@@ -16,7 +16,6 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/accept/accepttest"
-	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 )
 
@@ -210,32 +209,6 @@ func TestHelpNamesBothProtocols(t *testing.T) {
 	}
 }
 
-func TestOpenErrorNamesItsCause(t *testing.T) {
-	taken, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer taken.Close()
-	_, inUse := net.Listen("tcp", taken.Addr().String())
-	cfg := storageConfig{listen: taken.Addr().String()}
-	for _, c := range []struct {
-		err  error
-		exit int
-		text string
-	}{
-		{block.Wrap(block.Unavailable, inUse, "listen"), 5, "choose another address with --listen"},
-		{block.Wrap(block.Unavailable, block.Errorf(block.Invalid, "too small"), "no usable disk"), 2, "too small"},
-		{block.Errorf(block.NotFound, "make folder /proc/x"), 2, "/proc/x"},
-		{block.Errorf(block.Busy, "folder in use"), 5, "folder in use"},
-		{block.Errorf(block.Unavailable, "disk failed"), 6, "disk failed"},
-	} {
-		got := openError(cfg, c.err)
-		if api.ExitCode(got) != c.exit || !strings.Contains(got.Error(), c.text) {
-			t.Errorf("%v: exit %d, %v; want %d and %q", c.err, api.ExitCode(got), got, c.exit, c.text)
-		}
-	}
-}
-
 // TestRefusedStartLeavesNothing checks that problems with the ports are found before a new folder
 // is created.
 func TestRefusedStartLeavesNothing(t *testing.T) {
@@ -356,15 +329,6 @@ func TestVersionCommand(t *testing.T) {
 		code := run(t.Context(), con, func(string) (string, bool) { return "", false }, strings.Fields(c.args))
 		if code != 0 || !strings.Contains(out.String(), c.want) || errs.Len() > 0 {
 			t.Errorf("firn %s: exit %d, %q, %q; want %q", c.args, code, out.String(), errs.String(), c.want)
-		}
-	}
-}
-
-func TestReplaceAfter(t *testing.T) {
-	for d, ok := range map[time.Duration]bool{0: true, time.Second: false, 59 * time.Second: false, time.Minute: true,
-		24 * time.Hour: true, -time.Hour: false} {
-		if err := checkReplaceAfter(d); (err == nil) != ok {
-			t.Errorf("%v: %v", d, err)
 		}
 	}
 }

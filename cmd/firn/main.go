@@ -17,10 +17,8 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/cmd/firn/doctor"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
-	"firn.io/firn/server"
 )
 
 func main() {
@@ -101,15 +99,6 @@ what a command does, such as --force and --yes, count only on the command line.`
 	helpIsOfCommands(root)
 	completeNames(root, remote, lookup)
 	return root
-}
-
-func newDoctor(r *console.Remote) *cobra.Command {
-	return doctor.Command(r, doctor.Options{Version: version(), HTTP: server.DefaultHTTP,
-		RoomBytes: server.NewUpBytes, EtcdFlags: etcdFlags,
-		Folder: func(flag string) (string, error) {
-			d, err := server.ParseDisk(flag)
-			return d.Dir, err
-		}})
 }
 
 // usageIsInvalid gives errors about arguments the kind Invalid, including those of commands that

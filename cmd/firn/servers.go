@@ -121,7 +121,6 @@ func serve(cmd *cobra.Command, c *console.Console, level string, required []stri
 			Log:      log,
 			Version:  version(),
 			Progress: c,
-			Note:     func(line string) { fmt.Fprintln(c.Err, "firn:", line) },
 			Ready:    func(s server.Started) error { return printReady(c, s, func(w io.Writer) { announce(w, s) }) },
 		})
 	}

@@ -14,6 +14,7 @@ import (
 
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
+	"firn.io/firn/server"
 )
 
 const (
@@ -35,7 +36,7 @@ func existing(dir string) string {
 	return dir
 }
 
-func checkDisks(ctx context.Context, p *patient) (out []finding) {
+func checkDisks(ctx context.Context, p *patient) (out []Finding) {
 	for _, dir := range p.folders {
 		if ctx.Err() != nil {
 			break
@@ -45,16 +46,16 @@ func checkDisks(ctx context.Context, p *patient) (out []finding) {
 	return out
 }
 
-func (p *patient) disk(dir string) finding {
+func (p *patient) disk(dir string) Finding {
 	at := existing(dir)
 	kind := p.fileSystem(at)
 	took, err := p.syncTime(at)
 	switch {
 	case errors.Is(err, os.ErrPermission):
-		return finding{State: fail, What: fmt.Sprintf("%s: this user may not write there", dir),
+		return Finding{State: Fail, What: fmt.Sprintf("%s: this user may not write there", dir),
 			Remedy: "sudo install -d -o " + fmt.Sprint(os.Getuid()) + " " + textfmt.Quote(dir)}
 	case err != nil:
-		return finding{State: fail, What: fmt.Sprintf("%s: %v", dir, err),
+		return Finding{State: Fail, What: fmt.Sprintf("%s: %v", dir, err),
 			Remedy: "name a folder on another disk, and look at this one with `sudo dmesg | tail`"}
 	}
 	where := dir
@@ -65,14 +66,14 @@ func (p *patient) disk(dir string) finding {
 	const elsewhere = "name a folder on an SSD with power-loss protection; `iostat -x 1` shows who else uses this disk"
 	switch {
 	case took >= deadSync:
-		return finding{State: fail, What: text + "; groups keep no leader on such a disk", Remedy: elsewhere}
+		return Finding{State: Fail, What: text + "; groups keep no leader on such a disk", Remedy: elsewhere}
 	case unlasting[kind] != "":
-		return finding{State: warn, What: text + "; " + unlasting[kind],
+		return Finding{State: Warn, What: text + "; " + unlasting[kind],
 			Remedy: "name a folder on a local disk: `findmnt -t ext4,xfs` lists some"}
 	case took >= slowSync:
-		return finding{State: warn, What: text + ", and every write waits for that", Remedy: elsewhere}
+		return Finding{State: Warn, What: text + ", and every write waits for that", Remedy: elsewhere}
 	}
-	return finding{State: ok, What: text}
+	return Finding{State: OK, What: text}
 }
 
 // unlasting maps file system types to the reason why data on them are not durable.
@@ -144,25 +145,25 @@ func (p *patient) fileSystem(dir string) string {
 	return kind
 }
 
-func checkSpace(_ context.Context, p *patient) (out []finding) {
+func checkSpace(_ context.Context, p *patient) (out []Finding) {
 	for _, dir := range p.folders {
 		sp, err := p.space(existing(dir))
 		if err != nil {
-			out = append(out, finding{State: fail, What: err.Error(), Remedy: "name another folder"})
+			out = append(out, Finding{State: Fail, What: err.Error(), Remedy: "name another folder"})
 			continue
 		}
-		f := finding{State: ok, What: fmt.Sprintf("%s: %s free of %s",
+		f := Finding{State: OK, What: fmt.Sprintf("%s: %s free of %s",
 			dir, units.FormatSize(sp.FreeBytes), units.FormatSize(sp.TotalBytes))}
 		used := exists(filepath.Join(dir, "up.json")) || exists(filepath.Join(dir, "disk.json"))
 		switch {
 		case used: // the folder's logs have allocated their space, and `firn health` knows how full it is
-		case sp.FreeBytes < p.RoomBytes:
-			f.State, f.What = fail, f.What+fmt.Sprintf("; a start takes %s before anything is stored",
-				units.FormatSize(p.RoomBytes))
-		case sp.FreeBytes < 4*p.RoomBytes:
-			f.State, f.What = warn, f.What+"; that leaves little for data"
+		case sp.FreeBytes < server.NewUpBytes:
+			f.State, f.What = Fail, f.What+fmt.Sprintf("; a start takes %s before anything is stored",
+				units.FormatSize(server.NewUpBytes))
+		case sp.FreeBytes < 4*server.NewUpBytes:
+			f.State, f.What = Warn, f.What+"; that leaves little for data"
 		}
-		if f.State != ok {
+		if f.State != OK {
 			f.Remedy = "name a folder with more room (`df -h` lists them), or make some: `sudo du -xh --max-depth=2 " +
 				textfmt.Quote(existing(dir)) + " | sort -h | tail`"
 		}

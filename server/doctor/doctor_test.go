@@ -6,13 +6,14 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"firn.io/firn/api"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/vfs"
 )
 
@@ -63,54 +64,54 @@ func TestSystemChecks(t *testing.T) {
 	busy["sys/block/nbd1/pid"] = "8\n"
 	nbd, http := []port{{"--nbd", "127.0.0.1", "10809"}}, []port{{"--http", "10.0.0.1:7480", ""}}
 	for name, c := range map[string]struct {
-		run   func(context.Context, *patient) []finding
+		run   func(context.Context, *patient) []Finding
 		files map[string]string
 		ports []port
-		state state
+		state State
 		text  string
 	}{
-		"free port":            {checkPorts, taken, []port{{"--api", "127.0.0.1:7400", ""}}, ok, "is free"},
-		"port of another host": {checkPorts, taken, []port{{"--nbd", "10.0.0.1:10809", ""}}, ok, "is free"},
+		"free port":            {checkPorts, taken, []port{{"--api", "127.0.0.1:7400", ""}}, OK, "is free"},
+		"port of another host": {checkPorts, taken, []port{{"--nbd", "10.0.0.1:10809", ""}}, OK, "is free"},
 		"port of Firn": {checkPorts,
-			with(map[string]string{"proc/42/fd/3": "-> socket:[111]", "proc/42/comm": "firn\n"}), nbd, ok,
+			with(map[string]string{"proc/42/fd/3": "-> socket:[111]", "proc/42/comm": "firn\n"}), nbd, OK,
 			"firn serves there (process 42)"},
 		"port of another": {checkPorts,
-			with(map[string]string{"proc/42/fd/3": "-> socket:[111]", "proc/42/comm": "nbd-server\n"}), nbd, fail,
+			with(map[string]string{"proc/42/fd/3": "-> socket:[111]", "proc/42/comm": "nbd-server\n"}), nbd, Fail,
 			"nbd-server (process 42)"},
 		"port of a container": {checkPorts,
-			with(map[string]string{"proc/42/fd/3": "-> socket:[111]", "proc/42/comm": "docker-proxy\n"}), nbd, warn,
+			with(map[string]string{"proc/42/fd/3": "-> socket:[111]", "proc/42/comm": "docker-proxy\n"}), nbd, Warn,
 			"docker ps --filter publish=10809"},
 		"port on every address": {checkPorts,
-			with(map[string]string{"proc/9/fd/3": "-> socket:[333]", "proc/9/comm": "nginx\n"}), http, fail,
+			with(map[string]string{"proc/9/fd/3": "-> socket:[333]", "proc/9/comm": "nginx\n"}), http, Fail,
 			"--http 10.0.0.1:7481"},
-		"port of another user": {checkPorts, taken, nbd, warn, "sudo ss -ltnp sport = :10809"},
-		"nbd missing":          {checkNBD, nil, nil, warn, "no module nbd"},
-		"nbd not loaded":       {checkNBD, modules, nil, ok, "`firn attach` does that"},
-		"nbd loaded":           {checkNBD, loaded, nil, ok, "1 device in use, nbds_max is 2"},
-		"nbd used up":          {checkNBD, busy, nil, warn, "nbds_max=16"},
-		"iscsi missing":        {checkISCSI, nil, nil, warn, "no module iscsi_tcp"},
-		"iscsi not loaded":     {checkISCSI, modules, nil, ok, "open-iscsi does that"},
-		"iscsi loaded":         {checkISCSI, loaded, nil, ok, "is loaded"},
-		"no multipath":         {checkMultipath, loaded, nil, ok, "no NBD device"},
+		"port of another user": {checkPorts, taken, nbd, Warn, "sudo ss -ltnp sport = :10809"},
+		"nbd missing":          {checkNBD, nil, nil, Warn, "no module nbd"},
+		"nbd not loaded":       {checkNBD, modules, nil, OK, "`firn attach` does that"},
+		"nbd loaded":           {checkNBD, loaded, nil, OK, "1 device in use, nbds_max is 2"},
+		"nbd used up":          {checkNBD, busy, nil, Warn, "nbds_max=16"},
+		"iscsi missing":        {checkISCSI, nil, nil, Warn, "no module iscsi_tcp"},
+		"iscsi not loaded":     {checkISCSI, modules, nil, OK, "open-iscsi does that"},
+		"iscsi loaded":         {checkISCSI, loaded, nil, OK, "is loaded"},
+		"no multipath":         {checkMultipath, loaded, nil, OK, "no NBD device"},
 		"LVM is not multipath": {checkMultipath,
-			map[string]string{"sys/block/nbd0/holders/dm-1": "", "sys/block/dm-1/dm/uuid": "LVM-x\n"}, nil, ok,
+			map[string]string{"sys/block/nbd0/holders/dm-1": "", "sys/block/dm-1/dm/uuid": "LVM-x\n"}, nil, OK,
 			"no NBD device"},
 		"multipath took one": {checkMultipath,
 			map[string]string{"sys/block/nbd0/holders/dm-1": "", "sys/block/dm-1/dm/uuid": "mpath-x\n",
-				"sys/block/dm-1/dm/name": "mpatha\n"}, nil, fail, "/dev/nbd0"},
+				"sys/block/dm-1/dm/name": "mpatha\n"}, nil, Fail, "/dev/nbd0"},
 		"multipath, how to mend": {checkMultipath,
 			map[string]string{"sys/block/nbd0/holders/dm-1": "", "sys/block/dm-1/dm/uuid": "mpath-x\n",
-				"sys/block/dm-1/dm/name": "mpatha\n"}, nil, fail, "multipath -f mpatha"},
+				"sys/block/dm-1/dm/name": "mpatha\n"}, nil, Fail, "multipath -f mpatha"},
 		"many files": {checkFiles,
 			map[string]string{"proc/self/limits": "Max open files            1024                 524288               files\n"},
-			nil, ok, "524288"},
+			nil, OK, "524288"},
 		"few files": {checkFiles,
 			map[string]string{"proc/self/limits": "Max open files            1024                 1024                 files\n"},
-			nil, warn, "LimitNOFILE="},
+			nil, Warn, "LimitNOFILE="},
 	} {
 		found := c.run(t.Context(), &patient{root: system(t, c.files), ports: c.ports})
 		if len(found) != 1 || found[0].State != c.state || !strings.Contains(found[0].What+found[0].Remedy, c.text) ||
-			(found[0].State == ok) != (found[0].Remedy == "") {
+			(found[0].State == OK) != (found[0].Remedy == "") {
 			t.Errorf("%s: %+v; want %s and %q", name, found, c.state, c.text)
 		}
 	}
@@ -122,15 +123,15 @@ func TestDiskChecks(t *testing.T) {
 	for name, c := range map[string]struct {
 		kind  string
 		sync  time.Duration
-		state state
+		state State
 		text  string
 	}{
-		"SSD":       {"ext4", time.Millisecond, ok, "which is missing and would be in DIR (ext4): a sync takes 1ms"},
-		"hard disk": {"xfs", 12 * time.Millisecond, warn, "every write waits"},
-		"dying":     {"xfs", time.Second, fail, "groups keep no leader on such a disk"},
-		"memory":    {"tmpfs", time.Millisecond, warn, "empty after a restart"},
-		"network":   {"nfs4", time.Millisecond, warn, "network file system"},
-		"container": {"overlay", time.Millisecond, warn, "goes with it"},
+		"SSD":       {"ext4", time.Millisecond, OK, "which is missing and would be in DIR (ext4): a sync takes 1ms"},
+		"hard disk": {"xfs", 12 * time.Millisecond, Warn, "every write waits"},
+		"dying":     {"xfs", time.Second, Fail, "groups keep no leader on such a disk"},
+		"memory":    {"tmpfs", time.Millisecond, Warn, "empty after a restart"},
+		"network":   {"nfs4", time.Millisecond, Warn, "network file system"},
+		"container": {"overlay", time.Millisecond, Warn, "goes with it"},
 	} {
 		dir, at := t.TempDir(), time.Unix(0, 0)
 		mounts := "1 0 8:1 / / rw - btrfs /dev/sda rw\n2 1 8:2 / " + dir + " rw,relatime shared:1 - " + c.kind +
@@ -148,7 +149,7 @@ func TestDiskChecks(t *testing.T) {
 		}
 	}
 	p := &patient{root: t.TempDir(), now: time.Now, folders: []string{"/proc/self"}}
-	if found := checkDisks(t.Context(), p); len(found) != 1 || found[0].State != fail {
+	if found := checkDisks(t.Context(), p); len(found) != 1 || found[0].State != Fail {
 		t.Errorf("a folder that takes no files: %+v", found)
 	}
 }
@@ -162,13 +163,13 @@ func TestSpaceCheck(t *testing.T) {
 		dir   string
 		free  int64
 		err   error
-		state state
+		state State
 	}{
-		"room": {t.TempDir(), 1 << 40, nil, ok}, "little": {t.TempDir(), 1 << 30, nil, warn},
-		"none": {t.TempDir(), 1 << 20, nil, fail}, "full, and in use": {used, 1 << 20, nil, ok},
-		"broken": {used, 0, errors.New("I/O error"), fail},
+		"room": {t.TempDir(), 1 << 40, nil, OK}, "little": {t.TempDir(), 1 << 30, nil, Warn},
+		"none": {t.TempDir(), 1 << 20, nil, Fail}, "full, and in use": {used, 1 << 20, nil, OK},
+		"broken": {used, 0, errors.New("I/O error"), Fail},
 	} {
-		p := &patient{Options: Options{RoomBytes: 400 << 20}, folders: []string{c.dir},
+		p := &patient{folders: []string{c.dir},
 			space: func(string) (vfs.Space, error) { return vfs.Space{TotalBytes: 1 << 41, FreeBytes: c.free}, c.err }}
 		if found := checkSpace(t.Context(), p); len(found) != 1 || found[0].State != c.state {
 			t.Errorf("%s: %+v; want %s", name, found, c.state)
@@ -206,7 +207,7 @@ func TestClusterChecks(t *testing.T) {
 		"clock left alone": {healthy, true, true, 0, "1", false, "ok gateway, warn clock, ok clock, ok version"},
 		"two versions":     {healthy, true, true, 0, "2", true, "ok gateway, ok clock, warn version"},
 	} {
-		p := &patient{Options: Options{Version: "1"}, named: c.named, chosen: c.chosen,
+		p := &patient{Config: Config{Version: "1", Named: c.named, Chosen: c.chosen},
 			now: func() time.Time { return now }, synchronized: func() (bool, error) { return c.synchronized, nil },
 			status: func(context.Context) (*api.StatusResponse, error) {
 				if c.status == nil {
@@ -241,27 +242,30 @@ func TestUnusableCertificate(t *testing.T) {
 	p := &patient{status: func(context.Context) (*api.StatusResponse, error) {
 		return nil, block.Errorf(block.Invalid, "n1.pem is for servers only")
 	}}
-	if found := checkGateway(t.Context(), p); len(found) != 1 || found[0].State != fail ||
+	if found := checkGateway(t.Context(), p); len(found) != 1 || found[0].State != Fail ||
 		!strings.Contains(found[0].What, "n1.pem") {
 		t.Errorf("%+v", found)
 	}
 }
 
-// TestExitStatus checks that only a failure makes the command fail, and that the output says how to
-// fix it.
-func TestExitStatus(t *testing.T) {
+// TestOnlyAFailureIsUnhealthy also checks that each finding is handed out before the next check begins.
+func TestOnlyAFailureIsUnhealthy(t *testing.T) {
 	was := checks
 	defer func() { checks = was }()
-	for state, exit := range map[state]int{ok: 0, warn: 0, fail: 1} {
-		checks = was[:1]
-		checks[0].run = func(context.Context, *patient) []finding {
-			return []finding{{State: state, What: "\x1b[2Jthis", Remedy: "do that"}}
+	for _, state := range []State{OK, Warn, Fail} {
+		checks = slices.Clone(was[:2])
+		seen := 0
+		for i := range checks {
+			checks[i].run = func(context.Context, *patient) []Finding {
+				if seen != i {
+					t.Errorf("check %d begins after %d findings", i, seen)
+				}
+				return []Finding{{State: []State{state, OK}[i]}}
+			}
 		}
-		var out strings.Builder
-		err := (&patient{}).report(t.Context(), &console.Console{Out: &out, Err: &out})
-		if api.ExitCode(err) != exit || !strings.Contains(out.String(), "this\n") ||
-			!strings.Contains(out.String(), "do that\n") || strings.Contains(out.String(), "\x1b") {
-			t.Errorf("%s: exit %d\n%s", state, api.ExitCode(err), out.String())
+		r, err := Run(t.Context(), Config{}, progress.Discard, func(Finding) { seen++ })
+		if err != nil || r.Healthy != (state != Fail) || len(r.Findings) != 2 || r.Findings[0].Check != "disk" {
+			t.Errorf("%s: %+v, %v", state, r, err)
 		}
 	}
 }

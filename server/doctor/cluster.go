@@ -14,37 +14,37 @@ import (
 )
 
 // problems converts the problems that `firn health` reports to findings.
-func problems(all []*api.Problem) (out []finding) {
+func problems(all []*api.Problem) (out []Finding) {
 	for _, p := range all {
-		f := finding{State: warn, What: p.What, Remedy: p.Remedy}
+		f := Finding{State: Warn, What: p.What, Remedy: p.Remedy}
 		if p.Severity == api.SeverityError {
-			f.State = fail
+			f.State = Fail
 		}
 		out = append(out, f)
 	}
 	return out
 }
 
-func checkEtcd(ctx context.Context, p *patient) []finding {
-	if p.etcd.Endpoints == "" {
+func checkEtcd(ctx context.Context, p *patient) []Finding {
+	if p.Etcd.Endpoints == "" {
 		return nil // `firn up` embeds its etcd, and checkGateway asks a running gateway
 	}
 	ctx, cancel := context.WithTimeout(ctx, etcdTime)
 	defer cancel()
-	store, err := p.etcd.Dial(ctx)
+	store, err := p.Etcd.Dial(ctx)
 	if err != nil {
-		return []finding{{State: fail, What: err.Error(),
-			Remedy: "start it, or correct --etcd: `etcdctl --endpoints " + p.etcd.Endpoints + " endpoint status`"}}
+		return []Finding{{State: Fail, What: err.Error(),
+			Remedy: "start it, or correct --etcd: `etcdctl --endpoints " + p.Etcd.Endpoints + " endpoint status`"}}
 	}
 	defer store.Close()
 	usage := control.NewEtcdUsage(store.Usage, clock.System{})
 	out := problems(usage.Problems())
 	u, err := usage.Latest()
 	if err != nil {
-		return []finding{{State: fail, What: err.Error(), Remedy: "look at the logs of its members"}}
+		return []Finding{{State: Fail, What: err.Error(), Remedy: "look at the logs of its members"}}
 	}
 	if len(out) == 0 {
-		out = []finding{{State: ok, What: fmt.Sprintf("etcd %s answers, and holds %s",
+		out = []Finding{{State: OK, What: fmt.Sprintf("etcd %s answers, and holds %s",
 			u.Version, units.FormatSize(u.Bytes))}}
 	}
 	return out
@@ -59,17 +59,17 @@ const (
 
 // checkGateway asks a gateway for the health of the cluster, and each gateway for its clock and its
 // version. It leaves out gateways that this machine cannot reach.
-func checkGateway(ctx context.Context, p *patient) []finding {
+func checkGateway(ctx context.Context, p *patient) []Finding {
 	s, err := p.status(ctx)
 	switch {
 	case err != nil && block.KindOf(err) == block.Invalid: // no gateway was asked: a certificate or an address is wrong
-		return []finding{{State: fail, What: err.Error()}}
-	case err != nil && p.named:
-		return []finding{{State: fail, What: err.Error(), Remedy: "on that machine: systemctl status firn-gateway"}}
-	case err != nil && p.chosen:
-		return []finding{{State: warn, What: err.Error(), Remedy: "sudo systemctl start firn-gateway"}}
+		return []Finding{{State: Fail, What: err.Error()}}
+	case err != nil && p.Named:
+		return []Finding{{State: Fail, What: err.Error(), Remedy: "on that machine: systemctl status firn-gateway"}}
+	case err != nil && p.Chosen:
+		return []Finding{{State: Warn, What: err.Error(), Remedy: "sudo systemctl start firn-gateway"}}
 	case err != nil:
-		return []finding{{State: ok, What: "no gateway answers at " + p.api +
+		return []Finding{{State: OK, What: "no gateway answers at " + p.API +
 			": the cluster is not checked; --api names another address"}}
 	}
 	p.meet(ctx, s.Gateway, "", s.Version)
@@ -80,7 +80,7 @@ func checkGateway(ctx context.Context, p *patient) []finding {
 	}
 	out := problems(s.Problems)
 	if len(out) == 0 {
-		out = []finding{{State: ok, What: fmt.Sprintf("gateway %s answers, and the cluster is healthy", s.Gateway)}}
+		out = []Finding{{State: OK, What: fmt.Sprintf("gateway %s answers, and the cluster is healthy", s.Gateway)}}
 	}
 	return out
 }
@@ -111,9 +111,9 @@ const (
 
 const setClock = "sudo timedatectl set-ntp true"
 
-func checkClock(_ context.Context, p *patient) (out []finding) {
+func checkClock(_ context.Context, p *patient) (out []Finding) {
 	if kept, err := p.synchronized(); err == nil && !kept {
-		out = append(out, finding{State: warn,
+		out = append(out, Finding{State: Warn,
 			What:   "nothing keeps this machine's clock right: certificates, and the age of cold data, depend on it",
 			Remedy: setClock + "   # or install chrony"})
 	}
@@ -127,34 +127,34 @@ func checkClock(_ context.Context, p *patient) (out []finding) {
 		switch {
 		case g.within < 0:
 		case off-g.within >= deadClock:
-			out = append(out, finding{State: fail,
+			out = append(out, Finding{State: Fail,
 				What:   text + ": S3 servers refuse one of them, and new certificates may not be valid yet",
 				Remedy: setClock + "   # on both machines"})
 		case off-g.within >= wrongClock:
-			out = append(out, finding{State: warn, What: text, Remedy: setClock + "   # on both machines"})
+			out = append(out, Finding{State: Warn, What: text, Remedy: setClock + "   # on both machines"})
 		default:
 			near = append(near, g.name)
 		}
 	}
 	if len(near) > 0 {
-		out = append(out, finding{State: ok, What: "the clock agrees with gateway " + strings.Join(near, ", ")})
+		out = append(out, Finding{State: OK, What: "the clock agrees with gateway " + strings.Join(near, ", ")})
 	}
 	if len(out) == 0 {
-		out = []finding{{State: ok, What: "no sign of a wrong clock"}}
+		out = []Finding{{State: OK, What: "no sign of a wrong clock"}}
 	}
 	return out
 }
 
-func checkVersions(_ context.Context, p *patient) (out []finding) {
+func checkVersions(_ context.Context, p *patient) (out []Finding) {
 	for _, g := range p.peers {
 		if g.version != p.Version {
-			out = append(out, finding{State: warn,
+			out = append(out, Finding{State: Warn,
 				What:   fmt.Sprintf("gateway %s runs firn %s, and this is %s", g.name, g.version, p.Version),
 				Remedy: "install the same build on all machines; see docs/reference/upgrades.md"})
 		}
 	}
 	if out == nil {
-		out = []finding{{State: ok, What: "firn " + p.Version}}
+		out = []Finding{{State: OK, What: "firn " + p.Version}}
 	}
 	return out
 }

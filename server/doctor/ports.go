@@ -86,7 +86,7 @@ func (l listener) collides(host string, port uint16) bool {
 		ip.Unmap() == l.addr.Addr())
 }
 
-func checkPorts(_ context.Context, p *patient) (out []finding) {
+func checkPorts(_ context.Context, p *patient) (out []Finding) {
 	all := p.listeners()
 	for _, want := range p.ports {
 		if want.addr == "" || strings.HasPrefix(want.addr, "unix:") {
@@ -100,24 +100,24 @@ func checkPorts(_ context.Context, p *patient) (out []finding) {
 		if err != nil || n == 0 {
 			continue
 		}
-		f := finding{State: ok, What: fmt.Sprintf("%s %s is free", want.flag, want.addr)}
+		f := Finding{State: OK, What: fmt.Sprintf("%s %s is free", want.flag, want.addr)}
 		if i := slices.IndexFunc(all, func(l listener) bool { return l.collides(host, uint16(n)) }); i >= 0 {
 			switch name, pid := p.holder(all[i].inode); {
 			case strings.Contains(name, "firn"):
 				f.What = fmt.Sprintf("%s %s: firn serves there (process %s)", want.flag, want.addr, pid)
 			case pid == "":
-				f = finding{
-					State: warn,
+				f = Finding{
+					State: Warn,
 					What: fmt.Sprintf("%s %s: a process of another user listens there, which may be Firn",
 						want.flag, want.addr),
 					Remedy: fmt.Sprintf("sudo ss -ltnp sport = :%d", n),
 				}
 			case name == "docker-proxy":
-				f = finding{State: warn,
+				f = Finding{State: Warn,
 					What:   fmt.Sprintf("%s %s: a container has this port, which may be Firn's", want.flag, want.addr),
 					Remedy: fmt.Sprintf("docker ps --filter publish=%d", n)}
 			default:
-				f = finding{State: fail,
+				f = Finding{State: Fail,
 					What: fmt.Sprintf("%s %s: %s (process %s) listens there", want.flag, want.addr, name, pid),
 					Remedy: fmt.Sprintf("give Firn another port (`%s %s`), or stop that process", want.flag,
 						net.JoinHostPort(host, strconv.FormatUint(min(n+1, 65535), 10)))}

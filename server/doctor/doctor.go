@@ -1,0 +1,236 @@
+// Package doctor has the checks of `firn doctor`, which look for common problems that keep Firn or its clients
+// from working. It changes nothing.
+package doctor
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"firn.io/firn/api"
+	"firn.io/firn/client"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/progress"
+	"firn.io/firn/internal/vfs"
+	"firn.io/firn/server"
+)
+
+// State is the result of a check. The values are part of the JSON.
+type State string
+
+const (
+	OK   State = "ok"
+	Warn State = "warn"
+	Fail State = "fail"
+)
+
+// Finding is one result as --json shows it. Fields and the names of checks may be added, but never
+// renamed.
+type Finding struct {
+	Check string `json:"check"`
+	State State  `json:"state"`
+	What  string `json:"what"`
+	// Remedy is a command, or a sentence with one. It is empty if nothing has to be done.
+	Remedy string `json:"remedy"`
+}
+
+// checks lists everything that is checked, in the order of the output. A function returns nothing
+// if there is nothing to check.
+var checks = []struct {
+	name string
+	run  func(context.Context, *patient) []Finding
+}{
+	{"disk", checkDisks},
+	{"space", checkSpace},
+	{"port", checkPorts},
+	{"files", checkFiles},
+	{"nbd", checkNBD},
+	{"multipath", checkMultipath},
+	{"iscsi", checkISCSI},
+	{"etcd", checkEtcd},
+	{"gateway", checkGateway},
+	{"clock", checkClock},
+	{"version", checkVersions},
+}
+
+const (
+	// checkTime is how long one check may take. After another hangTime, a check that has not ended
+	// counts as hung.
+	checkTime = 8 * time.Second
+	hangTime  = time.Second
+)
+
+// Config says what is to be checked.
+type Config struct {
+	// Version is the build that the gateways should run.
+	Version string
+	// Disks are folders of a node or of `firn up`, each as DIR or DIR=SIZE. Without Disks, Etcd and a chosen API,
+	// the default folder of `firn up` is checked.
+	Disks []string
+	// NBD, HTTP, ISCSI and Listen are addresses that a server is to listen on. Each may be empty.
+	NBD, HTTP, ISCSI, Listen string
+	// Etcd is checked if it has endpoints.
+	Etcd server.EtcdConfig
+	// API is the address of a gateway's API. Named is true if the user has named it for this run, so that a gateway
+	// must answer there. Chosen is true if it was set in any way, including the environment and --config.
+	API           string
+	Named, Chosen bool
+	// Connect returns a new client of the gateway at addr. An empty addr means API.
+	Connect func(addr string) (*client.Client, error)
+}
+
+// Report is the result of all checks, as --json shows it.
+type Report struct {
+	Healthy  bool      `json:"healthy"` // nothing failed
+	Findings []Finding `json:"findings"`
+}
+
+// Count returns the number of findings with a state.
+func (r Report) Count(s State) (n int) {
+	for _, f := range r.Findings {
+		if f.State == s {
+			n++
+		}
+	}
+	return n
+}
+
+// port is an address that a server is to listen on. The field "usual" is the default port number.
+type port struct{ flag, addr, usual string }
+
+// peer is a gateway that has answered.
+type peer struct {
+	name, version string
+	// The field "ahead" is how far the gateway's clock is ahead of this machine's. The field "within" is the error
+	// bound of that measurement, or negative if the clock could not be measured.
+	ahead, within time.Duration
+}
+
+// patient is the subject of the checks: this machine, and the cluster if there is one. Tests
+// replace its parts.
+type patient struct {
+	Config
+	// root is the folder in which /proc, /sys and /lib/modules are looked up.
+	root    string
+	folders []string
+	ports   []port
+	now     func() time.Time
+	space   func(dir string) (vfs.Space, error)
+	// synchronized reports whether the kernel believes that its clock is right.
+	synchronized func() (bool, error)
+
+	status func(context.Context) (*api.StatusResponse, error)
+	// health asks the gateway at addr for its own state. An empty addr means p.API.
+	health func(ctx context.Context, addr string) (*api.HealthResponse, error)
+	// peers are the gateways that checkGateway has found.
+	peers []peer
+}
+
+// path returns the path of a system file below p.root.
+func (p *patient) path(name string) string { return filepath.Join(p.root, name) }
+
+// examine runs a check. If the check hangs, for example on a broken disk, its goroutine stays until
+// the process ends.
+func (p *patient) examine(ctx context.Context, name string, run func(context.Context, *patient) []Finding) []Finding {
+	ctx, cancel := context.WithTimeout(ctx, checkTime)
+	defer cancel()
+	done := make(chan []Finding, 1)
+	go func() { done <- run(ctx, p) }()
+	hangs := time.NewTimer(checkTime + hangTime)
+	defer hangs.Stop()
+	select {
+	case found := <-done:
+		for i := range found {
+			found[i].Check = name
+		}
+		return found
+	case <-hangs.C:
+		return []Finding{{name, Fail,
+			fmt.Sprintf("the check did not end within %v: a disk or a network file system may hang", checkTime),
+			"look for it with `sudo dmesg | tail`"}}
+	}
+}
+
+func synchronized() (bool, error) {
+	var t unix.Timex
+	_, err := unix.Adjtimex(&t) // it only reads, because no mode is set
+	return t.Status&unix.STA_UNSYNC == 0, err
+}
+
+// Run runs all checks. It calls found with each finding as soon as its check ends. A finding of state Fail is no
+// error.
+func Run(ctx context.Context, cfg Config, show progress.Reporter, found func(Finding)) (Report, error) {
+	p, err := newPatient(cfg)
+	if err != nil {
+		return Report{}, err
+	}
+	r := Report{Findings: []Finding{}}
+	for _, check := range checks {
+		var news []Finding
+		err := show.Waiting(ctx, "checking: "+check.name, func(ctx context.Context) error {
+			news = p.examine(ctx, check.name, check.run)
+			return ctx.Err()
+		})
+		if err != nil {
+			return Report{}, block.Errorf(block.Canceled, "interrupted")
+		}
+		for _, f := range news {
+			found(f)
+		}
+		r.Findings = append(r.Findings, news...)
+	}
+	r.Healthy = r.Count(Fail) == 0
+	return r, nil
+}
+
+func newPatient(cfg Config) (*patient, error) {
+	p := &patient{Config: cfg, root: "/", now: time.Now, space: vfs.NewOS().Space, synchronized: synchronized,
+		status: cfg.askStatus, health: cfg.askHealth}
+	for _, text := range cfg.Disks {
+		disk, err := server.ParseDisk(text)
+		if err != nil {
+			return nil, err
+		}
+		p.folders = append(p.folders, disk.Dir)
+	}
+	if cfg.Etcd.Endpoints != "" {
+		if err := cfg.Etcd.Check(); err != nil {
+			return nil, err
+		}
+	} else if len(cfg.Disks) == 0 && !cfg.Chosen {
+		p.folders = []string{filepath.Clean(server.DefaultUp().Data)}
+	}
+	if !cfg.Named { // otherwise Firn runs elsewhere or already has its ports
+		p.ports = []port{{"--nbd", cfg.NBD, "10809"}, {"--api", cfg.API, ""}, {"--http", cfg.HTTP, ""},
+			{"--iscsi", cfg.ISCSI, "3260"}, {"--listen", cfg.Listen, ""}}
+	}
+	return p, nil
+}
+
+func (cfg Config) askStatus(ctx context.Context) (*api.StatusResponse, error) {
+	c, err := cfg.Connect("")
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	return c.Admin.Status(ctx, &api.StatusRequest{})
+}
+
+func (cfg Config) askHealth(ctx context.Context, addr string) (*api.HealthResponse, error) {
+	c, err := cfg.Connect(addr)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	return c.Admin.Health(ctx, &api.HealthRequest{OwnClients: true})
+}
+
+// exists reports whether path exists.
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
