@@ -4060,9 +4060,12 @@ func (x *Gateway) GetIscsiAddr() string {
 type Problem struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "warning" or "error". An error makes the cluster unhealthy.
-	Severity      string `protobuf:"bytes,1,opt,name=severity,proto3" json:"severity,omitempty"`
-	What          string `protobuf:"bytes,2,opt,name=what,proto3" json:"what,omitempty"`
-	Remedy        string `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	Severity string `protobuf:"bytes,1,opt,name=severity,proto3" json:"severity,omitempty"`
+	What     string `protobuf:"bytes,2,opt,name=what,proto3" json:"what,omitempty"`
+	Remedy   string `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	// The kind of problem, such as "node_down": one of the Problem constants. Programs use it instead of
+	// the texts. Older builds leave it out.
+	Code          string `protobuf:"bytes,4,opt,name=code,proto3" json:"code,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4114,6 +4117,13 @@ func (x *Problem) GetWhat() string {
 func (x *Problem) GetRemedy() string {
 	if x != nil {
 		return x.Remedy
+	}
+	return ""
+}
+
+func (x *Problem) GetCode() string {
+	if x != nil {
+		return x.Code
 	}
 	return ""
 }
@@ -5004,11 +5014,12 @@ const file_admin_proto_rawDesc = "" +
 	"\bapi_addr\x18\x02 \x01(\tR\aapiAddr\x12\x19\n" +
 	"\bnbd_addr\x18\x03 \x01(\tR\anbdAddr\x12\x1d\n" +
 	"\n" +
-	"iscsi_addr\x18\x04 \x01(\tR\tiscsiAddr\"Q\n" +
+	"iscsi_addr\x18\x04 \x01(\tR\tiscsiAddr\"e\n" +
 	"\aProblem\x12\x1a\n" +
 	"\bseverity\x18\x01 \x01(\tR\bseverity\x12\x12\n" +
 	"\x04what\x18\x02 \x01(\tR\x04what\x12\x16\n" +
-	"\x06remedy\x18\x03 \x01(\tR\x06remedy\"0\n" +
+	"\x06remedy\x18\x03 \x01(\tR\x06remedy\x12\x12\n" +
+	"\x04code\x18\x04 \x01(\tR\x04code\"0\n" +
 	"\rHealthRequest\x12\x1f\n" +
 	"\vown_clients\x18\x01 \x01(\bR\n" +
 	"ownClients\"\x93\x01\n" +

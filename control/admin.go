@@ -7,7 +7,6 @@ import (
 	"context"
 	"log/slog"
 	"net"
-	"slices"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -15,6 +14,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/health"
 	"firn.io/firn/control/job"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/activity"
@@ -67,7 +67,7 @@ type Server struct {
 	expire   *Certificates
 	caches   Caches
 	activity *activity.Recorder
-	// clients returns this gateway's clientProblems, cacheProblems and exposures.
+	// clients returns the problems of this gateway's clients, cache and settings.
 	clients func() []*api.Problem
 	targets *targets.Server // nil before Serve, and without iSCSI
 	hosts   *hosts
@@ -97,8 +97,7 @@ type adminAPI struct {
 func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, failed func(error)) (stop func()) {
 	s.targets, s.jobs = iscsi, s.newJobRunner()
 	s.clients = func() []*api.Problem {
-		return slices.Concat(clientProblems(s.id, nbd.Stats(), iscsi.Initiators()), s.cacheProblems(),
-			s.expire.exposures(s.id))
+		return health.CheckGateway(s.self(nbd.Stats(), iscsi.Initiators()))
 	}
 	server := grpc.NewServer(grpc.Creds(s.creds), grpc.MaxRecvMsgSize(1<<20),
 		grpc.ChainUnaryInterceptor(api.KeepKinds, peers.Addressed(s.id)),

@@ -9,6 +9,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
 )
 
@@ -20,8 +21,9 @@ func TestLastBackup(t *testing.T) {
 	want := func(when, id, state, says string) {
 		t.Helper()
 		b, what := presentBackups(notes, nil, now)[0], ""
-		if warns(b, now) {
-			what = backupProblem("vm1", b, now).What
+		volumes := []*api.Volume{{Name: "vm1", Backups: []*api.VolumeBackup{b}}}
+		for _, p := range problemsOf(health.Cluster{Now: now, Volumes: volumes}) {
+			what += p.What
 		}
 		if notes.Stores[0].ID != id || b.State != state || !strings.Contains(what, says) || (what == "") != (says == "") {
 			t.Errorf("%s: the last backup is %q, and %s: %s", when, notes.Stores[0].ID, b.State, what)

@@ -3,9 +3,7 @@ package control
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +11,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/textfmt"
@@ -125,7 +124,7 @@ func (a backupAPI) DismissBackups(ctx context.Context,
 	out, now := &api.DismissBackupsResponse{}, time.Now()
 	var forgotten []meta.Backup
 	notes = slices.DeleteFunc(notes, func(b meta.Backup) bool {
-		goes := b.Store == r.Store || r.Store == "" && warns(presentBackup(b, now), now)
+		goes := b.Store == r.Store || r.Store == "" && health.WarnsOf(presentBackup(b, now), now)
 		if goes {
 			forgotten, out.Stores = append(forgotten, b), append(out.Stores, b.Store)
 		}
@@ -184,19 +183,9 @@ func presentBackup(b meta.Backup, now time.Time) *api.VolumeBackup {
 	return out
 }
 
-// isAhead reports whether a wrong clock has dated the last backup.
-func isAhead(b *api.VolumeBackup, now time.Time) bool {
-	return meta.Backup{Taken: b.Taken}.Ahead(now)
-}
-
-// warns reports whether `firn health` warns of b.
-func warns(b *api.VolumeBackup, now time.Time) bool {
-	return b.State != api.BackupOK || isAhead(b, now)
-}
-
 // reliedOn returns the time of the last backup, or 0 if there is none, it is lost, or its time is wrong.
 func reliedOn(b *api.VolumeBackup, now time.Time) int64 {
-	if b.Lost != "" || isAhead(b, now) {
+	if b.Lost != "" || (meta.Backup{Taken: b.Taken}).Ahead(now) {
 		return 0
 	}
 	return b.Taken
@@ -234,71 +223,6 @@ func (s *Server) backupsOfAll(ctx context.Context,
 		out[of.Volume] = presentBackups(of, nil, now)
 	}
 	return out, err
-}
-
-// maxBackupProblems bounds the backups that get a separate warning, because a single unreachable object store fails
-// the backups of all volumes.
-const maxBackupProblems = 5
-
-// backupProblems reports backups that have failed, are lost or overdue, or are dated in the future.
-func backupProblems(volumes []*api.Volume) (out []*api.Problem) {
-	more, now := 0, time.Now()
-	for _, v := range volumes {
-		for _, b := range v.Backups {
-			switch {
-			case !warns(b, now):
-			case len(out) == maxBackupProblems:
-				more++
-			default:
-				out = append(out, backupProblem(v.Name, b, now))
-			}
-		}
-	}
-	if more > 0 {
-		out = append(out, &api.Problem{Severity: api.SeverityWarning,
-			What:   fmt.Sprintf("%d more %s overdue or failing", more, pluralIs(more, "backup")),
-			Remedy: "`firn volume ls` marks their volumes"})
-	}
-	return out
-}
-
-func backupProblem(volume string, b *api.VolumeBackup, now time.Time) *api.Problem {
-	at := func(seconds int64) string { return time.Unix(seconds, 0).UTC().Format("2006-01-02 15:04 UTC") }
-	what := fmt.Sprintf("volume %s has no backup since %s", volume, at(b.Taken))
-	next := fmt.Sprintf("run `firn backup %s %s`", volume, textfmt.Quote(cmp.Or(b.Store, "URL")))
-	switch {
-	case b.Lost != "":
-		what = fmt.Sprintf("the last backup of volume %s, of %s, is %s in %s", volume, at(b.Taken), b.Lost, b.Store)
-		if b.Failed != 0 {
-			what += fmt.Sprintf(", and the one at %s failed: %s", at(b.Failed), b.Error)
-		}
-		if b.Lost == api.BackupMissing {
-			next = "see that the store is mounted, and " + next
-		}
-	case b.State == api.BackupFailed:
-		what = fmt.Sprintf("the backup of volume %s failed at %s: %s", volume, at(b.Failed), b.Error)
-	case b.Taken == 0:
-		what = fmt.Sprintf("the first backup of volume %s is overdue", volume)
-	case isAhead(b, now):
-		what = fmt.Sprintf("the last backup of volume %s is dated %s, ahead of now, so its age is unknown", volume,
-			at(b.Taken))
-		next = "check the clocks of the gateways, and " + next
-	}
-	if b.Running {
-		next = "wait for the one that is running"
-	}
-	// Older builds have recorded the text of a store as it came.
-	return &api.Problem{Severity: api.SeverityWarning, What: textfmt.Printable(what),
-		Remedy: fmt.Sprintf("%s; if there will be no more backups to that store, `firn backup dismiss %s`", next,
-			strings.TrimSpace(volume+" "+quoted(b.Store)))}
-}
-
-// quoted returns a store's URL as an argument for a shell, or nothing if the URL is unknown.
-func quoted(store string) string {
-	if store == "" {
-		return ""
-	}
-	return textfmt.Quote(store)
 }
 
 var (

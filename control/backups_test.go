@@ -8,6 +8,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/health"
 )
 
 // TestBackupStates follows the reports of backups to several stores through a week.
@@ -48,8 +49,8 @@ func TestBackupStates(t *testing.T) {
 		t.Errorf("%d stores, of which the first is %s", len(notes.Stores), notes.Stores[0].Store)
 	}
 	v := &api.Volume{Name: "vm1", Backups: presentBackups(notes, nil, now)}
-	all := backupProblems([]*api.Volume{v})
-	if len(all) != maxBackupProblems+1 || !strings.Contains(all[0].What, "vm1 has no backup since 1970-04-12") ||
+	all := problemsOf(health.Cluster{Now: now, Volumes: []*api.Volume{v}})
+	if len(all) != 6 || !strings.Contains(all[0].What, "vm1 has no backup since 1970-04-12") ||
 		!strings.Contains(all[0].Remedy, "`firn backup vm1 far`") || !strings.HasPrefix(all[5].What, "3 more backups are") ||
 		v.BackupState() != api.BackupFailed {
 		t.Errorf("%s: %.200v", v.BackupState(), all)

@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"firn.io/firn/api"
@@ -19,16 +18,6 @@ type Caches interface {
 	// Drop forgets a detached volume, or everything if id is zero. Call it on the gateway's first loop,
 	// after Gateway.Forget.
 	Drop(id block.VolumeID)
-}
-
-// cacheProblems reports that the gateway runs without its SSD cache.
-func (s *Server) cacheProblems() []*api.Problem {
-	if s.caches == nil || s.caches.Trouble() == nil {
-		return nil
-	}
-	return []*api.Problem{{Severity: api.SeverityWarning,
-		What:   fmt.Sprintf("gateway %s runs without its SSD cache, so reads are slower: %v", s.id, s.caches.Trouble()),
-		Remedy: "repair the SSD or its folder, then restart the gateway"}}
 }
 
 func (s *Server) cacheStats() *api.CacheStats {

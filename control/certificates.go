@@ -8,12 +8,11 @@ import (
 	"time"
 
 	"firn.io/firn/api"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/certs"
 )
 
 const (
-	// expiryNotice is how long before a certificate expires `firn health` starts to warn.
-	expiryNotice = 30 * 24 * time.Hour
 	// expiriesEvery is the minimum time between two checks of other processes' certificates, and
 	// expiriesTime the time limit of one check.
 	expiriesEvery = 30 * time.Second
@@ -34,7 +33,7 @@ type Certificates struct {
 
 	mu    sync.Mutex
 	at    time.Time
-	found []*api.Problem // problems with the certificates of other processes, at the last check
+	found []health.PeerCertificate // the certificates of other processes, at the last check
 }
 
 // peer is another process that presents a certificate.
@@ -44,42 +43,18 @@ type peer struct {
 }
 
 // OwnProblems reports certificates of this process that have expired or will soon.
-func (c *Certificates) OwnProblems(now time.Time) (out []*api.Problem) {
+func (c *Certificates) OwnProblems(now time.Time) []*api.Problem {
 	if c == nil {
 		return nil
 	}
-	var told []string // files already reported, since one file may have several uses
-	for _, own := range c.Own {
-		for _, e := range own.Expiries() {
-			if e.Trouble != nil {
-				out = append(out, &api.Problem{Severity: api.SeverityWarning,
-					What:   fmt.Sprintf("%s of %s has changed, and cannot be used: %v", e.File, e.Use, e.Trouble),
-					Remedy: "correct the file: it is read again by itself, and the old one stays in force until then"})
-			}
-			if p := expiryProblem(e.File, "renew the file: it is read again without a restart", e.At, now); p != nil &&
-				!slices.Contains(told, e.File) {
-				told = append(told, e.File)
-				out = append(out, p)
-			}
-		}
-	}
-	return out
+	return health.CheckCertificates(c.expiries(), nil, now)
 }
 
-// expiryProblem returns a warning if something expires soon, and an error if it has expired.
-func expiryProblem(what, remedy string, at, now time.Time) *api.Problem {
-	left := at.Sub(now)
-	on := at.UTC().Format("2006-01-02 15:04 UTC")
-	switch {
-	case left > expiryNotice:
-		return nil
-	case left <= 0:
-		return &api.Problem{Severity: api.SeverityError, Remedy: remedy,
-			What: fmt.Sprintf("%s expired on %s: new connections fail", what, on)}
+func (c *Certificates) expiries() (out []certs.Expiry) {
+	for _, own := range c.Own {
+		out = append(out, own.Expiries()...)
 	}
-	return &api.Problem{Severity: api.SeverityWarning, Remedy: remedy,
-		What: fmt.Sprintf("%s expires on %s, in %.0f days: new connections fail from then on",
-			what, on, left.Hours()/24)}
+	return out
 }
 
 // problems returns OwnProblems, and the problems of the nodes and gateways in st and of etcd.
@@ -91,9 +66,9 @@ func (c *Certificates) problems(ctx context.Context, st *api.StatusResponse) []*
 	defer c.mu.Unlock()
 	now := time.Now()
 	if c.at.IsZero() || now.Sub(c.at) >= expiriesEvery {
-		c.at, c.found = now, askExpiries(ctx, c.peers(st), now)
+		c.at, c.found = now, askExpiries(ctx, c.peers(st))
 	}
-	return append(c.OwnProblems(now), c.found...)
+	return health.CheckCertificates(c.expiries(), c.found, now)
 }
 
 func (c *Certificates) peers(st *api.StatusResponse) (out []peer) {
@@ -119,16 +94,14 @@ func (c *Certificates) peers(st *api.StatusResponse) (out []peer) {
 
 // askExpiries checks all peers at the same time. It ignores those that do not answer, since other
 // checks report them.
-func askExpiries(ctx context.Context, peers []peer, now time.Time) []*api.Problem {
+func askExpiries(ctx context.Context, peers []peer) []health.PeerCertificate {
 	ctx, cancel := context.WithTimeout(ctx, expiriesTime)
 	defer cancel()
-	found := together(peers, func(p peer) *api.Problem {
+	return slices.Concat(together(peers, func(p peer) []health.PeerCertificate {
 		at, err := p.by.PeerExpiry(ctx, p.addr)
 		if err != nil {
 			return nil
 		}
-		return expiryProblem(fmt.Sprintf("the certificate of %s at %s", p.who, p.addr),
-			"renew its file there: it is read again by itself", at, now)
-	})
-	return slices.DeleteFunc(found, func(p *api.Problem) bool { return p == nil })
+		return []health.PeerCertificate{{Process: p.who, Addr: p.addr, Expires: at}}
+	})...)
 }

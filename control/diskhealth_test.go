@@ -6,43 +6,9 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/wire"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
 )
-
-// TestVolumesThatCannotFit checks that there is a warning about such volumes before they have
-// filled the disks.
-func TestVolumesThatCannotFit(t *testing.T) {
-	var nodes []*api.Node
-	for id := range uint32(3) {
-		nodes = append(nodes, &api.Node{Id: id + 1, Alive: true, Answered: true,
-			Disks: []*api.Disk{{State: "ok", RoomBytes: 100 << 30, TakenBytes: 90 << 30}}})
-	}
-	volumes := []*api.Volume{{Name: "fits", SizeBytes: 90 << 30, Replicas: 3},
-		{Name: "wide", SizeBytes: 200 << 30, Replicas: 1}}
-	if got := fitProblem(volumes, nodes); got != nil {
-		t.Errorf("of those that fit: %v", got)
-	}
-	volumes = append(volumes, &api.Volume{Name: "big", SizeBytes: 100 << 30, Replicas: 3},
-		&api.Volume{Name: "huge", SizeBytes: 1 << 40, Replicas: 1})
-	got := fitProblem(volumes, nodes)
-	if len(got) != 1 || got[0].Severity != api.SeverityWarning ||
-		!strings.Contains(got[0].What,
-			"volume big cannot fit: it has 100G, and all disks have room for 90G with 3 replicas; nor can 1 more") {
-		t.Errorf("%v", got)
-	}
-	nodes[0].Alive = false
-	if got := fitProblem(volumes, nodes); got != nil {
-		t.Errorf("while a node is away: %v", got)
-	}
-	nodes[0].Alive, nodes[0].Disks[0].Failed = true, true
-	if got := fitProblem(volumes, nodes); got != nil {
-		t.Errorf("while a disk is broken: %v", got)
-	}
-	nodes[0].Disks[0].Failed, nodes[0].Tier = false, &api.NodeTier{Url: "s3://cold"}
-	if got := fitProblem(volumes, nodes); got != nil {
-		t.Errorf("with a store for cold data: %v", got)
-	}
-}
 
 // TestHealthProblems checks that a node's report about its disks becomes problems with remedies.
 // They are errors if writes are held up or data are lost.
@@ -72,12 +38,15 @@ func TestHealthProblems(t *testing.T) {
 			Reason: "sync: input/output error"}}}, []string{"error"}, "input/output error"},
 		{"left out", wire.NodeHealth{Disks: []wire.DiskHealth{{State: wire.DiskFailed,
 			Reason: "the disk has format 9"}}}, []string{"error"}, "disk unknown of node 1 has failed: the disk has format 9"},
+		{"missing", wire.NodeHealth{Given: 6, Missing: 6}, []string{"error"},
+			"6 of 6 replicas that belong on this node are not on its disks"},
 		{"halted", wire.NodeHealth{Replicas: 3, Halted: 1, HaltedReason: "group 7 replica 1: its log is damaged"},
 			[]string{"error"}, "1 of 3 replicas take no part: group 7"},
 	} {
 		n := &api.Node{Id: 1, Alive: true, Disks: []*api.Disk{{Id: id.String(), CapacityBytes: 200}}}
 		takeHealth(n, &c.health)
-		problems := append(nodeProblems([]*api.Node{n}, nil), healthProblems(n, &c.health)...)
+		problems := problemsOf(health.Cluster{Nodes: []*api.Node{n},
+			Reports: []health.NodeReport{{Node: n, Leased: true, Health: &c.health}}})
 		var severity []string
 		var text strings.Builder
 		for _, p := range problems {
@@ -90,5 +59,29 @@ func TestHealthProblems(t *testing.T) {
 		if strings.Join(severity, " ") != strings.Join(c.severity, " ") || !strings.Contains(text.String(), c.words) {
 			t.Errorf("%s: %v: %s", c.name, severity, text.String())
 		}
+	}
+}
+
+// TestUsage checks that the usage of a volume is shown only if the leaders of all its groups have
+// reported it.
+func TestUsage(t *testing.T) {
+	id := block.VolumeID{7}
+	w := wellness{served: health.NewReplicas(), copies: map[uint32][]wire.CopyHealth{},
+		used: map[block.VolumeID]int64{}, led: map[block.GroupID]bool{}}
+	say := func(node uint32, g block.GroupID, bytes int64) {
+		w.take(&api.Node{Id: node, Alive: true}, &wire.NodeHealth{
+			Served: []wire.ServedReplica{{Group: g, Replica: 1, Follows: true, Leads: true},
+				{Group: 9, Replica: 2, Follows: true}},
+			Used: []wire.VolumeUsage{{Volume: id, Bytes: bytes}},
+		})
+	}
+	v := &api.Volume{Id: id.String(), Groups: []uint64{1, 2}}
+	say(1, 1, 100)
+	if w.addUsage(v); v.UsedBytes != nil {
+		t.Errorf("%d bytes are told without a word of group 2", *v.UsedBytes)
+	}
+	say(2, 2, 20)
+	if w.addUsage(v); v.UsedBytes == nil || *v.UsedBytes != 120 {
+		t.Errorf("usage %v", v.UsedBytes)
 	}
 }

@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"fmt"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
@@ -35,24 +34,20 @@ func (s *Server) expend(ctx context.Context, disk *crowding, volumes []meta.Volu
 	return false, nil
 }
 
-// expendProblems warns that snapshots are being removed to make room.
-func (s *Server) expendProblems(ctx context.Context, nodes []*api.Node,
-	c *coldData) ([]*api.Problem, error) {
+// nextExpendable returns the name of the snapshot that is removed next to make room, or "".
+func (s *Server) nextExpendable(ctx context.Context, nodes []*api.Node, c *coldData) (string, error) {
 	if !crowded(nodes) {
-		return nil, nil
+		return "", nil
 	}
 	snapshots, err := meta.ListSnapshots(ctx, s.store)
 	if err != nil {
-		return nil, err
+		return "", err
 	}
 	volumes, err := meta.ListVolumes(ctx, s.store)
 	for _, disk := range crowdings(nodes, c.filling, volumes) {
 		if sets := disk.fromSnapshots(snapshots, volumes); len(sets) > 0 {
-			return []*api.Problem{{Severity: api.SeverityWarning,
-				What: fmt.Sprintf("a disk is nearly full, so expendable snapshots are removed, oldest first: %s@%s is next",
-					sets[0][0].volume.Name, sets[0][0].Name),
-				Remedy: "to keep them, give Firn more room, or remove what is not needed"}}, nil
+			return sets[0][0].volume.Name + "@" + sets[0][0].Name, nil
 		}
 	}
-	return nil, err
+	return "", err
 }

@@ -10,7 +10,10 @@ import (
 	"testing"
 
 	"firn.io/firn/api"
+	"firn.io/firn/control/health"
+	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/certs"
+	"firn.io/firn/nbd"
 )
 
 // TestExposures checks that both are named, and that neither makes the cluster unhealthy.
@@ -27,10 +30,13 @@ func TestExposures(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := (&Certificates{GRPC: authority}).exposures("g"); len(got) > 0 {
+	exposures := func(c *Certificates) []*api.Problem {
+		return health.CheckGateway((&Server{id: "g", expire: c}).self(nbd.Stats{}, targets.Initiators{}))
+	}
+	if got := exposures(&Certificates{GRPC: authority}); len(got) > 0 {
 		t.Errorf("nothing is exposed: %v", got)
 	}
-	got := (&Certificates{GRPC: authority, NBD: authority, PlainEtcd: []string{"db1:2379"}}).exposures("g")
+	got := exposures(&Certificates{GRPC: authority, NBD: authority, PlainEtcd: []string{"db1:2379"}})
 	if len(got) != 2 || !strings.Contains(got[0].What, "--nbd-tls-ca") || !strings.Contains(got[1].What, "db1:2379") ||
 		!api.Healthy(got) {
 		t.Errorf("%v", got)

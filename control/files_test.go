@@ -8,6 +8,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
 )
 
@@ -26,7 +27,7 @@ func TestFileServers(t *testing.T) {
 		for _, s := range f.Servers {
 			got = append(got, s.Host+" "+s.Role)
 		}
-		for _, p := range filesProblems([]*api.FileSystem{f}) {
+		for _, p := range problemsOf(health.Cluster{FileSystems: []*api.FileSystem{f}}) {
 			said = append(said, p.What)
 		}
 		if text := strings.Join(said, "; "); strings.Join(got, ", ") != roles || !strings.Contains(text, problem) ||

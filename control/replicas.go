@@ -207,10 +207,10 @@ func (c *recount) surplus(g meta.GroupMeta, keep int, held map[block.DiskID]int)
 	var sound, working, staying []placement.Disk
 	for _, m := range g.Replicas {
 		d := c.disk(m.Node, m.Disk)
-		if _, follows := c.served.count(g.ID, m); !follows || d == nil {
+		if _, follows := c.served.Count(g.ID, m); !follows || d == nil {
 			continue
 		}
-		is := placement.Disk{Node: m.Node, Zone: c.served.came[m.Node].Zone, Disk: m.Disk,
+		is := placement.Disk{Node: m.Node, Zone: c.served.Nodes[m.Node].Zone, Disk: m.Disk,
 			CapacityBytes: d.CapacityBytes, Replicas: held[m.Disk], Room: 1}
 		if working = append(working, is); !d.Draining && d.CorruptReads == 0 {
 			sound = append(sound, is)

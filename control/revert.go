@@ -11,10 +11,10 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/health"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/feature"
-	"firn.io/firn/internal/units"
 )
 
 // revertTime is roughly how long one RevertVolume takes.
@@ -191,10 +191,9 @@ func waysOut(v meta.VolumeMeta, snapshots meta.SnapshotsMeta) string {
 		fmt.Sprintf("`firn volume revert --abandon %s` unlocks it as it is, half old and half new", v.Name)), "; ")
 }
 
-// revertProblems reports the volumes that a revert has locked (O3). Between two steps, nothing tells a running revert
+// lockedByReverts returns the volumes that a revert has locked. Between two steps, nothing tells a running revert
 // from one whose command was killed.
-func (s *Server) revertProblems(ctx context.Context,
-	volumes []*api.Volume) (out []*api.Problem, err error) {
+func (s *Server) lockedByReverts(ctx context.Context, volumes []*api.Volume) (out []health.Revert, err error) {
 	for _, shown := range volumes {
 		if shown.RevertingTo == "" {
 			continue
@@ -210,9 +209,7 @@ func (s *Server) revertProblems(ctx context.Context,
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, &api.Problem{Severity: api.SeverityError,
-			What: fmt.Sprintf("volume %s is locked: its revert to %s is unfinished, at %s of %s", v.Name,
-				shown.RevertingTo, units.FormatSize(v.Revert.DoneBytes), units.FormatSize(v.SizeBytes)),
+		out = append(out, health.Revert{Volume: v, To: shown.RevertingTo,
 			Remedy: "wait if the command is still running. Otherwise " + waysOut(v, snapshots)})
 	}
 	return out, nil

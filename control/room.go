@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
 )
@@ -31,7 +32,7 @@ func (s *Server) room(ctx context.Context) (r room, err error) {
 		return r, err
 	}
 	// A node that is merely slow would otherwise count as having room.
-	silent := func(n *api.Node) bool { return r.served.alive[block.NodeID(n.Id)] && !n.Answered }
+	silent := func(n *api.Node) bool { return r.served.Reachable[block.NodeID(n.Id)] && !n.Answered }
 	for try := 1; ; try++ {
 		r.nodes, r.wellness, _, err = s.wellness(ctx, r.groups)
 		if err != nil || try == settleTries || !slices.ContainsFunc(r.nodes, silent) {
@@ -64,7 +65,7 @@ func freeUpTo(d *api.Disk, percent int64) int64 {
 }
 
 // advice lists the ways to get room on the disks.
-const advice = "remove snapshots or volumes that are not needed, empty the trash, or add room (" + moreRoom + ")"
+const advice = "remove snapshots or volumes that are not needed, empty the trash, or add room (" + health.MoreRoom + ")"
 
 // admits returns an error of kind NoSpace if the volume's quota or a disk lacks the room for cost. what names the
 // work, such as "the revert".

@@ -11,6 +11,7 @@ import (
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/placement"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 )
@@ -20,13 +21,13 @@ const percent = 1 << 20
 
 // roomOf returns a node with one disk for each fill level, and a group for each list of nodes. Both count from 1.
 func roomOf(fills []int64, groups ...[]block.NodeID) *room {
-	r := &room{wellness: wellness{served: newServed()}}
+	r := &room{wellness: wellness{served: health.NewReplicas()}}
 	for i, fill := range fills {
 		id := block.NodeID(i + 1)
 		n := &api.Node{Id: uint32(id), Alive: true, Answered: true, Disks: []*api.Disk{{
 			Id: block.DiskID{byte(id)}.String(), CapacityBytes: 100 * percent, RoomBytes: 100 * percent,
 			LiveBytes: fill * percent}}}
-		r.nodes, r.served.alive[id], r.served.came[id] = append(r.nodes, n), true, n
+		r.nodes, r.served.Reachable[id], r.served.Nodes[id] = append(r.nodes, n), true, n
 	}
 	for i, nodes := range groups {
 		g := meta.GroupMeta{ID: block.GroupID(i + 1)}
@@ -146,11 +147,11 @@ func TestFewerReplicasSpareWhatOthersNeed(t *testing.T) {
 		t.Errorf("an order is changed without need: %v, %v", shrinks, err)
 	}
 	r.groups[2].Surplus = []block.ReplicaID{1, 3}
-	r.served.alive[2] = false
+	r.served.Reachable[2] = false
 	if shrinks, err = c.fewer(plan); err != nil || !slices.Contains(shrinks[0].surplus, 2) {
 		t.Errorf("a replica that is down stays: %v, %v", shrinks, err)
 	}
-	r.served.alive[3] = false
+	r.served.Reachable[3] = false
 	_, err = c.fewer(plan)
 	wantError(t, err, block.Unavailable, "only 1 of the 3 replicas")
 }
@@ -197,7 +198,8 @@ func TestALockedVolumeIsNotHealthy(t *testing.T) {
 	if _, err := s.store.Txn(t.Context(), meta.Txn{Then: []meta.Op{put}}); err != nil {
 		t.Fatal(err)
 	}
-	got, err := s.revertProblems(t.Context(), []*api.Volume{{Name: "other"}, s.present(v, nil, nil)})
+	locked, err := s.lockedByReverts(t.Context(), []*api.Volume{{Name: "other"}, s.present(v, nil, nil)})
+	got := problemsOf(health.Cluster{Reverts: locked})
 	if err != nil || len(got) != 1 || api.Healthy(got) || !strings.Contains(got[0].What, "vm is locked") ||
 		!strings.Contains(got[0].Remedy, "--abandon vm") {
 		t.Errorf("%v, %v", got, err)

@@ -4,11 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
 )
 
@@ -175,24 +175,10 @@ func (s *Server) scheduled(ctx context.Context,
 	return nil
 }
 
-// overdue reports volumes whose scheduled snapshots are overdue.
-func (s *Server) overdue(ctx context.Context, now time.Time) (out []*api.Problem, err error) {
+// schedules returns the volumes that have a schedule.
+func (s *Server) schedules(ctx context.Context) (out []health.Schedule, err error) {
 	err = s.scheduled(ctx, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) error {
-		plan, late := s.Overdue(v, owner != "", now)
-		if plan == "" {
-			return nil
-		}
-		p := &api.Problem{Severity: api.SeverityWarning,
-			What:   fmt.Sprintf("the %s snapshot of volume %s is overdue", plan, v.Name),
-			Remedy: fmt.Sprintf("take one with `firn snapshot create %s@now`, which says what is in the way", v.Name)}
-		if late > 0 {
-			p.What += fmt.Sprintf(" by %v", late.Round(time.Minute))
-		}
-		if s.Tended.Failure != "" {
-			p.What += ": " + s.Tended.Failure
-			p.Remedy = "the schedule goes on by itself once that is out of the way"
-		}
-		out = append(out, p)
+		out = append(out, health.Schedule{Volume: v, Snapshots: s, Owned: owner != ""})
 		return nil
 	})
 	return out, err

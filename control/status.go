@@ -2,13 +2,12 @@ package control
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cluster/wire"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
 )
 
@@ -66,11 +65,7 @@ func (s *Server) Status(ctx context.Context) (*api.StatusResponse, error) {
 	}
 	st = s.statusHere()
 	st.Partial = true
-	st.Problems = s.clients()
-	st.Problems = append(st.Problems, &api.Problem{
-		Severity: api.SeverityError, What: err.Error(),
-		Remedy: "volumes can be attached, created and changed again when it answers",
-	})
+	st.Problems = append(s.clients(), health.EtcdUnavailable(err))
 	st.Problems = append(st.Problems, s.usage.Problems()...)
 	st.Problems = append(st.Problems, s.expire.OwnProblems(time.Now())...)
 	for _, o := range s.gateway.Volumes() {
@@ -145,47 +140,33 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	if st.Backlog, err = s.backlog(ctx, groups, nodes, st.Repairs); err != nil {
 		return nil, err
 	}
-	st.DegradedGroups, st.StuckGroups = uint32(len(c.degraded)), uint32(len(c.stuck))
-	for _, g := range c.degraded {
+	st.DegradedGroups, st.StuckGroups = uint32(len(c.Degraded)), uint32(len(c.Stuck))
+	for _, g := range c.Degraded {
 		st.DegradedGroupIds = append(st.DegradedGroupIds, uint64(g))
 	}
-	for _, g := range c.stuck {
+	for _, g := range c.Stuck {
 		st.StuckGroupIds = append(st.StuckGroupIds, uint64(g))
 	}
-	st.Problems = append(nodeProblems(st.Nodes, groups), groupProblems(groups, st.Nodes, w.served)...)
-	st.Problems = append(st.Problems, w.problems...)
-	st.Problems = append(st.Problems, fitProblem(st.Volumes, st.Nodes)...)
-	st.Problems = append(st.Problems, singleCopies(st.Volumes, st.Nodes)...)
-	st.Problems = append(st.Problems, quotaProblems(st.Volumes)...)
-	st.Problems = append(st.Problems, w.cold.problems(nodes)...)
-	st.Problems = append(st.Problems, w.cold.losses(slices.Concat(st.Volumes, trash))...)
-	st.Problems = append(st.Problems, gatewayProblems(s.id, st.Gateways)...)
-	locked, err := s.revertProblems(ctx, st.Volumes)
-	if err != nil {
-		return nil, err
-	}
-	st.Problems = append(st.Problems, locked...)
-	late, err := s.overdue(ctx, time.Now())
-	if err != nil {
-		return nil, err
-	}
-	st.Problems = append(st.Problems, late...)
-	st.Problems = append(st.Problems, backupProblems(st.Volumes)...)
 	if st.FileSystems, err = s.fileSystems(ctx, st.Volumes); err != nil {
 		return nil, err
 	}
-	st.Problems = append(st.Problems, filesProblems(st.FileSystems)...)
-	expended, err := s.expendProblems(ctx, st.Nodes, &w.cold)
-	if err != nil {
+	view := health.Cluster{Now: time.Now(), Gateway: s.id, Gateways: st.Gateways,
+		Nodes: nodes, Reports: w.reports, Groups: groups, Replicas: w.served,
+		Tier: w.cold.view(slices.Concat(st.Volumes, trash)), Volumes: st.Volumes, FileSystems: st.FileSystems}
+	if view.Reverts, err = s.lockedByReverts(ctx, st.Volumes); err != nil {
 		return nil, err
 	}
-	st.Problems = append(st.Problems, expended...)
-	closed, err := s.iscsiProblems(ctx)
-	if err != nil {
+	if view.Schedules, err = s.schedules(ctx); err != nil {
 		return nil, err
 	}
-	st.Problems = append(st.Problems, closed...)
-	st.Problems = addProblems(append(st.Problems, s.clients()...), s.clientsElsewhere(ctx, gateways))
+	if view.NextExpendable, err = s.nextExpendable(ctx, nodes, &w.cold); err != nil {
+		return nil, err
+	}
+	if view.ISCSI, err = meta.LoadISCSI(ctx, s.store); err != nil {
+		return nil, err
+	}
+	view.Own, view.Others = s.clients(), s.clientsElsewhere(ctx, gateways)
+	st.Problems = health.Check(view)
 	return st, nil
 }
 
@@ -199,63 +180,4 @@ func usedBy(volumes []*api.Volume) *int64 {
 		sum += *v.UsedBytes
 	}
 	return &sum
-}
-
-// gatewayProblems reports a problem if this gateway (self) is not registered, or if gateways cannot reach
-// each other because they are registered at the same address. For example, gateways on several machines are
-// all registered with a loopback address if none of them was given an address to advertise.
-func gatewayProblems(self string, gateways []*api.Gateway) (out []*api.Problem) {
-	if !slices.ContainsFunc(gateways, func(g *api.Gateway) bool { return g.Id == self }) {
-		out = append(out, &api.Problem{Severity: api.SeverityError,
-			What:   fmt.Sprintf("gateway %s has no lease from etcd: no volume can be opened here", self),
-			Remedy: "it registers again within seconds; if not, check its log and its connection to etcd"})
-	}
-	at := map[string]string{}
-	for _, g := range gateways {
-		if other, taken := at[g.ApiAddr]; taken {
-			out = append(out, &api.Problem{Severity: api.SeverityError,
-				What: fmt.Sprintf("gateways %s and %s are both registered at %s: volumes and iSCSI reservations cannot move between them",
-					other, g.Id, g.ApiAddr),
-				Remedy: "start each with an --api or --advertise of its own that the others can reach"})
-		}
-		at[g.ApiAddr] = g.Id
-	}
-	return out
-}
-
-// nodeProblems reports nodes that are down, and disks that failed. A node that is down causes only
-// a warning if no group has a replica there any more.
-func nodeProblems(nodes []*api.Node, groups []meta.GroupMeta) (out []*api.Problem) {
-	holds := map[uint32]bool{}
-	for _, g := range groups {
-		for _, r := range g.Replicas {
-			holds[uint32(r.Node)] = true
-		}
-	}
-	if len(nodes) == 0 {
-		out = append(out, &api.Problem{Severity: api.SeverityError, What: "there is no storage node",
-			Remedy: "start one with `firn node`"})
-	}
-	for _, n := range nodes {
-		if !n.Alive && len(groups) > 0 && !holds[n.Id] {
-			out = append(out, &api.Problem{Severity: api.SeverityWarning,
-				What:   fmt.Sprintf("node %d at %s is down, and no group has a replica there", n.Id, n.Addr),
-				Remedy: fmt.Sprintf("no data are missing; start it again if you need its space, or forget it with `firn node rm %d`", n.Id)})
-		} else if !n.Alive {
-			out = append(out, &api.Problem{Severity: api.SeverityError,
-				What:   fmt.Sprintf("node %d at %s is down", n.Id, n.Addr),
-				Remedy: "start it again with the same --id and --disk; it catches up by itself. If its disks are lost, start it with the same --id and empty ones, see docs/reference/repair.md"})
-		}
-		for _, d := range n.Disks {
-			if d.Failed {
-				what := fmt.Sprintf("disk %s of node %d has failed", d.Id, n.Id)
-				if d.State == wire.DiskFailed.String() {
-					what += ": " + d.Reason
-				}
-				out = append(out, &api.Problem{Severity: api.SeverityError, What: what,
-					Remedy: "do what it says, or replace it; a disk that failed a sync is not used again"})
-			}
-		}
-	}
-	return out
 }

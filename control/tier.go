@@ -6,15 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/textfmt"
 )
 
 // coldData is what the nodes report about data in the object store.
@@ -147,59 +146,13 @@ func (c *coldData) addUsage(v *api.Volume) {
 	}
 }
 
-// problems reports problems of the object store. They are errors if there are cold data, and
-// warnings otherwise.
-func (c *coldData) problems(nodes []*api.Node) (out []*api.Problem) {
-	severity, remedy := api.SeverityWarning, "nothing becomes cold until that is fixed; all data are served"
+// view returns what the health checks need. volumes supply the names of lost ranges.
+func (c *coldData) view(volumes []*api.Volume) health.Tier {
+	t := health.Tier{Copying: c.copying, Shared: c.shared, Lost: c.ranges(volumes)}
 	for _, bytes := range c.bytes {
-		if bytes > 0 {
-			severity, remedy = api.SeverityError,
-				"until that is fixed, reads of cold data may wait, and nothing else becomes cold; hot data are served, and writes go on"
-		}
+		t.HasColdData = t.HasColdData || bytes > 0
 	}
-	var texts []string
-	by := map[string][]string{}
-	for _, n := range nodes {
-		what := ""
-		switch t := n.Tier; {
-		case t == nil:
-		case t.Problem != "":
-			what = t.Problem
-		case t.Url == "" && severity == api.SeverityError:
-			what = "it was started without --tier, and cannot read cold data: give it the --tier that this cluster uses"
-		}
-		if what == "" {
-			continue
-		}
-		if by[what] == nil {
-			texts = append(texts, what)
-		}
-		by[what] = append(by[what], fmt.Sprint(n.Id))
-	}
-	for _, what := range texts {
-		out = append(out, &api.Problem{Severity: severity, Remedy: remedy,
-			What: fmt.Sprintf("object store, as %s %s %s: %s", textfmt.Plural(len(by[what]), "node"),
-				strings.Join(by[what], ", "), says(len(by[what])), what)})
-	}
-	if len(c.copying) > 0 {
-		out = append(out, &api.Problem{Severity: api.SeverityWarning,
-			What: fmt.Sprintf("%s %s may still need cold data from the store of --tier-from",
-				textfmt.Plural(len(c.copying), "node"), strings.Join(c.copying, ", ")),
-			Remedy: "they are being copied: keep --tier-from and that store until this message is gone"})
-	}
-	if c.shared != "" {
-		out = append(out, &api.Problem{Severity: api.SeverityWarning,
-			What:   "nothing is deleted from the object store: " + c.shared,
-			Remedy: "if the other one is in use, start the copy with a --tier of its own, and --tier-from with the present one; if it is gone for good, run `firn tier claim` here"})
-	}
-	return out
-}
-
-func says(n int) string {
-	if n == 1 {
-		return "says"
-	}
-	return "say"
+	return t
 }
 
 // Tier implements clusterpb.AdminServer.
@@ -251,7 +204,7 @@ func (a adminAPI) tierStatus(ctx context.Context, r *api.TierRequest) (out *api.
 	}
 	w, all := a.addHealth(ctx, out.Nodes, order), slices.Concat(out.Volumes, out.Trash)
 	w.addUsage(all...)
-	out.Problems = append(w.cold.problems(out.Nodes), w.cold.losses(all)...)
+	out.Problems = health.CheckTier(w.cold.view(all), out.Nodes)
 	out.UnlistedColdBytes, out.SilentGroups = w.cold.total(groups, all)
 	for _, v := range all {
 		id, _ := w.cold.knows(v)
@@ -340,9 +293,8 @@ func progressOf(all []movement) (*api.TierResponse, error) {
 		}
 	}
 	out.Volumes, out.Parents = volumes[:1], volumes[1:]
-	out.Problems = append(first.cold.problems(out.Nodes), first.cold.losses(volumes)...)
-	if stalled != "" {
-		out.Problems = append(out.Problems, &api.Problem{Severity: api.SeverityWarning, What: stalled})
-	}
+	tier := first.cold.view(volumes)
+	tier.Stalled = stalled
+	out.Problems = health.CheckTier(tier, out.Nodes)
 	return out, nil
 }

@@ -8,6 +8,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/wire"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
 )
 
@@ -39,7 +40,7 @@ func TestTiers(t *testing.T) {
 		nodes := []*api.Node{{Id: 1}, {Id: 2}, {Id: 3}}
 		d := takeTiers(nodes, c.answers)
 		var got []string
-		for _, p := range d.problems(nodes) {
+		for _, p := range health.CheckTier(d.view(nil), nodes) {
 			got = append(got, p.Severity, p.What)
 			if p.Remedy == "" {
 				t.Errorf("%s: %q says not what to do", c.name, p.What)

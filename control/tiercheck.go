@@ -12,7 +12,6 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/units"
 )
 
 // tierCheck holds what the nodes report about missing objects, and about a comparison of the object
@@ -168,44 +167,5 @@ func (c *tierCheck) ranges(volumes []*api.Volume) (out []*api.TierRange) {
 	slices.SortStableFunc(out, func(a, b *api.TierRange) int {
 		return cmp.Or(strings.Compare(a.Volume, b.Volume), cmp.Compare(a.Offset, b.Offset))
 	})
-	return out
-}
-
-// shownLosses is how many lost ranges of one volume `firn health` shows.
-const shownLosses = 3
-
-// losses reports, for each volume, the data that cannot be read because the object store has lost
-// them.
-func (c *tierCheck) losses(volumes []*api.Volume) (out []*api.Problem) {
-	all := c.ranges(volumes)
-	for len(all) > 0 {
-		n := slices.IndexFunc(all, func(r *api.TierRange) bool { return r.Volume != all[0].Volume })
-		if n < 0 {
-			n = len(all)
-		}
-		var texts []string
-		for _, r := range all[:min(n, shownLosses)] {
-			state := "is missing"
-			if r.Damaged {
-				state = "is damaged"
-			}
-			texts = append(texts, fmt.Sprintf("%s at %d (its object %s %s)",
-				units.FormatSize(r.Bytes), r.Offset, r.Object, state))
-		}
-		if n > shownLosses {
-			texts = append(texts, fmt.Sprintf("and %d other ranges, which `firn tier fsck` lists", n-shownLosses))
-		}
-		if clones := all[0].Clones; len(clones) > 0 {
-			texts = append(texts, "which clones may read too: "+strings.Join(clones, ", "))
-		}
-		kind, remedy := "volume", "overwrite these ranges completely"
-		if strings.Contains(all[0].Volume, "@") {
-			kind, remedy = "snapshot", "remove the snapshot, which also gives up the rest of it for good"
-		}
-		out = append(out, &api.Problem{Severity: api.SeverityError,
-			What:   fmt.Sprintf("%s %q: the object store has lost %s", kind, all[0].Volume, strings.Join(texts, ", ")),
-			Remedy: "reads there fail with I/O errors, everything else is served; restore the objects from a backup of the store, or " + remedy})
-		all = all[n:]
-	}
 	return out
 }

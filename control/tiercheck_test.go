@@ -8,6 +8,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
+	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 )
@@ -52,7 +53,7 @@ func TestTierCheck(t *testing.T) {
 			(got.Problem == "") != (c.problem == "") {
 			t.Errorf("%s: %+v", c.name, got)
 		}
-		problems := d.losses(all.Volumes)
+		problems := health.CheckTier(d.view(all.Volumes), nodes)
 		if len(problems) != 2 || !strings.Contains(problems[1].What+problems[0].What,
 			`volume "demo": the object store has lost 4`) {
 			t.Errorf("%s: %v", c.name, problems)

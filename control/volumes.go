@@ -3,7 +3,6 @@ package control
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -350,25 +349,4 @@ func (s *Server) measure(ctx context.Context, volumes ...*api.Volume) error {
 	groups, err := meta.ListGroups(ctx, s.store)
 	addReplicas(groups, volumes...)
 	return err
-}
-
-// singleCopies reports volumes with a single replica, if there are enough nodes for three.
-func singleCopies(volumes []*api.Volume, nodes []*api.Node) []*api.Problem {
-	up := 0
-	for _, n := range nodes {
-		if n.Alive && !n.Draining {
-			up++
-		}
-	}
-	single := slices.DeleteFunc(slices.Clone(volumes),
-		func(v *api.Volume) bool { return max(v.Replicas, v.LeastReplicas) > 1 })
-	if up < 3 || len(single) == 0 {
-		return nil
-	}
-	what := fmt.Sprintf("volume %s has 1 replica and is lost with its disk", single[0].Name)
-	if more := len(single) - 1; more > 0 {
-		what += fmt.Sprintf("; so %s %d more", map[bool]string{true: "is", false: "are"}[more == 1], more)
-	}
-	return []*api.Problem{{Severity: api.SeverityWarning, What: what,
-		Remedy: fmt.Sprintf("`firn volume set %s replicas=3` adds two while it is in use", single[0].Name)}}
 }

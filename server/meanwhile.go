@@ -110,7 +110,8 @@ func (m *meanwhile) problem() error {
 // others.
 func (m *meanwhile) answer(_ context.Context, _ any, info *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
 	problems := []*api.Problem{{
-		Severity: api.SeverityError, What: fmt.Sprintf("gateway %s runs and waits for etcd at %s", m.id, m.etcd),
+		Code: api.ProblemEtcdUnavailable, Severity: api.SeverityError,
+		What:   fmt.Sprintf("gateway %s runs and waits for etcd at %s", m.id, m.etcd),
 		Remedy: fmt.Sprintf("start it, or correct --etcd of the gateway (%v)", m.why()),
 	}}
 	problems = append(problems, m.fronts.certificates.OwnProblems(time.Now())...)

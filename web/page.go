@@ -139,7 +139,7 @@ func Without(w http.ResponseWriter, problem error) {
 	code := http.StatusOK
 	if problem != nil {
 		v.Health = health{Level: levelError, Verdict: "not ready",
-			Problems: []*api.Problem{{Severity: api.SeverityError, What: problem.Error()}}}
+			Problems: []*api.Problem{{Code: api.ProblemNotReady, Severity: api.SeverityError, What: problem.Error()}}}
 		code = http.StatusServiceUnavailable
 	}
 	write(w, code, v)

@@ -10,7 +10,7 @@ import (
 // TestTableIsDocumented also pins the numbers, which are stored: a change of one needs a change of the format's page.
 func TestTableIsDocumented(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/format/catalog.md")
+	page, err := os.ReadFile("../../docs/internals/format/catalog.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -140,16 +140,16 @@ func TestLoggersAreHandedDown(t *testing.T) {
 }
 
 // firstColumn returns the texts in `code` in the first column of the tables in docs/reference/messages.md,
-// with their lines. If below is set, it looks only below the heading, and otherwise only above it.
-func firstColumn(t *testing.T, heading string, below bool) map[string]int {
+// with their lines. It looks only at one section, or at all those about log messages if heading is empty.
+func firstColumn(t *testing.T, heading string) map[string]int {
 	t.Helper()
 	row := regexp.MustCompile("^\\| `([^`]+)` \\|")
 	found, inside := map[string]int{}, false
 	for i, line := range pages(t)["docs/reference/messages.md"].prose {
 		if strings.HasPrefix(line, "#") {
-			inside = line == heading
+			inside = line == heading || heading == "" && line != keysHeading && line != problemsHeading
 		}
-		if m := row.FindStringSubmatch(line); m != nil && inside == below {
+		if m := row.FindStringSubmatch(line); m != nil && inside {
 			found[m[1]] = i + 1
 		}
 	}
@@ -159,11 +159,11 @@ func firstColumn(t *testing.T, heading string, below bool) map[string]int {
 	return found
 }
 
-const keysHeading = "## Keys"
+const keysHeading, problemsHeading = "## Keys", "## Problems of `firn health`"
 
 // TestKeysOfLogs: docs/reference/messages.md lists all keys of log messages, and no others.
 func TestKeysOfLogs(t *testing.T) {
-	known, used := firstColumn(t, keysHeading, true), map[string]bool{}
+	known, used := firstColumn(t, keysHeading), map[string]bool{}
 	for _, c := range logCalls(t) {
 		for _, key := range c.keys {
 			used[key] = true
@@ -184,7 +184,7 @@ func TestKeysOfLogs(t *testing.T) {
 // so that anyone who changes a message finds its advice. An error means that a person must act, so
 // docs/reference/messages.md must list every one.
 func TestMessagesInDocs(t *testing.T) {
-	all, listed := logCalls(t), firstColumn(t, keysHeading, false)
+	all, listed := logCalls(t), firstColumn(t, "")
 	for text, line := range listed {
 		found := false
 		for _, c := range all {

@@ -1,0 +1,83 @@
+package api
+
+// The codes of a Problem. A code keeps its meaning in all releases, while the texts may change. New codes may be
+// added. docs/reference/messages.md says what each one means.
+const (
+	// Nodes and disks.
+	ProblemNoNodes                = "no_nodes"
+	ProblemNodeDown               = "node_down"
+	ProblemEmptyNodeDown          = "empty_node_down"
+	ProblemNodeWithoutLease       = "node_without_lease"
+	ProblemNodeUnreachable        = "node_unreachable"
+	ProblemAllNodesUnreachable    = "all_nodes_unreachable"
+	ProblemDiskFailed             = "disk_failed"
+	ProblemDiskFull               = "disk_full"
+	ProblemDiskFilling            = "disk_filling"
+	ProblemDiskOvercommitted      = "disk_overcommitted"
+	ProblemDiskCopyOnWrite        = "disk_copy_on_write"
+	ProblemDiskCorruption         = "disk_corruption"
+	ProblemDiskCorruptionRepaired = "disk_corruption_repaired"
+
+	// Groups and replicas.
+	ProblemGroupsWithoutMajority = "groups_without_majority"
+	ProblemGroupsDegraded        = "groups_degraded"
+	ProblemGroupsWithoutLeader   = "groups_without_leader"
+	ProblemGroupsRepairing       = "groups_repairing"
+	ProblemZonesTooFew           = "zones_too_few"
+	ProblemReplicasLost          = "replicas_lost"
+	ProblemReplicasMissing       = "replicas_missing"
+	ProblemReplicasHalted        = "replicas_halted"
+	ProblemReplicasRetired       = "replicas_retired"
+
+	// Volumes, snapshots and backups.
+	ProblemVolumeTooLarge      = "volume_too_large"
+	ProblemVolumeSingleReplica = "volume_single_replica"
+	ProblemVolumeNearQuota     = "volume_near_quota"
+	ProblemRevertUnfinished    = "revert_unfinished"
+	ProblemSnapshotOverdue     = "snapshot_overdue"
+	ProblemSnapshotsExpended   = "snapshots_expended"
+	ProblemBackupOverdue       = "backup_overdue"
+	ProblemBackupFailed        = "backup_failed"
+	ProblemBackupLost          = "backup_lost"
+	ProblemBackupInFuture      = "backup_in_future"
+	ProblemBackupsMore         = "backups_more"
+
+	// Cold data.
+	ProblemTierUnusable = "tier_unusable"
+	ProblemTierDataLost = "tier_data_lost"
+	ProblemTierCopying  = "tier_copying"
+	ProblemTierShared   = "tier_shared"
+	ProblemTierStalled  = "tier_stalled"
+
+	// Gateways and their clients.
+	ProblemGatewayWithoutLease          = "gateway_without_lease"
+	ProblemGatewayAddressShared         = "gateway_address_shared"
+	ProblemCacheFailed                  = "cache_failed"
+	ProblemNBDConnectionsScarce         = "nbd_connections_scarce"
+	ProblemISCSISessionsScarce          = "iscsi_sessions_scarce"
+	ProblemISCSIInitiatorShared         = "iscsi_initiator_shared"
+	ProblemISCSITargetWithoutACL        = "iscsi_target_without_acl"
+	ProblemISCSITargetWithoutAccount    = "iscsi_target_without_account"
+	ProblemISCSIDiscoveryWithoutAccount = "iscsi_discovery_without_account"
+	ProblemFileSystemUnserved           = "file_system_unserved"
+	ProblemFileSystemWithoutStandby     = "file_system_without_standby"
+	ProblemFileSystemFull               = "file_system_full"
+
+	// etcd and certificates.
+	ProblemEtcdUnavailable     = "etcd_unavailable"
+	ProblemEtcdFull            = "etcd_full"
+	ProblemEtcdFilling         = "etcd_filling"
+	ProblemEtcdCorrupt         = "etcd_corrupt"
+	ProblemEtcdAlarm           = "etcd_alarm"
+	ProblemEtcdOutdated        = "etcd_outdated"
+	ProblemEtcdSingleEndpoint  = "etcd_single_endpoint"
+	ProblemEtcdWithoutTLS      = "etcd_without_tls"
+	ProblemTLSAuthorityShared  = "tls_authority_shared"
+	ProblemCertificateExpired  = "certificate_expired"
+	ProblemCertificateExpiring = "certificate_expiring"
+	ProblemCertificateUnusable = "certificate_unusable"
+
+	// Others.
+	ProblemNotReady = "not_ready"
+	ProblemUnknown  = "unknown"
+)
