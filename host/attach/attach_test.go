@@ -60,7 +60,8 @@ func TestAttachPaths(t *testing.T) {
 		t.Fatal(err)
 	}
 	line := strings.Join(a.arguments(), "\n")
-	for _, want := range []string{"--gateway\n\"unix:" + here + "/nbd,1\"\n--gateway\ngw1:10809\n", "--run-dir\n" + here + "\n"} {
+	for _, want := range []string{"--gateway\n\"unix:" + here + "/nbd,1\"\n--gateway\ngw1:10809\n",
+		"--run-dir\n" + here + "\n"} {
 		if !strings.Contains(line, want) {
 			t.Errorf("%q lacks %q", line, want)
 		}

@@ -35,14 +35,15 @@ func startDriverWith(t *testing.T, api string, tls *certs.Mutual) (d *driver, so
 	t.Helper()
 	d = &driver{log: slog.New(slog.DiscardHandler), name: "csi.firn.io", zone: "a", version: "test",
 		busy: map[string]bool{}}
-	d.controller = newController(d, remote.Cluster{API: api, TLS: tls, Connect: func(addr string) (*client.Client, error) {
+	connect := func(addr string) (*client.Client, error) {
 		addr = cmp.Or(addr, api)
 		creds, err := tls.Creds("--api", addr)
 		if err != nil {
 			return nil, err
 		}
 		return client.New(client.Config{Gateways: []string{addr}, Credentials: creds})
-	}})
+	}
+	d.controller = newController(d, remote.Cluster{API: api, TLS: tls, Connect: connect})
 	stop := d.controller.chains.start()
 	t.Cleanup(func() { stop(context.Background()) })
 	d.node = &node{driver: d, host: newFakeHost(func(id string) (int64, error) {

@@ -6,6 +6,7 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"crypto/x509"
+	"encoding/json"
 	"encoding/pem"
 	"errors"
 	"io"
@@ -272,16 +273,16 @@ func TestStatus(t *testing.T) {
 	expect(t, call(t, addr), "a")
 	check := func(warnings int, wants ...string) {
 		t.Helper()
-		var text bytes.Buffer
 		v := all.survey(t.Context(), "home", request{Details: true})
-		v.write(&text)
+		text := string(must(json.Marshal(v)))
 		for _, want := range wants {
-			if !strings.Contains(text.String(), want) || len(v.Warnings) != warnings {
-				t.Errorf("want %q and %d warnings:\n%s", want, warnings, &text)
+			if !strings.Contains(text, want) || len(v.Warnings) != warnings {
+				t.Errorf("want %q and %d warnings:\n%s", want, warnings, text)
 			}
 		}
 	}
-	check(0, "a\tserving", "b\tstandby", "it is a server of www", "hosts\tweb1", "open files\t3")
+	check(0, `"host":"a","role":"serving"`, `"host":"b","role":"standby"`, "it is a server of www",
+		`"hosts":["web1"]`, `"open_files":3`)
 	a.update(func(r *report) { r.FreeBytes = 1 << 20 })
 	check(1, "firn fs grow home")
 	b.take(t, "x", 1)

@@ -38,8 +38,8 @@ func withPort(addr, port string) string {
 	return addr
 }
 
-// open checks the addresses, and adds the default port to addresses that lack one. If no address was given, it asks the
-// cluster for them. The parameter wait limits how long it retries.
+// open checks the addresses, and adds the default port to addresses that lack one. If no address was given, it asks
+// the cluster for them. The parameter wait limits how long it retries.
 func (s *servers) open(ctx context.Context, name string, wait time.Duration) (err error) {
 	if s.certificates, err = s.api.TLS.Open(); err != nil {
 		return err
@@ -60,7 +60,6 @@ func (s *servers) open(ctx context.Context, name string, wait time.Duration) (er
 }
 
 // Show returns what the cluster knows of a file system's servers.
-
 func Show(ctx context.Context, cluster remote.Cluster, name string) (f *api.FileSystem, err error) {
 	err = cluster.Call(func(rpc *client.Client) (err error) {
 		f, err = rpc.Files.ShowFileSystem(ctx,

@@ -67,7 +67,8 @@ func (s *servers) survey(ctx context.Context, name string, req request) Status {
 		more = append(more, s.peers(name, one.Addr, one.report)...)
 	}
 	more = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(more))), func(addr string) bool {
-		return slices.ContainsFunc(v.Servers, func(s ServerStatus) bool { return s.Addr == addr || s.Advertised == addr })
+		return slices.ContainsFunc(v.Servers,
+			func(s ServerStatus) bool { return s.Addr == addr || s.Advertised == addr })
 	})
 	v.Servers = append(v.Servers, s.askAll(ctx, name, more, req)...)
 	spare := false
@@ -112,7 +113,14 @@ func (v Status) unserved() error {
 }
 
 // Serving returns the report of the server that serves. It is empty if there is none.
-func (v Status) Serving() ServerStatus { return ServerStatus{v.Server, v.best} }
+func (v Status) Serving() ServerStatus {
+	for _, s := range v.Servers {
+		if s.Addr == v.Server && s.Role == serving {
+			return s
+		}
+	}
+	return ServerStatus{}
+}
 
 // Survey asks the servers of a file system for their reports. It begins with those at addrs, or else with those
 // that the cluster knows. If it has asked them and none serves, it returns both their status and an error.

@@ -31,6 +31,7 @@ var lattice = map[string][]string{
 
 	"internal/textfmt":      {},
 	"internal/progress":     {},
+	"internal/settings":     {"internal/block", "internal/units", "api"},
 	"internal/units":        {"internal/block"},
 	"internal/textfile/...": {"internal/block", "internal/units"},
 	"internal/address":      {"internal/accept", "internal/block"},

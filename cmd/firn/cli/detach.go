@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"context"
 	"fmt"
 	"io"
 
@@ -10,6 +9,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/attach"
+	"firn.io/firn/internal/progress"
 )
 
 // detachedView is what `firn detach --json` prints. Gateway is empty if the volume was not
@@ -56,16 +56,9 @@ stopped serving.`,
 			} else if done {
 				return r.Print(v, func(w io.Writer) { fmt.Fprintf(w, "%s is detached from %s\n", v.Export, v.Device) })
 			}
-			c, err := r.Client()
+			answer, err := progress.Call(cmd.Context(), r, "detaching "+args[0], r.API().Admin.DetachVolume,
+				&api.DetachVolumeRequest{Name: args[0], Force: force})
 			if err != nil {
-				return err
-			}
-			defer c.Close()
-			var answer *api.DetachVolumeResponse
-			if err := r.Waiting(cmd.Context(), "detaching "+args[0], func(ctx context.Context) (err error) {
-				answer, err = c.Admin.DetachVolume(ctx, &api.DetachVolumeRequest{Name: args[0], Force: force})
-				return err
-			}); err != nil {
 				return err
 			}
 			v := detachedView{Volume: args[0], Gateway: answer.Gateway, Removed: answer.Removed}

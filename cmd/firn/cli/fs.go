@@ -69,14 +69,12 @@ func fsLs(r *console.Remote) *cobra.Command {
 A server refuses a volume that 'firn fs create' has not made, and leaves it as it is.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			views := []fsView{}
-			err := clusterOf(r).Call(func(c *client.Client) error {
-				return r.Waiting(cmd.Context(), "listing file systems", func(ctx context.Context) error {
-					all, err := nfs.List(ctx, c)
-					for _, v := range all {
-						views = append(views, fsViewOf(v))
-					}
-					return err
-				})
+			err := r.Waiting(cmd.Context(), "listing file systems", func(ctx context.Context) error {
+				all, err := nfs.List(ctx, r.API())
+				for _, v := range all {
+					views = append(views, fsViewOf(v))
+				}
+				return err
 			})
 			if err != nil {
 				return err
@@ -109,11 +107,9 @@ func fsGrow(r *console.Remote) *cobra.Command {
 				return err
 			}
 			var v *api.Volume
-			err = clusterOf(r).Call(func(c *client.Client) error {
-				return r.Waiting(cmd.Context(), "growing "+name, func(ctx context.Context) (err error) {
-					v, err = nfs.Grow(ctx, c, name, bytes)
-					return err
-				})
+			err = r.Waiting(cmd.Context(), "growing "+name, func(ctx context.Context) (err error) {
+				v, err = nfs.Grow(ctx, r.API(), name, bytes)
+				return err
 			})
 			if err != nil {
 				return err
@@ -165,12 +161,7 @@ An existing volume is never formatted.
 			if err != nil {
 				return err
 			}
-			c, err := r.Client()
-			if err != nil {
-				return err
-			}
-			defer c.Close()
-			made, err := nfs.Create(ctx, image.Remote{Client: c, Reporter: r}, req, o)
+			made, err := nfs.Create(ctx, image.Remote{Client: r.API(), Reporter: r}, req, o)
 			if err != nil {
 				return err
 			}

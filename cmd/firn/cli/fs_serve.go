@@ -31,7 +31,8 @@ func fsServe(r *console.Remote) *cobra.Command {
 	var o nfs.ServeOptions
 	var level string
 	cmd := &cobra.Command{
-		Use: "serve NAME", Short: "Serve a file system, or stand by for it", Args: cobra.ExactArgs(1), Long: fsServeLong,
+		Use: "serve NAME", Short: "Serve a file system, or stand by for it", Args: cobra.ExactArgs(1),
+		Long: fsServeLong,
 		Example: "  firn fs serve home --listen :7420 --gateway gw1:10809,gw2:10809 --api gw1:7400 \\\n" +
 			"    --tls-cert fs1.pem --tls-key fs1.key --tls-ca ca.pem",
 		RunE: func(cmd *cobra.Command, args []string) error {

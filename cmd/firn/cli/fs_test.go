@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"encoding/json"
 	"io"
 	"net"
 	"strings"
 	"testing"
 
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/nfs"
 )
 
 func TestFSBadInput(t *testing.T) {
@@ -28,6 +30,23 @@ func TestFSBadInput(t *testing.T) {
 		cmd.SilenceErrors, cmd.SilenceUsage = true, true
 		if err := cmd.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.40s: %v", line, err)
+		}
+	}
+}
+
+func TestFSStatusTable(t *testing.T) {
+	var v nfs.Status
+	if err := json.Unmarshal([]byte(`{"server": "fs1:7420", "warnings": ["only 1M are free"], "servers": [
+		{"addr": "fs1:7420", "host": "a", "role": "serving", "hosts": ["web1"], "open_files": 3},
+		{"addr": "fs2:7420", "role": "unreachable", "problem": "no answer"}]}`), &v); err != nil {
+		t.Fatal(err)
+	}
+	var text strings.Builder
+	writeFSStatus(&text, &v)
+	for _, want := range []string{"fs1:7420\ta\tserving\t-\n", "fs2:7420\t-\tunreachable\tno answer\n",
+		"hosts\tweb1\n", "open files\t3\n", "warning: only 1M are free\n"} {
+		if !strings.Contains(text.String(), want) {
+			t.Errorf("no %q in\n%s", want, &text)
 		}
 	}
 }
