@@ -47,8 +47,11 @@ type announcer struct {
 // gateways holds the gateways' NBD addresses. If --api is on one of those hosts, the other hosts probably serve
 // the API on the same port, so they are added.
 func firstAPIs(rpc string, gateways []string) []string {
-	host, port, _ := net.SplitHostPort(rpc) // an invalid address fails when it is first used
 	out, among := []string{""}, false
+	host, port, err := net.SplitHostPort(rpc)
+	if err != nil { // a list, whose client tries all of it; an invalid address fails when it is first used
+		return out
+	}
 	for _, g := range gateways {
 		if other, _, err := net.SplitHostPort(g); other == host {
 			among = true

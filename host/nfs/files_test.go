@@ -48,6 +48,9 @@ func TestFirstAPIs(t *testing.T) {
 	if got := firstAPIs("gw1:7", nbd); !slices.Equal(got, []string{"", "[::1]:7"}) {
 		t.Errorf("an API on a gateway: %q", got)
 	}
+	if got := firstAPIs("gw1:7,gw2:7", append(nbd, ":10809")); !slices.Equal(got, []string{""}) {
+		t.Errorf("a list of APIs: %q", got)
+	}
 	if got := firstAPIs("balancer:7", nbd); !slices.Equal(got, []string{""}) {
 		t.Errorf("an API elsewhere: %q", got)
 	}

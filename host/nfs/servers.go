@@ -60,21 +60,27 @@ func (s *servers) open(ctx context.Context, name string, wait time.Duration) (er
 }
 
 // Show returns what the cluster knows of a file system's servers.
-func Show(ctx context.Context, cluster remote.Cluster, name string) (f *api.FileSystem, err error) {
+func Show(ctx context.Context, cluster remote.Cluster, name string) (*api.FileSystem, error) {
+	f, _, err := show(ctx, cluster, name)
+	return f, err
+}
+
+// show is like Show, and also returns the address of the gateway that has answered.
+func show(ctx context.Context, cluster remote.Cluster, name string) (f *api.FileSystem, gateway string, err error) {
 	err = cluster.Call(func(rpc *client.Client) (err error) {
-		f, err = rpc.Files.ShowFileSystem(ctx,
-			&api.ShowFileSystemRequest{Volume: name + volumeEnd})
+		f, err = rpc.Files.ShowFileSystem(ctx, &api.ShowFileSystemRequest{Volume: name + volumeEnd})
+		gateway = rpc.Gateway()
 		return err
 	})
-	return f, noSuch(name, err)
+	return f, gateway, noSuch(name, err)
 }
 
 // listed returns the servers that the cluster knows, or none if this host cannot ask it.
 func (s *servers) listed(ctx context.Context, name string) []string {
 	ctx, cancel := context.WithTimeout(ctx, greetTime)
 	defer cancel()
-	f, _ := Show(ctx, s.api, name)
-	return s.peers(name, s.api.API, report{Name: name, Peers: addrsOf(f)})
+	f, gateway, _ := show(ctx, s.api, name)
+	return s.peers(name, gateway, report{Name: name, Peers: addrsOf(f)})
 }
 
 func (s *servers) discover(ctx context.Context, name string) error {

@@ -7,9 +7,9 @@ import (
 )
 
 // Cluster says how to reach a cluster. A program connects anew for each piece of work: so it starts without a
-// gateway or valid certificates, and never waits on a connection that died while it was idle.
+// gateway or valid certificates, and every address that it learns is checked like one that the user has given.
 type Cluster struct {
-	// API is the address that the user has given.
+	// API is the address that the user has given, or several, separated by commas.
 	API string
 	// TLS secures the connections to file servers, too.
 	TLS *certs.Mutual

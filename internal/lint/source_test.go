@@ -99,6 +99,7 @@ func never(*file) bool { return false }
 // around real processes or sets socket deadlines.
 func measures(f *file) bool {
 	return f.test || top(f.dir) == "test" || f.dir == "bench" || matches("cmd/firn/...", f.dir) ||
+		top(f.dir) == "host" ||
 		strings.HasPrefix(path.Base(f.path), "shell") || f.dir == "nbd" || f.dir == "nbd/client" || f.dir == "iscsi"
 }
 
