@@ -76,9 +76,11 @@ type Started struct {
 	NBDEverywhere bool
 	// NBDRequiresTLS is true if NBD clients must use TLS.
 	NBDRequiresTLS bool
-	// Nodes and Volumes are set by UpConfig.Run.
+	// Nodes, Volumes and Targets are set by UpConfig.Run.
 	Nodes   int
 	Volumes []*api.Volume
+	// Targets maps names of volumes to their automatic iSCSI targets, if they have one.
+	Targets map[string]string
 }
 
 func (f *fronts) started(cluster block.ClusterID) Started {

@@ -17,6 +17,7 @@ import (
 	"firn.io/firn/cluster/node"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/transport/inproc"
+	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/loop"
@@ -328,6 +329,12 @@ func (u *UpConfig) open(ctx context.Context, p Process, volumes []wanted, parts 
 	if started.Volumes, err = s.api.Volumes(ctx); err != nil {
 		return err
 	}
+	started.Targets = map[string]string{}
+	for _, v := range started.Volumes {
+		if listeners.iscsi.auto && !v.Closed {
+			started.Targets[v.Name] = targets.AutomaticName(v.Name)
+		}
+	}
 	return p.Ready(started)
 }
 
@@ -410,7 +417,8 @@ func (s *served) ensureOne(ctx context.Context, warn func(string), nodes int, w 
 		}
 		if v.Replicas == 1 && nodes >= 3 {
 			warn(fmt.Sprintf(
-				"volume %s has 1 replica, and is lost with its disk; `firn volume set %s replicas=3` adds two", w.name, w.name))
+				"volume %s has 1 replica, and is lost with its disk; `firn volume set %s replicas=3` adds two",
+				w.name, w.name))
 		}
 		return false, nil
 	}

@@ -65,7 +65,7 @@ func TestUpInAnotherProgram(t *testing.T) {
 	cfg := DefaultUp()
 	cfg.Data, cfg.Volumes = t.TempDir(), []string{"demo=1G"}
 	cfg.Frontend.NBD, cfg.Frontend.API, cfg.Frontend.HTTP.Addr = "127.0.0.1:0", "127.0.0.1:0", ""
-	cfg.Frontend.SSD.Bytes = 0
+	cfg.Frontend.ISCSI.Addr, cfg.Frontend.SSD.Bytes = "127.0.0.1:0", 0
 	enough := errors.New("enough")
 	use := func(s Started) error {
 		c, err := client.New(client.Config{Gateways: []string{s.API}})
@@ -77,7 +77,7 @@ func TestUpInAnotherProgram(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if v.SizeBytes != 1<<30 || s.Nodes != 1 || len(s.Volumes) != 1 {
+		if v.SizeBytes != 1<<30 || s.Nodes != 1 || len(s.Volumes) != 1 || s.Targets["demo"] != "iqn.2026-11.io.firn:demo" {
 			t.Errorf("%v in %+v", v, s)
 		}
 		return enough

@@ -14,7 +14,6 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 	"firn.io/firn/server"
@@ -190,9 +189,9 @@ func (a announcement) commands(of *api.Volume, device int) []string {
 				at, device, volume, of.BlockSize))
 		}
 	}
-	if a.ISCSI != "" && a.cfg.ISCSI.Auto && !of.Closed {
+	if target := a.Targets[volume]; target != "" {
 		out = append(out, fmt.Sprintf("sudo iscsiadm -m discovery -t st -p %s && sudo iscsiadm -m node -T %s -l",
-			a.ISCSI, targets.AutomaticName(volume)))
+			a.ISCSI, target))
 	}
 	return out
 }

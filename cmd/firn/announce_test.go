@@ -36,8 +36,8 @@ func TestAnnouncedCommands(t *testing.T) {
 			" /dev/nbd14 -N large -b 4096\n",
 		}, []string{"nbds", "[::]"}},
 		"every address": {announcement{server.Started{NBD: local, API: localAPI, HTTP: local, ISCSI: "127.0.0.1:1003",
-			NBDEverywhere: true},
-			&server.FrontendConfig{ISCSI: server.ISCSIConfig{Auto: true}}}, []string{
+			NBDEverywhere: true, Targets: map[string]string{"v": "iqn.2026-11.io.firn:v"}},
+			&server.FrontendConfig{}}, []string{
 			"NBD   127.0.0.1:1001   (and the machine's other addresses)\n",
 			"iSCSI 127.0.0.1:1003   iscsi-ls iscsi://127.0.0.1:1003\n",
 			"API   127.0.0.1:1002   " + self() + " status --api 127.0.0.1:1002\n",

@@ -88,12 +88,13 @@ var lattice = map[string][]string{
 	// Of cluster/meta, host and the commands use only the rules for names and settings.
 	"host/...": {"internal/...", "api", "client", "cluster/meta", "host/...", "iscsi", "nbd/...", "tier/backup"},
 	"server/...": {"internal/...", "api", "client", "cache", "cluster/...", "control/...", "gateway/...", "iscsi/...",
-		"nbd/...", "server/...", "tier", "web"},
+		"host/image", "nbd/...", "server/...", "tier", "web"},
 
 	"cmd/firn/console": {"internal/...", "api", "client"},
 	"cmd/firn/cli": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/console", "control/job", "host/...", "iscsi",
 		"tier/backup"},
-	"cmd/firn": {"internal/...", "api", "client", "cmd/firn/...", "host/...", "server/..."},
+	"cmd/firn": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/...", "host/...", "nbd/client",
+		"server/...", "tier"},
 
 	"test/sim": {"internal/...", "cache", "cluster/...", "gateway", "test/...", "tier"},
 	"test/...": {"internal/...", "api", "client", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...", "test/...", "tier"},
