@@ -95,12 +95,15 @@ var bans = []ban{
 
 func never(*file) bool { return false }
 
-// measures reports whether the file may use the calendar clock, because it measures real time
-// around real processes or sets socket deadlines.
+// onRealTime lists the folders that have no cores: they work with real processes, sockets and people.
+var onRealTime = []string{"bench", "client", "cmd/...", "control/...", "gateway/access", "gateway/activity",
+	"gateway/exports", "gateway/peers", "gateway/targets", "host/...", "internal/address", "internal/certs",
+	"internal/daemon", "iscsi", "nbd", "nbd/client", "server/...", "test/...", "web"}
+
+// measures reports whether the file may use the calendar clock.
 func measures(f *file) bool {
-	return f.test || top(f.dir) == "test" || f.dir == "bench" || matches("cmd/firn/...", f.dir) ||
-		top(f.dir) == "host" ||
-		strings.HasPrefix(path.Base(f.path), "shell") || f.dir == "nbd" || f.dir == "nbd/client" || f.dir == "iscsi"
+	return f.test || strings.HasPrefix(path.Base(f.path), "shell") ||
+		slices.ContainsFunc(onRealTime, func(pattern string) bool { return matches(pattern, f.dir) })
 }
 
 func TestBannedCalls(t *testing.T) {
