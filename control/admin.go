@@ -17,6 +17,7 @@ import (
 	"firn.io/firn/control/health"
 	"firn.io/firn/control/job"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/access"
 	"firn.io/firn/gateway/activity"
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/gateway/targets"
@@ -39,6 +40,8 @@ type Config struct {
 	Usage   *EtcdUsage
 	Catalog *Catalog
 	Gateway *gateway.Gateway
+	// Gate knows the hosts that use volumes here.
+	Gate *access.Gate
 	// Others are the other gateways.
 	Others *peers.Others
 	// Creds are used for the API, both as a server and as a client.
@@ -69,8 +72,7 @@ type Server struct {
 	activity *activity.Recorder
 	// clients returns the problems of this gateway's clients, cache and settings.
 	clients func() []*api.Problem
-	targets *targets.Server // nil before Serve, and without iSCSI
-	hosts   *hosts
+	gate    *access.Gate
 	scraped scrapedBackups
 	jobs    *job.Runner // nil before Serve
 }
@@ -82,7 +84,7 @@ func New(cfg Config) *Server {
 	}
 	return &Server{log: cfg.Log, id: cfg.ID, cluster: cfg.Cluster, version: cfg.Version, nbdAddr: cfg.NBDAddr,
 		store: cfg.Store, usage: cfg.Usage, catalog: cfg.Catalog, gateway: cfg.Gateway, others: cfg.Others,
-		hosts: newHosts(), creds: cfg.Creds, expire: cfg.Certificates, caches: cfg.Caches, activity: cfg.Activity,
+		gate: cfg.Gate, creds: cfg.Creds, expire: cfg.Certificates, caches: cfg.Caches, activity: cfg.Activity,
 		clients: func() []*api.Problem { return nil }}
 }
 
@@ -95,7 +97,7 @@ type adminAPI struct {
 // Serve serves the API on l until stop is called. The API can close connections of the servers nbd and iscsi. iscsi
 // is nil for a gateway without iSCSI. If the API server stops unexpectedly, Serve calls failed with the reason.
 func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, failed func(error)) (stop func()) {
-	s.targets, s.jobs = iscsi, s.newJobRunner()
+	s.jobs = s.newJobRunner()
 	s.clients = func() []*api.Problem {
 		return health.CheckGateway(s.self(nbd.Stats(), iscsi.Initiators()))
 	}
@@ -106,12 +108,12 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 	api.RegisterSnapshotsServer(server, snapshotAPI{Server: s})
 	api.RegisterBackupsServer(server, backupAPI{Server: s})
 	api.RegisterFilesServer(server, filesAPI{Server: s})
-	api.RegisterISCSIAdminServer(server, iscsiAPI{Server: s})
+	api.RegisterISCSIAdminServer(server, iscsiAPI{Server: s, targets: iscsi})
 	api.RegisterTrashAdminServer(server, trashAPI{Server: s})
 	api.RegisterJobsServer(server, jobsAPI{Server: s})
 	api.RegisterPreviewsServer(server, previewAPI{Server: s})
 	api.RegisterPeerServer(server, peers.API{Log: s.log, Self: s.id, Gateway: s.gateway,
-		Reservations: iscsi.ReloadReservations, Hosts: s.usersHere})
+		Reservations: iscsi.ReloadReservations, Hosts: s.gate.Users})
 	var running sync.WaitGroup
 	running.Go(func() {
 		if err := server.Serve(l); err != nil {
@@ -127,7 +129,6 @@ func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, f
 		end()
 		server.Stop()
 		running.Wait()
-		s.hosts.stop()
 	}
 }
 

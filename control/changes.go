@@ -4,56 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"time"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 )
-
-// changed is a view of a snapshot whose Map reports only what has changed since an older snapshot.
-type changed struct {
-	*cluster.Attachment
-	since meta.Snapshot
-}
-
-// Map implements gateway.Backend.
-func (c changed) Map(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
-	c.Changes(ctx, c.since, from, to, done)
-}
-
-// OpenChanges compares two snapshots of one volume. It returns a view of the newer one, whose Extents method
-// reports the ranges that have changed since the older one (see cluster.Attachment.Changes). The view need not
-// be closed.
-func (c *Catalog) OpenChanges(ctx context.Context, v meta.VolumeMeta, newer, older meta.Snapshot) (*gateway.Volume,
-	error) {
-	client := c.client.For(v.ID)
-	a, err := c.openSnapshot(ctx, client, v, newer)
-	if err != nil {
-		return nil, err
-	}
-	return call(ctx, client.Loop(), func(done func(*gateway.Volume, error)) {
-		b := changed{a, older}
-		done(gateway.NewVolume(client.Loop(), b, nil, nil), nil)
-	}, nil)
-}
-
-// OlderSnapshots looks up a snapshot by its UUID or its full name. It also returns the volume and the volume's
-// older snapshots. A volume has none.
-func (c *Catalog) OlderSnapshots(ctx context.Context, name string) (v meta.VolumeMeta, newer meta.Snapshot,
-	older []meta.Snapshot, err error) {
-	v, found, err := c.findAny(ctx, name)
-	if err != nil || found == nil {
-		return v, newer, nil, err
-	}
-	all, err := meta.GetSnapshots(ctx, c.store, v.ID)
-	return v, *found, slices.DeleteFunc(all.Readable(),
-		func(one meta.Snapshot) bool { return one.Generation >= found.Generation }), err
-}
 
 // snapshotPair finds the two snapshots of a request, which are of one volume.
 func (s *Server) snapshotPair(ctx context.Context, r *api.DiffSnapshotsRequest) (v meta.VolumeMeta,
@@ -113,7 +71,7 @@ func (s *Server) volumeOfPair(ctx context.Context, r *api.DiffSnapshotsRequest) 
 		if err != nil {
 			return meta.VolumeMeta{}, block.Wrap(block.Invalid, err, "id of the newer snapshot")
 		}
-		v, _, err := s.catalog.snapshot(ctx, id)
+		v, _, err := s.catalog.Snapshot(ctx, id)
 		if errors.Is(err, block.NotFound) {
 			err = block.Errorf(block.NotFound, "%.130s was removed in the meantime", r.Newer)
 		}

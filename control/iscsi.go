@@ -11,6 +11,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway/peers"
+	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/block"
 )
 
@@ -19,11 +20,13 @@ import (
 type iscsiAPI struct {
 	api.UnimplementedISCSIAdminServer
 	*Server
+	targets *targets.Server // nil without iSCSI
 }
 
-// ISCSI returns the targets, and the sessions of all gateways.
-func (s *Server) ISCSI(ctx context.Context) (*api.ListTargetsResponse, *api.ListSessionsResponse, error) {
-	rpc := iscsiAPI{Server: s}
+// ISCSI returns the targets, and the sessions of all gateways. here is this gateway's iSCSI server, or nil.
+func (s *Server) ISCSI(ctx context.Context,
+	here *targets.Server) (*api.ListTargetsResponse, *api.ListSessionsResponse, error) {
+	rpc := iscsiAPI{Server: s, targets: here}
 	all, err := rpc.ListTargets(ctx, &api.ListTargetsRequest{})
 	if err != nil {
 		return nil, nil, err
@@ -238,7 +241,7 @@ func (a iscsiAPI) unused(ctx context.Context, target, what string, sees func(*ap
 
 // AddLUN implements clusterpb.ISCSIAdminServer.
 func (a iscsiAPI) AddLUN(ctx context.Context, r *api.AddLUNRequest) (*api.ISCSILUN, error) {
-	v, s, err := a.catalog.findAny(ctx, r.Volume)
+	v, s, err := a.catalog.FindAny(ctx, r.Volume)
 	if err != nil {
 		return nil, err
 	}

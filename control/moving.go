@@ -3,14 +3,12 @@ package control
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/textfmt"
 )
 
 // DetachVolume implements clusterpb.AdminServer (F3, F6). It first asks the owner, which knows its clients
@@ -42,7 +40,7 @@ func (a adminAPI) DetachVolume(ctx context.Context,
 	case err == nil && answer == gateway.Busy:
 		return nil, block.Errorf(block.Busy,
 			"volume %q has %s at gateway %q: disconnect them, or cut them off with --force, which loses what they have not yet written",
-			v.Name, clientsOf(clients), owner.Gateway)
+			v.Name, peers.Clients(clients), owner.Gateway)
 	case err == nil:
 		if now, err := meta.GetVolume(ctx, a.store, v.ID); err == nil && v.Holder != 0 && now.Holder == 0 {
 			return out, nil // the owner has just released the idle volume by itself
@@ -76,15 +74,6 @@ func (s *Server) release(ctx context.Context, owner string, v meta.VolumeMeta,
 		return s.gateway.Release(ctx, v.ID, r)
 	}
 	return s.others.Release(ctx, owner, v.ID, r)
-}
-
-// clientsOf describes n clients of a volume for a message. n is 0 if the owner runs an earlier version, which
-// does not report the number of clients.
-func clientsOf(n int) string {
-	if n == 0 {
-		return "clients"
-	}
-	return fmt.Sprintf("%d %s", n, textfmt.Plural(n, "client"))
 }
 
 // detachLost handles a volume that has no owner key. If the key expired with its gateway's lease, that gateway

@@ -3,16 +3,15 @@ package control
 import (
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"time"
 
 	"google.golang.org/grpc"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/gateway/exports"
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
@@ -21,59 +20,8 @@ import (
 // Clients of snapshots have no key in the catalog. So whoever deletes a snapshot, alone or with its volume,
 // first asks every gateway, and the gateways let no new client in until the catalog has the result (O1).
 
-// holdTime is how long a gateway makes new clients wait for a removal whose end it never hears of.
-const holdTime = 10 * time.Second
-
-// removalsPerHold is how many snapshots a slow etcd removes within holdTime. The hold is then renewed for the rest.
+// removalsPerHold is how many snapshots a slow etcd removes within exports.HoldTime. The hold is then renewed for the rest.
 const removalsPerHold = 64
-
-// holds are the removals of snapshots that are under way. The zero value has none.
-type holds struct {
-	mu  sync.Mutex
-	all map[uint64]hold
-}
-
-type hold struct {
-	snapshots []block.VolumeID
-	over      context.Context
-	end       context.CancelFunc
-}
-
-// set begins a hold, or ends it if there are no snapshots.
-func (h *holds) set(id uint64, snapshots []block.VolumeID) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if was, there := h.all[id]; there {
-		was.end()
-	}
-	maps.DeleteFunc(h.all, func(_ uint64, one hold) bool { return one.over.Err() != nil })
-	if len(snapshots) == 0 {
-		return
-	}
-	if h.all == nil {
-		h.all = map[uint64]hold{}
-	}
-	over, end := context.WithTimeout(context.Background(), holdTime)
-	h.all[id] = hold{snapshots, over, end}
-}
-
-// await returns when the present holds of a snapshot are over. A later hold finds the caller among the clients.
-func (h *holds) await(ctx context.Context, snapshot block.VolumeID) error {
-	h.mu.Lock()
-	all := slices.Collect(maps.Values(h.all))
-	h.mu.Unlock()
-	for _, one := range all {
-		if !slices.Contains(one.snapshots, snapshot) {
-			continue
-		}
-		select {
-		case <-one.over.Done():
-		case <-ctx.Done():
-			return block.Wrap(block.Unavailable, ctx.Err(), "the snapshot is being removed")
-		}
-	}
-	return nil
-}
 
 // withoutClients closes the snapshots at all gateways, and calls remove while no client can open them. Without
 // force, it fails if a snapshot has clients, or if a gateway does not answer and so may have clients. Such an
@@ -102,7 +50,7 @@ func (s *Server) withoutClients(ctx context.Context, snapshots []block.VolumeID,
 		req.Hold = rand.Uint64() | 1
 		defer tell(context.WithoutCancel(ctx), clientsAskTime, &api.CloseSnapshotsRequest{Hold: req.Hold})
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, holdTime)
+		ctx, cancel = context.WithTimeout(ctx, exports.HoldTime)
 		defer cancel()
 	}
 	for _, a := range tell(ctx, peers.AskTime, req) {
@@ -133,7 +81,7 @@ func (a snapshotAPI) CloseSnapshots(ctx context.Context,
 		ids = append(ids, id)
 	}
 	if r.Hold != 0 {
-		a.catalog.holds.set(r.Hold, ids)
+		a.catalog.Hold(r.Hold, ids)
 	}
 	for _, o := range a.gateway.Volumes() {
 		if o.Clients > 0 && !r.Force && slices.Contains(ids, o.Geometry.ID) {

@@ -54,7 +54,7 @@ func TestReliefPastAGatewayThatCannotBeAsked(t *testing.T) {
 		{ID: block.NewUUID(), Name: "a", Generation: 1, SizeBytes: block.Size, State: meta.SnapshotReady}}})
 	store := catalogWith(t, volumes, meta.Put(meta.SnapshotsKey(idOf("old")), snapshots, 0),
 		meta.Put(meta.GatewayKey("far"), fmt.Appendf(nil, `{"v":1,"id":"far","addr":%q}`, l.Addr()), 0))
-	r := relief{Server: New(Config{ID: "gw", Store: store, Catalog: &Catalog{},
+	r := relief{Server: New(Config{ID: "gw", Store: store, Catalog: NewCatalog(nil, store, nil),
 		Gateway: gateway.New(gateway.Options{}), Creds: insecure.NewCredentials()})}
 	for pass, deletes := range []bool{true, false} {
 		disk := crowding{need: 1, trash: map[block.VolumeID]int64{idOf("old"): 1, idOf("plain"): 1}}

@@ -13,6 +13,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/control/health"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/peers"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/feature"
 )
@@ -41,7 +42,7 @@ func (a snapshotAPI) RevertVolume(ctx context.Context,
 // displaceRevertJob ends the job of a revert that a caller takes into its own hands. The job would otherwise report
 // success when the mark is gone, however that came about.
 func (s *Server) displaceRevertJob(ctx context.Context, r *api.RevertVolumeRequest) error {
-	v, _, err := s.catalog.findAny(ctx, r.Name)
+	v, _, err := s.catalog.FindAny(ctx, r.Name)
 	if err != nil || v.Revert == nil {
 		return nil // the step reports what is wrong
 	}
@@ -230,7 +231,7 @@ func (s *Server) vacate(ctx context.Context, v meta.VolumeMeta) error {
 		if answer == gateway.Busy {
 			return block.Errorf(block.Busy,
 				"volume %q is in use, with %s at gateway %s: first stop the machine that uses it, or detach it there",
-				v.Name, clientsOf(clients), owner)
+				v.Name, peers.Clients(clients), owner)
 		}
 	}
 	if v, err = meta.GetVolume(ctx, s.store, v.ID); err != nil {

@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 )
@@ -211,23 +212,9 @@ func (s *Server) change(ctx context.Context, id block.VolumeID, want cluster.Set
 		func(done func(meta.VolumeMeta, error)) { client.StartSettings(ctx, id, want, done) }, nil)
 }
 
-// open is gateway.OpenFor by UUID. It never opens another volume, which has that UUID as its name (O4).
+// open attaches a volume to this gateway for a change.
 func (s *Server) open(ctx context.Context, id block.VolumeID, use gateway.Use) (*gateway.Handle, error) {
-	g, err := s.gateway.Find(ctx, id.String())
-	if g.ID != id && !g.ID.IsZero() {
-		var name string
-		if name, err = meta.Address(ctx, s.store, id); err == nil {
-			g, err = s.gateway.Find(ctx, name)
-		}
-		if err == nil && g.ID != id {
-			err = block.Errorf(block.Unavailable, "volume %s was renamed just now: try again", id)
-		}
-	}
-	if err != nil {
-		return nil, err
-	}
-	use.Volume = g.Name
-	return s.gateway.Enter(ctx, id, use)
+	return access.OpenByID(ctx, s.gateway, s.store, id, use)
 }
 
 // one returns a function that converts the result of a catalog call to the API's response.

@@ -12,12 +12,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"google.golang.org/grpc/credentials"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/control"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/access"
 	"firn.io/firn/gateway/activity"
+	"firn.io/firn/gateway/exports"
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/address"
@@ -29,12 +32,6 @@ import (
 	"firn.io/firn/internal/progress"
 	"firn.io/firn/nbd"
 	"firn.io/firn/web"
-)
-
-// The names of the protocols in metrics.
-const (
-	protocolNBD   = "nbd"
-	protocolISCSI = "iscsi"
 )
 
 // FrontendConfig holds the addresses that a gateway serves on, and how it serves there.
@@ -211,7 +208,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 	}, network, cfg.metrics, parts)
 	s := &served{log: parts.Log, id: cfg.id, session: session, cluster: cfg.cluster, store: cfg.store,
 		catalog: control.NewCatalog(l, cfg.store, clients[0].client)}
-	near := &neighbours{log: parts.Log, client: clients[0].client, ready: make(chan struct{}),
+	near := &neighbours{client: clients[0].client,
 		Others: &peers.Others{Self: cfg.id, Store: cfg.store, Creds: front.creds}}
 	caches, err := front.cfg.Memory.open(l, len(clients) > 1, &front.cfg.SSD, parts.Log)
 	if err != nil {
@@ -224,13 +221,16 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Others: near})
 	clients[0].client.FollowOwners(volumes.OwnerChanged)
 	parts.Push("gateway", volumes.Close)
-	protocols := []string{protocolNBD}
+	protocols := []string{exports.Protocol}
 	if front.iscsi.l != nil {
-		protocols = append(protocols, protocolISCSI)
+		protocols = append(protocols, targets.Protocol)
 	}
 	s.activity = activity.New(volumes.Volumes, protocols...)
 	stopActivity := s.activity.Start()
 	parts.Push("record of activity", func(context.Context) error { stopActivity(); return nil })
+	gate := access.New(access.Config{Log: parts.Log, ID: cfg.id, Store: cfg.store, Gateway: volumes,
+		Others: near.Others, Epoch: s.catalog.Epoch, Activity: s.activity})
+	near.gate = gate
 	usage := control.NewEtcdUsage(cfg.store.Usage, clock.System{})
 	s.api = control.New(control.Config{
 		Log:          parts.Log,
@@ -242,6 +242,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Usage:        usage,
 		Catalog:      s.catalog,
 		Gateway:      volumes,
+		Gate:         gate,
 		Others:       near.Others,
 		Creds:        front.creds,
 		Certificates: front.certificates,
@@ -249,8 +250,8 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Activity:     s.activity,
 	})
 
-	server, acceptNBD := front.newNBD(exports{volumes, s.catalog, timedBy(s.activity, protocolNBD), s.api.Admit},
-		parts, failed)
+	server, acceptNBD := front.newNBD(exports.New(volumes, s.catalog.Catalog, gate), parts, failed)
+	gate.Register(exports.Frontend{Server: server, Gate: gate})
 	var iscsi *targets.Server // nil without iSCSI
 	stopISCSI := func(context.Context) error { return nil }
 	if front.iscsi.l != nil {
@@ -262,30 +263,32 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 			Loop:      l,
 			Gateway:   volumes,
 			Others:    near.Others,
-			Timed:     timedBy(s.activity, protocolISCSI),
+			Gate:      gate,
 			Listener:  front.iscsi.l,
 			Portal:    front.iscsi.portal,
 			Automatic: front.iscsi.auto,
 			NBDRules:  front.access.allow != nil,
 			Sessions:  front.iscsi.sessions,
 		})
+		gate.Register(iscsi)
 	}
 	s.acceptClients = func() { acceptNBD(); iscsi.Accept(failed) }
-	near.nbd, near.targets = server, iscsi
-	close(near.ready)
 	stopAPI := s.api.Serve(front.api, server, iscsi, failed)
-	parts.Push("API", func(context.Context) error { stopAPI(); return nil })
+	parts.Push("API", func(context.Context) error { stopAPI(); gate.Close(); return nil })
 	parts.Push("iSCSI server", stopISCSI)
 	cfg.metrics.MustRegister(gatewayMetrics(volumes, server), iscsi.Metrics(), s.activity, cacheMetrics(caches))
 	cfg.metrics.MustRegister(clientMetrics(clients), etcdMetrics(usage.Latest), s.api.BackupMetrics(),
 		daemon.CertificateMetrics(front.certificates.Own...))
+	sessions := func(ctx context.Context) (*api.ListTargetsResponse, *api.ListSessionsResponse, error) {
+		return s.api.ISCSI(ctx, iscsi)
+	}
 	front.page.Set(func(ctx context.Context) error {
 		err := s.ready(ctx)
 		if err == nil && cfg.ready != nil {
 			err = cfg.ready(ctx)
 		}
 		return err
-	}, web.New(web.Source{Status: s.api.Status, ISCSI: s.api.ISCSI, Activity: s.api.Activity,
+	}, web.New(web.Source{Status: s.api.Status, ISCSI: sessions, Activity: s.api.Activity,
 		History: s.activity.History, Flags: front.cfg.ClientFlags(address.Reached(front.api.Addr()))}))
 	parts.Push("devices of `firn attach`",
 		func(ctx context.Context) error { return awaitMoves(ctx, parts.Log, server) })

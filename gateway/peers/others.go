@@ -7,6 +7,7 @@ package peers
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"google.golang.org/grpc"
@@ -16,6 +17,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
 )
 
 // drainTime is how long a gateway may take to drain the in-flight requests of initiators. It is added to
@@ -150,4 +152,13 @@ func (o *Others) call(ctx context.Context, id string, limit time.Duration,
 		return err
 	}
 	return block.Errorf(block.Unavailable, "gateway %q is not registered", id)
+}
+
+// Clients describes n clients of a volume for a message. n is 0 if the owner runs an earlier version, which
+// does not report the number of clients.
+func Clients(n int) string {
+	if n == 0 {
+		return "clients"
+	}
+	return fmt.Sprintf("%d %s", n, textfmt.Plural(n, "client"))
 }

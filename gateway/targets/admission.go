@@ -2,35 +2,26 @@ package targets
 
 import (
 	"context"
-	"errors"
 	"slices"
 
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/iscsi"
 )
 
-// mayUse returns an error of kind Denied if only other hosts may use a volume (F9). An initiator's name
-// serves as its host name. While etcd does not answer, the last known admission applies.
+// Protocol is the name of iSCSI in metrics.
+const Protocol = "iscsi"
+
+// hostOf returns an initiator as a host, whose name it supplies.
+func hostOf(initiator string) meta.Host { return meta.Host{ID: initiator, Name: initiator} }
+
+// mayUse returns an error of kind Denied if only other hosts may use a volume (F9).
 func (v *Server) mayUse(ctx context.Context, id block.VolumeID, who iscsi.Initiator) error {
 	ctx, cancel := context.WithTimeout(ctx, configTime)
 	defer cancel()
-	m, err := meta.GetVolume(ctx, v.store, id)
-	a := m.Admission
-	switch {
-	case errors.Is(err, block.NotFound):
-		return nil // the attach will report that the volume is missing
-	case err != nil:
-		a = v.view.admission(id)
-	}
-	if a.Admits(meta.Host{ID: who.Name, Name: who.Name}) {
-		return nil
-	}
-	if a.Lapsed && err == nil {
-		_, err := meta.ReplaceHosts(ctx, v.store, id, a)
-		return err
-	}
-	return block.Errorf(block.Denied, "volume %q is used exclusively by host %s", m.Name, a.Names())
+	return v.gate.Admit(ctx, id, access.Client{Protocol: Protocol, Visitor: meta.Visitor{Host: hostOf(who.Name)},
+		Initiator: true}, v.view.admission(id))
 }
 
 // permitted returns the LUNs whose volumes the initiator may use. If it may use none of them, the error says why.
@@ -50,8 +41,8 @@ func (v *Server) permitted(ctx context.Context, luns []meta.ISCSILUN, who iscsi.
 	return out, refused
 }
 
-// Users returns the names of the initiators that use a volume through this gateway. v may be nil.
-func (v *Server) Users(id block.VolumeID) (initiators []string) {
+// Users implements access.Frontend.
+func (v *Server) Users(id block.VolumeID) (initiators []meta.Host) {
 	u := v.find(id)
 	if u == nil {
 		return nil
@@ -63,7 +54,7 @@ func (v *Server) Users(id block.VolumeID) (initiators []string) {
 			has = slices.ContainsFunc(t.LUNs, func(l meta.ISCSILUN) bool { return l.Volume == id })
 		}
 		if has {
-			initiators = append(initiators, s.Initiator)
+			initiators = append(initiators, hostOf(s.Initiator))
 		}
 	}
 	return initiators

@@ -17,6 +17,7 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/access"
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
@@ -35,9 +36,8 @@ type Config struct {
 	Gateway *gateway.Gateway
 	// Others is used to notify a volume's owner of changed reservations.
 	Others *peers.Others
-	// Timed wraps a device so that its requests are timed. The Server calls done after the last
-	// request.
-	Timed func(block.Device) (timed block.Device, done func())
+	// Gate admits the initiators. The caller registers the Server with it.
+	Gate *access.Gate
 
 	// Listener belongs to the server from Accept on. If Portal is set, discovery reports it instead
 	// of the listener's address.
@@ -56,7 +56,7 @@ type Config struct {
 func New(ctx context.Context, cfg Config) (targets *Server, stop func(context.Context) error) {
 	view := &iscsiView{self: cfg.ID, tag: cfg.Tag, store: cfg.Store}
 	targets = &Server{log: cfg.Log, gateway: cfg.Gateway, store: cfg.Store, view: view, others: cfg.Others,
-		timed: cfg.Timed, auto: cfg.Automatic, nbdRules: cfg.NBDRules, config: newTargetConfig(cfg.Store),
+		gate: cfg.Gate, auto: cfg.Automatic, nbdRules: cfg.NBDRules, config: newTargetConfig(cfg.Store),
 		listener: cfg.Listener, units: map[block.VolumeID]*sharedUnit{}}
 	targets.enter = targets.attach
 	view.volumeChanged, view.admissionChanged = targets.volumeChanged, targets.config.again
@@ -100,7 +100,7 @@ type Server struct {
 	store   meta.Store
 	view    *iscsiView
 	others  *peers.Others
-	timed   func(block.Device) (timed block.Device, done func())
+	gate    *access.Gate
 	server  *iscsi.Server
 	auto    bool
 	config  *targetConfig
@@ -196,23 +196,18 @@ func (v *Server) volumeChanged(g block.Geometry) {
 	}
 }
 
-// Disconnect ends the sessions of a volume and returns their number. It waits until their tasks
-// have ended, or until ctx ends. v may be nil.
-func (v *Server) Disconnect(ctx context.Context, id block.VolumeID) (int, error) {
-	u := v.find(id)
-	if u == nil {
-		return 0, nil
-	}
-	return v.server.Disconnect(ctx, u.unit)
-}
-
-// Retire makes the sessions of a volume standby, because a host has ordered another gateway to take the volume.
-// It returns when the requests in flight have ended, or when ctx ends. v may be nil.
-func (v *Server) Retire(ctx context.Context, id block.VolumeID) {
-	if u := v.find(id); u != nil {
+// Disconnect implements access.Frontend. If a host has ordered another gateway to take the volume, its sessions
+// stay and become standby.
+func (v *Server) Disconnect(ctx context.Context, id block.VolumeID, r gateway.Release) (int, error) {
+	switch u := v.find(id); {
+	case u == nil:
+	case r.Cause == gateway.Forced:
+		return v.server.Disconnect(ctx, u.unit)
+	case r.Cause == gateway.Ordered:
 		v.handedOver.Add(1)
 		u.retire(ctx)
 	}
+	return 0, nil
 }
 
 // ReloadReservations makes the volume's sessions obey the current reservations. v may be nil.

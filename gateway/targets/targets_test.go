@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/block/blocktest"
 	"firn.io/firn/internal/clock"
@@ -74,7 +75,7 @@ func serveTargets(t *testing.T) *targetsOnly {
 	l.Call(func() { mem.Drive(l) })
 	o := &targetsOnly{t: t, store: mem.Client(), broken: map[block.VolumeID]bool{}}
 	o.Server = &Server{log: slog.New(slog.DiscardHandler), store: o.store, config: newTargetConfig(o.store),
-		enter: o.open}
+		enter: o.open, view: &iscsiView{}, gate: access.New(access.Config{Store: o.store})}
 	o.server = iscsi.NewServer(o, iscsi.Options{})
 	nl, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -87,7 +87,7 @@ func (v *Server) newUnit(ctx context.Context, g block.Geometry) (*sharedUnit, er
 	u := &sharedUnit{v: v, id: g.ID, name: g.Name, snapshot: isSnapshot(g), over: make(chan struct{}),
 		changed: make(chan struct{})}
 	u.geometry.Store(&g)
-	device, timed := v.timed(u)
+	device, timed := v.gate.Wrap(u, Protocol)
 	unit, err := scsi.NewUnit(ctx, scsi.Config{Device: device, Paths: u, Revision: "1",
 		Store: reservationStore{v.store, g.ID, u.snapshot}})
 	if err != nil {

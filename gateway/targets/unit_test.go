@@ -18,6 +18,8 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/access"
+	"firn.io/firn/gateway/activity"
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
@@ -163,7 +165,6 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	t.Helper()
 	s := &side{Config: Config{Log: slog.New(slog.DiscardHandler), ID: id, Store: b.mem.Client(),
 		Loop:      loop.NewSystem(clock.System{}, loop.DefaultLimits),
-		Timed:     func(d block.Device) (block.Device, func()) { return d, func() {} },
 		Automatic: true}}
 	t.Cleanup(s.Loop.Stop)
 	storage := gateway.Storage{
@@ -177,6 +178,9 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	s.Others = &peers.Others{Self: id, Store: s.Store, Creds: insecure.NewCredentials()}
 	s.Gateway = gateway.New(gateway.Options{Loop: s.Loop, Storage: storage, DetachAfter: 50 * time.Millisecond,
 		Others: around{s.Others, s}})
+	s.Gate = access.New(access.Config{ID: id, Store: s.Store, Gateway: s.Gateway, Others: s.Others,
+		Activity: activity.New(s.Gateway.Volumes, Protocol)})
+	t.Cleanup(s.Gate.Close)
 	var err error
 	if s.Listener, err = iscsi.Listen(t.Context(), "127.0.0.1:0"); err != nil {
 		t.Fatal(err)
@@ -203,6 +207,7 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	}, nil)
 	var stop func(context.Context) error
 	s.targets, stop = New(t.Context(), s.Config)
+	s.Gate.Register(s.targets)
 	s.targets.Accept(func(err error) { t.Error(err) })
 	s.Loop.Call(func() { s.owners.Start(t.Context()) })
 	server := grpc.NewServer(grpc.ChainUnaryInterceptor(api.KeepKinds, peers.Addressed(id)))
@@ -236,10 +241,7 @@ func (a around) Owner(id block.VolumeID) string {
 }
 
 func (a around) End(ctx context.Context, id block.VolumeID, r gateway.Release) error {
-	if r.Cause == gateway.Ordered {
-		a.s.targets.Retire(ctx, id)
-	}
-	return nil
+	return a.s.Gate.End(ctx, id, r)
 }
 
 func (b *bench) attach(ctx context.Context, s *side) (gateway.Backend, error) {

@@ -81,7 +81,8 @@ var lattice = map[string][]string{
 	"api":    {"internal/..."},
 	"client": {"internal/...", "api"},
 
-	"gateway/...": {"internal/...", "api", "cluster/meta", "gateway/...", "iscsi/...", "nbd/..."},
+	"gateway/...":     {"internal/...", "api", "cluster/meta", "gateway/...", "iscsi/...", "nbd/..."},
+	"gateway/exports": {"internal/...", "cluster", "cluster/meta", "gateway/...", "nbd/..."},
 	"control/...": {"internal/...", "api", "cluster", "cluster/meta", "cluster/placement", "cluster/wire",
 		"control/...", "gateway/..."},
 	"web": {"internal/...", "api", "client", "gateway/activity"},
@@ -96,7 +97,7 @@ var lattice = map[string][]string{
 	"cmd/firn": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/...", "host/...", "nbd/client",
 		"server/...", "tier"},
 
-	"test/sim": {"internal/...", "cache", "cluster/...", "gateway", "test/...", "tier"},
+	"test/sim": {"internal/...", "cache", "cluster/...", "gateway", "gateway/access", "test/...", "tier"},
 	"test/...": {"internal/...", "api", "client", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...", "test/...", "tier"},
 	"bench":    {"internal/...", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...", "test/...", "tier"},
 }

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"testing"
@@ -10,6 +11,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	simnet "firn.io/firn/cluster/transport/sim"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/loop"
 )
@@ -21,7 +23,7 @@ type device struct {
 	reign block.Epoch // Admission.Since at its first entrance
 }
 
-// rivals are devices that compete for the volume. They enter in the steps of a gateway's NBD server.
+// rivals are devices that compete for the volume. They enter by access.Enter, as at a real gateway.
 type rivals struct {
 	c *Cluster
 	l *load
@@ -32,16 +34,55 @@ type rivals struct {
 	reigns, refused, replaced int
 }
 
-// record reads the volume's record at a gateway. then is not called if that fails.
-func (x *rivals) record(g *process, failed func(), then func(meta.VolumeMeta)) {
-	var v meta.VolumeMeta
+// entry is one attempt of a device to enter at a gateway. It implements access.Surroundings.
+type entry struct {
+	c *Cluster
+	*attachment
+}
+
+func (e entry) Catalog(work func(context.Context, meta.Store) error, done func(error)) {
 	var err error
-	g.loop.Do(loop.Meta, func() { v, err = meta.GetVolume(x.c.ctx, g.meta, x.c.volume.ID) }, func() {
-		if err != nil {
-			failed()
-			return
-		}
-		then(v)
+	e.loop.Do(loop.Meta, func() { err = work(e.c.ctx, e.meta) }, func() { done(err) })
+}
+
+func (e entry) record(done func(meta.VolumeMeta, error)) {
+	var v meta.VolumeMeta
+	e.Catalog(func(ctx context.Context, s meta.Store) (err error) {
+		v, err = meta.GetVolume(ctx, s, e.c.volume.ID)
+		return err
+	}, func(err error) { done(v, err) })
+}
+
+func (e entry) Vacate(_ meta.VolumeMeta, _ gateway.Release, done func(error)) {
+	here := func(gateway.Answer, int, error) {
+		e.own.Release(gateway.Release{}, func(a gateway.Answer, _ int, err error) {
+			if a == gateway.Busy {
+				err = block.Errorf(block.Busy, "the volume has clients")
+			}
+			done(err)
+		})
+	}
+	if other := e.Owner(); other != "" {
+		e.Ask(e.c.ctx, other, gateway.Release{}, here)
+		return
+	}
+	here(gateway.NotHere, 0, nil)
+}
+
+func (e entry) EndYield() { e.own.EndYield() }
+
+func (e entry) Attach(want gateway.Release, done func(error)) {
+	e.Use = gateway.Use{Volume: e.c.volume.Name, Want: want, Lost: func(error) { e.end() },
+		Ready: func(volume *gateway.Volume, err error) {
+			e.volume, e.att = volume, e.process.att
+			done(err)
+		}}
+	e.own.Enter(&e.Use)
+}
+
+func (e entry) Reread(done func(access.Attached, error)) {
+	e.record(func(v meta.VolumeMeta, err error) {
+		done(access.Attached{Admission: v.Admission, Tenure: v.Epoch, Epoch: e.att.Owner().Epoch}, err)
 	})
 }
 
@@ -50,76 +91,38 @@ func (x *rivals) connect(d *device, at *seat) {
 	if g == nil {
 		return
 	}
+	e, who := entry{x.c, &attachment{process: g}}, access.Client{Visitor: d.Visitor}
+	entered := func(state access.Attached, err error) {
+		var replaced *access.ReplacedError
+		switch {
+		case errors.As(err, &replaced):
+			x.replaced++
+		case errors.Is(err, access.ErrRefused):
+			x.refused++
+		case d.Tenure != 0 && who.Tenure == 0: // the device has entered meanwhile, and given up this attempt
+		case err == nil && !e.over && x.seat(d, e.attachment, state):
+			return
+		}
+		g.own.Leave(&e.Use)
+	}
 	g.loop.Post(func() {
-		x.record(g, func() {}, func(v meta.VolumeMeta) {
-			switch v.Admission.Judge(d.Visitor) {
-			case meta.Admitted:
-				x.open(d, g, gateway.Moved)
-			case meta.Succeeds:
-				x.succeed(d, g, v.Admission)
-			case meta.Replaced:
-				x.replaced++
-			default:
-				x.refused++
+		e.record(func(v meta.VolumeMeta, err error) {
+			if err == nil {
+				access.Enter(e, &v, who, entered)
 			}
 		})
 	})
 }
 
-// succeed gives a device the place of the hosts that had the volume, if they have left.
-func (x *rivals) succeed(d *device, g *process, was meta.Admission) {
-	var hosts []meta.Host
-	if d.Exclusive {
-		hosts = append(hosts, d.Host)
-	}
-	here := func(gateway.Answer, int, error) {
-		g.own.Release(gateway.Release{}, func(a gateway.Answer, _ int, _ error) {
-			if a == gateway.Busy {
-				return
-			}
-			var err error
-			g.loop.Do(loop.Meta, func() { _, err = meta.ReplaceHosts(x.c.ctx, g.meta, x.c.volume.ID, was, hosts...) },
-				func() {
-					if err == nil {
-						x.open(d, g, gateway.Ordered)
-					}
-				})
-		})
-	}
-	if other := g.Owner(); other != "" {
-		g.Ask(x.c.ctx, other, gateway.Release{}, here)
-		return
-	}
-	here(gateway.NotHere, 0, nil)
-}
-
-func (x *rivals) open(d *device, g *process, cause gateway.Cause) {
-	a := &attachment{process: g}
-	leave := func() { g.own.Leave(&a.Use) }
-	a.Use = gateway.Use{Volume: x.c.volume.Name, Want: gateway.Release{Cause: cause}, Lost: func(error) { a.end() },
-		Ready: func(volume *gateway.Volume, err error) {
-			if err != nil {
-				return
-			}
-			a.volume, a.att = volume, g.att
-			x.record(g, leave, func(v meta.VolumeMeta) {
-				if a.over || !v.Admission.Seats(d.Visitor, a.att.Owner().Epoch) || !x.seat(d, a, v) {
-					leave()
-				}
-			})
-		}}
-	g.own.Enter(&a.Use)
-}
-
 // seat starts the load of a device that was let in. The workload then fails the run if a write of an
 // earlier device is acknowledged, or takes effect. It returns false if the gateway has a load already.
-func (x *rivals) seat(d *device, a *attachment, v meta.VolumeMeta) bool {
+func (x *rivals) seat(d *device, a *attachment, v access.Attached) bool {
 	c, w, epoch := x.c, x.l.w, a.att.Owner().Epoch
 	c.logf("%s: host %s enters under epoch %d, since %d", a.seat.name, d.Name, epoch, v.Admission.Since)
 	if d.Tenure == 0 {
 		d.reign = v.Admission.Since
 	}
-	d.Tenure, a.since = v.Epoch, c.World.Now()
+	d.Tenure, a.since = v.Tenure, c.World.Now()
 	switch {
 	case d.reign < v.Admission.Since:
 		c.fail(fmt.Errorf("admission: host %s was replaced, and enters again", d.Name))

@@ -1,23 +1,54 @@
-package server
+// Package exports presents a cluster's volumes and snapshots to a gateway, and serves them as NBD exports.
+package exports
 
 import (
 	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"net"
 
-	"firn.io/firn/control"
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
+	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/nbd"
 	"firn.io/firn/nbd/device"
 )
+
+// Protocol is the name of NBD in metrics.
+const Protocol = "nbd"
 
 // exports presents each volume as an NBD export with the volume's name. A volume is attached when
 // its first client opens the export.
 type exports struct {
 	gateway *gateway.Gateway
-	catalog *control.Catalog
-	timed   func(block.Device) (d block.Device, done func())
-	// admit opens a volume, if the client may use it.
-	admit func(ctx context.Context, name string) (*control.Use, error)
+	catalog *Catalog
+	gate    *access.Gate
+}
+
+// New returns the exports of a gateway, whose clients come in through gate.
+func New(g *gateway.Gateway, catalog *Catalog, gate *access.Gate) nbd.Exports {
+	return exports{g, catalog, gate}
+}
+
+// clientOf identifies the host behind a connection: by the name that it has sent, or else by its address.
+func clientOf(c nbd.Client) access.Client {
+	out := access.Client{Protocol: Protocol,
+		Visitor: meta.Visitor{Exclusive: c.Host.Exclusive, Tenure: block.Epoch(c.Host.Tenure)},
+		Session: gateway.Session{ID: c.Session.ID, Incarnation: c.Session.Incarnation}}
+	if out.Name = c.Host.Name; out.Name == "" && c.Addr != nil {
+		out.Name = c.Addr.String()
+		if host, _, err := net.SplitHostPort(out.Name); err == nil {
+			out.Name = host
+		}
+	}
+	out.Name = textfmt.Printable(out.Name)
+	if c.Session != (nbd.Session{}) {
+		out.ID = hex.EncodeToString(c.Session.ID[:])
+	}
+	return out
 }
 
 // List implements nbd.Exports.
@@ -52,20 +83,23 @@ func (e exports) Open(ctx context.Context, name string) (*nbd.Export, error) {
 	if err != nil {
 		return nil, err
 	}
-	u, err := e.admit(ctx, name)
+	client, _ := nbd.ClientOf(ctx)
+	u, err := e.gate.Open(ctx, name, clientOf(client))
+	if replaced := (*access.ReplacedError)(nil); errors.As(err, &replaced) {
+		return nil, fmt.Errorf("%w: %v", nbd.ErrReplaced, replaced)
+	}
 	if err != nil {
 		return nil, err
 	}
-	b, err := e.bitmaps(ctx, u.Geometry())
+	b, err := e.bitmaps(ctx, u.Device.Geometry())
 	if err != nil {
 		u.Release()
 		return nil, err
 	}
-	d, done := e.timed(u.Handle)
-	out := device.Export(d, func() { done(); u.Release() })
+	out := device.Export(u.Device, u.Release)
 	out.Info.Tenure, out.Info.Others, out.Disconnected = u.Tenure, u.Others, u.Leave
 	if len(b.older) > 0 {
-		out.Backend = device.WithContexts(d, b)
+		out.Backend = device.WithContexts(u.Device, b)
 	}
 	return out, nil
 }

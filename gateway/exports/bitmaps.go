@@ -1,4 +1,4 @@
-package server
+package exports
 
 import (
 	"context"
@@ -7,7 +7,6 @@ import (
 
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/control"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/nbd"
@@ -32,7 +31,7 @@ func (e exports) Contexts(ctx context.Context, name string) (names []string, err
 
 // bitmaps tells one client which parts of a snapshot have changed since each older snapshot.
 type bitmaps struct {
-	catalog *control.Catalog
+	catalog *Catalog
 	volume  meta.VolumeMeta
 	newer   meta.Snapshot
 	older   []meta.Snapshot

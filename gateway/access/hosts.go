@@ -1,4 +1,4 @@
-package control
+package access
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 // lapseTicks is how many seconds a host must be gone before another one may take its place.
 const lapseTicks = 10
 
-// hosts tracks which hosts use volumes at this gateway over NBD, and how long hosts with exclusive use have
+// hosts tracks which hosts have opened volumes at this gateway, and how long hosts with exclusive use have
 // been disconnected.
 type hosts struct {
 	ctx    context.Context // ends all countdowns
@@ -55,21 +55,18 @@ func (h *hosts) stop() {
 	h.tasks.Wait()
 }
 
-// add records a use, and returns the names of the other hosts that use the volume.
-func (h *hosts) add(u *Use, who meta.Host, a meta.Admission, epoch block.Epoch) (others []string) {
-	id := u.Geometry().ID
-	others = h.names(id, who)
+// add records a use.
+func (h *hosts) add(u *Use, who meta.Host, a meta.Admission, epoch block.Epoch) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.uses[u] = who
-	h.latest[id] = entrance{u.Volume, a, epoch}
-	return others
+	h.latest[u.handle.Geometry().ID] = entrance{u.handle.Volume, a, epoch}
 }
 
 // remove removes a use, and returns how many uses of the volume its host still has. It returns -1 if the
 // use was already removed.
 func (h *hosts) remove(u *Use) (left int) {
-	id := u.Geometry().ID
+	id := u.handle.Geometry().ID
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	who, ok := h.uses[u]
@@ -78,30 +75,29 @@ func (h *hosts) remove(u *Use) (left int) {
 	}
 	delete(h.uses, u)
 	for other, host := range h.uses {
-		if host == who && other.Geometry().ID == id {
+		if host == who && other.handle.Geometry().ID == id {
 			left++
 		}
 	}
 	return left
 }
 
-// names returns the names of the hosts that use a volume, except the host given in the parameter "but".
-func (h *hosts) names(id block.VolumeID, but meta.Host) (names []string) {
+// using returns the host of each use of a volume over a protocol.
+func (h *hosts) using(id block.VolumeID, protocol string) (all []meta.Host) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for u, host := range h.uses {
-		if host != but && u.Geometry().ID == id {
-			names = append(names, host.Name)
+		if u.protocol == protocol && u.handle.Geometry().ID == id {
+			all = append(all, host)
 		}
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return all
 }
 
 // present reports whether a host uses the volume here. The caller holds mu.
 func (h *hosts) present(a absence) bool {
 	for u, host := range h.uses {
-		if host.ID == a.host && u.Geometry().ID == a.volume {
+		if host.ID == a.host && u.handle.Geometry().ID == a.volume {
 			return true
 		}
 	}
@@ -155,20 +151,20 @@ func (h *hosts) left(v *meta.VolumeMeta) (seconds int) {
 }
 
 // leave records that a host has detached a volume cleanly.
-func (h *hosts) leave(s *Server, a absence, epoch block.Epoch) {
+func (h *hosts) leave(store meta.Store, a absence, epoch block.Epoch) {
 	h.tasks.Go(func() {
 		ctx, cancel := context.WithTimeout(h.ctx, recordTime)
 		defer cancel()
-		if meta.LeaveHost(ctx, s.store, a.volume, a.host, epoch) != nil {
-			h.await(s, a, epoch)
+		if meta.LeaveHost(ctx, store, a.volume, a.host, epoch) != nil {
+			h.await(store, a, epoch)
 		}
 	})
 }
 
 // awaitAll starts a countdown for each of a volume's admitted hosts that is not connected here.
-func (h *hosts) awaitAll(s *Server, v *meta.VolumeMeta) {
+func (h *hosts) awaitAll(store meta.Store, v *meta.VolumeMeta) {
 	for _, host := range v.Admission.Hosts {
-		h.await(s, absence{v.ID, host.ID}, v.Epoch)
+		h.await(store, absence{v.ID, host.ID}, v.Epoch)
 	}
 }
 
@@ -176,7 +172,7 @@ func (h *hosts) awaitAll(s *Server, v *meta.VolumeMeta) {
 // without etcd no gateway could attach the volume for the host. It does not advance while this gateway is
 // paused. It ends if the volume's epoch changes: then a gateway has attached the volume, perhaps for that
 // host.
-func (h *hosts) await(s *Server, a absence, epoch block.Epoch) {
+func (h *hosts) await(store meta.Store, a absence, epoch block.Epoch) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.gone[a] > 0 || h.present(a) || h.ctx.Err() != nil {
@@ -197,7 +193,7 @@ func (h *hosts) await(s *Server, a absence, epoch block.Epoch) {
 			case <-h.ctx.Done():
 				return
 			}
-			if over, err := h.tick(s, a, epoch); over && err == nil {
+			if over, err := h.tick(store, a, epoch); over && err == nil {
 				return
 			}
 		}
@@ -205,10 +201,10 @@ func (h *hosts) await(s *Server, a absence, epoch block.Epoch) {
 }
 
 // tick advances the countdown by one second, and reports whether the countdown is over.
-func (h *hosts) tick(s *Server, a absence, epoch block.Epoch) (over bool, err error) {
+func (h *hosts) tick(store meta.Store, a absence, epoch block.Epoch) (over bool, err error) {
 	ctx, cancel := context.WithTimeout(h.ctx, recordTime)
 	defer cancel()
-	v, err := meta.GetVolume(ctx, s.store, a.volume)
+	v, err := meta.GetVolume(ctx, store, a.volume)
 	switch {
 	case errors.Is(err, block.NotFound):
 		return true, nil
@@ -222,9 +218,9 @@ func (h *hosts) tick(s *Server, a absence, epoch block.Epoch) (over bool, err er
 	case back:
 		return true, nil
 	case replaced:
-		return true, meta.LeaveHost(ctx, s.store, a.volume, a.host, epoch)
+		return true, meta.LeaveHost(ctx, store, a.volume, a.host, epoch)
 	case allGone:
-		return true, meta.LapseHosts(ctx, s.store, a.volume, epoch)
+		return true, meta.LapseHosts(ctx, store, a.volume, epoch)
 	}
 	return false, nil
 }

@@ -1,4 +1,4 @@
-package server
+package access
 
 import (
 	"context"
@@ -13,15 +13,6 @@ import (
 type timed struct {
 	block.Device
 	times *activity.Times
-}
-
-// timedBy returns a function that makes a device record how long its requests take. The caller must
-// call done after the last request.
-func timedBy(r *activity.Recorder, protocol string) func(block.Device) (d block.Device, done func()) {
-	return func(d block.Device) (block.Device, func()) {
-		times, done := r.Times(d.Geometry(), protocol)
-		return timed{d, times}, done
-	}
 }
 
 // ReadAt implements block.Device.

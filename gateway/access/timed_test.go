@@ -1,4 +1,4 @@
-package server
+package access
 
 import (
 	"testing"
@@ -13,7 +13,7 @@ import (
 func TestTimedAllocations(t *testing.T) {
 	r := activity.New(func() []gateway.OpenVolume { return nil })
 	plain := blocktest.New(blocktest.Options{Bytes: 1 << 20})
-	d, done := timedBy(r, protocolNBD)(plain)
+	d, done := New(Config{Activity: r}).Wrap(plain, "nbd")
 	defer done()
 	ctx, p := t.Context(), make([]byte, 4096)
 	read := func(d block.Device) func() { return func() { _ = d.ReadAt(ctx, p, 0) } }
