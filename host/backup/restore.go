@@ -163,7 +163,7 @@ func (o RestoreOptions) replicasFor(ctx context.Context, r image.Remote, m *stor
 func settle(ctx context.Context, r image.Remote, v *api.Volume, s store.Settings) error {
 	scheduled := func(schedule string) bool { return schedule != "" && schedule != "none" }
 	if scheduled(s.Snapshots) && !scheduled(v.Schedule) {
-		err := image.ByID(ctx, r, v, func(volume string) error {
+		err := r.Client.ByID(ctx, v, func(volume string) error {
 			_, err := progress.Call(ctx, r, "scheduling", r.Client.Snapshots.SetSchedule,
 				&api.SetScheduleRequest{Volume: volume, Schedule: s.Snapshots})
 			return err
@@ -182,7 +182,7 @@ func settle(ctx context.Context, r image.Remote, v *api.Volume, s store.Settings
 	if req.QuotaBytes == nil && req.ReadOnly == nil {
 		return nil
 	}
-	return image.ByID(ctx, r, v, func(volume string) error {
+	return r.Client.ByID(ctx, v, func(volume string) error {
 		req.Name = volume
 		_, err := progress.Call(ctx, r, "applying the settings", r.Client.Admin.SetVolume, req)
 		return err

@@ -26,7 +26,7 @@ func renamed(name string) error {
 func (b *making) about(ctx context.Context, what string,
 	ask func(ctx context.Context, rpc api.SnapshotsClient, volume string) error) error {
 	id := b.m.Volume.String()
-	return image.ByID(ctx, b.Remote, &api.Volume{Id: id}, func(volume string) (err error) {
+	return b.Client.ByID(ctx, &api.Volume{Id: id, Name: b.m.Name}, func(volume string) (err error) {
 		if b.shadowed {
 			if volume, err = b.name(ctx); err != nil {
 				return err

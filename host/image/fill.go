@@ -106,7 +106,7 @@ func (f *Filling) settle(ctx context.Context, r Remote, v *api.Volume) error {
 	if !f.Template {
 		return nil
 	}
-	return ByID(ctx, r, v, func(volume string) error {
+	return r.Client.ByID(ctx, v, func(volume string) error {
 		_, err := progress.Call(ctx, r, "making "+v.Name+" a template", r.Client.Snapshots.MakeTemplate,
 			&api.MakeTemplateRequest{Volume: volume})
 		return err
@@ -119,7 +119,7 @@ func (f *Filling) rename(ctx context.Context, r Remote, v *api.Volume,
 	if strings.EqualFold(v.Name, name) {
 		return r.Volume(ctx, v.Id)
 	}
-	err = ByID(ctx, r, v, func(volume string) error {
+	err = r.Client.ByID(ctx, v, func(volume string) error {
 		out, err = progress.Call(ctx, r, "renaming "+v.Name, r.Client.Admin.RenameVolume,
 			&api.RenameVolumeRequest{Name: volume, NewName: name})
 		return err

@@ -33,7 +33,7 @@ func (f *Filling) errTaken(name, why string) error {
 }
 
 // prepare creates the volume that req describes, or finds the one that an interrupted run has left. That one may
-// already have its final name.
+// already have its final name. It need not be marked as unfinished, since older gateways set no mark.
 func (f *Filling) prepare(ctx context.Context, r Remote, name string,
 	req *api.CreateVolumeRequest) (v *api.Volume, single bool, err error) {
 	if v, err := r.Volume(ctx, name); err == nil {
@@ -90,9 +90,7 @@ func (f *Filling) create(ctx context.Context, r Remote,
 	}
 	switch {
 	case errors.Is(err, block.Exists):
-		return nil, false, block.Errorf(block.Exists,
-			"there is a volume %s, which an interrupted %s may have left: add --resume to go on with it, or remove it (`firn volume rm %s`)",
-			req.Name, f.What, req.Name)
+		return nil, false, f.errLeft(ctx, r, req.Name)
 	case errors.Is(err, block.Unavailable):
 		// Only a volume that has never been ready is sure to be empty.
 		left, unknown := r.Volume(ctx, req.Name)
@@ -116,6 +114,18 @@ func (f *Filling) create(ctx context.Context, r Remote,
 			refusal, v.Name)
 	}
 	return nil, false, refusal
+}
+
+// errLeft says that there is a volume under the name that the new one has until it is complete.
+func (f *Filling) errLeft(ctx context.Context, r Remote, part string) error {
+	if v, err := r.Volume(ctx, part); err == nil && !v.Unfinished {
+		return block.Errorf(block.Exists,
+			"there is a volume %s, which is not marked as unfinished, and the %s needs that name for a while: rename it (`firn volume rename %[1]s NAME`). Only if an interrupted %[2]s of an older release has left it, add --resume, which writes over it",
+			part, f.What)
+	}
+	return block.Errorf(block.Exists,
+		"there is a volume %s, which an interrupted %s may have left: add --resume to go on with it, or remove it (`firn volume rm %[1]s`)",
+		part, f.What)
 }
 
 // mostReplicas returns the default number of replicas for that many nodes.

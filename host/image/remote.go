@@ -2,12 +2,10 @@ package image
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
-	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/progress"
 )
 
@@ -23,18 +21,6 @@ func (r Remote) Warnf(format string, args ...any) { r.Warn(fmt.Sprintf(format, a
 // Volume returns the volume with that name or UUID.
 func (r Remote) Volume(ctx context.Context, name string) (*api.Volume, error) {
 	return progress.Call(ctx, r, "asking for "+name, r.Client.Admin.ShowVolume, &api.ShowVolumeRequest{Name: name})
-}
-
-// ByID calls do with the UUID of v, so that a rename meanwhile changes nothing (O4). Older gateways take only names
-// in most requests. For them, it calls do again with the name that v has now.
-func ByID(ctx context.Context, r Remote, v *api.Volume, do func(volume string) error) error {
-	err := do(v.Id)
-	if errors.Is(err, block.NotFound) {
-		if now, unknown := r.Volume(ctx, v.Id); unknown == nil {
-			return do(now.Name)
-		}
-	}
-	return err
 }
 
 // CountNodes returns how many nodes run, and how many the cluster has.

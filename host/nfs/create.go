@@ -63,7 +63,7 @@ func Create(ctx context.Context, r image.Remote, req *api.CreateVolumeRequest, o
 	}
 	defer empty.Close()
 	o.Filling.Settle = func(ctx context.Context, v *api.Volume) error {
-		return image.ByID(ctx, r, v, func(volume string) error {
+		return r.Client.ByID(ctx, v, func(volume string) error {
 			_, err := progress.Call(ctx, r.Reporter, "scheduling snapshots", r.Client.Snapshots.SetSchedule,
 				&api.SetScheduleRequest{Volume: volume, Schedule: o.Schedule})
 			return err

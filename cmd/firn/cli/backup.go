@@ -58,16 +58,14 @@ mounted, and nothing is stored. --full starts anew there.`,
 			if o.URL = args[len(args)-1]; every.Age != units.Never {
 				o.Every = time.Duration(every.Age)
 			}
-			return withCluster(r, func(cluster image.Remote) error {
-				if all {
-					return backupAll(cmd.Context(), r, cluster, o)
-				}
-				m, err := backup.Create(cmd.Context(), cluster, args[0], o)
-				if err != nil {
-					return err
-				}
-				return r.Print(viewBackup(m), func(w io.Writer) { writeBackedUp(w, m) })
-			})
+			if all {
+				return backupAll(cmd.Context(), r, o)
+			}
+			m, err := backup.Create(cmd.Context(), cluster(r), args[0], o)
+			if err != nil {
+				return err
+			}
+			return r.Print(viewBackup(m), func(w io.Writer) { writeBackedUp(w, m) })
 		},
 	}
 	r.Flags(cmd)
@@ -81,8 +79,8 @@ mounted, and nothing is stored. --full starts anew there.`,
 	return cmd
 }
 
-func backupAll(ctx context.Context, r *console.Remote, cluster image.Remote, o backup.Options) error {
-	made, err := backup.CreateAll(ctx, cluster, o, func(m *store.Manifest) {
+func backupAll(ctx context.Context, r *console.Remote, o backup.Options) error {
+	made, err := backup.CreateAll(ctx, cluster(r), o, func(m *store.Manifest) {
 		if !r.JSON {
 			writeBackedUp(r.Out, m)
 		}
@@ -97,25 +95,20 @@ func backupAll(ctx context.Context, r *console.Remote, cluster image.Remote, o b
 	return cmp.Or(err, r.Print(views, nil))
 }
 
-// withCluster calls fn with a client of the gateways that the flags name.
-func withCluster(r *console.Remote, fn func(image.Remote) error) error {
-	c, err := r.Client()
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	return fn(image.Remote{Client: c, Reporter: r})
-}
+// cluster returns the gateways that the flags name, for work that runs in the command.
+func cluster(r *console.Remote) image.Remote { return image.Remote{Client: r.API(), Reporter: r} }
 
-// withAnyCluster is like withCluster, for commands that need no cluster. If the flags are unusable, fn gets no client.
-func withAnyCluster(r *console.Remote, fn func(image.Remote) error) error {
+// anyCluster is like cluster, for work that needs none. If the flags are unusable, the result has no client.
+func anyCluster(r *console.Remote) image.Remote {
 	c, err := r.Client()
 	if err == nil {
-		defer c.Close()
-	} else if r.Addr() != api.DefaultAPI {
+		_ = c.Close() // it has made no call
+		return cluster(r)
+	}
+	if r.Addr() != api.DefaultAPI {
 		backup.WarnUnreachable(r, r.Addr())
 	}
-	return fn(image.Remote{Client: c, Reporter: r})
+	return image.Remote{Reporter: r}
 }
 
 // frugal makes the garbage collector run earlier. Buffers for whole objects are allocated and dropped all the

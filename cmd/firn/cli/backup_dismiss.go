@@ -9,7 +9,6 @@ import (
 
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/backup"
-	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
 )
 
@@ -51,21 +50,19 @@ backups whose store is unknown. With --all and without VOLUME, do that for all v
 						Text: "This removes these snapshots for good. The backups stay in their stores."})
 				}
 			}
-			return withCluster(r, func(cluster image.Remote) error {
-				done, failed := backup.Dismiss(cmd.Context(), cluster, o)
-				if failed != nil && len(done) == 0 {
-					return failed
-				}
-				views := make([]dismissedView, len(done))
-				for i, d := range done {
-					views[i] = dismissedView(d)
-				}
-				var shown any = views
-				if !o.All {
-					shown = views[0]
-				}
-				return errors.Join(failed, r.Print(shown, func(w io.Writer) { writeDismissed(w, o, done) }))
-			})
+			done, failed := backup.Dismiss(cmd.Context(), cluster(r), o)
+			if failed != nil && len(done) == 0 {
+				return failed
+			}
+			views := make([]dismissedView, len(done))
+			for i, d := range done {
+				views[i] = dismissedView(d)
+			}
+			var shown any = views
+			if !o.All {
+				shown = views[0]
+			}
+			return errors.Join(failed, r.Print(shown, func(w io.Writer) { writeDismissed(w, o, done) }))
 		},
 	}
 	cmd.Flags().BoolVar(&o.All, "all", false, "for all volumes")

@@ -10,7 +10,6 @@ import (
 
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/backup"
-	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	store "firn.io/firn/tier/backup"
@@ -160,13 +159,11 @@ it learns that these backups are not lost.`,
 				}
 				return r.Confirm(cmd.Context(), consent, q)
 			}
-			return withAnyCluster(r, func(cluster image.Remote) error {
-				done, err := backup.Remove(cmd.Context(), cluster, o)
-				if done == nil {
-					return err
-				}
-				return errors.Join(err, printPruned(r, *done, "", o.DryRun, "no other backup needs"))
-			})
+			done, err := backup.Remove(cmd.Context(), anyCluster(r), o)
+			if done == nil {
+				return err
+			}
+			return errors.Join(err, printPruned(r, *done, "", o.DryRun, "no other backup needs"))
 		},
 	}
 	cmd.Flags().BoolVar(&o.All, "all", false, "delete all backups of the volume")

@@ -10,7 +10,6 @@ import (
 
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/backup"
-	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
 	store "firn.io/firn/tier/backup"
@@ -35,13 +34,11 @@ No cluster is needed. If one answers at --api, the last backups that it has made
 in the store, too, and 'firn health' learns of those that are lost or damaged.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			frugal()
-			return withAnyCluster(r, func(cluster image.Remote) error {
-				found, err := backup.Verify(cmd.Context(), cluster, args[0], strings.Join(args[1:], ""))
-				if found == nil {
-					return err
-				}
-				return errors.Join(err, printVerified(r, found))
-			})
+			found, err := backup.Verify(cmd.Context(), anyCluster(r), args[0], strings.Join(args[1:], ""))
+			if found == nil {
+				return err
+			}
+			return errors.Join(err, printVerified(r, found))
 		},
 	}
 }

@@ -47,20 +47,18 @@ zeros; those ranges are listed, and the exit status is 11.`,
 			if swapped(o.URL, o.Volume) {
 				return block.Errorf(block.Invalid, "the URL comes first: firn restore URL VOLUME")
 			}
-			with := withAnyCluster
+			reach := anyCluster
 			switch o.File {
 			case toPipe:
 				o.File, o.Pipe = "", os.Stdout
 			case "":
-				with = withCluster
+				reach = cluster
 			}
-			return with(r, func(cluster image.Remote) error {
-				done, err := backup.Restore(cmd.Context(), cluster, o)
-				if err != nil {
-					return err
-				}
-				return printRestored(cmd.Context(), r, o, done)
-			})
+			done, err := backup.Restore(cmd.Context(), reach(r), o)
+			if err != nil {
+				return err
+			}
+			return printRestored(cmd.Context(), r, o, done)
 		},
 	}
 	r.Flags(cmd)

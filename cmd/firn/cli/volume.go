@@ -30,6 +30,9 @@ func volumeNotes(v *api.Volume) string {
 	if v.Template {
 		out = append(out, "template")
 	}
+	if v.Unfinished {
+		out = append(out, "unfinished")
+	}
 	if v.RevertingTo != "" {
 		out = append(out, "being reverted to "+v.RevertingTo)
 	}

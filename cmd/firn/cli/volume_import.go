@@ -56,12 +56,7 @@ func VolumeImport(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			c, err := r.Client()
-			if err != nil {
-				return err
-			}
-			defer c.Close()
-			made, err := filling.Run(ctx, image.Remote{Client: c, Reporter: r}, from, req)
+			made, err := filling.Run(ctx, cluster(r), from, req)
 			if err != nil {
 				return err
 			}
