@@ -143,7 +143,7 @@ func (j *session) run(ctx context.Context, name, id string) (*store.Manifest, er
 		return nil, err
 	}
 	j.store.Remember()
-	if err := b.reported(ctx, func() error { return b.attempt(ctx) }); err != nil {
+	if err := b.reported(ctx, func() error { return b.tracked(ctx) }); err != nil {
 		return b.m, err
 	}
 	if err := b.tidy(ctx); err != nil {
@@ -153,8 +153,14 @@ func (j *session) run(ctx context.Context, name, id string) (*store.Manifest, er
 	return b.m, nil
 }
 
+// tracked makes the backup as a job. Each volume has its own, so that canceling one leaves the others their backups.
+func (b *making) tracked(ctx context.Context) error {
+	job := &api.Job{Kind: "backup", Volume: b.m.Name, VolumeId: b.m.Volume.String(), Target: b.url}
+	return b.Track(ctx, job, func(ctx context.Context, r image.Remote) error { return b.attempt(ctx, r.Meter(b.m.Name)) })
+}
+
 // attempt makes the backup. If that fails, it tidies up.
-func (b *making) attempt(ctx context.Context) error {
+func (b *making) attempt(ctx context.Context, meter func(done, all int64)) error {
 	m := b.m
 	damaged, err := b.checkStore(ctx)
 	if err != nil {
@@ -171,7 +177,7 @@ func (b *making) attempt(ctx context.Context) error {
 	if err := b.store.Begin(ctx, m.Volume, m.ID, base); err != nil {
 		return err
 	}
-	err = b.write(ctx, base, older)
+	err = b.write(ctx, base, older, meter)
 	for _, warning := range m.Warnings {
 		b.Warn(warning)
 	}
@@ -334,7 +340,7 @@ func inTurn(ctx context.Context, pause func(context.Context, time.Duration) erro
 }
 
 // write takes the snapshot, and stores it.
-func (b *making) write(ctx context.Context, base *store.Manifest, older string) error {
+func (b *making) write(ctx context.Context, base *store.Manifest, older string, meter func(done, all int64)) error {
 	m, name := b.m, snapshotOf(b.m.ID)
 	var taken *api.Snapshot
 	err := inTurn(ctx, store.Pause, func() error {
@@ -362,5 +368,5 @@ func (b *making) write(ctx context.Context, base *store.Manifest, older string) 
 	}
 	defer conn.Abort()
 	d := &disk{Export: image.Export{Conn: conn}, making: b, older: older, newer: name}
-	return b.store.Write(ctx, m, base, d, image.Progress(b.Remote, m.Name))
+	return b.store.Write(ctx, m, base, d, meter)
 }

@@ -28,6 +28,8 @@ type known struct {
 	all []*api.LastBackup
 	// older is set if the gateway is of a build that knows only their times.
 	older bool
+	// answered is set if the cluster could be asked.
+	answered bool
 }
 
 // lastBackups asks the cluster for the last backup of each volume in each store.
@@ -50,6 +52,7 @@ func lastBackups(ctx context.Context, r image.Remote) (all []*api.LastBackup, ol
 func askCluster(ctx context.Context, r image.Remote, s *store.Store) (k *known, err error) {
 	k = &known{Remote: r, store: s, url: s.String()}
 	k.all, k.older, err = lastBackups(ctx, r)
+	k.answered = err == nil
 	return k, err
 }
 

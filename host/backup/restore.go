@@ -77,26 +77,23 @@ func find(ctx context.Context, s *store.Store, volume, at string) (*store.Manife
 
 // Restore makes a new volume or a raw image from a backup. It never overwrites an existing one.
 func Restore(ctx context.Context, r image.Remote, o RestoreOptions) (*Restored, error) {
-	s, m, err := o.locate(ctx, r)
+	k, m, err := o.locate(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	for _, warning := range m.Warnings {
 		r.Warn(warning)
 	}
-	from := s.Open(ctx, m)
+	from := k.store.Open(ctx, m)
 	defer from.Close()
 	if o.Salvage {
 		from.Salvage()
 	}
 	made := &image.Result{}
-	switch {
-	case o.Pipe != nil:
-		err = image.ToPipe(ctx, r, from, o.Pipe)
-	case o.File != "":
-		made.Written, err = image.ToFile(ctx, r, from, o.File, o.Resume)
-	default:
-		made, err = o.toVolume(ctx, r, from, m)
+	if o.Pipe == nil && o.File == "" {
+		made, err = o.toVolume(ctx, k, from, m)
+	} else {
+		made.Written, err = o.toImage(ctx, k, from, m)
 	}
 	if err != nil {
 		return nil, err
@@ -105,8 +102,9 @@ func Restore(ctx context.Context, r image.Remote, o RestoreOptions) (*Restored, 
 }
 
 // locate opens the store and finds the backup. It warns if the cluster knows of a later one.
-func (o RestoreOptions) locate(ctx context.Context, r image.Remote) (s *store.Store, m *store.Manifest, err error) {
-	if s, err = openStore(r, o.URL); err != nil {
+func (o RestoreOptions) locate(ctx context.Context, r image.Remote) (k *known, m *store.Manifest, err error) {
+	s, err := openStore(r, o.URL)
+	if err != nil {
 		return nil, nil, err
 	}
 	if o.AsOf != "" {
@@ -118,7 +116,7 @@ func (o RestoreOptions) locate(ctx context.Context, r image.Remote) (s *store.St
 			return nil, nil, block.Wrap(block.Invalid, err, "--as-of")
 		}
 	}
-	k := askAnyCluster(ctx, r, s)
+	k = askAnyCluster(ctx, r, s)
 	err = r.Waiting(ctx, "looking for the backup", func(ctx context.Context) (err error) {
 		m, err = find(ctx, s, o.Volume, o.At)
 		return err
@@ -126,12 +124,30 @@ func (o RestoreOptions) locate(ctx context.Context, r image.Remote) (s *store.St
 	if o.AsOf == "" && (err == nil || errors.Is(err, block.NotFound)) { // the past says nothing about losses
 		k.warnOfLoss(ctx, o.Volume, m)
 	}
-	return s, m, err
+	return k, m, err
 }
 
-func (o RestoreOptions) toVolume(ctx context.Context, r image.Remote, from image.Source,
+func (o RestoreOptions) toImage(ctx context.Context, k *known, from image.Source,
+	m *store.Manifest) (written int64, err error) {
+	r := k.Remote
+	if !k.answered {
+		r.Client = nil
+	}
+	job := &api.Job{Kind: "restore", Volume: m.Name, Target: cmp.Or(o.File, "standard output")}
+	err = r.Track(ctx, job, func(ctx context.Context, r image.Remote) (err error) {
+		if o.Pipe != nil {
+			return image.ToPipe(ctx, r, from, o.Pipe)
+		}
+		written, err = image.ToFile(ctx, r, from, o.File, o.Resume)
+		return err
+	})
+	return written, err
+}
+
+func (o RestoreOptions) toVolume(ctx context.Context, k *known, from image.Source,
 	m *store.Manifest) (_ *image.Result, err error) {
-	f := image.Filling{What: "restore", Resume: o.Resume, Original: m.Volume.String(), Reach: o.Reach,
+	r := k.Remote
+	f := image.Filling{What: "restore", From: k.url, Resume: o.Resume, Original: m.Volume.String(), Reach: o.Reach,
 		Settle: func(ctx context.Context, v *api.Volume) error { return settle(ctx, r, v, m.Settings) }}
 	req := &api.CreateVolumeRequest{Name: cmp.Or(o.Name, m.Name), SizeBytes: m.SizeBytes,
 		BlockSize: m.Settings.BlockSize, TierAfterSeconds: m.Settings.TierAfterSeconds,

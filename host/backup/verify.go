@@ -52,7 +52,7 @@ func (k *known) verify(ctx context.Context, text string) ([]store.Verified, erro
 		if bad = append(bad, unread...); len(all) == 0 {
 			continue
 		}
-		some, err := k.store.Verify(ctx, all, image.Progress(k.Remote, all[len(all)-1].Name))
+		some, err := k.store.Verify(ctx, all, k.Meter(all[len(all)-1].Name))
 		k.Progress("")
 		if err != nil {
 			return nil, err

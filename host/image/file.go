@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -60,7 +59,7 @@ func CheckFileName(path string) error {
 // ToFile writes a source to a raw image. The file is named PATH.part until all of it is durable.
 // With resume, ToFile continues that file. An existing image is never overwritten. written is how
 // much was written.
-func ToFile(ctx context.Context, r progress.Reporter, from Source, path string, resume bool) (written int64, err error) {
+func ToFile(ctx context.Context, r Remote, from Source, path string, resume bool) (written int64, err error) {
 	taken := func() error {
 		return block.Errorf(block.Exists, "there is a file %s already, which stays as it is: choose another name", path)
 	}
@@ -82,7 +81,7 @@ func ToFile(ctx context.Context, r progress.Reporter, from Source, path string, 
 		return 0, block.Wrap(block.Invalid, err, "image")
 	}
 	c := copying{from: from, to: rawFile{&file{out, from.Size()}}, size: from.Size(), resumed: resume,
-		progress: Progress(r, path)}
+		progress: r.Meter(path)}
 	_ = out.Chmod(0o600) // for a file that somebody has copied here; not all file systems have modes
 	if err = out.Truncate(c.size); err == nil {
 		err = c.run(ctx)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
@@ -17,8 +16,10 @@ import (
 
 // Filling makes new volumes from a Source. A volume gets its final name once all of its data are durable.
 type Filling struct {
-	// What names the operation in messages: import or restore.
-	What   string
+	// What names the operation in messages, and is the kind of its job: import or restore.
+	What string
+	// From names the source in the list of jobs. It must hold no secret.
+	From   string
 	Resume bool
 	// Template makes the volume a template.
 	Template bool
@@ -50,8 +51,8 @@ func (f *Filling) Check(name string) error {
 
 // Run makes the volume that req describes, and fills it.
 func (f *Filling) Run(ctx context.Context, r Remote, from Source, req *api.CreateVolumeRequest) (*Result, error) {
-	name, part := req.Name, PartName(req.Name)
-	req.Name, req.Unfinished = part, true
+	name := req.Name
+	req.Name, req.Unfinished = PartName(name), true
 	if rest := req.SizeBytes % max(1, int64(req.BlockSize)); rest > 0 {
 		req.SizeBytes += int64(req.BlockSize) - rest
 	}
@@ -59,41 +60,57 @@ func (f *Filling) Run(ctx context.Context, r Remote, from Source, req *api.Creat
 	if err != nil {
 		return nil, err
 	}
+	made := &Result{Single: single}
+	job := &api.Job{Kind: f.What, Volume: name, VolumeId: v.Id, Target: f.From}
+	err = r.Track(ctx, job, func(ctx context.Context, r Remote) (err error) {
+		made.Volume, made.Written, err = f.complete(ctx, r, from, v, name, req.Origin)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return made, nil
+}
+
+// complete gives v its data, its settings and then its name.
+func (f *Filling) complete(ctx context.Context, r Remote, from Source, v *api.Volume, name string,
+	origin *api.Origin) (_ *api.Volume, written int64, err error) {
+	part := PartName(name)
 	named := strings.EqualFold(v.Name, name) // it may be any volume, until its data have been compared
 	if !named {
-		if err := inheritAccess(ctx, r, v, req.Origin); err != nil {
-			return nil, f.unfinished(ctx, r, err, part)
+		if err := inheritAccess(ctx, r, v, origin); err != nil {
+			return nil, 0, f.unfinished(ctx, r, err, part)
 		}
 	}
 	if v.SizeBytes != from.Size() {
 		r.Warnf("the image has %d bytes; the volume gets %d, a multiple of its block size, and the rest reads as zeros",
 			from.Size(), v.SizeBytes)
 	}
-	c := copying{from: from, size: v.SizeBytes, resumed: f.Resume, progress: Progress(r, name)}
+	c := copying{from: from, size: v.SizeBytes, resumed: f.Resume, progress: r.Meter(name)}
 	err = f.fill(ctx, r, &c, v.Id, named || v.ReadOnly)
 	r.Progress("")
 	switch {
 	case errors.Is(err, errDiffers) && named:
-		return nil, f.errTaken(name, ", with other data")
+		return nil, 0, f.errTaken(name, ", with other data")
 	case errors.Is(err, errDiffers):
-		return nil, block.Errorf(block.Invalid,
+		return nil, 0, block.Errorf(block.Invalid,
 			"volume %s is read-only and has other data: it is from another %s; remove it (`firn volume rm %s`), and leave --resume out",
 			part, f.What, part)
 	case err != nil && named:
-		return nil, err
+		return nil, 0, err
 	case err != nil:
-		return nil, f.unfinished(ctx, r, err, part)
+		return nil, 0, f.unfinished(ctx, r, err, part)
 	}
 	if err := f.settle(ctx, r, v); err != nil {
-		return nil, block.Errorf(block.KindOf(err),
+		return nil, 0, block.Errorf(block.KindOf(err),
 			"%v. Volume %s has all data, but not all settings: repeat the command with --resume", err, v.Name)
 	}
 	if v, err = f.rename(ctx, r, v, name); err != nil {
-		return nil, block.Errorf(block.KindOf(err),
+		return nil, 0, block.Errorf(block.KindOf(err),
 			"%v. The %s is complete, and `firn volume rename %s NAME` gives it its name", err, f.What, part)
 	}
 	v.Template = f.Template
-	return &Result{Volume: v, Written: c.written, Single: single}, nil
+	return v, c.written, nil
 }
 
 // settle gives a volume that has all its data the rest of its settings.
@@ -142,21 +159,6 @@ func (f *Filling) fill(ctx context.Context, r Remote, c *copying, id string, don
 		return err
 	}
 	return conn.Close()
-}
-
-// progressEvery limits how often a terminal shows progress.
-const progressEvery = 200 * time.Millisecond
-
-// Progress returns a function that shows how many bytes have been read (done) out of the total (all).
-func Progress(r progress.Reporter, name string) func(done, all int64) {
-	begun, shown := time.Now(), time.Time{}
-	return func(done, all int64) {
-		if now := time.Now(); now.Sub(shown) >= progressEvery {
-			shown = now
-			r.Progress(fmt.Sprintf("%s: %s of %s read, about %v left", name, units.FormatSize(done),
-				units.FormatSize(all), progress.Left(now.Sub(begun), done, all)))
-		}
-	}
 }
 
 // unfinished extends err with advice on how to continue.

@@ -5,13 +5,12 @@ import (
 	"io"
 
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/progress"
 )
 
 // ToPipe writes all of a source to out, as a raw image.
-func ToPipe(ctx context.Context, r progress.Reporter, from Source, out io.Writer) error {
+func ToPipe(ctx context.Context, r Remote, from Source, out io.Writer) error {
 	defer r.Progress("")
-	buffer, report := make([]byte, pieceBytes), Progress(r, "standard output")
+	buffer, report := make([]byte, pieceBytes), r.Meter("standard output")
 	var data extent
 	for off, size := int64(0), from.Size(); off < size; {
 		err := data.advance(ctx, from.Next, off, size)

@@ -13,6 +13,8 @@ import (
 type Remote struct {
 	Client *client.Client
 	progress.Reporter
+	// job is set within Track.
+	job *client.JobReport
 }
 
 // Warnf formats a warning.

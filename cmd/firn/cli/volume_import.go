@@ -44,7 +44,8 @@ func VolumeImport(r *console.Remote) *cobra.Command {
 			if err := filling.Check(name); err != nil {
 				return err
 			}
-			if input.Path = args[0]; !r.InTerminal {
+			input.Path, filling.From = args[0], args[0]
+			if !r.InTerminal {
 				input.Stdin = r.In
 			}
 			from, err := image.Open(ctx, r, input)
