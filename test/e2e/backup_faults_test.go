@@ -198,6 +198,9 @@ func TestBackupToABadStore(t *testing.T) {
 	b.fails(12, "the keys may not do this: allow them", backup...)
 	state("failed")
 	awaitOutput(t, b.Role, "health", 0, "the keys may not do this")
+	if out := b.Command("health", "--json"); !strings.Contains(out, `"code": "backup_failed"`) {
+		t.Errorf("the problem lacks its code:\n%s", out)
+	}
 	var requests atomic.Int64
 	b.on("PUT", "", func(w http.ResponseWriter, r *http.Request, real http.Handler) {
 		if requests.Add(1)%3 > 0 {
