@@ -84,7 +84,7 @@ func (s *Server) planJob(ctx context.Context, kind, name string) (meta.JobMeta, 
 			return meta.JobMeta{}, err
 		}
 		g, err := s.gateway.Find(ctx, name)
-		return meta.JobMeta{Volume: g.ID, Name: g.Name, Pinned: s.id}, err
+		return meta.JobMeta{Volume: g.ID, Name: name, Pinned: s.id}, err
 	}
 	return meta.JobMeta{}, block.Errorf(block.Invalid,
 		"a job of kind %.80q cannot be started: use revert, flatten, offload, recall or warm", kind)

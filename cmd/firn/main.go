@@ -86,7 +86,7 @@ what a command does, such as --force and --yes, count only on the command line.`
 		cli.Backup(remote), cli.Restore(remote),
 		cli.Attach(c), cli.Detach(remote), cli.CSI(remote, version()),
 		cli.Status(remote), cli.Health(remote), cli.Top(remote), newDoctor(remote), cli.Tier(remote),
-		cli.Cache(remote), objectCommand(c), versionCommand(c),
+		cli.Cache(remote), cli.Job(remote), objectCommand(c), versionCommand(c),
 		cli.FS(remote), exitCodes(), manualCommand(),
 	)
 	root.InitDefaultHelpCmd()

@@ -43,7 +43,9 @@ func (l listed) String() string {
 // look lists the cluster, once nothing in it is half made.
 func (w *world) look() (l listed) {
 	w.await(stuck, func() (unfinished string) {
-		l = listed{}
+		if l, unfinished = (listed{}), w.runningJob(); unfinished != "" {
+			return unfinished
+		}
 		for _, v := range ask(w, w.admin().ListVolumes).Volumes {
 			l.ending = l.ending || v.State == "deleting"
 			if v.State == "creating" {

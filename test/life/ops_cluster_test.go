@@ -129,6 +129,25 @@ var clusterOperations = []operation{
 		return &step{text: "(make room)", do: w.unfill}
 	}},
 
+	{name: "job ls", weight: 0.5, theme: volumes, plan: func(w *world, d dice) *step {
+		return &step{args: []string{"job", "ls", "--all"}, sure: true}
+	}},
+	{name: "job wait", weight: 0.5, theme: volumes, plan: func(w *world, d dice) *step {
+		if j := w.doneJob(d); j != nil {
+			return &step{args: []string{"job", "wait", j.Id[:8]}, sure: true}
+		}
+		return nil
+	}},
+	{name: "job cancel", weight: 0.5, theme: volumes, plan: func(w *world, d dice) *step {
+		j := w.doneJob(d)
+		if j == nil {
+			return nil
+		}
+		return &step{args: []string{"job", "cancel", j.Id}, check: func(*outcome) {
+			w.fail(falseSuccess, "job %s was canceled after it was done", j.Id)
+		}}
+	}},
+
 	{name: "tier now", weight: 12, theme: cold, costly: true, then: "tier recall, volume rm, volume revert",
 		plan: func(w *world, d dice) *step {
 			v := w.preferred(d, func(v *volume) bool { return len(v.snapshots) > 0 },

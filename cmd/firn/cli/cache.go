@@ -1,18 +1,15 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/units"
 )
 
@@ -135,86 +132,26 @@ type warmView struct {
 }
 
 func cacheWarm(r *console.Remote) *cobra.Command {
-	return &cobra.Command{
+	return jobCommand(r, &cobra.Command{
 		Use: "warm NAME", Short: "Read a volume's data into the gateway's cache", Args: cobra.ExactArgs(1),
 		Long: `Read a volume's data into the gateway's cache, starting at the beginning, until all data
-is read or the cache is full. Holes are skipped. Ctrl-C stops it. The data stays cached
-even after the volume is detached, unless another gateway takes the volume.
-
---timeout bounds each request, not the whole command.`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			w := warming{name: args[0], begun: time.Now()}
-			for !w.done() {
-				var answer *api.WarmCacheResponse
-				err := r.Call(cmd.Context(), "warming the cache",
-					func(ctx context.Context, rpc api.AdminClient) (err error) {
-						if w.data == nil {
-							w.measure(rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: cmp.Or(w.id, w.name)}))
-						}
-						answer, err = rpc.WarmCache(ctx, &api.WarmCacheRequest{Volume: cmp.Or(w.id, w.name),
-							From: w.next, MostBytes: w.room - w.warmed})
-						return err
-					})
-				if cmd.Context().Err() != nil {
-					r.Progress("")
-					return block.Errorf(block.Canceled, "interrupted: %s of %s were read, and stay cached",
-						units.FormatSize(w.warmed), w.name)
-				}
-				if err != nil {
-					r.Progress("")
-					return err
-				}
-				w.take(answer)
-				r.Progress(w.progress(time.Now()))
+is read or the cache is full. Holes are skipped. The data stays cached even after the
+volume is detached, unless another gateway takes the volume.`,
+	}, api.JobWarm, func(ctx context.Context, j *api.Job, err error) error {
+		if err != nil && ctx.Err() != nil {
+			return block.Errorf(block.Canceled, "interrupted: %s of %s were read, and stay cached",
+				units.FormatSize(j.Done), j.Volume)
+		}
+		if err != nil {
+			return err
+		}
+		v := warmView{j.Volume, j.Done, j.Result.GetComplete()}
+		return r.Print(v, func(out io.Writer) {
+			fmt.Fprintf(out, "%s of %s are cached", units.FormatSize(v.WarmedBytes), v.Volume)
+			if !v.Complete {
+				fmt.Fprint(out, "; the cache has no room for more")
 			}
-			r.Progress("")
-			v := warmView{w.name, w.warmed, w.next >= w.size}
-			return r.Print(v, func(out io.Writer) {
-				fmt.Fprintf(out, "%s of %s are cached", units.FormatSize(v.WarmedBytes), v.Volume)
-				if !v.Complete {
-					fmt.Fprint(out, "; the cache has no room for more")
-				}
-				fmt.Fprintln(out)
-			})
-		},
-	}
-}
-
-// warming is the state of a running `firn cache warm`.
-type warming struct {
-	name  string
-	id    string // from the first answer on, so that a rename changes nothing
-	begun time.Time
-	data  *int64 // how much data the volume holds, or nil if unknown
-
-	asked        bool
-	next, size   int64
-	warmed, room int64
-}
-
-// measure records how much data the volume holds. If that is unknown, the progress line omits the remaining time.
-func (w *warming) measure(v *api.Volume, err error) {
-	if err == nil && v.UsedBytes != nil {
-		data := *v.UsedBytes + v.GetColdBytes()
-		w.data = &data
-	}
-}
-
-func (w *warming) take(a *api.WarmCacheResponse) {
-	w.asked, w.id = true, a.Id
-	w.next, w.size, w.room = a.Next, a.SizeBytes, a.RoomBytes
-	w.warmed += a.WarmedBytes
-}
-
-func (w *warming) done() bool { return w.asked && (w.next >= w.size || w.warmed >= w.room) }
-
-// progress returns the progress as a line for the terminal.
-func (w *warming) progress(now time.Time) string {
-	text := fmt.Sprintf("%s: %s read", w.name, units.FormatSize(w.warmed))
-	if w.data == nil || w.warmed == 0 {
-		return text
-	}
-	all := max(w.warmed, min(*w.data, w.room))
-	return fmt.Sprintf("%s of %s, about %v left", text, units.FormatSize(all),
-		progress.Left(now.Sub(w.begun), w.warmed, all))
+			fmt.Fprintln(out)
+		})
+	})
 }

@@ -44,6 +44,10 @@ func objectOf(m proto.Message) object {
 		o.rename("schedule", "snapshots")
 		o.rename("tier_after_seconds", "tier")
 		o.set("tier", formatTier(m.TierAfterSeconds))
+	case *api.Job:
+		o.drop("steps", "error_kind")
+		o.set("started", formatTime(m.Started))
+		o.set("ended", formatTime(m.Ended))
 	case *api.VolumeBackup:
 		o.set("taken", formatTime(m.Taken))
 		o.set("failed", formatTime(m.Failed))

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -99,26 +98,13 @@ object store, before its compression. DUE is what is old enough to move there, i
 of up to 4 MiB, and TIER how old that is: see 'firn volume set'. The sums include the
 trash and deleted volumes. A dash means that a group has not reported.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			answer, err := askTier(cmd.Context(), r, &api.TierRequest{}, false)
+			answer, err := call(cmd.Context(), r, "asking for cold data", r.API().Admin.Tier, &api.TierRequest{})
 			if err != nil {
 				return err
 			}
 			return r.Print(JSON(answer), func(w io.Writer) { writeTier(w, answer) })
 		},
 	}
-}
-
-func askTier(ctx context.Context, r *console.Remote, q *api.TierRequest,
-	recall bool) (answer *api.TierResponse, err error) {
-	err = r.Call(ctx, "asking for cold data", func(ctx context.Context, rpc api.AdminClient) (err error) {
-		if recall {
-			answer, err = rpc.Recall(ctx, q)
-		} else {
-			answer, err = rpc.Tier(ctx, q)
-		}
-		return err
-	})
-	return answer, err
 }
 
 const (
@@ -131,84 +117,64 @@ const (
 )
 
 func tierNow(r *console.Remote) *cobra.Command {
-	return &cobra.Command{
+	return jobCommand(r, &cobra.Command{
 		Use: "now NAME", Short: "Move all data of a volume to the object store", Args: cobra.ExactArgs(1),
 		Long: `Move all data of a volume to the object store, and return when the data is there and
 no longer on the disks. The volume stays in use; data written after the command
-starts stays on the disks. Ctrl-C cancels the order; what was moved stays in the store.
-
---timeout bounds each request, not the whole command.`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			o := order{name: args[0], id: rand.Uint64(), now: time.Now}
-			v, err := o.run(cmd.Context(), r)
-			r.Progress("")
-			if err != nil {
-				return err
+starts stays on the disks. If it is stopped, what was moved stays in the store.`,
+	}, api.JobOffload, func(ctx context.Context, j *api.Job, err error) error {
+		if err != nil && ctx.Err() != nil {
+			return block.Errorf(block.Canceled,
+				"interrupted: what was moved stays in the object store, and nodes stop moving %s within 10 s", j.Volume)
+		}
+		if err != nil {
+			return err
+		}
+		v := j.Result.Volumes[0]
+		return r.Print(JSON(v), func(w io.Writer) {
+			fmt.Fprintf(w, "%s: %s in the object store\n", v.Name, sizeOrDash(v.ColdBytes))
+			if v.GetUsedBytes() > 0 {
+				fmt.Fprintf(w, "%s stay on the disks, in chunks that were written meanwhile\n",
+					units.FormatSize(*v.UsedBytes))
 			}
-			return r.Print(JSON(v), func(w io.Writer) {
-				fmt.Fprintf(w, "%s: %s in the object store\n", v.Name, sizeOrDash(v.ColdBytes))
-				if v.GetUsedBytes() > 0 {
-					fmt.Fprintf(w, "%s stay on the disks, in chunks that were written meanwhile\n",
-						units.FormatSize(*v.UsedBytes))
-				}
-			})
-		},
-	}
+		})
+	})
 }
 
 func tierRecall(r *console.Remote) *cobra.Command {
-	return &cobra.Command{
+	return jobCommand(r, &cobra.Command{
 		Use: "recall NAME", Short: "Bring all data of a volume back from the object store",
 		Args: cobra.ExactArgs(1),
 		Long: `Bring all data of a volume back from the object store, and return when the disks
 have all of it. That includes its snapshots, and all volumes that a clone reads from.
 NAME may be in the trash. The volume stays in use. The objects are deleted about ten
 minutes later: until then COLD in ` + "`firn tier status`" + ` still counts them. The data stays
-on the disks for the time of --tier-after, unless the disks fill up. Ctrl-C cancels the
-order; what came back stays on the disks.
-
---timeout bounds each request, not the whole command.`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			o := order{name: args[0], back: true, id: rand.Uint64(), now: time.Now}
-			v, err := o.run(cmd.Context(), r)
-			r.Progress("")
-			if err != nil {
-				return err
+on the disks for the time of --tier-after, unless the disks fill up. If it is stopped,
+what came back stays on the disks.`,
+	}, api.JobRecall, func(ctx context.Context, j *api.Job, err error) error {
+		if err != nil && ctx.Err() != nil {
+			return block.Errorf(block.Canceled,
+				"interrupted: what was brought back stays on the disks, and nodes stop bringing back %s within 10 s",
+				j.Volume)
+		}
+		if err != nil {
+			return err
+		}
+		volumes := j.Result.Volumes
+		return r.Print(JSON(volumes[0]), func(w io.Writer) {
+			fmt.Fprintf(w, "%s: all of it is on the disks\n", volumes[0].Name)
+			for _, p := range volumes[1:] {
+				fmt.Fprintf(w, "so is %s, which it reads from\n", p.Name)
 			}
-			return r.Print(JSON(v), func(w io.Writer) {
-				fmt.Fprintf(w, "%s: all of it is on the disks\n", v.Name)
-				for _, p := range o.parents {
-					fmt.Fprintf(w, "so is %s, which it reads from\n", p.Name)
-				}
-				if _, cold := api.HotAndCold(append(o.parents, v)); cold > 0 {
-					fmt.Fprintf(w, "its objects, of %s, are deleted in about ten minutes, or after --tier-keep\n",
-						units.FormatSize(cold))
-				}
-			})
-		},
-	}
+			if _, cold := api.HotAndCold(volumes); cold > 0 {
+				fmt.Fprintf(w, "its objects, of %s, are deleted in about ten minutes, or after --tier-keep\n",
+					units.FormatSize(cold))
+			}
+		})
+	})
 }
 
-// order is the state of a running `firn tier now` or `firn tier recall`.
-type order struct {
-	name string
-	back bool   // this is a recall
-	id   uint64 // distinguishes this order from earlier ones for the same volume
-	now  func() time.Time
-
-	volume  string        // the volume's id, from the first answer on
-	parents []*api.Volume // as of the last answer
-
-	begun time.Time // when the first count of remaining chunks arrived
-	first uint64    // the first count
-	left  uint64    // the lowest count so far
-	moved time.Time // when left last decreased
-	none  bool      // the last answer reported that nothing is left
-	why   error     // the problem in the last answer, or nil
-	hurdle
-}
-
-// hurdle prints why an order is waiting, once at the start of each wait. The reason is not part of the progress
+// hurdle prints why work is waiting, once at the start of each wait. The reason is not part of the progress
 // line: it may be longer than a line of the terminal, and then could not be updated in place.
 type hurdle struct{ shown bool }
 
@@ -217,98 +183,4 @@ func (h *hurdle) show(r *console.Remote, why string) {
 		r.Notice("waiting: " + why)
 	}
 	h.shown = why != ""
-}
-
-// run resends the order until no chunks are left to move. Then it returns the volume.
-func (o *order) run(ctx context.Context, r *console.Remote) (*api.Volume, error) {
-	o.moved = o.now()
-	for {
-		answer, err := askTier(ctx, r, &api.TierRequest{Volume: o.name, VolumeId: o.volume, Order: o.id}, o.back)
-		if ctx.Err() != nil {
-			return nil, o.interrupted()
-		}
-		if err != nil && (block.KindOf(err) != block.Unavailable || o.begun.IsZero()) {
-			return nil, err
-		}
-		if done, err := o.take(answer, err); err != nil {
-			return nil, err
-		} else if done {
-			return answer.Volumes[0], nil
-		}
-		if o.none {
-			continue
-		}
-		if o.why != nil {
-			o.show(r, o.why.Error())
-		} else {
-			o.show(r, "")
-		}
-		r.Progress(o.String())
-		select {
-		case <-time.After(orderPause):
-		case <-ctx.Done():
-			return nil, o.interrupted()
-		}
-	}
-}
-
-func (o *order) interrupted() error {
-	if o.back {
-		return block.Errorf(block.Canceled,
-			"interrupted: what was brought back stays on the disks, and nodes stop bringing back %s within 10 s",
-			o.name)
-	}
-	return block.Errorf(block.Canceled,
-		"interrupted: what was moved stays in the object store, and nodes stop moving %s within 10 s", o.name)
-}
-
-// take processes an answer, or the error that came instead. The order is done after two answers in a row
-// report no chunks left. One answer is not enough, because the volume's usage in it may be stale.
-func (o *order) take(a *api.TierResponse, failed error) (done bool, err error) {
-	before := o.none
-	o.why, o.none = failed, false
-	if a != nil {
-		for _, v := range a.Volumes {
-			if o.volume != "" && v.Id != o.volume { // an older gateway goes by the name
-				return false, block.Errorf(block.Busy, "the name %s now belongs to another volume: try again", o.name)
-			}
-			o.volume, o.parents = v.Id, a.Parents
-		}
-		switch {
-		case a.LeftChunks == nil:
-			o.why = block.Errorf(block.Unavailable,
-				"a group of volume %s has no leader that answers; `firn health` tells more", o.name)
-		case *a.LeftChunks == 0:
-			o.none = true
-			return before, nil
-		case o.begun.IsZero():
-			o.begun, o.first, o.left = o.now(), *a.LeftChunks, *a.LeftChunks
-		case *a.LeftChunks < o.left:
-			o.left, o.moved = *a.LeftChunks, o.now()
-		}
-		if len(a.Problems) > 0 {
-			o.why = block.Errorf(block.Unavailable, "%s", a.Problems[0].What)
-		}
-	}
-	if o.why != nil && o.now().Sub(o.moved) >= orderPatience {
-		what := "become cold"
-		if o.back {
-			what = "come back"
-		}
-		return false, block.Errorf(block.KindOf(o.why), "%s does not %s: %v", o.name, what, o.why)
-	}
-	return false, nil
-}
-
-// String returns the progress as text for the terminal.
-func (o *order) String() string {
-	text := o.name + ": begins"
-	if !o.begun.IsZero() {
-		text = fmt.Sprintf("%s: %d of %d %s left", o.name, o.left, o.first, textfmt.Plural(int(o.first), "chunk"))
-	}
-	if done := o.first - o.left; done > 0 {
-		left := time.Duration(float64(o.now().Sub(o.begun)) / float64(done) * float64(o.left))
-		text += fmt.Sprintf(", about %v", left.Round(time.Second))
-	}
-	return text
 }

@@ -4,14 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/units"
 )
 
@@ -46,50 +44,27 @@ A TEMPLATE is a read-only volume, such as 'firn volume import --template' makes.
 }
 
 func volumeFlatten(r *console.Remote) *cobra.Command {
-	return &cobra.Command{
+	return jobCommand(r, &cobra.Command{
 		Use: "flatten NAME", Short: "Copy what a clone still reads from its snapshot", Args: cobra.ExactArgs(1),
 		Long: `Copy what a clone still reads from its snapshot, while the clone is in use. Afterwards it is a
 volume like any other, and no longer needs the snapshot. If the command is interrupted, the next
 one goes on. If the disks or the quota lack the room for all of it, nothing is copied.
 
 The clone must have no schedule, and no snapshots except those of 'firn backup'. These are
-removed at the end, so the next backup is a full one.
-
---timeout bounds each request, not the whole command.`,
+removed at the end, so the next backup is a full one.`,
 		Example: "  firn volume flatten test",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			begun, copied, id := time.Now(), int64(0), ""
-			for next, size := int64(0), int64(1); next < size; {
-				var answer *api.FlattenVolumeResponse
-				err := callSnapshots(cmd.Context(), r, "copying to "+args[0],
-					func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
-						answer, err = rpc.FlattenVolume(ctx,
-							&api.FlattenVolumeRequest{Name: args[0], Id: id, From: next})
-						return err
-					})
-				if err != nil {
-					return err
-				}
-				next, size, copied = answer.Next, answer.Size, copied+answer.Copied
-				id = cmp.Or(id, answer.Id)
-				for _, name := range answer.Removed {
-					r.Progress("")
-					fmt.Fprintf(r.Err, "firn: removed %s, so the next backup to its store is a full one\n", name)
-				}
-				r.Progress(fmt.Sprintf("%s of %s, %s left", units.FormatSize(next), units.FormatSize(size),
-					progress.Left(time.Since(begun), next, size)))
-			}
-			r.Progress("")
-			var v *api.Volume
-			err := r.Call(cmd.Context(), "asking for "+args[0],
-				func(ctx context.Context, rpc api.AdminClient) (err error) {
-					v, err = rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: cmp.Or(id, args[0])})
-					return err
-				})
-			if err != nil {
-				return err
-			}
-			return done(r, v, "%s needs no other volume now; %s copied", v.Name, units.FormatSize(copied))
-		},
-	}
+	}, api.JobFlatten, func(ctx context.Context, j *api.Job, err error) error {
+		for _, name := range j.Result.GetRemoved() {
+			fmt.Fprintf(r.Err, "firn: removed %s, so the next backup to its store is a full one\n", name)
+		}
+		if err != nil {
+			return err
+		}
+		v, err := call(ctx, r, "asking for "+j.Volume, r.API().Admin.ShowVolume,
+			&api.ShowVolumeRequest{Name: cmp.Or(j.VolumeId, j.Volume)})
+		if err != nil {
+			return err
+		}
+		return done(r, v, "%s needs no other volume now; %s copied", v.Name, units.FormatSize(j.Result.GetCopiedBytes()))
+	})
 }

@@ -1,11 +1,9 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -13,7 +11,6 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/units"
 )
 
@@ -36,28 +33,28 @@ func volumeRevert(r *console.Remote) *cobra.Command {
 settings and all snapshots. Its present state is kept as a new snapshot, before-revert-N.
 
 What has changed since the snapshot is written back, and the volume cannot be used until that
-is done. If the disks or the quota lack the room for it, nothing is changed. If the command is
-interrupted, repeat it, or revert to before-revert-N instead. If neither works, clone one of the
-two snapshots, or use --abandon.
-
---timeout bounds each request, not the whole command.`,
+is done. If the disks or the quota lack the room for it, nothing is changed. If the revert was
+stopped or has failed, repeat the command, or revert to before-revert-N instead. If neither works,
+clone one of the two snapshots, or use --abandon.`,
 		Example: "  firn volume revert vm1@monday",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			view := RevertView{To: args[0]}
-			view.Volume, _, _ = meta.CutSnapshotName(args[0])
-			if abandon {
-				return view.abandon(cmd.Context(), r, consent)
-			}
-			err := view.run(cmd.Context(), r)
-			r.Progress("")
-			if err != nil {
-				return view.unfinished(err)
-			}
-			return r.Print(view, func(w io.Writer) {
-				fmt.Fprintf(w, "reverted %s to %s, %s copied; its previous state is %s\n", view.Volume, view.To,
-					units.FormatSize(view.CopiedBytes), view.Kept)
-			})
-		},
+	}
+	run := jobCommand(r, cmd, api.JobRevert, func(_ context.Context, j *api.Job, err error) error {
+		view := RevertView{To: j.Target, Kept: j.Result.GetKept(), CopiedBytes: j.Result.GetCopiedBytes()}
+		if view.Volume, _, _ = meta.CutSnapshotName(j.Volume); err != nil {
+			return view.unfinished(err)
+		}
+		return r.Print(view, func(w io.Writer) {
+			fmt.Fprintf(w, "reverted %s to %s, %s copied; its previous state is %s\n", view.Volume, view.To,
+				units.FormatSize(view.CopiedBytes), view.Kept)
+		})
+	}).RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if !abandon {
+			return run(cmd, args)
+		}
+		var view RevertView
+		view.Volume, _, _ = meta.CutSnapshotName(args[0])
+		return view.abandon(cmd.Context(), r, consent)
 	}
 	cmd.Flags().BoolVar(&abandon, "abandon", false,
 		"end an unfinished revert of VOLUME where it is, if it can be neither finished nor undone")
@@ -89,40 +86,6 @@ func (v *RevertView) abandon(ctx context.Context, r *console.Remote, consent con
 	})
 }
 
-// run takes all steps of the revert.
-func (v *RevertView) run(ctx context.Context, r *console.Remote) error {
-	var begun time.Time
-	var first int64 // the rate is measured from this offset, since an earlier command may have done a part
-	req := &api.RevertVolumeRequest{Name: v.To}
-	for {
-		var answer *api.RevertVolumeResponse
-		err := callSnapshots(ctx, r, "reverting "+v.Volume,
-			func(ctx context.Context, rpc api.SnapshotsClient) (err error) {
-				answer, err = rpc.RevertVolume(ctx, req)
-				return err
-			})
-		if err != nil {
-			return err
-		}
-		req.Continues, req.Name = true, cmp.Or(answer.To, req.Name)
-		v.Volume, _, _ = meta.CutSnapshotName(answer.Kept) // it may have been renamed
-		if _, snapshot, named := meta.CutSnapshotName(v.To); named {
-			v.To = v.Volume + "@" + snapshot
-		}
-		v.Kept, v.CopiedBytes = answer.Kept, v.CopiedBytes+answer.Copied
-		if answer.Next >= answer.Size {
-			return nil
-		}
-		line := fmt.Sprintf("%s of %s", units.FormatSize(answer.Next), units.FormatSize(answer.Size))
-		if begun.IsZero() || answer.Next == first { // it stays there while the revert trims
-			begun, first = time.Now(), answer.Next
-		} else {
-			line += fmt.Sprintf(", %s left", progress.Left(time.Since(begun), answer.Next-first, answer.Size-first))
-		}
-		r.Progress(line)
-	}
-}
-
 // unfinished extends err with advice on how to continue, if err may have left the volume half-reverted.
 func (v *RevertView) unfinished(err error) error {
 	switch kind := block.KindOf(err); kind {
@@ -132,7 +95,7 @@ func (v *RevertView) unfinished(err error) error {
 		return err
 	default:
 		return block.Errorf(kind,
-			"%v; if the revert has begun, %s cannot be used until you repeat the command; `firn volume revert --help` has other ways out",
+			"%v; if the revert has begun, %s cannot be used until its job has ended or you repeat the command; `firn volume revert --help` has other ways out",
 			err, v.Volume)
 	}
 }

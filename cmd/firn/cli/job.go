@@ -1,0 +1,220 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/control/job"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/units"
+)
+
+// Job returns `firn job` with its subcommands.
+func Job(r *console.Remote) *cobra.Command {
+	cmd := &cobra.Command{Use: "job", Short: "List, wait for and cancel long work, such as reverts and drains"}
+	r.Flags(cmd)
+	cmd.AddCommand(jobLs(r), jobWait(r), jobCancel(r))
+	return cmd
+}
+
+func jobLs(r *console.Remote) *cobra.Command {
+	var all bool
+	cmd := &cobra.Command{Use: "ls", Short: "List running jobs, with progress and time left", Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			list, err := call(cmd.Context(), r, "listing jobs", r.API().Jobs.ListJobs, &api.ListJobsRequest{})
+			if err != nil {
+				return err
+			}
+			jobs := slices.DeleteFunc(list.Jobs, func(j *api.Job) bool { return !all && j.State != api.JobRunning })
+			return r.Print(listOf(jobs), func(w io.Writer) { writeJobs(w, jobs) })
+		}}
+	cmd.Flags().BoolVarP(&all, "all", "a", false, "also the last 100 jobs that have ended")
+	return cmd
+}
+
+func writeJobs(w io.Writer, jobs []*api.Job) {
+	if len(jobs) == 0 {
+		fmt.Fprintln(w, "no job is running")
+		return
+	}
+	fmt.Fprintln(w, "JOB\tKIND\tOF\tSTATE\tPROGRESS\tLEFT\tGATEWAY")
+	for _, j := range jobs {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", jobID(j), j.Kind, jobSubject(j), j.State,
+			cmp.Or(jobProgress(j), "-"), cmp.Or(jobLeft(j), "-"), cmp.Or(j.Gateway, "-"))
+	}
+	for _, j := range jobs {
+		if why := cmp.Or(j.Error, j.Waiting); why != "" {
+			fmt.Fprintf(w, "\n%s: %s\n", jobID(j), why)
+		}
+	}
+}
+
+func jobID(j *api.Job) string {
+	if _, err := block.ParseUUID(j.Id); err == nil {
+		return j.Id[:8]
+	}
+	return j.Id
+}
+
+func jobSubject(j *api.Job) string {
+	if j.Volume != "" && j.Target != "" && j.Kind != api.JobRevert {
+		return j.Volume + ", " + j.Target
+	}
+	return cmp.Or(j.Target, j.Volume)
+}
+
+func jobProgress(j *api.Job) string {
+	switch {
+	case j.Unit != api.UnitBytes && j.Total == 0, j.Done == 0 && j.Total == 0:
+		return ""
+	case j.Unit == api.UnitReplicas:
+		return fmt.Sprintf("%d %s to move", j.Total, textfmt.Plural(int(j.Total), "replica"))
+	case j.Unit != api.UnitBytes:
+		return fmt.Sprintf("%d of %d %s", j.Done, j.Total, j.Unit)
+	case j.Total == 0:
+		return units.FormatSize(j.Done)
+	}
+	return units.FormatSize(j.Done) + " of " + units.FormatSize(j.Total)
+}
+
+func jobLeft(j *api.Job) string {
+	if j.LeftSeconds == 0 {
+		return ""
+	}
+	return (time.Duration(j.LeftSeconds) * time.Second).String()
+}
+
+// showJob returns a function that shows the progress of a job.
+func showJob(r *console.Remote) func(*api.Job) {
+	var waits hurdle
+	return func(j *api.Job) {
+		waits.show(r, j.Waiting)
+		line := jobSubject(j) + ": " + cmp.Or(jobProgress(j), "begins")
+		if left := jobLeft(j); left != "" {
+			line += ", about " + left + " left"
+		}
+		r.Progress(line)
+	}
+}
+
+func printJob(r *console.Remote, j *api.Job, more string) error {
+	return r.Print(JSON(j), func(w io.Writer) {
+		fmt.Fprintf(w, "job %s (%s of %s) is %s%s\n", jobID(j), j.Kind, jobSubject(j), j.State, more)
+	})
+}
+
+func jobWait(r *console.Remote) *cobra.Command {
+	return &cobra.Command{Use: "wait JOB", Short: "Wait until a job has ended", Args: cobra.ExactArgs(1),
+		Long: `Wait until a job has ended, and exit with its error if it has failed or was canceled. Ctrl-C
+only ends the waiting. --timeout bounds how long no gateway may answer.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			j, err := call(cmd.Context(), r, "asking for the job", r.API().Jobs.GetJob, &api.GetJobRequest{Id: args[0]})
+			if err == nil {
+				j, err = r.API().FollowJob(cmd.Context(), j.Id, showJob(r))
+			}
+			if r.Progress(""); err != nil {
+				return err
+			}
+			return printJob(r, j, "")
+		}}
+}
+
+func jobCancel(r *console.Remote) *cobra.Command {
+	return &cobra.Command{Use: "cancel JOB", Short: "Stop a job where it is", Args: cobra.ExactArgs(1),
+		Long: `Stop a job where it is, as Ctrl-C does in its command. Nothing is undone, so the volume of a
+revert stays locked until that is finished, undone or abandoned: see 'firn volume revert --help'.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			j, err := call(cmd.Context(), r, "canceling the job", r.API().Jobs.CancelJob, &api.CancelJobRequest{Id: args[0]})
+			switch {
+			case err != nil:
+				return err
+			case j.State != api.JobCanceled:
+				return block.Errorf(block.Invalid, "job %s has ended already, as %s", jobID(j), j.State)
+			case j.Kind == api.JobRevert:
+				return printJob(r, j, "; `firn health` says how to unlock the volume")
+			}
+			return printJob(r, j, "")
+		}}
+}
+
+// jobCommand makes cmd run a job of that kind for its argument. finish gets the job, never nil, when it has ended or
+// can no longer be followed.
+func jobCommand(r *console.Remote, cmd *cobra.Command, kind string,
+	finish func(context.Context, *api.Job, error) error) *cobra.Command {
+	noWait := cmd.Flags().Bool("no-wait", false, "return once the work has begun; 'firn job wait' follows it")
+	console.FlagOnly(cmd, "no-wait")
+	cmd.Long += "\n\nThe work is a job: Ctrl-C stops it, but it goes on if the command or its gateway dies. --timeout\nbounds each step, not the whole command."
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		ctx, request := cmd.Context(), &api.StartJobRequest{Kind: kind, Name: args[0], Id: block.FormatUUID(block.NewUUID())}
+		j, err := call(ctx, r, "starting the job", r.API().Jobs.StartJob, request)
+		switch {
+		case *noWait && err == nil:
+			return printJob(r, j, "")
+		case errors.Is(err, block.Unsupported) && !*noWait:
+			j, err = job.RunHere(ctx, kind, args[0], stepwise(r).Kinds()[kind], showJob(r))
+		case err == nil && j.State == api.JobRunning || ctx.Err() != nil:
+			j, err = awaitJob(ctx, r, request.Id, j)
+		}
+		r.Progress("")
+		return finish(ctx, cmp.Or(j, &api.Job{Volume: args[0]}), err)
+	}
+	return cmd
+}
+
+// awaitJob follows the command's own job until it takes no step within --timeout, and cancels it at Ctrl-C.
+func awaitJob(ctx context.Context, r *console.Remote, id string, j *api.Job) (*api.Job, error) {
+	following, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	show, stall := showJob(r), time.AfterFunc(r.API().Timeout(), giveUp)
+	defer stall.Stop()
+	last, err := r.API().FollowJob(following, id, func(now *api.Job) {
+		if now.Steps != j.GetSteps() {
+			stall.Reset(r.API().Timeout())
+		}
+		j = now
+		show(j)
+	})
+	switch j = cmp.Or(last, j); {
+	case last != nil && last.State != api.JobRunning:
+		return j, err
+	case ctx.Err() == nil:
+		return j, block.Errorf(block.Unavailable, "the job goes on, but has not advanced in time (%s): see `firn job ls`",
+			cmp.Or(j.Waiting, "no answer"))
+	}
+	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelLimit)
+	defer cancel()
+	last, err = r.API().Jobs.CancelJob(stopping, &api.CancelJobRequest{Id: id})
+	if err != nil && j != nil {
+		r.Warn(fmt.Sprintf("job %.8s may go on: stop it with `firn job cancel %.8s` (%v)", id, id, err))
+	}
+	if last.GetState() == api.JobDone {
+		return last, nil
+	}
+	return cmp.Or(last, j), block.Errorf(block.Canceled, "interrupted")
+}
+
+// cancelLimit is how long an interrupted command tries to stop its job.
+const cancelLimit = 6 * time.Second
+
+// stepwise returns the calls with which a command takes the steps of a job itself, in a cluster that is too old.
+func stepwise(r *console.Remote) job.Calls {
+	c := r.API()
+	return job.Calls{Revert: plainCall(c.Snapshots.RevertVolume), Flatten: plainCall(c.Snapshots.FlattenVolume),
+		Offload: plainCall(c.Admin.Tier), Recall: plainCall(c.Admin.Recall), Warm: plainCall(c.Admin.WarmCache),
+		Show: plainCall(c.Admin.ShowVolume)}
+}
+
+func plainCall[Q, A any](send func(context.Context, Q, ...grpc.CallOption) (A, error)) func(context.Context, Q) (A, error) {
+	return func(ctx context.Context, request Q) (A, error) { return send(ctx, request) }
+}
