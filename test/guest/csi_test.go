@@ -107,7 +107,7 @@ func (n *csiNode) create(name, use string) string {
 // TestCSI takes a volume through its life with real devices and mounts: a file system, growth while in
 // use, restarts of the driver, raw block volumes, the loss of the node, and many devices.
 func TestCSI(t *testing.T) {
-	process.LeftToLong(t, "host/csi", "host/attach", "test/guest/csi_keeper_test.go")
+	process.LeftToLong(t, "host/csi", "host/attach", "cmd/firn/cli/csi.go", "test/guest/csi_keeper_test.go")
 	server := process.Up(t, t.TempDir())
 	var programs []string
 	if long {

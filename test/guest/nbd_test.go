@@ -133,7 +133,8 @@ func mib(n int) string { return strconv.Itoa(n) + "m" }
 
 // TestNBD runs everything that needs only one server, in one boot.
 func TestNBD(t *testing.T) {
-	process.LeftToLong(t, "nbd", "host/attach", "test/guest/attach_test.go")
+	process.LeftToLong(t, "nbd", "host/attach", "cmd/firn/cli/attach.go", "cmd/firn/cli/detach.go",
+		"test/guest/attach_test.go")
 	tryNBD(t, Config{CPUs: 4}, nil)
 }
 

@@ -128,6 +128,7 @@ func fsRm(r *console.Remote) *cobra.Command {
 	all := volume.Commands()
 	cmd := all[slices.IndexFunc(all, func(c *cobra.Command) bool { return c.Name() == "rm" })]
 	volume.RemoveCommand(cmd)
+	cmd.Use, cmd.Args, cmd.Example = "rm NAME", cobra.ExactArgs(1), ""
 	cmd.Short = "Put a file system into the trash, or delete it with --now"
 	cmd.Long = `Put the volume of a file system into the trash. 'firn trash restore NAME.fs' brings it back
 for a day. Unmount the file system everywhere and stop its servers first.`
