@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log"
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
@@ -15,7 +14,7 @@ func exampleClient() (c *client.Client, stop func()) {
 	g := startGateway("127.0.0.1:0", nil)
 	c, err := client.New(client.Config{Gateways: []string{g.addr}})
 	if err != nil {
-		log.Fatal(err)
+		panic(err)
 	}
 	return c, func() { c.Close(); g.stop() }
 }
@@ -26,14 +25,14 @@ func ExampleNew() {
 
 	c, err := client.New(client.Config{Gateways: []string{a.addr, b.addr}})
 	if err != nil {
-		log.Fatal(err)
+		panic(err)
 	}
 	defer c.Close()
 
 	a.stop() // the call goes to b
 	v, err := c.Admin.ShowVolume(context.Background(), &api.ShowVolumeRequest{Name: "db"})
 	if err != nil {
-		log.Fatal(err)
+		panic(err)
 	}
 	fmt.Println(v.Name, v.SizeBytes)
 	// Output: db 1073741824
@@ -48,7 +47,7 @@ func ExampleClient_Clone() {
 		v, err = c.Volume(context.Background(), "test")
 	}
 	if err != nil {
-		log.Fatal(err)
+		panic(err)
 	}
 	fmt.Println(v.Name, "is a clone of", v.Parent)
 	// Output: test is a clone of db@monday
@@ -70,7 +69,7 @@ func ExampleClient_AllVolumes() {
 
 	for v, err := range c.AllVolumes(context.Background()) {
 		if err != nil {
-			log.Fatal(err)
+			panic(err)
 		}
 		fmt.Println(v.Name)
 	}

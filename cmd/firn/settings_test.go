@@ -128,6 +128,9 @@ func TestListsAddUp(t *testing.T) {
 		if _, slice := f.Value.(pflag.SliceValue); !slice && !list.MatchString(f.Usage) {
 			continue
 		}
+		if f.Name == "api" { // checked below
+			continue
+		}
 		found = append(found, f.Name)
 		two, ok := samples[f.Name]
 		if !ok {
@@ -146,6 +149,11 @@ func TestListsAddUp(t *testing.T) {
 	cmd, _, err := configured(t, []string{"volume", "create"}, []string{"--quota", "1G", "--quota", "2G"}, nil)
 	if got := cmd.Flag("quota").Value.String(); err != nil || got != "2G" {
 		t.Errorf("of two single values, %s counts; %v", got, err)
+	}
+	// Scripts override --api to reach another cluster. If the lists added up, their changes would go to the first.
+	cmd, _, err = configured(t, []string{"status"}, []string{"--api", "a:1", "--api", "b:2,c:3"}, nil)
+	if got := cmd.Flag("api").Value.String(); err != nil || got != "b:2,c:3" {
+		t.Errorf("of two --api, %s counts; %v", got, err)
 	}
 }
 

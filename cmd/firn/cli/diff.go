@@ -7,13 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/units"
 )
@@ -48,37 +48,33 @@ type diff struct {
 }
 
 func (d *diff) run(ctx context.Context, older, newer string) error {
-	var first *api.DiffSnapshotsResponse
-	for next := int64(0); first == nil || next < first.Newer.SizeBytes; {
-		answer, err := call(ctx, d.Remote, "comparing "+older+" with "+newer, d.API().Snapshots.DiffSnapshots,
-			&api.DiffSnapshotsRequest{Older: older, Newer: newer, From: next,
-				OlderId: first.GetOlder().GetId(), NewerId: first.GetNewer().GetId()})
+	next, stop := iter.Pull2(d.API().Diff(ctx, older, newer))
+	defer stop()
+	for {
+		var part *api.DiffSnapshotsResponse
+		err := d.Waiting(ctx, "comparing "+older+" with "+newer, func(context.Context) (err error) {
+			part, err, _ = next()
+			return err
+		})
 		if err != nil {
 			return err
 		}
-		if first == nil {
-			first = answer
-		}
-		if answer.Older.GetId() != first.Older.GetId() || answer.Newer.GetId() != first.Newer.GetId() ||
-			answer.Next <= next {
-			return block.Errorf(block.Busy, "a snapshot was replaced by another of the same name: try again")
-		}
 		d.Progress("")
-		for _, c := range answer.Changes {
+		for _, c := range part.Changes {
 			if err := d.add(c); err != nil {
 				return err
 			}
 		}
+		size := part.Newer.SizeBytes
+		if part.Next >= size {
+			return d.end(part.Older.SizeBytes, size)
+		}
 		if err := d.out.Flush(); err != nil {
 			return err
 		}
-		next = answer.Next
-		passed := time.Since(d.begun)
-		d.Progress(fmt.Sprintf("compared %s of %s, %s left", units.FormatSize(next),
-			units.FormatSize(first.Newer.SizeBytes), progress.Left(passed, next, first.Newer.SizeBytes)))
+		d.Progress(fmt.Sprintf("compared %s of %s, %s left", units.FormatSize(part.Next), units.FormatSize(size),
+			progress.Left(time.Since(d.begun), part.Next, size)))
 	}
-	d.Progress("")
-	return d.end(first.Older.SizeBytes, first.Newer.SizeBytes)
 }
 
 // add merges c into the pending change if they are adjacent and of the same kind. Otherwise it prints the

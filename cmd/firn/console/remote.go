@@ -25,6 +25,7 @@ type Remote struct {
 
 // Flags adds the flags of every command that calls the API.
 func (r *Remote) Flags(cmd *cobra.Command) {
+	// A second --api replaces the first one, which may be of another cluster.
 	cmd.PersistentFlags().StringVar(&r.addr, "api", api.DefaultAPI,
 		"address of the admin API of a gateway or of firn up; of several, separated by commas, one that answers is used")
 	cmd.PersistentFlags().DurationVar(&r.timeout, "timeout", time.Minute, "give up after this long")
@@ -78,7 +79,8 @@ func (r *Remote) API() *client.Client {
 	}
 	c, err := r.Client()
 	if err != nil {
-		refuse := func(context.Context, string, any, any, *grpc.ClientConn, grpc.UnaryInvoker, ...grpc.CallOption) error {
+		refuse := func(context.Context, string, any, any, *grpc.ClientConn, grpc.UnaryInvoker,
+			...grpc.CallOption) error {
 			return err
 		}
 		c, _ = client.New(client.Config{Interceptor: refuse}) // fails only for an invalid address
