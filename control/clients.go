@@ -20,7 +20,7 @@ const clientsAskTime = time.Second
 
 // self returns what the health checks need to know about this gateway, whose frontends report n and i.
 func (s *Server) self(n nbd.Stats, i targets.Initiators) health.Gateway {
-	g := health.Gateway{ID: s.id, NBD: n, ISCSI: i}
+	g := health.Gateway{ID: s.id, NBD: health.Connections{Used: n.Entered, Max: n.MaxConnections}, ISCSI: i}
 	if s.caches != nil {
 		g.CacheTrouble = s.caches.Trouble()
 	}

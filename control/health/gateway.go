@@ -7,13 +7,12 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/gateway/targets"
-	"firn.io/firn/nbd"
 )
 
 // Gateway is what only a gateway knows about itself.
 type Gateway struct {
 	ID    string
-	NBD   nbd.Stats
+	NBD   Connections
 	ISCSI targets.Initiators
 	// CacheTrouble is the reason why it runs without its SSD cache, or nil.
 	CacheTrouble error
@@ -22,6 +21,9 @@ type Gateway struct {
 	// PlainEtcd lists the members of etcd beyond loopback that have no TLS.
 	PlainEtcd []string
 }
+
+// Connections counts connections to volumes. Max is how many one host may have.
+type Connections struct{ Used, Max int }
 
 // CheckGateway returns the problems of a gateway's clients, cache and settings.
 func CheckGateway(g Gateway) []*api.Problem {
@@ -36,17 +38,17 @@ func CheckGateway(g Gateway) []*api.Problem {
 
 // clientProblems returns the problems that a gateway's frontends have with their clients: limits
 // that are nearly reached, and initiators that keep replacing each other's sessions.
-func clientProblems(gateway string, n nbd.Stats, i targets.Initiators) (out []*api.Problem) {
+func clientProblems(gateway string, n Connections, i targets.Initiators) (out []*api.Problem) {
 	warn := func(code, remedy, what string, args ...any) {
 		out = append(out, &api.Problem{Code: code, Severity: api.SeverityWarning, What: fmt.Sprintf(what, args...),
 			Remedy: remedy})
 	}
 	scarce := func(used, limit int) bool { return used > 0 && used*10 >= limit*9 }
-	if scarce(n.Entered, n.MaxConnections) {
+	if scarce(n.Used, n.Max) {
 		warn(api.ProblemNBDConnectionsScarce,
 			"disconnect clients, or start the gateway with a higher --nbd-connections",
 			"gateway %s has %d NBD connections to volumes, of %d that one host may have; the next may be refused",
-			gateway, n.Entered, n.MaxConnections)
+			gateway, n.Used, n.Max)
 	}
 	if scarce(i.Sessions, i.MaxSessions) {
 		warn(api.ProblemISCSISessionsScarce,

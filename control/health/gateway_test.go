@@ -7,7 +7,6 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/gateway/targets"
-	"firn.io/firn/nbd"
 )
 
 // TestClientProblems checks that there is a warning before a limit is reached, and one warning for
@@ -23,14 +22,14 @@ func TestClientProblems(t *testing.T) {
 		return all
 	}
 	for name, c := range map[string]struct {
-		nbd   nbd.Stats
+		nbd   Connections
 		iscsi targets.Initiators
 		want  []string
 	}{
-		"without iSCSI": {nbd: nbd.Stats{MaxConnections: 128}},
-		"room": {nbd: nbd.Stats{Entered: 115, MaxConnections: 128},
+		"without iSCSI": {nbd: Connections{Max: 128}},
+		"room": {nbd: Connections{Used: 115, Max: 128},
 			iscsi: targets.Initiators{Sessions: 921, MaxSessions: 1024}},
-		"little room": {nbd: nbd.Stats{Entered: 116, MaxConnections: 128},
+		"little room": {nbd: Connections{Used: 116, Max: 128},
 			iscsi: targets.Initiators{Sessions: 922, MaxSessions: 1024},
 			want: []string{"gw has 116 NBD connections to volumes, of 128",
 				"gw has 922 iSCSI sessions of at most 1024"}},
