@@ -156,7 +156,9 @@ func (j *session) run(ctx context.Context, name, id string) (*store.Manifest, er
 // tracked makes the backup as a job. Each volume has its own, so that canceling one leaves the others their backups.
 func (b *making) tracked(ctx context.Context) error {
 	job := &api.Job{Kind: "backup", Volume: b.m.Name, VolumeId: b.m.Volume.String(), Target: b.url}
-	return b.Track(ctx, job, func(ctx context.Context, r image.Remote) error { return b.attempt(ctx, r.Meter(b.m.Name)) })
+	return b.Track(ctx, job, func(ctx context.Context, r image.Remote) error {
+		return b.attempt(ctx, r.Meter(b.m.Name))
+	})
 }
 
 // attempt makes the backup. If that fails, it tidies up.

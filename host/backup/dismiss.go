@@ -13,7 +13,7 @@ import (
 	store "firn.io/firn/tier/backup"
 )
 
-// Dismissed is what the cluster has forgotten of a volume's backups: their stores, and the snapshots that it kept for them.
+// Dismissed is what the cluster has forgotten of a volume's backups: their stores, and the snapshots kept for them.
 type Dismissed struct {
 	Volume            string
 	Stores, Snapshots []string

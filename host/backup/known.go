@@ -68,7 +68,8 @@ func askAnyCluster(ctx context.Context, r image.Remote, s *store.Store) *known {
 	ctx, cancel := context.WithTimeout(ctx, optionalTime)
 	defer cancel()
 	k, err := askCluster(ctx, r, s)
-	if addr := r.Client.Gateway(); err != nil && (addr != api.DefaultAPI || errors.Is(ctx.Err(), context.DeadlineExceeded)) {
+	addr := r.Client.Gateway()
+	if err != nil && (addr != api.DefaultAPI || errors.Is(ctx.Err(), context.DeadlineExceeded)) {
 		WarnUnreachable(r, addr)
 	}
 	return k

@@ -15,7 +15,8 @@ const minutes = store.DateFormat
 
 // List returns the backups in the store at url, oldest volume first: those that selector names, which is a volume or a
 // backup's id, or all if it is nil. withRemoved adds the removed ones that are not deleted yet.
-func List(ctx context.Context, r progress.Reporter, url string, selector *string, withRemoved bool) ([]store.Entry, error) {
+func List(ctx context.Context, r progress.Reporter, url string, selector *string,
+	withRemoved bool) ([]store.Entry, error) {
 	s, err := openStore(r, url)
 	if err != nil {
 		return nil, err

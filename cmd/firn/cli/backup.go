@@ -55,8 +55,8 @@ mounted, and nothing is stored. --full starts anew there.`,
 			if len(args) > 1 && swapped(args[len(args)-1], args[0]) {
 				return block.Errorf(block.Invalid, "the volume comes first: firn backup VOLUME URL")
 			}
-			if o.URL = args[len(args)-1]; every.Age != units.Never {
-				o.Every = time.Duration(every.Age)
+			if o.URL = args[len(args)-1]; every.age != units.Never {
+				o.Every = time.Duration(every.age)
 			}
 			if all {
 				return backupAll(cmd.Context(), r, o)
@@ -125,11 +125,14 @@ func writeBackedUp(w io.Writer, m *store.Manifest) {
 }
 
 // backupPeriod is the time between two backups, as the value of a flag.
-type backupPeriod struct{ units.Age }
+type backupPeriod struct{ age }
+
+// age can be embedded without hiding the method Age.
+type age = units.Age
 
 // Set implements pflag.Value.
 func (p *backupPeriod) Set(text string) error {
-	if p.Age.Set(text) != nil {
+	if p.age.Set(text) != nil {
 		return block.Errorf(block.Invalid, "%q is no time between two backups: write it as 12h, 1d or 1w, or never",
 			text)
 	}

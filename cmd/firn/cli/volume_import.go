@@ -65,7 +65,8 @@ func VolumeImport(r *console.Remote) *cobra.Command {
 			return r.Print(JSON(v), func(w io.Writer) {
 				fmt.Fprintf(w, "imported %s: %s\n", v.Name, summary)
 				if v.Template {
-					fmt.Fprintf(w, "it is a read-only template: `firn volume clone %s NAME` makes a writable copy\n", v.Name)
+					fmt.Fprintf(w, "it is a read-only template: `firn volume clone %s NAME` makes a writable copy\n",
+						v.Name)
 				}
 			})
 		},
