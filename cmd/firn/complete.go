@@ -2,7 +2,9 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,7 +25,8 @@ const completeTime = time.Second
 type listNames func(ctx context.Context, cmd *cobra.Command, r *console.Remote) ([]string, error)
 
 // completed lists the commands whose arguments are names that a gateway knows. The key is the command's path
-// without "firn". The value has one listNames for each argument.
+// without "firn". The value has one listNames for each argument. The last one repeats if the command's
+// usage ends in "...".
 var completed = map[string][]listNames{
 	"attach": {exportNames},
 	"detach": {volumeNames},
@@ -32,7 +35,7 @@ var completed = map[string][]listNames{
 	"volume flatten": {volumeNames},
 	"volume revert":  {snapshotNames},
 	"volume show":    {volumeNames},
-	"volume set":     {volumeNames},
+	"volume set":     {volumeNames, volumesOrSettings},
 	"volume resize":  {volumeNames},
 	"volume rename":  {volumeNames},
 	"volume rm":      {volumeNames},
@@ -44,7 +47,16 @@ var completed = map[string][]listNames{
 	"snapshot diff":   {snapshotNames, snapshotNames},
 	"snapshot rm":     {snapshotNames},
 
-	"backup": {volumeNames},
+	"backup":         {volumeNames},
+	"backup dismiss": {volumeNames},
+
+	"trash restore": {trashNames},
+	"trash empty":   {trashNames},
+
+	"node drain": {nodeIDs},
+	"node rm":    {nodeIDs},
+	"disk drain": {diskIDs},
+	"disk rm":    {diskIDs},
 
 	"tier now":    {volumeNames},
 	"tier recall": {volumeNames},
@@ -75,6 +87,44 @@ func volumeNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (name
 		names = append(names, v.Name+"\t"+units.FormatSize(v.SizeBytes))
 	}
 	return names, err
+}
+
+// settingValues lists the settings of `firn volume set`, with the values that are words.
+var settingValues = []string{"quota=", "quota=none", "read-only=on", "read-only=off", "replicas=1", "replicas=3",
+	"replicas=5", "snapshots=", "snapshots=none", "tier=", "tier=never", "tier=default"}
+
+func volumesOrSettings(ctx context.Context, cmd *cobra.Command, r *console.Remote) ([]string, error) {
+	if slices.ContainsFunc(cmd.Flags().Args(), func(arg string) bool { return strings.Contains(arg, "=") }) {
+		return settingValues, nil
+	}
+	names, _ := volumeNames(ctx, cmd, r) // the settings need no gateway
+	return slices.Concat(settingValues, names), nil
+}
+
+func trashNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
+	answer, err := r.API().Trash.List(ctx, &api.ListTrashRequest{})
+	for _, t := range answer.GetVolumes() {
+		names = append(names, t.Was)
+	}
+	return names, err
+}
+
+func nodeIDs(ctx context.Context, _ *cobra.Command, r *console.Remote) (ids []string, err error) {
+	answer, err := r.API().Admin.ListNodes(ctx, &api.ListNodesRequest{})
+	for _, n := range answer.GetNodes() {
+		ids = append(ids, fmt.Sprintf("%d\t%s", n.Id, n.Addr))
+	}
+	return ids, err
+}
+
+func diskIDs(ctx context.Context, _ *cobra.Command, r *console.Remote) (ids []string, err error) {
+	answer, err := r.API().Admin.ListNodes(ctx, &api.ListNodesRequest{})
+	for _, n := range answer.GetNodes() {
+		for _, d := range n.Disks {
+			ids = append(ids, fmt.Sprintf("%s\t%s on node %d", d.Id, units.FormatSize(d.CapacityBytes), n.Id))
+		}
+	}
+	return ids, err
 }
 
 func snapshotNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
@@ -131,19 +181,28 @@ func completeNames(cmd *cobra.Command, r *console.Remote, lookup func(string) (s
 // are no completions, and no message either: it would appear in the middle of the command line.
 func nameCompletion(r *console.Remote, lookup func(string) (string, bool), lists []listNames,
 	files bool) cobra.CompletionFunc {
-	return func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return func(cmd *cobra.Command, args []string, typed string) ([]string, cobra.ShellCompDirective) {
 		then := cobra.ShellCompDirectiveNoFileComp
 		if files {
 			then = cobra.ShellCompDirectiveDefault
 		}
-		if len(args) >= len(lists) || lists[len(args)] == nil || console.Configure(cmd, lookup) != nil {
+		at := len(args)
+		if strings.HasSuffix(strings.TrimRight(cmd.Use, "]"), "...") {
+			at = max(0, min(at, len(lists)-1))
+		}
+		if at >= len(lists) || lists[at] == nil || console.Configure(cmd, lookup) != nil {
 			return nil, then
 		}
 		ctx, cancel := context.WithTimeout(cmd.Context(), completeTime)
 		defer cancel()
-		names, err := lists[len(args)](ctx, cmd, r)
+		names, err := lists[at](ctx, cmd, r)
 		if err != nil {
 			return nil, then
+		}
+		if slices.ContainsFunc(names, func(name string) bool { // a value is still to be typed
+			return strings.HasSuffix(name, "=") && strings.HasPrefix(name, typed)
+		}) {
+			then |= cobra.ShellCompDirectiveNoSpace
 		}
 		return names, then
 	}

@@ -18,6 +18,7 @@ func TestAliases(t *testing.T) {
 		"volume list": "volume ls", "volume delete": "volume rm", "volume rollback": "volume revert",
 		"snap list": "snapshot ls", "snapshot remove": "snapshot rm", "node list": "node ls",
 		"iscsi target delete": "iscsi target rm", "trash list": "trash ls",
+		"fs grow": "fs resize", "fs status": "fs show", "cache stats": "cache status",
 		// These are names of volumes.
 		"backup list": "backup", "backup delete": "backup", "attach list": "attach",
 	} {

@@ -21,7 +21,7 @@ func filesProblems(all []*api.FileSystem) (out []*api.Problem) {
 		if s == nil {
 			if len(f.HostsIn(api.FilesStopped)) < len(f.Servers) {
 				warn(api.ProblemFileSystemUnserved,
-					"`firn fs status "+f.Name+"` asks its servers; if none runs, start "+serve,
+					"`firn fs show "+f.Name+"` asks its servers; if none runs, start "+serve,
 					"no machine reports that it serves file system %s, so programs that use it may be waiting", f.Name)
 			}
 			continue
@@ -33,7 +33,7 @@ func filesProblems(all []*api.FileSystem) (out []*api.Problem) {
 		}
 		if api.NearlyFull(s.SizeBytes, s.FreeBytes) {
 			warn(api.ProblemFileSystemFull,
-				"delete files, or run `firn fs grow "+f.Name+" SIZE`", "file system %s has only %s free", f.Name,
+				"delete files, or run `firn fs resize "+f.Name+" SIZE`", "file system %s has only %s free", f.Name,
 				units.FormatSize(s.FreeBytes))
 		}
 	}

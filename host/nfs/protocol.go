@@ -47,7 +47,7 @@ const (
 	waiting = api.FilesWaiting
 )
 
-// report is what a server says about itself. `firn fs status --json` shows it, so fields may be added,
+// report is what a server says about itself. `firn fs show --json` shows it, so fields may be added,
 // but never renamed.
 type report struct {
 	Name string `json:"name"`

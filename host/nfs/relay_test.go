@@ -284,7 +284,7 @@ func TestStatus(t *testing.T) {
 	check(0, `"host":"a","role":"serving"`, `"host":"b","role":"standby"`, "it is a server of www",
 		`"hosts":["web1"]`, `"open_files":3`)
 	a.update(func(r *report) { r.FreeBytes = 1 << 20 })
-	check(1, "firn fs grow home")
+	check(1, "firn fs resize home")
 	b.take(t, "x", 1)
 	check(3, "two different volumes", "no server stands by")
 }

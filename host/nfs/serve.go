@@ -339,7 +339,7 @@ func (s *server) check(ctx context.Context, d *attach.Device, bytes int64) error
 		was := full
 		if full = api.NearlyFull(size, free); full && !was {
 			s.log.Warn("the file system is nearly full", "volume", s.name+volumeEnd, "room", free,
-				"remedy", "delete files, or run `firn fs grow "+s.name+" SIZE`")
+				"remedy", "delete files, or run `firn fs resize "+s.name+" SIZE`")
 		}
 	}
 	return ctx.Err()

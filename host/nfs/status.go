@@ -23,7 +23,7 @@ const (
 	foreign     = "foreign"
 )
 
-// Status is what `firn fs status --json` prints. Fields may be added, but never renamed.
+// Status is what `firn fs show --json` prints. Fields may be added, but never renamed.
 type Status struct {
 	Name string `json:"name"`
 	// Server is the address of the one that serves, or empty.
@@ -92,7 +92,7 @@ func (s *servers) survey(ctx context.Context, name string, req request) Status {
 			v.Server, name))
 	}
 	if api.NearlyFull(v.best.SizeBytes, v.best.FreeBytes) {
-		v.Warnings = append(v.Warnings, fmt.Sprintf("only %s are free: delete files, or run `firn fs grow %s SIZE`",
+		v.Warnings = append(v.Warnings, fmt.Sprintf("only %s are free: delete files, or run `firn fs resize %s SIZE`",
 			units.FormatSize(v.best.FreeBytes), name))
 	}
 	return v

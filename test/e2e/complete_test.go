@@ -29,6 +29,9 @@ printf '%s\n' "${COMPREPLY[@]}"`
 	for line, want := range map[string]string{
 		"firn volume show a":               "alpha",
 		"firn volume rm al":                "alpha",
+		"firn volume rm alpha b":           "beta",
+		"firn volume set alpha read-":      "read-only=on\nread-only=off",
+		"firn node drain ":                 "1",
 		"firn tier now b":                  "beta",
 		"firn attach --gateway $NBD b":     "beta",
 		"firn iscsi lun add x a":           "alpha",

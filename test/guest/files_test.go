@@ -300,7 +300,7 @@ func TestSharedFiles(t *testing.T) {
 	}
 	g.signal(a, "TERM")
 	g.Run("firn fs umount /mnt/1; umount /mnt/2; firn fs mount home /mnt/3 --wait 3m" + fileServers)
-	g.until("a warning", "firn fs status home"+fileServers+" | grep -q 'firn fs grow'")
+	g.until("a warning", "firn fs status home"+fileServers+" | grep -q 'firn fs resize'")
 	cluster.Command("fs", "grow", "home", "800M")
 	g.until("more space", "[ $(df -m /mnt/3 | awk 'END {print $4}') -gt 400 ]")
 

@@ -205,7 +205,7 @@ var clusterOperations = []operation{
 	{name: "node ls", weight: 0.3, theme: volumes, plan: shows("node ls")},
 	{name: "status", weight: 0.5, theme: volumes, plan: shows("status")},
 	{name: "top", weight: 0.3, theme: volumes, plan: shows("top --once")},
-	{name: "cache stats", weight: 0.3, theme: volumes, plan: shows("cache stats")},
+	{name: "cache status", weight: 0.3, theme: volumes, plan: shows("cache status")},
 	{name: "fs ls", weight: 0.3, theme: volumes, plan: shows("fs ls")},
 	{name: "health", weight: 0.5, theme: always, plan: func(*world, dice) *step {
 		return &step{args: []string{"health"}}

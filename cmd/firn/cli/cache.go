@@ -29,7 +29,7 @@ func cacheLine(c *api.CacheStats) string {
 	if c.MemoryBytes == 0 {
 		return "no cache"
 	}
-	return fmt.Sprintf("cache: %s held of %s, %.0f%% of reads came from it; `firn cache stats` tells more",
+	return fmt.Sprintf("cache: %s held of %s, %.0f%% of reads came from it; `firn cache status` tells more",
 		units.FormatSize(c.HeldBytes+c.SsdHeldBytes), units.FormatSize(c.RoomBytes+c.SsdBytes),
 		percent(c.MemoryReads+c.SsdReads, allReads(c)))
 }
@@ -79,7 +79,7 @@ func Cache(r *console.Remote) *cobra.Command {
 
 func cacheStats(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
-		Use: "stats", Short: "Show what the gateway's cache holds, and how many reads it answers", Args: cobra.NoArgs,
+		Use: "status", Aliases: []string{"stats"}, Short: "Show what the gateway's cache holds, and how many reads it answers", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			answer, err := call(cmd.Context(), r, "asking for the cache", r.API().Admin.Cache, &api.CacheRequest{})
 			if err != nil {
@@ -95,7 +95,7 @@ func cacheDrop(r *console.Remote) *cobra.Command {
 		Use: "drop [NAME]", Short: "Empty the gateway's cache, or drop one volume from it", Args: cobra.MaximumNArgs(1),
 		Long: `Empty the gateway's cache, or drop one volume from it. No data is lost: the next reads
 come from the cluster, and fill the cache again. The blocks of a single dropped volume
-still count in "firn cache stats" until other blocks replace them.`,
+still count in "firn cache status" until other blocks replace them.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &api.DropCacheRequest{}
 			if len(args) == 1 {

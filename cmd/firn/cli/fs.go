@@ -93,10 +93,10 @@ A server refuses a volume that 'firn fs create' has not made, and leaves it as i
 
 func fsGrow(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
-		Use: "grow NAME SIZE", Short: "Grow a file system, also while it is in use", Args: cobra.ExactArgs(2),
+		Use: "resize NAME SIZE", Short: "Grow a file system, also while it is in use", Args: cobra.ExactArgs(2),
 		Long: "Grow the volume of a file system. Its server follows within seconds. XFS cannot shrink.\n\n" +
 			units.SizeHelp,
-		Example: "  firn fs grow home 1T",
+		Example: "  firn fs resize home 1T",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := args[0]
 			if err := nfs.CheckName(name); err != nil {

@@ -44,7 +44,7 @@ func fsServe(r *console.Remote) *cobra.Command {
 			return nfs.Serve(cmd.Context(), clusterOf(r), args[0], o, log)
 		},
 	}
-	cmd.Flags().StringVar(&o.Listen, "listen", nfs.DefaultListen, "address for firn fs mount and firn fs status")
+	cmd.Flags().StringVar(&o.Listen, "listen", nfs.DefaultListen, "address for firn fs mount and firn fs show")
 	cmd.Flags().StringVar(&o.Advertise, "advertise", "",
 		"address at which hosts reach --listen (default: its host, or this machine's name)")
 	machineFlags(cmd.Flags(), &o.Machine)
@@ -65,10 +65,11 @@ func fsSweep() *cobra.Command {
 func fsStatus(c *console.Remote) *cobra.Command {
 	var servers []string
 	cmd := &cobra.Command{
-		Use: "status NAME", Short: "Show the servers, hosts and space of a file system", Args: cobra.ExactArgs(1),
+		Use: "show NAME", Aliases: []string{"status"},
+		Short: "Show the servers, hosts and space of a file system", Args: cobra.ExactArgs(1),
 		Long: `Ask the servers of a file system which of them serves, which hosts use it, and how full
 it is. This fails if none serves, and warns if none stands by.`,
-		Example: "  firn fs status home\n  firn fs status home --server fs1",
+		Example: "  firn fs show home\n  firn fs show home --server fs1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			v, err := nfs.Survey(cmd.Context(), clusterOf(c), args[0], servers, c)
 			if v == nil {

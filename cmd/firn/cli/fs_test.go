@@ -21,7 +21,7 @@ func TestFSBadInput(t *testing.T) {
 		"create home 100M":                           "at least 300",
 		"create home.fs 1G":                          "its file system is called home",
 		"create " + strings.Repeat("x", 250) + " 1G": "at most",
-		"grow ../home 1G":                            "volume name",
+		"resize ../home 1G":                          "volume name",
 		"create home 1G --snapshots yearly:3":        "yearly",
 		"rm home@monday":                             "not allowed",
 	} {

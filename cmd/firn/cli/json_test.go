@@ -24,7 +24,7 @@ var rewrite = flag.Bool("rewrite", false, "write testdata/json.txt instead of co
 // reporting lists a command for each form of JSON.
 var reporting = []string{
 	"status", "health", "node ls", "top", "volume ls", "volume show v", "trash ls", "snapshot ls",
-	"snapshot create v@s", "snapshot diff v@a v@b", "tier status", "tier fsck", "cache stats",
+	"snapshot create v@s", "snapshot diff v@a v@b", "tier status", "tier fsck", "cache status",
 	"iscsi target ls", "iscsi target show t", "iscsi lun ls", "iscsi acl ls", "iscsi account ls",
 	"iscsi session ls", "iscsi session close 1",
 }

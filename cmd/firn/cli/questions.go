@@ -75,18 +75,33 @@ func confirmDeletion(ctx context.Context, r *console.Remote, consent console.Con
 		q.Text = fmt.Sprintf("This removes volume %s (%s), all its data and its snapshots for good.", v.Name,
 			units.FormatSize(v.SizeBytes))
 	}
+	return confirmWithSnapshots(ctx, r, consent, q, v)
+}
+
+// confirmWithSnapshots asks q, and adds the snapshots of the volumes to its list.
+func confirmWithSnapshots(ctx context.Context, r *console.Remote, consent console.Consent, q console.Question,
+	volumes ...*api.Volume) error {
 	if !r.Asks(consent) {
 		return r.Confirm(ctx, consent, q)
 	}
-	shown, err := snapshotsOf(ctx, r, v)
+	snapshots := func() (all []*api.Snapshot, _ error) {
+		for _, v := range volumes {
+			some, err := snapshotsOf(ctx, r, v)
+			if all = append(all, some...); err != nil {
+				return nil, err
+			}
+		}
+		return all, nil
+	}
+	shown, err := snapshots()
 	if err != nil {
 		return err
 	}
-	q.Items = snapshotLines(shown)
+	q.Items = append(q.Items, snapshotLines(shown)...)
 	if err := r.Confirm(ctx, consent, q); err != nil {
 		return err
 	}
-	now, err := snapshotsOf(ctx, r, v)
+	now, err := snapshots()
 	if err != nil {
 		return err
 	}

@@ -38,50 +38,6 @@ func viewTrash(list []*api.TrashedVolume) []TrashedView {
 	return out
 }
 
-func volumeRm(r *console.Remote) *cobra.Command {
-	var now bool
-	var consent console.Consent
-	cmd := &cobra.Command{
-		Use: "rm NAME", Short: "Put a volume into the trash, or delete it with --now", Args: cobra.ExactArgs(1),
-		Long: `Put a volume into the trash. Its name is free at once, and 'firn trash restore NAME' brings
-the volume back for a day. Then its data is deleted. With --now, that happens immediately.`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			v, err := lookUp(cmd.Context(), r, args[0])
-			if err != nil {
-				return err
-			}
-			if now {
-				if err := confirmDeletion(cmd.Context(), r, consent, v); err != nil {
-					return err
-				}
-				_, err = call(cmd.Context(), r, "removing "+args[0], r.API().Admin.RemoveVolume,
-					&api.RemoveVolumeRequest{Name: v.Name, Id: v.Id})
-				if err != nil {
-					return err
-				}
-				return done(r, v, "removed %s", v.Name)
-			}
-			err = r.Confirm(cmd.Context(), consent, console.Question{Word: v.Name, Always: true, Text: fmt.Sprintf(
-				"This puts volume %s (%s) into the trash. It is deleted after a day, or sooner if disks fill up.",
-				v.Name, units.FormatSize(v.SizeBytes))})
-			if err != nil {
-				return err
-			}
-			_, err = callTrash(cmd.Context(), r, "removing "+args[0], r.API().Trash.Remove,
-				&api.TrashRequest{Name: v.Name, Id: v.Id})
-			if err != nil {
-				return err
-			}
-			return done(r, v, "%s is in the trash: `firn trash restore %s` brings it back within a day, unless disks fill up",
-				v.Name, v.Name)
-		},
-	}
-	consent.Register(cmd)
-	cmd.Flags().BoolVar(&now, "now", false, "delete the data immediately, and for good")
-	console.FlagOnly(cmd, "now")
-	return cmd
-}
-
 // callTrash is call for the trash, which older gateways do not have.
 func callTrash[Q, A any](ctx context.Context, r *console.Remote, what string, send method[Q, A], request Q) (A, error) {
 	response, err := call(ctx, r, what, send, request)

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/proto"
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
@@ -22,9 +24,9 @@ import (
 func volumeSet(r *console.Remote) *cobra.Command {
 	var consent console.Consent
 	cmd := &cobra.Command{
-		Use: "set NAME SETTING=VALUE...", Short: "Change settings of a volume", Args: cobra.MinimumNArgs(2),
-		Long: `Change settings of a volume. They take effect within seconds, even while it is in use.
-If one of them is refused, none is changed.
+		Use: "set NAME... SETTING=VALUE...", Short: "Change settings of volumes", Args: cobra.MinimumNArgs(2),
+		Long: `Change settings of volumes. They take effect within seconds, even while a volume is in use.
+If one of them is refused, none is changed. A NAME may be a pattern, such as 'vm-*'.
 
   read-only=on|off   whether writes are refused
   quota=SIZE|none    how much one copy of its data may take on the disks. At the quota,
@@ -39,17 +41,18 @@ If one of them is refused, none is changed.
                      --tier-after. TIME is such as 30min, 12h, 30d or 6mo
   snapshots=SCHEDULE|none
                      take snapshots regularly, and keep the newest of each kind:
-                     hourly:24,daily:7,weekly:4,monthly:12`,
+                     hourly:24,daily:7,weekly:4,monthly:12, or 24h,7d,4w,12m`,
 		Example: "  firn volume set db quota=100G",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &api.SetVolumeRequest{Name: args[0]}
-			schedule := ""
-			for _, setting := range args[1:] {
+			first := max(1, slices.IndexFunc(args, func(arg string) bool { return strings.Contains(arg, "=") }))
+			req, schedule := &api.SetVolumeRequest{}, ""
+			for _, setting := range args[first:] {
 				if value, given := strings.CutPrefix(setting, "snapshots="); given {
-					schedule = console.AddToList(schedule, value)
-					if _, err := meta.ParseSchedule(schedule); err != nil {
+					parsed, err := meta.ParseSchedule(console.AddToList(schedule, value))
+					if err != nil {
 						return err
 					}
+					schedule = parsed.String() // the spelling that every gateway takes
 				} else if err := settings.Apply(req, setting); err != nil {
 					return err
 				} else if value, given := strings.CutPrefix(setting, "tier="); given && !r.JSON {
@@ -58,43 +61,63 @@ If one of them is refused, none is changed.
 					}
 				}
 			}
-			return setVolume(cmd.Context(), r, consent, req, schedule)
+			return setVolumes(cmd.Context(), r, consent, args[:first], req, schedule)
 		},
 	}
-	consent.Register(cmd)
+	consent.RegisterWithDryRun(cmd)
+	cmd.Flags().Lookup("dry-run").Usage = "only check the settings, and list the volumes"
 	return cmd
 }
 
-// setVolume has all settings checked, asks if replicas or snapshots would go, and then changes them.
-// schedule is empty if that stays as it is.
-func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, req *api.SetVolumeRequest,
-	schedule string) error {
-	name := req.Name
-	plan, err := call(ctx, r, "checking "+name, r.API().Admin.PlanVolume, req)
-	if errors.Is(err, client.ErrUnknownMethod) {
-		err = nil // an older gateway, which removes no replicas
-	} else if err == nil {
-		req.Name, err = r.API().Ref(ctx, plan.Volume)
-	}
+// setVolumes has the settings checked for all volumes, and then changes them. schedule is empty if that stays.
+func setVolumes(ctx context.Context, r *console.Remote, consent console.Consent, names []string,
+	wanted *api.SetVolumeRequest, schedule string) error {
+	all, err := matchVolumes(ctx, r, names)
 	if err != nil {
 		return err
 	}
-	v := plan.GetVolume()
-	if plan.GetRemovedReplicas() > 0 {
-		if err := r.Confirm(ctx, consent, fewerQuestion(plan, req.GetReplicas())); err != nil {
+	requests, plans := map[*api.Volume]*api.SetVolumeRequest{}, map[*api.Volume]*api.VolumePlan{}
+	for _, v := range all {
+		requests[v] = proto.CloneOf(wanted)
+		if plans[v], err = planSettings(ctx, r, consent, v, requests[v], schedule); err != nil {
 			return err
 		}
 	}
-	if schedule != "" {
-		if err := confirmSchedule(ctx, r, consent, req.Name, schedule); err != nil {
-			return err
+	return changeEach(ctx, r, names, all, func(v *api.Volume) (*api.Volume, string, error) {
+		if consent.DryRun {
+			return v, "would change " + v.Name, nil
 		}
+		return applySettings(ctx, r, v.Name, plans[v], requests[v], schedule)
+	})
+}
+
+// planSettings names v in req, has the settings checked, and asks if replicas or snapshots would go.
+func planSettings(ctx context.Context, r *console.Remote, consent console.Consent, v *api.Volume,
+	req *api.SetVolumeRequest, schedule string) (_ *api.VolumePlan, err error) {
+	if req.Name, err = r.API().Ref(ctx, v); err != nil {
+		return nil, err
 	}
+	plan, err := call(ctx, r, "checking "+v.Name, r.API().Admin.PlanVolume, req)
+	if errors.Is(err, client.ErrUnknownMethod) {
+		req.Name, err = v.Name, nil // an older gateway, which takes no UUID and removes no replicas
+	}
+	if err == nil && plan.GetRemovedReplicas() > 0 {
+		err = r.Confirm(ctx, consent, fewerQuestion(plan, req.GetReplicas()))
+	}
+	if err == nil && schedule != "" {
+		err = confirmSchedule(ctx, r, consent, req.Name, schedule)
+	}
+	return plan, err
+}
+
+// applySettings changes the settings, and returns the volume and a line that says what they are now.
+func applySettings(ctx context.Context, r *console.Remote, name string, plan *api.VolumePlan,
+	req *api.SetVolumeRequest, schedule string) (v *api.Volume, said string, err error) {
 	others := req.ReadOnly != nil || req.Replicas != nil || req.QuotaBytes != nil || req.TierAfterSeconds != nil
 	if others {
 		v, err = call(ctx, r, "changing "+name, r.API().Admin.SetVolume, req)
 		if err != nil {
-			return err
+			return nil, "", err
 		}
 	}
 	now := currentSettings(req, v)
@@ -108,10 +131,10 @@ func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, 
 			v, err = lookUp(ctx, r, req.Name)
 		}
 		if err != nil && others {
-			return block.Wrap(block.KindOf(err), err, "%s is set, but not the schedule", strings.Join(now, ", "))
+			return nil, "", block.Wrap(block.KindOf(err), err, "%s is set, but not the schedule", strings.Join(now, ", "))
 		}
 		if err != nil {
-			return err
+			return nil, "", err
 		}
 		now = append(now, "snapshots="+schedule)
 	}
@@ -122,7 +145,7 @@ func setVolume(ctx context.Context, r *console.Remote, consent console.Consent, 
 	if req.Replicas != nil && plan.GetRemovedReplicas() == 0 && v.Replicas >= plan.GetVolume().GetReplicas() {
 		next = "; `firn status` shows copies that are still being filled"
 	}
-	return done(r, v, "%s: %s%s", v.Name, strings.Join(now, ", "), next)
+	return v, v.Name + ": " + strings.Join(now, ", ") + next, nil
 }
 
 // confirmSchedule asks before a volume gets a schedule that keeps fewer snapshots than it has.
