@@ -121,15 +121,3 @@ func dialFailure(text string) string {
 	}
 	return text
 }
-
-// Unanswered reports whether a call to the API ended without an answer, so that the outcome of the
-// request is unknown. gRPC may notice the deadline before ctx does.
-func Unanswered(ctx context.Context, err error) bool {
-	switch status.Code(err) {
-	case codes.OK:
-		return false
-	case codes.DeadlineExceeded, codes.Canceled:
-		return true
-	}
-	return ctx.Err() != nil
-}

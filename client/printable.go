@@ -1,27 +1,15 @@
 package client
 
 import (
-	"context"
 	"strings"
 
-	"google.golang.org/grpc"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"firn.io/firn/internal/textfmt"
 )
 
-// PlainAnswers is a client interceptor that makes every string of an answer one harmless line. Answers pass on
-// what hosts, initiators, object stores and other processes have said, also if an older build recorded it.
-func PlainAnswers(ctx context.Context, method string, request, answer any, conn *grpc.ClientConn,
-	invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-	err := invoke(ctx, method, request, answer, conn, options...)
-	if m, ok := answer.(proto.Message); ok && err == nil {
-		plainMessage(m.ProtoReflect())
-	}
-	return err
-}
-
+// plainMessage makes every string of a response one harmless line. Responses pass on what hosts, initiators, object
+// stores and other processes have said, also if an older build recorded it.
 func plainMessage(m protoreflect.Message) {
 	m.Range(func(field protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {

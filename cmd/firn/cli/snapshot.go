@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
@@ -24,14 +23,6 @@ offers it over NBD under that name, read-only.`}
 	r.Flags(cmd)
 	cmd.AddCommand(snapshotCreate(r), snapshotLs(r), snapshotDiff(r), snapshotRm(r))
 	return cmd
-}
-
-// callSnapshots is like Remote.Call, but for the snapshots API.
-func callSnapshots(ctx context.Context, r *console.Remote, what string,
-	fn func(context.Context, api.SnapshotsClient) error) error {
-	return r.Dial(ctx, what, func(ctx context.Context, conn *grpc.ClientConn) error {
-		return fn(ctx, api.NewSnapshotsClient(conn))
-	})
 }
 
 func snapshotCreate(r *console.Remote) *cobra.Command {

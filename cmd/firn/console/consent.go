@@ -56,8 +56,8 @@ type Question struct {
 func (c *Console) Asks(given Consent) bool { return c.InTerminal && !given.Yes && !given.DryRun }
 
 // Confirm returns nil if the command may go on. With --dry-run it does not ask, and the caller must change
-// nothing. The error has kind Canceled if the user declines. Call it outside Remote.Call, whose timeout
-// and progress would run meanwhile.
+// nothing. The error has kind Canceled if the user declines. Call it outside Waiting, whose progress would run
+// meanwhile.
 func (c *Console) Confirm(ctx context.Context, given Consent, q Question) error {
 	if given.Yes || given.DryRun || !c.InTerminal && !q.Always {
 		return nil

@@ -1,23 +1,16 @@
 package console
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-
-	"firn.io/firn/api"
-	"firn.io/firn/client"
-	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfile/textfiletest"
 	"firn.io/firn/internal/units"
 )
@@ -52,23 +45,6 @@ func TestForeignTextControlsNothing(t *testing.T) {
 	if err := errors.Join(writeJSON(&out, foreign), json.Unmarshal([]byte(out.String()), &back)); err != nil ||
 		back != foreign {
 		t.Errorf("JSON changes the value to %q, %v", back, err)
-	}
-}
-
-// TestAnswersAddNoRows checks that line ends and tabs in an answer of the API never reach a table.
-func TestAnswersAddNoRows(t *testing.T) {
-	t.Parallel()
-	const text, want = "a\nb\tc\x1b", "a; b c\ufffd"
-	answer := &api.ListVolumesResponse{Volumes: []*api.Volume{
-		{Name: "v", Waits: text, ExclusiveTo: []string{"h", text}}}}
-	err := client.PlainAnswers(t.Context(), "", nil, answer, nil,
-		func(context.Context, string, any, any, *grpc.ClientConn, ...grpc.CallOption) error { return nil })
-	if v := answer.Volumes[0]; err != nil || v.Name != "v" || v.Waits != want ||
-		!slices.Equal(v.ExclusiveTo, []string{"h", want}) {
-		t.Errorf("%v, %v", v, err)
-	}
-	if got := api.FromStatus(api.ToStatus(block.Errorf(block.Busy, text)), "").Error(); got != want {
-		t.Errorf("%q", got)
 	}
 }
 

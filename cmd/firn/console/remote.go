@@ -10,7 +10,6 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/client"
 	"firn.io/firn/internal/address"
-	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
 )
 
@@ -95,37 +94,4 @@ func (c *Console) Close() {
 		_ = one.Close() // all results are in
 	}
 	c.clients = nil
-}
-
-// Call connects and runs fn. On a terminal it shows that it is waiting. The returned error has the
-// kind that the server gave it.
-func (r *Remote) Call(ctx context.Context, what string, fn func(context.Context, api.AdminClient) error) error {
-	return r.Dial(ctx, what, func(ctx context.Context, conn *grpc.ClientConn) error {
-		return fn(ctx, api.NewAdminClient(conn))
-	})
-}
-
-// Dial is like Call, but passes the connection to fn, which can use any service of the API.
-func (r *Remote) Dial(ctx context.Context, what string, fn func(context.Context, *grpc.ClientConn) error) error {
-	return r.Waiting(ctx, what, func(ctx context.Context) error { return r.Reach(ctx, fn) })
-}
-
-// Reach is like Dial, but shows no progress. It is for calls in the background.
-func (r *Remote) Reach(ctx context.Context, fn func(context.Context, *grpc.ClientConn) error) error {
-	if err := address.Check("--api", r.addr); err != nil {
-		return err
-	}
-	creds, err := r.tls.Creds("--api", r.addr)
-	if err != nil {
-		return err
-	}
-	conn, err := grpc.NewClient(r.addr, grpc.WithTransportCredentials(creds), grpc.WithNoProxy(), api.LongAnswers(),
-		grpc.WithUnaryInterceptor(client.PlainAnswers))
-	if err != nil {
-		return block.Wrap(block.Invalid, err, "API address %q", r.addr)
-	}
-	defer conn.Close()
-	ctx, cancel := context.WithTimeout(ctx, r.timeout)
-	defer cancel()
-	return api.FromStatus(fn(ctx, conn), r.addr)
 }

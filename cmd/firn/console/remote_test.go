@@ -1,54 +1,36 @@
 package console
 
 import (
-	"context"
-	"net"
+	"errors"
 	"strings"
 	"testing"
-	"time"
 
-	"google.golang.org/grpc"
-
-	"firn.io/firn/api"
+	"firn.io/firn/internal/block"
 )
 
-// crowded is a gateway whose list of volumes is longer than stock gRPC takes.
-type crowded struct {
-	api.UnimplementedAdminServer
-}
-
-func (crowded) ListVolumes(context.Context, *api.ListVolumesRequest) (*api.ListVolumesResponse, error) {
-	v := &api.Volume{Name: strings.Repeat("v", 1000)}
-	out := &api.ListVolumesResponse{}
-	for range 10_000 {
-		out.Volumes = append(out.Volumes, v)
-	}
-	return out, nil
-}
-
-// TestLongAnswers checks that a command takes lists of any number of volumes.
-func TestLongAnswers(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	server := grpc.NewServer()
-	api.RegisterAdminServer(server, crowded{})
-	served := make(chan error, 1)
-	go func() { served <- server.Serve(l) }()
-	r := &Remote{Console: &Console{}, addr: l.Addr().String(), timeout: time.Minute}
-	err = r.Call(t.Context(), "", func(ctx context.Context, rpc api.AdminClient) error {
-		answer, err := rpc.ListVolumes(ctx, &api.ListVolumesRequest{})
-		if len(answer.GetVolumes()) != 10_000 {
-			t.Errorf("%d volumes", len(answer.GetVolumes()))
+// TestEveryAddressIsChecked: a good address in --api does not let a bad one pass, and nothing is dialed.
+func TestEveryAddressIsChecked(t *testing.T) {
+	t.Parallel()
+	for addr, want := range map[string]string{
+		" , ":                     "--api is empty",
+		"127.0.0.1:1,7400":        "write it as HOST:PORT",
+		"127.0.0.1:1,192.0.2.1:1": "192.0.2.1:1 is reachable from other machines",
+	} {
+		r := &Remote{Console: &Console{}, addr: addr}
+		if _, err := r.Client(); !errors.Is(err, block.Invalid) || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v", addr, err)
 		}
-		return err
-	})
-	if err != nil {
+	}
+}
+
+func TestSharedClientReportsInvalidFlags(t *testing.T) {
+	t.Parallel()
+	r := &Remote{Console: &Console{}, addr: "7400"}
+	defer r.Close()
+	if _, err := r.API().Volume(t.Context(), "v"); !errors.Is(err, block.Invalid) {
 		t.Error(err)
 	}
-	server.Stop()
-	if err := <-served; err != nil {
-		t.Error(err)
+	if shared := r.API(); r.API() != shared || r.At("127.0.0.1:1").API() == shared {
+		t.Error("a command has one client, and another address has its own")
 	}
 }
