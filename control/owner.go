@@ -73,7 +73,8 @@ func forwardTo[A any](ctx context.Context, s *Server, owner string, f forward, h
 		return nil, err
 	}
 	defer end()
-	if silent := ownerError(g, probe(calls, conn, f.volumes[0])); silent != nil && !errors.Is(silent, block.Unsupported) {
+	silent := ownerError(g, probe(calls, conn, f.volumes[0]))
+	if silent != nil && !errors.Is(silent, block.Unsupported) {
 		out, err := here()
 		if errors.Is(err, block.Busy) {
 			err = silent

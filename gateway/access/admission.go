@@ -34,7 +34,8 @@ func (a *admission) enter(c Client) (state Attached, err error) {
 	if err != nil && a.handle != nil {
 		a.handle.Release()
 	}
-	if v := a.volume; err == nil && v != nil && len(v.Admission.Hosts) > 0 && state.Admission.Since > v.Admission.Since {
+	v := a.volume
+	if err == nil && v != nil && len(v.Admission.Hosts) > 0 && state.Admission.Since > v.Admission.Since {
 		a.gate.log.Info("another host takes the place of those that had the volume", "volume", v.Name,
 			"hosts", v.Admission.Names())
 	}

@@ -118,7 +118,8 @@ func TestEnter(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", c.name, got, c.says)
 		}
 		now := s.record().Admission
-		if steps := strings.Join(s.steps, ", "); steps != c.steps || now.Names() != c.hosts || got == nil && now.Lapsed {
+		steps := strings.Join(s.steps, ", ")
+		if steps != c.steps || now.Names() != c.hosts || got == nil && now.Lapsed {
 			t.Errorf("%s: steps %q and %+v, want %q and hosts %q", c.name, steps, now, c.steps, c.hosts)
 		}
 	}
@@ -151,7 +152,8 @@ func TestAdmitInitiator(t *testing.T) {
 		{"lapsed without etcd", silentStore{}, lapsed, false, ""},
 	} {
 		g := New(Config{ID: "gw", Store: c.store, Gateway: gateway.New(gateway.Options{})})
-		err := g.Admit(t.Context(), volumeID, Client{Visitor: meta.Visitor{Host: host("iqn.b")}, Initiator: true}, c.last)
+		who := Client{Visitor: meta.Visitor{Host: host("iqn.b")}, Initiator: true}
+		err := g.Admit(t.Context(), volumeID, who, c.last)
 		if c.admitted && err != nil || !c.admitted && !errors.Is(err, block.Denied) {
 			t.Errorf("%s: %v", c.name, err)
 		}

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"firn.io/firn/iscsi"
+	"firn.io/firn/iscsi/iscsitest"
 	"firn.io/firn/nbd/client"
 	"firn.io/firn/nbd/wire"
 	"firn.io/firn/test/process"
@@ -35,7 +37,8 @@ func TestChangesThroughAnotherGateway(t *testing.T) {
 	has := func(want settings) {
 		t.Helper()
 		var got settings
-		if err := json.Unmarshal([]byte(other.Command("volume", "show", "v", "--json")), &got); err != nil || got != want {
+		err := json.Unmarshal([]byte(other.Command("volume", "show", "v", "--json")), &got)
+		if err != nil || got != want {
 			t.Errorf("the volume has %+v, want %+v: %v", got, want, err)
 		}
 	}
@@ -84,7 +87,8 @@ func TestNextHostAfterRelease(t *testing.T) {
 	dir := t.TempDir()
 	_, etcd := process.Etcd(t, filepath.Join(dir, "etcd"))
 	process.Node(t, etcd, 1, "--disk", filepath.Join(dir, "node")+"=20G")
-	owner, other := process.Gateway(t, etcd, dir, "gw1"), process.Gateway(t, etcd, dir, "gw2")
+	portal := process.Addr(t)
+	owner, other := process.Gateway(t, etcd, dir, "gw1", "--iscsi", portal), process.Gateway(t, etcd, dir, "gw2")
 	owner.Command("volume", "create", "v", "64M")
 	last := newHost(t, "first")
 	last.mustEnter(owner)
@@ -102,5 +106,14 @@ func TestNextHostAfterRelease(t *testing.T) {
 	if err != nil {
 		t.Fatalf("a client without a session: %v", err)
 	}
-	c.Abort()
+	defer c.Abort()
+	owner.Command("volume", "release", "v", "--yes")
+	initiator, err := iscsitest.Dial(t.Context(), portal, "iqn.test:next", iscsi.NamePrefix+"v")
+	if err != nil {
+		t.Fatalf("an iSCSI initiator: %v", err)
+	}
+	defer initiator.Close()
+	if out := other.Command("volume", "show", "v"); !strings.Contains(out, "gw1") {
+		t.Errorf("the initiator's session is not active:\n%s", out)
+	}
 }
