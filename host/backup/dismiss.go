@@ -105,7 +105,8 @@ func Dismiss(ctx context.Context, r image.Remote, o DismissOptions) ([]Dismissed
 	}
 	if older && (o.URL != "" || o.DryRun) { // it would ignore them
 		return nil, block.Errorf(block.Unsupported,
-			"%s takes neither a URL nor --dry-run here: upgrade it, or name a newer gateway with --api", r.Client.Gateway())
+			"%s takes neither a URL nor --dry-run here: upgrade it, or name a newer gateway with --api",
+			r.Client.Gateway())
 	}
 	requests, err := d.requests(ctx, all)
 	if err != nil {
