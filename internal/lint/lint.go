@@ -1,5 +1,5 @@
 // Package lint tests the rules for the source:
-//   - which package may import which;
+//   - which package may import which, and what stays in cmd;
 //   - what a single-threaded core must not contain;
 //   - which calls are banned, and what replaces them;
 //   - that every package and exported name is documented;
