@@ -32,8 +32,9 @@ func (s *Server) newJobRunner() *job.Runner {
 		Volume: func(ctx context.Context, id block.VolumeID) (meta.VolumeMeta, error) {
 			return s.catalog.meant(ctx, id.String(), id.String())
 		}}
-	return job.NewRunner(job.Config{Log: s.log, Gateway: s.id, Store: s.store, Clock: clock.System{},
-		Kinds: calls.Kinds()})
+	kinds := calls.Kinds()
+	kinds[api.JobSchedule] = s.scheduleStep
+	return job.NewRunner(job.Config{Log: s.log, Gateway: s.id, Store: s.store, Clock: clock.System{}, Kinds: kinds})
 }
 
 // runJobs runs this gateway's share of the jobs until ctx ends.
@@ -69,7 +70,7 @@ func (s *Server) planJob(ctx context.Context, kind, name string) (meta.JobMeta, 
 	case api.JobRevert:
 		v, to, err := s.revertTarget(ctx, name)
 		return meta.JobMeta{Volume: v.ID, Name: v.Name, Target: name,
-			Cursor: meta.JobCursor{Snapshot: named{v, to}.byID()}}, err
+			Cursor: meta.JobCursor{Snapshot: named{v, to}.byID(), Generation: to.Generation}}, err
 	case api.JobFlatten:
 		v, err := s.catalog.find(ctx, name)
 		return meta.JobMeta{Volume: v.ID, Name: v.Name}, err

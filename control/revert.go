@@ -211,7 +211,7 @@ func (s *Server) lockedByReverts(ctx context.Context, volumes []*api.Volume) (ou
 			return nil, err
 		}
 		out = append(out, health.Revert{Volume: v, To: shown.RevertingTo,
-			Remedy: "wait if the command is still running. Otherwise " + waysOut(v, snapshots)})
+			Remedy: "wait if `firn job ls` lists it, or its command is still running. Otherwise " + waysOut(v, snapshots)})
 	}
 	return out, nil
 }

@@ -9,7 +9,9 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/control/health"
+	"firn.io/firn/control/job"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 const (
@@ -68,32 +70,79 @@ func (s *Server) keepSchedules(ctx context.Context, now time.Time) error {
 	var failed error // of one volume, which must not hold up the others
 	err = s.scheduled(ctx, func(v meta.VolumeMeta, all meta.SnapshotsMeta, owner string) error {
 		if owner == s.id || owner == "" && first {
-			_, err := s.keepSchedule(ctx, v, all, owner != "", now)
-			failed = cmp.Or(failed, err)
+			failed = cmp.Or(failed, s.runSchedule(ctx, v, all, owner != "", now))
 		}
 		return nil
 	})
 	return cmp.Or(err, failed)
 }
 
+// runSchedule keeps a volume's schedule, as a job if snapshots are due. No snapshot waits for want of a job: the
+// cluster may be too old, or have too many.
+func (s *Server) runSchedule(ctx context.Context, v meta.VolumeMeta, all meta.SnapshotsMeta, owned bool,
+	now time.Time) error {
+	due, _, err := s.dueSnapshots(ctx, v, all, owned, now)
+	if err == nil && len(due) > 0 && meta.Require(ctx, s.store, feature.Jobs) == nil {
+		_, err := s.jobs.Start(ctx, meta.JobMeta{ID: block.FormatUUID(block.NewUUID()), Kind: api.JobSchedule,
+			Volume: v.ID, Name: v.Name, Routine: true})
+		if err == nil {
+			return nil
+		}
+	}
+	_, err = s.keepSchedule(ctx, v, all, owned, now)
+	return err
+}
+
+// scheduleStep is the only step of a job that keeps a schedule. What is due follows from the volume's snapshots, so
+// there is no cursor. A volume that another gateway has taken meanwhile is left to that one.
+func (s *Server) scheduleStep(ctx context.Context, j *job.Job) (done bool, err error) {
+	v, err := meta.GetVolume(ctx, s.store, j.Volume)
+	if errors.Is(err, block.NotFound) || err == nil && !takesScheduled(v) {
+		return true, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	all, err := meta.GetSnapshots(ctx, s.store, v.ID)
+	if err != nil {
+		return false, err
+	}
+	owner, err := s.ownerOf(ctx, v.ID)
+	if err == nil && (owner == "" || owner == s.id) {
+		_, err = s.keepSchedule(ctx, v, all, owner != "", time.Now())
+	}
+	return true, err
+}
+
+func takesScheduled(v meta.VolumeMeta) bool {
+	return v.State == meta.Ready && v.Trash == nil && v.Revert == nil
+}
+
+// dueSnapshots returns the snapshots to take now, and the new value of meta.Tending.Idle.
+func (s *Server) dueSnapshots(ctx context.Context, v meta.VolumeMeta, all meta.SnapshotsMeta, owned bool,
+	now time.Time) (due []meta.Snapshot, idleAt int64, err error) {
+	due, idleAt = all.Due(v, owned, now), all.Tended.Idle
+	if len(due) == 0 {
+		return nil, idleAt, nil
+	}
+	// The volume may also have been attached here since the owners were listed.
+	client, readable := s.catalog.client.For(v.ID), all.Readable()
+	idle, err := call(ctx, client.Loop(), func(done func(bool, error)) { done(client.Idle(v.ID, readable), nil) }, nil)
+	if idle {
+		if due = all.Firsts(due); now.Sub(time.Unix(idleAt, 0)).Abs() >= idleEvery {
+			idleAt = now.Unix()
+		}
+	}
+	return due, idleAt, err
+}
+
 // keepSchedule takes the snapshots of a volume that are due, and removes those that its schedule no longer keeps.
 // owned means that the volume is attached here. failure is why a snapshot could not be taken.
 func (s *Server) keepSchedule(ctx context.Context, v meta.VolumeMeta, all meta.SnapshotsMeta, owned bool,
 	now time.Time) (failure string, err error) {
-	due, idleAt := all.Due(v, owned, now), all.Tended.Idle
-	if len(due) > 0 {
-		// The volume may also have been attached here since the owners were listed.
-		client, readable := s.catalog.client.For(v.ID), all.Readable()
-		idle, err := call(ctx, client.Loop(),
-			func(done func(bool, error)) { done(client.Idle(v.ID, readable), nil) }, nil)
-		if err != nil {
-			return "", err
-		}
-		if idle {
-			if due = all.Firsts(due); now.Sub(time.Unix(idleAt, 0)).Abs() >= idleEvery {
-				idleAt = now.Unix()
-			}
-		}
+	due, idleAt, err := s.dueSnapshots(ctx, v, all, owned, now)
+	if err != nil {
+		return "", err
 	}
 	for _, one := range due {
 		one.ID = block.NewUUID()
@@ -161,8 +210,7 @@ func (s *Server) scheduled(ctx context.Context,
 			}
 		}
 		v, err := meta.GetVolume(ctx, s.store, one.Volume)
-		if errors.Is(err, block.NotFound) ||
-			err == nil && (v.State != meta.Ready || v.Trash != nil || v.Revert != nil) {
+		if errors.Is(err, block.NotFound) || err == nil && !takesScheduled(v) {
 			continue
 		}
 		if err == nil {

@@ -36,8 +36,10 @@ type JobMeta struct {
 	// Pinned is the only gateway that may run the job. If it is empty, any may.
 	Pinned string `json:"pinned,omitempty"`
 	// Reported means that the work runs in a command, so no gateway can take it over.
-	Reported bool      `json:"reported,omitempty"`
-	Cursor   JobCursor `json:"cursor,omitzero"`
+	Reported bool `json:"reported,omitempty"`
+	// Routine means that the record is removed when the job is done.
+	Routine bool      `json:"routine,omitempty"`
+	Cursor  JobCursor `json:"cursor,omitzero"`
 
 	Done        int64  `json:"done,omitempty"`
 	Total       int64  `json:"total,omitempty"`
@@ -56,8 +58,9 @@ type JobMeta struct {
 // JobCursor is where the next step of a job begins.
 type JobCursor struct {
 	Offset int64 `json:"offset,omitempty"`
-	// Snapshot is what a revert goes back to, as two UUIDs: VOLUME@SNAPSHOT.
-	Snapshot string `json:"snapshot,omitempty"`
+	// Snapshot is what a revert goes back to, as two UUIDs: VOLUME@SNAPSHOT. The volume's mark has its Generation.
+	Snapshot   string           `json:"snapshot,omitempty"`
+	Generation block.Generation `json:"gen,omitempty"`
 	// Room is the size of the cache that is warmed.
 	Room int64 `json:"room,omitempty"`
 	// Order tells the nodes one offload or recall from another. Drained means that they last had nothing left to move.

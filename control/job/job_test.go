@@ -127,7 +127,8 @@ func (m *model) gateway(id string, dieAt int) (r *Runner, died <-chan struct{}) 
 			return done, err
 		}
 	}
-	r = NewRunner(Config{Log: slog.New(slog.DiscardHandler), Gateway: id, Store: store, Clock: bubbleClock{}, Kinds: kinds})
+	r = NewRunner(Config{Log: slog.New(slog.DiscardHandler), Gateway: id, Store: store, Clock: bubbleClock{},
+		Kinds: kinds})
 	ended := make(chan struct{})
 	go func() { r.Run(life); close(ended) }()
 	m.t.Cleanup(func() { <-ended })
@@ -278,7 +279,8 @@ func TestReportedJobs(t *testing.T) {
 		r, _ := m.gateway("gw1", 0)
 		report := func(id, state, want string) {
 			t.Helper()
-			if j, err := r.Report(t.Context(), &api.Job{Id: id, Kind: "import", State: state}); err != nil || j.State != want {
+			j, err := r.Report(t.Context(), &api.Job{Id: id, Kind: "import", State: state})
+			if err != nil || j.State != want {
 				t.Fatalf("not %s: %v, %v", want, j, err)
 			}
 		}
@@ -343,12 +345,13 @@ func TestOffloadInTheCommand(t *testing.T) {
 				if err != nil || j.State != api.JobRunning {
 					t.Errorf("%s: it has ended before response %d: %v", name, i, err)
 				}
-				err = j.advance(t.Context(), Calls{Offload: func(context.Context, *api.TierRequest) (*api.TierResponse, error) {
+				calls := Calls{Offload: func(context.Context, *api.TierRequest) (*api.TierResponse, error) {
 					if response == nil {
 						return nil, block.Errorf(block.Unavailable, "nobody answers")
 					}
 					return response, nil
-				}}.Kinds()[api.JobOffload], bubbleClock{})
+				}}
+				err = j.advance(t.Context(), calls.Kinds()[api.JobOffload], bubbleClock{})
 				<-time.After(10 * time.Second)
 			}
 			got := fmt.Sprintf("%s, %d of %d, %d s", j.State, j.Done, j.Total, j.LeftSeconds)

@@ -35,7 +35,7 @@ func (c Calls) Kinds() map[string]Step {
 	}
 }
 
-// id returns the volume's UUID, so that a rename changes nothing (O4). For RunHere it is empty until the first response.
+// id returns the volume's UUID, so that a rename changes nothing (O4). For RunHere, a response must tell it.
 func (j *Job) id() string {
 	if j.Volume.IsZero() {
 		return ""
@@ -67,6 +67,9 @@ func (c Calls) revert(ctx context.Context, j *Job) (bool, error) {
 		switch {
 		case err != nil:
 			return false, Retry(err)
+		case v.Revert != nil && v.Revert.To != j.Cursor.Generation:
+			return false, block.Errorf(block.Busy, "volume %q is being reverted to another snapshot, %s", v.Name,
+				v.Revert.ToName)
 		case v.Revert != nil:
 		case j.Outcome.Kept == "":
 			return false, block.Errorf(block.Unavailable,
@@ -76,10 +79,19 @@ func (c Calls) revert(ctx context.Context, j *Job) (bool, error) {
 			return true, nil
 		}
 	}
-	step, err := c.Revert(ctx,
-		&api.RevertVolumeRequest{Name: j.Cursor.Snapshot, Continues: !j.First, MarkOnly: j.First && c.Volume != nil})
-	if errors.Is(err, block.Busy) && !j.First && j.Stalled < stallLimit {
-		return false, retryable{err} // the last gateway may still have the volume
+	request := &api.RevertVolumeRequest{Name: j.Cursor.Snapshot, Continues: !j.First,
+		MarkOnly: j.First && c.Volume != nil}
+	var step *api.RevertVolumeResponse
+	var err error
+	_ = poll(ctx, claimTTL, func() (bool, error) { // an interrupted step may still have the volume
+		if step, err = c.Revert(ctx, request); !request.MarkOnly || !errors.Is(err, block.Busy) {
+			return true, nil
+		}
+		v, unknown := c.Volume(ctx, j.Volume)
+		return v.Revert == nil, unknown
+	})
+	if errors.Is(err, block.Busy) && !j.First {
+		return false, retryable{err}
 	}
 	if err != nil {
 		return false, Retry(err) // even a first step may have locked the volume
@@ -127,7 +139,8 @@ func (c Calls) warm(ctx context.Context, j *Job) (bool, error) {
 			j.Total = *v.UsedBytes + v.GetColdBytes()
 		}
 	}
-	step, err := c.Warm(ctx, &api.WarmCacheRequest{Volume: name, From: j.Cursor.Offset, MostBytes: j.Cursor.Room - j.Done})
+	step, err := c.Warm(ctx,
+		&api.WarmCacheRequest{Volume: name, From: j.Cursor.Offset, MostBytes: j.Cursor.Room - j.Done})
 	if err != nil {
 		return false, j.retry(err)
 	}

@@ -37,12 +37,13 @@ func (r *Runner) Start(ctx context.Context, record meta.JobMeta) (*api.Job, erro
 		return nil, err
 	}
 	for _, j := range jobs {
-		if j.State != api.JobRunning || j.Kind != record.Kind || j.Volume != record.Volume || j.Pinned != record.Pinned {
+		same := j.Kind == record.Kind && j.Volume == record.Volume && j.Pinned == record.Pinned
+		if !same || j.State != api.JobRunning {
 			continue
 		}
 		if j.Cursor.Snapshot != record.Cursor.Snapshot {
 			return nil, block.Errorf(block.Busy,
-				"volume %q is being reverted to %s: wait for that with `firn job wait %.8s`, or stop it with `firn job cancel %.8s`",
+				"volume %q is being reverted to %s: wait with `firn job wait %.8s`, or stop that with `firn job cancel %.8s`",
 				record.Name, j.Target, j.ID, j.ID)
 		}
 		// The running job is not joined: it may be one that a restored catalog has brought back.

@@ -226,6 +226,9 @@ func (r *Runner) drive(ctx context.Context, j *Job, claim meta.JobClaim) {
 func (r *Runner) save(ctx context.Context, j *Job, claim meta.JobClaim) error {
 	ctx, cancel := context.WithTimeout(ctx, storeLimit)
 	defer cancel()
+	if j.Routine && j.State == api.JobDone {
+		return meta.RemoveJob(ctx, r.cfg.Store, j.ID)
+	}
 	return meta.SaveJob(ctx, r.cfg.Store, j.record(), claim)
 }
 
@@ -242,7 +245,7 @@ func (r *Runner) begin(ctx context.Context, j *Job, deadline time.Time, started 
 		err := j.advance(first, r.cfg.Kinds[j.Kind], r.cfg.Clock)
 		switch {
 		case ctx.Err() != nil:
-			return block.Errorf(block.Unavailable, "job %.8s was interrupted: `firn job ls --all` shows its state", j.ID)
+			return block.Errorf(block.Unavailable, "job %.8s was interrupted: see `firn job ls --all`", j.ID)
 		case err == nil:
 			if err := r.save(ctx, j, claim); err != nil {
 				return err
@@ -251,7 +254,7 @@ func (r *Runner) begin(ctx context.Context, j *Job, deadline time.Time, started 
 			removing, cancel := context.WithTimeout(ctx, storeLimit)
 			defer cancel()
 			if failed := meta.RemoveJob(removing, r.cfg.Store, j.ID); failed != nil {
-				r.cfg.Log.Warn("cannot remove a job that was refused; it will be tried again", "job", j.ID, "err", failed)
+				r.cfg.Log.Warn("cannot remove a refused job; it will run again", "job", j.ID, "err", failed)
 			}
 			return err
 		}

@@ -50,6 +50,11 @@ func TestRevertOutlivesCommandAndGateway(t *testing.T) {
 	<-command.Ended()
 	wantRefusal(t, second, 130, "was canceled", "job", "wait", job.ID[:8])
 
+	replaced, _ := revert()
+	second.Command("volume", "revert", "vm@monday", "--no-wait")
+	replaced.Await(replaced.Stderr, "has taken over")
+	second.Command("job", "cancel", runningJobs(t, second)[0].ID)
+
 	command, job = revert()
 	if job.Kind != "revert" || job.Gateway != "gw1" {
 		t.Fatalf("the job is %+v", job)
@@ -64,12 +69,13 @@ func TestRevertOutlivesCommandAndGateway(t *testing.T) {
 	qemuIO(t, second.URI("vm"), "read -P 1 0 12M", "read -P 0 12M 20M")
 
 	second.Command("volume", "clone", "vm@monday", "copy")
-	if err := json.Unmarshal([]byte(second.Command("volume", "flatten", "copy", "--no-wait", "--json")), &job); err != nil {
+	started := second.Command("volume", "flatten", "copy", "--no-wait", "--json")
+	if err := json.Unmarshal([]byte(started), &job); err != nil {
 		t.Fatal(err)
 	}
 	second.Command("job", "wait", job.ID)
 	wantRefusal(t, second, 2, "is no clone", "volume", "flatten", "copy")
-	if out := second.Command("job", "ls", "--all"); strings.Count(out, "\n") != 5 || len(runningJobs(t, second)) > 0 {
-		t.Errorf("after an offload, two reverts and a flatten:\n%s", out)
+	if out := second.Command("job", "ls", "--all"); strings.Count(out, "\n") != 9 || len(runningJobs(t, second)) > 0 {
+		t.Errorf("after an offload, four reverts and a flatten:\n%s", out)
 	}
 }

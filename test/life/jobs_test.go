@@ -14,7 +14,8 @@ import (
 
 // jobs returns the jobs in that state that gateways run for a command. A release without jobs has none.
 func (w *world) jobs(state string) []*api.Job {
-	list := ask(w, func(ctx context.Context, r *api.ListJobsRequest, o ...grpc.CallOption) (*api.ListJobsResponse, error) {
+	list := ask(w, func(ctx context.Context, r *api.ListJobsRequest,
+		o ...grpc.CallOption) (*api.ListJobsResponse, error) {
 		list, err := api.NewJobsClient(w.conn.Load()).ListJobs(ctx, r, o...)
 		if status.Code(err) == codes.Unimplemented {
 			return nil, nil

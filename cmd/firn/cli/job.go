@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
@@ -135,7 +134,8 @@ func jobCancel(r *console.Remote) *cobra.Command {
 		Long: `Stop a job where it is, as Ctrl-C does in its command. Nothing is undone, so the volume of a
 revert stays locked until that is finished, undone or abandoned: see 'firn volume revert --help'.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			j, err := call(cmd.Context(), r, "canceling the job", r.API().Jobs.CancelJob, &api.CancelJobRequest{Id: args[0]})
+			j, err := call(cmd.Context(), r, "canceling the job", r.API().Jobs.CancelJob,
+				&api.CancelJobRequest{Id: args[0]})
 			switch {
 			case err != nil:
 				return err
@@ -154,9 +154,13 @@ func jobCommand(r *console.Remote, cmd *cobra.Command, kind string,
 	finish func(context.Context, *api.Job, error) error) *cobra.Command {
 	noWait := cmd.Flags().Bool("no-wait", false, "return once the work has begun; 'firn job wait' follows it")
 	console.FlagOnly(cmd, "no-wait")
-	cmd.Long += "\n\nThe work is a job: Ctrl-C stops it, but it goes on if the command or its gateway dies. --timeout\nbounds each step, not the whole command."
+	cmd.Long += `
+
+The work is a job: Ctrl-C stops it, but it goes on if the command or its gateway dies.
+--timeout bounds each step, not the whole command.`
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		ctx, request := cmd.Context(), &api.StartJobRequest{Kind: kind, Name: args[0], Id: block.FormatUUID(block.NewUUID())}
+		ctx := cmd.Context()
+		request := &api.StartJobRequest{Kind: kind, Name: args[0], Id: block.FormatUUID(block.NewUUID())}
 		j, err := call(ctx, r, "starting the job", r.API().Jobs.StartJob, request)
 		switch {
 		case *noWait && err == nil:
@@ -215,6 +219,6 @@ func stepwise(r *console.Remote) job.Calls {
 		Show: plainCall(c.Admin.ShowVolume)}
 }
 
-func plainCall[Q, A any](send func(context.Context, Q, ...grpc.CallOption) (A, error)) func(context.Context, Q) (A, error) {
+func plainCall[Q, A any](send method[Q, A]) func(context.Context, Q) (A, error) {
 	return func(ctx context.Context, request Q) (A, error) { return send(ctx, request) }
 }
