@@ -47,7 +47,8 @@ func (s *Server) displaceRevertJob(ctx context.Context, r *api.RevertVolumeReque
 		return nil // the step reports what is wrong
 	}
 	return s.jobs.Displace(ctx, api.JobRevert, v.ID, block.Errorf(block.Busy,
-		"another command has abandoned or taken over the revert of volume %q: see `firn volume show %s`", v.Name, v.Name))
+		"another command has abandoned or taken over the revert of volume %q: see `firn volume show %s`",
+		v.Name, v.Name))
 }
 
 // revertTarget finds the snapshot that a revert goes back to.
@@ -211,7 +212,8 @@ func (s *Server) lockedByReverts(ctx context.Context, volumes []*api.Volume) (ou
 			return nil, err
 		}
 		out = append(out, health.Revert{Volume: v, To: shown.RevertingTo,
-			Remedy: "wait if `firn job ls` lists it, or its command is still running. Otherwise " + waysOut(v, snapshots)})
+			Remedy: "wait if `firn job ls` lists it, or its command is still running. Otherwise " +
+				waysOut(v, snapshots)})
 	}
 	return out, nil
 }

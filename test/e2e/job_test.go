@@ -79,3 +79,17 @@ func TestRevertOutlivesCommandAndGateway(t *testing.T) {
 		t.Errorf("after an offload, four reverts and a flatten:\n%s", out)
 	}
 }
+
+// A scheduled snapshot is taken by a job, which leaves no record.
+func TestScheduleRunsAsJob(t *testing.T) {
+	t.Parallel()
+	s := process.Up(t, t.TempDir(), "--volume", "v=16M")
+	s.Command("volume", "set", "v", "snapshots=daily:1")
+	s.Command("snapshot", "rm", "v@*", "--yes")
+	process.Until(t, "the snapshot to be taken again", func() bool {
+		return strings.Contains(s.Command("snapshot", "ls", "v"), "v@daily")
+	})
+	process.Until(t, "the job to be gone", func() bool {
+		return !strings.Contains(s.Command("job", "ls", "--all"), "schedule")
+	})
+}

@@ -129,7 +129,8 @@ type check struct {
 func (c *check) run(ctx context.Context, r *console.Remote) (*api.TierCheck, error) {
 	c.begun, c.moved = c.now(), c.now()
 	for {
-		answer, err := call(ctx, r, "asking for cold data", r.API().Admin.Tier, &api.TierRequest{Order: c.id, Check: true})
+		answer, err := call(ctx, r, "asking for cold data", r.API().Admin.Tier,
+			&api.TierRequest{Order: c.id, Check: true})
 		if ctx.Err() != nil {
 			return nil, block.Errorf(block.Canceled, "interrupted: the volumes were not changed")
 		}

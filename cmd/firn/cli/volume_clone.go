@@ -65,6 +65,7 @@ removed at the end, so the next backup is a full one.`,
 		if err != nil {
 			return err
 		}
-		return done(r, v, "%s needs no other volume now; %s copied", v.Name, units.FormatSize(j.Result.GetCopiedBytes()))
+		return done(r, v, "%s needs no other volume now; %s copied", v.Name,
+			units.FormatSize(j.Result.GetCopiedBytes()))
 	})
 }
