@@ -38,7 +38,8 @@ func (a trashAPI) List(ctx context.Context, r *api.ListTrashRequest) (*api.ListT
 		return &api.ListTrashResponse{}, err
 	}
 	out := a.trashedAll(all)
-	out.Volumes, out.NextPageToken, err = pageOf(r, out.Volumes, func(t *api.TrashedVolume) string { return t.Volume.Id })
+	out.Volumes, out.NextPageToken, err = pageOf(r, out.Volumes,
+		func(t *api.TrashedVolume) string { return t.Volume.Id })
 	if err != nil {
 		return nil, err
 	}
