@@ -22,7 +22,6 @@ import (
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/nbd"
 )
 
 // Config describes the gateway that serves the API.
@@ -94,12 +93,13 @@ type adminAPI struct {
 	*Server
 }
 
-// Serve serves the API on l until stop is called. The API can close connections of the servers nbd and iscsi. iscsi
-// is nil for a gateway without iSCSI. If the API server stops unexpectedly, Serve calls failed with the reason.
-func (s *Server) Serve(l net.Listener, nbd *nbd.Server, iscsi *targets.Server, failed func(error)) (stop func()) {
+// Serve serves the API on l until stop is called. nbd reports the NBD connections, for health checks. iscsi is the
+// server that the calls for targets manage, or nil. If the API server stops unexpectedly, Serve calls failed.
+func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *targets.Server,
+	failed func(error)) (stop func()) {
 	s.jobs = s.newJobRunner()
 	s.clients = func() []*api.Problem {
-		return health.CheckGateway(s.self(nbd.Stats(), iscsi.Initiators()))
+		return health.CheckGateway(s.self(nbd(), iscsi.Initiators()))
 	}
 	server := grpc.NewServer(grpc.Creds(s.creds), grpc.MaxRecvMsgSize(1<<20),
 		grpc.ChainUnaryInterceptor(api.KeepKinds, peers.Addressed(s.id)),

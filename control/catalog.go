@@ -31,11 +31,6 @@ func (c *Catalog) StoreProblem() (err error) {
 	return err
 }
 
-// call is loop.Await.
-func call[T any](ctx context.Context, l loop.Loop, start func(done func(T, error)), late func(T)) (T, error) {
-	return loop.Await(ctx, l, start, late)
-}
-
 // CreateVolume creates a volume, and returns when the volume can be attached. If ctx ends first,
 // the volume still exists and becomes ready later.
 func (c *Catalog) CreateVolume(ctx context.Context, n meta.NewVolume) (meta.VolumeMeta, error) {
@@ -48,7 +43,7 @@ func (c *Catalog) CreateVolume(ctx context.Context, n meta.NewVolume) (meta.Volu
 
 // AwaitReady returns when a volume that was created can be attached.
 func (c *Catalog) AwaitReady(ctx context.Context, id block.VolumeID) (meta.VolumeMeta, error) {
-	return call(ctx, c.loop, func(done func(meta.VolumeMeta, error)) {
+	return loop.Await(ctx, c.loop, func(done func(meta.VolumeMeta, error)) {
 		c.client.AwaitVolume(ctx, id, func(v meta.VolumeMeta) bool { return v.State == meta.Ready }, done)
 	}, nil)
 }

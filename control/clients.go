@@ -12,15 +12,14 @@ import (
 	"firn.io/firn/control/health"
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/gateway/targets"
-	"firn.io/firn/nbd"
 )
 
 // clientsAskTime bounds a request to another gateway about its clients.
 const clientsAskTime = time.Second
 
 // self returns what the health checks need to know about this gateway, whose frontends report n and i.
-func (s *Server) self(n nbd.Stats, i targets.Initiators) health.Gateway {
-	g := health.Gateway{ID: s.id, NBD: health.Connections{Used: n.Entered, Max: n.MaxConnections}, ISCSI: i}
+func (s *Server) self(n health.Connections, i targets.Initiators) health.Gateway {
+	g := health.Gateway{ID: s.id, NBD: n, ISCSI: i}
 	if s.caches != nil {
 		g.CacheTrouble = s.caches.Trouble()
 	}

@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/loop"
 )
 
 // CloneSnapshot implements clusterpb.SnapshotsServer.
@@ -70,7 +71,7 @@ func (s *Server) readable(ctx context.Context, v meta.VolumeMeta, one meta.Snaps
 	asking, cancel := context.WithTimeout(ctx, readableTime)
 	defer cancel()
 	client, name := s.catalog.client.For(one.ID), one.Geometry(v).Name
-	_, err = call(asking, client.Loop(), func(done func(struct{}, error)) {
+	_, err = loop.Await(asking, client.Loop(), func(done func(struct{}, error)) {
 		client.StartCheckSnapshot(asking, v, one, ancestors, lost, func(err error) { done(struct{}{}, err) })
 	}, nil)
 	switch {
@@ -185,7 +186,7 @@ func (a snapshotAPI) flattenHere(ctx context.Context, v meta.VolumeMeta,
 	if out.Removed, err = a.removeBackupSnapshots(ctx, v); err != nil {
 		return out, err
 	}
-	_, err = call(ctx, f.client.Loop(), func(done func(meta.VolumeMeta, error)) {
+	_, err = loop.Await(ctx, f.client.Loop(), func(done func(meta.VolumeMeta, error)) {
 		f.client.StartSettings(ctx, v.ID, cluster.Settings{Flat: true}, done)
 	}, nil)
 	return out, err
@@ -195,7 +196,7 @@ func (a snapshotAPI) flattenHere(ctx context.Context, v meta.VolumeMeta,
 // is attached here, still inherits.
 func (s *Server) roomToFlatten(ctx context.Context, v meta.VolumeMeta) error {
 	client := s.catalog.client.For(v.ID)
-	cost, err := call(ctx, client.Loop(),
+	cost, err := loop.Await(ctx, client.Loop(),
 		func(done func(cluster.Cost, error)) { client.StartFlattenCost(ctx, v.ID, done) }, nil)
 	if err != nil {
 		return err
@@ -249,7 +250,7 @@ type flattening struct {
 // inherited returns the clone's extents, starting at the chunk that contains off. Ranges that still show
 // the parent's data have the state Data.
 func (f *flattening) inherited(ctx context.Context, off int64) ([]block.Extent, error) {
-	return call(ctx, f.client.Loop(), func(done func([]block.Extent, error)) {
+	return loop.Await(ctx, f.client.Loop(), func(done func([]block.Extent, error)) {
 		f.client.StartInherited(ctx, f.volume.Geometry().ID, block.ChunkAt(off), block.ChunkAt(f.end-1)+1, done)
 	}, nil)
 }

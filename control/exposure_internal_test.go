@@ -13,7 +13,6 @@ import (
 	"firn.io/firn/control/health"
 	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/certs"
-	"firn.io/firn/nbd"
 )
 
 // TestExposures checks that both are named, and that neither makes the cluster unhealthy.
@@ -31,7 +30,7 @@ func TestExposures(t *testing.T) {
 		t.Fatal(err)
 	}
 	exposures := func(c *Certificates) []*api.Problem {
-		return health.CheckGateway((&Server{id: "g", expire: c}).self(nbd.Stats{}, targets.Initiators{}))
+		return health.CheckGateway((&Server{id: "g", expire: c}).self(health.Connections{}, targets.Initiators{}))
 	}
 	if got := exposures(&Certificates{GRPC: authority}); len(got) > 0 {
 		t.Errorf("nothing is exposed: %v", got)

@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/loop"
 )
 
 // judge returns the condition of the groups, like health.Replicas.Condition. It also fills seen.Unused, so that
@@ -84,7 +85,7 @@ func (s *Server) askNodes(ctx context.Context, ids []block.NodeID) []nodeAnswer[
 func askAll[T any](ctx context.Context, s *Server, ids []block.NodeID,
 	ask func(context.Context, block.NodeID, func(T, error))) []nodeAnswer[T] {
 	return together(ids, func(id block.NodeID) nodeAnswer[T] {
-		a, err := call(ctx, s.catalog.loop, func(done func(nodeAnswer[T], error)) {
+		a, err := loop.Await(ctx, s.catalog.loop, func(done func(nodeAnswer[T], error)) {
 			ask(ctx, id, func(said T, err error) {
 				done(nodeAnswer[T]{said, err, err != nil && s.catalog.client.Away(id)}, nil)
 			})

@@ -20,7 +20,8 @@ import (
 // Clients of snapshots have no key in the catalog. So whoever deletes a snapshot, alone or with its volume,
 // first asks every gateway, and the gateways let no new client in until the catalog has the result (O1).
 
-// removalsPerHold is how many snapshots a slow etcd removes within exports.HoldTime. The hold is then renewed for the rest.
+// removalsPerHold is how many snapshots a slow etcd removes within exports.HoldTime. The hold is then renewed
+// for the rest.
 const removalsPerHold = 64
 
 // withoutClients closes the snapshots at all gateways, and calls remove while no client can open them. Without

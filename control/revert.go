@@ -16,6 +16,7 @@ import (
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/feature"
+	"firn.io/firn/internal/loop"
 )
 
 // revertTime is roughly how long one RevertVolume takes.
@@ -141,7 +142,7 @@ func (s *Server) revertWithinRoom(ctx context.Context, v meta.VolumeMeta,
 func (s *Server) revert(ctx context.Context, v meta.VolumeMeta,
 	order cluster.Revert) (*api.RevertVolumeResponse, error) {
 	client := s.catalog.client.For(v.ID)
-	step, err := call(ctx, client.Loop(),
+	step, err := loop.Await(ctx, client.Loop(),
 		func(done func(cluster.Reverted, error)) { client.StartRevert(ctx, v.ID, order, done) }, nil)
 	if err != nil {
 		return nil, err

@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/control/job"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/feature"
+	"firn.io/firn/internal/loop"
 )
 
 const (
@@ -127,7 +128,8 @@ func (s *Server) dueSnapshots(ctx context.Context, v meta.VolumeMeta, all meta.S
 	}
 	// The volume may also have been attached here since the owners were listed.
 	client, readable := s.catalog.client.For(v.ID), all.Readable()
-	idle, err := call(ctx, client.Loop(), func(done func(bool, error)) { done(client.Idle(v.ID, readable), nil) }, nil)
+	idle, err := loop.Await(ctx, client.Loop(),
+		func(done func(bool, error)) { done(client.Idle(v.ID, readable), nil) }, nil)
 	if idle {
 		if due = all.Firsts(due); now.Sub(time.Unix(idleAt, 0)).Abs() >= idleEvery {
 			idleAt = now.Unix()

@@ -17,6 +17,7 @@ import (
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/loop"
 )
 
 // setPart is one gateway's part in a set of snapshots. Its steps are those of clusterpb.SetStep.
@@ -184,7 +185,7 @@ func (p *localPart) open(ctx context.Context, members []*api.SetMember) error {
 func (p *localPart) hold(ctx context.Context) (*api.SetAnswer, error) {
 	out := &api.SetAnswer{}
 	for _, v := range p.volumes {
-		h, err := call(ctx, v.client.Loop(),
+		h, err := loop.Await(ctx, v.client.Loop(),
 			func(done func(*cluster.Held, error)) { v.client.StartHold(v.Geometry().ID, done) },
 			func(h *cluster.Held) { v.client.Loop().Post(h.Release) })
 		if err != nil {
@@ -201,7 +202,7 @@ func (p *localPart) take(ctx context.Context, next []uint64) error {
 		v.next = block.Generation(next[i])
 	}
 	return tryTogether(p.volumes, func(v *heldVolume) error {
-		_, err := call(ctx, v.client.Loop(), func(done func(struct{}, error)) {
+		_, err := loop.Await(ctx, v.client.Loop(), func(done func(struct{}, error)) {
 			v.held.Take(ctx, v.next, func(err error) { done(struct{}{}, err) })
 		}, nil)
 		return err

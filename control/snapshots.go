@@ -13,6 +13,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/loop"
 )
 
 // snapshotAPI implements the API for snapshots.
@@ -127,7 +128,7 @@ func (s *Server) takeSnapshot(ctx context.Context, one named) (meta.Snapshot, er
 	}
 	defer h.Release()
 	client := s.catalog.client.For(one.volume.ID)
-	return call(ctx, client.Loop(), func(done func(meta.Snapshot, error)) {
+	return loop.Await(ctx, client.Loop(), func(done func(meta.Snapshot, error)) {
 		client.StartSnapshot(ctx, one.volume.ID, one.Snapshot, done)
 	}, nil)
 }

@@ -29,7 +29,8 @@ func TestDeleteExpired(t *testing.T) {
 		put(meta.NameKey(name), []byte(v.ID.String()))
 		put(meta.SnapshotsKey(v.ID), snapshots)
 	}
-	s := New(Config{ID: "gw", Store: store, Catalog: NewCatalog(nil, store, nil), Gateway: gateway.New(gateway.Options{})})
+	s := New(Config{ID: "gw", Store: store, Catalog: NewCatalog(nil, store, nil),
+		Gateway: gateway.New(gateway.Options{})})
 	var expired map[block.VolumeID]bool
 	for pass, want := range []int{2, 1, 1} {
 		var err error

@@ -14,6 +14,7 @@ import (
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/loop"
 	"firn.io/firn/internal/textfmt"
 )
 
@@ -208,7 +209,7 @@ func (s *Server) change(ctx context.Context, id block.VolumeID, want cluster.Set
 	}
 	defer h.Release()
 	client := s.catalog.client.For(id)
-	return call(ctx, client.Loop(),
+	return loop.Await(ctx, client.Loop(),
 		func(done func(meta.VolumeMeta, error)) { client.StartSettings(ctx, id, want, done) }, nil)
 }
 

@@ -17,6 +17,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/control"
+	"firn.io/firn/control/health"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/gateway/activity"
@@ -273,7 +274,10 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		gate.Register(iscsi)
 	}
 	s.acceptClients = func() { acceptNBD(); iscsi.Accept(failed) }
-	stopAPI := s.api.Serve(front.api, server, iscsi, failed)
+	stopAPI := s.api.Serve(front.api, func() health.Connections {
+		stats := server.Stats()
+		return health.Connections{Used: stats.Entered, Max: stats.MaxConnections}
+	}, iscsi, failed)
 	parts.Push("API", func(context.Context) error { stopAPI(); gate.Close(); return nil })
 	parts.Push("iSCSI server", stopISCSI)
 	cfg.metrics.MustRegister(gatewayMetrics(volumes, server), iscsi.Metrics(), s.activity, cacheMetrics(caches))
