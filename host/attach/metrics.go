@@ -44,7 +44,7 @@ func (a *attachment) serveHTTP(d *attach.Device, takenUp bool) (stop func(), err
 		return func() {}, nil
 	}
 	parts := daemon.Stack{Log: a.log}
-	_, page, err := daemon.OpenHTTP(daemon.HTTPConfig{Addr: a.options.HTTP}, &parts)
+	_, page, err := daemon.OpenHTTP(daemon.HTTPConfig{Addr: a.options.HTTP, Summary: a.options.Summary}, &parts)
 	if err != nil && takenUp {
 		a.log.Warn("the device is kept, but its HTTP pages are not served", "addr", a.options.HTTP, "err", err)
 		return func() {}, nil

@@ -23,14 +23,15 @@ func TestPagesOfAnAttachment(t *testing.T) {
 	l.Close()
 	// Use an address of our own, so that nobody else can get the port there meanwhile.
 	addr := net.JoinHostPort("127.84.7.3", port)
+	summary := func(w http.ResponseWriter, problem error) { io.WriteString(w, "summary: "+problem.Error()) }
 	stop, err := (&attachment{log: slog.New(slog.DiscardHandler),
-		options: Options{HTTP: addr}}).serveHTTP(&attach.Device{}, false)
+		options: Options{HTTP: addr, Summary: summary}}).serveHTTP(&attach.Device{}, false)
 	if err != nil {
 		t.Fatal(err)
 	}
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	for page, want := range map[string]string{"healthz": "ok", "readyz": "the device has no connection",
-		"metrics": "\nfirn_attach_connections{"} {
+		"metrics": "\nfirn_attach_connections{", "": "summary: the device has no connection"} {
 		r, err := client.Get("http://" + addr + "/" + page)
 		if err != nil {
 			t.Fatal(err)

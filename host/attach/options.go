@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/tls"
 	"io"
+	"net/http"
 	"path/filepath"
 	"strings"
 	"time"
@@ -33,6 +34,8 @@ type Options struct {
 	Wait time.Duration
 	// HTTP is the address for health checks and metrics, or empty.
 	HTTP string
+	// Summary draws the page at / there, as in daemon.HTTPConfig.
+	Summary func(w http.ResponseWriter, problem error)
 	// RunDir is the folder with the state of this machine's attachments.
 	RunDir string
 	// LogLevel is that of the background process.

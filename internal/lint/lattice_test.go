@@ -93,7 +93,7 @@ var lattice = map[string][]string{
 
 	"cmd/firn/console": {"internal/...", "api", "client"},
 	"cmd/firn/cli": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/console", "control/job", "host/...", "iscsi",
-		"tier/backup"},
+		"tier/backup", "web"},
 	"cmd/firn": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/...", "host/...", "nbd/client",
 		"server/...", "tier"},
 

@@ -14,6 +14,7 @@ import (
 	"firn.io/firn/host/attach"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
+	"firn.io/firn/web"
 )
 
 const attachLong = `Attach a volume as a block device of this machine: /dev/nbdN, and /dev/firn/NAME.
@@ -35,7 +36,7 @@ Without the key, nobody can read the volume, its snapshots or its backups.
 
 // Attach returns `firn attach` and its subcommands.
 func Attach(c *console.Console) *cobra.Command {
-	var o attach.Options
+	o := attach.Options{Summary: web.Without}
 	var foreground bool
 	cmd := &cobra.Command{
 		Use: "attach NAME", Short: "Attach a volume as a block device of this machine", Args: cobra.ExactArgs(1),
