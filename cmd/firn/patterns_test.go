@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"strings"
 	"testing"
+
+	"firn.io/firn/cluster/meta"
 )
 
 // TestSeveralVolumes checks that patterns change exactly the volumes that they list (O2).
@@ -39,4 +41,20 @@ func TestSeveralVolumes(t *testing.T) {
 	names("Test-b db test-a")
 	d.expect(0, "volume rm test-*", "2 volumes", func() { d.volume("test-late") }, "test-a is in the trash")
 	names("db test-late")
+}
+
+// Volumes that share groups keep replicas for each other, so no single plan shows that they go (O2).
+func TestFewerReplicasOfSeveralVolumesNeedConsent(t *testing.T) {
+	t.Parallel()
+	d := newDesk(t)
+	for _, name := range []string{"a", "b"} {
+		v, err := meta.GetVolume(t.Context(), d.store, d.volume(name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		v.Replicas = 3
+		d.put(meta.VolumeKey(v.ID), meta.EncodeVolume(v))
+	}
+	d.expect(declined, "volume set a b replicas=1", "n", nil, "replicas of 2 volumes", "\n  a\n  b\n")
+	d.script("volume show a --json", `"replicas": 3`)
 }

@@ -79,9 +79,20 @@ func setVolumes(ctx context.Context, r *console.Remote, consent console.Consent,
 	requests, plans := map[*api.Volume]*api.SetVolumeRequest{}, map[*api.Volume]*api.VolumePlan{}
 	for _, v := range all {
 		requests[v] = proto.CloneOf(wanted)
-		if plans[v], err = planSettings(ctx, r, consent, v, requests[v], schedule); err != nil {
+		if plans[v], err = planSettings(ctx, r, v, requests[v]); err != nil {
 			return err
 		}
+	}
+	if wanted.Replicas != nil {
+		err = confirmFewer(ctx, r, consent, all, plans, *wanted.Replicas)
+	}
+	for _, v := range all {
+		if err == nil && schedule != "" {
+			err = confirmSchedule(ctx, r, consent, requests[v].Name, schedule)
+		}
+	}
+	if err != nil {
+		return err
 	}
 	return changeEach(ctx, r, names, all, func(v *api.Volume) (*api.Volume, string, error) {
 		if consent.DryRun {
@@ -91,9 +102,9 @@ func setVolumes(ctx context.Context, r *console.Remote, consent console.Consent,
 	})
 }
 
-// planSettings names v in req, has the settings checked, and asks if replicas or snapshots would go.
-func planSettings(ctx context.Context, r *console.Remote, consent console.Consent, v *api.Volume,
-	req *api.SetVolumeRequest, schedule string) (_ *api.VolumePlan, err error) {
+// planSettings names v in req, and has the settings checked. The plan is nil at an older gateway.
+func planSettings(ctx context.Context, r *console.Remote, v *api.Volume,
+	req *api.SetVolumeRequest) (_ *api.VolumePlan, err error) {
 	if req.Name, err = r.API().Ref(ctx, v); err != nil {
 		return nil, err
 	}
@@ -101,13 +112,35 @@ func planSettings(ctx context.Context, r *console.Remote, consent console.Consen
 	if errors.Is(err, client.ErrUnknownMethod) {
 		req.Name, err = v.Name, nil // an older gateway, which takes no UUID and removes no replicas
 	}
-	if err == nil && plan.GetRemovedReplicas() > 0 {
-		err = r.Confirm(ctx, consent, fewerQuestion(plan, req.GetReplicas()))
-	}
-	if err == nil && schedule != "" {
-		err = confirmSchedule(ctx, r, consent, req.Name, schedule)
-	}
 	return plan, err
+}
+
+// confirmFewer asks once before replicas go. Each plan is for its volume alone: if several volumes share groups,
+// their plans keep the replicas for each other, but the last change removes them.
+func confirmFewer(ctx context.Context, r *console.Remote, consent console.Consent, all []*api.Volume,
+	plans map[*api.Volume]*api.VolumePlan, replicas uint32) error {
+	var losing []*api.Volume
+	var names []string
+	for _, v := range all {
+		if plan := plans[v]; plan != nil && (plan.RemovedReplicas > 0 || v.Replicas > replicas) {
+			losing, names = append(losing, v), append(names, v.Name)
+		}
+	}
+	if len(losing) == 0 || len(losing) == 1 && plans[losing[0]].RemovedReplicas == 0 {
+		return nil
+	}
+	if len(losing) == 1 {
+		return r.Confirm(ctx, consent, fewerQuestion(plans[losing[0]], replicas))
+	}
+	for _, v := range losing {
+		plans[v].KeptFor = slices.DeleteFunc(plans[v].KeptFor, func(by string) bool { return slices.Contains(names, by) })
+	}
+	text := fmt.Sprintf("This deletes replicas of %s, down to %d.", counted(len(names), "volume"), replicas)
+	if replicas == 1 {
+		text += " With 1 replica, a volume is lost with any of its disks."
+	}
+	return r.Confirm(ctx, consent, console.Question{Items: names,
+		Text: text + " Other volumes in their groups keep only the replicas that they are set to."})
 }
 
 // applySettings changes the settings, and returns the volume and a line that says what they are now.
