@@ -57,7 +57,8 @@ A NAME may be a pattern, such as 'test-*'. A volume that cannot be removed does 
 }
 
 // confirmRemoval asks before volumes go into the trash or, if now is set, are deleted.
-func confirmRemoval(ctx context.Context, r *console.Remote, consent console.Consent, all []*api.Volume, now bool) error {
+func confirmRemoval(ctx context.Context, r *console.Remote, consent console.Consent, all []*api.Volume,
+	now bool) error {
 	if v := all[0]; len(all) == 1 && now {
 		return confirmDeletion(ctx, r, consent, v)
 	} else if len(all) == 1 {
@@ -88,7 +89,8 @@ func matchVolumes(ctx context.Context, r *console.Remote, names []string) (all [
 }
 
 // changeEach changes the volumes that the user has named, and prints the results. --json is one volume for one plain
-// name, and otherwise a list. Those that were in use are tried again after the others, which may have been their clones.
+// name, and otherwise a list. Those that were in use are tried again after the others, which may have been their
+// clones.
 func changeEach(ctx context.Context, r *console.Remote, names []string, all []*api.Volume,
 	change func(*api.Volume) (now *api.Volume, said string, err error)) error {
 	if len(names) == 1 && !client.IsPattern(names[0]) {
@@ -118,7 +120,8 @@ func changeEach(ctx context.Context, r *console.Remote, names []string, all []*a
 	var first error
 	for _, v := range all {
 		if why := failed[v]; why != nil && first == nil {
-			first = block.Wrap(block.KindOf(why), why, "%d of %d volumes failed; %s", len(all)-len(views), len(all), v.Name)
+			first = block.Wrap(block.KindOf(why), why, "%d of %d volumes failed; %s",
+				len(all)-len(views), len(all), v.Name)
 		} else if why != nil && ctx.Err() == nil && !r.JSON {
 			fmt.Fprintf(r.Err, "firn: %s: %v\n", v.Name, why)
 		}

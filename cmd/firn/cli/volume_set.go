@@ -133,7 +133,8 @@ func confirmFewer(ctx context.Context, r *console.Remote, consent console.Consen
 		return r.Confirm(ctx, consent, fewerQuestion(plans[losing[0]], replicas))
 	}
 	for _, v := range losing {
-		plans[v].KeptFor = slices.DeleteFunc(plans[v].KeptFor, func(by string) bool { return slices.Contains(names, by) })
+		plans[v].KeptFor = slices.DeleteFunc(plans[v].KeptFor,
+			func(by string) bool { return slices.Contains(names, by) })
 	}
 	text := fmt.Sprintf("This deletes replicas of %s, down to %d.", counted(len(names), "volume"), replicas)
 	if replicas == 1 {
@@ -164,7 +165,8 @@ func applySettings(ctx context.Context, r *console.Remote, name string, plan *ap
 			v, err = lookUp(ctx, r, req.Name)
 		}
 		if err != nil && others {
-			return nil, "", block.Wrap(block.KindOf(err), err, "%s is set, but not the schedule", strings.Join(now, ", "))
+			return nil, "", block.Wrap(block.KindOf(err), err, "%s is set, but not the schedule",
+				strings.Join(now, ", "))
 		}
 		if err != nil {
 			return nil, "", err

@@ -154,7 +154,8 @@ func oddSpace(text []byte) string {
 // because YAML's own types would turn the text 1.10 into 1.1, and 010 into 8.
 func parseConfig(text []byte) (file map[string]yaml.Node, err error) {
 	if len(text) > maxConfigBytes {
-		return nil, fmt.Errorf("it is larger than %s, so it is probably the wrong file", units.FormatSize(maxConfigBytes))
+		return nil, fmt.Errorf("it is larger than %s, so it is probably the wrong file",
+			units.FormatSize(maxConfigBytes))
 	}
 	documents := yaml.NewDecoder(bytes.NewReader(text))
 	var shape, more yaml.Node

@@ -137,7 +137,8 @@ func TestQuotesOfEnvFiles(t *testing.T) {
 func TestQuotedConfig(t *testing.T) {
 	t.Parallel()
 	f := newFlagged()
-	if err := Configure(f.Command, only("FIRN_CONFIG", `"`+textfiletest.Written(t, "text: x")+`"`)); err != nil || f.text != "x" {
+	quotedPath := `"` + textfiletest.Written(t, "text: x") + `"`
+	if err := Configure(f.Command, only("FIRN_CONFIG", quotedPath)); err != nil || f.text != "x" {
 		t.Errorf("%q, %v", f.text, err)
 	}
 }
