@@ -39,8 +39,8 @@ const (
 
 // Ahead is the memory for readahead, which all volumes of a Cache share.
 type Ahead struct {
-	size int // capacity, in blocks
-	room int // unused capacity, in blocks
+	size       int // capacity, in blocks
+	freeBlocks int // unused capacity, in blocks
 
 	// clients counts the reads of clients, and warming counts the reads that a Prefetch issues.
 	clients, warming aheadCounts
@@ -51,7 +51,7 @@ type aheadCounts struct{ fetches, fetched, used, reads atomic.Uint64 }
 
 // NewAhead returns an Ahead that holds at most the given number of bytes.
 func NewAhead(bytes int64) *Ahead {
-	return &Ahead{size: int(bytes / block.Size), room: int(bytes / block.Size)}
+	return &Ahead{size: int(bytes / block.Size), freeBlocks: int(bytes / block.Size)}
 }
 
 // AheadStats reports what an Ahead has done for clients.
@@ -81,8 +81,8 @@ type readahead struct {
 	of    *Volume
 	ahead *Ahead
 
-	streams []*stream // in the order in which they started
-	flying  []*fetch  // fetches that are not answered yet
+	streams []*readStream     // in the order in which they started
+	flying  []*readaheadFetch // fetches that are not answered yet
 	ticking bool
 
 	reads  int // number of reads so far
@@ -97,11 +97,11 @@ type recentRead struct {
 	reads int
 }
 
-// stream is a sequential reader.
-type stream struct {
-	at      uint64   // where its furthest read ended
-	end     uint64   // where the fetched blocks end
-	fetches []*fetch // in order, disjoint
+// readStream is a sequential reader.
+type readStream struct {
+	at      uint64            // where its furthest read ended
+	end     uint64            // where the fetched blocks end
+	fetches []*readaheadFetch // in order, disjoint
 	// used counts the fetched blocks that were read, wasted those that were dropped unread.
 	used, wasted int
 	seen         int // the value of readahead.reads at its last read
@@ -135,9 +135,9 @@ func (v *readahead) read(ctx context.Context, from uint64, count int, counts *ah
 func (v *readahead) leased() bool { return v.of.clock.Now() < v.of.source.ValidUntil() }
 
 // follow returns the stream that a read belongs to, or nil. The read may start a new stream.
-func (v *readahead) follow(from, to uint64) *stream {
+func (v *readahead) follow(from, to uint64) *readStream {
 	v.reads++
-	var best *stream
+	var best *readStream
 	for _, s := range v.streams { // a read may continue more than one stream
 		if from+near >= s.at && (from <= s.at+near || from < s.end) &&
 			(best == nil || distance(from, s.at) < distance(from, best.at)) {
@@ -158,7 +158,7 @@ func (v *readahead) follow(from, to uint64) *stream {
 				return nil
 			}
 			*r = recentRead{}
-			s := &stream{at: to, end: to, seen: v.reads}
+			s := &readStream{at: to, end: to, seen: v.reads}
 			v.streams = append(v.streams, s)
 			v.tickLater()
 			return s
@@ -187,7 +187,7 @@ func (v *readahead) vacate() bool {
 }
 
 // extend fetches what a stream needs next, after a read of count blocks.
-func (v *readahead) extend(s *stream, count int, counts *aheadCounts) {
+func (v *readahead) extend(s *readStream, count int, counts *aheadCounts) {
 	for len(s.fetches) > 0 && s.fetches[0].to+near < s.at {
 		s.release(0)
 	}
@@ -212,7 +212,7 @@ func (v *readahead) extend(s *stream, count int, counts *aheadCounts) {
 		if to < border && to-s.end < window/2 || v.of.changing(s.end, to) {
 			return
 		}
-		for v.ahead.room < int(to-s.end) {
+		for v.ahead.freeBlocks < int(to-s.end) {
 			if !v.vacate() {
 				return
 			}
@@ -224,8 +224,8 @@ func (v *readahead) extend(s *stream, count int, counts *aheadCounts) {
 
 // end ends a stream. If the stream wasted too much, the next one needs more adjacent reads to
 // start.
-func (v *readahead) end(s *stream) {
-	v.streams = slices.DeleteFunc(v.streams, func(o *stream) bool { return o == s })
+func (v *readahead) end(s *readStream) {
+	v.streams = slices.DeleteFunc(v.streams, func(o *readStream) bool { return o == s })
 	for len(s.fetches) > 0 {
 		s.release(0)
 	}

@@ -23,10 +23,10 @@ type cluster struct {
 	size  int64
 	until clock.Instant
 
-	blocks  []uint64 // 0 means a hole
-	asked   []int    // number of blocks in each request
-	fastest time.Duration
-	broken  func(from, to uint64) error
+	blocks    []uint64 // 0 means a hole
+	requested []int    // number of blocks in each request
+	fastest   time.Duration
+	broken    func(from, to uint64) error
 }
 
 func (c *cluster) Geometry() block.Geometry  { return block.Geometry{SizeBytes: c.size} }
@@ -47,7 +47,7 @@ func (c *cluster) Read(ctx context.Context, ch block.Chunk, at block.Index, coun
 	if count > maxFetch || from/maxFetch != (to-1)/maxFetch || to > uint64(len(c.blocks)) {
 		c.t.Errorf("a request for the blocks %d to %d", from, to)
 	}
-	c.asked = append(c.asked, count)
+	c.requested = append(c.requested, count)
 	var got []payload.Piece
 	var err error
 	c.later(func() {
@@ -170,8 +170,8 @@ func (r *reader) write(b, version uint64, done func(error)) { r.change(b, b+1, v
 func (r *reader) ended() {
 	r.t.Helper()
 	r.world.RunFor(2 * idleTicks * aheadTick)
-	if r.ahead.room != 32<<20/block.Size || len(r.v.streams) != 0 || len(r.v.flying) != 0 || r.v.ticking {
-		r.t.Errorf("%d blocks of room, %d streams and %d requests are left", r.ahead.room, len(r.v.streams),
+	if r.ahead.freeBlocks != 32<<20/block.Size || len(r.v.streams) != 0 || len(r.v.flying) != 0 || r.v.ticking {
+		r.t.Errorf("%d blocks of room, %d streams and %d requests are left", r.ahead.freeBlocks, len(r.v.streams),
 			len(r.v.flying))
 	}
 }
@@ -342,13 +342,14 @@ func TestWindows(t *testing.T) {
 				}
 			}
 			blocks := 0
-			for _, n := range r.asked {
+			for _, n := range r.requested {
 				blocks += n
 			}
 			s := r.ahead.Stats()
-			text := fmt.Sprintf("%d reads of %d blocks: %d requests for %d blocks, %+v", c.reads, c.count, len(r.asked),
+			text := fmt.Sprintf("%d reads of %d blocks: %d requests for %d blocks, %+v", c.reads, c.count,
+				len(r.requested),
 				blocks, s)
-			if len(r.asked) > c.requests || blocks > c.reads*c.count*c.most/100+4*maxFetch {
+			if len(r.requested) > c.requests || blocks > c.reads*c.count*c.most/100+4*maxFetch {
 				t.Error(text)
 			}
 			t.Log(text)
@@ -409,10 +410,10 @@ func TestReaderThatStartsAgain(t *testing.T) {
 // TestReadaheadIsBounded checks that the memory of an Ahead is bounded, whatever clients read.
 func TestReadaheadIsBounded(t *testing.T) {
 	r := newReader(t, 1, 64*maxFetch)
-	least := r.ahead.room
+	least := r.ahead.freeBlocks
 	for i := range 2000 {
 		r.now(uint64(i%8)*8*maxFetch+uint64(i/8)*8, 8)
-		least = min(least, r.ahead.room)
+		least = min(least, r.ahead.freeBlocks)
 		if len(r.v.streams) > maxStreams {
 			t.Fatalf("%d streams", len(r.v.streams))
 		}

@@ -22,7 +22,7 @@ func BenchmarkCache(b *testing.B) {
 		for i := range uint64(blocks) {
 			m.put(s.v.space(i), i, p)
 		}
-		s.ask(0, 1)
+		s.call(0, 1)
 		b.ReportAllocs()
 		b.ResetTimer()
 		return s
@@ -33,7 +33,7 @@ func BenchmarkCache(b *testing.B) {
 			for i := range b.N {
 				l, ok := s.v.ReadMemory(int64(i*7919%(blocks-n))*block.Size, n*block.Size)
 				if !ok {
-					s.ask(0, 1) // renews the cached lease
+					s.call(0, 1) // renews the cached lease
 					continue
 				}
 				l.Release()

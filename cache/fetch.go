@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// fetch is one request for blocks that a stream is expected to read. It also holds the answer.
-type fetch struct {
+// readaheadFetch is one request for blocks that a stream is expected to read. It also holds the answer.
+type readaheadFetch struct {
 	v *readahead
 	// first is the first block that was requested. [from, to) is the part of the requested blocks that may
 	// still be served.
@@ -22,30 +22,31 @@ type fetch struct {
 	// the fetch or copies from it.
 	holders int
 
-	answered bool
-	err      error
-	pieces   []payload.Piece
-	waiting  []*joined
+	responded bool
+	err       error
+	pieces    []payload.Piece
+	waiting   []*joinedRead
 }
 
-func (v *readahead) fetch(s *stream, from, to uint64, counts *aheadCounts) {
+func (v *readahead) fetch(s *readStream, from, to uint64, counts *aheadCounts) {
 	n := int(to - from)
 	ctx, cancel := context.WithCancel(context.Background())
-	f := &fetch{v: v, from: from, to: to, first: from, count: n, unread: n, cancel: cancel, counts: counts, holders: 1}
+	f := &readaheadFetch{v: v, from: from, to: to, first: from, count: n, unread: n, cancel: cancel, counts: counts,
+		holders: 1}
 	s.fetches = append(s.fetches, f)
 	v.flying = append(v.flying, f)
-	v.ahead.room -= n
+	v.ahead.freeBlocks -= n
 	counts.fetches.Add(1)
 	counts.fetched.Add(uint64(n))
 	v.of.readSource(ctx, from, n, f.done)
 }
 
-func (f *fetch) done(got []payload.Piece, err error) {
+func (f *readaheadFetch) done(got []payload.Piece, err error) {
 	f.v.of.take()
 	defer f.v.of.release()
 	f.cancel()
-	f.answered, f.err, f.pieces = true, err, slices.Clone(got)
-	f.v.flying = slices.DeleteFunc(f.v.flying, func(o *fetch) bool { return o == f })
+	f.responded, f.err, f.pieces = true, err, slices.Clone(got)
+	f.v.flying = slices.DeleteFunc(f.v.flying, func(o *readaheadFetch) bool { return o == f })
 	waiting := f.waiting
 	f.waiting = nil
 	if f.holders == 0 {
@@ -60,19 +61,19 @@ func (f *fetch) done(got []payload.Piece, err error) {
 
 // leave drops one reference to f. Dropping the last reference frees f's data, or cancels f if it is
 // still in flight.
-func (f *fetch) leave() {
+func (f *readaheadFetch) leave() {
 	if f.holders--; f.holders > 0 {
 		return
 	}
-	if f.answered {
+	if f.responded {
 		f.free()
 	} else {
 		f.cancel()
 	}
 }
 
-func (f *fetch) free() {
-	f.v.ahead.room += f.count
+func (f *readaheadFetch) free() {
+	f.v.ahead.freeBlocks += f.count
 	for _, p := range f.pieces {
 		if p.Buf != nil {
 			p.Buf.Release()
@@ -82,7 +83,7 @@ func (f *fetch) free() {
 }
 
 // release removes fetch i from the stream.
-func (s *stream) release(i int) {
+func (s *readStream) release(i int) {
 	f := s.fetches[i]
 	s.wasted += f.unread
 	s.fetches = slices.Delete(s.fetches, i, i+1)
@@ -91,7 +92,7 @@ func (s *stream) release(i int) {
 
 // drop invalidates the blocks [from, to) in the stream's fetches. If a fetch has blocks on both sides of that
 // range, drop keeps only those after it, because the reader has yet to reach them.
-func (s *stream) drop(from, to uint64) {
+func (s *readStream) drop(from, to uint64) {
 	for i := 0; i < len(s.fetches); i++ {
 		f := s.fetches[i]
 		if f.to <= from || to <= f.from {
@@ -109,21 +110,21 @@ func (s *stream) drop(from, to uint64) {
 	}
 }
 
-// joined is a read that is answered from fetched data, or waits for fetches in flight.
-type joined struct {
+// joinedRead is a read that is answered from fetched data, or waits for fetches in flight.
+type joinedRead struct {
 	v        *readahead
 	ctx      context.Context
 	from, to uint64
 	counts   *aheadCounts                 // where the read is counted
 	done     func([]payload.Piece, error) // nil once it has been called
 
-	fetches []*fetch // the fetches that cover the read, in order
-	left    int      // how many of them are unanswered
+	fetches []*readaheadFetch // the fetches that cover the read, in order
+	left    int               // how many of them are unanswered
 }
 
 // join returns a read that takes the blocks [from, to) from the stream's fetches. It returns nil unless all
 // of these blocks are fetched or being fetched.
-func (s *stream) join(from, to uint64) *joined {
+func (s *readStream) join(from, to uint64) *joinedRead {
 	first, at := 0, from
 	for first < len(s.fetches) && s.fetches[first].to <= from {
 		first++
@@ -135,14 +136,14 @@ func (s *stream) join(from, to uint64) *joined {
 		}
 		at = s.fetches[last].to
 	}
-	r := &joined{from: from, to: to, fetches: slices.Clone(s.fetches[first:last])}
+	r := &joinedRead{from: from, to: to, fetches: slices.Clone(s.fetches[first:last])}
 	for i := last - 1; i >= first; i-- {
 		f := s.fetches[i]
 		n := min(f.unread, int(min(to, f.to)-max(from, f.from)))
 		s.used += n
 		f.counts.used.Add(uint64(n))
 		f.holders++
-		if !f.answered {
+		if !f.responded {
 			f.waiting = append(f.waiting, r)
 			r.left++
 		}
@@ -154,7 +155,7 @@ func (s *stream) join(from, to uint64) *joined {
 }
 
 // start starts the read. The caller must first set the fields that join left empty.
-func (r *joined) start() {
+func (r *joinedRead) start() {
 	if r.left == 0 {
 		r.v.of.loop.Post(r.finish)
 		return
@@ -163,27 +164,27 @@ func (r *joined) start() {
 }
 
 // giveUp fails the read with kind Canceled if its caller has given up. Otherwise it does nothing.
-func (r *joined) giveUp() {
+func (r *joinedRead) giveUp() {
 	if r.done != nil && r.ctx.Err() != nil {
-		r.answer(nil, block.Wrap(block.Canceled, context.Cause(r.ctx), "the caller gave up"))
+		r.respond(nil, block.Wrap(block.Canceled, context.Cause(r.ctx), "the caller gave up"))
 	}
 }
 
-func (r *joined) answer(got []payload.Piece, err error) {
+func (r *joinedRead) respond(got []payload.Piece, err error) {
 	done := r.done
 	r.done = nil
-	r.v.of.answer(done, got, err)
+	r.v.of.respond(done, got, err)
 }
 
 // finish answers the read when all its fetches are answered.
-func (r *joined) finish() {
+func (r *joinedRead) finish() {
 	var got []payload.Piece
 	failed := r.done == nil
 	for _, f := range r.fetches {
 		failed = failed || f.err != nil
 	}
 	if !failed {
-		got = r.gather()
+		got = r.collect()
 	}
 	for _, f := range r.fetches {
 		f.leave()
@@ -192,7 +193,7 @@ func (r *joined) finish() {
 	case r.done == nil:
 	case !failed && r.v.leased():
 		r.counts.reads.Add(1)
-		r.answer(got, nil)
+		r.respond(got, nil)
 	default: // a fetch has failed or the lease has ended, so read from the cluster instead
 		for _, p := range got {
 			if p.Buf != nil {
@@ -203,8 +204,8 @@ func (r *joined) finish() {
 	}
 }
 
-// gather returns the pieces of the read. It takes a reference to each buffer.
-func (r *joined) gather() []payload.Piece {
+// collect returns the pieces of the read. It takes a reference to each buffer.
+func (r *joinedRead) collect() []payload.Piece {
 	got := make([]payload.Piece, 0, 2)
 	at := r.from
 	for _, f := range r.fetches {

@@ -36,13 +36,13 @@ type Memory struct {
 	far    uint32 // like window, but for admission to the SSD
 
 	// Used only by the loop that holds the Cache.
-	space  uint64         // the last number that newSpace returned
-	live   map[uint64]int // for each space (key prefix), how many regions of volumes use it
-	past   []past         // detached volumes, in the order in which they were detached
-	frozen map[block.VolumeID]*frozen
+	space  uint64           // the last number that newSpace returned
+	live   map[uint64]int   // for each space (key prefix), how many regions of volumes use it
+	past   []detachedVolume // detached volumes, in the order in which they were detached
+	frozen map[block.VolumeID]*snapshotCache
 	misses uint32 // the number of the last miss
 	full   bool   // blocks have been evicted
-	again  []entry
+	again  []memoryEntry
 	// came is a circular list of the blocks most recently added to the ring. Close uses it to find the cached
 	// blocks. Close does not use bigcache's iterator, which would copy each value twice.
 	came    []heldBlock
@@ -78,7 +78,7 @@ func NewMemory(bytes int64) (*Memory, error) {
 	}
 	room := shards * (int(bytes>>20<<20)/shards/entryBytes + 1)
 	m := &Memory{notes: make([]atomic.Uint32, 1<<bits.Len(uint(notesPerBlock*room))), window: uint32(room),
-		live: map[uint64]int{}, frozen: map[block.VolumeID]*frozen{}, came: make([]heldBlock, room)}
+		live: map[uint64]int{}, frozen: map[block.VolumeID]*snapshotCache{}, came: make([]heldBlock, room)}
 	cfg := bigcache.Config{
 		Shards: shards, HardMaxCacheSize: int(bytes >> 20), MaxEntrySize: entryBytes, MaxEntriesInWindow: room,
 		LifeWindow:         100 * 365 * 24 * time.Hour, // nothing is evicted by age
@@ -98,7 +98,7 @@ const (
 	maxAgain = 8
 )
 
-type entry struct {
+type memoryEntry struct {
 	key   string
 	value []byte
 }
@@ -117,7 +117,7 @@ func (m *Memory) evicted(key string, value []byte, _ bigcache.RemoveReason) {
 	space, b := spaceOf(key), blockOf(key)
 	if n := m.note(space, b); n.Load() == wasRead && len(m.again) < maxAgain {
 		n.Store(0)
-		m.again = append(m.again, entry{key, value})
+		m.again = append(m.again, memoryEntry{key, value})
 		return
 	}
 	m.pushedOut.Add(1)
@@ -129,17 +129,17 @@ func (m *Memory) evicted(key string, value []byte, _ bigcache.RemoveReason) {
 	}
 }
 
-// place is where a missed block is put.
-type place uint8
+// fillTarget is where a missed block is put.
+type fillTarget uint8
 
 const (
-	nowhere place = iota
+	nowhere fillTarget = iota
 	inRing
 	onSSD
 )
 
 // admit decides where to put a block that was missed. n is the block's note.
-func (m *Memory) admit(n *atomic.Uint32) place {
+func (m *Memory) admit(n *atomic.Uint32) fillTarget {
 	m.misses = max(m.misses+1, wasRead+1)
 	since := uint32(math.MaxUint32) // misses since this block's last one
 	if last := n.Load(); last > wasRead {

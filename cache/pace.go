@@ -11,12 +11,12 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// pacer tunes Go's garbage collector so that a cache does not take twice its size in memory. Go lets garbage
+// gcPacer tunes Go's garbage collector so that a cache does not take twice its size in memory. Go lets garbage
 // grow to GOGC percent of the live memory, and the cache counts as live. So the pacer lowers GOGC to allow only
 // as much garbage as there would be without the cache. In that calculation, the live memory outside the cache
 // is assumed to be at least 1/leastGarbage of the cache's size. Each cache hit leaves 4 KiB of garbage, so
 // without this minimum a process with little other live memory would collect too often.
-type pacer struct {
+type gcPacer struct {
 	loop    loop.Loop
 	memory  *Memory
 	ahead   *Ahead
@@ -32,7 +32,7 @@ const (
 // Pace starts a pacer, which adjusts GOGC until the process exits. m and a are the caches of the process.
 // Call it on l with the Cache held, and only once in a process.
 func Pace(l loop.Loop, m *Memory, a *Ahead) {
-	(&pacer{loop: l, memory: m, ahead: a, percent: readMetric("/gc/gogc:percent")}).pace()
+	(&gcPacer{loop: l, memory: m, ahead: a, percent: readMetric("/gc/gogc:percent")}).pace()
 }
 
 func readMetric(name string) uint64 {
@@ -41,7 +41,7 @@ func readMetric(name string) uint64 {
 	return s[0].Value.Uint64()
 }
 
-func (p *pacer) pace() {
+func (p *gcPacer) pace() {
 	if p.percent > math.MaxInt32 { // GOGC=off
 		return
 	}
@@ -83,4 +83,4 @@ func (m *Memory) bytes() int64 {
 }
 
 // bytes returns how much memory the fetched data take.
-func (a *Ahead) bytes() int64 { return int64(a.size-a.room) * block.Size }
+func (a *Ahead) bytes() int64 { return int64(a.size-a.freeBlocks) * block.Size }

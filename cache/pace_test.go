@@ -63,7 +63,7 @@ func TestMemoryOfAFullCache(t *testing.T) {
 			t.Errorf("the cache is not full: %+v", s)
 		}
 		ahead := NewAhead(size / 8)
-		ahead.room = 0
+		ahead.freeBlocks = 0
 		fetched := make([]byte, size/8)
 		runtime.GC()
 		Pace(l, m, ahead)

@@ -7,53 +7,53 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// spaces holds the current key prefix (the space) of each region of a volume. Blocks cached under any
+// keySpaces holds the current key prefix (the space) of each region of a volume. Blocks cached under any
 // other prefix are outdated. Only the loop that holds the Cache changes the prefixes.
-type spaces [regions]atomic.Uint64
+type keySpaces [regions]atomic.Uint64
 
-// past describes a detached volume whose blocks are still in the cache.
-type past struct {
-	volume block.VolumeID
-	tenure block.Tenure
-	spaces *spaces
+// detachedVolume describes a detached volume whose blocks are still in the cache.
+type detachedVolume struct {
+	volume      block.VolumeID
+	attachEpoch block.Tenure
+	spaces      *keySpaces
 }
 
 // maxPast bounds the detached volumes that are remembered. Each takes 8 KiB.
 const maxPast = 256
 
-// frozen is the cache state of a snapshot that has open views. All views share the snapshot's cached blocks.
-// This matters because all clones of an image read the same snapshot.
-type frozen struct {
-	spaces *spaces
+// snapshotCache is the cache state of a snapshot that has open views. All views share the snapshot's
+// cached blocks. This matters because all clones of an image read the same snapshot.
+type snapshotCache struct {
+	spaces *keySpaces
 	views  int
 }
 
 // resume returns the key prefixes (spaces) for a new attachment. If the new attachment continues the volume's
 // previous attachment on this gateway (K3), resume returns the previous attachment's spaces, so the cached
 // blocks stay usable. Otherwise it allocates new spaces. All views of a snapshot share their spaces.
-func (m *Memory) resume(id block.VolumeID, replaced block.Tenure) *spaces {
+func (m *Memory) resume(id block.VolumeID, replaced block.Tenure) *keySpaces {
 	if !replaced.Frozen() {
 		return m.claim(id, replaced)
 	}
 	f := m.frozen[id]
 	if f == nil {
-		f = &frozen{spaces: m.claim(id, replaced)}
+		f = &snapshotCache{spaces: m.claim(id, replaced)}
 		m.frozen[id] = f
 	}
 	f.views++
 	return f.spaces
 }
 
-func (m *Memory) claim(id block.VolumeID, replaced block.Tenure) *spaces {
-	if i := slices.IndexFunc(m.past, func(p past) bool { return p.volume == id }); i >= 0 {
+func (m *Memory) claim(id block.VolumeID, replaced block.Tenure) *keySpaces {
+	if i := slices.IndexFunc(m.past, func(p detachedVolume) bool { return p.volume == id }); i >= 0 {
 		p := m.past[i]
 		m.past = slices.Delete(m.past, i, i+1)
-		if replaced.Continues(p.tenure) {
+		if replaced.Continues(p.attachEpoch) {
 			return p.spaces
 		}
 		m.forget(p.spaces)
 	}
-	t, space := &spaces{}, m.newSpace()
+	t, space := &keySpaces{}, m.newSpace()
 	for i := range t {
 		t[i].Store(space)
 	}
@@ -63,7 +63,7 @@ func (m *Memory) claim(id block.VolumeID, replaced block.Tenure) *spaces {
 
 // leave is called at the end of an attachment that used s. If keep is true, the cached blocks stay valid, so
 // that a later attachment can reuse them if it continues tenure t.
-func (m *Memory) leave(id block.VolumeID, t block.Tenure, s *spaces, keep bool) {
+func (m *Memory) leave(id block.VolumeID, t block.Tenure, s *keySpaces, keep bool) {
 	if f := m.frozen[id]; f != nil && f.spaces == s {
 		if f.views--; f.views > 0 {
 			return
@@ -78,11 +78,11 @@ func (m *Memory) leave(id block.VolumeID, t block.Tenure, s *spaces, keep bool) 
 		m.forget(m.past[0].spaces)
 		m.past = slices.Delete(m.past, 0, 1)
 	}
-	m.past = append(m.past, past{id, t, s})
+	m.past = append(m.past, detachedVolume{id, t, s})
 }
 
 // forget invalidates all blocks that are cached under the spaces in s.
-func (m *Memory) forget(s *spaces) {
+func (m *Memory) forget(s *keySpaces) {
 	for i := range s {
 		m.rename(s, i, 0)
 	}
@@ -90,7 +90,7 @@ func (m *Memory) forget(s *spaces) {
 
 // rename assigns a new key prefix (space) to a region, which invalidates the region's cached blocks. Space 0
 // means that the region has no prefix.
-func (m *Memory) rename(s *spaces, region int, space uint64) {
+func (m *Memory) rename(s *keySpaces, region int, space uint64) {
 	old := s[region].Swap(space)
 	if m.live[old]--; m.live[old] <= 0 {
 		delete(m.live, old)

@@ -13,8 +13,8 @@ const (
 	// prefetchBlocks is the size of one read of a Prefetch. Readahead combines them into larger
 	// requests.
 	prefetchBlocks = 32
-	// prefetchLooks bounds how many blocks a Prefetch looks up in the cache during one turn of the loop.
-	prefetchLooks = 64
+	// prefetchScans bounds how many blocks a Prefetch looks up in the cache during one turn of the loop.
+	prefetchScans = 64
 	// A Prefetch may fill memory faster than the SSD can take the blocks that memory evicts. The Prefetch
 	// then pauses for prefetchPause, up to maxPauses times.
 	prefetchPause = 5 * time.Millisecond
@@ -34,7 +34,7 @@ func (m *Memory) Room() (memory, ssd int64) {
 // cache (Cache.Run).
 func (m *Memory) Drop(id block.VolumeID) {
 	all := id == block.VolumeID{}
-	m.past = slices.DeleteFunc(m.past, func(p past) bool {
+	m.past = slices.DeleteFunc(m.past, func(p detachedVolume) bool {
 		if !all && p.volume != id {
 			return false
 		}
@@ -67,8 +67,8 @@ func (m *Memory) expect(space, b uint64) {
 	m.note(space, b).Store(max(m.misses, wasRead+1))
 }
 
-// prefetch is a Prefetch in progress.
-type prefetch struct {
+// prefetchRun is a Prefetch in progress.
+type prefetchRun struct {
 	v      *Volume
 	ctx    context.Context
 	at, to uint64
@@ -83,13 +83,13 @@ func (v *Volume) Prefetch(ctx context.Context, off, n int64, done func(error)) {
 	defer v.release()
 	memory, ssd := v.mem.Room()
 	n = min(n, memory+ssd)
-	(&prefetch{v: v, ctx: ctx, at: uint64(off / block.Size), to: uint64((off + n + block.Size - 1) / block.Size),
+	(&prefetchRun{v: v, ctx: ctx, at: uint64(off / block.Size), to: uint64((off + n + block.Size - 1) / block.Size),
 		done: done}).next()
 }
 
-func (p *prefetch) next() {
+func (p *prefetchRun) next() {
 	v := p.v
-	for range prefetchLooks {
+	for range prefetchScans {
 		if p.at < p.to && v.mem.has(v.space(p.at), p.at) {
 			p.at++
 			continue
@@ -100,7 +100,7 @@ func (p *prefetch) next() {
 	v.loop.Post(p.next)
 }
 
-func (p *prefetch) read() {
+func (p *prefetchRun) read() {
 	v := p.v
 	if p.at >= p.to || p.ctx.Err() != nil {
 		p.end(nil) // a caller that gave up ignores the result
@@ -142,7 +142,7 @@ func (p *prefetch) read() {
 	})
 }
 
-func (p *prefetch) end(err error) {
+func (p *prefetchRun) end(err error) {
 	p.v.release()
 	p.done(err)
 	p.v.take()

@@ -35,14 +35,14 @@ func TestPrefetch(t *testing.T) {
 			s.write(45)
 			s.end()
 		}
-		s.answer(9)
+		s.respond(9)
 		s.world.RunFor(1)
 	}
 	if ended != nil || len(s.reads) != 0 {
 		t.Errorf("it ended with %v, and %d requests are left", ended, len(s.reads))
 	}
-	s.ask(100, 1) // renews the cached lease
-	s.answer(1)
+	s.call(100, 1) // renews the cached lease
+	s.respond(1)
 	s.holds(10, 22, 9)
 	s.holds(64, 7, 9)
 	s.lacks(45, "that was written meanwhile")
@@ -59,7 +59,7 @@ func TestPrefetch(t *testing.T) {
 		if i > 4*int(room/block.Size/prefetchBlocks) {
 			t.Fatal("it reads more than memory holds")
 		}
-		s.answer(4)
+		s.respond(4)
 		s.world.RunFor(1)
 	}
 }
@@ -79,8 +79,8 @@ func TestPrefetchIsNotCounted(t *testing.T) {
 	if !r.world.RunUntil(time.Minute, func() bool { return ended }) {
 		t.Fatal("it does not end")
 	}
-	if len(r.asked) > n/prefetchBlocks/2 {
-		t.Errorf("%d requests for %d blocks", len(r.asked), n)
+	if len(r.requested) > n/prefetchBlocks/2 {
+		t.Errorf("%d requests for %d blocks", len(r.requested), n)
 	}
 	if s := r.ahead.Stats(); s != (AheadStats{}) {
 		t.Errorf("%+v", s)

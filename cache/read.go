@@ -11,7 +11,7 @@ import (
 // hit in memory does not take the cache's lock.
 func (v *Volume) Read(ctx context.Context, c block.Chunk, at block.Index, count int,
 	done func([]payload.Piece, error)) {
-	buf := v.gather(block.Offset(c, at), count*block.Size)
+	buf := v.joinCached(block.Offset(c, at), count*block.Size)
 	current := v.current() // called on misses too, because it renews v.until for reads off the loop
 	if buf != nil && current {
 		v.mem.copied.Add(1)
@@ -25,7 +25,7 @@ func (v *Volume) Read(ctx context.Context, c block.Chunk, at block.Index, count 
 	v.take()
 	defer v.release()
 	if from := blockAt(c, at); !current || !v.readSSD(ctx, from, count, done) {
-		v.ask(ctx, from, count, done)
+		v.readMissed(ctx, from, count, done)
 	}
 }
 
@@ -39,9 +39,9 @@ func (v *Volume) current() bool {
 	return now < valid
 }
 
-// ask reads blocks that neither memory nor the SSD can serve, from readahead or the cluster. It caches the
-// result unless the read is longer than maxKept.
-func (v *Volume) ask(ctx context.Context, from uint64, count int, done func([]payload.Piece, error)) {
+// readMissed reads blocks that neither memory nor the SSD can serve, from readahead or the cluster. It
+// caches the result unless the read is longer than maxKept.
+func (v *Volume) readMissed(ctx context.Context, from uint64, count int, done func([]payload.Piece, error)) {
 	v.mem.missed.Add(1)
 	counts := &v.cache.Ahead.clients
 	if count > maxKept {
@@ -66,8 +66,9 @@ func (v *Volume) readSource(ctx context.Context, from uint64, count int, done fu
 	v.take()
 }
 
-// answer calls done, the callback of a read. It unlocks the cache during the call, so other loops may use the cache.
-func (v *Volume) answer(done func([]payload.Piece, error), got []payload.Piece, err error) {
+// respond calls done, the callback of a read. It unlocks the cache during the call, so other loops may
+// use the cache.
+func (v *Volume) respond(done func([]payload.Piece, error), got []payload.Piece, err error) {
 	v.release()
 	done(got, err)
 	v.take()
@@ -106,13 +107,13 @@ func (v *Volume) readSSD(ctx context.Context, from uint64, count int, done func(
 					v.mem.put(v.space(b), b, r.block(i))
 				}
 			}
-			v.answer(done, []payload.Piece{{Bytes: r.buf.Len(), Buf: r.buf}}, nil)
+			v.respond(done, []payload.Piece{{Bytes: r.buf.Len(), Buf: r.buf}}, nil)
 			return
 		}
 		if ok {
 			r.buf.Release()
 		}
-		v.ask(ctx, from, count, done)
+		v.readMissed(ctx, from, count, done)
 	})
 	return true
 }
@@ -136,8 +137,8 @@ func (v *Volume) keep(asked, b uint64, got []payload.Piece) {
 	}
 }
 
-// gather copies n bytes at off into one buffer. It returns nil if memory does not hold them all.
-func (v *Volume) gather(off int64, n int) *payload.Buf {
+// joinCached copies n bytes at off into one buffer. It returns nil if memory does not hold them all.
+func (v *Volume) joinCached(off int64, n int) *payload.Buf {
 	b := uint64(off / block.Size)
 	p := v.mem.get(v.space(b), b)
 	if p == nil {
@@ -158,12 +159,12 @@ func (v *Volume) gather(off int64, n int) *payload.Buf {
 	}
 }
 
-// lent is part of a slice that Memory.get returned. It has nothing to release.
-type lent []byte
+// borrowedSlice is part of a slice that Memory.get returned. It has nothing to release.
+type borrowedSlice []byte
 
-func (l lent) Bytes() []byte { return l }
+func (l borrowedSlice) Bytes() []byte { return l }
 
-func (l lent) Release() {}
+func (l borrowedSlice) Release() {}
 
 // ReadMemory implements gateway.Cache.
 func (v *Volume) ReadMemory(off int64, n int) (block.Lent, bool) {
@@ -186,11 +187,11 @@ func (v *Volume) lend(off int64, n int) block.Lent {
 	if skip := int(off % block.Size); skip+n <= block.Size {
 		b := uint64(off / block.Size)
 		if p := v.mem.get(v.space(b), b); p != nil {
-			return lent(p[skip:][:n])
+			return borrowedSlice(p[skip:][:n])
 		}
 		return nil
 	}
-	if buf := v.gather(off, n); buf != nil {
+	if buf := v.joinCached(off, n); buf != nil {
 		return buf
 	}
 	return nil

@@ -41,12 +41,12 @@ const (
 	frameEnd    = 4
 )
 
-// saved is the content of an index file except the slots.
-type saved struct {
+// savedIndex is the content of an index file except the slots.
+type savedIndex struct {
 	next  uint32
 	full  bool
 	space uint64 // the last number that newSpace returned
-	past  []past
+	past  []detachedVolume
 }
 
 // indexWriter writes frames. Each consists of its length, its CRC32C and its content.
@@ -69,7 +69,7 @@ func (w *indexWriter) frame(p []byte) {
 }
 
 // writeIndex writes the index of the slots in x. Each file of the SSD holds fileSlots slots.
-func writeIndex(to io.Writer, fileSlots uint32, x *slotTable, s saved) error {
+func writeIndex(to io.Writer, fileSlots uint32, x *slotTable, s savedIndex) error {
 	w := &indexWriter{w: to}
 	le := binary.LittleEndian
 	p := append([]byte{frameHead}, indexMagic...)
@@ -105,10 +105,10 @@ func flag(b bool) byte {
 
 const pastBytes = 16 + 4*8 + 4 + 8
 
-func appendPast(p []byte, v past) []byte {
+func appendPast(p []byte, v detachedVolume) []byte {
 	le := binary.LittleEndian
 	p = append(p, v.volume[:]...)
-	t := v.tenure
+	t := v.attachEpoch
 	for _, n := range []uint64{uint64(t.Epoch), uint64(t.Nonce), uint64(t.Settings), uint64(t.SizeBytes)} {
 		p = le.AppendUint64(p, n)
 	}
@@ -128,8 +128,8 @@ var errIndex = block.Errorf(block.Corrupt, "the index is damaged, or cut short")
 
 // readIndex fills x, which must be empty, with the slots that writeIndex wrote. It ignores slots
 // that x has no room for. After an error, x must not be used.
-func readIndex(from io.Reader, fileSlots uint32, x *slotTable) (saved, error) {
-	var s saved
+func readIndex(from io.Reader, fileSlots uint32, x *slotTable) (savedIndex, error) {
+	var s savedIndex
 	buf := make([]byte, maxFrame)
 	for frames := uint64(0); ; frames++ {
 		var head [8]byte
@@ -157,7 +157,7 @@ func readIndex(from io.Reader, fileSlots uint32, x *slotTable) (saved, error) {
 			}
 			ok = true
 		case frameVolume:
-			var v past
+			var v detachedVolume
 			if v, ok = decodePast(p, s.space); ok && len(s.past) < maxPast {
 				s.past = append(s.past, v)
 			}
@@ -174,7 +174,7 @@ func readIndex(from io.Reader, fileSlots uint32, x *slotTable) (saved, error) {
 	}
 }
 
-func decodeHead(p []byte, fileSlots uint32) (s saved, err error) {
+func decodeHead(p []byte, fileSlots uint32) (s savedIndex, err error) {
 	le := binary.LittleEndian
 	p, ok := bytes.CutPrefix(p, []byte(indexMagic))
 	switch {
@@ -188,24 +188,24 @@ func decodeHead(p []byte, fileSlots uint32) (s saved, err error) {
 	case le.Uint32(p[4:]) != fileSlots:
 		return s, block.Errorf(block.Unsupported, "the files have another size")
 	}
-	s = saved{next: le.Uint32(p[8:]), full: p[12] == 1, space: le.Uint64(p[13:])}
+	s = savedIndex{next: le.Uint32(p[8:]), full: p[12] == 1, space: le.Uint64(p[13:])}
 	if s.next%batchSlots != 0 {
 		return s, errIndex
 	}
 	return s, nil
 }
 
-func decodePast(p []byte, last uint64) (v past, ok bool) {
+func decodePast(p []byte, last uint64) (v detachedVolume, ok bool) {
 	le := binary.LittleEndian
 	if len(p) < pastBytes {
 		return v, false
 	}
 	v.volume = block.VolumeID(p[:16])
 	p = p[16:]
-	v.tenure = block.Tenure{Epoch: block.Epoch(le.Uint64(p)), Nonce: block.Nonce(le.Uint64(p[8:])),
+	v.attachEpoch = block.Tenure{Epoch: block.Epoch(le.Uint64(p)), Nonce: block.Nonce(le.Uint64(p[8:])),
 		Settings:  block.SettingsCounter(le.Uint64(p[16:])),
 		SizeBytes: int64(le.Uint64(p[24:])), Groups: le.Uint32(p[32:]), Seen: le.Uint64(p[36:])}
-	v.spaces = &spaces{}
+	v.spaces = &keySpaces{}
 	at := 0
 	for p = p[44:]; len(p) >= 10; p = p[10:] {
 		n, space := int(le.Uint16(p)), le.Uint64(p[2:])
@@ -249,7 +249,7 @@ func (s *SSD) load() error {
 	}
 	if err != nil {
 		s.cfg.Log.Warn("cannot use what the SSD cache held before; it starts empty", "folder", s.cfg.Dir, "err", err)
-		s.old, s.slots = saved{}, newSlots(int(s.count.Load()))
+		s.old, s.slots = savedIndex{}, newSlots(int(s.count.Load()))
 	}
 	if err := fs.Remove(name); err != nil {
 		return err
@@ -298,7 +298,7 @@ func (m *Memory) Extend(s *SSD) {
 			m.live[p.spaces[i].Load()]++
 		}
 	}
-	s.old = saved{}
+	s.old = savedIndex{}
 }
 
 // Close saves the cache for the next process: it copies the blocks that only memory holds to the
@@ -314,7 +314,7 @@ func (m *Memory) Close(done func(error)) {
 	s.closed = true
 	s.idle = func() {
 		s.idle = nil
-		left, came := saved{space: m.space, past: slices.Clone(m.past)}, slices.Clone(m.came)
+		left, came := savedIndex{space: m.space, past: slices.Clone(m.past)}, slices.Clone(m.came)
 		var err error
 		s.cfg.Loop.Do(loop.DiskWrite, func() {
 			if well {
@@ -327,7 +327,7 @@ func (m *Memory) Close(done func(error)) {
 }
 
 // save finishes the files and writes the index. It runs off the loop. By then the loop has stopped using the SSD.
-func (s *SSD) save(left saved) error {
+func (s *SSD) save(left savedIndex) error {
 	if f := s.filling; f != nil {
 		if s.out.write(f) != nil {
 			s.clear(f)
@@ -357,7 +357,7 @@ func (s *SSD) save(left saved) error {
 
 // copyOut copies to the SSD the blocks of the given volumes that only memory holds. It sorts them,
 // so that later reads find neighbouring blocks in adjacent slots. It runs off the loop.
-func (m *Memory) copyOut(of []past, came []heldBlock) {
+func (m *Memory) copyOut(of []detachedVolume, came []heldBlock) {
 	s := m.ssd
 	until := s.cfg.Clock.Now().Add(min(copyTime*time.Duration(1+m.ring.Capacity()>>30), maxCopyTime))
 	current := map[uint64]bool{}

@@ -46,11 +46,11 @@ const (
 	// MaxSSDReads bounds the reads that wait for the device, including abandoned ones. Further
 	// reads go to the cluster.
 	MaxSSDReads = 32
-	// Reads from the SSD are checked once every lookEvery. A read is abandoned when patientLooks checks have
+	// Reads from the SSD are checked once every pollInterval. A read is abandoned when maxSlowPolls checks have
 	// found it still waiting. The timeout counts checks instead of elapsed time, so that a pause of the process
 	// does not look like a slow device.
-	lookEvery    = 30 * time.Millisecond
-	patientLooks = 3
+	pollInterval = 30 * time.Millisecond
+	maxSlowPolls = 3
 	// bypassTime is how long the device is bypassed after a failure. A failure is either an error, or a series
 	// of maxLate checks of one volume's reads in which every check abandoned a read. The time doubles with each
 	// further failure, up to maxBypassTime.
@@ -89,24 +89,24 @@ type SSD struct {
 	refuse int  // how many more new blocks to reject; see keep
 	insist bool // admit blocks even if they replace often-read ones; set during a Prefetch
 
-	filling *batch
-	queue   []*batch // batches to write; while writing is set, the first one is being written
+	filling *slotBatch
+	queue   []*slotBatch // batches to write; while writing is set, the first one is being written
 	writing bool
-	idle    func() // called when nothing is left to write
-	out     output // used only by the write in progress
+	idle    func()     // called when nothing is left to write
+	out     directFile // used only by the write in progress
 
 	reads    []*ssdRead    // reads that the device has not answered
 	bypassed clock.Instant // the device is not used until then
 	pause    time.Duration // length of the last bypass; 0 if the device has worked since
 	closed   bool
 
-	old saved // what the previous process left, until Memory.Extend
+	old savedIndex // what the previous process left, until Memory.Extend
 
 	held, written, damaged, bypasses atomic.Uint64
 }
 
-// batch is a series of slots that are written together.
-type batch struct {
+// slotBatch is a series of slots that are written together.
+type slotBatch struct {
 	first uint32
 	used  int
 	buf   *payload.Buf
@@ -184,7 +184,7 @@ func (s *SSD) put(space, b uint64, p []byte) {
 }
 
 // add puts a block into the batch that is being filled. It returns the batch once that is full.
-func (s *SSD) add(space, b uint64, p []byte) (full *batch) {
+func (s *SSD) add(space, b uint64, p []byte) (full *slotBatch) {
 	hash := hashOf(space, b)
 	if _, held := s.slots.find(hash); held || s.filling == nil && !s.begin() {
 		return nil
@@ -215,7 +215,7 @@ func (s *SSD) begin() bool {
 	if s.full && !s.insist && !s.closed && s.keep() {
 		return false
 	}
-	s.filling = &batch{first: s.next, buf: payload.New(batchSlots * block.Size)}
+	s.filling = &slotBatch{first: s.next, buf: payload.New(batchSlots * block.Size)}
 	s.clear(s.filling)
 	s.used[s.next/batchSlots] = 0
 	s.next += batchSlots
@@ -242,7 +242,7 @@ func (s *SSD) keep() bool {
 }
 
 // clear marks the slots of a batch as empty.
-func (s *SSD) clear(b *batch) {
+func (s *SSD) clear(b *slotBatch) {
 	for i := range uint32(batchSlots) {
 		s.slots.clear(b.first + i)
 	}
@@ -272,7 +272,7 @@ func (s *SSD) write() {
 }
 
 // wrote handles the result of writing a batch.
-func (s *SSD) wrote(b *batch, err error) {
+func (s *SSD) wrote(b *slotBatch, err error) {
 	file := b.first / s.fileSlots
 	switch {
 	case err == nil:
@@ -297,15 +297,15 @@ func (s *SSD) wrote(b *batch, err error) {
 	b.buf.Release()
 }
 
-// output is the file being written. It bypasses the page cache, since dirty pages would delay other
+// directFile is the file being written. It bypasses the page cache, since dirty pages would delay other
 // syncs.
-type output struct {
+type directFile struct {
 	ssd  *SSD
 	file vfs.File
 	at   int // number of the file
 }
 
-func (o *output) write(b *batch) error {
+func (o *directFile) write(b *slotBatch) error {
 	s := o.ssd
 	at := int(b.first / s.fileSlots)
 	if o.file == nil || o.at != at {
@@ -323,7 +323,7 @@ func (o *output) write(b *batch) error {
 	return err
 }
 
-func (o *output) close() {
+func (o *directFile) close() {
 	if o.file != nil {
 		_ = o.file.Close() // nothing relies on its content
 		o.file = nil

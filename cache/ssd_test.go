@@ -22,43 +22,43 @@ import (
 
 // modelled is a volume in a cluster without faults. Each block holds a number.
 type modelled struct {
-	loop   loop.Loop
-	size   int64
-	blocks map[uint64]uint64
-	asked  int // number of reads
-	until  clock.Instant
-	tenure block.Tenure // of the current attachment
-	before block.Tenure // of the previous one
-	over   bool
+	loop        loop.Loop
+	size        int64
+	blocks      map[uint64]uint64
+	requested   int // number of reads
+	until       clock.Instant
+	attachEpoch block.Tenure // of the current attachment
+	before      block.Tenure // of the previous one
+	over        bool
 }
 
 func (m *modelled) Geometry() block.Geometry {
 	return block.Geometry{ID: block.VolumeID{1}, SizeBytes: m.size}
 }
 func (m *modelled) ValidUntil() clock.Instant { return m.until }
-func (m *modelled) Tenure() block.Tenure      { return m.tenure }
+func (m *modelled) Tenure() block.Tenure      { return m.attachEpoch }
 func (m *modelled) Replaced() block.Tenure    { return m.before }
 
 // attach starts an attachment. others is the number of attachments elsewhere since the last one
 // here.
 func (m *modelled) attach(others int) {
-	m.before = m.tenure
+	m.before = m.attachEpoch
 	m.before.Nonce += block.Nonce(others)
 	m.before.Seen += 10
-	m.tenure.Nonce += 1 + block.Nonce(others)
-	m.tenure.Seen += 11
+	m.attachEpoch.Nonce += 1 + block.Nonce(others)
+	m.attachEpoch.Seen += 11
 	m.over = false
 }
 
-func (m *modelled) answer(done func()) {
+func (m *modelled) respond(done func()) {
 	m.loop.After(time.Duration(m.loop.Rand().IntN(1000))*time.Microsecond, done)
 }
 
 func (m *modelled) Read(_ context.Context, c block.Chunk, at block.Index, count int,
 	done func([]payload.Piece, error)) {
-	m.asked++
+	m.requested++
 	from := blockAt(c, at)
-	m.answer(func() {
+	m.respond(func() {
 		if m.over {
 			done(nil, block.Canceled)
 			return
@@ -117,7 +117,7 @@ const (
 
 func newModelled(w *loop.World) *modelled {
 	return &modelled{size: 1 << 40, blocks: map[uint64]uint64{}, until: 1 << 62,
-		tenure: block.Tenure{Epoch: 1, Nonce: 1}}
+		attachEpoch: block.Tenure{Epoch: 1, Nonce: 1}}
 }
 
 // live starts a process. If the SSD cannot be used, the process runs without it.
@@ -163,7 +163,7 @@ func (g *gatewayLife) await(what string, start func(done func())) {
 // read returns the contents of n blocks, and whether the cluster was asked.
 func (g *gatewayLife) read(b uint64, n int) (got []uint64, asked bool) {
 	g.t.Helper()
-	before := g.back.asked
+	before := g.back.requested
 	g.await("a read", func(done func()) {
 		g.v.Read(g.t.Context(), block.Chunk(b/block.BlocksPerChunk), block.Index(b%block.BlocksPerChunk), n,
 			func(p []payload.Piece, err error) {
@@ -179,7 +179,7 @@ func (g *gatewayLife) read(b uint64, n int) (got []uint64, asked bool) {
 				done()
 			})
 	})
-	return got, g.back.asked > before
+	return got, g.back.requested > before
 }
 
 // check reads blocks and compares them with the model. It reports whether the cluster was asked.
@@ -199,7 +199,7 @@ func (g *gatewayLife) change(from, to uint64, apply func()) {
 	g.t.Helper()
 	g.await("a change", func(done func()) {
 		end := g.flights.begin(g.v, from, to)
-		g.back.answer(func() { apply(); end(); done() })
+		g.back.respond(func() { apply(); end(); done() })
 	})
 }
 
@@ -361,7 +361,7 @@ func TestHitsFromSSD(t *testing.T) {
 			}
 			// Change something while the device is busy.
 			g.disk.hangs = true
-			before := g.back.asked
+			before := g.back.requested
 			var got uint64
 			ended := false
 			g.loop.Post(func() {
@@ -379,7 +379,7 @@ func TestHitsFromSSD(t *testing.T) {
 			if !g.world.RunUntil(200*time.Millisecond, func() bool { return ended }) || got != 1000+b {
 				t.Fatalf("answered: %v, with %d", ended, got)
 			}
-			if hit := g.back.asked == before; hit != c.hit {
+			if hit := g.back.requested == before; hit != c.hit {
 				t.Errorf("answered by the SSD: %v", hit)
 			}
 		})
@@ -717,12 +717,13 @@ func FuzzIndex(f *testing.F) {
 	for c := range uint32(700) {
 		x.put(c, hashOf(1, uint64(c)), c)
 	}
-	p := past{volume: block.VolumeID{1}, tenure: block.Tenure{Epoch: 1, Nonce: 2}, spaces: &spaces{}}
+	p := detachedVolume{volume: block.VolumeID{1}, attachEpoch: block.Tenure{Epoch: 1, Nonce: 2}, spaces: &keySpaces{}}
 	for i := range p.spaces {
 		p.spaces[i].Store(uint64(1 + i/400))
 	}
 	var whole bytes.Buffer
-	if err := writeIndex(&whole, fileSlots, &x, saved{next: 512, full: true, space: 9, past: []past{p}}); err != nil {
+	if err := writeIndex(&whole, fileSlots, &x, savedIndex{next: 512, full: true, space: 9,
+		past: []detachedVolume{p}}); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(whole.Bytes(), uint16(0), byte(0))

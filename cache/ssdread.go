@@ -19,7 +19,7 @@ type ssdRead struct {
 	// slots[:n] are the slots to read, in the order of their blocks.
 	slots [maxKept]ssdSlot
 	n     int
-	looks int
+	polls int
 	err   error // set by run, off the loop; run also sets ssdSlot.bad
 }
 
@@ -66,7 +66,7 @@ func (c *ssdSlot) matches(p []byte) bool { return sumOf(block.CRC(p), c.space, c
 
 // unwritten returns the content of a slot whose batch has not been written yet, or nil.
 func (s *SSD) unwritten(slot uint32) []byte {
-	in := func(b *batch) []byte {
+	in := func(b *slotBatch) []byte {
 		if i := int(slot) - int(b.first); i >= 0 && i < b.used {
 			return b.buf.Bytes()[i*block.Size:][:block.Size]
 		}
@@ -92,8 +92,8 @@ func (s *SSD) read(r *ssdRead, done func(ok bool)) {
 		return
 	}
 	s.reads = append(s.reads, r)
-	s.lookLater(r.v)
-	s.cfg.Loop.Do(loop.DiskRead, r.run, func() { s.answered(r) })
+	s.pollLater(r.v)
+	s.cfg.Loop.Do(loop.DiskRead, r.run, func() { s.onResponse(r) })
 }
 
 // run reads the slots, using one call for each series of adjacent slots. It runs off the loop.
@@ -118,8 +118,8 @@ func (r *ssdRead) run() {
 	}
 }
 
-// answered handles the device's answer.
-func (s *SSD) answered(r *ssdRead) {
+// onResponse handles the device's answer.
+func (s *SSD) onResponse(r *ssdRead) {
 	s.reads = slices.DeleteFunc(s.reads, func(o *ssdRead) bool { return o == r })
 	ok := r.err == nil
 	for i := range r.slots[:r.n] {
@@ -154,23 +154,23 @@ func (s *SSD) answered(r *ssdRead) {
 	done(ok)
 }
 
-// lookLater schedules the next check for slow reads of a volume. Checks go on while reads are
+// pollLater schedules the next check for slow reads of a volume. Checks go on while reads are
 // waiting. Each volume has its own timer, since volumes may be on different loops.
-func (s *SSD) lookLater(v *Volume) {
-	if !v.looking {
-		v.looking = true
-		v.loop.After(lookEvery, func() { s.look(v) })
+func (s *SSD) pollLater(v *Volume) {
+	if !v.polling {
+		v.polling = true
+		v.loop.After(pollInterval, func() { s.poll(v) })
 	}
 }
 
-func (s *SSD) look(v *Volume) {
-	v.looking = false
+func (s *SSD) poll(v *Volume) {
+	v.polling = false
 	waiting, late := false, false
 	for _, r := range slices.Clone(s.reads) {
 		if r.v != v || r.done == nil {
 			continue
 		}
-		if r.looks++; r.looks < patientLooks {
+		if r.polls++; r.polls < maxSlowPolls {
 			waiting = true
 			continue
 		}
@@ -186,6 +186,6 @@ func (s *SSD) look(v *Volume) {
 		}
 	}
 	if waiting {
-		s.lookLater(v)
+		s.pollLater(v)
 	}
 }

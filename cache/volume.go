@@ -43,7 +43,7 @@ type Volume struct {
 	loop   loop.Loop   // runs callbacks on home, and holds the cache meanwhile
 	clock  clock.Clock // may be read from any goroutine
 
-	spaces *spaces      // the spaces in the keys of its blocks; set by Begin
+	spaces *keySpaces   // the spaces in the keys of its blocks; set by Begin
 	until  atomic.Int64 // a clock.Instant: ReadMemory may answer until then
 
 	copied, fromSSD atomic.Uint64 // like the counters in Memory, but for this attachment only
@@ -55,7 +55,7 @@ type Volume struct {
 	size      int64
 	notes     uint64        // number of calls of note
 	noted     [cells]uint64 // for each cell, the value of notes at its last recorded change
-	looking   bool          // a check for slow reads of the SSD is scheduled
+	polling   bool          // a check for slow reads of the SSD is scheduled
 	late      int           // successive checks that abandoned reads
 }
 

@@ -43,12 +43,12 @@ func withoutAhead(m *Memory) *Cache { return &Cache{Memory: m, Ahead: NewAhead(0
 
 // scripted is a View that answers when the test tells it to.
 type scripted struct {
-	View   // nil: no other method is called
-	size   int64
-	until  clock.Instant
-	tenure block.Tenure
-	ended  func(error)
-	reads  []func(fill byte)
+	View        // nil: no other method is called
+	size        int64
+	until       clock.Instant
+	attachEpoch block.Tenure
+	ended       func(error)
+	reads       []func(fill byte)
 }
 
 func (s *scripted) Geometry() block.Geometry          { return block.Geometry{SizeBytes: s.size} }
@@ -58,9 +58,9 @@ func (s *scripted) Close(done func(error))            {}
 
 // Tenure returns the current tenure. The previous attachment had the next lower nonce, and had seen
 // fewer writes.
-func (s *scripted) Tenure() block.Tenure { return s.tenure }
+func (s *scripted) Tenure() block.Tenure { return s.attachEpoch }
 func (s *scripted) Replaced() block.Tenure {
-	t := s.tenure
+	t := s.attachEpoch
 	t.Nonce, t.Seen = t.Nonce-1, t.Seen-1
 	return t
 }
@@ -96,14 +96,14 @@ func newStage(t testing.TB) *stage {
 		t.Fatal(err)
 	}
 	s := &stage{scripted: &scripted{size: volumeBytes, until: 1 << 62,
-		tenure: block.Tenure{Epoch: 1, Nonce: 7, Seen: 10}}, t: t, world: loop.NewWorld(1)}
+		attachEpoch: block.Tenure{Epoch: 1, Nonce: 7, Seen: 10}}, t: t, world: loop.NewWorld(1)}
 	s.loop = s.world.NewLoop(nil)
 	s.v, s.flights = attach(withoutAhead(m), s.loop, s.scripted)
 	return s
 }
 
-// ask reads blocks. Unless memory has them, the test answers with the first function in s.reads.
-func (s *stage) ask(b uint64, count int) {
+// call reads blocks. Unless memory has them, the test answers with the first function in s.reads.
+func (s *stage) call(b uint64, count int) {
 	s.v.Read(s.t.Context(), block.Chunk(b/block.BlocksPerChunk), block.Index(b%block.BlocksPerChunk), count,
 		func(got []payload.Piece, _ error) {
 			for _, g := range got {
@@ -114,7 +114,7 @@ func (s *stage) ask(b uint64, count int) {
 		})
 }
 
-func (s *stage) answer(fill byte) {
+func (s *stage) respond(fill byte) {
 	read := s.reads[0]
 	s.reads = s.reads[1:]
 	read(fill)
@@ -122,8 +122,8 @@ func (s *stage) answer(fill byte) {
 
 // keep makes memory hold blocks.
 func (s *stage) keep(b uint64, count int, fill byte) {
-	s.ask(b, count)
-	s.answer(fill)
+	s.call(b, count)
+	s.respond(fill)
 	s.holds(b, count, fill)
 }
 
@@ -192,12 +192,12 @@ func TestBlocksAreKept(t *testing.T) {
 	if _, ok := s.v.ReadMemory(10*block.Size, 2*block.Size); ok {
 		t.Error("answered two blocks with one of them")
 	}
-	s.ask(5, 6) // through the loop
+	s.call(5, 6) // through the loop
 	if len(s.reads) != 0 {
 		t.Error("asked for what memory holds")
 	}
-	s.ask(100, maxKept+1)
-	s.answer(1)
+	s.call(100, maxKept+1)
+	s.respond(1)
 	s.lacks(100, "of a stream")
 	if got := s.v.mem.Stats(); got.Lent != 7 || got.Copied != 1 || got.Missed != 4 ||
 		got.Blocks != 6 || got.Damaged != 0 {
@@ -214,22 +214,23 @@ func TestLateAnswersAreNotKept(t *testing.T) {
 		run  func(s *stage)
 		kept bool
 	}{
-		{"a change while it was asked for", func(s *stage) { s.ask(b, 1); s.write(b); s.end(); s.answer(1) }, false},
-		{"a change that goes on", func(s *stage) { s.ask(b, 1); s.write(b); s.answer(1) }, false},
-		{"a change from before the question", func(s *stage) { s.write(b); s.ask(b, 1); s.end(); s.answer(1) }, false},
-		{"a change that ended before the question", func(s *stage) { s.write(b); s.end(); s.ask(b, 1); s.answer(1) },
+		{"a change while it was asked for", func(s *stage) { s.call(b, 1); s.write(b); s.end(); s.respond(1) }, false},
+		{"a change that goes on", func(s *stage) { s.call(b, 1); s.write(b); s.respond(1) }, false},
+		{"a change from before the question", func(s *stage) { s.write(b); s.call(b, 1); s.end(); s.respond(1) },
+			false},
+		{"a change that ended before the question", func(s *stage) { s.write(b); s.end(); s.call(b, 1); s.respond(1) },
 			true},
-		{"a change of a neighbour", func(s *stage) { s.ask(b, 1); s.write(neighbour); s.end(); s.answer(1) }, false},
-		{"a change elsewhere", func(s *stage) { s.ask(b, 1); s.write(elsewhere); s.end(); s.answer(1) }, true},
-		{"one of two changes", func(s *stage) { s.write(b); s.write(neighbour); s.end(); s.ask(b, 1); s.answer(1) },
+		{"a change of a neighbour", func(s *stage) { s.call(b, 1); s.write(neighbour); s.end(); s.respond(1) }, false},
+		{"a change elsewhere", func(s *stage) { s.call(b, 1); s.write(elsewhere); s.end(); s.respond(1) }, true},
+		{"one of two changes", func(s *stage) { s.write(b); s.write(neighbour); s.end(); s.call(b, 1); s.respond(1) },
 			false},
 		{"a trim of everything", func(s *stage) {
-			s.ask(b, 1)
+			s.call(b, 1)
 			s.change(0, volumeBytes/block.Size)
 			s.end()
-			s.answer(1)
+			s.respond(1)
 		}, false},
-		{"a shrink", func(s *stage) { s.ask(b, 1); s.resize(0); s.answer(1) }, false},
+		{"a shrink", func(s *stage) { s.call(b, 1); s.resize(0); s.respond(1) }, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newStage(t)
@@ -280,20 +281,20 @@ func TestLease(t *testing.T) {
 	s := newStage(t)
 	s.keep(0, 1, 1)
 	s.until = s.world.Now().Add(leaseTrust / 2)
-	s.ask(0, 1)
+	s.call(0, 1)
 	s.holds(0, 1, 1)
 	s.world.RunFor(leaseTrust / 2)
 	s.lacks(0, "after the lease")
-	s.ask(0, 1)
+	s.call(0, 1)
 	if len(s.reads) != 1 {
 		t.Fatal("the loop answered from memory after the lease")
 	}
 	s.until = 1 << 62 // the owner key existed all the time
-	s.ask(0, 1)
+	s.call(0, 1)
 	s.holds(0, 1, 1)
 	s.world.RunFor(leaseTrust)
 	s.lacks(0, "though the loop has not looked at the lease for long")
-	s.ask(0, 1)
+	s.call(0, 1)
 	s.holds(0, 1, 1)
 	s.v.End(true)
 	s.lacks(0, "after the end")
@@ -301,11 +302,11 @@ func TestLease(t *testing.T) {
 
 // again starts a new attachment of the volume, with a tenure that change has edited.
 func (s *stage) again(change func(t *block.Tenure)) {
-	s.tenure.Nonce++
-	s.tenure.Seen += 5
-	change(&s.tenure)
+	s.attachEpoch.Nonce++
+	s.attachEpoch.Seen += 5
+	change(&s.attachEpoch)
 	s.v, s.flights = attach(s.v.cache, s.loop, s.scripted)
-	s.ask(500, 1) // renews the cached lease
+	s.call(500, 1) // renews the cached lease
 }
 
 // TestLaterAttachments checks that an attachment finds the volume's cached data only if nobody can
@@ -330,14 +331,14 @@ func TestLaterAttachments(t *testing.T) {
 			s := newStage(t)
 			s.keep(0, 1, 1)
 			s.keep(1, 1, 2)
-			s.ask(2, 1) // answered after the attachment has ended
+			s.call(2, 1) // answered after the attachment has ended
 			s.write(1)
 			if c.end == nil {
 				c.end = func(s *stage) { s.v.End(true) }
 			}
 			c.end(s)
 			s.again(c.change)
-			s.answer(3)
+			s.respond(3)
 			if s.lacks(2, "that an earlier attachment has read after its end"); c.warm {
 				s.holds(0, 1, 1)
 			} else {
@@ -358,10 +359,10 @@ func TestLaterAttachments(t *testing.T) {
 // parent is then closed before anything has watched it, and the next view must find the cache whole.
 func TestCloseBeforeWatch(t *testing.T) {
 	s := newStage(t)
-	s.tenure.Nonce++
+	s.attachEpoch.Nonce++
 	s.v.cache.ForParent(s.loop, s.loop, s.scripted).Close(func(error) {})
 	s.again(func(*block.Tenure) {})
-	s.answer(3)
+	s.respond(3)
 	s.keep(0, 1, 1)
 	s.holds(0, 1, 1)
 }

@@ -14,15 +14,15 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// ownerPatience is how long an attach waits for another owner's key to vanish. The key of a dead
+// ownerTimeout is how long an attach waits for another owner's key to vanish. The key of a dead
 // owner vanishes with its lease.
-const ownerPatience = meta.OwnerTTL + time.Second
+const ownerTimeout = meta.OwnerTTL + time.Second
 
-// fencePatience is how long an attach waits for groups to commit its Fence: longer than an election
+// fenceTimeout is how long an attach waits for groups to commit its Fence: longer than an election
 // takes, and less than a client waits for a reply.
-const fencePatience = 8 * time.Second
+const fenceTimeout = 8 * time.Second
 
-// errSilent is the cause with which an attach cancels its Fences after fencePatience.
+// errSilent is the cause with which an attach cancels its Fences after fenceTimeout.
 var errSilent = errors.New("the Fence was not committed in time")
 
 // StartAttach attaches a volume (F1). It calls done on the loop when all groups have the Fence and
@@ -30,10 +30,10 @@ var errSilent = errors.New("the Fence was not committed in time")
 // the gateway that has the volume), Unavailable (the text names the groups without a majority),
 // Canceled.
 func (c *Client) StartAttach(ctx context.Context, id block.VolumeID, done func(*Attachment, error)) {
-	c.attach(&attaching{client: c, ctx: ctx, id: id, done: done, began: c.loop.Now()})
+	c.attach(&attachOp{client: c, ctx: ctx, id: id, done: done, began: c.loop.Now()})
 }
 
-func (c *Client) attach(t *attaching) {
+func (c *Client) attach(t *attachOp) {
 	id, done := t.id, t.done
 	if c.session == nil {
 		err := block.Errorf(block.Unsupported, "this process is no gateway")
@@ -48,13 +48,13 @@ func (c *Client) attach(t *attaching) {
 	c.loop.Post(t.acquire)
 }
 
-// attaching turns a volume's id into an Attachment:
+// attachOp turns a volume's id into an Attachment:
 //
 //	acquire the owner key -> fence every group -> update etcd if a group is ahead -> wait -> export
 //
 // If a Fence is refused, or if a group has newer settings than the catalog, attaching updates the
 // catalog and fences every group again.
-type attaching struct {
+type attachOp struct {
 	client *Client
 	ctx    context.Context
 	id     block.VolumeID
@@ -63,15 +63,15 @@ type attaching struct {
 	// reverts is set if the attachment is for a revert. Only a revert may attach a half-reverted volume.
 	reverts bool
 
-	nonce  block.Nonce
-	lease  meta.LeaseID
-	got    meta.Acquired
-	asked  clock.Instant // when the last Fences were sent
-	fenced clock.Instant // when the last of them was answered
-	tokens map[block.GroupID]block.Version
+	nonce    block.Nonce
+	lease    meta.LeaseID
+	got      meta.Acquired
+	fencedAt clock.Instant // when the last Fences were sent
+	fenced   clock.Instant // when the last of them was answered
+	tokens   map[block.GroupID]block.Version
 	// replaced identifies the attachment that the groups had before the latest round of Fences. If an earlier round was
 	// refused, this may be an epoch that this same attach has tried. Nothing was read under such an epoch.
-	replaced holding
+	replaced epochHolder
 	waited   bool
 	// ancestors lists the volume's ancestors, if it is a clone.
 	ancestors []meta.VolumeMeta
@@ -82,14 +82,14 @@ type attaching struct {
 
 // acquire takes the owner key. It retries while another gateway has the key, or while this gateway has no
 // lease.
-func (t *attaching) acquire() {
+func (t *attachOp) acquire() {
 	c := t.client
 	if t.givenUp("attach") {
 		return
 	}
 	// This process must not replace its own owner key.
 	if other := c.attaching[t.id]; c.attachments[t.id] != nil || other != nil && other != t {
-		if c.loop.Now().Sub(t.began) > ownerPatience {
+		if c.loop.Now().Sub(t.began) > ownerTimeout {
 			t.end(nil, block.Errorf(block.Busy, "volume %s is attached here already", t.id))
 			return
 		}
@@ -99,7 +99,7 @@ func (t *attaching) acquire() {
 	c.attaching[t.id] = t
 	lease := c.leased()
 	if lease == 0 {
-		if c.loop.Now().Sub(t.began) > ownerPatience {
+		if c.loop.Now().Sub(t.began) > ownerTimeout {
 			t.end(nil, block.Errorf(block.Unavailable, "this gateway has no lease: the metadata store does not answer"))
 			return
 		}
@@ -125,8 +125,8 @@ func (t *attaching) acquire() {
 			t.fence()
 		case errors.Is(err, meta.ErrReverting): // waiting would hold up the revert's next attachment
 			t.end(nil, err)
-		case block.KindOf(err) == block.Busy && c.loop.Now().Sub(t.began) < ownerPatience,
-			block.KindOf(err) == block.Unavailable && t.ctx.Err() == nil && c.loop.Now().Sub(t.began) < ownerPatience:
+		case block.KindOf(err) == block.Busy && c.loop.Now().Sub(t.began) < ownerTimeout,
+			block.KindOf(err) == block.Unavailable && t.ctx.Err() == nil && c.loop.Now().Sub(t.began) < ownerTimeout:
 			c.loop.After(metaRetry, t.acquire)
 		default:
 			t.end(nil, err)
@@ -156,11 +156,11 @@ func (c *Client) drawNonce() block.Nonce {
 }
 
 // fence installs the epoch in every group.
-func (t *attaching) fence() {
+func (t *attachOp) fence() {
 	ctx, giveUp := context.WithCancelCause(t.ctx)
-	t.asked = t.client.loop.Now()
-	patience := t.client.loop.After(fencePatience, func() { giveUp(errSilent) })
-	t.client.fenceAll(ctx, t.got.Volume, t.got.Owner, func(f fencing) {
+	t.fencedAt = t.client.loop.Now()
+	patience := t.client.loop.After(fenceTimeout, func() { giveUp(errSilent) })
+	t.client.fenceAll(ctx, t.got.Volume, t.got.Owner, func(f fenceResult) {
 		patience.Stop()
 		giveUp(nil)
 		t.fenced, t.tokens, t.replaced = t.client.loop.Now(), f.tokens, f.replaced
@@ -186,7 +186,7 @@ func (t *attaching) fence() {
 }
 
 // noMajority returns the error for the groups that did not commit the Fence in time.
-func noMajority(v meta.VolumeMeta, f fencing) error {
+func noMajority(v meta.VolumeMeta, f fenceResult) error {
 	slices.Sort(f.silent)
 	names := ""
 	for i, g := range f.silent {
@@ -206,7 +206,7 @@ const maxNamedGroups = 8
 
 // raise obtains an epoch higher than any that the groups have seen, and then fences again. This is needed when
 // the epoch in the metadata store is behind that of a group.
-func (t *attaching) raise(seen block.Epoch) {
+func (t *attachOp) raise(seen block.Epoch) {
 	if t.givenUp("attach") {
 		return
 	}
@@ -218,7 +218,7 @@ func (t *attaching) raise(seen block.Epoch) {
 
 // adopt copies newer settings from a group to the metadata store and the other groups (S8). This is
 // needed when the previous owner died in the middle of changing them.
-func (t *attaching) adopt(newest wire.VolumeRecord) {
+func (t *attachOp) adopt(newest wire.VolumeRecord) {
 	t.meta("adopt newer settings", func() error {
 		v, err := adoptSettings(t.ctx, t.client.cfg.Store, t.id, t.nonce, newest, meta.Policy{})
 		if err == nil {
@@ -230,7 +230,7 @@ func (t *attaching) adopt(newest wire.VolumeRecord) {
 
 // raiseGeneration copies a newer generation from a group to the catalog. This is needed when etcd was restored from
 // a backup older than the last snapshot. The groups refuse older generations.
-func (t *attaching) raiseGeneration(newest block.Generation) {
+func (t *attachOp) raiseGeneration(newest block.Generation) {
 	t.meta("adopt a newer generation", func() error {
 		v, err := meta.RaiseGeneration(t.ctx, t.client.cfg.Store, t.id, t.nonce, newest)
 		if err == nil {
@@ -242,7 +242,7 @@ func (t *attaching) raiseGeneration(newest block.Generation) {
 
 // findAncestors looks up the volumes that a clone reads from, so that reads do not need the metadata store
 // later.
-func (t *attaching) findAncestors() {
+func (t *attachOp) findAncestors() {
 	t.meta("find the parent", func() (err error) {
 		t.ancestors, err = meta.Ancestors(t.ctx, t.client.cfg.Store, t.got.Volume)
 		return err
@@ -262,7 +262,7 @@ func adoptSettings(ctx context.Context, s meta.Store, id block.VolumeID, nonce b
 }
 
 // wait waits until the lease of an owner that was removed by force has run out (F3).
-func (t *attaching) wait() {
+func (t *attachOp) wait() {
 	c := t.client
 	switch rest := t.fenced.Add(meta.OwnerTTL).Sub(c.loop.Now()); {
 	case !t.got.Wait || t.waited:
@@ -275,7 +275,7 @@ func (t *attaching) wait() {
 	}
 }
 
-func (t *attaching) export() {
+func (t *attachOp) export() {
 	c := t.client
 	if t.givenUp("attach") {
 		return
@@ -287,11 +287,11 @@ func (t *attaching) export() {
 		return
 	}
 	a := newAttachment(c, t.got.Volume, t.ancestors, t.got.Owner, t.lease)
-	a.proved = t.asked
+	a.proved = t.fencedAt
 	for _, s := range a.streams {
 		s.raise(t.tokens[s.group.id])
 	}
-	a.replaced = a.tenure(t.replaced)
+	a.replaced = a.attachEpoch(t.replaced)
 	c.attachments[t.id] = a
 	c.attached = append(c.attached, a)
 	if t.robbed {
@@ -302,7 +302,7 @@ func (t *attaching) export() {
 
 // meta runs a call to the metadata store, retries it as long as it fails with kind Unavailable, and calls next
 // when it succeeds. Any other error ends the attach.
-func (t *attaching) meta(what string, call func() error, next func()) {
+func (t *attachOp) meta(what string, call func() error, next func()) {
 	c := t.client
 	var err error
 	c.loop.Do(loop.Meta, func() { err = call() }, func() {
@@ -317,7 +317,7 @@ func (t *attaching) meta(what string, call func() error, next func()) {
 	})
 }
 
-func (t *attaching) givenUp(what string) bool {
+func (t *attachOp) givenUp(what string) bool {
 	if err := t.ctx.Err(); err != nil {
 		t.end(nil, block.Wrap(block.Canceled, context.Cause(t.ctx), "%s volume %s", what, t.id))
 		return true
@@ -329,7 +329,7 @@ func (t *attaching) givenUp(what string) bool {
 	return false
 }
 
-func (t *attaching) end(a *Attachment, err error) {
+func (t *attachOp) end(a *Attachment, err error) {
 	if t.client.attaching[t.id] == t {
 		delete(t.client.attaching, t.id)
 	}
@@ -344,10 +344,10 @@ func (t *attaching) end(a *Attachment, err error) {
 	t.done(a, err)
 }
 
-// fencing is the outcome of the Fences of one epoch.
-type fencing struct {
+// fenceResult is the outcome of the Fences of one epoch.
+type fenceResult struct {
 	tokens   map[block.GroupID]block.Version
-	replaced holding           // the previous attachment; zero if the groups disagree
+	replaced epochHolder       // the previous attachment; zero if the groups disagree
 	refused  bool              // some group knows a higher epoch, or another nonce
 	seen     block.Epoch       // the highest epoch that any group knows
 	newest   wire.VolumeRecord // the record with the highest settings counter
@@ -357,16 +357,16 @@ type fencing struct {
 	err        error
 }
 
-// holding identifies the attachment that a group accepts writes from.
-type holding struct {
+// epochHolder identifies the attachment that a group accepts writes from.
+type epochHolder struct {
 	epoch block.Epoch
 	nonce block.Nonce
 }
 
 // fenceAll commits a Fence in every group of v and reports the outcome. Fences are idempotent, so
 // they are retried until ctx ends.
-func (c *Client) fenceAll(ctx context.Context, v meta.VolumeMeta, o meta.OwnerMeta, done func(fencing)) {
-	f := fencing{tokens: map[block.GroupID]block.Version{}}
+func (c *Client) fenceAll(ctx context.Context, v meta.VolumeMeta, o meta.OwnerMeta, done func(fenceResult)) {
+	f := fenceResult{tokens: map[block.GroupID]block.Version{}}
 	value := meta.EncodeVolume(v)
 	groups := v.Groups()
 	left := len(groups)
@@ -389,7 +389,7 @@ func (c *Client) fenceAll(ctx context.Context, v meta.VolumeMeta, o meta.OwnerMe
 		if v.ReadOnly {
 			op.req.Command.Flags |= wire.FlagReadOnlyVolume
 		}
-		op.answered = func(res *wire.ApplyResult, err error) {
+		op.responded = func(res *wire.ApplyResult, err error) {
 			left--
 			f.take(v, id, res, err)
 			if left == 0 {
@@ -400,7 +400,7 @@ func (c *Client) fenceAll(ctx context.Context, v meta.VolumeMeta, o meta.OwnerMe
 	}
 }
 
-func (f *fencing) take(v meta.VolumeMeta, g block.GroupID, res *wire.ApplyResult, err error) {
+func (f *fenceResult) take(v meta.VolumeMeta, g block.GroupID, res *wire.ApplyResult, err error) {
 	switch {
 	case errors.Is(err, errSilent):
 		f.silent = append(f.silent, g)
@@ -408,10 +408,10 @@ func (f *fencing) take(v meta.VolumeMeta, g block.GroupID, res *wire.ApplyResult
 	case err != nil:
 		f.err = err
 	case res.Outcome == wire.OutcomeApplied:
-		if was := (holding{res.ReplacedEpoch, res.ReplacedNonce}); len(f.tokens) == 0 {
+		if was := (epochHolder{res.ReplacedEpoch, res.ReplacedNonce}); len(f.tokens) == 0 {
 			f.replaced = was
 		} else if was != f.replaced {
-			f.replaced = holding{}
+			f.replaced = epochHolder{}
 		}
 		f.tokens[g] = res.Version
 		f.generation = max(f.generation, res.Record.Generation)

@@ -16,7 +16,7 @@ import (
 func TestAttachFencesEveryGroupFirst(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	blocked := block.GroupID(3)
-	s.script = func(q asked) bool { return q.req.Group == blocked }
+	s.script = func(q requested) bool { return q.req.Group == blocked }
 	attached := false
 	s.loop.Post(func() {
 		s.client.StartAttach(t.Context(), s.vol.ID, func(a *Attachment, err error) { attached = err == nil })
@@ -44,7 +44,7 @@ func TestAttachFencesEveryGroupFirst(t *testing.T) {
 // what to do, and the volume is free for another attempt.
 func TestAttachNamesGroupsWithoutMajority(t *testing.T) {
 	s := newScripted(t, 1<<30)
-	s.script = func(q asked) bool { return q.req.Group == 2 || q.req.Group == 3 }
+	s.script = func(q requested) bool { return q.req.Group == 2 || q.req.Group == 3 }
 	began := s.Now()
 	o := &outcome{}
 	s.loop.Post(func() {
@@ -64,7 +64,7 @@ func TestAttachNamesGroupsWithoutMajority(t *testing.T) {
 
 func TestAttachGivesUpWithItsCaller(t *testing.T) {
 	s := newScripted(t, 1<<30)
-	s.script = func(q asked) bool { return true }
+	s.script = func(q requested) bool { return true }
 	ctx, cancel := context.WithCancel(t.Context())
 	o := &outcome{}
 	s.loop.Post(func() {
@@ -247,7 +247,7 @@ func TestLeaseLost(t *testing.T) {
 func TestAnotherWasHereMeanwhile(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	s.script = func(q asked) bool { return true }
+	s.script = func(q requested) bool { return true }
 	o := s.write(a, 0, 0, 1)
 	s.until("the write to be on its way", func() bool { return len(s.contentOps()) > 0 })
 	for g := block.GroupID(1); g <= testGroups; g++ {
@@ -328,8 +328,8 @@ func TestDeletedVolume(t *testing.T) {
 	if o.err != nil || a.over != nil {
 		t.Fatalf("%v, %v", o.err, a.over)
 	}
-	s.script = func(q asked) bool {
-		answer1(q, wire.OutcomeNoVolume)
+	s.script = func(q requested) bool {
+		response1(q, wire.OutcomeNoVolume)
 		return true
 	}
 	o = s.write(a, 0, 0, 1)
@@ -342,7 +342,7 @@ func TestDeletedVolume(t *testing.T) {
 func TestCloseFreesTheVolume(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	s.script = func(q asked) bool { return q.req.Kind == wire.ReqRead || q.req.Command.OpSeq != 0 }
+	s.script = func(q requested) bool { return q.req.Kind == wire.ReqRead || q.req.Command.OpSeq != 0 }
 	o, r := s.write(a, 0, 0, 1), s.read(t.Context(), a, 0, 0, 1)
 	s.RunFor(time.Second)
 	c := &outcome{}
@@ -377,7 +377,7 @@ func TestRenameIsSeen(t *testing.T) {
 func TestDeleteInGroup(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	first := true
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if first {
 			first = false
 			return true
@@ -398,7 +398,7 @@ func TestDeleteInGroup(t *testing.T) {
 func TestForcedWhileAttaching(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	blocked := true
-	s.script = func(q asked) bool { return blocked && q.req.Group == 3 }
+	s.script = func(q requested) bool { return blocked && q.req.Group == 3 }
 	var a *Attachment
 	s.loop.Post(func() {
 		s.client.StartAttach(t.Context(), s.vol.ID, func(got *Attachment, err error) { a = got })

@@ -36,11 +36,11 @@ type Attachment struct {
 	// key, and vol is only used to find the groups.
 	frozen *meta.Snapshot
 	// parent supplies the blocks that a clone has never written. It is nil if the volume is not a clone.
-	parent *parent
+	parent *cloneParent
 
-	streams []*stream // in order of vol.Groups
-	layout  [][]*stream
-	queries struct{ first, last *query }
+	streams []*opStream // in order of vol.Groups
+	layout  [][]*opStream
+	queries struct{ first, last *readQuery }
 
 	// bound is the size that operations must stay within. It is below vol.SizeBytes while the
 	// volume shrinks.
@@ -53,7 +53,7 @@ type Attachment struct {
 	checkAgain bool
 	refreshing bool
 	setting    *settingsChange
-	taking     *taking
+	taking     *snapshotOp
 	// held is set while new changes are held back, so that snapshots of several volumes capture the same instant.
 	held     bool
 	draining func() // during a shrink, called each time an operation ends
@@ -78,7 +78,7 @@ func newAttachment(c *Client, v meta.VolumeMeta, ancestors []meta.VolumeMeta, o 
 
 // lay creates a stream for each group of a.vol that has none yet, and rebuilds a.layout.
 func (a *Attachment) lay() {
-	byGroup := map[block.GroupID]*stream{}
+	byGroup := map[block.GroupID]*opStream{}
 	for _, s := range a.streams {
 		byGroup[s.group.id] = s
 	}
@@ -88,7 +88,7 @@ func (a *Attachment) lay() {
 			a.streams = append(a.streams, byGroup[id])
 		}
 	}
-	a.layout = make([][]*stream, len(a.vol.Spans))
+	a.layout = make([][]*opStream, len(a.vol.Spans))
 	for i, span := range a.vol.Spans {
 		for _, id := range span {
 			a.layout[i] = append(a.layout[i], byGroup[id])
@@ -97,7 +97,7 @@ func (a *Attachment) lay() {
 }
 
 // stream returns the stream that numbers the operations on chunk c, or nil if c is beyond the layout.
-func (a *Attachment) stream(c block.Chunk) *stream {
+func (a *Attachment) stream(c block.Chunk) *opStream {
 	s := int(c.Span())
 	if s >= len(a.layout) {
 		return nil
@@ -122,7 +122,7 @@ func (a *Attachment) Tenure() block.Tenure {
 	if a.setting != nil {
 		return block.Tenure{}
 	}
-	return a.tenure(holding{a.owner.Epoch, a.owner.Nonce})
+	return a.attachEpoch(epochHolder{a.owner.Epoch, a.owner.Nonce})
 }
 
 // Replaced returns the tenure that this attachment's Fences replaced in every group. Its nonce is 0 if
@@ -134,7 +134,7 @@ func (a *Attachment) Replaced() block.Tenure {
 	return a.replaced
 }
 
-func (a *Attachment) tenure(h holding) block.Tenure {
+func (a *Attachment) attachEpoch(h epochHolder) block.Tenure {
 	t := block.Tenure{Epoch: h.epoch, Nonce: h.nonce, Settings: a.vol.Settings, SizeBytes: a.vol.SizeBytes}
 	var b []byte
 	for _, s := range a.streams {
@@ -194,7 +194,7 @@ func (a *Attachment) Watch(changed func(), ended func(error)) {
 // end is the byte offset of the last block affected, and must be below size. If the operation is not allowed,
 // command returns nil and passes the error to done.
 func (a *Attachment) command(t wire.CommandType, c block.Chunk, end, size int64,
-	done func(error)) (*operation, *stream) {
+	done func(error)) (*commandOp, *opStream) {
 	err := a.over
 	s := a.stream(c)
 	if err == nil && a.frozen != nil {
@@ -261,7 +261,7 @@ func (a *Attachment) mark(from, to block.Chunk, size int64, done func(error)) {
 		_, _ = a.command(wire.CmdMark, to-1, block.MaxVolumeBytes, size, done)
 		return
 	}
-	part := gather(len(streams), done)
+	part := joinAll(len(streams), done)
 	for _, s := range streams {
 		op, _ := a.command(wire.CmdMark, to-1, block.Offset(to-1, 0), size, part)
 		if op == nil {
@@ -275,8 +275,8 @@ func (a *Attachment) mark(from, to block.Chunk, size int64, done func(error)) {
 
 // holders returns the streams of the groups that hold any of the chunks [from, to), or nil if the
 // layout ends before to. from must be below to.
-func (a *Attachment) holders(from, to block.Chunk) []*stream {
-	var out []*stream
+func (a *Attachment) holders(from, to block.Chunk) []*opStream {
+	var out []*opStream
 	for sp := from.Span(); sp <= (to - 1).Span(); sp++ {
 		if int(sp) >= len(a.layout) {
 			return nil
@@ -309,7 +309,7 @@ func (a *Attachment) Read(ctx context.Context, c block.Chunk, at block.Index, co
 	q.send()
 }
 
-func (a *Attachment) readable(c block.Chunk) (*stream, error) {
+func (a *Attachment) readable(c block.Chunk) (*opStream, error) {
 	if a.over != nil {
 		return nil, a.over
 	}
@@ -345,7 +345,7 @@ func piecesOf(dst []payload.Piece, runs []wire.Run, bufs []*payload.Buf) []paylo
 	return dst
 }
 
-func (a *Attachment) linkQuery(q *query) {
+func (a *Attachment) linkQuery(q *readQuery) {
 	q.prev, q.next = a.queries.last, nil
 	if a.queries.last != nil {
 		a.queries.last.next = q
@@ -355,7 +355,7 @@ func (a *Attachment) linkQuery(q *query) {
 	a.queries.last = q
 }
 
-func (a *Attachment) unlinkQuery(q *query) {
+func (a *Attachment) unlinkQuery(q *readQuery) {
 	if q.prev != nil {
 		q.prev.next = q.next
 	} else {

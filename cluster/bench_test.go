@@ -74,7 +74,7 @@ func benchAttachment(b *testing.B, write bool) {
 		for _, s := range a.streams {
 			s.group.replicas, s.group.leader = []block.NodeID{1}, 1
 		}
-		c.conns[1] = &conn{node: 1, peer: c.cfg.Network.Dial(c.ctx, 1, "", (*receiver)(c))}
+		c.conns[1] = &nodeConn{node: 1, peer: c.cfg.Network.Dial(c.ctx, 1, "", (*clientHandler)(c))}
 	})
 	p, crcs := blockOf(1)
 	const depth = 32

@@ -13,16 +13,16 @@ import (
 // relistEvery is how often the groups are listed again while a needed one is unknown.
 const relistEvery = time.Second
 
-// catalog is the single mirror of the etcd catalog, shared by all clients of a Spread. It runs on the loop of
-// the first client, and posts every change to every client, in the order in which it saw them.
+// catalogCache is the single mirror of the etcd catalog, shared by all clients of a Spread. It runs on
+// the loop of the first client, and posts every change to every client, in the order in which it saw them.
 //
 // The mirror may therefore be ahead of the changes that a client has received. For nodes and groups, only the
 // newest value matters, and a client reads it from the mirror. For volumes and owners, every change matters,
 // so a client uses only the changes posted to it: it must not miss an owner that came and went.
-type catalog struct {
+type catalogCache struct {
 	loop          loop.Loop
 	nodes, groups *meta.Mirror
-	mirrors       []*meta.Mirror
+	watchCaches   []*meta.Mirror
 
 	// Used only on the loop.
 	clients  []*Client
@@ -30,31 +30,31 @@ type catalog struct {
 	relisted clock.Instant
 }
 
-func newCatalog(cfg Config) *catalog {
-	k := &catalog{loop: cfg.Loop}
+func newCatalog(cfg Config) *catalogCache {
+	k := &catalogCache{loop: cfg.Loop}
 	changed := func(kv meta.KV) { k.changes = append(k.changes, kv) }
 	mirror := func(prefix string) *meta.Mirror { return meta.NewMirror(cfg.Loop, cfg.Store, prefix, changed, k.post) }
 	k.nodes, k.groups = mirror(meta.NodesPrefix), mirror(meta.GroupsPrefix)
-	k.mirrors = []*meta.Mirror{k.nodes, k.groups}
+	k.watchCaches = []*meta.Mirror{k.nodes, k.groups}
 	if cfg.Gateway.ID != "" {
-		k.mirrors = append(k.mirrors, mirror(meta.VolumesPrefix), mirror(meta.OwnersPrefix))
+		k.watchCaches = append(k.watchCaches, mirror(meta.VolumesPrefix), mirror(meta.OwnersPrefix))
 	}
 	return k
 }
 
-func (k *catalog) start(ctx context.Context) {
-	for _, m := range k.mirrors {
+func (k *catalogCache) start(ctx context.Context) {
+	for _, m := range k.watchCaches {
 		m.Start(ctx)
 	}
 }
 
-func (k *catalog) stop() {
-	for _, m := range k.mirrors {
+func (k *catalogCache) stop() {
+	for _, m := range k.watchCaches {
 		m.Stop()
 	}
 }
 
-func (k *catalog) post() {
+func (k *catalogCache) post() {
 	changes := k.changes
 	k.changes = nil
 	for _, c := range k.clients {
@@ -63,10 +63,10 @@ func (k *catalog) post() {
 }
 
 // follow sends c all current keys, and then every change. Any loop may call it.
-func (k *catalog) follow(c *Client) {
+func (k *catalogCache) follow(c *Client) {
 	k.loop.Post(func() {
 		var all []meta.KV
-		for _, m := range k.mirrors {
+		for _, m := range k.watchCaches {
 			for _, key := range m.Keys() {
 				all = append(all, m.Get(key))
 			}
@@ -78,7 +78,7 @@ func (k *catalog) follow(c *Client) {
 
 // relistGroups lists the groups again. Any loop may call it. The relistEvery limit is shared by all
 // clients, because each new listing cancels the one in progress.
-func (k *catalog) relistGroups() {
+func (k *catalogCache) relistGroups() {
 	k.loop.Post(func() {
 		if now := k.loop.Now(); now.Sub(k.relisted) > relistEvery {
 			k.relisted = now

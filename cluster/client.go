@@ -88,7 +88,7 @@ type Client struct {
 	stopped bool
 	spread  *Spread
 	leads   bool // this is the first client of spread, and runs catalog and session
-	catalog *catalog
+	catalog *catalogCache
 	session *meta.Session // nil if there is no gateway
 	// unregistered is the registration error that was logged last, or "" once the gateway is registered.
 	unregistered string
@@ -96,33 +96,33 @@ type Client struct {
 	otherOwners sync.Map
 	// ownKeys lists the volumes whose owner key is bound to this process's lease. The field held lists the volumes that
 	// this gateway was the last to own and has not released. Both reflect the catalog changes received so far.
-	ownKeys, held map[block.VolumeID]claim
+	ownKeys, held map[block.VolumeID]ownerClaim
 	claims        uint64 // number of claims seen
 	releasing     bool   // a stale claim is being released
 
-	conns  map[block.NodeID]*conn
-	groups map[block.GroupID]*group
-	// order lists the groups in the order in which they became known, so that nothing depends on
+	conns  map[block.NodeID]*nodeConn
+	groups map[block.GroupID]*groupRoute
+	// sortedGroups lists the groups in the order in which they became known, so that nothing depends on
 	// map order.
-	order []*group
+	sortedGroups []*groupRoute
 
 	headers transport.Headers // of requests
 	lastID  uint64
-	calls   map[uint64]*call
-	first   *call // calls, in the order they were sent
-	last    *call
-	delayed []*query // to be resent at the next tick; each query appears once
-	round   uint64   // number of the current tick
+	calls   map[uint64]*nodeCall
+	first   *nodeCall // calls, in the order they were sent
+	last    *nodeCall
+	delayed []*readQuery // to be resent at the next tick; each query appears once
+	round   uint64       // number of the current tick
 	ticking bool
 
 	attachments map[block.VolumeID]*Attachment
-	attaching   map[block.VolumeID]*attaching
+	attaching   map[block.VolumeID]*attachOp
 	attached    []*Attachment   // in the order they were attached
 	views       []*Attachment   // the snapshots that follow their volume's name
 	resp        wire.Response   // reused for each response
 	pieces      []payload.Piece // reused for each read
-	freeOps     []*operation
-	freeQueries []*query
+	freeOps     []*commandOp
+	freeQueries []*readQuery
 
 	counters Counters
 }
@@ -182,8 +182,8 @@ func (c *Counters) Add(o Counters) {
 	c.Stray += o.Stray
 }
 
-// answered counts an answer whose status is not OK.
-func (c *Counters) answered(s wire.Status) {
+// onResponse counts an answer whose status is not OK.
+func (c *Counters) onResponse(s wire.Status) {
 	switch s {
 	case wire.StatusNotLeader:
 		c.Redirects++
@@ -216,13 +216,13 @@ func New(cfg Config) *Client {
 		cfg:         cfg,
 		loop:        cfg.Loop,
 		log:         cfg.Log,
-		conns:       map[block.NodeID]*conn{},
-		groups:      map[block.GroupID]*group{},
-		calls:       map[uint64]*call{},
+		conns:       map[block.NodeID]*nodeConn{},
+		groups:      map[block.GroupID]*groupRoute{},
+		calls:       map[uint64]*nodeCall{},
 		attachments: map[block.VolumeID]*Attachment{},
-		attaching:   map[block.VolumeID]*attaching{},
-		ownKeys:     map[block.VolumeID]claim{},
-		held:        map[block.VolumeID]claim{},
+		attaching:   map[block.VolumeID]*attachOp{},
+		ownKeys:     map[block.VolumeID]ownerClaim{},
+		held:        map[block.VolumeID]ownerClaim{},
 		spread:      cfg.Spread,
 	}
 	if c.spread == nil {
@@ -258,7 +258,7 @@ func (c *Client) Start(ctx context.Context) {
 // lease. Operations in flight fail with kind Canceled. Stop is called on the loop. It calls done when the
 // metadata store has answered or the request has failed. After an error, the owner keys are left to expire.
 func (c *Client) Stop(done func(error)) {
-	part := gather(len(c.attached)+1, func(err error) {
+	part := joinAll(len(c.attached)+1, func(err error) {
 		c.shut()
 		done(err)
 	})
@@ -276,9 +276,9 @@ func (c *Client) Stop(done func(error)) {
 	c.session.Stop(part)
 }
 
-// gather waits for n concurrent operations. It returns a callback that each operation must call when it ends.
+// joinAll waits for n concurrent operations. It returns a callback that each operation must call when it ends.
 // The last of these calls invokes done with the first error, if any.
-func gather(n int, done func(error)) (part func(error)) {
+func joinAll(n int, done func(error)) (part func(error)) {
 	var first error
 	return func(err error) {
 		if first == nil {
@@ -392,7 +392,7 @@ func (c *Client) tick() {
 		}
 	}
 	unknown, busy := false, false
-	for _, g := range c.order {
+	for _, g := range c.sortedGroups {
 		if len(g.retry) > 0 || len(g.refused) > 0 {
 			g.tick()
 		}

@@ -26,9 +26,9 @@ func TestTroubledNodesAreLeft(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
 	var well block.NodeID // the only one that reaches the object store
-	var waiting []asked
+	var waiting []requested
 	var late time.Duration
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Kind != wire.ReqRead || q.node == well {
 			return false
 		}
@@ -84,7 +84,7 @@ func TestTroubledNodesAreLeft(t *testing.T) {
 func TestLostBlocks(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Kind == wire.ReqRead {
 			q.reply(wire.Response{Status: wire.StatusLost, Text: "they are lost"})
 		}

@@ -14,8 +14,8 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// conn is the connection to one node.
-type conn struct {
+// nodeConn is the connection to one node.
+type nodeConn struct {
 	node  block.NodeID
 	addr  string
 	level uint32 // the node's feature level
@@ -28,7 +28,7 @@ type conn struct {
 }
 
 // lost records that a node is unreachable. It logs this once per outage.
-func (c *Client) lost(cn *conn, why string) {
+func (c *Client) lost(cn *nodeConn, why string) {
 	if c.session == nil || c.ctx.Err() != nil {
 		return
 	}
@@ -42,7 +42,7 @@ func (c *Client) lost(cn *conn, why string) {
 }
 
 // back logs that a node answers again.
-func (c *Client) back(cn *conn) {
+func (c *Client) back(cn *nodeConn) {
 	cn.away = ""
 	if c.spread.back(cn.node) {
 		c.log.Info("the node answers again", "node", cn.node, "addr", cn.addr)
@@ -63,18 +63,18 @@ func (c *Client) allSuspected(ids []block.NodeID) bool {
 	return !slices.ContainsFunc(ids, func(id block.NodeID) bool { return !c.suspected(id) })
 }
 
-// call is one request on one connection. It ends exactly once: either it is answered, or it is lost. A lost
+// nodeCall is one request on one connection. It ends exactly once: either it is answered, or it is lost. A lost
 // call may or may not have taken effect.
-type call struct {
+type nodeCall struct {
 	id   uint64 // 0 while the call is not in flight
-	conn *conn
+	conn *nodeConn
 	node block.NodeID // the node of conn; still set after the call has ended
 	sent clock.Instant
 	// waits is the time of the node's last report that it is fetching cold data for this call, or 0 if there was none.
 	waits      clock.Instant
 	slow       time.Duration   // time-out that applies even if the node answers other calls
 	ctx        context.Context // cancels the call; may be nil
-	prev, next *call
+	prev, next *nodeCall
 	// ended receives the response and takes over the references to bufs. The response is valid only until
 	// ended returns. resp is nil if the call was lost.
 	ended func(resp *wire.Response, bufs []*payload.Buf)
@@ -83,7 +83,7 @@ type call struct {
 }
 
 // connTo returns the connection to a node, or nil if its address is unknown.
-func (c *Client) connTo(id block.NodeID) *conn {
+func (c *Client) connTo(id block.NodeID) *nodeConn {
 	if cn := c.conns[id]; cn != nil {
 		return cn
 	}
@@ -95,8 +95,8 @@ func (c *Client) connTo(id block.NodeID) *conn {
 	if err != nil || n.Addr == "" {
 		return nil
 	}
-	cn := &conn{node: id, addr: n.Addr, level: n.Level}
-	cn.peer = c.cfg.Network.Dial(c.ctx, id, n.Addr, (*receiver)(c))
+	cn := &nodeConn{node: id, addr: n.Addr, level: n.Level}
+	cn.peer = c.cfg.Network.Dial(c.ctx, id, n.Addr, (*clientHandler)(c))
 	c.conns[id] = cn
 	return cn
 }
@@ -121,7 +121,7 @@ func (c *Client) nodeChanged(kv meta.KV) {
 }
 
 // start assigns an id to a request and sends it. If it returns false, nothing was sent.
-func (c *Client) start(cl *call, cn *conn, q *wire.Request, p *payload.Buf) bool {
+func (c *Client) start(cl *nodeCall, cn *nodeConn, q *wire.Request, p *payload.Buf) bool {
 	c.lastID++
 	q.ID, q.Waits = c.lastID, cn.level >= feature.ColdData.GroupLevel() && q.Kind == wire.ReqRead
 	m := transport.Message{Type: transport.TypeRequest, Header: wire.AppendRequest(c.headers.New(192), q)}
@@ -145,7 +145,7 @@ func (c *Client) start(cl *call, cn *conn, q *wire.Request, p *payload.Buf) bool
 }
 
 // forget ends a call without a callback. A later answer is ignored.
-func (c *Client) forget(cl *call) {
+func (c *Client) forget(cl *nodeCall) {
 	if cl.id == 0 {
 		return
 	}
@@ -163,7 +163,7 @@ func (c *Client) forget(cl *call) {
 	cl.id, cl.conn, cl.prev, cl.next = 0, nil, nil, nil
 }
 
-func (c *Client) lose(cl *call) {
+func (c *Client) lose(cl *nodeCall) {
 	c.counters.Lost++
 	cl.conn.suspect = c.loop.Now().Add(suspectFor)
 	c.forget(cl)
@@ -171,8 +171,8 @@ func (c *Client) lose(cl *call) {
 }
 
 // loseCalls ends all calls on a lost connection.
-func (c *Client) loseCalls(cn *conn) {
-	var gone []*call
+func (c *Client) loseCalls(cn *nodeConn) {
+	var gone []*nodeCall
 	for cl := c.first; cl != nil; cl = cl.next {
 		if cl.conn == cn {
 			gone = append(gone, cl)
@@ -189,7 +189,7 @@ func (c *Client) loseCalls(cn *conn) {
 // out make the node suspect.
 func (c *Client) expireCalls() {
 	now := c.loop.Now()
-	var late, unwanted []*call
+	var late, unwanted []*nodeCall
 	for cl := c.first; cl != nil; cl = cl.next {
 		switch {
 		case cl.waits != 0 && now.Sub(cl.waits) <= silentCommand && (cl.ctx == nil || cl.ctx.Err() == nil):
@@ -215,11 +215,11 @@ func (c *Client) expireCalls() {
 	}
 }
 
-// receiver is the Client as a transport.Handler.
-type receiver Client
+// clientHandler is the Client as a transport.Handler.
+type clientHandler Client
 
 // Receive implements transport.Handler.
-func (r *receiver) Receive(p transport.Peer, m transport.Message) {
+func (r *clientHandler) Receive(p transport.Peer, m transport.Message) {
 	c := (*Client)(r)
 	if m.Type != transport.TypeResponse || wire.DecodeResponse(m.Header, &c.resp) != nil {
 		if m.Type == transport.TypeResponse || len(m.Payloads) > 0 {
@@ -253,7 +253,7 @@ func (r *receiver) Receive(p transport.Peer, m transport.Message) {
 }
 
 // Closed implements transport.Handler.
-func (r *receiver) Closed(p transport.Peer, err error) {
+func (r *clientHandler) Closed(p transport.Peer, err error) {
 	c := (*Client)(r)
 	for _, cn := range c.conns {
 		if cn.peer == p {

@@ -22,13 +22,13 @@ type Cost struct {
 // Range is a range of a volume, in bytes.
 type Range struct{ Offset, Bytes int64 }
 
-// mapper is a function like Attachment.Map.
-type mapper func(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error))
+// mapFunc is a function like Attachment.Map.
+type mapFunc func(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error))
 
 // mapAll calls each mapper for the same chunks. The results are cut to the length of the shortest.
-func mapAll(ctx context.Context, from, to block.Chunk, mappers []mapper, done func([][]block.Extent, error)) {
+func mapAll(ctx context.Context, from, to block.Chunk, mappers []mapFunc, done func([][]block.Extent, error)) {
 	maps := make([][]block.Extent, len(mappers))
-	part := gather(len(mappers), func(err error) {
+	part := joinAll(len(mappers), func(err error) {
 		shortest := block.Extent{Bytes: block.Offset(to-from, 0)}
 		for _, m := range maps {
 			shortest.Bytes = min(shortest.Bytes, length(m))
@@ -49,7 +49,7 @@ func mapAll(ctx context.Context, from, to block.Chunk, mappers []mapper, done fu
 
 // walk passes the maps of the first size bytes to visit, one stretch after the other. at is where the maps begin.
 // visit calls next when it is done with them.
-func walk(ctx context.Context, size int64, mappers []mapper,
+func walk(ctx context.Context, size int64, mappers []mapFunc,
 	visit func(at int64, maps [][]block.Extent, next func(error)), done func(error)) {
 	var step func(at int64)
 	step = func(at int64) {
@@ -71,7 +71,7 @@ func walk(ctx context.Context, size int64, mappers []mapper,
 }
 
 // writtenSince returns a mapper for the volume's own blocks of generations above since, without a parent's.
-func (a *Attachment) writtenSince(since block.Generation) mapper {
+func (a *Attachment) writtenSince(since block.Generation) mapFunc {
 	return func(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
 		a.mapSince(ctx, since, from, to, done)
 	}
@@ -96,8 +96,8 @@ func where(at int64, a, b []block.Extent, meet func(a, b block.ExtentState) bool
 	return out
 }
 
-// take counts one stretch of v. todo is what would be written there, as in reverting.todo, and own is the map of
-// v's own blocks. It returns the ranges to which data would be written.
+// take counts one stretch of v. todo is what would be written there, as in revertStep.todo, and own is
+// the map of v's own blocks. It returns the ranges to which data would be written.
 func (c *Cost) take(v *meta.VolumeMeta, at int64, todo, own []block.Extent) []Range {
 	written := where(at, todo, own, func(todo, _ block.ExtentState) bool { return todo == block.Data })
 	c.Written += c.add(v, written, 1)
@@ -150,7 +150,7 @@ func (a *Attachment) probe(ctx context.Context, ranges, doubts []Range, done fun
 		}
 		now := offsets[:min(len(offsets), maxProbes)]
 		offsets = offsets[len(now):]
-		part := gather(len(now), next)
+		part := joinAll(len(now), next)
 		for _, at := range now {
 			a.Read(ctx, block.ChunkAt(at), block.IndexAt(at), 1, func(got []payload.Piece, err error) {
 				for _, g := range got {
@@ -185,7 +185,7 @@ func (c *Client) StartCheckSnapshot(ctx context.Context, v meta.VolumeMeta, s me
 	for _, view := range views {
 		spans += meta.SpansFor(view.bound)
 	}
-	part := gather(spans, func(err error) {
+	part := joinAll(spans, func(err error) {
 		if err != nil {
 			end(err)
 			return

@@ -42,7 +42,7 @@ func (c *Client) StartFlattenCost(ctx context.Context, id block.VolumeID, done f
 		c.loop.Post(func() { done(cost, errDetached(id)) })
 		return
 	}
-	walk(ctx, a.vol.SizeBytes, []mapper{a.writtenSince(0), a.Map},
+	walk(ctx, a.vol.SizeBytes, []mapFunc{a.writtenSince(0), a.Map},
 		func(at int64, maps [][]block.Extent, next func(error)) {
 			cost.take(&a.vol, at, overlay(maps[0], maps[1], inherited), maps[0])
 			next(nil)

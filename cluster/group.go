@@ -7,14 +7,14 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// group is the client's view of a Raft group: the nodes of its replicas, and its leader as learned from
+// groupRoute is the client's view of a Raft group: the nodes of its replicas, and its leader as learned from
 // answers.
 //
 // Commands go to the leader. While the leader is unknown, one command at a time is sent to the
 // replicas in turn as a probe, and the other commands wait in the retry queue. The first answer that names a
 // leader releases all waiting commands. A node that refused or stayed silent is skipped until the next tick,
 // so that no command is sent in circles.
-type group struct {
+type groupRoute struct {
 	client   *Client
 	id       block.GroupID
 	replicas []block.NodeID
@@ -24,7 +24,7 @@ type group struct {
 	// requests to the other replicas carry the flag LeaderSilent, so that one of them asks the leader to hand over.
 	silent  block.NodeID
 	turn    int
-	retry   []*operation
+	retry   []*commandOp
 	probing bool
 	// leaderless counts the consecutive ticks at which commands were waiting and no leader was known.
 	leaderless int
@@ -39,12 +39,12 @@ const (
 )
 
 // groupAt returns the group, which may still be unknown to the metadata.
-func (c *Client) groupAt(id block.GroupID) *group {
+func (c *Client) groupAt(id block.GroupID) *groupRoute {
 	g := c.groups[id]
 	if g == nil {
-		g = &group{client: c, id: id}
+		g = &groupRoute{client: c, id: id}
 		c.groups[id] = g
-		c.order = append(c.order, g)
+		c.sortedGroups = append(c.sortedGroups, g)
 		if kv := c.catalog.groups.Get(meta.GroupKey(id)); kv.Exists() {
 			c.groupChanged(kv)
 		}
@@ -77,7 +77,7 @@ func (c *Client) groupChanged(kv meta.KV) {
 }
 
 // refuse records that a node did not act as the leader.
-func (g *group) refuse(node block.NodeID) {
+func (g *groupRoute) refuse(node block.NodeID) {
 	if g.leader == node {
 		g.leader = 0
 	}
@@ -88,7 +88,7 @@ func (g *group) refuse(node block.NodeID) {
 
 // leads records node as the group's leader, after another node has named it as such. The node need not be in
 // the catalog yet, because the group learns of new members before the catalog does.
-func (g *group) leads(node block.NodeID) {
+func (g *groupRoute) leads(node block.NodeID) {
 	if node != 0 && !slices.Contains(g.refused, node) && !(node == g.silent && g.client.suspected(node)) {
 		g.leader = node
 	}
@@ -96,7 +96,7 @@ func (g *group) leads(node block.NodeID) {
 
 // pick returns the next node to try that is not in skip, or 0 if there is none. It prefers nodes that are not
 // suspected.
-func (g *group) pick(skip []block.NodeID) block.NodeID {
+func (g *groupRoute) pick(skip []block.NodeID) block.NodeID {
 	second := block.NodeID(0)
 	for range g.replicas {
 		n := g.replicas[g.turn%len(g.replicas)]
@@ -113,7 +113,7 @@ func (g *group) pick(skip []block.NodeID) block.NodeID {
 }
 
 // submit sends op, or queues it until a node can take it.
-func (g *group) submit(op *operation) {
+func (g *groupRoute) submit(op *commandOp) {
 	if g.leader != 0 && len(g.retry) == 0 {
 		if op.send(g.leader) {
 			return
@@ -125,14 +125,14 @@ func (g *group) submit(op *operation) {
 }
 
 // later queues op until the next flush.
-func (g *group) later(op *operation) {
+func (g *groupRoute) later(op *commandOp) {
 	op.waits = true
 	g.retry = append(g.retry, op)
 	g.client.armTick()
 }
 
 // flush sends all queued commands if the leader is known. Otherwise it sends one of them as a probe.
-func (g *group) flush() {
+func (g *groupRoute) flush() {
 	for g.leader == 0 && len(g.retry) > 0 && !g.probing {
 		node := g.pick(g.refused)
 		if node == 0 || g.client.suspected(node) && !g.client.allSuspected(g.replicas) {
@@ -159,7 +159,7 @@ func (g *group) flush() {
 }
 
 // tick makes refused nodes eligible again and sends the queued commands.
-func (g *group) tick() {
+func (g *groupRoute) tick() {
 	for _, op := range slices.Clone(g.retry) {
 		if op.waits {
 			op.giveUp()
@@ -174,7 +174,7 @@ func (g *group) tick() {
 	g.flush()
 }
 
-func (g *group) next() *operation {
+func (g *groupRoute) next() *commandOp {
 	op := g.retry[0]
 	g.retry[0] = nil
 	g.retry = g.retry[1:]
@@ -183,7 +183,7 @@ func (g *group) next() *operation {
 }
 
 // drop removes op from the queue.
-func (g *group) drop(op *operation) {
+func (g *groupRoute) drop(op *commandOp) {
 	if i := slices.Index(g.retry, op); i >= 0 {
 		g.retry = slices.Delete(g.retry, i, i+1)
 	}

@@ -27,12 +27,12 @@ func (c *Client) StoreProblem() error {
 // Unavailable if the node is unknown, if the node does not answer within a second, or if ctx ends first. It fails
 // with Unsupported if the node's build is too old to report health.
 func (c *Client) NodeHealth(ctx context.Context, id block.NodeID, done func(wire.NodeHealth, error)) {
-	askNode(c, ctx, id, &wire.Request{Kind: wire.ReqHealth}, wire.DecodeHealth, done)
+	queryNode(c, ctx, id, &wire.Request{Kind: wire.ReqHealth}, wire.DecodeHealth, done)
 }
 
 // NodeFill asks a node how full it is. Otherwise it is like NodeHealth.
 func (c *Client) NodeFill(ctx context.Context, id block.NodeID, done func(placement.Fill, error)) {
-	askNode(c, ctx, id, &wire.Request{Kind: wire.ReqFill}, func(data []byte) (placement.Fill, error) {
+	queryNode(c, ctx, id, &wire.Request{Kind: wire.ReqFill}, func(data []byte) (placement.Fill, error) {
 		report, err := wire.DecodeFill(data)
 		f := placement.NewFill()
 		for _, d := range report.Disks {
@@ -61,11 +61,11 @@ func (c *Client) NodeTier(ctx context.Context, id block.NodeID, order wire.TierO
 		})
 		return
 	}
-	askNode(c, ctx, id, &wire.Request{Kind: kind, Volume: order.Volume, Nonce: order.ID}, wire.DecodeTierReport, done)
+	queryNode(c, ctx, id, &wire.Request{Kind: kind, Volume: order.Volume, Nonce: order.ID}, wire.DecodeTierReport, done)
 }
 
-// askNode requests a report from a node about itself.
-func askNode[T any](c *Client, ctx context.Context, id block.NodeID, q *wire.Request, decode func([]byte) (T, error),
+// queryNode requests a report from a node about itself.
+func queryNode[T any](c *Client, ctx context.Context, id block.NodeID, q *wire.Request, decode func([]byte) (T, error),
 	done func(T, error)) {
 	var none T
 	fail := func(err error) { c.loop.Post(func() { done(none, err) }) }
@@ -81,7 +81,7 @@ func askNode[T any](c *Client, ctx context.Context, id block.NodeID, q *wire.Req
 		}
 		return block.Errorf(block.Unavailable, "node %d does not say how it is", id)
 	}
-	cl := &call{ctx: ctx, slow: healthTime}
+	cl := &nodeCall{ctx: ctx, slow: healthTime}
 	cl.ended = func(resp *wire.Response, bufs []*payload.Buf) {
 		release(bufs)
 		switch {

@@ -19,7 +19,7 @@ func TestNodeTier(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.attach()
-	s.script = func(a asked) bool {
+	s.script = func(a requested) bool {
 		if a.req.Kind != wire.ReqTier {
 			return false
 		}

@@ -14,16 +14,16 @@ import (
 // longRead is a number of blocks that are not checked on the loop.
 const longRead = 2 * loop.InlineSum / block.Size
 
-func longAnswer(v byte) []byte { return bytes.Repeat([]byte{v}, longRead) }
+func longResponse(v byte) []byte { return bytes.Repeat([]byte{v}, longRead) }
 
 // TestDamagedLongAnswer checks that another replica is asked if one block of a long answer is bad.
 func TestDamagedLongAnswer(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
 	times := 0
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		times++
-		b := filled(longAnswer(7)...)
+		b := filled(longResponse(7)...)
 		r := wire.Response{Status: wire.StatusOK, Applied: block.MakeVersion(0, 1),
 			CRCs: block.AppendCRCs(nil, b.Bytes()),
 			Runs: []wire.Run{{Chunk: q.req.Chunk, Block: q.req.Block, Count: longRead, State: block.Data}}}
@@ -49,11 +49,11 @@ func TestEndDuringACheck(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
 	value := byte(1)
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Kind != wire.ReqRead {
 			return false
 		}
-		answerBlocks(q, 1, filled(longAnswer(value)...))
+		responseBlocks(q, 1, filled(longResponse(value)...))
 		return true
 	}
 	r := s.read(t.Context(), a, 0, 0, longRead)

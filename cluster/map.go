@@ -47,7 +47,7 @@ func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to 
 	// In a clone, a hole shows the parent's data, so zeroing a hole is a change. The groups do not report
 	// such changes, so compare the current map with the older snapshot's map.
 	var changes, was, now []block.Extent
-	part := gather(3, func(err error) {
+	part := joinAll(3, func(err error) {
 		if err != nil {
 			answered(nil, err)
 			return
@@ -109,14 +109,14 @@ func (a *Attachment) mapSince(ctx context.Context, since block.Generation, from,
 	j := &mapJob{from: from, to: to, left: len(streams), done: done}
 	for _, s := range streams {
 		q := a.client.newQuery(ctx, s)
-		q.answered = j.answered
+		q.responded = j.onResponse
 		q.req.Kind, q.req.Chunk, q.req.ToChunk = wire.ReqMap, from, to
 		q.req.Since = since
 		q.send()
 	}
 }
 
-func (j *mapJob) answered(resp *wire.Response, err error) {
+func (j *mapJob) onResponse(resp *wire.Response, err error) {
 	j.left--
 	switch {
 	case err != nil:

@@ -8,7 +8,7 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// operation is a command that waits for a definite answer, which is the result of applying it in its
+// commandOp is a command that waits for a definite answer, which is the result of applying it in its
 // group. The command stays the same for all attempts (W3), and only that result ends the operation
 // (W4), with three exceptions:
 //   - The attachment ends. This process never sends pending operations under another epoch.
@@ -18,37 +18,37 @@ import (
 //
 // A write that cannot be repeated, or that nobody waits for any more, is ended by replacing it with a
 // no-op command (see void).
-type operation struct {
-	call
+type commandOp struct {
+	nodeCall
 	client *Client
-	group  *group
-	stream *stream      // nil for commands without an opSeq
+	group  *groupRoute
+	stream *opStream    // nil for commands without an opSeq
 	req    wire.Request // includes the command
 	buf    *payload.Buf
 
 	sentOnce  bool
 	attempted bool  // an earlier attempt may have taken effect
-	waits     bool  // in group.retry
+	waits     bool  // in groupRoute.retry
 	probe     bool  // this operation is the group's probe
 	reported  bool  // report has already logged a problem with this operation
 	voided    error // why the write was replaced by a no-op (see void), or nil
 
-	prev, next *operation // links of stream.pending
+	prev, next *commandOp // links of opStream.pending
 
 	// Exactly one is set. The result passed to answered is valid only during the call.
-	done     func(error)
-	answered func(*wire.ApplyResult, error)
+	done      func(error)
+	responded func(*wire.ApplyResult, error)
 }
 
-func (c *Client) newOperation() *operation {
+func (c *Client) newOperation() *commandOp {
 	if n := len(c.freeOps); n > 0 {
 		op := c.freeOps[n-1]
 		c.freeOps = c.freeOps[:n-1]
 		return op
 	}
-	op := &operation{client: c}
-	op.call.ended = op.attemptEnded
-	op.call.slow = slowCommand
+	op := &commandOp{client: c}
+	op.nodeCall.ended = op.attemptEnded
+	op.nodeCall.slow = slowCommand
 	return op
 }
 
@@ -56,19 +56,19 @@ func (c *Client) newOperation() *operation {
 const maxFreeOps = 1024
 
 // free puts op on the free list. Nothing may refer to op any more.
-func (op *operation) free() {
-	c, ended := op.client, op.call.ended
+func (op *commandOp) free() {
+	c, ended := op.client, op.nodeCall.ended
 	if op.buf != nil {
 		op.buf.Release()
 	}
-	*op = operation{client: c, call: call{ended: ended, slow: slowCommand}}
+	*op = commandOp{client: c, nodeCall: nodeCall{ended: ended, slow: slowCommand}}
 	if len(c.freeOps) < maxFreeOps {
 		c.freeOps = append(c.freeOps, op)
 	}
 }
 
 // send sends op to node as a new attempt. It returns false if nothing was sent.
-func (op *operation) send(node block.NodeID) bool {
+func (op *commandOp) send(node block.NodeID) bool {
 	c := op.client
 	cn := c.connTo(node)
 	if cn == nil {
@@ -83,11 +83,11 @@ func (op *operation) send(node block.NodeID) bool {
 		c.counters.CommandRetries++
 	}
 	op.sentOnce = true
-	return c.start(&op.call, cn, &op.req, op.buf)
+	return c.start(&op.nodeCall, cn, &op.req, op.buf)
 }
 
 // attemptEnded handles the end of one attempt: an answer, or a lost call (resp is nil).
-func (op *operation) attemptEnded(resp *wire.Response, bufs []*payload.Buf) {
+func (op *commandOp) attemptEnded(resp *wire.Response, bufs []*payload.Buf) {
 	release(bufs)
 	g := op.group
 	if op.probe {
@@ -129,7 +129,7 @@ func (op *operation) attemptEnded(resp *wire.Response, bufs []*payload.Buf) {
 // when applying it. An earlier attempt of the write may still be applied, but only the first command with a
 // given opSeq counts (W3). So either the write takes effect, or op ends with err. The write's payload is no
 // longer needed in either case.
-func (op *operation) void(err error) {
+func (op *commandOp) void(err error) {
 	if op.buf == nil {
 		return // a command without a payload can be resent unchanged
 	}
@@ -143,9 +143,9 @@ func (op *operation) void(err error) {
 
 // refused handles a response whose status is not OK. It returns nil if op should be retried, and otherwise the
 // error that op should fail with.
-func (op *operation) refused(resp *wire.Response) error {
+func (op *commandOp) refused(resp *wire.Response) error {
 	g := op.group
-	op.client.counters.answered(resp.Status)
+	op.client.counters.onResponse(resp.Status)
 	switch resp.Status {
 	case wire.StatusBusy, wire.StatusNoSpace, wire.StatusCorrupt:
 		g.leader = op.node // only the leader checks for space and for corrupt payloads
@@ -189,7 +189,7 @@ func (op *operation) refused(resp *wire.Response) error {
 }
 
 // again queues op for another attempt, unless the caller has stopped waiting for it.
-func (op *operation) again() {
+func (op *commandOp) again() {
 	g, node := op.group, op.node
 	g.later(op)
 	op.giveUp()
@@ -201,12 +201,12 @@ func (op *operation) again() {
 }
 
 // unwanted reports whether the caller has stopped waiting for op.
-func (op *operation) unwanted() bool { return op.ctx != nil && op.ctx.Err() != nil }
+func (op *commandOp) unwanted() bool { return op.ctx != nil && op.ctx.Err() != nil }
 
 // giveUp cancels op if the caller has stopped waiting for it. An operation without an opSeq ends at once. One
 // with an opSeq still needs a definite answer, so it stays queued, and a write is turned into a no-op (see
 // void). op must not be in flight.
-func (op *operation) giveUp() {
+func (op *commandOp) giveUp() {
 	if !op.unwanted() {
 		return
 	}
@@ -221,7 +221,7 @@ func (op *operation) giveUp() {
 }
 
 // report logs a problem with op, at most once per operation.
-func (op *operation) report(what, why string) {
+func (op *commandOp) report(what, why string) {
 	if op.reported {
 		return
 	}
@@ -231,7 +231,7 @@ func (op *operation) report(what, why string) {
 }
 
 // applied handles the result of applying op.
-func (op *operation) applied(resp *wire.Response) {
+func (op *commandOp) applied(resp *wire.Response) {
 	if op.stream == nil {
 		op.finish(&resp.Result, nil)
 		return
@@ -264,12 +264,12 @@ func (op *operation) applied(resp *wire.Response) {
 }
 
 // finish ends op and calls its callback.
-func (op *operation) finish(res *wire.ApplyResult, err error) {
+func (op *commandOp) finish(res *wire.ApplyResult, err error) {
 	s := op.stream
 	if s != nil {
 		s.settle(op)
 	}
-	done, answered := op.done, op.answered
+	done, answered := op.done, op.responded
 	if answered != nil {
 		answered(res, err)
 	}
@@ -284,7 +284,7 @@ func (op *operation) finish(res *wire.ApplyResult, err error) {
 
 // withdraw removes op from the retry queue, and makes the client ignore any answer to it. Its effect is
 // unknown from then on.
-func (op *operation) withdraw() {
+func (op *commandOp) withdraw() {
 	g := op.group
 	if op.probe {
 		op.probe, g.probing = false, false
@@ -292,5 +292,5 @@ func (op *operation) withdraw() {
 	if op.waits {
 		g.drop(op)
 	}
-	op.client.forget(&op.call)
+	op.client.forget(&op.nodeCall)
 }

@@ -207,21 +207,22 @@ func (c *Client) releaseStale() {
 	})
 }
 
-// claim records that the catalog lists this gateway as a volume's owner, under a given nonce. The field told is
-// a sequence number. It distinguishes two claims with the same nonce, since the catalog may list a nonce again.
-type claim struct {
-	nonce block.Nonce
-	told  uint64
+// ownerClaim records that the catalog lists this gateway as a volume's owner, under a given nonce. The
+// field notified is a sequence number. It distinguishes two claims with the same nonce, since the
+// catalog may list a nonce again.
+type ownerClaim struct {
+	nonce    block.Nonce
+	notified uint64
 }
 
-func (c *Client) claim(nonce block.Nonce) claim {
+func (c *Client) claim(nonce block.Nonce) ownerClaim {
 	c.claims++
-	return claim{nonce, c.claims}
+	return ownerClaim{nonce, c.claims}
 }
 
 // stale returns the first volume that releaseStale should release. nonce is 0 if there is none.
 func (c *Client) stale() (first block.VolumeID, nonce block.Nonce) {
-	look := func(claims map[block.VolumeID]claim) {
+	look := func(claims map[block.VolumeID]ownerClaim) {
 		for id, cl := range claims {
 			if c.spread.has(c, id) && !c.holds(id, cl.nonce) && (nonce == 0 || bytes.Compare(id[:], first[:]) < 0) {
 				first, nonce = id, cl.nonce

@@ -17,12 +17,12 @@ type ParentView interface {
 	Close(done func(error))
 }
 
-// parent is the snapshot that a clone shows where nothing was written to the clone.
+// cloneParent is the snapshot that a clone shows where nothing was written to the clone.
 //
 // The clone's groups know nothing of the parent. They answer with holes, which are filled here. So a
 // range that hides the parent's data must never become a hole again (S12): see Attachment.Mark. The
 // parent never changes, so the clone and the parent need not be read at the same instant.
-type parent struct {
+type cloneParent struct {
 	of   *Attachment // the clone
 	view ParentView
 	end  int64 // the parent's size, rounded up to whole blocks; holes beyond it read as zeros
@@ -32,11 +32,11 @@ type parent struct {
 	over bool
 }
 
-func newParent(a *Attachment, p meta.ParentMeta, ancestors []meta.VolumeMeta) *parent {
+func newParent(a *Attachment, p meta.ParentMeta, ancestors []meta.VolumeMeta) *cloneParent {
 	if len(ancestors) == 0 {
 		panic("cluster: a clone is opened without its parent, and would show zeros instead")
 	}
-	return &parent{of: a, view: a.client.OpenSnapshot(ancestors[0], p.View(), ancestors[1:]...),
+	return &cloneParent{of: a, view: a.client.OpenSnapshot(ancestors[0], p.View(), ancestors[1:]...),
 		end: (p.SizeBytes + block.Size - 1) &^ (block.Size - 1), ancestors: ancestors}
 }
 
@@ -58,10 +58,10 @@ func (a *Attachment) because(err error) error {
 }
 
 // covers reports whether holes at or after offset off may show the parent's data.
-func (p *parent) covers(off int64) bool { return p != nil && !p.over && off < p.end }
+func (p *cloneParent) covers(off int64) bool { return p != nil && !p.over && off < p.end }
 
-// filling is the state of a read of a clone while the holes in its answer are being read from the parent.
-type filling struct {
+// parentRead is the state of a read of a clone while the holes in its answer are being read from the parent.
+type parentRead struct {
 	of    *Attachment
 	parts [][]payload.Piece
 	left  int
@@ -71,14 +71,15 @@ type filling struct {
 
 // fill returns the callback for a read of the clone at off. The callback fills the holes in the answer
 // from the parent, and then calls done.
-func (p *parent) fill(ctx context.Context, off int64,
+func (p *cloneParent) fill(ctx context.Context, off int64,
 	done func([]payload.Piece, error)) func([]payload.Piece, error) {
 	return func(got []payload.Piece, err error) {
 		if err != nil || !slices.ContainsFunc(got, func(g payload.Piece) bool { return g.Hole }) {
 			done(got, err)
 			return
 		}
-		f := &filling{of: p.of, left: 1, done: done} // the extra count keeps f from ending before all reads have begun
+		// the extra count keeps f from ending before all reads have begun
+		f := &parentRead{of: p.of, left: 1, done: done}
 		at := off
 		for _, g := range got {
 			n := int(min(int64(g.Bytes), p.end-at))
@@ -104,7 +105,7 @@ func (p *parent) fill(ctx context.Context, off int64,
 	}
 }
 
-func (f *filling) ended(err error) {
+func (f *parentRead) ended(err error) {
 	if f.err == nil {
 		f.err = err
 	}
@@ -126,7 +127,7 @@ func (f *filling) ended(err error) {
 
 // mapBelow returns the callback for a map of the clone that starts at chunk from. The callback replaces
 // holes with the parent's states, and then calls done.
-func (p *parent) mapBelow(ctx context.Context, from block.Chunk,
+func (p *cloneParent) mapBelow(ctx context.Context, from block.Chunk,
 	done func([]block.Extent, error)) func([]block.Extent, error) {
 	return func(own []block.Extent, err error) {
 		if err != nil || !slices.ContainsFunc(own, func(e block.Extent) bool { return e.State == block.Hole }) {
@@ -148,7 +149,7 @@ func (p *parent) mapBelow(ctx context.Context, from block.Chunk,
 }
 
 // chunks returns the number of chunks that may hold data of the parent.
-func (p *parent) chunks() block.Chunk { return block.ChunkAt(p.end-1) + 1 }
+func (p *cloneParent) chunks() block.Chunk { return block.ChunkAt(p.end-1) + 1 }
 
 func length(all []block.Extent) (n int64) {
 	for _, e := range all {
@@ -189,12 +190,13 @@ func overlay(a, b []block.Extent, state func(a, b block.ExtentState) block.Exten
 // maxHiding bounds how many chunks, or ranges of chunks, one call of Attachment.hide zeroes concurrently.
 const maxHiding = 32
 
-// hiding is the state of a change that zeroes whole chunks of a clone, in a range where the parent may have data.
+// parentMaskOp is the state of a change that zeroes whole chunks of a clone, in a range where the
+// parent may have data.
 //
 // Range markers are temporary: the reaper removes them together with the blocks they hid, and leaves a
 // hole. So each chunk in which the parent has data gets zero extents, which stay until they are
 // overwritten. Where the parent has no data, a hole reads as zeros too, so range markers are enough.
-type hiding struct {
+type parentMaskOp struct {
 	a      *Attachment
 	at, to block.Chunk // still to be zeroed
 	// known holds the parent's extents, starting at chunk h.at and ending at a chunk boundary.
@@ -205,12 +207,12 @@ type hiding struct {
 }
 
 func (a *Attachment) hide(from, to block.Chunk, done func(error)) {
-	h := &hiding{a: a, at: from, to: to, done: done}
+	h := &parentMaskOp{a: a, at: from, to: to, done: done}
 	h.next()
 }
 
 // next continues the change. It is called when nothing is in flight.
-func (h *hiding) next() {
+func (h *parentMaskOp) next() {
 	p := h.a.parent
 	switch {
 	case h.err != nil || h.at == h.to:
@@ -228,7 +230,7 @@ func (h *hiding) next() {
 }
 
 // send zeroes the next chunks whose states are known.
-func (h *hiding) send() {
+func (h *parentMaskOp) send() {
 	h.left = 1 // the extra count keeps h.ended from calling h.next before all commands are sent
 	for n := 0; n < maxHiding && len(h.known) > 0; n++ {
 		from := h.at
@@ -251,7 +253,7 @@ func (h *hiding) send() {
 
 // skip advances h.at by the given number of chunks, and removes their extents from h.known. It reports whether
 // the parent has data in any of these chunks.
-func (h *hiding) skip(chunks block.Chunk) (data bool) {
+func (h *parentMaskOp) skip(chunks block.Chunk) (data bool) {
 	h.at += chunks
 	for left := int64(chunks) * block.ChunkBytes; left > 0; {
 		e := &h.known[0]
@@ -265,7 +267,7 @@ func (h *hiding) skip(chunks block.Chunk) (data bool) {
 	return data
 }
 
-func (h *hiding) ended(err error) {
+func (h *parentMaskOp) ended(err error) {
 	if h.err == nil {
 		h.err = err
 	}

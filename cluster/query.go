@@ -11,44 +11,44 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// query is a read or a map request that waits for an up-to-date answer (R1, F4).
+// readQuery is a read or a map request that waits for an up-to-date answer (R1, F4).
 //
 // It first asks the leader, if known, because the leader has applied everything that it acknowledged. If
 // a replica is slow, behind, unreachable or has rotten bytes, the query moves to another one. Once it has
 // asked all replicas, it pauses for a tick and starts another round with a longer time-out. It ends only
 // on a good answer, when ctx or the attachment ends, or when the bytes stay corrupt on every replica.
-type query struct {
-	call
+type readQuery struct {
+	nodeCall
 	client *Client
-	stream *stream
-	group  *group
+	stream *opStream
+	group  *groupRoute
 	req    wire.Request
 
-	asked    []block.NodeID // nodes asked in this round
+	queried  []block.NodeID // nodes asked in this round
 	corrupt  []block.NodeID // nodes with bad bytes
 	left     []block.NodeID // nodes that could not serve the cold data; other nodes are preferred
 	hopes    int            // rounds in which every replica had bad bytes
 	sentOnce bool
-	checking *check // the answer whose checksums are being checked off the loop, or nil
-	delayed  bool   // in client.delayed
-	round    uint64 // client.round when it was delayed
+	checking *checksumJob // the answer whose checksums are being checked off the loop, or nil
+	delayed  bool         // in client.delayed
+	round    uint64       // client.round when it was delayed
 
-	prev, next *query // links of Attachment.queries
+	prev, next *readQuery // links of Attachment.queries
 
 	// Exactly one is set: pieces for a read, answered for other requests. The response is valid
 	// only during the call.
-	pieces   func([]payload.Piece, error)
-	answered func(*wire.Response, error)
+	pieces    func([]payload.Piece, error)
+	responded func(*wire.Response, error)
 }
 
-func (c *Client) newQuery(ctx context.Context, s *stream) *query {
-	var q *query
+func (c *Client) newQuery(ctx context.Context, s *opStream) *readQuery {
+	var q *readQuery
 	if n := len(c.freeQueries); n > 0 {
 		q = c.freeQueries[n-1]
 		c.freeQueries = c.freeQueries[:n-1]
 	} else {
-		q = &query{client: c}
-		q.call.ended, q.call.elsewhere = q.attemptEnded, q.leave
+		q = &readQuery{client: c}
+		q.nodeCall.ended, q.nodeCall.elsewhere = q.attemptEnded, q.leave
 	}
 	q.ctx, q.stream, q.group, q.slow = ctx, s, s.group, slowRead
 	q.req.Group, q.req.Volume, q.req.Generation = s.group.id, s.att.vol.ID, block.GenerationLatest
@@ -60,7 +60,7 @@ func (c *Client) newQuery(ctx context.Context, s *stream) *query {
 }
 
 // send makes an attempt now, or schedules one for a later tick if no node can be asked.
-func (q *query) send() {
+func (q *readQuery) send() {
 	q.delayed = false
 	if q.ctx.Err() != nil {
 		q.finish(nil, nil, block.Wrap(block.Canceled, context.Cause(q.ctx), "the caller gave up"))
@@ -75,7 +75,7 @@ func (q *query) send() {
 			q.later()
 			return
 		}
-		q.asked = append(q.asked, node)
+		q.queried = append(q.queried, node)
 		cn := q.client.connTo(node)
 		if cn == nil {
 			continue
@@ -85,28 +85,28 @@ func (q *query) send() {
 			q.client.counters.QueryRetries++
 		}
 		q.sentOnce = true
-		if q.client.start(&q.call, cn, &q.req, nil) {
+		if q.client.start(&q.nodeCall, cn, &q.req, nil) {
 			return
 		}
 	}
 }
 
 // target returns the next node to ask in this round, or 0 when all were asked.
-func (q *query) target() block.NodeID {
+func (q *readQuery) target() block.NodeID {
 	if len(q.left) > 0 {
-		if n := q.group.pick(slices.Concat(q.asked, q.left)); n != 0 {
+		if n := q.group.pick(slices.Concat(q.queried, q.left)); n != 0 {
 			return n
 		}
 	}
-	if l := q.group.leader; l != 0 && !slices.Contains(q.asked, l) && !q.client.suspected(l) {
+	if l := q.group.leader; l != 0 && !slices.Contains(q.queried, l) && !q.client.suspected(l) {
 		return l
 	}
-	return q.group.pick(q.asked)
+	return q.group.pick(q.queried)
 }
 
 // later starts another round at the next tick.
-func (q *query) later() {
-	q.asked = q.asked[:0]
+func (q *readQuery) later() {
+	q.queried = q.queried[:0]
 	q.slow = min(2*q.slow, slowestRead)
 	q.delayed, q.round = true, q.client.round
 	q.client.delayed = append(q.client.delayed, q)
@@ -115,7 +115,7 @@ func (q *query) later() {
 
 // leave moves the query to another replica whose node has not reported trouble with the object
 // store. If there is none, the query keeps waiting where it is.
-func (q *query) leave() {
+func (q *readQuery) leave() {
 	a, c := q.stream.att, q.client
 	if q.req.LeaderOnly { // the leader checked the epoch before it found cold blocks
 		a.proved = max(a.proved, q.sent)
@@ -128,22 +128,22 @@ func (q *query) leave() {
 	case a.current():
 		q.avoid()
 	case c.loop.Now().Sub(q.sent) >= meta.OwnerTTL-meta.LeaseMargin: // the leader's epoch check is too old
-		q.asked = q.asked[:0]
+		q.queried = q.queried[:0]
 	default:
 		return // only the leader may answer (F4)
 	}
-	c.forget(&q.call)
+	c.forget(&q.nodeCall)
 	q.send()
 }
 
 // avoid marks the node that just answered, so that the query prefers other nodes.
-func (q *query) avoid() {
+func (q *readQuery) avoid() {
 	if !slices.Contains(q.left, q.node) {
 		q.left = append(q.left, q.node)
 	}
 }
 
-func (q *query) attemptEnded(resp *wire.Response, bufs []*payload.Buf) {
+func (q *readQuery) attemptEnded(resp *wire.Response, bufs []*payload.Buf) {
 	if resp == nil {
 		q.send()
 		return
@@ -156,18 +156,18 @@ func (q *query) attemptEnded(resp *wire.Response, bufs []*payload.Buf) {
 		q.checkLater(resp, bufs)
 		return
 	}
-	q.answer(resp, bufs, intact(resp.CRCs, bufs))
+	q.respond(resp, bufs, intact(resp.CRCs, bufs))
 }
 
-// check is an answer whose checksums are being checked off the loop.
-type check struct {
-	query *query // nil if the query has ended meanwhile
+// checksumJob is an answer whose checksums are being checked off the loop.
+type checksumJob struct {
+	query *readQuery // nil if the query has ended meanwhile
 	resp  wire.Response
 	good  bool
 }
 
-func (q *query) checkLater(resp *wire.Response, bufs []*payload.Buf) {
-	k := &check{query: q, resp: *resp}
+func (q *readQuery) checkLater(resp *wire.Response, bufs []*payload.Buf) {
+	k := &checksumJob{query: q, resp: *resp}
 	resp.Runs, resp.CRCs = nil, nil // k owns these slices now, so the next answer must not reuse them
 	q.checking = k
 	q.client.loop.Do(loop.Sum, func() { k.good = intact(k.resp.CRCs, bufs) }, func() {
@@ -176,18 +176,18 @@ func (q *query) checkLater(resp *wire.Response, bufs []*payload.Buf) {
 			return
 		}
 		q.checking = nil
-		q.answer(&k.resp, bufs, k.good)
+		q.respond(&k.resp, bufs, k.good)
 	})
 }
 
-// answer handles a node's response to q. The parameter good is true if the bytes in bufs match the response's
+// respond handles a node's response to q. The parameter good is true if the bytes in bufs match the response's
 // checksums (R2).
-func (q *query) answer(resp *wire.Response, bufs []*payload.Buf, good bool) {
+func (q *readQuery) respond(resp *wire.Response, bufs []*payload.Buf, good bool) {
 	g := q.group
 	if g.leader == 0 {
 		g.leads(resp.Leader)
 	}
-	q.client.counters.answered(resp.Status)
+	q.client.counters.onResponse(resp.Status)
 	switch resp.Status {
 	case wire.StatusOK:
 		q.stream.raise(resp.Applied)
@@ -208,7 +208,7 @@ func (q *query) answer(resp *wire.Response, bufs []*payload.Buf, good bool) {
 		if g.leader == q.node {
 			g.leader = 0
 		}
-		if !slices.Contains(q.asked, resp.Leader) {
+		if !slices.Contains(q.queried, resp.Leader) {
 			g.leads(resp.Leader)
 		}
 	case wire.StatusNotReady:
@@ -249,21 +249,21 @@ func (q *query) answer(resp *wire.Response, bufs []*payload.Buf, good bool) {
 }
 
 // isCorrupt records that the answering node has no good copy.
-func (q *query) isCorrupt() {
+func (q *readQuery) isCorrupt() {
 	if !slices.Contains(q.corrupt, q.node) {
 		q.corrupt = append(q.corrupt, q.node)
 	}
 }
 
-// mendRounds bounds the rounds, one tick apart, in which every replica returns bad bytes. After that, the query
-// fails. Retrying can help because the replicas may have lost different blocks of the range, and each replica
-// mends its bad blocks from the others once it has found them (L4).
-const mendRounds = 20
+// repairRounds bounds the rounds, one tick apart, in which every replica returns bad bytes. After that,
+// the query fails. Retrying can help because the replicas may have lost different blocks of the range,
+// and each replica mends its bad blocks from the others once it has found them (L4).
+const repairRounds = 20
 
 // hopeless handles the case that every replica has returned bad bytes. It schedules another round while the
 // replicas may still mend their copies, and fails the query after that. In both cases it returns true. It does
 // nothing and returns false if some replica may still have a good copy.
-func (q *query) hopeless() bool {
+func (q *readQuery) hopeless() bool {
 	for _, n := range q.group.replicas {
 		if !slices.Contains(q.corrupt, n) {
 			return false
@@ -272,7 +272,7 @@ func (q *query) hopeless() bool {
 	if len(q.group.replicas) == 0 {
 		return false
 	}
-	if q.hopes++; len(q.group.replicas) > 1 && q.hopes < mendRounds {
+	if q.hopes++; len(q.group.replicas) > 1 && q.hopes < repairRounds {
 		q.corrupt = q.corrupt[:0]
 		q.later()
 		return true
@@ -283,7 +283,7 @@ func (q *query) hopeless() bool {
 }
 
 // covered reports whether an answer covers the request, with a checksum for each block of data.
-func (q *query) covered(resp *wire.Response) bool {
+func (q *readQuery) covered(resp *wire.Response) bool {
 	at, blocks := q.req.Block, 0
 	for _, r := range resp.Runs {
 		if r.Chunk != q.req.Chunk || r.Block != at {
@@ -310,10 +310,11 @@ func intact(crcs []uint32, bufs []*payload.Buf) bool {
 }
 
 // finish ends q and calls its callback. It takes over the references to bufs.
-func (q *query) finish(resp *wire.Response, bufs []*payload.Buf, err error) {
+func (q *readQuery) finish(resp *wire.Response, bufs []*payload.Buf, err error) {
 	q.stream.att.unlinkQuery(q)
-	c, pieces, answered := q.client, q.pieces, q.answered
-	*q = query{client: c, call: call{ended: q.call.ended, elsewhere: q.call.elsewhere}, asked: q.asked[:0],
+	c, pieces, answered := q.client, q.pieces, q.responded
+	*q = readQuery{client: c, nodeCall: nodeCall{ended: q.nodeCall.ended, elsewhere: q.nodeCall.elsewhere},
+		queried: q.queried[:0],
 		corrupt: q.corrupt[:0], left: q.left[:0]}
 	if len(c.freeQueries) < maxFreeOps {
 		c.freeQueries = append(c.freeQueries, q)
@@ -334,9 +335,9 @@ func (q *query) finish(resp *wire.Response, bufs []*payload.Buf, err error) {
 }
 
 // withdraw cancels any retry of q and ignores any answer to it.
-func (q *query) withdraw() {
+func (q *readQuery) withdraw() {
 	c := q.client
-	c.forget(&q.call)
+	c.forget(&q.nodeCall)
 	if i := slices.Index(c.delayed, q); i >= 0 {
 		c.delayed = slices.Delete(c.delayed, i, i+1)
 	}

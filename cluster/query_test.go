@@ -18,12 +18,12 @@ func TestDelayedQueryUsedAgain(t *testing.T) {
 	c := s.client
 	ctx, cancel := context.WithCancel(t.Context())
 	again := &outcome{}
-	var g *group
+	var g *groupRoute
 	var replicas []block.NodeID
 	s.loop.Post(func() {
 		g = a.stream(0).group
 		replicas, g.replicas, g.leader = g.replicas, nil, 0
-		var second *query
+		var second *readQuery
 		a.Read(ctx, 0, 0, 1, func(_ []payload.Piece, err error) {
 			second.withdraw()
 			second.finish(nil, nil, block.Errorf(block.Canceled, "ended by another"))
@@ -42,8 +42,8 @@ func TestDelayedQueryUsedAgain(t *testing.T) {
 			t.Fatalf("%d queries wait, one was made", len(c.delayed))
 		}
 	}
-	s.script = func(q asked) bool {
-		answerBlocks(q, 20, filled(1))
+	s.script = func(q requested) bool {
+		responseBlocks(q, 20, filled(1))
 		return true
 	}
 	s.loop.Post(func() { g.replicas = replicas })

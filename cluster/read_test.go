@@ -38,8 +38,8 @@ func (s *scripted) read(ctx context.Context, a *Attachment, c block.Chunk, at bl
 	return r
 }
 
-// answerBlocks answers with data from block at on, and holes around it.
-func answerBlocks(q asked, applied uint64, bufs ...*payload.Buf) {
+// responseBlocks answers with data from block at on, and holes around it.
+func responseBlocks(q requested, applied uint64, bufs ...*payload.Buf) {
 	r := wire.Response{Status: wire.StatusOK, Applied: block.MakeVersion(0, applied)}
 	n := uint16(0)
 	for _, b := range bufs {
@@ -65,7 +65,7 @@ func filled(v ...byte) *payload.Buf {
 func TestReadPieces(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		// Data, hole, data, zero. The data is split differently over two buffers.
 		bufs := []*payload.Buf{filled(1, 2, 3), filled(4)}
 		r := wire.Response{Status: wire.StatusOK, Applied: block.MakeVersion(0, 77)}
@@ -110,11 +110,11 @@ func TestReadsCarryTheHighestToken(t *testing.T) {
 	}
 	want := written
 	for _, n := range []uint64{50, 40, 60, 59} {
-		s.script = func(q asked) bool {
+		s.script = func(q requested) bool {
 			if q.req.Token != want {
 				t.Errorf("read with token %v, want %v", q.req.Token, want)
 			}
-			answerBlocks(q, n, filled(1))
+			responseBlocks(q, n, filled(1))
 			return true
 		}
 		r := s.read(t.Context(), a, 0, 0, 1)
@@ -128,31 +128,34 @@ func TestReadsCarryTheHighestToken(t *testing.T) {
 
 // TestReadsPassBadReplicas: one good replica is enough.
 func TestReadsPassBadReplicas(t *testing.T) {
-	rotten := func(q asked) {
+	rotten := func(q requested) {
 		b := filled(9)
 		r := wire.Response{Status: wire.StatusOK, Runs: []wire.Run{{Chunk: q.req.Chunk, Block: q.req.Block, Count: 1}},
 			CRCs: []uint32{block.CRC(b.Bytes()) + 1}}
 		q.reply(r, b)
 	}
-	for name, bad := range map[string]func(s *scripted, q asked){
-		"corrupt":    func(s *scripted, q asked) { q.reply(wire.Response{Status: wire.StatusCorrupt}) },
-		"rotten":     func(s *scripted, q asked) { rotten(q) },
-		"behind":     func(s *scripted, q asked) { q.reply(wire.Response{Status: wire.StatusNotReady}) },
-		"busy":       func(s *scripted, q asked) { q.reply(wire.Response{Status: wire.StatusBusy}) },
-		"slow":       func(s *scripted, q asked) { s.after(4*time.Second, func() { answerBlocks(q, 1, filled(9)) }) },
-		"silent":     func(s *scripted, q asked) {},
-		"cut":        func(s *scripted, q asked) { s.cut(q.node) },
-		"short":      func(s *scripted, q asked) { answerBlocks(q, 1) },
-		"other run":  func(s *scripted, q asked) { q.req.Block++; answerBlocks(q, 1, filled(9)) },
-		"no replica": func(s *scripted, q asked) { q.reply(wire.Response{Status: wire.StatusUnknownGroup}) },
+	for name, bad := range map[string]func(s *scripted, q requested){
+		"corrupt": func(s *scripted, q requested) { q.reply(wire.Response{Status: wire.StatusCorrupt}) },
+		"rotten":  func(s *scripted, q requested) { rotten(q) },
+		"behind":  func(s *scripted, q requested) { q.reply(wire.Response{Status: wire.StatusNotReady}) },
+		"busy":    func(s *scripted, q requested) { q.reply(wire.Response{Status: wire.StatusBusy}) },
+		"slow": func(s *scripted, q requested) {
+			s.after(4*time.Second,
+				func() { responseBlocks(q, 1, filled(9)) })
+		},
+		"silent":     func(s *scripted, q requested) {},
+		"cut":        func(s *scripted, q requested) { s.cut(q.node) },
+		"short":      func(s *scripted, q requested) { responseBlocks(q, 1) },
+		"other run":  func(s *scripted, q requested) { q.req.Block++; responseBlocks(q, 1, filled(9)) },
+		"no replica": func(s *scripted, q requested) { q.reply(wire.Response{Status: wire.StatusUnknownGroup}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			for good := block.NodeID(1); good <= 3; good++ {
 				s := newScripted(t, 1<<30)
 				a := s.attach()
-				s.script = func(q asked) bool {
+				s.script = func(q requested) bool {
 					if q.node == good {
-						answerBlocks(q, 1, filled(7))
+						responseBlocks(q, 1, filled(7))
 					} else {
 						bad(s, q)
 					}
@@ -189,7 +192,7 @@ func TestSilentLeaderIsPassedBy(t *testing.T) {
 	a := s.attach()
 	dead := s.groups[1].leader
 	s.silent[dead] = true
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		q.reply(wire.Response{Status: wire.StatusOK, Leader: dead, Applied: block.MakeVersion(0, 20),
 			Runs: []wire.Run{{Chunk: q.req.Chunk, Block: q.req.Block, Count: q.req.Count, State: block.Hole}}})
 		return true
@@ -207,7 +210,7 @@ func TestSilentLeaderIsPassedBy(t *testing.T) {
 func TestCorruptEverywhere(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Kind != wire.ReqRead {
 			return false
 		}
@@ -239,7 +242,7 @@ func TestCorruptForAWhile(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
 	bad := 0
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Kind != wire.ReqRead || bad == 12 {
 			return false
 		}
@@ -257,7 +260,7 @@ func TestCorruptForAWhile(t *testing.T) {
 func TestReadIsGivenUp(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	s.script = func(q asked) bool { return true }
+	s.script = func(q requested) bool { return true }
 	ctx, cancel := context.WithCancel(t.Context())
 	r := s.read(ctx, a, 0, 0, 1)
 	s.RunFor(100 * time.Millisecond)
@@ -316,8 +319,8 @@ func TestStrictReads(t *testing.T) {
 func TestLateFollowerAnswer(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	var held []asked
-	s.script = func(q asked) bool {
+	var held []requested
+	s.script = func(q requested) bool {
 		held = append(held, q)
 		return true
 	}
@@ -329,7 +332,7 @@ func TestLateFollowerAnswer(t *testing.T) {
 	if len(held) != 1 || held[0].req.LeaderOnly || a.current() {
 		t.Fatalf("%d asked, the first %+v, lease stands: %v", len(held), held[0].req, a.current())
 	}
-	answerBlocks(held[0], 20, filled(9))
+	responseBlocks(held[0], 20, filled(9))
 	s.RunFor(time.Millisecond)
 	if r.ended {
 		t.Fatal("the answer was believed")
@@ -344,7 +347,7 @@ func TestLateFollowerAnswer(t *testing.T) {
 func TestMap(t *testing.T) {
 	s := newScripted(t, 2<<40)
 	a := s.attach()
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Kind != wire.ReqMap {
 			return false
 		}
@@ -403,7 +406,7 @@ func TestMap(t *testing.T) {
 func TestChangesSinceARemovedSnapshot(t *testing.T) {
 	s := newScripted(t, 1<<40)
 	gone := true
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Kind != wire.ReqMap || q.req.Since != 3 || q.req.Generation != 5 {
 			return false
 		}

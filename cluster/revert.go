@@ -56,18 +56,18 @@ type Reverted struct {
 // order for another snapshot replaces an unfinished revert. Errors are of kind ReadOnly, NoSpace or Corrupt,
 // or of the kinds that Revert.Admit, StartAttach and StartSnapshot return.
 func (c *Client) StartRevert(ctx context.Context, id block.VolumeID, order Revert, done func(Reverted, error)) {
-	c.attach(&attaching{client: c, ctx: ctx, id: id, began: c.loop.Now(), reverts: true,
+	c.attach(&attachOp{client: c, ctx: ctx, id: id, began: c.loop.Now(), reverts: true,
 		done: func(a *Attachment, err error) {
 			if err != nil {
 				done(Reverted{}, err)
 				return
 			}
-			r := &reverting{a: a, ctx: ctx, order: order, done: done}
+			r := &revertStep{a: a, ctx: ctx, request: order, done: done}
 			r.begin()
 		}})
 }
 
-// reverting is one step of a revert. A whole revert works like this:
+// revertStep is one step of a revert. A whole revert works like this:
 //  1. Find out whether the target snapshot can be read, and what the revert costs (O5).
 //  2. Take a snapshot of the volume's present state.
 //  3. Mark the volume as half-reverted in its settings. Only then grow it, if it has shrunk.
@@ -76,11 +76,11 @@ func (c *Client) StartRevert(ctx context.Context, id block.VolumeID, order Rever
 //  6. Clear the mark.
 //
 // Steps 4 and 5 use ordinary changes under a new epoch, so caches (K3) and lists of changed blocks stay correct.
-type reverting struct {
-	a     *Attachment
-	ctx   context.Context
-	order Revert
-	done  func(Reverted, error)
+type revertStep struct {
+	a       *Attachment
+	ctx     context.Context
+	request Revert
+	done    func(Reverted, error)
 
 	source *Attachment // the snapshot
 	// kept is the snapshot of the present state, if this step has taken it.
@@ -97,42 +97,42 @@ type reverting struct {
 	out  Reverted
 }
 
-func (r *reverting) begin() {
+func (r *revertStep) begin() {
 	v := &r.a.vol
-	if !r.order.Abandon {
+	if !r.request.Abandon {
 		r.source = r.open()
 	}
 	switch {
-	case r.order.Abandon && v.Revert == nil:
+	case r.request.Abandon && v.Revert == nil:
 		r.end(meta.ErrNotReverting(v.Name))
-	case r.order.Abandon:
+	case r.request.Abandon:
 		r.out.Kept = v.Revert.KeptName
 		r.finish()
-	case v.Revert != nil && v.Revert.To == r.order.To.Generation && r.order.Admit == nil:
+	case v.Revert != nil && v.Revert.To == r.request.To.Generation && r.request.Admit == nil:
 		r.grow(r.end)
-	case v.Revert != nil && v.Revert.To == r.order.To.Generation:
+	case v.Revert != nil && v.Revert.To == r.request.To.Generation:
 		r.survey(func() { r.grow(r.end) })
-	case r.order.Continues:
+	case r.request.Continues:
 		r.end(block.Errorf(block.Busy,
 			"another command has finished or changed the revert of volume %q: see `firn volume show %s`",
 			v.Name, v.Name))
 	case v.ReadOnly:
 		r.end(errReadOnly(*v))
 	default:
-		r.survey(func() { r.confirm(r.keep, r.end, r.order.To.Generation) })
+		r.survey(func() { r.confirm(r.keep, r.end, r.request.To.Generation) })
 	}
 }
 
 // survey calls next if the revert can end. A restored metadata store may list a snapshot that the groups have
 // dropped, so the whole snapshot is mapped, whether or not anybody asks for the cost.
-func (r *reverting) survey(next func()) {
+func (r *revertStep) survey(next func()) {
 	a := r.a
-	mappers := []mapper{r.changes, r.source.Map, a.writtenSince(0)}
+	mappers := []mapFunc{r.changes, r.source.Map, a.writtenSince(0)}
 	if a.vol.Revert != nil {
 		mappers = append(mappers, r.unkept)
 	}
 	var cost Cost
-	walk(r.ctx, max(a.vol.SizeBytes, r.order.To.SizeBytes), mappers,
+	walk(r.ctx, max(a.vol.SizeBytes, r.request.To.SizeBytes), mappers,
 		func(at int64, maps [][]block.Extent, next func(error)) {
 			todo := overlay(maps[0], maps[1], undo)
 			if a.vol.Revert != nil {
@@ -140,10 +140,10 @@ func (r *reverting) survey(next func()) {
 					return todo != block.Hole && unkept == block.Data
 				}), -1)
 			}
-			r.source.probe(r.ctx, cost.take(&a.vol, at, todo, maps[2]), r.order.Doubts, next)
+			r.source.probe(r.ctx, cost.take(&a.vol, at, todo, maps[2]), r.request.Doubts, next)
 		}, func(err error) {
-			if err == nil && r.order.Admit != nil {
-				err = r.order.Admit(cost)
+			if err == nil && r.request.Admit != nil {
+				err = r.request.Admit(cost)
 			}
 			if err != nil {
 				r.end(a.because(err))
@@ -154,9 +154,9 @@ func (r *reverting) survey(next func()) {
 }
 
 // changes maps what has changed since the target snapshot.
-func (r *reverting) changes(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
+func (r *revertStep) changes(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
 	// A revert copies whole blocks, so the changes must not be split where the snapshot ends within a block.
-	since := r.order.To
+	since := r.request.To
 	since.SizeBytes = (since.SizeBytes + block.Size - 1) &^ (block.Size - 1)
 	r.a.Changes(ctx, since, from, to, func(got []block.Extent, err error) {
 		if errors.Is(err, block.NotFound) {
@@ -168,7 +168,7 @@ func (r *reverting) changes(ctx context.Context, from, to block.Chunk, done func
 
 // unkept maps what an unfinished revert has written. No snapshot keeps that, so its room comes back when it is
 // trimmed or written again.
-func (r *reverting) unkept(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
+func (r *revertStep) unkept(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
 	r.a.mapSince(ctx, r.a.vol.Revert.Kept, from, to, func(got []block.Extent, err error) {
 		if errors.Is(err, errSinceGone) {
 			got, err = []block.Extent{{Bytes: block.Offset(to-from, 0), State: block.Hole}}, nil
@@ -178,22 +178,22 @@ func (r *reverting) unkept(ctx context.Context, from, to block.Chunk, done func(
 }
 
 // open opens the snapshot that the volume goes back to.
-func (r *reverting) open() *Attachment {
+func (r *revertStep) open() *Attachment {
 	var ancestors []meta.VolumeMeta
 	if r.a.parent != nil {
 		ancestors = r.a.parent.ancestors
 	}
-	return r.a.client.OpenSnapshot(r.a.vol, r.order.To, ancestors...)
+	return r.a.client.OpenSnapshot(r.a.vol, r.request.To, ancestors...)
 }
 
 // keep takes a snapshot of the volume's present state, unless an unfinished revert has done that.
-func (r *reverting) keep() {
+func (r *revertStep) keep() {
 	v := &r.a.vol
 	if v.Revert != nil {
 		r.mark(v.Revert.Kept, v.Revert.KeptName)
 		return
 	}
-	keep := r.order.Keep
+	keep := r.request.Keep
 	keep.Name = fmt.Sprintf("before-revert-%d", v.Generation)
 	r.a.StartSnapshot(r.ctx, keep, func(kept meta.Snapshot, err error) {
 		if err != nil {
@@ -207,8 +207,8 @@ func (r *reverting) keep() {
 
 // mark tells the groups and the metadata store that the volume is half-reverted. The mark keeps the snapshots from
 // being removed, but only since it reached the metadata store, so they are checked once more.
-func (r *reverting) mark(kept block.Generation, keptName string) {
-	to, was := &r.order.To, r.a.vol.Revert
+func (r *revertStep) mark(kept block.Generation, keptName string) {
+	to, was := &r.request.To, r.a.vol.Revert
 	needed := []block.Generation{to.Generation}
 	if was == nil {
 		needed = append(needed, kept)
@@ -225,7 +225,7 @@ func (r *reverting) mark(kept block.Generation, keptName string) {
 }
 
 // confirm calls next if the snapshots of these generations are ready, and otherwise refuse.
-func (r *reverting) confirm(next func(), refuse func(error), needed ...block.Generation) {
+func (r *revertStep) confirm(next func(), refuse func(error), needed ...block.Generation) {
 	c, v := r.a.client, r.a.vol
 	var err error
 	c.loop.Do(loop.Meta, func() { err = meta.CheckReadyForRevert(r.ctx, c.cfg.Store, v, needed) }, func() {
@@ -239,7 +239,7 @@ func (r *reverting) confirm(next func(), refuse func(error), needed ...block.Gen
 
 // unmark ends a step that was refused after its mark and before its first write. The volume gets back its earlier
 // mark, which is nil if it had none. The snapshot that the step took is removed: the volume still has its content.
-func (r *reverting) unmark(was *meta.RevertMeta, why error) {
+func (r *revertStep) unmark(was *meta.RevertMeta, why error) {
 	c, id := r.a.client, r.a.vol.ID
 	r.a.StartSettings(r.ctx, Settings{revert: was, reverted: was == nil}, func(_ meta.VolumeMeta, err error) {
 		if err != nil || r.kept.ID.IsZero() {
@@ -253,17 +253,17 @@ func (r *reverting) unmark(was *meta.RevertMeta, why error) {
 }
 
 // grow gives a volume that has shrunk since the snapshot its size back, and then begins to write.
-func (r *reverting) grow(refuse func(error)) {
-	want := Settings{SizeBytes: max(r.a.vol.SizeBytes, r.order.To.SizeBytes)}
+func (r *revertStep) grow(refuse func(error)) {
+	want := Settings{SizeBytes: max(r.a.vol.SizeBytes, r.request.To.SizeBytes)}
 	r.a.StartSettings(r.ctx, want, func(_ meta.VolumeMeta, err error) {
 		if err != nil {
 			refuse(err)
 			return
 		}
 		v := &r.a.vol
-		r.until = r.a.client.loop.Now().Add(r.order.Lasts)
+		r.until = r.a.client.loop.Now().Add(r.request.Lasts)
 		r.out = Reverted{Kept: v.Revert.KeptName, DoneBytes: v.Revert.DoneBytes, SizeBytes: v.SizeBytes}
-		if r.order.MarkOnly {
+		if r.request.MarkOnly {
 			r.trimming = true
 			r.end(nil)
 			return
@@ -273,13 +273,13 @@ func (r *reverting) grow(refuse func(error)) {
 }
 
 // pass begins a pass over the volume at offset from.
-func (r *reverting) pass(trimming bool, from int64) {
+func (r *revertStep) pass(trimming bool, from int64) {
 	r.trimming, r.from, r.at, r.todo = trimming, from, from, nil
 	r.next()
 }
 
 // next continues the revert. It is called when nothing is in flight.
-func (r *reverting) next() {
+func (r *revertStep) next() {
 	switch {
 	case r.err != nil:
 		r.end(r.a.because(r.err))
@@ -297,14 +297,14 @@ func (r *reverting) next() {
 }
 
 // finish clears the volume's half-reverted mark.
-func (r *reverting) finish() {
+func (r *revertStep) finish() {
 	r.a.StartSettings(r.ctx, Settings{reverted: true}, func(_ meta.VolumeMeta, err error) { r.end(err) })
 }
 
 // plan fills r.todo by combining the changes since the target snapshot with that snapshot's map.
-func (r *reverting) plan() {
+func (r *revertStep) plan() {
 	from, to := block.ChunkAt(r.at), block.ChunkAt(r.out.SizeBytes-1)+1
-	mapAll(r.ctx, from, to, []mapper{r.changes, r.source.Map}, func(maps [][]block.Extent, err error) {
+	mapAll(r.ctx, from, to, []mapFunc{r.changes, r.source.Map}, func(maps [][]block.Extent, err error) {
 		if r.err = err; err == nil {
 			r.todo = overlay(maps[0], maps[1], undo)
 			r.skip(r.at - block.Offset(from, 0))
@@ -326,7 +326,7 @@ func undo(change, source block.ExtentState) block.ExtentState {
 }
 
 // skip removes the first n bytes from r.todo.
-func (r *reverting) skip(n int64) {
+func (r *revertStep) skip(n int64) {
 	for n > 0 {
 		e := &r.todo[0]
 		k := min(n, e.Bytes)
@@ -338,7 +338,7 @@ func (r *reverting) skip(n int64) {
 }
 
 // send starts the next batch of changes from r.todo.
-func (r *reverting) send() {
+func (r *revertStep) send() {
 	end := (r.out.SizeBytes + block.Size - 1) &^ (block.Size - 1)
 	r.left = 1 // the extra count keeps r.ended from calling r.next before all changes are sent
 	for bytes := int64(0); len(r.todo) > 0 && r.at < end && r.left <= maxRevertChanges && bytes < maxRevertBytes; {
@@ -365,7 +365,7 @@ func (r *reverting) send() {
 }
 
 // restore copies n bytes within one chunk from the snapshot to the volume.
-func (r *reverting) restore(at, n int64) {
+func (r *revertStep) restore(at, n int64) {
 	c := block.ChunkAt(at)
 	r.source.Read(r.ctx, c, block.IndexAt(at), int(n/block.Size), func(got []payload.Piece, err error) {
 		for _, g := range got {
@@ -384,7 +384,7 @@ func (r *reverting) restore(at, n int64) {
 	})
 }
 
-func (r *reverting) ended(err error) {
+func (r *revertStep) ended(err error) {
 	if r.err == nil {
 		r.err = err
 	}
@@ -394,7 +394,7 @@ func (r *reverting) ended(err error) {
 }
 
 // pause ends this step, after saving in the metadata store the offset at which the next step begins.
-func (r *reverting) pause() {
+func (r *revertStep) pause() {
 	c, id, nonce, settings := r.a.client, r.a.vol.ID, r.a.owner.Nonce, r.a.vol.Settings
 	now := *r.a.vol.Revert
 	if now.TrimmedBytes = r.at; !r.trimming {
@@ -411,7 +411,7 @@ func (r *reverting) pause() {
 	}, func() { r.end(err) })
 }
 
-func (r *reverting) end(err error) {
+func (r *revertStep) end(err error) {
 	if r.source != nil {
 		r.source.Close(func(error) {})
 	}

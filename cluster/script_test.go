@@ -14,8 +14,8 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// asked is one request that reached a node, and the means to answer it.
-type asked struct {
+// requested is one request that reached a node, and the means to answer it.
+type requested struct {
 	node  block.NodeID
 	req   wire.Request
 	data  []byte // of a command's payload
@@ -36,9 +36,9 @@ type scripted struct {
 	vol    meta.VolumeMeta
 
 	groups map[block.GroupID]*scriptedGroup
-	log    []asked
+	log    []requested
 	// script returns true if it has handled the request.
-	script func(a asked) bool
+	script func(a requested) bool
 	silent map[block.NodeID]bool
 	peers  []*scriptedPeer
 }
@@ -176,7 +176,7 @@ func (s *scripted) volumeNow() meta.VolumeMeta {
 }
 
 // contentOps returns the content commands that reached nodes, in order.
-func (s *scripted) contentOps() (out []asked) {
+func (s *scripted) contentOps() (out []requested) {
 	for _, a := range s.log {
 		if a.req.Kind == wire.ReqPropose && a.req.Command.OpSeq != 0 {
 			out = append(out, a)
@@ -186,7 +186,7 @@ func (s *scripted) contentOps() (out []asked) {
 }
 
 // receive handles a request at a node.
-func (s *scripted) receive(a asked) {
+func (s *scripted) receive(a requested) {
 	s.log = append(s.log, a)
 	if s.silent[a.node] || s.script != nil && s.script(a) {
 		return
@@ -195,7 +195,7 @@ func (s *scripted) receive(a asked) {
 }
 
 // peace answers as a healthy cluster would.
-func (s *scripted) peace(a asked) {
+func (s *scripted) peace(a requested) {
 	g := s.groups[a.req.Group]
 	if g.leader != a.node && (a.req.Kind == wire.ReqPropose || a.req.LeaderOnly) {
 		a.reply(wire.Response{Status: wire.StatusNotLeader, Leader: g.leader})
@@ -271,7 +271,7 @@ func (n *scriptedNetwork) Listen(context.Context, string, transport.Handler) (st
 
 // Send implements transport.Peer.
 func (p *scriptedPeer) Send(_ transport.Class, m transport.Message) bool {
-	a := asked{node: p.node}
+	a := requested{node: p.node}
 	if err := wire.DecodeRequest(m.Header, &a.req); err != nil {
 		p.s.t.Errorf("request does not decode: %v", err)
 	}

@@ -224,7 +224,7 @@ func (s *settingsChange) leave() {
 // inFlightBeyond reports whether an operation without a definite answer touches bytes at or beyond
 // off.
 func (a *Attachment) inFlightBeyond(off int64) bool {
-	beyond := func(op *operation) bool {
+	beyond := func(op *commandOp) bool {
 		c := &op.req.Command
 		if c.Type == wire.CmdMark {
 			return block.Offset(c.ToChunk, 0) > off
@@ -257,7 +257,7 @@ func (s *settingsChange) cut() {
 	}
 	a := s.a
 	from, old := s.vol.SizeBytes, a.vol.SizeBytes
-	part := gather(2, func(err error) {
+	part := joinAll(2, func(err error) {
 		switch {
 		case s.over():
 		case err != nil:
@@ -306,7 +306,7 @@ func (s *settingsChange) fence() {
 	v.SizeBytes, v.ReadOnly, v.Settings, v.WantBytes = s.vol.SizeBytes, s.vol.ReadOnly, a.vol.Settings+1, 0
 	v.Parent, v.Revert = s.vol.Parent, s.vol.Revert
 	s.vol = v
-	a.client.fenceAll(a.client.ctx, s.vol, a.owner, func(f fencing) {
+	a.client.fenceAll(a.client.ctx, s.vol, a.owner, func(f fenceResult) {
 		switch {
 		case s.over():
 		case f.refused:
@@ -376,8 +376,8 @@ func (s *settingsChange) end(err error) {
 	s.done(a.vol, err)
 }
 
-// waitingPatience is how long AwaitVolume waits for a blocked volume before it gives up and reports the reason.
-const waitingPatience = 3 * time.Second
+// waitingTimeout is how long AwaitVolume waits for a blocked volume before it gives up and reports the reason.
+const waitingTimeout = 3 * time.Second
 
 // The pause between polls of a volume doubles each time. It starts short, because the coordinator needs
 // only one transaction if the groups already exist.
@@ -387,7 +387,7 @@ const (
 )
 
 // AwaitVolume polls the volume until cond holds, then calls done. It gives up when ctx ends, or when the volume
-// has been blocked for the duration waitingPatience. Waiting for the volume's groups to be created does not
+// has been blocked for the duration waitingTimeout. Waiting for the volume's groups to be created does not
 // count as being blocked. The error names what blocks the volume. Even after an error, the volume becomes ready
 // once that cause is gone.
 func (c *Client) AwaitVolume(ctx context.Context, id block.VolumeID, cond func(meta.VolumeMeta) bool,
@@ -412,7 +412,7 @@ func (c *Client) AwaitVolume(ctx context.Context, id block.VolumeID, cond func(m
 			switch {
 			case err == nil && cond(v):
 				done(v, nil)
-			case last.Waiting != "" && (ctx.Err() != nil || since != 0 && now.Sub(since) >= waitingPatience):
+			case last.Waiting != "" && (ctx.Err() != nil || since != 0 && now.Sub(since) >= waitingTimeout):
 				done(last, block.Errorf(block.Unavailable, "volume %q is there but waits: %s. It becomes ready by itself then",
 					last.Name, last.Waiting))
 			case ctx.Err() != nil:
@@ -437,7 +437,7 @@ func (c *Client) DeleteInGroup(ctx context.Context, v meta.VolumeMeta, g block.G
 	op.req.Kind, op.req.Group, op.req.Layout = wire.ReqPropose, g, v.Layout
 	op.req.Command = wire.Command{Type: wire.CmdDelete, Cluster: c.cfg.Cluster, Volume: v.ID, Epoch: v.Epoch,
 		Layout: v.Layout}
-	op.answered = func(res *wire.ApplyResult, err error) {
+	op.responded = func(res *wire.ApplyResult, err error) {
 		if err == nil && res.Outcome != wire.OutcomeApplied {
 			err = block.Errorf(block.Internal, "group %d refuses to delete volume %s with outcome %d",
 				g, v.ID, res.Outcome)

@@ -36,7 +36,7 @@ func TestGrow(t *testing.T) {
 			}
 		}, func(error) {})
 	})
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if size := a.Geometry().SizeBytes; size != 1<<30 {
 			t.Errorf("geometry is %d while groups are told", size)
 		}
@@ -114,7 +114,7 @@ func TestGrowKeepsANewName(t *testing.T) {
 	v.Layout++
 	put(v)
 	fences := 0
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Command.Type == wire.CmdFence {
 			fences++
 			if kept, err := meta.DecodeVolume(meta.KV{Key: meta.VolumeKey(v.ID), Value: q.req.Command.VolumeValue,
@@ -131,9 +131,9 @@ func TestGrowKeepsANewName(t *testing.T) {
 }
 
 // writeHeld sends a write to chunk 10 that nobody answers. held is the request.
-func (s *scripted) writeHeld(a *Attachment) (w *outcome, held *asked) {
-	held = new(asked)
-	s.script = func(q asked) bool {
+func (s *scripted) writeHeld(a *Attachment) (w *outcome, held *requested) {
+	held = new(requested)
+	s.script = func(q requested) bool {
 		if q.req.Command.Type == wire.CmdWrite {
 			*held = q
 			return true
@@ -163,7 +163,7 @@ func TestShrink(t *testing.T) {
 	if !errors.Is(late.err, block.OutOfRange) || a.Geometry().SizeBytes != size {
 		t.Errorf("%v", late.err)
 	}
-	answer1(*held, wire.OutcomeApplied)
+	response1(*held, wire.OutcomeApplied)
 	s.script = nil
 	s.until("shrink", func() bool { return o.ended && w.ended })
 	if o.err != nil || w.err != nil || s.volumeNow().SizeBytes != size {
@@ -217,7 +217,7 @@ func TestShrinkThatNobodyWaitsFor(t *testing.T) {
 	if !errors.Is(o.err, block.Canceled) || a.Geometry().SizeBytes != old {
 		t.Errorf("it goes on: %v, size %d", o.err, a.Geometry().SizeBytes)
 	}
-	answer1(*held, wire.OutcomeApplied)
+	response1(*held, wire.OutcomeApplied)
 	s.script = nil
 	s.until("write", func() bool { return w.ended })
 	s.RunFor(time.Second)
@@ -280,7 +280,7 @@ func TestSettingsRefused(t *testing.T) {
 func TestSettingsSurviveTheStore(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Command.Type == wire.CmdFence {
 			s.mem.SetDown(true)
 		}

@@ -30,20 +30,20 @@ func (c *Client) StartSnapshot(ctx context.Context, id block.VolumeID, want meta
 	})
 }
 
-// taking is a snapshot that is being taken. Its steps are:
+// snapshotOp is a snapshot that is being taken. Its steps are:
 //  1. In the metadata store, raise the volume's generation and add a snapshot entry for the old generation.
 //  2. Give all new changes the new generation.
 //  3. Fence all groups with the new generation.
 //  4. Mark the entry as ready.
 //
 // No write waits. A group refuses a late change of the old generation, which is then sent again (see
-// operation.renew). A single owner assigns the generations, so the snapshot captures one instant: once
+// commandOp.renew). A single owner assigns the generations, so the snapshot captures one instant: once
 // a change of the new generation has been sent, no change that begins later is in the snapshot.
 //
 // If this process dies between these steps, the snapshot was never acknowledged. It is still marked ready once
 // the volume has a new owner. It cannot safely be removed, because an acknowledged snapshot can also look
 // unfinished after the metadata store was restored from a backup.
-type taking struct {
+type snapshotOp struct {
 	a        *Attachment
 	ctx      context.Context
 	snapshot meta.Snapshot
@@ -58,7 +58,7 @@ func (a *Attachment) StartSnapshot(ctx context.Context, want meta.Snapshot, done
 		a.client.loop.Post(func() { done(want, err) })
 		return
 	}
-	a.taking = &taking{a: a, ctx: ctx, snapshot: want, done: done}
+	a.taking = &snapshotOp{a: a, ctx: ctx, snapshot: want, done: done}
 	a.taking.begin()
 }
 
@@ -79,7 +79,7 @@ func (a *Attachment) canTake() error {
 // begin records in the catalog that the volume's current generation has ended. Until the catalog has
 // recorded that, no change may carry the next generation. Otherwise, after a crash, the next owner would write
 // into the snapshot.
-func (t *taking) begin() {
+func (t *snapshotOp) begin() {
 	a := t.a
 	c, nonce, now := a.client, a.owner.Nonce, a.vol.Generation
 	var begun []meta.Begun
@@ -103,11 +103,11 @@ func (t *taking) begin() {
 }
 
 // fence sends the new generation to all groups, which then refuse changes of the snapshot's generation.
-func (t *taking) fence() {
+func (t *snapshotOp) fence() {
 	a := t.a
 	ctx, giveUp := context.WithCancelCause(t.ctx)
-	patience := a.client.loop.After(fencePatience, func() { giveUp(errSilent) })
-	a.client.fenceAll(ctx, a.vol, a.owner, func(f fencing) {
+	patience := a.client.loop.After(fenceTimeout, func() { giveUp(errSilent) })
+	a.client.fenceAll(ctx, a.vol, a.owner, func(f fenceResult) {
 		patience.Stop()
 		giveUp(nil)
 		switch {
@@ -127,7 +127,7 @@ func (t *taking) fence() {
 	})
 }
 
-func (t *taking) finish() {
+func (t *snapshotOp) finish() {
 	if t.member {
 		t.done(t.snapshot, nil)
 		return
@@ -153,7 +153,7 @@ func (t *taking) finish() {
 
 // fail removes the entry of a snapshot that was never acknowledged, and then ends t with the error why.
 // The snapshot may have become ready in the meantime.
-func (t *taking) fail(why error) {
+func (t *snapshotOp) fail(why error) {
 	if t.member {
 		t.end(why)
 		return
@@ -173,9 +173,9 @@ func (t *taking) fail(why error) {
 }
 
 // over reports whether t has ended. t also ends when its attachment ends.
-func (t *taking) over() bool { return t.a.taking != t }
+func (t *snapshotOp) over() bool { return t.a.taking != t }
 
-func (t *taking) end(err error) {
+func (t *snapshotOp) end(err error) {
 	t.a.taking = nil
 	t.a.resume()
 	t.done(t.snapshot, err)
@@ -212,7 +212,7 @@ func (a *Attachment) markIdle(next func()) {
 
 // renew sends an operation again under the volume's newest generation, because a group has refused
 // it under an older one. The refusal is final (W3), so the operation gets a new number.
-func (op *operation) renew() {
+func (op *commandOp) renew() {
 	s := op.stream
 	if v := &s.att.vol; op.req.Command.Generation >= v.Generation {
 		// This process began a snapshot and got no answer. The group has a newer generation, so the
@@ -258,7 +258,7 @@ func (c *Client) DropInGroup(ctx context.Context, v meta.VolumeMeta, gen block.G
 	op.req.Kind, op.req.Group, op.req.Layout = wire.ReqPropose, g, v.Layout
 	op.req.Command = wire.Command{Type: wire.CmdDrop, Cluster: c.cfg.Cluster, Volume: v.ID, Epoch: v.Epoch,
 		Generation: gen, Layout: v.Layout}
-	op.answered = func(res *wire.ApplyResult, err error) {
+	op.responded = func(res *wire.ApplyResult, err error) {
 		if err == nil && res.Outcome != wire.OutcomeApplied && res.Outcome != wire.OutcomeNoVolume {
 			err = block.Errorf(block.Internal, "group %d refuses to drop generation %d of volume %s with outcome %d",
 				g, gen, v.ID, res.Outcome)

@@ -30,7 +30,7 @@ type Held struct {
 	By  block.Nonce
 	Now block.Generation
 
-	t *taking
+	t *snapshotOp
 }
 
 // StartHold makes new changes of an attached volume wait, for at most a second. It calls done on
@@ -45,7 +45,7 @@ func (c *Client) StartHold(id block.VolumeID, done func(*Held, error)) {
 		done(nil, err)
 		return
 	}
-	t := &taking{a: a, member: true, done: func(meta.Snapshot, error) {}}
+	t := &snapshotOp{a: a, member: true, done: func(meta.Snapshot, error) {}}
 	a.taking, a.held = t, true
 	c.loop.After(holdTime, func() {
 		if !t.over() && a.held {

@@ -5,7 +5,7 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// stream numbers the content operations of one (volume, group, epoch) according to W3.
+// opStream numbers the content operations of one (volume, group, epoch) according to W3.
 //
 // Invariants:
 //   - pending holds every operation that was sent under this epoch and has no definite answer, in
@@ -13,9 +13,9 @@ import (
 //   - No assigned opSeq is at or above floor + wire.OpWindow.
 //   - An operation keeps its opSeq and its floor for all attempts under one epoch.
 //   - token never falls while the attachment lasts, so reads never go back in time.
-type stream struct {
+type opStream struct {
 	att   *Attachment
-	group *group
+	group *groupRoute
 
 	token block.Version
 
@@ -23,21 +23,21 @@ type stream struct {
 	floor block.OpSeq
 	ended [wire.OpWindow / 64]uint64 // bit (opSeq mod wire.OpWindow) is set if that operation, above floor, has ended
 
-	head, tail *operation   // pending
-	waiting    []*operation // waiting for room in the window, or for the end of Attachment.held
+	head, tail *commandOp   // pending
+	waiting    []*commandOp // waiting for room in the window, or for the end of Attachment.held
 }
 
-func newStream(a *Attachment, g *group) *stream {
-	return &stream{att: a, group: g, next: 1, floor: 1}
+func newStream(a *Attachment, g *groupRoute) *opStream {
+	return &opStream{att: a, group: g, next: 1, floor: 1}
 }
 
-func (s *stream) raise(v block.Version) {
+func (s *opStream) raise(v block.Version) {
 	s.token = max(s.token, v)
 }
 
 // begin sends an operation that changes content, or queues it if it cannot be sent yet. The caller must have
-// filled in the command, except for the fields that stream.issue sets.
-func (s *stream) begin(op *operation) {
+// filled in the command, except for the fields that opStream.issue sets.
+func (s *opStream) begin(op *commandOp) {
 	op.stream, op.group = s, s.group
 	if len(s.waiting) > 0 || s.att.held || s.next >= s.floor+wire.OpWindow {
 		s.waiting = append(s.waiting, op)
@@ -47,7 +47,7 @@ func (s *stream) begin(op *operation) {
 	s.issue(op)
 }
 
-func (s *stream) link(op *operation) {
+func (s *opStream) link(op *commandOp) {
 	op.prev, op.next = s.tail, nil
 	if s.tail != nil {
 		s.tail.next = op
@@ -57,7 +57,7 @@ func (s *stream) link(op *operation) {
 	s.tail = op
 }
 
-func (s *stream) unlink(op *operation) {
+func (s *opStream) unlink(op *commandOp) {
 	if op.prev != nil {
 		op.prev.next = op.next
 	} else {
@@ -72,7 +72,7 @@ func (s *stream) unlink(op *operation) {
 }
 
 // issue numbers op and sends it for the first time.
-func (s *stream) issue(op *operation) {
+func (s *opStream) issue(op *commandOp) {
 	c := &op.req.Command
 	c.Epoch, c.Nonce, c.Layout = s.att.owner.Epoch, s.att.owner.Nonce, s.att.vol.Layout
 	c.Generation, c.OpSeq, c.Floor = s.att.vol.Generation, s.next, s.floor
@@ -82,7 +82,7 @@ func (s *stream) issue(op *operation) {
 }
 
 // settle records that op has its definite answer.
-func (s *stream) settle(op *operation) {
+func (s *opStream) settle(op *commandOp) {
 	s.unlink(op)
 	seq := op.req.Command.OpSeq
 	s.ended[seq%wire.OpWindow/64] |= 1 << (seq % 64)
@@ -98,7 +98,7 @@ func (s *stream) settle(op *operation) {
 }
 
 // drain starts waiting operations as far as the window has room.
-func (s *stream) drain() {
+func (s *opStream) drain() {
 	for len(s.waiting) > 0 && !s.att.held && s.next < s.floor+wire.OpWindow {
 		op := s.waiting[0]
 		s.waiting[0] = nil
@@ -109,8 +109,8 @@ func (s *stream) drain() {
 }
 
 // abort ends all operations with err, because the attachment is over.
-func (s *stream) abort(err error) {
-	var ops []*operation
+func (s *opStream) abort(err error) {
+	var ops []*commandOp
 	for op := s.head; op != nil; op = op.next {
 		op.withdraw()
 		ops = append(ops, op)

@@ -15,29 +15,29 @@ import (
 // TestRetriesAreIdentical: whatever happens to the attempts, each carries the same command and
 // payload (W3), and only apply ends the operation (W4).
 func TestRetriesAreIdentical(t *testing.T) {
-	for name, trouble := range map[string]func(s *scripted, a asked){
-		"dropped":    func(s *scripted, a asked) { a.reply(wire.Response{Status: wire.StatusDropped}) },
-		"busy":       func(s *scripted, a asked) { a.reply(wire.Response{Status: wire.StatusBusy}) },
-		"not ready":  func(s *scripted, a asked) { a.reply(wire.Response{Status: wire.StatusNotReady}) },
-		"no replica": func(s *scripted, a asked) { a.reply(wire.Response{Status: wire.StatusUnknownGroup}) },
-		"stale layout": func(s *scripted, a asked) {
+	for name, trouble := range map[string]func(s *scripted, a requested){
+		"dropped":    func(s *scripted, a requested) { a.reply(wire.Response{Status: wire.StatusDropped}) },
+		"busy":       func(s *scripted, a requested) { a.reply(wire.Response{Status: wire.StatusBusy}) },
+		"not ready":  func(s *scripted, a requested) { a.reply(wire.Response{Status: wire.StatusNotReady}) },
+		"no replica": func(s *scripted, a requested) { a.reply(wire.Response{Status: wire.StatusUnknownGroup}) },
+		"stale layout": func(s *scripted, a requested) {
 			a.reply(wire.Response{Status: wire.StatusStaleLayout, NewLayout: 2})
 		},
-		"damaged":        func(s *scripted, a asked) { a.reply(wire.Response{Status: wire.StatusCorrupt}) },
-		"unknown leader": func(s *scripted, a asked) { a.reply(wire.Response{Status: wire.StatusNotLeader}) },
-		"wrong leader": func(s *scripted, a asked) {
+		"damaged":        func(s *scripted, a requested) { a.reply(wire.Response{Status: wire.StatusCorrupt}) },
+		"unknown leader": func(s *scripted, a requested) { a.reply(wire.Response{Status: wire.StatusNotLeader}) },
+		"wrong leader": func(s *scripted, a requested) {
 			a.reply(wire.Response{Status: wire.StatusNotLeader, Leader: a.node%3 + 1})
 		},
-		"silence":       func(s *scripted, a asked) {},
-		"cut":           func(s *scripted, a asked) { s.cut(a.node) },
-		"beyond window": func(s *scripted, a asked) { answer1(a, wire.OutcomeBeyondWindow) },
-		"below floor":   func(s *scripted, a asked) { answer1(a, wire.OutcomeBelowFloor) },
+		"silence":       func(s *scripted, a requested) {},
+		"cut":           func(s *scripted, a requested) { s.cut(a.node) },
+		"beyond window": func(s *scripted, a requested) { response1(a, wire.OutcomeBeyondWindow) },
+		"below floor":   func(s *scripted, a requested) { response1(a, wire.OutcomeBelowFloor) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScripted(t, 1<<30)
 			a := s.attach()
 			attempts := 0
-			s.script = func(q asked) bool {
+			s.script = func(q requested) bool {
 				if q.req.Kind != wire.ReqPropose {
 					return false
 				}
@@ -99,7 +99,7 @@ var troubleCounters = map[string]func(Counters) uint64{
 func TestWriteChangedInMemory(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Kind != wire.ReqPropose || block.FirstBadCRC(q.req.Command.CRCs, q.data) < 0 {
 			return false
 		}
@@ -123,7 +123,7 @@ func TestWriteChangedInMemory(t *testing.T) {
 	}
 }
 
-func answer1(a asked, o wire.Outcome) {
+func response1(a requested, o wire.Outcome) {
 	a.reply(wire.Response{Status: wire.StatusOK, Result: wire.ApplyResult{Outcome: o}})
 }
 
@@ -181,7 +181,7 @@ func TestNodesThatNameOneAnother(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
 	attempts := 0
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		attempts++
 		q.reply(wire.Response{Status: wire.StatusNotLeader, Leader: q.node%3 + 1})
 		return true
@@ -211,7 +211,7 @@ func TestNoMajorityForLong(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
 	attempts := 0
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		attempts++
 		q.reply(wire.Response{Status: wire.StatusNotLeader})
 		return true
@@ -238,8 +238,8 @@ func TestRefusals(t *testing.T) {
 	} {
 		s := newScripted(t, 1<<30)
 		a := s.attach()
-		s.script = func(q asked) bool {
-			answer1(q, o)
+		s.script = func(q requested) bool {
+			response1(q, o)
 			return true
 		}
 		got := s.write(a, 0, 0, 1)
@@ -262,11 +262,11 @@ func TestRefusals(t *testing.T) {
 func TestOldGeneration(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if q.req.Command.Generation > 1 {
 			return false
 		}
-		answer1(q, wire.OutcomeOldGeneration)
+		response1(q, wire.OutcomeOldGeneration)
 		return true
 	}
 	got := s.write(a, 0, 0, 1)
@@ -284,7 +284,7 @@ func TestOldGeneration(t *testing.T) {
 func TestNoSpace(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		q.reply(wire.Response{Status: wire.StatusNoSpace})
 		return true
 	}
@@ -296,7 +296,7 @@ func TestNoSpace(t *testing.T) {
 	for remembered, want := range map[wire.Outcome]error{wire.OutcomeApplied: nil,
 		wire.OutcomeOutOfRange: block.NoSpace} {
 		var write *wire.Command
-		s.script = func(q asked) bool {
+		s.script = func(q requested) bool {
 			switch c := q.req.Command; {
 			case write == nil:
 				write = &c
@@ -308,7 +308,7 @@ func TestNoSpace(t *testing.T) {
 					block.Offset(c.Chunk, c.Block) < block.MaxVolumeBytes {
 					t.Errorf("%+v", c)
 				}
-				answer1(q, remembered)
+				response1(q, remembered)
 			}
 			return true
 		}
@@ -329,7 +329,7 @@ func TestOneReplicaThatTakesNothing(t *testing.T) {
 		g := a.stream(0).group
 		g.replicas, g.leader = []block.NodeID{g.leader}, 0
 		attempts := 0
-		s.script = func(q asked) bool {
+		s.script = func(q requested) bool {
 			attempts++
 			q.reply(wire.Response{Status: st})
 			return true
@@ -353,7 +353,7 @@ func TestGivenUpWrites(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
 	proposed := false
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if proposed {
 			q.reply(wire.Response{Status: wire.StatusNotLeader})
 		}
@@ -383,11 +383,11 @@ func TestGivenUpWrites(t *testing.T) {
 	if len(st.waiting) != 100 || kept > 0 {
 		t.Errorf("%d writes wait for room, %d have their bytes", len(st.waiting), kept)
 	}
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		if len(q.data) > 0 {
 			t.Errorf("%+v was sent", q.req.Command)
 		}
-		answer1(q, wire.OutcomeOutOfRange)
+		response1(q, wire.OutcomeOutOfRange)
 		return true
 	}
 	for i, o := range outs {
@@ -403,9 +403,9 @@ func TestGivenUpWrites(t *testing.T) {
 func TestWindow(t *testing.T) {
 	s := newScripted(t, 1<<40)
 	a := s.attach()
-	var held asked
+	var held requested
 	highest := block.OpSeq(0)
-	s.script = func(q asked) bool {
+	s.script = func(q requested) bool {
 		c := &q.req.Command
 		highest = max(highest, c.OpSeq)
 		if c.OpSeq >= c.Floor+wire.OpWindow {
@@ -451,8 +451,8 @@ func TestFloorNeverPassesAnUnansweredOp(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		s := newScripted(t, 1<<40)
 		a := s.attach()
-		var open []asked
-		s.script = func(q asked) bool {
+		var open []requested
+		s.script = func(q requested) bool {
 			open = append(open, q)
 			return true
 		}
@@ -467,7 +467,7 @@ func TestFloorNeverPassesAnUnansweredOp(t *testing.T) {
 				i := rnd.IntN(len(open))
 				q := open[i]
 				open = append(open[:i], open[i+1:]...)
-				answer1(q, wire.OutcomeApplied)
+				response1(q, wire.OutcomeApplied)
 				s.RunFor(time.Millisecond)
 			}
 			floor := a.stream(0).floor

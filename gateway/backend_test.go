@@ -23,7 +23,7 @@ type memory struct {
 	geom    block.Geometry
 	changed func()
 	ended   func(error)
-	flight  map[*span]bool
+	flight  map[*blockRange]bool
 	calls   map[string]int
 	// While hold is set, answers to changes are collected in held instead of being sent.
 	held   []func()
@@ -33,7 +33,7 @@ type memory struct {
 }
 
 func newMemory(t testing.TB, l loop.Loop, size int64) *memory {
-	m := &memory{t: t, loop: l, rand: rand.New(rand.NewPCG(uint64(size), 7)), flight: map[*span]bool{},
+	m := &memory{t: t, loop: l, rand: rand.New(rand.NewPCG(uint64(size), 7)), flight: map[*blockRange]bool{},
 		calls: map[string]int{}}
 	m.dev = blocktest.New(blocktest.Options{Bytes: (size + block.Size - 1) &^ (block.Size - 1)})
 	m.geom = block.Geometry{Name: "test", ID: block.VolumeID{1}, SizeBytes: size, LogicalBlockBytes: 512,
@@ -54,11 +54,11 @@ func (m *memory) later(f func()) {
 	m.loop.Post(f)
 }
 
-func (s span) overlaps(o span) bool { return s.from < o.to && o.from < s.to }
+func (s blockRange) overlaps(o blockRange) bool { return s.from < o.to && o.from < s.to }
 
 func (m *memory) change(what string, from, to int64, do func() error, done func(error)) {
 	m.calls[what]++
-	s := &span{uint64(from / block.Size), uint64(to / block.Size)}
+	s := &blockRange{uint64(from / block.Size), uint64(to / block.Size)}
 	for o := range m.flight {
 		if o.overlaps(*s) {
 			m.t.Errorf("%s of blocks %v while %v is in flight", what, *s, *o)

@@ -36,7 +36,7 @@ type Cache interface {
 }
 
 // readBlocks reads blocks that lie within one piece: from the cache, if there is one.
-func (v *Volume) readBlocks(ctx context.Context, s span, done func([]payload.Piece, error)) {
+func (v *Volume) readBlocks(ctx context.Context, s blockRange, done func([]payload.Piece, error)) {
 	off, count := int64(s.from)*block.Size, int(s.to-s.from)
 	if v.cache != nil {
 		v.cache.Read(ctx, block.ChunkAt(off), block.IndexAt(off), count, done)
@@ -47,7 +47,7 @@ func (v *Volume) readBlocks(ctx context.Context, s span, done func([]payload.Pie
 
 // sending records in m that a change is being sent, and drops the blocks of s from the cache. The holder of m must
 // call it before it sends a change of these blocks (K1).
-func (v *Volume) sending(m *mark, s span) {
+func (v *Volume) sending(m *blockClaim, s blockRange) {
 	m.sent = true
 	if v.cache != nil {
 		v.cache.Drop(s.from, s.to)

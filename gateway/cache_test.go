@@ -116,8 +116,8 @@ func TestCacheLearnsOfChanges(t *testing.T) {
 // TestChangingBlocks checks that a claim counts as a change in flight only once it has sent one. So
 // the cache still serves the edges of an unaligned write from its SSD.
 func TestChangingBlocks(t *testing.T) {
-	var ms marks
-	m := &mark{span: span{4, 6}, granted: func() {}}
+	var ms blockClaims
+	m := &blockClaim{blockRange: blockRange{4, 6}, granted: func() {}}
 	for range 2 { // marks are reused
 		ms.claim(m)
 		if ms.changing(0, 10) {

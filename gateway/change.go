@@ -16,9 +16,9 @@ const (
 	pieceMark
 )
 
-// piece is the part of a change that is one call to the Backend.
-type piece struct {
-	change *change
+// changePiece is the part of a change that is one call to the Backend.
+type changePiece struct {
+	change *changeOp
 	kind   pieceKind
 	chunk  block.Chunk
 	to     block.Chunk // end of the range, for pieceMark
@@ -29,19 +29,19 @@ type piece struct {
 	done   func(error) // p.answered, bound once
 }
 
-func (p *piece) blocks() span {
+func (p *changePiece) blocks() blockRange {
 	from := uint64(p.chunk) * block.BlocksPerChunk
 	if p.kind == pieceMark {
-		return span{from, uint64(p.to) * block.BlocksPerChunk}
+		return blockRange{from, uint64(p.to) * block.BlocksPerChunk}
 	}
 	from += uint64(p.at)
-	return span{from, from + uint64(p.count)}
+	return blockRange{from, from + uint64(p.count)}
 }
 
-// edge is a partly covered block: the change writes only its bytes [lo, hi). The other bytes are read
+// partialBlock is a partly covered block: the change writes only its bytes [lo, hi). The other bytes are read
 // first, while the change has its blocks claimed.
-type edge struct {
-	piece  int // index in change.pieces
+type partialBlock struct {
+	piece  int // index in changeOp.pieces
 	at     int // offset of the block in the piece's buffer
 	lo, hi int
 	// drop is true if the change writes zeros here. The write of this block is then skipped if the block already
@@ -49,22 +49,22 @@ type edge struct {
 	drop bool
 }
 
-// change is one write, trim or write of zeroes. It is prepared off the loop. Once start is called, only the
+// changeOp is one write, trim or write of zeroes. It is prepared off the loop. Once start is called, only the
 // loop uses it.
 //
 //	start -> claim the blocks -> read edges -> send all pieces -> all answered -> release, finish
 //
 // Its blocks stay claimed until every piece has a definite answer, even if nobody waits any more
 // (W4).
-type change struct {
+type changeOp struct {
 	v      *Volume
 	ctx    context.Context // the caller's
 	off, n int64
-	mark   mark
-	pieces []piece
-	one    [1]piece // backs pieces if there is only one
+	mark   blockClaim
+	pieces []changePiece
+	one    [1]changePiece // backs pieces if there is only one
 	oneCRC [1]uint32
-	edges  [2]edge
+	edges  [2]partialBlock
 	nEdges int
 	left   int
 	size   int64 // size of the device when the change was prepared
@@ -76,24 +76,24 @@ type change struct {
 }
 
 // init sets the fields that stay the same when a change is reused.
-func (c *change) init(v *Volume) {
+func (c *changeOp) init(v *Volume) {
 	c.v = v
 	c.mark.granted = c.granted
 	c.one[0].bind(c)
 }
 
 // reset makes a finished change ready for reuse.
-func (c *change) reset() {
+func (c *changeOp) reset() {
 	c.ctx, c.pieces, c.nEdges, c.left, c.held, c.err, c.finish = nil, nil, 0, 0, false, nil, nil
 }
 
-func (p *piece) bind(c *change) {
+func (p *changePiece) bind(c *changeOp) {
 	p.change = c
-	p.done = p.answered
+	p.done = p.onResponse
 }
 
 // addPiece returns a new piece of a change that will have at most total pieces.
-func (c *change) addPiece(total int) *piece {
+func (c *changeOp) addPiece(total int) *changePiece {
 	if total == 1 {
 		c.pieces = c.one[:1]
 		p := &c.one[0]
@@ -101,9 +101,9 @@ func (c *change) addPiece(total int) *piece {
 		return p
 	}
 	if c.pieces == nil {
-		c.pieces = make([]piece, 0, total) // must never grow, since there are pointers to the pieces
+		c.pieces = make([]changePiece, 0, total) // must never grow, since there are pointers to the pieces
 	}
-	c.pieces = append(c.pieces, piece{})
+	c.pieces = append(c.pieces, changePiece{})
 	p := &c.pieces[len(c.pieces)-1]
 	p.bind(c)
 	return p
@@ -111,7 +111,7 @@ func (c *change) addPiece(total int) *piece {
 
 // prepareWrite copies p, computes its checksums, and finds the pieces and edges of a write of p at
 // off. size is the size of the device in bytes.
-func (c *change) prepareWrite(p []byte, off, size int64) {
+func (c *changeOp) prepareWrite(p []byte, off, size int64) {
 	c.setRange(off, int64(len(p)), size)
 	c.zeros = false
 	first, last := off/MaxPieceBytes, (off+int64(len(p))-1)/MaxPieceBytes
@@ -123,7 +123,7 @@ func (c *change) prepareWrite(p []byte, off, size int64) {
 
 // prepareBuf is like prepareWrite, but takes a buffer. If b holds whole blocks within one piece, the
 // change keeps b instead of a copy.
-func (c *change) prepareBuf(b *payload.Buf, off, size int64) {
+func (c *changeOp) prepareBuf(b *payload.Buf, off, size int64) {
 	n := int64(b.Len())
 	if (off|n)&(block.Size-1) != 0 || off/MaxPieceBytes != (off+n-1)/MaxPieceBytes {
 		c.prepareWrite(b.Bytes(), off, size)
@@ -137,14 +137,14 @@ func (c *change) prepareBuf(b *payload.Buf, off, size int64) {
 }
 
 // setRange sets the bytes that the change covers.
-func (c *change) setRange(off, n, size int64) {
+func (c *changeOp) setRange(off, n, size int64) {
 	c.off, c.n, c.size = off, n, size
-	c.mark.span = spanOf(off, n)
+	c.mark.blockRange = spanOf(off, n)
 }
 
 // addData adds a piece that writes data at [lo, hi), with its edges. If data is nil, it writes
 // zeros. The bytes between the end of the device and the end of its last block are always zeros.
-func (c *change) addData(lo, hi int64, data []byte, size int64, total int) {
+func (c *changeOp) addData(lo, hi int64, data []byte, size int64, total int) {
 	start, end := lo&^(block.Size-1), (hi+block.Size-1)&^(block.Size-1)
 	p := c.addPiece(total)
 	p.chunk, p.at, p.count = block.ChunkAt(start), block.IndexAt(start), int((end-start)/block.Size)
@@ -164,16 +164,16 @@ func (c *change) addData(lo, hi int64, data []byte, size int64, total int) {
 	clear(b[len(b)-tail:])
 	index := len(c.pieces) - 1
 	if head > 0 {
-		c.addEdge(edge{piece: index, at: 0, lo: head, hi: min(block.Size, len(b)-tail), drop: data == nil})
+		c.addEdge(partialBlock{piece: index, at: 0, lo: head, hi: min(block.Size, len(b)-tail), drop: data == nil})
 	}
 	if tail > 0 && (head == 0 || p.count > 1) {
-		c.addEdge(edge{piece: index, at: len(b) - block.Size, lo: 0, hi: block.Size - tail, drop: data == nil})
+		c.addEdge(partialBlock{piece: index, at: len(b) - block.Size, lo: 0, hi: block.Size - tail, drop: data == nil})
 	}
 	c.sum(p)
 }
 
 // sum computes the checksums of p's blocks.
-func (c *change) sum(p *piece) {
+func (c *changeOp) sum(p *changePiece) {
 	crcs := c.oneCRC[:0]
 	if p != &c.one[0] || p.count > 1 {
 		crcs = make([]uint32, 0, p.count)
@@ -183,7 +183,7 @@ func (c *change) sum(p *piece) {
 
 // repad corrects the last block if the device has grown since the change was prepared. The bytes
 // between the old end and the end of its block may then hold data, so they must be read first.
-func (c *change) repad(size int64) {
+func (c *changeOp) repad(size int64) {
 	end := c.off + c.n
 	rest := int(end & (block.Size - 1))
 	if size == c.size || end != c.size || rest == 0 {
@@ -201,7 +201,7 @@ func (c *change) repad(size int64) {
 		c.addData(end-int64(rest), end, nil, size, maxZeroPieces)
 		return
 	}
-	e := edge{piece: last, at: (p.count - 1) * block.Size, hi: rest, drop: c.zeros}
+	e := partialBlock{piece: last, at: (p.count - 1) * block.Size, hi: rest, drop: c.zeros}
 	for i := range c.edges[:c.nEdges] {
 		if have := &c.edges[i]; have.piece == last && have.at == e.at {
 			have.hi = rest
@@ -211,7 +211,7 @@ func (c *change) repad(size int64) {
 	c.addEdge(e)
 }
 
-func (c *change) addEdge(e edge) {
+func (c *changeOp) addEdge(e partialBlock) {
 	c.edges[c.nEdges] = e
 	c.nEdges++
 }
@@ -222,7 +222,7 @@ const maxZeroPieces = 5
 
 // prepareZero finds the pieces and edges that make [off, off+n) zero. It writes partial blocks,
 // zeroes whole blocks, and marks whole chunks.
-func (c *change) prepareZero(off, n, size int64) {
+func (c *changeOp) prepareZero(off, n, size int64) {
 	c.setRange(off, n, size)
 	c.zeros = true
 	end := off + n
@@ -256,7 +256,7 @@ func (c *change) prepareZero(off, n, size int64) {
 }
 
 // addZero adds a piece for the whole blocks [from, to) of one chunk, unless the range is empty.
-func (c *change) addZero(from, to int64) {
+func (c *changeOp) addZero(from, to int64) {
 	if from == to {
 		return
 	}
@@ -265,7 +265,7 @@ func (c *change) addZero(from, to int64) {
 }
 
 // start checks the change, and then requests its claim or hands it to the merger. It runs on the loop.
-func (c *change) start() {
+func (c *changeOp) start() {
 	if err := c.check(); err != nil {
 		c.fail(err)
 		return
@@ -279,10 +279,10 @@ func (c *change) start() {
 
 // check returns why c must not go on, or nil. It is repeated after every wait, since the volume may
 // have shrunk, its attachment may have ended, or the caller may have given up.
-func (c *change) check() error { return c.v.check(c.ctx, c.off, c.n, true) }
+func (c *changeOp) check() error { return c.v.check(c.ctx, c.off, c.n, true) }
 
 // granted continues the change once its blocks are claimed.
-func (c *change) granted() {
+func (c *changeOp) granted() {
 	c.held = true
 	if c.err = c.check(); c.err != nil {
 		c.release()
@@ -300,10 +300,10 @@ func (c *change) granted() {
 	}
 }
 
-func (c *change) readEdge(e *edge) {
+func (c *changeOp) readEdge(e *partialBlock) {
 	p := &c.pieces[e.piece]
 	b := p.blocks().from + uint64(e.at/block.Size)
-	c.v.readBlocks(c.ctx, span{b, b + 1}, func(got []payload.Piece, err error) {
+	c.v.readBlocks(c.ctx, blockRange{b, b + 1}, func(got []payload.Piece, err error) {
 		c.left--
 		if err != nil {
 			c.err = first(c.err, err)
@@ -321,7 +321,7 @@ func (c *change) readEdge(e *edge) {
 }
 
 // fill copies the old bytes around the new ones.
-func (c *change) fill(p *piece, e *edge, got []payload.Piece) {
+func (c *changeOp) fill(p *changePiece, e *partialBlock, got []payload.Piece) {
 	for _, g := range got {
 		if g.Buf == nil {
 			continue
@@ -337,7 +337,7 @@ func (c *change) fill(p *piece, e *edge, got []payload.Piece) {
 }
 
 // send sends all pieces at once, so that different groups work in parallel.
-func (c *change) send() {
+func (c *changeOp) send() {
 	for _, e := range c.edges[:c.nEdges] {
 		if e.drop {
 			// The block reads as zeros already.
@@ -368,12 +368,12 @@ func (c *change) send() {
 	c.pieceDone()
 }
 
-func (p *piece) answered(err error) {
+func (p *changePiece) onResponse(err error) {
 	p.change.err = first(p.change.err, err)
 	p.change.pieceDone()
 }
 
-func (c *change) pieceDone() {
+func (c *changeOp) pieceDone() {
 	c.left--
 	if c.left == 0 {
 		c.release()
@@ -381,18 +381,18 @@ func (c *change) pieceDone() {
 }
 
 // release ends a change whose blocks are claimed.
-func (c *change) release() {
+func (c *changeOp) release() {
 	c.v.marks.release(&c.mark)
 	c.end()
 }
 
 // fail ends a change that has not claimed its blocks.
-func (c *change) fail(err error) {
+func (c *changeOp) fail(err error) {
 	c.err = err
 	c.end()
 }
 
-func (c *change) end() {
+func (c *changeOp) end() {
 	c.shed()
 	merged, v := c.merged, c.v
 	c.merged = false
@@ -403,7 +403,7 @@ func (c *change) end() {
 }
 
 // shed releases the buffers that were not sent.
-func (c *change) shed() {
+func (c *changeOp) shed() {
 	for i := range c.pieces {
 		if c.pieces[i].buf != nil {
 			c.pieces[i].buf.Release()

@@ -17,26 +17,26 @@ const mergeBytes = 64 << 20
 // time to send more. Without it, every second batch would contain only the first of their new requests.
 const mergeWait = time.Millisecond
 
-// merger combines large zeroing changes that arrive while others are in flight. A client that discards
+// zeroMerger combines large zeroing changes that arrive while others are in flight. A client that discards
 // a device sends thousands of requests one after the other. The Linux kernel's requests are each one block
 // short of 4 GiB. Without merging, each would become a range marker in every group.
 //
 // One batch is in flight at a time. Changes that arrive meanwhile form the next batch, in which
 // neighbours become one change. Everything here runs on the loop.
-type merger struct {
+type zeroMerger struct {
 	v     *Volume
-	queue []*change
+	queue []*changeOp
 	// left is how many changes of the current batch have not ended.
 	left int
 	// several is true if the current or last batch consisted of more than one request.
 	several bool
-	// gathering means that the next batch is waiting for mergeWait to pass.
-	gathering bool
+	// collecting means that the next batch is waiting for mergeWait to pass.
+	collecting bool
 }
 
 // admit starts c, or keeps it for the next batch. The caller has checked c.
-func (m *merger) admit(c *change) {
-	if m.left > 0 || m.gathering {
+func (m *zeroMerger) admit(c *changeOp) {
+	if m.left > 0 || m.collecting {
 		m.queue = append(m.queue, c)
 		return
 	}
@@ -46,7 +46,7 @@ func (m *merger) admit(c *change) {
 }
 
 // done is called when a change of the batch has ended.
-func (m *merger) done() {
+func (m *zeroMerger) done() {
 	if m.left--; m.left > 0 {
 		return
 	}
@@ -54,7 +54,7 @@ func (m *merger) done() {
 	if !m.several {
 		return
 	}
-	m.gathering = true
+	m.collecting = true
 	if m.v.over.Load() != nil {
 		m.next()
 		return
@@ -64,15 +64,15 @@ func (m *merger) done() {
 
 // next starts the gathered batch. When the attachment ends, next is called without waiting for mergeWait, and
 // the changes are refused.
-func (m *merger) next() {
-	if !m.gathering {
+func (m *zeroMerger) next() {
+	if !m.collecting {
 		return
 	}
-	m.gathering = false
+	m.collecting = false
 	if len(m.queue) == 0 {
 		return
 	}
-	var batch []*change
+	var batch []*changeOp
 	m.left = 1 // keeps the batch from ending before all of it has started
 	queue := m.queue
 	m.queue = nil // callers that are refused below may send more
@@ -86,7 +86,7 @@ func (m *merger) next() {
 		batch = append(batch, c)
 	}
 	m.several = len(batch) > 1
-	slices.SortFunc(batch, func(a, b *change) int { return cmp.Compare(a.off, b.off) })
+	slices.SortFunc(batch, func(a, b *changeOp) int { return cmp.Compare(a.off, b.off) })
 	for len(batch) > 0 {
 		n, end := 1, batch[0].off+batch[0].n
 		for n < len(batch) && batch[n].off <= end {
@@ -100,13 +100,13 @@ func (m *merger) next() {
 }
 
 // start starts a run of neighbouring changes. end is the offset where the run ends.
-func (m *merger) start(run []*change, end int64) {
+func (m *zeroMerger) start(run []*changeOp, end int64) {
 	m.left++
 	c := run[0]
 	if len(run) > 1 {
 		m.v.stats.joined.Add(uint64(len(run)))
 		m.v.stats.joins.Add(1)
-		c = &change{}
+		c = &changeOp{}
 		c.init(run[0].v)
 		// From here on, a caller that gives up stops waiting but does not stop the change.
 		c.ctx = context.Background()

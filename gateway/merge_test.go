@@ -95,7 +95,7 @@ func TestTrimsEndWithTheVolume(t *testing.T) {
 	}
 	trim(0)
 	trim(mergeBytes)
-	w.until("the first trim", func() bool { return w.v.merger.gathering })
+	w.until("the first trim", func() bool { return w.v.merger.collecting })
 	trim(2 * mergeBytes)
 	if answered != 1 || len(w.v.merger.queue) != 2 {
 		t.Fatalf("%d answers, %d trims wait", answered, len(w.v.merger.queue))

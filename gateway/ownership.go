@@ -21,10 +21,10 @@ const (
 	// The clients that were cut off reconnect at once. Without the pause, they would take the volume back
 	// before the clients that it was released for could get it.
 	yieldTime = 5 * time.Second
-	// askTime is how long this gateway waits for the owner to answer a release request with cause Moved. Then it
-	// tries to attach the volume anyway. The wait is short because the client that has moved here has other
-	// gateways to try.
-	askTime = 500 * time.Millisecond
+	// callTimeout is how long this gateway waits for the owner to answer a release request with cause
+	// Moved. Then it tries to attach the volume anyway. The wait is short because the client that has
+	// moved here has other gateways to try.
+	callTimeout = 500 * time.Millisecond
 	// deferTime is how long a patient use (Use.Patient) waits before it attaches a volume that has become free,
 	// so that the gateway that asked for the release gets the volume first.
 	deferTime = 200 * time.Millisecond
@@ -135,11 +135,11 @@ type Ownership struct {
 	name     string        // the volume's name, if known
 
 	// shown is a copy of the state, for other goroutines to read.
-	shown atomic.Pointer[shown]
+	shown atomic.Pointer[ownershipView]
 }
 
-// shown is what other goroutines see of an Ownership. volume is nil unless the volume is attached.
-type shown struct {
+// ownershipView is what other goroutines see of an Ownership. volume is nil unless the volume is attached.
+type ownershipView struct {
 	volume  *Volume
 	clients int
 	yields  clock.Instant
@@ -179,9 +179,9 @@ type Use struct {
 	// Lost, if set, is called when the volume is gone before the use has left. That ends the use.
 	Lost func(error)
 
-	granted bool
-	asked   string             // the gateway that Want was sent to
-	giveUp  context.CancelFunc // cancels that request
+	granted   bool
+	requested string             // the gateway that Want was sent to
+	giveUp    context.CancelFunc // cancels that request
 }
 
 // OwnershipOptions configures an Ownership.
@@ -212,7 +212,7 @@ func (o *Ownership) State() State { return o.state }
 // show publishes the state to other goroutines. Call it before answering a caller: a caller that is told that
 // it has the volume, or that the volume is free, may read the published state at once.
 func (o *Ownership) show() {
-	s := &shown{clients: o.clients(), yields: o.yields}
+	s := &ownershipView{clients: o.clients(), yields: o.yields}
 	if o.state == Here || o.state == Leaving {
 		s.volume = o.volume
 	}
@@ -364,18 +364,18 @@ func (o *Ownership) seek(u *Use) {
 		o.attach()
 		return
 	}
-	if u.asked == other {
+	if u.requested == other {
 		return
 	}
 	o.quit(u)
 	ctx, cancel := context.WithCancel(context.Background())
-	u.asked, u.giveUp = other, cancel
+	u.requested, u.giveUp = other, cancel
 	if o.state == Away {
 		o.state = Asking
 	}
 	if u.Want.Cause == Moved {
-		o.loop.After(askTime, func() {
-			if o.state == Asking && u.asked == other && u.giveUp != nil {
+		o.loop.After(callTimeout, func() {
+			if o.state == Asking && u.requested == other && u.giveUp != nil {
 				o.attach()
 				o.show()
 			}
@@ -385,26 +385,26 @@ func (o *Ownership) seek(u *Use) {
 		if ctx.Err() == nil {
 			cancel()
 			u.giveUp = nil
-			o.answered(u, a, clients, err)
+			o.onResponse(u, a, clients, err)
 			o.show()
 		}
 	})
 }
 
-// answered handles the answer to the release request that was sent for u. Even if the answer is Busy, it starts to
-// attach: the attach waits a while for the volume, and the connections of the other gateway's clients may be about
-// to close. Only an Ordered request fails at once on Busy.
-func (o *Ownership) answered(u *Use, a Answer, clients int, err error) {
+// onResponse handles the answer to the release request that was sent for u. Even if the answer is Busy,
+// it starts to attach: the attach waits a while for the volume, and the connections of the other
+// gateway's clients may be about to close. Only an Ordered request fails at once on Busy.
+func (o *Ownership) onResponse(u *Use, a Answer, clients int, err error) {
 	switch {
 	case errors.Is(err, block.Denied):
 	case a == Busy && u.Want.Cause == Ordered:
 		err = block.Errorf(block.Busy,
 			"volume %q has %d clients at gateway %q that cannot move: disconnect them, or cut them off with `firn detach %s --force`, which loses what they have not yet written",
-			u.Volume, clients, u.asked, u.Volume)
+			u.Volume, clients, u.requested, u.Volume)
 	default:
 		if err != nil {
 			o.log.Warn("the gateway that has the volume does not answer; attaching it when its lease has ended",
-				"volume", u.Volume, "gateway", u.asked, "err", err)
+				"volume", u.Volume, "gateway", u.requested, "err", err)
 		}
 		o.attach()
 		return
@@ -501,7 +501,7 @@ func (o *Ownership) left(err error) {
 	}
 	for _, u := range slices.Clone(o.uses) {
 		if slices.Contains(o.uses, u) {
-			u.asked = ""
+			u.requested = ""
 			o.admit(u)
 		}
 	}

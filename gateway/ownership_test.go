@@ -14,12 +14,12 @@ import (
 // region is a few gateways that want the same volume. The seed determines every step.
 type region struct {
 	*loop.World
-	t       *testing.T
-	rivals  []*rival
-	owner   *rival // as the metadata store says
-	asked   int    // releases that were asked for, and those that were answered
-	settled int
-	free    int
+	t         *testing.T
+	rivals    []*rival
+	owner     *rival // as the metadata store says
+	requested int    // releases that were asked for, and those that were answered
+	settled   int
+	free      int
 }
 
 // rival is one gateway. It is the Surroundings of its Ownership.
@@ -64,15 +64,15 @@ func (f *fragile) Close(done func(error)) {
 // guest is a client that writes without a pause.
 type guest struct {
 	Use
-	at      *rival
-	session Session
-	volume  *Volume
-	flight  int
-	stopped bool
-	cutOff  bool // it may see errors: somebody took the volume by force
-	gone    bool
-	left    []func()
-	answers int
+	at        *rival
+	session   Session
+	volume    *Volume
+	flight    int
+	stopped   bool
+	cutOff    bool // it may see errors: somebody took the volume by force
+	gone      bool
+	left      []func()
+	responses int
 }
 
 func newRegion(t *testing.T, seed uint64, gateways int) *region {
@@ -125,7 +125,7 @@ func (v *rival) Ask(_ context.Context, gateway string, q Release, done func(Answ
 
 // release checks what an answer promises.
 func (v *rival) release(q Release, done func(Answer, int, error)) {
-	v.r.asked++
+	v.r.requested++
 	was := v.own.volume
 	v.own.Release(q, func(a Answer, n int, err error) {
 		v.r.settled++
@@ -196,8 +196,9 @@ func (v *rival) enter(want Cause, session Session) {
 func (v *rival) admit(g *guest) {
 	g.at, g.Volume = v, "test"
 	g.Ready = func(volume *Volume, err error) {
-		if g.answers++; g.answers > 1 || (volume == nil) == (err == nil) || g.Patient && err != nil && !v.own.closed {
-			v.r.t.Errorf("answer %d to a client: %v, %v", g.answers, volume, err)
+		if g.responses++; g.responses > 1 || (volume == nil) == (err == nil) || g.Patient && err != nil &&
+			!v.own.closed {
+			v.r.t.Errorf("answer %d to a client: %v, %v", g.responses, volume, err)
 		}
 		if g.volume = volume; err == nil {
 			v.loop.Post(g.write)
@@ -285,7 +286,7 @@ func TestGatewayThatDoesNotAnswer(t *testing.T) {
 	first.cut, second.seen = true, first
 	second.loop.Post(func() { second.enter(Moved, Session{ID: [16]byte{1}}) })
 	begin := r.Now()
-	if !r.RunUntil(time.Minute, func() bool { return len(second.guests) == 1 && second.guests[0].answers == 1 }) ||
+	if !r.RunUntil(time.Minute, func() bool { return len(second.guests) == 1 && second.guests[0].responses == 1 }) ||
 		second.guests[0].volume != nil {
 		t.Fatal("the client is not refused")
 	}
@@ -316,7 +317,7 @@ func TestBackBeforeClientsHaveLeft(t *testing.T) {
 		})
 		r.RunFor(time.Second)
 		v.loop.Post(func() { leaving.flight--; leaving.stop() })
-		if !r.RunUntil(time.Minute, func() bool { return v.guests[1].answers == 1 }) {
+		if !r.RunUntil(time.Minute, func() bool { return v.guests[1].responses == 1 }) {
 			t.Fatalf("seed %d: the host waits, and the volume is %v", seed, v.own.State())
 		}
 	}
@@ -342,7 +343,7 @@ func TestOwnership(t *testing.T) {
 				t.Errorf("%s is %v at the end", v.name, s)
 			}
 			for _, g := range v.guests {
-				if g.answers == 0 && !g.stopped && (!g.Patient || r.owner == nil || r.owner == v) {
+				if g.responses == 0 && !g.stopped && (!g.Patient || r.owner == nil || r.owner == v) {
 					t.Errorf("%s: a client has no answer", v.name)
 				}
 				g.cutOff = true
@@ -351,8 +352,8 @@ func TestOwnership(t *testing.T) {
 		}
 		r.RunFor(15 * time.Second)
 		free += r.free
-		if r.asked != r.settled || r.owner != nil {
-			t.Errorf("%d of %d releases were answered, and %v has the volume", r.settled, r.asked, r.owner)
+		if r.requested != r.settled || r.owner != nil {
+			t.Errorf("%d of %d releases were answered, and %v has the volume", r.settled, r.requested, r.owner)
 		}
 		if t.Failed() {
 			t.Fatalf("seed %d", seed)

@@ -7,9 +7,9 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// read is one read in the core. It claims no blocks. If a write to the same blocks is in flight, it
+// readOp is one read in the core. It claims no blocks. If a write to the same blocks is in flight, it
 // may return the old or the new content of each.
-type read struct {
+type readOp struct {
 	v      *Volume
 	ctx    context.Context
 	off    int64
@@ -23,13 +23,13 @@ type read struct {
 
 // readPart is the answer to one call of readBlocks.
 type readPart struct {
-	read   *read
+	read   *readOp
 	pieces []payload.Piece
 	two    [2]payload.Piece
 	done   func([]payload.Piece, error) // part.answered, bound once
 }
 
-func (r *read) prepare(ctx context.Context, off int64, n int) {
+func (r *readOp) prepare(ctx context.Context, off int64, n int) {
 	r.ctx, r.off, r.n = ctx, off, n
 	parts := int((off+int64(n)-1)/MaxPieceBytes - off/MaxPieceBytes + 1)
 	r.parts = r.one[:]
@@ -39,16 +39,16 @@ func (r *read) prepare(ctx context.Context, off int64, n int) {
 	for i := range r.parts {
 		if p := &r.parts[i]; p.read == nil {
 			p.read = r
-			p.done = p.answered
+			p.done = p.onResponse
 		}
 	}
 }
 
-func (r *read) reset() {
+func (r *readOp) reset() {
 	r.ctx, r.parts, r.left, r.err, r.finish = nil, nil, 0, nil, nil
 }
 
-func (r *read) start() {
+func (r *readOp) start() {
 	if err := r.v.refusal(r.off, int64(r.n), false); err != nil {
 		r.err = err
 		r.finish()
@@ -64,7 +64,7 @@ func (r *read) start() {
 	}
 }
 
-func (p *readPart) answered(pieces []payload.Piece, err error) {
+func (p *readPart) onResponse(pieces []payload.Piece, err error) {
 	r := p.read
 	r.err = first(r.err, err)
 	p.pieces = append(p.two[:0], pieces...)
@@ -76,7 +76,7 @@ func (p *readPart) answered(pieces []payload.Piece, err error) {
 
 // copyTo copies the result to dst, which has r.n bytes, unless there was an error. It releases the
 // buffers. It may be called off the loop.
-func (r *read) copyTo(dst []byte) {
+func (r *readOp) copyTo(dst []byte) {
 	skip := int(r.off & (block.Size - 1))
 	for i := range r.parts {
 		part := &r.parts[i]
@@ -102,7 +102,7 @@ func (r *read) copyTo(dst []byte) {
 }
 
 // drop releases the buffers.
-func (r *read) drop() {
+func (r *readOp) drop() {
 	r.err = first(r.err, block.Canceled)
 	r.copyTo(nil)
 }
@@ -111,13 +111,13 @@ func (r *read) drop() {
 // next calls ask for more chunks. So a hole of 16 TiB takes only a few calls, and a full volume
 // never causes long answers that are thrown away.
 const (
-	firstMapChunks = 1024
-	growMapWindow  = 16
-	shortMapAnswer = 64
+	firstMapChunks   = 1024
+	growMapWindow    = 16
+	shortMapResponse = 64
 )
 
-// mapping is one request for extents in the core.
-type mapping struct {
+// mapOp is one request for extents in the core.
+type mapOp struct {
 	v       *Volume
 	ctx     context.Context
 	off     int64
@@ -129,7 +129,7 @@ type mapping struct {
 	finish  func() // called once, on the loop; extents or err are set
 }
 
-func (m *mapping) start() {
+func (m *mapOp) start() {
 	if m.window == 0 {
 		m.window = firstMapChunks
 	}
@@ -152,7 +152,7 @@ func (m *mapping) start() {
 			m.finish()
 			return
 		}
-		if len(got) < shortMapAnswer {
+		if len(got) < shortMapResponse {
 			m.window *= growMapWindow
 		}
 		m.start()
@@ -161,7 +161,7 @@ func (m *mapping) start() {
 
 // take adds the extents from offset m.off on. got begins at offset at, which is at most m.off. Once there are
 // m.max extents, take still extends the last one, until the state changes or got ends.
-func (m *mapping) take(got []block.Extent, at int64) {
+func (m *mapOp) take(got []block.Extent, at int64) {
 	for _, e := range got {
 		end := at + e.Bytes
 		n := min(end-m.off, m.left)

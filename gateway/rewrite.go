@@ -7,11 +7,11 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// rewrite reads blocks and writes their data back, while it holds a claim on them.
-type rewrite struct {
+// rewriteOp reads blocks and writes their data back, while it holds a claim on them.
+type rewriteOp struct {
 	v    *Volume
 	ctx  context.Context
-	mark mark
+	mark blockClaim
 	left int
 	err  error
 	done func(error)
@@ -24,13 +24,13 @@ func (v *Volume) RewriteAsync(ctx context.Context, off, n int64, done func(error
 	if !v.ready(ctx, off, n, true, done) {
 		return
 	}
-	r := &rewrite{v: v, ctx: ctx, done: done}
-	r.mark.span, r.mark.granted = spanOf(off, n), r.read
+	r := &rewriteOp{v: v, ctx: ctx, done: done}
+	r.mark.blockRange, r.mark.granted = spanOf(off, n), r.read
 	v.claim(&r.mark)
 }
 
-func (r *rewrite) read() {
-	r.v.readBlocks(r.ctx, r.mark.span, func(got []payload.Piece, err error) {
+func (r *rewriteOp) read() {
+	r.v.readBlocks(r.ctx, r.mark.blockRange, func(got []payload.Piece, err error) {
 		r.left, r.err = 1, err // the extra count keeps r from ending before all writes have begun
 		at := int64(r.mark.from) * block.Size
 		for _, g := range got {
@@ -44,13 +44,13 @@ func (r *rewrite) read() {
 	})
 }
 
-func (r *rewrite) write(at int64, p *payload.Buf) {
+func (r *rewriteOp) write(at int64, p *payload.Buf) {
 	r.left++
 	r.v.sending(&r.mark, spanOf(at, int64(p.Len())))
 	r.v.backend.Write(r.ctx, block.ChunkAt(at), block.IndexAt(at), p, block.AppendCRCs(nil, p.Bytes()), r.ended)
 }
 
-func (r *rewrite) ended(err error) {
+func (r *rewriteOp) ended(err error) {
 	r.err = first(r.err, err)
 	if r.left--; r.left == 0 {
 		r.v.marks.release(&r.mark)

@@ -13,22 +13,22 @@ import (
 
 var _ block.Device = (*Volume)(nil)
 
-// waiter lets a caller wait for an operation on the loop. If the operation is answered first, ownership of it
+// opWaiter lets a caller wait for an operation on the loop. If the operation is answered first, ownership of it
 // returns to the caller. If the caller gives up first, the loop keeps the operation and still finishes it.
-type waiter struct {
+type opWaiter struct {
 	state atomic.Int32
 	woken chan struct{} // has capacity 1
 }
 
 const (
 	waiting int32 = iota
-	answered
+	responded
 	abandoned
 )
 
-// answer wakes the caller. It returns false if the caller has given up.
-func (w *waiter) answer() bool {
-	if !w.state.CompareAndSwap(waiting, answered) {
+// respond wakes the caller. It returns false if the caller has given up.
+func (w *opWaiter) respond() bool {
+	if !w.state.CompareAndSwap(waiting, responded) {
 		return false
 	}
 	w.woken <- struct{}{}
@@ -36,7 +36,7 @@ func (w *waiter) answer() bool {
 }
 
 // wait returns true if the operation was answered, or false if ctx ended first.
-func (w *waiter) wait(ctx context.Context) bool {
+func (w *opWaiter) wait(ctx context.Context) bool {
 	select {
 	case <-w.woken:
 		return true
@@ -61,10 +61,10 @@ func (v *Volume) call(ctx context.Context, start func(done func(error))) error {
 	}
 }
 
-// pending is a change with a waiting caller.
-type pending struct {
-	change
-	waiter
+// pendingChange is a change with a waiting caller.
+type pendingChange struct {
+	changeOp
+	opWaiter
 	weight  int64
 	parted  bool   // the caller has given up, and either ended() or left() has run; used on the loop
 	startFn func() // bound once, so that posting does not allocate
@@ -72,17 +72,17 @@ type pending struct {
 	leftFn  func()
 }
 
-func newPending(v *Volume) *pending {
-	p := &pending{waiter: waiter{woken: make(chan struct{}, 1)}}
-	p.change.init(v)
-	p.startFn, p.endFn, p.leftFn = p.change.start, p.ended, p.left
+func newPending(v *Volume) *pendingChange {
+	p := &pendingChange{opWaiter: opWaiter{woken: make(chan struct{}, 1)}}
+	p.changeOp.init(v)
+	p.startFn, p.endFn, p.leftFn = p.changeOp.start, p.ended, p.left
 	return p
 }
 
 // ended is called on the loop when the change has finished. It returns the change's budget and wakes the caller.
-func (p *pending) ended() {
+func (p *pendingChange) ended() {
 	p.v.budget.Release(p.weight)
-	if !p.answer() {
+	if !p.respond() {
 		p.v.stats.abandoned.Add(1)
 		p.part()
 	}
@@ -95,7 +95,7 @@ const shedBytes = 1 << 10
 // releases the buffers that were sent (Backend.Write), and a change that still waits for its blocks
 // will not be sent. Without this, a client that keeps giving up and repeating unanswered writes would
 // use up the budget.
-func (p *pending) left() {
+func (p *pendingChange) left() {
 	if !p.parted {
 		if !p.held {
 			p.shed()
@@ -109,7 +109,7 @@ func (p *pending) left() {
 
 // part is called twice for an abandoned change: once when the caller has given up, and once when the change has
 // finished, in either order. The second call recycles p.
-func (p *pending) part() {
+func (p *pendingChange) part() {
 	if p.parted {
 		p.recycle()
 		return
@@ -117,10 +117,10 @@ func (p *pending) part() {
 	p.parted = true
 }
 
-func (p *pending) recycle() {
+func (p *pendingChange) recycle() {
 	v := p.v
 	p.parted = false
-	p.change.reset()
+	p.changeOp.reset()
 	p.state.Store(waiting)
 	v.changes.Put(p)
 }
@@ -140,7 +140,7 @@ func (v *Volume) enter(ctx context.Context, off, n int64, change bool) (weight i
 }
 
 // await posts a prepared change and waits for it.
-func (v *Volume) await(ctx context.Context, p *pending, weight int64) error {
+func (v *Volume) await(ctx context.Context, p *pendingChange, weight int64) error {
 	p.ctx, p.weight, p.finish = ctx, weight, p.endFn
 	v.loop.Enter(p.startFn)
 	if !p.wait(ctx) {
@@ -158,7 +158,7 @@ func (v *Volume) WriteAt(ctx context.Context, p []byte, off int64, _ block.Flags
 	if err != nil || len(p) == 0 {
 		return err
 	}
-	c := v.changes.Get().(*pending)
+	c := v.changes.Get().(*pendingChange)
 	c.prepareWrite(p, off, v.geom.Load().SizeBytes)
 	v.stats.writes.Add(1)
 	v.stats.writtenBytes.Add(uint64(len(p)))
@@ -172,7 +172,7 @@ func (v *Volume) WriteBuf(ctx context.Context, b *payload.Buf, off int64, _ bloc
 	if err != nil || b.Len() == 0 {
 		return err
 	}
-	c := v.changes.Get().(*pending)
+	c := v.changes.Get().(*pendingChange)
 	c.prepareBuf(b, off, v.geom.Load().SizeBytes)
 	v.stats.writes.Add(1)
 	v.stats.writtenBytes.Add(uint64(b.Len()))
@@ -194,7 +194,7 @@ func (v *Volume) WriteZeroes(ctx context.Context, off, n int64, _ block.Flags) e
 	if err != nil || n == 0 {
 		return err
 	}
-	c := v.changes.Get().(*pending)
+	c := v.changes.Get().(*pendingChange)
 	c.prepareZero(off, n, v.geom.Load().SizeBytes)
 	v.stats.zeroes.Add(1)
 	v.stats.zeroedBytes.Add(uint64(n))
@@ -210,8 +210,8 @@ func (v *Volume) Flush(ctx context.Context) error {
 
 // pendingRead is a read whose caller waits for it.
 type pendingRead struct {
-	read
-	waiter
+	readOp
+	opWaiter
 	weight  int64
 	budget  *semaphore.Weighted // the budget that weight was taken from
 	timer   *time.Timer
@@ -220,13 +220,13 @@ type pendingRead struct {
 }
 
 func newPendingRead(v *Volume) *pendingRead {
-	p := &pendingRead{read: read{v: v}, waiter: waiter{woken: make(chan struct{}, 1)},
+	p := &pendingRead{readOp: readOp{v: v}, opWaiter: opWaiter{woken: make(chan struct{}, 1)},
 		timer: time.NewTimer(v.slowAfter)}
-	p.startFn, p.endFn = p.read.start, p.ended
+	p.startFn, p.endFn = p.readOp.start, p.ended
 	return p
 }
 
-// wait is like waiter.wait, but moves the read's weight to the slow budget after slowAfter.
+// wait is like opWaiter.wait, but moves the read's weight to the slow budget after slowAfter.
 func (p *pendingRead) wait(ctx context.Context) bool {
 	p.timer.Reset(p.v.slowAfter)
 	defer p.timer.Stop()
@@ -240,13 +240,13 @@ func (p *pendingRead) wait(ctx context.Context) bool {
 			p.budget = p.v.slow
 		}
 	}
-	return p.waiter.wait(ctx)
+	return p.opWaiter.wait(ctx)
 }
 
 // ended is called on the loop when the read has finished. It wakes the caller, or cleans up if the caller has given
 // up.
 func (p *pendingRead) ended() {
-	if !p.answer() {
+	if !p.respond() {
 		p.v.stats.abandoned.Add(1)
 		p.drop()
 		p.recycle()
@@ -256,7 +256,7 @@ func (p *pendingRead) ended() {
 func (p *pendingRead) recycle() {
 	v := p.v
 	p.budget.Release(p.weight)
-	p.read.reset()
+	p.readOp.reset()
 	p.state.Store(waiting)
 	v.reads.Put(p)
 }
@@ -303,7 +303,7 @@ func (v *Volume) Settle(ctx context.Context, off, n int64) error {
 		return err
 	}
 	return v.call(ctx, func(done func(error)) {
-		m := &mark{span: spanOf(off, n)}
+		m := &blockClaim{blockRange: spanOf(off, n)}
 		m.granted = func() {
 			v.marks.release(m)
 			done(nil)
@@ -334,9 +334,9 @@ func (v *Volume) Extents(ctx context.Context, dst []block.Extent, off, n int64, 
 	if ctx.Err() != nil {
 		return dst, canceled(ctx)
 	}
-	w := waiter{woken: make(chan struct{}, 1)}
-	m := &mapping{v: v, ctx: ctx, off: off, left: n, max: max(1, limit)}
-	m.finish = func() { w.answer() }
+	w := opWaiter{woken: make(chan struct{}, 1)}
+	m := &mapOp{v: v, ctx: ctx, off: off, left: n, max: max(1, limit)}
+	m.finish = func() { w.respond() }
 	v.loop.Enter(m.start)
 	if !w.wait(ctx) {
 		return dst, canceled(ctx)

@@ -86,26 +86,26 @@ func (g *Gateway) ownership(id block.VolumeID) *Ownership {
 	o := g.known[id]
 	if o == nil {
 		l := g.opt.Storage.Loop(id)
-		o = NewOwnership(OwnershipOptions{Loop: l, Around: surroundings{g, id, l},
+		o = NewOwnership(OwnershipOptions{Loop: l, Around: ownershipEnv{g, id, l},
 			DetachAfter: g.opt.DetachAfter, Log: g.opt.Log})
 		g.known[id] = o
 	}
 	return o
 }
 
-// surroundings connects the Ownership of a volume with the blocking functions of the Gateway's options. Each
+// ownershipEnv connects the Ownership of a volume with the blocking functions of the Gateway's options. Each
 // call runs on its own goroutine, which ends by itself because the call has a timeout.
-type surroundings struct {
+type ownershipEnv struct {
 	g    *Gateway
 	id   block.VolumeID
 	loop loop.Loop
 }
 
 // Owner implements Surroundings.
-func (s surroundings) Owner() string { return s.g.Owner(s.id) }
+func (s ownershipEnv) Owner() string { return s.g.Owner(s.id) }
 
 // Ask implements Surroundings.
-func (s surroundings) Ask(ctx context.Context, gateway string, r Release, done func(Answer, int, error)) {
+func (s ownershipEnv) Ask(ctx context.Context, gateway string, r Release, done func(Answer, int, error)) {
 	go func() {
 		a, clients, err := s.g.opt.Others.Release(ctx, gateway, s.id, r)
 		s.loop.Post(func() { done(a, clients, err) })
@@ -117,7 +117,7 @@ func (s surroundings) Ask(ctx context.Context, gateway string, r Release, done f
 const attachTime = 30 * time.Second
 
 // Attach implements Surroundings.
-func (s surroundings) Attach(done func(Backend, Cache, error)) {
+func (s ownershipEnv) Attach(done func(Backend, Cache, error)) {
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), attachTime)
 		defer cancel()
@@ -130,7 +130,7 @@ func (s surroundings) Attach(done func(Backend, Cache, error)) {
 const endTime = 5 * time.Second
 
 // End implements Surroundings.
-func (s surroundings) End(r Release, done func(error)) {
+func (s ownershipEnv) End(r Release, done func(error)) {
 	if s.g.opt.Others == nil {
 		s.loop.Post(func() { done(nil) })
 		return

@@ -30,11 +30,11 @@ type Volume struct {
 	// Written on the loop, read from any goroutine.
 	geom  atomic.Pointer[block.Geometry]
 	over  atomic.Pointer[error] // why the attachment ended
-	stats counters
+	stats volumeCounters
 
 	// Used only on the loop.
-	marks   marks
-	merger  merger
+	marks   blockClaims
+	merger  zeroMerger
 	onEnded func(error)
 
 	// budget bounds the bytes of the operations in flight, including those that nobody waits for
@@ -177,14 +177,14 @@ func (v *Volume) check(ctx context.Context, off, n int64, change bool) error {
 }
 
 // claim requests the blocks of m.
-func (v *Volume) claim(m *mark) {
+func (v *Volume) claim(m *blockClaim) {
 	if !v.marks.claim(m) {
 		v.stats.waited.Add(1)
 	}
 }
 
-// counters holds counts since the volume was attached.
-type counters struct {
+// volumeCounters holds counts since the volume was attached.
+type volumeCounters struct {
 	reads, lent, readBytes, writes, writtenBytes, zeroes, zeroedBytes, flushes, edges, waited, abandoned, joined,
 	joins atomic.Uint64
 }
@@ -237,7 +237,7 @@ func (v *Volume) WriteAsync(ctx context.Context, p []byte, off int64, done func(
 	if !v.ready(ctx, off, int64(len(p)), true, done) {
 		return
 	}
-	c := &change{}
+	c := &changeOp{}
 	c.init(v)
 	c.prepareWrite(p, off, v.geom.Load().SizeBytes)
 	v.run(ctx, c, done)
@@ -248,13 +248,13 @@ func (v *Volume) ZeroAsync(ctx context.Context, off, n int64, done func(error)) 
 	if !v.ready(ctx, off, n, true, done) {
 		return
 	}
-	c := &change{}
+	c := &changeOp{}
 	c.init(v)
 	c.prepareZero(off, n, v.geom.Load().SizeBytes)
 	v.run(ctx, c, done)
 }
 
-func (v *Volume) run(ctx context.Context, c *change, done func(error)) {
+func (v *Volume) run(ctx context.Context, c *changeOp, done func(error)) {
 	c.ctx = ctx
 	c.finish = func() { done(c.err) }
 	c.start()
@@ -275,7 +275,7 @@ func (v *Volume) ReadAsync(ctx context.Context, off int64, n int, done func([]by
 	if !v.ready(ctx, off, int64(n), false, func(err error) { done(nil, err) }) {
 		return
 	}
-	r := &read{v: v}
+	r := &readOp{v: v}
 	r.prepare(ctx, off, n)
 	r.finish = func() {
 		p := make([]byte, n)

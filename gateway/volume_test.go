@@ -147,10 +147,10 @@ func TestRandomOverlap(t *testing.T) {
 // TestClaimsAreGrantedInOrder checks that a claim also waits for earlier claims that are still
 // waiting.
 func TestClaimsAreGrantedInOrder(t *testing.T) {
-	var ms marks
+	var ms blockClaims
 	var order []int
-	claim := func(id int, from, to uint64) *mark {
-		m := &mark{span: span{from, to}}
+	claim := func(id int, from, to uint64) *blockClaim {
+		m := &blockClaim{blockRange: blockRange{from, to}}
 		m.granted = func() { order = append(order, id) }
 		ms.claim(m)
 		return m
@@ -179,9 +179,9 @@ func TestClaimsAreGrantedInOrder(t *testing.T) {
 func TestClaimsAgainstModel(t *testing.T) {
 	for seed := range uint64(200) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
-		var ms marks
+		var ms blockClaims
 		type claimed struct {
-			mark
+			blockClaim
 			holds, over bool
 		}
 		var all []*claimed // in the order of their arrival
@@ -196,10 +196,10 @@ func TestClaimsAgainstModel(t *testing.T) {
 				}
 				free := true
 				for _, e := range all[:i] {
-					free = free && (e.over || !e.overlaps(c.span))
+					free = free && (e.over || !e.overlaps(c.blockRange))
 				}
 				if free != c.holds {
-					t.Fatalf("seed %d: claim %d of %v holds: %v, may: %v", seed, i, c.span, c.holds, free)
+					t.Fatalf("seed %d: claim %d of %v holds: %v, may: %v", seed, i, c.blockRange, c.holds, free)
 				}
 				if free {
 					held++
@@ -218,7 +218,8 @@ func TestClaimsAgainstModel(t *testing.T) {
 		}
 		claim = func(depth int) {
 			from := rnd.Uint64N(60)
-			c := &claimed{mark: mark{span: span{from, from + 1 + rnd.Uint64N([]uint64{1, 4, 30}[rnd.IntN(3)])}}}
+			c := &claimed{blockClaim: blockClaim{blockRange: blockRange{from, from + 1 +
+				rnd.Uint64N([]uint64{1, 4, 30}[rnd.IntN(3)])}}}
 			c.granted = func() {
 				c.holds = true
 				switch rnd.IntN(6) {
@@ -231,11 +232,11 @@ func TestClaimsAgainstModel(t *testing.T) {
 				}
 			}
 			all = append(all, c)
-			ms.claim(&c.mark)
+			ms.claim(&c.blockClaim)
 		}
 		release = func(c *claimed) {
 			c.over = true
-			ms.release(&c.mark)
+			ms.release(&c.blockClaim)
 		}
 		for range 150 {
 			if rnd.IntN(2) == 0 {
@@ -267,16 +268,16 @@ func TestClaimsAgainstModel(t *testing.T) {
 func BenchmarkClaimsBehindATrim(b *testing.B) {
 	const waiting = 2048
 	for range b.N {
-		var ms marks
-		trim := &mark{span: span{0, 1 << 32}, granted: func() {}}
+		var ms blockClaims
+		trim := &blockClaim{blockRange: blockRange{0, 1 << 32}, granted: func() {}}
 		ms.claim(trim)
-		writes := make([]mark, waiting)
+		writes := make([]blockClaim, waiting)
 		for i := range writes {
 			w := &writes[i]
-			w.span, w.granted = span{uint64(i * 7), uint64(i*7 + 8)}, func() {}
+			w.blockRange, w.granted = blockRange{uint64(i * 7), uint64(i*7 + 8)}, func() {}
 			ms.claim(w)
 		}
-		elsewhere := &mark{span: span{1 << 33, 1<<33 + 1}, granted: func() {}}
+		elsewhere := &blockClaim{blockRange: blockRange{1 << 33, 1<<33 + 1}, granted: func() {}}
 		for range waiting {
 			ms.claim(elsewhere)
 			ms.release(elsewhere)
@@ -380,13 +381,13 @@ func TestErrorsOfPieces(t *testing.T) {
 // TestGrowBesidePaddedWrite checks a write that was prepared when it ended at the end of the
 // device. After a grow, it must not clear the data behind the old end.
 func TestGrowBesidePaddedWrite(t *testing.T) {
-	for name, do := range map[string]func(c *change, size int64){
-		"write":       func(c *change, size int64) { c.prepareWrite(bytes.Repeat([]byte{1}, 700), size-700, size) },
-		"zeroes":      func(c *change, size int64) { c.prepareZero(size-9000, 9000, size) },
-		"small trim":  func(c *change, size int64) { c.prepareZero(size-100, 100, size) },
-		"long write":  func(c *change, size int64) { c.prepareWrite(make([]byte, 20000), size-20000, size) },
-		"whole chunk": func(c *change, size int64) { c.prepareZero(100, size-100, size) },
-		"last chunk":  func(c *change, size int64) { c.prepareZero(4<<20, size-4<<20, size) },
+	for name, do := range map[string]func(c *changeOp, size int64){
+		"write":       func(c *changeOp, size int64) { c.prepareWrite(bytes.Repeat([]byte{1}, 700), size-700, size) },
+		"zeroes":      func(c *changeOp, size int64) { c.prepareZero(size-9000, 9000, size) },
+		"small trim":  func(c *changeOp, size int64) { c.prepareZero(size-100, 100, size) },
+		"long write":  func(c *changeOp, size int64) { c.prepareWrite(make([]byte, 20000), size-20000, size) },
+		"whole chunk": func(c *changeOp, size int64) { c.prepareZero(100, size-100, size) },
+		"last chunk":  func(c *changeOp, size int64) { c.prepareZero(4<<20, size-4<<20, size) },
 	} {
 		// The last block is in a chunk of its own, or is the last one of a chunk.
 		for _, size := range []int64{8<<20 + 1024, 8<<20 - 3072} {
@@ -395,10 +396,10 @@ func TestGrowBesidePaddedWrite(t *testing.T) {
 	}
 }
 
-func growBeside(t *testing.T, name string, size int64, do func(c *change, size int64)) {
+func growBeside(t *testing.T, name string, size int64, do func(c *changeOp, size int64)) {
 	t.Helper()
 	w := newWorld(t, 1, size)
-	c := &change{ctx: t.Context()}
+	c := &changeOp{ctx: t.Context()}
 	c.init(w.v)
 	do(c, size)
 	// Meanwhile the device grows, and the new end is written.

@@ -15,10 +15,10 @@ const benchDepth = 32
 // rawReader logs in and reads 4 KiB at depth 32. Its requests are prepared in advance, so that only
 // the target is measured. Some reads cross a multiple of 64 KiB.
 type rawReader struct {
-	nc      net.Conn
-	cmdSN   uint32
-	batch   []byte
-	answers []byte
+	nc        net.Conn
+	cmdSN     uint32
+	batch     []byte
+	responses []byte
 }
 
 func newRawReader(t testing.TB, addr string) *rawReader {
@@ -28,7 +28,7 @@ func newRawReader(t testing.TB, addr string) *rawReader {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { nc.Close() })
-	r := &rawReader{nc: nc, cmdSN: 1, answers: make([]byte, benchDepth*(pdu.HeaderLen+4096))}
+	r := &rawReader{nc: nc, cmdSN: 1, responses: make([]byte, benchDepth*(pdu.HeaderLen+4096))}
 	if _, err := nc.Write(loginPDU("InitiatorName", "iqn.test:a", "TargetName", targetName, "SessionType", "Normal",
 		"MaxRecvDataSegmentLength", "262144")); err != nil {
 		t.Fatal(err)
@@ -69,7 +69,7 @@ func (r *rawReader) round() error {
 	if _, err := r.nc.Write(r.batch); err != nil {
 		return err
 	}
-	_, err := io.ReadFull(r.nc, r.answers)
+	_, err := io.ReadFull(r.nc, r.responses)
 	return err
 }
 

@@ -30,8 +30,8 @@ var chapHashes = []struct {
 
 const maxChallenge = 1024
 
-// chap is the target's side of one authentication (RFC 1994; RFC 7143, 12.1.3).
-type chap struct {
+// chapExchange is the target's side of one authentication (RFC 1994; RFC 7143, 12.1.3).
+type chapExchange struct {
 	access    Access
 	hash      func() hash.Hash
 	id        byte
@@ -44,7 +44,7 @@ type chap struct {
 var errAuthentication = errors.New("iscsi: CHAP authentication failed")
 
 // begin picks an algorithm from offers, the value of CHAP_A, and returns the keys that carry our challenge.
-func (c *chap) begin(offers string) ([]pdu.Pair, error) {
+func (c *chapExchange) begin(offers string) ([]pdu.Pair, error) {
 	var number string
 	list := strings.Split(offers, ",")
 	for _, h := range chapHashes {
@@ -64,7 +64,7 @@ func (c *chap) begin(offers string) ([]pdu.Pair, error) {
 		{Key: "CHAP_C", Value: pdu.FormatBinary(c.challenge)}}, nil
 }
 
-func (c *chap) response(id byte, secret string, challenge []byte) []byte {
+func (c *chapExchange) response(id byte, secret string, challenge []byte) []byte {
 	h := c.hash()
 	h.Write([]byte{id})
 	h.Write([]byte(secret))
@@ -73,7 +73,7 @@ func (c *chap) response(id byte, secret string, challenge []byte) []byte {
 }
 
 // finish checks CHAP_N and CHAP_R, and answers the initiator's own challenge.
-func (c *chap) finish(keys map[string]string) ([]pdu.Pair, error) {
+func (c *chapExchange) finish(keys map[string]string) ([]pdu.Pair, error) {
 	got, err := pdu.ParseBinary(keys["CHAP_R"], maxChallenge)
 	if err != nil {
 		return nil, err

@@ -24,7 +24,7 @@ type conn struct {
 	// number is the connection's sequence number, in order of acceptance.
 	number uint64
 	in     *bufio.Reader
-	out    *sender
+	out    *pduSender
 	// header and ahs are those of the PDU being read.
 	header pdu.Header
 	ahs    []byte
@@ -70,7 +70,7 @@ func (c *conn) login(ctx context.Context) (*session, error) {
 	if err := c.nc.SetDeadline(deadline); err != nil {
 		return nil, err
 	}
-	l := &login{c: c}
+	l := &loginPhase{c: c}
 	err := l.run(ctx)
 	c.mu.Lock()
 	n := c.session
@@ -113,7 +113,7 @@ var errGone = errors.New("iscsi: the initiator does not answer")
 // header digest. Before it waits for input, it writes the queued responses. It pings an initiator that stays
 // silent.
 func (c *conn) next(n *session) error {
-	send := c.out.room
+	send := c.out.awaitSpace
 	if c.in.Buffered() < pdu.HeaderLen {
 		send = c.out.flush
 	}

@@ -48,7 +48,7 @@ var remedies = map[Denial]string{
 
 // noteFailure counts and logs a failed login. It logs a warning for a refused initiator, but not
 // for a port scan.
-func (s *Server) noteFailure(l *login, err error) {
+func (s *Server) noteFailure(l *loginPhase, err error) {
 	log := s.opt.Log.With("addr", l.c.nc.RemoteAddr(), "initiator", l.initiator, "target", l.target)
 	var refused *loginError
 	s.mu.Lock()

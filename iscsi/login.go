@@ -85,10 +85,10 @@ const maxLoginText = 64 << 10
 // maxLoginRounds limits the requests of one login.
 const maxLoginRounds = 64
 
-// login is the negotiation at the start of a connection.
-type login struct {
+// loginPhase is the negotiation at the start of a connection.
+type loginPhase struct {
 	c         *conn
-	p         params
+	p         sessionParams
 	initiator string
 	target    string
 	discovery bool
@@ -97,7 +97,7 @@ type login struct {
 	stage     int
 	first     bool
 	access    Access
-	auth      chap
+	auth      chapExchange
 	// secure is true once the security stage is complete. known is true once the initiator has authenticated, or
 	// if no authentication is required.
 	secure, known bool
@@ -109,7 +109,7 @@ type login struct {
 
 // run negotiates until the full feature phase. If it refuses the login, it sends the response before
 // returning the error.
-func (l *login) run(ctx context.Context) error {
+func (l *loginPhase) run(ctx context.Context) error {
 	l.p, l.first, l.seen = defaultParams(), true, map[string]bool{}
 	for round := 0; ; round++ {
 		h, data, err := l.c.readLogin()
@@ -127,7 +127,7 @@ func (l *login) run(ctx context.Context) error {
 		if err != nil {
 			refused := &loginError{statusOf(err), err}
 			l.c.s.noteFailure(l, refused) // before answering, so that the initiator never sees stale counters
-			l.answer(h, h.Flags()&0x0c, redirect(err), refused.status)
+			l.respond(h, h.Flags()&0x0c, redirect(err), refused.status)
 			return refused
 		}
 		if final {
@@ -136,8 +136,8 @@ func (l *login) run(ctx context.Context) error {
 	}
 }
 
-// answer sends a login response. byte1 holds its flags and stages.
-func (l *login) answer(req *pdu.Header, byte1 byte, text []byte, status loginStatus) {
+// respond sends a login response. byte1 holds its flags and stages.
+func (l *loginPhase) respond(req *pdu.Header, byte1 byte, text []byte, status loginStatus) {
 	var h pdu.Header
 	h.SetOpcode(pdu.LoginRsp)
 	h[1] = byte1
@@ -151,7 +151,7 @@ func (l *login) answer(req *pdu.Header, byte1 byte, text []byte, status loginSta
 }
 
 // request handles one login PDU. If the PDU ends the negotiation, request opens the target.
-func (l *login) request(ctx context.Context, h *pdu.Header, data []byte) (final bool, err error) {
+func (l *loginPhase) request(ctx context.Context, h *pdu.Header, data []byte) (final bool, err error) {
 	if err := l.check(h); err != nil {
 		return false, err
 	}
@@ -163,7 +163,7 @@ func (l *login) request(ctx context.Context, h *pdu.Header, data []byte) (final 
 		if h.Has(pdu.Transit) {
 			return false, refuse(loginInitiator, "a login request has both T and C")
 		}
-		l.answer(h, h.Flags()&0x0c, nil, loginOK)
+		l.respond(h, h.Flags()&0x0c, nil, loginOK)
 		return false, nil
 	}
 	pairs, err := pdu.ParseText(l.text)
@@ -201,7 +201,7 @@ func (l *login) request(ctx context.Context, h *pdu.Header, data []byte) (final 
 			return true, l.enter(ctx, h, byte1, out)
 		}
 	}
-	l.answer(h, byte1, encode(out), loginOK)
+	l.respond(h, byte1, encode(out), loginOK)
 	return false, nil
 }
 
@@ -225,7 +225,7 @@ func encode(pairs []pdu.Pair) (text []byte) {
 }
 
 // check validates a login PDU's version and stages, and that it belongs to the same login as the earlier PDUs.
-func (l *login) check(h *pdu.Header) error {
+func (l *loginPhase) check(h *pdu.Header) error {
 	stage, next := int(h.Flags()>>2&3), int(h.Flags()&3)
 	if h[3] != 0 {
 		return refuse(loginVersion, "the initiator requires at least version %d of the protocol", h[3])
@@ -248,7 +248,7 @@ func (l *login) check(h *pdu.Header) error {
 }
 
 // declare handles the keys that the first request of a connection must contain.
-func (l *login) declare(ctx context.Context, keys map[string]string) ([]pdu.Pair, error) {
+func (l *loginPhase) declare(ctx context.Context, keys map[string]string) ([]pdu.Pair, error) {
 	l.first = false
 	l.initiator, l.target = strings.ToLower(keys["InitiatorName"]), strings.ToLower(keys["TargetName"])
 	if l.initiator == "" {
@@ -283,7 +283,7 @@ func (l *login) declare(ctx context.Context, keys map[string]string) ([]pdu.Pair
 	return []pdu.Pair{{Key: "TargetPortalGroupTag", Value: strconv.Itoa(int(l.c.s.opt.Tag))}}, nil
 }
 
-func (l *login) who() Initiator {
+func (l *loginPhase) who() Initiator {
 	return Initiator{Name: l.initiator, Addr: l.c.addr, User: l.auth.user}
 }
 
@@ -292,7 +292,7 @@ var securityKeys = map[string]bool{"AuthMethod": true, "CHAP_A": true, "CHAP_N":
 	"CHAP_C": true}
 
 // keys negotiates the key=value pairs of a request and returns the pairs for the response.
-func (l *login) keys(stage int, pairs []pdu.Pair, values map[string]string) ([]pdu.Pair, error) {
+func (l *loginPhase) keys(stage int, pairs []pdu.Pair, values map[string]string) ([]pdu.Pair, error) {
 	var out []pdu.Pair
 	if stage == stageSecurity {
 		more, err := l.security(values)
@@ -328,7 +328,7 @@ func (l *login) keys(stage int, pairs []pdu.Pair, values map[string]string) ([]p
 }
 
 // security answers the keys of the security stage.
-func (l *login) security(keys map[string]string) ([]pdu.Pair, error) {
+func (l *loginPhase) security(keys map[string]string) ([]pdu.Pair, error) {
 	if method := keys["AuthMethod"]; method != "" {
 		if l.known {
 			if choose(method, "None") != "None" {
@@ -364,7 +364,7 @@ func (l *login) security(keys map[string]string) ([]pdu.Pair, error) {
 }
 
 // enter opens the target and answers the last request of the login.
-func (l *login) enter(ctx context.Context, h *pdu.Header, byte1 byte, out []pdu.Pair) error {
+func (l *loginPhase) enter(ctx context.Context, h *pdu.Header, byte1 byte, out []pdu.Pair) error {
 	s, err := l.c.s.newSession(ctx, l)
 	if err != nil {
 		return err
@@ -374,6 +374,6 @@ func (l *login) enter(ctx context.Context, h *pdu.Header, byte1 byte, out []pdu.
 	if !l.seen["MaxRecvDataSegmentLength"] {
 		out = append(out, pdu.Pair{Key: "MaxRecvDataSegmentLength", Value: strconv.Itoa(ourRecvSegment)})
 	}
-	l.answer(h, byte1, encode(out), loginOK)
+	l.respond(h, byte1, encode(out), loginOK)
 	return nil
 }

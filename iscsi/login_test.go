@@ -53,7 +53,7 @@ func logIn(t *testing.T, addr string, tsih uint16, keys ...string) (nc net.Conn,
 func TestKeysOutOfRange(t *testing.T) {
 	t.Parallel()
 	addr, _ := serve(t, device(1<<20, 512), iscsi.Access{})
-	for _, c := range []struct{ key, offer, answer string }{
+	for _, c := range []struct{ key, offer, response string }{
 		{"MaxBurstLength", "0", "512"},
 		{"MaxBurstLength", "16777216", "1048576"},
 		{"MaxBurstLength", "much", "Reject"},
@@ -74,8 +74,8 @@ func TestKeysOutOfRange(t *testing.T) {
 		{"X-com.example.key", "1", "NotUnderstood"},
 		{"MaxRecvDataSegmentLength", "16777216", "262144"},
 	} {
-		if _, status, _, answers := logIn(t, addr, 0, c.key, c.offer); status != 0 || answers[c.key] != c.answer {
-			t.Errorf("%s=%s: status %04x, answer %q, want %q", c.key, c.offer, status, answers[c.key], c.answer)
+		if _, status, _, answers := logIn(t, addr, 0, c.key, c.offer); status != 0 || answers[c.key] != c.response {
+			t.Errorf("%s=%s: status %04x, answer %q, want %q", c.key, c.offer, status, answers[c.key], c.response)
 		}
 	}
 	// This key is declared, not negotiated.

@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/iscsi/pdu"
 )
 
-// params are the parameters that a login has negotiated (RFC 7143, section 13).
-type params struct {
+// sessionParams are the parameters that a login has negotiated (RFC 7143, section 13).
+type sessionParams struct {
 	headerDigest, dataDigest bool
 	// sendSegment is the initiator's MaxRecvDataSegmentLength.
 	sendSegment          int
@@ -19,8 +19,9 @@ type params struct {
 	outstanding          int
 }
 
-func defaultParams() params {
-	return params{sendSegment: defaultSegment, maxBurst: 262144, firstBurst: 65536, initialR2T: true, immediate: true,
+func defaultParams() sessionParams {
+	return sessionParams{sendSegment: defaultSegment, maxBurst: 262144, firstBurst: 65536, initialR2T: true,
+		immediate:   true,
 		outstanding: 1}
 }
 
@@ -34,7 +35,7 @@ const (
 
 // negotiate handles one operational key and returns the answer, or "" if the key needs none. In a discovery
 // session, the keys about data transfer are answered with Irrelevant.
-func (p *params) negotiate(key, value string, discovery bool) (string, error) {
+func (p *sessionParams) negotiate(key, value string, discovery bool) (string, error) {
 	switch key {
 	case "HeaderDigest":
 		return pickDigest(value, &p.headerDigest)
@@ -103,7 +104,7 @@ func sessionKey(key, value string) string {
 	return pickNumber(value, low, high, new(int))
 }
 
-func (p *params) dataKey(key, value string) string {
+func (p *sessionParams) dataKey(key, value string) string {
 	const leastBurst = 512
 	switch key {
 	case "MaxBurstLength":

@@ -129,7 +129,7 @@ func (n *session) replace(next []LUN) {
 
 // abandon aborts the session's tasks on a unit that is no longer one of its LUNs, and detaches from that unit.
 func (n *session) abandon(u *scsi.Unit) {
-	defer n.patience()()
+	defer n.abortTimer()()
 	over := make(chan struct{})
 	n.abort(func(t *task) bool { return t.unit == u }, true, func() { close(over) })
 	<-over
@@ -150,9 +150,9 @@ func reaches(list []LUN, u *scsi.Unit) bool {
 	return slices.ContainsFunc(list, func(l LUN) bool { return l.Unit == u })
 }
 
-// inventoryTold clears the unit attention about changed LUNs, because REPORT LUNS has just returned the current
-// list (SPC-4, 6.33).
-func (n *session) inventoryTold() {
+// inventoryNotified clears the unit attention about changed LUNs, because REPORT LUNS has just returned
+// the current list (SPC-4, 6.33).
+func (n *session) inventoryNotified() {
 	for _, l := range n.reach() {
 		l.Unit.TakeBack(n.nexus, scsi.AttentionLUNs)
 	}

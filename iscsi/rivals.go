@@ -19,8 +19,8 @@ const (
 	// rivalLogins is how many logins of one series must each replace a live session before Firn reports rivals.
 	// One or two such logins may come from a single machine whose network has failed.
 	rivalLogins = 3
-	// rivalsTold is how long Server.Rivals keeps reporting rivals after their last login.
-	rivalsTold = 5 * time.Minute
+	// rivalsNotified is how long Server.Rivals keeps reporting rivals after their last login.
+	rivalsNotified = 5 * time.Minute
 	// maxRivals limits the initiator ports that are watched.
 	maxRivals = 1024
 )
@@ -43,13 +43,13 @@ type initiatorPort struct {
 	isid              [6]byte
 }
 
-type rivalry struct {
+type sessionRivalry struct {
 	Rivals
 	last, logged time.Time
 }
 
 // replaced records that the login l is ending the live session old, and logs a warning if that keeps happening.
-func (s *Server) replaced(old *session, l *login) {
+func (s *Server) replaced(old *session, l *loginPhase) {
 	if l.discovery || l.tsih != 0 || old.leaving.Err() != nil {
 		return
 	}
@@ -58,7 +58,7 @@ func (s *Server) replaced(old *session, l *login) {
 	r := s.rivals[port]
 	if r == nil || now.Sub(r.last) > rivalTime {
 		for p, other := range s.rivals {
-			if now.Sub(other.last) > rivalsTold {
+			if now.Sub(other.last) > rivalsNotified {
 				delete(s.rivals, p)
 			}
 		}
@@ -66,7 +66,7 @@ func (s *Server) replaced(old *session, l *login) {
 			s.mu.Unlock()
 			return
 		}
-		r = &rivalry{Rivals: Rivals{Initiator: l.initiator, Target: l.target}}
+		r = &sessionRivalry{Rivals: Rivals{Initiator: l.initiator, Target: l.target}}
 		s.rivals[port] = r
 	}
 	r.last = now
@@ -96,7 +96,7 @@ func (s *Server) Rivals() []Rivals {
 	defer s.mu.Unlock()
 	var all []Rivals
 	for _, r := range s.rivals {
-		if r.Logins >= rivalLogins && now.Sub(r.last) <= rivalsTold {
+		if r.Logins >= rivalLogins && now.Sub(r.last) <= rivalsNotified {
 			one := r.Rivals
 			one.Hosts = slices.Clone(r.Hosts)
 			all = append(all, one)

@@ -24,14 +24,14 @@ const (
 	writeBytes = 1 << 20
 )
 
-// sender is the combining writer of a connection. A goroutine that finds the sender idle writes until the queue
-// is empty. Meanwhile, other goroutines only append to the queue. Responses get their StatSN and command window
-// in the order in which they are sent.
-type sender struct {
+// pduSender is the combining writer of a connection. A goroutine that finds the sender idle writes
+// until the queue is empty. Meanwhile, other goroutines only append to the queue. Responses get their
+// StatSN and command window in the order in which they are sent.
+type pduSender struct {
 	nc     net.Conn
 	now    func() time.Time
 	stall  time.Duration
-	p      *params
+	p      *sessionParams
 	window func() (expCmdSN, maxCmdSN uint32)
 
 	// scratch is a reusable header in which the reading goroutine builds its responses.
@@ -102,8 +102,9 @@ func (b *outBatch) sent() {
 	b.buf, b.from, b.segs, b.done, b.loans, b.n = b.buf[:0], 0, b.segs[:0], b.done[:0], b.loans[:0], 0
 }
 
-func newSender(nc net.Conn, opt *Options) *sender {
-	o := &sender{nc: nc, now: opt.Now, stall: opt.StallTimeout, p: &params{}, cur: &outBatch{}, spare: &outBatch{}}
+func newSender(nc net.Conn, opt *Options) *pduSender {
+	o := &pduSender{nc: nc, now: opt.Now, stall: opt.StallTimeout, p: &sessionParams{}, cur: &outBatch{},
+		spare: &outBatch{}}
 	o.drained.L = &o.mu
 	o.window = func() (uint32, uint32) { return 0, 0 }
 	return o
@@ -126,7 +127,7 @@ const (
 
 // send appends a PDU. If done is not nil, it is called once the sender no longer needs the data of this
 // PDU or of any earlier one. No lock is held then, so done may call send.
-func (o *sender) send(h *pdu.Header, data []byte, f outFlags, done func()) {
+func (o *pduSender) send(h *pdu.Header, data []byte, f outFlags, done func()) {
 	o.mu.Lock()
 	over := o.err != nil
 	if !over {
@@ -149,7 +150,7 @@ func (o *sender) send(h *pdu.Header, data []byte, f outFlags, done func()) {
 
 // lend appends a PDU that takes a StatSN and carries the n bytes held by loans. It releases the loans when they
 // are no longer needed. The PDU is queued but not written yet, as if it had the flag "later".
-func (o *sender) lend(h *pdu.Header, loans []block.Lent, n int) {
+func (o *pduSender) lend(h *pdu.Header, loans []block.Lent, n int) {
 	o.mu.Lock()
 	if o.err != nil {
 		o.mu.Unlock()
@@ -176,7 +177,7 @@ func (o *sender) lend(h *pdu.Header, loans []block.Lent, n int) {
 }
 
 // head appends the header of a PDU with n bytes of data. o.mu must be locked.
-func (o *sender) head(h *pdu.Header, n int, f outFlags) {
+func (o *pduSender) head(h *pdu.Header, n int, f outFlags) {
 	if f&(takesStatSN|hasStatSN) != 0 {
 		h.SetWord(pdu.AtStatSN, o.statSN)
 		if f&takesStatSN != 0 {
@@ -195,7 +196,7 @@ func (o *sender) head(h *pdu.Header, n int, f outFlags) {
 
 // tail appends the padding and digest that follow n bytes of data. sum is the data's CRC. o.mu must be
 // locked.
-func (o *sender) tail(n int, sum uint32) {
+func (o *pduSender) tail(n int, sum uint32) {
 	if n == 0 {
 		return
 	}
@@ -208,7 +209,7 @@ func (o *sender) tail(n int, sum uint32) {
 
 // release writes out the queue, unless another goroutine is already writing. If f has the flag "later", release
 // writes only if a full batch is queued. It is called with o.mu locked and unlocks it.
-func (o *sender) release(f outFlags) {
+func (o *pduSender) release(f outFlags) {
 	if o.writing || f&later != 0 && o.cur.n < batchBytes {
 		o.mu.Unlock()
 		return
@@ -235,7 +236,7 @@ func (o *sender) release(f outFlags) {
 	o.mu.Unlock()
 }
 
-func (o *sender) write(b *outBatch) error {
+func (o *pduSender) write(b *outBatch) error {
 	for rest := b.segs; len(rest) > 0; {
 		n, k := 0, 0
 		for k < len(rest) && (k == 0 || n+len(rest[k]) <= writeBytes) {
@@ -263,7 +264,7 @@ func (o *sender) write(b *outBatch) error {
 
 // flush writes what is queued and then calls o.room, which blocks while the queue is too long. The reader calls
 // flush before it waits for input.
-func (o *sender) flush() error {
+func (o *pduSender) flush() error {
 	o.mu.Lock()
 	if o.cur.n == 0 && !o.writing {
 		err := o.err
@@ -271,12 +272,12 @@ func (o *sender) flush() error {
 		return err
 	}
 	o.release(0)
-	return o.room()
+	return o.awaitSpace()
 }
 
-// room makes the reader wait while more than a batch is queued. So the server stops reading from an
+// awaitSpace makes the reader wait while more than a batch is queued. So the server stops reading from an
 // initiator that does not read its responses.
-func (o *sender) room() error {
+func (o *pduSender) awaitSpace() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for o.writing && o.cur.n > batchBytes && o.err == nil {

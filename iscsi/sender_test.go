@@ -56,7 +56,7 @@ func TestLentPartsAreOneSegment(t *testing.T) {
 	defer theirs.Close()
 	opt := (&Options{}).withDefaults()
 	o := newSender(ours, &opt)
-	o.p = &params{headerDigest: true, dataDigest: true}
+	o.p = &sessionParams{headerDigest: true, dataDigest: true}
 	data := make([]byte, 8<<10)
 	for i := range data {
 		data[i] = byte(i % 251)

@@ -50,7 +50,7 @@ type Server struct {
 	// sessions holds the sessions in the full feature phase, including discovery sessions.
 	sessions map[*session]struct{}
 	lastTSIH uint16
-	rivals   map[initiatorPort]*rivalry
+	rivals   map[initiatorPort]*sessionRivalry
 	// reviews counts the calls of Review.
 	reviews uint64
 	stats   Stats
@@ -59,7 +59,7 @@ type Server struct {
 // NewServer returns a server for targets. It does not listen yet.
 func NewServer(targets Targets, opt Options) *Server {
 	s := &Server{targets: targets, opt: opt.withDefaults(), listeners: accept.New(), conns: map[*conn]struct{}{},
-		sessions: map[*session]struct{}{}, rivals: map[initiatorPort]*rivalry{}}
+		sessions: map[*session]struct{}{}, rivals: map[initiatorPort]*sessionRivalry{}}
 	s.life, s.kill = context.WithCancel(context.Background())
 	return s
 }
@@ -140,7 +140,7 @@ func (s *Server) dropLogin() bool {
 
 // newSession opens the target of a successful login. First it ends any older session of the same initiator
 // port, and that session's tasks (RFC 7143, 6.3.5).
-func (s *Server) newSession(ctx context.Context, l *login) (*session, error) {
+func (s *Server) newSession(ctx context.Context, l *loginPhase) (*session, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.opt.OpenTimeout)
 	defer cancel()
 	if l.tsih != 0 && l.discovery {
@@ -181,7 +181,7 @@ func (s *Server) newSession(ctx context.Context, l *login) (*session, error) {
 
 // succeed ends the session that the login replaces, if there is one, and waits for it to end. It returns the unit
 // attention to report to the new session's first command.
-func (s *Server) succeed(ctx context.Context, l *login) (first scsi.Code, err error) {
+func (s *Server) succeed(ctx context.Context, l *loginPhase) (first scsi.Code, err error) {
 	old, err := s.predecessor(l)
 	if old == nil || err != nil {
 		return scsi.AttentionPowerOn, err
@@ -204,7 +204,7 @@ var errOvertaken = errors.New("iscsi: another login of this initiator port was f
 
 // register adds the session to the server and starts it. reviews is the value that s.reviews had before the target
 // was opened. missed is true if Server.Review has been called since then, and so has not seen this session.
-func (s *Server) register(n *session, l *login, first scsi.Code, reviews uint64) (missed bool, err error) {
+func (s *Server) register(n *session, l *loginPhase, first scsi.Code, reviews uint64) (missed bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	entered := 0
@@ -231,7 +231,7 @@ func (s *Server) register(n *session, l *login, first scsi.Code, reviews uint64)
 // With TSIH 0, which is all that open-iscsi and libiscsi ever send, the new session replaces the old one and
 // gets a new TSIH (RFC 7143, 6.3.5 and 11.13.3). With the old session's TSIH, a new connection replaces a lost
 // one, and the session keeps its TSIH (6.3.4).
-func (s *Server) predecessor(l *login) (*session, error) {
+func (s *Server) predecessor(l *loginPhase) (*session, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for n := range s.sessions {
@@ -258,7 +258,7 @@ func (s *Server) predecessor(l *login) (*session, error) {
 }
 
 // isOf reports whether a session has the initiator port and target of a login.
-func (n *session) isOf(l *login) bool {
+func (n *session) isOf(l *loginPhase) bool {
 	return n.initiator == l.initiator && n.isid == l.isid && n.discovery == l.discovery &&
 		(l.discovery || n.target.Name == l.target)
 }

@@ -14,12 +14,12 @@ import (
 	"firn.io/firn/iscsi/scsi"
 )
 
-// counters holds the statistics of one session.
-type counters struct {
+// sessionCounters holds the statistics of one session.
+type sessionCounters struct {
 	commands, in, out, inline, conditions, aborted, rejected atomic.Uint64
 }
 
-func (c *counters) addTo(s *Stats) {
+func (c *sessionCounters) addTo(s *Stats) {
 	s.Commands += c.commands.Load()
 	s.InBytes += c.in.Load()
 	s.OutBytes += c.out.Load()
@@ -34,7 +34,7 @@ func (c *counters) addTo(s *Stats) {
 type session struct {
 	s         *Server
 	c         *conn
-	p         params
+	p         sessionParams
 	discovery bool
 	initiator string
 	user      string
@@ -49,7 +49,7 @@ type session struct {
 	nexus  *scsi.Nexus
 	since  time.Time
 	log    *slog.Logger
-	count  counters
+	count  sessionCounters
 	// ctx ends with the session. That cancels the operations that are still waiting for storage.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -90,11 +90,11 @@ type session struct {
 	ordered int
 	// bytes is the memory charged to the session. The map room holds the amount charged for each unit. waiting
 	// holds the tasks that are waiting for memory.
-	bytes    int64
-	room     map[*scsi.Unit]int64
-	waiting  []*task
-	closing  bool
-	draining bool
+	bytes     int64
+	freeSpace map[*scsi.Unit]int64
+	waiting   []*task
+	closing   bool
+	draining  bool
 	// doubted is the tag of a ping that the initiator must answer before more commands may start, or 0 if there is
 	// no such ping (see siblings.go). doubts counts these pings, to give each its own tag.
 	doubted, doubts uint32
@@ -106,13 +106,13 @@ type session struct {
 
 // begin starts the session: it attaches the units and registers the session with its connection.
 // The server's mu must be locked.
-func (n *session) begin(l *login, first scsi.Code) {
+func (n *session) begin(l *loginPhase, first scsi.Code) {
 	n.log = n.s.opt.Log.With("initiator", n.initiator, "addr", n.c.nc.RemoteAddr())
 	n.ctx, n.cancel = context.WithCancel(n.s.life)
 	n.leaving, n.depart = context.WithCancel(n.s.life)
 	n.ended = make(chan struct{})
 	n.tasks, n.held, n.r2ts = map[uint32]*task{}, map[uint32]*task{}, map[uint32]*r2t{}
-	n.room = map[*scsi.Unit]int64{}
+	n.freeSpace = map[*scsi.Unit]int64{}
 	n.wake.L = &n.mu
 	n.expCmdSN.Store(l.cmdSN)
 	n.maxCmdSN.Store(l.cmdSN + uint32(n.depth) - 1)
@@ -270,7 +270,7 @@ func (n *session) nopOut(h *pdu.Header) error {
 		return err
 	}
 	if ttt != pdu.NoTag {
-		n.answered(ttt)
+		n.onResponse(ttt)
 		return nil
 	}
 	if itt == pdu.NoTag {
@@ -405,7 +405,7 @@ func (n *session) detach() {
 func (n *session) end() {
 	n.c.nc.Close()
 	n.depart()
-	defer n.patience()()
+	defer n.abortTimer()()
 	n.quiesce(false)
 	n.over.Wait()
 	_ = n.c.out.flush() // fails, but releases the unwritten PDUs
@@ -418,11 +418,12 @@ func (n *session) end() {
 	close(n.ended)
 }
 
-// patience starts a timer that limits how long the session waits for its aborted tasks; stop cancels the timer.
-// The limit is OpenTimeout/2, because a login that replaces this session waits at most OpenTimeout for it to end.
-// If storage has not answered by then, perhaps because a group has no majority, the session ends anyway. That is
-// safe because the device completes the remaining operations before any later ones.
-func (n *session) patience() (stop func() bool) {
+// abortTimer starts a timer that limits how long the session waits for its aborted tasks; stop cancels
+// the timer. The limit is OpenTimeout/2, because a login that replaces this session waits at most
+// OpenTimeout for it to end. If storage has not answered by then, perhaps because a group has no
+// majority, the session ends anyway. That is safe because the device completes the remaining operations
+// before any later ones.
+func (n *session) abortTimer() (stop func() bool) {
 	return time.AfterFunc(n.s.opt.OpenTimeout/2, func() {
 		n.c.nc.Close()
 		n.cancel()

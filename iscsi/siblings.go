@@ -17,7 +17,7 @@ func isDrawn(isid [6]byte) bool { return isid[0]>>6 == 2 }
 
 // doubtSiblings pings the initiator's other sessions with the same target. Each starts no more commands until its
 // ping is answered. doubtSiblings is called before the session for l begins.
-func (s *Server) doubtSiblings(l *login) {
+func (s *Server) doubtSiblings(l *loginPhase) {
 	if l.discovery || !isDrawn(l.isid) {
 		return
 	}
@@ -47,8 +47,8 @@ func (n *session) doubt() {
 	n.over.Go(func() { n.ping(tag) })
 }
 
-// answered is called with the tag of a ping that the initiator has answered.
-func (n *session) answered(tag uint32) {
+// onResponse is called with the tag of a ping that the initiator has answered.
+func (n *session) onResponse(tag uint32) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.doubted == tag {

@@ -9,14 +9,14 @@ import (
 	"firn.io/firn/iscsi/scsi"
 )
 
-// stage is a task's position in its life cycle.
-type stage uint8
+// taskStage is a task's position in its life cycle.
+type taskStage uint8
 
 const (
-	receiving stage = iota // its data is arriving
-	queued                 // it waits for memory or for a worker
-	running                // it may touch storage
-	answering              // its answer is on its way
+	receiving  taskStage = iota // its data is arriving
+	queued                      // it waits for memory or for a worker
+	running                     // it may touch storage
+	responding                  // its answer is on its way
 )
 
 // task is a SCSI command from its arrival to its answer. The session's mu guards stage, aborted, and the fields
@@ -31,7 +31,7 @@ type task struct {
 	immediate bool
 	edtl      uint32
 	cdb       []byte
-	room      [16]byte // memory for cdb
+	freeSpace [16]byte // memory for cdb
 
 	// buf holds the data of a write. need is the full length of that data, and buf grows to that length once the
 	// memory is available. got is the number of bytes received so far; they arrive in order.
@@ -49,22 +49,22 @@ type task struct {
 	unsolicited bool
 	sent        int // unsolicited bytes received, including those beyond need
 	dataSN      uint32
-	// asked is the offset up to which R2Ts have requested data. open is the number of outstanding R2Ts.
-	asked, open int
-	r2tSN       uint32
+	// requested is the offset up to which R2Ts have requested data. open is the number of outstanding R2Ts.
+	requested, open int
+	r2tSN           uint32
 	// broken, if set, is a failure that was determined before the command could run. The task is answered with
 	// this result, and the command is not run.
 	broken *scsi.Result
 
 	ctx     context.Context
 	cancel  context.CancelFunc
-	stage   stage
+	stage   taskStage
 	aborted bool
 	// vacant counts the calls of vacate. The second call frees the command's place in the window.
 	vacant uint8
-	// answerAbort is true if the initiator must be told of the abort, with the status TASK ABORTED.
-	answerAbort bool
-	gone        []func()
+	// respondToAbort is true if the initiator must be told of the abort, with the status TASK ABORTED.
+	respondToAbort bool
+	gone           []func()
 }
 
 func (t *task) isOrdered() bool { return t.flags&pdu.AttrMask == pdu.AttrOrdered }
@@ -95,7 +95,7 @@ func (n *session) command(h *pdu.Header) error {
 	}
 	t := &task{n: n, itt: h.ITT(), cmdSN: sn, lun: h.LUN(), unit: n.unit(h.LUN()), flags: h.Flags(),
 		immediate: h.Immediate(), edtl: h.Word(pdu.AtEDTL)}
-	t.cdb = append(t.room[:0], cdb...)
+	t.cdb = append(t.freeSpace[:0], cdb...)
 	err = n.begins(t, h)
 	if err == nil {
 		err = n.admit(t)
@@ -169,7 +169,7 @@ func (n *session) begins(t *task, h *pdu.Header) error {
 	}
 	if t.need > first {
 		n.mu.Lock()
-		if n.hasRoom(t.unit, int64(t.need)) {
+		if n.hasFreeSpace(t.unit, int64(t.need)) {
 			n.grant(t, int64(t.need))
 			first = t.need
 		}
@@ -190,7 +190,7 @@ func (n *session) admit(t *task) error {
 	case reads && t.unit != nil && t.unit.DataOut(t.cdb) > 0: // a write marked as a read must not get GOOD
 		t.broken = &scsi.Result{Status: scsi.CheckCondition, Sense: scsi.DataPhaseError()}
 	}
-	if u := n.tasks[t.itt]; u != nil && u.stage != answering || t.itt == pdu.NoTag {
+	if u := n.tasks[t.itt]; u != nil && u.stage != responding || t.itt == pdu.NoTag {
 		n.mu.Unlock()
 		return fmt.Errorf("iscsi: task tag %#x is in use", t.itt)
 	}
@@ -277,16 +277,16 @@ func (n *session) solicit(t *task) {
 	var requests [ourOutstanding]pdu.Header
 	k := 0
 	n.mu.Lock()
-	if t.aborted || !n.makeRoom(t) {
+	if t.aborted || !n.freeUpSpace(t) {
 		n.mu.Unlock()
 		return
 	}
-	t.asked = max(t.asked, t.got)
-	for t.asked < t.need && t.open < n.p.outstanding {
+	t.requested = max(t.requested, t.got)
+	for t.requested < t.need && t.open < n.p.outstanding {
 		n.lastTag = (n.lastTag + 1) & 0x7fffffff
-		r := &r2t{t: t, tag: n.lastTag, at: t.asked, end: min(t.need, t.asked+n.p.maxBurst)}
+		r := &r2t{t: t, tag: n.lastTag, at: t.requested, end: min(t.need, t.requested+n.p.maxBurst)}
 		n.r2ts[r.tag] = r
-		t.asked = r.end
+		t.requested = r.end
 		t.open++
 		h := &requests[k]
 		k++

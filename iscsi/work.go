@@ -124,7 +124,7 @@ func (n *session) execute(t *task) {
 		r = *t.broken
 	case scsi.IsReportLUNs(t.cdb): // every LUN answers this command, even one without a unit
 		if r = scsi.ReportLUNs(t.cdb, n.luns(), t.limit()); r.Status == scsi.Good {
-			n.inventoryTold()
+			n.inventoryNotified()
 		}
 	case t.unit == nil:
 		r = scsi.NoUnit(t.cdb, n.luns(), t.limit(), n.isAway(t.lun))
@@ -194,7 +194,7 @@ func (n *session) finish(t *task, r *scsi.Result, in *payload.Buf, charged int64
 		n.leave(t)
 		return
 	}
-	t.stage = answering
+	t.stage = responding
 	n.mu.Unlock()
 	n.count.in.Add(uint64(len(r.In)))
 	if r.Status != scsi.Good {
@@ -295,7 +295,7 @@ func (n *session) leave(t *task) {
 		gone = append(gone, n.idle...)
 		n.idle = nil
 	}
-	tell := t.aborted && t.answerAbort
+	tell := t.aborted && t.respondToAbort
 	n.mu.Unlock()
 	if tell {
 		n.respond(t, &scsi.Result{Status: scsi.TaskAborted}, func() {})
@@ -327,10 +327,10 @@ func (n *session) abort(match func(*task) bool, tell bool, done func()) {
 		}
 		left++
 		t.gone = append(t.gone, finished)
-		if t.stage == answering || t.aborted {
+		if t.stage == responding || t.aborted {
 			continue
 		}
-		t.aborted, t.answerAbort = true, tell
+		t.aborted, t.respondToAbort = true, tell
 		n.count.aborted.Add(1)
 		if t.stage == running {
 			t.cancel()

@@ -5,97 +5,97 @@ import (
 	"sync"
 )
 
-// budget limits the payload memory of all connections. Each connection may always hold reserveBytes, so
+// memoryBudget limits the payload memory of all connections. Each connection may always hold reserveBytes, so
 // that connections to a hung volume cannot starve the others. Anything beyond that counts against a
 // shared total.
-type budget struct {
+type memoryBudget struct {
 	mu sync.Mutex
 	// free is what is left of the total.
 	free  int64
 	inUse int64
 	// waiting is in order of arrival.
-	waiting []*waiter
+	waiting []*budgetWaiter
 }
 
-// allowance is one connection's share of the budget. limit is the most bytes that the connection may hold.
-type allowance struct {
-	b     *budget
+// connBudget is one connection's share of the budget. limit is the most bytes that the connection may hold.
+type connBudget struct {
+	b     *memoryBudget
 	limit int64
 	held  int64
 }
 
-// waiter is a connection's reading goroutine while it waits for bytes.
-type waiter struct {
-	a     *allowance
+// budgetWaiter is a connection's reading goroutine while it waits for bytes.
+type budgetWaiter struct {
+	a     *connBudget
 	n     int64
 	ready chan struct{}
 }
 
-func newBudget(total int64) *budget { return &budget{free: total} }
+func newBudget(total int64) *memoryBudget { return &memoryBudget{free: total} }
 
-func newAllowance(b *budget, limit int64) *allowance { return &allowance{b: b, limit: limit} }
+func newAllowance(b *memoryBudget, limit int64) *connBudget { return &connBudget{b: b, limit: limit} }
 
 // shared returns how much of a connection's memory counts against the shared total. held is the number of
 // bytes that the connection holds.
 func shared(held int64) int64 { return max(0, held-reserveBytes) }
 
 // need returns how many of n further bytes would count against the shared total. The budget must be locked.
-func (a *allowance) need(n int64) int64 { return shared(a.held+n) - shared(a.held) }
+func (a *connBudget) need(n int64) int64 { return shared(a.held+n) - shared(a.held) }
 
-func (a *allowance) grant(n int64) {
+func (a *connBudget) grant(n int64) {
 	a.b.free -= a.need(n)
 	a.held += n
 	a.b.inUse += n
 }
 
 // try takes n bytes if they are free now and nobody else is already waiting for them.
-func (a *allowance) try(n int64) (charge, bool) {
+func (a *connBudget) try(n int64) (budgetCharge, bool) {
 	b := a.b
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	need := a.need(n)
 	if a.held+n > a.limit || need > 0 && (need > b.free || len(b.waiting) > 0) {
-		return charge{}, false
+		return budgetCharge{}, false
 	}
 	a.grant(n)
-	return charge{a, n}, true
+	return budgetCharge{a, n}, true
 }
 
 // begin takes n bytes, which must not exceed a.limit. If they are not free, it returns a queued waiter,
 // whose ready channel is closed when the bytes are granted. Only the goroutine that reads the connection
 // calls begin. That goroutine holds no resource that other goroutines need, so waiting cannot deadlock.
-func (a *allowance) begin(n int64) (*waiter, charge) {
+func (a *connBudget) begin(n int64) (*budgetWaiter, budgetCharge) {
 	if c, ok := a.try(n); ok {
 		return nil, c
 	}
 	b := a.b
-	w := &waiter{a, n, make(chan struct{})}
+	w := &budgetWaiter{a, n, make(chan struct{})}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.waiting = append(b.waiting, w)
 	b.wake()
-	return w, charge{}
+	return w, budgetCharge{}
 }
 
 // giveUp ends a wait with err, unless the bytes were granted in the meantime.
-func (a *allowance) giveUp(w *waiter, err error) (charge, error) {
+func (a *connBudget) giveUp(w *budgetWaiter, err error) (budgetCharge, error) {
 	b := a.b
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	i := slices.Index(b.waiting, w)
 	if i < 0 {
-		return charge{a, w.n}, nil
+		return budgetCharge{a, w.n}, nil
 	}
 	b.waiting = slices.Delete(b.waiting, i, i+1)
 	b.wake()
-	return charge{}, err
+	return budgetCharge{}, err
 }
 
 // wake grants bytes to the waiters, in order of arrival. The budget must be locked. Once a waiter finds too little
 // of the shared total free, those behind it are served only if they stay within their own reserveBytes.
-func (b *budget) wake() {
+func (b *memoryBudget) wake() {
 	short := false
-	b.waiting = slices.DeleteFunc(b.waiting, func(w *waiter) bool {
+	b.waiting = slices.DeleteFunc(b.waiting, func(w *budgetWaiter) bool {
 		if w.a.held+w.n > w.a.limit {
 			return false
 		}
@@ -109,19 +109,19 @@ func (b *budget) wake() {
 	})
 }
 
-func (b *budget) used() int64 {
+func (b *memoryBudget) used() int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.inUse
 }
 
-// charge is a number of bytes taken from an allowance. The zero charge holds none.
-type charge struct {
-	from  *allowance
+// budgetCharge is a number of bytes taken from an allowance. The zero charge holds none.
+type budgetCharge struct {
+	from  *connBudget
 	bytes int64
 }
 
-func (c charge) release() {
+func (c budgetCharge) release() {
 	if c.from == nil {
 		return
 	}
@@ -137,7 +137,7 @@ func (c charge) release() {
 }
 
 // split moves n bytes of the charge into a charge of their own.
-func (c *charge) split(n int64) charge {
+func (c *budgetCharge) split(n int64) budgetCharge {
 	c.bytes -= n
-	return charge{c.from, n}
+	return budgetCharge{c.from, n}
 }

@@ -41,11 +41,11 @@ func TestBudgetReserveFreesItsWaiter(t *testing.T) {
 func TestBudgetOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBudget(100)
-		var a [4]*allowance
+		var a [4]*connBudget
 		for i := range a {
 			a[i] = newAllowance(b, reserveBytes+100)
 		}
-		fill := func(i int, n int64) charge {
+		fill := func(i int, n int64) budgetCharge {
 			t.Helper()
 			c, ok := a[i].try(n)
 			if !ok {
@@ -93,14 +93,14 @@ func TestBudgetOrder(t *testing.T) {
 }
 
 // take waits for n <= limit bytes, as begin describes, until ctx ends.
-func (a *allowance) take(ctx context.Context, n int64) (charge, error) {
+func (a *connBudget) take(ctx context.Context, n int64) (budgetCharge, error) {
 	w, c := a.begin(n)
 	if w == nil {
 		return c, nil
 	}
 	select {
 	case <-w.ready:
-		return charge{a, n}, nil
+		return budgetCharge{a, n}, nil
 	case <-ctx.Done():
 		return a.giveUp(w, ctx.Err())
 	}

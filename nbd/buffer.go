@@ -21,23 +21,23 @@ const pooled = 2
 
 var (
 	bufferPools [pooled]sync.Pool
-	bufferPages [len(bufferSizes) - pooled]pages
+	bufferPages [len(bufferSizes) - pooled]pagePool
 )
 
 // keptPages is the memory of idle buffers in all bufferPages, in bytes.
 var keptPages atomic.Int64
 
-// pages is a pool of buffers outside the garbage collected heap. Clients that do not read their replies can make
-// the server hold many buffers. On the heap, they would cost twice their size, because the collector lets the heap
-// grow to double its live size.
-type pages struct {
+// pagePool is a pool of buffers outside the garbage collected heap. Clients that do not read their
+// replies can make the server hold many buffers. On the heap, they would cost twice their size, because
+// the collector lets the heap grow to double its live size.
+type pagePool struct {
 	mu sync.Mutex
 	// warm buffers are backed by physical memory. cold buffers have only address space.
-	warm, cold []*buffer
+	warm, cold []*payloadBuffer
 }
 
 // get returns a buffer, or nil if the kernel has no memory.
-func (p *pages) get(class int) *buffer {
+func (p *pagePool) get(class int) *payloadBuffer {
 	size := bufferSizes[class]
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -57,10 +57,10 @@ func (p *pages) get(class int) *buffer {
 		return nil
 	}
 	// The data starts on a page boundary, as direct I/O requires.
-	return &buffer{raw: m[pageBytes-headroom:], class: class, mapped: m}
+	return &payloadBuffer{raw: m[pageBytes-headroom:], class: class, mapped: m}
 }
 
-func (p *pages) put(b *buffer) {
+func (p *pagePool) put(b *payloadBuffer) {
 	size := int64(bufferSizes[b.class])
 	cold := keptPages.Add(size) > maxKeptPages
 	if cold {
@@ -77,14 +77,14 @@ func (p *pages) put(b *buffer) {
 	}
 }
 
-// buffer is pooled payload memory. It belongs to one request at a time.
-type buffer struct {
+// payloadBuffer is pooled payload memory. It belongs to one request at a time.
+type payloadBuffer struct {
 	raw []byte
 	// raw[from:to] is the part in use. The data starts at raw[headroom]. If a header precedes the data, the part
 	// in use starts at that header.
 	from, to int
 	class    int
-	charge   charge
+	charge   budgetCharge
 	// mapped is nil for a buffer on the garbage collected heap.
 	mapped []byte
 	// shared, if not nil, holds the data instead of raw. It has no room for a header.
@@ -92,7 +92,7 @@ type buffer struct {
 }
 
 // data returns the payload.
-func (b *buffer) data() []byte {
+func (b *payloadBuffer) data() []byte {
 	if b.shared != nil {
 		return b.shared.Bytes()
 	}
@@ -100,10 +100,10 @@ func (b *buffer) data() []byte {
 }
 
 // wire returns the payload, preceded by the header if there is one.
-func (b *buffer) wire() []byte { return b.raw[b.from:b.to] }
+func (b *payloadBuffer) wire() []byte { return b.raw[b.from:b.to] }
 
 // head puts a header of at most headroom bytes in front of the data.
-func (b *buffer) head(h []byte) {
+func (b *payloadBuffer) head(h []byte) {
 	b.from = headroom - len(h)
 	copy(b.raw[b.from:], h)
 }
@@ -120,35 +120,35 @@ func bufferClass(n int) int {
 func bufferCost(n int) int64 { return int64(bufferSizes[bufferClass(n)] + headroom) }
 
 // newBuffer returns a buffer for n <= maxPiece bytes. c is the buffer's charge against the budget.
-func newBuffer(n int, c charge) *buffer {
+func newBuffer(n int, c budgetCharge) *payloadBuffer {
 	class := bufferClass(n)
-	var b *buffer
+	var b *payloadBuffer
 	if class < pooled {
-		b, _ = bufferPools[class].Get().(*buffer)
+		b, _ = bufferPools[class].Get().(*payloadBuffer)
 	} else {
 		b = bufferPages[class-pooled].get(class)
 	}
 	if b == nil {
-		b = &buffer{raw: make([]byte, headroom+bufferSizes[class]), class: class}
+		b = &payloadBuffer{raw: make([]byte, headroom+bufferSizes[class]), class: class}
 	}
 	b.from, b.to, b.charge = headroom, headroom+n, c
 	return b
 }
 
-var sharedBuffers = sync.Pool{New: func() any { return new(buffer) }}
+var sharedBuffers = sync.Pool{New: func() any { return new(payloadBuffer) }}
 
 // newShared returns a buffer for n bytes, whose memory the Backend may keep. c is the buffer's charge
 // against the budget.
-func newShared(n int, c charge) *buffer {
-	b := sharedBuffers.Get().(*buffer)
+func newShared(n int, c budgetCharge) *payloadBuffer {
+	b := sharedBuffers.Get().(*payloadBuffer)
 	b.shared, b.charge = payload.New(n), c
 	return b
 }
 
 // free returns the memory to its pool and releases the charge.
-func (b *buffer) free() {
+func (b *payloadBuffer) free() {
 	paid := b.charge
-	b.charge = charge{}
+	b.charge = budgetCharge{}
 	switch {
 	case b.shared != nil:
 		b.shared.Release()

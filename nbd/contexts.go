@@ -71,16 +71,17 @@ func (h *handshake) selected() []metaContext {
 	})
 }
 
-// status is the answer for one metadata context.
-type status struct {
+// contextStatus is the answer for one metadata context.
+type contextStatus struct {
 	context uint32
 	states  []wire.State
 }
 
 // statuses returns the extents of [off, off+n) in each of the given contexts. Each context gets at least one
 // extent. The last parameter is an approximate limit on the number of extents in all contexts together.
-func (t *target) statuses(ctx context.Context, contexts []metaContext, off, n int64, most int) ([]status, error) {
-	out := make([]status, 0, len(contexts))
+func (t *resolvedBackend) statuses(ctx context.Context, contexts []metaContext, off, n int64,
+	most int) ([]contextStatus, error) {
+	out := make([]contextStatus, 0, len(contexts))
 	most = max(1, most/len(contexts))
 	for _, c := range contexts {
 		var states []wire.State
@@ -93,12 +94,13 @@ func (t *target) statuses(ctx context.Context, contexts []metaContext, off, n in
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, status{c.id, states})
+		out = append(out, contextStatus{c.id, states})
 	}
 	return out, nil
 }
 
-func (t *target) contextStates(ctx context.Context, name string, off, n int64, most int) ([]wire.State, error) {
+func (t *resolvedBackend) contextStates(ctx context.Context, name string, off, n int64, most int) ([]wire.State,
+	error) {
 	extents, err := t.b.(ContextMapper).ContextExtents(ctx, name, nil, off, n, most)
 	if err != nil {
 		return nil, err

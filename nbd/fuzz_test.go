@@ -293,7 +293,7 @@ func (m *model) check(t *testing.T, out []byte) {
 				t.Fatal(err)
 			}
 		case r.Type == wire.ChunkOffsetData, r.Type == wire.ChunkOffsetHole:
-			m.place(t, partial, e, r, body)
+			m.slot(t, partial, e, r, body)
 		case r.Type.IsStatus():
 			m.status(t, e, r.Type, body)
 		}
@@ -315,8 +315,8 @@ func (m *model) check(t *testing.T, out []byte) {
 	}
 }
 
-// place copies a chunk's content to its place in the expected answer.
-func (m *model) place(t *testing.T, partial map[uint64][]byte, e *expected, r wire.Reply, body []byte) {
+// slot copies a chunk's content to its place in the expected answer.
+func (m *model) slot(t *testing.T, partial map[uint64][]byte, e *expected, r wire.Reply, body []byte) {
 	off, n, err := wire.ParseOffset(body, r.Type == wire.ChunkOffsetHole)
 	content := make([]byte, n)
 	if r.Type == wire.ChunkOffsetData {

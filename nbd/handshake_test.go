@@ -24,9 +24,9 @@ type catalog struct {
 	names       []string
 	opens, ends atomic.Int64
 	// complete makes List return complete Infos. asked counts the calls of Info.
-	complete bool
-	asked    atomic.Int64
-	openErr  error
+	complete  bool
+	requested atomic.Int64
+	openErr   error
 }
 
 func newCatalog(names ...string) *catalog {
@@ -49,7 +49,7 @@ func (c *catalog) List(context.Context) (infos []nbd.Info, _ error) {
 }
 
 func (c *catalog) Info(_ context.Context, name string) (nbd.Info, error) {
-	c.asked.Add(1)
+	c.requested.Add(1)
 	d := c.devices[name]
 	if d == nil {
 		return nbd.Info{}, block.Errorf(block.NotFound, "volume %q does not exist", name)

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// input reads a connection. It parses requests in place in its buffer. Payload that is not in the
+// connReader reads a connection. It parses requests in place in its buffer. Payload that is not in the
 // buffer yet is read straight into its destination.
-type input struct {
+type connReader struct {
 	nc   net.Conn
 	buf  []byte
 	r, w int
@@ -25,21 +25,21 @@ type input struct {
 	interrupted bool
 }
 
-func newInput(nc net.Conn, size int) *input { return &input{nc: nc, buf: make([]byte, size)} }
+func newInput(nc net.Conn, size int) *connReader { return &connReader{nc: nc, buf: make([]byte, size)} }
 
 // resize moves the buffered bytes into a buffer of another size.
-func (in *input) resize(size int) {
+func (in *connReader) resize(size int) {
 	buf := make([]byte, max(size, in.w-in.r))
 	in.w = copy(buf, in.buf[in.r:in.w])
 	in.r, in.buf = 0, buf
 }
 
-func (in *input) buffered() int { return in.w - in.r }
+func (in *connReader) buffered() int { return in.w - in.r }
 
 // peek returns the next n bytes without consuming them. They must fit into the buffer, and are
 // valid until the next call. io.EOF means that the peer closed the connection before the first of
 // them.
-func (in *input) peek(n int) ([]byte, error) {
+func (in *connReader) peek(n int) ([]byte, error) {
 	if in.buffered() < n {
 		if err := in.fill(n, in.buffered() > 0); err != nil {
 			return nil, err
@@ -48,10 +48,10 @@ func (in *input) peek(n int) ([]byte, error) {
 	return in.buf[in.r : in.r+n], nil
 }
 
-func (in *input) discard(n int) { in.r += n }
+func (in *connReader) discard(n int) { in.r += n }
 
 // fill reads until n bytes are buffered. The parameter within is true if they continue a partly received message.
-func (in *input) fill(n int, within bool) error {
+func (in *connReader) fill(n int, within bool) error {
 	if in.r == in.w {
 		in.r, in.w = 0, 0
 	} else if in.r+n > len(in.buf) {
@@ -73,7 +73,7 @@ func (in *input) fill(n int, within bool) error {
 }
 
 // full fills p with the next bytes of a message that has begun.
-func (in *input) full(p []byte) error {
+func (in *connReader) full(p []byte) error {
 	n := copy(p, in.buf[in.r:in.w])
 	in.r += n
 	for n < len(p) {
@@ -90,7 +90,7 @@ func (in *input) full(p []byte) error {
 }
 
 // skip discards the next n bytes of a message that has begun.
-func (in *input) skip(n int) error {
+func (in *connReader) skip(n int) error {
 	for n > 0 {
 		if in.buffered() == 0 {
 			if err := in.fill(1, true); err != nil {
@@ -105,7 +105,7 @@ func (in *input) skip(n int) error {
 
 // read is the only place that reads the socket. The parameter within is true in the middle of a message; the read
 // then times out after in.stall.
-func (in *input) read(p []byte, within bool) (int, error) {
+func (in *connReader) read(p []byte, within bool) (int, error) {
 	if in.idle != nil {
 		if err := in.idle(); err != nil {
 			return 0, err
@@ -122,7 +122,7 @@ func (in *input) read(p []byte, within bool) (int, error) {
 
 // deadline sets the read deadline. Errors are ignored: they occur only on a closed socket, which the next
 // read reports.
-func (in *input) deadline(t time.Time) {
+func (in *connReader) deadline(t time.Time) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if !in.interrupted {
@@ -131,7 +131,7 @@ func (in *input) deadline(t time.Time) {
 }
 
 // interrupt ends the current read and all later ones. Any goroutine may call it.
-func (in *input) interrupt() {
+func (in *connReader) interrupt() {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	in.interrupted = true
@@ -139,7 +139,7 @@ func (in *input) interrupt() {
 }
 
 // wasInterrupted reports whether interrupt was called.
-func (in *input) wasInterrupted() bool {
+func (in *connReader) wasInterrupted() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return in.interrupted

@@ -143,7 +143,7 @@ func TestListOfMany(t *testing.T) {
 	if n := strings.Count(run(t, "qemu-nbd", "--list", "--socket", socket), "size:  1048576"); n != count {
 		t.Errorf("of %d exports qemu-nbd lists %d", count, n)
 	}
-	if n := c.asked.Load(); n > 0 {
+	if n := c.requested.Load(); n > 0 {
 		t.Errorf("the exports were asked %d times about what the list has told", n)
 	}
 }

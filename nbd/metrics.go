@@ -57,15 +57,15 @@ func (c *Counts) add(d Counts) {
 	c.MemoryReads += d.MemoryReads
 }
 
-// counters are the Counts of one open connection. Each connection has its own, so that they share
+// connCounters are the Counts of one open connection. Each connection has its own, so that they share
 // no cache lines.
-type counters struct {
+type connCounters struct {
 	requests                                             [wire.NumCommands]atomic.Uint64
 	unknownRequests, readBytes, writtenBytes, memoryRead atomic.Uint64
 	errors                                               [len(wire.Errnos)]atomic.Uint64
 }
 
-func (c *counters) request(cmd wire.Command) {
+func (c *connCounters) request(cmd wire.Command) {
 	if cmd < wire.NumCommands {
 		c.requests[cmd].Add(1)
 	} else {
@@ -73,7 +73,7 @@ func (c *counters) request(cmd wire.Command) {
 	}
 }
 
-func (c *counters) failed(e wire.Errno) {
+func (c *connCounters) failed(e wire.Errno) {
 	for i, known := range wire.Errnos {
 		if e == known {
 			c.errors[i].Add(1)
@@ -81,7 +81,7 @@ func (c *counters) failed(e wire.Errno) {
 	}
 }
 
-func (c *counters) load() (n Counts) {
+func (c *connCounters) load() (n Counts) {
 	for i := range c.requests {
 		n.Requests[i] = c.requests[i].Load()
 	}

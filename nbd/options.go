@@ -56,8 +56,8 @@ const (
 	// that was listed to the client, because tools list the exports and then ask about each.
 	maxOptions       = 32
 	optionsPerExport = 8
-	// maxTold is how many exports of the last NBD_OPT_LIST a handshake remembers.
-	maxTold = 4096
+	// maxAdvertised is how many exports of the last NBD_OPT_LIST a handshake remembers.
+	maxAdvertised = 4096
 	// maxOptionBytes limits the data of one option.
 	maxOptionBytes = 64 << 10
 	// maxGreeted limits the connections that are still in the handshake and have not opened an export.
@@ -83,8 +83,8 @@ const (
 	// lendPart is the most that one loan covers.
 	lendPart  = 64 << 10
 	copyBelow = 2 << 10
-	// gatherBytes is the size of the buffer that combines replies into one TLS write.
-	gatherBytes = 64 << 10
+	// coalesceBytes is the size of the buffer that combines replies into one TLS write.
+	coalesceBytes = 64 << 10
 
 	// A block status reply has at most maxStates extents, and counts as statusBytes against the budget.
 	maxStates   = 2048

@@ -95,34 +95,34 @@ func (r *raw) wantClosed() {
 	}
 }
 
-// answer is one reply to an option.
-type answer struct {
+// response is one reply to an option.
+type response struct {
 	reply wire.OptReply
 	data  []byte
 }
 
 // option sends an option and returns all its replies.
-func (r *raw) option(o wire.Option, data []byte) (answers []answer) {
+func (r *raw) option(o wire.Option, data []byte) (answers []response) {
 	r.t.Helper()
 	r.send(wire.AppendOption(nil, o, data))
 	for {
-		a := r.answer(o)
+		a := r.respond(o)
 		if answers = append(answers, a); a.reply == wire.RepAck || a.reply.IsError() {
 			return answers
 		}
 	}
 }
 
-func (r *raw) answer(o wire.Option) answer {
+func (r *raw) respond(o wire.Option) response {
 	r.t.Helper()
 	got, reply, n, err := wire.ParseOptReplyHeader(r.read(wire.OptReplyHeaderLen))
 	if err != nil || got != o {
 		r.t.Fatalf("answer to option %d, want %d: %v", got, o, err)
 	}
-	return answer{reply, r.read(int(n))}
+	return response{reply, r.read(int(n))}
 }
 
-func (r *raw) wantAck(o wire.Option, data []byte) []answer {
+func (r *raw) wantAck(o wire.Option, data []byte) []response {
 	r.t.Helper()
 	answers := r.option(o, data)
 	if last := answers[len(answers)-1]; last.reply != wire.RepAck {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// outgoing is data that must be written to the connection contiguously.
-type outgoing interface {
+// outgoingData is data that must be written to the connection contiguously.
+type outgoingData interface {
 	// segments appends the data to dst.
 	segments(dst net.Buffers) net.Buffers
 	// bytes returns the length of the data.
@@ -18,17 +18,17 @@ type outgoing interface {
 	sent()
 }
 
-// replies is the combining writer of a connection. A goroutine that finds it idle becomes the
+// replyWriter is the combining writer of a connection. A goroutine that finds it idle becomes the
 // writer and continues until the queue is empty. The others only append to the queue. Replies that
 // are ready at the same time thus leave in one system call.
-type replies struct {
+type replyWriter struct {
 	nc    net.Conn
 	now   func() time.Time
 	stall time.Duration
 
 	mu      sync.Mutex
 	moved   sync.Cond
-	queue   []outgoing
+	queue   []outgoingData
 	writing bool
 	err     error
 	// broken is true once err is not nil. The reading goroutine checks it often, so it is atomic.
@@ -38,33 +38,33 @@ type replies struct {
 	queued, done uint64
 
 	// The fields below belong to the current writer.
-	batch    []outgoing
+	batch    []outgoingData
 	vec      net.Buffers
 	space    net.Buffers
 	deadline time.Time
-	// gathered is used with TLS: it joins the segments into one write. A TLS record for each
+	// coalesced is used with TLS: it joins the segments into one write. A TLS record for each
 	// segment would cost more than the copy.
-	gathered []byte
+	coalesced []byte
 }
 
-func newReplies(nc net.Conn, now func() time.Time, stall time.Duration) *replies {
-	w := &replies{nc: nc, now: now, stall: stall}
+func newReplies(nc net.Conn, now func() time.Time, stall time.Duration) *replyWriter {
+	w := &replyWriter{nc: nc, now: now, stall: stall}
 	w.moved.L = &w.mu
 	if _, ok := nc.(*tls.Conn); ok {
-		w.gathered = make([]byte, 0, gatherBytes)
+		w.coalesced = make([]byte, 0, coalesceBytes)
 	}
 	return w
 }
 
 // send queues o. If nobody is writing, the calling goroutine becomes the writer.
-func (w *replies) send(o outgoing) {
+func (w *replyWriter) send(o outgoingData) {
 	w.mu.Lock()
 	w.enqueue(o)
 }
 
 // sendAndWait queues o and waits until it has been written. The goroutine that reads the connection uses it
 // instead of send, which limits how much that goroutine can queue.
-func (w *replies) sendAndWait(o outgoing) error {
+func (w *replyWriter) sendAndWait(o outgoingData) error {
 	w.mu.Lock()
 	ticket := w.queued + 1
 	w.enqueue(o)
@@ -77,7 +77,7 @@ func (w *replies) sendAndWait(o outgoing) error {
 }
 
 // enqueue is called with w.mu locked and unlocks it.
-func (w *replies) enqueue(o outgoing) {
+func (w *replyWriter) enqueue(o outgoingData) {
 	w.queue = append(w.queue, o)
 	w.queued++
 	if w.writing {
@@ -110,7 +110,7 @@ func (w *replies) enqueue(o outgoing) {
 
 // hangUp closes the connection. Unwritten replies are discarded, and the reader gets an error. Only the
 // first reason is recorded.
-func (w *replies) hangUp(why error) {
+func (w *replyWriter) hangUp(why error) {
 	w.mu.Lock()
 	first := w.err == nil
 	if first {
@@ -124,14 +124,14 @@ func (w *replies) hangUp(why error) {
 }
 
 // reason returns why the connection was hung up, or nil.
-func (w *replies) reason() error {
+func (w *replyWriter) reason() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.err
 }
 
 // write writes w.batch in steps of about 1 MiB. Each step must finish within the stall time.
-func (w *replies) write() error {
+func (w *replyWriter) write() error {
 	for rest := w.batch; len(rest) > 0; {
 		w.vec = w.space[:0]
 		n := 0
@@ -151,8 +151,8 @@ func (w *replies) write() error {
 				return err
 			}
 		}
-		if w.gathered != nil {
-			if err := w.gather(); err != nil {
+		if w.coalesced != nil {
+			if err := w.coalesce(); err != nil {
 				return err
 			}
 			continue
@@ -170,36 +170,36 @@ func (w *replies) write() error {
 	return nil
 }
 
-// gather writes w.vec in as few writes as the capacity of w.gathered allows.
-func (w *replies) gather() error {
+// coalesce writes w.vec in as few writes as the capacity of w.gathered allows.
+func (w *replyWriter) coalesce() error {
 	flush := func() error {
-		if len(w.gathered) == 0 {
+		if len(w.coalesced) == 0 {
 			return nil
 		}
-		_, err := w.nc.Write(w.gathered)
-		w.gathered = w.gathered[:0]
+		_, err := w.nc.Write(w.coalesced)
+		w.coalesced = w.coalesced[:0]
 		return err
 	}
 	for _, p := range w.vec {
-		if len(w.gathered)+len(p) > cap(w.gathered) {
+		if len(w.coalesced)+len(p) > cap(w.coalesced) {
 			if err := flush(); err != nil {
 				return err
 			}
 		}
-		if len(p) >= cap(w.gathered) {
+		if len(p) >= cap(w.coalesced) {
 			if _, err := w.nc.Write(p); err != nil {
 				return err
 			}
 			continue
 		}
-		w.gathered = append(w.gathered, p...)
+		w.coalesced = append(w.coalesced, p...)
 	}
 	return flush()
 }
 
-// batch collects the replies of the goroutine that reads the connection. It copies short data into one
+// replyBatch collects the replies of the goroutine that reads the connection. It copies short data into one
 // buffer, and writes long loans without copying.
-type batch struct {
+type replyBatch struct {
 	buf   []byte
 	from  int
 	segs  net.Buffers
@@ -207,24 +207,24 @@ type batch struct {
 	n     int
 }
 
-func newBatch() *batch { return &batch{buf: make([]byte, 0, batchCopied)} }
+func newBatch() *replyBatch { return &replyBatch{buf: make([]byte, 0, batchCopied)} }
 
 // fits reports whether a reply of n bytes may be added before the next flush.
-func (b *batch) fits(n int) bool {
+func (b *replyBatch) fits(n int) bool {
 	return len(b.buf)+min(n, headroom+copyBelow) <= cap(b.buf) && (b.n == 0 || b.n+n <= batchBytes) &&
 		len(b.loans) < maxBatchLoans
 }
 
 // head returns the buffer to append a header to. The caller passes the result to setHead.
-func (b *batch) head() []byte { return b.buf }
+func (b *replyBatch) head() []byte { return b.buf }
 
-func (b *batch) setHead(buf []byte) {
+func (b *replyBatch) setHead(buf []byte) {
 	b.n += len(buf) - len(b.buf)
 	b.buf = buf
 }
 
 // lend adds a loan's bytes and takes over the loan.
-func (b *batch) lend(l Loan) {
+func (b *replyBatch) lend(l Loan) {
 	p := l.Bytes()
 	b.n += len(p)
 	if len(p) < copyBelow {
@@ -238,21 +238,21 @@ func (b *batch) lend(l Loan) {
 }
 
 // seal ends the current run of copied bytes.
-func (b *batch) seal() {
+func (b *replyBatch) seal() {
 	if len(b.buf) > b.from {
 		b.segs = append(b.segs, b.buf[b.from:])
 		b.from = len(b.buf)
 	}
 }
 
-func (b *batch) segments(dst net.Buffers) net.Buffers {
+func (b *replyBatch) segments(dst net.Buffers) net.Buffers {
 	b.seal()
 	return append(dst, b.segs...)
 }
 
-func (b *batch) bytes() int { return b.n }
+func (b *replyBatch) bytes() int { return b.n }
 
-func (b *batch) sent() {
+func (b *replyBatch) sent() {
 	for i, l := range b.loans {
 		l.Release()
 		b.loans[i] = nil

@@ -14,7 +14,7 @@ import (
 type request struct {
 	s *session
 	wire.Request
-	pieces  []piece
+	pieces  []requestPiece
 	planned int
 	pending atomic.Int32
 	// chunked is set for a read that sends each piece as a separate reply chunk.
@@ -24,21 +24,21 @@ type request struct {
 	err       error
 	abandoned bool
 	contexts  []metaContext // for BLOCK_STATUS
-	statuses  []status
+	statuses  []contextStatus
 
 	head []byte
 	data bool
 	// charge covers the memory of a large reply that is not held in buffers, such as a block status.
-	charge charge
+	charge budgetCharge
 }
 
-// piece is the part of a request that is one call of the Backend.
-type piece struct {
+// requestPiece is the part of a request that is one call of the Backend.
+type requestPiece struct {
 	req *request
 	off int64
 	n   int
 	// buf is nil for commands without payload.
-	buf  *buffer
+	buf  *payloadBuffer
 	head []byte
 }
 
@@ -50,7 +50,7 @@ func newRequest(s *session, r wire.Request, n int) *request {
 	q.s, q.Request = s, r
 	q.chunked, q.data, q.abandoned, q.err, q.statuses = false, false, false, nil, nil
 	if cap(q.pieces) < n {
-		q.pieces = make([]piece, 0, n)
+		q.pieces = make([]requestPiece, 0, n)
 	}
 	q.pieces = q.pieces[:0]
 	q.planned = n
@@ -66,7 +66,7 @@ func errorText(err error) string {
 
 func (q *request) to() wire.To { return q.s.to(q.Request) }
 
-func (q *request) add(off int64, n int, buf *buffer) *piece {
+func (q *request) add(off int64, n int, buf *payloadBuffer) *requestPiece {
 	q.pieces = q.pieces[:len(q.pieces)+1]
 	p := &q.pieces[len(q.pieces)-1]
 	p.req, p.off, p.n, p.buf = q, off, n, buf
@@ -83,7 +83,7 @@ func (q *request) fail(err error) {
 }
 
 // run runs the piece and ends it.
-func (p *piece) run() {
+func (p *requestPiece) run() {
 	q, t, ctx := p.req, p.req.s.target, p.req.s.ctx
 	if err := ctx.Err(); err != nil {
 		// The connection has ended, so do not start this piece.
@@ -128,7 +128,7 @@ func (p *piece) run() {
 }
 
 // end records the piece's outcome. The last piece to end also sends the request's reply.
-func (p *piece) end(err error) {
+func (p *requestPiece) end(err error) {
 	q := p.req
 	if err != nil {
 		q.fail(err)
@@ -148,7 +148,7 @@ func (q *request) done(pieces int) {
 }
 
 // sendChunk sends one piece of a chunked read. It never sets the flag that marks the last chunk.
-func (p *piece) sendChunk(err error) {
+func (p *requestPiece) sendChunk(err error) {
 	q := p.req
 	switch {
 	case err != nil:
@@ -179,21 +179,21 @@ func allZero(p []byte) bool {
 }
 
 // segments, bytes and sent implement outgoing: the piece is sent as one reply chunk.
-func (p *piece) segments(dst net.Buffers) net.Buffers {
+func (p *requestPiece) segments(dst net.Buffers) net.Buffers {
 	if p.buf != nil {
 		return append(dst, p.buf.wire())
 	}
 	return append(dst, p.head)
 }
 
-func (p *piece) bytes() int {
+func (p *requestPiece) bytes() int {
 	if p.buf != nil {
 		return len(p.buf.wire())
 	}
 	return len(p.head)
 }
 
-func (p *piece) sent() {
+func (p *requestPiece) sent() {
 	if p.buf != nil {
 		p.buf.free()
 		p.buf = nil
@@ -286,7 +286,7 @@ func (q *request) sent() {
 	}
 	s := q.s
 	q.charge.release()
-	q.charge = charge{}
+	q.charge = budgetCharge{}
 	q.s, q.err, q.contexts, q.statuses = nil, nil, nil, nil
 	if cap(q.head) > keptHead {
 		q.head = nil

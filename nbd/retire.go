@@ -24,19 +24,19 @@ func (s *Server) Retire(ctx context.Context) error {
 }
 
 // none returns a channel that is closed once no connection belongs to a Session.
-func (t *sessions) none() <-chan struct{} {
+func (t *sessionTable) none() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.gone == nil {
 		t.gone = make(chan struct{})
 	}
 	gone := t.gone
-	t.tellGone()
+	t.notifyGone()
 	return gone
 }
 
-// tellGone closes t.gone if no session is left. t must be locked.
-func (t *sessions) tellGone() {
+// notifyGone closes t.gone if no session is left. t must be locked.
+func (t *sessionTable) notifyGone() {
 	if t.gone != nil && len(t.open) == 0 {
 		close(t.gone)
 		t.gone = nil

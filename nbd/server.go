@@ -24,7 +24,7 @@ var ErrServerClosed = errors.New("nbd: server closed")
 type Server struct {
 	exports Exports
 	opt     Options
-	bytes   *budget
+	bytes   *memoryBudget
 	retired atomic.Bool
 	// life ends with Close, or when Shutdown runs out of time.
 	life context.Context
@@ -40,7 +40,7 @@ type Server struct {
 	stats  Stats
 	over   sync.WaitGroup
 
-	sessions sessions
+	sessions sessionTable
 }
 
 // conn is one connection, from accept to close.
@@ -48,18 +48,18 @@ type conn struct {
 	s *Server
 	// raw is the socket. nc is what the protocol runs over: raw, or TLS on top of it.
 	raw, nc net.Conn
-	in      *input
-	count   counters
+	in      *connReader
+	count   connCounters
 	cancel  context.CancelFunc
 	// calling is set while the handshake is inside a method of Exports.
 	calling bool
-	// told is the last list of exports that was sent to the client. Tools often list the exports and then ask
-	// about each one. The server answers those questions from this list, without calling Exports again. The list
-	// is cleared when the client opens an export.
-	told []Info
-	host netip.Addr
+	// advertised is the last list of exports that was sent to the client. Tools often list the exports
+	// and then ask about each one. The server answers those questions from this list, without calling
+	// Exports again. The list is cleared when the client opens an export.
+	advertised []Info
+	host       netip.Addr
 	// stage and number are guarded by s.mu.
-	stage  stage
+	stage  connStage
 	number uint64
 
 	// over is closed once the connection has ended and its export is closed.
@@ -312,7 +312,7 @@ func (c *conn) handshake(ctx context.Context) (_ *handshake, err error) {
 
 // haggleOver makes the handshake read from and write to nc.
 func (c *conn) haggleOver(nc net.Conn) {
-	c.in, c.told = newInput(nc, handshakeBytes), nil
+	c.in, c.advertised = newInput(nc, handshakeBytes), nil
 	c.in.idle = func() error { acknowledge(c.raw); return nil }
 }
 
@@ -394,12 +394,12 @@ func (c *conn) openWithin(ctx context.Context, session Session, name string) (*E
 			return nil, err
 		}
 	}
-	if err := c.s.takePlace(c); err != nil {
+	if err := c.s.takeSlot(c); err != nil {
 		return nil, err
 	}
 	e, err := callTracker{c}.Open(ctx, name)
 	if err != nil {
-		c.s.leavePlace(c)
+		c.s.leaveSlot(c)
 	}
 	return e, err
 }
@@ -439,7 +439,7 @@ func (t callTracker) begin(ctx context.Context) context.Context {
 func (t callTracker) List(ctx context.Context) ([]Info, error) {
 	infos, err := t.c.s.exports.List(t.begin(ctx))
 	t.c.calling = false
-	t.c.told = infos[:min(len(infos), maxTold)]
+	t.c.advertised = infos[:min(len(infos), maxAdvertised)]
 	return infos, err
 }
 
@@ -447,8 +447,8 @@ func (t callTracker) Info(ctx context.Context, name string) (Info, error) {
 	if t.c.s.retired.Load() {
 		return Info{}, errRetired
 	}
-	if at := slices.IndexFunc(t.c.told, func(i Info) bool { return i.Complete && i.Name == name }); at >= 0 {
-		return t.c.told[at], nil
+	if at := slices.IndexFunc(t.c.advertised, func(i Info) bool { return i.Complete && i.Name == name }); at >= 0 {
+		return t.c.advertised[at], nil
 	}
 	info, err := t.c.s.exports.Info(t.begin(ctx), name)
 	t.c.calling = false
@@ -466,7 +466,7 @@ func (t callTracker) Contexts(ctx context.Context, name string) ([]string, error
 }
 
 func (t callTracker) Open(ctx context.Context, name string) (*Export, error) {
-	t.c.told = nil
+	t.c.advertised = nil
 	e, err := t.c.s.exports.Open(t.begin(ctx), name)
 	t.c.calling = false
 	return e, err
@@ -491,9 +491,9 @@ func (c *conn) transmit(ctx context.Context, h *handshake) error {
 		bytes:      newAllowance(c.s.bytes, opt.ConnectionBytes),
 		count:      &c.count,
 		gate:       newGate(2 * opt.Workers),
-		jobs:       make(chan *piece),
+		jobs:       make(chan *requestPiece),
 		maxWorkers: opt.Workers,
-		watch:      watch{nc: c.nc, patience: opt.StallTimeout},
+		watch:      disconnectWatch{nc: c.nc, timeout: opt.StallTimeout},
 	}
 	c.in.resize(inputBytes)
 	c.in.idle, c.in.now, c.in.stall = s.flush, opt.Now, opt.StallTimeout

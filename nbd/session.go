@@ -17,7 +17,7 @@ import (
 // One goroutine reads the requests. If a Lender has the data for a read in memory, that goroutine answers
 // the read itself. It gathers those replies in a batch, and writes the batch before it waits for
 // anything. All other requests go to at most Options.Workers goroutines. Their replies go out in the
-// order in which they finish, through the combining writer ([replies]).
+// order in which they finish, through the combining writer ([replyWriter]).
 type session struct {
 	ctx    context.Context
 	cancel context.CancelFunc // cancels ctx
@@ -26,20 +26,20 @@ type session struct {
 	// its guest (reconnect-delay), and other programs at least notice the closed connection. Any other
 	// client may be a kernel that would wait forever for a reply.
 	resumes bool
-	target  *target
+	target  *resolvedBackend
 	headers wire.Headers
 	// contexts are the metadata contexts that the client has selected.
 	contexts []metaContext
 
-	in    *input
-	out   *replies
-	batch *batch
-	bytes *allowance
-	count *counters
-	gate  gate
-	watch watch
+	in    *connReader
+	out   *replyWriter
+	batch *replyBatch
+	bytes *connBudget
+	count *connCounters
+	gate  requestGate
+	watch disconnectWatch
 
-	jobs       chan *piece
+	jobs       chan *requestPiece
 	workers    int
 	maxWorkers int
 	// calling is set while the reading goroutine is inside the Backend.
@@ -48,27 +48,27 @@ type session struct {
 	loans []Loan
 }
 
-// gate counts the requests in flight. Once shut, it lets no more in.
-type gate struct {
+// requestGate counts the requests in flight. Once shut, it lets no more in.
+type requestGate struct {
 	mu   sync.Mutex
 	in   int
 	shut atomic.Bool
 	// limit is the maximum number of requests in flight. Only one goroutine calls enter. If it finds the
 	// gate full, it sets waiting, and room is signaled when the next request leaves.
-	limit   int
-	waiting bool
-	room    chan struct{}
+	limit     int
+	waiting   bool
+	freeSpace chan struct{}
 	// empty is closed once the gate is shut and all requests have left.
 	empty chan struct{}
 }
 
-func newGate(limit int) gate {
-	return gate{limit: limit, room: make(chan struct{}, 1), empty: make(chan struct{})}
+func newGate(limit int) requestGate {
+	return requestGate{limit: limit, freeSpace: make(chan struct{}, 1), empty: make(chan struct{})}
 }
 
 // enter tries to admit a request. If full is true, the caller must wait for a signal on g.room and try again. If
 // both results are false, the gate is shut.
-func (g *gate) enter() (in, full bool) {
+func (g *requestGate) enter() (in, full bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
@@ -82,13 +82,13 @@ func (g *gate) enter() (in, full bool) {
 	return true, false
 }
 
-func (g *gate) leave() {
+func (g *requestGate) leave() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.in--
 	if g.waiting {
 		g.waiting = false
-		g.room <- struct{}{}
+		g.freeSpace <- struct{}{}
 	}
 	if g.shut.Load() && g.in == 0 {
 		close(g.empty)
@@ -96,7 +96,7 @@ func (g *gate) leave() {
 }
 
 // close shuts the gate. The returned channel is closed when all requests have left.
-func (g *gate) close() <-chan struct{} {
+func (g *requestGate) close() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.shut.Load() {
@@ -134,7 +134,7 @@ func (s *session) serve() (err error) {
 		}
 		s.in.discard(n)
 		s.count.request(r.Command)
-		if s.out.broken.Load() && onlyAnswers(r.Command) && !s.hasPayload(r) {
+		if s.out.broken.Load() && onlyResponses(r.Command) && !s.hasPayload(r) {
 			continue // The connection is broken, so nobody would get the answer.
 		}
 		if err := s.handle(r); err != nil {
@@ -155,9 +155,9 @@ func (s *session) leaveOn(err error, r wire.Request) {
 	}
 }
 
-// onlyAnswers reports whether a command changes nothing, and so can be skipped once the client has gone.
+// onlyResponses reports whether a command changes nothing, and so can be skipped once the client has gone.
 // The server carries out changes even if the client has left without waiting for the reply.
-func onlyAnswers(c wire.Command) bool {
+func onlyResponses(c wire.Command) bool {
 	return c == wire.CmdRead || c == wire.CmdBlockStatus || c == wire.CmdCache
 }
 
@@ -200,7 +200,7 @@ func (s *session) handle(r wire.Request) error {
 	}
 	switch {
 	case r.Length == 0 && r.Command != wire.CmdFlush:
-		return s.answerEmpty(r)
+		return s.respondEmpty(r)
 	case r.Command == wire.CmdRead:
 		return s.read(r)
 	case r.Command == wire.CmdWrite:
@@ -231,7 +231,7 @@ func (s *session) enter() (in bool, err error) {
 	defer s.watch.stop()
 	for {
 		select {
-		case <-s.gate.room:
+		case <-s.gate.freeSpace:
 			if in, full = s.gate.enter(); !full {
 				return in, nil
 			}
@@ -348,7 +348,7 @@ func (s *session) to(r wire.Request) wire.To {
 // refuse answers a request that has not entered the gate.
 func (s *session) refuse(r wire.Request, e wire.Errno, text string) error {
 	s.count.failed(e)
-	if err := s.room(wire.ExtChunkHeaderLen + 6 + len(text)); err != nil {
+	if err := s.makeSpace(wire.ExtChunkHeaderLen + 6 + len(text)); err != nil {
 		return err
 	}
 	if s.headers.Structured(r.Command) {
@@ -359,10 +359,10 @@ func (s *session) refuse(r wire.Request, e wire.Errno, text string) error {
 	return nil
 }
 
-// answerEmpty reports success for a request of zero length.
-func (s *session) answerEmpty(r wire.Request) error {
+// respondEmpty reports success for a request of zero length.
+func (s *session) respondEmpty(r wire.Request) error {
 	defer s.gate.leave()
-	if err := s.room(wire.ExtChunkHeaderLen); err != nil {
+	if err := s.makeSpace(wire.ExtChunkHeaderLen); err != nil {
 		return err
 	}
 	if s.headers.Structured(r.Command) {
@@ -421,7 +421,7 @@ func (s *session) borrow(off int64, n int) bool {
 }
 
 // split returns the length of the piece at off when n bytes are left. Pieces end at multiples of
-// target.piece, the largest size for one call of the Backend.
+// resolvedBackend.piece, the largest size for one call of the Backend.
 func (s *session) split(off int64, n int) int {
 	return min(n, s.target.piece-int(off%int64(s.target.piece)))
 }
@@ -441,7 +441,7 @@ func (s *session) read(r wire.Request) error {
 	off, n := int64(r.Offset), int(r.Length)
 	q := newRequest(s, r, s.countPieces(off, n))
 	q.chunked = q.planned > 1 && s.headers != wire.SimpleReplies && r.Flags&wire.FlagDF == 0
-	var all charge
+	var all budgetCharge
 	if !q.chunked {
 		var cost int64
 		for o, left := off, n; left > 0; {
@@ -455,7 +455,7 @@ func (s *session) read(r wire.Request) error {
 	}
 	for n > 0 {
 		k := s.split(off, n)
-		var c charge
+		var c budgetCharge
 		if q.chunked {
 			var err error
 			if c, err = s.take(bufferCost(k)); err != nil {
@@ -518,12 +518,12 @@ func (s *session) abandonLeft(q *request, left int, err error) error {
 }
 
 // take charges n bytes of payload to the connection. If it has to wait, it writes the batch first.
-func (s *session) take(n int64) (charge, error) {
+func (s *session) take(n int64) (budgetCharge, error) {
 	if c, ok := s.bytes.try(n); ok {
 		return c, nil
 	}
 	if err := s.flush(); err != nil {
-		return charge{}, err
+		return budgetCharge{}, err
 	}
 	w, got := s.bytes.begin(n)
 	if w == nil {
@@ -534,7 +534,7 @@ func (s *session) take(n int64) (charge, error) {
 	for {
 		select {
 		case <-w.ready:
-			return charge{s.bytes, n}, nil
+			return budgetCharge{s.bytes, n}, nil
 		case <-s.ctx.Done():
 			return s.bytes.giveUp(w, s.ctx.Err())
 		case <-s.watch.tick():
@@ -547,7 +547,7 @@ func (s *session) take(n int64) (charge, error) {
 
 // dispatch gives a piece to an idle worker or starts a new one. At the limit of workers it waits
 // for one.
-func (s *session) dispatch(p *piece) error {
+func (s *session) dispatch(p *requestPiece) error {
 	select {
 	case s.jobs <- p:
 		return nil
@@ -574,14 +574,14 @@ func (s *session) dispatch(p *piece) error {
 }
 
 // work runs p, and then every piece that dispatch sends until the session ends.
-func (s *session) work(p *piece) {
+func (s *session) work(p *requestPiece) {
 	for ok := true; ok; p, ok = <-s.jobs {
 		p.run()
 	}
 }
 
-// room makes room for n bytes in the batch.
-func (s *session) room(n int) error {
+// makeSpace makes room for n bytes in the batch.
+func (s *session) makeSpace(n int) error {
 	if s.batch.fits(n) {
 		return nil
 	}

@@ -38,9 +38,9 @@ func ClientOf(ctx context.Context) (Client, bool) {
 // errOlder refuses a connection that has been replaced by a newer one.
 var errOlder = fmt.Errorf("a newer incarnation of this session is connected: %w", fs.ErrPermission)
 
-// sessions holds the connections of each session (rule F7). A session's entry lives as long as one
+// sessionTable holds the connections of each session (rule F7). A session's entry lives as long as one
 // of its connections.
-type sessions struct {
+type sessionTable struct {
 	mu   sync.Mutex
 	open map[[16]byte]map[*conn]Session
 	// gone is closed when the last session has ended. It is nil if nobody is waiting for that.
@@ -49,7 +49,7 @@ type sessions struct {
 
 // join adds c to its session and returns the connections that it replaces: those of older incarnations,
 // and any earlier connection with the same Session.Connection.
-func (t *sessions) join(c *conn, s Session) (older []*conn, err error) {
+func (t *sessionTable) join(c *conn, s Session) (older []*conn, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for other, o := range t.open[s.ID] {
@@ -71,7 +71,7 @@ func (t *sessions) join(c *conn, s Session) (older []*conn, err error) {
 }
 
 // upTo returns all connections with the same session ID as s. It fails if any has a newer incarnation than s.
-func (t *sessions) upTo(s Session) (all []*conn, err error) {
+func (t *sessionTable) upTo(s Session) (all []*conn, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for c, o := range t.open[s.ID] {
@@ -83,14 +83,14 @@ func (t *sessions) upTo(s Session) (all []*conn, err error) {
 	return all, nil
 }
 
-func (t *sessions) leave(c *conn, s Session) {
+func (t *sessionTable) leave(c *conn, s Session) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.open[s.ID], c)
 	if len(t.open[s.ID]) == 0 {
 		delete(t.open, s.ID)
 	}
-	t.tellGone()
+	t.notifyGone()
 }
 
 // supersede ends the connections that c replaces and returns when they have ended. From then on

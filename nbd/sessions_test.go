@@ -65,7 +65,7 @@ func TestSessionTakesOver(t *testing.T) {
 	}
 	again.nc.SetReadDeadline(time.Now().Add(time.Minute))
 	close(release)
-	for again.answer(wire.OptGo).reply != wire.RepAck {
+	for again.respond(wire.OptGo).reply != wire.RepAck {
 	}
 	if !ended.Load() {
 		t.Errorf("let in before the write ended")

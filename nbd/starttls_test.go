@@ -160,7 +160,7 @@ func TestTLSInjection(t *testing.T) {
 	r := rawDial(t, addr, rawFlags)
 	r.send(append(wire.AppendOption(nil, wire.OptStartTLS, nil),
 		wire.AppendOption(nil, wire.OptStructuredReply, nil)...))
-	if answer := r.answer(wire.OptStartTLS); answer.reply != wire.RepAck {
+	if answer := r.respond(wire.OptStartTLS); answer.reply != wire.RepAck {
 		t.Errorf("%+v", answer)
 	}
 	r.wantClosed()

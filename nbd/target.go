@@ -11,16 +11,16 @@ import (
 	"firn.io/firn/nbd/wire"
 )
 
-// keeper is a Backend that can keep the memory of a write, so that nobody has to copy it. Only
+// bufferKeeper is a Backend that can keep the memory of a write, so that nobody has to copy it. Only
 // Firn's own devices are keepers.
-type keeper interface {
+type bufferKeeper interface {
 	// WriteBuf is like WriteContext, but writes b without copying it. It takes over the caller's reference to b.
 	WriteBuf(ctx context.Context, b *payload.Buf, off int64, f Flags) error
 }
 
-// target is an export's Backend with its optional interfaces resolved. Its methods emulate the
+// resolvedBackend is an export's Backend with its optional interfaces resolved. Its methods emulate the
 // missing ones where they can.
-type target struct {
+type resolvedBackend struct {
 	b       Backend
 	context ContextBackend
 	trimmer Trimmer
@@ -28,7 +28,7 @@ type target struct {
 	cacher  Cacher
 	mapper  Mapper
 	lender  Lender
-	keeper  keeper
+	keeper  bufferKeeper
 
 	offers   Offers
 	readOnly bool
@@ -37,15 +37,15 @@ type target struct {
 	size atomic.Int64
 }
 
-func newTarget(e *Export) *target {
-	t := &target{b: e.Backend, readOnly: e.Info.ReadOnly}
+func newTarget(e *Export) *resolvedBackend {
+	t := &resolvedBackend{b: e.Backend, readOnly: e.Info.ReadOnly}
 	t.context, _ = e.Backend.(ContextBackend)
 	t.trimmer, _ = e.Backend.(Trimmer)
 	t.zeroer, _ = e.Backend.(Zeroer)
 	t.cacher, _ = e.Backend.(Cacher)
 	t.mapper, _ = e.Backend.(Mapper)
 	t.lender, _ = e.Backend.(Lender)
-	t.keeper, _ = e.Backend.(keeper)
+	t.keeper, _ = e.Backend.(bufferKeeper)
 	t.offers = e.Info.Offers & OffersOf(e.Backend)
 	for _, size := range bufferSizes {
 		if p := e.Info.MaxPiece; p <= 0 || size <= max(p, bufferSizes[0]) {
@@ -101,7 +101,7 @@ func blockSizes(i Info) wire.BlockSizes {
 }
 
 // covers reports whether [off, off+n) lies within the export.
-func (t *target) covers(off, n uint64) bool {
+func (t *resolvedBackend) covers(off, n uint64) bool {
 	end := off + n
 	if end < off || end > 1<<63-1 {
 		return false
@@ -117,7 +117,7 @@ func (t *target) covers(off, n uint64) bool {
 	return end <= uint64(size)
 }
 
-func (t *target) read(ctx context.Context, p []byte, off int64) error {
+func (t *resolvedBackend) read(ctx context.Context, p []byte, off int64) error {
 	if t.context != nil {
 		return t.context.ReadContext(ctx, p, off)
 	}
@@ -131,7 +131,7 @@ func (t *target) read(ctx context.Context, p []byte, off int64) error {
 	return err
 }
 
-func (t *target) write(ctx context.Context, p []byte, off int64, f Flags) error {
+func (t *resolvedBackend) write(ctx context.Context, p []byte, off int64, f Flags) error {
 	if t.context != nil {
 		return t.context.WriteContext(ctx, p, off, f)
 	}
@@ -143,7 +143,7 @@ func (t *target) write(ctx context.Context, p []byte, off int64, f Flags) error 
 }
 
 // writeBuffer returns a buffer for a write of n bytes. c is the buffer's charge against the budget.
-func (t *target) writeBuffer(n int, c charge) *buffer {
+func (t *resolvedBackend) writeBuffer(n int, c budgetCharge) *payloadBuffer {
 	if t.keeper != nil {
 		return newShared(n, c)
 	}
@@ -151,14 +151,14 @@ func (t *target) writeBuffer(n int, c charge) *buffer {
 }
 
 // writeFrom writes the payload of b, which came from writeBuffer.
-func (t *target) writeFrom(ctx context.Context, b *buffer, off int64, f Flags) error {
+func (t *resolvedBackend) writeFrom(ctx context.Context, b *payloadBuffer, off int64, f Flags) error {
 	if t.keeper != nil {
 		return t.keeper.WriteBuf(ctx, b.shared.Retain(), off, f)
 	}
 	return t.write(ctx, b.data(), off, f)
 }
 
-func (t *target) flush(ctx context.Context) error {
+func (t *resolvedBackend) flush(ctx context.Context) error {
 	if t.context != nil {
 		return t.context.FlushContext(ctx)
 	}
@@ -166,7 +166,7 @@ func (t *target) flush(ctx context.Context) error {
 }
 
 // sync emulates FUA for a Backend that does not support it.
-func (t *target) sync(err error, f Flags) error {
+func (t *resolvedBackend) sync(err error, f Flags) error {
 	if err == nil && f&FUA != 0 {
 		return t.b.Sync()
 	}
@@ -175,7 +175,7 @@ func (t *target) sync(err error, f Flags) error {
 
 var zeroes [64 << 10]byte
 
-func (t *target) writeZeroes(ctx context.Context, off, n int64, f Flags) error {
+func (t *resolvedBackend) writeZeroes(ctx context.Context, off, n int64, f Flags) error {
 	if t.zeroer != nil {
 		return t.zeroer.WriteZeroes(ctx, off, n, f)
 	}
@@ -196,7 +196,7 @@ func (t *target) writeZeroes(ctx context.Context, off, n int64, f Flags) error {
 }
 
 // states returns the base:allocation extents of [off, off+n). It returns at least one extent and at most max.
-func (t *target) states(ctx context.Context, off, n int64, max int) ([]wire.State, error) {
+func (t *resolvedBackend) states(ctx context.Context, off, n int64, max int) ([]wire.State, error) {
 	extents, err := t.mapper.Extents(ctx, nil, off, n, max)
 	if err != nil {
 		return nil, err

@@ -8,43 +8,43 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watchTicks is how many times a watch checks the client within watch.patience.
+// watchTicks is how many times a watch checks the client within disconnectWatch.timeout.
 const watchTicks = 4
 
-// watch detects that a client has gone while the goroutine that reads its connection waits for something
-// else. The watch polls the socket for a hangup, because a read would report EOF only after all earlier
-// requests had been read.
+// disconnectWatch detects that a client has gone while the goroutine that reads its connection waits
+// for something else. The watch polls the socket for a hangup, because a read would report EOF only
+// after all earlier requests had been read.
 //
 // A client may send requests followed by NBD_CMD_DISC and close the connection at once. Those requests must still
 // be carried out. So a hangup alone is not enough: the watch gives up on a client only if the reading goroutine
-// stays in the same wait for about watch.patience after the hangup. Without the watch, a hung volume would keep
-// its attachment and the connections of vanished clients forever (rule F6).
-type watch struct {
-	nc       net.Conn
-	patience time.Duration
-	timer    *time.Timer
-	ticks    int // checks since the client was first found gone
+// stays in the same wait for about disconnectWatch.timeout after the hangup. Without the watch, a hung
+// volume would keep its attachment and the connections of vanished clients forever (rule F6).
+type disconnectWatch struct {
+	nc      net.Conn
+	timeout time.Duration
+	timer   *time.Timer
+	ticks   int // checks since the client was first found gone
 }
 
 // reset begins a wait.
-func (w *watch) reset() {
+func (w *disconnectWatch) reset() {
 	w.ticks = 0
 	if w.timer == nil {
-		w.timer = time.NewTimer(w.patience / watchTicks)
+		w.timer = time.NewTimer(w.timeout / watchTicks)
 		return
 	}
-	w.timer.Reset(w.patience / watchTicks)
+	w.timer.Reset(w.timeout / watchTicks)
 }
 
 // stop ends a wait.
-func (w *watch) stop() { w.timer.Stop() }
+func (w *disconnectWatch) stop() { w.timer.Stop() }
 
 // tick returns a channel that gets a value when it is time to call left.
-func (w *watch) tick() <-chan time.Time { return w.timer.C }
+func (w *disconnectWatch) tick() <-chan time.Time { return w.timer.C }
 
 // left checks the socket and reports whether the client has been gone long enough to give up on it.
-func (w *watch) left() bool {
-	w.timer.Reset(w.patience / watchTicks)
+func (w *disconnectWatch) left() bool {
+	w.timer.Reset(w.timeout / watchTicks)
 	if !gone(w.nc) {
 		w.ticks = 0
 		return false

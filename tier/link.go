@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// dialPatience limits the TCP connect and the TLS handshake. Each takes seconds on a busy, slow link.
-	dialPatience = 10 * time.Second
+	// dialTimeout limits the TCP connect and the TLS handshake. Each takes seconds on a busy, slow link.
+	dialTimeout = 10 * time.Second
 	// silence is how long a call may go without traffic in either direction before it is canceled.
 	silence = 20 * time.Second
 	// slowest is the lowest speed assumed for a link, in bytes per second. Data written to a connection may
@@ -31,8 +31,8 @@ const (
 	idleConns = 32
 )
 
-// place is where a bucket is.
-type place struct {
+// bucketLocation is where a bucket is.
+type bucketLocation struct {
 	endpoint *url.URL
 	region   string
 }
@@ -46,12 +46,12 @@ func amazon(region string) *url.URL {
 	return &url.URL{Scheme: "https", Host: host}
 }
 
-// link is the HTTP transport to a server. The minio library overrides the endpoint with one from its own table
-// of Amazon's regions. To undo that, link redirects each request to the currently known endpoint, and signs it
-// for that endpoint's region.
-type link struct {
+// httpLink is the HTTP transport to a server. The minio library overrides the endpoint with one from
+// its own table of Amazon's regions. To undo that, link redirects each request to the currently known
+// endpoint, and signs it for that endpoint's region.
+type httpLink struct {
 	keys  *credentials.Credentials
-	at    atomic.Pointer[place]
+	at    atomic.Pointer[bucketLocation]
 	http  *http.Transport
 	heard atomic.Uint64 // grows whenever the server sends something
 
@@ -59,12 +59,12 @@ type link struct {
 	ready bool // the certificate authorities have been loaded into http
 }
 
-func newLink(at place, keys *credentials.Credentials, proxy proxyFunc) *link {
-	dialer := &net.Dialer{Timeout: dialPatience, KeepAlive: silence, Control: unsent}
-	l := &link{keys: keys, http: &http.Transport{
+func newLink(at bucketLocation, keys *credentials.Credentials, proxy proxyFunc) *httpLink {
+	dialer := &net.Dialer{Timeout: dialTimeout, KeepAlive: silence, Control: unsent}
+	l := &httpLink{keys: keys, http: &http.Transport{
 		Proxy:               proxy,
 		DialContext:         dialer.DialContext,
-		TLSHandshakeTimeout: dialPatience,
+		TLSHandshakeTimeout: dialTimeout,
 		IdleConnTimeout:     time.Minute, MaxIdleConns: idleConns, MaxIdleConnsPerHost: idleConns,
 		DisableCompression: true, // otherwise ranges and lengths could refer to compressed bytes
 	}}
@@ -86,7 +86,7 @@ func unsent(_, _ string, c syscall.RawConn) error {
 }
 
 // RoundTrip implements http.RoundTripper.
-func (l *link) RoundTrip(r *http.Request) (*http.Response, error) {
+func (l *httpLink) RoundTrip(r *http.Request) (*http.Response, error) {
 	at := l.at.Load()
 	if at.endpoint.Scheme == "https" {
 		if err := l.trust(); err != nil {
@@ -100,9 +100,9 @@ func (l *link) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.URL.Scheme, r.URL.Host, r.Host = at.endpoint.Scheme, at.endpoint.Host, at.endpoint.Host
 	r = signer.SignV4(*r, keys.AccessKeyID, keys.SecretAccessKey, keys.SessionToken, at.region)
-	p := r.Context().Value(progressKey{}).(*progress)
+	p := r.Context().Value(progressKey{}).(*stallWatch)
 	if r.Body != nil {
-		r.Body = &sending{ReadCloser: r.Body, progress: p}
+		r.Body = &requestBody{ReadCloser: r.Body, progress: p}
 	}
 	answer, err := l.http.RoundTrip(r)
 	if err != nil {
@@ -110,13 +110,13 @@ func (l *link) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	l.heard.Add(1)
 	p.timer.Reset(silence)
-	answer.Body = &receiving{answer.Body, p, l}
+	answer.Body = &responseBody{answer.Body, p, l}
 	return answer, nil
 }
 
 // trust reads the certificate authorities before the first connection. If that fails, the next request
 // retries. Meanwhile the node keeps serving hot data, and an operator can repair the file.
-func (l *link) trust() error {
+func (l *httpLink) trust() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.ready {
@@ -131,8 +131,8 @@ func (l *link) trust() error {
 	return nil
 }
 
-// progress cancels a call that has stalled for a while. It does not limit the call's total duration.
-type progress struct{ timer *time.Timer }
+// stallWatch cancels a call that has stalled for a while. It does not limit the call's total duration.
+type stallWatch struct{ timer *time.Timer }
 
 type progressKey struct{}
 
@@ -140,35 +140,35 @@ type progressKey struct{}
 // stop afterwards.
 func watched(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	p := &progress{time.AfterFunc(silence, cancel)}
+	p := &stallWatch{time.AfterFunc(silence, cancel)}
 	return context.WithValue(ctx, progressKey{}, p), func() {
 		p.timer.Stop()
 		cancel()
 	}
 }
 
-// sending is the body of a request.
-type sending struct {
+// requestBody is the body of a request.
+type requestBody struct {
 	io.ReadCloser
-	progress *progress
+	progress *stallWatch
 	bytes    int64
 }
 
-func (s *sending) Read(b []byte) (int, error) {
+func (s *requestBody) Read(b []byte) (int, error) {
 	n, err := s.ReadCloser.Read(b)
 	s.bytes += int64(n)
 	s.progress.timer.Reset(silence + time.Duration(s.bytes)*time.Second/slowest)
 	return n, err
 }
 
-// receiving is the body of an answer.
-type receiving struct {
+// responseBody is the body of an answer.
+type responseBody struct {
 	io.ReadCloser
-	progress *progress
-	link     *link
+	progress *stallWatch
+	link     *httpLink
 }
 
-func (r *receiving) Read(b []byte) (int, error) {
+func (r *responseBody) Read(b []byte) (int, error) {
 	n, err := r.ReadCloser.Read(b)
 	if n > 0 {
 		r.link.heard.Add(1)

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-const lookupPatience = 2 * time.Second
+const lookupTimeout = 2 * time.Second
 
 type proxyFunc = func(*http.Request) (*url.URL, error)
 
@@ -45,7 +45,7 @@ func (b *s3) through(ctx context.Context) string {
 
 // isPrivate reports whether all addresses of a host are on this machine or in a private network.
 func isPrivate(ctx context.Context, host string) bool {
-	ctx, cancel := context.WithTimeout(ctx, lookupPatience)
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	for _, a := range addrs {

@@ -23,20 +23,20 @@ var (
 	ErrRefused = errors.New("the store refuses")
 )
 
-// refused is an error with one of the reasons above. The reason adds nothing to its text.
-type refused struct {
+// refusalError is an error with one of the reasons above. The reason adds nothing to its text.
+type refusalError struct {
 	error
 	reason error
 }
 
-func (e *refused) Unwrap() []error { return []error{e.error, e.reason} }
+func (e *refusalError) Unwrap() []error { return []error{e.error, e.reason} }
 
 func refusal(reason error, format string, args ...any) error {
-	return &refused{block.Errorf(block.Unavailable, format, args...), reason}
+	return &refusalError{block.Errorf(block.Unavailable, format, args...), reason}
 }
 
 // Passing reports whether err, an error of a Bucket, may pass by itself, so that a retry is worth the wait.
 func Passing(err error) bool {
-	var r *refused
+	var r *refusalError
 	return block.KindOf(err) == block.Unavailable && !errors.As(err, &r)
 }

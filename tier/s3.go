@@ -35,9 +35,9 @@ type s3Config struct {
 	proxy *bool
 }
 
-// place returns the bucket's location for the given region.
-func (c s3Config) place(region string) place {
-	return place{cmp.Or(c.endpoint, amazon(region)), region}
+// location returns the bucket's location for the given region.
+func (c s3Config) location(region string) bucketLocation {
+	return bucketLocation{cmp.Or(c.endpoint, amazon(region)), region}
 }
 
 // s3 is a Bucket on a server that speaks S3. It uses only features that all such servers have:
@@ -46,7 +46,7 @@ func (c s3Config) place(region string) place {
 type s3 struct {
 	s3Config
 	core     *minio.Core
-	link     *link
+	link     *httpLink
 	proxyFor proxyFunc
 	// headers are the optional headers of a PUT. One is dropped once the server has refused it, and accepted the
 	// object without it.
@@ -57,11 +57,11 @@ type s3 struct {
 // newS3 returns a bucket. environment returns the environment's proxy for a request.
 func newS3(c s3Config, environment proxyFunc) (*s3, error) {
 	keys, proxyFor := credentials.New(&keyChain{}), proxyOf(c.proxy, environment)
-	at := c.place(firstRegion(c))
+	at := c.location(firstRegion(c))
 	l := newLink(at, keys, proxyFor)
 	core, err := minio.NewCore(at.endpoint.Host, &minio.Options{
 		Creds: keys, Secure: at.endpoint.Scheme == "https", Region: at.region, BucketLookup: minio.BucketLookupPath,
-		MaxRetries: s3Tries, Transport: s3Answers{l},
+		MaxRetries: s3Tries, Transport: s3ResponseCheck{l},
 	})
 	if err != nil {
 		return nil, malformed("endpoint=%s is not the address of a server", at.endpoint.Redacted())
@@ -112,12 +112,12 @@ func (b *s3) call(ctx context.Context, do func(context.Context) error) error {
 
 // moves reports whether the server has refused a request and named another region. If so, it directs
 // all later requests to that region. A region given in the URL is never overridden.
-func (b *s3) moves(from *place, err error) bool {
+func (b *s3) moves(from *bucketLocation, err error) bool {
 	region := minio.ToErrorResponse(err).Region
 	if b.region != "" || region == from.region || !isRegion(region) {
 		return false
 	}
-	at := b.place(region)
+	at := b.location(region)
 	b.link.at.Store(&at)
 	return true
 }
@@ -216,7 +216,7 @@ func (b *s3) get(ctx context.Context, name, version string, off, n int64,
 				"%s: asked for a part of an object, the server sends another or all; something between it and Firn may drop the Range header", b)
 		}
 		got := bytes.NewBuffer(make([]byte, 0, n+bytes.MinRead))
-		_, err = io.Copy(io.MultiWriter(got, counter{heard}), io.LimitReader(body, n))
+		_, err = io.Copy(io.MultiWriter(got, countingWriter{heard}), io.LimitReader(body, n))
 		p = got.Bytes()
 		return err
 	})
@@ -226,10 +226,10 @@ func (b *s3) get(ctx context.Context, name, version string, off, n int64,
 	return p, nil
 }
 
-// counter counts the bytes that are written to it.
-type counter struct{ bytes *atomic.Int64 }
+// countingWriter counts the bytes that are written to it.
+type countingWriter struct{ bytes *atomic.Int64 }
 
-func (c counter) Write(p []byte) (int, error) {
+func (c countingWriter) Write(p []byte) (int, error) {
 	c.bytes.Add(int64(len(p)))
 	return len(p), nil
 }

@@ -73,8 +73,8 @@ func TestS3(t *testing.T) {
 	wantKind(t, store(address), block.Denied, "does not know the access key")
 }
 
-// answering starts a server that always sends the same response.
-func answering(t *testing.T, status int, header http.Header, body string) string {
+// responding starts a server that always sends the same response.
+func responding(t *testing.T, status int, header http.Header, body string) string {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Last-Modified", "Mon, 02 Jan 2006 15:04:05 GMT")
 		for key, values := range header {
@@ -117,7 +117,7 @@ func TestAnswersOfServers(t *testing.T) {
 		{405, "<html>a web page", block.Unavailable, "where it speaks S3"},
 		{401, code("Unauthorized"), block.Denied, "refuses the keys (401, It is so.): correct AWS_ACCESS_KEY_ID"},
 	} {
-		b := open(t, answering(t, c.status, nil, c.body))
+		b := open(t, responding(t, c.status, nil, c.body))
 		_, err := b.Get(t.Context(), "x", 0, 1)
 		wantKind(t, err, c.kind, c.text)
 		if c.kind != block.NotFound && c.status < 500 { // those are retried, with pauses
@@ -129,7 +129,7 @@ func TestAnswersOfServers(t *testing.T) {
 // TestLyingServers checks that wrong data are not accepted as the answer to a request.
 func TestLyingServers(t *testing.T) {
 	withKeys(t)
-	whole := open(t, answering(t, 200, nil, "0123456789"))
+	whole := open(t, responding(t, 200, nil, "0123456789"))
 	_, err := whole.Get(t.Context(), "x", 2, 3)
 	wantKind(t, err, block.Unavailable, "Range header")
 	_, err = whole.Get(t.Context(), "x", 0, 3)
@@ -139,11 +139,11 @@ func TestLyingServers(t *testing.T) {
 	}
 	wantKind(t, whole.Put(t.Context(), "x", []byte("another--1")), block.Unavailable, "does not keep what it is sent")
 
-	short := open(t, answering(t, 206, http.Header{"Content-Range": {"bytes 0-9/10"}, "Content-Length": {"10"}},
+	short := open(t, responding(t, 206, http.Header{"Content-Range": {"bytes 0-9/10"}, "Content-Length": {"10"}},
 		"0123"))
 	_, err = short.Get(t.Context(), "x", 0, 10)
 	wantKind(t, err, block.Unavailable, "unexpected EOF")
-	other := open(t, answering(t, 206, http.Header{"Content-Range": {"bytes 4-5/10"}}, "45"))
+	other := open(t, responding(t, 206, http.Header{"Content-Range": {"bytes 4-5/10"}}, "45"))
 	_, err = other.Get(t.Context(), "x", 2, 2)
 	wantKind(t, err, block.Unavailable, "Range header")
 }
@@ -307,18 +307,18 @@ func TestProxies(t *testing.T) {
 	environment := func(*http.Request) (*url.URL, error) { return there, nil }
 	on, off := true, false
 	for _, c := range []struct {
-		asked *bool
-		host  string
-		want  bool
+		requested *bool
+		host      string
+		want      bool
 	}{
 		{nil, "127.0.0.1:9000", false}, {nil, "[::1]:9000", false}, {nil, "10.1.2.3", false}, {nil, "[fd00::1]", false},
 		{nil, "100.100.1.1", false},
 		{nil, "192.0.2.1", true}, {nil, "[2001:db8::1]:443", true},
 		{&on, "127.0.0.1", true}, {&off, "192.0.2.1", false},
 	} {
-		got, err := proxyOf(c.asked, environment)(httptest.NewRequest("GET", "http://"+c.host+"/", nil))
+		got, err := proxyOf(c.requested, environment)(httptest.NewRequest("GET", "http://"+c.host+"/", nil))
 		if err != nil || (got != nil) != c.want {
-			t.Errorf("%s, asked %v: proxy %v, %v", c.host, c.asked, got, err)
+			t.Errorf("%s, asked %v: proxy %v, %v", c.host, c.requested, got, err)
 		}
 	}
 

@@ -119,7 +119,7 @@ func (b *s3) explain(ctx context.Context, err error) error {
 		return block.Errorf(k, "%s%s: "+format, append([]any{b, through}, args...)...)
 	}
 	lasting := func(reason error, format string, args ...any) error {
-		return &refused{say(block.Unavailable, format, args...), reason}
+		return &refusalError{say(block.Unavailable, format, args...), reason}
 	}
 	var unclear *notS3
 	if errors.As(err, &unclear) {

@@ -10,8 +10,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// past is a read-only Bucket: an S3 bucket with versioning, as it was at one time.
-type past struct {
+// versionedBucket is a read-only Bucket: an S3 bucket with versioning, as it was at one time.
+type versionedBucket struct {
 	now *s3
 	at  time.Time
 }
@@ -23,12 +23,13 @@ func AsOf(b Bucket, at time.Time) (Bucket, error) {
 	if !ok {
 		return nil, block.Errorf(block.Invalid, "%s keeps no versions of objects: only S3 buckets do", b)
 	}
-	return past{now, at}, nil
+	return versionedBucket{now, at}, nil
 }
 
 // current calls each for the version that was current of every name with the given prefix, and for every subfolder.
 // With orFirst, a name that has only later versions counts with the first of them.
-func (b past) current(ctx context.Context, prefix string, orFirst bool, each func(minio.ObjectInfo) bool) error {
+func (b versionedBucket) current(ctx context.Context, prefix string, orFirst bool,
+	each func(minio.ObjectInfo) bool) error {
 	var names []string
 	var newest map[string]minio.ObjectInfo
 	err := b.now.call(ctx, func(ctx context.Context) error {
@@ -62,12 +63,12 @@ func (b past) current(ctx context.Context, prefix string, orFirst bool, each fun
 }
 
 // List implements Bucket. It includes subfolders that were still empty.
-func (b past) List(ctx context.Context, folder string, each func(Item) bool) error {
+func (b versionedBucket) List(ctx context.Context, folder string, each func(Item) bool) error {
 	return b.current(ctx, folder, false, func(o minio.ObjectInfo) bool { return each(itemOf(o)) })
 }
 
 // Next implements Bucket.
-func (b past) Next(ctx context.Context, folder, after string, max int) (names []string, err error) {
+func (b versionedBucket) Next(ctx context.Context, folder, after string, max int) (names []string, err error) {
 	err = b.current(ctx, folder, false, func(o minio.ObjectInfo) bool {
 		if o.Key > after {
 			names = append(names, o.Key)
@@ -80,7 +81,7 @@ func (b past) Next(ctx context.Context, folder, after string, max int) (names []
 
 // Get implements Bucket. Of a name that has only later versions, it reads the first, because some servers date a
 // version by when it was replaced.
-func (b past) Get(ctx context.Context, name string, off, n int64) ([]byte, error) {
+func (b versionedBucket) Get(ctx context.Context, name string, off, n int64) ([]byte, error) {
 	version, found := "", false
 	err := b.current(ctx, name, true, func(o minio.ObjectInfo) bool {
 		version, found = o.VersionID, o.Key == name
@@ -96,14 +97,14 @@ func (b past) Get(ctx context.Context, name string, off, n int64) ([]byte, error
 }
 
 // Put implements Bucket. It always fails.
-func (b past) Put(context.Context, string, []byte) error {
+func (b versionedBucket) Put(context.Context, string, []byte) error {
 	return refusal(ErrReadOnly, "%s can only be read", b)
 }
 
 // Delete implements Bucket. It always fails.
-func (b past) Delete(ctx context.Context, name string) error { return b.Put(ctx, name, nil) }
+func (b versionedBucket) Delete(ctx context.Context, name string) error { return b.Put(ctx, name, nil) }
 
 // Heard implements Bucket.
-func (b past) Heard() uint64 { return b.now.Heard() }
+func (b versionedBucket) Heard() uint64 { return b.now.Heard() }
 
-func (b past) String() string { return b.now.String() }
+func (b versionedBucket) String() string { return b.now.String() }

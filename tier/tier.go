@@ -26,10 +26,10 @@ const identityBytes = 36 + 1 + 8 + 1
 // errors: NotFound, Corrupt, Denied, Unavailable for temporary failures, and Invalid for a name or a
 // chunk that can never be stored.
 type Store struct {
-	bucket  Bucket
-	cluster block.ClusterID
-	newID   func() [16]byte
-	heir    *heir // the same as bucket, or nil: see NewHeir
+	bucket    Bucket
+	cluster   block.ClusterID
+	newID     func() [16]byte
+	migrating *migratingBucket // the same as bucket, or nil: see NewHeir
 	// known is the id that Identify last read, or nil. The store's id may later change or vanish, for example if
 	// its disk is not mounted. Writes and deletions then fail, and a missing object is reported as Unavailable
 	// instead of NotFound.
@@ -48,7 +48,7 @@ func (s *Store) String() string { return s.bucket.String() }
 // from a dead one.
 func (s *Store) Heard() uint64 { return s.bucket.Heard() }
 
-func (s *Store) folder() string { return s.cluster.String() + "/" }
+func (s *Store) dir() string { return s.cluster.String() + "/" }
 
 // path returns the name that an object of the cluster has in the bucket.
 func (s *Store) path(name string) (string, error) {
@@ -58,7 +58,7 @@ func (s *Store) path(name string) (string, error) {
 	if err := checkName(name); err != nil {
 		return "", err
 	}
-	return s.folder() + name, nil
+	return s.dir() + name, nil
 }
 
 // Identify returns the id of the store. If the store has none and create is set, Identify gives it
@@ -104,10 +104,10 @@ func (s *Store) found(ctx context.Context) (id block.StoreID, err error) {
 	if len(names) > 0 {
 		return id, block.Errorf(block.Unavailable,
 			"%s has objects of this cluster, but not their store's id: restore the object %s from a backup of the store",
-			s, s.folder()+identityName)
+			s, s.dir()+identityName)
 	}
 	drawn := block.StoreID(s.newID())
-	if err := s.bucket.Put(ctx, s.folder()+identityName, []byte(identityText(drawn))); err != nil {
+	if err := s.bucket.Put(ctx, s.dir()+identityName, []byte(identityText(drawn))); err != nil {
 		return id, err
 	}
 	return s.identity(ctx)
@@ -115,14 +115,14 @@ func (s *Store) found(ctx context.Context) (id block.StoreID, err error) {
 
 // identity reads the id of the store. The error is of kind NotFound if the store has no id.
 func (s *Store) identity(ctx context.Context) (id block.StoreID, err error) {
-	p, err := s.bucket.Get(ctx, s.folder()+identityName, 0, identityBytes+1)
+	p, err := s.bucket.Get(ctx, s.dir()+identityName, 0, identityBytes+1)
 	if err != nil {
 		return id, err
 	}
 	if len(p) != identityBytes || id.UnmarshalText(p[:36]) != nil || string(p) != identityText(id) {
 		return id, block.Errorf(block.Corrupt,
 			"%s: %s is not the id of a store; if nothing else of this cluster is there, remove it",
-			s, s.folder()+identityName)
+			s, s.dir()+identityName)
 	}
 	return id, nil
 }
@@ -158,7 +158,7 @@ func (s *Store) alone(ctx context.Context) error {
 	other := ""
 	err := s.bucket.List(ctx, "", func(item Item) bool {
 		id, isFolder := strings.CutSuffix(item.Name, "/")
-		if _, err := block.ParseUUID(id); isFolder && err == nil && item.Name != s.folder() {
+		if _, err := block.ParseUUID(id); isFolder && err == nil && item.Name != s.dir() {
 			other = id
 		}
 		return other == ""
@@ -291,9 +291,9 @@ func (s *Store) Delete(ctx context.Context, name string) error {
 // complete. Some names may not belong to cold objects, or may belong to unfinished uploads.
 func (s *Store) List(ctx context.Context, folder, after string, max int) ([]string, error) {
 	if after != "" {
-		after = s.folder() + after
+		after = s.dir() + after
 	}
-	names, err := s.bucket.Next(ctx, s.folder()+folder, after, max)
+	names, err := s.bucket.Next(ctx, s.dir()+folder, after, max)
 	if err == nil {
 		err = s.same(ctx)
 	}
@@ -301,7 +301,7 @@ func (s *Store) List(ctx context.Context, folder, after string, max int) ([]stri
 		return nil, err
 	}
 	for i, name := range names {
-		names[i] = strings.TrimPrefix(name, s.folder())
+		names[i] = strings.TrimPrefix(name, s.dir())
 	}
 	return names, nil
 }
@@ -317,18 +317,18 @@ func (s *Store) Folders(ctx context.Context) ([]string, error) {
 }
 
 func (s *Store) names(ctx context.Context) (names []string, err error) {
-	err = s.bucket.List(ctx, s.folder(), func(item Item) bool {
-		name := strings.TrimPrefix(item.Name, s.folder())
+	err = s.bucket.List(ctx, s.dir(), func(item Item) bool {
+		name := strings.TrimPrefix(item.Name, s.dir())
 		if name != identityName && !strings.HasPrefix(name, checkPrefix) {
 			names = append(names, name)
 		}
-		return len(names) < maxFolders
+		return len(names) < maxDirs
 	})
 	return names, err
 }
 
-// maxFolders bounds the number of names that Folders returns.
-const maxFolders = 1 << 16
+// maxDirs bounds the number of names that Folders returns.
+const maxDirs = 1 << 16
 
 // Owner reads a whole object and returns the volume whose blocks it holds. The error is of kind Corrupt
 // if the object is not a cold object of this cluster.
@@ -338,8 +338,8 @@ func (s *Store) Owner(ctx context.Context, name string) (id block.VolumeID, err 
 		return id, err
 	}
 	b := s.bucket
-	if s.heir != nil {
-		b = s.heir.Bucket // the name comes from a listing of the new store, so the old one is not needed
+	if s.migrating != nil {
+		b = s.migrating.Bucket // the name comes from a listing of the new store, so the old one is not needed
 	}
 	p, err := b.Get(ctx, path, 0, maxObjectBytes+1)
 	if err != nil {
@@ -368,7 +368,7 @@ func (s *Store) Check(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	path := s.folder() + checkPrefix + block.FormatUUID(s.newID())
+	path := s.dir() + checkPrefix + block.FormatUUID(s.newID())
 	text := "Firn tries whether it can store, read and delete here. This object can go.\n"
 	if err := s.bucket.Put(ctx, path, []byte(text)); err != nil {
 		return err

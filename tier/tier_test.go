@@ -80,16 +80,16 @@ func checkBucket(t *testing.T, b Bucket) {
 		t.Errorf("%d calls after the first wanted no more, %v", calls, err)
 	}
 	for _, c := range []struct {
-		folder, after string
-		max           int
-		want          []string
+		dir, after string
+		max        int
+		want       []string
 	}{
 		{"a/b/", "", 10, []string{"a/b/one", "a/b/two"}}, {"a/b/", "", 1, []string{"a/b/one"}},
 		{"a/b/", "a/b/one", 1, []string{"a/b/two"}},
 		{"a/b/", "a/b/p", 10, []string{"a/b/two"}}, {"a/b/", "a/b/two", 10, nil}, {"c/", "", 10, nil},
 	} {
-		if got, err := b.Next(ctx, c.folder, c.after, c.max); err != nil || !slices.Equal(got, c.want) {
-			t.Errorf("the next %d of %s after %q are %v, %v; want %v", c.max, c.folder, c.after, got, err, c.want)
+		if got, err := b.Next(ctx, c.dir, c.after, c.max); err != nil || !slices.Equal(got, c.want) {
+			t.Errorf("the next %d of %s after %q are %v, %v; want %v", c.max, c.dir, c.after, got, err, c.want)
 		}
 	}
 	for range 2 {
@@ -173,11 +173,11 @@ func TestMemory(t *testing.T) {
 func TestFolder(t *testing.T) {
 	checkBucket(t, NewFolder(vfs.NewOS(), t.TempDir()))
 	checkStore(t, NewFolder(vfs.NewOS(), t.TempDir()))
-	checkStore(t, NewFolder(withFolder(t, vfs.NewSim(0), "/cold"), "/cold"))
+	checkStore(t, NewFolder(withDir(t, vfs.NewSim(0), "/cold"), "/cold"))
 }
 
-// withFolder returns fs with a new folder in it.
-func withFolder(t *testing.T, fs *vfs.Sim, dir string) *vfs.Sim {
+// withDir returns fs with a new folder in it.
+func withDir(t *testing.T, fs *vfs.Sim, dir string) *vfs.Sim {
 	t.Helper()
 	if err := fs.MkdirAll(dir); err != nil {
 		t.Fatal(err)
@@ -407,7 +407,7 @@ func TestFolderCrashes(t *testing.T) {
 	ctx := t.Context()
 	powerOff := errors.New("the power is off")
 	for at := 0; ; at++ {
-		fs, r := withFolder(t, vfs.NewSim(0), "/srv/cold"), rand.New(rand.NewPCG(uint64(at), 2))
+		fs, r := withDir(t, vfs.NewSim(0), "/srv/cold"), rand.New(rand.NewPCG(uint64(at), 2))
 		b := NewFolder(fs, "/srv/cold")
 		if err := b.Put(ctx, "old", []byte("old")); err != nil {
 			t.Fatal(err)
@@ -448,7 +448,7 @@ func TestFolderCrashes(t *testing.T) {
 }
 
 func TestFolderThatHangs(t *testing.T) {
-	fs := withFolder(t, vfs.NewSim(0), "/cold")
+	fs := withDir(t, vfs.NewSim(0), "/cold")
 	b := NewFolder(fs, "/cold")
 	if err := b.Put(t.Context(), "a", []byte("a")); err != nil {
 		t.Fatal(err)
@@ -456,7 +456,7 @@ func TestFolderThatHangs(t *testing.T) {
 	release := fs.Stall()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
-	for range folderCalls + 1 {
+	for range dirCalls + 1 {
 		_, err := b.Get(ctx, "a", 0, 1)
 		wantKind(t, err, block.Unavailable, "does not answer")
 	}
@@ -467,7 +467,7 @@ func TestFolderThatHangs(t *testing.T) {
 }
 
 func TestFolderThatIsFull(t *testing.T) {
-	b := NewFolder(withFolder(t, vfs.NewSim(1<<20), "/cold"), "/cold")
+	b := NewFolder(withDir(t, vfs.NewSim(1<<20), "/cold"), "/cold")
 	wantKind(t, b.Put(t.Context(), "a", make([]byte, 2<<20)), block.Unavailable, "full")
 	if err := b.Put(t.Context(), "b", make([]byte, 1<<19)); err != nil {
 		t.Fatal("what did not fit still takes room:", err)
@@ -493,7 +493,7 @@ func TestDamage(t *testing.T) {
 		wantKind(t, err, block.Unavailable, "")
 	}
 	m.SetFaults(Faults{})
-	path := s.folder() + "one"
+	path := s.dir() + "one"
 	for _, damage := range []func([]byte) []byte{
 		func(p []byte) []byte { p[100] ^= 1; return p },
 		func(p []byte) []byte { return p[:50] },

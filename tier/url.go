@@ -56,7 +56,7 @@ func OpenBucket(address string) (Bucket, error) {
 	case u.User != nil:
 		return nil, malformed("it has a user or a key in it, which others could read")
 	case u.Scheme == "file":
-		return openFolder(u)
+		return openDir(u)
 	case u.Scheme == "s3":
 		c, err := parseS3(u)
 		if err != nil {
@@ -70,7 +70,7 @@ func OpenBucket(address string) (Bucket, error) {
 	return nil, malformed("%q is no kind of store", u.Scheme)
 }
 
-func openFolder(u *url.URL) (Bucket, error) {
+func openDir(u *url.URL) (Bucket, error) {
 	switch {
 	case u.Host != "":
 		return nil, malformed("file://%s has two slashes, so %s is the name of a machine", u.Host, u.Host)

@@ -18,24 +18,24 @@ type Gauge interface {
 	NodeFill(ctx context.Context, id block.NodeID, done func(placement.Fill, error))
 }
 
-// measure holds the nodes' reports of their disk usage.
-type measure struct {
-	began clock.Instant // when the nodes were last asked; 0: never
-	asked int           // nodes that have not answered yet
+// usageSurvey holds the nodes' reports of their disk usage.
+type usageSurvey struct {
+	began       clock.Instant // when the nodes were last asked; 0: never
+	outstanding int           // nodes that have not answered yet
 	// fill is nil until all nodes have answered. It becomes nil again once no further move would help.
 	fill *placement.Fill
 }
 
 // balance moves one replica from a full disk to an emptier one. It has the lowest priority of all work.
-func (l *leadership) balance() {
+func (l *leaderTerm) balance() {
 	m, now := &l.measure, l.c.cfg.Loop.Now()
-	due := m.asked == 0 && (m.began == 0 || now.Sub(m.began) >= l.c.cfg.MeasureEvery)
-	if l.busy || l.c.cfg.Gauge == nil || !due && m.fill == nil || !l.calm() {
+	due := m.outstanding == 0 && (m.began == 0 || now.Sub(m.began) >= l.c.cfg.MeasureEvery)
+	if l.busy || l.c.cfg.Gauge == nil || !due && m.fill == nil || !l.quietEnough() {
 		return
 	}
 	if due {
 		m.began, m.fill = now, nil
-		l.ask()
+		l.queryUsage()
 		l.c.cfg.Loop.After(l.c.cfg.MeasureEvery, l.schedule)
 		return
 	}
@@ -49,9 +49,10 @@ func (l *leadership) balance() {
 	l.replace(g, r, at, meta.BalanceReplica)
 }
 
-// calm reports whether the cluster is quiet enough for balancing: every group has all its replicas, and no node
-// is down. A node that has been down for AbsentAfter is ignored unless it still holds replicas.
-func (l *leadership) calm() bool {
+// quietEnough reports whether the cluster is quiet enough for balancing: every group has all its
+// replicas, and no node is down. A node that has been down for AbsentAfter is ignored unless it still
+// holds replicas.
+func (l *leaderTerm) quietEnough() bool {
 	if !l.view.knows(feature.Balance, true) {
 		return false
 	}
@@ -83,18 +84,18 @@ func moving(g meta.GroupMeta) bool {
 	return slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Leaving && r.Balance })
 }
 
-// ask asks all nodes that are alive how full they are.
-func (l *leadership) ask() {
+// queryUsage asks all nodes that are alive how full they are.
+func (l *leaderTerm) queryUsage() {
 	all, failed := placement.NewFill(), false
 	for _, id := range slices.Sorted(maps.Keys(l.view.live)) {
-		l.measure.asked++
+		l.measure.outstanding++
 		l.c.cfg.Gauge.NodeFill(l.ctx, id, func(f placement.Fill, err error) {
 			failed = failed || err != nil
 			maps.Copy(all.Disks, f.Disks)
 			for g, bytes := range f.Groups {
 				all.Groups[g] = max(all.Groups[g], bytes)
 			}
-			if l.measure.asked--; l.measure.asked > 0 || l.over {
+			if l.measure.outstanding--; l.measure.outstanding > 0 || l.over {
 				return
 			}
 			if l.measure.fill = &all; failed {
@@ -106,7 +107,8 @@ func (l *leadership) ask() {
 }
 
 // uneven chooses a replica to move in order to even out the disks, and its destination.
-func (w *view) uneven(f placement.Fill, disks []placement.Disk) (g meta.GroupMeta, r meta.ReplicaMeta, at meta.Place,
+func (w *catalogView) uneven(f placement.Fill, disks []placement.Disk) (g meta.GroupMeta, r meta.ReplicaMeta,
+	at meta.Place,
 	ok bool) {
 	holders, index := make([]placement.Holder, len(disks)), map[block.DiskID]int{}
 	for i, d := range disks {

@@ -13,14 +13,14 @@ import (
 
 // yard is a catalog whose groups have data, without processes.
 type yard struct {
-	*view
+	*catalogView
 	t    *testing.T
 	fill placement.Fill
 	rand *rand.Rand
 }
 
 func newYard(t *testing.T, seed uint64) *yard {
-	return &yard{view: newView(1), t: t, fill: placement.NewFill(), rand: rand.New(rand.NewPCG(seed, 0))}
+	return &yard{catalogView: newView(1), t: t, fill: placement.NewFill(), rand: rand.New(rand.NewPCG(seed, 0))}
 }
 
 func (y *yard) addNode(zone string, tib ...int64) {

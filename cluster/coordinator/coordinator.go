@@ -52,8 +52,8 @@ const DefaultMeasureEvery = 10 * time.Second
 const (
 	// retryDelay is the pause after a failed step.
 	retryDelay = 500 * time.Millisecond
-	// hintPatience is how long to wait at most for the mirrors of the catalog to show the result of a step.
-	hintPatience = 2 * time.Second
+	// hintTimeout is how long to wait at most for the mirrors of the catalog to show the result of a step.
+	hintTimeout = 2 * time.Second
 	// settleTime is how long a coordinator waits before it assigns groups to volumes, after its
 	// election or after etcd was restored from a backup. It does not wait if there are no groups
 	// yet. During the wait, the groups' leaders add the missing records to the catalog. Without the wait, a
@@ -63,9 +63,9 @@ const (
 	relistEvery = 5 * time.Minute
 	// maxDeletes bounds how many groups work on deletions at once.
 	maxDeletes = 16
-	// deletePatience is how long a group may take to answer before another group gets its turn. It is longer
+	// deleteTimeout is how long a group may take to answer before another group gets its turn. It is longer
 	// than an election takes.
-	deletePatience = 8 * time.Second
+	deleteTimeout = 8 * time.Second
 )
 
 // Deleter deletes volumes and snapshots in their groups. The node or command that runs the
@@ -123,9 +123,9 @@ type Coordinator struct {
 	timer       uint64 // the latest timer set by campaignIn
 	stopped     bool
 
-	lead *leadership // nil unless this candidate is elected
+	lead *leaderTerm // nil unless this candidate is elected
 
-	ordered, givenUp uint64
+	tasksIssued, givenUp uint64
 }
 
 // Status is the state of a Coordinator at one moment.
@@ -143,7 +143,7 @@ type Status struct {
 
 // Status returns the Coordinator's current state.
 func (c *Coordinator) Status() Status {
-	s := Status{Leading: c.Leading(), Ordered: c.ordered, GivenUp: c.givenUp}
+	s := Status{Leading: c.Leading(), Ordered: c.tasksIssued, GivenUp: c.givenUp}
 	if c.lead != nil {
 		s.Groups = len(c.lead.view.groups)
 		for _, g := range c.lead.view.groups {

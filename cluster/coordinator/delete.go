@@ -8,61 +8,61 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// deletion is the deletion of one volume, or of one snapshot. A new coordinator sends the deletion to all
+// deleteTask is the deletion of one volume, or of one snapshot. A new coordinator sends the deletion to all
 // groups again. This is idempotent, and cheaper than recording which groups have confirmed.
-type deletion struct {
+type deleteTask struct {
 	volume     meta.VolumeMeta
 	snapshot   meta.Snapshot // zero: the whole volume
-	unanswered int           // groups that have not confirmed
+	noResponse int           // groups that have not confirmed
 	ctx        context.Context
 	cancel     context.CancelFunc
 	warned     bool // a warning about the delay was logged
 }
 
-// id returns the deletion's key in leadership.deletes.
-func (d *deletion) id() block.VolumeID {
+// id returns the deletion's key in leaderTerm.deletes.
+func (d *deleteTask) id() block.VolumeID {
 	if d.snapshot.ID.IsZero() {
 		return d.volume.ID
 	}
 	return d.snapshot.ID
 }
 
-// untold is a queue entry for a deletion that has yet to be sent to one group.
-type untold struct {
-	deletion *deletion
+// pendingDelete is a queue entry for a deletion that has yet to be sent to one group.
+type pendingDelete struct {
+	deletion *deleteTask
 	group    block.GroupID
 }
 
 // delete starts the deletion of a volume or, if s is not zero, of one of its snapshots. It then sends queued
 // deletions to their groups, until maxDeletes requests are in flight.
-func (l *leadership) delete(v meta.VolumeMeta, s meta.Snapshot) {
+func (l *leaderTerm) delete(v meta.VolumeMeta, s meta.Snapshot) {
 	groups := v.Groups()
-	d := &deletion{volume: v, snapshot: s, unanswered: len(groups)}
+	d := &deleteTask{volume: v, snapshot: s, noResponse: len(groups)}
 	if l.deletes[d.id()] == nil {
 		d.ctx, d.cancel = context.WithCancel(l.ctx)
 		l.deletes[d.id()] = d
 		for _, g := range groups {
-			l.untold = append(l.untold, untold{d, g})
+			l.pendingDeletes = append(l.pendingDeletes, pendingDelete{d, g})
 		}
-		if d.unanswered == 0 {
+		if d.noResponse == 0 {
 			l.remove(d)
 		}
 	}
-	for len(l.untold) > 0 && l.telling < maxDeletes {
-		next := l.untold[0]
-		l.untold = l.untold[1:]
+	for len(l.pendingDeletes) > 0 && l.deletesInFlight < maxDeletes {
+		next := l.pendingDeletes[0]
+		l.pendingDeletes = l.pendingDeletes[1:]
 		switch {
 		case !l.deleting(next.deletion):
 		case l.view.dead(next.group):
 			next.deletion.confirmed(l)
 		default:
-			l.tell(next)
+			l.sendDelete(next)
 		}
 	}
 }
 
 // dead reports whether a group has lost all its replicas. Such a group has nothing to delete, and would never answer.
-func (w *view) dead(id block.GroupID) bool {
+func (w *catalogView) dead(id block.GroupID) bool {
 	g, known := w.groups[id]
 	well, _ := g.Well()
 	return known && well == 0
@@ -71,7 +71,7 @@ func (w *view) dead(id block.GroupID) bool {
 // unlisted reports whether a group is missing from the catalog although all nodes are alive. A group's leader
 // would add the missing record. So if the group stays missing, it never had a leader: a restore of etcd
 // erased it before its first election. Such a group holds no data, and will never answer.
-func (l *leadership) unlisted(id block.GroupID) bool {
+func (l *leaderTerm) unlisted(id block.GroupID) bool {
 	for n := range l.view.nodes {
 		if !l.view.live[n] {
 			return false
@@ -81,33 +81,33 @@ func (l *leadership) unlisted(id block.GroupID) bool {
 }
 
 // confirmed notes that a group has none of the volume's data any more.
-func (d *deletion) confirmed(l *leadership) {
-	if d.unanswered--; d.unanswered == 0 {
+func (d *deleteTask) confirmed(l *leaderTerm) {
+	if d.noResponse--; d.noResponse == 0 {
 		l.remove(d)
 	}
 }
 
 // deleting reports whether a deletion is still in progress.
-func (l *leadership) deleting(d *deletion) bool { return !l.over && l.deletes[d.id()] == d }
+func (l *leaderTerm) deleting(d *deleteTask) bool { return !l.over && l.deletes[d.id()] == d }
 
 // endDeletion stops the deletion of a volume or snapshot that is gone, or that exists again because etcd was
 // restored from a backup. The deletion must not be sent to any more groups.
-func (l *leadership) endDeletion(id block.VolumeID) {
+func (l *leaderTerm) endDeletion(id block.VolumeID) {
 	if d := l.deletes[id]; d != nil {
 		d.cancel()
 		delete(l.deletes, id)
 	}
 }
 
-// tell sends a deletion to a group. If the group does not answer in time, because it has no majority, it goes
-// to the end of the queue so that other groups do not wait for it. There is one exception, for the deletion of
-// a whole volume: the group is skipped if it was missing from the catalog (see leadership.unlisted) both before
-// the request and after the time-out.
-func (l *leadership) tell(u untold) {
+// sendDelete sends a deletion to a group. If the group does not answer in time, because it has no
+// majority, it goes to the end of the queue so that other groups do not wait for it. There is one
+// exception, for the deletion of a whole volume: the group is skipped if it was missing from the
+// catalog (see leaderTerm.unlisted) both before the request and after the time-out.
+func (l *leaderTerm) sendDelete(u pendingDelete) {
 	d := u.deletion
-	l.telling++
+	l.deletesInFlight++
 	ctx, cancel := context.WithCancel(d.ctx)
-	patience := l.c.cfg.Loop.After(deletePatience, cancel)
+	patience := l.c.cfg.Loop.After(deleteTimeout, cancel)
 	tell := l.c.cfg.Deleter.DeleteInGroup
 	if g := d.snapshot.Generation; g != 0 {
 		tell = func(ctx context.Context, v meta.VolumeMeta, group block.GroupID, done func(error)) {
@@ -122,7 +122,7 @@ func (l *leadership) tell(u untold) {
 		if l.over {
 			return
 		}
-		l.telling--
+		l.deletesInFlight--
 		l.schedule()
 		if !l.deleting(d) {
 			return
@@ -143,13 +143,13 @@ func (l *leadership) tell(u untold) {
 				"uuid", d.volume.ID, "group", u.group, "err", err)
 		}
 		l.c.cfg.Loop.After(retryDelay, func() {
-			l.untold = append(l.untold, u)
+			l.pendingDeletes = append(l.pendingDeletes, u)
 			l.schedule()
 		})
 	})
 }
 
-func (l *leadership) remove(d *deletion) {
+func (l *leaderTerm) remove(d *deleteTask) {
 	var err error
 	l.c.cfg.Loop.Do(loop.Meta, func() {
 		if d.snapshot.ID.IsZero() {

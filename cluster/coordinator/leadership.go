@@ -10,48 +10,48 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// leadership is the work of one elected term. Only one layout change is in progress at a time. So
+// leaderTerm is the work of one elected term. Only one layout change is in progress at a time. So
 // each plan knows the result of the previous one, and volumes created at the same time do not all
 // choose the same groups. Deletions run in parallel.
-type leadership struct {
+type leaderTerm struct {
 	c      *Coordinator
 	guard  meta.Guard
 	ctx    context.Context // ends with the leadership
 	cancel context.CancelFunc
 	over   bool
 
-	view    *view
-	mirrors []*meta.Mirror
+	view        *catalogView
+	watchCaches []*meta.Mirror
 	// groupKeys is the mirror of the groups. Unlike the view, it includes groups that have ended.
 	groupKeys *meta.Mirror
 	// busy is true during a layout change and during the pause after a failed one. The function arrived is set
 	// once the change has succeeded. It reports whether the mirrors show the change yet.
-	busy      bool
-	arrived   func() bool
-	scheduled bool
-	deletes   map[block.VolumeID]*deletion
-	changing  map[block.VolumeID]bool         // snapshots whose state is being changed
-	untold    []untold                        // in the order in which they will be sent
-	absent    map[block.DiskID]clock.Instant  // when this coordinator first saw the disk missing
-	away      map[block.NodeID]clock.Instant  // when this coordinator first saw the node down
-	unused    map[block.GroupID]clock.Instant // when this coordinator first found no volume in the group
-	settled   clock.Instant                   // when layout changes may begin; 0: unknown yet
-	complete  clock.Instant                   // when the catalog will list all clones; 0: a group has no majority
-	restored  int                             // the sum of the mirrors' Restored counts
-	telling   int                             // groups currently processing a deletion
-	measure   measure
+	busy            bool
+	arrived         func() bool
+	scheduled       bool
+	deletes         map[block.VolumeID]*deleteTask
+	changing        map[block.VolumeID]bool         // snapshots whose state is being changed
+	pendingDeletes  []pendingDelete                 // in the order in which they will be sent
+	absent          map[block.DiskID]clock.Instant  // when this coordinator first saw the disk missing
+	away            map[block.NodeID]clock.Instant  // when this coordinator first saw the node down
+	unused          map[block.GroupID]clock.Instant // when this coordinator first found no volume in the group
+	settled         clock.Instant                   // when layout changes may begin; 0: unknown yet
+	complete        clock.Instant                   // when the catalog will list all clones; 0: a group has no majority
+	restored        int                             // the sum of the mirrors' Restored counts
+	deletesInFlight int                             // groups currently processing a deletion
+	measure         usageSurvey
 	// informed is true once all groups have had a chance to add missing records to the catalog. That is counted
 	// from the election or from etcd's last restore, whichever is later. From then on, a volume that the
 	// catalog shows in its first generation has never had a snapshot, and so has no clones.
 	informed bool
 }
 
-func newLeadership(c *Coordinator, guard meta.Guard) *leadership {
-	l := &leadership{
+func newLeadership(c *Coordinator, guard meta.Guard) *leaderTerm {
+	l := &leaderTerm{
 		c:        c,
 		guard:    guard,
 		view:     newView(guard.Term()),
-		deletes:  map[block.VolumeID]*deletion{},
+		deletes:  map[block.VolumeID]*deleteTask{},
 		changing: map[block.VolumeID]bool{},
 		absent:   map[block.DiskID]clock.Instant{},
 		away:     map[block.NodeID]clock.Instant{},
@@ -68,38 +68,38 @@ func newLeadership(c *Coordinator, guard meta.Guard) *leadership {
 		{meta.SnapshotsPrefix, l.snapshotsChanged},
 		{meta.VolumesPrefix, l.volumeChanged},
 	} {
-		l.mirrors = append(l.mirrors, meta.NewMirror(c.cfg.Loop, c.cfg.Store, m.prefix, func(kv meta.KV) {
+		l.watchCaches = append(l.watchCaches, meta.NewMirror(c.cfg.Loop, c.cfg.Store, m.prefix, func(kv meta.KV) {
 			if err := m.changed(kv); err != nil {
 				c.cfg.Log.Error("cannot read an entry in the catalog, which is ignored", "err", err)
 			}
 		}, l.schedule))
 		if m.prefix == meta.GroupsPrefix {
-			l.groupKeys = l.mirrors[len(l.mirrors)-1]
+			l.groupKeys = l.watchCaches[len(l.watchCaches)-1]
 		}
 	}
 	return l
 }
 
-func (l *leadership) start() {
+func (l *leaderTerm) start() {
 	l.c.cfg.Log.Info("this node is the coordinator now")
 	l.ctx, l.cancel = context.WithCancel(l.c.ctx)
-	for _, m := range l.mirrors {
+	for _, m := range l.watchCaches {
 		m.Start(l.ctx)
 	}
 	l.relistLater()
 	l.ageTrash()
 }
 
-func (l *leadership) stop() {
+func (l *leaderTerm) stop() {
 	l.over = true
-	for _, m := range l.mirrors {
+	for _, m := range l.watchCaches {
 		m.Stop()
 	}
 	l.cancel()
 	l.c.cfg.Log.Info("this node is no longer the coordinator")
 }
 
-func (l *leadership) relistLater() {
+func (l *leaderTerm) relistLater() {
 	l.c.cfg.Loop.After(relistEvery, func() {
 		if !l.over {
 			l.relist()
@@ -108,17 +108,17 @@ func (l *leadership) relistLater() {
 	})
 }
 
-func (l *leadership) relist() {
-	for _, m := range l.mirrors {
+func (l *leaderTerm) relist() {
+	for _, m := range l.watchCaches {
 		m.Relist()
 	}
 }
 
 // volumes returns the mirror of the volumes.
-func (l *leadership) volumes() *meta.Mirror { return l.mirrors[len(l.mirrors)-1] }
+func (l *leaderTerm) volumes() *meta.Mirror { return l.watchCaches[len(l.watchCaches)-1] }
 
-func (l *leadership) ready() bool {
-	for _, m := range l.mirrors {
+func (l *leaderTerm) ready() bool {
+	for _, m := range l.watchCaches {
 		if !m.Ready() {
 			return false
 		}
@@ -126,7 +126,7 @@ func (l *leadership) ready() bool {
 	return true
 }
 
-func (l *leadership) nodeChanged(kv meta.KV) error {
+func (l *leaderTerm) nodeChanged(kv meta.KV) error {
 	id, err := meta.ParseNodeKey(kv.Key)
 	if err != nil || !kv.Exists() {
 		delete(l.view.nodes, id)
@@ -139,7 +139,7 @@ func (l *leadership) nodeChanged(kv meta.KV) error {
 	return err
 }
 
-func (l *leadership) liveChanged(kv meta.KV) error {
+func (l *leaderTerm) liveChanged(kv meta.KV) error {
 	id, err := meta.ParseNodeKey(kv.Key)
 	if err == nil && kv.Exists() {
 		l.view.live[id] = true
@@ -149,7 +149,7 @@ func (l *leadership) liveChanged(kv meta.KV) error {
 	return err
 }
 
-func (l *leadership) groupChanged(kv meta.KV) error {
+func (l *leaderTerm) groupChanged(kv meta.KV) error {
 	id, err := meta.ParseGroupKey(kv.Key)
 	if err != nil || !kv.Exists() {
 		delete(l.view.groups, id)
@@ -165,7 +165,7 @@ func (l *leadership) groupChanged(kv meta.KV) error {
 	return err
 }
 
-func (l *leadership) volumeChanged(kv meta.KV) error {
+func (l *leaderTerm) volumeChanged(kv meta.KV) error {
 	id, err := meta.ParseVolumeKey(kv.Key)
 	if err != nil || !kv.Exists() {
 		l.view.dropVolume(id)
@@ -183,7 +183,7 @@ func (l *leadership) volumeChanged(kv meta.KV) error {
 }
 
 // schedule arranges for l.work to be called at the end of this turn of the loop.
-func (l *leadership) schedule() {
+func (l *leaderTerm) schedule() {
 	if l.over || l.scheduled {
 		return
 	}
@@ -198,7 +198,7 @@ func (l *leadership) schedule() {
 
 // scheduleAt calls schedule when the clock reaches t. If the timer fires before the clock has reached t,
 // scheduleAt sets it again, because in an idle cluster nothing else would trigger the work.
-func (l *leadership) scheduleAt(t clock.Instant) {
+func (l *leaderTerm) scheduleAt(t clock.Instant) {
 	l.c.cfg.Loop.After(t.Sub(l.c.cfg.Loop.Now()), func() {
 		l.schedule()
 		if !l.over && l.c.cfg.Loop.Now() < t {
@@ -208,7 +208,7 @@ func (l *leadership) scheduleAt(t clock.Instant) {
 }
 
 // work starts everything that can start now.
-func (l *leadership) work() {
+func (l *leaderTerm) work() {
 	if l.arrived != nil && l.arrived() {
 		l.busy, l.arrived = false, nil
 	}
@@ -236,9 +236,9 @@ func (l *leadership) work() {
 
 // isSettled reports whether the groups' leaders have had time to re-create any records of volumes and groups that
 // the catalog lacks, as it may after a restore of etcd.
-func (l *leadership) isSettled() bool {
+func (l *leaderTerm) isSettled() bool {
 	restored, now := 0, l.c.cfg.Loop.Now()
-	for _, m := range l.mirrors {
+	for _, m := range l.watchCaches {
 		restored += m.Restored()
 	}
 	if l.settled == 0 || restored > l.restored {
@@ -257,7 +257,7 @@ func (l *leadership) isSettled() bool {
 }
 
 // layOut takes the next step for a volume that lacks spans.
-func (l *leadership) layOut(v meta.VolumeMeta) {
+func (l *leaderTerm) layOut(v meta.VolumeMeta) {
 	p := l.view.plan(v, l.c.cfg.MaxGroupsPerDisk)
 	switch {
 	case p.create != nil:
@@ -275,7 +275,7 @@ func (l *leadership) layOut(v meta.VolumeMeta) {
 
 // step runs one blocking step of a layout change. The next step waits until the callback arrived returns true,
 // which means that the mirrors show the result. This way no plan is based on the state before the step.
-func (l *leadership) step(what string, run func() error, arrived func() bool) {
+func (l *leaderTerm) step(what string, run func() error, arrived func() bool) {
 	l.busy = true
 	var err error
 	l.c.cfg.Loop.Do(loop.Meta, func() { err = run() }, func() {
@@ -283,7 +283,7 @@ func (l *leadership) step(what string, run func() error, arrived func() bool) {
 		case l.over:
 		case err == nil:
 			l.arrived = arrived
-			l.c.cfg.Loop.After(hintPatience, func() {
+			l.c.cfg.Loop.After(hintTimeout, func() {
 				if !l.over && l.busy && !arrived() {
 					l.relist() // the watch event was lost, or etcd was restored
 					l.free()
@@ -299,13 +299,13 @@ func (l *leadership) step(what string, run func() error, arrived func() bool) {
 }
 
 // free allows the next layout change.
-func (l *leadership) free() {
+func (l *leaderTerm) free() {
 	l.busy, l.arrived = false, nil
 	l.schedule()
 }
 
 // failed handles the error of a step and reports whether it ended the leadership.
-func (l *leadership) failed(what string, err error) bool {
+func (l *leaderTerm) failed(what string, err error) bool {
 	if block.KindOf(err) == block.Fenced {
 		l.c.depose()
 		return true
@@ -316,7 +316,7 @@ func (l *leadership) failed(what string, err error) bool {
 	return false
 }
 
-func (l *leadership) createGroups(places [][]meta.Place) {
+func (l *leaderTerm) createGroups(places [][]meta.Place) {
 	var made []meta.GroupMeta
 	l.step("create groups", func() (err error) {
 		made, err = meta.CreateGroups(l.ctx, l.c.cfg.Store, l.guard, places)
@@ -329,7 +329,7 @@ func (l *leadership) createGroups(places [][]meta.Place) {
 
 // appendSpans gives a volume its missing spans and makes it ready, unless the volume has changed since the
 // plan was made. If the spans have too many groups for one transaction, the rest follow in the next step.
-func (l *leadership) appendSpans(v meta.VolumeMeta, spans [][]block.GroupID) {
+func (l *leaderTerm) appendSpans(v meta.VolumeMeta, spans [][]block.GroupID) {
 	had := len(v.Spans)
 	var groups []block.GroupID
 	for i, span := range spans {
@@ -360,7 +360,7 @@ func (l *leadership) appendSpans(v meta.VolumeMeta, spans [][]block.GroupID) {
 	}, groups...)
 }
 
-func (l *leadership) changeVolume(id block.VolumeID, change func(*meta.VolumeMeta) bool, given ...block.GroupID) {
+func (l *leaderTerm) changeVolume(id block.VolumeID, change func(*meta.VolumeMeta) bool, given ...block.GroupID) {
 	var at meta.Revision
 	l.step("lay a volume out", func() (err error) {
 		_, at, err = meta.ChangeVolume(l.ctx, l.c.cfg.Store, l.guard, id, change, given...)

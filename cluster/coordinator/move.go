@@ -17,7 +17,7 @@ const maxIncoming = 2
 // improve orders new replicas for one healthy group: additional ones if a volume wants more, or a
 // replacement for a replica on a disk that is being drained. It does nothing while a node runs an older
 // build, because that node would cancel these orders if it became the coordinator.
-func (l *leadership) improve() {
+func (l *leaderTerm) improve() {
 	if l.busy || !l.view.knows(feature.MoveReplicas, true) {
 		return
 	}
@@ -36,7 +36,7 @@ func (l *leadership) improve() {
 			if l.grow(g, want, targets) {
 				return
 			}
-		} else if at, ok := l.placeFor(g, g.Replicas[leaving], targets); ok {
+		} else if at, ok := l.locationFor(g, g.Replicas[leaving], targets); ok {
 			r := g.Replicas[leaving]
 			l.c.cfg.Log.Info("moving a replica off a disk that is being drained",
 				"group", g.ID, "replica", r.Replica, "from", r.Node, "to", at.Node)
@@ -47,12 +47,12 @@ func (l *leadership) improve() {
 }
 
 // allBack reports whether all replicas of a group are on running nodes and working disks.
-func (l *leadership) allBack(g meta.GroupMeta) bool {
+func (l *leaderTerm) allBack(g meta.GroupMeta) bool {
 	return !slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return !l.back(r) })
 }
 
 // wanted returns the highest number of replicas that a volume in the group wants.
-func (w *view) wanted(id block.GroupID) int {
+func (w *catalogView) wanted(id block.GroupID) int {
 	uses := w.uses[id]
 	for n := len(uses) - 1; n > 0; n-- {
 		if uses[n] > 0 {
@@ -64,7 +64,7 @@ func (w *view) wanted(id block.GroupID) int {
 
 // grow orders the replicas that a group lacks, all at once, because a group of two replicas would survive no
 // more failures than a group of one. It returns false if the replicas cannot all be placed now.
-func (l *leadership) grow(g meta.GroupMeta, want int, targets []placement.Disk) bool {
+func (l *leaderTerm) grow(g meta.GroupMeta, want int, targets []placement.Disk) bool {
 	var others []placement.Disk
 	for _, r := range g.Replicas {
 		others = append(others, placement.Disk{Node: r.Node, Zone: l.view.nodes[r.Node].Zone, Disk: r.Disk})
@@ -78,7 +78,7 @@ func (l *leadership) grow(g meta.GroupMeta, want int, targets []placement.Disk) 
 		others, at = append(others, d), append(at, meta.Place{Node: d.Node, Disk: d.Disk})
 	}
 	l.c.cfg.Log.Info("adding replicas, since a volume wants more", "group", g.ID, "from", len(g.Replicas), "to", want)
-	l.c.ordered += uint64(len(at))
+	l.c.tasksIssued += uint64(len(at))
 	l.step("add replicas", func() error {
 		return meta.AddReplicas(l.ctx, l.c.cfg.Store, l.guard, g.ID, g.ConfVersion, at)
 	}, func() bool {
@@ -89,7 +89,7 @@ func (l *leadership) grow(g meta.GroupMeta, want int, targets []placement.Disk) 
 }
 
 // targets returns the disks that can take a moved or added replica now.
-func (l *leadership) targets() []placement.Disk {
+func (l *leaderTerm) targets() []placement.Disk {
 	incoming := map[block.DiskID]int{}
 	for _, g := range l.view.groups {
 		for _, r := range g.Replicas {

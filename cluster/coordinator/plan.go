@@ -17,8 +17,8 @@ const groupFraction = 20
 // otherwise use up the limit, because a large volume takes many groups even if it holds little data.
 const kinds = 3
 
-// layout is the next step for a volume that lacks spans. Exactly one field is set.
-type layout struct {
+// layoutStep is the next step for a volume that lacks spans. Exactly one field is set.
+type layoutStep struct {
 	create  [][]meta.Place
 	spans   [][]block.GroupID
 	waiting string
@@ -26,12 +26,12 @@ type layout struct {
 
 // plan chooses the next step for a volume that lacks spans: create new groups if there are too few, or assign
 // the spans if all their groups are ready.
-func (w *view) plan(v meta.VolumeMeta, maxGroupsPerDisk int) layout {
+func (w *catalogView) plan(v meta.VolumeMeta, maxGroupsPerDisk int) layoutStep {
 	most := max(maxGroupsPerDisk/kinds, 1)
 	registered := w.disks(v.Replicas, most, false)
 	live := w.disks(v.Replicas, most, true)
 	if n, up := nodesOf(registered), nodesOf(live); n < v.Replicas {
-		return layout{waiting: meta.TooFewNodes(v.Replicas, up, n-up)}
+		return layoutStep{waiting: meta.TooFewNodes(v.Replicas, up, n-up)}
 	}
 	width := placement.Width(nodesOf(registered))
 	var shares []int64
@@ -51,11 +51,11 @@ func (w *view) plan(v meta.VolumeMeta, maxGroupsPerDisk int) layout {
 	}
 	places := placement.PlaceGroups(live, v.Replicas, min(p.New, meta.MaxNewGroups))
 	if len(places) > 0 {
-		return layout{create: toPlaces(places)}
+		return layoutStep{create: toLocations(places)}
 	}
 	if p.New > 0 { // no room for new groups, so put more load on the existing ones
 		if len(groups) < width && nodesOf(live) < v.Replicas {
-			return layout{waiting: fmt.Sprintf("%d replicas need %d nodes that are up, %d are",
+			return layoutStep{waiting: fmt.Sprintf("%d replicas need %d nodes that are up, %d are",
 				v.Replicas, v.Replicas, nodesOf(live))}
 		}
 		p = placement.PlanSpans(groups, width, shares, newLimit, 0)
@@ -63,21 +63,21 @@ func (w *view) plan(v meta.VolumeMeta, maxGroupsPerDisk int) layout {
 	var spans [][]block.GroupID
 	for _, span := range p.Spans {
 		if len(span) == 0 {
-			return layout{waiting: "no disk may take another group: add a disk or a node"}
+			return layoutStep{waiting: "no disk may take another group: add a disk or a node"}
 		}
 		var ids []block.GroupID
 		for _, i := range span {
 			if i >= ready {
-				return layout{waiting: meta.WaitsForGroups}
+				return layoutStep{waiting: meta.WaitsForGroups}
 			}
 			ids = append(ids, groups[i].ID)
 		}
 		spans = append(spans, ids)
 	}
-	return layout{spans: spans}
+	return layoutStep{spans: spans}
 }
 
-func toPlaces(groups [][]placement.Disk) [][]meta.Place {
+func toLocations(groups [][]placement.Disk) [][]meta.Place {
 	out := make([][]meta.Place, len(groups))
 	for i, g := range groups {
 		for _, d := range g {

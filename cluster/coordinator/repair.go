@@ -26,21 +26,21 @@ func membersOf(g meta.GroupMeta) int {
 // repair orders a new replica for one group that has permanently lost one, or gives up one such
 // order. This includes groups that are still being created: once a majority of its replicas exists, such a
 // group accepts a new replica like any other group.
-func (l *leadership) repair() {
+func (l *leaderTerm) repair() {
 	l.watchAbsent()
 	l.watchAway()
 	if l.busy {
 		return
 	}
 	for _, id := range slices.Sorted(maps.Keys(l.view.groups)) {
-		if l.mend(l.view.groups[id]) {
+		if l.repairGroup(l.view.groups[id]) {
 			return
 		}
 	}
 }
 
-// mend takes the next step for one group. It returns false if there is nothing to do.
-func (l *leadership) mend(g meta.GroupMeta) bool {
+// repairGroup takes the next step for one group. It returns false if there is nothing to do.
+func (l *leaderTerm) repairGroup(g meta.GroupMeta) bool {
 	if g.Joining() {
 		for _, r := range g.Replicas {
 			if r.Joining && !r.GivenUp && (l.hopeless(r) || l.needless(g, r) || l.misplaced(g, r)) {
@@ -57,7 +57,7 @@ func (l *leadership) mend(g meta.GroupMeta) bool {
 		if !l.gone(r) {
 			continue
 		}
-		if at, ok := l.placeFor(g, r, l.sound()); ok {
+		if at, ok := l.locationFor(g, r, l.sound()); ok {
 			l.c.cfg.Log.Info("replacing a lost or damaged replica",
 				"group", g.ID, "replica", r.Replica, "from", r.Node, "to", at.Node)
 			l.replace(g, r, at, meta.ReplaceReplica)
@@ -68,7 +68,7 @@ func (l *leadership) mend(g meta.GroupMeta) bool {
 }
 
 // hasMajority reports whether most members of a group are not gone.
-func (l *leadership) hasMajority(g meta.GroupMeta) bool {
+func (l *leaderTerm) hasMajority(g meta.GroupMeta) bool {
 	left := 0
 	for _, r := range g.Replicas {
 		if !r.Joining && !l.gone(r) {
@@ -79,7 +79,7 @@ func (l *leadership) hasMajority(g meta.GroupMeta) bool {
 }
 
 // watchAbsent records when each disk went missing from its running node.
-func (l *leadership) watchAbsent() {
+func (l *leaderTerm) watchAbsent() {
 	missing := map[block.DiskID]bool{}
 	for id, n := range l.view.nodes {
 		for _, d := range n.Disks {
@@ -92,7 +92,7 @@ func (l *leadership) watchAbsent() {
 }
 
 // watchAway records when each node went down.
-func (l *leadership) watchAway() {
+func (l *leaderTerm) watchAway() {
 	away := map[block.NodeID]bool{}
 	for id := range l.view.nodes {
 		if !l.view.live[id] {
@@ -105,7 +105,7 @@ func (l *leadership) watchAway() {
 // watch tracks how long items have been missing. It adds each newly missing item to the map named since, with
 // the current time, and deletes the items that are back. For each newly missing item, it also schedules l.work
 // to run after each of the given durations.
-func watch[K comparable](l *leadership, since map[K]clock.Instant, missing map[K]bool, after ...time.Duration) {
+func watch[K comparable](l *leaderTerm, since map[K]clock.Instant, missing map[K]bool, after ...time.Duration) {
 	for k := range missing {
 		if _, known := since[k]; known {
 			continue
@@ -126,7 +126,7 @@ func watch[K comparable](l *leadership, since map[K]clock.Instant, missing map[K
 
 // dead reports whether a replica will never come back: it was not found on its disk, it cannot be
 // trusted, its disk failed, or its node has been running without the disk for too long.
-func (l *leadership) dead(r meta.ReplicaMeta) bool {
+func (l *leaderTerm) dead(r meta.ReplicaMeta) bool {
 	if r.Dead() {
 		return true
 	}
@@ -141,20 +141,20 @@ func (l *leadership) dead(r meta.ReplicaMeta) bool {
 
 // gone reports whether a member must be replaced. If its node is merely down or slow, the coordinator
 // waits for ReplaceAfter, or for AbsentAfter if the node or the member's disk is being drained.
-func (l *leadership) gone(r meta.ReplicaMeta) bool {
+func (l *leaderTerm) gone(r meta.ReplicaMeta) bool {
 	return l.dead(r) || l.view.drains.Has(r.Node, r.Disk) && l.awayFor(r.Node, l.c.cfg.AbsentAfter) ||
 		l.c.cfg.ReplaceAfter > 0 && l.awayFor(r.Node, l.c.cfg.ReplaceAfter)
 }
 
 // hopeless reports whether a replica that is not a member yet should be created elsewhere. Such a replica has
 // no data worth waiting for.
-func (l *leadership) hopeless(r meta.ReplicaMeta) bool {
+func (l *leaderTerm) hopeless(r meta.ReplicaMeta) bool {
 	return l.dead(r) || l.awayFor(r.Node, l.c.cfg.AbsentAfter)
 }
 
 // misplaced reports whether a joining replica should be given up because its disk is being drained. It would have
 // to move again, and if the disk is full, its copy would never end. A repair goes on if it has no other place.
-func (l *leadership) misplaced(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
+func (l *leaderTerm) misplaced(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
 	if !l.view.drains.Has(joining.Node, joining.Disk) {
 		return false
 	}
@@ -164,7 +164,7 @@ func (l *leadership) misplaced(g meta.GroupMeta, joining meta.ReplicaMeta) bool 
 	}
 	lost := g.Replicas[i]
 	g.Replicas = slices.DeleteFunc(slices.Clone(g.Replicas), func(r meta.ReplicaMeta) bool { return r.Joining })
-	_, elsewhere := l.placeFor(g, lost, l.sound())
+	_, elsewhere := l.locationFor(g, lost, l.sound())
 	return elsewhere
 }
 
@@ -173,7 +173,7 @@ func (l *leadership) misplaced(g meta.GroupMeta, joining meta.ReplicaMeta) bool 
 // (which can open only one of them). For a balancing move, it is so if the group has lost another replica,
 // since the repair comes first. The same holds for a drain and for added replicas, if the group can be repaired.
 // Added replicas are also needless once no volume asks for them.
-func (l *leadership) needless(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
+func (l *leaderTerm) needless(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
 	lostAnother := slices.ContainsFunc(g.Replicas,
 		func(r meta.ReplicaMeta) bool { return !r.Joining && !r.Leaving && l.gone(r) })
 	if g.Growing() && membersOf(g) >= l.view.wanted(g.ID) {
@@ -195,28 +195,28 @@ func (l *leadership) needless(g meta.GroupMeta, joining meta.ReplicaMeta) bool {
 	return false
 }
 
-func (l *leadership) back(r meta.ReplicaMeta) bool {
+func (l *leaderTerm) back(r meta.ReplicaMeta) bool {
 	return !r.Dead() && l.view.live[r.Node] &&
 		slices.ContainsFunc(l.view.nodes[r.Node].Disks, func(d meta.DiskMeta) bool {
 			return d.ID == r.Disk && !d.Failed && !d.Absent
 		})
 }
 
-func (l *leadership) awayFor(id block.NodeID, d time.Duration) bool {
+func (l *leaderTerm) awayFor(id block.NodeID, d time.Duration) bool {
 	since, away := l.away[id]
 	return away && l.c.cfg.Loop.Now().Sub(since) >= d
 }
 
 // sound returns the disks that can take a replacement. A replacement may take a disk beyond MaxGroupsPerDisk,
 // because replacing a lost replica matters more than the limit.
-func (l *leadership) sound() []placement.Disk {
+func (l *leaderTerm) sound() []placement.Disk {
 	return l.view.disks(0, 2*l.c.cfg.MaxGroupsPerDisk, true)
 }
 
-// placeFor chooses one of disks for the replica that replaces old, taking into account where the remaining
+// locationFor chooses one of disks for the replica that replaces old, taking into account where the remaining
 // replicas are. It also excludes the nodes of other replicas that are gone: those replicas stay members until
 // they are replaced, their disks may come back, and a node can open only one replica of a group.
-func (l *leadership) placeFor(g meta.GroupMeta, old meta.ReplicaMeta, disks []placement.Disk) (meta.Place, bool) {
+func (l *leaderTerm) locationFor(g meta.GroupMeta, old meta.ReplicaMeta, disks []placement.Disk) (meta.Place, bool) {
 	var others []placement.Disk
 	for _, r := range g.Replicas {
 		if !l.gone(r) {
@@ -231,11 +231,11 @@ func (l *leadership) placeFor(g meta.GroupMeta, old meta.ReplicaMeta, disks []pl
 	return meta.Place{Node: d.Node, Disk: d.Disk}, ok
 }
 
-// order is meta.ReplaceReplica or meta.BalanceReplica.
-type order func(context.Context, meta.Store, meta.Guard, block.GroupID, uint64, block.ReplicaID, meta.Place) error
+// replaceFunc is meta.ReplaceReplica or meta.BalanceReplica.
+type replaceFunc func(context.Context, meta.Store, meta.Guard, block.GroupID, uint64, block.ReplicaID, meta.Place) error
 
-func (l *leadership) replace(g meta.GroupMeta, old meta.ReplicaMeta, at meta.Place, order order) {
-	l.c.ordered++
+func (l *leaderTerm) replace(g meta.GroupMeta, old meta.ReplicaMeta, at meta.Place, order replaceFunc) {
+	l.c.tasksIssued++
 	l.step("replace a replica", func() error {
 		return order(l.ctx, l.c.cfg.Store, l.guard, g.ID, g.ConfVersion, old.Replica, at)
 	}, func() bool {
@@ -244,7 +244,7 @@ func (l *leadership) replace(g meta.GroupMeta, old meta.ReplicaMeta, at meta.Pla
 	})
 }
 
-func (l *leadership) giveUp(g meta.GroupMeta, joining meta.ReplicaMeta) {
+func (l *leaderTerm) giveUp(g meta.GroupMeta, joining meta.ReplicaMeta) {
 	l.c.cfg.Log.Info("giving up a new replica, to make it elsewhere",
 		"group", g.ID, "replica", joining.Replica, "peer", joining.Node)
 	l.c.givenUp++

@@ -8,7 +8,7 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-func (l *leadership) snapshotsChanged(kv meta.KV) error {
+func (l *leaderTerm) snapshotsChanged(kv meta.KV) error {
 	id, err := meta.ParseSnapshotsKey(kv.Key)
 	if err != nil {
 		return err
@@ -37,7 +37,7 @@ func (l *leadership) snapshotsChanged(kv meta.KV) error {
 // Such a snapshot becomes ready once the volume has a new owner, because that owner fences all groups with a
 // higher generation before its first write. The parameter complete is true if the catalog is known to list all
 // clones. No deletion starts without that.
-func (l *leadership) dropSnapshots(complete bool) {
+func (l *leaderTerm) dropSnapshots(complete bool) {
 	ids := make([]block.VolumeID, 0, len(l.view.snapshots))
 	for id := range l.view.snapshots {
 		ids = append(ids, id)
@@ -54,7 +54,7 @@ func (l *leadership) dropSnapshots(complete bool) {
 				if complete {
 					l.delete(v, s)
 				}
-			case s.State == meta.SnapshotRetained && l.view.clones[generation{id, s.Generation}] == 0:
+			case s.State == meta.SnapshotRetained && l.view.clones[snapshotKey{id, s.Generation}] == 0:
 				l.changeSnapshot(s.ID, "remove a snapshot after its last clone", func() error {
 					return meta.ReleaseSnapshot(l.ctx, l.c.cfg.Store, l.guard, id, s.ID)
 				})
@@ -70,7 +70,7 @@ func (l *leadership) dropSnapshots(complete bool) {
 
 // hasAllClones reports whether the catalog certainly lists all clones. After a restore from a backup,
 // each group reports the clones that the backup lacks as soon as it has a leader.
-func (l *leadership) hasAllClones() bool {
+func (l *leaderTerm) hasAllClones() bool {
 	now := l.c.cfg.Loop.Now()
 	switch {
 	case l.view.awaitsGroups():
@@ -84,7 +84,7 @@ func (l *leadership) hasAllClones() bool {
 }
 
 // awaitsGroups reports whether a group has no majority, but would have one if nodes came back.
-func (w *view) awaitsGroups() bool {
+func (w *catalogView) awaitsGroups() bool {
 	for _, g := range w.groups {
 		well, members := g.Well()
 		alive := 0
@@ -102,7 +102,7 @@ func (w *view) awaitsGroups() bool {
 
 // changeSnapshot runs a step that changes the state of a snapshot. The step may find nothing to do,
 // since the mirrors can be behind, so the snapshot is looked at again later.
-func (l *leadership) changeSnapshot(id block.VolumeID, what string, step func() error) {
+func (l *leaderTerm) changeSnapshot(id block.VolumeID, what string, step func() error) {
 	if l.changing[id] {
 		return
 	}

@@ -11,7 +11,7 @@ import (
 
 // ageTrash deletes the volumes whose time in the trash is over. Time in the trash advances by one hour for each full
 // hour that a coordinator stays elected, so a volume stays longer if coordinators change or the cluster is down.
-func (l *leadership) ageTrash() {
+func (l *leaderTerm) ageTrash() {
 	l.c.cfg.Loop.After(time.Hour, func() {
 		if l.over {
 			return

@@ -12,7 +12,7 @@ import (
 // dismiss takes the next step to remove an unused group, or cancels the removal if the group is needed
 // again. Removals begin only once all nodes understand GroupMeta.Ended: an older coordinator could
 // assign a volume to an ended group.
-func (l *leadership) dismiss() {
+func (l *leaderTerm) dismiss() {
 	unused, awaited := map[block.GroupID]bool{}, l.view.awaited()
 	for id, g := range l.view.groups {
 		if l.view.wanted(id) == 0 && !awaited[membersOf(g)] {
@@ -36,7 +36,7 @@ func (l *leadership) dismiss() {
 }
 
 // awaited returns the replica counts of the volumes that are waiting for groups.
-func (w *view) awaited() map[int]bool {
+func (w *catalogView) awaited() map[int]bool {
 	sizes := map[int]bool{}
 	for id := range w.pending {
 		if v := w.volumes[id]; v.State != meta.Deleting {
@@ -48,7 +48,7 @@ func (w *view) awaited() map[int]bool {
 
 // knows reports whether all registered nodes have the feature's catalog level. If liveOnly is true, it
 // considers only nodes that are alive.
-func (w *view) knows(f feature.Feature, liveOnly bool) bool {
+func (w *catalogView) knows(f feature.Feature, liveOnly bool) bool {
 	for id, n := range w.nodes {
 		if (!liveOnly || w.live[id]) && n.Catalog < f.CatalogLevel() {
 			return false
@@ -57,7 +57,7 @@ func (w *view) knows(f feature.Feature, liveOnly bool) bool {
 	return true
 }
 
-func (l *leadership) markUnused(g meta.GroupMeta, unused bool) {
+func (l *leaderTerm) markUnused(g meta.GroupMeta, unused bool) {
 	if unused {
 		l.c.cfg.Log.Info("removing a group that no volume uses", "group", g.ID)
 	}

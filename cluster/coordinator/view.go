@@ -9,10 +9,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// view is the coordinator's copy of the catalog. It may be stale, so a transaction must verify whatever was
-// decided from it. The view updates the totals that plans need incrementally, so that a new volume does not
-// cost a scan of all volumes.
-type view struct {
+// catalogView is the coordinator's copy of the catalog. It may be stale, so a transaction must verify
+// whatever was decided from it. The view updates the totals that plans need incrementally, so that a
+// new volume does not cost a scan of all volumes.
+type catalogView struct {
 	volumes map[block.VolumeID]meta.VolumeMeta
 	groups  map[block.GroupID]meta.GroupMeta
 	nodes   map[block.NodeID]meta.NodeMeta
@@ -25,7 +25,7 @@ type view struct {
 	// uses counts the spans that use each group. The array is indexed by the replica count of the span's volume.
 	uses map[block.GroupID][meta.MaxReplicas + 1]int
 	// clones counts the clones of each snapshot, except those that are being deleted.
-	clones map[generation]int
+	clones map[snapshotKey]int
 	// pending are the volumes that need work.
 	pending map[block.VolumeID]bool
 	// term identifies this coordinator's elected term. To mark a group for removal, the coordinator stores this
@@ -33,24 +33,24 @@ type view struct {
 	term meta.Revision
 }
 
-// generation identifies a snapshot. The snapshot's UUID is not suitable for that, because a store restored
+// snapshotKey identifies a snapshot. The snapshot's UUID is not suitable for that, because a store restored
 // from a backup may give the snapshot a new UUID.
-type generation struct {
+type snapshotKey struct {
 	volume block.VolumeID
 	number block.Generation
 }
 
-func newView(term meta.Revision) *view {
-	return &view{
+func newView(term meta.Revision) *catalogView {
+	return &catalogView{
 		term: term, uses: map[block.GroupID][meta.MaxReplicas + 1]int{},
 		volumes: map[block.VolumeID]meta.VolumeMeta{}, groups: map[block.GroupID]meta.GroupMeta{},
 		nodes: map[block.NodeID]meta.NodeMeta{}, live: map[block.NodeID]bool{},
-		snapshots: map[block.VolumeID]meta.SnapshotsMeta{}, clones: map[generation]int{},
+		snapshots: map[block.VolumeID]meta.SnapshotsMeta{}, clones: map[snapshotKey]int{},
 		load: map[block.GroupID]int64{}, pending: map[block.VolumeID]bool{},
 	}
 }
 
-func (w *view) putVolume(v meta.VolumeMeta) {
+func (w *catalogView) putVolume(v meta.VolumeMeta) {
 	w.dropVolume(v.ID)
 	w.volumes[v.ID] = v
 	w.addLoad(v, 1)
@@ -60,7 +60,7 @@ func (w *view) putVolume(v meta.VolumeMeta) {
 	}
 }
 
-func (w *view) dropVolume(id block.VolumeID) {
+func (w *catalogView) dropVolume(id block.VolumeID) {
 	if old, ok := w.volumes[id]; ok {
 		w.addLoad(old, -1)
 		w.addClone(old, -1)
@@ -69,11 +69,11 @@ func (w *view) dropVolume(id block.VolumeID) {
 	delete(w.pending, id)
 }
 
-func (w *view) addClone(v meta.VolumeMeta, sign int) {
+func (w *catalogView) addClone(v meta.VolumeMeta, sign int) {
 	if v.Parent == nil || v.State == meta.Deleting {
 		return
 	}
-	of := generation{v.Parent.Volume, v.Parent.Generation}
+	of := snapshotKey{v.Parent.Volume, v.Parent.Generation}
 	if w.clones[of] += sign; w.clones[of] == 0 {
 		delete(w.clones, of)
 	}
@@ -93,7 +93,7 @@ func spanBytes(v meta.VolumeMeta, s int) int64 {
 	return max(min(targetBytes(v)-int64(s)*block.SpanBytes, block.SpanBytes), 0)
 }
 
-func (w *view) addLoad(v meta.VolumeMeta, sign int64) {
+func (w *catalogView) addLoad(v meta.VolumeMeta, sign int64) {
 	for s, span := range v.Spans {
 		share := spanBytes(v, s) / int64(len(span))
 		for _, g := range span {
@@ -109,7 +109,7 @@ func (w *view) addLoad(v meta.VolumeMeta, sign int64) {
 }
 
 // work returns the volumes that need work, in a fixed order.
-func (w *view) work() []meta.VolumeMeta {
+func (w *catalogView) work() []meta.VolumeMeta {
 	out := make([]meta.VolumeMeta, 0, len(w.pending))
 	for id := range w.pending {
 		out = append(out, w.volumes[id])
@@ -121,7 +121,7 @@ func (w *view) work() []meta.VolumeMeta {
 // disks returns the disks that can take new replicas, in a fixed order. These are the disks of registered nodes that
 // are present, healthy and not being drained. If liveOnly is true, the node must also be alive. The parameter most is
 // the limit of replicas per disk. If the parameter members is not 0, only groups of that size count against the limit.
-func (w *view) disks(members, most int, liveOnly bool) []placement.Disk {
+func (w *catalogView) disks(members, most int, liveOnly bool) []placement.Disk {
 	held, taken := map[block.DiskID]int{}, map[block.DiskID]int{}
 	for _, g := range w.groups {
 		counts := members == 0 || membersOf(g) == members
@@ -164,7 +164,7 @@ func nodesOf(disks []placement.Disk) int {
 // candidates returns the groups with this number of replicas that can take spans. Ready groups come
 // first, then groups whose creation can still complete, each by ascending id. ready is the number
 // of ready groups.
-func (w *view) candidates(replicas int) (out []placement.Group, ready int) {
+func (w *catalogView) candidates(replicas int) (out []placement.Group, ready int) {
 	capacity := map[block.DiskID]int64{}
 	healthy := map[block.DiskID]bool{}
 	for id, n := range w.nodes {
@@ -214,7 +214,7 @@ const unevenPoints = 5
 
 // crowded returns the disks that new volumes should avoid, so that the disks of new nodes fill up. It
 // returns nil if a group with that many replicas needs every node anyway.
-func (w *view) crowded(replicas int) map[block.DiskID]bool {
+func (w *catalogView) crowded(replicas int) map[block.DiskID]bool {
 	disks := w.disks(0, 0, true)
 	if nodesOf(disks) <= replicas {
 		return nil

@@ -106,7 +106,7 @@ func (r *Replica) applyContent(cmd *wire.Command, loc seglog.Location, at block.
 		case wire.CmdZero:
 			r.zero(v, cmd, at)
 		case wire.CmdMark:
-			r.mark(v, cmd.Generation, span{cmd.Chunk, cmd.ToChunk, at})
+			r.mark(v, cmd.Generation, markerSpan{cmd.Chunk, cmd.ToChunk, at})
 		}
 	}
 	v.window.remember(cmd.OpSeq, outcome)
@@ -115,7 +115,7 @@ func (r *Replica) applyContent(cmd *wire.Command, loc seglog.Location, at block.
 
 // judge checks a command's epoch and opSeq (W3), and raises the window's floor to cmd.Floor. If the command
 // must not be carried out, because it fails these checks or is a duplicate, judge returns its outcome and true.
-func (r *Replica) judge(v *volume, cmd *wire.Command) (wire.Outcome, bool) {
+func (r *Replica) judge(v *volumeState, cmd *wire.Command) (wire.Outcome, bool) {
 	if cmd.Epoch != v.record.Epoch || cmd.Nonce != v.record.Nonce {
 		return wire.OutcomeOldEpoch, true
 	}
@@ -134,7 +134,7 @@ func (r *Replica) judge(v *volume, cmd *wire.Command) (wire.Outcome, bool) {
 }
 
 // admit checks that a command is well-formed and satisfies W5.
-func (v *volume) admit(cmd *wire.Command) wire.Outcome {
+func (v *volumeState) admit(cmd *wire.Command) wire.Outcome {
 	var end int64 // byte offset of the last block
 	switch cmd.Type {
 	case wire.CmdWrite, wire.CmdZero:
@@ -182,24 +182,25 @@ func cells(first, count uint16, f func(first uint16, count uint8, done uint16)) 
 	}
 }
 
-func (r *Replica) write(v *volume, cmd *wire.Command, loc seglog.Location, at block.Version) {
+func (r *Replica) write(v *volumeState, cmd *wire.Command, loc seglog.Location, at block.Version) {
 	d := r.touch(v, cmd.Chunk)
 	d.version = at
 	v.chunks.set(cmd.Chunk, at)
 	cells(uint16(cmd.Block), cmd.Count, func(first uint16, n uint8, done uint16) {
-		r.add(v, d, extent{
+		r.add(v, d, deltaExtent{
 			written: at, gen: cmd.Generation, segment: loc.Segment, block: first,
 			at: loc.Block + done, live: 1<<n - 1, count: n,
 		}, cmd.CRCs[done:done+uint16(n)])
 	})
 }
 
-func (r *Replica) zero(v *volume, cmd *wire.Command, at block.Version) {
+func (r *Replica) zero(v *volumeState, cmd *wire.Command, at block.Version) {
 	d := r.touch(v, cmd.Chunk)
 	d.version = at
 	v.chunks.set(cmd.Chunk, at)
 	cells(uint16(cmd.Block), cmd.Count, func(first uint16, n uint8, _ uint16) {
-		r.add(v, d, extent{written: at, gen: cmd.Generation, block: first, live: 1<<n - 1, count: n, flags: extentZero},
+		r.add(v, d, deltaExtent{written: at, gen: cmd.Generation, block: first, live: 1<<n - 1, count: n,
+			flags: extentZero},
 			nil)
 	})
 }
@@ -247,7 +248,7 @@ func sensible(cmd *wire.Command) bool {
 // settle copies the size, read-only flag and etcd value from the command if the command's settings
 // counter is higher, or if the volume has no size yet. If the counters are equal, it copies only the
 // etcd value. The command's etcd value may be newer even then, because it includes the epoch, which is not a setting.
-func (r *Replica) settle(v *volume, cmd *wire.Command) {
+func (r *Replica) settle(v *volumeState, cmd *wire.Command) {
 	if cmd.Settings < v.record.Settings {
 		return
 	}
@@ -276,7 +277,7 @@ func (r *Replica) applyResize(cmd *wire.Command, res *wire.ApplyResult) {
 	res.Record = v.record
 }
 
-func (r *Replica) resize(v *volume, cmd *wire.Command) wire.Outcome {
+func (r *Replica) resize(v *volumeState, cmd *wire.Command) wire.Outcome {
 	if cmd.OpSeq == 0 {
 		if !sensible(cmd) {
 			return wire.OutcomeInvalid
@@ -307,7 +308,7 @@ func (r *Replica) applyDelete(cmd *wire.Command, res *wire.ApplyResult) {
 		v.record.Tombstone = true
 		v.window.reset()
 		v.record.VolumeValue, v.valueDirty = nil, true
-		r.mark(v, block.GenerationLatest, span{0, maxChunk, res.Version})
+		r.mark(v, block.GenerationLatest, markerSpan{0, maxChunk, res.Version})
 		r.soil(v)
 	}
 	res.Outcome = wire.OutcomeApplied

@@ -86,14 +86,14 @@ func (g *group) next(cmd wire.Command) wire.Command {
 
 func (g *group) writtenAt(c block.Chunk, b block.Index) uint64 {
 	g.t.Helper()
-	run := g.look(index.Query{Volume: vol, Generation: block.GenerationLatest, Chunk: c, Block: b, Count: 1})[0]
+	run := g.scan(index.Query{Volume: vol, Generation: block.GenerationLatest, Chunk: c, Block: b, Count: 1})[0]
 	if run.State != block.Data {
 		return 0
 	}
 	return run.Written.RaftIndex()
 }
 
-func (g *group) look(q index.Query) []index.Run {
+func (g *group) scan(q index.Query) []index.Run {
 	g.t.Helper()
 	l := g.r.Lookup(q)
 	defer l.Release()
@@ -525,7 +525,7 @@ func TestMovedTwice(t *testing.T) {
 		if merged {
 			g.checkpoint()
 		}
-		runs := g.look(index.Query{Volume: vol, Generation: block.GenerationLatest, Count: 4})
+		runs := g.scan(index.Query{Volume: vol, Generation: block.GenerationLatest, Count: 4})
 		want := []seglog.Location{{Segment: 8}, {Segment: 9}, {Segment: 8, Block: 3}}
 		if len(runs) != 3 || runs[0].Place.At != want[0] || runs[1].Place.At != want[1] ||
 			runs[2].Place.At != want[2] || runs[2].CRCs[0] != 4 {
@@ -673,7 +673,7 @@ func TestColdChunks(t *testing.T) {
 	g.op = 1
 	g.want(wire.OutcomeApplied, g.next(write(1, 0, 0, 5)))
 	for range 2 {
-		runs := g.look(index.Query{Volume: vol, Generation: block.GenerationLatest, Block: 4, Count: 4})
+		runs := g.scan(index.Query{Volume: vol, Generation: block.GenerationLatest, Block: 4, Count: 4})
 		if len(runs) != 3 || runs[0].Count != 1 || runs[1].Place.Kind != index.KindLocal ||
 			runs[2].Count != 2 || runs[2].CRCs[1] != 4 {
 			t.Fatalf("%+v", runs)

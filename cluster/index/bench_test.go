@@ -161,12 +161,12 @@ func BenchmarkLookup(b *testing.B) {
 	b.ReportAllocs()
 	b.ResetTimer()
 	for range b.N {
-		l.lookAt(b, rng.Uint64N(l.extents))
+		l.inspect(b, rng.Uint64N(l.extents))
 	}
 	reportCPU(b, "cpu-ns/op", cpu()-begin)
 }
 
-func (l *bench) lookAt(b testing.TB, at uint64) {
+func (l *bench) inspect(b testing.TB, at uint64) {
 	u := l.r.Lookup(index.Query{Volume: vol, Generation: block.GenerationLatest,
 		Chunk: block.Chunk(at / block.BlocksPerChunk),
 		Block: block.Index(at % block.BlocksPerChunk), Count: 1})
@@ -193,7 +193,7 @@ func BenchmarkLookupDelta(b *testing.B) {
 	b.ReportAllocs()
 	b.ResetTimer()
 	for range b.N {
-		l.lookAt(b, rng.Uint64N(l.extents))
+		l.inspect(b, rng.Uint64N(l.extents))
 	}
 	reportCPU(b, "cpu-ns/op", cpu()-begin)
 }

@@ -11,9 +11,9 @@ import (
 // every W-th chunk of a volume, where W is the number of groups in the span, so the table is sparse. Each page
 // covers 1024 chunk numbers, with a bitmap of the chunks that have a record and a packed list of their versions.
 type chunkTable struct {
-	pages map[uint32]*chunkPage
-	order []uint32 // page numbers, ascending
-	count int
+	pages  map[uint32]*chunkPage
+	sorted []uint32 // page numbers, ascending
+	count  int
 	// coldTotal is the number of blocks in the objects of all chunks: the sum of all entries of chunkPage.cold.
 	coldTotal int64
 }
@@ -64,8 +64,8 @@ func (t *chunkTable) set(c block.Chunk, v block.Version) {
 		}
 		p = &chunkPage{}
 		t.pages[n] = p
-		at, _ := slices.BinarySearch(t.order, n)
-		t.order = slices.Insert(t.order, at, n)
+		at, _ := slices.BinarySearch(t.sorted, n)
+		t.sorted = slices.Insert(t.sorted, at, n)
 	}
 	r := p.rank(i)
 	p.done[i/64] &^= 1 << (i % 64)
@@ -101,8 +101,8 @@ func (t *chunkTable) remove(c block.Chunk) {
 	t.count--
 	if len(p.versions) == 0 {
 		delete(t.pages, n)
-		at, _ := slices.BinarySearch(t.order, n)
-		t.order = slices.Delete(t.order, at, at+1)
+		at, _ := slices.BinarySearch(t.sorted, n)
+		t.sorted = slices.Delete(t.sorted, at, at+1)
 	}
 }
 
@@ -187,9 +187,9 @@ func (t *chunkTable) settled(c block.Chunk) bool {
 // unsettle marks the chunks [from, to) as not settled.
 func (t *chunkTable) unsettle(from, to block.Chunk) {
 	first, last := uint32(from)/pageChunks, uint32(to-1)/pageChunks
-	at, _ := slices.BinarySearch(t.order, first)
-	for ; at < len(t.order) && t.order[at] <= last; at++ {
-		clear(t.pages[t.order[at]].done[:]) // the page's other chunks are checked again, too
+	at, _ := slices.BinarySearch(t.sorted, first)
+	for ; at < len(t.sorted) && t.sorted[at] <= last; at++ {
+		clear(t.pages[t.sorted[at]].done[:]) // the page's other chunks are checked again, too
 	}
 }
 
@@ -227,16 +227,16 @@ func (t *chunkTable) next(c block.Chunk) (block.Chunk, bool) {
 // index of a 64-bit word in the page's bitmaps. It returns one bit for each of that word's 64 chunks.
 func (t *chunkTable) first(c block.Chunk, marked func(p *chunkPage, word uint32) uint64) (block.Chunk, bool) {
 	n, i := uint32(c)/pageChunks, uint32(c)%pageChunks
-	at, found := slices.BinarySearch(t.order, n)
+	at, found := slices.BinarySearch(t.sorted, n)
 	word, skip := i/64, uint64(1)<<(i%64)-1
 	if !found {
 		word, skip = 0, 0
 	}
-	for ; at < len(t.order); at++ {
-		p := t.pages[t.order[at]]
+	for ; at < len(t.sorted); at++ {
+		p := t.pages[t.sorted[at]]
 		for ; word < pageChunks/64; word++ {
 			if w := marked(p, word) &^ skip; w != 0 {
-				return block.Chunk(t.order[at]*pageChunks + word*64 + uint32(bits.TrailingZeros64(w))), true
+				return block.Chunk(t.sorted[at]*pageChunks + word*64 + uint32(bits.TrailingZeros64(w))), true
 			}
 			skip = 0
 		}

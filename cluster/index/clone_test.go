@@ -14,7 +14,7 @@ import (
 // listed so.
 func (g *group) zeroed(when string, c block.Chunk, gen block.Generation) {
 	g.t.Helper()
-	runs := g.look(index.Query{Volume: vol, Generation: gen, Chunk: c, Count: block.BlocksPerChunk})
+	runs := g.scan(index.Query{Volume: vol, Generation: gen, Chunk: c, Count: block.BlocksPerChunk})
 	if len(runs) != 1 || runs[0].State != block.Zero {
 		g.t.Fatalf("%s: chunk %d of generation %d: %+v", when, c, gen, runs)
 	}

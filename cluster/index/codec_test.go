@@ -62,7 +62,7 @@ func TestKeysOfKindsAreApart(t *testing.T) {
 		appendHead(nil, 0, kindFormat), appendCatalogKey(nil, seglog.ReplicaKey{Group: 1, Replica: 2}),
 		appendHead(nil, 1, kindGroup), appendVolumeKey(nil, 1, kindVolume, block.VolumeID{9}),
 		appendVolumeKey(nil, 1, kindValue, block.VolumeID{1}),
-		appendMarkerKey(nil, 1, 1, block.GenerationLatest, span{0, maxChunk, 0}), appendChunkKey(nil, 1, 1, 5),
+		appendMarkerKey(nil, 1, 1, block.GenerationLatest, markerSpan{0, maxChunk, 0}), appendChunkKey(nil, 1, 1, 5),
 		appendLiveKey(nil, 1, 1, 1), appendUsageKey(nil, 1, 1), appendExtentKey(nil, 1, extentKey{volume: 1}),
 		appendExtentKey(nil, 1, extentKey{older: true}), appendHead(nil, 2, 0),
 	}
@@ -73,25 +73,26 @@ func TestKeysOfKindsAreApart(t *testing.T) {
 		t.Error("catalog key")
 	}
 	if v, g, s, ok := decodeMarkerKey(keys[5]); !ok || v != 1 || g != block.GenerationLatest ||
-		s != (span{0, maxChunk, 0}) {
+		s != (markerSpan{0, maxChunk, 0}) {
 		t.Error("marker key")
 	}
 }
 
 func FuzzDecodeExtent(f *testing.F) {
-	for _, e := range []stored{
-		{count: 1, place: Place{At: seglog.Location{Segment: 1, Block: 2}}, crcs: []uint32{3}},
-		{count: 16, place: Place{At: seglog.Location{Segment: 1 << 30, Block: 60000}}, crcs: make([]uint32, 16)},
-		{count: 4, place: Place{Kind: KindZero}},
-		{count: 2, place: Place{At: seglog.Location{Segment: 5}, Framed: true, Skip: 3, Codec: 1, Key: 9, Stored: 777},
+	for _, e := range []storedExtent{
+		{count: 1, location: Place{At: seglog.Location{Segment: 1, Block: 2}}, crcs: []uint32{3}},
+		{count: 16, location: Place{At: seglog.Location{Segment: 1 << 30, Block: 60000}}, crcs: make([]uint32, 16)},
+		{count: 4, location: Place{Kind: KindZero}},
+		{count: 2, location: Place{At: seglog.Location{Segment: 5}, Framed: true, Skip: 3, Codec: 1, Key: 9,
+			Stored: 777},
 			crcs: make([]uint32, 2)},
-		{count: 2, place: Place{Kind: KindCold, Framed: true, Object: 7, Offset: 1 << 20, Stored: 5000},
+		{count: 2, location: Place{Kind: KindCold, Framed: true, Object: 7, Offset: 1 << 20, Stored: 5000},
 			crcs: make([]uint32, 2)},
 	} {
 		f.Add(uint16(0), appendExtent(nil, &e))
 	}
 	f.Fuzz(func(t *testing.T, first uint16, p []byte) {
-		var e stored
+		var e storedExtent
 		if _, err := decodeExtent(&e, first%1024, p, nil); err != nil {
 			return
 		}
@@ -104,7 +105,7 @@ func FuzzDecodeExtent(f *testing.F) {
 func FuzzDecodeChunk(f *testing.F) {
 	f.Add(appendChunk(nil, &chunkRecord{version: 5, changed: 5}))
 	f.Add(appendChunk(nil, &chunkRecord{version: 5, changed: 6,
-		objects: []object{{number: 1, blocks: 1024, bytes: 1 << 22, name: "a/b"},
+		objects: []coldObject{{number: 1, blocks: 1024, bytes: 1 << 22, name: "a/b"},
 			{number: 2, blocks: 1, bytes: 9, name: "c"}}}))
 	f.Fuzz(func(t *testing.T, p []byte) {
 		c, err := decodeChunk(p)
@@ -131,7 +132,7 @@ func FuzzDecodeGroup(f *testing.F) {
 }
 
 func FuzzDecodeInstalling(f *testing.F) {
-	f.Add(appendInstalling(nil, &installing{base: 7, target: 9}))
+	f.Add(appendInstalling(nil, &installMark{base: 7, target: 9}))
 	f.Fuzz(func(t *testing.T, p []byte) {
 		i, err := decodeInstalling(p)
 		if err != nil {
@@ -144,9 +145,9 @@ func FuzzDecodeInstalling(f *testing.F) {
 }
 
 func FuzzDecodeVolume(f *testing.F) {
-	v := &volume{number: 3, record: wire.VolumeRecord{Volume: block.VolumeID{1}, Epoch: 4, Nonce: 5, Generation: 6,
+	v := &volumeState{number: 3, record: wire.VolumeRecord{Volume: block.VolumeID{1}, Epoch: 4, Nonce: 5, Generation: 6,
 		Size: 7, Settings: 8, ReadOnly: true},
-		replacedEpoch: 2, replacedNonce: 3, retained: retention{from: 6, list: []genRun{{1, 1}, {3, 4}}},
+		replacedEpoch: 2, replacedNonce: 3, retained: viewRetention{from: 6, list: []genRun{{1, 1}, {3, 4}}},
 		floorVersion: 99}
 	v.window.reset()
 	f.Add(appendVolume(nil, v, v.floorVersion))
@@ -173,8 +174,8 @@ func FuzzDecodeVolume(f *testing.F) {
 }
 
 func FuzzDecodeBitmap(f *testing.F) {
-	f.Add(appendBitmap(nil, bitmap{1, 0, 1 << 63}))
-	f.Add(appendBitmap(nil, bitmap{^uint64(0)}))
+	f.Add(appendBitmap(nil, liveBitmap{1, 0, 1 << 63}))
+	f.Add(appendBitmap(nil, liveBitmap{^uint64(0)}))
 	f.Fuzz(func(t *testing.T, p []byte) {
 		b, err := decodeBitmap(p)
 		if err != nil {
@@ -187,7 +188,7 @@ func FuzzDecodeBitmap(f *testing.F) {
 	})
 }
 
-func trim(b bitmap) bitmap {
+func trim(b liveBitmap) liveBitmap {
 	for len(b) > 0 && b[len(b)-1] == 0 {
 		b = b[:len(b)-1]
 	}
@@ -195,7 +196,7 @@ func trim(b bitmap) bitmap {
 }
 
 func FuzzDecodeKeys(f *testing.F) {
-	f.Add(appendMarkerKey(nil, 1, 2, 3, span{4, 5, 0}))
+	f.Add(appendMarkerKey(nil, 1, 2, 3, markerSpan{4, 5, 0}))
 	f.Add(appendExtentKey(nil, 1, extentKey{1, 2, 3, 4, 5, false}))
 	f.Add(appendLiveKey(nil, 1, 2, 3))
 	f.Add(appendChunkKey(nil, 1, 2, 3))

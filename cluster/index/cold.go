@@ -14,7 +14,7 @@ import (
 // every replica certain to still have the block, as well as the newer extents or markers that hide it from
 // other views. If the blocks were looked up in a snapshot, it is enough that the snapshot still exists, because
 // a snapshot never changes (T10). movable also returns the flags for the new extents.
-func (r *Replica) movable(v *volume, cmd *wire.Command, at block.Version) (flags uint8, ok bool) {
+func (r *Replica) movable(v *volumeState, cmd *wire.Command, at block.Version) (flags uint8, ok bool) {
 	if _, known := v.chunks.get(cmd.Chunk); !known {
 		return 0, false
 	}
@@ -40,7 +40,7 @@ func (r *Replica) applyCold(cmd *wire.Command, at block.Version) wire.Outcome {
 		return wire.OutcomeInvalid
 	}
 	d := r.touch(v, cmd.Chunk)
-	o := object{number: coldNumber(at), blocks: uint16(len(c.CRCs)), bytes: c.Bytes, name: c.Name,
+	o := coldObject{number: coldNumber(at), blocks: uint16(len(c.CRCs)), bytes: c.Bytes, name: c.Name,
 		frames: slices.Clone(c.Frames)}
 	d.changed, d.extras = at, true
 	d.named = append(d.named, o)
@@ -50,13 +50,13 @@ func (r *Replica) applyCold(cmd *wire.Command, at block.Version) wire.Outcome {
 	if cmd.View() == block.GenerationLatest {
 		v.chunks.moved(cmd.Chunk)
 	}
-	r.cooled = true
+	r.offloaded = true
 	frame, skip, crcs := -1, uint16(0), c.CRCs
 	for i, run := range c.Runs {
 		if i == 0 || run.Block/cellBlocks != c.Runs[i-1].Block/cellBlocks {
 			frame, skip = frame+1, 0
 		}
-		r.add(v, d, extent{
+		r.add(v, d, deltaExtent{
 			written: run.Written, gen: run.Generation, segment: seglog.SegmentID(o.number), block: uint16(run.Block),
 			at: uint16(frame)*cellBlocks + skip, live: 1<<run.Count - 1, count: run.Count, flags: flags | extentCold,
 		}, crcs[:run.Count])
@@ -81,8 +81,8 @@ func (r *Replica) applyForget(cmd *wire.Command, at block.Version) wire.Outcome 
 	return wire.OutcomeApplied
 }
 
-// place returns the place of block i of an extent.
-func (c *chunkDelta) place(e *extent, i uint16) Place {
+// locate returns the place of block i of an extent.
+func (c *chunkDelta) locate(e *deltaExtent, i uint16) Place {
 	if !e.cold() {
 		return Place{Kind: KindLocal, At: seglog.Location{Segment: e.segment, Block: e.at + i}}
 	}
@@ -100,11 +100,11 @@ func (c *chunkDelta) place(e *extent, i uint16) Place {
 func (c *chunkRecord) change(d *chunkDelta) {
 	c.changed = max(c.changed, d.changed)
 	c.objects = append(c.objects, d.named...)
-	c.objects = slices.DeleteFunc(c.objects, func(o object) bool { return slices.Contains(d.forgotten, o.number) })
+	c.objects = slices.DeleteFunc(c.objects, func(o coldObject) bool { return slices.Contains(d.forgotten, o.number) })
 }
 
 // coldBlocks returns how many blocks the objects hold.
-func coldBlocks(objects []object) (n int) {
+func coldBlocks(objects []coldObject) (n int) {
 	for i := range objects {
 		n += int(objects[i].blocks)
 	}
@@ -120,7 +120,7 @@ type coldEdit struct {
 
 // finishCold updates the chunk table after a checkpoint. The new counts include objects that were committed
 // after the checkpoint began.
-func (v *volume) finishCold(edits []coldEdit) {
+func (v *volumeState) finishCold(edits []coldEdit) {
 	for _, e := range edits {
 		if _, known := v.chunks.get(e.chunk); !known {
 			continue
@@ -152,7 +152,7 @@ func (r *Replica) ColdUsage(v block.VolumeID) int64 {
 // Object returns the name of the cold object with the given number, which must come from Place.Object of one of
 // the look-up's runs. Like Load, it may block because it reads the store.
 func (l *Lookup) Object(number uint32) (string, error) {
-	wanted := func(o object) bool { return o.number == number }
+	wanted := func(o coldObject) bool { return o.number == number }
 	i := slices.IndexFunc(l.named, wanted)
 	if i < 0 && l.snap != nil {
 		rec, err := recordOf(l.snap, l.local, l.volume, l.q.Chunk)
@@ -211,7 +211,7 @@ func (r *Replica) NextChunk(id block.VolumeID, c block.Chunk) (ChunkState, bool)
 	return ChunkState{}, false
 }
 
-func (v *volume) nextChunk(c block.Chunk) (ChunkState, bool) {
+func (v *volumeState) nextChunk(c block.Chunk) (ChunkState, bool) {
 	c, ok := v.chunks.unsettled(c)
 	if !ok {
 		return ChunkState{}, false
@@ -239,7 +239,7 @@ func (r *Replica) Unsettle(id block.VolumeID, c block.Chunk) {
 
 // UnsettleAll undoes Settle for all chunks.
 func (r *Replica) UnsettleAll() {
-	for _, v := range r.order {
+	for _, v := range r.sortedVolumes {
 		v.chunks.unsettle(0, maxChunk)
 	}
 }
@@ -252,8 +252,8 @@ type Walk struct {
 
 // Next is like NextChunk, but goes through all volumes, one after the other. It advances w.
 func (r *Replica) Next(w *Walk) (ChunkState, bool) {
-	for ; w.volume < len(r.order); w.volume, w.chunk = w.volume+1, 0 {
-		if c, ok := r.order[w.volume].nextChunk(w.chunk); ok {
+	for ; w.volume < len(r.sortedVolumes); w.volume, w.chunk = w.volume+1, 0 {
+		if c, ok := r.sortedVolumes[w.volume].nextChunk(w.chunk); ok {
 			w.chunk = c.Chunk + 1
 			return c, true
 		}

@@ -23,8 +23,8 @@ type lateCommit struct {
 
 var coldChunks = []block.Chunk{0, 0, 1, 2, 1023}
 
-// cool uploads what the first replica shows of a chunk as an object.
-func (m *machine) cool() {
+// offload uploads what the first replica shows of a chunk as an object.
+func (m *machine) offload() {
 	id, c := rapid.SampledFrom(volumeIDs[:2]).Draw(m.t, "volume"), rapid.SampledFrom(coldChunks).Draw(m.t, "chunk")
 	v := m.model.volumes[id]
 	if v == nil || v.record.Tombstone {

@@ -29,7 +29,7 @@ func (g *group) uploadView(name string, view block.Generation) wire.Command {
 	at, _ := g.r.ChunkVersion(vol, 0)
 	c := &wire.ColdCommit{Name: name, Version: at, Bytes: 5}
 	cell := -1
-	for _, r := range g.look(index.Query{Volume: vol, Generation: view, Count: block.BlocksPerChunk}) {
+	for _, r := range g.scan(index.Query{Volume: vol, Generation: view, Count: block.BlocksPerChunk}) {
 		if r.State != block.Data {
 			continue
 		}
@@ -49,9 +49,9 @@ func (g *group) uploadView(name string, view block.Generation) wire.Command {
 	return back
 }
 
-func (g *group) placeOf(b block.Index) index.Place {
+func (g *group) locationOf(b block.Index) index.Place {
 	g.t.Helper()
-	return g.look(index.Query{Volume: vol, Generation: block.GenerationLatest, Block: b, Count: 1})[0].Place
+	return g.scan(index.Query{Volume: vol, Generation: block.GenerationLatest, Block: b, Count: 1})[0].Place
 }
 
 func (g *group) storage() *index.Storage {
@@ -90,7 +90,7 @@ func TestCommitFreesTheDisk(t *testing.T) {
 	g.want(wire.OutcomeApplied, g.upload("a"))
 	due(0)
 	for range 2 {
-		if p := g.placeOf(18); p.Kind != index.KindCold || p.Offset != 100 || p.Skip != 2 || p.Stored != 9 {
+		if p := g.locationOf(18); p.Kind != index.KindCold || p.Offset != 100 || p.Skip != 2 || p.Stored != 9 {
 			t.Fatalf("block 18 is at %+v", p)
 		}
 		if g.r.Unmerged() {
@@ -102,7 +102,7 @@ func TestCommitFreesTheDisk(t *testing.T) {
 		t.Errorf("%d blocks are live, %d bytes hot, %d cold", live, hot, cold)
 	}
 	g.want(wire.OutcomeApplied, g.next(write(1, 0, 0, 3)))
-	if g.placeOf(3).Kind != index.KindLocal || g.placeOf(4).Kind != index.KindCold {
+	if g.locationOf(3).Kind != index.KindLocal || g.locationOf(4).Kind != index.KindCold {
 		t.Error("a write over one block changed others, or not that one")
 	}
 	due(1)
@@ -118,13 +118,13 @@ func TestMoveAfterTheCommit(t *testing.T) {
 	t.Parallel()
 	g := newColdGroup(t, memstore.New())
 	res := g.want(wire.OutcomeApplied, g.next(write(1, 0, 0, 7)))
-	from := g.placeOf(7).At
+	from := g.locationOf(7).At
 	g.merge()
 	g.want(wire.OutcomeApplied, g.upload("a"))
 	g.db.ApplyMoves([]seglog.Move{{Record: seglog.Record{Key: key, Volume: vol, Block: 7, Written: res.Version,
 		CRCs: []uint32{1}}, From: from, To: seglog.Location{Segment: 9}}})
 	for range 2 {
-		if k := g.placeOf(7).Kind; k != index.KindCold {
+		if k := g.locationOf(7).Kind; k != index.KindCold {
 			t.Fatalf("block 7 is of kind %d again", k)
 		}
 		if g.r.Unmerged() {

@@ -142,7 +142,7 @@ func (x *indexRun) found() (ms []seglog.Move) {
 	x.moved = max(x.moved, 100) + 1
 	at := uint16(0)
 	for c := range block.Chunk(3) {
-		for i, r := range x.g.look(index.Query{Volume: vol, Generation: block.GenerationLatest, Chunk: c, Count: 200}) {
+		for i, r := range x.g.scan(index.Query{Volume: vol, Generation: block.GenerationLatest, Chunk: c, Count: 200}) {
 			if r.State != block.Data || i%3 == 0 {
 				continue
 			}

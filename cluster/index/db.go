@@ -26,15 +26,15 @@ type DB struct {
 	format   uint32 // format version of the store
 	live     liveBits
 	snap     *sharedSnapshot
-	merged   []*merged // finished jobs that are not known to be durable
+	merged   []*committedMerge // finished jobs that are not known to be durable
 	free     []*Lookup
 }
 
-// merged describes a change that a job has committed to the store, and that has not been flushed yet.
-type merged struct {
+// committedMerge describes a change that a job has committed to the store, and that has not been flushed yet.
+type committedMerge struct {
 	replica *Replica
 	applied uint64
-	dead    holds
+	dead    segmentHolds
 }
 
 // sharedSnapshot is a view of the store that look-ups and jobs share. refs is only used on the

@@ -24,16 +24,16 @@ type chunkDelta struct {
 	// lists the objects added to the chunk's record, and the field forgotten lists the numbers of the objects
 	// removed from it.
 	changed   block.Version
-	named     []object
+	named     []coldObject
 	forgotten []uint32
 
-	extents []extent
+	extents []deltaExtent
 	crcs    []uint32 // for extents of more than one block
 	waste   int      // number of entries in crcs that no extent uses
 }
 
-// extent is one extent in memory. It takes 32 bytes and has no pointers.
-type extent struct {
+// deltaExtent is one extent in memory. It takes 32 bytes and has no pointers.
+type deltaExtent struct {
 	written block.Version
 	gen     block.Generation
 	segment seglog.SegmentID // if cold, the object's number
@@ -53,17 +53,17 @@ const (
 )
 
 // newest reports whether lower layers have no newer version of the extent's blocks.
-func (e *extent) newest() bool { return e.flags&(extentMoved|extentOlder) == 0 }
+func (e *deltaExtent) newest() bool { return e.flags&(extentMoved|extentOlder) == 0 }
 
-func (e *extent) cold() bool { return e.flags&extentCold != 0 }
+func (e *deltaExtent) cold() bool { return e.flags&extentCold != 0 }
 
 // local reports whether the bytes are in a segment of this disk, and therefore have live bits.
-func (e *extent) local() bool { return e.flags&(extentZero|extentCold) == 0 }
+func (e *deltaExtent) local() bool { return e.flags&(extentZero|extentCold) == 0 }
 
-func (e *extent) zero() bool { return e.flags&extentZero != 0 }
+func (e *deltaExtent) zero() bool { return e.flags&extentZero != 0 }
 
 // overlap returns which blocks of e are in [first, first+count), relative to e.
-func overlap(e *extent, first uint16, count uint8) uint16 {
+func overlap(e *deltaExtent, first uint16, count uint8) uint16 {
 	lo := max(e.block, first)
 	hi := min(e.block+uint16(e.count), first+uint16(count))
 	if lo >= hi {
@@ -72,7 +72,7 @@ func overlap(e *extent, first uint16, count uint8) uint16 {
 	return (1<<(hi-lo) - 1) << (lo - e.block)
 }
 
-func (c *chunkDelta) crcsOf(e *extent) []uint32 {
+func (c *chunkDelta) crcsOf(e *deltaExtent) []uint32 {
 	switch {
 	case e.zero():
 		return nil
@@ -82,7 +82,7 @@ func (c *chunkDelta) crcsOf(e *extent) []uint32 {
 	return c.crcs[e.crc : e.crc+uint32(e.count)]
 }
 
-func (c *chunkDelta) crcAt(e *extent, i uint16) uint32 {
+func (c *chunkDelta) crcAt(e *deltaExtent, i uint16) uint32 {
 	if e.count == 1 {
 		return e.crc
 	}
@@ -90,7 +90,7 @@ func (c *chunkDelta) crcAt(e *extent, i uint16) uint32 {
 }
 
 // cell returns the extents of the 64 KiB cell that begins at block base.
-func (c *chunkDelta) cell(base uint16) []extent {
+func (c *chunkDelta) cell(base uint16) []deltaExtent {
 	lo := c.search(base)
 	hi := lo
 	for hi < len(c.extents) && c.extents[hi].block < base+cellBlocks {
@@ -122,7 +122,7 @@ func (c *chunkDelta) search(b uint16) int {
 // If the same bytes are in two places, the place that was inserted later wins. The exception is that a move
 // never replaces a place in a cold object, because collection may copy blocks before the object is committed
 // and report the move afterwards (T2).
-func (c *chunkDelta) insert(e extent, crcs []uint32, keep *retention, dead func(*extent, uint16)) uint16 {
+func (c *chunkDelta) insert(e deltaExtent, crcs []uint32, keep *viewRetention, dead func(*deltaExtent, uint16)) uint16 {
 	base := e.block &^ (cellBlocks - 1)
 	lo := c.search(base)
 	end := lo
@@ -172,7 +172,7 @@ func (c *chunkDelta) insert(e extent, crcs []uint32, keep *retention, dead func(
 	return e.live
 }
 
-func (c *chunkDelta) addCRCs(e *extent, crcs []uint32) {
+func (c *chunkDelta) addCRCs(e *deltaExtent, crcs []uint32) {
 	switch {
 	case e.zero():
 	case e.count == 1:

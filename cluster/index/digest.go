@@ -18,7 +18,7 @@ import (
 func (r *Replica) Digest() (digest uint64, err error) {
 	h := fnv.New64a()
 	h.Write(appendGroup(nil, &r.group))
-	m := &merger{snap: r.db.acquire(), local: r.local}
+	m := &storeMerger{snap: r.db.acquire(), local: r.local}
 	defer func() {
 		if cerr := r.db.release(m.snap); err == nil {
 			err = cerr
@@ -32,8 +32,8 @@ func (r *Replica) Digest() (digest uint64, err error) {
 			err = cerr
 		}
 	}()
-	all := slices.Clone(r.order)
-	slices.SortFunc(all, func(a, b *volume) int { return bytes.Compare(a.record.Volume[:], b.record.Volume[:]) })
+	all := slices.Clone(r.sortedVolumes)
+	slices.SortFunc(all, func(a, b *volumeState) int { return bytes.Compare(a.record.Volume[:], b.record.Volume[:]) })
 	for _, v := range all {
 		h.Write(v.record.Volume[:])
 		h.Write(appendVolume(nil, v, 0))
@@ -49,7 +49,7 @@ func (r *Replica) Digest() (digest uint64, err error) {
 	return h.Sum64(), nil
 }
 
-func (m *merger) digestVolume(h hash.Hash64, v *volume) error {
+func (m *storeMerger) digestVolume(h hash.Hash64, v *volumeState) error {
 	for c, ok := v.chunks.next(0); ok; c, ok = v.chunks.next(c + 1) {
 		for base := uint16(0); base < block.BlocksPerChunk; base += cellBlocks {
 			if err := m.digestCell(h, v, c, base); err != nil {
@@ -60,7 +60,7 @@ func (m *merger) digestVolume(h hash.Hash64, v *volume) error {
 	return nil
 }
 
-func (m *merger) digestCell(h hash.Hash64, v *volume, c block.Chunk, base uint16) error {
+func (m *storeMerger) digestCell(h hash.Hash64, v *volumeState, c block.Chunk, base uint16) error {
 	if err := m.readCell(v.number, c, base); err != nil {
 		return err
 	}
@@ -75,12 +75,13 @@ func (m *merger) digestCell(h hash.Hash64, v *volume, c block.Chunk, base uint16
 		extents := layers[i].cell(base)
 		first := layers[i].search(base)
 		for j := range extents {
-			m.cell.addExtent(&extents[j], layer(i), base, first+j)
+			m.cell.addExtent(&extents[j], candidateSource(i), base, first+j)
 		}
 	}
 	for j := range m.found {
 		e := &m.found[j]
-		m.cell.add(candidate{gen: e.key.gen, written: e.key.written, layer: layerStore, from: uint8(e.key.block - base),
+		m.cell.add(cellCandidate{gen: e.key.gen, written: e.key.written, layer: layerStore,
+			from:  uint8(e.key.block - base),
 			count: e.count, src: j})
 	}
 	keep := v.retention()
@@ -97,10 +98,10 @@ func (m *merger) digestCell(h hash.Hash64, v *volume, c block.Chunk, base uint16
 				continue
 			case layerStore:
 				e := &m.found[k.src]
-				if e.place.Kind == KindZero {
+				if e.location.Kind == KindZero {
 					continue
 				}
-				crc, cold = e.crcs[b-k.from], e.place.Object
+				crc, cold = e.crcs[b-k.from], e.location.Object
 			default:
 				e := &layers[k.layer].extents[k.src]
 				if e.zero() {

@@ -39,7 +39,7 @@ func (r *Replica) applyDrop(cmd *wire.Command) wire.Outcome {
 }
 
 // sees reports whether generation g is older than the current one and still has a view.
-func (v *volume) sees(g block.Generation) bool {
+func (v *volumeState) sees(g block.Generation) bool {
 	return g < v.record.Generation && v.retained.needs(g, g+1)
 }
 
@@ -73,8 +73,8 @@ func (r *Replica) HasDropped(id block.VolumeID) bool {
 	return v != nil && v.retained.from > 0
 }
 
-// sweeping is the progress of a volume's sweep. The zero value is no sweep.
-type sweeping struct {
+// sweepProgress is the progress of a volume's sweep. The zero value is no sweep.
+type sweepProgress struct {
 	// since is the Raft index of the drop. The sweep waits until a checkpoint includes the drop.
 	// Otherwise a restart would find a view whose data is gone.
 	since uint64
@@ -85,18 +85,18 @@ type sweeping struct {
 func (r *Replica) Sweeping() bool { return r.sweeps > 0 }
 
 // sweep starts a volume's sweep, or restarts it from the beginning.
-func (r *Replica) sweep(v *volume, since uint64) {
+func (r *Replica) sweep(v *volumeState, since uint64) {
 	if v.sweeping.since == 0 {
 		r.sweeps++
 	}
-	v.sweeping = sweeping{since: since}
+	v.sweeping = sweepProgress{since: since}
 }
 
 // sweepAll starts the sweeps that a restart or a copy has interrupted.
 func (r *Replica) sweepAll() {
 	r.sweeps = 0
-	for _, v := range r.order {
-		v.sweeping = sweeping{}
+	for _, v := range r.sortedVolumes {
+		v.sweeping = sweepProgress{}
 		if v.retained.from > 0 && v.stored.swept != v.retained.mark() && !v.record.Tombstone {
 			r.sweep(v, max(r.group.applied, 1))
 		}
@@ -104,21 +104,21 @@ func (r *Replica) sweepAll() {
 }
 
 // nextSweep returns the next step of the first sweep that is ready to run, or nil.
-func (r *Replica) nextSweep() []*reaping {
-	for _, v := range r.order {
+func (r *Replica) nextSweep() []*reapStep {
+	for _, v := range r.sortedVolumes {
 		if v.sweeping.since == 0 || v.sweeping.since > r.committed {
 			continue
 		}
 		keep := v.retention()
 		keep.list = slices.Clone(keep.list)
-		return []*reaping{{volume: v, number: v.number, span: span{to: maxChunk}, from: v.sweeping.next,
+		return []*reapStep{{volume: v, number: v.number, span: markerSpan{to: maxChunk}, from: v.sweeping.next,
 			markers: v.saved, keep: keep, usage: v.stored, sweep: v.sweeping}}
 	}
 	return nil
 }
 
 // finishSweep records a step's progress, unless another drop has restarted the sweep.
-func (r *Replica) finishSweep(s *reaping) {
+func (r *Replica) finishSweep(s *reapStep) {
 	v := s.volume
 	v.chunks.unsettle(s.from, s.scanned) // objects may have become unused
 	switch {
@@ -126,7 +126,7 @@ func (r *Replica) finishSweep(s *reaping) {
 	case s.scanned < s.span.to:
 		v.sweeping.next = s.scanned
 	default:
-		v.sweeping = sweeping{}
+		v.sweeping = sweepProgress{}
 		r.sweeps--
 	}
 }

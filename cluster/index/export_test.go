@@ -33,7 +33,7 @@ func (db *DB) CheckLive(exact bool) error {
 		exact = exact && !r.busy
 	}
 	for _, r := range db.Replicas() {
-		for _, v := range r.order {
+		for _, v := range r.sortedVolumes {
 			for name, d := range map[string]*volumeDelta{"delta": v.delta, "frozen": v.frozen} {
 				if d == nil {
 					continue
@@ -88,9 +88,9 @@ func (db *DB) CheckLive(exact bool) error {
 
 // storeLive determines what the store holds of a volume, from its extents alone: live blocks, and
 // blocks whose newest version is on this disk.
-func (r *Replica) storeLive(v *volume, put func(string, seglog.Location, uint16) error) (blocks, newest int64,
+func (r *Replica) storeLive(v *volumeState, put func(string, seglog.Location, uint16) error) (blocks, newest int64,
 	err error) {
-	m := &merger{snap: r.db.acquire(), local: r.local}
+	m := &storeMerger{snap: r.db.acquire(), local: r.local}
 	defer r.db.release(m.snap)
 	if err := m.open(); err != nil {
 		return 0, 0, err
@@ -129,7 +129,7 @@ func (r *Replica) storeLive(v *volume, put func(string, seglog.Location, uint16)
 		m.cell.reset()
 		for j := range m.found {
 			e := &m.found[j]
-			m.cell.add(candidate{gen: e.key.gen, written: e.key.written, layer: layerStore,
+			m.cell.add(cellCandidate{gen: e.key.gen, written: e.key.written, layer: layerStore,
 				from: uint8(e.key.block - t.b), count: e.count, src: j})
 		}
 		m.cell.resolve(&keep)
@@ -139,15 +139,15 @@ func (r *Replica) storeLive(v *volume, put func(string, seglog.Location, uint16)
 			k := &m.cell.cands[i]
 			if e := &m.found[k.src]; e.key.older {
 				older |= k.cover
-			} else if k.cover&older != 0 && e.place.Kind != KindZero {
+			} else if k.cover&older != 0 && e.location.Kind != KindZero {
 				return 0, 0, fmt.Errorf("the older range hides data of the main one in chunk %d, cell %d", t.c, t.b)
 			}
 			if k.tied {
 				return 0, 0, fmt.Errorf("two extents of the store name the same bytes in chunk %d, cell %d", t.c, t.b)
 			}
-			if e := &m.found[k.src]; e.place.Kind == KindLocal {
+			if e := &m.found[k.src]; e.location.Kind == KindLocal {
 				blocks += blocksIn(k.live)
-				if err = put("store", e.place.At, k.live>>k.from); err != nil {
+				if err = put("store", e.location.At, k.live>>k.from); err != nil {
 					break
 				}
 			}
@@ -156,15 +156,15 @@ func (r *Replica) storeLive(v *volume, put func(string, seglog.Location, uint16)
 	return blocks, newest, err
 }
 
-func newestOnDisk(found []found, base uint16) (n int64) {
+func newestOnDisk(found []foundExtent, base uint16) (n int64) {
 	for b := base; b < base+cellBlocks; b++ {
-		var newest *candidate
+		var newest *cellCandidate
 		local := false
 		for i := range found {
 			e := &found[i]
-			if k := (candidate{gen: e.key.gen, written: e.key.written}); b >= e.key.block &&
+			if k := (cellCandidate{gen: e.key.gen, written: e.key.written}); b >= e.key.block &&
 				b < e.key.block+uint16(e.count) && (newest == nil || newer(&k, newest)) {
-				newest, local = &k, e.place.Kind == KindLocal && !e.key.older
+				newest, local = &k, e.location.Kind == KindLocal && !e.key.older
 			}
 		}
 		if local {
@@ -180,12 +180,13 @@ func (r *Replica) PutCold(id block.VolumeID, c block.Chunk, b uint16, written, c
 	v := r.volumes[id]
 	batch := r.db.store.NewBatch()
 	batch.Set(appendExtentKey(nil, r.local, extentKey{v.number, c, b, 0, written, false}),
-		appendExtent(nil, &stored{count: 4,
-			place: Place{Kind: KindCold, Framed: true, Skip: 2, Codec: 1, Key: 3, Stored: 9000, Object: 1, Offset: 77},
-			crcs:  []uint32{1, 2, 3, 4}}))
+		appendExtent(nil, &storedExtent{count: 4,
+			location: Place{Kind: KindCold, Framed: true, Skip: 2, Codec: 1, Key: 3, Stored: 9000, Object: 1,
+				Offset: 77},
+			crcs: []uint32{1, 2, 3, 4}}))
 	batch.Set(appendChunkKey(nil, r.local, v.number, c),
 		appendChunk(nil, &chunkRecord{version: written, changed: changed,
-			objects: []object{{number: 1, blocks: 4, bytes: 12345, name: "cold/1"}}}))
+			objects: []coldObject{{number: 1, blocks: 4, bytes: 12345, name: "cold/1"}}}))
 	return r.db.store.Commit(batch)
 }
 

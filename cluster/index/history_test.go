@@ -745,7 +745,7 @@ func history(t *rapid.T, generations bool) {
 			}
 		}),
 		"collect": with(func(*rapid.T) { m.collect() }),
-		"cool":    with(func(*rapid.T) { m.cool() }),
+		"cool":    with(func(*rapid.T) { m.offload() }),
 		"commit":  with(func(*rapid.T) { m.commitLate() }),
 		"recall":  with(func(*rapid.T) { m.recall() }),
 		"recall2": with(func(*rapid.T) { m.recallLate() }),

@@ -21,24 +21,24 @@ import (
 // already replaced is sent again only if it has changed since it was replaced. Even then, data that the replica
 // already has is not sent. A copy can also resume with a view between M and S, but then all chunks are sent.
 
-// installing is the content of the mark: the durable record that a copy has begun and is incomplete.
-type installing struct {
+// installMark is the content of the mark: the durable record that a copy has begun and is incomplete.
+type installMark struct {
 	base   block.Version // M
 	target uint64        // S, the index of the view that chunks are copied from
 }
 
 const installBytes = 1 + 8 + 8
 
-func appendInstalling(dst []byte, i *installing) []byte {
+func appendInstalling(dst []byte, i *installMark) []byte {
 	dst = append(dst, recordVersion)
 	return appendUint64(appendUint64(dst, uint64(i.base)), i.target)
 }
 
-func decodeInstalling(p []byte) (*installing, error) {
+func decodeInstalling(p []byte) (*installMark, error) {
 	if len(p) != installBytes || p[0] != recordVersion {
 		return nil, corrupt("mark of a copy", p)
 	}
-	i := &installing{base: block.Version(binary.LittleEndian.Uint64(p[1:])), target: binary.LittleEndian.Uint64(p[9:])}
+	i := &installMark{base: block.Version(binary.LittleEndian.Uint64(p[1:])), target: binary.LittleEndian.Uint64(p[9:])}
 	if i.target > block.MaxRaftIndex || i.target == 0 {
 		return nil, corrupt("mark of a copy", p)
 	}
@@ -77,16 +77,16 @@ type ChunkID struct {
 // Replica.Drained must return true before each call of Begin, Compare, Replace and Finish. Blocks that
 // collection moves are added to the delta, so after such a move the caller must first make a normal checkpoint.
 type Copy struct {
-	r       *Replica
-	base    block.Version
-	group   *groupRecord
-	volumes map[uint32]*copyVolume
-	order   []*copyVolume // by number
-	byID    map[block.VolumeID]*copyVolume
+	r             *Replica
+	base          block.Version
+	group         *groupRecord
+	volumes       map[uint32]*copyVolume
+	sortedVolumes []*copyVolume // by number
+	byID          map[block.VolumeID]*copyVolume
 
-	cursor ChunkID  // position in the replica's own chunk table; everything below has been compared
-	drop   []wanted // chunks to drop, until the table is complete
-	want   []wanted
+	cursor ChunkID       // position in the replica's own chunk table; everything below has been compared
+	drop   []wantedChunk // chunks to drop, until the table is complete
+	want   []wantedChunk
 	next   int
 
 	chunks []*copyChunk
@@ -96,19 +96,19 @@ type Copy struct {
 
 // copyVolume is a volume during a copy.
 type copyVolume struct {
-	in    *volume // the view's state of the volume, including its markers
-	v     *volume // the replica's own state; nil until Begin if the replica did not have the volume
-	union *markers
+	in    *volumeState // the view's state of the volume, including its markers
+	v     *volumeState // the replica's own state; nil until Begin if the replica did not have the volume
+	union *rangeMarkers
 	early bool // not in this view; an earlier copy created it from a newer view
 }
 
-// wanted is a chunk to replace, or to drop if record is nil.
-type wanted struct {
+// wantedChunk is a chunk to replace, or to drop if record is nil.
+type wantedChunk struct {
 	id     ChunkID
 	record []byte
 }
 
-func (w *wanted) dropped() bool { return w.record == nil }
+func (w *wantedChunk) dropped() bool { return w.record == nil }
 
 // NewCopy returns a Copy that starts from the replica's own state, which must be completely in the store
 // (Unmerged is false). If an earlier copy was interrupted, the new Copy starts from the same version as that
@@ -179,7 +179,7 @@ func (c *Copy) head(key, value []byte) error {
 		}
 		cv := &copyVolume{in: v}
 		c.volumes[v.number], c.byID[id] = cv, cv
-		c.order = append(c.order, cv)
+		c.sortedVolumes = append(c.sortedVolumes, cv)
 		return nil
 	case kindValue:
 		if id, ok := decodeVolumeKey(key); ok && c.byID[id] != nil {
@@ -199,7 +199,7 @@ func (c *Copy) head(key, value []byte) error {
 
 // loadMarker adds a range marker read from a store. Markers of one generation must come in order
 // and must not overlap.
-func (v *volume) loadMarker(g block.Generation, s span, key []byte) error {
+func (v *volumeState) loadMarker(g block.Generation, s markerSpan, key []byte) error {
 	for i := range v.markers.layers {
 		l := &v.markers.layers[i]
 		if j := len(l.spans); l.gen == g && j > 0 && l.spans[j-1].to > s.from {
@@ -230,12 +230,12 @@ func (c *Copy) HeadDone() (index, term uint64, conf []byte, err error) {
 	case g.era != r.group.era, r.installing != nil && g.applied < r.installing.target:
 		c.base = 0 // chunks that an earlier copy replaced or dropped may be newer than the view
 	}
-	slices.SortFunc(c.order, func(a, b *copyVolume) int { return int(int64(a.in.number) - int64(b.in.number)) })
-	for _, v := range r.order {
+	slices.SortFunc(c.sortedVolumes, func(a, b *copyVolume) int { return int(int64(a.in.number) - int64(b.in.number)) })
+	for _, v := range r.sortedVolumes {
 		if r.installing != nil && v.number > g.volumes && c.volumes[v.number] == nil {
 			cv := &copyVolume{in: v, v: v, union: v.markers, early: true}
 			c.volumes[v.number] = cv
-			c.order = append(c.order, cv)
+			c.sortedVolumes = append(c.sortedVolumes, cv)
 			continue
 		}
 		if cv := c.volumes[v.number]; cv == nil || cv.in.record.Volume != v.record.Volume {
@@ -244,14 +244,14 @@ func (c *Copy) HeadDone() (index, term uint64, conf []byte, err error) {
 		}
 		c.volumes[v.number].v = v
 	}
-	for _, cv := range c.order {
+	for _, cv := range c.sortedVolumes {
 		if cv.early {
 			continue
 		}
 		if cv.in.number > g.volumes {
 			return 0, 0, nil, block.Errorf(block.Corrupt, "volume number %d of %d", cv.in.number, g.volumes)
 		}
-		own := &markers{}
+		own := &rangeMarkers{}
 		if cv.v != nil {
 			own = cv.v.markers
 		}
@@ -273,7 +273,7 @@ func (c *Copy) Table(recs []Record) error {
 		c.dropTo(id)
 		c.cursor = ChunkID{number, chunk + 1}
 		if rec.changed > c.base && !c.has(id, &rec) {
-			c.want = append(c.want, wanted{id, slices.Clone(r.Value)})
+			c.want = append(c.want, wantedChunk{id, slices.Clone(r.Value)})
 		}
 	}
 	return nil
@@ -305,7 +305,7 @@ func (id ChunkID) before(o ChunkID) bool {
 // dropTo schedules the replica's own chunks between the cursor and id to be dropped, because the view
 // does not have them.
 func (c *Copy) dropTo(id ChunkID) {
-	for _, v := range c.r.order {
+	for _, v := range c.r.sortedVolumes {
 		if v.number < c.cursor.Volume || v.number > id.Volume {
 			continue
 		}
@@ -315,7 +315,7 @@ func (c *Copy) dropTo(id ChunkID) {
 		}
 		for at, ok := v.chunks.next(from); ok &&
 			(v.number < id.Volume || at < id.Chunk); at, ok = v.chunks.next(at + 1) {
-			c.drop = append(c.drop, wanted{id: ChunkID{v.number, at}})
+			c.drop = append(c.drop, wantedChunk{id: ChunkID{v.number, at}})
 		}
 	}
 }
@@ -327,7 +327,7 @@ func (c *Copy) Chunks() (done, total int) { return c.next - len(c.chunks), len(c
 // have.
 func (c *Copy) Begin() *Job {
 	r := c.r
-	mark := &installing{base: c.base, target: c.group.applied}
+	mark := &installMark{base: c.base, target: c.group.applied}
 	group := r.group
 	group.volumes = max(group.volumes, c.group.volumes)
 	m := newMerger(r)
@@ -339,7 +339,7 @@ func (c *Copy) Begin() *Job {
 	if format > r.db.format { // chunks are written before the group's record
 		setFormat(m.batch, format)
 	}
-	for _, cv := range c.order {
+	for _, cv := range c.sortedVolumes {
 		if cv.v == nil {
 			fresh = append(fresh, cv)
 			m.batch.Set(appendVolumeKey(nil, r.local, kindVolume, cv.in.record.Volume),
@@ -354,7 +354,7 @@ func (c *Copy) Begin() *Job {
 			r.db.format = max(r.db.format, format)
 			for _, cv := range fresh {
 				v := *cv.in
-				v.markers = &markers{}
+				v.markers = &rangeMarkers{}
 				v.saved, v.sharing = v.markers, true
 				cv.v = &v
 				r.adopt(&v)
@@ -373,7 +373,7 @@ func (c *Copy) Finish() *Job {
 	r := c.r
 	m := newMerger(r)
 	m.batch = m.store.NewBatch()
-	for _, cv := range c.order {
+	for _, cv := range c.sortedVolumes {
 		id := cv.in.record.Volume
 		if cv.early { // its chunks were dropped; it never had markers
 			m.batch.Delete(appendVolumeKey(m.key[:0], m.local, kindVolume, id))
@@ -387,9 +387,9 @@ func (c *Copy) Finish() *Job {
 		} else {
 			m.batch.Delete(appendVolumeKey(m.key[:0], m.local, kindValue, id))
 		}
-		diffMarkers(cv.v.saved, cv.union, func(g block.Generation, s span) {
+		diffMarkers(cv.v.saved, cv.union, func(g block.Generation, s markerSpan) {
 			m.batch.Delete(appendMarkerKey(m.key[:0], m.local, cv.in.number, g, s))
-		}, func(g block.Generation, s span) {
+		}, func(g block.Generation, s markerSpan) {
 			m.batch.Set(appendMarkerKey(m.key[:0], m.local, cv.in.number, g, s), appendVersion(m.value[:0], s.written))
 		})
 	}
@@ -401,18 +401,18 @@ func (c *Copy) Finish() *Job {
 	}
 }
 
-func (c *Copy) finish(m *merger) {
+func (c *Copy) finish(m *storeMerger) {
 	r := c.r
 	r.group = *c.group
 	r.committed = r.group.applied
 	r.installing = nil
 	r.entries, r.spans = 0, 0
-	r.dirty = slices.DeleteFunc(r.dirty, func(v *volume) bool { v.dirty = false; return true })
-	for _, cv := range c.order {
+	r.dirty = slices.DeleteFunc(r.dirty, func(v *volumeState) bool { v.dirty = false; return true })
+	for _, cv := range c.sortedVolumes {
 		v, in := cv.v, cv.in
 		if cv.early {
 			delete(r.volumes, in.record.Volume)
-			r.order = slices.DeleteFunc(r.order, func(o *volume) bool { return o == v })
+			r.sortedVolumes = slices.DeleteFunc(r.sortedVolumes, func(o *volumeState) bool { return o == v })
 			continue
 		}
 		v.record, v.window, v.retained, v.floorVersion = in.record, in.window, in.retained, in.floorVersion
@@ -429,7 +429,7 @@ func (c *Copy) finish(m *merger) {
 
 // union returns markers that hide everything that m or o hides. Where spans of the same generation
 // overlap, the newer span wins.
-func (m *markers) union(o *markers) *markers {
+func (m *rangeMarkers) union(o *rangeMarkers) *rangeMarkers {
 	u := m.clone()
 	for i := range o.layers {
 		l := &o.layers[i]
@@ -441,9 +441,9 @@ func (m *markers) union(o *markers) *markers {
 }
 
 // addOld is like add, but s may be older than existing markers.
-func (m *markers) addOld(g block.Generation, s span) {
+func (m *rangeMarkers) addOld(g block.Generation, s markerSpan) {
 	// The parts of s that no newer span covers.
-	var parts []span
+	var parts []markerSpan
 	from := s.from
 	for i := range m.layers {
 		if m.layers[i].gen != g {
@@ -454,13 +454,13 @@ func (m *markers) addOld(g block.Generation, s span) {
 				continue
 			}
 			if o.from > from {
-				parts = append(parts, span{from, o.from, s.written})
+				parts = append(parts, markerSpan{from, o.from, s.written})
 			}
 			from = o.to
 		}
 	}
 	if from < s.to {
-		parts = append(parts, span{from, s.to, s.written})
+		parts = append(parts, markerSpan{from, s.to, s.written})
 	}
 	for _, p := range parts {
 		m.add(g, p)

@@ -71,7 +71,7 @@ func decodeVolumeKey(key []byte) (v block.VolumeID, ok bool) {
 	return v, true
 }
 
-func appendMarkerKey(dst []byte, l localID, volume uint32, g block.Generation, s span) []byte {
+func appendMarkerKey(dst []byte, l localID, volume uint32, g block.Generation, s markerSpan) []byte {
 	dst = appendHead(dst, l, kindMarker)
 	dst = binary.BigEndian.AppendUint32(dst, volume)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(s.from))
@@ -79,7 +79,7 @@ func appendMarkerKey(dst []byte, l localID, volume uint32, g block.Generation, s
 	return binary.BigEndian.AppendUint32(dst, ^uint32(g))
 }
 
-func decodeMarkerKey(key []byte) (volume uint32, g block.Generation, s span, ok bool) {
+func decodeMarkerKey(key []byte) (volume uint32, g block.Generation, s markerSpan, ok bool) {
 	if len(key) != markerLen {
 		return 0, 0, s, false
 	}

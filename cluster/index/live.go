@@ -7,12 +7,12 @@ import (
 	"firn.io/firn/cluster/seglog"
 )
 
-// bitmap holds the live bits of a segment: which of its blocks the index points at.
-type bitmap []uint64
+// liveBitmap holds the live bits of a segment: which of its blocks the index points at.
+type liveBitmap []uint64
 
 // set sets the bits of mask in b. The parameter at is the position in b that corresponds to bit 0 of mask. It
 // returns how many of these bits were clear before.
-func (b *bitmap) set(at uint16, mask uint16) int {
+func (b *liveBitmap) set(at uint16, mask uint16) int {
 	last := (int(at) + bits.Len16(mask) - 1) / 64
 	if last >= len(*b) {
 		*b = append(*b, make([]uint64, last+1-len(*b))...)
@@ -29,7 +29,7 @@ func (b *bitmap) set(at uint16, mask uint16) int {
 }
 
 // clear clears the bits of mask, aligned as for the set method, and returns how many of them were set.
-func (b bitmap) clear(at uint16, mask uint16) int {
+func (b liveBitmap) clear(at uint16, mask uint16) int {
 	had := b.get(at, mask)
 	w, s := int(at)/64, uint(at)%64
 	if w < len(b) {
@@ -42,7 +42,7 @@ func (b bitmap) clear(at uint16, mask uint16) int {
 }
 
 // get returns those bits of mask that are set in b. mask is aligned as for the set method.
-func (b bitmap) get(at uint16, mask uint16) uint16 {
+func (b liveBitmap) get(at uint16, mask uint16) uint16 {
 	w, s := int(at)/64, uint(at)%64
 	var v uint64
 	if w < len(b) {
@@ -54,7 +54,7 @@ func (b bitmap) get(at uint16, mask uint16) uint16 {
 	return uint16(v) & mask
 }
 
-func (b bitmap) count() int {
+func (b liveBitmap) count() int {
 	n := 0
 	for _, w := range b {
 		n += bits.OnesCount64(w)
@@ -71,7 +71,7 @@ const (
 	maxLiveWords = seglog.MaxSegmentBytes / 4096 / 64
 )
 
-func appendBitmap(dst []byte, b bitmap) []byte {
+func appendBitmap(dst []byte, b liveBitmap) []byte {
 	for len(b) > 0 && b[len(b)-1] == 0 {
 		b = b[:len(b)-1]
 	}
@@ -91,16 +91,16 @@ func appendBitmap(dst []byte, b bitmap) []byte {
 	return dst
 }
 
-func decodeBitmap(p []byte) (bitmap, error) {
+func decodeBitmap(p []byte) (liveBitmap, error) {
 	switch {
 	case len(p) > 1 && p[0] == liveWords && len(p)%8 == 1 && len(p)/8 <= maxLiveWords:
-		b := make(bitmap, len(p)/8)
+		b := make(liveBitmap, len(p)/8)
 		for i := range b {
 			b[i] = binary.LittleEndian.Uint64(p[1+8*i:])
 		}
 		return b, nil
 	case len(p) > 0 && p[0] == liveList && len(p)%2 == 1:
-		var b bitmap
+		var b liveBitmap
 		last := -1
 		for q := p[1:]; len(q) > 0; q = q[2:] {
 			i := int(binary.LittleEndian.Uint16(q))
@@ -127,7 +127,7 @@ type liveBits struct {
 }
 
 type segmentLive struct {
-	bits bitmap
+	bits liveBitmap
 	live int
 	held int
 }
@@ -167,16 +167,16 @@ func (l *liveBits) get(s seglog.SegmentID, at, mask uint16) uint16 {
 	return l.of(s).bits.get(at, mask)
 }
 
-// holds maps each segment to the number of its blocks that must not be reused yet.
-type holds map[seglog.SegmentID]int
+// segmentHolds maps each segment to the number of its blocks that must not be reused yet.
+type segmentHolds map[seglog.SegmentID]int
 
-func (l *liveBits) hold(h holds) {
+func (l *liveBits) hold(h segmentHolds) {
 	for s, n := range h {
 		l.keep(s, n)
 	}
 }
 
-func (l *liveBits) release(h holds) {
+func (l *liveBits) release(h segmentHolds) {
 	for s, n := range h {
 		l.keep(s, -n)
 	}

@@ -78,24 +78,24 @@ type Lookup struct {
 	q       Query
 	applied block.Version
 	snap    *sharedSnapshot // set while the store must be read
-	slots   []slot
+	slots   []blockVersion
 	runs    []Run
 	crcs    []uint32
-	named   []object // cold objects named in memory or in the chunk's record
+	named   []coldObject // cold objects named in memory or in the chunk's record
 
 	from, to [extentLen]byte // buffers for the bounds of a scan
 }
 
-// slot is the newest version of a block found so far.
-type slot struct {
-	state   slotState
-	final   bool // no layer below has a newer version
-	moved   bool // the extent was moved, so a layer below may have a newer version
-	main    bool // data of the main range, so the older range has no newer version
-	gen     block.Generation
-	written block.Version
-	place   Place
-	crc     uint32
+// blockVersion is the newest version of a block found so far.
+type blockVersion struct {
+	state    slotState
+	final    bool // no layer below has a newer version
+	moved    bool // the extent was moved, so a layer below may have a newer version
+	main     bool // data of the main range, so the older range has no newer version
+	gen      block.Generation
+	written  block.Version
+	location Place
+	crc      uint32
 }
 
 type slotState uint8
@@ -108,7 +108,7 @@ const (
 
 // offer stores a candidate's generation and version in the slot if they are newer than the slot's, and
 // reports whether it did. Layers are searched from the newest down, so the newer layer wins ties (S10).
-func (s *slot) offer(gen block.Generation, written block.Version) bool {
+func (s *blockVersion) offer(gen block.Generation, written block.Version) bool {
 	if s.state != slotEmpty && (s.gen > gen || s.gen == gen && s.written >= written) {
 		return false
 	}
@@ -126,7 +126,7 @@ func (r *Replica) Lookup(q Query) *Lookup {
 	l := r.db.newLookup()
 	l.q, l.local, l.applied = q, r.local, r.AppliedVersion()
 	if cap(l.slots) < int(q.Count) {
-		l.slots = make([]slot, q.Count)
+		l.slots = make([]blockVersion, q.Count)
 	}
 	l.slots = l.slots[:q.Count]
 	clear(l.slots)
@@ -196,7 +196,7 @@ func (l *Lookup) memory(d *volumeDelta) {
 			}
 			if s.state = slotZero; !e.zero() {
 				s.state = slotData
-				s.place = c.place(e, b-e.block)
+				s.location = c.locate(e, b-e.block)
 				s.crc = c.crcAt(e, b-e.block)
 			}
 			s.moved = !e.newest()
@@ -218,7 +218,7 @@ func (l *Lookup) Pending() bool { return l.snap != nil }
 func (l *Lookup) Load() error {
 	err := l.load(false)
 	if err != nil || l.q.Generation == block.GenerationLatest ||
-		!slices.ContainsFunc(l.slots, func(s slot) bool { return !s.final && !s.main }) {
+		!slices.ContainsFunc(l.slots, func(s blockVersion) bool { return !s.final && !s.main }) {
 		return err
 	}
 	return l.load(true)
@@ -241,7 +241,7 @@ func (l *Lookup) load(older bool) error {
 		if k.gen > l.q.Generation {
 			return nil
 		}
-		var e stored
+		var e storedExtent
 		if l.crcs, err = decodeExtent(&e, k.block, value, l.crcs[:0]); err != nil {
 			return err
 		}
@@ -250,10 +250,10 @@ func (l *Lookup) load(older bool) error {
 			if s.final || !s.offer(k.gen, k.written) {
 				continue
 			}
-			if s.state, s.main = slotZero, false; e.place.Kind != KindZero {
+			if s.state, s.main = slotZero, false; e.location.Kind != KindZero {
 				s.main = !older
 				s.state = slotData
-				s.place = e.place.forward(b - k.block)
+				s.location = e.location.forward(b - k.block)
 				s.crc = e.crcs[b-k.block]
 			}
 		}
@@ -281,14 +281,14 @@ func (l *Lookup) Runs() []Run {
 		run := Run{Block: b, Count: 1, State: s.extentState()}
 		if s.state == slotData {
 			l.crcs = append(l.crcs, s.crc)
-			run.Place, run.CRCs, run.Generation, run.Written = s.place, l.crcs[len(l.crcs)-1:], s.gen, s.written
+			run.Place, run.CRCs, run.Generation, run.Written = s.location, l.crcs[len(l.crcs)-1:], s.gen, s.written
 		}
 		l.runs = append(l.runs, run)
 	}
 	return l.runs
 }
 
-func (s *slot) extentState() block.ExtentState {
+func (s *blockVersion) extentState() block.ExtentState {
 	switch s.state {
 	case slotData:
 		return block.Data
@@ -299,11 +299,12 @@ func (s *slot) extentState() block.ExtentState {
 }
 
 // extend adds the next block to the run if its bytes directly follow.
-func (r *Run) extend(s *slot) bool {
+func (r *Run) extend(s *blockVersion) bool {
 	if r.State != s.extentState() {
 		return false
 	}
-	if s.state == slotData && (r.Written != s.written || r.Generation != s.gen || r.Place.forward(r.Count) != s.place) {
+	if s.state == slotData && (r.Written != s.written || r.Generation != s.gen ||
+		r.Place.forward(r.Count) != s.location) {
 		return false
 	}
 	r.Count++

@@ -44,8 +44,8 @@ type Mapping struct {
 // mapChunk holds a chunk's in-memory extents and range markers.
 type mapChunk struct {
 	chunk   block.Chunk
-	delta   []extent // a copy
-	frozen  []extent
+	delta   []deltaExtent // a copy
+	frozen  []deltaExtent
 	marked  bool
 	gen     block.Generation // of the newest marker, if marked
 	written block.Version
@@ -167,7 +167,7 @@ type mapWalk struct {
 
 func (m *Mapping) resolve(mc *mapChunk, w *mapWalk) error {
 	var views mapViews
-	for _, layer := range [][]extent{mc.delta, mc.frozen} {
+	for _, layer := range [][]deltaExtent{mc.delta, mc.frozen} {
 		for i := range layer {
 			e := &layer[i]
 			m.offer(&views, e.block, e.count, e.gen, e.written, e.zero())
@@ -221,11 +221,11 @@ func (m *Mapping) stored(c block.Chunk, w *mapWalk, views *mapViews) (err error)
 		if k.chunk != c {
 			break
 		}
-		var e stored
+		var e storedExtent
 		if w.crcs, err = decodeExtent(&e, k.block, w.it.Value(), w.crcs[:0]); err != nil {
 			return err
 		}
-		m.offer(views, k.block, e.count, k.gen, k.written, e.place.Kind == KindZero)
+		m.offer(views, k.block, e.count, k.gen, k.written, e.location.Kind == KindZero)
 	}
 	return w.it.Err()
 }

@@ -21,7 +21,7 @@ func (r *Replica) StartCheckpoint() *Job {
 	}
 	f := r.freeze()
 	m := newMerger(r)
-	m.apart = m.apart || f.format >= formatApart
+	m.olderRangeAllowed = m.olderRangeAllowed || f.format >= formatOlderRange
 	var out mergeResult
 	return &Job{
 		run: func() (err error) {
@@ -32,8 +32,8 @@ func (r *Replica) StartCheckpoint() *Job {
 	}
 }
 
-// frozen is an immutable copy of a replica's state at one applied index.
-type frozen struct {
+// frozenReplica is an immutable copy of a replica's state at one applied index.
+type frozenReplica struct {
 	applied uint64
 	group   []byte
 	catalog bool   // the store does not have the replica yet
@@ -42,21 +42,21 @@ type frozen struct {
 }
 
 type frozenVolume struct {
-	volume   *volume // for Finish; Run only uses number and id
+	volume   *volumeState // for Finish; Run only uses number and id
 	number   uint32
 	id       block.VolumeID
 	record   []byte // nil if unchanged
 	value    []byte
 	setValue bool
-	was, now *markers
-	keep     retention
+	was, now *rangeMarkers
+	keep     viewRetention
 	delta    *volumeDelta // may be nil
-	usage    usage        // before the merge
+	usage    volumeUsage  // before the merge
 	deleted  bool
 }
 
-func (r *Replica) freeze() *frozen {
-	f := &frozen{applied: r.group.applied, group: appendGroup(nil, &r.group), catalog: !r.catalog}
+func (r *Replica) freeze() *frozenReplica {
+	f := &frozenReplica{applied: r.group.applied, group: appendGroup(nil, &r.group), catalog: !r.catalog}
 	if format := formatOf(r.group.feature); format > r.db.format {
 		f.format = format
 	}
@@ -66,7 +66,7 @@ func (r *Replica) freeze() *frozen {
 			changed = append(changed, v)
 		}
 	}
-	slices.SortFunc(changed, func(a, b *volume) int { return int(int64(a.number) - int64(b.number)) })
+	slices.SortFunc(changed, func(a, b *volumeState) int { return int(int64(a.number) - int64(b.number)) })
 	for _, v := range changed {
 		fv := frozenVolume{volume: v, number: v.number, id: v.record.Volume, was: v.saved, now: v.markers,
 			keep: v.retention(), delta: v.delta, usage: v.stored, deleted: v.record.Tombstone}
@@ -83,12 +83,12 @@ func (r *Replica) freeze() *frozen {
 		f.volumes = append(f.volumes, fv)
 	}
 	r.frozenBytes, r.bytes = r.bytes, 0
-	r.updates, r.entries, r.cooled = 0, 0, false
+	r.updates, r.entries, r.offloaded = 0, 0, false
 	r.touched, r.dirty = nil, nil
 	return f
 }
 
-func (r *Replica) finishCheckpoint(f *frozen, m *merger, out mergeResult) {
+func (r *Replica) finishCheckpoint(f *frozenReplica, m *storeMerger, out mergeResult) {
 	for i := range f.volumes {
 		fv := &f.volumes[i]
 		fv.volume.frozen = nil
@@ -105,16 +105,16 @@ func (r *Replica) finishCheckpoint(f *frozen, m *merger, out mergeResult) {
 
 // settleJob ends a job. It clears the live bits of the blocks that the job found dead, but protects those
 // blocks from reuse until the next flush. It then applies the moves that were deferred during the job.
-func (r *Replica) settleJob(m *merger, dead []liveEdit, applied uint64) {
+func (r *Replica) settleJob(m *storeMerger, dead []liveEdit, applied uint64) {
 	db := r.db
-	held := make(holds)
+	held := make(segmentHolds)
 	for _, e := range dead {
 		if n := db.live.clear(e.segment, e.at, e.mask); n > 0 {
 			held[e.segment] += n
 		}
 	}
 	db.live.hold(held)
-	db.merged = append(db.merged, &merged{replica: r, applied: applied, dead: held})
+	db.merged = append(db.merged, &committedMerge{replica: r, applied: applied, dead: held})
 	db.release(m.snap)
 	db.refresh()
 	r.busy = false
@@ -129,49 +129,49 @@ type liveEdit struct {
 	volume  int    // index of the volume whose usage changes
 }
 
-// merger works on the store for one replica, off the Loop. It shares only the snapshot and frozen
+// storeMerger works on the store for one replica, off the Loop. It shares only the snapshot and frozen
 // state with the Loop.
-type merger struct {
+type storeMerger struct {
 	store      Store
 	snap       *sharedSnapshot
 	replica    seglog.ReplicaKey
 	local      localID
 	generation func(seglog.SegmentID) uint64
 
-	batch Batch
-	it    *ranges
-	apart bool // the store's format allows the older range
+	batch             Batch
+	it                *rangesIterator
+	olderRangeAllowed bool // the store's format allows the older range
 
-	cell    cell
-	found   []found // stored extents of the cell
-	veils   []veil
-	crcs    []uint32
-	key     []byte
-	value   []byte
-	set     []liveEdit
-	dead    []liveEdit
-	cold    []coldEdit
-	volume  int           // index of the current volume
-	changes []usageChange // by volume
-	swept   sweepMark     // set if the job ends a sweep
+	cell       cellResolver
+	found      []foundExtent // stored extents of the cell
+	rangeMasks []rangeMask
+	crcs       []uint32
+	key        []byte
+	value      []byte
+	set        []liveEdit
+	dead       []liveEdit
+	cold       []coldEdit
+	volume     int           // index of the current volume
+	changes    []usageChange // by volume
+	swept      sweepMark     // set if the job ends a sweep
 }
 
-// found is an extent read from the store.
-type found struct {
+// foundExtent is an extent read from the store.
+type foundExtent struct {
 	key extentKey
-	stored
+	storedExtent
 }
 
 type mergeResult struct {
-	usage []usage // of each frozen volume, after the merge
+	usage []volumeUsage // of each frozen volume, after the merge
 	cold  [][]coldEdit
 	dead  []liveEdit
 }
 
-func newMerger(r *Replica) *merger {
+func newMerger(r *Replica) *storeMerger {
 	r.busy = true
-	m := &merger{store: r.db.store, snap: r.db.acquire(), replica: r.key, local: r.local,
-		apart: r.db.format >= formatApart}
+	m := &storeMerger{store: r.db.store, snap: r.db.acquire(), replica: r.key, local: r.local,
+		olderRangeAllowed: r.db.format >= formatOlderRange}
 	m.generation = r.db.generations()
 	return m
 }
@@ -190,7 +190,7 @@ func (db *DB) generations() func(seglog.SegmentID) uint64 {
 }
 
 // checkpoint merges the frozen state in key order and commits it.
-func (m *merger) checkpoint(f *frozen) (out mergeResult, err error) {
+func (m *storeMerger) checkpoint(f *frozenReplica) (out mergeResult, err error) {
 	m.batch = m.store.NewBatch()
 	m.changes = make([]usageChange, len(f.volumes))
 	if err := m.open(); err != nil {
@@ -213,7 +213,7 @@ func (m *merger) checkpoint(f *frozen) (out mergeResult, err error) {
 	if out.dead, err = m.saveLive(); err != nil {
 		return out, err
 	}
-	out.usage = make([]usage, len(f.volumes))
+	out.usage = make([]volumeUsage, len(f.volumes))
 	for i := range f.volumes {
 		out.usage[i] = m.saveUsage(f.volumes[i].number, i, f.volumes[i].usage)
 	}
@@ -227,12 +227,12 @@ func (m *merger) checkpoint(f *frozen) (out mergeResult, err error) {
 	return out, m.store.Commit(m.batch)
 }
 
-func (m *merger) open() (err error) {
+func (m *storeMerger) open() (err error) {
 	m.it, err = openRanges(m.snap, appendHead(nil, m.local, kindExtent), appendHead(nil, m.local, kindExtent+1))
 	return err
 }
 
-func (m *merger) mergeVolume(fv *frozenVolume) error {
+func (m *storeMerger) mergeVolume(fv *frozenVolume) error {
 	if fv.record != nil {
 		m.batch.Set(appendVolumeKey(m.key[:0], m.local, kindVolume, fv.id), fv.record)
 	}
@@ -243,9 +243,9 @@ func (m *merger) mergeVolume(fv *frozenVolume) error {
 	default:
 		m.batch.Set(appendVolumeKey(m.key[:0], m.local, kindValue, fv.id), fv.value)
 	}
-	diffMarkers(fv.was, fv.now, func(g block.Generation, s span) {
+	diffMarkers(fv.was, fv.now, func(g block.Generation, s markerSpan) {
 		m.batch.Delete(appendMarkerKey(m.key[:0], m.local, fv.number, g, s))
-	}, func(g block.Generation, s span) {
+	}, func(g block.Generation, s markerSpan) {
 		m.batch.Set(appendMarkerKey(m.key[:0], m.local, fv.number, g, s), appendVersion(m.value[:0], s.written))
 	})
 	if fv.delta == nil {
@@ -266,7 +266,7 @@ func (m *merger) mergeVolume(fv *frozenVolume) error {
 }
 
 // saveChunk applies d to a chunk's record, and preserves the stored fields that d does not change.
-func (m *merger) saveChunk(volume uint32, c block.Chunk, d *chunkDelta, deleted bool) error {
+func (m *storeMerger) saveChunk(volume uint32, c block.Chunk, d *chunkDelta, deleted bool) error {
 	rec := chunkRecord{version: d.version, changed: d.version}
 	m.key = appendChunkKey(m.key[:0], m.local, volume, c)
 	if d.extras {
@@ -293,7 +293,7 @@ func (m *merger) saveChunk(volume uint32, c block.Chunk, d *chunkDelta, deleted 
 	return nil
 }
 
-func (m *merger) mergeChunk(fv *frozenVolume, c block.Chunk, d *chunkDelta) error {
+func (m *storeMerger) mergeChunk(fv *frozenVolume, c block.Chunk, d *chunkDelta) error {
 	for i := 0; i < len(d.extents); {
 		base := d.extents[i].block &^ (cellBlocks - 1)
 		end := i
@@ -323,7 +323,7 @@ func (m *merger) mergeChunk(fv *frozenVolume, c block.Chunk, d *chunkDelta) erro
 }
 
 // readCell reads the stored extents of a cell into m.found. Cells must be read in ascending order.
-func (m *merger) readCell(volume uint32, c block.Chunk, base uint16) error {
+func (m *storeMerger) readCell(volume uint32, c block.Chunk, base uint16) error {
 	m.found, m.crcs = m.found[:0], m.crcs[:0]
 	if err := m.readRange(&m.it.main, volume, c, base); err != nil {
 		return err
@@ -333,7 +333,7 @@ func (m *merger) readCell(volume uint32, c block.Chunk, base uint16) error {
 
 // readCellFor is like readCell, but skips the older range unless one of the new extents may relocate
 // blocks that are stored there.
-func (m *merger) readCellFor(extents []extent, volume uint32, c block.Chunk, base uint16) error {
+func (m *storeMerger) readCellFor(extents []deltaExtent, volume uint32, c block.Chunk, base uint16) error {
 	m.found, m.crcs = m.found[:0], m.crcs[:0]
 	if err := m.readRange(&m.it.main, volume, c, base); err != nil {
 		return err
@@ -357,7 +357,7 @@ func (m *merger) readCellFor(extents []extent, volume uint32, c block.Chunk, bas
 }
 
 // readRange reads a cell's extents from one key range into m.found.
-func (m *merger) readRange(at *cursor, volume uint32, c block.Chunk, base uint16) error {
+func (m *storeMerger) readRange(at *rangeCursor, volume uint32, c block.Chunk, base uint16) error {
 	m.key = appendExtentPrefix(m.key[:0], m.local, volume, c, base)
 	for at.advance(m.key); at.valid; at.valid = at.it.Next() {
 		k, ok := decodeExtentKey(at.it.Key())
@@ -375,18 +375,19 @@ func (m *merger) readRange(at *cursor, volume uint32, c block.Chunk, base uint16
 }
 
 // addStored adds the extents in m.found to the cell, which begins at block base.
-func (m *merger) addStored(base uint16) {
+func (m *storeMerger) addStored(base uint16) {
 	for i := range m.found {
 		e := &m.found[i]
-		m.cell.add(candidate{gen: e.key.gen, written: e.key.written, layer: layerStore, from: uint8(e.key.block - base),
+		m.cell.add(cellCandidate{gen: e.key.gen, written: e.key.written, layer: layerStore,
+			from:  uint8(e.key.block - base),
 			count: e.count, src: i, local: e.hasLiveBits() && !e.key.older, older: e.key.older})
 	}
 }
 
 // take adds an extent to m.found.
-func (m *merger) take(k extentKey, value []byte) (err error) {
-	e := found{key: k}
-	if m.crcs, err = decodeExtent(&e.stored, k.block, value, m.crcs); err != nil {
+func (m *storeMerger) take(k extentKey, value []byte) (err error) {
+	e := foundExtent{key: k}
+	if m.crcs, err = decodeExtent(&e.storedExtent, k.block, value, m.crcs); err != nil {
 		return err
 	}
 	m.found = append(m.found, e)
@@ -397,13 +398,13 @@ func (m *merger) take(k extentKey, value []byte) (err error) {
 // dead extent of the main range stays unchanged as long as other extents in that range hide its dead blocks.
 // Otherwise the extent is split, and each live part is stored under its own key. This way no two stored extents name
 // the same bytes, and no dead block reappears when a marker is forgotten or a newer extent moves to the other range.
-func (m *merger) rewriteStored(base uint16) {
-	enter := m.apart && m.cell.separate()
-	stays := func(k *candidate) bool {
+func (m *storeMerger) rewriteStored(base uint16) {
+	enter := m.olderRangeAllowed && m.cell.separate()
+	stays := func(k *cellCandidate) bool {
 		if k.older {
 			return k.live == k.cover
 		}
-		return k.apart == 0 && (k.live == k.cover || !enter && k.live != 0 && k.live == k.plain && !k.tied)
+		return k.inOlderRange == 0 && (k.live == k.cover || !enter && k.live != 0 && k.live == k.plain && !k.tied)
 	}
 	for i := range m.cell.cands {
 		k := &m.cell.cands[i]
@@ -412,7 +413,7 @@ func (m *merger) rewriteStored(base uint16) {
 		}
 		e := &m.found[k.src]
 		if e.hasLiveBits() {
-			m.kill(e.place.At, (k.cover&^k.live)>>k.from)
+			m.kill(e.location.At, (k.cover&^k.live)>>k.from)
 		}
 		if !stays(k) {
 			m.key = appendExtentKey(m.key[:0], m.local, e.key)
@@ -425,7 +426,7 @@ func (m *merger) rewriteStored(base uint16) {
 			continue
 		}
 		e := &m.found[k.src]
-		placeRuns(k.live, k.apart, func(from, n uint8, older bool) {
+		locateRuns(k.live, k.inOlderRange, func(from, n uint8, older bool) {
 			part := e.part(from-k.from, n)
 			key := e.key
 			key.block, key.older = base+uint16(from), older
@@ -434,14 +435,14 @@ func (m *merger) rewriteStored(base uint16) {
 	}
 }
 
-func (m *merger) put(k extentKey, e *stored) {
+func (m *storeMerger) put(k extentKey, e *storedExtent) {
 	m.key = appendExtentKey(m.key[:0], m.local, k)
 	m.value = appendExtent(m.value[:0], e)
 	m.batch.Set(m.key, m.value)
 }
 
 // writeFrozen writes the live parts of a new extent.
-func (m *merger) writeFrozen(volume uint32, c block.Chunk, base uint16, d *chunkDelta, k *candidate) {
+func (m *storeMerger) writeFrozen(volume uint32, c block.Chunk, base uint16, d *chunkDelta, k *cellCandidate) {
 	e := &d.extents[k.src]
 	live := k.live >> k.from
 	if e.local() {
@@ -451,17 +452,17 @@ func (m *merger) writeFrozen(volume uint32, c block.Chunk, base uint16, d *chunk
 			m.set = append(m.set, liveEdit{e.segment, e.at, live, m.volume})
 		}
 	}
-	placeRuns(live, k.apart>>k.from, func(from, n uint8, older bool) {
-		s := stored{count: n, place: Place{Kind: KindZero}}
+	locateRuns(live, k.inOlderRange>>k.from, func(from, n uint8, older bool) {
+		s := storedExtent{count: n, location: Place{Kind: KindZero}}
 		if !e.zero() {
-			s.place = d.place(e, uint16(from))
+			s.location = d.locate(e, uint16(from))
 			s.crcs = d.crcsOf(e)[from : from+n]
 		}
 		m.put(extentKey{volume, c, e.block + uint16(from), e.gen, e.written, older}, &s)
 	})
 }
 
-func (m *merger) kill(at seglog.Location, mask uint16) {
+func (m *storeMerger) kill(at seglog.Location, mask uint16) {
 	if mask != 0 {
 		m.dead = append(m.dead, liveEdit{at.Segment, at.Block, mask, m.volume})
 	}
@@ -470,7 +471,7 @@ func (m *merger) kill(at seglog.Location, mask uint16) {
 // saveLive updates the replica's saved live bits to match the batch (S9) and returns the bits that
 // are now dead. It clears bits before it sets others, so that a block that is written again in its
 // old place stays live.
-func (m *merger) saveLive() ([]liveEdit, error) {
+func (m *storeMerger) saveLive() ([]liveEdit, error) {
 	bySegment := func(a, b liveEdit) int { return int(int64(a.segment) - int64(b.segment)) }
 	slices.SortStableFunc(m.dead, bySegment)
 	slices.SortStableFunc(m.set, bySegment)
@@ -502,8 +503,8 @@ func takeSegment(list *[]liveEdit, s seglog.SegmentID) []liveEdit {
 	return head
 }
 
-func (m *merger) saveSegment(s seglog.SegmentID, dead, set []liveEdit) error {
-	var b bitmap
+func (m *storeMerger) saveSegment(s seglog.SegmentID, dead, set []liveEdit) error {
+	var b liveBitmap
 	m.key = appendLiveKey(m.key[:0], m.local, s, m.generation(s))
 	old, ok, err := m.snap.Get(nil, m.key)
 	if err != nil {
@@ -537,7 +538,7 @@ func (m *merger) saveSegment(s seglog.SegmentID, dead, set []liveEdit) error {
 }
 
 // killAll marks all blocks of a bitmap as dead.
-func (m *merger) killAll(s seglog.SegmentID, b bitmap) {
+func (m *storeMerger) killAll(s seglog.SegmentID, b liveBitmap) {
 	for i, w := range b {
 		for j := range 4 {
 			m.kill(seglog.Location{Segment: s, Block: uint16(i*64 + 16*j)}, uint16(w>>(16*j)))

@@ -55,7 +55,7 @@ func (r *Replica) move(m *seglog.Move) {
 		return
 	}
 	r.liveRuns(m, func(part seglog.Move) {
-		r.add(v, r.touch(v, part.Chunk), extent{
+		r.add(v, r.touch(v, part.Chunk), deltaExtent{
 			written: part.Written, gen: part.Generation, segment: part.To.Segment, block: uint16(part.Block),
 			at: part.To.Block, live: 1<<len(part.CRCs) - 1, count: uint8(len(part.CRCs)), flags: extentMoved,
 		}, part.CRCs)

@@ -26,11 +26,11 @@ type Names struct {
 
 // Names prepares a list of the replica's cold objects. The caller must release it.
 func (r *Replica) Names() *Names {
-	n := &Names{db: r.db, local: r.local, volumes: make(map[uint32]block.VolumeID, len(r.order))}
+	n := &Names{db: r.db, local: r.local, volumes: make(map[uint32]block.VolumeID, len(r.sortedVolumes))}
 	if r.catalog {
 		n.snap = r.db.acquire()
 	}
-	for _, v := range r.order {
+	for _, v := range r.sortedVolumes {
 		n.volumes[v.number] = v.record.Volume
 		for _, d := range []*volumeDelta{v.frozen, v.delta} {
 			if d == nil {

@@ -34,10 +34,10 @@ func (db *DB) load() error {
 			if len(value) == 4 {
 				db.format = binary.LittleEndian.Uint32(value)
 			}
-			if db.format < formatFirst || db.format > formatApart {
+			if db.format < formatFirst || db.format > formatOlderRange {
 				return block.Errorf(block.Unsupported,
 					"index: its format is %x, this build knows versions up to %d: start the build of Firn that wrote it, or a newer one",
-					value, formatApart)
+					value, formatOlderRange)
 			}
 		case kindCatalog:
 			k, ok := decodeCatalogKey(key)
@@ -78,7 +78,7 @@ func (db *DB) load() error {
 // load reads a replica's records. Keys are ordered by kind, so volume records come before all
 // records that refer to a volume by its number.
 func (r *Replica) load() error {
-	numbers := make(map[uint32]*volume)
+	numbers := make(map[uint32]*volumeState)
 	known := false
 	err := scan(r.db.snap, appendHead(nil, r.local, 0), appendHead(nil, r.local, kindExtent),
 		func(key, value []byte) (err error) {
@@ -128,14 +128,14 @@ func (r *Replica) load() error {
 			return block.Errorf(block.Corrupt, "volume number %d of %d", v.number, r.group.volumes)
 		}
 	}
-	slices.SortFunc(r.order, func(a, b *volume) int { return int(int64(a.number) - int64(b.number)) })
+	slices.SortFunc(r.sortedVolumes, func(a, b *volumeState) int { return int(int64(a.number) - int64(b.number)) })
 	r.catalog = true
 	r.committed, r.durable = r.group.applied, r.group.applied
 	r.sweepAll()
 	return nil
 }
 
-func (r *Replica) loadVolume(key, value []byte, numbers map[uint32]*volume) error {
+func (r *Replica) loadVolume(key, value []byte, numbers map[uint32]*volumeState) error {
 	id, ok := decodeVolumeKey(key)
 	if !ok {
 		return corrupt("volume key", key)
@@ -152,7 +152,7 @@ func (r *Replica) loadVolume(key, value []byte, numbers map[uint32]*volume) erro
 	return nil
 }
 
-func (r *Replica) loadNumbered(v *volume, key, value []byte) error {
+func (r *Replica) loadNumbered(v *volumeState, key, value []byte) error {
 	switch key[4] {
 	case kindMarker:
 		_, g, s, ok := decodeMarkerKey(key)

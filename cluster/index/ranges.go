@@ -10,15 +10,15 @@ import (
 // The older range has only blocks that a newer extent has hidden from that view. Reads and writes of a
 // volume therefore never scan the older range, however many snapshots there are.
 //
-// The main range may have hidden blocks too: blocks stored before formatApart, and blocks that a range
+// The main range may have hidden blocks too: blocks stored before formatOlderRange, and blocks that a range
 // marker hides. These blocks move to the older range when their cell is next merged or swept.
 //
 // A merge can decide which blocks of the main range are live without reading the older range, because
 // no data block in the main range has a newer version in the older range. To keep that true, all dead blocks
 // of a cell are removed whenever any of its blocks enter the older range.
 
-// cursor is a position in one range.
-type cursor struct {
+// rangeCursor is a position in one range.
+type rangeCursor struct {
 	it    Iterator
 	older bool
 	valid bool // it is at a key
@@ -26,7 +26,7 @@ type cursor struct {
 }
 
 // inRange converts a key of the main range to the cursor's range. The result is valid until the next call.
-func (c *cursor) inRange(key []byte) []byte {
+func (c *rangeCursor) inRange(key []byte) []byte {
 	if !c.older {
 		return key
 	}
@@ -36,7 +36,7 @@ func (c *cursor) inRange(key []byte) []byte {
 }
 
 // advance moves forward to the first key at or after key, which is given as a key of the main range.
-func (c *cursor) advance(key []byte) {
+func (c *rangeCursor) advance(key []byte) {
 	key = c.inRange(key)
 	const near = 4 // up to this many steps cost less than a seek
 	for steps := 0; c.valid && bytes.Compare(c.it.Key(), key) < 0 && steps < near; steps++ {
@@ -47,15 +47,15 @@ func (c *cursor) advance(key []byte) {
 	}
 }
 
-// ranges is an Iterator over both ranges, as if all extents were in the main one.
-type ranges struct {
-	main, older cursor
+// rangesIterator is an Iterator over both ranges, as if all extents were in the main one.
+type rangesIterator struct {
+	main, older rangeCursor
 	key         []byte
 }
 
 // openRanges is like Snapshot.Iterate, for bounds in the main range.
-func openRanges(s Snapshot, from, to []byte) (r *ranges, err error) {
-	r = &ranges{older: cursor{older: true}}
+func openRanges(s Snapshot, from, to []byte) (r *rangesIterator, err error) {
+	r = &rangesIterator{older: rangeCursor{older: true}}
 	if r.main.it, err = s.Iterate(from, to); err != nil {
 		return nil, err
 	}
@@ -76,7 +76,7 @@ func iterate(s Snapshot, from, to []byte, older bool) (Iterator, error) {
 }
 
 // first returns the cursor whose key comes first, or nil at the end and after an error.
-func (r *ranges) first() *cursor {
+func (r *rangesIterator) first() *rangeCursor {
 	switch {
 	case r.main.valid && r.older.valid:
 		if bytes.Compare(r.older.it.Key()[headLen:], r.main.it.Key()[headLen:]) < 0 {
@@ -92,37 +92,37 @@ func (r *ranges) first() *cursor {
 }
 
 // Seek implements Iterator.
-func (r *ranges) Seek(key []byte) bool {
+func (r *rangesIterator) Seek(key []byte) bool {
 	r.main.valid, r.older.valid = r.main.it.Seek(key), r.older.it.Seek(r.older.inRange(key))
 	return r.first() != nil
 }
 
 // Next implements Iterator.
-func (r *ranges) Next() bool {
+func (r *rangesIterator) Next() bool {
 	c := r.first()
 	c.valid = c.it.Next()
 	return r.first() != nil
 }
 
 // Key implements Iterator.
-func (r *ranges) Key() []byte {
+func (r *rangesIterator) Key() []byte {
 	r.key = append(r.key[:0], r.first().it.Key()...)
 	r.key[headLen-1] = kindExtent
 	return r.key
 }
 
 // Value implements Iterator.
-func (r *ranges) Value() []byte { return r.first().it.Value() }
+func (r *rangesIterator) Value() []byte { return r.first().it.Value() }
 
 // Err implements Iterator.
-func (r *ranges) Err() error { return cmp.Or(r.main.it.Err(), r.older.it.Err()) }
+func (r *rangesIterator) Err() error { return cmp.Or(r.main.it.Err(), r.older.it.Err()) }
 
 // Close implements Iterator.
-func (r *ranges) Close() error { return cmp.Or(r.main.it.Close(), r.older.it.Close()) }
+func (r *rangesIterator) Close() error { return cmp.Or(r.main.it.Close(), r.older.it.Close()) }
 
 // separate determines which live blocks of a resolved cell belong in the older range. It reports
 // whether some of these blocks are not in the older range yet.
-func (c *cell) separate() (enter bool) {
+func (c *cellResolver) separate() (enter bool) {
 	var covered uint16
 	for i := range c.cands {
 		k := &c.cands[i]
@@ -130,19 +130,19 @@ func (c *cell) separate() (enter bool) {
 		case k.layer == layerMarker:
 			continue
 		case k.older:
-			k.apart = k.live
+			k.inOlderRange = k.live
 		default:
-			k.apart = k.live & covered
-			enter = enter || k.apart != 0
+			k.inOlderRange = k.live & covered
+			enter = enter || k.inOlderRange != 0
 		}
 		covered |= k.live
 	}
 	return enter
 }
 
-// placeRuns splits the blocks in the mask live into runs, and calls f for each run. The mask apart selects the
+// locateRuns splits the blocks in the mask live into runs, and calls f for each run. The mask apart selects the
 // blocks that belong in the older range, and f is told which range the run belongs in.
-func placeRuns(live, apart uint16, f func(from, n uint8, older bool)) {
+func locateRuns(live, apart uint16, f func(from, n uint8, older bool)) {
 	runs(live&^apart, func(from, n uint8) { f(from, n, false) })
 	runs(apart, func(from, n uint8) { f(from, n, true) })
 }

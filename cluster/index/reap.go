@@ -10,7 +10,7 @@ import (
 // reapCursor is the reaper's position, and the marker that it is working on.
 type reapCursor struct {
 	gen  block.Generation
-	span span
+	span markerSpan
 	next block.Chunk
 }
 
@@ -18,20 +18,20 @@ type reapCursor struct {
 // turn of the Loop.
 const reapSpans = 512
 
-// reaping is one step of a reaper job: part of one marker's range.
-type reaping struct {
-	volume  *volume // for Finish; Run only uses number
+// reapStep is one step of a reaper job: part of one marker's range.
+type reapStep struct {
+	volume  *volumeState // for Finish; Run only uses number
 	number  uint32
 	gen     block.Generation
-	span    span
+	span    markerSpan
 	from    block.Chunk
 	budget  int
-	markers *markers
-	keep    retention
-	usage   usage
+	markers *rangeMarkers
+	keep    viewRetention
+	usage   volumeUsage
 	scanned block.Chunk          // everything below is done
 	kept    map[block.Chunk]bool // chunks that still have extents in the store
-	sweep   sweeping             // not zero: a step of a sweep, without a marker
+	sweep   sweepProgress        // not zero: a step of a sweep, without a marker
 }
 
 // StartReap returns a job that removes extents hidden by range markers or deletions, and eventually the
@@ -62,9 +62,9 @@ func (r *Replica) StartReap(extents int) *Job {
 
 // nextReaping returns one step per marker for up to reapSpans checkpointed markers, all from the same
 // layer of one volume.
-func (r *Replica) nextReaping() (steps []*reaping) {
+func (r *Replica) nextReaping() (steps []*reapStep) {
 	merged := block.MakeVersion(r.group.era, r.committed)
-	for _, v := range r.order {
+	for _, v := range r.sortedVolumes {
 		// Like a sweep, the reaper waits until a checkpoint includes the last drop. Otherwise blocks of the
 		// dropped view could still be in the delta, or be replayed into the delta, after their marker is gone (T10).
 		if v.sweeping.since > r.committed {
@@ -90,7 +90,7 @@ func (r *Replica) nextReaping() (steps []*reaping) {
 				}
 				keep := v.retention()
 				keep.list = slices.Clone(keep.list)
-				steps = append(steps, &reaping{volume: v, number: v.number, gen: l.gen, span: s, from: from,
+				steps = append(steps, &reapStep{volume: v, number: v.number, gen: l.gen, span: s, from: from,
 					markers: v.saved, keep: keep, usage: v.stored})
 			}
 			if len(steps) > 0 {
@@ -102,14 +102,14 @@ func (r *Replica) nextReaping() (steps []*reaping) {
 }
 
 // next returns a step of the same job for another marker of the layer.
-func (s *reaping) next(marker span, from block.Chunk) *reaping {
+func (s *reapStep) next(marker markerSpan, from block.Chunk) *reapStep {
 	other := *s
 	other.span, other.from = marker, from
 	return &other
 }
 
 // reap carries out steps until the budget is used up. The remaining steps record no progress.
-func (m *merger) reap(steps []*reaping, budget int) (out mergeResult, err error) {
+func (m *storeMerger) reap(steps []*reapStep, budget int) (out mergeResult, err error) {
 	first := steps[0]
 	m.batch = m.store.NewBatch()
 	m.changes = make([]usageChange, 1)
@@ -118,7 +118,7 @@ func (m *merger) reap(steps []*reaping, budget int) (out mergeResult, err error)
 	}
 	for _, s := range steps {
 		s.budget = budget
-		if err = m.reapExtents(s); err == nil && s.sweep == (sweeping{}) {
+		if err = m.reapExtents(s); err == nil && s.sweep == (sweepProgress{}) {
 			err = m.reapRecords(s)
 		}
 		if budget = s.budget; err != nil || budget <= 0 {
@@ -134,16 +134,16 @@ func (m *merger) reap(steps []*reaping, budget int) (out mergeResult, err error)
 	if out.dead, err = m.saveLive(); err != nil {
 		return out, err
 	}
-	if first.sweep != (sweeping{}) && first.scanned == first.span.to {
+	if first.sweep != (sweepProgress{}) && first.scanned == first.span.to {
 		m.swept = first.keep.mark()
 	}
-	out.usage = []usage{m.saveUsage(first.number, 0, first.usage)}
+	out.usage = []volumeUsage{m.saveUsage(first.number, 0, first.usage)}
 	return out, m.store.Commit(m.batch)
 }
 
 // reapExtents removes extents in the step's range that no view sees. It stops at a chunk boundary
 // once the budget is used up.
-func (m *merger) reapExtents(s *reaping) error {
+func (m *storeMerger) reapExtents(s *reapStep) error {
 	end := appendExtentPrefix(nil, m.local, s.number, s.span.to, 0)
 	m.it.Seek(appendExtentPrefix(nil, m.local, s.number, s.from, 0))
 	var gone deadRanges
@@ -171,7 +171,7 @@ func (m *merger) reapExtents(s *reaping) error {
 }
 
 // reapCell removes the dead extents of a cell. m.found must hold all its stored extents.
-func (m *merger) reapCell(s *reaping, c block.Chunk, base uint16, gone *deadRanges) {
+func (m *storeMerger) reapCell(s *reapStep, c block.Chunk, base uint16, gone *deadRanges) {
 	m.cell.reset()
 	m.cell.addMarkers(s.markers, c)
 	m.addStored(base)
@@ -186,7 +186,7 @@ func (m *merger) reapCell(s *reaping, c block.Chunk, base uint16, gone *deadRang
 		for i := range m.found {
 			e := &m.found[i]
 			if e.hasLiveBits() {
-				m.kill(e.place.At, 1<<e.count-1)
+				m.kill(e.location.At, 1<<e.count-1)
 			}
 			m.key = appendExtentKey(m.key[:0], m.local, e.key)
 			gone[m.key[headLen-1]-kindExtent].add(m.key)
@@ -204,26 +204,26 @@ func (m *merger) reapCell(s *reaping, c block.Chunk, base uint16, gone *deadRang
 
 // leaveZeros writes zero extents where data of an older generation would show through once the
 // marker is forgotten.
-func (m *merger) leaveZeros(s *reaping, c block.Chunk, base uint16) {
-	m.veils = slices.DeleteFunc(m.cell.veils(m.veils[:0]),
-		func(v veil) bool { return v.gen != s.gen || v.written != s.span.written })
-	for _, v := range m.veils {
+func (m *storeMerger) leaveZeros(s *reapStep, c block.Chunk, base uint16) {
+	m.rangeMasks = slices.DeleteFunc(m.cell.rangeMasks(m.rangeMasks[:0]),
+		func(v rangeMask) bool { return v.gen != s.gen || v.written != s.span.written })
+	for _, v := range m.rangeMasks {
 		m.putZeros(s.number, c, base, v)
 	}
-	m.changes[0].newest += m.cell.newestMerged(m.veils)
+	m.changes[0].newest += m.cell.newestMerged(m.rangeMasks)
 }
 
 // putZeros writes zero extents that have the same effect on a cell as the marker.
-func (m *merger) putZeros(volume uint32, c block.Chunk, base uint16, v veil) {
+func (m *storeMerger) putZeros(volume uint32, c block.Chunk, base uint16, v rangeMask) {
 	runs(v.blocks, func(from, n uint8) {
 		m.put(extentKey{volume, c, base + uint16(from), v.gen, v.written, false},
-			&stored{count: n, place: Place{Kind: KindZero}})
+			&storedExtent{count: n, location: Place{Kind: KindZero}})
 	})
 }
 
 // reapRecords removes the records of chunks that have nothing left, and raises the versions of the other
 // chunks to the marker's version.
-func (m *merger) reapRecords(s *reaping) error {
+func (m *storeMerger) reapRecords(s *reapStep) error {
 	from := appendChunkKey(nil, m.local, s.number, s.from)
 	to := appendChunkKey(nil, m.local, s.number, s.scanned)
 	return scan(m.snap, from, to, func(key, value []byte) error {
@@ -248,10 +248,10 @@ func (m *merger) reapRecords(s *reaping) error {
 // finishReap applies the steps to memory and forgets the markers whose range is done. The next
 // checkpoint saves the removal of the marker and the floor version. Until then, a restart finds the
 // marker again.
-func (r *Replica) finishReap(steps []*reaping, m *merger, out mergeResult) {
+func (r *Replica) finishReap(steps []*reapStep, m *storeMerger, out mergeResult) {
 	steps[0].volume.stored = out.usage[0]
 	for _, s := range steps {
-		if s.sweep != (sweeping{}) {
+		if s.sweep != (sweepProgress{}) {
 			r.finishSweep(s)
 		} else if s.scanned > s.from {
 			r.finishStep(s)
@@ -260,7 +260,7 @@ func (r *Replica) finishReap(steps []*reaping, m *merger, out mergeResult) {
 	r.settleJob(m, out.dead, r.committed)
 }
 
-func (r *Replica) finishStep(s *reaping) {
+func (r *Replica) finishStep(s *reapStep) {
 	v := s.volume
 	for c, ok := v.chunks.next(s.from); ok && c < s.scanned; c, ok = v.chunks.next(c + 1) {
 		at, _ := v.chunks.get(c)
@@ -350,7 +350,7 @@ func (db *DB) StartRemove(r *Replica) *Job {
 			return m.store.Commit(m.batch)
 		},
 		finish: func() {
-			for _, v := range r.order {
+			for _, v := range r.sortedVolumes {
 				if v.delta == nil {
 					continue
 				}

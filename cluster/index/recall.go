@@ -24,7 +24,7 @@ func (r *Replica) applyRecall(cmd *wire.Command, loc seglog.Location, at block.V
 	v.chunks.setRecalled(cmd.Chunk, at)
 	crcs := cmd.CRCs
 	for _, run := range cmd.Recall.Runs {
-		r.add(v, d, extent{
+		r.add(v, d, deltaExtent{
 			written: run.Written, gen: run.Generation, segment: loc.Segment, block: uint16(run.Block),
 			at: loc.Block, live: 1<<run.Count - 1, count: run.Count, flags: flags,
 		}, crcs[:run.Count])
@@ -98,7 +98,7 @@ func (r *Replica) ColdLeft(id block.VolumeID, c block.Chunk) (chunks int, bytes 
 	if v == nil || v.record.Tombstone {
 		return 0, 0
 	}
-	for _, n := range v.chunks.order {
+	for _, n := range v.chunks.sorted {
 		p := v.chunks.pages[n]
 		if p.cold == nil {
 			continue

@@ -94,7 +94,7 @@ func (m *machine) putRecalled(key seglog.ReplicaKey, cmd *wire.Command) seglog.L
 func (g *group) recall() wire.Command {
 	g.t.Helper()
 	at, _ := g.r.ChunkVersion(vol, 0)
-	cmd := recallOf(vol, 0, at, g.look(index.Query{Volume: vol, Generation: block.GenerationLatest,
+	cmd := recallOf(vol, 0, at, g.scan(index.Query{Volume: vol, Generation: block.GenerationLatest,
 		Count: block.BlocksPerChunk}))
 	if cmd == nil {
 		g.t.Fatal("nothing is cold")
@@ -130,8 +130,8 @@ func TestRecall(t *testing.T) {
 	g.merge()
 	for range 2 {
 		if at, _ := g.r.ChunkVersion(vol, 0); at != before || g.writtenAt(0, 7) != written ||
-			g.placeOf(7).Kind != index.KindLocal {
-			t.Errorf("version %v, was %v; block 7 is at %+v", at, before, g.placeOf(7))
+			g.locationOf(7).Kind != index.KindLocal {
+			t.Errorf("version %v, was %v; block 7 is at %+v", at, before, g.locationOf(7))
 		}
 		if s := g.storage(); len(s.Unused) != 1 {
 			t.Errorf("%+v", s)
@@ -145,7 +145,7 @@ func TestRecall(t *testing.T) {
 		g = newGroup(t, g.store)
 	}
 	g.want(wire.OutcomeApplied, g.upload("b"))
-	if c, _ := g.r.NextChunk(vol, 0); g.placeOf(7).Kind != index.KindCold || c.Since != before {
+	if c, _ := g.r.NextChunk(vol, 0); g.locationOf(7).Kind != index.KindCold || c.Since != before {
 		t.Errorf("it does not become cold again: %+v", c)
 	}
 }
@@ -180,14 +180,14 @@ func TestMoveAfterTheRecall(t *testing.T) {
 	g := newColdGroup(t, memstore.New())
 	g.want(wire.OutcomeApplied, wire.Command{Type: wire.CmdFeature, Feature: feature.Recall.GroupLevel()})
 	res := g.want(wire.OutcomeApplied, g.next(write(1, 0, 0, 7)))
-	from := g.placeOf(7).At
+	from := g.locationOf(7).At
 	g.merge()
 	g.want(wire.OutcomeApplied, g.upload("a"))
 	g.want(wire.OutcomeApplied, g.recall())
 	g.db.ApplyMoves([]seglog.Move{{Record: seglog.Record{Key: key, Volume: vol, Block: 7, Written: res.Version,
 		CRCs: []uint32{1}}, From: from, To: seglog.Location{Segment: 9}}})
 	for range 2 {
-		if p := g.placeOf(7); p.Kind != index.KindLocal {
+		if p := g.locationOf(7); p.Kind != index.KindLocal {
 			t.Fatalf("block 7 is at %+v", p)
 		}
 		if err := g.db.CheckLive(true); err != nil {

@@ -9,7 +9,7 @@ import (
 
 // copyChunk is a chunk that a Copy is working on.
 type copyChunk struct {
-	wanted
+	wantedChunk
 	volume  *copyVolume
 	extents []copyExtent
 	crcs    []uint32
@@ -18,11 +18,11 @@ type copyChunk struct {
 
 // copyExtent is an extent of the view.
 type copyExtent struct {
-	found
-	live  uint16 // blocks that some view sees; bit 0 is the extent's first block
-	apart uint16 // live blocks that belong in the older range
-	need  uint16 // blocks that must come from the sender
-	at    []seglog.Location
+	foundExtent
+	live         uint16 // blocks that some view sees; bit 0 is the extent's first block
+	inOlderRange uint16 // live blocks that belong in the older range
+	need         uint16 // blocks that must come from the sender
+	at           []seglog.Location
 }
 
 // Need is a run of blocks whose data must come from the sender.
@@ -48,7 +48,7 @@ func (c *Copy) Next(count int) (ids []ChunkID) {
 		}
 		c.want[c.next].record = nil
 		c.next++
-		k := &copyChunk{wanted: w, volume: c.volumes[w.id.Volume]}
+		k := &copyChunk{wantedChunk: w, volume: c.volumes[w.id.Volume]}
 		c.chunks = append(c.chunks, k)
 		if !w.dropped() {
 			k.record, _ = decodeChunk(w.record) // Table has checked it
@@ -100,13 +100,13 @@ func (k *copyChunk) take(rec Record) (err error) {
 			return corrupt("extent key", rec.Key)
 		}
 	}
-	if k.crcs, err = decodeExtent(&e.stored, e.key.block, rec.Value, k.crcs); err != nil {
+	if k.crcs, err = decodeExtent(&e.storedExtent, e.key.block, rec.Value, k.crcs); err != nil {
 		return err
 	}
-	if e.place.Kind == KindLocal && e.place.Framed {
+	if e.location.Kind == KindLocal && e.location.Framed {
 		return block.Errorf(block.Unsupported,
 			"chunk %d of volume %d has an extent with codec %d, which this build does not copy",
-			k.id.Chunk, k.id.Volume, e.place.Codec)
+			k.id.Chunk, k.id.Volume, e.location.Codec)
 	}
 	k.extents = append(k.extents, e)
 	return nil
@@ -202,9 +202,9 @@ func (c *Copy) Replace() *Job {
 	r := c.r
 	m := newMerger(r)
 	m.batch = m.store.NewBatch()
-	m.changes = make([]usageChange, len(c.order))
-	before := make([]usage, len(c.order))
-	for i, cv := range c.order {
+	m.changes = make([]usageChange, len(c.sortedVolumes))
+	before := make([]volumeUsage, len(c.sortedVolumes))
+	for i, cv := range c.sortedVolumes {
 		before[i] = cv.v.stored
 	}
 	after := slices.Clone(before)
@@ -215,7 +215,7 @@ func (c *Copy) Replace() *Job {
 				return err
 			}
 			for _, k := range c.chunks {
-				m.volume, _ = slices.BinarySearchFunc(c.order, k.id.Volume,
+				m.volume, _ = slices.BinarySearchFunc(c.sortedVolumes, k.id.Volume,
 					func(v *copyVolume, n uint32) int { return int(int64(v.in.number) - int64(n)) })
 				if err = m.replaceChunk(k); err != nil {
 					break
@@ -230,7 +230,7 @@ func (c *Copy) Replace() *Job {
 			if dead, err = m.saveLive(); err != nil {
 				return err
 			}
-			for i, cv := range c.order {
+			for i, cv := range c.sortedVolumes {
 				after[i] = m.saveUsage(cv.in.number, i, before[i])
 			}
 			return m.store.Commit(m.batch)
@@ -239,7 +239,7 @@ func (c *Copy) Replace() *Job {
 			for _, e := range m.set {
 				r.db.live.set(e.segment, e.at, e.mask)
 			}
-			for i, cv := range c.order {
+			for i, cv := range c.sortedVolumes {
 				cv.v.stored = after[i]
 			}
 			for _, k := range c.chunks {
@@ -258,7 +258,7 @@ func (c *Copy) Replace() *Job {
 }
 
 // endJob ends a job that did not change the store.
-func (r *Replica) endJob(m *merger) {
+func (r *Replica) endJob(m *storeMerger) {
 	r.db.release(m.snap)
 	r.busy = false
 	r.resumeMoves()
@@ -269,8 +269,8 @@ func (r *Replica) endJob(m *merger) {
 // the cell. During the callback, m.found holds the replica's own extents of the cell, the argument "own" holds
 // a mask of live blocks for each of them (relative to the extent), and m.veils holds the cell's veils (see the
 // type veil). resolveCopy returns the amount by which usageChange.newest changes if the chunk is replaced.
-func (m *merger) resolveCopy(k *copyChunk,
-	each func(m *merger, base uint16, in []copyExtent, own []uint16) error) (newest int, err error) {
+func (m *storeMerger) resolveCopy(k *copyChunk,
+	each func(m *storeMerger, base uint16, in []copyExtent, own []uint16) error) (newest int, err error) {
 	for base, i := uint16(0), 0; base < block.BlocksPerChunk; base += cellBlocks {
 		from := i
 		for i < len(k.extents) && k.extents[i].key.block < base+cellBlocks {
@@ -281,21 +281,21 @@ func (m *merger) resolveCopy(k *copyChunk,
 		m.cell.addMarkers(k.volume.union, k.id.Chunk)
 		for j := range in {
 			e := &in[j]
-			m.cell.add(candidate{gen: e.key.gen, written: e.key.written, layer: layerStore,
-				from: uint8(e.key.block - base), count: e.count, src: j, local: e.place.Kind == KindLocal})
+			m.cell.add(cellCandidate{gen: e.key.gen, written: e.key.written, layer: layerStore,
+				from: uint8(e.key.block - base), count: e.count, src: j, local: e.location.Kind == KindLocal})
 		}
 		keep := k.volume.in.retention()
 		m.cell.resolve(&keep)
-		if m.apart {
+		if m.olderRangeAllowed {
 			m.cell.separate()
 		}
 		for j := range m.cell.cands {
 			if c := &m.cell.cands[j]; c.layer == layerStore {
-				in[c.src].live, in[c.src].apart = c.live>>c.from, c.apart>>c.from
+				in[c.src].live, in[c.src].inOlderRange = c.live>>c.from, c.inOlderRange>>c.from
 			}
 		}
-		m.veils = m.cell.veils(m.veils[:0])
-		newest += m.cell.newestMerged(m.veils)
+		m.rangeMasks = m.cell.rangeMasks(m.rangeMasks[:0])
+		newest += m.cell.newestMerged(m.rangeMasks)
 		own, err := m.ownCell(k, base)
 		if err != nil {
 			return 0, err
@@ -310,7 +310,7 @@ func (m *merger) resolveCopy(k *copyChunk,
 
 // ownCell reads the replica's own extents of a cell into m.found and returns the live blocks of
 // each.
-func (m *merger) ownCell(k *copyChunk, base uint16) ([]uint16, error) {
+func (m *storeMerger) ownCell(k *copyChunk, base uint16) ([]uint16, error) {
 	m.found, m.crcs = m.found[:0], m.crcs[:0]
 	m.cell.reset()
 	if k.volume.v == nil {
@@ -332,35 +332,36 @@ func (m *merger) ownCell(k *copyChunk, base uint16) ([]uint16, error) {
 	return own, nil
 }
 
-// ownPlace returns the location of block b of e, an extent of the view, if the replica already has that block
-// on its disk. It searches the replica's own extents in m.found.
-func (m *merger) ownPlace(e *copyExtent, b uint8, own []uint16) (seglog.Location, bool) {
+// ownLocation returns the location of block b of e, an extent of the view, if the replica already has
+// that block on its disk. It searches the replica's own extents in m.found.
+func (m *storeMerger) ownLocation(e *copyExtent, b uint8, own []uint16) (seglog.Location, bool) {
 	at := e.key.block + uint16(b)
 	for j := range m.found {
 		o := &m.found[j]
-		if o.key.gen != e.key.gen || o.key.written != e.key.written || o.place.Kind != KindLocal || o.place.Framed ||
+		if o.key.gen != e.key.gen || o.key.written != e.key.written || o.location.Kind != KindLocal ||
+			o.location.Framed ||
 			at < o.key.block || at >= o.key.block+uint16(o.count) {
 			continue
 		}
 		if i := at - o.key.block; own[j]&(1<<i) != 0 && o.crcs[i] == e.crcs[b] {
-			return o.place.forward(i).At, true
+			return o.location.forward(i).At, true
 		}
 	}
 	return seglog.Location{}, false
 }
 
 // compareCell determines which blocks of a cell must be fetched.
-func compareCell(m *merger, _ uint16, in []copyExtent, own []uint16) error {
+func compareCell(m *storeMerger, _ uint16, in []copyExtent, own []uint16) error {
 	for i := range in {
 		e := &in[i]
-		if e.place.Kind != KindLocal {
+		if e.location.Kind != KindLocal {
 			continue
 		}
 		for b := range e.count {
 			if e.live&(1<<b) == 0 {
 				continue
 			}
-			if _, held := m.ownPlace(e, b, own); !held {
+			if _, held := m.ownLocation(e, b, own); !held {
 				e.need |= 1 << b
 			}
 		}
@@ -371,18 +372,18 @@ func compareCell(m *merger, _ uint16, in []copyExtent, own []uint16) error {
 // replaceChunk removes the replica's own extents of a chunk and writes those of the view. The
 // result must be correct without the view's markers: only Finish stores them, and if an interrupted
 // copy resumes, the sender may no longer have them.
-func (m *merger) replaceChunk(k *copyChunk) error {
+func (m *storeMerger) replaceChunk(k *copyChunk) error {
 	key := appendChunkKey(nil, m.local, k.id.Volume, k.id.Chunk)
 	if k.dropped() {
 		m.batch.Delete(key)
 	} else {
-		m.batch.Set(key, k.wanted.record)
+		m.batch.Set(key, k.wantedChunk.record)
 	}
-	newest, err := m.resolveCopy(k, func(m *merger, base uint16, in []copyExtent, own []uint16) error {
+	newest, err := m.resolveCopy(k, func(m *storeMerger, base uint16, in []copyExtent, own []uint16) error {
 		for j := range m.found {
 			o := &m.found[j]
 			if o.hasLiveBits() {
-				m.kill(o.place.At, 1<<o.count-1)
+				m.kill(o.location.At, 1<<o.count-1)
 			}
 			m.batch.Delete(appendExtentKey(m.key[:0], m.local, o.key))
 		}
@@ -391,7 +392,7 @@ func (m *merger) replaceChunk(k *copyChunk) error {
 				return err
 			}
 		}
-		for _, v := range m.veils {
+		for _, v := range m.rangeMasks {
 			m.putZeros(k.id.Volume, k.id.Chunk, base, v)
 		}
 		return nil
@@ -402,16 +403,17 @@ func (m *merger) replaceChunk(k *copyChunk) error {
 
 // putCopy writes the visible blocks of an extent of the view, in runs that are contiguous on this
 // disk.
-func (m *merger) putCopy(e *copyExtent, own []uint16) error {
+func (m *storeMerger) putCopy(e *copyExtent, own []uint16) error {
 	var err error
-	placeRuns(e.live, e.apart, func(from, n uint8, older bool) {
+	locateRuns(e.live, e.inOlderRange, func(from, n uint8, older bool) {
 		for n > 0 && err == nil {
 			part := e.part(from, n)
-			if e.place.Kind == KindLocal {
-				if part, err = m.placeCopy(e, from, n, own); err != nil {
+			if e.location.Kind == KindLocal {
+				if part, err = m.locateCopy(e, from, n, own); err != nil {
 					return
 				}
-				m.set = append(m.set, liveEdit{part.place.At.Segment, part.place.At.Block, 1<<part.count - 1, m.volume})
+				m.set = append(m.set, liveEdit{part.location.At.Segment, part.location.At.Block, 1<<part.count - 1,
+					m.volume})
 			}
 			key := e.key
 			key.block, key.older = key.block+uint16(from), older
@@ -422,8 +424,8 @@ func (m *merger) putCopy(e *copyExtent, own []uint16) error {
 	return err
 }
 
-// placeCopy returns the longest prefix of the blocks [from, from+n) that is contiguous on this disk.
-func (m *merger) placeCopy(e *copyExtent, from, n uint8, own []uint16) (part stored, err error) {
+// locateCopy returns the longest prefix of the blocks [from, from+n) that is contiguous on this disk.
+func (m *storeMerger) locateCopy(e *copyExtent, from, n uint8, own []uint16) (part storedExtent, err error) {
 	for b := from; b < from+n; b++ {
 		var at seglog.Location
 		if e.at != nil {
@@ -431,14 +433,14 @@ func (m *merger) placeCopy(e *copyExtent, from, n uint8, own []uint16) (part sto
 		}
 		if at.Segment == 0 {
 			var ok bool
-			if at, ok = m.ownPlace(e, b, own); !ok {
+			if at, ok = m.ownLocation(e, b, own); !ok {
 				return part, block.Errorf(block.Internal, "index: block %d of chunk %d, written by %v, was not fetched",
 					e.key.block+uint16(b), e.key.chunk, e.key.written)
 			}
 		}
 		if b == from {
-			part.place = Place{Kind: KindLocal, At: at}
-		} else if part.place.forward(uint16(b-from)) != (Place{Kind: KindLocal, At: at}) {
+			part.location = Place{Kind: KindLocal, At: at}
+		} else if part.location.forward(uint16(b-from)) != (Place{Kind: KindLocal, At: at}) {
 			break
 		}
 		part.count++

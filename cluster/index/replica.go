@@ -34,17 +34,17 @@ type Replica struct {
 	key   seglog.ReplicaKey
 	local localID
 
-	group   groupRecord
-	volumes map[block.VolumeID]*volume
-	order   []*volume // ascending by number, which is the order of creation
+	group         groupRecord
+	volumes       map[block.VolumeID]*volumeState
+	sortedVolumes []*volumeState // ascending by number, which is the order of creation
 
 	// What changed since the last freeze.
-	updates int
-	cooled  bool // chunks became cold
-	bytes   int64
-	entries uint64
-	touched []*volume // volumes with a delta
-	dirty   []*volume // volumes with a changed record
+	updates   int
+	offloaded bool // chunks became cold
+	bytes     int64
+	entries   uint64
+	touched   []*volumeState // volumes with a delta
+	dirty     []*volumeState // volumes with a changed record
 
 	frozenBytes int64
 	spans       int // range markers of all volumes
@@ -55,7 +55,7 @@ type Replica struct {
 	busy    bool
 	removed bool
 	// installing is set while the store mixes old chunks with copied ones: see Copy.
-	installing *installing
+	installing *installMark
 	catalog    bool // the store has the replica
 	committed  uint64
 	durable    uint64
@@ -63,7 +63,7 @@ type Replica struct {
 }
 
 func newReplica(db *DB, key seglog.ReplicaKey, local localID, g groupRecord) *Replica {
-	return &Replica{db: db, key: key, local: local, group: g, volumes: make(map[block.VolumeID]*volume)}
+	return &Replica{db: db, key: key, local: local, group: g, volumes: make(map[block.VolumeID]*volumeState)}
 }
 
 // Key returns the ids of the group and the replica.
@@ -102,7 +102,7 @@ func (r *Replica) Record(v block.VolumeID) (wire.VolumeRecord, bool) {
 // EachVolume calls f with the record of each volume that the group knows, including tombstones. The
 // record belongs to the group: f must not change or keep it.
 func (r *Replica) EachVolume(f func(*wire.VolumeRecord)) {
-	for _, v := range r.order {
+	for _, v := range r.sortedVolumes {
 		f(&v.record)
 	}
 }
@@ -110,8 +110,8 @@ func (r *Replica) EachVolume(f func(*wire.VolumeRecord)) {
 // Volumes returns the ids of the volumes that the group knows, in ascending order, including
 // tombstones.
 func (r *Replica) Volumes() []block.VolumeID {
-	ids := make([]block.VolumeID, 0, len(r.order))
-	for _, v := range r.order {
+	ids := make([]block.VolumeID, 0, len(r.sortedVolumes))
+	for _, v := range r.sortedVolumes {
 		ids = append(ids, v.record.Volume)
 	}
 	slices.SortFunc(ids, func(a, b block.VolumeID) int { return bytes.Compare(a[:], b[:]) })
@@ -144,12 +144,12 @@ type Pending struct {
 
 // Pending returns the figures from which the node decides when to checkpoint and when to reap.
 func (r *Replica) Pending() Pending {
-	return Pending{Updates: r.updates, Bytes: r.bytes + r.frozenBytes, Entries: r.entries, Cooled: r.cooled,
+	return Pending{Updates: r.updates, Bytes: r.bytes + r.frozenBytes, Entries: r.entries, Cooled: r.offloaded,
 		Markers: r.spans + r.sweeps, Busy: r.busy}
 }
 
 // touch returns the chunk's delta, and creates it if necessary.
-func (r *Replica) touch(v *volume, c block.Chunk) *chunkDelta {
+func (r *Replica) touch(v *volumeState, c block.Chunk) *chunkDelta {
 	if v.delta == nil {
 		v.delta = &volumeDelta{chunks: make(map[block.Chunk]*chunkDelta)}
 		r.touched = append(r.touched, v)
@@ -164,9 +164,9 @@ func (r *Replica) touch(v *volume, c block.Chunk) *chunkDelta {
 }
 
 // add adds an extent to the delta and sets its live bits.
-func (r *Replica) add(v *volume, d *chunkDelta, e extent, crcs []uint32) {
+func (r *Replica) add(v *volumeState, d *chunkDelta, e deltaExtent, crcs []uint32) {
 	before := d.bytes()
-	live := d.insert(e, crcs, &v.retained, func(x *extent, mask uint16) {
+	live := d.insert(e, crcs, &v.retained, func(x *deltaExtent, mask uint16) {
 		v.delta.blocks -= int64(r.db.live.clear(x.segment, x.at, mask))
 	})
 	r.bytes += d.bytes() - before
@@ -181,7 +181,7 @@ func (r *Replica) add(v *volume, d *chunkDelta, e extent, crcs []uint32) {
 }
 
 // mark adds a range marker over the chunks of s.
-func (r *Replica) mark(v *volume, g block.Generation, s span) {
+func (r *Replica) mark(v *volumeState, g block.Generation, s markerSpan) {
 	r.ownMarkers(v)
 	before := v.markers.count()
 	v.markers.add(g, s)
@@ -193,14 +193,14 @@ func (r *Replica) mark(v *volume, g block.Generation, s span) {
 
 // ownMarkers makes v.markers safe to change. It replaces them with a copy if they are shared with a job or with
 // the last checkpoint.
-func (r *Replica) ownMarkers(v *volume) {
+func (r *Replica) ownMarkers(v *volumeState) {
 	if v.sharing {
 		v.markers, v.sharing = v.markers.clone(), false
 	}
 }
 
 // soil marks the volume's record as changed.
-func (r *Replica) soil(v *volume) {
+func (r *Replica) soil(v *volumeState) {
 	if !v.dirty {
 		v.dirty = true
 		r.dirty = append(r.dirty, v)
@@ -208,9 +208,9 @@ func (r *Replica) soil(v *volume) {
 }
 
 // create adds a new volume.
-func (r *Replica) create(id block.VolumeID) *volume {
+func (r *Replica) create(id block.VolumeID) *volumeState {
 	r.group.volumes++
-	v := &volume{number: r.group.volumes, markers: &markers{}}
+	v := &volumeState{number: r.group.volumes, markers: &rangeMarkers{}}
 	v.saved, v.sharing = v.markers, true
 	v.record.Volume = id
 	v.window.reset()
@@ -219,7 +219,7 @@ func (r *Replica) create(id block.VolumeID) *volume {
 	return v
 }
 
-func (r *Replica) adopt(v *volume) {
+func (r *Replica) adopt(v *volumeState) {
 	r.volumes[v.record.Volume] = v
-	r.order = append(r.order, v)
+	r.sortedVolumes = append(r.sortedVolumes, v)
 }

@@ -8,47 +8,47 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// layer is the source of a candidate. If two candidates have the same generation and version, the one with
-// the lower layer counts as newer.
-type layer uint8
+// candidateSource is the source of a candidate. If two candidates have the same generation and version,
+// the one with the lower layer counts as newer.
+type candidateSource uint8
 
 const (
-	layerDelta layer = iota
+	layerDelta candidateSource = iota
 	layerFrozen
 	layerStore
 	layerMarker
 )
 
-// candidate is an extent, or a range marker, over blocks of one cell.
-type candidate struct {
-	gen     block.Generation
-	written block.Version
-	layer   layer
-	from    uint8  // first block, relative to the cell
-	count   uint8  // blocks
-	src     int    // index within its layer
-	cover   uint16 // its blocks, relative to the cell; for an extent in memory, only the live ones
-	live    uint16 // blocks that some view sees, relative to the cell
-	plain   uint16 // like the field live, but computed as if there were no range markers
-	tied    bool   // a newer layer has the same (generation, written) for some of its blocks
-	local   bool   // its blocks have live bits, and are not in the older range
-	older   bool   // it is in the older range: the keys of kindOlder, which only snapshots read
-	apart   uint16 // live blocks that belong in the older range; see separate
+// cellCandidate is an extent, or a range marker, over blocks of one cell.
+type cellCandidate struct {
+	gen          block.Generation
+	written      block.Version
+	layer        candidateSource
+	from         uint8  // first block, relative to the cell
+	count        uint8  // blocks
+	src          int    // index within its layer
+	cover        uint16 // its blocks, relative to the cell; for an extent in memory, only the live ones
+	live         uint16 // blocks that some view sees, relative to the cell
+	plain        uint16 // like the field live, but computed as if there were no range markers
+	tied         bool   // a newer layer has the same (generation, written) for some of its blocks
+	local        bool   // its blocks have live bits, and are not in the older range
+	older        bool   // it is in the older range: the keys of kindOlder, which only snapshots read
+	inOlderRange uint16 // live blocks that belong in the older range; see separate
 }
 
-// cell determines which blocks are live in one 64 KiB cell of a chunk.
-type cell struct {
-	cands   []candidate
+// cellResolver determines which blocks are live in one 64 KiB cell of a chunk.
+type cellResolver struct {
+	cands   []cellCandidate
 	markers int
 }
 
-func (c *cell) reset() { c.cands, c.markers = c.cands[:0], 0 }
+func (c *cellResolver) reset() { c.cands, c.markers = c.cands[:0], 0 }
 
-// fewCandidates is the number of candidates up to which cell.add keeps them sorted, newest first. If there
-// are more, resolve sorts them.
+// fewCandidates is the number of candidates up to which cellResolver.add keeps them sorted, newest
+// first. If there are more, resolve sorts them.
 const fewCandidates = 64
 
-func (c *cell) add(k candidate) {
+func (c *cellResolver) add(k cellCandidate) {
 	if k.cover == 0 {
 		k.cover = (1<<k.count - 1) << k.from
 	}
@@ -65,21 +65,21 @@ func (c *cell) add(k candidate) {
 
 // addExtent adds an extent of a delta without its dead blocks. Those blocks are covered by a newer
 // extent of the same delta, or by the same bytes after another move.
-func (c *cell) addExtent(e *extent, l layer, base uint16, src int) {
+func (c *cellResolver) addExtent(e *deltaExtent, l candidateSource, base uint16, src int) {
 	from := uint8(e.block - base)
-	c.add(candidate{gen: e.gen, written: e.written, layer: l, from: from, count: e.count, cover: e.live << from,
+	c.add(cellCandidate{gen: e.gen, written: e.written, layer: l, from: from, count: e.count, cover: e.live << from,
 		src: src, local: e.local()})
 }
 
-func (c *cell) addMarkers(m *markers, chunk block.Chunk) {
+func (c *cellResolver) addMarkers(m *rangeMarkers, chunk block.Chunk) {
 	for i := range m.layers {
 		if s, ok := m.layers[i].at(chunk); ok {
-			c.add(candidate{gen: m.layers[i].gen, written: s.written, layer: layerMarker, count: cellBlocks})
+			c.add(cellCandidate{gen: m.layers[i].gen, written: s.written, layer: layerMarker, count: cellBlocks})
 		}
 	}
 }
 
-func newer(a, b *candidate) bool {
+func newer(a, b *cellCandidate) bool {
 	switch {
 	case a.gen != b.gen:
 		return a.gen > b.gen
@@ -92,9 +92,9 @@ func newer(a, b *candidate) bool {
 // resolve computes the live and plain fields of all candidates. A block of a candidate is live if no newer
 // candidate covers it. It is also live if some retained view sees this candidate but does not see the next
 // newer candidate that covers the block.
-func (c *cell) resolve(keep *retention) {
+func (c *cellResolver) resolve(keep *viewRetention) {
 	if len(c.cands) > fewCandidates {
-		slices.SortFunc(c.cands, func(a, b candidate) int {
+		slices.SortFunc(c.cands, func(a, b cellCandidate) int {
 			return cmp.Or(cmp.Compare(b.gen, a.gen), cmp.Compare(b.written, a.written), cmp.Compare(a.layer, b.layer))
 		})
 	}
@@ -108,7 +108,7 @@ func (c *cell) resolve(keep *retention) {
 	}
 }
 
-func (c *cell) pass(keep *retention, withMarkers bool) {
+func (c *cellResolver) pass(keep *viewRetention, withMarkers bool) {
 	var above [cellBlocks]block.Generation // generation of the closest newer candidate, for each block
 	var covered uint16
 	for i := range c.cands {
@@ -138,23 +138,23 @@ func (c *cell) pass(keep *retention, withMarkers bool) {
 	}
 }
 
-// veil lists blocks that a range marker hides from the views of the marker's generation and newer ones, while
-// older views still see them. blocks is relative to the cell.
-type veil struct {
+// rangeMask lists blocks that a range marker hides from the views of the marker's generation and newer
+// ones, while older views still see them. blocks is relative to the cell.
+type rangeMask struct {
 	gen     block.Generation
 	written block.Version
 	blocks  uint16
 }
 
-// veils appends the veils of a resolved cell to the given slice.
-func (c *cell) veils(to []veil) []veil {
+// rangeMasks appends the veils of a resolved cell to the given slice.
+func (c *cellResolver) rangeMasks(to []rangeMask) []rangeMask {
 	var older uint16
 	for i := len(c.cands) - 1; i >= 0; i-- {
 		k := &c.cands[i]
 		if k.layer != layerMarker {
 			older |= k.live
 		} else if k.live&older != 0 {
-			to = append(to, veil{k.gen, k.written, k.live & older})
+			to = append(to, rangeMask{k.gen, k.written, k.live & older})
 		}
 	}
 	return to
@@ -162,7 +162,7 @@ func (c *cell) veils(to []veil) []veil {
 
 // ties reports whether an extent in a newer layer has the same generation and version as candidate i and
 // covers one of its blocks. Both extents then hold the same data for that block.
-func (c *cell) ties(i int) bool {
+func (c *cellResolver) ties(i int) bool {
 	k := &c.cands[i]
 	for j := i - 1; j >= 0 && c.cands[j].gen == k.gen && c.cands[j].written == k.written; j-- {
 		if c.cands[j].cover&k.cover != 0 && c.cands[j].layer != layerMarker {

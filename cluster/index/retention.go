@@ -12,13 +12,13 @@ import (
 // the maximum number of generations that Replica.Views returns. The catalog allows far fewer snapshots.
 const maxViews = 4096
 
-// retention describes which older generations still have views. The groups learn of a snapshot from
+// viewRetention describes which older generations still have views. The groups learn of a snapshot from
 // the first command of a higher generation, so every generation counts as retained until a CmdDrop drops it.
 //
 // When a volume grows into a new group, that group misses all earlier CmdDrop commands. So it counts every
 // earlier generation as retained, although it has no data of them. There may be thousands, so the list
 // stores runs of generations instead of single ones.
-type retention struct {
+type viewRetention struct {
 	// from is the start of the newest run: it and all later generations, up to the current one, are retained.
 	from block.Generation
 	// list holds the retained generations below from: ascending, and with gaps between the runs.
@@ -30,7 +30,7 @@ type genRun struct{ first, last block.Generation }
 
 // needs reports whether some view still sees data of generation a after generation b (>= a) has
 // overwritten it. That is so if a generation in [a, b) is retained.
-func (r *retention) needs(a, b block.Generation) bool {
+func (r *viewRetention) needs(a, b block.Generation) bool {
 	if a >= b {
 		return false
 	}
@@ -42,7 +42,7 @@ func (r *retention) needs(a, b block.Generation) bool {
 }
 
 // last returns the newest retained generation below b. There must be one.
-func (r *retention) last(b block.Generation) block.Generation {
+func (r *viewRetention) last(b block.Generation) block.Generation {
 	if r.from < b {
 		return b - 1
 	}
@@ -52,8 +52,8 @@ func (r *retention) last(b block.Generation) block.Generation {
 
 // drop returns the retention without generation g, where now is the current generation. ok is false
 // if the list would be too long.
-func (r *retention) drop(g, now block.Generation) (keep retention, ok bool) {
-	keep = retention{from: now}
+func (r *viewRetention) drop(g, now block.Generation) (keep viewRetention, ok bool) {
+	keep = viewRetention{from: now}
 	for _, run := range append(slices.Clone(r.list), genRun{r.from, now - 1}) {
 		if g < run.first || g > run.last {
 			keep.add(run)
@@ -70,7 +70,7 @@ func (r *retention) drop(g, now block.Generation) (keep retention, ok bool) {
 }
 
 // add appends a run, which must begin after all others. An empty run is ignored.
-func (r *retention) add(run genRun) {
+func (r *viewRetention) add(run genRun) {
 	switch n := len(r.list); {
 	case run.first > run.last:
 	case n > 0 && r.list[n-1].last+1 == run.first:
@@ -81,7 +81,7 @@ func (r *retention) add(run genRun) {
 }
 
 // listed returns how many generations the list has.
-func (r *retention) listed() (n uint32) {
+func (r *viewRetention) listed() (n uint32) {
 	for _, run := range r.list {
 		n += uint32(run.last-run.first) + 1
 	}
@@ -90,7 +90,7 @@ func (r *retention) listed() (n uint32) {
 
 // newest returns the newest retained generations below the generation now, in ascending order. The argument
 // most is the maximum number to return.
-func (r *retention) newest(now block.Generation, most int) (out []block.Generation) {
+func (r *viewRetention) newest(now block.Generation, most int) (out []block.Generation) {
 	for _, run := range slices.Backward(append(slices.Clone(r.list), genRun{r.from, now - 1})) {
 		for g := run.last + 1; g > run.first && len(out) < most; g-- {
 			out = append(out, g-1)
@@ -102,7 +102,7 @@ func (r *retention) newest(now block.Generation, most int) (out []block.Generati
 
 // appendList encodes the list. A run is stored as its last generation followed by its first, or as a
 // single number if the two are equal.
-func (r *retention) appendList(dst []byte) []byte {
+func (r *viewRetention) appendList(dst []byte) []byte {
 	n := len(r.list)
 	for _, run := range r.list {
 		if run.first < run.last {
@@ -124,7 +124,7 @@ func decodeRetained(p []byte) (list []genRun, rest []byte, ok bool) {
 	if p = p[2:]; len(p) < 4*n {
 		return nil, p, false
 	}
-	r := retention{}
+	r := viewRetention{}
 	for ; n > 0; n-- {
 		last := block.Generation(takeUint32(&p))
 		run := genRun{last, last}

@@ -15,7 +15,7 @@ import (
 func TestRetention(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
-		r, now := retention{}, block.Generation(rapid.IntRange(1, 12).Draw(t, "current"))
+		r, now := viewRetention{}, block.Generation(rapid.IntRange(1, 12).Draw(t, "current"))
 		kept := map[block.Generation]bool{}
 		for g := range now {
 			kept[g] = true
@@ -57,7 +57,7 @@ func TestRetention(t *testing.T) {
 // removing one of the last works as anywhere else.
 func TestDropInAGroupThatIsNew(t *testing.T) {
 	t.Parallel()
-	r, ok := new(retention).drop(700_000, 1_000_000)
+	r, ok := new(viewRetention).drop(700_000, 1_000_000)
 	if !ok || len(r.list) != 2 || r.needs(700_000, 700_001) || !r.needs(699_999, 700_000) {
 		t.Errorf("after one drop: %+v, %v", r.list, ok)
 	}

@@ -15,14 +15,14 @@ type Search struct {
 	db      *DB
 	snap    *sharedSnapshot
 	segment seglog.SegmentID
-	todo    []searched
+	todo    []searchedReplica
 	from    []byte // key at which to continue in todo[0]; nil: its first extent
 	moves   []seglog.Move
 }
 
-// searched is a replica that a Search has to examine. Its field volumes maps the volume numbers used in
+// searchedReplica is a replica that a Search has to examine. Its field volumes maps the volume numbers used in
 // index keys to volume ids.
-type searched struct {
+type searchedReplica struct {
 	key     seglog.ReplicaKey
 	local   localID
 	volumes map[uint32]block.VolumeID
@@ -36,8 +36,8 @@ func (db *DB) Search(segment seglog.SegmentID) *Search {
 		if !r.catalog || r.removed {
 			continue
 		}
-		w := searched{r.key, r.local, make(map[uint32]block.VolumeID, len(r.order))}
-		for _, v := range r.order {
+		w := searchedReplica{r.key, r.local, make(map[uint32]block.VolumeID, len(r.sortedVolumes))}
+		for _, v := range r.sortedVolumes {
 			w.volumes[v.number] = v.record.Volume
 		}
 		s.todo = append(s.todo, w)
@@ -69,7 +69,7 @@ func (s *Search) Step(extents int) (more bool, err error) {
 }
 
 // mayHold reports whether the replica's checkpoint has live bits of the segment.
-func (s *Search) mayHold(w *searched) (there bool, err error) {
+func (s *Search) mayHold(w *searchedReplica) (there bool, err error) {
 	from := binary.BigEndian.AppendUint32(appendHead(nil, w.local, kindLive), uint32(s.segment))
 	to := binary.BigEndian.AppendUint64(from[:len(from):len(from)], 1<<64-1)
 	err = scan(s.snap, from, to, func(_, _ []byte) error { there = true; return nil })
@@ -78,7 +78,7 @@ func (s *Search) mayHold(w *searched) (there bool, err error) {
 
 // walk examines up to the given number of extents of todo[0], starting at s.from, and returns the
 // unused part of that budget.
-func (s *Search) walk(w *searched, extents int) (left int, err error) {
+func (s *Search) walk(w *searchedReplica, extents int) (left int, err error) {
 	it, err := s.snap.Iterate(s.from, appendHead(nil, w.local, kindOlder+1))
 	if err != nil {
 		return 0, err
@@ -94,7 +94,7 @@ func (s *Search) walk(w *searched, extents int) (left int, err error) {
 			return 0, nil
 		}
 		extents--
-		if err := s.look(w, it.Key(), it.Value()); err != nil {
+		if err := s.visit(w, it.Key(), it.Value()); err != nil {
 			return 0, err
 		}
 	}
@@ -102,24 +102,24 @@ func (s *Search) walk(w *searched, extents int) (left int, err error) {
 	return extents, it.Err()
 }
 
-// look records an extent if it is in the segment.
-func (s *Search) look(w *searched, key, value []byte) error {
+// visit records an extent if it is in the segment.
+func (s *Search) visit(w *searchedReplica, key, value []byte) error {
 	k, ok := decodeExtentKey(key)
 	if !ok {
 		return corrupt("key", key)
 	}
-	var e stored
+	var e storedExtent
 	if _, err := decodeExtent(&e, k.block, value, nil); err != nil {
 		return err
 	}
 	volume, known := w.volumes[k.volume]
-	if e.place.Kind != KindLocal || e.place.Framed || e.place.At.Segment != s.segment || !known {
+	if e.location.Kind != KindLocal || e.location.Framed || e.location.At.Segment != s.segment || !known {
 		return nil
 	}
 	s.moves = append(s.moves, seglog.Move{
 		Record: seglog.Record{Key: w.key, Volume: volume, Chunk: k.chunk, Block: block.Index(k.block),
 			Generation: k.gen, Written: k.written, CRCs: e.crcs},
-		From: e.place.At,
+		From: e.location.At,
 	})
 	return nil
 }

@@ -54,7 +54,7 @@ func BenchmarkSnapshots(b *testing.B) {
 				b.Run("lookup", func(b *testing.B) {
 					begin := cpu()
 					for range b.N {
-						l.lookAt(b, rng.Uint64N(blocks)|15)
+						l.inspect(b, rng.Uint64N(blocks)|15)
 					}
 					reportCPU(b, "cpu-ns/op", cpu()-begin)
 				})
@@ -114,7 +114,7 @@ func TestSnapshotsCostNoSteps(t *testing.T) {
 		l := withSnapshots(t, store, blocks, snapshots, sparse)
 		store.steps = 0
 		for at := range uint64(blocks) {
-			l.lookAt(t, at)
+			l.inspect(t, at)
 		}
 		lookups, store.steps = store.steps, 0
 		for at := uint64(0); at < blocks; at += 5 {

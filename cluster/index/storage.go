@@ -16,8 +16,8 @@ type Storage struct {
 	local     localID
 	volume    uint32
 	chunk     block.Chunk
-	markers   *markers
-	keep      retention
+	markers   *rangeMarkers
+	keep      viewRetention
 	now       block.Generation // the volume's current generation
 	forgotten []uint32         // objects that were forgotten after the checkpoint
 	next      uint32           // the number of an object that the next entry commits
@@ -122,7 +122,7 @@ func (s *Storage) Load() error {
 
 // extents reads all extents of the chunk. It fills in Older, and returns the objects that are used.
 func (s *Storage) extents() (used map[uint32]bool, err error) {
-	m := &merger{snap: s.snap, local: s.local}
+	m := &storeMerger{snap: s.snap, local: s.local}
 	if err := m.open(); err != nil {
 		return nil, err
 	}
@@ -133,7 +133,7 @@ func (s *Storage) extents() (used map[uint32]bool, err error) {
 			return nil, err
 		}
 		for i := range m.found {
-			if p := &m.found[i].place; p.Kind == KindCold {
+			if p := &m.found[i].location; p.Kind == KindCold {
 				used[p.Object] = true
 			}
 		}
@@ -147,8 +147,8 @@ func (s *Storage) extents() (used map[uint32]bool, err error) {
 }
 
 // addOlder adds the blocks of a resolved cell to Older.
-func (s *Storage) addOlder(m *merger, base uint16) {
-	var above [cellBlocks]block.Generation // as in cell.pass
+func (s *Storage) addOlder(m *storeMerger, base uint16) {
+	var above [cellBlocks]block.Generation // as in cellResolver.pass
 	var covered uint16
 	for i := range m.cell.cands {
 		k := &m.cell.cands[i]

@@ -58,8 +58,8 @@ func TestChunkTable(t *testing.T) {
 func TestMarkers(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
-		m := &markers{}
-		stored := &markers{} // an initially empty store after all diffs
+		m := &rangeMarkers{}
+		stored := &rangeMarkers{} // an initially empty store after all diffs
 		type mark struct {
 			gen     block.Generation
 			written block.Version
@@ -73,7 +73,7 @@ func TestMarkers(t *testing.T) {
 				gen += block.Generation(rapid.SampledFrom([]int{0, 0, 0, 1}).Draw(t, "snapshot"))
 				from := rapid.IntRange(0, 39).Draw(t, "from")
 				to := rapid.IntRange(from+1, 40).Draw(t, "to")
-				m.add(gen, span{block.Chunk(from), block.Chunk(to), at})
+				m.add(gen, markerSpan{block.Chunk(from), block.Chunk(to), at})
 				for c := from; c < to; c++ {
 					want[c] = slices.DeleteFunc(want[c], func(m mark) bool { return m.gen == gen })
 					want[c] = append(want[c], mark{gen, at})
@@ -94,10 +94,10 @@ func TestMarkers(t *testing.T) {
 			},
 			"store": func(t *rapid.T) {
 				next := stored.clone()
-				diffMarkers(stored, m, func(g block.Generation, s span) { next.remove(g, s) },
-					func(g block.Generation, s span) { next.add(g, s) })
+				diffMarkers(stored, m, func(g block.Generation, s markerSpan) { next.remove(g, s) },
+					func(g block.Generation, s markerSpan) { next.add(g, s) })
 				stored = next
-				none := func(g block.Generation, s span) { t.Fatalf("after a diff %d %v is left", g, s) }
+				none := func(g block.Generation, s markerSpan) { t.Fatalf("after a diff %d %v is left", g, s) }
 				diffMarkers(stored, m, none, none)
 			},
 			"": func(t *rapid.T) {
@@ -123,7 +123,7 @@ func TestMarkers(t *testing.T) {
 func TestBitmap(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
-		var b bitmap
+		var b liveBitmap
 		want := map[int]bool{}
 		t.Repeat(map[string]func(*rapid.T){
 			"change": func(t *rapid.T) {
@@ -182,17 +182,18 @@ func TestBitmap(t *testing.T) {
 func TestResolve(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
-		keep := retention{from: block.Generation(rapid.IntRange(0, 5).Draw(t, "from"))}
+		keep := viewRetention{from: block.Generation(rapid.IntRange(0, 5).Draw(t, "from"))}
 		for g := range keep.from {
 			if rapid.Bool().Draw(t, "retained") {
 				keep.add(genRun{g, g})
 			}
 		}
-		var c cell
+		var c cellResolver
 		n := rapid.IntRange(0, 6).Draw(t, "candidates")
 		for i := range n {
-			k := candidate{written: block.Version(i + 1),
-				layer: rapid.SampledFrom([]layer{layerFrozen, layerStore, layerMarker}).Draw(t, "layer"), src: i}
+			k := cellCandidate{written: block.Version(i + 1),
+				layer: rapid.SampledFrom([]candidateSource{layerFrozen, layerStore, layerMarker}).Draw(t, "layer"),
+				src:   i}
 			k.gen = block.Generation(i * 5 / 6)
 			k.from = uint8(rapid.IntRange(0, 15).Draw(t, "first"))
 			k.count = uint8(rapid.IntRange(1, 16-int(k.from)).Draw(t, "count"))
@@ -202,7 +203,7 @@ func TestResolve(t *testing.T) {
 			c.add(k)
 		}
 		c.resolve(&keep)
-		if !slices.IsSortedFunc(c.cands, func(a, b candidate) int {
+		if !slices.IsSortedFunc(c.cands, func(a, b cellCandidate) int {
 			if newer(&a, &b) {
 				return -1
 			}

@@ -7,9 +7,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// usage counts a volume's checkpointed blocks on this disk. Blocks written since the last checkpoint are
+// volumeUsage counts a volume's checkpointed blocks on this disk. Blocks written since the last checkpoint are
 // counted in volumeDelta.
-type usage struct {
+type volumeUsage struct {
 	blocks int64 // live blocks
 	// older is how many of the live blocks are older versions of blocks, which only snapshots see. Range
 	// markers are ignored: trimmed blocks count as the volume's own until they are reaped.
@@ -24,11 +24,11 @@ type sweepMark struct {
 	views uint32
 }
 
-func (r *retention) mark() sweepMark { return sweepMark{r.from, r.listed()} }
+func (r *viewRetention) mark() sweepMark { return sweepMark{r.from, r.listed()} }
 
 // appendUsage encodes u. A volume that has no older versions and was never swept gets the short form,
 // which is valid in all store formats.
-func appendUsage(dst []byte, u usage) []byte {
+func appendUsage(dst []byte, u volumeUsage) []byte {
 	dst = binary.AppendUvarint(dst, uint64(u.blocks))
 	if !u.extended() {
 		return dst
@@ -38,9 +38,9 @@ func appendUsage(dst []byte, u usage) []byte {
 	return binary.AppendUvarint(dst, uint64(u.swept.views))
 }
 
-func (u *usage) extended() bool { return u.older != 0 || u.swept != sweepMark{} }
+func (u *volumeUsage) extended() bool { return u.older != 0 || u.swept != sweepMark{} }
 
-func decodeUsage(p []byte) (u usage, err error) {
+func decodeUsage(p []byte) (u volumeUsage, err error) {
 	var n [4]uint64
 	rest := p
 	for i := range n {
@@ -56,12 +56,12 @@ func decodeUsage(p []byte) (u usage, err error) {
 	if len(rest) != 0 || n[1] > n[0] {
 		return u, corrupt("usage", p)
 	}
-	return usage{int64(n[0]), int64(n[1]), sweepMark{block.Generation(n[2]), uint32(n[3])}}, nil
+	return volumeUsage{int64(n[0]), int64(n[1]), sweepMark{block.Generation(n[2]), uint32(n[3])}}, nil
 }
 
 // saveUsage applies the changes of the merger's job to a volume's previous usage (was), adds the result to
 // the batch, and returns it. i is the volume's index in the job. Call saveLive first.
-func (m *merger) saveUsage(volume uint32, i int, was usage) usage {
+func (m *storeMerger) saveUsage(volume uint32, i int, was volumeUsage) volumeUsage {
 	now := was
 	now.blocks = max(0, was.blocks+int64(m.changes[i].blocks))
 	newest := was.blocks - was.older + int64(m.changes[i].newest)
@@ -85,7 +85,7 @@ type usageChange struct {
 }
 
 // newestStored counts the blocks of the cell whose newest version in the store is on this disk.
-func (c *cell) newestStored() (n int) {
+func (c *cellResolver) newestStored() (n int) {
 	var done uint16
 	for i := range c.cands {
 		if k := &c.cands[i]; k.layer == layerStore {
@@ -100,7 +100,7 @@ func (c *cell) newestStored() (n int) {
 
 // newestMerged returns the count that newestStored will give after the merge, when the store holds the
 // live blocks of all layers and zero extents in place of the given veils.
-func (c *cell) newestMerged(zeros []veil) (n int) {
+func (c *cellResolver) newestMerged(zeros []rangeMask) (n int) {
 	var done uint16
 	for i := range c.cands {
 		k := &c.cands[i]
@@ -154,7 +154,7 @@ func (r *Replica) UsageBounds(v block.VolumeID) (least, most int64) {
 }
 
 // unmerged returns the number of live blocks that the store does not have yet.
-func (v *volume) unmerged() (n int64) {
+func (v *volumeState) unmerged() (n int64) {
 	for _, d := range []*volumeDelta{v.delta, v.frozen} {
 		if d != nil {
 			n += d.blocks

@@ -15,16 +15,16 @@ const (
 	formatCold = 2
 	// formatOlder allows the long form of usage. It is recorded under a separate key (see setFormat).
 	formatOlder = 3
-	// formatApart allows kindOlder. A store is raised to it when the first of its groups reaches
+	// formatOlderRange allows kindOlder. A store is raised to it when the first of its groups reaches
 	// feature.ColdSnapshots. It is also recorded under a separate key.
-	formatApart = 4
+	formatOlderRange = 4
 )
 
 // formatOf returns the format version that a group needs at the given feature level.
 func formatOf(level uint32) uint32 {
 	switch {
 	case level >= feature.ColdSnapshots.GroupLevel():
-		return formatApart
+		return formatOlderRange
 	case level >= feature.ColdData.GroupLevel():
 		return formatCold
 	}
@@ -49,11 +49,11 @@ func corrupt(what string, p []byte) error {
 	return block.Errorf(block.Corrupt, "index: %s of %d bytes does not decode (%.32x)", what, len(p), p)
 }
 
-// stored is a decoded extent value.
-type stored struct {
-	count uint8 // blocks, 1..16
-	place Place
-	crcs  []uint32 // one per block; nil for zeros
+// storedExtent is a decoded extent value.
+type storedExtent struct {
+	count    uint8 // blocks, 1..16
+	location Place
+	crcs     []uint32 // one per block; nil for zeros
 }
 
 // The first byte of an extent: bits 0-3 hold the number of blocks minus one, bits 4-5 the kind. Bit
@@ -64,26 +64,26 @@ const (
 	extentReserved  = 1 << 7
 )
 
-func appendExtent(dst []byte, e *stored) []byte {
-	head := e.count - 1 | byte(e.place.Kind)<<extentKindShift
-	if e.place.Framed {
+func appendExtent(dst []byte, e *storedExtent) []byte {
+	head := e.count - 1 | byte(e.location.Kind)<<extentKindShift
+	if e.location.Framed {
 		head |= extentFramed
 	}
 	dst = append(dst, head)
-	switch e.place.Kind {
+	switch e.location.Kind {
 	case KindZero:
 		return dst
 	case KindLocal:
-		dst = binary.AppendUvarint(dst, uint64(e.place.At.Segment))
-		dst = binary.LittleEndian.AppendUint16(dst, e.place.At.Block)
+		dst = binary.AppendUvarint(dst, uint64(e.location.At.Segment))
+		dst = binary.LittleEndian.AppendUint16(dst, e.location.At.Block)
 	case KindCold:
-		dst = binary.AppendUvarint(dst, uint64(e.place.Object))
-		dst = binary.LittleEndian.AppendUint32(dst, e.place.Offset)
+		dst = binary.AppendUvarint(dst, uint64(e.location.Object))
+		dst = binary.LittleEndian.AppendUint32(dst, e.location.Offset)
 	}
-	if e.place.Framed {
-		dst = append(dst, e.place.Skip, e.place.Codec)
-		dst = binary.LittleEndian.AppendUint32(dst, uint32(e.place.Key))
-		dst = binary.LittleEndian.AppendUint32(dst, e.place.Stored)
+	if e.location.Framed {
+		dst = append(dst, e.location.Skip, e.location.Codec)
+		dst = binary.LittleEndian.AppendUint32(dst, uint32(e.location.Key))
+		dst = binary.LittleEndian.AppendUint32(dst, e.location.Stored)
 	}
 	for _, c := range e.crcs {
 		dst = binary.LittleEndian.AppendUint32(dst, c)
@@ -93,22 +93,22 @@ func appendExtent(dst []byte, e *stored) []byte {
 
 // decodeExtent decodes the value of an extent that begins at block first. It appends the CRCs to
 // crcs, and e.crcs aliases the result.
-func decodeExtent(e *stored, first uint16, p []byte, crcs []uint32) ([]uint32, error) {
+func decodeExtent(e *storedExtent, first uint16, p []byte, crcs []uint32) ([]uint32, error) {
 	whole := p
 	if len(p) == 0 || p[0]&extentReserved != 0 {
 		return crcs, corrupt("extent", whole)
 	}
 	head := p[0]
 	p = p[1:]
-	*e = stored{count: head&15 + 1}
-	e.place.Kind = Kind(head >> extentKindShift & 3)
-	e.place.Framed = head&extentFramed != 0
+	*e = storedExtent{count: head&15 + 1}
+	e.location.Kind = Kind(head >> extentKindShift & 3)
+	e.location.Framed = head&extentFramed != 0
 	if first%cellBlocks+uint16(e.count) > cellBlocks {
 		return crcs, corrupt("extent", whole)
 	}
-	switch e.place.Kind {
+	switch e.location.Kind {
 	case KindZero:
-		if len(p) != 0 || e.place.Framed {
+		if len(p) != 0 || e.location.Framed {
 			return crcs, corrupt("zero extent", whole)
 		}
 		return crcs, nil
@@ -118,31 +118,31 @@ func decodeExtent(e *stored, first uint16, p []byte, crcs []uint32) ([]uint32, e
 			return crcs, corrupt("extent", whole)
 		}
 		p = p[width:]
-		if e.place.Kind == KindCold {
-			if len(p) < 4 || !e.place.Framed {
+		if e.location.Kind == KindCold {
+			if len(p) < 4 || !e.location.Framed {
 				return crcs, corrupt("cold extent", whole)
 			}
-			e.place.Object, e.place.Offset = uint32(n), binary.LittleEndian.Uint32(p)
+			e.location.Object, e.location.Offset = uint32(n), binary.LittleEndian.Uint32(p)
 			p = p[4:]
 		} else {
 			if len(p) < 2 {
 				return crcs, corrupt("extent", whole)
 			}
-			e.place.At.Segment, e.place.At.Block = segmentID(n), binary.LittleEndian.Uint16(p)
+			e.location.At.Segment, e.location.At.Block = segmentID(n), binary.LittleEndian.Uint16(p)
 			p = p[2:]
 		}
 	default:
 		return crcs, corrupt("extent", whole)
 	}
-	if e.place.Framed {
+	if e.location.Framed {
 		if len(p) < 10 || p[0] > cellBlocks-e.count {
 			return crcs, corrupt("framed extent", whole)
 		}
-		e.place.Skip, e.place.Codec = p[0], p[1]
-		e.place.Key = block.KeyID(binary.LittleEndian.Uint32(p[2:]))
-		e.place.Stored = binary.LittleEndian.Uint32(p[6:])
+		e.location.Skip, e.location.Codec = p[0], p[1]
+		e.location.Key = block.KeyID(binary.LittleEndian.Uint32(p[2:]))
+		e.location.Stored = binary.LittleEndian.Uint32(p[6:])
 		p = p[10:]
-	} else if int(e.place.At.Block)+int(e.count) > 1<<16 {
+	} else if int(e.location.At.Block)+int(e.count) > 1<<16 {
 		return crcs, corrupt("extent", whole)
 	}
 	if len(p) != 4*int(e.count) {
@@ -157,16 +157,16 @@ func decodeExtent(e *stored, first uint16, p []byte, crcs []uint32) ([]uint32, e
 }
 
 // part returns the blocks [from, from+n) as a separate extent.
-func (e *stored) part(from, n uint8) stored {
-	p := stored{count: n, place: e.place.forward(uint16(from))}
-	if e.place.Kind != KindZero {
+func (e *storedExtent) part(from, n uint8) storedExtent {
+	p := storedExtent{count: n, location: e.location.forward(uint16(from))}
+	if e.location.Kind != KindZero {
 		p.crcs = e.crcs[from : from+n]
 	}
 	return p
 }
 
 // hasLiveBits reports whether the extent's blocks are stored unframed in a segment of this disk.
-func (e *stored) hasLiveBits() bool { return e.place.Kind == KindLocal && !e.place.Framed }
+func (e *storedExtent) hasLiveBits() bool { return e.location.Kind == KindLocal && !e.location.Framed }
 
 // forward returns the place of the block that is n blocks further on.
 func (p Place) forward(n uint16) Place {
@@ -179,8 +179,8 @@ func (p Place) forward(n uint16) Place {
 	return p
 }
 
-// object is a cold object that a chunk's extents may point at.
-type object struct {
+// coldObject is a cold object that a chunk's extents may point at.
+type coldObject struct {
 	number uint32 // unique among the chunk's objects; numbers wrap after 2^32 entries (see Storage.Taken)
 	blocks uint16 // number of blocks that it holds
 	bytes  uint64 // its size in the object store
@@ -192,7 +192,7 @@ type object struct {
 type chunkRecord struct {
 	version block.Version // last change of content
 	changed block.Version // last change of anything
-	objects []object
+	objects []coldObject
 }
 
 // plain reports whether the record holds nothing but its version.
@@ -254,7 +254,7 @@ func decodeChunk(p []byte) (c chunkRecord, err error) {
 			return c, corrupt("chunk record", whole)
 		}
 		n := head + int(p[head-1])
-		c.objects = append(c.objects, object{
+		c.objects = append(c.objects, coldObject{
 			number: binary.LittleEndian.Uint32(p),
 			blocks: binary.LittleEndian.Uint16(p[4:]),
 			bytes:  binary.LittleEndian.Uint64(p[6:]),

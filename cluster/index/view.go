@@ -44,7 +44,7 @@ func (r *Replica) View() *View {
 // DataBytes returns about how many bytes of this disk the replica's data takes.
 func (r *Replica) DataBytes() int64 {
 	n := int64(0)
-	for _, v := range r.order {
+	for _, v := range r.sortedVolumes {
 		n += r.Usage(v.record.Volume)
 	}
 	return n
@@ -116,15 +116,15 @@ func (v *View) Place(key []byte, skip, count uint8) (at seglog.Location, crcs []
 	if !ok {
 		return at, nil, block.Errorf(block.NotFound, "index: no extent %x", key)
 	}
-	var e stored
+	var e storedExtent
 	if _, err := decodeExtent(&e, k.block, value, nil); err != nil {
 		return at, nil, err
 	}
-	if e.place.Kind != KindLocal || e.place.Framed || count == 0 || int(skip)+int(count) > int(e.count) {
+	if e.location.Kind != KindLocal || e.location.Framed || count == 0 || int(skip)+int(count) > int(e.count) {
 		return at, nil, block.Errorf(block.Invalid, "index: blocks %d+%d of an extent of %d, kind %d",
-			skip, count, e.count, e.place.Kind)
+			skip, count, e.count, e.location.Kind)
 	}
-	return e.place.forward(uint16(skip)).At, e.crcs[skip : skip+count], nil
+	return e.location.forward(uint16(skip)).At, e.crcs[skip : skip+count], nil
 }
 
 // Extent returns a Query for part of an extent. The part begins skip blocks into the extent and is count
@@ -135,7 +135,7 @@ func (r *Replica) Extent(key []byte, skip, count uint8) (Query, bool) {
 	if !ok || count == 0 || int(k.block)+int(skip)+int(count) > block.BlocksPerChunk {
 		return Query{}, false
 	}
-	for _, v := range r.order {
+	for _, v := range r.sortedVolumes {
 		if v.number == k.volume {
 			return Query{Volume: v.record.Volume, Generation: k.gen, Chunk: k.chunk,
 				Block: block.Index(k.block) + block.Index(skip), Count: uint16(count)}, true

@@ -25,46 +25,46 @@ func takeUint32(p *[]byte) uint32 {
 	return v
 }
 
-// volume is a group's state of one volume.
+// volumeState is a group's state of one volume.
 //
 // The record, the window, retention and markers are replicated. So is the chunk table, except for two changes that
 // the local reaper makes: it removes chunks that became empty, and raises the versions of other chunks to a marker's
 // version. The reaper also raises the floor version, so neither change makes a chunk's version decrease (S4).
-type volume struct {
+type volumeState struct {
 	number uint32
 	record wire.VolumeRecord
 	// replacedEpoch and replacedNonce are the epoch and nonce from before the last Fence. They are kept so
 	// that a retry of that Fence returns them again.
 	replacedEpoch block.Epoch
 	replacedNonce block.Nonce
-	window        window
-	retained      retention
+	window        dedupWindow
+	retained      viewRetention
 
 	floorVersion block.Version
 	chunks       chunkTable
-	markers      *markers // copy-on-write while the field sharing is true
-	sharing      bool     // markers is shared with a job or with the saved field
-	saved        *markers // markers in the last merged checkpoint; never changed
+	markers      *rangeMarkers // copy-on-write while the field sharing is true
+	sharing      bool          // markers is shared with a job or with the saved field
+	saved        *rangeMarkers // markers in the last merged checkpoint; never changed
 
 	dirty      bool // the record has changed since the last freeze
 	valueDirty bool // record.VolumeValue has changed, too
 
 	delta, frozen *volumeDelta // nil when empty
-	stored        usage
+	stored        volumeUsage
 	reapCursor    reapCursor
-	sweeping      sweeping
+	sweeping      sweepProgress
 }
 
 // retention returns which generations are retained. A tombstone has no views.
-func (v *volume) retention() retention {
+func (v *volumeState) retention() viewRetention {
 	if v.record.Tombstone {
-		return retention{from: block.GenerationLatest}
+		return viewRetention{from: block.GenerationLatest}
 	}
 	return v.retained
 }
 
 // version returns the version of a chunk as S4 defines it.
-func (v *volume) version(c block.Chunk) block.Version {
+func (v *volumeState) version(c block.Chunk) block.Version {
 	at, ok := v.chunks.get(c)
 	if !ok {
 		at = v.floorVersion
@@ -84,7 +84,7 @@ const (
 
 // appendVolume encodes the volume's record without its VolumeValue. The floor version is a
 // parameter because it is local to the replica, so Digest must leave it out.
-func appendVolume(dst []byte, v *volume, floor block.Version) []byte {
+func appendVolume(dst []byte, v *volumeState, floor block.Version) []byte {
 	var flags uint16
 	if v.record.Tombstone {
 		flags |= volumeTombstone
@@ -107,7 +107,7 @@ func appendVolume(dst []byte, v *volume, floor block.Version) []byte {
 	return v.window.append(dst)
 }
 
-func decodeVolume(id block.VolumeID, p []byte) (*volume, error) {
+func decodeVolume(id block.VolumeID, p []byte) (*volumeState, error) {
 	whole := p
 	if len(p) < volumeFixed {
 		return nil, corrupt("volume record", whole)
@@ -117,7 +117,7 @@ func decodeVolume(id block.VolumeID, p []byte) (*volume, error) {
 		return nil, block.Errorf(block.Unsupported, "index: volume record of version %d, flags %#x", p[0], flags)
 	}
 	p = p[3:]
-	v := &volume{number: takeUint32(&p), markers: &markers{}}
+	v := &volumeState{number: takeUint32(&p), markers: &rangeMarkers{}}
 	v.saved, v.sharing = v.markers, true
 	v.record = wire.VolumeRecord{
 		Volume:    id,

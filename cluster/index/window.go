@@ -8,14 +8,15 @@ import (
 // maxOpSeq is above every opSeq that a counter can reach.
 const maxOpSeq = block.OpSeq(1) << 62
 
-// window remembers the outcomes of a volume's recent operations, so that a retry takes effect only once (W3). It uses
-// two bits for each operation whose number is at or above the floor. All operations below the floor have been
-// answered. An operation at or above floor+4096 is rejected, and no outcome is recorded for it. For a refused
-// operation, the bits only show that it was refused. The kind of refusal is kept in a map, because refusals are rare.
+// dedupWindow remembers the outcomes of a volume's recent operations, so that a retry takes effect only
+// once (W3). It uses two bits for each operation whose number is at or above the floor. All operations
+// below the floor have been answered. An operation at or above floor+4096 is rejected, and no outcome
+// is recorded for it. For a refused operation, the bits only show that it was refused. The kind of
+// refusal is kept in a map, because refusals are rare.
 //
 // The bits are in a ring. Its number of entries is a power of two and grows with the sender's
 // concurrency. Entries outside [floor, floor+ring) are absent.
-type window struct {
+type dedupWindow struct {
 	floor    block.OpSeq
 	ring     []uint64 // 32 entries per word
 	refusals map[block.OpSeq]wire.Outcome
@@ -30,18 +31,18 @@ const (
 	minWords = 2
 )
 
-func (w *window) size() block.OpSeq { return block.OpSeq(len(w.ring) * perWord) }
+func (w *dedupWindow) size() block.OpSeq { return block.OpSeq(len(w.ring) * perWord) }
 
-func (w *window) at(op block.OpSeq) (word *uint64, shift uint) {
+func (w *dedupWindow) at(op block.OpSeq) (word *uint64, shift uint) {
 	i := op % w.size()
 	return &w.ring[i/perWord], uint(i%perWord) * 2
 }
 
 // reset forgets everything, because a new attachment numbers its operations from 1.
-func (w *window) reset() { *w = window{floor: 1} }
+func (w *dedupWindow) reset() { *w = dedupWindow{floor: 1} }
 
 // raise raises the floor to f and forgets everything below it.
-func (w *window) raise(f block.OpSeq) {
+func (w *dedupWindow) raise(f block.OpSeq) {
 	if f <= w.floor {
 		return
 	}
@@ -61,7 +62,7 @@ func (w *window) raise(f block.OpSeq) {
 }
 
 // outcome returns the remembered outcome of op, which must be within the window.
-func (w *window) outcome(op block.OpSeq) (wire.Outcome, bool) {
+func (w *dedupWindow) outcome(op block.OpSeq) (wire.Outcome, bool) {
 	if op-w.floor >= w.size() {
 		return 0, false
 	}
@@ -76,7 +77,7 @@ func (w *window) outcome(op block.OpSeq) (wire.Outcome, bool) {
 }
 
 // remember records the outcome of op, which must be within the window and absent.
-func (w *window) remember(op block.OpSeq, o wire.Outcome) {
+func (w *dedupWindow) remember(op block.OpSeq, o wire.Outcome) {
 	if op-w.floor >= w.size() {
 		w.grow(op - w.floor + 1)
 	}
@@ -92,7 +93,7 @@ func (w *window) remember(op block.OpSeq, o wire.Outcome) {
 	w.refusals[op] = o
 }
 
-func (w *window) grow(need block.OpSeq) {
+func (w *dedupWindow) grow(need block.OpSeq) {
 	old := *w
 	words := max(minWords, len(w.ring))
 	for block.OpSeq(words*perWord) < need {
@@ -108,7 +109,7 @@ func (w *window) grow(need block.OpSeq) {
 
 // append encodes the window: the floor, the number of entries up to the last one present, the
 // entries (four per byte), then one byte for each refusal, in order.
-func (w *window) append(dst []byte) []byte {
+func (w *dedupWindow) append(dst []byte) []byte {
 	dst = appendUint64(dst, uint64(w.floor))
 	n := 0
 	for i := int(w.size()) - 1; i >= 0; i-- {
@@ -135,7 +136,7 @@ func (w *window) append(dst []byte) []byte {
 }
 
 // decodeWindow decodes the window at the front of p and returns the rest of p.
-func decodeWindow(p []byte) (w window, rest []byte, ok bool) {
+func decodeWindow(p []byte) (w dedupWindow, rest []byte, ok bool) {
 	if len(p) < 10 {
 		return w, nil, false
 	}

@@ -13,7 +13,7 @@ import (
 func TestRandomWindows(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
-		var w window
+		var w dedupWindow
 		w.reset()
 		floor := block.OpSeq(1)
 		want := map[block.OpSeq]wire.Outcome{}
@@ -63,7 +63,7 @@ func TestRandomWindows(t *testing.T) {
 
 func TestWindowIsSmallForFewOperations(t *testing.T) {
 	t.Parallel()
-	var w window
+	var w dedupWindow
 	w.reset()
 	for op := block.OpSeq(1); op < 1_000_000; op++ {
 		if op > 32 {
@@ -80,7 +80,7 @@ func TestWindowIsSmallForFewOperations(t *testing.T) {
 }
 
 func FuzzDecodeWindow(f *testing.F) {
-	var w window
+	var w dedupWindow
 	w.reset()
 	f.Add(w.append(nil))
 	w.remember(1, wire.OutcomeApplied)

@@ -107,7 +107,7 @@ func closeNew(ctx context.Context, s Store, v *VolumeMeta, asked bool, t *Txn) (
 
 // CloseVolume takes a volume's automatic target away for good, and ends the sessions there.
 func CloseVolume(ctx context.Context, s Store, id block.VolumeID) error {
-	return changeISCSI(ctx, s, "close the volume", func(c *ISCSIConfig, e *edit) error {
+	return changeISCSI(ctx, s, "close the volume", func(c *ISCSIConfig, e *iscsiEdit) error {
 		v, kv, err := readVolume(ctx, s, id)
 		if err != nil || v.State == Deleting {
 			return err
@@ -131,7 +131,7 @@ func KeepClosed(ctx context.Context, s Store, id block.VolumeID) error {
 }
 
 // mark sets VolumeMeta.Closed in v, which was read as kv.
-func (e *edit) mark(v VolumeMeta, kv KV) {
+func (e *iscsiEdit) mark(v VolumeMeta, kv KV) {
 	e.t.If = append(e.t.If, Unchanged(kv))
 	if !v.Closed {
 		v.Closed = true

@@ -16,14 +16,14 @@ import (
 // and calls EndReplacement.
 func ReplaceReplica(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, old block.ReplicaID,
 	at Place) error {
-	return order(ctx, s, g, id, conf, []Place{at}, func(gm *GroupMeta) bool { return gm.leave(old, false) })
+	return writeReplicaTasks(ctx, s, g, id, conf, []Place{at}, func(gm *GroupMeta) bool { return gm.leave(old, false) })
 }
 
 // BalanceReplica is like ReplaceReplica, but nothing is wrong with the old replica (see
 // ReplicaMeta.Balance). All nodes must know feature.Balance.
 func BalanceReplica(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, old block.ReplicaID,
 	at Place) error {
-	return order(ctx, s, g, id, conf, []Place{at}, func(gm *GroupMeta) bool { return gm.leave(old, true) })
+	return writeReplicaTasks(ctx, s, g, id, conf, []Place{at}, func(gm *GroupMeta) bool { return gm.leave(old, true) })
 }
 
 // leave marks a replica as Leaving. It returns false if the group does not have it.
@@ -38,12 +38,12 @@ func (g *GroupMeta) leave(old block.ReplicaID, balance bool) bool {
 // AddReplicas orders more replicas, one at each place, for a group that has lost none. Otherwise it is
 // like ReplaceReplica.
 func AddReplicas(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, at []Place) error {
-	return order(ctx, s, g, id, conf, at, func(*GroupMeta) bool { return true })
+	return writeReplicaTasks(ctx, s, g, id, conf, at, func(*GroupMeta) bool { return true })
 }
 
-// order writes an order for one new replica at each of the given places. The callback leave marks the
-// members that are to be replaced. If it returns false, nothing is ordered.
-func order(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, at []Place,
+// writeReplicaTasks writes an order for one new replica at each of the given places. The callback leave
+// marks the members that are to be replaced. If it returns false, nothing is ordered.
+func writeReplicaTasks(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, at []Place,
 	leave func(*GroupMeta) bool) error {
 	return attempt(ctx, "order a replica", func() (bool, error) {
 		gm, kv, err := readGroup(ctx, s, id)
@@ -186,15 +186,15 @@ func (g *GroupMeta) Agrees(now Membership) bool {
 		return true // this replica will be removed, too
 	case g.ConfVersion > now.version():
 		return true // reported by a former leader
-	case g.Joining() && (g.ConfVersion == now.version() || g.ordered()):
+	case g.Joining() && (g.ConfVersion == now.version() || g.replacing()):
 		return true // EndReplacement will complete it
 	}
 	return g.ConfVersion == now.version() && len(g.Replicas) == len(now.Members) &&
 		!slices.ContainsFunc(g.Replicas, func(r ReplicaMeta) bool { return !slices.Contains(now.Members, r.Member()) })
 }
 
-// ordered reports whether a leader is carrying out the current replacement.
-func (g *GroupMeta) ordered() bool {
+// replacing reports whether a leader is carrying out the current replacement.
+func (g *GroupMeta) replacing() bool {
 	return slices.ContainsFunc(g.Replicas, func(r ReplicaMeta) bool { return r.Joining && (r.Created || r.GivenUp) })
 }
 

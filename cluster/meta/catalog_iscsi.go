@@ -65,7 +65,7 @@ func (c *ISCSIConfig) take(kv KV) error {
 	case strings.HasPrefix(kv.Key, ISCSINBDRulesPrefix):
 		c.NBDRules = append(c.NBDRules, strings.TrimPrefix(kv.Key, ISCSINBDRulesPrefix))
 	case kv.Key == ISCSIDiscoveryKey:
-		var d discovery
+		var d discoveryValue
 		err := decode(kv, &d, &d.V)
 		c.Discovery = d.ISCSIAuth
 		return err
@@ -110,30 +110,30 @@ func (c *ISCSIConfig) kv(key string) KV {
 	return KV{Key: key}
 }
 
-// edit builds the transaction for one change of the iSCSI configuration.
-type edit struct {
+// iscsiEdit builds the transaction for one change of the iSCSI configuration.
+type iscsiEdit struct {
 	c *ISCSIConfig
 	t Txn
 }
 
-func (e *edit) put(key string, value any) {
+func (e *iscsiEdit) put(key string, value any) {
 	e.t.If = append(e.t.If, Unchanged(e.c.kv(key)))
 	e.t.Then = append(e.t.Then, Put(key, encode(value), 0))
 }
 
-func (e *edit) remove(key string) {
+func (e *iscsiEdit) remove(key string) {
 	e.t.If = append(e.t.If, Unchanged(e.c.kv(key)))
 	e.t.Then = append(e.t.Then, Delete(key))
 }
 
-func (e *edit) putTarget(t *ISCSITarget) { t.V = Format; e.put(ISCSITargetKey(t.Name), t) }
+func (e *iscsiEdit) putTarget(t *ISCSITarget) { t.V = Format; e.put(ISCSITargetKey(t.Name), t) }
 
-func (e *edit) putAccount(a *ISCSIAccount) { a.V = Format; e.put(ISCSIAccountKey(a.Name), a) }
+func (e *iscsiEdit) putAccount(a *ISCSIAccount) { a.V = Format; e.put(ISCSIAccountKey(a.Name), a) }
 
 // putAuth stores the authentication settings that e.c has for a target or for discovery.
-func (e *edit) putAuth(target string) {
+func (e *iscsiEdit) putAuth(target string) {
 	if target == ISCSIDiscovery {
-		e.put(ISCSIDiscoveryKey, discovery{Format, e.c.Discovery})
+		e.put(ISCSIDiscoveryKey, discoveryValue{Format, e.c.Discovery})
 		return
 	}
 	e.putTarget(e.c.Targets[target])
@@ -142,7 +142,7 @@ func (e *edit) putAuth(target string) {
 // putUses stores a volume's list of targets, even if it is empty. A volume without this key gets an
 // automatic target, which could admit initiators that the volume's last target kept out. Snapshots have no
 // automatic targets, so their empty lists are deleted.
-func (e *edit) putUses(id block.VolumeID, targets []string) {
+func (e *iscsiEdit) putUses(id block.VolumeID, targets []string) {
 	if e.c.Snapshots[id] && len(targets) == 0 {
 		e.remove(ISCSIUsesKey(id))
 		return
@@ -152,13 +152,13 @@ func (e *edit) putUses(id block.VolumeID, targets []string) {
 
 // changeISCSI calls change with the current configuration, and repeats this until the result is
 // written in one transaction.
-func changeISCSI(ctx context.Context, s Store, what string, change func(c *ISCSIConfig, e *edit) error) error {
+func changeISCSI(ctx context.Context, s Store, what string, change func(c *ISCSIConfig, e *iscsiEdit) error) error {
 	return attempt(ctx, what, func() (bool, error) {
 		c, err := LoadISCSI(ctx, s)
 		if err != nil {
 			return false, err
 		}
-		e := &edit{c: c}
+		e := &iscsiEdit{c: c}
 		if err := change(c, e); err != nil || len(e.t.Then) == 0 {
 			return err == nil, err
 		}
@@ -193,7 +193,7 @@ func CreateISCSITarget(ctx context.Context, s Store, name string, rules ...ISCSI
 			return out, err
 		}
 	}
-	err = changeISCSI(ctx, s, "create the target", func(c *ISCSIConfig, e *edit) error {
+	err = changeISCSI(ctx, s, "create the target", func(c *ISCSIConfig, e *iscsiEdit) error {
 		switch {
 		case c.Targets[name] != nil:
 			return block.Errorf(block.Exists, "there is a target %q already", name)
@@ -209,7 +209,7 @@ func CreateISCSITarget(ctx context.Context, s Store, name string, rules ...ISCSI
 
 // RemoveISCSITarget removes a target. Its accounts and volumes stay.
 func RemoveISCSITarget(ctx context.Context, s Store, name string) error {
-	return changeISCSI(ctx, s, "remove the target", func(c *ISCSIConfig, e *edit) error {
+	return changeISCSI(ctx, s, "remove the target", func(c *ISCSIConfig, e *iscsiEdit) error {
 		t, err := c.Target(name)
 		if err != nil {
 			return err
@@ -235,7 +235,7 @@ const AnyLUN = -1
 // taken or the volume is already in the target.
 func AddISCSILUN(ctx context.Context, s Store, target string, id block.VolumeID,
 	number int) (out ISCSITarget, lun uint16, err error) {
-	return addLUN(ctx, s, target, id, number, func(e *edit) (string, error) {
+	return addLUN(ctx, s, target, id, number, func(e *iscsiEdit) (string, error) {
 		v, volume, err := readVolume(ctx, s, id)
 		if err == nil && v.State == Deleting {
 			err = block.Errorf(block.NotFound, "volume %q is being deleted", v.Name)
@@ -248,11 +248,11 @@ func AddISCSILUN(ctx context.Context, s Store, target string, id block.VolumeID,
 // addLUN adds a volume or a snapshot to a target. The callback pin returns the name of that volume or
 // snapshot, and adds conditions that make the edit fail if the volume or snapshot is removed concurrently.
 func addLUN(ctx context.Context, s Store, target string, id block.VolumeID, number int,
-	pin func(*edit) (name string, err error)) (out ISCSITarget, lun uint16, err error) {
+	pin func(*iscsiEdit) (name string, err error)) (out ISCSITarget, lun uint16, err error) {
 	if number > MaxLUN || number < AnyLUN {
 		return out, 0, block.Errorf(block.Invalid, "LUN %d: use 0 to %d", number, MaxLUN)
 	}
-	err = changeISCSI(ctx, s, "add the LUN", func(c *ISCSIConfig, e *edit) error {
+	err = changeISCSI(ctx, s, "add the LUN", func(c *ISCSIConfig, e *iscsiEdit) error {
 		t, err := c.Target(target)
 		if err != nil {
 			return err
@@ -261,7 +261,7 @@ func addLUN(ctx context.Context, s Store, target string, id block.VolumeID, numb
 		if err != nil {
 			return err
 		}
-		if lun, err = t.room(number, id, name); err != nil {
+		if lun, err = t.freeLUN(number, id, name); err != nil {
 			return err
 		}
 		if len(c.Uses[id]) >= MaxVolumeTargets {
@@ -278,8 +278,9 @@ func addLUN(ctx context.Context, s Store, target string, id block.VolumeID, numb
 	return out, lun, err
 }
 
-// room returns the LUN to assign to a volume: the requested one, or the lowest free one if AnyLUN is requested.
-func (t *ISCSITarget) room(number int, id block.VolumeID, name string) (uint16, error) {
+// freeLUN returns the LUN to assign to a volume: the requested one, or the lowest free one if AnyLUN is
+// requested.
+func (t *ISCSITarget) freeLUN(number int, id block.VolumeID, name string) (uint16, error) {
 	if len(t.LUNs) >= MaxTargetLUNs {
 		return 0, block.Errorf(block.NoSpace, "target %q has %d LUNs, which is the limit", t.Name, MaxTargetLUNs)
 	}
@@ -305,7 +306,7 @@ func (t *ISCSITarget) room(number int, id block.VolumeID, name string) (uint16, 
 
 // SetISCSIRedirect sets whether initiators are sent to the gateway that owns the volumes.
 func SetISCSIRedirect(ctx context.Context, s Store, target string, on bool) error {
-	return changeISCSI(ctx, s, "change the redirection", func(c *ISCSIConfig, e *edit) error {
+	return changeISCSI(ctx, s, "change the redirection", func(c *ISCSIConfig, e *iscsiEdit) error {
 		t, err := c.Target(target)
 		if err != nil || t.Redirect == on {
 			return err
@@ -318,7 +319,7 @@ func SetISCSIRedirect(ctx context.Context, s Store, target string, on bool) erro
 
 // RemoveISCSILUN removes a LUN from a target. Rules that name the LUN stay unchanged.
 func RemoveISCSILUN(ctx context.Context, s Store, target string, number uint16) (out ISCSITarget, err error) {
-	err = changeISCSI(ctx, s, "remove the LUN", func(c *ISCSIConfig, e *edit) error {
+	err = changeISCSI(ctx, s, "remove the LUN", func(c *ISCSIConfig, e *iscsiEdit) error {
 		t, err := c.Target(target)
 		if err != nil {
 			return err
@@ -343,7 +344,7 @@ func PutISCSIRule(ctx context.Context, s Store, target string, rule ISCSIRule) (
 	if err := rule.normal(); err != nil {
 		return out, err
 	}
-	err = changeISCSI(ctx, s, "add the rule", func(c *ISCSIConfig, e *edit) error {
+	err = changeISCSI(ctx, s, "add the rule", func(c *ISCSIConfig, e *iscsiEdit) error {
 		t, err := c.Target(target)
 		if err != nil {
 			return err
@@ -372,7 +373,7 @@ func RemoveISCSIRule(ctx context.Context, s Store, target string, rule ISCSIRule
 	if err := rule.normal(); err != nil {
 		return out, err
 	}
-	err = changeISCSI(ctx, s, "remove the rule", func(c *ISCSIConfig, e *edit) error {
+	err = changeISCSI(ctx, s, "remove the rule", func(c *ISCSIConfig, e *iscsiEdit) error {
 		t, err := c.Target(target)
 		if err != nil {
 			return err

@@ -18,7 +18,7 @@ func CreateISCSIAccount(ctx context.Context, s Store, name string, secret Secret
 	if err := CheckSecret(secret); err != nil {
 		return out, err
 	}
-	err = changeISCSI(ctx, s, "create the account", func(c *ISCSIConfig, e *edit) error {
+	err = changeISCSI(ctx, s, "create the account", func(c *ISCSIConfig, e *iscsiEdit) error {
 		switch {
 		case c.Accounts[name] != nil:
 			return block.Errorf(block.Exists, "there is an account %q already", name)
@@ -37,7 +37,7 @@ func SetISCSISecret(ctx context.Context, s Store, name string, secret Secret) (o
 	if err := CheckSecret(secret); err != nil {
 		return out, err
 	}
-	err = changeISCSI(ctx, s, "change the secret", func(c *ISCSIConfig, e *edit) error {
+	err = changeISCSI(ctx, s, "change the secret", func(c *ISCSIConfig, e *iscsiEdit) error {
 		a, err := c.Account(name)
 		if err != nil {
 			return err
@@ -77,7 +77,7 @@ func (c *ISCSIConfig) checkSecrets(target string) error {
 // instead becomes the one with which the target authenticates itself, replacing any earlier one.
 // From then on the target requires CHAP.
 func AssignISCSIAccount(ctx context.Context, s Store, name, target string) (out ISCSIAccount, err error) {
-	err = changeISCSI(ctx, s, "assign the account", func(c *ISCSIConfig, e *edit) error {
+	err = changeISCSI(ctx, s, "assign the account", func(c *ISCSIConfig, e *iscsiEdit) error {
 		a, err := c.Account(name)
 		if err != nil {
 			return err
@@ -120,7 +120,7 @@ func AssignISCSIAccount(ctx context.Context, s Store, name, target string) (out 
 // UnassignISCSIAccount removes an account from a target or ISCSIDiscovery. CHAP stays required
 // there until SetISCSIChap turns it off.
 func UnassignISCSIAccount(ctx context.Context, s Store, name, target string) (out ISCSIAccount, err error) {
-	err = changeISCSI(ctx, s, "unassign the account", func(c *ISCSIConfig, e *edit) error {
+	err = changeISCSI(ctx, s, "unassign the account", func(c *ISCSIConfig, e *iscsiEdit) error {
 		a, err := c.Account(name)
 		if err != nil {
 			return err
@@ -148,7 +148,7 @@ func UnassignISCSIAccount(ctx context.Context, s Store, name, target string) (ou
 // SetISCSIChap sets whether a target, or ISCSIDiscovery, requires initiators to authenticate. It fails with Busy if
 // authentication is turned off while accounts are assigned.
 func SetISCSIChap(ctx context.Context, s Store, target string, on bool) error {
-	return changeISCSI(ctx, s, "change CHAP", func(c *ISCSIConfig, e *edit) error {
+	return changeISCSI(ctx, s, "change CHAP", func(c *ISCSIConfig, e *iscsiEdit) error {
 		auth, err := c.auth(target)
 		if err != nil || auth.CHAP == on {
 			return err
@@ -168,7 +168,7 @@ func SetISCSIChap(ctx context.Context, s Store, target string, on bool) error {
 func RemoveISCSIAccount(ctx context.Context, s Store, name string, force bool) error {
 	for {
 		var target string
-		err := changeISCSI(ctx, s, "remove the account", func(c *ISCSIConfig, e *edit) error {
+		err := changeISCSI(ctx, s, "remove the account", func(c *ISCSIConfig, e *iscsiEdit) error {
 			a, err := c.Account(name)
 			if err != nil {
 				return err

@@ -12,7 +12,7 @@ import (
 // place of a volume's, so a gateway that does not know snapshots finds nothing to serve.
 func AddSnapshotLUN(ctx context.Context, s Store, target string, volume, id block.VolumeID,
 	number int) (out ISCSITarget, lun uint16, err error) {
-	return addLUN(ctx, s, target, id, number, func(e *edit) (string, error) {
+	return addLUN(ctx, s, target, id, number, func(e *iscsiEdit) (string, error) {
 		v, vkv, err := readVolume(ctx, s, volume)
 		if err != nil {
 			return "", err

@@ -292,8 +292,8 @@ func DecodeISCSIUses(kv KV) (u ISCSIUses, err error) {
 	return u, err
 }
 
-// discovery is the value of ISCSIDiscoveryKey.
-type discovery struct {
+// discoveryValue is the value of ISCSIDiscoveryKey.
+type discoveryValue struct {
 	V int `json:"v"`
 	ISCSIAuth
 }

@@ -160,10 +160,10 @@ func (m *Mem) endLease(id LeaseID) {
 		delete(m.keys, k)
 		changes = append(changes, Change{KV: KV{Key: k, Modified: m.rev}, Deleted: true})
 	}
-	m.tell(changes)
+	m.notify(changes)
 }
 
-func (m *Mem) tell(changes []Change) {
+func (m *Mem) notify(changes []Change) {
 	for _, w := range m.watches {
 		if w.client.cut || w.client.deaf {
 			continue
@@ -396,7 +396,7 @@ func (m *Mem) run(ops []Op, r *TxnResult) error {
 	}
 	if len(changes) > 0 {
 		m.rev = next
-		m.tell(changes)
+		m.notify(changes)
 	}
 	r.Revision = m.rev
 	return nil

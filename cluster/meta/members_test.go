@@ -43,17 +43,17 @@ func TestOneMemberNamed(t *testing.T) {
 
 // members is an etcd cluster of three, with a store used by a mirror and a session.
 type members struct {
-	t       *testing.T
-	all     []*metatest.Etcd
-	clients []*clientv3.Client // one for each
-	ids     []uint64           // theirs
-	store   *meta.Etcd
-	loop    *loop.System
-	kind    metatest.Kind
-	mirror  *meta.Mirror
-	session *meta.Session
-	lost    int // leases; used on the loop
-	next    atomic.Int64
+	t          *testing.T
+	all        []*metatest.Etcd
+	clients    []*clientv3.Client // one for each
+	ids        []uint64           // theirs
+	store      *meta.Etcd
+	loop       *loop.System
+	kind       metatest.Kind
+	watchCache *meta.Mirror
+	session    *meta.Session
+	lost       int // leases; used on the loop
+	next       atomic.Int64
 }
 
 func startMembers(t *testing.T) *members {
@@ -81,8 +81,8 @@ func startMembers(t *testing.T) *members {
 	t.Cleanup(func() { m.store.Close() })
 	m.kind = onSystem(m.loop, nil)
 	m.loop.Call(func() {
-		m.mirror = meta.NewMirror(m.loop, m.store, "/t/", func(meta.KV) {}, nil)
-		m.mirror.Start(ctx)
+		m.watchCache = meta.NewMirror(m.loop, m.store, "/t/", func(meta.KV) {}, nil)
+		m.watchCache.Start(ctx)
 		m.session = meta.NewSession(m.loop, m.store, meta.OwnerTTL, func(meta.LeaseID) {}, func() { m.lost++ })
 		m.session.Start(ctx)
 	})
@@ -118,7 +118,7 @@ func (m *members) write(ctx context.Context) error {
 	if kv, err := m.store.Get(ctx, key); err != nil || !kv.Exists() {
 		return fmt.Errorf("read: %+v, %w", kv, err)
 	}
-	if !m.kind.Until(func() bool { return m.mirror.Get(key).Exists() }) {
+	if !m.kind.Until(func() bool { return m.watchCache.Get(key).Exists() }) {
 		return errors.New("the mirror does not follow")
 	}
 	return nil

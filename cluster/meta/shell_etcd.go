@@ -43,10 +43,11 @@ const (
 	etcdPingEvery   = 5 * time.Second
 	etcdPingTimeout = 2 * time.Second
 	watchRetry      = 300 * time.Millisecond
-	// watchLook is the interval at which a watch ticks. If the watch's member is not the preferred one (Etcd.best),
-	// each tick checks that the member still answers. Once in watchCheck ticks, every watch also checks whether the
-	// store was restored from a backup and has lost changes that the watch has seen (see Etcd.behind).
-	watchLook  = 500 * time.Millisecond
+	// watchPoll is the interval at which a watch ticks. If the watch's member is not the preferred one
+	// (Etcd.best), each tick checks that the member still answers. Once in watchCheck ticks, every
+	// watch also checks whether the store was restored from a backup and has lost changes that the
+	// watch has seen (see Etcd.behind).
+	watchPoll  = 500 * time.Millisecond
 	watchCheck = 6
 )
 
@@ -187,7 +188,8 @@ func (e *Etcd) Get(ctx context.Context, key string) (KV, error) {
 // get reads a range from the member that answers first. It also returns that member.
 func (e *Etcd) get(ctx context.Context, key string,
 	opts ...clientv3.OpOption) (*clientv3.GetResponse, *clientv3.Client, error) {
-	return ask(ctx, e, etcdCallTime, func(ctx context.Context, c *clientv3.Client) (*clientv3.GetResponse, error) {
+	return callMembers(ctx, e, etcdCallTime, func(ctx context.Context, c *clientv3.Client) (*clientv3.GetResponse,
+		error) {
 		return c.Get(ctx, key, opts...)
 	})
 }
@@ -259,8 +261,8 @@ func (e *Etcd) listed(prefix string, kvs []KV) {
 	}
 }
 
-// told records a change reported by the watch.
-func (e *Etcd) told(w *etcdWatch, c Change) {
+// onWatchEvent records a change reported by the watch.
+func (e *Etcd) onWatchEvent(w *etcdWatch, c Change) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if c.KV.Modified >= w.newest.KV.Modified {
@@ -299,7 +301,7 @@ func (e *Etcd) commit(ctx context.Context, t *Txn) (*clientv3.TxnResponse, error
 		ops func([]Op) []clientv3.Op) (*clientv3.TxnResponse, error) {
 		return member.Txn(ctx).If(etcdConds(t.If)...).Then(ops(t.Then)...).Else(ops(t.Else)...).Commit()
 	}
-	r, member, err := ask(ctx, e, etcdCallTime,
+	r, member, err := callMembers(ctx, e, etcdCallTime,
 		func(ctx context.Context, member *clientv3.Client) (*clientv3.TxnResponse, error) {
 			return try(ctx, member, etcdReads)
 		})
@@ -359,7 +361,7 @@ func etcdOps(ops []Op) []clientv3.Op {
 // Grant implements Store.
 func (e *Etcd) Grant(ctx context.Context, ttl time.Duration) (LeaseID, error) {
 	// ask may call several etcd members, and each may grant a lease. The unused leases expire.
-	r, _, err := ask(ctx, e, etcdCallTime,
+	r, _, err := callMembers(ctx, e, etcdCallTime,
 		func(ctx context.Context, c *clientv3.Client) (*clientv3.LeaseGrantResponse, error) {
 			return c.Grant(ctx, int64((ttl+time.Second-1)/time.Second))
 		})
@@ -371,7 +373,7 @@ func (e *Etcd) Grant(ctx context.Context, ttl time.Duration) (LeaseID, error) {
 
 // KeepAlive implements Store.
 func (e *Etcd) KeepAlive(ctx context.Context, id LeaseID) error {
-	_, _, err := ask(ctx, e, etcdKeepAliveTime, func(ctx context.Context, c *clientv3.Client) (any, error) {
+	_, _, err := callMembers(ctx, e, etcdKeepAliveTime, func(ctx context.Context, c *clientv3.Client) (any, error) {
 		return nil, keepAlive(ctx, c, clientv3.LeaseID(id))
 	})
 	if err != nil {
@@ -382,7 +384,7 @@ func (e *Etcd) KeepAlive(ctx context.Context, id LeaseID) error {
 
 // Revoke implements Store. It does not wait long, because the lease expires anyway.
 func (e *Etcd) Revoke(ctx context.Context, id LeaseID) error {
-	_, _, err := ask(ctx, e, etcdKeepAliveTime,
+	_, _, err := callMembers(ctx, e, etcdKeepAliveTime,
 		func(ctx context.Context, c *clientv3.Client) (*clientv3.LeaseRevokeResponse, error) {
 			return c.Revoke(ctx, clientv3.LeaseID(id))
 		})
@@ -445,7 +447,7 @@ func (e *Etcd) follow(ctx context.Context, w *etcdWatch, deliver func(Notice)) {
 	if err != nil {
 		return
 	}
-	look := time.NewTicker(watchLook)
+	look := time.NewTicker(watchPoll)
 	defer look.Stop()
 	patience := time.AfterFunc(etcdCallTime, cancel) // Watch returns only after the member has answered
 	stream := member.Watch(ctx, w.prefix, clientv3.WithPrefix(), clientv3.WithCreatedNotify())
@@ -482,7 +484,7 @@ func (e *Etcd) follow(ctx context.Context, w *etcdWatch, deliver func(Notice)) {
 			}
 			if len(r.Events) > 0 {
 				changes := fromEvents(r.Events)
-				e.told(w, changes[len(changes)-1])
+				e.onWatchEvent(w, changes[len(changes)-1])
 				deliver(Notice{Changes: changes})
 			}
 		case <-look.C:

@@ -18,10 +18,10 @@ import (
 // after 12 s at the earliest, but a lease lasts only 3 s.
 const etcdSilence = 300 * time.Millisecond
 
-// ask calls the etcd members until one answers, and also returns that member. It starts with the one
+// callMembers calls the etcd members until one answers, and also returns that member. It starts with the one
 // that answered last. It moves on to the next one when a member is silent or cannot answer, for
 // example because it is cut off from the others. So a request may be carried out more than once.
-func ask[T any](ctx context.Context, e *Etcd, limit time.Duration,
+func callMembers[T any](ctx context.Context, e *Etcd, limit time.Duration,
 	call func(context.Context, *clientv3.Client) (T, error)) (T, *clientv3.Client, error) {
 	type answer struct {
 		member int

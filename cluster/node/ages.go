@@ -14,25 +14,26 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// ages estimates how long ago a version was written. It periodically records the time and the version that each
-// replica of a disk has applied. A chunk's age can then be looked up from its version, so writes need no timestamps.
+// versionAges estimates how long ago a version was written. It periodically records the time and the
+// version that each replica of a disk has applied. A chunk's age can then be looked up from its
+// version, so writes need no timestamps.
 //
 // Older samples are thinned out, but an age stays accurate to within one eighth of its value.
 //
 // The samples are kept in a file beside the disk's log, since a node may restart more often than
 // data become cold. If the file is lost or out of date, the only effect is that data become cold later.
-type ages struct {
-	samples []sample // oldest first
-	saved   int64    // time of the last write of the file, as in sample.at
+type versionAges struct {
+	samples []ageSample // oldest first
+	saved   int64       // time of the last write of the file, as in ageSample.at
 	writing bool
-	// began is when this process took its first sample, and ran the value of sample.ran at that moment.
+	// began is when this process took its first sample, and ran the value of ageSample.ran at that moment.
 	began clock.Instant
 	ran   int64
 }
 
-// sample records the version that each replica of a disk had applied at one moment. The field at is that moment, in
-// milliseconds as Config.Date returns them.
-type sample struct {
+// ageSample records the version that each replica of a disk had applied at one moment. The field at is
+// that moment, in milliseconds as Config.Date returns them.
+type ageSample struct {
 	at int64
 	// ran is for how many milliseconds nodes had run with this disk by then. No calendar can change it, so it
 	// is the time by which objects are deleted (O4).
@@ -49,7 +50,7 @@ const (
 )
 
 // older returns the newest version of a replica that is known to be at least as old as d, or 0.
-func (a *ages) older(key seglog.ReplicaKey, now int64, d time.Duration) (v block.Version) {
+func (a *versionAges) older(key seglog.ReplicaKey, now int64, d time.Duration) (v block.Version) {
 	for i := range a.samples {
 		if s := &a.samples[i]; now-s.at >= d.Milliseconds() {
 			v = max(v, s.applied[key])
@@ -58,8 +59,8 @@ func (a *ages) older(key seglog.ReplicaKey, now int64, d time.Duration) (v block
 	return v
 }
 
-// running returns the value of sample.ran at an instant.
-func (a *ages) running(now clock.Instant) int64 {
+// running returns the value of ageSample.ran at an instant.
+func (a *versionAges) running(now clock.Instant) int64 {
 	if a.began == 0 {
 		a.began = now
 	}
@@ -67,7 +68,7 @@ func (a *ages) running(now clock.Instant) int64 {
 }
 
 // outlasted is like older, but counts only the time for which the node has run.
-func (a *ages) outlasted(key seglog.ReplicaKey, now clock.Instant, d time.Duration) (v block.Version) {
+func (a *versionAges) outlasted(key seglog.ReplicaKey, now clock.Instant, d time.Duration) (v block.Version) {
 	ran := a.running(now)
 	for i := range a.samples {
 		if s := &a.samples[i]; ran-s.ran >= d.Milliseconds() {
@@ -86,7 +87,7 @@ func (d *disk) sample() {
 	if last := len(a.samples) - 1; last >= 0 && now-a.samples[last].at < finest && now >= a.samples[last].at {
 		return
 	}
-	s := sample{at: now, ran: a.running(n.loop.Now()), applied: make(map[seglog.ReplicaKey]block.Version)}
+	s := ageSample{at: now, ran: a.running(n.loop.Now()), applied: make(map[seglog.ReplicaKey]block.Version)}
 	for _, rep := range d.held() {
 		s.applied[rep.key] = rep.state.AppliedVersion()
 	}
@@ -112,7 +113,7 @@ func (d *disk) sample() {
 
 // thin removes samples that are not needed for accuracy. A sample is removed if the time between its two neighbours
 // is at most an eighth of the newer neighbour's age, or at most the argument finest. Times are in milliseconds.
-func (a *ages) thin(now, finest int64) {
+func (a *versionAges) thin(now, finest int64) {
 	kept := a.samples[:0]
 	for i, s := range a.samples {
 		if i > 0 && i+1 < len(a.samples) {
@@ -126,7 +127,7 @@ func (a *ages) thin(now, finest int64) {
 	a.samples = kept
 }
 
-func (a *ages) encode() (p []byte) {
+func (a *versionAges) encode() (p []byte) {
 	for _, s := range a.samples {
 		p = fmt.Appendf(p, "at %d\nran %d\n", s.at, s.ran)
 		for _, key := range sortedFunc(s.applied, seglog.ReplicaKey.Compare) {
@@ -137,7 +138,7 @@ func (a *ages) encode() (p []byte) {
 }
 
 // load reads the file. If it is missing or damaged, no ages are known. It blocks.
-func (a *ages) load(fs vfs.FS, dir string) error {
+func (a *versionAges) load(fs vfs.FS, dir string) error {
 	p, err := vfs.ReadFile(fs, path.Join(dir, agesName), maxAgesBytes)
 	if err != nil {
 		if block.KindOf(err) == block.NotFound {
@@ -154,7 +155,7 @@ func (a *ages) load(fs vfs.FS, dir string) error {
 		var key seglog.ReplicaKey
 		var v block.Version
 		if n, _ := fmt.Sscanf(line, "at %d\n", &at); n == 1 {
-			a.samples = append(a.samples, sample{at: at, applied: make(map[seglog.ReplicaKey]block.Version)})
+			a.samples = append(a.samples, ageSample{at: at, applied: make(map[seglog.ReplicaKey]block.Version)})
 		} else if n, _ := fmt.Sscanf(line, "ran %d\n", &at); n == 1 && len(a.samples) > 0 {
 			a.samples[len(a.samples)-1].ran, a.ran = at, max(a.ran, at)
 		} else if n, _ := fmt.Sscanf(line, "%d %d %d\n", &key.Group, &key.Replica, &v); n == 3 && len(a.samples) > 0 {

@@ -15,14 +15,14 @@ import (
 // auditPause is how long an audit leaves a chunk to the mender before it reads it again.
 const auditPause = time.Second
 
-// audit reads all blocks that a replica has on its disk, in all views, before the other replicas are removed (O1).
-// The scrubber may not have found rot yet, and only they can mend it. An audit does not go past a rotten block.
-// Each disk runs one at a time.
-type audit struct {
+// replicaAudit reads all blocks that a replica has on its disk, in all views, before the other replicas
+// are removed (O1). The scrubber may not have found rot yet, and only they can mend it. An audit does
+// not go past a rotten block. Each disk runs one at a time.
+type replicaAudit struct {
 	volumes []block.VolumeID   // that are left; the first is being read
 	chunk   block.Chunk        // everything below it is whole
 	views   []block.Generation // that are left of chunk
-	whole   map[auditedRun]bool
+	intact  map[auditedRun]bool
 	after   clock.Instant // the next attempt
 }
 
@@ -37,14 +37,14 @@ type auditedRun struct {
 // audited reports whether all data of the replica has been read. If not, it begins or continues the audit.
 func (rep *replica) audited() bool {
 	if rep.audit == nil {
-		rep.audit = &audit{volumes: rep.state.Volumes()}
+		rep.audit = &replicaAudit{volumes: rep.state.Volumes()}
 	}
 	rep.audit.step(rep)
 	return len(rep.audit.volumes) == 0
 }
 
 // next returns the view of a chunk that is to be read next, or false at the end.
-func (a *audit) next(rep *replica) (index.Query, bool) {
+func (a *replicaAudit) next(rep *replica) (index.Query, bool) {
 	for ; len(a.volumes) > 0; a.volumes, a.chunk, a.views = a.volumes[1:], 0, nil {
 		v := a.volumes[0]
 		if rec, known := rep.state.Record(v); !known || rec.Tombstone {
@@ -55,7 +55,7 @@ func (a *audit) next(rep *replica) (index.Query, bool) {
 			if !more {
 				continue
 			}
-			a.chunk, a.views, a.whole = c.Chunk, rep.views(v), map[auditedRun]bool{}
+			a.chunk, a.views, a.intact = c.Chunk, rep.views(v), map[auditedRun]bool{}
 			slices.Reverse(a.views) // the newest now: a later snapshot would hide blocks from it
 		}
 		return index.Query{Volume: v, Generation: a.views[0], Chunk: a.chunk, Count: block.BlocksPerChunk}, true
@@ -64,7 +64,7 @@ func (a *audit) next(rep *replica) (index.Query, bool) {
 }
 
 // step reads one view of one chunk, and goes on if that is whole.
-func (a *audit) step(rep *replica) {
+func (a *replicaAudit) step(rep *replica) {
 	n, d := rep.node, rep.disk
 	if d.auditing || d.failed != nil || n.stopping || rep.audit != a || !rep.IsOpen() || n.loop.Now() < a.after {
 		return
@@ -83,7 +83,7 @@ func (a *audit) step(rep *replica) {
 		d.auditing = false
 		if err != nil && !rep.Dropped(&q) {
 			a.after, a.views = n.loop.Now().Add(auditPause), nil
-			d.mender.Suspect(rep.key, q)
+			d.blockRepairer.Suspect(rep.key, q)
 			return
 		}
 		if a.views = a.views[1:]; len(a.views) == 0 {
@@ -94,7 +94,7 @@ func (a *audit) step(rep *replica) {
 }
 
 // read checks the blocks of a look-up that no other view has shown. It blocks.
-func (a *audit) read(log *seglog.Log, l *index.Lookup) error {
+func (a *replicaAudit) read(log *seglog.Log, l *index.Lookup) error {
 	if l.Pending() {
 		if err := l.Load(); err != nil {
 			return err
@@ -104,7 +104,7 @@ func (a *audit) read(log *seglog.Log, l *index.Lookup) error {
 	var runs []index.Run
 	blocks := 0
 	for _, r := range l.Runs() {
-		if r.State == block.Data && r.Place.Kind != index.KindCold && !a.whole[name(r)] {
+		if r.State == block.Data && r.Place.Kind != index.KindCold && !a.intact[name(r)] {
 			runs, blocks = append(runs, r), blocks+int(r.Count)
 		}
 	}
@@ -117,7 +117,7 @@ func (a *audit) read(log *seglog.Log, l *index.Lookup) error {
 		return err
 	}
 	for _, r := range runs {
-		a.whole[name(r)] = true
+		a.intact[name(r)] = true
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ func TestTheLastReplicaIsMendedFirst(t *testing.T) {
 	a.everywhere()
 	m, store := l.nodes[0], l.meta.Client()
 	m.stop()
-	m.rotBlock(want[block.Size : 2*block.Size])
+	m.corruptBlock(want[block.Size : 2*block.Size])
 	m.start()
 	if _, err := meta.SetPolicy(l.ctx, store, "demo", meta.Policy{Replicas: new(1)}); err != nil {
 		t.Fatal(err)

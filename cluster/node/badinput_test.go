@@ -161,12 +161,12 @@ func kept(name string) bool {
 func newPairs(t *testing.T, age time.Duration) *lab {
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 64 << 20, age: age, absentAfter: time.Hour}
-	l.add(3, func(m *machine) { m.second = t.TempDir() })
+	l.add(3, func(m *stateMachine) { m.second = t.TempDir() })
 	return l
 }
 
 // diskAt returns the node's status of the disk in a folder.
-func (m *machine) diskAt(dir string) node.DiskStatus {
+func (m *stateMachine) diskAt(dir string) node.DiskStatus {
 	s, _ := node.Snapshot(m.loop, m.node)
 	for _, d := range s.Disks {
 		if d.Dir == dir {
@@ -407,7 +407,7 @@ func TestNoUsableDisk(t *testing.T) {
 	}
 	editSuperblock(t, m.dir, "node", 1)
 	m.start()
-	other := &machine{t: t, lab: l, id: 1, dir: m.dir}
+	other := &stateMachine{t: t, lab: l, id: 1, dir: m.dir}
 	if err := other.tryStart(); err == nil || block.KindOf(err) != block.Busy ||
 		!strings.Contains(err.Error(), "in use by another process") {
 		t.Errorf("a second process on one folder: %v", err)

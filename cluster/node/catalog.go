@@ -10,24 +10,24 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// catalog follows the volumes in etcd and compares them with the records of the
+// catalogFollower follows the volumes in etcd and compares them with the records of the
 // groups that this node leads. If a restored etcd lacks a volume or has an older version of it,
 // this type corrects etcd from those records (S8). If etcd brings back a volume that a
 // group knows as deleted, the volume is deleted again. No other differences can occur, because a
 // group learns of a volume only after etcd has it.
-type catalog struct {
-	node   *Node
-	mirror *meta.Mirror
-	known  map[block.VolumeID]meta.VolumeMeta // the mirrored volumes, with Spans cleared
+type catalogFollower struct {
+	node       *Node
+	watchCache *meta.Mirror
+	known      map[block.VolumeID]meta.VolumeMeta // the mirrored volumes, with Spans cleared
 	// policies holds the volumes whose policy is not the default.
-	policies map[block.VolumeID]policy
+	policies map[block.VolumeID]volumePolicy
 	// trash holds the volumes that are in the trash or being deleted.
 	trash map[block.VolumeID]bool
 	// pinned holds the volumes that clones with meta.TierNever read from. It is nil after a change.
 	pinned map[block.VolumeID]bool
 	after  block.GroupID // the sweep continues after this group
 	busy   map[block.VolumeID]bool
-	told   map[block.VolumeID]string // the last problem that was logged for each volume
+	logged map[block.VolumeID]string // the last problem that was logged for each volume
 }
 
 const (
@@ -37,20 +37,21 @@ const (
 	maxReconciling = 16
 )
 
-func newCatalog(n *Node) *catalog {
-	return &catalog{node: n, known: make(map[block.VolumeID]meta.VolumeMeta), policies: make(map[block.VolumeID]policy),
-		trash: make(map[block.VolumeID]bool), busy: make(map[block.VolumeID]bool),
-		told: make(map[block.VolumeID]string)}
+func newCatalog(n *Node) *catalogFollower {
+	return &catalogFollower{node: n, known: make(map[block.VolumeID]meta.VolumeMeta),
+		policies: make(map[block.VolumeID]volumePolicy),
+		trash:    make(map[block.VolumeID]bool), busy: make(map[block.VolumeID]bool),
+		logged: make(map[block.VolumeID]string)}
 }
 
-// policy holds the settings of a volume that concern nodes.
-type policy struct {
+// volumePolicy holds the settings of a volume that concern nodes.
+type volumePolicy struct {
 	quota     int64         // bytes; 0: none
 	coldAfter time.Duration // 0: Config.ColdAfter
 }
 
-func policyOf(v *meta.VolumeMeta) policy {
-	p := policy{quota: v.QuotaBytes, coldAfter: time.Duration(v.TierAfter) * time.Second}
+func policyOf(v *meta.VolumeMeta) volumePolicy {
+	p := volumePolicy{quota: v.QuotaBytes, coldAfter: time.Duration(v.TierAfter) * time.Second}
 	if v.TierAfter == meta.TierNever {
 		p.coldAfter = NeverCold
 	}
@@ -59,8 +60,8 @@ func policyOf(v *meta.VolumeMeta) policy {
 
 // policy returns the policy of a volume: the current one from etcd. Until etcd has
 // been reached, it returns the policy that the group recorded at the last Fence (S8).
-func (c *catalog) policy(rep *replica, v block.VolumeID) policy {
-	if c.mirror != nil && c.mirror.Ready() {
+func (c *catalogFollower) policy(rep *replica, v block.VolumeID) volumePolicy {
+	if c.watchCache != nil && c.watchCache.Ready() {
 		return c.policies[v]
 	}
 	return rep.known(v).policy
@@ -68,8 +69,8 @@ func (c *catalog) policy(rep *replica, v block.VolumeID) policy {
 
 // staysHot reports whether a clone that is never to become cold reads from the volume, or whether that is not
 // known yet.
-func (c *catalog) staysHot(v block.VolumeID) bool {
-	if c.mirror == nil || !c.mirror.Ready() {
+func (c *catalogFollower) staysHot(v block.VolumeID) bool {
+	if c.watchCache == nil || !c.watchCache.Ready() {
 		return true
 	}
 	if c.pinned == nil {
@@ -88,7 +89,7 @@ func (c *catalog) staysHot(v block.VolumeID) bool {
 }
 
 // changed handles a change in the mirror of volumes.
-func (c *catalog) changed(kv meta.KV) {
+func (c *catalogFollower) changed(kv meta.KV) {
 	id, err := meta.ParseVolumeKey(kv.Key)
 	if err != nil {
 		return
@@ -100,7 +101,7 @@ func (c *catalog) changed(kv meta.KV) {
 	if kv.Exists() && err == nil && (v.Trash != nil || v.State == meta.Deleting) {
 		c.trash[id] = true
 	}
-	if p := policyOf(&v); kv.Exists() && err == nil && p != (policy{}) {
+	if p := policyOf(&v); kv.Exists() && err == nil && p != (volumePolicy{}) {
 		c.policies[id] = p
 	}
 	switch {
@@ -115,9 +116,9 @@ func (c *catalog) changed(kv meta.KV) {
 }
 
 // sweep checks the next few groups that this node leads.
-func (c *catalog) sweep() {
+func (c *catalogFollower) sweep() {
 	n := c.node
-	if !c.mirror.Ready() {
+	if !c.watchCache.Ready() {
 		return
 	}
 	var led []*replica
@@ -140,7 +141,7 @@ func (c *catalog) sweep() {
 	}
 }
 
-func (c *catalog) record(rep *replica, rec *wire.VolumeRecord) meta.VolumeRecord {
+func (c *catalogFollower) record(rep *replica, rec *wire.VolumeRecord) meta.VolumeRecord {
 	return meta.VolumeRecord{
 		Epoch:      rec.Epoch,
 		Nonce:      rec.Nonce,
@@ -154,7 +155,7 @@ func (c *catalog) record(rep *replica, rec *wire.VolumeRecord) meta.VolumeRecord
 	}
 }
 
-func (c *catalog) agrees(id block.VolumeID, r *meta.VolumeRecord) bool {
+func (c *catalogFollower) agrees(id block.VolumeID, r *meta.VolumeRecord) bool {
 	v, known := c.known[id]
 	if !known {
 		return r.Agrees(nil)
@@ -164,7 +165,7 @@ func (c *catalog) agrees(id block.VolumeID, r *meta.VolumeRecord) bool {
 
 // reconcile corrects a volume in the catalog from the group's record. It first has a majority confirm that this node
 // still leads the group. Without that check, a deposed leader could bring back a volume that has since been deleted.
-func (c *catalog) reconcile(rep *replica, id block.VolumeID) {
+func (c *catalogFollower) reconcile(rep *replica, id block.VolumeID) {
 	n := c.node
 	if c.busy[id] || len(c.busy) >= maxReconciling {
 		return
@@ -187,25 +188,25 @@ func (c *catalog) reconcile(rep *replica, id block.VolumeID) {
 				n.counters.Reconciled++
 			}
 			if corrected || err != nil { // otherwise only the mirror was behind
-				c.tell(rep.key.Group, id, r.Tombstone, err)
+				c.logOnce(rep.key.Group, id, r.Tombstone, err)
 			}
 		})
 	})
 }
 
-// tell logs the outcome for a volume. It does not repeat the same error.
-func (c *catalog) tell(g block.GroupID, id block.VolumeID, deleted bool, err error) {
+// logOnce logs the outcome for a volume. It does not repeat the same error.
+func (c *catalogFollower) logOnce(g block.GroupID, id block.VolumeID, deleted bool, err error) {
 	n := c.node
 	switch {
-	case err != nil && c.told[id] == err.Error() || n.stopping:
+	case err != nil && c.logged[id] == err.Error() || n.stopping:
 	case err != nil:
-		c.told[id] = err.Error()
+		c.logged[id] = err.Error()
 		n.cfg.Log.Warn("cannot correct a volume in the catalog", "uuid", id, "group", g, "err", err)
 	case deleted:
 		n.cfg.Log.Warn("the catalog had a deleted volume again, which is deleted once more; was etcd restored from a backup?",
 			"uuid", id, "group", g)
 	default:
-		delete(c.told, id)
+		delete(c.logged, id)
 		n.cfg.Log.Warn("the catalog had no record of a volume, or an old one, and is corrected; was etcd restored from a backup?",
 			"uuid", id, "group", g)
 	}

@@ -21,7 +21,7 @@ func newCatchUp(n *Node) (*catchup.Sender, *catchup.Receiver) {
 type copyHost struct{ node *Node }
 
 func (h copyHost) Peer(id block.NodeID) transport.Peer   { return h.node.peers.Peer(id) }
-func (h copyHost) WholeErr(done func(error)) func(error) { return h.node.wholeErr(done) }
+func (h copyHost) WholeErr(done func(error)) func(error) { return h.node.nodeErr(done) }
 
 func (h copyHost) Replica(g block.GroupID) catchup.Replica {
 	if rep := h.node.replicas[g]; rep != nil {
@@ -34,7 +34,7 @@ func (h copyHost) Replica(g block.GroupID) catchup.Replica {
 
 func (rep *replica) Disk() catchup.Disk          { return rep.disk }
 func (rep *replica) Checkpoint(done func(error)) { rep.disk.checkpoint([]*replica{rep}, done) }
-func (rep *replica) Suspect(q index.Query)       { rep.disk.mender.Suspect(rep.key, q) }
+func (rep *replica) Suspect(q index.Query)       { rep.disk.blockRepairer.Suspect(rep.key, q) }
 func (rep *replica) Filled()                     { rep.dirty, rep.values = false, make(map[block.VolumeID]knownValue) }
 
 func (d *disk) Log() *seglog.Log       { return d.log }
@@ -64,5 +64,5 @@ func (d *disk) Background(job *index.Job, done func(error)) {
 // clients may write and collection has the free segments that it needs. A lower limit could stall a copy
 // forever: collection starts only when free segments run short, and nothing else would free space.
 func (d *disk) RoomForCopy() bool {
-	return d.taken()*100 < d.room()*keepPercent && d.log.Space().FreeBytes >= reserveSegments*d.sb.SegmentBytes
+	return d.taken()*100 < d.freeSpace()*keepPercent && d.log.Space().FreeBytes >= reserveSegments*d.sb.SegmentBytes
 }

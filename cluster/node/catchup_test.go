@@ -19,7 +19,7 @@ type outage struct {
 	c    *client
 	a    *attached
 	want map[block.Chunk][]byte
-	away *machine
+	away *stateMachine
 }
 
 const outageBlocks = 256 // of each chunk
@@ -46,7 +46,7 @@ func newOutageOf(t *testing.T, capacity, logBytes, copyBytes int64) *outage {
 	})
 	l.logBytes, l.copyBytes = logBytes, copyBytes
 	for i := range 3 {
-		m := &machine{t: t, lab: l, id: block.NodeID(i + 1), dir: dirs[i]}
+		m := &stateMachine{t: t, lab: l, id: block.NodeID(i + 1), dir: dirs[i]}
 		l.nodes = append(l.nodes, m)
 		m.start()
 	}
@@ -79,7 +79,7 @@ func (o *outage) trim(ch block.Chunk) {
 	o.want[ch] = make([]byte, outageBlocks*block.Size)
 }
 
-func (o *outage) status(m *machine) node.Status {
+func (o *outage) status(m *stateMachine) node.Status {
 	s, _ := node.Snapshot(m.loop, m.node)
 	return s
 }
@@ -421,7 +421,7 @@ func TestCatchUpBesideHopelessCopies(t *testing.T) {
 		g, _ := o.v.Group(ch)
 		hopeless[g] = true
 		for _, m := range o.nodes[:2] {
-			m.rotBlock(o.want[ch][20*block.Size : 21*block.Size])
+			m.corruptBlock(o.want[ch][20*block.Size : 21*block.Size])
 		}
 	}
 	if len(hopeless) != 2 {

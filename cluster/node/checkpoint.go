@@ -53,7 +53,7 @@ func (d *disk) reap() {
 }
 
 // crowded reports whether writes are delayed for lack of room.
-func (d *disk) crowded() bool { return d.taken()*100 >= d.room()*slowPercent }
+func (d *disk) crowded() bool { return d.taken()*100 >= d.freeSpace()*slowPercent }
 
 // pressed reports whether the log entries that are not truncated yet take more than disk.logCap, or free
 // segments are short.
@@ -65,9 +65,10 @@ func (d *disk) pressed() bool {
 // chunks became cold. Only a checkpoint frees their space, and the operator is waiting for it.
 const markerAge = 10 * time.Second
 
-// orderAge is how long changes may wait for a checkpoint while there is an order to make a volume cold,
-// or while the disk fills up. Only chunks without changes since the last checkpoint can become cold.
-const orderAge = time.Second
+// checkpointRequestAge is how long changes may wait for a checkpoint while there is an order to make a
+// volume cold, or while the disk fills up. Only chunks without changes since the last checkpoint can
+// become cold.
+const checkpointRequestAge = time.Second
 
 // due returns the replicas to checkpoint now. It returns every replica that has changes if any of the
 // following holds:
@@ -80,7 +81,7 @@ func (d *disk) due(now clock.Instant) []*replica {
 	pace := &d.node.cfg.Pace
 	updates := 0
 	trimmed := false
-	tiered := d.node.cfg.Cold != nil && d.lasting()*100 >= d.room()*tierPercent
+	tiered := d.node.cfg.Cold != nil && d.lasting()*100 >= d.freeSpace()*tierPercent
 	var changed, old []*replica
 	for _, rep := range d.held() {
 		p := rep.state.Pending()
@@ -95,7 +96,7 @@ func (d *disk) due(now clock.Instant) []*replica {
 			age = min(age, markerAge)
 		}
 		if d.node.tier.Ordered() || tiered && (p.Cooled || d.crowded()) {
-			age = min(age, orderAge)
+			age = min(age, checkpointRequestAge)
 		}
 		if d.node.space.quotas.waits(rep) {
 			age = min(age, quotaAge)
@@ -108,7 +109,8 @@ func (d *disk) due(now clock.Instant) []*replica {
 		d.saved = d.logged()
 		return changed
 	}
-	if (d.pressed() || trimmed && d.crowded() || d.taken()*100 >= d.room()*keepPercent) && d.ticks >= checkpointPause {
+	if (d.pressed() || trimmed && d.crowded() || d.taken()*100 >= d.freeSpace()*keepPercent) &&
+		d.ticks >= checkpointPause {
 		d.ticks = 0
 		d.needSpace = false
 		d.saved = d.logged()

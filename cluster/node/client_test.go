@@ -22,7 +22,7 @@ type client struct {
 	net   transport.Network
 	peers map[block.NodeID]transport.Peer
 	next  uint64
-	wait  map[uint64]chan answer
+	wait  map[uint64]chan response
 	seqs  map[block.GroupID]block.OpSeq
 	// orderID is the id of the last order to make a volume cold.
 	orderID block.Nonce
@@ -30,7 +30,7 @@ type client struct {
 	mark func(header []byte)
 }
 
-type answer struct {
+type response struct {
 	resp wire.Response
 	data []byte
 }
@@ -38,7 +38,7 @@ type answer struct {
 func newClient(l *lab) *client {
 	c := &client{l: l, loop: loop.NewSystem(clock.System{}, loop.DefaultLimits),
 		peers: map[block.NodeID]transport.Peer{},
-		wait:  map[uint64]chan answer{}, seqs: map[block.GroupID]block.OpSeq{}}
+		wait:  map[uint64]chan response{}, seqs: map[block.GroupID]block.OpSeq{}}
 	c.net = l.fabric.Network("client", c.loop, transport.Identity{Hello: transport.Hello{Cluster: l.cluster}})
 	l.t.Cleanup(c.loop.Stop)
 	return c
@@ -47,7 +47,7 @@ func newClient(l *lab) *client {
 // Receive implements transport.Handler.
 func (c *client) Receive(_ transport.Peer, m transport.Message) {
 	defer m.Release()
-	var a answer
+	var a response
 	if err := wire.DecodeResponse(m.Header, &a.resp); err != nil {
 		c.l.t.Error(err)
 		return
@@ -65,8 +65,8 @@ func (c *client) Receive(_ transport.Peer, m transport.Message) {
 func (c *client) Closed(transport.Peer, error) {}
 
 // send sends one request to one node. If there is an answer, it arrives on the channel.
-func (c *client) send(to block.NodeID, q wire.Request, data []byte) <-chan answer {
-	ch := make(chan answer, 1)
+func (c *client) send(to block.NodeID, q wire.Request, data []byte) <-chan response {
+	ch := make(chan response, 1)
 	c.loop.Post(func() {
 		c.next++
 		q.ID = c.next
@@ -89,7 +89,7 @@ func (c *client) send(to block.NodeID, q wire.Request, data []byte) <-chan answe
 }
 
 // await sends a request once, and returns its answer, however slow the node is.
-func (c *client) await(to block.NodeID, q wire.Request, data []byte) answer {
+func (c *client) await(to block.NodeID, q wire.Request, data []byte) response {
 	c.l.t.Helper()
 	select {
 	case a := <-c.send(to, q, data):
@@ -101,30 +101,30 @@ func (c *client) await(to block.NodeID, q wire.Request, data []byte) answer {
 }
 
 // inquire repeats a question about a whole node until that node answers.
-func (c *client) inquire(to block.NodeID, q wire.Request) (a answer) {
+func (c *client) inquire(to block.NodeID, q wire.Request) (a response) {
 	c.l.t.Helper()
 	c.l.eventually(fmt.Sprintf("node %d answers a request of kind %d", to, q.Kind), func() (ok bool) {
-		a, ok = c.ask(to, q, nil)
+		a, ok = c.call(to, q, nil)
 		return ok
 	})
 	return a
 }
 
-// ask sends one request to one node and returns its answer. ok is false if none came soon. A healthy
+// call sends one request to one node and returns its answer. ok is false if none came soon. A healthy
 // node can be that slow, so the caller must be ready to ask again.
-func (c *client) ask(to block.NodeID, q wire.Request, data []byte) (answer, bool) {
+func (c *client) call(to block.NodeID, q wire.Request, data []byte) (response, bool) {
 	select {
 	case a := <-c.send(to, q, data):
 		return a, true
 	case <-time.After(2 * time.Second):
-		return answer{}, false
+		return response{}, false
 	}
 }
 
 // must asks the nodes in turn until one answers with StatusOK.
-func (c *client) must(q wire.Request, data []byte) answer {
+func (c *client) must(q wire.Request, data []byte) response {
 	c.l.t.Helper()
-	var got answer
+	var got response
 	turn := 0
 	c.l.eventually(fmt.Sprintf("request of kind %d in group %d is answered", q.Kind, q.Group), func() bool {
 		m := c.l.nodes[turn%len(c.l.nodes)]
@@ -132,7 +132,7 @@ func (c *client) must(q wire.Request, data []byte) answer {
 		if m.loop == nil {
 			return false
 		}
-		a, ok := c.ask(m.id, q, data)
+		a, ok := c.call(m.id, q, data)
 		got = a
 		return ok && a.resp.Status == wire.StatusOK
 	})
@@ -219,10 +219,10 @@ func (a *attached) read(from block.NodeID, ch block.Chunk, at block.Index, count
 	a.c.l.t.Helper()
 	q := a.request(wire.ReqRead, ch)
 	q.Block, q.Count = at, count
-	var got answer
+	var got response
 	a.c.l.eventually(fmt.Sprintf("node %d answers a read of chunk %d", from, ch), func() bool {
 		var ok bool
-		got, ok = a.c.ask(from, q, nil)
+		got, ok = a.c.call(from, q, nil)
 		return ok && got.resp.Status == wire.StatusOK
 	})
 	if got.resp.Applied < q.Token {

@@ -192,7 +192,7 @@ func newColdLab(t *testing.T, nodes int, of func(int) *shelf) *lab {
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 256 << 20, age: 300 * time.Millisecond}
 	i := 0
-	l.add(nodes, func(m *machine) { m.cold = of(i); i++ })
+	l.add(nodes, func(m *stateMachine) { m.cold = of(i); i++ })
 	return l
 }
 
@@ -517,7 +517,7 @@ func TestReadersOfOneFrameGiveUpTogether(t *testing.T) {
 	s.mu.Lock()
 	s.lose = lose
 	s.mu.Unlock()
-	var waiting []<-chan answer
+	var waiting []<-chan response
 	for b := range block.Index(16) {
 		q := a.request(wire.ReqRead, 0)
 		q.Block, q.Count = b, 1
@@ -562,7 +562,7 @@ func TestReadsWithoutAStore(t *testing.T) {
 	q.Count = 1
 	var text string
 	l.eventually("the replica answers", func() bool {
-		got, ok := c.ask(1, q, nil)
+		got, ok := c.call(1, q, nil)
 		text = got.resp.Text
 		return ok && got.resp.Status == wire.StatusNotReady && text != ""
 	})
@@ -587,7 +587,7 @@ func TestRottenChunkBecomesCold(t *testing.T) {
 		m.stop()
 	}
 	for i, m := range l.nodes {
-		m.rotBlock(want[10*i*block.Size:][:block.Size])
+		m.corruptBlock(want[10*i*block.Size:][:block.Size])
 		m.start()
 	}
 	l.eventually("it is cold", func() bool { left, cold, _ := c.order(v.ID); return left == 0 && cold > 0 })
@@ -599,13 +599,13 @@ func TestRottenChunkBecomesCold(t *testing.T) {
 // lateNodes is a metadata store that does not list the nodes until told is closed.
 type lateNodes struct {
 	meta.Store
-	told chan struct{}
+	notified chan struct{}
 }
 
 func (s lateNodes) List(ctx context.Context, prefix string) ([]meta.KV, meta.Revision, error) {
 	if prefix == meta.NodesPrefix {
 		select {
-		case <-s.told:
+		case <-s.notified:
 		case <-ctx.Done():
 			return nil, 0, ctx.Err()
 		}
@@ -624,7 +624,7 @@ func TestNothingIsColdBeforeTheNodesAreKnown(t *testing.T) {
 		meta.Txn{Then: []meta.Op{meta.Put(meta.NodeKey(9), meta.EncodeNode(old), 0)}}); err != nil {
 		t.Fatal(err)
 	}
-	l.add(1, func(m *machine) {
+	l.add(1, func(m *stateMachine) {
 		m.cold = s
 		m.meta = func(all meta.Store) meta.Store { return lateNodes{all, told} }
 	})
@@ -658,7 +658,7 @@ func TestUnneededObjectsAreKept(t *testing.T) {
 	s := newShelf()
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 256 << 20, age: 300 * time.Millisecond, keep: 10 * time.Hour}
-	l.add(1, func(m *machine) { m.cold = s })
+	l.add(1, func(m *stateMachine) { m.cold = s })
 	v := l.volume("demo", 32<<20)
 	c := newClient(l)
 	a := c.attach(v, 1)
@@ -697,7 +697,7 @@ func TestObjectsOfARemovedSnapshotAreKept(t *testing.T) {
 	s := newShelf()
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 256 << 20, age: 300 * time.Millisecond, keep: 10 * time.Hour}
-	l.add(1, func(m *machine) { m.cold = s })
+	l.add(1, func(m *stateMachine) { m.cold = s })
 	v := l.volume("demo", 32<<20)
 	c := newClient(l)
 	for i := range 2 {

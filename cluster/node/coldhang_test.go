@@ -21,7 +21,7 @@ func TestHangingStoreHoldsUpNothingElse(t *testing.T) {
 	s := newShelf()
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 64 << 20, age: 300 * time.Millisecond, logBytes: 16 << 20}
-	l.add(1, func(m *machine) { m.cold = s })
+	l.add(1, func(m *stateMachine) { m.cold = s })
 	v := l.volume("demo", 64<<20)
 	c := newClient(l)
 	a := c.attach(v, 1)

@@ -13,7 +13,7 @@ const coldWord = 400 * time.Millisecond
 
 // readCold hands a read that has cold blocks over to the tier. From then on the read uses no resources of
 // its disk. readCold runs on the node's loop.
-func (o *op) readCold(f *fetch) {
+func (o *requestOp) readCold(f *blockRead) {
 	if o.read {
 		o.endRead()
 	}
@@ -23,8 +23,8 @@ func (o *op) readCold(f *fetch) {
 
 // coldClient implements cold.Client.
 type coldClient struct {
-	op    *op
-	fetch *fetch
+	op    *requestOp
+	fetch *blockRead
 }
 
 func (r coldClient) Drop() { r.fetch.drop() }
@@ -53,14 +53,14 @@ func (r coldClient) Again() {
 // repeats the message until the read is answered.
 func (r coldClient) Wait() {
 	o, n := r.op, r.op.node
-	if o.cold = true; !o.req.Waits || o.telling {
+	if o.cold = true; !o.req.Waits || o.notifying {
 		return
 	}
-	o.telling = true
+	o.notifying = true
 	var word func()
 	word = func() {
 		if !o.cold || n.stopped {
-			o.telling = false
+			o.notifying = false
 			return
 		}
 		o.send(&wire.Response{ID: o.req.ID, Group: o.req.Group, Status: wire.StatusCold, Text: n.tier.Excuse()}, nil)

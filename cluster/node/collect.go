@@ -7,11 +7,11 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// owner implements what a disk's log needs from the index to collect segments.
-type owner struct{ disk *disk }
+// segmentOwner implements what a disk's log needs from the index to collect segments.
+type segmentOwner struct{ disk *disk }
 
 // LiveBlocks implements seglog.Owner.
-func (o owner) LiveBlocks(seg seglog.SegmentID) int {
+func (o segmentOwner) LiveBlocks(seg seglog.SegmentID) int {
 	if o.disk.failed != nil {
 		return 1 // report every segment as in use, so that none on a failed disk is overwritten
 	}
@@ -19,13 +19,13 @@ func (o owner) LiveBlocks(seg seglog.SegmentID) int {
 }
 
 // LiveTotal implements seglog.Owner.
-func (o owner) LiveTotal() int64 { return o.disk.index.KeptTotal() }
+func (o segmentOwner) LiveTotal() int64 { return o.disk.index.KeptTotal() }
 
 // Live implements seglog.Owner.
-func (o owner) Live(seg seglog.SegmentID, b uint16) bool { return o.disk.index.Live(seg, b) }
+func (o segmentOwner) Live(seg seglog.SegmentID, b uint16) bool { return o.disk.index.Live(seg, b) }
 
 // Describe implements seglog.Owner.
-func (o owner) Describe(key seglog.ReplicaKey, id seglog.EntryID, data []byte) []seglog.Record {
+func (o segmentOwner) Describe(key seglog.ReplicaKey, id seglog.EntryID, data []byte) []seglog.Record {
 	var cmd wire.Command
 	state := o.disk.index.Replica(key)
 	if state == nil || wire.DecodeCommand(data, &cmd) != nil {
@@ -54,7 +54,7 @@ func (o owner) Describe(key seglog.ReplicaKey, id seglog.EntryID, data []byte) [
 const searchExtents = 1 << 16
 
 // Find implements seglog.Owner.
-func (o owner) Find(seg seglog.SegmentID, done func([]seglog.Move)) {
+func (o segmentOwner) Find(seg seglog.SegmentID, done func([]seglog.Move)) {
 	d := o.disk
 	if d.failed != nil {
 		done(nil)
@@ -88,7 +88,7 @@ func (o owner) Find(seg seglog.SegmentID, done func([]seglog.Move)) {
 }
 
 // ApplyMoves implements seglog.Owner.
-func (o owner) ApplyMoves(moves []seglog.Move) {
+func (o segmentOwner) ApplyMoves(moves []seglog.Move) {
 	o.disk.counters.Moved += uint64(len(moves))
 	o.disk.index.ApplyMoves(moves)
 	// A move counts as a change that needs a checkpoint soon, since only a checkpoint frees the old
@@ -101,14 +101,14 @@ func (o owner) ApplyMoves(moves []seglog.Move) {
 }
 
 // NeedSpace implements seglog.Owner.
-func (o owner) NeedSpace() { o.disk.needSpace = true }
+func (o segmentOwner) NeedSpace() { o.disk.needSpace = true }
 
 // Damaged implements seglog.Owner.
-func (o owner) Damaged(r seglog.Record, at seglog.Location) {
+func (o segmentOwner) Damaged(r seglog.Record, at seglog.Location) {
 	d := o.disk
 	d.counters.CorruptReads++
 	d.corrupt++
-	d.mender.Replace(r, at)
+	d.blockRepairer.Replace(r, at)
 	d.logger().Warn("blocks fail their checksums; they are taken from another replica", "group", r.Key.Group,
 		"uuid", r.Volume, "chunk", r.Chunk, "block", r.Block, "segment", at.Segment,
 		"offset", int64(at.Block)*block.Size)

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 
 	"firn.io/firn/cluster/index"
-	"firn.io/firn/cluster/node/upkeep"
+	"firn.io/firn/cluster/node/maintenance"
 	"firn.io/firn/cluster/raftgroup"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
@@ -20,8 +20,8 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// indexFolder holds a disk's index store, beside the log's folder.
-const indexFolder = "index"
+// indexDir holds a disk's index store, beside the log's folder.
+const indexDir = "index"
 
 // disk is one disk: its log, its index, and the replicas that it holds.
 type disk struct {
@@ -30,14 +30,14 @@ type disk struct {
 	// node's loop or, if Config.Wire is set, on a separate one.
 	loop     loop.Loop
 	host     *raftgroup.Host // of the Raft groups of its replicas
-	out      *outbox         // nil if the disk has no loop of its own
+	out      *diskOutbox     // nil if the disk has no loop of its own
 	counters *Counters       // totals kept by the disk's loop; the node's counters if the loop is shared
 
 	cfg DiskConfig
 	id  block.DiskID
 	sb  seglog.Superblock
 
-	folder  vfs.Held // open handle; keeps referring to this folder even if another takes its path
+	dir     vfs.Held // open handle; keeps referring to this folder even if another takes its path
 	lock    io.Closer
 	reserve *vfs.Reserve
 	store   index.Store
@@ -54,13 +54,13 @@ type disk struct {
 	// unsearched counts searches of the index that were cut short by damage to the index.
 	unsearched uint32
 
-	loading   int          // jobs that use the disk now
-	loaded    func()       // if set, called once loading has dropped to 0
-	writes    writes       // bytes that its replicas have proposed as leaders
-	delayed   int64        // payload bytes of writes that are delayed, or being checked
-	arrived   atomic.Int64 // bytes of the requests that wait for the disk's loop
-	reads     int          // client reads not answered yet
-	readBytes int64        // bytes requested by those reads
+	loading   int           // jobs that use the disk now
+	loaded    func()        // if set, called once loading has dropped to 0
+	writes    proposedBytes // bytes that its replicas have proposed as leaders
+	delayed   int64         // payload bytes of writes that are delayed, or being checked
+	arrived   atomic.Int64  // bytes of the requests that wait for the disk's loop
+	reads     int           // client reads not answered yet
+	readBytes int64         // bytes requested by those reads
 
 	settled   bool  // the log was told that recovery is over
 	saved     int64 // log bytes written when the newest checkpoint began
@@ -75,15 +75,15 @@ type disk struct {
 	promised  bool  // the operator has configured the capacity
 	free      int64 // bytes free in its file system at the last check
 	keeps     bool  // its file system may retain overwritten data (copy-on-write)
-	hang      hang
-	births    []birth
+	hang      hangDetector
+	births    []newReplicaState
 	// quarantine lists replicas that must never open again.
-	quarantine quarantined
-	mender     *upkeep.Mender
-	ages       ages
-	gatherer   *upkeep.Gatherer
-	scrubber   *upkeep.Scrubber
-	ticks      int // upkeep ticks since a lack of space last triggered a checkpoint
+	quarantine    quarantineList
+	blockRepairer *maintenance.Mender
+	ages          versionAges
+	defragmenter  *maintenance.Gatherer
+	scrubber      *maintenance.Scrubber
+	ticks         int // upkeep ticks since a lack of space last triggered a checkpoint
 }
 
 // recover opens the index and the log. The log may have lost entries, or hold some that the index has
@@ -99,7 +99,7 @@ func (d *disk) recover() error {
 	if err := d.ages.load(n.cfg.FS, d.cfg.Dir); err != nil {
 		d.logger().Warn("cannot tell how old the disk's data are; they become cold late", "err", err)
 	}
-	dir := path.Join(d.cfg.Dir, indexFolder)
+	dir := path.Join(d.cfg.Dir, indexDir)
 	err := n.cfg.FS.MkdirAll(dir)
 	if err != nil {
 		return err
@@ -136,7 +136,7 @@ func (d *disk) recover() error {
 		Points:   d.index.Live,
 		Known:    d.known(),
 		Parallel: n.cfg.Parallel,
-		Failed:   func(err error) { n.whole(func() { d.fail(err) }) },
+		Failed:   func(err error) { n.onNodeLoop(func() { d.fail(err) }) },
 		Log:      d.logger(),
 	}
 	segments := vfs.NewPool(n.cfg.FS, maxOpenSegments)
@@ -231,7 +231,7 @@ func (d *disk) start() {
 	if d.failed != nil {
 		return
 	}
-	d.log.Start(d.loop, owner{d})
+	d.log.Start(d.loop, segmentOwner{d})
 	d.saved = -d.log.Space().ClaimedBytes // what an earlier process left in the log counts as not checkpointed
 	for _, rep := range d.replicas() {
 		if rep.wasOpen() {
@@ -268,8 +268,8 @@ func (d *disk) held() []*replica {
 	return out
 }
 
-// birth is a replica that is being created.
-type birth struct {
+// newReplicaState is a replica that is being created.
+type newReplicaState struct {
 	rep  *replica
 	done func(*replica, error)
 }
@@ -304,7 +304,7 @@ func (d *disk) create(group block.GroupID, id block.ReplicaID, era uint16, conf 
 			return
 		}
 	}
-	d.births = append(d.births, birth{newReplica(d, state), done})
+	d.births = append(d.births, newReplicaState{newReplica(d, state), done})
 	if len(d.births) == 1 {
 		d.node.loop.Defer(func() { d.WhenIdle(d.bear) })
 	}
@@ -344,7 +344,7 @@ func (d *disk) bear() {
 			}
 			d.log.Create(b.rep.key, seglog.EntryID{Index: raftgroup.InitialIndex, Term: raftgroup.InitialTerm},
 				seglog.HardState{Term: raftgroup.InitialTerm, Commit: raftgroup.InitialIndex},
-				d.node.wholeErr(func(err error) { b.done(b.rep, err) }))
+				d.node.nodeErr(func(err error) { b.done(b.rep, err) }))
 		}
 	})
 }
@@ -366,13 +366,13 @@ func (d *disk) fail(err error) {
 			"files of disk %v in %s are gone while it was in use: put another disk in its place, and start the node again",
 			d.id, d.cfg.Dir)
 	}
-	d.failed, d.hang = err, hang{}
+	d.failed, d.hang = err, hangDetector{}
 	d.logger().Error("the disk has failed and is not used any more: replace it", "err", err)
 	for _, rep := range d.held() {
 		n.receiver.Cancel(rep)
 		rep.Close()
 		if n.replicas[rep.key.Group] == rep {
-			n.setSeat(rep.key.Group, nil)
+			n.setActiveReplica(rep.key.Group, nil)
 		}
 		delete(n.retired, rep.key)
 	}
@@ -392,7 +392,7 @@ func (d *disk) close(done func(error)) {
 		d.finishClose(nil, done)
 		return
 	}
-	d.log.Close(d.node.wholeErr(func(err error) { d.finishClose(err, done) }))
+	d.log.Close(d.node.nodeErr(func(err error) { d.finishClose(err, done) }))
 }
 
 func (d *disk) finishClose(err error, done func(error)) {
@@ -410,8 +410,8 @@ func (d *disk) abandon() error {
 	if d.lock != nil {
 		err = cmp.Or(err, d.lock.Close())
 	}
-	if d.folder != nil {
-		err = cmp.Or(err, d.folder.Close())
+	if d.dir != nil {
+		err = cmp.Or(err, d.dir.Close())
 	}
 	return err
 }
@@ -444,10 +444,10 @@ const (
 	reserveSegments = openSegments + 2
 )
 
-// room returns how many bytes live data and logs may fill. It excludes the reserved segments, even on a
+// freeSpace returns how many bytes live data and logs may fill. It excludes the reserved segments, even on a
 // small disk where they are a large share. Otherwise writes would be admitted and then wait for
 // segments that never become free.
-func (d *disk) room() int64 {
+func (d *disk) freeSpace() int64 {
 	if d.reserve.Short() {
 		return 0 // the log may have room, but the index has none
 	}
@@ -459,8 +459,8 @@ func (d *disk) room() int64 {
 	return size - reserveSegments*d.sb.SegmentBytes
 }
 
-// taken returns how many of the bytes of disk.room are in use (S7). A segment that holds Raft entries which
-// are not truncated yet counts in full, because its dead data cannot be collected until they are.
+// taken returns how many of the bytes of disk.freeSpace are in use (S7). A segment that holds Raft
+// entries which are not truncated yet counts in full, because its dead data cannot be collected until they are.
 func (d *disk) taken() int64 {
 	sp := d.log.Space()
 	return max(sp.LiveBytes, sp.HeldBytes-openSegments*d.sb.SegmentBytes)

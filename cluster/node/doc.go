@@ -7,15 +7,15 @@
 //   - Gateways send requests (serve.go, read.go). A write is checked for room, proposed to its group,
 //     and answered once it is applied. A read waits for its token, pins a view of the index, and reads
 //     the log. If some of its blocks are cold, the tier completes it (coldread.go).
-//   - The metadata store gives orders (orders.go): create this replica, remove that one. A new replica
+//   - The metadata store gives orders (replicatasks.go): create this replica, remove that one. A new replica
 //     is made durable, acknowledged and opened. If the group's log does not reach back to it, package
 //     catchup fills it.
-//   - A timer calls Node.upkeep, five times a second by default. It starts what is due: checkpoints,
-//     truncation, and the work of the packages cold and upkeep. Such work is a chain of steps, each of
+//   - A timer calls Node.maintain, five times a second by default. It starts what is due: checkpoints,
+//     truncation, and the work of the packages cold and maintenance. Such work is a chain of steps, each of
 //     which starts the next. Between any two steps, the replica may close, the disk may fail, or the node may stop.
 //
-// The packages catchup, cold and upkeep own their state. They see the node only through their
-// interfaces, which catchup.go, tier.go and upkeep.go implement.
+// The packages catchup, cold and maintenance own their state. They see the node only through their
+// interfaces, which catchup.go, tier.go and maintenance.go implement.
 //
 // # Which loop may change what
 //
@@ -31,8 +31,8 @@
 //	disk's   the disk: its log, index, replicas and groups  everything but other disks
 //	network  connections                                    everything but disks
 //
-// So the callbacks of a log or a Raft group arrive on the disk's loop, and must go through Node.whole
-// before they change anything else (apart.go). Node.whole posts the function to run later or, if there
+// So the callbacks of a log or a Raft group arrive on the disk's loop, and must go through Node.onNodeLoop
+// before they change anything else (sharded.go). Node.onNodeLoop posts the function to run later or, if there
 // is only one loop, calls it at once. Callers must be correct in both cases.
 //
 // # Invariants

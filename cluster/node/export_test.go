@@ -53,7 +53,7 @@ func (n *Node) Demand(index uint64) { n.receiver.Demand(index) }
 func (n *Node) Refill(g block.GroupID) { n.receiver.Behind(n.replicas[g], 0, 0) }
 
 // Ordered reports whether an order of a group is being carried out on a disk.
-func (n *Node) Ordered(g block.GroupID, d block.DiskID) bool { return n.orders.busy[place{g, d}] }
+func (n *Node) Ordered(g block.GroupID, d block.DiskID) bool { return n.tasks.busy[taskSlot{g, d}] }
 
 // SavesAges reports whether a disk is writing its file of ages.
 func (n *Node) SavesAges() bool {

@@ -21,7 +21,7 @@ func TestFullDiskAndAnIdleStore(t *testing.T) {
 	t.Parallel()
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 128 << 20, age: 300 * time.Millisecond}
-	l.add(1, func(m *machine) { m.cold = newShelf() })
+	l.add(1, func(m *stateMachine) { m.cold = newShelf() })
 	mine, greedy := l.volume("mine", 64<<20), l.volume("greedy", 1<<30)
 	l.setTier("mine", -1)
 	l.setTier("greedy", -1)

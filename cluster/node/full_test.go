@@ -23,7 +23,7 @@ func newSimLab(t *testing.T) (*lab, *vfs.Sim) {
 	fs := vfs.NewSim(0)
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 64 << 20, age: 50 * time.Millisecond}
-	l.add(1, func(m *machine) { m.fs, m.dir = fs, "/disk" })
+	l.add(1, func(m *stateMachine) { m.fs, m.dir = fs, "/disk" })
 	return l, fs
 }
 

@@ -7,8 +7,8 @@ import "time"
 // replicas. This node takes no irreversible action, since the disk may recover intact.
 const hangAfter = 5 * time.Second
 
-// hang watches the writes of a disk's log.
-type hang struct {
+// hangDetector watches the writes of a disk's log.
+type hangDetector struct {
 	write uint64 // the number of the write in progress at the last check
 	turns int    // number of upkeep ticks for which that write has been in progress
 	out   bool   // the write has exceeded hangAfter, so the disk counts as hung
@@ -33,8 +33,8 @@ func (d *disk) watchWrites() {
 			"waited", hangAfter)
 	} else {
 		d.logger().Info("the disk takes writes again")
-		for _, id := range sortedKeys(n.orders.groups) {
-			n.orders.follow(id) // carry out orders that arrived in the meantime
+		for _, id := range sortedKeys(n.tasks.groups) {
+			n.tasks.follow(id) // carry out orders that arrived in the meantime
 		}
 	}
 	n.register.update()

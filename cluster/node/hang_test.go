@@ -61,8 +61,8 @@ func (f hangingFile) Sync() error {
 	return f.File.Sync()
 }
 
-// hang is a lab of three nodes. The first one has a disk that hangs and one that works.
-type hang struct {
+// hangDetector is a lab of three nodes. The first one has a disk that hangs and one that works.
+type hangDetector struct {
 	*lab
 	c *client
 	a *attached
@@ -72,11 +72,11 @@ type hang struct {
 	release    func() // ends the hang
 }
 
-func newHang(t *testing.T) *hang {
+func newHang(t *testing.T) *hangDetector {
 	t.Helper()
-	h := &hang{lab: newLabOf(t, 0, 256<<20, time.Hour)}
+	h := &hangDetector{lab: newLabOf(t, 0, 256<<20, time.Hour)}
 	var fs *hangingFS
-	h.add(3, func(m *machine) {
+	h.add(3, func(m *stateMachine) {
 		if m.id == 1 {
 			m.second = t.TempDir()
 			fs = &hangingFS{FS: vfs.NewOS(), dir: m.second}
@@ -108,7 +108,7 @@ func newHang(t *testing.T) *hang {
 	return h
 }
 
-func (h *hang) group(ch block.Chunk) block.GroupID {
+func (h *hangDetector) group(ch block.Chunk) block.GroupID {
 	g, _ := h.a.v.Group(ch)
 	return g
 }
@@ -131,11 +131,11 @@ func TestReadsBesideADiskThatHangs(t *testing.T) {
 	}
 }
 
-// copyAnswers receives the answers to a replica that asks others for their state.
-type copyAnswers chan wire.CopyAnswer
+// copyResponses receives the answers to a replica that asks others for their state.
+type copyResponses chan wire.CopyAnswer
 
 // Receive implements transport.Handler.
-func (c copyAnswers) Receive(_ transport.Peer, m transport.Message) {
+func (c copyResponses) Receive(_ transport.Peer, m transport.Message) {
 	defer m.Release()
 	var a wire.CopyAnswer
 	if wire.DecodeCopyAnswer(m.Header, &a) == nil {
@@ -144,14 +144,14 @@ func (c copyAnswers) Receive(_ transport.Peer, m transport.Message) {
 }
 
 // Closed implements transport.Handler.
-func (copyAnswers) Closed(transport.Peer, error) {}
+func (copyResponses) Closed(transport.Peer, error) {}
 
 // More replicas ask for state from the disk that hangs than a disk serves at once. The other disk
 // still serves copies.
 func TestCopiesFromBesideADiskThatHangs(t *testing.T) {
 	t.Parallel()
 	h := newHang(t)
-	answers := make(copyAnswers, 16)
+	answers := make(copyResponses, 16)
 	h.c.loop.Post(func() {
 		p := h.c.net.Dial(h.ctx, 1, "node1", answers)
 		for i, ch := range append(slices.Repeat(h.hung[:1], 8), h.well[0]) {

@@ -33,7 +33,7 @@ func (n *Node) fill() (f wire.FillReport) {
 	for _, d := range n.disks {
 		if d.failed == nil {
 			f.Disks = append(f.Disks,
-				wire.DiskFill{Disk: d.id, RoomBytes: max(0, d.room()), TakenBytes: max(0, d.taken())})
+				wire.DiskFill{Disk: d.id, RoomBytes: max(0, d.freeSpace()), TakenBytes: max(0, d.taken())})
 		}
 	}
 	for _, rep := range n.sorted() {
@@ -50,7 +50,7 @@ func (n *Node) fill() (f wire.FillReport) {
 // served adds three things to h: the replicas that take part in their groups; the numbers of assigned
 // and of missing replicas; and the space that volumes use in the groups that this node leads.
 func (n *Node) served(h *wire.NodeHealth) {
-	given, missing := n.orders.given()
+	given, missing := n.tasks.given()
 	h.Given, h.Missing = uint32(given), uint32(missing)
 	used := map[block.VolumeID]int{}
 	for _, rep := range n.sorted() {
@@ -76,15 +76,15 @@ func (n *Node) served(h *wire.NodeHealth) {
 
 func (d *disk) health() wire.DiskHealth {
 	h := wire.DiskHealth{Disk: d.id, State: wire.DiskOK, Corrupt: d.corrupt,
-		Lost: uint32(d.mender.Lost()) + d.unsearched}
+		Lost: uint32(d.blockRepairer.Lost()) + d.unsearched}
 	if d.failed != nil {
 		h.State, h.Reason = wire.DiskFailed, d.failed.Error()
 		return h
 	}
 	sp := d.log.Space()
-	h.RoomBytes, h.TakenBytes = max(0, d.room()), max(0, d.taken())
+	h.RoomBytes, h.TakenBytes = max(0, d.freeSpace()), max(0, d.taken())
 	h.LiveBytes, h.LogBytes = sp.LiveBytes, sp.ClaimedBytes
-	_, full := d.node.space.fullFrom[mark{d.id, keepPercent}]
+	_, full := d.node.space.fullFrom[watermark{d.id, keepPercent}]
 	marks := fmt.Sprintf("%.0f %% full: writes are slowed from %d %%, refused at %d %%, and overwrites at %d %%",
 		h.Percent(), slowPercent, keepPercent, refusePercent)
 	switch fill := h.Percent(); {
@@ -113,18 +113,18 @@ func (d *disk) health() wire.DiskHealth {
 		}
 		h.Reason += "its file system has no room for another segment of the log"
 	}
-	d.tellLess(&h)
+	d.notifyLess(&h)
 	if h.State == wire.DiskOK && h.Reason == "" && d.keeps {
 		h.Reason = wire.KeepsOverwritten
 	}
 	return h
 }
 
-// tellLess lowers h.RoomBytes if the file system has less space left than the disk's capacity assumes. The
+// notifyLess lowers h.RoomBytes if the file system has less space left than the disk's capacity assumes. The
 // watermarks do not show such a shortage, because they ignore other users of the file system. If the disk is
-// otherwise healthy, tellLess also sets h.Reason to a warning, provided that the operator configured the
+// otherwise healthy, notifyLess also sets h.Reason to a warning, provided that the operator configured the
 // capacity or that little room is left.
-func (d *disk) tellLess(h *wire.DiskHealth) {
+func (d *disk) notifyLess(h *wire.DiskHealth) {
 	sp := d.log.Space()
 	there := sp.FileBytes + d.free
 	if there >= sp.TotalBytes {

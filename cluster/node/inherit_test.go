@@ -12,9 +12,9 @@ import (
 
 // formerStore is the store of --tier-from.
 type formerStore struct {
-	id    block.StoreID
-	away  atomic.Bool
-	asked atomic.Int64 // calls of Adopt
+	id        block.StoreID
+	away      atomic.Bool
+	requested atomic.Int64 // calls of Adopt
 }
 
 func (f *formerStore) String() string { return "the former store" }
@@ -31,7 +31,7 @@ func (f *formerStore) Former(context.Context) (block.StoreID, error) { return f.
 
 // Adopt implements cold.Heir.
 func (f *formerStore) Adopt(context.Context, string) error {
-	f.asked.Add(1)
+	f.requested.Add(1)
 	return f.err()
 }
 
@@ -50,15 +50,15 @@ func TestCopyingFollowsTheLeader(t *testing.T) {
 	from.away.Store(true)
 	for _, m := range l.nodes {
 		m.stop()
-		m.heir = from
+		m.migratingStore = from
 	}
 	for _, m := range l.nodes {
 		m.start()
 	}
-	l.add(1, func(m *machine) { m.id, m.cold, m.heir = 4, s, from })
+	l.add(1, func(m *stateMachine) { m.id, m.cold, m.migratingStore = 4, s, from })
 	g, _ := v.Group(0)
 	// look returns the leader of g, if there is one, and how many nodes are copying.
-	look := func() (leader *machine, copies bool, copying int) {
+	look := func() (leader *stateMachine, copies bool, copying int) {
 		for _, m := range l.nodes {
 			if m.loop == nil {
 				continue
@@ -73,12 +73,12 @@ func TestCopyingFollowsTheLeader(t *testing.T) {
 		}
 		return leader, copies, copying
 	}
-	var leader *machine
+	var leader *stateMachine
 	var copies bool
 	var copying int
 	l.eventually("only the leader is copying", func() bool {
 		leader, copies, copying = look()
-		return copies && copying == 1 && from.asked.Load() > 0
+		return copies && copying == 1 && from.requested.Load() > 0
 	})
 	leader.stop()
 	l.eventually("another node leads", func() bool { leader, copies, _ = look(); return leader != nil })

@@ -18,7 +18,7 @@ import (
 func newKeepingLab(t *testing.T, s *shelf) *lab {
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 256 << 20, age: 300 * time.Millisecond, keep: 10 * time.Hour}
-	l.add(1, func(m *machine) { m.cold = s })
+	l.add(1, func(m *stateMachine) { m.cold = s })
 	return l
 }
 

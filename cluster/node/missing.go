@@ -14,7 +14,7 @@ const maxNamedDisks = 4
 // given returns the number of replicas that the metadata store records as created on this node. It also
 // returns how many of them are missing: they are on no usable disk, because their disk is not mounted, was
 // exchanged or emptied, or has failed.
-func (o *orders) given() (given, missing int) {
+func (o *replicaTasks) given() (given, missing int) {
 	for _, id := range sortedKeys(o.groups) {
 		mine, here := o.here(id)
 		if mine {
@@ -27,7 +27,7 @@ func (o *orders) given() (given, missing int) {
 	return given, missing
 }
 
-func (o *orders) here(id block.GroupID) (mine, here bool) {
+func (o *replicaTasks) here(id block.GroupID) (mine, here bool) {
 	n, g := o.node, o.groups[id]
 	if g.Ended {
 		return false, false
@@ -45,24 +45,24 @@ func (o *orders) here(id block.GroupID) (mine, here bool) {
 }
 
 // synced logs how many replicas are missing here, whenever that number has grown.
-func (o *orders) synced() {
+func (o *replicaTasks) synced() {
 	if !o.node.register.done {
 		return // another process may be running as this node
 	}
 	given, missing := o.given()
 	switch {
-	case missing > o.told:
+	case missing > o.notified:
 		o.node.cfg.Log.Error("replicas are missing on this node's disks: check --disk and what is mounted there, and start the node again BEFORE another node is stopped. "+
 			"A disk that stays away is replaced by copies of the other replicas",
 			"missing", missing, "replicas", given, "disks", o.absentDisks())
-	case missing == 0 && o.told > 0:
+	case missing == 0 && o.notified > 0:
 		o.node.cfg.Log.Info("no replica is missing on this node's disks any more", "replicas", given)
 	}
-	o.told = missing
+	o.notified = missing
 }
 
 // absentDisks names the disks that the node should have, but started without.
-func (o *orders) absentDisks() string {
+func (o *replicaTasks) absentDisks() string {
 	var names []string
 	for _, id := range sortedKeys(o.groups) {
 		for _, r := range o.groups[id].Replicas {

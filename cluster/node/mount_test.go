@@ -42,7 +42,7 @@ func TestUnmountedDiskIsNotFormatted(t *testing.T) {
 	fs := &mounts{FS: vfs.NewOS(), dir: dir}
 	fs.mounted.Store(true)
 	l := newLab(t, 0)
-	l.add(1, func(m *machine) { m.fs, m.dir, m.second = fs, dir, t.TempDir() })
+	l.add(1, func(m *stateMachine) { m.fs, m.dir, m.second = fs, dir, t.TempDir() })
 	m := l.nodes[0]
 	disk := m.diskAt(dir).ID
 	away := dir + ".away"

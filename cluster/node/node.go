@@ -163,22 +163,22 @@ type Node struct {
 	ctx    context.Context // bounds calls to the metadata store and connections
 	cancel context.CancelFunc
 
-	disks    []*disk                    // in the order of the configuration
-	replicas map[block.GroupID]*replica // changed only by setSeat
-	order    []*replica                 // cache of replicas, sorted by group; nil after a change
-	// retired holds the replicas on this node that do not have their group's seat (seat.go): replaced ones
+	disks          []*disk                    // in the order of the configuration
+	replicas       map[block.GroupID]*replica // changed only by setActiveReplica
+	sortedReplicas []*replica                 // cache of replicas, sorted by group; nil after a change
+	// retired holds the replicas on this node that do not have their group's seat (activereplica.go): replaced ones
 	// whose data have not been removed yet, and new ones that wait for an old one to give up the seat.
 	retired map[seglog.ReplicaKey]*replica
 
-	peers    *peers
-	orders   *orders
-	space    *space
-	register registration
+	peers    *peerPool
+	tasks    *replicaTasks
+	space    *spaceGuard
+	register nodeRegistration
 	session  *meta.Session
 	nodes    *meta.Mirror
 	groups   *meta.Mirror
 	counter  *meta.Mirror // mirrors the counter of group ids
-	catalog  *catalog
+	catalog  *catalogFollower
 
 	tier     *cold.Tier
 	sender   *catchup.Sender
@@ -188,7 +188,7 @@ type Node struct {
 	stopListen func()
 	senders    map[transport.Peer]block.NodeID // the node at the other end of each accepted connection
 
-	lastAsk uint64 // id of the latest request to another node
+	lastCall uint64 // id of the latest request to another node
 
 	counters Counters
 	headers  transport.Headers // header buffers for answers that bypass the disks' outboxes
@@ -230,7 +230,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, loop: cfg.Loop, replicas: make(map[block.GroupID]*replica),
 		retired: make(map[seglog.ReplicaKey]*replica), senders: make(map[transport.Peer]block.NodeID)}
-	n.peers, n.orders, n.space, n.catalog = newPeers(n), newOrders(n), newSpace(n), newCatalog(n)
+	n.peers, n.tasks, n.space, n.catalog = newPeers(n), newReplicaTasks(n), newSpace(n), newCatalog(n)
 	n.sender, n.receiver = newCatchUp(n)
 	n.register.node, n.tier = n, newTier(n)
 	usable := 0
@@ -277,21 +277,21 @@ func (n *Node) Start() error {
 	}
 	n.session = meta.NewSession(n.loop, n.cfg.Meta, meta.NodeTTL, n.register.granted, nil)
 	n.nodes = meta.NewMirror(n.loop, n.cfg.Meta, meta.NodesPrefix, n.nodeChanged, nil)
-	n.groups = meta.NewMirror(n.loop, n.cfg.Meta, meta.GroupsPrefix, n.orders.changed, n.orders.synced)
+	n.groups = meta.NewMirror(n.loop, n.cfg.Meta, meta.GroupsPrefix, n.tasks.changed, n.tasks.synced)
 	n.counter = meta.NewMirror(n.loop, n.cfg.Meta, meta.GroupCounterKey, n.register.counted, nil)
-	n.catalog.mirror = meta.NewMirror(n.loop, n.cfg.Meta, meta.VolumesPrefix, n.catalog.changed, nil)
+	n.catalog.watchCache = meta.NewMirror(n.loop, n.cfg.Meta, meta.VolumesPrefix, n.catalog.changed, nil)
 	n.tier.Start(n.ctx, n.nodes, n.groups)
 	n.session.Start(n.ctx)
-	for _, m := range n.mirrors() {
+	for _, m := range n.watchCaches() {
 		m.Start(n.ctx)
 	}
 	n.space.tick()
-	n.loop.After(n.cfg.Pace.Upkeep, n.upkeep)
+	n.loop.After(n.cfg.Pace.Upkeep, n.maintain)
 	return nil
 }
 
-func (n *Node) mirrors() []*meta.Mirror {
-	return []*meta.Mirror{n.nodes, n.groups, n.counter, n.catalog.mirror}
+func (n *Node) watchCaches() []*meta.Mirror {
+	return []*meta.Mirror{n.nodes, n.groups, n.counter, n.catalog.watchCache}
 }
 
 // nodeChanged handles a change in the mirror of nodes.
@@ -315,7 +315,7 @@ func (n *Node) Stop(done func(error)) {
 	n.tier.Stop()
 	n.receiver.Stop()
 	n.sender.Stop()
-	for _, m := range n.mirrors() {
+	for _, m := range n.watchCaches() {
 		m.Stop()
 	}
 	n.drain(func() {
@@ -337,7 +337,7 @@ func (n *Node) Stop(done func(error)) {
 // makeHosts creates the hosts of the disks' Raft groups.
 func (n *Node) makeHosts() {
 	cfg := raftgroup.Config{Loop: n.loop, Sender: n.peers, Log: n.cfg.Log}
-	if !n.apart() {
+	if !n.sharded() {
 		n.hosts = []*raftgroup.Host{raftgroup.NewHost(cfg)}
 		for _, d := range n.disks {
 			d.host = n.hosts[0]
@@ -358,7 +358,7 @@ func (n *Node) drain(done func()) {
 	waiting := len(n.hosts)
 	for _, h := range n.hosts {
 		h.Drain(func() {
-			n.whole(func() {
+			n.onNodeLoop(func() {
 				if waiting--; waiting == 0 {
 					done()
 				}
@@ -407,13 +407,13 @@ func (n *Node) diskOf(id block.DiskID) *disk {
 // sorted returns the replicas in the order of their groups. The caller must not change the slice.
 // Later changes to the replicas do not affect it.
 func (n *Node) sorted() []*replica {
-	if n.order == nil {
-		n.order = make([]*replica, 0, len(n.replicas))
+	if n.sortedReplicas == nil {
+		n.sortedReplicas = make([]*replica, 0, len(n.replicas))
 		for _, id := range sortedKeys(n.replicas) {
-			n.order = append(n.order, n.replicas[id])
+			n.sortedReplicas = append(n.sortedReplicas, n.replicas[id])
 		}
 	}
-	return n.order
+	return n.sortedReplicas
 }
 
 func sortedKeys[K cmp.Ordered, V any](m map[K]V) []K { return sortedFunc(m, cmp.Compare) }

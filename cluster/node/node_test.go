@@ -32,8 +32,8 @@ import (
 	"firn.io/firn/internal/vfs/pebblefs"
 )
 
-// machine is one node on its own loop, with a real folder and Pebble.
-type machine struct {
+// stateMachine is one node on its own loop, with a real folder and Pebble.
+type stateMachine struct {
 	t    *testing.T
 	lab  *lab
 	id   block.NodeID
@@ -44,10 +44,10 @@ type machine struct {
 	// sharing is DiskConfig.Sharing.
 	sharing int
 	// second is the folder of a second disk; optional. Then each disk has a loop of its own.
-	second string
-	cold   *shelf        // optional
-	heir   cold.Heir     // optional
-	scrub  time.Duration // Pace.ScrubTime; optional
+	second         string
+	cold           *shelf        // optional
+	migratingStore cold.Heir     // optional
+	scrub          time.Duration // Pace.ScrubTime; optional
 	// meta wraps the metadata store that the node uses; optional.
 	meta func(meta.Store) meta.Store
 	node *node.Node
@@ -70,7 +70,7 @@ type lab struct {
 	cluster     block.ClusterID
 	meta        *meta.Mem
 	fabric      *inproc.Fabric
-	nodes       []*machine
+	nodes       []*stateMachine
 	// ahead is how far the test has moved the machines' clocks ahead, in nanoseconds.
 	ahead atomic.Int64
 	// misdated is how far their calendars are wrong besides, in nanoseconds.
@@ -122,15 +122,15 @@ func newLabOf(t *testing.T, nodes int, capacity int64, age time.Duration) *lab {
 	t.Helper()
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: capacity, age: age}
-	l.add(nodes, func(*machine) {})
+	l.add(nodes, func(*stateMachine) {})
 	return l
 }
 
 // add starts nodes, after change has adjusted each machine.
-func (l *lab) add(nodes int, change func(*machine)) {
+func (l *lab) add(nodes int, change func(*stateMachine)) {
 	l.t.Helper()
 	for i := range nodes {
-		m := &machine{t: l.t, lab: l, id: block.NodeID(i + 1), dir: l.t.TempDir()}
+		m := &stateMachine{t: l.t, lab: l, id: block.NodeID(i + 1), dir: l.t.TempDir()}
 		change(m)
 		l.nodes = append(l.nodes, m)
 		m.start()
@@ -144,7 +144,7 @@ func (l *lab) add(nodes int, change func(*machine)) {
 	})
 }
 
-func (m *machine) start() {
+func (m *stateMachine) start() {
 	m.t.Helper()
 	if err := m.tryStart(); err != nil {
 		m.t.Fatal(err)
@@ -152,7 +152,7 @@ func (m *machine) start() {
 }
 
 // tryStart starts the node, or returns why it does not start.
-func (m *machine) tryStart() error {
+func (m *stateMachine) tryStart() error {
 	m.wire = loop.NewSystem(jumping{by: &m.lab.ahead}, loop.DefaultLimits)
 	m.loop = m.wire
 	addr := fmt.Sprintf("node%d", m.id)
@@ -185,7 +185,7 @@ func (m *machine) tryStart() error {
 	}
 	if m.cold != nil {
 		cfg.Cold, cfg.ColdAfter, cfg.ColdKeep = m.cold, coldLabAfter, m.lab.keep
-		cfg.Heir = m.heir
+		cfg.Heir = m.migratingStore
 		cfg.Date = func() int64 {
 			m.lab.dates.Add(1)
 			return time.Now().UnixMilli() + (m.lab.ahead.Load()+m.lab.misdated.Load())/int64(time.Millisecond)
@@ -223,7 +223,7 @@ func (nobody) DropInGroup(context.Context, meta.VolumeMeta, block.Generation, bl
 	panic("no snapshot is removed here")
 }
 
-func (m *machine) stop() {
+func (m *stateMachine) stop() {
 	m.t.Helper()
 	gone := make(chan struct{})
 	m.loop.Post(func() { m.cand.Stop(func() { close(gone) }) })
@@ -237,7 +237,7 @@ func (m *machine) stop() {
 	m.node = nil
 }
 
-func (m *machine) stopLoops() {
+func (m *stateMachine) stopLoops() {
 	m.wire.Stop()
 	if whole, ok := m.loop.(*loop.Whole); ok {
 		whole.Stop()
@@ -337,7 +337,7 @@ func TestThreeNodes(t *testing.T) {
 	old.Count, old.Token = 1, b.tokens[old.Group]
 	for _, m := range l.nodes {
 		l.eventually("the old attachment is fenced", func() bool {
-			got, ok := c.ask(m.id, old, nil)
+			got, ok := c.call(m.id, old, nil)
 			return ok && got.resp.Status == wire.StatusFenced
 		})
 	}
@@ -554,7 +554,7 @@ func TestDefaultCapacity(t *testing.T) {
 	} {
 		l := &lab{t: t, ctx: context.Background(), cluster: block.ClusterID{9}, meta: meta.NewMem(clock.System{}),
 			fabric: inproc.NewFabric(nil), age: time.Hour}
-		m := &machine{t: t, lab: l, id: 1, dir: t.TempDir(),
+		m := &stateMachine{t: t, lab: l, id: 1, dir: t.TempDir(),
 			fs: smallFS{vfs.NewOS(), vfs.Space{TotalBytes: tc.total, FreeBytes: tc.free}}, sharing: tc.sharing}
 		m.start()
 		s, _ := node.Snapshot(m.loop, m.node)
@@ -571,7 +571,7 @@ func TestStatusWhileStopping(t *testing.T) {
 	t.Parallel()
 	l := &lab{t: t, ctx: t.Context(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 256 << 20, age: time.Second}
-	l.add(1, func(m *machine) { m.second = t.TempDir() })
+	l.add(1, func(m *stateMachine) { m.second = t.TempDir() })
 	l.volume("asked", 16<<20)
 	m := l.nodes[0]
 	asked, lp, n := make(chan struct{}), m.loop, m.node

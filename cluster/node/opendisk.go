@@ -18,7 +18,7 @@ import (
 // keep working. openDisk returns an error, of kind Busy, only if another process uses the disk.
 func openDisk(n *Node, cfg DiskConfig) (*disk, error) {
 	d := &disk{node: n, loop: n.cfg.DiskLoop(), cfg: cfg, counters: &n.counters}
-	d.initUpkeep()
+	d.initMaintenance()
 	err := d.open()
 	switch {
 	case err == nil:
@@ -48,7 +48,7 @@ func (d *disk) open() error {
 	if err := d.identify(); err != nil {
 		return err
 	}
-	if err := errors.Join(seglog.Conceal(fs, dir), vfs.Conceal(fs, path.Join(dir, indexFolder))); err != nil {
+	if err := errors.Join(seglog.Conceal(fs, dir), vfs.Conceal(fs, path.Join(dir, indexDir))); err != nil {
 		d.logger().Warn("other users of this machine may be able to read the data", "folder", dir, "err", err)
 	}
 	if d.failed != nil {
@@ -64,7 +64,7 @@ func (d *disk) seize() (lock io.Closer, err error) {
 	if err := fs.MkdirAll(dir); err != nil {
 		return nil, err
 	}
-	if d.folder, err = fs.Hold(dir); err != nil {
+	if d.dir, err = fs.Hold(dir); err != nil {
 		return nil, err
 	}
 	return vfs.Lock(fs, dir)
@@ -213,7 +213,7 @@ func (d *disk) watch(now clock.Instant) {
 		return
 	}
 	d.watching = true
-	fs, dir, folder := n.cfg.FS, d.cfg.Dir, d.folder
+	fs, dir, folder := n.cfg.FS, d.cfg.Dir, d.dir
 	var sb seglog.Superblock
 	var moved bool
 	var err error
@@ -254,9 +254,9 @@ func (d *disk) openReserve() (*vfs.Reserve, error) {
 	return vfs.OpenReserve(fs, dir, min(maxReserveBytes, max(minReserveBytes, size/reservePart)))
 }
 
-// makeRoom lets operations that wait for room try again, and refills the reserve when the file system
+// freeUpSpace lets operations that wait for room try again, and refills the reserve when the file system
 // has room. It logs when the file system becomes full, and when it has room again.
-func (d *disk) makeRoom() {
+func (d *disk) freeUpSpace() {
 	if short := d.reserve.Short(); short != d.short {
 		d.short = short
 		if short {

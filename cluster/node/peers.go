@@ -9,41 +9,41 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// peers holds the connections that this node has dialled to other nodes, at the addresses in the
+// peerPool holds the connections that this node has dialled to other nodes, at the addresses in the
 // metadata store. It is used on the network's loop, and implements raftgroup.Sender.
-type peers struct {
+type peerPool struct {
 	node  *Node
 	addrs map[block.NodeID]string
 	conns map[block.NodeID]*peerConn
 }
 
 type peerConn struct {
-	peers *peers
+	peers *peerPool
 	id    block.NodeID
 	peer  transport.Peer
 	// since is when the current outage of the other node began, and last is the time of the latest failure.
 	since, last clock.Instant
-	// told is the last error logged for this connection. The field until is the earliest time at which the
+	// logged is the last error logged for this connection. The field until is the earliest time at which the
 	// same error is logged again.
-	told  string
-	until clock.Instant
+	logged string
+	until  clock.Instant
 }
 
 const (
-	// tellAfter is how long a node must be unreachable before that is logged, so that a restart
+	// notifyDelay is how long a node must be unreachable before that is logged, so that a restart
 	// logs nothing. It is longer than the pause between two attempts to connect.
-	tellAfter = 5 * time.Second
-	// tellAgain is the interval at which an unreachable node is logged again.
-	tellAgain = time.Minute
+	notifyDelay = 5 * time.Second
+	// notifyAgain is the interval at which an unreachable node is logged again.
+	notifyAgain = time.Minute
 )
 
-func newPeers(n *Node) *peers {
-	return &peers{node: n, addrs: make(map[block.NodeID]string), conns: make(map[block.NodeID]*peerConn)}
+func newPeers(n *Node) *peerPool {
+	return &peerPool{node: n, addrs: make(map[block.NodeID]string), conns: make(map[block.NodeID]*peerConn)}
 }
 
 // listed returns the connections to all other nodes that the metadata store lists. Periodic reports are sent
 // only to these nodes, so that a node that was removed is not dialled again and again.
-func (ps *peers) listed() (out []transport.Peer) {
+func (ps *peerPool) listed() (out []transport.Peer) {
 	for _, id := range sortedKeys(ps.addrs) {
 		if ps.node.nodes.Get(meta.NodeKey(id)).Exists() {
 			if p := ps.Peer(id); p != nil {
@@ -56,7 +56,7 @@ func (ps *peers) listed() (out []transport.Peer) {
 
 // changed handles a change in the mirror of nodes. A node whose entry disappears keeps its
 // connection, since etcd may have been restored. Only a change of address closes the connection.
-func (ps *peers) changed(kv meta.KV) {
+func (ps *peerPool) changed(kv meta.KV) {
 	if !kv.Exists() {
 		return
 	}
@@ -76,7 +76,7 @@ func (ps *peers) changed(kv meta.KV) {
 }
 
 // Send implements raftgroup.Sender.
-func (ps *peers) Send(to block.NodeID, c transport.Class, m transport.Message) bool {
+func (ps *peerPool) Send(to block.NodeID, c transport.Class, m transport.Message) bool {
 	p := ps.Peer(to)
 	if p == nil {
 		m.Release()
@@ -86,7 +86,7 @@ func (ps *peers) Send(to block.NodeID, c transport.Class, m transport.Message) b
 }
 
 // Peer returns the connection to a node, or nil if its address is unknown.
-func (ps *peers) Peer(id block.NodeID) transport.Peer {
+func (ps *peerPool) Peer(id block.NodeID) transport.Peer {
 	if c := ps.conns[id]; c != nil {
 		return c.peer
 	}
@@ -100,7 +100,7 @@ func (ps *peers) Peer(id block.NodeID) transport.Peer {
 	return c.peer
 }
 
-func (ps *peers) close() {
+func (ps *peerPool) close() {
 	for _, id := range sortedKeys(ps.conns) {
 		ps.conns[id].peer.Close()
 	}
@@ -117,15 +117,15 @@ func (c *peerConn) Closed(p transport.Peer, err error) {
 		return
 	}
 	now := n.loop.Now()
-	if now.Sub(c.last) > tellAfter {
+	if now.Sub(c.last) > notifyDelay {
 		c.since = now // a new outage: the node was reachable after the last failure
 	}
 	c.last = now
-	if now.Sub(c.since) >= tellAfter && (c.told != err.Error() || now > c.until) {
-		c.told, c.until = err.Error(), now.Add(tellAgain)
+	if now.Sub(c.since) >= notifyDelay && (c.logged != err.Error() || now > c.until) {
+		c.logged, c.until = err.Error(), now.Add(notifyAgain)
 		n.cfg.Log.Warn("another node cannot be reached from here", "peer", c.id, "addr", p.Addr(), "err", err)
 	}
-	n.whole(func() {
+	n.onNodeLoop(func() {
 		for _, h := range n.hosts {
 			h.Unreachable(c.id)
 		}

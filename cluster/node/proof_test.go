@@ -170,7 +170,7 @@ func TestCensus(t *testing.T) {
 	t.Parallel()
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 256 << 20, age: 100 * time.Millisecond}
-	l.add(1, func(*machine) {})
+	l.add(1, func(*stateMachine) {})
 	v, old, rest := l.volume("demo", 4<<20), l.volume("old", 4<<20), l.volume("rest", 256<<20)
 	c := newClient(l)
 	c.attach(old, 1).write(0, 0, pattern(1, 7))

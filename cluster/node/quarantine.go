@@ -38,18 +38,18 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// quarantined is the quarantine list of a disk. The file is written after the list changes.
-type quarantined struct {
+// quarantineList is the quarantine list of a disk. The file is written after the list changes.
+type quarantineList struct {
 	list    map[seglog.ReplicaKey]string
 	writing bool
 	behind  bool // the list has changed since the current write began
 	// waiting holds the callbacks to run once the current list is durable. telling holds the callbacks
 	// that the write in progress covers.
-	waiting, telling []func(error)
+	waiting, notifying []func(error)
 }
 
 // load reads the list. It blocks.
-func (q *quarantined) load(fs vfs.FS, dir string) error {
+func (q *quarantineList) load(fs vfs.FS, dir string) error {
 	q.list = make(map[seglog.ReplicaKey]string)
 	p, err := vfs.ReadFile(fs, path.Join(dir, quarantineName), maxQuarantineBytes)
 	if err == nil {
@@ -66,7 +66,7 @@ func (q *quarantined) load(fs vfs.FS, dir string) error {
 
 // decode adds the replicas listed in a file. If the file is not intact, it adds none and returns an
 // error of kind Corrupt.
-func (q *quarantined) decode(p []byte) error {
+func (q *quarantineList) decode(p []byte) error {
 	text, err := checkSum(quarantineName, p)
 	if err != nil {
 		return err
@@ -89,7 +89,7 @@ func (q *quarantined) decode(p []byte) error {
 }
 
 // encode returns the file's content, in the order of the replicas.
-func (q *quarantined) encode() []byte {
+func (q *quarantineList) encode() []byte {
 	var b strings.Builder
 	for _, key := range sortedFunc(q.list, seglog.ReplicaKey.Compare) {
 		reason := strings.ReplaceAll(q.list[key], "\n", " ")
@@ -117,7 +117,7 @@ func checkSum(name string, p []byte) (string, error) {
 
 // put adds a replica to the list with the given reason, or takes it off the list if reason is "". It reports
 // whether the list changed.
-func (q *quarantined) put(key seglog.ReplicaKey, reason string) bool {
+func (q *quarantineList) put(key seglog.ReplicaKey, reason string) bool {
 	was, in := q.list[key]
 	switch {
 	case was == removedReason, in == (reason != "") && reason != removedReason:
@@ -145,7 +145,7 @@ func (q *quarantined) put(key seglog.ReplicaKey, reason string) bool {
 }
 
 // forgetOldest drops the oldest group's entry if the list has too many groups with removed replicas.
-func (q *quarantined) forgetOldest() {
+func (q *quarantineList) forgetOldest() {
 	if len(q.list) <= maxRemovedGroups {
 		return
 	}
@@ -164,7 +164,7 @@ func (q *quarantined) forgetOldest() {
 }
 
 // bars reports whether the replica must not be created on the disk.
-func (q *quarantined) bars(key seglog.ReplicaKey) bool {
+func (q *quarantineList) bars(key seglog.ReplicaKey) bool {
 	if _, in := q.list[key]; in {
 		return true
 	}
@@ -194,16 +194,16 @@ func (d *disk) writeQuarantine() {
 	q, n := &d.quarantine, d.node
 	switch {
 	case d.failed != nil:
-		q.tell(d.failed)
+		q.notify(d.failed)
 		return
 	case q.writing || n.stopped:
 		return
 	case !q.behind:
-		q.tell(nil)
+		q.notify(nil)
 		return
 	}
 	q.writing, q.behind = true, false
-	q.telling, q.waiting = append(q.telling, q.waiting...), nil
+	q.notifying, q.waiting = append(q.notifying, q.waiting...), nil
 	p, fs, name := q.encode(), n.cfg.FS, path.Join(d.cfg.Dir, quarantineName)
 	var err error
 	d.work(loop.DiskWrite, func() { err = vfs.WriteFileAtomic(fs, name, p) }, func() {
@@ -216,8 +216,8 @@ func (d *disk) writeQuarantine() {
 			n.loop.After(metaRetry, d.writeQuarantine)
 			return
 		default:
-			told := q.telling
-			q.telling = nil
+			told := q.notifying
+			q.notifying = nil
 			for _, done := range told {
 				done(nil)
 			}
@@ -226,10 +226,10 @@ func (d *disk) writeQuarantine() {
 	})
 }
 
-// tell runs all waiting callbacks, because the list is durable or the disk has failed.
-func (q *quarantined) tell(err error) {
-	told := append(q.telling, q.waiting...)
-	q.telling, q.waiting = nil, nil
+// notify runs all waiting callbacks, because the list is durable or the disk has failed.
+func (q *quarantineList) notify(err error) {
+	told := append(q.notifying, q.waiting...)
+	q.notifying, q.waiting = nil, nil
 	for _, done := range told {
 		done(err)
 	}

@@ -12,13 +12,13 @@ import (
 )
 
 func TestQuarantineFile(t *testing.T) {
-	q := quarantined{list: map[seglog.ReplicaKey]string{
+	q := quarantineList{list: map[seglog.ReplicaKey]string{
 		{Group: 7, Replica: 2}:  "its log is damaged: entries up to 12 are missing",
 		{Group: 3, Replica: 11}: "two\nlines",
 		{Group: 3, Replica: 4}:  strings.Repeat("x", 2*maxReasonBytes),
 	}}
 	p := q.encode()
-	back := quarantined{list: map[seglog.ReplicaKey]string{}}
+	back := quarantineList{list: map[seglog.ReplicaKey]string{}}
 	if err := back.decode(p); err != nil || len(back.list) != 3 ||
 		back.list[seglog.ReplicaKey{Group: 3, Replica: 11}] != "two lines" {
 		t.Fatalf("%q: %v, %v", p, back.list, err)
@@ -42,7 +42,7 @@ func TestQuarantineFile(t *testing.T) {
 }
 
 func TestRemovedReplicasAreBarred(t *testing.T) {
-	q := quarantined{list: map[seglog.ReplicaKey]string{}}
+	q := quarantineList{list: map[seglog.ReplicaKey]string{}}
 	key := func(g, r int) seglog.ReplicaKey {
 		return seglog.ReplicaKey{Group: block.GroupID(g), Replica: block.ReplicaID(r)}
 	}
@@ -93,11 +93,11 @@ func FuzzQuarantineFile(f *testing.F) {
 	f.Add([]byte("7 2: its log is damaged\n9 1: x\n"))
 	f.Fuzz(func(t *testing.T, p []byte) {
 		p = append(p, sumLine(p)...)
-		q := quarantined{list: map[seglog.ReplicaKey]string{}}
+		q := quarantineList{list: map[seglog.ReplicaKey]string{}}
 		if q.decode(p) != nil {
 			return
 		}
-		again := quarantined{list: map[seglog.ReplicaKey]string{}}
+		again := quarantineList{list: map[seglog.ReplicaKey]string{}}
 		once := q.encode()
 		if err := again.decode(once); err != nil || !maps.Equal(keysOf(again.list), keysOf(q.list)) ||
 			!bytes.Equal(again.encode(), once) {

@@ -18,7 +18,8 @@ const (
 	// that seems to have reached its quota. Only a checkpoint shows how much space overwrites and trims have
 	// freed.
 	quotaAge = 2 * time.Second
-	// usageTurns is the number of calls of quotas.count after which a leader resends a count that has not changed.
+	// usageTurns is the number of calls of quotaGuard.count after which a leader resends a count that
+	// has not changed.
 	usageTurns = 20
 	// maxUsages bounds the groups in one message.
 	maxUsages = 1024
@@ -27,12 +28,12 @@ const (
 	usageKept = time.Minute
 )
 
-// quotas refuses writes that would take new space for a volume beyond its quota. The leader of each
+// quotaGuard refuses writes that would take new space for a volume beyond its quota. The leader of each
 // group counts the space that the group uses for the volume, and sends the count to all nodes.
 // Counts are taken once per spaceInterval, so a volume can exceed its quota by the data written in that time.
 //
 // As with a full disk, a write is refused only before it is proposed, never when it is applied (S7).
-type quotas struct {
+type quotaGuard struct {
 	node    *Node
 	volumes map[block.VolumeID]*volumeUse
 	over    []block.VolumeID // the volumes whose overFrom is set
@@ -42,7 +43,7 @@ type quotas struct {
 // volumeUse is the space that one copy of a volume takes on the disks, in bytes.
 type volumeUse struct {
 	groups map[block.GroupID]groupUse
-	total  usage
+	total  usageBounds
 	quota  int64 // as of the last count; 0 if no group is led here
 	// admitted is how many bytes this node has admitted since the last count. All disks add to it.
 	admitted atomic.Int64
@@ -52,23 +53,23 @@ type volumeUse struct {
 	heard              clock.Instant
 }
 
-// usage holds a lower and an upper bound for the bytes that a volume will use after the next checkpoint (see
-// index.Replica.UsageBounds).
-type usage struct{ least, most int64 }
+// usageBounds holds a lower and an upper bound for the bytes that a volume will use after the next
+// checkpoint (see index.Replica.UsageBounds).
+type usageBounds struct{ least, most int64 }
 
 // groupUse is the usage of a volume in one group, as last counted by the group's leader.
 type groupUse struct {
 	volume block.VolumeID
 	group  block.GroupID
-	usage
+	usageBounds
 }
 
-func newQuotas(n *Node) *quotas {
-	return &quotas{node: n, volumes: make(map[block.VolumeID]*volumeUse)}
+func newQuotas(n *Node) *quotaGuard {
+	return &quotaGuard{node: n, volumes: make(map[block.VolumeID]*volumeUse)}
 }
 
 // count counts the usage in the groups led here, and sends it to the other nodes.
-func (q *quotas) count() {
+func (q *quotaGuard) count() {
 	n := q.node
 	now := n.loop.Now()
 	q.turn++
@@ -77,7 +78,7 @@ func (q *quotas) count() {
 		u.admitted.Store(0)
 	}
 	var tell []groupUse
-	if c := n.catalog; len(c.policies) > 0 || !c.mirror.Ready() {
+	if c := n.catalog; len(c.policies) > 0 || !c.watchCache.Ready() {
 		for _, rep := range n.sorted() {
 			if !rep.leading() {
 				continue
@@ -129,7 +130,7 @@ func (u *volumeUse) judge(now clock.Instant) {
 }
 
 // take records a count, and reports whether it differs from the group's previous one.
-func (q *quotas) take(g groupUse) bool {
+func (q *quotaGuard) take(g groupUse) bool {
 	u := q.volumes[g.volume]
 	if u == nil {
 		u = &volumeUse{groups: make(map[block.GroupID]groupUse)}
@@ -144,7 +145,7 @@ func (q *quotas) take(g groupUse) bool {
 }
 
 // receive handles the counts of another node.
-func (q *quotas) receive(header []byte) {
+func (q *quotaGuard) receive(header []byte) {
 	groups, err := decodeUsage(header)
 	if err != nil {
 		return
@@ -158,13 +159,13 @@ func (q *quotas) receive(header []byte) {
 
 // refusal returns the status for a write that takes new space: 0 if the quota allows it, StatusBusy
 // while a checkpoint may still show that there is room, and otherwise StatusNoSpace.
-func (q *quotas) refusal(rep *replica, v block.VolumeID) wire.Status {
+func (q *quotaGuard) refusal(rep *replica, v block.VolumeID) wire.Status {
 	quota := q.node.catalog.policy(rep, v).quota
 	if rec, known := rep.state.Record(v); quota == 0 || !known || rec.Tombstone {
 		return 0
 	}
 	if u := q.volumes[v]; u == nil || u.quota != quota {
-		q.node.whole(func() { // the quota is new
+		q.node.onNodeLoop(func() { // the quota is new
 			if u := q.volumes[v]; u == nil || u.quota != quota { // no other write has noticed it yet
 				q.count()
 			}
@@ -186,14 +187,14 @@ func (q *quotas) refusal(rep *replica, v block.VolumeID) wire.Status {
 }
 
 // reason returns a human-readable explanation of a refusal.
-func (q *quotas) reason(rep *replica, v block.VolumeID) string {
+func (q *quotaGuard) reason(rep *replica, v block.VolumeID) string {
 	return fmt.Sprintf("volume %q has reached its quota of %d MiB: trim or delete data in it, or raise it with `firn volume set`",
 		q.node.catalog.known[v].Name, q.node.catalog.policy(rep, v).quota>>20)
 }
 
 // refusesRecall returns why the volume's cold data do not fit into its quota, or "". It counts only the groups on
 // this node, and none with snapshots: their cold data may be outside the quota.
-func (q *quotas) refusesRecall(v block.VolumeID) string {
+func (q *quotaGuard) refusesRecall(v block.VolumeID) string {
 	quota, need := q.node.catalog.policies[v].quota, int64(0)
 	for _, rep := range q.node.sorted() {
 		if quota > 0 && !slices.ContainsFunc(rep.state.Views(v), func(g block.Generation) bool { return g > 0 }) {
@@ -209,7 +210,7 @@ func (q *quotas) refusesRecall(v block.VolumeID) string {
 }
 
 // admitted counts a write that is being proposed.
-func (q *quotas) admitted(v block.VolumeID, bytes int) {
+func (q *quotaGuard) admitted(v block.VolumeID, bytes int) {
 	if u := q.volumes[v]; u != nil {
 		u.admitted.Add(int64(bytes))
 	}
@@ -217,7 +218,7 @@ func (q *quotas) admitted(v block.VolumeID, bytes int) {
 
 // waits reports whether the replica leads its group, and the group holds part of a volume that
 // seems to have reached its quota.
-func (q *quotas) waits(rep *replica) bool {
+func (q *quotaGuard) waits(rep *replica) bool {
 	return len(q.over) > 0 && rep.leading() &&
 		slices.ContainsFunc(q.over, func(v block.VolumeID) bool {
 			_, holds := rep.state.Record(v)

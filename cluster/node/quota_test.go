@@ -19,7 +19,7 @@ func (a *attached) try(cmd wire.Command, data []byte) (st wire.Status) {
 	cmd.Floor = cmd.OpSeq
 	a.c.l.eventually("a leader answers", func() bool {
 		for _, m := range a.c.l.nodes {
-			got, ok := a.c.ask(m.id, wire.Request{Kind: wire.ReqPropose, Group: g, Layout: a.v.Layout, Command: cmd},
+			got, ok := a.c.call(m.id, wire.Request{Kind: wire.ReqPropose, Group: g, Layout: a.v.Layout, Command: cmd},
 				data)
 			switch st = got.resp.Status; {
 			case !ok:

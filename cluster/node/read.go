@@ -15,7 +15,7 @@ import (
 // viaLeader answers o once this replica is confirmed as the leader, and has applied everything that was
 // acknowledged before the request arrived (F4). It relies on ReadIndex for both conditions, not on the
 // request's token.
-func (o *op) viaLeader() {
+func (o *requestOp) viaLeader() {
 	g := o.rep.group
 	if !g.Leading() {
 		o.refuse(wire.StatusNotLeader, "")
@@ -31,18 +31,18 @@ func (o *op) viaLeader() {
 }
 
 // serve answers o from the current state.
-func (o *op) serve() {
+func (o *requestOp) serve() {
 	rec, ok := o.rep.state.Record(o.req.Volume)
 	switch {
 	case o.req.Kind == wire.ReqRecord && ok:
 		resp := wire.Response{Status: wire.StatusOK, Applied: o.rep.state.AppliedVersion(),
 			Result: wire.ApplyResult{Record: rec}}
-		o.answer(&resp, nil)
+		o.respond(&resp, nil)
 	case !ok && o.req.Generation != block.GenerationLatest:
 		o.refuse(wire.StatusNotReady, "this replica does not know the volume yet")
 	case !ok || rec.Tombstone:
 		resp := wire.Response{Status: wire.StatusNoVolume, Applied: o.rep.state.AppliedVersion()}
-		o.answer(&resp, nil)
+		o.respond(&resp, nil)
 	case o.req.Epoch == 0 && o.req.Generation != block.GenerationLatest:
 		o.serveSnapshot(&rec)
 	case rec.Epoch < o.req.Epoch:
@@ -61,7 +61,7 @@ func (o *op) serve() {
 
 // serveSnapshot answers a read of a snapshot, which needs no attachment: once this replica has ended
 // the generation, its data cannot change. A dropped generation is refused, because its space is reused.
-func (o *op) serveSnapshot(rec *wire.VolumeRecord) {
+func (o *requestOp) serveSnapshot(rec *wire.VolumeRecord) {
 	switch {
 	case rec.Generation <= o.req.Generation:
 		o.refuse(wire.StatusNotReady, "this replica does not know the snapshot yet")
@@ -74,9 +74,9 @@ func (o *op) serveSnapshot(rec *wire.VolumeRecord) {
 	}
 }
 
-// fetch holds the state of one read of blocks, from the index look-up until the data are in memory. Its
+// blockRead holds the state of one read of blocks, from the index look-up until the data are in memory. Its
 // method run blocks, and shares no state with the Loop.
-type fetch struct {
+type blockRead struct {
 	log    *seglog.Log
 	lookup *index.Lookup
 
@@ -92,14 +92,14 @@ type fetch struct {
 }
 
 // query returns the index query for a read.
-func (o *op) query() index.Query {
+func (o *requestOp) query() index.Query {
 	q := &o.req
 	return index.Query{Volume: q.Volume, Generation: q.Generation, Chunk: q.Chunk, Block: q.Block, Count: q.Count}
 }
 
-func (o *op) readBlocks() {
+func (o *requestOp) readBlocks() {
 	q := &o.req
-	f := &fetch{log: o.rep.disk.log}
+	f := &blockRead{log: o.rep.disk.log}
 	f.lookup = o.rep.state.Lookup(o.query())
 	f.resp = wire.Response{Status: wire.StatusOK, Applied: f.lookup.Applied(), Runs: f.oneRun[:0], CRCs: f.oneCRC[:0]}
 	unpin := f.log.Pin()
@@ -107,7 +107,7 @@ func (o *op) readBlocks() {
 		unpin()
 		f.lookup.Release()
 		if f.err == nil && len(f.cold) > 0 {
-			o.node.whole(func() { o.readCold(f) })
+			o.node.onNodeLoop(func() { o.readCold(f) })
 			return
 		}
 		o.finishRead(f)
@@ -120,7 +120,7 @@ func (o *op) readBlocks() {
 	o.rep.disk.serve(loop.DiskRead, func() { f.run(q.Chunk) }, finish)
 }
 
-func (o *op) finishRead(f *fetch) {
+func (o *requestOp) finishRead(f *blockRead) {
 	if f.err != nil && block.KindOf(f.err) == block.Unavailable { // the log is closed
 		o.refuse(wire.StatusNotReady, f.err.Error())
 		return
@@ -132,7 +132,7 @@ func (o *op) finishRead(f *fetch) {
 	if f.err != nil {
 		o.counters().CorruptReads++
 		o.rep.disk.corrupt++
-		o.node.whole(func() { o.rep.disk.mender.Suspect(o.rep.key, o.query()) })
+		o.node.onNodeLoop(func() { o.rep.disk.blockRepairer.Suspect(o.rep.key, o.query()) })
 		o.rep.Logger().Warn("blocks cannot be read here; the gateway asks another replica", "uuid", o.req.Volume,
 			"chunk", o.req.Chunk, "block", o.req.Block, "blocks", o.req.Count, "err", f.err)
 		o.refuse(wire.StatusCorrupt, f.err.Error())
@@ -143,7 +143,7 @@ func (o *op) finishRead(f *fetch) {
 		o.counters().ReadBytes += uint64(f.data.Len())
 		bufs = append(f.oneBuf[:0], f.data)
 	}
-	o.answer(&f.resp, bufs)
+	o.respond(&f.resp, bufs)
 }
 
 func holdsData(runs []index.Run) bool {
@@ -156,7 +156,7 @@ func holdsData(runs []index.Run) bool {
 }
 
 // run completes the look-up, reads the blocks and checks them. After an error, f holds no buffer.
-func (f *fetch) run(c block.Chunk) {
+func (f *blockRead) run(c block.Chunk) {
 	if f.lookup.Pending() {
 		if f.err = f.lookup.Load(); f.err != nil {
 			return
@@ -184,7 +184,7 @@ func (f *fetch) run(c block.Chunk) {
 }
 
 // drop releases the read's memory.
-func (f *fetch) drop() {
+func (f *blockRead) drop() {
 	f.data.Release()
 	f.data, f.cold = nil, nil
 }
@@ -201,15 +201,15 @@ func appendRun(runs []wire.Run, r wire.Run) []wire.Run {
 	return append(runs, r)
 }
 
-// stretch is a sequence of runs that are adjacent on the disk, and so need only one read.
-type stretch struct {
+// adjacentRuns is a sequence of runs that are adjacent on the disk, and so need only one read.
+type adjacentRuns struct {
 	runs []index.Run
 	dst  []byte
 }
 
 // stretches divides dst, which has room for all data of runs, into parts that one read can fill. It
 // skips cold data, and appends the parts to out.
-func stretches(out []stretch, runs []index.Run, dst []byte) ([]stretch, error) {
+func stretches(out []adjacentRuns, runs []index.Run, dst []byte) ([]adjacentRuns, error) {
 	for i := 0; i < len(runs); {
 		if runs[i].State != block.Data {
 			i++
@@ -231,7 +231,7 @@ func stretches(out []stretch, runs []index.Run, dst []byte) ([]stretch, error) {
 			next = seglog.Location{Segment: runs[i].Place.At.Segment, Block: runs[i].Place.At.Block + runs[i].Count}
 			i++
 		}
-		out = append(out, stretch{runs[from:i], dst[:blocks*block.Size]})
+		out = append(out, adjacentRuns{runs[from:i], dst[:blocks*block.Size]})
 		dst = dst[blocks*block.Size:]
 	}
 	return out, nil
@@ -241,7 +241,7 @@ func stretches(out []stretch, runs []index.Run, dst []byte) ([]stretch, error) {
 // its CRC. Randomly written blocks are scattered over the disk, so it reads them in parallel.
 // Otherwise their latencies would add up. It blocks.
 func readRuns(log *seglog.Log, runs []index.Run, dst []byte) error {
-	parts, err := stretches(make([]stretch, 0, 1), runs, dst)
+	parts, err := stretches(make([]adjacentRuns, 0, 1), runs, dst)
 	if err != nil {
 		return err
 	}
@@ -252,7 +252,7 @@ func readRuns(log *seglog.Log, runs []index.Run, dst []byte) error {
 	return log.ReadEach(len(shared), func(i int) error { return shared[i].read(log) })
 }
 
-func (s stretch) read(log *seglog.Log) error {
+func (s adjacentRuns) read(log *seglog.Log) error {
 	if err := log.ReadBlocks(s.runs[0].Place.At, s.dst); err != nil {
 		return err
 	}
@@ -268,7 +268,7 @@ func (s stretch) read(log *seglog.Log) error {
 	return nil
 }
 
-func (o *op) mapBlocks() {
+func (o *requestOp) mapBlocks() {
 	q := &o.req
 	if q.Since != 0 && !o.rep.state.Sees(q.Volume, q.Since) {
 		// The blocks that only the removed snapshot saw are being reaped, along with the trims that hid them.
@@ -284,7 +284,7 @@ func (o *op) mapBlocks() {
 		} else {
 			resp.Status, resp.Text = wire.StatusCorrupt, err.Error()
 		}
-		o.answer(&resp, nil)
+		o.respond(&resp, nil)
 		m.Release()
 	}
 	if !m.Pending() {

@@ -33,7 +33,7 @@ func metaMembers(members []raftgroup.Member) (out []meta.MemberMeta) {
 }
 
 // membership returns the members of a group as its leader reports them.
-func (o *orders) membership(group *raftgroup.Group) meta.Membership {
+func (o *replicaTasks) membership(group *raftgroup.Group) meta.Membership {
 	conf := group.Conf()
 	now := meta.Membership{Index: conf.Index, First: conf.Index == raftgroup.InitialIndex, Last: conf.LastReplica,
 		Members: metaMembers(conf.Members), Born: metaMembers(conf.BirthMembers())}
@@ -56,7 +56,7 @@ func (o *orders) membership(group *raftgroup.Group) meta.Membership {
 // After finding a difference, and before writing to the catalog, reconcile has a majority confirm that this
 // node still leads the group. Otherwise a deposed leader could report a newer member as removed, and that
 // member's node would delete its data.
-func (o *orders) reconcile(rep *replica) bool {
+func (o *replicaTasks) reconcile(rep *replica) bool {
 	n, id, conf := o.node, rep.key.Group, rep.group.Conf()
 	if rep.agreed == conf.Index || !n.groups.Ready() || !rep.group.Current() || conf.Joint() {
 		return false
@@ -78,7 +78,7 @@ func (o *orders) reconcile(rep *replica) bool {
 		}
 		return false
 	}
-	at := place{group: id}
+	at := taskSlot{group: id}
 	o.busy[at] = true
 	rep.ReadIndex(func(ok bool) {
 		delete(o.busy, at)
@@ -86,13 +86,13 @@ func (o *orders) reconcile(rep *replica) bool {
 			return
 		}
 		if conf := rep.group.Conf(); rep.group.Current() && !conf.Joint() {
-			o.tellMembers(id, o.membership(rep.group))
+			o.notifyMembers(id, o.membership(rep.group))
 		}
 	})
 	return true
 }
 
-func (o *orders) tellMembers(id block.GroupID, now meta.Membership) {
+func (o *replicaTasks) notifyMembers(id block.GroupID, now meta.Membership) {
 	n := o.node
 	if len(o.groups[id].Surplus) > 0 {
 		n.cfg.Log.Info("a group has fewer replicas now", "group", id, "replicas", len(now.Members))
@@ -101,13 +101,13 @@ func (o *orders) tellMembers(id block.GroupID, now meta.Membership) {
 		n.cfg.Log.Warn("the catalog does not know the members of a group, and is corrected; was etcd restored from a backup?",
 			"group", id)
 	}
-	o.tell(place{group: id}, func() error { return meta.ReconcileGroup(n.ctx, n.cfg.Meta, id, now) }, func() {})
+	o.notify(taskSlot{group: id}, func() error { return meta.ReconcileGroup(n.ctx, n.cfg.Meta, id, now) }, func() {})
 }
 
 // namesake reports whether the catalog's group is a different one from the group that this node holds
 // under the same id. A restored catalog may give out a group id again. No replica is created or
 // acknowledged for such a group.
-func (o *orders) namesake(g meta.GroupMeta) bool {
+func (o *replicaTasks) namesake(g meta.GroupMeta) bool {
 	n, is := o.node, false
 	for _, d := range n.disks {
 		is = is || d.failed == nil && slices.ContainsFunc(d.held(),
@@ -147,19 +147,19 @@ func unordered(conf raftgroup.Conf, g meta.GroupMeta) (strays []meta.MemberMeta)
 	return strays
 }
 
-// strays holds the learners of one group for which the catalog has no order, and the time at which the wait
-// for their order began.
-type strays struct {
+// strayLearners holds the learners of one group for which the catalog has no order, and the time at
+// which the wait for their order began.
+type strayLearners struct {
 	members []meta.MemberMeta
 	since   clock.Instant
 }
 
-// strayPatience is how long a learner without an order is kept, since this node may not have
+// strayTimeout is how long a learner without an order is kept, since this node may not have
 // received the order yet.
-const strayPatience = 10 * time.Second
+const strayTimeout = 10 * time.Second
 
 // watchStrays drops learners whose order the catalog has lost.
-func (o *orders) watchStrays(rep *replica, found []meta.MemberMeta, agrees bool) {
+func (o *replicaTasks) watchStrays(rep *replica, found []meta.MemberMeta, agrees bool) {
 	id, now := rep.key.Group, o.node.loop.Now()
 	s := o.strays[id]
 	switch {
@@ -169,9 +169,9 @@ func (o *orders) watchStrays(rep *replica, found []meta.MemberMeta, agrees bool)
 		}
 		return
 	case s == nil || !slices.Equal(s.members, found):
-		o.strays[id] = &strays{members: found, since: now}
+		o.strays[id] = &strayLearners{members: found, since: now}
 		return
-	case now.Sub(s.since) < strayPatience:
+	case now.Sub(s.since) < strayTimeout:
 		return
 	}
 	var ids []block.ReplicaID
@@ -187,7 +187,7 @@ func (o *orders) watchStrays(rep *replica, found []meta.MemberMeta, agrees bool)
 // error, of kind Unavailable, names a group that differs. A group without a leader also causes an
 // error, because its state cannot be compared.
 func (n *Node) Unreconciled() error {
-	if !n.groups.Ready() || !n.catalog.mirror.Ready() {
+	if !n.groups.Ready() || !n.catalog.watchCache.Ready() {
 		return block.Errorf(block.Unavailable, "node %d has not read the metadata store yet", n.cfg.ID)
 	}
 	for _, rep := range n.sorted() {

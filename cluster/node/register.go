@@ -13,10 +13,10 @@ import (
 // metaRetry is the pause after a failed call to the metadata store.
 const metaRetry = time.Second
 
-// registration keeps this node's entry in the metadata store up to date: that it is alive, its
+// nodeRegistration keeps this node's entry in the metadata store up to date: that it is alive, its
 // address and its disks. It runs for each new lease, and when a disk fails, hangs or recovers from
 // hanging, and retries until it succeeds (L8).
-type registration struct {
+type nodeRegistration struct {
 	node    *Node
 	lease   meta.LeaseID
 	done    bool
@@ -26,7 +26,7 @@ type registration struct {
 }
 
 // granted handles a new lease from the session.
-func (r *registration) granted(lease meta.LeaseID) {
+func (r *nodeRegistration) granted(lease meta.LeaseID) {
 	r.lease = lease
 	r.update()
 }
@@ -46,7 +46,7 @@ func (n *Node) highestGroup() (id block.GroupID) {
 
 // counted handles a change of the counter of group ids. A store restored from a backup could give
 // out ids of groups that this node already holds, so the node registers again, which raises the counter.
-func (r *registration) counted(kv meta.KV) {
+func (r *nodeRegistration) counted(kv meta.KV) {
 	if last, err := meta.DecodeCounter(kv); err == nil && last < uint64(r.node.highestGroup()) {
 		r.update()
 	}
@@ -54,7 +54,7 @@ func (r *registration) counted(kv meta.KV) {
 
 // stands handles a change of a node's entry in the catalog. If the entry of this node has become
 // wrong, for example because etcd was restored, the node registers again.
-func (r *registration) stands(kv meta.KV) {
+func (r *nodeRegistration) stands(kv meta.KV) {
 	n := r.node
 	if kv.Key != meta.NodeKey(n.cfg.ID) || !r.done {
 		return
@@ -77,7 +77,7 @@ func (d *disk) registered(nm meta.NodeMeta) bool {
 	})
 }
 
-func (r *registration) update() {
+func (r *nodeRegistration) update() {
 	n := r.node
 	if r.lease == 0 || n.stopping {
 		return
@@ -126,7 +126,7 @@ func (r *registration) update() {
 		}
 		r.problem, r.done = nil, true
 		n.tier.Registered(stands.Store)
-		n.orders.synced()
+		n.tasks.synced()
 		for _, dm := range stands.Disks {
 			if d := n.diskOf(dm.ID); d != nil && dm.Failed && d.failed == nil {
 				d.fail(block.Errorf(block.Unavailable, "the metadata store holds disk %v as failed: replace it", d.id))

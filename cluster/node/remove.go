@@ -22,8 +22,8 @@ import (
 // restored (S8). A restored catalog may also have given the same id to two groups. When the leader of one of
 // them writes its members to the catalog, the catalog lists all members of the other group as removed.
 // Those replicas hold the only copies of their group's data, so they are closed but kept.
-func (o *orders) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
-	n, key, at := o.node, seglog.ReplicaKey{Group: g.ID, Replica: r.Replica}, place{g.ID, d.id}
+func (o *replicaTasks) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
+	n, key, at := o.node, seglog.ReplicaKey{Group: g.ID, Replica: r.Replica}, taskSlot{g.ID, d.id}
 	if rep := n.held(key); rep != nil && rep.disk == d {
 		seated, another := n.replicas[g.ID] == rep, rep.ofAnother(g)
 		if seated {
@@ -55,7 +55,7 @@ func (o *orders) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
 			n.counters.Removed++
 			rep.Logger().Info("a replica that is no longer needed has been removed", "bytes", bytes)
 		}
-		o.tell(at, func() error { return meta.ForgetReplica(n.ctx, n.cfg.Meta, g.ID, r.Replica, d.id) }, func() {})
+		o.notify(at, func() error { return meta.ForgetReplica(n.ctx, n.cfg.Meta, g.ID, r.Replica, d.id) }, func() {})
 		// Update the local copy too: if the catalog did not know the replica, the watch reports no change.
 		if now, ok := o.groups[g.ID]; ok {
 			now.Removed = slices.DeleteFunc(slices.Clone(now.Removed),
@@ -97,7 +97,7 @@ func (d *disk) removeConfined(key seglog.ReplicaKey, done func(bytes int64, err 
 		d.busy = false
 		done(bytes, err)
 	}
-	d.log.Remove(key, d.node.wholeErr(func(err error) {
+	d.log.Remove(key, d.node.nodeErr(func(err error) {
 		if err != nil || state == nil {
 			end(0, err)
 			return

@@ -10,7 +10,7 @@ import (
 )
 
 // status returns the status of a machine's node.
-func (m *machine) status() node.Status {
+func (m *stateMachine) status() node.Status {
 	s, _ := node.Snapshot(m.loop, m.node)
 	return s
 }

@@ -9,10 +9,10 @@ import (
 
 // pursue advances the replacement of members by one step in each group that this node leads, and
 // adds missing members to the metadata store.
-func (o *orders) pursue() {
+func (o *replicaTasks) pursue() {
 	for _, rep := range o.node.sorted() {
 		id := rep.key.Group
-		if !rep.leading() || o.busy[place{group: id}] || o.unsealed(rep) || o.reconcile(rep) {
+		if !rep.leading() || o.busy[taskSlot{group: id}] || o.unsealed(rep) || o.reconcile(rep) {
 			continue
 		}
 		switch g, known := o.groups[id]; {
@@ -28,7 +28,7 @@ func (o *orders) pursue() {
 
 // replace carries out one order. Once the new replica has been created, the group admits it, and
 // the outcome is written to the catalog. If the order was given up, the group undoes it.
-func (o *orders) replace(g meta.GroupMeta, group *raftgroup.Group) {
+func (o *replicaTasks) replace(g meta.GroupMeta, group *raftgroup.Group) {
 	order := raftgroup.Order{Base: cmp.Or(g.ConfVersion, raftgroup.InitialIndex)}
 	var joining meta.ReplicaMeta
 	created := true
@@ -54,7 +54,7 @@ func (o *orders) replace(g meta.GroupMeta, group *raftgroup.Group) {
 	} else {
 		n.cfg.Log.Info("a new replica was given up", "group", g.ID, "replica", joining.Replica)
 	}
-	o.tell(place{group: g.ID}, func() error {
+	o.notify(taskSlot{group: g.ID}, func() error {
 		return meta.EndReplacement(n.ctx, n.cfg.Meta, g.ID, joining.Replica, now)
 	}, func() {})
 }

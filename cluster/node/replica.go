@@ -33,7 +33,7 @@ type replica struct {
 	group   *raftgroup.Group // nil until open
 	halted  error            // why it could not be opened
 
-	waiting waiters
+	waiting tokenWaiters
 	waking  bool
 	// dirtySince is the time of the oldest apply that is not in a checkpoint yet.
 	dirtySince clock.Instant
@@ -46,16 +46,16 @@ type replica struct {
 
 	// silentSince is when this replica, while open, last lost track of its group's leader. It is 0 while a
 	// leader is known. patience is how long the replica waits for a leader before it gives up the seat
-	// (seat.go).
+	// (activereplica.go).
 	silentSince clock.Instant
-	patience    time.Duration
+	timeout     time.Duration
 
 	// audit is set while the replica is about to become the only one (shrink.go).
-	audit *audit
+	audit *replicaAudit
 
 	raising bool // the group's feature level is being raised
 	values  map[block.VolumeID]knownValue
-	disks   []block.DiskID // disks of all the group's replicas; nil until orders.disksOf fills it in
+	disks   []block.DiskID // disks of all the group's replicas; nil until replicaTasks.disksOf fills it in
 	// agreed is the Raft index of the group's membership (Conf.Index) when that membership was last found to
 	// match the catalog. It is reset to 0 when the catalog's entry changes, so that the two are compared
 	// again (reconcile.go).
@@ -69,14 +69,14 @@ type knownValue struct {
 	epoch    block.Epoch
 	settings block.SettingsCounter
 	layout   block.LayoutVersion
-	policy   policy
+	policy   volumePolicy
 }
 
 func newReplica(d *disk, state *index.Replica) *replica {
 	return &replica{node: d.node, disk: d, key: state.Key(), state: state, values: make(map[block.VolumeID]knownValue)}
 }
 
-// Key, State and Group are accessors for the subpackages catchup, cold and upkeep.
+// Key, State and Group are accessors for the subpackages catchup, cold and maintenance.
 func (rep *replica) Key() seglog.ReplicaKey  { return rep.key }
 func (rep *replica) State() *index.Replica   { return rep.state }
 func (rep *replica) Group() *raftgroup.Group { return rep.group }
@@ -126,16 +126,16 @@ func (rep *replica) Open() {
 	rep.opening = true
 	rep.disk.host.Open(raftgroup.GroupConfig{
 		Group: rep.key.Group, Replica: rep.key.Replica, Disk: rep.disk.id, Log: rep.log(), Loop: rep.disk.loop,
-		State: machine{rep},
+		State: stateMachine{rep},
 		Behind: func(g *raftgroup.Group, leader block.NodeID, at raftgroup.EntryID) {
-			n.whole(func() {
+			n.onNodeLoop(func() {
 				if rep.group == g { // otherwise it was closed meanwhile, perhaps for good
 					n.receiver.Behind(rep, leader, at.Index)
 				}
 			})
 		},
-		Failed: func(_ *raftgroup.Group, err error) { n.whole(func() { rep.halt(err) }) },
-	}, func(g *raftgroup.Group, err error) { n.whole(func() { rep.opened(g, err) }) })
+		Failed: func(_ *raftgroup.Group, err error) { n.onNodeLoop(func() { rep.halt(err) }) },
+	}, func(g *raftgroup.Group, err error) { n.onNodeLoop(func() { rep.opened(g, err) }) })
 }
 
 func (rep *replica) opened(g *raftgroup.Group, err error) {
@@ -161,7 +161,7 @@ func (rep *replica) halt(err error) {
 	rep.halted = err
 	rep.Logger().Warn("a replica has stopped", "err", err)
 	rep.refuseWaiting()
-	rep.node.orders.follow(rep.key.Group)
+	rep.node.tasks.follow(rep.key.Group)
 }
 
 // Logger returns the node's log with the replica's group, id and disk attached.
@@ -200,7 +200,7 @@ func (rep *replica) retire() {
 	n.receiver.Cancel(rep)
 	n.sender.CloseViews(rep)
 	rep.Close()
-	n.setSeat(rep.key.Group, nil)
+	n.setActiveReplica(rep.key.Group, nil)
 	n.retired[rep.key] = rep
 }
 
@@ -215,7 +215,7 @@ func (rep *replica) Close() {
 
 // ReadIndex calls the group's ReadIndex, and runs done on the node's loop.
 func (rep *replica) ReadIndex(done func(leads bool)) {
-	rep.group.ReadIndex(func(_ uint64, leads bool) { rep.node.whole(func() { done(leads) }) })
+	rep.group.ReadIndex(func(_ uint64, leads bool) { rep.node.onNodeLoop(func() { done(leads) }) })
 }
 
 // Propose proposes a command to the replica's group, and runs done on the node's loop. A payload counts
@@ -227,7 +227,7 @@ func (rep *replica) Propose(cmd *wire.Command, p *payload.Buf, done func(wire.Ap
 		disks = rep.node.space.began(rep, cmd.Volume, bytes)
 	}
 	rep.group.Propose(cmd, p, func(res wire.ApplyResult, st wire.Status) {
-		rep.node.whole(func() {
+		rep.node.onNodeLoop(func() {
 			rep.disk.wrote(disks, bytes)
 			done(res, st)
 		})
@@ -277,12 +277,12 @@ func (rep *replica) known(v block.VolumeID) knownValue {
 
 // whenApplied serves o once the replica has applied up to the token, which may be at once. It
 // refuses o if that takes too long.
-func (rep *replica) whenApplied(token block.Version, o *op) {
+func (rep *replica) whenApplied(token block.Version, o *requestOp) {
 	if rep.state.AppliedVersion() >= token {
 		o.serve()
 		return
 	}
-	heap.Push(&rep.waiting, waiter{token: token, op: o, since: rep.disk.loop.Now()})
+	heap.Push(&rep.waiting, tokenWaiter{token: token, op: o, since: rep.disk.loop.Now()})
 }
 
 // applied is called after each apply.
@@ -299,13 +299,13 @@ func (rep *replica) applied() {
 func (rep *replica) wake() {
 	rep.waking = false
 	for len(rep.waiting) > 0 && rep.state.AppliedVersion() >= rep.waiting[0].token {
-		heap.Pop(&rep.waiting).(waiter).op.serve()
+		heap.Pop(&rep.waiting).(tokenWaiter).op.serve()
 	}
 }
 
 // expire refuses the reads that have waited too long.
 func (rep *replica) expire(now clock.Instant) {
-	var kept, late waiters
+	var kept, late tokenWaiters
 	for _, w := range rep.waiting {
 		if now.Sub(w.since) >= maxWait {
 			late = append(late, w)
@@ -355,46 +355,46 @@ func (rep *replica) status() ReplicaStatus {
 	return s
 }
 
-// waiter is a read that waits for its token.
-type waiter struct {
+// tokenWaiter is a read that waits for its token.
+type tokenWaiter struct {
 	token block.Version
-	op    *op
+	op    *requestOp
 	since clock.Instant
 }
 
-// waiters is a heap by token.
-type waiters []waiter
+// tokenWaiters is a heap by token.
+type tokenWaiters []tokenWaiter
 
-func (h waiters) Len() int           { return len(h) }
-func (h waiters) Less(i, j int) bool { return h[i].token < h[j].token }
-func (h waiters) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h tokenWaiters) Len() int           { return len(h) }
+func (h tokenWaiters) Less(i, j int) bool { return h[i].token < h[j].token }
+func (h tokenWaiters) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
 
 // Push implements heap.Interface.
-func (h *waiters) Push(x any) { *h = append(*h, x.(waiter)) }
+func (h *tokenWaiters) Push(x any) { *h = append(*h, x.(tokenWaiter)) }
 
 // Pop implements heap.Interface.
-func (h *waiters) Pop() any {
+func (h *tokenWaiters) Pop() any {
 	old := *h
 	w := old[len(old)-1]
-	old[len(old)-1] = waiter{}
+	old[len(old)-1] = tokenWaiter{}
 	*h = old[:len(old)-1]
 	return w
 }
 
-// machine is raftgroup's StateMachine over the index.
-type machine struct{ rep *replica }
+// stateMachine is raftgroup's StateMachine over the index.
+type stateMachine struct{ rep *replica }
 
 // Applied implements raftgroup.StateMachine.
-func (m machine) Applied() raftgroup.EntryID {
+func (m stateMachine) Applied() raftgroup.EntryID {
 	index, term := m.rep.state.Applied()
 	return raftgroup.EntryID{Index: index, Term: term}
 }
 
 // Conf implements raftgroup.StateMachine.
-func (m machine) Conf() []byte { return m.rep.state.Conf() }
+func (m stateMachine) Conf() []byte { return m.rep.state.Conf() }
 
 // Apply implements raftgroup.StateMachine.
-func (m machine) Apply(id raftgroup.EntryID, cmd *wire.Command) (wire.ApplyResult, error) {
+func (m stateMachine) Apply(id raftgroup.EntryID, cmd *wire.Command) (wire.ApplyResult, error) {
 	rep := m.rep
 	var at seglog.Location
 	if cmd.PayloadBytes > 0 {
@@ -413,13 +413,13 @@ func (m machine) Apply(id raftgroup.EntryID, cmd *wire.Command) (wire.ApplyResul
 }
 
 // ApplyEmpty implements raftgroup.StateMachine.
-func (m machine) ApplyEmpty(id raftgroup.EntryID) {
+func (m stateMachine) ApplyEmpty(id raftgroup.EntryID) {
 	mustFollow(m.rep.state.ApplyEmpty(id.Index, id.Term))
 	m.rep.applied()
 }
 
 // ApplyConf implements raftgroup.StateMachine.
-func (m machine) ApplyConf(id raftgroup.EntryID, conf []byte) {
+func (m stateMachine) ApplyConf(id raftgroup.EntryID, conf []byte) {
 	m.rep.disks = nil
 	mustFollow(m.rep.state.ApplyConf(id.Index, id.Term, conf))
 	m.rep.applied()
@@ -448,7 +448,7 @@ func (rep *replica) Others(first block.NodeID) []block.NodeID {
 		}
 	}
 	add(first)
-	if g, ok := n.orders.groups[rep.key.Group]; ok {
+	if g, ok := n.tasks.groups[rep.key.Group]; ok {
 		for _, r := range g.Replicas {
 			if !r.Dead() {
 				add(r.Node)

@@ -91,7 +91,7 @@ func TestFullDisksTierTheOldest(t *testing.T) {
 	s := newShelf()
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 96 << 20, age: 300 * time.Millisecond}
-	l.add(1, func(m *machine) { m.cold = s })
+	l.add(1, func(m *stateMachine) { m.cold = s })
 	stays, v := l.volume("stays", 64<<20), l.volume("demo", 64<<20)
 	l.setTier("stays", -1)
 	c := newClient(l)

@@ -30,13 +30,13 @@ func (n *Node) Receive(p transport.Peer, m transport.Message) {
 	}
 	switch m.Type {
 	case transport.TypeRaft, transport.TypeHeartbeat:
-		if n.apart() {
+		if n.sharded() {
 			n.passRaft(n.senders[p], m)
 		} else {
 			n.hosts[0].Receive(n.senders[p], m)
 		}
 	case transport.TypeRequest:
-		if n.apart() {
+		if n.sharded() {
 			n.passRequest(p, m)
 		} else {
 			n.request(nil, p, m)
@@ -49,7 +49,7 @@ func (n *Node) Receive(p transport.Peer, m transport.Message) {
 		}
 	default:
 		m := m // only this copy escapes to the heap
-		n.whole(func() { n.receive(p, m) })
+		n.onNodeLoop(func() { n.receive(p, m) })
 	}
 }
 
@@ -61,7 +61,7 @@ func (n *Node) receive(p transport.Peer, m transport.Message) {
 	}
 	switch m.Type {
 	case transport.TypeResponse:
-		n.answered(m)
+		n.onResponse(m)
 	case transport.TypeCopy:
 		n.sender.Request(p, m.Header)
 		m.Release()
@@ -82,8 +82,8 @@ func (n *Node) receive(p transport.Peer, m transport.Message) {
 // continue.
 func (n *Node) Closed(p transport.Peer, _ error) { delete(n.senders, p) }
 
-// op is one request until it is answered.
-type op struct {
+// requestOp is one request until it is answered.
+type requestOp struct {
 	node   *Node
 	disk   *disk // the disk on whose loop the request runs; nil for the node's loop
 	peer   transport.Peer
@@ -95,9 +95,9 @@ type op struct {
 	rep     *replica
 	read    bool // counted in disk.reads
 	cold    bool // waiting for the object store
-	// telling is true while the node sends the gateway periodic notices that the read is waiting for the
+	// notifying is true while the node sends the gateway periodic notices that the read is waiting for the
 	// object store.
-	telling bool
+	notifying bool
 }
 
 // request answers a request. The parameter on is the disk that held the group's replica when the
@@ -107,7 +107,7 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 		m.Release()
 		return
 	}
-	o := &op{node: n, disk: on, peer: p}
+	o := &requestOp{node: n, disk: on, peer: p}
 	q := &o.req
 	q.Command.CRCs = o.oneCRC[:0]
 	if err := wire.DecodeRequest(m.Header, q); err != nil {
@@ -118,7 +118,7 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 	if q.Kind.OfNode() {
 		if on != nil { // the request names a group, although it does not concern one
 			m := m // as in Receive
-			n.whole(func() { n.request(nil, p, m) })
+			n.onNodeLoop(func() { n.request(nil, p, m) })
 			return
 		}
 		m.Release()
@@ -133,12 +133,12 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 			resp.Health = n.tier.Report(wire.TierOrder{Volume: q.Volume, ID: q.Nonce,
 				Recall: q.Kind == wire.ReqRecall})
 		}
-		o.answer(&resp, nil)
+		o.respond(&resp, nil)
 		return
 	}
 	o.rep = n.replicas[q.Group]
 	switch {
-	case !n.apart() || o.rep == nil:
+	case !n.sharded() || o.rep == nil:
 	case on == nil: // the group's replica got its seat after the request had arrived
 		o.disk = o.rep.disk
 	case on != o.rep.disk: // the seat has moved to another disk
@@ -171,7 +171,7 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 // admit checks the requirements of every request: the replica is open here, and the gateway's
 // layout is not older than the newest one that the group knows. If they are not met, admit answers
 // the request.
-func (n *Node) admit(o *op) bool {
+func (n *Node) admit(o *requestOp) bool {
 	switch {
 	case o.rep == nil:
 		o.refuse(wire.StatusUnknownGroup, "")
@@ -189,12 +189,12 @@ func (n *Node) admit(o *op) bool {
 			return true
 		}
 		resp := wire.Response{Status: wire.StatusStaleLayout, NewLayout: newest}
-		o.answer(&resp, nil)
+		o.respond(&resp, nil)
 	}
 	return false
 }
 
-func (n *Node) propose(o *op, m transport.Message) {
+func (n *Node) propose(o *requestOp, m transport.Message) {
 	cmd, g := &o.req.Command, o.rep.group
 	var p *payload.Buf
 	want := 0
@@ -219,7 +219,7 @@ func (n *Node) propose(o *op, m transport.Message) {
 		o.refuse(wire.StatusNotLeader, "")
 	case cmd.Type == wire.CmdDrop && o.rep.state.Feature() < feature.Snapshots.GroupLevel():
 		rep := o.rep
-		n.whole(func() { rep.LeadsAt(feature.Snapshots.GroupLevel()) }) // starts to raise the feature level
+		n.onNodeLoop(func() { rep.LeadsAt(feature.Snapshots.GroupLevel()) }) // starts to raise the feature level
 		o.refuse(wire.StatusBusy, "")
 	case p != nil:
 		o.check(p)
@@ -233,7 +233,7 @@ func (n *Node) propose(o *op, m transport.Message) {
 
 // check verifies a write's payload against its checksums, and admits the write if they match. It takes
 // over the caller's reference to p.
-func (o *op) check(p *payload.Buf) {
+func (o *requestOp) check(p *payload.Buf) {
 	d, bytes := o.rep.disk, int64(p.Len())
 	switch {
 	case bytes <= loop.InlineSum:
@@ -252,13 +252,13 @@ func (o *op) check(p *payload.Buf) {
 }
 
 // badPayload reports whether a write's payload fails its checksums.
-func (o *op) badPayload(p *payload.Buf) bool {
+func (o *requestOp) badPayload(p *payload.Buf) bool {
 	return block.FirstBadCRC(o.req.Command.CRCs, p.Bytes()) >= 0
 }
 
-// checked is the second half of op.check, and runs once the checksums have been compared. It refuses the
-// write if bad is true or the replica has closed, and otherwise passes it on to space.admit.
-func (o *op) checked(p *payload.Buf, bad bool) {
+// checked is the second half of requestOp.check, and runs once the checksums have been compared. It refuses the
+// write if bad is true or the replica has closed, and otherwise passes it on to spaceGuard.admit.
+func (o *requestOp) checked(p *payload.Buf, bad bool) {
 	switch {
 	case bad:
 		p.Release()
@@ -273,7 +273,7 @@ func (o *op) checked(p *payload.Buf, bad bool) {
 
 // replicate proposes an admitted command. A write counts against the room of its disks until it
 // ends. If little room is left, it is delayed first.
-func (n *Node) replicate(o *op, p *payload.Buf) {
+func (n *Node) replicate(o *requestOp, p *payload.Buf) {
 	if p == nil {
 		o.submit(nil, nil, 0)
 		return
@@ -298,7 +298,7 @@ func (n *Node) replicate(o *op, p *payload.Buf) {
 }
 
 // submit gives the command to the group. Its bytes count against the room of disks until it ends.
-func (o *op) submit(p *payload.Buf, disks []block.DiskID, bytes int) {
+func (o *requestOp) submit(p *payload.Buf, disks []block.DiskID, bytes int) {
 	d := o.rep.disk
 	if o.rep.group == nil { // the replica was closed while the write waited
 		d.wrote(disks, bytes)
@@ -311,18 +311,18 @@ func (o *op) submit(p *payload.Buf, disks []block.DiskID, bytes int) {
 	o.rep.group.ProposeEncoded(command, p, func(res wire.ApplyResult, st wire.Status) {
 		d.wrote(disks, bytes)
 		resp := wire.Response{Status: st, Result: res}
-		o.answer(&resp, nil)
+		o.respond(&resp, nil)
 	})
 }
 
 // refuse answers with only a status and a text.
-func (o *op) refuse(st wire.Status, text string) {
+func (o *requestOp) refuse(st wire.Status, text string) {
 	resp := wire.Response{Status: st, Text: text}
-	o.answer(&resp, nil)
+	o.respond(&resp, nil)
 }
 
-// answer completes resp and sends it. It takes over the caller's references to bufs.
-func (o *op) answer(resp *wire.Response, bufs []*payload.Buf) {
+// respond completes resp and sends it. It takes over the caller's references to bufs.
+func (o *requestOp) respond(resp *wire.Response, bufs []*payload.Buf) {
 	if o.read {
 		o.endRead()
 	}
@@ -335,33 +335,33 @@ func (o *op) answer(resp *wire.Response, bufs []*payload.Buf) {
 			resp.Applied = o.rep.version(o.rep.group.Applied().Index)
 		}
 	}
-	o.counters().answered(o.req.Kind, resp.Status)
+	o.counters().onResponse(o.req.Kind, resp.Status)
 	o.send(resp, bufs)
 }
 
-// answerBytes is the buffer size that fits the answer to a write or to a small read.
-const answerBytes = 80
+// responseBytes is the buffer size that fits the answer to a write or to a small read.
+const responseBytes = 80
 
-func (o *op) send(resp *wire.Response, bufs []*payload.Buf) {
+func (o *requestOp) send(resp *wire.Response, bufs []*payload.Buf) {
 	m := transport.Message{Type: transport.TypeResponse, Payloads: bufs}
 	if o.disk != nil {
-		m.Header = wire.AppendResponse(o.disk.out.headers.New(answerBytes), resp)
-		o.disk.out.add(outgoing{to: o.peer, class: transport.Data, message: m})
+		m.Header = wire.AppendResponse(o.disk.out.headers.New(responseBytes), resp)
+		o.disk.out.add(queuedMessage{to: o.peer, class: transport.Data, message: m})
 		return
 	}
-	m.Header = wire.AppendResponse(o.node.headers.New(answerBytes), resp)
+	m.Header = wire.AppendResponse(o.node.headers.New(responseBytes), resp)
 	o.peer.Send(transport.Data, m)
 }
 
 // counters returns the counters owned by the loop on which the request runs.
-func (o *op) counters() *Counters {
+func (o *requestOp) counters() *Counters {
 	if o.disk != nil {
 		return o.disk.counters
 	}
 	return &o.node.counters
 }
 
-func (o *op) beginRead() bool {
+func (o *requestOp) beginRead() bool {
 	d, bytes := o.rep.disk, int64(o.req.Count)*block.Size
 	if d.reads >= maxReads || d.reads > 0 && d.readBytes+bytes > maxReadBytes {
 		return false
@@ -372,7 +372,7 @@ func (o *op) beginRead() bool {
 	return true
 }
 
-func (o *op) endRead() {
+func (o *requestOp) endRead() {
 	d := o.rep.disk
 	d.reads--
 	d.readBytes -= int64(o.req.Count) * block.Size

@@ -9,11 +9,12 @@ import (
 	"firn.io/firn/cluster/wire"
 )
 
-// shrink carries out the order to remove members of a group that this node leads. orders.reconcile reports the
-// outcome. The order is cancelled if a volume in the group needs those members.
-func (o *orders) shrink(g meta.GroupMeta, rep *replica) {
+// shrink carries out the order to remove members of a group that this node leads.
+// replicaTasks.reconcile reports the outcome. The order is cancelled if a volume in the group needs
+// those members.
+func (o *replicaTasks) shrink(g meta.GroupMeta, rep *replica) {
 	n := o.node
-	if !n.catalog.mirror.Ready() || !rep.group.Current() {
+	if !n.catalog.watchCache.Ready() || !rep.group.Current() {
 		return
 	}
 	base := cmp.Or(g.ConfVersion, raftgroup.InitialIndex)
@@ -27,7 +28,10 @@ func (o *orders) shrink(g meta.GroupMeta, rep *replica) {
 	})
 	lost := func(r meta.ReplicaMeta) bool { return r.Dead() && !slices.Contains(g.Surplus, r.Replica) }
 	if needed || slices.ContainsFunc(g.Replicas, lost) {
-		o.tell(place{group: g.ID}, func() error { return meta.CancelShrink(n.ctx, n.cfg.Meta, g.ID, g.ConfVersion) },
+		o.notify(taskSlot{group: g.ID}, func() error {
+			return meta.CancelShrink(n.ctx, n.cfg.Meta, g.ID,
+				g.ConfVersion)
+		},
 			func() {})
 		return
 	}
@@ -39,7 +43,7 @@ func (o *orders) shrink(g meta.GroupMeta, rep *replica) {
 
 // unsealed reports whether a group has shrunk, and the catalog must not learn of that yet: the removed members
 // would delete their data while the others may still need their votes (raftgroup.Group.Seal).
-func (o *orders) unsealed(rep *replica) bool {
+func (o *replicaTasks) unsealed(rep *replica) bool {
 	g, known := o.groups[rep.key.Group]
 	conf := rep.group.Conf()
 	return known && len(conf.Members) < g.Members() && conf.Index > g.ConfVersion && !rep.group.Seal()

@@ -62,49 +62,49 @@ type diskSpace struct {
 	at      clock.Instant
 }
 
-// space decides whether there is room for a write before it is proposed (S7), from the reports of
+// spaceGuard decides whether there is room for a write before it is proposed (S7), from the reports of
 // the disks of all replicas and the bytes in flight. A write is never refused for lack of room when it is applied.
 //
 // A disk without a recent report counts as empty. That is safe: no follower refuses an entry that
 // was accepted, and a full follower reports within spaceInterval.
-type space struct {
+type spaceGuard struct {
 	node  *Node
 	known map[block.DiskID]diskSpace
 	// fullFrom holds, for each disk and watermark, the time since which the disk has stayed at or above the
 	// watermark. The time is reset whenever moving data to the object store frees space on the disk.
-	fullFrom map[mark]clock.Instant
+	fullFrom map[watermark]clock.Instant
 	// spareUntil is the time until which space may still be freed without an operator: gateways may empty the
 	// trash or remove snapshots, and the space of earlier removals may still be being reclaimed.
 	spareUntil clock.Instant
-	quotas     *quotas
+	quotas     *quotaGuard
 }
 
-// mark is a watermark of a disk at which writes are refused.
-type mark struct {
+// watermark is a watermark of a disk at which writes are refused.
+type watermark struct {
 	disk    block.DiskID
 	percent int64
 }
 
-func newSpace(n *Node) *space {
-	return &space{node: n, known: make(map[block.DiskID]diskSpace), fullFrom: make(map[mark]clock.Instant),
+func newSpace(n *Node) *spaceGuard {
+	return &spaceGuard{node: n, known: make(map[block.DiskID]diskSpace), fullFrom: make(map[watermark]clock.Instant),
 		quotas: newQuotas(n)}
 }
 
 // tick updates the reports of this node's disks and sends them to the other nodes.
-func (s *space) tick() {
+func (s *spaceGuard) tick() {
 	n := s.node
 	if n.stopping {
 		return
 	}
 	n.loop.After(spaceInterval, s.tick)
 	s.quotas.count()
-	if len(n.catalog.trash) > 0 || len(s.fullFrom) > 0 && s.snapshotsTakeRoom() {
+	if len(n.catalog.trash) > 0 || len(s.fullFrom) > 0 && s.snapshotsTakeSpace() {
 		s.spareUntil = n.loop.Now().Add(refuseAfterLog)
 	}
 	var own []diskSpace
 	for _, d := range n.disks {
 		if d.failed == nil {
-			ds := diskSpace{disk: d.id, size: d.room(), taken: d.taken(), lasting: d.lasting()}
+			ds := diskSpace{disk: d.id, size: d.freeSpace(), taken: d.taken(), lasting: d.lasting()}
 			s.reported(ds)
 			own = append(own, ds)
 		}
@@ -117,17 +117,17 @@ func (s *space) tick() {
 	}
 }
 
-// snapshotsTakeRoom reports whether this node holds data that only snapshots use. A gateway may free that
+// snapshotsTakeSpace reports whether this node holds data that only snapshots use. A gateway may free that
 // space by removing a snapshot. The node cannot tell whether it will, because only gateways know which
 // snapshots may be removed.
-func (s *space) snapshotsTakeRoom() bool {
+func (s *spaceGuard) snapshotsTakeSpace() bool {
 	return slices.ContainsFunc(s.node.sorted(), func(rep *replica) bool {
 		return slices.ContainsFunc(rep.state.Volumes(),
 			func(v block.VolumeID) bool { return rep.state.SnapshotUsage(v) > 0 })
 	})
 }
 
-func (s *space) receive(header []byte) {
+func (s *spaceGuard) receive(header []byte) {
 	disks, err := decodeSpace(header)
 	if err != nil {
 		return
@@ -139,7 +139,7 @@ func (s *space) receive(header []byte) {
 	}
 }
 
-func (s *space) reported(d diskSpace) {
+func (s *spaceGuard) reported(d diskSpace) {
 	d.at = s.node.loop.Now()
 	relieved := d.lasting < s.known[d.disk].lasting && s.node.tier.Relieves(d.at)
 	s.known[d.disk] = d
@@ -147,7 +147,7 @@ func (s *space) reported(d diskSpace) {
 		delete(own.writes.since, d.disk)
 	}
 	for _, percent := range [...]int64{keepPercent, refusePercent} {
-		m := mark{d.disk, percent}
+		m := watermark{d.disk, percent}
 		if relieved || d.taken*100 < d.size*percent {
 			delete(s.fullFrom, m)
 		}
@@ -159,7 +159,7 @@ func (s *space) reported(d diskSpace) {
 
 // fillOf returns how full a disk of rep's group is, in percent of its room, including writes in
 // flight.
-func (s *space) fillOf(rep *replica, d block.DiskID) float64 {
+func (s *spaceGuard) fillOf(rep *replica, d block.DiskID) float64 {
 	k, ok := s.known[d]
 	switch {
 	case !ok || rep.disk.loop.Now().Sub(k.at) >= spaceStale:
@@ -172,9 +172,9 @@ func (s *space) fillOf(rep *replica, d block.DiskID) float64 {
 }
 
 // fill returns the fill level of the fullest disk of rep's group.
-func (s *space) fill(rep *replica) float64 {
+func (s *spaceGuard) fill(rep *replica) float64 {
 	worst := 0.0
-	for _, d := range s.node.orders.disksOf(rep) {
+	for _, d := range s.node.tasks.disksOf(rep) {
 		worst = max(worst, s.fillOf(rep, d))
 	}
 	return worst
@@ -182,8 +182,8 @@ func (s *space) fill(rep *replica) float64 {
 
 // wantsTier reports whether a disk of rep's group is so full that its oldest data should become
 // cold.
-func (s *space) wantsTier(rep *replica) bool {
-	return slices.ContainsFunc(s.node.orders.disksOf(rep), func(d block.DiskID) bool {
+func (s *spaceGuard) wantsTier(rep *replica) bool {
+	return slices.ContainsFunc(s.node.tasks.disksOf(rep), func(d block.DiskID) bool {
 		k, ok := s.known[d]
 		return ok && s.node.loop.Now().Sub(k.at) < spaceStale && k.lasting*100 >= k.size*tierPercent
 	})
@@ -192,10 +192,10 @@ func (s *space) wantsTier(rep *replica) bool {
 // refusal returns the status for a write of rep's group that is subject to the given watermark: 0
 // if there is room, StatusBusy if the shortage may pass by itself, and StatusNoSpace if a disk has
 // been above the watermark for too long.
-func (s *space) refusal(rep *replica, percent int64) wire.Status {
+func (s *spaceGuard) refusal(rep *replica, percent int64) wire.Status {
 	var st wire.Status
 	now := rep.disk.loop.Now()
-	for _, d := range s.node.orders.disksOf(rep) {
+	for _, d := range s.node.tasks.disksOf(rep) {
 		if s.fillOf(rep, d) < float64(percent) {
 			continue
 		}
@@ -209,7 +209,7 @@ func (s *space) refusal(rep *replica, percent int64) wire.Status {
 				patience = cold.ReliefLasts // by then, the data on the disk are old enough to become cold
 			}
 		}
-		if from, ok := s.fullFrom[mark{d, percent}]; ok && now.Sub(from) >= patience {
+		if from, ok := s.fullFrom[watermark{d, percent}]; ok && now.Sub(from) >= patience {
 			return wire.StatusNoSpace
 		}
 		st = wire.StatusBusy
@@ -218,7 +218,7 @@ func (s *space) refusal(rep *replica, percent int64) wire.Status {
 }
 
 // admit proposes a write if there is room for it. Otherwise it refuses the write.
-func (s *space) admit(o *op, p *payload.Buf) {
+func (s *spaceGuard) admit(o *requestOp, p *payload.Buf) {
 	v := o.req.Command.Volume
 	if st := s.refusal(o.rep, refusePercent); st != 0 {
 		s.refuse(o, p, st, "")
@@ -233,7 +233,7 @@ func (s *space) admit(o *op, p *payload.Buf) {
 	}
 }
 
-func (s *space) refuse(o *op, p *payload.Buf, st wire.Status, why string) {
+func (s *spaceGuard) refuse(o *requestOp, p *payload.Buf, st wire.Status, why string) {
 	if st == wire.StatusNoSpace {
 		o.counters().NoSpace++
 	}
@@ -244,7 +244,7 @@ func (s *space) refuse(o *op, p *payload.Buf, st wire.Status, why string) {
 // overwrite proposes a write if all of its blocks already have data, on the disks or in the object
 // store. Otherwise it refuses the write. If the argument frees is true, the write must also free its old
 // blocks, so it is refused if a snapshot keeps any of them.
-func (s *space) overwrite(o *op, p *payload.Buf, st wire.Status, why string, frees bool) {
+func (s *spaceGuard) overwrite(o *requestOp, p *payload.Buf, st wire.Status, why string, frees bool) {
 	d, cmd, bytes := o.rep.disk, &o.req.Command, int64(p.Len())
 	if d.delayed > 0 && d.delayed+bytes > maxDelayedBytes {
 		s.refuse(o, p, wire.StatusBusy, "")
@@ -280,7 +280,7 @@ func (s *space) overwrite(o *op, p *payload.Buf, st wire.Status, why string, fre
 }
 
 // delay returns how long a write waits before it is proposed.
-func (s *space) delay(rep *replica) time.Duration {
+func (s *spaceGuard) delay(rep *replica) time.Duration {
 	over := s.fill(rep) - slowPercent
 	if over <= 0 {
 		return 0
@@ -288,18 +288,18 @@ func (s *space) delay(rep *replica) time.Duration {
 	return time.Duration(min(1, over/(keepPercent-slowPercent)) * float64(maxDelay))
 }
 
-// writes tracks the payload bytes proposed by the leaders on one disk. It keeps a separate count for each
-// disk that stores those bytes.
-type writes struct {
+// proposedBytes tracks the payload bytes proposed by the leaders on one disk. It keeps a separate count
+// for each disk that stores those bytes.
+type proposedBytes struct {
 	inflight map[block.DiskID]int64 // of unfinished proposals
 	since    map[block.DiskID]int64 // of proposals finished since the destination disk's last report
 }
 
 // began counts a write of rep's group as in flight, and returns the disks that store it. The caller
 // passes them to wrote.
-func (s *space) began(rep *replica, v block.VolumeID, bytes int) []block.DiskID {
+func (s *spaceGuard) began(rep *replica, v block.VolumeID, bytes int) []block.DiskID {
 	s.quotas.admitted(v, bytes)
-	disks := s.node.orders.disksOf(rep)
+	disks := s.node.tasks.disksOf(rep)
 	w := &rep.disk.writes
 	if w.inflight == nil {
 		w.inflight, w.since = make(map[block.DiskID]int64), make(map[block.DiskID]int64)
@@ -310,7 +310,8 @@ func (s *space) began(rep *replica, v block.VolumeID, bytes int) []block.DiskID 
 	return disks
 }
 
-// wrote records that a write counted by space.began has ended. Its bytes move from writes.inflight to writes.since.
+// wrote records that a write counted by spaceGuard.began has ended. Its bytes move from
+// proposedBytes.inflight to proposedBytes.since.
 func (d *disk) wrote(disks []block.DiskID, bytes int) {
 	for _, id := range disks {
 		d.writes.inflight[id] -= int64(bytes)

@@ -34,7 +34,8 @@ func TestSpaceReport(t *testing.T) {
 
 func TestUsageReport(t *testing.T) {
 	for _, groups := range [][]groupUse{{},
-		{{volume: block.VolumeID{1}, group: 7, usage: usage{5, 9}}, {volume: block.VolumeID{2}, group: 8}}} {
+		{{volume: block.VolumeID{1}, group: 7, usageBounds: usageBounds{5, 9}},
+			{volume: block.VolumeID{2}, group: 8}}} {
 		p := appendUsage(nil, groups)
 		got, err := decodeUsage(p)
 		if err != nil || len(got) != len(groups) || len(groups) > 0 && !reflect.DeepEqual(got, groups) {
@@ -50,7 +51,7 @@ func TestUsageReport(t *testing.T) {
 
 func FuzzUsageReport(f *testing.F) {
 	f.Add([]byte{})
-	f.Add(appendUsage(nil, []groupUse{{volume: block.VolumeID{1}, group: 9, usage: usage{2, 3}}}))
+	f.Add(appendUsage(nil, []groupUse{{volume: block.VolumeID{1}, group: 9, usageBounds: usageBounds{2, 3}}}))
 	f.Add([]byte{usageVersion, 0xff, 0xff})
 	f.Fuzz(func(t *testing.T, p []byte) {
 		groups, err := decodeUsage(p)
@@ -81,7 +82,7 @@ func TestFullOfLog(t *testing.T) {
 	}{{950, refuseAfter}, {850, refuseAfterLog}} {
 		world := loop.NewWorld(1)
 		n := &Node{loop: world.NewLoop(nil)}
-		n.space, n.orders, n.tier = newSpace(n), newOrders(n), newTier(n)
+		n.space, n.tasks, n.tier = newSpace(n), newReplicaTasks(n), newTier(n)
 		d := &disk{node: n, loop: n.loop, id: block.DiskID{7}}
 		rep := &replica{disk: d}
 		report := func() { n.space.reported(diskSpace{disk: d.id, size: 1000, taken: 960, lasting: c.lasting}) }
@@ -100,12 +101,12 @@ func TestFullOfLog(t *testing.T) {
 	}
 }
 
-type answersOf struct {
+type responsesOf struct {
 	transport.Peer
 	got map[wire.Status]int
 }
 
-func (a *answersOf) Send(_ transport.Class, m transport.Message) bool {
+func (a *responsesOf) Send(_ transport.Class, m transport.Message) bool {
 	var resp wire.Response
 	if wire.DecodeResponse(m.Header, &resp) == nil {
 		a.got[resp.Status]++
@@ -120,15 +121,15 @@ func TestDelayedWritesAreBounded(t *testing.T) {
 	world := loop.NewWorld(1)
 	l := world.NewLoop(nil)
 	n := &Node{loop: l}
-	n.space, n.orders, n.tier = newSpace(n), newOrders(n), newTier(n)
+	n.space, n.tasks, n.tier = newSpace(n), newReplicaTasks(n), newTier(n)
 	disk := &disk{node: n, loop: l, id: block.DiskID{7}}
 	n.space.known[disk.id] = diskSpace{disk: disk.id, size: 1000, taken: 880}
 	rep := &replica{disk: disk}
-	peer := &answersOf{got: map[wire.Status]int{}}
+	peer := &responsesOf{got: map[wire.Status]int{}}
 	const writes = 2 * maxDelayedBytes / (256 * block.Size)
 	l.Post(func() {
 		for range writes {
-			n.replicate(&op{node: n, peer: peer, req: wire.Request{Kind: wire.ReqPropose}, rep: rep},
+			n.replicate(&requestOp{node: n, peer: peer, req: wire.Request{Kind: wire.ReqPropose}, rep: rep},
 				payload.New(256*block.Size))
 		}
 		if disk.delayed > maxDelayedBytes {
@@ -148,7 +149,7 @@ func TestFullDiskWaitsForTheTier(t *testing.T) {
 		w := loop.NewWorld(1)
 		n := &Node{loop: w.NewLoop(nil)}
 		n.cfg.Cold, n.cfg.Pace = store, DefaultPace
-		n.orders, n.tier, n.space = newOrders(n), newTier(n), newSpace(n)
+		n.tasks, n.tier, n.space = newReplicaTasks(n), newTier(n), newSpace(n)
 		rep, waited := &replica{disk: &disk{id: block.DiskID{1}, loop: n.loop}}, time.Duration(0)
 		for ; waited < time.Minute; waited += spaceInterval {
 			n.space.reported(diskSpace{disk: rep.disk.id, size: 100, taken: 91, lasting: 91})

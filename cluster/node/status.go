@@ -3,7 +3,7 @@ package node
 import (
 	"firn.io/firn/cluster/node/catchup"
 	"firn.io/firn/cluster/node/cold"
-	"firn.io/firn/cluster/node/upkeep"
+	"firn.io/firn/cluster/node/maintenance"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
@@ -32,10 +32,10 @@ type Counters struct {
 
 	catchup.CopyCounters
 	cold.TierCounters
-	upkeep.BlockCounters
+	maintenance.BlockCounters
 }
 
-func (c *Counters) answered(k wire.RequestKind, st wire.Status) {
+func (c *Counters) onResponse(k wire.RequestKind, st wire.Status) {
 	if int(k) < len(c.Requests) {
 		c.Requests[k]++
 	}
@@ -146,12 +146,12 @@ func (n *Node) Status() Status {
 	if n.hosts != nil {
 		s.Lease, s.GivenKnown = n.session.Valid(), n.groups.Ready()
 	}
-	if n.apart() {
+	if n.sharded() {
 		for _, d := range n.disks {
 			s.Counters.add(d.counters)
 		}
 	}
-	s.Given, s.Missing = n.orders.given()
+	s.Given, s.Missing = n.tasks.given()
 	s.ColdReads, s.ColdProblem, s.ColdLost = n.tier.Status()
 	s.Counters.TierCounters = n.tier.Counters()
 	s.Counters.CorruptReads += s.Counters.ColdCorrupt + s.Counters.CopyCorrupt
@@ -186,7 +186,7 @@ func (n *Node) Unready() error {
 	opening := 0
 	for _, rep := range n.replicas {
 		if rep.group == nil && rep.halted == nil && rep.disk.failed == nil && !n.receiver.Fills(rep.key.Group) &&
-			!n.orders.forgotten(rep, n.orders.groups[rep.key.Group]) {
+			!n.tasks.forgotten(rep, n.tasks.groups[rep.key.Group]) {
 			opening++
 		}
 	}

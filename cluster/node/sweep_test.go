@@ -102,7 +102,7 @@ func (c *client) check(groups []block.GroupID) (sum wire.TierCheck) {
 		sum = wire.TierCheck{}
 		done := map[block.GroupID]bool{}
 		for _, m := range c.l.nodes {
-			a, ok := c.ask(m.id, wire.Request{Kind: wire.ReqTier, Nonce: 1000 + c.orderID}, nil)
+			a, ok := c.call(m.id, wire.Request{Kind: wire.ReqTier, Nonce: 1000 + c.orderID}, nil)
 			if !ok {
 				return false
 			}
@@ -254,7 +254,7 @@ func TestUploadOfAnOldLeader(t *testing.T) {
 	l.eventually("another node leads", func() bool {
 		// Act as a gateway that gets no answer from the leader and asks another node to take the
 		// lead.
-		c.ask(next, wire.Request{Kind: wire.ReqPropose, Group: g, Layout: v.Layout, LeaderSilent: true,
+		c.call(next, wire.Request{Kind: wire.ReqPropose, Group: g, Layout: v.Layout, LeaderSilent: true,
 			Command: wire.Command{Type: wire.CmdZero, Cluster: l.cluster,
 				Volume: v.ID, Epoch: 1, Nonce: 7, Generation: v.Generation, OpSeq: 1, Floor: 1, Count: 1}}, nil)
 		now, _ := l.termOf(g)
@@ -311,7 +311,7 @@ func TestLostObjects(t *testing.T) {
 			read := func(node block.NodeID, at block.Index, count uint16) wire.Status {
 				q := a.request(wire.ReqRead, 0)
 				q.Block, q.Count = at, count
-				got, ok := c.ask(node, q, nil)
+				got, ok := c.call(node, q, nil)
 				if !ok {
 					return 0
 				}
@@ -383,7 +383,7 @@ func TestLossesAfterARestart(t *testing.T) {
 	s := newShelf()
 	l := &lab{t: t, ctx: context.Background(), cluster: block.NewUUID(), meta: meta.NewMem(clock.System{}),
 		fabric: inproc.NewFabric(nil), capacity: 256 << 20, age: 300 * time.Millisecond, grace: time.Hour}
-	l.add(1, func(m *machine) { m.cold = s })
+	l.add(1, func(m *stateMachine) { m.cold = s })
 	v := l.volume("demo", 32<<20)
 	c := newClient(l)
 	c.attach(v, 1).write(0, 8, pattern(1, 100))
@@ -408,7 +408,7 @@ func TestTroubleIsTold(t *testing.T) {
 	c, q := a.c, a.request(wire.ReqRead, 0)
 	q.Count, q.Waits = 1, true
 	l.eventually("the trouble is told", func() bool {
-		got, ok := c.ask(1, q, nil)
+		got, ok := c.call(1, q, nil)
 		return ok && got.resp.Status == wire.StatusCold && strings.Contains(got.resp.Text, "the shelf fell down")
 	})
 	s.set(nil)

@@ -93,7 +93,7 @@ func (h tierHost) LacksRoom(v block.VolumeID) string {
 			_, bytes := rep.state.ColdLeft(v, 0)
 			need += bytes
 		}
-		if free := d.room()*recallPercent/100 - d.lasting(); need > max(0, free) {
+		if free := d.freeSpace()*recallPercent/100 - d.lasting(); need > max(0, free) {
 			return fmt.Sprintf("disk %s of node %d has room for %d MiB of cold data, and the volume needs %d MiB there: a recall fills a disk up to %d %%",
 				d.cfg.Dir, h.node.cfg.ID, max(0, free)>>20, (need+1<<20-1)>>20, recallPercent)
 		}
@@ -140,7 +140,7 @@ func (rep *replica) ReadRuns(runs []index.Run, dst []byte) error {
 func (rep *replica) Rotten(q index.Query) {
 	rep.node.counters.CorruptReads++
 	rep.disk.corrupt++
-	rep.disk.mender.Suspect(rep.key, q)
+	rep.disk.blockRepairer.Suspect(rep.key, q)
 }
 
 func (rep *replica) ColdAfter(v block.VolumeID) time.Duration {
@@ -161,7 +161,7 @@ func (rep *replica) Outlasted(d time.Duration) block.Version {
 // Full returns why the group's disks or the volume's quota have no room for recalled data, or "".
 func (rep *replica) Full(v block.VolumeID) string {
 	s := rep.node.space
-	for _, d := range s.node.orders.disksOf(rep) {
+	for _, d := range s.node.tasks.disksOf(rep) {
 		if known, ok := s.known[d]; ok && (known.lasting+rep.disk.writes.inflight[d])*100 >= known.size*recallPercent {
 			return fmt.Sprintf("a disk is too full: a recall fills disks up to %d %%", recallPercent)
 		}

@@ -42,14 +42,14 @@ func (d *disk) truncate(need bool, done func(error)) {
 	ended(nil)
 }
 
-// slowestPatience is how long a log that exceeds its size cap keeps entries for a member that lacks them.
+// slowestTimeout is how long a log that exceeds its size cap keeps entries for a member that lacks them.
 // After that, the entries are removed, and the member must be filled from another replica's state (catch-up).
-const slowestPatience = 2 * time.Second
+const slowestTimeout = 2 * time.Second
 
 // truncate removes the log up to and including index, which must be at most what truncatable
 // returned.
 func (rep *replica) truncate(index uint64, done func(error)) {
-	done = rep.node.wholeErr(done)
+	done = rep.node.nodeErr(done)
 	if rep.group != nil {
 		rep.group.Truncate(index, done)
 		return
@@ -61,7 +61,7 @@ func (rep *replica) truncate(index uint64, done func(error)) {
 
 // truncatable returns the index up to which the replica's log is not needed (L7). Normally that is the index
 // that every member has reached. If the disk's logs exceed their cap, it is the index that was durable
-// slowestPatience ago, so that a member that is down or always slow cannot fill the others' disks.
+// slowestTimeout ago, so that a member that is down or always slow cannot fill the others' disks.
 //
 // If space is short (pressed is true), the log of a closed replica is truncated up to its durably applied
 // index: nobody reads those entries, and a catch-up may need the room. Later entries stay, since they may
@@ -83,7 +83,7 @@ func (rep *replica) truncatable(pressed bool) uint64 {
 		rep.behind = 0
 	case rep.behind <= slowest:
 		rep.behind, rep.behindSince = durable, now
-	case pressed && now.Sub(rep.behindSince) >= slowestPatience:
+	case pressed && now.Sub(rep.behindSince) >= slowestTimeout:
 		upTo := min(rep.behind, durable)
 		if rep.log().FirstIndex() > upTo { // that part is truncated; start the next round
 			rep.behind, rep.behindSince = durable, now

@@ -97,7 +97,7 @@ func TestUnusedGroupsAreRemoved(t *testing.T) {
 			Type: wire.CmdDelete, Cluster: l.cluster, Volume: v.ID, Epoch: 2, Layout: v.Layout}}, nil)
 	}
 	l.forgetVolume(v)
-	empty := func(m *machine) bool {
+	empty := func(m *stateMachine) bool {
 		s := m.status()
 		return len(s.Replicas) == 0 && s.Retired == 0 && s.Given == 0
 	}

@@ -68,11 +68,11 @@ type Move struct{ Group, From, To int }
 // distinct nodes, and in as many zones as before. Even returns false if no disk is evenGap fuller than
 // another one, or no move would help now.
 func Even(disks []Holder, groups []Held) (Move, bool) {
-	p := plan{disks: slices.Clone(disks), groups: groups, on: make([][]int, len(disks))}
+	p := movePlan{disks: slices.Clone(disks), groups: groups, on: make([][]int, len(disks))}
 	held, room := 0.0, 0.0
 	for i := range disks {
 		if disks[i].RoomBytes > 0 {
-			p.order = append(p.order, i)
+			p.byFill = append(p.byFill, i)
 			held, room = held+float64(disks[i].HeldBytes), room+float64(disks[i].RoomBytes)
 		}
 	}
@@ -92,16 +92,16 @@ func Even(disks []Holder, groups []Held) (Move, bool) {
 	return Move{}, false
 }
 
-// plan is the state after the moves that were chosen so far.
-type plan struct {
+// movePlan is the state after the moves that were chosen so far.
+type movePlan struct {
 	disks  []Holder
 	groups []Held
-	order  []int   // the disks, from the emptiest to the fullest
+	byFill []int   // the disks, from the emptiest to the fullest
 	on     [][]int // the groups on each disk that may move
 	mean   float64 // fill of all disks together
 }
 
-func (p *plan) take(m Move) {
+func (p *movePlan) take(m Move) {
 	p.disks[m.From].HeldBytes -= p.groups[m.Group].Bytes
 	p.disks[m.To].HeldBytes += p.groups[m.Group].Bytes
 	for _, d := range p.groups[m.Group].On {
@@ -109,13 +109,13 @@ func (p *plan) take(m Move) {
 	}
 }
 
-func (p *plan) next() (Move, bool) {
-	slices.SortStableFunc(p.order, func(a, b int) int { return cmp.Compare(p.disks[a].fill(), p.disks[b].fill()) })
+func (p *movePlan) next() (Move, bool) {
+	slices.SortStableFunc(p.byFill, func(a, b int) int { return cmp.Compare(p.disks[a].fill(), p.disks[b].fill()) })
 	// Try the lower fill limit first: a large group can make a small disk fuller than the others, and
 	// the group would then have to move again.
 	for _, limit := range [...]float64{min(p.mean+evenGap/2, fullTarget), fullTarget} {
-		for _, from := range slices.Backward(p.order) {
-			for _, to := range p.order {
+		for _, from := range slices.Backward(p.byFill) {
+			for _, to := range p.byFill {
 				if p.disks[from].fill()-p.disks[to].fill() < evenGap {
 					break
 				}
@@ -132,7 +132,7 @@ func (p *plan) next() (Move, bool) {
 // the fills of these two, the ideal move just brings one of them to the mean: overshooting would require
 // another move later. Moves that spread a group better across zones are preferred. The destination's fill
 // must stay below limit. choose returns -1 if no group may move, or no move would help.
-func (p *plan) choose(from, to int, limit float64) int {
+func (p *movePlan) choose(from, to int, limit float64) int {
 	s, t := &p.disks[from], &p.disks[to]
 	if t.Room <= 0 {
 		return -1
@@ -160,7 +160,7 @@ func (p *plan) choose(from, to int, limit float64) int {
 
 // zoneGain returns by how much a move reduces the number of other replicas in the moved replica's zone.
 // ok is false if the number would rise, or if the group already has a replica on the destination node.
-func (p *plan) zoneGain(g, from, to int) (gain int, ok bool) {
+func (p *movePlan) zoneGain(g, from, to int) (gain int, ok bool) {
 	for _, d := range p.groups[g].On {
 		if p.disks[d].Node == p.disks[to].Node {
 			return 0, false

@@ -58,21 +58,21 @@ func PlaceGroups(disks []Disk, replicas, n int) [][]Disk {
 
 // placeOne returns the indexes of the disks for one group's replicas, or nil.
 func placeOne(disks []Disk, replicas int) []int {
-	return place(disks, nil, replicas)
+	return placeReplicas(disks, nil, replicas)
 }
 
 // PlaceReplica chooses one of disks for one more replica of a group. others are the disks that hold
 // the group's other replicas. The rules are those of PlaceGroups. It returns false if no disk has
 // room.
 func PlaceReplica(disks, others []Disk) (Disk, bool) {
-	chosen := place(disks, others, 1)
+	chosen := placeReplicas(disks, others, 1)
 	if chosen == nil {
 		return Disk{}, false
 	}
 	return disks[chosen[0]], true
 }
 
-func place(disks, others []Disk, replicas int) []int {
+func placeReplicas(disks, others []Disk, replicas int) []int {
 	var chosen []int
 	inZone := map[string]int{}
 	onNode := map[block.NodeID]bool{}
@@ -120,9 +120,9 @@ type Group struct {
 	LoadBytes, LimitBytes int64
 }
 
-// hasRoom reports whether the group should take another share. An empty group always should: if a
+// hasFreeSpace reports whether the group should take another share. An empty group always should: if a
 // single share exceeds the limit, creating more groups would not help.
-func (g *Group) hasRoom(share int64) bool {
+func (g *Group) hasFreeSpace(share int64) bool {
 	return g.LoadBytes == 0 || g.LoadBytes+share <= g.LimitBytes
 }
 
@@ -144,7 +144,7 @@ func PlanSpans(groups []Group, width int, shares []int64, newLimit int64, budget
 	for _, share := range shares {
 		roomy := 0
 		for i := range all {
-			if all[i].hasRoom(share) {
+			if all[i].hasFreeSpace(share) {
 				roomy++
 			}
 		}
@@ -169,7 +169,7 @@ func leastLoaded(all []Group, width int, share int64) []int {
 		order[i] = i
 	}
 	full := func(i int) int {
-		if all[i].hasRoom(share) {
+		if all[i].hasFreeSpace(share) {
 			return 0
 		}
 		return 1

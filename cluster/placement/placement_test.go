@@ -50,13 +50,13 @@ func TestPlaceGroups(t *testing.T) {
 		if len(got) > n {
 			t.Fatalf("%d groups of %d", len(got), n)
 		}
-		if len(got) < n && nodesWithRoom(disks, room) >= replicas {
+		if len(got) < n && nodesWithSpace(disks, room) >= replicas {
 			t.Fatalf("%d groups of %d, though there is room", len(got), n)
 		}
 	})
 }
 
-func nodesWithRoom(disks []Disk, room map[block.DiskID]int) int {
+func nodesWithSpace(disks []Disk, room map[block.DiskID]int) int {
 	seen := map[block.NodeID]bool{}
 	for _, d := range disks {
 		if room[d.Disk] > 0 {

@@ -26,7 +26,7 @@ type memLog struct {
 	work func()
 
 	mu   sync.Mutex
-	disk disk
+	disk diskWrites
 
 	waiting []func(error)
 	busy    bool

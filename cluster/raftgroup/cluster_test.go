@@ -22,8 +22,8 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// disk is what survives a crash of one replica: its log and its last checkpoint.
-type disk struct {
+// diskWrites is what survives a crash of one replica: its log and its last checkpoint.
+type diskWrites struct {
 	first     uint64 // index of ents[0]
 	firstTerm uint64 // of first-1
 	ents      []raftgroup.LogEntry
@@ -32,8 +32,8 @@ type disk struct {
 	checkpoint machine
 }
 
-func newDisk(conf []byte) *disk {
-	return &disk{
+func newDisk(conf []byte) *diskWrites {
+	return &diskWrites{
 		first: raftgroup.InitialIndex + 1, firstTerm: raftgroup.InitialTerm,
 		hard: raftgroup.HardState{Term: raftgroup.InitialTerm, Commit: raftgroup.InitialIndex},
 		checkpoint: machine{applied: raftgroup.EntryID{Index: raftgroup.InitialIndex, Term: raftgroup.InitialTerm},
@@ -41,7 +41,7 @@ func newDisk(conf []byte) *disk {
 	}
 }
 
-func (d *disk) write(w raftgroup.LogWrite) {
+func (d *diskWrites) write(w raftgroup.LogWrite) {
 	if t := w.Truncate; t != nil {
 		last := d.first + uint64(len(d.ents)) - 1
 		if t.Index >= d.first-1 && t.Index <= last && d.term(t.Index) == t.Term {
@@ -62,7 +62,7 @@ func (d *disk) write(w raftgroup.LogWrite) {
 	}
 }
 
-func (d *disk) term(i uint64) uint64 {
+func (d *diskWrites) term(i uint64) uint64 {
 	if i == d.first-1 {
 		return d.firstTerm
 	}
@@ -73,15 +73,15 @@ func (d *disk) term(i uint64) uint64 {
 // later, one at a time and in order.
 type log struct {
 	proc    *process
-	disk    *disk // durable
-	view    disk
+	disk    *diskWrites // durable
+	view    diskWrites
 	waiting []pendingWrite
 	busy    bool // waiting[0] is in flight
 	written bool // waiting[0] has reached the disk
 	stuck   bool // the disk does not answer
 	fail    error
 	reads   int
-	rotten  bool // payloads fail their checksums
+	corrupt bool // payloads fail their checksums
 }
 
 type pendingWrite struct {
@@ -89,7 +89,7 @@ type pendingWrite struct {
 	done func(error)
 }
 
-func newLog(p *process, d *disk) *log {
+func newLog(p *process, d *diskWrites) *log {
 	l := &log{proc: p, disk: d, view: *d}
 	l.view.ents = slices.Clone(d.ents)
 	return l
@@ -151,7 +151,7 @@ func (l *log) pump() {
 func (l *log) Read(lo, hi uint64, maxBytes int, payloads bool) ([]raftgroup.LogEntry, error) {
 	l.reads++
 	d := l.disk
-	if l.rotten && payloads {
+	if l.corrupt && payloads {
 		return nil, block.Errorf(block.Corrupt, "entry %d fails its checksum", lo)
 	}
 	if lo < d.first || lo >= d.first+uint64(len(d.ents)) {
@@ -235,7 +235,7 @@ type process struct {
 	network transport.Network
 	out     map[block.NodeID]transport.Peer
 	in      map[transport.Peer]block.NodeID
-	disks   map[block.GroupID]*disk
+	disks   map[block.GroupID]*diskWrites
 	ids     map[block.GroupID]block.ReplicaID // of replicas created later; the ids of others equal their node's
 	logs    map[block.GroupID]*log
 	states  map[block.GroupID]*machine
@@ -266,7 +266,7 @@ func newCluster(t testing.TB, seed uint64, nodes, groups int, limits raftgroup.L
 		c.groups = append(c.groups, block.GroupID(g+1))
 	}
 	for i := range nodes {
-		p := &process{c: c, id: block.NodeID(i + 1), disks: make(map[block.GroupID]*disk),
+		p := &process{c: c, id: block.NodeID(i + 1), disks: make(map[block.GroupID]*diskWrites),
 			ids: make(map[block.GroupID]block.ReplicaID)}
 		for _, g := range c.groups {
 			conf := raftgroup.NewConf(firstMembers(nodes))

@@ -31,8 +31,8 @@ const (
 	entryPayload = 1 << 0
 	entryConf    = 1 << 1
 
-	beatAnswer  = 1 << 0
-	beatContext = 1 << 1
+	beatResponse = 1 << 0
+	beatContext  = 1 << 1
 
 	maxContext = 32
 )
@@ -86,13 +86,13 @@ func appendMessage(dst []byte, group block.GroupID, m *pb.Message) []byte {
 	return dst
 }
 
-// reader reads a header. After the first failure bad is set and every value reads as zero.
-type reader struct {
+// headerReader reads a header. After the first failure bad is set and every value reads as zero.
+type headerReader struct {
 	p   []byte
 	bad bool
 }
 
-func (r *reader) uvarint() uint64 {
+func (r *headerReader) uvarint() uint64 {
 	v, n := binary.Uvarint(r.p)
 	if n <= 0 || r.bad {
 		r.bad, r.p = true, nil
@@ -102,7 +102,7 @@ func (r *reader) uvarint() uint64 {
 	return v
 }
 
-func (r *reader) byte() byte {
+func (r *headerReader) byte() byte {
 	if len(r.p) == 0 {
 		r.bad = true
 		return 0
@@ -113,7 +113,7 @@ func (r *reader) byte() byte {
 }
 
 // bytes returns the next n bytes. They alias the header.
-func (r *reader) bytes(n uint64) []byte {
+func (r *headerReader) bytes(n uint64) []byte {
 	if n > uint64(len(r.p)) {
 		r.bad, r.p = true, nil
 		return nil
@@ -125,14 +125,14 @@ func (r *reader) bytes(n uint64) []byte {
 
 // GroupOf returns the group of an encoded message of TypeRaft, or 0 if it cannot be read.
 func GroupOf(header []byte) block.GroupID {
-	r := &reader{p: header}
+	r := &headerReader{p: header}
 	r.bytes(3) // version, kind and flags
 	return block.GroupID(r.uvarint())
 }
 
-// received is a decoded message. The pointer fields of Message point into the same struct, which saves
+// decodedMessage is a decoded message. The pointer fields of Message point into the same struct, which saves
 // one allocation per field.
-type received struct {
+type decodedMessage struct {
 	pb.Message
 	kind                                         pb.MessageType
 	to, from, term, logTerm, index, commit, hint uint64
@@ -155,14 +155,14 @@ type receivedEntry struct {
 // per entry. Terms and indexes that no correct sender produces are refused, since the library would
 // panic on them.
 func decodeMessage(p []byte) (group block.GroupID, m *pb.Message, withPayload []bool, err error) {
-	r := &reader{p: p}
+	r := &headerReader{p: p}
 	fail := func(what string) (block.GroupID, *pb.Message, []bool, error) {
 		return 0, nil, nil, block.Errorf(block.Invalid, "raft message: %s", what)
 	}
 	if version := r.byte(); r.bad || version != messageVersion {
 		return fail("unknown version")
 	}
-	v := &received{kind: pb.MessageType(r.byte())}
+	v := &decodedMessage{kind: pb.MessageType(r.byte())}
 	flags := r.byte()
 	if !travels(v.kind) || flags&^flagReject != 0 {
 		return fail("unknown kind or flag")
@@ -229,8 +229,8 @@ func decodeMessage(p []byte) (group block.GroupID, m *pb.Message, withPayload []
 
 const maxEntriesPerMessage = transport.MaxPayloads
 
-// beat is one item of a TypeHeartbeat.
-type beat struct {
+// heartbeatItem is one item of a TypeHeartbeat.
+type heartbeatItem struct {
 	group   block.GroupID
 	message *pb.Message
 	slowest uint64
@@ -242,7 +242,7 @@ func appendBeat(dst []byte, group block.GroupID, m *pb.Message, slowest uint64) 
 	}
 	var flags byte
 	if m.GetType() == pb.MsgHeartbeatResp {
-		flags |= beatAnswer
+		flags |= beatResponse
 	}
 	ctx := m.GetContext()
 	if len(ctx) == 8 {
@@ -267,13 +267,13 @@ type beatMessage struct {
 
 // Shared type values for beats. They are never written to.
 var (
-	heartbeat       = pb.MsgHeartbeat.Enum()
-	heartbeatAnswer = pb.MsgHeartbeatResp.Enum()
+	heartbeat         = pb.MsgHeartbeat.Enum()
+	heartbeatResponse = pb.MsgHeartbeatResp.Enum()
 )
 
 // decodeBeats calls each for every item until the header ends.
-func decodeBeats(p []byte, each func(beat)) error {
-	r := &reader{p: p}
+func decodeBeats(p []byte, each func(heartbeatItem)) error {
+	r := &headerReader{p: p}
 	if v := r.byte(); r.bad || v != messageVersion {
 		return block.Errorf(block.Invalid, "heartbeats: unknown version")
 	}
@@ -285,18 +285,18 @@ func decodeBeats(p []byte, each func(beat)) error {
 		if flags&beatContext != 0 {
 			ctx = r.bytes(8)
 		}
-		if r.bad || flags&^(beatAnswer|beatContext) != 0 || to == 0 || from == 0 || term == 0 ||
+		if r.bad || flags&^(beatResponse|beatContext) != 0 || to == 0 || from == 0 || term == 0 ||
 			commit > block.MaxRaftIndex {
 			return block.Errorf(block.Invalid, "heartbeats: an item that does not make sense")
 		}
 		m := &beatMessage{to: to, from: from, term: term, commit: commit}
 		m.To, m.From, m.Term, m.Context = &m.to, &m.from, &m.term, ctx
-		if flags&beatAnswer != 0 {
-			m.Type = heartbeatAnswer
+		if flags&beatResponse != 0 {
+			m.Type = heartbeatResponse
 		} else {
 			m.Type, m.Commit = heartbeat, &m.commit
 		}
-		each(beat{group: block.GroupID(group), message: &m.Message, slowest: slowest})
+		each(heartbeatItem{group: block.GroupID(group), message: &m.Message, slowest: slowest})
 	}
 	return nil
 }

@@ -68,7 +68,7 @@ func TestBeatsRoundTrip(t *testing.T) {
 		b = appendBeat(b, block.GroupID(i), m, i)
 	}
 	n := uint64(0)
-	err := decodeBeats(b, func(x beat) {
+	err := decodeBeats(b, func(x heartbeatItem) {
 		if x.message.GetTo() != n+1 || x.message.GetTerm() != n+5 || x.group != block.GroupID(n) || x.slowest != n ||
 			(len(x.message.GetContext()) == 8) != (n%2 == 0) ||
 			(x.message.GetType() == pb.MsgHeartbeatResp) != (n%3 == 0) {
@@ -133,10 +133,11 @@ func FuzzBeats(f *testing.F) {
 	f.Fuzz(func(t *testing.T, p []byte) {
 		var b []byte
 		n := 0
-		if decodeBeats(p, func(x beat) { b = appendBeat(b, x.group, x.message, x.slowest); n++ }) != nil || n == 0 {
+		if decodeBeats(p, func(x heartbeatItem) { b = appendBeat(b, x.group, x.message, x.slowest); n++ }) != nil ||
+			n == 0 {
 			return
 		}
-		if err := decodeBeats(b, func(beat) { n-- }); err != nil || n != 0 {
+		if err := decodeBeats(b, func(heartbeatItem) { n-- }); err != nil || n != 0 {
 			t.Fatalf("%v, %d items lost", err, n)
 		}
 	})

@@ -134,23 +134,23 @@ func (c *Conf) Append(dst []byte) []byte {
 	dst = binary.LittleEndian.AppendUint64(dst, uint64(c.LastReplica))
 	dst = binary.LittleEndian.AppendUint16(dst, uint16(len(c.Members)))
 	for _, m := range c.Members {
-		dst = append(m.appendPlace(dst), byte(m.Role))
+		dst = append(m.appendLocation(dst), byte(m.Role))
 	}
 	dst = binary.LittleEndian.AppendUint16(dst, uint16(len(c.Birth)))
 	for _, m := range c.Birth {
-		dst = m.appendPlace(dst)
+		dst = m.appendLocation(dst)
 	}
 	return dst
 }
 
-func (m Member) appendPlace(dst []byte) []byte {
+func (m Member) appendLocation(dst []byte) []byte {
 	dst = binary.LittleEndian.AppendUint64(dst, uint64(m.Replica))
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(m.Node))
 	return append(dst, m.Disk[:]...)
 }
 
-// takePlace is the inverse of appendPlace. p has at least confBorn bytes.
-func takePlace(p []byte) Member {
+// takeLocation is the inverse of appendLocation. p has at least confBorn bytes.
+func takeLocation(p []byte) Member {
 	return Member{
 		Replica: block.ReplicaID(binary.LittleEndian.Uint64(p)),
 		Node:    block.NodeID(binary.LittleEndian.Uint32(p[8:])),
@@ -177,7 +177,7 @@ func DecodeConf(p []byte) (Conf, error) {
 	}
 	c.Members = make([]Member, n)
 	for i := range c.Members {
-		m := takePlace(p)
+		m := takeLocation(p)
 		m.Role = Role(p[confBorn])
 		p = p[confMember:]
 		if m.Replica == 0 || m.Replica > c.LastReplica || m.Role < Voter || m.Role > VoterDemoting ||
@@ -191,7 +191,7 @@ func DecodeConf(p []byte) (Conf, error) {
 		return c, block.Errorf(block.Corrupt, "group members: %d at birth in %d bytes", born, len(p))
 	}
 	for ; len(p) > 0; p = p[confBorn:] {
-		c.Birth = append(c.Birth, takePlace(p))
+		c.Birth = append(c.Birth, takeLocation(p))
 	}
 	return c, nil
 }

@@ -55,11 +55,11 @@ func TestLostEntriesHaltTheReplica(t *testing.T) {
 // (W1).
 func TestAPayloadThatRottedOnTheWay(t *testing.T) {
 	for _, blocks := range []int{2, 2 * loop.InlineSum / block.Size} {
-		t.Run(fmt.Sprint(blocks), func(t *testing.T) { rotOnTheWay(t, blocks) })
+		t.Run(fmt.Sprint(blocks), func(t *testing.T) { corruptOnTheWay(t, blocks) })
 	}
 }
 
-func rotOnTheWay(t *testing.T, blocks int) {
+func corruptOnTheWay(t *testing.T, blocks int) {
 	c := newCluster(t, 23, 3, 1, raftgroup.Limits{})
 	l := c.elect(1)
 	c.ok(c.propose(l, 1, 1))

@@ -26,7 +26,7 @@ type Group struct {
 	host *Host
 	cfg  GroupConfig
 	conf Conf
-	disk *disk
+	disk *diskWrites
 
 	raft    *raft.RawNode // nil until recovered
 	failed  error
@@ -38,37 +38,37 @@ type Group struct {
 	written HardState // as last queued for the log
 	lead    block.ReplicaID
 	role    raft.StateType
-	// told is the tick up to which Raft's clock has advanced. heard is the tick of the leader's
+	// notified is the tick up to which Raft's clock has advanced. heard is the tick of the leader's
 	// last message.
-	told, heard uint64
+	notified, heard uint64
 	// awayUntil is the tick at which the current leadership transfer times out.
 	awayUntil uint64
-	// askedFor is the tick at which this follower last asked for leadership, or 0.
-	askedFor uint64
-	changing uint64 // index of the last membership change that this leader proposed
-	slowest  uint64 // the lowest match index of all members, as reported by the leader
-	sealed   uint64 // index of the last conf for which Seal has succeeded
-	sealing  bool   // the entry of Seal is in flight
+	// requestedFor is the tick at which this follower last asked for leadership, or 0.
+	requestedFor uint64
+	changing     uint64 // index of the last membership change that this leader proposed
+	slowest      uint64 // the lowest match index of all members, as reported by the leader
+	sealed       uint64 // index of the last conf for which Seal has succeeded
+	sealing      bool   // the entry of Seal is in flight
 
-	tail     tail
-	retained uint64           // index of the last tail entry that is in Host.retained
-	staged   map[EntryID]held // received or proposed in this turn and not yet accepted by Raft
+	tail     logTail
+	retained uint64                // index of the last tail entry that is in Host.retained
+	staged   map[EntryID]tailEntry // received or proposed in this turn and not yet accepted by Raft
 	// arrivals holds a message whose checksums are being verified off the loop, and the messages
 	// that wait behind it.
-	arrivals []arrival
+	arrivals []inboundMessage
 
-	writes []*write // in flight to the log, oldest first
+	writes []*logWrite // in flight to the log, oldest first
 
 	queue   []proposal // to be proposed at the end of the turn
 	pending []proposal // accepted by Raft while this replica leads in this term, ordered by index
 
-	reading   []read // waiting for Raft's answer
-	confirmed []read // answered by Raft, waiting for apply
-	askReads  []read // requested in this turn
+	reading      []readIndexRequest // waiting for Raft's answer
+	confirmed    []readIndexRequest // answered by Raft, waiting for apply
+	requestReads []readIndexRequest // requested in this turn
 
-	followers []*follower
+	followers []*followerQueue
 	routes    map[block.ReplicaID]block.NodeID // nodes of senders that are not in conf
-	windows   []*window
+	windows   []*logWindow
 	loading   bool
 	loadsFor  uint64 // the entry being read back, reported to Raft as compacted; 0: none
 	readError error  // error of the latest log read for a follower
@@ -84,8 +84,8 @@ type proposal struct {
 	done    func(wire.ApplyResult, wire.Status)
 }
 
-// read is one ReadIndex request. Requests of one batch share an id.
-type read struct {
+// readIndexRequest is one ReadIndex request. Requests of one batch share an id.
+type readIndexRequest struct {
 	id    uint64
 	index uint64
 	done  func(index uint64, ok bool)
@@ -221,7 +221,7 @@ func (g *Group) refuse(pr proposal, why wire.Status) {
 	if pr.payload != nil {
 		pr.payload.Release()
 	}
-	g.host.answer(answer{done: pr.done, status: why})
+	g.host.respond(deferredResult{done: pr.done, status: why})
 }
 
 // ReadIndex calls done on the loop. If ok is true, index is applied here and covers everything
@@ -229,10 +229,10 @@ func (g *Group) refuse(pr proposal, why wire.Status) {
 // false if this replica does not lead, or loses leadership meanwhile.
 func (g *Group) ReadIndex(done func(index uint64, ok bool)) {
 	if !g.Leading() || g.closed {
-		g.host.answer(answer{read: done})
+		g.host.respond(deferredResult{read: done})
 		return
 	}
-	g.askReads = append(g.askReads, read{done: done})
+	g.requestReads = append(g.requestReads, readIndexRequest{done: done})
 	g.host.mark(g)
 }
 
@@ -307,10 +307,11 @@ func (g *Group) AskForLead() {
 	switch {
 	case g.raft == nil || g.failed != nil || g.closed || h.draining || g.role != raft.StateFollower || g.lead == 0:
 		return
-	case !g.conf.Votes(g.cfg.Replica) || g.disk.slow(h.ticks) || g.askedFor != 0 && h.ticks-g.askedFor < ElectionTicks:
+	case !g.conf.Votes(g.cfg.Replica) || g.disk.slow(h.ticks) || g.requestedFor != 0 &&
+		h.ticks-g.requestedFor < ElectionTicks:
 		return
 	}
-	g.askedFor = max(h.ticks, 1)
+	g.requestedFor = max(h.ticks, 1)
 	g.raft.TransferLeader(uint64(g.cfg.Replica))
 	h.mark(g)
 }
@@ -336,7 +337,7 @@ func (g *Group) Truncate(index uint64, done func(error)) {
 		g.host.loop.Post(func() { done(g.failed) })
 		return
 	}
-	g.append(LogWrite{Truncate: &EntryID{Index: index, Term: term}}, &write{done: done})
+	g.append(LogWrite{Truncate: &EntryID{Index: index, Term: term}}, &logWrite{done: done})
 }
 
 // Close closes the replica. Pending proposals complete with StatusDropped, and pending reads complete
@@ -383,11 +384,11 @@ func (g *Group) dropPending() {
 	for _, pr := range pending {
 		g.end(pr, wire.ApplyResult{}, wire.StatusDropped)
 	}
-	for _, list := range []*[]read{&g.reading, &g.confirmed, &g.askReads} {
+	for _, list := range []*[]readIndexRequest{&g.reading, &g.confirmed, &g.requestReads} {
 		reads := *list
 		*list = nil
 		for _, r := range reads {
-			g.host.answer(answer{read: r.done})
+			g.host.respond(deferredResult{read: r.done})
 		}
 	}
 	for _, f := range g.followers {
@@ -399,7 +400,7 @@ func (g *Group) dropPending() {
 // end answers a proposal that Raft accepted. The tail owns its payload.
 func (g *Group) end(pr proposal, res wire.ApplyResult, st wire.Status) {
 	g.host.proposed -= pr.bytes
-	g.host.answer(answer{done: pr.done, result: res, status: st})
+	g.host.respond(deferredResult{done: pr.done, result: res, status: st})
 }
 
 func (g *Group) release() {
@@ -426,7 +427,7 @@ func (g *Group) tick() {
 	case g.role == raft.StateLeader && now%HeartbeatTicks != 0 && !g.conf.joint():
 		return
 	case g.alone():
-		g.told = now
+		g.notified = now
 		return
 	}
 	g.passTime()
@@ -445,7 +446,7 @@ func (g *Group) passTime() {
 	if g.role == raft.StateLeader && !g.conf.joint() {
 		now -= now % HeartbeatTicks
 	}
-	for ; g.told < now; g.told++ {
+	for ; g.notified < now; g.notified++ {
 		g.raft.Tick()
 	}
 }
@@ -456,7 +457,7 @@ func (g *Group) alone() bool { return g.role == raft.StateLeader && len(g.conf.M
 // step passes a message from another replica to Raft.
 func (g *Group) step(m *pb.Message) {
 	if t := m.GetType(); (t == pb.MsgHeartbeat || t == pb.MsgApp) && m.GetTerm() >= g.hard.Term {
-		g.told, g.heard = g.host.ticks, g.host.ticks // the election time-out starts again here
+		g.notified, g.heard = g.host.ticks, g.host.ticks // the election time-out starts again here
 	} else {
 		g.passTime()
 	}

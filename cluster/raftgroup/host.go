@@ -80,26 +80,26 @@ type Host struct {
 	loop   loop.Loop
 	limits Limits
 
-	groups map[block.GroupID]*Group
-	order  []*Group // by group id
-	disks  []*disk
-	lanes  []*lane     // by node and disk
-	pulses []*pulse    // by node
-	untold []*follower // followers with an unsent commit index; a timer runs if there are any
+	groups        map[block.GroupID]*Group
+	sortedGroups  []*Group // by group id
+	disks         []*diskWrites
+	lanes         []*diskLane       // by node and disk
+	pulses        []*heartbeatBatch // by node
+	commitPending []*followerQueue  // followers with an unsent commit index; a timer runs if there are any
 
 	dirty    []*Group
-	answers  []answer
-	spare    []answer // the previous flush's answer array, for reuse
-	deferred bool     // a flush is due at the end of this turn
-	flushFn  func()   // h.flush, bound once
+	results  []deferredResult
+	spare    []deferredResult // the previous flush's answer array, for reuse
+	deferred bool             // a flush is due at the end of this turn
+	flushFn  func()           // h.flush, bound once
 	ticks    uint64
 	timer    loop.Timer
 
 	reads     uint64 // generates ids of ReadIndex batches
 	proposed  int64
-	retained  retention
+	retained  evictionQueue
 	windowed  int64
-	windows   []*window // oldest first
+	windows   []*logWindow // oldest first
 	draining  bool
 	drainDone func()
 	drainEnd  uint64
@@ -120,8 +120,8 @@ type Counters struct {
 	ReadErrors  uint64
 }
 
-// disk tracks the oldest unfinished write to one disk.
-type disk struct {
+// diskWrites tracks the oldest unfinished write to one disk.
+type diskWrites struct {
 	id     block.DiskID
 	writes []uint64 // the ticks at which writes in flight began
 }
@@ -166,7 +166,7 @@ func (h *Host) Stop() {
 	if h.timer != nil {
 		h.timer.Stop()
 	}
-	for _, g := range slices.Clone(h.order) {
+	for _, g := range slices.Clone(h.sortedGroups) {
 		g.Close()
 	}
 	for _, p := range h.pulses {
@@ -184,7 +184,7 @@ func (h *Host) Drain(done func()) {
 
 func (h *Host) drain() {
 	leading := false
-	for _, g := range h.order {
+	for _, g := range h.sortedGroups {
 		if g.Leading() && !g.conf.sole(g.cfg.Replica) {
 			g.SendLeaderAway()
 			leading = true
@@ -201,7 +201,7 @@ func (h *Host) Group(id block.GroupID) *Group { return h.groups[id] }
 
 // Groups returns the open groups by ascending id. The host owns the slice; it is valid until a
 // group is opened or closed.
-func (h *Host) Groups() []*Group { return h.order }
+func (h *Host) Groups() []*Group { return h.sortedGroups }
 
 // Counters returns the totals so far.
 func (h *Host) Counters() Counters { return h.counters }
@@ -212,7 +212,7 @@ func (h *Host) RetainedBytes() int64 { return h.retained.bytes }
 func (h *Host) tick() {
 	h.timer = h.loop.After(Tick, h.tick)
 	h.ticks++
-	for _, g := range h.order {
+	for _, g := range h.sortedGroups {
 		g.tick()
 	}
 	for _, d := range h.disks {
@@ -229,7 +229,7 @@ func (h *Host) tick() {
 // watchDisk moves leadership off a disk whose oldest write takes too long, and lets its replicas apply
 // the committed entries that are already durable. It counts ticks of this loop, so that a pause of the
 // whole process does not look like a slow disk.
-func (h *Host) watchDisk(d *disk) {
+func (h *Host) watchDisk(d *diskWrites) {
 	if !d.slow(h.ticks) {
 		return
 	}
@@ -237,7 +237,7 @@ func (h *Host) watchDisk(d *disk) {
 		h.cfg.Log.Warn("a disk hangs or is full: its replicas do not hold what is written until it takes writes again",
 			"disk", d.id, "waited", hangTicks*Tick)
 	}
-	for _, g := range h.order {
+	for _, g := range h.sortedGroups {
 		if g.disk != d || g.failed != nil {
 			continue
 		}
@@ -249,23 +249,23 @@ func (h *Host) watchDisk(d *disk) {
 }
 
 // slow reports whether the oldest write takes too long.
-func (d *disk) slow(now uint64) bool { return d.waits(now) >= SlowDiskTicks }
+func (d *diskWrites) slow(now uint64) bool { return d.waits(now) >= SlowDiskTicks }
 
 // waits returns how many ticks ago the oldest unfinished write began, or 0.
-func (d *disk) waits(now uint64) uint64 {
+func (d *diskWrites) waits(now uint64) uint64 {
 	if len(d.writes) == 0 {
 		return 0
 	}
 	return now - d.writes[0]
 }
 
-func (h *Host) diskOf(id block.DiskID) *disk {
+func (h *Host) diskOf(id block.DiskID) *diskWrites {
 	for _, d := range h.disks {
 		if d.id == id {
 			return d
 		}
 	}
-	d := &disk{id: id}
+	d := &diskWrites{id: id}
 	h.disks = append(h.disks, d)
 	return d
 }
@@ -302,17 +302,17 @@ func (h *Host) flush() {
 	h.evict()
 	h.deferred = false
 	// Callbacks may request more work, which causes another flush in this turn.
-	answers := h.answers
-	h.answers = h.spare[:0]
+	answers := h.results
+	h.results = h.spare[:0]
 	for i := range answers {
 		answers[i].give()
-		answers[i] = answer{}
+		answers[i] = deferredResult{}
 	}
 	h.spare = answers
 }
 
-// answer is the result of a proposal or read, delivered at the end of a flush.
-type answer struct {
+// deferredResult is the result of a proposal or read, delivered at the end of a flush.
+type deferredResult struct {
 	done   func(wire.ApplyResult, wire.Status)
 	result wire.ApplyResult
 	status wire.Status
@@ -322,7 +322,7 @@ type answer struct {
 	ok    bool
 }
 
-func (a *answer) give() {
+func (a *deferredResult) give() {
 	if a.done != nil {
 		a.done(a.result, a.status)
 	} else {
@@ -330,8 +330,8 @@ func (a *answer) give() {
 	}
 }
 
-func (h *Host) answer(a answer) {
-	h.answers = append(h.answers, a)
+func (h *Host) respond(a deferredResult) {
+	h.results = append(h.results, a)
 	h.flushLater()
 }
 
@@ -353,12 +353,12 @@ func (h *Host) Receive(from block.NodeID, m transport.Message) {
 func (h *Host) Unreachable(node block.NodeID) {
 	p := h.pulseOf(node)
 	p.beats, p.count = nil, 0
-	h.lose(func(l *lane) bool { return l.node == node })
+	h.lose(func(l *diskLane) bool { return l.node == node })
 }
 
 func (h *Host) add(g *Group) {
 	h.groups[g.cfg.Group] = g
-	i, _ := slices.BinarySearchFunc(h.order, g.cfg.Group, func(g *Group, id block.GroupID) int {
+	i, _ := slices.BinarySearchFunc(h.sortedGroups, g.cfg.Group, func(g *Group, id block.GroupID) int {
 		switch {
 		case g.cfg.Group < id:
 			return -1
@@ -367,12 +367,12 @@ func (h *Host) add(g *Group) {
 		}
 		return 0
 	})
-	h.order = slices.Insert(h.order, i, g)
+	h.sortedGroups = slices.Insert(h.sortedGroups, i, g)
 }
 
 func (h *Host) remove(g *Group) {
 	delete(h.groups, g.cfg.Group)
-	if i := slices.Index(h.order, g); i >= 0 {
-		h.order = slices.Delete(h.order, i, i+1)
+	if i := slices.Index(h.sortedGroups, g); i >= 0 {
+		h.sortedGroups = slices.Delete(h.sortedGroups, i, i+1)
 	}
 }

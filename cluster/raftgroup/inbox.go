@@ -18,8 +18,8 @@ func (h *Host) target(group block.GroupID, m *pb.Message) *Group {
 	return g
 }
 
-// arrival is a Raft message that a group has received, but not yet passed to Raft.
-type arrival struct {
+// inboundMessage is a Raft message that a group has received, but not yet passed to Raft.
+type inboundMessage struct {
 	*pb.Message
 	from        block.NodeID
 	withPayload []bool // one value per entry
@@ -41,7 +41,7 @@ func (h *Host) receiveRaft(from block.NodeID, msg transport.Message) {
 		msg.Release()
 		return
 	}
-	a := arrival{Message: m, from: from, withPayload: withPayload, msg: msg}
+	a := inboundMessage{Message: m, from: from, withPayload: withPayload, msg: msg}
 	switch {
 	case len(g.arrivals) > 0:
 		g.arrivals = append(g.arrivals, a)
@@ -55,7 +55,7 @@ func (h *Host) receiveRaft(from block.NodeID, msg transport.Message) {
 }
 
 // long reports whether the payloads are too long to be checked on the loop.
-func (a arrival) long() bool {
+func (a inboundMessage) long() bool {
 	bytes := 0
 	for _, p := range a.msg.Payloads {
 		bytes += p.Len()
@@ -66,7 +66,7 @@ func (a arrival) long() bool {
 // check returns the first entry whose payload does not match the checksums in its command, or 0.
 // Without this, data damaged on the wire would be acknowledged and counted towards a majority that
 // does not exist (W1). Raft resends the entry, as after a loss. check overwrites c.
-func (a arrival) check(c *wire.Command) (damaged uint64) {
+func (a inboundMessage) check(c *wire.Command) (damaged uint64) {
 	bufs := a.msg.Payloads
 	for i, e := range a.GetEntries() {
 		if !a.withPayload[i] || len(bufs) == 0 {
@@ -89,7 +89,7 @@ func (g *Group) checkFirst() {
 		a.damaged = damaged
 		for {
 			g.take(a)
-			g.arrivals[0] = arrival{}
+			g.arrivals[0] = inboundMessage{}
 			if g.arrivals = g.arrivals[1:]; len(g.arrivals) == 0 {
 				return
 			}
@@ -103,7 +103,7 @@ func (g *Group) checkFirst() {
 }
 
 // take passes a checked message to Raft.
-func (g *Group) take(a arrival) {
+func (g *Group) take(a inboundMessage) {
 	if g.failed != nil || g.closed {
 		a.msg.Release()
 		return
@@ -131,15 +131,15 @@ func (g *Group) take(a arrival) {
 
 // stage keeps an append's payloads in g.staged until Raft has decided which entries to append. accept
 // then takes the payloads of those entries. stage takes over the message's references to the payloads.
-func (g *Group) stage(a arrival) error {
+func (g *Group) stage(a inboundMessage) error {
 	bufs := a.msg.Payloads
-	ents := make([]held, 0, fewEntries) // on the stack
+	ents := make([]tailEntry, 0, fewEntries) // on the stack
 	fail := func(k block.Kind, format string, args ...any) error {
 		a.msg.Release()
 		return block.Errorf(k, format, args...)
 	}
 	for i, e := range a.GetEntries() {
-		en := held{}
+		en := tailEntry{}
 		if a.withPayload[i] {
 			if len(bufs) == 0 {
 				return fail(block.Invalid, "an append without the payload of entry %d", e.GetIndex())
@@ -180,7 +180,7 @@ func (g *Group) stage(a arrival) error {
 
 func (h *Host) receiveBeats(from block.NodeID, msg transport.Message) {
 	// Raft treats the heartbeats after a malformed one as lost.
-	_ = decodeBeats(msg.Header, func(b beat) {
+	_ = decodeBeats(msg.Header, func(b heartbeatItem) {
 		g := h.target(b.group, b.message)
 		if g == nil {
 			return

@@ -51,7 +51,7 @@ type Change struct {
 // the change is void.
 func (c *Conf) after(ch *Change, index uint64) (Conf, bool) {
 	next := Conf{Index: index, LastReplica: c.LastReplica, Members: slices.Clone(c.Members), Birth: c.BirthMembers()}
-	if ch.Base != c.Index || c.joint() != (ch.Kind == Leave) || !ch.whole() {
+	if ch.Base != c.Index || c.joint() != (ch.Kind == Leave) || !ch.wellFormed() {
 		return *c, false
 	}
 	at := func(r block.ReplicaID) int {
@@ -129,7 +129,7 @@ func encodeChange(ch *Change) ([]byte, error) {
 		cc.Changes = append(cc.Changes, &pb.ConfChangeSingle{Type: t.Enum(), NodeId: &id})
 	}
 	for _, m := range ch.Members {
-		ctx = m.appendPlace(ctx)
+		ctx = m.appendLocation(ctx)
 		if ch.Kind == AddLearner {
 			single(pb.ConfChangeAddLearnerNode, m.Replica)
 		} else {
@@ -146,9 +146,9 @@ func encodeChange(ch *Change) ([]byte, error) {
 	return proto.Marshal(cc)
 }
 
-// whole reports whether the change has exactly the fields that its kind needs. The library would also
+// wellFormed reports whether the change has exactly the fields that its kind needs. The library would also
 // act on any extra fields.
-func (ch *Change) whole() bool {
+func (ch *Change) wellFormed() bool {
 	added, removed := len(ch.Members) > 0, len(ch.Remove) > 0
 	switch ch.Kind {
 	case AddLearner:
@@ -192,7 +192,7 @@ func decodeChange(data []byte) (Change, *pb.ConfChangeV2, error) {
 		return Change{}, nil, block.Errorf(block.Unsupported, "change of members: version %d, kind %d", p[0], p[1])
 	}
 	for p = p[changeHead:]; len(p) > 0; p = p[changeMember:] {
-		ch.Members = append(ch.Members, takePlace(p))
+		ch.Members = append(ch.Members, takeLocation(p))
 	}
 	for _, s := range cc.GetChanges() {
 		if s.GetType() == pb.ConfChangeRemoveNode {
@@ -264,7 +264,7 @@ func (g *Group) applyChange(id EntryID, e *pb.Entry) error {
 	if err := cs.Equivalent(next.state()); err != nil {
 		return block.Wrap(block.Internal, err, "members after entry %d", id.Index)
 	}
-	g.followers = slices.DeleteFunc(g.followers, func(f *follower) bool {
+	g.followers = slices.DeleteFunc(g.followers, func(f *followerQueue) bool {
 		_, member := next.NodeOf(f.replica)
 		if !member {
 			g.forget(f)
@@ -272,7 +272,7 @@ func (g *Group) applyChange(id EntryID, e *pb.Entry) error {
 		return !member
 	})
 	if g.alone() { // reads that wait for answers to heartbeats would wait forever
-		g.askReads, g.reading = append(g.reading, g.askReads...), nil
+		g.requestReads, g.reading = append(g.reading, g.requestReads...), nil
 		g.host.mark(g)
 	}
 	return nil

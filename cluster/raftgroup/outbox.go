@@ -15,36 +15,36 @@ import (
 	"firn.io/firn/internal/queue"
 )
 
-// lane is the path to one disk of another node, shared by all groups. Each lane has its own budget for
+// diskLane is the path to one disk of another node, shared by all groups. Each lane has its own budget for
 // unacknowledged data. So a disk that hangs uses up its own budget, but not the budgets of the node's other disks.
-type lane struct {
+type diskLane struct {
 	node     block.NodeID
 	disk     block.DiskID
 	inflight int64
-	waiting  []*follower // held back by the budget, in order of arrival
-	heard    uint64      // the tick of the last acknowledgement, or of the first send since the lane was idle
+	waiting  []*followerQueue // held back by the budget, in order of arrival
+	heard    uint64           // the tick of the last acknowledgement, or of the first send since the lane was idle
 }
 
-// pulse collects a turn's heartbeats to another node. They travel in one message.
-type pulse struct {
+// heartbeatBatch collects a turn's heartbeats to another node. They travel in one message.
+type heartbeatBatch struct {
 	node  block.NodeID
 	beats []byte
 	count int
 }
 
-// follower queues what a leader sends to one member, in order. An append waits until its payloads are
+// followerQueue queues what a leader sends to one member, in order. An append waits until its payloads are
 // in memory and the lane has budget for it. Later messages wait behind it, because Raft would mistake
 // a gap for a lost message.
-type follower struct {
+type followerQueue struct {
 	group   *Group
 	replica block.ReplicaID
-	lane    *lane
+	lane    *diskLane
 	queue   []*pb.Message
 	sent    []sentAppend
-	waiting bool // in lane.waiting
+	waiting bool // in diskLane.waiting
 	// commit is a message that holds nothing but a commit index. The next append replaces it.
-	commit *pb.Message
-	untold bool // in Host.untold
+	commit        *pb.Message
+	commitPending bool // in Host.commitPending
 	// offered is the tick at which the leader offered this member a copy of the state, because its
 	// log no longer has the entries that the member needs. It is 0 if there was no offer.
 	offered uint64
@@ -55,26 +55,26 @@ type sentAppend struct {
 	bytes int64
 }
 
-func (h *Host) laneOf(m Member) *lane {
-	i, ok := slices.BinarySearchFunc(h.lanes, m, func(l *lane, m Member) int {
+func (h *Host) laneOf(m Member) *diskLane {
+	i, ok := slices.BinarySearchFunc(h.lanes, m, func(l *diskLane, m Member) int {
 		return cmp.Or(cmp.Compare(l.node, m.Node), slices.Compare(l.disk[:], m.Disk[:]))
 	})
 	if !ok {
-		h.lanes = slices.Insert(h.lanes, i, &lane{node: m.Node, disk: m.Disk})
+		h.lanes = slices.Insert(h.lanes, i, &diskLane{node: m.Node, disk: m.Disk})
 	}
 	return h.lanes[i]
 }
 
-func (h *Host) pulseOf(node block.NodeID) *pulse {
+func (h *Host) pulseOf(node block.NodeID) *heartbeatBatch {
 	i, ok := slices.BinarySearchFunc(h.pulses, node,
-		func(p *pulse, n block.NodeID) int { return cmp.Compare(p.node, n) })
+		func(p *heartbeatBatch, n block.NodeID) int { return cmp.Compare(p.node, n) })
 	if !ok {
-		h.pulses = slices.Insert(h.pulses, i, &pulse{node: node})
+		h.pulses = slices.Insert(h.pulses, i, &heartbeatBatch{node: node})
 	}
 	return h.pulses[i]
 }
 
-func (g *Group) followerOf(replica block.ReplicaID) *follower {
+func (g *Group) followerOf(replica block.ReplicaID) *followerQueue {
 	for _, f := range g.followers {
 		if f.replica == replica {
 			return f
@@ -84,7 +84,7 @@ func (g *Group) followerOf(replica block.ReplicaID) *follower {
 	if !ok {
 		return nil
 	}
-	f := &follower{group: g, replica: replica, lane: g.host.laneOf(m)}
+	f := &followerQueue{group: g, replica: replica, lane: g.host.laneOf(m)}
 	g.followers = append(g.followers, f)
 	return f
 }
@@ -103,9 +103,9 @@ func (g *Group) send(m *pb.Message) {
 		f := g.followerOf(to)
 		switch {
 		case f == nil || !g.Leading():
-		case g.tellsCommit(m):
+		case g.notifiesCommit(m):
 			f.commit = m
-			g.host.tellLater(f)
+			g.host.notifyLater(f)
 		default:
 			f.commit = nil
 			f.queue = appendSplit(f.queue, m)
@@ -132,8 +132,8 @@ func (g *Group) send(m *pb.Message) {
 // the follower serves.
 const commitDelay = 3 * time.Millisecond
 
-// tellsCommit reports whether an append tells a follower nothing but a commit index.
-func (g *Group) tellsCommit(m *pb.Message) (only bool) {
+// notifiesCommit reports whether an append tells a follower nothing but a commit index.
+func (g *Group) notifiesCommit(m *pb.Message) (only bool) {
 	if len(m.GetEntries()) > 0 || m.GetIndex() == 0 {
 		return false
 	}
@@ -145,26 +145,26 @@ func (g *Group) tellsCommit(m *pb.Message) (only bool) {
 	return only
 }
 
-// tellLater sends f.commit after commitDelay, unless an append goes to f earlier.
-func (h *Host) tellLater(f *follower) {
-	if f.untold {
+// notifyLater sends f.commit after commitDelay, unless an append goes to f earlier.
+func (h *Host) notifyLater(f *followerQueue) {
+	if f.commitPending {
 		return
 	}
-	f.untold = true
-	h.untold = append(h.untold, f)
-	if len(h.untold) > 1 {
+	f.commitPending = true
+	h.commitPending = append(h.commitPending, f)
+	if len(h.commitPending) > 1 {
 		return // the timer is already running
 	}
 	h.loop.After(commitDelay, func() {
-		for i, f := range h.untold {
-			h.untold[i] = nil
-			if f.untold = false; f.commit != nil {
+		for i, f := range h.commitPending {
+			h.commitPending[i] = nil
+			if f.commitPending = false; f.commit != nil {
 				f.queue = append(f.queue, f.commit)
 				f.commit = nil
 				h.mark(f.group)
 			}
 		}
-		h.untold = h.untold[:0]
+		h.commitPending = h.commitPending[:0]
 	})
 }
 
@@ -217,7 +217,7 @@ func cutAppend(m *pb.Message, n int) (head, rest *pb.Message) {
 }
 
 // pump sends as much of a follower's queue as possible.
-func (g *Group) pump(f *follower) {
+func (g *Group) pump(f *followerQueue) {
 	for len(f.queue) > 0 {
 		m := f.queue[0]
 		if m.GetTerm() != g.hard.Term || !g.Leading() {
@@ -292,7 +292,7 @@ func (g *Group) payloadsOf(ents []*pb.Entry) (ps []*payload.Buf, bytes int64, ha
 }
 
 // held finds an entry in memory and prefers a copy that has its payload.
-func (g *Group) held(e *pb.Entry) *held {
+func (g *Group) held(e *pb.Entry) *tailEntry {
 	i, term := e.GetIndex(), e.GetTerm()
 	en := g.tail.at(i)
 	if en != nil && en.entry.GetTerm() == term && en.complete() {
@@ -327,7 +327,7 @@ func (g *Group) acknowledged(m *pb.Message) {
 }
 
 // wake resumes followers that were waiting for the lane's budget.
-func (h *Host) wake(l *lane) {
+func (h *Host) wake(l *diskLane) {
 	waiting := l.waiting
 	l.waiting = nil
 	for _, f := range waiting {
@@ -337,7 +337,7 @@ func (h *Host) wake(l *lane) {
 }
 
 // forget drops a follower's queue and returns its budget.
-func (g *Group) forget(f *follower) {
+func (g *Group) forget(f *followerQueue) {
 	for _, s := range f.sent {
 		f.lane.inflight -= s.bytes
 	}
@@ -346,7 +346,7 @@ func (g *Group) forget(f *follower) {
 }
 
 // lost reports to Raft that appends to f may not have arrived.
-func (g *Group) lost(f *follower) {
+func (g *Group) lost(f *followerQueue) {
 	g.forget(f)
 	if g.raft != nil && g.Leading() {
 		g.raft.ReportUnreachable(uint64(f.replica))
@@ -354,8 +354,8 @@ func (g *Group) lost(f *follower) {
 }
 
 // lose reports everything sent on the chosen lanes as possibly lost.
-func (h *Host) lose(on func(*lane) bool) {
-	for _, g := range h.order {
+func (h *Host) lose(on func(*diskLane) bool) {
+	for _, g := range h.sortedGroups {
 		for _, f := range g.followers {
 			if on(f.lane) {
 				g.lost(f)
@@ -388,15 +388,15 @@ func (g *Group) resume() {
 
 // watchLane counts everything sent to a silent disk as lost, so that a vanished message does not
 // hold its budget forever.
-func (h *Host) watchLane(l *lane) {
+func (h *Host) watchLane(l *diskLane) {
 	if l.inflight > 0 && h.ticks-l.heard > silentTicks {
 		l.heard = h.ticks
-		h.lose(func(o *lane) bool { return o == l })
+		h.lose(func(o *diskLane) bool { return o == l })
 	}
 }
 
 // beat adds a heartbeat, or the answer to one, to this turn's message.
-func (g *Group) beat(p *pulse, m *pb.Message) {
+func (g *Group) beat(p *heartbeatBatch, m *pb.Message) {
 	slowest := uint64(0)
 	if m.GetType() == pb.MsgHeartbeat {
 		if g.slowest < g.lastIndex() {
@@ -418,7 +418,7 @@ func (g *Group) findSlowest() uint64 {
 	return low
 }
 
-func (h *Host) sendBeats(p *pulse) {
+func (h *Host) sendBeats(p *heartbeatBatch) {
 	if p.count == 0 {
 		return
 	}

@@ -246,7 +246,7 @@ func TestLeaderThatCannotReadItsLogGivesTheLeadAway(t *testing.T) {
 		c.ok(c.propose(p, 1, 4))
 	}
 	for _, l := range p.logs {
-		l.rotten = true
+		l.corrupt = true
 	}
 	behind.start()
 	c.until("another leader", 5*time.Second, func() bool { l := c.leader(1); return l != nil && l != p })
@@ -276,7 +276,7 @@ func TestLeaderThatCannotReadWhatItAloneHas(t *testing.T) {
 		q.start()
 	}
 	c.world.RunFor(100 * time.Millisecond)
-	p.logs[1].rotten = true
+	p.logs[1].corrupt = true
 	p.loop.Post(func() { p.host.Group(1).Campaign() })
 	c.until("it leads", time.Second, func() bool { return c.leader(1) == p })
 	c.until("another leader", 5*time.Second, func() bool { l := c.leader(1); return l != nil && l != p })

@@ -26,8 +26,8 @@ func (g *Group) flush() {
 	}
 	// A new leader may not know what is committed until it has applied an entry of its own term. The
 	// library delays reads until then, but not in a group with a single voter, so check here.
-	if len(g.askReads) > 0 && g.Leading() && g.applied.Term == g.hard.Term {
-		g.askRead()
+	if len(g.requestReads) > 0 && g.Leading() && g.applied.Term == g.hard.Term {
+		g.requestRead()
 		given = true
 	}
 	if given {
@@ -94,21 +94,21 @@ func (g *Group) propose() {
 		if pr.conf {
 			g.changing = pr.index
 		}
-		g.staged[EntryID{Index: pr.index, Term: g.hard.Term}] = held{payload: pr.payload}
+		g.staged[EntryID{Index: pr.index, Term: g.hard.Term}] = tailEntry{payload: pr.payload}
 		pr.payload, pr.data = nil, nil
 	}
 	g.pending = append(g.pending, batch...)
 }
 
-// askRead combines the turn's reads into one ReadIndex.
-func (g *Group) askRead() {
+// requestRead combines the turn's reads into one ReadIndex.
+func (g *Group) requestRead() {
 	h := g.host
 	h.reads++
-	for i := range g.askReads {
-		g.askReads[i].id = h.reads
+	for i := range g.requestReads {
+		g.requestReads[i].id = h.reads
 	}
-	g.reading = append(g.reading, g.askReads...)
-	g.askReads = nil
+	g.reading = append(g.reading, g.requestReads...)
+	g.requestReads = nil
 	g.raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, h.reads))
 }
 
@@ -160,8 +160,8 @@ func (g *Group) turn(st *raft.SoftState) {
 	}
 }
 
-// write is a log write in flight, with the messages that Raft wants sent after it.
-type write struct {
+// logWrite is a log write in flight, with the messages that Raft wants sent after it.
+type logWrite struct {
 	after []*pb.Message
 	// later holds responses that need no write of their own, but were produced while this write was in
 	// flight. Only the newest maxLater are kept; Raft treats the rest as lost messages.
@@ -169,7 +169,7 @@ type write struct {
 	done  func(error) // set for a truncation
 }
 
-// maxLater bounds write.later. A leader keeps sending to a follower whose disk is stuck, and each
+// maxLater bounds logWrite.later. A leader keeps sending to a follower whose disk is stuck, and each
 // message adds a response.
 const maxLater = 256
 
@@ -195,7 +195,7 @@ func (g *Group) persist(m *pb.Message) {
 		g.written = g.hard
 		w.HardState = &g.written
 	}
-	g.append(w, &write{after: m.GetResponses()})
+	g.append(w, &logWrite{after: m.GetResponses()})
 	clear(w.Entries)
 }
 
@@ -206,7 +206,7 @@ func (g *Group) keepCommit() {
 	if g.hard != g.written {
 		hs := g.hard
 		g.written = hs
-		g.append(LogWrite{HardState: &hs}, &write{})
+		g.append(LogWrite{HardState: &hs}, &logWrite{})
 	}
 }
 
@@ -221,7 +221,7 @@ func (g *Group) accept(ents []*pb.Entry, w *LogWrite) bool {
 	w.Entries = g.host.logged[:len(ents)]
 	for i, e := range ents {
 		id := EntryID{Index: e.GetIndex(), Term: e.GetTerm()}
-		en := held{}
+		en := tailEntry{}
 		if len(e.GetData()) > 0 {
 			staged, ok := g.staged[id]
 			if !ok {
@@ -240,7 +240,7 @@ func (g *Group) accept(ents []*pb.Entry, w *LogWrite) bool {
 }
 
 // append queues a log write. A failure is final.
-func (g *Group) append(w LogWrite, wr *write) {
+func (g *Group) append(w LogWrite, wr *logWrite) {
 	h := g.host
 	h.counters.Appends++
 	g.disk.writes = append(g.disk.writes, h.ticks)
@@ -357,7 +357,7 @@ func (g *Group) finishReads() {
 	rest := g.confirmed[:0]
 	for _, r := range g.confirmed {
 		if r.index <= g.applied.Index {
-			g.host.answer(answer{read: r.done, index: r.index, ok: true})
+			g.host.respond(deferredResult{read: r.done, index: r.index, ok: true})
 		} else {
 			rest = append(rest, r)
 		}
@@ -366,11 +366,11 @@ func (g *Group) finishReads() {
 }
 
 // heldOf converts an entry read from the log to its form in memory.
-func heldOf(le LogEntry) held {
+func heldOf(le LogEntry) tailEntry {
 	term, index := le.Term, le.Index
 	e := &pb.Entry{Term: &term, Index: &index}
 	takeLogData(e, le.Data)
-	return held{entry: e, payload: le.Payload}
+	return tailEntry{entry: e, payload: le.Payload}
 }
 
 func payloadLen(p *payload.Buf) int {

@@ -28,8 +28,8 @@ func (h *Host) Open(cfg GroupConfig, done func(*Group, error)) {
 	if cfg.Loop == nil {
 		cfg.Loop = h.loop
 	}
-	g := &Group{host: h, cfg: cfg, staged: make(map[EntryID]held)}
-	r := &recovery{g: g, done: func(err error) {
+	g := &Group{host: h, cfg: cfg, staged: make(map[EntryID]tailEntry)}
+	r := &replicaRecovery{g: g, done: func(err error) {
 		if err == nil && h.groups[cfg.Group] != nil {
 			err = block.Errorf(block.Exists, "another replica of the group is open")
 		}
@@ -48,8 +48,8 @@ func (h *Host) Open(cfg GroupConfig, done func(*Group, error)) {
 	h.loop.Post(r.start)
 }
 
-// recovery opens one replica, step by step.
-type recovery struct {
+// replicaRecovery opens one replica, step by step.
+type replicaRecovery struct {
 	g    *Group
 	next uint64 // the first entry not read yet
 	last uint64
@@ -58,7 +58,7 @@ type recovery struct {
 	change uint64
 }
 
-func (r *recovery) start() {
+func (r *replicaRecovery) start() {
 	g, log := r.g, r.g.cfg.Log
 	conf, err := DecodeConf(g.cfg.State.Conf())
 	if err != nil {
@@ -91,7 +91,7 @@ func (r *recovery) start() {
 	r.begin()
 }
 
-func (r *recovery) begin() {
+func (r *replicaRecovery) begin() {
 	g := r.g
 	r.last = g.cfg.Log.LastIndex()
 	g.hard.Commit = max(g.hard.Commit, g.applied.Index)
@@ -104,7 +104,7 @@ func (r *recovery) begin() {
 }
 
 // read fetches the next batch off the loop.
-func (r *recovery) read() {
+func (r *replicaRecovery) read() {
 	if r.next > r.last {
 		r.run()
 		return
@@ -124,7 +124,7 @@ func (r *recovery) read() {
 	})
 }
 
-func (r *recovery) take(ents []LogEntry) {
+func (r *replicaRecovery) take(ents []LogEntry) {
 	g := r.g
 	for _, le := range ents {
 		if term, ok := g.cfg.Log.Term(le.Index); le.Index != r.next || !ok || term != le.Term {
@@ -148,7 +148,7 @@ func (r *recovery) take(ents []LogEntry) {
 	r.read()
 }
 
-func (r *recovery) apply(e *held) error {
+func (r *replicaRecovery) apply(e *tailEntry) error {
 	if _, err := r.g.applyEntry(e.entry); err != nil {
 		return fmt.Errorf("apply entry %d: %w", e.id().Index, err)
 	}
@@ -161,7 +161,7 @@ func (r *recovery) apply(e *held) error {
 // commit yet, if a crash left a write only partly durable. Without this proof, the replica might
 // still use the membership from before the last two changes. A majority of those old members could
 // elect it, although it lacks entries that the present members committed.
-func (r *recovery) learn(e *held) error {
+func (r *replicaRecovery) learn(e *tailEntry) error {
 	g := r.g
 	if e.entry.GetType() == pb.EntryNormal {
 		return nil
@@ -177,7 +177,7 @@ func (r *recovery) learn(e *held) error {
 }
 
 // run creates the Raft node.
-func (r *recovery) run() {
+func (r *replicaRecovery) run() {
 	g := r.g
 	// written stays empty, so the hard state is written again and is durable before this replica
 	// sends anything. The log's current hard state may still be in flight to the disk, if the
@@ -191,7 +191,7 @@ func (r *recovery) run() {
 		ID:                        uint64(g.cfg.Replica),
 		ElectionTick:              ElectionTicks,
 		HeartbeatTick:             HeartbeatTicks,
-		Storage:                   storage{g},
+		Storage:                   raftStorage{g},
 		Applied:                   g.applied.Index,
 		AsyncStorageWrites:        true,
 		MaxSizePerMsg:             maxAppendHeaders,
@@ -203,13 +203,13 @@ func (r *recovery) run() {
 		ReadOnlyOption:            raft.ReadOnlySafe,
 		DisableProposalForwarding: true,
 		StepDownOnRemoval:         true,
-		Logger:                    logger{g},
+		Logger:                    raftLogger{g},
 	})
 	if err != nil {
 		r.done(err)
 		return
 	}
 	g.raft = node
-	g.told, g.heard = g.host.ticks, g.host.ticks
+	g.notified, g.heard = g.host.ticks, g.host.ticks
 	r.done(nil)
 }

@@ -48,13 +48,13 @@ func TestAVoteOutlivesTheReopening(t *testing.T) {
 // hanging is the loop of a disk that hangs.
 type hanging struct {
 	loop.Loop
-	held    []func()
-	answers bool
+	held      []func()
+	responses bool
 }
 
 // Do implements loop.Loop.
 func (h *hanging) Do(c loop.Class, work, done func()) {
-	if h.answers {
+	if h.responses {
 		h.Loop.Do(c, work, done)
 		return
 	}
@@ -70,7 +70,7 @@ func TestOpeningBesideADiskThatHangs(t *testing.T) {
 	p := c.procs[0]
 	hung := &hanging{Loop: p.loop}
 	ended := map[block.ReplicaID]error{}
-	open := func(id block.ReplicaID, l loop.Loop, d *disk) {
+	open := func(id block.ReplicaID, l loop.Loop, d *diskWrites) {
 		m := d.checkpoint.clone()
 		p.host.Open(raftgroup.GroupConfig{Group: 1, Replica: id, Loop: l, Log: newLog(p, d), State: &m},
 			func(_ *raftgroup.Group, err error) { ended[id] = err })
@@ -88,7 +88,7 @@ func TestOpeningBesideADiskThatHangs(t *testing.T) {
 		t.Fatalf("beside a disk that hangs: %v", ended[9])
 	}
 	p.loop.Post(func() {
-		hung.answers = true
+		hung.responses = true
 		for _, do := range hung.held {
 			do()
 		}

@@ -21,7 +21,7 @@ const offerTicks = 20
 
 // Snapshot implements raft.Storage. Raft calls it when the log no longer has the entries that a
 // follower needs, and also when those entries are merely being read back from disk.
-func (s storage) Snapshot() (*pb.Snapshot, error) {
+func (s raftStorage) Snapshot() (*pb.Snapshot, error) {
 	g := s.g
 	if g.loadsFor != 0 {
 		g.loadsFor = 0

@@ -9,43 +9,43 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// held is an entry in memory.
-type held struct {
+// tailEntry is an entry in memory.
+type tailEntry struct {
 	entry   *pb.Entry
 	payload *payload.Buf // nil if the entry has none, or if it was left on disk at open
 }
 
-func (e *held) id() EntryID { return EntryID{Index: e.entry.GetIndex(), Term: e.entry.GetTerm()} }
+func (e *tailEntry) id() EntryID { return EntryID{Index: e.entry.GetIndex(), Term: e.entry.GetTerm()} }
 
 // complete reports whether the payload is in memory, if the entry has one.
-func (e *held) complete() bool { return e.payload != nil || payloadBytes(e.entry) == 0 }
+func (e *tailEntry) complete() bool { return e.payload != nil || payloadBytes(e.entry) == 0 }
 
-func (e *held) bytes() int64 { return entryOverhead + int64(payloadBytes(e.entry)) }
+func (e *tailEntry) bytes() int64 { return entryOverhead + int64(payloadBytes(e.entry)) }
 
-func (e *held) release() {
+func (e *tailEntry) release() {
 	if e.payload != nil {
 		e.payload.Release()
 		e.payload = nil
 	}
 }
 
-// tail holds the newest entries of a log in memory, without gaps: entries first, first+1, ... When
+// logTail holds the newest entries of a log in memory, without gaps: entries first, first+1, ... When
 // the tail is empty, the next entry that is pushed sets first.
-type tail struct {
+type logTail struct {
 	first uint64
-	ents  []held
+	ents  []tailEntry
 }
 
-func (t *tail) last() uint64 { return t.first + uint64(len(t.ents)) - 1 }
+func (t *logTail) last() uint64 { return t.first + uint64(len(t.ents)) - 1 }
 
-func (t *tail) at(i uint64) *held {
+func (t *logTail) at(i uint64) *tailEntry {
 	if i < t.first || i-t.first >= uint64(len(t.ents)) {
 		return nil
 	}
 	return &t.ents[i-t.first]
 }
 
-func (t *tail) push(e held) {
+func (t *logTail) push(e tailEntry) {
 	if len(t.ents) == 0 {
 		t.first = e.entry.GetIndex()
 	}
@@ -53,34 +53,34 @@ func (t *tail) push(e held) {
 }
 
 // cut drops entry i and all after it.
-func (t *tail) cut(i uint64) {
+func (t *logTail) cut(i uint64) {
 	if i < t.first {
 		i = t.first
 	}
 	for n := len(t.ents); n > 0 && t.last() >= i; n = len(t.ents) {
 		t.ents[n-1].release()
-		t.ents[n-1] = held{}
+		t.ents[n-1] = tailEntry{}
 		t.ents = t.ents[:n-1]
 	}
 }
 
 // shift drops the first entry.
-func (t *tail) shift() {
+func (t *logTail) shift() {
 	t.ents[0].release()
-	t.ents[0] = held{}
+	t.ents[0] = tailEntry{}
 	t.ents = t.ents[1:]
 	t.first++
 }
 
-// retention is the eviction queue for entries that are durable and applied. All groups share it, and
+// evictionQueue is the eviction queue for entries that are durable and applied. All groups share it, and
 // the oldest entry is evicted first.
-type retention struct {
-	queue []retained
+type evictionQueue struct {
+	queue []evictionItem
 	head  int
 	bytes int64
 }
 
-type retained struct {
+type evictionItem struct {
 	group *Group
 	index uint64
 	bytes int64
@@ -94,14 +94,14 @@ func (g *Group) retain() {
 	for i := max(g.retained+1, g.tail.first); i <= min(g.applied.Index, g.tail.last()); i++ {
 		n := g.tail.at(i).bytes()
 		r.bytes += n
-		r.queue = append(r.queue, retained{g, i, n})
+		r.queue = append(r.queue, evictionItem{g, i, n})
 		g.retained = i
 	}
 }
 
-func (r *retention) pop() retained {
+func (r *evictionQueue) pop() evictionItem {
 	e := r.queue[r.head]
-	r.queue[r.head] = retained{}
+	r.queue[r.head] = evictionItem{}
 	r.head++
 	r.bytes -= e.bytes
 	if r.head > 1024 && r.head*2 > len(r.queue) {
@@ -122,20 +122,20 @@ func (h *Host) evict() {
 	}
 }
 
-// storage gives Raft its view of a replica's log: the tail in memory, and before it the windows
+// raftStorage gives Raft its view of a replica's log: the tail in memory, and before it the windows
 // that were read back for followers. It never blocks. When Raft needs an entry that is in neither,
 // storage starts a read and returns ErrCompacted, then ErrSnapshotTemporarilyUnavailable. This pair
 // makes Raft try again later and leaves the follower's progress unchanged.
-type storage struct{ g *Group }
+type raftStorage struct{ g *Group }
 
 // InitialState implements raft.Storage.
-func (s storage) InitialState() (*pb.HardState, *pb.ConfState, error) {
+func (s raftStorage) InitialState() (*pb.HardState, *pb.ConfState, error) {
 	hs := s.g.hard
 	return &pb.HardState{Term: &hs.Term, Vote: &hs.Vote, Commit: &hs.Commit}, s.g.conf.state(), nil
 }
 
 // Entries implements raft.Storage.
-func (s storage) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
+func (s raftStorage) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	g := s.g
 	if lo < g.cfg.Log.FirstIndex() {
 		return nil, raft.ErrCompacted
@@ -151,7 +151,7 @@ func (s storage) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	return nil, raft.ErrCompacted
 }
 
-func collect(ents []held, hi, maxSize uint64) []*pb.Entry {
+func collect(ents []tailEntry, hi, maxSize uint64) []*pb.Entry {
 	out := make([]*pb.Entry, 0, fewEntries)
 	var size uint64
 	for i := range ents {
@@ -173,7 +173,7 @@ func collect(ents []held, hi, maxSize uint64) []*pb.Entry {
 const entryEncodingOverhead = 32
 
 // Term implements raft.Storage.
-func (s storage) Term(i uint64) (uint64, error) {
+func (s raftStorage) Term(i uint64) (uint64, error) {
 	if t, ok := s.g.term(i); ok {
 		return t, nil
 	}
@@ -191,7 +191,7 @@ func (g *Group) term(i uint64) (uint64, bool) {
 }
 
 // LastIndex implements raft.Storage.
-func (s storage) LastIndex() (uint64, error) { return s.g.lastIndex(), nil }
+func (s raftStorage) LastIndex() (uint64, error) { return s.g.lastIndex(), nil }
 
 func (g *Group) lastIndex() uint64 {
 	if len(g.tail.ents) > 0 {
@@ -201,17 +201,17 @@ func (g *Group) lastIndex() uint64 {
 }
 
 // FirstIndex implements raft.Storage.
-func (s storage) FirstIndex() (uint64, error) { return s.g.cfg.Log.FirstIndex(), nil }
+func (s raftStorage) FirstIndex() (uint64, error) { return s.g.cfg.Log.FirstIndex(), nil }
 
-// window is a part of the log that was read back with its payloads.
-type window struct {
+// logWindow is a part of the log that was read back with its payloads.
+type logWindow struct {
 	group *Group
 	first uint64
-	ents  []held
+	ents  []tailEntry
 	bytes int64
 }
 
-func (g *Group) windowAt(i uint64) *window {
+func (g *Group) windowAt(i uint64) *logWindow {
 	for _, w := range g.windows {
 		if i >= w.first && i-w.first < uint64(len(w.ents)) {
 			return w
@@ -271,7 +271,7 @@ func (g *Group) loaded(lo uint64, ents []LogEntry, err error) {
 		return
 	}
 	g.readError = nil
-	w := &window{group: g, first: ents[0].Index}
+	w := &logWindow{group: g, first: ents[0].Index}
 	good := true
 	for i, le := range ents {
 		t, known := g.term(le.Index)
@@ -303,7 +303,7 @@ func (g *Group) loaded(lo uint64, ents []LogEntry, err error) {
 	g.resume()
 }
 
-func (h *Host) dropWindow(w *window) {
+func (h *Host) dropWindow(w *logWindow) {
 	for i := range w.ents {
 		w.ents[i].release()
 	}
@@ -312,7 +312,7 @@ func (h *Host) dropWindow(w *window) {
 	w.group.windows = without(w.group.windows, w)
 }
 
-func without(ws []*window, w *window) []*window {
+func without(ws []*logWindow, w *logWindow) []*logWindow {
 	for i := range ws {
 		if ws[i] == w {
 			return append(ws[:i:i], ws[i+1:]...)
@@ -323,7 +323,7 @@ func without(ws []*window, w *window) []*window {
 
 // cutWindows drops windows that reach entry i or later.
 func (g *Group) cutWindows(i uint64) {
-	for _, w := range append([]*window(nil), g.windows...) {
+	for _, w := range append([]*logWindow(nil), g.windows...) {
 		if w.first+uint64(len(w.ents)) > i {
 			g.host.dropWindow(w)
 		}

@@ -20,21 +20,21 @@ const (
 	maxKeptBytes = 128 << 20
 )
 
-// chain holds the header areas that readArea found in a segment, keyed by the block at which each begins.
-type chain map[uint32]headerArea
+// headerChain holds the header areas that readArea found in a segment, keyed by the block at which each begins.
+type headerChain map[uint32]headerArea
 
 type headerArea struct {
-	header
+	batchHeader
 	area []byte
 }
 
 // readChain reads a segment's headers one after the other, up to the first invalid one. It reads
 // payloads only where they are so small that skipping them would cost more. It blocks, and uses no
 // mutable state of the Log.
-func (l *Log) readChain(f vfs.File, id SegmentID) chain {
-	w := &window{file: f, end: l.sb.SegmentBytes, buf: payload.New(maxWindow), size: 4 * block.Size}
+func (l *Log) readChain(f vfs.File, id SegmentID) headerChain {
+	w := &readBuffer{file: f, end: l.sb.SegmentBytes, buf: payload.New(maxWindow), size: 4 * block.Size}
 	defer w.buf.Release()
-	c := make(chain)
+	c := make(headerChain)
 	for at := uint32(0); at < l.segmentBlocks(); {
 		h, area, err := l.readArea(w, id, at)
 		if err != nil {
@@ -46,9 +46,9 @@ func (l *Log) readChain(f vfs.File, id SegmentID) chain {
 	return c
 }
 
-// window buffers reads that move forward through a file and skip parts of it. Nearby ranges are
+// readBuffer buffers reads that move forward through a file and skip parts of it. Nearby ranges are
 // served from one read of the file, and distant ranges from separate reads.
-type window struct {
+type readBuffer struct {
 	file io.ReaderAt
 	end  int64
 	buf  *payload.Buf
@@ -58,7 +58,7 @@ type window struct {
 }
 
 // ReadAt implements io.ReaderAt for aligned p and off.
-func (w *window) ReadAt(p []byte, off int64) (int, error) {
+func (w *readBuffer) ReadAt(p []byte, off int64) (int, error) {
 	if w.holds(p, off) {
 		return copy(p, w.buf.Bytes()[off-w.off:]), nil
 	}
@@ -75,28 +75,29 @@ func (w *window) ReadAt(p []byte, off int64) (int, error) {
 	return copy(p, w.buf.Bytes()), nil
 }
 
-func (w *window) holds(p []byte, off int64) bool {
+func (w *readBuffer) holds(p []byte, off int64) bool {
 	return off >= w.off && off+int64(len(p)) <= w.off+int64(w.n)
 }
 
 // batchAt returns the batch at a block, from the headers read ahead if possible.
-func (l *Log) batchAt(s *segment, at uint32, ahead chain) (batch, error) {
+func (l *Log) batchAt(s *segment, at uint32, ahead headerChain) (decodedBatch, error) {
 	if a, ok := ahead[at]; ok {
-		if b, ok := decodeRecords(&a.header, a.area); ok {
+		if b, ok := decodeRecords(&a.batchHeader, a.area); ok {
 			return b, nil
 		}
-		return batch{}, errNoBatch
+		return decodedBatch{}, errNoBatch
 	}
 	return l.readBatch(s.file, s.id, at)
 }
 
-// kept caches the header areas that hold entries above the durably applied index, keyed by segment and block.
-// Raft reads these entries again when the replicas open. A batch has entries of many replicas, and each
-// replica reads its entries separately, so without this cache the same area would be read many times.
-type kept map[SegmentID]map[uint32][]byte
+// headerCache caches the header areas that hold entries above the durably applied index, keyed by
+// segment and block. Raft reads these entries again when the replicas open. A batch has entries of many
+// replicas, and each replica reads its entries separately, so without this cache the same area would be
+// read many times.
+type headerCache map[SegmentID]map[uint32][]byte
 
 // keep adds the header area of an accepted batch to Log.kept.
-func (r *recovery) keep(b *batch) {
+func (r *logRecovery) keep(b *decodedBatch) {
 	if r.keptBytes+int(b.headerBytes) > maxKeptBytes || !r.unapplied(b) {
 		return
 	}
@@ -110,7 +111,7 @@ func (r *recovery) keep(b *batch) {
 }
 
 // unapplied reports whether a batch has an entry that is not durably applied.
-func (r *recovery) unapplied(b *batch) bool {
+func (r *logRecovery) unapplied(b *decodedBatch) bool {
 	for i := range b.sections {
 		s := &b.sections[i]
 		if n := len(s.entries); n > 0 {
@@ -131,11 +132,11 @@ func (l *Log) Recovered() {
 }
 
 // decodeKept decodes a kept header area. It was intact when it was read.
-func decodeKept(area []byte) (batch, error) {
+func decodeKept(area []byte) (decodedBatch, error) {
 	if h, ok := decodeFixed(area); ok {
 		if b, ok := decodeRecords(&h, area); ok {
 			return b, nil
 		}
 	}
-	return batch{}, errNoBatch
+	return decodedBatch{}, errNoBatch
 }

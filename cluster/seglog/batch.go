@@ -16,18 +16,18 @@ func (l *Log) beginBatch(s *segment, kind batchKind, stream int) {
 	r.area, r.bufs, r.crcs, r.parts, r.move, r.err = nil, r.bufs[:0], r.crcs[:0], r.parts[:0], nil, nil
 	r.zeros = 0
 	r.bufs = append(r.bufs, nil) // the header area
-	r.header = header{kind: kind, stream: uint8(stream), cluster: l.sb.Cluster, disk: l.sb.Disk, segment: s.id,
+	r.header = batchHeader{kind: kind, stream: uint8(stream), cluster: l.sb.Cluster, disk: l.sb.Disk, segment: s.id,
 		block: s.next, generation: s.generation, number: w.number, durable: w.durable}
 	for i, o := range w.open {
 		if o != nil {
-			r.header.tails[i] = position{o.id, o.next}
+			r.header.tails[i] = streamPosition{o.id, o.next}
 		}
 	}
 	w.number++
 }
 
 // endBatch finishes the header area.
-func (l *Log) endBatch(e *encoder) {
+func (l *Log) endBatch(e *headerEncoder) {
 	r := &l.w.round
 	r.area = e.finish(&r.header)
 	r.bufs[0] = r.area
@@ -71,7 +71,7 @@ func (l *Log) beginTable(s *segment, stream int) {
 func (l *Log) encodeTable() {
 	w := &l.w
 	e := newEncoder(w.buf)
-	for _, r := range l.order {
+	for _, r := range l.sortedReplicas {
 		if !r.laid.exists {
 			continue
 		}
@@ -105,7 +105,8 @@ func (l *Log) encodeTable() {
 // tableBytes bounds the size of a state table.
 func (l *Log) tableBytes() int {
 	const perReplica, perSegment, perVoid = sectionBytes, 2 * 10, 3 * 10
-	return fixedBytes + 64 + (len(l.order)+1)*perReplica + (len(l.claimed)+len(l.rotten)+numStreams)*perSegment +
+	return fixedBytes + 64 + (len(l.sortedReplicas)+1)*perReplica + (len(l.claimed)+len(l.corrupt)+
+		numStreams)*perSegment +
 		len(l.w.voids)*perVoid
 }
 
@@ -144,10 +145,10 @@ func (l *Log) segmentBlocks() uint32 { return uint32(l.sb.SegmentBytes / block.S
 // segment.
 const cutsKept = 3
 
-// room returns how many blocks of an open segment are still available for new batches. It excludes the space kept
-// at the end of the segment: one block for the seal (the empty batch that ends a segment), and enough for cutsKept
-// state tables, since each recovery after a crash writes one.
-func (l *Log) room(s *segment) uint32 {
+// freeBlocks returns how many blocks of an open segment are still available for new batches. It
+// excludes the space kept at the end of the segment: one block for the seal (the empty batch that ends
+// a segment), and enough for cutsKept state tables, since each recovery after a crash writes one.
+func (l *Log) freeBlocks(s *segment) uint32 {
 	keep := 1 + cutsKept*l.tableBlocks()
 	if free := l.segmentBlocks() - s.next; free > keep {
 		return free - keep
@@ -164,7 +165,7 @@ func (l *Log) largestBatch() int64 {
 // of the first write fits.
 func (l *Log) layWrites(s *segment) bool {
 	w := &l.w
-	room := l.room(s)
+	room := l.freeBlocks(s)
 	if room == 0 {
 		return false
 	}
@@ -184,7 +185,7 @@ func (l *Log) layWrites(s *segment) bool {
 			begun = true
 			l.beginBatch(s, kindWrites, fresh)
 		}
-		p := part{q: q, from: q.next, to: q.next + n, final: q.next+n == len(q.entries)}
+		p := writePart{q: q, from: q.next, to: q.next + n, final: q.next+n == len(q.entries)}
 		l.laySection(&e, &p)
 		for i := p.from; i < p.to; i++ {
 			l.layEntry(&e, q, i, s, &blocks, ord)
@@ -209,7 +210,7 @@ func (l *Log) layWrites(s *segment) bool {
 
 // fitting returns how many further entries of q fit into a batch that already has the given size,
 // or -1 if not even its section fits.
-func fitting(q *write, area int, blocks, room uint32, ord int) int {
+func fitting(q *queuedWrite, area int, blocks, room uint32, ord int) int {
 	area += sectionBytes
 	if area > maxHeaderBytes || blocksOf(area)+blocks > room {
 		return -1
@@ -230,10 +231,10 @@ func fitting(q *write, area int, blocks, room uint32, ord int) int {
 
 // laySection encodes the section for a part. A new hard state is written only with the last part of its
 // write, so that it is never durable before its entries (L5).
-func (l *Log) laySection(e *encoder, p *part) {
+func (l *Log) laySection(e *headerEncoder, p *writePart) {
 	q := p.q
 	laid := &q.r.laid
-	sec := section{key: q.r.key}
+	sec := replicaSection{key: q.r.key}
 	if p.from == 0 {
 		sec.flags = q.flags
 		laid.exists = q.flags&sectionRemove == 0
@@ -260,9 +261,9 @@ func (l *Log) laySection(e *encoder, p *part) {
 	e.section(&sec, p.to-p.from)
 }
 
-// layEntry encodes entry i of q. It sets slot.payload relative to the end of the header area, whose
+// layEntry encodes entry i of q. It sets entryLocation.payload relative to the end of the header area, whose
 // size is not known yet. placePayloads later makes it relative to the segment.
-func (l *Log) layEntry(e *encoder, q *write, i int, s *segment, blocks *uint32, ord int) {
+func (l *Log) layEntry(e *headerEncoder, q *queuedWrite, i int, s *segment, blocks *uint32, ord int) {
 	x := &q.entries[i]
 	n := 0
 	if x.Payload != nil {
@@ -277,12 +278,13 @@ func (l *Log) layEntry(e *encoder, q *write, i int, s *segment, blocks *uint32, 
 	l.stats.Entries++
 	l.stats.PayloadBytes += uint64(n)
 	r := q.r
-	place := slot{segment: s.id, bytes: uint32(n), batch: uint16(s.next), ord: uint16(ord), payload: uint16(rel)}
+	place := entryLocation{segment: s.id, bytes: uint32(n), batch: uint16(s.next), ord: uint16(ord),
+		payload: uint16(rel)}
 	l.claim(s, n)
 	if x.Index > r.trunc.Index && x.Index <= r.LastIndex() {
 		if sl := r.slot(x.Index); sl.pendingOf(q.seq) {
 			*sl = place
-			l.w.round.placed = append(l.w.round.placed, sl)
+			l.w.round.locations = append(l.w.round.locations, sl)
 			return
 		}
 	}
@@ -316,18 +318,18 @@ func (l *Log) addPayload(at int, p []byte) {
 func (l *Log) placePayloads(s *segment) {
 	r := &l.w.round
 	base := uint16(s.next + r.header.headerBlocks())
-	for i, sl := range r.placed {
+	for i, sl := range r.locations {
 		sl.payload += base
-		r.placed[i] = nil
+		r.locations[i] = nil
 	}
-	r.placed = r.placed[:0]
+	r.locations = r.locations[:0]
 }
 
 // layMoves puts as many survivors of the first queued moveBatch as fit into one batch in s.
 func (l *Log) layMoves(s *segment) bool {
 	w := &l.w
 	m := w.moves[0]
-	room := l.room(s)
+	room := l.freeBlocks(s)
 	area, n := fixedBytes, 0
 	var blocks uint32
 	for _, x := range m.moves[m.next:] {

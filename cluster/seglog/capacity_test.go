@@ -14,7 +14,7 @@ import (
 // made returns the number of segment files on the disk.
 func (g *rig) made() (n int) {
 	g.t.Helper()
-	names, err := g.fs.List(path.Join(rigDir, logFolder))
+	names, err := g.fs.List(path.Join(rigDir, logDir))
 	if err != nil {
 		g.t.Fatalf("list the segments: %v", err)
 	}

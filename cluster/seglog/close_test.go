@@ -64,9 +64,9 @@ func TestNothingIsAskedAfterClose(t *testing.T) {
 		t.Fatal("the script must fill the disk")
 	}
 	asked := 0
-	g.loop.Post(func() { g.log.Close(func(error) { asked, index.asked = index.asked, 0 }) })
+	g.loop.Post(func() { g.log.Close(func(error) { asked, index.requested = index.requested, 0 }) })
 	g.run(time.Second)
-	if asked == 0 || index.asked > 0 {
-		t.Errorf("asked %d times before, %d times after", asked, index.asked)
+	if asked == 0 || index.requested > 0 {
+		t.Errorf("asked %d times before, %d times after", asked, index.requested)
 	}
 }

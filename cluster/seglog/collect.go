@@ -28,7 +28,7 @@ const (
 	againAfter = 4
 )
 
-// collector copies the live blocks of mostly dead sealed segments into the stream of survivors,
+// segmentCollector copies the live blocks of mostly dead sealed segments into the stream of survivors,
 // which empties those segments.
 //
 // One run works like this:
@@ -39,7 +39,7 @@ const (
 //  4. Copy them batch by batch. After each durable batch, the index points at the copies.
 //
 // A victim becomes free once no durable checkpoint points at it.
-type collector struct {
+type segmentCollector struct {
 	running bool
 	check   bool // segments have changed since the last check
 	pokes   uint64
@@ -53,23 +53,23 @@ type collector struct {
 	// wait is the function that resumes a run which has paused for lack of budget. It is nil if no run is
 	// paused.
 	wait func()
-	// gathered is the done callback of a run that Gather started. It is nil in other runs.
-	gathered func()
+	// defragmented is the done callback of a run that Gather started. It is nil in other runs.
+	defragmented func()
 
 	victims []*segment
-	found   []survivor
+	found   []liveRecord
 	next    int  // found[:next] are copied
 	broken  bool // the victim being read has unreadable headers
 }
 
-// survivor is a record to move.
-type survivor struct {
+// liveRecord is a record to move.
+type liveRecord struct {
 	Record
 	from Location
 }
 
 // earn adds the budget for bytes written.
-func (g *collector) earn(bytes int) {
+func (g *segmentCollector) earn(bytes int) {
 	g.budget = min(maxBudget, g.budget+int64(float64(bytes)*g.rate))
 }
 
@@ -121,7 +121,7 @@ func (l *Log) collect() {
 	g.found, g.next = g.found[:0], 0
 	for _, s := range g.victims {
 		s.busy = true
-		if s.rotten { // this copy happens once and needs no earned budget
+		if s.corrupt { // this copy happens once and needs no earned budget
 			g.budget = max(0, g.budget) + int64(l.live(s))*block.Size
 		}
 	}
@@ -148,7 +148,7 @@ func (l *Log) due() bool {
 	fill := float64(taken) / float64(used)
 	l.gc.rate = min(8, max(0.5, 1.5*fill/max(0.05, 1-fill)))
 	switch {
-	case l.rotDue():
+	case l.corruptionDue():
 		return true
 	case l.Shortage():
 		if waiting > 0 {
@@ -179,7 +179,7 @@ func (l *Log) chooseVictims() []*segment {
 			all = append(all, candidate{s, l.live(s), math.Inf(1)})
 			continue
 		}
-		if !l.collectible(s) || s.rotten {
+		if !l.collectible(s) || s.corrupt {
 			continue
 		}
 		if s.collected > 0 && (!short || l.gc.pokes < s.collected+againAfter) {
@@ -211,9 +211,9 @@ func (l *Log) chooseVictims() []*segment {
 	_, possible := l.usable()
 	most := int64(max(0, possible-l.urgent())) * l.largestBatch()
 	if s := l.w.open[survivors]; s != nil && len(l.w.moves) == 0 { // waiting moves come first and may not fit there
-		most += int64(l.room(s))
+		most += int64(l.freeBlocks(s))
 	}
-	if len(all) == 0 || !all[0].s.rotten || short {
+	if len(all) == 0 || !all[0].s.corrupt || short {
 		most = min(most, l.largestBatch())
 	}
 	most = int64(float64(most) * fullVictim)
@@ -222,7 +222,7 @@ func (l *Log) chooseVictims() []*segment {
 		if len(victims) == maxVictims {
 			break
 		}
-		if int64(c.live) > most || c.s.rotten != all[0].s.rotten {
+		if int64(c.live) > most || c.s.corrupt != all[0].s.corrupt {
 			continue
 		}
 		most -= int64(c.live)
@@ -238,7 +238,7 @@ func (l *Log) collectible(s *segment) bool {
 
 // victimStep is the result of reading one piece of a victim's headers.
 type victimStep struct {
-	batches []batch
+	batches []decodedBatch
 	next    uint32
 	end     bool
 	broken  bool // a header, or the seal, was not where it should be
@@ -302,7 +302,7 @@ func (l *Log) readHeaders(f vfs.File, id SegmentID, generation uint64, from uint
 }
 
 // findLive appends to found those records of a batch that the index still points at.
-func (l *Log) findLive(found *[]survivor, s *segment, b *batch) {
+func (l *Log) findLive(found *[]liveRecord, s *segment, b *decodedBatch) {
 	for i := range b.sections {
 		sec := &b.sections[i]
 		for k := range sec.entries {
@@ -336,7 +336,7 @@ func (l *Log) anyLive(id SegmentID, from, n uint32) bool {
 // addLive finds the runs of live blocks in r, and appends them to *found. The argument at is the block of the
 // segment where r's payload begins. Blocks for which the slice named is true are skipped, because other
 // records cover them.
-func (l *Log) addLive(found *[]survivor, id SegmentID, r Record, at uint32, named []bool) {
+func (l *Log) addLive(found *[]liveRecord, id SegmentID, r Record, at uint32, named []bool) {
 	n := uint32(len(r.CRCs))
 	live := func(i uint32) bool {
 		return l.owner.Live(id, uint16(at+i)) && (named == nil || !named[at+i])
@@ -355,7 +355,7 @@ func (l *Log) addLive(found *[]survivor, id SegmentID, r Record, at uint32, name
 		part := r
 		part.Block += block.Index(i)
 		part.CRCs = r.CRCs[i:k:k]
-		*found = append(*found, survivor{part, Location{id, uint16(at + i)}})
+		*found = append(*found, liveRecord{part, Location{id, uint16(at + i)}})
 		i = k
 	}
 }
@@ -377,7 +377,7 @@ func compareRecords(a, b *Record) int {
 }
 
 func (l *Log) sortFound() {
-	slices.SortStableFunc(l.gc.found, func(a, b survivor) int { return compareRecords(&a.Record, &b.Record) })
+	slices.SortStableFunc(l.gc.found, func(a, b liveRecord) int { return compareRecords(&a.Record, &b.Record) })
 	l.copyNext()
 }
 
@@ -406,7 +406,7 @@ func (l *Log) copyNext() {
 	g.budget -= int64(blocks) * block.Size
 	buf := payload.New(blocks * block.Size)
 	var good []Move
-	var bad []survivor
+	var bad []liveRecord
 	var bytes []byte
 	l.loop.Do(loop.Merge, func() { good, bad, bytes = l.readSurvivors(part, buf.Bytes()) }, func() {
 		for i := range bad {
@@ -425,10 +425,10 @@ func (l *Log) copyNext() {
 	})
 }
 
-// tell passes moves to the index. It sets gc.unsaved, which makes collection wait for a checkpoint,
+// notify passes moves to the index. It sets gc.unsaved, which makes collection wait for a checkpoint,
 // only if the index accepts a move. Rejected moves need no checkpoint, so collection could wait for
 // one forever if they set gc.unsaved too.
-func (l *Log) tell(moves []Move) {
+func (l *Log) notify(moves []Move) {
 	was := l.owner.LiveTotal()
 	l.owner.ApplyMoves(moves)
 	l.gc.unsaved = l.gc.unsaved || l.owner.LiveTotal() != was
@@ -449,7 +449,7 @@ func (l *Log) drop() {
 
 // readSurvivors reads records into buf, one after the other, and checks their CRCs. Records that
 // cannot be read or fail the check are returned in bad. It blocks.
-func (l *Log) readSurvivors(part []survivor, buf []byte) (good []Move, bad []survivor, bytes []byte) {
+func (l *Log) readSurvivors(part []liveRecord, buf []byte) (good []Move, bad []liveRecord, bytes []byte) {
 	at := 0
 	good = make([]Move, 0, len(part))
 	for i := range part {
@@ -469,8 +469,8 @@ func (l *Log) readSurvivors(part []survivor, buf []byte) (good []Move, bad []sur
 // endRun releases the victims.
 func (l *Log) endRun(moved bool) {
 	g := &l.gc
-	if g.gathered != nil {
-		l.endGather()
+	if g.defragmented != nil {
+		l.endDefragment()
 		return
 	}
 	for _, s := range g.victims {

@@ -37,14 +37,14 @@ const (
 	numStreams
 )
 
-// position is where a stream's next batch goes. segment is 0 if the stream has no open segment.
-type position struct {
+// streamPosition is where a stream's next batch goes. segment is 0 if the stream has no open segment.
+type streamPosition struct {
 	segment SegmentID
 	block   uint32
 }
 
-// header is the fixed part of a batch.
-type header struct {
+// batchHeader is the fixed part of a batch.
+type batchHeader struct {
 	kind       batchKind
 	stream     uint8
 	cluster    block.ClusterID
@@ -60,20 +60,20 @@ type header struct {
 	records       uint32
 	// tails are the positions of the streams before this batch. If a stream's chain of batches breaks
 	// before that stream's tail, the break is rot and not a torn write.
-	tails [numStreams]position
+	tails [numStreams]streamPosition
 }
 
 func blocksOf(n int) uint32 { return uint32((n + block.Size - 1) / block.Size) }
 
-func (h *header) headerBlocks() uint32 { return blocksOf(int(h.headerBytes)) }
+func (h *batchHeader) headerBlocks() uint32 { return blocksOf(int(h.headerBytes)) }
 
 // next returns the block after the batch.
-func (h *header) next() uint32 { return h.block + h.headerBlocks() + h.payloadBlocks }
+func (h *batchHeader) next() uint32 { return h.block + h.headerBlocks() + h.payloadBlocks }
 
 var le = binary.LittleEndian
 
 // put writes the fixed part into p, with a CRC of 0.
-func (h *header) put(p []byte) {
+func (h *batchHeader) put(p []byte) {
 	le.PutUint32(p[0:], batchMagic)
 	le.PutUint16(p[4:], formatVersion)
 	p[6], p[7] = byte(h.kind), h.stream
@@ -105,7 +105,7 @@ func known(p []byte) bool { v := le.Uint16(p[4:]); return v == 1 || v == formatV
 
 // decodeFixed reads the fixed part and checks that its lengths are possible. checkArea verifies the
 // rest.
-func decodeFixed(p []byte) (h header, ok bool) {
+func decodeFixed(p []byte) (h batchHeader, ok bool) {
 	if len(p) < fixedBytes || le.Uint32(p) != batchMagic || !known(p) {
 		return h, false
 	}
@@ -121,7 +121,7 @@ func decodeFixed(p []byte) (h header, ok bool) {
 	h.payloadBlocks = le.Uint32(p[76:])
 	h.records = le.Uint32(p[80:])
 	for i := range h.tails {
-		h.tails[i] = position{SegmentID(le.Uint32(p[84+8*i:])), le.Uint32(p[88+8*i:])}
+		h.tails[i] = streamPosition{SegmentID(le.Uint32(p[84+8*i:])), le.Uint32(p[88+8*i:])}
 	}
 	const most = MaxSegmentBytes / block.Size
 	ok = h.kind >= kindWrites && h.kind <= kindSeal && h.stream < numStreams &&
@@ -155,10 +155,10 @@ const (
 	sectionDamaged             // in a state table: an earlier recovery found the replica damaged (L4)
 )
 
-// section is the part of a batch that belongs to one replica. It holds new entries, if any, and the replica's
-// complete state after them. Since the state is complete, a later section makes up for the state in an
-// earlier one that is lost.
-type section struct {
+// replicaSection is the part of a batch that belongs to one replica. It holds new entries, if any, and
+// the replica's complete state after them. Since the state is complete, a later section makes up for
+// the state in an earlier one that is lost.
+type replicaSection struct {
 	key   ReplicaKey
 	flags uint8
 	hard  HardState
@@ -193,11 +193,11 @@ type segmentUse struct {
 	generation uint64
 }
 
-// void is an inclusive range of batch numbers that a recovery declared invalid, together with a segment that
-// may still hold such batches. A batch with one of these numbers is never accepted again (L3).
+// voidRange is an inclusive range of batch numbers that a recovery declared invalid, together with a
+// segment that may still hold such batches. A batch with one of these numbers is never accepted again (L3).
 //
 // If there are too many such segments to list, segment is anySegment.
-type void struct {
+type voidRange struct {
 	from, to uint64
 	segment  SegmentID
 }
@@ -205,23 +205,23 @@ type void struct {
 // anySegment makes a void apply to all segments that have not been written since its recovery.
 const anySegment SegmentID = 0
 
-// batch is a decoded header area.
-type batch struct {
-	header
+// decodedBatch is a decoded header area.
+type decodedBatch struct {
+	batchHeader
 	area     []byte // the bytes it was decoded from
-	sections []section
+	sections []replicaSection
 	moves    []moveRecord
 	claimed  []segmentUse
-	voids    []void
+	voids    []voidRange
 }
 
-// encoder builds a header area in a borrowed buffer.
-type encoder struct {
+// headerEncoder builds a header area in a borrowed buffer.
+type headerEncoder struct {
 	area    []byte
 	records uint32
 }
 
-func newEncoder(buf []byte) encoder { return encoder{area: buf[:fixedBytes]} }
+func newEncoder(buf []byte) headerEncoder { return headerEncoder{area: buf[:fixedBytes]} }
 
 // sectionBytes bounds an encoded section without its entries, entryBytes an entry without its data,
 // and moveBytes a moved record without its CRCs.
@@ -231,7 +231,7 @@ const (
 	moveBytes    = 1 + 16 + 9*binary.MaxVarintLen64
 )
 
-func (e *encoder) section(s *section, entries int) {
+func (e *headerEncoder) section(s *replicaSection, entries int) {
 	a := append(e.area, recSection, s.flags)
 	for _, v := range [...]uint64{uint64(s.key.Group), uint64(s.key.Replica), s.hard.Term, s.hard.Vote, s.hard.Commit,
 		s.trunc.Index, s.trunc.Term, s.last, s.prev, uint64(entries)} {
@@ -245,7 +245,7 @@ func (e *encoder) section(s *section, entries int) {
 }
 
 // entry appends an entry to the last section and returns where the CRC of its payload belongs.
-func (e *encoder) entry(x *Entry, payloadBytes int) (crcAt int) {
+func (e *headerEncoder) entry(x *Entry, payloadBytes int) (crcAt int) {
 	crcAt = len(e.area)
 	a := append(e.area, 0, 0, 0, 0)
 	a = binary.AppendUvarint(a, x.Term)
@@ -255,7 +255,7 @@ func (e *encoder) entry(x *Entry, payloadBytes int) (crcAt int) {
 	return crcAt
 }
 
-func (e *encoder) move(r *Record, from Location) {
+func (e *headerEncoder) move(r *Record, from Location) {
 	a := append(e.area, recMove)
 	a = binary.AppendUvarint(a, uint64(r.Key.Group))
 	a = binary.AppendUvarint(a, uint64(r.Key.Replica))
@@ -272,7 +272,7 @@ func (e *encoder) move(r *Record, from Location) {
 	e.records++
 }
 
-func (e *encoder) segments(uses []segmentUse) {
+func (e *headerEncoder) segments(uses []segmentUse) {
 	a := binary.AppendUvarint(append(e.area, recSegments), uint64(len(uses)))
 	for _, u := range uses {
 		a = binary.AppendUvarint(a, uint64(u.id))
@@ -282,7 +282,7 @@ func (e *encoder) segments(uses []segmentUse) {
 	e.records++
 }
 
-func (e *encoder) voids(voids []void) {
+func (e *headerEncoder) voids(voids []voidRange) {
 	a := binary.AppendUvarint(append(e.area, recVoids), uint64(len(voids)))
 	for _, v := range voids {
 		a = binary.AppendUvarint(a, v.from)
@@ -294,7 +294,7 @@ func (e *encoder) voids(voids []void) {
 }
 
 // finish fills in the fixed part and returns the area, padded to whole blocks.
-func (e *encoder) finish(h *header) []byte {
+func (e *headerEncoder) finish(h *batchHeader) []byte {
 	h.headerBytes = uint32(len(e.area))
 	h.records = e.records
 	h.put(e.area)
@@ -303,14 +303,14 @@ func (e *encoder) finish(h *header) []byte {
 	return padded
 }
 
-// reader takes values from the front of a record. After the first missing value bad is set and
+// recordReader takes values from the front of a record. After the first missing value bad is set and
 // every value reads as zero.
-type reader struct {
+type recordReader struct {
 	p   []byte
 	bad bool
 }
 
-func (r *reader) uvarint() uint64 {
+func (r *recordReader) uvarint() uint64 {
 	v, n := binary.Uvarint(r.p)
 	if n <= 0 {
 		r.bad, r.p = true, nil
@@ -320,7 +320,7 @@ func (r *reader) uvarint() uint64 {
 	return v
 }
 
-func (r *reader) bytes(n uint64) []byte {
+func (r *recordReader) bytes(n uint64) []byte {
 	if n > uint64(len(r.p)) {
 		r.bad, r.p = true, nil
 		return nil
@@ -330,14 +330,14 @@ func (r *reader) bytes(n uint64) []byte {
 	return b
 }
 
-func (r *reader) byte() byte {
+func (r *recordReader) byte() byte {
 	if b := r.bytes(1); b != nil {
 		return b[0]
 	}
 	return 0
 }
 
-func (r *reader) uint32() uint32 {
+func (r *recordReader) uint32() uint32 {
 	if b := r.bytes(4); b != nil {
 		return le.Uint32(b)
 	}
@@ -345,7 +345,7 @@ func (r *reader) uint32() uint32 {
 }
 
 // count reads the number of following items, each at least size bytes long.
-func (r *reader) count(size int) int {
+func (r *recordReader) count(size int) int {
 	n := r.uvarint()
 	if n > uint64(len(r.p)/size) {
 		r.bad, r.p = true, nil
@@ -356,9 +356,9 @@ func (r *reader) count(size int) int {
 
 // decodeRecords reads the records of a complete header area. Data and CRCs in the result may alias
 // area. ok is false if the records are malformed.
-func decodeRecords(h *header, area []byte) (b batch, ok bool) {
-	b.header, b.area = *h, area[:h.headerBytes]
-	r := &reader{p: area[fixedBytes:h.headerBytes]}
+func decodeRecords(h *batchHeader, area []byte) (b decodedBatch, ok bool) {
+	b.batchHeader, b.area = *h, area[:h.headerBytes]
+	r := &recordReader{p: area[fixedBytes:h.headerBytes]}
 	at := h.block + h.headerBlocks()
 	for range h.records {
 		switch r.byte() {
@@ -376,7 +376,7 @@ func decodeRecords(h *header, area []byte) (b batch, ok bool) {
 			for range r.count(3) {
 				from, n, id := r.uvarint(), r.uvarint(), r.uvarint()
 				r.bad = r.bad || from+n < from || id > 1<<32-1
-				b.voids = append(b.voids, void{from, from + n, SegmentID(id)})
+				b.voids = append(b.voids, voidRange{from, from + n, SegmentID(id)})
 			}
 		default:
 			r.bad = true
@@ -388,8 +388,8 @@ func decodeRecords(h *header, area []byte) (b batch, ok bool) {
 	return b, len(r.p) == 0 && at == h.next()
 }
 
-func decodeSection(r *reader, b *batch, at uint32) uint32 {
-	s := section{flags: r.byte()}
+func decodeSection(r *recordReader, b *decodedBatch, at uint32) uint32 {
+	s := replicaSection{flags: r.byte()}
 	s.key = ReplicaKey{block.GroupID(r.uvarint()), block.ReplicaID(r.uvarint())}
 	s.hard = HardState{r.uvarint(), r.uvarint(), r.uvarint()}
 	s.trunc = EntryID{r.uvarint(), r.uvarint()}
@@ -423,7 +423,7 @@ func decodeSection(r *reader, b *batch, at uint32) uint32 {
 	return at
 }
 
-func decodeMove(r *reader, b *batch, at uint32, origin bool) uint32 {
+func decodeMove(r *recordReader, b *decodedBatch, at uint32, origin bool) uint32 {
 	var m moveRecord
 	m.Key = ReplicaKey{block.GroupID(r.uvarint()), block.ReplicaID(r.uvarint())}
 	copy(m.Volume[:], r.bytes(16))

@@ -12,26 +12,28 @@ import (
 )
 
 // sampleArea encodes one batch with every kind of record.
-func sampleArea() (header, []byte) {
+func sampleArea() (batchHeader, []byte) {
 	e := newEncoder(payload.New(maxHeaderBytes).Bytes())
 	entries := []Entry{{Term: 7, Index: 21, Data: []byte("first")}, {Term: 8, Index: 22},
 		{Term: 8, Index: 23, Data: make([]byte, 5000)}}
 	bytes := []int{block.Size, 0, 9000}
-	e.section(&section{key: ReplicaKey{300, 2}, flags: sectionCreate, hard: HardState{8, 1, 20}, trunc: EntryID{20, 6},
-		last: 23, first: 21}, 3)
+	e.section(&replicaSection{key: ReplicaKey{300, 2}, flags: sectionCreate, hard: HardState{8, 1, 20},
+		trunc: EntryID{20, 6},
+		last:  23, first: 21}, 3)
 	for i := range entries {
 		at := e.entry(&entries[i], bytes[i])
 		le.PutUint32(e.area[at:], uint32(1000+i))
 	}
-	e.section(&section{key: ReplicaKey{1, 1}, last: 9, trunc: EntryID{9, 1}}, 0)
+	e.section(&replicaSection{key: ReplicaKey{1, 1}, last: 9, trunc: EntryID{9, 1}}, 0)
 	e.move(&Record{Key: ReplicaKey{5, 6}, Volume: block.VolumeID{1, 2}, Chunk: 1 << 30, Block: 1008, Generation: 3,
 		Written: block.MakeVersion(2, 77),
 		CRCs:    []uint32{9, 8, 7}}, Location{70000, 16383})
 	e.segments([]segmentUse{{1, 5}, {70000, 1 << 40}})
-	e.voids([]void{{100, 163, 4}})
-	h := header{kind: kindWrites, stream: survivors, cluster: block.ClusterID{1}, disk: block.DiskID{2}, segment: 9,
-		block: 17, generation: 40, number: 50,
-		durable: 49, payloadBlocks: 1 + 3 + 3, tails: [numStreams]position{{9, 17}, {3, 4}}}
+	e.voids([]voidRange{{100, 163, 4}})
+	h := batchHeader{kind: kindWrites, stream: survivors, cluster: block.ClusterID{1}, disk: block.DiskID{2},
+		segment: 9,
+		block:   17, generation: 40, number: 50,
+		durable: 49, payloadBlocks: 1 + 3 + 3, tails: [numStreams]streamPosition{{9, 17}, {3, 4}}}
 	area := e.finish(&h)
 	sealHeader(area[:h.headerBytes])
 	return h, area
@@ -63,7 +65,7 @@ func TestBatchRoundTrip(t *testing.T) {
 		m.Written != block.MakeVersion(2, 77) || !reflect.DeepEqual(m.CRCs, []uint32{9, 8, 7}) {
 		t.Fatalf("%+v", m)
 	}
-	if !reflect.DeepEqual(b.claimed, []segmentUse{{1, 5}, {70000, 1 << 40}}) || b.voids[0] != (void{100, 163, 4}) {
+	if !reflect.DeepEqual(b.claimed, []segmentUse{{1, 5}, {70000, 1 << 40}}) || b.voids[0] != (voidRange{100, 163, 4}) {
 		t.Fatalf("%v %v", b.claimed, b.voids)
 	}
 	for i := range area[:h.headerBytes] {
@@ -80,7 +82,8 @@ func TestMovesOfVersion1(t *testing.T) {
 	e := newEncoder(payload.New(maxHeaderBytes).Bytes())
 	e.move(&Record{Key: ReplicaKey{5, 6}, Block: 7, CRCs: []uint32{9, 8}}, Location{})
 	e.area = e.area[:len(e.area)-2]
-	h := header{kind: kindMoves, stream: survivors, segment: 9, block: 17, generation: 40, number: 50, payloadBlocks: 2}
+	h := batchHeader{kind: kindMoves, stream: survivors, segment: 9, block: 17, generation: 40, number: 50,
+		payloadBlocks: 2}
 	area := e.finish(&h)
 	if _, ok := decodeRecords(&h, area[:h.headerBytes]); ok {
 		t.Error("a batch of version 2 without them decodes")
@@ -99,9 +102,9 @@ func FuzzBatch(f *testing.F) {
 	f.Add(area[:h.headerBytes])
 	f.Add(area)
 	f.Add(make([]byte, block.Size))
-	small := header{kind: kindMoves, generation: 1, number: 2, durable: 1, block: 1, payloadBlocks: 1}
+	small := batchHeader{kind: kindMoves, generation: 1, number: 2, durable: 1, block: 1, payloadBlocks: 1}
 	e := newEncoder(payload.New(maxHeaderBytes).Bytes())
-	e.section(&section{key: ReplicaKey{1, 1}, last: 9, trunc: EntryID{8, 1}, first: 9}, 1)
+	e.section(&replicaSection{key: ReplicaKey{1, 1}, last: 9, trunc: EntryID{8, 1}, first: 9}, 1)
 	e.entry(&Entry{Term: 1, Data: []byte("x")}, 10)
 	f.Add(bytes.Clone(e.finish(&small)[:small.headerBytes]))
 	f.Add([]byte{})

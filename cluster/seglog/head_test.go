@@ -46,7 +46,7 @@ func TestRottenHeadFreesNothingThatIsLive(t *testing.T) {
 				t.Fatal(err)
 			}
 			p := make([]byte, block.Size)
-			for b := range rottenSegmentBytes / block.Size {
+			for b := range corruptSegmentBytes / block.Size {
 				if _, err := f.ReadAt(p, int64(b)*block.Size); err != nil {
 					t.Fatal(err)
 				}
@@ -70,14 +70,14 @@ func TestRottenHeadFreesNothingThatIsLive(t *testing.T) {
 		"a head of zeros":    zero(func(b int) bool { return b == 0 }),
 		"all headers zeroed": zero(func(int) bool { return true }),
 	} {
-		t.Run(name, func(t *testing.T) { t.Parallel(); rottenHead(t, rot) })
+		t.Run(name, func(t *testing.T) { t.Parallel(); corruptHead(t, rot) })
 	}
 }
 
-const rottenSegmentBytes = 128 << 10
+const corruptSegmentBytes = 128 << 10
 
-func rottenHead(t *testing.T, rot func(*testing.T, *vfs.Sim)) {
-	const segmentBytes = rottenSegmentBytes
+func corruptHead(t *testing.T, rot func(*testing.T, *vfs.Sim)) {
+	const segmentBytes = corruptSegmentBytes
 	fs := vfs.NewSim(0)
 	sb := Superblock{Disk: block.DiskID{1}, SegmentBytes: segmentBytes}
 	if err := Format(fs, "/d", sb); err != nil {
@@ -167,7 +167,7 @@ func readFile(fs vfs.FS, name string, p []byte) error {
 // content had not existed (L4, L5).
 func TestZeroedHeadOfTheNewestSegment(t *testing.T) {
 	t.Parallel()
-	const segmentBytes = rottenSegmentBytes
+	const segmentBytes = corruptSegmentBytes
 	fs := vfs.NewSim(0)
 	sb := Superblock{Disk: block.DiskID{1}, SegmentBytes: segmentBytes}
 	if err := Format(fs, "/d", sb); err != nil {
@@ -259,6 +259,6 @@ func TestRottenHeadAfterFilesWereGivenBack(t *testing.T) {
 	}
 	newest := g.log.segs[slices.IndexFunc(g.log.segs, func(s *segment) bool { return s.generation == g.log.w.table })]
 	g.loop.Kill()
-	g.rot(newest.id, 0, 60)
+	g.corrupt(newest.id, 0, 60)
 	g.open() // compares hard states
 }

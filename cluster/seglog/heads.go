@@ -11,9 +11,9 @@ import (
 
 // openSegments opens the existing segment files. It syncs any data that a killed process may have left
 // in the page cache, and makes sure that later reads come from the disk.
-func (r *recovery) openSegments() error {
+func (r *logRecovery) openSegments() error {
 	l := r.l
-	folder := path.Join(l.dir, logFolder)
+	folder := path.Join(l.dir, logDir)
 	if err := l.fs.MkdirAll(folder); err != nil {
 		return err
 	}
@@ -74,21 +74,21 @@ func (l *Log) openFile(s *segment) error {
 // segments beyond it.
 const MaxSegments = 1 << 21
 
-// head is the content of a segment's block 0.
-type head struct {
-	header
+// segmentHead is the content of a segment's block 0.
+type segmentHead struct {
+	batchHeader
 	err error
 }
 
 // findTable reads the head of every segment and keeps the newest state table.
-func (r *recovery) findTable() error {
+func (r *logRecovery) findTable() error {
 	l := r.l
 	var odd []*segment
-	found := make([]head, len(l.segs))
+	found := make([]segmentHead, len(l.segs))
 	_ = each(l.opt.Parallel, len(l.segs), func(i int) error {
 		if f := l.segs[i].file; f != nil {
 			b, err := l.readBatch(f, l.segs[i].id, 0)
-			found[i] = head{b.header, err}
+			found[i] = segmentHead{b.batchHeader, err}
 		}
 		return nil
 	})
@@ -108,9 +108,9 @@ func (r *recovery) findTable() error {
 			continue
 		}
 		s.generation, s.last = b.number, b.number
-		r.heads[s.id] = b.header
+		r.heads[s.id] = b.batchHeader
 		if b.number > r.table.number {
-			r.table.header = b.header
+			r.table.batchHeader = b.batchHeader
 		}
 	}
 	if r.table.number > 0 {
@@ -132,7 +132,7 @@ func (r *recovery) findTable() error {
 // findGone finds segments whose files are gone although the index points into them. Their content
 // counts as rotten. They must stay allocated: if their ids were reused, the index would mistake new blocks
 // for the lost ones, and would free the new blocks when the lost ones are overwritten.
-func (r *recovery) findGone() {
+func (r *logRecovery) findGone() {
 	l := r.l
 	if r.table.number == 0 || l.opt.Live == nil {
 		return
@@ -146,12 +146,12 @@ func (r *recovery) findGone() {
 		}
 		s := l.segment(id)
 		s.state, s.generation, s.last = sealed, 1, 1
-		l.noteRot(s)
+		l.noteCorruption(s)
 		l.opt.Log.Warn("the file of a segment is gone, and the index points into it", "segment", id)
 		if l.w.open[fresh] == nil {
 			// No segment is known to follow the last seal. The missing one may have been next, and
 			// may have held votes.
-			r.rotten(fresh, id, 0, r.last.number+1)
+			r.corrupt(fresh, id, 0, r.last.number+1)
 		}
 	}
 }
@@ -196,7 +196,7 @@ func unwritten(f vfs.File, size int64) bool {
 // probe examines segments whose head is neither valid nor unused. Either the head was torn while
 // the segment was being reused, and nothing newer follows, or it has rotted. A segment that holds
 // batches, or blocks that the index points at, stays sealed until the index no longer needs it.
-func (r *recovery) probe(odd []*segment) error {
+func (r *logRecovery) probe(odd []*segment) error {
 	for _, s := range odd {
 		h, newer, err := r.resync(s, 1, 0, r.table.number)
 		if err != nil {
@@ -212,7 +212,7 @@ func (r *recovery) probe(odd []*segment) error {
 					r.l.opt.Log.Warn("no header of a segment can be read; the segment is kept, since the index points into it",
 						"segment", s.id)
 					s.state, s.fresh, s.generation, s.last = sealed, false, 1, 1
-					r.l.noteRot(s)
+					r.l.noteCorruption(s)
 				}
 				continue
 			}
@@ -223,9 +223,9 @@ func (r *recovery) probe(odd []*segment) error {
 					"Replace the disk, and its replicas are filled from others; nothing on it was changed", s.id)
 		}
 		s.state, s.fresh, s.generation, s.last = sealed, false, h.generation, h.number
-		r.l.noteRot(s)
+		r.l.noteCorruption(s)
 		if newer {
-			r.heads[s.id] = header{stream: h.stream, number: h.generation, generation: h.generation, segment: s.id}
+			r.heads[s.id] = batchHeader{stream: h.stream, number: h.generation, generation: h.generation, segment: s.id}
 			r.table.claimed = append(r.table.claimed, segmentUse{s.id, h.generation})
 		}
 	}

@@ -18,7 +18,7 @@ const (
 	surplusFree = 4 // keep this many free files, plus one for every four segments in use
 )
 
-type idler struct {
+type idleState struct {
 	timer   loop.Timer
 	touched bool   // something was written since the timer was set
 	running bool   // idle work is in flight

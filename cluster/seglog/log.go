@@ -48,7 +48,7 @@ type Options struct {
 // batch's header can state that all earlier ones are durable, and a crash tears at most one batch.
 //
 // Invariants between turns:
-//   - An entry with a place on disk (slot.segment != 0) that is not in the batch in flight is
+//   - An entry with a place on disk (entryLocation.segment != 0) that is not in the batch in flight is
 //     durable, and its segment has a claim for it.
 //   - A claim ends only after the write that ends it is durable.
 //   - A segment is reused only when it is empty (no claims, nothing live, all its batches older
@@ -67,22 +67,22 @@ type Log struct {
 	mu          sync.RWMutex
 	segs        []*segment // segs[i] has id i+1
 	// Running totals, so that Space need not scan every segment:
-	counts      [numStates]int         // of segs, by state
-	claimed     map[SegmentID]*segment // segments with claims
-	claimBlocks int64                  // over all segments
-	rotten      map[SegmentID]*segment // segments with unreadable headers
-	looks       int                    // segments opened or sealed since the last scan of all segments
-	replicas    map[ReplicaKey]*Replica
-	order       []*Replica // by key
-	shut        bool       // the files are closed
-	moved       []Move     // moves made by an earlier process; Start passes them to the index
-	kept        kept       // nil once all replicas are open
+	counts         [numStates]int         // of segs, by state
+	claimed        map[SegmentID]*segment // segments with claims
+	claimBlocks    int64                  // over all segments
+	corrupt        map[SegmentID]*segment // segments with unreadable headers
+	sinceScan      int                    // segments opened or sealed since the last scan of all segments
+	replicas       map[ReplicaKey]*Replica
+	sortedReplicas []*Replica  // by key
+	shut           bool        // the files are closed
+	moved          []Move      // moves made by an earlier process; Start passes them to the index
+	kept           headerCache // nil once all replicas are open
 
-	w     writer
-	gc    collector
-	pins  pins
-	idle  idler
-	scrub scrubber
+	w     logWriter
+	gc    segmentCollector
+	pins  segmentPins
+	idle  idleState
+	scrub scrubProgress
 	space struct {
 		reused  int64
 		full    bool // the file system refused a new segment; wait before trying again
@@ -104,8 +104,8 @@ func (l *Log) Stats() Stats { return l.stats }
 
 // Replicas returns the keys of all replicas on the disk, sorted.
 func (l *Log) Replicas() []ReplicaKey {
-	keys := make([]ReplicaKey, len(l.order))
-	for i, r := range l.order {
+	keys := make([]ReplicaKey, len(l.sortedReplicas))
+	for i, r := range l.sortedReplicas {
 		keys[i] = r.key
 	}
 	return keys
@@ -119,7 +119,7 @@ func (l *Log) Replica(key ReplicaKey) *Replica { return l.replicas[key] }
 func (l *Log) Start(lp loop.Loop, owner Owner) {
 	l.loop, l.owner = lp, owner
 	if len(l.moved) > 0 && owner != nil {
-		l.tell(l.moved)
+		l.notify(l.moved)
 	}
 	l.moved = nil
 	l.scrub.last = SegmentID(lp.Rand().IntN(len(l.segs) + 1)) // random, so that restarts starve no segment
@@ -128,7 +128,7 @@ func (l *Log) Start(lp loop.Loop, owner Owner) {
 	l.w.open[fresh].reserved = l.w.open[fresh].claims == 0
 	l.reap()
 	l.rest()
-	l.gc.check = len(l.rotten) > 0
+	l.gc.check = len(l.corrupt) > 0
 	l.collect()
 }
 
@@ -139,7 +139,7 @@ func (l *Log) Create(key ReplicaKey, truncated EntryID, hard HardState, done fun
 	if l.replicas[key] != nil {
 		panic(fmt.Sprintf("seglog: replica %v is created twice", key))
 	}
-	if len(l.order) == MaxReplicas {
+	if len(l.sortedReplicas) == MaxReplicas {
 		panic(fmt.Sprintf("seglog: replica %v is one too many", key))
 	}
 	r := &Replica{log: l, key: key, trunc: truncated, hard: hard, durable: truncated.Index}
@@ -147,7 +147,7 @@ func (l *Log) Create(key ReplicaKey, truncated EntryID, hard HardState, done fun
 		return r
 	}
 	l.addReplica(r)
-	l.enqueue(&write{r: r, flags: sectionCreate, trunc: truncated, hasTrunc: true, hard: hard, hasHard: true,
+	l.enqueue(&queuedWrite{r: r, flags: sectionCreate, trunc: truncated, hasTrunc: true, hard: hard, hasHard: true,
 		done: done})
 	return r
 }
@@ -156,16 +156,17 @@ func (l *Log) addReplica(r *Replica) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.replicas[r.key] = r
-	i, _ := slices.BinarySearchFunc(l.order, r.key, func(r *Replica, k ReplicaKey) int { return r.key.Compare(k) })
-	l.order = slices.Insert(l.order, i, r)
+	i, _ := slices.BinarySearchFunc(l.sortedReplicas, r.key,
+		func(r *Replica, k ReplicaKey) int { return r.key.Compare(k) })
+	l.sortedReplicas = slices.Insert(l.sortedReplicas, i, r)
 }
 
 func (l *Log) dropReplica(r *Replica) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.replicas, r.key)
-	if i := slices.Index(l.order, r); i >= 0 {
-		l.order = slices.Delete(l.order, i, i+1)
+	if i := slices.Index(l.sortedReplicas, r); i >= 0 {
+		l.sortedReplicas = slices.Delete(l.sortedReplicas, i, i+1)
 	}
 }
 
@@ -180,7 +181,7 @@ func (l *Log) Remove(key ReplicaKey, done func(error)) {
 		l.loop.Post(func() { done(nil) })
 		return
 	}
-	q := &write{r: r, flags: sectionRemove, done: done}
+	q := &queuedWrite{r: r, flags: sectionRemove, done: done}
 	l.replaceQueued(q)
 	l.mu.Lock()
 	q.ends = r.cutFrom(r.FirstIndex(), q.ends)
@@ -192,9 +193,9 @@ func (l *Log) Remove(key ReplicaKey, done func(error)) {
 // replaceQueued takes a write q that removes a replica, and drops the replica's other writes from the queue.
 // Their callbacks run when q is done. If they stayed queued, q could deadlock behind writes that are waiting
 // for the room that only q can free.
-func (l *Log) replaceQueued(q *write) {
+func (l *Log) replaceQueued(q *queuedWrite) {
 	var answers []func(error)
-	l.w.queue = slices.DeleteFunc(l.w.queue, func(x *write) bool {
+	l.w.queue = slices.DeleteFunc(l.w.queue, func(x *queuedWrite) bool {
 		if x.r != q.r {
 			return false
 		}

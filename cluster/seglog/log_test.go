@@ -16,7 +16,7 @@ import (
 )
 
 func TestAnEntryTakesSixteenBytes(t *testing.T) {
-	if n := unsafe.Sizeof(slot{}); n != 16 {
+	if n := unsafe.Sizeof(entryLocation{}); n != 16 {
 		t.Fatalf("%d bytes", n)
 	}
 }

@@ -10,10 +10,10 @@ import (
 // counting counts the log's calls to the index.
 type counting struct {
 	Owner
-	asked int
+	requested int
 }
 
-func (c *counting) LiveBlocks(s SegmentID) int { c.asked++; return c.Owner.LiveBlocks(s) }
+func (c *counting) LiveBlocks(s SegmentID) int { c.requested++; return c.Owner.LiveBlocks(s) }
 
 // countSpace computes Space by its definition, from every segment.
 func (l *Log) countSpace() (sp Space) {
@@ -100,17 +100,17 @@ func TestManySegments(t *testing.T) {
 	l.count()
 	c := &counting{Owner: l.owner}
 	l.owner = c
-	if l.Space(); c.asked > 4 {
-		t.Errorf("Space asked for %d of %d segments", c.asked, many)
+	if l.Space(); c.requested > 4 {
+		t.Errorf("Space asked for %d of %d segments", c.requested, many)
 	}
-	c.asked = 0
+	c.requested = 0
 	for range 20 {
 		g.loop.Post(func() { l.rest(); l.Space(); l.Stalled(0) })
 		g.append(k, g.reps[k].now().last()+1, 5, 1)
 		g.run(time.Millisecond)
 	}
-	if c.asked > many/10 {
-		t.Errorf("%d segments were asked for by 20 writes", c.asked)
+	if c.requested > many/10 {
+		t.Errorf("%d segments were asked for by 20 writes", c.requested)
 	}
 	if n := l.tableBlocks(); n > 2 {
 		t.Errorf("a state table takes %d blocks", n)

@@ -47,7 +47,7 @@ func TestMovesIntoASegmentThatAStartReuses(t *testing.T) {
 				g.recover()
 			}
 		}
-		g.rot(s.id, at[len(at)-1], 70)
+		g.corrupt(s.id, at[len(at)-1], 70)
 		break
 	}
 	g.begin()
@@ -132,8 +132,8 @@ func TestCollectionBehindStoredBlocks(t *testing.T) {
 		}
 	}
 	l.gc.unsaved = false
-	l.w.open[survivors].next += l.room(l.w.open[survivors]) - 10
-	l.w.open[fresh].next += l.room(l.w.open[fresh])
+	l.w.open[survivors].next += l.freeBlocks(l.w.open[survivors]) - 10
+	l.w.open[fresh].next += l.freeBlocks(l.w.open[fresh])
 	bytes := payload.New(16 * block.Size)
 	stored := false
 	g.loop.Post(func() {

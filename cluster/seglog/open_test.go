@@ -119,7 +119,7 @@ func TestNewFileWithoutRoom(t *testing.T) {
 func TestOtherFormatIsRefused(t *testing.T) {
 	t.Parallel()
 	for _, what := range []string{"head", "newest", "rot"} {
-		g, _, _, at := rotRig(t, nil)
+		g, _, _, at := corruptionRig(t, nil)
 		f, err := g.fs.Open(segmentName(rigDir, 1), 0, vfs.ClassLog)
 		if err != nil {
 			t.Fatal(err)
@@ -156,7 +156,7 @@ func TestOtherFormatIsRefused(t *testing.T) {
 // If the index shows that a log was used before, an empty log must not be started in its place.
 func TestLostLogIsRefused(t *testing.T) {
 	t.Parallel()
-	g, _, _, _ := rotRig(t, nil)
+	g, _, _, _ := corruptionRig(t, nil)
 	if err := g.fs.RemoveAll(rigDir + "/log"); err != nil {
 		t.Fatal(err)
 	}

@@ -124,7 +124,7 @@ func TestWindowReadsWhatIsNeeded(t *testing.T) {
 		calls int   // at most, for 512 headers
 	}{{2, 40}, {300, 600}} {
 		f := &countedFile{}
-		w := &window{file: f, end: 1 << 30, buf: payload.New(maxWindow), size: 4 * block.Size}
+		w := &readBuffer{file: f, end: 1 << 30, buf: payload.New(maxWindow), size: 4 * block.Size}
 		p := make([]byte, block.Size)
 		for i := range int64(512) {
 			if n, err := w.ReadAt(p, i*c.gap*block.Size); n != len(p) || err != nil || le.Uint64(p) != uint64(i*c.gap) {
@@ -159,7 +159,7 @@ func (r *rig) recovered(workers int) (found []string) {
 	if err != nil {
 		r.t.Fatalf("open: %v", err)
 	}
-	for _, rep := range l.order {
+	for _, rep := range l.sortedReplicas {
 		found = append(found, fmt.Sprintf("%v %v %v..%d %v %q", rep.key, rep.trunc, rep.runs, rep.LastIndex(), rep.hard,
 			rep.damage))
 		for i := rep.FirstIndex(); i <= rep.LastIndex(); i++ {

@@ -14,7 +14,7 @@ var errNoBatch = errors.New("no valid batch header")
 
 // readArea reads the header area at a block of a segment. It checks that the area is intact and
 // belongs there. Otherwise it returns errNoBatch, or the disk's error.
-func (l *Log) readArea(f io.ReaderAt, id SegmentID, at uint32) (h header, area []byte, err error) {
+func (l *Log) readArea(f io.ReaderAt, id SegmentID, at uint32) (h batchHeader, area []byte, err error) {
 	first := payload.New(block.Size).Bytes()
 	if err := readFull(f, first, int64(at)*block.Size); err != nil {
 		return h, nil, err
@@ -48,7 +48,7 @@ func (l *Log) readArea(f io.ReaderAt, id SegmentID, at uint32) (h header, area [
 // the unknown version is the result of rot, and otherFormat returns errNoBatch.
 func (l *Log) otherFormat(f io.ReaderAt, id SegmentID, at uint32, first []byte) error {
 	bytes := le.Uint32(first[72:])
-	h := header{segment: SegmentID(le.Uint32(first[40:])), block: le.Uint32(first[44:]), headerBytes: bytes}
+	h := batchHeader{segment: SegmentID(le.Uint32(first[40:])), block: le.Uint32(first[44:]), headerBytes: bytes}
 	copy(h.cluster[:], first[8:24])
 	copy(h.disk[:], first[24:40])
 	if h.cluster != l.sb.Cluster || h.disk != l.sb.Disk || h.segment != id || h.block != at ||
@@ -68,10 +68,10 @@ func (l *Log) otherFormat(f io.ReaderAt, id SegmentID, at uint32, first []byte) 
 }
 
 // readBatch reads and decodes the batch at a block.
-func (l *Log) readBatch(f io.ReaderAt, id SegmentID, at uint32) (batch, error) {
+func (l *Log) readBatch(f io.ReaderAt, id SegmentID, at uint32) (decodedBatch, error) {
 	h, area, err := l.readArea(f, id, at)
 	if err != nil {
-		return batch{}, err
+		return decodedBatch{}, err
 	}
 	b, ok := decodeRecords(&h, area)
 	if !ok {
@@ -146,7 +146,7 @@ func (r *Replica) Read(lo, hi uint64, maxBytes int, payloads bool) ([]Entry, err
 		return nil, block.Errorf(block.Unavailable, "entries [%d, %d) of %v: the disk has %d..%d", lo, hi, r.key, first,
 			last)
 	}
-	var slots []slot
+	var slots []entryLocation
 	var files []vfs.File
 	var areas [][]byte // header areas of their batches, where recovery kept them
 	bytes := 0
@@ -164,7 +164,7 @@ func (r *Replica) Read(lo, hi uint64, maxBytes int, payloads bool) ([]Entry, err
 	defer unpin()
 
 	var out []Entry
-	var at batch
+	var at decodedBatch
 	bytes = 0
 	for k, s := range slots {
 		if at.segment != s.segment || at.block != uint32(s.batch) || k == 0 {
@@ -210,7 +210,7 @@ func finishRead(out []Entry, err error) ([]Entry, error) {
 }
 
 // entryAt finds an entry by its position in the batch.
-func (b *batch) entryAt(ord int, key ReplicaKey, index uint64) (entryRecord, bool) {
+func (b *decodedBatch) entryAt(ord int, key ReplicaKey, index uint64) (entryRecord, bool) {
 	for i := range b.sections {
 		s := &b.sections[i]
 		if ord < len(s.entries) {

@@ -2,12 +2,12 @@ package seglog
 
 import "fmt"
 
-// rebuilt is the state of a replica's log while recovery reconstructs it. slots[i] is entry base+1+i. A slot
+// rebuiltLog is the state of a replica's log while recovery reconstructs it. slots[i] is entry base+1+i. A slot
 // without a segment is missing.
-type rebuilt struct {
+type rebuiltLog struct {
 	key   ReplicaKey
 	base  uint64
-	slots []slot
+	slots []entryLocation
 	terms []uint64
 	hard  HardState
 	trunc EntryID
@@ -17,7 +17,7 @@ type rebuilt struct {
 }
 
 // state copies the replica's state from a section.
-func (x *rebuilt) state(s *section, number uint64) {
+func (x *rebuiltLog) state(s *replicaSection, number uint64) {
 	x.hard, x.trunc, x.last, x.cover = s.hard, s.trunc, EntryID{s.last, s.prev}, number
 	if n := len(s.entries); n > 0 {
 		x.last.Term = s.entries[n-1].term
@@ -28,7 +28,7 @@ func (x *rebuilt) state(s *section, number uint64) {
 }
 
 // table copies the damaged flag, which only the sections of state tables have.
-func (x *rebuilt) table(s *section) {
+func (x *rebuiltLog) table(s *replicaSection) {
 	if s.flags&sectionDamaged != 0 {
 		x.gap = "an earlier start found it damaged"
 	}
@@ -37,12 +37,12 @@ func (x *rebuilt) table(s *section) {
 // expect checks the log against an entry that must be in it. If recovery has found a different entry at that
 // index, the entry found is stale: it was replaced by a batch that has since rotted. expect then marks the
 // slot as missing.
-func (x *rebuilt) expect(id EntryID) {
+func (x *rebuiltLog) expect(id EntryID) {
 	if id.Index <= x.base || id.Index-x.base > uint64(len(x.slots)) {
 		return
 	}
 	if at := id.Index - x.base - 1; x.terms[at] != id.Term {
-		x.slots[at], x.terms[at] = slot{}, 0
+		x.slots[at], x.terms[at] = entryLocation{}, 0
 	}
 }
 
@@ -51,9 +51,9 @@ func (x *rebuilt) expect(id EntryID) {
 // copy may have advanced the applied index past it (C3). Otherwise build reports the entries as missing.
 const maxHole = 1 << 24
 
-// place stores entry i. If discard is set, as for the first entry of a section, it first removes
+// put stores entry i. If discard is set, as for the first entry of a section, it first removes
 // all entries from i on. Entries at or below base are already truncated.
-func (x *rebuilt) place(i, term uint64, s slot, discard bool) {
+func (x *rebuiltLog) put(i, term uint64, s entryLocation, discard bool) {
 	if discard {
 		n := max(i, x.base+1) - x.base - 1
 		if n < uint64(len(x.slots)) {
@@ -68,7 +68,7 @@ func (x *rebuilt) place(i, term uint64, s slot, discard bool) {
 		x.base, x.slots, x.terms, at = i-1, nil, nil, 0
 	}
 	for uint64(len(x.slots)) < at {
-		x.slots, x.terms = append(x.slots, slot{}), append(x.terms, 0)
+		x.slots, x.terms = append(x.slots, entryLocation{}), append(x.terms, 0)
 	}
 	x.slots, x.terms = append(x.slots[:at], s), append(x.terms[:at], term)
 }
@@ -76,7 +76,7 @@ func (x *rebuilt) place(i, term uint64, s slot, discard bool) {
 // build creates the Replica from the recovered entries. They must run from the truncation point to x.last
 // without a hole. Otherwise the replica is marked as damaged, unless all missing entries are durably applied.
 // If the log does not hold the applied entry, the log restarts after that entry.
-func (x *rebuilt) build(l *Log, applied EntryID, known bool) *Replica {
+func (x *rebuiltLog) build(l *Log, applied EntryID, known bool) *Replica {
 	rep := &Replica{log: l, key: x.key, trunc: x.trunc, hard: x.hard, durable: x.trunc.Index}
 	x.expect(x.last)
 	missing := uint64(0) // highest missing index

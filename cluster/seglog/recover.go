@@ -25,7 +25,7 @@ const maxVoidSegments = 64
 // collect.
 const minSegments = 8
 
-// recovery rebuilds the state of a log from its segments.
+// logRecovery rebuilds the state of a log from its segments.
 //
 // It starts from the newest state table at the head of a segment. The table holds the state of
 // every replica and lists the segments with claims. Recovery reads those segments, and the ones
@@ -36,49 +36,49 @@ const minSegments = 8
 // form a chain, in which each header leads to the next. If a chain breaks before the position that its stream
 // is known to have reached, the cause is rot. A break at that position is a torn write or simply the end of
 // the log (L2).
-type recovery struct {
+type logRecovery struct {
 	l     *Log
-	heads map[SegmentID]header // valid batches at block 0
-	table batch                // the newest state table at a head
-	voids []void
-	reps  map[ReplicaKey]*rebuilt
+	heads map[SegmentID]batchHeader // valid batches at block 0
+	table decodedBatch              // the newest state table at a head
+	voids []voidRange
+	reps  map[ReplicaKey]*rebuiltLog
 
-	durable uint64 // the highest batch number that any header states as synced
-	last    header // the newest valid batch
-	rots    []rot
+	durable uint64      // the highest batch number that any header states as synced
+	last    batchHeader // the newest valid batch
+	rots    []corruptBatches
 	foreign error // a batch in an unknown format was found; the log must not be written
 	// keptBytes is the size of Log.kept.
 	keptBytes int
-	scans     []*scan
-	moved     []moved
+	scans     []*segmentScan
+	moved     []recoveredMove
 }
 
-// scan is the result of reading one segment.
-type scan struct {
+// segmentScan is the result of reading one segment.
+type segmentScan struct {
 	seg    *segment
 	stream uint8
 	sealed bool
-	broken bool   // rot was found; the segment must not be appended to
-	torn   bool   // its last batch was dropped
-	end    uint32 // where its chain of batches ends
-	last   header // its last accepted batch
-	held   *batch // the batch after it, not replayed yet
+	broken bool          // rot was found; the segment must not be appended to
+	torn   bool          // its last batch was dropped
+	end    uint32        // where its chain of batches ends
+	last   batchHeader   // its last accepted batch
+	held   *decodedBatch // the batch after it, not replayed yet
 }
 
-// rot is one or more batches that were durable and cannot be read.
-type rot struct {
+// corruptBatches is one or more batches that were durable and cannot be read.
+type corruptBatches struct {
 	segment SegmentID
 	block   uint32
 	before  uint64 // number of the next readable batch; 0 if the lost ones held no replica state
 }
 
-// rotten records an unreadable batch that had been durable. Survivor batches hold no replica state,
+// corrupt records an unreadable batch that had been durable. Survivor batches hold no replica state,
 // so their rot damages no replica.
-func (r *recovery) rotten(stream uint8, segment SegmentID, at uint32, before uint64) {
+func (r *logRecovery) corrupt(stream uint8, segment SegmentID, at uint32, before uint64) {
 	if stream != fresh {
 		before = 0
 	}
-	r.rots = append(r.rots, rot{segment, at, before})
+	r.rots = append(r.rots, corruptBatches{segment, at, before})
 }
 
 // Open recovers the log in dir. The caller holds the folder's lock. Open blocks. When it returns,
@@ -96,15 +96,15 @@ func Open(fs vfs.FS, dir string, sb Superblock, o Options) (*Log, error) {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
 	l := &Log{fs: fs, dir: dir, sb: sb, opt: o, maxSegments: int(min(o.CapacityBytes/sb.SegmentBytes, MaxSegments)),
-		replicas: make(map[ReplicaKey]*Replica), kept: make(kept), claimed: make(map[SegmentID]*segment),
-		rotten: make(map[SegmentID]*segment)}
+		replicas: make(map[ReplicaKey]*Replica), kept: make(headerCache), claimed: make(map[SegmentID]*segment),
+		corrupt: make(map[SegmentID]*segment)}
 	if l.maxSegments < minSegments {
 		return nil, block.Errorf(block.Invalid,
 			"a disk of %d bytes is too small: it needs at least %d segments of %d bytes", o.CapacityBytes, minSegments,
 			sb.SegmentBytes)
 	}
 	l.initWriter()
-	r := &recovery{l: l, heads: make(map[SegmentID]header), reps: make(map[ReplicaKey]*rebuilt)}
+	r := &logRecovery{l: l, heads: make(map[SegmentID]batchHeader), reps: make(map[ReplicaKey]*rebuiltLog)}
 	err := r.run()
 	if err == nil {
 		l.count()
@@ -125,7 +125,7 @@ func Open(fs vfs.FS, dir string, sb Superblock, o Options) (*Log, error) {
 	return l, nil
 }
 
-func (r *recovery) run() error {
+func (r *logRecovery) run() error {
 	if err := r.openSegments(); err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (r *recovery) run() error {
 		return block.Errorf(block.Corrupt,
 			"the index of this disk holds replicas, and no segment in %s begins with a state table that can be read: "+
 				"the log was removed, or has rotted. If it was moved away, put it back; otherwise replace the disk, and its replicas are filled from others. Nothing on it was changed",
-			path.Join(r.l.dir, logFolder))
+			path.Join(r.l.dir, logDir))
 	}
 	r.judge()
 	r.findGone()
@@ -150,7 +150,7 @@ func (r *recovery) run() error {
 	return nil
 }
 
-func (r *recovery) void(number uint64) bool {
+func (r *logRecovery) void(number uint64) bool {
 	for _, v := range r.voids {
 		if v.from <= number && number <= v.to {
 			return true
@@ -162,7 +162,7 @@ func (r *recovery) void(number uint64) bool {
 // resync searches s for the next valid header, starting at the block given by from. The header must have the
 // given generation (0: any), and its batch number must exceed the argument after. resync fails with kind
 // Unsupported if it finds a header in another format.
-func (r *recovery) resync(s *segment, from uint32, generation, after uint64) (header, bool, error) {
+func (r *logRecovery) resync(s *segment, from uint32, generation, after uint64) (batchHeader, bool, error) {
 	const piece = 256
 	l := r.l
 	buf := payload.New(piece * block.Size)
@@ -183,7 +183,7 @@ func (r *recovery) resync(s *segment, from uint32, generation, after uint64) (he
 			}
 			h, area, err := l.readArea(s.file, s.id, at+i)
 			if errors.Is(err, block.Unsupported) {
-				return header{}, false, err
+				return batchHeader{}, false, err
 			}
 			if err != nil || generation != 0 && h.generation != generation || h.number <= after || r.void(h.number) {
 				continue
@@ -193,15 +193,15 @@ func (r *recovery) resync(s *segment, from uint32, generation, after uint64) (he
 			}
 		}
 	}
-	return header{}, false, nil
+	return batchHeader{}, false, nil
 }
 
 // begin loads the state from the newest table.
-func (r *recovery) begin() {
-	r.last, r.durable = r.table.header, r.table.durable
+func (r *logRecovery) begin() {
+	r.last, r.durable = r.table.batchHeader, r.table.durable
 	for i := range r.table.sections {
 		s := &r.table.sections[i]
-		r.reps[s.key] = &rebuilt{key: s.key, base: s.trunc.Index, hard: s.hard, trunc: s.trunc,
+		r.reps[s.key] = &rebuiltLog{key: s.key, base: s.trunc.Index, hard: s.hard, trunc: s.trunc,
 			last: EntryID{s.last, s.prev}, cover: r.table.number}
 		r.reps[s.key].table(s)
 	}
@@ -210,13 +210,13 @@ func (r *recovery) begin() {
 // scanAll reads the segments that are open or have claims. It reads those of the fresh stream first, in batch
 // order, and then those of the survivor stream. The order matters: a state table that an earlier recovery
 // wrote to the fresh stream (see Log.cut) may void batches of survivors.
-func (r *recovery) scanAll() error {
+func (r *logRecovery) scanAll() error {
 	uses := append(slices.Clone(r.table.claimed), segmentUse{r.table.segment, r.table.generation})
 	slices.SortFunc(uses, func(a, b segmentUse) int {
 		return cmp.Or(cmp.Compare(a.generation, b.generation), cmp.Compare(a.id, b.id))
 	})
 	uses = slices.Compact(uses)
-	var first, later []*scan
+	var first, later []*segmentScan
 	for _, u := range uses {
 		s := r.l.segment(u.id)
 		if s == nil || s.file == nil {
@@ -239,15 +239,15 @@ func (r *recovery) scanAll() error {
 			s.state, s.fresh, s.generation, s.last = sealed, false, u.generation, u.generation
 		}
 		if stream == fresh {
-			first = append(first, &scan{seg: s, stream: stream})
+			first = append(first, &segmentScan{seg: s, stream: stream})
 		} else {
-			later = append(later, &scan{seg: s, stream: stream})
+			later = append(later, &segmentScan{seg: s, stream: stream})
 		}
 	}
 	scans := append(first, later...)
 	inOrder(r.l.opt.Parallel, len(scans),
-		func(i int) chain { return r.l.readChain(scans[i].seg.file, scans[i].seg.id) },
-		func(i int, ahead chain) { r.scan(scans[i], ahead) })
+		func(i int) headerChain { return r.l.readChain(scans[i].seg.file, scans[i].seg.id) },
+		func(i int, ahead headerChain) { r.scan(scans[i], ahead) })
 	if r.foreign != nil {
 		return r.foreign
 	}
@@ -257,7 +257,7 @@ func (r *recovery) scanAll() error {
 
 // scan reads a segment from header to header and replays its batches, except the last. The last batch
 // may be torn, so it is held back until recovery knows which batches were synced.
-func (r *recovery) scan(sc *scan, ahead chain) {
+func (r *logRecovery) scan(sc *segmentScan, ahead headerChain) {
 	if sc.stream == fresh {
 		r.replayHeld()
 	}
@@ -276,7 +276,7 @@ func (r *recovery) scan(sc *scan, ahead chain) {
 				break
 			}
 			if sc.end > 0 { // a segment's head holds only a state table
-				r.rotten(sc.stream, s.id, sc.end, h.number)
+				r.corrupt(sc.stream, s.id, sc.end, h.number)
 			}
 			sc.broken = true
 			sc.end = h.block
@@ -294,7 +294,7 @@ func (r *recovery) scan(sc *scan, ahead chain) {
 }
 
 // number returns the number of the newest batch found in the segment.
-func (sc *scan) number() uint64 {
+func (sc *segmentScan) number() uint64 {
 	if sc.held != nil {
 		return sc.held.number
 	}
@@ -302,12 +302,12 @@ func (sc *scan) number() uint64 {
 }
 
 // accept replays the batch that was held back.
-func (r *recovery) accept(sc *scan) {
+func (r *logRecovery) accept(sc *segmentScan) {
 	b := sc.held
-	sc.held, sc.last = nil, b.header
+	sc.held, sc.last = nil, b.batchHeader
 	sc.seg.last = b.number
 	if b.number > r.last.number {
-		r.last = b.header
+		r.last = b.batchHeader
 	}
 	if sc.stream == fresh {
 		r.replay(b)
@@ -315,13 +315,14 @@ func (r *recovery) accept(sc *scan) {
 	}
 	for i := range b.moves {
 		if m := &b.moves[i]; m.from.Segment != 0 {
-			r.moved = append(r.moved, moved{Move{m.Record, m.from, Location{b.segment, uint16(m.payload)}}, b.number})
+			r.moved = append(r.moved, recoveredMove{Move{m.Record, m.from, Location{b.segment, uint16(m.payload)}},
+				b.number})
 		}
 	}
 }
 
-// moved is a move by an earlier process, with the number of its batch.
-type moved struct {
+// recoveredMove is a move by an earlier process, with the number of its batch.
+type recoveredMove struct {
 	Move
 	number uint64
 }
@@ -333,10 +334,10 @@ type moved struct {
 // A move is saved only if neither its source nor its target segment has been reused since. That cannot be
 // checked if the source's head has rotted or its file is gone, so such a move is skipped too. Log.cut may
 // itself reuse the target segment, so remember must run after it.
-func (r *recovery) remember() {
+func (r *logRecovery) remember() {
 	for _, m := range r.moved {
 		from, to := r.l.segment(m.From.Segment), r.l.segment(m.To.Segment)
-		if from != nil && !from.rotten && from.generation < m.number && to.generation < m.number {
+		if from != nil && !from.corrupt && from.generation < m.number && to.generation < m.number {
 			r.l.moved = append(r.l.moved, m.Move)
 		}
 	}
@@ -344,7 +345,7 @@ func (r *recovery) remember() {
 
 // replayHeld accepts the batches held back in older segments of the fresh stream. A newer segment
 // was opened only after they were synced.
-func (r *recovery) replayHeld() {
+func (r *logRecovery) replayHeld() {
 	for _, sc := range r.scans {
 		if sc.stream == fresh && sc.held != nil {
 			r.accept(sc)
@@ -355,13 +356,13 @@ func (r *recovery) replayHeld() {
 // release accepts or drops the last batch of each segment. A batch with a bad payload counts as torn,
 // unless it is known to have been synced. A batch was synced if a later header says so, if it has an
 // applied entry, or if the index points at its blocks. In those cases its payload has rotted (L2).
-func (r *recovery) release() {
+func (r *logRecovery) release() {
 	for _, sc := range r.scans {
 		b := sc.held
 		if b == nil {
 			continue
 		}
-		if b.number <= r.durable || r.whole(sc.seg, b) || r.applied(b) || r.l.pointedAt(sc.seg, b.block, b.next()) {
+		if b.number <= r.durable || r.intact(sc.seg, b) || r.applied(b) || r.l.pointedAt(sc.seg, b.block, b.next()) {
 			r.accept(sc)
 			continue
 		}
@@ -369,8 +370,8 @@ func (r *recovery) release() {
 	}
 }
 
-// whole reports whether the payloads of a batch match their CRCs.
-func (r *recovery) whole(s *segment, b *batch) bool {
+// intact reports whether the payloads of a batch match their CRCs.
+func (r *logRecovery) intact(s *segment, b *decodedBatch) bool {
 	for i := range b.sections {
 		for k := range b.sections[i].entries {
 			e := &b.sections[i].entries[k]
@@ -414,7 +415,7 @@ func (l *Log) pointedAt(s *segment, from, to uint32) bool {
 	return false
 }
 
-func (r *recovery) applied(b *batch) bool {
+func (r *logRecovery) applied(b *decodedBatch) bool {
 	for i := range b.sections {
 		s := &b.sections[i]
 		if id, ok := r.l.appliedOf(s.key); ok && len(s.entries) > 0 && s.first <= id.Index {
@@ -425,7 +426,7 @@ func (r *recovery) applied(b *batch) bool {
 }
 
 // replay applies one batch of the fresh stream to the state.
-func (r *recovery) replay(b *batch) {
+func (r *logRecovery) replay(b *decodedBatch) {
 	switch {
 	case b.kind == kindTable && b.number > r.table.number: // written within a segment by an earlier recovery
 		for _, v := range b.voids {
@@ -437,7 +438,7 @@ func (r *recovery) replay(b *batch) {
 			s := &b.sections[i]
 			x := r.reps[s.key]
 			if x == nil { // the batch that created the replica has rotted, with its entries
-				x = &rebuilt{key: s.key, base: s.trunc.Index}
+				x = &rebuiltLog{key: s.key, base: s.trunc.Index}
 				r.reps[s.key] = x
 			}
 			x.state(s, b.number)
@@ -453,15 +454,15 @@ func (r *recovery) replay(b *batch) {
 	}
 }
 
-func (r *recovery) replaySection(b *batch, s *section, ord int) {
+func (r *logRecovery) replaySection(b *decodedBatch, s *replicaSection, ord int) {
 	newer := b.number > r.table.number
 	x := r.reps[s.key]
 	if newer && s.flags&sectionCreate != 0 {
-		x = &rebuilt{key: s.key, base: s.trunc.Index}
+		x = &rebuiltLog{key: s.key, base: s.trunc.Index}
 		r.reps[s.key] = x
 	}
 	if x == nil && newer && s.flags&sectionRemove == 0 {
-		x = &rebuilt{key: s.key, base: s.trunc.Index, gap: "the batch that created it has rotted"}
+		x = &rebuiltLog{key: s.key, base: s.trunc.Index, gap: "the batch that created it has rotted"}
 		r.reps[s.key] = x
 	}
 	if x == nil {
@@ -477,8 +478,9 @@ func (r *recovery) replaySection(b *batch, s *section, ord int) {
 		x.expect(EntryID{s.first - 1, s.prev})
 	}
 	for i, e := range s.entries {
-		x.place(s.first+uint64(i), e.term, slot{segment: b.segment, bytes: e.payloadBytes, batch: uint16(b.block),
-			ord: uint16(ord + i), payload: uint16(e.payload)}, i == 0)
+		x.put(s.first+uint64(i), e.term, entryLocation{segment: b.segment, bytes: e.payloadBytes,
+			batch: uint16(b.block),
+			ord:   uint16(ord + i), payload: uint16(e.payload)}, i == 0)
 	}
 	if !newer {
 		return
@@ -491,12 +493,12 @@ func (r *recovery) replaySection(b *batch, s *section, ord int) {
 }
 
 // judge decides, for each chain of batches that ended without a seal, whether it was torn or has rotted.
-func (r *recovery) judge() {
+func (r *logRecovery) judge() {
 	tails := r.last.tails
 	if r.last.number > 0 {
 		t := &tails[r.last.stream]
-		if *t = (position{r.last.segment, r.last.next()}); r.last.kind == kindSeal {
-			*t = position{}
+		if *t = (streamPosition{r.last.segment, r.last.next()}); r.last.kind == kindSeal {
+			*t = streamPosition{}
 		}
 	}
 	for _, sc := range r.scans {
@@ -506,10 +508,10 @@ func (r *recovery) judge() {
 		case at.segment != sc.seg.id:
 			// The segment was sealed before the newest table, but the seal is missing.
 			sc.broken = true
-			r.rotten(sc.stream, sc.seg.id, sc.end, r.table.number)
+			r.corrupt(sc.stream, sc.seg.id, sc.end, r.table.number)
 		case sc.end < at.block:
 			sc.broken = true
-			r.rotten(sc.stream, sc.seg.id, sc.end, r.last.number)
+			r.corrupt(sc.stream, sc.seg.id, sc.end, r.last.number)
 		case r.l.pointedAt(sc.seg, sc.end, r.l.segmentBlocks()):
 			// The last batch's header has rotted, while its blocks are still in use.
 			sc.broken = true
@@ -519,15 +521,16 @@ func (r *recovery) judge() {
 		}
 	}
 	for stream, at := range tails {
-		if at.block == 0 || slices.ContainsFunc(r.scans, func(sc *scan) bool { return sc.seg.id == at.segment }) {
+		if at.block == 0 || slices.ContainsFunc(r.scans,
+			func(sc *segmentScan) bool { return sc.seg.id == at.segment }) {
 			continue
 		}
-		r.rotten(uint8(stream), at.segment, 0,
+		r.corrupt(uint8(stream), at.segment, 0,
 			r.last.number+1) // batches newer than the last one may also have been there
 	}
 	for _, sc := range r.scans {
 		if sc.broken {
-			r.l.noteRot(sc.seg)
+			r.l.noteCorruption(sc.seg)
 		}
 	}
 	for _, x := range r.rots {
@@ -536,13 +539,13 @@ func (r *recovery) judge() {
 }
 
 // settle creates the replicas from the rebuilt state and finds the damaged ones (L4, L6).
-func (r *recovery) settle() {
+func (r *logRecovery) settle() {
 	l := r.l
 	for _, k := range l.opt.Known {
 		// Everything that the log held about this replica may have rotted, including its vote.
 		if id, ok := l.appliedOf(k); ok && r.reps[k] == nil &&
-			slices.ContainsFunc(r.rots, func(x rot) bool { return x.before > 0 }) {
-			r.reps[k] = &rebuilt{key: k, base: id.Index, trunc: id, last: id,
+			slices.ContainsFunc(r.rots, func(x corruptBatches) bool { return x.before > 0 }) {
+			r.reps[k] = &rebuiltLog{key: k, base: id.Index, trunc: id, last: id,
 				hard: HardState{Term: id.Term, Commit: id.Index},
 				gap:  "the index knows it, and the log does not: what it said of it may have rotted"}
 		}
@@ -577,7 +580,7 @@ func (r *recovery) settle() {
 // cut durably logs the recovered state and the voided batch numbers, before anything can be answered
 // from that state (L3). It writes after the last valid batch of the open segment, overwriting any torn
 // batch, or at the head of a new segment.
-func (l *Log) cut(r *recovery) error {
+func (l *Log) cut(r *logRecovery) error {
 	w := &l.w
 	last := max(r.last.number, r.durable)
 	for _, v := range r.voids {
@@ -590,16 +593,16 @@ func (l *Log) cut(r *recovery) error {
 		was := len(w.voids)
 		for _, s := range l.segs {
 			if s.state == open || s.state == free && !s.fresh && s.file != nil {
-				w.voids = append(w.voids, void{last + 1, last + voidSkip, s.id})
+				w.voids = append(w.voids, voidRange{last + 1, last + voidSkip, s.id})
 			}
 		}
 		for _, sc := range r.scans {
 			if sc.torn && sc.seg.state != open { // no new batch will overwrite the torn one
-				w.voids = append(w.voids, void{last + 1, last + voidSkip, sc.seg.id})
+				w.voids = append(w.voids, voidRange{last + 1, last + voidSkip, sc.seg.id})
 			}
 		}
 		if len(w.voids) > was+maxVoidSegments {
-			w.voids = append(w.voids[:was], void{last + 1, last + voidSkip, anySegment})
+			w.voids = append(w.voids[:was], voidRange{last + 1, last + voidSkip, anySegment})
 		}
 	}
 	s := w.open[fresh]

@@ -8,10 +8,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// slot is the location of an entry. Each entry above the truncation has one, which takes 16 bytes.
+// entryLocation is the location of an entry. Each entry above the truncation has one, which takes 16 bytes.
 // Until the entry is put into a batch, the field segment is 0, and the fields batch and ord hold the high and
 // low halves of the sequence number of its write.
-type slot struct {
+type entryLocation struct {
 	segment SegmentID
 	bytes   uint32 // of payload
 	batch   uint16 // block of the batch's header
@@ -20,11 +20,11 @@ type slot struct {
 	_       uint16
 }
 
-func pendingSlot(seq uint32, bytes int) slot {
-	return slot{bytes: uint32(bytes), batch: uint16(seq >> 16), ord: uint16(seq)}
+func pendingSlot(seq uint32, bytes int) entryLocation {
+	return entryLocation{bytes: uint32(bytes), batch: uint16(seq >> 16), ord: uint16(seq)}
 }
 
-func (s slot) pendingOf(seq uint32) bool {
+func (s entryLocation) pendingOf(seq uint32) bool {
 	return s.segment == 0 && s.batch == uint16(seq>>16) && s.ord == uint16(seq)
 }
 
@@ -38,7 +38,7 @@ type Replica struct {
 	key ReplicaKey
 
 	// slots[head+i] is entry trunc.Index+1+i.
-	slots   []slot
+	slots   []entryLocation
 	head    int
 	runs    []termRun // of entries above the truncation, by ascending index
 	trunc   EntryID
@@ -97,15 +97,16 @@ func (r *Replica) lastID() EntryID {
 func (r *Replica) Damaged() string { return r.damage }
 
 // laidSection returns the replica's section for a state table.
-func (r *Replica) laidSection() *section {
-	s := &section{key: r.key, hard: r.laid.hard, trunc: r.laid.trunc, last: r.laid.last.Index, prev: r.laid.last.Term}
+func (r *Replica) laidSection() *replicaSection {
+	s := &replicaSection{key: r.key, hard: r.laid.hard, trunc: r.laid.trunc, last: r.laid.last.Index,
+		prev: r.laid.last.Term}
 	if r.damage != "" {
 		s.flags = sectionDamaged
 	}
 	return s
 }
 
-func (r *Replica) slot(i uint64) *slot { return &r.slots[r.head+int(i-r.trunc.Index-1)] }
+func (r *Replica) slot(i uint64) *entryLocation { return &r.slots[r.head+int(i-r.trunc.Index-1)] }
 
 // Locate returns the location of entry i's payload. ok is false until the entry is durable. If
 // payloadBytes is 0, the entry has no payload and loc is meaningless.
@@ -165,7 +166,7 @@ func (r *Replica) truncate(t EntryID, ends []claimEnd) (emptied bool, _ []claimE
 }
 
 // push appends an entry.
-func (r *Replica) push(term uint64, s slot) {
+func (r *Replica) push(term uint64, s entryLocation) {
 	i := r.LastIndex() + 1
 	r.slots = append(r.slots, s)
 	if k := len(r.runs); k == 0 || r.runs[k-1].term != term {
@@ -184,7 +185,7 @@ func (r *Replica) Append(w Write, done func(error)) {
 	if err := r.check(&w); err != nil {
 		panic(err)
 	}
-	q := &write{r: r, entries: w.Entries, done: done}
+	q := &queuedWrite{r: r, entries: w.Entries, done: done}
 	l.mu.Lock()
 	if w.Truncate != nil {
 		q.trunc = *w.Truncate

@@ -7,7 +7,7 @@ import "slices"
 // and following. One segment of the reserve is set aside for urgent writes.
 
 // nextUrgent returns a queued write that may be written now, or nil.
-func (l *Log) nextUrgent() *write {
+func (l *Log) nextUrgent() *queuedWrite {
 	if i := l.nextState(); i >= 0 {
 		return l.w.queue[i]
 	}
@@ -31,7 +31,7 @@ func (l *Log) nextState() int {
 // nextTruncation returns a queued write that only truncates and has not yet been written ahead of its turn.
 // Such a write may overtake others: the entries that it removes are on the disk, so no earlier write in the
 // queue refers to them. But it may not overtake a write that truncates, creates or removes the same replica.
-func (l *Log) nextTruncation() *write {
+func (l *Log) nextTruncation() *queuedWrite {
 	blocked := make(map[*Replica]bool)
 	for _, q := range l.w.queue {
 		switch {
@@ -57,15 +57,16 @@ func (l *Log) layUrgent(s *segment) bool {
 	defer l.mu.Unlock()
 	e := newEncoder(w.buf)
 	l.beginBatch(s, kindWrites, fresh)
-	for i := l.nextState(); i >= 0 && fitting(w.queue[i], len(e.area), 0, l.room(s), 0) >= 0; i = l.nextState() {
-		p := part{q: w.queue[i], final: true}
+	for i := l.nextState(); i >= 0 && fitting(w.queue[i], len(e.area), 0, l.freeBlocks(s), 0) >= 0; i = l.nextState() {
+		p := writePart{q: w.queue[i], final: true}
 		l.laySection(&e, &p)
 		w.round.parts = append(w.round.parts, p)
 		w.queue = slices.Delete(w.queue, i, i+1)
 	}
-	for q := l.nextTruncation(); q != nil && fitting(q, len(e.area), 0, l.room(s), 0) >= 0; q = l.nextTruncation() {
+	for q := l.nextTruncation(); q != nil && fitting(q, len(e.area), 0, l.freeBlocks(s),
+		0) >= 0; q = l.nextTruncation() {
 		q.early = true
-		p := part{q: q}
+		p := writePart{q: q}
 		l.laySection(&e, &p)
 		w.round.parts = append(w.round.parts, p)
 	}

@@ -138,7 +138,7 @@ type modelIndex struct {
 	now, durable checkpoint
 	rejected     int
 	moved        int
-	asked        int
+	requested    int
 	searched     int
 	mends        int // how many damaged records it still repairs, by dropping them
 	loop         *loop.Sim
@@ -254,7 +254,7 @@ func (x *modelIndex) Find(seg SegmentID, done func([]Move)) {
 	x.loop.Post(func() { done(out) })
 }
 
-func (x *modelIndex) NeedSpace() { x.asked++ }
+func (x *modelIndex) NeedSpace() { x.requested++ }
 
 // Damaged implements Owner. The blocks count as available elsewhere while mends is above 0.
 func (x *modelIndex) Damaged(r Record, at Location) {

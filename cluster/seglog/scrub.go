@@ -6,15 +6,15 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// scrubber records how far Scrub has come.
-type scrubber struct {
+// scrubProgress records how far Scrub has come.
+type scrubProgress struct {
 	running    bool
-	last       SegmentID  // segments up to this one have been read
-	segment    *segment   // the segment being read, or nil
-	generation uint64     // generation of segment when Scrub began to read it
-	next       uint32     // block of the next header in segment
-	named      bool       // all headers have been read
-	found      []survivor // live blocks that the headers read so far describe, not checked yet
+	last       SegmentID    // segments up to this one have been read
+	segment    *segment     // the segment being read, or nil
+	generation uint64       // generation of segment when Scrub began to read it
+	next       uint32       // block of the next header in segment
+	named      bool         // all headers have been read
+	found      []liveRecord // live blocks that the headers read so far describe, not checked yet
 }
 
 // Scrub reads the next few blocks of data from the disk, and checks them. Repeated calls go through
@@ -32,7 +32,7 @@ func (l *Log) Scrub(done func(bytes int64, round bool)) {
 	s := c.segment
 	if s == nil || s.state != sealed || s.generation != c.generation || c.named && len(c.found) == 0 {
 		s = l.nextToScrub()
-		*c = scrubber{segment: s}
+		*c = scrubProgress{segment: s}
 		if s == nil {
 			done(0, true)
 			return
@@ -55,7 +55,7 @@ func (l *Log) Scrub(done func(bytes int64, round bool)) {
 
 func (l *Log) nextToScrub() *segment {
 	for _, s := range l.segs {
-		if s.id > l.scrub.last && s.state == sealed && !s.rotten && l.live(s) > 0 {
+		if s.id > l.scrub.last && s.state == sealed && !s.corrupt && l.live(s) > 0 {
 			return s
 		}
 	}
@@ -79,7 +79,7 @@ func (l *Log) scrubHeaders(s *segment, done func(bytes int64)) {
 			}
 			c.next, c.named = step.next, step.end
 			if step.broken {
-				l.noteRot(s)
+				l.noteCorruption(s)
 				l.gc.check = true
 				l.collect()
 			}
@@ -98,7 +98,7 @@ func (l *Log) scrubBlocks(done func(bytes int64)) {
 	part := c.found[:n]
 	c.found = c.found[n:]
 	buf := payload.New(blocks * block.Size)
-	var bad []survivor
+	var bad []liveRecord
 	l.loop.Do(loop.Merge, func() { _, bad, _ = l.readSurvivors(part, buf.Bytes()) }, func() {
 		buf.Release()
 		if l.err == nil && l.w.closing == nil {

@@ -43,9 +43,9 @@ func TestScrub(t *testing.T) {
 		}
 	}
 	// The caller sets its rate by the size of the files.
-	if bytes < live || bytes > g.log.Space().FileBytes || g.index.mends != 1000 || len(g.log.rotten) > 0 {
+	if bytes < live || bytes > g.log.Space().FileBytes || g.index.mends != 1000 || len(g.log.corrupt) > 0 {
 		t.Fatalf("%d bytes read of %d, %d records and %d segments are rotten", bytes, live, 1000-g.index.mends,
-			len(g.log.rotten))
+			len(g.log.corrupt))
 	}
 
 	var at Location
@@ -54,14 +54,14 @@ func TestScrub(t *testing.T) {
 			at = b.loc
 		}
 	}
-	g.rot(s.id, uint32(at.Block), 5)
+	g.corrupt(s.id, uint32(at.Block), 5)
 	g.scrub()
 	if g.index.mends != 999 {
 		t.Fatalf("%d rotten records were found, want 1", 1000-g.index.mends)
 	}
 
 	id, generation := s.id, s.generation
-	g.rot(id, g.headersOf(s)[1], 70)
+	g.corrupt(id, g.headersOf(s)[1], 70)
 	g.scrub()
 	for range 8 {
 		g.run(100 * time.Millisecond)

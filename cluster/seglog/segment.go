@@ -44,26 +44,27 @@ type segment struct {
 	// reserved means that the segment was opened only for layUrgent, because no other segment is free.
 	reserved bool
 
-	freedAt uint64 // 1 + pins.clock at the time when the segment became empty; 0 if it is not empty
+	freedAt uint64 // 1 + segmentPins.clock at the time when the segment became empty; 0 if it is not empty
 	busy    bool   // being collected or zeroed; must not be opened
 	fresh   bool   // its file is new and was never written
 	written int64  // how many bytes of its file, from the start, were ever written
-	// collected is the value of collector.pokes when the segment's survivors were last moved; 0 if never.
+	// collected is the value of segmentCollector.pokes when the segment's survivors were last moved; 0
+	// if never.
 	collected uint64
 	retries   int // consecutive collections of a rotten segment that did not reduce its live blocks
 	left      int // live blocks after the last collection
 
-	rotten bool // it has an unreadable header
+	corrupt bool // it has an unreadable header
 }
 
 // mayHold reports whether the segment may still hold batches in the voided range v. That is possible if the
 // segment has not been written since the recovery that voided the range.
-func (s *segment) mayHold(v void) bool {
+func (s *segment) mayHold(v voidRange) bool {
 	return s.state != missing && !s.fresh && s.last <= v.to && s.generation <= v.to
 }
 
 func segmentName(dir string, id SegmentID) string {
-	return path.Join(dir, logFolder, fmt.Sprintf("%08d.seg", id))
+	return path.Join(dir, logDir, fmt.Sprintf("%08d.seg", id))
 }
 
 // MinBytes returns the smallest capacity of a log.
@@ -72,12 +73,12 @@ func MinBytes(sb Superblock) int64 { return minSegments * sb.SegmentBytes }
 // InPlace reports whether segments are overwritten in place. A copy-on-write file system may keep
 // the overwritten data.
 func InPlace(fs vfs.FS, dir string) (bool, error) {
-	return fs.OverwritesInPlace(path.Join(dir, logFolder), false)
+	return fs.OverwritesInPlace(path.Join(dir, logDir), false)
 }
 
 // FileBytes returns the total size of the files of a log that is not open.
 func FileBytes(fs vfs.FS, dir string, sb Superblock) (int64, error) {
-	names, err := fs.List(path.Join(dir, logFolder))
+	names, err := fs.List(path.Join(dir, logDir))
 	if err != nil && block.KindOf(err) != block.NotFound {
 		return 0, err
 	}
@@ -119,7 +120,7 @@ func (l *Log) makeFile(id SegmentID) (vfs.File, error) {
 		err = f.Sync()
 	}
 	if err == nil {
-		err = l.fs.SyncDir(path.Join(l.dir, logFolder))
+		err = l.fs.SyncDir(path.Join(l.dir, logDir))
 	}
 	if err != nil {
 		f.Close()
@@ -138,10 +139,10 @@ func (l *Log) setFile(s *segment, f vfs.File) {
 	s.file, s.fresh = f, true
 }
 
-// pins keep segments from being reused while their old content is read. The field clock is a counter that
-// advances each time a segment is freed. A pin taken at clock value c protects every segment freed at c or
-// later.
-type pins struct {
+// segmentPins keep segments from being reused while their old content is read. The field clock is a
+// counter that advances each time a segment is freed. A pin taken at clock value c protects every
+// segment freed at c or later.
+type segmentPins struct {
 	mu    sync.Mutex
 	clock uint64
 	held  []pinCount // by ascending clock
@@ -152,7 +153,7 @@ type pinCount struct {
 	n     int
 }
 
-func (p *pins) take() (clock uint64) {
+func (p *segmentPins) take() (clock uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if k := len(p.held); k > 0 && p.held[k-1].clock == p.clock {
@@ -163,7 +164,7 @@ func (p *pins) take() (clock uint64) {
 	return p.clock
 }
 
-func (p *pins) release(clock uint64) {
+func (p *segmentPins) release(clock uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	i := sort.Search(len(p.held), func(i int) bool { return p.held[i].clock >= clock })
@@ -176,7 +177,7 @@ func (p *pins) release(clock uint64) {
 }
 
 // oldest returns the lowest clock held.
-func (p *pins) oldest() uint64 {
+func (p *segmentPins) oldest() uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.held) == 0 {
@@ -186,14 +187,14 @@ func (p *pins) oldest() uint64 {
 }
 
 // tick returns the clock value for something freed now.
-func (p *pins) tick() uint64 {
+func (p *segmentPins) tick() uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.clock++
 	return p.clock - 1
 }
 
-func (p *pins) count() int {
+func (p *segmentPins) count() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := 0
@@ -253,7 +254,7 @@ func (l *Log) reap() {
 		if oldest > s.freedAt-1 {
 			l.setState(s, free)
 			s.freedAt, s.collected = 0, 0
-			l.forgetRot(s)
+			l.forgetCorruption(s)
 			l.space.reused += l.sb.SegmentBytes
 			freed = true
 		}
@@ -304,7 +305,7 @@ func (l *Log) inUse() []*segment {
 		l.w.open[l.w.round.header.stream] != r {
 		out = append(out, r) // it is being opened
 	}
-	for _, s := range l.rotten {
+	for _, s := range l.corrupt {
 		if s.claims == 0 && l.evidence(s) {
 			out = append(out, s)
 		}
@@ -370,7 +371,7 @@ type claimEnd struct {
 	blocks  int32
 }
 
-func appendClaimEnd(ends []claimEnd, s slot) []claimEnd {
+func appendClaimEnd(ends []claimEnd, s entryLocation) []claimEnd {
 	if s.segment == 0 {
 		return ends
 	}
@@ -455,7 +456,7 @@ func (l *Log) Writing() uint64 {
 // the node caps the space that Raft entries may claim.
 func (l *Log) Space() Space {
 	sp := Space{TotalBytes: int64(l.maxSegments) * l.sb.SegmentBytes, ReusedBytes: l.space.reused,
-		Pins: l.pins.count(), Rotten: len(l.rotten), Refused: l.space.refused}
+		Pins: l.pins.count(), Rotten: len(l.corrupt), Refused: l.space.refused}
 	sp.FileBytes = int64(l.filesMade()) * l.sb.SegmentBytes
 	sp.ClaimedBytes = l.claimBlocks * block.Size
 	if l.owner != nil {

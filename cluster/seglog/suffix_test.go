@@ -11,11 +11,11 @@ import (
 
 // Data that a rotten batch had overwritten must not come back in place of the batch's content (L4).
 func TestRotBringsNothingBackThatWasOverwritten(t *testing.T) {
-	t.Run("entries follow", func(t *testing.T) { rotOverwritten(t, true) })
-	t.Run("a vote follows", func(t *testing.T) { rotOverwritten(t, false) })
+	t.Run("entries follow", func(t *testing.T) { corruptOverwritten(t, true) })
+	t.Run("a vote follows", func(t *testing.T) { corruptOverwritten(t, false) })
 }
 
-func rotOverwritten(t *testing.T, more bool) {
+func corruptOverwritten(t *testing.T, more bool) {
 	const segmentBytes = 128 << 10
 	fs := vfs.NewSim(0)
 	sb := Superblock{Disk: block.DiskID{1}, SegmentBytes: segmentBytes}

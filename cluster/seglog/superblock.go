@@ -25,7 +25,7 @@ type Superblock struct {
 const (
 	diskFormat         = 1
 	superblockName     = "disk.json"
-	logFolder          = "log"
+	logDir             = "log"
 	maxSuperblockBytes = 64 << 10
 	minSegmentBytes    = 128 << 10
 )
@@ -201,4 +201,4 @@ func Remembered(fs vfs.FS, dir string) (n Note, ok bool) {
 }
 
 // Conceal keeps other users of the machine from the segments of the disk in dir.
-func Conceal(fs vfs.FS, dir string) error { return vfs.Conceal(fs, path.Join(dir, logFolder)) }
+func Conceal(fs vfs.FS, dir string) error { return vfs.Conceal(fs, path.Join(dir, logDir)) }

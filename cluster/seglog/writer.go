@@ -18,15 +18,16 @@ const maxBatchBlocks = 4 << 20 / block.Size
 const stallRetry = 20 * time.Millisecond
 
 const (
-	// lookPart limits how often a large disk is scanned for segments to free or to collect. A scan runs once
-	// the number of opens and seals since the last scan reaches 1/lookPart of the number of segments.
-	lookPart = 1 << 11
-	// lookFree is the number of usable segments below which the scan runs whenever a segment is opened or sealed.
-	lookFree = 64
+	// scanPart limits how often a large disk is scanned for segments to free or to collect. A scan runs once
+	// the number of opens and seals since the last scan reaches 1/scanPart of the number of segments.
+	scanPart = 1 << 11
+	// scanFree is the number of usable segments below which the scan runs whenever a segment is opened
+	// or sealed.
+	scanFree = 64
 )
 
-// write is a queued Write.
-type write struct {
+// queuedWrite is a queued Write.
+type queuedWrite struct {
 	r        *Replica
 	seq      uint32 // marks its entries until they have a location; see pendingSlot
 	flags    uint8  // for its first section
@@ -43,7 +44,7 @@ type write struct {
 }
 
 // releasePayloads releases the payloads of entries [from, to) and returns their total bytes.
-func (q *write) releasePayloads(from, to int) (bytes int) {
+func (q *queuedWrite) releasePayloads(from, to int) (bytes int) {
 	for i := from; i < to; i++ {
 		if p := q.entries[i].Payload; p != nil {
 			bytes += p.Len()
@@ -53,9 +54,9 @@ func (q *write) releasePayloads(from, to int) (bytes int) {
 	return bytes
 }
 
-// part is the piece of a write that is in one batch.
-type part struct {
-	q        *write
+// writePart is the piece of a write that is in one batch.
+type writePart struct {
+	q        *queuedWrite
 	from, to int
 	final    bool
 }
@@ -72,7 +73,7 @@ type moveBatch struct {
 	done func(error)
 }
 
-// writer is the write side of a Log. It turns the writes of all replicas of a disk into rounds: one
+// logWriter is the write side of a Log. It turns the writes of all replicas of a disk into rounds: one
 // batch, written by one call and made durable by one sync.
 //
 // At most one round is in flight. Writes that arrive meanwhile queue up and share the next one, so
@@ -91,8 +92,8 @@ type moveBatch struct {
 //
 // Without a free segment the writer stalls, and asks the owner for checkpoints. Only hard states, truncations
 // and removals of replicas are still written, in a reserved segment, because nothing else could free room (S7).
-type writer struct {
-	queue    []*write
+type logWriter struct {
+	queue    []*queuedWrite
 	moves    []*moveBatch
 	seq      uint32
 	deferred bool
@@ -105,40 +106,40 @@ type writer struct {
 	again    loop.Timer // the timer of that retry
 	turn     int        // the stream that was served last
 
-	number  uint64 // of the next batch
-	durable uint64 // highest batch number that was synced
-	untold  bool   // no header states yet that the last batch is durable
-	quiet   bool   // nothing was written for tellAfter
-	teller  loop.Timer
-	table   uint64 // number of the newest durable state table at a segment's head
-	older   uint64 // number of the table before that, in case the newest rots; 0 if unknown
-	open    [numStreams]*segment
-	voids   []void
-	buf     []byte // buffer for header areas
-	round   round
+	number         uint64 // of the next batch
+	durable        uint64 // highest batch number that was synced
+	durablePending bool   // no header states yet that the last batch is durable
+	quiet          bool   // nothing was written for notifyDelay
+	teller         loop.Timer
+	table          uint64 // number of the newest durable state table at a segment's head
+	older          uint64 // number of the table before that, in case the newest rots; 0 if unknown
+	open           [numStreams]*segment
+	voids          []voidRange
+	buf            []byte // buffer for header areas
+	round          writeRound
 
 	closing func(error)
 	closed  bool
 }
 
-// round is one batch in flight, with everything needed to write it off the loop.
-type round struct {
-	log    *Log
-	seg    *segment
-	file   vfs.File
-	make   bool // the segment's file must be created first
-	header header
-	area   []byte
-	bufs   [][]byte
-	crcs   []crcAt
-	placed []*slot        // of the entries of this batch
-	tails  []*payload.Buf // padded ends of payloads
-	parts  []part
-	move   *moveBatch
-	zeros  int64 // zero bytes written after the batch
-	err    error
-	work   func()
-	done   func()
+// writeRound is one batch in flight, with everything needed to write it off the loop.
+type writeRound struct {
+	log       *Log
+	seg       *segment
+	file      vfs.File
+	make      bool // the segment's file must be created first
+	header    batchHeader
+	area      []byte
+	bufs      [][]byte
+	crcs      []crcAt
+	locations []*entryLocation // of the entries of this batch
+	tails     []*payload.Buf   // padded ends of payloads
+	parts     []writePart
+	move      *moveBatch
+	zeros     int64 // zero bytes written after the batch
+	err       error
+	work      func()
+	done      func()
 }
 
 // crcAt is the position in the header area where a payload's CRC belongs.
@@ -160,7 +161,7 @@ func (l *Log) initWriter() {
 }
 
 // enqueue adds a write. Writes that are queued in the same turn of the loop go to the disk together.
-func (l *Log) enqueue(q *write) {
+func (l *Log) enqueue(q *queuedWrite) {
 	l.w.queue = append(l.w.queue, q)
 	l.pumpLater()
 }
@@ -189,8 +190,8 @@ func (l *Log) pump() {
 	case len(w.queue) > 0 && (len(w.moves) == 0 || w.turn != fresh):
 	case len(w.moves) > 0:
 		stream = survivors
-	case (w.closing != nil || w.quiet) && w.untold && w.open[fresh] != nil && l.room(w.open[fresh]) > 0:
-		l.tellDurable()
+	case (w.closing != nil || w.quiet) && w.durablePending && w.open[fresh] != nil && l.freeBlocks(w.open[fresh]) > 0:
+		l.notifyDurable()
 		return
 	case w.closing != nil && !l.idle.running && !l.gc.running:
 		l.closeFiles()
@@ -211,22 +212,22 @@ func (l *Log) pump() {
 	l.launch()
 }
 
-// tellAfter is how long the log waits before it writes an empty batch to record that the last batch is
+// notifyDelay is how long the log waits before it writes an empty batch to record that the last batch is
 // durable. Any write in the meantime records that at no extra cost.
-const tellAfter = time.Second
+const notifyDelay = time.Second
 
-// tellLater makes sure that a header eventually states that the last batch is durable. Otherwise
+// notifyLater makes sure that a header eventually states that the last batch is durable. Otherwise
 // rot in that batch would look like a torn write after a later crash (L2).
-func (l *Log) tellLater() {
+func (l *Log) notifyLater() {
 	w := &l.w
-	if !w.untold || w.teller != nil {
+	if !w.durablePending || w.teller != nil {
 		return
 	}
 	number := w.number
-	w.teller = l.loop.After(tellAfter, func() {
+	w.teller = l.loop.After(notifyDelay, func() {
 		w.teller = nil
 		if w.number != number {
-			l.tellLater()
+			l.notifyLater()
 			return
 		}
 		if _, possible := l.usable(); possible > 0 { // otherwise the room is needed for truncations
@@ -236,9 +237,9 @@ func (l *Log) tellLater() {
 	})
 }
 
-// tellDurable writes an empty batch whose header states that the last one is durable. After a clean
+// notifyDurable writes an empty batch whose header states that the last one is durable. After a clean
 // stop all damage is therefore rot, never a torn write (L2).
-func (l *Log) tellDurable() {
+func (l *Log) notifyDurable() {
 	l.beginBatch(l.w.open[fresh], kindWrites, fresh)
 	e := newEncoder(l.w.buf)
 	l.endBatch(&e)
@@ -275,7 +276,7 @@ func (l *Log) prepare(stream int) bool {
 		return true
 	}
 	if s.reserved {
-		if _, possible := l.usable(); (possible < 2 || l.tableBytes() > maxTableBytes) && l.room(s) > 0 {
+		if _, possible := l.usable(); (possible < 2 || l.tableBytes() > maxTableBytes) && l.freeBlocks(s) > 0 {
 			return l.layUrgent(s)
 		}
 		s.reserved = false
@@ -349,7 +350,7 @@ func (l *Log) launch() {
 }
 
 // write is the blocking part of a round.
-func (r *round) write() {
+func (r *writeRound) write() {
 	if r.file == nil {
 		if r.file, r.err = r.log.makeFile(r.header.segment); r.err != nil {
 			return
@@ -405,8 +406,8 @@ func (l *Log) finish() {
 	w.durable, s.last, s.next = h.number, h.number, h.next()
 	s.written = max(s.written, int64(s.next)*block.Size+r.zeros)
 	l.stats.ZeroedBytes += uint64(r.zeros)
-	w.untold, w.quiet = h.records > 0, false
-	l.tellLater()
+	w.durablePending, w.quiet = h.records > 0, false
+	l.notifyLater()
 	l.stats.Batches++
 	l.stats.BatchBlocks += uint64(h.headerBlocks() + h.payloadBlocks)
 	switch h.kind {
@@ -423,7 +424,7 @@ func (l *Log) finish() {
 		m := r.move
 		r.move = nil
 		// Report the moves at once: until the index points at the new blocks, nothing protects their segment.
-		tell := l.tell
+		tell := l.notify
 		if m.placed != nil {
 			tell = m.placed
 		}
@@ -436,9 +437,9 @@ func (l *Log) finish() {
 	}
 	if h.kind == kindTable || h.kind == kindSeal {
 		s.fresh = false
-		l.looks++
-		if _, possible := l.usable(); possible < lookFree || l.looks*lookPart >= len(l.segs) {
-			l.looks = 0
+		l.sinceScan++
+		if _, possible := l.usable(); possible < scanFree || l.sinceScan*scanPart >= len(l.segs) {
+			l.sinceScan = 0
 			l.reap()
 			l.gc.check = true
 		}
@@ -469,7 +470,7 @@ func (l *Log) finishWrites() {
 		if p.final {
 			p.q.done(nil)
 		}
-		r.parts[i] = part{}
+		r.parts[i] = writePart{}
 	}
 }
 
@@ -493,7 +494,7 @@ func (l *Log) finishFailed() {
 	m, late := r.move, l.err != nil
 	r.move = nil
 	if block.KindOf(err) == block.NoSpace && !late {
-		w.untold = false // there is no room for the batch that tellDurable would write
+		w.durablePending = false // there is no room for the batch that notifyDurable would write
 		err = l.abandon()
 	} else {
 		l.fail(err)

@@ -6,14 +6,14 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// reader decodes little-endian fields from p. After the first missing field, short is set and all
+// fieldReader decodes little-endian fields from p. After the first missing field, short is set and all
 // further fields read as zero.
-type reader struct {
+type fieldReader struct {
 	p     []byte
 	short bool
 }
 
-func (r *reader) take(n int) []byte {
+func (r *fieldReader) take(n int) []byte {
 	if n > len(r.p) {
 		r.short, r.p = true, nil
 		return nil
@@ -23,41 +23,41 @@ func (r *reader) take(n int) []byte {
 	return b
 }
 
-func (r *reader) u8() uint8 {
+func (r *fieldReader) u8() uint8 {
 	if b := r.take(1); b != nil {
 		return b[0]
 	}
 	return 0
 }
 
-func (r *reader) u16() uint16 {
+func (r *fieldReader) u16() uint16 {
 	if b := r.take(2); b != nil {
 		return binary.LittleEndian.Uint16(b)
 	}
 	return 0
 }
 
-func (r *reader) u32() uint32 {
+func (r *fieldReader) u32() uint32 {
 	if b := r.take(4); b != nil {
 		return binary.LittleEndian.Uint32(b)
 	}
 	return 0
 }
 
-func (r *reader) u64() uint64 {
+func (r *fieldReader) u64() uint64 {
 	if b := r.take(8); b != nil {
 		return binary.LittleEndian.Uint64(b)
 	}
 	return 0
 }
 
-func (r *reader) uuid() (u [16]byte) {
+func (r *fieldReader) uuid() (u [16]byte) {
 	copy(u[:], r.take(16))
 	return u
 }
 
 // crcs appends n checksums to dst. If the input has fewer than n left, it allocates nothing.
-func (r *reader) crcs(dst []uint32, n int) []uint32 {
+func (r *fieldReader) crcs(dst []uint32, n int) []uint32 {
 	b := r.take(4 * n)
 	if len(b) > 0 && cap(dst)-len(dst) < n {
 		dst = append(make([]uint32, 0, len(dst)+n), dst...)
@@ -69,7 +69,7 @@ func (r *reader) crcs(dst []uint32, n int) []uint32 {
 }
 
 // value returns a copy of the next n bytes, or nil if n is 0.
-func (r *reader) value(n int) []byte {
+func (r *fieldReader) value(n int) []byte {
 	return append([]byte(nil), r.take(n)...)
 }
 
@@ -85,7 +85,7 @@ func appendCRCs(dst []byte, crcs []uint32) []byte {
 }
 
 // end returns an error if the input was too short, or has unread bytes left.
-func (r *reader) end(what string) error {
+func (r *fieldReader) end(what string) error {
 	switch {
 	case r.short:
 		return block.Errorf(block.Invalid, "%s is cut short", what)

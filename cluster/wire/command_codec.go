@@ -38,7 +38,7 @@ func AppendCommand(dst []byte, c *Command) []byte {
 	dst = appendU64(dst, uint64(c.Floor))
 	switch c.Type {
 	case CmdWrite, CmdRecall:
-		dst = appendPlace(dst, c)
+		dst = appendLocation(dst, c)
 		dst = append(dst, make([]byte, unusedBytes)...)
 		dst = appendU32(dst, c.PayloadBytes)
 		dst = appendU32(dst, uint32(c.KeyID))
@@ -48,7 +48,7 @@ func AppendCommand(dst []byte, c *Command) []byte {
 			dst = appendRecall(dst, c.Recall)
 		}
 	case CmdZero:
-		dst = appendPlace(dst, c)
+		dst = appendLocation(dst, c)
 	case CmdMark:
 		dst = appendU32(dst, uint32(c.Chunk))
 		dst = appendU32(dst, uint32(c.ToChunk))
@@ -71,7 +71,7 @@ func AppendCommand(dst []byte, c *Command) []byte {
 	return dst
 }
 
-func appendPlace(dst []byte, c *Command) []byte {
+func appendLocation(dst []byte, c *Command) []byte {
 	dst = appendU32(dst, uint32(c.Chunk))
 	dst = appendU16(dst, uint16(c.Block))
 	return appendU16(dst, c.Count)
@@ -88,7 +88,7 @@ func appendPlace(dst []byte, c *Command) []byte {
 func DecodeCommand(data []byte, c *Command) error {
 	crcs := c.CRCs[:0]
 	*c = Command{}
-	r := reader{p: data}
+	r := fieldReader{p: data}
 	version := r.u8()
 	c.Type = CommandType(r.u8())
 	c.Flags = r.u16()
@@ -115,7 +115,7 @@ func DecodeCommand(data []byte, c *Command) error {
 	case CmdRecall:
 		err = c.decodeRecall(&r, crcs)
 	case CmdZero:
-		err = c.decodePlace(&r, block.BlocksPerChunk)
+		err = c.decodeLocation(&r, block.BlocksPerChunk)
 	case CmdMark:
 		c.Chunk, c.ToChunk = block.Chunk(r.u32()), block.Chunk(r.u32())
 		if !r.short && c.Chunk >= c.ToChunk {
@@ -143,7 +143,7 @@ func DecodeCommand(data []byte, c *Command) error {
 	return r.end("command")
 }
 
-func (c *Command) decodePlace(r *reader, most int) error {
+func (c *Command) decodeLocation(r *fieldReader, most int) error {
 	c.Chunk, c.Block, c.Count = block.Chunk(r.u32()), block.Index(r.u16()), r.u16()
 	if !r.short && (c.Count == 0 || int(c.Count) > most || int(c.Block)+int(c.Count) > block.BlocksPerChunk) {
 		return block.Errorf(block.Invalid, "command over %d blocks from block %d of a chunk", c.Count, c.Block)
@@ -151,8 +151,8 @@ func (c *Command) decodePlace(r *reader, most int) error {
 	return nil
 }
 
-func (c *Command) decodeWrite(r *reader, crcs []uint32) error {
-	if err := c.decodePlace(r, MaxWriteBlocks); err != nil {
+func (c *Command) decodeWrite(r *fieldReader, crcs []uint32) error {
+	if err := c.decodeLocation(r, MaxWriteBlocks); err != nil {
 		return err
 	}
 	r.take(unusedBytes)
@@ -172,7 +172,7 @@ func (c *Command) decodeWrite(r *reader, crcs []uint32) error {
 	return nil
 }
 
-func (c *Command) decodeSettings(r *reader) error {
+func (c *Command) decodeSettings(r *fieldReader) error {
 	c.Size = int64(r.u64())
 	c.Settings = block.SettingsCounter(r.u64())
 	n := r.u32()

@@ -19,7 +19,7 @@ func appendCold(dst []byte, c *ColdCommit) []byte {
 
 // cold decodes what appendCold encoded. It checks the runs, and that there is one frame for each of
 // their cells.
-func (r *reader) cold() (*ColdCommit, error) {
+func (r *fieldReader) cold() (*ColdCommit, error) {
 	c := &ColdCommit{Version: block.Version(r.u64()), Bytes: r.u64()}
 	c.Name = string(r.take(int(r.u8())))
 	frames := int(r.u8())

@@ -16,7 +16,7 @@ func appendRecall(dst []byte, c *Recall) []byte {
 	return appendRuns(appendU64(dst, uint64(c.Version)), c.Runs)
 }
 
-func (c *Command) decodeRecall(r *reader, crcs []uint32) error {
+func (c *Command) decodeRecall(r *fieldReader, crcs []uint32) error {
 	if err := c.decodeWrite(r, crcs); err != nil {
 		return err
 	}
@@ -43,7 +43,7 @@ func appendRuns(dst []byte, runs []block.ColdRun) []byte {
 }
 
 // coldRuns decodes what appendRuns encoded. The caller must check the runs.
-func (r *reader) coldRuns() (runs []block.ColdRun) {
+func (r *fieldReader) coldRuns() (runs []block.ColdRun) {
 	for n := int(r.u16()); n > 0 && !r.short; n-- {
 		runs = append(runs, block.ColdRun{Block: block.Index(r.u16()), Count: r.u8(),
 			Generation: block.Generation(r.u32()), Written: block.Version(r.u64())})

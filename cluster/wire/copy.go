@@ -114,7 +114,7 @@ func AppendCopyRequest(dst []byte, q *CopyRequest) []byte {
 }
 
 // key reads a key and its length.
-func (r *reader) key() []byte {
+func (r *fieldReader) key() []byte {
 	n := int(r.u8())
 	if n > MaxCopyKeyBytes {
 		r.short, r.p = true, nil
@@ -126,7 +126,7 @@ func (r *reader) key() []byte {
 // DecodeCopyRequest is the inverse of AppendCopyRequest. Its errors are of kind Invalid or
 // Unsupported.
 func DecodeCopyRequest(p []byte, q *CopyRequest) error {
-	r := &reader{p: p}
+	r := &fieldReader{p: p}
 	*q = CopyRequest{Kind: CopyKind(r.u8())}
 	if r.u8() != 0 || r.u16() != 0 {
 		return block.Errorf(block.Unsupported, "a copy's question with flags")
@@ -181,7 +181,7 @@ func AppendCopyAnswer(dst []byte, a *CopyAnswer) []byte {
 // DecodeCopyAnswer is the inverse of AppendCopyAnswer. Records share no memory with p. Its errors
 // are of kind Invalid or Unsupported.
 func DecodeCopyAnswer(p []byte, a *CopyAnswer) error {
-	r := &reader{p: p}
+	r := &fieldReader{p: p}
 	*a = CopyAnswer{Status: CopyStatus(r.u8())}
 	if a.Status < CopyOK || a.Status > CopyFailed || r.u8() != 0 || r.u16() != 0 {
 		return block.Errorf(block.Unsupported, "a copy's answer with status %d, or flags", a.Status)

@@ -18,7 +18,7 @@ func copyRequests() []wire.CopyRequest {
 	}
 }
 
-func copyAnswers() []wire.CopyAnswer {
+func copyResponses() []wire.CopyAnswer {
 	return []wire.CopyAnswer{
 		{ID: 1, Status: wire.CopyOK, View: 9, Bytes: 1 << 33},
 		{ID: 2, Status: wire.CopyOK, View: 9, Next: []byte{5, 1},
@@ -44,7 +44,7 @@ func TestCopyMessagesRoundTrip(t *testing.T) {
 			t.Errorf("a byte too many after %+v", want)
 		}
 	}
-	for _, want := range copyAnswers() {
+	for _, want := range copyResponses() {
 		p := wire.AppendCopyAnswer(nil, &want)
 		var got wire.CopyAnswer
 		if err := wire.DecodeCopyAnswer(p, &got); err != nil || !reflect.DeepEqual(got, want) {
@@ -71,7 +71,7 @@ func FuzzDecodeCopyRequest(f *testing.F) {
 }
 
 func FuzzDecodeCopyAnswer(f *testing.F) {
-	for _, a := range copyAnswers() {
+	for _, a := range copyResponses() {
 		f.Add(wire.AppendCopyAnswer(nil, &a))
 	}
 	f.Fuzz(func(t *testing.T, p []byte) {

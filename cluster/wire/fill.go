@@ -43,7 +43,7 @@ func AppendFill(dst []byte, f FillReport) []byte {
 // DecodeFill decodes a report, which shares no memory with data. Its errors are of kind Invalid or
 // Unsupported.
 func DecodeFill(data []byte) (f FillReport, err error) {
-	r := reader{p: data}
+	r := fieldReader{p: data}
 	if v := r.u8(); v != fillVersion {
 		return f, block.Errorf(block.Unsupported, "fill report of version %d", v)
 	}

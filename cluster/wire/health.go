@@ -113,7 +113,7 @@ type NodeHealth struct {
 	Replicas, Halted uint32
 	HaltedReason     string
 	// Retired is the number of replicas here that are not the node's active replica of their group (see
-	// cluster/node/seat.go), such as replaced ones whose data have not been removed yet.
+	// cluster/node/activereplica.go), such as replaced ones whose data have not been removed yet.
 	Retired uint32
 	// Copies are the replicas that are being filled, or are waiting to be.
 	Copies []CopyHealth
@@ -191,7 +191,7 @@ func appendText(dst []byte, s string) []byte {
 // DecodeHealth decodes a report, which shares no memory with data. Its errors are of kind Invalid
 // or Unsupported.
 func DecodeHealth(data []byte) (h NodeHealth, err error) {
-	r := reader{p: data}
+	r := fieldReader{p: data}
 	if v := r.u8(); v != healthVersion {
 		return h, block.Errorf(block.Unsupported, "health report of version %d", v)
 	}
@@ -239,7 +239,7 @@ func DecodeHealth(data []byte) (h NodeHealth, err error) {
 }
 
 // served reads the served replicas and the used space.
-func (r *reader) served(h *NodeHealth) error {
+func (r *fieldReader) served(h *NodeHealth) error {
 	n := int(r.u16())
 	if n > MaxHealthReplicas {
 		return block.Errorf(block.Invalid, "health report of %d replicas", n)
@@ -273,7 +273,7 @@ func (r *reader) served(h *NodeHealth) error {
 }
 
 // text reads a text of at most maxTextBytes.
-func (r *reader) text() string {
+func (r *fieldReader) text() string {
 	n := int(r.u16())
 	if n > maxTextBytes {
 		r.short = true

@@ -79,7 +79,7 @@ func AppendRequest(dst []byte, q *Request) []byte {
 // answered. Its errors are of kind Invalid or Unsupported.
 func DecodeRequest(data []byte, q *Request) error {
 	*q = Request{Command: Command{CRCs: q.Command.CRCs[:0]}}
-	r := reader{p: data}
+	r := fieldReader{p: data}
 	q.Kind = RequestKind(r.u8())
 	flags := r.u8()
 	reserved := r.u16()
@@ -223,7 +223,7 @@ func appendRecord(dst []byte, rec *VolumeRecord) []byte {
 // errors are of kind Invalid or Unsupported.
 func DecodeResponse(data []byte, s *Response) error {
 	*s = Response{Runs: s.Runs[:0], CRCs: s.CRCs[:0]}
-	r := reader{p: data}
+	r := fieldReader{p: data}
 	s.Status = Status(r.u8())
 	sections := r.u8()
 	reserved := r.u16()
@@ -272,7 +272,7 @@ func DecodeResponse(data []byte, s *Response) error {
 	return r.end("response")
 }
 
-func decodeRecord(r *reader, rec *VolumeRecord) error {
+func decodeRecord(r *fieldReader, rec *VolumeRecord) error {
 	flags := r.u8()
 	rec.ReadOnly, rec.Tombstone = flags&recordReadOnly != 0, flags&recordTombstone != 0
 	rec.Volume = r.uuid()
@@ -291,7 +291,7 @@ func decodeRecord(r *reader, rec *VolumeRecord) error {
 	return nil
 }
 
-func (s *Response) decodeRuns(r *reader) error {
+func (s *Response) decodeRuns(r *fieldReader) error {
 	runs, crcs := r.u32(), r.u32()
 	if runs > MaxRuns || crcs > MaxWriteBlocks {
 		return block.Errorf(block.Invalid, "response of %d runs and %d checksums", runs, crcs)

@@ -12,7 +12,7 @@ import (
 // contain no goroutine, channel, select or clock. All events come in and all effects go out through
 // a loop.Loop, so that the simulator can run the same code from a seed.
 var cores = []string{"cluster", "cluster/raftgroup", "cluster/seglog", "cluster/index", "cluster/node",
-	"cluster/node/catchup", "cluster/node/cold", "cluster/node/pace", "cluster/node/upkeep",
+	"cluster/node/catchup", "cluster/node/cold", "cluster/node/pace", "cluster/node/maintenance",
 	"cluster/coordinator", "cluster/placement", "cluster/wire", "gateway"}
 
 // timeNames are the names in package time that a core may use: durations, not the current time.

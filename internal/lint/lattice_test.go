@@ -57,9 +57,9 @@ var lattice = map[string][]string{
 		"cluster/raftgroup", "cluster/node/pace"},
 	"cluster/node/cold": {"internal/...", "cluster/wire", "cluster/seglog", "cluster/index", "cluster/raftgroup",
 		"cluster/meta", "cluster/node/pace"},
-	"cluster/node/pace":   {"internal/clock"},
-	"cluster/node/upkeep": {"internal/...", "cluster/wire", "cluster/seglog", "cluster/index", "cluster/node/pace"},
-	"cluster":             {"internal/...", "cluster/wire", "cluster/transport", "cluster/meta", "cluster/placement"},
+	"cluster/node/pace":        {"internal/clock"},
+	"cluster/node/maintenance": {"internal/...", "cluster/wire", "cluster/seglog", "cluster/index", "cluster/node/pace"},
+	"cluster":                  {"internal/...", "cluster/wire", "cluster/transport", "cluster/meta", "cluster/placement"},
 
 	"cache":      {"internal/..."},
 	"gateway":    {"internal/..."},

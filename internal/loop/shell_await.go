@@ -7,8 +7,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// answer is the result of a call on the loop.
-type answer[T any] struct {
+// callResult is the result of a call on the loop.
+type callResult[T any] struct {
 	value T
 	err   error
 }
@@ -16,8 +16,8 @@ type answer[T any] struct {
 // Await runs start on l and waits for its result. If ctx ends first and the call succeeds afterwards, the result
 // goes to the callback late, which may be nil.
 func Await[T any](ctx context.Context, l Loop, start func(done func(T, error)), late func(T)) (T, error) {
-	answers := make(chan answer[T], 1)
-	l.Post(func() { start(func(v T, err error) { answers <- answer[T]{v, err} }) })
+	answers := make(chan callResult[T], 1)
+	l.Post(func() { start(func(v T, err error) { answers <- callResult[T]{v, err} }) })
 	select {
 	case a := <-answers:
 		return a.value, a.err

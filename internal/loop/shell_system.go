@@ -44,7 +44,7 @@ type System struct {
 	// told to run it, and has not started yet.
 	running, own bool
 	stopped      bool
-	pools        pools
+	pools        workerPools
 	lanes        []*Lane
 
 	busy atomic.Int64 // see Busy
@@ -56,45 +56,45 @@ type System struct {
 	// Used on the loop only.
 	count    uint // turns so far
 	now      clock.Instant
-	timed    bool   // now was read in this turn
-	guest    *guest // the guest that runs this turn, or nil if the loop's own goroutine runs it
+	timed    bool        // now was read in this turn
+	guest    *loopRunner // the guest that runs this turn, or nil if the loop's own goroutine runs it
 	deferred []func()
 
 	workers sync.WaitGroup
 	done    chan struct{} // closed when the loop has ended
 }
 
-// guest is a goroutine that runs loops that it found idle, one after another.
-type guest struct{ loops []*System }
+// loopRunner is a goroutine that runs loops that it found idle, one after another.
+type loopRunner struct{ loops []*System }
 
-var guests = sync.Pool{New: func() any { return new(guest) }}
+var guests = sync.Pool{New: func() any { return new(loopRunner) }}
 
-// pools run blocking work. Their System's mutex guards them.
-type pools [NumClasses]pool
+// workerPools run blocking work. Their System's mutex guards them.
+type workerPools [NumClasses]workerPool
 
-func (p *pools) init(s *System, l Limits) {
+func (p *workerPools) init(s *System, l Limits) {
 	for i := range p {
 		p[i].limit = max(1, l[i])
 		p[i].more = sync.NewCond(&s.mu)
 	}
 }
 
-func (p *pools) drop() {
+func (p *workerPools) drop() {
 	for i := range p {
 		p[i].waiting = nil
 		p[i].more.Broadcast()
 	}
 }
 
-// pool keeps its workers between jobs, so that their stacks need not grow again for each job.
-type pool struct {
+// workerPool keeps its workers between jobs, so that their stacks need not grow again for each job.
+type workerPool struct {
 	limit, workers int
 	idle           int // workers that wait for a job
 	more           *sync.Cond
-	waiting        []job
+	waiting        []poolJob
 }
 
-type job struct{ work, done func() }
+type poolJob struct{ work, done func() }
 
 // NewSystem starts a loop. The caller must stop it.
 func NewSystem(c clock.Clock, limits Limits) *System {
@@ -133,7 +133,7 @@ func (s *System) Busy() time.Duration { return time.Duration(s.busy.Load()) }
 
 // turns runs the loop until nothing is queued. A guest g stops after ownTurns turns, and hands the rest to the
 // loop's own goroutine. The caller has set s.running.
-func (s *System) turns(g *guest) {
+func (s *System) turns(g *loopRunner) {
 	for turn := 0; ; turn++ {
 		s.mu.Lock()
 		if len(s.queue) == 0 {
@@ -227,7 +227,7 @@ func (s *System) Enter(fn func()) {
 	if !idle {
 		return
 	}
-	g := guests.Get().(*guest)
+	g := guests.Get().(*loopRunner)
 	g.loops = append(g.loops, s)
 	for i := 0; i < len(g.loops); i++ {
 		if i < guestLoops {
@@ -277,7 +277,7 @@ func (s *System) Do(c Class, work func(), done func()) { s.do(&s.pools[c], work,
 // answer, work in other lanes continues.
 type Lane struct {
 	*System
-	pools pools
+	pools workerPools
 }
 
 // Lane returns a new lane, which ends with the System.
@@ -293,13 +293,13 @@ func (s *System) Lane(limits Limits) *Lane {
 // Do implements Loop.
 func (l *Lane) Do(c Class, work func(), done func()) { l.do(&l.pools[c], work, done) }
 
-func (s *System) do(p *pool, work func(), done func()) {
+func (s *System) do(p *workerPool, work func(), done func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped {
 		return
 	}
-	p.waiting = append(p.waiting, job{work, done})
+	p.waiting = append(p.waiting, poolJob{work, done})
 	switch {
 	case p.idle > 0:
 		p.idle--
@@ -312,7 +312,7 @@ func (s *System) do(p *pool, work func(), done func()) {
 }
 
 // work runs the jobs of p.
-func (s *System) work(p *pool) {
+func (s *System) work(p *workerPool) {
 	defer s.workers.Done()
 	for {
 		s.mu.Lock()

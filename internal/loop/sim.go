@@ -32,9 +32,9 @@ func (w *World) Rand() *rand.Rand { return w.rand }
 // At runs fn at instant t, or now if t has passed.
 func (w *World) At(t clock.Instant, fn func()) { w.at(t, fn) }
 
-func (w *World) at(t clock.Instant, fn func()) *event {
+func (w *World) at(t clock.Instant, fn func()) *simEvent {
 	w.seq++
-	e := &event{at: max(t, w.now), seq: w.seq, fn: fn}
+	e := &simEvent{at: max(t, w.now), seq: w.seq, fn: fn}
 	heap.Push(&w.events, e)
 	return e
 }
@@ -42,7 +42,7 @@ func (w *World) at(t clock.Instant, fn func()) *event {
 // Step runs the next event. It returns false when there is none.
 func (w *World) Step() bool {
 	for len(w.events) > 0 {
-		e := heap.Pop(&w.events).(*event)
+		e := heap.Pop(&w.events).(*simEvent)
 		if e.fn == nil {
 			continue
 		}
@@ -79,20 +79,20 @@ func (w *World) RunUntil(limit time.Duration, cond func() bool) bool {
 	return true
 }
 
-type event struct {
+type simEvent struct {
 	at  clock.Instant
 	seq uint64
 	fn  func() // nil once run or stopped
 }
 
-type eventHeap []*event
+type eventHeap []*simEvent
 
 func (h eventHeap) Len() int { return len(h) }
 func (h eventHeap) Less(i, j int) bool {
 	return h[i].at < h[j].at || h[i].at == h[j].at && h[i].seq < h[j].seq
 }
 func (h eventHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
-func (h *eventHeap) Push(x any)   { *h = append(*h, x.(*event)) }
+func (h *eventHeap) Push(x any)   { *h = append(*h, x.(*simEvent)) }
 func (h *eventHeap) Pop() any {
 	old := *h
 	e := old[len(old)-1]
@@ -151,7 +151,7 @@ func (s *Sim) Enter(fn func()) { s.Post(fn) }
 // Pass implements Loop.
 func (s *Sim) Pass(to Loop, fn func()) { to.Post(fn) }
 
-func (s *Sim) post(t clock.Instant, fn func()) *event {
+func (s *Sim) post(t clock.Instant, fn func()) *simEvent {
 	return s.world.at(t, func() { s.enter(fn) })
 }
 
@@ -197,7 +197,7 @@ func (s *Sim) Do(c Class, work func(), done func()) {
 	})
 }
 
-type simTimer struct{ e *event }
+type simTimer struct{ e *simEvent }
 
 // Stop implements Timer.
 func (t simTimer) Stop() bool {

@@ -22,13 +22,13 @@ type Held interface {
 	io.Closer
 }
 
-// holds are the held folders of an OS.
-type holds struct {
+// heldDirs are the held folders of an OS.
+type heldDirs struct {
 	mu  sync.RWMutex
-	all []*heldFolder
+	all []*heldDir
 }
 
-type heldFolder struct {
+type heldDir struct {
 	os   *OS
 	name string
 	dir  *os.File
@@ -41,22 +41,22 @@ func (s *OS) Hold(dir string) (Held, error) {
 	if err != nil {
 		return nil, fail(err, "open folder", dir)
 	}
-	h := &heldFolder{os: s, name: dir, dir: d}
+	h := &heldDir{os: s, name: dir, dir: d}
 	s.held.mu.Lock()
 	s.held.all = append(s.held.all, h)
 	s.held.mu.Unlock()
 	return h, nil
 }
 
-func (h *heldFolder) Close() error {
+func (h *heldDir) Close() error {
 	l := &h.os.held
 	l.mu.Lock()
-	l.all = slices.DeleteFunc(l.all, func(x *heldFolder) bool { return x == h })
+	l.all = slices.DeleteFunc(l.all, func(x *heldDir) bool { return x == h })
 	l.mu.Unlock()
 	return h.dir.Close()
 }
 
-func (h *heldFolder) Moved() (bool, error) {
+func (h *heldDir) Moved() (bool, error) {
 	now, err := os.Stat(h.name)
 	if err != nil {
 		return false, fail(err, "stat", h.name)
@@ -69,7 +69,7 @@ func (h *heldFolder) Moved() (bool, error) {
 }
 
 // find returns the innermost held folder that contains name, and the rest of the name.
-func (l *holds) find(name string) (h *heldFolder, rel string) {
+func (l *heldDirs) find(name string) (h *heldDir, rel string) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	if len(l.all) == 0 {

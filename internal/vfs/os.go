@@ -17,9 +17,9 @@ import (
 
 // OS is the machine's file system.
 type OS struct {
-	counters [NumClasses]counters
-	held     holds
-	pools    lenders
+	counters [NumClasses]atomicCounts
+	held     heldDirs
+	pools    filePools
 }
 
 // NewOS returns the machine's file system with counters at zero.
@@ -198,7 +198,7 @@ func (s *OS) MkdirAll(dir string) error {
 			return err
 		}
 	}
-	err := s.in(dir, func(d int, rel string) error { return unix.Mkdirat(d, rel, folderMode) })
+	err := s.in(dir, func(d int, rel string) error { return unix.Mkdirat(d, rel, dirMode) })
 	if err != nil && !errors.Is(err, iofs.ErrExist) {
 		return fail(err, "make folder", dir)
 	}
@@ -273,7 +273,7 @@ func (s *OS) Counts(c Class) Counts { return s.counters[c].counts() }
 type osFile struct {
 	*os.File
 	direct bool
-	n      *counters
+	n      *atomicCounts
 }
 
 func (f *osFile) ReadAt(p []byte, off int64) (int, error) {

@@ -30,21 +30,21 @@ func NewPool(fs FS, limit int) *Pool {
 	return p
 }
 
-// lenders are the pools on top of an OS. When the process cannot open more files, the pools close their idle
+// filePools are the pools on top of an OS. When the process cannot open more files, the pools close their idle
 // files. Otherwise a write that cannot open its file would fail the disk permanently (L8).
-type lenders struct {
+type filePools struct {
 	mu  sync.Mutex
 	all []*Pool
 }
 
-func (l *lenders) add(p *Pool) {
+func (l *filePools) add(p *Pool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.all = append(l.all, p)
 }
 
 // giveBack closes one unused file, if there is one, and reports whether it did.
-func (l *lenders) giveBack() bool {
+func (l *filePools) giveBack() bool {
 	l.mu.Lock()
 	all := l.all
 	l.mu.Unlock()
@@ -72,7 +72,7 @@ func (p *Pool) Open(name string, f Flags, c Class) (File, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &pooled{pool: p, name: name, flags: f &^ (Create | Exclusive | Truncate), class: c, direct: file.Direct(),
+	h := &pooledFile{pool: p, name: name, flags: f &^ (Create | Exclusive | Truncate), class: c, direct: file.Direct(),
 		file: file}
 	p.mu.Lock()
 	p.open++
@@ -83,7 +83,7 @@ func (p *Pool) Open(name string, f Flags, c Class) (File, error) {
 }
 
 // rest adds a file to the idle list if it may be closed.
-func (p *Pool) rest(h *pooled) {
+func (p *Pool) rest(h *pooledFile) {
 	if h.users == 0 && h.changes == h.synced && !h.closed && h.file != nil && h.at == nil {
 		h.at = p.idle.PushBack(h)
 	}
@@ -93,7 +93,7 @@ func (p *Pool) rest(h *pooled) {
 // which the caller must close.
 func (p *Pool) surplus(limit int) (victims []File) {
 	for p.open > limit && p.idle.Len() > 0 {
-		h := p.idle.Remove(p.idle.Front()).(*pooled)
+		h := p.idle.Remove(p.idle.Front()).(*pooledFile)
 		victims = append(victims, h.file)
 		h.file, h.at = nil, nil
 		p.open--
@@ -110,7 +110,7 @@ func closeAll(files []File) (first error) {
 	return first
 }
 
-type pooled struct {
+type pooledFile struct {
 	pool   *Pool
 	name   string
 	flags  Flags
@@ -128,7 +128,7 @@ type pooled struct {
 }
 
 // take returns the file and reopens it if necessary. If it succeeds, the caller must call h.give afterwards.
-func (h *pooled) take() (File, error) {
+func (h *pooledFile) take() (File, error) {
 	p := h.pool
 	p.mu.Lock()
 	if h.closed {
@@ -177,7 +177,7 @@ func (h *pooled) take() (File, error) {
 	return f, err
 }
 
-func (h *pooled) give() {
+func (h *pooledFile) give() {
 	p := h.pool
 	p.mu.Lock()
 	h.users--
@@ -187,7 +187,7 @@ func (h *pooled) give() {
 	_ = closeAll(victims) // they are synced, so nothing is lost
 }
 
-func (h *pooled) use(do func(f File) error) error {
+func (h *pooledFile) use(do func(f File) error) error {
 	f, err := h.take()
 	if err != nil {
 		return err
@@ -196,8 +196,9 @@ func (h *pooled) use(do func(f File) error) error {
 	return do(f)
 }
 
-// change is like pooled.use, for calls that modify the file. The file then stays open until it has been synced.
-func (h *pooled) change(do func(f File) error) error {
+// change is like pooledFile.use, for calls that modify the file. The file then stays open until it has
+// been synced.
+func (h *pooledFile) change(do func(f File) error) error {
 	return h.use(func(f File) error {
 		err := do(f)
 		h.pool.mu.Lock() // count the change only now: a sync that began before do ended may have missed it
@@ -207,30 +208,30 @@ func (h *pooled) change(do func(f File) error) error {
 	})
 }
 
-func (h *pooled) ReadAt(b []byte, off int64) (n int, err error) {
+func (h *pooledFile) ReadAt(b []byte, off int64) (n int, err error) {
 	err = h.use(func(f File) error { n, err = f.ReadAt(b, off); return err })
 	return n, err
 }
 
-func (h *pooled) WriteAt(b []byte, off int64) (n int, err error) {
+func (h *pooledFile) WriteAt(b []byte, off int64) (n int, err error) {
 	err = h.change(func(f File) error { n, err = f.WriteAt(b, off); return err })
 	return n, err
 }
 
-func (h *pooled) WriteAtv(bufs [][]byte, off int64) (n int, err error) {
+func (h *pooledFile) WriteAtv(bufs [][]byte, off int64) (n int, err error) {
 	err = h.change(func(f File) error { n, err = f.WriteAtv(bufs, off); return err })
 	return n, err
 }
 
-func (h *pooled) Allocate(off, n int64) error {
+func (h *pooledFile) Allocate(off, n int64) error {
 	return h.change(func(f File) error { return f.Allocate(off, n) })
 }
 
-func (h *pooled) Truncate(size int64) error {
+func (h *pooledFile) Truncate(size int64) error {
 	return h.change(func(f File) error { return f.Truncate(size) })
 }
 
-func (h *pooled) Sync() error {
+func (h *pooledFile) Sync() error {
 	return h.use(func(f File) error {
 		h.pool.mu.Lock()
 		before := h.changes
@@ -245,14 +246,14 @@ func (h *pooled) Sync() error {
 	})
 }
 
-func (h *pooled) Size() (n int64, err error) {
+func (h *pooledFile) Size() (n int64, err error) {
 	err = h.use(func(f File) error { n, err = f.Size(); return err })
 	return n, err
 }
 
-func (h *pooled) Direct() bool { return h.direct }
+func (h *pooledFile) Direct() bool { return h.direct }
 
-func (h *pooled) Bypass(on bool) {
+func (h *pooledFile) Bypass(on bool) {
 	h.pool.mu.Lock()
 	defer h.pool.mu.Unlock()
 	h.cached = !on
@@ -261,9 +262,9 @@ func (h *pooled) Bypass(on bool) {
 	}
 }
 
-func (h *pooled) DropCache() error { return h.use(File.DropCache) }
+func (h *pooledFile) DropCache() error { return h.use(File.DropCache) }
 
-func (h *pooled) Close() error {
+func (h *pooledFile) Close() error {
 	p := h.pool
 	p.mu.Lock()
 	if h.closed {

@@ -12,8 +12,8 @@ import (
 
 // The modes of new files and folders. They hold the data of volumes, so only their owner has access.
 const (
-	fileMode   = 0o600
-	folderMode = 0o700
+	fileMode = 0o600
+	dirMode  = 0o700
 )
 
 // Conceal takes all access to a file or folder away from other users. Older builds let everybody read what
@@ -39,8 +39,8 @@ func (s *OS) conceal(name string) error {
 	})
 }
 
-// shared is the machine's file system, for a folder that several users write to.
-type shared struct {
+// sharedFS is the machine's file system, for a folder that several users write to.
+type sharedFS struct {
 	*OS
 	below string // the folder, with a final slash
 }
@@ -48,10 +48,10 @@ type shared struct {
 // NewShared returns the machine's file system for use below top. What is made there stays usable for
 // those who were given its folder: what root makes belongs to the folder's owner, and a group that may write
 // to the folder keeps its access. So a command under sudo does not lock a service out.
-func NewShared(top string) FS { return shared{NewOS(), path.Clean(top) + "/"} }
+func NewShared(top string) FS { return sharedFS{NewOS(), path.Clean(top) + "/"} }
 
 // Open implements FS.
-func (s shared) Open(name string, f Flags, c Class) (File, error) {
+func (s sharedFS) Open(name string, f Flags, c Class) (File, error) {
 	if f&Create != 0 && s.make(name, func(dir int, base string) (int, error) {
 		return unix.Openat(dir, base, unix.O_RDONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, fileMode)
 	}) {
@@ -61,17 +61,17 @@ func (s shared) Open(name string, f Flags, c Class) (File, error) {
 }
 
 // MkdirAll implements FS.
-func (s shared) MkdirAll(name string) error {
+func (s sharedFS) MkdirAll(name string) error {
 	name = path.Clean(name)
 	if _, err := s.Stat(name); errors.Is(err, block.NotFound) && strings.HasPrefix(name, s.below) {
 		if err := s.MkdirAll(path.Dir(name)); err != nil {
 			return err
 		}
 		if s.make(name, func(dir int, base string) (int, error) {
-			if err := unix.Mkdirat(dir, base, folderMode); err != nil {
+			if err := unix.Mkdirat(dir, base, dirMode); err != nil {
 				return -1, err
 			}
-			return openFolder(dir, base)
+			return openDir(dir, base)
 		}) {
 			return s.SyncDir(path.Dir(name))
 		}
@@ -80,21 +80,21 @@ func (s shared) MkdirAll(name string) error {
 }
 
 // conceal leaves a folder to those who would have it if it were new.
-func (s shared) conceal(name string) error {
-	if s.make(name, openFolder) {
+func (s sharedFS) conceal(name string) error {
+	if s.make(name, openDir) {
 		return nil
 	}
 	return s.OS.conceal(name)
 }
 
-func openFolder(dir int, base string) (int, error) {
+func openDir(dir int, base string) (int, error) {
 	return unix.Openat(dir, base, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 }
 
 // make calls open in the folder of name if that folder is shared, and gives the result to the folder's
 // users. It reports whether it did; if not, the caller goes the usual way, which reports any error. It works
 // on descriptors and follows no link, since the folder's owner could otherwise get any file of root.
-func (s shared) make(name string, open func(dir int, base string) (int, error)) bool {
+func (s sharedFS) make(name string, open func(dir int, base string) (int, error)) bool {
 	if !strings.HasPrefix(name, s.below) {
 		return false
 	}
@@ -110,7 +110,7 @@ func (s shared) make(name string, open func(dir int, base string) (int, error)) 
 	if path.Dir(name) != path.Clean(s.below) {
 		folder.Mode |= unix.S_ISGID // down here, only make lets a group write, and it may have lost that bit
 	}
-	owner, group := heirs(&folder, unix.Geteuid(), unix.Getegid())
+	owner, group := inheritedOwner(&folder, unix.Geteuid(), unix.Getegid())
 	if owner < 0 && group < 0 {
 		return false
 	}
@@ -136,9 +136,10 @@ func (s shared) make(name string, open func(dir int, base string) (int, error)) 
 	return true
 }
 
-// heirs returns the user and the group, or -1, that get what a process makes in a folder. A group that is
-// merely the process's own is no sign of sharing, and neither is a folder that everybody may write to.
-func heirs(folder *unix.Stat_t, uid, gid int) (owner, group int) {
+// inheritedOwner returns the user and the group, or -1, that get what a process makes in a folder. A
+// group that is merely the process's own is no sign of sharing, and neither is a folder that everybody
+// may write to.
+func inheritedOwner(folder *unix.Stat_t, uid, gid int) (owner, group int) {
 	owner, group = -1, -1
 	if uid == 0 && folder.Uid != 0 {
 		owner = int(folder.Uid)

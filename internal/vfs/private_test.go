@@ -47,7 +47,7 @@ func TestNothingForOthers(t *testing.T) {
 
 func TestHeirs(t *testing.T) {
 	for name, c := range map[string]struct {
-		folder                 unix.Stat_t
+		dir                    unix.Stat_t
 		uid, gid, owner, group int
 	}{
 		"one's own folder":         {unix.Stat_t{Uid: 7, Gid: 7, Mode: 0o775}, 7, 7, -1, -1},
@@ -56,7 +56,7 @@ func TestHeirs(t *testing.T) {
 		"a folder with setgid":     {unix.Stat_t{Gid: 7, Mode: 0o2770}, 7, 7, -1, 7},
 		"everybody's folder":       {unix.Stat_t{Mode: 0o1777}, 7, 7, -1, -1},
 	} {
-		if owner, group := heirs(&c.folder, c.uid, c.gid); owner != c.owner || group != c.group {
+		if owner, group := inheritedOwner(&c.dir, c.uid, c.gid); owner != c.owner || group != c.group {
 			t.Errorf("%s: %d:%d", name, owner, group)
 		}
 	}

@@ -113,7 +113,7 @@ func (r *Reserve) draw(floor int64) bool {
 func (r *Reserve) Do(op func() error) error {
 	err := op()
 	waits := false
-	for err != nil && IsNoSpace(err) && r.makeRoom(&waits) {
+	for err != nil && IsNoSpace(err) && r.freeUpSpace(&waits) {
 		err = op()
 	}
 	if waits {
@@ -132,9 +132,9 @@ func IsNoSpace(err error) bool {
 	return errors.Is(err, block.NoSpace) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// makeRoom releases a step of the reserve or waits for space, and reports whether to retry a write that found no
-// space. *waits records whether the caller is counted in r.waiting.
-func (r *Reserve) makeRoom(waits *bool) bool {
+// freeUpSpace releases a step of the reserve or waits for space, and reports whether to retry a write
+// that found no space. *waits records whether the caller is counted in r.waiting.
+func (r *Reserve) freeUpSpace(waits *bool) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ended {

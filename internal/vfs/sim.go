@@ -80,34 +80,34 @@ type ReadRule func(Call) ReadFault
 // replayed exactly.
 type Sim struct {
 	mu       sync.Mutex
-	root     *node
+	root     *simNode
 	capacity int64
 	used     int64
 	rule     Rule
 	readRule ReadRule
 	held     *sync.Cond // not nil while file calls are stalled
 	dead     error
-	counters [NumClasses]counters
+	counters [NumClasses]atomicCounts
 }
 
-// node is a file or a folder.
-type node struct {
+// simNode is a file or a folder.
+type simNode struct {
 	dir  bool
 	file simData
 
 	// For folders: the current entries, the durable entries, and the unsynced changes that turn the durable entries
 	// into the current ones.
-	names   map[string]*node
-	durable map[string]*node
-	changes []change
+	names   map[string]*simNode
+	durable map[string]*simNode
+	changes []dirChange
 	locked  bool
 }
 
-// change is one change of names in a folder. A rename within a folder is one change with two names. A rename
+// dirChange is one change of names in a folder. A rename within a folder is one change with two names. A rename
 // across folders is one change in each folder.
-type change struct {
+type dirChange struct {
 	names []string
-	nodes []*node // what each name refers to after the change; nil for a removed name
+	nodes []*simNode // what each name refers to after the change; nil for a removed name
 }
 
 // NewSim returns an empty disk. capacity bounds the total bytes of all files; 0 means no limit.
@@ -117,10 +117,10 @@ func NewSim(capacity int64) *Sim {
 	return s
 }
 
-func (s *Sim) newNode(dir bool) *node {
-	n := &node{dir: dir}
+func (s *Sim) newNode(dir bool) *simNode {
+	n := &simNode{dir: dir}
 	if dir {
-		n.names, n.durable = map[string]*node{}, map[string]*node{}
+		n.names, n.durable = map[string]*simNode{}, map[string]*simNode{}
 	}
 	return n
 }
@@ -171,9 +171,9 @@ func (s *Sim) SetCapacity(n int64) {
 // else.
 func (s *Sim) Kill(err error) { s.dead = err }
 
-// ask returns the error that the Rule or Kill injects into the call c, or nil. It runs at the beginning of every
-// call, with mu held.
-func (s *Sim) ask(c Call) error {
+// injectedError returns the error that the Rule or Kill injects into the call c, or nil. It runs at the
+// beginning of every call, with mu held.
+func (s *Sim) injectedError(c Call) error {
 	if s.dead == nil && s.rule != nil {
 		if err := s.rule(c); err != nil {
 			return err
@@ -188,7 +188,7 @@ func (s *Sim) Crash(r *rand.Rand) *Sim {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	after := &Sim{capacity: s.capacity}
-	seen := map[*node]*node{}
+	seen := map[*simNode]*simNode{}
 	after.root = after.survive(s.root, r, seen)
 	for c := range s.counters {
 		from := s.counters[c].counts()
@@ -204,7 +204,7 @@ func (s *Sim) Crash(r *rand.Rand) *Sim {
 
 // survive copies what is left of n. It visits names in sorted order, so that each run draws the
 // same random numbers.
-func (s *Sim) survive(n *node, r *rand.Rand, seen map[*node]*node) *node {
+func (s *Sim) survive(n *simNode, r *rand.Rand, seen map[*simNode]*simNode) *simNode {
 	if m := seen[n]; m != nil {
 		return m
 	}
@@ -215,7 +215,7 @@ func (s *Sim) survive(n *node, r *rand.Rand, seen map[*node]*node) *node {
 		s.used += m.file.size
 		return m
 	}
-	names := make(map[string]*node, len(n.durable))
+	names := make(map[string]*simNode, len(n.durable))
 	for name, child := range n.durable {
 		names[name] = child
 	}
@@ -244,7 +244,7 @@ func (s *Sim) survive(n *node, r *rand.Rand, seen map[*node]*node) *node {
 	return m
 }
 
-func sortedNames(m map[string]*node) []string {
+func sortedNames(m map[string]*simNode) []string {
 	names := make([]string, 0, len(m))
 	for name := range m {
 		names = append(names, name)
@@ -261,7 +261,7 @@ func (s *Sim) Rot(name string, off, n int64) error {
 	if err != nil {
 		return err
 	}
-	f.file.rot(off, n)
+	f.file.corrupt(off, n)
 	return nil
 }
 
@@ -278,7 +278,7 @@ func split(name string) []string {
 }
 
 // find returns the file or folder with that name.
-func (s *Sim) find(name string) (*node, error) {
+func (s *Sim) find(name string) (*simNode, error) {
 	n := s.root
 	for _, part := range split(name) {
 		child := n.names[part]
@@ -291,7 +291,7 @@ func (s *Sim) find(name string) (*node, error) {
 }
 
 // parent returns the folder of a name, and the last element of the name.
-func (s *Sim) parent(name string) (*node, string, error) {
+func (s *Sim) parent(name string) (*simNode, string, error) {
 	parts := split(name)
 	if len(parts) == 0 {
 		return nil, "", block.Errorf(block.Invalid, "%q names no file", name)
@@ -303,7 +303,7 @@ func (s *Sim) parent(name string) (*node, string, error) {
 	return dir, parts[len(parts)-1], err
 }
 
-func (n *node) set(names []string, nodes []*node) {
+func (n *simNode) set(names []string, nodes []*simNode) {
 	for i, name := range names {
 		if nodes[i] == nil {
 			delete(n.names, name)
@@ -311,14 +311,14 @@ func (n *node) set(names []string, nodes []*node) {
 			n.names[name] = nodes[i]
 		}
 	}
-	n.changes = append(n.changes, change{names, nodes})
+	n.changes = append(n.changes, dirChange{names, nodes})
 }
 
 // Open implements FS.
 func (s *Sim) Open(name string, f Flags, c Class) (File, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.ask(Call{Op: OpOpen, Name: name}); err != nil {
+	if err := s.injectedError(Call{Op: OpOpen, Name: name}); err != nil {
 		return nil, err
 	}
 	dir, base, err := s.parent(name)
@@ -334,11 +334,11 @@ func (s *Sim) Open(name string, f Flags, c Class) (File, error) {
 	case n != nil && n.dir:
 		return nil, block.Errorf(block.Invalid, "open %s: it is a folder", name)
 	case n == nil:
-		if err := s.ask(Call{Op: OpNames, Name: name}); err != nil {
+		if err := s.injectedError(Call{Op: OpNames, Name: name}); err != nil {
 			return nil, err
 		}
 		n = s.newNode(false)
-		dir.set([]string{base}, []*node{n})
+		dir.set([]string{base}, []*simNode{n})
 	}
 	if f&Truncate != 0 {
 		s.used -= n.file.size
@@ -351,7 +351,7 @@ func (s *Sim) Open(name string, f Flags, c Class) (File, error) {
 func (s *Sim) Remove(name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.ask(Call{Op: OpNames, Name: name}); err != nil {
+	if err := s.injectedError(Call{Op: OpNames, Name: name}); err != nil {
 		return err
 	}
 	dir, base, err := s.parent(name)
@@ -366,11 +366,11 @@ func (s *Sim) Remove(name string) error {
 		return block.Errorf(block.Invalid, "remove %s: the folder is not empty", name)
 	}
 	s.used -= n.bytes()
-	dir.set([]string{base}, []*node{nil})
+	dir.set([]string{base}, []*simNode{nil})
 	return nil
 }
 
-func (n *node) bytes() int64 {
+func (n *simNode) bytes() int64 {
 	total := n.file.size
 	for _, child := range n.names {
 		total += child.bytes()
@@ -382,7 +382,7 @@ func (n *node) bytes() int64 {
 func (s *Sim) RemoveAll(name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.ask(Call{Op: OpNames, Name: name}); err != nil {
+	if err := s.injectedError(Call{Op: OpNames, Name: name}); err != nil {
 		return err
 	}
 	dir, base, err := s.parent(name)
@@ -395,15 +395,15 @@ func (s *Sim) RemoveAll(name string) error {
 	n := dir.names[base]
 	s.used -= n.bytes()
 	n.clear()
-	dir.set([]string{base}, []*node{nil})
+	dir.set([]string{base}, []*simNode{nil})
 	return nil
 }
 
 // clear removes everything below a folder, each name as a separate change.
-func (n *node) clear() {
+func (n *simNode) clear() {
 	for _, name := range sortedNames(n.names) {
 		n.names[name].clear()
-		n.set([]string{name}, []*node{nil})
+		n.set([]string{name}, []*simNode{nil})
 	}
 }
 
@@ -411,7 +411,7 @@ func (n *node) clear() {
 func (s *Sim) Rename(from, to string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.ask(Call{Op: OpNames, Name: from}); err != nil {
+	if err := s.injectedError(Call{Op: OpNames, Name: from}); err != nil {
 		return err
 	}
 	fd, fb, err := s.parent(from)
@@ -434,11 +434,11 @@ func (s *Sim) Rename(from, to string) error {
 		s.used -= old.bytes()
 	}
 	if fd == td {
-		fd.set([]string{tb, fb}, []*node{n, nil})
+		fd.set([]string{tb, fb}, []*simNode{n, nil})
 		return nil
 	}
-	td.set([]string{tb}, []*node{n})
-	fd.set([]string{fb}, []*node{nil})
+	td.set([]string{tb}, []*simNode{n})
+	fd.set([]string{fb}, []*simNode{nil})
 	return nil
 }
 
@@ -463,7 +463,7 @@ func (s *Sim) List(dir string) ([]string, error) {
 func (s *Sim) MkdirAll(dir string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.ask(Call{Op: OpNames, Name: dir}); err != nil {
+	if err := s.injectedError(Call{Op: OpNames, Name: dir}); err != nil {
 		return err
 	}
 	n := s.root
@@ -486,14 +486,14 @@ func (s *Sim) SyncDir(dir string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.counters[ClassOther].syncs.Add(1)
-	if err := s.ask(Call{Op: OpSyncDir, Name: dir}); err != nil {
+	if err := s.injectedError(Call{Op: OpSyncDir, Name: dir}); err != nil {
 		return syncError(err, dir)
 	}
 	n, err := s.find(dir)
 	if err != nil {
 		return err
 	}
-	n.durable = make(map[string]*node, len(n.names))
+	n.durable = make(map[string]*simNode, len(n.names))
 	for name, child := range n.names {
 		n.durable[name] = child
 	}
@@ -537,7 +537,7 @@ func (simHeld) Close() error { return nil }
 
 type simLock struct {
 	s *Sim
-	n *node
+	n *simNode
 }
 
 func (l simLock) Close() error {
@@ -561,7 +561,7 @@ func (s *Sim) Lock(name string) (io.Closer, error) {
 	n := dir.names[base]
 	if n == nil {
 		n = s.newNode(false)
-		dir.set([]string{base}, []*node{n})
+		dir.set([]string{base}, []*simNode{n})
 	}
 	if n.locked {
 		return nil, block.Errorf(block.Busy, "lock %s: it is held", name)

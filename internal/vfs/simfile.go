@@ -20,21 +20,21 @@ type simData struct {
 	size        int64
 	durableSize int64
 	sizes       []int64 // lengths since the last sync, except the current one
-	pages       map[int64]*page
-	unsynced    map[int64]*page // the pages that Sync must process
+	pages       map[int64]*filePage
+	unsynced    map[int64]*filePage // the pages that Sync must process
 }
 
 // zeros is the durable content of a page that was never synced. It must not change.
 var zeros [simPage]byte
 
-// page is 4 KiB of a file: its durable content, and what was written over it. mask has one bit for each dirty
-// sector. The arrays in the fields durable and before never change, because the disks that Crash returns share
-// them.
-type page struct {
+// filePage is 4 KiB of a file: its durable content, and what was written over it. mask has one bit for
+// each dirty sector. The arrays in the fields durable and before never change, because the disks that
+// Crash returns share them.
+type filePage struct {
 	durable *[simPage]byte
 	dirty   *[simPage]byte
 	mask    uint8
-	older   []version // overwritten versions of dirty sectors, unsynced
+	older   []pageVersion // overwritten versions of dirty sectors, unsynced
 	// lost is data dropped by a failed sync. It is still readable, but never reaches the disk.
 	lost     *[simPage]byte
 	lostMask uint8
@@ -43,13 +43,13 @@ type page struct {
 	before *[simPage]byte
 }
 
-type version struct {
+type pageVersion struct {
 	bytes [simPage]byte
 	mask  uint8
 }
 
 // sector returns the current content of sector i.
-func (p *page) sector(i int) []byte {
+func (p *filePage) sector(i int) []byte {
 	at := i * simSector
 	switch {
 	case p.mask>>i&1 != 0:
@@ -60,7 +60,7 @@ func (p *page) sector(i int) []byte {
 	return p.durable[at : at+simSector]
 }
 
-func (p *page) write(off int, b []byte) {
+func (p *filePage) write(off int, b []byte) {
 	first, last := off/simSector, (off+len(b)-1)/simSector
 	var touched uint8
 	for i := first; i <= last; i++ {
@@ -70,7 +70,7 @@ func (p *page) write(off int, b []byte) {
 		p.dirty = new([simPage]byte)
 	}
 	if again := touched & p.mask; again != 0 {
-		p.older = append(p.older, version{*p.dirty, again})
+		p.older = append(p.older, pageVersion{*p.dirty, again})
 	}
 	for _, i := range []int{first, last} {
 		// Partly written sectors keep the rest of their old content.
@@ -81,7 +81,7 @@ func (p *page) write(off int, b []byte) {
 }
 
 // sync makes the dirty sectors durable.
-func (p *page) sync(keep bool) {
+func (p *filePage) sync(keep bool) {
 	if p.mask == 0 {
 		return
 	}
@@ -102,7 +102,7 @@ func (p *page) sync(keep bool) {
 
 // survive returns the content after a crash: for each dirty sector, any of its versions or the
 // durable content. With a nil r it returns the durable content.
-func (p *page) survive(r *rand.Rand) *[simPage]byte {
+func (p *filePage) survive(r *rand.Rand) *[simPage]byte {
 	if p.mask == 0 || r == nil {
 		return p.durable
 	}
@@ -140,13 +140,13 @@ func (d *simData) stale(b []byte, off int64) {
 	}
 }
 
-func (d *simData) page(i int64) *page {
+func (d *simData) page(i int64) *filePage {
 	p := d.pages[i]
 	if p == nil {
 		if d.pages == nil {
-			d.pages = make(map[int64]*page)
+			d.pages = make(map[int64]*filePage)
 		}
-		p = &page{durable: &zeros}
+		p = &filePage{durable: &zeros}
 		d.pages[i] = p
 	}
 	return p
@@ -194,9 +194,9 @@ func (d *simData) write(b []byte, off int64) {
 	}
 }
 
-func (d *simData) mark(i int64, p *page) {
+func (d *simData) mark(i int64, p *filePage) {
 	if d.unsynced == nil {
-		d.unsynced = make(map[int64]*page)
+		d.unsynced = make(map[int64]*filePage)
 	}
 	d.unsynced[i] = p
 }
@@ -271,7 +271,7 @@ func (d *simData) survive(r *rand.Rand) simData {
 	return out
 }
 
-func (d *simData) rot(off, n int64) {
+func (d *simData) corrupt(off, n int64) {
 	for o := off; o < off+n; o++ {
 		p := d.page(o / simPage)
 		k := int(o % simPage)
@@ -289,11 +289,11 @@ func (d *simData) rot(off, n int64) {
 
 type simFile struct {
 	s        *Sim
-	n        *node
+	n        *simNode
 	name     string
 	readOnly bool
 	closed   bool
-	c        *counters
+	c        *atomicCounts
 }
 
 func (f *simFile) begin(c Call) error {
@@ -304,7 +304,7 @@ func (f *simFile) begin(c Call) error {
 	for held := f.s.held; held != nil && f.s.held == held; {
 		held.Wait()
 	}
-	return f.s.ask(c)
+	return f.s.injectedError(c)
 }
 
 func (f *simFile) ReadAt(p []byte, off int64) (int, error) {

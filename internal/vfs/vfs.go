@@ -168,22 +168,22 @@ type FS interface {
 	Counts(c Class) Counts
 }
 
-// counters is a Counts that is safe for concurrent use.
-type counters struct {
+// atomicCounts is a Counts that is safe for concurrent use.
+type atomicCounts struct {
 	reads, readBytes, writes, writtenBytes, syncs atomic.Uint64
 }
 
-func (c *counters) read(n int) {
+func (c *atomicCounts) read(n int) {
 	c.reads.Add(1)
 	c.readBytes.Add(uint64(max(n, 0)))
 }
 
-func (c *counters) wrote(n int) {
+func (c *atomicCounts) wrote(n int) {
 	c.writes.Add(1)
 	c.writtenBytes.Add(uint64(max(n, 0)))
 }
 
-func (c *counters) counts() Counts {
+func (c *atomicCounts) counts() Counts {
 	return Counts{Reads: c.reads.Load(), ReadBytes: c.readBytes.Load(), Writes: c.writes.Load(),
 		WrittenBytes: c.writtenBytes.Load(), Syncs: c.syncs.Load()}
 }

@@ -49,7 +49,7 @@ func (u *Unit) active() bool { return u.paths == nil || u.paths.State() == Acces
 // that SPC-4, 5.15.2.4.5 requires, and some optional ones that change nothing: READ CAPACITY,
 // because initiators compare sizes before they treat two paths as one unit, and the reports about
 // supported commands.
-func (c *command) inStandby() bool {
+func (c *commandSpec) inStandby() bool {
 	switch c.opcode {
 	case opInquiry, opReportLUNs, opRequestSense, opReadCapacity10, opModeSense6, opModeSense10, opModeSelect6,
 		opModeSelect10, opSendDiagnostic, opPersistentIn, opPersistentOut, opMaintenanceIn, opMaintenanceOut:
@@ -66,7 +66,7 @@ func (c *command) inStandby() bool {
 // If a nexus existed when Unit.Lost was called, its session is about to end, so its commands fail as on a
 // standby port. admit checks that again after Enter, because the unit may have become standby and then active
 // again while the command waited.
-func (k *call) admit(c *command) (leave func(), ok bool) {
+func (k *commandCall) admit(c *commandSpec) (leave func(), ok bool) {
 	paths := k.u.paths
 	if paths == nil || c.inStandby() {
 		return func() {}, true
@@ -137,7 +137,7 @@ func (u *Unit) isStale(n *Nexus) bool {
 }
 
 // groups returns the groups through which the unit can be reached.
-func (k *call) groups() []PortGroup {
+func (k *commandCall) groups() []PortGroup {
 	switch {
 	case k.u.paths != nil:
 		return k.u.paths.Groups()
@@ -155,7 +155,7 @@ const supportedStates = 0x80 /* transitioning */ | 0x04 /* standby */ | 0x01 /* 
 const transitionTime = 30
 
 // reportGroups implements REPORT TARGET PORT GROUPS (SPC-4, 6.37).
-func (k *call) reportGroups() {
+func (k *commandCall) reportGroups() {
 	extended := k.cdb[1]>>5 == 1
 	var body []byte
 	for _, g := range k.groups() {
@@ -170,7 +170,7 @@ func (k *call) reportGroups() {
 	}
 	out = append(out, body...)
 	putBE32(out, uint32(len(out)-4))
-	k.answer(out, uint64(be32(k.cdb[6:])))
+	k.respond(out, uint64(be32(k.cdb[6:])))
 }
 
 // groupList returns the length of the parameter list of SET TARGET PORT GROUPS.
@@ -179,7 +179,7 @@ func groupList(cdb []byte) uint64 { return uint64(be32(cdb[6:])) }
 // setGroups implements SET TARGET PORT GROUPS (SPC-4, 6.45). The only change that an initiator can request is
 // to make the group of the port that it uses active/optimized. The other groups then become standby, and the
 // parameter list may also name them with that state.
-func (k *call) setGroups() {
+func (k *commandCall) setGroups() {
 	n := groupList(k.cdb)
 	p := k.list(n)
 	if n == 0 {
@@ -223,6 +223,6 @@ func (k *call) setGroups() {
 			k.failed(err, 0, true)
 			return
 		}
-		k.fail(sense{key: keyHardware, code: ascSetPortGroupsFailed, field: -1})
+		k.fail(senseData{key: keyHardware, code: ascSetPortGroupsFailed, field: -1})
 	}
 }

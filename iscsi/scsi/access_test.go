@@ -17,7 +17,7 @@ type fakePaths struct {
 	deaf      error // the error for ReservationsChanged to return
 	activated int
 	entered   int
-	told      int
+	notified  int
 }
 
 func (f *fakePaths) State() AccessState {
@@ -52,7 +52,7 @@ func (f *fakePaths) Activate(context.Context, *Nexus) error {
 	return f.refuse
 }
 
-func (f *fakePaths) ReservationsChanged(context.Context) error { f.told++; return f.deaf }
+func (f *fakePaths) ReservationsChanged(context.Context) error { f.notified++; return f.deaf }
 
 func pathUnit(t testing.TB) (*Unit, *fakePaths, *MemoryStore) {
 	t.Helper()
@@ -195,8 +195,8 @@ func TestReloadReservations(t *testing.T) {
 
 	other, q, m := otherGateway(t, u, store)
 	expect(t, "preempt there", persist(other, m, prPreempt, typeWriteExclusiveRegs, 2, 1), Good, 0, 0)
-	if q.told != 3 { // including the existing ones
-		t.Errorf("the owner was told %d times", q.told)
+	if q.notified != 3 { // including the existing ones
+		t.Errorf("the owner was told %d times", q.notified)
 	}
 	if err := u.ReloadReservations(t.Context(), nil); err != nil {
 		t.Fatal(err)

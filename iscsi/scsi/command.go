@@ -1,11 +1,11 @@
 package scsi
 
-// flags describe how a command relates to unit attentions and reservations, and what it does.
-type flags uint8
+// commandFlags describe how a command relates to unit attentions and reservations, and what it does.
+type commandFlags uint8
 
 const (
 	// always marks a command that runs even while a unit attention is pending.
-	always flags = 1 << iota
+	always commandFlags = 1 << iota
 	// The flags reads and writes mark commands that read or write the medium. Reservations restrict such commands.
 	reads
 	writes
@@ -17,34 +17,34 @@ const (
 	pieces
 )
 
-// command describes one command: its entry in REPORT SUPPORTED OPERATION CODES, the data that it
+// commandSpec describes one command: its entry in REPORT SUPPORTED OPERATION CODES, the data that it
 // takes, and the function that runs it.
-type command struct {
+type commandSpec struct {
 	opcode byte
 	// action is the service action, or -1.
 	action int
 	length int
-	flags  flags
+	flags  commandFlags
 	// usage has a 1 for each bit of the CDB that is evaluated, starting at byte 1. The bits of the
 	// service action hold its value.
 	usage []byte
 	// out returns how many bytes the command takes from the initiator (Data-Out). It is nil if the command takes none.
 	out func(cdb []byte, blockBytes int64) int64
-	run func(*call)
+	run func(*commandCall)
 }
 
 // control returns the position of the control byte.
-func (c *command) control() int { return c.length - 1 }
+func (c *commandSpec) control() int { return c.length - 1 }
 
 // commands is sorted by opcode and service action.
-var commands []command
+var commands []commandSpec
 
 // byOpcode is the index in commands of each opcode's first entry, or -1.
 var byOpcode [256]int
 
 func hasActions(op byte) bool { return byOpcode[op] >= 0 && commands[byOpcode[op]].action >= 0 }
 
-func find(cdb []byte) *command {
+func find(cdb []byte) *commandSpec {
 	if len(cdb) < 6 {
 		return nil
 	}
@@ -60,8 +60,8 @@ func find(cdb []byte) *command {
 	return nil
 }
 
-// listLength returns the command.out function for a command with a parameter list. The argument is a function that
-// reads the list's length from the CDB.
+// listLength returns the commandSpec.out function for a command with a parameter list. The argument is
+// a function that reads the list's length from the CDB.
 func listLength(at func([]byte) uint64) func([]byte, int64) int64 {
 	return func(cdb []byte, _ int64) int64 { return int64(min(at(cdb), maxParameterBytes)) }
 }
@@ -115,76 +115,81 @@ func with(usage []byte, at int, v byte) []byte {
 }
 
 func init() {
-	commands = []command{
-		{opTestUnitReady, -1, 6, unreserved, []byte{0, 0, 0, 0, 0x04}, nil, func(*call) {}},
-		{opRequestSense, -1, 6, always | unreserved | spc2, []byte{0x01, 0, 0, 0xff, 0x04}, nil, (*call).requestSense},
-		{opRead6, -1, 6, reads, usage6, nil, (*call).read},
-		{opWrite6, -1, 6, writes, usage6, data, (*call).write},
-		{opInquiry, -1, 6, always | unreserved | spc2, []byte{0x01, 0xff, 0xff, 0xff, 0x04}, nil, (*call).inquiry},
-		{opModeSelect6, -1, 6, writes, []byte{0x11, 0, 0, 0xff, 0x04}, listLength(at4), (*call).modeSelect},
-		{opReserve6, -1, 6, 0, []byte{0, 0, 0, 0, 0x04}, nil, (*call).reserve},
-		{opRelease6, -1, 6, spc2, []byte{0, 0, 0, 0, 0x04}, nil, (*call).release},
-		{opModeSense6, -1, 6, reads, []byte{0x08, 0xff, 0xff, 0xff, 0x04}, nil, (*call).modeSense},
-		{opStartStop, -1, 6, reads, []byte{0x01, 0, 0x0f, 0xf7, 0x04}, nil, (*call).startStop},
-		{opSendDiagnostic, -1, 6, writes, []byte{0xf4, 0, 0xff, 0xff, 0x04}, nil, (*call).sendDiagnostic},
-		{opPreventAllow, -1, 6, reads, []byte{0, 0, 0, 0x03, 0x04}, nil, (*call).preventAllow},
+	commands = []commandSpec{
+		{opTestUnitReady, -1, 6, unreserved, []byte{0, 0, 0, 0, 0x04}, nil, func(*commandCall) {}},
+		{opRequestSense, -1, 6, always | unreserved | spc2, []byte{0x01, 0, 0, 0xff, 0x04}, nil,
+			(*commandCall).requestSense},
+		{opRead6, -1, 6, reads, usage6, nil, (*commandCall).read},
+		{opWrite6, -1, 6, writes, usage6, data, (*commandCall).write},
+		{opInquiry, -1, 6, always | unreserved | spc2, []byte{0x01, 0xff, 0xff, 0xff, 0x04}, nil,
+			(*commandCall).inquiry},
+		{opModeSelect6, -1, 6, writes, []byte{0x11, 0, 0, 0xff, 0x04}, listLength(at4), (*commandCall).modeSelect},
+		{opReserve6, -1, 6, 0, []byte{0, 0, 0, 0, 0x04}, nil, (*commandCall).reserve},
+		{opRelease6, -1, 6, spc2, []byte{0, 0, 0, 0, 0x04}, nil, (*commandCall).release},
+		{opModeSense6, -1, 6, reads, []byte{0x08, 0xff, 0xff, 0xff, 0x04}, nil, (*commandCall).modeSense},
+		{opStartStop, -1, 6, reads, []byte{0x01, 0, 0x0f, 0xf7, 0x04}, nil, (*commandCall).startStop},
+		{opSendDiagnostic, -1, 6, writes, []byte{0xf4, 0, 0xff, 0xff, 0x04}, nil, (*commandCall).sendDiagnostic},
+		{opPreventAllow, -1, 6, reads, []byte{0, 0, 0, 0x03, 0x04}, nil, (*commandCall).preventAllow},
 		{opReadCapacity10, -1, 10, unreserved, []byte{0, 0xff, 0xff, 0xff, 0xff, 0, 0, 0x01, 0x04}, nil,
-			(*call).readCapacity10},
-		{opRead10, -1, 10, reads, usage10, nil, (*call).read},
-		{opWrite10, -1, 10, writes, usage10, data, (*call).write},
-		{opWriteVerify10, -1, 10, writes, with(usage10, 1, 0xf6), data, (*call).write},
-		{opVerify10, -1, 10, reads | pieces, with(usage10, 1, 0xf6), verifyData, (*call).verify},
-		{opPrefetch10, -1, 10, reads, with(usage10, 1, 0x02), nil, (*call).prefetch},
-		{opSyncCache10, -1, 10, writes, with(usage10, 1, 0x02), nil, (*call).syncCache},
-		{opWriteSame10, -1, 10, writes | pieces, with(usage10, 1, 0xf8), oneBlock, (*call).writeSame},
-		{opUnmap, -1, 10, writes, []byte{0x01, 0, 0, 0, 0, 0x3f, 0xff, 0xff, 0x04}, listLength(at7), (*call).unmap},
+			(*commandCall).readCapacity10},
+		{opRead10, -1, 10, reads, usage10, nil, (*commandCall).read},
+		{opWrite10, -1, 10, writes, usage10, data, (*commandCall).write},
+		{opWriteVerify10, -1, 10, writes, with(usage10, 1, 0xf6), data, (*commandCall).write},
+		{opVerify10, -1, 10, reads | pieces, with(usage10, 1, 0xf6), verifyData, (*commandCall).verify},
+		{opPrefetch10, -1, 10, reads, with(usage10, 1, 0x02), nil, (*commandCall).prefetch},
+		{opSyncCache10, -1, 10, writes, with(usage10, 1, 0x02), nil, (*commandCall).syncCache},
+		{opWriteSame10, -1, 10, writes | pieces, with(usage10, 1, 0xf8), oneBlock, (*commandCall).writeSame},
+		{opUnmap, -1, 10, writes, []byte{0x01, 0, 0, 0, 0, 0x3f, 0xff, 0xff, 0x04}, listLength(at7),
+			(*commandCall).unmap},
 		{opModeSelect10, -1, 10, writes, []byte{0x11, 0, 0, 0, 0, 0, 0xff, 0xff, 0x04}, listLength(at7),
-			(*call).modeSelect},
-		{opReserve10, -1, 10, 0, []byte{0, 0, 0, 0, 0, 0, 0, 0, 0x04}, nil, (*call).reserve},
-		{opRelease10, -1, 10, spc2, []byte{0, 0, 0, 0, 0, 0, 0, 0, 0x04}, nil, (*call).release},
-		{opModeSense10, -1, 10, reads, []byte{0x18, 0xff, 0xff, 0, 0, 0, 0xff, 0xff, 0x04}, nil, (*call).modeSense},
-		{opPersistentIn, prReadKeys, 10, unreserved, persistentUsage, nil, (*call).persistentIn},
-		{opPersistentIn, prReadReservation, 10, unreserved, persistentUsage, nil, (*call).persistentIn},
-		{opPersistentIn, prReportCapabilities, 10, unreserved, persistentUsage, nil, (*call).persistentIn},
-		{opPersistentIn, prReadFullStatus, 10, unreserved, persistentUsage, nil, (*call).persistentIn},
+			(*commandCall).modeSelect},
+		{opReserve10, -1, 10, 0, []byte{0, 0, 0, 0, 0, 0, 0, 0, 0x04}, nil, (*commandCall).reserve},
+		{opRelease10, -1, 10, spc2, []byte{0, 0, 0, 0, 0, 0, 0, 0, 0x04}, nil, (*commandCall).release},
+		{opModeSense10, -1, 10, reads, []byte{0x18, 0xff, 0xff, 0, 0, 0, 0xff, 0xff, 0x04}, nil,
+			(*commandCall).modeSense},
+		{opPersistentIn, prReadKeys, 10, unreserved, persistentUsage, nil, (*commandCall).persistentIn},
+		{opPersistentIn, prReadReservation, 10, unreserved, persistentUsage, nil, (*commandCall).persistentIn},
+		{opPersistentIn, prReportCapabilities, 10, unreserved, persistentUsage, nil, (*commandCall).persistentIn},
+		{opPersistentIn, prReadFullStatus, 10, unreserved, persistentUsage, nil, (*commandCall).persistentIn},
 	}
 	for action := prRegister; action <= prRegisterMove; action++ {
-		commands = append(commands, command{opPersistentOut, action, 10, unreserved,
-			[]byte{0x1f, 0xff, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x04}, listLength(at5), (*call).persistentOut})
+		commands = append(commands, commandSpec{opPersistentOut, action, 10, unreserved,
+			[]byte{0x1f, 0xff, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x04}, listLength(at5), (*commandCall).persistentOut})
 	}
-	commands = append(commands, []command{
+	commands = append(commands, []commandSpec{
 		{opExtendedCopy, actCopyLID1, 16, writes | pieces,
 			[]byte{0x1f, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0, 0x04}, listLength(at10),
-			(*call).extendedCopy},
-		{opCopyResults, actCopyStatus, 16, unreserved, copyResultsUsage, nil, (*call).copyResults},
-		{opCopyResults, actCopyReceiveData, 16, unreserved, copyResultsUsage, nil, (*call).copyResults},
-		{opCopyResults, actCopyParameters, 16, unreserved, copyResultsUsage, nil, (*call).copyResults},
-		{opCopyResults, actCopyFailedDetail, 16, unreserved, copyResultsUsage, nil, (*call).copyResults},
-		{opRead16, -1, 16, reads, usage16, nil, (*call).read},
+			(*commandCall).extendedCopy},
+		{opCopyResults, actCopyStatus, 16, unreserved, copyResultsUsage, nil, (*commandCall).copyResults},
+		{opCopyResults, actCopyReceiveData, 16, unreserved, copyResultsUsage, nil, (*commandCall).copyResults},
+		{opCopyResults, actCopyParameters, 16, unreserved, copyResultsUsage, nil, (*commandCall).copyResults},
+		{opCopyResults, actCopyFailedDetail, 16, unreserved, copyResultsUsage, nil, (*commandCall).copyResults},
+		{opRead16, -1, 16, reads, usage16, nil, (*commandCall).read},
 		{opCompareAndWrite, -1, 16, writes, with(with(with(with(usage16, 10, 0), 11, 0), 12, 0), 13, 0xff), compareData,
-			(*call).compareAndWrite},
-		{opWrite16, -1, 16, writes, usage16, data, (*call).write},
-		{opOrWrite16, -1, 16, writes, usage16, data, (*call).orWrite},
-		{opWriteVerify16, -1, 16, writes, with(usage16, 1, 0xf6), data, (*call).write},
-		{opVerify16, -1, 16, reads | pieces, with(usage16, 1, 0xf6), verifyData, (*call).verify},
-		{opPrefetch16, -1, 16, reads, with(usage16, 1, 0x02), nil, (*call).prefetch},
-		{opSyncCache16, -1, 16, writes, with(usage16, 1, 0x02), nil, (*call).syncCache},
-		{opWriteSame16, -1, 16, writes | pieces, with(usage16, 1, 0xf9), oneBlock, (*call).writeSame},
+			(*commandCall).compareAndWrite},
+		{opWrite16, -1, 16, writes, usage16, data, (*commandCall).write},
+		{opOrWrite16, -1, 16, writes, usage16, data, (*commandCall).orWrite},
+		{opWriteVerify16, -1, 16, writes, with(usage16, 1, 0xf6), data, (*commandCall).write},
+		{opVerify16, -1, 16, reads | pieces, with(usage16, 1, 0xf6), verifyData, (*commandCall).verify},
+		{opPrefetch16, -1, 16, reads, with(usage16, 1, 0x02), nil, (*commandCall).prefetch},
+		{opSyncCache16, -1, 16, writes, with(usage16, 1, 0x02), nil, (*commandCall).syncCache},
+		{opWriteSame16, -1, 16, writes | pieces, with(usage16, 1, 0xf9), oneBlock, (*commandCall).writeSame},
 		{opServiceIn16, actReadCapacity16, 16, unreserved, with(with(usage16, 1, 0x1f), 14, 0x01), nil,
-			(*call).readCapacity16},
-		{opServiceIn16, actGetLBAStatus, 16, reads, with(with(usage16, 1, 0x1f), 14, 0), nil, (*call).lbaStatus},
+			(*commandCall).readCapacity16},
+		{opServiceIn16, actGetLBAStatus, 16, reads, with(with(usage16, 1, 0x1f), 14, 0), nil, (*commandCall).lbaStatus},
 		{opReportLUNs, -1, 12, always | unreserved | spc2, []byte{0, 0xff, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0, 0x04},
-			nil, (*call).reportLUNs},
-		{opMaintenanceIn, actReportGroups, 12, unreserved, with(usageList, 1, 0xff), nil, (*call).reportGroups},
+			nil, (*commandCall).reportLUNs},
+		{opMaintenanceIn, actReportGroups, 12, unreserved, with(usageList, 1, 0xff), nil, (*commandCall).reportGroups},
 		{opMaintenanceIn, actReportOpcodes, 12, unreserved,
-			[]byte{0x1f, 0x87, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0x04}, nil, (*call).reportOpcodes},
-		{opMaintenanceIn, actReportTaskMgmt, 12, unreserved, with(usageList, 2, 0x80), nil, (*call).reportTaskMgmt},
+			[]byte{0x1f, 0x87, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0x04}, nil, (*commandCall).reportOpcodes},
+		{opMaintenanceIn, actReportTaskMgmt, 12, unreserved, with(usageList, 2, 0x80), nil,
+			(*commandCall).reportTaskMgmt},
 		{opMaintenanceOut, actSetGroups, 12, writes, with(usageList, 1, 0x1f), listLength(groupList),
-			(*call).setGroups},
-		{opRead12, -1, 12, reads, usage12, nil, (*call).read},
-		{opWrite12, -1, 12, writes, usage12, data, (*call).write},
-		{opWriteVerify12, -1, 12, writes, with(usage12, 1, 0xf6), data, (*call).write},
-		{opVerify12, -1, 12, reads | pieces, with(usage12, 1, 0xf6), verifyData, (*call).verify},
+			(*commandCall).setGroups},
+		{opRead12, -1, 12, reads, usage12, nil, (*commandCall).read},
+		{opWrite12, -1, 12, writes, usage12, data, (*commandCall).write},
+		{opWriteVerify12, -1, 12, writes, with(usage12, 1, 0xf6), data, (*commandCall).write},
+		{opVerify12, -1, 12, reads | pieces, with(usage12, 1, 0xf6), verifyData, (*commandCall).verify},
 	}...)
 	for i := range byOpcode {
 		byOpcode[i] = -1

@@ -36,7 +36,7 @@ type copyResult struct {
 
 // thirdParty returns the third-party copy page (SPC-4, 7.8.17): the commands, descriptors and
 // limits of EXTENDED COPY.
-func (k *call) thirdParty() []byte {
+func (k *commandCall) thirdParty() []byte {
 	descriptor := func(kind uint16, body []byte) []byte {
 		for len(body)%4 != 0 {
 			body = append(body, 0)
@@ -69,14 +69,16 @@ func (k *call) thirdParty() []byte {
 
 // copyGranularity returns the unit of a copy's length, as a power of 2. It is one logical block.
 // Tools refuse to make copies shorter than this unit.
-func (k *call) copyGranularity() byte { return byte(bits.TrailingZeros64(uint64(k.u.blockBytes()))) }
+func (k *commandCall) copyGranularity() byte {
+	return byte(bits.TrailingZeros64(uint64(k.u.blockBytes())))
+}
 
 // copyResults implements RECEIVE COPY RESULTS (SPC-4, 6.21).
-func (k *call) copyResults() {
+func (k *commandCall) copyResults() {
 	allocated := at10(k.cdb)
 	id := k.cdb[2]
 	if k.cdb[1]&0x1f == actCopyParameters {
-		k.answer(k.copyParameters(), allocated)
+		k.respond(k.copyParameters(), allocated)
 		return
 	}
 	k.u.mu.Lock()
@@ -95,13 +97,13 @@ func (k *call) copyResults() {
 		putBE16(out[5:], last.segments)
 		mib := (last.bytes + 1<<20 - 1) >> 20
 		out[7] = 2 // the unit is MiB
-		k.answer(appendBE32(out, uint32(mib)), allocated)
+		k.respond(appendBE32(out, uint32(mib)), allocated)
 	case actCopyReceiveData, actCopyFailedDetail: // the unit keeps no data for these actions
-		k.answer([]byte{0, 0, 0, 0}, allocated)
+		k.respond([]byte{0, 0, 0, 0}, allocated)
 	}
 }
 
-func (k *call) copyParameters() []byte {
+func (k *commandCall) copyParameters() []byte {
 	out := make([]byte, 44)
 	out[4] = 0x01 // SNLID
 	putBE16(out[8:], maxCopyTargets)
@@ -125,7 +127,7 @@ type copySegment struct {
 
 // extendedCopy implements EXTENDED COPY (LID1) between two ranges of this unit. The data does not
 // pass through the initiator.
-func (k *call) extendedCopy() {
+func (k *commandCall) extendedCopy() {
 	n := at10(k.cdb)
 	if n == 0 {
 		return
@@ -161,7 +163,7 @@ func (k *call) extendedCopy() {
 }
 
 // parseCopy checks the whole list before anything is copied.
-func (k *call) parseCopy(p []byte) ([]copySegment, sense, bool) {
+func (k *commandCall) parseCopy(p []byte) ([]copySegment, senseData, bool) {
 	targetBytes, segmentBytes, inline := int(be16(p[2:])), uint64(be32(p[8:])), be32(p[12:])
 	switch {
 	case inline != 0:
@@ -192,25 +194,25 @@ func (k *call) parseCopy(p []byte) ([]copySegment, sense, bool) {
 		}
 		count := len(targets) / targetLen
 		if int(be16(s[4:])) >= count || int(be16(s[6:])) >= count {
-			return nil, sense{key: keyCopy, code: ascUnreachableCopy, field: -1}, false
+			return nil, senseData{key: keyCopy, code: ascUnreachableCopy, field: -1}, false
 		}
 		seg := copySegment{from: be64(s[12:]), to: be64(s[20:]), blocks: be16(s[10:])}
 		total := k.u.blocks()
 		if seg.from > total || uint64(seg.blocks) > total-seg.from || seg.to > total ||
 			uint64(seg.blocks) > total-seg.to {
-			return nil, withInfo(sense{key: keyCopy, code: ascNone, field: -1}, seg.from), false
+			return nil, withInfo(senseData{key: keyCopy, code: ascNone, field: -1}, seg.from), false
 		}
 		if int64(seg.blocks)*k.u.blockBytes() > maxCopyBytes {
 			return nil, invalidList(copyHeaderLen + targetBytes), false
 		}
 		segments = append(segments, seg)
 	}
-	return segments, sense{}, true
+	return segments, senseData{}, true
 }
 
 // checkTarget reports whether an identification descriptor (SPC-4, 6.4.5.4) names this unit by one
 // of its designators.
-func (k *call) checkTarget(t []byte) (sense, bool) {
+func (k *commandCall) checkTarget(t []byte) (senseData, bool) {
 	if t[1]&0x1f != 0 { // the device type; the kind of LU identifier is ignored
 		return illegal(ascUnknownTargetType), false
 	}
@@ -224,15 +226,15 @@ func (k *call) checkTarget(t []byte) (sense, bool) {
 		}
 		// A descriptor has room for 20 bytes, so longer designators are cut.
 		if id := own[4:][:own[3]]; string(id[:min(len(id), 20)]) == string(t[8:8+n]) {
-			return sense{}, true
+			return senseData{}, true
 		}
 	}
-	return sense{key: keyCopy, code: ascUnreachableCopy, field: -1}, false
+	return senseData{key: keyCopy, code: ascUnreachableCopy, field: -1}, false
 }
 
 // copyBlocks copies the data as it was at the start, even if the ranges overlap: it copies in the
 // direction in which no block is overwritten before it is read.
-func (k *call) copyBlocks(seg copySegment) error {
+func (k *commandCall) copyBlocks(seg copySegment) error {
 	bs := k.u.blockBytes()
 	n := int64(seg.blocks) * bs
 	buf := k.scratch(min(n, maxCopyChunk))

@@ -12,7 +12,7 @@ import (
 
 // copyWithin returns an EXTENDED COPY between two places of the unit.
 func copyWithin(u *Unit, from, to uint64, blocks uint16) (cdb, list []byte) {
-	k := &call{u: u}
+	k := &commandCall{u: u}
 	naa := k.identity(u.dev.Geometry())[:12]
 	target := make([]byte, targetLen)
 	target[0], target[4], target[5], target[7] = copyTargetIdentity, naa[0], naa[1], naa[3]

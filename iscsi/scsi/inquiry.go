@@ -62,7 +62,7 @@ func appendPadded(dst []byte, s string, n int) []byte {
 // If away is true, the unit exists but cannot be reached now. The commands that would fail then get BUSY instead,
 // because an initiator drops a disk when it is told that the LUN is not supported.
 func NoUnit(cdb []byte, luns []uint16, limit int64, away bool) Result {
-	k := &call{u: &Unit{}, cdb: cdb, limit: limit}
+	k := &commandCall{u: &Unit{}, cdb: cdb, limit: limit}
 	c := find(cdb)
 	if away && (c == nil || c.flags&always == 0) {
 		k.r.Status = Busy
@@ -78,9 +78,9 @@ func NoUnit(cdb []byte, luns []uint16, limit int64, away bool) Result {
 			k.fail(illegal(ascLUNotSupported))
 			return k.r
 		}
-		k.answer(appendInquiry(nil, peripheralNone, "", false), uint64(be16(cdb[3:])))
+		k.respond(appendInquiry(nil, peripheralNone, "", false), uint64(be16(cdb[3:])))
 	case opRequestSense:
-		k.answer(illegal(ascLUNotSupported).appendTo(nil, cdb[1]&1 != 0), uint64(cdb[4]))
+		k.respond(illegal(ascLUNotSupported).appendTo(nil, cdb[1]&1 != 0), uint64(cdb[4]))
 	case opReportLUNs:
 		k.luns(luns)
 	default:
@@ -91,7 +91,7 @@ func NoUnit(cdb []byte, luns []uint16, limit int64, away bool) Result {
 
 // ReportLUNs answers REPORT LUNS for a target with the given LUNs, in ascending order.
 func ReportLUNs(cdb []byte, luns []uint16, limit int64) Result {
-	k := &call{u: &Unit{}, cdb: cdb, limit: limit}
+	k := &commandCall{u: &Unit{}, cdb: cdb, limit: limit}
 	k.luns(luns)
 	return k.r
 }
@@ -103,7 +103,7 @@ func IsReportLUNs(cdb []byte) bool {
 	return c != nil && c.opcode == opReportLUNs && len(cdb) >= c.length
 }
 
-func (k *call) luns(luns []uint16) {
+func (k *commandCall) luns(luns []uint16) {
 	allocated := uint64(be32(k.cdb[6:]))
 	switch k.cdb[2] {
 	case 0, 2:
@@ -122,11 +122,11 @@ func (k *call) luns(luns []uint16) {
 	for _, lun := range luns {
 		out = appendBE64(out, EncodeLUN(lun))
 	}
-	k.answer(out, allocated)
+	k.respond(out, allocated)
 }
 
 // reportLUNs is used only for a unit that is not part of a target. Otherwise the transport calls ReportLUNs.
-func (k *call) reportLUNs() { k.luns([]uint16{0}) }
+func (k *commandCall) reportLUNs() { k.luns([]uint16{0}) }
 
 // MaxLUN is the highest LUN in flat addressing.
 const MaxLUN = 1<<14 - 1
@@ -175,14 +175,14 @@ func appendInquiry(dst []byte, peripheral byte, revision string, ports bool) []b
 	return dst
 }
 
-func (k *call) inquiry() {
+func (k *commandCall) inquiry() {
 	allocated := uint64(be16(k.cdb[3:]))
 	if k.cdb[1]&1 == 0 {
 		if k.cdb[2] != 0 {
 			k.fail(invalidCDB(2))
 			return
 		}
-		k.answer(appendInquiry(nil, peripheralDisk, k.u.revision, len(k.groups()) > 1), allocated)
+		k.respond(appendInquiry(nil, peripheralDisk, k.u.revision, len(k.groups()) > 1), allocated)
 		return
 	}
 	page, ok := k.vpd(k.cdb[2])
@@ -192,11 +192,11 @@ func (k *call) inquiry() {
 	}
 	out := append([]byte{peripheralDisk, k.cdb[2], 0, 0}, page...)
 	putBE16(out[2:], uint16(len(page)))
-	k.answer(out, allocated)
+	k.respond(out, allocated)
 }
 
 // vpd returns a VPD page from byte 4 on.
-func (k *call) vpd(page byte) ([]byte, bool) {
+func (k *commandCall) vpd(page byte) ([]byte, bool) {
 	g := k.u.dev.Geometry()
 	switch page {
 	case vpdSupported:
@@ -232,7 +232,7 @@ func (k *call) vpd(page byte) ([]byte, bool) {
 
 // identity returns the device identification page (SPC-4, 7.8.6). It is the same through all ports
 // and gateways, except for the designators of the port.
-func (k *call) identity(g block.Geometry) []byte {
+func (k *commandCall) identity(g block.Geometry) []byte {
 	naa := g.ID
 	naa[0] = naa[0]&0x0f | 0x30 // locally assigned
 	p := appendDesignator(nil, codeSetBinary, naaIdentifier, naa[:8])
@@ -249,7 +249,7 @@ func (k *call) identity(g block.Geometry) []byte {
 }
 
 // portName returns the SCSI name string of a target port, null-terminated and padded.
-func (k *call) portName(tag uint16) []byte {
+func (k *commandCall) portName(tag uint16) []byte {
 	s := fmt.Sprintf("%s,t,0x%04x\x00", k.n.TargetName, tag)
 	return append([]byte(s), make([]byte, (4-len(s)%4)%4)...)
 }
@@ -259,7 +259,7 @@ func appendDesignator(dst []byte, set, kind byte, id []byte) []byte {
 }
 
 // ports returns the SCSI ports page (SPC-4, 7.8.14), with one port for each group.
-func (k *call) ports() []byte {
+func (k *commandCall) ports() []byte {
 	var p []byte
 	for _, g := range k.groups() {
 		p = appendBE16(append(p, 0, 0), g.Tag)
@@ -272,7 +272,7 @@ func (k *call) ports() []byte {
 }
 
 // limits returns the block limits page (SBC-3, 6.5.3). Lengths in that page are counted in logical blocks.
-func (k *call) limits() []byte {
+func (k *commandCall) limits() []byte {
 	bs := uint32(k.u.blockBytes())
 	p := make([]byte, 60)
 	p[0] = 1 // WSNZ
@@ -290,24 +290,24 @@ func (k *call) limits() []byte {
 	return p
 }
 
-func (k *call) requestSense() {
-	s := sense{field: -1}
+func (k *commandCall) requestSense() {
+	s := senseData{field: -1}
 	if code, ok := k.u.takeAttention(k.n); ok {
 		s = attention(code)
 	}
-	k.answer(s.appendTo(nil, k.cdb[1]&1 != 0), uint64(k.cdb[4]))
+	k.respond(s.appendTo(nil, k.cdb[1]&1 != 0), uint64(k.cdb[4]))
 }
 
-func (k *call) readCapacity10() {
+func (k *commandCall) readCapacity10() {
 	if k.cdb[8]&1 == 0 && be32(k.cdb[2:]) != 0 {
 		k.fail(invalidCDB(2))
 		return
 	}
 	last := min(k.u.blocks()-1, 0xffffffff)
-	k.answer(appendBE32(appendBE32(nil, uint32(last)), uint32(k.u.blockBytes())), 8)
+	k.respond(appendBE32(appendBE32(nil, uint32(last)), uint32(k.u.blockBytes())), 8)
 }
 
-func (k *call) readCapacity16() {
+func (k *commandCall) readCapacity16() {
 	if k.cdb[14]&1 == 0 && be64(k.cdb[2:]) != 0 {
 		k.fail(invalidCDB(2))
 		return
@@ -320,5 +320,5 @@ func (k *call) readCapacity16() {
 	}
 	const lbpme, lbprz = 0x80, 0x40
 	p = append(p, 0, exponent, lbpme|lbprz, 0)
-	k.answer(append(p, make([]byte, 16)...), uint64(be32(k.cdb[10:])))
+	k.respond(append(p, make([]byte, 16)...), uint64(be32(k.cdb[10:])))
 }

@@ -17,7 +17,7 @@ const maxLeftovers = 1024
 // ended before the operation did, the operation may still take effect, so the range is added to Unit.leftovers.
 // Another host that fences the session's initiator must wait for such operations (see Settle), even though that
 // initiator has no more tasks in flight.
-func (k *call) changed(off, n int64, err error) error {
+func (k *commandCall) changed(off, n int64, err error) error {
 	if err == nil || k.life.Err() == nil {
 		return err
 	}

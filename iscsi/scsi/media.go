@@ -57,7 +57,7 @@ func readRange(cdb []byte) (lbaRange, bool) {
 
 // check parses the range of a command. If the range is invalid, it ends the command and returns
 // false. limit is the maximum length in bytes, or 0 for none.
-func (k *call) check(limit int64) (lbaRange, bool) {
+func (k *commandCall) check(limit int64) (lbaRange, bool) {
 	r, _ := parseRange(k.cdb)
 	if r.protect != 0 {
 		k.fail(invalidCDB(1))
@@ -75,7 +75,7 @@ func (k *call) check(limit int64) (lbaRange, bool) {
 }
 
 // lengthAt returns the position of the transfer length in the CDB.
-func (k *call) lengthAt() int {
+func (k *commandCall) lengthAt() int {
 	switch {
 	case len(k.cdb) < 10:
 		return 4
@@ -94,7 +94,7 @@ func (r lbaRange) flags() block.Flags {
 	return 0
 }
 
-func (k *call) read() {
+func (k *commandCall) read() {
 	r, ok := k.check(MaxTransferBytes)
 	if !ok {
 		return
@@ -114,9 +114,9 @@ func (k *call) read() {
 }
 
 // writable reports whether the unit can be written. If not, it ends the command.
-func (k *call) writable() bool {
+func (k *commandCall) writable() bool {
 	if k.u.dev.Geometry().ReadOnly || k.u.softwareProtected() {
-		k.fail(sense{key: keyProtect, code: ascWriteProtected, field: -1})
+		k.fail(senseData{key: keyProtect, code: ascWriteProtected, field: -1})
 		return false
 	}
 	return true
@@ -125,7 +125,7 @@ func (k *call) writable() bool {
 // incoming checks a command that changes a range, and returns the data for it. If ok is false, the command has
 // ended. An initiator may offer less data than the command takes, but only whole blocks. An offer that ends in a
 // partial block is refused: that block would be dropped, although GOOD would claim that it was written.
-func (k *call) incoming() (r lbaRange, p []byte, ok bool) {
+func (k *commandCall) incoming() (r lbaRange, p []byte, ok bool) {
 	if r, ok = k.check(MaxTransferBytes); !ok || !k.writable() {
 		return r, nil, false
 	}
@@ -141,7 +141,7 @@ func (k *call) incoming() (r lbaRange, p []byte, ok bool) {
 
 // write stores the data that the initiator sent. It also implements WRITE AND VERIFY, because the
 // device checks what it stores.
-func (k *call) write() {
+func (k *commandCall) write() {
 	r, p, ok := k.incoming()
 	if !ok {
 		return
@@ -158,7 +158,7 @@ func (k *call) write() {
 	}
 }
 
-func (k *call) verify() {
+func (k *commandCall) verify() {
 	check := k.cdb[1] >> 1 & 3
 	if check == 2 {
 		k.fail(invalidCDB(1))
@@ -192,7 +192,7 @@ func (k *call) verify() {
 				from = 0
 			}
 			if i := differ(p[at:at+bs], want[from:from+bs]); i >= 0 {
-				k.fail(withInfo(sense{key: keyMiscmp, code: ascMiscompare, field: -1}, uint64(from)+uint64(i)))
+				k.fail(withInfo(senseData{key: keyMiscmp, code: ascMiscompare, field: -1}, uint64(from)+uint64(i)))
 				return
 			}
 		}
@@ -213,7 +213,7 @@ func differ(a, b []byte) int {
 	return -1
 }
 
-func (k *call) syncCache() {
+func (k *commandCall) syncCache() {
 	r, ok := k.check(0)
 	if !ok {
 		return
@@ -225,7 +225,7 @@ func (k *call) syncCache() {
 
 // writeSame implements WRITE SAME, which fills a range with copies of one block. A block of zeros is not
 // written out: the range is zeroed or unmapped in one call.
-func (k *call) writeSame() {
+func (k *commandCall) writeSame() {
 	r, ok := k.check(maxWriteSameBytes)
 	if !ok || !k.writable() {
 		return
@@ -278,7 +278,7 @@ func allZero(p []byte) bool {
 
 // unmap implements UNMAP (SBC-3, 5.28). It checks all descriptors before the first one takes
 // effect.
-func (k *call) unmap() {
+func (k *commandCall) unmap() {
 	if k.cdb[1]&1 != 0 {
 		k.fail(invalidCDB(1))
 		return
@@ -331,7 +331,7 @@ func (k *call) unmap() {
 }
 
 // compareAndWrite is atomic with regard to all other changes of the unit (SBC-3, 5.2).
-func (k *call) compareAndWrite() {
+func (k *commandCall) compareAndWrite() {
 	r, _ := parseRange(k.cdb)
 	if r.blocks > maxCompareBlocks {
 		k.fail(invalidCDB(13))
@@ -363,7 +363,7 @@ func (k *call) compareAndWrite() {
 		return
 	}
 	if i := differ(have, want); i >= 0 {
-		k.fail(withInfo(sense{key: keyMiscmp, code: ascMiscompare, field: -1}, uint64(i)))
+		k.fail(withInfo(senseData{key: keyMiscmp, code: ascMiscompare, field: -1}, uint64(i)))
 		return
 	}
 	if err := k.writeAt(p, int64(r.lba)*bs, r.flags()); err != nil {
@@ -372,7 +372,7 @@ func (k *call) compareAndWrite() {
 }
 
 // orWrite implements ORWRITE (16): it combines the data with the existing data by a bitwise OR.
-func (k *call) orWrite() {
+func (k *commandCall) orWrite() {
 	r, p, ok := k.incoming()
 	if !ok {
 		return
@@ -403,7 +403,7 @@ func (k *call) orWrite() {
 }
 
 // lbaStatus implements GET LBA STATUS (SBC-3, 5.5).
-func (k *call) lbaStatus() {
+func (k *commandCall) lbaStatus() {
 	lba, total := be64(k.cdb[2:]), k.u.blocks()
 	if lba >= total {
 		k.fail(withInfo(illegal(ascLBAOutOfRange), lba))
@@ -428,7 +428,7 @@ func (k *call) lbaStatus() {
 		lba += uint64(run.blocks)
 	}
 	putBE32(out, uint32(len(out)-4))
-	k.answer(out, allocated)
+	k.respond(out, allocated)
 }
 
 // Provisioning states of GET LBA STATUS.

@@ -87,7 +87,7 @@ func changeable(page, subpage byte) []byte {
 	return p
 }
 
-func (k *call) modeSense() {
+func (k *commandCall) modeSense() {
 	long := k.cdb[0] == opModeSense10
 	page, subpage, control := k.cdb[2]&0x3f, k.cdb[3], k.cdb[2]>>6
 	allocated, headerLen := uint64(k.cdb[4]), 4
@@ -95,7 +95,7 @@ func (k *call) modeSense() {
 		allocated, headerLen = at7(k.cdb), 8
 	}
 	if control == 3 { // there are no saved values
-		k.fail(sense{keyIllegal, 0x3900, 0, false, -1, false})
+		k.fail(senseData{keyIllegal, 0x3900, 0, false, -1, false})
 		return
 	}
 	k.u.mu.Lock()
@@ -144,11 +144,11 @@ func (k *call) modeSense() {
 	} else {
 		out[0], out[2], out[3] = byte(len(out)-1), specific, byte(len(descriptor))
 	}
-	k.answer(out, allocated)
+	k.respond(out, allocated)
 }
 
 // blockDescriptor returns the block descriptor for MODE SENSE, or nil if the DBD bit is set.
-func (k *call) blockDescriptor(long bool) []byte {
+func (k *commandCall) blockDescriptor(long bool) []byte {
 	const dbd, llbaa = 0x08, 0x10
 	n, bs := k.u.blocks(), uint32(k.u.blockBytes())
 	switch {
@@ -161,7 +161,7 @@ func (k *call) blockDescriptor(long bool) []byte {
 }
 
 // modeSelect changes D_SENSE and SWP. It refuses the whole parameter list if the list would change anything else.
-func (k *call) modeSelect() {
+func (k *commandCall) modeSelect() {
 	long := k.cdb[0] == opModeSelect10
 	n, headerLen := at4(k.cdb), 4
 	if long {
@@ -253,7 +253,7 @@ func (m *modeState) apply(p []byte) (used, bad int) {
 
 // startStop accepts the command, but has nothing to do: there is no power to save and no medium to
 // load.
-func (k *call) startStop() {
+func (k *commandCall) startStop() {
 	const loej = 0x02
 	if k.cdb[4]&loej != 0 {
 		k.fail(invalidCDB(4))
@@ -261,11 +261,11 @@ func (k *call) startStop() {
 }
 
 // preventAllow accepts the command, because nobody can remove the medium anyway.
-func (k *call) preventAllow() {}
+func (k *commandCall) preventAllow() {}
 
 // sendDiagnostic runs the default self-test, which always passes: a unit that answers is working. There are no
 // other tests and no diagnostic pages.
-func (k *call) sendDiagnostic() {
+func (k *commandCall) sendDiagnostic() {
 	const otherTest = 0xe0
 	switch {
 	case k.cdb[1]&otherTest != 0:

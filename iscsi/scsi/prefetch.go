@@ -6,20 +6,20 @@ import "context"
 // prefetches are only advice.
 const maxPrefetches = 4
 
-// prefetches tracks a unit's background prefetches.
-type prefetches struct {
+// prefetchSet tracks a unit's background prefetches.
+type prefetchSet struct {
 	ctx  context.Context
 	end  context.CancelFunc
 	busy chan struct{} // holds one token per running prefetch
 }
 
-func newPrefetches() prefetches {
+func newPrefetches() prefetchSet {
 	ctx, end := context.WithCancel(context.Background())
-	return prefetches{ctx, end, make(chan struct{}, maxPrefetches)}
+	return prefetchSet{ctx, end, make(chan struct{}, maxPrefetches)}
 }
 
 // begin starts a prefetch in the background, unless maxPrefetches are already running.
-func (p *prefetches) begin(run func(context.Context)) {
+func (p *prefetchSet) begin(run func(context.Context)) {
 	select {
 	case p.busy <- struct{}{}:
 		go func() {
@@ -31,7 +31,7 @@ func (p *prefetches) begin(run func(context.Context)) {
 }
 
 // close cancels all prefetches, waits for them, and prevents new ones.
-func (p *prefetches) close() {
+func (p *prefetchSet) close() {
 	if p.ctx.Err() != nil {
 		return
 	}
@@ -44,7 +44,7 @@ func (p *prefetches) close() {
 // prefetch is PRE-FETCH (SBC-3, 5.9 and 5.10). The status is GOOD, which promises less than
 // CONDITION MET: other reads may evict the blocks before they are used. Length 0 means all
 // blocks up to the last one.
-func (k *call) prefetch() {
+func (k *commandCall) prefetch() {
 	r, ok := k.check(0)
 	if !ok {
 		return

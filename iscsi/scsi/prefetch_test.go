@@ -11,11 +11,11 @@ import (
 // slowCache is a device whose prefetches end with their context.
 type slowCache struct {
 	*blocktest.Device
-	asked chan [2]int64
+	requested chan [2]int64
 }
 
 func (d slowCache) Prefetch(ctx context.Context, off, n int64) error {
-	d.asked <- [2]int64{off, n}
+	d.requested <- [2]int64{off, n}
 	<-ctx.Done()
 	return block.Canceled
 }
@@ -42,7 +42,7 @@ func TestPrefetch(t *testing.T) {
 			[2]int64{8 * 512, testBytes - 8*512}},
 	} {
 		expect(t, c.name, do(u, n, c.cdb, nil), Good, 0, 0)
-		if got := <-d.asked; got != c.want {
+		if got := <-d.requested; got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
 		}
 	}
@@ -52,7 +52,7 @@ func TestPrefetch(t *testing.T) {
 		expect(t, "one of many", do(u, n, []byte{opPrefetch10, immediate, 0, 0, 0, 0, 0, 0, 1, 0}, nil), Good, 0, 0)
 	}
 	u.Close()
-	if len(d.asked) != maxPrefetches-2 {
-		t.Errorf("%d of them were begun", len(d.asked))
+	if len(d.requested) != maxPrefetches-2 {
+		t.Errorf("%d of them were begun", len(d.requested))
 	}
 }

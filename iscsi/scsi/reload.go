@@ -41,7 +41,7 @@ func (u *Unit) obey(before, after prState, by *Nexus) (lost bool) {
 	u.tidyNow()
 	// An initiator removes its own registration through its own port, which is on this gateway. So if a
 	// local nexus's registration has disappeared, another initiator must have removed it.
-	gone := func(g registration) bool { return after.find(g.identity) < 0 }
+	gone := func(g registration) bool { return after.find(g.nexusID) < 0 }
 	losers := before.among(gone)
 	u.res.fencing = u.res.fencing || slices.ContainsFunc(before.Registrations, gone)
 	code := attentionPreempted
@@ -61,7 +61,7 @@ func (u *Unit) obey(before, after prState, by *Nexus) (lost bool) {
 // current brings a standby port's view of the reservations up to date. The active gateway may have changed them,
 // or may not yet have read a change that was made here. So a standby port reloads them, and then waits until the
 // active gateway enforces them (Unit.agree). If either step fails, the command ends and the result is false.
-func (k *call) current() bool {
+func (k *commandCall) current() bool {
 	if k.u.active() {
 		return true
 	}
@@ -78,7 +78,7 @@ func (k *call) current() bool {
 
 // barred ends the command and returns true if the command conflicts with a reservation. A standby gateway is not
 // notified of changes, so it reloads the reservations and checks again before it reports a conflict.
-func (k *call) barred(c *command) bool {
+func (k *commandCall) barred(c *commandSpec) bool {
 	conflict := k.u.res.conflict(k.n, c, k.cdb)
 	if conflict && !k.u.active() {
 		if err := k.u.ReloadReservations(k.ctx, k.n); err != nil {

@@ -1,15 +1,15 @@
 package scsi
 
 // reportOpcodes implements REPORT SUPPORTED OPERATION CODES (SPC-4, 6.35).
-func (k *call) reportOpcodes() {
+func (k *commandCall) reportOpcodes() {
 	option, timeouts := k.cdb[2]&7, k.cdb[2]&0x80 != 0
 	opcode, action := k.cdb[3], int(be16(k.cdb[4:]))
 	allocated := uint64(be32(k.cdb[6:]))
 	if option == 0 {
-		k.answer(allCommands(timeouts), allocated)
+		k.respond(allCommands(timeouts), allocated)
 		return
 	}
-	var found *command
+	var found *commandSpec
 	for i := range commands {
 		c := &commands[i]
 		if c.opcode != opcode {
@@ -48,7 +48,7 @@ func (k *call) reportOpcodes() {
 			out = appendTimeouts(out)
 		}
 	}
-	k.answer(out, allocated)
+	k.respond(out, allocated)
 }
 
 func allCommands(timeouts bool) []byte {
@@ -75,12 +75,12 @@ func allCommands(timeouts bool) []byte {
 func appendTimeouts(dst []byte) []byte { return append(dst, 0, 10, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0) }
 
 // reportTaskMgmt implements REPORT SUPPORTED TASK MANAGEMENT FUNCTIONS (SPC-4, 6.36).
-func (k *call) reportTaskMgmt() {
+func (k *commandCall) reportTaskMgmt() {
 	const abortTask, abortTaskSet, clearTaskSet, unitReset, targetReset = 0x80, 0x40, 0x10, 0x08, 0x02
 	out := []byte{abortTask | abortTaskSet | clearTaskSet | unitReset | targetReset, 0, 0, 0}
 	if k.cdb[2]&0x80 != 0 { // REPD
 		out = append(out, make([]byte, 12)...)
 		out[3] = 12
 	}
-	k.answer(out, uint64(be32(k.cdb[6:])))
+	k.respond(out, uint64(be32(k.cdb[6:])))
 }

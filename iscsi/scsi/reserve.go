@@ -130,7 +130,7 @@ func (r *reservations) snapshot() prState {
 
 // conflict reports whether the command conflicts with another nexus's reservation (SPC-4, 5.12.1; SPC-2,
 // 5.5).
-func (r *reservations) conflict(n *Nexus, c *command, cdb []byte) bool {
+func (r *reservations) conflict(n *Nexus, c *commandSpec, cdb []byte) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.reserved != nil && (r.reserved != n && c.flags&spc2 == 0 || c.opcode == opPersistentIn ||
@@ -142,7 +142,7 @@ func (r *reservations) conflict(n *Nexus, c *command, cdb []byte) bool {
 		return false
 	}
 	if c.opcode == opReserve6 || c.opcode == opReserve10 || c.opcode == opRelease6 || c.opcode == opRelease10 {
-		return false // call.reserve and call.release check for conflicts themselves
+		return false // commandCall.reserve and commandCall.release check for conflicts themselves
 	}
 	if s.admits(n.identity()) {
 		return false
@@ -158,7 +158,7 @@ func (r *reservations) conflict(n *Nexus, c *command, cdb []byte) bool {
 // reserve implements RESERVE (SPC-2). While there are persistent registrations, it reserves
 // nothing: a nexus that the persistent reservation admits gets GOOD, and any other gets a conflict
 // (SPC-4, 5.13.3).
-func (k *call) reserve() {
+func (k *commandCall) reserve() {
 	r := k.u.res
 	r.mu.Lock()
 	switch {
@@ -171,7 +171,7 @@ func (k *call) reserve() {
 	k.u.tidyNow()
 }
 
-func (k *call) release() {
+func (k *commandCall) release() {
 	r := k.u.res
 	r.mu.Lock()
 	switch {
@@ -190,7 +190,7 @@ func (u *Unit) tidyNow() {
 	u.tidy()
 }
 
-func (k *call) persistentIn() {
+func (k *commandCall) persistentIn() {
 	if !k.current() {
 		return
 	}
@@ -217,11 +217,11 @@ func (k *call) persistentIn() {
 		if s.PowerLoss {
 			out[3] |= ptplA
 		}
-		k.answer(out, at7(k.cdb))
+		k.respond(out, at7(k.cdb))
 		return
 	}
 	putBE32(out[4:], uint32(len(out)-8))
-	k.answer(out, at7(k.cdb))
+	k.respond(out, at7(k.cdb))
 }
 
 func (s *prState) holderKey() uint64 {
@@ -235,7 +235,7 @@ func (s *prState) holderKey() uint64 {
 func (s *prState) appendStatus(dst []byte, r registration) []byte {
 	dst = appendBE64(dst, r.Key)
 	dst = append(dst, 0, 0, 0, 0)
-	if s.holds(r.identity) {
+	if s.holds(r.nexusID) {
 		dst = append(dst, 0x01, s.Type)
 	} else {
 		dst = append(dst, 0, 0)
@@ -274,27 +274,27 @@ func parseTransportID(p []byte) (initiator string, n int, ok bool) {
 	return name, n, strings.Contains(name, ",i,0x")
 }
 
-// told is a unit attention that a change of the reservations causes, and the nexuses that get it.
-type told struct {
+// unitAttention is a unit attention that a change of the reservations causes, and the nexuses that get it.
+type unitAttention struct {
 	code Code
 	to   func(*Nexus) bool
 }
 
-// verdict is the outcome of a change of the state.
-type verdict struct {
-	status Status
-	sense  sense
-	told   []told
-	abort  func(*Nexus) bool
-	same   bool // nothing changed
+// reserveOutcome is the outcome of a change of the state.
+type reserveOutcome struct {
+	status     Status
+	sense      senseData
+	attentions []unitAttention
+	abort      func(*Nexus) bool
+	same       bool // nothing changed
 }
 
-func prConflict() verdict { return verdict{status: ReservationConflict} }
+func prConflict() reserveOutcome { return reserveOutcome{status: ReservationConflict} }
 
-func prIllegal(s sense) verdict { return verdict{status: CheckCondition, sense: s} }
+func prIllegal(s senseData) reserveOutcome { return reserveOutcome{status: CheckCondition, sense: s} }
 
 // persistentOut implements PERSISTENT RESERVE OUT (SPC-4, 6.16).
-func (k *call) persistentOut() {
+func (k *commandCall) persistentOut() {
 	n := at5(k.cdb)
 	action := int(k.cdb[1] & 0x1f)
 	p := k.list(n)
@@ -365,7 +365,7 @@ func (k *call) persistentOut() {
 		}
 		k.u.tidyNow()
 		err = k.u.agree(k.ctx)
-		for _, t := range v.told {
+		for _, t := range v.attentions {
 			k.u.attentionFor(t.code, t.to)
 		}
 		if v.abort != nil && k.u.Abort != nil {
@@ -407,7 +407,7 @@ func (r *reservations) save(ctx context.Context, next prState, version int64) er
 }
 
 // out checks one PERSISTENT RESERVE OUT command and applies it to s. p is the parameter list, at least 24 bytes.
-func (s *prState) out(n *Nexus, action int, kind byte, p []byte) verdict {
+func (s *prState) out(n *Nexus, action int, kind byte, p []byte) reserveOutcome {
 	id := n.identity()
 	key, serviceKey, bits := be64(p), be64(p[8:]), p[20]
 	const specI, allPorts, aptpl = 0x08, 0x04, 0x01
@@ -430,10 +430,10 @@ func (s *prState) out(n *Nexus, action int, kind byte, p []byte) verdict {
 	case prRelease:
 		return s.release(id, kind)
 	case prClear:
-		others := s.among(func(r registration) bool { return r.identity != id })
-		s.Registrations, s.Type, s.Holder = nil, 0, identity{}
+		others := s.among(func(r registration) bool { return r.nexusID != id })
+		s.Registrations, s.Type, s.Holder = nil, 0, nexusID{}
 		s.Generation++
-		return verdict{told: []told{{attentionReservationsClear, others}}}
+		return reserveOutcome{attentions: []unitAttention{{attentionReservationsClear, others}}}
 	case prPreempt, prPreemptAbort:
 		return s.preempt(id, kind, serviceKey, action == prPreemptAbort)
 	}
@@ -442,16 +442,16 @@ func (s *prState) out(n *Nexus, action int, kind byte, p []byte) verdict {
 
 // among returns a predicate for the nexuses whose current registration satisfies match.
 func (s *prState) among(match func(registration) bool) func(*Nexus) bool {
-	set := map[identity]bool{}
+	set := map[nexusID]bool{}
 	for _, r := range s.Registrations {
 		if match(r) {
-			set[r.identity] = true
+			set[r.nexusID] = true
 		}
 	}
 	return func(n *Nexus) bool { return set[n.identity()] }
 }
 
-func (s *prState) register(id identity, ignore bool, key, serviceKey uint64, aptpl bool) verdict {
+func (s *prState) register(id nexusID, ignore bool, key, serviceKey uint64, aptpl bool) reserveOutcome {
 	mine := s.find(id)
 	if !ignore {
 		if mine < 0 && key != 0 || mine >= 0 && s.Registrations[mine].Key != key {
@@ -461,18 +461,18 @@ func (s *prState) register(id identity, ignore bool, key, serviceKey uint64, apt
 	s.PowerLoss = aptpl
 	switch {
 	case mine < 0 && serviceKey == 0:
-		return verdict{same: true}
+		return reserveOutcome{same: true}
 	case mine < 0:
 		if len(s.Registrations) >= maxRegistrations {
 			return prIllegal(illegal(ascInsufficientRegs))
 		}
 		s.Registrations = append(s.Registrations, registration{id, serviceKey})
 	case serviceKey == 0:
-		var v verdict
+		var v reserveOutcome
 		before := *s
 		s.remove(mine)
 		if before.Type != 0 && s.Type == 0 && before.Type >= typeWriteExclusiveRegs {
-			v.told = []told{{attentionReleased, s.among(func(registration) bool { return true })}}
+			v.attentions = []unitAttention{{attentionReleased, s.among(func(registration) bool { return true })}}
 		}
 		s.Generation++
 		return v
@@ -480,45 +480,46 @@ func (s *prState) register(id identity, ignore bool, key, serviceKey uint64, apt
 		s.Registrations[mine].Key = serviceKey
 	}
 	s.Generation++
-	return verdict{}
+	return reserveOutcome{}
 }
 
-func (s *prState) reserve(id identity, kind byte) verdict {
+func (s *prState) reserve(id nexusID, kind byte) reserveOutcome {
 	if s.Type == 0 {
 		s.Type, s.Holder = kind, id
 		if s.allHold() {
-			s.Holder = identity{}
+			s.Holder = nexusID{}
 		}
-		return verdict{}
+		return reserveOutcome{}
 	}
 	if s.holds(id) && s.Type == kind {
-		return verdict{same: true}
+		return reserveOutcome{same: true}
 	}
 	return prConflict()
 }
 
-func (s *prState) release(id identity, kind byte) verdict {
+func (s *prState) release(id nexusID, kind byte) reserveOutcome {
 	if !s.holds(id) {
-		return verdict{same: true}
+		return reserveOutcome{same: true}
 	}
 	if s.Type != kind {
 		return prIllegal(illegal(ascInvalidRelease))
 	}
-	s.Type, s.Holder = 0, identity{}
+	s.Type, s.Holder = 0, nexusID{}
 	if kind < typeWriteExclusiveRegs {
-		return verdict{}
+		return reserveOutcome{}
 	}
-	return verdict{told: []told{{attentionReleased, s.among(func(r registration) bool { return r.identity != id })}}}
+	return reserveOutcome{attentions: []unitAttention{{attentionReleased,
+		s.among(func(r registration) bool { return r.nexusID != id })}}}
 }
 
 // preempt removes the registrations with a key, and takes over a reservation that they hold (SPC-4,
 // 5.12.11.4).
-func (s *prState) preempt(id identity, kind byte, key uint64, abort bool) verdict {
+func (s *prState) preempt(id nexusID, kind byte, key uint64, abort bool) reserveOutcome {
 	everyone := key == 0 && s.allHold()
 	if key == 0 && !everyone {
 		return prIllegal(invalidList(8))
 	}
-	victim := func(r registration) bool { return r.identity != id && (everyone || r.Key == key) }
+	victim := func(r registration) bool { return r.nexusID != id && (everyone || r.Key == key) }
 	victims := s.among(victim)
 	found := false
 	for _, r := range s.Registrations {
@@ -540,13 +541,14 @@ func (s *prState) preempt(id identity, kind byte, key uint64, abort bool) verdic
 	if takes {
 		s.Type, s.Holder = kind, id
 		if s.allHold() {
-			s.Holder = identity{}
+			s.Holder = nexusID{}
 		}
 	}
 	s.Generation++
-	v := verdict{told: []told{{attentionPreempted, victims}}}
+	v := reserveOutcome{attentions: []unitAttention{{attentionPreempted, victims}}}
 	if takes && oldType != kind && oldType >= typeWriteExclusiveRegs {
-		v.told = append(v.told, told{attentionReleased, s.among(func(r registration) bool { return r.identity != id })})
+		v.attentions = append(v.attentions, unitAttention{attentionReleased,
+			s.among(func(r registration) bool { return r.nexusID != id })})
 	}
 	if abort {
 		v.abort = victims
@@ -556,7 +558,7 @@ func (s *prState) preempt(id identity, kind byte, key uint64, abort bool) verdic
 
 // move implements REGISTER AND MOVE (SPC-4, 6.16.4). It registers another nexus and gives it the
 // reservation.
-func (s *prState) move(id identity, serviceKey uint64, p []byte) verdict {
+func (s *prState) move(id nexusID, serviceKey uint64, p []byte) reserveOutcome {
 	const unreg, aptpl = 0x02, 0x01
 	n := be32(p[20:])
 	if len(p) < 24 || uint64(n) != uint64(len(p)-24) {
@@ -572,7 +574,7 @@ func (s *prState) move(id identity, serviceKey uint64, p []byte) verdict {
 	if s.Type == 0 || !s.holds(id) || s.allHold() {
 		return prConflict()
 	}
-	target := identity{to, be16(p[18:])}
+	target := nexusID{to, be16(p[18:])}
 	if target == id {
 		return prIllegal(invalidList(24))
 	}
@@ -589,5 +591,5 @@ func (s *prState) move(id identity, serviceKey uint64, p []byte) verdict {
 		s.remove(s.find(id))
 	}
 	s.Generation++
-	return verdict{}
+	return reserveOutcome{}
 }

@@ -68,10 +68,10 @@ const (
 	ascSetPortGroupsFailed Code = 0x670a
 )
 
-// sense is the content of a CHECK CONDITION. info is the INFORMATION field, if infoValid is set. field is the
-// position of the invalid byte, or negative if there is none. That position is in the CDB if inCDB is set, and
-// otherwise in the parameter list.
-type sense struct {
+// senseData is the content of a CHECK CONDITION. info is the INFORMATION field, if infoValid is set.
+// field is the position of the invalid byte, or negative if there is none. That position is in the CDB
+// if inCDB is set, and otherwise in the parameter list.
+type senseData struct {
 	key       byte
 	code      Code
 	info      uint64
@@ -84,7 +84,7 @@ type sense struct {
 const SenseLen = 32
 
 // appendTo appends the sense data in fixed format (SPC-4, 4.5.3) or descriptor format (4.5.2).
-func (s sense) appendTo(dst []byte, descriptor bool) []byte {
+func (s senseData) appendTo(dst []byte, descriptor bool) []byte {
 	if !descriptor {
 		var b [18]byte
 		b[0] = 0x70
@@ -112,7 +112,7 @@ func (s sense) appendTo(dst []byte, descriptor bool) []byte {
 }
 
 // putField writes the sense-key specific bytes (SPC-4, 4.5.2.4.2).
-func (s sense) putField(b []byte) {
+func (s senseData) putField(b []byte) {
 	if s.field < 0 || s.key != keyIllegal {
 		return
 	}
@@ -128,39 +128,43 @@ func InvalidOpcode() []byte { return illegal(ascInvalidOpcode).appendTo(nil, fal
 
 // DataPhaseError returns the sense data for a command whose data did not arrive as negotiated.
 func DataPhaseError() []byte {
-	return sense{key: keyAborted, code: ascDataPhase, field: -1}.appendTo(nil, false)
+	return senseData{key: keyAborted, code: ascDataPhase, field: -1}.appendTo(nil, false)
 }
 
-func illegal(code Code) sense          { return sense{key: keyIllegal, code: code, field: -1} }
-func invalidCDB(at int) sense          { return sense{keyIllegal, ascInvalidFieldCDB, 0, false, at, true} }
-func invalidList(at int) sense         { return sense{keyIllegal, ascInvalidFieldList, 0, false, at, false} }
-func attention(code Code) sense        { return sense{key: keyAttention, code: code, field: -1} }
-func notReady(code Code) sense         { return sense{key: keyNotReady, code: code, field: -1} }
-func withInfo(s sense, n uint64) sense { s.info, s.infoValid = n, true; return s }
+func illegal(code Code) senseData { return senseData{key: keyIllegal, code: code, field: -1} }
+func invalidCDB(at int) senseData {
+	return senseData{keyIllegal, ascInvalidFieldCDB, 0, false, at, true}
+}
+func invalidList(at int) senseData {
+	return senseData{keyIllegal, ascInvalidFieldList, 0, false, at, false}
+}
+func attention(code Code) senseData            { return senseData{key: keyAttention, code: code, field: -1} }
+func notReady(code Code) senseData             { return senseData{key: keyNotReady, code: code, field: -1} }
+func withInfo(s senseData, n uint64) senseData { s.info, s.infoValid = n, true; return s }
 
 // translate maps Firn's error kinds to SCSI. For transient errors, the answer makes initiators retry:
 // BUSY, or NOT READY if they should use another path. lba goes into the INFORMATION field for bad blocks.
-func translate(err error, lba uint64, write bool) (Status, sense) {
+func translate(err error, lba uint64, write bool) (Status, senseData) {
 	switch block.KindOf(err) {
 	case block.OutOfRange:
 		return CheckCondition, withInfo(illegal(ascLBAOutOfRange), lba)
 	case block.ReadOnly:
-		return CheckCondition, sense{key: keyProtect, code: ascWriteProtected, field: -1}
+		return CheckCondition, senseData{key: keyProtect, code: ascWriteProtected, field: -1}
 	case block.NoSpace:
-		return CheckCondition, sense{key: keyProtect, code: ascSpaceAllocation, field: -1}
+		return CheckCondition, senseData{key: keyProtect, code: ascSpaceAllocation, field: -1}
 	case block.Fenced, block.NotFound:
 		return CheckCondition, notReady(ascStandby)
 	case block.Unavailable, block.Busy:
-		return Busy, sense{}
+		return Busy, senseData{}
 	case block.Corrupt:
 		if write {
-			return CheckCondition, withInfo(sense{key: keyMedium, code: ascWriteError, field: -1}, lba)
+			return CheckCondition, withInfo(senseData{key: keyMedium, code: ascWriteError, field: -1}, lba)
 		}
-		return CheckCondition, withInfo(sense{key: keyMedium, code: ascUnrecoveredRead, field: -1}, lba)
+		return CheckCondition, withInfo(senseData{key: keyMedium, code: ascUnrecoveredRead, field: -1}, lba)
 	case block.Invalid, block.Unsupported:
 		return CheckCondition, illegal(ascInvalidFieldCDB)
 	case block.Canceled:
-		return TaskAborted, sense{}
+		return TaskAborted, senseData{}
 	}
-	return CheckCondition, sense{key: keyHardware, code: ascInternal, field: -1}
+	return CheckCondition, senseData{key: keyHardware, code: ascInternal, field: -1}
 }

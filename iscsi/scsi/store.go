@@ -57,17 +57,17 @@ type prState struct {
 	// Type is 0 if there is no reservation.
 	Type byte `json:"type"`
 	// Holder is the nexus that holds the reservation. It is zero for the types in which all registrants hold it.
-	Holder identity `json:"holder"`
+	Holder nexusID `json:"holder"`
 }
 
-// identity identifies an I_T nexus in reservations, whether or not the nexus exists now.
-type identity struct {
+// nexusID identifies an I_T nexus in reservations, whether or not the nexus exists now.
+type nexusID struct {
 	Initiator string `json:"initiator"`
 	Port      uint16 `json:"port"`
 }
 
 type registration struct {
-	identity
+	nexusID
 	Key uint64 `json:"key"`
 }
 
@@ -76,11 +76,11 @@ const prFormat = 1
 // maxRegistrations limits the registrations of a unit.
 const maxRegistrations = 256
 
-func (n *Nexus) identity() identity { return identity{n.Initiator, n.Port} }
+func (n *Nexus) identity() nexusID { return nexusID{n.Initiator, n.Port} }
 
-func (s *prState) find(id identity) int {
+func (s *prState) find(id nexusID) int {
 	for i, r := range s.Registrations {
-		if r.identity == id {
+		if r.nexusID == id {
 			return i
 		}
 	}
@@ -92,21 +92,21 @@ func (s *prState) allHold() bool {
 	return s.Type == typeWriteExclusiveAll || s.Type == typeExclusiveAll
 }
 
-func (s *prState) holds(id identity) bool {
+func (s *prState) holds(id nexusID) bool {
 	return s.Type != 0 && (s.allHold() && s.find(id) >= 0 || s.Holder == id)
 }
 
 // admits reports whether the reservation gives the nexus full access.
-func (s *prState) admits(id identity) bool {
+func (s *prState) admits(id nexusID) bool {
 	return s.holds(id) || s.find(id) >= 0 && (s.Type == typeWriteExclusiveRegs || s.Type == typeExclusiveRegs)
 }
 
 // remove deletes registration i. It also releases the reservation if no holder is left.
 func (s *prState) remove(i int) {
-	id := s.Registrations[i].identity
+	id := s.Registrations[i].nexusID
 	s.Registrations = append(s.Registrations[:i:i], s.Registrations[i+1:]...)
 	if s.Type != 0 && (s.allHold() && len(s.Registrations) == 0 || !s.allHold() && s.Holder == id) {
-		s.Type, s.Holder = 0, identity{}
+		s.Type, s.Holder = 0, nexusID{}
 	}
 }
 

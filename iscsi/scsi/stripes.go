@@ -8,16 +8,16 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// stripes is a set of reader/writer locks. Each lock, or stripe, covers every stripeCount-th chunk of the unit.
-// The locks make read-modify-write commands, such as COMPARE AND WRITE, atomic with regard to all other writes of
-// the same blocks. Such a command holds the stripes of its blocks exclusively, and other writes share them.
-// Consecutive chunks belong to different stripes, just as they belong to different groups of the cluster. So a
-// write that waits for one group holds up few others.
+// stripeLocks is a set of reader/writer locks. Each lock, or stripe, covers every stripeCount-th chunk
+// of the unit. The locks make read-modify-write commands, such as COMPARE AND WRITE, atomic with regard
+// to all other writes of the same blocks. Such a command holds the stripes of its blocks exclusively,
+// and other writes share them. Consecutive chunks belong to different stripes, just as they belong to
+// different groups of the cluster. So a write that waits for one group holds up few others.
 //
 // Stripes are always taken in ascending order, which prevents deadlocks, and each stripe is granted
 // in order of arrival. A waiting command gives up when it is aborted, because it may be waiting for
 // a write that storage does not answer.
-type stripes [stripeCount]*semaphore.Weighted
+type stripeLocks [stripeCount]*semaphore.Weighted
 
 const (
 	stripeCount = 64
@@ -25,7 +25,7 @@ const (
 	wholeStripe = 1 << 30
 )
 
-func newStripes() (s stripes) {
+func newStripes() (s stripeLocks) {
 	for i := range s {
 		s[i] = semaphore.NewWeighted(wholeStripe)
 	}
@@ -44,7 +44,7 @@ func stripesOf(off, n int64) (set stripeSet) {
 	return set
 }
 
-func (s *stripes) take(ctx context.Context, set stripeSet, part int64) error {
+func (s *stripeLocks) take(ctx context.Context, set stripeSet, part int64) error {
 	for i := range s {
 		if set&(1<<i) == 0 {
 			continue
@@ -57,7 +57,7 @@ func (s *stripes) take(ctx context.Context, set stripeSet, part int64) error {
 	return nil
 }
 
-func (s *stripes) giveBack(set stripeSet, part int64) {
+func (s *stripeLocks) giveBack(set stripeSet, part int64) {
 	for i := range s {
 		if set&(1<<i) != 0 {
 			s[i].Release(part)
@@ -65,12 +65,12 @@ func (s *stripes) giveBack(set stripeSet, part int64) {
 	}
 }
 
-func (s *stripes) share(ctx context.Context, set stripeSet) error { return s.take(ctx, set, 1) }
-func (s *stripes) unshare(set stripeSet)                          { s.giveBack(set, 1) }
+func (s *stripeLocks) share(ctx context.Context, set stripeSet) error { return s.take(ctx, set, 1) }
+func (s *stripeLocks) unshare(set stripeSet)                          { s.giveBack(set, 1) }
 
 // alone gives the command exclusive write access to the n bytes at off until it calls release, so that it
 // can do an atomic read-modify-write. If there is an error, release is nil.
-func (k *call) alone(off, n int64) (release func(), err error) {
+func (k *commandCall) alone(off, n int64) (release func(), err error) {
 	owned := stripesOf(off, n)
 	if err := k.u.stripes.take(k.ctx, owned, wholeStripe); err != nil {
 		return nil, err

@@ -39,11 +39,11 @@ type Config struct {
 // Unit is a logical unit. mu guards the fields below it. It is not held during calls of the device.
 type Unit struct {
 	dev      block.Device
-	ahead    prefetches
+	ahead    prefetchSet
 	paths    Paths // may be nil
 	revision string
 	res      *reservations
-	stripes  stripes
+	stripes  stripeLocks
 
 	// Abort aborts the tasks of the matching nexuses and returns when they have ended. PREEMPT AND ABORT uses it.
 	// The parameter by is the nexus that sent that command; its own tasks are spared. Abort is optional, but must
@@ -196,8 +196,8 @@ type Request struct {
 	Change context.Context
 }
 
-// call is one command that is running.
-type call struct {
+// commandCall is one command that is running.
+type commandCall struct {
 	ctx     context.Context
 	life    context.Context // see Request.Change
 	u       *Unit
@@ -236,7 +236,7 @@ func (u *Unit) Buffer(cdb []byte, limit int64) int64 {
 }
 
 // scratch returns n bytes of memory, from Request.In if that is large enough.
-func (k *call) scratch(n int64) []byte {
+func (k *commandCall) scratch(n int64) []byte {
 	if int64(cap(k.in)) < n {
 		return make([]byte, n)
 	}
@@ -291,7 +291,7 @@ func (u *Unit) Memory(cdb []byte, n int, dst []block.Lent) ([]block.Lent, bool) 
 // for writes that have started, so nothing is written after it returns, unless Request.Change ends.
 func (u *Unit) Do(ctx context.Context, n *Nexus, q Request) Result {
 	cdb := q.CDB
-	k := &call{ctx: ctx, life: q.Change, u: u, n: n, cdb: cdb, out: q.Out, buf: q.Buf, offered: q.Offered,
+	k := &commandCall{ctx: ctx, life: q.Change, u: u, n: n, cdb: cdb, out: q.Out, buf: q.Buf, offered: q.Offered,
 		in: q.In[:0], limit: q.Limit}
 	if k.life == nil {
 		k.life = ctx
@@ -332,7 +332,7 @@ func (u *Unit) Do(ctx context.Context, n *Nexus, q Request) Result {
 }
 
 // fail ends the command with CHECK CONDITION.
-func (k *call) fail(s sense) {
+func (k *commandCall) fail(s senseData) {
 	k.r.Status = CheckCondition
 	k.r.Sense = s.appendTo(make([]byte, 0, SenseLen), k.u.descriptorSense())
 	k.r.In = nil
@@ -342,7 +342,7 @@ func (k *call) fail(s sense) {
 }
 
 // failed ends the command with the status for an error of the device.
-func (k *call) failed(err error, lba uint64, write bool) {
+func (k *commandCall) failed(err error, lba uint64, write bool) {
 	status, s := translate(err, lba, write)
 	if status == CheckCondition {
 		k.fail(s)
@@ -352,7 +352,7 @@ func (k *call) failed(err error, lba uint64, write bool) {
 }
 
 // readAt fills p with the bytes at off, in pieces that the device accepts.
-func (k *call) readAt(p []byte, off int64) error {
+func (k *commandCall) readAt(p []byte, off int64) error {
 	for limit := k.u.dev.Geometry().MaxBytes; len(p) > 0; {
 		n := min(len(p), limit)
 		if err := k.u.dev.ReadAt(k.ctx, p[:n], off); err != nil {
@@ -364,7 +364,7 @@ func (k *call) readAt(p []byte, off int64) error {
 }
 
 // writeAt writes p at off, in pieces that the device accepts. The data is durable when it returns.
-func (k *call) writeAt(p []byte, off int64, f block.Flags) error {
+func (k *commandCall) writeAt(p []byte, off int64, f block.Flags) error {
 	for limit := k.u.dev.Geometry().MaxBytes; len(p) > 0; {
 		n := min(len(p), limit)
 		if err := k.aborted(); err != nil {
@@ -385,7 +385,7 @@ func (k *call) writeAt(p []byte, off int64, f block.Flags) error {
 }
 
 // aborted returns an error if the command was aborted. It is called before each change.
-func (k *call) aborted() error {
+func (k *commandCall) aborted() error {
 	if err := k.ctx.Err(); err != nil {
 		return block.Wrap(block.Canceled, err, "the command was aborted")
 	}
@@ -393,7 +393,7 @@ func (k *call) aborted() error {
 }
 
 // zero makes the n bytes at off read as zeros. With unmap it also frees their space.
-func (k *call) zero(off, n int64, unmap bool) error {
+func (k *commandCall) zero(off, n int64, unmap bool) error {
 	if err := k.aborted(); err != nil {
 		return err
 	}
@@ -403,8 +403,8 @@ func (k *call) zero(off, n int64, unmap bool) error {
 	return k.changed(off, n, k.u.dev.WriteZeroes(k.life, off, n, 0))
 }
 
-// answer ends the command with p as data, cut to the allocation length of the CDB.
-func (k *call) answer(p []byte, allocated uint64) {
+// respond ends the command with p as data, cut to the allocation length of the CDB.
+func (k *commandCall) respond(p []byte, allocated uint64) {
 	if uint64(len(p)) > allocated {
 		p = p[:allocated]
 	}
@@ -417,7 +417,7 @@ func (k *call) answer(p []byte, allocated uint64) {
 
 // list returns the parameter list. n is its length according to the CDB. The result is shorter if the initiator
 // sent less.
-func (k *call) list(n uint64) []byte { return k.out[:min(uint64(len(k.out)), n)] }
+func (k *commandCall) list(n uint64) []byte { return k.out[:min(uint64(len(k.out)), n)] }
 
 func be16(p []byte) uint16 { return binary.BigEndian.Uint16(p) }
 func be32(p []byte) uint32 { return binary.BigEndian.Uint32(p) }

@@ -179,7 +179,7 @@ type Device struct {
 
 	mu     sync.Mutex
 	status Status
-	slots  []slot
+	slots  []connSlot
 	// byID is true if the volume is no longer named Config.Export. The device then requests it from the servers by
 	// its UUID.
 	byID bool
@@ -205,18 +205,18 @@ type Device struct {
 	// from just before the query.
 	stopping chan Status
 	// queue is a mutex that serializes the calls of Kernel.Watch. age is the duration that the next of those calls
-	// will pass: the one most recently given to Device.look.
+	// will pass: the one most recently given to Device.setCheckAge.
 	queue sync.Mutex
 	age   atomic.Int64
-	// telling serializes the calls of Config.Changed, so that the last call has the newest status.
-	telling sync.Mutex
+	// notifying serializes the calls of Config.Changed, so that the last call has the newest status.
+	notifying sync.Mutex
 	// calls tracks the device's goroutines.
 	calls   sync.WaitGroup
-	tunnels tunnels
+	tunnels tlsTunnels
 }
 
-// slot is one of the kernel's connections.
-type slot struct {
+// connSlot is one of the kernel's connections.
+type connSlot struct {
 	// fd is -1 if this process does not have the socket.
 	fd   int
 	dead bool
@@ -268,9 +268,9 @@ func newDevice(cfg Config) (*Device, error) {
 	}
 	d.status = Status{Export: cfg.Export, Gateways: cfg.Gateways, Connections: cfg.Connections, TLS: cfg.secure(),
 		Exclusive: cfg.Exclusive, Index: -1}
-	d.slots = make([]slot, cfg.Connections)
+	d.slots = make([]connSlot, cfg.Connections)
 	for i := range d.slots {
-		d.slots[i] = slot{fd: -1, dead: true}
+		d.slots[i] = connSlot{fd: -1, dead: true}
 	}
 	return d, nil
 }
@@ -365,7 +365,7 @@ func (d *Device) adoptSockets(fds []int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for i, fd := range fds {
-		d.slots[i] = slot{fd: fd}
+		d.slots[i] = connSlot{fd: fd}
 	}
 	d.status.Live = len(fds)
 }
@@ -428,8 +428,8 @@ func devicePath(index int) string { return fmt.Sprintf("/dev/nbd%d", index) }
 
 // changed reports the status to Config.Changed.
 func (d *Device) changed() {
-	d.telling.Lock()
-	defer d.telling.Unlock()
+	d.notifying.Lock()
+	defer d.notifying.Unlock()
 	d.cfg.Changed(d.Status())
 }
 

@@ -47,7 +47,7 @@ func (k *driver) Lost(int, string) error          { k.note("L"); return nil }
 func (k *driver) Restored(int, string, int) error { k.note("R"); return nil }
 func (k *driver) Watch(_ int, age time.Duration) error {
 	switch {
-	case age != lookEvery:
+	case age != pollInterval:
 		k.note("h")
 	case k.watch != nil:
 		k.watch()
@@ -194,18 +194,18 @@ func TestMovesToTheOtherServer(t *testing.T) {
 // is requested. Partition tables count in these blocks.
 func TestDeviceHasItsVolumesBlocks(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ volume, asked, want int }{{512, 0, 512}, {4096, 0, 4096}, {512, 4096, 4096},
+	for _, c := range []struct{ volume, requested, want int }{{512, 0, 512}, {4096, 0, 4096}, {512, 4096, 4096},
 		{4096, 512, 512}} {
 		addr, _ := serve(t, blocktest.New(blocktest.Options{Name: "v", Bytes: 1<<20 + 4096,
 			LogicalBlockBytes: c.volume}))
 		k := &driver{dead: make(chan int)}
 		d, err := patient(t.Context(), Config{Export: "v", Gateways: []string{addr}, Kernel: k, Index: -1,
-			BlockBytes: c.asked})
+			BlockBytes: c.requested})
 		if err != nil {
 			t.Fatal(err)
 		}
 		if k.setup.BlockBytes != c.want || k.setup.Bytes != 1<<20+4096 {
-			t.Errorf("a volume of blocks of %d, asked for %d: %+v", c.volume, c.asked, k.setup)
+			t.Errorf("a volume of blocks of %d, asked for %d: %+v", c.volume, c.requested, k.setup)
 		}
 		if err := d.Close(); err != nil {
 			t.Error(err)
@@ -530,7 +530,7 @@ func TestWriterOf(t *testing.T) {
 
 func TestNames(t *testing.T) {
 	t.Parallel()
-	if got := order([]string{"a", "b", "c"}, "b"); !slices.Equal(got, []string{"b", "a", "c"}) {
+	if got := rotated([]string{"a", "b", "c"}, "b"); !slices.Equal(got, []string{"b", "a", "c"}) {
 		t.Errorf("order %v", got)
 	}
 	for text, want := range map[string]int{"/dev/nbd3": 3, "nbd12": 12, "/dev/sda": -1, "nbdx": -1, "vol": -1} {

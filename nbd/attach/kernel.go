@@ -191,8 +191,8 @@ func loopOn(path string) string {
 	return ""
 }
 
-// sysFolder returns the folder in sysfs of the block device at path, or "".
-func sysFolder(path string) string {
+// sysDir returns the folder in sysfs of the block device at path, or "".
+func sysDir(path string) string {
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFBLK {
 		return ""
@@ -206,14 +206,14 @@ func sysFolder(path string) string {
 // ignored: they have nothing to lose, and udev reads the device after each change.
 func writerOf(path string) string {
 	links, _ := filepath.Glob("/proc/[0-9]*/fd/*") // the pattern is valid
-	device := sysFolder(path)
+	device := sysDir(path)
 	for _, link := range links {
 		at, err := os.Readlink(link)
 		found := err == nil && isPartOf(at, path)
 		// A container may have the device under another name. Files outside /dev are not examined, because they
 		// may be on a mount that hangs.
 		if !found && device != "" && strings.HasPrefix(at, "/dev/") {
-			dir := sysFolder(link)
+			dir := sysDir(link)
 			found = dir == device || filepath.Dir(dir) == device
 		}
 		if !found {

@@ -53,10 +53,10 @@ func (d *Device) leave(ctx context.Context, seen Status) {
 		d.hasty = true
 		d.rest(ctx, nil, settleSeveral)
 	} else {
-		d.rest(ctx, d.look(seen.Index, hastyOne), hastenTime+d.cfg.slack)
+		d.rest(ctx, d.setCheckAge(seen.Index, hastyOne), hastenTime+d.cfg.slack)
 		d.rest(ctx, nil, settleOne)
 		d.holdBack()
-		d.rest(ctx, d.look(seen.Index, hastyOne), hastenTime+d.cfg.slack)
+		d.rest(ctx, d.setCheckAge(seen.Index, hastyOne), hastenTime+d.cfg.slack)
 		d.rest(ctx, nil, lastOne)
 	}
 	if ctx.Err() != nil {

@@ -78,13 +78,13 @@ func TestKernelIsToldWhatIsWantedLast(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d.look(7, hastyOne)
+	d.setCheckAge(7, hastyOne)
 	<-k.entered
-	d.look(7, hastyOne)
-	d.look(7, lookEvery)
+	d.setCheckAge(7, hastyOne)
+	d.setCheckAge(7, pollInterval)
 	close(k.release)
 	d.calls.Wait()
-	if want := []time.Duration{hastyOne, lookEvery, lookEvery}; !slices.Equal(k.ages, want) {
+	if want := []time.Duration{hastyOne, pollInterval, pollInterval}; !slices.Equal(k.ages, want) {
 		t.Errorf("the kernel was told %v, want %v", k.ages, want)
 	}
 }

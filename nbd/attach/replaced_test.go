@@ -13,13 +13,13 @@ import (
 // contested is an Exports with one volume, which another host may take.
 type contested struct {
 	one
-	taken  atomic.Bool
-	tenure atomic.Uint64 // as the client last sent it
+	taken       atomic.Bool
+	attachEpoch atomic.Uint64 // as the client last sent it
 }
 
 func (c *contested) Open(ctx context.Context, name string) (*nbd.Export, error) {
 	client, _ := nbd.ClientOf(ctx)
-	c.tenure.Store(client.Host.Tenure)
+	c.attachEpoch.Store(client.Host.Tenure)
 	if c.taken.Load() {
 		return nil, nbd.ErrReplaced
 	}
@@ -55,8 +55,8 @@ func TestEndsWhenItIsReplaced(t *testing.T) {
 	k.mu.Lock()
 	ended := k.ended
 	k.mu.Unlock()
-	if !ended || volume.tenure.Load() != 7 {
-		t.Errorf("disconnected: %v; it came back with tenure %d", ended, volume.tenure.Load())
+	if !ended || volume.attachEpoch.Load() != 7 {
+		t.Errorf("disconnected: %v; it came back with tenure %d", ended, volume.attachEpoch.Load())
 	}
 	if err := d.Close(); err != nil {
 		t.Error(err)

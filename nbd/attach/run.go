@@ -205,13 +205,13 @@ func (d *Device) goOn(fd int) {
 	if err := d.kernel.Restored(s.Index, s.Backend, fd); err != nil {
 		d.cfg.Log.Warn("cannot let requests wait without a limit", "device", d.Path(), "err", err)
 	}
-	d.look(s.Index, lookEvery)
+	d.setCheckAge(s.Index, pollInterval)
 }
 
-// look sets the age that a request must reach before the kernel checks whether its connection still
+// setCheckAge sets the age that a request must reach before the kernel checks whether its connection still
 // exists. Setting the age may have to wait for the requests in flight; the returned channel is closed
 // when it is done. If calls overlap, the last age wins.
-func (d *Device) look(index int, age time.Duration) <-chan struct{} {
+func (d *Device) setCheckAge(index int, age time.Duration) <-chan struct{} {
 	d.age.Store(int64(age))
 	told := make(chan struct{})
 	d.calls.Go(func() {
@@ -309,7 +309,7 @@ func (d *Device) hand(ctx context.Context, i, fd int, before Status) error {
 
 func (d *Device) taken(i, fd int, before Status) {
 	d.mu.Lock()
-	d.slots[i] = slot{fd: fd}
+	d.slots[i] = connSlot{fd: fd}
 	d.status.Live++
 	d.status.Reconnects++
 	if before.Gateway != d.status.Gateway {
@@ -338,7 +338,7 @@ func (d *Device) dialAny(ctx context.Context) (int, client.Export, error) {
 	d.mu.Unlock()
 	d.changed()
 	var errs []error
-	for _, addr := range order(d.cfg.Gateways, first) {
+	for _, addr := range rotated(d.cfg.Gateways, first) {
 		fd, export, err := d.tryGateway(ctx, addr)
 		if err == nil {
 			d.mu.Lock()
@@ -440,8 +440,8 @@ func (d *Device) export() string {
 	return d.cfg.Export
 }
 
-// order returns the gateways, beginning with first.
-func order(all []string, first string) []string {
+// rotated returns the gateways, beginning with first.
+func rotated(all []string, first string) []string {
 	out := make([]string, 0, len(all))
 	for _, g := range all {
 		if g == first {
@@ -537,7 +537,7 @@ func (d *Device) probe(ctx context.Context) {
 			case d.stopping <- s:
 			default:
 			}
-		case now.Sub(answered) > stuckTime && d.otherAnswers(ctx, s.Gateway):
+		case now.Sub(answered) > stuckTime && d.otherResponds(ctx, s.Gateway):
 			d.cfg.Log.Warn("the gateway does not answer; connecting to another one", "gateway", s.Gateway, "err", err)
 			answered = now
 			d.demote(s.Gateway)
@@ -546,7 +546,7 @@ func (d *Device) probe(ctx context.Context) {
 	}
 }
 
-func (d *Device) otherAnswers(ctx context.Context, not string) bool {
+func (d *Device) otherResponds(ctx context.Context, not string) bool {
 	for _, addr := range d.cfg.Gateways {
 		if addr != not {
 			if _, err := d.info(ctx, addr); err == nil {

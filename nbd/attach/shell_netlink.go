@@ -44,10 +44,10 @@ const (
 const (
 	// deadForEver stands for "no limit", because the kernel requires a limit.
 	deadForEver = 100 * 365 * 24 * time.Hour
-	// lookEvery is the interval at which the kernel checks whether the connection of an unanswered request was
-	// lost or replaced. It applies to devices without a RequestTime. A shorter time would fill the kernel's log,
-	// which gets a line for each check.
-	lookEvery = 2 * time.Second
+	// pollInterval is the interval at which the kernel checks whether the connection of an unanswered
+	// request was lost or replaced. It applies to devices without a RequestTime. A shorter time would
+	// fill the kernel's log, which gets a line for each check.
+	pollInterval = 2 * time.Second
 	// requestTimeOld is the fallback request timeout for old drivers, which do not detect replaced connections
 	// (before Linux 5.8). It applies only to devices without a RequestTime.
 	requestTimeOld = 5 * time.Second
@@ -242,7 +242,7 @@ func (k *netlinkKernel) Connect(s Setup) (int, error) {
 	err = within(settingTime, func() error { return setQueue(index, "max_sectors_kb", maxSectors) })
 	if err == nil && s.RequestTime == 0 {
 		if repeats(index) {
-			err = within(settingTime, func() error { return k.Watch(index, lookEvery) })
+			err = within(settingTime, func() error { return k.Watch(index, pollInterval) })
 		} else {
 			err = k.RequestTime(index, s.Backend, requestTimeOld)
 		}
@@ -302,7 +302,7 @@ func (k *netlinkKernel) Lost(index int, backend string) error {
 	if !repeats(index) {
 		return nil
 	}
-	return k.RequestTime(index, backend, lookEvery)
+	return k.RequestTime(index, backend, pollInterval)
 }
 
 // Restored implements Kernel. It also clears the socket's send timeout: the driver has set that to the

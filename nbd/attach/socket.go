@@ -31,7 +31,7 @@ func socketOf(nc net.Conn) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	if err := patience(nc); err != nil {
+	if err := enableKeepAlive(nc); err != nil {
 		return -1, err
 	}
 	fd := -1
@@ -39,10 +39,10 @@ func socketOf(nc net.Conn) (int, error) {
 	return fd, errors.Join(controlErr, err)
 }
 
-// patience turns on keep-alive probes for a TCP connection, so that a dead peer is detected.
-func patience(nc net.Conn) error {
+// enableKeepAlive turns on keep-alive probes for a TCP connection, so that a dead peer is detected.
+func enableKeepAlive(nc net.Conn) error {
 	var err error
-	controlErr := onSocket(nc, func(fd int) { err = setPatience(fd) })
+	controlErr := onSocket(nc, func(fd int) { err = setKeepAlive(fd) })
 	return errors.Join(controlErr, err)
 }
 
@@ -59,7 +59,7 @@ func onSocket(nc net.Conn, f func(fd int)) error {
 	return rc.Control(func(s uintptr) { f(int(s)) })
 }
 
-func setPatience(fd int) error {
+func setKeepAlive(fd int) error {
 	for _, o := range []struct{ level, name, value int }{
 		{unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1}, {unix.IPPROTO_TCP, unix.TCP_NODELAY, 1},
 		{unix.IPPROTO_TCP, unix.TCP_KEEPIDLE, keepIdle}, {unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, keepEvery},
@@ -115,7 +115,7 @@ func shut(fd int) {
 
 // release closes this process's descriptor of the slot's socket. If the slot is dead, it shuts the socket
 // down first.
-func (s *slot) release() {
+func (s *connSlot) release() {
 	if s.fd >= 0 {
 		if s.dead {
 			shutdown(s.fd)
@@ -125,18 +125,18 @@ func (s *slot) release() {
 	}
 }
 
-// watch detects when one of a device's connections ends. It must not wake up for incoming data, but Go's poller
-// cannot distinguish data from a hangup on a socket. So the sockets are registered, for hangups only, in a
-// separate epoll instance, and Go's poller waits on that instance. A blocking poll would cost a thread for each
-// device.
-type watch struct {
+// connWatch detects when one of a device's connections ends. It must not wake up for incoming data, but
+// Go's poller cannot distinguish data from a hangup on a socket. So the sockets are registered, for
+// hangups only, in a separate epoll instance, and Go's poller waits on that instance. A blocking poll
+// would cost a thread for each device.
+type connWatch struct {
 	d     *Device
 	epoll *os.File
 	fd    int           // of epoll
 	over  chan struct{} // closed when run has returned
 }
 
-func newWatch(d *Device) (*watch, error) {
+func newWatch(d *Device) (*connWatch, error) {
 	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
 		return nil, os.NewSyscallError("epoll_create1", err)
@@ -144,7 +144,7 @@ func newWatch(d *Device) (*watch, error) {
 	if err := unix.SetNonblock(fd, true); err != nil { // otherwise Go does not poll the file
 		return nil, errors.Join(os.NewSyscallError("fcntl", err), unix.Close(fd))
 	}
-	w := &watch{d: d, epoll: os.NewFile(uintptr(fd), "epoll"), fd: fd, over: make(chan struct{})}
+	w := &connWatch{d: d, epoll: os.NewFile(uintptr(fd), "epoll"), fd: fd, over: make(chan struct{})}
 	w.add()
 	go w.run()
 	return w, nil
@@ -152,7 +152,7 @@ func newWatch(d *Device) (*watch, error) {
 
 // add watches the sockets that are new. None has to be removed: each is reported once, and epoll forgets
 // it when both this process and the driver have closed it.
-func (w *watch) add() {
+func (w *connWatch) add() {
 	w.d.mu.Lock()
 	defer w.d.mu.Unlock()
 	for _, s := range w.d.slots {
@@ -166,18 +166,18 @@ func (w *watch) add() {
 	}
 }
 
-func (w *watch) failed(err error) {
+func (w *connWatch) failed(err error) {
 	w.d.cfg.Log.Error("cannot watch the connections: lost ones are noticed late", "err", err)
 }
 
-func (w *watch) close() {
+func (w *connWatch) close() {
 	w.epoll.SetReadDeadline(time.Unix(1, 0)) // stops w.run; if this call fails, w.run has failed too
 	<-w.over
 	w.epoll.Close()
 }
 
-// run notifies Device.Run of each socket that has ended, until watch.close is called.
-func (w *watch) run() {
+// run notifies Device.Run of each socket that has ended, until connWatch.close is called.
+func (w *connWatch) run() {
 	defer close(w.over)
 	var waitErr error
 	rc, err := w.epoll.SyscallConn()

@@ -29,31 +29,31 @@ func (c *Config) tlsOf(addr string) *tls.Config {
 	return client.NamedTLS(config, addr)
 }
 
-// tunnels carry data between the kernel, which does not support TLS, and the servers. When one of a
+// tlsTunnels carry data between the kernel, which does not support TLS, and the servers. When one of a
 // tunnel's two connections ends, the tunnel ends the other. The kernel then repeats the unanswered
 // requests, as after any lost connection.
-type tunnels struct {
+type tlsTunnels struct {
 	mu     sync.Mutex
-	live   map[*tunnel]struct{}
+	live   map[*tlsTunnel]struct{}
 	closed bool
 	over   sync.WaitGroup
 }
 
-type tunnel struct {
+type tlsTunnel struct {
 	server *tls.Conn
 	kernel net.Conn
 }
 
 // end closes both connections. It sends no TLS closing alert, which could block if nobody reads.
-func (t *tunnel) end() {
+func (t *tlsTunnel) end() {
 	t.server.NetConn().Close()
 	t.kernel.Close()
 }
 
 // open starts a tunnel to server and returns the kernel's end of it. The tunnel owns server from
 // then on.
-func (ts *tunnels) open(server *tls.Conn) (fd int, err error) {
-	if err := patience(server.NetConn()); err != nil {
+func (ts *tlsTunnels) open(server *tls.Conn) (fd int, err error) {
+	if err := enableKeepAlive(server.NetConn()); err != nil {
 		return -1, errors.Join(err, server.NetConn().Close())
 	}
 	var pair [2]int
@@ -67,7 +67,7 @@ func (ts *tunnels) open(server *tls.Conn) (fd int, err error) {
 		unix.Close(pair[0])
 		return -1, errors.Join(err, server.NetConn().Close())
 	}
-	t := &tunnel{server, kernel}
+	t := &tlsTunnel{server, kernel}
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	if ts.closed {
@@ -76,7 +76,7 @@ func (ts *tunnels) open(server *tls.Conn) (fd int, err error) {
 		return -1, net.ErrClosed
 	}
 	if ts.live == nil {
-		ts.live = map[*tunnel]struct{}{}
+		ts.live = map[*tlsTunnel]struct{}{}
 	}
 	ts.live[t] = struct{}{}
 	ts.over.Go(func() { ts.carry(t, server, kernel) })
@@ -85,7 +85,7 @@ func (ts *tunnels) open(server *tls.Conn) (fd int, err error) {
 }
 
 // carry copies one direction until the tunnel ends.
-func (ts *tunnels) carry(t *tunnel, to io.Writer, from io.Reader) {
+func (ts *tlsTunnels) carry(t *tlsTunnel, to io.Writer, from io.Reader) {
 	// The structs hide WriteTo and ReadFrom, which would use their own buffers.
 	io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, tunnelBytes))
 	t.end()
@@ -95,7 +95,7 @@ func (ts *tunnels) carry(t *tunnel, to io.Writer, from io.Reader) {
 }
 
 // dropSilent ends the tunnels whose server has stopped acknowledging data (see silent).
-func (ts *tunnels) dropSilent() {
+func (ts *tlsTunnels) dropSilent() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	for t := range ts.live {
@@ -106,7 +106,7 @@ func (ts *tunnels) dropSilent() {
 }
 
 // close ends all tunnels and waits for them.
-func (ts *tunnels) close() {
+func (ts *tlsTunnels) close() {
 	ts.mu.Lock()
 	ts.closed = true
 	for t := range ts.live {

@@ -57,8 +57,8 @@ func (k *driver) conn(t *testing.T) net.Conn {
 	return nc
 }
 
-// ask sends one request as the kernel does and returns the answer.
-func ask(t *testing.T, nc net.Conn, r wire.Request, write []byte, read int) []byte {
+// call sends one request as the kernel does and returns the answer.
+func call(t *testing.T, nc net.Conn, r wire.Request, write []byte, read int) []byte {
 	t.Helper()
 	r.Cookie = 77
 	go nc.Write(append(wire.AppendRequest(nil, wire.SimpleReplies, r), write...))
@@ -113,8 +113,8 @@ func TestTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	first := k.conn(t)
-	ask(t, first, wire.Request{Command: wire.CmdWrite, Length: size}, data, 0)
-	if !bytes.Equal(ask(t, first, wire.Request{Command: wire.CmdRead, Length: size}, nil, size), data) {
+	call(t, first, wire.Request{Command: wire.CmdWrite, Length: size}, data, 0)
+	if !bytes.Equal(call(t, first, wire.Request{Command: wire.CmdRead, Length: size}, nil, size), data) {
 		t.Error("read back is not what was written")
 	}
 
@@ -130,7 +130,8 @@ func TestTLS(t *testing.T) {
 		t.Errorf("%d bytes on a connection whose server is gone", n)
 	}
 	second := k.conn(t)
-	if !bytes.Equal(ask(t, second, wire.Request{Command: wire.CmdRead, Length: size / 2}, nil, size/2), data[:size/2]) {
+	if !bytes.Equal(call(t, second, wire.Request{Command: wire.CmdRead, Length: size / 2}, nil, size/2),
+		data[:size/2]) {
 		t.Error("the other server has something else")
 	}
 	cancel()

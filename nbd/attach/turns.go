@@ -19,11 +19,11 @@ const maxTurns = 4
 // other exports. The zero value is ready for use.
 type Turns struct {
 	mu      sync.Mutex
-	servers map[string]*line
+	servers map[string]*serverQueue
 }
 
-// line is the queue for one server. Turns.mu guards the fields reached and silent.
-type line struct {
+// serverQueue is the queue for one server. Turns.mu guards the fields reached and silent.
+type serverQueue struct {
 	turns chan struct{}
 	// reached counts the turns in which the server answered.
 	reached uint64
@@ -67,14 +67,14 @@ func (t *Turns) take(ctx context.Context, addr string) (pass func(error), err er
 	}, nil
 }
 
-func (t *Turns) lineOf(addr string) (l *line, silent <-chan struct{}) {
+func (t *Turns) lineOf(addr string) (l *serverQueue, silent <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.servers == nil {
-		t.servers = map[string]*line{}
+		t.servers = map[string]*serverQueue{}
 	}
 	if l = t.servers[addr]; l == nil {
-		l = &line{turns: make(chan struct{}, maxTurns), silent: make(chan struct{})}
+		l = &serverQueue{turns: make(chan struct{}, maxTurns), silent: make(chan struct{})}
 		t.servers[addr] = l
 	}
 	return l, l.silent

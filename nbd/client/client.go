@@ -340,7 +340,7 @@ func (c *Conn) enter(ctx context.Context, o Options) error {
 			return err
 		}
 	}
-	known, err := c.tellSession(o.Session)
+	known, err := c.notifySession(o.Session)
 	if err != nil {
 		return err
 	}
@@ -406,8 +406,8 @@ func isUnknown(err error) bool {
 	return errors.As(err, &refused) && refused.Reply == wire.RepErrUnsup
 }
 
-// tellSession sends the session and reports whether the server supports the option.
-func (c *Conn) tellSession(s wire.Session) (bool, error) {
+// notifySession sends the session and reports whether the server supports the option.
+func (c *Conn) notifySession(s wire.Session) (bool, error) {
 	if s == (wire.Session{}) {
 		return false, nil
 	}

@@ -326,7 +326,7 @@ func TestFind(t *testing.T) {
 		t.Helper()
 		m, err := b.backup(t, d, nil)
 		if err == nil {
-			err = b.bucket.Put(t.Context(), folderOf(b.volume)+manifests+Entry{ID: m.ID, Taken: m.Taken}.stamped(),
+			err = b.bucket.Put(t.Context(), dirOf(b.volume)+manifests+Entry{ID: m.ID, Taken: m.Taken}.stamped(),
 				[]byte("rot"))
 		}
 		if err != nil {

@@ -14,7 +14,7 @@ import (
 
 // blocksOf returns the blocks that an object holds. It reads only the footer, which also proves that the object has
 // the right size, and is the one that the table means.
-func (s *Store) blocksOf(ctx context.Context, v block.VolumeID, c block.Chunk, o Object) (held bitmap, err error) {
+func (s *Store) blocksOf(ctx context.Context, v block.VolumeID, c block.Chunk, o Object) (held blockBitmap, err error) {
 	name, n := objectName(v, c, o.Backup), min(int64(o.Bytes), tier.MaxFooterBytes)
 	for range reads {
 		var p []byte
@@ -39,16 +39,16 @@ func (s *Store) blocksOf(ctx context.Context, v block.VolumeID, c block.Chunk, o
 	return held, s.about(name, err)
 }
 
-// listing holds the items in the folder of a part, by their names in it.
-type listing map[string]tier.Item
+// partListing holds the items in the folder of a part, by their names in it.
+type partListing map[string]tier.Item
 
-func (w *writing) listPart(ctx context.Context, part int) (listing, error) {
-	found, folder := listing{}, partOf(w.m.Volume, part)
-	return insist(ctx, w.Store, func() (listing, error) { return found, w.listInto(ctx, folder, found) })
+func (w *backupWriter) listPart(ctx context.Context, part int) (partListing, error) {
+	found, folder := partListing{}, partOf(w.m.Volume, part)
+	return insist(ctx, w.Store, func() (partListing, error) { return found, w.listInto(ctx, folder, found) })
 }
 
 // usable returns nil if a backup can build on an object (O3). An error for which isBad holds says why it cannot.
-func (w *writing) usable(ctx context.Context, there listing, c block.Chunk, o Object) error {
+func (w *backupWriter) usable(ctx context.Context, there partListing, c block.Chunk, o Object) error {
 	name := objectName(w.m.Volume, c, o.Backup)
 	item, listed := there[name[strings.LastIndexByte(name, '/')+1:]]
 	if listed && item.Archived {
@@ -62,7 +62,7 @@ func (w *writing) usable(ctx context.Context, there listing, c block.Chunk, o Ob
 }
 
 // unusable returns, for each chunk of a part, why one of its objects in the table t is not usable, or nil.
-func (w *writing) unusable(ctx context.Context, part int, t Table) ([]error, error) {
+func (w *backupWriter) unusable(ctx context.Context, part int, t Table) ([]error, error) {
 	why := make([]error, len(t))
 	var stored []int
 	for i := range t {
@@ -93,10 +93,10 @@ func (w *writing) unusable(ctx context.Context, part int, t Table) ([]error, err
 	})
 }
 
-// losses counts chunks whose objects are not usable.
-type losses struct{ lost, archived int }
+// lossCounts counts chunks whose objects are not usable.
+type lossCounts struct{ lost, archived int }
 
-func (l *losses) add(why ...error) {
+func (l *lossCounts) add(why ...error) {
 	for _, err := range why {
 		if errors.Is(err, tier.ErrArchived) {
 			l.archived++
@@ -106,19 +106,20 @@ func (l *losses) add(why ...error) {
 	}
 }
 
-// held is an object with the blocks that it holds.
-type held struct {
+// heldObject is an object with the blocks that it holds.
+type heldObject struct {
 	Object
-	blocks bitmap
+	blocks blockBitmap
 }
 
 // counting returns those objects of a chunk that hold a block which is neither in a newer one nor among the hidden
 // blocks. No reader needs the others. isBad holds for the error if one of the objects is not usable.
-func (w *writing) counting(ctx context.Context, c block.Chunk, objects []Object, hidden bitmap) ([]held, error) {
+func (w *backupWriter) counting(ctx context.Context, c block.Chunk, objects []Object, hidden blockBitmap) ([]heldObject,
+	error) {
 	if hidden == blocks(0, block.BlocksPerChunk) {
 		return nil, nil
 	}
-	all := make([]held, len(objects))
+	all := make([]heldObject, len(objects))
 	err := each(ctx, len(objects), func(ctx context.Context, i int) (err error) {
 		all[i].Object = objects[i]
 		all[i].blocks, err = w.blocksOf(ctx, w.m.Volume, c, objects[i])
@@ -127,7 +128,7 @@ func (w *writing) counting(ctx context.Context, c block.Chunk, objects []Object,
 	if err != nil {
 		return nil, err
 	}
-	var out []held
+	var out []heldObject
 	for _, o := range all {
 		if !o.blocks.without(hidden).empty() {
 			out, hidden = append(out, o), hidden.with(o.blocks)
@@ -137,7 +138,7 @@ func (w *writing) counting(ctx context.Context, c block.Chunk, objects []Object,
 }
 
 // blocksIn returns the blocks that any of the objects holds.
-func blocksIn(objects []held) (all bitmap) {
+func blocksIn(objects []heldObject) (all blockBitmap) {
 	for _, o := range objects {
 		all = all.with(o.blocks)
 	}
@@ -148,7 +149,7 @@ func blocksIn(objects []held) (all bitmap) {
 // object must hold instead, and the objects that remain. The newest object is always merged. An older object is merged
 // only if all newer data together are at least as large as that object, so that a small change seldom causes the whole
 // chunk to be stored.
-func merge(need bitmap, old []held) (bitmap, []held) {
+func merge(need blockBitmap, old []heldObject) (blockBitmap, []heldObject) {
 	n, newer := 1, need.bytes()+int64(old[0].Bytes)
 	for ; n < len(old) && int64(old[n].Bytes) <= newer; n++ {
 		newer += int64(old[n].Bytes)

@@ -266,7 +266,7 @@ func TestLocate(t *testing.T) {
 		}
 	}
 	name := func(m *Manifest) string {
-		return folderOf(m.Volume) + manifests + Entry{ID: m.ID, Taken: m.Taken}.stamped()
+		return dirOf(m.Volume) + manifests + Entry{ID: m.ID, Taken: m.Taken}.stamped()
 	}
 	must := func(err error) {
 		t.Helper()

@@ -8,15 +8,15 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// bitmap has a bit for each block of a chunk.
-type bitmap [block.BlocksPerChunk / 64]uint64
+// blockBitmap has a bit for each block of a chunk.
+type blockBitmap [block.BlocksPerChunk / 64]uint64
 
-func (b *bitmap) set(i int)     { b[i/64] |= 1 << (i % 64) }
-func (b bitmap) has(i int) bool { return b[i/64]>>(i%64)&1 == 1 }
-func (b bitmap) empty() bool    { return b == bitmap{} }
+func (b *blockBitmap) set(i int)     { b[i/64] |= 1 << (i % 64) }
+func (b blockBitmap) has(i int) bool { return b[i/64]>>(i%64)&1 == 1 }
+func (b blockBitmap) empty() bool    { return b == blockBitmap{} }
 
 // blocks returns the bitmap of the blocks from one up to, but without, another. They may lie outside the chunk.
-func blocks(from, to int64) (b bitmap) {
+func blocks(from, to int64) (b blockBitmap) {
 	below := func(n int64) uint64 { return 1<<min(max(n, 0), 64) - 1 }
 	for i := range b {
 		b[i] = below(to-int64(i)*64) &^ below(from-int64(i)*64)
@@ -24,14 +24,14 @@ func blocks(from, to int64) (b bitmap) {
 	return b
 }
 
-func (b bitmap) with(other bitmap) bitmap {
+func (b blockBitmap) with(other blockBitmap) blockBitmap {
 	for i := range b {
 		b[i] |= other[i]
 	}
 	return b
 }
 
-func (b bitmap) without(other bitmap) bitmap {
+func (b blockBitmap) without(other blockBitmap) blockBitmap {
 	for i := range b {
 		b[i] &^= other[i]
 	}
@@ -39,21 +39,21 @@ func (b bitmap) without(other bitmap) bitmap {
 }
 
 // bytes returns the size of the blocks whose bits are set.
-func (b bitmap) bytes() (n int64) {
+func (b blockBitmap) bytes() (n int64) {
 	for _, word := range b {
 		n += int64(bits.OnesCount64(word)) * block.Size
 	}
 	return n
 }
 
-// changed says which blocks of a chunk may differ from the base backup. Those in zero need not be read.
-type changed struct{ data, zero bitmap }
+// changedBlocks says which blocks of a chunk may differ from the base backup. Those in zero need not be read.
+type changedBlocks struct{ data, zero blockBitmap }
 
 // changes returns the chunks of a part that may have changed, by their place in it. Zeros matter only where they
 // hide something, so they are noted only for chunks that have objects in the table old. If all is set, or the
 // changes are unknown, all data count as changed.
-func (w *writing) changes(ctx context.Context, part int, old Table, all bool) (map[int]changed, error) {
-	out := map[int]changed{}
+func (w *backupWriter) changes(ctx context.Context, part int, old Table, all bool) (map[int]changedBlocks, error) {
+	out := map[int]changedBlocks{}
 	begin := int64(part) * partBytes
 	size := min(partBytes, w.m.SizeBytes-begin)
 	note := func(from, to int64, zero bool) { // in blocks of the part

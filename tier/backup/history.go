@@ -12,8 +12,8 @@ import (
 	"firn.io/firn/tier"
 )
 
-// history is what a store says about the backups of one volume.
-type history struct {
+// backupHistory is what a store says about the backups of one volume.
+type backupHistory struct {
 	volume block.VolumeID
 	// backups has an entry for each backup with a manifest, in the order of succession.
 	backups []Entry
@@ -29,8 +29,8 @@ func isBad(err error) bool {
 
 // survey reads the history of a volume. It lists the marks first, so a backup that ends meanwhile is seen as
 // running, as complete, or as both.
-func (s *Store) survey(ctx context.Context, v block.VolumeID) (h *history, err error) {
-	h = &history{volume: v}
+func (s *Store) survey(ctx context.Context, v block.VolumeID) (h *backupHistory, err error) {
+	h = &backupHistory{volume: v}
 	if h.marks, err = s.entries(ctx, v, running); err != nil {
 		return nil, err
 	}
@@ -60,7 +60,7 @@ func (s *Store) survey(ctx context.Context, v block.VolumeID) (h *history, err e
 		all = slices.DeleteFunc(all, func(e Entry) bool { return gone(e) && !has(still, e.ID) })
 	}
 	h.backups = originals(all)
-	if err := s.order(ctx, h); err != nil {
+	if err := s.sortBySuccession(ctx, h); err != nil {
 		return nil, err
 	}
 	for i := range h.backups {
@@ -105,7 +105,7 @@ func originals(all []Entry) (out []Entry) {
 }
 
 // isNewest reports whether no backup is known to follow the i-th. That holds for several if they ran at once.
-func (h *history) isNewest(i int) bool {
+func (h *backupHistory) isNewest(i int) bool {
 	last := len(h.backups) - 1
 	n := h.backups[i].sequence()
 	return i == last || n > 0 && n < maxSequence && n == h.backups[last].sequence()
@@ -114,7 +114,7 @@ func (h *history) isNewest(i int) bool {
 // unlisted reports whether the i-th backup is removed. Keys that only add objects can write a note, too, so a note
 // counts only where prune could have written it: prune never removes the newest backup, dates its notes truly, and
 // deletes the marks of those that it removes. Older builds left the marks.
-func (h *history) unlisted(i int) bool {
+func (h *backupHistory) unlisted(i int) bool {
 	e := h.backups[i]
 	note, noted := h.note(e.ID)
 	if !noted || h.isNewest(i) {
@@ -128,7 +128,7 @@ func (h *history) unlisted(i int) bool {
 }
 
 // note returns the last note about a backup, with the latest times that any of its notes has.
-func (h *history) note(id ID) (last Entry, ok bool) {
+func (h *backupHistory) note(id ID) (last Entry, ok bool) {
 	for _, e := range h.notes {
 		if e.ID == id {
 			e.Stored = later(e.Stored, last.Stored)
@@ -217,7 +217,7 @@ func Manifests(entries []Entry) (all []*Manifest, bad []error) {
 // number gives a new backup its place after all complete ones, and after m.Sequence. The caller has marked it as
 // running, so from now on Remove spares what it builds on; number fails if Remove came first.
 func (s *Store) number(ctx context.Context, m, base *Manifest) error {
-	s.answered.Store(true)
+	s.responded.Store(true)
 	all, err := s.History(ctx, m.Volume)
 	if err != nil {
 		return err

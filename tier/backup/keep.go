@@ -12,25 +12,25 @@ import (
 )
 
 // Keep is a retention policy for a volume's backups. It keeps what any of its rules keeps.
-type Keep []rule
+type Keep []keepRule
 
-// rule keeps the newest backup in each of the last count periods that have a backup. With within, it keeps all
-// backups of the last count periods of the calendar instead.
-type rule struct {
+// keepRule keeps the newest backup in each of the last count periods that have a backup. With within,
+// it keeps all backups of the last count periods of the calendar instead.
+type keepRule struct {
 	count  int
-	unit   *unit
+	unit   *periodUnit
 	within bool
 }
 
-// unit is a kind of period.
-type unit struct {
+// periodUnit is a kind of period.
+type periodUnit struct {
 	noun, adjective string
 	// period names the period that a time is in.
 	period func(time.Time) string
 	back   func(t time.Time, n int) time.Time
 }
 
-var periods = map[string]*unit{
+var periods = map[string]*periodUnit{
 	"hourly": {"hour", "hourly", func(t time.Time) string { return t.Format("2006-01-02 15") },
 		func(t time.Time, n int) time.Time { return t.Add(-time.Duration(n) * time.Hour) }},
 	"daily": {"day", "daily", func(t time.Time) string { return t.Format(time.DateOnly) },
@@ -47,12 +47,12 @@ var periods = map[string]*unit{
 const maxWithin = 1_000_000
 
 // parseRule parses a count and a unit, such as 7d or daily:7. It also takes the words that String prints.
-func parseRule(word string) (rule, bool) {
+func parseRule(word string) (keepRule, bool) {
 	period, count, ok := units.ParseRetention(word)
 	if !ok {
-		return rule{}, false
+		return keepRule{}, false
 	}
-	return rule{count: count, unit: periods[period]}, true
+	return keepRule{count: count, unit: periods[period]}, true
 }
 
 // ParseKeep parses a list such as 7d,4w,12m or daily:7,weekly:4,monthly:12.
@@ -111,7 +111,7 @@ func (k Keep) surplus(all []Entry, zone *time.Location) []Entry {
 
 // recent reports whether a rule keeps e because it was taken or stored lately.
 func (k Keep) recent(e Entry, now time.Time) bool {
-	return slices.ContainsFunc(k, func(r rule) bool {
+	return slices.ContainsFunc(k, func(r keepRule) bool {
 		return r.within && !later(e.Date, e.Stored).Before(r.unit.back(now, r.count))
 	})
 }
@@ -120,7 +120,7 @@ func (k Keep) recent(e Entry, now time.Time) bool {
 // to the whole ones with a trusted date, and to the whole ones by their own dates, since the wrong ones may have been
 // trusted. What stays in any of these rounds stays. So a backup that is damaged or wrongly dated takes no other's
 // place, and still ends when its time has come.
-func (k Keep) spare(h *history, damage map[ID]error, now time.Time) map[ID]bool {
+func (k Keep) spare(h *backupHistory, damage map[ID]error, now time.Time) map[ID]bool {
 	whole := slices.DeleteFunc(slices.Clone(h.backups), func(e Entry) bool { return damage[e.ID] != nil })
 	trusted := slices.DeleteFunc(slices.Clone(whole), func(e Entry) bool { return e.Doubt != "" })
 	literal := slices.Clone(whole)

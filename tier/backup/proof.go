@@ -11,22 +11,22 @@ import (
 	"firn.io/firn/tier"
 )
 
-// findings is what is known to be wrong with the backups of a volume.
-type findings struct {
+// damageFindings is what is known to be wrong with the backups of a volume.
+type damageFindings struct {
 	mu sync.Mutex
 	// damage holds a reason for each backup that cannot be restored.
 	damage map[ID]error
 	// opaque holds the backups whose manifest or table cannot be read, so that nobody knows what they need.
 	opaque map[ID]bool
 	// read holds the objects that were read, and found good. archived holds the names of those that cannot be read.
-	read     map[placed]bool
+	read     map[chunkObject]bool
 	archived map[string]bool
 	// owners holds backups that are known to have stored objects. So each has a mark by now, or does not run.
 	owners map[ID]bool
 }
 
 // blame records err against backups if it means damage, and otherwise returns it.
-func (f *findings) blame(err error, opaque bool, ids ...ID) error {
+func (f *damageFindings) blame(err error, opaque bool, ids ...ID) error {
 	if err == nil || !isBad(err) {
 		return err
 	}
@@ -40,9 +40,10 @@ func (f *findings) blame(err error, opaque bool, ids ...ID) error {
 
 // inspect checks that the manifests and tables of the backups can be read, and that the store has each of their
 // objects, in the right size.
-func (s *Store) inspect(ctx context.Context, h *history) (*findings, error) {
-	f := &findings{damage: map[ID]error{}, opaque: map[ID]bool{}, read: map[placed]bool{}, archived: map[string]bool{},
-		owners: map[ID]bool{}}
+func (s *Store) inspect(ctx context.Context, h *backupHistory) (*damageFindings, error) {
+	f := &damageFindings{damage: map[ID]error{}, opaque: map[ID]bool{}, read: map[chunkObject]bool{},
+		archived: map[string]bool{},
+		owners:   map[ID]bool{}}
 	users := map[int][]*Manifest{} // by part
 	for _, e := range h.backups {
 		if e.Err != nil {
@@ -61,7 +62,7 @@ func (s *Store) inspect(ctx context.Context, h *history) (*findings, error) {
 	return f, nil
 }
 
-func (s *Store) inspectPart(ctx context.Context, v block.VolumeID, part int, all []*Manifest, f *findings) error {
+func (s *Store) inspectPart(ctx context.Context, v block.VolumeID, part int, all []*Manifest, f *damageFindings) error {
 	folder, there := partOf(v, part), map[string]tier.Item{}
 	_, err := insist(ctx, s, func() (struct{}, error) { return struct{}{}, s.listInto(ctx, folder, there) })
 	if err != nil {
@@ -72,7 +73,7 @@ func (s *Store) inspectPart(ctx context.Context, v block.VolumeID, part int, all
 			f.archived[item.Name] = true
 		}
 	}
-	suspects := map[placed][]ID{}
+	suspects := map[chunkObject][]ID{}
 	err = each(ctx, len(all), func(ctx context.Context, i int) error {
 		t, err := s.table(ctx, all[i], part)
 		if err != nil {
@@ -80,7 +81,7 @@ func (s *Store) inspectPart(ctx context.Context, v block.VolumeID, part int, all
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		for _, o := range t.placed(part) {
+		for _, o := range t.chunkObjects(part) {
 			f.owners[o.Backup] = true
 			if there[strings.TrimPrefix(objectName(v, o.chunk, o.Backup), folder)].Size != int64(o.Bytes) {
 				suspects[o] = append(suspects[o], all[i].ID)
@@ -99,20 +100,21 @@ func (s *Store) inspectPart(ctx context.Context, v block.VolumeID, part int, all
 	})
 }
 
-// placed returns the objects in the table of a part.
-func (t Table) placed(part int) (out []placed) {
+// chunkObjects returns the objects in the table of a part.
+func (t Table) chunkObjects(part int) (out []chunkObject) {
 	for i, objects := range t {
 		for _, o := range objects {
-			out = append(out, placed{block.Chunk(part*PartChunks + i), o})
+			out = append(out, chunkObject{block.Chunk(part*PartChunks + i), o})
 		}
 	}
 	return out
 }
 
-// readHeirs reads what takes the place of the backups that go: the objects of the next whole backup that stays, as
-// far as the oldest one that it replaces has others. That finds damage which leaves the size alone, at a cost that
-// grows with the changes.
-func (s *Store) readHeirs(ctx context.Context, h *history, goes, stays func(Entry) bool, f *findings) error {
+// readSuccessors reads what takes the place of the backups that go: the objects of the next whole
+// backup that stays, as far as the oldest one that it replaces has others. That finds damage which
+// leaves the size alone, at a cost that grows with the changes.
+func (s *Store) readSuccessors(ctx context.Context, h *backupHistory, goes, stays func(Entry) bool,
+	f *damageFindings) error {
 	var oldest *Manifest
 	for _, e := range h.backups {
 		switch {
@@ -120,7 +122,7 @@ func (s *Store) readHeirs(ctx context.Context, h *history, goes, stays func(Entr
 		case oldest == nil && goes(e):
 			oldest = e.Manifest
 		case oldest != nil && stays(e):
-			if err := s.readHeir(ctx, oldest, e.Manifest, f); err != nil {
+			if err := s.readSuccessor(ctx, oldest, e.Manifest, f); err != nil {
 				return err
 			}
 			oldest = nil
@@ -129,7 +131,7 @@ func (s *Store) readHeirs(ctx context.Context, h *history, goes, stays func(Entr
 	return nil
 }
 
-func (s *Store) readHeir(ctx context.Context, old, heir *Manifest, f *findings) error {
+func (s *Store) readSuccessor(ctx context.Context, old, heir *Manifest, f *damageFindings) error {
 	for _, ref := range heir.Tables {
 		before, err := s.table(ctx, old, ref.Part)
 		if err != nil {
@@ -139,7 +141,7 @@ func (s *Store) readHeir(ctx context.Context, old, heir *Manifest, f *findings) 
 		if err != nil {
 			return f.blame(err, true, heir.ID)
 		}
-		objects := slices.DeleteFunc(t.placed(ref.Part), func(o placed) bool {
+		objects := slices.DeleteFunc(t.chunkObjects(ref.Part), func(o chunkObject) bool {
 			i := int(o.chunk) % PartChunks
 			return i < len(before) && slices.Contains(before[i], o.Object) || f.read[o] ||
 				f.archived[objectName(heir.Volume, o.chunk, o.Backup)]

@@ -304,7 +304,7 @@ func TestAddedObjects(t *testing.T) {
 		s := newSeries(t, 1, 1)
 		s.mustPruneAs(t, age, "1y")
 		real := s.made[0]
-		s.put(t, folderOf(s.volume)+removed+Entry{ID: real.ID, Taken: s.time.Add(-9 * day)}.stamped(),
+		s.put(t, dirOf(s.volume)+removed+Entry{ID: real.ID, Taken: s.time.Add(-9 * day)}.stamped(),
 			[]byte(noteRemoved))
 		s.wantListed(t, real)
 		forged := *real
@@ -337,7 +337,7 @@ func TestFindRemoved(t *testing.T) {
 	s := newSeries(t, 1, 4)
 	s.mustPruneAs(t, 2*day, "7d")
 	note := func(i int, ago time.Duration) {
-		s.put(t, folderOf(s.volume)+removed+Entry{ID: s.made[i].ID, Taken: s.time.Add(-ago)}.stamped(),
+		s.put(t, dirOf(s.volume)+removed+Entry{ID: s.made[i].ID, Taken: s.time.Add(-ago)}.stamped(),
 			[]byte(noteRemoved))
 	}
 	note(0, 0)
@@ -426,7 +426,7 @@ func TestFullAndLockedStores(t *testing.T) {
 	}
 	s.wantWhole(t, "after making room", last)
 	for _, name := range s.bucket.Names() {
-		if !strings.Contains(name, last.ID.String()) && !strings.Contains(name, clockFolder) {
+		if !strings.Contains(name, last.ID.String()) && !strings.Contains(name, clockDir) {
 			t.Errorf("%s is left", name)
 		}
 	}

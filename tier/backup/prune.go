@@ -38,8 +38,8 @@ type Pruned struct {
 // pruner holds the state of one Prune or Remove.
 type pruner struct {
 	*Store
-	*history
-	*findings
+	*backupHistory
+	*damageFindings
 	dryRun bool
 	// hurry is set if no removal waits for its day. ignoreRuns is set if marks protect nothing.
 	hurry, ignoreRuns bool
@@ -52,21 +52,21 @@ type pruner struct {
 	// ended holds the backups whose manifests are gone on purpose, so that their tables protect nothing.
 	ended map[ID]bool
 	out   Pruned
-	// locked counts the objects that the store refused to delete, and lock is its reason. findings.mu guards both,
-	// and out.Deleted.
+	// locked counts the objects that the store refused to delete, and lock is its reason.
+	// damageFindings.mu guards both, and out.Deleted.
 	locked int
 	lock   error
 }
 
 func (s *Store) newPruner(ctx context.Context, v block.VolumeID, dryRun bool) (p *pruner, err error) {
 	p = &pruner{Store: s, dryRun: dryRun, at: s.now(), ended: map[ID]bool{}}
-	if p.history, err = s.survey(ctx, v); err != nil {
+	if p.backupHistory, err = s.survey(ctx, v); err != nil {
 		return nil, err
 	}
-	if p.findings, err = s.inspect(ctx, p.history); err != nil {
+	if p.damageFindings, err = s.inspect(ctx, p.backupHistory); err != nil {
 		return nil, err
 	}
-	return p, p.askClock(ctx)
+	return p, p.readClock(ctx)
 }
 
 // Prune removes the backups of a volume that the retention policy does not keep. It deletes objects that no
@@ -93,8 +93,8 @@ func (p *pruner) prune(ctx context.Context, how Pruning) error {
 	stays := func(e Entry) bool { return !spare[e.ID] }
 	goes := func(e Entry) bool { return spare[e.ID] && (!e.Removed || p.isDue(e)) }
 	for known := -1; known < len(p.damage); {
-		known, spare = len(p.damage), how.Keep.spare(p.history, p.damage, p.at)
-		if err := p.readHeirs(ctx, p.history, goes, stays, p.findings); err != nil {
+		known, spare = len(p.damage), how.Keep.spare(p.backupHistory, p.damage, p.at)
+		if err := p.readSuccessors(ctx, p.backupHistory, goes, stays, p.damageFindings); err != nil {
 			return err
 		}
 	}
@@ -190,11 +190,11 @@ func (p *pruner) isBase(id ID) bool {
 	return slices.ContainsFunc(p.marks, func(e Entry) bool { return e.base == id && p.isRun(e) })
 }
 
-// clockFolder holds the objects with which prune asks the store for its time.
-const clockFolder = "clock/"
+// clockDir holds the objects with which prune asks the store for its time.
+const clockDir = "clock/"
 
-// askClock sets p.at back to the store's time, so that a clock that is ahead ends no day of grace.
-func (p *pruner) askClock(ctx context.Context) error {
+// readClock sets p.at back to the store's time, so that a clock that is ahead ends no day of grace.
+func (p *pruner) readClock(ctx context.Context) error {
 	all := slices.Concat(p.backups, p.marks, p.notes)
 	if p.dryRun || !slices.ContainsFunc(all, func(e Entry) bool {
 		return !e.Stored.IsZero() && p.at.Sub(e.Stored) > clockSlack
@@ -202,14 +202,14 @@ func (p *pruner) askClock(ctx context.Context) error {
 		return nil
 	}
 	probe := Entry{ID: block.NewUUID(), Taken: p.at}
-	err := p.put(ctx, folderOf(p.volume)+clockFolder+probe.stamped(), []byte("what time is it?\n"))
+	err := p.put(ctx, dirOf(p.volume)+clockDir+probe.stamped(), []byte("what time is it?\n"))
 	if errors.Is(err, tier.ErrFull) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	found, err := p.entries(ctx, p.volume, clockFolder)
+	found, err := p.entries(ctx, p.volume, clockDir)
 	if err != nil {
 		return err
 	}
@@ -282,7 +282,7 @@ func (p *pruner) noteRemoval(ctx context.Context, id ID, text string) error {
 	for slices.ContainsFunc(p.notes, func(e Entry) bool { return e.stamped() == note.stamped() }) {
 		note.Taken = note.Taken.Add(time.Second) // a name is written once
 	}
-	return p.put(ctx, folderOf(p.volume)+removed+note.stamped(), []byte(text))
+	return p.put(ctx, dirOf(p.volume)+removed+note.stamped(), []byte(text))
 }
 
 func has(all []Entry, id ID) bool {

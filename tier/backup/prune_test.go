@@ -129,7 +129,7 @@ func TestPrune(t *testing.T) {
 	last := backup(newest)
 	prune("1d")
 	// Somebody who may only add objects says that the last backup was removed long ago.
-	note := folderOf(b.volume) + removed + Entry{ID: last.ID, Taken: b.time.Add(-99 * time.Hour)}.stamped()
+	note := dirOf(b.volume) + removed + Entry{ID: last.ID, Taken: b.time.Add(-99 * time.Hour)}.stamped()
 	if err := b.bucket.Put(t.Context(), note, []byte("x")); err != nil {
 		t.Fatal(err)
 	}
@@ -139,7 +139,7 @@ func TestPrune(t *testing.T) {
 	if out := prune("1d"); len(out.Removed) > 0 || out.Deleted > 0 {
 		t.Errorf("at last, there is something to do: %+v", out)
 	}
-	needed := map[string]bool{folderOf(b.volume) + manifests + Entry{ID: last.ID, Taken: last.Taken}.stamped(): true,
+	needed := map[string]bool{dirOf(b.volume) + manifests + Entry{ID: last.ID, Taken: last.Taken}.stamped(): true,
 		tableName(b.volume, last.ID, 0): true}
 	used := map[string]bool{} // backups that stored a needed object; their notes stay
 	table, err := b.table(t.Context(), last, 0)

@@ -40,7 +40,7 @@ func (s *Store) content(ctx context.Context, v block.VolumeID, c block.Chunk, ob
 // overlay is like content, and returns the blocks that the objects hold. It stops at the first object that it cannot
 // read, since that one may have replaced any block of the older ones. The blocks so far are right.
 func (s *Store) overlay(ctx context.Context, v block.VolumeID, c block.Chunk, objects []Object, guessed bool,
-	p []byte) (have bitmap, err error) {
+	p []byte) (have blockBitmap, err error) {
 	clear(p)
 	for _, o := range objects {
 		got, err := s.decoded(ctx, v, c, o, guessed)
@@ -72,14 +72,14 @@ type Content struct {
 	// read-ahead.
 	tables map[int]Table
 	// ahead holds the chunks that are being read ahead, in ascending order.
-	ahead []*fetch
+	ahead []*chunkFetch
 	free  [][]byte
 	// salvage is nil unless Salvage was called.
-	salvage *salvage
+	salvage *salvageState
 }
 
-// fetch is a chunk that is being read.
-type fetch struct {
+// chunkFetch is a chunk that is being read.
+type chunkFetch struct {
 	chunk block.Chunk
 	data  []byte
 	err   error
@@ -161,7 +161,7 @@ func (c *Content) Load(ctx context.Context, p []byte, off int64) error {
 }
 
 // fetch returns a chunk, or nil if it is zero.
-func (c *Content) fetch(ctx context.Context, at block.Chunk) (*fetch, error) {
+func (c *Content) fetch(ctx context.Context, at block.Chunk) (*chunkFetch, error) {
 	for len(c.ahead) > 0 && c.ahead[0].chunk < at {
 		<-c.ahead[0].done
 		c.free = append(c.free, c.ahead[0].data)
@@ -196,7 +196,7 @@ func (c *Content) fetch(ctx context.Context, at block.Chunk) (*fetch, error) {
 
 // begin starts to read a chunk.
 func (c *Content) begin(at block.Chunk, objects []Object) {
-	f := &fetch{chunk: at, done: make(chan struct{})}
+	f := &chunkFetch{chunk: at, done: make(chan struct{})}
 	if n := len(c.free); n > 0 {
 		f.data, c.free = c.free[n-1], c.free[:n-1]
 	} else {

@@ -39,7 +39,7 @@ func (p *pruner) remove(ctx context.Context, what Removal) error {
 	stays := func(e Entry) bool { return !goes(e) && !e.Removed }
 	for known := -1; known < len(p.damage); {
 		known = len(p.damage)
-		if err := p.readHeirs(ctx, p.history, goes, stays, p.findings); err != nil {
+		if err := p.readSuccessors(ctx, p.backupHistory, goes, stays, p.damageFindings); err != nil {
 			return err
 		}
 	}
@@ -86,8 +86,8 @@ func (p *pruner) remove(ctx context.Context, what Removal) error {
 // Forget deletes the notes of a volume that has nothing else left in the store. Call it once no cluster will look for
 // the volume's backups.
 func (s *Store) Forget(ctx context.Context, v block.VolumeID) error {
-	p := &pruner{Store: s, history: &history{volume: v}, findings: &findings{}}
-	folders, err := s.listTwice(ctx, folderOf(v))
+	p := &pruner{Store: s, backupHistory: &backupHistory{volume: v}, damageFindings: &damageFindings{}}
+	folders, err := s.listTwice(ctx, dirOf(v))
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (s *Store) Forget(ctx context.Context, v block.VolumeID) error {
 		if folder == removed || !strings.HasSuffix(folder, "/") {
 			continue
 		}
-		if found, err := s.listTwice(ctx, folderOf(v)+folder); err != nil || len(found) > 0 {
+		if found, err := s.listTwice(ctx, dirOf(v)+folder); err != nil || len(found) > 0 {
 			return err
 		}
 	}
@@ -109,9 +109,9 @@ func (s *Store) Forget(ctx context.Context, v block.VolumeID) error {
 	// A file system still has the empty folders. It refuses to delete one that has been filled again.
 	for folder := range folders {
 		if strings.HasSuffix(folder, "/") {
-			_ = s.bucket.Delete(ctx, folderOf(v)+strings.TrimSuffix(folder, "/"))
+			_ = s.bucket.Delete(ctx, dirOf(v)+strings.TrimSuffix(folder, "/"))
 		}
 	}
-	_ = s.bucket.Delete(ctx, strings.TrimSuffix(folderOf(v), "/"))
+	_ = s.bucket.Delete(ctx, strings.TrimSuffix(dirOf(v), "/"))
 	return nil
 }

@@ -38,7 +38,7 @@ type digest = [sha256.Size]byte
 // unfinished returns the backups whose objects may be reused, newest first. Those backups may still be running.
 // It omits backups that a finished backup has already built on. Otherwise each new backup would renew their
 // marks (see protect), and they would never expire.
-func (w *writing) unfinished(ctx context.Context) (out []ID, err error) {
+func (w *backupWriter) unfinished(ctx context.Context) (out []ID, err error) {
 	marks, err := insist(ctx, w.Store, func() ([]Entry, error) { return w.entries(ctx, w.m.Volume, running) })
 	if err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func (w *writing) unfinished(ctx context.Context) (out []ID, err error) {
 // protect keeps Prune from deleting the objects of the resumed backups, for the duration aliveFor. It writes two
 // marks for each of them. One marks the resumed backup as running, which protects it while it has no manifest.
 // The other names it as a base of the backup being written, which protects it if it gets a manifest.
-func (w *writing) protect(ctx context.Context) error {
+func (w *backupWriter) protect(ctx context.Context) error {
 	for _, id := range w.resumed {
 		if err := w.Begin(ctx, w.m.Volume, w.m.ID, &Manifest{ID: id}); err != nil {
 			return err
@@ -76,13 +76,13 @@ func (w *writing) protect(ctx context.Context) error {
 	return nil
 }
 
-// receipts holds what is known about the objects in one part.
-type receipts struct {
+// partReceipts holds what is known about the objects in one part.
+type partReceipts struct {
 	part int
 	// earlier maps an object's digest to the backup that stored it. `there` is what was
 	// in the part's folder when work on the part began. Neither field changes afterwards.
 	earlier map[digest]ID
-	there   listing
+	there   partListing
 
 	mu sync.Mutex
 	// pending holds the digests that are in no receipt yet, and bytes is the size of their objects.
@@ -94,8 +94,8 @@ type receipts struct {
 
 // receiptsOf reads the receipts that the resumed backups have left in a part. A damaged receipt is
 // harmless: its digests match no object.
-func (w *writing) receiptsOf(ctx context.Context, part int) (*receipts, error) {
-	r := &receipts{part: part, earlier: map[digest]ID{}, since: w.now()}
+func (w *backupWriter) receiptsOf(ctx context.Context, part int) (*partReceipts, error) {
+	r := &partReceipts{part: part, earlier: map[digest]ID{}, since: w.now()}
 	if len(w.resumed) == 0 {
 		return r, nil
 	}
@@ -128,7 +128,7 @@ func (w *writing) receiptsOf(ctx context.Context, part int) (*receipts, error) {
 }
 
 // store puts the object p of a chunk into the store, unless a resumed backup has already stored it.
-func (w *writing) store(ctx context.Context, r *receipts, c block.Chunk, p []byte) (Object, error) {
+func (w *backupWriter) store(ctx context.Context, r *partReceipts, c block.Chunk, p []byte) (Object, error) {
 	o, hash := Object{Backup: w.m.ID, Bytes: uint32(len(p)), CRC: footerCRC(p)}, sha256.Sum256(p)
 	if id, sent := r.earlier[hash]; sent {
 		earlier := Object{Backup: id, Bytes: o.Bytes, CRC: o.CRC}
@@ -157,7 +157,7 @@ func (w *writing) store(ctx context.Context, r *receipts, c block.Chunk, p []byt
 	return o, w.put(ctx, name, receipt)
 }
 
-func (w *writing) count(sum *int64, bytes int) {
+func (w *backupWriter) count(sum *int64, bytes int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	*sum += int64(bytes)
@@ -165,7 +165,7 @@ func (w *writing) count(sum *int64, bytes int) {
 
 // nextReceipt removes the pending digests from r, and returns them as the name and content of a receipt.
 // The caller holds r.mu.
-func (w *writing) nextReceipt(r *receipts) (name string, p []byte) {
+func (w *backupWriter) nextReceipt(r *partReceipts) (name string, p []byte) {
 	name = fmt.Sprintf("%s%s%d-%s", partOf(w.m.Volume, r.part), receiptPrefix, r.written, w.m.ID)
 	p, r.pending, r.bytes, r.since = r.pending, nil, 0, w.now()
 	r.written++
@@ -174,7 +174,7 @@ func (w *writing) nextReceipt(r *receipts) (name string, p []byte) {
 
 // lastReceipt writes a part's pending digests, even after an interrupt. If that fails, the next backup
 // merely reuses fewer objects.
-func (w *writing) lastReceipt(ctx context.Context, r *receipts) {
+func (w *backupWriter) lastReceipt(ctx context.Context, r *partReceipts) {
 	r.mu.Lock()
 	name, p := w.nextReceipt(r)
 	r.mu.Unlock()

@@ -129,7 +129,7 @@ func TestResumeBesidePrune(t *testing.T) {
 		b, d := newBench(1), noisy(2)
 		first := b.after(t, 0, d, nil, true)
 		m := &Manifest{ID: block.NewUUID(), Volume: b.volume, Name: "vm1", SizeBytes: int64(len(d.data)), Taken: b.time}
-		w := &writing{Store: b.Store, m: m}
+		w := &backupWriter{Store: b.Store, m: m}
 		var err error
 		if w.resumed, err = w.unfinished(t.Context()); err != nil || !slices.Equal(w.resumed, []ID{first.ID}) {
 			t.Fatal(w.resumed, err)

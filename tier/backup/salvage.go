@@ -21,8 +21,8 @@ type Hole struct {
 	Why string
 }
 
-// salvage is the state of a Content that goes past lost objects.
-type salvage struct {
+// salvageState is the state of a Content that goes past lost objects.
+type salvageState struct {
 	// lost has the error of each part whose table is lost. The table of such a part is a guess, which has only the
 	// objects that the backup itself has stored.
 	lost map[int]error
@@ -36,7 +36,9 @@ func isLost(err error) bool { return isDamage(err) || errors.Is(err, tier.ErrUnr
 
 // Salvage makes c go past objects and tables that are lost, damaged or archived. What they might have held reads as
 // zeros, and never as the older content of the same blocks. Call it before the first read.
-func (c *Content) Salvage() { c.salvage = &salvage{lost: map[int]error{}, holes: map[int64]Hole{}} }
+func (c *Content) Salvage() {
+	c.salvage = &salvageState{lost: map[int]error{}, holes: map[int64]Hole{}}
+}
 
 // passes reports whether reading goes on after err.
 func (c *Content) passes(err error) bool {

@@ -51,8 +51,8 @@ type Store struct {
 	pause func(ctx context.Context, d time.Duration) error
 	// Retrying, if set, is told why a request is about to be retried. Calls may be concurrent.
 	Retrying func(why error)
-	// answered is set once the store has answered a listing.
-	answered atomic.Bool
+	// responded is set once the store has answered a listing.
+	responded atomic.Bool
 	// memory is set by Remember.
 	memory atomic.Pointer[sync.Map]
 }
@@ -96,9 +96,9 @@ func New(b tier.Bucket, now func() time.Time, pause func(context.Context, time.D
 // String returns the URL, without secrets.
 func (s *Store) String() string { return s.bucket.String() }
 
-func folderOf(v block.VolumeID) string { return volumePrefix + v.String() + "/" }
+func dirOf(v block.VolumeID) string { return volumePrefix + v.String() + "/" }
 
-func partOf(v block.VolumeID, part int) string { return fmt.Sprintf("%s%d/", folderOf(v), part) }
+func partOf(v block.VolumeID, part int) string { return fmt.Sprintf("%s%d/", dirOf(v), part) }
 
 func tableName(v block.VolumeID, id ID, part int) string {
 	return partOf(v, part) + "table-" + id.String()
@@ -172,7 +172,7 @@ func (s *Store) listTwice(ctx context.Context, folder string) (map[string]tier.I
 	for range 2 {
 		once := func() (struct{}, error) { return struct{}{}, s.listInto(ctx, folder, found) }
 		var err error
-		if s.answered.Load() {
+		if s.responded.Load() {
 			_, err = insist(ctx, s, once)
 		} else {
 			_, err = once()
@@ -180,7 +180,7 @@ func (s *Store) listTwice(ctx context.Context, folder string) (map[string]tier.I
 		if err != nil {
 			return nil, err
 		}
-		s.answered.Store(true)
+		s.responded.Store(true)
 	}
 	return found, nil
 }
@@ -227,14 +227,14 @@ func (e Entry) stamped() string { return e.Taken.UTC().Format(stampFormat) + "-"
 // entries lists a subfolder of a volume and parses each name as an Entry. It ignores names that do not parse. The
 // result is in the order of the names.
 func (s *Store) entries(ctx context.Context, v block.VolumeID, folder string) (out []Entry, err error) {
-	found, err := s.listTwice(ctx, folderOf(v)+folder)
+	found, err := s.listTwice(ctx, dirOf(v)+folder)
 	for _, name := range slices.Sorted(maps.Keys(found)) {
 		stamp, ids, _ := strings.Cut(name, "-")
 		at, bad := time.Parse(stampFormat, stamp)
 		if bad != nil || len(ids) < uuidLen {
 			continue
 		}
-		e := Entry{Volume: v, Taken: at, Stored: found[name].Stored, name: folderOf(v) + folder + name}
+		e := Entry{Volume: v, Taken: at, Stored: found[name].Stored, name: dirOf(v) + folder + name}
 		if e.ID.UnmarshalText([]byte(ids[:uuidLen])) != nil {
 			continue
 		}
@@ -253,7 +253,7 @@ const firstRead = 64 << 10
 // Manifest reads the manifest of a backup. The error is of kind Corrupt if the manifest is damaged or
 // belongs to another backup.
 func (s *Store) Manifest(ctx context.Context, e Entry) (m *Manifest, err error) {
-	name := folderOf(e.Volume) + manifests + e.stamped()
+	name := dirOf(e.Volume) + manifests + e.stamped()
 	for range reads {
 		var p []byte
 		p, err = insist(ctx, s, func() ([]byte, error) { return s.bucket.Get(ctx, name, 0, firstRead) })

@@ -18,8 +18,8 @@ import (
 // lastNoteFor is how long the note about a volume's newest backup stays if no other backup follows.
 const lastNoteFor = 90 * 24 * time.Hour
 
-// swept is what a sweep has learned about the backups that stored the objects.
-type swept struct {
+// sweepResult is what a sweep has learned about the backups that stored the objects.
+type sweepResult struct {
 	// runs holds the running backups and their bases. known holds those that are not new.
 	runs, known map[ID]bool
 	// used holds those with an object that a manifest needs. left holds those with any other object that stays.
@@ -68,7 +68,7 @@ func (p *pruner) resurvey(ctx context.Context) (err error) {
 		p.backups = slices.DeleteFunc(slices.Clone(before), func(e Entry) bool { return p.ended[e.ID] })
 		return nil
 	}
-	if p.history, err = p.survey(ctx, p.volume); err != nil {
+	if p.backupHistory, err = p.survey(ctx, p.volume); err != nil {
 		return err
 	}
 	p.backups = slices.DeleteFunc(p.backups,
@@ -96,7 +96,7 @@ func (p *pruner) sweep(ctx context.Context) error {
 	if len(bad) > 0 {
 		return p.blindError(bad[0])
 	}
-	w := swept{map[ID]bool{}, map[ID]bool{}, map[ID]bool{}, map[ID]bool{}}
+	w := sweepResult{map[ID]bool{}, map[ID]bool{}, map[ID]bool{}, map[ID]bool{}}
 	busy := map[ID]bool{}
 	for _, e := range p.marks {
 		if w.known[e.ID] = true; p.isRun(e) {
@@ -128,7 +128,7 @@ func (p *pruner) sweep(ctx context.Context) error {
 
 // eachPart lists each part of the volume. It calls do with the backup that has stored each object, by their names.
 func (p *pruner) eachPart(ctx context.Context, do func(part int, owners map[string]ID) error) error {
-	folders, err := p.listTwice(ctx, folderOf(p.volume))
+	folders, err := p.listTwice(ctx, dirOf(p.volume))
 	if err != nil {
 		return err
 	}
@@ -167,13 +167,13 @@ func (p *pruner) blindError(why error) error {
 
 // sweepPart deletes those objects and tables of a part that no backup needs, if the backup that stored them is known
 // and does not run.
-func (p *pruner) sweepPart(ctx context.Context, part int, owners map[string]ID, all []*Manifest, w swept) error {
+func (p *pruner) sweepPart(ctx context.Context, part int, owners map[string]ID, all []*Manifest, w sweepResult) error {
 	needed := map[string]bool{}
 	need := func(id ID, t Table, users map[ID]bool) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		needed[tableName(p.volume, id, part)] = true
-		for _, o := range t.placed(part) {
+		for _, o := range t.chunkObjects(part) {
 			needed[objectName(p.volume, o.chunk, o.Backup)], users[o.Backup] = true, true
 		}
 	}
@@ -242,7 +242,7 @@ func (p *pruner) strayTable(ctx context.Context, name string) (t Table, err erro
 }
 
 // tidy makes sure that each backup with objects in the store stays known, and deletes the other notes and marks.
-func (p *pruner) tidy(ctx context.Context, w swept) error {
+func (p *pruner) tidy(ctx context.Context, w sweepResult) error {
 	for id := range maps.Keys(w.used) {
 		if !has(p.backups, id) && !has(p.notes, id) && !w.runs[id] {
 			if err := p.noteRemoval(ctx, id, noteRemoved); err != nil && !errors.Is(err, tier.ErrFull) {
@@ -256,7 +256,7 @@ func (p *pruner) tidy(ctx context.Context, w swept) error {
 		// such day: nothing shows that they work.
 		unwanted := p.leftovers || len(p.backups) > 0 && !w.runs[id]
 		if unwanted && !has(p.backups, id) && !has(p.notes, id) && !w.used[id] && !p.ended[id] && !p.dryRun {
-			name := folderOf(p.volume) + running + Entry{ID: id, Taken: p.at}.stamped() + "-" + id.String()
+			name := dirOf(p.volume) + running + Entry{ID: id, Taken: p.at}.stamped() + "-" + id.String()
 			if err := p.put(ctx, name, []byte("this backup has no manifest\n")); err != nil &&
 				!errors.Is(err, tier.ErrFull) {
 				return err

@@ -19,8 +19,8 @@ type Verified struct {
 	Err     error
 }
 
-// placed is an object with its chunk.
-type placed struct {
+// chunkObject is an object with its chunk.
+type chunkObject struct {
 	chunk block.Chunk
 	Object
 }
@@ -87,8 +87,8 @@ func (s *Store) Verify(ctx context.Context, all []*Manifest, progress func(done,
 
 // needed maps each object of a part to the indexes of the given backups that need it. If the argument note is
 // true, it records the error in each backup whose table is damaged.
-func (s *Store) needed(ctx context.Context, all []Verified, part int, note bool) (map[placed][]int, error) {
-	out := map[placed][]int{}
+func (s *Store) needed(ctx context.Context, all []Verified, part int, note bool) (map[chunkObject][]int, error) {
+	out := map[chunkObject][]int{}
 	for i := range all {
 		if _, has := all[i].table(part); !has {
 			continue
@@ -103,7 +103,7 @@ func (s *Store) needed(ctx context.Context, all []Verified, part int, note bool)
 		}
 		for c, objects := range t {
 			for _, o := range objects {
-				key := placed{block.Chunk(part*PartChunks + c), o}
+				key := chunkObject{block.Chunk(part*PartChunks + c), o}
 				out[key] = append(out[key], i)
 			}
 		}

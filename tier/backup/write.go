@@ -39,22 +39,22 @@ func (s *Store) Begin(ctx context.Context, v block.VolumeID, id ID, base *Manife
 	if base != nil {
 		e.base = base.ID
 	}
-	return s.put(ctx, folderOf(v)+running+e.stamped()+"-"+e.base.String(), []byte("a backup runs\n"))
+	return s.put(ctx, dirOf(v)+running+e.stamped()+"-"+e.base.String(), []byte("a backup runs\n"))
 }
 
 // Abandon records that a backup has failed after Begin. The snapshot of its base backup then no longer has to be
 // kept for it. Without Abandon, the backup counts as running for aliveFor.
 func (s *Store) Abandon(ctx context.Context, v block.VolumeID, id ID) error {
 	e := Entry{ID: id, Taken: s.now()}
-	return s.bucket.Put(ctx, folderOf(v)+removed+e.stamped(), []byte("this backup has failed\n"))
+	return s.bucket.Put(ctx, dirOf(v)+removed+e.stamped(), []byte("this backup has failed\n"))
 }
 
 // isAlive reports whether e, a running mark or a removal note, is no older than aliveFor. A backup that died
 // counts as running until its last mark has reached that age.
 func (s *Store) isAlive(e Entry) bool { return s.now().Sub(e.Taken) <= aliveFor }
 
-// writing is a backup that is being written.
-type writing struct {
+// backupWriter is a backup that is being written.
+type backupWriter struct {
 	*Store
 	m    *Manifest
 	base *Manifest
@@ -65,7 +65,7 @@ type writing struct {
 	// resumed are the interrupted backups whose objects are reused.
 	resumed []ID
 	// again counts the chunks that are stored again, because the objects of base are not usable.
-	again losses
+	again lossCounts
 
 	buffers chan []byte
 
@@ -80,7 +80,7 @@ type writing struct {
 // progress is called with the bytes done so far and the total to be read. m.Warnings says what the store had lost.
 // On entry, m.Sequence is that of an earlier backup which the store may fail to show, or 0.
 func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progress func(done, all int64)) error {
-	w := &writing{Store: s, m: m, base: base, disk: disk, progress: progress, marked: s.now(),
+	w := &backupWriter{Store: s, m: m, base: base, disk: disk, progress: progress, marked: s.now(),
 		buffers: make(chan []byte, workers)}
 	for range workers {
 		w.buffers <- nil
@@ -126,7 +126,7 @@ func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progres
 }
 
 // inherits reports whether the base backup has data in a part.
-func (w *writing) inherits(part int) (ok bool) {
+func (w *backupWriter) inherits(part int) (ok bool) {
 	if w.base != nil {
 		_, ok = w.base.table(part)
 	}
@@ -141,7 +141,7 @@ func countChunks(n int) string {
 }
 
 // warn says why data were stored that had not changed.
-func (w *writing) warn() {
+func (w *backupWriter) warn() {
 	if n := w.again.lost; n > 0 {
 		w.m.Warnings = append(w.m.Warnings, fmt.Sprintf(
 			"%s has lost or damaged what older backups stored of %s of %s; this backup does without it, and `firn backup verify` tells which ones are damaged",
@@ -155,12 +155,12 @@ func (w *writing) warn() {
 }
 
 // finish stores the manifest, and reads it back (O3).
-func (w *writing) finish(ctx context.Context) error {
+func (w *backupWriter) finish(ctx context.Context) error {
 	p, err := w.m.encode()
 	if err != nil {
 		return err
 	}
-	name := folderOf(w.m.Volume) + manifests + Entry{ID: w.m.ID, Taken: w.m.Taken}.stamped()
+	name := dirOf(w.m.Volume) + manifests + Entry{ID: w.m.ID, Taken: w.m.Taken}.stamped()
 	if err := w.put(ctx, name, p); err != nil {
 		return err
 	}
@@ -183,7 +183,7 @@ func notKept(what string, err error) error {
 }
 
 // part stores a part's objects, and then its table.
-func (w *writing) part(ctx context.Context, part int) (err error) {
+func (w *backupWriter) part(ctx context.Context, part int) (err error) {
 	table := make(Table, chunksOf(w.m.SizeBytes, part))
 	var noTable error
 	if w.inherits(part) {
@@ -214,7 +214,7 @@ func (w *writing) part(ctx context.Context, part int) (err error) {
 		}
 	}
 	w.again.add(lost...)
-	var sent *receipts
+	var sent *partReceipts
 	if len(todo) > 0 {
 		if sent, err = w.receiptsOf(ctx, part); err != nil {
 			return err
@@ -245,7 +245,7 @@ func (w *writing) part(ctx context.Context, part int) (err error) {
 }
 
 // advance reports progress, and periodically renews the mark that the backup is running.
-func (w *writing) advance(ctx context.Context, bytes int64) error {
+func (w *backupWriter) advance(ctx context.Context, bytes int64) error {
 	w.mu.Lock()
 	w.done += bytes
 	w.progress(w.done, max(w.all, w.done))
@@ -264,13 +264,13 @@ func (w *writing) advance(ctx context.Context, bytes int64) error {
 }
 
 // check makes sure that the store has the table of a part, and all objects that it names.
-func (w *writing) check(ctx context.Context, part int) error {
+func (w *backupWriter) check(ctx context.Context, part int) error {
 	t, err := w.table(ctx, w.m, part)
 	if err != nil {
 		return notKept("table", err)
 	}
 	why, err := w.unusable(ctx, part, t)
-	var found losses
+	var found lossCounts
 	found.add(why...)
 	switch {
 	case err != nil:
@@ -288,7 +288,7 @@ func (w *writing) check(ctx context.Context, part int) error {
 
 // chunk stores the changed blocks of a chunk, and returns the chunk's objects. The slice old holds the chunk's
 // objects in the base backup. If whole is true, they are not usable, and all blocks are stored.
-func (w *writing) chunk(ctx context.Context, sent *receipts, c block.Chunk, change changed, old []Object,
+func (w *backupWriter) chunk(ctx context.Context, sent *partReceipts, c block.Chunk, change changedBlocks, old []Object,
 	whole bool) ([]Object, error) {
 	inside := blocks(0, (w.m.SizeBytes-block.Offset(c, 0)+block.Size-1)/block.Size)
 	outside := blocks(0, block.BlocksPerChunk).without(inside)
@@ -311,7 +311,7 @@ func (w *writing) chunk(ctx context.Context, sent *receipts, c block.Chunk, chan
 		known = need
 		need, err = w.differing(ctx, c, data, old)
 	}
-	var rest []held
+	var rest []heldObject
 	if need = need.without(outside); err == nil && !whole {
 		if need.empty() && len(old) == 1 {
 			return old, nil
@@ -348,7 +348,8 @@ func (w *writing) chunk(ctx context.Context, sent *receipts, c block.Chunk, chan
 }
 
 // differing returns the blocks in which data differ from a chunk with these objects.
-func (w *writing) differing(ctx context.Context, c block.Chunk, data []byte, objects []Object) (out bitmap, err error) {
+func (w *backupWriter) differing(ctx context.Context, c block.Chunk, data []byte, objects []Object) (out blockBitmap,
+	err error) {
 	before := make([]byte, block.ChunkBytes)
 	if err := w.content(ctx, w.m.Volume, c, objects, before); err != nil {
 		return out, err
@@ -363,7 +364,7 @@ func (w *writing) differing(ctx context.Context, c block.Chunk, data []byte, obj
 
 // pack returns the object with those blocks of data that are in need, or nil if it would be empty. It leaves out
 // zeros unless they hide a block of older objects: a block that is in no object reads as zero. It overwrites data.
-func (w *writing) pack(c block.Chunk, data []byte, need, older bitmap) ([]byte, error) {
+func (w *backupWriter) pack(c block.Chunk, data []byte, need, older blockBitmap) ([]byte, error) {
 	object := block.ColdChunk{Cluster: w.m.Cluster, Volume: w.m.Volume, Chunk: c}
 	n := 0
 	for i := range block.BlocksPerChunk {
@@ -400,7 +401,7 @@ var zeros [block.Size]byte
 func isZero(p []byte) bool { return bytes.Equal(p, zeros[:]) }
 
 // load reads the blocks of a chunk that are in need into their places in p, up to the end of the disk.
-func (w *writing) load(ctx context.Context, p []byte, c block.Chunk, need bitmap) error {
+func (w *backupWriter) load(ctx context.Context, p []byte, c block.Chunk, need blockBitmap) error {
 	begin := block.Offset(c, 0)
 	size := int(min(block.ChunkBytes, w.m.SizeBytes-begin))
 	for i := 0; i*block.Size < size; {

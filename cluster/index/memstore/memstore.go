@@ -18,21 +18,21 @@ import (
 type Store struct {
 	mu sync.Mutex
 	// roots[0] is durable, and the last root is visible. Each batch appends one.
-	roots  []*node
+	roots  []*treapNode
 	open   int // number of open snapshots
 	before func() error
 	closed bool
 }
 
 // New returns an empty store.
-func New() *Store { return &Store{roots: []*node{nil}} }
+func New() *Store { return &Store{roots: []*treapNode{nil}} }
 
 // Crash returns a copy of the store as a crash may leave it. The copy has all flushed batches and up to n of
 // the later ones, oldest first. s does not change.
 func (s *Store) Crash(n int) *Store {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &Store{roots: []*node{s.roots[min(n, len(s.roots)-1)]}}
+	return &Store{roots: []*treapNode{s.roots[min(n, len(s.roots)-1)]}}
 }
 
 // Unflushed returns how many batches a crash may lose.
@@ -52,7 +52,7 @@ func (s *Store) BeforeFlush(fn func() error) {
 }
 
 // NewBatch returns an empty batch.
-func (s *Store) NewBatch() index.Batch { return &batch{} }
+func (s *Store) NewBatch() index.Batch { return &memBatch{} }
 
 // Commit makes the batch visible.
 func (s *Store) Commit(b index.Batch) error {
@@ -62,14 +62,14 @@ func (s *Store) Commit(b index.Batch) error {
 		return err
 	}
 	root := s.roots[len(s.roots)-1]
-	for _, op := range b.(*batch).ops {
+	for _, op := range b.(*memBatch).ops {
 		switch {
 		case op.to != nil:
 			root = deleteRange(root, op.key, op.to)
 		case op.remove:
 			root = remove(root, op.key)
 		default:
-			root = insert(root, &node{key: op.key, value: op.value, priority: priority(op.key)})
+			root = insert(root, &treapNode{key: op.key, value: op.value, priority: priority(op.key)})
 		}
 	}
 	s.roots = append(s.roots, root)
@@ -88,7 +88,7 @@ func (s *Store) Flush() error {
 			return err
 		}
 	}
-	s.roots = []*node{s.roots[len(s.roots)-1]}
+	s.roots = []*treapNode{s.roots[len(s.roots)-1]}
 	return nil
 }
 
@@ -104,7 +104,7 @@ func (s *Store) Snapshot() index.Snapshot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.open++
-	return &snapshot{store: s, root: s.roots[len(s.roots)-1]}
+	return &memSnapshot{store: s, root: s.roots[len(s.roots)-1]}
 }
 
 // Close closes the store. Crash can still use its content.
@@ -118,44 +118,44 @@ func (s *Store) Close() error {
 	return nil
 }
 
-type batch struct {
-	ops  []op
+type memBatch struct {
+	ops  []batchOp
 	size int
 }
 
-type op struct {
+type batchOp struct {
 	key, value, to []byte
 	remove         bool
 }
 
 // Set maps key to value.
-func (b *batch) Set(key, value []byte) {
-	b.ops = append(b.ops, op{key: bytes.Clone(key), value: append([]byte{}, value...)})
+func (b *memBatch) Set(key, value []byte) {
+	b.ops = append(b.ops, batchOp{key: bytes.Clone(key), value: append([]byte{}, value...)})
 	b.size += len(key) + len(value)
 }
 
 // Delete removes key.
-func (b *batch) Delete(key []byte) {
-	b.ops = append(b.ops, op{key: bytes.Clone(key), remove: true})
+func (b *memBatch) Delete(key []byte) {
+	b.ops = append(b.ops, batchOp{key: bytes.Clone(key), remove: true})
 	b.size += len(key)
 }
 
 // DeleteRange removes the keys in [from, to).
-func (b *batch) DeleteRange(from, to []byte) {
-	b.ops = append(b.ops, op{key: bytes.Clone(from), to: append([]byte{}, to...)})
+func (b *memBatch) DeleteRange(from, to []byte) {
+	b.ops = append(b.ops, batchOp{key: bytes.Clone(from), to: append([]byte{}, to...)})
 	b.size += len(from) + len(to)
 }
 
 // Size returns the number of bytes in keys and values.
-func (b *batch) Size() int { return b.size }
+func (b *memBatch) Size() int { return b.size }
 
-type snapshot struct {
+type memSnapshot struct {
 	store *Store
-	root  *node
+	root  *treapNode
 }
 
 // Get returns the value of key.
-func (s *snapshot) Get(dst, key []byte) ([]byte, bool, error) {
+func (s *memSnapshot) Get(dst, key []byte) ([]byte, bool, error) {
 	for n := s.root; n != nil; {
 		switch c := bytes.Compare(key, n.key); {
 		case c == 0:
@@ -170,26 +170,26 @@ func (s *snapshot) Get(dst, key []byte) ([]byte, bool, error) {
 }
 
 // Iterate returns an iterator over [from, to).
-func (s *snapshot) Iterate(from, to []byte) (index.Iterator, error) {
-	return &iterator{root: s.root, from: bytes.Clone(from), to: bytes.Clone(to)}, nil
+func (s *memSnapshot) Iterate(from, to []byte) (index.Iterator, error) {
+	return &memIterator{root: s.root, from: bytes.Clone(from), to: bytes.Clone(to)}, nil
 }
 
 // Close releases the view.
-func (s *snapshot) Close() error {
+func (s *memSnapshot) Close() error {
 	s.store.mu.Lock()
 	defer s.store.mu.Unlock()
 	s.store.open--
 	return nil
 }
 
-type iterator struct {
-	root     *node
+type memIterator struct {
+	root     *treapNode
 	from, to []byte
-	path     []*node // a stack: the current node on top of its ancestors with greater keys
+	path     []*treapNode // a stack: the current node on top of its ancestors with greater keys
 }
 
 // Seek moves to the first key at or after key.
-func (it *iterator) Seek(key []byte) bool {
+func (it *memIterator) Seek(key []byte) bool {
 	if bytes.Compare(key, it.from) < 0 {
 		panic("memstore: Seek to before the range") // index.Iterator forbids it
 	}
@@ -206,7 +206,7 @@ func (it *iterator) Seek(key []byte) bool {
 }
 
 // Next moves to the following key.
-func (it *iterator) Next() bool {
+func (it *memIterator) Next() bool {
 	if len(it.path) == 0 {
 		return false
 	}
@@ -218,7 +218,7 @@ func (it *iterator) Next() bool {
 	return it.valid()
 }
 
-func (it *iterator) valid() bool {
+func (it *memIterator) valid() bool {
 	if len(it.path) > 0 && bytes.Compare(it.Key(), it.to) < 0 {
 		return true
 	}
@@ -227,13 +227,13 @@ func (it *iterator) valid() bool {
 }
 
 // Key returns the current key.
-func (it *iterator) Key() []byte { return it.path[len(it.path)-1].key }
+func (it *memIterator) Key() []byte { return it.path[len(it.path)-1].key }
 
 // Value returns the current value.
-func (it *iterator) Value() []byte { return it.path[len(it.path)-1].value }
+func (it *memIterator) Value() []byte { return it.path[len(it.path)-1].value }
 
 // Err always returns nil.
-func (it *iterator) Err() error { return nil }
+func (it *memIterator) Err() error { return nil }
 
 // Close does nothing.
-func (it *iterator) Close() error { return nil }
+func (it *memIterator) Close() error { return nil }

@@ -2,11 +2,11 @@ package memstore
 
 import "bytes"
 
-// node is immutable once it is reachable from a root.
-type node struct {
+// treapNode is immutable once it is reachable from a root.
+type treapNode struct {
 	key, value  []byte
 	priority    uint64
-	left, right *node
+	left, right *treapNode
 }
 
 // priority is FNV-1a of the key, mixed, so that neighbouring keys differ.
@@ -21,7 +21,7 @@ func priority(key []byte) uint64 {
 }
 
 // split returns the nodes below key and those at or above it.
-func split(n *node, key []byte) (low, high *node) {
+func split(n *treapNode, key []byte) (low, high *treapNode) {
 	if n == nil {
 		return nil, nil
 	}
@@ -35,7 +35,7 @@ func split(n *node, key []byte) (low, high *node) {
 }
 
 // join is the inverse of split.
-func join(low, high *node) *node {
+func join(low, high *treapNode) *treapNode {
 	switch {
 	case low == nil:
 		return high
@@ -51,7 +51,7 @@ func join(low, high *node) *node {
 	return &c
 }
 
-func insert(n, fresh *node) *node {
+func insert(n, fresh *treapNode) *treapNode {
 	if n == nil {
 		return fresh
 	}
@@ -75,7 +75,7 @@ func insert(n, fresh *node) *node {
 	return &c
 }
 
-func remove(n *node, key []byte) *node {
+func remove(n *treapNode, key []byte) *treapNode {
 	if n == nil {
 		return nil
 	}
@@ -92,7 +92,7 @@ func remove(n *node, key []byte) *node {
 	return &c
 }
 
-func deleteRange(n *node, from, to []byte) *node {
+func deleteRange(n *treapNode, from, to []byte) *treapNode {
 	if bytes.Compare(from, to) >= 0 {
 		return n
 	}

@@ -9,7 +9,7 @@ import (
 	firnvfs "firn.io/firn/internal/vfs"
 )
 
-// guard stands between Pebble and its files:
+// guardFS stands between Pebble and its files:
 //
 //   - A write that finds the file system full waits for free space (Options.Room). Without the guard, Pebble
 //     would exit the process if the write was to its manifest, and would otherwise retry without a pause.
@@ -19,7 +19,7 @@ import (
 //
 // Pebble's goroutines hold no database lock while they write, except for the goroutine that opens the
 // database. A goroutine that waits therefore blocks no reader.
-type guard struct {
+type guardFS struct {
 	vfs.FS
 	s *Store
 }
@@ -35,15 +35,15 @@ func (s *Store) do(op func() error) error {
 	}
 	for {
 		var err error
-		if s.room != nil {
-			err = s.room.Do(try)
+		if s.reserve != nil {
+			err = s.reserve.Do(try)
 		} else {
 			err = try()
 		}
 		if err == nil {
 			return nil
 		}
-		if s.room == nil || !firnvfs.IsNoSpace(err) {
+		if s.reserve == nil || !firnvfs.IsNoSpace(err) {
 			s.fail(err)
 			s.park(err)
 		}
@@ -78,31 +78,31 @@ func (s *Store) note(err error) {
 }
 
 // Create implements vfs.FS.
-func (g guard) Create(name string, c vfs.DiskWriteCategory) (f vfs.File, err error) {
+func (g guardFS) Create(name string, c vfs.DiskWriteCategory) (f vfs.File, err error) {
 	err = g.s.do(func() error { f, err = g.FS.Create(name, c); return err })
 	return g.wrap(f, err)
 }
 
 // OpenReadWrite implements vfs.FS.
-func (g guard) OpenReadWrite(name string, c vfs.DiskWriteCategory, opts ...vfs.OpenOption) (f vfs.File, err error) {
+func (g guardFS) OpenReadWrite(name string, c vfs.DiskWriteCategory, opts ...vfs.OpenOption) (f vfs.File, err error) {
 	err = g.s.do(func() error { f, err = g.FS.OpenReadWrite(name, c, opts...); return err })
 	return g.wrap(f, err)
 }
 
 // ReuseForWrite implements vfs.FS.
-func (g guard) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (f vfs.File, err error) {
+func (g guardFS) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (f vfs.File, err error) {
 	err = g.s.do(func() error { f, err = g.FS.ReuseForWrite(from, to, c); return err })
 	return g.wrap(f, err)
 }
 
 // OpenDir implements vfs.FS.
-func (g guard) OpenDir(name string) (vfs.File, error) {
+func (g guardFS) OpenDir(name string) (vfs.File, error) {
 	f, err := g.FS.OpenDir(name)
 	return g.wrap(f, err)
 }
 
 // Remove implements vfs.FS. It passes errors on to Pebble, which retries the removal at its next start.
-func (g guard) Remove(name string) error {
+func (g guardFS) Remove(name string) error {
 	if g.s.abandoned.Load() {
 		g.s.park(errAbandoned)
 	}
@@ -110,7 +110,7 @@ func (g guard) Remove(name string) error {
 }
 
 // Lock implements vfs.FS. Close releases the lock even if the database does not close.
-func (g guard) Lock(name string) (io.Closer, error) {
+func (g guardFS) Lock(name string) (io.Closer, error) {
 	l, err := g.FS.Lock(name)
 	if err == nil {
 		g.s.lock = l
@@ -119,25 +119,25 @@ func (g guard) Lock(name string) (io.Closer, error) {
 }
 
 // Rename implements vfs.FS.
-func (g guard) Rename(from, to string) error {
+func (g guardFS) Rename(from, to string) error {
 	return g.s.do(func() error { return g.FS.Rename(from, to) })
 }
 
-func (g guard) wrap(f vfs.File, err error) (vfs.File, error) {
+func (g guardFS) wrap(f vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &guarded{f, g.s}, nil
+	return &guardedFile{f, g.s}, nil
 }
 
-// guarded is a file that Pebble writes to.
-type guarded struct {
+// guardedFile is a file that Pebble writes to.
+type guardedFile struct {
 	vfs.File
 	s *Store
 }
 
 // Write implements io.Writer. If a partial write had to wait for room, Write resumes with the remaining bytes.
-func (f *guarded) Write(p []byte) (n int, err error) {
+func (f *guardedFile) Write(p []byte) (n int, err error) {
 	err = f.s.do(func() error {
 		m, err := f.File.Write(p[n:])
 		n += m
@@ -147,19 +147,19 @@ func (f *guarded) Write(p []byte) (n int, err error) {
 }
 
 // WriteAt implements io.WriterAt.
-func (f *guarded) WriteAt(p []byte, off int64) (n int, err error) {
+func (f *guardedFile) WriteAt(p []byte, off int64) (n int, err error) {
 	err = f.s.do(func() error { n, err = f.File.WriteAt(p, off); return err })
 	return n, err
 }
 
 // Sync implements vfs.File.
-func (f *guarded) Sync() error { return f.s.do(f.File.Sync) }
+func (f *guardedFile) Sync() error { return f.s.do(f.File.Sync) }
 
 // SyncData implements vfs.File.
-func (f *guarded) SyncData() error { return f.s.do(f.File.SyncData) }
+func (f *guardedFile) SyncData() error { return f.s.do(f.File.SyncData) }
 
 // SyncTo implements vfs.File.
-func (f *guarded) SyncTo(length int64) (full bool, err error) {
+func (f *guardedFile) SyncTo(length int64) (full bool, err error) {
 	err = f.s.do(func() error { full, err = f.File.SyncTo(length); return err })
 	return full, err
 }

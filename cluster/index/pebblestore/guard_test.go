@@ -28,9 +28,9 @@ func valueOf(round, i int) []byte {
 
 // fullRig is a store in a simulated file system that others can fill.
 type fullRig struct {
-	t    *testing.T
-	fs   *vfs.Sim
-	room *vfs.Reserve
+	t       *testing.T
+	fs      *vfs.Sim
+	reserve *vfs.Reserve
 	*pebblestore.Store
 }
 
@@ -41,18 +41,18 @@ func newFullRig(t *testing.T) *fullRig {
 		t.Fatal(err)
 	}
 	g.open()
-	if err := g.room.Fill(); err != nil {
+	if err := g.reserve.Fill(); err != nil {
 		t.Fatal(err)
 	}
 	return g
 }
 
 func (g *fullRig) tryOpen() (err error) {
-	if g.room, err = vfs.OpenReserve(g.fs, "/disk", 1<<20); err != nil {
+	if g.reserve, err = vfs.OpenReserve(g.fs, "/disk", 1<<20); err != nil {
 		g.t.Fatal(err)
 	}
 	g.Store, err = pebblestore.Open("/disk/index",
-		pebblestore.Options{FS: pebblefs.New(g.fs, vfs.ClassIndex), Room: g.room, MemTableBytes: 256 << 10,
+		pebblestore.Options{FS: pebblefs.New(g.fs, vfs.ClassIndex), Room: g.reserve, MemTableBytes: 256 << 10,
 			CacheBytes: 1 << 20})
 	return err
 }
@@ -109,7 +109,7 @@ func TestFullFileSystem(t *testing.T) {
 	}
 	g.fill()
 	round := 0
-	for !g.room.Stuck() {
+	for !g.reserve.Stuck() {
 		if round++; round > 200 {
 			t.Fatal("the reserve has no end")
 		}
@@ -121,8 +121,8 @@ func TestFullFileSystem(t *testing.T) {
 	if round < 3 {
 		t.Errorf("the reserve of %d bytes was used up by %d flushes", 1<<20, round)
 	}
-	if !g.room.Short() || g.room.Held() == 0 {
-		t.Errorf("short %v, %d bytes are left to the next start", g.room.Short(), g.room.Held())
+	if !g.reserve.Short() || g.reserve.Held() == 0 {
+		t.Errorf("short %v, %d bytes are left to the next start", g.reserve.Short(), g.reserve.Held())
 	}
 	g.want(round) // from memory
 	if err := g.Flush(); !errors.Is(err, block.NoSpace) {
@@ -143,11 +143,11 @@ func TestFullFileSystem(t *testing.T) {
 	// With room again, the waiting flush must end by itself, and the reserve must fill up.
 	g.fs.SetCapacity(0)
 	for g.Flush() != nil {
-		g.room.Retry()
+		g.reserve.Retry()
 	}
-	g.room.Retry()
-	if g.room.Short() || g.room.Held() != 1<<20 {
-		t.Errorf("short %v, %d bytes held back when there is room", g.room.Short(), g.room.Held())
+	g.reserve.Retry()
+	if g.reserve.Short() || g.reserve.Held() != 1<<20 {
+		t.Errorf("short %v, %d bytes held back when there is room", g.reserve.Short(), g.reserve.Held())
 	}
 	if err := g.Close(); err != nil {
 		t.Fatal(err)

@@ -72,7 +72,7 @@ type Store struct {
 
 	// The fields below are used by the type guard. "Parked" means that a Pebble goroutine is blocked
 	// forever (see Store.park).
-	room      *firnvfs.Reserve
+	reserve   *firnvfs.Reserve
 	lock      io.Closer
 	abandoned atomic.Bool   // Open or Close has returned before Pebble did
 	parked    chan struct{} // closed once a Pebble goroutine is parked
@@ -85,7 +85,7 @@ type Store struct {
 // Unsupported if another build wrote it. It can also fail with NoSpace, Corrupt or Internal. If the store is
 // corrupt, nothing but Pebble's own metadata is written to it.
 func Open(dir string, o Options) (*Store, error) {
-	s := &Store{failed: o.Failed, broke: make(chan struct{}), room: o.Room, parked: make(chan struct{})}
+	s := &Store{failed: o.Failed, broke: make(chan struct{}), reserve: o.Room, parked: make(chan struct{})}
 	p := s.options(o)
 	if err := check(dir, p.FS); err != nil {
 		return nil, openError(dir, err)
@@ -109,8 +109,8 @@ func Open(dir string, o Options) (*Store, error) {
 		return nil, openError(dir, cmp.Or(s.abandon(), s.parkedBy))
 	}
 	s.serving = true
-	if s.room != nil {
-		s.room.Serve()
+	if s.reserve != nil {
+		s.reserve.Serve()
 	}
 	return s, nil
 }
@@ -120,7 +120,7 @@ func Open(dir string, o Options) (*Store, error) {
 func open(dir string, o *pebble.Options) (db *pebble.DB, err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			f, ok := r.(fatal)
+			f, ok := r.(fatalPanic)
 			if !ok {
 				panic(r)
 			}
@@ -203,7 +203,7 @@ func (s *Store) options(o Options) *pebble.Options {
 		o.FS = vfs.Default
 	}
 	p := &pebble.Options{
-		FS:                          guard{o.FS, s},
+		FS:                          guardFS{o.FS, s},
 		DisableWAL:                  true,
 		CacheSize:                   o.CacheBytes,
 		MemTableSize:                o.MemTableBytes,
@@ -213,7 +213,7 @@ func (s *Store) options(o Options) *pebble.Options {
 		L0StopWritesThreshold:       64,
 		LBaseMaxBytes:               int64(o.MemTableBytes) * 2,
 		CompactionConcurrencyRange:  func() (lower, upper int) { return 1, 2 },
-		Logger:                      logger{o.Log},
+		Logger:                      pebbleLogger{o.Log},
 		EventListener: &pebble.EventListener{
 			BackgroundError: s.fail,
 			DataCorruption:  func(i pebble.DataCorruptionInfo) { s.fail(i.Details) },
@@ -229,7 +229,7 @@ func (s *Store) options(o Options) *pebble.Options {
 // fail records the first error of background work. If Options.Room is set, fail ignores a lack of space,
 // because the work is tried again.
 func (s *Store) fail(err error) {
-	if firnvfs.IsNoSpace(err) && s.room != nil {
+	if firnvfs.IsNoSpace(err) && s.reserve != nil {
 		return
 	}
 	kind := block.Internal
@@ -246,11 +246,11 @@ func (s *Store) fail(err error) {
 }
 
 // NewBatch returns an empty batch.
-func (s *Store) NewBatch() index.Batch { return &batch{b: s.db.NewBatch()} }
+func (s *Store) NewBatch() index.Batch { return &pebbleBatch{b: s.db.NewBatch()} }
 
 // Commit makes the batch visible.
 func (s *Store) Commit(b index.Batch) error {
-	p := b.(*batch)
+	p := b.(*pebbleBatch)
 	if p.err != nil {
 		return p.err
 	}
@@ -292,8 +292,8 @@ func (s *Store) Flush() error {
 func (s *Store) await(done <-chan struct{}) error {
 	s.flushing = done
 	var waits <-chan struct{}
-	if s.room != nil {
-		waits = s.room.Waits()
+	if s.reserve != nil {
+		waits = s.reserve.Waits()
 	}
 	select {
 	case <-done:
@@ -313,7 +313,7 @@ func (s *Store) await(done <-chan struct{}) error {
 }
 
 // Snapshot returns a view of what is visible now.
-func (s *Store) Snapshot() index.Snapshot { return &snapshot{s.db.NewSnapshot()} }
+func (s *Store) Snapshot() index.Snapshot { return &pebbleSnapshot{s.db.NewSnapshot()} }
 
 // Close closes the database without flushing. If the database has failed or waits for room, its files are
 // left as a crash would leave them, and its goroutines remain until the process exits.
@@ -321,8 +321,8 @@ func (s *Store) Close() error {
 	s.mu.Lock()
 	s.serving = false
 	s.mu.Unlock()
-	if s.room != nil {
-		s.room.End()
+	if s.reserve != nil {
+		s.reserve.End()
 	}
 	select {
 	case <-s.parked:
@@ -356,37 +356,37 @@ func (s *Store) abandon() error {
 // Metrics returns Pebble's metrics.
 func (s *Store) Metrics() *pebble.Metrics { return s.db.Metrics() }
 
-type batch struct {
+type pebbleBatch struct {
 	b   *pebble.Batch
 	err error
 }
 
-func (b *batch) note(err error) {
+func (b *pebbleBatch) note(err error) {
 	if err != nil && b.err == nil {
 		b.err = block.Wrap(block.Internal, err, "index: batch")
 	}
 }
 
 // Set maps key to value.
-func (b *batch) Set(key, value []byte) { b.note(b.b.Set(key, value, nil)) }
+func (b *pebbleBatch) Set(key, value []byte) { b.note(b.b.Set(key, value, nil)) }
 
 // Delete removes key.
-func (b *batch) Delete(key []byte) { b.note(b.b.Delete(key, nil)) }
+func (b *pebbleBatch) Delete(key []byte) { b.note(b.b.Delete(key, nil)) }
 
 // DeleteRange removes the keys in [from, to).
-func (b *batch) DeleteRange(from, to []byte) {
+func (b *pebbleBatch) DeleteRange(from, to []byte) {
 	if bytes.Compare(from, to) < 0 {
 		b.note(b.b.DeleteRange(from, to, nil))
 	}
 }
 
 // Size returns the encoded size in bytes.
-func (b *batch) Size() int { return b.b.Len() }
+func (b *pebbleBatch) Size() int { return b.b.Len() }
 
-type snapshot struct{ s *pebble.Snapshot }
+type pebbleSnapshot struct{ s *pebble.Snapshot }
 
 // Get returns the value of key.
-func (s *snapshot) Get(dst, key []byte) ([]byte, bool, error) {
+func (s *pebbleSnapshot) Get(dst, key []byte) ([]byte, bool, error) {
 	value, closer, err := s.s.Get(key)
 	switch {
 	case errors.Is(err, pebble.ErrNotFound):
@@ -402,34 +402,34 @@ func (s *snapshot) Get(dst, key []byte) ([]byte, bool, error) {
 }
 
 // Iterate returns an iterator over [from, to).
-func (s *snapshot) Iterate(from, to []byte) (index.Iterator, error) {
+func (s *pebbleSnapshot) Iterate(from, to []byte) (index.Iterator, error) {
 	it, err := s.s.NewIter(&pebble.IterOptions{LowerBound: bytes.Clone(from), UpperBound: bytes.Clone(to)})
 	if err != nil {
 		return nil, readError(err)
 	}
-	return &iterator{it: it}, nil
+	return &pebbleIterator{it: it}, nil
 }
 
 // Close releases the view.
-func (s *snapshot) Close() error {
+func (s *pebbleSnapshot) Close() error {
 	if err := s.s.Close(); err != nil {
 		return readError(err)
 	}
 	return nil
 }
 
-type iterator struct {
+type pebbleIterator struct {
 	it  *pebble.Iterator
 	err error
 }
 
 // Seek moves to the first key at or after key.
-func (it *iterator) Seek(key []byte) bool { return it.at(it.it.SeekGE(key)) }
+func (it *pebbleIterator) Seek(key []byte) bool { return it.at(it.it.SeekGE(key)) }
 
 // Next moves to the following key.
-func (it *iterator) Next() bool { return it.at(it.it.Next()) }
+func (it *pebbleIterator) Next() bool { return it.at(it.it.Next()) }
 
-func (it *iterator) at(ok bool) bool {
+func (it *pebbleIterator) at(ok bool) bool {
 	if !ok {
 		if err := it.it.Error(); err != nil && it.err == nil {
 			it.err = readError(err)
@@ -439,16 +439,16 @@ func (it *iterator) at(ok bool) bool {
 }
 
 // Key returns the current key.
-func (it *iterator) Key() []byte { return it.it.Key() }
+func (it *pebbleIterator) Key() []byte { return it.it.Key() }
 
 // Value returns the current value.
-func (it *iterator) Value() []byte { return it.it.Value() }
+func (it *pebbleIterator) Value() []byte { return it.it.Value() }
 
 // Err returns the error that ended the iteration, if any.
-func (it *iterator) Err() error { return it.err }
+func (it *pebbleIterator) Err() error { return it.err }
 
 // Close closes the iterator.
-func (it *iterator) Close() error {
+func (it *pebbleIterator) Close() error {
 	if err := it.it.Close(); err != nil {
 		return readError(err)
 	}
@@ -463,26 +463,26 @@ func readError(err error) error {
 	return block.Wrap(kind, firstLine{err}, "index: read")
 }
 
-// logger forwards Pebble's messages.
-type logger struct{ log *slog.Logger }
+// pebbleLogger forwards Pebble's messages.
+type pebbleLogger struct{ log *slog.Logger }
 
 // Infof logs at debug level, because these messages only help developers.
-func (l logger) Infof(format string, args ...any) {
+func (l pebbleLogger) Infof(format string, args ...any) {
 	l.log.Debug("pebble", "text", fmt.Sprintf(format, args...))
 }
 
 // Errorf logs an error that Pebble reports. Errors that end the index also reach Options.Failed.
-func (l logger) Errorf(format string, args ...any) {
+func (l pebbleLogger) Errorf(format string, args ...any) {
 	l.log.Warn("the index of a disk reports an error", "err", fmt.Sprintf(format, args...))
 }
 
-// fatal is the value that Fatalf panics with.
-type fatal struct{ err error }
+// fatalPanic is the value that Fatalf panics with.
+type fatalPanic struct{ err error }
 
 // Fatalf is called for errors that Pebble cannot survive, and must not return. guard does not let
 // file errors through to the places that call Fatalf, and open recovers from the panic.
-func (l logger) Fatalf(format string, args ...any) {
-	f := fatal{fmt.Errorf("pebble: "+format, args...)}
+func (l pebbleLogger) Fatalf(format string, args ...any) {
+	f := fatalPanic{fmt.Errorf("pebble: "+format, args...)}
 	for _, a := range args {
 		if err, ok := a.(error); ok {
 			f.err = err

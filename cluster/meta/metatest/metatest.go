@@ -48,7 +48,7 @@ func Run(t *testing.T, k Kind) {
 		{"WatchTellsChanges", testWatchChanges},
 		{"WatchTellsEndedLeases", testWatchLease},
 		{"WatchStops", testWatchStops},
-		{"MirrorFollows", testMirror},
+		{"MirrorFollows", testWatchCache},
 		{"CanceledContext", testCanceled},
 		{"ISCSITargets", testISCSITargets},
 		{"ISCSIRules", testISCSIRules},
@@ -319,8 +319,8 @@ func (e *env) putBriefly(key string) meta.LeaseID {
 	}
 }
 
-// answer calls KeepAlive or Revoke until the store answers. These calls give up after a second.
-func (e *env) answer(call func(context.Context, meta.LeaseID) error, id meta.LeaseID) (err error) {
+// respond calls KeepAlive or Revoke until the store answers. These calls give up after a second.
+func (e *env) respond(call func(context.Context, meta.LeaseID) error, id meta.LeaseID) (err error) {
 	for range 30 {
 		if err = call(e.ctx, id); !errors.Is(err, block.Unavailable) {
 			break
@@ -336,7 +336,7 @@ func testLeaseEnds(t *testing.T, e *env) {
 	if !e.get("stays").Exists() {
 		t.Fatal("a key without a lease vanished")
 	}
-	e.wantKind(e.answer(e.s.KeepAlive, lease), block.NotFound)
+	e.wantKind(e.respond(e.s.KeepAlive, lease), block.NotFound)
 	_, err := e.s.Txn(e.ctx, meta.Txn{Then: []meta.Op{meta.Put(e.at+"late", nil, lease)}})
 	e.wantKind(err, block.NotFound)
 }
@@ -347,24 +347,24 @@ func testKeepAlive(t *testing.T, e *env) {
 	e.put("k", "v", lease)
 	for range 20 {
 		e.kind.Pass(ttl / 16)
-		e.ok(e.answer(e.s.KeepAlive, lease))
+		e.ok(e.respond(e.s.KeepAlive, lease))
 	}
 	if !e.get("k").Exists() {
 		t.Fatal("the key of a living lease vanished")
 	}
-	e.wantKind(e.answer(e.s.KeepAlive, lease+1<<40), block.NotFound)
+	e.wantKind(e.respond(e.s.KeepAlive, lease+1<<40), block.NotFound)
 }
 
 func testRevoke(t *testing.T, e *env) {
 	lease := e.grant(longTTL)
 	e.put("a", "v", lease)
 	e.put("b", "v", lease)
-	e.ok(e.answer(e.s.Revoke, lease))
+	e.ok(e.respond(e.s.Revoke, lease))
 	if e.get("a").Exists() || e.get("b").Exists() {
 		t.Fatal("keys of a revoked lease exist")
 	}
-	e.ok(e.answer(e.s.Revoke, lease))
-	e.wantKind(e.answer(e.s.KeepAlive, lease), block.NotFound)
+	e.ok(e.respond(e.s.Revoke, lease))
+	e.wantKind(e.respond(e.s.KeepAlive, lease), block.NotFound)
 }
 
 func testMoveLease(t *testing.T, e *env) {
@@ -373,14 +373,14 @@ func testMoveLease(t *testing.T, e *env) {
 	e.put("moved", "v", second)
 	e.put("freed", "v", first)
 	e.put("freed", "v", 0)
-	e.ok(e.answer(e.s.Revoke, first))
+	e.ok(e.respond(e.s.Revoke, first))
 	if kv := e.get("moved"); kv.Lease != second {
 		t.Fatalf("a key moved to lease %d: %+v", second, kv)
 	}
 	if kv := e.get("freed"); !kv.Exists() || kv.Lease != 0 {
 		t.Fatalf("a freed key: %+v", kv)
 	}
-	e.ok(e.answer(e.s.Revoke, second))
+	e.ok(e.respond(e.s.Revoke, second))
 	if e.get("moved").Exists() {
 		t.Fatal("a key outlived the lease it was moved to")
 	}
@@ -470,7 +470,7 @@ func testWatchStops(t *testing.T, e *env) {
 	})
 }
 
-func testMirror(t *testing.T, e *env) {
+func testWatchCache(t *testing.T, e *env) {
 	e.put("m/old", "1", 0)
 	told := map[string]string{}
 	var m *meta.Mirror

@@ -24,34 +24,34 @@ const (
 	maxInstalls = 2
 	// copyChunks is how many chunks are replaced in one batch.
 	copyChunks = 8
-	// copyAsks bounds the requests for data in flight, of 1 MiB each.
-	copyAsks = 4
-	// copyPatience is the timeout of a request, including any delay from the sender's rate limit.
-	copyPatience = 10 * time.Second
+	// copyCalls bounds the requests for data in flight, of 1 MiB each.
+	copyCalls = 4
+	// copyTimeout is the timeout of a request, including any delay from the sender's rate limit.
+	copyTimeout = 10 * time.Second
 	// copyPause is the pause between two attempts. It grows with the number of failed attempts, up to
 	// maxCopyPauses * copyPause. A pausing copy does not count against maxInstalls, so the copy of another
 	// replica can start.
 	copyPause     = 500 * time.Millisecond
 	maxCopyPauses = 4
-	// roomPatience is how long an attempt waits for room on the disk. The next attempt gets a newer
+	// spaceTimeout is how long an attempt waits for room on the disk. The next attempt gets a newer
 	// view, in which more data may have been deleted.
-	roomPatience = time.Minute
+	spaceTimeout = time.Minute
 )
 
 // Receiver holds the copies that this node's replicas are receiving or waiting for.
 type Receiver struct {
 	cfg      Config
 	stopping bool
-	all      map[block.GroupID]*install
+	all      map[block.GroupID]*replicaInstall
 	active   map[Disk]int // number of running copies
-	asks     map[uint64]*ask
+	calls    map[uint64]*pendingCall
 	last     uint64
 }
 
 // NewReceiver returns a Receiver without copies.
 func NewReceiver(cfg Config) *Receiver {
-	return &Receiver{cfg: cfg, all: make(map[block.GroupID]*install), active: make(map[Disk]int),
-		asks: make(map[uint64]*ask)}
+	return &Receiver{cfg: cfg, all: make(map[block.GroupID]*replicaInstall), active: make(map[Disk]int),
+		calls: make(map[uint64]*pendingCall)}
 }
 
 // Fills reports whether a replica of the group is being filled, or is waiting to be filled.
@@ -70,20 +70,20 @@ func (rc *Receiver) Demand(index uint64) {
 	}
 }
 
-// ask is a request that waits for its answer.
-type ask struct {
-	in    *install
+// pendingCall is a request that waits for its answer.
+type pendingCall struct {
+	in    *replicaInstall
 	timer loop.Timer
 	done  func(*wire.CopyAnswer, *payload.Buf)
 }
 
-// install brings one replica up to the state of another one. The replica is closed meanwhile. Once part
+// replicaInstall brings one replica up to the state of another one. The replica is closed meanwhile. Once part
 // of its state has been replaced, it stays closed until a copy is complete, however many attempts,
 // views and restarts that takes.
 //
 // An attempt is a chain of steps, each of which starts the next. It ends in finish or in failIf.
 // After a failure the next attempt uses another sender.
-type install struct {
+type replicaInstall struct {
 	receiver *Receiver
 	rep      Replica
 	at       uint64         // the index that a view has to reach
@@ -121,7 +121,7 @@ func (rc *Receiver) Start(rep Replica, leader block.NodeID, at uint64) {
 	if rc.all[rep.Key().Group] != nil {
 		return
 	}
-	in := &install{receiver: rc, rep: rep, prefer: leader, at: at}
+	in := &replicaInstall{receiver: rc, rep: rep, prefer: leader, at: at}
 	if target, mixed := rep.State().Installing(); mixed {
 		in.at = max(in.at, target)
 	}
@@ -147,7 +147,7 @@ func (rc *Receiver) launch() {
 
 // next returns the copy to start next, or nil: the one with the fewest failures, among those whose
 // disk runs fewer than maxInstalls copies.
-func (rc *Receiver) next() (first *install) {
+func (rc *Receiver) next() (first *replicaInstall) {
 	for _, id := range slices.Sorted(maps.Keys(rc.all)) {
 		if in := rc.all[id]; !in.active && !in.resting && rc.active[in.rep.Disk()] < maxInstalls &&
 			(first == nil || in.turn < first.turn) {
@@ -158,7 +158,7 @@ func (rc *Receiver) next() (first *install) {
 }
 
 // rest makes a failed copy pause, so that others can run.
-func (rc *Receiver) rest(in *install) {
+func (rc *Receiver) rest(in *replicaInstall) {
 	in.resting = true
 	rc.pass(in)
 	attempt := in.attempt
@@ -180,13 +180,13 @@ func (rc *Receiver) Cancel(rep Replica) {
 	rc.remove(in)
 }
 
-func (rc *Receiver) remove(in *install) {
+func (rc *Receiver) remove(in *replicaInstall) {
 	delete(rc.all, in.rep.Key().Group)
 	rc.pass(in)
 }
 
 // pass stops counting a copy against maxInstalls, so that the next copy can start.
-func (rc *Receiver) pass(in *install) {
+func (rc *Receiver) pass(in *replicaInstall) {
 	if in.active {
 		in.active = false
 		rc.active[in.rep.Disk()]--
@@ -214,12 +214,12 @@ func (rc *Receiver) Lost(node block.NodeID) {
 // Answered handles the answer to a request, and releases m.
 func (rc *Receiver) Answered(m transport.Message) {
 	a := new(wire.CopyAnswer)
-	if wire.DecodeCopyAnswer(m.Header, a) != nil || rc.asks[a.ID] == nil {
+	if wire.DecodeCopyAnswer(m.Header, a) != nil || rc.calls[a.ID] == nil {
 		m.Release()
 		return
 	}
-	q := rc.asks[a.ID]
-	delete(rc.asks, a.ID)
+	q := rc.calls[a.ID]
+	delete(rc.calls, a.ID)
 	q.timer.Stop()
 	var buf *payload.Buf
 	if len(m.Payloads) == 1 {
@@ -229,18 +229,18 @@ func (rc *Receiver) Answered(m transport.Message) {
 	q.done(a, buf)
 }
 
-// ask sends a request. If the attempt is still running when the answer arrives, done is called with
+// call sends a request. If the attempt is still running when the answer arrives, done is called with
 // it and takes over the payload. A missing answer, or any status other than CopyOK, ends the
 // attempt.
-func (in *install) ask(q *wire.CopyRequest, done func(*wire.CopyAnswer, *payload.Buf)) {
+func (in *replicaInstall) call(q *wire.CopyRequest, done func(*wire.CopyAnswer, *payload.Buf)) {
 	rc := in.receiver
 	rc.last++
 	q.ID, q.Group, q.View = rc.last, in.rep.Key().Group, in.view
 	attempt := in.attempt
-	w := &ask{in: in}
-	w.timer = rc.cfg.Loop.After(copyPatience, func() {
-		delete(rc.asks, q.ID)
-		in.failIf(attempt, "no answer within %v", copyPatience)
+	w := &pendingCall{in: in}
+	w.timer = rc.cfg.Loop.After(copyTimeout, func() {
+		delete(rc.calls, q.ID)
+		in.failIf(attempt, "no answer within %v", copyTimeout)
 	})
 	w.done = func(a *wire.CopyAnswer, buf *payload.Buf) {
 		switch {
@@ -256,7 +256,7 @@ func (in *install) ask(q *wire.CopyRequest, done func(*wire.CopyAnswer, *payload
 		}
 		drop(buf)
 	}
-	rc.asks[q.ID] = w
+	rc.calls[q.ID] = w
 	if !in.sender.Send(transport.Data, transport.Message{Type: transport.TypeCopy,
 		Header: wire.AppendCopyRequest(nil, q)}) {
 		rc.cfg.Loop.Post(func() { in.failIf(attempt, "the connection is gone") })
@@ -265,14 +265,14 @@ func (in *install) ask(q *wire.CopyRequest, done func(*wire.CopyAnswer, *payload
 
 // end releases the attempt's resources. If one of its jobs is still running, the next attempt waits for
 // that job.
-func (in *install) end() {
+func (in *replicaInstall) end() {
 	in.attempt++
 	in.next, in.pending, in.full = 0, 0, 0
 	rc := in.receiver
-	for _, id := range slices.Sorted(maps.Keys(rc.asks)) {
-		if q := rc.asks[id]; q.in == in {
+	for _, id := range slices.Sorted(maps.Keys(rc.calls)) {
+		if q := rc.calls[id]; q.in == in {
 			q.timer.Stop()
-			delete(rc.asks, id)
+			delete(rc.calls, id)
 		}
 	}
 	if in.view != 0 && in.sender != nil {
@@ -289,7 +289,7 @@ func (in *install) end() {
 
 // failIf ends an attempt if it is still running, and schedules the next one. If nothing has been
 // changed yet, it instead reopens the replica, which may then catch up from the log.
-func (in *install) failIf(attempt uint64, format string, args ...any) {
+func (in *replicaInstall) failIf(attempt uint64, format string, args ...any) {
 	rc, rep := in.receiver, in.rep
 	if in.attempt != attempt || rc.all[rep.Key().Group] != in {
 		return
@@ -311,13 +311,13 @@ func (in *install) failIf(attempt uint64, format string, args ...any) {
 }
 
 // over reports whether the steps of an attempt must stop.
-func (in *install) over(attempt uint64) bool {
+func (in *replicaInstall) over(attempt uint64) bool {
 	return in.attempt != attempt || in.rep.Disk().Failed() || in.receiver.stopping
 }
 
 // whenDrained runs fn once the replica has no changes left in memory and no index job in flight. It starts
 // checkpoints as needed. If whole is true, it also waits until State().Unmerged() is false.
-func (in *install) whenDrained(whole bool, fn func()) {
+func (in *replicaInstall) whenDrained(whole bool, fn func()) {
 	rep := in.rep
 	ready := rep.State().Drained() && !(whole && rep.State().Unmerged())
 	switch {
@@ -332,7 +332,7 @@ func (in *install) whenDrained(whole bool, fn func()) {
 }
 
 // save runs a checkpoint or a flush once the disk is idle, and then fn, unless the attempt is over.
-func (in *install) save(job func(done func(error)), fn func()) {
+func (in *replicaInstall) save(job func(done func(error)), fn func()) {
 	attempt := in.attempt
 	in.rep.Disk().WhenIdle(func() {
 		if in.over(attempt) {
@@ -347,7 +347,7 @@ func (in *install) save(job func(done func(error)), fn func()) {
 }
 
 // later runs fn at the next tick of upkeep, if the attempt is still running.
-func (in *install) later(fn func()) {
+func (in *replicaInstall) later(fn func()) {
 	attempt := in.attempt
 	in.receiver.cfg.Loop.After(in.receiver.cfg.Upkeep, func() {
 		if !in.over(attempt) {
@@ -358,7 +358,7 @@ func (in *install) later(fn func()) {
 
 // drain makes all applied entries durable. The resulting state is the starting point of the copy, which rule
 // C3 calls M. drain then calls in.open.
-func (in *install) drain() {
+func (in *replicaInstall) drain() {
 	if _, mixed := in.rep.State().Installing(); mixed {
 		in.whenDrained(false, in.open)
 		return
@@ -374,7 +374,7 @@ func (in *install) drain() {
 }
 
 // open asks another replica for a view of its state.
-func (in *install) open() {
+func (in *replicaInstall) open() {
 	rc, attempt := in.receiver, in.attempt
 	ids := in.rep.Others(in.prefer) // each attempt starts with a different replica
 	if len(ids) == 0 {
@@ -391,7 +391,7 @@ func (in *install) open() {
 		in.failIf(attempt, "its address is not known")
 		return
 	}
-	in.ask(&wire.CopyRequest{Kind: wire.CopyOpen, Replica: in.rep.Key().Replica, At: in.at},
+	in.call(&wire.CopyRequest{Kind: wire.CopyOpen, Replica: in.rep.Key().Replica, At: in.at},
 		func(a *wire.CopyAnswer, buf *payload.Buf) {
 			drop(buf)
 			in.unable = 0
@@ -409,9 +409,9 @@ func drop(buf *payload.Buf) {
 }
 
 // scan requests all records of a range, page by page, and then calls done.
-func (in *install) scan(from, to []byte, take func([]index.Record) error, done func()) {
+func (in *replicaInstall) scan(from, to []byte, take func([]index.Record) error, done func()) {
 	attempt := in.attempt
-	in.ask(&wire.CopyRequest{Kind: wire.CopyScan, From: from, To: to}, func(a *wire.CopyAnswer, buf *payload.Buf) {
+	in.call(&wire.CopyRequest{Kind: wire.CopyScan, From: from, To: to}, func(a *wire.CopyAnswer, buf *payload.Buf) {
 		drop(buf)
 		recs := make([]index.Record, len(a.Records))
 		for i, r := range a.Records {
@@ -431,7 +431,7 @@ func (in *install) scan(from, to []byte, take func([]index.Record) error, done f
 }
 
 // head checks that the view is recent enough and includes this replica as a member.
-func (in *install) head() {
+func (in *replicaInstall) head() {
 	attempt := in.attempt
 	at, _, members, err := in.copy.HeadDone()
 	if err == nil {
@@ -457,7 +457,7 @@ func (in *install) head() {
 }
 
 // run runs a job of the copy. An error takes the disk out of use (L8).
-func (in *install) run(job *index.Job, done func()) {
+func (in *replicaInstall) run(job *index.Job, done func()) {
 	attempt, c := in.attempt, in.copy
 	in.working = true
 	in.rep.Disk().Background(job, func(err error) {
@@ -473,7 +473,7 @@ func (in *install) run(job *index.Job, done func()) {
 }
 
 // chunks continues with the next few chunks.
-func (in *install) chunks() {
+func (in *replicaInstall) chunks() {
 	c, attempt := in.copy, in.attempt
 	if in.began == 0 {
 		in.began = in.receiver.cfg.Loop.Now()
@@ -497,17 +497,17 @@ func (in *install) chunks() {
 }
 
 // fetch requests the data that the chunks lack.
-func (in *install) fetch() {
+func (in *replicaInstall) fetch() {
 	in.next, in.pending = 0, 0
 	in.fetchMore()
 }
 
-func (in *install) fetchMore() {
+func (in *replicaInstall) fetchMore() {
 	c, attempt := in.copy, in.attempt
 	needs := c.Needs()
-	for in.next < len(needs) && in.pending < copyAsks {
+	for in.next < len(needs) && in.pending < copyCalls {
 		if !in.rep.Disk().RoomForCopy() {
-			in.awaitRoom()
+			in.awaitSpace()
 			return
 		}
 		in.full = 0
@@ -522,15 +522,15 @@ func (in *install) fetchMore() {
 		}
 		part := needs[from:in.next]
 		in.pending++
-		in.ask(q, func(_ *wire.CopyAnswer, buf *payload.Buf) { in.store(part, blocks, buf) })
+		in.call(q, func(_ *wire.CopyAnswer, buf *payload.Buf) { in.store(part, blocks, buf) })
 	}
 	if in.pending == 0 && in.next == len(needs) && !in.over(attempt) {
 		in.whenDrained(false, func() { in.run(c.Replace(), in.chunks) })
 	}
 }
 
-// awaitRoom resumes fetching when there is room.
-func (in *install) awaitRoom() {
+// awaitSpace resumes fetching when there is room.
+func (in *replicaInstall) awaitSpace() {
 	now := in.receiver.cfg.Loop.Now()
 	in.rep.Disk().NeedRoom()
 	if in.full == 0 {
@@ -538,7 +538,7 @@ func (in *install) awaitRoom() {
 	}
 	switch {
 	case in.pending > 0: // the next answer checks again
-	case now.Sub(in.full) >= roomPatience:
+	case now.Sub(in.full) >= spaceTimeout:
 		in.failIf(in.attempt, "its disk has no room")
 	default:
 		in.later(in.fetchMore)
@@ -546,7 +546,7 @@ func (in *install) awaitRoom() {
 }
 
 // store checks the received data and writes it to the disk.
-func (in *install) store(part []index.Need, blocks int, buf *payload.Buf) {
+func (in *replicaInstall) store(part []index.Need, blocks int, buf *payload.Buf) {
 	rc, c, attempt := in.receiver, in.copy, in.attempt
 	if buf == nil || buf.Len() != blocks*block.Size {
 		drop(buf)
@@ -590,7 +590,7 @@ func (in *install) store(part []index.Need, blocks int, buf *payload.Buf) {
 // finish runs after all chunks are copied. It takes over the rest of the replica's state from the view, and
 // opens the replica once that state is durable. If the replica opened earlier, a crash could leave a gap
 // between its state and the start of its log, and by then no other replica might be left to fill the gap.
-func (in *install) finish() {
+func (in *replicaInstall) finish() {
 	rep, rc := in.rep, in.receiver
 	in.run(in.copy.Finish(), func() {
 		_, total := in.copy.Chunks()

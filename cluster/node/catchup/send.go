@@ -20,8 +20,8 @@ const (
 	// maxViews bounds the open views of the replicas on one disk. The limit is per disk, because views
 	// on a hung disk stay open.
 	maxViews = 4
-	// maxViewAsks bounds the unanswered requests of one view.
-	maxViewAsks = 16
+	// maxViewCalls bounds the unanswered requests of one view.
+	maxViewCalls = 16
 	// viewIdle is how long a view may go without requests before it is closed.
 	viewIdle = 15 * time.Second
 	// viewAge is the maximum age of a view. An open view keeps old state in the index. It also
@@ -36,27 +36,27 @@ const (
 type Sender struct {
 	cfg      Config
 	stopping bool
-	open     map[uint64]*view
+	open     map[uint64]*pinnedView
 	onDisk   map[Disk]int // number of views, including those that are being opened or released
 	last     uint64
 	budget   pace.Budget // rate limit for the data sent from all views
 }
 
-// view is one replica's state at one index, pinned for one reader.
-type view struct {
+// pinnedView is one replica's state at one index, pinned for one reader.
+type pinnedView struct {
 	id          uint64
 	rep         Replica
 	state       *index.View
 	unpin       func()
 	since, used clock.Instant
-	asks        int // requests being answered
+	calls       int // requests being answered
 	paced       int // requests waiting for their turn; they hold no resources
 	gone        bool
 }
 
 // NewSender returns a Sender without views.
 func NewSender(cfg Config) *Sender {
-	return &Sender{cfg: cfg, open: make(map[uint64]*view), onDisk: make(map[Disk]int)}
+	return &Sender{cfg: cfg, open: make(map[uint64]*pinnedView), onDisk: make(map[Disk]int)}
 }
 
 // Uses reports whether the disk has a view.
@@ -73,12 +73,12 @@ func (s *Sender) Request(p transport.Peer, header []byte) {
 		s.begin(p, q)
 	case v == nil || v.rep.Key().Group != q.Group:
 		if q.Kind != wire.CopyClose {
-			s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyGone}, nil)
+			s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyGone}, nil)
 		}
 	case q.Kind == wire.CopyClose:
 		s.end(v)
-	case v.asks+v.paced >= maxViewAsks:
-		s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyBusy}, nil)
+	case v.calls+v.paced >= maxViewCalls:
+		s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyBusy}, nil)
 	case q.Kind == wire.CopyScan:
 		s.scan(p, v, q)
 	default:
@@ -86,7 +86,7 @@ func (s *Sender) Request(p transport.Peer, header []byte) {
 	}
 }
 
-func (s *Sender) answer(p transport.Peer, a *wire.CopyAnswer, bufs []*payload.Buf) {
+func (s *Sender) respond(p transport.Peer, a *wire.CopyAnswer, bufs []*payload.Buf) {
 	p.Send(transport.Data,
 		transport.Message{Type: transport.TypeCopied, Header: wire.AppendCopyAnswer(nil, a), Payloads: bufs})
 }
@@ -102,7 +102,7 @@ func (s *Sender) begin(p transport.Peer, q *wire.CopyRequest) {
 		applied, _ := rep.State().Applied()
 		return applied >= q.At && rep.Key().Replica != q.Replica
 	}
-	refuse := func(st wire.CopyStatus) { s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: st}, nil) }
+	refuse := func(st wire.CopyStatus) { s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: st}, nil) }
 	switch {
 	case !able():
 		refuse(wire.CopyUnable)
@@ -125,10 +125,10 @@ func (s *Sender) begin(p transport.Peer, q *wire.CopyRequest) {
 		}
 		s.last++
 		now := s.cfg.Loop.Now()
-		v := &view{id: s.last, rep: rep, state: state, unpin: d.Log().Pin(), since: now, used: now}
+		v := &pinnedView{id: s.last, rep: rep, state: state, unpin: d.Log().Pin(), since: now, used: now}
 		s.open[v.id] = v
 		s.cfg.Counters.CopyViews++
-		s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyOK, View: v.id,
+		s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyOK, View: v.id,
 			Bytes: uint64(rep.State().DataBytes())}, nil)
 	}
 	if !rep.State().Unmerged() {
@@ -151,19 +151,19 @@ func (s *Sender) begin(p transport.Peer, q *wire.CopyRequest) {
 }
 
 // read runs a view's blocking read off the Loop.
-func (s *Sender) read(v *view, work, done func()) {
-	v.asks++
+func (s *Sender) read(v *pinnedView, work, done func()) {
+	v.calls++
 	v.rep.Disk().Load(work, func() {
-		v.asks--
+		v.calls--
 		v.used = s.cfg.Loop.Now()
 		done()
-		if v.gone && v.asks == 0 {
+		if v.gone && v.calls == 0 {
 			s.release(v)
 		}
 	})
 }
 
-func (s *Sender) scan(p transport.Peer, v *view, q *wire.CopyRequest) {
+func (s *Sender) scan(p transport.Peer, v *pinnedView, q *wire.CopyRequest) {
 	a := &wire.CopyAnswer{ID: q.ID, View: v.id, Status: wire.CopyOK}
 	var err error
 	s.read(v, func() {
@@ -177,12 +177,12 @@ func (s *Sender) scan(p transport.Peer, v *view, q *wire.CopyRequest) {
 			v.rep.Logger().Warn("cannot read the index for a replica that is being filled", "err", err)
 			a = &wire.CopyAnswer{ID: q.ID, Status: wire.CopyFailed}
 		}
-		s.answer(p, a, nil)
+		s.respond(p, a, nil)
 	})
 }
 
 // data reads blocks and sends them, at the pace set for copies.
-func (s *Sender) data(p transport.Peer, v *view, q *wire.CopyRequest) {
+func (s *Sender) data(p transport.Peer, v *pinnedView, q *wire.CopyRequest) {
 	blocks := 0
 	for i := range q.Runs {
 		blocks += int(q.Runs[i].Count)
@@ -194,7 +194,7 @@ func (s *Sender) data(p transport.Peer, v *view, q *wire.CopyRequest) {
 	s.cfg.Loop.After(wait, func() {
 		v.paced--
 		if v.gone {
-			s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyGone}, nil)
+			s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyGone}, nil)
 			return
 		}
 		buf := payload.New(blocks * block.Size)
@@ -210,11 +210,11 @@ func (s *Sender) data(p transport.Peer, v *view, q *wire.CopyRequest) {
 					v.rep.Suspect(blocks)
 				}
 				v.rep.Logger().Warn("cannot read blocks for a replica that is being filled", "err", err)
-				s.answer(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyFailed}, nil)
+				s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyFailed}, nil)
 				return
 			}
 			s.cfg.Counters.CopyBytesOut += uint64(buf.Len())
-			s.answer(p, &wire.CopyAnswer{ID: q.ID, View: v.id, Status: wire.CopyOK}, []*payload.Buf{buf})
+			s.respond(p, &wire.CopyAnswer{ID: q.ID, View: v.id, Status: wire.CopyOK}, []*payload.Buf{buf})
 		})
 	})
 }
@@ -247,7 +247,7 @@ func (s *Sender) Upkeep(now clock.Instant) {
 		v := s.open[id]
 		d, age := v.rep.Disk(), now.Sub(v.since)
 		switch {
-		case d.Failed(), age >= viewAge, v.asks+v.paced == 0 && now.Sub(v.used) >= viewIdle,
+		case d.Failed(), age >= viewAge, v.calls+v.paced == 0 && now.Sub(v.used) >= viewIdle,
 			age >= viewShort && d.Log().Shortage():
 			s.end(v)
 		}
@@ -255,10 +255,10 @@ func (s *Sender) Upkeep(now clock.Instant) {
 }
 
 // end closes a view. Its resources are released once no read uses them.
-func (s *Sender) end(v *view) {
+func (s *Sender) end(v *pinnedView) {
 	delete(s.open, v.id)
 	v.gone = true
-	if v.asks == 0 {
+	if v.calls == 0 {
 		s.release(v)
 	}
 }
@@ -280,7 +280,7 @@ func (s *Sender) Stop() {
 	}
 }
 
-func (s *Sender) release(v *view) {
+func (s *Sender) release(v *pinnedView) {
 	s.onDisk[v.rep.Disk()]--
 	v.unpin()
 	v.state.Release()

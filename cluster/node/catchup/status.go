@@ -23,7 +23,7 @@ type Status struct {
 	Left time.Duration
 }
 
-func (in *install) status(now clock.Instant) *Status {
+func (in *replicaInstall) status(now clock.Instant) *Status {
 	s := &Status{Bytes: in.bytes}
 	if in.view == 0 || in.copy == nil {
 		return s

@@ -27,38 +27,38 @@ type Disk struct {
 	Replicas []Replica
 }
 
-// census tells gateways what the trash and expendable snapshots take on disks that are filling up, so that they
-// delete only what frees bytes there (O1). It needs no object store. What snapshots hold is counted chunk by chunk
-// in the index, and only while reports are asked for.
-type census struct {
+// spaceCensus tells gateways what the trash and expendable snapshots take on disks that are filling up,
+// so that they delete only what frees bytes there (O1). It needs no object store. What snapshots hold
+// is counted chunk by chunk in the index, and only while reports are asked for.
+type spaceCensus struct {
 	tier    *Tier
 	running bool
 	restTo  clock.Instant
 	// found is the result of the last count, and now that of the present one so far.
-	found, now map[holder]int64
+	found, now map[blockHolder]int64
 }
 
-// holder stands for the snapshots that see some blocks of a disk. The field Bytes is unused.
-type holder struct {
+// blockHolder stands for the snapshots that see some blocks of a disk. The field Bytes is unused.
+type blockHolder struct {
 	disk block.DiskID
 	wire.HeldBytes
 }
 
-// share is the part of a volume that is still to be counted in one replica.
-type share struct {
+// censusShare is the part of a volume that is still to be counted in one replica.
+type censusShare struct {
 	disk      block.DiskID
 	next      chunkOf
 	snapshots []meta.Snapshot
 }
 
 // report adds the disks that are filling up to r, and begins the next count if it is due.
-func (c *census) report(r *wire.TierReport) {
+func (c *spaceCensus) report(r *wire.TierReport) {
 	disks := c.tier.host.Filling()
 	if len(disks) == 0 {
 		c.found = nil
 		return
 	}
-	var shares []share
+	var shares []censusShare
 	most := max(1, wire.MaxDiskUses/len(disks))
 	for _, d := range disks {
 		use, trash := wire.DiskUse{Disk: d.ID, Held: c.held(d.ID, most)}, map[block.VolumeID]int64{}
@@ -71,7 +71,7 @@ func (c *census) report(r *wire.TierReport) {
 				case c.tier.host.Trashed(v):
 					trash[v.Volume] += bytes
 				case rep.State().SnapshotUsage(v.Volume) > 0:
-					shares = append(shares, share{disk: d.ID, next: chunkOf{key: rep.Key(), volume: v.Volume}})
+					shares = append(shares, censusShare{disk: d.ID, next: chunkOf{key: rep.Key(), volume: v.Volume}})
 				}
 			})
 		}
@@ -90,7 +90,7 @@ func (c *census) report(r *wire.TierReport) {
 }
 
 // held returns what is known of a disk. If that is too much, it prefers what few snapshots hold.
-func (c *census) held(disk block.DiskID, most int) (out []wire.HeldBytes) {
+func (c *spaceCensus) held(disk block.DiskID, most int) (out []wire.HeldBytes) {
 	known := c.found
 	if len(known) == 0 {
 		known = c.now
@@ -108,9 +108,9 @@ func (c *census) held(disk block.DiskID, most int) (out []wire.HeldBytes) {
 }
 
 // begin counts the shares of those volumes that have expendable snapshots.
-func (c *census) begin(shares []share) {
+func (c *spaceCensus) begin(shares []censusShare) {
 	t := c.tier
-	c.running, c.now = true, map[holder]int64{}
+	c.running, c.now = true, map[blockHolder]int64{}
 	began := t.loop.Now()
 	var all []meta.SnapshotsMeta
 	t.loop.Do(loop.Meta, func() { all, _ = meta.ListSnapshots(t.ctx, t.cfg.Meta) }, func() { // or the next count does
@@ -128,7 +128,7 @@ func (c *census) begin(shares []share) {
 }
 
 // count goes on with the next chunks of the first share.
-func (c *census) count(shares []share, began clock.Instant) {
+func (c *spaceCensus) count(shares []censusShare, began clock.Instant) {
 	t := c.tier
 	for ; len(shares) > 0 && !t.stopping; shares = shares[1:] {
 		s := &shares[0]
@@ -165,7 +165,7 @@ func (c *census) count(shares []share, began clock.Instant) {
 }
 
 // take returns the next chunks of the share. The caller must release them.
-func (s *share) take(state *index.Replica) (chunks []*index.Storage) {
+func (s *censusShare) take(state *index.Replica) (chunks []*index.Storage) {
 	for len(chunks) < censusChunks {
 		c, ok := state.NextChunk(s.next.volume, s.next.chunk)
 		if !ok {
@@ -180,7 +180,7 @@ func (s *share) take(state *index.Replica) (chunks []*index.Storage) {
 }
 
 // holder returns the snapshots that see h, if all of them are expendable.
-func (s *share) holder(h index.Held) (by holder, ok bool) {
+func (s *censusShare) holder(h index.Held) (by blockHolder, ok bool) {
 	by.disk, by.Volume, by.Last = s.disk, s.next.volume, h.Last
 	for _, one := range slices.Backward(s.snapshots) {
 		if one.Generation < h.First || one.Generation > h.Last || one.State == meta.SnapshotRemoving {

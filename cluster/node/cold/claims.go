@@ -13,30 +13,30 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// claims finds out whether a copy of this cluster uses the same object store, such as one that was
+// storeClaims finds out whether a copy of this cluster uses the same object store, such as one that was
 // started from a backup of the data folder. Each of the two clusters would delete objects that the
 // other needs. So objects are deleted only while this node can tell that there is no copy (T9).
-type claims struct {
-	tier  *Tier
-	busy  bool
-	askAt clock.Instant
-	user  storeUser
-	known meta.StoreMeta
-	err   error         // of the last check
-	seen  clock.Instant // start of the last check, or 0 if it failed or found a copy
-	alone clock.Instant // start of the current run of checks that have found no copy
+type storeClaims struct {
+	tier   *Tier
+	busy   bool
+	readAt clock.Instant
+	user   storeUser
+	known  meta.StoreMeta
+	err    error         // of the last check
+	seen   clock.Instant // start of the last check, or 0 if it failed or found a copy
+	alone  clock.Instant // start of the current run of checks that have found no copy
 }
 
-// claimLooks is the minimum number of checks of the claim per Config.Grace. A running copy of the
+// claimChecks is the minimum number of checks of the claim per Config.Grace. A running copy of the
 // cluster checks just as often, and responds by writing its own claim.
-const claimLooks = 4
+const claimChecks = 4
 
 // claimTimeout bounds one check. It must be far below Config.Grace, because deletions may continue for
 // claimTimeout after the last check that found no copy.
 const claimTimeout = 20 * time.Second
 
-func newClaims(t *Tier) claims {
-	return claims{tier: t, user: storeUser{store: t.cfg.Store, meta: t.cfg.Meta, node: t.cfg.ID,
+func newClaims(t *Tier) storeClaims {
+	return storeClaims{tier: t, user: storeUser{store: t.cfg.Store, meta: t.cfg.Meta, node: t.cfg.ID,
 		newID: func() string { return block.FormatUUID(t.cfg.NewID()) }}}
 }
 
@@ -44,8 +44,8 @@ func newClaims(t *Tier) claims {
 // see changes promptly.
 const sharedPause = 10 * time.Second
 
-func (c *claims) pause() time.Duration {
-	pause := min(identifyAgain, c.tier.cfg.Grace/claimLooks)
+func (c *storeClaims) pause() time.Duration {
+	pause := min(identifyAgain, c.tier.cfg.Grace/claimChecks)
 	if c.known.Shared() {
 		pause = min(pause, sharedPause)
 	}
@@ -54,12 +54,12 @@ func (c *claims) pause() time.Duration {
 
 // sole reports whether objects may be deleted: all checks during at least the last Config.Grace have
 // succeeded without finding a copy, and the last check is recent.
-func (c *claims) sole(now clock.Instant) bool {
+func (c *storeClaims) sole(now clock.Instant) bool {
 	return c.seen != 0 && now.Sub(c.seen) < claimTimeout+2*c.pause() && now.Sub(c.alone) >= c.tier.cfg.Grace
 }
 
 // shared returns the reason to suspect that a copy is using the store, or "".
-func (c *claims) shared() string {
+func (c *storeClaims) shared() string {
 	if c.err != nil && block.KindOf(c.err) == block.Corrupt {
 		return c.err.Error()
 	}
@@ -75,9 +75,9 @@ func (c *claims) shared() string {
 	return ""
 }
 
-func (c *claims) upkeep(now clock.Instant) {
+func (c *storeClaims) maintain(now clock.Instant) {
 	t := c.tier
-	if c.busy || now < c.askAt || t.cfg.Store == nil || t.cooler.obstacle() != nil {
+	if c.busy || now < c.readAt || t.cfg.Store == nil || t.offloader.obstacle() != nil {
 		return
 	}
 	c.busy = true
@@ -89,10 +89,10 @@ func (c *claims) upkeep(now clock.Instant) {
 		if c.user.home.Marks == nil && t.cfg.Home != nil {
 			c.user.home.Marks, c.user.home.Place = t.cfg.Home()
 		}
-		m, err = c.user.look(ctx)
+		m, err = c.user.checkClaim(ctx)
 	}, func() {
 		c.busy, c.err = false, err
-		defer func() { c.askAt = t.loop.Now().Add(c.pause()) }()
+		defer func() { c.readAt = t.loop.Now().Add(c.pause()) }()
 		if err != nil { // the cooler reports problems with the store
 			c.seen = 0
 			return
@@ -123,9 +123,9 @@ type storeUser struct {
 	entered bool // this process has written its claim to the store
 }
 
-// look compares the last claim in the store with the claims that this cluster knows. If a copy wrote that
+// checkClaim compares the last claim in the store with the claims that this cluster knows. If a copy wrote that
 // claim, look replaces it with a new one, so that the copy detects this cluster in the same way. It blocks.
-func (u *storeUser) look(ctx context.Context) (m meta.StoreMeta, err error) {
+func (u *storeUser) checkClaim(ctx context.Context) (m meta.StoreMeta, err error) {
 	for second := false; ; second = true {
 		var last *block.StoreClaim
 		there, err := u.store.Claimed(ctx)

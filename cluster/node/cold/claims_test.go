@@ -63,7 +63,7 @@ func (c *site) start(id block.NodeID, place string) *storeUser {
 // shared lets a node look, and reports whether it finds that a copy may use the store.
 func (c *site) shared(u *storeUser) bool {
 	c.t.Helper()
-	m, err := u.look(context.Background())
+	m, err := u.checkClaim(context.Background())
 	if err != nil {
 		c.t.Fatal(err)
 	}

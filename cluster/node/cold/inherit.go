@@ -14,8 +14,8 @@ import (
 // every cold chunk after the node starts.
 
 // inherit copies the objects that the chunk uses, and then calls next.
-func (w *cooling) inherit(next func()) {
-	k, t := w.cooler, w.cooler.tier
+func (w *chunkOffload) inherit(next func()) {
+	k, t := w.offloader, w.offloader.tier
 	if len(w.objects) == 0 {
 		next()
 		return
@@ -45,7 +45,7 @@ func (w *cooling) inherit(next func()) {
 
 // entered is called when the walk begins with a group that this node leads. The pass covers the group only if
 // the leader has already applied all that earlier leaders have committed.
-func (k *cooler) entered(rep Replica) {
+func (k *offloader) entered(rep Replica) {
 	if g := rep.Group(); k.tier.cfg.Heir != nil && g.Applied().Term == g.Term() {
 		k.walked[rep.Key().Group] = g.Term()
 	}
@@ -53,7 +53,7 @@ func (k *cooler) entered(rep Replica) {
 
 // inherited is called after each pass through all chunks. If the pass found nothing to copy, the groups that it
 // walked no longer need the former store.
-func (k *cooler) inherited() {
+func (k *offloader) inherited() {
 	clear(k.covered)
 	if k.adopts == 0 && k.busy == 0 {
 		maps.Copy(k.covered, k.walked)
@@ -64,7 +64,7 @@ func (k *cooler) inherited() {
 
 // copying reports whether this node may still need the former store: it leads a group in a term that the last
 // pass has not covered, or it knows no leader of one of its groups.
-func (k *cooler) copying() bool {
+func (k *offloader) copying() bool {
 	t := k.tier
 	if t.cfg.Heir == nil {
 		return false
@@ -80,7 +80,7 @@ func (k *cooler) copying() bool {
 }
 
 // followCopy brings the next pass forward while objects may have to be copied, and logs the end of the copy.
-func (k *cooler) followCopy() {
+func (k *offloader) followCopy() {
 	t, was := k.tier, k.wasCopying
 	if k.wasCopying = k.copying(); k.wasCopying {
 		k.passAt = min(k.passAt, k.soon())

@@ -23,18 +23,18 @@ const (
 	lossPause = time.Second
 )
 
-// losses holds the ranges of volumes that the object store has lost: an object that the group's
+// lostRanges holds the ranges of volumes that the object store has lost: an object that the group's
 // record names is missing or holds other bytes. The leader of the group tracks these ranges, and
 // rechecks each one until it is overwritten or readable again.
-type losses struct {
+type lostRanges struct {
 	tier   *Tier
-	ranges []loss
+	ranges []lostRange
 	busy   bool // a range is being checked
 	next   clock.Instant
 }
 
-// loss is a range of a chunk.
-type loss struct {
+// lostRange is a range of a chunk.
+type lostRange struct {
 	rep    Replica
 	volume block.VolumeID
 	view   block.Generation
@@ -46,10 +46,10 @@ type loss struct {
 	damaged bool
 }
 
-func (l *loss) offset() int64 { return block.Offset(l.chunk, l.first) }
+func (l *lostRange) offset() int64 { return block.Offset(l.chunk, l.first) }
 
 // String describes the loss for an operator.
-func (l loss) String() string {
+func (l lostRange) String() string {
 	what := "is not in the object store"
 	if l.damaged {
 		what = "is damaged in the object store"
@@ -103,7 +103,7 @@ func usesOf(l *index.Lookup, object string) (uses []coldUse, err error) {
 
 // find reads the data for uses, and returns the ranges that are lost. An error means that the store
 // gave no definite answer. It blocks.
-func (s *losses) find(ctx context.Context, of loss, uses []coldUse) (lost []loss, err error) {
+func (s *lostRanges) find(ctx context.Context, of lostRange, uses []coldUse) (lost []lostRange, err error) {
 	var frames [][]byte
 	for i := range uses {
 		p := &uses[i].part
@@ -114,7 +114,7 @@ func (s *losses) find(ctx context.Context, of loss, uses []coldUse) (lost []loss
 		bad := err
 		if bad == nil {
 			p.blocks[0].dst = make([]byte, len(p.blocks[0].crcs)*block.Size)
-			bad = p.place(frames)
+			bad = p.copyFrames(frames)
 			p.blocks[0].dst = nil
 		}
 		switch {
@@ -135,12 +135,12 @@ func (s *losses) find(ctx context.Context, of loss, uses []coldUse) (lost []loss
 	return lost, nil
 }
 
-// lookAgain calls judge for an object that a client could not read. Unless the loss is already known,
+// recheck calls judge for an object that a client could not read. Unless the loss is already known,
 // it waits a moment first: a store may report objects as missing while one of its servers is starting.
-func (s *losses) lookAgain(rep Replica, q index.Query, object string, done func(lost []loss, leads bool)) {
+func (s *lostRanges) recheck(rep Replica, q index.Query, object string, done func(lost []lostRange, leads bool)) {
 	judge := func() { s.judge(rep, q, object, done) }
 	if !leading(rep) ||
-		slices.ContainsFunc(s.ranges, func(l loss) bool { return l.rep == rep && l.object == object }) {
+		slices.ContainsFunc(s.ranges, func(l lostRange) bool { return l.rep == rep && l.object == object }) {
 		judge()
 		return
 	}
@@ -151,12 +151,13 @@ func (s *losses) lookAgain(rep Replica, q index.Query, object string, done func(
 // that, and it must look up the blocks after a majority has confirmed its leadership. An earlier look-up may
 // name an object that has since become unused and was rightly deleted (T4). done receives the lost ranges,
 // and whether this replica leads.
-func (s *losses) judge(rep Replica, q index.Query, object string, done func(lost []loss, leads bool)) {
-	s.examine(rep, q, object, func(lost []loss, leads bool, _ error) { done(lost, leads) })
+func (s *lostRanges) judge(rep Replica, q index.Query, object string, done func(lost []lostRange, leads bool)) {
+	s.examine(rep, q, object, func(lost []lostRange, leads bool, _ error) { done(lost, leads) })
 }
 
 // examine is judge, but also passes on the error that has kept it from a decision.
-func (s *losses) examine(rep Replica, q index.Query, object string, done func(lost []loss, leads bool, err error)) {
+func (s *lostRanges) examine(rep Replica, q index.Query, object string, done func(lost []lostRange, leads bool,
+	err error)) {
 	t := s.tier
 	if !leading(rep) {
 		done(nil, false, nil)
@@ -167,7 +168,7 @@ func (s *losses) examine(rep Replica, q index.Query, object string, done func(lo
 			done(nil, false, nil)
 			return
 		}
-		of := loss{rep: rep, volume: q.Volume, view: q.Generation, chunk: q.Chunk, object: object}
+		of := lostRange{rep: rep, volume: q.Volume, view: q.Generation, chunk: q.Chunk, object: object}
 		if !sees(rep, q.Volume, q.Generation) {
 			s.found(of, q, nil)
 			done(nil, true, nil)
@@ -187,7 +188,7 @@ func (s *losses) examine(rep Replica, q index.Query, object string, done func(lo
 				done(nil, true, nil)
 				return
 			}
-			var lost []loss
+			var lost []lostRange
 			t.loop.Do(loop.Cold, func() { lost, err = s.find(t.ctx, of, uses) }, func() {
 				if err == nil {
 					s.found(of, q, lost)
@@ -200,20 +201,20 @@ func (s *losses) examine(rep Replica, q index.Query, object string, done func(lo
 
 // within reports whether l lies in the blocks [first, first+count), and whether the two losses have the same
 // replica, volume, view, chunk and object.
-func (l *loss) within(of loss, first block.Index, count uint16) bool {
+func (l *lostRange) within(of lostRange, first block.Index, count uint16) bool {
 	return l.rep == of.rep && l.volume == of.volume && l.view == of.view && l.chunk == of.chunk &&
 		l.object == of.object && l.first >= first && int(l.first)+int(l.count) <= int(first)+int(count)
 }
 
 // found records the result of a check. Within the range of q, it replaces the known losses of an object
 // with the ranges in lost.
-func (s *losses) found(of loss, q index.Query, lost []loss) {
+func (s *lostRanges) found(of lostRange, q index.Query, lost []lostRange) {
 	known := len(s.ranges)
-	s.ranges = slices.DeleteFunc(s.ranges, func(l loss) bool { return l.within(of, q.Block, q.Count) })
+	s.ranges = slices.DeleteFunc(s.ranges, func(l lostRange) bool { return l.within(of, q.Block, q.Count) })
 	known -= len(s.ranges)
 	for _, l := range lost {
 		if len(s.ranges) < maxLosses && !slices.ContainsFunc(s.ranges,
-			func(k loss) bool { return l.within(k, k.first, k.count) }) {
+			func(k lostRange) bool { return l.within(k, k.first, k.count) }) {
 			s.ranges = append(s.ranges, l)
 		}
 	}
@@ -226,9 +227,9 @@ func (s *losses) found(of loss, q index.Query, lost []loss) {
 	}
 }
 
-// upkeep checks the next lost range again.
-func (s *losses) upkeep(now clock.Instant) {
-	s.ranges = slices.DeleteFunc(s.ranges, func(l loss) bool { return !leading(l.rep) })
+// maintain checks the next lost range again.
+func (s *lostRanges) maintain(now clock.Instant) {
+	s.ranges = slices.DeleteFunc(s.ranges, func(l lostRange) bool { return !leading(l.rep) })
 	if len(s.ranges) == 0 || s.busy || now < s.next || s.tier.coldReads.trouble != nil {
 		return
 	}
@@ -236,13 +237,13 @@ func (s *losses) upkeep(now clock.Instant) {
 	s.ranges = append(s.ranges[1:], l)
 	s.busy = true
 	s.judge(l.rep, index.Query{Volume: l.volume, Generation: l.view, Chunk: l.chunk, Block: l.first,
-		Count: l.count}, l.object, func([]loss, bool) {
+		Count: l.count}, l.object, func([]lostRange, bool) {
 		s.busy, s.next = false, s.tier.loop.Now().Add(lossPause)
 	})
 }
 
 // report adds the losses to a report.
-func (s *losses) report(r *wire.TierReport) {
+func (s *lostRanges) report(r *wire.TierReport) {
 	for _, l := range s.ranges[:min(len(s.ranges), wire.MaxTierRanges)] {
 		lost := wire.TierRange{Volume: l.volume, Offset: l.offset(), Bytes: int64(l.count) * block.Size,
 			Object: l.object, Damaged: l.damaged}

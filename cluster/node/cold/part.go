@@ -71,9 +71,9 @@ func (p *Part) read(ctx context.Context, store Store) ([][]byte, error) {
 	return store.Read(ctx, p.object, p.frames)
 }
 
-// place checks the blocks of frames and copies them to their destinations. Its errors are of kind
+// copyFrames checks the blocks of frames and copies them to their destinations. Its errors are of kind
 // Corrupt.
-func (p *Part) place(frames [][]byte) error {
+func (p *Part) copyFrames(frames [][]byte) error {
 	for _, b := range p.blocks {
 		data, from := frames[b.frame], int(b.skip)*block.Size
 		if len(data) < from+len(b.dst) {
@@ -96,7 +96,7 @@ func Fetch(ctx context.Context, store Store, parts []Part) (object string, err e
 		p := &parts[i]
 		frames, err := p.read(ctx, store)
 		if err == nil {
-			err = p.place(frames)
+			err = p.copyFrames(frames)
 		}
 		if err != nil {
 			return p.object, err

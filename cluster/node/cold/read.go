@@ -23,8 +23,8 @@ const (
 	// coldTimeout bounds one call to the store. It is long because an object takes minutes over a slow
 	// link. The store's client aborts a stalled call much earlier.
 	coldTimeout = 5 * time.Minute
-	// coldPatience is how long a node keeps trying to serve one request.
-	coldPatience = 15 * time.Second
+	// coldRequestTimeout is how long a node keeps trying to serve one request.
+	coldRequestTimeout = 15 * time.Second
 	// coldPause is the pause between two tries. It doubles up to coldLongest.
 	coldPause, coldLongest = 250 * time.Millisecond, 5 * time.Second
 	// maxFrames bounds the number of cached frames, of at most 64 KiB each.
@@ -77,7 +77,7 @@ type coldReads struct {
 	queue   []queuedRead // reads that wait for memory
 	// frames caches the frames read last, since clients often read their neighbours next.
 	frames map[frameOf][]byte
-	order  []frameOf // keys of frames, oldest first
+	lru    []frameOf // keys of frames, oldest first
 	// flights holds the calls in progress, by the first frame of their part.
 	flights map[frameOf]*coldFlight
 	ready   []*coldRead // waiting for their turn to call the store
@@ -136,14 +136,14 @@ func (c *coldReads) keep(p *Part, frames [][]byte) {
 		if c.frames[of] != nil {
 			continue
 		}
-		if len(c.order) == maxFrames {
-			delete(c.frames, c.order[0])
-			c.order = c.order[1:]
+		if len(c.lru) == maxFrames {
+			delete(c.frames, c.lru[0])
+			c.lru = c.lru[1:]
 		}
 		// The frames of one response share a buffer. They enter and leave the cache together, in
 		// order, so at most one buffer stays in memory with some of its frames already evicted.
 		c.frames[of] = frames[i]
-		c.order = append(c.order, of)
+		c.lru = append(c.lru, of)
 	}
 }
 
@@ -152,7 +152,7 @@ func (c *coldReads) drop(p *Part) {
 	for _, f := range p.frames {
 		of := frameOf{p.object, f.Offset}
 		delete(c.frames, of)
-		c.order = slices.DeleteFunc(c.order, func(o frameOf) bool { return o == of })
+		c.lru = slices.DeleteFunc(c.lru, func(o frameOf) bool { return o == of })
 	}
 }
 
@@ -224,9 +224,9 @@ func (c *coldReads) works() {
 	}
 }
 
-// upkeep ends reads that have waited too long for their turn, and detects a store that does not
+// maintain ends reads that have waited too long for their turn, and detects a store that does not
 // answer.
-func (c *coldReads) upkeep(now clock.Instant) {
+func (c *coldReads) maintain(now clock.Instant) {
 	if store := c.tier.cfg.Store; store != nil {
 		if heard := store.Heard(); heard != c.heard {
 			c.heard, c.heardAt = heard, now
@@ -236,7 +236,7 @@ func (c *coldReads) upkeep(now clock.Instant) {
 		if c.trouble == nil && c.read < f.since && now.Sub(max(f.since, c.heardAt)) >= coldSilence {
 			err := block.Errorf(block.Unavailable, "%v does not answer", c.tier.cfg.Store)
 			c.failed(err)
-			c.tier.cooler.failed(err) // tells the operator before the call times out
+			c.tier.offloader.failed(err) // tells the operator before the call times out
 		}
 	}
 	if c.trouble == nil && c.heardAt != 0 && now.Sub(c.heardAt) < coldSilence {
@@ -244,7 +244,7 @@ func (c *coldReads) upkeep(now clock.Instant) {
 	}
 	var late []*coldRead
 	c.ready = slices.DeleteFunc(c.ready, func(r *coldRead) bool {
-		if now.Sub(r.since) < coldPatience {
+		if now.Sub(r.since) < coldRequestTimeout {
 			return false
 		}
 		late = append(late, r)
@@ -253,7 +253,7 @@ func (c *coldReads) upkeep(now clock.Instant) {
 	for _, r := range late {
 		r.end(cmp.Or(c.trouble, error(block.Errorf(block.Unavailable, "too many reads wait for %v", c.tier.cfg.Store))))
 	}
-	for len(c.queue) > 0 && now.Sub(c.queue[0].since) >= coldPatience {
+	for len(c.queue) > 0 && now.Sub(c.queue[0].since) >= coldRequestTimeout {
 		c.dequeue().Refuse(wire.StatusNotReady, "too many reads wait for the object store")
 	}
 }
@@ -317,7 +317,7 @@ func (r *coldRead) next() bool {
 		if frames == nil {
 			break
 		}
-		if err := r.Parts[0].place(frames); err != nil {
+		if err := r.Parts[0].copyFrames(frames); err != nil {
 			c.drop(&r.Parts[0]) // evict the frames: the object may get repaired
 			r.end(err)
 			return true
@@ -358,7 +358,7 @@ func (r *coldRead) call(p *Part, of frameOf) {
 	var err, bad error // err: the call failed; bad: the answer is damaged
 	t.loop.Do(loop.Cold, func() {
 		if frames, err = all.read(ctx, t.cfg.Store); err == nil {
-			bad = p.place(frames[first:])
+			bad = p.copyFrames(frames[first:])
 		}
 	}, func() {
 		cancel()
@@ -384,7 +384,7 @@ func (r *coldRead) call(p *Part, of frameOf) {
 			if !flight.stale {
 				t.counters.ColdErrors++
 				if !ofObject(err) {
-					t.cooler.failed(err)
+					t.offloader.failed(err)
 				}
 				c.failed(err)
 			}
@@ -404,7 +404,7 @@ func (r *coldRead) call(p *Part, of frameOf) {
 // failed retries after a pause, if that may help.
 func (r *coldRead) failed(err error) {
 	t := r.tier
-	patience := coldPatience
+	patience := coldRequestTimeout
 	if t.cfg.Store == nil { // give up soon: other nodes may have a store
 		patience = coldPause
 	}
@@ -430,7 +430,7 @@ func (r *coldRead) end(err error) {
 			t.counters.ColdCorrupt++
 			r.Replica.Logger().Warn("cold data are damaged", "uuid", r.Query.Volume, "chunk", r.Query.Chunk, "err", err)
 		}
-		t.losses.lookAgain(r.Replica, r.Query, r.Parts[0].object, func(lost []loss, leads bool) {
+		t.losses.recheck(r.Replica, r.Query, r.Parts[0].object, func(lost []lostRange, leads bool) {
 			c.waiting--
 			switch {
 			case len(lost) > 0:

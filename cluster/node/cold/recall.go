@@ -11,19 +11,19 @@ import (
 const (
 	// recallBlocks bounds the blocks of one entry, because client writes queue behind that entry in the log.
 	recallBlocks = 64
-	// recallLooks bounds the look-ups for one view of a chunk that clients keep changing.
-	recallLooks = 16
+	// recallScans bounds the look-ups for one view of a chunk that clients keep changing.
+	recallScans = 16
 )
 
-// recall holds the state of bringing one chunk back from the object store. The chunk's blocks are fetched,
+// chunkRecall holds the state of bringing one chunk back from the object store. The chunk's blocks are fetched,
 // and then proposed one log entry at a time, provided that they are still cold (T6). It holds up to 4 MiB of
 // blocks.
-type recall struct {
+type chunkRecall struct {
 	recaller *recaller
 	of       chunkOf
 	rep      Replica
 	views    []block.Generation // views still to recall; the last one is in progress
-	looks    int
+	scans    int
 	done     func(back bool) // back is true if no view has cold blocks left in the chunk
 
 	version block.Version // at which the runs were looked up
@@ -40,21 +40,21 @@ type fetchedBlock struct {
 	data       []byte // nil: not fetched
 }
 
-func (w *recall) view() block.Generation { return w.views[len(w.views)-1] }
+func (w *chunkRecall) view() block.Generation { return w.views[len(w.views)-1] }
 
 // next continues with the next older view.
-func (w *recall) next() {
-	if w.views, w.looks = w.views[:len(w.views)-1], 0; len(w.views) == 0 {
+func (w *chunkRecall) next() {
+	if w.views, w.scans = w.views[:len(w.views)-1], 0; len(w.views) == 0 {
 		w.end(true)
 		return
 	}
-	w.look()
+	w.scanChunk()
 }
 
-// look determines which blocks of the chunk are in objects, and continues with them.
-func (w *recall) look() {
-	w.looks++
-	if w.looks > recallLooks || w.recaller.tier.stopping || w.rep.Group() == nil {
+// scanChunk determines which blocks of the chunk are in objects, and continues with them.
+func (w *chunkRecall) scanChunk() {
+	w.scans++
+	if w.scans > recallScans || w.recaller.tier.stopping || w.rep.Group() == nil {
 		w.end(false)
 		return
 	}
@@ -81,7 +81,7 @@ func (w *recall) look() {
 
 // find fills in the runs that are in objects, and the parts to fetch for blocks that have not been
 // fetched yet. It blocks.
-func (w *recall) find(l *index.Lookup) error {
+func (w *chunkRecall) find(l *index.Lookup) error {
 	var missing []index.Run
 	blocks := 0
 	for _, r := range l.Runs() {
@@ -114,16 +114,16 @@ func (w *recall) find(l *index.Lookup) error {
 }
 
 // fetch reads the parts from the store.
-func (w *recall) fetch() {
+func (w *chunkRecall) fetch() {
 	t := w.recaller.tier
 	var err error
 	var lost string // the object that could not be read
 	t.loop.Do(loop.Cold, func() { lost, err = Fetch(t.ctx, t.cfg.Store, w.parts) }, func() {
 		if err != nil {
 			t.counters.ColdErrors++
-			t.cooler.failed(err)
+			t.offloader.failed(err)
 			if ofObject(err) {
-				t.losses.judge(w.rep, w.of.query(w.view()), lost, func([]loss, bool) { w.fail(err) })
+				t.losses.judge(w.rep, w.of.query(w.view()), lost, func([]lostRange, bool) { w.fail(err) })
 				return
 			}
 			w.fail(err)
@@ -131,7 +131,7 @@ func (w *recall) fetch() {
 		}
 		w.parts = nil
 		if at, _ := w.rep.State().ChunkVersion(w.of.volume, w.of.chunk); at != w.version {
-			w.look()
+			w.scanChunk()
 			return
 		}
 		w.propose()
@@ -140,7 +140,7 @@ func (w *recall) fetch() {
 
 // propose proposes as many of the remaining runs as fit into one entry, and then continues with the
 // rest.
-func (w *recall) propose() {
+func (w *chunkRecall) propose() {
 	t := w.recaller.tier
 	if t.stopping || !t.recaller.able(w.rep, w.view()) || w.rep.Full(w.of.volume) != "" {
 		w.end(false)
@@ -168,11 +168,11 @@ func (w *recall) propose() {
 	w.rep.Propose(cmd, p, func(res wire.ApplyResult, st wire.Status) {
 		switch {
 		case st == wire.StatusBusy:
-			t.loop.After(t.cfg.Upkeep, w.look)
+			t.loop.After(t.cfg.Upkeep, w.scanChunk)
 		case st != wire.StatusOK:
 			w.end(false)
 		case res.Outcome != wire.OutcomeApplied: // a client has changed the chunk, or the snapshot is gone
-			w.look()
+			w.scanChunk()
 		default:
 			t.counters.Recalled += uint64(bytes)
 			if w.runs, w.crcs = w.runs[count:], w.crcs[blocks:]; len(w.runs) == 0 {
@@ -186,16 +186,16 @@ func (w *recall) propose() {
 
 // fail ends the work after an error. It also pauses the work on other chunks, so that unreadable
 // chunks do not keep the store busy.
-func (w *recall) fail(err error) {
+func (w *chunkRecall) fail(err error) {
 	k := w.recaller
 	if !k.tier.stopping {
 		k.problem = block.Wrap(block.KindOf(err), err, "chunk %d of volume %v", w.of.chunk, w.of.volume)
 	}
-	k.tier.cooler.rest()
+	k.tier.offloader.rest()
 	w.end(false)
 }
 
-func (w *recall) end(back bool) {
+func (w *chunkRecall) end(back bool) {
 	k := w.recaller
 	k.busy--
 	delete(k.atWork, w.of)

@@ -21,20 +21,20 @@ const (
 // recaller brings chunks back from the object store, for the groups that this node leads: whole volumes
 // on request, and frequently read chunks automatically.
 type recaller struct {
-	tier    *Tier
-	orders  map[block.VolumeID]*recallOrder
-	busy    int
-	atWork  map[chunkOf]bool
-	problem error // error of the last chunk that failed; nil once another chunk has been recalled
-	warmth  warmth
+	tier     *Tier
+	requests map[block.VolumeID]*recallRequest
+	busy     int
+	atWork   map[chunkOf]bool
+	problem  error // error of the last chunk that failed; nil once another chunk has been recalled
+	warmth   readHeat
 	// over holds the ids of superseded orders. An order to cool a volume supersedes an earlier order to
 	// recall it, and vice versa. Each id maps to the time at which its entry expires.
 	over map[block.Nonce]clock.Instant
 }
 
-// recallOrder is an order to bring back all cold data of a volume. It takes effect only when the sender
+// recallRequest is an order to bring back all cold data of a volume. It takes effect only when the sender
 // repeats it: by then, the sender knows that no node has refused the order.
-type recallOrder struct {
+type recallRequest struct {
 	id     block.Nonce
 	until  clock.Instant
 	begun  bool
@@ -49,7 +49,7 @@ type recallWalk struct {
 }
 
 func newRecaller(t *Tier) recaller {
-	return recaller{tier: t, orders: make(map[block.VolumeID]*recallOrder), atWork: make(map[chunkOf]bool),
+	return recaller{tier: t, requests: make(map[block.VolumeID]*recallRequest), atWork: make(map[chunkOf]bool),
 		over: make(map[block.Nonce]clock.Instant)}
 }
 
@@ -64,17 +64,17 @@ func (k *recaller) obstacle() error {
 	if !t.nodes.Ready() {
 		return block.Errorf(block.Unavailable, "the metadata store has not said yet which nodes there are")
 	}
-	if id, older := t.cooler.below(feature.Recall.GroupLevel()); older {
+	if id, older := t.offloader.below(feature.Recall.GroupLevel()); older {
 		return block.Errorf(block.Unavailable,
 			"node %d runs an older build, which cannot take data back from the object store: upgrade it", id)
 	}
 	return nil
 }
 
-func (k *recaller) upkeep(now clock.Instant) {
-	for id, o := range k.orders {
+func (k *recaller) maintain(now clock.Instant) {
+	for id, o := range k.requests {
 		if now >= o.until {
-			delete(k.orders, id)
+			delete(k.requests, id)
 		}
 	}
 	for id, until := range k.over {
@@ -90,13 +90,13 @@ func (k *recaller) upkeep(now clock.Instant) {
 // walk starts work on as many chunks as the limit allows.
 func (k *recaller) walk() {
 	t := k.tier
-	if t.stopping || len(k.orders) == 0 && len(k.warmth.due) == 0 ||
-		t.loop.Now() < t.cooler.restUntil || k.obstacle() != nil {
+	if t.stopping || len(k.requests) == 0 && len(k.warmth.due) == 0 ||
+		t.loop.Now() < t.offloader.restUntil || k.obstacle() != nil {
 		return
 	}
 	for _, rep := range t.host.Replicas() {
-		for _, id := range slices.SortedFunc(maps.Keys(k.orders), compareVolumes) {
-			for k.busy < maxRecalling && k.orders[id].begun && k.ordered(rep, id) {
+		for _, id := range slices.SortedFunc(maps.Keys(k.requests), compareVolumes) {
+			for k.busy < maxRecalling && k.requests[id].begun && k.startRequested(rep, id) {
 			}
 		}
 	}
@@ -104,12 +104,12 @@ func (k *recaller) walk() {
 	}
 }
 
-// ordered starts on the next chunk of an order, and reports whether there was one.
-func (k *recaller) ordered(rep Replica, id block.VolumeID) bool {
+// startRequested starts on the next chunk of an order, and reports whether there was one.
+func (k *recaller) startRequested(rep Replica, id block.VolumeID) bool {
 	if !k.able(rep, block.GenerationLatest) || rep.Full(id) != "" {
 		return false
 	}
-	w := k.orders[id].walk(rep)
+	w := k.requests[id].walk(rep)
 	c, ok := block.Chunk(0), false
 	if len(w.again) < maxAgain {
 		if c, ok = rep.State().NextCold(id, w.next); ok {
@@ -124,7 +124,7 @@ func (k *recaller) ordered(rep Replica, id block.VolumeID) bool {
 	}
 	w.busy++
 	views := []block.Generation{block.GenerationLatest}
-	if k.tier.cooler.views {
+	if k.tier.offloader.views {
 		views = viewsOf(rep, id)
 	}
 	if !k.begin(rep, id, c, views, func(back bool) {
@@ -147,7 +147,7 @@ func (k *recaller) promote() bool {
 	}
 	rep := k.tier.replica(of.key)
 	switch {
-	case rep == nil || rep.Full(of.volume) != "" || k.tier.cooler.orders[of.volume] != nil:
+	case rep == nil || rep.Full(of.volume) != "" || k.tier.offloader.requests[of.volume] != nil:
 	case k.able(rep, of.view):
 		k.begin(rep, of.volume, of.chunk, []block.Generation{of.view}, func(bool) {})
 	case rep.Raising(): // the group's feature level will soon be high enough
@@ -174,12 +174,12 @@ func (k *recaller) begin(rep Replica, v block.VolumeID, c block.Chunk, views []b
 	}
 	k.atWork[of] = true
 	k.busy++
-	(&recall{recaller: k, of: of, rep: rep, views: views, done: func(back bool) {
+	(&chunkRecall{recaller: k, of: of, rep: rep, views: views, done: func(back bool) {
 		if back {
 			k.problem = nil
 		}
 		done(back)
-	}}).look()
+	}}).scanChunk()
 	return true
 }
 
@@ -189,11 +189,11 @@ func (k *recaller) able(rep Replica, view block.Generation) bool {
 	if view == block.GenerationLatest {
 		return rep.LeadsAt(feature.Recall.GroupLevel())
 	}
-	return k.tier.cooler.views && rep.LeadsAt(feature.ColdSnapshots.GroupLevel())
+	return k.tier.offloader.views && rep.LeadsAt(feature.ColdSnapshots.GroupLevel())
 }
 
 // holds reports whether a recall order keeps a volume from becoming cold.
-func (k *recaller) holds(v block.VolumeID) bool { return k.orders[v] != nil }
+func (k *recaller) holds(v block.VolumeID) bool { return k.requests[v] != nil }
 
 // refuses returns why an order to cool or to recall a volume cannot be carried out, or "" if it can. It also
 // registers or renews an accepted recall order. An order to cool a volume ends an earlier order to recall it,
@@ -206,26 +206,26 @@ func (k *recaller) refuses(order wire.TierOrder) string {
 		return "a later command moves the volume the other way"
 	}
 	if !order.Recall {
-		if o := k.orders[v]; o != nil {
+		if o := k.requests[v]; o != nil {
 			k.over[o.id] = until
-			delete(k.orders, v)
+			delete(k.requests, v)
 		}
 		return ""
 	}
 	if err := k.obstacle(); err != nil {
 		return err.Error()
 	}
-	o := k.orders[v]
+	o := k.requests[v]
 	if o == nil || o.id != order.ID {
 		if why := t.host.LacksRoom(v); why != "" {
 			return why
 		}
-		if other := t.cooler.orders[v]; other != nil {
+		if other := t.offloader.requests[v]; other != nil {
 			k.over[other.id] = until
-			delete(t.cooler.orders, v)
+			delete(t.offloader.requests, v)
 		}
-		o = &recallOrder{id: order.ID, groups: make(map[block.GroupID]*recallWalk)}
-		k.orders[v] = o
+		o = &recallRequest{id: order.ID, groups: make(map[block.GroupID]*recallWalk)}
+		k.requests[v] = o
 	} else {
 		o.begun = true
 	}
@@ -236,7 +236,7 @@ func (k *recaller) refuses(order wire.TierOrder) string {
 // left returns how many chunks of a group the order for a volume still has to process. If the order
 // is stalled, left adds the reason to the report.
 func (k *recaller) left(rep Replica, v block.VolumeID, r *wire.TierReport) int {
-	o := k.orders[v]
+	o := k.requests[v]
 	if o == nil {
 		return 0
 	}
@@ -251,7 +251,7 @@ func (k *recaller) left(rep Replica, v block.VolumeID, r *wire.TierReport) int {
 	return left
 }
 
-func (o *recallOrder) walk(rep Replica) *recallWalk {
+func (o *recallRequest) walk(rep Replica) *recallWalk {
 	w := o.groups[rep.Key().Group]
 	if w == nil {
 		w = &recallWalk{}

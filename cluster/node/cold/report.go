@@ -13,7 +13,7 @@ import (
 // Report returns an encoded wire.TierReport. If order names a volume, Report also carries out the
 // order to make it cold, or to recall it.
 func (t *Tier) Report(order wire.TierOrder) []byte {
-	k, v := &t.cooler, order.Volume
+	k, v := &t.offloader, order.Volume
 	r := wire.TierReport{Store: k.store, Uploaded: t.counters.Uploaded, UploadedBytes: t.counters.UploadedBytes,
 		Fetched:      t.counters.Fetched,
 		FetchedBytes: t.counters.FetchedBytes, Deleted: t.counters.Deleted, Recalled: t.counters.Recalled,
@@ -28,10 +28,10 @@ func (t *Tier) Report(order wire.TierOrder) []byte {
 	}
 	cools := v != (block.VolumeID{}) && t.cfg.Store != nil && !order.Recall && r.Refused == ""
 	if cools {
-		if o := k.orders[v]; o == nil || o.id != order.ID {
-			k.orders[v] = &coolOrder{id: order.ID, applied: make(map[block.GroupID]block.Version)}
+		if o := k.requests[v]; o == nil || o.id != order.ID {
+			k.requests[v] = &offloadRequest{id: order.ID, applied: make(map[block.GroupID]block.Version)}
 		}
-		k.orders[v].until = t.loop.Now().Add(wire.TierOrderTime)
+		k.requests[v].until = t.loop.Now().Add(wire.TierOrderTime)
 	}
 	for _, s := range k.known {
 		r.Spare, r.SpareBytes = r.Spare+uint64(len(s)), r.SpareBytes+s.bytes()
@@ -53,7 +53,7 @@ func (t *Tier) Report(order wire.TierOrder) []byte {
 			}
 			switch {
 			case id == v && cools:
-				left = k.order(rep, id)
+				left = k.applyRequest(rep, id)
 			case id == v && order.Recall:
 				left = t.recaller.left(rep, id, &r)
 			}
@@ -84,10 +84,10 @@ func (t *Tier) Report(order wire.TierOrder) []byte {
 	return p
 }
 
-// order applies the order for a volume to a replica, and returns the number of chunks that are not
+// applyRequest applies the order for a volume to a replica, and returns the number of chunks that are not
 // cold yet.
-func (k *cooler) order(rep Replica, v block.VolumeID) (left int) {
-	o := k.orders[v]
+func (k *offloader) applyRequest(rep Replica, v block.VolumeID) (left int) {
+	o := k.requests[v]
 	if _, known := o.applied[rep.Key().Group]; !known {
 		o.applied[rep.Key().Group] = rep.State().AppliedVersion()
 	}
@@ -100,7 +100,7 @@ func (k *cooler) order(rep Replica, v block.VolumeID) (left int) {
 }
 
 // trouble returns why nothing can become cold or why cold data cannot be read, or "".
-func (k *cooler) trouble() string {
+func (k *offloader) trouble() string {
 	if k.tier.cfg.Store == nil {
 		return ""
 	}

@@ -12,14 +12,14 @@ import (
 // Never is an age that no data reach, for Config.After.
 const Never time.Duration = math.MaxInt64
 
-// ripeness decides which data become cold without an order: those that have not been written for
+// offloadPolicy decides which data become cold without an order: those that have not been written for
 // the time set for the volume or the node. While a disk lacks room, younger data become cold too, the
 // oldest first. Volumes set to never become cold are left alone.
 //
 // To take the oldest data first, ripeness lowers an age threshold, the field reach, step by step. The
 // threshold starts at the age of the oldest data, and is halved whenever no hot data of at least that age are
 // left.
-type ripeness struct {
+type offloadPolicy struct {
 	tier  *Tier
 	reach time.Duration // minimum age of data that become cold for lack of room; 0: no disk lacks room
 	moved uint64        // TierCounters.Uploaded when this pass through all chunks began
@@ -29,18 +29,19 @@ type ripeness struct {
 	due, early map[block.VolumeID]block.Version
 }
 
-func newRipeness(t *Tier) ripeness {
-	return ripeness{tier: t, due: make(map[block.VolumeID]block.Version), early: make(map[block.VolumeID]block.Version)}
+func newRipeness(t *Tier) offloadPolicy {
+	return offloadPolicy{tier: t, due: make(map[block.VolumeID]block.Version),
+		early: make(map[block.VolumeID]block.Version)}
 }
 
 // begin prepares for the walk through another group.
-func (r *ripeness) begin() {
+func (r *offloadPolicy) begin() {
 	clear(r.due)
 	clear(r.early)
 }
 
 // newest returns the newest version of a volume that should become cold in rep.
-func (r *ripeness) newest(rep Replica, v block.VolumeID) block.Version {
+func (r *offloadPolicy) newest(rep Replica, v block.VolumeID) block.Version {
 	due, known := r.due[v]
 	if !known {
 		after := rep.ColdAfter(v)
@@ -59,7 +60,7 @@ func (r *ripeness) newest(rep Replica, v block.VolumeID) block.Version {
 // youngest returns the minimum age of data that become cold for lack of room. Younger data may be
 // written again soon, and would only move back and forth. The minimum is lowered once a disk is so full that
 // writes are delayed.
-func (r *ripeness) youngest(rep Replica) time.Duration {
+func (r *offloadPolicy) youngest(rep Replica) time.Duration {
 	if rep.Crowded() {
 		return r.tier.cfg.Youngest / CrowdedYoungest
 	}
@@ -76,8 +77,8 @@ const CrowdedYoungest = 6
 // age. So data may become cold late by that fraction of their age.
 const AgesKept = 8
 
-// look checks whether a disk lacks room, and reports whether the shortage has just begun.
-func (r *ripeness) look() (began bool) {
+// poll checks whether a disk lacks room, and reports whether the shortage has just begun.
+func (r *offloadPolicy) poll() (began bool) {
 	t := r.tier
 	switch wanted := slices.ContainsFunc(t.host.Replicas(), func(rep Replica) bool {
 		return leading(rep) && rep.WantsTier()
@@ -94,7 +95,7 @@ func (r *ripeness) look() (began bool) {
 
 // passed ends a pass through all chunks, and returns when the next one begins. busy is the number
 // of chunks still being moved.
-func (r *ripeness) passed(busy int) clock.Instant {
+func (r *offloadPolicy) passed(busy int) clock.Instant {
 	t := r.tier
 	now := t.loop.Now()
 	switch {
@@ -115,7 +116,7 @@ const longestThorough = time.Hour
 
 // thoroughPause returns the pause between two passes that also read the index of chunks that are still
 // being written.
-func (r *ripeness) thoroughPause() time.Duration {
+func (r *offloadPolicy) thoroughPause() time.Duration {
 	least := r.tier.cfg.Youngest / CrowdedYoungest
 	if r.reach > 0 {
 		return least
@@ -126,14 +127,14 @@ func (r *ripeness) thoroughPause() time.Duration {
 // ratePeriod is the period over which rates are measured.
 const ratePeriod = 5 * time.Second
 
-// rates holds the bytes per second that go to and come from the object store.
-type rates struct {
+// transferRates holds the bytes per second that go to and come from the object store.
+type transferRates struct {
 	up, down          uint64
 	at                clock.Instant
 	uploaded, fetched uint64 // the byte counters when the rates were last measured
 }
 
-func (r *rates) take(now clock.Instant, c *TierCounters) {
+func (r *transferRates) take(now clock.Instant, c *TierCounters) {
 	passed := now.Sub(r.at)
 	if r.at != 0 && passed < ratePeriod {
 		return

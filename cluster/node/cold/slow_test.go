@@ -36,14 +36,14 @@ func TestSlowStoreIsNotDead(t *testing.T) {
 	run := func(d time.Duration) {
 		for range d / time.Second {
 			w.RunFor(time.Second)
-			c.upkeep(n.loop.Now())
+			c.maintain(n.loop.Now())
 		}
 	}
 	if run(2 * time.Minute); c.trouble != nil {
 		t.Errorf("a slow store: %v", c.trouble)
 	}
 	s.dead = true
-	if run(2 * coldSilence); c.trouble == nil || n.cooler.problem == nil {
+	if run(2 * coldSilence); c.trouble == nil || n.offloader.problem == nil {
 		t.Error("a store that has become silent does not count as in trouble")
 	}
 }
@@ -51,11 +51,11 @@ func TestSlowStoreIsNotDead(t *testing.T) {
 // TestReliefLastsAsLongAsUploads: between two uploads over a slow link, the store still relieves full
 // disks.
 func TestReliefLastsAsLongAsUploads(t *testing.T) {
-	k := Tier{cooler: cooler{relievedAt: 1, took: 40 * time.Second}}
-	if now := k.cooler.relievedAt.Add(50 * time.Second); !k.Relieves(now) {
+	k := Tier{offloader: offloader{relievedAt: 1, took: 40 * time.Second}}
+	if now := k.offloader.relievedAt.Add(50 * time.Second); !k.Relieves(now) {
 		t.Error("during an upload that takes no longer than the last one, writes are refused")
 	}
-	if now := k.cooler.relievedAt.Add(2 * time.Minute); k.Relieves(now) {
+	if now := k.offloader.relievedAt.Add(2 * time.Minute); k.Relieves(now) {
 		t.Error("a store that takes nothing any more counts as relief")
 	}
 }
@@ -68,11 +68,11 @@ func (l hanging) Do(_ loop.Class, work, _ func()) { work() }
 // turns is a store that notes what is asked.
 type turns struct {
 	trickle
-	asked []string
+	requested []string
 }
 
 func (s *turns) Read(_ context.Context, name string, _ []block.ColdFrame) ([][]byte, error) {
-	s.asked = append(s.asked, name)
+	s.requested = append(s.requested, name)
 	return nil, nil
 }
 
@@ -96,7 +96,7 @@ func TestReadsTakeTurns(t *testing.T) {
 	for i := range want {
 		for range 20 {
 			w.RunFor(time.Second)
-			c.upkeep(n.loop.Now())
+			c.maintain(n.loop.Now())
 			c.pump() // nobody's turn
 		}
 		if len(c.ready) != len(want)-i {
@@ -105,7 +105,7 @@ func TestReadsTakeTurns(t *testing.T) {
 		clear(c.flights)
 		c.pump()
 	}
-	if !slices.Equal(s.asked, want) {
-		t.Errorf("objects are read in the order %v", s.asked)
+	if !slices.Equal(s.requested, want) {
+		t.Errorf("objects are read in the order %v", s.requested)
 	}
 }

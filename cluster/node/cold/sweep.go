@@ -37,18 +37,18 @@ const (
 	maxVoid = 1024
 )
 
-// sweeper compares the object store's listing with the objects named in the records of the groups that
+// storeSweeper compares the object store's listing with the objects named in the records of the groups that
 // this node leads (T7). It deletes objects that nobody needs, and reports missing objects to
 // Tier.losses. It sweeps one group at a time.
-type sweeper struct {
-	tier  *Tier
-	terms map[block.GroupID]*reign
-	now   *sweep // nil if none is running
-	order sweepOrder
+type storeSweeper struct {
+	tier    *Tier
+	terms   map[block.GroupID]*leaderTerm
+	now     *groupSweep // nil if none is running
+	request sweepRequest
 }
 
-// reign is a term in which this node leads a group.
-type reign struct {
+// leaderTerm is a term in which this node leads a group.
+type leaderTerm struct {
 	term  uint64
 	since clock.Instant // when this node found that it leads
 	next  clock.Instant // when the next sweep of the group is due
@@ -62,8 +62,8 @@ type reign struct {
 	vacateAt clock.Instant
 }
 
-// sweepOrder is an order from `firn tier fsck`.
-type sweepOrder struct {
+// sweepRequest is an order from `firn tier fsck`.
+type sweepRequest struct {
 	id    block.Nonce // 0: there is none
 	until clock.Instant
 	done  map[block.GroupID]bool
@@ -73,16 +73,18 @@ type sweepOrder struct {
 	listed, listing bool
 }
 
-func newSweeper(t *Tier) sweeper { return sweeper{tier: t, terms: make(map[block.GroupID]*reign)} }
+func newSweeper(t *Tier) storeSweeper {
+	return storeSweeper{tier: t, terms: make(map[block.GroupID]*leaderTerm)}
+}
 
-// upkeep begins the next sweep, either for an order or because a group is due.
-func (s *sweeper) upkeep(now clock.Instant) {
+// maintain begins the next sweep, either for an order or because a group is due.
+func (s *storeSweeper) maintain(now clock.Instant) {
 	t := s.tier
 	if t.cfg.Store == nil {
 		return
 	}
-	if now >= s.order.until {
-		s.order = sweepOrder{}
+	if now >= s.request.until {
+		s.request = sweepRequest{}
 	}
 	grace := t.cfg.Grace
 	var due, ordered Replica
@@ -94,42 +96,42 @@ func (s *sweeper) upkeep(now clock.Instant) {
 		}
 		r := s.terms[id]
 		if term := rep.Group().Term(); r == nil || r.term != term {
-			r = &reign{term: term, since: now, next: now.Add(min(grace, sweepSoon)),
+			r = &leaderTerm{term: term, since: now, next: now.Add(min(grace, sweepSoon)),
 				void: make(map[string]clock.Instant)}
 			s.terms[id] = r
 		}
 		if due == nil && now >= r.next && rep.State().Feature() >= feature.ColdData.GroupLevel() {
 			due = rep
 		}
-		if ordered == nil && s.order.id != 0 && !s.order.done[id] {
+		if ordered == nil && s.request.id != 0 && !s.request.done[id] {
 			ordered = rep
 		}
 	}
 	switch {
-	case s.now != nil || now < t.cooler.restUntil || t.coldReads.trouble != nil || t.cooler.obstacle() != nil:
+	case s.now != nil || now < t.offloader.restUntil || t.coldReads.trouble != nil || t.offloader.obstacle() != nil:
 	case ordered != nil:
-		s.begin(ordered, s.order.id)
+		s.begin(ordered, s.request.id)
 	case due != nil:
 		s.begin(due, 0)
 	}
 }
 
 // failed records that the upload of an object has failed, and that it will never be proposed.
-func (s *sweeper) failed(g block.GroupID, term uint64, name string) {
+func (s *storeSweeper) failed(g block.GroupID, term uint64, name string) {
 	if r := s.terms[g]; r != nil && r.term == term && len(r.void) < maxVoid {
 		r.void[name] = s.tier.loop.Now()
 	}
 }
 
 // report accepts a new or repeated order to check the store, and adds its progress to r.
-func (s *sweeper) report(r *wire.TierReport, order wire.TierOrder) {
+func (s *storeSweeper) report(r *wire.TierReport, order wire.TierOrder) {
 	t := s.tier
 	if order.ID == 0 || order.Volume != (block.VolumeID{}) || t.cfg.Store == nil {
 		return
 	}
-	o := &s.order
+	o := &s.request
 	if o.id != order.ID {
-		*o = sweepOrder{id: order.ID, done: make(map[block.GroupID]bool)}
+		*o = sweepRequest{id: order.ID, done: make(map[block.GroupID]bool)}
 	}
 	if !o.listed && !o.listing && t.groups.Ready() {
 		s.strangers()
@@ -144,23 +146,23 @@ func (s *sweeper) report(r *wire.TierReport, order wire.TierOrder) {
 
 // strangers looks for folders in the store that belong to no group, and counts their objects. If that fails,
 // the next repetition of the order tries again.
-func (s *sweeper) strangers() {
-	t, id := s.tier, s.order.id
-	s.order.listing = true
+func (s *storeSweeper) strangers() {
+	t, id := s.tier, s.request.id
+	s.request.listing = true
 	known := map[string]bool{}
 	for _, key := range t.groups.Keys() {
 		if g, err := meta.ParseGroupKey(key); err == nil {
-			known[folderOf(g)] = true
+			known[dirOf(g)] = true
 		}
 	}
 	for _, rep := range t.host.Replicas() {
-		known[folderOf(rep.Key().Group)] = true
+		known[dirOf(rep.Key().Group)] = true
 	}
 	var folders []string
 	var strays uint64
 	var err error
-	t.loop.Do(loop.Cold, func() { folders, strays, err = strangeFolders(t.ctx, t.cfg.Store, known) }, func() {
-		o := &s.order
+	t.loop.Do(loop.Cold, func() { folders, strays, err = strangeDirs(t.ctx, t.cfg.Store, known) }, func() {
+		o := &s.request
 		if o.id != id {
 			return
 		}
@@ -173,9 +175,9 @@ func (s *sweeper) strangers() {
 	})
 }
 
-// strangeFolders returns the first names at the top of the store that are not known, without empty folders. It
+// strangeDirs returns the first names at the top of the store that are not known, without empty folders. It
 // counts up to sweepNames objects in each. It blocks.
-func strangeFolders(ctx context.Context, store Store, known map[string]bool) (out []string, objects uint64, err error) {
+func strangeDirs(ctx context.Context, store Store, known map[string]bool) (out []string, objects uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()
 	names, err := store.Folders(ctx)
@@ -194,12 +196,12 @@ func strangeFolders(ctx context.Context, store Store, known map[string]bool) (ou
 	return out, objects, err
 }
 
-// sweep compares one group with the store, one part of the listing at a time.
-type sweep struct {
-	sweeper *sweeper
+// groupSweep compares one group with the store, one part of the listing at a time.
+type groupSweep struct {
+	sweeper *storeSweeper
 	rep     Replica
-	reign   *reign
-	order   block.Nonce // 0: no order
+	reign   *leaderTerm
+	request block.Nonce // 0: no order
 	began   clock.Instant
 	deletes bool // the leader's term is old enough, and no copy of the cluster uses the store
 	found   wire.TierCheck
@@ -209,7 +211,7 @@ type sweep struct {
 	// vacant means that the group had no volume from the beginning on, at the version in applied.
 	vacant  bool
 	applied block.Version
-	quiet   clock.Instant // see sweeper.quietAt
+	quiet   clock.Instant // see storeSweeper.quietAt
 
 	after   string // the part begins after this name
 	names   []string
@@ -219,10 +221,10 @@ type sweep struct {
 	unjudged bool
 }
 
-func (s *sweeper) begin(rep Replica, order block.Nonce) {
+func (s *storeSweeper) begin(rep Replica, order block.Nonce) {
 	r := s.terms[rep.Key().Group]
-	w := &sweep{sweeper: s, rep: rep, reign: r, order: order, began: s.tier.loop.Now(),
-		after: folderOf(rep.Key().Group)}
+	w := &groupSweep{sweeper: s, rep: rep, reign: r, request: order, began: s.tier.loop.Now(),
+		after: dirOf(rep.Key().Group)}
 	// After Config.Grace, the previous leader has given up its last upload.
 	w.deletes = w.began.Sub(r.since) >= s.tier.cfg.Grace && s.tier.claims.sole(w.began)
 	w.vacant, w.applied, w.quiet = vacant(rep), rep.State().AppliedVersion(), s.quietAt(rep.Key().Group, r)
@@ -230,7 +232,7 @@ func (s *sweeper) begin(rep Replica, order block.Nonce) {
 	w.list()
 }
 
-func folderOf(g block.GroupID) string { return fmt.Sprintf("%d/", g) }
+func dirOf(g block.GroupID) string { return fmt.Sprintf("%d/", g) }
 
 // objectName returns the name of a new cold object. No name is ever used twice, because it contains
 // a random number and a counter.
@@ -251,19 +253,19 @@ func termOf(g block.GroupID, name string) (term uint64, ok bool) {
 }
 
 // leads reports whether the replica still leads in the term in which the sweep began.
-func (w *sweep) leads() bool {
+func (w *groupSweep) leads() bool {
 	t, g := w.sweeper.tier, w.rep.Group()
 	return g != nil && g.Leading() && g.Term() == w.reign.term && !t.stopping && !w.rep.Failed()
 }
 
 // list reads the names of the next part.
-func (w *sweep) list() {
+func (w *groupSweep) list() {
 	t := w.sweeper.tier
 	var err error
 	t.loop.Do(loop.Cold, func() {
 		ctx, cancel := context.WithTimeout(t.ctx, sweepTimeout)
 		defer cancel()
-		w.names, err = t.cfg.Store.List(ctx, folderOf(w.rep.Key().Group), w.after, sweepNames)
+		w.names, err = t.cfg.Store.List(ctx, dirOf(w.rep.Key().Group), w.after, sweepNames)
 	}, func() {
 		if err != nil {
 			w.end(err)
@@ -279,7 +281,7 @@ func (w *sweep) list() {
 // compare determines which listed names appear in no record. It reads the records after the listing,
 // once a majority has confirmed that this replica leads. By then, any proposal of an older leader has
 // been applied or never will be.
-func (w *sweep) compare() {
+func (w *groupSweep) compare() {
 	if !w.leads() {
 		w.end(nil)
 		return
@@ -306,7 +308,7 @@ func (w *sweep) compare() {
 }
 
 // match returns the listed names that appear in no record, and collects the missing objects. It blocks.
-func (w *sweep) match(names *index.Names) (spare []string, err error) {
+func (w *groupSweep) match(names *index.Names) (spare []string, err error) {
 	named := make([]bool, len(w.names))
 	err = names.Each(func(o index.Named) {
 		i, found := slices.BinarySearch(w.names, o.Name)
@@ -330,7 +332,7 @@ func (w *sweep) match(names *index.Names) (spare []string, err error) {
 
 // void reports whether the object's upload failed in the current term, at least Config.Grace ago. After
 // that long, the store can no longer be processing the upload.
-func (w *sweep) void(name string) bool {
+func (w *groupSweep) void(name string) bool {
 	at, failed := w.reign.void[name]
 	return failed && w.began.Sub(at) >= w.sweeper.tier.cfg.Grace
 }
@@ -341,7 +343,7 @@ func (w *sweep) void(name string) bool {
 //
 // If the disks were restored from a backup, a later backup may need the orphans of older terms. They became
 // orphans before this term, so they stay until it has lasted for Config.Keep.
-func (w *sweep) sort(spare []string) {
+func (w *groupSweep) sort(spare []string) {
 	var orphans []string
 	for _, name := range spare {
 		switch term, ok := termOf(w.rep.Key().Group, name); {
@@ -364,7 +366,7 @@ func (w *sweep) sort(spare []string) {
 }
 
 // foreign records an object that is kept because this node cannot tell whether it is still needed.
-func (w *sweep) foreign(name string) {
+func (w *groupSweep) foreign(name string) {
 	w.found.Foreign++
 	if len(w.found.Names) < wire.MaxTierNames {
 		w.found.Names = append(w.found.Names, name)
@@ -374,10 +376,10 @@ func (w *sweep) foreign(name string) {
 // delete deletes orphans, after reading which volume each one belongs to. It keeps an object whose
 // volume this group does not know. Such an object may belong to another group with the same id, which
 // the metadata store forgot when it was restored from a backup.
-func (w *sweep) delete(orphans []string) {
+func (w *groupSweep) delete(orphans []string) {
 	t := w.sweeper.tier
 	if len(orphans) == 0 {
-		w.look()
+		w.checkMissing()
 		return
 	}
 	some := orphans[:min(len(orphans), sweepDeletes)]
@@ -426,9 +428,9 @@ func (w *sweep) delete(orphans []string) {
 	})
 }
 
-// look examines the next object that a record names but the listing lacks. It may be lost. It may
+// checkMissing examines the next object that a record names but the listing lacks. It may be lost. It may
 // also be newer than the listing, or unused and already deleted.
-func (w *sweep) look() {
+func (w *groupSweep) checkMissing() {
 	if len(w.missing) == 0 || !w.leads() {
 		w.next()
 		return
@@ -440,10 +442,10 @@ func (w *sweep) look() {
 
 // judge checks the views, newest first, until it finds one that needs the missing object o, and then
 // continues with the next object.
-func (w *sweep) judge(o index.Named, views []block.Generation) {
+func (w *groupSweep) judge(o index.Named, views []block.Generation) {
 	last := len(views) - 1
 	q := chunkOf{w.rep.Key(), o.Volume, o.Chunk}.query(views[last])
-	w.sweeper.tier.losses.examine(w.rep, q, o.Name, func(lost []loss, leads bool, err error) {
+	w.sweeper.tier.losses.examine(w.rep, q, o.Name, func(lost []lostRange, leads bool, err error) {
 		if err != nil {
 			w.end(err)
 			return
@@ -456,12 +458,12 @@ func (w *sweep) judge(o index.Named, views []block.Generation) {
 		if len(lost) > 0 {
 			w.found.Missing++
 		}
-		w.look()
+		w.checkMissing()
 	})
 }
 
 // next continues with the next part.
-func (w *sweep) next() {
+func (w *groupSweep) next() {
 	if w.last || !w.leads() {
 		w.end(nil)
 		return
@@ -471,11 +473,11 @@ func (w *sweep) next() {
 }
 
 // end ends the sweep and records the result in its order.
-func (w *sweep) end(err error) {
+func (w *groupSweep) end(err error) {
 	s, t := w.sweeper, w.sweeper.tier
 	s.now = nil
 	if err != nil && !t.stopping {
-		t.cooler.backOff(err)
+		t.offloader.backOff(err)
 	}
 	id := w.rep.Key().Group
 	whole := err == nil && w.leads() && !w.gaps && (!w.unjudged || w.found.Missing > 0)
@@ -490,8 +492,8 @@ func (w *sweep) end(err error) {
 			maps.DeleteFunc(r.void, func(name string, _ clock.Instant) bool { return w.void(name) })
 		}
 	}
-	o := &s.order
-	if w.order == 0 || w.order != o.id {
+	o := &s.request
+	if w.request == 0 || w.request != o.id {
 		return
 	}
 	if o.check.Problem = ""; err != nil {

@@ -136,19 +136,19 @@ type Tier struct {
 	stopping      bool
 	counters      TierCounters
 
-	cooler    cooler
+	offloader offloader
 	coldReads coldReads
 	recaller  recaller
-	sweeper   sweeper
-	losses    losses
-	claims    claims
-	census    census
+	sweeper   storeSweeper
+	losses    lostRanges
+	claims    storeClaims
+	census    spaceCensus
 }
 
 // New returns a Tier that does nothing until Start. It does not use the loop.
 func New(host Node, cfg Config) *Tier {
 	t := &Tier{host: host, cfg: cfg, loop: cfg.Loop}
-	t.cooler, t.coldReads, t.recaller = newCooler(t), newColdReads(t), newRecaller(t)
+	t.offloader, t.coldReads, t.recaller = newOffloader(t), newColdReads(t), newRecaller(t)
 	t.sweeper, t.losses.tier, t.claims = newSweeper(t), t, newClaims(t)
 	t.census.tier = t
 	return t
@@ -164,27 +164,27 @@ func (t *Tier) Stop() { t.stopping = true }
 
 // Upkeep starts the work that is due.
 func (t *Tier) Upkeep(now clock.Instant) {
-	t.claims.upkeep(now)
-	t.cooler.upkeep(now)
-	t.recaller.upkeep(now)
-	t.coldReads.upkeep(now)
-	t.losses.upkeep(now)
-	t.sweeper.upkeep(now)
+	t.claims.maintain(now)
+	t.offloader.maintain(now)
+	t.recaller.maintain(now)
+	t.coldReads.maintain(now)
+	t.losses.maintain(now)
+	t.sweeper.maintain(now)
 }
 
 // StoreID returns the id of the object store, or zero until it has been read.
-func (t *Tier) StoreID() block.StoreID { return t.cooler.store }
+func (t *Tier) StoreID() block.StoreID { return t.offloader.store }
 
 // Works reports whether there is a store, and it has had no recent error.
-func (t *Tier) Works() bool { return t.cfg.Store != nil && t.cooler.problem == nil }
+func (t *Tier) Works() bool { return t.cfg.Store != nil && t.offloader.problem == nil }
 
 // Ordered reports whether there is an order to make a volume cold.
-func (t *Tier) Ordered() bool { return len(t.cooler.orders) > 0 }
+func (t *Tier) Ordered() bool { return len(t.offloader.requests) > 0 }
 
 // Status returns how many reads wait for the store, the store's current problem (or ""), and how many
 // ranges the store has lost.
 func (t *Tier) Status() (reads int, problem string, lost int) {
-	return t.coldReads.waiting, t.cooler.trouble(), len(t.losses.ranges)
+	return t.coldReads.waiting, t.offloader.trouble(), len(t.losses.ranges)
 }
 
 // Counters returns the totals.

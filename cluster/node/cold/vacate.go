@@ -37,13 +37,13 @@ func vacant(rep Replica) bool {
 
 // quietAt returns from when on no upload can still arrive in the group's folder: neither one of an earlier leader,
 // nor one that has failed or is under way here.
-func (s *sweeper) quietAt(g block.GroupID, r *reign) clock.Instant {
+func (s *storeSweeper) quietAt(g block.GroupID, r *leaderTerm) clock.Instant {
 	t := s.tier
 	last := r.since
 	for _, at := range r.void {
 		last = max(last, at)
 	}
-	for of := range t.cooler.atWork {
+	for of := range t.offloader.atWork {
 		if of.key.Group == g {
 			last = t.loop.Now()
 		}
@@ -53,7 +53,7 @@ func (s *sweeper) quietAt(g block.GroupID, r *reign) clock.Instant {
 
 // noteVacancy records what a sweep that has ended means for Tier.Vacated. whole is true if it has compared the
 // whole folder.
-func (w *sweep) noteVacancy(r *reign, whole bool) {
+func (w *groupSweep) noteVacancy(r *leaderTerm, whole bool) {
 	t := w.sweeper.tier
 	now := t.loop.Now()
 	r.vacated = 0

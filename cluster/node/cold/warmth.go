@@ -25,9 +25,9 @@ type viewOf struct {
 	view block.Generation
 }
 
-// warmth finds chunks that are often read from the object store. It counts the reads that this node
+// readHeat finds chunks that are often read from the object store. It counts the reads that this node
 // answers as the leader of the chunk's group, because gateways ask the leader first.
-type warmth struct {
+type readHeat struct {
 	now, before map[viewOf]clock.Instant // the first read of each chunk in the current and the previous period
 	ends        clock.Instant            // when the current period ends
 	due         []viewOf                 // chunks to bring back, in this order
@@ -35,7 +35,7 @@ type warmth struct {
 }
 
 // read records a read from the store.
-func (w *warmth) read(of viewOf, at clock.Instant) {
+func (w *readHeat) read(of viewOf, at clock.Instant) {
 	if at >= w.ends {
 		w.before = w.now
 		if at.Sub(w.ends) >= warmPeriod {
@@ -54,7 +54,7 @@ func (w *warmth) read(of viewOf, at clock.Instant) {
 }
 
 // next removes and returns the next chunk to bring back, if the budget allows one.
-func (w *warmth) next() (of viewOf, ok bool) {
+func (w *readHeat) next() (of viewOf, ok bool) {
 	if len(w.due) == 0 || !w.budget.Left() {
 		return of, false
 	}
@@ -64,7 +64,7 @@ func (w *warmth) next() (of viewOf, ok bool) {
 }
 
 // again requeues a chunk that next returned, and refunds its budget.
-func (w *warmth) again(of viewOf) {
+func (w *readHeat) again(of viewOf) {
 	w.budget.Spend(-block.ChunkBytes)
 	w.due = append(w.due, of)
 }

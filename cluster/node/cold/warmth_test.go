@@ -21,7 +21,7 @@ func TestWarmth(t *testing.T) {
 		"two periods, and another read": {[]time.Duration{0, 12 * minute, 13 * minute}, 1},
 		"each hour":                     {[]time.Duration{0, 60 * minute, 120 * minute}, 0},
 	} {
-		var w warmth
+		var w readHeat
 		other := viewOf{chunkOf: chunkOf{chunk: 9}}
 		start := clock.Instant(0).Add(time.Hour)
 		w.read(other, start) // begins the period
@@ -36,7 +36,7 @@ func TestWarmth(t *testing.T) {
 
 // The rate bounds how much comes back, and the number of remembered chunks is bounded too.
 func TestWarmthIsBounded(t *testing.T) {
-	var w warmth
+	var w readHeat
 	for at := range 3 {
 		for c := range block.Chunk(2 * maxWarm) {
 			w.read(viewOf{chunkOf: chunkOf{chunk: c}}, clock.Instant(0).Add(time.Hour+time.Duration(at)*11*time.Minute))

@@ -12,20 +12,20 @@ import (
 // codecName is the content subtype. The server selects the codec by it.
 const codecName = "firn-frame"
 
-func init() { encoding.RegisterCodecV2(codec{}) }
+func init() { encoding.RegisterCodecV2(frameCodec{}) }
 
-// frame is what the codec encodes and decodes: one gRPC message is one frame.
-type frame struct{ messages []transport.Message }
+// codecFrame is what the codec encodes and decodes: one gRPC message is one frame.
+type codecFrame struct{ messages []transport.Message }
 
-type codec struct{}
+type frameCodec struct{}
 
 // Name implements encoding.CodecV2.
-func (codec) Name() string { return codecName }
+func (frameCodec) Name() string { return codecName }
 
 // Marshal implements encoding.CodecV2. The payloads are copied, since gRPC may use the bytes after
 // SendMsg has returned.
-func (codec) Marshal(v any) (mem.BufferSlice, error) {
-	f, ok := v.(*frame)
+func (frameCodec) Marshal(v any) (mem.BufferSlice, error) {
+	f, ok := v.(*codecFrame)
 	if !ok {
 		return nil, block.Errorf(block.Internal, "%T is not a frame", v)
 	}
@@ -39,8 +39,8 @@ func (codec) Marshal(v any) (mem.BufferSlice, error) {
 }
 
 // Unmarshal implements encoding.CodecV2.
-func (codec) Unmarshal(data mem.BufferSlice, v any) error {
-	f, ok := v.(*frame)
+func (frameCodec) Unmarshal(data mem.BufferSlice, v any) error {
+	f, ok := v.(*codecFrame)
 	if !ok {
 		return block.Errorf(block.Internal, "%T is not a frame", v)
 	}

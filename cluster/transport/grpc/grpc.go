@@ -116,7 +116,7 @@ func Dial(ctx context.Context, creds credentials.TransportCredentials, addr stri
 	}
 	ctx, cancel := context.WithCancel(metadata.AppendToOutgoingContext(ctx, sessionKey, g.Session, nodeKey,
 		strconv.FormatUint(uint64(g.To), 10)))
-	c := &conn{close: func() { cancel(); cc.Close() }}
+	c := &streamConn{close: func() { cancel(); cc.Close() }}
 	st, err := cc.NewStream(ctx, &streams[g.Class], method(g.Class))
 	if err == nil {
 		c.stream = st
@@ -133,38 +133,38 @@ func Dial(ctx context.Context, creds credentials.TransportCredentials, addr stri
 func greet(st grpc.ClientStream, g *link.Greeting) error {
 	hello := transport.Message{Type: transport.TypeHello, Header: transport.AppendHello(nil, g.From)}
 	// io.EOF only means that the stream has ended. RecvMsg returns the reason.
-	if err := st.SendMsg(&frame{[]transport.Message{hello}}); err != nil && !errors.Is(err, io.EOF) {
+	if err := st.SendMsg(&codecFrame{[]transport.Message{hello}}); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
 	if md, err := st.Header(); md != nil || err != nil {
 		return err
 	}
-	return st.RecvMsg(&frame{})
+	return st.RecvMsg(&codecFrame{})
 }
 
-type stream interface {
+type frameStream interface {
 	SendMsg(any) error
 	RecvMsg(any) error
 }
 
-// conn implements link.Conn.
-type conn struct {
-	stream stream
+// streamConn implements link.Conn.
+type streamConn struct {
+	stream frameStream
 	close  func()
 }
 
 // Send implements link.Conn.
-func (c *conn) Send(ms []transport.Message) error {
+func (c *streamConn) Send(ms []transport.Message) error {
 	defer link.Release(ms)
-	if err := c.stream.SendMsg(&frame{ms}); err != nil {
+	if err := c.stream.SendMsg(&codecFrame{ms}); err != nil {
 		return translate(err)
 	}
 	return nil
 }
 
 // Receive implements link.Conn.
-func (c *conn) Receive([]transport.Message) ([]transport.Message, error) {
-	f := &frame{}
+func (c *streamConn) Receive([]transport.Message) ([]transport.Message, error) {
+	f := &codecFrame{}
 	if err := c.stream.RecvMsg(f); err != nil {
 		return nil, translate(err)
 	}
@@ -172,7 +172,7 @@ func (c *conn) Receive([]transport.Message) ([]transport.Message, error) {
 }
 
 // Close implements link.Conn.
-func (c *conn) Close() { c.close() }
+func (c *streamConn) Close() { c.close() }
 
 // translate gives a gRPC error a kind.
 func translate(err error) error {

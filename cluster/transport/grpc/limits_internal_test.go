@@ -32,7 +32,7 @@ func TestStreamsWithoutHelloEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := &service{sessions: link.New(link.Options{Loop: l}).Sessions(nobody{}),
+	v := &streamService{sessions: link.New(link.Options{Loop: l}).Sessions(nobody{}),
 		handshakeTime: time.Hour, idleTime: time.Hour, greetingTime: 100 * time.Millisecond}
 	defer v.start(port, insecure.NewCredentials())()
 	conn, err := grpc.NewClient(port.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))
@@ -56,7 +56,7 @@ func TestStreamsWithoutHelloEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, st := range append(opened, st) {
-		if err := st.RecvMsg(&frame{}); status.Code(err) != codes.DeadlineExceeded || ctx.Err() != nil {
+		if err := st.RecvMsg(&codecFrame{}); status.Code(err) != codes.DeadlineExceeded || ctx.Err() != nil {
 			t.Fatalf("a stream without a hello: %v", err)
 		}
 	}
@@ -70,7 +70,7 @@ func TestIdleConnectionsEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := &service{sessions: link.New(link.Options{Loop: l}).Sessions(nobody{}),
+	v := &streamService{sessions: link.New(link.Options{Loop: l}).Sessions(nobody{}),
 		handshakeTime: time.Hour, idleTime: 100 * time.Millisecond, greetingTime: time.Hour}
 	defer v.start(port, insecure.NewCredentials())()
 	closed := make(chan struct{}, 1)

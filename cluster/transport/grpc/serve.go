@@ -21,8 +21,8 @@ import (
 // maxStreams bounds the streams of a connection. Firn's connections have one.
 const maxStreams = 64
 
-// service accepts the streams of one listener.
-type service struct {
+// streamService accepts the streams of one listener.
+type streamService struct {
 	sessions *link.Sessions
 	// The limits for a handshake, for a connection without streams, and for a stream without a hello.
 	handshakeTime, idleTime, greetingTime time.Duration
@@ -31,10 +31,10 @@ type service struct {
 // Serve accepts connections on l and passes them to sessions until stop is called. The sessions must be
 // stopped first, since stop waits for the streams.
 func Serve(l net.Listener, creds credentials.TransportCredentials, sessions *link.Sessions) (stop func()) {
-	return (&service{sessions, link.GreetingTime, link.GreetingTime, link.GreetingTime}).start(l, creds)
+	return (&streamService{sessions, link.GreetingTime, link.GreetingTime, link.GreetingTime}).start(l, creds)
 }
 
-func (v *service) start(l net.Listener, creds credentials.TransportCredentials) (stop func()) {
+func (v *streamService) start(l net.Listener, creds credentials.TransportCredentials) (stop func()) {
 	s := grpc.NewServer(
 		grpc.Creds(creds),
 		grpc.StaticStreamWindowSize(streamWindow), grpc.StaticConnWindowSize(connWindow),
@@ -63,7 +63,7 @@ func (v *service) start(l net.Listener, creds credentials.TransportCredentials) 
 }
 
 // serve runs one stream until its session ends.
-func (v *service) serve(c transport.Class, st grpc.ServerStream) error {
+func (v *streamService) serve(c transport.Class, st grpc.ServerStream) error {
 	g, err := v.greeting(c, st)
 	if err != nil {
 		return err
@@ -83,15 +83,15 @@ func (v *service) serve(c transport.Class, st grpc.ServerStream) error {
 	_ = st.SendHeader(metadata.MD{}) // if the client is gone, the stream ends
 	over := make(chan struct{})
 	// The reader outlives this handler: RecvMsg ends with the stream.
-	carry(&conn{stream: st, close: func() { close(over) }})
+	carry(&streamConn{stream: st, close: func() { close(over) }})
 	<-over
 	return status.Error(codes.Unavailable, "connection closed")
 }
 
 // greeting reads the first frame of a stream within a time limit, because an unidentified client
 // occupies one of the connection's few streams.
-func (v *service) greeting(c transport.Class, st grpc.ServerStream) (*link.Greeting, error) {
-	var f frame
+func (v *streamService) greeting(c transport.Class, st grpc.ServerStream) (*link.Greeting, error) {
+	var f codecFrame
 	read := make(chan error, 1) // the reader outlives this handler: RecvMsg ends with the stream
 	go func() { read <- st.RecvMsg(&f) }()
 	timer := time.NewTimer(v.greetingTime)

@@ -61,19 +61,20 @@ type Fabric struct {
 // NewFabric returns an empty fabric. A nil carrier delivers at once.
 func NewFabric(c Carrier) *Fabric {
 	if c == nil {
-		c = direct{}
+		c = directCarrier{}
 	}
 	f := &Fabric{carrier: c}
 	f.mu.listeners = make(map[string]*listener)
 	return f
 }
 
-// direct is the default Carrier, which delivers at once. It also serves as the Route between networks a and b.
-type direct struct{ a, b *Network }
+// directCarrier is the default Carrier, which delivers at once. It also serves as the Route between
+// networks a and b.
+type directCarrier struct{ a, b *Network }
 
-func (direct) Connect(from, to *Network, _ Resets) Route { return direct{from, to} }
+func (directCarrier) Connect(from, to *Network, _ Resets) Route { return directCarrier{from, to} }
 
-func (d direct) Carry(to *Network, _ transport.Class, _ bool, deliver, _ func()) {
+func (d directCarrier) Carry(to *Network, _ transport.Class, _ bool, deliver, _ func()) {
 	from := d.a
 	if from == to {
 		from = d.b
@@ -104,8 +105,8 @@ type listener struct {
 	net     *Network
 	addr    string
 	h       transport.Handler
-	stopped bool   // used on the loop
-	ends    []*end // accepted ends; used on the loop
+	stopped bool       // used on the loop
+	ends    []*connEnd // accepted ends; used on the loop
 }
 
 // Listen implements transport.Network. If addr is empty or ends in ":0", Listen appends a unique number to it.
@@ -155,18 +156,18 @@ func (f *Fabric) Remove(n *Network) {
 
 // Dial implements transport.Network.
 func (n *Network) Dial(ctx context.Context, node block.NodeID, addr string, h transport.Handler) transport.Peer {
-	return &end{net: n, h: h, node: node, addr: addr, ctx: ctx, dialled: true}
+	return &connEnd{net: n, h: h, node: node, addr: addr, ctx: ctx, dialled: true}
 }
 
 // conn joins two ends. Each end's field is used on that end's loop.
 type conn struct {
 	route    Route
-	dialled  *end
-	accepted *end
+	dialled  *connEnd
+	accepted *connEnd
 }
 
-// end is one side of a connection. All fields except queued are used only on its loop.
-type end struct {
+// connEnd is one side of a connection. All fields except queued are used only on its loop.
+type connEnd struct {
 	net     *Network
 	h       transport.Handler
 	node    block.NodeID // the dialled node; 0: any
@@ -183,13 +184,13 @@ type end struct {
 }
 
 // Addr implements transport.Peer.
-func (e *end) Addr() string { return e.addr }
+func (e *connEnd) Addr() string { return e.addr }
 
 // QueuedBytes implements transport.Peer.
-func (e *end) QueuedBytes() int { return int(e.queued.Load()) }
+func (e *connEnd) QueuedBytes() int { return int(e.queued.Load()) }
 
 // Send implements transport.Peer.
-func (e *end) Send(c transport.Class, m transport.Message) bool {
+func (e *connEnd) Send(c transport.Class, m transport.Message) bool {
 	n := int64(m.Bytes())
 	if e.closed || e.ctx != nil && e.ctx.Err() != nil || e.queued.Load()+n > c.QueueLimit() {
 		m.Release()
@@ -204,7 +205,7 @@ func (e *end) Send(c transport.Class, m transport.Message) bool {
 	return true
 }
 
-func (e *end) flush() {
+func (e *connEnd) flush() {
 	e.due = false
 	if e.closed {
 		e.drop()
@@ -253,7 +254,7 @@ func (e *end) flush() {
 
 // repeat delivers a second copy of ms later, if d asks for one. If the connection is gone by then, answers to
 // the copies are lost.
-func (c *conn) repeat(d Duplicator, peer *end, class transport.Class, ms []transport.Message) {
+func (c *conn) repeat(d Duplicator, peer *connEnd, class transport.Class, ms []transport.Message) {
 	carry := d.Late(peer.net, class)
 	if carry == nil {
 		return
@@ -283,7 +284,7 @@ func (c *conn) repeat(d Duplicator, peer *end, class transport.Class, ms []trans
 }
 
 // far returns the end opposite e.
-func (c *conn) far(e *end) *end {
+func (c *conn) far(e *connEnd) *connEnd {
 	if e == c.dialled {
 		return c.accepted
 	}
@@ -291,7 +292,7 @@ func (c *conn) far(e *end) *end {
 }
 
 // connect opens a connection. The far side learns of it before any message arrives.
-func (e *end) connect() bool {
+func (e *connEnd) connect() bool {
 	f := e.net.fabric
 	f.mu.Lock()
 	l := f.mu.listeners[e.addr]
@@ -300,8 +301,8 @@ func (e *end) connect() bool {
 		e.lost(block.Errorf(block.Unavailable, "connect to %s: nobody listens there", e.addr))
 		return false
 	}
-	c := &conn{dialled: e, accepted: &end{net: l.net, h: l.h, addr: e.net.name, owner: l}}
-	reset := func(e *end) func() {
+	c := &conn{dialled: e, accepted: &connEnd{net: l.net, h: l.h, addr: e.net.name, owner: l}}
+	reset := func(e *connEnd) func() {
 		return func() {
 			if e.conn == c {
 				e.lost(block.Errorf(block.Unavailable, "connection with %s reset", e.addr))
@@ -329,7 +330,7 @@ func (l *listener) accept(c *conn, hello transport.Hello) {
 		err = block.Errorf(block.Unavailable, "%s no longer listens", l.addr)
 	}
 	if err != nil {
-		c.tell(c.dialled, err)
+		c.notify(c.dialled, err)
 		return
 	}
 	c.accepted.conn = c
@@ -338,8 +339,8 @@ func (l *listener) accept(c *conn, hello transport.Hello) {
 		Header: transport.AppendHello(nil, hello)})
 }
 
-// tell informs the far end that the connection is gone.
-func (c *conn) tell(far *end, err error) {
+// notify informs the far end that the connection is gone.
+func (c *conn) notify(far *connEnd, err error) {
 	c.route.Carry(far.net, transport.Data, true, func() {
 		if far.conn == c {
 			far.lost(err)
@@ -348,14 +349,14 @@ func (c *conn) tell(far *end, err error) {
 }
 
 // Close implements transport.Peer.
-func (e *end) Close() {
+func (e *connEnd) Close() {
 	if !e.closed {
 		e.shut(block.Errorf(block.Unavailable, "%s closed the connection", e.net.name))
 	}
 }
 
 // shut ends e permanently and informs the other side.
-func (e *end) shut(why error) {
+func (e *connEnd) shut(why error) {
 	if e.closed {
 		return
 	}
@@ -365,13 +366,13 @@ func (e *end) shut(why error) {
 		why = block.Errorf(block.Unavailable, "%s shut down", e.net.name)
 	}
 	if c := e.conn; c != nil {
-		c.tell(c.far(e), why)
+		c.notify(c.far(e), why)
 	}
 	e.conn = nil
 }
 
 // lost records that the connection is gone. A dialled end reconnects with its next Send.
-func (e *end) lost(err error) {
+func (e *connEnd) lost(err error) {
 	if e.closed {
 		return
 	}
@@ -389,7 +390,7 @@ func (e *end) lost(err error) {
 	e.h.Closed(e, err)
 }
 
-func (e *end) drop() {
+func (e *connEnd) drop() {
 	for class, ms := range e.out {
 		for i := range ms {
 			e.queued.Add(-int64(ms[i].Bytes()))

@@ -17,9 +17,9 @@ const (
 	maxBackoff = time.Second
 )
 
-// peer is one end of a connection as the Loop sees it. All fields except queued are used only on
+// peerEnd is one end of a connection as the Loop sees it. All fields except queued are used only on
 // the loop.
-type peer struct {
+type peerEnd struct {
 	net     *Network
 	h       transport.Handler
 	node    block.NodeID // the dialled node; 0: any
@@ -27,7 +27,7 @@ type peer struct {
 	ctx     context.Context // the dialler's; nil for an accepted peer
 	dialled bool
 
-	session *session // nil while there is no connection
+	session *peerSession // nil while there is no connection
 	out     [2][]transport.Message
 	due     bool   // a flush is due at the end of the turn
 	flushFn func() // p.flush, bound once
@@ -37,20 +37,20 @@ type peer struct {
 	queued  atomic.Int64  // bytes not yet sent
 }
 
-func newPeer(n *Network, h transport.Handler, addr string) *peer {
-	p := &peer{net: n, h: h, addr: addr}
+func newPeer(n *Network, h transport.Handler, addr string) *peerEnd {
+	p := &peerEnd{net: n, h: h, addr: addr}
 	p.flushFn = p.flush
 	return p
 }
 
 // Addr implements transport.Peer.
-func (p *peer) Addr() string { return p.addr }
+func (p *peerEnd) Addr() string { return p.addr }
 
 // QueuedBytes implements transport.Peer.
-func (p *peer) QueuedBytes() int { return int(p.queued.Load()) }
+func (p *peerEnd) QueuedBytes() int { return int(p.queued.Load()) }
 
 // Send implements transport.Peer.
-func (p *peer) Send(c transport.Class, m transport.Message) bool {
+func (p *peerEnd) Send(c transport.Class, m transport.Message) bool {
 	n := int64(m.Bytes())
 	switch {
 	case p.closed, p.ctx != nil && p.ctx.Err() != nil,
@@ -69,7 +69,7 @@ func (p *peer) Send(c transport.Class, m transport.Message) bool {
 	return true
 }
 
-func (p *peer) flush() {
+func (p *peerEnd) flush() {
 	p.due = false
 	if p.closed {
 		p.drop()
@@ -86,7 +86,7 @@ func (p *peer) flush() {
 }
 
 // lost records, on the loop, that a session has ended.
-func (p *peer) lost(s *session, err error) {
+func (p *peerEnd) lost(s *peerSession, err error) {
 	if p.session != s || p.closed {
 		return
 	}
@@ -102,7 +102,7 @@ func (p *peer) lost(s *session, err error) {
 }
 
 // Close implements transport.Peer.
-func (p *peer) Close() {
+func (p *peerEnd) Close() {
 	if p.closed {
 		return
 	}
@@ -114,7 +114,7 @@ func (p *peer) Close() {
 	}
 }
 
-func (p *peer) drop() {
+func (p *peerEnd) drop() {
 	for c, ms := range p.out {
 		p.discard(ms)
 		p.out[c] = nil
@@ -122,7 +122,7 @@ func (p *peer) drop() {
 }
 
 // discard releases messages that will not be sent.
-func (p *peer) discard(ms []transport.Message) {
+func (p *peerEnd) discard(ms []transport.Message) {
 	for i := range ms {
 		p.queued.Add(-int64(ms[i].Bytes()))
 		ms[i].Release()

@@ -9,30 +9,30 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// session holds a peer's connections (at most two), which end together. While traffic is light (see
-// calmBatches), the loop writes messages to the connection itself. Otherwise it queues them, and a writer
+// peerSession holds a peer's connections (at most two), which end together. While traffic is light (see
+// quietBatches), the loop writes messages to the connection itself. Otherwise it queues them, and a writer
 // goroutine per connection packs the queued messages into frames. A reader per connection passes what arrives
 // to the loop, and waits if the loop is framesAhead frames behind.
-type session struct {
+type peerSession struct {
 	net  *Network
-	peer *peer
+	peer *peerEnd
 	id   string
 
 	ctx    context.Context
 	cancel context.CancelFunc
 	gone   func() // accepted sessions only: removes the session from Sessions
-	// calm counts the small batches, sent or received, since the last larger one. Only the loop uses it.
-	calm int
+	// quiet counts the small batches, sent or received, since the last larger one. Only the loop uses it.
+	quiet int
 
 	mu struct {
 		sync.Mutex
 		ended bool
-		lines [2]line
+		lines [2]sendQueue
 	}
 }
 
-// line is the queue of one connection. session.mu guards it.
-type line struct {
+// sendQueue is the queue of one connection. peerSession.mu guards it.
+type sendQueue struct {
 	started bool // the connection has a writer, or is about to get one
 	waiting []transport.Message
 	wake    chan struct{} // capacity 1: signals that there is work for the writer
@@ -45,17 +45,17 @@ type line struct {
 const (
 	// maxDirectBytes is the most that a loop writes itself. Copying more would delay its other work.
 	maxDirectBytes = 64 << 10
-	// A session counts as calm after calmBatches consecutive batches of at most smallBatch messages each. A
+	// A session counts as calm after quietBatches consecutive batches of at most smallBatch messages each. A
 	// larger batch shows that input is piling up. It then pays to wake the writer: messages accumulate while it
 	// wakes, and it sends them with fewer system calls.
-	calmBatches, smallBatch = 32, 2
+	quietBatches, smallBatch = 32, 2
 )
 
 // framesAhead is how many frames of a connection the loop may be behind.
 const framesAhead = 8
 
-func newSession(ctx context.Context, n *Network, p *peer, id string) *session {
-	s := &session{net: n, peer: p, id: id}
+func newSession(ctx context.Context, n *Network, p *peerEnd, id string) *peerSession {
+	s := &peerSession{net: n, peer: p, id: id}
 	s.ctx, s.cancel = context.WithCancel(ctx)
 	for c := range s.mu.lines {
 		s.mu.lines[c].wake = make(chan struct{}, 1)
@@ -64,7 +64,7 @@ func newSession(ctx context.Context, n *Network, p *peer, id string) *session {
 }
 
 // dialSession starts a session with its data connection. The other one follows when it is needed.
-func dialSession(ctx context.Context, n *Network, p *peer) *session {
+func dialSession(ctx context.Context, n *Network, p *peerEnd) *peerSession {
 	s := newSession(ctx, n, p, rand.Text())
 	s.mu.lines[transport.Data].started = true
 	go s.dial(transport.Data)
@@ -73,7 +73,7 @@ func dialSession(ctx context.Context, n *Network, p *peer) *session {
 
 // queue writes messages of class c, or passes them to the writer. It returns a slice for collecting the
 // next ones.
-func (s *session) queue(c transport.Class, ms []transport.Message) []transport.Message {
+func (s *peerSession) queue(c transport.Class, ms []transport.Message) []transport.Message {
 	s.count(ms)
 	s.mu.Lock()
 	if s.mu.ended {
@@ -87,7 +87,7 @@ func (s *session) queue(c transport.Class, ms []transport.Message) []transport.M
 		c = transport.Data + transport.Control - c
 		l = &s.mu.lines[c]
 	}
-	if s.calm == calmBatches && s.sendDirectly(l, ms) {
+	if s.quiet == quietBatches && s.sendDirectly(l, ms) {
 		s.mu.Unlock()
 		clear(ms)
 		return ms[:0]
@@ -110,15 +110,15 @@ func (s *session) queue(c transport.Class, ms []transport.Message) []transport.M
 }
 
 // count updates s.calm for a batch that was sent or received. It runs on the loop.
-func (s *session) count(ms []transport.Message) {
-	if s.calm = min(s.calm+1, calmBatches); len(ms) > smallBatch {
-		s.calm = 0
+func (s *peerSession) count(ms []transport.Message) {
+	if s.quiet = min(s.quiet+1, quietBatches); len(ms) > smallBatch {
+		s.quiet = 0
 	}
 }
 
 // sendDirectly tries to write ms as one frame, without going through the writer. It reports whether the
 // connection took them. The caller holds s.mu.
-func (s *session) sendDirectly(l *line, ms []transport.Message) bool {
+func (s *peerSession) sendDirectly(l *sendQueue, ms []transport.Message) bool {
 	if l.direct == nil || l.writing || l.unfinished || len(l.waiting) > 0 {
 		return false
 	}
@@ -137,7 +137,7 @@ func (s *session) sendDirectly(l *line, ms []transport.Message) bool {
 	return true
 }
 
-func (l *line) wakeWriter() {
+func (l *sendQueue) wakeWriter() {
 	select {
 	case l.wake <- struct{}{}:
 	default:
@@ -145,7 +145,7 @@ func (l *line) wakeWriter() {
 }
 
 // dial opens the connection of class c and carries messages until the session ends.
-func (s *session) dial(c transport.Class) {
+func (s *peerSession) dial(c transport.Class) {
 	conn, err := s.net.opts.Dial(s.ctx, s.peer.addr,
 		&Greeting{From: s.net.opts.Identity.Hello, To: s.peer.node, Session: s.id, Class: c})
 	if err != nil {
@@ -160,7 +160,7 @@ func (s *session) dial(c transport.Class) {
 
 // carry moves messages between conn and the loop until the session ends. It must not wait for the reader: the
 // reader's goroutine may be running the loop, and a function on the loop may have called Sessions.Stop.
-func (s *session) carry(c transport.Class, conn Conn) {
+func (s *peerSession) carry(c transport.Class, conn Conn) {
 	closed := make(chan struct{})
 	context.AfterFunc(s.ctx, func() { conn.Close(); close(closed) })
 	go func() { s.end(s.read(conn)) }()
@@ -171,7 +171,7 @@ func (s *session) carry(c transport.Class, conn Conn) {
 }
 
 // write sends queued messages until the session ends.
-func (s *session) write(c transport.Class, conn Conn) error {
+func (s *peerSession) write(c transport.Class, conn Conn) error {
 	l := &s.mu.lines[c]
 	direct, _ := conn.(Direct)
 	var batch []transport.Message
@@ -208,9 +208,9 @@ func (s *session) write(c transport.Class, conn Conn) error {
 	}
 }
 
-// delivery carries received messages to the loop. The loop owns it from the call of Loop.Enter until run puts
-// it back into the reader's channel of free deliveries.
-type delivery struct {
+// inboundBatch carries received messages to the loop. The loop owns it from the call of Loop.Enter
+// until run puts it back into the reader's channel of free deliveries.
+type inboundBatch struct {
 	ms  []transport.Message
 	run func() // on the loop
 }
@@ -219,10 +219,10 @@ type delivery struct {
 const maxSpare = 256
 
 // read brings incoming messages to the loop until the connection ends.
-func (s *session) read(conn Conn) error {
-	free := make(chan *delivery, framesAhead)
+func (s *peerSession) read(conn Conn) error {
+	free := make(chan *inboundBatch, framesAhead)
 	for range framesAhead {
-		d := new(delivery)
+		d := new(inboundBatch)
 		d.run = func() {
 			s.deliver(d.ms)
 			clear(d.ms)
@@ -254,7 +254,7 @@ func (s *session) read(conn Conn) error {
 }
 
 // deliver passes messages to the handler, on the loop.
-func (s *session) deliver(ms []transport.Message) {
+func (s *peerSession) deliver(ms []transport.Message) {
 	s.count(ms)
 	for i := range ms {
 		if p := s.peer; p.closed || p.session != s || ms[i].Type == transport.TypeHello {
@@ -266,7 +266,7 @@ func (s *session) deliver(ms []transport.Message) {
 }
 
 // end closes the session once and informs the loop.
-func (s *session) end(err error) {
+func (s *peerSession) end(err error) {
 	s.mu.Lock()
 	if s.mu.ended {
 		s.mu.Unlock()
@@ -297,12 +297,12 @@ type Sessions struct {
 
 	mu      sync.Mutex
 	stopped bool
-	all     map[string]*session
+	all     map[string]*peerSession
 }
 
 // Sessions returns the sessions of a new listener. h receives their messages.
 func (n *Network) Sessions(h transport.Handler) *Sessions {
-	return &Sessions{net: n, h: h, all: make(map[string]*session)}
+	return &Sessions{net: n, h: h, all: make(map[string]*peerSession)}
 }
 
 // Accept finds or creates the session of a connection from addr. The caller sends any error as the answer to
@@ -347,7 +347,7 @@ func (v *Sessions) Accept(g *Greeting, addr string) (carry func(Conn), err error
 func (v *Sessions) Stop() {
 	v.mu.Lock()
 	v.stopped = true
-	var all []*session
+	var all []*peerSession
 	for _, s := range v.all {
 		all = append(all, s)
 	}

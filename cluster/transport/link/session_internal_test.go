@@ -55,7 +55,7 @@ func TestWhoWrites(t *testing.T) {
 	conn := &stage{writes: make(chan string, 8), sent: make(chan struct{}), closed: make(chan struct{}),
 		taken: true, finished: true}
 	n := New(Options{Loop: l, Dial: func(context.Context, string, *Greeting) (Conn, error) { return conn, nil }})
-	p := n.Dial(t.Context(), 0, "there", nil).(*peer)
+	p := n.Dial(t.Context(), 0, "there", nil).(*peerEnd)
 	defer l.Call(p.Close)
 
 	// send sends a message in a turn of its own, and returns once that has ended.
@@ -89,7 +89,7 @@ func TestWhoWrites(t *testing.T) {
 
 	send("a", only) // dials
 	expect("writer a")
-	l.Call(func() { p.session.calm = calmBatches })
+	l.Call(func() { p.session.quiet = quietBatches })
 	send("b", only) // neither may overtake a
 	send("c", only)
 	conn.sent <- struct{}{}
@@ -102,7 +102,7 @@ func TestWhoWrites(t *testing.T) {
 	send("e", func() { p.session.count(make([]transport.Message, smallBatch+1)) })
 	expect("writer e")
 	rest()
-	for range calmBatches - 2 {
+	for range quietBatches - 2 {
 		send("e", only)
 		expect("writer e")
 		rest()

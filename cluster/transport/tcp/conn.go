@@ -56,7 +56,7 @@ type conn struct {
 
 func newConn(raw, stream net.Conn, beat time.Duration) *conn {
 	c := &conn{raw: raw, stream: stream, beat: beat}
-	c.in = bufio.NewReaderSize(ear{c}, readBytes)
+	c.in = bufio.NewReaderSize(livenessReader{c}, readBytes)
 	if stream != raw {
 		c.records = bufio.NewWriterSize(stream, 16<<10)
 	} else if t, ok := raw.(*net.TCPConn); ok {
@@ -70,11 +70,11 @@ func newConn(raw, stream net.Conn, beat time.Duration) *conn {
 	return c
 }
 
-// ear reads from a connection, and notes that the other side is alive.
-type ear struct{ c *conn }
+// livenessReader reads from a connection, and notes that the other side is alive.
+type livenessReader struct{ c *conn }
 
 // Read implements io.Reader.
-func (e ear) Read(p []byte) (int, error) {
+func (e livenessReader) Read(p []byte) (int, error) {
 	n, err := e.c.stream.Read(p)
 	e.c.heard.Store(true)
 	return n, err
@@ -120,7 +120,7 @@ func (c *conn) TrySend(ms []transport.Message) (taken, finished bool) {
 	if c.rest != nil {
 		return false, false
 	}
-	c.gather(ms)
+	c.fillParts(ms)
 	defer clear(c.parts)
 	if c.socket.Write(c.writeOnce) != nil || c.written <= 0 {
 		return false, false
@@ -135,9 +135,9 @@ func (c *conn) TrySend(ms []transport.Message) (taken, finished bool) {
 	return true, c.rest == nil
 }
 
-// gather fills c.parts with the buffers to write: c.rest, if any, followed by a new frame that holds ms. c.mu
-// must be held.
-func (c *conn) gather(ms []transport.Message) {
+// fillParts fills c.parts with the buffers to write: c.rest, if any, followed by a new frame that holds
+// ms. c.mu must be held.
+func (c *conn) fillParts(ms []transport.Message) {
 	c.parts = c.parts[:0]
 	if c.rest != nil {
 		c.parts, c.rest = append(c.parts, c.rest), nil
@@ -153,7 +153,7 @@ func (c *conn) gather(ms []transport.Message) {
 
 // write writes one frame. Without TLS, it uses a single writev. c.mu must be held.
 func (c *conn) write(ms []transport.Message) error {
-	c.gather(ms)
+	c.fillParts(ms)
 	c.unsent = c.parts
 	var err error
 	if c.records == nil {

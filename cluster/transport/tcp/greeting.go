@@ -61,8 +61,8 @@ func decodeGreeting(ms []transport.Message) (*link.Greeting, error) {
 	return g, nil
 }
 
-// appendAnswer appends the answer to a greeting, which was refused unless err is nil.
-func appendAnswer(dst []byte, err error) []byte {
+// appendResponse appends the answer to a greeting, which was refused unless err is nil.
+func appendResponse(dst []byte, err error) []byte {
 	if err == nil {
 		return append(dst, accepted)
 	}
@@ -73,10 +73,10 @@ func appendAnswer(dst []byte, err error) []byte {
 	return append(append(dst, code), text[:min(len(text), maxRefusal)]...)
 }
 
-// decodeAnswer returns nil if the greeting was accepted.
-func decodeAnswer(ms []transport.Message) error {
+// decodeResponse returns nil if the greeting was accepted.
+func decodeResponse(ms []transport.Message) error {
 	if len(ms) != 1 || ms[0].Type != transport.TypeHello || len(ms[0].Header) == 0 {
-		return unanswered(block.Errorf(block.Invalid, "not an answer"))
+		return noResponse(block.Errorf(block.Invalid, "not an answer"))
 	}
 	switch code, text := ms[0].Header[0], ms[0].Header[1:]; code {
 	case accepted:

@@ -131,7 +131,7 @@ func TestSilentPeer(t *testing.T) {
 			if _, err := link.ReadFrame(nc, greetingLimits); err != nil {
 				return
 			}
-			_, err := nc.Write(framed(transport.Message{Type: transport.TypeHello, Header: appendAnswer(nil, nil)}))
+			_, err := nc.Write(framed(transport.Message{Type: transport.TypeHello, Header: appendResponse(nil, nil)}))
 			for ; err == nil; n++ {
 				_, err = link.ReadFrame(nc, link.Whole)
 			}
@@ -171,9 +171,9 @@ func (s *side) lost(addr string) error {
 func TestNoAnswer(t *testing.T) {
 	conf := transporttest.NewAuthority(t).Config(t)
 	for name, c := range map[string]struct {
-		tls    *tls.Config
-		answer string
-		want   string
+		tls      *tls.Config
+		response string
+		want     string
 	}{
 		"silence":              {nil, "", "no answer within 100ms"},
 		"silence, TLS":         {conf, "", "no answer within 100ms"},
@@ -195,7 +195,7 @@ func TestNoAnswer(t *testing.T) {
 					return
 				}
 				defer nc.Close()
-				if _, err := io.WriteString(nc, c.answer); err == nil {
+				if _, err := io.WriteString(nc, c.response); err == nil {
 					_, _ = io.Copy(io.Discard, nc) // until the other side gives up
 				}
 			}()
@@ -297,7 +297,7 @@ func TestBadFrames(t *testing.T) {
 			}
 			ms, err := link.ReadFrame(nc, greetingLimits)
 			if err == nil {
-				err = decodeAnswer(ms)
+				err = decodeResponse(ms)
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -326,7 +326,7 @@ func TestSlowReceiver(t *testing.T) {
 	addr, stop := b.listen("127.0.0.1:0")
 	defer stop()
 	p := a.dial(addr)
-	a.answered(p)
+	a.onResponse(p)
 	release := make(chan struct{})
 	b.loop.Post(func() { <-release })
 
@@ -361,10 +361,10 @@ func TestSlowReceiver(t *testing.T) {
 func FuzzGreeting(f *testing.F) {
 	f.Add(appendGreeting(nil, &link.Greeting{Session: "s", Class: transport.Data, To: 3}))
 	f.Add(appendGreeting(nil, &link.Greeting{Session: strings.Repeat("s", link.MaxSessionID)}))
-	f.Add(appendAnswer(nil, errOlder))
+	f.Add(appendResponse(nil, errOlder))
 	f.Fuzz(func(t *testing.T, p []byte) {
 		ms := []transport.Message{{Type: transport.TypeHello, Header: p}}
-		_ = decodeAnswer(ms)
+		_ = decodeResponse(ms)
 		g, err := decodeGreeting(ms)
 		if err == nil && !bytes.HasPrefix(p, appendGreeting(nil, g)) {
 			t.Fatalf("%x decodes and encodes to %x", p, appendGreeting(nil, g))

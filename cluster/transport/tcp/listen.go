@@ -29,7 +29,7 @@ const http2Preface = "PRI "
 type listener struct {
 	net      *Network
 	sessions *link.Sessions
-	older    *handed
+	older    *handoffListener
 
 	mu       sync.Mutex
 	stopped  bool
@@ -45,7 +45,7 @@ func (n *Network) Listen(ctx context.Context, addr string, h transport.Handler) 
 		return "", nil, block.Wrap(block.Unavailable, err, "listen on %s", addr)
 	}
 	l := &listener{net: n, sessions: n.Sessions(h), greeting: make(map[net.Conn]struct{}),
-		older: &handed{addr: port.Addr(), conns: make(chan net.Conn), closed: make(chan struct{})}}
+		older: &handoffListener{addr: port.Addr(), conns: make(chan net.Conn), closed: make(chan struct{})}}
 	// The listener terminates TLS, so gRPC gets plaintext.
 	stopOlder := grpc.Serve(l.older, insecure.NewCredentials(), l.sessions)
 	open := accept.New()
@@ -136,7 +136,7 @@ func (l *listener) greet(ctx context.Context, raw net.Conn) (next func()) {
 	}
 	all := io.MultiReader(bytes.NewReader(first[:]), stream)
 	if string(first[:]) == http2Preface {
-		return func() { l.older.take(&replayed{stream, all}) }
+		return func() { l.older.take(&replayConn{stream, all}) }
 	}
 	ms, err := link.ReadFrame(all, greetingLimits)
 	if err != nil {
@@ -148,7 +148,7 @@ func (l *listener) greet(ctx context.Context, raw net.Conn) (next func()) {
 		carry, err = l.sessions.Accept(g, raw.RemoteAddr().String())
 	}
 	c := newConn(raw, stream, l.net.beat)
-	answer := transport.Message{Type: transport.TypeHello, Header: appendAnswer(nil, err)}
+	answer := transport.Message{Type: transport.TypeHello, Header: appendResponse(nil, err)}
 	_ = c.Send([]transport.Message{answer}) // if the other side is gone, the reader finds out
 	if err != nil {
 		c.Close()
@@ -157,24 +157,24 @@ func (l *listener) greet(ctx context.Context, raw net.Conn) (next func()) {
 	return func() { carry(c) }
 }
 
-// replayed is a connection whose first bytes were read already.
-type replayed struct {
+// replayConn is a connection whose first bytes were read already.
+type replayConn struct {
 	net.Conn
 	all io.Reader
 }
 
 // Read implements net.Conn.
-func (r *replayed) Read(p []byte) (int, error) { return r.all.Read(p) }
+func (r *replayConn) Read(p []byte) (int, error) { return r.all.Read(p) }
 
-// handed is a net.Listener of connections that another listener has accepted.
-type handed struct {
+// handoffListener is a net.Listener of connections that another listener has accepted.
+type handoffListener struct {
 	addr   net.Addr
 	conns  chan net.Conn
 	once   sync.Once
 	closed chan struct{}
 }
 
-func (h *handed) take(nc net.Conn) {
+func (h *handoffListener) take(nc net.Conn) {
 	select {
 	case h.conns <- nc:
 	case <-h.closed:
@@ -183,7 +183,7 @@ func (h *handed) take(nc net.Conn) {
 }
 
 // Accept implements net.Listener.
-func (h *handed) Accept() (net.Conn, error) {
+func (h *handoffListener) Accept() (net.Conn, error) {
 	select {
 	case nc := <-h.conns:
 		return nc, nil
@@ -193,10 +193,10 @@ func (h *handed) Accept() (net.Conn, error) {
 }
 
 // Close implements net.Listener.
-func (h *handed) Close() error {
+func (h *handoffListener) Close() error {
 	h.once.Do(func() { close(h.closed) })
 	return nil
 }
 
 // Addr implements net.Listener.
-func (h *handed) Addr() net.Addr { return h.addr }
+func (h *handoffListener) Addr() net.Addr { return h.addr }

@@ -119,7 +119,7 @@ func (n *Network) introduce(ctx context.Context, raw net.Conn, addr string, g *l
 		}
 		t := tls.Client(raw, config)
 		if err := t.HandshakeContext(ctx); err != nil {
-			return nil, unanswered(err)
+			return nil, noResponse(err)
 		}
 		if t.ConnectionState().NegotiatedProtocol != framesProtocol {
 			return nil, errOlder
@@ -138,24 +138,24 @@ func (n *Network) introduce(ctx context.Context, raw net.Conn, addr string, g *l
 	}
 	first, err := c.in.Peek(len(link.Magic))
 	if err != nil {
-		return nil, unanswered(err)
+		return nil, noResponse(err)
 	}
 	if isSettings(first) {
 		return nil, errOlder
 	}
 	ms, err := link.ReadFrame(c.in, greetingLimits)
 	if err != nil {
-		return nil, unanswered(err)
+		return nil, noResponse(err)
 	}
-	if err := decodeAnswer(ms); err != nil {
+	if err := decodeResponse(ms); err != nil {
 		return nil, err
 	}
 	return c, nil
 }
 
-// unanswered returns the error for a greeting that got no valid answer because of err. If the other
+// noResponse returns the error for a greeting that got no valid answer because of err. If the other
 // side hung up or sent something else, it probably did not understand the greeting.
-func unanswered(err error) error {
+func noResponse(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || block.KindOf(err) == block.Invalid {
 		err = errors.New("the other side did not answer the greeting: is TLS on at one end only?")
 	}

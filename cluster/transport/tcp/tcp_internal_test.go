@@ -157,8 +157,8 @@ func (s *side) wait(cond func() bool) {
 	}
 }
 
-// answered sends requests of both classes to p until one is answered.
-func (s *side) answered(p transport.Peer) {
+// onResponse sends requests of both classes to p until one is answered.
+func (s *side) onResponse(p transport.Peer) {
 	s.t.Helper()
 	s.mu.Lock()
 	before := s.echoes
@@ -193,8 +193,8 @@ func TestRollingUpgrade(t *testing.T) {
 			bAddr, stopB := b.listen("127.0.0.1:0")
 			defer stopB()
 			toB, toA := a.dial(bAddr), b.dial(aAddr)
-			a.answered(toB)
-			b.answered(toA)
+			a.onResponse(toB)
+			b.onResponse(toA)
 			b.wait(func() bool { return b.older.Load() >= 2 }) // both classes are dialled by gRPC
 
 			a.loop.Call(toB.Close)
@@ -203,8 +203,8 @@ func TestRollingUpgrade(t *testing.T) {
 			_, stopA = a.listen(aAddr)
 			defer stopA()
 			b.older.Store(0)
-			b.answered(toA)
-			a.answered(a.dial(bAddr))
+			b.onResponse(toA)
+			a.onResponse(a.dial(bAddr))
 			if a.older.Load()+b.older.Load() > 0 {
 				t.Error("a process was dialled by gRPC after the upgrade")
 			}

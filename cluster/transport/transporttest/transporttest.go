@@ -185,7 +185,7 @@ func identity(node block.NodeID) transport.Identity {
 // Run runs the suite.
 func Run(t *testing.T, env *Env) {
 	for name, f := range map[string]func(*testing.T, *Env){
-		"Order": order, "Payloads": payloads, "Answers": answers, "Hello": hello, "Refused": refused, "Moved": moved,
+		"Order": order, "Payloads": payloads, "Answers": responses, "Hello": hello, "Refused": refused, "Moved": moved,
 		"Nowhere": nowhere, "Reconnect": reconnect, "Close": closing, "Limits": limits, "Stop": stopping,
 	} {
 		t.Run(name, func(t *testing.T) { f(t, env) })
@@ -243,7 +243,7 @@ func payloads(t *testing.T, env *Env) {
 	}
 }
 
-func answers(t *testing.T, env *Env) {
+func responses(t *testing.T, env *Env) {
 	a, b := newSide(t, env, "a", identity(1)), newSide(t, env, "b", identity(2))
 	b.echo = true
 	addr, stop := b.listen(env.Listen)

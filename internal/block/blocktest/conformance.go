@@ -53,7 +53,7 @@ func Run(t *testing.T, open func(t testing.TB, sizeBytes int64) Tested) {
 		{"Random", smallBytes, (*subject).random},
 		{"HugeTrim", hugeBytes, (*subject).hugeTrim},
 		{"OverlapIsBlockByBlock", smallBytes, (*subject).overlap},
-		{"AnsweredIsSeen", smallBytes, (*subject).answeredIsSeen},
+		{"AnsweredIsSeen", smallBytes, (*subject).completedIsSeen},
 		{"NeighboursAreKept", smallBytes, (*subject).neighbours},
 		{"Lending", smallBytes, (*subject).lending},
 		{"Prefetch", smallBytes, (*subject).prefetch},
@@ -485,9 +485,9 @@ func (s *subject) overlap() {
 	}
 }
 
-// answeredIsSeen tests that a read sees every write answered before it. Each goroutine owns a block
+// completedIsSeen tests that a read sees every write answered before it. Each goroutine owns a block
 // and passes its newest content to a reader, which must see this content or newer.
-func (s *subject) answeredIsSeen() {
+func (s *subject) completedIsSeen() {
 	var wg sync.WaitGroup
 	for g := range 4 {
 		answered := make(chan byte, 1)

@@ -16,39 +16,39 @@ import (
 )
 
 // New returns fs as a Pebble file system. Its files count towards class.
-func New(fs firnvfs.FS, class firnvfs.Class) vfs.FS { return adapter{fs, class} }
+func New(fs firnvfs.FS, class firnvfs.Class) vfs.FS { return fsAdapter{fs, class} }
 
-type adapter struct {
+type fsAdapter struct {
 	fs    firnvfs.FS
 	class firnvfs.Class
 }
 
 // Create implements vfs.FS. It replaces an existing file instead of emptying it, so that readers
 // that have it open keep its content.
-func (a adapter) Create(name string, _ vfs.DiskWriteCategory) (vfs.File, error) {
+func (a fsAdapter) Create(name string, _ vfs.DiskWriteCategory) (vfs.File, error) {
 	if err := a.fs.Remove(name); err != nil && block.KindOf(err) != block.NotFound {
 		return nil, err
 	}
 	return a.open(name, firnvfs.Create)
 }
 
-func (a adapter) open(name string, f firnvfs.Flags) (vfs.File, error) {
+func (a fsAdapter) open(name string, f firnvfs.Flags) (vfs.File, error) {
 	file, err := a.fs.Open(name, f, a.class)
 	if err != nil {
 		return nil, err
 	}
-	return &handle{file: file, name: name}, nil
+	return &fileHandle{file: file, name: name}, nil
 }
 
 // Link implements vfs.FS. Pebble uses links for checkpoints and for ingesting external files, which Firn does
 // not use. Where Pebble cannot link a file, it copies the file.
-func (a adapter) Link(oldname, newname string) error {
+func (a fsAdapter) Link(oldname, newname string) error {
 	return block.Errorf(block.Unsupported, "link %s to %s", oldname, newname)
 }
 
 // Open implements vfs.FS. It opens files for reading, and folders too, because Pebble opens them
 // the same way.
-func (a adapter) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+func (a fsAdapter) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	if info, err := a.fs.Stat(name); err == nil && info.IsDir {
 		return a.OpenDir(name)
 	}
@@ -63,7 +63,7 @@ func (a adapter) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 }
 
 // OpenReadWrite implements vfs.FS.
-func (a adapter) OpenReadWrite(name string, _ vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
+func (a fsAdapter) OpenReadWrite(name string, _ vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
 	f, err := a.open(name, firnvfs.Create)
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func (a adapter) OpenReadWrite(name string, _ vfs.DiskWriteCategory, opts ...vfs
 }
 
 // OpenDir implements vfs.FS. The folder can only be synced and closed.
-func (a adapter) OpenDir(name string) (vfs.File, error) {
+func (a fsAdapter) OpenDir(name string) (vfs.File, error) {
 	info, err := a.fs.Stat(name)
 	if err != nil {
 		return nil, err
@@ -83,20 +83,20 @@ func (a adapter) OpenDir(name string) (vfs.File, error) {
 	if !info.IsDir {
 		return nil, block.Errorf(block.Invalid, "open folder %s: it is a file", name)
 	}
-	return folder{a.fs, name}, nil
+	return dirHandle{a.fs, name}, nil
 }
 
 // Remove implements vfs.FS.
-func (a adapter) Remove(name string) error { return a.fs.Remove(name) }
+func (a fsAdapter) Remove(name string) error { return a.fs.Remove(name) }
 
 // RemoveAll implements vfs.FS.
-func (a adapter) RemoveAll(name string) error { return a.fs.RemoveAll(name) }
+func (a fsAdapter) RemoveAll(name string) error { return a.fs.RemoveAll(name) }
 
 // Rename implements vfs.FS.
-func (a adapter) Rename(oldname, newname string) error { return a.fs.Rename(oldname, newname) }
+func (a fsAdapter) Rename(oldname, newname string) error { return a.fs.Rename(oldname, newname) }
 
 // ReuseForWrite implements vfs.FS.
-func (a adapter) ReuseForWrite(oldname, newname string, _ vfs.DiskWriteCategory) (vfs.File, error) {
+func (a fsAdapter) ReuseForWrite(oldname, newname string, _ vfs.DiskWriteCategory) (vfs.File, error) {
 	if err := a.fs.Rename(oldname, newname); err != nil {
 		return nil, err
 	}
@@ -104,34 +104,34 @@ func (a adapter) ReuseForWrite(oldname, newname string, _ vfs.DiskWriteCategory)
 }
 
 // MkdirAll implements vfs.FS.
-func (a adapter) MkdirAll(dir string, _ os.FileMode) error { return a.fs.MkdirAll(dir) }
+func (a fsAdapter) MkdirAll(dir string, _ os.FileMode) error { return a.fs.MkdirAll(dir) }
 
 // Lock implements vfs.FS.
-func (a adapter) Lock(name string) (io.Closer, error) { return a.fs.Lock(name) }
+func (a fsAdapter) Lock(name string) (io.Closer, error) { return a.fs.Lock(name) }
 
 // List implements vfs.FS.
-func (a adapter) List(dir string) ([]string, error) { return a.fs.List(dir) }
+func (a fsAdapter) List(dir string) ([]string, error) { return a.fs.List(dir) }
 
 // Stat implements vfs.FS.
-func (a adapter) Stat(name string) (vfs.FileInfo, error) {
+func (a fsAdapter) Stat(name string) (vfs.FileInfo, error) {
 	i, err := a.fs.Stat(name)
 	if err != nil {
 		return nil, err
 	}
-	return info{i}, nil
+	return fileInfo{i}, nil
 }
 
 // PathBase implements vfs.FS.
-func (a adapter) PathBase(p string) string { return path.Base(p) }
+func (a fsAdapter) PathBase(p string) string { return path.Base(p) }
 
 // PathJoin implements vfs.FS.
-func (a adapter) PathJoin(elem ...string) string { return path.Join(elem...) }
+func (a fsAdapter) PathJoin(elem ...string) string { return path.Join(elem...) }
 
 // PathDir implements vfs.FS.
-func (a adapter) PathDir(p string) string { return path.Dir(p) }
+func (a fsAdapter) PathDir(p string) string { return path.Dir(p) }
 
 // GetDiskUsage implements vfs.FS.
-func (a adapter) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
+func (a fsAdapter) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
 	sp, err := a.fs.Space(dir)
 	if err != nil {
 		return vfs.DiskUsage{}, err
@@ -141,20 +141,20 @@ func (a adapter) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
 }
 
 // Unwrap implements vfs.FS.
-func (a adapter) Unwrap() vfs.FS { return nil }
+func (a fsAdapter) Unwrap() vfs.FS { return nil }
 
-// handle is an open file with positions for streaming. Pebble reads or writes a stream from one
+// fileHandle is an open file with positions for streaming. Pebble reads or writes a stream from one
 // goroutine at a time.
-type handle struct {
+type fileHandle struct {
 	file    firnvfs.File
 	name    string
 	readAt  int64
 	writeAt int64
 }
 
-func (h *handle) Close() error { return h.file.Close() }
+func (h *fileHandle) Close() error { return h.file.Close() }
 
-func (h *handle) Read(p []byte) (int, error) {
+func (h *fileHandle) Read(p []byte) (int, error) {
 	n, err := h.file.ReadAt(p, h.readAt)
 	h.readAt += int64(n)
 	if n > 0 && err == io.EOF {
@@ -163,77 +163,77 @@ func (h *handle) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (h *handle) ReadAt(p []byte, off int64) (int, error) { return h.file.ReadAt(p, off) }
+func (h *fileHandle) ReadAt(p []byte, off int64) (int, error) { return h.file.ReadAt(p, off) }
 
-func (h *handle) Write(p []byte) (int, error) {
+func (h *fileHandle) Write(p []byte) (int, error) {
 	n, err := h.file.WriteAt(p, h.writeAt)
 	h.writeAt += int64(n)
 	return n, err
 }
 
-func (h *handle) WriteAt(p []byte, off int64) (int, error) { return h.file.WriteAt(p, off) }
+func (h *fileHandle) WriteAt(p []byte, off int64) (int, error) { return h.file.WriteAt(p, off) }
 
 // Preallocate does nothing. It would increase the file's length, which Pebble takes for the length
 // of the written data.
-func (h *handle) Preallocate(_, _ int64) error { return nil }
+func (h *fileHandle) Preallocate(_, _ int64) error { return nil }
 
-func (h *handle) Stat() (vfs.FileInfo, error) {
+func (h *fileHandle) Stat() (vfs.FileInfo, error) {
 	n, err := h.file.Size()
 	if err != nil {
 		return nil, err
 	}
-	return info{firnvfs.Info{Name: path.Base(h.name), Size: n}}, nil
+	return fileInfo{firnvfs.Info{Name: path.Base(h.name), Size: n}}, nil
 }
 
-func (h *handle) Sync() error { return h.file.Sync() }
+func (h *fileHandle) Sync() error { return h.file.Sync() }
 
 // SyncTo does nothing. It is only a hint to write data out early.
-func (h *handle) SyncTo(int64) (fullSync bool, err error) { return false, nil }
+func (h *fileHandle) SyncTo(int64) (fullSync bool, err error) { return false, nil }
 
-func (h *handle) SyncData() error { return h.file.Sync() }
+func (h *fileHandle) SyncData() error { return h.file.Sync() }
 
-func (h *handle) Prefetch(_, _ int64) error { return nil }
+func (h *fileHandle) Prefetch(_, _ int64) error { return nil }
 
-func (h *handle) Fd() uintptr { return vfs.InvalidFd }
+func (h *fileHandle) Fd() uintptr { return vfs.InvalidFd }
 
-type folder struct {
+type dirHandle struct {
 	fs   firnvfs.FS
 	name string
 }
 
-func (f folder) refuse(doing string) error {
+func (f dirHandle) refuse(doing string) error {
 	return block.Errorf(block.Invalid, "%s %s: it is a folder", doing, f.name)
 }
 
-func (f folder) Close() error                       { return nil }
-func (f folder) Read([]byte) (int, error)           { return 0, f.refuse("read") }
-func (f folder) ReadAt([]byte, int64) (int, error)  { return 0, f.refuse("read") }
-func (f folder) Write([]byte) (int, error)          { return 0, f.refuse("write") }
-func (f folder) WriteAt([]byte, int64) (int, error) { return 0, f.refuse("write") }
-func (f folder) Preallocate(_, _ int64) error       { return f.refuse("allocate") }
-func (f folder) Stat() (vfs.FileInfo, error) {
-	return info{firnvfs.Info{Name: path.Base(f.name), IsDir: true}}, nil
+func (f dirHandle) Close() error                       { return nil }
+func (f dirHandle) Read([]byte) (int, error)           { return 0, f.refuse("read") }
+func (f dirHandle) ReadAt([]byte, int64) (int, error)  { return 0, f.refuse("read") }
+func (f dirHandle) Write([]byte) (int, error)          { return 0, f.refuse("write") }
+func (f dirHandle) WriteAt([]byte, int64) (int, error) { return 0, f.refuse("write") }
+func (f dirHandle) Preallocate(_, _ int64) error       { return f.refuse("allocate") }
+func (f dirHandle) Stat() (vfs.FileInfo, error) {
+	return fileInfo{firnvfs.Info{Name: path.Base(f.name), IsDir: true}}, nil
 }
-func (f folder) Sync() error                             { return f.fs.SyncDir(f.name) }
-func (f folder) SyncTo(int64) (fullSync bool, err error) { return false, nil }
-func (f folder) SyncData() error                         { return f.Sync() }
-func (f folder) Prefetch(_, _ int64) error               { return nil }
-func (f folder) Fd() uintptr                             { return vfs.InvalidFd }
+func (f dirHandle) Sync() error                             { return f.fs.SyncDir(f.name) }
+func (f dirHandle) SyncTo(int64) (fullSync bool, err error) { return false, nil }
+func (f dirHandle) SyncData() error                         { return f.Sync() }
+func (f dirHandle) Prefetch(_, _ int64) error               { return nil }
+func (f dirHandle) Fd() uintptr                             { return vfs.InvalidFd }
 
-// info adapts vfs.Info to os.FileInfo. It has no modification times.
-type info struct{ i firnvfs.Info }
+// fileInfo adapts vfs.Info to os.FileInfo. It has no modification times.
+type fileInfo struct{ i firnvfs.Info }
 
-func (i info) Name() string       { return i.i.Name }
-func (i info) Size() int64        { return i.i.Size }
-func (i info) ModTime() time.Time { return time.Time{} }
-func (i info) IsDir() bool        { return i.i.IsDir }
-func (i info) Sys() any           { return nil }
+func (i fileInfo) Name() string       { return i.i.Name }
+func (i fileInfo) Size() int64        { return i.i.Size }
+func (i fileInfo) ModTime() time.Time { return time.Time{} }
+func (i fileInfo) IsDir() bool        { return i.i.IsDir }
+func (i fileInfo) Sys() any           { return nil }
 
-func (i info) Mode() fs.FileMode {
+func (i fileInfo) Mode() fs.FileMode {
 	if i.i.IsDir {
 		return fs.ModeDir | 0o755
 	}
 	return 0o644
 }
 
-func (i info) DeviceID() vfs.DeviceID { return vfs.DeviceID{} }
+func (i fileInfo) DeviceID() vfs.DeviceID { return vfs.DeviceID{} }

@@ -1,0 +1,64 @@
+package seglog
+
+import "firn.io/firn/internal/block"
+
+// idleBudget is the copy budget, in bytes, that Gather grants to a collection that has paused for lack of
+// budget.
+const idleBudget = maxBudget / 2
+
+// Gather copies blocks to one place, sorted by volume, chunk and block, so that they can be read in a few
+// I/Os. It is a run of the collector without victims: the copies are reported to the index like survivors.
+// Gather does not copy blocks that the index no longer points at, nor any from segments with claims (L7).
+//
+// Each element of blocks gives a record and, in From, its current location. Its field To is ignored. The
+// caller must pin the log before it looks up the places, and hold the pin until done is called. The callback done
+// is never called before Gather returns.
+//
+// If the log is busy or short of segments, Gather copies nothing and returns false. If a collection is
+// waiting for writes to earn its budget, Gather resumes that collection, since the disk is idle.
+func (l *Log) Gather(blocks []Move, done func()) bool {
+	g := &l.gc
+	if g.wait != nil {
+		g.budget = idleBudget
+		l.collect()
+		return false
+	}
+	if g.running || l.err != nil || l.w.closing != nil || l.w.stalled || !l.MayGather() {
+		return false
+	}
+	g.running, g.defragmented = true, done
+	g.found, g.next = g.found[:0], 0
+	for i := range blocks {
+		b := &blocks[i]
+		if s := l.segment(b.From.Segment); s != nil && s.claims == 0 {
+			l.addLive(&g.found, s.id, b.Record, uint32(b.From.Block), nil)
+		}
+	}
+	g.budget = max(0, g.budget)
+	for i := range g.found { // the caller limits the rate
+		g.budget += int64(len(g.found[i].CRCs)) * block.Size
+	}
+	l.loop.Post(l.sortFound)
+	return true
+}
+
+// MayGather reports whether enough segments are free: copies take room until a checkpoint frees the
+// old places.
+func (l *Log) MayGather() bool {
+	_, possible := l.usable()
+	return possible > 2*l.shortFree()
+}
+
+// endDefragment ends a run of Gather. No scan of all segments follows, since there were no victims.
+func (l *Log) endDefragment() {
+	g := &l.gc
+	done := g.defragmented
+	g.running, g.defragmented, g.dropped = false, nil, false
+	clear(g.found)
+	g.found = g.found[:0]
+	if l.w.closing != nil || l.err != nil {
+		l.pumpLater()
+	}
+	l.collect()
+	done()
+}
