@@ -50,7 +50,8 @@ func TestCertificatesAsSaved(t *testing.T) {
 	a, aKey := authority(t, "a")
 	b, _ := authority(t, "b")
 	bundles := textfiletest.SavedAs("# a\n" + a + "# b\n" + b)
-	bundles["joined files with marks"] = textfiletest.Mark + textfiletest.Windows(a) + textfiletest.Mark + textfiletest.Windows(b)
+	bundles["joined files with marks"] = textfiletest.Mark + textfiletest.Windows(a) +
+		textfiletest.Mark + textfiletest.Windows(b)
 	bundles["indented"] = "    " + strings.ReplaceAll(a+b, "\n", "\n    ")
 	bundles["one that is commented out"] = a + "# " + strings.ReplaceAll(b, "\n", "\n# ") + "\n" + b
 	bundles["with its key"] = a + aKey + b
@@ -64,7 +65,8 @@ func TestCertificatesAsSaved(t *testing.T) {
 	}
 	certs, keys := textfiletest.SavedAs(a), textfiletest.SavedAs(aKey)
 	for how := range certs {
-		if pair, err := loadCertificate(textfiletest.Written(t, certs[how]), textfiletest.Written(t, keys[how])); err != nil ||
+		if pair, err := loadCertificate(textfiletest.Written(t, certs[how]),
+			textfiletest.Written(t, keys[how])); err != nil ||
 			pair.Leaf.Subject.CommonName != "a" {
 			t.Errorf("%s: %v", how, err)
 		}

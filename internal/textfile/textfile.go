@@ -57,6 +57,7 @@ func Read(path string) ([]byte, error) {
 	return text, nil
 }
 
+// ReadRaw reads a file as it is. It refuses one that is too large to be text that users supply.
 func ReadRaw(path string) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
