@@ -85,10 +85,21 @@ func TestScheduleRunsAsJob(t *testing.T) {
 	t.Parallel()
 	s := process.Up(t, t.TempDir(), "--volume", "v=16M")
 	s.Command("volume", "set", "v", "snapshots=daily:1")
-	s.Command("snapshot", "rm", "v@*", "--yes")
-	process.Until(t, "the snapshot to be taken again", func() bool {
-		return strings.Contains(s.Command("snapshot", "ls", "v"), "v@daily")
-	})
+	ready := func() (id string) {
+		var all []struct{ ID, State string }
+		if err := json.Unmarshal([]byte(s.Command("snapshot", "ls", "v", "--json")), &all); err != nil {
+			t.Fatal(err)
+		}
+		for _, one := range all {
+			if one.State == "ready" {
+				id = one.ID
+			}
+		}
+		return id
+	}
+	first := ready()
+	s.Command("snapshot", "rm", first, "--yes")
+	process.Until(t, "the snapshot to be taken again", func() bool { id := ready(); return id != "" && id != first })
 	process.Until(t, "the job to be gone", func() bool {
 		return !strings.Contains(s.Command("job", "ls", "--all"), "schedule")
 	})
