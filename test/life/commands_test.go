@@ -37,12 +37,17 @@ func (op operation) command() (string, []string) {
 	return strings.Join(words[:len(words)-len(flags)], " "), flags
 }
 
-// subcommands returns the names below "Available Commands" in a help text.
+// subcommands returns the names that a help text lists, below "Available Commands" or the titles of groups.
 func subcommands(help string) (names []string) {
-	_, list, _ := strings.Cut(help, "Available Commands:\n")
-	list, _, _ = strings.Cut(list, "\n\n")
-	for line := range strings.Lines(list) {
-		names = append(names, strings.Fields(line)[0])
+	_, usage, _ := strings.Cut(help, "Usage:\n")
+	for _, section := range strings.Split(usage, "\n\n")[1:] {
+		title, list, _ := strings.Cut(section, ":\n")
+		if slices.Contains([]string{"Aliases", "Examples", "Flags", "Global Flags", "Additional help topics"}, title) {
+			continue
+		}
+		for line := range strings.Lines(list) {
+			names = append(names, strings.Fields(line)[0])
+		}
 	}
 	return names
 }
