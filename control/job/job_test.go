@@ -384,3 +384,24 @@ func TestRunHere(t *testing.T) {
 		}
 	})
 }
+
+func TestLaterJobReplacesOnlyOnceItHasBegun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newModel(t)
+		r, _ := m.gateway("gw1", 0)
+		offload := m.start(r, api.JobOffload)
+		recall := m.start(r, api.JobRecall)
+		m.await(r, offload, 0, api.JobFailed)
+		m.await(r, recall, time.Minute, api.JobDone)
+
+		flatten := m.start(r, api.JobFlatten)
+		cutOff := NewRunner(Config{Log: r.cfg.Log, Gateway: "gw2", Store: m.mem.Client(), Clock: bubbleClock{},
+			Kinds: map[string]Step{api.JobFlatten: func(context.Context, *Job) (bool, error) {
+				return false, block.Errorf(block.Unavailable, "no leader")
+			}}})
+		if _, err := cutOff.Start(t.Context(), m.order(api.JobFlatten)); !errors.Is(err, block.Unavailable) {
+			t.Errorf("the second flatten: %v", err)
+		}
+		m.await(r, flatten, time.Minute, api.JobDone)
+	})
+}

@@ -36,19 +36,19 @@ func (r *Runner) Start(ctx context.Context, record meta.JobMeta) (*api.Job, erro
 	if err := checkRoom(jobs); err != nil {
 		return nil, err
 	}
-	for _, j := range jobs {
-		same := j.Kind == record.Kind && j.Volume == record.Volume && j.Pinned == record.Pinned
-		if !same || j.State != api.JobRunning {
-			continue
-		}
+	// A running job is not joined: it may be one that a restored catalog has brought back.
+	rivals := slices.DeleteFunc(jobs, func(j meta.JobMeta) bool { return !replaces(record, j) })
+	takenOver := block.Errorf(block.Busy, "job %.8s (%s) has taken over: see `firn job ls`", record.ID, record.Kind)
+	for _, j := range rivals {
 		if j.Cursor.Snapshot != record.Cursor.Snapshot {
 			return nil, block.Errorf(block.Busy,
 				"volume %q is being reverted to %s: wait with `firn job wait %.8s`, or stop that with `firn job cancel %.8s`",
 				record.Name, j.Target, j.ID, j.ID)
 		}
-		// The running job is not joined: it may be one that a restored catalog has brought back.
-		why := block.Errorf(block.Busy, "job %.8s has taken over: see `firn job ls`", record.ID)
-		if _, err := r.halt(ctx, j.ID, api.JobFailed, why); err != nil {
+		if j.Kind != api.JobRevert { // steps of other kinds can overlap, so these go on if the new job is refused
+			continue
+		}
+		if _, err := r.halt(ctx, j.ID, api.JobFailed, takenOver); err != nil {
 			return nil, err
 		}
 	}
@@ -63,10 +63,23 @@ func (r *Runner) Start(ctx context.Context, record meta.JobMeta) (*api.Job, erro
 	}
 	select {
 	case result := <-started:
+		for i := 0; i < len(rivals) && result.job != nil; i++ {
+			if err := r.fail(ctx, rivals[i].ID, takenOver); err != nil {
+				r.cfg.Log.Warn("cannot end a job that another has replaced", "job", rivals[i].ID, "err", err)
+			}
+		}
 		return result.job, result.err
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+}
+
+// replaces reports whether a new job takes the place of old. Nodes prefer the later of an offload and a recall, but
+// forget which that is when they restart or the orders pause.
+func replaces(j, old meta.JobMeta) bool {
+	moves := func(kind string) bool { return kind == api.JobOffload || kind == api.JobRecall }
+	return old.State == api.JobRunning && old.Volume == j.Volume && old.Pinned == j.Pinned &&
+		(old.Kind == j.Kind || moves(old.Kind) && moves(j.Kind))
 }
 
 func checkRoom(jobs []meta.JobMeta) error {

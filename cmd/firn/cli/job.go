@@ -163,6 +163,8 @@ The work is a job: Ctrl-C stops it, but it goes on if the command or its gateway
 		request := &api.StartJobRequest{Kind: kind, Name: args[0], Id: block.FormatUUID(block.NewUUID())}
 		j, err := call(ctx, r, "starting the job", r.API().Jobs.StartJob, request)
 		switch {
+		case j.Err() != nil: // the request was sent twice
+			err = j.Err()
 		case *noWait && err == nil:
 			return printJob(r, j, "")
 		case errors.Is(err, block.Unsupported) && !*noWait:
@@ -192,6 +194,9 @@ func awaitJob(ctx context.Context, r *console.Remote, id string, j *api.Job) (*a
 	switch j = cmp.Or(last, j); {
 	case last != nil && last.State != api.JobRunning:
 		return j, err
+	case errors.Is(err, block.NotFound):
+		return j, block.Errorf(block.Unavailable,
+			"the record of job %.8s is gone, as after a restore of etcd, so its outcome is unknown", id)
 	case ctx.Err() == nil:
 		return j, block.Errorf(block.Unavailable, "the job goes on, but has not advanced in time (%s): see `firn job ls`",
 			cmp.Or(j.Waiting, "no answer"))
