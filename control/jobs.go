@@ -91,6 +91,24 @@ func (s *Server) planJob(ctx context.Context, kind, name string) (meta.JobMeta, 
 		"a job of kind %.80q cannot be started: use revert, flatten, offload, recall or warm", kind)
 }
 
+// namingJob replaces an error of kind Busy if a job keeps the volume attached. Detaching would not help, since the
+// job's next step attaches it again.
+func (s *Server) namingJob(ctx context.Context, v meta.VolumeMeta, err error) error {
+	if !errors.Is(err, block.Busy) {
+		return err
+	}
+	jobs, _ := meta.ListJobs(ctx, s.store) // without them, the error stays as it is
+	for _, j := range jobs {
+		attaches := j.Kind == api.JobRevert || j.Kind == api.JobFlatten || j.Kind == api.JobWarm
+		if attaches && j.State == api.JobRunning && j.Volume == v.ID {
+			return block.Errorf(block.Busy,
+				"volume %q is in use by a %s job: wait with `firn job wait %.8s`, or stop it with `firn job cancel %.8s`",
+				v.Name, j.Kind, j.ID, j.ID)
+		}
+	}
+	return err
+}
+
 // ListJobs implements api.JobsServer.
 func (a jobsAPI) ListJobs(ctx context.Context, _ *api.ListJobsRequest) (*api.ListJobsResponse, error) {
 	jobs, err := a.jobs.List(ctx)

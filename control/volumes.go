@@ -162,11 +162,12 @@ func (s *Server) remove(ctx context.Context, name, id string,
 	if answer, _, err := s.release(ctx, owner, v, false); err != nil && owner == s.id {
 		return v, err
 	} else if answer == gateway.Busy {
-		return v, block.Errorf(block.Busy,
+		return v, s.namingJob(ctx, v, block.Errorf(block.Busy,
 			"volume %q is attached: it has clients at gateway %s; `firn detach %s` detaches it from this machine, and with --force from all others, which lose what they have not yet written",
-			v.Name, owner, v.Name)
+			v.Name, owner, v.Name))
 	}
-	return end(ctx, s.store, name, meant)
+	removed, err := end(ctx, s.store, name, meant)
+	return removed, s.namingJob(ctx, v, err)
 }
 
 // ListNodes implements clusterpb.AdminServer.
