@@ -18,7 +18,99 @@ import (
 // No volume resumes before all are held. So if the set contains a write, it contains everything that
 // was acknowledged before that write began, in any of the volumes. No clocks are compared: each owner
 // knows whether its own hold has timed out. If any hold has timed out, or anything else has failed,
-// the caller calls meta.AbandonSet.
+// the set is abandoned.
+
+// SetOwners are the owners of the volumes of a set, and the catalog, as the gateway that leads the set reaches
+// them. A method may block and call done before it returns, or call done later.
+type SetOwners interface {
+	// Hold calls StartHold for every volume, and returns the values of each Held in the order of the set.
+	Hold(done func([]Hold, error))
+	// Take calls Held.Take for every volume.
+	Take(next []block.Generation, done func(error))
+	// Release calls Held.Release for every volume that was held.
+	Release(done func())
+	// Catalog runs work on the metadata store.
+	Catalog(work func(context.Context, meta.Store) error, done func(error))
+	// Abandon calls meta.AbandonSet, even if the caller has given up.
+	Abandon(set []meta.Member, done func())
+}
+
+// Hold has the values of a Held for the fields of the same names in meta.Begin.
+type Hold struct {
+	By  block.Nonce
+	Now block.Generation
+}
+
+// TakeSet leads a set through its steps. want[i] is the snapshot of volumes[i]. After an error, none of the
+// snapshots remains, unless etcd committed meta.FinishSet and only its response was lost.
+func TakeSet(o SetOwners, volumes []block.VolumeID, want []meta.Snapshot, done func([]meta.Snapshot, error)) {
+	s := &takingSet{o: o, done: done}
+	for i, one := range want {
+		one.Set = true
+		s.members = append(s.members, meta.Member{Volume: volumes[i], Snapshot: one.ID})
+		s.begins = append(s.begins, meta.Begin{Volume: volumes[i], Want: one})
+	}
+	o.Hold(s.begin)
+}
+
+// takingSet is a set in progress.
+type takingSet struct {
+	o       SetOwners
+	members []meta.Member
+	begins  []meta.Begin
+	begun   []meta.Begun
+	done    func([]meta.Snapshot, error)
+}
+
+func (s *takingSet) begin(holds []Hold, err error) {
+	if err != nil {
+		s.end(err)
+		return
+	}
+	for i, h := range holds {
+		s.begins[i].By, s.begins[i].Now = h.By, h.Now
+	}
+	s.o.Catalog(func(ctx context.Context, store meta.Store) (err error) {
+		s.begun, err = meta.BeginSnapshots(ctx, store, s.begins)
+		return err
+	}, s.take)
+}
+
+func (s *takingSet) take(err error) {
+	if err != nil {
+		s.end(err)
+		return
+	}
+	var next []block.Generation
+	for _, b := range s.begun {
+		next = append(next, b.Volume.Generation)
+	}
+	s.o.Take(next, s.finish)
+}
+
+func (s *takingSet) finish(err error) {
+	if err != nil {
+		s.end(err)
+		return
+	}
+	s.o.Catalog(func(ctx context.Context, store meta.Store) error { return meta.FinishSet(ctx, store, s.members) },
+		s.end)
+}
+
+func (s *takingSet) end(err error) {
+	s.o.Release(func() {
+		if err != nil {
+			s.o.Abandon(s.members, func() { s.done(nil, err) })
+			return
+		}
+		var taken []meta.Snapshot
+		for _, b := range s.begun {
+			b.Snapshot.State = meta.SnapshotReady
+			taken = append(taken, b.Snapshot)
+		}
+		s.done(taken, nil)
+	})
+}
 
 // holdTime is the longest time for which new changes are held.
 const holdTime = time.Second
@@ -26,9 +118,7 @@ const holdTime = time.Second
 // Held is a volume whose new changes wait for a snapshot. Its methods are called on the client's
 // loop. Until Release, the volume takes no other snapshot, and keeps its size.
 type Held struct {
-	// By and Now are the values for the fields of the same names in meta.Begin.
-	By  block.Nonce
-	Now block.Generation
+	Hold
 
 	t *snapshotOp
 }
@@ -53,7 +143,7 @@ func (c *Client) StartHold(id block.VolumeID, done func(*Held, error)) {
 			a.resume()
 		}
 	})
-	done(&Held{By: a.owner.Nonce, Now: a.vol.Generation, t: t}, nil)
+	done(&Held{Hold: Hold{By: a.owner.Nonce, Now: a.vol.Generation}, t: t}, nil)
 }
 
 // resume lets held changes go on.

@@ -128,10 +128,8 @@ func parentName(v meta.VolumeMeta, volumes []meta.VolumeMeta, snapshots []meta.S
 }
 
 const (
-	// flattenTime is roughly how long one FlattenVolume takes. flattenCopies is how many pieces it
-	// copies concurrently, and is low so that clients of the volume hardly notice.
-	flattenTime   = time.Second
-	flattenCopies = 4
+	// flattenTime is roughly how long one FlattenVolume takes.
+	flattenTime = time.Second
 	// flattenLimit is the timeout of a FlattenVolume that is passed on to another gateway. It is long
 	// because the last call of a flatten scans the whole volume.
 	flattenLimit = time.Minute
@@ -166,18 +164,17 @@ func (a snapshotAPI) flattenHere(ctx context.Context, v meta.VolumeMeta,
 		return nil, err
 	}
 	defer h.Release()
-	f := flattening{client: a.catalog.client.For(v.ID), volume: h.Volume, end: v.Parent.SizeBytes}
 	if r.From <= 0 {
 		if err := a.roomToFlatten(ctx, v); err != nil {
 			return nil, err
 		}
 	}
-	out := &api.FlattenVolumeResponse{Size: f.end, Id: v.ID.String()}
-	if out.Next, out.Copied, err = f.copy(ctx, min(max(r.From, 0), f.end)); err != nil || out.Next < f.end {
-		return out, err
-	}
-	// The caller may not have started at offset 0, so check the whole volume for data that is still inherited.
-	if out.Next, err = f.missing(ctx); err != nil || out.Next < f.end {
+	client := a.catalog.client.For(v.ID)
+	step := cluster.Flatten{From: r.From, End: v.Parent.SizeBytes, Lasts: flattenTime, Rewrite: h.Volume.RewriteAsync}
+	got, err := loop.Await(ctx, client.Loop(),
+		func(done func(cluster.Flattened, error)) { client.StartFlatten(ctx, v.ID, step, done) }, nil)
+	out := &api.FlattenVolumeResponse{Size: step.End, Id: v.ID.String(), Next: got.Next, Copied: got.CopiedBytes}
+	if err != nil || out.Next < step.End {
 		return out, err
 	}
 	if err := meta.KeepClosed(ctx, a.store, v.ID); err != nil {
@@ -186,8 +183,8 @@ func (a snapshotAPI) flattenHere(ctx context.Context, v meta.VolumeMeta,
 	if out.Removed, err = a.removeBackupSnapshots(ctx, v); err != nil {
 		return out, err
 	}
-	_, err = loop.Await(ctx, f.client.Loop(), func(done func(meta.VolumeMeta, error)) {
-		f.client.StartSettings(ctx, v.ID, cluster.Settings{Flat: true}, done)
+	_, err = loop.Await(ctx, client.Loop(), func(done func(meta.VolumeMeta, error)) {
+		client.StartSettings(ctx, v.ID, cluster.Settings{Flat: true}, done)
 	}, nil)
 	return out, err
 }
@@ -238,75 +235,4 @@ func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMet
 		names = append(names, one.Geometry(v).Name)
 	}
 	return names, nil
-}
-
-// flattening copies into a clone the data that the clone still reads from its parent.
-type flattening struct {
-	client *cluster.Client
-	volume *gateway.Volume
-	end    int64 // size of the parent
-}
-
-// inherited returns the clone's extents, starting at the chunk that contains off. Ranges that still show
-// the parent's data have the state Data.
-func (f *flattening) inherited(ctx context.Context, off int64) ([]block.Extent, error) {
-	return loop.Await(ctx, f.client.Loop(), func(done func([]block.Extent, error)) {
-		f.client.StartInherited(ctx, f.volume.Geometry().ID, block.ChunkAt(off), block.ChunkAt(f.end-1)+1, done)
-	}, nil)
-}
-
-// missing returns the first offset at which the clone still needs its parent, or f.end if there is none.
-func (f *flattening) missing(ctx context.Context) (int64, error) {
-	for at := int64(0); at < f.end; {
-		extents, err := f.inherited(ctx, at)
-		if err != nil {
-			return at, err
-		}
-		for _, e := range extents {
-			if e.State == block.Data {
-				return at, nil
-			}
-			at += e.Bytes
-		}
-	}
-	return f.end, nil
-}
-
-// copy copies inherited data for about flattenTime, starting at offset from. It returns where to continue.
-func (f *flattening) copy(ctx context.Context, from int64) (next, copied int64, err error) {
-	until := time.Now().Add(flattenTime)
-	for next = from; next < f.end && time.Now().Before(until); {
-		extents, err := f.inherited(ctx, next)
-		if err != nil {
-			return next, copied, err
-		}
-		at := block.Offset(block.ChunkAt(next), 0)
-		for _, e := range extents {
-			end := min(at+e.Bytes, f.end)
-			for at = max(at, next); e.State == block.Data && at < end && time.Now().Before(until); {
-				to := min(end, (at/gateway.MaxPieceBytes+flattenCopies)*gateway.MaxPieceBytes)
-				if err := f.rewrite(ctx, at, to); err != nil {
-					return next, copied, err
-				}
-				copied += to - at
-				at, next = to, to
-			}
-			if e.State == block.Data && at < end {
-				return next, copied, nil
-			}
-			at = end
-			next = max(next, end)
-		}
-	}
-	return next, copied, nil
-}
-
-// rewrite copies the pieces of [from, to) at the same time.
-func (f *flattening) rewrite(ctx context.Context, from, to int64) error {
-	end := func(at int64) int64 { return min(to, (at/gateway.MaxPieceBytes+1)*gateway.MaxPieceBytes) }
-	var pieces []int64
-	for at := from; at < to; at = end(at) {
-		pieces = append(pieces, at)
-	}
-	return tryTogether(pieces, func(at int64) error { return f.volume.Rewrite(ctx, at, end(at)-at) })
 }

@@ -33,72 +33,95 @@ type share struct {
 	at []int
 }
 
-// takeSet takes snapshots of several volumes at one instant: see cluster.Held. Volumes without an owner are
-// attached to this gateway. After an error, none of the snapshots remains, unless etcd committed FinishSet
-// and only its response was lost.
+// takeSet takes snapshots of several volumes at one instant: see cluster.TakeSet. Volumes without an owner are
+// attached to this gateway.
 func (s *Server) takeSet(ctx context.Context, all []named) (err error) {
 	owned, err := meta.ListOwners(ctx, s.store)
 	if err != nil {
 		return err
 	}
-	owners := make([]string, len(all))
-	set := make([]meta.Member, len(all))
-	begin := make([]meta.Begin, len(all))
-	var members []*api.SetMember
-	for i, one := range all {
-		owners[i] = cmp.Or(owned[one.volume.ID].Gateway, s.id)
-		set[i] = meta.Member{Volume: one.volume.ID, Snapshot: one.ID}
-		begin[i] = meta.Begin{Volume: one.volume.ID, Want: one.Snapshot}
-		begin[i].Want.Set = true
-		members = append(members,
-			&api.SetMember{VolumeId: one.volume.ID.String(), SnapshotId: one.ID.String(), Gateway: owners[i]})
+	o := &setOwners{s: s, ctx: ctx}
+	var volumes []block.VolumeID
+	var want []meta.Snapshot
+	for _, one := range all {
+		volumes, want = append(volumes, one.volume.ID), append(want, one.Snapshot)
+		o.members = append(o.members, &api.SetMember{VolumeId: one.volume.ID.String(), SnapshotId: one.ID.String(),
+			Gateway: cmp.Or(owned[one.volume.ID].Gateway, s.id)})
 	}
-	shares, err := s.shares(ctx, owners)
-	defer func() {
-		_ = tryTogether(shares, func(p share) error { p.close(); return nil })
-		if err != nil {
-			s.abandon(ctx, set)
+	cluster.TakeSet(o, volumes, want, func(taken []meta.Snapshot, failed error) {
+		for i, one := range taken {
+			all[i].Snapshot = one
 		}
-	}()
-	if err != nil {
+		err = failed
+	})
+	return err
+}
+
+// setOwners implements cluster.SetOwners by blocking, so each done is called before the method returns.
+type setOwners struct {
+	s       *Server
+	ctx     context.Context
+	members []*api.SetMember
+	shares  []share
+}
+
+// open attaches all volumes, which may take longer than a hold lasts.
+func (o *setOwners) open() (err error) {
+	var owners []string
+	for _, m := range o.members {
+		owners = append(owners, m.Gateway)
+	}
+	if o.shares, err = o.s.shares(o.ctx, owners); err != nil {
 		return err
 	}
-	if err := tryTogether(shares, func(p share) error {
-		_, err := p.step(ctx, &api.SetStep{Kind: api.SetStep_OPEN, Members: members})
+	return tryTogether(o.shares, func(p share) error {
+		_, err := p.step(o.ctx, &api.SetStep{Kind: api.SetStep_OPEN, Members: o.members})
 		return err
-	}); err != nil {
-		return err
+	})
+}
+
+func (o *setOwners) Hold(done func([]cluster.Hold, error)) {
+	if err := o.open(); err != nil {
+		done(nil, err)
+		return
 	}
-	if err := tryTogether(shares, func(p share) error {
-		got, err := p.step(ctx, &api.SetStep{Kind: api.SetStep_HOLD})
+	holds := make([]cluster.Hold, len(o.members))
+	err := tryTogether(o.shares, func(p share) error {
+		got, err := p.step(o.ctx, &api.SetStep{Kind: api.SetStep_HOLD})
 		if err == nil && len(got.Held) != len(p.at) {
 			return block.Errorf(block.Internal, "a gateway holds %d of %d volumes", len(got.Held), len(p.at))
 		}
 		for j, h := range got.GetHeld() {
-			begin[p.at[j]].By, begin[p.at[j]].Now = block.Nonce(h.Nonce), block.Generation(h.Generation)
+			holds[p.at[j]] = cluster.Hold{By: block.Nonce(h.Nonce), Now: block.Generation(h.Generation)}
 		}
 		return err
-	}); err != nil {
-		return err
-	}
-	begun, err := meta.BeginSnapshots(ctx, s.store, begin)
-	if err != nil {
-		return err
-	}
-	if err := tryTogether(shares, func(p share) error {
+	})
+	done(holds, err)
+}
+
+func (o *setOwners) Take(next []block.Generation, done func(error)) {
+	done(tryTogether(o.shares, func(p share) error {
 		step := &api.SetStep{Kind: api.SetStep_TAKE}
 		for _, i := range p.at {
-			step.Generations = append(step.Generations, uint64(begun[i].Volume.Generation))
+			step.Generations = append(step.Generations, uint64(next[i]))
 		}
-		_, err := p.step(ctx, step)
+		_, err := p.step(o.ctx, step)
 		return err
-	}); err != nil {
-		return err
-	}
-	for i, b := range begun {
-		all[i].Snapshot, all[i].State = b.Snapshot, meta.SnapshotReady
-	}
-	return meta.FinishSet(ctx, s.store, set)
+	}))
+}
+
+func (o *setOwners) Release(done func()) {
+	_ = tryTogether(o.shares, func(p share) error { p.close(); return nil })
+	done()
+}
+
+func (o *setOwners) Catalog(work func(context.Context, meta.Store) error, done func(error)) {
+	done(work(o.ctx, o.s.store))
+}
+
+func (o *setOwners) Abandon(set []meta.Member, done func()) {
+	o.s.abandon(o.ctx, set)
+	done()
 }
 
 // shares returns one share for each distinct gateway in owners. The caller closes the shares, even after an error.

@@ -312,20 +312,6 @@ func (v *Volume) Settle(ctx context.Context, off, n int64) error {
 	})
 }
 
-// Rewrite is the blocking form of RewriteAsync.
-func (v *Volume) Rewrite(ctx context.Context, off, n int64) error {
-	weight, err := v.enter(ctx, off, n, true)
-	if err != nil || n == 0 {
-		return err
-	}
-	return v.call(ctx, func(done func(error)) {
-		v.RewriteAsync(ctx, off, n, func(err error) {
-			v.budget.Release(weight)
-			done(err)
-		})
-	})
-}
-
 // Extents implements block.Device.
 func (v *Volume) Extents(ctx context.Context, dst []block.Extent, off, n int64, limit int) ([]block.Extent, error) {
 	if err := v.refusal(off, n, false); err != nil || n == 0 {

@@ -6,6 +6,7 @@
 //	cluster, disk, gateway   machines, which survive crashes, and the processes on them
 //	faults                   the faults
 //	workload, resize, churn  what clients do, and the checks of the results
+//	family, cloned, actor    clones, reverts, flattening and the trash, beside the load
 //	cache                    what gateways answer from memory
 //	linear, compare          further checks, beside the exact history of test/stamp
 //
@@ -60,8 +61,8 @@ type Options struct {
 	Pause time.Duration
 	// Duration is how long faults are injected, in virtual time.
 	Duration time.Duration
-	// Plain is for scripted tests: it turns off random faults, resizes, churn and snapshots, leaving only
-	// the load. DiskBytes, if set, is the size of the disks. SlowMerges is a factor by which checkpoints
+	// Plain is for scripted tests: it turns off random faults, resizes, churn, snapshots and clones, leaving
+	// only the load. DiskBytes, if set, is the size of the disks. SlowMerges is a factor by which checkpoints
 	// are slowed down.
 	Plain      bool
 	DiskBytes  int64
@@ -102,6 +103,7 @@ type Cluster struct {
 	restored bool // the metadata were restored from a backup
 	slowMeta bool // gateways' calls to the metadata store are slow
 	bucket   *bucket
+	actor    *actor // nil in scripted tests
 
 	work    Work
 	failure error
@@ -180,6 +182,7 @@ func (c *Cluster) step() bool {
 	var b [8]byte
 	binary.LittleEndian.PutUint64(b[:], uint64(c.World.Now()))
 	c.trace.Write(b[:])
+	c.actor.poll()
 	return true
 }
 
@@ -191,6 +194,10 @@ func (c *Cluster) runFor(d time.Duration) { c.runUntil(d, func() bool { return f
 func (c *Cluster) runUntil(limit time.Duration, cond func() bool) bool {
 	over := false
 	c.World.At(c.World.Now().Add(limit), func() { over = true })
+	if a := c.actor; a != nil && a.running {
+		a.wait(func() bool { return over || cond() })
+		return cond()
+	}
 	for !over && c.failure == nil && !cond() && c.step() {
 	}
 	return cond()

@@ -13,40 +13,6 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// revertStep takes the shortest step of a revert, at any gateway. ok is false if it has failed.
-func (k *cloned) revertStep(to string) (step cluster.Reverted, ok bool, err error) {
-	c := k.c
-	_, s, err := meta.FindSnapshot(c.ctx, c.Meta.Client(), to)
-	if k.g = c.seats[c.World.Rand().IntN(len(c.seats))].process; k.g == nil || err != nil {
-		return step, false, err
-	}
-	ok, err = k.on(func(done func(error)) {
-		k.g.client.For(k.id).StartRevert(c.ctx, k.id, cluster.Revert{To: s, Keep: meta.Snapshot{ID: c.uuid()}},
-			func(r cluster.Reverted, err error) { step = r; done(err) })
-	})
-	return step, ok && err == nil, err
-}
-
-// revert reverts the volume to a snapshot with that content, and returns the name of the snapshot that
-// keeps its present state. It calls between before each step.
-func (k *cloned) revert(to string, content []byte, between func() error) (kept string, err error) {
-	if err := k.close(); err != nil {
-		return "", err
-	}
-	for range 200 {
-		k.c.runFor(attachPause)
-		if err := between(); err != nil {
-			return "", err
-		}
-		step, ok, failed := k.revertStep(to)
-		if err = failed; ok && step.DoneBytes == step.SizeBytes {
-			k.content = bytes.Clone(content)
-			return step.Kept, nil
-		}
-	}
-	return "", fmt.Errorf("progress: a revert does not end: %w", err)
-}
-
 // refused checks that no client gets the volume.
 func (k *cloned) refused() error {
 	k.g = k.c.seats[0].process

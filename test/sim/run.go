@@ -54,6 +54,7 @@ type Report struct {
 	// Snapshots counts the snapshots taken, Removed the snapshots removed, and ReadSnapshots how often a
 	// snapshot was read and checked.
 	Snapshots, Removed, ReadSnapshots int
+	Family                            FamilyCounts
 	// Replaced is the number of replacement replicas that the coordinator ordered.
 	Replaced int
 	// Ended is the number of groups that were removed because no volume used them.
@@ -111,13 +112,14 @@ func (r Report) String() string {
 		"  %d reads answered from memory at once, %d on the loop, %d by SSDs, %d by the cluster or, %d of them, by readahead\n"+
 		"  %d resizes, %d volumes deleted, %d batches repeated, %d replicas ordered anew, %d groups removed; longest stall %v; after the faults all operations were answered within %v\n"+
 		"  %d snapshots taken, %d removed, %d read\n"+
+		"  beside the load: %+v\n"+
 		"  %d checkpoints, %d runs of blocks moved, %d blocks gathered, %d copies of replicas, %d runs of the reaper, %d replaced replicas removed, %d groups and volumes told to the metadata store\n"+
 		"  %d chunks became cold, %d reads of objects, %d objects deleted, %d blocks came back\n"+
 		"  %d blocks live, %d readable, %d read on each replica; all read again without a minority: %v",
 		r.Seed, r.Events, r.Virtual, r.Trace, counted(r.Faults), r.Operations, r.Failed, r.Acked, r.Unknown, r.Checked,
 		r.Ordered, r.Digests, r.Cache.Lent, r.Cache.Copied, r.Cache.SSD, r.Cache.Missed, r.Ahead,
 		r.Resizes, r.Deleted, r.Repeated, r.Replaced, r.Ended, r.Stall, r.Recovery,
-		r.Snapshots, r.Removed, r.ReadSnapshots,
+		r.Snapshots, r.Removed, r.ReadSnapshots, r.Family,
 		r.Work.Checkpoints, r.Work.Moved, r.Work.Gathered, r.Work.Copies, r.Work.Reaped, r.Work.Removed,
 		r.Work.Reconciled,
 		r.Work.Uploaded, r.Work.Fetched, r.Work.Deleted, r.Work.Recalled/block.Size, r.Live, r.Readable, r.Read,
@@ -172,7 +174,9 @@ func (c *Cluster) run(r *Report) error {
 	w := load.w
 	f := &faults{c: c, counts: r.Faults}
 	z, h, sn := &resizer{c: c, w: w}, &churner{c: c}, &snapper{c: c, w: w}
+	fam := &family{c: c, counts: &r.Family}
 	defer func() {
+		c.actor.stop()
 		r.Operations, r.Failed, r.Stall = w.ended, w.failed, w.stall
 		r.Acked, r.Unknown, r.Checked = w.history.Counts()
 		r.Trace = c.trace.Sum64() ^ w.trace.h
@@ -195,6 +199,7 @@ func (c *Cluster) run(r *Report) error {
 		z.later()
 		h.poll()
 		sn.later()
+		c.act(fam.run)
 	}
 	end := c.World.Now().Add(c.opt.Duration)
 	c.runUntil(c.opt.Duration, func() bool {
@@ -204,7 +209,7 @@ func (c *Cluster) run(r *Report) error {
 	f.heal()
 	healed := c.World.Now()
 	load.stop()
-	z.stopped, h.stopped, sn.stopped = true, true, true
+	z.stopped, h.stopped, sn.stopped, fam.stopped = true, true, true, true
 	answered := func() bool {
 		return w.fault != nil || c.attached() != nil && len(w.inFlight) == 0 && h.step == churnCreate
 	}
@@ -213,13 +218,13 @@ func (c *Cluster) run(r *Report) error {
 			recoveryLimit, len(w.inFlight), c.attached() != nil, h.step, c.state())
 	}
 	r.Recovery = c.World.Now().Sub(healed)
-	if err := cmp.Or(w.fault, h.fault, sn.ended(), c.verify(w), sn.check()); err != nil {
+	if err := cmp.Or(w.fault, h.fault, sn.ended(), c.verify(w), sn.check(), fam.check()); err != nil {
 		return err
 	}
 	if err := c.compare(r); err != nil {
 		return err
 	}
-	if err := cmp.Or(c.finale(w), sn.check()); err != nil {
+	if err := cmp.Or(c.finale(w), sn.check(), fam.check()); err != nil {
 		return err
 	}
 	r.Survivors = true

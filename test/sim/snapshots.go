@@ -120,42 +120,53 @@ func (z *snapper) take(a *attachment, want meta.Snapshot) {
 	})
 }
 
-// takeHeld takes a snapshot as part of a set, as if there were several volumes. New changes are held
-// until the metadata store has recorded the snapshot.
+// takeHeld takes a snapshot as a set of one volume. New changes are held until the metadata store has recorded
+// the snapshot.
 func (a *attachment) takeHeld(ctx context.Context, want meta.Snapshot, done func(meta.Snapshot, error)) {
-	id := a.att.Volume().ID
-	a.client.StartHold(id, func(h *cluster.Held, err error) {
-		if err != nil {
+	cluster.TakeSet(&setOwner{attachment: a, ctx: ctx}, []block.VolumeID{a.att.Volume().ID}, []meta.Snapshot{want},
+		func(taken []meta.Snapshot, err error) {
+			if err == nil {
+				want = taken[0]
+			}
 			done(want, err)
+		})
+}
+
+// setOwner implements cluster.SetOwners for the volume under load.
+type setOwner struct {
+	*attachment
+	ctx  context.Context
+	held *cluster.Held
+}
+
+func (o *setOwner) Hold(done func([]cluster.Hold, error)) {
+	o.client.StartHold(o.att.Volume().ID, func(h *cluster.Held, err error) {
+		if o.held = h; err != nil {
+			done(nil, err)
 			return
 		}
-		want.Set = true
-		set := []meta.Member{{Volume: id, Snapshot: want.ID}}
-		end := func(err error) {
-			a.loop.Do(loop.Meta, func() {
-				if err == nil {
-					err = meta.FinishSet(ctx, a.meta, set)
-				}
-				if err != nil {
-					_ = meta.AbandonSet(ctx, a.meta, set) // on failure, the next snapshot or owner cleans up
-				}
-			}, func() {
-				h.Release()
-				done(want, err)
-			})
-		}
-		var begun []meta.Begun
-		a.loop.Do(loop.Meta, func() {
-			begun, err = meta.BeginSnapshots(ctx, a.meta, []meta.Begin{{Volume: id, By: h.By, Now: h.Now, Want: want}})
-		}, func() {
-			if err != nil {
-				end(err)
-				return
-			}
-			want = begun[0].Snapshot
-			h.Take(ctx, begun[0].Volume.Generation, end)
-		})
+		done([]cluster.Hold{h.Hold}, nil)
 	})
+}
+
+func (o *setOwner) Take(next []block.Generation, done func(error)) { o.held.Take(o.ctx, next[0], done) }
+
+func (o *setOwner) Release(done func()) {
+	if o.held != nil {
+		o.held.Release()
+	}
+	done()
+}
+
+func (o *setOwner) Catalog(work func(context.Context, meta.Store) error, done func(error)) {
+	var err error
+	o.loop.Do(loop.Meta, func() { err = work(o.ctx, o.meta) }, func() { done(err) })
+}
+
+// Abandon ignores a failure, after which the next snapshot or owner cleans up.
+func (o *setOwner) Abandon(set []meta.Member, done func()) {
+	o.Catalog(func(ctx context.Context, s meta.Store) error { return meta.AbandonSet(ctx, s, set) },
+		func(error) { done() })
 }
 
 // removeShot removes a snapshot as `firn snapshot rm` does. The snapshot may be missing if the metadata
