@@ -88,7 +88,8 @@ func TestSpelledTimes(t *testing.T) {
 	for text, want := range map[string]time.Duration{
 		"6m": 6 * time.Minute, "6min": 6 * time.Minute, units.Minutes("6m"): 6 * time.Minute,
 		units.Minutes("1m"): time.Minute,
-		"6mo":               180 * day, "6 months": 180 * day, "1y": 365 * day, "23 h": 23 * time.Hour, "2 days": 2 * day,
+		"6mo":               180 * day, "6 months": 180 * day,
+		"1y": 365 * day, "23 h": 23 * time.Hour, "2 days": 2 * day,
 		"90000ms": 90 * time.Second, "1h0m0s": time.Hour,
 	} {
 		var a units.Age
