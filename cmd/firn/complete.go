@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -57,6 +58,9 @@ var completed = map[string][]listNames{
 	"node rm":    {nodeIDs},
 	"disk drain": {diskIDs},
 	"disk rm":    {diskIDs},
+
+	"job wait":   {runningJobs},
+	"job cancel": {runningJobs},
 
 	"tier now":    {volumeNames},
 	"tier recall": {volumeNames},
@@ -122,6 +126,16 @@ func diskIDs(ctx context.Context, _ *cobra.Command, r *console.Remote) (ids []st
 	for _, n := range answer.GetNodes() {
 		for _, d := range n.Disks {
 			ids = append(ids, fmt.Sprintf("%s\t%s on node %d", d.Id, units.FormatSize(d.CapacityBytes), n.Id))
+		}
+	}
+	return ids, err
+}
+
+func runningJobs(ctx context.Context, _ *cobra.Command, r *console.Remote) (ids []string, err error) {
+	answer, err := r.API().Jobs.ListJobs(ctx, &api.ListJobsRequest{})
+	for _, j := range answer.GetJobs() {
+		if j.State == api.JobRunning {
+			ids = append(ids, j.Id+"\t"+j.Kind+" of "+cmp.Or(j.Volume, j.Target))
 		}
 	}
 	return ids, err
