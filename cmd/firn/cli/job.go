@@ -156,7 +156,7 @@ func jobCommand(r *console.Remote, cmd *cobra.Command, kind string,
 	console.FlagOnly(cmd, "no-wait")
 	cmd.Long += `
 
-The work is a job: Ctrl-C stops it, but it goes on if the command or its gateway dies.
+The work is a job: Ctrl-C or SIGTERM stops it, but it goes on if the command or its gateway dies.
 --timeout bounds each step, not the whole command.`
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx := cmd.Context()

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -56,6 +57,9 @@ removed at the end, so the next backup is a full one.`,
 	}, api.JobFlatten, func(ctx context.Context, j *api.Job, err error) error {
 		for _, name := range j.Result.GetRemoved() {
 			fmt.Fprintf(r.Err, "firn: removed %s, so the next backup to its store is a full one\n", name)
+		}
+		if errors.Is(err, block.Canceled) && ctx.Err() != nil {
+			return block.Errorf(block.Canceled, "interrupted: what was copied stays; repeat the command to go on")
 		}
 		if err != nil {
 			return err
