@@ -44,7 +44,7 @@ func measureCatchUp(ctx context.Context, firn, dir string, o options) ([]string,
 		return nil, errors.Join(err, g.died())
 	}
 	c.nodes[2].Kill()
-	if err := os.RemoveAll(c.diskFolder(3, 1)); err != nil {
+	if err := os.RemoveAll(c.diskDir(3, 1)); err != nil {
 		return nil, err
 	}
 	start := time.Now()

@@ -43,8 +43,8 @@ func (c *cluster) run(ctx context.Context, port int, url, program string, args .
 	return r, r.waitReady(ctx)
 }
 
-// diskFolder returns the folder of disk d of node n. Both are counted from 1.
-func (c *cluster) diskFolder(n, d int) string {
+// diskDir returns the folder of disk d of node n. Both are counted from 1.
+func (c *cluster) diskDir(n, d int) string {
 	return filepath.Join(c.dir, fmt.Sprintf("node%d-disk%d", n, d))
 }
 
@@ -58,10 +58,10 @@ func (c *cluster) node(ctx context.Context, n int) (*running, error) {
 	args := []string{"node", "--id", strconv.Itoa(n), "--etcd", c.etcd, "--listen", at(c.listen[n-1]),
 		"--http", at(p[0]), "--pprof", "--balance=false"} // no rebalancing during measurements
 	for d := 1; d <= c.disks; d++ {
-		if err := os.MkdirAll(c.diskFolder(n, d), 0o755); err != nil {
+		if err := os.MkdirAll(c.diskDir(n, d), 0o755); err != nil {
 			return nil, err
 		}
-		args = append(args, "--disk", fmt.Sprintf("%s=%d", c.diskFolder(n, d), c.diskBytes))
+		args = append(args, "--disk", fmt.Sprintf("%s=%d", c.diskDir(n, d), c.diskBytes))
 	}
 	r, err := c.run(ctx, p[0], "http://"+at(p[0])+"/healthz", c.firn, args...)
 	if err == nil {

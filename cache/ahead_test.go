@@ -29,10 +29,10 @@ type cluster struct {
 	broken    func(from, to uint64) error
 }
 
-func (c *cluster) Geometry() block.Geometry  { return block.Geometry{SizeBytes: c.size} }
-func (c *cluster) ValidUntil() clock.Instant { return c.until }
-func (c *cluster) Tenure() block.Tenure      { return block.Tenure{} }
-func (c *cluster) Replaced() block.Tenure    { return block.Tenure{} }
+func (c *cluster) Geometry() block.Geometry       { return block.Geometry{SizeBytes: c.size} }
+func (c *cluster) ValidUntil() clock.Instant      { return c.until }
+func (c *cluster) AttachEpoch() block.AttachEpoch { return block.AttachEpoch{} }
+func (c *cluster) Replaced() block.AttachEpoch    { return block.AttachEpoch{} }
 
 // later runs do after a delay, and answer after another one.
 func (c *cluster) later(do, answer func()) {

@@ -63,8 +63,8 @@ type Source interface {
 	Read(ctx context.Context, c block.Chunk, at block.Index, count int, done func([]payload.Piece, error))
 	// ValidUntil returns the instant until which no other gateway can change the volume.
 	ValidUntil() clock.Instant
-	// Tenure returns the tenure of this attachment so far. Replaced returns the tenure that ended when
+	// AttachEpoch returns the tenure of this attachment so far. Replaced returns the tenure that ended when
 	// this attachment began.
-	Tenure() block.Tenure
-	Replaced() block.Tenure
+	AttachEpoch() block.AttachEpoch
+	Replaced() block.AttachEpoch
 }

@@ -42,5 +42,5 @@ func TestViewsOfASnapshotShareItsBlocks(t *testing.T) {
 // snapshotView is a view of a snapshot.
 type snapshotView struct{ *scripted }
 
-func (s *snapshotView) Tenure() block.Tenure   { return block.Tenure{Nonce: 1} }
-func (s *snapshotView) Replaced() block.Tenure { return block.Tenure{Nonce: 1, Seen: 1} }
+func (s *snapshotView) AttachEpoch() block.AttachEpoch { return block.AttachEpoch{Nonce: 1} }
+func (s *snapshotView) Replaced() block.AttachEpoch    { return block.AttachEpoch{Nonce: 1, Seen: 1} }

@@ -14,7 +14,7 @@ type keySpaces [regions]atomic.Uint64
 // detachedVolume describes a detached volume whose blocks are still in the cache.
 type detachedVolume struct {
 	volume      block.VolumeID
-	attachEpoch block.Tenure
+	attachEpoch block.AttachEpoch
 	spaces      *keySpaces
 }
 
@@ -31,7 +31,7 @@ type snapshotCache struct {
 // resume returns the key prefixes (spaces) for a new attachment. If the new attachment continues the volume's
 // previous attachment on this gateway (K3), resume returns the previous attachment's spaces, so the cached
 // blocks stay usable. Otherwise it allocates new spaces. All views of a snapshot share their spaces.
-func (m *Memory) resume(id block.VolumeID, replaced block.Tenure) *keySpaces {
+func (m *Memory) resume(id block.VolumeID, replaced block.AttachEpoch) *keySpaces {
 	if !replaced.Frozen() {
 		return m.claim(id, replaced)
 	}
@@ -44,7 +44,7 @@ func (m *Memory) resume(id block.VolumeID, replaced block.Tenure) *keySpaces {
 	return f.spaces
 }
 
-func (m *Memory) claim(id block.VolumeID, replaced block.Tenure) *keySpaces {
+func (m *Memory) claim(id block.VolumeID, replaced block.AttachEpoch) *keySpaces {
 	if i := slices.IndexFunc(m.past, func(p detachedVolume) bool { return p.volume == id }); i >= 0 {
 		p := m.past[i]
 		m.past = slices.Delete(m.past, i, i+1)
@@ -63,7 +63,7 @@ func (m *Memory) claim(id block.VolumeID, replaced block.Tenure) *keySpaces {
 
 // leave is called at the end of an attachment that used s. If keep is true, the cached blocks stay valid, so
 // that a later attachment can reuse them if it continues tenure t.
-func (m *Memory) leave(id block.VolumeID, t block.Tenure, s *keySpaces, keep bool) {
+func (m *Memory) leave(id block.VolumeID, t block.AttachEpoch, s *keySpaces, keep bool) {
 	if f := m.frozen[id]; f != nil && f.spaces == s {
 		if f.views--; f.views > 0 {
 			return

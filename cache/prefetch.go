@@ -21,8 +21,8 @@ const (
 	maxPauses     = 200
 )
 
-// Room returns how many bytes of volume data a Memory and its SSD can hold. Any goroutine may call it.
-func (m *Memory) Room() (memory, ssd int64) {
+// FreeSpace returns how many bytes of volume data a Memory and its SSD can hold. Any goroutine may call it.
+func (m *Memory) FreeSpace() (memory, ssd int64) {
 	if m.ssd != nil {
 		ssd = int64(m.ssd.count.Load()) * block.Size
 	}
@@ -81,7 +81,7 @@ type prefetchRun struct {
 func (v *Volume) Prefetch(ctx context.Context, off, n int64, done func(error)) {
 	v.take()
 	defer v.release()
-	memory, ssd := v.mem.Room()
+	memory, ssd := v.mem.FreeSpace()
 	n = min(n, memory+ssd)
 	(&prefetchRun{v: v, ctx: ctx, at: uint64(off / block.Size), to: uint64((off + n + block.Size - 1) / block.Size),
 		done: done}).next()

@@ -12,7 +12,7 @@ import (
 // error. It must not request blocks that are already held, or keep blocks that change meanwhile.
 func TestPrefetch(t *testing.T) {
 	s := newStage(t)
-	room, _ := s.v.mem.Room()
+	room, _ := s.v.mem.FreeSpace()
 	for b := range uint64(3 * room / block.Size) {
 		s.v.mem.put(1<<20, b, nil) // a block of another volume
 		s.v.mem.put(1<<20, b, zeros[:])

@@ -202,7 +202,7 @@ func decodePast(p []byte, last uint64) (v detachedVolume, ok bool) {
 	}
 	v.volume = block.VolumeID(p[:16])
 	p = p[16:]
-	v.attachEpoch = block.Tenure{Epoch: block.Epoch(le.Uint64(p)), Nonce: block.Nonce(le.Uint64(p[8:])),
+	v.attachEpoch = block.AttachEpoch{Epoch: block.Epoch(le.Uint64(p)), Nonce: block.Nonce(le.Uint64(p[8:])),
 		Settings:  block.SettingsCounter(le.Uint64(p[16:])),
 		SizeBytes: int64(le.Uint64(p[24:])), Groups: le.Uint32(p[32:]), Seen: le.Uint64(p[36:])}
 	v.spaces = &keySpaces{}

@@ -27,17 +27,17 @@ type modelled struct {
 	blocks      map[uint64]uint64
 	requested   int // number of reads
 	until       clock.Instant
-	attachEpoch block.Tenure // of the current attachment
-	before      block.Tenure // of the previous one
+	attachEpoch block.AttachEpoch // of the current attachment
+	before      block.AttachEpoch // of the previous one
 	over        bool
 }
 
 func (m *modelled) Geometry() block.Geometry {
 	return block.Geometry{ID: block.VolumeID{1}, SizeBytes: m.size}
 }
-func (m *modelled) ValidUntil() clock.Instant { return m.until }
-func (m *modelled) Tenure() block.Tenure      { return m.attachEpoch }
-func (m *modelled) Replaced() block.Tenure    { return m.before }
+func (m *modelled) ValidUntil() clock.Instant      { return m.until }
+func (m *modelled) AttachEpoch() block.AttachEpoch { return m.attachEpoch }
+func (m *modelled) Replaced() block.AttachEpoch    { return m.before }
 
 // attach starts an attachment. others is the number of attachments elsewhere since the last one
 // here.
@@ -117,7 +117,7 @@ const (
 
 func newModelled(w *loop.World) *modelled {
 	return &modelled{size: 1 << 40, blocks: map[uint64]uint64{}, until: 1 << 62,
-		attachEpoch: block.Tenure{Epoch: 1, Nonce: 1}}
+		attachEpoch: block.AttachEpoch{Epoch: 1, Nonce: 1}}
 }
 
 // live starts a process. If the SSD cannot be used, the process runs without it.
@@ -478,7 +478,7 @@ func TestFullFileSystem(t *testing.T) {
 	if s := g.m.Stats(); s.SSDBlocks == 0 || s.SSDBlocks > 2*testFile/block.Size || s.SSDBypassed != 0 {
 		t.Errorf("%+v", s)
 	}
-	if _, room := g.m.Room(); room != 2*testFile {
+	if _, room := g.m.FreeSpace(); room != 2*testFile {
 		t.Errorf("it says that it has room for %d bytes", room)
 	}
 	const n = 400
@@ -518,7 +518,7 @@ func TestRestart(t *testing.T) {
 		{"damaged index", func(g *gatewayLife) *vfs.Sim {
 			g.detach()
 			g.stop()
-			if err := g.fs.Rot("ssd/"+indexName, 3000, 1); err != nil {
+			if err := g.fs.Corrupt("ssd/"+indexName, 3000, 1); err != nil {
 				g.t.Error(err)
 			}
 			return g.fs
@@ -527,7 +527,8 @@ func TestRestart(t *testing.T) {
 			g.detach()
 			g.stop()
 			for c := range int64(testSlots) {
-				_ = g.fs.Rot(g.m.ssd.fileName(int(c*block.Size/testFile)), c*block.Size%testFile, 1) // may not exist
+				// may not exist
+				_ = g.fs.Corrupt(g.m.ssd.fileName(int(c*block.Size/testFile)), c*block.Size%testFile, 1)
 			}
 			return g.fs
 		}, 0, false},
@@ -685,7 +686,7 @@ func TestSSDIsNeverStale(t *testing.T) {
 			case x < 990:
 				names, _ := g.fs.List("ssd")
 				if len(names) > 0 {
-					_ = g.fs.Rot("ssd/"+names[r.IntN(len(names))], int64(r.IntN(testFile)), 8)
+					_ = g.fs.Corrupt("ssd/"+names[r.IntN(len(names))], int64(r.IntN(testFile)), 8)
 				}
 			case x < 992:
 				g.fs.SetReadRule(func(vfs.Call) vfs.ReadFault {
@@ -717,7 +718,8 @@ func FuzzIndex(f *testing.F) {
 	for c := range uint32(700) {
 		x.put(c, hashOf(1, uint64(c)), c)
 	}
-	p := detachedVolume{volume: block.VolumeID{1}, attachEpoch: block.Tenure{Epoch: 1, Nonce: 2}, spaces: &keySpaces{}}
+	p := detachedVolume{volume: block.VolumeID{1}, attachEpoch: block.AttachEpoch{Epoch: 1, Nonce: 2},
+		spaces: &keySpaces{}}
 	for i := range p.spaces {
 		p.spaces[i].Store(uint64(1 + i/400))
 	}

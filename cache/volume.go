@@ -97,7 +97,7 @@ func (v *Volume) End(detached bool) {
 	v.until.Store(0)
 	v.readahead.endAll()
 	if v.spaces != nil { // the view of a clone's parent may end before Begin
-		v.mem.leave(v.source.Geometry().ID, v.source.Tenure(), v.spaces, detached)
+		v.mem.leave(v.source.Geometry().ID, v.source.AttachEpoch(), v.spaces, detached)
 	}
 }
 

@@ -46,7 +46,7 @@ type scripted struct {
 	View        // nil: no other method is called
 	size        int64
 	until       clock.Instant
-	attachEpoch block.Tenure
+	attachEpoch block.AttachEpoch
 	ended       func(error)
 	reads       []func(fill byte)
 }
@@ -56,10 +56,10 @@ func (s *scripted) ValidUntil() clock.Instant         { return s.until }
 func (s *scripted) Watch(_ func(), ended func(error)) { s.ended = ended }
 func (s *scripted) Close(done func(error))            {}
 
-// Tenure returns the current tenure. The previous attachment had the next lower nonce, and had seen
+// AttachEpoch returns the current tenure. The previous attachment had the next lower nonce, and had seen
 // fewer writes.
-func (s *scripted) Tenure() block.Tenure { return s.attachEpoch }
-func (s *scripted) Replaced() block.Tenure {
+func (s *scripted) AttachEpoch() block.AttachEpoch { return s.attachEpoch }
+func (s *scripted) Replaced() block.AttachEpoch {
 	t := s.attachEpoch
 	t.Nonce, t.Seen = t.Nonce-1, t.Seen-1
 	return t
@@ -96,7 +96,7 @@ func newStage(t testing.TB) *stage {
 		t.Fatal(err)
 	}
 	s := &stage{scripted: &scripted{size: volumeBytes, until: 1 << 62,
-		attachEpoch: block.Tenure{Epoch: 1, Nonce: 7, Seen: 10}}, t: t, world: loop.NewWorld(1)}
+		attachEpoch: block.AttachEpoch{Epoch: 1, Nonce: 7, Seen: 10}}, t: t, world: loop.NewWorld(1)}
 	s.loop = s.world.NewLoop(nil)
 	s.v, s.flights = attach(withoutAhead(m), s.loop, s.scripted)
 	return s
@@ -301,7 +301,7 @@ func TestLease(t *testing.T) {
 }
 
 // again starts a new attachment of the volume, with a tenure that change has edited.
-func (s *stage) again(change func(t *block.Tenure)) {
+func (s *stage) again(change func(t *block.AttachEpoch)) {
 	s.attachEpoch.Nonce++
 	s.attachEpoch.Seen += 5
 	change(&s.attachEpoch)
@@ -315,17 +315,17 @@ func TestLaterAttachments(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		end    func(s *stage)
-		change func(t *block.Tenure)
+		change func(t *block.AttachEpoch)
 		warm   bool
 	}{
-		{"detached", nil, func(*block.Tenure) {}, true},
-		{"taken away", func(s *stage) { s.v.End(false) }, func(*block.Tenure) {}, false},
-		{"not detached", func(*stage) {}, func(*block.Tenure) {}, false},
-		{"another one in between", nil, func(t *block.Tenure) { t.Nonce++ }, false},
-		{"resized", nil, func(t *block.Tenure) { t.SizeBytes++ }, false},
-		{"other settings", nil, func(t *block.Tenure) { t.Settings++ }, false},
-		{"other groups", nil, func(t *block.Tenure) { t.Groups++ }, false},
-		{"groups that were set back", nil, func(t *block.Tenure) { t.Seen -= 5 }, false},
+		{"detached", nil, func(*block.AttachEpoch) {}, true},
+		{"taken away", func(s *stage) { s.v.End(false) }, func(*block.AttachEpoch) {}, false},
+		{"not detached", func(*stage) {}, func(*block.AttachEpoch) {}, false},
+		{"another one in between", nil, func(t *block.AttachEpoch) { t.Nonce++ }, false},
+		{"resized", nil, func(t *block.AttachEpoch) { t.SizeBytes++ }, false},
+		{"other settings", nil, func(t *block.AttachEpoch) { t.Settings++ }, false},
+		{"other groups", nil, func(t *block.AttachEpoch) { t.Groups++ }, false},
+		{"groups that were set back", nil, func(t *block.AttachEpoch) { t.Seen -= 5 }, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := newStage(t)
@@ -346,7 +346,7 @@ func TestLaterAttachments(t *testing.T) {
 			}
 			s.lacks(1, "whose change had no answer")
 			s.v.End(true)
-			s.again(func(t *block.Tenure) { t.Nonce++ })
+			s.again(func(t *block.AttachEpoch) { t.Nonce++ })
 			s.lacks(0, "of the first attachment")
 			if n := len(s.v.mem.live); n != 1 && c.name != "not detached" {
 				t.Errorf("%d spaces are in use", n)
@@ -361,7 +361,7 @@ func TestCloseBeforeWatch(t *testing.T) {
 	s := newStage(t)
 	s.attachEpoch.Nonce++
 	s.v.cache.ForParent(s.loop, s.loop, s.scripted).Close(func(error) {})
-	s.again(func(*block.Tenure) {})
+	s.again(func(*block.AttachEpoch) {})
 	s.respond(3)
 	s.keep(0, 1, 1)
 	s.holds(0, 1, 1)
@@ -393,7 +393,7 @@ func TestMemoryIsBounded(t *testing.T) {
 	if c, n := m.ring.Capacity(), m.ring.Len(); c != size || n > size/holeBytes {
 		t.Errorf("full of zeros: %d blocks in %d bytes", n, c)
 	}
-	if room, _ := m.Room(); int64(m.Stats().Blocks)*block.Size != room {
+	if room, _ := m.FreeSpace(); int64(m.Stats().Blocks)*block.Size != room {
 		t.Errorf("full of zeros: it says that it holds %d blocks, and has room for %d bytes", m.Stats().Blocks, room)
 	}
 	if p := m.get(2, 3*size/holeBytes-1); !bytes.Equal(p, data) {

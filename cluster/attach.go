@@ -110,7 +110,7 @@ func (t *attachOp) acquire() {
 		t.nonce, t.lease = c.drawNonce(), lease
 	}
 	g := c.cfg.Gateway
-	o := meta.OwnerMeta{Gateway: g.ID, Nonce: t.nonce, Addr: c.cfg.OwnerAddr, Boot: g.Boot, Folder: g.Folder,
+	o := meta.OwnerMeta{Gateway: g.ID, Nonce: t.nonce, Addr: c.cfg.OwnerAddr, Boot: g.Boot, Dir: g.Dir,
 		Reverts: t.reverts}
 	t.robbed = false
 	var got meta.Acquired

@@ -58,12 +58,12 @@ func TestReplaced(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := newScripted(t, size)
 			first := s.attach()
-			if first.Replaced().Continues(block.Tenure{}) {
+			if first.Replaced().Continues(block.AttachEpoch{}) {
 				t.Error("a new volume continues something")
 			}
 			o := s.write(first, 0, 0, 1)
 			s.until("the write", func() bool { return o.ended })
-			was := first.Tenure()
+			was := first.AttachEpoch()
 			s.close(first)
 			c.meanwhile(s)
 			if got := s.attach().Replaced(); got.Continues(was) != c.continues {
@@ -100,7 +100,7 @@ func TestReplacedAfterACutShrink(t *testing.T) {
 	if shrink.ended {
 		t.Fatal("the shrink has ended")
 	}
-	was := first.Tenure()
+	was := first.AttachEpoch()
 	s.close(first)
 	s.script = nil
 	if s.attach().Replaced().Continues(was) {

@@ -30,7 +30,7 @@ type Attachment struct {
 	// answer proves that, at that time, at least one group had no newer Fence.
 	proved clock.Instant
 	// replaced is the tenure that ended when this one began.
-	replaced block.Tenure
+	replaced block.AttachEpoch
 
 	// frozen is the snapshot being read, or nil for a live volume. For a snapshot there is no owner
 	// key, and vol is only used to find the groups.
@@ -111,31 +111,32 @@ func (a *Attachment) Volume() meta.VolumeMeta { return a.vol }
 // Owner returns the owner's record, with the attachment's epoch and nonce.
 func (a *Attachment) Owner() meta.OwnerMeta { return a.owner }
 
-// Tenure returns the attachment's tenure so far. A later attachment may reuse the data that this attachment
-// cached, provided that the result of its Replaced method continues the tenure returned here (K3). While
-// settings are being changed, the returned tenure has no nonce, so no later attachment can continue it. The
-// reason is that an unfinished shrink may have zeroed blocks whose old content is still cached.
-func (a *Attachment) Tenure() block.Tenure {
+// AttachEpoch returns the attachment's tenure so far. A later attachment may reuse the data that this
+// attachment cached, provided that the result of its Replaced method continues the tenure returned here
+// (K3). While settings are being changed, the returned tenure has no nonce, so no later attachment can
+// continue it. The reason is that an unfinished shrink may have zeroed blocks whose old content is
+// still cached.
+func (a *Attachment) AttachEpoch() block.AttachEpoch {
 	if a.frozen != nil { // a snapshot's cached data stays valid
-		return block.Tenure{Nonce: 1}
+		return block.AttachEpoch{Nonce: 1}
 	}
 	if a.setting != nil {
-		return block.Tenure{}
+		return block.AttachEpoch{}
 	}
 	return a.attachEpoch(epochHolder{a.owner.Epoch, a.owner.Nonce})
 }
 
 // Replaced returns the tenure that this attachment's Fences replaced in every group. Its nonce is 0 if
 // the groups disagreed, or had no earlier attachment.
-func (a *Attachment) Replaced() block.Tenure {
+func (a *Attachment) Replaced() block.AttachEpoch {
 	if a.frozen != nil {
-		return block.Tenure{Nonce: 1, Seen: 1}
+		return block.AttachEpoch{Nonce: 1, Seen: 1}
 	}
 	return a.replaced
 }
 
-func (a *Attachment) attachEpoch(h epochHolder) block.Tenure {
-	t := block.Tenure{Epoch: h.epoch, Nonce: h.nonce, Settings: a.vol.Settings, SizeBytes: a.vol.SizeBytes}
+func (a *Attachment) attachEpoch(h epochHolder) block.AttachEpoch {
+	t := block.AttachEpoch{Epoch: h.epoch, Nonce: h.nonce, Settings: a.vol.Settings, SizeBytes: a.vol.SizeBytes}
 	var b []byte
 	for _, s := range a.streams {
 		b = binary.LittleEndian.AppendUint64(b[:0], uint64(s.group.id))

@@ -21,8 +21,8 @@ const relistEvery = time.Second
 // so a client uses only the changes posted to it: it must not miss an owner that came and went.
 type catalogCache struct {
 	loop          loop.Loop
-	nodes, groups *meta.Mirror
-	watchCaches   []*meta.Mirror
+	nodes, groups *meta.WatchCache
+	watchCaches   []*meta.WatchCache
 
 	// Used only on the loop.
 	clients  []*Client
@@ -33,9 +33,11 @@ type catalogCache struct {
 func newCatalog(cfg Config) *catalogCache {
 	k := &catalogCache{loop: cfg.Loop}
 	changed := func(kv meta.KV) { k.changes = append(k.changes, kv) }
-	mirror := func(prefix string) *meta.Mirror { return meta.NewMirror(cfg.Loop, cfg.Store, prefix, changed, k.post) }
+	mirror := func(prefix string) *meta.WatchCache {
+		return meta.NewWatchCache(cfg.Loop, cfg.Store, prefix, changed, k.post)
+	}
 	k.nodes, k.groups = mirror(meta.NodesPrefix), mirror(meta.GroupsPrefix)
-	k.watchCaches = []*meta.Mirror{k.nodes, k.groups}
+	k.watchCaches = []*meta.WatchCache{k.nodes, k.groups}
 	if cfg.Gateway.ID != "" {
 		k.watchCaches = append(k.watchCaches, mirror(meta.VolumesPrefix), mirror(meta.OwnersPrefix))
 	}

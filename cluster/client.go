@@ -354,7 +354,7 @@ func (c *Client) volumeChanged(kv meta.KV) {
 	}
 	v, err := meta.DecodeVolume(kv)
 	known := kv.Exists() && err == nil
-	if known && v.HeldBy(c.cfg.Gateway.ID, c.cfg.Gateway.Folder) {
+	if known && v.HeldBy(c.cfg.Gateway.ID, c.cfg.Gateway.Dir) {
 		c.held[id] = c.claim(v.Holder)
 	} else {
 		delete(c.held, id)

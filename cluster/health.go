@@ -36,7 +36,7 @@ func (c *Client) NodeFill(ctx context.Context, id block.NodeID, done func(placem
 		report, err := wire.DecodeFill(data)
 		f := placement.NewFill()
 		for _, d := range report.Disks {
-			f.Disks[d.Disk] = placement.Space{RoomBytes: d.RoomBytes, TakenBytes: d.TakenBytes}
+			f.Disks[d.Disk] = placement.Space{FreeBytes: d.FreeBytes, TakenBytes: d.TakenBytes}
 		}
 		for _, g := range report.Groups {
 			f.Groups[g.Group] = g.Bytes
@@ -47,8 +47,8 @@ func (c *Client) NodeFill(ctx context.Context, id block.NodeID, done func(placem
 
 // NodeTier asks a node about its cold data. If order names a volume, the node moves that volume's data
 // to the object store, or recalls it, as soon as possible. The order applies to the groups that the node
-// leads, and lasts for wire.TierOrderTime. Otherwise NodeTier behaves like NodeHealth.
-func (c *Client) NodeTier(ctx context.Context, id block.NodeID, order wire.TierOrder,
+// leads, and lasts for wire.TierRequestTime. Otherwise NodeTier behaves like NodeHealth.
+func (c *Client) NodeTier(ctx context.Context, id block.NodeID, order wire.TierRequest,
 	done func(wire.TierReport, error)) {
 	kind, level, lacks := wire.ReqTier, feature.ColdData.GroupLevel(), "knows no cold data"
 	if order.Recall {

@@ -34,7 +34,7 @@ func TestNodeTier(t *testing.T) {
 	ask := func(id block.NodeID) (r wire.TierReport, err error) {
 		over := false
 		s.loop.Post(func() {
-			s.client.NodeTier(t.Context(), id, wire.TierOrder{Volume: s.vol.ID, ID: 7},
+			s.client.NodeTier(t.Context(), id, wire.TierRequest{Volume: s.vol.ID, ID: 7},
 				func(got wire.TierReport, e error) { r, err, over = got, e, true })
 		})
 		s.until("an answer", func() bool { return over })

@@ -104,7 +104,7 @@ func (s *scripted) newClient(id, folder string) *Client { return s.newClientOf(i
 func (s *scripted) newClientOf(id, folder string, spread *Spread) *Client {
 	c := New(Config{Spread: spread, Loop: s.loop, Store: s.store, Network: (*scriptedNetwork)(s), Cluster: testCluster,
 		Gateway: meta.GatewayMeta{ID: id, Incarnation: s.Rand().Uint64(), Addr: "addr of " + id,
-			Boot: "boot", Folder: folder}})
+			Boot: "boot", Dir: folder}})
 	s.loop.Post(func() { c.Start(s.t.Context()) })
 	return c
 }

@@ -26,14 +26,14 @@ func (s *Server) Activity(ctx context.Context, r *api.ActivityRequest) (*api.Act
 	if r.Own {
 		return out, nil
 	}
-	asking, cancel := context.WithTimeout(ctx, clientsAskTime)
+	asking, cancel := context.WithTimeout(ctx, clientsQueryTimeout)
 	gateways, err := meta.ListGateways(asking, s.store)
 	cancel()
 	if err != nil {
 		out.Problem = "other gateways are not known: " + err.Error()
 		return out, nil
 	}
-	for _, answer := range askOthers(ctx, s, gateways, clientsAskTime,
+	for _, answer := range queryOthers(ctx, s, gateways, clientsQueryTimeout,
 		func(ctx context.Context, conn grpc.ClientConnInterface) (*api.ActivityResponse, error) {
 			return api.NewAdminClient(conn).Activity(ctx,
 				&api.ActivityRequest{Own: true, History: r.History})

@@ -123,7 +123,7 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	life, end := context.WithCancel(context.Background())
 	running.Go(func() { s.runJobs(life) })
 	running.Go(func() { s.tend(life) })
-	running.Go(func() { (&relief{Server: s}).run(life) })
+	running.Go(func() { (&spaceReclaimer{Server: s}).run(life) })
 	running.Go(func() { s.expireTrash(life) })
 	return func() {
 		end()

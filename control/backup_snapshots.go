@@ -93,7 +93,7 @@ func dispensable(all []meta.Snapshot, known []meta.Backup) []meta.Snapshot {
 
 // prepareForBackup records the store in a snapshot that is about to be taken for a backup. If the volume is at its
 // limit of snapshots, it removes that of another backup, and fails with kind Busy until the entry is free.
-func (s *Server) prepareForBackup(ctx context.Context, one *named, store string) error {
+func (s *Server) prepareForBackup(ctx context.Context, one *namedSnapshot, store string) error {
 	if store == "" {
 		return nil
 	}

@@ -36,8 +36,8 @@ type Certificates struct {
 	found []health.PeerCertificate // the certificates of other processes, at the last check
 }
 
-// peer is another process that presents a certificate.
-type peer struct {
+// certPeer is another process that presents a certificate.
+type certPeer struct {
 	who, addr string
 	by        *certs.Certificates
 }
@@ -66,38 +66,38 @@ func (c *Certificates) problems(ctx context.Context, st *api.StatusResponse) []*
 	defer c.mu.Unlock()
 	now := time.Now()
 	if c.at.IsZero() || now.Sub(c.at) >= expiriesEvery {
-		c.at, c.found = now, askExpiries(ctx, c.peers(st))
+		c.at, c.found = now, queryExpiries(ctx, c.peers(st))
 	}
 	return health.CheckCertificates(c.expiries(), c.found, now)
 }
 
-func (c *Certificates) peers(st *api.StatusResponse) (out []peer) {
+func (c *Certificates) peers(st *api.StatusResponse) (out []certPeer) {
 	if c.GRPC != nil {
 		for _, n := range st.Nodes {
 			if n.Alive {
-				out = append(out, peer{fmt.Sprintf("node %d", n.Id), n.Addr, c.GRPC})
+				out = append(out, certPeer{fmt.Sprintf("node %d", n.Id), n.Addr, c.GRPC})
 			}
 		}
 		for _, g := range st.Gateways {
 			if g.Id != st.Gateway {
-				out = append(out, peer{"gateway " + g.Id, g.ApiAddr, c.GRPC})
+				out = append(out, certPeer{"gateway " + g.Id, g.ApiAddr, c.GRPC})
 			}
 		}
 	}
 	if c.Etcd != nil {
 		for _, addr := range c.EtcdAddrs {
-			out = append(out, peer{"etcd", addr, c.Etcd})
+			out = append(out, certPeer{"etcd", addr, c.Etcd})
 		}
 	}
 	return out
 }
 
-// askExpiries checks all peers at the same time. It ignores those that do not answer, since other
+// queryExpiries checks all peers at the same time. It ignores those that do not answer, since other
 // checks report them.
-func askExpiries(ctx context.Context, peers []peer) []health.PeerCertificate {
+func queryExpiries(ctx context.Context, peers []certPeer) []health.PeerCertificate {
 	ctx, cancel := context.WithTimeout(ctx, expiriesTime)
 	defer cancel()
-	return slices.Concat(together(peers, func(p peer) []health.PeerCertificate {
+	return slices.Concat(together(peers, func(p certPeer) []health.PeerCertificate {
 		at, err := p.by.PeerExpiry(ctx, p.addr)
 		if err != nil {
 			return nil

@@ -14,8 +14,8 @@ import (
 	"firn.io/firn/gateway/targets"
 )
 
-// clientsAskTime bounds a request to another gateway about its clients.
-const clientsAskTime = time.Second
+// clientsQueryTimeout bounds a request to another gateway about its clients.
+const clientsQueryTimeout = time.Second
 
 // self returns what the health checks need to know about this gateway, whose frontends report n and i.
 func (s *Server) self(n health.Connections, i targets.Initiators) health.Gateway {
@@ -29,20 +29,20 @@ func (s *Server) self(n health.Connections, i targets.Initiators) health.Gateway
 	return g
 }
 
-// reply is what one gateway answered.
-type reply[T any] struct {
+// gatewayReply is what one gateway answered.
+type gatewayReply[T any] struct {
 	gateway string
 	value   T
 	err     error
 }
 
-// askOthers calls ask concurrently for all gateways but this one. limit is the timeout of each call.
-func askOthers[T any](ctx context.Context, s *Server, gateways []meta.GatewayMeta, limit time.Duration,
-	ask func(context.Context, grpc.ClientConnInterface) (T, error)) []reply[T] {
+// queryOthers calls ask concurrently for all gateways but this one. limit is the timeout of each call.
+func queryOthers[T any](ctx context.Context, s *Server, gateways []meta.GatewayMeta, limit time.Duration,
+	ask func(context.Context, grpc.ClientConnInterface) (T, error)) []gatewayReply[T] {
 	others := slices.DeleteFunc(slices.Clone(gateways), func(g meta.GatewayMeta) bool { return g.ID == s.id })
-	return together(others, func(g meta.GatewayMeta) reply[T] {
-		a := reply[T]{gateway: g.ID}
-		a.err = peers.AskGateway(ctx, limit, s.creds, g,
+	return together(others, func(g meta.GatewayMeta) gatewayReply[T] {
+		a := gatewayReply[T]{gateway: g.ID}
+		a.err = peers.CallGateway(ctx, limit, s.creds, g,
 			func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
 				a.value, err = ask(ctx, conn)
 				return err
@@ -54,7 +54,7 @@ func askOthers[T any](ctx context.Context, s *Server, gateways []meta.GatewayMet
 // clientsElsewhere returns the result of health.CheckGateway at the other gateways. It ignores gateways that do
 // not answer, since that is not a problem of their clients.
 func (s *Server) clientsElsewhere(ctx context.Context, gateways []meta.GatewayMeta) (out []*api.Problem) {
-	for _, a := range askOthers(ctx, s, gateways, clientsAskTime,
+	for _, a := range queryOthers(ctx, s, gateways, clientsQueryTimeout,
 		func(ctx context.Context, conn grpc.ClientConnInterface) (*api.HealthResponse, error) {
 			return api.NewAdminClient(conn).Health(ctx, &api.HealthRequest{OwnClients: true})
 		}) {

@@ -26,11 +26,11 @@ func (a snapshotAPI) CloneSnapshot(ctx context.Context, r *api.CloneSnapshotRequ
 }
 
 // byID returns a full name of the snapshot that no rename and no other snapshot can take over (O4).
-func (n named) byID() string { return n.volume.ID.String() + "@" + n.ID.String() }
+func (n namedSnapshot) byID() string { return n.volume.ID.String() + "@" + n.ID.String() }
 
 // origin returns the snapshot that a clone is to be made from, and has checked that it can be read. name is that of
 // a snapshot or a template.
-func (a snapshotAPI) origin(ctx context.Context, name string) (of named, err error) {
+func (a snapshotAPI) origin(ctx context.Context, name string) (of namedSnapshot, err error) {
 	if _, _, snapshot := meta.CutSnapshotName(name); !snapshot {
 		v, err := meta.FindVolume(ctx, a.store, name)
 		if err == nil {
@@ -61,8 +61,8 @@ func (s *Server) readable(ctx context.Context, v meta.VolumeMeta, one meta.Snaps
 	var lost []cluster.Range
 	nodes, err := meta.ListNodes(ctx, s.store)
 	if slices.ContainsFunc(nodes, func(n meta.NodeMeta) bool { return n.Store != (block.StoreID{}) }) {
-		var r room
-		r, err = s.room(ctx)
+		var r capacityView
+		r, err = s.capacity(ctx)
 		lost = r.lostOf(append(slices.Clone(ancestors), v))
 	}
 	if err != nil {
@@ -150,7 +150,7 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 	if _, err := meta.PlanFlatten(ctx, a.store, v.ID, ofBackup); err != nil {
 		return nil, err
 	}
-	f := forward{volumes: []block.VolumeID{v.ID}, method: api.Snapshots_FlattenVolume_FullMethodName, request: r,
+	f := ownerCall{volumes: []block.VolumeID{v.ID}, method: api.Snapshots_FlattenVolume_FullMethodName, request: r,
 		limit: flattenLimit, passedOn: r.PassedOn}
 	r.PassedOn, r.Name, r.Id = true, v.Name, v.ID.String()
 	return atOwner(ctx, a.Server, f, func() (*api.FlattenVolumeResponse, error) { return a.flattenHere(ctx, v, r) })
@@ -165,7 +165,7 @@ func (a snapshotAPI) flattenHere(ctx context.Context, v meta.VolumeMeta,
 	}
 	defer h.Release()
 	if r.From <= 0 {
-		if err := a.roomToFlatten(ctx, v); err != nil {
+		if err := a.spaceToFlatten(ctx, v); err != nil {
 			return nil, err
 		}
 	}
@@ -189,16 +189,16 @@ func (a snapshotAPI) flattenHere(ctx context.Context, v meta.VolumeMeta,
 	return out, err
 }
 
-// roomToFlatten returns an error of kind NoSpace unless the quota and the disks have room for what a clone, which
-// is attached here, still inherits.
-func (s *Server) roomToFlatten(ctx context.Context, v meta.VolumeMeta) error {
+// spaceToFlatten returns an error of kind NoSpace unless the quota and the disks have room for what a
+// clone, which is attached here, still inherits.
+func (s *Server) spaceToFlatten(ctx context.Context, v meta.VolumeMeta) error {
 	client := s.catalog.client.For(v.ID)
 	cost, err := loop.Await(ctx, client.Loop(),
 		func(done func(cluster.Cost, error)) { client.StartFlattenCost(ctx, v.ID, done) }, nil)
 	if err != nil {
 		return err
 	}
-	room, err := s.room(ctx)
+	room, err := s.capacity(ctx)
 	if err != nil {
 		return err
 	}
@@ -216,9 +216,9 @@ func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMet
 	if err != nil {
 		return nil, err
 	}
-	var all []named
+	var all []namedSnapshot
 	for _, one := range spares {
-		all = append(all, named{v, one})
+		all = append(all, namedSnapshot{v, one})
 	}
 	running := slices.ContainsFunc(backups.Stores, func(b meta.Backup) bool { return b.At(time.Now()).Heard != 0 })
 	if !running {

@@ -10,21 +10,21 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// forecast predicts where the coordinator would put new replicas, and how much each disk would get. A replica holds
-// the data of all volumes in its group.
-type forecast struct {
-	*room
+// placementForecast predicts where the coordinator would put new replicas, and how much each disk would
+// get. A replica holds the data of all volumes in its group.
+type placementForecast struct {
+	*capacityView
 	// bytes is the size of one replica of each group. It lacks groups none of whose nodes has answered.
 	bytes map[block.GroupID]int64
 	// targets are the disks that can take new replicas. zones holds the zone of each node.
 	targets []placement.Disk
 	zones   map[block.NodeID]string
 	// coming is what each disk gets, including the rest of the copies that are under way.
-	coming map[meta.Place]int64
+	coming map[meta.ReplicaLocation]int64
 }
 
 // forecast asks the nodes for the sizes of the groups.
-func (s *Server) forecast(ctx context.Context, r *room) *forecast {
+func (s *Server) forecast(ctx context.Context, r *capacityView) *placementForecast {
 	var ids []block.NodeID
 	for _, n := range r.nodes {
 		if n.Answered {
@@ -34,7 +34,7 @@ func (s *Server) forecast(ctx context.Context, r *room) *forecast {
 	fills := map[block.NodeID]placement.Fill{}
 	for try := 0; try < settleTries && len(ids) > 0; try++ {
 		var again []block.NodeID
-		for i, a := range askAll(ctx, s, ids, s.catalog.client.NodeFill) {
+		for i, a := range queryAll(ctx, s, ids, s.catalog.client.NodeFill) {
 			if a.err == nil {
 				fills[ids[i]] = a.said
 			} else {
@@ -46,9 +46,9 @@ func (s *Server) forecast(ctx context.Context, r *room) *forecast {
 	return newForecast(r, fills)
 }
 
-func newForecast(r *room, fills map[block.NodeID]placement.Fill) *forecast {
-	f := &forecast{room: r, bytes: map[block.GroupID]int64{}, zones: map[block.NodeID]string{},
-		coming: map[meta.Place]int64{}}
+func newForecast(r *capacityView, fills map[block.NodeID]placement.Fill) *placementForecast {
+	f := &placementForecast{capacityView: r, bytes: map[block.GroupID]int64{}, zones: map[block.NodeID]string{},
+		coming: map[meta.ReplicaLocation]int64{}}
 	held := map[block.DiskID]int{}
 	for _, g := range r.groups {
 		for _, m := range g.Replicas {
@@ -67,7 +67,7 @@ func newForecast(r *room, fills map[block.NodeID]placement.Fill) *forecast {
 					has = c.Bytes
 				}
 			}
-			f.coming[meta.Place{Node: m.Node, Disk: m.Disk}] += max(0, f.bytes[g.ID]-has)
+			f.coming[meta.ReplicaLocation{Node: m.Node, Disk: m.Disk}] += max(0, f.bytes[g.ID]-has)
 		}
 	}
 	for _, n := range r.nodes {
@@ -75,7 +75,7 @@ func newForecast(r *room, fills map[block.NodeID]placement.Fill) *forecast {
 		for _, d := range n.Disks {
 			if id, err := block.ParseUUID(d.Id); err == nil && n.Alive && !d.Failed && !d.Draining {
 				f.targets = append(f.targets, placement.Disk{Node: block.NodeID(n.Id), Zone: n.Zone, Disk: id,
-					CapacityBytes: d.CapacityBytes, Replicas: held[id], Room: 1})
+					CapacityBytes: d.CapacityBytes, Replicas: held[id], FreeSpace: 1})
 			}
 		}
 	}
@@ -85,7 +85,7 @@ func newForecast(r *room, fills map[block.NodeID]placement.Fill) *forecast {
 // add puts n more replicas of a group on the disks, and returns their places. ok is false if there are too few
 // nodes. If roomy is set, disks that have room for the replica are preferred. The coordinator does not look for
 // room, so that is the best case.
-func (f *forecast) add(g meta.GroupMeta, n int, roomy bool) (at []meta.Place, ok bool) {
+func (f *placementForecast) add(g meta.GroupMeta, n int, roomy bool) (at []meta.ReplicaLocation, ok bool) {
 	var others []placement.Disk
 	for _, m := range g.Replicas {
 		if !m.Dead() && !m.GivenUp {
@@ -95,7 +95,7 @@ func (f *forecast) add(g meta.GroupMeta, n int, roomy bool) (at []meta.Place, ok
 	full := func(t placement.Disk) bool {
 		d := f.disk(t.Node, t.Disk)
 		return roomy && d != nil &&
-			f.coming[meta.Place{Node: t.Node, Disk: t.Disk}]+f.bytes[g.ID] > freeUpTo(d, api.KeepPercent)
+			f.coming[meta.ReplicaLocation{Node: t.Node, Disk: t.Disk}]+f.bytes[g.ID] > freeUpTo(d, api.KeepPercent)
 	}
 	for range n {
 		d, ok := placement.PlaceReplica(slices.DeleteFunc(slices.Clone(f.targets), full), others)
@@ -105,7 +105,7 @@ func (f *forecast) add(g meta.GroupMeta, n int, roomy bool) (at []meta.Place, ok
 			}
 		}
 		f.targets[slices.Index(f.targets, d)].Replicas++
-		place := meta.Place{Node: d.Node, Disk: d.Disk}
+		place := meta.ReplicaLocation{Node: d.Node, Disk: d.Disk}
 		f.coming[place] += f.bytes[g.ID]
 		others, at = append(others, d), append(at, place)
 	}
@@ -113,8 +113,8 @@ func (f *forecast) add(g meta.GroupMeta, n int, roomy bool) (at []meta.Place, ok
 }
 
 // overfills describes one of these disks that would be filled beyond a watermark, or returns "".
-func (f *forecast) overfills(at []meta.Place, percent int64) string {
-	need := map[meta.Place]int64{}
+func (f *placementForecast) overfills(at []meta.ReplicaLocation, percent int64) string {
+	need := map[meta.ReplicaLocation]int64{}
 	for _, place := range at {
 		need[place] = f.coming[place]
 	}
@@ -131,7 +131,7 @@ func planned(g meta.GroupMeta) int {
 
 // drain returns how much data a drain of a node or disk moves. The error has kind NoSpace if the disks that may
 // take it lack the room. Those of nodes that have a replica of the same group may not, and other drains come first.
-func (f *forecast) drain(at meta.Storage) (bytes int64, err error) {
+func (f *placementForecast) drain(at meta.Storage) (bytes int64, err error) {
 	drained := func(node block.NodeID, disk block.DiskID) bool {
 		return node == at.Node && (at.Disk.IsZero() || disk == at.Disk)
 	}
@@ -144,7 +144,7 @@ func (f *forecast) drain(at meta.Storage) (bytes int64, err error) {
 		}
 	}
 	f.targets = slices.DeleteFunc(f.targets, func(d placement.Disk) bool { return drained(d.Node, d.Disk) })
-	var places []meta.Place
+	var places []meta.ReplicaLocation
 	for _, g := range f.groups {
 		moves, own := 0, false
 		for _, m := range g.Replicas {

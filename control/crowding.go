@@ -9,9 +9,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// crowding is a crowded disk, with what its node says could be freed there. It decides what relief deletes:
+// diskPressure is a crowded disk, with what its node says could be freed there. It decides what relief deletes:
 // only what is known to free bytes on this disk, and no more than needed (O1).
-type crowding struct {
+type diskPressure struct {
 	// need is how many bytes must go, besides those of volumes that are already deleted. It may be negative.
 	need  int64
 	trash map[block.VolumeID]int64 // the bytes that volumes in the trash have here
@@ -19,7 +19,7 @@ type crowding struct {
 }
 
 // crowdings returns the crowded disks whose nodes have said what they hold. volumes are all of the catalog's.
-func crowdings(nodes []*api.Node, uses []wire.DiskUse, volumes []meta.VolumeMeta) (out []crowding) {
+func crowdings(nodes []*api.Node, uses []wire.DiskUse, volumes []meta.VolumeMeta) (out []diskPressure) {
 	stays := map[block.VolumeID]bool{}
 	for _, v := range volumes {
 		stays[v.ID] = v.State != meta.Deleting
@@ -30,7 +30,7 @@ func crowdings(nodes []*api.Node, uses []wire.DiskUse, volumes []meta.VolumeMeta
 			if i < 0 || !crowdedDisk(d) {
 				continue
 			}
-			c := crowding{need: d.LiveBytes - crowdedFrom(d) + 1 - uses[i].Freeing, held: uses[i].Held,
+			c := diskPressure{need: d.LiveBytes - crowdedFrom(d) + 1 - uses[i].Freeing, held: uses[i].Held,
 				trash: map[block.VolumeID]int64{}}
 			for _, u := range uses[i].Trash {
 				if stays[u.Volume] {
@@ -47,7 +47,7 @@ func crowdings(nodes []*api.Node, uses []wire.DiskUse, volumes []meta.VolumeMeta
 
 // fromTrash returns what to delete from the trash, which is given oldest first. Each element is a volume with all
 // its descendants. Volumes with clones come last, one at a time, and only if all those clones are in the trash too.
-func (c *crowding) fromTrash(trash, volumes []meta.VolumeMeta) (out [][]meta.VolumeMeta) {
+func (c *diskPressure) fromTrash(trash, volumes []meta.VolumeMeta) (out [][]meta.VolumeMeta) {
 	var last [][]meta.VolumeMeta
 	over := -c.need
 	for _, v := range trash {
@@ -77,7 +77,8 @@ func (c *crowding) fromTrash(trash, volumes []meta.VolumeMeta) (out [][]meta.Vol
 
 // fromSnapshots returns the sets of expendable snapshots whose removal frees bytes on the disk, the oldest first.
 // Blocks are freed only with the last snapshot that sees them, so a set has all of these.
-func (c *crowding) fromSnapshots(snapshots []meta.SnapshotsMeta, volumes []meta.VolumeMeta) (out [][]named) {
+func (c *diskPressure) fromSnapshots(snapshots []meta.SnapshotsMeta,
+	volumes []meta.VolumeMeta) (out [][]namedSnapshot) {
 	order, _ := meta.Expendable(snapshots)
 	rank := map[block.VolumeID]int{} // from 1
 	for i, one := range order {
@@ -90,19 +91,19 @@ func (c *crowding) fromSnapshots(snapshots []meta.SnapshotsMeta, volumes []meta.
 			continue
 		}
 		sees := func(g block.Generation) bool { return g >= h.First && g <= h.Last }
-		var set []named
+		var set []namedSnapshot
 		for _, one := range snapshots[j].Snapshots {
 			if sees(one.Generation) && one.State != meta.SnapshotRemoving {
-				set = append(set, named{volumes[i], one})
+				set = append(set, namedSnapshot{volumes[i], one})
 			}
 		}
-		if len(set) > 0 && !slices.ContainsFunc(set, func(one named) bool { return rank[one.ID] == 0 }) &&
+		if len(set) > 0 && !slices.ContainsFunc(set, func(one namedSnapshot) bool { return rank[one.ID] == 0 }) &&
 			!slices.ContainsFunc(meta.Clones(volumes, h.Volume),
 				func(v meta.VolumeMeta) bool { return sees(v.Parent.Generation) }) {
 			out = append(out, set)
 		}
 	}
-	slices.SortStableFunc(out, func(a, b []named) int {
+	slices.SortStableFunc(out, func(a, b []namedSnapshot) int {
 		if by := rank[a[len(a)-1].ID] - rank[b[len(b)-1].ID]; by != 0 {
 			return by
 		}

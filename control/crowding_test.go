@@ -82,7 +82,7 @@ func TestWhichSnapshotsAFullDiskTakes(t *testing.T) {
 		all.Snapshots = append(all.Snapshots, meta.Snapshot{ID: idOf(name), Name: name,
 			Generation: block.Generation(i + 1), State: meta.SnapshotReady, Expendable: name != "kept"})
 	}
-	var disk crowding
+	var disk diskPressure
 	for _, seen := range [][2]block.Generation{{7, 7}, {1, 2}, {2, 2}, {3, 4}, {5, 6}, {8, 9}} {
 		disk.held = append(disk.held, wire.HeldBytes{Volume: all.Volume, First: seen[0], Last: seen[1], Bytes: 1})
 	}

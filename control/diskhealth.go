@@ -11,8 +11,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// wellness holds what the nodes report about themselves.
-type wellness struct {
+// nodeReports holds what the nodes report about themselves.
+type nodeReports struct {
 	served health.Replicas
 	copies map[uint32][]wire.CopyHealth
 	// used is the number of bytes that each volume occupies in the groups whose leaders have reported usage.
@@ -26,17 +26,17 @@ type wellness struct {
 // addHealth asks the nodes for their health, and adds the answers to the nodes' disks. A node that
 // answers counts as alive even without a lease, since etcd may have been unavailable. If there is an
 // order to move a volume's data or to check the object store, addHealth sends it to the nodes too.
-func (s *Server) addHealth(ctx context.Context, nodes []*api.Node, order wire.TierOrder) wellness {
-	w := wellness{served: health.NewReplicas(), copies: map[uint32][]wire.CopyHealth{},
+func (s *Server) addHealth(ctx context.Context, nodes []*api.Node, order wire.TierRequest) nodeReports {
+	w := nodeReports{served: health.NewReplicas(), copies: map[uint32][]wire.CopyHealth{},
 		used: map[block.VolumeID]int64{}, led: map[block.GroupID]bool{}}
 	ids := make([]block.NodeID, len(nodes))
 	for i, n := range nodes {
 		ids[i] = block.NodeID(n.Id)
 	}
-	var tiers []nodeAnswer[wire.TierReport]
+	var tiers []nodeResponse[wire.TierReport]
 	var asked sync.WaitGroup
-	asked.Go(func() { tiers = s.askTiers(ctx, ids, order) })
-	answers := s.askNodes(ctx, ids)
+	asked.Go(func() { tiers = s.queryTiers(ctx, ids, order) })
+	answers := s.queryNodes(ctx, ids)
 	asked.Wait()
 	w.cold = takeTiers(nodes, tiers)
 	w.cold.nameSnapshots(ctx, s.store)
@@ -52,7 +52,7 @@ func (s *Server) addHealth(ctx context.Context, nodes []*api.Node, order wire.Ti
 	return w
 }
 
-func (w *wellness) take(n *api.Node, h *wire.NodeHealth) {
+func (w *nodeReports) take(n *api.Node, h *wire.NodeHealth) {
 	takeHealth(n, h)
 	w.served.AddReport(block.NodeID(n.Id), h)
 	w.copies[n.Id] = h.Copies
@@ -68,7 +68,7 @@ func (w *wellness) take(n *api.Node, h *wire.NodeHealth) {
 
 // addUsage sets UsedBytes of each volume for which the leaders of all its groups have reported usage.
 // It also adds the volumes' cold usage.
-func (w *wellness) addUsage(volumes ...*api.Volume) {
+func (w *nodeReports) addUsage(volumes ...*api.Volume) {
 	for _, v := range volumes {
 		id, err := block.ParseUUID(v.Id)
 		known := err == nil && len(v.Groups) > 0
@@ -104,7 +104,7 @@ func takeHealth(n *api.Node, h *wire.NodeHealth) {
 				continue
 			}
 			to.State, to.Reason, to.CorruptReads = d.State.String(), d.Reason, d.Corrupt
-			to.RoomBytes, to.TakenBytes, to.LiveBytes, to.LogBytes = d.RoomBytes, d.TakenBytes, d.LiveBytes, d.LogBytes
+			to.RoomBytes, to.TakenBytes, to.LiveBytes, to.LogBytes = d.FreeBytes, d.TakenBytes, d.LiveBytes, d.LogBytes
 			to.Failed = to.Failed || d.State == wire.DiskFailed
 		}
 	}

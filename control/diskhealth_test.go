@@ -21,18 +21,18 @@ func TestHealthProblems(t *testing.T) {
 		words    string
 	}{
 		{"well", wire.NodeHealth{Replicas: 4,
-			Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskOK, RoomBytes: 100, TakenBytes: 10}}}, nil, ""},
-		{"promised too much", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskOK, RoomBytes: 100,
+			Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskOK, FreeBytes: 100, TakenBytes: 10}}}, nil, ""},
+		{"promised too much", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskOK, FreeBytes: 100,
 			Reason: "it may fill 200 MiB, and there is room for 100"}}}, []string{"warning"}, "may fill 200 MiB"},
-		{"filling", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskFilling, RoomBytes: 100,
+		{"filling", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskFilling, FreeBytes: 100,
 			TakenBytes: 76, Reason: "76 % full"}}}, []string{"warning"}, "76 %"},
-		{"slow", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskSlow, RoomBytes: 100,
+		{"slow", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskSlow, FreeBytes: 100,
 			TakenBytes: 86, Reason: "86 % full"}}}, []string{"warning"}, "86 %"},
-		{"full", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskFull, RoomBytes: 100,
+		{"full", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskFull, FreeBytes: 100,
 			TakenBytes: 95, Reason: "95 % full: writes are refused"}}}, []string{"error"}, "refused"},
-		{"mended", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskOK, RoomBytes: 100,
+		{"mended", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskOK, FreeBytes: 100,
 			Corrupt: 2}}}, []string{"warning"}, "failed in 2 reads"},
-		{"lost", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskOK, RoomBytes: 100, Corrupt: 1,
+		{"lost", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskOK, FreeBytes: 100, Corrupt: 1,
 			Lost: 1}}}, []string{"error"}, "failed in 1 read since the node was started, and 1 range"},
 		{"failed", wire.NodeHealth{Disks: []wire.DiskHealth{{Disk: id, State: wire.DiskFailed,
 			Reason: "sync: input/output error"}}}, []string{"error"}, "input/output error"},
@@ -66,7 +66,7 @@ func TestHealthProblems(t *testing.T) {
 // reported it.
 func TestUsage(t *testing.T) {
 	id := block.VolumeID{7}
-	w := wellness{served: health.NewReplicas(), copies: map[uint32][]wire.CopyHealth{},
+	w := nodeReports{served: health.NewReplicas(), copies: map[uint32][]wire.CopyHealth{},
 		used: map[block.VolumeID]int64{}, led: map[block.GroupID]bool{}}
 	say := func(node uint32, g block.GroupID, bytes int64) {
 		w.take(&api.Node{Id: node, Alive: true}, &wire.NodeHealth{

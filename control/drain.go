@@ -32,7 +32,7 @@ func (a adminAPI) Drain(ctx context.Context, r *api.DrainRequest) (*api.DrainRes
 		return nil, err
 	}
 	out.Replicas = uint32(replicas)
-	room, err := a.room(ctx)
+	room, err := a.capacity(ctx)
 	if err != nil {
 		return nil, err
 	}

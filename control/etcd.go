@@ -20,30 +20,30 @@ const (
 
 // EtcdUsage reports how full etcd is. It reuses each result for a while, including failures.
 type EtcdUsage struct {
-	ask   func(context.Context) (meta.Usage, error)
+	query func(context.Context) (meta.Usage, error)
 	clock clock.Clock
 
-	mu    sync.Mutex
-	asked bool
-	at    clock.Instant
-	usage meta.Usage
-	err   error
+	mu        sync.Mutex
+	requested bool
+	at        clock.Instant
+	usage     meta.Usage
+	err       error
 }
 
 // NewEtcdUsage returns an EtcdUsage that calls ask to query etcd.
 func NewEtcdUsage(ask func(context.Context) (meta.Usage, error), clk clock.Clock) *EtcdUsage {
-	return &EtcdUsage{ask: ask, clock: clk}
+	return &EtcdUsage{query: ask, clock: clk}
 }
 
 // Latest returns the last result, or a new one if the last is too old.
 func (e *EtcdUsage) Latest() (meta.Usage, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if now := e.clock.Now(); !e.asked || now.Sub(e.at) >= etcdUsageEvery {
+	if now := e.clock.Now(); !e.requested || now.Sub(e.at) >= etcdUsageEvery {
 		ctx, cancel := context.WithTimeout(context.Background(), etcdUsageTime)
-		e.usage, e.err = e.ask(ctx)
+		e.usage, e.err = e.query(ctx)
 		cancel()
-		e.asked, e.at = true, now
+		e.requested, e.at = true, now
 	}
 	return e.usage, e.err
 }

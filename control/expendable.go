@@ -10,7 +10,7 @@ import (
 // expend removes the oldest expendable snapshots that free bytes on the disk and have no clients. It does nothing
 // until the space of removed snapshots is free, so that no more are removed than necessary. sweeping says that a
 // node is still freeing such space. expend reports whether it removed any.
-func (s *Server) expend(ctx context.Context, disk *crowding, volumes []meta.VolumeMeta,
+func (s *Server) expend(ctx context.Context, disk *diskPressure, volumes []meta.VolumeMeta,
 	sweeping bool) (some bool, err error) {
 	if sweeping || len(disk.held) == 0 {
 		return false, nil

@@ -31,7 +31,7 @@ func (a filesAPI) ReportFileServer(ctx context.Context,
 		return nil, err
 	}
 	notes, err := meta.ReportFileServer(ctx, a.store, v.ID, meta.FileServer{Addr: s.Addr, Host: s.Host, Role: s.Role,
-		Problem: s.Problem, Tenure: s.Tenure, SizeBytes: s.SizeBytes, FreeBytes: s.FreeBytes, Hosts: s.Hosts,
+		Problem: s.Problem, AttachEpoch: s.Tenure, SizeBytes: s.SizeBytes, FreeBytes: s.FreeBytes, Hosts: s.Hosts,
 		OpenFiles: s.OpenFiles, Received: s.ReceivedRate, Sent: s.SentRate}, time.Now())
 	if err != nil {
 		return nil, err
@@ -68,7 +68,7 @@ func presentFiles(volume string, id block.VolumeID, notes meta.FilesMeta, now ti
 	out := &api.FileSystem{Name: strings.TrimSuffix(volume, meta.FilesEnd), Volume: volume, VolumeId: id.String()}
 	all := slices.Clone(notes.Servers)
 	slices.SortFunc(all, func(a, b meta.FileServer) int {
-		return cmp.Or(cmp.Compare(b.Tenure, a.Tenure), cmp.Compare(a.Addr, b.Addr))
+		return cmp.Or(cmp.Compare(b.AttachEpoch, a.AttachEpoch), cmp.Compare(a.Addr, b.Addr))
 	})
 	for i, s := range all {
 		one := &api.FileServer{Addr: s.Addr, Host: s.Host, Role: s.Role, Problem: s.Problem}
@@ -77,7 +77,7 @@ func presentFiles(volume string, id block.VolumeID, notes meta.FilesMeta, now ti
 		case s.Age(now) > meta.FileServerSilence, s.Role == api.FilesServing && i > 0:
 			one.Role, one.Problem = api.FilesGone, ""
 		case s.Role == api.FilesServing:
-			one.Tenure, one.SizeBytes, one.FreeBytes = s.Tenure, s.SizeBytes, s.FreeBytes
+			one.Tenure, one.SizeBytes, one.FreeBytes = s.AttachEpoch, s.SizeBytes, s.FreeBytes
 			one.Hosts, one.OpenFiles, one.ReceivedRate, one.SentRate = s.Hosts, s.OpenFiles, s.Received, s.Sent
 		}
 		out.Servers = append(out.Servers, one)

@@ -17,7 +17,7 @@ func TestFileServers(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	var notes meta.FilesMeta
 	report := func(host, role string, tenure uint64, free int64) bool {
-		return notes.Report(meta.FileServer{Addr: host + ":7420", Host: host, Role: role, Tenure: tenure,
+		return notes.Report(meta.FileServer{Addr: host + ":7420", Host: host, Role: role, AttachEpoch: tenure,
 			SizeBytes: 1000, FreeBytes: free}, now)
 	}
 	check := func(roles, problem string) {
@@ -42,7 +42,7 @@ func TestFileServers(t *testing.T) {
 	if report("a", "serving", 1, 400) {
 		t.Error("new figures are written at once")
 	}
-	if !notes.Report(meta.FileServer{Addr: "a:7420", Host: "a", Role: "serving", Tenure: 1, SizeBytes: 1000,
+	if !notes.Report(meta.FileServer{Addr: "a:7420", Host: "a", Role: "serving", AttachEpoch: 1, SizeBytes: 1000,
 		FreeBytes: 400, Problem: "xfs_growfs failed"}, now) {
 		t.Error("a new problem is not written at once")
 	}

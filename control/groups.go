@@ -51,12 +51,12 @@ const (
 // wellness asks the nodes for their health and derives the condition of the groups. If an election may be in
 // progress, it asks again, up to settleTries times in total.
 func (s *Server) wellness(ctx context.Context,
-	groups []meta.GroupMeta) (nodes []*api.Node, w wellness, c health.Condition, err error) {
+	groups []meta.GroupMeta) (nodes []*api.Node, w nodeReports, c health.Condition, err error) {
 	for try := 1; ; try++ {
 		if nodes, err = s.nodes(ctx); err != nil {
 			return nil, w, c, err
 		}
-		w = s.addHealth(ctx, nodes, wire.TierOrder{})
+		w = s.addHealth(ctx, nodes, wire.TierRequest{})
 		if c, err = s.judge(ctx, &w.served, groups); err != nil || !c.Unsettled || try == settleTries {
 			return nodes, w, c, err
 		}
@@ -68,8 +68,8 @@ func (s *Server) wellness(ctx context.Context,
 	}
 }
 
-// nodeAnswer is a node's answer, or the reason why there is none.
-type nodeAnswer[T any] struct {
+// nodeResponse is a node's answer, or the reason why there is none.
+type nodeResponse[T any] struct {
 	said T
 	err  error
 	// away means that the node cannot be reached from here. A node that has not answered, but is
@@ -77,17 +77,17 @@ type nodeAnswer[T any] struct {
 	away bool
 }
 
-func (s *Server) askNodes(ctx context.Context, ids []block.NodeID) []nodeAnswer[wire.NodeHealth] {
-	return askAll(ctx, s, ids, s.catalog.client.NodeHealth)
+func (s *Server) queryNodes(ctx context.Context, ids []block.NodeID) []nodeResponse[wire.NodeHealth] {
+	return queryAll(ctx, s, ids, s.catalog.client.NodeHealth)
 }
 
-// askAll sends a request to all nodes at the same time.
-func askAll[T any](ctx context.Context, s *Server, ids []block.NodeID,
-	ask func(context.Context, block.NodeID, func(T, error))) []nodeAnswer[T] {
-	return together(ids, func(id block.NodeID) nodeAnswer[T] {
-		a, err := loop.Await(ctx, s.catalog.loop, func(done func(nodeAnswer[T], error)) {
+// queryAll sends a request to all nodes at the same time.
+func queryAll[T any](ctx context.Context, s *Server, ids []block.NodeID,
+	ask func(context.Context, block.NodeID, func(T, error))) []nodeResponse[T] {
+	return together(ids, func(id block.NodeID) nodeResponse[T] {
+		a, err := loop.Await(ctx, s.catalog.loop, func(done func(nodeResponse[T], error)) {
 			ask(ctx, id, func(said T, err error) {
-				done(nodeAnswer[T]{said, err, err != nil && s.catalog.client.Away(id)}, nil)
+				done(nodeResponse[T]{said, err, err != nil && s.catalog.client.Away(id)}, nil)
 			})
 		}, nil)
 		if err != nil {
@@ -97,8 +97,8 @@ func askAll[T any](ctx context.Context, s *Server, ids []block.NodeID,
 	})
 }
 
-// readyAskTime bounds the requests to nodes for a readiness probe.
-const readyAskTime = 300 * time.Millisecond
+// readyQueryTimeout bounds the requests to nodes for a readiness probe.
+const readyQueryTimeout = 300 * time.Millisecond
 
 // groupsReady checks the groups that pass the given filter. It returns an error if one of them is used by a
 // volume and has no majority. It asks the nodes which replicas they serve. A node that answers counts as alive
@@ -125,9 +125,9 @@ func (s *Server) groupsReady(ctx context.Context, which func(block.GroupID) bool
 			}
 		}
 	}
-	asking, cancel := context.WithTimeout(ctx, readyAskTime)
+	asking, cancel := context.WithTimeout(ctx, readyQueryTimeout)
 	defer cancel()
-	for i, a := range s.askNodes(asking, ids) {
+	for i, a := range s.queryNodes(asking, ids) {
 		_, alive := live[ids[i]]
 		seen.Reachable[ids[i]] = a.err == nil || alive && !a.away
 		if a.err == nil {

@@ -31,7 +31,7 @@ func (s *Server) ISCSI(ctx context.Context,
 	if err != nil {
 		return nil, nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, clientsAskTime)
+	ctx, cancel := context.WithTimeout(ctx, clientsQueryTimeout)
 	defer cancel()
 	sessions, err := rpc.ListSessions(ctx, &api.ListSessionsRequest{})
 	return all, sessions, err
@@ -440,7 +440,7 @@ func (a iscsiAPI) ListSessions(ctx context.Context,
 	if err != nil {
 		return nil, err
 	}
-	for _, answer := range askOthers(ctx, a.Server, gateways, peers.AskTime,
+	for _, answer := range queryOthers(ctx, a.Server, gateways, peers.CallTimeout,
 		func(ctx context.Context, conn grpc.ClientConnInterface) (*api.ListSessionsResponse, error) {
 			return api.NewISCSIAdminClient(conn).ListSessions(ctx,
 				&api.ListSessionsRequest{Target: r.Target, Forwarded: true})
@@ -453,10 +453,11 @@ func (a iscsiAPI) ListSessions(ctx context.Context,
 	return out, nil
 }
 
-// ask forwards a request to another gateway. The error has kind Unavailable if that gateway does not answer.
-func (s *Server) ask(ctx context.Context, g meta.GatewayMeta,
+// callGateway forwards a request to another gateway. The error has kind Unavailable if that gateway
+// does not answer.
+func (s *Server) callGateway(ctx context.Context, g meta.GatewayMeta,
 	request func(context.Context, api.ISCSIAdminClient) error) error {
-	return peers.AskGateway(ctx, peers.AskTime, s.creds, g,
+	return peers.CallGateway(ctx, peers.CallTimeout, s.creds, g,
 		func(ctx context.Context, conn grpc.ClientConnInterface) error {
 			return request(ctx, api.NewISCSIAdminClient(conn))
 		})
@@ -474,7 +475,7 @@ func (a iscsiAPI) CloseSession(ctx context.Context,
 		if i < 0 {
 			return nil, block.Errorf(block.NotFound, "there is no gateway %q", r.Gateway)
 		}
-		err = a.ask(ctx, gateways[i], func(ctx context.Context, rpc api.ISCSIAdminClient) (err error) {
+		err = a.callGateway(ctx, gateways[i], func(ctx context.Context, rpc api.ISCSIAdminClient) (err error) {
 			out, err = rpc.CloseSession(ctx, &api.CloseSessionRequest{Gateway: r.Gateway, Tsih: r.Tsih,
 				Forwarded: true})
 			return err

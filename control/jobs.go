@@ -70,7 +70,7 @@ func (s *Server) planJob(ctx context.Context, kind, name string) (meta.JobMeta, 
 	case api.JobRevert:
 		v, to, err := s.revertTarget(ctx, name)
 		return meta.JobMeta{Volume: v.ID, Name: v.Name, Target: name,
-			Cursor: meta.JobCursor{Snapshot: named{v, to}.byID(), Generation: to.Generation}}, err
+			Cursor: meta.JobCursor{Snapshot: namedSnapshot{v, to}.byID(), Generation: to.Generation}}, err
 	case api.JobFlatten:
 		v, err := s.catalog.find(ctx, name)
 		return meta.JobMeta{Volume: v.ID, Name: v.Name}, err

@@ -65,7 +65,7 @@ func (a adminAPI) DetachVolume(ctx context.Context,
 
 // release asks the owner of a volume, which may be this gateway, to release it.
 func (s *Server) release(ctx context.Context, owner string, v meta.VolumeMeta,
-	force bool) (gateway.Answer, int, error) {
+	force bool) (gateway.ReleaseResponse, int, error) {
 	r := gateway.Release{Cause: gateway.Idle}
 	if force {
 		r.Cause = gateway.Forced

@@ -23,8 +23,8 @@ const (
 	settingsTime = 5 * time.Minute
 )
 
-// forward is the call that makes the owner of some volumes change them.
-type forward struct {
+// ownerCall is the call that makes the owner of some volumes change them.
+type ownerCall struct {
 	volumes []block.VolumeID
 	method  string // the full name of the gRPC method
 	request any
@@ -36,7 +36,7 @@ type forward struct {
 // atOwner makes a change that only the owner of the volumes may make (F8). It forwards the call if that is
 // another gateway. Otherwise it runs here, which attaches volumes that have no owner. here may run again after
 // an error of kind Busy, so it must have changed nothing by then.
-func atOwner[A any](ctx context.Context, s *Server, f forward, here func() (*A, error)) (out *A, err error) {
+func atOwner[A any](ctx context.Context, s *Server, f ownerCall, here func() (*A, error)) (out *A, err error) {
 	if f.passedOn || len(metadata.ValueFromIncomingContext(ctx, forwardedHeader)) > 0 {
 		return here()
 	}
@@ -63,7 +63,7 @@ func atOwner[A any](ctx context.Context, s *Server, f forward, here func() (*A, 
 
 // forwardTo sends a call to another gateway. If that one does not answer a probe, it may be dead: here then gets
 // the volumes when its lease ends. Once the call is sent, it never runs here too, since it may have taken effect.
-func forwardTo[A any](ctx context.Context, s *Server, owner string, f forward, here func() (*A, error)) (*A, error) {
+func forwardTo[A any](ctx context.Context, s *Server, owner string, f ownerCall, here func() (*A, error)) (*A, error) {
 	g, err := s.registered(ctx, owner)
 	if err != nil {
 		return here()
@@ -91,7 +91,7 @@ func forwardTo[A any](ctx context.Context, s *Server, owner string, f forward, h
 
 // probe makes a call that changes nothing, and that a gateway answers from memory.
 func probe(ctx context.Context, conn grpc.ClientConnInterface, id block.VolumeID) error {
-	ctx, cancel := context.WithTimeout(ctx, peers.AskTime)
+	ctx, cancel := context.WithTimeout(ctx, peers.CallTimeout)
 	defer cancel()
 	_, err := api.NewPeerClient(conn).Users(ctx, &api.UsersRequest{VolumeId: id.String()})
 	return err
@@ -118,7 +118,7 @@ func (s *Server) ownerOf(ctx context.Context, volumes ...block.VolumeID) (owner 
 func (s *Server) settingsAtOwner(ctx context.Context, id block.VolumeID, method string, request any,
 	here func() (*api.Volume, error)) (*api.Volume, error) {
 	out, err := atOwner(ctx, s,
-		forward{volumes: []block.VolumeID{id}, method: method, request: request, limit: settingsTime}, here)
+		ownerCall{volumes: []block.VolumeID{id}, method: method, request: request, limit: settingsTime}, here)
 	if err == nil {
 		out.Clients = uint32(s.clientsHere()[id]) // the field counts those of the gateway that was asked
 	}

@@ -55,18 +55,18 @@ func (a previewAPI) SetSchedule(ctx context.Context,
 		}
 		return then.Surplus()
 	}
-	var doomed []named
+	var doomed []namedSnapshot
 	anyway := surplus(all.Schedule)
 	for _, old := range surplus(schedule) {
 		if !slices.ContainsFunc(anyway, func(s meta.Snapshot) bool { return s.ID == old.ID }) {
-			doomed = append(doomed, named{v, old})
+			doomed = append(doomed, namedSnapshot{v, old})
 		}
 	}
 	return a.presentAll(ctx, doomed)
 }
 
 // presentAll converts snapshots to their API messages, with their clones.
-func (a previewAPI) presentAll(ctx context.Context, all []named) (*api.ListSnapshotsResponse, error) {
+func (a previewAPI) presentAll(ctx context.Context, all []namedSnapshot) (*api.ListSnapshotsResponse, error) {
 	volumes, err := meta.ListVolumes(ctx, a.store)
 	out := &api.ListSnapshotsResponse{}
 	for _, one := range all {

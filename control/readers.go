@@ -36,9 +36,9 @@ func (s *Server) withoutClients(ctx context.Context, snapshots []block.VolumeID,
 	if err != nil {
 		return err
 	}
-	tell := func(ctx context.Context, limit time.Duration, req *api.CloseSnapshotsRequest) []reply[any] {
+	tell := func(ctx context.Context, limit time.Duration, req *api.CloseSnapshotsRequest) []gatewayReply[any] {
 		_, err := snapshotAPI{Server: s}.CloseSnapshots(ctx, req)
-		return append([]reply[any]{{gateway: s.id, err: err}}, askOthers(ctx, s, gateways, limit,
+		return append([]gatewayReply[any]{{gateway: s.id, err: err}}, queryOthers(ctx, s, gateways, limit,
 			func(ctx context.Context, conn grpc.ClientConnInterface) (any, error) {
 				return api.NewSnapshotsClient(conn).CloseSnapshots(ctx, req)
 			})...)
@@ -49,12 +49,12 @@ func (s *Server) withoutClients(ctx context.Context, snapshots []block.VolumeID,
 	}
 	if !force {
 		req.Hold = rand.Uint64() | 1
-		defer tell(context.WithoutCancel(ctx), clientsAskTime, &api.CloseSnapshotsRequest{Hold: req.Hold})
+		defer tell(context.WithoutCancel(ctx), clientsQueryTimeout, &api.CloseSnapshotsRequest{Hold: req.Hold})
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, exports.HoldTime)
 		defer cancel()
 	}
-	for _, a := range tell(ctx, peers.AskTime, req) {
+	for _, a := range tell(ctx, peers.CallTimeout, req) {
 		switch {
 		case a.err == nil, errors.Is(a.err, block.Unsupported): // an older gateway serves no snapshots
 		case errors.Is(a.err, block.Unavailable) && force:

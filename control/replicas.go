@@ -16,10 +16,10 @@ import (
 	"firn.io/firn/internal/textfmt"
 )
 
-// recount works out what another number of replicas of one volume means for its groups. Groups are shared, so each
-// has as many replicas as the most demanding of its volumes asks for.
-type recount struct {
-	*room
+// replicaCountPlan works out what another number of replicas of one volume means for its groups. Groups
+// are shared, so each has as many replicas as the most demanding of its volumes asks for.
+type replicaCountPlan struct {
+	*capacityView
 	v meta.VolumeMeta // with the new number
 	// all holds all volumes, including v, those in the trash, and parents that only clones need.
 	all     []meta.VolumeMeta
@@ -28,8 +28,8 @@ type recount struct {
 	others map[block.GroupID][]*meta.VolumeMeta
 }
 
-func (s *Server) recount(ctx context.Context, v meta.VolumeMeta) (*recount, error) {
-	r, err := s.room(ctx)
+func (s *Server) recount(ctx context.Context, v meta.VolumeMeta) (*replicaCountPlan, error) {
+	r, err := s.capacity(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -37,8 +37,8 @@ func (s *Server) recount(ctx context.Context, v meta.VolumeMeta) (*recount, erro
 	return newRecount(&r, all, v), err
 }
 
-func newRecount(r *room, all []meta.VolumeMeta, v meta.VolumeMeta) *recount {
-	c := &recount{room: r, v: v, others: map[block.GroupID][]*meta.VolumeMeta{}}
+func newRecount(r *capacityView, all []meta.VolumeMeta, v meta.VolumeMeta) *replicaCountPlan {
+	c := &replicaCountPlan{capacityView: r, v: v, others: map[block.GroupID][]*meta.VolumeMeta{}}
 	c.all = append(slices.DeleteFunc(slices.Clone(all), func(o meta.VolumeMeta) bool { return o.ID == v.ID }), v)
 	c.demands = meta.Demands(c.all)
 	for i := range len(c.all) - 1 {
@@ -50,14 +50,14 @@ func newRecount(r *room, all []meta.VolumeMeta, v meta.VolumeMeta) *recount {
 }
 
 // own returns the groups of c.v.
-func (c *recount) own() []meta.GroupMeta {
+func (c *replicaCountPlan) own() []meta.GroupMeta {
 	ids := c.v.Groups()
 	return slices.DeleteFunc(slices.Clone(c.groups), func(g meta.GroupMeta) bool { return !slices.Contains(ids, g.ID) })
 }
 
-// askedByOthers returns the highest number of replicas that another volume in a group has. The coordinator gives
-// the group that many.
-func (c *recount) askedByOthers(g block.GroupID) (most int) {
+// requestedByOthers returns the highest number of replicas that another volume in a group has. The
+// coordinator gives the group that many.
+func (c *replicaCountPlan) requestedByOthers(g block.GroupID) (most int) {
 	for _, o := range c.others[g] {
 		most = max(most, o.Replicas)
 	}
@@ -79,24 +79,25 @@ func note(names *[]string, v *meta.VolumeMeta) {
 }
 
 // grows reports whether a group of c.v needs replicas that nobody else has asked for.
-func (c *recount) grows(g meta.GroupMeta) bool {
-	return c.v.Replicas > max(planned(g), c.askedByOthers(g.ID))
+func (c *replicaCountPlan) grows(g meta.GroupMeta) bool {
+	return c.v.Replicas > max(planned(g), c.requestedByOthers(g.ID))
 }
 
 // more adds the copies that c.v needs to plan. The error has kind NoSpace if they would fill a disk so far that
 // writes are slowed, and the trash is emptied.
-func (c *recount) more(f *forecast, plan *api.VolumePlan) error {
+func (c *replicaCountPlan) more(f *placementForecast, plan *api.VolumePlan) error {
 	own := c.v.Groups()
-	var places []meta.Place
+	var places []meta.ReplicaLocation
 	for _, g := range c.groups { // in the coordinator's order, with the copies that others have asked for
-		had := max(planned(g), c.askedByOthers(g.ID))
+		had := max(planned(g), c.requestedByOthers(g.ID))
 		f.add(g, had-planned(g), false)
 		if !slices.Contains(own, g.ID) || !c.grows(g) {
 			continue
 		}
 		bytes, known := f.bytes[g.ID]
 		at, ok := f.add(g, c.v.Replicas-had, false)
-		if !known || !ok || slices.ContainsFunc(at, func(p meta.Place) bool { return f.disk(p.Node, p.Disk) == nil }) {
+		if !known || !ok || slices.ContainsFunc(at,
+			func(p meta.ReplicaLocation) bool { return f.disk(p.Node, p.Disk) == nil }) {
 			return block.Errorf(block.Unavailable,
 				"%d replicas of volume %q need its present nodes and enough others up, answering, and not being drained: `firn status` shows the nodes",
 				c.v.Replicas, c.v.Name)
@@ -133,7 +134,7 @@ func fewOf(names []string) string {
 }
 
 // weaker adds the ancestors of c.v that have fewer replicas to plan.
-func (c *recount) weaker(plan *api.VolumePlan) {
+func (c *replicaCountPlan) weaker(plan *api.VolumePlan) {
 	for p, depth := c.v.Parent, 0; p != nil && depth < meta.MaxAncestors; depth++ {
 		i := slices.IndexFunc(c.all, func(o meta.VolumeMeta) bool { return o.ID == p.Volume })
 		if i < 0 {
@@ -145,15 +146,15 @@ func (c *recount) weaker(plan *api.VolumePlan) {
 	}
 }
 
-// shrink is the removal of replicas from one group.
-type shrink struct {
+// replicaRemoval is the removal of replicas from one group.
+type replicaRemoval struct {
 	group meta.GroupMeta
 	// surplus is empty while the group has to wait: the coordinator first gives up its unfinished replicas.
 	surplus []block.ReplicaID
 }
 
 // fewer returns the groups of c.v that have more replicas than any volume needs, and adds them to plan.
-func (c *recount) fewer(plan *api.VolumePlan) (out []shrink, err error) {
+func (c *replicaCountPlan) fewer(plan *api.VolumePlan) (out []replicaRemoval, err error) {
 	held := map[block.DiskID]int{} // replicas that stay for certain, by disk
 	var over []meta.GroupMeta
 	keep := map[block.GroupID]int{}
@@ -166,7 +167,7 @@ func (c *recount) fewer(plan *api.VolumePlan) (out []shrink, err error) {
 			}
 		}
 		// The coordinator gives up new replicas only all together.
-		if g.Members() > keep[g.ID] || g.Growing() && g.Members() >= max(c.v.Replicas, c.askedByOthers(g.ID)) {
+		if g.Members() > keep[g.ID] || g.Growing() && g.Members() >= max(c.v.Replicas, c.requestedByOthers(g.ID)) {
 			over = append(over, g)
 		}
 	}
@@ -178,7 +179,7 @@ func (c *recount) fewer(plan *api.VolumePlan) (out []shrink, err error) {
 		}
 	}
 	for _, g := range over {
-		one := shrink{group: g}
+		one := replicaRemoval{group: g}
 		switch {
 		case g.Growing():
 		case g.Joining():
@@ -203,7 +204,7 @@ func (c *recount) fewer(plan *api.VolumePlan) (out []shrink, err error) {
 
 // surplus chooses the members that go if a group keeps that many. Those that stay work now, and are spread like
 // new ones. Disks that are being drained, or have had bad checksums, come last. It counts them in held.
-func (c *recount) surplus(g meta.GroupMeta, keep int, held map[block.DiskID]int) ([]block.ReplicaID, error) {
+func (c *replicaCountPlan) surplus(g meta.GroupMeta, keep int, held map[block.DiskID]int) ([]block.ReplicaID, error) {
 	var sound, working, staying []placement.Disk
 	for _, m := range g.Replicas {
 		d := c.disk(m.Node, m.Disk)
@@ -211,7 +212,7 @@ func (c *recount) surplus(g meta.GroupMeta, keep int, held map[block.DiskID]int)
 			continue
 		}
 		is := placement.Disk{Node: m.Node, Zone: c.served.Nodes[m.Node].Zone, Disk: m.Disk,
-			CapacityBytes: d.CapacityBytes, Replicas: held[m.Disk], Room: 1}
+			CapacityBytes: d.CapacityBytes, Replicas: held[m.Disk], FreeSpace: 1}
 		if working = append(working, is); !d.Draining && d.CorruptReads == 0 {
 			sound = append(sound, is)
 		}
@@ -263,7 +264,7 @@ func (s *Server) planReplicas(ctx context.Context, v meta.VolumeMeta, was int, p
 	}
 	if v.Replicas > was {
 		if slices.ContainsFunc(c.own(), c.grows) {
-			return c.more(s.forecast(ctx, c.room), plan)
+			return c.more(s.forecast(ctx, c.capacityView), plan)
 		}
 		return nil
 	}
@@ -288,7 +289,7 @@ func (s *Server) shed(ctx context.Context, id block.VolumeID) error {
 	defer cancel()
 	var trouble error
 	for {
-		left, err := s.orderShrinks(ctx, id)
+		left, err := s.requestShrinks(ctx, id)
 		if err == nil && left == 0 {
 			return nil
 		}
@@ -306,9 +307,9 @@ func (s *Server) shed(ctx context.Context, id block.VolumeID) error {
 	}
 }
 
-// orderShrinks gives each group of a volume that has too many replicas the order to shrink, and returns how many
-// such groups there are.
-func (s *Server) orderShrinks(ctx context.Context, id block.VolumeID) (int, error) {
+// requestShrinks gives each group of a volume that has too many replicas the order to shrink, and
+// returns how many such groups there are.
+func (s *Server) requestShrinks(ctx context.Context, id block.VolumeID) (int, error) {
 	v, err := meta.GetVolume(ctx, s.store, id)
 	if err != nil {
 		return 0, err

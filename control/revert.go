@@ -25,8 +25,8 @@ const revertTime = time.Second
 // What a revert has trimmed counts against the quota for some seconds more. A step that has run out of room is
 // therefore repeated within these limits, as long as the rest would fit.
 const (
-	roomAttempts = 5
-	roomPause    = 3 * time.Second
+	spaceAttempts = 5
+	spacePause    = 3 * time.Second
 )
 
 // RevertVolume implements clusterpb.SnapshotsServer.
@@ -86,22 +86,23 @@ func (a snapshotAPI) revertStep(ctx context.Context, r *api.RevertVolumeRequest)
 		}
 	}
 	keep := meta.Snapshot{ID: block.NewUUID(), Created: time.Now().Unix()}
-	out, err := a.revertWithinRoom(ctx, v,
+	out, err := a.revertWithinSpace(ctx, v,
 		cluster.Revert{To: to, Keep: keep, Continues: r.Continues, MarkOnly: r.MarkOnly, Lasts: revertTime})
 	if err != nil {
 		return nil, a.whatNow(ctx, v, err)
 	}
-	out.To = named{v, to}.byID()
+	out.To = namedSnapshot{v, to}.byID()
 	return out, nil
 }
 
-// revertWithinRoom takes one step of a revert. The first step of a command begins only if all the rest fits (O5).
-func (s *Server) revertWithinRoom(ctx context.Context, v meta.VolumeMeta,
+// revertWithinSpace takes one step of a revert. The first step of a command begins only if all the rest
+// fits (O5).
+func (s *Server) revertWithinSpace(ctx context.Context, v meta.VolumeMeta,
 	order cluster.Revert) (*api.RevertVolumeResponse, error) {
 	for attempt := 1; ; attempt++ {
 		var refused atomic.Bool
 		if !order.Continues || attempt > 1 {
-			room, err := s.room(ctx)
+			room, err := s.capacity(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -123,11 +124,11 @@ func (s *Server) revertWithinRoom(ctx context.Context, v meta.VolumeMeta,
 		full := block.Errorf(block.NoSpace,
 			"the revert of volume %q has run out of room: `firn health` shows full disks and quotas", v.Name)
 		// Each attempt may wait for half a minute, and the caller must still get the answer.
-		if end, set := ctx.Deadline(); attempt == roomAttempts || set && time.Until(end) < 30*time.Second {
+		if end, set := ctx.Deadline(); attempt == spaceAttempts || set && time.Until(end) < 30*time.Second {
 			return nil, full
 		}
 		select {
-		case <-time.After(roomPause):
+		case <-time.After(spacePause):
 		case <-ctx.Done():
 			return nil, full
 		}

@@ -149,7 +149,7 @@ func (s *Server) keepSchedule(ctx context.Context, v meta.VolumeMeta, all meta.S
 	for _, one := range due {
 		one.ID = block.NewUUID()
 		taking, cancel := context.WithTimeout(ctx, snapshotTime)
-		_, err := s.takeSnapshot(taking, named{v, one})
+		_, err := s.takeSnapshot(taking, namedSnapshot{v, one})
 		cancel()
 		if err != nil && !errors.Is(err, block.Exists) { // otherwise somebody else has just taken it
 			if failure = err.Error(); failure != all.Tended.Failure {
@@ -176,7 +176,7 @@ func (s *Server) removeSurplus(ctx context.Context, v meta.VolumeMeta) error {
 	for _, old := range all.Surplus() {
 		err := meta.CheckNoClones(ctx, s.store, v.ID, old)
 		if err == nil {
-			err = s.removeSnapshots(ctx, []named{{v, old}}, false)
+			err = s.removeSnapshots(ctx, []namedSnapshot{{v, old}}, false)
 		}
 		if err != nil && !errors.Is(err, block.Busy) {
 			s.log.Warn("cannot remove an old scheduled snapshot; trying again", "volume", v.Name+"@"+old.Name,

@@ -27,15 +27,16 @@ type setPart interface {
 	close()
 }
 
-// share is one gateway's setPart. The field "at" holds the positions of that gateway's snapshots within the set.
-type share struct {
+// gatewayShare is one gateway's setPart. The field "at" holds the positions of that gateway's snapshots
+// within the set.
+type gatewayShare struct {
 	setPart
 	at []int
 }
 
 // takeSet takes snapshots of several volumes at one instant: see cluster.TakeSet. Volumes without an owner are
 // attached to this gateway.
-func (s *Server) takeSet(ctx context.Context, all []named) (err error) {
+func (s *Server) takeSet(ctx context.Context, all []namedSnapshot) (err error) {
 	owned, err := meta.ListOwners(ctx, s.store)
 	if err != nil {
 		return err
@@ -62,7 +63,7 @@ type setOwners struct {
 	s       *Server
 	ctx     context.Context
 	members []*api.SetMember
-	shares  []share
+	shares  []gatewayShare
 }
 
 // open attaches all volumes, which may take longer than a hold lasts.
@@ -74,7 +75,7 @@ func (o *setOwners) open() (err error) {
 	if o.shares, err = o.s.shares(o.ctx, owners); err != nil {
 		return err
 	}
-	return tryTogether(o.shares, func(p share) error {
+	return tryTogether(o.shares, func(p gatewayShare) error {
 		_, err := p.step(o.ctx, &api.SetStep{Kind: api.SetStep_OPEN, Members: o.members})
 		return err
 	})
@@ -86,7 +87,7 @@ func (o *setOwners) Hold(done func([]cluster.Hold, error)) {
 		return
 	}
 	holds := make([]cluster.Hold, len(o.members))
-	err := tryTogether(o.shares, func(p share) error {
+	err := tryTogether(o.shares, func(p gatewayShare) error {
 		got, err := p.step(o.ctx, &api.SetStep{Kind: api.SetStep_HOLD})
 		if err == nil && len(got.Held) != len(p.at) {
 			return block.Errorf(block.Internal, "a gateway holds %d of %d volumes", len(got.Held), len(p.at))
@@ -100,7 +101,7 @@ func (o *setOwners) Hold(done func([]cluster.Hold, error)) {
 }
 
 func (o *setOwners) Take(next []block.Generation, done func(error)) {
-	done(tryTogether(o.shares, func(p share) error {
+	done(tryTogether(o.shares, func(p gatewayShare) error {
 		step := &api.SetStep{Kind: api.SetStep_TAKE}
 		for _, i := range p.at {
 			step.Generations = append(step.Generations, uint64(next[i]))
@@ -111,7 +112,7 @@ func (o *setOwners) Take(next []block.Generation, done func(error)) {
 }
 
 func (o *setOwners) Release(done func()) {
-	_ = tryTogether(o.shares, func(p share) error { p.close(); return nil })
+	_ = tryTogether(o.shares, func(p gatewayShare) error { p.close(); return nil })
 	done()
 }
 
@@ -125,9 +126,9 @@ func (o *setOwners) Abandon(set []meta.Member, done func()) {
 }
 
 // shares returns one share for each distinct gateway in owners. The caller closes the shares, even after an error.
-func (s *Server) shares(ctx context.Context, owners []string) (out []share, err error) {
+func (s *Server) shares(ctx context.Context, owners []string) (out []gatewayShare, err error) {
 	for i, id := range owners {
-		if j := slices.IndexFunc(out, func(p share) bool { return owners[p.at[0]] == id }); j >= 0 {
+		if j := slices.IndexFunc(out, func(p gatewayShare) bool { return owners[p.at[0]] == id }); j >= 0 {
 			out[j].at = append(out[j].at, i)
 			continue
 		}
@@ -137,14 +138,14 @@ func (s *Server) shares(ctx context.Context, owners []string) (out []share, err 
 				return out, err
 			}
 		}
-		out = append(out, share{p, []int{i}})
+		out = append(out, gatewayShare{p, []int{i}})
 	}
 	return out, nil
 }
 
 // abandon removes the snapshots of a set, unless the set was finished. It runs even if ctx has ended.
 func (s *Server) abandon(ctx context.Context, set []meta.Member) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), peers.AskTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), peers.CallTimeout)
 	defer cancel()
 	if err := meta.AbandonSet(ctx, s.store, set); err != nil {
 		s.log.Warn("cannot remove snapshots that were not taken at one instant", "err", err,
@@ -269,7 +270,7 @@ func (a snapshotAPI) JoinSet(stream api.Snapshots_JoinSetServer) (err error) {
 }
 
 // setTime is the timeout for another gateway's whole part in a set: its steps, and the calls to etcd between them.
-const setTime = snapshotTime + 3*peers.AskTime
+const setTime = snapshotTime + 3*peers.CallTimeout
 
 // remotePart is another gateway's part in a set.
 type remotePart struct {
@@ -291,7 +292,7 @@ func (s *Server) remotePart(ctx context.Context, id string) (*remotePart, error)
 }
 
 func (p *remotePart) step(_ context.Context, q *api.SetStep) (answer *api.SetAnswer, err error) {
-	limit := peers.AskTime
+	limit := peers.CallTimeout
 	if q.Kind == api.SetStep_TAKE {
 		limit = snapshotTime
 	}
@@ -324,7 +325,7 @@ func ownerError(g meta.GatewayMeta, err error) error {
 func (p *remotePart) close() {
 	defer p.end()
 	if p.stream != nil && p.stream.CloseSend() == nil {
-		defer time.AfterFunc(peers.AskTime, p.end).Stop()
+		defer time.AfterFunc(peers.CallTimeout, p.end).Stop()
 		_, _ = p.stream.Recv() // the stream ends once the volumes are ready for another snapshot
 	}
 }

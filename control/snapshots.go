@@ -44,14 +44,14 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 	if err := meta.CheckSetSize(len(r.Names)); err != nil {
 		return nil, err
 	}
-	var wanted []named
+	var wanted []namedSnapshot
 	ids := append(slices.Clone(r.VolumeIds), make([]string, len(r.Names))...)[:len(r.Names)]
 	for i, full := range r.Names {
 		one, err := a.wanted(ctx, full, ids[i])
 		if err != nil {
 			return nil, err
 		}
-		if slices.ContainsFunc(wanted, func(n named) bool { return n.volume.ID == one.volume.ID }) {
+		if slices.ContainsFunc(wanted, func(n namedSnapshot) bool { return n.volume.ID == one.volume.ID }) {
 			return nil, block.Errorf(block.Invalid, "volume %q is named twice: name each volume once",
 				one.volume.Name)
 		}
@@ -61,7 +61,7 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 		}
 		wanted, ids[i] = append(wanted, one), one.volume.ID.String()
 	}
-	f := forward{method: api.Snapshots_CreateSnapshots_FullMethodName, request: r, limit: snapshotTime,
+	f := ownerCall{method: api.Snapshots_CreateSnapshots_FullMethodName, request: r, limit: snapshotTime,
 		passedOn: r.PassedOn}
 	for _, one := range wanted {
 		f.volumes = append(f.volumes, one.volume.ID)
@@ -74,7 +74,7 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 
 // takeSnapshots takes snapshots at one instant. Each call gives them new ids, since a set that has failed may
 // have left the earlier ones in the catalog.
-func (s *Server) takeSnapshots(ctx context.Context, wanted []named) (_ *api.ListSnapshotsResponse, err error) {
+func (s *Server) takeSnapshots(ctx context.Context, wanted []namedSnapshot) (_ *api.ListSnapshotsResponse, err error) {
 	for i := range wanted {
 		wanted[i].ID = block.NewUUID()
 	}
@@ -95,7 +95,7 @@ func (s *Server) takeSnapshots(ctx context.Context, wanted []named) (_ *api.List
 
 // wanted checks the name VOLUME@NAME, looks up the volume, and returns the snapshot that is to be taken.
 // id is that of the volume, or empty.
-func (s *Server) wanted(ctx context.Context, full, id string) (one named, err error) {
+func (s *Server) wanted(ctx context.Context, full, id string) (one namedSnapshot, err error) {
 	volume, name, ok := meta.CutSnapshotName(full)
 	if !ok {
 		return one, block.Errorf(block.Invalid, "%.80q has no name for the snapshot: write %s@NAME", full, full)
@@ -121,7 +121,7 @@ const snapshotTime = 20 * time.Second
 
 // takeSnapshot takes a snapshot through the volume's attachment to this gateway. It attaches the
 // volume if necessary.
-func (s *Server) takeSnapshot(ctx context.Context, one named) (meta.Snapshot, error) {
+func (s *Server) takeSnapshot(ctx context.Context, one namedSnapshot) (meta.Snapshot, error) {
 	h, err := s.open(ctx, one.volume.ID, gateway.Use{})
 	if err != nil {
 		return one.Snapshot, err
@@ -190,18 +190,18 @@ func (a snapshotAPI) ListSnapshots(ctx context.Context,
 	return out, err
 }
 
-// named is a snapshot with its volume.
-type named struct {
+// namedSnapshot is a snapshot with its volume.
+type namedSnapshot struct {
 	volume meta.VolumeMeta
 	meta.Snapshot
 }
 
 // matching returns the snapshots that match VOLUME@NAME. NAME may contain wildcards.
-func (s *Server) matching(ctx context.Context, name string) ([]named, error) {
+func (s *Server) matching(ctx context.Context, name string) ([]namedSnapshot, error) {
 	volume, pattern, ok := meta.CutSnapshotName(name)
 	if !ok && meta.IsSnapshot(name) {
 		v, one, err := meta.SnapshotByID(ctx, s.store, name)
-		return []named{{v, one}}, err
+		return []namedSnapshot{{v, one}}, err
 	}
 	if !ok {
 		return nil, block.Errorf(block.Invalid,
@@ -215,14 +215,14 @@ func (s *Server) matching(ctx context.Context, name string) ([]named, error) {
 		return nil, err
 	}
 	all, err := meta.GetSnapshots(ctx, s.store, v.ID)
-	var out []named
+	var out []namedSnapshot
 	for _, one := range all.Snapshots {
 		fits, bad := path.Match(strings.ToLower(pattern), strings.ToLower(one.Name))
 		if bad != nil {
 			return nil, block.Errorf(block.Invalid, "%.80q: use * and ? as wildcards", name)
 		}
 		if (fits || strings.EqualFold(pattern, one.ID.String())) && !one.Removed() {
-			out = append(out, named{v, one})
+			out = append(out, namedSnapshot{v, one})
 		}
 	}
 	if err == nil && len(out) == 0 {
@@ -233,10 +233,10 @@ func (s *Server) matching(ctx context.Context, name string) ([]named, error) {
 }
 
 // removable returns the snapshots that the names match, or an error if the catalog says that one is needed.
-func (s *Server) removable(ctx context.Context, names []string) ([]named, error) {
-	var doomed []named
+func (s *Server) removable(ctx context.Context, names []string) ([]namedSnapshot, error) {
+	var doomed []namedSnapshot
 	for _, name := range names {
-		var found []named
+		var found []namedSnapshot
 		var err error
 		if _, notID := block.ParseUUID(name); notID == nil && len(doomed) > 0 {
 			// A UUID alone needs a search of all volumes. Most often it belongs to the previous one.
@@ -249,7 +249,7 @@ func (s *Server) removable(ctx context.Context, names []string) ([]named, error)
 			return nil, err
 		}
 		for _, one := range found {
-			if !slices.ContainsFunc(doomed, func(n named) bool { return n.ID == one.ID }) {
+			if !slices.ContainsFunc(doomed, func(n namedSnapshot) bool { return n.ID == one.ID }) {
 				doomed = append(doomed, one)
 			}
 		}
@@ -258,7 +258,7 @@ func (s *Server) removable(ctx context.Context, names []string) ([]named, error)
 }
 
 // checkUnneeded returns an error of kind Busy if a revert needs one of the snapshots, or if one is a LUN.
-func (s *Server) checkUnneeded(ctx context.Context, doomed []named) error {
+func (s *Server) checkUnneeded(ctx context.Context, doomed []namedSnapshot) error {
 	for _, one := range doomed {
 		if err := one.volume.CheckNoRevertNeeds(one.Snapshot); err != nil {
 			return err
@@ -295,7 +295,7 @@ func (a snapshotAPI) RemoveSnapshots(ctx context.Context,
 }
 
 // removeSnapshots removes snapshots by their ids, unless any of them is in use. force cuts clients off.
-func (s *Server) removeSnapshots(ctx context.Context, doomed []named, force bool) error {
+func (s *Server) removeSnapshots(ctx context.Context, doomed []namedSnapshot, force bool) error {
 	if err := s.checkUnneeded(ctx, doomed); err != nil {
 		return err
 	}

@@ -41,7 +41,7 @@ const (
 
 // templateSnapshot returns a snapshot with the content of a read-only volume, and has checked that it can be read.
 // It takes one if there is none.
-func (a snapshotAPI) templateSnapshot(ctx context.Context, id block.VolumeID) (one named, err error) {
+func (a snapshotAPI) templateSnapshot(ctx context.Context, id block.VolumeID) (one namedSnapshot, err error) {
 	name, err := meta.Address(ctx, a.store, id)
 	if err != nil {
 		return one, err

@@ -29,7 +29,7 @@ type coldData struct {
 	// old is the error of a node whose build is too old to report, or nil.
 	old error
 	tierCheck
-	// refused is the reason why a node rejects the wire.TierOrder. stalled is the reason why a node makes no
+	// refused is the reason why a node rejects the wire.TierRequest. stalled is the reason why a node makes no
 	// progress with that order.
 	refused, stalled string
 	// shared is the reason to suspect that a copy of the cluster uses the same store, or empty.
@@ -40,16 +40,17 @@ type coldData struct {
 	filling []wire.DiskUse
 }
 
-// askTiers asks the nodes about cold data, and passes the order on to them if there is one.
-func (s *Server) askTiers(ctx context.Context, ids []block.NodeID, order wire.TierOrder) []nodeAnswer[wire.TierReport] {
-	return askAll(ctx, s, ids, func(ctx context.Context, id block.NodeID, done func(wire.TierReport, error)) {
+// queryTiers asks the nodes about cold data, and passes the order on to them if there is one.
+func (s *Server) queryTiers(ctx context.Context, ids []block.NodeID,
+	order wire.TierRequest) []nodeResponse[wire.TierReport] {
+	return queryAll(ctx, s, ids, func(ctx context.Context, id block.NodeID, done func(wire.TierReport, error)) {
 		s.catalog.client.NodeTier(ctx, id, order, done)
 	})
 }
 
 // takeTiers stores each answer in its element of nodes, and returns the totals. It skips nodes that did not
 // answer, since their health status already shows that.
-func takeTiers(nodes []*api.Node, answers []nodeAnswer[wire.TierReport]) coldData {
+func takeTiers(nodes []*api.Node, answers []nodeResponse[wire.TierReport]) coldData {
 	c := coldData{led: map[block.GroupID]bool{}, bytes: map[block.VolumeID]int64{}, left: map[block.VolumeID]uint64{},
 		due: map[block.VolumeID]uint64{}, snapshots: map[block.VolumeID]int64{},
 		cut: map[block.GroupID]map[block.VolumeID]bool{}}
@@ -198,7 +199,7 @@ func (a adminAPI) tierStatus(ctx context.Context, r *api.TierRequest) (out *api.
 	if err != nil {
 		return nil, err
 	}
-	var order wire.TierOrder
+	var order wire.TierRequest
 	if r.Check {
 		order.ID = block.Nonce(r.Order)
 	}
@@ -214,7 +215,7 @@ func (a adminAPI) tierStatus(ctx context.Context, r *api.TierRequest) (out *api.
 		return nil, errNoStore
 	}
 	if r.Check {
-		out.Check, err = w.cold.answer(ctx, a.store, out)
+		out.Check, err = w.cold.response(ctx, a.store, out)
 	}
 	return out, err
 }
@@ -248,11 +249,11 @@ func (a adminAPI) move(ctx context.Context, r *api.TierRequest, recall bool) (*a
 		return nil, err
 	}
 	// All at once: with a node that does not answer, one order would run out while the others are given.
-	all := together(volumes, func(v meta.VolumeMeta) (p movement) {
+	all := together(volumes, func(v meta.VolumeMeta) (p tierProgress) {
 		for _, n := range nodes {
 			p.nodes = append(p.nodes, proto.CloneOf(n))
 		}
-		w := a.addHealth(ctx, p.nodes, wire.TierOrder{Volume: v.ID, ID: block.Nonce(r.Order), Recall: recall})
+		w := a.addHealth(ctx, p.nodes, wire.TierRequest{Volume: v.ID, ID: block.Nonce(r.Order), Recall: recall})
 		p.volume, p.cold = a.present(v, nil, a.clientsHere()), w.cold
 		w.addUsage(p.volume)
 		return p
@@ -260,15 +261,15 @@ func (a adminAPI) move(ctx context.Context, r *api.TierRequest, recall bool) (*a
 	return progressOf(all)
 }
 
-// movement is the nodes' answer to the order for one volume.
-type movement struct {
+// tierProgress is the nodes' answer to the order for one volume.
+type tierProgress struct {
 	volume *api.Volume
 	nodes  []*api.Node
 	cold   coldData
 }
 
 // progressOf adds up the answers for a volume and its ancestors.
-func progressOf(all []movement) (*api.TierResponse, error) {
+func progressOf(all []tierProgress) (*api.TierResponse, error) {
 	first := &all[0]
 	out := &api.TierResponse{Nodes: first.nodes, LeftChunks: new(uint64)}
 	var volumes []*api.Volume

@@ -18,27 +18,28 @@ import (
 func TestTiers(t *testing.T) {
 	v, w := block.VolumeID{1}, block.VolumeID{2}
 	volumes := []*api.Volume{{Id: v.String(), Groups: []uint64{1, 2}}, {Id: w.String(), Groups: []uint64{2, 3}}}
-	said := func(r wire.TierReport) nodeAnswer[wire.TierReport] { return nodeAnswer[wire.TierReport]{said: r} }
-	silent := nodeAnswer[wire.TierReport]{err: errors.New("silent")}
+	said := func(r wire.TierReport) nodeResponse[wire.TierReport] { return nodeResponse[wire.TierReport]{said: r} }
+	silent := nodeResponse[wire.TierReport]{err: errors.New("silent")}
 	cold := []wire.TierVolume{{Volume: v, Cold: 10, Left: 3}}
 	for _, c := range []struct {
-		name     string
-		answers  []nodeAnswer[wire.TierReport]
-		problems []string // severity and words of the text
+		name      string
+		responses []nodeResponse[wire.TierReport]
+		problems  []string // severity and words of the text
 	}{
-		{"well", []nodeAnswer[wire.TierReport]{said(wire.TierReport{URL: "u", Led: []block.GroupID{1}, Volumes: cold}),
+		{"well", []nodeResponse[wire.TierReport]{said(wire.TierReport{URL: "u", Led: []block.GroupID{1},
+			Volumes: cold}),
 			said(wire.TierReport{URL: "u", Led: []block.GroupID{2}, Volumes: cold}), silent}, nil},
-		{"no tier", []nodeAnswer[wire.TierReport]{said(wire.TierReport{}), said(wire.TierReport{}), silent}, nil},
-		{"nothing cold yet", []nodeAnswer[wire.TierReport]{said(wire.TierReport{URL: "u", Problem: "no bucket"}),
+		{"no tier", []nodeResponse[wire.TierReport]{said(wire.TierReport{}), said(wire.TierReport{}), silent}, nil},
+		{"nothing cold yet", []nodeResponse[wire.TierReport]{said(wire.TierReport{URL: "u", Problem: "no bucket"}),
 			said(wire.TierReport{URL: "u", Problem: "no bucket"}),
 			said(wire.TierReport{URL: "u", Problem: "no answer"})},
 			[]string{"warning", "nodes 1, 2 say: no bucket", "warning", "node 3 says: no answer"}},
-		{"cold data", []nodeAnswer[wire.TierReport]{said(wire.TierReport{URL: "u", Volumes: cold,
+		{"cold data", []nodeResponse[wire.TierReport]{said(wire.TierReport{URL: "u", Volumes: cold,
 			Problem: "no answer"}), said(wire.TierReport{URL: "u"}), said(wire.TierReport{})},
 			[]string{"error", "node 1 says: no answer", "error", "node 3 says: it was started without --tier"}},
 	} {
 		nodes := []*api.Node{{Id: 1}, {Id: 2}, {Id: 3}}
-		d := takeTiers(nodes, c.answers)
+		d := takeTiers(nodes, c.responses)
 		var got []string
 		for _, p := range health.CheckTier(d.view(nil), nodes) {
 			got = append(got, p.Severity, p.What)
@@ -68,7 +69,7 @@ func TestTiers(t *testing.T) {
 		}
 	}
 	if d := takeTiers([]*api.Node{{}},
-		[]nodeAnswer[wire.TierReport]{{err: block.Errorf(block.Unsupported, "old")}}); d.old == nil {
+		[]nodeResponse[wire.TierReport]{{err: block.Errorf(block.Unsupported, "old")}}); d.old == nil {
 		t.Error("an older build is not told of")
 	}
 }
@@ -77,15 +78,15 @@ func TestTiers(t *testing.T) {
 func TestColdThatNobodyReports(t *testing.T) {
 	v, parent := &api.Volume{Id: idOf("v").String(), Groups: []uint64{1}},
 		&api.Volume{Id: idOf("parent").String(), Groups: []uint64{2}}
-	reports := func(groups []block.GroupID, volumes ...wire.TierVolume) movement {
+	reports := func(groups []block.GroupID, volumes ...wire.TierVolume) tierProgress {
 		nodes := []*api.Node{{Id: 1}}
-		return movement{nodes: nodes, cold: takeTiers(nodes,
-			[]nodeAnswer[wire.TierReport]{{said: wire.TierReport{URL: "u", Led: groups, Volumes: volumes}}})}
+		return tierProgress{nodes: nodes, cold: takeTiers(nodes,
+			[]nodeResponse[wire.TierReport]{{said: wire.TierReport{URL: "u", Led: groups, Volumes: volumes}}})}
 	}
 	cold := wire.TierVolume{Volume: idOf("parent"), Cold: 10, Left: 3}
 	for _, c := range []struct {
 		name   string
-		said   movement
+		said   tierProgress
 		silent uint32
 		left   string
 	}{
@@ -97,7 +98,7 @@ func TestColdThatNobodyReports(t *testing.T) {
 		if _, silent := c.said.cold.total(nil, []*api.Volume{v, parent}); silent != c.silent {
 			t.Errorf("%s: %d groups are silent", c.name, silent)
 		}
-		all := []movement{c.said, c.said}
+		all := []tierProgress{c.said, c.said}
 		all[0].volume, all[1].volume = v, parent
 		answer, err := progressOf(all)
 		if err != nil {

@@ -19,7 +19,7 @@ import (
 type tierCheck struct {
 	found   wire.TierCheck
 	checked map[block.GroupID]bool
-	folders map[string]bool // folders that belong to no known group
+	dirs    map[string]bool // folders that belong to no known group
 	// strays counts the objects in those folders. surveyed means that some node has listed them.
 	strays   uint64
 	surveyed bool
@@ -51,22 +51,22 @@ func (c *tierCheck) take(id block.NodeID, r *wire.TierReport) {
 		return
 	}
 	if c.checked == nil {
-		c.checked, c.folders = map[block.GroupID]bool{}, map[string]bool{}
+		c.checked, c.dirs = map[block.GroupID]bool{}, map[string]bool{}
 	}
 	for _, g := range r.Check.Groups {
 		c.checked[g] = true
 	}
-	for _, name := range r.Check.Folders {
-		c.folders[name] = true
+	for _, name := range r.Check.Dirs {
+		c.dirs[name] = true
 	}
 	c.strays, c.surveyed = max(c.strays, r.Check.Strays), c.surveyed || !r.Check.Unsurveyed
 	c.found.Add(r.Check)
 	c.found.Problem = cmp.Or(c.found.Problem, r.Check.Problem)
 }
 
-// answer returns the state of the check. t is the rest of the response. answer returns an error if
+// response returns the state of the check. t is the rest of the response. answer returns an error if
 // waiting would not help.
-func (c *tierCheck) answer(ctx context.Context, store meta.Store,
+func (c *tierCheck) response(ctx context.Context, store meta.Store,
 	t *api.TierResponse) (*api.TierCheck, error) {
 	if c.without != 0 {
 		return nil, block.Errorf(block.Unsupported,
@@ -85,12 +85,12 @@ func (c *tierCheck) answer(ctx context.Context, store meta.Store,
 		Missing:   f.Missing,
 		Orphans:   f.Orphans,
 		Unsettled: f.Unsettled,
-		Foreign:   f.Foreign + max(c.strays, uint64(len(c.folders))),
+		Foreign:   f.Foreign + max(c.strays, uint64(len(c.dirs))),
 		Names:     f.Names,
 		Lost:      c.ranges(volumes),
 		LostMore:  uint64(c.more),
 	}
-	for name := range c.folders {
+	for name := range c.dirs {
 		out.Names = append(out.Names, name)
 	}
 	slices.Sort(out.Names)

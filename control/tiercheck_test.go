@@ -31,9 +31,9 @@ func TestTierCheck(t *testing.T) {
 	lost := wire.TierRange{Volume: v, Offset: 8192, Bytes: 4096, Object: "1/1-1-1-1"}
 	one := wire.TierReport{URL: "u", Led: []block.GroupID{1},
 		Lost:  []wire.TierRange{lost, {Volume: block.VolumeID{2}, Bytes: 4096}},
-		Check: &wire.TierCheck{Groups: []block.GroupID{1}, Listed: 5, Missing: 1, Folders: []string{"9/"}}}
+		Check: &wire.TierCheck{Groups: []block.GroupID{1}, Listed: 5, Missing: 1, Dirs: []string{"9/"}}}
 	two := wire.TierReport{URL: "u", Led: []block.GroupID{2, 3},
-		Check: &wire.TierCheck{Groups: []block.GroupID{2, 3}, Listed: 6, Orphans: 1, Folders: []string{"9/"}}}
+		Check: &wire.TierCheck{Groups: []block.GroupID{2, 3}, Listed: 6, Orphans: 1, Dirs: []string{"9/"}}}
 	old := wire.TierReport{URL: "u", Led: []block.GroupID{2, 3}}
 	for _, c := range []struct {
 		name    string
@@ -43,8 +43,8 @@ func TestTierCheck(t *testing.T) {
 		problem string
 	}{{"all of it", two, 0, 11, ""}, {"an older node", old, 2, 5, "node 2 runs an older build"}} {
 		nodes := []*api.Node{{Id: 1}, {Id: 2}, {Id: 3}}
-		d := takeTiers(nodes, []nodeAnswer[wire.TierReport]{{said: one}, {said: c.second}, {err: errors.New("silent")}})
-		got, err := d.answer(t.Context(), store, all)
+		d := takeTiers(nodes, []nodeResponse[wire.TierReport]{{said: one}, {said: c.second}, {err: errors.New("silent")}})
+		got, err := d.response(t.Context(), store, all)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -60,8 +60,8 @@ func TestTierCheck(t *testing.T) {
 		}
 	}
 	d := takeTiers([]*api.Node{{Id: 1}, {Id: 2}},
-		[]nodeAnswer[wire.TierReport]{{said: one}, {said: wire.TierReport{Led: old.Led}}})
-	if _, err := d.answer(t.Context(), store, all); block.KindOf(err) != block.Unsupported ||
+		[]nodeResponse[wire.TierReport]{{said: one}, {said: wire.TierReport{Led: old.Led}}})
+	if _, err := d.response(t.Context(), store, all); block.KindOf(err) != block.Unsupported ||
 		!strings.Contains(err.Error(), "node 2 was started without --tier") {
 		t.Errorf("a node without a store: %v", err)
 	}

@@ -174,7 +174,7 @@ func (s *Server) remove(ctx context.Context, name, id string,
 func (a adminAPI) ListNodes(ctx context.Context, _ *api.ListNodesRequest) (*api.ListNodesResponse, error) {
 	nodes, err := a.nodes(ctx)
 	if err == nil {
-		a.addHealth(ctx, nodes, wire.TierOrder{})
+		a.addHealth(ctx, nodes, wire.TierRequest{})
 	}
 	return &api.ListNodesResponse{Nodes: nodes}, err
 }
@@ -333,7 +333,7 @@ func (s *Server) measure(ctx context.Context, volumes ...*api.Volume) error {
 	if err != nil {
 		return err
 	}
-	w := s.addHealth(ctx, nodes, wire.TierOrder{})
+	w := s.addHealth(ctx, nodes, wire.TierRequest{})
 	w.addUsage(volumes...)
 	groups, err := meta.ListGroups(ctx, s.store)
 	addReplicas(groups, volumes...)

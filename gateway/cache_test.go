@@ -22,8 +22,8 @@ import (
 // ValidUntil makes memory a cache.Source whose lease never ends.
 func (m *memory) ValidUntil() clock.Instant { return 1 << 62 }
 
-func (m *memory) Tenure() block.Tenure   { return block.Tenure{} }
-func (m *memory) Replaced() block.Tenure { return block.Tenure{} }
+func (m *memory) AttachEpoch() block.AttachEpoch { return block.AttachEpoch{} }
+func (m *memory) Replaced() block.AttachEpoch    { return block.AttachEpoch{} }
 
 // cached is like system, with a cache. If ssd is set, the cache also has an SSD.
 func cached(t testing.TB, size int64, ssd bool) (*loop.System, *memory, *Volume, *cache.Memory) {

@@ -38,8 +38,8 @@ type State uint8
 const (
 	// Away: this gateway does not have the volume, and does not want it.
 	Away State = iota
-	// Asking: another gateway has the volume, and was asked to release it.
-	Asking
+	// Requesting: another gateway has the volume, and was asked to release it.
+	Requesting
 	// Attaching: the volume is being fenced for this gateway (F1).
 	Attaching
 	// Here: clients can use the volume.
@@ -78,12 +78,12 @@ type Release struct {
 	By string
 }
 
-// Answer is the answer to a Release.
-type Answer uint8
+// ReleaseResponse is the answer to a Release.
+type ReleaseResponse uint8
 
 const (
 	// NotHere: the gateway does not have the volume.
-	NotHere Answer = iota
+	NotHere ReleaseResponse = iota
 	// Free: other gateways can attach the volume now.
 	Free
 	// Busy: the volume was not released, because clients still use it.
@@ -95,9 +95,9 @@ const (
 type Surroundings interface {
 	// Owner returns the other gateway that has the volume, or "". It may be out of date.
 	Owner() string
-	// Ask asks another gateway to release the volume, as Release does. An error of kind Denied means that the
+	// Call asks another gateway to release the volume, as Release does. An error of kind Denied means that the
 	// client on whose behalf it asked must be refused. Any other error means that the gateway did not answer.
-	Ask(ctx context.Context, gateway string, r Release, done func(a Answer, clients int, err error))
+	Call(ctx context.Context, gateway string, r Release, done func(a ReleaseResponse, clients int, err error))
 	// Attach fences the volume for this gateway (F1). The Cache may be nil.
 	Attach(done func(Backend, Cache, error))
 	// End disconnects the clients that r applies to. The callback done is called when their operations in flight
@@ -272,7 +272,7 @@ func (o *Ownership) refuse(u *Use, err error) {
 		return
 	}
 	o.drop(u)
-	if o.state == Asking && o.clients() == 0 {
+	if o.state == Requesting && o.clients() == 0 {
 		o.state = Away
 	}
 	o.show()
@@ -305,7 +305,7 @@ func (o *Ownership) Leave(u *Use) {
 	}
 	switch {
 	case o.clients() > 0:
-	case o.state == Asking:
+	case o.state == Requesting:
 		o.state = Away
 	case o.state == Here:
 		o.rest()
@@ -335,7 +335,7 @@ func (o *Ownership) tend(after time.Duration) {
 		o.retry = nil
 		left := o.yieldsFor(o.loop.Now())
 		switch {
-		case o.state != Away && o.state != Asking || o.clients() == len(o.uses):
+		case o.state != Away && o.state != Requesting || o.clients() == len(o.uses):
 		case left > 0:
 			o.tend(left)
 		case o.around.Owner() == "": // otherwise wait for the call of OwnerChanged
@@ -371,17 +371,17 @@ func (o *Ownership) seek(u *Use) {
 	ctx, cancel := context.WithCancel(context.Background())
 	u.requested, u.giveUp = other, cancel
 	if o.state == Away {
-		o.state = Asking
+		o.state = Requesting
 	}
 	if u.Want.Cause == Moved {
 		o.loop.After(callTimeout, func() {
-			if o.state == Asking && u.requested == other && u.giveUp != nil {
+			if o.state == Requesting && u.requested == other && u.giveUp != nil {
 				o.attach()
 				o.show()
 			}
 		})
 	}
-	o.around.Ask(ctx, other, u.Want, func(a Answer, clients int, err error) {
+	o.around.Call(ctx, other, u.Want, func(a ReleaseResponse, clients int, err error) {
 		if ctx.Err() == nil {
 			cancel()
 			u.giveUp = nil
@@ -394,7 +394,7 @@ func (o *Ownership) seek(u *Use) {
 // onResponse handles the answer to the release request that was sent for u. Even if the answer is Busy,
 // it starts to attach: the attach waits a while for the volume, and the connections of the other
 // gateway's clients may be about to close. Only an Ordered request fails at once on Busy.
-func (o *Ownership) onResponse(u *Use, a Answer, clients int, err error) {
+func (o *Ownership) onResponse(u *Use, a ReleaseResponse, clients int, err error) {
 	switch {
 	case errors.Is(err, block.Denied):
 	case a == Busy && u.Want.Cause == Ordered:
@@ -511,7 +511,7 @@ func (o *Ownership) left(err error) {
 // Release gives up the volume, unless it has clients that r does not disconnect. With an answer of Free,
 // nothing here uses the volume any more, not even from the cache, and another gateway can attach it. An error
 // of kind Denied means that the client in r.Session has a newer connection here.
-func (o *Ownership) Release(r Release, done func(a Answer, clients int, err error)) {
+func (o *Ownership) Release(r Release, done func(a ReleaseResponse, clients int, err error)) {
 	defer o.show()
 	switch r.Cause {
 	case Moved:
@@ -531,7 +531,7 @@ func (o *Ownership) Release(r Release, done func(a Answer, clients int, err erro
 		}
 	}
 	switch {
-	case o.state == Away || o.state == Asking:
+	case o.state == Away || o.state == Requesting:
 		done(NotHere, 0, nil)
 	case o.state == Leaving:
 		o.waiting = append(o.waiting, func() { done(Free, 0, nil) })
@@ -563,7 +563,7 @@ func (o *Ownership) mayEnd(r Release) bool {
 }
 
 // end ends all uses and then releases the volume. A client that reconnects meanwhile has to wait.
-func (o *Ownership) end(r Release, done func(Answer, int, error)) {
+func (o *Ownership) end(r Release, done func(ReleaseResponse, int, error)) {
 	v := o.volume
 	o.shut++
 	o.around.End(r, func(err error) {
@@ -608,7 +608,7 @@ func (o *Ownership) Close(done func()) {
 		}
 	}
 	switch o.state {
-	case Away, Asking:
+	case Away, Requesting:
 		o.state = Away
 		done()
 	case Attaching:

@@ -108,7 +108,7 @@ func (v *rival) Owner() string {
 	return v.seen.name
 }
 
-func (v *rival) Ask(_ context.Context, gateway string, q Release, done func(Answer, int, error)) {
+func (v *rival) Call(_ context.Context, gateway string, q Release, done func(ReleaseResponse, int, error)) {
 	for _, other := range v.r.rivals {
 		if other.name != gateway {
 			continue
@@ -118,16 +118,16 @@ func (v *rival) Ask(_ context.Context, gateway string, q Release, done func(Answ
 			return
 		}
 		other.soon(func() {
-			other.release(q, func(a Answer, n int, err error) { v.soon(func() { done(a, n, err) }) })
+			other.release(q, func(a ReleaseResponse, n int, err error) { v.soon(func() { done(a, n, err) }) })
 		})
 	}
 }
 
 // release checks what an answer promises.
-func (v *rival) release(q Release, done func(Answer, int, error)) {
+func (v *rival) release(q Release, done func(ReleaseResponse, int, error)) {
 	v.r.requested++
 	was := v.own.volume
-	v.own.Release(q, func(a Answer, n int, err error) {
+	v.own.Release(q, func(a ReleaseResponse, n int, err error) {
 		v.r.settled++
 		if a == Free {
 			v.r.free++
@@ -257,7 +257,7 @@ func (r *region) step() {
 				v.guests[r.Rand().IntN(n)].stop()
 			}
 		case 5:
-			v.release(Release{Cause: Cause(r.Rand().IntN(4)), Session: session}, func(Answer, int, error) {})
+			v.release(Release{Cause: Cause(r.Rand().IntN(4)), Session: session}, func(ReleaseResponse, int, error) {})
 		case 6: // another gateway takes the volume by force
 			if v.own.State() == Here && r.owner == v {
 				for _, g := range v.guests {
@@ -310,7 +310,7 @@ func TestBackBeforeClientsHaveLeft(t *testing.T) {
 		leaving.cutOff = true
 		leaving.flight++ // an operation that hangs
 		v.loop.Post(func() {
-			v.release(Release{Cause: Forced}, func(Answer, int, error) {})
+			v.release(Release{Cause: Forced}, func(ReleaseResponse, int, error) {})
 			r.setOwner(nil)
 			v.backend.ended(block.Errorf(block.Fenced, "taken"))
 			v.enter(Ordered, Session{})

@@ -42,8 +42,8 @@ func (s *store) ValidUntil() clock.Instant {
 	return clock.System{}.Now().Add(time.Hour)
 }
 
-func (s *store) Tenure() block.Tenure   { return block.Tenure{Epoch: 1, Nonce: 1} }
-func (s *store) Replaced() block.Tenure { return block.Tenure{} }
+func (s *store) AttachEpoch() block.AttachEpoch { return block.AttachEpoch{Epoch: 1, Nonce: 1} }
+func (s *store) Replaced() block.AttachEpoch    { return block.AttachEpoch{} }
 
 func (s *store) Write(_ context.Context, c block.Chunk, at block.Index, p *payload.Buf, _ []uint32, done func(error)) {
 	first := int(c)*block.BlocksPerChunk + int(at)

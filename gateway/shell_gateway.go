@@ -35,8 +35,9 @@ type Others interface {
 	// Owner returns the other gateway that has a volume, or "". The result may be out of date; if so, a
 	// call of Gateway.OwnerChanged must follow.
 	Owner(id block.VolumeID) string
-	// Release asks another gateway to release a volume, as Surroundings.Ask does.
-	Release(ctx context.Context, gateway string, id block.VolumeID, r Release) (a Answer, clients int, err error)
+	// Release asks another gateway to release a volume, as Surroundings.Call does.
+	Release(ctx context.Context, gateway string, id block.VolumeID, r Release) (a ReleaseResponse, clients int,
+		err error)
 	// End disconnects the clients that r applies to, as Surroundings.End does.
 	End(ctx context.Context, id block.VolumeID, r Release) error
 }
@@ -104,8 +105,8 @@ type ownershipEnv struct {
 // Owner implements Surroundings.
 func (s ownershipEnv) Owner() string { return s.g.Owner(s.id) }
 
-// Ask implements Surroundings.
-func (s ownershipEnv) Ask(ctx context.Context, gateway string, r Release, done func(Answer, int, error)) {
+// Call implements Surroundings.
+func (s ownershipEnv) Call(ctx context.Context, gateway string, r Release, done func(ReleaseResponse, int, error)) {
 	go func() {
 		a, clients, err := s.g.opt.Others.Release(ctx, gateway, s.id, r)
 		s.loop.Post(func() { done(a, clients, err) })
@@ -311,7 +312,8 @@ func (g *Gateway) owned() []*Ownership {
 
 // Release gives up a volume, unless it has clients that r does not disconnect (see Ownership.Release).
 // If the answer is Busy, clients is the number of clients that keep the volume.
-func (g *Gateway) Release(ctx context.Context, id block.VolumeID, r Release) (a Answer, clients int, err error) {
+func (g *Gateway) Release(ctx context.Context, id block.VolumeID, r Release) (a ReleaseResponse, clients int,
+	err error) {
 	g.mu.Lock()
 	o := g.known[id]
 	g.mu.Unlock()
@@ -320,7 +322,7 @@ func (g *Gateway) Release(ctx context.Context, id block.VolumeID, r Release) (a 
 	}
 	answered := make(chan func(), 1)
 	o.loop.Post(func() {
-		o.Release(r, func(b Answer, n int, e error) { answered <- func() { a, clients, err = b, n, e } })
+		o.Release(r, func(b ReleaseResponse, n int, e error) { answered <- func() { a, clients, err = b, n, e } })
 	})
 	select {
 	case take := <-answered:

@@ -121,7 +121,7 @@ func (n *session) replace(next []LUN) {
 	}
 	for _, l := range next {
 		if reaches(now, l.Unit) {
-			l.Unit.Tell(n.nexus, scsi.AttentionLUNs)
+			l.Unit.Notify(n.nexus, scsi.AttentionLUNs)
 		}
 	}
 	n.log.Info("the LUNs of an iSCSI session have changed", "session", n.tsih, "luns", n.luns())

@@ -16,8 +16,8 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// caches holds the caches of a gateway. It is nil with --memory 0 or --strict-reads.
-type caches struct {
+// gatewayCaches holds the caches of a gateway. It is nil with --memory 0 or --strict-reads.
+type gatewayCaches struct {
 	cache.Cache
 	bytes int64     // size of the memory cache
 	loop  loop.Loop // the gateway's first loop
@@ -26,7 +26,7 @@ type caches struct {
 }
 
 // of returns the cache of an attachment, or nil. If the volume is a clone, its parent is cached too.
-func (c *caches) of(a *cluster.Attachment) gateway.Cache {
+func (c *gatewayCaches) of(a *cluster.Attachment) gateway.Cache {
 	if c == nil {
 		return nil
 	}
@@ -34,13 +34,13 @@ func (c *caches) of(a *cluster.Attachment) gateway.Cache {
 	return c.For(a.Loop(), clock.System{}, a)
 }
 
-func (c *caches) parent(p *cluster.Attachment) cluster.ParentView {
+func (c *gatewayCaches) parent(p *cluster.Attachment) cluster.ParentView {
 	p.OverParent(c.parent)
 	return c.ForParent(p.Loop(), clock.System{}, p)
 }
 
 // stop saves the SSD cache for the next process.
-func (c *caches) stop(ctx context.Context, log *slog.Logger) error {
+func (c *gatewayCaches) stop(ctx context.Context, log *slog.Logger) error {
 	save := func(done func(error)) { c.Run(c.loop, func() { c.Memory.Close(done) }) }
 	if err := await(ctx, c.loop, save); err != nil {
 		log.Warn("cannot save the SSD cache; the next start finds it empty", "err", err)
@@ -49,12 +49,12 @@ func (c *caches) stop(ctx context.Context, log *slog.Logger) error {
 }
 
 // Stats implements admin.Caches.
-func (c *caches) Stats() *api.CacheStats {
+func (c *gatewayCaches) Stats() *api.CacheStats {
 	if c == nil {
 		return &api.CacheStats{}
 	}
 	m, a := c.Memory.Stats(), c.Ahead.Stats()
-	room, ssd := c.Memory.Room()
+	room, ssd := c.Memory.FreeSpace()
 	return &api.CacheStats{
 		MemoryBytes:           c.bytes,
 		RoomBytes:             room,
@@ -75,7 +75,7 @@ func (c *caches) Stats() *api.CacheStats {
 }
 
 // Trouble implements admin.Caches.
-func (c *caches) Trouble() error {
+func (c *gatewayCaches) Trouble() error {
 	if c == nil {
 		return nil
 	}
@@ -83,7 +83,7 @@ func (c *caches) Trouble() error {
 }
 
 // Drop implements admin.Caches.
-func (c *caches) Drop(id block.VolumeID) {
+func (c *gatewayCaches) Drop(id block.VolumeID) {
 	if c != nil {
 		c.Run(c.loop, func() { c.Memory.Drop(id) })
 	}

@@ -13,7 +13,7 @@ var (
 		"kind")
 	clientRetries = daemon.Describe("client_retries_total", "Requests that were not the first attempt.", "kind")
 	clientTrouble = daemon.Describe("client_trouble_total", "What made the gateway try again, or give up.", "why")
-	etcdAnswers   = daemon.Describe("etcd_up", "1: a member of etcd answered when it was last asked.")
+	etcdResponses = daemon.Describe("etcd_up", "1: a member of etcd answered when it was last asked.")
 	etcdBytes     = daemon.Describe("etcd_database_bytes", "Size of the fullest member's database.")
 	etcdQuota     = daemon.Describe("etcd_quota_bytes", "What that may grow to; 0: it does not say.")
 	etcdAlarms    = daemon.Describe("etcd_alarms", "Alarms that members of etcd have raised.")
@@ -54,10 +54,10 @@ func etcdMetrics(usage func() (meta.Usage, error)) daemon.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		u, err := usage()
 		if err != nil {
-			emit(etcdAnswers, prometheus.GaugeValue, 0)
+			emit(etcdResponses, prometheus.GaugeValue, 0)
 			return
 		}
-		emit(etcdAnswers, prometheus.GaugeValue, 1)
+		emit(etcdResponses, prometheus.GaugeValue, 1)
 		emit(etcdBytes, prometheus.GaugeValue, float64(u.Bytes))
 		emit(etcdQuota, prometheus.GaugeValue, float64(u.QuotaBytes))
 		emit(etcdAlarms, prometheus.GaugeValue, float64(len(u.Alarms)))

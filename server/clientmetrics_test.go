@@ -17,12 +17,12 @@ func TestEtcdMetrics(t *testing.T) {
 		collect(func(d *prometheus.Desc, _ prometheus.ValueType, v float64, _ ...string) { got[d] = v })
 		return got
 	}
-	if got := scrape(); len(got) != 1 || got[etcdAnswers] != 0 {
+	if got := scrape(); len(got) != 1 || got[etcdResponses] != 0 {
 		t.Errorf("of a silent etcd: %v", got)
 	}
 	silence, usage = nil, meta.Usage{Bytes: 700, QuotaBytes: 1000}
 	got := scrape()
-	if got[etcdAnswers] != 1 || got[etcdBytes] != 700 || got[etcdQuota] != 1000 ||
+	if got[etcdResponses] != 1 || got[etcdBytes] != 700 || got[etcdQuota] != 1000 ||
 		got[etcdAlarms] != 0 || got[etcdAlarm] != 1 {
 		t.Errorf("%v", got)
 	}

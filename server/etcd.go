@@ -55,7 +55,7 @@ func startEtcd(ctx context.Context, dir string, quotaBytes int64, log *slog.Logg
 		log.Warn("cannot reserve room for the embedded etcd: if the file system fills up, this process may end",
 			"folder", dir, "err", err)
 	}
-	if err := makeRoom(disk, dir); err != nil {
+	if err := freeUpSpace(disk, dir); err != nil {
 		return nil, block.Wrap(block.Unavailable, err, "embedded etcd")
 	}
 	file, err := os.OpenFile(filepath.Join(dir, "etcd.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -87,8 +87,8 @@ func startEtcd(ctx context.Context, dir string, quotaBytes int64, log *slog.Logg
 			store: meta.WrapEtcd(v3client.New(etcd.Server), "this process")}
 		life, end := context.WithCancel(context.Background())
 		var beside sync.WaitGroup
-		room := &etcdRoom{etcd: e, dir: dir, disk: disk}
-		room.look(ctx) // reserve space at once: `firn up` writes to etcd while it starts
+		room := &etcdSpaceGuard{etcd: e, dir: dir, disk: disk}
+		room.poll(ctx) // reserve space at once: `firn up` writes to etcd while it starts
 		beside.Go(func() { room.keep(life) })
 		beside.Go(func() {
 			select {

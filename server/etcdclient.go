@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// etcdLook is how often a running role checks that etcd answers.
-	etcdLook = 5 * time.Second
+	// etcdPoll is how often a running role checks that etcd answers.
+	etcdPoll = 5 * time.Second
 	// etcdVersionTime limits the query for etcd's version.
 	etcdVersionTime = time.Second
 )
@@ -181,7 +181,7 @@ func watchEtcd(log *slog.Logger, store meta.Store) (stop func(context.Context) e
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		look := time.NewTicker(etcdLook)
+		look := time.NewTicker(etcdPoll)
 		defer look.Stop()
 		for away := false; ; {
 			select {

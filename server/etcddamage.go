@@ -84,7 +84,7 @@ const anewName = "rebuilding"
 func formerCluster(disk vfs.FS, dir string, nodes int) (id block.ClusterID, anew bool, err error) {
 	known := false
 	for i := range nodes {
-		if sb, err := seglog.Load(disk, filepath.Join(dir, nodeFolder(i))); err == nil {
+		if sb, err := seglog.Load(disk, filepath.Join(dir, nodeDir(i))); err == nil {
 			id, known = sb.Cluster, true
 			break
 		}

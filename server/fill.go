@@ -14,14 +14,14 @@ import (
 // fillInterval is the time between two checks of a node's disks.
 const fillInterval = 2 * time.Second
 
-// tellFill logs when a disk fills up and when it has space again, until the role ends.
-func tellFill(status func() (node.Status, bool), log *slog.Logger, parts *daemon.Stack) {
+// logFill logs when a disk fills up and when it has space again, until the role ends.
+func logFill(status func() (node.Status, bool), log *slog.Logger, parts *daemon.Stack) {
 	over, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
 		tick := time.NewTicker(fillInterval)
 		defer tick.Stop()
-		told := fills{}
+		told := fillStates{}
 		for {
 			select {
 			case <-over:
@@ -43,12 +43,12 @@ func tellFill(status func() (node.Status, bool), log *slog.Logger, parts *daemon
 	parts.Push("watch over full disks", func(context.Context) error { close(over); <-ended; return nil })
 }
 
-// fills maps disks to the worst state that was logged since they were last healthy.
-type fills map[block.DiskID]wire.DiskState
+// fillStates maps disks to the worst state that was logged since they were last healthy.
+type fillStates map[block.DiskID]wire.DiskState
 
 // judge reports whether a disk is filling up or full, and whether that state has yet to be logged (news).
 // Failed disks are logged elsewhere.
-func (f fills) judge(d node.DiskStatus) (full, news bool) {
+func (f fillStates) judge(d node.DiskStatus) (full, news bool) {
 	now := d.Health.State
 	if now == wire.DiskOK && d.Health.Reason != "" {
 		now = wire.DiskFilling

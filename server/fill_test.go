@@ -12,11 +12,11 @@ import (
 // is logged too.
 func TestFullDisksAreTold(t *testing.T) {
 	t.Parallel()
-	told := fills{}
+	told := fillStates{}
 	for i, c := range []struct {
 		state  wire.DiskState
 		reason string
-		tell   bool
+		notify bool
 	}{
 		{wire.DiskOK, "", false}, {wire.DiskOK, "others have filled its file system", true},
 		{wire.DiskFilling, "76 % full", false},
@@ -27,7 +27,7 @@ func TestFullDisksAreTold(t *testing.T) {
 	} {
 		_, news := told.judge(node.DiskStatus{ID: block.DiskID{1},
 			Health: wire.DiskHealth{State: c.state, Reason: c.reason}})
-		if news != c.tell {
+		if news != c.notify {
 			t.Errorf("%d, %v %q: %v", i, c.state, c.reason, news)
 		}
 	}

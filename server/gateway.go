@@ -59,9 +59,9 @@ func (f *FrontendConfig) check() error {
 		address.Check("--http", f.HTTP.Addr), f.ISCSI.check(), f.Memory.check(), f.SSD.check(f.Memory.Bytes))
 }
 
-// fronts holds listeners that do not serve yet. They are opened first, so that a taken port is
+// gatewayListeners holds listeners that do not serve yet. They are opened first, so that a taken port is
 // found before anything else is done.
-type fronts struct {
+type gatewayListeners struct {
 	log            *slog.Logger
 	nbd, api, http net.Listener // http may be nil
 	creds          credentials.TransportCredentials
@@ -70,7 +70,7 @@ type fronts struct {
 	// apiAddr and nbdAddr are the addresses at which others reach api and nbd.
 	apiAddr, nbdAddr string
 	page             *daemon.Page
-	iscsi            iscsiFront
+	iscsi            iscsiListener
 	cfg              FrontendConfig
 	version          string
 }
@@ -79,12 +79,12 @@ type fronts struct {
 // used to find the addresses at which other machines reach the listeners; pass nil if the cluster has no other
 // machines.
 func (f *FrontendConfig) listen(ctx context.Context, version string, parts *daemon.Stack,
-	on *address.Machine) (*fronts, error) {
+	on *address.Machine) (*gatewayListeners, error) {
 	creds, err := f.TLS.Creds("--api", f.API)
 	if err != nil {
 		return nil, err
 	}
-	out := &fronts{log: parts.Log, creds: creds, cfg: *f, version: version}
+	out := &gatewayListeners{log: parts.Log, creds: creds, cfg: *f, version: version}
 	if out.access, err = f.NBDTLS.access(); err != nil {
 		return nil, err
 	}
@@ -124,7 +124,7 @@ func (f *FrontendConfig) listen(ctx context.Context, version string, parts *daem
 }
 
 // advertise finds the addresses at which others reach the listeners.
-func (f *fronts) advertise(ctx context.Context, on *address.Machine) (err error) {
+func (f *gatewayListeners) advertise(ctx context.Context, on *address.Machine) (err error) {
 	if f.apiAddr, err = on.Reaches(ctx, address.Listener{
 		Addr: f.api.Addr(), Flag: "--api", Advertise: f.cfg.Advertise, AdvertisedFlag: "--advertise",
 	}); err != nil {
@@ -144,8 +144,8 @@ func (f *fronts) advertise(ctx context.Context, on *address.Machine) (err error)
 	return err
 }
 
-// served is a gateway with its frontends.
-type served struct {
+// servedGateway is a gateway with its frontends.
+type servedGateway struct {
 	log     *slog.Logger
 	id      string
 	session uint64
@@ -163,12 +163,12 @@ type served struct {
 type gatewayDeps struct {
 	id      string
 	cluster block.ClusterID
-	// folder is the id of the locked data folder. Together with the boot id, it proves that an
+	// dir is the id of the locked data folder. Together with the boot id, it proves that an
 	// older process of this gateway is gone (F3).
-	folder      string
+	dir         string
 	store       *meta.Etcd
 	network     func(l loop.Loop, id transport.Identity, name string) transport.Network
-	fronts      *fronts
+	listeners   *gatewayListeners
 	metrics     *prometheus.Registry
 	strictReads bool
 	// ready is an additional condition for /readyz. It may be nil.
@@ -177,7 +177,8 @@ type gatewayDeps struct {
 
 // openGateway starts a gateway and its frontends, and registers their shutdown with parts. The caller must
 // call acceptClients.
-func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, failed func(error)) (*served, error) {
+func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, failed func(error)) (*servedGateway,
+	error) {
 	boot, err := daemon.BootID()
 	if err != nil {
 		return nil, err
@@ -185,14 +186,14 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 	l := startLoop("gateway", cfg.metrics, parts)
 
 	session := daemon.RandomNumber()
-	front := cfg.fronts
+	front := cfg.listeners
 	self := meta.GatewayMeta{ID: cfg.id, Incarnation: session, Addr: front.apiAddr, NBD: front.nbdAddr, Boot: boot,
-		Folder: cfg.folder}
-	if err := daemon.AwaitPlace(ctx, parts.Log,
+		Dir: cfg.dir}
+	if err := daemon.AwaitSlot(ctx, parts.Log,
 		func(ctx context.Context) error { return front.iscsi.register(ctx, cfg.store, &self) }); err != nil {
 		return nil, err
 	}
-	if err := daemon.AwaitPlace(ctx, parts.Log,
+	if err := daemon.AwaitSlot(ctx, parts.Log,
 		func(ctx context.Context) error { return front.shareNBDRules(ctx, cfg.store, cfg.id) }); err != nil {
 		return nil, err
 	}
@@ -207,9 +208,9 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		StrictReads: cfg.strictReads,
 		Gateway:     self,
 	}, network, cfg.metrics, parts)
-	s := &served{log: parts.Log, id: cfg.id, session: session, cluster: cfg.cluster, store: cfg.store,
+	s := &servedGateway{log: parts.Log, id: cfg.id, session: session, cluster: cfg.cluster, store: cfg.store,
 		catalog: control.NewCatalog(l, cfg.store, clients[0].client)}
-	near := &neighbours{client: clients[0].client,
+	near := &gatewayLinks{client: clients[0].client,
 		Others: &peers.Others{Self: cfg.id, Store: cfg.store, Creds: front.creds}}
 	caches, err := front.cfg.Memory.open(l, len(clients) > 1, &front.cfg.SSD, parts.Log)
 	if err != nil {
@@ -302,7 +303,8 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 
 // newNBD returns an NBD server for volumes. The server starts to serve when accept is called, and stops when
 // the role ends.
-func (f *fronts) newNBD(volumes nbd.Exports, parts *daemon.Stack, failed func(error)) (_ *nbd.Server, accept func()) {
+func (f *gatewayListeners) newNBD(volumes nbd.Exports, parts *daemon.Stack, failed func(error)) (_ *nbd.Server,
+	accept func()) {
 	server := nbd.NewServer(f.access.guard(volumes), nbd.Options{
 		MaxConnections: f.cfg.NBDConnections, Log: parts.Log, TLS: f.access.tls, RequireTLS: f.access.require})
 	var serving sync.WaitGroup
@@ -320,7 +322,7 @@ func (f *fronts) newNBD(volumes nbd.Exports, parts *daemon.Stack, failed func(er
 }
 
 // ready returns the reason why no volume can be attached here now, or nil.
-func (s *served) ready(ctx context.Context) error {
+func (s *servedGateway) ready(ctx context.Context) error {
 	if err := s.api.Ready(ctx); err != nil {
 		return err
 	}
@@ -354,7 +356,7 @@ func (f GatewayConfig) Run(ctx context.Context, p Process) error {
 func (f *GatewayConfig) open(ctx context.Context, p Process, parts *daemon.Stack, failed func(error)) error {
 	fresh := daemon.Missing(f.Data)
 	if !fresh {
-		if err := daemon.TakeFolder(ctx, f.Data, parts); err != nil {
+		if err := daemon.TakeDir(ctx, f.Data, parts); err != nil {
 			return err
 		}
 	}
@@ -367,7 +369,7 @@ func (f *GatewayConfig) open(ctx context.Context, p Process, parts *daemon.Stack
 	}
 	listeners.certificates.Own = append(listeners.certificates.Own, listeners.certificates.Etcd)
 	listeners.certificates.EtcdAddrs, listeners.certificates.PlainEtcd = f.Etcd.TLSAddrs(), f.Etcd.Exposed()
-	stopAnswering := listeners.answerMeanwhile(f.ID, f.Etcd.Endpoints, clientsMeanwhile)
+	stopAnswering := listeners.serveStandIn(f.ID, f.Etcd.Endpoints, clientsMeanwhile)
 	store, clusterID, err := f.Etcd.open(ctx, p.Progress, listeners.page, parts)
 	stopAnswering()
 	if err != nil {
@@ -378,7 +380,7 @@ func (f *GatewayConfig) open(ctx context.Context, p Process, parts *daemon.Stack
 			return err
 		}
 	}
-	folder, err := folderID(f.Data)
+	folder, err := dirID(f.Data)
 	if err != nil {
 		return err
 	}
@@ -390,9 +392,9 @@ func (f *GatewayConfig) open(ctx context.Context, p Process, parts *daemon.Stack
 		strictReads: f.StrictReads,
 		id:          f.ID,
 		cluster:     clusterID,
-		folder:      folder,
+		dir:         folder,
 		store:       store,
-		fronts:      listeners,
+		listeners:   listeners,
 		metrics:     listeners.page.Metrics,
 		network: func(l loop.Loop, id transport.Identity, _ string) transport.Network {
 			return tcpNetwork(l, id, listeners.certificates.GRPC, parts.Log)
@@ -417,20 +419,20 @@ func claimNew(ctx context.Context, c progress.Reporter, store meta.Store, id, da
 		return err
 	}
 	if err := c.Waiting(ctx, "registering", func(ctx context.Context) error {
-		return daemon.AwaitPlace(ctx, parts.Log, free)
+		return daemon.AwaitSlot(ctx, parts.Log, free)
 	}); err != nil {
 		return err
 	}
-	return daemon.TakeFolder(ctx, data, parts)
+	return daemon.TakeDir(ctx, data, parts)
 }
 
 // awaitRegistered waits until the gateway is registered under its id. The error has kind Busy if another
 // process has been registered under that id for longer than a lease lasts.
-func (s *served) awaitRegistered(ctx context.Context) error {
-	return daemon.AwaitPlace(ctx, s.log, s.registered)
+func (s *servedGateway) awaitRegistered(ctx context.Context) error {
+	return daemon.AwaitSlot(ctx, s.log, s.registered)
 }
 
-func (s *served) registered(ctx context.Context) error {
+func (s *servedGateway) registered(ctx context.Context) error {
 	registered, err := gatewayIs(ctx, s.store, s.id, s.session)
 	if err != nil || registered {
 		return err

@@ -56,10 +56,10 @@ func startNodeLoops(name string, disks []node.DiskConfig, metrics *prometheus.Re
 		l := startLoop(name, metrics, parts)
 		return nodeLoops{l, l, func() loop.Loop { return l.Lane(loop.DefaultLimits) }}
 	}
-	var whole *loop.Whole
+	var whole *loop.Sharded
 	parts.Push(name+"'s disks' loops", func(ctx context.Context) error { return stopLoop(ctx, whole) })
 	l := startLoop(name, metrics, parts) // this loop stops before the disks' loops
-	whole = loop.NewWhole(l)
+	whole = loop.NewSharded(l)
 	return nodeLoops{l, whole, func() loop.Loop {
 		part := whole.Part(loop.DefaultLimits)
 		countLoop(name+" "+disks[0].Dir, part, metrics)
@@ -68,8 +68,8 @@ func startNodeLoops(name string, disks []node.DiskConfig, metrics *prometheus.Re
 	}}
 }
 
-// apart returns the value for node.Config.Wire: the main loop if the disks have loops of their own, else nil.
-func (l nodeLoops) apart() loop.Loop {
+// sharded returns the value for node.Config.Wire: the main loop if the disks have loops of their own, else nil.
+func (l nodeLoops) sharded() loop.Loop {
 	if l.node == node.Loop(l.main) {
 		return nil
 	}

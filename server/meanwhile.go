@@ -21,18 +21,18 @@ import (
 // out a login after 15 s.
 const clientsMeanwhile = 2 * time.Second
 
-// meanwhile is a stand-in server that answers clients while the gateway waits for etcd. Its errors say what the
-// gateway waits for. The real servers cannot do that: they need data from etcd, such as the cluster's id and
-// the iSCSI portal group tag.
-type meanwhile struct {
-	id, etcd string
-	fronts   *fronts
+// standInServer is a stand-in server that answers clients while the gateway waits for etcd. Its errors
+// say what the gateway waits for. The real servers cannot do that: they need data from etcd, such as
+// the cluster's id and the iSCSI portal group tag.
+type standInServer struct {
+	id, etcd  string
+	listeners *gatewayListeners
 }
 
-// answerMeanwhile runs stand-in servers until stop is called. The one for the API starts at once. Those for NBD
+// serveStandIn runs stand-in servers until stop is called. The one for the API starts at once. Those for NBD
 // and iSCSI start after the delay given by patience. stop leaves the listeners open for the real servers.
-func (f *fronts) answerMeanwhile(id, etcd string, patience time.Duration) (stop func()) {
-	m := &meanwhile{id, etcd, f}
+func (f *gatewayListeners) serveStandIn(id, etcd string, patience time.Duration) (stop func()) {
+	m := &standInServer{id, etcd, f}
 	over := make(chan struct{})
 	var running sync.WaitGroup
 	standIn := func(l net.Listener, after time.Duration, serve func(net.Listener) error, end func()) {
@@ -52,7 +52,7 @@ func (f *fronts) answerMeanwhile(id, etcd string, patience time.Duration) (stop 
 			<-over
 		})
 	}
-	rpc := grpc.NewServer(grpc.Creds(f.creds), grpc.MaxRecvMsgSize(1<<20), grpc.UnaryInterceptor(m.answer),
+	rpc := grpc.NewServer(grpc.Creds(f.creds), grpc.MaxRecvMsgSize(1<<20), grpc.UnaryInterceptor(m.respond),
 		grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return api.ToStatus(m.problem()) }))
 	api.RegisterAdminServer(rpc, api.UnimplementedAdminServer{})
 	standIn(f.api, 0, rpc.Serve, rpc.Stop)
@@ -80,7 +80,7 @@ func duplicate(l net.Listener) (net.Listener, error) {
 
 // noTargets stands in for the iSCSI targets until the gateway can read them. Initiators that log in learn
 // that the service is unavailable and that they should try again.
-type noTargets struct{ m *meanwhile }
+type noTargets struct{ m *standInServer }
 
 // List implements iscsi.Targets.
 func (n noTargets) List(context.Context, iscsi.Initiator) ([]string, error) {
@@ -98,26 +98,28 @@ func (n noTargets) Open(context.Context, string, iscsi.Initiator) (*iscsi.Target
 }
 
 // why returns the reason why the gateway is not ready.
-func (m *meanwhile) why() error { return m.fronts.page.Problem(context.Background()) }
+func (m *standInServer) why() error { return m.listeners.page.Problem(context.Background()) }
 
-func (m *meanwhile) problem() error {
+func (m *standInServer) problem() error {
 	return block.Errorf(block.Unavailable,
 		"gateway %q runs and waits for etcd at %s: start it, or correct --etcd of the gateway (%v)",
 		m.id, m.etcd, m.why())
 }
 
-// answer handles requests to the API. It answers those for status and health, and refuses all
+// respond handles requests to the API. It answers those for status and health, and refuses all
 // others.
-func (m *meanwhile) answer(_ context.Context, _ any, info *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any, error) {
+func (m *standInServer) respond(_ context.Context, _ any, info *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any,
+	error) {
 	problems := []*api.Problem{{
 		Code: api.ProblemEtcdUnavailable, Severity: api.SeverityError,
 		What:   fmt.Sprintf("gateway %s runs and waits for etcd at %s", m.id, m.etcd),
 		Remedy: fmt.Sprintf("start it, or correct --etcd of the gateway (%v)", m.why()),
 	}}
-	problems = append(problems, m.fronts.certificates.OwnProblems(time.Now())...)
+	problems = append(problems, m.listeners.certificates.OwnProblems(time.Now())...)
 	switch info.FullMethod {
 	case api.Admin_Status_FullMethodName:
-		return &api.StatusResponse{Version: m.fronts.version, Gateway: m.id, NbdAddr: m.fronts.nbdAddr, Partial: true,
+		return &api.StatusResponse{Version: m.listeners.version, Gateway: m.id, NbdAddr: m.listeners.nbdAddr,
+			Partial:  true,
 			Problems: problems}, nil
 	case api.Admin_Health_FullMethodName:
 		return &api.HealthResponse{Problems: problems}, nil
@@ -126,10 +128,12 @@ func (m *meanwhile) answer(_ context.Context, _ any, info *grpc.UnaryServerInfo,
 }
 
 // List implements nbd.Exports.
-func (m *meanwhile) List(context.Context) ([]nbd.Info, error) { return nil, m.problem() }
+func (m *standInServer) List(context.Context) ([]nbd.Info, error) { return nil, m.problem() }
 
 // Info implements nbd.Exports.
-func (m *meanwhile) Info(context.Context, string) (nbd.Info, error) { return nbd.Info{}, m.problem() }
+func (m *standInServer) Info(context.Context, string) (nbd.Info, error) {
+	return nbd.Info{}, m.problem()
+}
 
 // Open implements nbd.Exports.
-func (m *meanwhile) Open(context.Context, string) (*nbd.Export, error) { return nil, m.problem() }
+func (m *standInServer) Open(context.Context, string) (*nbd.Export, error) { return nil, m.problem() }

@@ -21,11 +21,11 @@ import (
 // TestAnswersWhileItWaitsForEtcd checks that a gateway that waits for etcd tells NBD and iSCSI clients,
 // and that the next server can use its listeners.
 func TestAnswersWhileItWaitsForEtcd(t *testing.T) {
-	t.Run("tcp", func(t *testing.T) { answersWhileItWaits(t, "127.0.0.1:0", "") })
-	t.Run("unix", func(t *testing.T) { answersWhileItWaits(t, t.TempDir()+"/s", "unix:") })
+	t.Run("tcp", func(t *testing.T) { respondsWhileItWaits(t, "127.0.0.1:0", "") })
+	t.Run("unix", func(t *testing.T) { respondsWhileItWaits(t, t.TempDir()+"/s", "unix:") })
 }
 
-func answersWhileItWaits(t *testing.T, nbdAt, scheme string) {
+func respondsWhileItWaits(t *testing.T, nbdAt, scheme string) {
 	listenOn := func(addr string) net.Listener {
 		l, err := nbd.Listen(t.Context(), addr)
 		if err != nil {
@@ -34,11 +34,11 @@ func answersWhileItWaits(t *testing.T, nbdAt, scheme string) {
 		t.Cleanup(func() { l.Close() })
 		return l
 	}
-	f := &fronts{log: slog.New(slog.DiscardHandler), nbd: listenOn(scheme + nbdAt), api: listenOn("127.0.0.1:0"),
-		iscsi: iscsiFront{l: listenOn("127.0.0.1:0")}, creds: insecure.NewCredentials(), page: &daemon.Page{}}
+	f := &gatewayListeners{log: slog.New(slog.DiscardHandler), nbd: listenOn(scheme + nbdAt), api: listenOn("127.0.0.1:0"),
+		iscsi: iscsiListener{l: listenOn("127.0.0.1:0")}, creds: insecure.NewCredentials(), page: &daemon.Page{}}
 	nbdAddr := scheme + f.nbd.Addr().String()
 	f.page.WaitsFor("etcd at http://nowhere:2379 does not answer")
-	stop := f.answerMeanwhile("gw1", "http://nowhere:2379", 0)
+	stop := f.serveStandIn("gw1", "http://nowhere:2379", 0)
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

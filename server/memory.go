@@ -49,7 +49,7 @@ func usableMemory() (int64, error) {
 
 // open creates the cache. l is the gateway's first loop, and several is true if the gateway has more than one
 // loop. The result is nil if the cache is disabled.
-func (m *MemoryConfig) open(l *loop.System, several bool, below *SSDConfig, log *slog.Logger) (*caches, error) {
+func (m *MemoryConfig) open(l *loop.System, several bool, below *SSDConfig, log *slog.Logger) (*gatewayCaches, error) {
 	if m.Bytes == 0 {
 		below.remove(log)
 		return nil, nil
@@ -58,7 +58,7 @@ func (m *MemoryConfig) open(l *loop.System, several bool, below *SSDConfig, log 
 	if err != nil {
 		return nil, err
 	}
-	c := &caches{bytes: int64(m.Bytes), loop: l}
+	c := &gatewayCaches{bytes: int64(m.Bytes), loop: l}
 	c.Memory, c.Ahead = memory, cache.NewAhead(c.bytes/aheadShare)
 	if several {
 		c.Shared = &loop.Shared{}
@@ -100,7 +100,7 @@ var (
 )
 
 // cacheMetrics returns the metrics of a gateway's caches. There are none if c is nil.
-func cacheMetrics(c *caches) daemon.Collector {
+func cacheMetrics(c *gatewayCaches) daemon.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		if c == nil {
 			return

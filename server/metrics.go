@@ -26,14 +26,14 @@ var (
 		"node", "disk", "what")
 	diskPending = daemon.Describe("disk_pending_updates", "Updates of the index that no checkpoint holds yet.",
 		"node", "disk")
-	diskLog  = daemon.Describe("disk_log_bytes", "What the Raft logs claim.", "node", "disk")
-	diskRoom = daemon.Describe("disk_room_bytes",
+	diskLog   = daemon.Describe("disk_log_bytes", "What the Raft logs claim.", "node", "disk")
+	diskSpace = daemon.Describe("disk_room_bytes",
 		"What live data and logs may take of it: watermarks count from this.", "node", "disk")
 	diskState = daemon.Describe("disk_state",
 		"1 ok, 2 filling (75 %), 3 slow (85 %), 4 full (90 %: new data are refused), 5 failed.", "node", "disk")
 	diskCorrupt = daemon.Describe("disk_corrupt_reads_total", "Reads and moves of blocks that failed their checksums.",
 		"node", "disk")
-	diskRotten = daemon.Describe("disk_rotten_segments",
+	diskCorruptSegments = daemon.Describe("disk_rotten_segments",
 		"Segments of the log with headers that cannot be read: they are rewritten.", "node", "disk")
 	diskRewritten = daemon.Describe("disk_rewritten_segments_total",
 		"Segments with rotten headers that were rewritten and set free.", "node", "disk")
@@ -44,9 +44,9 @@ var (
 	nodeReplicas = daemon.Describe("node_replicas", "Replicas on the node.", "node")
 	nodeMissing  = daemon.Describe("node_missing_replicas",
 		"Replicas that the cluster gives the node, and that are not on its usable disks.", "node")
-	nodeLeading = daemon.Describe("node_leading", "Groups that the node leads.", "node")
-	nodeUpkeep  = daemon.Describe("node_upkeep_total", "Work in the background.", "node", "what")
-	catchups    = daemon.Describe("catchup_total",
+	nodeLeading     = daemon.Describe("node_leading", "Groups that the node leads.", "node")
+	nodeMaintenance = daemon.Describe("node_upkeep_total", "Work in the background.", "node", "what")
+	catchups        = daemon.Describe("catchup_total",
 		"Replicas filled from another one's state, by event: begun, done, failed_attempt; and views given to others.",
 		"node", "event")
 	catchupBytes = daemon.Describe("catchup_bytes_total", "Data of such replicas, in: taken, out: given.",
@@ -118,10 +118,10 @@ func nodeMetrics(id string, fs vfs.FS, status func() (node.Status, bool)) daemon
 			emit(diskLogOut, prometheus.CounterValue, float64(d.Log.MoveBlocks)*block.Size, id, disk, "moved")
 			emit(diskLogOut, prometheus.CounterValue, float64(d.Log.ZeroedBytes), id, disk, "zeroed")
 			emit(diskPending, prometheus.GaugeValue, float64(d.Pending), id, disk)
-			emit(diskRoom, prometheus.GaugeValue, float64(d.Health.RoomBytes), id, disk)
+			emit(diskSpace, prometheus.GaugeValue, float64(d.Health.FreeBytes), id, disk)
 			emit(diskState, prometheus.GaugeValue, float64(d.Health.State), id, disk)
 			emit(diskCorrupt, prometheus.CounterValue, float64(d.Health.Corrupt), id, disk)
-			emit(diskRotten, prometheus.GaugeValue, float64(d.RottenSegments), id, disk)
+			emit(diskCorruptSegments, prometheus.GaugeValue, float64(d.CorruptSegments), id, disk)
 			emit(diskRewritten, prometheus.CounterValue, float64(d.Log.Rewritten), id, disk)
 			emit(diskReserve, prometheus.GaugeValue, float64(d.ReserveBytes), id, disk)
 			emit(diskFailed, prometheus.GaugeValue, failed, id, disk)
@@ -142,10 +142,10 @@ func nodeMetrics(id string, fs vfs.FS, status func() (node.Status, bool)) daemon
 			{"checkpoint", s.Counters.Checkpoints}, {"flush", s.Counters.Flushes},
 			{"truncation", s.Counters.Truncations},
 			{"moved_run", s.Counters.Moved}, {"reaper_job", s.Counters.Reaped}, {"replica_removed", s.Counters.Removed},
-			{"reconciled", s.Counters.Reconciled}, {"lead_asked", s.Counters.LeadsAsked},
-			{"mended_block", s.Counters.Mended}, {"gathered_block", s.Counters.Gathered},
+			{"reconciled", s.Counters.Reconciled}, {"lead_asked", s.Counters.LeadsRequested},
+			{"mended_block", s.Counters.Repaired}, {"gathered_block", s.Counters.Defragmented},
 		} {
-			emit(nodeUpkeep, prometheus.CounterValue, float64(u.n), id, u.what)
+			emit(nodeMaintenance, prometheus.CounterValue, float64(u.n), id, u.what)
 		}
 	}
 }

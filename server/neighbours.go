@@ -10,18 +10,18 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// neighbours connects the gateway core to the other gateways and to its own frontends. It implements
+// gatewayLinks connects the gateway core to the other gateways and to its own frontends. It implements
 // gateway.Others.
-type neighbours struct {
+type gatewayLinks struct {
 	*peers.Others
 	client *cluster.Client
 	gate   *access.Gate // set before the gateway has a client
 }
 
 // Owner implements gateway.Others.
-func (n *neighbours) Owner(id block.VolumeID) string { return n.client.For(id).OtherOwner(id) }
+func (n *gatewayLinks) Owner(id block.VolumeID) string { return n.client.For(id).OtherOwner(id) }
 
 // End implements gateway.Others.
-func (n *neighbours) End(ctx context.Context, id block.VolumeID, r gateway.Release) error {
+func (n *gatewayLinks) End(ctx context.Context, id block.VolumeID, r gateway.Release) error {
 	return n.gate.End(ctx, id, r)
 }

@@ -159,7 +159,7 @@ func (f *NodeConfig) open(ctx context.Context, p Process, disks []node.DiskConfi
 		// A start that is refused must not leave a new folder behind.
 		free := func(ctx context.Context) error { return nodeFree(ctx, store, id, 0) }
 		if err := p.Progress.Waiting(ctx, "registering", func(ctx context.Context) error {
-			return daemon.AwaitPlace(ctx, parts.Log, free)
+			return daemon.AwaitSlot(ctx, parts.Log, free)
 		}); err != nil {
 			return err
 		}
@@ -177,7 +177,7 @@ func (f *NodeConfig) open(ctx context.Context, p Process, disks []node.DiskConfi
 			return tcpNetwork(l, id, certificates, parts.Log)
 		},
 	}
-	var s *storage
+	var s *storageNode
 	err = p.Progress.Waiting(ctx, "opening the disks", func(ctx context.Context) (err error) {
 		s, err = openStorage(ctx, cfg, parts)
 		return err

@@ -83,7 +83,7 @@ type Started struct {
 	Targets map[string]string
 }
 
-func (f *fronts) started(cluster block.ClusterID) Started {
+func (f *gatewayListeners) started(cluster block.ClusterID) Started {
 	s := Started{
 		Cluster:        cluster,
 		NBD:            cmp.Or(f.cfg.AdvertiseNBD, address.Reached(f.nbd.Addr())),

@@ -35,7 +35,7 @@ func TestStartedNamesAddressesThatWork(t *testing.T) {
 	}
 	defer all.Close()
 	_, port, _ := net.SplitHostPort(all.Addr().String())
-	f := fronts{nbd: all, api: all, http: all, iscsi: iscsiFront{l: all}}
+	f := gatewayListeners{nbd: all, api: all, http: all, iscsi: iscsiListener{l: all}}
 	s, want := f.started(block.ClusterID{}), "127.0.0.1:"+port
 	if s.NBD != want || s.API != want || s.HTTP != want || s.ISCSI != want || !s.NBDEverywhere {
 		t.Errorf("%+v, want %s", s, want)

@@ -80,7 +80,7 @@ func (s *SSDConfig) open(l loop.Loop, log *slog.Logger) (ssd *cache.SSD, trouble
 		return nil, nil, nil
 	}
 	note := ssdNoteOf(disk, s.data)
-	if note.Folder != absolute(dir) {
+	if note.Dir != absolute(dir) {
 		note = ssdNote{}
 	}
 	type answer struct {

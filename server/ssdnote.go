@@ -11,7 +11,7 @@ import (
 // ssdNote records where the cache of --ssd was when it last worked. The note is stored in the gateway's data
 // folder, because the cache's own file system may not be mounted.
 type ssdNote struct {
-	Folder string `json:"folder"`
+	Dir string `json:"folder"`
 	// Mount is where the file system of the folder was mounted.
 	Mount string `json:"mount"`
 }
@@ -29,8 +29,8 @@ func ssdNoteOf(disk vfs.FS, data string) (n ssdNote) {
 
 // rememberSSD records in the data folder that the cache is in dir, unless the same note exists already.
 func rememberSSD(disk vfs.FS, data, dir string) error {
-	n := ssdNote{Folder: absolute(dir)}
-	real, err := filepath.EvalSymlinks(n.Folder)
+	n := ssdNote{Dir: absolute(dir)}
+	real, err := filepath.EvalSymlinks(n.Dir)
 	if err != nil {
 		return err
 	}

@@ -60,8 +60,8 @@ type storageConfig struct {
 	metrics *prometheus.Registry
 }
 
-// storage is a running node, which is also a candidate for coordinator.
-type storage struct {
+// storageNode is a running node, which is also a candidate for coordinator.
+type storageNode struct {
 	loops nodeLoops
 	node  *node.Node
 	fs    vfs.FS
@@ -97,7 +97,7 @@ func openError(cfg storageConfig, err error) error {
 
 // openStorage opens a node's disks. The node joins the cluster only in start. If start is never
 // called, the disks are left as after a crash.
-func openStorage(ctx context.Context, cfg storageConfig, parts *daemon.Stack) (*storage, error) {
+func openStorage(ctx context.Context, cfg storageConfig, parts *daemon.Stack) (*storageNode, error) {
 	boot, err := daemon.BootID()
 	if err != nil {
 		return nil, err
@@ -121,14 +121,14 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *daemon.Stack) (*
 		Disks:     cfg.disks,
 		FS:        fs,
 		OpenStore: func(dir string, room *vfs.Reserve) (index.Store, error) {
-			return pebblestore.Open(dir, pebblestore.Options{FS: pebblefs.New(fs, vfs.ClassIndex), Room: room,
+			return pebblestore.Open(dir, pebblestore.Options{FS: pebblefs.New(fs, vfs.ClassIndex), Reserve: room,
 				Log: log.With("folder", dir)})
 		},
 		Network:     network,
 		Meta:        cfg.store,
 		Loop:        loops.node,
 		DiskLoop:    loops.disk,
-		Wire:        loops.apart(),
+		Wire:        loops.sharded(),
 		Incarnation: session,
 		Created:     time.Now().UTC().Format(time.RFC3339),
 		Parallel:    recoveryReaders,
@@ -138,8 +138,8 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *daemon.Stack) (*
 	if cfg.cold != nil {
 		config.Cold, config.ColdAfter, config.ColdKeep = cfg.cold, cfg.coldAfter, cfg.coldKeep
 		config.Date = func() int64 { return time.Now().UnixMilli() }
-		if cfg.cold.IsHeir() {
-			config.Heir = cfg.cold
+		if cfg.cold.IsMigrating() {
+			config.MigratingStore = cfg.cold
 		}
 		config.Home = func() ([]string, string) { return homeOf(cfg.disks) }
 	}
@@ -151,17 +151,17 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *daemon.Stack) (*
 	if err != nil {
 		return nil, openError(cfg, err)
 	}
-	return &storage{loops: loops, node: n, fs: fs, log: log, store: cfg.store, session: session}, nil
+	return &storageNode{loops: loops, node: n, fs: fs, log: log, store: cfg.store, session: session}, nil
 }
 
 // start starts the node and its Coordinator, and registers their shutdown with parts.
-func (s *storage) start(ctx context.Context, cfg storageConfig, parts *daemon.Stack) error {
+func (s *storageNode) start(ctx context.Context, cfg storageConfig, parts *daemon.Stack) error {
 	var err error
 	if !s.loops.node.Call(func() { err = s.node.Start() }) || err != nil {
 		return openError(cfg, err)
 	}
 	parts.Push(fmt.Sprintf("node %d", cfg.id), s.stop)
-	tellFill(s.status, s.log, parts)
+	logFill(s.status, s.log, parts)
 	cfg.metrics.MustRegister(nodeMetrics(strconv.Itoa(int(cfg.id)), s.fs, s.status))
 	s.coordinate(ctx, cfg, parts)
 	return nil
@@ -178,7 +178,7 @@ func startClient(ctx context.Context, name string, cfg cluster.Config, parts *da
 
 // coordinate makes the node a candidate for coordinator. The coordinator has its own client, which
 // deletes data in the groups.
-func (s *storage) coordinate(ctx context.Context, cfg storageConfig, parts *daemon.Stack) {
+func (s *storageNode) coordinate(ctx context.Context, cfg storageConfig, parts *daemon.Stack) {
 	name := fmt.Sprintf("node %d's coordinator", s.node.ID())
 	network := cfg.network(s.loops.main, transport.Identity{Hello: transport.Hello{Cluster: cfg.cluster,
 		Session: daemon.RandomNumber()}}, name)
@@ -200,9 +200,9 @@ func (s *storage) coordinate(ctx context.Context, cfg storageConfig, parts *daem
 	})
 }
 
-func (s *storage) stop(ctx context.Context) error { return await(ctx, s.loops.node, s.node.Stop) }
+func (s *storageNode) stop(ctx context.Context) error { return await(ctx, s.loops.node, s.node.Stop) }
 
-func (s *storage) status() (st node.Status, ok bool) {
+func (s *storageNode) status() (st node.Status, ok bool) {
 	ok = s.loops.node.Call(func() { st = s.node.Status() })
 	return st, ok
 }
@@ -210,7 +210,7 @@ func (s *storage) status() (st node.Status, ok bool) {
 // ready returns nil if this node is ready. Otherwise it returns the reason: the node has not started, or some
 // of its replicas are missing or do not follow their leaders yet. Until this node is ready, no other node
 // should be stopped.
-func (s *storage) ready(ctx context.Context) error {
+func (s *storageNode) ready(ctx context.Context) error {
 	if err := s.started(ctx); err != nil {
 		return err
 	}
@@ -236,7 +236,7 @@ func (s *storage) ready(ctx context.Context) error {
 }
 
 // reconciled returns nil once the catalog in etcd has everything that this node's groups have recorded.
-func (s *storage) reconciled(context.Context) error {
+func (s *storageNode) reconciled(context.Context) error {
 	var why error
 	if !s.loops.node.Call(func() { why = s.node.Unreconciled() }) {
 		return block.Errorf(block.Unavailable, "node %d is stopping", s.node.ID())
@@ -260,7 +260,7 @@ func behind(st node.Status) int {
 }
 
 // started returns the reason why the node has not started, or nil.
-func (s *storage) started(context.Context) error {
+func (s *storageNode) started(context.Context) error {
 	var why error
 	if !s.loops.node.Call(func() { why = s.node.Unready() }) {
 		return block.Errorf(block.Unavailable, "node %d is stopping", s.node.ID())
@@ -273,8 +273,8 @@ func (s *storage) started(context.Context) error {
 
 // awaitStarted waits until the node has started. The error has kind Busy if another process has been running
 // as that node for longer than a lease lasts.
-func (s *storage) awaitStarted(ctx context.Context) error {
-	err := daemon.AwaitPlace(ctx, s.log, s.started)
+func (s *storageNode) awaitStarted(ctx context.Context) error {
+	err := daemon.AwaitSlot(ctx, s.log, s.started)
 	if err == nil {
 		return nil
 	}

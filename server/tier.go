@@ -59,9 +59,9 @@ func (f *TierConfig) check() error {
 	return nil
 }
 
-// makeFolder creates the folder of the object store if it is missing, unless a node of the cluster has used the
+// makeDir creates the folder of the object store if it is missing, unless a node of the cluster has used the
 // object store before. In that case the folder exists somewhere, and is probably just not mounted.
-func (f *TierConfig) makeFolder(ctx context.Context, log *slog.Logger, nodes meta.Store) error {
+func (f *TierConfig) makeDir(ctx context.Context, log *slog.Logger, nodes meta.Store) error {
 	known, err := meta.ListNodes(ctx, nodes)
 	if err != nil || f.From == "" && slices.ContainsFunc(known,
 		func(n meta.NodeMeta) bool { return n.Store != (block.StoreID{}) }) {
@@ -70,7 +70,7 @@ func (f *TierConfig) makeFolder(ctx context.Context, log *slog.Logger, nodes met
 	bucket, err := tier.OpenBucket(f.URL)
 	made := false
 	if err == nil {
-		made, err = tier.MakeFolder(ctx, bucket)
+		made, err = tier.MakeDir(ctx, bucket)
 	}
 	if err != nil {
 		return block.Wrap(block.Invalid, err, "--tier")
@@ -89,12 +89,12 @@ func (f *TierConfig) open(ctx context.Context, cluster block.ClusterID, nodes me
 	if f.URL == "" {
 		return nil, nil
 	}
-	if err := f.makeFolder(ctx, parts.Log, nodes); err != nil {
+	if err := f.makeDir(ctx, parts.Log, nodes); err != nil {
 		return nil, err
 	}
 	store, err := tier.Open(f.URL, cluster)
 	if err == nil && f.From != "" {
-		store, err = tier.OpenHeir(f.URL, f.From, cluster)
+		store, err = tier.OpenMigrating(f.URL, f.From, cluster)
 	}
 	if err != nil {
 		return nil, err

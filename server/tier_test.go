@@ -18,7 +18,7 @@ func TestMissingTierFolder(t *testing.T) {
 	store := meta.NewMem(clock.System{}).Client()
 	f := TierConfig{URL: "file://" + dir}
 	exists := func() bool { _, err := os.Stat(dir); return err == nil }
-	if err := f.makeFolder(ctx, slog.New(slog.DiscardHandler), store); err != nil || !exists() {
+	if err := f.makeDir(ctx, slog.New(slog.DiscardHandler), store); err != nil || !exists() {
 		t.Errorf("a first start: %v, the folder is there: %v", err, exists())
 	}
 	if err := os.Remove(dir); err != nil {
@@ -29,7 +29,7 @@ func TestMissingTierFolder(t *testing.T) {
 		meta.EncodeNode(n), 0)}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.makeFolder(ctx, slog.New(slog.DiscardHandler), store); err != nil || exists() {
+	if err := f.makeDir(ctx, slog.New(slog.DiscardHandler), store); err != nil || exists() {
 		t.Errorf("a cluster that has a store: %v, the folder is there: %v", err, exists())
 	}
 }

@@ -30,8 +30,8 @@ type upState struct {
 	Format int `json:"format"`
 	// Nodes is the number of node folders.
 	Nodes int `json:"nodes"`
-	// Folder is the id that identifies the data folder in the catalog's owner keys (F3).
-	Folder string `json:"folder"`
+	// Dir is the id that identifies the data folder in the catalog's owner keys (F3).
+	Dir string `json:"folder"`
 }
 
 const (
@@ -50,7 +50,7 @@ func openUpState(disk vfs.FS, dir string, nodes int) (upState, error) {
 	text, err := vfs.ReadFile(disk, path, maxUpBytes)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		s.Folder = block.FormatUUID(block.NewUUID())
+		s.Dir = block.FormatUUID(block.NewUUID())
 	case err != nil:
 		return s, err
 	default:
@@ -89,9 +89,9 @@ func (s upState) save(disk vfs.FS, dir string) error {
 	return vfs.WriteFileAtomic(disk, path, text)
 }
 
-// folderID returns the id that identifies a data folder in the catalog's owner keys. It creates the id if there
+// dirID returns the id that identifies a data folder in the catalog's owner keys. It creates the id if there
 // is none.
-func folderID(dir string) (string, error) {
+func dirID(dir string) (string, error) {
 	disk := vfs.NewOS()
 	path := filepath.Join(dir, "folder.id")
 	text, err := vfs.ReadFile(disk, path, maxUpBytes)
@@ -109,14 +109,14 @@ func folderID(dir string) (string, error) {
 	return id, nil
 }
 
-// wanted is the value NAME=SIZE of a --volume flag.
-type wanted struct {
+// volumeSpec is the value NAME=SIZE of a --volume flag.
+type volumeSpec struct {
 	name  string
 	bytes int64
 }
 
-func parseWanted(texts []string) ([]wanted, error) {
-	var out []wanted
+func parseWanted(texts []string) ([]volumeSpec, error) {
+	var out []volumeSpec
 	for _, text := range texts {
 		name, sizeText, ok := strings.Cut(text, "=")
 		if !ok {
@@ -137,7 +137,7 @@ func parseWanted(texts []string) ([]wanted, error) {
 				return nil, block.Errorf(block.Invalid, "--volume %s: %s is asked for twice", text, name)
 			}
 		}
-		out = append(out, wanted{name, n})
+		out = append(out, volumeSpec{name, n})
 	}
 	return out, nil
 }
@@ -189,7 +189,7 @@ func (u UpConfig) Run(ctx context.Context, p Process) error {
 
 // open starts etcd, the nodes and the gateway, in that order. It registers the shutdown of everything that it
 // opens with parts, even if it fails.
-func (u *UpConfig) open(ctx context.Context, p Process, volumes []wanted, parts *daemon.Stack,
+func (u *UpConfig) open(ctx context.Context, p Process, volumes []volumeSpec, parts *daemon.Stack,
 	failed func(error)) error {
 	disk := vfs.NewOS()
 	listeners, err := u.claim(ctx, p.Version, parts)
@@ -240,7 +240,7 @@ func (u *UpConfig) open(ctx context.Context, p Process, volumes []wanted, parts 
 	metrics := listeners.page.Metrics
 	configs := make([]storageConfig, state.Nodes)
 	for i := range configs {
-		name := nodeFolder(i)
+		name := nodeDir(i)
 		configs[i] = storageConfig{
 			id:        block.NodeID(i + 1),
 			cluster:   clusterMeta.ID,
@@ -284,7 +284,7 @@ func (u *UpConfig) open(ctx context.Context, p Process, volumes []wanted, parts 
 	starting, cancel := context.WithTimeout(ctx, daemon.StartTime)
 	defer cancel()
 	if err := p.Progress.Waiting(starting, "starting", func(ctx context.Context) error {
-		return daemon.AwaitReady(ctx, nodes.all((*storage).started))
+		return daemon.AwaitReady(ctx, nodes.all((*storageNode).started))
 	}); err != nil {
 		return err
 	}
@@ -292,7 +292,7 @@ func (u *UpConfig) open(ctx context.Context, p Process, volumes []wanted, parts 
 		parts.Log.Warn("the files of the embedded etcd are gone: its catalog is rebuilt from the disks. Volumes that were never attached, the last renames, iSCSI targets, access rules and accounts are gone; until you make them again, --iscsi-auto=false keeps volumes closed to initiators")
 		if err := p.Progress.Waiting(starting, "rebuilding the catalog",
 			func(ctx context.Context) error {
-				return daemon.AwaitReady(ctx, nodes.all((*storage).reconciled))
+				return daemon.AwaitReady(ctx, nodes.all((*storageNode).reconciled))
 			}); err != nil {
 			return err
 		}
@@ -305,10 +305,10 @@ func (u *UpConfig) open(ctx context.Context, p Process, volumes []wanted, parts 
 		if !made.Load() {
 			return block.Errorf(block.Unavailable, "its volumes are being created")
 		}
-		return nodes.all((*storage).ready)(ctx)
+		return nodes.all((*storageNode).ready)(ctx)
 	}
 	s, err := openGateway(ctx, gatewayDeps{
-		id: "up", cluster: clusterMeta.ID, folder: state.Folder, store: etcd.store, network: network, fronts: listeners,
+		id: "up", cluster: clusterMeta.ID, dir: state.Dir, store: etcd.store, network: network, listeners: listeners,
 		metrics: metrics, ready: ready,
 	}, parts, failed)
 	if err != nil {
@@ -338,14 +338,14 @@ func (u *UpConfig) open(ctx context.Context, p Process, volumes []wanted, parts 
 	return p.Ready(started)
 }
 
-// nodeFolder returns the name of a node's folder. The first node has index 0.
-func nodeFolder(i int) string { return fmt.Sprintf("node-%d", i+1) }
+// nodeDir returns the name of a node's folder. The first node has index 0.
+func nodeDir(i int) string { return fmt.Sprintf("node-%d", i+1) }
 
 // upNodes holds the storage nodes of one process.
-type upNodes []*storage
+type upNodes []*storageNode
 
 // all returns a function that runs the given check on each node in turn, and returns the first error.
-func (s upNodes) all(holds func(*storage, context.Context) error) func(context.Context) error {
+func (s upNodes) all(holds func(*storageNode, context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		for _, n := range s {
 			if err := holds(n, ctx); err != nil {
@@ -359,9 +359,10 @@ func (s upNodes) all(holds func(*storage, context.Context) error) func(context.C
 // claim locks the data folder and opens the ports. If the folder exists, it is locked first: if another `firn
 // up` is running, the error then names that process, and not just a port. If the folder is missing, it is
 // created last, so that no folder is left behind when a port is in use.
-func (u *UpConfig) claim(ctx context.Context, version string, parts *daemon.Stack) (listeners *fronts, err error) {
+func (u *UpConfig) claim(ctx context.Context, version string, parts *daemon.Stack) (listeners *gatewayListeners,
+	err error) {
 	if !daemon.Missing(u.Data) {
-		if err := daemon.TakeFolder(ctx, u.Data, parts); err != nil {
+		if err := daemon.TakeDir(ctx, u.Data, parts); err != nil {
 			return nil, err
 		}
 		return u.Frontend.listen(ctx, version, parts, nil)
@@ -369,14 +370,14 @@ func (u *UpConfig) claim(ctx context.Context, version string, parts *daemon.Stac
 	if listeners, err = u.Frontend.listen(ctx, version, parts, nil); err != nil {
 		return nil, err
 	}
-	return listeners, daemon.TakeFolder(ctx, u.Data, parts)
+	return listeners, daemon.TakeDir(ctx, u.Data, parts)
 }
 
 // ensure creates the volumes that are missing, and returns when they can be attached. It creates all of them
 // before it waits for the first, so that the waits overlap. The timeout role.StartTime applies to each volume
 // separately, so that a long list of volumes does not exceed it. If a volume is not ready in time, ensure
 // warns and goes on, so that the others can still be used.
-func (s *served) ensure(ctx context.Context, warn func(string), nodes int, volumes []wanted) error {
+func (s *servedGateway) ensure(ctx context.Context, warn func(string), nodes int, volumes []volumeSpec) error {
 	var made []block.VolumeID
 	for _, w := range volumes {
 		id := block.NewUUID()
@@ -405,7 +406,7 @@ func (s *served) ensure(ctx context.Context, warn func(string), nodes int, volum
 
 // ensureOne creates the volume w with that id, unless a volume of that name exists. An existing volume keeps
 // its size and its replicas. If a new volume would differ in these, ensureOne warns.
-func (s *served) ensureOne(ctx context.Context, warn func(string), nodes int, w wanted,
+func (s *servedGateway) ensureOne(ctx context.Context, warn func(string), nodes int, w volumeSpec,
 	id block.VolumeID) (created bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, daemon.StartTime)
 	defer cancel()

@@ -37,9 +37,9 @@ func TestVolumesAreCreatedTogether(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	watched := &creations{Store: store, left: 3, all: cancel}
-	s := &served{store: watched, catalog: control.NewCatalog(l, watched,
+	s := &servedGateway{store: watched, catalog: control.NewCatalog(l, watched,
 		cluster.New(cluster.Config{Loop: l, Store: store}))}
-	err = s.ensure(ctx, func(string) {}, 1, []wanted{{"a", 1 << 20}, {"b", 1 << 20}, {"c", 1 << 20}})
+	err = s.ensure(ctx, func(string) {}, 1, []volumeSpec{{"a", 1 << 20}, {"b", 1 << 20}, {"c", 1 << 20}})
 	if err == nil || watched.left != 0 {
 		t.Errorf("%d volumes were not created before the first wait; %v", watched.left, err)
 	}

@@ -36,10 +36,10 @@ type dirBucket struct {
 	concealed atomic.Bool
 }
 
-// NewFolder returns the bucket in the folder dir. Only MakeFolder creates dir. The bucket never does: a missing
+// NewDir returns the bucket in the folder dir. Only MakeDir creates dir. The bucket never does: a missing
 // dir may mean that its disk is not mounted, and creating it would let cold data fill the file system that holds
 // the mount point.
-func NewFolder(fs vfs.FS, dir string) Bucket {
+func NewDir(fs vfs.FS, dir string) Bucket {
 	return &dirBucket{fs: fs, dir: path.Clean(dir), calls: make(chan struct{}, dirCalls)}
 }
 
@@ -78,9 +78,9 @@ func (f *dirBucket) absent(dir string) error {
 	return err
 }
 
-// MakeFolder creates the folder of b, if b is a folder that does not exist. made reports whether it
+// MakeDir creates the folder of b, if b is a folder that does not exist. made reports whether it
 // attempted to create the folder.
-func MakeFolder(ctx context.Context, b Bucket) (made bool, err error) {
+func MakeDir(ctx context.Context, b Bucket) (made bool, err error) {
 	f, ok := b.(*dirBucket)
 	if !ok {
 		return false, nil

@@ -50,17 +50,17 @@ func (b *migratingBucket) formerID(ctx context.Context) (block.StoreID, error) {
 	return id, err
 }
 
-// NewHeir is like New, for a store that replaces another one of the same cluster. The parameter from is
+// NewMigrating is like New, for a store that replaces another one of the same cluster. The parameter from is
 // the bucket of the old store. Objects that b lacks are copied from there on demand.
-func NewHeir(b, from Bucket, cluster block.ClusterID, newID func() [16]byte) *Store {
+func NewMigrating(b, from Bucket, cluster block.ClusterID, newID func() [16]byte) *Store {
 	h := &migratingBucket{b, New(from, cluster, newID)}
 	s := New(h, cluster, newID)
 	s.migrating = h
 	return s
 }
 
-// IsHeir reports whether the store was created by NewHeir.
-func (s *Store) IsHeir() bool { return s.migrating != nil }
+// IsMigrating reports whether the store was created by NewMigrating.
+func (s *Store) IsMigrating() bool { return s.migrating != nil }
 
 // Former returns the id of the old store, which s replaces.
 func (s *Store) Former(ctx context.Context) (block.StoreID, error) { return s.migrating.formerID(ctx) }

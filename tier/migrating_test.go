@@ -9,7 +9,7 @@ import (
 // An absent former store does not prove that an object is lost. What the new store has can still be used.
 func TestFormerStoreIsAbsent(t *testing.T) {
 	ctx := t.Context()
-	h := NewHeir(NewMemory(seeded(1)), NewMemory(seeded(2)), testCluster, block.NewUUID)
+	h := NewMigrating(NewMemory(seeded(1)), NewMemory(seeded(2)), testCluster, block.NewUUID)
 	if _, err := h.Identify(ctx, true); err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +39,7 @@ func TestAdoptIntoAnotherStore(t *testing.T) {
 	if _, _, err := newStore(old, 1).Put(ctx, "1/one", someChunk(seeded(2))); err != nil {
 		t.Fatal(err)
 	}
-	h := NewHeir(b, old, testCluster, block.NewUUID)
+	h := NewMigrating(b, old, testCluster, block.NewUUID)
 	if _, err := h.Identify(ctx, true); err != nil {
 		t.Fatal(err)
 	}

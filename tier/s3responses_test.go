@@ -151,7 +151,7 @@ func TestReasonsOfFolders(t *testing.T) {
 		block.Wrap(block.Internal, syscall.EROFS, "open"): ErrReadOnly,
 		block.Wrap(block.NoSpace, syscall.EMFILE, "open"): nil,
 	} {
-		err := NewFolder(refusing{vfs.NewOS(), cause}, dir).Put(t.Context(), "x", nil)
+		err := NewDir(refusing{vfs.NewOS(), cause}, dir).Put(t.Context(), "x", nil)
 		if err == nil || Passing(err) != (reason == nil) || reason != nil && !errors.Is(err, reason) {
 			t.Errorf("%v: %v", cause, err)
 		}
@@ -160,7 +160,7 @@ func TestReasonsOfFolders(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, under := range []string{"a/", "a/b/"} {
-		wantKind(t, NewFolder(vfs.NewOS(), dir).List(t.Context(), under, func(Item) bool { return true }),
+		wantKind(t, NewDir(vfs.NewOS(), dir).List(t.Context(), under, func(Item) bool { return true }),
 			block.Unavailable, "a link that leads nowhere")
 	}
 }

@@ -29,7 +29,7 @@ type Store struct {
 	bucket    Bucket
 	cluster   block.ClusterID
 	newID     func() [16]byte
-	migrating *migratingBucket // the same as bucket, or nil: see NewHeir
+	migrating *migratingBucket // the same as bucket, or nil: see NewMigrating
 	// known is the id that Identify last read, or nil. The store's id may later change or vanish, for example if
 	// its disk is not mounted. Writes and deletions then fail, and a missing object is reported as Unavailable
 	// instead of NotFound.
@@ -306,9 +306,9 @@ func (s *Store) List(ctx context.Context, folder, after string, max int) ([]stri
 	return names, nil
 }
 
-// Folders returns the names at the top level of the cluster's part of the store, without those that
+// Dirs returns the names at the top level of the cluster's part of the store, without those that
 // this package uses itself. Names of folders end with a slash. A name without a slash was not created by Firn.
-func (s *Store) Folders(ctx context.Context) ([]string, error) {
+func (s *Store) Dirs(ctx context.Context) ([]string, error) {
 	names, err := s.names(ctx)
 	if err == nil {
 		err = s.same(ctx)

@@ -171,9 +171,9 @@ func TestMemory(t *testing.T) {
 }
 
 func TestFolder(t *testing.T) {
-	checkBucket(t, NewFolder(vfs.NewOS(), t.TempDir()))
-	checkStore(t, NewFolder(vfs.NewOS(), t.TempDir()))
-	checkStore(t, NewFolder(withDir(t, vfs.NewSim(0), "/cold"), "/cold"))
+	checkBucket(t, NewDir(vfs.NewOS(), t.TempDir()))
+	checkStore(t, NewDir(vfs.NewOS(), t.TempDir()))
+	checkStore(t, NewDir(withDir(t, vfs.NewSim(0), "/cold"), "/cold"))
 }
 
 // withDir returns fs with a new folder in it.
@@ -189,7 +189,7 @@ func withDir(t *testing.T, fs *vfs.Sim, dir string) *vfs.Sim {
 // missing because its disk is not mounted.
 func TestMissingFolder(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()+"/not/there"
-	b := NewFolder(vfs.NewOS(), dir)
+	b := NewDir(vfs.NewOS(), dir)
 	_, get := b.Get(ctx, "a", 0, 1)
 	_, next := b.Next(ctx, "", "", 1)
 	_, identify := newStore(b, 1).Identify(ctx, true)
@@ -197,7 +197,7 @@ func TestMissingFolder(t *testing.T) {
 		wantKind(t, err, block.Unavailable, dir+": there is no such folder: mount it")
 	}
 	for _, missing := range []bool{true, false} {
-		if made, err := MakeFolder(ctx, b); err != nil || made != missing {
+		if made, err := MakeDir(ctx, b); err != nil || made != missing {
 			t.Errorf("made: %v, %v", made, err)
 		}
 	}
@@ -327,7 +327,7 @@ func TestHeir(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := old.Names()
-	h := NewHeir(b, old, testCluster, block.NewUUID)
+	h := NewMigrating(b, old, testCluster, block.NewUUID)
 	id, err := h.Identify(ctx, true)
 	if err != nil || id == was {
 		t.Fatalf("its id is %v, %v, like that of the old one", id, err)
@@ -408,7 +408,7 @@ func TestFolderCrashes(t *testing.T) {
 	powerOff := errors.New("the power is off")
 	for at := 0; ; at++ {
 		fs, r := withDir(t, vfs.NewSim(0), "/srv/cold"), rand.New(rand.NewPCG(uint64(at), 2))
-		b := NewFolder(fs, "/srv/cold")
+		b := NewDir(fs, "/srv/cold")
 		if err := b.Put(ctx, "old", []byte("old")); err != nil {
 			t.Fatal(err)
 		}
@@ -422,7 +422,7 @@ func TestFolderCrashes(t *testing.T) {
 		})
 		want := someBlocks(r, 3)
 		err := b.Put(ctx, "a/b/new", want)
-		after := NewFolder(fs.Crash(r), "/srv/cold")
+		after := NewDir(fs.Crash(r), "/srv/cold")
 		if got, err := after.Get(ctx, "old", 0, 10); err != nil || string(got) != "old" {
 			t.Fatalf("crash %d: the old object is %q, %v", at, got, err)
 		}
@@ -449,7 +449,7 @@ func TestFolderCrashes(t *testing.T) {
 
 func TestFolderThatHangs(t *testing.T) {
 	fs := withDir(t, vfs.NewSim(0), "/cold")
-	b := NewFolder(fs, "/cold")
+	b := NewDir(fs, "/cold")
 	if err := b.Put(t.Context(), "a", []byte("a")); err != nil {
 		t.Fatal(err)
 	}
@@ -467,7 +467,7 @@ func TestFolderThatHangs(t *testing.T) {
 }
 
 func TestFolderThatIsFull(t *testing.T) {
-	b := NewFolder(withDir(t, vfs.NewSim(1<<20), "/cold"), "/cold")
+	b := NewDir(withDir(t, vfs.NewSim(1<<20), "/cold"), "/cold")
 	wantKind(t, b.Put(t.Context(), "a", make([]byte, 2<<20)), block.Unavailable, "full")
 	if err := b.Put(t.Context(), "b", make([]byte, 1<<19)); err != nil {
 		t.Fatal("what did not fit still takes room:", err)
@@ -521,7 +521,7 @@ func TestOwner(t *testing.T) {
 	if id, err := s.Owner(ctx, "7/one"); err != nil || id != c.Volume {
 		t.Errorf("%v, %v; want %v", id, err, c.Volume)
 	}
-	if names, err := s.Folders(ctx); err != nil || !slices.Equal(names, []string{"7/"}) {
+	if names, err := s.Dirs(ctx); err != nil || !slices.Equal(names, []string{"7/"}) {
 		t.Errorf("folders: %v, %v", names, err)
 	}
 	c.Cluster = block.ClusterID{2: 2}

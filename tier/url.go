@@ -32,9 +32,9 @@ func Open(address string, cluster block.ClusterID) (*Store, error) {
 	return New(b, cluster, block.NewUUID), nil
 }
 
-// OpenHeir is like Open, for a store that replaces an older one. The parameter from is the URL of the old store.
-// See NewHeir.
-func OpenHeir(address, from string, cluster block.ClusterID) (*Store, error) {
+// OpenMigrating is like Open, for a store that replaces an older one. The parameter from is the URL of
+// the old store. See NewMigrating.
+func OpenMigrating(address, from string, cluster block.ClusterID) (*Store, error) {
 	b, err := OpenBucket(address)
 	if err != nil {
 		return nil, err
@@ -43,7 +43,7 @@ func OpenHeir(address, from string, cluster block.ClusterID) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return NewHeir(b, old, cluster, block.NewUUID), nil
+	return NewMigrating(b, old, cluster, block.NewUUID), nil
 }
 
 // OpenBucket returns the object store at a URL.
@@ -79,7 +79,7 @@ func openDir(u *url.URL) (Bucket, error) {
 	case u.RawQuery != "" || u.Fragment != "":
 		return nil, malformed("a folder takes no ? or #; write %%3F or %%23 for those in its name")
 	}
-	return NewFolder(vfs.NewShared(u.Path), u.Path), nil
+	return NewDir(vfs.NewShared(u.Path), u.Path), nil
 }
 
 func parseS3(u *url.URL) (c s3Config, err error) {

@@ -12,26 +12,26 @@ import (
 	"firn.io/firn/internal/units"
 )
 
-// node is a storage node with its disks.
-type node struct {
+// nodeView is a storage node with its disks.
+type nodeView struct {
 	*api.Node
 	Level, State string
-	Drives       []drive
+	Drives       []diskView
 }
 
-type drive struct {
+type diskView struct {
 	*api.Disk
 	Level string
-	Parts []part
+	Parts []barPart
 	Fill  string
 	// Text is the node's remark about the disk, or empty if the disk is healthy.
 	Text string
 }
 
 // nodesOf returns the nodes by zone. Those in trouble come first.
-func nodesOf(s *api.StatusResponse) (out []node) {
+func nodesOf(s *api.StatusResponse) (out []nodeView) {
 	for _, n := range s.Nodes {
-		v := node{Node: n, Level: levelOK, State: fmt.Sprintf("up, %d %s", n.Replicas,
+		v := nodeView{Node: n, Level: levelOK, State: fmt.Sprintf("up, %d %s", n.Replicas,
 			textfmt.Plural(int(n.Replicas), "replica"))}
 		switch {
 		case !n.Alive:
@@ -47,7 +47,7 @@ func nodesOf(s *api.StatusResponse) (out []node) {
 		}
 		out = append(out, v)
 	}
-	slices.SortStableFunc(out, func(a, b node) int {
+	slices.SortStableFunc(out, func(a, b nodeView) int {
 		return cmp.Or(cmp.Compare(trouble(a.Level), trouble(b.Level)), cmp.Compare(a.Zone, b.Zone),
 			cmp.Compare(a.Id, b.Id))
 	})
@@ -58,8 +58,8 @@ func trouble(level string) int {
 	return slices.Index([]string{levelError, levelWarning, levelOK}, level)
 }
 
-func driveOf(d *api.Disk) drive {
-	v := drive{Disk: d, Level: levelOK, Fill: units.FormatSize(d.CapacityBytes)}
+func driveOf(d *api.Disk) diskView {
+	v := diskView{Disk: d, Level: levelOK, Fill: units.FormatSize(d.CapacityBytes)}
 	if d.RoomBytes > 0 {
 		v.Parts = barOf(d.RoomBytes, amount{"disk", d.TakenBytes})
 		v.Fill = fmt.Sprintf("%.0f %% of %s", d.FillPercent(), units.FormatSize(d.RoomBytes))
@@ -75,30 +75,30 @@ func driveOf(d *api.Disk) drive {
 	return v
 }
 
-// mark is a fill level at which a node begins to treat its disks differently.
-type mark struct {
+// fillMark is a fill level at which a node begins to treat its disks differently.
+type fillMark struct {
 	Percent int
 	What    string
 }
 
-func marksOf(nodes []*api.Node) (out []mark) {
+func marksOf(nodes []*api.Node) (out []fillMark) {
 	if api.Tiered(nodes) {
-		out = append(out, mark{api.TierPercent, "the oldest data moves to the object store"})
+		out = append(out, fillMark{api.TierPercent, "the oldest data moves to the object store"})
 	}
-	return append(out, mark{api.CollectPercent, "garbage is collected first"},
-		mark{api.SlowPercent, "writes are slowed"}, mark{api.KeepPercent, "new data is refused"},
-		mark{api.RefusePercent, "all writes are refused"})
+	return append(out, fillMark{api.CollectPercent, "garbage is collected first"},
+		fillMark{api.SlowPercent, "writes are slowed"}, fillMark{api.KeepPercent, "new data is refused"},
+		fillMark{api.RefusePercent, "all writes are refused"})
 }
 
-// job is work that the cluster does by itself.
-type job struct {
+// jobView is work that the cluster does by itself.
+type jobView struct {
 	What, State string
-	Parts       []part // how much is done, if Known
+	Parts       []barPart // how much is done, if Known
 	Known       bool
 	Done, Left  string
 }
 
-func jobsOf(s *api.StatusResponse) (out []job) {
+func jobsOf(s *api.StatusResponse) (out []jobView) {
 	var up, down, due uint64
 	waiting := uint32(0)
 	for _, n := range s.Nodes {
@@ -108,7 +108,7 @@ func jobsOf(s *api.StatusResponse) (out []job) {
 		due += v.GetDueChunks()
 	}
 	if up > 0 || due > 0 {
-		j := job{What: "Cold data to the object store", State: formatRate(float64(up)),
+		j := jobView{What: "Cold data to the object store", State: formatRate(float64(up)),
 			Done: fmt.Sprintf("%d %s, of up to %s",
 				due, textfmt.Plural(int(due), "chunk"), units.FormatSize(block.ChunkBytes))}
 		if up == 0 {
@@ -119,11 +119,11 @@ func jobsOf(s *api.StatusResponse) (out []job) {
 		out = append(out, j)
 	}
 	if down > 0 || waiting > 0 {
-		out = append(out, job{What: "Data from the object store", State: formatRate(float64(down)),
+		out = append(out, jobView{What: "Data from the object store", State: formatRate(float64(down)),
 			Done: fmt.Sprintf("%d %s for it", waiting, waitFor(waiting))})
 	}
 	if b := s.Backlog; b != nil {
-		j := job{What: "All replicas still to move or add", State: fmt.Sprint(b.Replicas),
+		j := jobView{What: "All replicas still to move or add", State: fmt.Sprint(b.Replicas),
 			Done: "about " + units.FormatSize(b.Bytes) + " to copy"}
 		if b.LeftSeconds > 0 {
 			j.Left = spell(time.Duration(b.LeftSeconds)*time.Second) + " left"
@@ -133,7 +133,7 @@ func jobsOf(s *api.StatusResponse) (out []job) {
 	repairs := slices.Clone(s.Repairs)
 	slices.SortStableFunc(repairs, func(a, b *api.Repair) int { return cmp.Compare(b.DoneChunks, a.DoneChunks) })
 	for _, r := range repairs {
-		j := job{What: whatMoves(r), State: r.State}
+		j := jobView{What: whatMoves(r), State: r.State}
 		if r.FromNode != 0 {
 			j.State += fmt.Sprintf(" from node %d", r.FromNode)
 		}
@@ -183,62 +183,62 @@ func spell(d time.Duration) string {
 	return fmt.Sprintf("%d s", max(0, d)/time.Second)
 }
 
-type gateway struct {
+type gatewayView struct {
 	*api.Gateway
 	This    bool
 	Volumes int // number of volumes attached to this gateway
 }
 
-func gatewaysOf(s *api.StatusResponse) (out []gateway) {
+func gatewaysOf(s *api.StatusResponse) (out []gatewayView) {
 	volumes := map[string]int{}
 	for _, v := range s.Volumes {
 		volumes[v.AttachedTo]++
 	}
 	for _, g := range s.Gateways {
-		out = append(out, gateway{g, g.Id == s.Gateway, volumes[g.Id]})
+		out = append(out, gatewayView{g, g.Id == s.Gateway, volumes[g.Id]})
 	}
 	return out
 }
 
-// iscsi is what is known of targets and sessions.
-type iscsi struct {
+// iscsiView is what is known of targets and sessions.
+type iscsiView struct {
 	Problem      string // why targets and sessions are unknown, or empty
-	Targets      []target
+	Targets      []targetView
 	MoreTargets  int
 	Automatic    bool
-	Sessions     []session
+	Sessions     []sessionView
 	MoreSessions int
 	Silent       []string // gateways whose sessions are not known
 }
 
-type target struct {
+type targetView struct {
 	*api.ISCSITarget
 	Access string
 	Open   int    // sessions at all gateways
 	Change string // a command
 }
 
-type session struct {
+type sessionView struct {
 	*api.ISCSISession
 	Since string
 	End   string // a command
 }
 
 // iscsiOf returns nil if nobody uses iSCSI, or etcd does not answer.
-func iscsiOf(c *cluster) *iscsi {
+func iscsiOf(c *clusterState) *iscsiView {
 	switch {
 	case c.status.Partial:
 		return nil
 	case c.noISCSI != nil:
-		return &iscsi{Problem: c.noISCSI.Error()}
+		return &iscsiView{Problem: c.noISCSI.Error()}
 	case !c.targets.Serving && len(c.targets.Targets)+len(c.sessions.Sessions) == 0:
 		return nil
 	}
-	v := &iscsi{Automatic: c.targets.Automatic, Silent: c.sessions.Silent}
+	v := &iscsiView{Automatic: c.targets.Automatic, Silent: c.sessions.Silent}
 	open := map[string]int{}
 	for _, s := range c.sessions.Sessions {
 		open[s.Target]++
-		v.Sessions = append(v.Sessions, session{s, "for " + spell(c.at.Sub(time.Unix(s.SinceUnix, 0))),
+		v.Sessions = append(v.Sessions, sessionView{s, "for " + spell(c.at.Sub(time.Unix(s.SinceUnix, 0))),
 			c.flags.line("iscsi", "session", "close", fmt.Sprintf("%s/%d", s.Gateway, s.Tsih))})
 	}
 	for _, t := range c.targets.Targets {
@@ -246,7 +246,7 @@ func iscsiOf(c *cluster) *iscsi {
 		if t.Chap {
 			access += ", CHAP"
 		}
-		v.Targets = append(v.Targets, target{t, access, open[t.Name],
+		v.Targets = append(v.Targets, targetView{t, access, open[t.Name],
 			c.flags.line("iscsi", "lun", "add", t.Name, "VOLUME")})
 	}
 	v.Targets, v.MoreTargets = atMost(v.Targets, maxTargets)

@@ -19,10 +19,10 @@ import (
 )
 
 const (
-	// answerTime bounds the requests to the cluster for one page. Requests about clients have the shorter
+	// responseTimeout bounds the requests to the cluster for one page. Requests about clients have the shorter
 	// limit clientsTime, because the page is useful without them.
-	answerTime  = 15 * time.Second
-	clientsTime = 3 * time.Second
+	responseTimeout = 15 * time.Second
+	clientsTime     = 3 * time.Second
 	// shareTime is how long an answer is reused for other readers of the page.
 	shareTime = time.Second
 )
@@ -41,30 +41,30 @@ type Source struct {
 	Flags string
 }
 
-// cluster is one answer of a Source.
-type cluster struct {
+// clusterState is one answer of a Source.
+type clusterState struct {
 	at       time.Time
 	status   *api.StatusResponse
 	targets  *api.ListTargetsResponse
 	sessions *api.ListSessionsResponse
 	noISCSI  error // why targets and sessions are not known, or nil
 	activity *api.ActivityResponse
-	flags    flags
+	flags    commandFlags
 }
 
 // Site serves the status page.
 type Site struct {
 	source Source
 	turn   chan struct{} // a semaphore of capacity 1 that guards the field last
-	last   *cluster
+	last   *clusterState
 }
 
 // New returns a Site.
 func New(s Source) *Site { return &Site{source: s, turn: make(chan struct{}, 1)} }
 
-// ask returns the state of the cluster. Many users may keep the page open, so requests that arrive at about
+// fetch returns the state of the cluster. Many users may keep the page open, so requests that arrive at about
 // the same time share one answer.
-func (s *Site) ask(ctx context.Context) (*cluster, error) {
+func (s *Site) fetch(ctx context.Context) (*clusterState, error) {
 	select {
 	case s.turn <- struct{}{}:
 		defer func() { <-s.turn }()
@@ -75,9 +75,9 @@ func (s *Site) ask(ctx context.Context) (*cluster, error) {
 		return s.last, nil
 	}
 	// Other readers get the answer too, so the end of this request must not cancel it.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), answerTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), responseTimeout)
 	defer cancel()
-	c := &cluster{flags: flags(s.source.Flags)}
+	c := &clusterState{flags: commandFlags(s.source.Flags)}
 	var wait sync.WaitGroup
 	clients, end := context.WithTimeout(ctx, clientsTime)
 	defer end()
@@ -100,14 +100,14 @@ func (s *Site) ask(ctx context.Context) (*cluster, error) {
 
 // ServeHTTP implements http.Handler.
 func (s *Site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	ctx, cancel := context.WithTimeout(r.Context(), answerTime)
+	ctx, cancel := context.WithTimeout(r.Context(), responseTimeout)
 	defer cancel()
-	c, err := s.ask(ctx)
+	c, err := s.fetch(ctx)
 	if err != nil {
 		Without(w, err)
 		return
 	}
-	q := askedBy(r.URL.Query())
+	q := queryOf(r.URL.Query())
 	v := viewOf(c, s.source.History, q)
 	history, at := s.source.History(q.volume), "this gateway"
 	if v.Volume != nil {
@@ -135,10 +135,10 @@ func (s *Site) historyAt(ctx context.Context, gateway, volume string) []*api.Act
 // Without renders the page for a process that has no cluster status to show. problem is the reason why the process
 // cannot work now, or nil if it can.
 func Without(w http.ResponseWriter, problem error) {
-	v := &view{At: clockTime(time.Now()), Health: health{Level: levelOK, Verdict: "ready"}}
+	v := &pageView{At: clockTime(time.Now()), Health: healthView{Level: levelOK, Verdict: "ready"}}
 	code := http.StatusOK
 	if problem != nil {
-		v.Health = health{Level: levelError, Verdict: "not ready",
+		v.Health = healthView{Level: levelError, Verdict: "not ready",
 			Problems: []*api.Problem{{Code: api.ProblemNotReady, Severity: api.SeverityError, What: problem.Error()}}}
 		code = http.StatusServiceUnavailable
 	}
@@ -170,7 +170,7 @@ func hashOf(text string) string {
 	return "'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
 }
 
-func write(w http.ResponseWriter, code int, v *view) {
+func write(w http.ResponseWriter, code int, v *pageView) {
 	var text bytes.Buffer
 	if err := page.Execute(&text, v); err != nil {
 		http.Error(w, "the status page cannot be made: "+err.Error(), http.StatusInternalServerError)

@@ -83,16 +83,16 @@ func TestAnswersAreShared(t *testing.T) {
 		},
 		Activity: idle,
 	})
-	first, err := site.ask(t.Context())
+	first, err := site.fetch(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	first.at = time.Now().Add(time.Hour) // however slow this machine is
-	if second, err := site.ask(t.Context()); err != nil || second != first || asked != 1 {
+	if second, err := site.fetch(t.Context()); err != nil || second != first || asked != 1 {
 		t.Errorf("%d questions, %v", asked, err)
 	}
 	first.at = time.Now().Add(-2 * shareTime)
-	if third, err := site.ask(t.Context()); err != nil || third == first || asked != 2 {
+	if third, err := site.fetch(t.Context()); err != nil || third == first || asked != 2 {
 		t.Errorf("%d questions after a while, %v", asked, err)
 	}
 }
@@ -105,18 +105,18 @@ func TestFindVolumes(t *testing.T) {
 			UsedBytes: &used, AttachedTo: fmt.Sprintf("gw%d", i%2)})
 	}
 	for _, c := range []struct {
-		query                 query
+		query                 pageQuery
 		first, last           string
 		found, number, length int
 		back, on              bool
 	}{
-		{query{}, "vm000", "vm049", 120, 1, 50, false, true},
-		{query{from: 50}, "vm050", "vm099", 120, 51, 50, true, true},
-		{query{from: 1 << 40}, "vm100", "vm119", 120, 101, 20, true, false},
-		{query{from: -7, sort: "data"}, "vm119", "vm070", 120, 1, 50, false, true},
-		{query{find: "VM11"}, "vm110", "vm119", 10, 1, 10, false, false},
-		{query{find: "gw1", from: 50}, "vm101", "vm119", 60, 51, 10, true, false},
-		{query{find: "nothing"}, "", "", 0, 1, 0, false, false},
+		{pageQuery{}, "vm000", "vm049", 120, 1, 50, false, true},
+		{pageQuery{from: 50}, "vm050", "vm099", 120, 51, 50, true, true},
+		{pageQuery{from: 1 << 40}, "vm100", "vm119", 120, 101, 20, true, false},
+		{pageQuery{from: -7, sort: "data"}, "vm119", "vm070", 120, 1, 50, false, true},
+		{pageQuery{find: "VM11"}, "vm110", "vm119", 10, 1, 10, false, false},
+		{pageQuery{find: "gw1", from: 50}, "vm101", "vm119", 60, 51, 10, true, false},
+		{pageQuery{find: "nothing"}, "", "", 0, 1, 0, false, false},
 	} {
 		v := volumesOf(rowsOf(s, nil, ""), c.query)
 		first, last := "", ""

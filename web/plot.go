@@ -26,7 +26,7 @@ var spans = []time.Duration{6 * time.Minute, 20 * time.Minute, activity.Samples 
 // labels are not part of it.
 type plot struct {
 	Title string
-	Lines []line
+	Lines []plotLine
 	// Marks are the labels of the vertical axis, evenly spaced from the top down.
 	Marks []string
 	// Grid has the heights of the marks in the drawing.
@@ -37,35 +37,35 @@ type plot struct {
 	None string
 }
 
-// line is one line of a plot, with gaps.
-type line struct {
+// plotLine is one line of a plot, with gaps.
+type plotLine struct {
 	Name, Class string
 	Path        string
 	Last        string // the latest value
 }
 
-// scale is a vertical axis.
-type scale struct {
+// plotScale is a vertical axis.
+type plotScale struct {
 	marks []string
 	// at returns the height of a value, from 0 to 1.
 	at func(float64) float64
 }
 
-// curve extracts the values of one line from the samples. NaN leaves a gap.
-type curve struct {
+// plotCurve extracts the values of one line from the samples. NaN leaves a gap.
+type plotCurve struct {
 	name, class string
 	of          func(*api.Activity) float64
 }
 
-// period is the time that the horizontal axis covers.
-type period struct {
+// plotPeriod is the time that the horizontal axis covers.
+type plotPeriod struct {
 	now  time.Time
 	long time.Duration
 }
 
 // plotsOf returns the plots of a history that ends now.
 func plotsOf(history []*api.Activity, end time.Time) []plot {
-	now := period{end, spans[len(spans)-1]}
+	now := plotPeriod{end, spans[len(spans)-1]}
 	for _, long := range slices.Backward(spans) {
 		if len(history) == 0 || end.Sub(history[0].End()) <= long {
 			now.long = long
@@ -79,22 +79,22 @@ func plotsOf(history []*api.Activity, end time.Time) []plot {
 	}
 	return []plot{
 		plotOf("Requests per second", "", history, now, countScale, formatCount,
-			curve{"reads", "read", func(s *api.Activity) float64 { return s.PerSecond(s.Reads) }},
-			curve{"writes", "write", func(s *api.Activity) float64 { return s.PerSecond(s.Writes) }}),
+			plotCurve{"reads", "read", func(s *api.Activity) float64 { return s.PerSecond(s.Reads) }},
+			plotCurve{"writes", "write", func(s *api.Activity) float64 { return s.PerSecond(s.Writes) }}),
 		plotOf("Throughput", "", history, now, bytesScale, formatRate,
-			curve{"read", "read", func(s *api.Activity) float64 { return s.PerSecond(s.ReadBytes) }},
-			curve{"written", "write", func(s *api.Activity) float64 { return s.PerSecond(s.WrittenBytes) }}),
+			plotCurve{"read", "read", func(s *api.Activity) float64 { return s.PerSecond(s.ReadBytes) }},
+			plotCurve{"written", "write", func(s *api.Activity) float64 { return s.PerSecond(s.WrittenBytes) }}),
 		plotOf("Read latency", "no reads in the last hour", history, now, timeScale, formatTime,
-			curve{"p50", "read", func(s *api.Activity) float64 { return latency(s.ReadP50Nanoseconds) }},
-			curve{"p99", "read tail", func(s *api.Activity) float64 { return latency(s.ReadP99Nanoseconds) }}),
+			plotCurve{"p50", "read", func(s *api.Activity) float64 { return latency(s.ReadP50Nanoseconds) }},
+			plotCurve{"p99", "read tail", func(s *api.Activity) float64 { return latency(s.ReadP99Nanoseconds) }}),
 		plotOf("Write latency", "no writes in the last hour", history, now, timeScale, formatTime,
-			curve{"p50", "write", func(s *api.Activity) float64 { return latency(s.WriteP50Nanoseconds) }},
-			curve{"p99", "write tail", func(s *api.Activity) float64 { return latency(s.WriteP99Nanoseconds) }}),
+			plotCurve{"p50", "write", func(s *api.Activity) float64 { return latency(s.WriteP50Nanoseconds) }},
+			plotCurve{"p99", "write tail", func(s *api.Activity) float64 { return latency(s.WriteP99Nanoseconds) }}),
 	}
 }
 
-func plotOf(title, none string, history []*api.Activity, now period,
-	axis func(least, most float64) scale, format func(float64) string, curves ...curve) plot {
+func plotOf(title, none string, history []*api.Activity, now plotPeriod,
+	axis func(least, most float64) plotScale, format func(float64) string, curves ...plotCurve) plot {
 	p := plot{Title: title, Minutes: int(now.long / time.Minute)}
 	least, most := math.Inf(1), 0.0
 	for _, c := range curves {
@@ -117,7 +117,7 @@ func plotOf(title, none string, history []*api.Activity, now period,
 		p.Grid = append(p.Grid, plotHeight*float64(i)/float64(len(p.Marks)-1))
 	}
 	for _, c := range curves {
-		l := line{Name: c.name, Class: c.class, Path: pathOf(history, now, c.of, y.at), Last: "–"}
+		l := plotLine{Name: c.name, Class: c.class, Path: pathOf(history, now, c.of, y.at), Last: "–"}
 		if len(history) > 0 {
 			if v := c.of(history[len(history)-1]); !math.IsNaN(v) {
 				l.Last = format(v)
@@ -130,7 +130,7 @@ func plotOf(title, none string, history []*api.Activity, now period,
 
 // pathOf draws one curve. It leaves a gap for times without samples, for example while the machine
 // was paused.
-func pathOf(history []*api.Activity, now period, of func(*api.Activity) float64,
+func pathOf(history []*api.Activity, now plotPeriod, of func(*api.Activity) float64,
 	at func(float64) float64) string {
 	var path strings.Builder
 	var before time.Time // the end of the last sample drawn; zero after a gap
@@ -154,12 +154,12 @@ func pathOf(history []*api.Activity, now period, of func(*api.Activity) float64,
 }
 
 // linear returns an axis from 0 to top.
-func linear(top float64, format func(float64) string) scale {
-	return scale{marks: []string{format(top), format(top / 2), "0"}, at: func(v float64) float64 { return v / top }}
+func linear(top float64, format func(float64) string) plotScale {
+	return plotScale{marks: []string{format(top), format(top / 2), "0"}, at: func(v float64) float64 { return v / top }}
 }
 
 // countScale returns a linear axis that ends at 2, 4, 10, 20, 40 and so on.
-func countScale(_, most float64) scale {
+func countScale(_, most float64) plotScale {
 	for top := 10.0; ; top *= 10 {
 		for _, part := range []float64{.2, .4, 1} {
 			if most <= top*part {
@@ -170,7 +170,7 @@ func countScale(_, most float64) scale {
 }
 
 // bytesScale returns a linear axis that ends at a power of two.
-func bytesScale(_, most float64) scale {
+func bytesScale(_, most float64) plotScale {
 	top := 1024.0
 	for top < most {
 		top *= 2
@@ -180,7 +180,7 @@ func bytesScale(_, most float64) scale {
 
 // timeScale returns a logarithmic axis with a mark for each power of ten, since the slowest requests may take
 // a thousand times as long as typical ones.
-func timeScale(least, most float64) scale {
+func timeScale(least, most float64) plotScale {
 	if most == 0 {
 		least, most = 1e5, 1e5
 	}
@@ -189,7 +189,7 @@ func timeScale(least, most float64) scale {
 		low--
 	}
 	high = max(high, low+2)
-	y := scale{at: func(v float64) float64 { return max(0, (math.Log10(v)-low)/(high-low)) }}
+	y := plotScale{at: func(v float64) float64 { return max(0, (math.Log10(v)-low)/(high-low)) }}
 	for mark := high; mark >= low; mark-- {
 		y.marks = append(y.marks, formatTime(math.Pow(10, mark)))
 	}

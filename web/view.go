@@ -30,36 +30,36 @@ const (
 	maxTargets  = 50
 )
 
-// view is the content of a page.
-type view struct {
+// pageView is the content of a page.
+type pageView struct {
 	At     string
-	Health health
+	Health healthView
 	// Status is nil if the process has no cluster status. Then the fields below are empty.
 	Status *api.StatusResponse
-	Places []place
-	Jobs   []job
+	Places []storageKind
+	Jobs   []jobView
 	More   int // jobs that are not in Jobs
 
 	Plots   []plot
 	PlotsAt string // the gateway that the plots describe
-	Volumes volumes
-	Volume  *row // the only volume that this page is about, or nil
+	Volumes volumePage
+	Volume  *volumeRow // the only volume that this page is about, or nil
 
-	Nodes     []node
+	Nodes     []nodeView
 	MoreNodes int
-	Marks     []mark
-	Gateways  []gateway
-	ISCSI     *iscsi
+	Marks     []fillMark
+	Gateways  []gatewayView
+	ISCSI     *iscsiView
 }
 
-type health struct {
+type healthView struct {
 	Level, Verdict string
 	Problems       []*api.Problem
 	More           int
 }
 
-func healthOf(problems []*api.Problem) health {
-	h := health{Level: levelOK}
+func healthOf(problems []*api.Problem) healthView {
+	h := healthView{Level: levelOK}
 	var errors, warnings []*api.Problem
 	for _, p := range problems {
 		if p.Severity == api.SeverityError {
@@ -78,15 +78,15 @@ func healthOf(problems []*api.Problem) health {
 	return h
 }
 
-// span is a part of a message. Messages have commands in backquotes.
-type span struct {
+// messageSpan is a part of a message. Messages have commands in backquotes.
+type messageSpan struct {
 	Text string
 	Code bool
 }
 
-func spansOf(message string) (out []span) {
+func spansOf(message string) (out []messageSpan) {
 	for i, text := range strings.Split(message, "`") {
-		out = append(out, span{text, i%2 == 1})
+		out = append(out, messageSpan{text, i%2 == 1})
 	}
 	return out
 }
@@ -100,18 +100,18 @@ func atMost[T any](all []T, n int) (first []T, more int) {
 func clockTime(t time.Time) string { return t.Format("15:04:05 MST") }
 
 // viewOf returns everything but the plots.
-func viewOf(c *cluster, history func(volume string) []*api.Activity, q query) *view {
+func viewOf(c *clusterState, history func(volume string) []*api.Activity, q pageQuery) *pageView {
 	s := c.status
-	v := &view{At: clockTime(c.at), Health: healthOf(s.Problems), Status: s}
+	v := &pageView{At: clockTime(c.at), Health: healthOf(s.Problems), Status: s}
 	all := rowsOf(s, c.activity, c.flags)
 	if q.volume != "" {
-		if i := slices.IndexFunc(all, func(r row) bool { return r.Name == q.volume }); i >= 0 {
+		if i := slices.IndexFunc(all, func(r volumeRow) bool { return r.Name == q.volume }); i >= 0 {
 			v.Volume = &all[i]
 			if !s.Partial {
 				v.Volume.Commands = c.flags.commandsOf(s, all[i].Volume)
 			}
 		} else {
-			v.Volume = &row{Volume: &api.Volume{Name: q.volume}, Missing: true}
+			v.Volume = &volumeRow{Volume: &api.Volume{Name: q.volume}, Missing: true}
 		}
 		return v
 	}
@@ -121,7 +121,7 @@ func viewOf(c *cluster, history func(volume string) []*api.Activity, q query) *v
 	for i := range v.Volumes.Rows {
 		v.Volumes.Rows[i].recall(history(v.Volumes.Rows[i].Id))
 	}
-	v.Places = placesOf(s)
+	v.Places = storageKindsOf(s)
 	v.Jobs, v.More = atMost(jobsOf(s), maxJobs)
 	v.Nodes, v.MoreNodes = atMost(nodesOf(s), maxNodes)
 	v.Marks = marksOf(s.Nodes)
@@ -130,8 +130,8 @@ func viewOf(c *cluster, history func(volume string) []*api.Activity, q query) *v
 	return v
 }
 
-// part is a piece of a bar. X and Width are in percent of the bar.
-type part struct {
+// barPart is a piece of a bar. X and Width are in percent of the bar.
+type barPart struct {
 	Class    string
 	X, Width float64
 }
@@ -140,14 +140,14 @@ type part struct {
 const leastPart = 1.0
 
 // barOf returns the parts of a bar. all is the amount that the whole length of the bar represents.
-func barOf(all int64, of ...amount) (parts []part) {
+func barOf(all int64, of ...amount) (parts []barPart) {
 	x := 0.0
 	for _, a := range of {
 		if a.bytes <= 0 || all <= 0 {
 			continue
 		}
 		width := min(100-x, max(leastPart, 100*float64(a.bytes)/float64(all)))
-		parts = append(parts, part{a.class, x, width})
+		parts = append(parts, barPart{a.class, x, width})
 		x += width
 	}
 	return parts
@@ -158,17 +158,18 @@ type amount struct {
 	bytes int64
 }
 
-// place is a kind of storage (memory, SSD, disks or object store), with how much data of all volumes it holds.
-type place struct {
+// storageKind is a kind of storage (memory, SSD, disks or object store), with how much data of all
+// volumes it holds.
+type storageKind struct {
 	Class, Name string
 	Text, Note  string
-	Parts       []part
+	Parts       []barPart
 }
 
-func placesOf(s *api.StatusResponse) (out []place) {
+func storageKindsOf(s *api.StatusResponse) (out []storageKind) {
 	cached := func(class, name string, held, room int64) {
 		if room > 0 {
-			out = append(out, place{class, name, units.FormatSize(held) + " of " + units.FormatSize(room),
+			out = append(out, storageKind{class, name, units.FormatSize(held) + " of " + units.FormatSize(room),
 				"copies, at this gateway", barOf(room, amount{class, held})})
 		}
 	}
@@ -185,7 +186,7 @@ func placesOf(s *api.StatusResponse) (out []place) {
 	}
 	if room > 0 {
 		note := cmp.Or(api.RoomForNewData(s.Nodes), "with all replicas")
-		out = append(out, place{"disk", "Disks", units.FormatSize(taken) + " of " + units.FormatSize(room), note,
+		out = append(out, storageKind{"disk", "Disks", units.FormatSize(taken) + " of " + units.FormatSize(room), note,
 			barOf(room, amount{"disk", taken})})
 	}
 	if store := api.TierURL(s.Nodes); store != "" {
@@ -200,27 +201,27 @@ func placesOf(s *api.StatusResponse) (out []place) {
 			share = fmt.Sprintf("%s, %.0f %% of all data",
 				units.FormatSize(cold), 100*float64(cold)/float64(hot+cold))
 		}
-		out = append(out, place{"store", "Object store", share, store, barOf(hot+cold, amount{"store", cold})})
+		out = append(out, storageKind{"store", "Object store", share, store, barOf(hot+cold, amount{"store", cold})})
 	}
 	return out
 }
 
-// query is what a reader wants to see.
-type query struct {
+// pageQuery is what a reader wants to see.
+type pageQuery struct {
 	volume string // the page of one volume
 	find   string // part of a name
 	sort   string
 	from   int // the first row
 }
 
-func askedBy(v url.Values) query {
-	q := query{volume: v.Get("volume"), find: strings.TrimSpace(v.Get("find")), sort: v.Get("sort")}
+func queryOf(v url.Values) pageQuery {
+	q := pageQuery{volume: v.Get("volume"), find: strings.TrimSpace(v.Get("find")), sort: v.Get("sort")}
 	q.from, _ = strconv.Atoi(v.Get("from")) // anything but a number means the first row
 	return q
 }
 
 // link returns the address of the page that shows q.
-func (q query) link() string {
+func (q pageQuery) link() string {
 	v := url.Values{}
 	for key, value := range map[string]string{"find": q.find, "sort": q.sort} {
 		if value != "" {

@@ -108,7 +108,7 @@ func (l *leaderTerm) queryUsage() {
 
 // uneven chooses a replica to move in order to even out the disks, and its destination.
 func (w *catalogView) uneven(f placement.Fill, disks []placement.Disk) (g meta.GroupMeta, r meta.ReplicaMeta,
-	at meta.Place,
+	at meta.ReplicaLocation,
 	ok bool) {
 	holders, index := make([]placement.Holder, len(disks)), map[block.DiskID]int{}
 	for i, d := range disks {
@@ -139,7 +139,7 @@ func (w *catalogView) uneven(f placement.Fill, disks []placement.Disk) (g meta.G
 	if !ok {
 		return g, r, at, false
 	}
-	g, at = w.groups[ids[m.Group]], meta.Place{Node: holders[m.To].Node, Disk: holders[m.To].Disk.Disk}
+	g, at = w.groups[ids[m.Group]], meta.ReplicaLocation{Node: holders[m.To].Node, Disk: holders[m.To].Disk.Disk}
 	i := slices.IndexFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Disk == holders[m.From].Disk.Disk })
 	return g, g.Replicas[i], at, true
 }

@@ -28,7 +28,7 @@ func (y *yard) addNode(zone string, tib ...int64) {
 	for i, size := range tib {
 		d := meta.DiskMeta{ID: block.DiskID{byte(n.ID), byte(i)}, CapacityBytes: size << 40}
 		n.Disks = append(n.Disks, d)
-		y.fill.Disks[d.ID] = placement.Space{RoomBytes: d.CapacityBytes}
+		y.fill.Disks[d.ID] = placement.Space{FreeBytes: d.CapacityBytes}
 	}
 	y.nodes[n.ID], y.live[n.ID] = n, true
 }
@@ -79,7 +79,7 @@ func (y *yard) gap() (most, least float64) {
 	held := y.held()
 	least = 1000
 	for d, s := range y.fill.Disks {
-		percent := 100 * float64(held[d]) / float64(s.RoomBytes)
+		percent := 100 * float64(held[d]) / float64(s.FreeBytes)
 		most, least = max(most, percent), min(least, percent)
 	}
 	return most, least
@@ -106,7 +106,7 @@ func (y *yard) rest() (moves, again int) {
 		var disks []placement.Disk
 		for held := y.held(); disks == nil; disks = y.disks(0, 2*DefaultMaxGroupsPerDisk, true) {
 			for d, s := range y.fill.Disks {
-				y.fill.Disks[d] = placement.Space{RoomBytes: s.RoomBytes, TakenBytes: held[d]}
+				y.fill.Disks[d] = placement.Space{FreeBytes: s.FreeBytes, TakenBytes: held[d]}
 			}
 		}
 		if g, r, at, ok := y.uneven(y.fill, disks); ok {
@@ -128,7 +128,7 @@ func (y *yard) rest() (moves, again int) {
 			if now := y.pairs(g); now > pairs {
 				y.t.Fatalf("group %d has %d pairs of replicas in one zone, and had %d", g.ID, now, pairs)
 			}
-			if held, room := y.held()[at.Disk], y.fill.Disks[at.Disk].RoomBytes; held*100 > room*90 {
+			if held, room := y.held()[at.Disk], y.fill.Disks[at.Disk].FreeBytes; held*100 > room*90 {
 				y.t.Fatalf("a disk is filled to %d %%", held*100/room)
 			}
 			if moves++; moves > 40*DefaultMaxGroupsPerDisk {
@@ -194,7 +194,7 @@ func TestDisksEvenOut(t *testing.T) {
 func (y *yard) stuck() {
 	held := y.held()
 	for _, to := range y.disks(0, 2*DefaultMaxGroupsPerDisk, true) {
-		room := float64(y.fill.Disks[to.Disk].RoomBytes)
+		room := float64(y.fill.Disks[to.Disk].FreeBytes)
 		for id, g := range y.groups {
 			bytes := float64(y.fill.Groups[id])
 			if slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Node == to.Node }) ||
@@ -202,7 +202,7 @@ func (y *yard) stuck() {
 				continue
 			}
 			for i, r := range g.Replicas {
-				had := float64(y.fill.Disks[r.Disk].RoomBytes)
+				had := float64(y.fill.Disks[r.Disk].FreeBytes)
 				gap := float64(held[r.Disk])/had - float64(held[to.Disk])/room
 				moved := g
 				moved.Replicas = slices.Clone(g.Replicas)

@@ -136,7 +136,7 @@ func (n *node) start() {
 		})
 	}
 	session = meta.NewSession(l, s, meta.NodeTTL, register, nil)
-	groups := meta.NewMirror(l, s, meta.GroupsPrefix, func(kv meta.KV) {
+	groups := meta.NewWatchCache(l, s, meta.GroupsPrefix, func(kv meta.KV) {
 		if g, err := meta.DecodeGroup(kv); kv.Exists() && err == nil {
 			n.obey(g)
 		}
@@ -253,7 +253,7 @@ func (n *node) DropInGroup(ctx context.Context, v meta.VolumeMeta, gen block.Gen
 func (n *node) NodeFill(_ context.Context, id block.NodeID, done func(placement.Fill, error)) {
 	f := placement.NewFill()
 	for _, d := range n.c.nodes[id-1].disks {
-		f.Disks[d.ID] = placement.Space{RoomBytes: d.CapacityBytes}
+		f.Disks[d.ID] = placement.Space{FreeBytes: d.CapacityBytes}
 	}
 	maps.Copy(f.Groups, n.c.sizes)
 	n.loop.After(time.Millisecond, func() { done(f, nil) })

@@ -117,7 +117,7 @@ type Coordinator struct {
 	session *meta.Session
 	// election follows the election key, so that the candidate can campaign as soon as the key is
 	// gone.
-	election    *meta.Mirror
+	election    *meta.WatchCache
 	nonce       uint64 // of the current campaign
 	campaigning bool
 	timer       uint64 // the latest timer set by campaignIn
@@ -187,7 +187,7 @@ func New(cfg Config) *Coordinator {
 	}
 	c := &Coordinator{cfg: cfg}
 	c.session = meta.NewSession(cfg.Loop, cfg.Store, meta.NodeTTL, func(meta.LeaseID) { c.campaign() }, c.depose)
-	c.election = meta.NewMirror(cfg.Loop, cfg.Store, meta.ElectionKey, func(kv meta.KV) {
+	c.election = meta.NewWatchCache(cfg.Loop, cfg.Store, meta.ElectionKey, func(kv meta.KV) {
 		if !kv.Exists() {
 			c.campaign()
 		}

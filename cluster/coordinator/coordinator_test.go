@@ -428,7 +428,7 @@ func script(c *cluster) (done func() bool, deleted func() meta.VolumeMeta) {
 // TestACrashAtEveryStep kills the leader at its n-th store call, before or after the call takes
 // effect. It does so for every n, until the script ends with fewer calls.
 func TestACrashAtEveryStep(t *testing.T) {
-	for _, fault := range []meta.Fault{meta.Refuse, meta.LoseAnswer} {
+	for _, fault := range []meta.Fault{meta.Refuse, meta.LoseResponse} {
 		for n := 1; ; n++ {
 			c := newCluster(t, uint64(n), 3)
 			leader := c.leader()
@@ -486,7 +486,7 @@ func TestFaultsEverywhere(t *testing.T) {
 				case 0:
 					return meta.Refuse
 				case 1:
-					return meta.LoseAnswer
+					return meta.LoseResponse
 				}
 				return meta.NoFault
 			})

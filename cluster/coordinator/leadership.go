@@ -21,9 +21,9 @@ type leaderTerm struct {
 	over   bool
 
 	view        *catalogView
-	watchCaches []*meta.Mirror
+	watchCaches []*meta.WatchCache
 	// groupKeys is the mirror of the groups. Unlike the view, it includes groups that have ended.
-	groupKeys *meta.Mirror
+	groupKeys *meta.WatchCache
 	// busy is true during a layout change and during the pause after a failed one. The function arrived is set
 	// once the change has succeeded. It reports whether the mirrors show the change yet.
 	busy            bool
@@ -68,7 +68,7 @@ func newLeadership(c *Coordinator, guard meta.Guard) *leaderTerm {
 		{meta.SnapshotsPrefix, l.snapshotsChanged},
 		{meta.VolumesPrefix, l.volumeChanged},
 	} {
-		l.watchCaches = append(l.watchCaches, meta.NewMirror(c.cfg.Loop, c.cfg.Store, m.prefix, func(kv meta.KV) {
+		l.watchCaches = append(l.watchCaches, meta.NewWatchCache(c.cfg.Loop, c.cfg.Store, m.prefix, func(kv meta.KV) {
 			if err := m.changed(kv); err != nil {
 				c.cfg.Log.Error("cannot read an entry in the catalog, which is ignored", "err", err)
 			}
@@ -115,7 +115,7 @@ func (l *leaderTerm) relist() {
 }
 
 // volumes returns the mirror of the volumes.
-func (l *leaderTerm) volumes() *meta.Mirror { return l.watchCaches[len(l.watchCaches)-1] }
+func (l *leaderTerm) volumes() *meta.WatchCache { return l.watchCaches[len(l.watchCaches)-1] }
 
 func (l *leaderTerm) ready() bool {
 	for _, m := range l.watchCaches {
@@ -316,7 +316,7 @@ func (l *leaderTerm) failed(what string, err error) bool {
 	return false
 }
 
-func (l *leaderTerm) createGroups(places [][]meta.Place) {
+func (l *leaderTerm) createGroups(places [][]meta.ReplicaLocation) {
 	var made []meta.GroupMeta
 	l.step("create groups", func() (err error) {
 		made, err = meta.CreateGroups(l.ctx, l.c.cfg.Store, l.guard, places)

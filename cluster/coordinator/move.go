@@ -26,7 +26,7 @@ func (l *leaderTerm) improve() {
 		g, want := l.view.groups[id], l.view.wanted(id)
 		leaving := slices.IndexFunc(g.Replicas,
 			func(r meta.ReplicaMeta) bool { return l.view.drains.Has(r.Node, r.Disk) })
-		if leaving < 0 && len(g.Replicas) >= want || !g.Whole() || !l.allBack(g) {
+		if leaving < 0 && len(g.Replicas) >= want || !g.Complete() || !l.allBack(g) {
 			continue
 		}
 		if targets == nil {
@@ -69,13 +69,13 @@ func (l *leaderTerm) grow(g meta.GroupMeta, want int, targets []placement.Disk) 
 	for _, r := range g.Replicas {
 		others = append(others, placement.Disk{Node: r.Node, Zone: l.view.nodes[r.Node].Zone, Disk: r.Disk})
 	}
-	var at []meta.Place
+	var at []meta.ReplicaLocation
 	for len(others) < want {
 		d, ok := placement.PlaceReplica(targets, others)
 		if !ok {
 			return false
 		}
-		others, at = append(others, d), append(at, meta.Place{Node: d.Node, Disk: d.Disk})
+		others, at = append(others, d), append(at, meta.ReplicaLocation{Node: d.Node, Disk: d.Disk})
 	}
 	l.c.cfg.Log.Info("adding replicas, since a volume wants more", "group", g.ID, "from", len(g.Replicas), "to", want)
 	l.c.tasksIssued += uint64(len(at))

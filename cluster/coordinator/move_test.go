@@ -50,7 +50,7 @@ func TestAVolumeGetsMoreReplicas(t *testing.T) {
 	c.until("all groups have three replicas", 30*time.Second, func() bool {
 		c.incoming()
 		for _, g := range c.groups() {
-			if !g.Whole() || len(g.Replicas) != 3 {
+			if !g.Complete() || len(g.Replicas) != 3 {
 				return false
 			}
 		}

@@ -19,7 +19,7 @@ const kinds = 3
 
 // layoutStep is the next step for a volume that lacks spans. Exactly one field is set.
 type layoutStep struct {
-	create  [][]meta.Place
+	create  [][]meta.ReplicaLocation
 	spans   [][]block.GroupID
 	waiting string
 }
@@ -77,11 +77,11 @@ func (w *catalogView) plan(v meta.VolumeMeta, maxGroupsPerDisk int) layoutStep {
 	return layoutStep{spans: spans}
 }
 
-func toLocations(groups [][]placement.Disk) [][]meta.Place {
-	out := make([][]meta.Place, len(groups))
+func toLocations(groups [][]placement.Disk) [][]meta.ReplicaLocation {
+	out := make([][]meta.ReplicaLocation, len(groups))
 	for i, g := range groups {
 		for _, d := range g {
-			out[i] = append(out[i], meta.Place{Node: d.Node, Disk: d.Disk})
+			out[i] = append(out[i], meta.ReplicaLocation{Node: d.Node, Disk: d.Disk})
 		}
 	}
 	return out

@@ -216,7 +216,8 @@ func (l *leaderTerm) sound() []placement.Disk {
 // locationFor chooses one of disks for the replica that replaces old, taking into account where the remaining
 // replicas are. It also excludes the nodes of other replicas that are gone: those replicas stay members until
 // they are replaced, their disks may come back, and a node can open only one replica of a group.
-func (l *leaderTerm) locationFor(g meta.GroupMeta, old meta.ReplicaMeta, disks []placement.Disk) (meta.Place, bool) {
+func (l *leaderTerm) locationFor(g meta.GroupMeta, old meta.ReplicaMeta, disks []placement.Disk) (meta.ReplicaLocation,
+	bool) {
 	var others []placement.Disk
 	for _, r := range g.Replicas {
 		if !l.gone(r) {
@@ -228,13 +229,14 @@ func (l *leaderTerm) locationFor(g meta.GroupMeta, old meta.ReplicaMeta, disks [
 			func(r meta.ReplicaMeta) bool { return r.Replica != old.Replica && r.Node == d.Node })
 	})
 	d, ok := placement.PlaceReplica(disks, others)
-	return meta.Place{Node: d.Node, Disk: d.Disk}, ok
+	return meta.ReplicaLocation{Node: d.Node, Disk: d.Disk}, ok
 }
 
 // replaceFunc is meta.ReplaceReplica or meta.BalanceReplica.
-type replaceFunc func(context.Context, meta.Store, meta.Guard, block.GroupID, uint64, block.ReplicaID, meta.Place) error
+type replaceFunc func(context.Context, meta.Store, meta.Guard, block.GroupID, uint64, block.ReplicaID,
+	meta.ReplicaLocation) error
 
-func (l *leaderTerm) replace(g meta.GroupMeta, old meta.ReplicaMeta, at meta.Place, order replaceFunc) {
+func (l *leaderTerm) replace(g meta.GroupMeta, old meta.ReplicaMeta, at meta.ReplicaLocation, order replaceFunc) {
 	l.c.tasksIssued++
 	l.step("replace a replica", func() error {
 		return order(l.ctx, l.c.cfg.Store, l.guard, g.ID, g.ConfVersion, old.Replica, at)

@@ -218,7 +218,7 @@ func TestAReplicaThatIsGoneBeforeItJoinsIsGivenUp(t *testing.T) {
 			}
 			c.until("the group is whole without it", time.Minute, func() bool {
 				gm := now()
-				return gm.Whole() && len(gm.Replicas) == 3 && gm.LastReplica > r.Replica
+				return gm.Complete() && len(gm.Replicas) == 3 && gm.LastReplica > r.Replica
 			})
 			c.check()
 		})
@@ -309,7 +309,7 @@ func TestADeposedCoordinatorReplacesNothing(t *testing.T) {
 	_, err := c.admin.Txn(background, meta.Txn{Then: []meta.Op{meta.Delete(meta.ElectionKey)}})
 	c.must(err)
 	now := campaign(2)
-	at := meta.Place{Node: 5, Disk: c.nodes[4].disks[0].ID}
+	at := meta.ReplicaLocation{Node: 5, Disk: c.nodes[4].disks[0].ID}
 	if err := meta.ReplaceReplica(background, c.admin, old, g.ID, g.ConfVersion, 1,
 		at); block.KindOf(err) != block.Fenced {
 		t.Errorf("the old one: %v", err)

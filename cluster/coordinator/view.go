@@ -143,7 +143,7 @@ func (w *catalogView) disks(members, most int, liveOnly bool) []placement.Disk {
 		for _, d := range n.Disks {
 			if !d.Failed && !d.Absent && !w.drains.Has(id, d.ID) {
 				out = append(out, placement.Disk{Node: id, Zone: n.Zone, Disk: d.ID, CapacityBytes: d.CapacityBytes,
-					Replicas: held[d.ID], Room: max(most-taken[d.ID], 0)})
+					Replicas: held[d.ID], FreeSpace: max(most-taken[d.ID], 0)})
 			}
 		}
 	}

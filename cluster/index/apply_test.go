@@ -527,8 +527,8 @@ func TestMovedTwice(t *testing.T) {
 		}
 		runs := g.scan(index.Query{Volume: vol, Generation: block.GenerationLatest, Count: 4})
 		want := []seglog.Location{{Segment: 8}, {Segment: 9}, {Segment: 8, Block: 3}}
-		if len(runs) != 3 || runs[0].Place.At != want[0] || runs[1].Place.At != want[1] ||
-			runs[2].Place.At != want[2] || runs[2].CRCs[0] != 4 {
+		if len(runs) != 3 || runs[0].Location.At != want[0] || runs[1].Location.At != want[1] ||
+			runs[2].Location.At != want[2] || runs[2].CRCs[0] != 4 {
 			t.Fatalf("merged %v: %+v", merged, runs)
 		}
 	}
@@ -674,11 +674,11 @@ func TestColdChunks(t *testing.T) {
 	g.want(wire.OutcomeApplied, g.next(write(1, 0, 0, 5)))
 	for range 2 {
 		runs := g.scan(index.Query{Volume: vol, Generation: block.GenerationLatest, Block: 4, Count: 4})
-		if len(runs) != 3 || runs[0].Count != 1 || runs[1].Place.Kind != index.KindLocal ||
+		if len(runs) != 3 || runs[0].Count != 1 || runs[1].Location.Kind != index.KindLocal ||
 			runs[2].Count != 2 || runs[2].CRCs[1] != 4 {
 			t.Fatalf("%+v", runs)
 		}
-		if p := runs[2].Place; p.Kind != index.KindCold || !p.Framed || p.Skip != 4 || p.Object != 1 ||
+		if p := runs[2].Location; p.Kind != index.KindCold || !p.Framed || p.Skip != 4 || p.Object != 1 ||
 			p.Offset != 77 || p.Stored != 9000 || p.Key != 3 {
 			t.Fatalf("%+v", p)
 		}

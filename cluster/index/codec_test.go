@@ -80,13 +80,13 @@ func TestKeysOfKindsAreApart(t *testing.T) {
 
 func FuzzDecodeExtent(f *testing.F) {
 	for _, e := range []storedExtent{
-		{count: 1, location: Place{At: seglog.Location{Segment: 1, Block: 2}}, crcs: []uint32{3}},
-		{count: 16, location: Place{At: seglog.Location{Segment: 1 << 30, Block: 60000}}, crcs: make([]uint32, 16)},
-		{count: 4, location: Place{Kind: KindZero}},
-		{count: 2, location: Place{At: seglog.Location{Segment: 5}, Framed: true, Skip: 3, Codec: 1, Key: 9,
+		{count: 1, location: Location{At: seglog.Location{Segment: 1, Block: 2}}, crcs: []uint32{3}},
+		{count: 16, location: Location{At: seglog.Location{Segment: 1 << 30, Block: 60000}}, crcs: make([]uint32, 16)},
+		{count: 4, location: Location{Kind: KindZero}},
+		{count: 2, location: Location{At: seglog.Location{Segment: 5}, Framed: true, Skip: 3, Codec: 1, Key: 9,
 			Stored: 777},
 			crcs: make([]uint32, 2)},
-		{count: 2, location: Place{Kind: KindCold, Framed: true, Object: 7, Offset: 1 << 20, Stored: 5000},
+		{count: 2, location: Location{Kind: KindCold, Framed: true, Object: 7, Offset: 1 << 20, Stored: 5000},
 			crcs: make([]uint32, 2)},
 	} {
 		f.Add(uint16(0), appendExtent(nil, &e))

@@ -82,11 +82,11 @@ func (r *Replica) applyForget(cmd *wire.Command, at block.Version) wire.Outcome 
 }
 
 // locate returns the place of block i of an extent.
-func (c *chunkDelta) locate(e *deltaExtent, i uint16) Place {
+func (c *chunkDelta) locate(e *deltaExtent, i uint16) Location {
 	if !e.cold() {
-		return Place{Kind: KindLocal, At: seglog.Location{Segment: e.segment, Block: e.at + i}}
+		return Location{Kind: KindLocal, At: seglog.Location{Segment: e.segment, Block: e.at + i}}
 	}
-	p := Place{Kind: KindCold, Framed: true, Skip: uint8(e.at%cellBlocks + i), Object: uint32(e.segment)}
+	p := Location{Kind: KindCold, Framed: true, Skip: uint8(e.at%cellBlocks + i), Object: uint32(e.segment)}
 	for j := range c.named {
 		if o := &c.named[j]; o.number == p.Object {
 			f := o.frames[e.at/cellBlocks]
@@ -149,8 +149,8 @@ func (r *Replica) ColdUsage(v block.VolumeID) int64 {
 	return 0
 }
 
-// Object returns the name of the cold object with the given number, which must come from Place.Object of one of
-// the look-up's runs. Like Load, it may block because it reads the store.
+// Object returns the name of the cold object with the given number, which must come from
+// Location.Object of one of the look-up's runs. Like Load, it may block because it reads the store.
 func (l *Lookup) Object(number uint32) (string, error) {
 	wanted := func(o coldObject) bool { return o.number == number }
 	i := slices.IndexFunc(l.named, wanted)

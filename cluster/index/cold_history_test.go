@@ -126,7 +126,7 @@ func (m *machine) checkOlder(id block.VolumeID, c block.Chunk, older []index.Old
 			m.check(l.Load())
 		}
 		for _, r := range l.Runs() {
-			local := r.State == block.Data && r.Place.Kind == index.KindLocal
+			local := r.State == block.Data && r.Location.Kind == index.KindLocal
 			for b := int(r.Block); local && b < int(r.Block)+int(r.Count); b++ {
 				if next := m.model.seen(id, int64(c)*block.BlocksPerChunk+int64(b), views[i+1]); next == nil ||
 					next.written != r.Written {
@@ -150,14 +150,14 @@ func (m *machine) forgetAgain() {
 
 // compareCold checks block i of a run that is in an object.
 func (m *machine) compareCold(p *pendingRead, run index.Run, i int, want seenBlock) {
-	name, err := p.lookup.Object(run.Place.Object)
+	name, err := p.lookup.Object(run.Location.Object)
 	m.check(err)
-	frame, ok := m.bucket[name][run.Place.Offset]
+	frame, ok := m.bucket[name][run.Location.Offset]
 	if !ok && p.late {
 		return // deleted since: a reader would look up again
 	}
-	if at := int(run.Place.Skip) + i; at >= len(frame) || frame[at] != want {
+	if at := int(run.Location.Skip) + i; at >= len(frame) || frame[at] != want {
 		m.t.Fatalf("%+v: block %d is said to be %d blocks into the frame at %d of %q, which holds %v", p.q,
-			int(run.Block)+i, at, run.Place.Offset, name, frame)
+			int(run.Block)+i, at, run.Location.Offset, name, frame)
 	}
 }

@@ -49,9 +49,9 @@ func (g *group) uploadView(name string, view block.Generation) wire.Command {
 	return back
 }
 
-func (g *group) locationOf(b block.Index) index.Place {
+func (g *group) locationOf(b block.Index) index.Location {
 	g.t.Helper()
-	return g.scan(index.Query{Volume: vol, Generation: block.GenerationLatest, Block: b, Count: 1})[0].Place
+	return g.scan(index.Query{Volume: vol, Generation: block.GenerationLatest, Block: b, Count: 1})[0].Location
 }
 
 func (g *group) storage() *index.Storage {

@@ -189,7 +189,7 @@ func (m *machine) copyStep() {
 // fetch copies a run of blocks from its place in the view, in two parts.
 func (m *machine) fetch(n *index.Need) {
 	rec := &n.Record
-	at, crcs, err := m.copying.view.Place(n.Key, n.Skip, uint8(len(rec.CRCs)))
+	at, crcs, err := m.copying.view.Locate(n.Key, n.Skip, uint8(len(rec.CRCs)))
 	m.check(err)
 	if fmt.Sprint(crcs) != fmt.Sprint(rec.CRCs) {
 		m.t.Fatalf("CRCs %x of a run, want %x", crcs, rec.CRCs)

@@ -146,7 +146,7 @@ func (x *indexRun) found() (ms []seglog.Move) {
 			if r.State != block.Data || i%3 == 0 {
 				continue
 			}
-			ms = append(ms, seglog.Move{From: r.Place.At, To: seglog.Location{Segment: x.moved, Block: at},
+			ms = append(ms, seglog.Move{From: r.Location.At, To: seglog.Location{Segment: x.moved, Block: at},
 				Record: seglog.Record{Key: key, Volume: vol, Chunk: c, Block: r.Block, Written: r.Written,
 					CRCs: slices.Clone(r.CRCs)}})
 			at += r.Count

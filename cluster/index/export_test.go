@@ -181,7 +181,7 @@ func (r *Replica) PutCold(id block.VolumeID, c block.Chunk, b uint16, written, c
 	batch := r.db.store.NewBatch()
 	batch.Set(appendExtentKey(nil, r.local, extentKey{v.number, c, b, 0, written, false}),
 		appendExtent(nil, &storedExtent{count: 4,
-			location: Place{Kind: KindCold, Framed: true, Skip: 2, Codec: 1, Key: 3, Stored: 9000, Object: 1,
+			location: Location{Kind: KindCold, Framed: true, Skip: 2, Codec: 1, Key: 3, Stored: 9000, Object: 1,
 				Offset: 77},
 			crcs: []uint32{1, 2, 3, 4}}))
 	batch.Set(appendChunkKey(nil, r.local, v.number, c),

@@ -324,11 +324,11 @@ func (m *machine) compare(p *pendingRead) {
 			if want == nil || got != *want {
 				m.t.Fatalf("%+v: block %d is of %v, want %v", p.q, at-1, &got, want)
 			}
-			if run.Place.Kind == index.KindCold {
+			if run.Location.Kind == index.KindCold {
 				m.compareCold(p, run, i, got)
 				continue
 			}
-			l := seglog.Location{Segment: run.Place.At.Segment, Block: run.Place.At.Block + uint16(i)}
+			l := seglog.Location{Segment: run.Location.At.Segment, Block: run.Location.At.Block + uint16(i)}
 			holds := content{p.key, p.q.Volume, int64(p.q.Chunk)*block.BlocksPerChunk + int64(p.q.Block) + int64(at-1),
 				got}
 			if m.disk[l] != holds {
@@ -680,7 +680,7 @@ func (m *machine) ownUsage() {
 					m.check(l.Load())
 				}
 				for _, run := range l.Runs() {
-					if run.State == block.Data && run.Place.Kind == index.KindLocal {
+					if run.State == block.Data && run.Location.Kind == index.KindLocal {
 						want += int64(run.Count) * block.Size
 					}
 				}

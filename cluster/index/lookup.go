@@ -19,8 +19,8 @@ const (
 	KindCold Kind = 2
 )
 
-// Place describes where a run's bytes are stored.
-type Place struct {
+// Location describes where a run's bytes are stored.
+type Location struct {
 	Kind Kind
 	// At is the location of the first block (KindLocal).
 	At seglog.Location
@@ -52,7 +52,7 @@ type Run struct {
 	State block.ExtentState
 	// The remaining fields are only set for data: its place, one CRC per block, and the command
 	// that wrote it.
-	Place      Place
+	Location   Location
 	CRCs       []uint32
 	Generation block.Generation
 	Written    block.Version
@@ -60,7 +60,8 @@ type Run struct {
 
 // Part returns count blocks of a run of data, starting skip blocks into it.
 func (r Run) Part(skip, count uint16) Run {
-	r.Block, r.Count, r.Place, r.CRCs = r.Block+block.Index(skip), count, r.Place.forward(skip), r.CRCs[skip:][:count]
+	r.Block, r.Count, r.Location, r.CRCs = r.Block+block.Index(skip), count, r.Location.forward(skip),
+		r.CRCs[skip:][:count]
 	return r
 }
 
@@ -94,7 +95,7 @@ type blockVersion struct {
 	main     bool // data of the main range, so the older range has no newer version
 	gen      block.Generation
 	written  block.Version
-	location Place
+	location Location
 	crc      uint32
 }
 
@@ -281,7 +282,7 @@ func (l *Lookup) Runs() []Run {
 		run := Run{Block: b, Count: 1, State: s.extentState()}
 		if s.state == slotData {
 			l.crcs = append(l.crcs, s.crc)
-			run.Place, run.CRCs, run.Generation, run.Written = s.location, l.crcs[len(l.crcs)-1:], s.gen, s.written
+			run.Location, run.CRCs, run.Generation, run.Written = s.location, l.crcs[len(l.crcs)-1:], s.gen, s.written
 		}
 		l.runs = append(l.runs, run)
 	}
@@ -304,7 +305,7 @@ func (r *Run) extend(s *blockVersion) bool {
 		return false
 	}
 	if s.state == slotData && (r.Written != s.written || r.Generation != s.gen ||
-		r.Place.forward(r.Count) != s.location) {
+		r.Location.forward(r.Count) != s.location) {
 		return false
 	}
 	r.Count++

@@ -453,7 +453,7 @@ func (m *storeMerger) writeFrozen(volume uint32, c block.Chunk, base uint16, d *
 		}
 	}
 	locateRuns(live, k.inOlderRange>>k.from, func(from, n uint8, older bool) {
-		s := storedExtent{count: n, location: Place{Kind: KindZero}}
+		s := storedExtent{count: n, location: Location{Kind: KindZero}}
 		if !e.zero() {
 			s.location = d.locate(e, uint16(from))
 			s.crcs = d.crcsOf(e)[from : from+n]

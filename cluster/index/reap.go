@@ -217,7 +217,7 @@ func (m *storeMerger) leaveZeros(s *reapStep, c block.Chunk, base uint16) {
 func (m *storeMerger) putZeros(volume uint32, c block.Chunk, base uint16, v rangeMask) {
 	runs(v.blocks, func(from, n uint8) {
 		m.put(extentKey{volume, c, base + uint16(from), v.gen, v.written, false},
-			&storedExtent{count: n, location: Place{Kind: KindZero}})
+			&storedExtent{count: n, location: Location{Kind: KindZero}})
 	})
 }
 

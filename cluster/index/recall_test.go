@@ -18,7 +18,7 @@ import (
 func recallOf(id block.VolumeID, c block.Chunk, at block.Version, runs []index.Run) *wire.Command {
 	cmd := &wire.Command{Type: wire.CmdRecall, Volume: id, Chunk: c, Recall: &wire.Recall{Version: at}}
 	for _, run := range runs {
-		for done := uint16(0); run.Place.Kind == index.KindCold && done < run.Count; {
+		for done := uint16(0); run.Location.Kind == index.KindCold && done < run.Count; {
 			first := run.Block + block.Index(done)
 			n := min(run.Count-done, 16-uint16(first)%16)
 			if len(cmd.CRCs)+int(n) > segmentBlocks {

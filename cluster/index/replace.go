@@ -439,8 +439,8 @@ func (m *storeMerger) locateCopy(e *copyExtent, from, n uint8, own []uint16) (pa
 			}
 		}
 		if b == from {
-			part.location = Place{Kind: KindLocal, At: at}
-		} else if part.location.forward(uint16(b-from)) != (Place{Kind: KindLocal, At: at}) {
+			part.location = Location{Kind: KindLocal, At: at}
+		} else if part.location.forward(uint16(b-from)) != (Location{Kind: KindLocal, At: at}) {
 			break
 		}
 		part.count++

@@ -134,8 +134,8 @@ type Pending struct {
 	Bytes int64
 	// Entries counts the entries applied since the last checkpoint began.
 	Entries uint64
-	// Cooled means that chunks became cold. The next checkpoint frees their blocks.
-	Cooled bool
+	// Offloaded means that chunks became cold. The next checkpoint frees their blocks.
+	Offloaded bool
 	// Markers counts the range markers that wait to be reaped, and the volumes that wait to be swept.
 	Markers int
 	// Busy means that a job of the replica is in flight.
@@ -144,7 +144,7 @@ type Pending struct {
 
 // Pending returns the figures from which the node decides when to checkpoint and when to reap.
 func (r *Replica) Pending() Pending {
-	return Pending{Updates: r.updates, Bytes: r.bytes + r.frozenBytes, Entries: r.entries, Cooled: r.offloaded,
+	return Pending{Updates: r.updates, Bytes: r.bytes + r.frozenBytes, Entries: r.entries, Offloaded: r.offloaded,
 		Markers: r.spans + r.sweeps, Busy: r.busy}
 }
 

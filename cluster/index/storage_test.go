@@ -42,7 +42,7 @@ func TestSnapshotBecomesCold(t *testing.T) {
 		if g.writtenAt(0, 0) != 0 || g.writtenAt(0, 1) != written {
 			t.Error("the volume shows the blocks of its snapshot")
 		}
-		if r := g.scan(index.Query{Volume: vol, Generation: 1, Count: 1})[0]; r.Place.Kind != index.KindCold {
+		if r := g.scan(index.Query{Volume: vol, Generation: 1, Count: 1})[0]; r.Location.Kind != index.KindCold {
 			t.Errorf("the snapshot has %+v", r)
 		}
 		if g.r.Unmerged() {

@@ -52,7 +52,7 @@ func corrupt(what string, p []byte) error {
 // storedExtent is a decoded extent value.
 type storedExtent struct {
 	count    uint8 // blocks, 1..16
-	location Place
+	location Location
 	crcs     []uint32 // one per block; nil for zeros
 }
 
@@ -169,7 +169,7 @@ func (e *storedExtent) part(from, n uint8) storedExtent {
 func (e *storedExtent) hasLiveBits() bool { return e.location.Kind == KindLocal && !e.location.Framed }
 
 // forward returns the place of the block that is n blocks further on.
-func (p Place) forward(n uint16) Place {
+func (p Location) forward(n uint16) Location {
 	switch {
 	case p.Framed:
 		p.Skip += uint8(n)

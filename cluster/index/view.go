@@ -50,7 +50,7 @@ func (r *Replica) DataBytes() int64 {
 	return n
 }
 
-// Release ends the use of v. It is called on the Loop, when Scan and Place are not running.
+// Release ends the use of v. It is called on the Loop, when Scan and Locate are not running.
 func (v *View) Release() { v.db.release(v.snap) }
 
 // copied reports whether records of a kind are sent to other replicas.
@@ -95,11 +95,11 @@ func appendLocal(dst []byte, l localID, key []byte) []byte {
 	return append(appendHead(dst, l, 0)[:headLen-1], key...)
 }
 
-// Place returns the location and the CRCs of part of an extent. The part begins skip blocks into the extent
+// Locate returns the location and the CRCs of part of an extent. The part begins skip blocks into the extent
 // and is count blocks long. key is the extent's key as in a Record. Place blocks and may be called off the
 // Loop. It fails with NotFound if there is no such extent, and with Invalid if the key is malformed, or if the part
 // is empty, exceeds the extent or is not stored as plain blocks on this disk.
-func (v *View) Place(key []byte, skip, count uint8) (at seglog.Location, crcs []uint32, err error) {
+func (v *View) Locate(key []byte, skip, count uint8) (at seglog.Location, crcs []uint32, err error) {
 	full := appendLocal(nil, v.local, key)
 	k, ok := decodeExtentKey(full)
 	if !ok {

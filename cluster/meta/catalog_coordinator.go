@@ -47,8 +47,8 @@ func Campaign(ctx context.Context, s Store, node block.NodeID, nonce uint64,
 	return Guard{created: kv.Created, value: value}, true, nil
 }
 
-// Place is where a replica of a new group is created.
-type Place struct {
+// ReplicaLocation is where a replica of a new group is created.
+type ReplicaLocation struct {
 	Node block.NodeID
 	Disk block.DiskID
 }
@@ -60,7 +60,7 @@ const MaxNewGroups = MaxTxnOps - 8
 // replica ids start at 1. The nodes then create the replicas and acknowledge them. If CreateGroups
 // fails with Unavailable, the groups may have been created anyway. List the groups before retrying, because
 // another call would create additional ones.
-func CreateGroups(ctx context.Context, s Store, g Guard, places [][]Place) ([]GroupMeta, error) {
+func CreateGroups(ctx context.Context, s Store, g Guard, places [][]ReplicaLocation) ([]GroupMeta, error) {
 	if len(places) > MaxNewGroups {
 		return nil, block.Errorf(block.Internal, "%d new groups in one transaction, the limit is %d",
 			len(places), MaxNewGroups)

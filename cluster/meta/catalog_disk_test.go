@@ -19,7 +19,7 @@ func TestRemoveDiskCountsNodesThatAreDown(t *testing.T) {
 	err = meta.RemoveDisk(ctx, f.s, block.DiskID{3}, false)
 	f.want(err, block.Busy, "nodes that are down (2)")
 	f.want(err, block.Busy, "demo")
-	if g := f.group(1); !g.Whole() {
+	if g := f.group(1); !g.Complete() {
 		t.Fatalf("after the refusal: %+v", g)
 	}
 	_, err = f.s.Txn(ctx, meta.Txn{Then: []meta.Op{meta.Put(meta.LiveKey(2), []byte(`{"v":1}`), 0)}})

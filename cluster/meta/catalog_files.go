@@ -28,11 +28,11 @@ const (
 
 // FileServer is the last report of a server of a shared file system.
 type FileServer struct {
-	Addr    string `json:"addr"`
-	Host    string `json:"host"`
-	Role    string `json:"role"`
-	Problem string `json:"problem,omitempty"`
-	Tenure  uint64 `json:"tenure,omitempty"`
+	Addr        string `json:"addr"`
+	Host        string `json:"host"`
+	Role        string `json:"role"`
+	Problem     string `json:"problem,omitempty"`
+	AttachEpoch uint64 `json:"tenure,omitempty"`
 	// Heard is the time of the report, in seconds since 1970.
 	Heard     int64  `json:"heard"`
 	SizeBytes int64  `json:"size,omitempty"`
@@ -89,7 +89,8 @@ func (m *FilesMeta) Report(r FileServer, now time.Time) bool {
 	same := func(s FileServer) bool { return s.Addr == r.Addr && s.Host == r.Host }
 	if i := slices.IndexFunc(m.Servers, same); i >= 0 {
 		was := m.Servers[i]
-		if was.Role == r.Role && was.Tenure == r.Tenure && was.Hosts == r.Hosts && was.SizeBytes == r.SizeBytes &&
+		if was.Role == r.Role && was.AttachEpoch == r.AttachEpoch && was.Hosts == r.Hosts &&
+			was.SizeBytes == r.SizeBytes &&
 			was.Problem == r.Problem && was.Age(now).Abs() < fileServerRefresh {
 			return false
 		}

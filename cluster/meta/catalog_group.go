@@ -15,15 +15,17 @@ import (
 // The node at that place then creates the replica. After that the group's leader makes it a member
 // and calls EndReplacement.
 func ReplaceReplica(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, old block.ReplicaID,
-	at Place) error {
-	return writeReplicaTasks(ctx, s, g, id, conf, []Place{at}, func(gm *GroupMeta) bool { return gm.leave(old, false) })
+	at ReplicaLocation) error {
+	return writeReplicaTasks(ctx, s, g, id, conf, []ReplicaLocation{at},
+		func(gm *GroupMeta) bool { return gm.leave(old, false) })
 }
 
 // BalanceReplica is like ReplaceReplica, but nothing is wrong with the old replica (see
 // ReplicaMeta.Balance). All nodes must know feature.Balance.
 func BalanceReplica(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, old block.ReplicaID,
-	at Place) error {
-	return writeReplicaTasks(ctx, s, g, id, conf, []Place{at}, func(gm *GroupMeta) bool { return gm.leave(old, true) })
+	at ReplicaLocation) error {
+	return writeReplicaTasks(ctx, s, g, id, conf, []ReplicaLocation{at},
+		func(gm *GroupMeta) bool { return gm.leave(old, true) })
 }
 
 // leave marks a replica as Leaving. It returns false if the group does not have it.
@@ -37,13 +39,13 @@ func (g *GroupMeta) leave(old block.ReplicaID, balance bool) bool {
 
 // AddReplicas orders more replicas, one at each place, for a group that has lost none. Otherwise it is
 // like ReplaceReplica.
-func AddReplicas(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, at []Place) error {
+func AddReplicas(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, at []ReplicaLocation) error {
 	return writeReplicaTasks(ctx, s, g, id, conf, at, func(*GroupMeta) bool { return true })
 }
 
 // writeReplicaTasks writes an order for one new replica at each of the given places. The callback leave
 // marks the members that are to be replaced. If it returns false, nothing is ordered.
-func writeReplicaTasks(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, at []Place,
+func writeReplicaTasks(ctx context.Context, s Store, g Guard, id block.GroupID, conf uint64, at []ReplicaLocation,
 	leave func(*GroupMeta) bool) error {
 	return attempt(ctx, "order a replica", func() (bool, error) {
 		gm, kv, err := readGroup(ctx, s, id)

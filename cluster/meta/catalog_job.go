@@ -61,11 +61,12 @@ type JobCursor struct {
 	// Snapshot is what a revert goes back to, as two UUIDs: VOLUME@SNAPSHOT. The volume's mark has its Generation.
 	Snapshot   string           `json:"snapshot,omitempty"`
 	Generation block.Generation `json:"gen,omitempty"`
-	// Room is the size of the cache that is warmed.
-	Room int64 `json:"room,omitempty"`
-	// Order tells the nodes one offload or recall from another. Drained means that they last had nothing left to move.
-	Order   block.Nonce `json:"order,omitempty,string"`
-	Drained bool        `json:"drained,omitempty"`
+	// FreeSpace is the size of the cache that is warmed.
+	FreeSpace int64 `json:"room,omitempty"`
+	// RequestID tells the nodes one offload or recall from another. Drained means that they last had
+	// nothing left to move.
+	RequestID block.Nonce `json:"order,omitempty,string"`
+	Drained   bool        `json:"drained,omitempty"`
 }
 
 // JobClaim says who runs a job. Its key is bound to a lease.

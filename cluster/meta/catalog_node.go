@@ -182,7 +182,7 @@ func RegisterGateway(ctx context.Context, s Store, g GatewayMeta, lease LeaseID)
 				return false, err
 			}
 			same := old.Incarnation == g.Incarnation ||
-				g.Folder != "" && g.Boot != "" && old.Folder == g.Folder && old.Boot == g.Boot
+				g.Dir != "" && g.Boot != "" && old.Dir == g.Dir && old.Boot == g.Boot
 			if !same {
 				return false, block.Errorf(block.Busy,
 					"gateway %q is running already, at %s: give this one another id, or stop that one and wait %v",

@@ -57,8 +57,8 @@ func AcquireOwner(ctx context.Context, s Store, id block.VolumeID, o OwnerMeta, 
 				out = Acquired{Volume: v, Owner: old, Wait: v.Forced}
 				return true, nil
 			}
-			proved := old.Gateway == o.Gateway && o.Boot != "" && o.Folder != "" && old.Boot == o.Boot &&
-				old.Folder == o.Folder
+			proved := old.Gateway == o.Gateway && o.Boot != "" && o.Dir != "" && old.Boot == o.Boot &&
+				old.Dir == o.Dir
 			if !proved {
 				return false, block.Errorf(block.Busy,
 					"volume %q is attached to gateway %q at %s: disconnect its clients, or detach it with `firn detach %s`",
@@ -261,7 +261,7 @@ func ForceOwner(ctx context.Context, s Store, id block.VolumeID, nonce block.Non
 				return false, err
 			}
 		case v.Holder != 0:
-			out = OwnerMeta{Gateway: v.HolderGateway, Nonce: v.Holder, Epoch: v.Epoch, Folder: v.HolderFolder}
+			out = OwnerMeta{Gateway: v.HolderGateway, Nonce: v.Holder, Epoch: v.Epoch, Dir: v.HolderDir}
 		default:
 			return false, block.Errorf(block.NotFound, "volume %q is not attached", v.Name)
 		}

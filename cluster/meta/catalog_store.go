@@ -34,8 +34,8 @@ type StoreMeta struct {
 // StoreHome is a place where a node runs.
 type StoreHome struct {
 	// Marks identify the machine and the folders. Two copies of a folder have no mark in common.
-	Marks []string `json:"marks"`
-	Place string   `json:"place"` // for operators
+	Marks    []string `json:"marks"`
+	Location string   `json:"place"` // for operators
 }
 
 // StoreMove is a change of a node's home.
@@ -60,7 +60,7 @@ func (m *StoreMeta) Enter(id string, node block.NodeID, home StoreHome, fresh bo
 		if m.Moves == nil {
 			m.Moves = map[block.NodeID]StoreMove{}
 		}
-		m.Moves[node] = StoreMove{was.Place, home.Place}
+		m.Moves[node] = StoreMove{was.Location, home.Location}
 	}
 	if m.Homes == nil {
 		m.Homes = map[block.NodeID]StoreHome{}

@@ -294,7 +294,7 @@ func TestGroupIDsAreNeverReused(t *testing.T) {
 	f := newFixture(t, 1)
 	g, _, err := meta.Campaign(ctx, f.s, 1, 7, f.lease(time.Hour))
 	f.ok(err)
-	place := [][]meta.Place{{{Node: 1, Disk: block.DiskID{1}}}}
+	place := [][]meta.ReplicaLocation{{{Node: 1, Disk: block.DiskID{1}}}}
 	made, err := meta.CreateGroups(ctx, f.s, g, append(place, place...))
 	f.ok(err)
 	if made[0].ID != 1 || made[1].ID != 2 || made[0].Replicas[0].Replica != 1 || made[0].Created() {
@@ -346,7 +346,7 @@ func TestRenameVolume(t *testing.T) {
 
 func owner(gateway string, nonce block.Nonce) meta.OwnerMeta {
 	return meta.OwnerMeta{Gateway: gateway, Nonce: nonce, Addr: gateway + ":10809", Boot: "boot-" + gateway,
-		Folder: "folder-" + gateway}
+		Dir: "folder-" + gateway}
 }
 
 func TestOwnership(t *testing.T) {
@@ -383,7 +383,7 @@ func TestOwnership(t *testing.T) {
 	_, err = meta.UpdateVolume(ctx, f.s, v.ID, 1, func(*meta.VolumeMeta) error { return nil })
 	f.want(err, block.Fenced, "taken")
 	unproved := owner("g1", 4)
-	unproved.Folder = ""
+	unproved.Dir = ""
 	_, err = meta.AcquireOwner(ctx, f.s, v.ID, unproved, f.lease(time.Hour))
 	f.want(err, block.Busy, "g1")
 
@@ -625,7 +625,7 @@ func TestEveryAnswerMayBeLost(t *testing.T) {
 		calls := 0
 		f.s.Inject(func(meta.Call) meta.Fault {
 			if calls++; calls == n {
-				return meta.LoseAnswer
+				return meta.LoseResponse
 			}
 			return meta.NoFault
 		})
@@ -669,7 +669,7 @@ func TestDamagedCountsDisksThatAreOut(t *testing.T) {
 			g, _, err := meta.Campaign(ctx, f.s, 1, 7, f.lease(time.Hour))
 			f.ok(err)
 			made, err := meta.CreateGroups(ctx, f.s, g,
-				[][]meta.Place{{{Node: 1, Disk: block.DiskID{1}}, {Node: 2, Disk: block.DiskID{2}},
+				[][]meta.ReplicaLocation{{{Node: 1, Disk: block.DiskID{1}}, {Node: 2, Disk: block.DiskID{2}},
 					{Node: 3, Disk: block.DiskID{3}}}})
 			f.ok(err)
 			first := made[0].Replicas[0]

@@ -63,10 +63,10 @@ func TestEtcdGoesAwayAndComesBack(t *testing.T) {
 		_, err := s.Txn(ctx, meta.Txn{Then: []meta.Op{meta.Put(key, []byte("v"), 0)}})
 		return err
 	}
-	var m *meta.Mirror
+	var m *meta.WatchCache
 	var session *meta.Session
 	l.Call(func() {
-		m = meta.NewMirror(l, s, "/t/", func(meta.KV) {}, nil)
+		m = meta.NewWatchCache(l, s, "/t/", func(meta.KV) {}, nil)
 		m.Start(ctx)
 		session = meta.NewSession(l, s, meta.OwnerTTL, func(meta.LeaseID) {}, nil)
 		session.Start(ctx)
@@ -170,9 +170,9 @@ func followsARestore(t *testing.T, quiet bool) {
 	if quiet {
 		change()
 	}
-	var m *meta.Mirror
+	var m *meta.WatchCache
 	l.Call(func() {
-		m = meta.NewMirror(l, s, "/t/", func(meta.KV) {}, nil)
+		m = meta.NewWatchCache(l, s, "/t/", func(meta.KV) {}, nil)
 		m.Start(ctx)
 	})
 	if !quiet {

@@ -216,8 +216,8 @@ const (
 	NoFault Fault = iota
 	// Refuse fails the call with Unavailable before it has any effect.
 	Refuse
-	// LoseAnswer runs the call, then fails it with Unavailable.
-	LoseAnswer
+	// LoseResponse runs the call, then fails it with Unavailable.
+	LoseResponse
 )
 
 // MemClient is one process's connection to a Mem.
@@ -286,7 +286,7 @@ func (c *MemClient) do(ctx context.Context, call Call, what string, fn func(m *M
 	if err := fn(m); err != nil {
 		return err
 	}
-	if fault == LoseAnswer {
+	if fault == LoseResponse {
 		return away
 	}
 	return nil

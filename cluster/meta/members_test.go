@@ -50,7 +50,7 @@ type members struct {
 	store      *meta.Etcd
 	loop       *loop.System
 	kind       metatest.Kind
-	watchCache *meta.Mirror
+	watchCache *meta.WatchCache
 	session    *meta.Session
 	lost       int // leases; used on the loop
 	next       atomic.Int64
@@ -81,7 +81,7 @@ func startMembers(t *testing.T) *members {
 	t.Cleanup(func() { m.store.Close() })
 	m.kind = onSystem(m.loop, nil)
 	m.loop.Call(func() {
-		m.watchCache = meta.NewMirror(m.loop, m.store, "/t/", func(meta.KV) {}, nil)
+		m.watchCache = meta.NewWatchCache(m.loop, m.store, "/t/", func(meta.KV) {}, nil)
 		m.watchCache.Start(ctx)
 		m.session = meta.NewSession(m.loop, m.store, meta.OwnerTTL, func(meta.LeaseID) {}, func() { m.lost++ })
 		m.session.Start(ctx)

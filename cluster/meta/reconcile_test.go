@@ -48,7 +48,7 @@ func TestReconcileGroup(t *testing.T) {
 	check := func(f *fixture, removed ...meta.MemberMeta) {
 		f.Helper()
 		g := f.group(1)
-		if !g.Whole() || g.ConfVersion != 40 || g.LastReplica < 4 ||
+		if !g.Complete() || g.ConfVersion != 40 || g.LastReplica < 4 ||
 			!slices.Equal(g.BirthMembers(), now.Born) || g.Era != 1 {
 			f.Errorf("%+v", g)
 		}

@@ -168,7 +168,7 @@ func (r *VolumeRecord) raise(v *VolumeMeta) error {
 		owner := OwnerMeta{Nonce: r.Nonce}
 		if was, err := r.decode(v.ID); err == nil {
 			if was.Holder == r.Nonce {
-				owner.Gateway, owner.Folder = was.HolderGateway, was.HolderFolder
+				owner.Gateway, owner.Dir = was.HolderGateway, was.HolderDir
 			}
 			v.Closed = v.Closed || was.Closed
 			if was.Admission.Since >= v.Admission.Since {

@@ -148,7 +148,7 @@ func TestAMirrorAlwaysArrives(t *testing.T) {
 		admin, client := m.Client(), m.Client()
 		l := w.NewLoop(func(loop.Class, *rand.Rand) time.Duration { return 50 * time.Millisecond })
 		told := map[string]string{}
-		mirror := meta.NewMirror(l, client, "/m/", func(kv meta.KV) {
+		mirror := meta.NewWatchCache(l, client, "/m/", func(kv meta.KV) {
 			if kv.Exists() {
 				told[kv.Key] = string(kv.Value)
 			} else if _, had := told[kv.Key]; !had {
@@ -216,9 +216,9 @@ func TestAStoppedMirrorIsSilent(t *testing.T) {
 			}
 		}
 		l := w.NewLoop(nil)
-		var mirror *meta.Mirror
+		var mirror *meta.WatchCache
 		stopped, calls := false, 0
-		mirror = meta.NewMirror(l, s, "/m/", func(meta.KV) {
+		mirror = meta.NewWatchCache(l, s, "/m/", func(meta.KV) {
 			if stopped {
 				t.Fatal("a stopped mirror spoke")
 			}

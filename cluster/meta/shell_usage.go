@@ -24,7 +24,7 @@ type Usage struct {
 	Alarms []string
 	// Version is the lowest version among the etcd members, such as 3.5.21.
 	Version string
-	// Embedded means that etcd runs in this process, which calls MakeRoom.
+	// Embedded means that etcd runs in this process, which calls FreeUpSpace.
 	Embedded bool
 	// Unnamed lists the addresses of the other etcd members, if this process was configured with only
 	// one member's address.
@@ -165,11 +165,11 @@ func (e *Etcd) embedded() bool {
 	return len(e.members) == 1 && len(e.members[0].Endpoints()) == 0
 }
 
-// MakeRoom keeps an embedded etcd below its quota, since no operator can reach it. Once Usage.Alarm is
+// FreeUpSpace keeps an embedded etcd below its quota, since no operator can reach it. Once Usage.Alarm is
 // true, it compacts and defragments the database and clears the alarm. The callback defragment must call
 // the server directly, since the client's Defragment does not work with an embedded etcd. The result shrunk
 // is true if the database was rewritten to a new file.
-func (e *Etcd) MakeRoom(ctx context.Context, defragment func() error) (shrunk bool, err error) {
+func (e *Etcd) FreeUpSpace(ctx context.Context, defragment func() error) (shrunk bool, err error) {
 	u, err := e.Usage(ctx)
 	if err != nil || !u.Alarm() {
 		return false, err

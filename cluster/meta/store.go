@@ -9,7 +9,7 @@
 // functions that read and change them. Each change is one transaction or a retried compare-and-set.
 // These functions block, take a context first, and are meant to run inside a Loop's Do(loop.Meta,
 // ...). Most users also need two cores that live on a Loop: Session, a lease that is kept alive,
-// and Mirror, a copy of a prefix that a watch keeps up to date.
+// and WatchCache, a copy of a prefix that a watch keeps up to date.
 //
 // Rules for the whole package:
 //   - Watches are hints. A decision based on a watch or a list is written by a transaction that

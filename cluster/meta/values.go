@@ -68,9 +68,9 @@ type VolumeMeta struct {
 	// takes it. It outlasts the owner key: after its lease expires, the owner may write the key again,
 	// and its clients may still be using the volume. 0 means nobody.
 	Holder block.Nonce `json:"holder,omitempty,string"`
-	// HolderGateway and HolderFolder are that owner's OwnerMeta.Gateway and OwnerMeta.Folder.
+	// HolderGateway and HolderDir are that owner's OwnerMeta.Gateway and OwnerMeta.Dir.
 	HolderGateway string `json:"holder_gateway,omitempty"`
-	HolderFolder  string `json:"holder_folder,omitempty"`
+	HolderDir     string `json:"holder_folder,omitempty"`
 	// Unfinished is set by an import or a restore that creates the volume, and cleared by the next rename.
 	Unfinished bool `json:"unfinished,omitempty"`
 	// Trash is set while the volume is in the trash.
@@ -125,12 +125,12 @@ func SpansFor(sizeBytes int64) int {
 
 // hold records o as the holder of the volume. A zero o means nobody.
 func (v *VolumeMeta) hold(o OwnerMeta) {
-	v.Holder, v.HolderGateway, v.HolderFolder = o.Nonce, o.Gateway, o.Folder
+	v.Holder, v.HolderGateway, v.HolderDir = o.Nonce, o.Gateway, o.Dir
 }
 
 // HeldBy reports whether the volume's last owner has not released it, and had the given gateway id and data folder.
 func (v *VolumeMeta) HeldBy(gateway, folder string) bool {
-	return v.Holder != 0 && v.HolderGateway == gateway && v.HolderFolder == folder && folder != ""
+	return v.Holder != 0 && v.HolderGateway == gateway && v.HolderDir == folder && folder != ""
 }
 
 // CheckGivenBack returns an error of kind Busy if a gateway may still have clients on the volume.
@@ -266,8 +266,8 @@ func (g *GroupMeta) Joining() bool {
 	return slices.ContainsFunc(g.Replicas, func(r ReplicaMeta) bool { return r.Joining })
 }
 
-// Whole reports whether every member is created and alive, and none is being replaced.
-func (g *GroupMeta) Whole() bool {
+// Complete reports whether every member is created and alive, and none is being replaced.
+func (g *GroupMeta) Complete() bool {
 	for i := range g.Replicas {
 		if r := &g.Replicas[i]; r.Dead() || r.Joining || r.Leaving || !r.Created {
 			return false
@@ -348,8 +348,8 @@ type OwnerMeta struct {
 	// Boot is the machine's boot id, and Folder is the id of the data folder that the gateway has locked.
 	// If both match, a restarted gateway knows that this key is from its own dead process and may replace
 	// it (F3). An empty Folder never matches.
-	Boot   string `json:"boot,omitempty"`
-	Folder string `json:"folder,omitempty"`
+	Boot string `json:"boot,omitempty"`
+	Dir  string `json:"folder,omitempty"`
 	// Reverts means that the attachment has no clients, and is for a revert of the volume.
 	Reverts bool `json:"reverts,omitempty"`
 }
@@ -364,9 +364,9 @@ type GatewayMeta struct {
 	ISCSI       string `json:"iscsi,omitempty"` // portal
 	// Tag is the target portal group tag of the portal in the field ISCSI. 0 means that the gateway
 	// does not serve iSCSI.
-	Tag    uint16 `json:"tag,omitempty"`
-	Boot   string `json:"boot,omitempty"`
-	Folder string `json:"folder,omitempty"`
+	Tag  uint16 `json:"tag,omitempty"`
+	Boot string `json:"boot,omitempty"`
+	Dir  string `json:"folder,omitempty"`
 	// Level says which features the gateway knows. RegisterGateway sets it.
 	Level feature.CatalogLevel `json:"level,omitempty"`
 }

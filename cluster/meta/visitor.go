@@ -6,8 +6,8 @@ import "firn.io/firn/internal/block"
 type Visitor struct {
 	Host
 	Exclusive bool
-	// Tenure is the epoch that the device last saw, or 0 for a new device.
-	Tenure block.Epoch
+	// AttachEpoch is the epoch that the device last saw, or 0 for a new device.
+	AttachEpoch block.Epoch
 }
 
 // Verdict says what must happen before a volume is opened for a Visitor.
@@ -28,13 +28,13 @@ const (
 )
 
 // Judge returns the verdict on a visitor before the volume is attached for it. The final check, after the
-// attach, is made by Admission.Seats.
+// attach, is made by Admission.Slots.
 func (a Admission) Judge(w Visitor) Verdict {
 	known := w.ID != "" && a.Has(w.ID)
 	switch {
-	case a.outlives(w) || w.Tenure != 0 && len(a.Hosts) > 0 && !known:
+	case a.outlives(w) || w.AttachEpoch != 0 && len(a.Hosts) > 0 && !known:
 		return Replaced
-	case known && (w.Tenure != 0 || len(a.Hosts) > 1):
+	case known && (w.AttachEpoch != 0 || len(a.Hosts) > 1):
 		return Admitted
 	case w.ID != "" && a.Invites(w.Host):
 		return Invited
@@ -46,13 +46,13 @@ func (a Admission) Judge(w Visitor) Verdict {
 	return Refused
 }
 
-// Seats reports whether a visitor may use an attachment with that epoch. The admission must have been
+// Slots reports whether a visitor may use an attachment with that epoch. The admission must have been
 // read after the attach.
 //
 // Nobody may use an attachment that predates the replacement of the hosts. The gateway of such an
 // attachment may not know yet that it has lost the volume, and no fence has stopped the earlier hosts'
 // requests on that gateway.
-func (a Admission) Seats(w Visitor, attached block.Epoch) bool {
+func (a Admission) Slots(w Visitor, attached block.Epoch) bool {
 	switch {
 	case a.outlives(w), attached < a.Since:
 		return false
@@ -63,4 +63,4 @@ func (a Admission) Seats(w Visitor, attached block.Epoch) bool {
 }
 
 // outlives reports whether the hosts were replaced after the device last saw the volume.
-func (a Admission) outlives(w Visitor) bool { return w.Tenure != 0 && w.Tenure < a.Since }
+func (a Admission) outlives(w Visitor) bool { return w.AttachEpoch != 0 && w.AttachEpoch < a.Since }

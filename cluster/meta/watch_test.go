@@ -138,14 +138,14 @@ func TestAWatchSurvivesCompaction(t *testing.T) {
 	k := onSystem(l, nil)
 	resyncs := 0
 	var stop func()
-	var m *meta.Mirror
+	var m *meta.WatchCache
 	l.Call(func() {
 		stop = reader.Watch(l, "/t/", func(n meta.Notice) {
 			if n.Resync {
 				resyncs++
 			}
 		})
-		m = meta.NewMirror(l, reader, "/t/", func(meta.KV) {}, nil)
+		m = meta.NewWatchCache(l, reader, "/t/", func(meta.KV) {}, nil)
 		m.Start(ctx)
 	})
 	if !k.Until(func() bool { return len(m.Keys()) == 2 && resyncs == 1 }) {

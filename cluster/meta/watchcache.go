@@ -12,7 +12,7 @@ import (
 // watchCacheRetry is the pause between attempts to list a prefix.
 const watchCacheRetry = 500 * time.Millisecond
 
-// Mirror is a copy of all keys below a prefix, kept up to date by a watch. It may lag by any amount, so
+// WatchCache is a copy of all keys below a prefix, kept up to date by a watch. It may lag by any amount, so
 // every decision based on it must be checked by a transaction.
 //
 // The callback changed is called on the loop for each key whose content differs from the last report. For a deleted
@@ -20,7 +20,7 @@ const watchCacheRetry = 500 * time.Millisecond
 // callback synced, if set, is called after every complete list and after every batch of changes.
 //
 // All methods but Get are called on the loop.
-type Mirror struct {
+type WatchCache struct {
 	loop    loop.Loop
 	store   Store
 	prefix  string
@@ -39,19 +39,19 @@ type Mirror struct {
 	held    []Change // changes received during a list
 }
 
-// NewMirror returns a mirror of prefix; Start starts it.
-func NewMirror(l loop.Loop, s Store, prefix string, changed func(KV), synced func()) *Mirror {
-	return &Mirror{loop: l, store: s, prefix: prefix, changed: changed, synced: synced, keys: map[string]KV{}}
+// NewWatchCache returns a mirror of prefix; Start starts it.
+func NewWatchCache(l loop.Loop, s Store, prefix string, changed func(KV), synced func()) *WatchCache {
+	return &WatchCache{loop: l, store: s, prefix: prefix, changed: changed, synced: synced, keys: map[string]KV{}}
 }
 
 // Start starts to follow the store. ctx bounds the mirror's lists.
-func (m *Mirror) Start(ctx context.Context) {
+func (m *WatchCache) Start(ctx context.Context) {
 	m.ctx = ctx
 	m.stop = m.store.Watch(m.loop, m.prefix, m.notice)
 }
 
 // Stop ends the mirror. Its callbacks are not called again.
-func (m *Mirror) Stop() {
+func (m *WatchCache) Stop() {
 	if m.stop != nil {
 		m.stop()
 	}
@@ -59,15 +59,15 @@ func (m *Mirror) Stop() {
 }
 
 // Ready reports whether the prefix was listed at least once.
-func (m *Mirror) Ready() bool { return m.ready }
+func (m *WatchCache) Ready() bool { return m.ready }
 
 // Restored returns how many times the mirror has noticed that the store was restored from a backup. It notices this
 // when a list shows the store, or one of its keys, at an older revision than before. Comparing only the store's
 // revision would not be enough, because other writers, or the operator who restored it, may have raised it again.
-func (m *Mirror) Restored() int { return m.set }
+func (m *WatchCache) Restored() int { return m.set }
 
 // Get returns the mirror's copy of a key. Any goroutine may call it.
-func (m *Mirror) Get(key string) KV {
+func (m *WatchCache) Get(key string) KV {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if kv, ok := m.keys[key]; ok {
@@ -77,7 +77,7 @@ func (m *Mirror) Get(key string) KV {
 }
 
 // Keys returns the keys, sorted.
-func (m *Mirror) Keys() []string {
+func (m *WatchCache) Keys() []string {
 	out := make([]string, 0, len(m.keys))
 	for k := range m.keys {
 		out = append(out, k)
@@ -88,9 +88,9 @@ func (m *Mirror) Keys() []string {
 
 // Relist lists the prefix again, as after a resync. Call it when a transaction has shown that the
 // mirror is behind, and as a safety net.
-func (m *Mirror) Relist() { m.notice(Notice{Resync: true}) }
+func (m *WatchCache) Relist() { m.notice(Notice{Resync: true}) }
 
-func (m *Mirror) notice(n Notice) {
+func (m *WatchCache) notice(n Notice) {
 	if m.stopped() {
 		return
 	}
@@ -107,9 +107,9 @@ func (m *Mirror) notice(n Notice) {
 	}
 }
 
-func (m *Mirror) stopped() bool { return m.ctx == nil }
+func (m *WatchCache) stopped() bool { return m.ctx == nil }
 
-func (m *Mirror) list() {
+func (m *WatchCache) list() {
 	if m.listing {
 		m.again = true
 		return
@@ -142,7 +142,7 @@ func (m *Mirror) list() {
 
 // replace adopts the list even if it is older than the mirror's content, because the store may have
 // been restored from a backup.
-func (m *Mirror) replace(kvs []KV, at Revision) {
+func (m *WatchCache) replace(kvs []KV, at Revision) {
 	old := m.keys
 	if at < m.at || slices.ContainsFunc(kvs, func(kv KV) bool { return kv.Modified < old[kv.Key].Modified }) {
 		m.set++
@@ -179,7 +179,7 @@ func (m *Mirror) replace(kvs []KV, at Revision) {
 	m.notifySynced()
 }
 
-func (m *Mirror) take(changes []Change) {
+func (m *WatchCache) take(changes []Change) {
 	for _, c := range changes {
 		was, had := m.keys[c.KV.Key]
 		if had && c.KV.Modified <= was.Modified {
@@ -199,13 +199,13 @@ func (m *Mirror) take(changes []Change) {
 	}
 }
 
-func (m *Mirror) notify(kv KV) {
+func (m *WatchCache) notify(kv KV) {
 	if !m.stopped() {
 		m.changed(kv)
 	}
 }
 
-func (m *Mirror) notifySynced() {
+func (m *WatchCache) notifySynced() {
 	if m.synced != nil && !m.stopped() {
 		m.synced()
 	}

@@ -57,7 +57,7 @@ func TestUnfilledReplicaLeavesTheSeat(t *testing.T) {
 	l.eventually("the members are as before, and nothing is left of the new ones", func() bool {
 		groups, err := meta.ListGroups(l.ctx, l.meta.Client())
 		whole := err == nil && !slices.ContainsFunc(groups,
-			func(g meta.GroupMeta) bool { return !g.Whole() || len(g.Removed) > 0 })
+			func(g meta.GroupMeta) bool { return !g.Complete() || len(g.Removed) > 0 })
 		s := m.status()
 		return whole && s.Retired == 0 && !slices.ContainsFunc(s.Replicas,
 			func(r node.ReplicaStatus) bool { return r.Replica != 2 || !r.Open })
@@ -79,7 +79,7 @@ func TestSeatMovesToTheReplicaThatItsGroupLacks(t *testing.T) {
 	}
 	m := l.nodes[1]
 	had, old := m.dir, m.status().Disks[0].ID
-	l.replaceSecond(m, func(g meta.GroupMeta) bool { return g.Whole() && g.LastReplica == 4 })
+	l.replaceSecond(m, func(g meta.GroupMeta) bool { return g.Complete() && g.LastReplica == 4 })
 	m.stop()
 	for _, g := range v.Groups() { // only the replicas themselves still know who is a member
 		if err := meta.ForgetReplica(l.ctx, l.meta.Client(), g, 2, old); err != nil {
@@ -95,7 +95,7 @@ func TestSeatMovesToTheReplicaThatItsGroupLacks(t *testing.T) {
 	})
 	m.loop.Call(func() {
 		for _, g := range v.Groups() {
-			m.node.Seat(g, 2)
+			m.node.ActiveReplica(g, 2)
 		}
 	})
 	l.nodes[2].stop()
@@ -158,7 +158,8 @@ func TestForgottenReplicaLeavesTheSeat(t *testing.T) {
 			l.nodes[2].start()
 			l.eventually("the second new ones are members", func() bool {
 				groups, err := meta.ListGroups(l.ctx, l.meta.Client())
-				whole := err == nil && !slices.ContainsFunc(groups, func(g meta.GroupMeta) bool { return !g.Whole() })
+				whole := err == nil && !slices.ContainsFunc(groups,
+					func(g meta.GroupMeta) bool { return !g.Complete() })
 				return whole && !slices.ContainsFunc(m.status().Replicas,
 					func(r node.ReplicaStatus) bool { return r.Replica <= 4 || !r.Open })
 			})
@@ -217,7 +218,7 @@ func TestDroppedLearnerLeavesTheSeat(t *testing.T) {
 	o.write(1, 1000)
 	o.eventually("the next one is a member, and nothing is left of the first one", func() bool {
 		g, err := meta.GetGroup(o.ctx, o.meta.Client(), id)
-		return err == nil && g.Whole() && seated() > 4 && m.status().Retired == 0
+		return err == nil && g.Complete() && seated() > 4 && m.status().Retired == 0
 	})
 	if got := o.a.read(2, 1, 1, outageBlocks); !bytes.Equal(got, o.want[1]) {
 		t.Error("node 2 has other data")

@@ -104,7 +104,7 @@ func (a *replicaAudit) read(log *seglog.Log, l *index.Lookup) error {
 	var runs []index.Run
 	blocks := 0
 	for _, r := range l.Runs() {
-		if r.State == block.Data && r.Place.Kind != index.KindCold && !a.intact[name(r)] {
+		if r.State == block.Data && r.Location.Kind != index.KindCold && !a.intact[name(r)] {
 			runs, blocks = append(runs, r), blocks+int(r.Count)
 		}
 	}

@@ -70,9 +70,9 @@ func TestRottenBlocksAreMended(t *testing.T) {
 	check()
 	for _, m := range l.nodes {
 		// Blocks can be read before they are counted.
-		l.eventually("the mended blocks are counted", func() bool { return m.status().Counters.Mended >= 3 })
-		if c := m.status().Counters; c.Mended != 3 || c.CorruptReads == 0 {
-			t.Errorf("node %d: %d blocks were mended after %d corrupt reads", m.id, c.Mended, c.CorruptReads)
+		l.eventually("the mended blocks are counted", func() bool { return m.status().Counters.Repaired >= 3 })
+		if c := m.status().Counters; c.Repaired != 3 || c.CorruptReads == 0 {
+			t.Errorf("node %d: %d blocks were mended after %d corrupt reads", m.id, c.Repaired, c.CorruptReads)
 		}
 		if h := m.diskAt(m.dir).Health; h.Corrupt == 0 || h.Lost != 0 {
 			t.Errorf("node %d: all is mended, and it tells of %+v", m.id, h)
@@ -189,12 +189,12 @@ func TestRottenBlocksFreeTheirSegment(t *testing.T) {
 	m.start()
 	l.eventually("the segment holds nothing any more", func() bool {
 		s := m.status().Disks[0]
-		return s.RottenSegments == 0 && s.Log.Rewritten == 1
+		return s.CorruptSegments == 0 && s.Log.Rewritten == 1
 	})
 	if !m.whole() {
 		t.Error("rotten blocks are left")
 	}
-	if c := m.status().Counters; c.Mended == 0 {
+	if c := m.status().Counters; c.Repaired == 0 {
 		t.Error("nothing was mended")
 	}
 }
@@ -216,7 +216,7 @@ func TestScrubFindsRot(t *testing.T) {
 	m.scrub = time.Second
 	m.start()
 
-	l.eventually("the block is repaired", func() bool { return m.status().Counters.Mended > 0 })
+	l.eventually("the block is repaired", func() bool { return m.status().Counters.Repaired > 0 })
 	if !m.whole() {
 		t.Error("a block still fails its checksum")
 	}

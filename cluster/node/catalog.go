@@ -17,7 +17,7 @@ import (
 // group learns of a volume only after etcd has it.
 type catalogFollower struct {
 	node       *Node
-	watchCache *meta.Mirror
+	watchCache *meta.WatchCache
 	known      map[block.VolumeID]meta.VolumeMeta // the mirrored volumes, with Spans cleared
 	// policies holds the volumes whose policy is not the default.
 	policies map[block.VolumeID]volumePolicy

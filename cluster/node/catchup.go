@@ -13,15 +13,15 @@ import (
 
 func newCatchUp(n *Node) (*catchup.Sender, *catchup.Receiver) {
 	cfg := catchup.Config{Node: copyHost{n}, Loop: n.loop, Counters: &n.counters.CopyCounters,
-		BytesPerSecond: n.cfg.Pace.CopyBytes, Upkeep: n.cfg.Pace.Upkeep}
+		BytesPerSecond: n.cfg.Pace.CopyBytes, Maintenance: n.cfg.Pace.Maintenance}
 	return catchup.NewSender(cfg), catchup.NewReceiver(cfg)
 }
 
 // copyHost implements catchup.Node.
 type copyHost struct{ node *Node }
 
-func (h copyHost) Peer(id block.NodeID) transport.Peer   { return h.node.peers.Peer(id) }
-func (h copyHost) WholeErr(done func(error)) func(error) { return h.node.nodeErr(done) }
+func (h copyHost) Peer(id block.NodeID) transport.Peer  { return h.node.peers.Peer(id) }
+func (h copyHost) NodeErr(done func(error)) func(error) { return h.node.nodeErr(done) }
 
 func (h copyHost) Replica(g block.GroupID) catchup.Replica {
 	if rep := h.node.replicas[g]; rep != nil {
@@ -41,9 +41,10 @@ func (d *disk) Log() *seglog.Log       { return d.log }
 func (d *disk) Failed() bool           { return d.failed != nil }
 func (d *disk) Flush(done func(error)) { d.checkpoint(nil, done) }
 
-// NeedRoom notes that a catch-up copy needs space on the disk. It also requests a flush, because space that a copy
-// has freed is usable only after a flush. On an otherwise idle disk, nothing else would request the flush.
-func (d *disk) NeedRoom() {
+// NeedSpace notes that a catch-up copy needs space on the disk. It also requests a flush, because space
+// that a copy has freed is usable only after a flush. On an otherwise idle disk, nothing else would
+// request the flush.
+func (d *disk) NeedSpace() {
 	d.needSpace = true
 	d.needFlush = d.needFlush || d.index.Unflushed()
 }
@@ -60,9 +61,9 @@ func (d *disk) Background(job *index.Job, done func(error)) {
 	})
 }
 
-// RoomForCopy reports whether the disk accepts more data from other replicas. It accepts data as long as
+// SpaceForCopy reports whether the disk accepts more data from other replicas. It accepts data as long as
 // clients may write and collection has the free segments that it needs. A lower limit could stall a copy
 // forever: collection starts only when free segments run short, and nothing else would free space.
-func (d *disk) RoomForCopy() bool {
+func (d *disk) SpaceForCopy() bool {
 	return d.taken()*100 < d.freeSpace()*keepPercent && d.log.Space().FreeBytes >= reserveSegments*d.sb.SegmentBytes
 }

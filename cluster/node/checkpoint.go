@@ -92,10 +92,10 @@ func (d *disk) due(now clock.Instant) []*replica {
 		changed = append(changed, rep)
 		trimmed = trimmed || p.Markers > 0
 		age := pace.CheckpointAge
-		if p.Markers > 0 || p.Cooled {
+		if p.Markers > 0 || p.Offloaded {
 			age = min(age, markerAge)
 		}
-		if d.node.tier.Ordered() || tiered && (p.Cooled || d.crowded()) {
+		if d.node.tier.Requested() || tiered && (p.Offloaded || d.crowded()) {
 			age = min(age, checkpointRequestAge)
 		}
 		if d.node.space.quotas.waits(rep) {
@@ -142,7 +142,7 @@ func (d *disk) checkpoint(reps []*replica, done func(error)) {
 				d.node.counters.Flushes++
 				d.log.Poke()
 			case noSpace(err) && !d.node.stopping:
-				d.node.loop.After(d.node.cfg.Pace.Upkeep, flush)
+				d.node.loop.After(d.node.cfg.Pace.Maintenance, flush)
 				return
 			}
 			finish(err)
@@ -216,7 +216,7 @@ func (n *Node) checkpointAll(done func(error)) {
 // WhenIdle runs fn once no chain of jobs is running on the disk.
 func (d *disk) WhenIdle(fn func()) {
 	if d.busy {
-		d.node.loop.After(d.node.cfg.Pace.Upkeep, func() { d.WhenIdle(fn) })
+		d.node.loop.After(d.node.cfg.Pace.Maintenance, func() { d.WhenIdle(fn) })
 		return
 	}
 	fn()

@@ -29,7 +29,7 @@ type coldClient struct {
 
 func (r coldClient) Drop() { r.fetch.drop() }
 
-func (r coldClient) Answer() {
+func (r coldClient) Respond() {
 	r.op.cold = false
 	r.op.finishRead(r.fetch)
 }

@@ -64,7 +64,7 @@ func TestRottenSegmentIsRewritten(t *testing.T) {
 	m.start()
 	l.eventually("the segment holds nothing any more", func() bool {
 		s := m.status().Disks[0]
-		return s.RottenSegments == 0 && s.Log.Rewritten == 1
+		return s.CorruptSegments == 0 && s.Log.Rewritten == 1
 	})
 	if !strings.Contains(l.log.String(), "live blocks under them are moved") {
 		t.Errorf("nothing was said:\n%s", &l.log)

@@ -79,9 +79,9 @@ type disk struct {
 	births    []newReplicaState
 	// quarantine lists replicas that must never open again.
 	quarantine    quarantineList
-	blockRepairer *maintenance.Mender
+	blockRepairer *maintenance.BlockRepairer
 	ages          versionAges
-	defragmenter  *maintenance.Gatherer
+	defragmenter  *maintenance.Defragmenter
 	scrubber      *maintenance.Scrubber
 	ticks         int // upkeep ticks since a lack of space last triggered a checkpoint
 }
@@ -485,7 +485,7 @@ func (d *disk) status() DiskStatus {
 	}
 	sp := d.log.Space()
 	s.TakenBytes, s.LogBytes, s.LiveBytes = d.taken(), sp.ClaimedBytes, sp.LiveBytes
-	s.RottenSegments = sp.Rotten
+	s.CorruptSegments = sp.Corrupt
 	s.ReserveBytes = d.reserve.Held()
 	s.Log = d.log.Stats()
 	for _, rep := range d.replicas() {

@@ -10,8 +10,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// Seat gives a replica on this node the seat of its group, even if another one should have it.
-func (n *Node) Seat(g block.GroupID, id block.ReplicaID) {
+// ActiveReplica gives a replica on this node the seat of its group, even if another one should have it.
+func (n *Node) ActiveReplica(g block.GroupID, id block.ReplicaID) {
 	rep := n.held(seglog.ReplicaKey{Group: g, Replica: id})
 	n.sit(rep)
 	rep.Open()

@@ -23,7 +23,7 @@ func (d *disk) watchWrites() {
 	} else {
 		h.turns++
 	}
-	out := time.Duration(h.turns)*n.cfg.Pace.Upkeep >= hangAfter
+	out := time.Duration(h.turns)*n.cfg.Pace.Maintenance >= hangAfter
 	if out == h.out {
 		return
 	}

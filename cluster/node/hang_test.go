@@ -132,13 +132,13 @@ func TestReadsBesideADiskThatHangs(t *testing.T) {
 }
 
 // copyResponses receives the answers to a replica that asks others for their state.
-type copyResponses chan wire.CopyAnswer
+type copyResponses chan wire.CopyResponse
 
 // Receive implements transport.Handler.
 func (c copyResponses) Receive(_ transport.Peer, m transport.Message) {
 	defer m.Release()
-	var a wire.CopyAnswer
-	if wire.DecodeCopyAnswer(m.Header, &a) == nil {
+	var a wire.CopyResponse
+	if wire.DecodeCopyResponse(m.Header, &a) == nil {
 		c <- a
 	}
 }

@@ -33,7 +33,7 @@ func (n *Node) fill() (f wire.FillReport) {
 	for _, d := range n.disks {
 		if d.failed == nil {
 			f.Disks = append(f.Disks,
-				wire.DiskFill{Disk: d.id, RoomBytes: max(0, d.freeSpace()), TakenBytes: max(0, d.taken())})
+				wire.DiskFill{Disk: d.id, FreeBytes: max(0, d.freeSpace()), TakenBytes: max(0, d.taken())})
 		}
 	}
 	for _, rep := range n.sorted() {
@@ -82,7 +82,7 @@ func (d *disk) health() wire.DiskHealth {
 		return h
 	}
 	sp := d.log.Space()
-	h.RoomBytes, h.TakenBytes = max(0, d.freeSpace()), max(0, d.taken())
+	h.FreeBytes, h.TakenBytes = max(0, d.freeSpace()), max(0, d.taken())
 	h.LiveBytes, h.LogBytes = sp.LiveBytes, sp.ClaimedBytes
 	_, full := d.node.space.fullFrom[watermark{d.id, keepPercent}]
 	marks := fmt.Sprintf("%.0f %% full: writes are slowed from %d %%, refused at %d %%, and overwrites at %d %%",
@@ -130,7 +130,7 @@ func (d *disk) notifyLess(h *wire.DiskHealth) {
 	if there >= sp.TotalBytes {
 		return
 	}
-	h.RoomBytes = max(h.TakenBytes, min(h.RoomBytes, there-reserveSegments*d.sb.SegmentBytes))
+	h.FreeBytes = max(h.TakenBytes, min(h.FreeBytes, there-reserveSegments*d.sb.SegmentBytes))
 	if h.State == wire.DiskOK && (d.promised || h.Percent() >= collectPercent) {
 		h.Reason = fmt.Sprintf("it may use %d MiB, and its file system has room for %d of them: it may fill up before anything warns of that",
 			sp.TotalBytes>>20, there>>20)

@@ -26,10 +26,10 @@ func (f *formerStore) err() error {
 	return nil
 }
 
-// Former implements cold.Heir.
+// Former implements cold.MigratingStore.
 func (f *formerStore) Former(context.Context) (block.StoreID, error) { return f.id, f.err() }
 
-// Adopt implements cold.Heir.
+// Adopt implements cold.MigratingStore.
 func (f *formerStore) Adopt(context.Context, string) error {
 	f.requested.Add(1)
 	return f.err()

@@ -122,12 +122,12 @@ func (rep *replica) checkView(q index.Query, seen map[seglog.Location]blockOf) (
 		}
 	}
 	for _, r := range l.Runs() {
-		if r.State != block.Data || r.Place.Kind != index.KindLocal {
+		if r.State != block.Data || r.Location.Kind != index.KindLocal {
 			continue
 		}
 		blocks += int64(r.Count)
 		for i := range r.Count {
-			at := seglog.Location{Segment: r.Place.At.Segment, Block: r.Place.At.Block + i}
+			at := seglog.Location{Segment: r.Location.At.Segment, Block: r.Location.At.Block + i}
 			of := blockOf{rep.key, q.Volume, q.Chunk, r.Block + block.Index(i)}
 			switch {
 			case !rep.disk.index.Live(at.Segment, at.Block):

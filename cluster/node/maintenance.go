@@ -17,7 +17,7 @@ func (n *Node) maintain() {
 	if n.stopping {
 		return
 	}
-	n.loop.After(n.cfg.Pace.Upkeep, n.maintain)
+	n.loop.After(n.cfg.Pace.Maintenance, n.maintain)
 	now := n.loop.Now()
 	for _, rep := range n.sorted() {
 		rep.expire(now)
@@ -25,8 +25,8 @@ func (n *Node) maintain() {
 	n.takeTurns(now)
 	n.tasks.pursue()
 	n.catalog.sweep()
-	n.sender.Upkeep(now)
-	n.tier.Upkeep(now)
+	n.sender.Maintain(now)
+	n.tier.Maintain(now)
 	for _, d := range n.disks {
 		if d.failed == nil {
 			d.maintain(now)
@@ -40,13 +40,13 @@ func (d *disk) maintain(now clock.Instant) {
 	d.watchWrites()
 	d.truncate(d.pressed() || d.crowded(), func(error) {})
 	d.watch(now)
-	d.blockRepairer.Upkeep(now)
+	d.blockRepairer.Maintain(now)
 	d.freeUpSpace()
 	if d.reserve.Stuck() {
 		return
 	}
-	d.defragmenter.Upkeep(now)
-	d.scrubber.Upkeep(now)
+	d.defragmenter.Maintain(now)
+	d.scrubber.Maintain(now)
 	if d.busy {
 		return
 	}
@@ -82,9 +82,10 @@ func (d *disk) initMaintenance() {
 	n, p := d.node, &d.node.cfg.Pace
 	k, cfg := maintenanceDisk{d}, &maintenance.Config{Loop: n.loop, Counters: &n.counters.BlockCounters,
 		LagBytes: minLogBytes,
-		QuietOps: p.QuietOps, QuietFor: p.QuietFor, GatherPieces: p.GatherPieces, ScrubTime: p.ScrubTime,
-		Upkeep: p.Upkeep}
-	d.blockRepairer, d.defragmenter, d.scrubber = maintenance.NewMender(k, cfg), maintenance.NewGatherer(k, cfg),
+		QuietOps: p.QuietOps, QuietFor: p.QuietFor, DefragPieces: p.DefragPieces, ScrubTime: p.ScrubTime,
+		Maintenance: p.Maintenance}
+	d.blockRepairer, d.defragmenter, d.scrubber = maintenance.NewBlockRepairer(k, cfg), maintenance.NewDefragmenter(k,
+		cfg),
 		maintenance.NewScrubber(k, cfg)
 }
 
@@ -94,9 +95,9 @@ type maintenanceDisk struct{ *disk }
 func (d maintenanceDisk) Logger() *slog.Logger                     { return d.logger() }
 func (d maintenanceDisk) Ended() bool                              { return d.failed != nil || d.node.stopping }
 func (d maintenanceDisk) Work(class loop.Class, work, done func()) { d.work(class, work, done) }
-func (d maintenanceDisk) Whole(fn func())                          { d.node.onNodeLoop(fn) }
+func (d maintenanceDisk) OnNodeLoop(fn func())                     { d.node.onNodeLoop(fn) }
 func (d maintenanceDisk) CheckpointAll(done func(error))           { d.checkpoint(d.held(), done) }
-func (d maintenanceDisk) Room() int64                              { return d.freeSpace() }
+func (d maintenanceDisk) FreeSpace() int64                         { return d.freeSpace() }
 func (d maintenanceDisk) ApplyMoves(moves []seglog.Move)           { segmentOwner{d.disk}.ApplyMoves(moves) }
 
 func (d maintenanceDisk) Replicas() (out []maintenance.Replica) {
@@ -129,7 +130,7 @@ func (d maintenanceDisk) Spare(bytes int64) bool {
 	return (d.lasting()+bytes)*100 < d.freeSpace()*percent
 }
 
-func (d maintenanceDisk) Ask(to block.NodeID, q *wire.Request) bool {
+func (d maintenanceDisk) Call(to block.NodeID, q *wire.Request) bool {
 	d.node.lastCall++
 	q.ID = d.node.lastCall
 	return d.node.peers.Send(to, transport.Data,
@@ -144,7 +145,7 @@ func (n *Node) onResponse(m transport.Message) {
 		return
 	}
 	for _, d := range n.disks {
-		if d.blockRepairer.Answered(&resp, m.Payloads) {
+		if d.blockRepairer.OnResponse(&resp, m.Payloads) {
 			return
 		}
 	}

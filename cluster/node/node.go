@@ -55,7 +55,7 @@ type Config struct {
 	// disk that hangs does not hold up the others. If nil, all disks use Loop.
 	DiskLoop func() loop.Loop
 	// Wire is the loop on which Network runs. Set it if DiskLoop gives each disk an independent loop. Loop
-	// must then be the loop.Whole that spans those loops or, in a simulation, the same loop as Wire. If Wire
+	// must then be the loop.Sharded that spans those loops or, in a simulation, the same loop as Wire. If Wire
 	// is nil, all work runs on Loop.
 	Wire loop.Loop
 	// Incarnation differs from that of every earlier process of this node.
@@ -77,9 +77,9 @@ type Config struct {
 	// ColdKeep is how long the object store keeps objects that are no longer needed, if that is
 	// longer than Pace.ColdGrace. An older backup of the disks needs them.
 	ColdKeep time.Duration
-	// Heir is set while the cluster is switching to a new object store, and objects remain to be copied from
-	// the former one. It must be the same store as Cold. Optional.
-	Heir cold.Heir
+	// MigratingStore is set while the cluster is switching to a new object store, and objects remain to
+	// be copied from the former one. It must be the same store as Cold. Optional.
+	MigratingStore cold.MigratingStore
 	// Home returns where the node's data lives, so that a copy of the node can be detected. The strings in
 	// marks identify the machine and the disks' folders, and differ for a copy of the folders. The string
 	// place describes the location for operators. Home may block. Optional.
@@ -122,12 +122,12 @@ type Pace struct {
 	// been idle for QuietFor, it begins to gather scattered blocks.
 	QuietOps int
 	QuietFor time.Duration
-	// GatherPieces is the minimum number of fragments that 1 MiB of data must have to be gathered.
-	GatherPieces int
+	// DefragPieces is the minimum number of fragments that 1 MiB of data must have to be gathered.
+	DefragPieces int
 	// ScrubTime is the time within which all data on a disk are read and checked.
 	ScrubTime time.Duration
-	// Upkeep is the interval at which the node checks whether background work is due.
-	Upkeep time.Duration
+	// Maintenance is the interval at which the node checks whether background work is due.
+	Maintenance time.Duration
 }
 
 // DefaultPace suits disks of hundreds of gigabytes.
@@ -142,9 +142,9 @@ var DefaultPace = Pace{
 	ColdYoungest:      time.Minute,
 	QuietOps:          20,
 	QuietFor:          5 * time.Second,
-	GatherPieces:      16,
+	DefragPieces:      16,
 	ScrubTime:         14 * 24 * time.Hour,
-	Upkeep:            200 * time.Millisecond,
+	Maintenance:       200 * time.Millisecond,
 }
 
 // The cap on the logs of a disk is a percentage of its size, within bounds.
@@ -175,9 +175,9 @@ type Node struct {
 	space    *spaceGuard
 	register nodeRegistration
 	session  *meta.Session
-	nodes    *meta.Mirror
-	groups   *meta.Mirror
-	counter  *meta.Mirror // mirrors the counter of group ids
+	nodes    *meta.WatchCache
+	groups   *meta.WatchCache
+	counter  *meta.WatchCache // mirrors the counter of group ids
 	catalog  *catalogFollower
 
 	tier     *cold.Tier
@@ -215,7 +215,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	p.CheckpointUpdates = cmp.Or(p.CheckpointUpdates, DefaultPace.CheckpointUpdates)
 	p.CheckpointBytes = cmp.Or(p.CheckpointBytes, DefaultPace.CheckpointBytes)
 	p.CheckpointAge = cmp.Or(p.CheckpointAge, DefaultPace.CheckpointAge)
-	p.Upkeep = cmp.Or(p.Upkeep, DefaultPace.Upkeep)
+	p.Maintenance = cmp.Or(p.Maintenance, DefaultPace.Maintenance)
 	p.ColdGrace = cmp.Or(p.ColdGrace, DefaultPace.ColdGrace)
 	p.RecallBytes = cmp.Or(p.RecallBytes, DefaultPace.RecallBytes)
 	p.ColdYoungest = cmp.Or(p.ColdYoungest, DefaultPace.ColdYoungest)
@@ -223,7 +223,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	p.QuietOps = cmp.Or(p.QuietOps, DefaultPace.QuietOps)
 	p.QuietFor = cmp.Or(p.QuietFor, DefaultPace.QuietFor)
 	p.ScrubTime = cmp.Or(p.ScrubTime, DefaultPace.ScrubTime)
-	p.GatherPieces = cmp.Or(p.GatherPieces, DefaultPace.GatherPieces)
+	p.DefragPieces = cmp.Or(p.DefragPieces, DefaultPace.DefragPieces)
 
 	if cfg.DiskLoop == nil {
 		cfg.DiskLoop = func() loop.Loop { return cfg.Loop }
@@ -276,22 +276,22 @@ func (n *Node) Start() error {
 		d.start()
 	}
 	n.session = meta.NewSession(n.loop, n.cfg.Meta, meta.NodeTTL, n.register.granted, nil)
-	n.nodes = meta.NewMirror(n.loop, n.cfg.Meta, meta.NodesPrefix, n.nodeChanged, nil)
-	n.groups = meta.NewMirror(n.loop, n.cfg.Meta, meta.GroupsPrefix, n.tasks.changed, n.tasks.synced)
-	n.counter = meta.NewMirror(n.loop, n.cfg.Meta, meta.GroupCounterKey, n.register.counted, nil)
-	n.catalog.watchCache = meta.NewMirror(n.loop, n.cfg.Meta, meta.VolumesPrefix, n.catalog.changed, nil)
+	n.nodes = meta.NewWatchCache(n.loop, n.cfg.Meta, meta.NodesPrefix, n.nodeChanged, nil)
+	n.groups = meta.NewWatchCache(n.loop, n.cfg.Meta, meta.GroupsPrefix, n.tasks.changed, n.tasks.synced)
+	n.counter = meta.NewWatchCache(n.loop, n.cfg.Meta, meta.GroupCounterKey, n.register.counted, nil)
+	n.catalog.watchCache = meta.NewWatchCache(n.loop, n.cfg.Meta, meta.VolumesPrefix, n.catalog.changed, nil)
 	n.tier.Start(n.ctx, n.nodes, n.groups)
 	n.session.Start(n.ctx)
 	for _, m := range n.watchCaches() {
 		m.Start(n.ctx)
 	}
 	n.space.tick()
-	n.loop.After(n.cfg.Pace.Upkeep, n.maintain)
+	n.loop.After(n.cfg.Pace.Maintenance, n.maintain)
 	return nil
 }
 
-func (n *Node) watchCaches() []*meta.Mirror {
-	return []*meta.Mirror{n.nodes, n.groups, n.counter, n.catalog.watchCache}
+func (n *Node) watchCaches() []*meta.WatchCache {
+	return []*meta.WatchCache{n.nodes, n.groups, n.counter, n.catalog.watchCache}
 }
 
 // nodeChanged handles a change in the mirror of nodes.

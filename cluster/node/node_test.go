@@ -45,9 +45,9 @@ type stateMachine struct {
 	sharing int
 	// second is the folder of a second disk; optional. Then each disk has a loop of its own.
 	second         string
-	cold           *shelf        // optional
-	migratingStore cold.Heir     // optional
-	scrub          time.Duration // Pace.ScrubTime; optional
+	cold           *shelf              // optional
+	migratingStore cold.MigratingStore // optional
+	scrub          time.Duration       // Pace.ScrubTime; optional
 	// meta wraps the metadata store that the node uses; optional.
 	meta func(meta.Store) meta.Store
 	node *node.Node
@@ -170,7 +170,7 @@ func (m *stateMachine) tryStart() error {
 	cfg := node.Config{
 		ID: m.id, Cluster: m.lab.cluster, Listen: addr, Boot: "boot", FS: m.fs, Disks: disks,
 		OpenStore: func(dir string, room *vfs.Reserve) (index.Store, error) {
-			return pebblestore.Open(dir, pebblestore.Options{FS: pebblefs.New(m.fs, vfs.ClassIndex), Room: room,
+			return pebblestore.Open(dir, pebblestore.Options{FS: pebblefs.New(m.fs, vfs.ClassIndex), Reserve: room,
 				CacheBytes: 1 << 20, MemTableBytes: 1 << 20})
 		},
 		Network: m.lab.fabric.Network(addr, m.wire,
@@ -179,13 +179,13 @@ func (m *stateMachine) tryStart() error {
 		DiskLoop:    func() loop.Loop { return m.wire.Lane(loop.DefaultLimits) },
 		Incarnation: uint64(m.loop.Rand().Int64()),
 		NewDiskID:   func() block.DiskID { return block.NewUUID() },
-		Pace: node.Pace{SegmentBytes: 4 << 20, CheckpointAge: m.lab.age, Upkeep: 20 * time.Millisecond,
+		Pace: node.Pace{SegmentBytes: 4 << 20, CheckpointAge: m.lab.age, Maintenance: 20 * time.Millisecond,
 			LogBytes: m.lab.logBytes, CopyBytes: m.lab.copyBytes, ScrubTime: m.scrub},
 		Log: slog.New(slog.NewTextHandler(io.MultiWriter(m.t.Output(), &m.lab.log), nil)).With("node", m.id),
 	}
 	if m.cold != nil {
 		cfg.Cold, cfg.ColdAfter, cfg.ColdKeep = m.cold, coldLabAfter, m.lab.keep
-		cfg.Heir = m.migratingStore
+		cfg.MigratingStore = m.migratingStore
 		cfg.Date = func() int64 {
 			m.lab.dates.Add(1)
 			return time.Now().UnixMilli() + (m.lab.ahead.Load()+m.lab.misdated.Load())/int64(time.Millisecond)
@@ -193,7 +193,7 @@ func (m *stateMachine) tryStart() error {
 		cfg.Pace.ColdGrace = cmp.Or(m.lab.grace, 50*time.Millisecond)
 	}
 	if m.second != "" {
-		whole := loop.NewWhole(m.wire)
+		whole := loop.NewSharded(m.wire)
 		m.loop, cfg.Wire = whole, m.wire
 		cfg.DiskLoop = func() loop.Loop { return whole.Part(loop.DefaultLimits) }
 	}
@@ -239,7 +239,7 @@ func (m *stateMachine) stop() {
 
 func (m *stateMachine) stopLoops() {
 	m.wire.Stop()
-	if whole, ok := m.loop.(*loop.Whole); ok {
+	if whole, ok := m.loop.(*loop.Sharded); ok {
 		whole.Stop()
 	}
 	m.loop = nil

@@ -265,7 +265,7 @@ func (d *disk) freeUpSpace() {
 			d.logger().Info("the file system has room again")
 		}
 	}
-	if d.filling || d.reserve.Whole() && !d.reserve.Stuck() {
+	if d.filling || d.reserve.Complete() && !d.reserve.Stuck() {
 		return
 	}
 	d.filling = true

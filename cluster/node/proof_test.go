@@ -89,7 +89,7 @@ func TestUploadsEndWithTheirGroup(t *testing.T) {
 			found = c.tierReport(1, wire.Request{Kind: wire.ReqTier, Nonce: 1000 + c.orderID}).Check
 			return !found.Unsurveyed
 		})
-		return found.Strays == 2 && len(found.Folders) == 1
+		return found.Strays == 2 && len(found.Dirs) == 1
 	})
 }
 

@@ -56,7 +56,7 @@ func TestASecondGroupOfTheSameIDIsNotMade(t *testing.T) {
 	put(second)
 	l.eventually("the leader of the first one has put it right", func() bool {
 		g, err := meta.GetGroup(l.ctx, admin, id)
-		return err == nil && g.Whole() && len(g.Removed) == 0 &&
+		return err == nil && g.Complete() && len(g.Removed) == 0 &&
 			!slices.ContainsFunc(was.Replicas, func(r meta.ReplicaMeta) bool { return !slices.Contains(g.Replicas, r) })
 	})
 	a.write(0, 4, pattern(2, 4))
@@ -138,7 +138,7 @@ func TestRemovedReplicasAreNeverMadeAgain(t *testing.T) {
 	order()
 	l.eventually("the order is undone, and nothing is left of it", func() bool {
 		g := group()
-		return g.Whole() && g.LastReplica == 4 && len(g.Removed) == 0
+		return g.Complete() && g.LastReplica == 4 && len(g.Removed) == 0
 	})
 	p, err := os.ReadFile(filepath.Join(m.dir, "quarantine"))
 	if err != nil || !strings.Contains(string(p), " 4: it was removed") {

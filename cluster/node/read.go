@@ -215,20 +215,21 @@ func stretches(out []adjacentRuns, runs []index.Run, dst []byte) ([]adjacentRuns
 			i++
 			continue
 		}
-		if runs[i].Place.Kind == index.KindCold {
+		if runs[i].Location.Kind == index.KindCold {
 			dst = dst[len(runs[i].CRCs)*block.Size:]
 			i++
 			continue
 		}
 		from, blocks, next := i, 0, seglog.Location{}
-		for i < len(runs) && runs[i].State == block.Data && runs[i].Place.Kind != index.KindCold &&
-			(i == from || runs[i].Place.At == next) {
-			if p := runs[i].Place; p.Kind != index.KindLocal || p.Framed {
+		for i < len(runs) && runs[i].State == block.Data && runs[i].Location.Kind != index.KindCold &&
+			(i == from || runs[i].Location.At == next) {
+			if p := runs[i].Location; p.Kind != index.KindLocal || p.Framed {
 				return nil, block.Errorf(block.Unsupported,
 					"blocks are stored in a way that this build does not read (kind %d)", p.Kind)
 			}
 			blocks += int(runs[i].Count)
-			next = seglog.Location{Segment: runs[i].Place.At.Segment, Block: runs[i].Place.At.Block + runs[i].Count}
+			next = seglog.Location{Segment: runs[i].Location.At.Segment, Block: runs[i].Location.At.Block +
+				runs[i].Count}
 			i++
 		}
 		out = append(out, adjacentRuns{runs[from:i], dst[:blocks*block.Size]})
@@ -253,7 +254,7 @@ func readRuns(log *seglog.Log, runs []index.Run, dst []byte) error {
 }
 
 func (s adjacentRuns) read(log *seglog.Log) error {
-	if err := log.ReadBlocks(s.runs[0].Place.At, s.dst); err != nil {
+	if err := log.ReadBlocks(s.runs[0].Location.At, s.dst); err != nil {
 		return err
 	}
 	part := s.dst
@@ -261,7 +262,7 @@ func (s adjacentRuns) read(log *seglog.Log) error {
 		n := len(r.CRCs) * block.Size
 		if b := block.FirstBadCRC(r.CRCs, part[:n]); b >= 0 {
 			return block.Errorf(block.Corrupt, "block %d, at %d.%d of the log, fails its checksum", int(r.Block)+b,
-				r.Place.At.Segment, int(r.Place.At.Block)+b)
+				r.Location.At.Segment, int(r.Location.At.Block)+b)
 		}
 		part = part[n:]
 	}

@@ -37,7 +37,7 @@ func (o *replicaTasks) remove(d *disk, g meta.GroupMeta, r meta.ReplicaMeta) {
 		}
 		if rep.opening {
 			o.busy[at] = true
-			n.loop.After(n.cfg.Pace.Upkeep, func() {
+			n.loop.After(n.cfg.Pace.Maintenance, func() {
 				delete(o.busy, at)
 				o.follow(g.ID)
 			})
@@ -86,7 +86,7 @@ func (d *disk) removeConfined(key seglog.ReplicaKey, done func(bytes int64, err 
 	}
 	state := d.index.Replica(key)
 	again := func() {
-		d.node.loop.After(d.node.cfg.Pace.Upkeep, func() { d.WhenIdle(func() { d.removeConfined(key, done) }) })
+		d.node.loop.After(d.node.cfg.Pace.Maintenance, func() { d.WhenIdle(func() { d.removeConfined(key, done) }) })
 	}
 	if state != nil && state.Pending().Busy {
 		again()
@@ -137,7 +137,7 @@ func (d *disk) flushRemoval(done func(error)) {
 				d.log.Poke()
 				done(nil)
 			case d.failed == nil && noSpace(err):
-				d.node.loop.After(d.node.cfg.Pace.Upkeep, func() { d.flushRemoval(done) })
+				d.node.loop.After(d.node.cfg.Pace.Maintenance, func() { d.flushRemoval(done) })
 			default:
 				done(err)
 			}

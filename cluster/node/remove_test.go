@@ -51,7 +51,7 @@ func TestQuarantinedReplicasAreReplacedAndRemoved(t *testing.T) {
 			return false
 		}
 		for _, g := range groups {
-			if !g.Whole() || len(g.Removed) > 0 || g.LastReplica != 4 {
+			if !g.Complete() || len(g.Removed) > 0 || g.LastReplica != 4 {
 				return false
 			}
 		}

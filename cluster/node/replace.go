@@ -29,7 +29,7 @@ func (o *replicaTasks) pursue() {
 // replace carries out one order. Once the new replica has been created, the group admits it, and
 // the outcome is written to the catalog. If the order was given up, the group undoes it.
 func (o *replicaTasks) replace(g meta.GroupMeta, group *raftgroup.Group) {
-	order := raftgroup.Order{Base: cmp.Or(g.ConfVersion, raftgroup.InitialIndex)}
+	order := raftgroup.MemberTask{Base: cmp.Or(g.ConfVersion, raftgroup.InitialIndex)}
 	var joining meta.ReplicaMeta
 	created := true
 	for _, r := range g.Replicas {
@@ -45,11 +45,11 @@ func (o *replicaTasks) replace(g meta.GroupMeta, group *raftgroup.Group) {
 		return
 	}
 	state := group.Pursue(order)
-	if state == raftgroup.OrderOpen {
+	if state == raftgroup.TaskOpen {
 		return
 	}
 	n, now := o.node, o.membership(group)
-	if state == raftgroup.OrderDone {
+	if state == raftgroup.TaskDone {
 		n.cfg.Log.Info("a group has a new replica", "group", g.ID, "replica", joining.Replica)
 	} else {
 		n.cfg.Log.Info("a new replica was given up", "group", g.ID, "replica", joining.Replica)

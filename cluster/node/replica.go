@@ -120,7 +120,7 @@ func (rep *replica) Open() {
 		return
 	}
 	if l := rep.disk.log.Replica(rep.key); l.Durable() < l.LastIndex() {
-		n.loop.After(n.cfg.Pace.Upkeep, rep.Open) // its last writes before it was closed are not durable yet
+		n.loop.After(n.cfg.Pace.Maintenance, rep.Open) // its last writes before it was closed are not durable yet
 		return
 	}
 	rep.opening = true
@@ -145,7 +145,7 @@ func (rep *replica) opened(g *raftgroup.Group, err error) {
 	case errors.Is(err, block.Exists):
 		// Another replica of the group opened first on this disk. If that replica has lost the seat, it will
 		// close, possibly after this call, so retry. If it still holds the seat, the retry does nothing.
-		n.loop.After(n.cfg.Pace.Upkeep, rep.Open)
+		n.loop.After(n.cfg.Pace.Maintenance, rep.Open)
 	case err != nil:
 		rep.halt(err)
 	case rep.disk.failed != nil || n.stopped || n.replicas[rep.key.Group] != rep || rep.halted != nil:

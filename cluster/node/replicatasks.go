@@ -124,7 +124,7 @@ func (o *replicaTasks) follow(id block.GroupID) {
 	// Disks with an order under way are skipped. follow runs again when that order is done.
 	for _, r := range g.Removed {
 		if d := n.diskOf(r.Disk); r.Node == n.cfg.ID && d != nil && d.usable() &&
-			g.Whole() && !o.busy[taskSlot{id, d.id}] {
+			g.Complete() && !o.busy[taskSlot{id, d.id}] {
 			o.remove(d, g, r)
 		}
 	}

@@ -66,7 +66,7 @@ func (n *Node) receive(p transport.Peer, m transport.Message) {
 		n.sender.Request(p, m.Header)
 		m.Release()
 	case transport.TypeCopied:
-		n.receiver.Answered(m)
+		n.receiver.OnResponse(m)
 	case transport.TypeSpace:
 		n.space.receive(m.Header)
 		m.Release()
@@ -130,7 +130,7 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 		case wire.ReqFill:
 			resp.Health = wire.AppendFill(nil, n.fill())
 		default:
-			resp.Health = n.tier.Report(wire.TierOrder{Volume: q.Volume, ID: q.Nonce,
+			resp.Health = n.tier.Report(wire.TierRequest{Volume: q.Volume, ID: q.Nonce,
 				Recall: q.Kind == wire.ReqRecall})
 		}
 		o.respond(&resp, nil)
@@ -213,8 +213,8 @@ func (n *Node) propose(o *requestOp, m transport.Message) {
 		o.refuse(wire.StatusInvalid, "the payload is not what the command says")
 	case !g.Leading():
 		if o.req.LeaderSilent {
-			o.counters().LeadsAsked++
-			g.AskForLead()
+			o.counters().LeadsRequested++
+			g.RequestLead()
 		}
 		o.refuse(wire.StatusNotLeader, "")
 	case cmd.Type == wire.CmdDrop && o.rep.state.Feature() < feature.Snapshots.GroupLevel():

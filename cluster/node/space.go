@@ -206,7 +206,7 @@ func (s *spaceGuard) refusal(rep *replica, percent int64) wire.Status {
 		if k := s.known[d]; k.lasting*100 >= k.size*full && !s.node.tier.Relieves(now) && now >= s.spareUntil {
 			patience = refuseAfter
 			if s.node.tier.Works() {
-				patience = cold.ReliefLasts // by then, the data on the disk are old enough to become cold
+				patience = cold.ReclaimLasts // by then, the data on the disk are old enough to become cold
 			}
 		}
 		if from, ok := s.fullFrom[watermark{d, percent}]; ok && now.Sub(from) >= patience {

@@ -12,8 +12,8 @@ import (
 // Counters holds totals since the node was opened.
 type Counters struct {
 	// Requests counts requests by kind, and Answers counts answers by status.
-	Requests [wire.ReqFill + 1]uint64
-	Answers  [wire.StatusSinceGone + 1]uint64
+	Requests  [wire.ReqFill + 1]uint64
+	Responses [wire.StatusSinceGone + 1]uint64
 	// NoSpace counts writes refused for lack of space.
 	NoSpace uint64
 	// ReadBytes counts bytes read for clients, and CorruptReads counts reads that failed their
@@ -27,8 +27,8 @@ type Counters struct {
 	// Reconciled counts groups and volumes that were corrected in the metadata store, because they
 	// were missing there or older than in the groups.
 	Reconciled uint64
-	// LeadsAsked counts commands that a gateway sent to a follower here because the leader did not answer.
-	LeadsAsked uint64
+	// LeadsRequested counts commands that a gateway sent to a follower here because the leader did not answer.
+	LeadsRequested uint64
 
 	catchup.CopyCounters
 	cold.TierCounters
@@ -39,8 +39,8 @@ func (c *Counters) onResponse(k wire.RequestKind, st wire.Status) {
 	if int(k) < len(c.Requests) {
 		c.Requests[k]++
 	}
-	if int(st) < len(c.Answers) {
-		c.Answers[st]++
+	if int(st) < len(c.Responses) {
+		c.Responses[st]++
 	}
 }
 
@@ -49,14 +49,14 @@ func (c *Counters) add(d *Counters) {
 	for i, v := range d.Requests {
 		c.Requests[i] += v
 	}
-	for i, v := range d.Answers {
-		c.Answers[i] += v
+	for i, v := range d.Responses {
+		c.Responses[i] += v
 	}
 	c.NoSpace += d.NoSpace
 	c.ReadBytes += d.ReadBytes
 	c.CorruptReads += d.CorruptReads
 	c.Moved += d.Moved
-	c.LeadsAsked += d.LeadsAsked
+	c.LeadsRequested += d.LeadsRequested
 }
 
 // DiskStatus describes one disk.
@@ -70,9 +70,9 @@ type DiskStatus struct {
 	// SizeBytes is how much Firn may fill, and TakenBytes how much it has filled (S7). LogBytes is the
 	// part claimed by logs, and LiveBytes the part that is live data.
 	SizeBytes, TakenBytes, LogBytes, LiveBytes int64
-	// RottenSegments is the number of log segments with unreadable headers. They are rewritten, except
+	// CorruptSegments is the number of log segments with unreadable headers. They are rewritten, except
 	// for data that a damaged replica may need.
-	RottenSegments int
+	CorruptSegments int
 	// ReserveBytes is the space held back for the index, and for a start when the file system is
 	// full.
 	ReserveBytes int64

@@ -33,8 +33,8 @@ func (s *shelf) List(_ context.Context, folder, after string, max int) (names []
 	return names, err
 }
 
-// Folders implements node.Cold.
-func (s *shelf) Folders(context.Context) (names []string, err error) {
+// Dirs implements node.Cold.
+func (s *shelf) Dirs(context.Context) (names []string, err error) {
 	err = s.do(func() {
 		for name := range s.objects {
 			if folder, _, inside := strings.Cut(name, "/"); inside {
@@ -111,7 +111,7 @@ func (c *client) check(groups []block.GroupID) (sum wire.TierCheck) {
 				c.l.t.Fatalf("%+v, %v", r, err)
 			}
 			sum.Add(r.Check)
-			sum.Folders = r.Check.Folders
+			sum.Dirs = r.Check.Dirs
 			for _, g := range r.Check.Groups {
 				done[g] = true
 			}
@@ -156,7 +156,7 @@ func TestOrphans(t *testing.T) {
 	s.lay(kept[1], block.VolumeID{9})
 	found := c.check(v.Groups())
 	if found.Orphans != 2 || found.Unsettled != 1 || found.Foreign != 5 || found.Missing != 0 ||
-		!slices.Equal(found.Folders, []string{fmt.Sprintf("%d/", g+1000000)}) {
+		!slices.Equal(found.Dirs, []string{fmt.Sprintf("%d/", g+1000000)}) {
 		t.Errorf("the check finds %+v", found)
 	}
 	l.eventually("the orphans are deleted", func() bool { return !s.has(orphan) && !s.has(unfinished) })

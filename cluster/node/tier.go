@@ -30,9 +30,9 @@ const (
 func newTier(n *Node) *cold.Tier {
 	c := &n.cfg
 	return cold.New(tierHost{n}, cold.Config{ID: c.ID, Cluster: c.Cluster, Loop: n.loop, Meta: c.Meta, Log: c.Log,
-		Store: c.Cold, Heir: c.Heir, Home: c.Home, NewID: c.NewDiskID,
+		Store: c.Cold, MigratingStore: c.MigratingStore, Home: c.Home, NewID: c.NewDiskID,
 		After: c.ColdAfter, Youngest: c.Pace.ColdYoungest, Grace: c.Pace.ColdGrace, Keep: c.ColdKeep,
-		RecallBytes: c.Pace.RecallBytes, Upkeep: c.Pace.Upkeep})
+		RecallBytes: c.Pace.RecallBytes, Maintenance: c.Pace.Maintenance})
 }
 
 // tierHost implements cold.Node.
@@ -80,7 +80,7 @@ func (h tierHost) Oldest() (age time.Duration) {
 	return age
 }
 
-func (h tierHost) LacksRoom(v block.VolumeID) string {
+func (h tierHost) LacksSpace(v block.VolumeID) string {
 	if why := h.node.space.quotas.refusesRecall(v); why != "" {
 		return why
 	}
@@ -106,7 +106,7 @@ func (h tierHost) Filling() (out []cold.Disk) {
 		if !d.usable() {
 			continue
 		}
-		if health := d.health(); health.RoomBytes > 0 && health.LiveBytes >= health.RoomBytes/100*collectPercent {
+		if health := d.health(); health.FreeBytes > 0 && health.LiveBytes >= health.FreeBytes/100*collectPercent {
 			one := cold.Disk{ID: d.id}
 			for _, rep := range d.replicas() {
 				one.Replicas = append(one.Replicas, rep)
@@ -137,7 +137,7 @@ func (rep *replica) ReadRuns(runs []index.Run, dst []byte) error {
 	return readRuns(rep.disk.log, runs, dst)
 }
 
-func (rep *replica) Rotten(q index.Query) {
+func (rep *replica) Corrupt(q index.Query) {
 	rep.node.counters.CorruptReads++
 	rep.disk.corrupt++
 	rep.disk.blockRepairer.Suspect(rep.key, q)

@@ -48,7 +48,7 @@ func TestIdThatIsGivenOutTwice(t *testing.T) {
 			return false
 		}
 		g, err := meta.DecodeGroup(kv)
-		return err == nil && g.Whole() && len(g.Removed) == 0 &&
+		return err == nil && g.Complete() && len(g.Removed) == 0 &&
 			slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool {
 				return r.Replica == had.Replica && r.Disk == first
 			})

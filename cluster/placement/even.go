@@ -26,7 +26,7 @@ const (
 )
 
 // Space is the usable and the used space of a disk, in bytes, including logs.
-type Space struct{ RoomBytes, TakenBytes int64 }
+type Space struct{ FreeBytes, TakenBytes int64 }
 
 // Fill holds the space of each disk, as its node reports it, and the bytes that each group has on
 // each of its disks.
@@ -50,7 +50,7 @@ type Holder struct {
 	Moving bool
 }
 
-func (h *Holder) fill() float64 { return float64(h.HeldBytes) / float64(h.RoomBytes) }
+func (h *Holder) fill() float64 { return float64(h.HeldBytes) / float64(h.FreeBytes) }
 
 // Held describes a group for Even. Bytes is the size of the data in one replica. On lists the disks that hold
 // the group's replicas, as indexes into the slice of Holders.
@@ -71,9 +71,9 @@ func Even(disks []Holder, groups []Held) (Move, bool) {
 	p := movePlan{disks: slices.Clone(disks), groups: groups, on: make([][]int, len(disks))}
 	held, room := 0.0, 0.0
 	for i := range disks {
-		if disks[i].RoomBytes > 0 {
+		if disks[i].FreeBytes > 0 {
 			p.byFill = append(p.byFill, i)
-			held, room = held+float64(disks[i].HeldBytes), room+float64(disks[i].RoomBytes)
+			held, room = held+float64(disks[i].HeldBytes), room+float64(disks[i].FreeBytes)
 		}
 	}
 	p.mean = held / room
@@ -134,19 +134,19 @@ func (p *movePlan) next() (Move, bool) {
 // must stay below limit. choose returns -1 if no group may move, or no move would help.
 func (p *movePlan) choose(from, to int, limit float64) int {
 	s, t := &p.disks[from], &p.disks[to]
-	if t.Room <= 0 {
+	if t.FreeSpace <= 0 {
 		return -1
 	}
-	gap, perByte := s.fill()-t.fill(), 1/float64(s.RoomBytes)+1/float64(t.RoomBytes)
+	gap, perByte := s.fill()-t.fill(), 1/float64(s.FreeBytes)+1/float64(t.FreeBytes)
 	ideal := gap / perByte
 	if s.fill() > p.mean && p.mean > t.fill() {
-		ideal = min((s.fill()-p.mean)*float64(s.RoomBytes), (p.mean-t.fill())*float64(t.RoomBytes))
+		ideal = min((s.fill()-p.mean)*float64(s.FreeBytes), (p.mean-t.fill())*float64(t.FreeBytes))
 	}
 	best, bestGain, bestOff := -1, 0, 0.0
 	for _, g := range p.on[from] {
 		bytes := float64(p.groups[g].Bytes)
 		if bytes*perByte < leastStep || bytes*perByte > overshoot*gap ||
-			float64(max(t.TakenBytes, t.HeldBytes))+bytes > limit*float64(t.RoomBytes) {
+			float64(max(t.TakenBytes, t.HeldBytes))+bytes > limit*float64(t.FreeBytes) {
 			continue
 		}
 		gain, ok := p.zoneGain(g, from, to)

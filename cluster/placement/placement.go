@@ -26,8 +26,8 @@ type Disk struct {
 	CapacityBytes int64
 	// Replicas is the number of replicas on the disk.
 	Replicas int
-	// Room is how many more replicas the disk may take.
-	Room int
+	// FreeSpace is how many more replicas the disk may take.
+	FreeSpace int
 }
 
 // load returns how many replicas per byte of capacity the disk would have if it got one more.
@@ -49,7 +49,7 @@ func PlaceGroups(disks []Disk, replicas, n int) [][]Disk {
 		for i, at := range chosen {
 			group[i] = disks[at]
 			disks[at].Replicas++
-			disks[at].Room--
+			disks[at].FreeSpace--
 		}
 		out = append(out, group)
 	}
@@ -84,7 +84,7 @@ func placeReplicas(disks, others []Disk, replicas int) []int {
 		best := -1
 		for i := range disks {
 			d := &disks[i]
-			if d.Room <= 0 || onNode[d.Node] {
+			if d.FreeSpace <= 0 || onNode[d.Node] {
 				continue
 			}
 			if best < 0 || preferred(d, &disks[best], inZone) {

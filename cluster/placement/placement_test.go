@@ -20,7 +20,7 @@ func drawDisks(t *rapid.T) []Disk {
 			disks = append(disks, Disk{
 				Node: block.NodeID(n + 1), Zone: zone, Disk: block.DiskID{byte(n), byte(d)},
 				CapacityBytes: rapid.Int64Range(0, 1<<44).Draw(t, "capacity"),
-				Replicas:      rapid.IntRange(0, 20).Draw(t, "replicas"), Room: rapid.IntRange(0, 5).Draw(t, "room"),
+				Replicas:      rapid.IntRange(0, 20).Draw(t, "replicas"), FreeSpace: rapid.IntRange(0, 5).Draw(t, "room"),
 			})
 		}
 	}
@@ -42,7 +42,7 @@ func TestPlaceGroups(t *testing.T) {
 		}
 		room := map[block.DiskID]int{}
 		for _, d := range disks {
-			room[d.Disk] = d.Room
+			room[d.Disk] = d.FreeSpace
 		}
 		for _, g := range got {
 			checkGroup(t, disks, room, g, replicas)
@@ -97,7 +97,8 @@ func TestReplicasAreBalanced(t *testing.T) {
 		big := rapid.IntRange(0, nodes-1).Draw(t, "big")
 		var disks []Disk
 		for n := range nodes {
-			d := Disk{Node: block.NodeID(n + 1), Disk: block.DiskID{byte(n + 1)}, CapacityBytes: 1 << 40, Room: 1000}
+			d := Disk{Node: block.NodeID(n + 1), Disk: block.DiskID{byte(n + 1)}, CapacityBytes: 1 << 40,
+				FreeSpace: 1000}
 			if n == big {
 				d.CapacityBytes *= 2
 			}
@@ -126,9 +127,9 @@ func TestReplicasAreBalanced(t *testing.T) {
 }
 
 func TestMoreReplicasThanNodes(t *testing.T) {
-	disks := []Disk{{Node: 1, Disk: block.DiskID{1}, CapacityBytes: 1, Room: 9},
-		{Node: 1, Disk: block.DiskID{2}, CapacityBytes: 1, Room: 9},
-		{Node: 2, Disk: block.DiskID{3}, CapacityBytes: 1, Room: 9}}
+	disks := []Disk{{Node: 1, Disk: block.DiskID{1}, CapacityBytes: 1, FreeSpace: 9},
+		{Node: 1, Disk: block.DiskID{2}, CapacityBytes: 1, FreeSpace: 9},
+		{Node: 2, Disk: block.DiskID{3}, CapacityBytes: 1, FreeSpace: 9}}
 	if got := PlaceGroups(disks, 3, 1); got != nil {
 		t.Fatalf("three replicas on two nodes: %+v", got)
 	}

@@ -298,11 +298,11 @@ func (g *Group) leadWithout(rotten uint64) {
 	g.send(&pb.Message{Type: pb.MsgTimeoutNow.Enum(), To: &best, From: &self, Term: &term})
 }
 
-// AskForLead asks the current leader to hand leadership over to this follower, for example because
+// RequestLead asks the current leader to hand leadership over to this follower, for example because
 // a client gets no answer from the leader. This is not an election: the leader refuses if another
 // transfer is under way, and waits until this replica has all entries. A replica asks at most once
 // per election time-out, and never while its host drains or its disk is slow.
-func (g *Group) AskForLead() {
+func (g *Group) RequestLead() {
 	h := g.host
 	switch {
 	case g.raft == nil || g.failed != nil || g.closed || h.draining || g.role != raft.StateFollower || g.lead == 0:

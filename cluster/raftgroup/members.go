@@ -328,11 +328,11 @@ func takeLogData(e *pb.Entry, data []byte) {
 // voter.
 const caughtUpEntries = 256
 
-// Order is a replacement of members. The coordinator decided it on the conf with index Base (C2).
+// MemberTask is a replacement of members. The coordinator decided it on the conf with index Base (C2).
 // Add holds the new members, whose ids were never assigned before. A restored metadata store may
 // assign an id a second time. So a member with the same id on another node or disk is a different
 // replica.
-type Order struct {
+type MemberTask struct {
 	Base   uint64
 	Add    []Member
 	Remove []block.ReplicaID
@@ -341,26 +341,26 @@ type Order struct {
 	GivenUp bool
 }
 
-// OrderState is the progress of an order.
-type OrderState uint8
+// TaskState is the progress of an order.
+type TaskState uint8
 
 const (
-	// OrderVoid: the members have changed since the order was decided, so no leader will ever carry
+	// TaskVoid: the members have changed since the order was decided, so no leader will ever carry
 	// it out.
-	OrderVoid OrderState = iota
-	// OrderOpen: the new members must still be added, filled or promoted to voters.
-	OrderOpen
-	// OrderDone: the group has the members that the order asked for.
-	OrderDone
+	TaskVoid TaskState = iota
+	// TaskOpen: the new members must still be added, filled or promoted to voters.
+	TaskOpen
+	// TaskDone: the group has the members that the order asked for.
+	TaskDone
 )
 
 // Pursue takes the next step of an order, if this replica leads and a step is due. It first adds
 // the new members as learners. When they hold nearly all committed entries, one joint change
 // promotes them and removes the old members. Every replica calls it repeatedly until the order is
 // void or done. The result describes the conf applied here.
-func (g *Group) Pursue(o Order) OrderState {
+func (g *Group) Pursue(o MemberTask) TaskState {
 	if g.applied.Term != g.hard.Term {
-		return OrderOpen // changes committed in earlier terms may not be applied yet
+		return TaskOpen // changes committed in earlier terms may not be applied yet
 	}
 	state, next := g.stepOf(o)
 	if !g.Leading() || next == nil || g.changing > g.applied.Index {
@@ -388,7 +388,7 @@ func (g *Group) soleVoter() bool {
 }
 
 // stepOf returns the state of an order and the next change, if one is due.
-func (g *Group) stepOf(o Order) (OrderState, *Change) {
+func (g *Group) stepOf(o MemberTask) (TaskState, *Change) {
 	role := func(r block.ReplicaID) Role {
 		for _, m := range g.conf.Members {
 			if m.Replica == r {
@@ -403,7 +403,7 @@ func (g *Group) stepOf(o Order) (OrderState, *Change) {
 		fresh = fresh && m.Replica > g.conf.LastReplica
 		if !g.conf.joint() && slices.ContainsFunc(g.conf.Members,
 			func(have Member) bool { return have.Replica == m.Replica && !have.same(m) }) {
-			return OrderVoid, nil
+			return TaskVoid, nil
 		}
 		switch role(m.Replica) {
 		case Learner:
@@ -411,7 +411,7 @@ func (g *Group) stepOf(o Order) (OrderState, *Change) {
 		case Voter:
 			added, voting = added+1, voting+1
 		case VoterIncoming:
-			return OrderOpen, nil
+			return TaskOpen, nil
 		}
 	}
 	for _, r := range o.Remove {
@@ -419,32 +419,32 @@ func (g *Group) stepOf(o Order) (OrderState, *Change) {
 		case 0:
 			gone++
 		case VoterOutgoing:
-			return OrderOpen, nil
+			return TaskOpen, nil
 		}
 	}
 	switch {
 	case g.conf.joint():
-		return OrderVoid, nil
+		return TaskVoid, nil
 	case voting == len(o.Add) && gone == len(o.Remove):
-		return OrderDone, nil
+		return TaskDone, nil
 	case o.GivenUp && voting == 0 && added > 0:
-		return OrderOpen, &Change{Kind: DropLearner, Base: g.conf.Index, Remove: replicasOf(o.Add)}
+		return TaskOpen, &Change{Kind: DropLearner, Base: g.conf.Index, Remove: replicasOf(o.Add)}
 	case o.GivenUp && fresh:
 		// Add them as learners, which uses up their ids, then remove them.
-		return OrderOpen, &Change{Kind: AddLearner, Base: o.Base, Members: o.Add}
+		return TaskOpen, &Change{Kind: AddLearner, Base: o.Base, Members: o.Add}
 	case o.GivenUp:
-		return OrderVoid, nil
+		return TaskVoid, nil
 	case voting == 0 && added == len(o.Add) && gone == 0:
 		if !g.caughtUp(o.Add) {
-			return OrderOpen, nil
+			return TaskOpen, nil
 		}
-		return OrderOpen, &Change{Kind: Replace, Base: g.conf.Index, Members: o.Add, Remove: o.Remove}
+		return TaskOpen, &Change{Kind: Replace, Base: g.conf.Index, Members: o.Add, Remove: o.Remove}
 	case added == 0 && gone == 0 && fresh:
-		return OrderOpen, &Change{Kind: AddLearner, Base: o.Base, Members: o.Add}
+		return TaskOpen, &Change{Kind: AddLearner, Base: o.Base, Members: o.Add}
 	case voting == 0 && added == len(o.Add): // the members to replace are gone too
-		return OrderOpen, &Change{Kind: DropLearner, Base: g.conf.Index, Remove: replicasOf(o.Add)}
+		return TaskOpen, &Change{Kind: DropLearner, Base: g.conf.Index, Remove: replicasOf(o.Add)}
 	}
-	return OrderVoid, nil
+	return TaskVoid, nil
 }
 
 func replicasOf(members []Member) []block.ReplicaID {

@@ -18,7 +18,7 @@ import (
 type churn struct {
 	*cluster
 	birth []byte // the members that the group began with
-	order *raftgroup.Order
+	order *raftgroup.MemberTask
 	home  *process // of the new replica
 	used  map[block.ReplicaID]bool
 	done  int
@@ -56,7 +56,7 @@ func (c *churn) decide(p *process, old block.ReplicaID) {
 		c.t.Fatalf("replica id %d is handed out twice", id)
 	}
 	c.used[id] = true
-	c.order = &raftgroup.Order{Base: conf.Index, Add: []raftgroup.Member{{Replica: id, Node: p.id}},
+	c.order = &raftgroup.MemberTask{Base: conf.Index, Add: []raftgroup.Member{{Replica: id, Node: p.id}},
 		Remove: []block.ReplicaID{old}}
 	c.home = p
 	p.ids[1] = id
@@ -84,7 +84,7 @@ func (c *churn) pursue() {
 			if gr == nil || !gr.Leading() {
 				return
 			}
-			if st := gr.Pursue(o); st == raftgroup.OrderVoid && o.GivenUp &&
+			if st := gr.Pursue(o); st == raftgroup.TaskVoid && o.GivenUp &&
 				c.order != nil && c.order.Add[0] == o.Add[0] {
 				c.order = nil
 				c.givenUp++
@@ -315,7 +315,7 @@ func (c *churn) giveUp() {
 			}
 			p.loop.Post(func() {
 				if gr := p.host.Group(1); gr != nil && gr.Leading() {
-					void = void || gr.Pursue(o) == raftgroup.OrderVoid
+					void = void || gr.Pursue(o) == raftgroup.TaskVoid
 				}
 			})
 		}
@@ -571,8 +571,8 @@ func TestAnOrderOfAUsedIDIsVoid(t *testing.T) {
 	} {
 		for _, base := range []uint64{before.Index, conf.Index} {
 			g := c.elect(1).host.Group(1)
-			if st := g.Pursue(raftgroup.Order{Base: base, Add: []raftgroup.Member{again},
-				Remove: []block.ReplicaID{old}}); st != raftgroup.OrderVoid {
+			if st := g.Pursue(raftgroup.MemberTask{Base: base, Add: []raftgroup.Member{again},
+				Remove: []block.ReplicaID{old}}); st != raftgroup.TaskVoid {
 				t.Errorf("an order of %+v decided at %d is in state %d", again, base, st)
 			}
 		}

@@ -39,7 +39,7 @@ func corruptionRig(t *testing.T, applied map[ReplicaKey]EntryID) (g *rig, a, b R
 }
 
 func (g *rig) corrupt(seg SegmentID, at uint32, off int64) {
-	if err := g.fs.Rot(segmentName(rigDir, seg), int64(at)*block.Size+off, 1); err != nil {
+	if err := g.fs.Corrupt(segmentName(rigDir, seg), int64(at)*block.Size+off, 1); err != nil {
 		g.t.Fatalf("%v", err)
 	}
 }

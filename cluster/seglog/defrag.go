@@ -6,7 +6,7 @@ import "firn.io/firn/internal/block"
 // budget.
 const idleBudget = maxBudget / 2
 
-// Gather copies blocks to one place, sorted by volume, chunk and block, so that they can be read in a few
+// Defragment copies blocks to one place, sorted by volume, chunk and block, so that they can be read in a few
 // I/Os. It is a run of the collector without victims: the copies are reported to the index like survivors.
 // Gather does not copy blocks that the index no longer points at, nor any from segments with claims (L7).
 //
@@ -16,14 +16,14 @@ const idleBudget = maxBudget / 2
 //
 // If the log is busy or short of segments, Gather copies nothing and returns false. If a collection is
 // waiting for writes to earn its budget, Gather resumes that collection, since the disk is idle.
-func (l *Log) Gather(blocks []Move, done func()) bool {
+func (l *Log) Defragment(blocks []Move, done func()) bool {
 	g := &l.gc
 	if g.wait != nil {
 		g.budget = idleBudget
 		l.collect()
 		return false
 	}
-	if g.running || l.err != nil || l.w.closing != nil || l.w.stalled || !l.MayGather() {
+	if g.running || l.err != nil || l.w.closing != nil || l.w.stalled || !l.MayDefragment() {
 		return false
 	}
 	g.running, g.defragmented = true, done
@@ -42,9 +42,9 @@ func (l *Log) Gather(blocks []Move, done func()) bool {
 	return true
 }
 
-// MayGather reports whether enough segments are free: copies take room until a checkpoint frees the
+// MayDefragment reports whether enough segments are free: copies take room until a checkpoint frees the
 // old places.
-func (l *Log) MayGather() bool {
+func (l *Log) MayDefragment() bool {
 	_, possible := l.usable()
 	return possible > 2*l.shortFree()
 }

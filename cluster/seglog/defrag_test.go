@@ -18,7 +18,7 @@ func (g *rig) gather() (ended bool) {
 	slices.SortFunc(blocks, func(a, b Move) int { return cmp.Compare(a.Block, b.Block) })
 	g.loop.Post(func() {
 		release := g.log.Pin()
-		if !g.log.Gather(blocks, func() {
+		if !g.log.Defragment(blocks, func() {
 			release()
 			ended = true
 		}) {

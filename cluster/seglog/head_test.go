@@ -63,7 +63,7 @@ func TestRottenHeadFreesNothingThatIsLive(t *testing.T) {
 	}
 	for name, rot := range map[string]func(*testing.T, *vfs.Sim){
 		"bits": func(t *testing.T, fs *vfs.Sim) {
-			if err := fs.Rot("/d/log/00000001.seg", 16, 8); err != nil {
+			if err := fs.Corrupt("/d/log/00000001.seg", 16, 8); err != nil {
 				t.Fatal(err)
 			}
 		},

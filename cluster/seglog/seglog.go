@@ -150,7 +150,7 @@ type Space struct {
 	FreeBytes   int64 // segments that are free or could still be created
 	ReusedBytes int64 // segments freed since open
 	Pins        int   // held pins
-	Rotten      int   // segments with unreadable headers
+	Corrupt     int   // segments with unreadable headers
 	// Refused means that the file system had no room when the log last tried to create a segment.
 	// The log keeps trying.
 	Refused bool

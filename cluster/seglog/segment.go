@@ -456,7 +456,7 @@ func (l *Log) Writing() uint64 {
 // the node caps the space that Raft entries may claim.
 func (l *Log) Space() Space {
 	sp := Space{TotalBytes: int64(l.maxSegments) * l.sb.SegmentBytes, ReusedBytes: l.space.reused,
-		Pins: l.pins.count(), Rotten: len(l.corrupt), Refused: l.space.refused}
+		Pins: l.pins.count(), Corrupt: len(l.corrupt), Refused: l.space.refused}
 	sp.FileBytes = int64(l.filesMade()) * l.sb.SegmentBytes
 	sp.ClaimedBytes = l.claimBlocks * block.Size
 	if l.owner != nil {

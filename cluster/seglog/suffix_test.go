@@ -63,7 +63,7 @@ func corruptOverwritten(t *testing.T, more bool) {
 	}
 	lp.Post(func() { l.Close(func(error) {}) })
 	w.RunFor(100 * time.Millisecond)
-	if err := fs.Rot("/d/log/00000001.seg", at+16, 8); err != nil {
+	if err := fs.Corrupt("/d/log/00000001.seg", at+16, 8); err != nil {
 		t.Fatal(err)
 	}
 	l, _, _ = open()

@@ -73,8 +73,8 @@ const (
 	CopyFailed CopyStatus = 5
 )
 
-// CopyAnswer answers the request with its ID.
-type CopyAnswer struct {
+// CopyResponse answers the request with its ID.
+type CopyResponse struct {
 	ID     uint64
 	Status CopyStatus
 	View   uint64
@@ -161,8 +161,8 @@ func DecodeCopyRequest(p []byte, q *CopyRequest) error {
 	return r.end("a copy's question")
 }
 
-// AppendCopyAnswer appends the encoding of a to dst.
-func AppendCopyAnswer(dst []byte, a *CopyAnswer) []byte {
+// AppendCopyResponse appends the encoding of a to dst.
+func AppendCopyResponse(dst []byte, a *CopyResponse) []byte {
 	dst = append(dst, byte(a.Status), 0, 0, 0)
 	dst = appendU64(dst, a.ID)
 	dst = appendU64(dst, a.View)
@@ -178,11 +178,11 @@ func AppendCopyAnswer(dst []byte, a *CopyAnswer) []byte {
 	return dst
 }
 
-// DecodeCopyAnswer is the inverse of AppendCopyAnswer. Records share no memory with p. Its errors
+// DecodeCopyResponse is the inverse of AppendCopyResponse. Records share no memory with p. Its errors
 // are of kind Invalid or Unsupported.
-func DecodeCopyAnswer(p []byte, a *CopyAnswer) error {
+func DecodeCopyResponse(p []byte, a *CopyResponse) error {
 	r := &fieldReader{p: p}
-	*a = CopyAnswer{Status: CopyStatus(r.u8())}
+	*a = CopyResponse{Status: CopyStatus(r.u8())}
 	if a.Status < CopyOK || a.Status > CopyFailed || r.u8() != 0 || r.u16() != 0 {
 		return block.Errorf(block.Unsupported, "a copy's answer with status %d, or flags", a.Status)
 	}

@@ -18,8 +18,8 @@ func copyRequests() []wire.CopyRequest {
 	}
 }
 
-func copyResponses() []wire.CopyAnswer {
-	return []wire.CopyAnswer{
+func copyResponses() []wire.CopyResponse {
+	return []wire.CopyResponse{
 		{ID: 1, Status: wire.CopyOK, View: 9, Bytes: 1 << 33},
 		{ID: 2, Status: wire.CopyOK, View: 9, Next: []byte{5, 1},
 			Records: []wire.CopyRecord{{Key: []byte{5}, Value: []byte("abc")}, {Key: []byte{5, 0}}}},
@@ -45,13 +45,13 @@ func TestCopyMessagesRoundTrip(t *testing.T) {
 		}
 	}
 	for _, want := range copyResponses() {
-		p := wire.AppendCopyAnswer(nil, &want)
-		var got wire.CopyAnswer
-		if err := wire.DecodeCopyAnswer(p, &got); err != nil || !reflect.DeepEqual(got, want) {
+		p := wire.AppendCopyResponse(nil, &want)
+		var got wire.CopyResponse
+		if err := wire.DecodeCopyResponse(p, &got); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%+v became %+v, %v", want, got, err)
 		}
 		for n := range p {
-			if wire.DecodeCopyAnswer(p[:n], &got) == nil {
+			if wire.DecodeCopyResponse(p[:n], &got) == nil {
 				t.Errorf("%d of %d bytes of %+v decode", n, len(p), want)
 			}
 		}
@@ -72,11 +72,11 @@ func FuzzDecodeCopyRequest(f *testing.F) {
 
 func FuzzDecodeCopyAnswer(f *testing.F) {
 	for _, a := range copyResponses() {
-		f.Add(wire.AppendCopyAnswer(nil, &a))
+		f.Add(wire.AppendCopyResponse(nil, &a))
 	}
 	f.Fuzz(func(t *testing.T, p []byte) {
-		var a wire.CopyAnswer
-		if wire.DecodeCopyAnswer(p, &a) == nil && !bytes.Equal(wire.AppendCopyAnswer(nil, &a), p) {
+		var a wire.CopyResponse
+		if wire.DecodeCopyResponse(p, &a) == nil && !bytes.Equal(wire.AppendCopyResponse(nil, &a), p) {
 			t.Errorf("%x decodes as %+v, which encodes otherwise", p, a)
 		}
 	})

@@ -7,8 +7,8 @@ const fillVersion = 1
 // DiskFill says how full a disk is.
 type DiskFill struct {
 	Disk block.DiskID
-	// RoomBytes is the space available to live data and logs, and TakenBytes the space they use (S7).
-	RoomBytes, TakenBytes int64
+	// FreeBytes is the space available to live data and logs, and TakenBytes the space they use (S7).
+	FreeBytes, TakenBytes int64
 }
 
 // GroupFill says how much data a group has on each of its disks.
@@ -31,7 +31,7 @@ func AppendFill(dst []byte, f FillReport) []byte {
 	dst = appendU16(dst, uint16(len(disks)))
 	for _, d := range disks {
 		dst = append(dst, d.Disk[:]...)
-		dst = appendU64(appendU64(dst, uint64(d.RoomBytes)), uint64(d.TakenBytes))
+		dst = appendU64(appendU64(dst, uint64(d.FreeBytes)), uint64(d.TakenBytes))
 	}
 	dst = appendU16(dst, uint16(len(groups)))
 	for _, g := range groups {
@@ -52,10 +52,10 @@ func DecodeFill(data []byte) (f FillReport, err error) {
 		return f, block.Errorf(block.Invalid, "fill report of %d disks", n)
 	}
 	for range n {
-		d := DiskFill{Disk: block.DiskID(r.uuid()), RoomBytes: int64(r.u64()), TakenBytes: int64(r.u64())}
-		if d.RoomBytes < 0 || d.TakenBytes < 0 {
+		d := DiskFill{Disk: block.DiskID(r.uuid()), FreeBytes: int64(r.u64()), TakenBytes: int64(r.u64())}
+		if d.FreeBytes < 0 || d.TakenBytes < 0 {
 			return f, block.Errorf(block.Invalid, "fill report of a disk with %d of %d bytes", d.TakenBytes,
-				d.RoomBytes)
+				d.FreeBytes)
 		}
 		if r.short {
 			break

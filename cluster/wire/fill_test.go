@@ -10,7 +10,7 @@ import (
 
 func someFill() FillReport {
 	return FillReport{
-		Disks:  []DiskFill{{Disk: block.DiskID{1}, RoomBytes: 1 << 40, TakenBytes: 91}, {Disk: block.DiskID{2}}},
+		Disks:  []DiskFill{{Disk: block.DiskID{1}, FreeBytes: 1 << 40, TakenBytes: 91}, {Disk: block.DiskID{2}}},
 		Groups: []GroupFill{{Group: 3, Bytes: 1 << 30}, {Group: 9}}}
 }
 

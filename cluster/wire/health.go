@@ -49,9 +49,9 @@ const KeepsOverwritten = "btrfs copies on write there, and keeps what is overwri
 type DiskHealth struct {
 	Disk  block.DiskID
 	State DiskState
-	// RoomBytes is the space available to live data and logs, and TakenBytes the space they use (S7).
-	// Watermarks are relative to RoomBytes. LogBytes is the space claimed by logs.
-	RoomBytes, TakenBytes, LiveBytes, LogBytes int64
+	// FreeBytes is the space available to live data and logs, and TakenBytes the space they use (S7).
+	// Watermarks are relative to FreeBytes. LogBytes is the space claimed by logs.
+	FreeBytes, TakenBytes, LiveBytes, LogBytes int64
 	// Corrupt counts reads and moves of blocks that failed their checksums since the node was
 	// started.
 	Corrupt uint64
@@ -64,10 +64,10 @@ type DiskHealth struct {
 
 // Percent returns how full the disk is.
 func (d *DiskHealth) Percent() float64 {
-	if d.RoomBytes <= 0 {
+	if d.FreeBytes <= 0 {
 		return 0
 	}
-	return 100 * float64(d.TakenBytes) / float64(d.RoomBytes)
+	return 100 * float64(d.TakenBytes) / float64(d.FreeBytes)
 }
 
 // CopyHealth is the progress of a replica that is being filled from another one's state.
@@ -139,7 +139,7 @@ func AppendHealth(dst []byte, h *NodeHealth) []byte {
 		d := &disks[i]
 		dst = append(dst, d.Disk[:]...)
 		dst = append(dst, byte(d.State))
-		for _, n := range [...]int64{d.RoomBytes, d.TakenBytes, d.LiveBytes, d.LogBytes} {
+		for _, n := range [...]int64{d.FreeBytes, d.TakenBytes, d.LiveBytes, d.LogBytes} {
 			dst = appendU64(dst, uint64(n))
 		}
 		dst = appendU64(dst, d.Corrupt)
@@ -203,7 +203,7 @@ func DecodeHealth(data []byte) (h NodeHealth, err error) {
 	}
 	for range n {
 		d := DiskHealth{Disk: block.DiskID(r.uuid()), State: DiskState(r.u8())}
-		for _, to := range [...]*int64{&d.RoomBytes, &d.TakenBytes, &d.LiveBytes, &d.LogBytes} {
+		for _, to := range [...]*int64{&d.FreeBytes, &d.TakenBytes, &d.LiveBytes, &d.LogBytes} {
 			if *to = int64(r.u64()); *to < 0 {
 				return h, block.Errorf(block.Invalid, "health report of a disk with %d bytes", *to)
 			}

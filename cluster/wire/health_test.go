@@ -11,9 +11,9 @@ import (
 
 func someHealth() NodeHealth {
 	return NodeHealth{Replicas: 16, Halted: 1, HaltedReason: "its log is damaged", Disks: []DiskHealth{
-		{Disk: block.DiskID{1}, State: DiskFull, RoomBytes: 100, TakenBytes: 91, LiveBytes: 80, LogBytes: 5, Corrupt: 3,
+		{Disk: block.DiskID{1}, State: DiskFull, FreeBytes: 100, TakenBytes: 91, LiveBytes: 80, LogBytes: 5, Corrupt: 3,
 			Lost: 1, Reason: "91 % full"},
-		{Disk: block.DiskID{2}, State: DiskOK, RoomBytes: 1 << 40},
+		{Disk: block.DiskID{2}, State: DiskOK, FreeBytes: 1 << 40},
 	}, Retired: 2, Copies: []CopyHealth{
 		{Group: 3, Replica: 5, From: 2, Done: 10, Total: 40, Bytes: 7 << 20, TotalBytes: 28 << 20, LeftSeconds: 12},
 		{Group: 4, Replica: 6},

@@ -24,7 +24,7 @@ const (
 	// Response.Health.
 	//
 	// With a Volume, it is also an order to make that volume's data cold in the groups that the
-	// node leads. The node stops if the order is not repeated within TierOrderTime. With only a
+	// node leads. The node stops if the order is not repeated within TierRequestTime. With only a
 	// Nonce, it is an order to compare the object store with the records of these groups.
 	ReqTier RequestKind = 6
 	// ReqRecall is like ReqTier, but orders the opposite: to bring a volume's data back from the
@@ -40,17 +40,17 @@ func (k RequestKind) OfNode() bool {
 	return k == ReqHealth || k == ReqTier || k == ReqRecall || k == ReqFill
 }
 
-// TierOrder is an order to make cold all data that a volume has when the order arrives. With Recall, it
+// TierRequest is an order to make cold all data that a volume has when the order arrives. With Recall, it
 // is an order to bring all of the volume's data back to the disks. With an ID but no volume, it is an
 // order to check the object store (see TierCheck). ID is the Nonce of the requests that repeat the order.
-type TierOrder struct {
+type TierRequest struct {
 	Volume block.VolumeID
 	ID     block.Nonce
 	Recall bool
 }
 
-// TierOrderTime is how long an order remains valid if it is not repeated.
-const TierOrderTime = 10 * time.Second
+// TierRequestTime is how long an order remains valid if it is not repeated.
+const TierRequestTime = 10 * time.Second
 
 // Request is one operation on one group. ID is unique per connection.
 type Request struct {

@@ -89,9 +89,9 @@ type TierCheck struct {
 	// know. They are never deleted. Names lists some of them.
 	Foreign uint64   `json:"foreign"`
 	Names   []string `json:"names,omitempty"`
-	// Folders are folders that belong to no group known to the cluster. Every node reports the same
+	// Dirs are folders that belong to no group known to the cluster. Every node reports the same
 	// ones.
-	Folders []string `json:"folders,omitempty"`
+	Dirs []string `json:"folders,omitempty"`
 	// Strays counts the objects in those folders. Unsurveyed means that the node has not listed them yet.
 	Strays     uint64 `json:"strays,omitempty"`
 	Unsurveyed bool   `json:"unsurveyed,omitempty"`

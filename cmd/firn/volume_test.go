@@ -22,8 +22,8 @@ import (
 
 // typist answers a question, but only after it has called a function.
 type typist struct {
-	first  func()
-	answer io.Reader
+	first    func()
+	response io.Reader
 }
 
 func (a *typist) Read(p []byte) (int, error) {
@@ -31,7 +31,7 @@ func (a *typist) Read(p []byte) (int, error) {
 		a.first()
 		a.first = nil
 	}
-	return a.answer.Read(p)
+	return a.response.Read(p)
 }
 
 // TestRemovesWhatWasShown checks that `firn volume rm` removes only the volume that the user was

@@ -104,8 +104,8 @@ func reachRemedy(why error) string {
 	return "if this lasts, check the node's log and the network between it and this gateway"
 }
 
-// MoreRoom lists the ways to give a disk more space.
-const MoreRoom = "--disk DIR=SIZE of `firn node`, --capacity of `firn up`, a larger file system"
+// MoreSpace lists the ways to give a disk more space.
+const MoreSpace = "--disk DIR=SIZE of `firn node`, --capacity of `firn up`, a larger file system"
 
 // healthProblems reports disks that delay or refuse writes or have lost data, and replicas that
 // have halted.
@@ -134,16 +134,16 @@ func healthProblems(n *api.Node, h *wire.NodeHealth) (out []*api.Problem) {
 			}
 		case wire.DiskFull.String():
 			problem(api.ProblemDiskFull, api.SeverityError,
-				less+", or give it more room ("+MoreRoom+"); writes resume by themselves",
+				less+", or give it more room ("+MoreSpace+"); writes resume by themselves",
 				"disk %s of node %d is %s", d.Id, n.Id, d.Reason)
 		case wire.DiskSlow.String(), wire.DiskFilling.String():
-			problem(api.ProblemDiskFilling, api.SeverityWarning, less+", or give it more room ("+MoreRoom+")",
+			problem(api.ProblemDiskFilling, api.SeverityWarning, less+", or give it more room ("+MoreSpace+")",
 				"disk %s of node %d is %s", d.Id, n.Id, d.Reason)
 		}
 	}
 	for i := range h.Disks {
 		if h.Disks[i].Corrupt > 0 {
-			out = append(out, rotProblem(n.Id, &h.Disks[i]))
+			out = append(out, corruptionProblem(n.Id, &h.Disks[i]))
 		}
 	}
 	if n.MissingReplicas > 0 {
@@ -160,8 +160,9 @@ func healthProblems(n *api.Node, h *wire.NodeHealth) (out []*api.Problem) {
 	return out
 }
 
-// rotProblem reports failed checksums. If all damage was repaired, the problem is a warning, not an error.
-func rotProblem(node uint32, d *wire.DiskHealth) *api.Problem {
+// corruptionProblem reports failed checksums. If all damage was repaired, the problem is a warning, not
+// an error.
+func corruptionProblem(node uint32, d *wire.DiskHealth) *api.Problem {
 	what := fmt.Sprintf("disk %v of node %d: checksums have failed in %d %s since the node was started", d.Disk, node,
 		d.Corrupt, textfmt.Plural(int(d.Corrupt), "read"))
 	if d.Lost == 0 {

@@ -18,9 +18,9 @@ type replicaKey struct {
 type Replicas struct {
 	// Reachable holds the nodes that this gateway can reach.
 	Reachable map[block.NodeID]bool
-	// told holds each node's list of served replicas, if that list is complete. For a node that is alive but
-	// has no list here, the catalog is trusted.
-	told map[block.NodeID]map[replicaKey]wire.ServedReplica
+	// reported holds each node's list of served replicas, if that list is complete. For a node that is
+	// alive but has no list here, the catalog is trusted.
+	reported map[block.NodeID]map[replicaKey]wire.ServedReplica
 	// Nodes holds the registered nodes, with the disks that each found when it started.
 	Nodes map[block.NodeID]*api.Node
 	// Unused holds groups that no volume uses.
@@ -30,7 +30,7 @@ type Replicas struct {
 // NewReplicas returns Replicas without any node.
 func NewReplicas() Replicas {
 	return Replicas{Reachable: map[block.NodeID]bool{},
-		told: map[block.NodeID]map[replicaKey]wire.ServedReplica{}, Nodes: map[block.NodeID]*api.Node{}}
+		reported: map[block.NodeID]map[replicaKey]wire.ServedReplica{}, Nodes: map[block.NodeID]*api.Node{}}
 }
 
 // AddReport notes the replicas that a node says it serves.
@@ -42,7 +42,7 @@ func (s Replicas) AddReport(id block.NodeID, h *wire.NodeHealth) {
 	for _, r := range h.Served {
 		all[replicaKey{r.Group, r.Replica}] = r
 	}
-	s.told[id] = all
+	s.reported[id] = all
 }
 
 // Count reports whether r votes in its group, and whether it follows the group's leader.
@@ -50,7 +50,7 @@ func (s Replicas) Count(g block.GroupID, r meta.ReplicaMeta) (votes, follows boo
 	if r.Dead() || !s.Reachable[r.Node] {
 		return false, false
 	}
-	all, told := s.told[r.Node]
+	all, told := s.reported[r.Node]
 	if !told {
 		n := s.Nodes[r.Node]
 		there := n == nil || hasDisk(n, r.Disk)
@@ -63,7 +63,7 @@ func (s Replicas) Count(g block.GroupID, r meta.ReplicaMeta) (votes, follows boo
 // replaced reports whether the healthy replica r has left its group and its replacement has already taken
 // over. The catalog learns of that a moment later.
 func (s Replicas) replaced(g meta.GroupMeta, r meta.ReplicaMeta) bool {
-	_, told := s.told[r.Node]
+	_, told := s.reported[r.Node]
 	n := s.Nodes[r.Node]
 	if !r.Leaving || r.Dead() || !told || !s.Reachable[r.Node] || n != nil && !hasDisk(n, r.Disk) {
 		return false

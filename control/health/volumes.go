@@ -15,7 +15,7 @@ import (
 // written, so everything works until the disks are full. There is no warning if cold data are tiered, or
 // while a node or a disk is down, because the repair will add room.
 func fitProblem(volumes []*api.Volume, nodes []*api.Node) []*api.Problem {
-	if api.Tiered(nodes) || slices.ContainsFunc(nodes, lacksRoom) {
+	if api.Tiered(nodes) || slices.ContainsFunc(nodes, lacksSpace) {
 		return nil
 	}
 	var what string
@@ -41,8 +41,8 @@ func fitProblem(volumes []*api.Volume, nodes []*api.Node) []*api.Problem {
 		Remedy: "writes are refused once the disks are full: add disks or nodes before that, or a --tier for cold data"}}
 }
 
-// lacksRoom reports whether a node offers less room than it will after a repair.
-func lacksRoom(n *api.Node) bool {
+// lacksSpace reports whether a node offers less room than it will after a repair.
+func lacksSpace(n *api.Node) bool {
 	return !n.Alive || n.MissingReplicas > 0 ||
 		slices.ContainsFunc(n.Disks, func(d *api.Disk) bool { return d.Failed })
 }

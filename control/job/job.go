@@ -49,21 +49,21 @@ type Job struct {
 	measuring    bool
 }
 
-// retryable marks the error of a step that is worth repeating.
-type retryable struct{ error }
+// retryableError marks the error of a step that is worth repeating.
+type retryableError struct{ error }
 
-func (e retryable) Unwrap() error { return e.error }
+func (e retryableError) Unwrap() error { return e.error }
 
 // Retry marks err as one that does not end the job, if it is of a kind that passes by itself.
 func Retry(err error) error {
 	if errors.Is(err, block.Unavailable) || errors.Is(err, block.Fenced) || errors.Is(err, block.Canceled) ||
 		errors.Is(err, context.DeadlineExceeded) {
-		return retryable{err}
+		return retryableError{err}
 	}
 	return err
 }
 
-func isRetryable(err error) bool { return errors.As(err, new(retryable)) }
+func isRetryable(err error) bool { return errors.As(err, new(retryableError)) }
 
 func load(record meta.JobMeta) *Job {
 	j := &Job{JobMeta: record, Outcome: &api.JobResult{}}

@@ -91,7 +91,7 @@ func (c Calls) revert(ctx context.Context, j *Job) (bool, error) {
 		return v.Revert == nil, unknown
 	})
 	if errors.Is(err, block.Busy) && !j.First {
-		return false, retryable{err}
+		return false, retryableError{err}
 	}
 	if err != nil {
 		return false, Retry(err) // even a first step may have locked the volume
@@ -140,12 +140,12 @@ func (c Calls) warm(ctx context.Context, j *Job) (bool, error) {
 		}
 	}
 	step, err := c.Warm(ctx,
-		&api.WarmCacheRequest{Volume: name, From: j.Cursor.Offset, MostBytes: j.Cursor.Room - j.Done})
+		&api.WarmCacheRequest{Volume: name, From: j.Cursor.Offset, MostBytes: j.Cursor.FreeSpace - j.Done})
 	if err != nil {
 		return false, j.retry(err)
 	}
 	j.learn(step.Id)
-	j.Cursor.Offset, j.Cursor.Room, j.Done = step.Next, step.RoomBytes, j.Done+step.WarmedBytes
+	j.Cursor.Offset, j.Cursor.FreeSpace, j.Done = step.Next, step.RoomBytes, j.Done+step.WarmedBytes
 	if j.Total > 0 {
 		j.Total = max(j.Done, min(j.Total, step.RoomBytes))
 	}
@@ -154,8 +154,9 @@ func (c Calls) warm(ctx context.Context, j *Job) (bool, error) {
 }
 
 const (
-	// orderPause is the interval at which an order is sent to the nodes. It must be shorter than wire.TierOrderTime.
-	orderPause = time.Second
+	// requestPause is the interval at which an order is sent to the nodes. It must be shorter than
+	// wire.TierRequestTime.
+	requestPause = time.Second
 	// stallLimit is how long a job may go without progress before a reported problem fails it.
 	stallLimit = 30 * time.Second
 )
@@ -164,8 +165,8 @@ const (
 // One is not enough, because the volume's usage in it may be stale.
 func move(ctx context.Context, j *Job, send func(context.Context, *api.TierRequest) (*api.TierResponse, error),
 	goal string) (bool, error) {
-	j.Unit, j.Cursor.Order = api.UnitChunks, cmp.Or(j.Cursor.Order, block.Nonce(rand.Uint64()))
-	step, why := send(ctx, &api.TierRequest{Volume: j.Name, VolumeId: j.id(), Order: uint64(j.Cursor.Order)})
+	j.Unit, j.Cursor.RequestID = api.UnitChunks, cmp.Or(j.Cursor.RequestID, block.Nonce(rand.Uint64()))
+	step, why := send(ctx, &api.TierRequest{Volume: j.Name, VolumeId: j.id(), Order: uint64(j.Cursor.RequestID)})
 	if why != nil && (j.First || !errors.Is(why, block.Unavailable)) {
 		return false, why
 	}
@@ -195,7 +196,7 @@ func move(ctx context.Context, j *Job, send func(context.Context, *api.TierReque
 			why = block.Errorf(block.Unavailable, "%s", step.Problems[0].What)
 		}
 	}
-	if j.Pause = orderPause; why == nil {
+	if j.Pause = requestPause; why == nil {
 		return false, nil
 	}
 	if j.Stalled >= stallLimit {

@@ -33,7 +33,7 @@ func (r *Runner) Start(ctx context.Context, record meta.JobMeta) (*api.Job, erro
 	if i := slices.IndexFunc(jobs, func(j meta.JobMeta) bool { return j.ID == record.ID }); i >= 0 {
 		return present(jobs[i], ""), nil // the request is a repeated one
 	}
-	if err := checkRoom(jobs); err != nil {
+	if err := checkSpace(jobs); err != nil {
 		return nil, err
 	}
 	// A running job is not joined: it may be one that a restored catalog has brought back.
@@ -82,7 +82,7 @@ func replaces(j, old meta.JobMeta) bool {
 		(old.Kind == j.Kind || moves(old.Kind) && moves(j.Kind))
 }
 
-func checkRoom(jobs []meta.JobMeta) error {
+func checkSpace(jobs []meta.JobMeta) error {
 	running := 0
 	for _, j := range jobs {
 		if j.State == api.JobRunning {
@@ -268,7 +268,7 @@ func reported(report *api.Job) (j meta.JobMeta, err error) {
 
 func (r *Runner) createReported(ctx context.Context, record meta.JobMeta) error {
 	jobs, err := meta.ListJobs(ctx, r.cfg.Store)
-	if err = cmp.Or(err, checkRoom(jobs)); err != nil {
+	if err = cmp.Or(err, checkSpace(jobs)); err != nil {
 		return err
 	}
 	lease, err := r.cfg.Store.Grant(ctx, reportTTL)

@@ -12,9 +12,9 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// admission is one attempt to admit a client. It implements Surroundings by blocking, so each done is called
+// admitAttempt is one attempt to admit a client. It implements Surroundings by blocking, so each done is called
 // before the method returns.
-type admission struct {
+type admitAttempt struct {
 	gate   *Gate
 	ctx    context.Context
 	name   string
@@ -23,9 +23,9 @@ type admission struct {
 }
 
 // enter runs the attempt. The handle is kept only if it succeeds.
-func (a *admission) enter(c Client) (state Attached, err error) {
+func (a *admitAttempt) enter(c Client) (state Attached, err error) {
 	Enter(a, a.volume, c, func(s Attached, e error) { state, err = s, e })
-	if err == nil && c.Exclusive && c.Tenure == 0 {
+	if err == nil && c.Exclusive && c.AttachEpoch == 0 {
 		// Standby sessions from the time when another gateway had the volume must not become active now.
 		for _, f := range a.gate.frontends {
 			err = cmp.Or(err, f.Review(a.ctx))
@@ -43,15 +43,15 @@ func (a *admission) enter(c Client) (state Attached, err error) {
 }
 
 // Catalog implements Surroundings.
-func (a *admission) Catalog(work func(context.Context, meta.Store) error, done func(error)) {
+func (a *admitAttempt) Catalog(work func(context.Context, meta.Store) error, done func(error)) {
 	done(work(a.ctx, a.gate.store))
 }
 
 // EndYield implements Surroundings.
-func (a *admission) EndYield() { a.gate.gateway.EndYield(a.volume.ID) }
+func (a *admitAttempt) EndYield() { a.gate.gateway.EndYield(a.volume.ID) }
 
 // Vacate implements Surroundings.
-func (a *admission) Vacate(v meta.VolumeMeta, r gateway.Release, done func(error)) {
+func (a *admitAttempt) Vacate(v meta.VolumeMeta, r gateway.Release, done func(error)) {
 	done(a.gate.vacate(a.ctx, v, r))
 }
 
@@ -82,7 +82,7 @@ func (g *Gate) vacate(ctx context.Context, v meta.VolumeMeta, r gateway.Release)
 }
 
 // Attach implements Surroundings.
-func (a *admission) Attach(want gateway.Release, done func(error)) {
+func (a *admitAttempt) Attach(want gateway.Release, done func(error)) {
 	g, use := a.gate, gateway.Use{Want: want}
 	var err error
 	if a.volume == nil {
@@ -96,16 +96,16 @@ func (a *admission) Attach(want gateway.Release, done func(error)) {
 
 // Reread implements Surroundings. If etcd does not answer, it uses what was read for the previous client of the
 // same attachment, under which hosts are only added, or struck off after they have left.
-func (a *admission) Reread(done func(Attached, error)) {
+func (a *admitAttempt) Reread(done func(Attached, error)) {
 	g, id := a.gate, a.handle.Geometry().ID
 	v, err := g.record(a.ctx, id.String())
 	if err == nil && v.ID != id { // another volume has that UUID as its name
 		v, err = meta.GetVolume(a.ctx, g.store, id)
 	}
-	state := Attached{Admission: v.Admission, Tenure: v.Epoch}
+	state := Attached{Admission: v.Admission, AttachEpoch: v.Epoch}
 	if err != nil {
 		known := false
-		if state.Admission, state.Tenure, known = g.hosts.of(a.handle.Volume); !known {
+		if state.Admission, state.AttachEpoch, known = g.hosts.of(a.handle.Volume); !known {
 			done(Attached{}, err)
 			return
 		}

@@ -87,8 +87,8 @@ type Surroundings interface {
 // Attached is the state of a volume after it was attached for a client.
 type Attached struct {
 	Admission meta.Admission
-	// Tenure is the epoch in the volume's record, and Epoch that of this gateway's attachment.
-	Tenure, Epoch block.Epoch
+	// AttachEpoch is the epoch in the volume's record, and Epoch that of this gateway's attachment.
+	AttachEpoch, Epoch block.Epoch
 }
 
 // Enter admits a client to a volume and attaches it. v is the volume's record, or nil if etcd does not answer.
@@ -107,7 +107,7 @@ func Enter(s Surroundings, v *meta.VolumeMeta, c Client, done func(Attached, err
 				return
 			}
 			s.Reread(func(a Attached, err error) {
-				if err == nil && !a.Admission.Seats(c.Visitor, a.Epoch) {
+				if err == nil && !a.Admission.Slots(c.Visitor, a.Epoch) {
 					err = ErrHostsChanged
 				}
 				done(a, err)

@@ -75,7 +75,7 @@ func host(name string) meta.Host { return meta.Host{ID: name, Name: name} }
 func TestEnter(t *testing.T) {
 	t.Parallel()
 	device := func(name string, tenure block.Epoch) Client {
-		return Client{Visitor: meta.Visitor{Host: host(name), Tenure: tenure}}
+		return Client{Visitor: meta.Visitor{Host: host(name), AttachEpoch: tenure}}
 	}
 	held := meta.Admission{Hosts: []meta.Host{host("a")}, Since: 3}
 	lapsed, invited := held, held

@@ -50,7 +50,7 @@ type Gate struct {
 	others    *peers.Others
 	epoch     func(context.Context, block.VolumeID) (block.Epoch, error)
 	activity  *activity.Recorder
-	hosts     *hosts
+	hosts     *hostTracker
 	frontends []Frontend
 }
 
@@ -73,8 +73,9 @@ func (g *Gate) Close() { g.hosts.stop() }
 type Use struct {
 	// Device is what the client reads and writes.
 	Device block.Device
-	// Tenure is the volume's epoch when the client was admitted. The client sends it back when it reconnects.
-	Tenure uint64
+	// AttachEpoch is the volume's epoch when the client was admitted. The client sends it back when it
+	// reconnects.
+	AttachEpoch uint64
 	// Others names the other hosts that use the volume.
 	Others string
 
@@ -83,13 +84,13 @@ type Use struct {
 	protocol string
 	unwrap   func()
 	// exclusive is set if the volume's record lists the host.
-	exclusive *absence
+	exclusive *absentHost
 }
 
 // Leave records that the client has disconnected cleanly. It is called before Release.
 func (u *Use) Leave() {
 	if g := u.gate; g.hosts.remove(u) == 0 && u.exclusive != nil {
-		g.hosts.leave(g.store, *u.exclusive, block.Epoch(u.Tenure))
+		g.hosts.leave(g.store, *u.exclusive, block.Epoch(u.AttachEpoch))
 	}
 }
 
@@ -97,7 +98,7 @@ func (u *Use) Leave() {
 func (u *Use) Release() {
 	u.unwrap()
 	if g := u.gate; g.hosts.remove(u) == 0 && u.exclusive != nil {
-		g.hosts.await(g.store, *u.exclusive, block.Epoch(u.Tenure))
+		g.hosts.await(g.store, *u.exclusive, block.Epoch(u.AttachEpoch))
 	}
 	u.handle.Release()
 }
@@ -106,7 +107,7 @@ func (u *Use) Release() {
 // *ReplacedError if the client must never come back.
 func (g *Gate) Open(ctx context.Context, name string, c Client) (*Use, error) {
 	for range admitAttempts {
-		a := &admission{gate: g, ctx: ctx, name: name}
+		a := &admitAttempt{gate: g, ctx: ctx, name: name}
 		switch v, err := g.record(ctx, name); {
 		case err == nil:
 			a.volume = &v
@@ -122,7 +123,7 @@ func (g *Gate) Open(ctx context.Context, name string, c Client) (*Use, error) {
 		state, err := a.enter(c)
 		switch {
 		case err == nil:
-			return g.seat(a.handle, c, state), nil
+			return g.takeSlot(a.handle, c, state), nil
 		case errors.Is(err, ErrRefused):
 			return nil, g.refuse(ctx, name, a.volume)
 		case !errors.Is(err, ErrHostsChanged):
@@ -143,7 +144,7 @@ func (g *Gate) Admit(ctx context.Context, id block.VolumeID, c Client, last meta
 		last.Lapsed = false // nobody can take a host's place without etcd
 		v = meta.VolumeMeta{ID: id, Name: id.String(), Admission: last}
 	}
-	decide(&admission{gate: g, ctx: ctx, volume: &v}, v, c, func(_ gateway.Release, e error) { err = e })
+	decide(&admitAttempt{gate: g, ctx: ctx, volume: &v}, v, c, func(_ gateway.Release, e error) { err = e })
 	if errors.Is(err, ErrRefused) {
 		return block.Errorf(block.Denied, "volume %q is used exclusively by host %s", v.Name, v.Admission.Names())
 	}
@@ -154,7 +155,7 @@ func (g *Gate) Admit(ctx context.Context, id block.VolumeID, c Client, last meta
 // last request.
 func (g *Gate) Wrap(d block.Device, protocol string) (wrapped block.Device, done func()) {
 	times, done := g.activity.Times(d.Geometry(), protocol)
-	return timed{d, times}, done
+	return timedDevice{d, times}, done
 }
 
 // Opened returns the hosts that have a volume open over a protocol.
@@ -168,15 +169,15 @@ func (g *Gate) use(h *gateway.Handle, c Client) *Use {
 	return u
 }
 
-// seat records a client that was admitted to a volume.
-func (g *Gate) seat(h *gateway.Handle, c Client, state Attached) *Use {
+// takeSlot records a client that was admitted to a volume.
+func (g *Gate) takeSlot(h *gateway.Handle, c Client, state Attached) *Use {
 	id, u := h.Geometry().ID, g.use(h, c)
-	u.Tenure, u.Others = uint64(state.Tenure), strings.Join(g.usersExcept(id, c.Host), ", ")
+	u.AttachEpoch, u.Others = uint64(state.AttachEpoch), strings.Join(g.usersExcept(id, c.Host), ", ")
 	if state.Admission.Has(c.ID) {
-		u.exclusive = &absence{id, c.ID}
+		u.exclusive = &absentHost{id, c.ID}
 	}
 	g.hosts.forget(g.gateway.Volumes())
-	g.hosts.add(u, c.Host, state.Admission, state.Tenure)
+	g.hosts.add(u, c.Host, state.Admission, state.AttachEpoch)
 	return u
 }
 

@@ -16,56 +16,57 @@ import (
 // lapseTicks is how many seconds a host must be gone before another one may take its place.
 const lapseTicks = 10
 
-// hosts tracks which hosts have opened volumes at this gateway, and how long hosts with exclusive use have
-// been disconnected.
-type hosts struct {
+// hostTracker tracks which hosts have opened volumes at this gateway, and how long hosts with exclusive
+// use have been disconnected.
+type hostTracker struct {
 	ctx    context.Context // ends all countdowns
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
 
 	mu     sync.Mutex
 	uses   map[*Use]meta.Host
-	latest map[block.VolumeID]entrance
+	latest map[block.VolumeID]admittedState
 	// gone holds the seconds left until an absent host may be replaced. An expired countdown stays at 1.
-	gone map[absence]int
+	gone map[absentHost]int
 }
 
-// entrance is a volume's state at the time when its last client was admitted.
-type entrance struct {
+// admittedState is a volume's state at the time when its last client was admitted.
+type admittedState struct {
 	volume    *gateway.Volume // identifies the attachment
 	admission meta.Admission
 	epoch     block.Epoch
 }
 
-// absence identifies a host that is admitted to a volume but not connected.
-type absence struct {
+// absentHost identifies a host that is admitted to a volume but not connected.
+type absentHost struct {
 	volume block.VolumeID
 	host   string
 }
 
-func newHosts() *hosts {
-	h := &hosts{uses: map[*Use]meta.Host{}, latest: map[block.VolumeID]entrance{}, gone: map[absence]int{}}
+func newHosts() *hostTracker {
+	h := &hostTracker{uses: map[*Use]meta.Host{}, latest: map[block.VolumeID]admittedState{},
+		gone: map[absentHost]int{}}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h
 }
 
 // stop cancels all countdowns and waits for them to end.
-func (h *hosts) stop() {
+func (h *hostTracker) stop() {
 	h.cancel()
 	h.tasks.Wait()
 }
 
 // add records a use.
-func (h *hosts) add(u *Use, who meta.Host, a meta.Admission, epoch block.Epoch) {
+func (h *hostTracker) add(u *Use, who meta.Host, a meta.Admission, epoch block.Epoch) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.uses[u] = who
-	h.latest[u.handle.Geometry().ID] = entrance{u.handle.Volume, a, epoch}
+	h.latest[u.handle.Geometry().ID] = admittedState{u.handle.Volume, a, epoch}
 }
 
 // remove removes a use, and returns how many uses of the volume its host still has. It returns -1 if the
 // use was already removed.
-func (h *hosts) remove(u *Use) (left int) {
+func (h *hostTracker) remove(u *Use) (left int) {
 	id := u.handle.Geometry().ID
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -83,7 +84,7 @@ func (h *hosts) remove(u *Use) (left int) {
 }
 
 // using returns the host of each use of a volume over a protocol.
-func (h *hosts) using(id block.VolumeID, protocol string) (all []meta.Host) {
+func (h *hostTracker) using(id block.VolumeID, protocol string) (all []meta.Host) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for u, host := range h.uses {
@@ -95,7 +96,7 @@ func (h *hosts) using(id block.VolumeID, protocol string) (all []meta.Host) {
 }
 
 // present reports whether a host uses the volume here. The caller holds mu.
-func (h *hosts) present(a absence) bool {
+func (h *hostTracker) present(a absentHost) bool {
 	for u, host := range h.uses {
 		if host.ID == a.host && u.handle.Geometry().ID == a.volume {
 			return true
@@ -105,7 +106,7 @@ func (h *hosts) present(a absence) bool {
 }
 
 // known reports whether a client has been admitted here to the volume with that name or UUID.
-func (h *hosts) known(name string) bool {
+func (h *hostTracker) known(name string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, e := range h.latest {
@@ -117,7 +118,7 @@ func (h *hosts) known(name string) bool {
 }
 
 // of returns the admission and epoch that were recorded for the last client of this attachment.
-func (h *hosts) of(v *gateway.Volume) (a meta.Admission, epoch block.Epoch, ok bool) {
+func (h *hostTracker) of(v *gateway.Volume) (a meta.Admission, epoch block.Epoch, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	e := h.latest[v.Geometry().ID]
@@ -125,7 +126,7 @@ func (h *hosts) of(v *gateway.Volume) (a meta.Admission, epoch block.Epoch, ok b
 }
 
 // forget drops the records of volumes that are no longer open.
-func (h *hosts) forget(open []gateway.OpenVolume) {
+func (h *hostTracker) forget(open []gateway.OpenVolume) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id := range h.latest {
@@ -137,11 +138,11 @@ func (h *hosts) forget(open []gateway.OpenVolume) {
 
 // left returns the seconds until another host can replace the hosts of v. It returns 0 if this gateway runs
 // no countdown, because one of the hosts is connected here or another gateway has the volume.
-func (h *hosts) left(v *meta.VolumeMeta) (seconds int) {
+func (h *hostTracker) left(v *meta.VolumeMeta) (seconds int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, host := range v.Admission.Hosts {
-		n := h.gone[absence{v.ID, host.ID}]
+		n := h.gone[absentHost{v.ID, host.ID}]
 		if n == 0 {
 			return 0
 		}
@@ -151,7 +152,7 @@ func (h *hosts) left(v *meta.VolumeMeta) (seconds int) {
 }
 
 // leave records that a host has detached a volume cleanly.
-func (h *hosts) leave(store meta.Store, a absence, epoch block.Epoch) {
+func (h *hostTracker) leave(store meta.Store, a absentHost, epoch block.Epoch) {
 	h.tasks.Go(func() {
 		ctx, cancel := context.WithTimeout(h.ctx, recordTime)
 		defer cancel()
@@ -162,9 +163,9 @@ func (h *hosts) leave(store meta.Store, a absence, epoch block.Epoch) {
 }
 
 // awaitAll starts a countdown for each of a volume's admitted hosts that is not connected here.
-func (h *hosts) awaitAll(store meta.Store, v *meta.VolumeMeta) {
+func (h *hostTracker) awaitAll(store meta.Store, v *meta.VolumeMeta) {
 	for _, host := range v.Admission.Hosts {
-		h.await(store, absence{v.ID, host.ID}, v.Epoch)
+		h.await(store, absentHost{v.ID, host.ID}, v.Epoch)
 	}
 }
 
@@ -172,7 +173,7 @@ func (h *hosts) awaitAll(store meta.Store, v *meta.VolumeMeta) {
 // without etcd no gateway could attach the volume for the host. It does not advance while this gateway is
 // paused. It ends if the volume's epoch changes: then a gateway has attached the volume, perhaps for that
 // host.
-func (h *hosts) await(store meta.Store, a absence, epoch block.Epoch) {
+func (h *hostTracker) await(store meta.Store, a absentHost, epoch block.Epoch) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.gone[a] > 0 || h.present(a) || h.ctx.Err() != nil {
@@ -201,7 +202,7 @@ func (h *hosts) await(store meta.Store, a absence, epoch block.Epoch) {
 }
 
 // tick advances the countdown by one second, and reports whether the countdown is over.
-func (h *hosts) tick(store meta.Store, a absence, epoch block.Epoch) (over bool, err error) {
+func (h *hostTracker) tick(store meta.Store, a absentHost, epoch block.Epoch) (over bool, err error) {
 	ctx, cancel := context.WithTimeout(h.ctx, recordTime)
 	defer cancel()
 	v, err := meta.GetVolume(ctx, store, a.volume)
@@ -228,7 +229,7 @@ func (h *hosts) tick(store meta.Store, a absence, epoch block.Epoch) (over bool,
 // count advances an absent host's countdown by one second. back is true if the host has reconnected. The other
 // results are set only once the countdown has expired: replaced is true if the other host of a live migration is
 // connected here, and allGone is true if the countdowns of all hosts have expired.
-func (h *hosts) count(a absence, all []meta.Host) (back, replaced, allGone bool) {
+func (h *hostTracker) count(a absentHost, all []meta.Host) (back, replaced, allGone bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.present(a) {
@@ -240,7 +241,7 @@ func (h *hosts) count(a absence, all []meta.Host) (back, replaced, allGone bool)
 	}
 	allGone = true
 	for _, host := range all {
-		other := absence{a.volume, host.ID}
+		other := absentHost{a.volume, host.ID}
 		replaced = replaced || h.present(other)
 		allGone = allGone && h.gone[other] == 1
 	}

@@ -12,7 +12,7 @@ import (
 func TestAbsenceIsCounted(t *testing.T) {
 	t.Parallel()
 	all := []meta.Host{{ID: "a", Name: "a"}, {ID: "b", Name: "b"}}
-	a, b := absence{block.VolumeID{1}, "a"}, absence{block.VolumeID{1}, "b"}
+	a, b := absentHost{block.VolumeID{1}, "a"}, absentHost{block.VolumeID{1}, "b"}
 	h := newHosts()
 	v := &meta.VolumeMeta{ID: a.volume, Admission: meta.Admission{Hosts: all}}
 	h.gone[a] = lapseTicks

@@ -9,14 +9,14 @@ import (
 	"firn.io/firn/internal/payload"
 )
 
-// timed is a device that measures its requests.
-type timed struct {
+// timedDevice is a device that measures its requests.
+type timedDevice struct {
 	block.Device
 	times *activity.Times
 }
 
 // ReadAt implements block.Device.
-func (t timed) ReadAt(ctx context.Context, p []byte, off int64) error {
+func (t timedDevice) ReadAt(ctx context.Context, p []byte, off int64) error {
 	begin := time.Now()
 	err := t.Device.ReadAt(ctx, p, off)
 	t.times.Read.Since(begin)
@@ -24,7 +24,7 @@ func (t timed) ReadAt(ctx context.Context, p []byte, off int64) error {
 }
 
 // WriteAt implements block.Device.
-func (t timed) WriteAt(ctx context.Context, p []byte, off int64, f block.Flags) error {
+func (t timedDevice) WriteAt(ctx context.Context, p []byte, off int64, f block.Flags) error {
 	begin := time.Now()
 	err := t.Device.WriteAt(ctx, p, off, f)
 	t.times.Write.Since(begin)
@@ -32,7 +32,7 @@ func (t timed) WriteAt(ctx context.Context, p []byte, off int64, f block.Flags) 
 }
 
 // WriteBuf implements block.Device.
-func (t timed) WriteBuf(ctx context.Context, b *payload.Buf, off int64, f block.Flags) error {
+func (t timedDevice) WriteBuf(ctx context.Context, b *payload.Buf, off int64, f block.Flags) error {
 	begin := time.Now()
 	err := t.Device.WriteBuf(ctx, b, off, f)
 	t.times.Write.Since(begin)
@@ -40,7 +40,7 @@ func (t timed) WriteBuf(ctx context.Context, b *payload.Buf, off int64, f block.
 }
 
 // Flush implements block.Device.
-func (t timed) Flush(ctx context.Context) error {
+func (t timedDevice) Flush(ctx context.Context) error {
 	begin := time.Now()
 	err := t.Device.Flush(ctx)
 	t.times.Flush.Since(begin)
@@ -48,7 +48,7 @@ func (t timed) Flush(ctx context.Context) error {
 }
 
 // Trim implements block.Device.
-func (t timed) Trim(ctx context.Context, off, n int64, f block.Flags) error {
+func (t timedDevice) Trim(ctx context.Context, off, n int64, f block.Flags) error {
 	begin := time.Now()
 	err := t.Device.Trim(ctx, off, n, f)
 	t.times.Trim.Since(begin)
@@ -56,7 +56,7 @@ func (t timed) Trim(ctx context.Context, off, n int64, f block.Flags) error {
 }
 
 // WriteZeroes implements block.Device.
-func (t timed) WriteZeroes(ctx context.Context, off, n int64, f block.Flags) error {
+func (t timedDevice) WriteZeroes(ctx context.Context, off, n int64, f block.Flags) error {
 	begin := time.Now()
 	err := t.Device.WriteZeroes(ctx, off, n, f)
 	t.times.Zero.Since(begin)
@@ -64,7 +64,7 @@ func (t timed) WriteZeroes(ctx context.Context, off, n int64, f block.Flags) err
 }
 
 // ReadMemory implements block.Device.
-func (t timed) ReadMemory(off int64, n int) (block.Lent, bool) {
+func (t timedDevice) ReadMemory(off int64, n int) (block.Lent, bool) {
 	begin := time.Now()
 	l, ok := t.Device.ReadMemory(off, n)
 	if ok {

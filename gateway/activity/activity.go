@@ -29,11 +29,11 @@ type Recorder struct {
 	attached func() []gateway.OpenVolume
 
 	mu      sync.Mutex
-	volumes map[block.VolumeID]*volume
+	volumes map[block.VolumeID]*volumeActivity
 	// others holds, by protocol, the latencies of all volumes without an entry in the volumes map, including
 	// those whose entry was dropped.
 	others map[string]*Times
-	all    track
+	all    activityTrack
 	seen   map[block.VolumeID]gateway.Stats // stats of the attached volumes at the last beat
 
 	last    time.Time // the last beat
@@ -44,9 +44,9 @@ type Recorder struct {
 	begin   time.Time // start of the period that the next sample covers
 }
 
-// volume is a volume that has clients here, or had some in the last hour.
-type volume struct {
-	track
+// volumeActivity is a volume that has clients here, or had some in the last hour.
+type volumeActivity struct {
+	activityTrack
 	name     string
 	times    map[string]*Times // by protocol
 	uses     int               // calls of Recorder.Times whose done has not been called
@@ -57,7 +57,7 @@ type volume struct {
 // New returns a Recorder for a gateway that serves the given protocols. attached returns the volumes
 // that the gateway has attached.
 func New(attached func() []gateway.OpenVolume, protocols ...string) *Recorder {
-	r := &Recorder{attached: attached, volumes: map[block.VolumeID]*volume{}, others: map[string]*Times{},
+	r := &Recorder{attached: attached, volumes: map[block.VolumeID]*volumeActivity{}, others: map[string]*Times{},
 		now: &api.Activity{}}
 	for _, p := range protocols {
 		timesOf(r.others, p) // so that metrics have these series from the start
@@ -99,7 +99,7 @@ func (r *Recorder) beat(now time.Time) {
 	attached := r.attached()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	p := period{r.last, now}
+	p := samplePeriod{r.last, now}
 	r.last = now
 	for _, v := range r.volumes {
 		v.attached = false
@@ -121,7 +121,7 @@ func (r *Recorder) beat(now time.Time) {
 	if r.beats++; r.beats < int(Interval/beat) {
 		return
 	}
-	at, whole := r.samples%Samples, period{r.begin, now}
+	at, whole := r.samples%Samples, samplePeriod{r.begin, now}
 	r.samples, r.beats, r.begin = r.samples+1, 0, now
 	r.all.endSample(whole, at)
 	for id, v := range r.volumes {
@@ -136,7 +136,7 @@ func (r *Recorder) beat(now time.Time) {
 }
 
 // requests returns the requests of all volumes so far.
-func (r *Recorder) requests() answered {
+func (r *Recorder) requests() latencyCounts {
 	all := requests(r.others)
 	for _, v := range r.volumes {
 		all.add(v.times)
@@ -159,10 +159,10 @@ func (r *Recorder) Times(g block.Geometry, protocol string) (t *Times, done func
 	defer r.mu.Unlock()
 	v := r.volumes[g.ID]
 	if v == nil {
-		if len(r.volumes) >= MaxVolumes && !r.makeRoom() {
+		if len(r.volumes) >= MaxVolumes && !r.freeUpSpace() {
 			return timesOf(r.others, protocol), func() {}
 		}
-		v = &volume{name: g.Name, times: map[string]*Times{}}
+		v = &volumeActivity{name: g.Name, times: map[string]*Times{}}
 		r.volumes[g.ID] = v
 	}
 	v.uses++
@@ -173,9 +173,9 @@ func (r *Recorder) Times(g block.Geometry, protocol string) (t *Times, done func
 	})
 }
 
-// makeRoom evicts the least recently used of the volumes that are neither attached nor in use. It
+// freeUpSpace evicts the least recently used of the volumes that are neither attached nor in use. It
 // reports whether there was one.
-func (r *Recorder) makeRoom() bool {
+func (r *Recorder) freeUpSpace() bool {
 	var oldest block.VolumeID
 	idle := -1
 	for id, v := range r.volumes {
@@ -222,14 +222,14 @@ func (r *Recorder) History(volume string) []*api.Activity {
 
 // find returns the track of a volume, or nil. If two volumes have had the same name, the most
 // recently used one wins.
-func (r *Recorder) find(volume string) (t *track) {
+func (r *Recorder) find(volume string) (t *activityTrack) {
 	idle := 0
 	for id, v := range r.volumes {
 		if id.String() == volume {
-			return &v.track
+			return &v.activityTrack
 		}
 		if strings.EqualFold(v.name, volume) && (t == nil || v.idle < idle) {
-			t, idle = &v.track, v.idle
+			t, idle = &v.activityTrack, v.idle
 		}
 	}
 	return t

@@ -50,17 +50,17 @@ func (h *Histogram) add(from *Histogram) {
 	h.nanos.Add(from.nanos.Load())
 }
 
-// tally is the number of requests in each bucket.
-type tally [buckets]uint64
+// bucketCounts is the number of requests in each bucket.
+type bucketCounts [buckets]uint64
 
-func (t *tally) add(h *Histogram) {
+func (t *bucketCounts) add(h *Histogram) {
 	for i := range t {
 		t[i] += h.counts[i].Load()
 	}
 }
 
 // since returns what was counted since before.
-func (t *tally) since(before *tally) (more tally) {
+func (t *bucketCounts) since(before *bucketCounts) (more bucketCounts) {
 	for i := range t {
 		more[i] = t[i] - before[i]
 	}
@@ -69,7 +69,7 @@ func (t *tally) since(before *tally) (more tally) {
 
 // quantile returns the q-quantile of the latencies. It is 0 if there were no requests, and at most
 // the last bound.
-func (t *tally) quantile(q float64) time.Duration {
+func (t *bucketCounts) quantile(q float64) time.Duration {
 	var all uint64
 	for _, n := range t {
 		all += n

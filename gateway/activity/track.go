@@ -35,27 +35,27 @@ func add(c, d *api.Activity) {
 	c.SsdReads += d.SsdReads
 }
 
-// answered counts the requests answered so far, by latency.
-type answered struct{ reads, writes tally }
+// latencyCounts counts the requests answered so far, by latency.
+type latencyCounts struct{ reads, writes bucketCounts }
 
-func requests(times map[string]*Times) (a answered) {
+func requests(times map[string]*Times) (a latencyCounts) {
 	a.add(times)
 	return a
 }
 
-func (a *answered) add(times map[string]*Times) {
+func (a *latencyCounts) add(times map[string]*Times) {
 	for _, t := range times {
 		a.reads.add(&t.Read)
 		a.writes.add(&t.Write)
 	}
 }
 
-// period is the time that a beat or a sample covers.
-type period struct{ begin, end time.Time }
+// samplePeriod is the time that a beat or a sample covers.
+type samplePeriod struct{ begin, end time.Time }
 
 // complete fills in c's end time, length and latencies. The latencies are those of the requests answered
 // between the two readings, before and now.
-func (p period) complete(c *api.Activity, before, now *answered) *api.Activity {
+func (p samplePeriod) complete(c *api.Activity, before, now *latencyCounts) *api.Activity {
 	c.EndMilliseconds, c.LengthMilliseconds = p.end.UnixMilli(), p.end.Sub(p.begin).Milliseconds()
 	reads, writes := now.reads.since(&before.reads), now.writes.since(&before.writes)
 	c.ReadP50Nanoseconds, c.ReadP99Nanoseconds = int64(reads.quantile(.5)), int64(reads.quantile(.99))
@@ -63,22 +63,22 @@ func (p period) complete(c *api.Activity, before, now *answered) *api.Activity {
 	return c
 }
 
-// track is the activity of one volume, or of all volumes together.
-type track struct {
-	atBeat, atSample answered     // at the end of the last beat and of the last sample
-	counts           api.Activity // since the last sample
+// activityTrack is the activity of one volume, or of all volumes together.
+type activityTrack struct {
+	atBeat, atSample latencyCounts // at the end of the last beat and of the last sample
+	counts           api.Activity  // since the last sample
 	samples          [Samples]*api.Activity
 }
 
 // beat adds the requests since the last beat to the track, and returns them with their latencies.
-func (t *track) beat(p period, done *api.Activity, now answered) *api.Activity {
+func (t *activityTrack) beat(p samplePeriod, done *api.Activity, now latencyCounts) *api.Activity {
 	add(&t.counts, done)
 	p.complete(done, &t.atBeat, &now)
 	t.atBeat = now
 	return done
 }
 
-func (t *track) endSample(p period, at int) {
+func (t *activityTrack) endSample(p samplePeriod, at int) {
 	t.samples[at] = p.complete(proto.CloneOf(&t.counts), &t.atSample, &t.atBeat)
 	t.counts.Reset()
 	t.atSample = t.atBeat

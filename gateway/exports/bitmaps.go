@@ -17,7 +17,7 @@ import (
 const dirtyBitmap = "qemu:dirty-bitmap:"
 
 // Contexts implements nbd.ContextExports.
-func (e exports) Contexts(ctx context.Context, name string) (names []string, err error) {
+func (e volumeExports) Contexts(ctx context.Context, name string) (names []string, err error) {
 	_, _, snapshot := meta.CutSnapshotName(name)
 	if _, notUUID := block.ParseUUID(name); !snapshot && notUUID != nil {
 		return nil, nil
@@ -29,8 +29,8 @@ func (e exports) Contexts(ctx context.Context, name string) (names []string, err
 	return names, err
 }
 
-// bitmaps tells one client which parts of a snapshot have changed since each older snapshot.
-type bitmaps struct {
+// dirtyBitmaps tells one client which parts of a snapshot have changed since each older snapshot.
+type dirtyBitmaps struct {
 	catalog *Catalog
 	volume  meta.VolumeMeta
 	newer   meta.Snapshot
@@ -41,8 +41,8 @@ type bitmaps struct {
 }
 
 // bitmaps returns the dirty bitmaps of an export. Only snapshots have any.
-func (e exports) bitmaps(ctx context.Context, g block.Geometry) (*bitmaps, error) {
-	b := &bitmaps{catalog: e.catalog, since: map[string]*gateway.Volume{}}
+func (e volumeExports) bitmaps(ctx context.Context, g block.Geometry) (*dirtyBitmaps, error) {
+	b := &dirtyBitmaps{catalog: e.catalog, since: map[string]*gateway.Volume{}}
 	if _, _, ok := meta.CutSnapshotName(g.Name); !ok {
 		return b, nil
 	}
@@ -51,7 +51,7 @@ func (e exports) bitmaps(ctx context.Context, g block.Geometry) (*bitmaps, error
 	return b, err
 }
 
-func (b *bitmaps) changes(ctx context.Context, context string) (*gateway.Volume, error) {
+func (b *dirtyBitmaps) changes(ctx context.Context, context string) (*gateway.Volume, error) {
 	name := strings.TrimPrefix(context, dirtyBitmap)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -71,7 +71,7 @@ func (b *bitmaps) changes(ctx context.Context, context string) (*gateway.Volume,
 }
 
 // ContextExtents implements nbd.ContextMapper.
-func (b *bitmaps) ContextExtents(ctx context.Context, name string, dst []nbd.ContextExtent, off, n int64,
+func (b *dirtyBitmaps) ContextExtents(ctx context.Context, name string, dst []nbd.ContextExtent, off, n int64,
 	most int) ([]nbd.ContextExtent, error) {
 	v, err := b.changes(ctx, name)
 	if err != nil {

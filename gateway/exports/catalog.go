@@ -19,7 +19,7 @@ import (
 type Catalog struct {
 	store  meta.Store
 	client *cluster.Client
-	holds  holds
+	holds  removalHolds
 }
 
 // NewCatalog returns the Catalog of the cluster that client talks to.
@@ -135,14 +135,14 @@ func (c *Catalog) Storage(cacheOf func(*cluster.Attachment) gateway.Cache) gatew
 	}
 }
 
-// changed is a view of a snapshot whose Map reports only what has changed since an older snapshot.
-type changed struct {
+// changedView is a view of a snapshot whose Map reports only what has changed since an older snapshot.
+type changedView struct {
 	*cluster.Attachment
 	since meta.Snapshot
 }
 
 // Map implements gateway.Backend.
-func (c changed) Map(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
+func (c changedView) Map(ctx context.Context, from, to block.Chunk, done func([]block.Extent, error)) {
 	c.Changes(ctx, c.since, from, to, done)
 }
 
@@ -157,7 +157,7 @@ func (c *Catalog) OpenChanges(ctx context.Context, v meta.VolumeMeta, newer, old
 		return nil, err
 	}
 	return loop.Await(ctx, client.Loop(), func(done func(*gateway.Volume, error)) {
-		b := changed{a, older}
+		b := changedView{a, older}
 		done(gateway.NewVolume(client.Loop(), b, nil, nil), nil)
 	}, nil)
 }

@@ -20,9 +20,9 @@ import (
 // Protocol is the name of NBD in metrics.
 const Protocol = "nbd"
 
-// exports presents each volume as an NBD export with the volume's name. A volume is attached when
+// volumeExports presents each volume as an NBD export with the volume's name. A volume is attached when
 // its first client opens the export.
-type exports struct {
+type volumeExports struct {
 	gateway *gateway.Gateway
 	catalog *Catalog
 	gate    *access.Gate
@@ -30,13 +30,13 @@ type exports struct {
 
 // New returns the exports of a gateway, whose clients come in through gate.
 func New(g *gateway.Gateway, catalog *Catalog, gate *access.Gate) nbd.Exports {
-	return exports{g, catalog, gate}
+	return volumeExports{g, catalog, gate}
 }
 
 // clientOf identifies the host behind a connection: by the name that it has sent, or else by its address.
 func clientOf(c nbd.Client) access.Client {
 	out := access.Client{Protocol: Protocol,
-		Visitor: meta.Visitor{Exclusive: c.Host.Exclusive, Tenure: block.Epoch(c.Host.Tenure)},
+		Visitor: meta.Visitor{Exclusive: c.Host.Exclusive, AttachEpoch: block.Epoch(c.Host.Tenure)},
 		Session: gateway.Session{ID: c.Session.ID, Incarnation: c.Session.Incarnation}}
 	if out.Name = c.Host.Name; out.Name == "" && c.Addr != nil {
 		out.Name = c.Addr.String()
@@ -52,7 +52,7 @@ func clientOf(c nbd.Client) access.Client {
 }
 
 // List implements nbd.Exports.
-func (e exports) List(ctx context.Context) ([]nbd.Info, error) {
+func (e volumeExports) List(ctx context.Context) ([]nbd.Info, error) {
 	all, err := e.gateway.List(ctx)
 	if err != nil {
 		return nil, err
@@ -65,7 +65,7 @@ func (e exports) List(ctx context.Context) ([]nbd.Info, error) {
 }
 
 // Info implements nbd.Exports.
-func (e exports) Info(ctx context.Context, name string) (nbd.Info, error) {
+func (e volumeExports) Info(ctx context.Context, name string) (nbd.Info, error) {
 	name, err := e.resolve(ctx, name)
 	if err != nil {
 		return nbd.Info{}, err
@@ -78,7 +78,7 @@ func (e exports) Info(ctx context.Context, name string) (nbd.Info, error) {
 }
 
 // Open implements nbd.Exports.
-func (e exports) Open(ctx context.Context, name string) (*nbd.Export, error) {
+func (e volumeExports) Open(ctx context.Context, name string) (*nbd.Export, error) {
 	name, err := e.resolve(ctx, name)
 	if err != nil {
 		return nil, err
@@ -97,7 +97,7 @@ func (e exports) Open(ctx context.Context, name string) (*nbd.Export, error) {
 		return nil, err
 	}
 	out := device.Export(u.Device, u.Release)
-	out.Info.Tenure, out.Info.Others, out.Disconnected = u.Tenure, u.Others, u.Leave
+	out.Info.Tenure, out.Info.Others, out.Disconnected = u.AttachEpoch, u.Others, u.Leave
 	if len(b.older) > 0 {
 		out.Backend = device.WithContexts(u.Device, b)
 	}
@@ -106,7 +106,7 @@ func (e exports) Open(ctx context.Context, name string) (*nbd.Export, error) {
 
 // resolve returns the volume name for an export name. The default export "" works only if there is exactly
 // one volume.
-func (e exports) resolve(ctx context.Context, name string) (string, error) {
+func (e volumeExports) resolve(ctx context.Context, name string) (string, error) {
 	if name != "" {
 		return name, nil
 	}

@@ -17,38 +17,38 @@ const HoldTime = 10 * time.Second
 // replaces the hold, and ends it if there are no snapshots.
 func (c *Catalog) Hold(id uint64, snapshots []block.VolumeID) { c.holds.set(id, snapshots) }
 
-// holds are the removals of snapshots that are under way. The zero value has none.
-type holds struct {
+// removalHolds are the removals of snapshots that are under way. The zero value has none.
+type removalHolds struct {
 	mu  sync.Mutex
-	all map[uint64]hold
+	all map[uint64]removalHold
 }
 
-type hold struct {
+type removalHold struct {
 	snapshots []block.VolumeID
 	over      context.Context
 	end       context.CancelFunc
 }
 
 // set begins a hold, or ends it if there are no snapshots.
-func (h *holds) set(id uint64, snapshots []block.VolumeID) {
+func (h *removalHolds) set(id uint64, snapshots []block.VolumeID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if was, there := h.all[id]; there {
 		was.end()
 	}
-	maps.DeleteFunc(h.all, func(_ uint64, one hold) bool { return one.over.Err() != nil })
+	maps.DeleteFunc(h.all, func(_ uint64, one removalHold) bool { return one.over.Err() != nil })
 	if len(snapshots) == 0 {
 		return
 	}
 	if h.all == nil {
-		h.all = map[uint64]hold{}
+		h.all = map[uint64]removalHold{}
 	}
 	over, end := context.WithTimeout(context.Background(), HoldTime)
-	h.all[id] = hold{snapshots, over, end}
+	h.all[id] = removalHold{snapshots, over, end}
 }
 
 // await returns when the present holds of a snapshot are over. A later hold finds the caller among the clients.
-func (h *holds) await(ctx context.Context, snapshot block.VolumeID) error {
+func (h *removalHolds) await(ctx context.Context, snapshot block.VolumeID) error {
 	h.mu.Lock()
 	all := slices.Collect(maps.Values(h.all))
 	h.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 func TestHolds(t *testing.T) {
 	impatient, cancel := context.WithCancel(t.Context())
 	cancel()
-	var h holds
+	var h removalHolds
 	one, other := block.VolumeID{1}, block.VolumeID{2}
 	h.set(1, []block.VolumeID{one})
 	h.set(2, []block.VolumeID{one})

@@ -57,7 +57,7 @@ func (a API) Release(ctx context.Context, q *api.ReleaseRequest) (*api.ReleaseRe
 }
 
 func (a API) release(ctx context.Context, id block.VolumeID, r gateway.Release,
-	by string) (answer gateway.Answer, clients int, err error) {
+	by string) (answer gateway.ReleaseResponse, clients int, err error) {
 	answer, clients, err = a.Gateway.Release(ctx, id, r)
 	if answer == gateway.Free {
 		a.Log.Info("a volume was released, since another gateway has asked for it", "uuid", id, "gateway", by,

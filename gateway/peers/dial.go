@@ -13,15 +13,15 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// AskTime limits a call to another gateway.
-const AskTime = 5 * time.Second
+// CallTimeout limits a call to another gateway.
+const CallTimeout = 5 * time.Second
 
 // addressee is the metadata key that names the gateway a call is meant for.
 const addressee = "firn-gateway"
 
-// AskGateway calls another gateway's API. The error is Unavailable if the gateway does not answer
+// CallGateway calls another gateway's API. The error is Unavailable if the gateway does not answer
 // within limit, and Invalid if a different gateway answers at its address.
-func AskGateway(ctx context.Context, limit time.Duration, creds credentials.TransportCredentials, g meta.GatewayMeta,
+func CallGateway(ctx context.Context, limit time.Duration, creds credentials.TransportCredentials, g meta.GatewayMeta,
 	call func(context.Context, grpc.ClientConnInterface) error) error {
 	ctx, conn, end, err := DialGateway(ctx, limit, creds, g)
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 )
 
 // drainTime is how long a gateway may take to drain the in-flight requests of initiators. It is added to
-// role.AskTime.
+// role.CallTimeout.
 const drainTime = 5 * time.Second
 
 // usersTime is the timeout of Users, whose answer only adds detail to a message.
@@ -38,13 +38,13 @@ type Others struct {
 // Release asks a gateway to release a volume. The error has kind Unavailable if that gateway does not answer,
 // and kind Denied if the client that has moved has a newer connection to that gateway.
 func (o *Others) Release(ctx context.Context, id string, volume block.VolumeID,
-	r gateway.Release) (a gateway.Answer, clients int, err error) {
+	r gateway.Release) (a gateway.ReleaseResponse, clients int, err error) {
 	err = o.call(ctx, id, limit(r), func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		got, err := api.NewPeerClient(conn).Release(ctx, &api.ReleaseRequest{
 			VolumeId: volume.String(), Cause: causes[r.Cause], Session: r.Session.ID[:],
 			Incarnation: r.Session.Incarnation, Gateway: o.Self, By: r.By})
 		if err == nil {
-			a, clients = answerOf(got.Answer), int(got.Clients)
+			a, clients = responseOf(got.Answer), int(got.Clients)
 		}
 		return err
 	})
@@ -57,9 +57,9 @@ func (o *Others) Release(ctx context.Context, id string, volume block.VolumeID,
 // limit returns how long a gateway may take to answer.
 func limit(r gateway.Release) time.Duration {
 	if r.Cause == gateway.Ordered {
-		return AskTime + drainTime
+		return CallTimeout + drainTime
 	}
-	return AskTime
+	return CallTimeout
 }
 
 var causes = map[gateway.Cause]api.ReleaseRequest_Cause{
@@ -69,7 +69,7 @@ var causes = map[gateway.Cause]api.ReleaseRequest_Cause{
 	gateway.Forced:  api.ReleaseRequest_FORCED,
 }
 
-func answerOf(a api.ReleaseResponse_Answer) gateway.Answer {
+func responseOf(a api.ReleaseResponse_Answer) gateway.ReleaseResponse {
 	switch a {
 	case api.ReleaseResponse_FREE:
 		return gateway.Free
@@ -81,7 +81,7 @@ func answerOf(a api.ReleaseResponse_Answer) gateway.Answer {
 
 // releaseOld is like Release, for an older gateway that lacks that call. It does not return the number of clients.
 func (o *Others) releaseOld(ctx context.Context, id string, volume block.VolumeID,
-	r gateway.Release) (gateway.Answer, int, error) {
+	r gateway.Release) (gateway.ReleaseResponse, int, error) {
 	a := gateway.Free
 	err := o.call(ctx, id, limit(r), func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		switch r.Cause {
@@ -116,7 +116,7 @@ func (o *Others) releaseOld(ctx context.Context, id string, volume block.VolumeI
 
 // ReservationsChanged makes the owner of a volume read its persistent reservations again.
 func (o *Others) ReservationsChanged(ctx context.Context, id string, volume block.VolumeID) error {
-	return o.call(ctx, id, AskTime, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+	return o.call(ctx, id, CallTimeout, func(ctx context.Context, conn grpc.ClientConnInterface) error {
 		_, err := api.NewPeerClient(conn).ReservationsChanged(ctx,
 			&api.ReservationsChangedRequest{VolumeId: volume.String()})
 		return err
@@ -145,7 +145,7 @@ func (o *Others) call(ctx context.Context, id string, limit time.Duration,
 		if g.ID != id {
 			continue
 		}
-		err = AskGateway(ctx, limit, o.Creds, g, ask)
+		err = CallGateway(ctx, limit, o.Creds, g, ask)
 		if errors.Is(err, block.Unavailable) && !errors.Is(err, api.ErrNoTLS) {
 			return block.Errorf(block.Unavailable, "no answer from %s", g.Addr)
 		}

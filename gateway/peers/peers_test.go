@@ -24,30 +24,30 @@ import (
 type old struct {
 	api.UnimplementedAdminServer
 	api.UnimplementedPeerServer
-	asked string
-	err   error
+	requested string
+	err       error
 }
 
 func (o *old) DetachVolume(_ context.Context, r *api.DetachVolumeRequest) (*api.DetachVolumeResponse,
 	error) {
-	if o.asked = "detach " + r.Name; r.Force {
-		o.asked += " by force"
+	if o.requested = "detach " + r.Name; r.Force {
+		o.requested += " by force"
 	}
 	if !r.Forwarded {
-		o.asked += ", and forwards it"
+		o.requested += ", and forwards it"
 	}
 	return &api.DetachVolumeResponse{Gateway: "b"}, o.err
 }
 
 func (o *old) EndSession(_ context.Context, r *api.EndSessionRequest) (*api.EndSessionResponse, error) {
-	if o.asked = "end a session"; r.Session[0] == 7 && r.Incarnation == 8 {
-		o.asked = "end session 7.8"
+	if o.requested = "end a session"; r.Session[0] == 7 && r.Incarnation == 8 {
+		o.requested = "end session 7.8"
 	}
 	return &api.EndSessionResponse{}, o.err
 }
 
 func (o *old) HandOver(_ context.Context, r *api.HandOverRequest) (*api.HandOverResponse, error) {
-	o.asked = "hand over to " + r.Gateway + " for " + r.Initiator
+	o.requested = "hand over to " + r.Gateway + " for " + r.Initiator
 	return &api.HandOverResponse{}, o.err
 }
 
@@ -95,8 +95,8 @@ func TestReleaseByAnEarlierVersion(t *testing.T) {
 		s.RegisterService(&service, o)
 	})
 	for _, x := range []struct {
-		r     gateway.Release
-		asked string
+		r         gateway.Release
+		requested string
 	}{
 		{gateway.Release{}, "detach v"},
 		{gateway.Release{Cause: gateway.Forced}, "detach v by force"},
@@ -105,7 +105,7 @@ func TestReleaseByAnEarlierVersion(t *testing.T) {
 	} {
 		for _, y := range []struct {
 			err  error
-			want gateway.Answer
+			want gateway.ReleaseResponse
 			fail error
 		}{
 			{nil, gateway.Free, nil},
@@ -115,8 +115,9 @@ func TestReleaseByAnEarlierVersion(t *testing.T) {
 		} {
 			o.err = y.err
 			a, _, err := others.Release(t.Context(), "b", id, x.r)
-			if o.asked != x.asked || !errors.Is(err, y.fail) || err == nil && a != y.want {
-				t.Errorf("%v, answered with %v: it was asked to %q; answer %d, %v", x.r.Cause, y.err, o.asked, a, err)
+			if o.requested != x.requested || !errors.Is(err, y.fail) || err == nil && a != y.want {
+				t.Errorf("%v, answered with %v: it was asked to %q; answer %d, %v", x.r.Cause, y.err, o.requested, a,
+					err)
 			}
 		}
 	}

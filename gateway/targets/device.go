@@ -164,9 +164,9 @@ func (u *sharedUnit) known(g block.Geometry) {
 	}
 }
 
-// look reads the geometry of a new unit again, because the unit missed any change that happened before it was
-// added to Server.units.
-func (u *sharedUnit) look(ctx context.Context) error {
+// refreshGeometry reads the geometry of a new unit again, because the unit missed any change that
+// happened before it was added to Server.units.
+func (u *sharedUnit) refreshGeometry(ctx context.Context) error {
 	made := u.geometry.Load()
 	g, err := u.v.gateway.Find(ctx, u.id.String())
 	if err == nil && u.geometry.CompareAndSwap(made, &g) && g.SizeBytes != made.SizeBytes {
@@ -175,19 +175,19 @@ func (u *sharedUnit) look(ctx context.Context) error {
 	return err
 }
 
-// patience is the timeout of operations that read. After 30 s without an answer, an initiator usually resets
+// readTimeout is the timeout of operations that read. After 30 s without an answer, an initiator usually resets
 // the unit, which aborts all of the initiator's commands on that unit. A command that is answered with BUSY
 // before then is simply retried.
-const patience = 20 * time.Second
+const readTimeout = 20 * time.Second
 
 // within runs an operation that reads, with patience as its timeout. On a timeout it returns an error of kind
 // Unavailable. This happens, for example, when the object store with the cold data is unreachable.
 func (u *sharedUnit) within(ctx context.Context, do func(context.Context) error) error {
-	limited, cancel := context.WithTimeout(ctx, patience)
+	limited, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	err := do(limited)
 	if err != nil && limited.Err() != nil && ctx.Err() == nil {
-		return block.Wrap(block.Unavailable, err, "volume %q did not answer for %v", u.name, patience)
+		return block.Wrap(block.Unavailable, err, "volume %q did not answer for %v", u.name, readTimeout)
 	}
 	return err
 }

@@ -132,7 +132,7 @@ func (v *Server) share(ctx context.Context, g block.Geometry) (*sharedUnit, erro
 		}
 		if u = v.use(g.ID, made); u != made { // another session was faster
 			made.shut()
-		} else if err := u.look(ctx); err != nil {
+		} else if err := u.refreshGeometry(ctx); err != nil {
 			v.release(u)
 			return nil, err
 		}

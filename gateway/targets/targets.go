@@ -193,7 +193,7 @@ func (v *Server) Open(ctx context.Context, target string, who iscsi.Initiator) (
 	if err != nil {
 		return nil, err
 	}
-	e := &entrance{v: v, target: target, who: who, made: c.Targets[target] != nil}
+	e := &targetUse{v: v, target: target, who: who, made: c.Targets[target] != nil}
 	if !e.made {
 		if e.volume, err = v.findAutomatic(ctx, c, target); err != nil {
 			return nil, err
@@ -236,8 +236,8 @@ func (v *Server) elsewhere(luns []meta.ISCSILUN) (portal string) {
 	return portal
 }
 
-// entrance is a session's use of a target.
-type entrance struct {
+// targetUse is a session's use of a target.
+type targetUse struct {
 	v      *Server
 	target string
 	who    iscsi.Initiator
@@ -251,13 +251,13 @@ type entrance struct {
 }
 
 // isAway implements iscsi.Target's Away.
-func (e *entrance) isAway(number uint16) bool {
+func (e *targetUse) isAway(number uint16) bool {
 	due := e.due.Load()
 	return due != nil && slices.Contains(*due, number)
 }
 
 // wanted returns the LUNs that the session should see under c.
-func (e *entrance) wanted(c *meta.ISCSIConfig) ([]meta.ISCSILUN, error) {
+func (e *targetUse) wanted(c *meta.ISCSIConfig) ([]meta.ISCSILUN, error) {
 	if !e.made {
 		return []meta.ISCSILUN{{Number: 0, Volume: e.volume}}, automatic(c, e.target, e.volume)
 	}
@@ -274,7 +274,7 @@ func (e *entrance) wanted(c *meta.ISCSIConfig) ([]meta.ISCSILUN, error) {
 
 // review implements iscsi.Target's Review. It leaves out a LUN that cannot be attached now, and retries it
 // later. But if a new session would then have no LUN at all, review fails.
-func (e *entrance) review(ctx context.Context, c *meta.ISCSIConfig, now []iscsi.LUN) ([]iscsi.LUN, error) {
+func (e *targetUse) review(ctx context.Context, c *meta.ISCSIConfig, now []iscsi.LUN) ([]iscsi.LUN, error) {
 	wanted, err := e.wanted(c)
 	if err == nil {
 		wanted, err = e.v.permitted(ctx, wanted, e.who)

@@ -65,13 +65,13 @@ type sharedUnit struct {
 
 	snapshot bool
 
-	now      atomic.Pointer[attachedUse] // nil while standby
-	last     atomic.Pointer[attachedUse] // the previous attachment, whose commands may still run
-	moves    atomic.Uint64               // how often another gateway was seen to own the volume
-	order    atomic.Pointer[scsi.Nexus]  // the nexus that is activating the volume here, or nil
-	geometry atomic.Pointer[block.Geometry]
-	stop     context.CancelFunc
-	over     chan struct{} // closed when keep has ended
+	now       atomic.Pointer[attachedUse] // nil while standby
+	last      atomic.Pointer[attachedUse] // the previous attachment, whose commands may still run
+	moves     atomic.Uint64               // how often another gateway was seen to own the volume
+	activator atomic.Pointer[scsi.Nexus]  // the nexus that is activating the volume here, or nil
+	geometry  atomic.Pointer[block.Geometry]
+	stop      context.CancelFunc
+	over      chan struct{} // closed when keep has ended
 
 	mu      sync.Mutex
 	changed chan struct{} // closed at the next change of state
@@ -167,7 +167,7 @@ func (u *sharedUnit) keep(ctx context.Context) {
 
 // serve makes the unit active until the volume is lost.
 func (u *sharedUnit) serve(ctx context.Context, h *gateway.Handle, lost <-chan error) {
-	by := u.order.Load()
+	by := u.activator.Load()
 	if err := u.unit.ReloadReservations(ctx, by); err != nil {
 		u.v.log.Warn("cannot read the reservations of a volume that was attached here; trying again",
 			"volume", u.name, "err", err)
@@ -371,8 +371,8 @@ func (u *sharedUnit) Enter(ctx context.Context) (leave func(), err error) {
 func (u *sharedUnit) Activate(ctx context.Context, by *scsi.Nexus) error {
 	ctx, cancel := context.WithTimeout(ctx, activateTime)
 	defer cancel()
-	u.order.Store(by)
-	defer u.order.CompareAndSwap(by, nil)
+	u.activator.Store(by)
+	defer u.activator.CompareAndSwap(by, nil)
 	err := u.attach(ctx, gateway.Release{Cause: gateway.Ordered, By: by.Initiator})
 	if err != nil {
 		u.v.log.Warn("cannot make the volume active here, as an initiator has ordered",

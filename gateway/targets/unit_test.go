@@ -138,7 +138,7 @@ type bench struct {
 type side struct {
 	Config
 	targets *Server
-	owners  *meta.Mirror
+	owners  *meta.WatchCache
 	lease   meta.LeaseID
 	last    *onShelf
 	hold    chan struct{}
@@ -200,7 +200,7 @@ func (b *bench) newSide(t *testing.T, id string) *side {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.owners = meta.NewMirror(s.Loop, s.Store, meta.OwnersPrefix, func(kv meta.KV) {
+	s.owners = meta.NewWatchCache(s.Loop, s.Store, meta.OwnersPrefix, func(kv meta.KV) {
 		if id, err := meta.ParseVolumeKey(kv.Key); err == nil {
 			s.Gateway.OwnerChanged(id)
 		}
@@ -584,15 +584,15 @@ func TestReservationsWithoutAnOwner(t *testing.T) {
 // slowStore delays Get until the test allows it.
 type slowStore struct {
 	meta.Store
-	asked, answer chan struct{}
+	requested, response chan struct{}
 }
 
 func (s slowStore) Get(ctx context.Context, key string) (meta.KV, error) {
 	select {
-	case s.asked <- struct{}{}:
+	case s.requested <- struct{}{}:
 	default:
 	}
-	<-s.answer
+	<-s.response
 	return s.Store.Get(ctx, key)
 }
 
@@ -613,7 +613,7 @@ func TestLoopDoesNotWaitForALogin(t *testing.T) {
 		}
 		entered <- err
 	}()
-	<-slow.asked
+	<-slow.requested
 	told := make(chan struct{})
 	go func() { v.ownerChanged(b.id); close(told) }()
 	select {
@@ -621,7 +621,7 @@ func TestLoopDoesNotWaitForALogin(t *testing.T) {
 	case <-time.After(time.Minute):
 		t.Error("the loop waits for the metadata store")
 	}
-	close(slow.answer)
+	close(slow.response)
 	if err := <-entered; err != nil {
 		t.Error(err)
 	}
@@ -648,12 +648,12 @@ func TestResizedUnseen(t *testing.T) {
 		}
 		units <- u
 	}()
-	<-slow.asked
+	<-slow.requested
 	b.grown.Store(shelfBytes)
 	for _, s := range b.sides {
 		s.targets.volumeChanged(b.geometry())
 	}
-	close(slow.answer)
+	close(slow.response)
 	made := <-units
 	if made == nil {
 		return

@@ -38,9 +38,9 @@ func (w *iscsiView) start(ctx context.Context, l *loop.System) (stop func()) {
 	w.gateways = map[string]meta.GatewayMeta{}
 	w.admissions = map[block.VolumeID]meta.Admission{}
 	w.lineages = map[block.VolumeID]meta.Lineage{}
-	mirrors := []*meta.Mirror{
-		meta.NewMirror(l, w.store, meta.GatewaysPrefix, w.onGateway, nil),
-		meta.NewMirror(l, w.store, meta.VolumesPrefix, w.onVolume, nil),
+	mirrors := []*meta.WatchCache{
+		meta.NewWatchCache(l, w.store, meta.GatewaysPrefix, w.onGateway, nil),
+		meta.NewWatchCache(l, w.store, meta.VolumesPrefix, w.onVolume, nil),
 	}
 	l.Call(func() {
 		for _, m := range mirrors {

@@ -54,17 +54,17 @@ func Keep(ctx context.Context, name string, o *Options, log *slog.Logger, ready 
 	return a.foreground(ctx, ready)
 }
 
-func newAttachment(name string, o *Options, log *slog.Logger) (*attachment, error) {
+func newAttachment(name string, o *Options, log *slog.Logger) (*deviceAttachment, error) {
 	cfg, err := o.config(name)
 	if err != nil {
 		return nil, err
 	}
 	o.certificates.LogTo(log)
-	return &attachment{log: log, cfg: cfg, options: *o, files: attachFiles{o.RunDir, name}}, nil
+	return &deviceAttachment{log: log, cfg: cfg, options: *o, files: attachFiles{o.RunDir, name}}, nil
 }
 
-// attachment is a volume's attachment to this machine, in the process that keeps its device.
-type attachment struct {
+// deviceAttachment is a volume's attachment to this machine, in the process that keeps its device.
+type deviceAttachment struct {
 	log     *slog.Logger
 	cfg     attach.Config
 	options Options
@@ -119,7 +119,7 @@ func (o attachOutcome) result() (View, error) {
 
 // background starts this program again, in a session of its own, and waits until the device is ready.
 // key is the encryption key, if the volume is encrypted.
-func (a *attachment) background(ctx context.Context, key []byte, waits progress.Reporter) (v View, err error) {
+func (a *deviceAttachment) background(ctx context.Context, key []byte, waits progress.Reporter) (v View, err error) {
 	if err := a.files.make(); err != nil {
 		return v, err
 	}
@@ -177,7 +177,7 @@ func inBackground(args []string, log *os.File, extra ...*os.File) *exec.Cmd {
 }
 
 // arguments returns the command line of the background process.
-func (a *attachment) arguments() []string {
+func (a *deviceAttachment) arguments() []string {
 	o := a.options
 	args := []string{"attach", a.cfg.Export, "--foreground", "--run-dir", o.RunDir,
 		"--connections", strconv.Itoa(o.Connections), "--block-size", strconv.Itoa(o.BlockSize),
@@ -202,7 +202,7 @@ func (a *attachment) arguments() []string {
 
 // foreground attaches the volume, reports the outcome to whoever started this process, and keeps
 // the device until it is detached or a signal arrives.
-func (a *attachment) foreground(ctx context.Context, ready func(View) error) error {
+func (a *deviceAttachment) foreground(ctx context.Context, ready func(View) error) error {
 	told := false
 	tell := func(o attachOutcome) error {
 		if told = true; os.Getenv(readyEnv) != "" {
@@ -227,7 +227,7 @@ func (a *attachment) foreground(ctx context.Context, ready func(View) error) err
 
 // keep takes the volume's lock on this machine, attaches the device or takes over an existing one, and keeps it
 // connected. When ctx ends, the device stays attached, unless ctx was canceled with the cause errDetach.
-func (a *attachment) keep(ctx context.Context, ready func(View) error) error {
+func (a *deviceAttachment) keep(ctx context.Context, ready func(View) error) error {
 	lock, other, err := a.claim(ctx)
 	if err != nil {
 		return err
@@ -255,9 +255,9 @@ func (a *attachment) keep(ctx context.Context, ready func(View) error) error {
 // errDetach is the cause with which the keeper cancels a device's context in order to disconnect the device.
 var errDetach = errors.New("the volume is being detached")
 
-// run does the main work of attachment.keep: it opens the device and keeps it connected. The caller holds the
-// volume's lock.
-func (a *attachment) run(ctx context.Context, ready func(View) error) error {
+// run does the main work of deviceAttachment.keep: it opens the device and keeps it connected. The
+// caller holds the volume's lock.
+func (a *deviceAttachment) run(ctx context.Context, ready func(View) error) error {
 	d, takenUp, err := a.open(ctx)
 	if err != nil {
 		return err
@@ -293,7 +293,7 @@ func (a *attachment) run(ctx context.Context, ready func(View) error) error {
 }
 
 // announce creates the device's link in /dev/firn, logs the attachment, and calls ready.
-func (a *attachment) announce(ready func(View) error) {
+func (a *deviceAttachment) announce(ready func(View) error) {
 	v := a.view()
 	if err := a.files.link(v); err != nil {
 		a.log.Warn("cannot create the volume's path in /dev/firn", "volume", v.Export, "device", v.Device, "err", err)
@@ -308,7 +308,7 @@ func (a *attachment) announce(ready func(View) error) {
 // state of that process's attachment. The exception is a process that runs as a systemd unit: it ends the other
 // process and takes over the lock. It must not simply exit, because systemd would then stop the unit, which
 // detaches the device.
-func (a *attachment) claim(ctx context.Context) (lock *heldLock, other View, err error) {
+func (a *deviceAttachment) claim(ctx context.Context) (lock *heldLock, other View, err error) {
 	lock, err = a.files.lock()
 	if !isKind(err, block.Busy) {
 		return lock, other, err
@@ -328,7 +328,7 @@ func (a *attachment) claim(ctx context.Context) (lock *heldLock, other View, err
 
 // awaitOther waits until the process that holds the lock has a device that is ready, and returns its
 // state.
-func (a *attachment) awaitOther(ctx context.Context) (View, error) {
+func (a *deviceAttachment) awaitOther(ctx context.Context) (View, error) {
 	ctx, cancel := context.WithTimeout(ctx, daemon.StartTime)
 	defer cancel()
 	var v View
@@ -355,7 +355,7 @@ func machine() (id string) {
 }
 
 // mustMatch returns an error if --exclusive or --encrypt was given for a device that exists without it.
-func (a *attachment) mustMatch(v View) error {
+func (a *deviceAttachment) mustMatch(v View) error {
 	var flag string
 	switch {
 	case a.options.Exclusive && !v.Exclusive:
@@ -371,8 +371,8 @@ func (a *attachment) mustMatch(v View) error {
 
 // mustKeepTLS returns an error if taking over the device would turn its TLS off. The keeper is exempt: it follows
 // the settings of its driver, and a refusal would stall the volumes of running pods.
-func (a *attachment) mustKeepTLS(v View) error {
-	if !v.TLS || a.options.TLS.CA != "" || a.view().Keeper {
+func (a *deviceAttachment) mustKeepTLS(v View) error {
+	if !v.TLS || a.options.TLS.CA != "" || a.view().DeviceDaemon {
 		return nil
 	}
 	return block.Errorf(block.Invalid,
@@ -381,7 +381,7 @@ func (a *attachment) mustKeepTLS(v View) error {
 }
 
 // open takes over the device that an earlier process left, or attaches a new one.
-func (a *attachment) open(ctx context.Context) (d *attach.Device, takenUp bool, err error) {
+func (a *deviceAttachment) open(ctx context.Context) (d *attach.Device, takenUp bool, err error) {
 	a.cfg.Log, a.cfg.Changed, a.recorded = a.log, a.changed, make(chan struct{}, 1)
 	if a.cfg.Host, err = os.Hostname(); err != nil {
 		return nil, false, err

@@ -38,7 +38,7 @@ func TestAttachTLSFlags(t *testing.T) {
 	if _, err := f.config("vol"); err == nil {
 		t.Error("no such file, and no error")
 	}
-	a := &attachment{log: slog.New(slog.DiscardHandler), cfg: attach.Config{Export: "vol"}, options: f}
+	a := &deviceAttachment{log: slog.New(slog.DiscardHandler), cfg: attach.Config{Export: "vol"}, options: f}
 	args := a.arguments()
 	if at := slices.Index(args, "--tls-ca"); at < 0 || !filepath.IsAbs(args[at+1]) ||
 		filepath.Base(args[at+1]) != "ca.pem" {
@@ -54,7 +54,7 @@ func TestAttachPaths(t *testing.T) {
 	if _, err := f.config("vol"); err != nil {
 		t.Fatal(err)
 	}
-	a := &attachment{log: slog.New(slog.DiscardHandler), cfg: attach.Config{Export: "vol"}, options: f}
+	a := &deviceAttachment{log: slog.New(slog.DiscardHandler), cfg: attach.Config{Export: "vol"}, options: f}
 	here, err := filepath.Abs("my run")
 	if err != nil {
 		t.Fatal(err)

@@ -74,7 +74,7 @@ func headerFault(dump string) string {
 const tableBytes = 16 << 10
 
 // check refuses a mapping that is anything but one dm-crypt target with a real cipher.
-func (m mapping) check(volume string) error {
+func (m cryptMapping) check(volume string) error {
 	control, err := os.OpenFile("/dev/mapper/control", os.O_RDWR, 0)
 	if err != nil {
 		return err

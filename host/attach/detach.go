@@ -104,9 +104,9 @@ func (f attachFiles) letGo(detach bool) error {
 	case isKind(err, block.NotFound):
 	case err != nil:
 		return err
-	case v.Keeper && asked != nil:
+	case v.DeviceDaemon && asked != nil:
 		return asked
-	case v.Kept && !v.Keeper:
+	case v.Kept && !v.DeviceDaemon:
 		if err := syscall.Kill(v.PID, syscall.SIGTERM); err != nil {
 			return fmt.Errorf("end process %d, the background process of %s: %w", v.PID, v.Device, err)
 		}

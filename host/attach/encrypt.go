@@ -34,7 +34,7 @@ func (v View) ReachedBytes() int64 {
 
 // runEncrypted wraps Device.Run for an encrypted volume. It unlocks the volume, calls ready, and from then on
 // grows the dm-crypt mapping whenever the device grows. A device that cannot be unlocked is disconnected.
-func (a *attachment) runEncrypted(ctx context.Context, d *attach.Device, ready func()) error {
+func (a *deviceAttachment) runEncrypted(ctx context.Context, d *attach.Device, ready func()) error {
 	running, stop := context.WithCancel(ctx)
 	defer stop()
 	ran := make(chan error, 1)
@@ -75,7 +75,7 @@ func (a *attachment) runEncrypted(ctx context.Context, d *attach.Device, ready f
 
 // unlock creates the dm-crypt mapping. It formats the volume first if isFresh says that this is needed. An earlier
 // process may have been interrupted at any of these steps, and unlock copes with that.
-func (a *attachment) unlock(ctx context.Context, d *attach.Device, m mapping) error {
+func (a *deviceAttachment) unlock(ctx context.Context, d *attach.Device, m cryptMapping) error {
 	connecting, cancel := context.WithTimeout(ctx, max(a.options.Wait, daemon.StartTime))
 	defer cancel()
 	err := daemon.AwaitReady(connecting, func(context.Context) error { // a device that was taken over connects again
@@ -143,7 +143,7 @@ func (a *attachment) unlock(ctx context.Context, d *attach.Device, m mapping) er
 	return nil
 }
 
-func (a *attachment) readKey(ctx context.Context) ([]byte, error) {
+func (a *deviceAttachment) readKey(ctx context.Context) ([]byte, error) {
 	if a.key != nil {
 		return readKey(ctx, "the secret", bytes.NewReader(a.key))
 	}
@@ -164,7 +164,7 @@ func wrongKey(volume string, key []byte) error {
 const growAgain = 10 * time.Second
 
 // follow grows the mapping whenever its device has grown, until ctx ends.
-func (a *attachment) follow(ctx context.Context, m mapping) {
+func (a *deviceAttachment) follow(ctx context.Context, m cryptMapping) {
 	for {
 		var again <-chan time.Time
 		changed := a.recorded

@@ -122,19 +122,19 @@ func luksFormat(ctx context.Context, device string, key []byte) error {
 		"--pbkdf-force-iterations", "1000", "--key-file", "-", device)
 }
 
-// mapping is the name of the dm-crypt device on top of an NBD device.
-type mapping string
+// cryptMapping is the name of the dm-crypt device on top of an NBD device.
+type cryptMapping string
 
 // mappingOf returns the mapping's name, which includes the NBD device's number. The volume's name alone
 // would not be unique: the mapping of a device that was cut off stays until it is unmounted.
-func mappingOf(s attach.Status) mapping {
-	return mapping(fmt.Sprintf("firn-nbd%d-%.64s", s.Index, s.Export))
+func mappingOf(s attach.Status) cryptMapping {
+	return cryptMapping(fmt.Sprintf("firn-nbd%d-%.64s", s.Index, s.Export))
 }
 
-func (m mapping) path() string { return "/dev/mapper/" + string(m) }
+func (m cryptMapping) path() string { return "/dev/mapper/" + string(m) }
 
 // covers reports whether the mapping exists on the NBD device with that index.
-func (m mapping) covers(index int) bool {
+func (m cryptMapping) covers(index int) bool {
 	names, _ := filepath.Glob(fmt.Sprintf("/sys/block/nbd%d/holders/*/dm/name", index)) // the pattern is valid
 	return slices.ContainsFunc(names, func(file string) bool {
 		name, err := os.ReadFile(file)
@@ -144,18 +144,18 @@ func (m mapping) covers(index int) bool {
 
 // open creates the mapping. The volume key stays in dm-crypt's table and not in a keyring, so that grow
 // needs no key.
-func (m mapping) open(ctx context.Context, device string, key []byte) error {
+func (m cryptMapping) open(ctx context.Context, device string, key []byte) error {
 	return cryptsetup(ctx, key, "open", "--type", "luks", "--allow-discards", "--disable-keyring", "--key-file", "-",
 		device, string(m))
 }
 
 // grow fits the mapping to its device.
-func (m mapping) grow(ctx context.Context) error {
+func (m cryptMapping) grow(ctx context.Context) error {
 	return cryptsetup(ctx, nil, "resize", "--disable-keyring", string(m))
 }
 
 // finishFormat zeroes the beginning of a fresh volume. It overwrites the block with the mark last.
-func (m mapping) finishFormat(ctx context.Context) error {
+func (m cryptMapping) finishFormat(ctx context.Context) error {
 	return interruptible(ctx, func() error {
 		f, err := os.OpenFile(m.path(), os.O_WRONLY|os.O_SYNC, 0)
 		if err != nil {
@@ -172,7 +172,7 @@ func (m mapping) finishFormat(ctx context.Context) error {
 // remove removes the mapping, if it exists. If the mapping is open, the error is EBUSY, unless the parameter
 // "later" is true: then the kernel removes the mapping at the last close. remove uses an ioctl because
 // `cryptsetup close` reads the LUKS header first, and so would hang if no gateway answers.
-func (m mapping) remove(later bool) error {
+func (m cryptMapping) remove(later bool) error {
 	control, err := os.OpenFile("/dev/mapper/control", os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) {
 		return nil // the kernel has no device mapper

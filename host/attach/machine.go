@@ -50,52 +50,52 @@ func NewMachine(o MachineOptions, log *slog.Logger) (*Machine, error) {
 	return m, nil
 }
 
-func (m *Machine) attachment(volume string) (*attachment, error) {
+func (m *Machine) attachment(volume string) (*deviceAttachment, error) {
 	o := m.options.device()
 	cfg, err := o.config(volume)
-	return &attachment{log: m.log, cfg: cfg, options: o, files: attachFiles{o.RunDir, volume}}, err
+	return &deviceAttachment{log: m.log, cfg: cfg, options: o, files: attachFiles{o.RunDir, volume}}, err
 }
 
 // Attach attaches a volume, given by its name or UUID. If the volume is already attached, Attach makes sure that a
 // process keeps it connected. With a key, the volume is encrypted as with --encrypt. If ctx ends, Attach returns,
 // but the keeper continues the attempt until Detach is called.
 func (m *Machine) Attach(ctx context.Context, volume string, key []byte) (View, error) {
-	return m.ask(ctx, request{Do: doAttach, Volume: volume, Key: key})
+	return m.call(ctx, daemonRequest{Do: doAttach, Volume: volume, Key: key})
 }
 
 // Adopt makes sure that a process keeps the device of a volume connected. The error has kind NotFound if the
 // volume has no device.
 func (m *Machine) Adopt(ctx context.Context, volume string) error {
-	_, err := m.ask(ctx, request{Do: doAdopt, Volume: volume})
+	_, err := m.call(ctx, daemonRequest{Do: doAdopt, Volume: volume})
 	return err
 }
 
 const (
-	// keeperStarts is how many keepers one call may start.
-	keeperStarts = 3
-	// keeperLogBytes is the size above which the keeper's log file is truncated when a new keeper starts.
-	keeperLogBytes = 1 << 20
+	// deviceDaemonStarts is how many keepers one call may start.
+	deviceDaemonStarts = 3
+	// deviceDaemonLogBytes is the size above which the keeper's log file is truncated when a new keeper starts.
+	deviceDaemonLogBytes = 1 << 20
 )
 
-// ask sends a request with the Machine's settings to the keeper, which it starts if necessary.
-func (m *Machine) ask(ctx context.Context, r request) (View, error) {
+// call sends a request with the Machine's settings to the keeper, which it starts if necessary.
+func (m *Machine) call(ctx context.Context, r daemonRequest) (View, error) {
 	a, err := m.attachment(r.Volume)
 	if err != nil {
 		return View{}, err
 	}
 	r.Gateways, r.TLS = a.options.Gateways, a.options.TLS
-	files := keeperFiles(a.options.RunDir)
+	files := deviceDaemonFiles(a.options.RunDir)
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for starts, begin := 0, time.Now(); ; <-tick.C {
 		v, err := r.send(ctx, files.dir)
-		if !errors.Is(err, errNoKeeper) {
+		if !errors.Is(err, errNoDeviceDaemon) {
 			return v, err
 		}
-		if starts == keeperStarts || time.Since(begin) > daemon.StartTime {
+		if starts == deviceDaemonStarts || time.Since(begin) > daemon.StartTime {
 			return v, block.Wrap(block.Unavailable, err, "attach %s (see %s)", r.Volume, files.path("log"))
 		}
-		if err := m.startKeeper(files); err == nil {
+		if err := m.startDeviceDaemon(files); err == nil {
 			starts++
 		} else if !isKind(err, block.Busy) {
 			return v, err
@@ -103,9 +103,10 @@ func (m *Machine) ask(ctx context.Context, r request) (View, error) {
 	}
 }
 
-// startKeeper starts the keeper. The error has kind Busy if a keeper is already running, even one that is just
-// starting or exiting. The new keeper inherits its lock and its listening socket, so requests can be sent at once.
-func (m *Machine) startKeeper(files attachFiles) error {
+// startDeviceDaemon starts the keeper. The error has kind Busy if a keeper is already running, even one
+// that is just starting or exiting. The new keeper inherits its lock and its listening socket, so
+// requests can be sent at once.
+func (m *Machine) startDeviceDaemon(files attachFiles) error {
 	if len(files.path("sock")) > address.MaxSocketPath {
 		return block.Errorf(block.Invalid, "--run-dir %s is too long for the path of a socket: use a shorter one",
 			files.dir)
@@ -124,7 +125,7 @@ func (m *Machine) startKeeper(files attachFiles) error {
 	}
 	defer socket.Close()
 	flags := os.O_CREATE | os.O_APPEND | os.O_WRONLY
-	if st, err := os.Stat(files.path("log")); err == nil && st.Size() > keeperLogBytes {
+	if st, err := os.Stat(files.path("log")); err == nil && st.Size() > deviceDaemonLogBytes {
 		flags |= os.O_TRUNC
 	}
 	log, err := os.OpenFile(files.path("log"), flags, 0o600)

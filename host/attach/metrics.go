@@ -39,7 +39,7 @@ func attachMetrics(d *attach.Device) daemon.Collector {
 
 // serveHTTP serves the HTTP pages if --http is set. takenUp is true if the device was taken over from an earlier
 // process. Such a device may be mounted and must stay attached, so a failure to listen is then only logged.
-func (a *attachment) serveHTTP(d *attach.Device, takenUp bool) (stop func(), err error) {
+func (a *deviceAttachment) serveHTTP(d *attach.Device, takenUp bool) (stop func(), err error) {
 	if a.options.HTTP == "" {
 		return func() {}, nil
 	}

@@ -24,7 +24,7 @@ func TestPagesOfAnAttachment(t *testing.T) {
 	// Use an address of our own, so that nobody else can get the port there meanwhile.
 	addr := net.JoinHostPort("127.84.7.3", port)
 	summary := func(w http.ResponseWriter, problem error) { io.WriteString(w, "summary: "+problem.Error()) }
-	stop, err := (&attachment{log: slog.New(slog.DiscardHandler),
+	stop, err := (&deviceAttachment{log: slog.New(slog.DiscardHandler),
 		options: Options{HTTP: addr, Summary: summary}}).serveHTTP(&attach.Device{}, false)
 	if err != nil {
 		t.Fatal(err)
@@ -57,7 +57,7 @@ func TestPagesCostNoDevice(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	a := &attachment{log: slog.New(slog.DiscardHandler), options: Options{HTTP: l.Addr().String()}}
+	a := &deviceAttachment{log: slog.New(slog.DiscardHandler), options: Options{HTTP: l.Addr().String()}}
 	if _, err := a.serveHTTP(&attach.Device{}, false); err == nil {
 		t.Error("no error for a new device")
 	}

@@ -16,9 +16,10 @@ import (
 	"firn.io/firn/internal/certs"
 )
 
-// request is a request to the keeper. A connection carries one request and one attachOutcome, as JSON. The keeper
-// may be of an older build than the sender, and refuses requests with fields or actions that it does not know.
-type request struct {
+// daemonRequest is a request to the keeper. A connection carries one request and one attachOutcome, as
+// JSON. The keeper may be of an older build than the sender, and refuses requests with fields or
+// actions that it does not know.
+type daemonRequest struct {
 	Do     string
 	Volume string
 	// Each request has its own settings, because the keeper outlives the command that started it.
@@ -27,7 +28,7 @@ type request struct {
 	Key      []byte      `json:",omitempty"`
 }
 
-// The values of request.Do. Repeating a request does no harm.
+// The values of daemonRequest.Do. Repeating a request does no harm.
 const (
 	// doAttach takes over the volume's device, or attaches a new one.
 	doAttach = "attach"
@@ -43,21 +44,22 @@ const (
 const (
 	// maxMessageBytes limits a request and an answer.
 	maxMessageBytes = 4 * maxKeyBytes
-	// answerTime is the timeout of a request. Work that the request has started continues after the timeout.
-	answerTime = 2 * time.Minute
+	// responseTimeout is the timeout of a request. Work that the request has started continues after
+	// the timeout.
+	responseTimeout = 2 * time.Minute
 	// releaseTime limits how long a sender waits for doRelease or doDetach, and the writing of any answer.
 	releaseTime = 30 * time.Second
 )
 
-// keeperFiles returns the keeper's own files. Their base name, "_keeper", is not a valid volume name.
-func keeperFiles(dir string) attachFiles { return attachFiles{dir, "_keeper"} }
+// deviceDaemonFiles returns the keeper's own files. Their base name, "_keeper", is not a valid volume name.
+func deviceDaemonFiles(dir string) attachFiles { return attachFiles{dir, "_keeper"} }
 
-// errNoKeeper means that no keeper runs, or that it ended before it answered.
-var errNoKeeper = errors.New("the keeper does not run")
+// errNoDeviceDaemon means that no keeper runs, or that it ended before it answered.
+var errNoDeviceDaemon = errors.New("the keeper does not run")
 
 // send sends a request to the keeper of the folder dir, and returns its answer.
-func (r request) send(ctx context.Context, dir string) (View, error) {
-	ctx, cancel := context.WithTimeout(ctx, answerTime)
+func (r daemonRequest) send(ctx context.Context, dir string) (View, error) {
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	text, err := json.Marshal(r)
 	if err != nil {
@@ -66,7 +68,7 @@ func (r request) send(ctx context.Context, dir string) (View, error) {
 	defer clear(text)
 	var o attachOutcome
 	var dialer net.Dialer
-	nc, err := dialer.DialContext(ctx, "unix", keeperFiles(dir).path("sock"))
+	nc, err := dialer.DialContext(ctx, "unix", deviceDaemonFiles(dir).path("sock"))
 	if err == nil {
 		defer nc.Close()
 		defer context.AfterFunc(ctx, func() { nc.Close() })()
@@ -89,7 +91,7 @@ func (r request) send(ctx context.Context, dir string) (View, error) {
 	for _, gone := range []error{fs.ErrNotExist, syscall.EINVAL, syscall.ECONNREFUSED, syscall.ECONNRESET,
 		syscall.EPIPE, io.EOF, io.ErrUnexpectedEOF} {
 		if errors.Is(err, gone) {
-			return View{}, fmt.Errorf("%w: %v", errNoKeeper, err)
+			return View{}, fmt.Errorf("%w: %v", errNoDeviceDaemon, err)
 		}
 	}
 	return View{}, block.Wrap(block.Unavailable, err, "ask the keeper")
@@ -101,7 +103,7 @@ func errNotYet(dir, volume string) error {
 }
 
 // readRequest reads its input to EOF, and decodes it as one request.
-func readRequest(from io.Reader) (r request, err error) {
+func readRequest(from io.Reader) (r daemonRequest, err error) {
 	text, err := io.ReadAll(io.LimitReader(from, maxMessageBytes))
 	defer clear(text)
 	if err == nil {
@@ -118,13 +120,13 @@ func readRequest(from io.Reader) (r request, err error) {
 // release makes the keeper stop looking after the volume's device. If detach is true, the keeper also disconnects
 // the device. release does nothing if no keeper has the volume.
 func (f attachFiles) release(detach bool) error {
-	r := request{Do: doRelease, Volume: f.name}
+	r := daemonRequest{Do: doRelease, Volume: f.name}
 	if detach {
 		r.Do = doDetach
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), releaseTime)
 	defer cancel()
-	if _, err := r.send(ctx, f.dir); !errors.Is(err, errNoKeeper) {
+	if _, err := r.send(ctx, f.dir); !errors.Is(err, errNoDeviceDaemon) {
 		return err
 	}
 	return nil

@@ -40,8 +40,8 @@ type View struct {
 	PID int `json:"pid"`
 	// Kept reports whether the process that replaces lost connections is running.
 	Kept bool `json:"kept"`
-	// Keeper is true if the process in PID is the keeper, which has other devices too.
-	Keeper bool `json:"keeper,omitempty"`
+	// DeviceDaemon is true if the process in PID is the keeper, which has other devices too.
+	DeviceDaemon bool `json:"keeper,omitempty"`
 }
 
 // nbdDevice returns the path of the NBD device.
@@ -141,7 +141,7 @@ func (f attachFiles) kept() (bool, error) {
 func isKind(err error, k block.Kind) bool { return err != nil && block.KindOf(err) == k }
 
 // changed records the device's status.
-func (a *attachment) changed(s attach.Status) {
+func (a *deviceAttachment) changed(s attach.Status) {
 	if s.Index < 0 {
 		return
 	}
@@ -154,14 +154,14 @@ func (a *attachment) changed(s attach.Status) {
 }
 
 // view returns the state of this process's attachment.
-func (a *attachment) view() View {
+func (a *deviceAttachment) view() View {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.state
 }
 
-// end makes attachment.record ignore further changes, and returns the last state.
-func (a *attachment) end() View {
+// end makes deviceAttachment.record ignore further changes, and returns the last state.
+func (a *deviceAttachment) end() View {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.ended = true
@@ -170,7 +170,7 @@ func (a *attachment) end() View {
 
 // record changes the state, and writes it to a file for `firn attach ls`, for udev, and for the next
 // process that takes over the device.
-func (a *attachment) record(change func(*View)) {
+func (a *deviceAttachment) record(change func(*View)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.ended {

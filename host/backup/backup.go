@@ -55,22 +55,22 @@ func CreateAll(ctx context.Context, r image.Remote, o Options, each func(*store.
 	return j.all(ctx, each)
 }
 
-// session makes backups to one store.
-type session struct {
+// backupSession makes backups to one store.
+type backupSession struct {
 	image.Remote
 	Options
 	store *store.Store
-	known *known
+	known *knownBackups
 }
 
 // newSession opens the store for backups of these volumes, or of all if none is named.
-func newSession(ctx context.Context, r image.Remote, o Options, volumes ...string) (j *session, err error) {
-	j = &session{Remote: r, Options: o}
+func newSession(ctx context.Context, r image.Remote, o Options, volumes ...string) (j *backupSession, err error) {
+	j = &backupSession{Remote: r, Options: o}
 	if j.store, err = openStore(r, o.URL); err != nil {
 		j.reportURL(ctx, volumes, err)
 		return nil, err
 	}
-	j.known, err = askCluster(ctx, r, j.store)
+	j.known, err = queryCluster(ctx, r, j.store)
 	return j, err
 }
 
@@ -79,7 +79,7 @@ func listVolumes(ctx context.Context, r image.Remote) ([]*api.Volume, error) {
 	return there.GetVolumes(), err
 }
 
-func (j *session) all(ctx context.Context, each func(*store.Manifest)) ([]*store.Manifest, error) {
+func (j *backupSession) all(ctx context.Context, each func(*store.Manifest)) ([]*store.Manifest, error) {
 	volumes, err := listVolumes(ctx, j.Remote)
 	if err != nil {
 		return nil, err
@@ -125,9 +125,9 @@ func (j *session) all(ctx context.Context, each func(*store.Manifest)) ([]*store
 	return made, err
 }
 
-// making is the backup of one volume.
-type making struct {
-	*session
+// volumeBackup is the backup of one volume.
+type volumeBackup struct {
+	*backupSession
 	m *store.Manifest
 	// url is what the cluster calls the store.
 	url string
@@ -137,7 +137,7 @@ type making struct {
 
 // run backs up the volume with that UUID or, if id is empty, with that name. It returns no manifest if it has not
 // found the volume.
-func (j *session) run(ctx context.Context, name, id string) (*store.Manifest, error) {
+func (j *backupSession) run(ctx context.Context, name, id string) (*store.Manifest, error) {
 	b, err := j.describe(ctx, name, id)
 	if err != nil {
 		return nil, err
@@ -154,7 +154,7 @@ func (j *session) run(ctx context.Context, name, id string) (*store.Manifest, er
 }
 
 // tracked makes the backup as a job. Each volume has its own, so that canceling one leaves the others their backups.
-func (b *making) tracked(ctx context.Context) error {
+func (b *volumeBackup) tracked(ctx context.Context) error {
 	job := &api.Job{Kind: "backup", Volume: b.m.Name, VolumeId: b.m.Volume.String(), Target: b.url}
 	return b.Track(ctx, job, func(ctx context.Context, r image.Remote) error {
 		return b.attempt(ctx, r.Meter(b.m.Name))
@@ -162,7 +162,7 @@ func (b *making) tracked(ctx context.Context) error {
 }
 
 // attempt makes the backup. If that fails, it tidies up.
-func (b *making) attempt(ctx context.Context, meter func(done, all int64)) error {
+func (b *volumeBackup) attempt(ctx context.Context, meter func(done, all int64)) error {
 	m := b.m
 	damaged, err := b.checkStore(ctx)
 	if err != nil {
@@ -200,7 +200,7 @@ func (b *making) attempt(ctx context.Context, meter func(done, all int64)) error
 
 // checkStore compares the store with what the cluster knows of it (O3). damaged reports that something in the
 // volume's last backup was found damaged.
-func (b *making) checkStore(ctx context.Context) (damaged bool, err error) {
+func (b *volumeBackup) checkStore(ctx context.Context) (damaged bool, err error) {
 	k, recognized := b.known, false
 	var lost error
 	for _, last := range k.of(func(last *api.LastBackup) bool { return last.VolumeId == b.m.Volume.String() }) {
@@ -233,7 +233,7 @@ const abandonTime = 10 * time.Second
 // abandon records in the object store that a backup has failed. It then removes the snapshot of the backup that the
 // failed one built on, if newer backups have superseded it meanwhile. If abandon fails, later backups remove that
 // snapshot, but they wait for a day if the failure was not recorded.
-func (b *making) abandon(ctx context.Context) {
+func (b *volumeBackup) abandon(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abandonTime)
 	defer cancel()
 	if b.store.Abandon(ctx, b.m.Volume, b.m.ID) == nil {
@@ -242,7 +242,7 @@ func (b *making) abandon(ctx context.Context) {
 }
 
 // describe finds a volume as run does, and starts its manifest, without the fields that come from the snapshot.
-func (j *session) describe(ctx context.Context, name, id string) (*making, error) {
+func (j *backupSession) describe(ctx context.Context, name, id string) (*volumeBackup, error) {
 	m := &store.Manifest{ID: block.NewUUID()}
 	var v *api.Volume
 	var status *api.StatusResponse
@@ -266,7 +266,7 @@ func (j *session) describe(ctx context.Context, name, id string) (*making, error
 	m.Name = v.Name
 	m.Settings = store.Settings{BlockSize: v.BlockSize, Replicas: v.Replicas, ReadOnly: v.ReadOnly,
 		QuotaBytes: v.QuotaBytes, TierAfterSeconds: v.TierAfterSeconds, Snapshots: v.Schedule, Closed: v.Closed}
-	b := &making{session: j, m: m, url: j.known.urlFor(v.Id)}
+	b := &volumeBackup{backupSession: j, m: m, url: j.known.urlFor(v.Id)}
 	b.shadowed = slices.ContainsFunc(status.Volumes, func(other *api.Volume) bool {
 		return other.Id != v.Id && strings.EqualFold(other.Name, v.Id)
 	})
@@ -275,7 +275,7 @@ func (j *session) describe(ctx context.Context, name, id string) (*making, error
 
 // base returns the backup that a new one builds on, and the name of that backup's snapshot. The name is empty if
 // all data must be compared: the snapshot is gone, or the argument damaged is set.
-func (b *making) base(ctx context.Context, there []*api.Snapshot, damaged bool) (newest *store.Manifest,
+func (b *volumeBackup) base(ctx context.Context, there []*api.Snapshot, damaged bool) (newest *store.Manifest,
 	older string, err error) {
 	all, err := b.store.Backups(ctx, b.m.Volume)
 	if err == nil && len(all) > 0 {
@@ -317,7 +317,7 @@ func (b *making) base(ctx context.Context, there []*api.Snapshot, damaged bool) 
 }
 
 // due returns when the next backup becomes overdue, in seconds since 1970, or 0 if it never does.
-func (j *session) due(now time.Time) int64 {
+func (j *backupSession) due(now time.Time) int64 {
 	if j.Every == 0 {
 		return 0
 	}
@@ -342,7 +342,8 @@ func inTurn(ctx context.Context, pause func(context.Context, time.Duration) erro
 }
 
 // write takes the snapshot, and stores it.
-func (b *making) write(ctx context.Context, base *store.Manifest, older string, meter func(done, all int64)) error {
+func (b *volumeBackup) write(ctx context.Context, base *store.Manifest, older string,
+	meter func(done, all int64)) error {
 	m, name := b.m, snapshotOf(b.m.ID)
 	var taken *api.Snapshot
 	err := inTurn(ctx, store.Pause, func() error {
@@ -369,6 +370,6 @@ func (b *making) write(ctx context.Context, base *store.Manifest, older string, 
 		return err
 	}
 	defer conn.Abort()
-	d := &disk{Export: image.Export{Conn: conn}, making: b, older: older, newer: name}
+	d := &snapshotSource{Export: image.Export{Conn: conn}, volumeBackup: b, older: older, newer: name}
 	return b.store.Write(ctx, m, base, d, meter)
 }

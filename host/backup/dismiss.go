@@ -31,13 +31,13 @@ type DismissOptions struct {
 	Confirm func(snapshots []string) error
 }
 
-type dismissing struct {
+type dismissOp struct {
 	image.Remote
 	DismissOptions
 }
 
 // requests returns a request for each volume that is meant, or for each of its spellings of the store's URL.
-func (d *dismissing) requests(ctx context.Context,
+func (d *dismissOp) requests(ctx context.Context,
 	all []*api.LastBackup) (out []*api.DismissBackupsRequest, err error) {
 	volume, address := d.DismissOptions.Volume, d.URL
 	id, spelled := "", address
@@ -78,7 +78,7 @@ func (d *dismissing) requests(ctx context.Context,
 }
 
 // send makes the requests. If one fails, it continues with the others.
-func (d *dismissing) send(ctx context.Context, requests []*api.DismissBackupsRequest,
+func (d *dismissOp) send(ctx context.Context, requests []*api.DismissBackupsRequest,
 	dryRun bool) (out []Dismissed, err error) {
 	for _, r := range requests {
 		r.DryRun = dryRun
@@ -98,7 +98,7 @@ func (d *dismissing) send(ctx context.Context, requests []*api.DismissBackupsReq
 // Dismiss makes the cluster forget backups to a store that gets no more. They stay in the store. It may return results
 // with an error, if it has done a part.
 func Dismiss(ctx context.Context, r image.Remote, o DismissOptions) ([]Dismissed, error) {
-	d := dismissing{r, o}
+	d := dismissOp{r, o}
 	all, older, err := lastBackups(ctx, r)
 	if err != nil {
 		return nil, err
@@ -121,7 +121,7 @@ func Dismiss(ctx context.Context, r image.Remote, o DismissOptions) ([]Dismissed
 }
 
 // confirm asks before snapshots are removed.
-func (d *dismissing) confirm(ctx context.Context, requests []*api.DismissBackupsRequest) error {
+func (d *dismissOp) confirm(ctx context.Context, requests []*api.DismissBackupsRequest) error {
 	plan, err := d.send(ctx, requests, true)
 	var snapshots []string
 	for _, v := range plan {

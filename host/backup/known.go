@@ -16,9 +16,9 @@ import (
 	store "firn.io/firn/tier/backup"
 )
 
-// known is what a cluster knows of its backups, with the store that is checked against it (O3). The cluster is
-// asked before the store, so that a backup which ends meanwhile does not look lost.
-type known struct {
+// knownBackups is what a cluster knows of its backups, with the store that is checked against it (O3).
+// The cluster is asked before the store, so that a backup which ends meanwhile does not look lost.
+type knownBackups struct {
 	image.Remote
 	store *store.Store
 	// url is the store's URL as it was before the first request. The store's own URL may change if that
@@ -28,8 +28,8 @@ type known struct {
 	all []*api.LastBackup
 	// older is set if the gateway is of a build that knows only their times.
 	older bool
-	// answered is set if the cluster could be asked.
-	answered bool
+	// responded is set if the cluster could be asked.
+	responded bool
 }
 
 // lastBackups asks the cluster for the last backup of each volume in each store.
@@ -48,26 +48,26 @@ func lastBackups(ctx context.Context, r image.Remote) (all []*api.LastBackup, ol
 	return all, true, err
 }
 
-// askCluster returns what the cluster knows. With an error, that is nothing.
-func askCluster(ctx context.Context, r image.Remote, s *store.Store) (k *known, err error) {
-	k = &known{Remote: r, store: s, url: s.String()}
+// queryCluster returns what the cluster knows. With an error, that is nothing.
+func queryCluster(ctx context.Context, r image.Remote, s *store.Store) (k *knownBackups, err error) {
+	k = &knownBackups{Remote: r, store: s, url: s.String()}
 	k.all, k.older, err = lastBackups(ctx, r)
-	k.answered = err == nil
+	k.responded = err == nil
 	return k, err
 }
 
 // optionalTime is how long a command that needs no cluster waits for its answer.
 const optionalTime = 5 * time.Second
 
-// askAnyCluster is like askCluster, for commands that need no cluster. Nobody need be at the default address. If
-// another one does not answer, the user is told.
-func askAnyCluster(ctx context.Context, r image.Remote, s *store.Store) *known {
+// queryAnyCluster is like queryCluster, for commands that need no cluster. Nobody need be at the
+// default address. If another one does not answer, the user is told.
+func queryAnyCluster(ctx context.Context, r image.Remote, s *store.Store) *knownBackups {
 	if r.Client == nil {
-		return &known{Remote: r, store: s, url: s.String()}
+		return &knownBackups{Remote: r, store: s, url: s.String()}
 	}
 	ctx, cancel := context.WithTimeout(ctx, optionalTime)
 	defer cancel()
-	k, err := askCluster(ctx, r, s)
+	k, err := queryCluster(ctx, r, s)
 	addr := r.Client.Gateway()
 	if err != nil && (addr != api.DefaultAPI || errors.Is(ctx.Err(), context.DeadlineExceeded)) {
 		WarnUnreachable(r, addr)
@@ -81,11 +81,11 @@ func WarnUnreachable(r progress.Reporter, addr string) {
 }
 
 // sameStore reports whether two URLs, as stores print them, lead to the same place.
-func sameStore(a, b string) bool { return a == b || place(a) == place(b) }
+func sameStore(a, b string) bool { return a == b || canonicalURL(a) == canonicalURL(b) }
 
-// place returns a store's URL without what differs between its spellings: symbolic links, the region, and the
-// endpoint's case and scheme. At Amazon, the endpoint follows from the region.
-func place(address string) string {
+// canonicalURL returns a store's URL without what differs between its spellings: symbolic links, the
+// region, and the endpoint's case and scheme. At Amazon, the endpoint follows from the region.
+func canonicalURL(address string) string {
 	if dir, ok := strings.CutPrefix(address, "file://"); ok {
 		if plain, err := url.PathUnescape(dir); err == nil { // older builds wrote paths without escapes
 			dir = plain
@@ -104,23 +104,23 @@ func place(address string) string {
 	return bucket + "?" + strings.Replace(host, "localhost", "127.0.0.1", 1)
 }
 
-func (k *known) here(last *api.LastBackup) bool { return sameStore(last.Store, k.url) }
+func (k *knownBackups) here(last *api.LastBackup) bool { return sameStore(last.Store, k.url) }
 
 // of returns the complete backups in the store for which wanted holds.
-func (k *known) of(wanted func(*api.LastBackup) bool) []*api.LastBackup {
+func (k *knownBackups) of(wanted func(*api.LastBackup) bool) []*api.LastBackup {
 	return slices.DeleteFunc(slices.Clone(k.all), func(last *api.LastBackup) bool {
 		return last.Taken == 0 || !wanted(last) || !k.here(last)
 	})
 }
 
 // expects reports whether the cluster has heard of a volume's backups to the store.
-func (k *known) expects(volume string) bool {
+func (k *knownBackups) expects(volume string) bool {
 	return slices.ContainsFunc(k.all,
 		func(last *api.LastBackup) bool { return last.VolumeId == volume && k.here(last) })
 }
 
 // urlFor returns the spelling of the store's URL under which the cluster keeps a volume's backups.
-func (k *known) urlFor(volume string) string {
+func (k *knownBackups) urlFor(volume string) string {
 	spelled := k.url
 	for _, last := range k.all {
 		if last.VolumeId == volume && k.here(last) {
@@ -142,7 +142,7 @@ func knownOf(last *api.LastBackup) store.Known {
 
 // check looks for a backup in the store, and tells the cluster if it knows no better. verified has the backups that
 // were read whole just now.
-func (k *known) check(ctx context.Context, last *api.LastBackup, verified []store.Verified) (store.Fate, error) {
+func (k *knownBackups) check(ctx context.Context, last *api.LastBackup, verified []store.Verified) (store.Fate, error) {
 	b := knownOf(last)
 	fate, newest, err := k.store.Locate(ctx, b)
 	if err != nil {
@@ -173,7 +173,7 @@ func (k *known) check(ctx context.Context, last *api.LastBackup, verified []stor
 }
 
 // replace tells the cluster that another backup is the last one, or none if newest is nil.
-func (k *known) replace(ctx context.Context, last *api.LastBackup, newest *store.Entry) (told bool) {
+func (k *knownBackups) replace(ctx context.Context, last *api.LastBackup, newest *store.Entry) (told bool) {
 	is := &api.LastBackup{}
 	if newest != nil {
 		is.Taken, is.Id, is.Sequence = newest.Taken.Unix(), newest.ID.String(), newest.Manifest.Sequence
@@ -182,7 +182,7 @@ func (k *known) replace(ctx context.Context, last *api.LastBackup, newest *store
 }
 
 // correct tells the cluster what the store has in place of a backup. If that fails, the next check repeats it.
-func (k *known) correct(ctx context.Context, was, is *api.LastBackup) (told bool) {
+func (k *knownBackups) correct(ctx context.Context, was, is *api.LastBackup) (told bool) {
 	ctx, cancel := context.WithTimeout(ctx, optionalTime)
 	defer cancel()
 	_, err := k.Client.Backups.CorrectBackup(ctx, &api.CorrectBackupRequest{Was: was, Is: is})
@@ -190,7 +190,7 @@ func (k *known) correct(ctx context.Context, was, is *api.LastBackup) (told bool
 }
 
 // lost returns an error of kind Corrupt if that fate means that the store lacks a backup, and otherwise nil.
-func (k *known) lost(last *api.LastBackup, fate store.Fate) error {
+func (k *knownBackups) lost(last *api.LastBackup, fate store.Fate) error {
 	at := time.Unix(last.Taken, 0).Local().Format(minutes)
 	switch fate {
 	case store.Missing:
@@ -203,7 +203,7 @@ func (k *known) lost(last *api.LastBackup, fate store.Fate) error {
 }
 
 // recognize returns an error if the cluster has made backups in the store, and the store has no trace of any.
-func (k *known) recognize(ctx context.Context) error {
+func (k *knownBackups) recognize(ctx context.Context) error {
 	made := k.of(func(*api.LastBackup) bool { return true })
 	if len(made) == 0 {
 		return nil
@@ -225,7 +225,7 @@ func (k *known) recognize(ctx context.Context) error {
 }
 
 // losses returns an error for each last backup that the store lacks, among those for which wanted holds.
-func (k *known) losses(ctx context.Context, wanted func(*api.LastBackup) bool,
+func (k *knownBackups) losses(ctx context.Context, wanted func(*api.LastBackup) bool,
 	verified []store.Verified) (out []error, err error) {
 	var volumes []block.VolumeID
 	for _, last := range k.all {
@@ -255,7 +255,7 @@ func (k *known) losses(ctx context.Context, wanted func(*api.LastBackup) bool,
 
 // elsewhere returns the fate of a backup that was made under another URL. That counts only if it has left a sign in
 // this store, which was then moved, or has two addresses. It may also be a copy, so the cluster is not told.
-func (k *known) elsewhere(ctx context.Context, b store.Known) (store.Fate, error) {
+func (k *knownBackups) elsewhere(ctx context.Context, b store.Known) (store.Fate, error) {
 	begun, err := k.store.Begun(ctx, b.Volume, []store.ID{b.ID})
 	if err != nil || !begun[0] {
 		return store.Kept, err
@@ -274,7 +274,7 @@ func named(text string, volumes ...block.VolumeID) func(*api.LastBackup) bool {
 
 // warnOfLoss warns if the store has lost the last backup of the volume that a restore has asked for. m is the backup
 // that it has found instead, or nil. A lost backup never keeps an older one from being restored.
-func (k *known) warnOfLoss(ctx context.Context, volume string, m *store.Manifest) {
+func (k *knownBackups) warnOfLoss(ctx context.Context, volume string, m *store.Manifest) {
 	wanted, instead := named(volume), ""
 	if m != nil {
 		wanted, instead = named(volume, m.Volume), ". This restores that of "+m.Taken.Local().Format(minutes)
@@ -290,7 +290,7 @@ func (k *known) warnOfLoss(ctx context.Context, volume string, m *store.Manifest
 
 // warnOfStranger warns if m claims to follow the last backup that the cluster has made, which the store still has.
 // Whoever may add objects can write such a manifest.
-func (k *known) warnOfStranger(ctx context.Context, m *store.Manifest) {
+func (k *knownBackups) warnOfStranger(ctx context.Context, m *store.Manifest) {
 	for _, last := range k.of(named("", m.Volume)) {
 		b := knownOf(last)
 		if b.Sequence == 0 || b.ID == m.ID || m.Sequence < b.Sequence && (m.Sequence > 0 || !m.Taken.After(b.Taken)) {
@@ -303,11 +303,12 @@ func (k *known) warnOfStranger(ctx context.Context, m *store.Manifest) {
 	}
 }
 
-// tellRemoved tells the cluster, if one answers, that backups of a volume were removed on purpose. The notes about
-// them must still be in the store. told reports that the cluster knows the volume's backups there, and counts on none
-// that is gone. If all were meant, one that was lost before counts as removed, too.
-func tellRemoved(ctx context.Context, r image.Remote, s *store.Store, volume block.VolumeID, all bool) (told bool) {
-	k := askAnyCluster(ctx, r, s)
+// notifyRemoved tells the cluster, if one answers, that backups of a volume were removed on purpose.
+// The notes about them must still be in the store. told reports that the cluster knows the volume's
+// backups there, and counts on none that is gone. If all were meant, one that was lost before counts as
+// removed, too.
+func notifyRemoved(ctx context.Context, r image.Remote, s *store.Store, volume block.VolumeID, all bool) (told bool) {
+	k := queryAnyCluster(ctx, r, s)
 	for _, last := range k.of(named("", volume)) {
 		fate, newest, err := s.Locate(ctx, knownOf(last))
 		switch {

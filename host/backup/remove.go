@@ -67,7 +67,7 @@ func Remove(ctx context.Context, r image.Remote, o RemoveOptions) (*store.Pruned
 	if err != nil && len(done.Erased)+done.Deleted == 0 {
 		return nil, err
 	}
-	if !what.DryRun && (tellRemoved(ctx, r, s, v, o.All) || unknown(ctx, r, chosen)) && err == nil {
+	if !what.DryRun && (notifyRemoved(ctx, r, s, v, o.All) || unknown(ctx, r, chosen)) && err == nil {
 		err = s.Forget(ctx, v)
 	}
 	if err != nil {

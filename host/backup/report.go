@@ -18,7 +18,7 @@ import (
 const reportEvery = 5 * time.Minute
 
 // send reports to the cluster how a backup fares.
-func (j *session) send(ctx context.Context, volume, url string, r *api.ReportBackupRequest) error {
+func (j *backupSession) send(ctx context.Context, volume, url string, r *api.ReportBackupRequest) error {
 	r.VolumeId, r.Store = volume, url
 	r.EverySeconds = int64(j.Every.Seconds())
 	ctx, cancel := context.WithTimeout(ctx, abandonTime)
@@ -29,7 +29,7 @@ func (j *session) send(ctx context.Context, volume, url string, r *api.ReportBac
 
 // announce tells the cluster that a volume is to get regular backups. The first one is then overdue even if the
 // command never gets to it.
-func (j *session) announce(ctx context.Context, volume string) {
+func (j *backupSession) announce(ctx context.Context, volume string) {
 	if k := j.known; j.Every != 0 && !k.older && !k.expects(volume) {
 		_ = j.send(ctx, volume, k.urlFor(volume), &api.ReportBackupRequest{Expected: true})
 	}
@@ -37,7 +37,7 @@ func (j *session) announce(ctx context.Context, volume string) {
 
 // reportURL reports that regular backups have failed because their URL names no store. Nobody watches such a command,
 // and nothing else would tell. names has the volume, or is empty for all.
-func (j *session) reportURL(ctx context.Context, names []string, why error) {
+func (j *backupSession) reportURL(ctx context.Context, names []string, why error) {
 	if j.Every == 0 {
 		return
 	}
@@ -53,7 +53,7 @@ func (j *session) reportURL(ctx context.Context, names []string, why error) {
 
 // reported calls run, which makes the backup, and reports its status to the cluster. A report that
 // fails does not fail the backup.
-func (b *making) reported(ctx context.Context, run func() error) error {
+func (b *volumeBackup) reported(ctx context.Context, run func() error) error {
 	ctx, m := context.WithoutCancel(ctx), b.m
 	send := func(r *api.ReportBackupRequest) error { return b.send(ctx, m.Volume.String(), b.url, r) }
 	_ = send(&api.ReportBackupRequest{}) // if this report is lost, the final one makes up for it

@@ -102,7 +102,7 @@ func Restore(ctx context.Context, r image.Remote, o RestoreOptions) (*Restored, 
 }
 
 // locate opens the store and finds the backup. It warns if the cluster knows of a later one.
-func (o RestoreOptions) locate(ctx context.Context, r image.Remote) (k *known, m *store.Manifest, err error) {
+func (o RestoreOptions) locate(ctx context.Context, r image.Remote) (k *knownBackups, m *store.Manifest, err error) {
 	s, err := openStore(r, o.URL)
 	if err != nil {
 		return nil, nil, err
@@ -116,7 +116,7 @@ func (o RestoreOptions) locate(ctx context.Context, r image.Remote) (k *known, m
 			return nil, nil, block.Wrap(block.Invalid, err, "--as-of")
 		}
 	}
-	k = askAnyCluster(ctx, r, s)
+	k = queryAnyCluster(ctx, r, s)
 	err = r.Waiting(ctx, "looking for the backup", func(ctx context.Context) (err error) {
 		m, err = find(ctx, s, o.Volume, o.At)
 		return err
@@ -127,10 +127,10 @@ func (o RestoreOptions) locate(ctx context.Context, r image.Remote) (k *known, m
 	return k, m, err
 }
 
-func (o RestoreOptions) toImage(ctx context.Context, k *known, from image.Source,
+func (o RestoreOptions) toImage(ctx context.Context, k *knownBackups, from image.Source,
 	m *store.Manifest) (written int64, err error) {
 	r := k.Remote
-	if !k.answered {
+	if !k.responded {
 		r.Client = nil
 	}
 	job := &api.Job{Kind: "restore", Volume: m.Name, Target: cmp.Or(o.File, "standard output")}
@@ -144,7 +144,7 @@ func (o RestoreOptions) toImage(ctx context.Context, k *known, from image.Source
 	return written, err
 }
 
-func (o RestoreOptions) toVolume(ctx context.Context, k *known, from image.Source,
+func (o RestoreOptions) toVolume(ctx context.Context, k *knownBackups, from image.Source,
 	m *store.Manifest) (_ *image.Result, err error) {
 	r := k.Remote
 	f := image.Filling{What: "restore", From: k.url, Resume: o.Resume, Original: m.Volume.String(), Reach: o.Reach,

@@ -23,7 +23,7 @@ func renamed(name string) error {
 
 // about makes a request about the volume's snapshots. It passes the volume's UUID to ask, so that a rename changes
 // nothing (O4). Where only a name will do, that must still be the volume's afterwards.
-func (b *making) about(ctx context.Context, what string,
+func (b *volumeBackup) about(ctx context.Context, what string,
 	ask func(ctx context.Context, rpc api.SnapshotsClient, volume string) error) error {
 	id := b.m.Volume.String()
 	return b.Client.ByID(ctx, &api.Volume{Id: id, Name: b.m.Name}, func(volume string) (err error) {
@@ -45,7 +45,7 @@ func (b *making) about(ctx context.Context, what string,
 }
 
 // name returns what the volume is called now.
-func (b *making) name(ctx context.Context) (string, error) {
+func (b *volumeBackup) name(ctx context.Context) (string, error) {
 	volumes, err := listVolumes(ctx, b.Remote)
 	if err != nil {
 		return "", err
@@ -59,7 +59,7 @@ func (b *making) name(ctx context.Context) (string, error) {
 }
 
 // list returns the snapshots of the volume.
-func (b *making) list(ctx context.Context) ([]*api.Snapshot, error) {
+func (b *volumeBackup) list(ctx context.Context) ([]*api.Snapshot, error) {
 	var there *api.ListSnapshotsResponse
 	err := b.about(ctx, "listing snapshots",
 		func(ctx context.Context, rpc api.SnapshotsClient, volume string) (err error) {
@@ -71,7 +71,7 @@ func (b *making) list(ctx context.Context) ([]*api.Snapshot, error) {
 
 // tidy removes snapshots that were taken for backups to this store and are no longer needed. It fetches a
 // fresh list of snapshots, since other backups may have ended meanwhile.
-func (b *making) tidy(ctx context.Context) error {
+func (b *volumeBackup) tidy(ctx context.Context) error {
 	there, err := b.list(ctx)
 	if err != nil {
 		return err
@@ -121,7 +121,7 @@ func (b *making) tidy(ctx context.Context) error {
 }
 
 // remove removes the snapshot of a backup, if it exists. force cuts off whoever reads it.
-func (b *making) remove(ctx context.Context, id store.ID, force bool) error {
+func (b *volumeBackup) remove(ctx context.Context, id store.ID, force bool) error {
 	name := snapshotOf(id)
 	err := b.about(ctx, "removing "+b.m.Name+"@"+name,
 		func(ctx context.Context, rpc api.SnapshotsClient, volume string) error {
@@ -135,10 +135,10 @@ func (b *making) remove(ctx context.Context, id store.ID, force bool) error {
 	return err
 }
 
-// disk is a snapshot that is backed up.
-type disk struct {
+// snapshotSource is a snapshot that is backed up.
+type snapshotSource struct {
 	image.Export
-	*making
+	*volumeBackup
 	// older and newer are names of snapshots, without that of the volume.
 	older, newer string
 	// page is the last response of DiffSnapshots. It begins at the offset in d.from.
@@ -149,7 +149,7 @@ type disk struct {
 }
 
 // Data implements store.Disk. It asks beyond the range, so that a hole costs the same however many ranges it covers.
-func (d *disk) Data(ctx context.Context, from, to int64, each func(from, to int64)) error {
+func (d *snapshotSource) Data(ctx context.Context, from, to int64, each func(from, to int64)) error {
 	if from >= d.empty.from {
 		from = max(from, d.empty.to)
 	}
@@ -168,7 +168,7 @@ func (d *disk) Data(ctx context.Context, from, to int64, each func(from, to int6
 }
 
 // Changes implements store.Disk.
-func (d *disk) Changes(ctx context.Context, from, to int64, each func(from, to int64, zero bool)) error {
+func (d *snapshotSource) Changes(ctx context.Context, from, to int64, each func(from, to int64, zero bool)) error {
 	if d.older == "" {
 		return block.Errorf(block.NotFound, "the snapshot of the last backup is gone")
 	}

@@ -18,10 +18,10 @@ func Verify(ctx context.Context, r image.Remote, url, selector string) ([]store.
 	if err != nil {
 		return nil, err
 	}
-	return askAnyCluster(ctx, r, s).verify(ctx, selector)
+	return queryAnyCluster(ctx, r, s).verify(ctx, selector)
 }
 
-func (k *known) verify(ctx context.Context, text string) ([]store.Verified, error) {
+func (k *knownBackups) verify(ctx context.Context, text string) ([]store.Verified, error) {
 	var selected [][]store.Entry
 	none := block.Errorf(block.NotFound, "%s has no backup to check: see that the URL is right, and the store mounted",
 		k.store)

@@ -15,8 +15,8 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// origin is the source of a new volume's content: a snapshot, a volume as it is now, or nothing.
-type origin struct {
+// contentSource is the source of a new volume's content: a snapshot, a volume as it is now, or nothing.
+type contentSource struct {
 	volume, snapshot string // names
 	volumeID         string
 	bytes            int64
@@ -25,13 +25,13 @@ type origin struct {
 	endsChain bool
 }
 
-func originIn(v *api.Volume) origin {
-	return origin{volume: v.GetName(), volumeID: v.GetId(), bytes: v.GetSizeBytes(), blockSize: v.GetBlockSize(),
+func originIn(v *api.Volume) contentSource {
+	return contentSource{volume: v.GetName(), volumeID: v.GetId(), bytes: v.GetSizeBytes(), blockSize: v.GetBlockSize(),
 		endsChain: v.GetAncestors()+1 >= meta.MaxAncestors}
 }
 
 // isOf reports whether v was created from this origin.
-func (o origin) isOf(v *api.Volume) bool {
+func (o contentSource) isOf(v *api.Volume) bool {
 	if v.Parent == "" && o.endsChain {
 		return true
 	}
@@ -39,10 +39,10 @@ func (o origin) isOf(v *api.Volume) bool {
 	return volume == o.volume && (o.snapshot == "" || snapshot == o.snapshot)
 }
 
-func (c *controller) originOf(ctx context.Context, source *csi.VolumeContentSource) (origin, error) {
+func (c *controllerService) originOf(ctx context.Context, source *csi.VolumeContentSource) (contentSource, error) {
 	switch {
 	case source == nil:
-		return origin{}, nil
+		return contentSource{}, nil
 	case source.GetSnapshot() != nil:
 		v, s, err := c.findSnapshot(ctx, source.GetSnapshot().SnapshotId)
 		from := originIn(v)
@@ -52,14 +52,14 @@ func (c *controller) originOf(ctx context.Context, source *csi.VolumeContentSour
 		v, err := c.find(ctx, source.GetVolume().VolumeId)
 		return originIn(v), err
 	}
-	return origin{}, block.Errorf(block.Invalid, "the volume_content_source names neither a snapshot nor a volume")
+	return contentSource{}, block.Errorf(block.Invalid, "the volume_content_source names neither a snapshot nor a volume")
 }
 
 // clone creates a volume from an origin. If the origin is a volume, clone takes a temporary
 // snapshot and removes it afterwards. The cluster keeps that snapshot, unlisted, for as long as the
 // clone needs it. The snapshot is named after the clone, so a repeated call finds and removes the
 // one that an interrupted call has left.
-func (c *controller) clone(ctx context.Context, from origin,
+func (c *controllerService) clone(ctx context.Context, from contentSource,
 	req *api.CreateVolumeRequest) (v *api.Volume, err error) {
 	err = byID(from.volumeID, from.volume, func(volume string) (err error) {
 		v, err = c.cloneOf(ctx, volume, from, req)
@@ -68,7 +68,7 @@ func (c *controller) clone(ctx context.Context, from origin,
 	return v, err
 }
 
-func (c *controller) cloneOf(ctx context.Context, volume string, from origin,
+func (c *controllerService) cloneOf(ctx context.Context, volume string, from contentSource,
 	req *api.CreateVolumeRequest) (v *api.Volume, err error) {
 	name := volume + "@" + from.snapshot
 	if from.snapshot == "" {
@@ -96,7 +96,7 @@ func (c *controller) cloneOf(ctx context.Context, volume string, from origin,
 }
 
 // removeSnapshot removes the snapshot with that full name, if it exists.
-func (c *controller) removeSnapshot(ctx context.Context, name string) error {
+func (c *controllerService) removeSnapshot(ctx context.Context, name string) error {
 	err := c.remote.Call(func(rpc *client.Client) error {
 		_, err := rpc.Snapshots.RemoveSnapshots(ctx,
 			&api.RemoveSnapshotsRequest{Names: []string{name}})

@@ -23,9 +23,9 @@ import (
 	"firn.io/firn/internal/units"
 )
 
-// controller implements the service that manages volumes. It is stateless: all state is in the cluster. A
-// volume's id is its UUID, which survives a rename.
-type controller struct {
+// controllerService implements the service that manages volumes. It is stateless: all state is in the
+// cluster. A volume's id is its UUID, which survives a rename.
+type controllerService struct {
 	csi.UnimplementedControllerServer
 	*driver
 	remote remote.Cluster
@@ -35,14 +35,14 @@ type controller struct {
 	chains  *flattener
 }
 
-func newController(d *driver, cluster remote.Cluster) *controller {
-	c := &controller{driver: d, remote: cluster}
+func newController(d *driver, cluster remote.Cluster) *controllerService {
+	c := &controllerService{driver: d, remote: cluster}
 	c.chains = newFlattener(c)
 	return c
 }
 
 // ControllerGetCapabilities implements csi.ControllerServer.
-func (c *controller) ControllerGetCapabilities(context.Context,
+func (c *controllerService) ControllerGetCapabilities(context.Context,
 	*csi.ControllerGetCapabilitiesRequest) (*csi.ControllerGetCapabilitiesResponse, error) {
 	out := &csi.ControllerGetCapabilitiesResponse{}
 	for _, t := range []csi.ControllerServiceCapability_RPC_Type{
@@ -66,7 +66,7 @@ func (c *controller) ControllerGetCapabilities(context.Context,
 }
 
 // volumes returns all volumes, sorted by id.
-func (c *controller) volumes(ctx context.Context) (all []*api.Volume, err error) {
+func (c *controllerService) volumes(ctx context.Context) (all []*api.Volume, err error) {
 	c.listing.Lock()
 	defer c.listing.Unlock()
 	err = c.remote.Call(func(rpc *client.Client) error {
@@ -79,7 +79,7 @@ func (c *controller) volumes(ctx context.Context) (all []*api.Volume, err error)
 }
 
 // show returns the volume with that name or id.
-func (c *controller) show(ctx context.Context, name string) (v *api.Volume, err error) {
+func (c *controllerService) show(ctx context.Context, name string) (v *api.Volume, err error) {
 	err = c.remote.Call(func(rpc *client.Client) (err error) {
 		v, err = rpc.Admin.ShowVolume(ctx, &api.ShowVolumeRequest{Name: name})
 		return err
@@ -88,8 +88,8 @@ func (c *controller) show(ctx context.Context, name string) (v *api.Volume, err 
 }
 
 // find returns the volume with that id. The error has kind NotFound if there is none.
-func (c *controller) find(ctx context.Context, id string) (*api.Volume, error) {
-	if _, ok := folderOf(id); ok {
+func (c *controllerService) find(ctx context.Context, id string) (*api.Volume, error) {
+	if _, ok := dirOf(id); ok {
 		return nil, block.Errorf(block.Invalid,
 			"%s is a folder of a shared file system, and has no snapshots, clones or settings of its own", id)
 	}
@@ -123,10 +123,12 @@ func errNoVolume(id string) error {
 	return block.Errorf(block.NotFound, "there is no volume with the id %.80q", id)
 }
 
-func (c *controller) present(v *api.Volume) *csi.Volume { return c.placed(v.Id, v.SizeBytes) }
+func (c *controllerService) present(v *api.Volume) *csi.Volume {
+	return c.withTopology(v.Id, v.SizeBytes)
+}
 
-// placed returns the CSI description of a volume, including this driver's topology.
-func (c *controller) placed(id string, bytes int64) *csi.Volume {
+// withTopology returns the CSI description of a volume, including this driver's topology.
+func (c *controllerService) withTopology(id string, bytes int64) *csi.Volume {
 	out := &csi.Volume{VolumeId: id, CapacityBytes: bytes}
 	if t := c.topology(); t != nil {
 		out.AccessibleTopology = []*csi.Topology{t}
@@ -135,9 +137,10 @@ func (c *controller) placed(id string, bytes int64) *csi.Volume {
 }
 
 // CreateVolume implements csi.ControllerServer.
-func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
+func (c *controllerService) CreateVolume(ctx context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse,
+	error) {
 	if _, ok := r.Parameters[sharedKey]; ok {
-		return c.createFolder(ctx, r)
+		return c.createDir(ctx, r)
 	}
 	if err := cmp.Or(missing("name", r.Name), checkUses(r.VolumeCapabilities), c.reaches(r)); err != nil {
 		return nil, err
@@ -214,7 +217,7 @@ func (c *controller) CreateVolume(ctx context.Context, r *csi.CreateVolumeReques
 }
 
 // set changes settings of v.
-func (c *controller) set(ctx context.Context, v *api.Volume, req *api.SetVolumeRequest) error {
+func (c *controllerService) set(ctx context.Context, v *api.Volume, req *api.SetVolumeRequest) error {
 	return c.remote.Call(func(rpc *client.Client) error {
 		return byID(v.Id, v.Name, func(name string) error {
 			req.Name = name
@@ -225,7 +228,7 @@ func (c *controller) set(ctx context.Context, v *api.Volume, req *api.SetVolumeR
 }
 
 // reaches returns an error if the requested topology does not include this driver's zone.
-func (c *controller) reaches(r *csi.CreateVolumeRequest) error {
+func (c *controllerService) reaches(r *csi.CreateVolumeRequest) error {
 	wanted := r.GetAccessibilityRequirements().GetRequisite()
 	if len(wanted) == 0 || slices.ContainsFunc(wanted, c.isIn) {
 		return nil
@@ -235,8 +238,8 @@ func (c *controller) reaches(r *csi.CreateVolumeRequest) error {
 }
 
 // existing returns the volume that an earlier call has created, if it is what req asks for.
-func (c *controller) existing(ctx context.Context, req *api.CreateVolumeRequest, size *csi.CapacityRange,
-	from origin) (*api.Volume, error) {
+func (c *controllerService) existing(ctx context.Context, req *api.CreateVolumeRequest, size *csi.CapacityRange,
+	from contentSource) (*api.Volume, error) {
 	v, err := c.show(ctx, req.Name)
 	switch {
 	case err != nil:
@@ -255,7 +258,8 @@ func (c *controller) existing(ctx context.Context, req *api.CreateVolumeRequest,
 
 // DeleteVolume implements csi.ControllerServer. The volume stays in the trash for a day, or for as
 // long as clones need it. Firn's own snapshots go there with it.
-func (c *controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
+func (c *controllerService) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse,
+	error) {
 	done := &csi.DeleteVolumeResponse{}
 	if err := missing("volume_id", r.VolumeId); err != nil {
 		return nil, err
@@ -265,8 +269,8 @@ func (c *controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeReques
 		return nil, err
 	}
 	defer end()
-	if f, ok := folderOf(r.VolumeId); ok {
-		return done, c.deleteFolder(ctx, f)
+	if f, ok := dirOf(r.VolumeId); ok {
+		return done, c.deleteDir(ctx, f)
 	}
 	v, err := c.find(ctx, r.VolumeId)
 	if errors.Is(err, block.NotFound) {
@@ -301,7 +305,8 @@ func (c *controller) DeleteVolume(ctx context.Context, r *csi.DeleteVolumeReques
 }
 
 // ListVolumes implements csi.ControllerServer. A token is the id of the last volume that was listed.
-func (c *controller) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest) (*csi.ListVolumesResponse, error) {
+func (c *controllerService) ListVolumes(ctx context.Context, r *csi.ListVolumesRequest) (*csi.ListVolumesResponse,
+	error) {
 	all, err := c.volumes(ctx)
 	if err != nil {
 		return nil, err
@@ -335,7 +340,7 @@ func page[T any](all []T, id func(T) string, token string, most int32) (some []T
 }
 
 // ValidateVolumeCapabilities implements csi.ControllerServer.
-func (c *controller) ValidateVolumeCapabilities(ctx context.Context,
+func (c *controllerService) ValidateVolumeCapabilities(ctx context.Context,
 	r *csi.ValidateVolumeCapabilitiesRequest) (*csi.ValidateVolumeCapabilitiesResponse, error) {
 	if err := missing("volume_id", r.VolumeId); err != nil {
 		return nil, err
@@ -344,7 +349,7 @@ func (c *controller) ValidateVolumeCapabilities(ctx context.Context,
 	if len(r.VolumeCapabilities) == 0 {
 		return nil, bad
 	}
-	if _, ok := folderOf(r.VolumeId); ok {
+	if _, ok := dirOf(r.VolumeId); ok {
 		bad = checkShared(r.VolumeCapabilities...)
 	} else if _, err := c.find(ctx, r.VolumeId); err != nil {
 		return nil, err
@@ -358,7 +363,8 @@ func (c *controller) ValidateVolumeCapabilities(ctx context.Context,
 
 // GetCapacity implements csi.ControllerServer. Volumes are thin-provisioned, so the sum of their sizes may exceed
 // the reported capacity.
-func (c *controller) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
+func (c *controllerService) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest) (*csi.GetCapacityResponse,
+	error) {
 	if t := r.AccessibleTopology; len(t.GetSegments()) > 0 && !c.isIn(t) {
 		return &csi.GetCapacityResponse{}, nil
 	}
@@ -390,7 +396,7 @@ func (c *controller) GetCapacity(ctx context.Context, r *csi.GetCapacityRequest)
 }
 
 // ControllerExpandVolume implements csi.ControllerServer.
-func (c *controller) ControllerExpandVolume(ctx context.Context,
+func (c *controllerService) ControllerExpandVolume(ctx context.Context,
 	r *csi.ControllerExpandVolumeRequest) (*csi.ControllerExpandVolumeResponse, error) {
 	if err := missing("volume_id", r.VolumeId); err != nil {
 		return nil, err
@@ -398,7 +404,7 @@ func (c *controller) ControllerExpandVolume(ctx context.Context,
 	if r.CapacityRange == nil {
 		return nil, block.Errorf(block.Invalid, "the request has no capacity_range")
 	}
-	if _, ok := folderOf(r.VolumeId); ok { // its size is not enforced
+	if _, ok := dirOf(r.VolumeId); ok { // its size is not enforced
 		return &csi.ControllerExpandVolumeResponse{CapacityBytes: r.CapacityRange.RequiredBytes}, nil
 	}
 	end, err := c.begin("volume " + r.VolumeId)
@@ -422,7 +428,7 @@ func (c *controller) ControllerExpandVolume(ctx context.Context,
 
 // resize grows a volume. It sends the request to the gateway that owns the volume, since no other gateway can
 // change its size.
-func (c *controller) resize(ctx context.Context, v *api.Volume, size int64) error {
+func (c *controllerService) resize(ctx context.Context, v *api.Volume, size int64) error {
 	owner := ""
 	if v.AttachedTo != "" {
 		err := c.remote.Call(func(rpc *client.Client) error {
@@ -448,7 +454,7 @@ func (c *controller) resize(ctx context.Context, v *api.Volume, size int64) erro
 
 // ControllerModifyVolume implements csi.ControllerServer. The parameters of a VolumeAttributesClass are
 // settings of `firn volume set`, except for the schedule.
-func (c *controller) ControllerModifyVolume(ctx context.Context,
+func (c *controllerService) ControllerModifyVolume(ctx context.Context,
 	r *csi.ControllerModifyVolumeRequest) (*csi.ControllerModifyVolumeResponse, error) {
 	done := &csi.ControllerModifyVolumeResponse{}
 	if err := missing("volume_id", r.VolumeId); err != nil {

@@ -57,7 +57,7 @@ func Run(ctx context.Context, cluster remote.Cluster, cfg Config, log *slog.Logg
 		if err != nil {
 			return err
 		}
-		d.node = &node{driver: d, host: newMachine(machine, cluster)}
+		d.node = &nodeService{driver: d, host: newMachine(machine, cluster)}
 	}
 	return daemon.ServeUntil(ctx, log, d.open)
 }
@@ -67,8 +67,8 @@ type driver struct {
 	log                           *slog.Logger
 	endpoint, name, zone, version string
 	// controller and node are nil if this process does not have the role.
-	controller *controller
-	node       *node
+	controller *controllerService
+	node       *nodeService
 
 	mu   sync.Mutex
 	busy map[string]bool
@@ -111,8 +111,8 @@ func (d *driver) open(ctx context.Context, parts *daemon.Stack, failed func(erro
 
 // server returns the gRPC server with the services of the driver's roles.
 func (d *driver) server() *grpc.Server {
-	server := grpc.NewServer(grpc.UnaryInterceptor(d.answer))
-	csi.RegisterIdentityServer(server, &identity{driver: d})
+	server := grpc.NewServer(grpc.UnaryInterceptor(d.respond))
+	csi.RegisterIdentityServer(server, &identityService{driver: d})
 	if d.controller != nil {
 		csi.RegisterControllerServer(server, d.controller)
 	}
@@ -122,9 +122,9 @@ func (d *driver) server() *grpc.Server {
 	return server
 }
 
-// answer is an interceptor that logs errors and gives each the gRPC code for its kind. These are the codes
+// respond is an interceptor that logs errors and gives each the gRPC code for its kind. These are the codes
 // that CSI expects.
-func (d *driver) answer(ctx context.Context, req any, call *grpc.UnaryServerInfo,
+func (d *driver) respond(ctx context.Context, req any, call *grpc.UnaryServerInfo,
 	handle grpc.UnaryHandler) (any, error) {
 	answer, err := handle(ctx, req)
 	if err == nil {

@@ -28,7 +28,7 @@ const (
 // It keeps no durable state: after a restart it finds its work again in the list of volumes, or in the call that
 // Kubernetes repeats.
 type flattener struct {
-	c     *controller
+	c     *controllerService
 	woken chan struct{}
 	slots chan struct{}
 	// ctx ends when the driver stops. It is set by start.
@@ -36,20 +36,20 @@ type flattener struct {
 	tasks sync.WaitGroup
 
 	mu      sync.Mutex
-	running map[string]*flatten // by volume id
+	running map[string]*flattenOp // by volume id
 }
 
-// flatten is the flattening of one clone.
-type flatten struct {
+// flattenOp is the flattening of one clone.
+type flattenOp struct {
 	// canceled ends it after the step under way, so that the gateway has let go of the volume by then.
 	canceled atomic.Bool
 	done     chan struct{}
 	err      error // valid once done is closed
 }
 
-func newFlattener(c *controller) *flattener {
+func newFlattener(c *controllerService) *flattener {
 	return &flattener{c: c, woken: make(chan struct{}, 1), slots: make(chan struct{}, maxFlattens),
-		running: map[string]*flatten{}}
+		running: map[string]*flattenOp{}}
 }
 
 // start begins to flatten sole clones in the background. It must precede all other calls, and stop must follow them.
@@ -152,13 +152,13 @@ func (f *flattener) cancel(ctx context.Context, id string) error {
 }
 
 // begin returns the flattening of v, and starts it unless it is running.
-func (f *flattener) begin(v *api.Volume) *flatten {
+func (f *flattener) begin(v *api.Volume) *flattenOp {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if one := f.running[v.Id]; one != nil {
 		return one
 	}
-	one := &flatten{done: make(chan struct{})}
+	one := &flattenOp{done: make(chan struct{})}
 	f.running[v.Id] = one
 	f.tasks.Go(func() {
 		defer close(one.done)
@@ -171,7 +171,7 @@ func (f *flattener) begin(v *api.Volume) *flatten {
 }
 
 // copy calls FlattenVolume until the clone needs no parent. It takes a slot for each step, so clones take turns.
-func (f *flattener) copy(v *api.Volume, one *flatten) error {
+func (f *flattener) copy(v *api.Volume, one *flattenOp) error {
 	for next, size := int64(0), int64(1); next < size; {
 		if one.canceled.Load() {
 			return block.Errorf(block.Busy, "volume %s is being deleted", v.Name)
@@ -192,7 +192,7 @@ func (f *flattener) copy(v *api.Volume, one *flatten) error {
 	return nil
 }
 
-func (one *flatten) wait(ctx context.Context) error {
+func (one *flattenOp) wait(ctx context.Context) error {
 	select {
 	case <-one.done:
 		return one.err

@@ -21,7 +21,7 @@ func report(h *csi.VolumeHealth, status csi.VolumeHealthErrorType, reason, messa
 }
 
 // health returns the health of all volumes, sorted by id.
-func (c *controller) health(ctx context.Context) ([]*csi.VolumeHealth, error) {
+func (c *controllerService) health(ctx context.Context) ([]*csi.VolumeHealth, error) {
 	c.listing.Lock()
 	defer c.listing.Unlock()
 	var st *api.StatusResponse
@@ -72,12 +72,12 @@ func healthOf(v *api.Volume, st *api.StatusResponse) *csi.VolumeHealth {
 }
 
 // ControllerGetVolumeHealth implements csi.ControllerServer.
-func (c *controller) ControllerGetVolumeHealth(ctx context.Context,
+func (c *controllerService) ControllerGetVolumeHealth(ctx context.Context,
 	r *csi.ControllerGetVolumeHealthRequest) (*csi.ControllerGetVolumeHealthResponse, error) {
 	if err := missing("volume_id", r.VolumeId); err != nil {
 		return nil, err
 	}
-	if _, ok := folderOf(r.VolumeId); ok { // a shared folder: `firn health` checks the file servers
+	if _, ok := dirOf(r.VolumeId); ok { // a shared folder: `firn health` checks the file servers
 		return &csi.ControllerGetVolumeHealthResponse{VolumeHealth: &csi.VolumeHealth{VolumeId: r.VolumeId}}, nil
 	}
 	all, err := c.health(ctx)
@@ -92,7 +92,7 @@ func (c *controller) ControllerGetVolumeHealth(ctx context.Context,
 }
 
 // ControllerListVolumeHealth implements csi.ControllerServer. It lists only volumes that have a problem.
-func (c *controller) ControllerListVolumeHealth(ctx context.Context,
+func (c *controllerService) ControllerListVolumeHealth(ctx context.Context,
 	r *csi.ControllerListVolumeHealthRequest) (*csi.ControllerListVolumeHealthResponse, error) {
 	all, err := c.health(ctx)
 	if err != nil {

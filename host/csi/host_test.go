@@ -118,7 +118,7 @@ func (h *fakeHost) Mounted(target string) (source string, readOnly bool, err err
 	return m.source, m.readOnly, nil
 }
 
-func (h *fakeHost) Places(source string) (all []string, err error) {
+func (h *fakeHost) Slots(source string) (all []string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for target, m := range h.mounts {

@@ -6,25 +6,26 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 )
 
-// identity implements the service that says what the driver is.
-type identity struct {
+// identityService implements the service that says what the driver is.
+type identityService struct {
 	csi.UnimplementedIdentityServer
 	*driver
 }
 
 // GetPluginInfo implements csi.IdentityServer.
-func (i *identity) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*csi.GetPluginInfoResponse, error) {
+func (i *identityService) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*csi.GetPluginInfoResponse,
+	error) {
 	return &csi.GetPluginInfoResponse{Name: i.name, VendorVersion: i.version}, nil
 }
 
 // Probe implements csi.IdentityServer. A running driver always reports ready. Kubernetes would restart it
 // otherwise, which would not bring a gateway back.
-func (i *identity) Probe(context.Context, *csi.ProbeRequest) (*csi.ProbeResponse, error) {
+func (i *identityService) Probe(context.Context, *csi.ProbeRequest) (*csi.ProbeResponse, error) {
 	return &csi.ProbeResponse{}, nil
 }
 
 // GetPluginCapabilities implements csi.IdentityServer.
-func (i *identity) GetPluginCapabilities(context.Context,
+func (i *identityService) GetPluginCapabilities(context.Context,
 	*csi.GetPluginCapabilitiesRequest) (*csi.GetPluginCapabilitiesResponse, error) {
 	services := []csi.PluginCapability_Service_Type{csi.PluginCapability_Service_CONTROLLER_SERVICE}
 	if i.zone != "" {

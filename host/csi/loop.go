@@ -51,7 +51,7 @@ func loopMark(volume string) uint64 {
 }
 
 // AddReader implements host.
-func (m *machine) AddReader(volume, device, target string) (string, error) {
+func (m *localHost) AddReader(volume, device, target string) (string, error) {
 	below, err := os.OpenFile(device, os.O_RDONLY|unix.O_DIRECT, 0) // the loop device has a page cache of its own
 	if err != nil {
 		return "", err
@@ -94,7 +94,7 @@ func (m *machine) AddReader(volume, device, target string) (string, error) {
 }
 
 // Readers implements host.
-func (m *machine) Readers(volume string) (all []string, err error) {
+func (m *localHost) Readers(volume string) (all []string, err error) {
 	err = eachLoop(volume, "", func(path string, _ int) error {
 		all = append(all, path)
 		return nil
@@ -103,14 +103,14 @@ func (m *machine) Readers(volume string) (all []string, err error) {
 }
 
 // GrowReaders implements host.
-func (m *machine) GrowReaders(volume string) error {
+func (m *localHost) GrowReaders(volume string) error {
 	return eachLoop(volume, "", func(_ string, fd int) error {
 		return unix.IoctlSetInt(fd, unix.LOOP_SET_CAPACITY, 0)
 	})
 }
 
 // RemoveReader implements host. If the loop device is still open, the kernel removes it at the last close.
-func (m *machine) RemoveReader(volume, target string) error {
+func (m *localHost) RemoveReader(volume, target string) error {
 	return eachLoop(volume, target, func(_ string, fd int) error {
 		return unix.IoctlSetInt(fd, unix.LOOP_CLR_FD, 0)
 	})

@@ -22,16 +22,17 @@ import (
 	"firn.io/firn/internal/progress"
 )
 
-// machine is the host that this process runs on.
-type machine struct {
+// localHost is the host that this process runs on.
+type localHost struct {
 	*attach.Machine
 	mounts *mount.SafeFormatAndMount
 	// api is the admin API, which is asked for the servers of shared file systems.
 	api remote.Cluster
 }
 
-func newMachine(m *attach.Machine, api remote.Cluster) *machine {
-	return &machine{Machine: m, api: api, mounts: mount.NewSafeFormatAndMount(mount.NewWithoutSystemd(""), exec.New())}
+func newMachine(m *attach.Machine, api remote.Cluster) *localHost {
+	return &localHost{Machine: m, api: api, mounts: mount.NewSafeFormatAndMount(mount.NewWithoutSystemd(""),
+		exec.New())}
 }
 
 // blankBytes is how much of a device must read as zeros before a file system is made there. All file
@@ -51,7 +52,7 @@ func isBlank(device string) (bool, error) {
 
 // Mount implements host. It formats a device only if the device is blank. The check in mount-utils is not
 // enough: blkid also finds nothing if it cannot read the device or does not recognize the content.
-func (m *machine) Mount(device, target, fileSystem string, options []string) error {
+func (m *localHost) Mount(device, target, fileSystem string, options []string) error {
 	found, err := m.mounts.GetDiskFormat(device)
 	if err != nil {
 		return block.Wrap(block.Internal, err, "look for a file system on %s with blkid", device)
@@ -96,14 +97,14 @@ func (m *machine) Mount(device, target, fileSystem string, options []string) err
 }
 
 // MountShared implements host.
-func (m *machine) MountShared(ctx context.Context, name, target string) error {
+func (m *localHost) MountShared(ctx context.Context, name, target string) error {
 	_, err := nfs.Mount(ctx, m.api, nfs.MountOptions{Name: name, Dir: target, LogLevel: "info"}, progress.Discard,
 		m.Started)
 	return err
 }
 
 // Bind implements host.
-func (m *machine) Bind(source, target string, readOnly bool) error {
+func (m *localHost) Bind(source, target string, readOnly bool) error {
 	if err := os.MkdirAll(filepath.Dir(target), 0o750); err != nil {
 		return err
 	}
@@ -130,7 +131,7 @@ func (m *machine) Bind(source, target string, readOnly bool) error {
 }
 
 // Unmount implements host.
-func (m *machine) Unmount(target string) error {
+func (m *localHost) Unmount(target string) error {
 	if source, _, err := m.Mounted(target); source == "" || err != nil {
 		return err
 	}
@@ -138,7 +139,7 @@ func (m *machine) Unmount(target string) error {
 }
 
 // Mounted implements host. It does not touch the file system, which fails if its device was cut off.
-func (m *machine) Mounted(target string) (source string, readOnly bool, err error) {
+func (m *localHost) Mounted(target string) (source string, readOnly bool, err error) {
 	dir, err := filepath.EvalSymlinks(filepath.Dir(target))
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", false, nil
@@ -155,20 +156,20 @@ func (m *machine) Mounted(target string) (source string, readOnly bool, err erro
 	return "", false, err
 }
 
-// Places implements host.
-func (m *machine) Places(source string) ([]string, error) {
+// Slots implements host.
+func (m *localHost) Slots(source string) ([]string, error) {
 	all, err := m.mounts.GetMountRefs(source)
 	return slices.DeleteFunc(all, func(at string) bool { return at == source }), err
 }
 
 // Grow implements host.
-func (m *machine) Grow(device, mountedAt string) error {
+func (m *localHost) Grow(device, mountedAt string) error {
 	_, err := mount.NewResizeFs(exec.New()).Resize(device, mountedAt)
 	return err
 }
 
 // Usage implements host.
-func (m *machine) Usage(mountedAt string) ([]*csi.VolumeUsage, error) {
+func (m *localHost) Usage(mountedAt string) ([]*csi.VolumeUsage, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(mountedAt, &st); err != nil {
 		return nil, err

@@ -19,8 +19,8 @@ import (
 	"firn.io/firn/internal/daemon"
 )
 
-// host holds the node role's operations on its machine. Volumes are identified by their ids.
-type host interface {
+// hostOps holds the node role's operations on its machine. Volumes are identified by their ids.
+type hostOps interface {
 	// Attach attaches a volume as a device, for this machine's exclusive use. With a key, the volume is encrypted.
 	Attach(ctx context.Context, volume string, key []byte) (attach.View, error)
 	// Adopt makes sure that a process keeps the device of a volume connected. The error has kind NotFound if the
@@ -54,24 +54,24 @@ type host interface {
 	// Mounted returns the source that is mounted at target, or "", and whether the mount is read-only. The
 	// source of a file system is its device.
 	Mounted(target string) (source string, readOnly bool, err error)
-	// Places returns the other paths at which source is mounted.
-	Places(source string) ([]string, error)
+	// Slots returns the other paths at which source is mounted.
+	Slots(source string) ([]string, error)
 	// Grow grows the file system of a device to the size of the device.
 	Grow(device, mountedAt string) error
 	Usage(mountedAt string) ([]*csi.VolumeUsage, error)
 }
 
-// node implements the service that attaches and mounts volumes on its machine. A volume's file
+// nodeService implements the service that attaches and mounts volumes on its machine. A volume's file
 // system is mounted at its staging path. For a raw block volume, that path stays an empty folder.
 // Each target path is a bind mount.
-type node struct {
+type nodeService struct {
 	csi.UnimplementedNodeServer
 	*driver
-	host host
+	host hostOps
 }
 
 // NodeGetCapabilities implements csi.NodeServer.
-func (n *node) NodeGetCapabilities(context.Context,
+func (n *nodeService) NodeGetCapabilities(context.Context,
 	*csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
 	out := &csi.NodeGetCapabilitiesResponse{}
 	for _, t := range []csi.NodeServiceCapability_RPC_Type{
@@ -89,17 +89,17 @@ func (n *node) NodeGetCapabilities(context.Context,
 
 // NodeGetInfo implements csi.NodeServer. The node id is the host name, because Firn also uses the host name to say
 // which host has a volume.
-func (n *node) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
+func (n *nodeService) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
 	name, err := os.Hostname()
 	return &csi.NodeGetInfoResponse{NodeId: name, AccessibleTopology: n.topology()}, err
 }
 
 // NodeStageVolume implements csi.NodeServer.
-func (n *node) NodeStageVolume(ctx context.Context,
+func (n *nodeService) NodeStageVolume(ctx context.Context,
 	r *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
 	done := &csi.NodeStageVolumeResponse{}
-	if f, ok := folderOf(r.VolumeId); ok {
-		return done, n.stageFolder(ctx, r, f)
+	if f, ok := dirOf(r.VolumeId); ok {
+		return done, n.stageDir(ctx, r, f)
 	}
 	err := cmp.Or(missing("volume_id", r.VolumeId, "staging_target_path", r.StagingTargetPath),
 		checkUse(r.VolumeCapability))
@@ -145,7 +145,7 @@ func (n *node) NodeStageVolume(ctx context.Context,
 }
 
 // NodeUnstageVolume implements csi.NodeServer.
-func (n *node) NodeUnstageVolume(_ context.Context,
+func (n *nodeService) NodeUnstageVolume(_ context.Context,
 	r *csi.NodeUnstageVolumeRequest) (*csi.NodeUnstageVolumeResponse, error) {
 	if err := missing("volume_id", r.VolumeId, "staging_target_path", r.StagingTargetPath); err != nil {
 		return nil, err
@@ -164,7 +164,7 @@ func (n *node) NodeUnstageVolume(_ context.Context,
 // unstage ends the mount at a staging path in all mount namespaces. A pod that mounts a parent of kubelet's
 // folder, as monitoring agents do, has a private copy of the mount, which keeps the device busy. Linux ends such
 // copies when their mount point is removed, so unstage replaces the empty folder.
-func (n *node) unstage(path string) error {
+func (n *nodeService) unstage(path string) error {
 	if err := n.host.Unmount(path); err != nil {
 		return err
 	}
@@ -176,11 +176,11 @@ func (n *node) unstage(path string) error {
 }
 
 // NodePublishVolume implements csi.NodeServer.
-func (n *node) NodePublishVolume(_ context.Context,
+func (n *nodeService) NodePublishVolume(_ context.Context,
 	r *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
 	done := &csi.NodePublishVolumeResponse{}
-	if f, ok := folderOf(r.VolumeId); ok {
-		return done, n.publishFolder(r, f)
+	if f, ok := dirOf(r.VolumeId); ok {
+		return done, n.publishDir(r, f)
 	}
 	err := cmp.Or(missing("volume_id", r.VolumeId, "target_path", r.TargetPath), checkUse(r.VolumeCapability))
 	if err != nil {
@@ -217,7 +217,7 @@ func (n *node) NodePublishVolume(_ context.Context,
 		return done, nil
 	}
 	if mode == csi.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER {
-		places, err := n.places(r.VolumeId, source)
+		places, err := n.slots(r.VolumeId, source)
 		if err != nil {
 			return nil, err
 		}
@@ -232,14 +232,14 @@ func (n *node) NodePublishVolume(_ context.Context,
 	return done, n.host.Bind(source, r.TargetPath, readOnly)
 }
 
-// places returns the paths at which pods have a volume. source is its device or its staging path.
-func (n *node) places(volume, source string) (all []string, err error) {
+// slots returns the paths at which pods have a volume. source is its device or its staging path.
+func (n *nodeService) slots(volume, source string) (all []string, err error) {
 	readers, err := n.host.Readers(volume)
 	if err != nil {
 		return nil, err
 	}
 	for _, source := range append(readers, source) {
-		some, err := n.host.Places(source)
+		some, err := n.host.Slots(source)
 		if err != nil {
 			return nil, err
 		}
@@ -249,7 +249,7 @@ func (n *node) places(volume, source string) (all []string, err error) {
 }
 
 // publishReader publishes a raw block volume so that writes fail.
-func (n *node) publishReader(volume, device, target string) error {
+func (n *nodeService) publishReader(volume, device, target string) error {
 	if err := n.host.RemoveReader(volume, target); err != nil { // an interrupted call may have left one
 		return err
 	}
@@ -268,7 +268,7 @@ func (n *node) publishReader(volume, device, target string) error {
 }
 
 // NodeUnpublishVolume implements csi.NodeServer.
-func (n *node) NodeUnpublishVolume(_ context.Context,
+func (n *nodeService) NodeUnpublishVolume(_ context.Context,
 	r *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
 	if err := missing("volume_id", r.VolumeId, "target_path", r.TargetPath); err != nil {
 		return nil, err
@@ -292,8 +292,8 @@ func (n *node) NodeUnpublishVolume(_ context.Context,
 
 // at returns the device of a volume that is mounted at path. The error has kind NotFound if the volume is not
 // mounted there. For a folder of a shared file system, which has no device, the View is empty.
-func (n *node) at(volume, path string) (d attach.View, err error) {
-	if _, shared := folderOf(volume); !shared {
+func (n *nodeService) at(volume, path string) (d attach.View, err error) {
+	if _, shared := dirOf(volume); !shared {
 		if d, err = n.host.Find(volume); err != nil {
 			return d, err
 		}
@@ -306,7 +306,7 @@ func (n *node) at(volume, path string) (d attach.View, err error) {
 }
 
 // NodeGetVolumeStats implements csi.NodeServer.
-func (n *node) NodeGetVolumeStats(_ context.Context,
+func (n *nodeService) NodeGetVolumeStats(_ context.Context,
 	r *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
 	if err := missing("volume_id", r.VolumeId, "volume_path", r.VolumePath); err != nil {
 		return nil, err
@@ -334,7 +334,7 @@ const growTime = 30 * time.Second
 
 // NodeExpandVolume implements csi.NodeServer. The controller has already grown the volume. This call waits for the
 // device to reach the new size, and then grows the file system or the read-only loop devices.
-func (n *node) NodeExpandVolume(ctx context.Context,
+func (n *nodeService) NodeExpandVolume(ctx context.Context,
 	r *csi.NodeExpandVolumeRequest) (*csi.NodeExpandVolumeResponse, error) {
 	if err := missing("volume_id", r.VolumeId, "volume_path", r.VolumePath); err != nil {
 		return nil, err
@@ -367,13 +367,13 @@ func (n *node) NodeExpandVolume(ctx context.Context,
 }
 
 // NodeGetVolumeHealth implements csi.NodeServer.
-func (n *node) NodeGetVolumeHealth(_ context.Context,
+func (n *nodeService) NodeGetVolumeHealth(_ context.Context,
 	r *csi.NodeGetVolumeHealthRequest) (*csi.NodeGetVolumeHealthResponse, error) {
 	if err := missing("volume_id", r.VolumeId); err != nil {
 		return nil, err
 	}
 	health := &csi.VolumeHealth{VolumeId: r.VolumeId}
-	if _, ok := folderOf(r.VolumeId); ok { // a shared folder: `firn health` checks the file servers
+	if _, ok := dirOf(r.VolumeId); ok { // a shared folder: `firn health` checks the file servers
 		return &csi.NodeGetVolumeHealthResponse{VolumeHealth: health}, nil
 	}
 	d, err := n.host.Find(r.VolumeId)
@@ -394,19 +394,19 @@ func (n *node) NodeGetVolumeHealth(_ context.Context,
 const (
 	// atOnce is how many devices are taken over concurrently.
 	atOnce = 4
-	// keeperCheck is how often keepDevices looks for devices whose keeper has ended.
-	keeperCheck = 2 * time.Second
+	// deviceDaemonCheck is how often keepDevices looks for devices whose keeper has ended.
+	deviceDaemonCheck = 2 * time.Second
 )
 
 // keepDevices takes over, in the background, devices that have lost the process that kept them connected. At first
 // these are the devices of an earlier driver, whose processes ended with its container. Later they are the devices
 // of a keeper that has exited. Until it is taken over, a device works, but its lost connections are not replaced.
-func (n *node) keepDevices() (stop func(context.Context) error) {
+func (n *nodeService) keepDevices() (stop func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var tasks sync.WaitGroup
 	tasks.Go(func() { n.keepShared(ctx) })
 	tasks.Go(func() {
-		tick := time.NewTicker(keeperCheck)
+		tick := time.NewTicker(deviceDaemonCheck)
 		defer tick.Stop()
 		var failed map[string]bool // nil until the devices have been listed once
 		for warned := false; ctx.Err() == nil; {
@@ -434,10 +434,10 @@ func (n *node) keepDevices() (stop func(context.Context) error) {
 // failed. The parameter "before" is the previous call's result, or nil on the first call. The first call also
 // takes devices that had their own process, as under older drivers. Later calls take only the keeper's devices and
 // earlier failures: any other device belongs to a user's `firn attach`.
-func (n *node) adopt(ctx context.Context, all []attach.View, before map[string]bool) (failed map[string]bool) {
+func (n *nodeService) adopt(ctx context.Context, all []attach.View, before map[string]bool) (failed map[string]bool) {
 	left := make(chan string, len(all))
 	for _, d := range all {
-		if !d.Kept && d.Exclusive && (d.Keeper || before == nil || before[d.Export]) {
+		if !d.Kept && d.Exclusive && (d.DeviceDaemon || before == nil || before[d.Export]) {
 			left <- d.Export
 		}
 	}

@@ -16,9 +16,9 @@ import (
 
 // ControllerPublishVolume implements csi.ControllerServer. Exclusive access begins only when the node
 // attaches the volume, so this call merely checks for a conflict, to report it early.
-func (c *controller) ControllerPublishVolume(ctx context.Context,
+func (c *controllerService) ControllerPublishVolume(ctx context.Context,
 	r *csi.ControllerPublishVolumeRequest) (*csi.ControllerPublishVolumeResponse, error) {
-	if _, ok := folderOf(r.VolumeId); ok {
+	if _, ok := dirOf(r.VolumeId); ok {
 		return &csi.ControllerPublishVolumeResponse{}, checkShared(r.VolumeCapability)
 	}
 	if err := cmp.Or(missing("volume_id", r.VolumeId, "node_id", r.NodeId), checkUse(r.VolumeCapability)); err != nil {
@@ -38,13 +38,13 @@ func (c *controller) ControllerPublishVolume(ctx context.Context,
 
 // ControllerUnpublishVolume implements csi.ControllerServer. If the node has not detached the volume
 // cleanly, it is cut off for good: its requests in flight have no effect, and its device fails.
-func (c *controller) ControllerUnpublishVolume(ctx context.Context,
+func (c *controllerService) ControllerUnpublishVolume(ctx context.Context,
 	r *csi.ControllerUnpublishVolumeRequest) (*csi.ControllerUnpublishVolumeResponse, error) {
 	done := &csi.ControllerUnpublishVolumeResponse{}
 	if err := missing("volume_id", r.VolumeId); err != nil {
 		return nil, err
 	}
-	if _, ok := folderOf(r.VolumeId); ok {
+	if _, ok := dirOf(r.VolumeId); ok {
 		return done, nil
 	}
 	end, err := c.begin("volume " + r.VolumeId)

@@ -112,7 +112,7 @@ func TestCodes(t *testing.T) {
 		status.Error(codes.Unimplemented, "no such call"):                codes.Unimplemented,
 		status.Error(codes.Aborted, "busy"):                              codes.Aborted,
 	} {
-		_, got := d.answer(t.Context(), nil, &grpc.UnaryServerInfo{},
+		_, got := d.respond(t.Context(), nil, &grpc.UnaryServerInfo{},
 			func(context.Context, any) (any, error) { return nil, err })
 		if status.Code(got) != want || !strings.Contains(got.Error(), status.Convert(err).Message()) {
 			t.Errorf("%v became %v", err, got)

@@ -46,7 +46,7 @@ func startDriverWith(t *testing.T, api string, tls *certs.Mutual) (d *driver, so
 	d.controller = newController(d, remote.Cluster{API: api, TLS: tls, Connect: connect})
 	stop := d.controller.chains.start()
 	t.Cleanup(func() { stop(context.Background()) })
-	d.node = &node{driver: d, host: newFakeHost(func(id string) (int64, error) {
+	d.node = &nodeService{driver: d, host: newFakeHost(func(id string) (int64, error) {
 		v, err := d.controller.find(t.Context(), id)
 		return v.GetSizeBytes(), err
 	})}

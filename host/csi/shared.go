@@ -21,8 +21,8 @@ import (
 // mounts the whole file system at the staging path, and binds the folder to each target path.
 const sharedKey = "shared"
 
-// folderOf returns the folder with that volume id, and reports whether the id is that of a folder.
-func folderOf(id string) (f nfs.Folder, ok bool) {
+// dirOf returns the folder with that volume id, and reports whether the id is that of a folder.
+func dirOf(id string) (f nfs.Dir, ok bool) {
 	f.FileSystem, f.Name, ok = strings.Cut(id, "/")
 	return f, ok && f.Check() == nil
 }
@@ -41,9 +41,10 @@ func checkShared(all ...*csi.VolumeCapability) error {
 	return nil
 }
 
-// createFolder is CreateVolume for a shared class. The size is not enforced.
-func (c *controller) createFolder(ctx context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
-	f := nfs.Folder{FileSystem: r.Parameters[sharedKey], Name: nameFor(r.Name)}
+// createDir is CreateVolume for a shared class. The size is not enforced.
+func (c *controllerService) createDir(ctx context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse,
+	error) {
+	f := nfs.Dir{FileSystem: r.Parameters[sharedKey], Name: nameFor(r.Name)}
 	if err := cmp.Or(missing("name", r.Name), checkShared(r.VolumeCapabilities...), c.reaches(r)); err != nil {
 		return nil, err
 	}
@@ -62,12 +63,13 @@ func (c *controller) createFolder(ctx context.Context, r *csi.CreateVolumeReques
 	if err := f.Make(ctx, c.remote); err != nil {
 		return nil, err
 	}
-	return &csi.CreateVolumeResponse{Volume: c.placed(f.FileSystem+"/"+f.Name, r.CapacityRange.GetRequiredBytes())}, nil
+	return &csi.CreateVolumeResponse{Volume: c.withTopology(f.FileSystem+"/"+f.Name,
+		r.CapacityRange.GetRequiredBytes())}, nil
 }
 
-// deleteFolder is DeleteVolume for a folder. It also succeeds if the whole file system has been removed, since the
+// deleteDir is DeleteVolume for a folder. It also succeeds if the whole file system has been removed, since the
 // folder is then gone too.
-func (c *controller) deleteFolder(ctx context.Context, f nfs.Folder) error {
+func (c *controllerService) deleteDir(ctx context.Context, f nfs.Dir) error {
 	if err := f.Remove(ctx, c.remote); err != nil && block.KindOf(err) != block.NotFound {
 		return err
 	}
@@ -75,7 +77,7 @@ func (c *controller) deleteFolder(ctx context.Context, f nfs.Folder) error {
 }
 
 // sharedCapacity is GetCapacity for a shared class. The capacity is 0 while no machine serves the file system.
-func (c *controller) sharedCapacity(ctx context.Context, name string) (*csi.GetCapacityResponse, error) {
+func (c *controllerService) sharedCapacity(ctx context.Context, name string) (*csi.GetCapacityResponse, error) {
 	f, err := nfs.Show(ctx, c.remote, name)
 	if err != nil {
 		return nil, err
@@ -83,7 +85,7 @@ func (c *controller) sharedCapacity(ctx context.Context, name string) (*csi.GetC
 	return &csi.GetCapacityResponse{AvailableCapacity: f.Serving().GetFreeBytes()}, nil
 }
 
-func (n *node) stageFolder(ctx context.Context, r *csi.NodeStageVolumeRequest, f nfs.Folder) error {
+func (n *nodeService) stageDir(ctx context.Context, r *csi.NodeStageVolumeRequest, f nfs.Dir) error {
 	if err := cmp.Or(missing("staging_target_path", r.StagingTargetPath), checkShared(r.VolumeCapability)); err != nil {
 		return err
 	}
@@ -95,7 +97,7 @@ func (n *node) stageFolder(ctx context.Context, r *csi.NodeStageVolumeRequest, f
 	return n.host.MountShared(ctx, f.FileSystem, r.StagingTargetPath)
 }
 
-func (n *node) publishFolder(r *csi.NodePublishVolumeRequest, f nfs.Folder) error {
+func (n *nodeService) publishDir(r *csi.NodePublishVolumeRequest, f nfs.Dir) error {
 	if err := cmp.Or(missing("target_path", r.TargetPath), checkShared(r.VolumeCapability)); err != nil {
 		return err
 	}
@@ -129,7 +131,7 @@ const relayCheck = 2 * time.Second
 // keepShared starts a new relay for each staged file system that has none, until ctx ends. A relay is the process
 // that connects a mount to the file server. Relays die with the driver's container, and the pods' I/O waits until
 // there is a new one.
-func (n *node) keepShared(ctx context.Context) {
+func (n *nodeService) keepShared(ctx context.Context) {
 	tick := time.NewTicker(relayCheck)
 	defer tick.Stop()
 	for failed := false; ctx.Err() == nil; {

@@ -31,7 +31,7 @@ func snapshotID(volume string, s *api.Snapshot) string { return volume + "@" + s
 
 // snapshots returns the snapshots of one volume or, without a name, of all volumes. It leaves out those
 // that are being removed.
-func (c *controller) snapshots(ctx context.Context, volume string) (all []*api.Snapshot, err error) {
+func (c *controllerService) snapshots(ctx context.Context, volume string) (all []*api.Snapshot, err error) {
 	if volume == "" {
 		c.listing.Lock()
 		defer c.listing.Unlock()
@@ -45,7 +45,7 @@ func (c *controller) snapshots(ctx context.Context, volume string) (all []*api.S
 	return all, err
 }
 
-func (c *controller) snapshotsOf(ctx context.Context, v *api.Volume) (all []*api.Snapshot, err error) {
+func (c *controllerService) snapshotsOf(ctx context.Context, v *api.Volume) (all []*api.Snapshot, err error) {
 	err = byID(v.Id, v.Name, func(name string) (err error) {
 		all, err = c.snapshots(ctx, name)
 		return err
@@ -59,7 +59,7 @@ func presentSnapshot(volume string, s *api.Snapshot) *csi.Snapshot {
 }
 
 // CreateSnapshot implements csi.ControllerServer.
-func (c *controller) CreateSnapshot(ctx context.Context,
+func (c *controllerService) CreateSnapshot(ctx context.Context,
 	r *csi.CreateSnapshotRequest) (*csi.CreateSnapshotResponse, error) {
 	if err := missing("name", r.Name, "source_volume_id", r.SourceVolumeId); err != nil {
 		return nil, err
@@ -112,7 +112,7 @@ func (c *controller) CreateSnapshot(ctx context.Context,
 }
 
 // findSnapshot returns the snapshot with that id, and its volume. The error has kind NotFound if there is none.
-func (c *controller) findSnapshot(ctx context.Context, id string) (*api.Volume, *api.Snapshot, error) {
+func (c *controllerService) findSnapshot(ctx context.Context, id string) (*api.Volume, *api.Snapshot, error) {
 	volume, _, _ := strings.Cut(id, "@")
 	v, err := c.find(ctx, volume)
 	if err != nil {
@@ -130,7 +130,7 @@ func (c *controller) findSnapshot(ctx context.Context, id string) (*api.Volume, 
 }
 
 // DeleteSnapshot implements csi.ControllerServer.
-func (c *controller) DeleteSnapshot(ctx context.Context,
+func (c *controllerService) DeleteSnapshot(ctx context.Context,
 	r *csi.DeleteSnapshotRequest) (*csi.DeleteSnapshotResponse, error) {
 	done := &csi.DeleteSnapshotResponse{}
 	if err := missing("snapshot_id", r.SnapshotId); err != nil {
@@ -153,7 +153,7 @@ func (c *controller) DeleteSnapshot(ctx context.Context,
 }
 
 // ListSnapshots implements csi.ControllerServer.
-func (c *controller) ListSnapshots(ctx context.Context,
+func (c *controllerService) ListSnapshots(ctx context.Context,
 	r *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {
 	volumes, err := c.volumes(ctx)
 	if err != nil {

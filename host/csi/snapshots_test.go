@@ -20,7 +20,7 @@ import (
 type halfTaken struct {
 	api.UnimplementedAdminServer
 	api.UnimplementedSnapshotsServer
-	asked atomic.Bool
+	requested atomic.Bool
 }
 
 func (*halfTaken) ShowVolume(context.Context, *api.ShowVolumeRequest) (*api.Volume, error) {
@@ -34,7 +34,7 @@ func (*halfTaken) ListSnapshots(context.Context,
 }
 
 func (h *halfTaken) CreateSnapshot(context.Context, *api.CreateSnapshotRequest) (*api.Snapshot, error) {
-	if !h.asked.Swap(true) {
+	if !h.requested.Swap(true) {
 		return nil, api.ToStatus(block.Errorf(block.Exists, "there is such a snapshot"))
 	}
 	return &api.Snapshot{Id: "new", Volume: "db", Name: "daily", State: "ready"}, nil

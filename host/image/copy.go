@@ -19,8 +19,8 @@ var zeros [pieceBytes]byte
 
 func isZero(p []byte) bool { return bytes.Equal(p, zeros[:len(p)]) }
 
-// target is what an image is copied to. Its methods are called concurrently.
-type target interface {
+// copyTarget is what an image is copied to. Its methods are called concurrently.
+type copyTarget interface {
 	Read(ctx context.Context, p []byte, off int64) error
 	// held is like Source.Next.
 	held(ctx context.Context, off int64) (from, to int64, err error)
@@ -29,10 +29,10 @@ type target interface {
 	sync(ctx context.Context) error
 }
 
-// copying copies an image to a volume, or to a file.
-type copying struct {
+// imageCopy copies an image to a volume, or to a file.
+type imageCopy struct {
 	from Source
-	to   target
+	to   copyTarget
 	// size is the size of the volume, which may be larger than the image.
 	size int64
 	// resumed means that the volume may already hold a part of the image. Then the two are compared
@@ -42,23 +42,23 @@ type copying struct {
 	progress func(done, all int64)
 
 	// inImage and inTarget are the next data of each side, in the current pass over the disk.
-	inImage, inTarget extent
+	inImage, inTarget dataExtent
 
 	mu      sync.Mutex
 	written int64
 }
 
-type piece struct {
+type copyPiece struct {
 	data []byte
 	off  int64
 }
 
-// extent is a range of a disk that may hold non-zero data.
-type extent struct{ from, to int64 }
+// dataExtent is a range of a disk that may hold non-zero data.
+type dataExtent struct{ from, to int64 }
 
 // advance makes e the first extent at or after off of a disk of that size, in whole blocks. If there is none, e is
 // empty, at the end of the disk. It calls next, which is like Source.Next, only if off has passed e.
-func (e *extent) advance(ctx context.Context, next func(context.Context, int64) (int64, int64, error),
+func (e *dataExtent) advance(ctx context.Context, next func(context.Context, int64) (int64, int64, error),
 	off, size int64) error {
 	if off >= e.to {
 		from, to, err := next(ctx, off)
@@ -70,14 +70,14 @@ func (e *extent) advance(ctx context.Context, next func(context.Context, int64) 
 		} else {
 			from, to = from/block.Size*block.Size, (to+block.Size-1)/block.Size*block.Size
 		}
-		*e = extent{min(from, size), min(to, size)}
+		*e = dataExtent{min(from, size), min(to, size)}
 	}
 	e.from = max(e.from, off)
 	return nil
 }
 
 // next returns the next range to copy. Offsets must ascend.
-func (c *copying) next(ctx context.Context, off int64) (from, to int64, err error) {
+func (c *imageCopy) next(ctx context.Context, off int64) (from, to int64, err error) {
 	if err = c.inImage.advance(ctx, c.from.Next, off, c.size); err != nil || !c.resumed {
 		return c.inImage.from, c.inImage.to, err
 	}
@@ -88,8 +88,8 @@ func (c *copying) next(ctx context.Context, off int64) (from, to int64, err erro
 }
 
 // data returns how many bytes there are to copy.
-func (c *copying) data(ctx context.Context) (all int64, err error) {
-	defer func() { c.inImage, c.inTarget = extent{}, extent{} }()
+func (c *imageCopy) data(ctx context.Context) (all int64, err error) {
+	defer func() { c.inImage, c.inTarget = dataExtent{}, dataExtent{} }()
 	for off := int64(0); off < c.size; {
 		from, to, err := c.next(ctx, off)
 		if err != nil {
@@ -101,10 +101,10 @@ func (c *copying) data(ctx context.Context) (all int64, err error) {
 }
 
 // run copies the image, and returns when all data are durable.
-func (c *copying) run(ctx context.Context) error {
+func (c *imageCopy) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	free, full := make(chan []byte, writers), make(chan piece)
+	free, full := make(chan []byte, writers), make(chan copyPiece)
 	var busy sync.WaitGroup
 	for range writers {
 		free <- make([]byte, pieceBytes)
@@ -134,7 +134,7 @@ func (c *copying) run(ctx context.Context) error {
 }
 
 // read reads the image and passes the pieces on to the writers.
-func (c *copying) read(ctx context.Context, free <-chan []byte, full chan<- piece) error {
+func (c *imageCopy) read(ctx context.Context, free <-chan []byte, full chan<- copyPiece) error {
 	all, err := c.data(ctx)
 	if err != nil {
 		return err
@@ -160,7 +160,7 @@ func (c *copying) read(ctx context.Context, free <-chan []byte, full chan<- piec
 					return err
 				}
 			}
-			full <- piece{p, off}
+			full <- copyPiece{p, off}
 			off += int64(len(p))
 			done += int64(len(p))
 			c.progress(done, all)
@@ -172,7 +172,7 @@ func (c *copying) read(ctx context.Context, free <-chan []byte, full chan<- piec
 // write writes a piece to the volume, skipping zero blocks. If the volume may already hold data, the
 // parameter "there" is a scratch buffer for reading that data and comparing it with the piece. Otherwise the
 // buffer is empty.
-func (c *copying) write(ctx context.Context, p piece, there []byte) error {
+func (c *imageCopy) write(ctx context.Context, p copyPiece, there []byte) error {
 	if len(there) > 0 {
 		if err := c.to.Read(ctx, there, p.off); err != nil {
 			return err
@@ -190,7 +190,7 @@ func (c *copying) write(ctx context.Context, p piece, there []byte) error {
 			to = min(to+block.Size, len(p.data))
 		}
 		if to > from {
-			if err := c.put(ctx, piece{p.data[from:to], p.off + int64(from)}); err != nil {
+			if err := c.put(ctx, copyPiece{p.data[from:to], p.off + int64(from)}); err != nil {
 				return err
 			}
 		}
@@ -199,7 +199,7 @@ func (c *copying) write(ctx context.Context, p piece, there []byte) error {
 	return nil
 }
 
-func (c *copying) put(ctx context.Context, p piece) error {
+func (c *imageCopy) put(ctx context.Context, p copyPiece) error {
 	c.mu.Lock()
 	c.written += int64(len(p.data))
 	c.mu.Unlock()

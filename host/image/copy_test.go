@@ -23,11 +23,11 @@ import (
 // of writes.
 type thin struct {
 	*backend.Memory
-	room, zeros, synced atomic.Int64
+	freeSpace, zeros, synced atomic.Int64
 }
 
 func (v *thin) WriteAt(p []byte, off int64) (int, error) {
-	if v.room.Add(-1) < 0 {
+	if v.freeSpace.Add(-1) < 0 {
 		return 0, nbd.ENOSPC
 	}
 	for part := range blocksOf(p) {
@@ -111,9 +111,9 @@ func TestCopy(t *testing.T) {
 			copy(got, want[:2<<20])
 		}
 		v := &thin{Memory: backend.NewMemoryBackend(got)}
-		v.room.Store(1 << 30)
+		v.freeSpace.Store(1 << 30)
 		var done, all int64
-		c := copying{from: from, to: Export{enter(t, v)}, size: int64(len(got)), resumed: resumed,
+		c := imageCopy{from: from, to: Export{enter(t, v)}, size: int64(len(got)), resumed: resumed,
 			progress: func(d, a int64) { done, all = d, a }}
 		err = errors.Join(c.run(t.Context()), from.Close())
 		if err != nil || !bytes.Equal(got, append(want, make([]byte, 512)...)) || done != all || v.synced.Load() == 0 {
@@ -132,23 +132,24 @@ func TestCopy(t *testing.T) {
 // TestCopyFails checks that a copy ends with the first error of either side.
 func TestCopyFails(t *testing.T) {
 	v := &thin{Memory: backend.NewMemoryBackend(make([]byte, 8<<20))}
-	v.room.Store(3)
+	v.freeSpace.Store(3)
 	full := bytes.Repeat([]byte{1}, 8<<20)
-	c := copying{from: &stream{Reader: bytes.NewReader(full), bytes: 64 << 20}, to: Export{enter(t, v)}, size: 64 << 20,
+	c := imageCopy{from: &streamSource{Reader: bytes.NewReader(full), bytes: 64 << 20}, to: Export{enter(t, v)},
+		size:     64 << 20,
 		progress: func(int64, int64) {}}
 	if err := c.run(t.Context()); !errors.Is(err, wire.ENOSPC) {
 		t.Errorf("a full volume: %v", err)
 	}
-	v.room.Store(1 << 30)
+	v.freeSpace.Store(1 << 30)
 	for name, length := range map[string]int{"short": 7 << 20, "long": 8<<20 + 1} {
-		c.from = &stream{Reader: bytes.NewReader(append(full, 1)[:length]), bytes: 64 << 20}
+		c.from = &streamSource{Reader: bytes.NewReader(append(full, 1)[:length]), bytes: 64 << 20}
 		if err := c.run(t.Context()); err == nil {
 			t.Errorf("a stream that is too %s was taken", name)
 		}
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	c.from = &stream{Reader: bytes.NewReader(full), bytes: 64 << 20}
+	c.from = &streamSource{Reader: bytes.NewReader(full), bytes: 64 << 20}
 	if err := c.run(ctx); !errors.Is(err, context.Canceled) {
 		t.Errorf("an interrupted copy: %v", err)
 	}

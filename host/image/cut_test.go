@@ -55,7 +55,8 @@ func TestCutImages(t *testing.T) {
 			}
 		})
 	}
-	if _, err := (shape{path: "system.img", head: []byte("\x3a\xff\x26\xed\x01\x00")}).format(""); err == nil ||
+	if _, err := (formatEvidence{path: "system.img",
+		head: []byte("\x3a\xff\x26\xed\x01\x00")}).format(""); err == nil ||
 		!strings.Contains(err.Error(), "simg2img") {
 		t.Errorf("a sparse image of Android: %v", err)
 	}
@@ -99,7 +100,7 @@ func TestFileNames(t *testing.T) {
 // TestResumeSkipsHoles resumes a sparse file of 1 TiB that has stray data where the image has none.
 func TestResumeSkipsHoles(t *testing.T) {
 	const size, data, stray = 1 << 40, 1 << 39, 1 << 30
-	sparse := func(text string, off int64) *file {
+	sparse := func(text string, off int64) *fileSource {
 		f, err := os.Create(filepath.Join(t.TempDir(), "disk"))
 		if err != nil {
 			t.Fatal(err)
@@ -108,10 +109,10 @@ func TestResumeSkipsHoles(t *testing.T) {
 		if _, err := f.WriteAt([]byte(text), off); errors.Join(err, f.Truncate(size)) != nil {
 			t.Fatal("no sparse file")
 		}
-		return &file{f, size}
+		return &fileSource{f, size}
 	}
 	to := rawFile{sparse("stray", stray)}
-	c := copying{from: sparse("right", data), to: to, size: size, resumed: true, progress: func(_, all int64) {
+	c := imageCopy{from: sparse("right", data), to: to, size: size, resumed: true, progress: func(_, all int64) {
 		if all > 64<<20 {
 			t.Fatalf("%d bytes are compared", all)
 		}

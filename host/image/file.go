@@ -16,7 +16,7 @@ import (
 )
 
 // rawFile is a raw image that is being written.
-type rawFile struct{ *file }
+type rawFile struct{ *fileSource }
 
 // Read implements target.
 func (f rawFile) Read(_ context.Context, p []byte, off int64) error {
@@ -80,7 +80,7 @@ func ToFile(ctx context.Context, r Remote, from Source, path string, resume bool
 	case err != nil:
 		return 0, block.Wrap(block.Invalid, err, "image")
 	}
-	c := copying{from: from, to: rawFile{&file{out, from.Size()}}, size: from.Size(), resumed: resume,
+	c := imageCopy{from: from, to: rawFile{&fileSource{out, from.Size()}}, size: from.Size(), resumed: resume,
 		progress: r.Meter(path)}
 	_ = out.Chmod(0o600) // for a file that somebody has copied here; not all file systems have modes
 	if err = out.Truncate(c.size); err == nil {
@@ -102,7 +102,7 @@ func ToFile(ctx context.Context, r Remote, from Source, path string, resume bool
 		}
 	}
 	if err == nil {
-		err = syncFolder(filepath.Dir(path))
+		err = syncDir(filepath.Dir(path))
 	}
 	if err == nil {
 		return c.written, nil
@@ -131,7 +131,7 @@ func resumeFlags(kind block.Kind) string {
 	return "--resume"
 }
 
-func syncFolder(path string) error {
+func syncDir(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err

@@ -86,7 +86,7 @@ func (f *Filling) complete(ctx context.Context, r Remote, from Source, v *api.Vo
 		r.Warnf("the image has %d bytes; the volume gets %d, a multiple of its block size, and the rest reads as zeros",
 			from.Size(), v.SizeBytes)
 	}
-	c := copying{from: from, size: v.SizeBytes, resumed: f.Resume, progress: r.Meter(name)}
+	c := imageCopy{from: from, size: v.SizeBytes, resumed: f.Resume, progress: r.Meter(name)}
 	err = f.fill(ctx, r, &c, v.Id, named || v.ReadOnly)
 	r.Progress("")
 	switch {
@@ -146,13 +146,13 @@ func (f *Filling) rename(ctx context.Context, r Remote, v *api.Volume,
 
 // fill copies the source to a volume, over NBD. It opens the volume by its UUID: the NBD address may lead to
 // another cluster, which may have a volume of the same name. If done is set, it only compares the two.
-func (f *Filling) fill(ctx context.Context, r Remote, c *copying, id string, done bool) error {
+func (f *Filling) fill(ctx context.Context, r Remote, c *imageCopy, id string, done bool) error {
 	conn, err := f.Dial(ctx, r, id)
 	if err != nil {
 		return err
 	}
 	if c.to = (Export{conn}); done {
-		c.to = finished{Export{conn}}
+		c.to = finishedVolume{Export{conn}}
 	}
 	if err := c.run(ctx); err != nil {
 		conn.Abort()

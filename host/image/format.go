@@ -28,8 +28,8 @@ const vhdMark = "conectix"
 // vmdkText is the start of a VMDK descriptor file, which only names the other files that hold the data.
 const vmdkText = "# Disk DescriptorFile"
 
-// mark is a magic number: a sequence of bytes by which a kind of file is recognized.
-type mark struct {
+// magicNumber is a magic number: a sequence of bytes by which a kind of file is recognized.
+type magicNumber struct {
 	at    int
 	bytes string
 	kind  string
@@ -39,7 +39,7 @@ type mark struct {
 }
 
 // images are the marks of the formats other than raw.
-var images = []mark{
+var images = []magicNumber{
 	{0, "QFI\xfb", "qcow2", ""},
 	{0, "KDMV", "vmdk", ""},
 	{0, vmdkText, "vmdk", ""},
@@ -50,7 +50,7 @@ var images = []mark{
 
 // others lists the magic numbers of archives, compressed files and unsupported formats that may contain a disk.
 // None of them can be imported directly.
-var others = []mark{
+var others = []magicNumber{
 	{0, "\x1f\x8b", "packed with gzip", "zcat FILE >OUT"},
 	{0, "\x1f\x9d", "packed with compress", "zcat FILE >OUT"},
 	{0, "\xfd7zXZ\x00", "packed with xz", "xzcat FILE >OUT"},
@@ -79,7 +79,7 @@ var others = []mark{
 
 // disks are the marks of file systems, volume managers and boot sectors in the first block of a raw disk.
 // Most other file systems and volume managers leave that block empty.
-var disks = []mark{
+var disks = []magicNumber{
 	{at: 510, bytes: "\x55\xaa"}, {at: 508, bytes: "\xda\xbe"}, {bytes: "ER"}, {bytes: "XFSB"}, {bytes: "LUKS\xba\xbe"},
 	{bytes: "hsqs"}, {at: 32, bytes: "NXSB"}, {at: 32, bytes: "ORCLDISK"},
 }
@@ -88,31 +88,32 @@ var disks = []mark{
 // content looks like a disk.
 var rawNames = []string{"", ".raw", ".img", ".image", ".ima", ".dd", ".bin", ".iso", ".disk", ".part"}
 
-func (m mark) in(head []byte) bool {
+func (m magicNumber) in(head []byte) bool {
 	return len(head) >= m.at && bytes.HasPrefix(head[m.at:], []byte(m.bytes))
 }
 
-func find(all []mark, head []byte) (mark, bool) {
-	i := slices.IndexFunc(all, func(m mark) bool { return m.in(head) })
+func find(all []magicNumber, head []byte) (magicNumber, bool) {
+	i := slices.IndexFunc(all, func(m magicNumber) bool { return m.in(head) })
 	if i < 0 {
-		return mark{}, false
+		return magicNumber{}, false
 	}
 	return all[i], true
 }
 
 // foreign reports whether head, the start of a file, shows that the file is not an importable disk image. If so,
 // the returned mark says what the file is.
-func foreign(head []byte) (mark, bool) {
+func foreign(head []byte) (magicNumber, bool) {
 	if m, ok := find(others, head); ok {
 		return m, true
 	}
-	if _, err := tar.NewReader(bytes.NewReader(head)).Next(); err == nil || (mark{at: 257, bytes: "ustar"}).in(head) {
-		return mark{kind: "a tar archive, as OVA files are", remedy: "tar -xf FILE"}, true
+	if _, err := tar.NewReader(bytes.NewReader(head)).Next(); err == nil ||
+		(magicNumber{at: 257, bytes: "ustar"}).in(head) {
+		return magicNumber{kind: "a tar archive, as OVA files are", remedy: "tar -xf FILE"}, true
 	}
 	if _, ok := find(images, head); !ok && len(head) > 0 && isText(head) {
-		return mark{kind: "text, such as the error page of a download"}, true
+		return magicNumber{kind: "text, such as the error page of a download"}, true
 	}
-	return mark{}, false
+	return magicNumber{}, false
 }
 
 func isText(p []byte) bool {
@@ -123,8 +124,8 @@ func isText(p []byte) bool {
 	return utf8.Valid(p) && !bytes.ContainsFunc(p, binary)
 }
 
-// shape holds the evidence for detecting a file's format.
-type shape struct {
+// formatEvidence holds the evidence for detecting a file's format.
+type formatEvidence struct {
 	path string
 	// head and tail are the first and the last headBytes of the file.
 	head, tail []byte
@@ -137,7 +138,7 @@ type shape struct {
 // first bytes of a raw disk are whatever its guest wrote there, and a forged header could name any file of
 // this machine as a backing file. Unrecognized files are not simply taken as raw disks either: an archive
 // that was imported by mistake would go unnoticed until somebody needs its data.
-func (s shape) format(wanted string) (string, error) {
+func (s formatEvidence) format(wanted string) (string, error) {
 	if wanted != "" {
 		if !slices.Contains(formats, wanted) {
 			return "", block.Errorf(block.Invalid, "--format %q: use %s", wanted, strings.Join(formats, ", "))
@@ -165,7 +166,7 @@ func (s shape) format(wanted string) (string, error) {
 	content := raw
 	if m, ok := find(images, s.head); ok {
 		content = m.kind
-	} else if (mark{bytes: vhdMark}).in(s.tail) {
+	} else if (magicNumber{bytes: vhdMark}).in(s.tail) {
 		content = "vhd"
 	}
 	switch {
@@ -191,7 +192,7 @@ func isDisk(head []byte) bool {
 }
 
 // refuse returns an error that explains how to extract the disk from a file that is not a disk image.
-func (s shape) refuse(m mark) error {
+func (s formatEvidence) refuse(m magicNumber) error {
 	if m.remedy == "" {
 		return block.Errorf(block.Invalid, "%s is not a disk image but %s; --format raw takes it as it is",
 			s.path, m.kind)

@@ -61,7 +61,7 @@ func TestFormat(t *testing.T) {
 		{path: "a.2025-01-01", head: boot, format: "raw"},
 		{path: "a.old", head: empty, format: "raw"},
 	} {
-		look := shape{path: c.path, head: []byte(c.head), tail: []byte(c.tail)}
+		look := formatEvidence{path: c.path, head: []byte(c.head), tail: []byte(c.tail)}
 		format, err := look.format(c.wanted)
 		if format != c.format || (err != nil) != (c.problem != "") ||
 			err != nil && (!strings.Contains(err.Error(), c.problem) || api.ExitCode(err) != 2) {
@@ -87,7 +87,7 @@ func TestPipe(t *testing.T) {
 		"fixed VHD":       {vhd, false, "VHD"},
 		"fixed VHD, kept": {vhd, true, ""},
 	} {
-		s := stream{Reader: bytes.NewReader(c.data), bytes: int64(len(c.data)), anything: c.anything}
+		s := streamSource{Reader: bytes.NewReader(c.data), bytes: int64(len(c.data)), anything: c.anything}
 		got := make([]byte, len(c.data))
 		err := s.check(t.Context())
 		if err == nil {

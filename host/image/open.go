@@ -42,7 +42,7 @@ func Open(ctx context.Context, r progress.Reporter, f Input) (Source, error) {
 			return nil, block.Errorf(block.Invalid,
 				"give the exact length of standard input as --size, so that an image that breaks off is noticed")
 		}
-		in := &stream{Reader: f.Stdin, bytes: f.Size, anything: f.Format == raw}
+		in := &streamSource{Reader: f.Stdin, bytes: f.Size, anything: f.Format == raw}
 		return in, r.Waiting(ctx, "waiting for standard input", in.check)
 	}
 	if f.Size != 0 {
@@ -57,7 +57,7 @@ func Open(ctx context.Context, r progress.Reporter, f Input) (Source, error) {
 		return nil, errors.Join(block.Errorf(block.Invalid,
 			"%s is neither a file nor a block device; `-` reads standard input", path), in.Close())
 	}
-	look, err := lookAt(in, path)
+	look, err := inspect(in, path)
 	if err != nil {
 		return nil, errors.Join(err, in.Close())
 	}
@@ -68,7 +68,7 @@ func Open(ctx context.Context, r progress.Reporter, f Input) (Source, error) {
 	if err := errors.Join(err, in.Close()); err != nil {
 		return nil, err
 	}
-	var s *served
+	var s *qemuSource
 	err = r.Waiting(ctx, "opening "+path, func(ctx context.Context) (err error) {
 		s, err = openQEMU(ctx, look, format)
 		return err

@@ -11,7 +11,7 @@ import (
 func ToPipe(ctx context.Context, r Remote, from Source, out io.Writer) error {
 	defer r.Progress("")
 	buffer, report := make([]byte, pieceBytes), r.Meter("standard output")
-	var data extent
+	var data dataExtent
 	for off, size := int64(0), from.Size(); off < size; {
 		err := data.advance(ctx, from.Next, off, size)
 		p := zeros[:min(pieceBytes, max(0, data.from-off))]

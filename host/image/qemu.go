@@ -24,8 +24,8 @@ import (
 // qemuTime limits how long a QEMU program may take to start, which includes reading the image's metadata tables.
 const qemuTime = 30 * time.Second
 
-// served is a Source that reads an image through a qemu-nbd child process.
-type served struct {
+// qemuSource is a Source that reads an image through a qemu-nbd child process.
+type qemuSource struct {
 	path  string
 	conn  *client.Conn
 	bytes int64
@@ -35,8 +35,8 @@ type served struct {
 	said  bytes.Buffer
 }
 
-// description is a part of what `qemu-img info` prints.
-type description struct {
+// qemuInfo is a part of what `qemu-img info` prints.
+type qemuInfo struct {
 	Bytes     int64  `json:"virtual-size"`
 	Backing   string `json:"backing-filename"`
 	Encrypted bool   `json:"encrypted"`
@@ -51,7 +51,7 @@ type description struct {
 }
 
 // refers reports whether the image at path has data in other files.
-func (d *description) refers(path string) bool {
+func (d *qemuInfo) refers(path string) bool {
 	for _, e := range d.Specific.Data.Extents {
 		if e.File != path {
 			return true
@@ -76,7 +76,7 @@ func driver(path, format string) []string {
 }
 
 // describe asks qemu-img about an image.
-func describe(ctx context.Context, path, format string) (d description, err error) {
+func describe(ctx context.Context, path, format string) (d qemuInfo, err error) {
 	ctx, cancel := context.WithTimeout(ctx, qemuTime)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "qemu-img", append([]string{"info", "--output=json"}, driver(path, format)...)...)
@@ -92,12 +92,12 @@ func describe(ctx context.Context, path, format string) (d description, err erro
 	return d, nil
 }
 
-// checkWhole returns an error if an image is damaged or its end is missing. QEMU reads clusters that
+// checkIntact returns an error if an image is damaged or its end is missing. QEMU reads clusters that
 // lie beyond the end of a file as zeros.
-func checkWhole(ctx context.Context, path, format string, head []byte) error {
+func checkIntact(ctx context.Context, path, format string, head []byte) error {
 	const leaks, unsupported = 3, 63 // exit codes: only leaked clusters; QEMU cannot check this format
 	cmd := exec.CommandContext(ctx, "qemu-img", append([]string{"check", "-q"}, driver(path, format)...)...)
-	var said beginning // there may be a line for each cluster
+	var said prefixWriter // there may be a line for each cluster
 	cmd.Stderr = &said
 	err := cmd.Run()
 	var ended *exec.ExitError
@@ -127,10 +127,10 @@ func errEncrypted(path, format string) error {
 		path, format, textfmt.Quote(strings.ReplaceAll(path, ",", ",,")), textfmt.Quote(plain))
 }
 
-// beginning is an io.Writer that keeps only the first bytes written to it.
-type beginning []byte
+// prefixWriter is an io.Writer that keeps only the first bytes written to it.
+type prefixWriter []byte
 
-func (b *beginning) Write(p []byte) (int, error) {
+func (b *prefixWriter) Write(p []byte) (int, error) {
 	const most = 200
 	*b = append(*b, p[:min(len(p), most-len(*b))]...)
 	return len(p), nil
@@ -143,7 +143,7 @@ func reason(said *bytes.Buffer, err error) string {
 }
 
 // openQEMU serves an image to this process alone, on a socket in a folder of its own.
-func openQEMU(ctx context.Context, look shape, format string) (*served, error) {
+func openQEMU(ctx context.Context, look formatEvidence, format string) (*qemuSource, error) {
 	path, head := look.path, look.head
 	for _, program := range []string{"qemu-img", "qemu-nbd"} {
 		if _, err := exec.LookPath(program); err != nil {
@@ -173,14 +173,14 @@ func openQEMU(ctx context.Context, look shape, format string) (*served, error) {
 	if format == "vhd" && !bytes.HasPrefix(look.tail, []byte(vhdMark)) {
 		return nil, errDamaged(path, "it does not end like a VHD image")
 	}
-	if err := checkWhole(ctx, absolute, format, head); err != nil {
+	if err := checkIntact(ctx, absolute, format, head); err != nil {
 		return nil, err
 	}
 	lastPacked, err := checkEnd(ctx, absolute, format)
 	if err != nil {
 		return nil, cmp.Or(ctx.Err(), errDamaged(path, err.Error()))
 	}
-	s := &served{path: path, bytes: d.Bytes, ended: make(chan struct{})}
+	s := &qemuSource{path: path, bytes: d.Bytes, ended: make(chan struct{})}
 	if s.dir, err = os.MkdirTemp("", "firn-import-"); err != nil {
 		return nil, err
 	}
@@ -221,9 +221,9 @@ func openQEMU(ctx context.Context, look shape, format string) (*served, error) {
 }
 
 // Size implements Source.
-func (s *served) Size() int64 { return s.bytes }
+func (s *qemuSource) Size() int64 { return s.bytes }
 
-func (s *served) Close() error {
+func (s *qemuSource) Close() error {
 	if s.conn != nil {
 		s.conn.Abort()
 	}
@@ -233,12 +233,12 @@ func (s *served) Close() error {
 }
 
 // Next implements Source.
-func (s *served) Next(ctx context.Context, off int64) (from, to int64, err error) {
+func (s *qemuSource) Next(ctx context.Context, off int64) (from, to int64, err error) {
 	return Export{s.conn}.Next(ctx, off, s.bytes)
 }
 
 // Load implements Source.
-func (s *served) Load(ctx context.Context, p []byte, off int64) error {
+func (s *qemuSource) Load(ctx context.Context, p []byte, off int64) error {
 	err := Export{s.conn}.Read(ctx, p, off)
 	if errors.Is(err, wire.EIO) || errors.Is(err, wire.EINVAL) {
 		return errDamaged(s.path, fmt.Sprintf("QEMU cannot read it at byte %d of the disk", off))

@@ -101,12 +101,12 @@ func (e Export) held(ctx context.Context, off int64) (from, to int64, err error)
 // errDiffers is the error of a write to a finished volume.
 var errDiffers = errors.New("the volume differs from the image")
 
-// finished is a volume whose data are complete and durable. It can only be compared.
-type finished struct{ Export }
+// finishedVolume is a volume whose data are complete and durable. It can only be compared.
+type finishedVolume struct{ Export }
 
-func (finished) write(context.Context, []byte, int64) error { return errDiffers }
+func (finishedVolume) write(context.Context, []byte, int64) error { return errDiffers }
 
-func (finished) sync(context.Context) error { return nil }
+func (finishedVolume) sync(context.Context) error { return nil }
 
 // Next returns the first range at or after off that may hold non-zero data. If there is none, it returns an
 // empty range at size.

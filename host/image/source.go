@@ -24,10 +24,10 @@ type Source interface {
 	Close() error
 }
 
-// lookAt reads the parts of a file that are needed to detect its format.
-func lookAt(in *os.File, path string) (shape, error) {
+// inspect reads the parts of a file that are needed to detect its format.
+func inspect(in *os.File, path string) (formatEvidence, error) {
 	st, err := in.Stat()
-	s := shape{path: path, device: err == nil && !st.Mode().IsRegular()}
+	s := formatEvidence{path: path, device: err == nil && !st.Mode().IsRegular()}
 	var size int64
 	if err == nil {
 		size, err = in.Seek(0, io.SeekEnd)
@@ -46,8 +46,8 @@ func lookAt(in *os.File, path string) (shape, error) {
 	return s, nil
 }
 
-// file is a raw image, or a block device.
-type file struct {
+// fileSource is a raw image, or a block device.
+type fileSource struct {
 	*os.File
 	bytes int64
 }
@@ -58,14 +58,14 @@ func OpenRaw(f *os.File) (Source, error) {
 	if err != nil {
 		return nil, block.Wrap(block.Invalid, err, "size of %s", f.Name())
 	}
-	return &file{f, n}, nil
+	return &fileSource{f, n}, nil
 }
 
 // Size implements Source.
-func (f *file) Size() int64 { return f.bytes }
+func (f *fileSource) Size() int64 { return f.bytes }
 
 // Next implements Source.
-func (f *file) Next(_ context.Context, off int64) (from, to int64, err error) {
+func (f *fileSource) Next(_ context.Context, off int64) (from, to int64, err error) {
 	from, err = f.Seek(off, unix.SEEK_DATA)
 	if errors.Is(err, unix.ENXIO) { // only a hole is left
 		return f.bytes, f.bytes, nil
@@ -80,7 +80,7 @@ func (f *file) Next(_ context.Context, off int64) (from, to int64, err error) {
 }
 
 // Load implements Source.
-func (f *file) Load(_ context.Context, p []byte, off int64) error {
+func (f *fileSource) Load(_ context.Context, p []byte, off int64) error {
 	if _, err := f.ReadAt(p, off); errors.Is(err, io.EOF) {
 		return block.Errorf(block.Invalid, "%s became shorter while it was read", f.Name())
 	} else if err != nil {
@@ -89,8 +89,8 @@ func (f *file) Load(_ context.Context, p []byte, off int64) error {
 	return nil
 }
 
-// stream is a raw image of known length on standard input.
-type stream struct {
+// streamSource is a raw image of known length on standard input.
+type streamSource struct {
 	io.Reader
 	bytes, at int64
 	// anything is true if the user declared the input to be raw, so the format checks are skipped.
@@ -98,7 +98,7 @@ type stream struct {
 }
 
 // check reads the start of the stream, and returns an error if it shows that the input is not a raw disk.
-func (s *stream) check(ctx context.Context) error {
+func (s *streamSource) check(ctx context.Context) error {
 	if s.anything {
 		return nil
 	}
@@ -114,17 +114,17 @@ func (s *stream) check(ctx context.Context) error {
 }
 
 // Size implements Source.
-func (s *stream) Size() int64 { return s.bytes }
+func (s *streamSource) Size() int64 { return s.bytes }
 
-func (s *stream) Close() error { return nil }
+func (s *streamSource) Close() error { return nil }
 
 // Next implements Source.
-func (s *stream) Next(_ context.Context, off int64) (from, to int64, err error) {
+func (s *streamSource) Next(_ context.Context, off int64) (from, to int64, err error) {
 	return off, s.bytes, nil
 }
 
 // Load implements Source.
-func (s *stream) Load(ctx context.Context, p []byte, _ int64) error {
+func (s *streamSource) Load(ctx context.Context, p []byte, _ int64) error {
 	return within(ctx, func() error { return s.fill(p) })
 }
 
@@ -143,7 +143,7 @@ func within(ctx context.Context, fn func() error) error {
 
 // fill reads the next len(p) bytes. It returns an error if the stream is shorter than expected: when a
 // program in a pipe fails, its output just ends, and the volume would otherwise seem complete.
-func (s *stream) fill(p []byte) error {
+func (s *streamSource) fill(p []byte) error {
 	n, err := io.ReadFull(s.Reader, p)
 	s.at += int64(n)
 	switch {

@@ -25,12 +25,12 @@ const (
 // .snapshots are missing.
 type announcer struct {
 	log   *slog.Logger
-	front *front
+	proxy *serverProxy
 	api   remote.Cluster
 	// addr is where hosts reach this server.
 	addr string
-	// answers holds the cluster's latest answer, until the goroutine that maintains .snapshots receives it.
-	answers chan *api.ReportFileServerResponse
+	// responses holds the cluster's latest answer, until the goroutine that maintains .snapshots receives it.
+	responses chan *api.ReportFileServerResponse
 
 	// volume is the name of the volume. held is the volume's id while this server serves it. Reports use the id if
 	// it is set, since the volume may be renamed meanwhile.
@@ -87,11 +87,11 @@ func (a *announcer) leave(ctx context.Context) {
 }
 
 func (a *announcer) state() *api.FileServer {
-	r, run := a.front.now(true)
+	r, run := a.proxy.now(true)
 	a.held = r.ID
-	s := &api.FileServer{Addr: a.addr, Host: r.Host, Role: r.Role, Problem: r.Problem, Tenure: r.Tenure,
+	s := &api.FileServer{Addr: a.addr, Host: r.Host, Role: r.Role, Problem: r.Problem, Tenure: r.AttachEpoch,
 		SizeBytes: r.SizeBytes, FreeBytes: r.FreeBytes, Hosts: uint32(len(r.Hosts))}
-	received, sent, seconds := a.front.received.Load(), a.front.sent.Load(), max(1, time.Since(a.at).Seconds())
+	received, sent, seconds := a.proxy.received.Load(), a.proxy.sent.Load(), max(1, time.Since(a.at).Seconds())
 	if run != nil {
 		s.OpenFiles = uint32(run.openFiles())
 		s.ReceivedRate, s.SentRate = int64(float64(received-a.received)/seconds), int64(float64(sent-a.sent)/seconds)
@@ -117,12 +117,12 @@ func (a *announcer) report(ctx context.Context, s *api.FileServer) error {
 	good := a.apis[0]
 	others := slices.DeleteFunc(append(answer.ApiAddrs, ""), func(addr string) bool { return addr == good })
 	a.apis = append([]string{good}, others...)
-	a.front.update(func(r *report) { r.Peers = addrsOf(answer.FileSystem) })
+	a.proxy.update(func(r *serverReport) { r.Peers = addrsOf(answer.FileSystem) })
 	select {
-	case <-a.answers:
+	case <-a.responses:
 	default:
 	}
-	a.answers <- answer
+	a.responses <- answer
 	return nil
 }
 

@@ -25,9 +25,9 @@ const (
 	maxClients = 8191
 )
 
-// clients lists the NFS clients that may hold locks. After a failover, the kernel lets only these clients reclaim
-// locks, and grants no new locks until they have done so or the grace period is over.
-type clients struct {
+// lockClients lists the NFS clients that may hold locks. After a failover, the kernel lets only these
+// clients reclaim locks, and grants no new locks until they have done so or the grace period is over.
+type lockClients struct {
 	file *os.File
 	// ids has the id in each slot after the head, or "".
 	ids []string
@@ -41,7 +41,7 @@ type clients struct {
 
 // openClients opens the list in dir. volume is the UUID of the volume. A list that was written for another UUID is
 // reset, so a clone begins without clients.
-func openClients(dir, volume string) (*clients, error) {
+func openClients(dir, volume string) (*lockClients, error) {
 	path := filepath.Join(dir, "clients")
 	empty := make([]byte, (1+maxClients)*slotBytes)
 	copy(empty, clientsHead+volume)
@@ -57,7 +57,7 @@ func openClients(dir, volume string) (*clients, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &clients{file: f, ids: make([]string, maxClients), seen: map[string]bool{},
+	c := &lockClients{file: f, ids: make([]string, maxClients), seen: map[string]bool{},
 		mayForget: func() bool { return true }}
 	if len(text) != len(empty) || !bytes.Equal(text[:slotBytes], empty[:slotBytes]) {
 		// Write the header last, because it marks the rest of the file as valid.
@@ -77,14 +77,14 @@ func openClients(dir, volume string) (*clients, error) {
 }
 
 // write writes durably. On XFS, the fsync of a new file also makes its path durable.
-func (c *clients) write(p []byte, off int64) error {
+func (c *lockClients) write(p []byte, off int64) error {
 	if _, err := c.file.WriteAt(p, off); err != nil {
 		return err
 	}
 	return c.file.Sync()
 }
 
-func (c *clients) set(i int, id string) error {
+func (c *lockClients) set(i int, id string) error {
 	slot := make([]byte, slotBytes)
 	slot[0] = byte(copy(slot[1:], id))
 	c.ids[i] = id
@@ -105,9 +105,9 @@ const (
 	cldGetVersion = 5
 )
 
-// answer handles one message from the kernel, and returns the replies to send. The kernel waits for the last
+// respond handles one message from the kernel, and returns the replies to send. The kernel waits for the last
 // reply, so there are replies even if err is not nil. The list must not be used after an error.
-func (c *clients) answer(call [upcallBytes]byte) (replies [][upcallBytes]byte, err error) {
+func (c *lockClients) respond(call [upcallBytes]byte) (replies [][upcallBytes]byte, err error) {
 	reply := func(status unix.Errno) {
 		binary.NativeEndian.PutUint16(call[statusOffset:], uint16(-int16(status)))
 		replies = append(replies, call)

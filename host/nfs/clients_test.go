@@ -18,10 +18,10 @@ import (
 
 // upcall sends a message of the kernel. It returns the ids in the replies before the last one, and the
 // status of that.
-func upcall(c *clients, command byte, id string) (ids []string, status unix.Errno, err error) {
+func upcall(c *lockClients, command byte, id string) (ids []string, status unix.Errno, err error) {
 	call := [upcallBytes]byte{1, command}
 	binary.NativeEndian.PutUint16(call[bodyOffset:], uint16(copy(call[bodyOffset+2:], id)))
-	replies, err := c.answer(call)
+	replies, err := c.respond(call)
 	for _, r := range replies {
 		if status = unix.Errno(-int16(binary.NativeEndian.Uint16(r[statusOffset:]))); status == unix.EINPROGRESS {
 			ids = append(ids, string(r[bodyOffset+2:][:binary.NativeEndian.Uint16(r[bodyOffset:])]))
@@ -32,7 +32,7 @@ func upcall(c *clients, command byte, id string) (ids []string, status unix.Errn
 
 func TestWhoMayReclaim(t *testing.T) {
 	dir := t.TempDir()
-	var c *clients
+	var c *lockClients
 	restart := func(volume string, want ...string) {
 		t.Helper()
 		c = must(openClients(dir, volume))
@@ -62,7 +62,7 @@ func TestWhoMayReclaim(t *testing.T) {
 	restart("v", "c")
 
 	// During an outage, neither the end of the grace period nor that of a lease drops a client.
-	f := newFront(quiet, nil, "home", "a")
+	f := newProxy(quiet, nil, "home", "a")
 	ctx, end := context.WithCancelCause(t.Context())
 	c.mayForget = func() bool { return f.mayForget(ctx, end) }
 	f.changed(attach.Status{Live: 0})
@@ -108,7 +108,7 @@ func FuzzUpcall(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var call [upcallBytes]byte
 		copy(call[:], data)
-		replies, err := c.answer(call)
+		replies, err := c.respond(call)
 		if err != nil || [4]byte(replies[len(replies)-1][4:]) != [4]byte(call[4:]) {
 			t.Errorf("the last reply is not for this call: %v", err)
 		}

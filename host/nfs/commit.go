@@ -43,12 +43,12 @@ const (
 	callBufferBytes = 16 << 10
 )
 
-// committing is the connection of a client. Reads return its calls, with a COMMIT added where needed,
+// commitConn is the connection of a client. Reads return its calls, with a COMMIT added where needed,
 // and without those of other programs than NFS, which it refuses.
-type committing struct {
+type commitConn struct {
 	net.Conn
 	in  *bufio.Reader
-	out replies
+	out replyWriter
 	// changed holds the unread part of a call to which a COMMIT was added. left is the number of unread bytes in a
 	// fragment that is passed through unchanged.
 	changed []byte
@@ -57,13 +57,13 @@ type committing struct {
 	continued bool
 }
 
-func addCommits(client net.Conn) *committing {
-	return &committing{Conn: client, in: bufio.NewReaderSize(client, callBufferBytes), out: replies{client: client}}
+func addCommits(client net.Conn) *commitConn {
+	return &commitConn{Conn: client, in: bufio.NewReaderSize(client, callBufferBytes), out: replyWriter{client: client}}
 }
 
-func (c *committing) Write(p []byte) (int, error) { return c.out.Write(p) }
+func (c *commitConn) Write(p []byte) (int, error) { return c.out.Write(p) }
 
-func (c *committing) Read(p []byte) (int, error) {
+func (c *commitConn) Read(p []byte) (int, error) {
 	for len(c.changed) == 0 && c.left == 0 {
 		if err := c.nextFragment(); err != nil {
 			return 0, err
@@ -79,7 +79,7 @@ func (c *committing) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (c *committing) nextFragment() error {
+func (c *commitConn) nextFragment() error {
 	head, err := c.in.Peek(markBytes)
 	if err != nil {
 		return err
@@ -108,7 +108,7 @@ func (c *committing) nextFragment() error {
 // record needs no COMMIT. A record needs one if it is a COMPOUND that begins with SEQUENCE and PUTFH, as those of
 // Linux do, and its next operation may zero part of a block.
 func withCommit(record []byte) []byte {
-	r := xdr{rest: record}
+	r := xdrDecoder{rest: record}
 	r.skip(markBytes + 4) // and the id of the call
 	r.expect(rpcCall, rpcVersion, nfsProgram, nfsVersion, procCompound)
 	for range 2 { // credentials and verifier
@@ -134,7 +134,7 @@ func withCommit(record []byte) []byte {
 }
 
 // zeroes reports whether the next operation may zero a part of a block.
-func zeroes(r *xdr) bool {
+func zeroes(r *xdrDecoder) bool {
 	if op := r.word(); op != opSetattr {
 		return op == opDeallocate
 	}
@@ -147,19 +147,20 @@ func zeroes(r *xdr) bool {
 	return r.word()%xfsBlockBytes != 0
 }
 
-// xdr decodes XDR (RFC 4506). Once input is missing or not as expected, the field "failed" is set and stays set.
-type xdr struct {
+// xdrDecoder decodes XDR (RFC 4506). Once input is missing or not as expected, the field "failed" is
+// set and stays set.
+type xdrDecoder struct {
 	rest   []byte
 	failed bool
 }
 
-func (r *xdr) skip(n int64) {
+func (r *xdrDecoder) skip(n int64) {
 	if r.failed = r.failed || n > int64(len(r.rest)); !r.failed {
 		r.rest = r.rest[n:]
 	}
 }
 
-func (r *xdr) word() uint32 {
+func (r *xdrDecoder) word() uint32 {
 	at := r.rest
 	if r.skip(4); r.failed {
 		return 0
@@ -167,9 +168,9 @@ func (r *xdr) word() uint32 {
 	return binary.BigEndian.Uint32(at)
 }
 
-func (r *xdr) skipOpaque() { r.skip((int64(r.word()) + 3) &^ 3) }
+func (r *xdrDecoder) skipOpaque() { r.skip((int64(r.word()) + 3) &^ 3) }
 
-func (r *xdr) expect(words ...uint32) {
+func (r *xdrDecoder) expect(words ...uint32) {
 	for _, want := range words {
 		if r.word() != want {
 			r.failed = true

@@ -32,12 +32,12 @@ func TestOnlyOurFileSystemsAreMounted(t *testing.T) {
 }
 
 func TestServerAddresses(t *testing.T) {
-	s := servers{api: remote.Cluster{TLS: &certs.Mutual{}}, addrs: []string{"localhost", "::1", "[::1]", "127.0.0.1:7"}}
+	s := serverSet{api: remote.Cluster{TLS: &certs.Mutual{}}, addrs: []string{"localhost", "::1", "[::1]", "127.0.0.1:7"}}
 	if err := s.open(t.Context(), "home", 0); err != nil ||
 		!slices.Equal(s.addrs, []string{"localhost:7420", "[::1]:7420", "[::1]:7420", "127.0.0.1:7"}) {
 		t.Errorf("%q, %v", s.addrs, err)
 	}
-	s = servers{api: remote.Cluster{TLS: &certs.Mutual{}}, addrs: []string{"fs1"}}
+	s = serverSet{api: remote.Cluster{TLS: &certs.Mutual{}}, addrs: []string{"fs1"}}
 	if err := s.open(t.Context(), "home", 0); err == nil || !strings.Contains(err.Error(), "--insecure") {
 		t.Errorf("another machine without TLS: %v", err)
 	}
@@ -58,22 +58,22 @@ func TestFirstAPIs(t *testing.T) {
 
 // TestFolders: a server changes only folders at the top, and follows no link that a host has put there.
 func TestFolders(t *testing.T) {
-	r, outside := &run{top: t.TempDir()}, t.TempDir()
+	r, outside := &nfsdRun{top: t.TempDir()}, t.TempDir()
 	kept := filepath.Join(outside, "kept")
-	if err := errors.Join(os.Mkdir(kept, 0o700), os.Symlink(outside, r.top+"/link"), r.changeFolder(request{Make: "a"}),
-		r.changeFolder(request{Make: "a"}), os.Symlink(outside, r.top+"/a/link")); err != nil {
+	if err := errors.Join(os.Mkdir(kept, 0o700), os.Symlink(outside, r.top+"/link"), r.changeDir(controlRequest{Make: "a"}),
+		r.changeDir(controlRequest{Make: "a"}), os.Symlink(outside, r.top+"/a/link")); err != nil {
 		t.Fatal(err)
 	}
 	if mode := must(os.Stat(r.top + "/a")).Mode(); mode != os.ModeDir|0o777 {
 		t.Errorf("a new folder has the mode %v", mode)
 	}
-	for _, bad := range []request{{Make: "link"}, {Remove: "."}, {Remove: SnapshotFolder}, {Remove: "link/kept"}} {
-		if r.changeFolder(bad) == nil {
+	for _, bad := range []controlRequest{{Make: "link"}, {Remove: "."}, {Remove: SnapshotDir}, {Remove: "link/kept"}} {
+		if r.changeDir(bad) == nil {
 			t.Errorf("%+v is done", bad)
 		}
 	}
 	for _, name := range []string{"a", "a", "link"} {
-		if err := r.changeFolder(request{Remove: name}); err != nil {
+		if err := r.changeDir(controlRequest{Remove: name}); err != nil {
 			t.Error(err)
 		}
 	}

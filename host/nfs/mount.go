@@ -64,11 +64,11 @@ type MountOptions struct {
 	LogLevel string
 }
 
-// mounting is a mount, in its relay or in the process that starts the relay.
-type mounting struct {
+// mountOp is a mount, in its relay or in the process that starts the relay.
+type mountOp struct {
 	log              *slog.Logger
 	name, dir, level string
-	servers          servers
+	servers          serverSet
 	readOnly         bool
 	wait             time.Duration
 }
@@ -83,20 +83,20 @@ type Mounted struct {
 	Warnings []string `json:"warnings,omitzero"`
 }
 
-// outcome is what a background process tells the command that started it.
-type outcome struct {
+// startOutcome is what a background process tells the command that started it.
+type startOutcome struct {
 	View  Mounted
 	Error string
 	Kind  block.Kind
 }
 
 func newMounting(ctx context.Context, cluster remote.Cluster, o MountOptions,
-	waits progress.Reporter) (m *mounting, err error) {
+	waits progress.Reporter) (m *mountOp, err error) {
 	if err := cmp.Or(CheckName(o.Name), needRoot("mount")); err != nil {
 		return nil, err
 	}
-	m = &mounting{name: o.Name, level: o.LogLevel, readOnly: o.ReadOnly, wait: o.Wait,
-		servers: servers{api: cluster, addrs: slices.Clone(o.Servers), useAPI: o.UseAPI, waits: waits}}
+	m = &mountOp{name: o.Name, level: o.LogLevel, readOnly: o.ReadOnly, wait: o.Wait,
+		servers: serverSet{api: cluster, addrs: slices.Clone(o.Servers), useAPI: o.UseAPI, waits: waits}}
 	if m.dir, err = resolve(o.Dir); err != nil {
 		return nil, err
 	}
@@ -129,16 +129,16 @@ func Relay(ctx context.Context, cluster remote.Cluster, o MountOptions, waits pr
 	}
 	// Report only once: the parent stops reading after the first outcome, so a second write would raise SIGPIPE.
 	var once sync.Once
-	report := func(o outcome) { once.Do(func() { _ = json.NewEncoder(os.Stdout).Encode(o) }) }
-	err = m.keep(ctx, func(v Mounted) error { report(outcome{View: v}); return nil })
+	report := func(o startOutcome) { once.Do(func() { _ = json.NewEncoder(os.Stdout).Encode(o) }) }
+	err = m.keep(ctx, func(v Mounted) error { report(startOutcome{View: v}); return nil })
 	if err != nil {
-		report(outcome{Error: err.Error(), Kind: block.KindOf(err)})
+		report(startOutcome{Error: err.Error(), Kind: block.KindOf(err)})
 	}
 	return err
 }
 
 // background starts this program again as the relay, and waits until the file system is mounted.
-func (m *mounting) background(ctx context.Context, waits progress.Reporter,
+func (m *mountOp) background(ctx context.Context, waits progress.Reporter,
 	started func(pid int)) (v Mounted, err error) {
 	t := m.servers.api.TLS
 	args := []string{"fs", "mount", m.name, m.dir, "--foreground", "--read-only=" + strconv.FormatBool(m.readOnly),
@@ -178,7 +178,7 @@ func (m *mounting) background(ctx context.Context, waits progress.Reporter,
 	defer out.Close()
 	defer cmd.Process.Release()
 	started(cmd.Process.Pid)
-	var o outcome
+	var o startOutcome
 	err = waits.Waiting(ctx, "mounting "+m.name, func(ctx context.Context) error {
 		defer context.AfterFunc(ctx, func() { cmd.Process.Signal(syscall.SIGTERM) })()
 		return json.NewDecoder(out).Decode(&o)
@@ -196,7 +196,7 @@ func (m *mounting) background(ctx context.Context, waits progress.Reporter,
 
 // keep mounts the file system, or takes over a mount whose relay has died. It then runs the relay until the kernel
 // no longer needs it. When ctx ends, keep unmounts the file system.
-func (m *mounting) keep(ctx context.Context, ready func(Mounted) error) error {
+func (m *mountOp) keep(ctx context.Context, ready func(Mounted) error) error {
 	if err := cmp.Or(needModule("nfsv4", "nfs4"), checkReservedPorts()); err != nil {
 		return err
 	}
@@ -273,7 +273,7 @@ func (m *mounting) keep(ctx context.Context, ready func(Mounted) error) error {
 // candidates are the same each time, and those that the kernel still uses come first. They are derived from the
 // volume's UUID, not its name. Otherwise programs left over from an old mount could write into a backup that was
 // restored under the same name.
-func (m *mounting) relayAddrs(volume string) []netip.Addr {
+func (m *mountOp) relayAddrs(volume string) []netip.Addr {
 	var used, others []netip.Addr
 	for i := range maxRelays {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%d %s %t %s", i, volume, m.readOnly, m.dir))
@@ -288,7 +288,7 @@ func (m *mounting) relayAddrs(volume string) []netip.Addr {
 
 // unmountIdle unmounts the file system once no program uses it. It avoids a lazy unmount (MNT_DETACH): if this
 // process were killed after one, no new relay could find the mount, and what programs have written would be lost.
-func (m *mounting) unmountIdle(ctx context.Context, ip netip.Addr) {
+func (m *mountOp) unmountIdle(ctx context.Context, ip netip.Addr) {
 	for told := false; ; told = true {
 		if _, at, err := mountedAt(m.dir); err != nil || at != ip {
 			return
@@ -322,12 +322,12 @@ func fromKernel(addr net.Addr) bool {
 }
 
 // find waits until a machine serves the file system, and passes that server's address to the relay r.
-func (m *mounting) find(ctx context.Context, r *relay) (warnings []string, err error) {
+func (m *mountOp) find(ctx context.Context, r *relay) (warnings []string, err error) {
 	if st, err := os.Stat(m.dir); err != nil || !st.IsDir() {
 		return nil, block.Errorf(block.Invalid, "%s is not a folder", m.dir)
 	}
 	for end := time.Now().Add(m.wait); ; {
-		v := m.servers.survey(ctx, m.name, request{})
+		v := m.servers.survey(ctx, m.name, controlRequest{})
 		if v.Server != "" {
 			r.learn(v.Server, v.best)
 			return v.Warnings, nil
@@ -343,7 +343,7 @@ func (m *mounting) find(ctx context.Context, r *relay) (warnings []string, err e
 // name, and the kernel would send two mounts with the same client name through the same relay. So each mount is
 // made under a unique host name. If the kernel still has an NFS client for ip, the mount joins that client
 // instead.
-func (m *mounting) mount(host string, ip netip.Addr) error {
+func (m *mountOp) mount(host string, ip netip.Addr) error {
 	t, err := newThread(fmt.Sprintf("%.40s-%016x", host, daemon.RandomNumber()), 0)
 	if err != nil {
 		return err
@@ -366,7 +366,7 @@ func (m *mounting) mount(host string, ip netip.Addr) error {
 // raiseReadahead lets the mount read ahead by at least one whole request. With the kernel's default, a program
 // that reads a large file waits for a round trip every 128 KiB. Much more would slow down mapped files, because
 // each page fault reads that amount. It does not touch the file system, which may hang.
-func (m *mounting) raiseReadahead(ip netip.Addr) {
+func (m *mountOp) raiseReadahead(ip netip.Addr) {
 	const wantKiB = nfsBlockBytes >> 10
 	top, _ := topMount(m.dir)
 	if _, at := ownerOf(top); at != ip {
@@ -376,7 +376,7 @@ func (m *mounting) raiseReadahead(ip netip.Addr) {
 	if kib, ok := readNumber(path); ok && kib >= wantKiB {
 		return
 	}
-	if err := tell(path, wantKiB); err != nil {
+	if err := notify(path, wantKiB); err != nil {
 		m.log.Warn("cannot raise the mount's readahead, so large files are read more slowly", "err", err)
 	}
 }

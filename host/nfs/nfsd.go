@@ -47,16 +47,16 @@ const (
 	caches = "/proc/thread-self/net/rpc/"
 )
 
-// thread is a thread with namespaces of its own.
-type thread struct {
+// namespaceThread is a thread with namespaces of its own.
+type namespaceThread struct {
 	calls chan func()
 	over  chan struct{} // closed by close
 	ended sync.WaitGroup
 }
 
 // newThread starts a thread with its own host name, and with the further namespaces in flags.
-func newThread(host string, flags int) (*thread, error) {
-	t := &thread{calls: make(chan func()), over: make(chan struct{})}
+func newThread(host string, flags int) (*namespaceThread, error) {
+	t := &namespaceThread{calls: make(chan func()), over: make(chan struct{})}
 	t.ended.Go(t.run)
 	err := t.do(func() error {
 		if err := unix.Unshare(unix.CLONE_NEWUTS | flags); err != nil {
@@ -71,7 +71,7 @@ func newThread(host string, flags int) (*thread, error) {
 	return t, nil
 }
 
-func (t *thread) run() {
+func (t *namespaceThread) run() {
 	runtime.LockOSThread() // for good, so that the thread ends with this goroutine
 	if unix.Gettid() == unix.Getpid() {
 		// The main thread never ends, so it would keep the namespaces alive. Keep it locked, which forces the
@@ -92,7 +92,7 @@ func (t *thread) run() {
 	}
 }
 
-func (t *thread) do(call func() error) error {
+func (t *namespaceThread) do(call func() error) error {
 	done := make(chan error, 1)
 	select {
 	case t.calls <- func() { done <- call() }:
@@ -102,7 +102,7 @@ func (t *thread) do(call func() error) error {
 	}
 }
 
-func (t *thread) close() {
+func (t *namespaceThread) close() {
 	close(t.over)
 	t.ended.Wait()
 }
@@ -110,9 +110,9 @@ func (t *thread) close() {
 // nfsd is an instance of the kernel's NFS server. It needs none of the usual daemons: its exports are written
 // straight into the kernel's caches, and the track method maintains its list of clients.
 type nfsd struct {
-	place  place
-	thread *thread
-	list   *clients
+	mountDir mountDir
+	thread   *namespaceThread
+	list     *lockClients
 
 	stopTracking context.CancelFunc
 	tracking     sync.WaitGroup
@@ -121,8 +121,8 @@ type nfsd struct {
 }
 
 // startNFS exports the file system that is mounted in p. volume is the volume's UUID. If the list of clients cannot
-// be updated, fail is called before the kernel is told of the error. For mayForget, see clients.mayForget.
-func startNFS(p place, volume string, fail func(error), mayForget func() bool) (*nfsd, error) {
+// be updated, fail is called before the kernel is told of the error. For mayForget, see lockClients.mayForget.
+func startNFS(p mountDir, volume string, fail func(error), mayForget func() bool) (*nfsd, error) {
 	list, err := openClients(p.state(), volume)
 	if err != nil {
 		return nil, fmt.Errorf("open the list of clients: %w", err)
@@ -134,14 +134,14 @@ func startNFS(p place, volume string, fail func(error), mayForget func() bool) (
 		return nil, errors.Join(err, list.file.Close())
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	n := &nfsd{place: p, thread: t, list: list, stopTracking: cancel}
+	n := &nfsd{mountDir: p, thread: t, list: list, stopTracking: cancel}
 	if err = t.do(n.configure); err == nil {
 		n.tracking.Go(func() {
 			if err := n.track(ctx, fail); ctx.Err() == nil {
 				fail(fmt.Errorf("keep the list of clients: %w", err))
 			}
 		})
-		err = t.do(func() error { return tell(p.control("threads"), nfsThreads) })
+		err = t.do(func() error { return notify(p.control("threads"), nfsThreads) })
 	}
 	if err == nil && !n.tracked.Load() {
 		err = errors.New("the kernel has not asked for the list of clients, so locks would be lost")
@@ -152,8 +152,8 @@ func startNFS(p place, volume string, fail func(error), mayForget func() bool) (
 	return n, nil
 }
 
-// tell writes a line to a file of the kernel.
-func tell(path string, line any) error {
+// notify writes a line to a file of the kernel.
+func notify(path string, line any) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
@@ -165,7 +165,7 @@ func tell(path string, line any) error {
 // configure mounts the NFS server's control files, and sets its options, socket and root export. It must run in the
 // server's namespace.
 func (n *nfsd) configure() error {
-	p := n.place
+	p := n.mountDir
 	if err := loopbackUp(); err != nil {
 		return fmt.Errorf("bring up loopback: %w", err)
 	}
@@ -189,7 +189,7 @@ func (n *nfsd) configure() error {
 	defer socket.Close()
 	// Up to Linux 6.13, the server otherwise closes its oldest connection beyond (threads + 3) * 20. Later
 	// kernels have neither that limit nor this file.
-	if err := tell(p.control("max_connections"), maxConnections); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := notify(p.control("max_connections"), maxConnections); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	for _, setting := range []struct {
@@ -203,7 +203,7 @@ func (n *nfsd) configure() error {
 		{cache("auth.unix.ip"), fmt.Sprintf("nfsd 127.0.0.1 %d firn", never())},
 		{p.control("portlist"), socket.Fd()},
 	} {
-		if err := tell(setting.path, setting.line); err != nil {
+		if err := notify(setting.path, setting.line); err != nil {
 			return err
 		}
 	}
@@ -226,8 +226,8 @@ func never() int64 {
 // do not depend on the device.
 func addExport(path string, fsid uint32, flags int) error {
 	return errors.Join(
-		tell(cache("nfsd.export"), fmt.Sprintf(`firn \x%x %d %d 65534 65534 %d`, path, never(), flags, fsid)),
-		tell(cache("nfsd.fh"), fmt.Sprintf(`%s %d \x%x`, handleKey(fsid), never(), path)))
+		notify(cache("nfsd.export"), fmt.Sprintf(`firn \x%x %d %d 65534 65534 %d`, path, never(), flags, fsid)),
+		notify(cache("nfsd.fh"), fmt.Sprintf(`%s %d \x%x`, handleKey(fsid), never(), path)))
 }
 
 func handleKey(fsid uint32) string {
@@ -246,7 +246,7 @@ const staleTime = 24 * time.Hour
 // unexport makes the handles of an export stale. The kernel lets go of the mount within a minute.
 func (n *nfsd) unexport(path string, fsid uint32) error {
 	return n.thread.do(func() error {
-		err := tell(cache("nfsd.export"), fmt.Sprintf(`firn \x%x %d`, path, time.Now().Unix()))
+		err := notify(cache("nfsd.export"), fmt.Sprintf(`firn \x%x %d`, path, time.Now().Unix()))
 		if errors.Is(err, fs.ErrNotExist) { // it was never mounted
 			err = nil
 		}
@@ -255,7 +255,7 @@ func (n *nfsd) unexport(path string, fsid uint32) error {
 }
 
 func refuseHandles(key string) error {
-	return tell(cache("nfsd.fh"), fmt.Sprintf("%s %d", key, time.Now().Add(staleTime).Unix()))
+	return notify(cache("nfsd.fh"), fmt.Sprintf("%s %d", key, time.Now().Add(staleTime).Unix()))
 }
 
 // maxQuestionBytes limits how much of the kernel's pending file handle lookups one call of refuseOthers reads.
@@ -302,7 +302,7 @@ func loopbackUp() error {
 func (n *nfsd) track(ctx context.Context, fail func(error)) error {
 	var pipe *os.File
 	if err := daemon.AwaitReady(ctx, func(context.Context) (err error) {
-		pipe, err = os.OpenFile(filepath.Join(n.place.pipes(), "nfsd/cld"), os.O_RDWR, 0)
+		pipe, err = os.OpenFile(filepath.Join(n.mountDir.pipes(), "nfsd/cld"), os.O_RDWR, 0)
 		return err
 	}); err != nil {
 		return err
@@ -324,7 +324,7 @@ func (n *nfsd) track(ctx context.Context, fail func(error)) error {
 		if err = errors.Join(err, readErr); err != nil {
 			return err
 		}
-		replies, err := n.list.answer(call)
+		replies, err := n.list.respond(call)
 		if err != nil {
 			fail(fmt.Errorf("write the list of clients: %w", err))
 		}
@@ -349,7 +349,7 @@ func (n *nfsd) dial() (conn net.Conn, err error) {
 
 // openFiles counts the files that clients have open, once for each client and user.
 func (n *nfsd) openFiles() (count int) {
-	paths, _ := filepath.Glob(n.place.control("clients/*/states")) // only a bad pattern fails
+	paths, _ := filepath.Glob(n.mountDir.control("clients/*/states")) // only a bad pattern fails
 	for _, path := range paths {
 		text, _ := os.ReadFile(path) // the client may have left
 		count += bytes.Count(text, []byte("{ type: open,"))
@@ -359,12 +359,12 @@ func (n *nfsd) openFiles() (count int) {
 
 // stop stops the NFS server. It waits for the requests in flight, so it blocks while the device does not answer.
 func (n *nfsd) stop() error {
-	err := errors.Join(n.place.stopThreads(), n.thread.do(func() error {
+	err := errors.Join(n.mountDir.stopThreads(), n.thread.do(func() error {
 		// If the server never ran, its export would keep the file system mounted.
-		return errors.Join(tell(caches+"nfsd.fh/flush", 1), tell(caches+"nfsd.export/flush", 1))
+		return errors.Join(notify(caches+"nfsd.fh/flush", 1), notify(caches+"nfsd.export/flush", 1))
 	}))
 	n.stopTracking()
 	n.tracking.Wait()
 	n.thread.close()
-	return errors.Join(err, n.list.file.Close(), unmount(n.place.pipes()), unmount(n.place.control("")))
+	return errors.Join(err, n.list.file.Close(), unmount(n.mountDir.pipes()), unmount(n.mountDir.control("")))
 }

@@ -15,10 +15,10 @@ const (
 	maxOverlayBytes = 4 << 30
 )
 
-// overlay is an nbd.Backend that makes a snapshot appear writable. XFS must replay its log before a snapshot shows
-// all acknowledged writes. What the replay writes goes to an unlinked temporary file, and never reaches the
-// cluster.
-type overlay struct {
+// writableOverlay is an nbd.Backend that makes a snapshot appear writable. XFS must replay its log
+// before a snapshot shows all acknowledged writes. What the replay writes goes to an unlinked temporary
+// file, and never reaches the cluster.
+type writableOverlay struct {
 	bytes int64
 	// below is the function that reads from the underlying snapshot.
 	below func(p []byte, off int64) error
@@ -29,7 +29,7 @@ type overlay struct {
 	written map[int64]int64
 }
 
-func newOverlay(bytes int64, below func(p []byte, off int64) error) (*overlay, error) {
+func newOverlay(bytes int64, below func(p []byte, off int64) error) (*writableOverlay, error) {
 	f, err := os.CreateTemp("", "firn-fs-")
 	if err != nil {
 		return nil, err
@@ -37,14 +37,14 @@ func newOverlay(bytes int64, below func(p []byte, off int64) error) (*overlay, e
 	if err := os.Remove(f.Name()); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	return &overlay{bytes: bytes, below: below, file: f, written: map[int64]int64{}}, nil
+	return &writableOverlay{bytes: bytes, below: below, file: f, written: map[int64]int64{}}, nil
 }
 
-func (o *overlay) Size() (int64, error) { return o.bytes, nil }
-func (o *overlay) Sync() error          { return nil }
+func (o *writableOverlay) Size() (int64, error) { return o.bytes, nil }
+func (o *writableOverlay) Sync() error          { return nil }
 
 // eachBlock calls do for each block of p, with the lock held.
-func (o *overlay) eachBlock(p []byte, off int64, do func(p []byte, off int64) error) (int, error) {
+func (o *writableOverlay) eachBlock(p []byte, off int64, do func(p []byte, off int64) error) (int, error) {
 	if off%overlayBlock != 0 || len(p)%overlayBlock != 0 {
 		return 0, block.Errorf(block.Invalid, "%d bytes at %d are not whole blocks", len(p), off)
 	}
@@ -58,7 +58,7 @@ func (o *overlay) eachBlock(p []byte, off int64, do func(p []byte, off int64) er
 	return len(p), nil
 }
 
-func (o *overlay) ReadAt(p []byte, off int64) (int, error) {
+func (o *writableOverlay) ReadAt(p []byte, off int64) (int, error) {
 	if err := o.below(p, off); err != nil {
 		return 0, err
 	}
@@ -70,7 +70,7 @@ func (o *overlay) ReadAt(p []byte, off int64) (int, error) {
 	})
 }
 
-func (o *overlay) WriteAt(p []byte, off int64) (int, error) {
+func (o *writableOverlay) WriteAt(p []byte, off int64) (int, error) {
 	return o.eachBlock(p, off, func(p []byte, off int64) error {
 		at, ok := o.written[off]
 		if !ok {

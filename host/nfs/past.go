@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	// SnapshotFolder is where hosts find the snapshots, at the top of the file system.
-	SnapshotFolder = ".snapshots"
+	// SnapshotDir is where hosts find the snapshots, at the top of the file system.
+	SnapshotDir = ".snapshots"
 	// pastID is the fsid of that folder. The file system has 0, and snapshots have firstSnapshotID or
 	// more. File handles hold these numbers, so all servers must choose the same.
 	pastID          = 1
@@ -37,47 +37,47 @@ const (
 	parallelReads = 8
 )
 
-// past exposes the snapshots of a volume in SnapshotFolder, read-only, during one run of the NFS server. That
-// folder is a tmpfs, and each snapshot is an export of its own below it:
+// snapshotMounts exposes the snapshots of a volume in SnapshotDir, read-only, during one run of the NFS
+// server. That folder is a tmpfs, and each snapshot is an export of its own below it:
 //
 //	nfsd ── XFS ── nbd ── overlay ── reader ── gateway
 //	(kernel)              (this process)
 //
 // One goroutine calls its methods.
-type past struct {
-	log   *slog.Logger
-	place place
-	nfs   *nfsd
+type snapshotMounts struct {
+	log      *slog.Logger
+	mountDir mountDir
+	nfs      *nfsd
 	// volume is the id of the volume that is served.
 	volume   string
-	gateways *gateways
+	gateways *snapshotOpener
 
-	shown  map[string]*shown    // by the snapshot's id
-	failed map[string]time.Time // when the mount last failed, by the snapshot's id
+	shown  map[string]*mountedSnapshot // by the snapshot's id
+	failed map[string]time.Time        // when the mount last failed, by the snapshot's id
 }
 
-// shown is a snapshot that is mounted, or was about to be.
-type shown struct {
+// mountedSnapshot is a snapshot that is mounted, or was about to be.
+type mountedSnapshot struct {
 	path string
 	fsid uint32
 	// stop ends the tasks that serve its device.
 	stop    context.CancelFunc
 	tasks   sync.WaitGroup
-	overlay *overlay
+	overlay *writableOverlay
 }
 
-func (s *shown) note() string { return fmt.Sprintf("%s.%d", deviceNote, s.fsid) }
+func (s *mountedSnapshot) note() string { return fmt.Sprintf("%s.%d", deviceNote, s.fsid) }
 
-func (p *past) top() string { return filepath.Join(p.place.data(), SnapshotFolder) }
+func (p *snapshotMounts) top() string { return filepath.Join(p.mountDir.data(), SnapshotDir) }
 
-// open mounts an empty tmpfs on SnapshotFolder. It must be called before any host connects, because a host could
+// open mounts an empty tmpfs on SnapshotDir. It must be called before any host connects, because a host could
 // replace the folder with a symbolic link.
-func (p *past) open() error {
-	p.shown, p.failed = map[string]*shown{}, map[string]time.Time{}
+func (p *snapshotMounts) open() error {
+	p.shown, p.failed = map[string]*mountedSnapshot{}, map[string]time.Time{}
 	if st, err := os.Lstat(p.top()); err == nil {
 		names, _ := os.ReadDir(p.top()) // if that fails, so does the mount
 		if !st.IsDir() || len(names) > 0 {
-			return block.Errorf(block.Exists, "%s is in the way: rename it, and restart this server", SnapshotFolder)
+			return block.Errorf(block.Exists, "%s is in the way: rename it, and restart this server", SnapshotDir)
 		}
 	}
 	if err := mount("firn", p.top(), "tmpfs", 0, "mode=755,size=1m"); err != nil {
@@ -91,7 +91,7 @@ func (p *past) open() error {
 
 // follow keeps the mounted snapshots in step with the snapshot list in each of the gateway's answers. When ctx
 // ends, it unmounts everything.
-func (p *past) follow(ctx context.Context, answers <-chan *api.ReportFileServerResponse) {
+func (p *snapshotMounts) follow(ctx context.Context, answers <-chan *api.ReportFileServerResponse) {
 	for ctx.Err() == nil {
 		select {
 		case answer := <-answers:
@@ -107,7 +107,7 @@ func (p *past) follow(ctx context.Context, answers <-chan *api.ReportFileServerR
 	}
 }
 
-func (p *past) match(ctx context.Context, list []*api.Snapshot) {
+func (p *snapshotMounts) match(ctx context.Context, list []*api.Snapshot) {
 	for id, s := range p.shown {
 		if !slices.ContainsFunc(list, func(one *api.Snapshot) bool { return one.Id == id }) {
 			p.hide(s)
@@ -152,11 +152,11 @@ func fsidOf(one *api.Snapshot) uint32 {
 // other snapshots are waiting for their turn.
 const showTime = 2 * time.Minute
 
-func (p *past) show(ctx context.Context, one *api.Snapshot) (err error) {
+func (p *snapshotMounts) show(ctx context.Context, one *api.Snapshot) (err error) {
 	if err := meta.CheckSnapshotName(one.Name); err != nil { // the name becomes part of a path
 		return err
 	}
-	s := &shown{path: filepath.Join(p.top(), one.Name), fsid: fsidOf(one)}
+	s := &mountedSnapshot{path: filepath.Join(p.top(), one.Name), fsid: fsidOf(one)}
 	for _, other := range p.shown {
 		if other.fsid == s.fsid {
 			return block.Errorf(block.Exists, "its id begins like that of %s", other.path)
@@ -173,12 +173,12 @@ func (p *past) show(ctx context.Context, one *api.Snapshot) (err error) {
 	if err != nil {
 		return err
 	}
-	// Hosts see only the snapshot's dataFolder, just as in the live file system.
-	whole := p.place.staging()
+	// Hosts see only the snapshot's dataDir, just as in the live file system.
+	whole := p.mountDir.staging()
 	if err := mount(device, whole, "xfs", unix.MS_RDONLY, "nouuid"); err != nil {
 		return err
 	}
-	data := filepath.Join(whole, dataFolder)
+	data := filepath.Join(whole, dataDir)
 	if _, err = os.Stat(data); errors.Is(err, fs.ErrNotExist) { // the snapshot predates the first server
 		err = errors.Join(os.Mkdir(s.path, 0o755), os.Chmod(s.path, 0o755)) // whatever the umask is
 	} else if err = mount(data, s.path, "", unix.MS_BIND, ""); err == nil {
@@ -193,14 +193,14 @@ func (p *past) show(ctx context.Context, one *api.Snapshot) (err error) {
 
 // attach puts an overlay on a snapshot, and serves the result as an NBD device until ctx ends. It returns the
 // device's path.
-func (p *past) attach(ctx context.Context, s *shown, one *api.Snapshot) (_ string, err error) {
-	r := &reader{gateways: p.gateways, id: one.Id}
+func (p *snapshotMounts) attach(ctx context.Context, s *mountedSnapshot, one *api.Snapshot) (_ string, err error) {
+	r := &snapshotReader{gateways: p.gateways, id: one.Id}
 	s.overlay, err = newOverlay(one.SizeBytes, func(p []byte, off int64) error { return r.read(ctx, p, off) })
 	if err != nil {
 		return "", err
 	}
 	// The path of a socket is limited to 107 bytes, so refer to the folder by its file descriptor.
-	dir, err := os.Open(string(p.place))
+	dir, err := os.Open(string(p.mountDir))
 	if err != nil {
 		return "", err
 	}
@@ -227,14 +227,14 @@ func (p *past) attach(ctx context.Context, s *shown, one *api.Snapshot) (_ strin
 	if err != nil {
 		return "", err
 	}
-	if err := p.place.noteDevice(s.note(), d.Status().Index); err != nil {
+	if err := p.mountDir.noteDevice(s.note(), d.Status().Index); err != nil {
 		return "", errors.Join(err, attach.Disconnect(d.Status().Index), d.Close())
 	}
 	// Disconnect the device when ctx ends. Nothing serves it after that, so a mount or a thread of the NFS server
 	// would otherwise wait for it forever.
 	s.tasks.Go(func() {
 		<-ctx.Done()
-		if err := p.place.disconnect(s.note()); err != nil {
+		if err := p.mountDir.disconnect(s.note()); err != nil {
 			p.log.Warn("cannot disconnect the device of the file system", "device", d.Path(), "err", err)
 		}
 	})
@@ -243,7 +243,7 @@ func (p *past) attach(ctx context.Context, s *shown, one *api.Snapshot) (_ strin
 
 // hide undoes a call of show, even one that failed halfway. Programs that have the snapshot's files open get
 // errors.
-func (p *past) hide(s *shown) {
+func (p *snapshotMounts) hide(s *mountedSnapshot) {
 	err := errors.Join(p.nfs.unexport(s.path, s.fsid), unmount(s.path))
 	s.stop()
 	s.tasks.Wait()

@@ -28,14 +28,14 @@ const (
 	defaultPort = "7420"
 )
 
-type request struct {
-	// Run, if set, asks for an NFS connection, and is the id of the wanted run of the NFS server (report.Run). Host
-	// is the client's name, for display.
+type controlRequest struct {
+	// Run, if set, asks for an NFS connection, and is the id of the wanted run of the NFS server
+	// (serverReport.Run). Host is the client's name, for display.
 	Run  uint64 `json:"run,omitzero"`
 	Host string `json:"host,omitzero"`
 	// Details asks for the hosts and the number of open files.
 	Details bool `json:"details,omitzero"`
-	// Make or Remove names a Folder to create or to delete.
+	// Make or Remove names a Dir to create or to delete.
 	Make   string `json:"make,omitzero"`
 	Remove string `json:"remove,omitzero"`
 }
@@ -47,9 +47,9 @@ const (
 	waiting = api.FilesWaiting
 )
 
-// report is what a server says about itself. `firn fs show --json` shows it, so fields may be added,
+// serverReport is what a server says about itself. `firn fs show --json` shows it, so fields may be added,
 // but never renamed.
-type report struct {
+type serverReport struct {
 	Name string `json:"name"`
 	Host string `json:"host"`
 	Role string `json:"role"`
@@ -64,8 +64,8 @@ type report struct {
 	// The rest is set only while the role is serving.
 
 	// ID is the volume's UUID. Of two servers, the one with the lower Tenure has been replaced.
-	ID     string `json:"id,omitzero"`
-	Tenure uint64 `json:"tenure,omitzero"`
+	ID          string `json:"id,omitzero"`
+	AttachEpoch uint64 `json:"tenure,omitzero"`
 	// Run is a random number for each start of the NFS server.
 	Run       uint64   `json:"run,omitzero,string"`
 	SizeBytes int64    `json:"size_bytes,omitzero"`
@@ -102,15 +102,15 @@ func receive(r io.Reader, limit uint32, v any) error {
 	return json.Unmarshal(text, v)
 }
 
-// secured is a TLS connection whose Close never waits for the other side, which may be paused. It sends no
+// tlsConn is a TLS connection whose Close never waits for the other side, which may be paused. It sends no
 // close_notify alert: RPC records carry their own lengths, so truncation is detected without one.
-type secured struct{ *tls.Conn }
+type tlsConn struct{ *tls.Conn }
 
-func (c secured) Close() error { return c.NetConn().Close() }
+func (c tlsConn) Close() error { return c.NetConn().Close() }
 
 // socketOf returns conn without its TLS.
 func socketOf(conn net.Conn) net.Conn {
-	if s, ok := conn.(secured); ok {
+	if s, ok := conn.(tlsConn); ok {
 		return s.NetConn()
 	}
 	return conn

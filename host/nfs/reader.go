@@ -28,8 +28,8 @@ const (
 	lingerTime = 2 * time.Second
 )
 
-// gateways opens snapshots for all readers of a server.
-type gateways struct {
+// snapshotOpener opens snapshots for all readers of a server.
+type snapshotOpener struct {
 	cfg attach.Config
 	// openTime equals the constant of the same name, except in tests.
 	openTime time.Duration
@@ -43,7 +43,7 @@ type gateways struct {
 }
 
 // open connects to the snapshot with that id, and returns the index of the gateway.
-func (g *gateways) open(ctx context.Context, id string) (*client.Conn, int, error) {
+func (g *snapshotOpener) open(ctx context.Context, id string) (*client.Conn, int, error) {
 	limited, cancel := context.WithTimeout(ctx, g.openTime)
 	defer cancel()
 	for {
@@ -68,7 +68,7 @@ func (g *gateways) open(ctx context.Context, id string) (*client.Conn, int, erro
 	}
 }
 
-func (g *gateways) dial(ctx context.Context, addr, id string) (*client.Conn, error) {
+func (g *snapshotOpener) dial(ctx context.Context, addr, id string) (*client.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(dialTime, g.openTime/2))
 	defer cancel()
 	o := client.Options{Export: id, Simple: true}
@@ -80,7 +80,7 @@ func (g *gateways) dial(ctx context.Context, addr, id string) (*client.Conn, err
 
 // leave is called when the gateway with the given index has failed. It advances g.next to the following gateway,
 // unless another reader has done so already.
-func (g *gateways) leave(at int) {
+func (g *snapshotOpener) leave(at int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.next == at {
@@ -88,9 +88,9 @@ func (g *gateways) leave(at int) {
 	}
 }
 
-// reader reads one snapshot. It has a connection only while it is in use.
-type reader struct {
-	gateways *gateways
+// snapshotReader reads one snapshot. It has a connection only while it is in use.
+type snapshotReader struct {
+	gateways *snapshotOpener
 	id       string
 
 	mu   sync.Mutex
@@ -103,7 +103,7 @@ type reader struct {
 
 // read fills p from the snapshot. Like a read of the volume itself, it retries without a time limit, as long as
 // some gateway can open the snapshot.
-func (r *reader) read(ctx context.Context, p []byte, off int64) error {
+func (r *snapshotReader) read(ctx context.Context, p []byte, off int64) error {
 	for {
 		conn, err := r.take(ctx)
 		if err != nil {
@@ -127,7 +127,7 @@ func (r *reader) read(ctx context.Context, p []byte, off int64) error {
 }
 
 // take returns the connection, opening it if necessary, and counts one more read in flight.
-func (r *reader) take(ctx context.Context) (_ *client.Conn, err error) {
+func (r *snapshotReader) take(ctx context.Context) (_ *client.Conn, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.conn == nil {
@@ -139,7 +139,7 @@ func (r *reader) take(ctx context.Context) (_ *client.Conn, err error) {
 	return r.conn, nil
 }
 
-func (r *reader) release(conn *client.Conn, broken bool) {
+func (r *snapshotReader) release(conn *client.Conn, broken bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.busy, r.used = r.busy-1, time.Now()
@@ -149,13 +149,13 @@ func (r *reader) release(conn *client.Conn, broken bool) {
 	}
 }
 
-func (r *reader) hangUp() {
+func (r *snapshotReader) hangUp() {
 	_ = r.conn.Abort() // it has nothing to lose
 	r.conn = nil
 }
 
 // linger ends the connection whenever it is idle, and when ctx ends.
-func (r *reader) linger(ctx context.Context) {
+func (r *snapshotReader) linger(ctx context.Context) {
 	for ok := true; ok; {
 		ok = pause(ctx, lingerTime)
 		r.mu.Lock()

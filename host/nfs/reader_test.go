@@ -25,8 +25,8 @@ func TestOverlay(t *testing.T) {
 				&nbdserver.Options{ReadOnly: true})
 		})
 	})
-	all := &gateways{cfg: attach.Config{Gateways: []string{accepttest.Refusing(t), addr}}, openTime: time.Minute}
-	r := &reader{gateways: all, id: "id"}
+	all := &snapshotOpener{cfg: attach.Config{Gateways: []string{accepttest.Refusing(t), addr}}, openTime: time.Minute}
+	r := &snapshotReader{gateways: all, id: "id"}
 	o := must(newOverlay(int64(len(data)), func(p []byte, off int64) error { return r.read(t.Context(), p, off) }))
 	defer o.file.Close()
 	want := bytes.Clone(data)
@@ -42,7 +42,8 @@ func TestOverlay(t *testing.T) {
 	if _, err := o.WriteAt(got[:512], 0); !errors.Is(err, block.Invalid) {
 		t.Errorf("a part of a block: %v", err)
 	}
-	if err := (&reader{gateways: all, id: "removed"}).read(t.Context(), got, 0); err == nil || all.failure != nil {
+	if err := (&snapshotReader{gateways: all, id: "removed"}).read(t.Context(), got, 0); err == nil ||
+		all.failure != nil {
 		t.Errorf("a removed snapshot: %v; the others: %v", err, all.failure)
 	}
 	r.hangUp()
@@ -52,9 +53,10 @@ func TestOverlay(t *testing.T) {
 func TestReadsGiveUp(t *testing.T) {
 	silent := must(net.Listen("tcp", "127.0.0.1:0"))
 	defer silent.Close()
-	all := &gateways{cfg: attach.Config{Gateways: []string{silent.Addr().String()}}, openTime: time.Millisecond}
+	all := &snapshotOpener{cfg: attach.Config{Gateways: []string{silent.Addr().String()}}, openTime: time.Millisecond}
 	for _, id := range []string{"a", "b"} {
-		if err := (&reader{gateways: all, id: id}).read(t.Context(), nil, 0); !errors.Is(err, block.Unavailable) {
+		if err := (&snapshotReader{gateways: all, id: id}).read(t.Context(), nil, 0); !errors.Is(err,
+			block.Unavailable) {
 			t.Errorf("%s: %v", id, err)
 		}
 	}

@@ -21,7 +21,7 @@ const (
 
 // refusal returns the reply to an RPC record that calls another program than NFS, and otherwise nil.
 func refusal(record []byte) []byte {
-	r := xdr{rest: record}
+	r := xdrDecoder{rest: record}
 	r.skip(markBytes)
 	id := r.word()
 	r.expect(rpcCall, rpcVersion)
@@ -36,8 +36,8 @@ func refusal(record []byte) []byte {
 	return out
 }
 
-// replies writes the server's records to a client, and puts refusals between them.
-type replies struct {
+// replyWriter writes the server's records to a client, and puts refusals between them.
+type replyWriter struct {
 	mu     sync.Mutex
 	client io.Writer
 	// mark holds the first marked bytes of the next fragment. left is the number of bytes that the current
@@ -49,10 +49,10 @@ type replies struct {
 	waiting   []byte
 }
 
-func (r *replies) between() bool { return r.marked == 0 && r.left == 0 && !r.continued }
+func (r *replyWriter) between() bool { return r.marked == 0 && r.left == 0 && !r.continued }
 
 // insert sends a record as soon as no other one is under way.
-func (r *replies) insert(record []byte) error {
+func (r *replyWriter) insert(record []byte) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.waiting = append(r.waiting, record...); len(r.waiting) > maxRefusalBytes {
@@ -61,7 +61,7 @@ func (r *replies) insert(record []byte) error {
 	return r.flush()
 }
 
-func (r *replies) flush() (err error) {
+func (r *replyWriter) flush() (err error) {
 	if len(r.waiting) > 0 && r.between() {
 		_, err = r.client.Write(r.waiting)
 		r.waiting = nil
@@ -70,7 +70,7 @@ func (r *replies) flush() (err error) {
 }
 
 // Write passes on the next bytes of the server.
-func (r *replies) Write(p []byte) (written int, err error) {
+func (r *replyWriter) Write(p []byte) (written int, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for written < len(p) && err == nil {
@@ -88,7 +88,7 @@ func (r *replies) Write(p []byte) (written int, err error) {
 }
 
 // follow advances over the beginning of p, up to the end of a mark or fragment, and returns its length.
-func (r *replies) follow(p []byte) int {
+func (r *replyWriter) follow(p []byte) int {
 	if r.left > 0 {
 		n := min(int64(len(p)), r.left)
 		r.left -= n

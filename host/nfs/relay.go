@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// askEvery is how often a relay asks each server for its role. The shorter seekEvery applies instead while the
-	// kernel's NFS client is waiting for a server.
-	askEvery  = 2 * time.Second
-	seekEvery = 250 * time.Millisecond
-	// tellEvery is how often a relay logs that a server does not answer, while the kernel waits.
-	tellEvery = time.Minute
+	// pollInterval is how often a relay asks each server for its role. The shorter seekEvery applies
+	// instead while the kernel's NFS client is waiting for a server.
+	pollInterval = 2 * time.Second
+	seekEvery    = 250 * time.Millisecond
+	// notifyEvery is how often a relay logs that a server does not answer, while the kernel waits.
+	notifyEvery = time.Minute
 	// lookUpEvery is how often a relay asks the cluster for new servers, while the kernel waits.
 	lookUpEvery = 3 * time.Second
 	// silentTime is how long the server's machine may leave data unacknowledged. TCP would keep trying for
@@ -39,7 +39,7 @@ const (
 // another server reports a later tenure, and never switches back to an earlier one.
 type relay struct {
 	log        *slog.Logger
-	servers    *servers
+	servers    *serverSet
 	name, host string
 	// trusts reports whether a connection comes from the kernel.
 	trusts func(net.Addr) bool
@@ -53,7 +53,7 @@ type relay struct {
 	// is 0 while no server is known to serve. Once set, best.ID never changes: it identifies the file system even
 	// if that is renamed.
 	addr string
-	best report
+	best serverReport
 	// hangUp ends the kernel's newest connection. linked is the id of the NFS server run that this connection is
 	// forwarded to, or 0 if there is none yet.
 	hangUp context.CancelFunc
@@ -102,28 +102,28 @@ func (r *relay) lookUp(ctx context.Context) {
 
 func (r *relay) watch(ctx context.Context, addr string) {
 	for told := (time.Time{}); ctx.Err() == nil; {
-		got, err := r.servers.ask(ctx, addr, request{})
+		got, err := r.servers.call(ctx, addr, controlRequest{})
 		if err == nil {
 			r.learn(addr, got)
 			r.watchAll(ctx, r.servers.peers(r.name, addr, got))
 		}
-		if err != nil && ctx.Err() == nil && r.seeking() && time.Since(told) >= tellEvery {
+		if err != nil && ctx.Err() == nil && r.seeking() && time.Since(told) >= notifyEvery {
 			told = time.Now()
 			r.log.Warn("programs wait for a file server, and this one does not answer", "volume", r.name+volumeEnd,
 				"addr", addr, "err", err)
 		}
-		for waited := seekEvery; pause(ctx, seekEvery) && waited < askEvery && !r.seeking(); {
+		for waited := seekEvery; pause(ctx, seekEvery) && waited < pollInterval && !r.seeking(); {
 			waited += seekEvery
 		}
 	}
 }
 
 // learn takes note of a report.
-func (r *relay) learn(addr string, got report) {
+func (r *relay) learn(addr string, got serverReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	ours := got.ID == r.best.ID || r.best.ID == "" && strings.EqualFold(got.Name, r.name)
-	if got.Role != serving || !ours || got.Tenure < r.best.Tenure {
+	if got.Role != serving || !ours || got.AttachEpoch < r.best.AttachEpoch {
 		return
 	}
 	if got.Run != r.best.Run {
@@ -208,7 +208,7 @@ func (r *relay) link(ctx context.Context) (net.Conn, error) {
 	if run == 0 {
 		return nil, block.Unavailable
 	}
-	conn, got, err := r.servers.greet(ctx, addr, request{Run: run, Host: r.host})
+	conn, got, err := r.servers.greet(ctx, addr, controlRequest{Run: run, Host: r.host})
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err == nil && got.Run == run && r.best.Run == run && ctx.Err() == nil {

@@ -47,15 +47,16 @@ func listen(t *testing.T, serve func(context.Context, net.Listener)) string {
 
 // testServer is a front. In place of NFS, it answers each empty record with its host's letter.
 type testServer struct {
-	*front
+	*serverProxy
 	addr string
 	nfs  string
-	// asked gets a value for each record that was answered.
-	asked chan struct{}
+	// requested gets a value for each record that was answered.
+	requested chan struct{}
 }
 
 func newTestServer(t *testing.T, name, letter string, certificates *certs.Certificates) *testServer {
-	s := &testServer{front: newFront(quiet, certificates.Listening(), name, letter), asked: make(chan struct{}, 100)}
+	s := &testServer{serverProxy: newProxy(quiet, certificates.Listening(), name, letter),
+		requested: make(chan struct{}, 100)}
 	s.holdTime = time.Hour
 	s.idle(standby, "")
 	s.addr = listen(t, s.serve)
@@ -66,23 +67,23 @@ func newTestServer(t *testing.T, name, letter string, certificates *certs.Certif
 					return
 				}
 				conn.Write([]byte(letter))
-				s.asked <- struct{}{}
+				s.requested <- struct{}{}
 			}
 		})
 	})
 	return s
 }
 
-func (s *testServer) take(t *testing.T, volume string, tenure uint64) *run {
+func (s *testServer) take(t *testing.T, volume string, tenure uint64) *nfsdRun {
 	ctx, end := context.WithCancelCause(t.Context())
-	r := &run{ctx: ctx, end: end, id: daemon.RandomNumber(), openFiles: func() int { return 3 },
+	r := &nfsdRun{ctx: ctx, end: end, id: daemon.RandomNumber(), openFiles: func() int { return 3 },
 		dial: func() (net.Conn, error) { return net.Dial("tcp", s.nfs) }}
 	s.changed(attach.Status{Backend: volume, Tenure: tenure, Live: 1})
 	s.begin(r)
 	return r
 }
 
-func startRelay(t *testing.T, s *servers) (r *relay, addr string) {
+func startRelay(t *testing.T, s *serverSet) (r *relay, addr string) {
 	r = &relay{log: quiet, servers: s, name: "home", host: "web1", trusts: func(net.Addr) bool { return true }}
 	return r, listen(t, r.run)
 }
@@ -108,16 +109,19 @@ func expect(t *testing.T, conn net.Conn, want string) {
 // TestRelayLearnsOfOtherServers: a host that knows one server also finds those that come later.
 func TestRelayLearnsOfOtherServers(t *testing.T) {
 	a, b := newTestServer(t, "home", "a", nil), newTestServer(t, "home", "b", nil)
-	all := &servers{addrs: []string{a.addr}, api: remote.Cluster{TLS: &certs.Mutual{}}}
+	all := &serverSet{addrs: []string{a.addr}, api: remote.Cluster{TLS: &certs.Mutual{}}}
 	_, addr := startRelay(t, all)
 	conn := call(t, addr)
 	b.take(t, "v", 1)
-	a.update(func(r *report) { r.Advertised, r.Peers = "localhost:1", []string{"localhost:1", b.addr, "no port"} })
+	a.update(func(r *serverReport) {
+		r.Advertised, r.Peers = "localhost:1", []string{"localhost:1", b.addr, "no port"}
+	})
 	expect(t, conn, "b")
-	if v := all.survey(t.Context(), "home", request{}); v.Server != b.addr || len(v.Servers) != 2 {
+	if v := all.survey(t.Context(), "home", controlRequest{}); v.Server != b.addr || len(v.Servers) != 2 {
 		t.Errorf("status: %+v", v)
 	}
-	if got := all.peers("home", "fs1:7420", report{Name: "home", Peers: []string{b.addr, "fs2:7420"}}); got != nil {
+	if got := all.peers("home", "fs1:7420",
+		serverReport{Name: "home", Peers: []string{b.addr, "fs2:7420"}}); got != nil {
 		t.Errorf("the loopback of another machine, and a machine without TLS: %q", got)
 	}
 }
@@ -126,7 +130,7 @@ func TestRelayLearnsOfOtherServers(t *testing.T) {
 func TestRelayLeavesASilentConnection(t *testing.T) {
 	s := newTestServer(t, "home", "a", nil)
 	s.take(t, "v", 1)
-	_, addr := startRelay(t, &servers{addrs: []string{s.addr}})
+	_, addr := startRelay(t, &serverSet{addrs: []string{s.addr}})
 	conn := call(t, addr)
 	expect(t, conn, "a")
 	s.mu.Lock()
@@ -148,7 +152,7 @@ func TestRelayFollowsTheVolume(t *testing.T) {
 	a, b := newTestServer(t, "home", "a", nil), newTestServer(t, "home", "b", nil)
 	silent := must(net.Listen("tcp", "127.0.0.1:0"))
 	defer silent.Close()
-	_, addr := startRelay(t, &servers{addrs: []string{silent.Addr().String(), a.addr, b.addr}})
+	_, addr := startRelay(t, &serverSet{addrs: []string{silent.Addr().String(), a.addr, b.addr}})
 	conn := call(t, addr) // waits for the first server
 	a.take(t, "v", 1)
 	expect(t, conn, "a")
@@ -170,15 +174,15 @@ func TestRelayChoosesItsServer(t *testing.T) {
 	r := &relay{name: "home"}
 	for _, step := range []struct {
 		addr string
-		got  report
+		got  serverReport
 		want string
 	}{
-		{"standby", report{Name: "home", Role: standby}, ""},
-		{"other file system", report{Name: "www", Role: serving, ID: "w", Tenure: 9, Run: 1}, ""},
-		{"first", report{Name: "Home", Role: serving, ID: "v", Tenure: 5, Run: 2}, "first"},
-		{"replaced", report{Name: "home", Role: serving, ID: "v", Tenure: 4, Run: 3}, "first"},
-		{"new volume of that name", report{Name: "home", Role: serving, ID: "x", Tenure: 9, Run: 4}, "first"},
-		{"renamed", report{Name: "old", Role: serving, ID: "v", Tenure: 6, Run: 5}, "renamed"},
+		{"standby", serverReport{Name: "home", Role: standby}, ""},
+		{"other file system", serverReport{Name: "www", Role: serving, ID: "w", AttachEpoch: 9, Run: 1}, ""},
+		{"first", serverReport{Name: "Home", Role: serving, ID: "v", AttachEpoch: 5, Run: 2}, "first"},
+		{"replaced", serverReport{Name: "home", Role: serving, ID: "v", AttachEpoch: 4, Run: 3}, "first"},
+		{"new volume of that name", serverReport{Name: "home", Role: serving, ID: "x", AttachEpoch: 9, Run: 4}, "first"},
+		{"renamed", serverReport{Name: "old", Role: serving, ID: "v", AttachEpoch: 6, Run: 5}, "renamed"},
 	} {
 		if r.learn(step.addr, step.got); r.addr != step.want {
 			t.Errorf("after %q, the relay goes to %q", step.addr, r.addr)
@@ -189,13 +193,13 @@ func TestRelayChoosesItsServer(t *testing.T) {
 func TestNoReplyWithoutTheVolume(t *testing.T) {
 	for _, c := range []struct {
 		name, want string
-		then       func(*testServer, *run)
+		then       func(*testServer, *nfsdRun)
 	}{
-		{"connected again", "a", func(s *testServer, _ *run) {
+		{"connected again", "a", func(s *testServer, _ *nfsdRun) {
 			s.changed(attach.Status{Backend: "v", Tenure: 2, Live: 1})
 		}},
-		{"replaced", "", func(_ *testServer, r *run) { r.end(attach.ErrReplaced) }},
-		{"leases in doubt", "", func(s *testServer, _ *run) {
+		{"replaced", "", func(_ *testServer, r *nfsdRun) { r.end(attach.ErrReplaced) }},
+		{"leases in doubt", "", func(s *testServer, _ *nfsdRun) {
 			s.holdTime = 0
 			s.changed(attach.Status{Backend: "v", Tenure: 2, Live: 1})
 		}},
@@ -203,15 +207,16 @@ func TestNoReplyWithoutTheVolume(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			s := newTestServer(t, "home", "a", nil)
 			run := s.take(t, "v", 1)
-			all := &servers{addrs: []string{s.addr}}
+			all := &serverSet{addrs: []string{s.addr}}
 			_, addr := startRelay(t, all)
 			conn := call(t, addr)
 			expect(t, conn, "a")
-			<-s.asked
+			<-s.requested
 			s.changed(attach.Status{Backend: "v", Tenure: 1})
 			conn.Write(fragment(lastFragment, nil))
-			<-s.asked
-			if v := all.survey(t.Context(), "home", request{}); v.Servers[0].Role != waiting || v.unserved() == nil {
+			<-s.requested
+			if v := all.survey(t.Context(), "home", controlRequest{}); v.Servers[0].Role != waiting ||
+				v.unserved() == nil {
 				t.Errorf("a server without its volume: %+v", v)
 			}
 			c.then(s, run)
@@ -223,7 +228,7 @@ func TestNoReplyWithoutTheVolume(t *testing.T) {
 func TestRelayIsOnlyForTheKernel(t *testing.T) {
 	s := newTestServer(t, "home", "a", nil)
 	s.take(t, "v", 1)
-	r := &relay{log: quiet, servers: &servers{addrs: []string{s.addr}}, name: "home", trusts: fromKernel}
+	r := &relay{log: quiet, servers: &serverSet{addrs: []string{s.addr}}, name: "home", trusts: fromKernel}
 	expect(t, call(t, listen(t, r.run)), "")
 	if !fromKernel(&net.TCPAddr{IP: net.IP{127, 0, 0, 1}, Port: 1023}) {
 		t.Error("a reserved port is refused")
@@ -250,13 +255,14 @@ func TestServerNeedsACertificate(t *testing.T) {
 	_, other := newCertificates(t)
 	s := newTestServer(t, "home", "a", ours)
 	s.take(t, "v", 1)
-	_, addr := startRelay(t, &servers{addrs: []string{s.addr}, certificates: ours})
+	_, addr := startRelay(t, &serverSet{addrs: []string{s.addr}, certificates: ours})
 	expect(t, call(t, addr), "a")
 	for name, certificates := range map[string]*certs.Certificates{
 		"no TLS":            nil,
 		"another authority": must((&certs.Mutual{Cert: other, Key: other, CA: authority}).Open()),
 	} {
-		if got, err := (&servers{certificates: certificates}).ask(t.Context(), s.addr, request{}); err == nil {
+		if got, err := (&serverSet{certificates: certificates}).call(t.Context(), s.addr,
+			controlRequest{}); err == nil {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
@@ -267,13 +273,13 @@ func TestStatus(t *testing.T) {
 	www := newTestServer(t, "www", "w", nil)
 	a.take(t, "v", 1)
 	www.take(t, "w", 7)
-	a.update(func(r *report) { r.SizeBytes, r.FreeBytes = 100<<20, 50<<20 })
-	all := &servers{addrs: []string{a.addr, b.addr, www.addr}}
+	a.update(func(r *serverReport) { r.SizeBytes, r.FreeBytes = 100<<20, 50<<20 })
+	all := &serverSet{addrs: []string{a.addr, b.addr, www.addr}}
 	_, addr := startRelay(t, all)
 	expect(t, call(t, addr), "a")
 	check := func(warnings int, wants ...string) {
 		t.Helper()
-		v := all.survey(t.Context(), "home", request{Details: true})
+		v := all.survey(t.Context(), "home", controlRequest{Details: true})
 		text := string(must(json.Marshal(v)))
 		for _, want := range wants {
 			if !strings.Contains(text, want) || len(v.Warnings) != warnings {
@@ -283,7 +289,7 @@ func TestStatus(t *testing.T) {
 	}
 	check(0, `"host":"a","role":"serving"`, `"host":"b","role":"standby"`, "it is a server of www",
 		`"hosts":["web1"]`, `"open_files":3`)
-	a.update(func(r *report) { r.FreeBytes = 1 << 20 })
+	a.update(func(r *serverReport) { r.FreeBytes = 1 << 20 })
 	check(1, "firn fs resize home")
 	b.take(t, "x", 1)
 	check(3, "two different volumes", "no server stands by")
@@ -291,11 +297,11 @@ func TestStatus(t *testing.T) {
 
 func FuzzReceive(f *testing.F) {
 	var seed bytes.Buffer
-	send(&seed, request{Run: 1, Host: "web1"})
+	send(&seed, controlRequest{Run: 1, Host: "web1"})
 	f.Add(seed.Bytes())
 	f.Add([]byte(magic + "\xff\xff\xff\xff"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		var got, again request
+		var got, again controlRequest
 		if receive(bytes.NewReader(data), maxRequestBytes, &got) != nil {
 			return
 		}

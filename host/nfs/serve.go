@@ -44,14 +44,14 @@ const (
 	unmountTime = 10 * time.Second
 )
 
-// server serves one file system, or stands by.
-type server struct {
-	log     *slog.Logger
-	name    string
-	machine *machine.Machine
-	growfs  string // the path of xfs_growfs
-	place   place
-	front   *front
+// fileServer serves one file system, or stands by.
+type fileServer struct {
+	log      *slog.Logger
+	name     string
+	machine  *machine.Machine
+	growfs   string // the path of xfs_growfs
+	mountDir mountDir
+	proxy    *serverProxy
 	// announcer's fields api, apis and addr are set before the server runs.
 	announcer announcer
 }
@@ -81,7 +81,7 @@ func Serve(ctx context.Context, cluster remote.Cluster, name string, o ServeOpti
 	if err != nil {
 		return err
 	}
-	s := server{log: log, name: name, machine: m,
+	s := fileServer{log: log, name: name, machine: m,
 		announcer: announcer{api: cluster, addr: addr, apis: firstAPIs(cluster.API, o.Machine.Gateways)}}
 	certificates.LogTo(log)
 	return s.run(ctx, o.Listen, certificates, o.Stderr)
@@ -97,7 +97,7 @@ func advertised(flag, listen string) (string, error) {
 	return addr, cmp.Or(err, address.Check("--advertise", addr))
 }
 
-func (s *server) run(ctx context.Context, listen string, certificates *certs.Certificates, stderr io.Writer) error {
+func (s *fileServer) run(ctx context.Context, listen string, certificates *certs.Certificates, stderr io.Writer) error {
 	// A standby must not find out only at a failover that it lacks something.
 	var err error
 	s.growfs, err = findProgram("xfs_growfs")
@@ -109,13 +109,13 @@ func (s *server) run(ctx context.Context, listen string, certificates *certs.Cer
 	if err != nil {
 		return err
 	}
-	s.place = place(dir)
-	lock, err := s.place.lock(ctx)
+	s.mountDir = mountDir(dir)
+	lock, err := s.mountDir.lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
-	if err := s.place.sweep(); err != nil {
+	if err := s.mountDir.sweep(); err != nil {
 		return err
 	}
 	host, err := os.Hostname()
@@ -127,17 +127,17 @@ func (s *server) run(ctx context.Context, listen string, certificates *certs.Cer
 		return block.Wrap(block.Busy, err, "--listen %s; each file system needs a port of its own", listen)
 	}
 	defer l.Close()
-	stopSweeper, err := s.place.startSweeper(lock, stderr)
+	stopSweeper, err := s.mountDir.startSweeper(lock, stderr)
 	if err != nil {
 		return err
 	}
-	s.front = newFront(s.log, certificates.Listening(), s.name, host)
-	s.front.update(func(r *report) { r.Advertised = s.announcer.addr })
+	s.proxy = newProxy(s.log, certificates.Listening(), s.name, host)
+	s.proxy.update(func(r *serverReport) { r.Advertised = s.announcer.addr })
 	ctx, cancel := context.WithCancel(ctx)
 	var answering sync.WaitGroup
-	answering.Go(func() { s.front.serve(ctx, l) })
+	answering.Go(func() { s.proxy.serve(ctx, l) })
 	a := &s.announcer
-	a.log, a.front, a.volume, a.answers = s.log, s.front, s.name+volumeEnd,
+	a.log, a.proxy, a.volume, a.responses = s.log, s.proxy, s.name+volumeEnd,
 		make(chan *api.ReportFileServerResponse, 1)
 	answering.Go(func() { a.run(ctx) })
 	err = s.compete(ctx)
@@ -148,7 +148,7 @@ func (s *server) run(ctx context.Context, listen string, certificates *certs.Cer
 }
 
 // compete asks for the volume until ctx ends, and serves whenever it gets it.
-func (s *server) compete(ctx context.Context) error {
+func (s *fileServer) compete(ctx context.Context) error {
 	volume, logged := s.name+volumeEnd, ""
 	for first, wait := true, time.Duration(0); pause(ctx, wait); first = false {
 		cfg, err := s.machine.Config(volume)
@@ -156,7 +156,7 @@ func (s *server) compete(ctx context.Context) error {
 		if err == nil {
 			// The suffix makes this server's host name differ from the machine's. So `firn volume admit NAME HOST`
 			// cannot let a second server in beside the first.
-			cfg.Changed, cfg.Host = s.front.changed, cfg.Host+" (firn fs)"
+			cfg.Changed, cfg.Host = s.proxy.changed, cfg.Host+" (firn fs)"
 			cfg.WriteThrough = true
 			d, err = attach.Attach(ctx, cfg)
 		}
@@ -170,19 +170,19 @@ func (s *server) compete(ctx context.Context) error {
 			if kind := block.KindOf(err); kind == block.Invalid || kind == block.Unsupported {
 				return err
 			}
-			s.front.idle(waiting, err.Error())
+			s.proxy.idle(waiting, err.Error())
 			s.log.Warn("this machine no longer serves the file system", "volume", volume, "err", err)
 		case ctx.Err() != nil:
 		case errors.Is(err, block.Unsupported), first && block.KindOf(err) == block.NotFound:
 			return noSuch(s.name, err)
 		case taken(err):
-			s.front.idle(standby, "")
+			s.proxy.idle(standby, "")
 			if logged != standby {
 				s.log.Info("standing by", "volume", volume, "err", err)
 			}
 			logged = standby
 		default:
-			s.front.idle(waiting, noSuch(s.name, err).Error())
+			s.proxy.idle(waiting, noSuch(s.name, err).Error())
 			if logged != waiting {
 				s.log.Warn("cannot ask for the volume of the file system; still trying", "volume", volume, "err", err)
 			}
@@ -202,9 +202,9 @@ func taken(err error) bool {
 
 // hold mounts the device d and serves its file system until ctx ends or something fails, and returns the reason.
 // When it returns, the device has been disconnected.
-func (s *server) hold(ctx context.Context, d *attach.Device, cfg attach.Config) error {
-	s.front.idle(waiting, "it is mounting the file system")
-	if err := s.place.noteDevice(deviceNote, d.Status().Index); err != nil {
+func (s *fileServer) hold(ctx context.Context, d *attach.Device, cfg attach.Config) error {
+	s.proxy.idle(waiting, "it is mounting the file system")
+	if err := s.mountDir.noteDevice(deviceNote, d.Status().Index); err != nil {
 		return errors.Join(err, attach.Disconnect(d.Status().Index), d.Close())
 	}
 	// The end of ctx closes the clients' connections. Only after that may the device be disconnected.
@@ -213,7 +213,7 @@ func (s *server) hold(ctx context.Context, d *attach.Device, cfg attach.Config) 
 	var tasks sync.WaitGroup
 	tasks.Go(func() {
 		fail(cmp.Or(d.Run(keeping), errors.New("somebody has disconnected the device")))
-		if err := s.place.disconnect(deviceNote); err != nil {
+		if err := s.mountDir.disconnect(deviceNote); err != nil {
 			s.log.Warn("cannot disconnect the device of the file system", "device", d.Path(), "err", err)
 		}
 	})
@@ -232,19 +232,19 @@ func (s *server) hold(ctx context.Context, d *attach.Device, cfg attach.Config) 
 	fail(err)
 	// The kernel releases the NFS server's files a moment later. Only then is an unmount clean.
 	_ = daemon.WhileBusy(keeping, func() error {
-		if errors.Is(unix.Unmount(s.place.root(), 0), unix.EBUSY) {
+		if errors.Is(unix.Unmount(s.mountDir.root(), 0), unix.EBUSY) {
 			return block.Busy
 		}
 		return nil
 	})
-	err = errors.Join(context.Cause(ctx), unmount(s.place.root()))
+	err = errors.Join(context.Cause(ctx), unmount(s.mountDir.root()))
 	letGo()
 	tasks.Wait()
 	return errors.Join(err, d.Close())
 }
 
 // mount mounts the volume, and returns the size that its file system had at the last checkpoint.
-func (s *server) mount(d *attach.Device) (bytes int64, err error) {
+func (s *fileServer) mount(d *attach.Device) (bytes int64, err error) {
 	if others := d.Status().Others; others != "" { // after `firn volume admit`
 		return 0, block.Errorf(block.Busy, "%s uses the volume, too, and two mounts would destroy it", others)
 	}
@@ -263,18 +263,18 @@ func (s *server) mount(d *attach.Device) (bytes int64, err error) {
 	// nouuid: a clone has the same XFS UUID, and so does a leftover mount of an earlier device.
 	// wsync: the kernel's NFS server does not commit changes to extended attributes, not even when a client calls
 	// fsync.
-	if err := mount(d.Path(), s.place.root(), "xfs", 0, "nouuid,wsync"); err != nil {
+	if err := mount(d.Path(), s.mountDir.root(), "xfs", 0, "nouuid,wsync"); err != nil {
 		return 0, mountFailed(err, head)
 	}
-	if err := os.Mkdir(s.place.data(), 0o755); err == nil {
-		err = os.Chmod(s.place.data(), 0o755) // whatever the umask is
+	if err := os.Mkdir(s.mountDir.data(), 0o755); err == nil {
+		err = os.Chmod(s.mountDir.data(), 0o755) // whatever the umask is
 		if err != nil {
 			return 0, err
 		}
 	} else if !errors.Is(err, os.ErrExist) {
 		return 0, err
 	}
-	return bytes, os.MkdirAll(s.place.state(), 0o700)
+	return bytes, os.MkdirAll(s.mountDir.state(), 0o700)
 }
 
 // readSuperblock returns the size of a file system. It returns an error of kind Invalid if head is not the first
@@ -290,29 +290,30 @@ func readSuperblock(name string, head [512]byte) (bytes int64, err error) {
 }
 
 // export runs the NFS server once, and returns why it has ended.
-func (s *server) export(ctx context.Context, d *attach.Device, cfg attach.Config) error {
+func (s *fileServer) export(ctx context.Context, d *attach.Device, cfg attach.Config) error {
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	if err := s.front.connected(ctx); err != nil {
+	if err := s.proxy.connected(ctx); err != nil {
 		return err
 	}
-	n, err := startNFS(s.place, d.Status().Backend, end, func() bool { return s.front.mayForget(ctx, end) })
+	n, err := startNFS(s.mountDir, d.Status().Backend, end, func() bool { return s.proxy.mayForget(ctx, end) })
 	if err != nil {
 		return err
 	}
 	var showing sync.WaitGroup
-	snapshots := &past{log: s.log, place: s.place, nfs: n, volume: d.Status().Backend,
-		gateways: &gateways{cfg: cfg, openTime: openTime, next: max(0, slices.Index(cfg.Gateways, d.Status().Gateway))}}
+	snapshots := &snapshotMounts{log: s.log, mountDir: s.mountDir, nfs: n, volume: d.Status().Backend,
+		gateways: &snapshotOpener{cfg: cfg, openTime: openTime,
+			next: max(0, slices.Index(cfg.Gateways, d.Status().Gateway))}}
 	if err := snapshots.open(); err != nil {
 		s.log.Warn("cannot show a snapshot in the file system", "volume", s.name+volumeEnd, "err", err)
 	} else {
-		showing.Go(func() { snapshots.follow(ctx, s.announcer.answers) })
+		showing.Go(func() { snapshots.follow(ctx, s.announcer.responses) })
 	}
-	s.front.begin(&run{ctx: ctx, end: end, id: daemon.RandomNumber(), dial: n.dial, openFiles: n.openFiles,
-		top: s.place.data()})
+	s.proxy.begin(&nfsdRun{ctx: ctx, end: end, id: daemon.RandomNumber(), dial: n.dial, openFiles: n.openFiles,
+		top: s.mountDir.data()})
 	s.log.Info("serving the file system", "volume", s.name+volumeEnd, "device", d.Path(), "epoch", d.Status().Tenure)
 	<-ctx.Done()
-	s.front.idle(waiting, "its NFS server is stopping")
+	s.proxy.idle(waiting, "its NFS server is stopping")
 	s.log.Info("stopping the NFS server", "volume", s.name+volumeEnd, "err", context.Cause(ctx))
 	showing.Wait()
 	return cmp.Or(n.stop(), context.Cause(ctx))
@@ -320,7 +321,7 @@ func (s *server) export(ctx context.Context, d *attach.Device, cfg attach.Config
 
 // check grows the file system with its device, and reports its space. It returns when XFS has shut down
 // after an error, or ctx ends. bytes is the size of the file system.
-func (s *server) check(ctx context.Context, d *attach.Device, bytes int64) error {
+func (s *fileServer) check(ctx context.Context, d *attach.Device, bytes int64) error {
 	full := false
 	for ok := true; ok; ok = pause(ctx, checkEvery) {
 		if size := d.Status().Bytes; size > bytes {
@@ -328,14 +329,14 @@ func (s *server) check(ctx context.Context, d *attach.Device, bytes int64) error
 			s.grow(size)
 		}
 		var st unix.Statfs_t
-		if _, err := os.Stat(s.place.data()); err != nil {
+		if _, err := os.Stat(s.mountDir.data()); err != nil {
 			return fmt.Errorf("XFS has shut down; see `dmesg` and `firn health`: %w", err)
 		}
-		if err := unix.Statfs(s.place.root(), &st); err != nil {
+		if err := unix.Statfs(s.mountDir.root(), &st); err != nil {
 			return err
 		}
 		size, free := int64(st.Blocks)*int64(st.Bsize), int64(st.Bavail)*int64(st.Bsize)
-		s.front.update(func(r *report) { r.SizeBytes, r.FreeBytes = size, free })
+		s.proxy.update(func(r *serverReport) { r.SizeBytes, r.FreeBytes = size, free })
 		was := full
 		if full = api.NearlyFull(size, free); full && !was {
 			s.log.Warn("the file system is nearly full", "volume", s.name+volumeEnd, "room", free,
@@ -345,13 +346,13 @@ func (s *server) check(ctx context.Context, d *attach.Device, bytes int64) error
 	return ctx.Err()
 }
 
-func (s *server) grow(bytes int64) {
+func (s *fileServer) grow(bytes int64) {
 	problem := ""
-	if out, err := exec.Command(s.growfs, "-d", s.place.root()).CombinedOutput(); err != nil {
+	if out, err := exec.Command(s.growfs, "-d", s.mountDir.root()).CombinedOutput(); err != nil {
 		problem = "xfs_growfs failed: " + strings.TrimSpace(string(out))
 		s.log.Warn("cannot grow the file system with its volume", "volume", s.name+volumeEnd, "err", problem)
 	} else {
 		s.log.Info("the file system has the size of its volume", "volume", s.name+volumeEnd, "bytes", bytes)
 	}
-	s.front.update(func(r *report) { r.Problem = problem })
+	s.proxy.update(func(r *serverReport) { r.Problem = problem })
 }

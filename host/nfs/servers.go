@@ -17,8 +17,8 @@ import (
 	"firn.io/firn/internal/progress"
 )
 
-// servers are the machines that may serve a file system, and the way to reach them.
-type servers struct {
+// serverSet are the machines that may serve a file system, and the way to reach them.
+type serverSet struct {
 	// addrs are the addresses of the servers to contact first. Each server reports the addresses of the others.
 	addrs        []string
 	api          remote.Cluster
@@ -40,7 +40,7 @@ func withPort(addr, port string) string {
 
 // open checks the addresses, and adds the default port to addresses that lack one. If no address was given, it asks
 // the cluster for them. The parameter wait limits how long it retries.
-func (s *servers) open(ctx context.Context, name string, wait time.Duration) (err error) {
+func (s *serverSet) open(ctx context.Context, name string, wait time.Duration) (err error) {
 	if s.certificates, err = s.api.TLS.Open(); err != nil {
 		return err
 	}
@@ -76,14 +76,14 @@ func show(ctx context.Context, cluster remote.Cluster, name string) (f *api.File
 }
 
 // listed returns the servers that the cluster knows, or none if this host cannot ask it.
-func (s *servers) listed(ctx context.Context, name string) []string {
+func (s *serverSet) listed(ctx context.Context, name string) []string {
 	ctx, cancel := context.WithTimeout(ctx, greetTime)
 	defer cancel()
 	f, gateway, _ := show(ctx, s.api, name)
-	return s.peers(name, gateway, report{Name: name, Peers: addrsOf(f)})
+	return s.peers(name, gateway, serverReport{Name: name, Peers: addrsOf(f)})
 }
 
-func (s *servers) discover(ctx context.Context, name string) error {
+func (s *serverSet) discover(ctx context.Context, name string) error {
 	s.useAPI = true
 	var f *api.FileSystem
 	err := s.waits.Waiting(ctx, "asking for the servers", func(ctx context.Context) (err error) {
@@ -101,7 +101,7 @@ func (s *servers) discover(ctx context.Context, name string) error {
 	return err
 }
 
-func (s *servers) check(addr string) error {
+func (s *serverSet) check(addr string) error {
 	if err := address.Check("--server", addr); err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (s *servers) check(addr string) error {
 
 // peers returns the other servers that are listed in r, a report received from addr. It leaves out addresses that
 // this host may not use.
-func (s *servers) peers(name, addr string, r report) (out []string) {
+func (s *serverSet) peers(name, addr string, r serverReport) (out []string) {
 	for _, peer := range r.Peers[:min(len(r.Peers), meta.MaxFileServers)] {
 		// Skip a loopback address that a remote machine reported: here it would lead to the wrong machine.
 		if strings.EqualFold(r.Name, name) && peer != r.Advertised && s.check(peer) == nil &&
@@ -122,7 +122,8 @@ func (s *servers) peers(name, addr string, r report) (out []string) {
 }
 
 // greet connects to a server, and returns its report.
-func (s *servers) greet(ctx context.Context, addr string, req request) (conn net.Conn, r report, err error) {
+func (s *serverSet) greet(ctx context.Context, addr string, req controlRequest) (conn net.Conn, r serverReport,
+	err error) {
 	ctx, cancel := context.WithTimeout(ctx, greetTime)
 	defer cancel()
 	var d net.Dialer
@@ -135,7 +136,7 @@ func (s *servers) greet(ctx context.Context, addr string, req request) (conn net
 	if s.certificates != nil {
 		config := s.certificates.Config().Clone()
 		config.ServerName, _, _ = net.SplitHostPort(addr) // it was dialed
-		conn = secured{tls.Client(raw, config)}
+		conn = tlsConn{tls.Client(raw, config)}
 	}
 	if err = send(conn, req); err == nil {
 		err = receive(conn, maxReportBytes, &r)
@@ -150,8 +151,8 @@ func (s *servers) greet(ctx context.Context, addr string, req request) (conn net
 	return conn, r, nil
 }
 
-// ask returns the report of a server.
-func (s *servers) ask(ctx context.Context, addr string, req request) (report, error) {
+// call returns the report of a server.
+func (s *serverSet) call(ctx context.Context, addr string, req controlRequest) (serverReport, error) {
 	conn, r, err := s.greet(ctx, addr, req)
 	if err == nil {
 		conn.Close()

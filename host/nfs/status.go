@@ -31,25 +31,25 @@ type Status struct {
 	Servers  []ServerStatus `json:"servers"`
 	Warnings []string       `json:"warnings"`
 
-	best report // of Server
+	best serverReport // of Server
 }
 
 // ServerStatus is what one server says about itself, or why it does not.
 type ServerStatus struct {
 	Addr string `json:"addr"`
-	report
+	serverReport
 }
 
-func (s *servers) askAll(ctx context.Context, name string, addrs []string, req request) []ServerStatus {
+func (s *serverSet) callAll(ctx context.Context, name string, addrs []string, req controlRequest) []ServerStatus {
 	out := make([]ServerStatus, len(addrs))
 	var asking sync.WaitGroup
 	for i, addr := range addrs {
 		asking.Go(func() {
-			r, err := s.ask(ctx, addr, req)
+			r, err := s.call(ctx, addr, req)
 			if err != nil {
-				r = report{Role: unreachable, Problem: err.Error()}
+				r = serverReport{Role: unreachable, Problem: err.Error()}
 			} else if !strings.EqualFold(r.Name, name) {
-				r = report{Name: r.Name, Host: r.Host, Role: foreign, Problem: "it is a server of " + r.Name}
+				r = serverReport{Name: r.Name, Host: r.Host, Role: foreign, Problem: "it is a server of " + r.Name}
 			}
 			out[i] = ServerStatus{addr, r}
 		})
@@ -60,17 +60,17 @@ func (s *servers) askAll(ctx context.Context, name string, addrs []string, req r
 
 // survey asks the known servers of a file system for their reports, and then any further servers that those reports
 // name.
-func (s *servers) survey(ctx context.Context, name string, req request) Status {
-	v := Status{Name: name, Servers: s.askAll(ctx, name, s.addrs, req), Warnings: []string{}}
+func (s *serverSet) survey(ctx context.Context, name string, req controlRequest) Status {
+	v := Status{Name: name, Servers: s.callAll(ctx, name, s.addrs, req), Warnings: []string{}}
 	var more []string
 	for _, one := range v.Servers {
-		more = append(more, s.peers(name, one.Addr, one.report)...)
+		more = append(more, s.peers(name, one.Addr, one.serverReport)...)
 	}
 	more = slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(more))), func(addr string) bool {
 		return slices.ContainsFunc(v.Servers,
 			func(s ServerStatus) bool { return s.Addr == addr || s.Advertised == addr })
 	})
-	v.Servers = append(v.Servers, s.askAll(ctx, name, more, req)...)
+	v.Servers = append(v.Servers, s.callAll(ctx, name, more, req)...)
 	spare := false
 	for _, one := range v.Servers {
 		spare = spare || one.Role == standby
@@ -82,8 +82,8 @@ func (s *servers) survey(ctx context.Context, name string, req request) Status {
 				"%s and %s serve two different volumes as %s: stop the one whose volume was renamed, or is in another cluster",
 				v.Server, one.Addr, name))
 		}
-		if v.Server == "" || one.Tenure > v.best.Tenure {
-			v.Server, v.best = one.Addr, one.report
+		if v.Server == "" || one.AttachEpoch > v.best.AttachEpoch {
+			v.Server, v.best = one.Addr, one.serverReport
 		}
 	}
 	if v.Server != "" && !spare {
@@ -129,13 +129,13 @@ func Survey(ctx context.Context, cluster remote.Cluster, name string, addrs []st
 	if err := CheckName(name); err != nil {
 		return nil, err
 	}
-	s := servers{api: cluster, addrs: slices.Clone(addrs), waits: waits}
+	s := serverSet{api: cluster, addrs: slices.Clone(addrs), waits: waits}
 	if err := s.open(ctx, name, 0); err != nil {
 		return nil, err
 	}
 	var v Status
 	err := waits.Waiting(ctx, "asking the servers", func(ctx context.Context) error {
-		v = s.survey(ctx, name, request{Details: true})
+		v = s.survey(ctx, name, controlRequest{Details: true})
 		return v.unserved()
 	})
 	return &v, err

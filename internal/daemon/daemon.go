@@ -152,9 +152,9 @@ const (
 	lockTime = time.Second
 )
 
-// lockFolder locks dir for this process. If the folder stays in use, the error names the process
+// lockDir locks dir for this process. If the folder stays in use, the error names the process
 // that uses it.
-func lockFolder(ctx context.Context, log *slog.Logger, fs vfs.FS, dir string) (io.Closer, error) {
+func lockDir(ctx context.Context, log *slog.Logger, fs vfs.FS, dir string) (io.Closer, error) {
 	if found, err := os.Stat(dir); err == nil && !found.IsDir() {
 		return nil, block.Errorf(block.Invalid, "data folder %s is a file: name a folder", dir)
 	}
@@ -189,10 +189,10 @@ func Missing(dir string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// TakeFolder locks dir until the role ends. When the role ends, the pid file is removed too: the pid may soon
+// TakeDir locks dir until the role ends. When the role ends, the pid file is removed too: the pid may soon
 // belong to another process, which somebody might kill by mistake.
-func TakeFolder(ctx context.Context, dir string, parts *Stack) error {
-	lock, err := lockFolder(ctx, parts.Log, vfs.NewOS(), dir)
+func TakeDir(ctx context.Context, dir string, parts *Stack) error {
+	lock, err := lockDir(ctx, parts.Log, vfs.NewOS(), dir)
 	if err == nil {
 		parts.Push("data folder", func(context.Context) error {
 			_ = os.Remove(dir + "/" + pidName) // it may never have been written
@@ -202,10 +202,11 @@ func TakeFolder(ctx context.Context, dir string, parts *Stack) error {
 	return err
 }
 
-// AwaitPlace waits until this process is registered in the cluster or may register. It polls the callback "has",
-// which returns nil in that case. While etcd is unreachable or full, AwaitPlace keeps waiting and logs that. On any
-// other error it gives up after RegisterTime. By then, the lease of a dead process with the same id has expired.
-func AwaitPlace(ctx context.Context, log *slog.Logger, has func(context.Context) error) error {
+// AwaitSlot waits until this process is registered in the cluster or may register. It polls the callback "has",
+// which returns nil in that case. While etcd is unreachable or full, AwaitSlot keeps waiting and logs
+// that. On any other error it gives up after RegisterTime. By then, the lease of a dead process with
+// the same id has expired.
+func AwaitSlot(ctx context.Context, log *slog.Logger, has func(context.Context) error) error {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var wrong time.Time // when an error other than Unavailable or NoSpace was first seen

@@ -62,12 +62,12 @@ func TestFolderWithoutPID(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(dir, pidName), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	l, err := lockFolder(t.Context(), slog.New(slog.DiscardHandler), vfs.NewOS(), dir)
+	l, err := lockDir(t.Context(), slog.New(slog.DiscardHandler), vfs.NewOS(), dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if _, err := lockFolder(t.Context(), slog.New(slog.DiscardHandler), vfs.NewOS(), dir); err == nil ||
+	if _, err := lockDir(t.Context(), slog.New(slog.DiscardHandler), vfs.NewOS(), dir); err == nil ||
 		block.KindOf(err) != block.Busy {
 		t.Errorf("the folder was locked twice: %v", err)
 	}
@@ -79,7 +79,7 @@ func TestFolderForgetsItsProcess(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	parts := Stack{Log: slog.New(slog.DiscardHandler)}
-	if err := TakeFolder(t.Context(), dir, &parts); err != nil {
+	if err := TakeDir(t.Context(), dir, &parts); err != nil {
 		t.Fatal(err)
 	}
 	if Missing(filepath.Join(dir, pidName)) {

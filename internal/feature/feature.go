@@ -36,8 +36,8 @@ const (
 // CatalogLevel says which features of the catalog a gateway or a node knows. The oldest builds have 0.
 type CatalogLevel uint32
 
-// row describes a feature. A gate that it does not need is 0.
-type row struct {
+// featureRow describes a feature. A gate that it does not need is 0.
+type featureRow struct {
 	name    string // as an error message calls it
 	catalog CatalogLevel
 	group   uint32
@@ -46,7 +46,7 @@ type row struct {
 	reason  string // what would go wrong with an older build
 }
 
-var table = [count]row{
+var table = [count]featureRow{
 	ColdData: {name: "cold data", group: 2, release: "0.2.0",
 		reason: "older nodes know no cold objects, and neither Request.Waits nor ReqTier"},
 	Recall: {name: "recalls", group: 3, release: "0.2.0",
@@ -101,7 +101,7 @@ func CurrentGroupLevel() uint32 { return newest.group }
 func CurrentRecordVersion() int { return newest.record }
 
 // newest has the highest number of each gate.
-var newest = func() (n row) {
+var newest = func() (n featureRow) {
 	for _, r := range table {
 		n.catalog, n.group, n.record = max(n.catalog, r.catalog), max(n.group, r.group), max(n.record, r.record)
 	}

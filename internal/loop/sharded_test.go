@@ -10,17 +10,17 @@ import (
 	"firn.io/firn/internal/loop"
 )
 
-// TestPartsRest: while a function of Whole runs, no part does. What that function defers, on any of the
+// TestPartsRest: while a function of Sharded runs, no part does. What that function defers, on any of the
 // loops, runs before the parts go on. Functions arrive in all ways, and the race detector finds out
-// if a part runs beside Whole.
+// if a part runs beside Sharded.
 func TestPartsRest(t *testing.T) {
 	const parts, rounds = 3, 300
 	main := loop.NewSystem(clock.System{}, loop.DefaultLimits)
-	whole := loop.NewWhole(main)
+	whole := loop.NewSharded(main)
 	type part struct {
 		*loop.System
 		inside bool // a function of the part is running
-		owed   int  // functions that Whole has deferred, and that have not run yet
+		owed   int  // functions that Sharded has deferred, and that have not run yet
 		ran    int
 	}
 	var ps [parts]*part

@@ -8,26 +8,26 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// Whole is the Loop of a core whose busiest parts have loops of their own, such as the disks of a node.
+// Sharded is the Loop of a core whose busiest parts have loops of their own, such as the disks of a node.
 // While one of its functions runs, all parts are paused. So the function may use and change the state
 // of every part, as if there were only one loop.
 //
 // In return, a function on the loop of a part may change only the state of that part. It may read
-// state that only functions of Whole change.
+// state that only functions of Sharded change.
 //
 // Whole runs on its main loop. The main loop may also run functions that were posted to it directly, such as
 // those of a network. These functions follow the same rule as the functions of a part.
-type Whole struct {
+type Sharded struct {
 	main     *System
 	parts    []*System
 	deferred []func()
 }
 
-// NewWhole returns a Whole without parts that runs on main.
-func NewWhole(main *System) *Whole { return &Whole{main: main} }
+// NewSharded returns a Sharded without parts that runs on main.
+func NewSharded(main *System) *Sharded { return &Sharded{main: main} }
 
-// Part starts the loop of a new part. It must be called before Whole is used.
-func (w *Whole) Part(limits Limits) *System {
+// Part starts the loop of a new part. It must be called before Sharded is used.
+func (w *Sharded) Part(limits Limits) *System {
 	p := newSystem(w.main.clock, limits)
 	p.rest = new(sync.Mutex)
 	w.parts = append(w.parts, p)
@@ -36,7 +36,7 @@ func (w *Whole) Part(limits Limits) *System {
 }
 
 // Stop stops the loops of the parts. The main loop must have stopped before.
-func (w *Whole) Stop() {
+func (w *Sharded) Stop() {
 	for _, p := range w.parts {
 		p.Stop()
 	}
@@ -44,7 +44,7 @@ func (w *Whole) Stop() {
 
 // resting returns a function for the main loop that runs fn with all parts paused. Functions that fn
 // defers, on any of the loops, run before the parts resume.
-func (w *Whole) resting(fn func()) func() {
+func (w *Sharded) resting(fn func()) func() {
 	return func() {
 		for _, p := range w.parts {
 			p.rest.Lock()
@@ -66,28 +66,28 @@ func (w *Whole) resting(fn func()) func() {
 }
 
 // Now implements Loop.
-func (w *Whole) Now() clock.Instant { return w.main.Now() }
+func (w *Sharded) Now() clock.Instant { return w.main.Now() }
 
 // Post implements Loop.
-func (w *Whole) Post(fn func()) { w.main.Post(w.resting(fn)) }
+func (w *Sharded) Post(fn func()) { w.main.Post(w.resting(fn)) }
 
 // Enter implements Loop.
-func (w *Whole) Enter(fn func()) { w.main.Enter(w.resting(fn)) }
+func (w *Sharded) Enter(fn func()) { w.main.Enter(w.resting(fn)) }
 
 // Pass implements Loop.
-func (w *Whole) Pass(to Loop, fn func()) { w.main.Pass(to, fn) }
+func (w *Sharded) Pass(to Loop, fn func()) { w.main.Pass(to, fn) }
 
 // Defer implements Loop.
-func (w *Whole) Defer(fn func()) { w.deferred = append(w.deferred, fn) }
+func (w *Sharded) Defer(fn func()) { w.deferred = append(w.deferred, fn) }
 
 // Do implements Loop.
-func (w *Whole) Do(c Class, work func(), done func()) { w.main.Do(c, work, w.resting(done)) }
+func (w *Sharded) Do(c Class, work func(), done func()) { w.main.Do(c, work, w.resting(done)) }
 
 // After implements Loop.
-func (w *Whole) After(d time.Duration, fn func()) Timer { return w.main.After(d, w.resting(fn)) }
+func (w *Sharded) After(d time.Duration, fn func()) Timer { return w.main.After(d, w.resting(fn)) }
 
 // Rand implements Loop.
-func (w *Whole) Rand() *rand.Rand { return w.main.Rand() }
+func (w *Sharded) Rand() *rand.Rand { return w.main.Rand() }
 
 // Call runs fn on the loop and waits for it, like System.Call.
-func (w *Whole) Call(fn func()) bool { return w.main.Call(w.resting(fn)) }
+func (w *Sharded) Call(fn func()) bool { return w.main.Call(w.resting(fn)) }

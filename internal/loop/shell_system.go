@@ -50,7 +50,7 @@ type System struct {
 	busy atomic.Int64 // see Busy
 
 	// rest is held during each turn. Whole holds it to pause the loop. It is nil if the loop is not
-	// part of a Whole.
+	// part of a Sharded.
 	rest *sync.Mutex
 
 	// Used on the loop only.

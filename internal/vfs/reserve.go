@@ -212,8 +212,8 @@ func (r *Reserve) Short() bool {
 	return r.waiting > 0 || r.drawn && r.held < r.size/2
 }
 
-// Whole reports whether the reserve is complete.
-func (r *Reserve) Whole() bool {
+// Complete reports whether the reserve is complete.
+func (r *Reserve) Complete() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.held == r.size

@@ -253,8 +253,8 @@ func sortedNames(m map[string]*simNode) []string {
 	return names
 }
 
-// Rot inverts the bits of [off, off+n) of a file, both on the disk and for readers.
-func (s *Sim) Rot(name string, off, n int64) error {
+// Corrupt inverts the bits of [off, off+n) of a file, both on the disk and for readers.
+func (s *Sim) Corrupt(name string, off, n int64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f, err := s.find(name)

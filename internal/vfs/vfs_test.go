@@ -209,7 +209,7 @@ func TestRotAndLocksAfterCrash(t *testing.T) {
 	write(t, f, 0, 0, 1000)
 	f.Sync()
 	fs.SyncDir("/d")
-	if err := fs.Rot("/d/f", 600, 2); err != nil {
+	if err := fs.Corrupt("/d/f", 600, 2); err != nil {
 		t.Fatal(err)
 	}
 	fs = fs.Crash(nil)

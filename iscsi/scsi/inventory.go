@@ -2,8 +2,8 @@ package scsi
 
 import "slices"
 
-// Tell queues a unit attention for one nexus.
-func (u *Unit) Tell(n *Nexus, code Code) {
+// Notify queues a unit attention for one nexus.
+func (u *Unit) Notify(n *Nexus, code Code) {
 	u.attentionFor(code, func(m *Nexus) bool { return m == n })
 }
 

@@ -25,7 +25,7 @@ func problems(all []*api.Problem) (out []Finding) {
 	return out
 }
 
-func checkEtcd(ctx context.Context, p *patient) []Finding {
+func checkEtcd(ctx context.Context, p *checkSubject) []Finding {
 	if p.Etcd.Endpoints == "" {
 		return nil // `firn up` embeds its etcd, and checkGateway asks a running gateway
 	}
@@ -59,7 +59,7 @@ const (
 
 // checkGateway asks a gateway for the health of the cluster, and each gateway for its clock and its
 // version. It leaves out gateways that this machine cannot reach.
-func checkGateway(ctx context.Context, p *patient) []Finding {
+func checkGateway(ctx context.Context, p *checkSubject) []Finding {
 	s, err := p.status(ctx)
 	switch {
 	case err != nil && block.KindOf(err) == block.Invalid: // no gateway was asked: a certificate or an address is wrong
@@ -86,19 +86,19 @@ func checkGateway(ctx context.Context, p *patient) []Finding {
 }
 
 // meet asks a gateway for its clock and its version.
-func (p *patient) meet(ctx context.Context, name, addr, version string) {
+func (p *checkSubject) meet(ctx context.Context, name, addr, version string) {
 	ctx, cancel := context.WithTimeout(ctx, peerTime)
 	defer cancel()
 	asked := p.now()
 	h, err := p.health(ctx, addr)
 	if err != nil || h.ClockMs == 0 { // an older build
 		if version != "" {
-			p.peers = append(p.peers, peer{name: name, version: version, within: -1})
+			p.peers = append(p.peers, gatewayPeer{name: name, version: version, within: -1})
 		}
 		return
 	}
 	half := p.now().Sub(asked) / 2
-	p.peers = append(p.peers, peer{name, h.Version, time.UnixMilli(h.ClockMs).Sub(asked.Add(half)),
+	p.peers = append(p.peers, gatewayPeer{name, h.Version, time.UnixMilli(h.ClockMs).Sub(asked.Add(half)),
 		half + time.Millisecond})
 }
 
@@ -111,7 +111,7 @@ const (
 
 const setClock = "sudo timedatectl set-ntp true"
 
-func checkClock(_ context.Context, p *patient) (out []Finding) {
+func checkClock(_ context.Context, p *checkSubject) (out []Finding) {
 	if kept, err := p.synchronized(); err == nil && !kept {
 		out = append(out, Finding{State: Warn,
 			What:   "nothing keeps this machine's clock right: certificates, and the age of cold data, depend on it",
@@ -145,7 +145,7 @@ func checkClock(_ context.Context, p *patient) (out []Finding) {
 	return out
 }
 
-func checkVersions(_ context.Context, p *patient) (out []Finding) {
+func checkVersions(_ context.Context, p *checkSubject) (out []Finding) {
 	for _, g := range p.peers {
 		if g.version != p.Version {
 			out = append(out, Finding{State: Warn,

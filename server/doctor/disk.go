@@ -36,8 +36,8 @@ func existing(dir string) string {
 	return dir
 }
 
-func checkDisks(ctx context.Context, p *patient) (out []Finding) {
-	for _, dir := range p.folders {
+func checkDisks(ctx context.Context, p *checkSubject) (out []Finding) {
+	for _, dir := range p.dirs {
 		if ctx.Err() != nil {
 			break
 		}
@@ -46,7 +46,7 @@ func checkDisks(ctx context.Context, p *patient) (out []Finding) {
 	return out
 }
 
-func (p *patient) disk(dir string) Finding {
+func (p *checkSubject) disk(dir string) Finding {
 	at := existing(dir)
 	kind := p.fileSystem(at)
 	took, err := p.syncTime(at)
@@ -88,7 +88,7 @@ var unlasting = map[string]string{
 const network = "it is a network file system, which may hang, or lose what was synced"
 
 // syncTime returns the median time that a small write takes to become durable in dir.
-func (p *patient) syncTime(dir string) (time.Duration, error) {
+func (p *checkSubject) syncTime(dir string) (time.Duration, error) {
 	f, err := os.CreateTemp(dir, ".firn-doctor-")
 	if err != nil {
 		return 0, err
@@ -121,7 +121,7 @@ func (p *patient) syncTime(dir string) (time.Duration, error) {
 }
 
 // fileSystem returns the type of the file system that holds dir.
-func (p *patient) fileSystem(dir string) string {
+func (p *checkSubject) fileSystem(dir string) string {
 	if real, err := filepath.EvalSymlinks(dir); err == nil {
 		dir = real
 	}
@@ -145,8 +145,8 @@ func (p *patient) fileSystem(dir string) string {
 	return kind
 }
 
-func checkSpace(_ context.Context, p *patient) (out []Finding) {
-	for _, dir := range p.folders {
+func checkSpace(_ context.Context, p *checkSubject) (out []Finding) {
+	for _, dir := range p.dirs {
 		sp, err := p.space(existing(dir))
 		if err != nil {
 			out = append(out, Finding{State: Fail, What: err.Error(), Remedy: "name another folder"})

@@ -42,7 +42,7 @@ type Finding struct {
 // if there is nothing to check.
 var checks = []struct {
 	name string
-	run  func(context.Context, *patient) []Finding
+	run  func(context.Context, *checkSubject) []Finding
 }{
 	{"disk", checkDisks},
 	{"space", checkSpace},
@@ -99,27 +99,27 @@ func (r Report) Count(s State) (n int) {
 	return n
 }
 
-// port is an address that a server is to listen on. The field "usual" is the default port number.
-type port struct{ flag, addr, usual string }
+// listenPort is an address that a server is to listen on. The field "usual" is the default port number.
+type listenPort struct{ flag, addr, usual string }
 
-// peer is a gateway that has answered.
-type peer struct {
+// gatewayPeer is a gateway that has answered.
+type gatewayPeer struct {
 	name, version string
 	// The field "ahead" is how far the gateway's clock is ahead of this machine's. The field "within" is the error
 	// bound of that measurement, or negative if the clock could not be measured.
 	ahead, within time.Duration
 }
 
-// patient is the subject of the checks: this machine, and the cluster if there is one. Tests
+// checkSubject is the subject of the checks: this machine, and the cluster if there is one. Tests
 // replace its parts.
-type patient struct {
+type checkSubject struct {
 	Config
 	// root is the folder in which /proc, /sys and /lib/modules are looked up.
-	root    string
-	folders []string
-	ports   []port
-	now     func() time.Time
-	space   func(dir string) (vfs.Space, error)
+	root  string
+	dirs  []string
+	ports []listenPort
+	now   func() time.Time
+	space func(dir string) (vfs.Space, error)
 	// synchronized reports whether the kernel believes that its clock is right.
 	synchronized func() (bool, error)
 
@@ -127,15 +127,16 @@ type patient struct {
 	// health asks the gateway at addr for its own state. An empty addr means p.API.
 	health func(ctx context.Context, addr string) (*api.HealthResponse, error)
 	// peers are the gateways that checkGateway has found.
-	peers []peer
+	peers []gatewayPeer
 }
 
 // path returns the path of a system file below p.root.
-func (p *patient) path(name string) string { return filepath.Join(p.root, name) }
+func (p *checkSubject) path(name string) string { return filepath.Join(p.root, name) }
 
 // examine runs a check. If the check hangs, for example on a broken disk, its goroutine stays until
 // the process ends.
-func (p *patient) examine(ctx context.Context, name string, run func(context.Context, *patient) []Finding) []Finding {
+func (p *checkSubject) examine(ctx context.Context, name string,
+	run func(context.Context, *checkSubject) []Finding) []Finding {
 	ctx, cancel := context.WithTimeout(ctx, checkTime)
 	defer cancel()
 	done := make(chan []Finding, 1)
@@ -187,31 +188,31 @@ func Run(ctx context.Context, cfg Config, show progress.Reporter, found func(Fin
 	return r, nil
 }
 
-func newPatient(cfg Config) (*patient, error) {
-	p := &patient{Config: cfg, root: "/", now: time.Now, space: vfs.NewOS().Space, synchronized: synchronized,
-		status: cfg.askStatus, health: cfg.askHealth}
+func newPatient(cfg Config) (*checkSubject, error) {
+	p := &checkSubject{Config: cfg, root: "/", now: time.Now, space: vfs.NewOS().Space, synchronized: synchronized,
+		status: cfg.queryStatus, health: cfg.queryHealth}
 	for _, text := range cfg.Disks {
 		disk, err := server.ParseDisk(text)
 		if err != nil {
 			return nil, err
 		}
-		p.folders = append(p.folders, disk.Dir)
+		p.dirs = append(p.dirs, disk.Dir)
 	}
 	if cfg.Etcd.Endpoints != "" {
 		if err := cfg.Etcd.Check(); err != nil {
 			return nil, err
 		}
 	} else if len(cfg.Disks) == 0 && !cfg.Chosen {
-		p.folders = []string{filepath.Clean(server.DefaultUp().Data)}
+		p.dirs = []string{filepath.Clean(server.DefaultUp().Data)}
 	}
 	if !cfg.Named { // otherwise Firn runs elsewhere or already has its ports
-		p.ports = []port{{"--nbd", cfg.NBD, "10809"}, {"--api", cfg.API, ""}, {"--http", cfg.HTTP, ""},
+		p.ports = []listenPort{{"--nbd", cfg.NBD, "10809"}, {"--api", cfg.API, ""}, {"--http", cfg.HTTP, ""},
 			{"--iscsi", cfg.ISCSI, "3260"}, {"--listen", cfg.Listen, ""}}
 	}
 	return p, nil
 }
 
-func (cfg Config) askStatus(ctx context.Context) (*api.StatusResponse, error) {
+func (cfg Config) queryStatus(ctx context.Context) (*api.StatusResponse, error) {
 	c, err := cfg.Connect("")
 	if err != nil {
 		return nil, err
@@ -220,7 +221,7 @@ func (cfg Config) askStatus(ctx context.Context) (*api.StatusResponse, error) {
 	return c.Admin.Status(ctx, &api.StatusRequest{})
 }
 
-func (cfg Config) askHealth(ctx context.Context, addr string) (*api.HealthResponse, error) {
+func (cfg Config) queryHealth(ctx context.Context, addr string) (*api.HealthResponse, error) {
 	c, err := cfg.Connect(addr)
 	if err != nil {
 		return nil, err

@@ -62,16 +62,16 @@ func TestSystemChecks(t *testing.T) {
 		"sys/module/iscsi_tcp/refcnt": "0\n"}
 	busy := maps.Clone(loaded)
 	busy["sys/block/nbd1/pid"] = "8\n"
-	nbd, http := []port{{"--nbd", "127.0.0.1", "10809"}}, []port{{"--http", "10.0.0.1:7480", ""}}
+	nbd, http := []listenPort{{"--nbd", "127.0.0.1", "10809"}}, []listenPort{{"--http", "10.0.0.1:7480", ""}}
 	for name, c := range map[string]struct {
-		run   func(context.Context, *patient) []Finding
+		run   func(context.Context, *checkSubject) []Finding
 		files map[string]string
-		ports []port
+		ports []listenPort
 		state State
 		text  string
 	}{
-		"free port":            {checkPorts, taken, []port{{"--api", "127.0.0.1:7400", ""}}, OK, "is free"},
-		"port of another host": {checkPorts, taken, []port{{"--nbd", "10.0.0.1:10809", ""}}, OK, "is free"},
+		"free port":            {checkPorts, taken, []listenPort{{"--api", "127.0.0.1:7400", ""}}, OK, "is free"},
+		"port of another host": {checkPorts, taken, []listenPort{{"--nbd", "10.0.0.1:10809", ""}}, OK, "is free"},
 		"port of Firn": {checkPorts,
 			with(map[string]string{"proc/42/fd/3": "-> socket:[111]", "proc/42/comm": "firn\n"}), nbd, OK,
 			"firn serves there (process 42)"},
@@ -109,7 +109,7 @@ func TestSystemChecks(t *testing.T) {
 			map[string]string{"proc/self/limits": "Max open files            1024                 1024                 files\n"},
 			nil, Warn, "LimitNOFILE="},
 	} {
-		found := c.run(t.Context(), &patient{root: system(t, c.files), ports: c.ports})
+		found := c.run(t.Context(), &checkSubject{root: system(t, c.files), ports: c.ports})
 		if len(found) != 1 || found[0].State != c.state || !strings.Contains(found[0].What+found[0].Remedy, c.text) ||
 			(found[0].State == OK) != (found[0].Remedy == "") {
 			t.Errorf("%s: %+v; want %s and %q", name, found, c.state, c.text)
@@ -136,9 +136,9 @@ func TestDiskChecks(t *testing.T) {
 		dir, at := t.TempDir(), time.Unix(0, 0)
 		mounts := "1 0 8:1 / / rw - btrfs /dev/sda rw\n2 1 8:2 / " + dir + " rw,relatime shared:1 - " + c.kind +
 			" /dev/sdb rw\n3 1 8:3 / " + dir + "x rw - vfat /dev/sdc rw\n"
-		p := &patient{root: system(t, map[string]string{"proc/self/mountinfo": mounts}),
-			folders: []string{filepath.Join(dir, "new", "folder")},
-			now:     func() time.Time { at = at.Add(c.sync); return at }}
+		p := &checkSubject{root: system(t, map[string]string{"proc/self/mountinfo": mounts}),
+			dirs: []string{filepath.Join(dir, "new", "folder")},
+			now:  func() time.Time { at = at.Add(c.sync); return at }}
 		found := checkDisks(t.Context(), p)
 		text := strings.ReplaceAll(c.text, "DIR", dir)
 		if len(found) != 1 || found[0].State != c.state || !strings.Contains(found[0].What, text) {
@@ -148,7 +148,7 @@ func TestDiskChecks(t *testing.T) {
 			t.Errorf("%s: the check left %v, %v", name, left, err)
 		}
 	}
-	p := &patient{root: t.TempDir(), now: time.Now, folders: []string{"/proc/self"}}
+	p := &checkSubject{root: t.TempDir(), now: time.Now, dirs: []string{"/proc/self"}}
 	if found := checkDisks(t.Context(), p); len(found) != 1 || found[0].State != Fail {
 		t.Errorf("a folder that takes no files: %+v", found)
 	}
@@ -169,7 +169,7 @@ func TestSpaceCheck(t *testing.T) {
 		"none": {t.TempDir(), 1 << 20, nil, Fail}, "full, and in use": {used, 1 << 20, nil, OK},
 		"broken": {used, 0, errors.New("I/O error"), Fail},
 	} {
-		p := &patient{folders: []string{c.dir},
+		p := &checkSubject{dirs: []string{c.dir},
 			space: func(string) (vfs.Space, error) { return vfs.Space{TotalBytes: 1 << 41, FreeBytes: c.free}, c.err }}
 		if found := checkSpace(t.Context(), p); len(found) != 1 || found[0].State != c.state {
 			t.Errorf("%s: %+v; want %s", name, found, c.state)
@@ -207,7 +207,7 @@ func TestClusterChecks(t *testing.T) {
 		"clock left alone": {healthy, true, true, 0, "1", false, "ok gateway, warn clock, ok clock, ok version"},
 		"two versions":     {healthy, true, true, 0, "2", true, "ok gateway, ok clock, warn version"},
 	} {
-		p := &patient{Config: Config{Version: "1", Named: c.named, Chosen: c.chosen},
+		p := &checkSubject{Config: Config{Version: "1", Named: c.named, Chosen: c.chosen},
 			now: func() time.Time { return now }, synchronized: func() (bool, error) { return c.synchronized, nil },
 			status: func(context.Context) (*api.StatusResponse, error) {
 				if c.status == nil {
@@ -239,7 +239,7 @@ func TestClusterChecks(t *testing.T) {
 // TestUnusableCertificate checks that a certificate with which nobody can be asked is a failure, even
 // on a machine that needs no gateway.
 func TestUnusableCertificate(t *testing.T) {
-	p := &patient{status: func(context.Context) (*api.StatusResponse, error) {
+	p := &checkSubject{status: func(context.Context) (*api.StatusResponse, error) {
 		return nil, block.Errorf(block.Invalid, "n1.pem is for servers only")
 	}}
 	if found := checkGateway(t.Context(), p); len(found) != 1 || found[0].State != Fail ||
@@ -256,7 +256,7 @@ func TestOnlyAFailureIsUnhealthy(t *testing.T) {
 		checks = slices.Clone(was[:2])
 		seen := 0
 		for i := range checks {
-			checks[i].run = func(context.Context, *patient) []Finding {
+			checks[i].run = func(context.Context, *checkSubject) []Finding {
 				if seen != i {
 					t.Errorf("check %d begins after %d findings", i, seen)
 				}

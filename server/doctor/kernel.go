@@ -12,13 +12,13 @@ import (
 )
 
 // read returns the contents of a system file without surrounding white space, or "" if it cannot be read.
-func (p *patient) read(name string) string {
+func (p *checkSubject) read(name string) string {
 	text, _ := os.ReadFile(p.path(name)) // a missing file counts as empty
 	return strings.TrimSpace(string(text))
 }
 
 // module reports whether a kernel module is loaded, and whether it is available at all.
-func (p *patient) module(name string) (loaded, there bool) {
+func (p *checkSubject) module(name string) (loaded, there bool) {
 	if exists(p.path("sys/module/" + name)) {
 		return true, true
 	}
@@ -32,7 +32,7 @@ func (p *patient) module(name string) (loaded, there bool) {
 
 const moreModules = "install the rest of this kernel's modules (Ubuntu: `sudo apt install linux-modules-extra-$(uname -r)`)"
 
-func checkNBD(_ context.Context, p *patient) []Finding {
+func checkNBD(_ context.Context, p *checkSubject) []Finding {
 	loaded, there := p.module("nbd")
 	switch {
 	case !there:
@@ -54,7 +54,7 @@ func checkNBD(_ context.Context, p *patient) []Finding {
 	return []Finding{f}
 }
 
-func checkISCSI(_ context.Context, p *patient) []Finding {
+func checkISCSI(_ context.Context, p *checkSubject) []Finding {
 	loaded, there := p.module("iscsi_tcp")
 	switch {
 	case !there:
@@ -69,7 +69,7 @@ func checkISCSI(_ context.Context, p *patient) []Finding {
 
 // checkMultipath finds NBD devices that multipathd has taken. They cannot be mounted, and
 // `firn detach` refuses them.
-func checkMultipath(_ context.Context, p *patient) (out []Finding) {
+func checkMultipath(_ context.Context, p *checkSubject) (out []Finding) {
 	holders, _ := filepath.Glob(p.path("sys/block/nbd*/holders/dm-*")) // the pattern is valid
 	for _, holder := range holders {
 		dm := "sys/block/" + filepath.Base(holder) + "/dm/"
@@ -91,8 +91,8 @@ func checkMultipath(_ context.Context, p *patient) (out []Finding) {
 // about 1000 of the index.
 const filesPerDisk = 3100
 
-func checkFiles(_ context.Context, p *patient) []Finding {
-	need := filesPerDisk * max(1, len(p.folders))
+func checkFiles(_ context.Context, p *checkSubject) []Finding {
+	need := filesPerDisk * max(1, len(p.dirs))
 	for line := range strings.Lines(p.read("proc/self/limits")) {
 		rest, found := strings.CutPrefix(line, "Max open files")
 		fields := strings.Fields(rest)

@@ -13,14 +13,14 @@ import (
 	"strings"
 )
 
-// listener is a TCP socket that somebody listens on.
-type listener struct {
+// listeningSocket is a TCP socket that somebody listens on.
+type listeningSocket struct {
 	addr  netip.AddrPort
 	inode string
 }
 
 // listeners reads the kernel's tables of sockets.
-func (p *patient) listeners() (out []listener) {
+func (p *checkSubject) listeners() (out []listeningSocket) {
 	for _, table := range []string{"tcp", "tcp6"} {
 		text, err := os.ReadFile(p.path("proc/net/" + table))
 		if err != nil {
@@ -33,7 +33,7 @@ func (p *patient) listeners() (out []listener) {
 				continue
 			}
 			if at, err := parseSocket(fields[address]); err == nil {
-				out = append(out, listener{at, fields[inode]})
+				out = append(out, listeningSocket{at, fields[inode]})
 			}
 		}
 	}
@@ -63,7 +63,7 @@ func parseSocket(text string) (netip.AddrPort, error) {
 }
 
 // holder returns the process that has a socket, or "" if that cannot be seen.
-func (p *patient) holder(inode string) (name, pid string) {
+func (p *checkSubject) holder(inode string) (name, pid string) {
 	links, _ := filepath.Glob(p.path("proc/[0-9]*/fd/*")) // the pattern is valid
 	for _, link := range links {
 		if to, err := os.Readlink(link); err == nil && to == "socket:["+inode+"]" {
@@ -77,7 +77,7 @@ func (p *patient) holder(inode string) (name, pid string) {
 
 // collides reports whether l keeps others from listening on host and port. If host is a name, it
 // counts as any address.
-func (l listener) collides(host string, port uint16) bool {
+func (l listeningSocket) collides(host string, port uint16) bool {
 	ip, err := netip.ParseAddr(host)
 	if host == "localhost" {
 		ip, err = netip.AddrFrom4([4]byte{127, 0, 0, 1}), nil
@@ -86,7 +86,7 @@ func (l listener) collides(host string, port uint16) bool {
 		ip.Unmap() == l.addr.Addr())
 }
 
-func checkPorts(_ context.Context, p *patient) (out []Finding) {
+func checkPorts(_ context.Context, p *checkSubject) (out []Finding) {
 	all := p.listeners()
 	for _, want := range p.ports {
 		if want.addr == "" || strings.HasPrefix(want.addr, "unix:") {
@@ -101,7 +101,7 @@ func checkPorts(_ context.Context, p *patient) (out []Finding) {
 			continue
 		}
 		f := Finding{State: OK, What: fmt.Sprintf("%s %s is free", want.flag, want.addr)}
-		if i := slices.IndexFunc(all, func(l listener) bool { return l.collides(host, uint16(n)) }); i >= 0 {
+		if i := slices.IndexFunc(all, func(l listeningSocket) bool { return l.collides(host, uint16(n)) }); i >= 0 {
 			switch name, pid := p.holder(all[i].inode); {
 			case strings.Contains(name, "firn"):
 				f.What = fmt.Sprintf("%s %s: firn serves there (process %s)", want.flag, want.addr, pid)

@@ -148,7 +148,7 @@ func (c *composition) awaitHealthy() {
 // NBD clients. Without any, there are no metrics of certificates.
 func (c *composition) certified() string {
 	c.t.Helper()
-	folder := newAuthority(c.t).folder("server", "127.0.0.1")
+	folder := newAuthority(c.t).dir("server", "127.0.0.1")
 	// The services run as another user.
 	process.Run(c.t, "chmod", "-R", "go+rX", folder)
 	file := folder + "/docker-compose.yml"

@@ -18,12 +18,12 @@ import (
 
 // host connects to volume v as `firn attach` does on a machine of its own.
 type host struct {
-	t       *testing.T
-	name    string
-	session wire.Session
-	tenure  uint64
-	plain   bool // without --exclusive
-	others  string
+	t           *testing.T
+	name        string
+	session     wire.Session
+	attachEpoch uint64
+	plain       bool // without --exclusive
+	others      string
 }
 
 func newHost(t *testing.T, name string) *host {
@@ -39,10 +39,10 @@ func (h *host) enter(at *process.Role) (*client.Conn, error) {
 	defer cancel()
 	h.session.Incarnation++
 	c, err := client.Dial(ctx, at.NBD, client.Options{Export: "v", Session: h.session,
-		Host: wire.Host{Name: h.name, Exclusive: !h.plain, Tenure: h.tenure}})
+		Host: wire.Host{Name: h.name, Exclusive: !h.plain, Tenure: h.attachEpoch}})
 	if err == nil {
 		h.t.Cleanup(func() { c.Abort() })
-		h.tenure, h.others = c.Export().Tenure, c.Export().Others
+		h.attachEpoch, h.others = c.Export().Tenure, c.Export().Others
 	}
 	return c, err
 }
@@ -130,7 +130,7 @@ func TestExclusiveUse(t *testing.T) {
 		t.Error("host-a writes on after the release")
 	}
 	begin := time.Now()
-	b.tenure = 0
+	b.attachEpoch = 0
 	atB = b.mustEnter(second)
 	process.Measured(t, "attached by another host %.2f s after the release", time.Since(begin).Seconds())
 	_, err = a.enter(first)
@@ -146,7 +146,7 @@ func TestExclusiveUse(t *testing.T) {
 	// A host that is gone has 10 s to come back.
 	_, err = b.enter(first)
 	replaced(err)
-	b.tenure = 0
+	b.attachEpoch = 0
 	_, err = b.enter(first)
 	refused(err, "in use by host host-c")
 	for _, exclusive := range []bool{true, false} {
@@ -161,7 +161,7 @@ func TestExclusiveUse(t *testing.T) {
 	atB.Abort()
 	_, err = a.enter(second)
 	replaced(err)
-	a.tenure = 0
+	a.attachEpoch = 0
 	process.Until(t, "the place of a host that is gone", func() bool {
 		_, err = a.enter(second)
 		return err == nil

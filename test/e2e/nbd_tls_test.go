@@ -66,9 +66,9 @@ func (a *authority) sign(name string, ca bool) (der []byte, err error) {
 	return x509.CreateCertificate(rand.Reader, c, parent, &key.PublicKey, a.key)
 }
 
-// folder creates a folder with a certificate for an owner ("client" or "server") with the given
+// dir creates a folder with a certificate for an owner ("client" or "server") with the given
 // name.
-func (a *authority) folder(owner, name string) string {
+func (a *authority) dir(owner, name string) string {
 	a.t.Helper()
 	dir := a.t.TempDir()
 	if err := a.renew(dir, owner, name); err != nil {
@@ -109,9 +109,9 @@ func TestNBDTLS(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	a := newAuthority(t)
-	server, alice, bob, admin := a.folder("server", "127.0.0.1"), a.folder("client", "alice"),
-		a.folder("client", "bob"), a.folder("client", "admin")
-	stranger := newAuthority(t).folder("client", "alice")
+	server, alice, bob, admin := a.dir("server", "127.0.0.1"), a.dir("client", "alice"),
+		a.dir("client", "bob"), a.dir("client", "admin")
+	stranger := newAuthority(t).dir("client", "alice")
 	s := process.Up(t, dir+"/data", "--volume", "hers=64M", "--volume", "both=64M", "--iscsi", process.Addr(t),
 		"--nbd-tls-cert", server+"/server-cert.pem", "--nbd-tls-key", server+"/server-key.pem",
 		"--nbd-tls-ca", server+"/ca-cert.pem", "--nbd-allow", "hers=alice", "--nbd-allow", "both=alice",

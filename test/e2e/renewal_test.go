@@ -53,7 +53,7 @@ func TestCertificatesOfAMinute(t *testing.T) {
 	dir := t.TempDir()
 	a := newAuthority(t)
 	a.life = time.Minute
-	server, own := a.folder("server", "firn"), a.folder("client", "firn")
+	server, own := a.dir("server", "firn"), a.dir("client", "firn")
 	old := t.TempDir()
 	if err := os.CopyFS(old, os.DirFS(server)); err != nil {
 		t.Fatal(err)

@@ -29,10 +29,10 @@ func tlsFlags(of string) []string {
 func TestMutualTLS(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	files := newAuthority(t).folder("server", "firn")
-	ours, strangers := tlsFlags(files), tlsFlags(newAuthority(t).folder("server", "firn"))
+	files := newAuthority(t).dir("server", "firn")
+	ours, strangers := tlsFlags(files), tlsFlags(newAuthority(t).dir("server", "firn"))
 	a := newAuthority(t)
-	etcd, etcdFlags := securedEtcd(t, dir+"/etcd", a.folder("server", "etcd"), a.folder("client", "firn"))
+	etcd, etcdFlags := securedEtcd(t, dir+"/etcd", a.dir("server", "etcd"), a.dir("client", "firn"))
 	roles := append(etcdFlags, ours...)
 	node := process.Node(t, etcd, 1, append([]string{"--disk", dir + "/node=10G"}, roles...)...)
 	s := process.Gateway(t, etcd, dir, "gw", roles...)

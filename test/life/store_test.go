@@ -103,7 +103,7 @@ func (s *store) ServeHTTP(w http.ResponseWriter, hr *http.Request) {
 	g := s.gates[key]
 	s.mu.Unlock()
 	if g == nil || key == tierKey && !isColdData(r.name) {
-		s.answer(w, r, nil)
+		s.respond(w, r, nil)
 		return
 	}
 	reply := httptest.NewRecorder() // so that the gate can hold back the answer
@@ -111,7 +111,7 @@ func (s *store) ServeHTTP(w http.ResponseWriter, hr *http.Request) {
 		if l := g.lieAbout(r); l != nil {
 			l.tell(s, reply, r)
 		} else {
-			s.answer(reply, r, nil)
+			s.respond(reply, r, nil)
 		}
 	}) {
 		refuse(reply, http.StatusServiceUnavailable, "SlowDown")
@@ -135,8 +135,8 @@ func acknowledge(w http.ResponseWriter, r request) {
 	w.Header().Set("ETag", fmt.Sprintf(`"%x"`, md5.Sum(r.body)))
 }
 
-// answer serves a request. If shown is not nil, it chooses the names that a listing shows.
-func (s *store) answer(w http.ResponseWriter, r request, shown func([]string) []string) {
+// respond serves a request. If shown is not nil, it chooses the names that a listing shows.
+func (s *store) respond(w http.ResponseWriter, r request, shown func([]string) []string) {
 	s.mu.Lock()
 	o := s.objects[r.name]
 	if r.verb == http.MethodGet && isColdData(r.name) {
@@ -218,7 +218,7 @@ type lie struct {
 }
 
 func listing(shown func([]string) []string) func(*store, *httptest.ResponseRecorder, request) {
-	return func(s *store, w *httptest.ResponseRecorder, r request) { s.answer(w, r, shown) }
+	return func(s *store, w *httptest.ResponseRecorder, r request) { s.respond(w, r, shown) }
 }
 
 var lies = []lie{
@@ -229,7 +229,7 @@ var lies = []lie{
 		}},
 	{name: "an error, although it was done", verbs: "PUT DELETE",
 		tell: func(s *store, w *httptest.ResponseRecorder, r request) {
-			s.answer(httptest.NewRecorder(), r, nil)
+			s.respond(httptest.NewRecorder(), r, nil)
 			refuse(w, http.StatusInternalServerError, "InternalError")
 		}},
 	{name: "access denied", verbs: "LIST GET PUT DELETE",
@@ -242,7 +242,7 @@ var lies = []lie{
 		tell: func(_ *store, w *httptest.ResponseRecorder, _ request) { refuse(w, http.StatusNotFound, "NoSuchKey") }},
 	{name: "a wrong bit", verbs: "GET",
 		tell: func(s *store, w *httptest.ResponseRecorder, r request) {
-			if s.answer(w, r, nil); w.Code < 300 && w.Body.Len() > 0 {
+			if s.respond(w, r, nil); w.Code < 300 && w.Body.Len() > 0 {
 				w.Body.Bytes()[w.Body.Len()/2] ^= 1
 			}
 		}},

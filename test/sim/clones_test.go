@@ -117,7 +117,7 @@ func TestClones(t *testing.T) {
 					}
 					c.nodes[c.World.Rand().IntN(len(c.nodes))].replace()
 					c.runUntil(10*time.Second, func() bool { // until the loss is noticed
-						return slices.ContainsFunc(c.groupsNow(), func(g meta.GroupMeta) bool { return !g.Whole() })
+						return slices.ContainsFunc(c.groupsNow(), func(g meta.GroupMeta) bool { return !g.Complete() })
 					})
 				}
 			}

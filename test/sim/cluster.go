@@ -220,9 +220,9 @@ var pace = node.Pace{
 	CheckpointAge:     time.Second,
 	ColdGrace:         300 * time.Millisecond,
 	ColdYoungest:      2 * time.Second,
-	GatherPieces:      3,
+	DefragPieces:      3,
 	ScrubTime:         5 * time.Second,
-	Upkeep:            100 * time.Millisecond,
+	Maintenance:       100 * time.Millisecond,
 }
 
 // up starts the process of a node.
@@ -235,7 +235,7 @@ func (s *storage) up() error {
 	s.loop.SetClock(s.clock, c.bootClock(s.loop))
 	me := nodeName(s.id)
 	pace := pace
-	pace.QuietOps, pace.QuietFor = cmp.Or(c.opt.QuietOps, 1<<30), cmp.Or(c.opt.QuietFor, pace.Upkeep)
+	pace.QuietOps, pace.QuietFor = cmp.Or(c.opt.QuietOps, 1<<30), cmp.Or(c.opt.QuietFor, pace.Maintenance)
 	incarnation := c.World.Rand().Uint64()
 	cfg := node.Config{
 		ID:          s.id,

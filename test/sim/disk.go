@@ -192,7 +192,7 @@ func (s *storage) rot() {
 			return
 		}
 		name := fmt.Sprintf("%s/log/%s", dir, names[r.IntN(len(names))])
-		err = s.fs.Rot(name, r.Int64N(pace.SegmentBytes/block.Size)*block.Size+r.Int64N(block.Size-8), 8)
+		err = s.fs.Corrupt(name, r.Int64N(pace.SegmentBytes/block.Size)*block.Size+r.Int64N(block.Size-8), 8)
 	}
 }
 

@@ -54,8 +54,8 @@ func (e entry) record(done func(meta.VolumeMeta, error)) {
 }
 
 func (e entry) Vacate(_ meta.VolumeMeta, _ gateway.Release, done func(error)) {
-	here := func(gateway.Answer, int, error) {
-		e.own.Release(gateway.Release{}, func(a gateway.Answer, _ int, err error) {
+	here := func(gateway.ReleaseResponse, int, error) {
+		e.own.Release(gateway.Release{}, func(a gateway.ReleaseResponse, _ int, err error) {
 			if a == gateway.Busy {
 				err = block.Errorf(block.Busy, "the volume has clients")
 			}
@@ -63,7 +63,7 @@ func (e entry) Vacate(_ meta.VolumeMeta, _ gateway.Release, done func(error)) {
 		})
 	}
 	if other := e.Owner(); other != "" {
-		e.Ask(e.c.ctx, other, gateway.Release{}, here)
+		e.Call(e.c.ctx, other, gateway.Release{}, here)
 		return
 	}
 	here(gateway.NotHere, 0, nil)
@@ -82,7 +82,7 @@ func (e entry) Attach(want gateway.Release, done func(error)) {
 
 func (e entry) Reread(done func(access.Attached, error)) {
 	e.record(func(v meta.VolumeMeta, err error) {
-		done(access.Attached{Admission: v.Admission, Tenure: v.Epoch, Epoch: e.att.Owner().Epoch}, err)
+		done(access.Attached{Admission: v.Admission, AttachEpoch: v.Epoch, Epoch: e.att.Owner().Epoch}, err)
 	})
 }
 
@@ -99,7 +99,7 @@ func (x *rivals) connect(d *device, at *seat) {
 			x.replaced++
 		case errors.Is(err, access.ErrRefused):
 			x.refused++
-		case d.Tenure != 0 && who.Tenure == 0: // the device has entered meanwhile, and given up this attempt
+		case d.AttachEpoch != 0 && who.AttachEpoch == 0: // the device has entered meanwhile, and given up this attempt
 		case err == nil && !e.over && x.seat(d, e.attachment, state):
 			return
 		}
@@ -119,10 +119,10 @@ func (x *rivals) connect(d *device, at *seat) {
 func (x *rivals) seat(d *device, a *attachment, v access.Attached) bool {
 	c, w, epoch := x.c, x.l.w, a.att.Owner().Epoch
 	c.logf("%s: host %s enters under epoch %d, since %d", a.seat.name, d.Name, epoch, v.Admission.Since)
-	if d.Tenure == 0 {
+	if d.AttachEpoch == 0 {
 		d.reign = v.Admission.Since
 	}
-	d.Tenure, a.since = v.Tenure, c.World.Now()
+	d.AttachEpoch, a.since = v.AttachEpoch, c.World.Now()
 	switch {
 	case d.reign < v.Admission.Since:
 		c.fail(fmt.Errorf("admission: host %s was replaced, and enters again", d.Name))
@@ -221,7 +221,7 @@ func compete(t *testing.T, c *Cluster, l *load) error {
 			devices = append(devices, fresh(r.IntN(3) > 0))
 		}
 		x.connect(devices[len(devices)-1-r.IntN(min(len(devices), 4))], anywhere())
-		if x.newest.Tenure != 0 && r.IntN(3) == 0 {
+		if x.newest.AttachEpoch != 0 && r.IntN(3) == 0 {
 			x.connect(x.newest, anywhere())
 		}
 		c.runFor(time.Duration(r.Int64N(int64(800 * time.Millisecond))))
@@ -237,13 +237,13 @@ func compete(t *testing.T, c *Cluster, l *load) error {
 		return err
 	}
 	last := fresh(true)
-	for try := 0; last.Tenure == 0; try++ {
+	for try := 0; last.AttachEpoch == 0; try++ {
 		if try == 5 {
 			return errors.New("progress: a new host does not get in after a release")
 		}
 		c.runFor(time.Second)
 		x.connect(last, c.seats[0])
-		c.runUntil(10*time.Second, func() bool { return last.Tenure != 0 })
+		c.runUntil(10*time.Second, func() bool { return last.AttachEpoch != 0 })
 	}
 
 	a, read := c.seats[0].process.now, false
@@ -274,7 +274,7 @@ func TestReleaseThatTheGatewayMisses(t *testing.T) {
 		s.process.meta.SetDeaf(false)
 		for range 10 {
 			x.connect(next, s)
-			if c.runFor(time.Second); next.Tenure != 0 {
+			if c.runFor(time.Second); next.AttachEpoch != 0 {
 				return c.quiesce(l)
 			}
 		}

@@ -102,7 +102,7 @@ func (s *seat) start() {
 	config := cluster.Config{
 		Spread: &cluster.Spread{}, Store: g.meta, Cluster: c.id, Log: log,
 		Gateway: meta.GatewayMeta{ID: s.name, Incarnation: session, Addr: s.name, Boot: "boot " + s.name,
-			Folder: "folder"},
+			Dir: "folder"},
 	}
 	client := func(l *loop.Sim) *cluster.Client {
 		config.Loop, config.Network = l, c.Net.Network(s.name, l,
@@ -204,7 +204,7 @@ func (a *attachment) end() {
 
 // detach gives the volume back in an orderly way.
 func (g *process) detach() {
-	g.own.Release(gateway.Release{Cause: gateway.Ordered}, func(gateway.Answer, int, error) {})
+	g.own.Release(gateway.Release{Cause: gateway.Ordered}, func(gateway.ReleaseResponse, int, error) {})
 }
 
 // Owner implements gateway.Surroundings.
@@ -236,26 +236,26 @@ func (c *Cluster) elsewhere(s *seat) bool {
 }
 
 const (
-	// askTime is how long a gateway waits for the owner to hand over the volume. drainTime is how long
+	// callTimeout is how long a gateway waits for the owner to hand over the volume. drainTime is how long
 	// the owner waits for operations in flight.
-	askTime   = 5 * time.Second
-	drainTime = 4 * time.Second
+	callTimeout = 5 * time.Second
+	drainTime   = 4 * time.Second
 	// slowMeta is the longest time that the metadata store takes while it is slow.
 	slowMeta = 1500 * time.Millisecond
 )
 
-// Ask implements gateway.Surroundings.
-func (g *process) Ask(_ context.Context, name string, r gateway.Release,
-	done func(gateway.Answer, int, error)) {
+// Call implements gateway.Surroundings.
+func (g *process) Call(_ context.Context, name string, r gateway.Release,
+	done func(gateway.ReleaseResponse, int, error)) {
 	c := g.seat.c
 	answered := false
-	answer := func(a gateway.Answer, clients int, err error) {
+	answer := func(a gateway.ReleaseResponse, clients int, err error) {
 		if !answered {
 			answered = true
 			done(a, clients, err)
 		}
 	}
-	g.loop.After(askTime, func() {
+	g.loop.After(callTimeout, func() {
 		answer(gateway.NotHere, 0, block.Errorf(block.Unavailable, "%s does not answer", name))
 	})
 	on := func(l *loop.Sim, fn func()) {
@@ -266,7 +266,7 @@ func (g *process) Ask(_ context.Context, name string, r gateway.Release,
 	if other := c.seats[at].process; other != nil {
 		on(other.loop, func() {
 			c.logf("%s asks %s for the volume, which is %v there", g.seat.name, name, other.own.State())
-			other.own.Release(r, func(a gateway.Answer, n int, err error) {
+			other.own.Release(r, func(a gateway.ReleaseResponse, n int, err error) {
 				if a == gateway.Free && other.client.Epoch(c.volume.ID) != 0 {
 					c.fail(fmt.Errorf("hand-over: %s says that the volume is free, and still serves it", name))
 				}

@@ -63,7 +63,7 @@ func (c *Cluster) readsPerMiB(l *load) (int64, error) {
 func (c *Cluster) gathered() (n uint64) {
 	for _, s := range c.nodes {
 		if s.running() {
-			n += s.node.Status().Counters.Gathered
+			n += s.node.Status().Counters.Defragmented
 		}
 	}
 	return n
@@ -121,7 +121,7 @@ func TestGatherGivesWay(t *testing.T) {
 			return fmt.Errorf("nothing is gathered")
 		}
 		c.resume(l)
-		c.runFor(pace.Upkeep)
+		c.runFor(pace.Maintenance)
 		before := c.gathered()
 		c.runFor(5 * time.Second)
 		if n := c.gathered(); n != before || n == 3*uint64(c.opt.VolumeBytes/block.Size) {

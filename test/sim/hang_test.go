@@ -64,7 +64,7 @@ func TestADiskThatHangsForLongIsReplaced(t *testing.T) {
 // counts reports whether a group lacks a replica, or still has a member on the disk.
 func (c *Cluster) counts(disk block.DiskID) bool {
 	return slices.ContainsFunc(c.groupsNow(), func(g meta.GroupMeta) bool {
-		return !g.Whole() || slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Disk == disk })
+		return !g.Complete() || slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Disk == disk })
 	})
 }
 

@@ -54,7 +54,7 @@ func TestMoreReplicas(t *testing.T) {
 			c.crashes(8)
 			grown := func() bool {
 				return !slices.ContainsFunc(c.groupsNow(),
-					func(g meta.GroupMeta) bool { return !g.Whole() || len(g.Replicas) != replicas })
+					func(g meta.GroupMeta) bool { return !g.Complete() || len(g.Replicas) != replicas })
 			}
 			if !c.runUntil(repairLimit, grown) {
 				return fmt.Errorf("the groups do not get their replicas within %v\n%+v\n%s", repairLimit, c.groupsNow(),
@@ -91,7 +91,7 @@ func TestDrain(t *testing.T) {
 			c.crashes(4)
 			empty := func() bool {
 				return !slices.ContainsFunc(c.groupsNow(), func(g meta.GroupMeta) bool {
-					return !g.Whole() || len(g.Removed) > 0 ||
+					return !g.Complete() || len(g.Removed) > 0 ||
 						slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Node == at.Node })
 				})
 			}
@@ -144,7 +144,7 @@ func TestNewNodesFillUp(t *testing.T) {
 			least, most := 100.0, 0.0
 			for _, s := range c.nodes {
 				d := s.node.Status().Disks[0]
-				fill := 100 * float64(d.LiveBytes) / float64(d.Health.RoomBytes)
+				fill := 100 * float64(d.LiveBytes) / float64(d.Health.FreeBytes)
 				least, most = min(least, fill), max(most, fill)
 			}
 			filled = filled || least > 0

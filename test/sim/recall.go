@@ -11,7 +11,7 @@ import (
 // command line, the simulation repeats the order, through any gateway that is running.
 type recallOrder struct {
 	c     *Cluster
-	order wire.TierOrder
+	order wire.TierRequest
 	// left is the total that the nodes reported in the last round, and answers is the number of
 	// nodes that answered.
 	left, answers int
@@ -19,7 +19,7 @@ type recallOrder struct {
 }
 
 func (c *Cluster) newRecall() *recallOrder {
-	return &recallOrder{c: c, order: wire.TierOrder{Volume: c.volume.ID, ID: block.Nonce(c.World.Rand().Uint64()),
+	return &recallOrder{c: c, order: wire.TierRequest{Volume: c.volume.ID, ID: block.Nonce(c.World.Rand().Uint64()),
 		Recall: true}}
 }
 

@@ -28,7 +28,7 @@ func (c *Cluster) repaired() error {
 	}
 	whole := func() bool {
 		for _, g := range c.groupsNow() {
-			if !g.Whole() || slices.ContainsFunc(g.Removed, there) {
+			if !g.Complete() || slices.ContainsFunc(g.Removed, there) {
 				return false
 			}
 		}
@@ -131,7 +131,7 @@ func (s *storage) damage() error {
 		return fmt.Errorf("only %d batches to destroy", len(found))
 	}
 	for _, h := range found[4:40] {
-		if err := s.fs.Rot(h.name, h.block*block.Size+16, 8); err != nil {
+		if err := s.fs.Corrupt(h.name, h.block*block.Size+16, 8); err != nil {
 			return err
 		}
 	}
@@ -269,7 +269,7 @@ func TestANodeThatWasAwayForLongLetsGo(t *testing.T) {
 		s.crashDisk()
 		elsewhere := func() bool {
 			return !slices.ContainsFunc(c.groupsNow(), func(g meta.GroupMeta) bool {
-				return !g.Whole() || slices.ContainsFunc(g.Replicas,
+				return !g.Complete() || slices.ContainsFunc(g.Replicas,
 					func(r meta.ReplicaMeta) bool { return r.Node == s.id })
 			})
 		}
@@ -318,7 +318,7 @@ func TestNothingIsRemovedWhileAGroupLacksAReplica(t *testing.T) {
 		away.crashDisk()
 		elsewhere := func() bool {
 			return !slices.ContainsFunc(c.groupsNow(),
-				func(g meta.GroupMeta) bool { return !g.Whole() || on(away, g) >= 0 })
+				func(g meta.GroupMeta) bool { return !g.Complete() || on(away, g) >= 0 })
 		}
 		if !c.runUntil(repairLimit, elsewhere) {
 			return fmt.Errorf("repair: not within %v\n%+v", repairLimit, c.groupsNow())

@@ -99,7 +99,7 @@ func (c *Cluster) truthful() error {
 	var why string
 	same := func() bool {
 		for _, g := range c.groupsNow() {
-			if !g.Whole() {
+			if !g.Complete() {
 				why = fmt.Sprintf("%+v is not whole", g)
 				return false
 			}
@@ -167,7 +167,7 @@ func TestRestoreOfAnOldBackup(t *testing.T) {
 		s.crashDisk()
 		elsewhere := func() bool {
 			return !slices.ContainsFunc(c.groupsNow(), func(g meta.GroupMeta) bool {
-				return !g.Whole() || slices.ContainsFunc(g.Replicas,
+				return !g.Complete() || slices.ContainsFunc(g.Replicas,
 					func(r meta.ReplicaMeta) bool { return r.Node == s.id })
 			})
 		}

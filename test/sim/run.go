@@ -85,7 +85,7 @@ func (w *Work) add(n *node.Node) {
 	c := n.Status().Counters
 	w.Checkpoints += c.Checkpoints
 	w.Moved += c.Moved
-	w.Gathered += c.Gathered
+	w.Gathered += c.Defragmented
 	w.Copies += c.CopiesDone
 	w.Reaped += c.Reaped
 	w.Removed += c.Removed

@@ -34,7 +34,7 @@ func (c *Cluster) orderShrinks(keep int) (err error) {
 func (c *Cluster) awaitMembers(n int) error {
 	if !c.runUntil(repairLimit, func() bool {
 		return !slices.ContainsFunc(c.groupsNow(),
-			func(g meta.GroupMeta) bool { return !g.Whole() || len(g.Replicas) != n || len(g.Surplus) > 0 })
+			func(g meta.GroupMeta) bool { return !g.Complete() || len(g.Replicas) != n || len(g.Surplus) > 0 })
 	}) {
 		return fmt.Errorf("the groups do not have %d replicas within %v\n%s", n, repairLimit, c.state())
 	}

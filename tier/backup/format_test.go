@@ -49,7 +49,7 @@ func TestKeptBackups(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	b.Store = New(tier.NewFolder(vfs.NewOS(), dir), func() time.Time { return b.time }, nil)
+	b.Store = New(tier.NewDir(vfs.NewOS(), dir), func() time.Time { return b.time }, nil)
 	if *makeKept {
 		d := &disk{data: kept(0)}
 		m, err := b.backup(t, d, nil)

@@ -11,7 +11,7 @@ import (
 
 // guardFS stands between Pebble and its files:
 //
-//   - A write that finds the file system full waits for free space (Options.Room). Without the guard, Pebble
+//   - A write that finds the file system full waits for free space (Options.Reserve). Without the guard, Pebble
 //     would exit the process if the write was to its manifest, and would otherwise retry without a pause.
 //   - Any other error of a write or a sync is fatal for the store (L8), and the call never returns to Pebble.
 //     Without the guard, Pebble would ignore a failed sync of a table. After a failed sync of its manifest,

@@ -52,7 +52,7 @@ func (g *fullRig) tryOpen() (err error) {
 		g.t.Fatal(err)
 	}
 	g.Store, err = pebblestore.Open("/disk/index",
-		pebblestore.Options{FS: pebblefs.New(g.fs, vfs.ClassIndex), Room: g.reserve, MemTableBytes: 256 << 10,
+		pebblestore.Options{FS: pebblefs.New(g.fs, vfs.ClassIndex), Reserve: g.reserve, MemTableBytes: 256 << 10,
 			CacheBytes: 1 << 20})
 	return err
 }
@@ -239,7 +239,8 @@ func TestDamagedIndexIsRefused(t *testing.T) {
 			block.Corrupt, "replace the disk"},
 		{"a table", ".sst", func(fs *vfs.Sim, name string) error { return fs.Remove(name) }, block.Corrupt,
 			"replace the disk"},
-		{"manifest", "MANIFEST", func(fs *vfs.Sim, name string) error { return fs.Rot(name, 10, 20) }, block.Corrupt,
+		{"manifest", "MANIFEST", func(fs *vfs.Sim, name string) error { return fs.Corrupt(name, 10, 20) },
+			block.Corrupt,
 			"replace the disk"},
 		{"newer format", "marker.format-version", func(fs *vfs.Sim, name string) error {
 			return fs.Rename(name, "/disk/index/marker.format-version.000099.999")

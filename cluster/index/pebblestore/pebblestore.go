@@ -27,9 +27,9 @@ import (
 type Options struct {
 	// FS holds the store's files. Nil means the operating system's file system.
 	FS vfs.FS
-	// Room handles a full file system: writes wait until it has room for them. If Room is nil, a
+	// Reserve handles a full file system: writes wait until it has room for them. If Room is nil, a
 	// full file system makes the store fail.
-	Room *firnvfs.Reserve
+	Reserve *firnvfs.Reserve
 	// CacheBytes bounds the cache of decoded blocks. 0 means DefaultCacheBytes.
 	CacheBytes int64
 	// MemTableBytes is how much data a memtable collects before it is flushed. 0 means
@@ -85,7 +85,7 @@ type Store struct {
 // Unsupported if another build wrote it. It can also fail with NoSpace, Corrupt or Internal. If the store is
 // corrupt, nothing but Pebble's own metadata is written to it.
 func Open(dir string, o Options) (*Store, error) {
-	s := &Store{failed: o.Failed, broke: make(chan struct{}), reserve: o.Room, parked: make(chan struct{})}
+	s := &Store{failed: o.Failed, broke: make(chan struct{}), reserve: o.Reserve, parked: make(chan struct{})}
 	p := s.options(o)
 	if err := check(dir, p.FS); err != nil {
 		return nil, openError(dir, err)
@@ -226,7 +226,7 @@ func (s *Store) options(o Options) *pebble.Options {
 	return p
 }
 
-// fail records the first error of background work. If Options.Room is set, fail ignores a lack of space,
+// fail records the first error of background work. If Options.Reserve is set, fail ignores a lack of space,
 // because the work is tried again.
 func (s *Store) fail(err error) {
 	if firnvfs.IsNoSpace(err) && s.reserve != nil {

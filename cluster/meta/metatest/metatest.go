@@ -473,9 +473,9 @@ func testWatchStops(t *testing.T, e *env) {
 func testWatchCache(t *testing.T, e *env) {
 	e.put("m/old", "1", 0)
 	told := map[string]string{}
-	var m *meta.Mirror
+	var m *meta.WatchCache
 	e.kind.Until(func() bool {
-		m = meta.NewMirror(e.loop, e.s, e.at+"m/", func(kv meta.KV) {
+		m = meta.NewWatchCache(e.loop, e.s, e.at+"m/", func(kv meta.KV) {
 			if kv.Exists() {
 				told[kv.Key] = string(kv.Value)
 			} else {

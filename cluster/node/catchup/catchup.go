@@ -27,8 +27,8 @@ type Config struct {
 	Counters *CopyCounters
 	// BytesPerSecond limits the data that a Sender sends.
 	BytesPerSecond int64
-	// Upkeep is the interval at which a waiting copy checks whether it can continue.
-	Upkeep time.Duration
+	// Maintenance is the interval at which a waiting copy checks whether it can continue.
+	Maintenance time.Duration
 }
 
 // CopyCounters holds totals.
@@ -47,8 +47,8 @@ type Node interface {
 	Replica(block.GroupID) Replica
 	// Peer returns the connection to another node, or nil if its address is unknown.
 	Peer(block.NodeID) transport.Peer
-	// WholeErr returns a function for a disk's loop that calls done on the node's loop.
-	WholeErr(done func(error)) func(error)
+	// NodeErr returns a function for a disk's loop that calls done on the node's loop.
+	NodeErr(done func(error)) func(error)
 }
 
 // Replica is the interface through which copies use a replica.
@@ -86,7 +86,7 @@ type Disk interface {
 	WhenIdle(fn func())
 	// Flush makes the index durable. The disk must be idle.
 	Flush(done func(error))
-	// RoomForCopy reports whether the disk accepts more data. NeedRoom asks it to free space.
-	RoomForCopy() bool
-	NeedRoom()
+	// SpaceForCopy reports whether the disk accepts more data. NeedSpace asks it to free space.
+	SpaceForCopy() bool
+	NeedSpace()
 }

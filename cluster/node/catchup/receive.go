@@ -74,7 +74,7 @@ func (rc *Receiver) Demand(index uint64) {
 type pendingCall struct {
 	in    *replicaInstall
 	timer loop.Timer
-	done  func(*wire.CopyAnswer, *payload.Buf)
+	done  func(*wire.CopyResponse, *payload.Buf)
 }
 
 // replicaInstall brings one replica up to the state of another one. The replica is closed meanwhile. Once part
@@ -211,10 +211,10 @@ func (rc *Receiver) Lost(node block.NodeID) {
 	}
 }
 
-// Answered handles the answer to a request, and releases m.
-func (rc *Receiver) Answered(m transport.Message) {
-	a := new(wire.CopyAnswer)
-	if wire.DecodeCopyAnswer(m.Header, a) != nil || rc.calls[a.ID] == nil {
+// OnResponse handles the answer to a request, and releases m.
+func (rc *Receiver) OnResponse(m transport.Message) {
+	a := new(wire.CopyResponse)
+	if wire.DecodeCopyResponse(m.Header, a) != nil || rc.calls[a.ID] == nil {
 		m.Release()
 		return
 	}
@@ -232,7 +232,7 @@ func (rc *Receiver) Answered(m transport.Message) {
 // call sends a request. If the attempt is still running when the answer arrives, done is called with
 // it and takes over the payload. A missing answer, or any status other than CopyOK, ends the
 // attempt.
-func (in *replicaInstall) call(q *wire.CopyRequest, done func(*wire.CopyAnswer, *payload.Buf)) {
+func (in *replicaInstall) call(q *wire.CopyRequest, done func(*wire.CopyResponse, *payload.Buf)) {
 	rc := in.receiver
 	rc.last++
 	q.ID, q.Group, q.View = rc.last, in.rep.Key().Group, in.view
@@ -242,7 +242,7 @@ func (in *replicaInstall) call(q *wire.CopyRequest, done func(*wire.CopyAnswer, 
 		delete(rc.calls, q.ID)
 		in.failIf(attempt, "no answer within %v", copyTimeout)
 	})
-	w.done = func(a *wire.CopyAnswer, buf *payload.Buf) {
+	w.done = func(a *wire.CopyResponse, buf *payload.Buf) {
 		switch {
 		case in.attempt != attempt:
 		case a.Status != wire.CopyOK:
@@ -349,7 +349,7 @@ func (in *replicaInstall) save(job func(done func(error)), fn func()) {
 // later runs fn at the next tick of upkeep, if the attempt is still running.
 func (in *replicaInstall) later(fn func()) {
 	attempt := in.attempt
-	in.receiver.cfg.Loop.After(in.receiver.cfg.Upkeep, func() {
+	in.receiver.cfg.Loop.After(in.receiver.cfg.Maintenance, func() {
 		if !in.over(attempt) {
 			fn()
 		}
@@ -392,7 +392,7 @@ func (in *replicaInstall) open() {
 		return
 	}
 	in.call(&wire.CopyRequest{Kind: wire.CopyOpen, Replica: in.rep.Key().Replica, At: in.at},
-		func(a *wire.CopyAnswer, buf *payload.Buf) {
+		func(a *wire.CopyResponse, buf *payload.Buf) {
 			drop(buf)
 			in.unable = 0
 			in.view, in.total, in.bytes, in.began = a.View, int64(a.Bytes), 0, 0
@@ -411,7 +411,7 @@ func drop(buf *payload.Buf) {
 // scan requests all records of a range, page by page, and then calls done.
 func (in *replicaInstall) scan(from, to []byte, take func([]index.Record) error, done func()) {
 	attempt := in.attempt
-	in.call(&wire.CopyRequest{Kind: wire.CopyScan, From: from, To: to}, func(a *wire.CopyAnswer, buf *payload.Buf) {
+	in.call(&wire.CopyRequest{Kind: wire.CopyScan, From: from, To: to}, func(a *wire.CopyResponse, buf *payload.Buf) {
 		drop(buf)
 		recs := make([]index.Record, len(a.Records))
 		for i, r := range a.Records {
@@ -506,7 +506,7 @@ func (in *replicaInstall) fetchMore() {
 	c, attempt := in.copy, in.attempt
 	needs := c.Needs()
 	for in.next < len(needs) && in.pending < copyCalls {
-		if !in.rep.Disk().RoomForCopy() {
+		if !in.rep.Disk().SpaceForCopy() {
 			in.awaitSpace()
 			return
 		}
@@ -522,7 +522,7 @@ func (in *replicaInstall) fetchMore() {
 		}
 		part := needs[from:in.next]
 		in.pending++
-		in.call(q, func(_ *wire.CopyAnswer, buf *payload.Buf) { in.store(part, blocks, buf) })
+		in.call(q, func(_ *wire.CopyResponse, buf *payload.Buf) { in.store(part, blocks, buf) })
 	}
 	if in.pending == 0 && in.next == len(needs) && !in.over(attempt) {
 		in.whenDrained(false, func() { in.run(c.Replace(), in.chunks) })
@@ -532,7 +532,7 @@ func (in *replicaInstall) fetchMore() {
 // awaitSpace resumes fetching when there is room.
 func (in *replicaInstall) awaitSpace() {
 	now := in.receiver.cfg.Loop.Now()
-	in.rep.Disk().NeedRoom()
+	in.rep.Disk().NeedSpace()
 	if in.full == 0 {
 		in.full = now
 	}
@@ -575,7 +575,7 @@ func (in *replicaInstall) store(part []index.Need, blocks int, buf *payload.Buf)
 			}
 			placed++
 		}
-	}, rc.cfg.Node.WholeErr(func(err error) {
+	}, rc.cfg.Node.NodeErr(func(err error) {
 		buf.Release()
 		if err != nil || in.over(attempt) {
 			return

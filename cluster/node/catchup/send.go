@@ -73,12 +73,12 @@ func (s *Sender) Request(p transport.Peer, header []byte) {
 		s.begin(p, q)
 	case v == nil || v.rep.Key().Group != q.Group:
 		if q.Kind != wire.CopyClose {
-			s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyGone}, nil)
+			s.respond(p, &wire.CopyResponse{ID: q.ID, Status: wire.CopyGone}, nil)
 		}
 	case q.Kind == wire.CopyClose:
 		s.end(v)
 	case v.calls+v.paced >= maxViewCalls:
-		s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyBusy}, nil)
+		s.respond(p, &wire.CopyResponse{ID: q.ID, Status: wire.CopyBusy}, nil)
 	case q.Kind == wire.CopyScan:
 		s.scan(p, v, q)
 	default:
@@ -86,9 +86,9 @@ func (s *Sender) Request(p transport.Peer, header []byte) {
 	}
 }
 
-func (s *Sender) respond(p transport.Peer, a *wire.CopyAnswer, bufs []*payload.Buf) {
+func (s *Sender) respond(p transport.Peer, a *wire.CopyResponse, bufs []*payload.Buf) {
 	p.Send(transport.Data,
-		transport.Message{Type: transport.TypeCopied, Header: wire.AppendCopyAnswer(nil, a), Payloads: bufs})
+		transport.Message{Type: transport.TypeCopied, Header: wire.AppendCopyResponse(nil, a), Payloads: bufs})
 }
 
 // begin opens a view, once a checkpoint holds everything that the replica has applied.
@@ -102,7 +102,7 @@ func (s *Sender) begin(p transport.Peer, q *wire.CopyRequest) {
 		applied, _ := rep.State().Applied()
 		return applied >= q.At && rep.Key().Replica != q.Replica
 	}
-	refuse := func(st wire.CopyStatus) { s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: st}, nil) }
+	refuse := func(st wire.CopyStatus) { s.respond(p, &wire.CopyResponse{ID: q.ID, Status: st}, nil) }
 	switch {
 	case !able():
 		refuse(wire.CopyUnable)
@@ -128,7 +128,7 @@ func (s *Sender) begin(p transport.Peer, q *wire.CopyRequest) {
 		v := &pinnedView{id: s.last, rep: rep, state: state, unpin: d.Log().Pin(), since: now, used: now}
 		s.open[v.id] = v
 		s.cfg.Counters.CopyViews++
-		s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyOK, View: v.id,
+		s.respond(p, &wire.CopyResponse{ID: q.ID, Status: wire.CopyOK, View: v.id,
 			Bytes: uint64(rep.State().DataBytes())}, nil)
 	}
 	if !rep.State().Unmerged() {
@@ -164,7 +164,7 @@ func (s *Sender) read(v *pinnedView, work, done func()) {
 }
 
 func (s *Sender) scan(p transport.Peer, v *pinnedView, q *wire.CopyRequest) {
-	a := &wire.CopyAnswer{ID: q.ID, View: v.id, Status: wire.CopyOK}
+	a := &wire.CopyResponse{ID: q.ID, View: v.id, Status: wire.CopyOK}
 	var err error
 	s.read(v, func() {
 		var recs []index.Record
@@ -175,7 +175,7 @@ func (s *Sender) scan(p transport.Peer, v *pinnedView, q *wire.CopyRequest) {
 	}, func() {
 		if err != nil {
 			v.rep.Logger().Warn("cannot read the index for a replica that is being filled", "err", err)
-			a = &wire.CopyAnswer{ID: q.ID, Status: wire.CopyFailed}
+			a = &wire.CopyResponse{ID: q.ID, Status: wire.CopyFailed}
 		}
 		s.respond(p, a, nil)
 	})
@@ -194,7 +194,7 @@ func (s *Sender) data(p transport.Peer, v *pinnedView, q *wire.CopyRequest) {
 	s.cfg.Loop.After(wait, func() {
 		v.paced--
 		if v.gone {
-			s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyGone}, nil)
+			s.respond(p, &wire.CopyResponse{ID: q.ID, Status: wire.CopyGone}, nil)
 			return
 		}
 		buf := payload.New(blocks * block.Size)
@@ -210,11 +210,11 @@ func (s *Sender) data(p transport.Peer, v *pinnedView, q *wire.CopyRequest) {
 					v.rep.Suspect(blocks)
 				}
 				v.rep.Logger().Warn("cannot read blocks for a replica that is being filled", "err", err)
-				s.respond(p, &wire.CopyAnswer{ID: q.ID, Status: wire.CopyFailed}, nil)
+				s.respond(p, &wire.CopyResponse{ID: q.ID, Status: wire.CopyFailed}, nil)
 				return
 			}
 			s.cfg.Counters.CopyBytesOut += uint64(buf.Len())
-			s.respond(p, &wire.CopyAnswer{ID: q.ID, View: v.id, Status: wire.CopyOK}, []*payload.Buf{buf})
+			s.respond(p, &wire.CopyResponse{ID: q.ID, View: v.id, Status: wire.CopyOK}, []*payload.Buf{buf})
 		})
 	})
 }
@@ -224,7 +224,7 @@ func (s *Sender) data(p transport.Peer, v *pinnedView, q *wire.CopyRequest) {
 func readCopy(state *index.View, log *seglog.Log, runs []wire.CopyRun, dst []byte) (bad int, err error) {
 	for i := range runs {
 		r := &runs[i]
-		at, crcs, err := state.Place(r.Key, r.Skip, r.Count)
+		at, crcs, err := state.Locate(r.Key, r.Skip, r.Count)
 		if err != nil {
 			return i, err
 		}
@@ -241,8 +241,8 @@ func readCopy(state *index.View, log *seglog.Log, runs []wire.CopyRun, dst []byt
 	return 0, nil
 }
 
-// Upkeep closes views that are idle or too old, and those whose disk has failed or is short of segments.
-func (s *Sender) Upkeep(now clock.Instant) {
+// Maintain closes views that are idle or too old, and those whose disk has failed or is short of segments.
+func (s *Sender) Maintain(now clock.Instant) {
 	for _, id := range slices.Sorted(maps.Keys(s.open)) {
 		v := s.open[id]
 		d, age := v.rep.Disk(), now.Sub(v.since)

@@ -64,7 +64,7 @@ func (c *storeClaims) shared() string {
 		return c.err.Error()
 	}
 	if o := c.known.Other; o != nil {
-		return fmt.Sprintf("a copy of this cluster has used the same object store: node %d at %s", o.Node, o.Place)
+		return fmt.Sprintf("a copy of this cluster has used the same object store: node %d at %s", o.Node, o.Location)
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.known.Moves)) {
 		if m := c.known.Moves[id]; m.From != "" {
@@ -87,7 +87,7 @@ func (c *storeClaims) maintain(now clock.Instant) {
 		ctx, cancel := context.WithTimeout(t.ctx, claimTimeout)
 		defer cancel()
 		if c.user.home.Marks == nil && t.cfg.Home != nil {
-			c.user.home.Marks, c.user.home.Place = t.cfg.Home()
+			c.user.home.Marks, c.user.home.Location = t.cfg.Home()
 		}
 		m, err = c.user.checkClaim(ctx)
 	}, func() {
@@ -158,7 +158,7 @@ func (u *storeUser) checkClaim(ctx context.Context) (m meta.StoreMeta, err error
 		case strange && !second:
 			continue
 		case claims:
-			err = u.store.Claim(ctx, block.StoreClaim{ID: id, Node: u.node, Place: u.home.Place})
+			err = u.store.Claim(ctx, block.StoreClaim{ID: id, Node: u.node, Location: u.home.Location})
 			u.entered = err == nil
 		}
 		return m, err

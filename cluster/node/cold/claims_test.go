@@ -54,7 +54,8 @@ func (c *site) copied() *site {
 
 // start starts a node at a place.
 func (c *site) start(id block.NodeID, place string) *storeUser {
-	u := &storeUser{store: c.store, meta: c.meta, node: id, home: meta.StoreHome{Marks: []string{place}, Place: place},
+	u := &storeUser{store: c.store, meta: c.meta, node: id, home: meta.StoreHome{Marks: []string{place},
+		Location: place},
 		newID: func() string { return block.FormatUUID(block.NewUUID()) }}
 	c.shared(u)
 	return u

@@ -25,7 +25,7 @@ func (w *chunkOffload) inherit(next func()) {
 	t.loop.Do(loop.Cold, func() {
 		for _, name := range w.objects {
 			ctx, cancel := context.WithTimeout(t.ctx, coldTimeout)
-			err = t.cfg.Heir.Adopt(ctx, name)
+			err = t.cfg.MigratingStore.Adopt(ctx, name)
 			cancel()
 			if err != nil && !ofObject(err) { // a lost object is found by a read or a sweep
 				return
@@ -46,7 +46,7 @@ func (w *chunkOffload) inherit(next func()) {
 // entered is called when the walk begins with a group that this node leads. The pass covers the group only if
 // the leader has already applied all that earlier leaders have committed.
 func (k *offloader) entered(rep Replica) {
-	if g := rep.Group(); k.tier.cfg.Heir != nil && g.Applied().Term == g.Term() {
+	if g := rep.Group(); k.tier.cfg.MigratingStore != nil && g.Applied().Term == g.Term() {
 		k.walked[rep.Key().Group] = g.Term()
 	}
 }
@@ -66,7 +66,7 @@ func (k *offloader) inherited() {
 // pass has not covered, or it knows no leader of one of its groups.
 func (k *offloader) copying() bool {
 	t := k.tier
-	if t.cfg.Heir == nil {
+	if t.cfg.MigratingStore == nil {
 		return false
 	}
 	return k.store == (block.StoreID{}) || slices.ContainsFunc(t.host.Replicas(), func(rep Replica) bool {
@@ -86,6 +86,6 @@ func (k *offloader) followCopy() {
 		k.passAt = min(k.passAt, k.soon())
 	} else if was {
 		t.cfg.Log.Info("the new object store has all cold data of the groups that this node leads",
-			"store", t.cfg.Heir)
+			"store", t.cfg.MigratingStore)
 	}
 }

@@ -82,20 +82,21 @@ type coldUse struct {
 func usesOf(l *index.Lookup, object string) (uses []coldUse, err error) {
 	names := map[uint32]string{}
 	for _, r := range l.Runs() {
-		if r.State != block.Data || r.Place.Kind != index.KindCold {
+		if r.State != block.Data || r.Location.Kind != index.KindCold {
 			continue
 		}
-		name, known := names[r.Place.Object]
+		name, known := names[r.Location.Object]
 		if !known {
-			if name, err = l.Object(r.Place.Object); err != nil {
+			if name, err = l.Object(r.Location.Object); err != nil {
 				return nil, err
 			}
-			names[r.Place.Object] = name
+			names[r.Location.Object] = name
 		}
 		if name == object {
-			f := block.ColdFrame{Offset: r.Place.Offset, Stored: r.Place.Stored, Codec: r.Place.Codec, Key: r.Place.Key}
+			f := block.ColdFrame{Offset: r.Location.Offset, Stored: r.Location.Stored, Codec: r.Location.Codec,
+				Key: r.Location.Key}
 			uses = append(uses, coldUse{r.Block,
-				Part{object, []block.ColdFrame{f}, []coldBlocks{{0, r.Place.Skip, slices.Clone(r.CRCs), nil}}}})
+				Part{object, []block.ColdFrame{f}, []coldBlocks{{0, r.Location.Skip, slices.Clone(r.CRCs), nil}}}})
 		}
 	}
 	return uses, nil

@@ -81,7 +81,7 @@ func (k *offloader) scanChunk(rep Replica, c index.ChunkState, due block.Version
 			return err
 		}
 		w.unused = storage.Unused
-		if t.cfg.Heir != nil {
+		if t.cfg.MigratingStore != nil {
 			w.objects = storage.Used
 		}
 		hot := slices.ContainsFunc(l.Runs(), func(r index.Run) bool { return onDisk(&r) })
@@ -107,7 +107,7 @@ func (k *offloader) scanChunk(rep Replica, c index.ChunkState, due block.Version
 	})
 }
 
-func onDisk(r *index.Run) bool { return r.State == block.Data && r.Place.Kind != index.KindCold }
+func onDisk(r *index.Run) bool { return r.State == block.Data && r.Location.Kind != index.KindCold }
 
 // ownRuns returns the runs to store in the volume's own object. They include the data of older objects,
 // so that those objects can be deleted. The argument own is the oldest generation that no snapshot sees. Cold
@@ -120,7 +120,7 @@ func ownRuns(runs []index.Run, own block.Generation) []index.Run {
 	runs = slices.DeleteFunc(slices.Clone(runs), func(r index.Run) bool { return r.State != block.Data })
 	for i := range runs {
 		if stays(&runs[i]) {
-			objects[runs[i].Place.Object] = true
+			objects[runs[i].Location.Object] = true
 		}
 	}
 	if len(objects) > maxShared {
@@ -150,7 +150,7 @@ func (w *chunkOffload) load(read func(*index.Lookup) error, done func(ok bool)) 
 			// Ask for the blocks to be mended. A client read might never hit this damage, and other
 			// replicas may have the chunk intact.
 			if block.KindOf(err) == block.Corrupt {
-				rep.Rotten(q)
+				rep.Corrupt(q)
 			}
 			rep.Logger().Warn("a chunk cannot become cold", "uuid", q.Volume, "chunk", q.Chunk, "err", err)
 			k.rest()

@@ -34,11 +34,11 @@ const (
 	identifyAgain = time.Minute
 	// longestPause bounds the pause between two passes through all chunks.
 	longestPause = time.Minute
-	// ReliefLasts is how long the node assumes that uploads are still freeing space on full disks. It is
+	// ReclaimLasts is how long the node assumes that uploads are still freeing space on full disks. It is
 	// measured from the last upload, or from when disks began to fill up. Tier.Relieves adds twice the
 	// duration of the last upload to it. So if the store accepts no uploads, the node soon stops expecting
 	// space to be freed.
-	ReliefLasts = 15 * time.Second
+	ReclaimLasts = 15 * time.Second
 	// problemLasts is how long the store is considered unhealthy after its last error.
 	problemLasts = 15 * time.Second
 )
@@ -238,7 +238,7 @@ func (k *offloader) checkViews() {
 
 // soon returns the time of the next retry, for a store that has failed or that the nodes do not agree on.
 func (k *offloader) soon() clock.Instant {
-	return k.tier.loop.Now().Add(restTurns * k.tier.cfg.Upkeep)
+	return k.tier.loop.Now().Add(restTurns * k.tier.cfg.Maintenance)
 }
 
 // rest pauses uploads and deletions.
@@ -298,7 +298,7 @@ func (k *offloader) maintain(now clock.Instant) {
 func (k *offloader) identify() {
 	t := k.tier
 	k.readingID = true
-	create := !k.holds() || t.cfg.Heir != nil
+	create := !k.holds() || t.cfg.MigratingStore != nil
 	remembered, former := k.remembered, k.former
 	var id block.StoreID
 	var err error
@@ -306,8 +306,8 @@ func (k *offloader) identify() {
 		ctx, cancel := context.WithTimeout(t.ctx, coldTimeout)
 		defer cancel()
 		id, err = t.cfg.Store.Identify(ctx, create)
-		if err == nil && id != remembered && former != remembered && t.cfg.Heir != nil {
-			former, err = t.cfg.Heir.Former(ctx)
+		if err == nil && id != remembered && former != remembered && t.cfg.MigratingStore != nil {
+			former, err = t.cfg.MigratingStore.Former(ctx)
 		}
 	}, func() {
 		k.readingID = false
@@ -437,5 +437,5 @@ func (o *offloadRequest) version(rep Replica) block.Version {
 // Relieves reports whether full disks are being relieved by moving data to the object store.
 func (t *Tier) Relieves(now clock.Instant) bool {
 	k := &t.offloader
-	return k.relievedAt != 0 && now.Sub(k.relievedAt) < ReliefLasts+2*k.took
+	return k.relievedAt != 0 && now.Sub(k.relievedAt) < ReclaimLasts+2*k.took
 }

@@ -33,12 +33,13 @@ func Parts(l *index.Lookup, runs []index.Run, dst []byte) (parts []Part, err err
 		}
 		mine := dst[:len(r.CRCs)*block.Size]
 		dst = dst[len(mine):]
-		if r.Place.Kind != index.KindCold {
+		if r.Location.Kind != index.KindCold {
 			continue
 		}
-		f := block.ColdFrame{Offset: r.Place.Offset, Stored: r.Place.Stored, Codec: r.Place.Codec, Key: r.Place.Key}
+		f := block.ColdFrame{Offset: r.Location.Offset, Stored: r.Location.Stored, Codec: r.Location.Codec,
+			Key: r.Location.Key}
 		var p *Part
-		if n := len(parts); n > 0 && number == r.Place.Object {
+		if n := len(parts); n > 0 && number == r.Location.Object {
 			p = &parts[n-1]
 		}
 		switch {
@@ -46,16 +47,16 @@ func Parts(l *index.Lookup, runs []index.Run, dst []byte) (parts []Part, err err
 		case p != nil && p.frames[len(p.frames)-1].Offset+p.frames[len(p.frames)-1].Stored == f.Offset:
 			p.frames = append(p.frames, f)
 		default:
-			name, err := l.Object(r.Place.Object)
+			name, err := l.Object(r.Location.Object)
 			if err != nil {
 				return nil, err
 			}
-			number = r.Place.Object
+			number = r.Location.Object
 			parts = append(parts, Part{object: name, frames: []block.ColdFrame{f}})
 			p = &parts[len(parts)-1]
 		}
 		// Clone the checksums: they belong to the look-up, which is released before the data arrive.
-		p.blocks = append(p.blocks, coldBlocks{len(p.frames) - 1, r.Place.Skip, slices.Clone(r.CRCs), mine})
+		p.blocks = append(p.blocks, coldBlocks{len(p.frames) - 1, r.Location.Skip, slices.Clone(r.CRCs), mine})
 	}
 	return parts, nil
 }

@@ -55,8 +55,8 @@ type Read struct {
 type Client interface {
 	// Wait reports that the read was accepted, and may take long.
 	Wait()
-	// Answer reports that all blocks are in place.
-	Answer()
+	// Respond reports that all blocks are in place.
+	Respond()
 	// Drop releases the read's memory.
 	Drop()
 	// Refuse ends the read with an error.
@@ -422,7 +422,7 @@ func (r *coldRead) end(err error) {
 	switch {
 	case err == nil:
 		c.waiting--
-		r.Client.Answer()
+		r.Client.Respond()
 	case ofObject(err):
 		r.Client.Drop()
 		corrupt := block.KindOf(err) == block.Corrupt

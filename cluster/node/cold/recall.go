@@ -85,7 +85,7 @@ func (w *chunkRecall) find(l *index.Lookup) error {
 	var missing []index.Run
 	blocks := 0
 	for _, r := range l.Runs() {
-		if r.State != block.Data || r.Place.Kind != index.KindCold {
+		if r.State != block.Data || r.Location.Kind != index.KindCold {
 			continue
 		}
 		w.runs = appendCells(w.runs, &r)
@@ -168,7 +168,7 @@ func (w *chunkRecall) propose() {
 	w.rep.Propose(cmd, p, func(res wire.ApplyResult, st wire.Status) {
 		switch {
 		case st == wire.StatusBusy:
-			t.loop.After(t.cfg.Upkeep, w.scanChunk)
+			t.loop.After(t.cfg.Maintenance, w.scanChunk)
 		case st != wire.StatusOK:
 			w.end(false)
 		case res.Outcome != wire.OutcomeApplied: // a client has changed the chunk, or the snapshot is gone

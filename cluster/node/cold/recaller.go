@@ -198,9 +198,9 @@ func (k *recaller) holds(v block.VolumeID) bool { return k.requests[v] != nil }
 // refuses returns why an order to cool or to recall a volume cannot be carried out, or "" if it can. It also
 // registers or renews an accepted recall order. An order to cool a volume ends an earlier order to recall it,
 // and vice versa.
-func (k *recaller) refuses(order wire.TierOrder) string {
+func (k *recaller) refuses(order wire.TierRequest) string {
 	t, v := k.tier, order.Volume
-	until := t.loop.Now().Add(wire.TierOrderTime)
+	until := t.loop.Now().Add(wire.TierRequestTime)
 	if _, over := k.over[order.ID]; over {
 		k.over[order.ID] = until
 		return "a later command moves the volume the other way"
@@ -217,7 +217,7 @@ func (k *recaller) refuses(order wire.TierOrder) string {
 	}
 	o := k.requests[v]
 	if o == nil || o.id != order.ID {
-		if why := t.host.LacksRoom(v); why != "" {
+		if why := t.host.LacksSpace(v); why != "" {
 			return why
 		}
 		if other := t.offloader.requests[v]; other != nil {

@@ -12,7 +12,7 @@ import (
 
 // Report returns an encoded wire.TierReport. If order names a volume, Report also carries out the
 // order to make it cold, or to recall it.
-func (t *Tier) Report(order wire.TierOrder) []byte {
+func (t *Tier) Report(order wire.TierRequest) []byte {
 	k, v := &t.offloader, order.Volume
 	r := wire.TierReport{Store: k.store, Uploaded: t.counters.Uploaded, UploadedBytes: t.counters.UploadedBytes,
 		Fetched:      t.counters.Fetched,
@@ -31,7 +31,7 @@ func (t *Tier) Report(order wire.TierOrder) []byte {
 		if o := k.requests[v]; o == nil || o.id != order.ID {
 			k.requests[v] = &offloadRequest{id: order.ID, applied: make(map[block.GroupID]block.Version)}
 		}
-		k.requests[v].until = t.loop.Now().Add(wire.TierOrderTime)
+		k.requests[v].until = t.loop.Now().Add(wire.TierRequestTime)
 	}
 	for _, s := range k.known {
 		r.Spare, r.SpareBytes = r.Spare+uint64(len(s)), r.SpareBytes+s.bytes()

@@ -108,7 +108,7 @@ func (r *offloadPolicy) passed(busy int) clock.Instant {
 		r.reach /= 2
 		return now
 	}
-	return now.Add(restTurns * t.cfg.Upkeep)
+	return now.Add(restTurns * t.cfg.Maintenance)
 }
 
 // longestThorough bounds the pause between two thorough passes.

@@ -29,9 +29,9 @@ type Store interface {
 	// the name given in the argument after. It returns fewer than max only at the end of the folder.
 	// Some objects may be unfinished, or not created by Firn.
 	List(ctx context.Context, folder, after string, max int) ([]string, error)
-	// Folders returns everything at the top level of the store: the folders of groups, whose names
+	// Dirs returns everything at the top level of the store: the folders of groups, whose names
 	// end with a slash, and anything else.
-	Folders(ctx context.Context) ([]string, error)
+	Dirs(ctx context.Context) ([]string, error)
 	// Owner reads a whole object, and returns the volume whose blocks it holds. The error is of
 	// kind Corrupt if the object does not belong to this cluster.
 	Owner(ctx context.Context, name string) (block.VolumeID, error)
@@ -44,8 +44,8 @@ type Store interface {
 	Heard() uint64
 }
 
-// Heir is an object store that replaces the cluster's former store.
-type Heir interface {
+// MigratingStore is an object store that replaces the cluster's former store.
+type MigratingStore interface {
 	fmt.Stringer
 	// Former returns the id of the former store.
 	Former(ctx context.Context) (block.StoreID, error)

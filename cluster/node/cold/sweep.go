@@ -124,7 +124,7 @@ func (s *storeSweeper) failed(g block.GroupID, term uint64, name string) {
 }
 
 // report accepts a new or repeated order to check the store, and adds its progress to r.
-func (s *storeSweeper) report(r *wire.TierReport, order wire.TierOrder) {
+func (s *storeSweeper) report(r *wire.TierReport, order wire.TierRequest) {
 	t := s.tier
 	if order.ID == 0 || order.Volume != (block.VolumeID{}) || t.cfg.Store == nil {
 		return
@@ -136,7 +136,7 @@ func (s *storeSweeper) report(r *wire.TierReport, order wire.TierOrder) {
 	if !o.listed && !o.listing && t.groups.Ready() {
 		s.strangers()
 	}
-	o.until = t.loop.Now().Add(wire.TierOrderTime)
+	o.until = t.loop.Now().Add(wire.TierRequestTime)
 	check := o.check
 	if check.Unsurveyed = !o.listed; o.listed {
 		check.Groups = slices.Sorted(maps.Keys(o.done))
@@ -171,7 +171,7 @@ func (s *storeSweeper) strangers() {
 			o.check.Problem = err.Error()
 			return
 		}
-		o.check.Folders, o.check.Strays = folders, strays
+		o.check.Dirs, o.check.Strays = folders, strays
 	})
 }
 
@@ -180,7 +180,7 @@ func (s *storeSweeper) strangers() {
 func strangeDirs(ctx context.Context, store Store, known map[string]bool) (out []string, objects uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()
-	names, err := store.Folders(ctx)
+	names, err := store.Dirs(ctx)
 	for _, name := range names {
 		if err != nil || known[name] || len(out) == wire.MaxTierNames {
 			continue

@@ -37,16 +37,16 @@ type Config struct {
 	Meta    meta.Store
 	Log     *slog.Logger
 	// Store is nil if the node has none. Reads of cold data then fail, and nothing becomes cold.
-	Store Store
-	Heir  Heir                                  // optional
-	Home  func() (marks []string, place string) // optional
+	Store          Store
+	MigratingStore MigratingStore                        // optional
+	Home           func() (marks []string, place string) // optional
 	// NewID returns random bytes, for the names of objects and claims.
 	NewID func() block.DiskID
 
 	After, Youngest time.Duration // age at which data become cold: normally, and at the earliest
 	Grace, Keep     time.Duration // unused objects stay for the longer of the two
 	RecallBytes     int64         // bytes per second for recalling frequently read chunks
-	Upkeep          time.Duration // interval between calls of Tier.Upkeep
+	Maintenance     time.Duration // interval between calls of Tier.Maintain
 }
 
 // Node is the interface through which a Tier uses its node.
@@ -63,8 +63,8 @@ type Node interface {
 	SampleAges()
 	// Oldest returns the age of the oldest sample.
 	Oldest() time.Duration
-	// LacksRoom returns a message about a disk without room for all cold data of a volume, or "".
-	LacksRoom(block.VolumeID) string
+	// LacksSpace returns a message about a disk without room for all cold data of a volume, or "".
+	LacksSpace(block.VolumeID) string
 	// Filling returns the disks that are close to making gateways delete from the trash.
 	Filling() []Disk
 	// Trashed reports whether the volume of a group's record is in the trash or being deleted.
@@ -95,8 +95,8 @@ type Replica interface {
 	Pin() (unpin func())
 	// ReadRuns reads the runs that are on the disk into their places in dst, and checks them. It blocks.
 	ReadRuns(runs []index.Run, dst []byte) error
-	// Rotten reports that blocks on the disk have failed their checksums.
-	Rotten(index.Query)
+	// Corrupt reports that blocks on the disk have failed their checksums.
+	Corrupt(index.Query)
 
 	// ColdAfter returns how long data of a volume must be unwritten to become cold, if there is room.
 	ColdAfter(block.VolumeID) time.Duration
@@ -132,7 +132,7 @@ type Tier struct {
 	loop loop.Loop
 
 	ctx           context.Context // bounds calls to the store
-	nodes, groups *meta.Mirror
+	nodes, groups *meta.WatchCache
 	stopping      bool
 	counters      TierCounters
 
@@ -155,15 +155,15 @@ func New(host Node, cfg Config) *Tier {
 }
 
 // Start gives the Tier the node's mirrors of nodes and groups. Calls to the store end with ctx.
-func (t *Tier) Start(ctx context.Context, nodes, groups *meta.Mirror) {
+func (t *Tier) Start(ctx context.Context, nodes, groups *meta.WatchCache) {
 	t.ctx, t.nodes, t.groups = ctx, nodes, groups
 }
 
 // Stop prevents new work. Upkeep must not be called afterwards.
 func (t *Tier) Stop() { t.stopping = true }
 
-// Upkeep starts the work that is due.
-func (t *Tier) Upkeep(now clock.Instant) {
+// Maintain starts the work that is due.
+func (t *Tier) Maintain(now clock.Instant) {
 	t.claims.maintain(now)
 	t.offloader.maintain(now)
 	t.recaller.maintain(now)
@@ -178,8 +178,8 @@ func (t *Tier) StoreID() block.StoreID { return t.offloader.store }
 // Works reports whether there is a store, and it has had no recent error.
 func (t *Tier) Works() bool { return t.cfg.Store != nil && t.offloader.problem == nil }
 
-// Ordered reports whether there is an order to make a volume cold.
-func (t *Tier) Ordered() bool { return len(t.offloader.requests) > 0 }
+// Requested reports whether there is an order to make a volume cold.
+func (t *Tier) Requested() bool { return len(t.offloader.requests) > 0 }
 
 // Status returns how many reads wait for the store, the store's current problem (or ""), and how many
 // ranges the store has lost.

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// maxSuspects bounds the suspect ranges that a Mender remembers. A range beyond the limit is
+	// maxSuspects bounds the suspect ranges that a BlockRepairer remembers. A range beyond the limit is
 	// dropped, and is found again when it is next read or when its segment is collected.
 	maxSuspects = 1024
 	// repairPause is the pause between two attempts at a range that could not be repaired.
@@ -27,10 +27,10 @@ const (
 	repairTimeout = 2 * time.Second
 )
 
-// Mender repairs blocks on a disk whose bytes fail their checksums (L4). It reads them from another
+// BlockRepairer repairs blocks on a disk whose bytes fail their checksums (L4). It reads them from another
 // replica of the group, as a gateway would, and stores them in a new place, as collection does. It
 // repairs one range at a time: rot is rare, and the other replicas serve clients in the meantime.
-type Mender struct {
+type BlockRepairer struct {
 	disk    Disk
 	cfg     *Config
 	waiting []*blockRepair
@@ -49,7 +49,7 @@ type suspectRange struct {
 
 // blockRepair is the work on one suspect.
 type blockRepair struct {
-	blockRepairer *Mender
+	blockRepairer *BlockRepairer
 	of            suspectRange
 	rep           Replica
 	corrupt       []corruptRun   // nil: not searched for yet
@@ -69,31 +69,31 @@ type corruptRun struct {
 	generation uint64
 }
 
-// NewMender returns the Mender of a disk.
-func NewMender(d Disk, cfg *Config) *Mender {
-	return &Mender{disk: d, cfg: cfg, seen: make(map[suspectRange]clock.Instant)}
+// NewBlockRepairer returns the BlockRepairer of a disk.
+func NewBlockRepairer(d Disk, cfg *Config) *BlockRepairer {
+	return &BlockRepairer{disk: d, cfg: cfg, seen: make(map[suspectRange]clock.Instant)}
 }
 
 // Lost returns the number of ranges that no replica could supply.
-func (m *Mender) Lost() int { return len(m.lost) }
+func (m *BlockRepairer) Lost() int { return len(m.lost) }
 
 // Suspect queues a range in which a checksum has failed.
-func (m *Mender) Suspect(key seglog.ReplicaKey, q index.Query) {
+func (m *BlockRepairer) Suspect(key seglog.ReplicaKey, q index.Query) {
 	m.add(&blockRepair{blockRepairer: m, of: suspectRange{key, q}})
 }
 
 // Replace queues a record that collection cannot move because some of its blocks fail their
 // checksums. All of its blocks are rewritten, so that the record no longer keeps its segment in
 // use. It may be called on the disk's loop.
-func (m *Mender) Replace(r seglog.Record, from seglog.Location) {
+func (m *BlockRepairer) Replace(r seglog.Record, from seglog.Location) {
 	q := index.Query{Volume: r.Volume, Generation: r.Generation, Chunk: r.Chunk, Block: r.Block,
 		Count: uint16(len(r.CRCs))}
 	w := &blockRepair{blockRepairer: m, of: suspectRange{r.Key, q},
 		corrupt: []corruptRun{{seglog.Move{Record: r, From: from}, m.disk.Log().Generation(from.Segment)}}}
-	m.disk.Whole(func() { m.add(w) })
+	m.disk.OnNodeLoop(func() { m.add(w) })
 }
 
-func (m *Mender) add(w *blockRepair) {
+func (m *BlockRepairer) add(w *blockRepair) {
 	now := m.cfg.Loop.Now()
 	if at, ok := m.seen[w.of]; m.disk.Ended() || len(m.waiting) == maxSuspects || ok && now.Sub(at) < repairPause {
 		return
@@ -106,9 +106,9 @@ func (m *Mender) add(w *blockRepair) {
 	m.next()
 }
 
-// Upkeep starts repairing a range that was waiting for disk space. If no range is waiting, it retries one
+// Maintain starts repairing a range that was waiting for disk space. If no range is waiting, it retries one
 // that no replica could supply: a replica may have the data by now, or the range may have been overwritten.
-func (m *Mender) Upkeep(now clock.Instant) {
+func (m *BlockRepairer) Maintain(now clock.Instant) {
 	m.next()
 	if len(m.lost) == 0 || m.work != nil || len(m.waiting) > 0 {
 		return
@@ -118,15 +118,15 @@ func (m *Mender) Upkeep(now clock.Instant) {
 	}
 }
 
-func (m *Mender) forget(s suspectRange) {
+func (m *BlockRepairer) forget(s suspectRange) {
 	delete(m.seen, s)
 	m.lost = slices.DeleteFunc(m.lost, func(l suspectRange) bool { return l == s })
 }
 
 // next starts on the next suspect, if the disk has room for the repaired blocks.
-func (m *Mender) next() {
+func (m *BlockRepairer) next() {
 	d := m.disk
-	for m.work == nil && len(m.waiting) > 0 && !d.Ended() && d.RoomForCopy() {
+	for m.work == nil && len(m.waiting) > 0 && !d.Ended() && d.SpaceForCopy() {
 		w := m.waiting[0]
 		m.waiting = m.waiting[1:]
 		w.rep = d.Replica(w.of.key.Group)
@@ -177,12 +177,12 @@ func findCorrupt(log *seglog.Log, s suspectRange, runs []index.Run) (out []corru
 	buf := payload.New(block.Size)
 	defer buf.Release()
 	for _, r := range runs {
-		if r.State != block.Data || r.Place.Kind != index.KindLocal || r.Place.Framed {
+		if r.State != block.Data || r.Location.Kind != index.KindLocal || r.Location.Framed {
 			continue
 		}
 		open := false // the last run in out can be extended
 		for i, crc := range r.CRCs {
-			at := seglog.Location{Segment: r.Place.At.Segment, Block: r.Place.At.Block + uint16(i)}
+			at := seglog.Location{Segment: r.Location.At.Segment, Block: r.Location.At.Block + uint16(i)}
 			err := log.ReadBlocks(at, buf.Bytes())
 			if err != nil && block.KindOf(err) == block.Unavailable { // the log is closed
 				return nil
@@ -276,7 +276,7 @@ func (w *blockRepair) send(to block.NodeID, r *seglog.Record) bool {
 		Block:      r.Block,
 		Count:      uint16(len(r.CRCs)),
 	}
-	if !w.blockRepairer.disk.Ask(to, &q) {
+	if !w.blockRepairer.disk.Call(to, &q) {
 		return false
 	}
 	w.call = q.ID
@@ -287,9 +287,9 @@ func (w *blockRepair) send(to block.NodeID, r *seglog.Record) bool {
 	return true
 }
 
-// Answered handles another node's answer, and reports whether this Mender was waiting for it. The
+// OnResponse handles another node's answer, and reports whether this BlockRepairer was waiting for it. The
 // caller keeps its references to bufs.
-func (m *Mender) Answered(resp *wire.Response, bufs []*payload.Buf) bool {
+func (m *BlockRepairer) OnResponse(resp *wire.Response, bufs []*payload.Buf) bool {
 	w := m.work
 	if w == nil || w.call == 0 || w.call != resp.ID {
 		return false
@@ -316,10 +316,10 @@ func (w *blockRepair) take(resp *wire.Response, bufs []*payload.Buf) {
 			d.ApplyMoves(ms)
 		}
 	}, func(err error) {
-		d.Whole(func() {
+		d.OnNodeLoop(func() {
 			buf.Release()
 			if err == nil {
-				w.blockRepairer.cfg.Counters.Mended += uint64(len(r.CRCs))
+				w.blockRepairer.cfg.Counters.Repaired += uint64(len(r.CRCs))
 				d.Logger().Info("rotten blocks were replaced by those of another node", "blocks", len(r.CRCs),
 					"peer", w.helpers[w.turn-1], "segment", r.From.Segment, "offset", int64(r.From.Block)*block.Size)
 				w.corrupt, w.turn = w.corrupt[1:], 0

@@ -28,13 +28,13 @@ const (
 	defragAhead = 64
 )
 
-// Gatherer defragments blocks that random writes have scattered over the log: it copies the blocks of each
+// Defragmenter defragments blocks that random writes have scattered over the log: it copies the blocks of each
 // MiB to one place while the disk is idle. Without that, a read of 1 MiB may take hundreds of disk reads.
 //
 // It works in passes over the chunks that have changed since the last pass. A pass begins with a
 // checkpoint, so that the Raft logs can be truncated and release their claims on segments (L7).
 // Gathering does not change the contents, versions or ages of chunks.
-type Gatherer struct {
+type Defragmenter struct {
 	disk    Disk
 	cfg     *Config
 	clients pace.Meter
@@ -45,7 +45,7 @@ type Gatherer struct {
 	passing    bool
 	written    uint64 // bytes that clients had written when the last pass began
 	copied     uint64 // bytes copied since the node was opened; never more than clients wrote in that time
-	ahead      int64  // bytes copied since the Gatherer's last checkpoint
+	ahead      int64  // bytes copied since the Defragmenter's last checkpoint
 
 	group   block.GroupID // position of the pass
 	walk    index.Walk
@@ -54,14 +54,14 @@ type Gatherer struct {
 	working bool        // a step, or the pause after it, is in progress
 }
 
-// NewGatherer returns the Gatherer of a disk.
-func NewGatherer(d Disk, cfg *Config) *Gatherer {
-	return &Gatherer{disk: d, cfg: cfg,
-		clients: pace.Meter{Count: d.ClientOps, Limit: cfg.QuietOps, Window: cfg.Upkeep}}
+// NewDefragmenter returns the Defragmenter of a disk.
+func NewDefragmenter(d Disk, cfg *Config) *Defragmenter {
+	return &Defragmenter{disk: d, cfg: cfg,
+		clients: pace.Meter{Count: d.ClientOps, Limit: cfg.QuietOps, Window: cfg.Maintenance}}
 }
 
-// Upkeep starts the next step, if clients have been quiet for long enough.
-func (g *Gatherer) Upkeep(now clock.Instant) {
+// Maintain starts the next step, if clients have been quiet for long enough.
+func (g *Defragmenter) Maintain(now clock.Instant) {
 	if g.seen == nil {
 		g.seen = g.applied()
 		g.clients.Disturb(now)
@@ -73,7 +73,7 @@ func (g *Gatherer) Upkeep(now clock.Instant) {
 	}
 }
 
-func (g *Gatherer) applied() map[seglog.ReplicaKey]block.Version {
+func (g *Defragmenter) applied() map[seglog.ReplicaKey]block.Version {
 	out := make(map[seglog.ReplicaKey]block.Version)
 	for _, rep := range g.disk.Replicas() {
 		out[rep.Key()] = rep.State().AppliedVersion()
@@ -83,11 +83,11 @@ func (g *Gatherer) applied() map[seglog.ReplicaKey]block.Version {
 
 // step does the next piece of work. If the disk is busy or lacks room, it does nothing, and Upkeep
 // tries again later.
-func (g *Gatherer) step() {
+func (g *Defragmenter) step() {
 	d := g.disk
 	g.working = false
-	if d.Ended() || !d.Idle() || g.clients.Busy(g.cfg.Loop.Now()) || !d.Log().MayGather() ||
-		!d.Spare(d.Room()/defragAhead) {
+	if d.Ended() || !d.Idle() || g.clients.Busy(g.cfg.Loop.Now()) || !d.Log().MayDefragment() ||
+		!d.Spare(d.FreeSpace()/defragAhead) {
 		return
 	}
 	written := d.Log().Stats().PayloadBytes
@@ -98,7 +98,7 @@ func (g *Gatherer) step() {
 			g.group, g.walk, g.unit = 0, index.Walk{}, block.BlocksPerChunk
 			g.checkpoint()
 		}
-	case g.ahead > d.Room()/defragAhead:
+	case g.ahead > d.FreeSpace()/defragAhead:
 		g.checkpoint()
 	// While a follower lags, the logs keep their claims, and most blocks cannot be moved.
 	case d.Log().Space().ClaimedBytes > g.cfg.LagBytes || g.copied+defragBlocks*block.Size > written:
@@ -109,14 +109,14 @@ func (g *Gatherer) step() {
 
 // checkpoint frees the old locations of the copied blocks. The log truncation that follows it
 // releases the logs' claims on segments.
-func (g *Gatherer) checkpoint() {
+func (g *Defragmenter) checkpoint() {
 	g.ahead, g.working = 0, true
 	g.disk.CheckpointAll(func(error) { g.working = false })
 }
 
 // find moves on to the next chunk that has changed since the last pass. It returns false if this step
 // has looked at enough chunks, or if the pass is over.
-func (g *Gatherer) find() bool {
+func (g *Defragmenter) find() bool {
 	reps := g.disk.Replicas()
 	i, _ := slices.BinarySearchFunc(reps, g.group,
 		func(r Replica, group block.GroupID) int { return cmp.Compare(r.Key().Group, group) })
@@ -143,7 +143,7 @@ func (g *Gatherer) find() bool {
 }
 
 // scan finds out where the blocks of the next unit are, and copies them if they are scattered.
-func (g *Gatherer) scan() {
+func (g *Defragmenter) scan() {
 	d, cfg := g.disk, g.cfg
 	rep := d.Replica(g.group)
 	if rep == nil || !rep.IsOpen() {
@@ -168,27 +168,27 @@ func (g *Gatherer) scan() {
 	}, func() {
 		var blocks []seglog.Move
 		if err == nil { // a read or a scrub will report the error
-			blocks = scattered(rep.Key(), &g.chunk, l.Runs(), cfg.GatherPieces)
+			blocks = scattered(rep.Key(), &g.chunk, l.Runs(), cfg.DefragPieces)
 		}
 		if blocks == nil {
 			g.unit += defragBlocks
 			end(0)
 			return
 		}
-		if g.clients.Busy(cfg.Loop.Now()) || !d.Log().Gather(blocks, func() {
-			d.Whole(func() {
+		if g.clients.Busy(cfg.Loop.Now()) || !d.Log().Defragment(blocks, func() {
+			d.OnNodeLoop(func() {
 				g.unit += defragBlocks
 				end(defragRest)
 			})
 		}) {
-			end(cfg.Upkeep)
+			end(cfg.Maintenance)
 			return
 		}
 		for i := range blocks {
 			bytes := len(blocks[i].CRCs) * block.Size
 			g.copied += uint64(bytes)
 			g.ahead += int64(bytes)
-			cfg.Counters.Gathered += uint64(len(blocks[i].CRCs))
+			cfg.Counters.Defragmented += uint64(len(blocks[i].CRCs))
 		}
 	})
 }
@@ -199,15 +199,15 @@ func scattered(key seglog.ReplicaKey, c *index.ChunkState, runs []index.Run, lea
 	pieces, next := 0, seglog.Location{}
 	crcs := make([]uint32, 0, defragBlocks) // copied, since the index may keep them after the look-up has ended
 	for _, r := range runs {
-		if r.State != block.Data || r.Place.Kind != index.KindLocal || r.Place.Framed {
+		if r.State != block.Data || r.Location.Kind != index.KindLocal || r.Location.Framed {
 			continue
 		}
-		if r.Place.At != next {
+		if r.Location.At != next {
 			pieces++
 		}
-		next = seglog.Location{Segment: r.Place.At.Segment, Block: r.Place.At.Block + r.Count}
+		next = seglog.Location{Segment: r.Location.At.Segment, Block: r.Location.At.Block + r.Count}
 		crcs = append(crcs, r.CRCs...)
-		blocks = append(blocks, seglog.Move{From: r.Place.At, Record: seglog.Record{Key: key, Volume: c.Volume,
+		blocks = append(blocks, seglog.Move{From: r.Location.At, Record: seglog.Record{Key: key, Volume: c.Volume,
 			Chunk: c.Chunk, Block: r.Block, Generation: r.Generation, Written: r.Written,
 			CRCs: crcs[len(crcs)-len(r.CRCs):]}})
 	}

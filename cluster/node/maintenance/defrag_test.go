@@ -17,9 +17,10 @@ func TestScattered(t *testing.T) {
 	crcs := []uint32{1, 2, 3, 4}
 	run := func(at block.Index, place uint16) index.Run {
 		return index.Run{Block: at, Count: 1, State: block.Data, CRCs: crcs[at : at+1], Written: 7,
-			Place: index.Place{Kind: index.KindLocal, At: seglog.Location{Segment: 3, Block: place}}}
+			Location: index.Location{Kind: index.KindLocal, At: seglog.Location{Segment: 3, Block: place}}}
 	}
-	cold := index.Run{Block: 3, Count: 1, State: block.Data, CRCs: crcs[3:], Place: index.Place{Kind: index.KindCold}}
+	cold := index.Run{Block: 3, Count: 1, State: block.Data, CRCs: crcs[3:],
+		Location: index.Location{Kind: index.KindCold}}
 	runs := []index.Run{run(0, 10), run(1, 11), run(2, 40), cold}
 	key, chunk := seglog.ReplicaKey{Group: 1, Replica: 2}, &index.ChunkState{Chunk: 5}
 	if got := scattered(key, chunk, runs, 3); got != nil {
@@ -32,7 +33,7 @@ func TestScattered(t *testing.T) {
 	}
 	for i, m := range got {
 		if !slices.Equal(m.CRCs, []uint32{uint32(i + 1)}) || m.Block != block.Index(i) || m.Key != key ||
-			m.Chunk != 5 || m.Written != 7 || m.From != runs[i].Place.At {
+			m.Chunk != 5 || m.Written != 7 || m.From != runs[i].Location.At {
 			t.Errorf("run %d became %+v", i, m)
 		}
 	}
@@ -62,7 +63,7 @@ func TestPassEnds(t *testing.T) {
 	for c := range block.OpSeq(defragScans - 1) {
 		apply(wire.Command{Type: wire.CmdZero, Chunk: block.Chunk(c), Count: 1, OpSeq: c + 1, Floor: c + 1})
 	}
-	g := &Gatherer{disk: diskOfOne{rep: openReplica{state: state}}, passing: true,
+	g := &Defragmenter{disk: diskOfOne{rep: openReplica{state: state}}, passing: true,
 		seen: map[seglog.ReplicaKey]block.Version{key: state.AppliedVersion()}}
 	for steps := 1; g.passing; steps++ {
 		if g.find() || steps > 3 {

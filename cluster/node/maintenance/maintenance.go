@@ -1,6 +1,6 @@
-// Package maintenance maintains the blocks on one disk. The Scrubber finds rot, the Mender repairs it from
-// other replicas, and the Gatherer brings scattered blocks together. They change only where a block is
-// on this disk, never a replica's contents. So they need no leader and propose nothing.
+// Package maintenance maintains the blocks on one disk. The Scrubber finds rot, the BlockRepairer
+// repairs it from other replicas, and the Defragmenter brings scattered blocks together. They change
+// only where a block is on this disk, never a replica's contents. So they need no leader and propose nothing.
 //
 // All three are single-threaded cores on the node's loop. They see the node only through Disk and Replica.
 package maintenance
@@ -25,18 +25,18 @@ type Config struct {
 	LagBytes int64
 
 	// The remaining fields are documented in node.Pace.
-	QuietOps, GatherPieces      int
-	QuietFor, ScrubTime, Upkeep time.Duration
+	QuietOps, DefragPieces           int
+	QuietFor, ScrubTime, Maintenance time.Duration
 }
 
 // BlockCounters holds totals.
 type BlockCounters struct {
-	// Gathered counts scattered blocks that were copied to one place.
-	Gathered uint64
+	// Defragmented counts scattered blocks that were copied to one place.
+	Defragmented uint64
 	// Scrubbed counts bytes that were read only to find rot.
 	Scrubbed uint64
-	// Mended counts rotten blocks that were replaced with the data of other replicas.
-	Mended uint64
+	// Repaired counts rotten blocks that were replaced with the data of other replicas.
+	Repaired uint64
 }
 
 // Disk is the interface through which this package uses a disk. Its callbacks run on the node's loop,
@@ -52,8 +52,8 @@ type Disk interface {
 	Ended() bool
 	// Work runs blocking work, and then calls done. The disk stays open until done has run.
 	Work(class loop.Class, work, done func())
-	// Whole runs fn on the node's loop.
-	Whole(fn func())
+	// OnNodeLoop runs fn on the node's loop.
+	OnNodeLoop(fn func())
 
 	// ClientOps returns the number of client writes and reads so far.
 	ClientOps() uint64
@@ -61,16 +61,16 @@ type Disk interface {
 	Idle() bool
 	// CheckpointAll checkpoints all replicas. The disk must be idle.
 	CheckpointAll(done func(error))
-	// Room returns how many bytes data and logs may fill.
-	Room() int64
+	// FreeSpace returns how many bytes data and logs may fill.
+	FreeSpace() int64
 	// Spare reports whether the disk can take the given number of additional bytes without slowing clients or
 	// making data cold early.
 	Spare(bytes int64) bool
 
-	// RoomForCopy reports whether the disk accepts data from other replicas.
-	RoomForCopy() bool
-	// Ask gives a request its id and sends it to a node. The answer goes to Mender.Answered.
-	Ask(to block.NodeID, q *wire.Request) (sent bool)
+	// SpaceForCopy reports whether the disk accepts data from other replicas.
+	SpaceForCopy() bool
+	// Call gives a request its id and sends it to a node. The answer goes to BlockRepairer.OnResponse.
+	Call(to block.NodeID, q *wire.Request) (sent bool)
 	// ApplyMoves tells the index that blocks have new places. It is called on the disk's loop.
 	ApplyMoves([]seglog.Move)
 }

@@ -22,8 +22,8 @@ const maxScrubBudget = 16 << 20
 // NewScrubber returns the Scrubber of a disk.
 func NewScrubber(d Disk, cfg *Config) *Scrubber { return &Scrubber{disk: d, cfg: cfg} }
 
-// Upkeep reads as much as is due.
-func (s *Scrubber) Upkeep(now clock.Instant) {
+// Maintain reads as much as is due.
+func (s *Scrubber) Maintain(now clock.Instant) {
 	s.budget.Earn(now, float64(s.disk.Log().Space().FileBytes)/s.cfg.ScrubTime.Seconds(), maxScrubBudget)
 	s.next()
 }
@@ -35,7 +35,7 @@ func (s *Scrubber) next() {
 	}
 	s.busy = true
 	d.Log().Scrub(func(bytes int64, round bool) {
-		d.Whole(func() {
+		d.OnNodeLoop(func() {
 			s.cfg.Counters.Scrubbed += uint64(bytes)
 			s.busy = false
 			s.budget.Spend(bytes)

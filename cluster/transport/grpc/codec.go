@@ -47,7 +47,7 @@ func (frameCodec) Unmarshal(data mem.BufferSlice, v any) error {
 	r := data.Reader()
 	defer r.Close()
 	var err error
-	if f.messages, err = link.ReadFrame(r, link.Whole); err == nil && r.Remaining() > 0 {
+	if f.messages, err = link.ReadFrame(r, link.FullLimits); err == nil && r.Remaining() > 0 {
 		link.Release(f.messages)
 		err = block.Errorf(block.Invalid, "%d bytes after a frame", r.Remaining())
 	}

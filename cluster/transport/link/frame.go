@@ -46,8 +46,8 @@ const (
 // Limits bound what ReadFrame accepts.
 type Limits struct{ Bytes, Payloads int }
 
-// Whole holds the full frame limits, which apply once a connection's greeting has been accepted.
-var Whole = Limits{Bytes: MaxFrameBytes, Payloads: maxPayloads}
+// FullLimits holds the full frame limits, which apply once a connection's greeting has been accepted.
+var FullLimits = Limits{Bytes: MaxFrameBytes, Payloads: maxPayloads}
 
 // AppendHead appends a frame of ms, without its payloads. They follow it in order.
 func AppendHead(dst []byte, ms []transport.Message) []byte {

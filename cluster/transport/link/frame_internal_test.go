@@ -19,7 +19,7 @@ func encoded(ms ...transport.Message) []byte {
 	return out
 }
 
-func decoded(p []byte) ([]transport.Message, error) { return ReadFrame(bytes.NewReader(p), Whole) }
+func decoded(p []byte) ([]transport.Message, error) { return ReadFrame(bytes.NewReader(p), FullLimits) }
 
 func samples() [][]byte {
 	return [][]byte{
@@ -92,7 +92,7 @@ func TestAppendKeepsEarlierMessages(t *testing.T) {
 	var err error
 	ms := []transport.Message{{Payloads: make([]*payload.Buf, 1)}, {}, {}}[:0]
 	for err == nil {
-		ms, err = f.Append(ms, r, Whole)
+		ms, err = f.Append(ms, r, FullLimits)
 	}
 	if len(ms) != 2 || string(ms[0].Header) != "one" || string(ms[1].Header) != "two" || ms[0].Payloads != nil {
 		t.Errorf("got %v, %v", ms, err)

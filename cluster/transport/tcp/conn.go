@@ -169,9 +169,9 @@ func (c *conn) write(ms []transport.Message) error {
 // already buffered (at most readBytes). Their messages then share one turn of the loop, one log batch
 // and one frame of answers.
 func (c *conn) Receive(spare []transport.Message) ([]transport.Message, error) {
-	ms, err := c.frames.Append(spare[:0], c.in, link.Whole)
+	ms, err := c.frames.Append(spare[:0], c.in, link.FullLimits)
 	for err == nil && link.HoldsFrame(c.in) {
-		ms, err = c.frames.Append(ms, c.in, link.Whole)
+		ms, err = c.frames.Append(ms, c.in, link.FullLimits)
 	}
 	if err != nil {
 		link.Release(ms)

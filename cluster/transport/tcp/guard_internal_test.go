@@ -133,7 +133,7 @@ func TestSilentPeer(t *testing.T) {
 			}
 			_, err := nc.Write(framed(transport.Message{Type: transport.TypeHello, Header: appendResponse(nil, nil)}))
 			for ; err == nil; n++ {
-				_, err = link.ReadFrame(nc, link.Whole)
+				_, err = link.ReadFrame(nc, link.FullLimits)
 			}
 		}()
 		c, err := New(Options{}).introduce(t.Context(), raw, "", &link.Greeting{Session: "s"})

@@ -43,14 +43,14 @@ func writeCache(w io.Writer, r *api.CacheResponse) {
 	fmt.Fprintf(w, "gateway %s\n\n", r.Gateway)
 	fmt.Fprintln(w, "ANSWERED BY\tREADS\tSHARE\tHOLDS\tOF")
 	for _, l := range []struct {
-		name       string
-		reads      uint64
-		held, room int64
+		name            string
+		reads           uint64
+		held, freeSpace int64
 	}{{"memory", c.MemoryReads, c.HeldBytes, c.RoomBytes}, {"SSD", c.SsdReads, c.SsdHeldBytes, c.SsdBytes},
 		{"readahead", c.ReadaheadReads, 0, 0}, {"cluster", c.ClusterReads, 0, 0}} {
 		held, room := "-", "-"
-		if l.room > 0 {
-			held, room = units.FormatSize(l.held), units.FormatSize(l.room)
+		if l.freeSpace > 0 {
+			held, room = units.FormatSize(l.held), units.FormatSize(l.freeSpace)
 		}
 		fmt.Fprintf(w, "%s\t%d\t%.0f%%\t%s\t%s\n", l.name, l.reads, percent(l.reads, allReads(c)), held, room)
 	}

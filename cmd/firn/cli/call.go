@@ -10,17 +10,17 @@ import (
 	"firn.io/firn/internal/progress"
 )
 
-// method is a method of the client, such as r.API().Admin.Status.
-type method[Q, A any] = func(context.Context, Q, ...grpc.CallOption) (A, error)
+// clientMethod is a method of the client, such as r.API().Admin.Status.
+type clientMethod[Q, A any] = func(context.Context, Q, ...grpc.CallOption) (A, error)
 
 // call sends one request. On a terminal it shows what it is waiting for, if that takes long.
-func call[Q, A any](ctx context.Context, r *console.Remote, what string, send method[Q, A],
+func call[Q, A any](ctx context.Context, r *console.Remote, what string, send clientMethod[Q, A],
 	request Q) (A, error) {
 	return progress.Call(ctx, r, what, send, request)
 }
 
 // callByID is call for a volume that was looked up before. A rename meanwhile changes nothing (O4).
-func callByID[Q, A any](ctx context.Context, r *console.Remote, what string, send method[Q, A], v *api.Volume,
+func callByID[Q, A any](ctx context.Context, r *console.Remote, what string, send clientMethod[Q, A], v *api.Volume,
 	request func(name string) Q) (response A, err error) {
 	err = r.Waiting(ctx, what, func(ctx context.Context) error {
 		return r.API().ByID(ctx, v, func(name string) (err error) {

@@ -42,12 +42,12 @@ func CSI(r *console.Remote, version string) *cobra.Command {
 		"the part of the Kubernetes cluster that can reach this Firn cluster; empty: all of it")
 	console.LogFlag(cmd, &level, "info")
 	machineFlags(cmd.Flags(), &cfg.Machine)
-	cmd.AddCommand(csiKeeper(r.Console))
+	cmd.AddCommand(csiDeviceDaemon(r.Console))
 	r.Flags(cmd)
 	return cmd
 }
 
-func csiKeeper(c *console.Console) *cobra.Command {
+func csiDeviceDaemon(c *console.Console) *cobra.Command {
 	return &cobra.Command{
 		Use: "keeper DIR", Short: "Keep the devices of this machine connected", Args: cobra.ExactArgs(1), Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -55,7 +55,7 @@ func csiKeeper(c *console.Console) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return attach.RunKeeper(cmd.Context(), args[0], log)
+			return attach.RunDeviceDaemon(cmd.Context(), args[0], log)
 		},
 	}
 }

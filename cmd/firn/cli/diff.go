@@ -28,7 +28,7 @@ Whoever has a copy of the older one can copy these ranges to get the newer one.
 --timeout bounds each request, not the whole command.`,
 		Example: "  firn snapshot diff vm1@sunday vm1@monday",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			d := diff{Remote: r, out: bufio.NewWriter(r.Out), begun: time.Now()}
+			d := diffPrinter{Remote: r, out: bufio.NewWriter(r.Out), begun: time.Now()}
 			err := d.run(cmd.Context(), args[0], args[1])
 			r.Progress("")
 			return errors.Join(err, d.out.Flush())
@@ -36,8 +36,8 @@ Whoever has a copy of the older one can copy these ranges to get the newer one.
 	}
 }
 
-// diff prints changes as they arrive, because there may be more than memory can hold.
-type diff struct {
+// diffPrinter prints changes as they arrive, because there may be more than memory can hold.
+type diffPrinter struct {
 	*console.Remote
 	out   *bufio.Writer
 	begun time.Time
@@ -47,7 +47,7 @@ type diff struct {
 	data, zero int64
 }
 
-func (d *diff) run(ctx context.Context, older, newer string) error {
+func (d *diffPrinter) run(ctx context.Context, older, newer string) error {
 	next, stop := iter.Pull2(d.API().Diff(ctx, older, newer))
 	defer stop()
 	for {
@@ -79,7 +79,7 @@ func (d *diff) run(ctx context.Context, older, newer string) error {
 
 // add merges c into the pending change if they are adjacent and of the same kind. Otherwise it prints the
 // pending change, and c takes its place.
-func (d *diff) add(c *api.ChangedRange) error {
+func (d *diffPrinter) add(c *api.ChangedRange) error {
 	if c.Zero {
 		d.zero += c.Length
 	} else {
@@ -95,7 +95,7 @@ func (d *diff) add(c *api.ChangedRange) error {
 }
 
 // print prints the last change.
-func (d *diff) print() error {
+func (d *diffPrinter) print() error {
 	c := d.last
 	if c.GetLength() == 0 {
 		return nil
@@ -130,7 +130,7 @@ func stateNow(zero bool) string {
 
 // end prints the last change and the totals. Until then the JSON is incomplete, so partial output cannot be
 // mistaken for the whole list.
-func (d *diff) end(older, newer int64) error {
+func (d *diffPrinter) end(older, newer int64) error {
 	if err := d.print(); err != nil {
 		return err
 	}

@@ -184,6 +184,6 @@ An existing volume is never formatted.
 	volume.Register(cmd)
 	FillFlags(cmd, &o.Filling)
 	console.ListVar(cmd.Flags(), &o.Schedule, "snapshots", nfs.DefaultSchedule,
-		"how many snapshots to keep in the folder "+nfs.SnapshotFolder+": hourly, daily, weekly and monthly ones, or none")
+		"how many snapshots to keep in the folder "+nfs.SnapshotDir+": hourly, daily, weekly and monthly ones, or none")
 	return cmd
 }

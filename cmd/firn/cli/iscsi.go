@@ -59,8 +59,8 @@ func targetName(arg string) string {
 	return iscsi.NamePrefix + strings.ToLower(arg)
 }
 
-// accountPlace is like targetName, but also accepts the word "discovery".
-func accountPlace(arg string) string {
+// accountLocation is like targetName, but also accepts the word "discovery".
+func accountLocation(arg string) string {
 	if arg == meta.ISCSIDiscovery {
 		return arg
 	}
@@ -232,7 +232,7 @@ QEMU. Leave it off for multipath (dm-multipath, MPIO), which needs a path to eac
 		RunE: func(cmd *cobra.Command, args []string) error {
 			key, value, _ := strings.Cut(args[1], "=")
 			on := value == "on"
-			req := &api.SetTargetRequest{Name: accountPlace(args[0])}
+			req := &api.SetTargetRequest{Name: accountLocation(args[0])}
 			switch key {
 			case "chap":
 				req.Chap = &on

@@ -321,7 +321,7 @@ initiator. A mutual account replaces the previous one.
 		text = "account %s is not assigned to %s any more"
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		place := accountPlace(args[1])
+		place := accountLocation(args[1])
 		s, err := call(cmd.Context(), r, "changing the account", r.API().ISCSI.AssignAccount,
 			&api.AssignAccountRequest{Name: args[0], Target: place, Remove: remove})
 		if err != nil {

@@ -96,7 +96,7 @@ func jobLeft(j *api.Job) string {
 
 // showJob returns a function that shows the progress of a job.
 func showJob(r *console.Remote) func(*api.Job) {
-	var waits hurdle
+	var waits waitNotice
 	return func(j *api.Job) {
 		waits.show(r, j.Waiting)
 		line := jobSubject(j) + ": " + cmp.Or(jobProgress(j), "begins")
@@ -224,6 +224,6 @@ func stepwise(r *console.Remote) job.Calls {
 		Show: plainCall(c.Admin.ShowVolume)}
 }
 
-func plainCall[Q, A any](send method[Q, A]) func(context.Context, Q) (A, error) {
+func plainCall[Q, A any](send clientMethod[Q, A]) func(context.Context, Q) (A, error) {
 	return func(ctx context.Context, request Q) (A, error) { return send(ctx, request) }
 }

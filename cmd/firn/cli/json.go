@@ -11,12 +11,12 @@ import (
 )
 
 // JSON returns a message of the admin API as --json shows it.
-func JSON(m proto.Message) json.Marshaler { return message{m} }
+func JSON(m proto.Message) json.Marshaler { return jsonMessage{m} }
 
-type message struct{ proto.Message }
+type jsonMessage struct{ proto.Message }
 
 // MarshalJSON implements json.Marshaler.
-func (m message) MarshalJSON() ([]byte, error) { return objectOf(m.Message).MarshalJSON() }
+func (m jsonMessage) MarshalJSON() ([]byte, error) { return objectOf(m.Message).MarshalJSON() }
 
 // List marshals each message with [JSON]. It is never null.
 type List[M proto.Message] []M
@@ -31,7 +31,7 @@ func listOf[M proto.Message](all []M) List[M] { return all }
 // objectOf returns a message's fields as --json shows them. A new field needs no code here. The switch lists
 // the exceptions: renamed fields, computed fields, and fields that are left out if they are empty or unknown.
 // Programs that read the JSON rely on these exceptions.
-func objectOf(m proto.Message) object {
+func objectOf(m proto.Message) jsonObject {
 	o := fieldsOf(m)
 	switch m := m.(type) {
 	case *api.Volume:
@@ -102,10 +102,11 @@ func objectOf(m proto.Message) object {
 	case *api.ListTargetsResponse:
 		o.dropEmpty(m, "nbd_rules")
 		o.drop("discovery_chap", "discovery_accounts", "discovery_mutual")
-		o.set("discovery", object{{"chap", m.DiscoveryChap}, {"accounts", append([]string{}, m.DiscoveryAccounts...)},
+		o.set("discovery", jsonObject{{"chap", m.DiscoveryChap},
+			{"accounts", append([]string{}, m.DiscoveryAccounts...)},
 			{"mutual", m.DiscoveryMutual}})
 	case *api.ISCSISession:
-		o = append(object{{"id", sessionID(m)}}, o...)
+		o = append(jsonObject{{"id", sessionID(m)}}, o...)
 		o.rename("since_unix", "since")
 		o.set("since", time.Unix(m.SinceUnix, 0).UTC())
 	case *api.ListSessionsResponse:
@@ -122,7 +123,7 @@ func formatTime(seconds int64) string {
 	return time.Unix(seconds, 0).UTC().Format(time.RFC3339)
 }
 
-func (o *object) showStatus(s *api.StatusResponse) {
+func (o *jsonObject) showStatus(s *api.StatusResponse) {
 	o.rename("nbd_addr", "nbd")
 	o.drop("trash_volumes", "trash_bytes", "degraded_group_ids", "stuck_group_ids")
 	o.dropEmpty(s, "file_systems")
@@ -130,7 +131,7 @@ func (o *object) showStatus(s *api.StatusResponse) {
 	if s.Partial { // leave out what only etcd and the nodes know
 		o.drop("nodes", "gateways", "groups", "degraded_groups", "stuck_groups", "repairs", "backlog",
 			"cold_bytes")
-		o.set("volumes", each(s.Volumes, func(v *api.Volume) object {
+		o.set("volumes", each(s.Volumes, func(v *api.Volume) jsonObject {
 			o := objectOf(v)
 			o.drop("replicas", "generation", "epoch", "groups", "used_bytes", "cold_bytes", "snapshot_bytes",
 				"quota_bytes", "tier", "due_chunks")
@@ -142,7 +143,7 @@ func (o *object) showStatus(s *api.StatusResponse) {
 		o.set("free_for_data", free)
 	}
 	if s.TrashVolumes > 0 {
-		trash := object{{"volumes", s.TrashVolumes}}
+		trash := jsonObject{{"volumes", s.TrashVolumes}}
 		if s.TrashBytes != nil {
 			trash.set("used_bytes", s.TrashBytes)
 		}
@@ -151,14 +152,14 @@ func (o *object) showStatus(s *api.StatusResponse) {
 }
 
 // showTier reduces volumes and nodes to the fields that concern the object store.
-func (o *object) showTier(t *api.TierResponse) {
+func (o *jsonObject) showTier(t *api.TierResponse) {
 	hot, cold, known := t.Totals()
-	*o = append(object{{"url", api.TierURL(t.Nodes)}, {"hot_bytes", hot}, {"cold_bytes", cold}}, *o...)
+	*o = append(jsonObject{{"url", api.TierURL(t.Nodes)}, {"hot_bytes", hot}, {"cold_bytes", cold}}, *o...)
 	o.drop("left_chunks", "check", "parents")
 	if !known {
 		o.drop("hot_bytes", "cold_bytes")
 	}
-	short := func(v *api.Volume) object {
+	short := func(v *api.Volume) jsonObject {
 		o := objectOf(v)
 		o.keepOnly("name", "id", "used_bytes", "cold_bytes", "tier", "due_chunks")
 		o.rename("used_bytes", "hot_bytes")
@@ -167,8 +168,8 @@ func (o *object) showTier(t *api.TierResponse) {
 	o.set("volumes", each(t.Volumes, short))
 	o.set("trash", each(t.Trash, short))
 	o.dropEmpty(t, "trash", "unlisted_cold_bytes", "silent_groups")
-	o.set("nodes", each(t.Nodes, func(n *api.Node) object {
-		o := object{{"id", n.Id}}
+	o.set("nodes", each(t.Nodes, func(n *api.Node) jsonObject {
+		o := jsonObject{{"id", n.Id}}
 		if n.Tier != nil {
 			o = append(o, objectOf(n.Tier)...)
 		}
@@ -177,11 +178,11 @@ func (o *object) showTier(t *api.TierResponse) {
 }
 
 // rulesOf returns the rules of the targets, each with the name of its target.
-func rulesOf(targets ...*api.ISCSITarget) []object {
-	all := []object{}
+func rulesOf(targets ...*api.ISCSITarget) []jsonObject {
+	all := []jsonObject{}
 	for _, t := range targets {
 		for _, r := range t.Rules {
-			all = append(all, append(object{{"target", t.Name}}, objectOf(r)...))
+			all = append(all, append(jsonObject{{"target", t.Name}}, objectOf(r)...))
 		}
 	}
 	return all

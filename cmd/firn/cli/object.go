@@ -9,16 +9,16 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// object is a JSON object that keeps the order of its fields.
-type object []field
+// jsonObject is a JSON object that keeps the order of its fields.
+type jsonObject []jsonField
 
-type field struct {
+type jsonField struct {
 	name  string
 	value any
 }
 
 // MarshalJSON implements json.Marshaler.
-func (o object) MarshalJSON() ([]byte, error) {
+func (o jsonObject) MarshalJSON() ([]byte, error) {
 	out := bytes.NewBufferString("{")
 	values := json.NewEncoder(out)
 	for i, f := range o {
@@ -37,12 +37,12 @@ func (o object) MarshalJSON() ([]byte, error) {
 // fieldsOf returns the fields of m under their names in the .proto file. Only optional fields and
 // messages are left out if they are not set. Package protojson cannot do this job: it writes 64-bit
 // numbers as strings.
-func fieldsOf(m proto.Message) (o object) {
+func fieldsOf(m proto.Message) (o jsonObject) {
 	r := m.ProtoReflect()
 	fields := r.Descriptor().Fields()
 	for i := range fields.Len() {
 		if f := fields.Get(i); r.Has(f) || !f.HasPresence() {
-			o = append(o, field{string(f.Name()), valueOf(r.Get(f))})
+			o = append(o, jsonField{string(f.Name()), valueOf(r.Get(f))})
 		}
 	}
 	return o
@@ -64,30 +64,30 @@ func valueOf(v protoreflect.Value) any {
 }
 
 // set changes the value of a field, or adds the field at the end.
-func (o *object) set(name string, value any) {
+func (o *jsonObject) set(name string, value any) {
 	if i := o.index(name); i >= 0 {
 		(*o)[i].value = value
 	} else {
-		*o = append(*o, field{name, value})
+		*o = append(*o, jsonField{name, value})
 	}
 }
 
-func (o object) index(name string) int {
-	return slices.IndexFunc(o, func(f field) bool { return f.name == name })
+func (o jsonObject) index(name string) int {
+	return slices.IndexFunc(o, func(f jsonField) bool { return f.name == name })
 }
 
-func (o object) rename(from, to string) {
+func (o jsonObject) rename(from, to string) {
 	if i := o.index(from); i >= 0 {
 		o[i].name = to
 	}
 }
 
-func (o *object) drop(names ...string) {
-	*o = slices.DeleteFunc(*o, func(f field) bool { return slices.Contains(names, f.name) })
+func (o *jsonObject) drop(names ...string) {
+	*o = slices.DeleteFunc(*o, func(f jsonField) bool { return slices.Contains(names, f.name) })
 }
 
 // dropEmpty drops those of the named fields that are zero, false or empty in m.
-func (o *object) dropEmpty(m proto.Message, names ...string) {
+func (o *jsonObject) dropEmpty(m proto.Message, names ...string) {
 	r := m.ProtoReflect()
 	for _, name := range names {
 		if !r.Has(r.Descriptor().Fields().ByName(protoreflect.Name(name))) {
@@ -96,8 +96,8 @@ func (o *object) dropEmpty(m proto.Message, names ...string) {
 	}
 }
 
-func (o *object) keepOnly(names ...string) {
-	*o = slices.DeleteFunc(*o, func(f field) bool { return !slices.Contains(names, f.name) })
+func (o *jsonObject) keepOnly(names ...string) {
+	*o = slices.DeleteFunc(*o, func(f jsonField) bool { return !slices.Contains(names, f.name) })
 }
 
 // each converts every element of a slice with the function "show", and returns the results. It never returns nil,

@@ -18,7 +18,7 @@ import (
 // preview asks what a request would delete, if somebody will read that. The answer is nil otherwise, and also
 // if the gateway runs an older build: the question then repeats the command's arguments. --dry-run fails at
 // such a gateway.
-func preview[Q, A any](ctx context.Context, r *console.Remote, consent console.Consent, send method[Q, *A],
+func preview[Q, A any](ctx context.Context, r *console.Remote, consent console.Consent, send clientMethod[Q, *A],
 	request Q) (*A, error) {
 	if !r.Asks(consent) && !consent.DryRun {
 		return nil, nil
@@ -108,14 +108,14 @@ func confirmWithSnapshots(ctx context.Context, r *console.Remote, consent consol
 	return noneAdded(shown, now)
 }
 
-// listed is a volume or a snapshot that a question names.
-type listed interface {
+// listedItem is a volume or a snapshot that a question names.
+type listedItem interface {
 	GetId() string
 	GetName() string
 }
 
 // noneAdded returns an error if more would go now than the question has shown.
-func noneAdded[T listed](shown, now []T) error {
+func noneAdded[T listedItem](shown, now []T) error {
 	for _, one := range now {
 		if !slices.ContainsFunc(shown, func(s T) bool { return s.GetId() == one.GetId() }) {
 			return block.Errorf(block.Busy,

@@ -108,12 +108,12 @@ trash and deleted volumes. A dash means that a group has not reported.`,
 }
 
 const (
-	// orderPause is the interval at which the command resends its order. It must be shorter than
-	// wire.TierOrderTime.
-	orderPause = time.Second
-	// orderPatience is how long an order may go without progress. After that, the command fails as soon as a
+	// requestPause is the interval at which the command resends its order. It must be shorter than
+	// wire.TierRequestTime.
+	requestPause = time.Second
+	// requestTimeout is how long an order may go without progress. After that, the command fails as soon as a
 	// problem is reported.
-	orderPatience = 30 * time.Second
+	requestTimeout = 30 * time.Second
 )
 
 func tierNow(r *console.Remote) *cobra.Command {
@@ -174,11 +174,11 @@ what came back stays on the disks.`,
 	})
 }
 
-// hurdle prints why work is waiting, once at the start of each wait. The reason is not part of the progress
+// waitNotice prints why work is waiting, once at the start of each wait. The reason is not part of the progress
 // line: it may be longer than a line of the terminal, and then could not be updated in place.
-type hurdle struct{ shown bool }
+type waitNotice struct{ shown bool }
 
-func (h *hurdle) show(r *console.Remote, why string) {
+func (h *waitNotice) show(r *console.Remote, why string) {
 	if why != "" && !h.shown {
 		r.Notice("waiting: " + why)
 	}

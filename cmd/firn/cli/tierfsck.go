@@ -18,8 +18,8 @@ import (
 	"firn.io/firn/internal/textfmt"
 )
 
-// whole reports whether the object store has lost nothing.
-func whole(c *api.TierCheck) bool { return c.Missing == 0 && len(c.Lost) == 0 }
+// intact reports whether the object store has lost nothing.
+func intact(c *api.TierCheck) bool { return c.Missing == 0 && len(c.Lost) == 0 }
 
 // compared returns how many groups have been compared.
 func compared(c *api.TierCheck) uint32 { return c.Groups - min(c.Left, c.Groups) }
@@ -52,7 +52,7 @@ func writeCheck(w io.Writer, c *api.TierCheck) {
 	if c.Groups == 0 {
 		return
 	}
-	if whole(c) {
+	if intact(c) {
 		fmt.Fprintln(w, "nothing is missing")
 		return
 	}
@@ -95,13 +95,13 @@ The exit status is 11 if anything is missing or damaged. The check also fails if
 cannot compare every group, or if there is none. --timeout bounds each request, not the
 whole command.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			c := check{id: rand.Uint64() | 1, now: time.Now}
+			c := fsckRun{id: rand.Uint64() | 1, now: time.Now}
 			found, err := c.run(cmd.Context(), r)
 			r.Progress("")
 			if err != nil {
 				return err
 			}
-			if err = r.Print(JSON(found), func(w io.Writer) { writeCheck(w, found) }); err == nil && !whole(found) {
+			if err = r.Print(JSON(found), func(w io.Writer) { writeCheck(w, found) }); err == nil && !intact(found) {
 				err = console.Shown(block.Errorf(block.Corrupt, "the object store has lost data"))
 			}
 			if err == nil && found.Groups == 0 {
@@ -113,8 +113,8 @@ whole command.`,
 	}
 }
 
-// check is the state of a running `firn tier fsck`.
-type check struct {
+// fsckRun is the state of a running `firn tier fsck`.
+type fsckRun struct {
 	id  uint64 // distinguishes this check from others
 	now func() time.Time
 
@@ -122,11 +122,11 @@ type check struct {
 	best  uint64    // the highest number of groups and objects compared so far
 	moved time.Time // when best last increased
 	last  *api.TierCheck
-	hurdle
+	waitNotice
 }
 
 // run resends the check request until all groups have been compared with the object store.
-func (c *check) run(ctx context.Context, r *console.Remote) (*api.TierCheck, error) {
+func (c *fsckRun) run(ctx context.Context, r *console.Remote) (*api.TierCheck, error) {
 	c.begun, c.moved = c.now(), c.now()
 	for {
 		answer, err := call(ctx, r, "asking for cold data", r.API().Admin.Tier,
@@ -143,7 +143,7 @@ func (c *check) run(ctx context.Context, r *console.Remote) (*api.TierCheck, err
 		c.show(r, c.last.Problem)
 		r.Progress(c.String())
 		select {
-		case <-time.After(orderPause):
+		case <-time.After(requestPause):
 		case <-ctx.Done():
 		}
 	}
@@ -151,7 +151,7 @@ func (c *check) run(ctx context.Context, r *console.Remote) (*api.TierCheck, err
 
 // take processes an answer, or the error that came instead. It reports whether the check is
 // complete.
-func (c *check) take(a *api.TierResponse, failed error) (done bool, err error) {
+func (c *fsckRun) take(a *api.TierResponse, failed error) (done bool, err error) {
 	why := "the groups that are left have no leader that answers; `firn health` tells more"
 	if a != nil {
 		if a.Check == nil {
@@ -169,14 +169,14 @@ func (c *check) take(a *api.TierResponse, failed error) (done bool, err error) {
 	} else {
 		why = failed.Error()
 	}
-	if c.now().Sub(c.moved) >= orderPatience {
+	if c.now().Sub(c.moved) >= requestTimeout {
 		return false, block.Errorf(block.Unavailable, "the object store cannot be checked: %s", why)
 	}
 	return false, nil
 }
 
 // String returns the progress as text for the terminal.
-func (c *check) String() string {
+func (c *fsckRun) String() string {
 	if c.last == nil {
 		return "the check begins"
 	}

@@ -18,11 +18,11 @@ func TestCheck(t *testing.T) {
 			Problem: problem}}
 	}
 	for _, c := range []struct {
-		name    string
-		answers []*api.TierResponse // ten seconds apart; nil means none
-		done    bool
-		kind    block.Kind
-		text    string // of the error or of the progress
+		name      string
+		responses []*api.TierResponse // ten seconds apart; nil means none
+		done      bool
+		kind      block.Kind
+		text      string // of the error or of the progress
 	}{
 		{"done", []*api.TierResponse{state(4, 0, ""), state(2, 100, ""), state(0, 200, "")}, true, 0, ""},
 		{"half of it", []*api.TierResponse{state(4, 0, ""), state(2, 100, "")}, false, 0,
@@ -35,15 +35,15 @@ func TestCheck(t *testing.T) {
 			false, block.Unavailable, "no leader that answers"},
 		{"an older gateway", []*api.TierResponse{{}}, false, block.Unsupported, "older build"},
 	} {
-		k := check{now: func() time.Time { return clock }, begun: clock, moved: clock}
+		k := fsckRun{now: func() time.Time { return clock }, begun: clock, moved: clock}
 		var done bool
 		var err error
-		for i, a := range c.answers {
+		for i, a := range c.responses {
 			if done || err != nil {
 				t.Errorf("%s: it ends with answer %d: %v", c.name, i, err)
 			}
 			done, err = k.take(a, nil)
-			if i < len(c.answers)-1 {
+			if i < len(c.responses)-1 {
 				clock = clock.Add(10 * time.Second)
 			}
 		}
@@ -66,7 +66,7 @@ func TestCheckView(t *testing.T) {
 	show := func(c *api.TierCheck) (string, bool) {
 		var b strings.Builder
 		writeCheck(&b, c)
-		return b.String(), whole(c)
+		return b.String(), intact(c)
 	}
 	text, whole := show(&api.TierCheck{Groups: 1, Listed: 12, Orphans: 2, Unsettled: 3, Foreign: 1,
 		Names: []string{"7/readme"}})

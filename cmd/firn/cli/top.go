@@ -93,8 +93,9 @@ type topView struct {
 	Volumes []topVolumeView `json:"volumes"`
 }
 
-// topOrders maps each value of --sort to its comparison. Every order except "name" puts the largest value first.
-var topOrders = map[string]func(a, b *topVolumeView) int{
+// topSortOrders maps each value of --sort to its comparison. Every order except "name" puts the largest
+// value first.
+var topSortOrders = map[string]func(a, b *topVolumeView) int{
 	"iops":    func(a, b *topVolumeView) int { return cmp.Compare(b.iops(), a.iops()) },
 	"read":    func(a, b *topVolumeView) int { return cmp.Compare(b.ReadBytesPerSecond, a.ReadBytesPerSecond) },
 	"write":   func(a, b *topVolumeView) int { return cmp.Compare(b.WrittenBytesPerSecond, a.WrittenBytesPerSecond) },
@@ -199,9 +200,9 @@ func formatLatency(seconds *float64) string {
 // topEvery is how often the live table is refreshed. It matches a gateway's measuring interval.
 const topEvery = 2 * time.Second
 
-// topPatience limits how long the live table waits for an answer, because key presses are not handled during
+// topTimeout limits how long the live table waits for an answer, because key presses are not handled during
 // that wait.
-const topPatience = 5 * time.Second
+const topTimeout = 5 * time.Second
 
 // Top returns `firn top`.
 func Top(r *console.Remote) *cobra.Command {
@@ -220,7 +221,7 @@ press q. Otherwise, and with --once or --json, it is printed once.
   HITS             how many of the reads the gateway's cache answered
   GATEWAY          the gateway that has the volume attached`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			order := topOrders[by]
+			order := topSortOrders[by]
 			if order == nil {
 				return block.Errorf(block.Invalid, "--sort %s: use iops, read, write, latency or name", by)
 			}
@@ -250,7 +251,7 @@ press q. Otherwise, and with --once or --json, it is printed once.
 	}
 	cmd.Flags().BoolVar(&once, "once", false, "print the table once")
 	cmd.Flags().StringVar(&by, "sort", "iops", "order: highest iops, read, write or latency first, or by name")
-	_ = cmd.RegisterFlagCompletionFunc("sort", cobra.FixedCompletions(slices.Sorted(maps.Keys(topOrders)),
+	_ = cmd.RegisterFlagCompletionFunc("sort", cobra.FixedCompletions(slices.Sorted(maps.Keys(topSortOrders)),
 		cobra.ShellCompDirectiveNoFileComp)) // fails only if the flag does not exist
 	r.Flags(cmd)
 	return cmd
@@ -278,7 +279,7 @@ func live(ctx context.Context, screen *console.Screen, v topView, load func(cont
 				break
 			}
 		}
-		asking, cancel := context.WithTimeout(ctx, topPatience)
+		asking, cancel := context.WithTimeout(ctx, topTimeout)
 		newer, err := load(asking)
 		cancel()
 		if problem = err; err == nil {

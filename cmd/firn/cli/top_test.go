@@ -37,7 +37,7 @@ func busyCluster() *api.ActivityResponse {
 
 func TestTopTable(t *testing.T) {
 	var b strings.Builder
-	v := viewTop(busyCluster(), topOrders["iops"])
+	v := viewTop(busyCluster(), topSortOrders["iops"])
 	v.write(&b, 80)
 	lines := strings.Split(b.String(), "\n")
 	for _, l := range lines {
@@ -66,7 +66,7 @@ func TestTopOrders(t *testing.T) {
 	for by, want := range map[string]string{"iops": "v r a", "read": "r a v", "write": "v a r", "latency": "a v r",
 		"name": "a r v"} {
 		var got []string
-		for _, vol := range viewTop(busyCluster(), topOrders[by]).Volumes {
+		for _, vol := range viewTop(busyCluster(), topSortOrders[by]).Volumes {
 			got = append(got, vol.Name[:1])
 		}
 		if strings.Join(got, " ") != want {
@@ -77,7 +77,7 @@ func TestTopOrders(t *testing.T) {
 
 // TestTopJSON checks that rates are numbers, and that a latency without requests is null, not 0.
 func TestTopJSON(t *testing.T) {
-	text, err := json.Marshal(viewTop(busyCluster(), topOrders["name"]))
+	text, err := json.Marshal(viewTop(busyCluster(), topSortOrders["name"]))
 	if err != nil {
 		t.Fatal(err)
 	}

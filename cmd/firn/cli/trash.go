@@ -39,7 +39,8 @@ func viewTrash(list []*api.TrashedVolume) []TrashedView {
 }
 
 // callTrash is call for the trash, which older gateways do not have.
-func callTrash[Q, A any](ctx context.Context, r *console.Remote, what string, send method[Q, A], request Q) (A, error) {
+func callTrash[Q, A any](ctx context.Context, r *console.Remote, what string, send clientMethod[Q, A], request Q) (A,
+	error) {
 	response, err := call(ctx, r, what, send, request)
 	if errors.Is(err, client.ErrUnknownMethod) {
 		err = block.Errorf(block.Unsupported,

@@ -8,8 +8,8 @@ import (
 	"firn.io/firn/internal/units"
 )
 
-// aged is the value of a flag that takes an Age. It remembers how that was written.
-type aged struct {
+// ageValue is the value of a flag that takes an Age. It remembers how that was written.
+type ageValue struct {
 	pflag.Value
 	written string
 }
@@ -22,14 +22,14 @@ func takesAge(f *pflag.Flag) bool {
 }
 
 // Set implements pflag.Value.
-func (a *aged) Set(text string) error {
+func (a *ageValue) Set(text string) error {
 	a.written = strings.TrimSpace(text)
 	return a.Value.Set(text)
 }
 
 // minutesNote says what the value of f means, if it could be read as months.
 func minutesNote(f *pflag.Flag) string {
-	if a, ok := f.Value.(*aged); ok {
+	if a, ok := f.Value.(*ageValue); ok {
 		return units.NotMonths("--"+f.Name+" ", a.written)
 	}
 	return ""

@@ -41,7 +41,7 @@ func Configure(cmd *cobra.Command, lookup func(string) (string, bool)) error {
 	var notes []string
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		if v, ok := file[f.Name]; ok && f.Changed {
-			tellOverruled(cmd, path, f, &v)
+			warnOverruled(cmd, path, f, &v)
 		}
 		note := ""
 		switch {
@@ -108,9 +108,9 @@ func configure(cmd *cobra.Command, f *pflag.Flag, lookup func(string) (string, b
 	return nil
 }
 
-// tellOverruled warns if the command line overrides a value in a server's configuration file. The command
+// warnOverruled warns if the command line overrides a value in a server's configuration file. The command
 // line of a service is in its systemd unit, where people rarely look.
-func tellOverruled(cmd *cobra.Command, path string, f *pflag.Flag, v *yaml.Node) {
+func warnOverruled(cmd *cobra.Command, path string, f *pflag.Flag, v *yaml.Node) {
 	if cmd.Flags().Lookup("log-level") == nil { // only servers have a log
 		return
 	}
@@ -172,7 +172,7 @@ func parseConfig(text []byte) (file map[string]yaml.Node, err error) {
 	} else if root.Kind != yaml.MappingNode {
 		return nil, errors.New("it is not a list of flags, one a line, such as `nbd: 127.0.0.1:10809`")
 	}
-	if err := new(expansion).check(&shape, 0); err != nil {
+	if err := new(yamlExpansion).check(&shape, 0); err != nil {
 		return nil, err
 	}
 	err = shape.Decode(&file)
@@ -334,12 +334,12 @@ func setFlag(cmd *cobra.Command, f *pflag.Flag, text string) error {
 	return cmd.Flags().Set(f.Name, text)
 }
 
-// spelled is a flag value that also accepts on and off for true and false, and the units of an Age for a
+// spelledValue is a flag value that also accepts on and off for true and false, and the units of an Age for a
 // duration. It reads numbers with leading zeros as decimal.
-type spelled struct{ pflag.Value }
+type spelledValue struct{ pflag.Value }
 
 // Set implements pflag.Value.
-func (s spelled) Set(text string) error {
+func (s spelledValue) Set(text string) error {
 	switch digits := strings.TrimLeft(text, "0"); {
 	case s.Type() == "bool":
 		switch strings.ToLower(text) {
@@ -360,14 +360,15 @@ func (s spelled) Set(text string) error {
 	return s.Value.Set(text)
 }
 
-// addresses is the value of a flag that takes a list separated by commas. It drops blanks around the elements.
-type addresses struct {
+// addressList is the value of a flag that takes a list separated by commas. It drops blanks around the
+// elements.
+type addressList struct {
 	pflag.Value
 	pflag.SliceValue
 }
 
 // Set implements pflag.Value.
-func (a addresses) Set(text string) error {
+func (a addressList) Set(text string) error {
 	if err := a.Value.Set(text); err != nil {
 		return err
 	}
@@ -382,12 +383,12 @@ func Spell(cmd *cobra.Command) {
 		list, isList := f.Value.(pflag.SliceValue)
 		switch t := strings.TrimPrefix(f.Value.Type(), "u"); {
 		case t == "stringSlice" && isList:
-			f.Value = addresses{f.Value, list}
+			f.Value = addressList{f.Value, list}
 		case isList:
 		case t == "bool", t == "duration", strings.HasPrefix(t, "int"):
-			f.Value = spelled{f.Value}
+			f.Value = spelledValue{f.Value}
 		case takesAge(f):
-			f.Value = &aged{Value: f.Value}
+			f.Value = &ageValue{Value: f.Value}
 		}
 		// The help leaves out a default of zero, but knows these forms of it only for the library's own types.
 		if f.DefValue == "0s" {

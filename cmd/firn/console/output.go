@@ -58,7 +58,7 @@ func (c *Console) Print(v any, text func(w io.Writer)) error {
 	if !c.JSON {
 		out := bufio.NewWriter(c.Out) // a tabwriter writes each cell by itself
 		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-		text(guarded{w})
+		text(printableWriter{w})
 		return errors.Join(w.Flush(), out.Flush())
 	}
 	return writeJSON(c.Out, v)
@@ -88,7 +88,7 @@ func (c *Console) Complain(err error) {
 		return
 	}
 	if !c.JSON {
-		fmt.Fprintf(guarded{c.Err}, "firn: %v\n", err)
+		fmt.Fprintf(printableWriter{c.Err}, "firn: %v\n", err)
 		return
 	}
 	// If standard error cannot be written, there is nowhere to report it.

@@ -11,12 +11,13 @@ import (
 	"firn.io/firn/internal/textfmt"
 )
 
-// guarded is the net under all text that a command prints. It cannot tell foreign line ends from Firn's own, so
-// foreign text is also made [Printable] where it enters. A write must consist of whole characters.
-type guarded struct{ to io.Writer }
+// printableWriter is the net under all text that a command prints. It cannot tell foreign line ends
+// from Firn's own, so foreign text is also made [Printable] where it enters. A write must consist of
+// whole characters.
+type printableWriter struct{ to io.Writer }
 
 // Write implements io.Writer.
-func (g guarded) Write(p []byte) (int, error) {
+func (g printableWriter) Write(p []byte) (int, error) {
 	if _, err := g.to.Write(bytes.Map(textfmt.Harmless, p)); err != nil {
 		return 0, err
 	}
@@ -25,11 +26,11 @@ func (g guarded) Write(p []byte) (int, error) {
 
 // Guard keeps all that is written to Err from controlling a terminal. Print does the same for Out, which may also
 // carry a disk image.
-func (c *Console) Guard() { c.Err = guarded{Unguarded(c.Err)} }
+func (c *Console) Guard() { c.Err = printableWriter{Unguarded(c.Err)} }
 
 // Unguarded returns the writer behind Err, for progress and for child processes.
 func Unguarded(w io.Writer) io.Writer {
-	if g, ok := w.(guarded); ok {
+	if g, ok := w.(printableWriter); ok {
 		return g.to
 	}
 	return w

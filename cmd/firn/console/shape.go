@@ -15,11 +15,11 @@ const (
 	maxConfigKeys  = 1000
 )
 
-// expansion checks a YAML document before it is decoded. It counts the bytes that the document has with all aliases
-// written out.
-type expansion struct{ bytes int }
+// yamlExpansion checks a YAML document before it is decoded. It counts the bytes that the document has
+// with all aliases written out.
+type yamlExpansion struct{ bytes int }
 
-func (s *expansion) check(n *yaml.Node, depth int) error {
+func (s *yamlExpansion) check(n *yaml.Node, depth int) error {
 	if s.bytes += 1 + len(n.Value); s.bytes > 2*maxConfigBytes {
 		return errors.New("its aliases repeat too much: write the values out")
 	}

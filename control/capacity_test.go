@@ -16,12 +16,13 @@ import (
 	"firn.io/firn/internal/clock"
 )
 
-// percent is a hundredth of a disk of roomOf.
+// percent is a hundredth of a disk of spaceOf.
 const percent = 1 << 20
 
-// roomOf returns a node with one disk for each fill level, and a group for each list of nodes. Both count from 1.
-func roomOf(fills []int64, groups ...[]block.NodeID) *room {
-	r := &room{wellness: wellness{served: health.NewReplicas()}}
+// spaceOf returns a node with one disk for each fill level, and a group for each list of nodes. Both
+// count from 1.
+func spaceOf(fills []int64, groups ...[]block.NodeID) *capacityView {
+	r := &capacityView{nodeReports: nodeReports{served: health.NewReplicas()}}
 	for i, fill := range fills {
 		id := block.NodeID(i + 1)
 		n := &api.Node{Id: uint32(id), Alive: true, Answered: true, Disks: []*api.Disk{{
@@ -41,7 +42,7 @@ func roomOf(fills []int64, groups ...[]block.NodeID) *room {
 }
 
 // sized returns a forecast for groups of these sizes, in percent of a disk.
-func sized(r *room, sizes ...int64) *forecast {
+func sized(r *capacityView, sizes ...int64) *placementForecast {
 	fill, fills := placement.NewFill(), map[block.NodeID]placement.Fill{}
 	for i, size := range sizes {
 		fill.Groups[block.GroupID(i+1)] = size * percent
@@ -66,7 +67,7 @@ func wantError(t *testing.T, err error, kind block.Kind, text string) {
 }
 
 func TestWritesBeginOnlyWithRoom(t *testing.T) {
-	r := roomOf([]int64{70, 10}, []block.NodeID{1}, []block.NodeID{2})
+	r := spaceOf([]int64{70, 10}, []block.NodeID{1}, []block.NodeID{2})
 	v := volumeIn("vm", 1, 1, 2)
 	cost := func(first, second int64) cluster.Cost {
 		return cluster.Cost{Added: map[block.GroupID]int64{1: first * percent, 2: second * percent},
@@ -108,7 +109,7 @@ func TestMoreReplicasCountTheNeighbours(t *testing.T) {
 	big, old := volumeIn("big", 1, 1, 2), volumeIn("old", 1, 1)
 	old.Trash = &meta.TrashMeta{Name: "old"}
 	more := func(fill int64) (*api.VolumePlan, error) {
-		r, plan := roomOf([]int64{fill, fill, fill}, []block.NodeID{1}, []block.NodeID{2}), &api.VolumePlan{}
+		r, plan := spaceOf([]int64{fill, fill, fill}, []block.NodeID{1}, []block.NodeID{2}), &api.VolumePlan{}
 		return plan, newRecount(r, []meta.VolumeMeta{big, old}, volumeIn("small", 3, 1)).more(sized(r, 30, 30), plan)
 	}
 	plan, err := more(50)
@@ -119,14 +120,14 @@ func TestMoreReplicasCountTheNeighbours(t *testing.T) {
 	wantError(t, err, block.NoSpace, "with the data of big, old (in the trash) in the same groups, need 30M")
 
 	// Copies that were asked for earlier need their room too.
-	r := roomOf([]int64{40, 40, 40}, []block.NodeID{1}, []block.NodeID{2})
+	r := spaceOf([]int64{40, 40, 40}, []block.NodeID{1}, []block.NodeID{2})
 	c := newRecount(r, []meta.VolumeMeta{volumeIn("later", 3, 2)}, volumeIn("small", 3, 1))
 	wantError(t, c.more(sized(r, 30, 30), &api.VolumePlan{}), block.NoSpace, "need 60M")
 }
 
 func TestFewerReplicasSpareWhatOthersNeed(t *testing.T) {
 	all := []block.NodeID{1, 2, 3}
-	r := roomOf([]int64{10, 10, 10}, all, all, all, all, all)
+	r := spaceOf([]int64{10, 10, 10}, all, all, all, all, all)
 	trashed, parent, clone := volumeIn("trashed", 3, 1), volumeIn("parent", 1, 2), volumeIn("clone", 3, 9)
 	trashed.Trash, clone.Parent = &meta.TrashMeta{Name: "trashed"}, &meta.ParentMeta{Volume: parent.ID}
 	c := newRecount(r, []meta.VolumeMeta{trashed, parent, clone, volumeIn("rider", 1, 3)}, volumeIn("v", 1, 1, 2, 3, 4))
@@ -158,7 +159,7 @@ func TestFewerReplicasSpareWhatOthersNeed(t *testing.T) {
 
 func TestADrainNeedsRoomWhereReplicasMayGo(t *testing.T) {
 	drain := func(fourth int64) (int64, error) {
-		return sized(roomOf([]int64{30, 30, 30, fourth}, []block.NodeID{1, 2, 3}), 30).drain(meta.Storage{Node: 1})
+		return sized(spaceOf([]int64{30, 30, 30, fourth}, []block.NodeID{1, 2, 3}), 30).drain(meta.Storage{Node: 1})
 	}
 	if bytes, err := drain(55); err != nil || bytes != 30*percent {
 		t.Errorf("%d, %v", bytes, err)
@@ -168,7 +169,7 @@ func TestADrainNeedsRoomWhereReplicasMayGo(t *testing.T) {
 }
 
 func TestReplicasThatVolumesHave(t *testing.T) {
-	r := roomOf(nil, []block.NodeID{1}, []block.NodeID{1, 2, 3})
+	r := spaceOf(nil, []block.NodeID{1}, []block.NodeID{1, 2, 3})
 	plain := &api.Volume{Replicas: 1, Groups: []uint64{1}}
 	rider := &api.Volume{Replicas: 1, Groups: []uint64{1, 2}}
 	addReplicas(r.groups, plain, rider)

@@ -31,8 +31,8 @@ const (
 // locks.
 var errOutage = errors.New("the volume was out of reach for too long")
 
-// run is one run of the kernel's NFS server, from its start until it stops.
-type run struct {
+// nfsdRun is one run of the kernel's NFS server, from its start until it stops.
+type nfsdRun struct {
 	// When ctx ends, the connections of this run's clients are closed.
 	ctx       context.Context
 	end       context.CancelCauseFunc
@@ -44,13 +44,13 @@ type run struct {
 	removing sync.Mutex
 }
 
-// front serves a file server's listening port. It reports the server's role to whoever connects, and forwards
-// client connections to the kernel's NFS server.
+// serverProxy serves a file server's listening port. It reports the server's role to whoever connects,
+// and forwards client connections to the kernel's NFS server.
 //
 // front holds back all NFS replies while the NBD device has no connection. If another server has taken over the
 // volume, the device learns of that only when it tries to reconnect, and fails its requests only after that. So
 // clients never see those I/O errors, and a server that is cut off does not answer from its cache.
-type front struct {
+type serverProxy struct {
 	log *slog.Logger
 	tls *tls.Config // nil: no TLS
 	// holdTime is maxHoldTime, except in tests.
@@ -59,35 +59,35 @@ type front struct {
 	received, sent atomic.Int64
 
 	mu sync.Mutex
-	// state is the stored part of the server's report. front.now fills in the rest from the fields below.
-	state  report
+	// state is the stored part of the server's report. serverProxy.now fills in the rest from the fields below.
+	state  serverReport
 	device attach.Status
-	run    *run // the latest, which may have ended
+	run    *nfsdRun // the latest, which may have ended
 	// held is non-nil while replies are held back. It is closed when they may pass again.
 	held      chan struct{}
 	heldSince time.Time
 	hosts     map[net.Conn]string
 }
 
-func newFront(log *slog.Logger, config *tls.Config, name, host string) *front {
-	return &front{log: log, tls: config, holdTime: maxHoldTime, hosts: map[net.Conn]string{},
-		state: report{Name: name, Host: host, Role: waiting, Problem: "it is starting"}}
+func newProxy(log *slog.Logger, config *tls.Config, name, host string) *serverProxy {
+	return &serverProxy{log: log, tls: config, holdTime: maxHoldTime, hosts: map[net.Conn]string{},
+		state: serverReport{Name: name, Host: host, Role: waiting, Problem: "it is starting"}}
 }
 
 // update changes what the server reports.
-func (f *front) update(change func(*report)) {
+func (f *serverProxy) update(change func(*serverReport)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	change(&f.state)
 }
 
 // idle sets the role and problem that are reported while the NFS server is not running.
-func (f *front) idle(role, problem string) {
-	f.update(func(r *report) { r.Role, r.Problem = role, problem })
+func (f *serverProxy) idle(role, problem string) {
+	f.update(func(r *serverReport) { r.Role, r.Problem = role, problem })
 }
 
 // begin makes r the current run of the NFS server. Clients are forwarded to it until it ends.
-func (f *front) begin(r *run) {
+func (f *serverProxy) begin(r *nfsdRun) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.run, f.state.Role, f.state.Problem = r, waiting, ""
@@ -95,7 +95,7 @@ func (f *front) begin(r *run) {
 
 // changed is the callback for attach.Config.Changed. It holds back replies while the device has no connection, and
 // ends the run if the outage lasted for holdTime or longer.
-func (f *front) changed(s attach.Status) {
+func (f *serverProxy) changed(s attach.Status) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.device = s
@@ -114,7 +114,7 @@ func (f *front) changed(s attach.Status) {
 // mayForget reports whether the NFS server may drop a client from its list of clients. ctx and end belong to the
 // server's run. While replies are held back, a client cannot reclaim locks or renew its lease. In that case
 // mayForget ends the run and returns false, so that the client gets another grace period.
-func (f *front) mayForget(ctx context.Context, end context.CancelCauseFunc) bool {
+func (f *serverProxy) mayForget(ctx context.Context, end context.CancelCauseFunc) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.held != nil {
@@ -124,7 +124,7 @@ func (f *front) mayForget(ctx context.Context, end context.CancelCauseFunc) bool
 }
 
 // connected waits until the device has a connection. It fails once ctx has ended.
-func (f *front) connected(ctx context.Context) error {
+func (f *serverProxy) connected(ctx context.Context) error {
 	f.mu.Lock()
 	held := f.held
 	f.mu.Unlock()
@@ -139,7 +139,7 @@ func (f *front) connected(ctx context.Context) error {
 
 // now returns the server's current report. It also returns the current run if the server is serving, and nil
 // otherwise.
-func (f *front) now(withHosts bool) (report, *run) {
+func (f *serverProxy) now(withHosts bool) (serverReport, *nfsdRun) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	r := f.state
@@ -148,10 +148,10 @@ func (f *front) now(withHosts bool) (report, *run) {
 		return r, nil
 	}
 	if f.held != nil {
-		return report{Name: r.Name, Host: r.Host, Role: waiting, Advertised: r.Advertised, Peers: r.Peers,
+		return serverReport{Name: r.Name, Host: r.Host, Role: waiting, Advertised: r.Advertised, Peers: r.Peers,
 			Problem: "it has lost its connection to the volume; see `firn health`"}, nil
 	}
-	r.Role, r.ID, r.Tenure, r.Run = serving, f.device.Backend, f.device.Tenure, f.run.id
+	r.Role, r.ID, r.AttachEpoch, r.Run = serving, f.device.Backend, f.device.Tenure, f.run.id
 	if withHosts {
 		r.Hosts = slices.Compact(slices.Sorted(maps.Values(f.hosts)))
 	}
@@ -159,22 +159,22 @@ func (f *front) now(withHosts bool) (report, *run) {
 }
 
 // serve answers the connections of l until ctx ends.
-func (f *front) serve(ctx context.Context, l net.Listener) {
+func (f *serverProxy) serve(ctx context.Context, l net.Listener) {
 	serveEach(ctx, l, f.log, maxConnections, func(conn net.Conn) {
-		if err := f.answer(conn); err != nil {
+		if err := f.respond(conn); err != nil {
 			f.log.Debug("a connection to the file server failed", "addr", conn.RemoteAddr(), "err", err)
 		}
 	})
 }
 
-func (f *front) answer(conn net.Conn) error {
+func (f *serverProxy) respond(conn net.Conn) error {
 	if f.tls != nil {
-		conn = secured{tls.Server(conn, f.tls)}
+		conn = tlsConn{tls.Server(conn, f.tls)}
 	}
 	if err := conn.SetDeadline(time.Now().Add(greetTime)); err != nil {
 		return err
 	}
-	var req request
+	var req controlRequest
 	if err := receive(conn, maxRequestBytes, &req); err != nil {
 		return err
 	}
@@ -183,7 +183,7 @@ func (f *front) answer(conn net.Conn) error {
 		r.OpenFiles = run.openFiles()
 	}
 	if run != nil && req.Make+req.Remove != "" {
-		err := run.changeFolder(req)
+		err := run.changeDir(req)
 		if r.Done = err == nil; !r.Done {
 			r.Problem = err.Error()
 		}
@@ -201,27 +201,27 @@ func (f *front) answer(conn net.Conn) error {
 	f.mu.Lock()
 	f.hosts[conn] = textfmt.Printable(req.Host[:min(len(req.Host), maxHostBytes)])
 	f.mu.Unlock()
-	carry(run.ctx, addCommits(counted{conn, f}), nfs, f.connected)
+	carry(run.ctx, addCommits(countedConn{conn, f}), nfs, f.connected)
 	f.mu.Lock()
 	delete(f.hosts, conn)
 	f.mu.Unlock()
 	return nil
 }
 
-// counted wraps a host's connection, and adds the bytes read and written to the front's counters.
-type counted struct {
+// countedConn wraps a host's connection, and adds the bytes read and written to the front's counters.
+type countedConn struct {
 	net.Conn
-	front *front
+	proxy *serverProxy
 }
 
-func (c counted) Read(p []byte) (int, error) {
+func (c countedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.front.received.Add(int64(n))
+	c.proxy.received.Add(int64(n))
 	return n, err
 }
 
-func (c counted) Write(p []byte) (int, error) {
+func (c countedConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
-	c.front.sent.Add(int64(n))
+	c.proxy.sent.Add(int64(n))
 	return n, err
 }

@@ -34,7 +34,7 @@ func (f *ISCSIConfig) check() error {
 	return nil
 }
 
-func (f *ISCSIConfig) listen(ctx context.Context, parts *daemon.Stack) (front iscsiFront, err error) {
+func (f *ISCSIConfig) listen(ctx context.Context, parts *daemon.Stack) (front iscsiListener, err error) {
 	if f.Addr == "" {
 		return front, nil
 	}
@@ -47,10 +47,10 @@ func (f *ISCSIConfig) listen(ctx context.Context, parts *daemon.Stack) (front is
 	return front, nil
 }
 
-// iscsiFront is an iSCSI listener that does not serve yet. l is nil without iSCSI. The fields portal and
+// iscsiListener is an iSCSI listener that does not serve yet. l is nil without iSCSI. The fields portal and
 // reached are both addresses of this gateway in iSCSI discovery. This gateway reports portal, if it is set; the
 // other gateways report reached.
-type iscsiFront struct {
+type iscsiListener struct {
 	l               net.Listener
 	portal, reached string
 	auto            bool
@@ -58,7 +58,7 @@ type iscsiFront struct {
 }
 
 // register adds the iSCSI portal and its portal group tag to the gateway's registration.
-func (f iscsiFront) register(ctx context.Context, store meta.Store, g *meta.GatewayMeta) error {
+func (f iscsiListener) register(ctx context.Context, store meta.Store, g *meta.GatewayMeta) error {
 	if f.l == nil {
 		return nil
 	}
@@ -72,7 +72,7 @@ func (f iscsiFront) register(ctx context.Context, store meta.Store, g *meta.Gate
 
 // shareNBDRules tells the other gateways whether this one closes the volumes with --nbd-allow. It warns if any
 // gateway's rules take this one's automatic targets away.
-func (f *fronts) shareNBDRules(ctx context.Context, store meta.Store, id string) error {
+func (f *gatewayListeners) shareNBDRules(ctx context.Context, store meta.Store, id string) error {
 	if err := meta.SetNBDRules(ctx, store, id, f.access.allow != nil); err != nil || !f.iscsi.auto {
 		return err
 	}

@@ -19,34 +19,34 @@ import (
 	"firn.io/firn/internal/progress"
 )
 
-// Folder is a top-level folder of a file system. The CSI driver gives one to each PersistentVolumeClaim. The file
+// Dir is a top-level folder of a file system. The CSI driver gives one to each PersistentVolumeClaim. The file
 // server creates and removes it, so the driver's controller does not have to mount the file system.
-type Folder struct{ FileSystem, Name string }
+type Dir struct{ FileSystem, Name string }
 
-// Check returns an error of kind Invalid if the names cannot be those of a Folder.
-func (f Folder) Check() error { return cmp.Or(CheckName(f.FileSystem), meta.CheckVolumeName(f.Name)) }
+// Check returns an error of kind Invalid if the names cannot be those of a Dir.
+func (f Dir) Check() error { return cmp.Or(CheckName(f.FileSystem), meta.CheckVolumeName(f.Name)) }
 
 // Make creates the folder durably, unless it exists. Every user may write to it.
-func (f Folder) Make(ctx context.Context, cluster remote.Cluster) error {
-	return f.order(ctx, cluster, request{Make: f.Name})
+func (f Dir) Make(ctx context.Context, cluster remote.Cluster) error {
+	return f.request(ctx, cluster, controlRequest{Make: f.Name})
 }
 
 // Remove deletes the folder and its contents, if it exists. If that takes more than a few seconds, the error has
 // kind Unavailable; the server continues deleting, and a later call succeeds.
-func (f Folder) Remove(ctx context.Context, cluster remote.Cluster) error {
-	return f.order(ctx, cluster, request{Remove: f.Name})
+func (f Dir) Remove(ctx context.Context, cluster remote.Cluster) error {
+	return f.request(ctx, cluster, controlRequest{Remove: f.Name})
 }
 
-func (f Folder) order(ctx context.Context, cluster remote.Cluster, req request) error {
-	s := servers{api: cluster, waits: progress.Discard}
+func (f Dir) request(ctx context.Context, cluster remote.Cluster, req controlRequest) error {
+	s := serverSet{api: cluster, waits: progress.Discard}
 	if err := cmp.Or(f.Check(), s.open(ctx, f.FileSystem, 0)); err != nil {
 		return err
 	}
-	v := s.survey(ctx, f.FileSystem, request{})
+	v := s.survey(ctx, f.FileSystem, controlRequest{})
 	if err := v.unserved(); err != nil {
 		return err
 	}
-	r, err := s.ask(ctx, v.Server, req)
+	r, err := s.call(ctx, v.Server, req)
 	if err == nil && !r.Done {
 		err = errors.New(cmp.Or(r.Problem, "it no longer serves, or is of an older release"))
 	}
@@ -57,8 +57,8 @@ func (f Folder) order(ctx context.Context, cluster remote.Cluster, req request) 
 	return nil
 }
 
-// changeFolder carries out a request's Make or Remove durably.
-func (r *run) changeFolder(req request) error {
+// changeDir carries out a request's Make or Remove durably.
+func (r *nfsdRun) changeDir(req controlRequest) error {
 	if req.Make == "" { // callers repeat a removal that takes long
 		if !r.removing.TryLock() {
 			return errors.New("it is deleting a folder")
@@ -66,7 +66,7 @@ func (r *run) changeFolder(req request) error {
 		defer r.removing.Unlock()
 	}
 	name := cmp.Or(req.Make, req.Remove)
-	if err := meta.CheckVolumeName(name); err != nil { // rules out paths and SnapshotFolder
+	if err := meta.CheckVolumeName(name); err != nil { // rules out paths and SnapshotDir
 		return err
 	}
 	root, err := os.OpenRoot(r.top) // hosts may have put links there

@@ -25,7 +25,7 @@ const (
 	etcdLogBytes = 64 << 20
 	// etcdAhead is how much the database may grow between two checks.
 	etcdAhead     = 16 << 20
-	etcdLookEvery = 5 * time.Second
+	etcdPollEvery = 5 * time.Second
 	// newEtcdBytes is the space that a new etcd takes.
 	newEtcdBytes = 3*etcdLogBytes + 2*etcdAhead
 	// newNodeBytes is the space that a new node takes before any data are written.
@@ -38,7 +38,7 @@ const (
 // enough space, and removes an etcd that was left unfinished. It recognizes such a folder by its missing
 // files: a node's folder is created before up.json, and up.json before any data.
 func beginAnew(disk vfs.FS, dir string, state upState) error {
-	for _, made := range []string{upName, nodeFolder(0)} {
+	for _, made := range []string{upName, nodeDir(0)} {
 		if _, err := disk.Stat(filepath.Join(dir, made)); err == nil || block.KindOf(err) != block.NotFound {
 			return err
 		}
@@ -61,9 +61,9 @@ func beginAnew(disk vfs.FS, dir string, state upState) error {
 // etcdReserve returns the name of the file that reserves space for the next start.
 func etcdReserve(dir string) string { return filepath.Join(dir, vfs.ReserveName) }
 
-// makeRoom makes space for the start of etcd, if there is too little. It removes the reserve, and
+// freeUpSpace makes space for the start of etcd, if there is too little. It removes the reserve, and
 // the log files that a killed process had allocated ahead.
-func makeRoom(disk vfs.FS, dir string) error {
+func freeUpSpace(disk vfs.FS, dir string) error {
 	sp, err := disk.Space(dir)
 	if err != nil || sp.FreeBytes >= etcdLogBytes {
 		return err
@@ -83,8 +83,8 @@ func makeRoom(disk vfs.FS, dir string) error {
 	return unix.Syncfs(int(d.Fd()))
 }
 
-// etcdRoom keeps etcd below its quota, and allocates space before etcd needs it.
-type etcdRoom struct {
+// etcdSpaceGuard keeps etcd below its quota, and allocates space before etcd needs it.
+type etcdSpaceGuard struct {
 	etcd *embeddedEtcd
 	dir  string
 	disk vfs.FS
@@ -97,21 +97,21 @@ type etcdRoom struct {
 }
 
 // keep periodically makes room in etcd and reserves disk space for it, until ctx ends.
-func (r *etcdRoom) keep(ctx context.Context) {
-	tick := time.NewTicker(etcdLookEvery)
+func (r *etcdSpaceGuard) keep(ctx context.Context) {
+	tick := time.NewTicker(etcdPollEvery)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			r.look(ctx)
+			r.poll(ctx)
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (r *etcdRoom) look(ctx context.Context) {
-	shrunk, err := r.etcd.store.MakeRoom(ctx, r.etcd.etcd.Server.Backend().Defrag)
+func (r *etcdSpaceGuard) poll(ctx context.Context) {
+	shrunk, err := r.etcd.store.FreeUpSpace(ctx, r.etcd.etcd.Server.Backend().Defrag)
 	if err != nil && !r.crowded && ctx.Err() == nil {
 		r.etcd.log.Warn("cannot make room in the embedded etcd, which nears its quota: trying again",
 			"folder", r.dir, "err", err)

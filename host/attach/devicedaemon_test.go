@@ -35,7 +35,7 @@ func newRig(t *testing.T, room int) *rig {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	socket, err := listenAt(keeperFiles(dir).path("sock"))
+	socket, err := listenAt(deviceDaemonFiles(dir).path("sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func newRig(t *testing.T, room int) *rig {
 	ctx, stop := context.WithCancel(t.Context())
 	r := &rig{dir: dir, idle: make(chan time.Time), stop: stop, over: make(chan struct{}),
 		begun: make(chan string, room), ended: make(chan error, 2*room)}
-	k := &keeper{log: slog.New(slog.DiscardHandler), dir: dir, room: room, keep: r.keep}
+	k := &deviceDaemon{log: slog.New(slog.DiscardHandler), dir: dir, capacity: room, keep: r.keep}
 	go func() {
 		defer close(r.over)
 		if err := k.serve(ctx, l, r.idle); err != nil {
@@ -57,7 +57,7 @@ func newRig(t *testing.T, room int) *rig {
 	return r
 }
 
-func (r *rig) keep(a *attachment, ctx context.Context, ready func(View) error) error {
+func (r *rig) keep(a *deviceAttachment, ctx context.Context, ready func(View) error) error {
 	switch volume := a.cfg.Export; {
 	case volume == "missing":
 		return block.Errorf(block.NotFound, "there is no such volume")
@@ -74,7 +74,7 @@ func (r *rig) keep(a *attachment, ctx context.Context, ready func(View) error) e
 }
 
 func (r *rig) attach(ctx context.Context, volume string) (View, error) {
-	return request{Do: doAttach, Volume: volume, Gateways: []string{"gw:1"}, Key: []byte("key")}.send(ctx, r.dir)
+	return daemonRequest{Do: doAttach, Volume: volume, Gateways: []string{"gw:1"}, Key: []byte("key")}.send(ctx, r.dir)
 }
 
 // TestKeeperKeepsDevicesApart checks that a device that hangs, fails or ends affects no other one.
@@ -131,7 +131,7 @@ func TestIdleKeeperEnds(t *testing.T) {
 	r := newRig(t, 1)
 	r.idle <- time.Time{}
 	<-r.over
-	if _, err := r.attach(t.Context(), "a"); !errors.Is(err, errNoKeeper) {
+	if _, err := r.attach(t.Context(), "a"); !errors.Is(err, errNoDeviceDaemon) {
 		t.Errorf("after its end: %v", err)
 	}
 	for _, dir := range []string{r.dir, r.dir + "/none", "/" + strings.Repeat("x", 120)} {
@@ -143,7 +143,7 @@ func TestIdleKeeperEnds(t *testing.T) {
 
 func TestKeeperRefusesBadRequests(t *testing.T) {
 	r := newRig(t, 1)
-	if meta.CheckVolumeName(keeperFiles("").name) == nil {
+	if meta.CheckVolumeName(deviceDaemonFiles("").name) == nil {
 		t.Error("a volume can have the keeper's files")
 	}
 	for text, want := range map[string]block.Kind{
@@ -157,7 +157,7 @@ func TestKeeperRefusesBadRequests(t *testing.T) {
 
 		`{"Do":"` + strings.Repeat("x", maxMessageBytes-7): block.Invalid,
 	} {
-		nc, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: keeperFiles(r.dir).path("sock")})
+		nc, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: deviceDaemonFiles(r.dir).path("sock")})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -16,18 +16,18 @@ import (
 // Writes to a full disk wait for up to 25 s if the trash or snapshots take up space, so relief must free
 // space sooner than that.
 const (
-	// reliefEvery is how often the first gateway (see Server.first) checks for nearly full disks. Once it has
-	// found one, it checks every reliefSoon.
-	reliefEvery, reliefSoon = 5 * time.Second, time.Second
-	// reliefSettles is how long relief waits after the disks last freed space, before it deletes again.
+	// reclaimEvery is how often the first gateway (see Server.first) checks for nearly full disks. Once it has
+	// found one, it checks every reclaimSoon.
+	reclaimEvery, reclaimSoon = 5 * time.Second, time.Second
+	// reclaimSettles is how long relief waits after the disks last freed space, before it deletes again.
 	// Without that wait, the whole trash would be gone before the first deletion had any effect. Until the
-	// groups have confirmed the last deletion, the wait is reliefStuck instead.
-	reliefSettles, reliefStuck = 4 * time.Second, 15 * time.Second
+	// groups have confirmed the last deletion, the wait is reclaimStuck instead.
+	reclaimSettles, reclaimStuck = 4 * time.Second, 15 * time.Second
 )
 
-// relief makes room on nearly full disks. It deletes volumes in the trash, and then expendable snapshots, as a
-// crowding chooses them.
-type relief struct {
+// spaceReclaimer makes room on nearly full disks. It deletes volumes in the trash, and then expendable
+// snapshots, as a crowding chooses them.
+type spaceReclaimer struct {
 	*Server
 	last  block.VolumeID // the volume that was deleted last
 	at    time.Time      // time of the last deletion, or when space was last freed after it
@@ -35,25 +35,25 @@ type relief struct {
 }
 
 // run relieves disks until ctx ends.
-func (r *relief) run(ctx context.Context) {
-	for pause := reliefEvery; ; {
+func (r *spaceReclaimer) run(ctx context.Context) {
+	for pause := reclaimEvery; ; {
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
 			return
 		}
-		pause = reliefEvery
-		if full, err := r.look(ctx, time.Now()); err != nil && ctx.Err() == nil {
+		pause = reclaimEvery
+		if full, err := r.poll(ctx, time.Now()); err != nil && ctx.Err() == nil {
 			r.log.Warn("cannot make room on a disk that is nearly full; trying again", "err", err)
 		} else if full {
-			pause = reliefSoon
+			pause = reclaimSoon
 		}
 	}
 }
 
-// look checks the disks, and deletes volumes or snapshots if necessary. It reports whether another deletion
+// poll checks the disks, and deletes volumes or snapshots if necessary. It reports whether another deletion
 // may be due soon.
-func (r *relief) look(ctx context.Context, now time.Time) (more bool, err error) {
+func (r *spaceReclaimer) poll(ctx context.Context, now time.Time) (more bool, err error) {
 	if first, err := r.first(ctx); err != nil || !first {
 		return false, err
 	}
@@ -61,7 +61,7 @@ func (r *relief) look(ctx context.Context, now time.Time) (more bool, err error)
 	if err != nil {
 		return false, err
 	}
-	w := r.addHealth(ctx, nodes, wire.TierOrder{})
+	w := r.addHealth(ctx, nodes, wire.TierRequest{})
 	if !crowded(nodes) {
 		return false, nil
 	}
@@ -94,7 +94,8 @@ func (r *relief) look(ctx context.Context, now time.Time) (more bool, err error)
 // takeTrash deletes what the disk needs from the trash. It passes over volumes that are in use, and reports whether
 // it has deleted any. Once a gateway has failed to answer, it tries only volumes without snapshots, since writes
 // cannot wait for that gateway again and again.
-func (r *relief) takeTrash(ctx context.Context, disk *crowding, volumes []meta.VolumeMeta) (some bool, err error) {
+func (r *spaceReclaimer) takeTrash(ctx context.Context, disk *diskPressure, volumes []meta.VolumeMeta) (some bool,
+	err error) {
 	if len(disk.trash) == 0 {
 		return false, nil
 	}
@@ -122,7 +123,7 @@ func (r *relief) takeTrash(ctx context.Context, disk *crowding, volumes []meta.V
 
 // deleteFamily deletes a volume in the trash with its clones, unless any of them is in use. If unanswered
 // is set, it returns that instead of asking the gateways.
-func (r *relief) deleteFamily(ctx context.Context, family []meta.VolumeMeta, unanswered error) error {
+func (r *spaceReclaimer) deleteFamily(ctx context.Context, family []meta.VolumeMeta, unanswered error) error {
 	var ids []block.VolumeID
 	for _, v := range family {
 		if err := meta.CheckUnused(ctx, r.store, v); err != nil {
@@ -156,7 +157,7 @@ func passable(err error) bool {
 }
 
 // freeing reports whether the last deletion may still free more space.
-func (r *relief) freeing(ctx context.Context, nodes []*api.Node, now time.Time) bool {
+func (r *spaceReclaimer) freeing(ctx context.Context, nodes []*api.Node, now time.Time) bool {
 	was := r.bytes
 	r.bytes = 0
 	for _, n := range nodes {
@@ -166,12 +167,12 @@ func (r *relief) freeing(ctx context.Context, nodes []*api.Node, now time.Time) 
 			}
 		}
 	}
-	if r.bytes < was && now.Sub(r.at) < reliefStuck {
+	if r.bytes < was && now.Sub(r.at) < reclaimStuck {
 		r.at = now
 	}
-	patience := reliefSettles
+	patience := reclaimSettles
 	if _, err := meta.GetVolume(ctx, r.store, r.last); !errors.Is(err, block.NotFound) {
-		patience = reliefStuck
+		patience = reclaimStuck
 	}
 	return now.Sub(r.at) < patience
 }

@@ -36,15 +36,15 @@ const (
 	idleTime = time.Minute
 )
 
-// keeper keeps many devices in one process. Each is an attachment like that of `firn attach`, with its own
-// lock, state, log and goroutines, so devices do not wait for each other.
-type keeper struct {
+// deviceDaemon keeps many devices in one process. Each is an attachment like that of `firn attach`,
+// with its own lock, state, log and goroutines, so devices do not wait for each other.
+type deviceDaemon struct {
 	log *slog.Logger
 	dir string
-	// room is the maximum number of devices.
-	room int
-	// keep is attachment.keep, except in tests.
-	keep func(a *attachment, ctx context.Context, ready func(View) error) error
+	// capacity is the maximum number of devices.
+	capacity int
+	// keep is deviceAttachment.keep, except in tests.
+	keep func(a *deviceAttachment, ctx context.Context, ready func(View) error) error
 
 	turns attach.Turns
 	// tasks are the goroutines of devices and calls.
@@ -68,9 +68,9 @@ type keptDevice struct {
 	err         error
 }
 
-// RunKeeper is the keeper's process, which Machine starts as `firn csi keeper DIR`. It returns when ctx ends, or
-// when it has no devices any more.
-func RunKeeper(ctx context.Context, dir string, log *slog.Logger) error {
+// RunDeviceDaemon is the keeper's process, which Machine starts as `firn csi keeper DIR`. It returns
+// when ctx ends, or when it has no devices any more.
+func RunDeviceDaemon(ctx context.Context, dir string, log *slog.Logger) error {
 	if on, err := unix.GetsockoptInt(socketFD, unix.SOL_SOCKET, unix.SO_ACCEPTCONN); err != nil || on == 0 {
 		return block.Errorf(block.Invalid, "only `firn csi` itself can start this")
 	}
@@ -86,19 +86,19 @@ func RunKeeper(ctx context.Context, dir string, log *slog.Logger) error {
 	if err := errors.Join(err, socket.Close()); err != nil {
 		return err
 	}
-	room, err := makeRoom()
+	room, err := freeUpSpace()
 	if err != nil {
 		return err
 	}
-	k := &keeper{log: log, dir: dir, room: room, keep: (*attachment).keep}
+	k := &deviceDaemon{log: log, dir: dir, capacity: room, keep: (*deviceAttachment).keep}
 	idle := time.NewTicker(idleTime)
 	defer idle.Stop()
 	return k.serve(ctx, l, idle.C)
 }
 
-// makeRoom raises the limit on open files, if that is needed and permitted, and returns how many devices the limit
-// allows. Any further device could use up the descriptors that the others need to reconnect.
-func makeRoom() (devices int, err error) {
+// freeUpSpace raises the limit on open files, if that is needed and permitted, and returns how many
+// devices the limit allows. Any further device could use up the descriptors that the others need to reconnect.
+func freeUpSpace() (devices int, err error) {
 	const wanted = maxKept*filesPerDevice + spareFiles
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
@@ -113,7 +113,7 @@ func makeRoom() (devices int, err error) {
 
 // serve answers requests until ctx ends, or until the channel "idle" ticks while the keeper has no devices and no
 // requests. The devices stay attached when serve returns.
-func (k *keeper) serve(ctx context.Context, l net.Listener, idle <-chan time.Time) error {
+func (k *deviceDaemon) serve(ctx context.Context, l net.Listener, idle <-chan time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	k.devices = map[string]*keptDevice{}
@@ -121,7 +121,7 @@ func (k *keeper) serve(ctx context.Context, l net.Listener, idle <-chan time.Tim
 	var err error
 	k.tasks.Go(func() {
 		defer cancel()
-		err = listeners.Serve(l, k.log, func(nc net.Conn) { k.answer(ctx, nc) })
+		err = listeners.Serve(l, k.log, func(nc net.Conn) { k.respond(ctx, nc) })
 	})
 	for closed := false; !closed; {
 		select {
@@ -141,8 +141,8 @@ func (k *keeper) serve(ctx context.Context, l net.Listener, idle <-chan time.Tim
 	return err
 }
 
-// answer serves one connection. A keeper that is ending gives no answer, so that the sender starts a new one.
-func (k *keeper) answer(life context.Context, nc net.Conn) {
+// respond serves one connection. A keeper that is ending gives no answer, so that the sender starts a new one.
+func (k *deviceDaemon) respond(life context.Context, nc net.Conn) {
 	defer nc.Close()
 	k.mu.Lock()
 	if k.closed {
@@ -159,7 +159,7 @@ func (k *keeper) answer(life context.Context, nc net.Conn) {
 		defer k.mu.Unlock()
 		k.calls--
 	}()
-	ctx, cancel := context.WithTimeout(life, answerTime)
+	ctx, cancel := context.WithTimeout(life, responseTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { nc.SetReadDeadline(time.Now()) })()
 	var v View
@@ -182,7 +182,7 @@ func (k *keeper) answer(life context.Context, nc net.Conn) {
 
 // attach attaches or takes over the volume's device, and returns once it is ready. ctx bounds only this wait. The
 // context "life" bounds the goroutine that keeps the device connected.
-func (k *keeper) attach(ctx, life context.Context, r request) (View, error) {
+func (k *deviceDaemon) attach(ctx, life context.Context, r daemonRequest) (View, error) {
 	a, err := k.attachment(r)
 	if err != nil {
 		return View{}, err
@@ -231,7 +231,7 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 // attachment checks a request, and returns its attachment, which has no log yet.
-func (k *keeper) attachment(r request) (*attachment, error) {
+func (k *deviceDaemon) attachment(r daemonRequest) (*deviceAttachment, error) {
 	o := MachineOptions{Gateways: r.Gateways, RunDir: k.dir, TLS: r.TLS}.device()
 	k.mu.Lock()
 	if k.tls == r.TLS {
@@ -247,20 +247,20 @@ func (k *keeper) attachment(r request) (*attachment, error) {
 	k.tls, k.certificates = o.TLS, o.certificates
 	k.mu.Unlock()
 	o.Key.Encrypt, cfg.Turns = r.Key != nil, &k.turns
-	return &attachment{cfg: cfg, options: o, files: attachFiles{o.RunDir, r.Volume},
-		adoptOnly: r.Do == doAdopt, key: r.Key, state: View{Keeper: true}}, nil
+	return &deviceAttachment{cfg: cfg, options: o, files: attachFiles{o.RunDir, r.Volume},
+		adoptOnly: r.Do == doAdopt, key: r.Key, state: View{DeviceDaemon: true}}, nil
 }
 
 // begin starts the goroutine that keeps an attachment's device connected. If the keeper already has a device for
 // that volume, begin returns the existing device instead.
-func (k *keeper) begin(life context.Context, a *attachment) (d *keptDevice, isNew bool, err error) {
+func (k *deviceDaemon) begin(life context.Context, a *deviceAttachment) (d *keptDevice, isNew bool, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	volume := a.cfg.Export
 	if d := k.devices[volume]; d != nil {
 		return d, false, nil
 	}
-	if len(k.devices) >= k.room {
+	if len(k.devices) >= k.capacity {
 		return nil, false, block.Errorf(block.NoSpace,
 			"this machine has %d devices and no room for more: detach one, or raise `ulimit -n` (%d open files per device, at most %d devices)",
 			len(k.devices), filesPerDevice, maxKept)
@@ -281,7 +281,7 @@ func (k *keeper) begin(life context.Context, a *attachment) (d *keptDevice, isNe
 
 // run keeps one device connected. It logs to the device's own log file, as the background process of `firn attach`
 // would.
-func (k *keeper) run(ctx context.Context, a *attachment, d *keptDevice) error {
+func (k *deviceDaemon) run(ctx context.Context, a *deviceAttachment, d *keptDevice) error {
 	log, err := a.files.openLog()
 	if err != nil {
 		return err
@@ -301,7 +301,7 @@ func (k *keeper) run(ctx context.Context, a *attachment, d *keptDevice) error {
 }
 
 // release stops the goroutine that keeps a volume's device connected, if there is one, and waits for it to finish.
-func (k *keeper) release(ctx context.Context, r request) error {
+func (k *deviceDaemon) release(ctx context.Context, r daemonRequest) error {
 	k.mu.Lock()
 	d := k.devices[r.Volume]
 	k.mu.Unlock()

@@ -22,31 +22,33 @@ import (
 )
 
 const (
-	// dataFolder is the folder of the XFS that hosts see.
-	dataFolder = "data"
+	// dataDir is the folder of the XFS that hosts see.
+	dataDir = "data"
 	// deviceNote is the name of the file that records the volume's device. The files that record the devices of
 	// snapshots have this name as a prefix.
 	deviceNote = "device"
 )
 
-// place is the folder in which a server mounts what it needs. The mounts and the device belong to the
+// mountDir is the folder in which a server mounts what it needs. The mounts and the device belong to the
 // kernel, and outlive a process that is killed. So another process can find them here, and end them.
-type place string
+type mountDir string
 
-func (p place) path(name ...string) string { return filepath.Join(string(p), filepath.Join(name...)) }
+func (p mountDir) path(name ...string) string {
+	return filepath.Join(string(p), filepath.Join(name...))
+}
 
-func (p place) root() string               { return p.path("xfs") }
-func (p place) data() string               { return p.path("xfs", dataFolder) }
-func (p place) staging() string            { return p.path("snapshot") }
-func (p place) state() string              { return p.path("xfs", "state") }
-func (p place) pipes() string              { return p.path("pipes") }
-func (p place) control(file string) string { return p.path("nfsd", file) }
+func (p mountDir) root() string               { return p.path("xfs") }
+func (p mountDir) data() string               { return p.path("xfs", dataDir) }
+func (p mountDir) staging() string            { return p.path("snapshot") }
+func (p mountDir) state() string              { return p.path("xfs", "state") }
+func (p mountDir) pipes() string              { return p.path("pipes") }
+func (p mountDir) control(file string) string { return p.path("nfsd", file) }
 
 // lockTime is how long a server waits for the lock, which its predecessor's sweeper holds while it cleans up.
 const lockTime = 5 * time.Second
 
 // lock locks the folder p for this process and its sweeper (see startSweeper).
-func (p place) lock(ctx context.Context) (*os.File, error) {
+func (p mountDir) lock(ctx context.Context) (*os.File, error) {
 	if err := os.MkdirAll(string(p), 0o700); err != nil {
 		return nil, err
 	}
@@ -78,13 +80,13 @@ func identity(index int) string {
 }
 
 // noteDevice records a device's identity in the file named by note, so that disconnect can find the device.
-func (p place) noteDevice(note string, index int) error {
+func (p mountDir) noteDevice(note string, index int) error {
 	return os.WriteFile(p.path(note), []byte(identity(index)), 0o600)
 }
 
 // disconnect disconnects the device recorded in the file named by note, if it is still connected. Requests in
 // flight fail, and the device's volume is released.
-func (p place) disconnect(note string) error {
+func (p mountDir) disconnect(note string) error {
 	text, err := os.ReadFile(p.path(note))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -102,8 +104,8 @@ func (p place) disconnect(note string) error {
 }
 
 // stopThreads stops the NFS server, if there is one.
-func (p place) stopThreads() error {
-	if err := tell(p.control("threads"), 0); !errors.Is(err, fs.ErrNotExist) {
+func (p mountDir) stopThreads() error {
+	if err := notify(p.control("threads"), 0); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
@@ -112,7 +114,7 @@ func (p place) stopThreads() error {
 // sweep removes the devices, NFS threads and mounts that a dead server has left. For the file system, that is like
 // a loss of power. The devices go first: nobody would reconnect them, so the other steps might block on them
 // forever.
-func (p place) sweep() error {
+func (p mountDir) sweep() error {
 	names, err := os.ReadDir(string(p))
 	for _, name := range names {
 		if strings.HasPrefix(name.Name(), deviceNote) {
@@ -145,7 +147,7 @@ func unmount(target string) error {
 // startSweeper starts the sweeper, a process that calls p.sweep when this process ends. Without it, the kernel
 // would keep the volume for a server that was killed, and no standby could take over. The sweeper inherits the lock
 // file. The returned stop function tells it to sweep now, and waits for it to exit.
-func (p place) startSweeper(lock *os.File, stderr io.Writer) (stop func() error, err error) {
+func (p mountDir) startSweeper(lock *os.File, stderr io.Writer) (stop func() error, err error) {
 	cmd := daemon.Self("fs", "sweep", string(p))
 	cmd.Stderr, cmd.ExtraFiles = stderr, []*os.File{lock}
 	// The sweeper learns of this process's death in two ways: its standard input closes, and it gets a signal. Both
@@ -178,5 +180,5 @@ func Sweep(dir string) error {
 		ended <- nil
 	}()
 	<-ended
-	return place(dir).sweep()
+	return mountDir(dir).sweep()
 }

@@ -54,10 +54,10 @@ func TestReliefPastAGatewayThatCannotBeAsked(t *testing.T) {
 		{ID: block.NewUUID(), Name: "a", Generation: 1, SizeBytes: block.Size, State: meta.SnapshotReady}}})
 	store := catalogWith(t, volumes, meta.Put(meta.SnapshotsKey(idOf("old")), snapshots, 0),
 		meta.Put(meta.GatewayKey("far"), fmt.Appendf(nil, `{"v":1,"id":"far","addr":%q}`, l.Addr()), 0))
-	r := relief{Server: New(Config{ID: "gw", Store: store, Catalog: NewCatalog(nil, store, nil),
+	r := spaceReclaimer{Server: New(Config{ID: "gw", Store: store, Catalog: NewCatalog(nil, store, nil),
 		Gateway: gateway.New(gateway.Options{}), Creds: insecure.NewCredentials()})}
 	for pass, deletes := range []bool{true, false} {
-		disk := crowding{need: 1, trash: map[block.VolumeID]int64{idOf("old"): 1, idOf("plain"): 1}}
+		disk := diskPressure{need: 1, trash: map[block.VolumeID]int64{idOf("old"): 1, idOf("plain"): 1}}
 		if some, err := r.takeTrash(t.Context(), &disk, volumes); some != deletes || (err == nil) != deletes {
 			t.Errorf("pass %d has deleted: %t, %v", pass, some, err)
 		}
