@@ -110,7 +110,10 @@ func (s *Server) revertWithinSpace(ctx context.Context, v meta.VolumeMeta,
 			if err != nil {
 				return nil, err
 			}
-			order.Doubts = room.doubts(append(ancestors, v))
+			// A job that takes over a revert has no lock to avoid, and can wait for the object store by itself.
+			if !order.MarkOnly || v.Revert == nil || v.Revert.To != order.To.Generation {
+				order.Doubts = room.doubts(append(ancestors, v))
+			}
 			order.Admit = func(cost cluster.Cost) error {
 				err := room.admits(v, "the revert", cost)
 				refused.Store(err != nil)

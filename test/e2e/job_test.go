@@ -25,7 +25,7 @@ func TestRevertOutlivesCommandAndGateway(t *testing.T) {
 	t.Parallel()
 	_, etcd := process.Etcd(t, t.TempDir())
 	s3 := process.S3(t, t.TempDir())
-	process.Node(t, etcd, 1, "--disk", t.TempDir()+"=1G", "--tier", s3.URL("firn", s3.Addr))
+	node := process.Node(t, etcd, 1, "--disk", t.TempDir()+"=1G", "--tier", s3.URL("firn", s3.Addr))
 	first, second := process.Gateway(t, etcd, t.TempDir(), "gw1"), process.Gateway(t, etcd, t.TempDir(), "gw2")
 	first.Command("volume", "create", "vm", "32M", "--replicas", "1")
 	qemuIO(t, first.URI("vm"), "write -P 1 0 12M")
@@ -50,6 +50,7 @@ func TestRevertOutlivesCommandAndGateway(t *testing.T) {
 	<-command.Ended()
 	wantRefusal(t, second, 130, "was canceled", "job", "wait", job.ID[:8])
 
+	node.Await(node.Stderr, "the object store does not work") // a repeated command does not wait for it
 	replaced, _ := revert()
 	second.Command("volume", "revert", "vm@monday", "--no-wait")
 	replaced.Await(replaced.Stderr, "has taken over")
