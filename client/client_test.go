@@ -256,3 +256,12 @@ func TestResponsesAddNoRows(t *testing.T) {
 		t.Errorf("%q", err)
 	}
 }
+
+func TestUnansweredCreationMayExist(t *testing.T) {
+	t.Parallel()
+	c := connect(t, client.Config{Gateways: []string{hanging(t, (*fakeGateway).stop).addr}})
+	_, _, err := c.CreateVolume(t.Context(), &api.CreateVolumeRequest{Name: "late"})
+	if !errors.Is(err, client.ErrUnavailable) || !strings.Contains(err.Error(), "`firn volume show late` tells") {
+		t.Error(err)
+	}
+}

@@ -254,10 +254,6 @@ func TestShrinkUnderClients(t *testing.T) {
 	if out := s.Command("volume", "resize", "v", "64M", "--shrink", "--force"); !strings.Contains(out, "v is 64M now") {
 		t.Errorf("shrink with --force: %s", out)
 	}
-	r = process.Try(t, process.Firn, "volume", "create", "late", "64M", "--timeout", "1ms", "--api", s.API)
-	if r.Exit != 6 || !strings.Contains(r.Stderr, "`firn volume show late` tells") {
-		t.Errorf("create with a short time limit: exit %d, %s", r.Exit, r.Stderr)
-	}
 }
 
 func TestHTTP(t *testing.T) {
