@@ -39,7 +39,9 @@ func newCatalog(cfg Config) *catalogCache {
 	k.nodes, k.groups = mirror(meta.NodesPrefix), mirror(meta.GroupsPrefix)
 	k.watchCaches = []*meta.WatchCache{k.nodes, k.groups}
 	if cfg.Gateway.ID != "" {
-		k.watchCaches = append(k.watchCaches, mirror(meta.VolumesPrefix), mirror(meta.OwnersPrefix))
+		owners := mirror(meta.OwnersPrefix)
+		owners.Replay = true // for releaseStale
+		k.watchCaches = append(k.watchCaches, mirror(meta.VolumesPrefix), owners)
 	}
 	return k
 }

@@ -21,6 +21,10 @@ const watchCacheRetry = 500 * time.Millisecond
 //
 // All methods but Get are called on the loop.
 type WatchCache struct {
+	// Replay reports every key after a resync, also an unchanged one. A caller needs that if it forgets keys that it
+	// has deleted itself: a restored store may bring one back before the watch has shown its deletion.
+	Replay bool
+
 	loop    loop.Loop
 	store   Store
 	prefix  string
@@ -166,8 +170,8 @@ func (m *WatchCache) replace(kvs []KV, at Revision) {
 		m.notify(KV{Key: k})
 	}
 	for _, kv := range kvs {
-		if was, had := old[kv.Key]; !had || was.Modified != kv.Modified || was.Created != kv.Created ||
-			string(was.Value) != string(kv.Value) {
+		if was, had := old[kv.Key]; m.Replay || !had || was.Modified != kv.Modified ||
+			was.Created != kv.Created || string(was.Value) != string(kv.Value) {
 			m.notify(kv)
 		}
 	}
