@@ -208,3 +208,24 @@ func TestEtcdIsFoundAgainAtOnce(t *testing.T) {
 		<-tick.C
 	}
 }
+
+func TestWatchCacheReplaysUnchangedKeys(t *testing.T) {
+	l := loop.NewSystem(clock.System{}, loop.DefaultLimits)
+	defer l.Stop()
+	s, k := meta.NewMem(clock.System{}).Client(), onSystem(l, nil)
+	if _, err := s.Txn(t.Context(), meta.Txn{Then: []meta.Op{meta.Put("/t/a", []byte("v"), 0)}}); err != nil {
+		t.Fatal(err)
+	}
+	reports := 0
+	m := meta.NewWatchCache(l, s, "/t/", func(meta.KV) { reports++ }, nil)
+	m.Replay = true
+	l.Call(func() { m.Start(t.Context()) })
+	defer l.Call(m.Stop)
+	if !k.Until(m.Ready) {
+		t.Fatal("there is no first list")
+	}
+	l.Call(func() { reports = 0; m.Relist() })
+	if !k.Until(func() bool { return reports > 0 }) {
+		t.Error("the key is not reported again")
+	}
+}
