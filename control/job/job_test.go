@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -110,8 +111,9 @@ func (m *model) with(fn func()) {
 func (m *model) gateway(id string, dieAt int) (r *Runner, died <-chan struct{}) {
 	store, kinds := m.mem.Client(), m.calls().Kinds()
 	life, die := context.WithCancel(m.t.Context())
+	var moments atomic.Int64
 	moment := func(ctx context.Context) bool {
-		if dieAt--; dieAt == 0 {
+		if moments.Add(1) == int64(dieAt) {
 			store.SetCut(true)
 			die()
 			<-ctx.Done()
