@@ -9,7 +9,7 @@ type AttachEpoch struct {
 	// Settings and SizeBytes are the values at the end of the tenure.
 	Settings  SettingsCounter
 	SizeBytes int64
-	// Groups is a checksum of the volume's groups and their eras.
+	// Groups is a checksum of the volume's groups and their eras. For a snapshot, it is the Era of its volume.
 	Groups uint32
 	// Seen is the sum of the highest Raft indexes seen in the groups.
 	Seen uint64

@@ -35,6 +35,8 @@ type Geometry struct {
 	MaxBytes int
 	// ReadOnly devices refuse every change with kind ReadOnly.
 	ReadOnly bool
+	// Limits are known only for a volume that is attached.
+	Limits Limits
 }
 
 // ExtentState is the state of a byte range. The zero value is Data.
