@@ -3,6 +3,7 @@ package loop
 import (
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"firn.io/firn/internal/clock"
@@ -67,12 +68,15 @@ func TestShared(t *testing.T) {
 
 // TestBusy: the turns that are not measured count as much as the others.
 func TestBusy(t *testing.T) {
-	l := NewSystem(clock.System{}, DefaultLimits)
-	defer l.Stop()
-	for range 2 * measureEvery {
-		l.Call(func() { <-time.After(time.Millisecond) })
-	}
-	if busy := l.Busy(); busy < 2*measureEvery*time.Millisecond {
-		t.Errorf("busy for %v", busy)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		l := NewSystem(clock.System{}, DefaultLimits)
+		defer l.Stop()
+		for range 2 * measureEvery {
+			l.Call(func() { <-time.After(time.Millisecond) })
+		}
+		synctest.Wait() // Call returns before its turn is counted
+		if busy := l.Busy(); busy != 2*measureEvery*time.Millisecond {
+			t.Errorf("busy for %v", busy)
+		}
+	})
 }

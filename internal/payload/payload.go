@@ -20,6 +20,7 @@ type Buf struct {
 	refs atomic.Int32
 	pool *sync.Pool
 	full []byte
+	slab *slab // set if the memory belongs to an Arena
 }
 
 // Piece is one part of a read's result: Bytes bytes of Buf, starting at Off. The receiver owns one
@@ -106,5 +107,8 @@ func (b *Buf) Release() {
 	case b.pool != nil:
 		b.b = nil
 		b.pool.Put(b)
+	case b.slab != nil:
+		b.b = nil
+		b.slab.put(b)
 	}
 }

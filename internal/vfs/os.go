@@ -7,6 +7,7 @@ import (
 	"os"
 	"path"
 	"sort"
+	"sync"
 	"time"
 	"unsafe"
 
@@ -17,6 +18,9 @@ import (
 
 // OS is the machine's file system.
 type OS struct {
+	// NoFUA makes every durable write end with a flush. It must be set before a file is opened.
+	NoFUA bool
+
 	counters [NumClasses]atomicCounts
 	held     heldDirs
 	pools    filePools
@@ -100,7 +104,7 @@ func (s *OS) direct(file *os.File, c Class) (File, error) {
 		file.Close()
 		return nil, fail(err, "open", file.Name())
 	}
-	return &osFile{File: file, direct: direct, n: &s.counters[c]}, nil
+	return &osFile{File: file, direct: direct, mayFUA: direct && !s.NoFUA, n: &s.counters[c]}, nil
 }
 
 // tooManyOpen reports whether the system refused to open a file because too many are open.
@@ -274,6 +278,12 @@ type osFile struct {
 	*os.File
 	direct bool
 	n      *atomicCounts
+	loans  loans
+
+	mayFUA    bool
+	chooseWay sync.Once
+	way       durableWay
+	aio       aioContext
 }
 
 func (f *osFile) ReadAt(p []byte, off int64) (int, error) {
@@ -331,12 +341,7 @@ func (f *osFile) WriteAtv(bufs [][]byte, off int64) (int, error) {
 	return done, nil
 }
 
-func pwritev(fd int, bufs [][]byte, off int64) (int, error) {
-	var fixed [64]unix.Iovec
-	iovs := fixed[:0]
-	if len(bufs) > len(fixed) {
-		iovs = make([]unix.Iovec, 0, len(bufs))
-	}
+func appendVector(iovs []unix.Iovec, bufs [][]byte) []unix.Iovec {
 	for _, b := range bufs {
 		if len(b) == 0 {
 			continue
@@ -345,7 +350,16 @@ func pwritev(fd int, bufs [][]byte, off int64) (int, error) {
 		v.SetLen(len(b))
 		iovs = append(iovs, v)
 	}
-	if len(iovs) == 0 {
+	return iovs
+}
+
+func pwritev(fd int, bufs [][]byte, off int64) (int, error) {
+	var fixed [64]unix.Iovec
+	iovs := fixed[:0]
+	if len(bufs) > len(fixed) {
+		iovs = make([]unix.Iovec, 0, len(bufs))
+	}
+	if iovs = appendVector(iovs, bufs); len(iovs) == 0 {
 		return 0, nil
 	}
 	n, _, errno := unix.Syscall6(unix.SYS_PWRITEV, uintptr(fd), uintptr(unsafe.Pointer(&iovs[0])), uintptr(len(iovs)),

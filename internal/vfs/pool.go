@@ -24,7 +24,7 @@ type Pool struct {
 // with unsynced writes, may exceed the limit.
 func NewPool(fs FS, limit int) *Pool {
 	p := &Pool{FS: fs, limit: limit}
-	if s, ok := fs.(*OS); ok {
+	if s, ok := withoutMounts(fs).(*OS); ok {
 		s.pools.add(p)
 	}
 	return p
@@ -124,7 +124,8 @@ type pooledFile struct {
 	synced  uint64        // finished changes covered by a successful sync
 	at      *list.Element // position in idle
 	closed  bool
-	cached  bool // Bypass(false) was called last
+	cached  bool   // Bypass(false) was called last
+	lender  Lender // the file that is lent; unlike file, it outlasts Close
 }
 
 // take returns the file and reopens it if necessary. If it succeeds, the caller must call h.give afterwards.

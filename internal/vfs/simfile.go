@@ -80,24 +80,31 @@ func (p *filePage) write(off int, b []byte) {
 	p.mask |= touched
 }
 
-// sync makes the dirty sectors durable.
-func (p *filePage) sync(keep bool) {
-	if p.mask == 0 {
+// sync makes those dirty sectors durable that are in the given mask.
+func (p *filePage) sync(sectors uint8, keep bool) {
+	if sectors &= p.mask; sectors == 0 {
 		return
 	}
 	if keep {
 		p.before = p.durable
 	}
-	if p.mask != 0xff {
-		for i := range simPage / simSector {
-			if p.mask>>i&1 == 0 {
-				copy(p.dirty[i*simSector:(i+1)*simSector], p.durable[i*simSector:])
-			}
+	next := p.dirty
+	if p.mask &^= sectors; p.mask == 0 {
+		p.dirty, p.older = nil, nil
+	} else {
+		rest := *next
+		p.dirty = &rest
+	}
+	for i := range simPage / simSector {
+		if sectors>>i&1 == 0 {
+			copy(next[i*simSector:(i+1)*simSector], p.durable[i*simSector:])
 		}
 	}
-	p.durable = p.dirty
-	p.lostMask &^= p.mask
-	p.dirty, p.mask, p.older = nil, 0, nil
+	for i := range p.older {
+		p.older[i].mask &^= sectors
+	}
+	p.durable = next
+	p.lostMask &^= sectors
 }
 
 // survive returns the content after a crash: for each dirty sector, any of its versions or the
@@ -221,10 +228,31 @@ func (d *simData) resize(n int64) {
 
 func (d *simData) sync(keep bool) {
 	for _, p := range d.unsynced {
-		p.sync(keep)
+		p.sync(0xff, keep)
 	}
 	d.unsynced = nil
 	d.durableSize, d.sizes = d.size, nil
+}
+
+// syncRange makes the sectors of [from, to) durable, and enough of the length to read them.
+func (d *simData) syncRange(from, to int64, keep bool) {
+	if from == to {
+		return
+	}
+	for i := from / simPage; i*simPage < to; i++ {
+		p := d.unsynced[i]
+		if p == nil {
+			continue
+		}
+		first, last := max(0, from-i*simPage)/simSector, (min(simPage, to-i*simPage)-1)/simSector
+		if p.sync(uint8(0xff)<<first&(uint8(0xff)>>(7-last)), keep); p.mask == 0 {
+			delete(d.unsynced, i)
+		}
+	}
+	d.durableSize = max(d.durableSize, to)
+	for i := range d.sizes {
+		d.sizes[i] = max(d.sizes[i], to)
+	}
 }
 
 // failSync drops the unsynced data. It stays readable, and later syncs ignore it.
@@ -340,10 +368,7 @@ func (f *simFile) WriteAt(p []byte, off int64) (int, error) { return f.WriteAtv(
 func (f *simFile) WriteAtv(bufs [][]byte, off int64) (int, error) {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
-	total := 0
-	for _, b := range bufs {
-		total += len(b)
-	}
+	total := totalBytes(bufs)
 	if f.readOnly {
 		return 0, block.Errorf(block.Denied, "write %s: opened for reading", f.name)
 	}
@@ -400,7 +425,10 @@ func (f *simFile) grow(end int64) error {
 	return nil
 }
 
-func (f *simFile) Sync() error {
+func (f *simFile) Sync() error { return f.sync(func(keep bool) { f.n.file.sync(keep) }) }
+
+// sync calls persist, unless a fault is due.
+func (f *simFile) sync(persist func(keep bool)) error {
 	f.s.mu.Lock()
 	defer f.s.mu.Unlock()
 	f.c.syncs.Add(1)
@@ -410,7 +438,7 @@ func (f *simFile) Sync() error {
 		}
 		return syncError(err, f.name)
 	}
-	f.n.file.sync(f.s.readRule != nil)
+	persist(f.s.readRule != nil)
 	return nil
 }
 

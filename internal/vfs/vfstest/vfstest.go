@@ -23,6 +23,7 @@ func Run(t *testing.T, fs vfs.FS, dir string) {
 	t.Run("Errors", s.errors)
 	t.Run("Vector", s.vector)
 	t.Run("Direct", s.direct)
+	t.Run("Durable", s.durable)
 	t.Run("Lock", s.lock)
 	t.Run("Atomic", s.atomic)
 	t.Run("Counters", s.counters)
@@ -180,6 +181,21 @@ func aligned(n int) []byte {
 	b := make([]byte, n+vfs.Align)
 	skip := int(-uintptr(unsafe.Pointer(&b[0])) & (vfs.Align - 1))
 	return b[skip : skip+n]
+}
+
+func (s suite) durable(t *testing.T) {
+	f := s.open(t, "durable", vfs.Create|vfs.Direct)
+	p, got := aligned(3*vfs.Align), aligned(3*vfs.Align)
+	for round := range 2 { // the first write grows the file
+		for i := range p {
+			p[i] = byte(i/7 + round)
+		}
+		must(t, vfs.WriteDurable(f, [][]byte{p[:vfs.Align], nil, p[vfs.Align:]}, vfs.Align))
+		if _, err := f.ReadAt(got, vfs.Align); err != nil || !bytes.Equal(got, p) {
+			t.Fatalf("round %d: other bytes came back: %v", round, err)
+		}
+	}
+	must(t, f.Close())
 }
 
 func (s suite) direct(t *testing.T) {
