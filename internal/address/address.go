@@ -111,7 +111,7 @@ func (m Machine) Reaches(ctx context.Context, l Listener) (string, error) {
 		return "", block.Wrap(block.Internal, err, "address of %s", l.Flag)
 	}
 	reached := reachedOver(l.Addr)
-	if ip := m.route(ctx); ip.IsValid() && !ip.IsLoopback() && reached(ip) {
+	if ip := Route(ctx, m.toward); ip.IsValid() && !ip.IsLoopback() && reached(ip) {
 		return net.JoinHostPort(ip.String(), port), nil
 	}
 	own, err := m.own(reached)
@@ -178,12 +178,12 @@ func (m Machine) NodeAddress(ctx context.Context, addr, advertise string) (strin
 	return m.Reaches(ctx, Listener{bound, "--listen", advertise, "--advertise"})
 }
 
-// route returns the address that this machine uses to reach etcd, or the zero Addr if that is
-// unknown.
-func (m Machine) route(ctx context.Context) netip.Addr {
+// Route returns the address that this machine uses to reach one of some endpoints, separated by commas, or the zero
+// Addr if that is unknown.
+func Route(ctx context.Context, toward string) netip.Addr {
 	ctx, cancel := context.WithTimeout(ctx, routeTime)
 	defer cancel()
-	for _, endpoint := range strings.Split(m.toward, ",") {
+	for _, endpoint := range strings.Split(toward, ",") {
 		endpoint = strings.TrimSpace(endpoint)
 		if u, err := url.Parse(endpoint); err == nil && u.Host != "" {
 			endpoint = u.Host
@@ -256,4 +256,14 @@ func Reached(a net.Addr) string {
 	}
 	_, port, _ := net.SplitHostPort(a.String())
 	return net.JoinHostPort("127.0.0.1", port)
+}
+
+// Duplicate returns a second listener on the TCP or Unix socket of l. Closing it leaves l open.
+func Duplicate(l net.Listener) (net.Listener, error) {
+	file, err := l.(interface{ File() (*os.File, error) }).File()
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	return net.FileListener(file)
 }

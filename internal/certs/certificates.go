@@ -31,6 +31,8 @@ type Certificates struct {
 	files Files
 	use   string // for messages: "gRPC", "NBD", "etcd"
 	least uint16 // minimum version of TLS
+	// verify, unless it is nil, may refuse a peer that the authorities vouch for.
+	verify func(tls.ConnectionState) error
 
 	mu  sync.Mutex
 	log *slog.Logger
@@ -72,7 +74,13 @@ func (s fileStamp) same(as fileStamp) bool {
 // Open reads the files. The parameter "use" names their purpose in messages, and "least" is the minimum TLS
 // version.
 func (f Files) Open(use string, least uint16) (*Certificates, error) {
-	c := &Certificates{files: f, use: use, least: least, log: slog.New(slog.DiscardHandler)}
+	return f.OpenVerifying(use, least, nil)
+}
+
+// OpenVerifying is like Open. Each handshake also calls verify, after the usual checks.
+func (f Files) OpenVerifying(use string, least uint16, verify func(tls.ConnectionState) error) (*Certificates,
+	error) {
+	c := &Certificates{files: f, use: use, least: least, verify: verify, log: slog.New(slog.DiscardHandler)}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c, c.read()
@@ -81,7 +89,7 @@ func (f Files) Open(use string, least uint16) (*Certificates, error) {
 // read creates the TLS configuration from the files. c.mu must be locked.
 func (c *Certificates) read() error {
 	seen := c.stamps() // stamp before reading, so that a file that changes meanwhile is read again next time
-	config := &tls.Config{MinVersion: c.least}
+	config := &tls.Config{MinVersion: c.least, VerifyConnection: c.verify}
 	var authorities []*x509.Certificate
 	if c.files.CA != "" {
 		var err error
@@ -110,7 +118,7 @@ func (c *Certificates) read() error {
 		}
 		config.Certificates = []tls.Certificate{*pair}
 	}
-	c.seen, c.config, c.authorities, c.creds = seen, config, authorities, credentials.NewTLS(config)
+	c.seen, c.config, c.authorities, c.creds = seen, config, authorities, c.newCreds(config)
 	return nil
 }
 

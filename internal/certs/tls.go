@@ -64,7 +64,7 @@ func (t *Mutual) Open() (*Certificates, error) {
 	if t.Cert == "" || t.Key == "" || t.CA == "" {
 		return nil, block.Errorf(block.Invalid, "--tls-cert, --tls-key and --tls-ca must be given together")
 	}
-	opened, err := Files{t.Cert, t.Key, t.CA}.Open("gRPC", tls.VersionTLS13)
+	opened, err := Files{t.Cert, t.Key, t.CA}.Open(useGRPC, tls.VersionTLS13)
 	if err == nil { // nodes and gateways are clients of each other, too
 		err = opened.MustAllow(x509.ExtKeyUsageClientAuth)
 	}
@@ -115,4 +115,17 @@ func (t *Mutual) Creds(flag, addr string) (credentials.TransportCredentials, err
 		err = t.Guard(flag, addr)
 	}
 	return certificates.Creds(), err
+}
+
+// TokenCreds returns credentials for a client with a token, which needs no certificate of its own.
+func (t *Mutual) TokenCreds() (credentials.TransportCredentials, error) {
+	open := t.Open
+	if t.Cert == "" && t.Key == "" && t.CA != "" {
+		open = func() (*Certificates, error) { return Files{CA: t.CA}.Open("gRPC", tls.VersionTLS13) }
+	}
+	certificates, err := open()
+	if err != nil {
+		return nil, err
+	}
+	return certificates.Creds(), nil
 }

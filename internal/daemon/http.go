@@ -50,6 +50,35 @@ type Page struct {
 	ready func(context.Context) error
 	// status is the status page. It is nil for roles without one.
 	status http.Handler
+	admit  Admit
+}
+
+// Admit decides about a request that has come over socket. It returns the request to serve, or answers with a
+// refusal and returns nil.
+type Admit func(w http.ResponseWriter, r *http.Request, socket net.Conn) *http.Request
+
+// Guard puts admit before all pages but the probes.
+func (o *Page) Guard(admit Admit) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.admit = admit
+}
+
+type socketKey struct{}
+
+func (o *Page) guarded(next http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		o.mu.Lock()
+		admit := o.admit
+		o.mu.Unlock()
+		if admit != nil {
+			socket, _ := r.Context().Value(socketKey{}).(net.Conn)
+			r = admit(w, r, socket)
+		}
+		if r != nil {
+			next(w, r)
+		}
+	}
 }
 
 // Set replaces two things: ready, which reports whether the role can work, and the status page, which may be
@@ -118,12 +147,12 @@ func (o *Page) handler() http.Handler {
 		defer cancel()
 		writeReadiness(w, o.Problem(ctx))
 	})
-	mux.Handle("GET /metrics", promhttp.HandlerFor(o.Metrics, promhttp.HandlerOpts{}))
+	mux.Handle("GET /metrics", o.guarded(promhttp.HandlerFor(o.Metrics, promhttp.HandlerOpts{}).ServeHTTP))
 	if o.profiles {
 		// Leave out the page with the command line, because arguments may be private.
-		mux.HandleFunc("GET /debug/pprof/", o.named(pprof.Index))
-		mux.HandleFunc("GET /debug/pprof/profile", o.named(pprof.Profile))
-		mux.HandleFunc("GET /debug/pprof/trace", o.named(pprof.Trace))
+		mux.HandleFunc("GET /debug/pprof/", o.named(o.guarded(pprof.Index)))
+		mux.HandleFunc("GET /debug/pprof/profile", o.named(o.guarded(pprof.Profile)))
+		mux.HandleFunc("GET /debug/pprof/trace", o.named(o.guarded(pprof.Trace)))
 	}
 	mux.HandleFunc("GET /{$}", o.page)
 	return mux
@@ -133,7 +162,7 @@ func (o *Page) handler() http.Handler {
 func (o *Page) page(w http.ResponseWriter, r *http.Request) {
 	ready, status := o.now()
 	if status != nil {
-		o.named(status.ServeHTTP)(w, r)
+		o.named(o.guarded(status.ServeHTTP))(w, r)
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), probeTimeout)
@@ -156,7 +185,10 @@ func writeReadiness(w http.ResponseWriter, problem error) {
 // serveHTTP serves o on l until stop is called.
 func (o *Page) serveHTTP(l net.Listener) (stop func()) {
 	server := &http.Server{Handler: o.handler(), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute,
-		MaxHeaderBytes: 16 << 10}
+		MaxHeaderBytes: 16 << 10,
+		ConnContext: func(ctx context.Context, nc net.Conn) context.Context {
+			return context.WithValue(ctx, socketKey{}, nc)
+		}}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
