@@ -192,9 +192,9 @@ func version1Chunk() *block.ColdChunk {
 	return c
 }
 
-// seal corrects the checksums of a modified object, as far as its lengths allow. So the checks
+// fixChecksums corrects the checksums of a modified object, as far as its lengths allow. So the checks
 // after the checksums are tested too.
-func seal(p []byte) {
+func fixChecksums(p []byte) {
 	le := binary.LittleEndian
 	if len(p) < headBytes+tailBytes {
 		return
@@ -237,7 +237,7 @@ func smallObjects(t testing.TB) (objects [][]byte) {
 // reports whether the latter were accepted. If so, the result must survive being encoded again.
 func checkDamaged(t testing.TB, p []byte) bool {
 	Decode(p)
-	seal(p)
+	fixChecksums(p)
 	o, err := Decode(p)
 	if err != nil {
 		return false

@@ -30,6 +30,7 @@ type Store struct {
 	cluster   block.ClusterID
 	newID     func() [16]byte
 	migrating *migratingBucket // the same as bucket, or nil: see NewMigrating
+	keyed     *KeyedBucket     // or nil: see UseKeys
 	// known is the id that Identify last read, or nil. The store's id may later change or vanish, for example if
 	// its disk is not mounted. Writes and deletions then fail, and a missing object is reported as Unavailable
 	// instead of NotFound.
@@ -71,6 +72,9 @@ func (s *Store) path(name string) (string, error) {
 // Kinds of errors: Unavailable if the store should have an id but has none; Denied if the bucket holds
 // objects only of other clusters, because the URL is then probably meant for them.
 func (s *Store) Identify(ctx context.Context, create bool) (block.StoreID, error) {
+	if err := s.checkKeys(ctx); err != nil {
+		return block.StoreID{}, err
+	}
 	id, err := s.identity(ctx)
 	if err != nil && block.KindOf(err) == block.NotFound {
 		if s.known.Load() != nil || !create {

@@ -7,9 +7,12 @@ import (
 	"path"
 	"strings"
 
+	"golang.org/x/net/http/httpproxy"
+
 	"github.com/minio/minio-go/v7/pkg/s3utils"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/seal"
 	"firn.io/firn/internal/vfs"
 )
 
@@ -62,7 +65,8 @@ func OpenBucket(address string) (Bucket, error) {
 		if err != nil {
 			return nil, err
 		}
-		return newS3(c, http.ProxyFromEnvironment)
+		proxy := httpproxy.FromEnvironment().ProxyFunc() // a server turns that of net/http off, for its etcd
+		return newS3(c, func(r *http.Request) (*url.URL, error) { return proxy(r.URL) })
 	}
 	if u.Scheme == "" {
 		return nil, malformed("it does not say what kind of store it is; for a folder put file:// before its full path")
@@ -171,17 +175,24 @@ func parseEndpoint(text string) (*url.URL, error) {
 }
 
 // ReadObject reads and checks one cold object. It also returns the object's size in bytes. The
-// address is the store's URL followed by the object's path in the store.
-func ReadObject(ctx context.Context, address string) (*Object, int64, error) {
+// address is the store's URL followed by the object's path in the store. An encrypted object needs a key.
+func ReadObject(ctx context.Context, address string, keys ...seal.Key) (*Object, int64, error) {
 	u, err := url.Parse(address)
 	if err != nil || u.Path == "" || strings.HasSuffix(u.Path, "/") {
 		return nil, 0, malformed("it names no object")
 	}
 	folder, name := path.Split(u.Path)
+	store, inside, sealed := strings.Cut(u.Path, "/"+sealedDir)
+	if sealed {
+		folder, name = store, inside
+	}
 	u.Path, u.RawPath = folder, ""
 	b, err := OpenBucket(u.String())
 	if err != nil {
 		return nil, 0, err
+	}
+	if sealed {
+		b = Keyed(b, Encryption{Keys: keys})
 	}
 	p, err := b.Get(ctx, name, 0, maxObjectBytes+1)
 	if err != nil {

@@ -90,6 +90,9 @@ type Settings struct {
 	Snapshots string `json:"snapshots,omitempty"`
 	// Closed means that access rules guarded the volume.
 	Closed bool `json:"closed,omitempty"`
+	// IOPSLimit and BandwidthLimit are 0 for none.
+	IOPSLimit      int64 `json:"iops_limit,omitempty"`
+	BandwidthLimit int64 `json:"bandwidth_limit,omitempty"`
 }
 
 // TableRef identifies a table, with a size and hash to verify its content.

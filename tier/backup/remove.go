@@ -99,6 +99,7 @@ func (s *Store) Forget(ctx context.Context, v block.VolumeID) error {
 			return err
 		}
 	}
+	s.unfence(ctx, v)
 	notes, err := s.entries(ctx, v, removed)
 	if err == nil {
 		err = p.deleteAll(ctx, notes, func(Entry) bool { return true })

@@ -53,6 +53,8 @@ type Store struct {
 	Retrying func(why error)
 	// responded is set once the store has answered a listing.
 	responded atomic.Bool
+	// outside is the bucket of an encrypted store as builds see it that cannot decrypt. It is nil for a plain store.
+	outside *Store
 	// memory is set by Remember.
 	memory atomic.Pointer[sync.Map]
 }

@@ -90,6 +90,9 @@ func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progres
 	if err != nil {
 		return err
 	}
+	if err := s.fence(ctx, m.Volume); err != nil {
+		return err
+	}
 	if w.resumed, err = w.unfinished(ctx); err != nil {
 		return err
 	}
@@ -120,6 +123,9 @@ func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progres
 	w.warn()
 	err = each(ctx, len(m.Tables), func(ctx context.Context, i int) error { return w.check(ctx, m.Tables[i].Part) })
 	if err != nil {
+		return err
+	}
+	if err := s.confirmKeys(ctx); err != nil {
 		return err
 	}
 	return w.finish(ctx)
