@@ -70,6 +70,9 @@ func (s *Server) noteFailure(l *loginPhase, err error) {
 	}
 	s.stats.Denied[why]++
 	s.mu.Unlock()
+	if s.opt.Refused != nil && (why == DeniedAuthentication || why == DeniedForbidden) {
+		s.opt.Refused(l.who(), l.target, err)
+	}
 	if remedy := remedies[why]; remedy != "" {
 		log = log.With("remedy", remedy)
 	}

@@ -17,6 +17,7 @@ package iscsi
 import (
 	"context"
 	"log/slog"
+	"net"
 	"net/netip"
 	"time"
 
@@ -37,6 +38,8 @@ type Initiator struct {
 	// User is the account that authenticated by CHAP. It is empty before that, and if no
 	// authentication is required.
 	User string
+	// Socket is the connection. Only the server may read and write it. Closing it ends the session.
+	Socket net.Conn
 }
 
 // Account is a CHAP name and its secret.
@@ -86,6 +89,8 @@ type Target struct {
 type LUN struct {
 	Number uint16
 	Unit   *scsi.Unit
+	// ReadOnly keeps the session from changing the unit, and from disturbing its other sessions.
+	ReadOnly bool
 	// Close, if set, ends the session's use of the unit.
 	Close func()
 }
@@ -122,6 +127,8 @@ type Options struct {
 	// initiator that is silent for PingInterval gets a ping (default: 20 s).
 	StallTimeout, PingInterval time.Duration
 	Log                        *slog.Logger
+	// Refused, if set, is told of each login that is forbidden or fails to authenticate. It must not block.
+	Refused func(who Initiator, target string, why error)
 	// Now is the clock. Tests replace it.
 	Now func() time.Time
 }

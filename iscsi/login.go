@@ -284,7 +284,7 @@ func (l *loginPhase) declare(ctx context.Context, keys map[string]string) ([]pdu
 }
 
 func (l *loginPhase) who() Initiator {
-	return Initiator{Name: l.initiator, Addr: l.c.addr, User: l.auth.user}
+	return Initiator{Name: l.initiator, Addr: l.c.addr, User: l.auth.user, Socket: l.c.nc}
 }
 
 // securityKeys are valid only in the security stage.

@@ -434,7 +434,7 @@ func remoteAddr(nc net.Conn) netip.AddrPort {
 
 // sendTargets answers SendTargets (RFC 7143, appendix C).
 func (s *Server) sendTargets(ctx context.Context, n *session, value string) ([]pdu.Pair, error) {
-	who := Initiator{Name: n.initiator, Addr: n.c.addr, User: n.user}
+	who := Initiator{Name: n.initiator, Addr: n.c.addr, User: n.user, Socket: n.c.nc}
 	var names []string
 	switch {
 	case value == "All" && n.discovery:

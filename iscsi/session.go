@@ -144,17 +144,18 @@ func (n *session) info() SessionInfo {
 }
 
 // unit returns the unit for an 8-byte LUN, or nil.
-func (n *session) unit(lun uint64) *scsi.Unit {
-	number, ok := scsi.DecodeLUN(lun)
-	if !ok {
-		return nil
-	}
-	for _, l := range n.reach() {
-		if l.Number == number {
-			return l.Unit
+func (n *session) unit(lun uint64) *scsi.Unit { return n.lun(lun).Unit }
+
+// lun returns the session's LUN with that address, or the zero value.
+func (n *session) lun(address uint64) LUN {
+	if number, ok := scsi.DecodeLUN(address); ok {
+		for _, l := range n.reach() {
+			if l.Number == number {
+				return l
+			}
 		}
 	}
-	return nil
+	return LUN{}
 }
 
 // run reads requests until the connection ends. It returns nil after a logout.

@@ -114,7 +114,7 @@ func (n *session) freeUpSpace(t *task) bool {
 	if !n.charge(t, int64(t.need)) {
 		return false
 	}
-	buf := payload.New(t.need)
+	buf := payload.ForSending(t.need)
 	copy(buf.Bytes(), t.buf.Bytes()[:t.got])
 	t.buf.Release()
 	t.buf = buf

@@ -3,6 +3,7 @@ package iscsi
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"firn.io/firn/internal/payload"
 	"firn.io/firn/iscsi/pdu"
@@ -22,6 +23,9 @@ const (
 // task is a SCSI command from its arrival to its answer. The session's mu guards stage, aborted, and the fields
 // about charged memory and R2Ts. The reading goroutine owns the fields about arriving data.
 type task struct {
+	// readOnly is LUN.ReadOnly.
+	readOnly bool
+
 	n         *session
 	itt       uint32
 	cmdSN     uint32
@@ -31,7 +35,8 @@ type task struct {
 	immediate bool
 	edtl      uint32
 	cdb       []byte
-	freeSpace [16]byte // memory for cdb
+	freeSpace [16]byte  // memory for cdb
+	arrived   time.Time // zero unless the unit is limited
 
 	// buf holds the data of a write. need is the full length of that data, and buf grows to that length once the
 	// memory is available. got is the number of bytes received so far; they arrive in order.
@@ -93,9 +98,13 @@ func (n *session) command(h *pdu.Header) error {
 	if n.fast(h, cdb) {
 		return nil
 	}
-	t := &task{n: n, itt: h.ITT(), cmdSN: sn, lun: h.LUN(), unit: n.unit(h.LUN()), flags: h.Flags(),
+	l := n.lun(h.LUN())
+	t := &task{n: n, itt: h.ITT(), cmdSN: sn, lun: h.LUN(), unit: l.Unit, readOnly: l.ReadOnly, flags: h.Flags(),
 		immediate: h.Immediate(), edtl: h.Word(pdu.AtEDTL)}
 	t.cdb = append(t.freeSpace[:0], cdb...)
+	if t.unit != nil && t.unit.Limited() {
+		t.arrived = n.s.opt.Now()
+	}
 	err = n.begins(t, h)
 	if err == nil {
 		err = n.admit(t)
@@ -175,7 +184,7 @@ func (n *session) begins(t *task, h *pdu.Header) error {
 		}
 		n.mu.Unlock()
 	}
-	t.buf = payload.New(first)
+	t.buf = payload.ForSending(first)
 	t.got = min(immediate, t.need)
 	t.sent = immediate
 	return n.c.data(n, t.buf.Bytes()[:t.got])

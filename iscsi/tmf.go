@@ -1,6 +1,7 @@
 package iscsi
 
 import (
+	"slices"
 	"sync/atomic"
 
 	"firn.io/firn/iscsi/pdu"
@@ -46,17 +47,24 @@ func (n *session) taskMgmt(h *pdu.Header) error {
 		answer(tmfRejected)
 		return nil
 	}
-	unit := n.unit(lun)
+	l := n.lun(lun)
 	switch function {
 	case tmfAbortTask:
 		n.abortTask(ref, answer)
 	case tmfAbortTaskSet, tmfClearTaskSet, tmfUnitReset:
-		if unit == nil {
+		if l.Unit == nil {
 			answer(tmfNoUnit)
 			return nil
 		}
-		n.abortUnit(function, unit, func() { answer(tmfComplete) })
+		if l.ReadOnly {
+			function = tmfAbortTaskSet
+		}
+		n.abortUnit(function, l.Unit, func() { answer(tmfComplete) })
 	case tmfWarmReset, tmfColdReset:
+		if slices.ContainsFunc(n.reach(), func(l LUN) bool { return l.ReadOnly }) {
+			answer(tmfRejected)
+			return nil
+		}
 		n.resetTarget(function == tmfColdReset, func() { answer(tmfComplete) })
 	case tmfReassign:
 		answer(tmfNoReassign)

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/payload"
 	"firn.io/firn/iscsi/pdu"
 	"firn.io/firn/iscsi/scsi"
@@ -133,7 +134,7 @@ func (n *session) execute(t *task) {
 			charged, t.charged = t.charged, 0
 			in = payload.New(int(t.reads))
 		}
-		q := scsi.Request{CDB: t.cdb, Limit: t.limit(), Change: n.ctx}
+		q := scsi.Request{CDB: t.cdb, Limit: t.limit(), Change: n.ctx, ReadOnly: t.readOnly}
 		if in != nil {
 			q.In = in.Bytes()
 		}
@@ -143,7 +144,12 @@ func (n *session) execute(t *task) {
 		if t.flags&pdu.Write != 0 {
 			q.Offered = int64(t.edtl)
 		}
-		r = t.unit.Do(t.ctx, n.nexus, q)
+		ctx := t.ctx
+		if !t.arrived.IsZero() { // the wait for memory, behind commands that a limit holds back, counts as held
+			held := new(n.s.opt.Now().Sub(t.arrived))
+			ctx, q.Change = block.WithHold(ctx, held), block.WithHold(q.Change, held)
+		}
+		r = t.unit.Do(ctx, n.nexus, q)
 	}
 	t.cancel()
 	if t.buf != nil {

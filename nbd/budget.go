@@ -42,6 +42,13 @@ func shared(held int64) int64 { return max(0, held-reserveBytes) }
 // need returns how many of n further bytes would count against the shared total. The budget must be locked.
 func (a *connBudget) need(n int64) int64 { return shared(a.held+n) - shared(a.held) }
 
+// sated reports whether the connection must release memory before it gets n more bytes. It stops at maxHoard times
+// what is still free, so that a few connections to slow volumes leave memory for the others.
+func (a *connBudget) sated(n int64) bool {
+	const maxHoard = 2
+	return a.held+n > a.limit || shared(a.held) > maxHoard*a.b.free
+}
+
 func (a *connBudget) grant(n int64) {
 	a.b.free -= a.need(n)
 	a.held += n
@@ -54,7 +61,7 @@ func (a *connBudget) try(n int64) (budgetCharge, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	need := a.need(n)
-	if a.held+n > a.limit || need > 0 && (need > b.free || len(b.waiting) > 0) {
+	if a.sated(n) || need > 0 && (need > b.free || len(b.waiting) > 0) {
 		return budgetCharge{}, false
 	}
 	a.grant(n)
@@ -96,7 +103,7 @@ func (a *connBudget) giveUp(w *budgetWaiter, err error) (budgetCharge, error) {
 func (b *memoryBudget) wake() {
 	short := false
 	b.waiting = slices.DeleteFunc(b.waiting, func(w *budgetWaiter) bool {
-		if w.a.held+w.n > w.a.limit {
+		if w.a.sated(w.n) {
 			return false
 		}
 		if need := w.a.need(w.n); need > 0 && (short || need > b.free) {

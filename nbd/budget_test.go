@@ -105,3 +105,17 @@ func (a *connBudget) take(ctx context.Context, n int64) (budgetCharge, error) {
 		return a.giveUp(w, ctx.Err())
 	}
 }
+
+func TestSlowConnectionsLeaveMemoryForOthers(t *testing.T) {
+	b := newBudget(128 << 20)
+	hoard := func() (mib int) {
+		for a := newAllowance(b, 64<<20); ; mib++ {
+			if _, ok := a.try(1 << 20); !ok {
+				return mib
+			}
+		}
+	}
+	if first, second, third := hoard(), hoard(), hoard(); first != 64 || third < 12 {
+		t.Errorf("three connections get %d, %d and %d MiB", first, second, third)
+	}
+}

@@ -141,7 +141,7 @@ var sharedBuffers = sync.Pool{New: func() any { return new(payloadBuffer) }}
 // against the budget.
 func newShared(n int, c budgetCharge) *payloadBuffer {
 	b := sharedBuffers.Get().(*payloadBuffer)
-	b.shared, b.charge = payload.New(n), c
+	b.shared, b.charge = payload.ForSending(n), c
 	return b
 }
 

@@ -114,6 +114,9 @@ func (h *handshake) option(ctx context.Context, o wire.Option, data []byte) erro
 		}
 		h.host = host
 		h.ack(o)
+	case wire.OptToken:
+		h.exports.c.presented(string(data))
+		h.ack(o)
 	default:
 		h.refuse(o, wire.RepErrUnsup, "the option is not supported")
 	}
@@ -192,6 +195,9 @@ func (h *handshake) infoOrGo(ctx context.Context, o wire.Option, data []byte) {
 	}
 	if r.Wants(wire.InfoTenure) && info.Tenure != 0 {
 		h.reply(o, wire.RepInfo, wire.AppendInfoTenure(nil, info.Tenure, info.Others))
+	}
+	if r.Wants(wire.InfoRestricted) && info.Restricted {
+		h.reply(o, wire.RepInfo, wire.AppendInfoText(nil, wire.InfoRestricted, ""))
 	}
 	h.ack(o)
 }

@@ -124,6 +124,8 @@ type Info struct {
 	Bytes int64
 	// ReadOnly makes the server refuse every change with EPERM.
 	ReadOnly bool
+	// Restricted tells `firn attach` that ReadOnly is set only because the client lacks a right.
+	Restricted bool
 	// MultiConn promises that a flush on one connection covers the writes answered on all
 	// connections, and that every connection sees those writes.
 	MultiConn bool

@@ -3,10 +3,15 @@ package nbd
 import (
 	"crypto/tls"
 	"net"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 )
+
+// With more than deepQueue requests in flight, several tend to end at once. The writer then yields before it writes,
+// so that their replies share a system call.
+const deepQueue = 4
 
 // outgoingData is data that must be written to the connection contiguously.
 type outgoingData interface {
@@ -33,6 +38,8 @@ type replyWriter struct {
 	err     error
 	// broken is true once err is not nil. The reading goroutine checks it often, so it is atomic.
 	broken atomic.Bool
+	// deep means that more than deepQueue requests were in flight when the last one ended.
+	deep atomic.Bool
 	// queued counts the items given to the writer, and done counts those that it has finished. Items
 	// finish in the order in which they were queued.
 	queued, done uint64
@@ -59,7 +66,7 @@ func newReplies(nc net.Conn, now func() time.Time, stall time.Duration) *replyWr
 // send queues o. If nobody is writing, the calling goroutine becomes the writer.
 func (w *replyWriter) send(o outgoingData) {
 	w.mu.Lock()
-	w.enqueue(o)
+	w.enqueue(o, true)
 }
 
 // sendAndWait queues o and waits until it has been written. The goroutine that reads the connection uses it
@@ -67,7 +74,7 @@ func (w *replyWriter) send(o outgoingData) {
 func (w *replyWriter) sendAndWait(o outgoingData) error {
 	w.mu.Lock()
 	ticket := w.queued + 1
-	w.enqueue(o)
+	w.enqueue(o, false)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for w.done < ticket {
@@ -76,8 +83,8 @@ func (w *replyWriter) sendAndWait(o outgoingData) error {
 	return w.err
 }
 
-// enqueue is called with w.mu locked and unlocks it.
-func (w *replyWriter) enqueue(o outgoingData) {
+// enqueue is called with w.mu locked and unlocks it. With yield, it lets other goroutines add their replies first.
+func (w *replyWriter) enqueue(o outgoingData, yield bool) {
 	w.queue = append(w.queue, o)
 	w.queued++
 	if w.writing {
@@ -86,6 +93,11 @@ func (w *replyWriter) enqueue(o outgoingData) {
 	}
 	w.writing = true
 	for len(w.queue) > 0 {
+		if yield && w.deep.Load() {
+			w.mu.Unlock()
+			runtime.Gosched()
+			w.mu.Lock()
+		}
 		w.queue, w.batch = w.batch[:0], w.queue
 		failed := w.err != nil
 		w.mu.Unlock()

@@ -5,7 +5,9 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"firn.io/firn/internal/block"
 	"firn.io/firn/nbd/wire"
 )
 
@@ -40,6 +42,8 @@ type requestPiece struct {
 	// buf is nil for commands without payload.
 	buf  *payloadBuffer
 	head []byte
+	// arrived is when the piece may have reached the socket. It is zero unless the Backend is limited.
+	arrived time.Time
 }
 
 var requests = sync.Pool{New: func() any { return new(request) }}
@@ -69,7 +73,7 @@ func (q *request) to() wire.To { return q.s.to(q.Request) }
 func (q *request) add(off int64, n int, buf *payloadBuffer) *requestPiece {
 	q.pieces = q.pieces[:len(q.pieces)+1]
 	p := &q.pieces[len(q.pieces)-1]
-	p.req, p.off, p.n, p.buf = q, off, n, buf
+	p.req, p.off, p.n, p.buf, p.arrived = q, off, n, buf, time.Time{}
 	return p
 }
 
@@ -89,6 +93,9 @@ func (p *requestPiece) run() {
 		// The connection has ended, so do not start this piece.
 		p.end(err)
 		return
+	}
+	if !p.arrived.IsZero() {
+		ctx = block.WithHold(ctx, new(q.s.watch.now().Sub(p.arrived)))
 	}
 	off, n := int64(q.Offset), int64(q.Length)
 	var f Flags
@@ -238,6 +245,7 @@ func (q *request) reply() {
 		}
 		q.head = wire.AppendSimpleReply(q.head[:0], q.Cookie, 0)
 	}
+	s.out.deep.Store(s.gate.inFlight() > deepQueue)
 	s.out.send(q)
 }
 

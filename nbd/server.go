@@ -2,6 +2,7 @@ package nbd
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"firn.io/firn/internal/accept"
+	"firn.io/firn/internal/hangup"
 	"firn.io/firn/nbd/wire"
 )
 
@@ -58,6 +60,9 @@ type conn struct {
 	// Exports again. The list is cleared when the client opens an export.
 	advertised []Info
 	host       netip.Addr
+	// tls and requireTLS are as in Options, for the listener of this connection.
+	tls        *tls.Config
+	requireTLS bool
 	// stage and number are guarded by s.mu.
 	stage  connStage
 	number uint64
@@ -69,6 +74,8 @@ type conn struct {
 	// client and export change during the handshake.
 	client Client
 	export Info
+	// member is the session under which the connection is in Server.sessions, or zero.
+	member Session
 	// session is set in the transmission phase.
 	session *session
 	drain   bool
@@ -92,9 +99,19 @@ func NewServer(exports Exports, opt Options) *Server {
 
 // Serve accepts connections on l until Shutdown or Close, and then returns ErrServerClosed. It
 // closes l. It may be called for several listeners.
-func (s *Server) Serve(l net.Listener) error {
-	// ServeConn has already counted and logged the error.
-	err := s.listeners.Serve(l, s.opt.Log, func(nc net.Conn) { _ = s.ServeConn(nc) })
+func (s *Server) Serve(l net.Listener) error { return s.serve(l, s.opt.TLS, s.opt.RequireTLS) }
+
+// ServeTLS is like Serve, but the clients of l must start TLS with config, whatever the Options say.
+func (s *Server) ServeTLS(l net.Listener, config *tls.Config) error {
+	if config == nil {
+		return errors.Join(errors.New("nbd: ServeTLS needs a configuration"), l.Close())
+	}
+	return s.serve(l, config, true)
+}
+
+func (s *Server) serve(l net.Listener, config *tls.Config, require bool) error {
+	// serveConn has already counted and logged the error.
+	err := s.listeners.Serve(l, s.opt.Log, func(nc net.Conn) { _ = s.serveConn(nc, config, require) })
 	if err == accept.ErrClosed {
 		return ErrServerClosed
 	}
@@ -103,12 +120,15 @@ func (s *Server) Serve(l net.Listener) error {
 
 // ServeConn serves one connection and closes it. It returns nil if the client disconnected
 // properly.
-func (s *Server) ServeConn(nc net.Conn) error {
+func (s *Server) ServeConn(nc net.Conn) error { return s.serveConn(nc, s.opt.TLS, s.opt.RequireTLS) }
+
+func (s *Server) serveConn(nc net.Conn, config *tls.Config, require bool) error {
 	defer nc.Close()
 	ctx, cancel := context.WithCancel(s.life)
 	defer cancel()
 	c := &conn{s: s, raw: nc, nc: nc, host: hostOf(nc), cancel: cancel, over: make(chan struct{}),
-		client: Client{Addr: nc.RemoteAddr()}}
+		client: Client{Addr: nc.RemoteAddr()}, tls: config, requireTLS: require}
+	c.client.conn = c
 	if err := s.enter(c); err != nil {
 		return err
 	}
@@ -145,8 +165,8 @@ func (s *Server) leave(c *conn) {
 	defer s.mu.Unlock()
 	delete(s.conns, c)
 	s.stages[c.stage]--
-	if c.client.Session != (Session{}) {
-		s.sessions.leave(c, c.client.Session)
+	if c.member != (Session{}) {
+		s.sessions.leave(c, c.member)
 	}
 	s.stats.Counts.add(c.count.load())
 	close(c.over)
@@ -286,13 +306,13 @@ func (c *conn) handshake(ctx context.Context) (_ *handshake, err error) {
 	}
 	h := &handshake{exports: callTracker{c}}
 	switch {
-	case opt.TLS != nil && opt.RequireTLS:
+	case c.tls != nil && c.requireTLS:
 		h.tls = tlsRequired
-	case opt.TLS != nil:
+	case c.tls != nil:
 		h.tls = tlsOffered
 	}
 	h.open = func(name string) (*Export, error) {
-		c.introduced(h.host)
+		c.introduced(h.host, h.session)
 		return c.open(ctx, h.session, name)
 	}
 	if h.flags, err = wire.ParseClientFlags(p); err != nil {
@@ -389,6 +409,13 @@ func (c *conn) openWithin(ctx context.Context, session Session, name string) (*E
 		return nil, errRetired
 	}
 	if session != (Session{}) {
+		if e, ok := c.s.exports.(SessionExports); ok {
+			id, err := e.SessionID(callTracker{c}.begin(ctx), name)
+			if c.calling = false; err != nil {
+				return nil, err
+			}
+			session.ID = id
+		}
 		c.joined(session)
 		if err := c.s.supersede(ctx, c, session); err != nil {
 			return nil, err
@@ -408,22 +435,29 @@ func (c *conn) openWithin(ctx context.Context, session Session, name string) (*E
 func (c *conn) joined(session Session) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if old := c.client.Session; old != (Session{}) && old != session {
+	if old := c.member; old != (Session{}) && old != session {
 		c.s.sessions.leave(c, old)
 	}
-	c.client.Session = session
+	c.member, c.client.SessionID = session, session.ID
 }
 
-// introduced records the client's host information. If the host asks for exclusive access, other hosts
+// introduced records the client's host and session. If the host asks for exclusive access, other hosts
 // must wait until it is known to be gone, so the connection gets short timeouts for detecting a dead
 // peer.
-func (c *conn) introduced(h wire.Host) {
+func (c *conn) introduced(h wire.Host, session Session) {
 	c.mu.Lock()
-	c.client.Host = h
+	c.client.Host, c.client.Session = h, session
 	c.mu.Unlock()
 	if h.Exclusive {
 		noticeSilence(c.raw)
 	}
+}
+
+// presented records the client's token.
+func (c *conn) presented(token string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.client.Token, c.advertised = token, nil
 }
 
 // callTracker is a connection's view of the server's Exports. It sets conn.calling during each call, and
@@ -478,10 +512,14 @@ func (c *conn) transmit(ctx context.Context, h *handshake) error {
 	if err := c.nc.SetDeadline(time.Time{}); err != nil {
 		return err
 	}
+	target, hungUp := newTarget(h.entered), make(chan struct{})
+	if target.limited() {
+		c.awaitDeparted(ctx)
+	}
 	s := &session{
-		ctx:        ctx,
+		ctx:        hangup.With(ctx, hungUp),
 		cancel:     c.cancel,
-		target:     newTarget(h.entered),
+		target:     target,
 		resumes:    h.session != (Session{}) || h.headers != wire.SimpleReplies,
 		headers:    h.headers,
 		contexts:   h.selected(),
@@ -493,7 +531,7 @@ func (c *conn) transmit(ctx context.Context, h *handshake) error {
 		gate:       newGate(2 * opt.Workers),
 		jobs:       make(chan *requestPiece),
 		maxWorkers: opt.Workers,
-		watch:      disconnectWatch{nc: c.nc, timeout: opt.StallTimeout},
+		watch:      disconnectWatch{nc: c.nc, timeout: opt.StallTimeout, target: target, hungUp: hungUp, now: opt.Now},
 	}
 	c.in.resize(inputBytes)
 	c.in.idle, c.in.now, c.in.stall = s.flush, opt.Now, opt.StallTimeout

@@ -38,6 +38,8 @@ type session struct {
 	count *connCounters
 	gate  requestGate
 	watch disconnectWatch
+	// unread is used only while the Backend is limited.
+	unread backlog
 
 	jobs       chan *requestPiece
 	workers    int
@@ -80,6 +82,12 @@ func (g *requestGate) enter() (in, full bool) {
 	}
 	g.in++
 	return true, false
+}
+
+func (g *requestGate) inFlight() int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.in
 }
 
 func (g *requestGate) leave() {
@@ -548,6 +556,9 @@ func (s *session) take(n int64) (budgetCharge, error) {
 // dispatch gives a piece to an idle worker or starts a new one. At the limit of workers it waits
 // for one.
 func (s *session) dispatch(p *requestPiece) error {
+	if s.target.limited() {
+		p.arrived = s.watch.now().Add(-s.unread.age(s.watch.stalled))
+	}
 	select {
 	case s.jobs <- p:
 		return nil

@@ -25,6 +25,26 @@ type Client struct {
 	Session Session
 	// Host describes the client's machine. It is zero if the client did not send wire.OptHost.
 	Host wire.Host
+	// Token is the data of wire.OptToken, or empty. The server does not check it.
+	Token string
+	// SessionID is what [SessionExports] has returned for this call of Open, or else Session.ID.
+	SessionID [16]byte
+
+	conn *conn
+}
+
+// Socket returns the client's connection, below TLS. Only the server may read and write it.
+func (c Client) Socket() net.Conn { return c.conn.raw }
+
+// Disconnect ends the client's connection as [Server.Disconnect] does, but does not wait.
+func (c Client) Disconnect() { c.conn.end() }
+
+// SessionExports are Exports whose clients do not trust each other. Without it, any client can end the connections
+// of a session whose ID it knows.
+type SessionExports interface {
+	// SessionID is called before Open if the client has sent a session. It refuses the client, or returns the ID by
+	// which the server and [Server.EndSession] know the session.
+	SessionID(ctx context.Context, name string) ([16]byte, error)
 }
 
 type clientKey struct{}

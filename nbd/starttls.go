@@ -67,7 +67,7 @@ func (c *conn) encrypt(ctx context.Context, h *handshake) error {
 	if n := c.in.buffered(); n > 0 {
 		return fmt.Errorf("%w: %d unencrypted bytes after NBD_OPT_STARTTLS", wire.ErrMalformed, n)
 	}
-	nc := tls.Server(c.raw, c.s.opt.TLS)
+	nc := tls.Server(c.raw, c.tls)
 	if err := nc.HandshakeContext(ctx); err != nil {
 		return fmt.Errorf("TLS: %w", err)
 	}
@@ -76,6 +76,8 @@ func (c *conn) encrypt(ctx context.Context, h *handshake) error {
 	c.nc, c.client.TLS = nc, &state
 	c.mu.Unlock()
 	c.joined(Session{})
+	c.introduced(wire.Host{}, Session{})
+	c.presented("")
 	c.haggleOver(nc)
 	c.s.mu.Lock()
 	c.s.stats.Encrypted++

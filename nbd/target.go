@@ -29,6 +29,7 @@ type resolvedBackend struct {
 	mapper  Mapper
 	lender  Lender
 	keeper  bufferKeeper
+	limits  limitedBackend
 
 	offers   Offers
 	readOnly bool
@@ -46,6 +47,7 @@ func newTarget(e *Export) *resolvedBackend {
 	t.mapper, _ = e.Backend.(Mapper)
 	t.lender, _ = e.Backend.(Lender)
 	t.keeper, _ = e.Backend.(bufferKeeper)
+	t.limits, _ = e.Backend.(limitedBackend)
 	t.offers = e.Info.Offers & OffersOf(e.Backend)
 	for _, size := range bufferSizes {
 		if p := e.Info.MaxPiece; p <= 0 || size <= max(p, bufferSizes[0]) {

@@ -23,34 +23,62 @@ type disconnectWatch struct {
 	nc      net.Conn
 	timeout time.Duration
 	timer   *time.Timer
-	ticks   int // checks since the client was first found gone
+	ticks   int           // checks since the client was first found gone
+	every   time.Duration // between the checks of this wait
+
+	// While target is limited, the watch closes hungUp as soon as the client has gone, which lifts the limit for this
+	// connection. It also adds up the waits in stalled.
+	target  *resolvedBackend
+	hungUp  chan struct{} // nil once closed
+	now     func() time.Time
+	began   time.Time // of this wait; zero without a limit
+	stalled time.Duration
 }
 
 // reset begins a wait.
 func (w *disconnectWatch) reset() {
-	w.ticks = 0
+	w.ticks, w.every, w.began = 0, w.timeout/watchTicks, time.Time{}
+	if w.target.limited() {
+		w.every, w.began = min(w.every, hangupPoll), w.now()
+		w.check() // each wait may be over before its first tick
+	}
 	if w.timer == nil {
-		w.timer = time.NewTimer(w.timeout / watchTicks)
+		w.timer = time.NewTimer(w.every)
 		return
 	}
-	w.timer.Reset(w.timeout / watchTicks)
+	w.timer.Reset(w.every)
 }
 
 // stop ends a wait.
-func (w *disconnectWatch) stop() { w.timer.Stop() }
+func (w *disconnectWatch) stop() {
+	w.timer.Stop()
+	if !w.began.IsZero() {
+		w.stalled += w.now().Sub(w.began)
+	}
+}
 
 // tick returns a channel that gets a value when it is time to call left.
 func (w *disconnectWatch) tick() <-chan time.Time { return w.timer.C }
 
 // left checks the socket and reports whether the client has been gone long enough to give up on it.
 func (w *disconnectWatch) left() bool {
-	w.timer.Reset(w.timeout / watchTicks)
-	if !gone(w.nc) {
+	w.timer.Reset(w.every)
+	if !w.check() {
 		w.ticks = 0
 		return false
 	}
 	w.ticks++
-	return w.ticks >= watchTicks
+	return time.Duration(w.ticks+1)*w.every > w.timeout
+}
+
+// check reports whether the client has gone, and if so closes hungUp.
+func (w *disconnectWatch) check() bool {
+	left := gone(w.nc)
+	if left && w.hungUp != nil {
+		close(w.hungUp)
+		w.hungUp = nil
+	}
+	return left
 }
 
 // gone reports whether the peer has closed its end, even if unread data precedes that. It returns

@@ -15,6 +15,8 @@ const (
 	spc2
 	// pieces marks a command that processes its blocks piece by piece, and so needs a buffer of optimalBytes.
 	pieces
+	// compound marks the other commands that make several calls to the device.
+	compound
 )
 
 // commandSpec describes one command: its entry in REPORT SUPPORTED OPERATION CODES, the data that it
@@ -35,6 +37,17 @@ type commandSpec struct {
 
 // control returns the position of the control byte.
 func (c *commandSpec) control() int { return c.length - 1 }
+
+// changes reports whether the command may change the medium, the reservations, the modes or the active port.
+func (c *commandSpec) changes() bool {
+	switch c.opcode {
+	case opReserve6, opReserve10, opRelease6, opRelease10, opPersistentOut:
+		return true
+	case opSyncCache10, opSyncCache16, opSendDiagnostic:
+		return false
+	}
+	return c.flags&writes != 0
+}
 
 // commands is sorted by opcode and service action.
 var commands []commandSpec
@@ -139,7 +152,7 @@ func init() {
 		{opPrefetch10, -1, 10, reads, with(usage10, 1, 0x02), nil, (*commandCall).prefetch},
 		{opSyncCache10, -1, 10, writes, with(usage10, 1, 0x02), nil, (*commandCall).syncCache},
 		{opWriteSame10, -1, 10, writes | pieces, with(usage10, 1, 0xf8), oneBlock, (*commandCall).writeSame},
-		{opUnmap, -1, 10, writes, []byte{0x01, 0, 0, 0, 0, 0x3f, 0xff, 0xff, 0x04}, listLength(at7),
+		{opUnmap, -1, 10, writes | compound, []byte{0x01, 0, 0, 0, 0, 0x3f, 0xff, 0xff, 0x04}, listLength(at7),
 			(*commandCall).unmap},
 		{opModeSelect10, -1, 10, writes, []byte{0x11, 0, 0, 0, 0, 0, 0xff, 0xff, 0x04}, listLength(at7),
 			(*commandCall).modeSelect},
@@ -165,10 +178,10 @@ func init() {
 		{opCopyResults, actCopyParameters, 16, unreserved, copyResultsUsage, nil, (*commandCall).copyResults},
 		{opCopyResults, actCopyFailedDetail, 16, unreserved, copyResultsUsage, nil, (*commandCall).copyResults},
 		{opRead16, -1, 16, reads, usage16, nil, (*commandCall).read},
-		{opCompareAndWrite, -1, 16, writes, with(with(with(with(usage16, 10, 0), 11, 0), 12, 0), 13, 0xff), compareData,
-			(*commandCall).compareAndWrite},
+		{opCompareAndWrite, -1, 16, writes | compound, with(with(with(with(usage16, 10, 0), 11, 0), 12, 0), 13, 0xff),
+			compareData, (*commandCall).compareAndWrite},
 		{opWrite16, -1, 16, writes, usage16, data, (*commandCall).write},
-		{opOrWrite16, -1, 16, writes, usage16, data, (*commandCall).orWrite},
+		{opOrWrite16, -1, 16, writes | compound, usage16, data, (*commandCall).orWrite},
 		{opWriteVerify16, -1, 16, writes, with(usage16, 1, 0xf6), data, (*commandCall).write},
 		{opVerify16, -1, 16, reads | pieces, with(usage16, 1, 0xf6), verifyData, (*commandCall).verify},
 		{opPrefetch16, -1, 16, reads, with(usage16, 1, 0x02), nil, (*commandCall).prefetch},

@@ -128,7 +128,7 @@ func (k *commandCall) modeSense() {
 	}
 	const wp, dpofua = 0x80, 0x10
 	specific := byte(dpofua)
-	if k.u.dev.Geometry().ReadOnly || state.protected {
+	if k.u.dev.Geometry().ReadOnly || k.readOnly || state.protected {
 		specific |= wp
 	}
 	descriptor := k.blockDescriptor(long)

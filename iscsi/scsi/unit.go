@@ -194,6 +194,8 @@ type Request struct {
 	// Change, if set, is the context under which writes, trims and zeroing run once they have started. If this
 	// context ends, their outcome is unknown: they may still take effect at any later time.
 	Change context.Context
+	// ReadOnly makes the unit appear write-protected, and refuses all that changes it for other nexuses.
+	ReadOnly bool
 }
 
 // commandCall is one command that is running.
@@ -209,6 +211,8 @@ type commandCall struct {
 	in      []byte
 	limit   int64
 	r       Result
+
+	readOnly bool
 }
 
 // DataOut returns how many bytes of data the command takes from the initiator. For an invalid
@@ -287,12 +291,15 @@ func (u *Unit) Memory(cdb []byte, n int, dst []block.Lent) ([]block.Lent, bool) 
 	return dst, true
 }
 
+// Limited reports whether the device may hold commands back to keep a rate.
+func (u *Unit) Limited() bool { return u.dev.Geometry().Limits != block.Limits{} }
+
 // Do runs a command. If ctx ends, reads are canceled, and so are writes that have not started. Do waits
 // for writes that have started, so nothing is written after it returns, unless Request.Change ends.
 func (u *Unit) Do(ctx context.Context, n *Nexus, q Request) Result {
 	cdb := q.CDB
 	k := &commandCall{ctx: ctx, life: q.Change, u: u, n: n, cdb: cdb, out: q.Out, buf: q.Buf, offered: q.Offered,
-		in: q.In[:0], limit: q.Limit}
+		in: q.In[:0], limit: q.Limit, readOnly: q.ReadOnly}
 	if k.life == nil {
 		k.life = ctx
 	}
@@ -312,6 +319,10 @@ func (u *Unit) Do(ctx context.Context, n *Nexus, q Request) Result {
 			return k.r
 		}
 	}
+	if q.ReadOnly && c.changes() {
+		k.fail(senseData{key: keyProtect, code: ascWriteProtected, field: -1})
+		return k.r
+	}
 	leave, ok := k.admit(c)
 	if !ok {
 		return k.r
@@ -326,6 +337,10 @@ func (u *Unit) Do(ctx context.Context, n *Nexus, q Request) Result {
 	}
 	if c.out != nil {
 		k.r.Wanted = c.out(cdb, u.blockBytes())
+	}
+	if c.flags&(pieces|compound) != 0 || max(int64(len(q.Out)), q.Limit) > optimalBytes {
+		held := block.HoldOf(ctx)
+		k.ctx, k.life = block.WithHold(k.ctx, held), block.WithHold(k.life, held)
 	}
 	c.run(k)
 	return k.r

@@ -100,6 +100,10 @@ type Config struct {
 	TLS *tls.Config
 	// RenewedTLS, if set, replaces TLS. It is called once per connection, and returns the configuration to use.
 	RenewedTLS func() *tls.Config
+	// Token, if set, is called once per connection, and returns client.Options.Token.
+	Token func() string
+	// Directory, if set, replaces Gateways, TLS and RenewedTLS in the choice of a server.
+	Directory Directory
 	// DeadTime is how long the kernel waits for a new connection before requests fail. 0 means
 	// forever.
 	DeadTime time.Duration
@@ -266,7 +270,7 @@ func newDevice(cfg Config) (*Device, error) {
 		}
 		d.kernel = k
 	}
-	d.status = Status{Export: cfg.Export, Gateways: cfg.Gateways, Connections: cfg.Connections, TLS: cfg.secure(),
+	d.status = Status{Export: cfg.Export, Gateways: cfg.Servers(), Connections: cfg.Connections,
 		Exclusive: cfg.Exclusive, Index: -1}
 	d.slots = make([]connSlot, cfg.Connections)
 	for i := range d.slots {
@@ -388,7 +392,7 @@ func Adopt(cfg Config, last Status) (*Device, error) {
 	d.hasty = d.cfg.RequestTime != 0
 	gateways := d.status.Gateways
 	d.status = last
-	d.status.Gateways, d.status.Live, d.status.TLS = gateways, 0, cfg.secure()
+	d.status.Gateways, d.status.Live, d.status.TLS = gateways, 0, cfg.TLSOf(last.Gateway) != nil
 	d.downSince = d.cfg.Clock.Now()
 	d.hurt <- struct{}{}
 	return d, nil

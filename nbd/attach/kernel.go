@@ -241,7 +241,12 @@ func forWriting(fdinfo string) bool {
 
 // isPartOf reports whether path is the device or one of its partitions.
 func isPartOf(path, device string) bool {
-	return path == device || strings.HasPrefix(path, device+"p")
+	const digits = "0123456789"
+	stem := device // sda has sda1, and nbd1 has nbd1p1
+	if strings.TrimRight(device, digits) != device {
+		stem += "p"
+	}
+	return path == device || strings.TrimRight(path, digits) == stem
 }
 
 // mountOf returns where a device or one of its partitions is mounted.

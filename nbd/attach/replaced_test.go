@@ -3,9 +3,11 @@ package attach
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"testing"
 
+	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/block/blocktest"
 	"firn.io/firn/nbd"
 )
@@ -60,5 +62,21 @@ func TestEndsWhenItIsReplaced(t *testing.T) {
 	}
 	if err := d.Close(); err != nil {
 		t.Error(err)
+	}
+}
+
+func TestRefusesAGatewayOfAnOlderEra(t *testing.T) {
+	t.Parallel()
+	volume := &contested{one: one{blocktest.New(blocktest.Options{Name: "v", Bytes: 1 << 20})}}
+	addr, _ := startServerOf(t, volume, nbd.Options{})
+	d, err := patient(t.Context(), Config{Export: "v", Gateways: []string{addr}, Kernel: &driver{dead: make(chan int)},
+		Index: -1, Host: "host-a"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+	d.status.Tenure = uint64(block.Era(1).FirstEpoch()) + 1
+	if _, _, err := d.enter(t.Context(), addr, 0); err == nil || !strings.Contains(err.Error(), "firn rescue") {
+		t.Errorf("a gateway with epoch 7: %v", err)
 	}
 }

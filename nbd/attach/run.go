@@ -259,10 +259,9 @@ func (d *Device) restoreOne(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
-	if backend := backendOf(export, d.cfg); backend != before.Backend {
+	if err := d.sameVolume(export, d.Status().Gateway); err != nil {
 		shut(fd)
-		return block.Errorf(block.NotFound, "%s at %s is now another volume: %s, not %s", d.cfg.Export,
-			d.Status().Gateway, backend, before.Backend)
+		return err
 	}
 	err = d.hand(ctx, i, fd, before)
 	if errors.Is(err, errNoUse) && d.adopted && !export.Session {
@@ -276,6 +275,20 @@ func (d *Device) restoreOne(ctx context.Context, i int) error {
 		shut(fd)
 	}
 	return err
+}
+
+// sameVolume returns an error unless the export of the server at addr is the device's volume, and takes its writes.
+func (d *Device) sameVolume(e client.Export, addr string) error {
+	if backend, own := backendOf(e, d.cfg), d.Status().Backend; backend != own {
+		return block.Errorf(block.NotFound, "%s at %s is now another volume: %s, not %s", d.cfg.Export, addr,
+			backend, own)
+	}
+	// Writes had better wait than fail. But a volume that was made read-only must stay readable.
+	if e.Restricted && !d.Status().ReadOnly {
+		return block.Errorf(block.Denied,
+			"%s now lets this machine only read %s: ask an admin for the role use, or detach it", addr, d.cfg.Export)
+	}
+	return nil
 }
 
 var errNoUse = errors.New("the kernel has no use for a new connection")
@@ -338,7 +351,7 @@ func (d *Device) dialAny(ctx context.Context) (int, client.Export, error) {
 	d.mu.Unlock()
 	d.changed()
 	var errs []error
-	for _, addr := range rotated(d.cfg.Gateways, first) {
+	for _, addr := range rotated(d.listServers(), first) {
 		fd, export, err := d.tryGateway(ctx, addr)
 		if err == nil {
 			d.mu.Lock()
@@ -373,6 +386,8 @@ func (d *Device) tryGateway(ctx context.Context, addr string) (int, client.Expor
 	export, err := d.info(ctx, addr)
 	if err == nil && d.Status().Index < 0 {
 		err = d.vacant(backendOf(export, d.cfg))
+	} else if err == nil {
+		err = d.sameVolume(export, addr) // a server that has left its cluster must not hide the others
 	}
 	if err != nil {
 		return -1, client.Export{}, err
@@ -401,7 +416,8 @@ func (d *Device) info(ctx context.Context, addr string) (client.Export, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, infoTime+d.cfg.slack)
 	defer cancel()
-	export, err := client.InfoReached(ctx, addr, d.export(), d.cfg.tlsOf(addr), func() { pass(nil) })
+	o := d.options(addr, 0)
+	export, err := client.Query(ctx, addr, o, func() { pass(nil) })
 	pass(errors.Join(err, ctx.Err()))
 	d.mu.Lock()
 	backend, byID := d.status.Backend, d.byID
@@ -413,11 +429,11 @@ func (d *Device) info(ctx context.Context, addr string) (client.Export, error) {
 	if !unknown && (err != nil || backendOf(export, d.cfg) == backend) {
 		return export, err
 	}
-	other := backend
+	o.Export = backend
 	if byID {
-		other = d.cfg.Export
+		o.Export = d.cfg.Export
 	}
-	found, foundErr := client.InfoTLS(ctx, addr, other, d.cfg.tlsOf(addr))
+	found, foundErr := client.Query(ctx, addr, o, func() {})
 	if foundErr != nil || backendOf(found, d.cfg) != backend {
 		return export, err
 	}
@@ -462,7 +478,11 @@ func (d *Device) options(addr string, number uint32) client.Options {
 	session := wire.Session{ID: d.session, Connection: number, Incarnation: d.status.Incarnation}
 	host := wire.Host{Name: d.cfg.Host, Exclusive: d.status.Exclusive, Tenure: d.status.Tenure}
 	d.mu.Unlock()
-	return client.Options{Export: d.export(), Session: session, Host: host, TLS: d.cfg.tlsOf(addr)}
+	o := client.Options{Export: d.export(), Session: session, Host: host, TLS: d.cfg.TLSOf(addr)}
+	if d.cfg.Token != nil {
+		o.Token = d.cfg.Token()
+	}
+	return o
 }
 
 // enter connects to addr, completes the NBD handshake, and returns a socket that can be handed to the kernel.
@@ -474,10 +494,18 @@ func (d *Device) enter(ctx context.Context, addr string, number uint32) (int, cl
 	if err != nil {
 		return -1, export, err
 	}
+	secured, isTLS := nc.(*tls.Conn)
 	d.mu.Lock()
+	d.status.TLS = isTLS
+	outdated := export.Tenure != 0 && block.Epoch(export.Tenure).Era() < block.Epoch(d.status.Tenure).Era()
 	d.status.Tenure, d.status.Others = max(d.status.Tenure, export.Tenure), export.Others
 	d.mu.Unlock()
-	if secured, ok := nc.(*tls.Conn); ok {
+	if outdated {
+		nc.Close()
+		return -1, export, block.Errorf(block.Unavailable,
+			"%s has volume %s as it was before `firn rescue`: turn that machine off", addr, d.cfg.Export)
+	}
+	if isTLS {
 		fd, err := d.tunnels.open(secured)
 		return fd, export, err
 	}
@@ -522,6 +550,7 @@ func (d *Device) probe(ctx context.Context) {
 		case <-tick.C:
 		}
 		d.dropSilent()
+		d.listServers()
 		s := d.Status()
 		export, err := d.info(ctx, s.Gateway)
 		now := d.cfg.Clock.Now()
@@ -547,7 +576,7 @@ func (d *Device) probe(ctx context.Context) {
 }
 
 func (d *Device) otherResponds(ctx context.Context, not string) bool {
-	for _, addr := range d.cfg.Gateways {
+	for _, addr := range d.cfg.Servers() {
 		if addr != not {
 			if _, err := d.info(ctx, addr); err == nil {
 				return true
@@ -559,9 +588,10 @@ func (d *Device) otherResponds(ctx context.Context, not string) bool {
 
 // demote makes the next attempt begin with a gateway other than addr.
 func (d *Device) demote(addr string) {
+	servers := d.cfg.Servers()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for _, g := range d.cfg.Gateways {
+	for _, g := range servers {
 		if g != addr {
 			d.next = g
 			return

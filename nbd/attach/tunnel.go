@@ -9,25 +9,11 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
-
-	"firn.io/firn/nbd/client"
 )
 
 // tunnelBytes is the buffer size for each direction of a tunnel. It is the size of a TLS record:
 // crypto/tls reads and writes one at a time anyway, and a process may have hundreds of tunnels.
 const tunnelBytes = 16 << 10
-
-// secure reports whether connections to servers use TLS.
-func (c *Config) secure() bool { return c.TLS != nil || c.RenewedTLS != nil }
-
-// tlsOf returns the configuration for a connection to a server, or nil without TLS.
-func (c *Config) tlsOf(addr string) *tls.Config {
-	config := c.TLS
-	if c.RenewedTLS != nil {
-		config = c.RenewedTLS()
-	}
-	return client.NamedTLS(config, addr)
-}
 
 // tlsTunnels carry data between the kernel, which does not support TLS, and the servers. When one of a
 // tunnel's two connections ends, the tunnel ends the other. The kernel then repeats the unanswered

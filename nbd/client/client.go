@@ -47,6 +47,9 @@ type Options struct {
 	// Host, if not zero, is sent to the server. A server that does not support the option is
 	// accepted, unless Host.Exclusive is set.
 	Host wire.Host
+	// Token, if set, is presented to the server, but only over TLS or within this machine. A server that does not
+	// support the option is accepted.
+	Token string
 }
 
 // Conn is a connection to an export, with the handshake completed. Its methods may be called concurrently.
@@ -80,6 +83,8 @@ type Export struct {
 	// the export. Both are set only if the server supports Options.Host.
 	Tenure uint64
 	Others string
+	// Restricted means that the export takes writes, but not from this client.
+	Restricted bool
 }
 
 // OptionError means that a server has refused an option.
@@ -194,11 +199,22 @@ func Enter(ctx context.Context, addr string, o Options) (net.Conn, Export, error
 
 // List returns the names and descriptions of a server's exports. It closes nc. ctx limits the whole
 // call.
-func List(ctx context.Context, nc net.Conn) ([]Export, error) {
+func List(ctx context.Context, nc net.Conn) ([]Export, error) { return list(ctx, nc, nil) }
+
+// ListAt is List for the server at addr, with TLS if config is not nil.
+func ListAt(ctx context.Context, addr string, config *tls.Config) ([]Export, error) {
+	nc, err := dial(ctx, addr)
+	if err != nil {
+		return nil, err
+	}
+	return list(ctx, nc, config)
+}
+
+func list(ctx context.Context, nc net.Conn, config *tls.Config) ([]Export, error) {
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
 	c := &Conn{nc: nc, r: bufio.NewReader(nc)}
-	if err := c.greet(); err != nil {
+	if err := c.begin(ctx, Options{TLS: config}); err != nil {
 		return nil, err
 	}
 	var exports []Export
@@ -226,6 +242,11 @@ func InfoTLS(ctx context.Context, addr, name string, config *tls.Config) (Export
 // InfoReached is like InfoTLS, but calls reached after the server's greeting and the TLS handshake, if any. At
 // that point the server is known to respond, and any further delay is due to the export.
 func InfoReached(ctx context.Context, addr, name string, config *tls.Config, reached func()) (Export, error) {
+	return Query(ctx, addr, Options{Export: name, TLS: config}, reached)
+}
+
+// Query is InfoReached with the Export, TLS and Token of o.
+func Query(ctx context.Context, addr string, o Options, reached func()) (Export, error) {
 	nc, err := dial(ctx, addr)
 	if err != nil {
 		return Export{}, err
@@ -233,16 +254,11 @@ func InfoReached(ctx context.Context, addr, name string, config *tls.Config, rea
 	defer nc.Close()
 	defer context.AfterFunc(ctx, func() { nc.Close() })()
 	c := &Conn{nc: nc, r: bufio.NewReader(nc)}
-	if err := c.greet(); err != nil {
+	if err := c.begin(ctx, o); err != nil {
 		return Export{}, err
 	}
-	if config != nil {
-		if err := c.startTLS(ctx, config); err != nil {
-			return Export{}, err
-		}
-	}
 	reached()
-	if err := c.infoOrGo(wire.OptInfo, name); err != nil {
+	if err := c.infoOrGo(wire.OptInfo, o.Export); err != nil {
 		return Export{}, err
 	}
 	return c.info, c.option(wire.OptAbort, nil, nil)
@@ -304,7 +320,7 @@ func (c *Conn) option(o wire.Option, data []byte, f func(wire.OptReply, []byte) 
 
 func (c *Conn) infoOrGo(o wire.Option, name string) error {
 	data := wire.AppendInfoRequest(nil, name, wire.InfoName, wire.InfoDescription, wire.InfoBlockSize,
-		wire.InfoTenure)
+		wire.InfoTenure, wire.InfoRestricted)
 	return c.option(o, data, func(r wire.OptReply, p []byte) error {
 		if r != wire.RepInfo {
 			return nil
@@ -321,19 +337,16 @@ func (c *Conn) infoOrGo(o wire.Option, name string) error {
 			c.info.Blocks = i.Blocks
 		case wire.InfoTenure:
 			c.info.Tenure, c.info.Others = i.Tenure, i.Text
+		case wire.InfoRestricted:
+			c.info.Restricted = true
 		}
 		return err
 	})
 }
 
 func (c *Conn) enter(ctx context.Context, o Options) error {
-	if err := c.greet(); err != nil {
+	if err := c.begin(ctx, o); err != nil {
 		return err
-	}
-	if o.TLS != nil {
-		if err := c.startTLS(ctx, o.TLS); err != nil {
-			return err
-		}
 	}
 	if !o.Simple {
 		if err := c.structure(o); err != nil {

@@ -70,6 +70,9 @@ func (a deviceBackend) WriteAt(p []byte, off int64) (int, error) {
 
 func (a deviceBackend) Size() (int64, error) { return a.d.Geometry().SizeBytes, nil }
 
+// Limited tells the server that the device may hold requests back.
+func (a deviceBackend) Limited() bool { return a.d.Geometry().Limits != block.Limits{} }
+
 func (a deviceBackend) Sync() error { return a.d.Flush(context.Background()) }
 
 func (a deviceBackend) ReadContext(ctx context.Context, p []byte, off int64) error {

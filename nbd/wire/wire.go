@@ -90,7 +90,13 @@ const (
 	OptSession Option = 0x4649524e
 	// OptHost is Firn's own option ("FIRH"). Its data is a Host.
 	OptHost Option = 0x46495248
+	// OptToken is Firn's own option ("FIRT"). Its data is a secret that says who the client is.
+	OptToken Option = 0x46495254
 )
+
+// TokenProtocol is the protocol that a client names in the TLS handshake (ALPN) if it will send OptToken in place of
+// a certificate.
+const TokenProtocol = "firn-nbd-token"
 
 // OptReply is the type of an answer to an Option.
 type OptReply uint32
@@ -130,6 +136,8 @@ const (
 	InfoBlockSize   InfoType = 3
 	// InfoTenure is Firn's own: see AppendInfoTenure.
 	InfoTenure InfoType = 0x4649
+	// InfoRestricted is Firn's own, and has no data. It says that the export is read-only just for this client.
+	InfoRestricted InfoType = 0x4652
 )
 
 // ExportFlags are the transmission flags of an export.
