@@ -102,13 +102,17 @@ type Volume struct {
 	ColdBytes *int64 `protobuf:"varint,16,opt,name=cold_bytes,json=coldBytes,proto3,oneof" json:"cold_bytes,omitempty"`
 	// The limit of used_bytes without snapshot_bytes; 0: no limit.
 	QuotaBytes int64 `protobuf:"varint,17,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
+	// The most requests and bytes a second that its clients get, reads and writes together; 0: no limit.
+	IopsLimit      int64 `protobuf:"varint,60,opt,name=iops_limit,json=iopsLimit,proto3" json:"iops_limit,omitempty"`
+	BandwidthLimit int64 `protobuf:"varint,61,opt,name=bandwidth_limit,json=bandwidthLimit,proto3" json:"bandwidth_limit,omitempty"`
 	// How many seconds data must go unwritten to become cold. 0: the nodes' --tier-after applies;
 	// -1: data never become cold.
 	TierAfterSeconds int64 `protobuf:"varint,18,opt,name=tier_after_seconds,json=tierAfterSeconds,proto3" json:"tier_after_seconds,omitempty"`
 	// The number of chunks (up to 4 MiB each) that are old enough to become cold, and are still on
 	// the disks. Absent if unknown.
 	DueChunks *uint64 `protobuf:"varint,19,opt,name=due_chunks,json=dueChunks,proto3,oneof" json:"due_chunks,omitempty"`
-	// The schedule of its snapshots, as in hourly:24,daily:7, or none. Only ShowVolume sets it.
+	// The schedule of its snapshots, as in hourly:24,daily:7, or none. Only ShowVolume sets it,
+	// and a SetVolume that changes it.
 	Schedule string `protobuf:"bytes,24,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	// The number of its snapshots. Only Status, ListVolumes and ShowVolume set it.
 	Snapshots uint32 `protobuf:"varint,25,opt,name=snapshots,proto3" json:"snapshots,omitempty"`
@@ -286,6 +290,20 @@ func (x *Volume) GetColdBytes() int64 {
 func (x *Volume) GetQuotaBytes() int64 {
 	if x != nil {
 		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *Volume) GetIopsLimit() int64 {
+	if x != nil {
+		return x.IopsLimit
+	}
+	return 0
+}
+
+func (x *Volume) GetBandwidthLimit() int64 {
+	if x != nil {
+		return x.BandwidthLimit
 	}
 	return 0
 }
@@ -498,6 +516,8 @@ type CreateVolumeRequest struct {
 	BlockSize        uint32                 `protobuf:"varint,3,opt,name=block_size,json=blockSize,proto3" json:"block_size,omitempty"`                        // 0 is 512
 	Replicas         uint32                 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`                                           // 0 is min(3, nodes)
 	QuotaBytes       int64                  `protobuf:"varint,5,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`                     // as in Volume
+	IopsLimit        int64                  `protobuf:"varint,60,opt,name=iops_limit,json=iopsLimit,proto3" json:"iops_limit,omitempty"`                       // as in Volume
+	BandwidthLimit   int64                  `protobuf:"varint,61,opt,name=bandwidth_limit,json=bandwidthLimit,proto3" json:"bandwidth_limit,omitempty"`        // as in Volume
 	TierAfterSeconds int64                  `protobuf:"varint,6,opt,name=tier_after_seconds,json=tierAfterSeconds,proto3" json:"tier_after_seconds,omitempty"` // as in Volume
 	Origin           *Origin                `protobuf:"bytes,20,opt,name=origin,proto3" json:"origin,omitempty"`                                               // absent unless it is to be filled with a copy of a volume
 	unknownFields    protoimpl.UnknownFields
@@ -572,6 +592,20 @@ func (x *CreateVolumeRequest) GetReplicas() uint32 {
 func (x *CreateVolumeRequest) GetQuotaBytes() int64 {
 	if x != nil {
 		return x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *CreateVolumeRequest) GetIopsLimit() int64 {
+	if x != nil {
+		return x.IopsLimit
+	}
+	return 0
+}
+
+func (x *CreateVolumeRequest) GetBandwidthLimit() int64 {
+	if x != nil {
+		return x.BandwidthLimit
 	}
 	return 0
 }
@@ -802,9 +836,14 @@ type SetVolumeRequest struct {
 	Name             string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	ReadOnly         *bool                  `protobuf:"varint,2,opt,name=read_only,json=readOnly,proto3,oneof" json:"read_only,omitempty"`
 	QuotaBytes       *int64                 `protobuf:"varint,3,opt,name=quota_bytes,json=quotaBytes,proto3,oneof" json:"quota_bytes,omitempty"`                     // as in Volume
+	IopsLimit        *int64                 `protobuf:"varint,60,opt,name=iops_limit,json=iopsLimit,proto3,oneof" json:"iops_limit,omitempty"`                       // as in Volume
+	BandwidthLimit   *int64                 `protobuf:"varint,61,opt,name=bandwidth_limit,json=bandwidthLimit,proto3,oneof" json:"bandwidth_limit,omitempty"`        // as in Volume
 	TierAfterSeconds *int64                 `protobuf:"varint,4,opt,name=tier_after_seconds,json=tierAfterSeconds,proto3,oneof" json:"tier_after_seconds,omitempty"` // as in Volume
 	// The call returns before new replicas are filled, and after surplus ones have left their groups.
-	Replicas      *uint32 `protobuf:"varint,5,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
+	Replicas *uint32 `protobuf:"varint,5,opt,name=replicas,proto3,oneof" json:"replicas,omitempty"`
+	// As in SetScheduleRequest, or empty to keep it. Older gateways ignore it, so it was stored only
+	// if the response has it. The call does not wait for the first snapshots.
+	Schedule      string `protobuf:"bytes,6,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -860,6 +899,20 @@ func (x *SetVolumeRequest) GetQuotaBytes() int64 {
 	return 0
 }
 
+func (x *SetVolumeRequest) GetIopsLimit() int64 {
+	if x != nil && x.IopsLimit != nil {
+		return *x.IopsLimit
+	}
+	return 0
+}
+
+func (x *SetVolumeRequest) GetBandwidthLimit() int64 {
+	if x != nil && x.BandwidthLimit != nil {
+		return *x.BandwidthLimit
+	}
+	return 0
+}
+
 func (x *SetVolumeRequest) GetTierAfterSeconds() int64 {
 	if x != nil && x.TierAfterSeconds != nil {
 		return *x.TierAfterSeconds
@@ -872,6 +925,13 @@ func (x *SetVolumeRequest) GetReplicas() uint32 {
 		return *x.Replicas
 	}
 	return 0
+}
+
+func (x *SetVolumeRequest) GetSchedule() string {
+	if x != nil {
+		return x.Schedule
+	}
+	return ""
 }
 
 // VolumePlan is what a SetVolumeRequest would do. Replicas belong to groups, which volumes share.
@@ -1661,8 +1721,12 @@ type Node struct {
 	Answered bool `protobuf:"varint,12,opt,name=answered,proto3" json:"answered,omitempty"`
 	// Absent if the node has not answered, or runs an older build.
 	Tier *NodeTier `protobuf:"bytes,13,opt,name=tier,proto3" json:"tier,omitempty"`
+	// The data connections of its process, in a status. Empty without --rdma: all use TCP then.
+	Connections []*NodeConnection `protobuf:"bytes,90,rep,name=connections,proto3" json:"connections,omitempty"`
 	// Its replicas are being moved to other nodes.
-	Draining      bool `protobuf:"varint,14,opt,name=draining,proto3" json:"draining,omitempty"`
+	Draining bool `protobuf:"varint,14,opt,name=draining,proto3" json:"draining,omitempty"`
+	// The number of groups that it leads.
+	Leaders       uint32 `protobuf:"varint,20,opt,name=leaders,proto3" json:"leaders,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1788,11 +1852,25 @@ func (x *Node) GetTier() *NodeTier {
 	return nil
 }
 
+func (x *Node) GetConnections() []*NodeConnection {
+	if x != nil {
+		return x.Connections
+	}
+	return nil
+}
+
 func (x *Node) GetDraining() bool {
 	if x != nil {
 		return x.Draining
 	}
 	return false
+}
+
+func (x *Node) GetLeaders() uint32 {
+	if x != nil {
+		return x.Leaders
+	}
+	return 0
 }
 
 type DrainRequest struct {
@@ -2094,6 +2172,78 @@ func (*RemoveDiskResponse) Descriptor() ([]byte, []int) {
 	return file_admin_proto_rawDescGZIP(), []int{27}
 }
 
+// NodeConnection describes a node's data connections with one peer that are in the same state.
+type NodeConnection struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The other side's name, or else its host.
+	Peer string `protobuf:"bytes,1,opt,name=peer,proto3" json:"peer,omitempty"`
+	// "tcp", or "ucx" followed by the transports and devices that UCX has chosen.
+	Transport string `protobuf:"bytes,2,opt,name=transport,proto3" json:"transport,omitempty"`
+	// Why it is "tcp".
+	Reason        string `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Count         uint32 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeConnection) Reset() {
+	*x = NodeConnection{}
+	mi := &file_admin_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeConnection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeConnection) ProtoMessage() {}
+
+func (x *NodeConnection) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeConnection.ProtoReflect.Descriptor instead.
+func (*NodeConnection) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *NodeConnection) GetPeer() string {
+	if x != nil {
+		return x.Peer
+	}
+	return ""
+}
+
+func (x *NodeConnection) GetTransport() string {
+	if x != nil {
+		return x.Transport
+	}
+	return ""
+}
+
+func (x *NodeConnection) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *NodeConnection) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
 // NodeTier is what a node reports about the object store for cold data.
 type NodeTier struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2127,7 +2277,7 @@ type NodeTier struct {
 
 func (x *NodeTier) Reset() {
 	*x = NodeTier{}
-	mi := &file_admin_proto_msgTypes[28]
+	mi := &file_admin_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2139,7 +2289,7 @@ func (x *NodeTier) String() string {
 func (*NodeTier) ProtoMessage() {}
 
 func (x *NodeTier) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[28]
+	mi := &file_admin_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2152,7 +2302,7 @@ func (x *NodeTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeTier.ProtoReflect.Descriptor instead.
 func (*NodeTier) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{28}
+	return file_admin_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *NodeTier) GetUrl() string {
@@ -2277,7 +2427,7 @@ type TierRequest struct {
 
 func (x *TierRequest) Reset() {
 	*x = TierRequest{}
-	mi := &file_admin_proto_msgTypes[29]
+	mi := &file_admin_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2289,7 +2439,7 @@ func (x *TierRequest) String() string {
 func (*TierRequest) ProtoMessage() {}
 
 func (x *TierRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[29]
+	mi := &file_admin_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2302,7 +2452,7 @@ func (x *TierRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierRequest.ProtoReflect.Descriptor instead.
 func (*TierRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{29}
+	return file_admin_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TierRequest) GetVolume() string {
@@ -2361,7 +2511,7 @@ type TierResponse struct {
 
 func (x *TierResponse) Reset() {
 	*x = TierResponse{}
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2373,7 +2523,7 @@ func (x *TierResponse) String() string {
 func (*TierResponse) ProtoMessage() {}
 
 func (x *TierResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2386,7 +2536,7 @@ func (x *TierResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierResponse.ProtoReflect.Descriptor instead.
 func (*TierResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{30}
+	return file_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TierResponse) GetVolumes() []*Volume {
@@ -2482,7 +2632,7 @@ type TierCheck struct {
 
 func (x *TierCheck) Reset() {
 	*x = TierCheck{}
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2494,7 +2644,7 @@ func (x *TierCheck) String() string {
 func (*TierCheck) ProtoMessage() {}
 
 func (x *TierCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2507,7 +2657,7 @@ func (x *TierCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierCheck.ProtoReflect.Descriptor instead.
 func (*TierCheck) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{31}
+	return file_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TierCheck) GetGroups() uint32 {
@@ -2606,7 +2756,7 @@ type TierRange struct {
 
 func (x *TierRange) Reset() {
 	*x = TierRange{}
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2618,7 +2768,7 @@ func (x *TierRange) String() string {
 func (*TierRange) ProtoMessage() {}
 
 func (x *TierRange) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2631,7 +2781,7 @@ func (x *TierRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TierRange.ProtoReflect.Descriptor instead.
 func (*TierRange) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{32}
+	return file_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TierRange) GetVolume() string {
@@ -2707,7 +2857,7 @@ type CacheStats struct {
 
 func (x *CacheStats) Reset() {
 	*x = CacheStats{}
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2719,7 +2869,7 @@ func (x *CacheStats) String() string {
 func (*CacheStats) ProtoMessage() {}
 
 func (x *CacheStats) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2732,7 +2882,7 @@ func (x *CacheStats) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheStats.ProtoReflect.Descriptor instead.
 func (*CacheStats) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{33}
+	return file_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *CacheStats) GetMemoryBytes() int64 {
@@ -2854,7 +3004,7 @@ type CacheVolume struct {
 
 func (x *CacheVolume) Reset() {
 	*x = CacheVolume{}
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2866,7 +3016,7 @@ func (x *CacheVolume) String() string {
 func (*CacheVolume) ProtoMessage() {}
 
 func (x *CacheVolume) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2879,7 +3029,7 @@ func (x *CacheVolume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheVolume.ProtoReflect.Descriptor instead.
 func (*CacheVolume) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{34}
+	return file_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CacheVolume) GetName() string {
@@ -2918,7 +3068,7 @@ type CacheRequest struct {
 
 func (x *CacheRequest) Reset() {
 	*x = CacheRequest{}
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2930,7 +3080,7 @@ func (x *CacheRequest) String() string {
 func (*CacheRequest) ProtoMessage() {}
 
 func (x *CacheRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2943,7 +3093,7 @@ func (x *CacheRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheRequest.ProtoReflect.Descriptor instead.
 func (*CacheRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{35}
+	return file_admin_proto_rawDescGZIP(), []int{36}
 }
 
 type CacheResponse struct {
@@ -2957,7 +3107,7 @@ type CacheResponse struct {
 
 func (x *CacheResponse) Reset() {
 	*x = CacheResponse{}
-	mi := &file_admin_proto_msgTypes[36]
+	mi := &file_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2969,7 +3119,7 @@ func (x *CacheResponse) String() string {
 func (*CacheResponse) ProtoMessage() {}
 
 func (x *CacheResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[36]
+	mi := &file_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2982,7 +3132,7 @@ func (x *CacheResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CacheResponse.ProtoReflect.Descriptor instead.
 func (*CacheResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{36}
+	return file_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CacheResponse) GetGateway() string {
@@ -3016,7 +3166,7 @@ type DropCacheRequest struct {
 
 func (x *DropCacheRequest) Reset() {
 	*x = DropCacheRequest{}
-	mi := &file_admin_proto_msgTypes[37]
+	mi := &file_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3028,7 +3178,7 @@ func (x *DropCacheRequest) String() string {
 func (*DropCacheRequest) ProtoMessage() {}
 
 func (x *DropCacheRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[37]
+	mi := &file_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3041,7 +3191,7 @@ func (x *DropCacheRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropCacheRequest.ProtoReflect.Descriptor instead.
 func (*DropCacheRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{37}
+	return file_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DropCacheRequest) GetVolume() string {
@@ -3061,7 +3211,7 @@ type DropCacheResponse struct {
 
 func (x *DropCacheResponse) Reset() {
 	*x = DropCacheResponse{}
-	mi := &file_admin_proto_msgTypes[38]
+	mi := &file_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3073,7 +3223,7 @@ func (x *DropCacheResponse) String() string {
 func (*DropCacheResponse) ProtoMessage() {}
 
 func (x *DropCacheResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[38]
+	mi := &file_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3086,7 +3236,7 @@ func (x *DropCacheResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropCacheResponse.ProtoReflect.Descriptor instead.
 func (*DropCacheResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{38}
+	return file_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DropCacheResponse) GetVolumes() uint32 {
@@ -3109,7 +3259,7 @@ type WarmCacheRequest struct {
 
 func (x *WarmCacheRequest) Reset() {
 	*x = WarmCacheRequest{}
-	mi := &file_admin_proto_msgTypes[39]
+	mi := &file_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3121,7 +3271,7 @@ func (x *WarmCacheRequest) String() string {
 func (*WarmCacheRequest) ProtoMessage() {}
 
 func (x *WarmCacheRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[39]
+	mi := &file_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3134,7 +3284,7 @@ func (x *WarmCacheRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmCacheRequest.ProtoReflect.Descriptor instead.
 func (*WarmCacheRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{39}
+	return file_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *WarmCacheRequest) GetVolume() string {
@@ -3175,7 +3325,7 @@ type WarmCacheResponse struct {
 
 func (x *WarmCacheResponse) Reset() {
 	*x = WarmCacheResponse{}
-	mi := &file_admin_proto_msgTypes[40]
+	mi := &file_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3187,7 +3337,7 @@ func (x *WarmCacheResponse) String() string {
 func (*WarmCacheResponse) ProtoMessage() {}
 
 func (x *WarmCacheResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[40]
+	mi := &file_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3200,7 +3350,7 @@ func (x *WarmCacheResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WarmCacheResponse.ProtoReflect.Descriptor instead.
 func (*WarmCacheResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{40}
+	return file_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *WarmCacheResponse) GetWarmedBytes() int64 {
@@ -3260,7 +3410,7 @@ type Repair struct {
 	LeftSeconds uint32 `protobuf:"varint,12,opt,name=left_seconds,json=leftSeconds,proto3" json:"left_seconds,omitempty"`
 	// The group gets more replicas than before.
 	Added bool `protobuf:"varint,13,opt,name=added,proto3" json:"added,omitempty"`
-	// Why there is a new copy: lost, drain, balance, added, behind (docs/reference/repair.md).
+	// Why there is a new copy: lost, drain, zone, balance, added, behind (docs/reference/repair.md).
 	Reason        string `protobuf:"bytes,14,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3268,7 +3418,7 @@ type Repair struct {
 
 func (x *Repair) Reset() {
 	*x = Repair{}
-	mi := &file_admin_proto_msgTypes[41]
+	mi := &file_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3280,7 +3430,7 @@ func (x *Repair) String() string {
 func (*Repair) ProtoMessage() {}
 
 func (x *Repair) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[41]
+	mi := &file_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3293,7 +3443,7 @@ func (x *Repair) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repair.ProtoReflect.Descriptor instead.
 func (*Repair) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{41}
+	return file_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Repair) GetGroup() uint64 {
@@ -3402,7 +3552,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_admin_proto_msgTypes[42]
+	mi := &file_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3414,7 +3564,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[42]
+	mi := &file_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3427,7 +3577,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{42}
+	return file_admin_proto_rawDescGZIP(), []int{43}
 }
 
 type ListNodesResponse struct {
@@ -3439,7 +3589,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_admin_proto_msgTypes[43]
+	mi := &file_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3451,7 +3601,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[43]
+	mi := &file_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3464,7 +3614,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{43}
+	return file_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3482,7 +3632,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_admin_proto_msgTypes[44]
+	mi := &file_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3494,7 +3644,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[44]
+	mi := &file_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3507,7 +3657,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{44}
+	return file_admin_proto_rawDescGZIP(), []int{45}
 }
 
 type StatusResponse struct {
@@ -3544,14 +3694,16 @@ type StatusResponse struct {
 	DegradedGroupIds []uint64 `protobuf:"varint,35,rep,packed,name=degraded_group_ids,json=degradedGroupIds,proto3" json:"degraded_group_ids,omitempty"`
 	StuckGroupIds    []uint64 `protobuf:"varint,36,rep,packed,name=stuck_group_ids,json=stuckGroupIds,proto3" json:"stuck_group_ids,omitempty"`
 	// The shared file systems whose servers have reported.
-	FileSystems   []*FileSystem `protobuf:"bytes,60,rep,name=file_systems,json=fileSystems,proto3" json:"file_systems,omitempty"`
+	FileSystems []*FileSystem `protobuf:"bytes,60,rep,name=file_systems,json=fileSystems,proto3" json:"file_systems,omitempty"`
+	// Empty for a single `firn up`, and if no voter answers.
+	EtcdMembers   []*EtcdMember `protobuf:"bytes,80,rep,name=etcd_members,json=etcdMembers,proto3" json:"etcd_members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_admin_proto_msgTypes[45]
+	mi := &file_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3563,7 +3715,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[45]
+	mi := &file_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3576,7 +3728,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{45}
+	return file_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -3726,6 +3878,92 @@ func (x *StatusResponse) GetFileSystems() []*FileSystem {
 	return nil
 }
 
+func (x *StatusResponse) GetEtcdMembers() []*EtcdMember {
+	if x != nil {
+		return x.EtcdMembers
+	}
+	return nil
+}
+
+// EtcdMember is a member of etcd, as the answering gateway sees it.
+type EtcdMember struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Addr  string                 `protobuf:"bytes,2,opt,name=addr,proto3" json:"addr,omitempty"`
+	// A learner has a copy of the data, but no vote.
+	Learner bool `protobuf:"varint,3,opt,name=learner,proto3" json:"learner,omitempty"`
+	Leader  bool `protobuf:"varint,4,opt,name=leader,proto3" json:"leader,omitempty"`
+	// up, down, "no leader", or unknown if the member is not among the gateway's endpoints.
+	State         string `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EtcdMember) Reset() {
+	*x = EtcdMember{}
+	mi := &file_admin_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EtcdMember) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EtcdMember) ProtoMessage() {}
+
+func (x *EtcdMember) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EtcdMember.ProtoReflect.Descriptor instead.
+func (*EtcdMember) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *EtcdMember) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *EtcdMember) GetAddr() string {
+	if x != nil {
+		return x.Addr
+	}
+	return ""
+}
+
+func (x *EtcdMember) GetLearner() bool {
+	if x != nil {
+		return x.Learner
+	}
+	return false
+}
+
+func (x *EtcdMember) GetLeader() bool {
+	if x != nil {
+		return x.Leader
+	}
+	return false
+}
+
+func (x *EtcdMember) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
 // FileSystem is a shared file system, as its servers have described it.
 type FileSystem struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -3740,7 +3978,7 @@ type FileSystem struct {
 
 func (x *FileSystem) Reset() {
 	*x = FileSystem{}
-	mi := &file_admin_proto_msgTypes[46]
+	mi := &file_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3752,7 +3990,7 @@ func (x *FileSystem) String() string {
 func (*FileSystem) ProtoMessage() {}
 
 func (x *FileSystem) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[46]
+	mi := &file_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3765,7 +4003,7 @@ func (x *FileSystem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileSystem.ProtoReflect.Descriptor instead.
 func (*FileSystem) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{46}
+	return file_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *FileSystem) GetName() string {
@@ -3818,7 +4056,7 @@ type FileServer struct {
 
 func (x *FileServer) Reset() {
 	*x = FileServer{}
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3830,7 +4068,7 @@ func (x *FileServer) String() string {
 func (*FileServer) ProtoMessage() {}
 
 func (x *FileServer) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3843,7 +4081,7 @@ func (x *FileServer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FileServer.ProtoReflect.Descriptor instead.
 func (*FileServer) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{47}
+	return file_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FileServer) GetAddr() string {
@@ -3938,7 +4176,7 @@ type Backlog struct {
 
 func (x *Backlog) Reset() {
 	*x = Backlog{}
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3950,7 +4188,7 @@ func (x *Backlog) String() string {
 func (*Backlog) ProtoMessage() {}
 
 func (x *Backlog) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3963,7 +4201,7 @@ func (x *Backlog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backlog.ProtoReflect.Descriptor instead.
 func (*Backlog) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{48}
+	return file_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Backlog) GetReplicas() uint32 {
@@ -4000,7 +4238,7 @@ type Gateway struct {
 
 func (x *Gateway) Reset() {
 	*x = Gateway{}
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4012,7 +4250,7 @@ func (x *Gateway) String() string {
 func (*Gateway) ProtoMessage() {}
 
 func (x *Gateway) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4025,7 +4263,7 @@ func (x *Gateway) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Gateway.ProtoReflect.Descriptor instead.
 func (*Gateway) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{49}
+	return file_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Gateway) GetId() string {
@@ -4072,7 +4310,7 @@ type Problem struct {
 
 func (x *Problem) Reset() {
 	*x = Problem{}
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4084,7 +4322,7 @@ func (x *Problem) String() string {
 func (*Problem) ProtoMessage() {}
 
 func (x *Problem) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4097,7 +4335,7 @@ func (x *Problem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Problem.ProtoReflect.Descriptor instead.
 func (*Problem) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{50}
+	return file_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Problem) GetSeverity() string {
@@ -4138,7 +4376,7 @@ type HealthRequest struct {
 
 func (x *HealthRequest) Reset() {
 	*x = HealthRequest{}
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4150,7 +4388,7 @@ func (x *HealthRequest) String() string {
 func (*HealthRequest) ProtoMessage() {}
 
 func (x *HealthRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4163,7 +4401,7 @@ func (x *HealthRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthRequest.ProtoReflect.Descriptor instead.
 func (*HealthRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{51}
+	return file_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *HealthRequest) GetOwnClients() bool {
@@ -4179,15 +4417,19 @@ type HealthResponse struct {
 	Problems []*Problem             `protobuf:"bytes,2,rep,name=problems,proto3" json:"problems,omitempty"`
 	// The version of the answering gateway, and its clock in milliseconds since 1970. Older builds
 	// leave them out.
-	Version       string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
-	ClockMs       int64  `protobuf:"varint,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
+	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	ClockMs int64  `protobuf:"varint,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
+	// As in StatusResponse.
+	EtcdMembers []*EtcdMember `protobuf:"bytes,5,rep,name=etcd_members,json=etcdMembers,proto3" json:"etcd_members,omitempty"`
+	// How to close a cluster that is open. That is no problem, since it may be meant.
+	Advice        []string `protobuf:"bytes,6,rep,name=advice,proto3" json:"advice,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HealthResponse) Reset() {
 	*x = HealthResponse{}
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4199,7 +4441,7 @@ func (x *HealthResponse) String() string {
 func (*HealthResponse) ProtoMessage() {}
 
 func (x *HealthResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4212,7 +4454,7 @@ func (x *HealthResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthResponse.ProtoReflect.Descriptor instead.
 func (*HealthResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{52}
+	return file_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *HealthResponse) GetHealthy() bool {
@@ -4243,6 +4485,20 @@ func (x *HealthResponse) GetClockMs() int64 {
 	return 0
 }
 
+func (x *HealthResponse) GetEtcdMembers() []*EtcdMember {
+	if x != nil {
+		return x.EtcdMembers
+	}
+	return nil
+}
+
+func (x *HealthResponse) GetAdvice() []string {
+	if x != nil {
+		return x.Advice
+	}
+	return nil
+}
+
 type ActivityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Return only what clients do at this gateway. Other gateways ask for that.
@@ -4256,7 +4512,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4268,7 +4524,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4281,7 +4537,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{53}
+	return file_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ActivityRequest) GetOwn() bool {
@@ -4310,7 +4566,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4322,7 +4578,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4335,7 +4591,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{54}
+	return file_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ActivityResponse) GetGateways() []*GatewayActivity {
@@ -4369,7 +4625,7 @@ type GatewayActivity struct {
 
 func (x *GatewayActivity) Reset() {
 	*x = GatewayActivity{}
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4381,7 +4637,7 @@ func (x *GatewayActivity) String() string {
 func (*GatewayActivity) ProtoMessage() {}
 
 func (x *GatewayActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4394,7 +4650,7 @@ func (x *GatewayActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayActivity.ProtoReflect.Descriptor instead.
 func (*GatewayActivity) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{55}
+	return file_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GatewayActivity) GetGateway() string {
@@ -4444,7 +4700,7 @@ type VolumeActivity struct {
 
 func (x *VolumeActivity) Reset() {
 	*x = VolumeActivity{}
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4456,7 +4712,7 @@ func (x *VolumeActivity) String() string {
 func (*VolumeActivity) ProtoMessage() {}
 
 func (x *VolumeActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4469,7 +4725,7 @@ func (x *VolumeActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumeActivity.ProtoReflect.Descriptor instead.
 func (*VolumeActivity) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{56}
+	return file_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *VolumeActivity) GetName() string {
@@ -4518,13 +4774,17 @@ type Activity struct {
 	ReadP99Nanoseconds  int64 `protobuf:"varint,10,opt,name=read_p99_nanoseconds,json=readP99Nanoseconds,proto3" json:"read_p99_nanoseconds,omitempty"`
 	WriteP50Nanoseconds int64 `protobuf:"varint,11,opt,name=write_p50_nanoseconds,json=writeP50Nanoseconds,proto3" json:"write_p50_nanoseconds,omitempty"`
 	WriteP99Nanoseconds int64 `protobuf:"varint,12,opt,name=write_p99_nanoseconds,json=writeP99Nanoseconds,proto3" json:"write_p99_nanoseconds,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// For how long requests were held back by the volume's limits, and by busy disks. The times of
+	// several volumes add up.
+	HeldByLimitNanoseconds uint64 `protobuf:"varint,60,opt,name=held_by_limit_nanoseconds,json=heldByLimitNanoseconds,proto3" json:"held_by_limit_nanoseconds,omitempty"`
+	HeldByDisksNanoseconds uint64 `protobuf:"varint,61,opt,name=held_by_disks_nanoseconds,json=heldByDisksNanoseconds,proto3" json:"held_by_disks_nanoseconds,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *Activity) Reset() {
 	*x = Activity{}
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4536,7 +4796,7 @@ func (x *Activity) String() string {
 func (*Activity) ProtoMessage() {}
 
 func (x *Activity) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4549,7 +4809,7 @@ func (x *Activity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activity.ProtoReflect.Descriptor instead.
 func (*Activity) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{57}
+	return file_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Activity) GetEndMilliseconds() int64 {
@@ -4636,13 +4896,107 @@ func (x *Activity) GetWriteP99Nanoseconds() int64 {
 	return 0
 }
 
+func (x *Activity) GetHeldByLimitNanoseconds() uint64 {
+	if x != nil {
+		return x.HeldByLimitNanoseconds
+	}
+	return 0
+}
+
+func (x *Activity) GetHeldByDisksNanoseconds() uint64 {
+	if x != nil {
+		return x.HeldByDisksNanoseconds
+	}
+	return 0
+}
+
+type ListGatewaysRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListGatewaysRequest) Reset() {
+	*x = ListGatewaysRequest{}
+	mi := &file_admin_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListGatewaysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListGatewaysRequest) ProtoMessage() {}
+
+func (x *ListGatewaysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListGatewaysRequest.ProtoReflect.Descriptor instead.
+func (*ListGatewaysRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{60}
+}
+
+type ListGatewaysResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Gateways      []*Gateway             `protobuf:"bytes,1,rep,name=gateways,proto3" json:"gateways,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListGatewaysResponse) Reset() {
+	*x = ListGatewaysResponse{}
+	mi := &file_admin_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListGatewaysResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListGatewaysResponse) ProtoMessage() {}
+
+func (x *ListGatewaysResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListGatewaysResponse.ProtoReflect.Descriptor instead.
+func (*ListGatewaysResponse) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *ListGatewaysResponse) GetGateways() []*Gateway {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
+}
+
 var File_admin_proto protoreflect.FileDescriptor
 
 const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\rfirn.admin.v1\"\x1f\n" +
 	"\tErrorKind\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\rR\x04kind\"\xa5\b\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\"\xed\b\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -4669,7 +5023,10 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"cold_bytes\x18\x10 \x01(\x03H\x01R\tcoldBytes\x88\x01\x01\x12\x1f\n" +
 	"\vquota_bytes\x18\x11 \x01(\x03R\n" +
-	"quotaBytes\x12,\n" +
+	"quotaBytes\x12\x1d\n" +
+	"\n" +
+	"iops_limit\x18< \x01(\x03R\tiopsLimit\x12'\n" +
+	"\x0fbandwidth_limit\x18= \x01(\x03R\x0ebandwidthLimit\x12,\n" +
 	"\x12tier_after_seconds\x18\x12 \x01(\x03R\x10tierAfterSeconds\x12\"\n" +
 	"\n" +
 	"due_chunks\x18\x13 \x01(\x04H\x02R\tdueChunks\x88\x01\x01\x12\x1a\n" +
@@ -4699,7 +5056,7 @@ const file_admin_proto_rawDesc = "" +
 	"\arunning\x18\x04 \x01(\bR\arunning\x12\x16\n" +
 	"\x06failed\x18\x05 \x01(\x03R\x06failed\x12\x14\n" +
 	"\x05error\x18\x06 \x01(\tR\x05error\x12\x12\n" +
-	"\x04lost\x18\a \x01(\tR\x04lost\"\xa1\x02\n" +
+	"\x04lost\x18\a \x01(\tR\x04lost\"\xe9\x02\n" +
 	"\x13CreateVolumeRequest\x12\x1e\n" +
 	"\n" +
 	"unfinished\x18G \x01(\bR\n" +
@@ -4711,7 +5068,10 @@ const file_admin_proto_rawDesc = "" +
 	"block_size\x18\x03 \x01(\rR\tblockSize\x12\x1a\n" +
 	"\breplicas\x18\x04 \x01(\rR\breplicas\x12\x1f\n" +
 	"\vquota_bytes\x18\x05 \x01(\x03R\n" +
-	"quotaBytes\x12,\n" +
+	"quotaBytes\x12\x1d\n" +
+	"\n" +
+	"iops_limit\x18< \x01(\x03R\tiopsLimit\x12'\n" +
+	"\x0fbandwidth_limit\x18= \x01(\x03R\x0ebandwidthLimit\x12,\n" +
 	"\x12tier_after_seconds\x18\x06 \x01(\x03R\x10tierAfterSeconds\x12-\n" +
 	"\x06origin\x18\x14 \x01(\v2\x15.firn.admin.v1.OriginR\x06origin\"=\n" +
 	"\x06Origin\x12\x1b\n" +
@@ -4725,17 +5085,23 @@ const file_admin_proto_rawDesc = "" +
 	"\avolumes\x18\x01 \x03(\v2\x15.firn.admin.v1.VolumeR\avolumes\x12&\n" +
 	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"'\n" +
 	"\x11ShowVolumeRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x84\x02\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x95\x03\n" +
 	"\x10SetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\tread_only\x18\x02 \x01(\bH\x00R\breadOnly\x88\x01\x01\x12$\n" +
 	"\vquota_bytes\x18\x03 \x01(\x03H\x01R\n" +
-	"quotaBytes\x88\x01\x01\x121\n" +
-	"\x12tier_after_seconds\x18\x04 \x01(\x03H\x02R\x10tierAfterSeconds\x88\x01\x01\x12\x1f\n" +
-	"\breplicas\x18\x05 \x01(\rH\x03R\breplicas\x88\x01\x01B\f\n" +
+	"quotaBytes\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"iops_limit\x18< \x01(\x03H\x02R\tiopsLimit\x88\x01\x01\x12,\n" +
+	"\x0fbandwidth_limit\x18= \x01(\x03H\x03R\x0ebandwidthLimit\x88\x01\x01\x121\n" +
+	"\x12tier_after_seconds\x18\x04 \x01(\x03H\x04R\x10tierAfterSeconds\x88\x01\x01\x12\x1f\n" +
+	"\breplicas\x18\x05 \x01(\rH\x05R\breplicas\x88\x01\x01\x12\x1a\n" +
+	"\bschedule\x18\x06 \x01(\tR\bscheduleB\f\n" +
 	"\n" +
 	"_read_onlyB\x0e\n" +
-	"\f_quota_bytesB\x15\n" +
+	"\f_quota_bytesB\r\n" +
+	"\v_iops_limitB\x12\n" +
+	"\x10_bandwidth_limitB\x15\n" +
 	"\x13_tier_after_secondsB\v\n" +
 	"\t_replicas\"\x93\x02\n" +
 	"\n" +
@@ -4795,7 +5161,7 @@ const file_admin_proto_rawDesc = "" +
 	"\tlog_bytes\x18\t \x01(\x03R\blogBytes\x12#\n" +
 	"\rcorrupt_reads\x18\n" +
 	" \x01(\x04R\fcorruptReads\x12\x1a\n" +
-	"\bdraining\x18\v \x01(\bR\bdraining\"\xcb\x03\n" +
+	"\bdraining\x18\v \x01(\bR\bdraining\"\xa6\x04\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x12\n" +
@@ -4810,8 +5176,10 @@ const file_admin_proto_rawDesc = "" +
 	" \x01(\rR\rgivenReplicas\x12)\n" +
 	"\x10missing_replicas\x18\v \x01(\rR\x0fmissingReplicas\x12\x1a\n" +
 	"\banswered\x18\f \x01(\bR\banswered\x12+\n" +
-	"\x04tier\x18\r \x01(\v2\x17.firn.admin.v1.NodeTierR\x04tier\x12\x1a\n" +
-	"\bdraining\x18\x0e \x01(\bR\bdraining\"c\n" +
+	"\x04tier\x18\r \x01(\v2\x17.firn.admin.v1.NodeTierR\x04tier\x12?\n" +
+	"\vconnections\x18Z \x03(\v2\x1d.firn.admin.v1.NodeConnectionR\vconnections\x12\x1a\n" +
+	"\bdraining\x18\x0e \x01(\bR\bdraining\x12\x18\n" +
+	"\aleaders\x18\x14 \x01(\rR\aleaders\"c\n" +
 	"\fDrainRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\rR\x04node\x12\x12\n" +
 	"\x04disk\x18\x02 \x01(\tR\x04disk\x12\x12\n" +
@@ -4827,7 +5195,12 @@ const file_admin_proto_rawDesc = "" +
 	"\x11RemoveDiskRequest\x12\x12\n" +
 	"\x04disk\x18\x01 \x01(\tR\x04disk\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x14\n" +
-	"\x12RemoveDiskResponse\"\xee\x03\n" +
+	"\x12RemoveDiskResponse\"p\n" +
+	"\x0eNodeConnection\x12\x12\n" +
+	"\x04peer\x18\x01 \x01(\tR\x04peer\x12\x1c\n" +
+	"\ttransport\x18\x02 \x01(\tR\ttransport\x12\x16\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x14\n" +
+	"\x05count\x18\x04 \x01(\rR\x05count\"\xee\x03\n" +
 	"\bNodeTier\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\tR\x05store\x12\x18\n" +
@@ -4953,7 +5326,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x10ListNodesRequest\">\n" +
 	"\x11ListNodesResponse\x12)\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x13.firn.admin.v1.NodeR\x05nodes\"\x0f\n" +
-	"\rStatusRequest\"\xf6\x06\n" +
+	"\rStatusRequest\"\xb4\a\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x18\n" +
@@ -4979,9 +5352,17 @@ const file_admin_proto_rawDesc = "" +
 	"\abacklog\x18\x14 \x01(\v2\x16.firn.admin.v1.BacklogR\abacklog\x12,\n" +
 	"\x12degraded_group_ids\x18# \x03(\x04R\x10degradedGroupIds\x12&\n" +
 	"\x0fstuck_group_ids\x18$ \x03(\x04R\rstuckGroupIds\x12<\n" +
-	"\ffile_systems\x18< \x03(\v2\x19.firn.admin.v1.FileSystemR\vfileSystemsB\x0e\n" +
+	"\ffile_systems\x18< \x03(\v2\x19.firn.admin.v1.FileSystemR\vfileSystems\x12<\n" +
+	"\fetcd_members\x18P \x03(\v2\x19.firn.admin.v1.EtcdMemberR\vetcdMembersB\x0e\n" +
 	"\f_trash_bytesB\r\n" +
-	"\v_cold_bytes\"\x8a\x01\n" +
+	"\v_cold_bytes\"|\n" +
+	"\n" +
+	"EtcdMember\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x18\n" +
+	"\alearner\x18\x03 \x01(\bR\alearner\x12\x16\n" +
+	"\x06leader\x18\x04 \x01(\bR\x06leader\x12\x14\n" +
+	"\x05state\x18\x05 \x01(\tR\x05state\"\x8a\x01\n" +
 	"\n" +
 	"FileSystem\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -5022,12 +5403,14 @@ const file_admin_proto_rawDesc = "" +
 	"\x04code\x18\x04 \x01(\tR\x04code\"0\n" +
 	"\rHealthRequest\x12\x1f\n" +
 	"\vown_clients\x18\x01 \x01(\bR\n" +
-	"ownClients\"\x93\x01\n" +
+	"ownClients\"\xe9\x01\n" +
 	"\x0eHealthResponse\x12\x18\n" +
 	"\ahealthy\x18\x01 \x01(\bR\ahealthy\x122\n" +
 	"\bproblems\x18\x02 \x03(\v2\x16.firn.admin.v1.ProblemR\bproblems\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12\x19\n" +
-	"\bclock_ms\x18\x04 \x01(\x03R\aclockMs\"N\n" +
+	"\bclock_ms\x18\x04 \x01(\x03R\aclockMs\x12<\n" +
+	"\fetcd_members\x18\x05 \x03(\v2\x19.firn.admin.v1.EtcdMemberR\vetcdMembers\x12\x16\n" +
+	"\x06advice\x18\x06 \x03(\tR\x06advice\"N\n" +
 	"\x0fActivityRequest\x12\x10\n" +
 	"\x03own\x18\x01 \x01(\bR\x03own\x12\x1d\n" +
 	"\ahistory\x18\x02 \x01(\tH\x00R\ahistory\x88\x01\x01B\n" +
@@ -5046,7 +5429,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
 	"\aclients\x18\x03 \x01(\rR\aclients\x123\n" +
-	"\bactivity\x18\x04 \x01(\v2\x17.firn.admin.v1.ActivityR\bactivity\"\xe4\x03\n" +
+	"\bactivity\x18\x04 \x01(\v2\x17.firn.admin.v1.ActivityR\bactivity\"\xda\x04\n" +
 	"\bActivity\x12)\n" +
 	"\x10end_milliseconds\x18\x01 \x01(\x03R\x0fendMilliseconds\x12/\n" +
 	"\x13length_milliseconds\x18\x02 \x01(\x03R\x12lengthMilliseconds\x12\x14\n" +
@@ -5061,7 +5444,12 @@ const file_admin_proto_rawDesc = "" +
 	"\x14read_p99_nanoseconds\x18\n" +
 	" \x01(\x03R\x12readP99Nanoseconds\x122\n" +
 	"\x15write_p50_nanoseconds\x18\v \x01(\x03R\x13writeP50Nanoseconds\x122\n" +
-	"\x15write_p99_nanoseconds\x18\f \x01(\x03R\x13writeP99Nanoseconds2\x96\x0f\n" +
+	"\x15write_p99_nanoseconds\x18\f \x01(\x03R\x13writeP99Nanoseconds\x129\n" +
+	"\x19held_by_limit_nanoseconds\x18< \x01(\x04R\x16heldByLimitNanoseconds\x129\n" +
+	"\x19held_by_disks_nanoseconds\x18= \x01(\x04R\x16heldByDisksNanoseconds\"\x15\n" +
+	"\x13ListGatewaysRequest\"J\n" +
+	"\x14ListGatewaysResponse\x122\n" +
+	"\bgateways\x18\x01 \x03(\v2\x16.firn.admin.v1.GatewayR\bgateways2\xf4\x0f\n" +
 	"\x05Admin\x12I\n" +
 	"\fCreateVolume\x12\".firn.admin.v1.CreateVolumeRequest\x1a\x15.firn.admin.v1.Volume\x12Y\n" +
 	"\vListVolumes\x12!.firn.admin.v1.ListVolumesRequest\x1a\".firn.admin.v1.ListVolumesResponse\"\x03\x90\x02\x01\x12J\n" +
@@ -5084,7 +5472,8 @@ const file_admin_proto_rawDesc = "" +
 	"RemoveNode\x12 .firn.admin.v1.RemoveNodeRequest\x1a!.firn.admin.v1.RemoveNodeResponse\x12Q\n" +
 	"\n" +
 	"RemoveDisk\x12 .firn.admin.v1.RemoveDiskRequest\x1a!.firn.admin.v1.RemoveDiskResponse\x12J\n" +
-	"\x06Status\x12\x1c.firn.admin.v1.StatusRequest\x1a\x1d.firn.admin.v1.StatusResponse\"\x03\x90\x02\x01\x12J\n" +
+	"\x06Status\x12\x1c.firn.admin.v1.StatusRequest\x1a\x1d.firn.admin.v1.StatusResponse\"\x03\x90\x02\x01\x12\\\n" +
+	"\fListGateways\x12\".firn.admin.v1.ListGatewaysRequest\x1a#.firn.admin.v1.ListGatewaysResponse\"\x03\x90\x02\x01\x12J\n" +
 	"\x06Health\x12\x1c.firn.admin.v1.HealthRequest\x1a\x1d.firn.admin.v1.HealthResponse\"\x03\x90\x02\x01\x12P\n" +
 	"\bActivity\x12\x1e.firn.admin.v1.ActivityRequest\x1a\x1f.firn.admin.v1.ActivityResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\x04Tier\x12\x1a.firn.admin.v1.TierRequest\x1a\x1b.firn.admin.v1.TierResponse\x12A\n" +
@@ -5106,7 +5495,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_admin_proto_goTypes = []any{
 	(*ErrorKind)(nil),            // 0: firn.admin.v1.ErrorKind
 	(*Volume)(nil),               // 1: firn.admin.v1.Volume
@@ -5136,36 +5525,40 @@ var file_admin_proto_goTypes = []any{
 	(*RemoveNodeResponse)(nil),   // 25: firn.admin.v1.RemoveNodeResponse
 	(*RemoveDiskRequest)(nil),    // 26: firn.admin.v1.RemoveDiskRequest
 	(*RemoveDiskResponse)(nil),   // 27: firn.admin.v1.RemoveDiskResponse
-	(*NodeTier)(nil),             // 28: firn.admin.v1.NodeTier
-	(*TierRequest)(nil),          // 29: firn.admin.v1.TierRequest
-	(*TierResponse)(nil),         // 30: firn.admin.v1.TierResponse
-	(*TierCheck)(nil),            // 31: firn.admin.v1.TierCheck
-	(*TierRange)(nil),            // 32: firn.admin.v1.TierRange
-	(*CacheStats)(nil),           // 33: firn.admin.v1.CacheStats
-	(*CacheVolume)(nil),          // 34: firn.admin.v1.CacheVolume
-	(*CacheRequest)(nil),         // 35: firn.admin.v1.CacheRequest
-	(*CacheResponse)(nil),        // 36: firn.admin.v1.CacheResponse
-	(*DropCacheRequest)(nil),     // 37: firn.admin.v1.DropCacheRequest
-	(*DropCacheResponse)(nil),    // 38: firn.admin.v1.DropCacheResponse
-	(*WarmCacheRequest)(nil),     // 39: firn.admin.v1.WarmCacheRequest
-	(*WarmCacheResponse)(nil),    // 40: firn.admin.v1.WarmCacheResponse
-	(*Repair)(nil),               // 41: firn.admin.v1.Repair
-	(*ListNodesRequest)(nil),     // 42: firn.admin.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),    // 43: firn.admin.v1.ListNodesResponse
-	(*StatusRequest)(nil),        // 44: firn.admin.v1.StatusRequest
-	(*StatusResponse)(nil),       // 45: firn.admin.v1.StatusResponse
-	(*FileSystem)(nil),           // 46: firn.admin.v1.FileSystem
-	(*FileServer)(nil),           // 47: firn.admin.v1.FileServer
-	(*Backlog)(nil),              // 48: firn.admin.v1.Backlog
-	(*Gateway)(nil),              // 49: firn.admin.v1.Gateway
-	(*Problem)(nil),              // 50: firn.admin.v1.Problem
-	(*HealthRequest)(nil),        // 51: firn.admin.v1.HealthRequest
-	(*HealthResponse)(nil),       // 52: firn.admin.v1.HealthResponse
-	(*ActivityRequest)(nil),      // 53: firn.admin.v1.ActivityRequest
-	(*ActivityResponse)(nil),     // 54: firn.admin.v1.ActivityResponse
-	(*GatewayActivity)(nil),      // 55: firn.admin.v1.GatewayActivity
-	(*VolumeActivity)(nil),       // 56: firn.admin.v1.VolumeActivity
-	(*Activity)(nil),             // 57: firn.admin.v1.Activity
+	(*NodeConnection)(nil),       // 28: firn.admin.v1.NodeConnection
+	(*NodeTier)(nil),             // 29: firn.admin.v1.NodeTier
+	(*TierRequest)(nil),          // 30: firn.admin.v1.TierRequest
+	(*TierResponse)(nil),         // 31: firn.admin.v1.TierResponse
+	(*TierCheck)(nil),            // 32: firn.admin.v1.TierCheck
+	(*TierRange)(nil),            // 33: firn.admin.v1.TierRange
+	(*CacheStats)(nil),           // 34: firn.admin.v1.CacheStats
+	(*CacheVolume)(nil),          // 35: firn.admin.v1.CacheVolume
+	(*CacheRequest)(nil),         // 36: firn.admin.v1.CacheRequest
+	(*CacheResponse)(nil),        // 37: firn.admin.v1.CacheResponse
+	(*DropCacheRequest)(nil),     // 38: firn.admin.v1.DropCacheRequest
+	(*DropCacheResponse)(nil),    // 39: firn.admin.v1.DropCacheResponse
+	(*WarmCacheRequest)(nil),     // 40: firn.admin.v1.WarmCacheRequest
+	(*WarmCacheResponse)(nil),    // 41: firn.admin.v1.WarmCacheResponse
+	(*Repair)(nil),               // 42: firn.admin.v1.Repair
+	(*ListNodesRequest)(nil),     // 43: firn.admin.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),    // 44: firn.admin.v1.ListNodesResponse
+	(*StatusRequest)(nil),        // 45: firn.admin.v1.StatusRequest
+	(*StatusResponse)(nil),       // 46: firn.admin.v1.StatusResponse
+	(*EtcdMember)(nil),           // 47: firn.admin.v1.EtcdMember
+	(*FileSystem)(nil),           // 48: firn.admin.v1.FileSystem
+	(*FileServer)(nil),           // 49: firn.admin.v1.FileServer
+	(*Backlog)(nil),              // 50: firn.admin.v1.Backlog
+	(*Gateway)(nil),              // 51: firn.admin.v1.Gateway
+	(*Problem)(nil),              // 52: firn.admin.v1.Problem
+	(*HealthRequest)(nil),        // 53: firn.admin.v1.HealthRequest
+	(*HealthResponse)(nil),       // 54: firn.admin.v1.HealthResponse
+	(*ActivityRequest)(nil),      // 55: firn.admin.v1.ActivityRequest
+	(*ActivityResponse)(nil),     // 56: firn.admin.v1.ActivityResponse
+	(*GatewayActivity)(nil),      // 57: firn.admin.v1.GatewayActivity
+	(*VolumeActivity)(nil),       // 58: firn.admin.v1.VolumeActivity
+	(*Activity)(nil),             // 59: firn.admin.v1.Activity
+	(*ListGatewaysRequest)(nil),  // 60: firn.admin.v1.ListGatewaysRequest
+	(*ListGatewaysResponse)(nil), // 61: firn.admin.v1.ListGatewaysResponse
 }
 var file_admin_proto_depIdxs = []int32{
 	2,  // 0: firn.admin.v1.Volume.backups:type_name -> firn.admin.v1.VolumeBackup
@@ -5173,87 +5566,93 @@ var file_admin_proto_depIdxs = []int32{
 	1,  // 2: firn.admin.v1.ListVolumesResponse.volumes:type_name -> firn.admin.v1.Volume
 	1,  // 3: firn.admin.v1.VolumePlan.volume:type_name -> firn.admin.v1.Volume
 	20, // 4: firn.admin.v1.Node.disks:type_name -> firn.admin.v1.Disk
-	28, // 5: firn.admin.v1.Node.tier:type_name -> firn.admin.v1.NodeTier
-	1,  // 6: firn.admin.v1.TierResponse.volumes:type_name -> firn.admin.v1.Volume
-	21, // 7: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
-	50, // 8: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
-	31, // 9: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
-	1,  // 10: firn.admin.v1.TierResponse.parents:type_name -> firn.admin.v1.Volume
-	1,  // 11: firn.admin.v1.TierResponse.trash:type_name -> firn.admin.v1.Volume
-	32, // 12: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
-	33, // 13: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
-	34, // 14: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
-	21, // 15: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
-	21, // 16: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
-	1,  // 17: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
-	50, // 18: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
-	41, // 19: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
-	49, // 20: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
-	33, // 21: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
-	48, // 22: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
-	46, // 23: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
-	47, // 24: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
-	50, // 25: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
-	55, // 26: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
-	57, // 27: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
-	56, // 28: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
-	57, // 29: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
-	57, // 30: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
-	3,  // 31: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
-	5,  // 32: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
-	7,  // 33: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
-	8,  // 34: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
-	8,  // 35: firn.admin.v1.Admin.PlanVolume:input_type -> firn.admin.v1.SetVolumeRequest
-	10, // 36: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
-	11, // 37: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
-	12, // 38: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
-	14, // 39: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
-	18, // 40: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
-	16, // 41: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
-	17, // 42: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
-	42, // 43: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
-	22, // 44: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
-	24, // 45: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
-	26, // 46: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
-	44, // 47: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
-	51, // 48: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
-	53, // 49: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
-	29, // 50: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
-	29, // 51: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
-	29, // 52: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
-	35, // 53: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
-	37, // 54: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
-	39, // 55: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
-	1,  // 56: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
-	6,  // 57: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
-	1,  // 58: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
-	1,  // 59: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
-	9,  // 60: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
-	1,  // 61: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
-	1,  // 62: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
-	13, // 63: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
-	15, // 64: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
-	19, // 65: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
-	1,  // 66: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
-	1,  // 67: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
-	43, // 68: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
-	23, // 69: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
-	25, // 70: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
-	27, // 71: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
-	45, // 72: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
-	52, // 73: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
-	54, // 74: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
-	30, // 75: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
-	30, // 76: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
-	30, // 77: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
-	36, // 78: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
-	38, // 79: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
-	40, // 80: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
-	56, // [56:81] is the sub-list for method output_type
-	31, // [31:56] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	29, // 5: firn.admin.v1.Node.tier:type_name -> firn.admin.v1.NodeTier
+	28, // 6: firn.admin.v1.Node.connections:type_name -> firn.admin.v1.NodeConnection
+	1,  // 7: firn.admin.v1.TierResponse.volumes:type_name -> firn.admin.v1.Volume
+	21, // 8: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
+	52, // 9: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
+	32, // 10: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
+	1,  // 11: firn.admin.v1.TierResponse.parents:type_name -> firn.admin.v1.Volume
+	1,  // 12: firn.admin.v1.TierResponse.trash:type_name -> firn.admin.v1.Volume
+	33, // 13: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
+	34, // 14: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
+	35, // 15: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
+	21, // 16: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
+	21, // 17: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
+	1,  // 18: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
+	52, // 19: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
+	42, // 20: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
+	51, // 21: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
+	34, // 22: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
+	50, // 23: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
+	48, // 24: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
+	47, // 25: firn.admin.v1.StatusResponse.etcd_members:type_name -> firn.admin.v1.EtcdMember
+	49, // 26: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
+	52, // 27: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
+	47, // 28: firn.admin.v1.HealthResponse.etcd_members:type_name -> firn.admin.v1.EtcdMember
+	57, // 29: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
+	59, // 30: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
+	58, // 31: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
+	59, // 32: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
+	59, // 33: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
+	51, // 34: firn.admin.v1.ListGatewaysResponse.gateways:type_name -> firn.admin.v1.Gateway
+	3,  // 35: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
+	5,  // 36: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
+	7,  // 37: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
+	8,  // 38: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	8,  // 39: firn.admin.v1.Admin.PlanVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	10, // 40: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
+	11, // 41: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
+	12, // 42: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
+	14, // 43: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
+	18, // 44: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
+	16, // 45: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
+	17, // 46: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
+	43, // 47: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
+	22, // 48: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
+	24, // 49: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
+	26, // 50: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
+	45, // 51: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
+	60, // 52: firn.admin.v1.Admin.ListGateways:input_type -> firn.admin.v1.ListGatewaysRequest
+	53, // 53: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
+	55, // 54: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
+	30, // 55: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
+	30, // 56: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
+	30, // 57: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
+	36, // 58: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
+	38, // 59: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
+	40, // 60: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
+	1,  // 61: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
+	6,  // 62: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
+	1,  // 63: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
+	1,  // 64: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
+	9,  // 65: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
+	1,  // 66: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
+	1,  // 67: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
+	13, // 68: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
+	15, // 69: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
+	19, // 70: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
+	1,  // 71: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
+	1,  // 72: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
+	44, // 73: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
+	23, // 74: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
+	25, // 75: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
+	27, // 76: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
+	46, // 77: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
+	61, // 78: firn.admin.v1.Admin.ListGateways:output_type -> firn.admin.v1.ListGatewaysResponse
+	54, // 79: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
+	56, // 80: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
+	31, // 81: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
+	31, // 82: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
+	31, // 83: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
+	37, // 84: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
+	39, // 85: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
+	41, // 86: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
+	61, // [61:87] is the sub-list for method output_type
+	35, // [35:61] is the sub-list for method input_type
+	35, // [35:35] is the sub-list for extension type_name
+	35, // [35:35] is the sub-list for extension extendee
+	0,  // [0:35] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -5263,16 +5662,16 @@ func file_admin_proto_init() {
 	}
 	file_admin_proto_msgTypes[1].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[8].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[30].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[45].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[53].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[31].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[46].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[55].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   58,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -40,6 +40,7 @@ const (
 	Admin_RemoveNode_FullMethodName    = "/firn.admin.v1.Admin/RemoveNode"
 	Admin_RemoveDisk_FullMethodName    = "/firn.admin.v1.Admin/RemoveDisk"
 	Admin_Status_FullMethodName        = "/firn.admin.v1.Admin/Status"
+	Admin_ListGateways_FullMethodName  = "/firn.admin.v1.Admin/ListGateways"
 	Admin_Health_FullMethodName        = "/firn.admin.v1.Admin/Health"
 	Admin_Activity_FullMethodName      = "/firn.admin.v1.Admin/Activity"
 	Admin_Tier_FullMethodName          = "/firn.admin.v1.Admin/Tier"
@@ -93,6 +94,8 @@ type AdminClient interface {
 	// volumes lose data by that.
 	RemoveDisk(ctx context.Context, in *RemoveDiskRequest, opts ...grpc.CallOption) (*RemoveDiskResponse, error)
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
+	// ListGateways returns the gateways that run. It costs far less than Status.
+	ListGateways(ctx context.Context, in *ListGatewaysRequest, opts ...grpc.CallOption) (*ListGatewaysResponse, error)
 	Health(ctx context.Context, in *HealthRequest, opts ...grpc.CallOption) (*HealthResponse, error)
 	// Activity returns what clients do with the volumes of one gateway or of all gateways.
 	Activity(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*ActivityResponse, error)
@@ -294,6 +297,16 @@ func (c *adminClient) Status(ctx context.Context, in *StatusRequest, opts ...grp
 	return out, nil
 }
 
+func (c *adminClient) ListGateways(ctx context.Context, in *ListGatewaysRequest, opts ...grpc.CallOption) (*ListGatewaysResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListGatewaysResponse)
+	err := c.cc.Invoke(ctx, Admin_ListGateways_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) Health(ctx context.Context, in *HealthRequest, opts ...grpc.CallOption) (*HealthResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HealthResponse)
@@ -417,6 +430,8 @@ type AdminServer interface {
 	// volumes lose data by that.
 	RemoveDisk(context.Context, *RemoveDiskRequest) (*RemoveDiskResponse, error)
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
+	// ListGateways returns the gateways that run. It costs far less than Status.
+	ListGateways(context.Context, *ListGatewaysRequest) (*ListGatewaysResponse, error)
 	Health(context.Context, *HealthRequest) (*HealthResponse, error)
 	// Activity returns what clients do with the volumes of one gateway or of all gateways.
 	Activity(context.Context, *ActivityRequest) (*ActivityResponse, error)
@@ -498,6 +513,9 @@ func (UnimplementedAdminServer) RemoveDisk(context.Context, *RemoveDiskRequest) 
 }
 func (UnimplementedAdminServer) Status(context.Context, *StatusRequest) (*StatusResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
+}
+func (UnimplementedAdminServer) ListGateways(context.Context, *ListGatewaysRequest) (*ListGatewaysResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListGateways not implemented")
 }
 func (UnimplementedAdminServer) Health(context.Context, *HealthRequest) (*HealthResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Health not implemented")
@@ -850,6 +868,24 @@ func _Admin_Status_Handler(srv interface{}, ctx context.Context, dec func(interf
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_ListGateways_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListGatewaysRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).ListGateways(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_ListGateways_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).ListGateways(ctx, req.(*ListGatewaysRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_Health_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(HealthRequest)
 	if err := dec(in); err != nil {
@@ -1068,6 +1104,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Status",
 			Handler:    _Admin_Status_Handler,
+		},
+		{
+			MethodName: "ListGateways",
+			Handler:    _Admin_ListGateways_Handler,
 		},
 		{
 			MethodName: "Health",

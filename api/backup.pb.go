@@ -164,7 +164,10 @@ func (*ReportBackupResponse) Descriptor() ([]byte, []int) {
 }
 
 type ListBackupsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in ListVolumesRequest.
+	PageSize      uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -199,9 +202,24 @@ func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
 	return file_backup_proto_rawDescGZIP(), []int{2}
 }
 
+func (x *ListBackupsRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListBackupsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
 type ListBackupsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Backups       []*LastBackup          `protobuf:"bytes,1,rep,name=backups,proto3" json:"backups,omitempty"`
+	NextPageToken string                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -241,6 +259,13 @@ func (x *ListBackupsResponse) GetBackups() []*LastBackup {
 		return x.Backups
 	}
 	return nil
+}
+
+func (x *ListBackupsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
 }
 
 // LastBackup is the last complete backup of a volume in a store.
@@ -562,10 +587,14 @@ const file_backup_proto_rawDesc = "" +
 	"\bexpected\x18\b \x01(\bR\bexpected\x12\x0e\n" +
 	"\x02id\x18\x06 \x01(\tR\x02id\x12\x1a\n" +
 	"\bsequence\x18\a \x01(\x04R\bsequence\"\x16\n" +
-	"\x14ReportBackupResponse\"\x14\n" +
-	"\x12ListBackupsRequest\"K\n" +
+	"\x14ReportBackupResponse\"P\n" +
+	"\x12ListBackupsRequest\x12\x1b\n" +
+	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"s\n" +
 	"\x13ListBackupsResponse\x124\n" +
-	"\abackups\x18\x01 \x03(\v2\x1a.firn.backup.v1.LastBackupR\abackups\"\xad\x01\n" +
+	"\abackups\x18\x01 \x03(\v2\x1a.firn.backup.v1.LastBackupR\abackups\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xad\x01\n" +
 	"\n" +
 	"LastBackup\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x16\n" +

@@ -15,6 +15,9 @@ const (
 	FilesGone = "gone"
 )
 
+// MaxFileEvents bounds the events in one report of a file server.
+const MaxFileEvents = 256
+
 // Serving returns the server that serves the file system, or nil.
 func (f *FileSystem) Serving() *FileServer {
 	if len(f.Servers) > 0 && f.Servers[0].Role == FilesServing {

@@ -25,9 +25,11 @@ const (
 )
 
 type ReportFileServerRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"` // its name or id
-	Server        *FileServer            `protobuf:"bytes,2,opt,name=server,proto3" json:"server,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"` // its name or id
+	Server *FileServer            `protobuf:"bytes,2,opt,name=server,proto3" json:"server,omitempty"`
+	// For the audit log: what has happened since the last report.
+	Events        []*FileEvent `protobuf:"bytes,3,rep,name=events,proto3" json:"events,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -76,13 +78,21 @@ func (x *ReportFileServerRequest) GetServer() *FileServer {
 	return nil
 }
 
+func (x *ReportFileServerRequest) GetEvents() []*FileEvent {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
 type ReportFileServerResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	FileSystem *FileSystem            `protobuf:"bytes,1,opt,name=file_system,json=fileSystem,proto3" json:"file_system,omitempty"`
 	// The snapshots that can be read.
 	Snapshots []*Snapshot `protobuf:"bytes,2,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	// The admin APIs of all gateways, for the next report if this one does not answer.
-	ApiAddrs      []string `protobuf:"bytes,3,rep,name=api_addrs,json=apiAddrs,proto3" json:"api_addrs,omitempty"`
+	ApiAddrs      []string   `protobuf:"bytes,3,rep,name=api_addrs,json=apiAddrs,proto3" json:"api_addrs,omitempty"`
+	Rules         *FileRules `protobuf:"bytes,4,opt,name=rules,proto3" json:"rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -138,6 +148,177 @@ func (x *ReportFileServerResponse) GetApiAddrs() []string {
 	return nil
 }
 
+func (x *ReportFileServerResponse) GetRules() *FileRules {
+	if x != nil {
+		return x.Rules
+	}
+	return nil
+}
+
+// FileRules are the access rules that concern one file system.
+type FileRules struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Mode  string                 `protobuf:"bytes,1,opt,name=mode,proto3" json:"mode,omitempty"`
+	// Those that match its volume, without their patterns.
+	Grants  []*Grant `protobuf:"bytes,2,rep,name=grants,proto3" json:"grants,omitempty"`
+	Revoked []string `protobuf:"bytes,3,rep,name=revoked,proto3" json:"revoked,omitempty"`
+	// The gateway has --local-users, so local users but root need a grant in every mode.
+	StrictUsers   bool `protobuf:"varint,4,opt,name=strict_users,json=strictUsers,proto3" json:"strict_users,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FileRules) Reset() {
+	*x = FileRules{}
+	mi := &file_files_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FileRules) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FileRules) ProtoMessage() {}
+
+func (x *FileRules) ProtoReflect() protoreflect.Message {
+	mi := &file_files_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FileRules.ProtoReflect.Descriptor instead.
+func (*FileRules) Descriptor() ([]byte, []int) {
+	return file_files_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *FileRules) GetMode() string {
+	if x != nil {
+		return x.Mode
+	}
+	return ""
+}
+
+func (x *FileRules) GetGrants() []*Grant {
+	if x != nil {
+		return x.Grants
+	}
+	return nil
+}
+
+func (x *FileRules) GetRevoked() []string {
+	if x != nil {
+		return x.Revoked
+	}
+	return nil
+}
+
+func (x *FileRules) GetStrictUsers() bool {
+	if x != nil {
+		return x.StrictUsers
+	}
+	return false
+}
+
+// FileEvent says that a file server has admitted or refused a host.
+type FileEvent struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Who           string                 `protobuf:"bytes,1,opt,name=who,proto3" json:"who,omitempty"`
+	Fingerprint   string                 `protobuf:"bytes,2,opt,name=fingerprint,proto3" json:"fingerprint,omitempty"`
+	From          string                 `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	Action        string                 `protobuf:"bytes,4,opt,name=action,proto3" json:"action,omitempty"`
+	Right         string                 `protobuf:"bytes,5,opt,name=right,proto3" json:"right,omitempty"`
+	Result        string                 `protobuf:"bytes,6,opt,name=result,proto3" json:"result,omitempty"`
+	Error         string                 `protobuf:"bytes,7,opt,name=error,proto3" json:"error,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FileEvent) Reset() {
+	*x = FileEvent{}
+	mi := &file_files_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FileEvent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FileEvent) ProtoMessage() {}
+
+func (x *FileEvent) ProtoReflect() protoreflect.Message {
+	mi := &file_files_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FileEvent.ProtoReflect.Descriptor instead.
+func (*FileEvent) Descriptor() ([]byte, []int) {
+	return file_files_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *FileEvent) GetWho() string {
+	if x != nil {
+		return x.Who
+	}
+	return ""
+}
+
+func (x *FileEvent) GetFingerprint() string {
+	if x != nil {
+		return x.Fingerprint
+	}
+	return ""
+}
+
+func (x *FileEvent) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *FileEvent) GetAction() string {
+	if x != nil {
+		return x.Action
+	}
+	return ""
+}
+
+func (x *FileEvent) GetRight() string {
+	if x != nil {
+		return x.Right
+	}
+	return ""
+}
+
+func (x *FileEvent) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
+func (x *FileEvent) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 type ShowFileSystemRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -147,7 +328,7 @@ type ShowFileSystemRequest struct {
 
 func (x *ShowFileSystemRequest) Reset() {
 	*x = ShowFileSystemRequest{}
-	mi := &file_files_proto_msgTypes[2]
+	mi := &file_files_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -159,7 +340,7 @@ func (x *ShowFileSystemRequest) String() string {
 func (*ShowFileSystemRequest) ProtoMessage() {}
 
 func (x *ShowFileSystemRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_files_proto_msgTypes[2]
+	mi := &file_files_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -172,7 +353,7 @@ func (x *ShowFileSystemRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowFileSystemRequest.ProtoReflect.Descriptor instead.
 func (*ShowFileSystemRequest) Descriptor() ([]byte, []int) {
-	return file_files_proto_rawDescGZIP(), []int{2}
+	return file_files_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ShowFileSystemRequest) GetVolume() string {
@@ -186,15 +367,30 @@ var File_files_proto protoreflect.FileDescriptor
 
 const file_files_proto_rawDesc = "" +
 	"\n" +
-	"\vfiles.proto\x12\rfirn.files.v1\x1a\vadmin.proto\x1a\x0esnapshot.proto\"d\n" +
+	"\vfiles.proto\x12\rfirn.files.v1\x1a\faccess.proto\x1a\vadmin.proto\x1a\x0esnapshot.proto\"\x96\x01\n" +
 	"\x17ReportFileServerRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x121\n" +
-	"\x06server\x18\x02 \x01(\v2\x19.firn.admin.v1.FileServerR\x06server\"\xad\x01\n" +
+	"\x06server\x18\x02 \x01(\v2\x19.firn.admin.v1.FileServerR\x06server\x120\n" +
+	"\x06events\x18\x03 \x03(\v2\x18.firn.files.v1.FileEventR\x06events\"\xdd\x01\n" +
 	"\x18ReportFileServerResponse\x12:\n" +
 	"\vfile_system\x18\x01 \x01(\v2\x19.firn.admin.v1.FileSystemR\n" +
 	"fileSystem\x128\n" +
 	"\tsnapshots\x18\x02 \x03(\v2\x1a.firn.snapshot.v1.SnapshotR\tsnapshots\x12\x1b\n" +
-	"\tapi_addrs\x18\x03 \x03(\tR\bapiAddrs\"/\n" +
+	"\tapi_addrs\x18\x03 \x03(\tR\bapiAddrs\x12.\n" +
+	"\x05rules\x18\x04 \x01(\v2\x18.firn.files.v1.FileRulesR\x05rules\"\x8a\x01\n" +
+	"\tFileRules\x12\x12\n" +
+	"\x04mode\x18\x01 \x01(\tR\x04mode\x12,\n" +
+	"\x06grants\x18\x02 \x03(\v2\x14.firn.admin.v1.GrantR\x06grants\x12\x18\n" +
+	"\arevoked\x18\x03 \x03(\tR\arevoked\x12!\n" +
+	"\fstrict_users\x18\x04 \x01(\bR\vstrictUsers\"\xaf\x01\n" +
+	"\tFileEvent\x12\x10\n" +
+	"\x03who\x18\x01 \x01(\tR\x03who\x12 \n" +
+	"\vfingerprint\x18\x02 \x01(\tR\vfingerprint\x12\x12\n" +
+	"\x04from\x18\x03 \x01(\tR\x04from\x12\x16\n" +
+	"\x06action\x18\x04 \x01(\tR\x06action\x12\x14\n" +
+	"\x05right\x18\x05 \x01(\tR\x05right\x12\x16\n" +
+	"\x06result\x18\x06 \x01(\tR\x06result\x12\x14\n" +
+	"\x05error\x18\a \x01(\tR\x05error\"/\n" +
 	"\x15ShowFileSystemRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume2\xc4\x01\n" +
 	"\x05Files\x12c\n" +
@@ -213,28 +409,34 @@ func file_files_proto_rawDescGZIP() []byte {
 	return file_files_proto_rawDescData
 }
 
-var file_files_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_files_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_files_proto_goTypes = []any{
 	(*ReportFileServerRequest)(nil),  // 0: firn.files.v1.ReportFileServerRequest
 	(*ReportFileServerResponse)(nil), // 1: firn.files.v1.ReportFileServerResponse
-	(*ShowFileSystemRequest)(nil),    // 2: firn.files.v1.ShowFileSystemRequest
-	(*FileServer)(nil),               // 3: firn.admin.v1.FileServer
-	(*FileSystem)(nil),               // 4: firn.admin.v1.FileSystem
-	(*Snapshot)(nil),                 // 5: firn.snapshot.v1.Snapshot
+	(*FileRules)(nil),                // 2: firn.files.v1.FileRules
+	(*FileEvent)(nil),                // 3: firn.files.v1.FileEvent
+	(*ShowFileSystemRequest)(nil),    // 4: firn.files.v1.ShowFileSystemRequest
+	(*FileServer)(nil),               // 5: firn.admin.v1.FileServer
+	(*FileSystem)(nil),               // 6: firn.admin.v1.FileSystem
+	(*Snapshot)(nil),                 // 7: firn.snapshot.v1.Snapshot
+	(*Grant)(nil),                    // 8: firn.admin.v1.Grant
 }
 var file_files_proto_depIdxs = []int32{
-	3, // 0: firn.files.v1.ReportFileServerRequest.server:type_name -> firn.admin.v1.FileServer
-	4, // 1: firn.files.v1.ReportFileServerResponse.file_system:type_name -> firn.admin.v1.FileSystem
-	5, // 2: firn.files.v1.ReportFileServerResponse.snapshots:type_name -> firn.snapshot.v1.Snapshot
-	0, // 3: firn.files.v1.Files.ReportFileServer:input_type -> firn.files.v1.ReportFileServerRequest
-	2, // 4: firn.files.v1.Files.ShowFileSystem:input_type -> firn.files.v1.ShowFileSystemRequest
-	1, // 5: firn.files.v1.Files.ReportFileServer:output_type -> firn.files.v1.ReportFileServerResponse
-	4, // 6: firn.files.v1.Files.ShowFileSystem:output_type -> firn.admin.v1.FileSystem
-	5, // [5:7] is the sub-list for method output_type
-	3, // [3:5] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	5, // 0: firn.files.v1.ReportFileServerRequest.server:type_name -> firn.admin.v1.FileServer
+	3, // 1: firn.files.v1.ReportFileServerRequest.events:type_name -> firn.files.v1.FileEvent
+	6, // 2: firn.files.v1.ReportFileServerResponse.file_system:type_name -> firn.admin.v1.FileSystem
+	7, // 3: firn.files.v1.ReportFileServerResponse.snapshots:type_name -> firn.snapshot.v1.Snapshot
+	2, // 4: firn.files.v1.ReportFileServerResponse.rules:type_name -> firn.files.v1.FileRules
+	8, // 5: firn.files.v1.FileRules.grants:type_name -> firn.admin.v1.Grant
+	0, // 6: firn.files.v1.Files.ReportFileServer:input_type -> firn.files.v1.ReportFileServerRequest
+	4, // 7: firn.files.v1.Files.ShowFileSystem:input_type -> firn.files.v1.ShowFileSystemRequest
+	1, // 8: firn.files.v1.Files.ReportFileServer:output_type -> firn.files.v1.ReportFileServerResponse
+	6, // 9: firn.files.v1.Files.ShowFileSystem:output_type -> firn.admin.v1.FileSystem
+	8, // [8:10] is the sub-list for method output_type
+	6, // [6:8] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_files_proto_init() }
@@ -242,6 +444,7 @@ func file_files_proto_init() {
 	if File_files_proto != nil {
 		return
 	}
+	file_access_proto_init()
 	file_admin_proto_init()
 	file_snapshot_proto_init()
 	type x struct{}
@@ -250,7 +453,7 @@ func file_files_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_files_proto_rawDesc), len(file_files_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -520,7 +520,10 @@ func (x *CreateTargetRequest) GetRules() []*ISCSIRule {
 }
 
 type ListTargetsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in ListVolumesRequest.
+	PageSize      uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -555,6 +558,20 @@ func (*ListTargetsRequest) Descriptor() ([]byte, []int) {
 	return file_iscsi_proto_rawDescGZIP(), []int{8}
 }
 
+func (x *ListTargetsRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListTargetsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
 type ListTargetsResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Targets []*ISCSITarget         `protobuf:"bytes,1,rep,name=targets,proto3" json:"targets,omitempty"`
@@ -569,6 +586,7 @@ type ListTargetsResponse struct {
 	// The gateways that last started with --nbd-allow. While there are any, no gateway has automatic
 	// targets.
 	NbdRules      []string `protobuf:"bytes,7,rep,name=nbd_rules,json=nbdRules,proto3" json:"nbd_rules,omitempty"`
+	NextPageToken string   `protobuf:"bytes,8,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -650,6 +668,13 @@ func (x *ListTargetsResponse) GetNbdRules() []string {
 		return x.NbdRules
 	}
 	return nil
+}
+
+func (x *ListTargetsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
 }
 
 type ShowTargetRequest struct {
@@ -1104,7 +1129,10 @@ func (x *CreateAccountRequest) GetMutual() bool {
 }
 
 type ListAccountsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in ListVolumesRequest.
+	PageSize      uint32 `protobuf:"varint,1,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	PageToken     string `protobuf:"bytes,2,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1139,9 +1167,24 @@ func (*ListAccountsRequest) Descriptor() ([]byte, []int) {
 	return file_iscsi_proto_rawDescGZIP(), []int{18}
 }
 
+func (x *ListAccountsRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListAccountsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
+}
+
 type ListAccountsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Accounts      []*ISCSIAccount        `protobuf:"bytes,1,rep,name=accounts,proto3" json:"accounts,omitempty"`
+	NextPageToken string                 `protobuf:"bytes,2,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1181,6 +1224,13 @@ func (x *ListAccountsResponse) GetAccounts() []*ISCSIAccount {
 		return x.Accounts
 	}
 	return nil
+}
+
+func (x *ListAccountsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
 }
 
 type SetSecretRequest struct {
@@ -1353,7 +1403,10 @@ type ListSessionsRequest struct {
 	// If set, only sessions of this target are returned.
 	Target string `protobuf:"bytes,1,opt,name=target,proto3" json:"target,omitempty"`
 	// The request comes from another gateway, which wants only the sessions of this one.
-	Forwarded     bool `protobuf:"varint,2,opt,name=forwarded,proto3" json:"forwarded,omitempty"`
+	Forwarded bool `protobuf:"varint,2,opt,name=forwarded,proto3" json:"forwarded,omitempty"`
+	// As in ListVolumesRequest.
+	PageSize      uint32 `protobuf:"varint,3,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"`
+	PageToken     string `protobuf:"bytes,4,opt,name=page_token,json=pageToken,proto3" json:"page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1400,6 +1453,20 @@ func (x *ListSessionsRequest) GetForwarded() bool {
 		return x.Forwarded
 	}
 	return false
+}
+
+func (x *ListSessionsRequest) GetPageSize() uint32 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
+}
+
+func (x *ListSessionsRequest) GetPageToken() string {
+	if x != nil {
+		return x.PageToken
+	}
+	return ""
 }
 
 type ISCSISession struct {
@@ -1525,6 +1592,7 @@ type ListSessionsResponse struct {
 	Sessions []*ISCSISession        `protobuf:"bytes,1,rep,name=sessions,proto3" json:"sessions,omitempty"`
 	// Gateways that have not answered. Their sessions are missing.
 	Silent        []string `protobuf:"bytes,2,rep,name=silent,proto3" json:"silent,omitempty"`
+	NextPageToken string   `protobuf:"bytes,3,opt,name=next_page_token,json=nextPageToken,proto3" json:"next_page_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1571,6 +1639,13 @@ func (x *ListSessionsResponse) GetSilent() []string {
 		return x.Silent
 	}
 	return nil
+}
+
+func (x *ListSessionsResponse) GetNextPageToken() string {
+	if x != nil {
+		return x.NextPageToken
+	}
+	return ""
 }
 
 type CloseSessionRequest struct {
@@ -1672,8 +1747,11 @@ const file_iscsi_proto_rawDesc = "" +
 	"\bsessions\x18\x01 \x01(\rR\bsessions\"Y\n" +
 	"\x13CreateTargetRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12.\n" +
-	"\x05rules\x18\x02 \x03(\v2\x18.firn.admin.v1.ISCSIRuleR\x05rules\"\x14\n" +
-	"\x12ListTargetsRequest\"\xa1\x02\n" +
+	"\x05rules\x18\x02 \x03(\v2\x18.firn.admin.v1.ISCSIRuleR\x05rules\"P\n" +
+	"\x12ListTargetsRequest\x12\x1b\n" +
+	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"\xc9\x02\n" +
 	"\x13ListTargetsResponse\x124\n" +
 	"\atargets\x18\x01 \x03(\v2\x1a.firn.admin.v1.ISCSITargetR\atargets\x12%\n" +
 	"\x0ediscovery_chap\x18\x02 \x01(\bR\rdiscoveryChap\x12-\n" +
@@ -1681,7 +1759,8 @@ const file_iscsi_proto_rawDesc = "" +
 	"\x10discovery_mutual\x18\x04 \x01(\tR\x0fdiscoveryMutual\x12\x18\n" +
 	"\aserving\x18\x05 \x01(\bR\aserving\x12\x1c\n" +
 	"\tautomatic\x18\x06 \x01(\bR\tautomatic\x12\x1b\n" +
-	"\tnbd_rules\x18\a \x03(\tR\bnbdRules\"'\n" +
+	"\tnbd_rules\x18\a \x03(\tR\bnbdRules\x12&\n" +
+	"\x0fnext_page_token\x18\b \x01(\tR\rnextPageToken\"'\n" +
 	"\x11ShowTargetRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"v\n" +
 	"\x10SetTargetRequest\x12\x12\n" +
@@ -1713,10 +1792,14 @@ const file_iscsi_proto_rawDesc = "" +
 	"\x14CreateAccountRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\x12\x16\n" +
-	"\x06mutual\x18\x03 \x01(\bR\x06mutual\"\x15\n" +
-	"\x13ListAccountsRequest\"O\n" +
+	"\x06mutual\x18\x03 \x01(\bR\x06mutual\"Q\n" +
+	"\x13ListAccountsRequest\x12\x1b\n" +
+	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x02 \x01(\tR\tpageToken\"w\n" +
 	"\x14ListAccountsResponse\x127\n" +
-	"\baccounts\x18\x01 \x03(\v2\x1b.firn.admin.v1.ISCSIAccountR\baccounts\">\n" +
+	"\baccounts\x18\x01 \x03(\v2\x1b.firn.admin.v1.ISCSIAccountR\baccounts\x12&\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\">\n" +
 	"\x10SetSecretRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06secret\x18\x02 \x01(\tR\x06secret\"Z\n" +
@@ -1726,10 +1809,13 @@ const file_iscsi_proto_rawDesc = "" +
 	"\x06remove\x18\x03 \x01(\bR\x06remove\"@\n" +
 	"\x14RemoveAccountRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"K\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\x87\x01\n" +
 	"\x13ListSessionsRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x1c\n" +
-	"\tforwarded\x18\x02 \x01(\bR\tforwarded\"\x92\x02\n" +
+	"\tforwarded\x18\x02 \x01(\bR\tforwarded\x12\x1b\n" +
+	"\tpage_size\x18\x03 \x01(\rR\bpageSize\x12\x1d\n" +
+	"\n" +
+	"page_token\x18\x04 \x01(\tR\tpageToken\"\x92\x02\n" +
 	"\fISCSISession\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x12\n" +
 	"\x04tsih\x18\x02 \x01(\rR\x04tsih\x12\x1c\n" +
@@ -1742,10 +1828,11 @@ const file_iscsi_proto_rawDesc = "" +
 	"since_unix\x18\b \x01(\x03R\tsinceUnix\x12\x1a\n" +
 	"\bcommands\x18\t \x01(\x04R\bcommands\x12\x1b\n" +
 	"\tin_flight\x18\n" +
-	" \x01(\rR\binFlight\"g\n" +
+	" \x01(\rR\binFlight\"\x8f\x01\n" +
 	"\x14ListSessionsResponse\x127\n" +
 	"\bsessions\x18\x01 \x03(\v2\x1b.firn.admin.v1.ISCSISessionR\bsessions\x12\x16\n" +
-	"\x06silent\x18\x02 \x03(\tR\x06silent\"a\n" +
+	"\x06silent\x18\x02 \x03(\tR\x06silent\x12&\n" +
+	"\x0fnext_page_token\x18\x03 \x01(\tR\rnextPageToken\"a\n" +
 	"\x13CloseSessionRequest\x12\x18\n" +
 	"\agateway\x18\x01 \x01(\tR\agateway\x12\x12\n" +
 	"\x04tsih\x18\x02 \x01(\rR\x04tsih\x12\x1c\n" +

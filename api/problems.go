@@ -3,6 +3,11 @@ package api
 // The codes of a Problem. A code keeps its meaning in all releases, while the texts may change. New codes may be
 // added. docs/reference/messages.md says what each one means.
 const (
+	// Servers.
+	ProblemServerDown       = "server_down"
+	ProblemRescueUnfinished = "rescue_unfinished"
+	ProblemServerTask       = "server_task_failing"
+
 	// Nodes and disks.
 	ProblemNoNodes                = "no_nodes"
 	ProblemNodeDown               = "node_down"
@@ -11,10 +16,13 @@ const (
 	ProblemNodeUnreachable        = "node_unreachable"
 	ProblemAllNodesUnreachable    = "all_nodes_unreachable"
 	ProblemDiskFailed             = "disk_failed"
+	ProblemDiskSlow               = "disk_slow"
+	ProblemNodeSlow               = "node_slow"
 	ProblemDiskFull               = "disk_full"
 	ProblemDiskFilling            = "disk_filling"
 	ProblemDiskOvercommitted      = "disk_overcommitted"
 	ProblemDiskCopyOnWrite        = "disk_copy_on_write"
+	ProblemScrubPaused            = "scrub_paused"
 	ProblemDiskCorruption         = "disk_corruption"
 	ProblemDiskCorruptionRepaired = "disk_corruption_repaired"
 
@@ -31,7 +39,9 @@ const (
 
 	// Volumes, snapshots and backups.
 	ProblemVolumeTooLarge      = "volume_too_large"
+	ProblemVolumeLost          = "volume_lost"
 	ProblemVolumeSingleReplica = "volume_single_replica"
+	ProblemVolumeLacksNodes    = "volume_lacks_nodes"
 	ProblemVolumeNearQuota     = "volume_near_quota"
 	ProblemRevertUnfinished    = "revert_unfinished"
 	ProblemSnapshotOverdue     = "snapshot_overdue"
@@ -52,6 +62,7 @@ const (
 	// Gateways and their clients.
 	ProblemGatewayWithoutLease          = "gateway_without_lease"
 	ProblemGatewayAddressShared         = "gateway_address_shared"
+	ProblemGatewayIgnoresGrants         = "gateway_ignores_grants"
 	ProblemCacheFailed                  = "cache_failed"
 	ProblemNBDConnectionsScarce         = "nbd_connections_scarce"
 	ProblemISCSISessionsScarce          = "iscsi_sessions_scarce"
@@ -65,6 +76,8 @@ const (
 
 	// etcd and certificates.
 	ProblemEtcdUnavailable     = "etcd_unavailable"
+	ProblemEtcdMemberDown      = "etcd_member_down"
+	ProblemEtcdLearnerDown     = "etcd_learner_down"
 	ProblemEtcdFull            = "etcd_full"
 	ProblemEtcdFilling         = "etcd_filling"
 	ProblemEtcdCorrupt         = "etcd_corrupt"

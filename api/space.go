@@ -1,6 +1,9 @@
 package api
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // Watermarks, in percent of a disk's usable space. At each one, the node changes how it treats the
 // disk. The values duplicate those in cluster/node, which this package cannot import.
@@ -60,7 +63,8 @@ func (d *Disk) dataRoom() int64 {
 }
 
 // FreeForData returns how much new data fits onto the nodes, with the given number of replicas,
-// each on a different node. known is false if a running node did not answer.
+// each on a different node. While too few nodes work, it is what fits onto a majority. known is false if a running
+// node did not answer.
 func FreeForData(nodes []*Node, replicas int) (bytes int64, known bool) {
 	return fits(nodes, replicas, (*Disk).FreeBytes)
 }
@@ -71,9 +75,15 @@ type Free struct {
 	Bytes    int64 `json:"bytes"`
 }
 
-// FreeByReplicas returns FreeForData for each replica count for which there are enough nodes. It returns
-// nothing if the free space is unknown.
-func FreeByReplicas(nodes []*Node) (out []Free) {
+// FreeByReplicas returns FreeForData for each replica count for which there are enough nodes, or which one of the
+// volumes has. It returns nothing if the free space is unknown.
+func FreeByReplicas(nodes []*Node, volumes ...*Volume) (out []Free) {
+	nodes = slices.Clone(nodes)
+	for _, v := range volumes {
+		for len(nodes) < int(v.Replicas) {
+			nodes = append(nodes, &Node{}) // one that was removed, and awaits its replacement
+		}
+	}
 	for _, replicas := range []int{1, 3, 5} {
 		if bytes, known := FreeForData(nodes, replicas); known && replicas <= len(nodes) {
 			out = append(out, Free{replicas, bytes})
@@ -103,19 +113,29 @@ func TierURL(nodes []*Node) string {
 func fits(nodes []*Node, replicas int, room func(*Disk) int64) (bytes int64, known bool) {
 	var per []int64
 	var rest int64
+	zones, byZone := map[string]bool{}, map[string]int64{}
 	for _, n := range nodes {
 		if n.Alive && !n.Answered {
 			return 0, false
+		}
+		zones[n.Zone] = true
+		if !n.Alive || !slices.ContainsFunc(n.Disks, func(d *Disk) bool { return !d.Failed }) {
+			continue
 		}
 		var all int64
 		for _, d := range n.Disks {
 			all += room(d)
 		}
 		per, rest = append(per, all), rest+all
+		byZone[n.Zone] += all
 	}
-	if replicas < 1 || replicas > len(per) {
+	if len(zones) >= replicas && 2*len(byZone) > replicas { // a zone then holds one replica, like a node
+		per = slices.Collect(maps.Values(byZone))
+	}
+	if replicas < 1 || replicas > len(nodes) || 2*len(per) <= replicas {
 		return 0, true
 	}
+	replicas = min(replicas, len(per))
 	// However large a node is, it holds at most one replica of each piece of data. The other nodes
 	// must have room for the other replicas.
 	slices.Sort(per)

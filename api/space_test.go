@@ -27,3 +27,23 @@ func TestFreeForData(t *testing.T) {
 		t.Error("the room of a node that does not answer is known")
 	}
 }
+
+func TestFreeSpaceOfServers(t *testing.T) {
+	up := func(zone string, room int64) *Node {
+		return &Node{Zone: zone, Alive: true, Answered: true, Disks: []*Disk{{RoomBytes: room}}}
+	}
+	down := &Node{Disks: []*Disk{{}}}
+	for name, c := range map[string]struct {
+		nodes []*Node
+		want  int64
+	}{
+		"one is down":         {[]*Node{up("", 100), up("", 200), down}, 90},
+		"one was removed":     {[]*Node{up("a", 100), up("b", 200)}, 90},
+		"two are down":        {[]*Node{up("", 100), down, down}, 0},
+		"one has three nodes": {[]*Node{up("a", 900), up("a", 900), up("a", 900), up("b", 200), up("c", 300)}, 180},
+	} {
+		if got := FreeByReplicas(c.nodes, &Volume{Replicas: 3}); len(got) < 2 || got[1] != (Free{3, c.want}) {
+			t.Errorf("%s: %v, want %d with 3 replicas", name, got, c.want)
+		}
+	}
+}

@@ -21,9 +21,9 @@ func Verdict(errors, warnings int) string {
 }
 
 // RoomForNewData says how much new data the nodes have room for. It is empty if that is unknown.
-func RoomForNewData(nodes []*Node) string {
+func RoomForNewData(nodes []*Node, volumes ...*Volume) string {
 	var texts []string
-	for _, f := range FreeByReplicas(nodes) {
+	for _, f := range FreeByReplicas(nodes, volumes...) {
 		texts = append(texts, fmt.Sprintf("%s with %d %s", units.FormatSize(f.Bytes), f.Replicas,
 			textfmt.Plural(f.Replicas, "replica")))
 	}

@@ -20,6 +20,7 @@ func Healthy(problems []*Problem) bool {
 const (
 	RepairLost    = "lost"    // the old replica is lost, or its node has been away for too long
 	RepairDrain   = "drain"   // the old replica's disk or node is being drained
+	RepairZone    = "zone"    // the old replica shares its zone with others of its group
 	RepairBalance = "balance" // the old replica's disk is fuller than others
 	RepairAdded   = "added"   // a volume wants more replicas
 	RepairBehind  = "behind"  // the replica is too far behind to catch up from the log

@@ -35,6 +35,8 @@ type Config struct {
 	Gateways []string
 	// Credentials secure the connections. If nil, they are not encrypted.
 	Credentials credentials.TransportCredentials
+	// Token, if set, is presented with each call. Gateways beyond loopback then need Credentials with TLS.
+	Token string
 	// Timeout limits each call, with all its attempts.
 	Timeout time.Duration
 	// Printable replaces line ends and control characters in all strings of responses, for programs that print them.
@@ -47,14 +49,21 @@ type Config struct {
 
 // Client calls the gateways of one cluster. It is safe for concurrent use.
 type Client struct {
+	Access    api.AccessClient
 	Admin     api.AdminClient
 	Snapshots api.SnapshotsClient
 	Trash     api.TrashAdminClient
 	ISCSI     api.ISCSIAdminClient
 	Backups   api.BackupsClient
 	Files     api.FilesClient
+	Hosts     api.HostsClient
 	Previews  api.PreviewsClient
 	Jobs      api.JobsClient
+	Audit     api.AuditClient
+	Quotas    api.QuotasClient
+	Rescue    api.RescueClient
+	Scrubs    api.ScrubsClient
+	Servers   api.ServersClient
 
 	router *router
 }
@@ -73,12 +82,18 @@ func New(cfg Config) (*Client, error) {
 			return nil, block.Errorf(block.Invalid, "API address %q: write it as HOST:PORT", addr)
 		}
 	}
+	if err := cfg.checkToken(); err != nil {
+		return nil, err
+	}
 	conn := &router{cfg: cfg, conns: newConnPool(cfg.Credentials)}
-	c := &Client{router: conn}
+	c := &Client{router: conn, Access: api.NewAccessClient(conn)}
 	c.Admin, c.Snapshots = api.NewAdminClient(conn), api.NewSnapshotsClient(conn)
+	c.Hosts = api.NewHostsClient(conn)
+	c.Rescue, c.Scrubs = api.NewRescueClient(conn), api.NewScrubsClient(conn)
+	c.Audit, c.Quotas = api.NewAuditClient(conn), api.NewQuotasClient(conn)
 	c.Trash, c.ISCSI = api.NewTrashAdminClient(conn), api.NewISCSIAdminClient(conn)
 	c.Backups, c.Files, c.Previews = api.NewBackupsClient(conn), api.NewFilesClient(conn), api.NewPreviewsClient(conn)
-	c.Jobs = api.NewJobsClient(conn)
+	c.Jobs, c.Servers = api.NewJobsClient(conn), api.NewServersClient(conn)
 	return c, nil
 }
 
@@ -87,6 +102,13 @@ func (c *Client) Timeout() time.Duration { return cmp.Or(c.router.cfg.Timeout, D
 
 // Gateway returns the address of the gateway that gets the next call.
 func (c *Client) Gateway() string { return c.router.cfg.Gateways[c.router.first.Load()] }
+
+// Prefer gives the next call to the gateway at addr, if that is one of the client's.
+func (c *Client) Prefer(addr string) {
+	if i := slices.Index(c.router.cfg.Gateways, addr); i >= 0 {
+		c.router.first.Store(int64(i))
+	}
+}
 
 // At returns a client with the same settings for one gateway. The caller closes it.
 func (c *Client) At(addr string) (*Client, error) {

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -15,10 +16,23 @@ import (
 	"firn.io/firn/internal/progress"
 )
 
+// Job is long work, and how far it has come.
+type Job = api.Job
+
 // StartJob starts a job of a kind such as api.JobFlatten for the volume name, which is VOLUME@SNAPSHOT for a revert.
 // The job goes on without the caller. The error is ErrUnsupported if the cluster is too old for jobs.
 func (c *Client) StartJob(ctx context.Context, kind, name string) (*api.Job, error) {
 	return c.Jobs.StartJob(ctx, &api.StartJobRequest{Kind: kind, Name: name})
+}
+
+// RunJob is StartJob and then FollowJob.
+func (c *Client) RunJob(ctx context.Context, kind, name string, show func(*api.Job)) (*api.Job, error) {
+	j, err := c.StartJob(ctx, kind, name)
+	if err != nil {
+		return nil, err
+	}
+	last, err := c.FollowJob(ctx, j.Id, show)
+	return cmp.Or(last, j), err
 }
 
 // followEvery is how often FollowJob asks for a job.

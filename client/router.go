@@ -57,6 +57,7 @@ func (r *router) invoke(ctx context.Context, method string, request, response an
 	})
 	if err == nil {
 		r.clean(response)
+		err = confirmLimits(request, response)
 	}
 	return err
 }
@@ -113,7 +114,7 @@ func (r *router) round(ctx context.Context, change bool, options []grpc.CallOpti
 			queue = append(queue, i) // it may only be slow, so it gets the rest of the time
 			continue
 		}
-		sent, err := try(c, options)
+		sent, err := try(c, r.cfg.withToken(c.addr, options))
 		if err == nil {
 			r.conns.release(c, false)
 			r.first.Store(int64(i))
