@@ -39,7 +39,7 @@ type Memory struct {
 	space  uint64           // the last number that newSpace returned
 	live   map[uint64]int   // for each space (key prefix), how many regions of volumes use it
 	past   []detachedVolume // detached volumes, in the order in which they were detached
-	frozen map[block.VolumeID]*snapshotCache
+	frozen map[snapshotKey]*snapshotCache
 	misses uint32 // the number of the last miss
 	full   bool   // blocks have been evicted
 	again  []memoryEntry
@@ -78,7 +78,7 @@ func NewMemory(bytes int64) (*Memory, error) {
 	}
 	room := shards * (int(bytes>>20<<20)/shards/entryBytes + 1)
 	m := &Memory{notes: make([]atomic.Uint32, 1<<bits.Len(uint(notesPerBlock*room))), window: uint32(room),
-		live: map[uint64]int{}, frozen: map[block.VolumeID]*snapshotCache{}, came: make([]heldBlock, room)}
+		live: map[uint64]int{}, frozen: map[snapshotKey]*snapshotCache{}, came: make([]heldBlock, room)}
 	cfg := bigcache.Config{
 		Shards: shards, HardMaxCacheSize: int(bytes >> 20), MaxEntrySize: entryBytes, MaxEntriesInWindow: room,
 		LifeWindow:         100 * 365 * 24 * time.Hour, // nothing is evicted by age

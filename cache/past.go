@@ -21,6 +21,12 @@ type detachedVolume struct {
 // maxPast bounds the detached volumes that are remembered. Each takes 8 KiB.
 const maxPast = 256
 
+// snapshotKey keeps views from before and after a rescue apart, since it may change a snapshot.
+type snapshotKey struct {
+	id  block.VolumeID
+	era uint32
+}
+
 // snapshotCache is the cache state of a snapshot that has open views. All views share the snapshot's
 // cached blocks. This matters because all clones of an image read the same snapshot.
 type snapshotCache struct {
@@ -35,10 +41,11 @@ func (m *Memory) resume(id block.VolumeID, replaced block.AttachEpoch) *keySpace
 	if !replaced.Frozen() {
 		return m.claim(id, replaced)
 	}
-	f := m.frozen[id]
+	key := snapshotKey{id, replaced.Groups}
+	f := m.frozen[key]
 	if f == nil {
 		f = &snapshotCache{spaces: m.claim(id, replaced)}
-		m.frozen[id] = f
+		m.frozen[key] = f
 	}
 	f.views++
 	return f.spaces
@@ -64,11 +71,12 @@ func (m *Memory) claim(id block.VolumeID, replaced block.AttachEpoch) *keySpaces
 // leave is called at the end of an attachment that used s. If keep is true, the cached blocks stay valid, so
 // that a later attachment can reuse them if it continues tenure t.
 func (m *Memory) leave(id block.VolumeID, t block.AttachEpoch, s *keySpaces, keep bool) {
-	if f := m.frozen[id]; f != nil && f.spaces == s {
+	key := snapshotKey{id, t.Groups}
+	if f := m.frozen[key]; f != nil && f.spaces == s {
 		if f.views--; f.views > 0 {
 			return
 		}
-		delete(m.frozen, id)
+		delete(m.frozen, key)
 	}
 	if !keep {
 		m.forget(s)

@@ -78,6 +78,8 @@ type attachOp struct {
 	// robbed is set if the owner key was removed, or taken by another gateway, since it was last
 	// acquired.
 	robbed bool
+	// limits are set if the mirror of the catalog has reported the volume since the attach began.
+	limits *block.Limits
 }
 
 // acquire takes the owner key. It retries while another gateway has the key, or while this gateway has no
@@ -220,7 +222,7 @@ func (t *attachOp) raise(seen block.Epoch) {
 // needed when the previous owner died in the middle of changing them.
 func (t *attachOp) adopt(newest wire.VolumeRecord) {
 	t.meta("adopt newer settings", func() error {
-		v, err := adoptSettings(t.ctx, t.client.cfg.Store, t.id, t.nonce, newest, meta.Policy{})
+		v, err := adoptSettings(t.ctx, t.client.cfg.Store, t.id, t.nonce, newest)
 		if err == nil {
 			t.got.Volume = v
 		}
@@ -250,15 +252,9 @@ func (t *attachOp) findAncestors() {
 }
 
 func adoptSettings(ctx context.Context, s meta.Store, id block.VolumeID, nonce block.Nonce,
-	rec wire.VolumeRecord, policy meta.Policy) (meta.VolumeMeta, error) {
-	return meta.UpdateVolume(ctx, s, id, nonce, func(v *meta.VolumeMeta) error {
-		policy.Apply(v)
-		if rec.Settings <= v.Settings {
-			return nil
-		}
-		v.SizeBytes, v.ReadOnly, v.Settings = rec.Size, rec.ReadOnly, rec.Settings
-		return v.AdoptSettings(rec.VolumeValue)
-	})
+	rec wire.VolumeRecord) (meta.VolumeMeta, error) {
+	return meta.AdoptSettings(ctx, s, id, nonce,
+		meta.VolumeRecord{SizeBytes: rec.Size, ReadOnly: rec.ReadOnly, Settings: rec.Settings, Value: rec.VolumeValue})
 }
 
 // wait waits until the lease of an owner that was removed by force has run out (F3).
@@ -288,8 +284,14 @@ func (t *attachOp) export() {
 	}
 	a := newAttachment(c, t.got.Volume, t.ancestors, t.got.Owner, t.lease)
 	a.proved = t.fencedAt
+	if t.limits != nil {
+		a.limits = *t.limits
+	}
 	for _, s := range a.streams {
 		s.raise(t.tokens[s.group.id])
+	}
+	if t.replaced.epoch.Era() != a.owner.Epoch.Era() { // a rescue may have changed the parent of a clone (K3)
+		t.replaced = epochHolder{}
 	}
 	a.replaced = a.attachEpoch(t.replaced)
 	c.attachments[t.id] = a

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"math"
 	"slices"
+	"sync/atomic"
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
@@ -41,6 +42,12 @@ type Attachment struct {
 	streams []*opStream // in order of vol.Groups
 	layout  [][]*opStream
 	queries struct{ first, last *readQuery }
+	// requests counts the reads and changes that demandReporter has not reported yet.
+	requests uint32
+
+	reads, writes *sendWindow
+	crowded       atomic.Int64 // see Crowded
+	limits        block.Limits // as the mirror of the catalog has them
 
 	// bound is the size that operations must stay within. It is below vol.SizeBytes while the
 	// volume shrinks.
@@ -69,6 +76,7 @@ func newAttachment(c *Client, v meta.VolumeMeta, ancestors []meta.VolumeMeta, o 
 	lease meta.LeaseID) *Attachment {
 	a := &Attachment{client: c, vol: v, owner: o, lease: lease, bound: v.SizeBytes, changed: func() {},
 		ended: func(error) {}}
+	a.reads, a.writes, a.limits = newSendWindow(a), newSendWindow(a), v.Limits
 	if v.Parent != nil {
 		a.parent = newParent(a, *v.Parent, ancestors)
 	}
@@ -117,8 +125,8 @@ func (a *Attachment) Owner() meta.OwnerMeta { return a.owner }
 // continue it. The reason is that an unfinished shrink may have zeroed blocks whose old content is
 // still cached.
 func (a *Attachment) AttachEpoch() block.AttachEpoch {
-	if a.frozen != nil { // a snapshot's cached data stays valid
-		return block.AttachEpoch{Nonce: 1}
+	if a.frozen != nil { // a snapshot's cached data stays valid until a rescue
+		return block.AttachEpoch{Groups: uint32(a.vol.Epoch.Era()), Nonce: 1}
 	}
 	if a.setting != nil {
 		return block.AttachEpoch{}
@@ -130,7 +138,7 @@ func (a *Attachment) AttachEpoch() block.AttachEpoch {
 // the groups disagreed, or had no earlier attachment.
 func (a *Attachment) Replaced() block.AttachEpoch {
 	if a.frozen != nil {
-		return block.AttachEpoch{Nonce: 1, Seen: 1}
+		return block.AttachEpoch{Groups: uint32(a.vol.Epoch.Era()), Nonce: 1, Seen: 1}
 	}
 	return a.replaced
 }
@@ -175,7 +183,7 @@ func (a *Attachment) Geometry() block.Geometry {
 		return a.frozen.Geometry(a.vol)
 	}
 	g := a.vol.Geometry()
-	g.SizeBytes = a.bound
+	g.SizeBytes, g.Limits = a.bound, a.limits
 	return g
 }
 
@@ -229,7 +237,8 @@ func (a *Attachment) Write(ctx context.Context, c block.Chunk, at block.Index, p
 	op.buf, op.ctx = p, ctx
 	cmd := &op.req.Command
 	cmd.Block, cmd.Count, cmd.PayloadBytes, cmd.CRCs = at, uint16(count), uint32(p.Len()), crcs
-	s.begin(op)
+	op.ticket = windowTicket{request: op, ctx: ctx, stream: s, bytes: int64(p.Len())}
+	a.writes.enter(&op.ticket)
 }
 
 // Zero zeroes count blocks of chunk c.
@@ -307,7 +316,8 @@ func (a *Attachment) Read(ctx context.Context, c block.Chunk, at block.Index, co
 		q.pieces = a.parent.fill(ctx, block.Offset(c, at), done)
 	}
 	q.req.Kind, q.req.Chunk, q.req.Block, q.req.Count = wire.ReqRead, c, at, uint16(count)
-	q.send()
+	q.ticket = windowTicket{request: q, ctx: ctx, stream: s, bytes: int64(count) * block.Size}
+	a.reads.enter(&q.ticket)
 }
 
 func (a *Attachment) readable(c block.Chunk) (*opStream, error) {
@@ -389,6 +399,8 @@ func (a *Attachment) end(err error) {
 	}
 	c.attached = slices.DeleteFunc(c.attached, func(b *Attachment) bool { return a == b })
 	c.views = slices.DeleteFunc(c.views, func(b *Attachment) bool { return a == b })
+	a.reads.abort(err)
+	a.writes.abort(err)
 	for _, s := range a.streams {
 		s.abort(err)
 	}

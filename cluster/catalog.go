@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
 )
@@ -22,6 +23,7 @@ const relistEvery = time.Second
 type catalogCache struct {
 	loop          loop.Loop
 	nodes, groups *meta.WatchCache
+	volumes       *meta.WatchCache // nil outside gateways
 	watchCaches   []*meta.WatchCache
 
 	// Used only on the loop.
@@ -41,7 +43,8 @@ func newCatalog(cfg Config) *catalogCache {
 	if cfg.Gateway.ID != "" {
 		owners := mirror(meta.OwnersPrefix)
 		owners.Replay = true // for releaseStale
-		k.watchCaches = append(k.watchCaches, mirror(meta.VolumesPrefix), owners)
+		k.volumes = mirror(meta.VolumesPrefix)
+		k.watchCaches = append(k.watchCaches, k.volumes, owners)
 	}
 	return k
 }
@@ -109,4 +112,11 @@ func (c *Client) catalogChanged(changes []meta.KV) {
 		}
 	}
 	c.releaseStale()
+}
+
+// KnownVolume returns a volume's record as the client of a gateway has last seen it. Any goroutine may call it.
+func (c *Client) KnownVolume(id block.VolumeID) (meta.VolumeMeta, bool) {
+	kv := c.catalog.volumes.Get(meta.VolumeKey(id))
+	v, err := meta.DecodeVolume(kv)
+	return v, kv.Exists() && err == nil
 }

@@ -70,11 +70,15 @@ type Config struct {
 	// before it answers. Normally this happens only when the lease has expired (F4). Set it on a machine whose
 	// clock may stop while other machines keep running.
 	StrictReads bool
+	// Local lists the nodes that run in this process.
+	Local []block.NodeID
 	// Spread links this client to the gateway's other clients. It may be nil if there are none. Their
 	// configurations must be identical except for Loop and Network. The first client created leads the
 	// others, and must be stopped last.
 	Spread *Spread
-	Log    *slog.Logger
+	// GivenUp, if set, is called on the loop when it turns out that a rescue has left Store behind (C6).
+	GivenUp func(error)
+	Log     *slog.Logger
 }
 
 // Client is one process's view of the cluster.
@@ -106,6 +110,9 @@ type Client struct {
 	// map order.
 	sortedGroups []*groupRoute
 
+	era      block.Era // sent with each request
+	seeksEra bool      // a node has refused it
+
 	headers transport.Headers // of requests
 	lastID  uint64
 	calls   map[uint64]*nodeCall
@@ -124,6 +131,7 @@ type Client struct {
 	freeOps     []*commandOp
 	freeQueries []*readQuery
 
+	demand   demandReporter
 	counters Counters
 }
 
@@ -301,6 +309,15 @@ func (c *Client) shut() {
 // Counters returns the totals so far. It is called on the loop.
 func (c *Client) Counters() Counters { return c.counters }
 
+// Advertise registers other addresses of the gateway's API and NBD. It is called on the loop, for each client of a
+// Spread.
+func (c *Client) Advertise(api, nbd string) {
+	c.cfg.Gateway.Addr, c.cfg.Gateway.NBD, c.cfg.OwnerAddr = api, nbd, nbd
+	if c.leads && c.session.Lease() != 0 {
+		c.granted(c.session.Lease())
+	}
+}
+
 // granted runs when the gateway has a new lease. It rewrites every key that was attached to the old lease.
 func (c *Client) granted(id meta.LeaseID) {
 	var err error
@@ -308,6 +325,8 @@ func (c *Client) granted(id meta.LeaseID) {
 	c.loop.Do(loop.Meta, func() { err = meta.RegisterGateway(ctx, c.cfg.Store, g, id) }, func() {
 		switch {
 		case c.session.Lease() != id || ctx.Err() != nil:
+		case g.Addr != c.cfg.Gateway.Addr: // this may have overwritten what Advertise registered
+			c.granted(id)
 		case err != nil:
 			if why := err.Error(); why != c.unregistered {
 				c.unregistered = why
@@ -361,8 +380,13 @@ func (c *Client) volumeChanged(kv meta.KV) {
 	}
 	if a := c.attachments[id]; a != nil && known {
 		a.refreshed(v)
+		a.limit(v.Limits)
+	}
+	if t := c.attaching[id]; t != nil && known {
+		t.limits = new(v.Limits)
 	}
 	if known {
+		c.endOlderViews(v)
 		c.renameViews(v)
 	}
 }

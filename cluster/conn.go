@@ -25,6 +25,9 @@ type nodeConn struct {
 	suspect clock.Instant
 	// away is the reason why the node cannot be reached, or "". It is cleared when the node answers again.
 	away string
+	near nodeProximity
+	// readsSlowly is the time until which no slow read moves to this node, because it had one itself.
+	readsSlowly clock.Instant
 }
 
 // lost records that a node is unreachable. It logs this once per outage.
@@ -70,7 +73,10 @@ type nodeCall struct {
 	conn *nodeConn
 	node block.NodeID // the node of conn; still set after the call has ended
 	sent clock.Instant
-	// waits is the time of the node's last report that it is fetching cold data for this call, or 0 if there was none.
+	era  block.Era
+	// advisory calls say nothing about whether the node serves data: they neither raise nor end a suspicion.
+	advisory bool
+	// waits is the time of the node's last report that it still works on this call, or 0 if there was none.
 	waits      clock.Instant
 	slow       time.Duration   // time-out that applies even if the node answers other calls
 	ctx        context.Context // cancels the call; may be nil
@@ -80,6 +86,8 @@ type nodeCall struct {
 	ended func(resp *wire.Response, bufs []*payload.Buf)
 	// elsewhere, if set, is called each time the node reports trouble with the object store.
 	elsewhere func()
+	// ticket is set for reads and writes of blocks. It lasts for all their attempts.
+	ticket windowTicket
 }
 
 // connTo returns the connection to a node, or nil if its address is unknown.
@@ -123,12 +131,17 @@ func (c *Client) nodeChanged(kv meta.KV) {
 // start assigns an id to a request and sends it. If it returns false, nothing was sent.
 func (c *Client) start(cl *nodeCall, cn *nodeConn, q *wire.Request, p *payload.Buf) bool {
 	c.lastID++
+	q.Era, cl.era = c.era, c.era
 	q.ID, q.Waits = c.lastID, cn.level >= feature.ColdData.GroupLevel() && q.Kind == wire.ReqRead
 	m := transport.Message{Type: transport.TypeRequest, Header: wire.AppendRequest(c.headers.New(192), q)}
 	if p != nil {
 		m.Payloads = []*payload.Buf{p.Retain()}
 	}
-	if !cn.peer.Send(transport.Data, m) {
+	class := transport.Data
+	if cl.advisory = q.Kind.Advisory(); cl.advisory {
+		class = transport.Control
+	}
+	if !cn.peer.Send(class, m) {
 		return false
 	}
 	cl.id, cl.conn, cl.node, cl.sent, cl.waits = q.ID, cn, cn.node, c.loop.Now(), 0
@@ -164,8 +177,10 @@ func (c *Client) forget(cl *nodeCall) {
 }
 
 func (c *Client) lose(cl *nodeCall) {
-	c.counters.Lost++
-	cl.conn.suspect = c.loop.Now().Add(suspectFor)
+	if !cl.advisory {
+		c.counters.Lost++
+		cl.conn.suspect = c.loop.Now().Add(suspectFor)
+	}
 	c.forget(cl)
 	cl.ended(nil, nil)
 }
@@ -207,7 +222,7 @@ func (c *Client) expireCalls() {
 	}
 	for _, cl := range late {
 		if cl.id != 0 {
-			if now.Sub(max(cl.sent, cl.conn.heard)) > silentCommand {
+			if !cl.advisory && now.Sub(max(cl.sent, cl.conn.heard)) > silentCommand {
 				c.lost(cl.conn, "it does not answer")
 			}
 			c.lose(cl)
@@ -221,6 +236,9 @@ type clientHandler Client
 // Receive implements transport.Handler.
 func (r *clientHandler) Receive(p transport.Peer, m transport.Message) {
 	c := (*Client)(r)
+	if m.Type == transport.TypeWorking {
+		c.working(p, m.Header)
+	}
 	if m.Type != transport.TypeResponse || wire.DecodeResponse(m.Header, &c.resp) != nil {
 		if m.Type == transport.TypeResponse || len(m.Payloads) > 0 {
 			c.counters.Stray++
@@ -234,15 +252,22 @@ func (r *clientHandler) Receive(p transport.Peer, m transport.Message) {
 		m.Release()
 		return
 	}
-	cl.conn.heard, cl.conn.suspect = c.loop.Now(), 0
-	if cl.conn.away != "" {
+	if !cl.advisory {
+		cl.conn.heard, cl.conn.suspect = c.loop.Now(), 0
+	}
+	if cl.conn.away != "" && (!cl.advisory || cl.conn.suspect <= c.loop.Now()) {
 		c.back(cl.conn)
+	}
+	if c.resp.Status == wire.StatusOldEra {
+		c.eraRefused(cl.era)
+		c.resp.Status = wire.StatusNotReady
 	}
 	if c.resp.Status == wire.StatusCold {
 		// The node is fetching cold data. Keep waiting as long as it repeats this status. A non-empty Text
 		// reports trouble with the object store. Only in that case might another replica answer sooner.
 		cl.waits = c.loop.Now()
 		m.Release()
+		cl.ticket.cold()
 		if c.resp.Text != "" && cl.elsewhere != nil {
 			cl.elsewhere()
 		}

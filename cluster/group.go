@@ -5,6 +5,7 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
 )
 
 // groupRoute is the client's view of a Raft group: the nodes of its replicas, and its leader as learned from
@@ -18,7 +19,8 @@ type groupRoute struct {
 	client   *Client
 	id       block.GroupID
 	replicas []block.NodeID
-	leader   block.NodeID // 0: unknown
+	disks    []block.DiskID // of replicas
+	leader   block.NodeID   // 0: unknown
 	refused  []block.NodeID
 	// silent is the id of a leader that was sent a command and has sent nothing at all since, or 0. While it is set,
 	// requests to the other replicas carry the flag LeaderSilent, so that one of them asks the leader to hand over.
@@ -28,6 +30,8 @@ type groupRoute struct {
 	probing bool
 	// leaderless counts the consecutive ticks at which commands were waiting and no leader was known.
 	leaderless int
+	// leaderReadsUntil is set when a follower has failed a read that the leader could have had.
+	leaderReadsUntil clock.Instant
 }
 
 // After eagerTicks ticks without a leader, the nodes are probed only once every patientTicks ticks. Probing is
@@ -62,10 +66,10 @@ func (c *Client) groupChanged(kv meta.KV) {
 	if !known || err != nil {
 		return
 	}
-	g.replicas = g.replicas[:0]
+	g.replicas, g.disks = g.replicas[:0], g.disks[:0]
 	for _, r := range m.Replicas {
 		if !r.Dead() {
-			g.replicas = append(g.replicas, r.Node)
+			g.replicas, g.disks = append(g.replicas, r.Node), append(g.disks, r.Disk)
 		}
 	}
 	if !slices.Contains(g.replicas, g.leader) {

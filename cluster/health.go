@@ -30,6 +30,11 @@ func (c *Client) NodeHealth(ctx context.Context, id block.NodeID, done func(wire
 	queryNode(c, ctx, id, &wire.Request{Kind: wire.ReqHealth}, wire.DecodeHealth, done)
 }
 
+// NodeConnections asks a node what its data connections use. Otherwise it is like NodeHealth.
+func (c *Client) NodeConnections(ctx context.Context, id block.NodeID, done func([]wire.Connection, error)) {
+	queryNode(c, ctx, id, &wire.Request{Kind: wire.ReqConnections}, wire.DecodeConnections, done)
+}
+
 // NodeFill asks a node how full it is. Otherwise it is like NodeHealth.
 func (c *Client) NodeFill(ctx context.Context, id block.NodeID, done func(placement.Fill, error)) {
 	queryNode(c, ctx, id, &wire.Request{Kind: wire.ReqFill}, func(data []byte) (placement.Fill, error) {
@@ -64,9 +69,34 @@ func (c *Client) NodeTier(ctx context.Context, id block.NodeID, order wire.TierR
 	queryNode(c, ctx, id, &wire.Request{Kind: kind, Volume: order.Volume, Nonce: order.ID}, wire.DecodeTierReport, done)
 }
 
+// ReplicaApplied asks how far a node's replica has applied the log of its group. The replica answers once it has
+// reached least. Otherwise it is like NodeHealth.
+func (c *Client) ReplicaApplied(ctx context.Context, id block.NodeID, g block.GroupID, least block.Version,
+	done func(block.Version, error)) {
+	// A map of no volume reads nothing, and nodes of every release answer it with their applied version.
+	q := &wire.Request{Kind: wire.ReqMap, Group: g, Generation: block.GenerationLatest, ToChunk: 1, Token: least}
+	askNode(c, ctx, id, q, func(resp *wire.Response) (block.Version, error) {
+		if resp.Status != wire.StatusNoVolume {
+			return 0, block.Errorf(block.Unavailable, "the replica of group %d on node %d is not ready", g, id)
+		}
+		return resp.Applied, nil
+	}, done)
+}
+
 // queryNode requests a report from a node about itself.
 func queryNode[T any](c *Client, ctx context.Context, id block.NodeID, q *wire.Request, decode func([]byte) (T, error),
 	done func(T, error)) {
+	askNode(c, ctx, id, q, func(resp *wire.Response) (none T, err error) {
+		if resp.Status != wire.StatusOK {
+			return none, block.Errorf(block.Unsupported, "node %d cannot tell how it is: %s", id, resp.Text)
+		}
+		return decode(resp.Health)
+	}, done)
+}
+
+// askNode sends one request to one node, which has healthTime to answer.
+func askNode[T any](c *Client, ctx context.Context, id block.NodeID, q *wire.Request,
+	decode func(*wire.Response) (T, error), done func(T, error)) {
 	var none T
 	fail := func(err error) { c.loop.Post(func() { done(none, err) }) }
 	cn := c.connTo(id)
@@ -84,14 +114,11 @@ func queryNode[T any](c *Client, ctx context.Context, id block.NodeID, q *wire.R
 	cl := &nodeCall{ctx: ctx, slow: healthTime}
 	cl.ended = func(resp *wire.Response, bufs []*payload.Buf) {
 		release(bufs)
-		switch {
-		case resp == nil:
+		if resp == nil {
 			done(none, silent())
-		case resp.Status != wire.StatusOK:
-			done(none, block.Errorf(block.Unsupported, "node %d cannot tell how it is: %s", id, resp.Text))
-		default:
-			done(decode(resp.Health))
+			return
 		}
+		done(decode(resp))
 	}
 	if !c.start(cl, cn, q, nil) {
 		fail(silent())

@@ -269,6 +269,7 @@ func (op *commandOp) finish(res *wire.ApplyResult, err error) {
 	if s != nil {
 		s.settle(op)
 	}
+	op.ticket.leave(err == nil)
 	done, answered := op.done, op.responded
 	if answered != nil {
 		answered(res, err)

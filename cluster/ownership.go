@@ -106,6 +106,15 @@ func (a *Attachment) refreshed(v meta.VolumeMeta) {
 	}
 }
 
+// limit takes the volume's limits from the mirror of the catalog. Any other read of the record could arrive after
+// a newer one.
+func (a *Attachment) limit(to block.Limits) {
+	if a.limits != to {
+		a.limits = to
+		a.changed()
+	}
+}
+
 // Epoch returns the epoch under which this client has attached a volume, or 0. It is called on the
 // loop.
 func (c *Client) Epoch(id block.VolumeID) block.Epoch {

@@ -13,8 +13,9 @@ import (
 
 // readQuery is a read or a map request that waits for an up-to-date answer (R1, F4).
 //
-// It first asks the leader, if known, because the leader has applied everything that it acknowledged. If
-// a replica is slow, behind, unreachable or has rotten bytes, the query moves to another one. Once it has
+// It first asks the leader, if known, because the leader has applied everything that it acknowledged, unless
+// a follower is nearer or the leader is known to be slow (betterFollower). If a replica is slow, behind,
+// unreachable or has rotten bytes, the query moves to another one. Once it has
 // asked all replicas, it pauses for a tick and starts another round with a longer time-out. It ends only
 // on a good answer, when ctx or the attachment ends, or when the bytes stay corrupt on every replica.
 type readQuery struct {
@@ -29,6 +30,7 @@ type readQuery struct {
 	left     []block.NodeID // nodes that could not serve the cold data; other nodes are preferred
 	hopes    int            // rounds in which every replica had bad bytes
 	sentOnce bool
+	detour   bool         // this attempt went to betterFollower
 	checking *checksumJob // the answer whose checksums are being checked off the loop, or nil
 	delayed  bool         // in client.delayed
 	round    uint64       // client.round when it was delayed
@@ -56,6 +58,7 @@ func (c *Client) newQuery(ctx context.Context, s *opStream) *readQuery {
 		q.req.Generation = f.Generation
 	}
 	s.att.linkQuery(q)
+	s.countRequest()
 	return q
 }
 
@@ -93,6 +96,13 @@ func (q *readQuery) send() {
 
 // target returns the next node to ask in this round, or 0 when all were asked.
 func (q *readQuery) target() block.NodeID {
+	if q.detour {
+		q.detour, q.group.leaderReadsUntil = false, q.client.loop.Now().Add(leaderReadsFor)
+	}
+	if n := q.betterFollower(); n != 0 {
+		q.detour = true
+		return n
+	}
 	if len(q.left) > 0 {
 		if n := q.group.pick(slices.Concat(q.queried, q.left)); n != 0 {
 			return n
@@ -184,7 +194,7 @@ func (q *readQuery) checkLater(resp *wire.Response, bufs []*payload.Buf) {
 // checksums (R2).
 func (q *readQuery) respond(resp *wire.Response, bufs []*payload.Buf, good bool) {
 	g := q.group
-	if g.leader == 0 {
+	if g.leader == 0 || g.leader == q.node && resp.Status == wire.StatusOK {
 		g.leads(resp.Leader)
 	}
 	q.client.counters.onResponse(resp.Status)
@@ -312,6 +322,7 @@ func intact(crcs []uint32, bufs []*payload.Buf) bool {
 // finish ends q and calls its callback. It takes over the references to bufs.
 func (q *readQuery) finish(resp *wire.Response, bufs []*payload.Buf, err error) {
 	q.stream.att.unlinkQuery(q)
+	q.ticket.leave(err == nil)
 	c, pieces, answered := q.client, q.pieces, q.responded
 	*q = readQuery{client: c, nodeCall: nodeCall{ended: q.nodeCall.ended, elsewhere: q.nodeCall.elsewhere},
 		queried: q.queried[:0],

@@ -298,7 +298,11 @@ func (r *revertStep) next() {
 
 // finish clears the volume's half-reverted mark.
 func (r *revertStep) finish() {
-	r.a.StartSettings(r.ctx, Settings{reverted: true}, func(_ meta.VolumeMeta, err error) { r.end(err) })
+	want := Settings{reverted: true}
+	if !r.request.Abandon {
+		want.finished = r.a.vol.Revert
+	}
+	r.a.StartSettings(r.ctx, want, func(_ meta.VolumeMeta, err error) { r.end(err) })
 }
 
 // plan fills r.todo by combining the changes since the target snapshot with that snapshot's map.

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/cluster/leaders"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/wire"
@@ -41,6 +42,8 @@ type scripted struct {
 	script func(a requested) bool
 	silent map[block.NodeID]bool
 	peers  []*scriptedPeer
+	// standings are the answers to probes, which are not logged.
+	standings map[block.NodeID]leaders.Standing
 }
 
 type scriptedGroup struct {
@@ -187,6 +190,10 @@ func (s *scripted) contentOps() (out []requested) {
 
 // receive handles a request at a node.
 func (s *scripted) receive(a requested) {
+	if a.req.Kind.Advisory() {
+		a.reply(wire.Response{Status: wire.StatusOK, Health: leaders.Encode(s.standings[a.node])})
+		return
+	}
 	s.log = append(s.log, a)
 	if s.silent[a.node] || s.script != nil && s.script(a) {
 		return

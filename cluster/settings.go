@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"firn.io/firn/cluster/meta"
@@ -17,6 +19,8 @@ type Settings struct {
 	SizeBytes int64
 	// Shrink allows a smaller size, which loses the data beyond it.
 	Shrink bool
+	// Claim records a larger size in the catalog before any group hears of it, so that quotas can refuse it.
+	Claim bool
 	// ReadOnly, if not nil, is the new read-only setting.
 	ReadOnly *bool
 	// Flat makes a clone independent of its parent. The clone must no longer inherit any data from the
@@ -28,6 +32,8 @@ type Settings struct {
 	// revert, if not nil, marks the volume as half-reverted. Setting the field reverted clears that mark.
 	revert   *meta.RevertMeta
 	reverted bool
+	// finished, if not nil, is the revert whose mark is cleared because all its data is written.
+	finished *meta.RevertMeta
 }
 
 // StartSettings changes a volume's settings. Only the owner may do that (F8), so if the volume is not
@@ -68,7 +74,9 @@ type settingsChange struct {
 	ctx  context.Context
 	want Settings
 	vol  meta.VolumeMeta // with the new settings
-	done func(meta.VolumeMeta, error)
+	// pending is want.Policy, once the metadata store has it.
+	pending *meta.PendingPolicy
+	done    func(meta.VolumeMeta, error)
 }
 
 // StartSettings changes settings of the attached volume. See Client.StartSettings.
@@ -89,7 +97,7 @@ func (a *Attachment) StartSettings(ctx context.Context, want Settings, done func
 		s.flatten()
 	case s.vol.SizeBytes < a.vol.SizeBytes:
 		s.shrink()
-	case meta.SpansFor(s.vol.SizeBytes) > len(a.vol.Spans):
+	case meta.SpansFor(s.vol.SizeBytes) > len(a.vol.Spans), want.Claim && s.vol.SizeBytes > a.vol.SizeBytes:
 		s.addSpans()
 	default:
 		s.fence()
@@ -105,10 +113,7 @@ func (s *settingsChange) storePolicy() {
 	}
 	var err error
 	c.loop.Do(loop.Meta, func() {
-		v, err = meta.UpdateVolume(s.ctx, c.cfg.Store, v.ID, nonce, func(v *meta.VolumeMeta) error {
-			s.want.Policy.Apply(v)
-			return nil
-		})
+		v, err = meta.SetPolicyAsOwner(s.ctx, c.cfg.Store, v.ID, nonce, s.want.Policy)
 	}, func() { s.done(v, err) })
 }
 
@@ -243,7 +248,7 @@ func (a *Attachment) inFlightBeyond(off int64) bool {
 			}
 		}
 	}
-	return false
+	return slices.ContainsFunc(a.writes.waiting, func(t *windowTicket) bool { return beyond(t.request.(*commandOp)) })
 }
 
 // cut zeroes everything beyond the new end, so that a later grow shows zeros.
@@ -295,16 +300,41 @@ func (s *settingsChange) flatten() {
 	})
 }
 
+// stagePolicy stores the policy as pending, so that whoever adopts the new settings also applies it.
+func (s *settingsChange) stagePolicy() {
+	c, id, nonce := s.a.client, s.a.vol.ID, s.a.owner.Nonce
+	pending := &meta.PendingPolicy{Settings: s.a.vol.Settings + 1, Policy: s.want.Policy}
+	var err error
+	c.loop.Do(loop.Meta, func() {
+		_, err = meta.UpdateVolume(s.ctx, c.cfg.Store, id, nonce, func(v *meta.VolumeMeta) error {
+			v.Pending = pending
+			return nil
+		})
+	}, func() {
+		if err != nil {
+			s.fail(err)
+			return
+		}
+		s.pending = pending
+		s.fence()
+	})
+}
+
 // fence sends the settings to all groups. From here on the change no longer depends on the caller.
 func (s *settingsChange) fence() {
 	a := s.a
 	if s.over() {
 		return
 	}
+	if s.want.Policy != (meta.Policy{}) && s.pending == nil {
+		s.stagePolicy()
+		return
+	}
 	// The name and the layout may have changed since the change began.
 	v := a.vol
 	v.SizeBytes, v.ReadOnly, v.Settings, v.WantBytes = s.vol.SizeBytes, s.vol.ReadOnly, a.vol.Settings+1, 0
 	v.Parent, v.Revert = s.vol.Parent, s.vol.Revert
+	v.Pending, v.LastRevert = s.pending, cmp.Or(s.want.finished, v.LastRevert)
 	s.vol = v
 	a.client.fenceAll(a.client.ctx, s.vol, a.owner, func(f fenceResult) {
 		switch {
@@ -335,7 +365,7 @@ func (s *settingsChange) store() {
 		Settings: s.vol.Settings, VolumeValue: meta.EncodeVolume(s.vol)}
 	nonce := a.owner.Nonce
 	c.loop.Do(loop.Meta, func() {
-		v, err = adoptSettings(c.ctx, c.cfg.Store, rec.Volume, nonce, rec, s.want.Policy)
+		v, err = adoptSettings(c.ctx, c.cfg.Store, rec.Volume, nonce, rec)
 	}, func() {
 		switch {
 		case s.over():
@@ -343,6 +373,7 @@ func (s *settingsChange) store() {
 			a.vol.SizeBytes, a.vol.WantBytes = v.SizeBytes, v.WantBytes
 			a.vol.ReadOnly, a.vol.Settings = v.ReadOnly, v.Settings
 			a.vol.Revert, a.vol.Admission = v.Revert, v.Admission
+			a.vol.Pending, a.vol.LastRevert, a.vol.Limits = v.Pending, v.LastRevert, v.Limits
 			a.vol.QuotaBytes, a.vol.TierAfter, a.vol.Replicas = v.QuotaBytes, v.TierAfter, v.Replicas
 			if a.vol.Parent = v.Parent; a.parent != nil && v.Parent == nil {
 				a.parent.over = true

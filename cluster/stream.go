@@ -3,6 +3,7 @@ package cluster
 import (
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/clock"
 )
 
 // opStream numbers the content operations of one (volume, group, epoch) according to W3.
@@ -18,6 +19,8 @@ type opStream struct {
 	group *groupRoute
 
 	token block.Version
+	// changed is when the last change began.
+	changed clock.Instant
 
 	next  block.OpSeq // the next opSeq to assign
 	floor block.OpSeq
@@ -39,6 +42,8 @@ func (s *opStream) raise(v block.Version) {
 // filled in the command, except for the fields that opStream.issue sets.
 func (s *opStream) begin(op *commandOp) {
 	op.stream, op.group = s, s.group
+	s.changed = s.att.client.loop.Now()
+	s.countRequest()
 	if len(s.waiting) > 0 || s.att.held || s.next >= s.floor+wire.OpWindow {
 		s.waiting = append(s.waiting, op)
 		return

@@ -352,6 +352,7 @@ func TestOneReplicaThatTakesNothing(t *testing.T) {
 func TestGivenUpWrites(t *testing.T) {
 	s := newScripted(t, 1<<30)
 	a := s.attach()
+	a.writes.size = maxWindow
 	proposed := false
 	s.script = func(q requested) bool {
 		if proposed {
@@ -403,6 +404,7 @@ func TestGivenUpWrites(t *testing.T) {
 func TestWindow(t *testing.T) {
 	s := newScripted(t, 1<<40)
 	a := s.attach()
+	a.writes.size = maxWindow
 	var held requested
 	highest := block.OpSeq(0)
 	s.script = func(q requested) bool {

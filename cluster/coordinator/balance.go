@@ -26,7 +26,8 @@ type usageSurvey struct {
 	fill *placement.Fill
 }
 
-// balance moves one replica from a full disk to an emptier one. It has the lowest priority of all work.
+// balance moves one replica out of a zone that has too many of its group, or else from a full disk to an emptier
+// one. It has the lowest priority of all work.
 func (l *leaderTerm) balance() {
 	m, now := &l.measure, l.c.cfg.Loop.Now()
 	due := m.outstanding == 0 && (m.began == 0 || now.Sub(m.began) >= l.c.cfg.MeasureEvery)
@@ -39,7 +40,10 @@ func (l *leaderTerm) balance() {
 		l.c.cfg.Loop.After(l.c.cfg.MeasureEvery, l.schedule)
 		return
 	}
-	g, r, at, ok := l.view.uneven(*m.fill, l.sound())
+	if l.spread(*m.fill) {
+		return
+	}
+	g, r, at, ok := l.view.chooseMove(*m.fill, l.sound(), placement.Even)
 	if !ok {
 		m.fill = nil
 		return
@@ -47,6 +51,21 @@ func (l *leaderTerm) balance() {
 	l.c.cfg.Log.Info("moving a replica to an emptier disk",
 		"group", g.ID, "replica", r.Replica, "from", r.Node, "to", at.Node)
 	l.replace(g, r, at, meta.BalanceReplica)
+}
+
+// spread moves one replica to another zone. It also returns true if such a move waits for another to end.
+func (l *leaderTerm) spread(f placement.Fill) (needed bool) {
+	g, r, at, ok := l.view.chooseMove(f, l.sound(),
+		func(disks []placement.Holder, groups []placement.Held) (m placement.Move, now bool) {
+			m, needed, now = placement.Spread(disks, groups)
+			return m, now
+		})
+	if ok {
+		l.c.cfg.Log.Info("moving a replica to another zone",
+			"group", g.ID, "replica", r.Replica, "from", r.Node, "to", at.Node)
+		l.replace(g, r, at, meta.BalanceReplica)
+	}
+	return needed
 }
 
 // quietEnough reports whether the cluster is quiet enough for balancing: every group has all its
@@ -79,7 +98,7 @@ func (l *leaderTerm) quietEnough() bool {
 	return true
 }
 
-// moving reports whether a replica of the group is being moved only to even out the disks.
+// moving reports whether a replica of the group is being moved only to even out the disks or the zones.
 func moving(g meta.GroupMeta) bool {
 	return slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return r.Leaving && r.Balance })
 }
@@ -106,10 +125,12 @@ func (l *leaderTerm) queryUsage() {
 	}
 }
 
-// uneven chooses a replica to move in order to even out the disks, and its destination.
-func (w *catalogView) uneven(f placement.Fill, disks []placement.Disk) (g meta.GroupMeta, r meta.ReplicaMeta,
-	at meta.ReplicaLocation,
-	ok bool) {
+// moveFunc is a policy for moves, such as placement.Even.
+type moveFunc func([]placement.Holder, []placement.Held) (placement.Move, bool)
+
+// chooseMove returns the replica that a policy wants to move, and its destination.
+func (w *catalogView) chooseMove(f placement.Fill, disks []placement.Disk, choose moveFunc) (g meta.GroupMeta,
+	r meta.ReplicaMeta, at meta.ReplicaLocation, ok bool) {
 	holders, index := make([]placement.Holder, len(disks)), map[block.DiskID]int{}
 	for i, d := range disks {
 		holders[i] = placement.Holder{Disk: d, Space: f.Disks[d.Disk]}
@@ -135,7 +156,7 @@ func (w *catalogView) uneven(f placement.Fill, disks []placement.Disk) (g meta.G
 			ids, groups = append(ids, id), append(groups, held)
 		}
 	}
-	m, ok := placement.Even(holders, groups)
+	m, ok := choose(holders, groups)
 	if !ok {
 		return g, r, at, false
 	}

@@ -109,7 +109,7 @@ func (y *yard) rest() (moves, again int) {
 				y.fill.Disks[d] = placement.Space{FreeBytes: s.FreeBytes, TakenBytes: held[d]}
 			}
 		}
-		if g, r, at, ok := y.uneven(y.fill, disks); ok {
+		if g, r, at, ok := y.chooseMove(y.fill, disks, placement.Even); ok {
 			pairs := y.pairs(g)
 			g.Replicas = slices.Clone(g.Replicas)
 			i := slices.Index(g.Replicas, r)

@@ -364,7 +364,7 @@ func (c *cluster) check() {
 			}
 			for _, id := range span {
 				g, ok := byID[id]
-				if !ok || !g.Created() || len(g.Replicas) < v.Replicas {
+				if !ok || !g.Formed() || len(g.Replicas) < v.Replicas {
 					c.t.Errorf("volume %s was given group %d: %+v", v.Name, id, g)
 				}
 			}

@@ -14,12 +14,15 @@
 //	  --> a new replica ordered --(its group's leader)--> it becomes a member in place of the old one
 //	a volume wants more replicas than its group has --> all missing replicas ordered --> they become members
 //	a replica is on a disk or node that is being drained --> replaced like a lost replica
+//	replicas of a group share a zone, and another zone has room --> moved apart, one at a time per disk
 //	no other work is left, and a disk is much fuller than another --> replicas moved, one at a time per disk
 //	the new replica is gone too, or the old one returns before the new one is created
 //	  --> order given up --(its group's leader)--> members as before; the next order follows
 //	Deleting --> CmdDelete in every group --> the volume's key removed
 //	a snapshot is to be removed, or its owner died --> CmdDrop in every group --> its entry removed
 //	a group is used by no volume --> marked --(its leader finds it empty)--> ended --(nodes)--> gone
+//
+// It also places the leaders of the groups (leaders.go). That changes nothing in the catalog.
 //
 // Steps outside the catalog (CmdDelete, CmdDrop) are idempotent. They happen only for volumes in state Deleting
 // and snapshots in state SnapshotRemoving. A volume or snapshot stays in that state until it is removed, with
@@ -88,6 +91,8 @@ type Config struct {
 	Deleter Deleter
 	// Gauge may be nil, which disables balancing: no replica is moved just to even out the disks.
 	Gauge Gauge
+	// Director may be nil. Leaders then stay where they were elected, and nothing is found to be slow.
+	Director Director
 	// MaxGroupsPerDisk bounds the replicas that new volumes put on a disk; 0 means
 	// DefaultMaxGroupsPerDisk.
 	MaxGroupsPerDisk int
@@ -104,6 +109,8 @@ type Config struct {
 	// MeasureEvery is how often the coordinator asks all nodes how full they are. At most one move per disk
 	// starts in each such interval. 0 means DefaultMeasureEvery.
 	MeasureEvery time.Duration
+	// Expired, if set, is told of each volume that is deleted from the trash. It may be called on any goroutine.
+	Expired func(name string, id block.VolumeID)
 	// Log may be nil.
 	Log *slog.Logger
 }

@@ -296,11 +296,12 @@ func TestADeletionThatARestoreUndidIsNotCarriedOut(t *testing.T) {
 func TestAVolumeWaitsForNodesAndSaysSo(t *testing.T) {
 	c := newCluster(t, 5, 3)
 	c.nodes[0].kill()
-	c.until("node 1 is dead and another leads", 30*time.Second,
-		func() bool { return c.live() == 2 && c.leader() != nil })
+	c.nodes[1].kill()
+	c.until("two nodes are dead and the third leads", 30*time.Second,
+		func() bool { return c.live() == 1 && c.leader() != nil })
 	id := c.create(gib, 3)
 	c.until("it says what it waits for", 5*time.Second,
-		func() bool { return strings.Contains(c.volume(id).Waiting, "3 nodes that are up, 2 are") })
+		func() bool { return strings.Contains(c.volume(id).Waiting, "2 nodes that are up, 1 are") })
 	small := c.create(gib, 1)
 	c.until("another volume does not wait for it", 5*time.Second, func() bool { return c.state(small) == meta.Ready })
 	c.nodes[0].start()
@@ -590,8 +591,9 @@ func TestNoLayoutsAfterARestore(t *testing.T) {
 func TestNoLayoutsAfterARestoreOfNoGroups(t *testing.T) {
 	c := newCluster(t, 16, 3)
 	c.nodes[0].kill()
-	c.until("node 1 is dead and another leads", 30*time.Second,
-		func() bool { return c.live() == 2 && c.leader() != nil })
+	c.nodes[1].kill()
+	c.until("two nodes are dead and the third leads", 30*time.Second,
+		func() bool { return c.live() == 1 && c.leader() != nil })
 	id := c.create(10*gib, 3)
 	c.world.RunFor(3 * time.Second)
 	backup := c.mem.Backup()

@@ -88,6 +88,7 @@ func (l *leaderTerm) start() {
 	}
 	l.relistLater()
 	l.ageTrash()
+	l.placeLeaders()
 }
 
 func (l *leaderTerm) stop() {
@@ -151,6 +152,7 @@ func (l *leaderTerm) liveChanged(kv meta.KV) error {
 
 func (l *leaderTerm) groupChanged(kv meta.KV) error {
 	id, err := meta.ParseGroupKey(kv.Key)
+	delete(l.view.remains, id)
 	if err != nil || !kv.Exists() {
 		delete(l.view.groups, id)
 		return err
@@ -159,8 +161,12 @@ func (l *leaderTerm) groupChanged(kv meta.KV) error {
 	switch {
 	case err == nil && g.Ended:
 		delete(l.view.groups, id)
+		l.view.remains[id] = slices.Concat(g.Removed, g.Replicas)
 	case err == nil:
 		l.view.groups[id] = g
+		if len(g.Removed) > 0 {
+			l.view.remains[id] = g.Removed
+		}
 	}
 	return err
 }
@@ -228,6 +234,7 @@ func (l *leaderTerm) work() {
 	l.dropSnapshots(complete)
 	l.repair()
 	if settled {
+		l.forgetAbandoned()
 		l.dismiss()
 		l.improve()
 		l.balance()
@@ -245,7 +252,7 @@ func (l *leaderTerm) isSettled() bool {
 		// The catalog may have been restored to a time before there were any groups.
 		wait := restored > l.restored
 		for _, g := range l.view.groups {
-			wait = wait || g.Created()
+			wait = wait || g.Formed()
 		}
 		l.settled, l.restored, l.informed = now, restored, !wait
 		if wait {

@@ -21,7 +21,7 @@ func (l *leaderTerm) improve() {
 	if l.busy || !l.view.knows(feature.MoveReplicas, true) {
 		return
 	}
-	var targets []placement.Disk
+	var sound, targets []placement.Disk
 	for _, id := range slices.Sorted(maps.Keys(l.view.groups)) {
 		g, want := l.view.groups[id], l.view.wanted(id)
 		leaving := slices.IndexFunc(g.Replicas,
@@ -29,14 +29,14 @@ func (l *leaderTerm) improve() {
 		if leaving < 0 && len(g.Replicas) >= want || !g.Complete() || !l.allBack(g) {
 			continue
 		}
-		if targets == nil {
-			targets = l.targets()
+		if sound == nil {
+			sound, targets = l.sound(), l.targets()
 		}
 		if len(g.Replicas) < want {
-			if l.grow(g, want, targets) {
+			if l.grow(g, want, sound, targets) {
 				return
 			}
-		} else if at, ok := l.locationFor(g, g.Replicas[leaving], targets); ok {
+		} else if at, ok := l.locationFor(g, g.Replicas[leaving], l.view.bestZones(g, sound, targets)); ok {
 			r := g.Replicas[leaving]
 			l.c.cfg.Log.Info("moving a replica off a disk that is being drained",
 				"group", g.ID, "replica", r.Replica, "from", r.Node, "to", at.Node)
@@ -44,6 +44,19 @@ func (l *leaderTerm) improve() {
 			return
 		}
 	}
+}
+
+// bestZones is placement.InBestZones for a group whose replicas on drained disks are about to leave.
+func (w *catalogView) bestZones(g meta.GroupMeta, sound, targets []placement.Disk) []placement.Disk {
+	var staying []placement.Disk
+	sound = slices.Clone(sound)
+	for _, r := range g.Replicas {
+		sound = slices.DeleteFunc(sound, func(d placement.Disk) bool { return d.Node == r.Node })
+		if !w.drains.Has(r.Node, r.Disk) {
+			staying = append(staying, placement.Disk{Node: r.Node, Zone: w.nodes[r.Node].Zone, Disk: r.Disk})
+		}
+	}
+	return placement.InBestZones(sound, targets, staying)
 }
 
 // allBack reports whether all replicas of a group are on running nodes and working disks.
@@ -64,14 +77,14 @@ func (w *catalogView) wanted(id block.GroupID) int {
 
 // grow orders the replicas that a group lacks, all at once, because a group of two replicas would survive no
 // more failures than a group of one. It returns false if the replicas cannot all be placed now.
-func (l *leaderTerm) grow(g meta.GroupMeta, want int, targets []placement.Disk) bool {
+func (l *leaderTerm) grow(g meta.GroupMeta, want int, sound, targets []placement.Disk) bool {
 	var others []placement.Disk
 	for _, r := range g.Replicas {
 		others = append(others, placement.Disk{Node: r.Node, Zone: l.view.nodes[r.Node].Zone, Disk: r.Disk})
 	}
 	var at []meta.ReplicaLocation
 	for len(others) < want {
-		d, ok := placement.PlaceReplica(targets, others)
+		d, ok := placement.PlaceReplica(placement.InBestZones(sound, targets, others), others)
 		if !ok {
 			return false
 		}

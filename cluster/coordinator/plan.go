@@ -2,10 +2,12 @@ package coordinator
 
 import (
 	"fmt"
+	"slices"
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/placement"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
 )
 
 // groupFraction limits a group to 1/20 (5 %) of its smallest disk, so that moving one group changes a disk's
@@ -30,16 +32,18 @@ func (w *catalogView) plan(v meta.VolumeMeta, maxGroupsPerDisk int) layoutStep {
 	most := max(maxGroupsPerDisk/kinds, 1)
 	registered := w.disks(v.Replicas, most, false)
 	live := w.disks(v.Replicas, most, true)
-	if n, up := nodesOf(registered), nodesOf(live); n < v.Replicas {
+	short := nodesOf(live) < v.Replicas
+	degraded := short && w.knows(feature.DegradedGroups, true)
+	groups, ready := w.candidates(v.Replicas, degraded)
+	if n, up := nodesOf(registered), nodesOf(live); n < v.Replicas && len(groups) == 0 {
 		return layoutStep{waiting: meta.TooFewNodes(v.Replicas, up, n-up)}
 	}
-	width := placement.Width(nodesOf(registered))
+	width := placement.Width(registered, v.Replicas)
 	var shares []int64
 	for s := len(v.Spans); s < meta.SpansFor(targetBytes(v)); s++ {
 		shares = append(shares, spanBytes(v, s)/int64(width))
 	}
 
-	groups, ready := w.candidates(v.Replicas)
 	newLimit := int64(1 << 62)
 	for _, d := range live {
 		newLimit = min(newLimit, limitOf(d.CapacityBytes))
@@ -50,13 +54,20 @@ func (w *catalogView) plan(v meta.VolumeMeta, maxGroupsPerDisk int) layoutStep {
 		p = placement.PlanSpans(groups, width, shares, newLimit, budget)
 	}
 	places := placement.PlaceGroups(live, v.Replicas, min(p.New, meta.MaxNewGroups))
+	if degraded && 2*nodesOf(live) > v.Replicas && len(groups) < width { // C7
+		places = placement.PlaceGroups(withAbsent(live, registered, v.Replicas), v.Replicas, width-len(groups))
+	}
 	if len(places) > 0 {
 		return layoutStep{create: toLocations(places)}
 	}
 	if p.New > 0 { // no room for new groups, so put more load on the existing ones
-		if len(groups) < width && nodesOf(live) < v.Replicas {
+		if len(groups) == 0 && short {
+			need := v.Replicas
+			if degraded && 2*nodesOf(live) <= v.Replicas {
+				need = v.Replicas/2 + 1
+			}
 			return layoutStep{waiting: fmt.Sprintf("%d replicas need %d nodes that are up, %d are",
-				v.Replicas, v.Replicas, nodesOf(live))}
+				v.Replicas, need, nodesOf(live))}
 		}
 		p = placement.PlanSpans(groups, width, shares, newLimit, 0)
 	}
@@ -75,6 +86,17 @@ func (w *catalogView) plan(v meta.VolumeMeta, maxGroupsPerDisk int) layoutStep {
 		spans = append(spans, ids)
 	}
 	return layoutStep{spans: spans}
+}
+
+// withAbsent returns the live disks, and those of just enough other registered nodes for a group of that size.
+func withAbsent(live, registered []placement.Disk, replicas int) []placement.Disk {
+	out := slices.Clone(live)
+	for _, d := range registered {
+		if more := append(out, d); !slices.Contains(live, d) && nodesOf(more) <= replicas {
+			out = more
+		}
+	}
+	return out
 }
 
 func toLocations(groups [][]placement.Disk) [][]meta.ReplicaLocation {

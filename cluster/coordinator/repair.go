@@ -127,7 +127,7 @@ func watch[K comparable](l *leaderTerm, since map[K]clock.Instant, missing map[K
 // dead reports whether a replica will never come back: it was not found on its disk, it cannot be
 // trusted, its disk failed, or its node has been running without the disk for too long.
 func (l *leaderTerm) dead(r meta.ReplicaMeta) bool {
-	if r.Dead() {
+	if r.Dead() || l.view.abandoned(r) {
 		return true
 	}
 	for _, d := range l.view.nodes[r.Node].Disks {
@@ -220,13 +220,13 @@ func (l *leaderTerm) locationFor(g meta.GroupMeta, old meta.ReplicaMeta, disks [
 	bool) {
 	var others []placement.Disk
 	for _, r := range g.Replicas {
-		if !l.gone(r) {
+		if !l.gone(r) && !l.view.drains.Has(r.Node, r.Disk) {
 			others = append(others, placement.Disk{Node: r.Node, Zone: l.view.nodes[r.Node].Zone, Disk: r.Disk})
 		}
 	}
 	disks = slices.DeleteFunc(slices.Clone(disks), func(d placement.Disk) bool {
 		return slices.ContainsFunc(g.Replicas,
-			func(r meta.ReplicaMeta) bool { return r.Replica != old.Replica && r.Node == d.Node })
+			func(r meta.ReplicaMeta) bool { return r.Node == d.Node && (r.Replica != old.Replica || !l.gone(r)) })
 	})
 	d, ok := placement.PlaceReplica(disks, others)
 	return meta.ReplicaLocation{Node: d.Node, Disk: d.Disk}, ok

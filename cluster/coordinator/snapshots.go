@@ -93,7 +93,7 @@ func (w *catalogView) awaitsGroups() bool {
 				alive++
 			}
 		}
-		if g.Created() && well > members/2 && alive <= members/2 {
+		if g.Formed() && well > members/2 && alive <= members/2 {
 			return true
 		}
 	}

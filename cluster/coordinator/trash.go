@@ -26,8 +26,12 @@ func (l *leaderTerm) ageTrash() {
 		var err error
 		l.c.cfg.Loop.Do(loop.Meta, func() {
 			for _, id := range ids {
-				if err = meta.AgeTrash(l.ctx, l.c.cfg.Store, l.guard, id, 1); err != nil {
+				var deleted string
+				if deleted, err = meta.AgeTrash(l.ctx, l.c.cfg.Store, l.guard, id, 1); err != nil {
 					return
+				}
+				if deleted != "" && l.c.cfg.Expired != nil {
+					l.c.cfg.Expired(deleted, id)
 				}
 			}
 		}, func() {

@@ -68,3 +68,27 @@ func (l *leaderTerm) markUnused(g meta.GroupMeta, unused bool) {
 		return !still || now.Unused != g.Unused
 	})
 }
+
+// forgetAbandoned drops the entry of one former member whose disk was given up. No node will ever report its
+// deletion, without which its group could not be removed.
+func (l *leaderTerm) forgetAbandoned() {
+	if l.busy {
+		return
+	}
+	for _, id := range slices.Sorted(maps.Keys(l.view.remains)) {
+		if i := slices.IndexFunc(l.view.remains[id], l.view.abandoned); i >= 0 {
+			r := l.view.remains[id][i]
+			l.step("forget a replica", func() error {
+				return meta.ForgetReplica(l.ctx, l.c.cfg.Store, id, r.Replica, r.Disk)
+			}, func() bool { return !slices.Contains(l.view.remains[id], r) })
+			return
+		}
+	}
+}
+
+// abandoned reports whether a replica's disk was given up. An unknown disk alone does not prove that, since etcd may
+// have been restored (S8). A replica that was ordered while its disk was being given up is not marked as lost.
+func (w *catalogView) abandoned(r meta.ReplicaMeta) bool {
+	return (r.Lost || !r.Created) &&
+		!slices.ContainsFunc(w.nodes[r.Node].Disks, func(d meta.DiskMeta) bool { return d.ID == r.Disk })
+}

@@ -16,6 +16,8 @@ type catalogView struct {
 	volumes map[block.VolumeID]meta.VolumeMeta
 	groups  map[block.GroupID]meta.GroupMeta
 	nodes   map[block.NodeID]meta.NodeMeta
+	// remains holds the replicas that await their deletion, also those of groups that have ended.
+	remains map[block.GroupID][]meta.ReplicaMeta
 	// snapshots holds the snapshot list of each volume that has a snapshot in a state other than ready.
 	snapshots map[block.VolumeID]meta.SnapshotsMeta
 	live      map[block.NodeID]bool
@@ -26,8 +28,9 @@ type catalogView struct {
 	uses map[block.GroupID][meta.MaxReplicas + 1]int
 	// clones counts the clones of each snapshot, except those that are being deleted.
 	clones map[snapshotKey]int
-	// pending are the volumes that need work.
-	pending map[block.VolumeID]bool
+	// pending are the volumes that need work, each with the value of arrivals when it began to.
+	pending  map[block.VolumeID]uint64
+	arrivals uint64
 	// term identifies this coordinator's elected term. To mark a group for removal, the coordinator stores this
 	// value in GroupMeta.Unused.
 	term meta.Revision
@@ -46,17 +49,20 @@ func newView(term meta.Revision) *catalogView {
 		volumes: map[block.VolumeID]meta.VolumeMeta{}, groups: map[block.GroupID]meta.GroupMeta{},
 		nodes: map[block.NodeID]meta.NodeMeta{}, live: map[block.NodeID]bool{},
 		snapshots: map[block.VolumeID]meta.SnapshotsMeta{}, clones: map[snapshotKey]int{},
-		load: map[block.GroupID]int64{}, pending: map[block.VolumeID]bool{},
+		load: map[block.GroupID]int64{}, pending: map[block.VolumeID]uint64{},
+		remains: map[block.GroupID][]meta.ReplicaMeta{},
 	}
 }
 
 func (w *catalogView) putVolume(v meta.VolumeMeta) {
+	arrived := w.pending[v.ID]
 	w.dropVolume(v.ID)
 	w.volumes[v.ID] = v
 	w.addLoad(v, 1)
 	w.addClone(v, 1)
 	if needsWork(v) {
-		w.pending[v.ID] = true
+		w.arrivals++
+		w.pending[v.ID] = cmp.Or(arrived, w.arrivals)
 	}
 }
 
@@ -108,13 +114,13 @@ func (w *catalogView) addLoad(v meta.VolumeMeta, sign int64) {
 	}
 }
 
-// work returns the volumes that need work, in a fixed order.
+// work returns the volumes that need work, in order of arrival, so that later ones cannot starve any.
 func (w *catalogView) work() []meta.VolumeMeta {
 	out := make([]meta.VolumeMeta, 0, len(w.pending))
 	for id := range w.pending {
 		out = append(out, w.volumes[id])
 	}
-	slices.SortFunc(out, func(a, b meta.VolumeMeta) int { return slices.Compare(a.ID[:], b.ID[:]) })
+	slices.SortFunc(out, func(a, b meta.VolumeMeta) int { return cmp.Compare(w.pending[a.ID], w.pending[b.ID]) })
 	return out
 }
 
@@ -163,8 +169,8 @@ func nodesOf(disks []placement.Disk) int {
 
 // candidates returns the groups with this number of replicas that can take spans. Ready groups come
 // first, then groups whose creation can still complete, each by ascending id. ready is the number
-// of ready groups.
-func (w *catalogView) candidates(replicas int) (out []placement.Group, ready int) {
+// of ready groups. If degraded is set, a group need not wait for members that cannot be created now (C7).
+func (w *catalogView) candidates(replicas int, degraded bool) (out []placement.Group, ready int) {
 	capacity := map[block.DiskID]int64{}
 	healthy := map[block.DiskID]bool{}
 	for id, n := range w.nodes {
@@ -179,16 +185,17 @@ func (w *catalogView) candidates(replicas int) (out []placement.Group, ready int
 		if membersOf(g) != replicas || g.Unused == w.term || len(g.Surplus) > 0 {
 			continue
 		}
-		well, possible, smallest := 0, true, int64(1<<62)
+		well, possible, awaited, smallest := 0, true, false, int64(1<<62)
 		for _, r := range g.Replicas {
 			if r.Joining {
 				continue
 			}
 			if healthy[r.Disk] && !r.Dead() {
 				well++
+				awaited = awaited || !r.Created
 			}
 			possible = possible && !r.Dead() && (r.Created || healthy[r.Disk])
-			smallest = min(smallest, capacity[r.Disk])
+			smallest = min(smallest, cmp.Or(capacity[r.Disk], smallest))
 		}
 		p := placement.Group{ID: id, LoadBytes: w.load[id], LimitBytes: limitOf(smallest)}
 		if w.wanted(id) > replicas || // all that is written to the group is about to be copied
@@ -196,9 +203,9 @@ func (w *catalogView) candidates(replicas int) (out []placement.Group, ready int
 			p.LimitBytes = 0 // prefer other groups; new groups go to the emptiest disks
 		}
 		switch {
-		case g.Created() && well > replicas/2:
+		case (g.Created() || degraded && !awaited) && well > replicas/2:
 			out = append(out, p)
-		case !g.Created() && possible:
+		case !g.Created() && (possible || degraded && well > replicas/2):
 			coming = append(coming, p)
 		}
 	}

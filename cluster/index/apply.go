@@ -73,6 +73,18 @@ func (r *Replica) ApplyConf(index, term uint64, conf []byte) error {
 	return nil
 }
 
+// Force skips to a later index, with the members in conf, and ends the attachments of all volumes (C6). No log has
+// this step: other replicas get it by a copy.
+func (r *Replica) Force(index, term uint64, conf []byte, epoch block.Epoch) {
+	for _, v := range r.sortedVolumes {
+		v.record.Epoch, v.record.Nonce = max(v.record.Epoch, epoch), block.RescueNonce
+		v.window.reset()
+		r.soil(v)
+	}
+	r.group.conf = bytes.Clone(conf)
+	r.advance(index, term)
+}
+
 func (r *Replica) follows(index uint64) error {
 	if index != r.group.applied+1 || index > block.MaxRaftIndex {
 		return block.Errorf(block.Internal, "group %d: entry %d does not follow the applied index %d",

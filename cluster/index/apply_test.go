@@ -31,9 +31,10 @@ var key = seglog.ReplicaKey{Group: 3, Replica: 1}
 func newGroup(t testing.TB, store index.Store) *group {
 	g := &group{t: t, store: store, at: seglog.Location{Segment: 1}}
 	var err error
-	if g.db, err = index.Open(store, index.Options{}); err != nil {
+	if g.db, err = index.Open(store, journaling); err != nil {
 		t.Fatal(err)
 	}
+	g.db.AllowJournal(true)
 	if g.r = g.db.Replica(key); g.r == nil {
 		if g.r, err = g.db.Create(key, index.Creation{Index: firstIndex, Term: firstTerm,
 			Conf: []byte("c")}); err != nil {

@@ -173,6 +173,12 @@ func FuzzDecodeVolume(f *testing.F) {
 	})
 }
 
+func decodeBitmap(p []byte) (b liveBitmap, err error) {
+	b = liveBitmap{7, 7} // what was there must not show through
+	err = b.decode(p)
+	return b, err
+}
+
 func FuzzDecodeBitmap(f *testing.F) {
 	f.Add(appendBitmap(nil, liveBitmap{1, 0, 1 << 63}))
 	f.Add(appendBitmap(nil, liveBitmap{^uint64(0)}))
@@ -209,6 +215,7 @@ func FuzzDecodeKeys(f *testing.F) {
 			t.Fatalf("marker %x", p)
 		}
 		decodeLiveKey(p)
+		decodeJournalKey(p)
 		decodeChunkKey(p)
 		decodeVolumeKey(p)
 		decodeCatalogKey(p)

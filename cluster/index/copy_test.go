@@ -159,6 +159,9 @@ func (m *machine) copyStep() {
 		job := p.job.job
 		p.job = nil
 		m.check(job.Finish())
+		if p.state == copyData && rapid.Bool().Draw(m.t, "shorten") {
+			p.c.Shorten(rapid.IntRange(1, 16).Draw(m.t, "blocks"))
+		}
 		p.needs = p.c.Needs()
 	case m.steps[1] != nil:
 		m.advance(1)

@@ -1,6 +1,7 @@
 package index_test
 
 import (
+	"errors"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -290,7 +291,7 @@ func verifyCrash(t *testing.T, fs *vfs.Sim, born bool, durable uint64, log []scr
 			if err != nil || at > firstIndex && sum != sums[at-firstIndex-1] {
 				t.Fatalf("at %d: digest %x, %v; it was %x", at, sum, err, sums[at-firstIndex-1])
 			}
-			if err := db.CheckLive(false); err != nil {
+			if err := errors.Join(db.CheckLive(false), db.CheckSaved()); err != nil {
 				t.Fatalf("at %d: %v", at, err)
 			}
 		}

@@ -14,6 +14,11 @@ type Options struct {
 	// generation are void (S9). It is called on the Loop, and by Open. Nil means that segments are
 	// never recycled.
 	SegmentGeneration func(seglog.SegmentID) uint64
+	// JournalSegments is the number of used segments from which changes of live bits may go to a journal: see
+	// DB.AllowJournal. 0 means DefaultJournalSegments.
+	JournalSegments int
+	// NoJournal makes Open fold all journals, durably, so that older builds can open the store again.
+	NoJournal bool
 }
 
 // DB is the index of one disk. Except for Open, which reads the store, its methods are called on
@@ -23,11 +28,13 @@ type DB struct {
 	opts     Options
 	replicas map[seglog.ReplicaKey]*Replica
 	lastID   localID
-	format   uint32 // format version of the store
+	format   uint32 // format version of the store, apart from formatJournal
 	live     liveBits
 	snap     *sharedSnapshot
 	merged   []*committedMerge // finished jobs that are not known to be durable
 	free     []*Lookup
+
+	journalAllowed bool
 }
 
 // committedMerge describes a change that a job has committed to the store, and that has not been flushed yet.

@@ -1,7 +1,9 @@
 package index
 
 import (
+	"errors"
 	"fmt"
+	"maps"
 
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
@@ -82,6 +84,40 @@ func (db *DB) CheckLive(exact bool) error {
 	}
 	if len(want) > 0 || total != db.live.total {
 		return fmt.Errorf("live bits missing for %v, total %d of %d", want, db.live.total, total)
+	}
+	return nil
+}
+
+// CheckSaved checks for each replica without a job that its saved bits are live in memory, that they add up to the
+// usage of its volumes, and that it knows its journals.
+func (db *DB) CheckSaved() error {
+	for _, r := range db.Replicas() {
+		if r.busy {
+			continue
+		}
+		var blocks, used int64
+		var missing error
+		saved := savedLive{snap: db.snap, local: r.local}
+		err := saved.each(0, lastBand, func(s seglog.SegmentID, b liveBitmap) {
+			blocks += int64(b.count())
+			for i := range len(b) * 64 {
+				if b.get(uint16(i), 1) != 0 && !db.Live(s, uint16(i)) {
+					missing = fmt.Errorf("block %d of segment %d is live only in the store", i, s)
+				}
+			}
+		})
+		if err := errors.Join(err, missing); err != nil {
+			return err
+		}
+		for _, v := range r.sortedVolumes {
+			used += v.stored.blocks
+		}
+		if blocks != used {
+			return fmt.Errorf("%d live bits are saved, and %d blocks are used", blocks, used)
+		}
+		if !maps.EqualFunc(saved.journal.bands, r.journal.bands, func(a, b *bandJournal) bool { return *a == *b }) {
+			return errors.New("the journals in the store differ from their summary")
+		}
 	}
 	return nil
 }

@@ -105,8 +105,10 @@ func (m *machine) check(err error) {
 
 func (m *machine) open() {
 	var err error
-	m.db, err = index.Open(m.store, index.Options{})
+	how := rapid.IntRange(0, 5).Draw(m.t, "journals")
+	m.db, err = index.Open(m.store, index.Options{JournalSegments: 1, NoJournal: how == 5})
 	m.check(err)
+	m.db.AllowJournal(how != 4)
 	m.repeatMoves()
 	for i, key := range m.keys {
 		r := m.db.Replica(key)
@@ -605,6 +607,7 @@ func (m *machine) crash() {
 
 func (m *machine) invariants() {
 	m.check(m.db.CheckLive(!m.shrunk && m.copying == nil))
+	m.check(m.db.CheckSaved())
 	m.searchAll()
 	for _, key := range m.present() {
 		r := m.db.Replica(key)

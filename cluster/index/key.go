@@ -9,22 +9,23 @@ import (
 
 // Every key begins with a replica's local id and a kind byte. A local id is valid only on this disk. Numbers
 // in keys are big-endian, so that keys sort numerically. Local id 0 stands for the disk itself. Extents come
-// last, so that opening a replica reads all other records in one pass. Within a replica, keys refer to a
+// last, so that opening a replica need not pass over any of them. Within a replica, keys refer to a
 // volume by a number that comes from the group's state.
 const (
 	kindFormat  = 0x01 // local id 0: the format version
 	kindCatalog = 0x02 // local id 0: group, replica
 
-	kindGroup  = 0x01
-	kindVolume = 0x02 // volume id
-	kindValue  = 0x03 // volume id
-	kindMarker = 0x04 // volume number, from, to, ^generation
-	kindChunk  = 0x05 // volume number, chunk
-	kindLive   = 0x06 // segment, its generation
-	kindUsage  = 0x07 // volume number
-	kindCopy   = 0x08
-	kindExtent = 0x10 // volume number, chunk, block, ^generation, ^written
-	kindOlder  = 0x11 // like kindExtent, but for extents that only snapshots see
+	kindGroup   = 0x01
+	kindVolume  = 0x02 // volume id
+	kindValue   = 0x03 // volume id
+	kindMarker  = 0x04 // volume number, from, to, ^generation
+	kindChunk   = 0x05 // volume number, chunk
+	kindLive    = 0x06 // segment, its generation
+	kindUsage   = 0x07 // volume number
+	kindCopy    = 0x08
+	kindJournal = 0x0f // band, number of the entry
+	kindExtent  = 0x10 // volume number, chunk, block, ^generation, ^written
+	kindOlder   = 0x11 // like kindExtent, but for extents that only snapshots see
 )
 
 type localID uint32
@@ -34,6 +35,7 @@ const (
 	markerLen  = headLen + 4 + 4 + 4 + 4
 	chunkLen   = headLen + 4 + 4
 	liveLen    = headLen + 4 + 8
+	journalLen = headLen + 4 + 4
 	usageLen   = headLen + 4
 	volumeLen  = headLen + 16
 	catalogLen = headLen + 8 + 8
@@ -114,6 +116,20 @@ func decodeLiveKey(key []byte) (s seglog.SegmentID, generation uint64, ok bool) 
 		return 0, 0, false
 	}
 	return seglog.SegmentID(binary.BigEndian.Uint32(key[5:])), binary.BigEndian.Uint64(key[9:]), true
+}
+
+func appendJournalKey(dst []byte, l localID, b bandID, entry uint32) []byte {
+	dst = appendHead(dst, l, kindJournal)
+	dst = binary.BigEndian.AppendUint32(dst, uint32(b))
+	return binary.BigEndian.AppendUint32(dst, entry)
+}
+
+func decodeJournalKey(key []byte) (b bandID, entry uint32, ok bool) {
+	if len(key) != journalLen {
+		return 0, 0, false
+	}
+	b = bandID(binary.BigEndian.Uint32(key[5:]))
+	return b, binary.BigEndian.Uint32(key[9:]), b <= lastBand
 }
 
 func appendUsageKey(dst []byte, l localID, volume uint32) []byte {

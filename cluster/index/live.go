@@ -3,6 +3,8 @@ package index
 import (
 	"encoding/binary"
 	"math/bits"
+	"slices"
+	"sync"
 
 	"firn.io/firn/cluster/seglog"
 )
@@ -91,34 +93,51 @@ func appendBitmap(dst []byte, b liveBitmap) []byte {
 	return dst
 }
 
-func decodeBitmap(p []byte) (liveBitmap, error) {
+// decode replaces b with a saved bitmap, and reuses its memory.
+func (b *liveBitmap) decode(p []byte) error {
 	switch {
 	case len(p) > 1 && p[0] == liveWords && len(p)%8 == 1 && len(p)/8 <= maxLiveWords:
-		b := make(liveBitmap, len(p)/8)
-		for i := range b {
-			b[i] = binary.LittleEndian.Uint64(p[1+8*i:])
+		words := b.reset(len(p) / 8)
+		for i := range words {
+			words[i] = binary.LittleEndian.Uint64(p[1+8*i:])
 		}
-		return b, nil
-	case len(p) > 0 && p[0] == liveList && len(p)%2 == 1:
-		var b liveBitmap
-		last := -1
-		for q := p[1:]; len(q) > 0; q = q[2:] {
-			i := int(binary.LittleEndian.Uint16(q))
-			if i <= last {
-				return nil, corrupt("live bits", p)
+		return nil
+	case len(p) == 1 && p[0] == liveList:
+		b.reset(0)
+		return nil
+	case len(p) > 1 && p[0] == liveList && len(p)%2 == 1:
+		words := b.reset(int(binary.LittleEndian.Uint16(p[len(p)-2:]))/64 + 1)
+		// A start spends most of its time here. The word stays in a register, so no step waits for memory.
+		var least, at uint
+		var word uint64
+		for q := 2; q < len(p); q += 2 {
+			i := uint(p[q-1]) | uint(p[q])<<8
+			if i < least || i/64 >= uint(len(words)) {
+				return corrupt("live bits", p)
 			}
-			last = i
-			b.set(uint16(i), 1)
+			if i/64 != at {
+				word = 0
+			}
+			least, at, word = i+1, i/64, word|1<<(i%64)
+			words[at] = word
 		}
-		return b, nil
+		return nil
 	}
-	return nil, corrupt("live bits", p)
+	return corrupt("live bits", p)
+}
+
+// reset makes b the given number of empty words, and returns it.
+func (b *liveBitmap) reset(words int) liveBitmap {
+	*b = append((*b)[:0], make([]uint64, words)...)
+	return *b
 }
 
 // liveBits holds the live bits of a disk: the union over its replicas, whose blocks are disjoint
 // (S9). A block that a merge found dead is no longer live. But the block is held, and cannot be reused, until
 // the merge is durable, because the last durable checkpoint still points at it.
 type liveBits struct {
+	// mu lets jobs read segments and their bits. Only the Loop changes them, so it reads without mu.
+	mu       sync.Mutex
 	segments map[seglog.SegmentID]*segmentLive
 	total    int64
 	held     int64        // held blocks, summed over all segments
@@ -138,11 +157,13 @@ func (l *liveBits) of(s seglog.SegmentID) *segmentLive {
 	}
 	e := l.segments[s]
 	if e == nil {
+		l.mu.Lock()
 		if l.segments == nil {
 			l.segments = make(map[seglog.SegmentID]*segmentLive)
 		}
 		e = &segmentLive{}
 		l.segments[s] = e
+		l.mu.Unlock()
 	}
 	l.last, l.lastID = e, s
 	return e
@@ -150,14 +171,18 @@ func (l *liveBits) of(s seglog.SegmentID) *segmentLive {
 
 func (l *liveBits) set(s seglog.SegmentID, at, mask uint16) {
 	e := l.of(s)
+	l.mu.Lock()
 	n := e.bits.set(at, mask)
+	l.mu.Unlock()
 	e.live += n
 	l.total += int64(n)
 }
 
 func (l *liveBits) clear(s seglog.SegmentID, at, mask uint16) int {
 	e := l.of(s)
+	l.mu.Lock()
 	n := e.bits.clear(at, mask)
+	l.mu.Unlock()
 	e.live -= n
 	l.total -= int64(n)
 	return n
@@ -165,6 +190,40 @@ func (l *liveBits) clear(s seglog.SegmentID, at, mask uint16) int {
 
 func (l *liveBits) get(s seglog.SegmentID, at, mask uint16) uint16 {
 	return l.of(s).bits.get(at, mask)
+}
+
+// load sets the bits of b. No job may be in flight.
+func (l *liveBits) load(s seglog.SegmentID, b liveBitmap) {
+	e := l.of(s)
+	if cap(e.bits) < len(b) { // rounded up, or the next replica would make it grow again
+		e.bits = append(make(liveBitmap, 0, 1<<bits.Len(uint(len(b)-1))), e.bits...)
+	}
+	e.bits = e.bits[:max(len(e.bits), len(b))]
+	n, words := 0, e.bits[:len(b)]
+	for i, w := range b {
+		n += bits.OnesCount64(w &^ words[i])
+		words[i] |= w
+	}
+	e.live += n
+	l.total += int64(n)
+}
+
+// narrowEdits bounds how long narrow makes the Loop wait.
+const narrowEdits = 64
+
+// narrow removes the blocks that are not live from the edits. A job may call it off the Loop, for stored extents of
+// its replica. Their bits are the same here as in the store, and only the end of that job changes them (S15).
+func (l *liveBits) narrow(edits []liveEdit) {
+	for part := range slices.Chunk(edits, narrowEdits) {
+		l.mu.Lock()
+		for i, e := range part {
+			part[i].mask = 0
+			if s := l.segments[e.segment]; s != nil {
+				part[i].mask = s.bits.get(e.at, e.mask)
+			}
+		}
+		l.mu.Unlock()
+	}
 }
 
 // segmentHolds maps each segment to the number of its blocks that must not be reused yet.

@@ -1,7 +1,6 @@
 package index
 
 import (
-	"bytes"
 	"encoding/binary"
 	"maps"
 	"slices"
@@ -129,18 +128,21 @@ type liveEdit struct {
 	volume  int    // index of the volume whose usage changes
 }
 
-// storeMerger works on the store for one replica, off the Loop. It shares only the snapshot and frozen
-// state with the Loop.
+// storeMerger works on the store for one replica, off the Loop. It shares only the snapshot, frozen
+// state and live bits with the Loop.
 type storeMerger struct {
 	store      Store
 	snap       *sharedSnapshot
 	replica    seglog.ReplicaKey
 	local      localID
 	generation func(seglog.SegmentID) uint64
+	live       *liveBits // only for narrow
+	journal    *liveJournal
 
 	batch             Batch
 	it                *rangesIterator
 	olderRangeAllowed bool // the store's format allows the older range
+	journalAllowed    bool
 
 	cell       cellResolver
 	found      []foundExtent // stored extents of the cell
@@ -149,7 +151,8 @@ type storeMerger struct {
 	key        []byte
 	value      []byte
 	set        []liveEdit
-	dead       []liveEdit
+	dead       []liveEdit // blocks of stored extents
+	unsaved    []liveEdit // dead blocks of the frozen delta
 	cold       []coldEdit
 	volume     int           // index of the current volume
 	changes    []usageChange // by volume
@@ -172,7 +175,8 @@ func newMerger(r *Replica) *storeMerger {
 	r.busy = true
 	m := &storeMerger{store: r.db.store, snap: r.db.acquire(), replica: r.key, local: r.local,
 		olderRangeAllowed: r.db.format >= formatOlderRange}
-	m.generation = r.db.generations()
+	m.generation, m.live, m.journal = r.db.generations(), &r.db.live, &r.journal
+	m.journalAllowed = r.db.journalAllowed && len(r.db.live.segments) >= r.db.opts.JournalSegments
 	return m
 }
 
@@ -446,8 +450,9 @@ func (m *storeMerger) writeFrozen(volume uint32, c block.Chunk, base uint16, d *
 	e := &d.extents[k.src]
 	live := k.live >> k.from
 	if e.local() {
-		at := seglog.Location{Segment: e.segment, Block: e.at}
-		m.kill(at, e.live&^live)
+		if dead := e.live &^ live; dead != 0 {
+			m.unsaved = append(m.unsaved, liveEdit{e.segment, e.at, dead, m.volume})
+		}
 		if live != 0 {
 			m.set = append(m.set, liveEdit{e.segment, e.at, live, m.volume})
 		}
@@ -466,75 +471,6 @@ func (m *storeMerger) kill(at seglog.Location, mask uint16) {
 	if mask != 0 {
 		m.dead = append(m.dead, liveEdit{at.Segment, at.Block, mask, m.volume})
 	}
-}
-
-// saveLive updates the replica's saved live bits to match the batch (S9) and returns the bits that
-// are now dead. It clears bits before it sets others, so that a block that is written again in its
-// old place stays live.
-func (m *storeMerger) saveLive() ([]liveEdit, error) {
-	bySegment := func(a, b liveEdit) int { return int(int64(a.segment) - int64(b.segment)) }
-	slices.SortStableFunc(m.dead, bySegment)
-	slices.SortStableFunc(m.set, bySegment)
-	dead, set := m.dead, m.set
-	for len(dead) > 0 || len(set) > 0 {
-		var s seglog.SegmentID
-		switch {
-		case len(set) == 0, len(dead) > 0 && dead[0].segment < set[0].segment:
-			s = dead[0].segment
-		default:
-			s = set[0].segment
-		}
-		d, w := takeSegment(&dead, s), takeSegment(&set, s)
-		if err := m.saveSegment(s, d, w); err != nil {
-			return nil, err
-		}
-	}
-	return m.dead, nil
-}
-
-// takeSegment removes the edits of segment s from the front of list and returns them.
-func takeSegment(list *[]liveEdit, s seglog.SegmentID) []liveEdit {
-	n := 0
-	for n < len(*list) && (*list)[n].segment == s {
-		n++
-	}
-	head := (*list)[:n]
-	*list = (*list)[n:]
-	return head
-}
-
-func (m *storeMerger) saveSegment(s seglog.SegmentID, dead, set []liveEdit) error {
-	var b liveBitmap
-	m.key = appendLiveKey(m.key[:0], m.local, s, m.generation(s))
-	old, ok, err := m.snap.Get(nil, m.key)
-	if err != nil {
-		return err
-	}
-	if ok {
-		if b, err = decodeBitmap(old); err != nil {
-			return err
-		}
-	}
-	for _, e := range dead {
-		m.changes[e.volume].blocks -= b.clear(e.at, e.mask)
-	}
-	for _, e := range set {
-		m.changes[e.volume].blocks += b.set(e.at, e.mask)
-	}
-	for i := range dead {
-		dead[i].mask &^= b.get(dead[i].at, dead[i].mask)
-	}
-	if b.count() == 0 {
-		if ok {
-			m.batch.Delete(m.key)
-		}
-		return nil
-	}
-	m.value = appendBitmap(m.value[:0], b)
-	if !bytes.Equal(m.value, old) {
-		m.batch.Set(m.key, m.value)
-	}
-	return nil
 }
 
 // killAll marks all blocks of a bitmap as dead.

@@ -1,6 +1,7 @@
 package index
 
 import (
+	"cmp"
 	"encoding/binary"
 	"slices"
 
@@ -12,6 +13,7 @@ import (
 // chunk versions and live bits. It blocks, and is called before the Loop runs. It can fail with Corrupt, with
 // Unsupported, or with an error from the store.
 func Open(store Store, opts Options) (*DB, error) {
+	opts.JournalSegments = cmp.Or(opts.JournalSegments, DefaultJournalSegments)
 	db := &DB{store: store, opts: opts, replicas: make(map[seglog.ReplicaKey]*Replica)}
 	db.refresh()
 	if err := db.load(); err != nil {
@@ -22,7 +24,7 @@ func Open(store Store, opts Options) (*DB, error) {
 }
 
 func (db *DB) load() error {
-	fresh := true
+	fresh, journaled := true, false
 	var found []*Replica
 	err := scan(db.snap, appendHead(nil, 0, 0), appendHead(nil, 1, 0), func(key, value []byte) error {
 		fresh = false
@@ -31,13 +33,19 @@ func (db *DB) load() error {
 		}
 		switch key[4] {
 		case kindFormat:
+			var format uint32
 			if len(value) == 4 {
-				db.format = binary.LittleEndian.Uint32(value)
+				format = binary.LittleEndian.Uint32(value)
 			}
-			if db.format < formatFirst || db.format > formatOlderRange {
+			switch {
+			case format == formatJournal:
+				journaled = true
+			case format >= formatFirst && format < formatJournal:
+				db.format = format
+			default:
 				return block.Errorf(block.Unsupported,
 					"index: its format is %x, this build knows versions up to %d: start the build of Firn that wrote it, or a newer one",
-					value, formatOlderRange)
+					value, formatJournal)
 			}
 		case kindCatalog:
 			k, ok := decodeCatalogKey(key)
@@ -72,6 +80,9 @@ func (db *DB) load() error {
 		}
 		db.replicas[r.key] = r
 	}
+	if journaled && db.opts.NoJournal {
+		return db.foldAll()
+	}
 	return nil
 }
 
@@ -80,46 +91,51 @@ func (db *DB) load() error {
 func (r *Replica) load() error {
 	numbers := make(map[uint32]*volumeState)
 	known := false
-	err := scan(r.db.snap, appendHead(nil, r.local, 0), appendHead(nil, r.local, kindExtent),
-		func(key, value []byte) (err error) {
-			if len(key) < headLen {
-				return corrupt("key", key)
-			}
-			switch key[4] {
-			case kindGroup:
-				if len(key) != headLen {
-					break
-				}
-				known = true
-				r.group, err = decodeGroup(value)
-				return err
-			case kindVolume:
-				return r.loadVolume(key, value, numbers)
-			case kindValue:
-				id, ok := decodeVolumeKey(key)
-				if v := r.volumes[id]; ok && v != nil {
-					v.record.VolumeValue = slices.Clone(value)
-					return nil
-				}
-			case kindCopy:
-				if len(key) == headLen {
-					r.installing, err = decodeInstalling(value)
-					return err
-				}
-			case kindLive:
-				return r.loadLive(key, value)
-			case kindMarker, kindChunk, kindUsage:
-				if len(key) >= headLen+4 {
-					if v := numbers[binary.BigEndian.Uint32(key[headLen:])]; v != nil {
-						return r.loadNumbered(v, key, value)
-					}
-				}
-			}
+	record := func(key, value []byte) (err error) {
+		if len(key) < headLen {
 			return corrupt("key", key)
-		})
-	if err != nil {
+		}
+		switch key[4] {
+		case kindGroup:
+			if len(key) != headLen {
+				break
+			}
+			known = true
+			r.group, err = decodeGroup(value)
+			return err
+		case kindVolume:
+			return r.loadVolume(key, value, numbers)
+		case kindValue:
+			id, ok := decodeVolumeKey(key)
+			if v := r.volumes[id]; ok && v != nil {
+				v.record.VolumeValue = slices.Clone(value)
+				return nil
+			}
+		case kindCopy:
+			if len(key) == headLen {
+				r.installing, err = decodeInstalling(value)
+				return err
+			}
+		case kindMarker, kindChunk, kindUsage:
+			if len(key) >= headLen+4 {
+				if v := numbers[binary.BigEndian.Uint32(key[headLen:])]; v != nil {
+					return r.loadNumbered(v, key, value)
+				}
+			}
+		}
+		return corrupt("key", key)
+	}
+	for _, kinds := range [][2]byte{{0, kindLive}, {kindLive + 1, kindJournal}} {
+		from, to := appendHead(nil, r.local, kinds[0]), appendHead(nil, r.local, kinds[1])
+		if err := scan(r.db.snap, from, to, record); err != nil {
+			return err
+		}
+	}
+	saved := savedLive{snap: r.db.snap, local: r.local, generation: r.db.segmentGeneration}
+	if err := saved.each(0, lastBand, r.db.live.load); err != nil {
 		return err
 	}
+	r.journal = saved.journal
 	if !known {
 		return block.Errorf(block.Corrupt, "its group record is missing")
 	}
@@ -179,28 +195,6 @@ func (r *Replica) loadNumbered(v *volumeState, key, value []byte) error {
 			return corrupt("usage", value)
 		}
 		v.stored = u
-	}
-	return nil
-}
-
-func (r *Replica) loadLive(key, value []byte) error {
-	s, generation, ok := decodeLiveKey(key)
-	if !ok {
-		return corrupt("live bits", key)
-	}
-	if generation != r.db.segmentGeneration(s) {
-		return nil
-	}
-	b, err := decodeBitmap(value)
-	if err != nil {
-		return err
-	}
-	for i, w := range b {
-		for j := 0; j < 4; j++ {
-			if m := uint16(w >> (16 * j)); m != 0 {
-				r.db.live.set(s, uint16(i*64+16*j), m)
-			}
-		}
 	}
 	return nil
 }

@@ -3,6 +3,7 @@ package index
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"slices"
 )
 
@@ -39,12 +40,21 @@ func (c *rangeCursor) inRange(key []byte) []byte {
 func (c *rangeCursor) advance(key []byte) {
 	key = c.inRange(key)
 	const near = 4 // up to this many steps cost less than a seek
-	for steps := 0; c.valid && bytes.Compare(c.it.Key(), key) < 0 && steps < near; steps++ {
+	for steps := 0; c.valid && steps < near && shortlyBefore(c.it.Key(), key); steps++ {
 		c.valid = c.it.Next()
 	}
 	if !c.valid || bytes.Compare(c.it.Key(), key) < 0 {
 		c.valid = c.it.Seek(key)
 	}
+}
+
+// shortlyBefore reports whether the extent at begins before the prefix to, by at most two cells of the same chunk.
+func shortlyBefore(at, to []byte) bool {
+	if len(at) != extentLen || !bytes.Equal(at[:chunkLen], to[:chunkLen]) {
+		return false
+	}
+	blocks := int(binary.BigEndian.Uint16(to[chunkLen:])) - int(binary.BigEndian.Uint16(at[chunkLen:]))
+	return blocks > 0 && blocks <= 2*cellBlocks
 }
 
 // rangesIterator is an Iterator over both ranges, as if all extents were in the main one.

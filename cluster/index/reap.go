@@ -334,17 +334,8 @@ func (db *DB) StartRemove(r *Replica) *Job {
 			m.batch = m.store.NewBatch()
 			m.batch.Delete(appendCatalogKey(nil, r.key))
 			m.batch.DeleteRange(appendHead(nil, m.local, 0), appendHead(nil, m.local+1, 0))
-			err := scan(m.snap, appendHead(nil, m.local, kindLive), appendHead(nil, m.local, kindLive+1),
-				func(key, value []byte) error {
-					s, _, ok := decodeLiveKey(key)
-					b, err := decodeBitmap(value)
-					if !ok || err != nil {
-						return corrupt("live bits", value)
-					}
-					m.killAll(s, b)
-					return nil
-				})
-			if err != nil {
+			saved := savedLive{snap: m.snap, local: m.local, generation: m.generation}
+			if err := saved.each(0, lastBand, m.killAll); err != nil {
 				return err
 			}
 			return m.store.Commit(m.batch)

@@ -163,6 +163,29 @@ func (c *Copy) need(k *copyChunk, e *copyExtent) {
 // Needs returns the runs whose data must come from the sender. Compare must have finished.
 func (c *Copy) Needs() []Need { return c.needs }
 
+// Shorten leaves chunks to a later call of Next, until the others need at most the given number of blocks. It
+// keeps the first chunk that needs any. It may be called between Compare and the first call of Placed.
+func (c *Copy) Shorten(blocks int) {
+	kept := 0 // runs
+	for i, k := range c.chunks {
+		end := kept
+		for j := range k.extents {
+			for ; end < len(c.needs) && c.needs[end].extent == &k.extents[j]; end++ {
+				blocks -= len(c.needs[end].Record.CRCs)
+			}
+		}
+		if blocks < 0 && kept > 0 {
+			c.next -= len(c.chunks) - i
+			for j, later := range c.chunks[i:] {
+				c.want[c.next+j] = later.wantedChunk
+			}
+			c.chunks, c.needs = c.chunks[:i], c.needs[:kept]
+			return
+		}
+		kept = end
+	}
+}
+
 // Placed records that count blocks of a run, starting skip blocks into it, are durable on this disk.
 // The parameter at is the location of the first of them. The blocks are protected from reuse until Replace
 // has finished, or until Abandon.

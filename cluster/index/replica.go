@@ -60,6 +60,7 @@ type Replica struct {
 	committed  uint64
 	durable    uint64
 	deferred   []seglog.Move // moves that wait for the job in flight
+	journal    liveJournal
 }
 
 func newReplica(db *DB, key seglog.ReplicaKey, local localID, g groupRecord) *Replica {

@@ -1,8 +1,6 @@
 package index
 
 import (
-	"encoding/binary"
-
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
 )
@@ -70,9 +68,10 @@ func (s *Search) Step(extents int) (more bool, err error) {
 
 // mayHold reports whether the replica's checkpoint has live bits of the segment.
 func (s *Search) mayHold(w *searchedReplica) (there bool, err error) {
-	from := binary.BigEndian.AppendUint32(appendHead(nil, w.local, kindLive), uint32(s.segment))
-	to := binary.BigEndian.AppendUint64(from[:len(from):len(from)], 1<<64-1)
-	err = scan(s.snap, from, to, func(_, _ []byte) error { there = true; return nil })
+	saved := savedLive{snap: s.snap, local: w.local}
+	err = saved.each(bandOf(s.segment), bandOf(s.segment), func(id seglog.SegmentID, b liveBitmap) {
+		there = there || id == s.segment && b.count() > 0
+	})
 	return there, err
 }
 

@@ -16,6 +16,7 @@ func TestSnapshotUsage(t *testing.T) {
 	t.Parallel()
 	store := memstore.New()
 	g := newGroup(t, store)
+	g.db.AllowJournal(false)
 	formats := func() (n int) {
 		snap := store.Snapshot()
 		defer snap.Close()
@@ -45,6 +46,7 @@ func TestSnapshotUsage(t *testing.T) {
 		}
 		op := g.op
 		g = newGroup(t, store)
+		g.db.AllowJournal(false)
 		g.op = op
 	}
 	put := func(gen block.Generation, b block.Index) {

@@ -18,6 +18,9 @@ const (
 	// formatOlderRange allows kindOlder. A store is raised to it when the first of its groups reaches
 	// feature.ColdSnapshots. It is also recorded under a separate key.
 	formatOlderRange = 4
+	// formatJournal allows kindJournal, and does not imply the versions before it. Its key is written with each
+	// entry of a journal, and removed by Options.NoJournal.
+	formatJournal = 5
 )
 
 // formatOf returns the format version that a group needs at the given feature level.
@@ -33,12 +36,14 @@ func formatOf(level uint32) uint32 {
 
 // setFormat records a format version. Each version from formatOlder on has its own key, so that a job
 // of another replica cannot overwrite it with a lower one.
-func setFormat(b Batch, format uint32) {
+func setFormat(b Batch, format uint32) { b.Set(formatKey(format), appendUint32(nil, format)) }
+
+func formatKey(format uint32) []byte {
 	key := appendHead(nil, 0, kindFormat)
 	if format >= formatOlder {
 		key = appendUint32(key, format)
 	}
-	b.Set(key, appendUint32(nil, format))
+	return key
 }
 
 // cellBlocks is the number of blocks in a cell. An extent never crosses a cell boundary, so a look-up for a

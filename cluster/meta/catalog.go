@@ -218,7 +218,7 @@ func namedVolume(ctx context.Context, s Store, name string) (VolumeMeta, KV, err
 	}
 	v, vkv, err := readVolume(ctx, s, id)
 	// A rename or a deletion may have come between the two reads.
-	if err == nil && (!strings.EqualFold(v.Name, name) || v.State == Deleting) ||
+	if err == nil && (!strings.EqualFold(v.Name, name) || v.State == Deleting || !inScope(ctx, &v)) ||
 		err != nil && block.KindOf(err) == block.NotFound {
 		return VolumeMeta{}, KV{}, none
 	}

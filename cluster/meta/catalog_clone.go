@@ -200,6 +200,7 @@ func checkClones(ctx context.Context, s Store, of block.VolumeID, one Snapshot, 
 	if err != nil {
 		return err
 	}
+	Mask(ctx, all)
 	var names []string
 	for _, c := range Clones(all, of) {
 		if one.Generation != 0 && c.Parent.Generation != one.Generation {
@@ -293,4 +294,26 @@ func ReleaseSnapshot(ctx context.Context, s Store, g Guard, volume, id block.Vol
 		}
 		return true
 	})
+}
+
+// RaiseTrashedAncestors gives the ancestors of a clone that are in the trash at least as many replicas as the clone
+// has. It reads their data, and nobody can change their settings.
+func RaiseTrashedAncestors(ctx context.Context, s Store, clone VolumeMeta) error {
+	for p, depth := clone.Parent, 0; p != nil && depth < MaxAncestors; depth++ {
+		id := p.Volume
+		err := attempt(ctx, "add replicas to a parent in the trash", func() (bool, error) {
+			v, kv, err := readVolume(ctx, s, id)
+			if p = v.Parent; err != nil || v.Trash == nil || v.State == Deleting || v.Replicas >= clone.Replicas {
+				return err == nil, err
+			}
+			v.Replicas = clone.Replicas
+			r, err := s.Txn(ctx, Txn{If: []Cond{Unchanged(kv)}, Then: []Op{Put(kv.Key, EncodeVolume(v), 0)}})
+			return r.Succeeded, err
+		})
+		if err != nil {
+			return block.Wrap(block.KindOf(err), err,
+				"the settings are stored, but a parent of %q may lack replicas: repeat the command", clone.Name)
+		}
+	}
+	return nil
 }

@@ -184,6 +184,7 @@ func (g Guard) groupsStay(ctx context.Context, s Store, groups []block.GroupID) 
 // RemoveVolume removes the key of a volume in state Deleting, after all its groups have replaced their record
 // of the volume with a tombstone. It is not an error if the key is gone.
 func RemoveVolume(ctx context.Context, s Store, g Guard, id block.VolumeID) error {
+	grants := KV{Key: volumeGrantsKey(id)} // most clusters have none, and need no further call
 	return attempt(ctx, "remove the volume", func() (bool, error) {
 		v, kv, err := readVolume(ctx, s, id)
 		if err != nil {
@@ -196,11 +197,14 @@ func RemoveVolume(ctx context.Context, s Store, g Guard, id block.VolumeID) erro
 			return false, block.Errorf(block.Internal, "volume %s is to be removed in state %s", id, v.State)
 		}
 		done, _, err := guarded(ctx, s, "remove the volume", g, Txn{
-			If: append(g.Conds(), Unchanged(kv)),
+			If: append(g.Conds(), Unchanged(kv), Unchanged(grants)),
 			Then: []Op{Delete(kv.Key), Delete(ReservationsKey(id)), Delete(SnapshotsKey(id)), Delete(BackupsKey(id)),
 				Delete(FilesKey(id))},
 			Else: []Op{Read(ElectionKey)},
 		})
+		if err == nil && !done {
+			grants, err = removeVolumeGrants(ctx, s, id)
+		}
 		return done, err
 	})
 }

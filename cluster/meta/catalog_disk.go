@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -18,24 +19,15 @@ func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error
 	if err != nil {
 		return err
 	}
+	at := Storages{{n.ID, id}}
 	if !force {
-		if err := checkRemoval(ctx, s, groups, Storage{n.ID, id}, failed); err != nil {
+		loss, err := lossWithout(ctx, s, groups, at, failed)
+		if err := cmp.Or(err, loss.Refusal("disk "+id.String())); err != nil {
 			return err
 		}
 	}
-	for _, g := range groups {
-		for _, r := range slices.Concat(g.Removed, g.Replicas) {
-			if r.Disk != id {
-				continue
-			}
-			forget := ForgetReplica
-			if !g.Ended && slices.Contains(g.Replicas, r) {
-				forget = MarkReplicaLost
-			}
-			if err := forget(ctx, s, g.ID, r.Replica, id); err != nil && block.KindOf(err) != block.NotFound {
-				return err
-			}
-		}
+	if err := loseReplicas(ctx, s, groups, at); err != nil {
+		return err
 	}
 	return attempt(ctx, "remove the disk", func() (bool, error) {
 		kv, err := s.Get(ctx, NodeKey(n.ID))
@@ -51,6 +43,25 @@ func RemoveDisk(ctx context.Context, s Store, id block.DiskID, force bool) error
 			Then: []Op{Put(kv.Key, EncodeNode(now), 0), Delete(Storage{Node: n.ID, Disk: id}.key())}})
 		return r.Succeeded, err
 	})
+}
+
+// loseReplicas marks the members on the storage as lost, and forgets the replicas there that only await deletion.
+func loseReplicas(ctx context.Context, s Store, groups []GroupMeta, at Storages) error {
+	for _, g := range groups {
+		for _, r := range slices.Concat(g.Removed, g.Replicas) {
+			if !at.holds(r) {
+				continue
+			}
+			forget := ForgetReplica
+			if !g.Ended && slices.Contains(g.Replicas, r) {
+				forget = MarkReplicaLost
+			}
+			if err := forget(ctx, s, g.ID, r.Replica, r.Disk); err != nil && block.KindOf(err) != block.NotFound {
+				return err
+			}
+		}
+	}
+	return nil
 }
 
 // unusedDisk returns the node of a disk, whether the disk has failed, and all groups, including those that have
@@ -73,7 +84,7 @@ func unusedDisk(ctx context.Context, s Store,
 	return n, d.Failed, groups, err
 }
 
-// DiskLoss says what the removal of a disk costs.
+// DiskLoss says what the removal of a disk, or of whole nodes, costs.
 type DiskLoss struct {
 	// Lost lists the volumes that have no majority without the disk.
 	Lost []VolumeMeta
@@ -88,12 +99,13 @@ func PlanDiskRemoval(ctx context.Context, s Store, id block.DiskID) (DiskLoss, e
 	if err != nil {
 		return DiskLoss{}, err
 	}
-	return lossWithout(ctx, s, groups, Storage{n.ID, id}, failed)
+	return lossWithout(ctx, s, groups, Storages{{n.ID, id}}, failed)
 }
 
 // lossWithout finds the volumes that need a disk for a majority. Nodes that are down may never return, so their
 // replicas do not count, unless the disk has failed and is of no use anyway.
-func lossWithout(ctx context.Context, s Store, groups []GroupMeta, at Storage, failed bool) (loss DiskLoss, err error) {
+func lossWithout(ctx context.Context, s Store, groups []GroupMeta, at Storages,
+	failed bool) (loss DiskLoss, err error) {
 	if loss.Lost, err = dependents(ctx, s, groups, at.holds, nil); err != nil || failed {
 		return loss, err
 	}
@@ -109,37 +121,46 @@ func lossWithout(ctx context.Context, s Store, groups []GroupMeta, at Storage, f
 	return loss, err
 }
 
-// checkRemoval returns an error of kind Busy if volumes need a disk for a majority.
-func checkRemoval(ctx context.Context, s Store, groups []GroupMeta, at Storage, failed bool) error {
-	loss, err := lossWithout(ctx, s, groups, at, failed)
+// Refusal returns an error of kind Busy that names the volumes, or nil if there are none. what names the disk or
+// the machine that would go.
+func (l DiskLoss) Refusal(what string) error {
 	switch {
-	case err != nil:
-		return err
-	case len(loss.Lost) > 0:
+	case len(l.Lost) > 0:
 		return block.Errorf(block.Busy,
-			"without disk %s, data of these volumes is lost for good: %s. Bring it back. Only if it will never return, give up their data with --force",
-			at.Disk, someNames(loss.Lost))
-	case len(loss.AtRisk) == 0:
-		return nil
+			"without %s, data of these volumes is lost for good: %s. Bring it back. Only if it will never return, give up their data with --force",
+			what, someNames(l.Lost))
+	case len(l.AtRisk) > 0:
+		return block.Errorf(block.Busy,
+			"without %s, these volumes depend on nodes that are down (%s): %s. Bring it or those nodes back. With --force, their data is lost for good unless those nodes return",
+			what, joinIDs(l.Down), someNames(l.AtRisk))
 	}
-	var ids []string
-	for _, id := range loss.Down {
-		ids = append(ids, strconv.FormatUint(uint64(id), 10))
-	}
-	return block.Errorf(block.Busy,
-		"without disk %s, these volumes depend on nodes that are down (%s): %s. Bring the disk or those nodes back. With --force, their data is lost for good unless those nodes return",
-		at.Disk, strings.Join(ids, ", "), someNames(loss.AtRisk))
+	return nil
 }
 
-// downPeers returns the other nodes that are down and share a group with a disk, by ascending id.
-func downPeers(ctx context.Context, s Store, groups []GroupMeta, at Storage) (down []block.NodeID, err error) {
+func joinIDs(ids []block.NodeID) string {
+	var texts []string
+	for _, id := range ids {
+		texts = append(texts, strconv.FormatUint(uint64(id), 10))
+	}
+	return strings.Join(texts, ", ")
+}
+
+func nameNodes(ids []block.NodeID) string {
+	if len(ids) == 1 {
+		return "node " + joinIDs(ids)
+	}
+	return "nodes " + joinIDs(ids)
+}
+
+// downPeers returns the other nodes that are down and share a group with the storage, by ascending id.
+func downPeers(ctx context.Context, s Store, groups []GroupMeta, at Storages) (down []block.NodeID, err error) {
 	peers := map[block.NodeID]bool{}
 	for _, g := range groups {
 		if g.Ended || !slices.ContainsFunc(g.Replicas, at.holds) {
 			continue
 		}
 		for _, r := range g.Replicas {
-			if r.Node != at.Node && !r.Dead() && !r.Joining {
+			if !slices.Contains(at.nodes(), r.Node) && !r.Dead() && !r.Joining {
 				peers[r.Node] = true
 			}
 		}
@@ -182,26 +203,29 @@ func dependents(ctx context.Context, s Store, groups []GroupMeta, gone func(Repl
 			if r.Dead() || r.Joining {
 				continue
 			}
-			if here = here || gone(r); !gone(r) && !out[r.Disk] && !slices.Contains(down, r.Node) {
+			if here = here || gone(r); r.Created && !gone(r) && !out[r.Disk] && !slices.Contains(down, r.Node) {
 				others++
 			}
 		}
 		needs[g.ID] = !g.Ended && here && 2*others <= members
 	}
 	volumes, err := ListVolumes(ctx, s)
-	if err != nil {
-		return nil, err
-	}
+	return VolumesIn(volumes, needs), err
+}
+
+// VolumesIn returns those of the volumes that read from one of the groups, except those that are being deleted.
+func VolumesIn(volumes []VolumeMeta, groups map[block.GroupID]bool) []VolumeMeta {
 	hit := map[block.VolumeID]bool{}
 	for _, v := range volumes {
-		hit[v.ID] = slices.ContainsFunc(v.Groups(), func(g block.GroupID) bool { return needs[g] })
+		hit[v.ID] = slices.ContainsFunc(v.Groups(), func(g block.GroupID) bool { return groups[g] })
 	}
 	for range MaxAncestors { // a clone loses what it reads from its ancestors
 		for _, v := range volumes {
 			hit[v.ID] = hit[v.ID] || v.Parent != nil && hit[v.Parent.Volume]
 		}
 	}
-	return slices.DeleteFunc(volumes, func(v VolumeMeta) bool { return v.State == Deleting || !hit[v.ID] }), nil
+	return slices.DeleteFunc(slices.Clone(volumes),
+		func(v VolumeMeta) bool { return v.State == Deleting || !hit[v.ID] })
 }
 
 // someNames names the first few volumes, for an error.

@@ -68,23 +68,100 @@ func (at Storage) key() string {
 	return DrainsPrefix + at.Disk.String()
 }
 
-func (at Storage) holds(r ReplicaMeta) bool {
-	return r.Node == at.Node && (at.Disk.IsZero() || r.Disk == at.Disk)
+// Storages are nodes or disks that are drained or given up together.
+type Storages []Storage
+
+// WholeNodes returns the nodes with all their disks.
+func WholeNodes(ids []block.NodeID) (out Storages) {
+	for _, id := range ids {
+		out = append(out, Storage{Node: id})
+	}
+	return out
+}
+
+// Has reports whether a disk is among them, alone or with its whole node.
+func (all Storages) Has(node block.NodeID, disk block.DiskID) bool {
+	return slices.Contains(all, Storage{Node: node}) || slices.Contains(all, Storage{node, disk})
+}
+
+func (all Storages) holds(r ReplicaMeta) bool { return all.Has(r.Node, r.Disk) }
+
+func (all Storages) nodes() (ids []block.NodeID) {
+	for _, at := range all {
+		ids = append(ids, at.Node)
+	}
+	return ids
 }
 
 // SetDrain starts or cancels the drain of a node or a disk.
 func SetDrain(ctx context.Context, s Store, at Storage, on bool) error {
-	op := Delete(at.key())
+	return SetDrains(ctx, s, Storages{at}, on)
+}
+
+// SetDrains starts or cancels several drains at once, so that no replica moves from one of them to another.
+func SetDrains(ctx context.Context, s Store, all Storages, on bool) error {
 	if on {
-		op = Put(at.key(), []byte(`{"v":1}`), 0)
+		return StartDrains(ctx, s, all, 0)
 	}
-	_, err := s.Txn(ctx, Txn{Then: []Op{op}})
+	var t Txn
+	for _, at := range all {
+		t.Then = append(t.Then, Delete(at.key()))
+	}
+	_, err := s.Txn(ctx, t)
 	return err
 }
 
-// PlanDrain returns how many replicas must leave a node or a disk. It returns an error of kind
+// DrainMeta says how a drain began, and serves only to show its progress. Older builds record nothing.
+type DrainMeta struct {
+	V        int   `json:"v"`
+	Replicas int   `json:"replicas,omitempty"`
+	Started  int64 `json:"started,omitempty"` // seconds since 1970, or 0 if unknown
+}
+
+// StartDrains starts several drains at once. One that is running keeps its record.
+func StartDrains(ctx context.Context, s Store, all Storages, now int64) error {
+	groups, err := ListGroups(ctx, s)
+	if err != nil {
+		return err
+	}
+	var t Txn
+	for _, at := range all {
+		d, err := GetDrain(ctx, s, at)
+		if err != nil {
+			return err
+		}
+		if d.Started == 0 {
+			d = DrainMeta{V: Format, Replicas: at.Replicas(groups), Started: now}
+		}
+		t.Then = append(t.Then, Put(at.key(), encode(d), 0))
+	}
+	_, err = s.Txn(ctx, t)
+	return err
+}
+
+// Replicas returns how many of the groups have a replica on the node or disk.
+func (at Storage) Replicas(groups []GroupMeta) (n int) {
+	for _, g := range groups {
+		if slices.ContainsFunc(g.Replicas, Storages{at}.holds) {
+			n++
+		}
+	}
+	return n
+}
+
+// GetDrain returns the zero value if there is no drain.
+func GetDrain(ctx context.Context, s Store, at Storage) (d DrainMeta, err error) {
+	kv, err := s.Get(ctx, at.key())
+	if err == nil && kv.Exists() {
+		err = decode(kv, &d, &d.V)
+	}
+	return d, err
+}
+
+// PlanDrain returns how many replicas must leave some nodes or disks. It returns an error of kind
 // Invalid, which says why, if the other nodes cannot take them.
-func PlanDrain(ctx context.Context, s Store, at Storage) (replicas int, err error) {
+func PlanDrain(ctx context.Context, s Store, all ...Storage) (replicas int, err error) {
+	at := Storages(all)
 	if err := Require(ctx, s, feature.MoveReplicas); err != nil {
 		return 0, err
 	}
@@ -97,7 +174,7 @@ func PlanDrain(ctx context.Context, s Store, at Storage) (replicas int, err erro
 		return 0, err
 	}
 	nodes = slices.DeleteFunc(nodes, func(n NodeMeta) bool {
-		return n.ID == at.Node || !slices.ContainsFunc(n.Disks,
+		return slices.Contains(at.nodes(), n.ID) || !slices.ContainsFunc(n.Disks,
 			func(d DiskMeta) bool { return !d.Failed && !d.Absent && !drains.Has(n.ID, d.ID) })
 	})
 	groups, err := ListGroups(ctx, s)
@@ -112,9 +189,11 @@ func PlanDrain(ctx context.Context, s Store, at Storage) (replicas int, err erro
 		if !slices.ContainsFunc(g.Replicas, at.holds) {
 			continue
 		}
-		replicas++
 		places := len(nodes)
 		for _, r := range g.Replicas {
+			if at.holds(r) {
+				replicas++
+			}
 			if slices.ContainsFunc(nodes, func(n NodeMeta) bool { return n.ID == r.Node }) {
 				places--
 			}
@@ -130,17 +209,18 @@ func PlanDrain(ctx context.Context, s Store, at Storage) (replicas int, err erro
 	}
 	if most > 0 {
 		return replicas, block.Errorf(block.Invalid,
-			"volumes on node %d need a node for each replica (replicas=%d), and too few others have a working disk (%d): add a node first",
-			at.Node, most, len(nodes))
+			"volumes on %s need a node for each replica (replicas=%d), and too few others have a working disk (%d): add a node first",
+			nameNodes(at.nodes()), most, len(nodes))
 	}
 	return replicas, nil
 }
 
 // checkSource checks that the replicas on a node or disk can be rebuilt elsewhere. It returns an error of
 // kind Invalid if the node is down and some volumes have no majority without those replicas.
-func checkSource(ctx context.Context, s Store, at Storage, groups []GroupMeta) error {
-	live, err := s.Get(ctx, LiveKey(at.Node))
-	if err != nil || live.Exists() {
+func checkSource(ctx context.Context, s Store, at Storages, groups []GroupMeta) error {
+	live, err := ListLive(ctx, s)
+	at = slices.DeleteFunc(slices.Clone(at), func(one Storage) bool { _, alive := live[one.Node]; return alive })
+	if err != nil || len(at) == 0 {
 		return err
 	}
 	lost, err := dependents(ctx, s, groups, at.holds, nil)
@@ -149,7 +229,7 @@ func checkSource(ctx context.Context, s Store, at Storage, groups []GroupMeta) e
 	}
 	return block.Errorf(block.Invalid,
 		"node %d is down, and these volumes have no majority without it: %s. Bring it back. Only if it will never return, give up their data with `firn disk rm ID --force` for each of its disks",
-		at.Node, someNames(lost))
+		at[0].Node, someNames(lost))
 }
 
 // FindStorage returns the node with that id or, if disk is not zero, the one that has the disk. It fails with
@@ -185,9 +265,14 @@ func RemoveNode(ctx context.Context, s Store, id block.NodeID) error {
 		return block.Errorf(block.Busy, "node %d is running: empty it with `firn node drain %d`, stop it, and wait %v",
 			id, id, NodeTTL)
 	}
-	if err := forgetStorage(ctx, s, Storage{Node: id}); err != nil {
+	if err := forgetNode(ctx, s, id); err != nil {
 		return err
 	}
+	return deleteNode(ctx, s, id)
+}
+
+// deleteNode removes the keys of a node, unless it runs.
+func deleteNode(ctx context.Context, s Store, id block.NodeID) error {
 	return attempt(ctx, "remove the node", func() (bool, error) {
 		r, err := s.Txn(ctx, Txn{If: []Cond{Absent(LiveKey(id))},
 			Then: []Op{Delete(NodeKey(id)), Delete(Storage{Node: id}.key())}})
@@ -198,9 +283,10 @@ func RemoveNode(ctx context.Context, s Store, id block.NodeID) error {
 	})
 }
 
-// forgetStorage removes the replicas on a node or disk from the catalog records of their groups. It returns
+// forgetNode removes the replicas on a node from the catalog records of their groups. It returns
 // an error of kind Busy if a group still needs one of these replicas.
-func forgetStorage(ctx context.Context, s Store, at Storage) error {
+func forgetNode(ctx context.Context, s Store, id block.NodeID) error {
+	at := Storages{{Node: id}}
 	groups, err := list(ctx, s, GroupsPrefix, DecodeGroup) // includes groups that have ended
 	if err != nil {
 		return err
@@ -214,7 +300,7 @@ func forgetStorage(ctx context.Context, s Store, at Storage) error {
 	if counts > 0 && lost {
 		return block.Errorf(block.Busy,
 			"the lost replicas of node %d are still listed: if their disks will never return, remove volumes that had no other copy, and try again in a few minutes; `firn status` shows repairs",
-			at.Node)
+			id)
 	}
 	if counts > 0 {
 		if err := checkSource(ctx, s, at, groups); err != nil {
@@ -222,18 +308,7 @@ func forgetStorage(ctx context.Context, s Store, at Storage) error {
 		}
 		return block.Errorf(block.Busy,
 			"%d groups have replicas on node %d: `firn node drain %d` replaces them, also those of a node that will never return",
-			counts, at.Node, at.Node)
+			counts, id, id)
 	}
-	for _, g := range groups {
-		for _, r := range slices.Concat(g.Removed, g.Replicas) {
-			if !at.holds(r) {
-				continue
-			}
-			err := ForgetReplica(ctx, s, g.ID, r.Replica, r.Disk)
-			if err != nil && block.KindOf(err) != block.NotFound {
-				return err
-			}
-		}
-	}
-	return nil
+	return loseReplicas(ctx, s, groups, at)
 }

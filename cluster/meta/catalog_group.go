@@ -121,8 +121,9 @@ func (m *Membership) version() uint64 {
 }
 
 // apply replaces the members in gm, the catalog's record of the group, with now.Members. Any other replica that the
-// catalog lists is no longer a member and never will be again, so its node is told to remove its data.
-func (now *Membership) apply(gm *GroupMeta) {
+// catalog lists is no longer a member and never will be again, so its node is told to remove its data, unless
+// a rescue has given that node up.
+func (now *Membership) apply(gm *GroupMeta, rescued RescueMeta) {
 	was := gm.Replicas
 	gm.Replicas, gm.Surplus = nil, nil
 	for _, m := range now.Members {
@@ -149,6 +150,7 @@ func (now *Membership) apply(gm *GroupMeta) {
 	for _, m := range now.Dropped {
 		remove(ReplicaMeta{Node: m.Node, Disk: m.Disk, Replica: m.Replica, Created: true})
 	}
+	rescued.strike(gm)
 	gm.Removed = gm.Removed[max(0, len(gm.Removed)-MaxRemoved):]
 	gm.ConfVersion = now.version()
 	gm.LastReplica = max(gm.LastReplica, now.Last)
@@ -173,7 +175,11 @@ func EndReplacement(ctx context.Context, s Store, id block.GroupID, joining bloc
 		if now.Index < gm.ConfVersion {
 			return true, nil // reported by a former leader
 		}
-		now.apply(&gm)
+		rescued, err := GetRescue(ctx, s)
+		if err != nil {
+			return false, err
+		}
+		now.apply(&gm, rescued)
 		res, err := s.Txn(ctx, Txn{If: []Cond{Unchanged(kv)}, Then: []Op{Put(kv.Key, EncodeGroup(gm), 0)}})
 		return res.Succeeded, err
 	})
@@ -227,7 +233,11 @@ func ReconcileGroup(ctx context.Context, s Store, id block.GroupID, now Membersh
 		case err != nil:
 			return false, err
 		}
-		now.apply(&gm)
+		rescued, err := GetRescue(ctx, s)
+		if err != nil {
+			return false, err
+		}
+		now.apply(&gm, rescued)
 		t.Then = append(t.Then, Put(GroupKey(id), EncodeGroup(gm), 0))
 		res, err := s.Txn(ctx, t)
 		return res.Succeeded, err

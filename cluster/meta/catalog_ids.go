@@ -24,7 +24,7 @@ func volumeByID(ctx context.Context, s Store, text string, none error) (VolumeMe
 		return VolumeMeta{}, KV{}, none
 	}
 	v, kv, err := readVolume(ctx, s, id)
-	if err == nil && v.State == Deleting || err != nil && block.KindOf(err) == block.NotFound {
+	if err == nil && (v.State == Deleting || !inScope(ctx, &v)) || err != nil && block.KindOf(err) == block.NotFound {
 		return VolumeMeta{}, KV{}, none
 	}
 	return v, kv, err

@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -15,6 +16,7 @@ type Registration struct {
 	// hold the lock on the folder of each of its disks.
 	Incarnation uint64
 	Boot        string
+	Credentials *Credentials
 	// HighestGroup is the highest group id among the node's replicas. RegisterNode raises the counter of
 	// group ids to this value, so that the id is never assigned again, even after the store was restored.
 	HighestGroup block.GroupID
@@ -36,7 +38,7 @@ func RegisterNode(ctx context.Context, s Store, r Registration, lease LeaseID) (
 	if n.ID == 0 || n.ID > MaxNodeID {
 		return NodeMeta{}, block.Errorf(block.Invalid, "node id %d: use 1 to %d", n.ID, MaxNodeID)
 	}
-	live := LiveMeta{V: Format, Incarnation: r.Incarnation, Boot: r.Boot, Addr: n.Addr}
+	live := LiveMeta{V: Format, Incarnation: r.Incarnation, Boot: r.Boot, Addr: n.Addr, Credentials: r.Credentials}
 	for _, d := range n.Disks {
 		live.Disks = append(live.Disks, d.ID)
 	}
@@ -47,6 +49,10 @@ func RegisterNode(ctx context.Context, s Store, r Registration, lease LeaseID) (
 	}
 	var out NodeMeta
 	err := attempt(ctx, "register the node", func() (bool, error) {
+		rescued, err := GetRescue(ctx, s)
+		if err := cmp.Or(err, rescued.CheckNode(n.ID)); err != nil {
+			return false, err
+		}
 		liveKV, err := s.Get(ctx, LiveKey(n.ID))
 		if err != nil {
 			return false, err

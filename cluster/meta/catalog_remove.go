@@ -63,9 +63,11 @@ func (v *VolumeMeta) trash() {
 	v.Name = removedName(v.Name, v.ID)
 }
 
+const removedMark = ".removed-"
+
 // removedName returns the name of a removed volume or snapshot whose data is still kept.
 func removedName(name string, id block.VolumeID) string {
-	suffix := ".removed-" + id.String()[:shortID]
+	suffix := removedMark + id.String()[:shortID]
 	return strings.TrimRight(name[:min(len(name), MaxVolumeName-len(suffix))], "-_.") + suffix
 }
 
@@ -246,12 +248,16 @@ func RestoreVolume(ctx context.Context, s Store, name, to string) (VolumeMeta, e
 		}
 		v.Trash = nil
 		out = v
-		r, err := s.Txn(ctx, Txn{
+		t := Txn{
 			If: []Cond{Unchanged(kv), Absent(NameKey(v.Name))},
 			Then: []Op{Delete(NameKey(was)), Put(NameKey(v.Name), []byte(v.ID.String()), 0),
 				Put(kv.Key, EncodeVolume(v), 0)},
 			Else: []Op{Read(NameKey(v.Name))},
-		})
+		}
+		if err := claim(ctx, s, &t, v); err != nil {
+			return false, err
+		}
+		r, err := s.Txn(ctx, t)
 		if err == nil && !r.Succeeded && r.Read[0].Exists() {
 			return false, block.Errorf(block.Exists,
 				"there is a volume %q already: give this one another name with `firn trash restore %s NEW-NAME`",
@@ -282,6 +288,7 @@ func FindTrash(ctx context.Context, s Store, name string) (VolumeMeta, error) {
 	if err != nil {
 		return VolumeMeta{}, err
 	}
+	all = slices.DeleteFunc(all, func(v VolumeMeta) bool { return !inScope(ctx, &v) })
 	var found []VolumeMeta
 	var names []string
 	for _, v := range all {
@@ -324,8 +331,9 @@ func Trashed(volumes []VolumeMeta) (out []VolumeMeta) {
 // AgeTrash subtracts hours from a volume's remaining time in the trash. A volume without time left is
 // marked for deletion, unless it has snapshots: only gateways know whether those have clients, so one of
 // them deletes it (O1). It is no error if the volume is not in the trash, or has an owner.
-func AgeTrash(ctx context.Context, s Store, g Guard, id block.VolumeID, hours int) error {
-	return attempt(ctx, "delete a volume in the trash", func() (bool, error) {
+// If it has deleted the volume, it returns the name that it had before its removal.
+func AgeTrash(ctx context.Context, s Store, g Guard, id block.VolumeID, hours int) (deleted string, err error) {
+	err = attempt(ctx, "delete a volume in the trash", func() (bool, error) {
 		v, kv, err := readVolume(ctx, s, id)
 		if errors.Is(err, block.NotFound) || err == nil && (v.Trash == nil || v.State == Deleting) {
 			return true, nil
@@ -357,6 +365,10 @@ func AgeTrash(ctx context.Context, s Store, g Guard, id block.VolumeID, hours in
 		}
 		t.Then = append(t.Then, Put(kv.Key, EncodeVolume(v), 0))
 		done, _, err := guarded(ctx, s, "delete a volume in the trash", g, t)
+		if done && v.State == Deleting {
+			deleted = v.Trash.Name
+		}
 		return done, err
 	})
+	return deleted, err
 }

@@ -234,6 +234,9 @@ func BeginSnapshots(ctx context.Context, s Store, all []Begin) (out []Begun, err
 		if len(t.Then) == 0 { // an earlier call has begun them
 			return true, nil
 		}
+		if err := claimAll(ctx, s, &t, out); err != nil {
+			return false, err
+		}
 		r, err := s.Txn(ctx, t)
 		return r.Succeeded, err
 	})

@@ -29,6 +29,8 @@ type StoreMeta struct {
 	Other *block.StoreClaim `json:"other,omitempty"`
 	// Moves lists the nodes whose home has changed.
 	Moves map[block.NodeID]StoreMove `json:"moves,omitempty"`
+	// Rescued means that a rescue has given up replicas, which are a copy of the cluster for as long as they exist.
+	Rescued bool `json:"rescued,omitempty"`
 }
 
 // StoreHome is a place where a node runs.
@@ -45,13 +47,13 @@ type StoreMove struct {
 }
 
 // Shared reports whether a copy of the cluster might be using the same object store.
-func (m *StoreMeta) Shared() bool { return m.Other != nil || len(m.Moves) > 0 }
+func (m *StoreMeta) Shared() bool { return m.Other != nil || len(m.Moves) > 0 || m.Rescued }
 
 // Enter records that a process of a node is about to claim the object store. The argument fresh is true if
 // the store has never been claimed, so no copy of the cluster can be using it.
 func (m *StoreMeta) Enter(id string, node block.NodeID, home StoreHome, fresh bool) {
 	if fresh {
-		m.Homes, m.Other, m.Moves = nil, nil, nil
+		m.Homes, m.Other, m.Moves, m.Rescued = nil, nil, nil, false
 	}
 	was, known := m.Homes[node]
 	away := known && len(was.Marks) > 0 &&
@@ -104,6 +106,6 @@ func ChangeStore(ctx context.Context, s Store, change func(*StoreMeta)) (m Store
 
 // OwnStore records an operator's confirmation that no other cluster uses the object store.
 func OwnStore(ctx context.Context, s Store) error {
-	_, err := ChangeStore(ctx, s, func(m *StoreMeta) { m.Other, m.Moves = nil, nil })
+	_, err := ChangeStore(ctx, s, func(m *StoreMeta) { m.Other, m.Moves, m.Rescued = nil, nil, false })
 	return err
 }

@@ -20,6 +20,7 @@ type NewVolume struct {
 	Replicas  int // 0 means 3, or 1 if there are fewer than 3 nodes
 	// QuotaBytes and TierAfter are as in VolumeMeta.
 	QuotaBytes, TierAfter int64
+	Limits                block.Limits
 	// Closed is as in VolumeMeta. A clone of a closed volume is closed anyway.
 	Closed bool
 	// Unfinished is as in VolumeMeta.
@@ -33,11 +34,15 @@ type NewVolume struct {
 // Kinds of errors: Exists if the name is taken; Invalid for a bad name, size, block size or number of
 // replicas, or if there are fewer nodes than replicas. For a clone, also NotFound if there is no such
 // snapshot, and Unsupported if some gateways or nodes do not support clones; the error names them.
+// NoSpace if it does not fit a Quota.
 func CreateVolume(ctx context.Context, s Store, n NewVolume) (v VolumeMeta, err error) {
 	if n.CloneOf != "" {
 		if err := Require(ctx, s, feature.Clones); err != nil {
 			return v, err
 		}
+	}
+	if err := checkLimits(ctx, s, n.Limits); err != nil {
+		return v, err
 	}
 	asked := n
 	err = attempt(ctx, "create the volume", func() (done bool, err error) {
@@ -62,19 +67,7 @@ func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn
 	if err := checkNew(n); err != nil {
 		return v, false, err
 	}
-	nodes, err := ListNodes(ctx, s)
-	if err != nil {
-		return v, false, err
-	}
-	if n.Replicas == 0 {
-		// Count nodes whose disk has failed or hangs, too. Otherwise a volume created during such an outage
-		// could default to one replica, and would keep that count after the disk is repaired.
-		n.Replicas = min(3, len(nodes))
-		if n.Replicas == 2 {
-			n.Replicas = 1 // two replicas survive no more failures than one
-		}
-	}
-	if err := checkNodes(ctx, s, max(n.Replicas, 1)); err != nil {
+	if n.Replicas, err = replicasOfNew(ctx, s, n.Replicas); err != nil {
 		return v, false, err
 	}
 
@@ -85,7 +78,10 @@ func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn
 	if err := closeNew(ctx, s, &v, n.Closed, &t); err != nil {
 		return v, false, err
 	}
-	v.Unfinished = n.Unfinished
+	v.Unfinished, v.Limits = n.Unfinished, n.Limits
+	if err := claim(ctx, s, &t, v); err != nil {
+		return v, false, err
+	}
 	t.If = append(t.If, Absent(NameKey(v.Name)), Absent(VolumeKey(v.ID)))
 	t.Then = append(t.Then, Put(NameKey(v.Name), []byte(v.ID.String()), 0), Put(VolumeKey(v.ID), EncodeVolume(v), 0))
 	t.Else = []Op{Read(VolumeKey(v.ID)), Read(NameKey(v.Name))}
@@ -99,7 +95,29 @@ func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn
 	case r.Read[1].Exists():
 		return VolumeMeta{}, false, taken(v.Name)
 	}
-	return v, false, nil // the snapshot has changed: look again
+	return v, false, nil // the snapshot or a quota has changed: look again
+}
+
+// defaultReplicas is what a new volume gets if there are nodes enough. Otherwise it gets one replica, since two
+// survive no more failures.
+const defaultReplicas = 3
+
+// replicasOfNew returns the number of replicas of a new volume, given the number that was asked for, or 0.
+func replicasOfNew(ctx context.Context, s Store, asked int) (int, error) {
+	nodes, err := ListNodes(ctx, s)
+	if err != nil {
+		return 0, err
+	}
+	// Nodes count even if they are down, have a failed disk, or await their replacement. Otherwise a volume
+	// created during such an outage would get one replica, and keep that count after the repair.
+	replicas := cmp.Or(asked, defaultReplicas)
+	if awaits, err := awaitsNode(ctx, s, nodes, replicas); awaits || err != nil {
+		return replicas, err
+	}
+	if asked == 0 && len(nodes) < replicas {
+		replicas = 1
+	}
+	return replicas, checkNodes(ctx, s, replicas)
 }
 
 // checkNodes returns an error of kind Invalid if there are too few nodes for that many replicas.
@@ -214,6 +232,9 @@ func RenameVolume(ctx context.Context, s Store, name, to string) (VolumeMeta, er
 			t.Then = append(t.Then, Delete(NameKey(name)), Put(NameKey(to), []byte(v.ID.String()), 0))
 			t.Else = []Op{Read(NameKey(to))}
 		}
+		if err := claim(ctx, s, &t, v); err != nil {
+			return false, err
+		}
 		r, err := s.Txn(ctx, t)
 		if err == nil && !r.Succeeded && len(r.Read) > 0 && r.Read[0].Exists() {
 			return false, taken(to)
@@ -232,6 +253,18 @@ func RenameVolume(ctx context.Context, s Store, name, to string) (VolumeMeta, er
 // through the owner (F8). With a nonce, it fails with kind Fenced unless that nonce is the current owner's.
 func UpdateVolume(ctx context.Context, s Store, id block.VolumeID, by block.Nonce,
 	change func(*VolumeMeta) error) (VolumeMeta, error) {
+	return updateVolume(ctx, s, id, by, func(v *VolumeMeta, t *Txn) error {
+		before := v.claimedReplicas()
+		if err := change(v); err != nil {
+			return err
+		}
+		return claimReplicas(ctx, s, t, before, *v)
+	})
+}
+
+// updateVolume is UpdateVolume for a change that may add to the transaction.
+func updateVolume(ctx context.Context, s Store, id block.VolumeID, by block.Nonce,
+	change func(*VolumeMeta, *Txn) error) (VolumeMeta, error) {
 	var out VolumeMeta
 	err := attempt(ctx, "change the volume", func() (bool, error) {
 		v, kv, err := readVolume(ctx, s, id)
@@ -248,8 +281,8 @@ func UpdateVolume(ctx context.Context, s Store, id block.VolumeID, by block.Nonc
 		if err := checkOwner(v, owner, by); err != nil {
 			return false, err
 		}
-		was := v
-		if err := change(&v); err != nil {
+		was, t := v, Txn{If: []Cond{Unchanged(owner)}}
+		if err := change(&v, &t); err != nil {
 			return false, err
 		}
 		if err := CheckSize(v.SizeBytes, v.BlockSize); err != nil {
@@ -269,14 +302,22 @@ func UpdateVolume(ctx context.Context, s Store, id block.VolumeID, by block.Nonc
 			v.WantBytes = 0
 		}
 		out = v
-		b := EncodeVolume(v)
-		if string(b) == string(kv.Value) {
-			return true, nil
-		}
-		r, err := s.Txn(ctx, Txn{If: []Cond{Unchanged(kv), Unchanged(owner)}, Then: []Op{Put(kv.Key, b, 0)}})
-		return r.Succeeded, err
+		return commitVolume(ctx, s, v, kv, t)
 	})
 	return out, err
+}
+
+// commitVolume runs t and stores v, if the volume is still as in kv.
+func commitVolume(ctx context.Context, s Store, v VolumeMeta, kv KV, t Txn) (bool, error) {
+	if b := EncodeVolume(v); string(b) != string(kv.Value) {
+		t.Then = append(t.Then, Put(kv.Key, b, 0))
+	}
+	if len(t.Then) == 0 {
+		return true, nil
+	}
+	t.If = append(t.If, Unchanged(kv))
+	r, err := s.Txn(ctx, t)
+	return r.Succeeded, err
 }
 
 // CheckUnused returns an error of kind Busy, which names the gateway, if a gateway has the volume
@@ -320,6 +361,7 @@ func checkOwner(v VolumeMeta, kv KV, by block.Nonce) error {
 
 // WantSize asks the coordinator to add the spans for a larger size. It works with and without an
 // owner. The volume itself grows later, by UpdateVolume, once it has SpansFor(sizeBytes) spans.
+// From now on, quotas count the larger size.
 func WantSize(ctx context.Context, s Store, id block.VolumeID, sizeBytes int64) (VolumeMeta, error) {
 	var out VolumeMeta
 	err := attempt(ctx, "grow the volume", func() (bool, error) {
@@ -338,32 +380,58 @@ func WantSize(ctx context.Context, s Store, id block.VolumeID, sizeBytes int64) 
 		}
 		v.WantBytes = sizeBytes
 		out = v
-		r, err := s.Txn(ctx, Txn{If: []Cond{Unchanged(kv)}, Then: []Op{Put(kv.Key, EncodeVolume(v), 0)}})
-		return r.Succeeded, err
+		var t Txn
+		if err := claim(ctx, s, &t, v); err != nil {
+			return false, err
+		}
+		return commitVolume(ctx, s, v, kv, t)
 	})
 	return out, err
 }
 
-// AdoptSettings updates v from a newer, encoded VolumeMeta. It copies only the changes for which a group's
-// record of the volume has no field of its own:
+// AdoptSettings stores the settings of a group's record, unless the catalog has newer ones. It fails like UpdateVolume.
+func AdoptSettings(ctx context.Context, s Store, id block.VolumeID, by block.Nonce,
+	r VolumeRecord) (VolumeMeta, error) {
+	return updateVolume(ctx, s, id, by, func(v *VolumeMeta, t *Txn) error {
+		// A node of an older build may have adopted the settings without their policy.
+		if r.Settings < v.Settings || r.Settings == v.Settings && !v.Pending.belongsTo(r.Settings) {
+			return nil
+		}
+		v.SizeBytes, v.ReadOnly, v.Settings = r.SizeBytes, r.ReadOnly, r.Settings
+		along, err := v.adoptValue(r.Value)
+		if err != nil {
+			return err
+		}
+		return along.prepare(ctx, s, v, t)
+	})
+}
+
+// adoptValue updates v from a newer, encoded VolumeMeta, and returns the policy that the caller must store with it.
+// It copies only the changes for which a group's record of the volume has no field of its own:
 //
 //   - The removal of the parent by a flatten. The groups then hold range markers wherever the parent's
 //     data would otherwise show through.
 //   - The start and the end of a revert. Devices that used the volume before are never admitted again,
 //     since their hosts may have cached the old content (F9).
-func (v *VolumeMeta) AdoptSettings(newer []byte) error {
+func (v *VolumeMeta) adoptValue(newer []byte) (along Policy, err error) {
 	if len(newer) == 0 {
-		return nil
+		return along, nil
 	}
 	now, err := DecodeVolume(KV{Key: VolumeKey(v.ID), Value: newer})
 	if err != nil {
-		return err
+		return along, err
 	}
+	if now.Pending.belongsTo(now.Settings) {
+		if along = now.Pending.Policy; v.Pending.belongsTo(now.Settings) {
+			along = v.Pending.Policy // without what was set since
+		}
+	}
+	v.Pending, v.LastRevert = nil, now.LastRevert
 	if v.Parent != nil {
 		v.Parent = now.Parent
 	}
 	if v.Revert = now.Revert; v.Revert != nil {
 		v.Admission = Admission{Since: v.Epoch}
 	}
-	return nil
+	return along, nil
 }

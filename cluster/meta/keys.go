@@ -16,8 +16,12 @@ const (
 	ClusterKey = Root + "cluster"
 	// ElectionKey names the elected coordinator and is attached to that coordinator's lease.
 	ElectionKey = Root + "election"
+	// CountersPrefix has the values that never fall. Nodes raise them again in a restored store.
+	CountersPrefix = Root + "counter/"
+	// ServersKey lists the servers of a cluster that was formed by invitations.
+	ServersKey = Root + "servers"
 	// GroupCounterKey holds the highest group id ever assigned.
-	GroupCounterKey = Root + "counter/group"
+	GroupCounterKey = CountersPrefix + "group"
 
 	NodesPrefix    = Root + "nodes/"    // <node id>: NodeMeta
 	LivePrefix     = Root + "live/"     // <node id>: LiveMeta, leased

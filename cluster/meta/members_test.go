@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -37,6 +38,33 @@ func TestOneMemberNamed(t *testing.T) {
 		u, err := s.Usage(t.Context())
 		if err != nil || len(u.Unnamed) != 2-len(named) || len(u.Unnamed) > 0 && u.Unnamed[0] != all[1].Endpoint {
 			t.Errorf("told of %v: %v, %v", named, u.Unnamed, err)
+		}
+		unknown := slices.ContainsFunc(u.Members, func(m meta.EtcdMember) bool { return m.State == meta.MemberUnknown })
+		if len(u.Members) != 2 || unknown != (len(named) == 1) {
+			t.Errorf("told of %v: %+v", named, u.Members)
+		}
+	}
+}
+
+// TestADeadMemberIsListed checks the hardest case: there is no majority, and the dead member's endpoint is not the
+// address that it advertises.
+func TestADeadMemberIsListed(t *testing.T) {
+	t.Parallel()
+	all := metatest.StartMembers(t, 2)
+	alias := strings.Replace(all[1].Endpoint, "127.0.0.1", "localhost", 1)
+	s, err := meta.OpenEtcd(t.Context(), meta.EtcdConfig{Endpoints: []string{all[0].Endpoint, alias}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	all[1].Kill()
+	u, err := s.Usage(t.Context())
+	if err != nil || len(u.Members) != 2 {
+		t.Fatalf("%+v, %v", u, err)
+	}
+	for _, m := range u.Members {
+		if (m.State == meta.MemberDown) != (m.Addr == all[1].Endpoint) {
+			t.Errorf("%s was killed: %+v", all[1].Endpoint, m)
 		}
 	}
 }

@@ -80,7 +80,7 @@ func ReconcileVolume(ctx context.Context, s Store, id block.VolumeID, r VolumeRe
 			largest := v
 			largest.SizeBytes = max(v.SizeBytes, r.SizeBytes)
 			all.recover(largest, r.Generation, r.Kept)
-			if err := r.raise(&v); err != nil {
+			if err := r.raise(&v, &all); err != nil {
 				return false, err
 			}
 			t.If, t.Then = append(t.If, Unchanged(snapshots)), append(t.Then, all.put())
@@ -118,6 +118,9 @@ func (r *VolumeRecord) revive(ctx context.Context, s Store, id block.VolumeID) (
 	}
 	v.Epoch = 0 // so that VolumeRecord.raise treats the group's epoch as newer
 	v.Generation = 0
+	if v.Pending.belongsTo(v.Settings) {
+		v.Settings = 0 // so that it adopts the policy
+	}
 	t := Txn{
 		If:   []Cond{Absent(VolumeKey(id)), Unchanged(name)},
 		Then: []Op{Put(NameKey(v.Name), []byte(id.String()), 0)},
@@ -140,7 +143,7 @@ func (r *VolumeRecord) correct(ctx context.Context, s Store, v *VolumeMeta, kv K
 
 // raise updates v from the group's record. If the epoch rises, the next owner waits as after a forced
 // removal (F3), because the owner in the record may be alive.
-func (r *VolumeRecord) raise(v *VolumeMeta) error {
+func (r *VolumeRecord) raise(v *VolumeMeta, all *SnapshotsMeta) error {
 	if r.Layout > v.Layout {
 		was, err := r.decode(v.ID)
 		if err != nil {
@@ -150,9 +153,11 @@ func (r *VolumeRecord) raise(v *VolumeMeta) error {
 	}
 	if r.Settings > v.Settings || v.State == Creating {
 		v.SizeBytes, v.ReadOnly, v.Settings = r.SizeBytes, r.ReadOnly, max(r.Settings, v.Settings)
-		if err := v.AdoptSettings(r.Value); err != nil {
+		along, err := v.adoptValue(r.Value)
+		if err != nil {
 			return err
 		}
+		along.apply(v, all)
 	}
 	if v.WantBytes <= v.SizeBytes {
 		v.WantBytes = 0
@@ -163,6 +168,11 @@ func (r *VolumeRecord) raise(v *VolumeMeta) error {
 	}
 	v.State, v.Waiting = Ready, ""
 	v.Generation = max(v.Generation, r.Generation)
+	if era := r.Epoch.Era(); era > v.Epoch.Era() {
+		was, _ := r.decode(v.ID)
+		v.Closed = v.Closed || was.Closed
+		v.enterEra(era)
+	}
 	if r.Epoch > v.Epoch {
 		v.Epoch, v.Forced = r.Epoch, true
 		owner := OwnerMeta{Nonce: r.Nonce}

@@ -16,7 +16,7 @@ import (
 // for those that users ask for.
 const MaxScheduled = 100
 
-// Plan is one part of a schedule. It takes one snapshot every hour, day, week or month. Keep is the number
+// Plan is one part of a schedule. It takes one snapshot every hour, day, week, month or year. Keep is the number
 // of these snapshots to keep; older ones are removed.
 type Plan struct {
 	Every string `json:"every"`
@@ -40,6 +40,7 @@ var periods = []struct {
 		return fmt.Sprintf("%d-W%02d", year, week)
 	}},
 	{"monthly", 31 * 24 * time.Hour, func(t time.Time) string { return t.Format("2006-01") }},
+	{"yearly", 366 * 24 * time.Hour, func(t time.Time) string { return t.Format("2006") }},
 }
 
 // ParseSchedule parses a schedule such as hourly:24,daily:7 or 24h,7d. It returns nil for the text "none".
@@ -58,7 +59,7 @@ func ParseSchedule(text string) (Schedule, error) {
 		twice := slices.ContainsFunc(out, func(p Plan) bool { return p.Every == every })
 		if !ok || !known || twice {
 			return nil, block.Errorf(block.Invalid,
-				"%.80q is not a schedule: write how many hourly, daily, weekly or monthly snapshots to keep, as in hourly:24,daily:7 or 24h,7d, or none",
+				"%.80q is not a schedule: write how many hourly, daily, weekly, monthly or yearly snapshots to keep, as in hourly:24,daily:7 or 24h,7d, or none",
 				text)
 		}
 		if total += min(keep, MaxScheduled+1); total > MaxScheduled {
@@ -223,14 +224,20 @@ func (s *SnapshotsMeta) Overdue(v VolumeMeta, owned bool, now time.Time) (plan s
 // SetSchedule changes the schedule of a volume. Kinds of errors: NotFound; Unsupported if a node
 // does not know snapshots.
 func SetSchedule(ctx context.Context, s Store, volume block.VolumeID, to Schedule, now time.Time) error {
-	var tended Tending
-	if len(to) > 0 {
-		if err := Require(ctx, s, feature.Snapshots); err != nil {
-			return err
-		}
-		tended.Since = now.Unix()
+	_, err := setPolicy(ctx, s, Policy{Schedule: &ScheduleChange{To: to, At: now.Unix()}},
+		func() (VolumeMeta, KV, error) { return readVolume(ctx, s, volume) })
+	return err
+}
+
+// require returns an error of kind Unsupported unless the whole cluster can keep the schedule.
+func (s Schedule) require(ctx context.Context, store Store) error {
+	switch {
+	case len(s) == 0:
+		return nil
+	case slices.ContainsFunc(s, func(p Plan) bool { return p.Every == "yearly" }):
+		return Require(ctx, store, feature.YearlySnapshots)
 	}
-	return changeSchedule(ctx, s, volume, func(all *SnapshotsMeta) { all.Schedule, all.Tended = to, tended })
+	return Require(ctx, store, feature.Snapshots)
 }
 
 // maxFailure bounds Tending.Failure, in bytes.

@@ -16,7 +16,7 @@ func TestParseSchedule(t *testing.T) {
 			t.Errorf("%s: %v %v", text, s, err)
 		}
 	}
-	for _, text := range []string{"", "hourly", "hourly:0", "hourly:-1", "yearly:1", "daily:2,daily:3", "hourly:24,",
+	for _, text := range []string{"", "hourly", "hourly:0", "hourly:-1", "minutely:1", "daily:2,daily:3", "hourly:24,",
 		"hourly:90,daily:11", "hourly:9223372036854775807,daily:2"} {
 		if s, err := meta.ParseSchedule(text); block.KindOf(err) != block.Invalid {
 			t.Errorf("%q: %v %v", text, s, err)

@@ -5,14 +5,12 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/connectivity"
@@ -60,21 +58,15 @@ var etcdRedial = grpc.ConnectParams{
 	MinConnectTimeout: etcdDialTime,
 }
 
-// dialOptions returns the options for connections to endpoint. Without Creds the etcd client uses
-// TLS on its own for https:// endpoints.
-func (c *EtcdConfig) dialOptions(endpoint string) []grpc.DialOption {
-	out := []grpc.DialOption{grpc.WithConnectParams(etcdRedial), grpc.WithNoProxy()}
-	if c.Creds != nil && !strings.HasPrefix(endpoint, "http://") {
-		out = append(out, grpc.WithTransportCredentials(c.Creds))
-	}
-	return out
-}
-
 // Etcd is the Store of a real cluster. It keeps one connection to each member.
 type Etcd struct {
-	members []*clientv3.Client // one per endpoint
-	best    atomic.Int32       // the member that answered last: see ask
-	names   string             // the endpoints, for error texts
+	members atomic.Pointer[[]*clientv3.Client] // one per endpoint; replaced, never modified
+	best    atomic.Pointer[clientv3.Client]    // the member that answered last: see callMembers
+	names   etcdNames
+	// managed means that Firn's servers run this etcd themselves.
+	managed bool
+	// calls is held for reading during requests, so that SetEndpoints can wait for those to an embedded etcd.
+	calls sync.RWMutex
 
 	ctx     context.Context // of the watches; ends with Close
 	cancel  context.CancelFunc
@@ -96,20 +88,9 @@ var _ Store = (*Etcd)(nil)
 
 // OpenEtcd connects to etcd. It waits until the store answers or ctx ends.
 func OpenEtcd(ctx context.Context, cfg EtcdConfig) (*Etcd, error) {
-	e := newEtcd(strings.Join(cfg.Endpoints, ", "))
-	for _, endpoint := range cfg.Endpoints {
-		client, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{endpoint}, MaxUnaryRetries: 1, // ask does the retries
-			DialTimeout: etcdDialTime, DialKeepAliveTime: etcdPingEvery, DialKeepAliveTimeout: etcdPingTimeout,
-			Logger: zap.NewNop(), DialOptions: cfg.dialOptions(endpoint),
-		})
-		if err != nil {
-			return nil, errors.Join(block.Wrap(block.Invalid, err, "connect to etcd at %s", endpoint), e.Close())
-		}
-		e.members = append(e.members, client)
-	}
-	if len(e.members) == 0 {
-		return nil, block.Errorf(block.Invalid, "there is no address of etcd")
+	e := newEtcd("")
+	if err := e.SetEndpoints(cfg); err != nil {
+		return nil, errors.Join(err, e.Close())
 	}
 	for {
 		_, err := e.Get(ctx, ClusterKey)
@@ -130,12 +111,15 @@ func OpenEtcd(ctx context.Context, cfg EtcdConfig) (*Etcd, error) {
 // names appears in error texts. Close closes the client.
 func WrapEtcd(client *clientv3.Client, names string) *Etcd {
 	e := newEtcd(names)
-	e.members = []*clientv3.Client{client}
+	e.members.Store(&[]*clientv3.Client{client})
+	e.managed = true
 	return e
 }
 
 func newEtcd(names string) *Etcd {
-	e := &Etcd{names: names}
+	e := &Etcd{}
+	e.names.Store(&names)
+	e.members.Store(new([]*clientv3.Client))
 	e.ctx, e.cancel = context.WithCancel(context.Background())
 	return e
 }
@@ -147,7 +131,7 @@ func (e *Etcd) fail(outer context.Context, err error, what string) error {
 		return block.Wrap(block.Canceled, err, "%s", what)
 	case errors.Is(err, rpctypes.ErrLeaseNotFound):
 		return block.Wrap(block.NotFound, err, "%s", what)
-	case errors.Is(err, rpctypes.ErrNoSpace) && e.embedded():
+	case errors.Is(err, rpctypes.ErrNoSpace) && e.managed:
 		return block.Wrap(block.NoSpace, err,
 			"%s: the quota of the embedded etcd is used up; try again, since this process makes room in it every few seconds", what)
 	case errors.Is(err, rpctypes.ErrNoSpace):
@@ -158,22 +142,26 @@ func (e *Etcd) fail(outer context.Context, err error, what string) error {
 		return block.Wrap(block.Invalid, err, "%s", what)
 	case errors.Is(err, rpctypes.ErrPermissionDenied), errors.Is(err, rpctypes.ErrAuthFailed),
 		errors.Is(err, rpctypes.ErrUserEmpty):
-		return block.Wrap(block.Denied, err, "%s: etcd at %s", what, e.names)
+		return block.Wrap(block.Denied, err, "%s: etcd at %s", what, &e.names)
 	}
 	if errors.Is(err, rpctypes.ErrCorrupt) {
 		return block.Errorf(block.Unavailable,
 			"etcd at %s answers nothing, because its members disagree about their data: `firn health` says what to do",
-			e.names)
+			&e.names)
+	}
+	if e.managed && !e.embedded() {
+		return block.Errorf(block.Unavailable,
+			"etcd has no majority that answers: start the servers that `firn server ls` shows as down, or see `firn rescue` if they are gone for good")
 	}
 	if errors.Is(err, rpctypes.ErrNoLeader) {
 		return block.Errorf(block.Unavailable,
-			"etcd at %s has no leader: start its members that are down, and check the network between them; attached volumes keep working, the rest waits", e.names)
+			"etcd at %s has no leader: start its members that are down, and check the network between them; attached volumes keep working, the rest waits", &e.names)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		return block.Errorf(block.Unavailable,
-			"etcd at %s does not answer in time; start it, or check the network to it: attached volumes keep working, the rest waits", e.names)
+			"etcd at %s does not answer in time; start it, or check the network to it: attached volumes keep working, the rest waits", &e.names)
 	}
-	return block.Wrap(block.Unavailable, err, "etcd at %s does not answer", e.names)
+	return block.Wrap(block.Unavailable, err, "etcd at %s does not answer", &e.names)
 }
 
 // Get implements Store.
@@ -488,7 +476,7 @@ func (e *Etcd) follow(ctx context.Context, w *etcdWatch, deliver func(Notice)) {
 				deliver(Notice{Changes: changes})
 			}
 		case <-look.C:
-			if looks++; looks%watchCheck > 0 && e.members[e.best.Load()] == member {
+			if looks++; looks%watchCheck > 0 && e.best.Load() == member {
 				continue
 			}
 			e.mu.Lock()
@@ -523,7 +511,13 @@ func (e *Etcd) behind(ctx context.Context, member *clientv3.Client, seen int64, 
 	key := cmp.Or(newest.KV.Key, ClusterKey) // nothing was reported yet
 	c, cancel := context.WithTimeout(ctx, 2*etcdSilence)
 	defer cancel()
+	e.calls.RLock()
+	if !slices.Contains(e.clients(), member) {
+		e.calls.RUnlock()
+		return true
+	}
 	r, err := member.Get(c, key, clientv3.WithKeysOnly())
+	e.calls.RUnlock()
 	switch {
 	case err != nil:
 		_, other, err := e.get(ctx, key, clientv3.WithKeysOnly())
@@ -554,10 +548,10 @@ func (e *Etcd) Close() error {
 	e.cancel()
 	e.watches.Wait()
 	var first error
-	for _, c := range e.members {
+	for _, c := range e.clients() {
 		// The client of an in-process etcd reports its own shutdown as an error.
 		if err := c.Close(); err != nil && !errors.Is(err, context.Canceled) && first == nil {
-			first = block.Wrap(block.Unavailable, err, "disconnect from etcd at %s", e.names)
+			first = block.Wrap(block.Unavailable, err, "disconnect from etcd at %s", &e.names)
 		}
 	}
 	return first

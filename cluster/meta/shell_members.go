@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"sync"
 	"time"
 
@@ -28,23 +29,26 @@ func callMembers[T any](ctx context.Context, e *Etcd, limit time.Duration,
 		value  T
 		err    error
 	}
+	e.calls.RLock()
+	defer e.calls.RUnlock()
+	members := e.clients()
 	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(ctx), limit)
 	var asked sync.WaitGroup
 	defer asked.Wait()
 	defer cancel()
-	answers := make(chan answer, len(e.members))
-	busy := make([]bool, len(e.members))
-	next := int(e.best.Load())
+	answers := make(chan answer, len(members))
+	busy := make([]bool, len(members))
+	next := max(0, slices.Index(members, e.best.Load()))
 	askNext := func() {
-		for range e.members {
+		for range members {
 			i := next
-			next = (next + 1) % len(e.members)
+			next = (next + 1) % len(members)
 			if busy[i] {
 				continue
 			}
 			busy[i] = true
 			asked.Go(func() {
-				v, err := call(ctx, e.members[i])
+				v, err := call(ctx, members[i])
 				answers <- answer{i, v, err}
 			})
 			return
@@ -58,8 +62,8 @@ func callMembers[T any](ctx context.Context, e *Etcd, limit time.Duration,
 		select {
 		case a := <-answers:
 			if a.err == nil || definite(a.err) {
-				e.best.Store(int32(a.member))
-				return a.value, e.members[a.member], a.err
+				e.best.Store(members[a.member])
+				return a.value, members[a.member], a.err
 			}
 			busy[a.member] = false
 			if ctx.Err() == nil {
@@ -67,7 +71,7 @@ func callMembers[T any](ctx context.Context, e *Etcd, limit time.Duration,
 			}
 			// Try the next etcd member at once after a failure. Once every member has failed, the ticker
 			// paces the attempts.
-			if failed++; failed < len(e.members) {
+			if failed++; failed < len(members) {
 				askNext()
 			}
 		case <-silence.C:
@@ -86,7 +90,8 @@ func callMembers[T any](ctx context.Context, e *Etcd, limit time.Duration,
 // now.
 func definite(err error) bool {
 	var said rpctypes.EtcdError
-	return errors.As(err, &said) && said.Code() != codes.Unavailable
+	return errors.As(err, &said) && said.Code() != codes.Unavailable &&
+		said.Error() != rpctypes.ErrorDesc(rpctypes.ErrGRPCNotSupportedForLearner)
 }
 
 // keepAlive does the work of KeepAliveOnce, but returns when there is no leader or no connection.

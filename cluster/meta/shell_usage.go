@@ -29,6 +29,8 @@ type Usage struct {
 	// Unnamed lists the addresses of the other etcd members, if this process was configured with only
 	// one member's address.
 	Unnamed []string
+	// Members is empty if no voter has answered, and for an etcd that only this process can reach.
+	Members []EtcdMember
 }
 
 // Alarms raised by etcd itself, as they appear in Usage.Alarms.
@@ -80,26 +82,13 @@ func release(version string) (v [3]int) {
 }
 
 // Usage asks all etcd members for their status at once and combines the answers that arrive. It is for
-// metrics and `firn health`, about once a minute.
+// metrics and `firn health`.
 func (e *Etcd) Usage(ctx context.Context) (Usage, error) {
-	type member struct {
-		*clientv3.StatusResponse
-		err error
-	}
-	answers := make(chan member, len(e.members))
-	for _, m := range e.members {
-		go func() {
-			c, cancel := context.WithTimeout(ctx, etcdCallTime)
-			defer cancel()
-			r, err := m.Status(c, strings.Join(m.Endpoints(), ""))
-			answers <- member{r, err}
-		}()
-	}
-	out := Usage{Embedded: e.embedded()}
+	all := e.askEndpoints(ctx)
+	out := Usage{Embedded: e.managed}
 	var failed error
 	answered := false
-	for range e.members {
-		m := <-answers
+	for _, m := range all {
 		if m.err != nil {
 			failed = m.err
 			continue
@@ -121,48 +110,18 @@ func (e *Etcd) Usage(ctx context.Context) (Usage, error) {
 	if !answered {
 		return Usage{}, e.fail(ctx, failed, "ask etcd for its state")
 	}
-	out.Unnamed = e.unnamed(ctx)
+	if out.Members = membersOf(all); out.Members != nil { // they say which member has no leader
+		out.Alarms = slices.DeleteFunc(out.Alarms, func(a string) bool { return a == rpctypes.ErrNoLeader.Error() })
+	}
+	if !out.Embedded {
+		out.Unnamed = unnamed(all)
+	}
 	return out, nil
-}
-
-// unnamed returns the addresses of the other etcd members if this process was configured with only one. It returns
-// nil if no member advertises the configured address, which may then be a load balancer for all of them.
-func (e *Etcd) unnamed(ctx context.Context) (others []string) {
-	if len(e.members) != 1 || e.embedded() {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, etcdCallTime)
-	defer cancel()
-	all, err := e.members[0].MemberList(ctx)
-	if err != nil {
-		return nil // the next call tries again
-	}
-	host := func(url string) string {
-		_, after, found := strings.Cut(url, "://")
-		if !found {
-			after = url
-		}
-		return strings.TrimRight(after, "/")
-	}
-	named := host(e.members[0].Endpoints()[0])
-	known := false
-	for _, m := range all.Members {
-		switch {
-		case slices.ContainsFunc(m.ClientURLs, func(url string) bool { return host(url) == named }):
-			known = true
-		case len(m.ClientURLs) > 0: // an etcd member that has not started yet has no URLs
-			others = append(others, m.ClientURLs[0])
-		}
-	}
-	if !known {
-		return nil
-	}
-	return others
 }
 
 // embedded reports whether etcd runs in this process. Such an etcd has no address.
 func (e *Etcd) embedded() bool {
-	return len(e.members) == 1 && len(e.members[0].Endpoints()) == 0
+	return len(e.clients()) == 1 && len(e.clients()[0].Endpoints()) == 0
 }
 
 // FreeUpSpace keeps an embedded etcd below its quota, since no operator can reach it. Once Usage.Alarm is
@@ -174,7 +133,7 @@ func (e *Etcd) FreeUpSpace(ctx context.Context, defragment func() error) (shrunk
 	if err != nil || !u.Alarm() {
 		return false, err
 	}
-	c := e.members[0]
+	c := e.clients()[0]
 	s, err := c.Status(ctx, "")
 	if err != nil {
 		return false, e.fail(ctx, err, "ask etcd for its state")

@@ -64,7 +64,7 @@ func TestTrashInUse(t *testing.T) {
 	if err != nil || !won {
 		t.Fatal(won, err)
 	}
-	f.ok(meta.AgeTrash(ctx, f.s, guard, v.ID, meta.TrashHours-1))
+	f.aged(meta.AgeTrash(ctx, f.s, guard, v.ID, meta.TrashHours-1))
 	_, err = meta.AcquireOwner(ctx, f.s, v.ID, owner("old", 2), f.lease(time.Hour))
 	f.ok(err)
 	state := func(want meta.VolumeState, hours int) {
@@ -75,10 +75,12 @@ func TestTrashInUse(t *testing.T) {
 			t.Fatalf("%+v, %d hours left", now, now.Trash.Hours)
 		}
 	}
-	f.ok(meta.AgeTrash(ctx, f.s, guard, v.ID, 1))
+	f.aged(meta.AgeTrash(ctx, f.s, guard, v.ID, 1))
 	state(meta.Ready, 1)
 	f.ok(meta.ReleaseOwner(ctx, f.s, v.ID, 2))
-	f.ok(meta.AgeTrash(ctx, f.s, guard, v.ID, 1))
+	if deleted := f.aged(meta.AgeTrash(ctx, f.s, guard, v.ID, 1)); deleted != "demo" {
+		t.Errorf("it reports %q as deleted", deleted)
+	}
 	state(meta.Deleting, 1)
 }
 
@@ -158,7 +160,7 @@ func TestVolumeWithSnapshotsDoesNotExpireByItself(t *testing.T) {
 		t.Fatal(won, err)
 	}
 	for range 2 {
-		f.ok(meta.AgeTrash(ctx, f.s, guard, v.ID, meta.TrashHours))
+		f.aged(meta.AgeTrash(ctx, f.s, guard, v.ID, meta.TrashHours))
 	}
 	all, err := meta.ListTrash(ctx, f.s)
 	f.ok(err)
@@ -198,4 +200,10 @@ func TestRemoveDiskNamesClones(t *testing.T) {
 	}
 	f.ok(meta.SetDiskFailed(ctx, f.s, 2, block.DiskID{2}))
 	f.want(meta.RemoveDisk(ctx, f.s, block.DiskID{3}, false), block.Busy, ", web.")
+}
+
+func (f *fixture) aged(deleted string, err error) string {
+	f.Helper()
+	f.ok(err)
+	return deleted
 }

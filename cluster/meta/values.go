@@ -14,7 +14,7 @@ import (
 // higher version are refused with kind Unsupported, except those of a feature.Feature's RecordVersion.
 const Format = 1
 
-// ClusterMeta describes the whole cluster. It is written once.
+// ClusterMeta describes the whole cluster. Only its version ever changes: see Access.clusterVersion.
 type ClusterMeta struct {
 	V  int             `json:"v"`
 	ID block.ClusterID `json:"id"`
@@ -56,6 +56,8 @@ type VolumeMeta struct {
 	// TierAfter is how many seconds data must go unwritten to become cold. 0 means the default of
 	// the nodes; TierNever means never.
 	TierAfter int64 `json:"tier_after,omitempty"`
+	// Limits are enforced by the owner, which learns of them from its mirror of this value.
+	Limits block.Limits `json:"limits,omitzero"`
 
 	Generation block.Generation      `json:"gen"`
 	Epoch      block.Epoch           `json:"epoch"`
@@ -88,6 +90,10 @@ type VolumeMeta struct {
 	// Revert is set from before the first write of a revert until after the last. Starting or ending a
 	// revert raises Settings.
 	Revert *RevertMeta `json:"revert,omitempty"`
+	// LastRevert is the last revert that was finished, and not abandoned or replaced.
+	LastRevert *RevertMeta `json:"last_revert,omitempty"`
+	// Pending is not in effect. It stays until Settings rises.
+	Pending *PendingPolicy `json:"pending,omitempty"`
 
 	// Spans lists the groups of each span. Chunk i, counted from the start of the volume, is in
 	// group Spans[s][i mod len(Spans[s])] of its span s.
@@ -200,7 +206,7 @@ type ReplicaMeta struct {
 	Joining bool `json:"joining,omitempty"`
 	Leaving bool `json:"leaving,omitempty"`
 	GivenUp bool `json:"given_up,omitempty"`
-	// Balance: nothing is wrong with this replica. It is Leaving only to even out the disks.
+	// Balance: nothing is wrong with this replica. It is Leaving only to even out the disks or the zones.
 	Balance bool `json:"balance,omitempty"`
 }
 
@@ -299,6 +305,17 @@ func (g *GroupMeta) Created() bool {
 	return true
 }
 
+// Formed reports whether the nodes have confirmed most members, so that the group may hold data (C7).
+func (g *GroupMeta) Formed() bool {
+	created := 0
+	for _, r := range g.Replicas {
+		if r.Created && !r.Joining {
+			created++
+		}
+	}
+	return 2*created > g.Members()
+}
+
 // DiskMeta is one disk of a node.
 type DiskMeta struct {
 	ID            block.DiskID `json:"id"`
@@ -335,6 +352,8 @@ type LiveMeta struct {
 	Boot  string         `json:"boot"`
 	Addr  string         `json:"addr"`
 	Disks []block.DiskID `json:"disks,omitempty"`
+	// Credentials is nil in `firn up`.
+	Credentials *Credentials `json:"credentials,omitempty"`
 }
 
 // OwnerMeta is the attachment of a volume. Its key is bound to the gateway's lease.
@@ -367,6 +386,8 @@ type GatewayMeta struct {
 	Tag  uint16 `json:"tag,omitempty"`
 	Boot string `json:"boot,omitempty"`
 	Dir  string `json:"folder,omitempty"`
+	// Credentials is nil in `firn up`.
+	Credentials *Credentials `json:"credentials,omitempty"`
 	// Level says which features the gateway knows. RegisterGateway sets it.
 	Level feature.CatalogLevel `json:"level,omitempty"`
 }
@@ -437,6 +458,8 @@ func DecodeVolume(kv KV) (v VolumeMeta, err error) {
 		return bad("a volume of an impossible size")
 	case v.TierAfter < TierNever || v.TierAfter > MaxTierAfter:
 		return bad("a volume with an impossible time for its tier")
+	case v.Limits.IOPS < 0 || v.Limits.Bandwidth < 0:
+		return bad("a volume with a limit below 0")
 	case v.QuotaBytes < 0:
 		return bad("a volume with a quota below 0")
 	case v.BlockSize != 512 && v.BlockSize != 4096:
@@ -545,7 +568,7 @@ func DecodeGateway(kv KV) (g GatewayMeta, err error) {
 
 // DecodeCluster decodes the cluster's value.
 func DecodeCluster(kv KV) (c ClusterMeta, err error) {
-	if err = decode(kv, &c, &c.V); err == nil && c.ID.IsZero() {
+	if err = decodeUpTo(feature.Access.RecordVersion(), kv, &c, &c.V); err == nil && c.ID.IsZero() {
 		err = block.Errorf(block.Corrupt, "key %q: a cluster without an id", kv.Key)
 	}
 	return c, err

@@ -187,6 +187,12 @@ func TestRottenBlocksFreeTheirSegment(t *testing.T) {
 	})
 	m.corruptBlock(pattern(30, 8)[3*block.Size : 4*block.Size])
 	m.start()
+	if s := m.status().Disks[0]; s.CorruptSegments == 0 && s.Log.Rewritten == 0 {
+		// The log was truncated before the next segment began, so recovery has not read this one.
+		m.stop()
+		m.scrub = time.Second
+		m.start()
+	}
 	l.eventually("the segment holds nothing any more", func() bool {
 		s := m.status().Disks[0]
 		return s.CorruptSegments == 0 && s.Log.Rewritten == 1

@@ -2,9 +2,12 @@ package node
 
 import (
 	"cmp"
+	"slices"
 
 	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/node/catchup"
+	"firn.io/firn/cluster/node/pace"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/internal/block"
@@ -13,7 +16,8 @@ import (
 
 func newCatchUp(n *Node) (*catchup.Sender, *catchup.Receiver) {
 	cfg := catchup.Config{Node: copyHost{n}, Loop: n.loop, Counters: &n.counters.CopyCounters,
-		BytesPerSecond: n.cfg.Pace.CopyBytes, Maintenance: n.cfg.Pace.Maintenance}
+		BytesPerSecond: n.cfg.Pace.CopyBytes, LeastShare: float64(n.cfg.Pace.CopyPercent) / 100,
+		Maintenance: n.cfg.Pace.Maintenance}
 	return catchup.NewSender(cfg), catchup.NewReceiver(cfg)
 }
 
@@ -37,8 +41,16 @@ func (rep *replica) Checkpoint(done func(error)) { rep.disk.checkpoint([]*replic
 func (rep *replica) Suspect(q index.Query)       { rep.disk.blockRepairer.Suspect(rep.key, q) }
 func (rep *replica) Filled()                     { rep.dirty, rep.values = false, make(map[block.VolumeID]knownValue) }
 
+func (rep *replica) Balancing(id block.ReplicaID) bool {
+	all := rep.node.tasks.groups[rep.key.Group].Replicas
+	return slices.ContainsFunc(all, func(r meta.ReplicaMeta) bool { return r.Replica == id && r.Joining }) &&
+		slices.ContainsFunc(all, func(r meta.ReplicaMeta) bool { return r.Balance })
+}
+
 func (d *disk) Log() *seglog.Log       { return d.log }
 func (d *disk) Failed() bool           { return d.failed != nil }
+func (d *disk) Hangs() bool            { return d.hang.out }
+func (d *disk) ClientLoad() *pace.Load { return &d.clientLoad }
 func (d *disk) Flush(done func(error)) { d.checkpoint(nil, done) }
 
 // NeedSpace notes that a catch-up copy needs space on the disk. It also requests a flush, because space

@@ -72,12 +72,13 @@ const checkpointRequestAge = time.Second
 
 // due returns the replicas to checkpoint now. It returns every replica that has changes if any of the
 // following holds:
+//   - requested is set;
 //   - memory or the log exceeds its bounds;
 //   - room is short, and the reaper cannot process a range marker until a checkpoint includes it;
 //   - new data are refused, possibly because of the space that the log claims.
 //
 // Otherwise it returns the replicas whose oldest change has waited too long.
-func (d *disk) due(now clock.Instant) []*replica {
+func (d *disk) due(now clock.Instant, requested bool) []*replica {
 	pace := &d.node.cfg.Pace
 	updates := 0
 	trimmed := false
@@ -101,22 +102,38 @@ func (d *disk) due(now clock.Instant) []*replica {
 		if d.node.space.quotas.waits(rep) {
 			age = min(age, quotaAge)
 		}
-		if rep.dirty && now.Sub(rep.dirtySince) >= age {
+		if rep.dirty && now.Sub(rep.dirtySince) >= age || rep.forcing() {
 			old = append(old, rep)
 		}
 	}
-	if updates >= pace.CheckpointUpdates || d.logged()-d.saved >= pace.CheckpointBytes {
-		d.saved = d.logged()
+	if requested || updates >= pace.CheckpointUpdates || d.logged()-d.saved >= pace.CheckpointBytes {
+		d.requested, d.saved = false, d.logged()
 		return changed
 	}
 	if (d.pressed() || trimmed && d.crowded() || d.taken()*100 >= d.freeSpace()*keepPercent) &&
 		d.ticks >= checkpointPause {
 		d.ticks = 0
-		d.needSpace = false
+		d.needSpace, d.requested = false, false
 		d.saved = d.logged()
 		return changed
 	}
 	return old
+}
+
+// checkpointOnRequest starts the checkpoint that the log has asked for. If the index is busy, or
+// awaited, maintain tries again. The reaper runs next, since such checkpoints may leave it no other turn.
+func (d *disk) checkpointOnRequest() {
+	ready := func() bool { return !d.busy && d.failed == nil && !d.node.stopping && !d.reserve.Stuck() }
+	if !d.requested || d.idlers > 0 || !ready() {
+		return
+	}
+	if due := d.due(d.node.loop.Now(), true); len(due) > 0 {
+		d.checkpoint(due, func(error) {
+			if ready() {
+				d.reap()
+			}
+		})
+	}
 }
 
 // checkpoint merges the replicas one after the other, flushes the index's store, and truncates the logs up
@@ -216,7 +233,11 @@ func (n *Node) checkpointAll(done func(error)) {
 // WhenIdle runs fn once no chain of jobs is running on the disk.
 func (d *disk) WhenIdle(fn func()) {
 	if d.busy {
-		d.node.loop.After(d.node.cfg.Pace.Maintenance, func() { d.WhenIdle(fn) })
+		d.idlers++
+		d.node.loop.After(d.node.cfg.Pace.Maintenance, func() {
+			d.idlers--
+			d.WhenIdle(fn)
+		})
 		return
 	}
 	fn()

@@ -47,6 +47,9 @@ func newClient(l *lab) *client {
 // Receive implements transport.Handler.
 func (c *client) Receive(_ transport.Peer, m transport.Message) {
 	defer m.Release()
+	if m.Type == transport.TypeWorking {
+		return
+	}
 	var a response
 	if err := wire.DecodeResponse(m.Header, &a.resp); err != nil {
 		c.l.t.Error(err)

@@ -70,5 +70,5 @@ func (r coldClient) Wait() {
 		word()
 		return
 	}
-	n.loop.After(coldWord/4, word) // most reads are answered by then
+	n.loop.After(coldWord/10, word) // before the gateway takes the delay for a busy disk
 }

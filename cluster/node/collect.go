@@ -103,6 +103,15 @@ func (o segmentOwner) ApplyMoves(moves []seglog.Move) {
 // NeedSpace implements seglog.Owner.
 func (o segmentOwner) NeedSpace() { o.disk.needSpace = true }
 
+// NeedCheckpoint implements seglog.Owner.
+func (o segmentOwner) NeedCheckpoint() {
+	d := o.disk
+	d.node.loop.Post(func() {
+		d.requested = true
+		d.checkpointOnRequest()
+	})
+}
+
 // Damaged implements seglog.Owner.
 func (o segmentOwner) Damaged(r seglog.Record, at seglog.Location) {
 	d := o.disk

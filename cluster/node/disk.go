@@ -12,11 +12,13 @@ import (
 
 	"firn.io/firn/cluster/index"
 	"firn.io/firn/cluster/node/maintenance"
+	"firn.io/firn/cluster/node/pace"
 	"firn.io/firn/cluster/raftgroup"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/ring"
 	"firn.io/firn/internal/vfs"
 )
 
@@ -39,10 +41,12 @@ type disk struct {
 
 	dir     vfs.Held // open handle; keeps referring to this folder even if another takes its path
 	lock    io.Closer
+	device  rawDevice
 	reserve *vfs.Reserve
 	store   index.Store
 	index   *index.DB
 	log     *seglog.Log
+	ring    *ring.Queue // of clients' reads; nil before the first, and without Config.Ring
 
 	// failed is why the disk is no longer used (L8).
 	failed error
@@ -61,12 +65,15 @@ type disk struct {
 	arrived   atomic.Int64  // bytes of the requests that wait for the disk's loop
 	reads     int           // client reads not answered yet
 	readBytes int64         // bytes requested by those reads
+	working   workingSet
 
 	settled   bool  // the log was told that recovery is over
 	saved     int64 // log bytes written when the newest checkpoint began
 	busy      bool  // a chain of index jobs is running
+	idlers    int   // calls of WhenIdle that wait for its end
 	needFlush bool  // the reaper has changed the index's store since the last flush
 	needSpace bool  // the log asked for free segments
+	requested bool  // the log asked for a checkpoint, which has not begun yet
 	short     bool  // the file system had no room at the last check
 	filling   bool  // the reserve is being filled
 	auditing  bool  // a replica is being read by an audit
@@ -76,6 +83,7 @@ type disk struct {
 	free      int64 // bytes free in its file system at the last check
 	keeps     bool  // its file system may retain overwritten data (copy-on-write)
 	hang      hangDetector
+	latency   diskLatency
 	births    []newReplicaState
 	// quarantine lists replicas that must never open again.
 	quarantine    quarantineList
@@ -84,6 +92,9 @@ type disk struct {
 	defragmenter  *maintenance.Defragmenter
 	scrubber      *maintenance.Scrubber
 	ticks         int // upkeep ticks since a lack of space last triggered a checkpoint
+
+	readWait   clock.Stopwatch // runs while there are reads
+	clientLoad pace.Load
 }
 
 // recover opens the index and the log. The log may have lost entries, or hold some that the index has
@@ -99,6 +110,7 @@ func (d *disk) recover() error {
 	if err := d.ages.load(n.cfg.FS, d.cfg.Dir); err != nil {
 		d.logger().Warn("cannot tell how old the disk's data are; they become cold late", "err", err)
 	}
+	d.loadScrub()
 	dir := path.Join(d.cfg.Dir, indexDir)
 	err := n.cfg.FS.MkdirAll(dir)
 	if err != nil {
@@ -112,7 +124,7 @@ func (d *disk) recover() error {
 			return err
 		}
 	}
-	if d.index, err = index.Open(d.store, index.Options{}); err != nil {
+	if d.index, err = index.Open(d.store, n.cfg.Index); err != nil {
 		if block.KindOf(err) == block.Corrupt {
 			err = block.Wrap(block.Corrupt, err,
 				"open the index in %s: it is damaged; replace the disk, and its replicas are filled from others", dir)
@@ -135,6 +147,7 @@ func (d *disk) recover() error {
 		Live:     func(s seglog.SegmentID, _ uint64) bool { return d.index.LiveBlocks(s) > 0 },
 		Points:   d.index.Live,
 		Known:    d.known(),
+		Zeroed:   d.device.fs != nil,
 		Parallel: n.cfg.Parallel,
 		Failed:   func(err error) { n.onNodeLoop(func() { d.fail(err) }) },
 		Log:      d.logger(),
@@ -147,6 +160,11 @@ func (d *disk) recover() error {
 		return err
 	}
 	_ = d.reserve.Fill() // if this fails, it is filled when there is room
+	return nil
+}
+
+// addReplicas gives the node the replicas that recover has found.
+func (d *disk) addReplicas() {
 	damaged := make(map[seglog.ReplicaKey]string)
 	for _, dm := range d.log.Damaged() {
 		damaged[dm.Key] = dm.Reason
@@ -161,9 +179,8 @@ func (d *disk) recover() error {
 		} else if why, bad := d.quarantine.list[rep.key]; bad {
 			rep.halted = block.Errorf(block.Corrupt, "it is in quarantine: %s", why)
 		}
-		n.addReplica(rep)
+		d.node.addReplica(rep)
 	}
-	return nil
 }
 
 // known returns the keys of the replicas that the index holds.
@@ -212,6 +229,14 @@ func (d *disk) measure() error {
 		return err
 	}
 	d.free, d.promised = sp.FreeBytes, d.cfg.CapacityBytes > 0
+	if d.device.fs != nil {
+		d.cfg.CapacityBytes = d.device.capacity(sp)
+		if d.device.limit > sp.TotalBytes {
+			d.logger().Warn("the device has less room than the size given for it, which counts only if it grows",
+				"bytes", d.device.limit, "room", d.cfg.CapacityBytes)
+		}
+		return nil
+	}
 	free := sp.FreeBytes + d.reserve.Held()
 	if d.cfg.CapacityBytes > held+free {
 		d.logger().Warn("the disk may hold more than its file system has room for, so it may fill up before anything warns of it",
@@ -351,7 +376,7 @@ func (d *disk) bear() {
 
 // logger returns the node's log with the disk's id and folder attached.
 func (d *disk) logger() *slog.Logger {
-	return d.node.cfg.Log.With("disk", d.id, "folder", d.cfg.Dir)
+	return d.node.cfg.Log.With("disk", d.id, "folder", d.location())
 }
 
 // fail takes the disk out of use for good. Its replicas leave their groups without notice, and the
@@ -366,8 +391,8 @@ func (d *disk) fail(err error) {
 			"files of disk %v in %s are gone while it was in use: put another disk in its place, and start the node again",
 			d.id, d.cfg.Dir)
 	}
-	d.failed, d.hang = err, hangDetector{}
-	d.logger().Error("the disk has failed and is not used any more: replace it", "err", err)
+	d.failed, d.hang = d.locate(err), hangDetector{}
+	d.logger().Error("the disk has failed and is not used any more: replace it", "err", d.failed)
 	for _, rep := range d.held() {
 		n.receiver.Cancel(rep)
 		rep.Close()
@@ -461,9 +486,10 @@ func (d *disk) freeSpace() int64 {
 
 // taken returns how many of the bytes of disk.freeSpace are in use (S7). A segment that holds Raft
 // entries which are not truncated yet counts in full, because its dead data cannot be collected until they are.
+// Blocks that collection has just copied count once, or collecting would make the disk look fuller.
 func (d *disk) taken() int64 {
 	sp := d.log.Space()
-	return max(sp.LiveBytes, sp.HeldBytes-openSegments*d.sb.SegmentBytes)
+	return max(sp.LiveBytes, sp.HeldBytes-openSegments*d.sb.SegmentBytes) - sp.CopiedBytes
 }
 
 // lasting returns how many bytes would remain in use if the log were fully truncated and collected: the

@@ -4,9 +4,11 @@ import (
 	"context"
 	"slices"
 
+	"firn.io/firn/cluster/leaders"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/raftgroup"
 	"firn.io/firn/cluster/seglog"
+	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 )
 
@@ -101,4 +103,13 @@ func Shutdown(ctx context.Context, l Loop, n *Node) error {
 func Snapshot(l Loop, n *Node) (s Status, ok bool) {
 	ok = l.Call(func() { s = n.Status() })
 	return s, ok
+}
+
+// KnowsNodes reports whether the node has listed the nodes in the metadata store.
+func (n *Node) KnowsNodes() bool { return n.nodes.Ready() }
+
+// ReportAfter gives the first disk an order, and returns what a survey would learn of it at that moment.
+func (n *Node) ReportAfter(o wire.ScrubOrder) leaders.DiskReport {
+	n.disks[0].scrubber.Order(o)
+	return n.disks[0].reportLatency()
 }

@@ -59,7 +59,8 @@ func (n *Node) served(h *wire.NodeHealth) {
 		}
 		leader, _, known := rep.group.Leader()
 		h.Served = append(h.Served, wire.ServedReplica{Group: rep.key.Group, Replica: rep.key.Replica,
-			Follows: known && leader != 0 && !rep.group.Hangs(), Leads: rep.group.Leading()})
+			Follows: (known && leader != 0 || rep.group.AwaitsLeader()) && !rep.group.Hangs(),
+			Leads:   rep.group.Leading()})
 		if !rep.group.Leading() {
 			continue
 		}
@@ -91,6 +92,9 @@ func (d *disk) health() wire.DiskHealth {
 	case d.hang.out:
 		h.State, h.Reason = wire.DiskFailed,
 			fmt.Sprintf("it hangs: a write has not returned for more than %v. Until it does, its replicas get no new data; after a minute they are recreated on other disks", hangAfter)
+	case d.reserve.Short() && d.device.fs != nil:
+		h.State, h.Reason = wire.DiskFull,
+			"full: the index waits for room: writes are refused, reads go on. Drain the disk, or grow "+d.location()
 	case d.reserve.Short():
 		h.State, h.Reason = wire.DiskFull,
 			"full: others have filled its file system, and the index waits for room: writes are refused, reads go on. Make room in "+d.cfg.Dir

@@ -22,6 +22,7 @@ func (n *Node) maintain() {
 	for _, rep := range n.sorted() {
 		rep.expire(now)
 	}
+	n.era.maintain()
 	n.takeTurns(now)
 	n.tasks.pursue()
 	n.catalog.sweep()
@@ -36,10 +37,12 @@ func (n *Node) maintain() {
 
 // maintain starts the work that is due on the disk. Only one chain of index jobs runs at a time.
 func (d *disk) maintain(now clock.Instant) {
+	d.clientLoad.Sample(now, d.readWait.Total(now)+d.log.WriteWait())
 	d.settle()
 	d.watchWrites()
 	d.truncate(d.pressed() || d.crowded(), func(error) {})
 	d.watch(now)
+	d.log.FreeUnpinned()
 	d.blockRepairer.Maintain(now)
 	d.freeUpSpace()
 	if d.reserve.Stuck() {
@@ -47,11 +50,12 @@ func (d *disk) maintain(now clock.Instant) {
 	}
 	d.defragmenter.Maintain(now)
 	d.scrubber.Maintain(now)
+	d.checkpointOnRequest()
 	if d.busy {
 		return
 	}
 	d.ticks++
-	if due := d.due(now); len(due) > 0 {
+	if due := d.due(now, false); len(due) > 0 {
 		d.checkpoint(due, func(error) {})
 		return
 	}
@@ -132,7 +136,7 @@ func (d maintenanceDisk) Spare(bytes int64) bool {
 
 func (d maintenanceDisk) Call(to block.NodeID, q *wire.Request) bool {
 	d.node.lastCall++
-	q.ID = d.node.lastCall
+	q.ID, q.Era = d.node.lastCall, d.node.era.Era
 	return d.node.peers.Send(to, transport.Data,
 		transport.Message{Type: transport.TypeRequest, Header: wire.AppendRequest(nil, q)})
 }

@@ -14,8 +14,10 @@ import (
 	"firn.io/firn/cluster/raftgroup"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/transport"
+	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/ring"
 	"firn.io/firn/internal/vfs"
 )
 
@@ -40,6 +42,8 @@ type Config struct {
 	// the node, if that differs from the bound one.
 	Listen, Advertise string
 	Zone              string // optional
+	// Credentials go into the liveness key. They may be nil.
+	Credentials *meta.Credentials
 	// Boot is the machine's boot id, for the liveness key.
 	Boot  string
 	Disks []DiskConfig
@@ -67,8 +71,10 @@ type Config struct {
 
 	// Parallel is the number of goroutines that read a disk while it opens, or that serve one
 	// request for scattered blocks. 0 and 1 mean one goroutine, whose order of reads is
-	// reproducible.
+	// reproducible. With more, all disks also open side by side.
 	Parallel int
+	// Ring does the reads of clients in batches. Without it, each takes a worker. Optional.
+	Ring ring.Reader
 
 	// Cold stores the chunks that have not been written for ColdAfter, or for their volume's own
 	// setting if it has one. When disks fill up, it also takes younger chunks. Optional.
@@ -85,8 +91,18 @@ type Config struct {
 	// place describes the location for operators. Home may block. Optional.
 	Home func() (marks []string, place string)
 	// Date is the clock for ColdAfter, in milliseconds since an instant that is the same at every
-	// start. It is read only if Cold is set.
+	// start. It also dates the passes of scrubbing. Optional unless Cold is set.
 	Date func() int64
+
+	// Connections lists the data connections of a process that uses RDMA. It is called on the Loop. Optional.
+	Connections func() []wire.Connection
+
+	// GivenUp is called on the Loop, perhaps several times, when a rescue has given up this node. The node then
+	// talks to nobody, and should be stopped. Optional.
+	GivenUp func(error)
+
+	// Index is for the indexes of all disks; optional.
+	Index index.Options
 
 	Pace Pace // optional
 	// Log should name the node in each message. If Log is nil, messages are discarded.
@@ -109,8 +125,10 @@ type Pace struct {
 	// CheckpointAge bounds the age of an update that is not checkpointed.
 	CheckpointAge time.Duration
 	// CopyBytes limits how many bytes per second a node sends to fill replicas on other nodes (C3).
-	// The rest of the disks' throughput is left for clients.
+	// 0 means no limit.
 	CopyBytes int64
+	// CopyPercent is the share of the time that such copies take even on a busy disk.
+	CopyPercent int
 	// ColdGrace is how long an unused object stays in the object store.
 	ColdGrace time.Duration
 	// RecallBytes limits how many bytes per second of frequently read data a node recalls from the
@@ -119,7 +137,7 @@ type Pace struct {
 	// ColdYoungest is the minimum age of data that become cold because disks are full.
 	ColdYoungest time.Duration
 	// A disk counts as idle while clients send at most QuietOps operations a second. Once it has
-	// been idle for QuietFor, it begins to gather scattered blocks.
+	// been idle or in light use for QuietFor, it begins to gather scattered blocks.
 	QuietOps int
 	QuietFor time.Duration
 	// DefragPieces is the minimum number of fragments that 1 MiB of data must have to be gathered.
@@ -136,7 +154,7 @@ var DefaultPace = Pace{
 	CheckpointUpdates: 1 << 20,
 	CheckpointBytes:   1 << 30,
 	CheckpointAge:     60 * time.Second,
-	CopyBytes:         128 << 20,
+	CopyPercent:       25,
 	ColdGrace:         10 * time.Minute,
 	RecallBytes:       8 << 20,
 	ColdYoungest:      time.Minute,
@@ -174,10 +192,12 @@ type Node struct {
 	tasks    *replicaTasks
 	space    *spaceGuard
 	register nodeRegistration
+	era      eraKeeper
+	leaders  leaderAgent
 	session  *meta.Session
 	nodes    *meta.WatchCache
 	groups   *meta.WatchCache
-	counter  *meta.WatchCache // mirrors the counter of group ids
+	counter  *meta.WatchCache // mirrors the counters of group ids and of rescues
 	catalog  *catalogFollower
 
 	tier     *cold.Tier
@@ -219,7 +239,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	p.ColdGrace = cmp.Or(p.ColdGrace, DefaultPace.ColdGrace)
 	p.RecallBytes = cmp.Or(p.RecallBytes, DefaultPace.RecallBytes)
 	p.ColdYoungest = cmp.Or(p.ColdYoungest, DefaultPace.ColdYoungest)
-	p.CopyBytes = cmp.Or(p.CopyBytes, DefaultPace.CopyBytes)
+	p.CopyPercent = cmp.Or(p.CopyPercent, DefaultPace.CopyPercent)
 	p.QuietOps = cmp.Or(p.QuietOps, DefaultPace.QuietOps)
 	p.QuietFor = cmp.Or(p.QuietFor, DefaultPace.QuietFor)
 	p.ScrubTime = cmp.Or(p.ScrubTime, DefaultPace.ScrubTime)
@@ -233,15 +253,13 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n.peers, n.tasks, n.space, n.catalog = newPeers(n), newReplicaTasks(n), newSpace(n), newCatalog(n)
 	n.sender, n.receiver = newCatchUp(n)
 	n.register.node, n.tier = n, newTier(n)
+	if err := n.openDisks(); err != nil {
+		n.abandonDisks()
+		return nil, err
+	}
 	usable := 0
 	var first error
-	for _, dc := range cfg.Disks {
-		d, err := openDisk(n, dc)
-		if err != nil {
-			n.abandonDisks()
-			return nil, err
-		}
-		n.disks = append(n.disks, d)
+	for _, d := range n.disks {
 		if d.failed == nil {
 			usable++
 		} else {
@@ -252,6 +270,10 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 		n.abandonDisks()
 		return nil, block.Wrap(block.KindOf(first), first, "node %d has no disk that it can use", cfg.ID)
 	}
+	if err := n.era.load(n); err != nil {
+		n.abandonDisks()
+		return nil, err
+	}
 	n.ctx, n.cancel = context.WithCancel(ctx)
 	return n, nil
 }
@@ -261,6 +283,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 // is closed.
 func (n *Node) Start() error {
 	n.makeHosts()
+	n.leaders = leaderAgent{node: n, started: n.loop.Now()}
 	bound, stop, err := n.cfg.Network.Listen(n.ctx, n.cfg.Listen, n)
 	if err != nil {
 		n.cancel()
@@ -276,9 +299,9 @@ func (n *Node) Start() error {
 		d.start()
 	}
 	n.session = meta.NewSession(n.loop, n.cfg.Meta, meta.NodeTTL, n.register.granted, nil)
-	n.nodes = meta.NewWatchCache(n.loop, n.cfg.Meta, meta.NodesPrefix, n.nodeChanged, nil)
+	n.nodes = meta.NewWatchCache(n.loop, n.cfg.Meta, meta.NodesPrefix, n.nodeChanged, n.allowJournals)
 	n.groups = meta.NewWatchCache(n.loop, n.cfg.Meta, meta.GroupsPrefix, n.tasks.changed, n.tasks.synced)
-	n.counter = meta.NewWatchCache(n.loop, n.cfg.Meta, meta.GroupCounterKey, n.register.counted, nil)
+	n.counter = meta.NewWatchCache(n.loop, n.cfg.Meta, meta.CountersPrefix, n.counterChanged, nil)
 	n.catalog.watchCache = meta.NewWatchCache(n.loop, n.cfg.Meta, meta.VolumesPrefix, n.catalog.changed, nil)
 	n.tier.Start(n.ctx, n.nodes, n.groups)
 	n.session.Start(n.ctx)
@@ -292,6 +315,15 @@ func (n *Node) Start() error {
 
 func (n *Node) watchCaches() []*meta.WatchCache {
 	return []*meta.WatchCache{n.nodes, n.groups, n.counter, n.catalog.watchCache}
+}
+
+func (n *Node) counterChanged(kv meta.KV) {
+	switch kv.Key {
+	case meta.GroupCounterKey:
+		n.register.counted(kv)
+	case meta.RescueKey:
+		n.era.changed(kv)
+	}
 }
 
 // nodeChanged handles a change in the mirror of nodes.
@@ -380,6 +412,9 @@ func (n *Node) closeDisks(err error, done func(error)) {
 			d.logger().Warn("the disk hangs and is not waited for; the next start reads from its log what is only in memory")
 			ended(nil)
 			continue
+		}
+		if d.failed == nil {
+			d.scrubber.Save()
 		}
 		d.loaded = func() { d.close(ended) }
 		d.unused()

@@ -28,6 +28,7 @@ import (
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/ring"
 	"firn.io/firn/internal/vfs"
 	"firn.io/firn/internal/vfs/pebblefs"
 )
@@ -48,6 +49,7 @@ type stateMachine struct {
 	cold           *shelf              // optional
 	migratingStore cold.MigratingStore // optional
 	scrub          time.Duration       // Pace.ScrubTime; optional
+	index          index.Options
 	// meta wraps the metadata store that the node uses; optional.
 	meta func(meta.Store) meta.Store
 	node *node.Node
@@ -176,12 +178,17 @@ func (m *stateMachine) tryStart() error {
 		Network: m.lab.fabric.Network(addr, m.wire,
 			transport.Identity{Hello: transport.Hello{Cluster: m.lab.cluster, Node: m.id}}),
 		Meta:        store,
+		Index:       m.index,
 		DiskLoop:    func() loop.Loop { return m.wire.Lane(loop.DefaultLimits) },
 		Incarnation: uint64(m.loop.Rand().Int64()),
 		NewDiskID:   func() block.DiskID { return block.NewUUID() },
 		Pace: node.Pace{SegmentBytes: 4 << 20, CheckpointAge: m.lab.age, Maintenance: 20 * time.Millisecond,
 			LogBytes: m.lab.logBytes, CopyBytes: m.lab.copyBytes, ScrubTime: m.scrub},
 		Log: slog.New(slog.NewTextHandler(io.MultiWriter(m.t.Output(), &m.lab.log), nil)).With("node", m.id),
+	}
+	if rings, err := ring.Open(); err == nil && m.id != 3 { // one node reads by workers
+		m.t.Cleanup(rings.Close)
+		cfg.Ring = rings
 	}
 	if m.cold != nil {
 		cfg.Cold, cfg.ColdAfter, cfg.ColdKeep = m.cold, coldLabAfter, m.lab.keep

@@ -1,9 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"path"
+	"strings"
 	"time"
 
 	"firn.io/firn/cluster/seglog"
@@ -13,8 +15,34 @@ import (
 	"firn.io/firn/internal/vfs"
 )
 
-// openDisk prepares a disk: it locks the folder, formats it if it is new, and recovers the log and
-// the index. A disk that cannot be used is returned with failed set, so that the node's other disks
+// openDisks opens all disks. Recovery takes long and touches only its own disk, so the disks do it side by side.
+// All else happens in the order of the configuration, which decides between twins (see addTwin).
+func (n *Node) openDisks() error {
+	for _, cfg := range n.cfg.Disks {
+		d, err := openDisk(n, cfg)
+		if err != nil {
+			return err
+		}
+		n.disks = append(n.disks, d)
+	}
+	n.eachDisk(func(d *disk) {
+		if d.failed != nil {
+			return
+		}
+		if err := d.recover(); err != nil {
+			d.leaveOut(err)
+		}
+	})
+	for _, d := range n.disks {
+		if d.failed == nil {
+			d.addReplicas()
+		}
+	}
+	return nil
+}
+
+// openDisk prepares a disk for recovery: it locks the folder, and formats it if it is new.
+// A disk that cannot be used is returned with failed set, so that the node's other disks
 // keep working. openDisk returns an error, of kind Busy, only if another process uses the disk.
 func openDisk(n *Node, cfg DiskConfig) (*disk, error) {
 	d := &disk{node: n, loop: n.cfg.DiskLoop(), cfg: cfg, counters: &n.counters}
@@ -36,6 +64,9 @@ func (d *disk) open() error {
 	if err := mustNotBeGone(fs, dir); err != nil {
 		return err
 	}
+	if m := vfs.MountOf(fs, dir); m != nil {
+		d.device = rawDevice{fs: m.FS, limit: d.cfg.CapacityBytes}
+	}
 	lock, err := d.seize()
 	if err != nil && block.KindOf(err) != block.Busy {
 		return block.Wrap(block.KindOf(err), err,
@@ -51,10 +82,7 @@ func (d *disk) open() error {
 	if err := errors.Join(seglog.Conceal(fs, dir), vfs.Conceal(fs, path.Join(dir, indexDir))); err != nil {
 		d.logger().Warn("other users of this machine may be able to read the data", "folder", dir, "err", err)
 	}
-	if d.failed != nil {
-		return nil
-	}
-	return d.recover()
+	return nil
 }
 
 // seize locks the folder for this process and keeps it open. If another folder later appears at the same
@@ -76,6 +104,7 @@ func (d *disk) seize() (lock io.Closer, err error) {
 // uses it.
 func (d *disk) leaveOut(err error) {
 	n := d.node
+	err = d.locate(err)
 	d.failed = err
 	d.absent = true
 	d.logger().Error("the disk is left out until the node starts again", "err", err)
@@ -107,7 +136,9 @@ func (d *disk) identify() error {
 		}
 		sb = seglog.Superblock{Cluster: n.cfg.Cluster, Disk: n.cfg.NewDiskID(), Node: n.cfg.ID,
 			SegmentBytes: n.cfg.Pace.SegmentBytes, Created: n.cfg.Created}
-		if err = seglog.Format(fs, dir, sb); err == nil {
+		if err = seglog.Format(fs, dir, sb); err == nil && d.device.fs != nil {
+			n.cfg.Log.Info("a blank device becomes a new disk", "disk", sb.Disk, "folder", dir)
+		} else if err == nil {
 			n.cfg.Log.Info("an empty folder becomes a new disk; if another disk belongs there, stop this node and mount it",
 				"disk", sb.Disk, "folder", dir)
 		}
@@ -115,6 +146,14 @@ func (d *disk) identify() error {
 	switch {
 	case err != nil:
 		return err
+	case sb.Cluster != n.cfg.Cluster && d.device.fs != nil:
+		return block.Errorf(block.Denied,
+			"%s holds a disk of another cluster (%v; this is %v), and was not changed: give another device or the right metadata store, or destroy all that it holds with `firn disk wipe`",
+			dir, sb.Cluster, n.cfg.Cluster)
+	case sb.Node != n.cfg.ID && d.device.fs != nil:
+		return block.Errorf(block.Denied,
+			"%s holds a disk of node %d, and was not changed: start with --id %d, or give node %d another device",
+			dir, sb.Node, sb.Node, n.cfg.ID)
 	case sb.Cluster != n.cfg.Cluster:
 		return block.Errorf(block.Denied,
 			"%s is a disk of cluster %v, this is cluster %v: give another folder, or the right metadata store",
@@ -131,6 +170,7 @@ func (d *disk) identify() error {
 	}
 	reason, failed, err := seglog.FailedReason(fs, dir, sb)
 	if failed {
+		reason = strings.TrimPrefix(reason, "disk "+d.id.String()+" failed: ")
 		d.failed = block.Errorf(block.Unavailable, "disk %v failed before: %s; replace it", d.id, reason)
 	}
 	return err
@@ -170,6 +210,9 @@ func mustBeMounted(fs vfs.FS, dir string) error {
 
 // remember records which disk a folder holds, in a note next to the folder.
 func remember(fs vfs.FS, dir string, id block.DiskID) error {
+	if vfs.MountOf(fs, dir) != nil {
+		return nil // whoever has found the device remembers it
+	}
 	mounted, err := vfs.IsMount(fs, dir)
 	if err != nil {
 		return err
@@ -213,6 +256,7 @@ func (d *disk) watch(now clock.Instant) {
 		return
 	}
 	d.watching = true
+	d.maintainDevice(now)
 	fs, dir, folder := n.cfg.FS, d.cfg.Dir, d.dir
 	var sb seglog.Superblock
 	var moved bool
@@ -270,4 +314,22 @@ func (d *disk) freeUpSpace() {
 	}
 	d.filling = true
 	d.aside(loop.DiskWrite, d.reserve.Retry, func() { d.filling = false })
+}
+
+// EraseDisk deletes all that a node has stored in a folder, and nothing else. The folder can then become a new disk.
+func EraseDisk(fs vfs.FS, dir string) error {
+	lock, err := vfs.Lock(fs, dir)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	return seglog.Erase(fs, dir, indexDir, agesName, quarantineName, rescueName, scrubName)
+}
+
+// CheckNewDisk returns an error unless dir is missing, or can become a new disk.
+func CheckNewDisk(fs vfs.FS, dir string) error {
+	if _, err := fs.Stat(dir); err != nil && block.KindOf(err) == block.NotFound {
+		return mustNotBeGone(fs, dir)
+	}
+	return cmp.Or(mustBeEmpty(fs, dir), mustBeMounted(fs, dir))
 }

@@ -85,19 +85,29 @@ func (ps *peerPool) Send(to block.NodeID, c transport.Class, m transport.Message
 	return p.Send(c, m)
 }
 
-// Peer returns the connection to a node, or nil if its address is unknown.
+// Peer returns the connection to a node, or nil if its address is unknown or a rescue has parted the two.
 func (ps *peerPool) Peer(id block.NodeID) transport.Peer {
 	if c := ps.conns[id]; c != nil {
 		return c.peer
 	}
 	addr := ps.addrs[id]
-	if addr == "" {
+	if addr == "" || ps.node.era.severs(id) {
 		return nil
 	}
 	c := &peerConn{peers: ps, id: id}
 	c.peer = ps.node.cfg.Network.Dial(ps.node.ctx, id, addr, c)
 	ps.conns[id] = c
 	return c.peer
+}
+
+// dropSevered closes the connections that a rescue forbids.
+func (ps *peerPool) dropSevered() {
+	for _, id := range sortedKeys(ps.conns) {
+		if c := ps.conns[id]; ps.node.era.severs(id) {
+			delete(ps.conns, id)
+			c.peer.Close()
+		}
+	}
 }
 
 func (ps *peerPool) close() {

@@ -79,6 +79,8 @@ func (o *requestOp) serveSnapshot(rec *wire.VolumeRecord) {
 type blockRead struct {
 	log    *seglog.Log
 	lookup *index.Lookup
+	chunk  block.Chunk
+	runs   []index.Run // of lookup
 
 	resp wire.Response
 	data *payload.Buf // nil if there are no data
@@ -99,25 +101,30 @@ func (o *requestOp) query() index.Query {
 
 func (o *requestOp) readBlocks() {
 	q := &o.req
-	f := &blockRead{log: o.rep.disk.log}
+	f := &blockRead{log: o.rep.disk.log, chunk: q.Chunk}
 	f.lookup = o.rep.state.Lookup(o.query())
 	f.resp = wire.Response{Status: wire.StatusOK, Applied: f.lookup.Applied(), Runs: f.oneRun[:0], CRCs: f.oneCRC[:0]}
 	unpin := f.log.Pin()
+	began := o.rep.disk.loop.Now()
 	finish := func() {
 		unpin()
+		if f.data != nil {
+			o.rep.disk.defragmenter.NoteRead(q.Group, o.query(), f.lookup.Runs())
+		}
 		f.lookup.Release()
 		if f.err == nil && len(f.cold) > 0 {
 			o.node.onNodeLoop(func() { o.readCold(f) })
 			return
 		}
+		o.rep.disk.latency.read(o.rep.disk.loop.Now().Sub(began), len(f.resp.CRCs))
 		o.finishRead(f)
 	}
 	if !f.lookup.Pending() && !holdsData(f.lookup.Runs()) {
-		f.run(q.Chunk)
+		f.run()
 		finish()
 		return
 	}
-	o.rep.disk.serve(loop.DiskRead, func() { f.run(q.Chunk) }, finish)
+	o.rep.disk.read(f, int(q.Count), finish)
 }
 
 func (o *requestOp) finishRead(f *blockRead) {
@@ -156,31 +163,45 @@ func holdsData(runs []index.Run) bool {
 }
 
 // run completes the look-up, reads the blocks and checks them. After an error, f holds no buffer.
-func (f *blockRead) run(c block.Chunk) {
+func (f *blockRead) run() {
+	if f.locate() {
+		f.fill()
+	}
+}
+
+// locate completes the look-up, and reports whether there is a buffer to fill.
+func (f *blockRead) locate() bool {
 	if f.lookup.Pending() {
 		if f.err = f.lookup.Load(); f.err != nil {
-			return
+			return false
 		}
 	}
-	runs := f.lookup.Runs()
+	f.runs = f.lookup.Runs()
 	blocks := 0
-	for _, r := range runs {
+	for _, r := range f.runs {
 		if r.State == block.Data {
 			blocks += int(r.Count)
 			f.resp.CRCs = append(f.resp.CRCs, r.CRCs...)
 		}
-		f.resp.Runs = appendRun(f.resp.Runs, wire.Run{Chunk: c, Block: r.Block, Count: r.Count, State: r.State})
+		f.resp.Runs = appendRun(f.resp.Runs, wire.Run{Chunk: f.chunk, Block: r.Block, Count: r.Count, State: r.State})
 	}
 	if blocks == 0 {
-		return
+		return false
 	}
-	f.data = payload.New(blocks * block.Size)
-	if f.err = readRuns(f.log, runs, f.data.Bytes()); f.err == nil {
-		f.cold, f.err = cold.Parts(f.lookup, runs, f.data.Bytes())
-	}
-	if f.err != nil {
+	f.data = payload.ForSending(blocks * block.Size)
+	var err error
+	f.cold, err = cold.Parts(f.lookup, f.runs, f.data.Bytes())
+	return !f.failed(err)
+}
+
+func (f *blockRead) fill() { f.failed(readRuns(f.log, f.runs, f.data.Bytes())) }
+
+// failed ends the read if err is not nil, and reports whether it did.
+func (f *blockRead) failed(err error) bool {
+	if f.err = err; err != nil {
 		f.drop()
 	}
+	return err != nil
 }
 
 // drop releases the read's memory.
@@ -257,6 +278,10 @@ func (s adjacentRuns) read(log *seglog.Log) error {
 	if err := log.ReadBlocks(s.runs[0].Location.At, s.dst); err != nil {
 		return err
 	}
+	return s.check()
+}
+
+func (s adjacentRuns) check() error {
 	part := s.dst
 	for _, r := range s.runs {
 		n := len(r.CRCs) * block.Size

@@ -200,14 +200,20 @@ func (n *Node) Unreconciled() error {
 		if !rep.group.Leading() {
 			continue
 		}
-		agrees := rep.group.Current() && rep.agreed == rep.group.Conf().Index
-		rep.state.EachVolume(func(rec *wire.VolumeRecord) {
-			r := n.catalog.record(rep, rec)
-			agrees = agrees && n.catalog.agrees(rec.Volume, &r)
-		})
-		if !agrees {
+		if !rep.reconciled() {
 			return block.Errorf(block.Unavailable, "the metadata store lacks what group %d knows", rep.key.Group)
 		}
 	}
 	return nil
+}
+
+// reconciled reports whether the catalog has all that a leader knows.
+func (rep *replica) reconciled() bool {
+	n := rep.node
+	agrees := rep.group.Current() && rep.agreed == rep.group.Conf().Index
+	rep.state.EachVolume(func(rec *wire.VolumeRecord) {
+		r := n.catalog.record(rep, rec)
+		agrees = agrees && n.catalog.agrees(rec.Volume, &r)
+	})
+	return agrees
 }

@@ -31,6 +31,12 @@ func (r *nodeRegistration) granted(lease meta.LeaseID) {
 	r.update()
 }
 
+// Advertise registers another address and zone, as when a single server gets others. It is called on the Loop.
+func (n *Node) Advertise(addr, zone string) {
+	n.addr, n.cfg.Zone = addr, zone
+	n.register.update()
+}
+
 // highestGroup returns the highest id of all groups of which this node holds a replica.
 func (n *Node) highestGroup() (id block.GroupID) {
 	for _, d := range n.disks {
@@ -93,7 +99,7 @@ func (r *nodeRegistration) update() {
 		Zone:  n.cfg.Zone,
 		Level: feature.CurrentGroupLevel(),
 		Store: n.tier.StoreID(),
-	}, Incarnation: n.cfg.Incarnation, Boot: n.cfg.Boot}
+	}, Incarnation: n.cfg.Incarnation, Boot: n.cfg.Boot, Credentials: n.cfg.Credentials}
 	for _, d := range n.disks {
 		if d.absent {
 			continue // the catalog keeps its last entry for the disk

@@ -60,6 +60,8 @@ type replica struct {
 	// match the catalog. It is reset to 0 when the catalog's entry changes, so that the two are compared
 	// again (reconcile.go).
 	agreed uint64
+	// forcedAt is the index of the last forced change of members in this process, or 0 (rescue.go).
+	forcedAt uint64
 }
 
 // knownValue caches the fields that the node needs from a volume's catalog entry. The group keeps an encoded
@@ -82,6 +84,7 @@ func (rep *replica) State() *index.Replica   { return rep.state }
 func (rep *replica) Group() *raftgroup.Group { return rep.group }
 
 func (rep *replica) IsOpen() bool  { return rep.group != nil }
+func (rep *replica) Opening() bool { return rep.opening }
 func (rep *replica) leading() bool { return rep.group != nil && rep.group.Leading() }
 
 // wasOpen reports, from what is on the disk, whether the replica has ever been open. If so, it was
@@ -119,7 +122,7 @@ func (rep *replica) Open() {
 		n.receiver.Start(rep, 0, 0)
 		return
 	}
-	if l := rep.disk.log.Replica(rep.key); l.Durable() < l.LastIndex() {
+	if l := rep.disk.log.Replica(rep.key); l.Durable() < l.LastIndex() || rep.forcing() {
 		n.loop.After(n.cfg.Pace.Maintenance, rep.Open) // its last writes before it was closed are not durable yet
 		return
 	}

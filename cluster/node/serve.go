@@ -24,7 +24,12 @@ const (
 // Receive implements transport.Handler for accepted connections. It also handles the answers that
 // arrive on dialled ones.
 func (n *Node) Receive(p transport.Peer, m transport.Message) {
-	if n.stopped {
+	if m.Type == transport.TypeHello {
+		if h, err := transport.DecodeHello(m.Header); err == nil && h.Node != 0 {
+			n.senders[p] = h.Node
+		}
+	}
+	if n.stopped || n.era.refuses(p, m.Type) {
 		m.Release()
 		return
 	}
@@ -42,11 +47,7 @@ func (n *Node) Receive(p transport.Peer, m transport.Message) {
 			n.request(nil, p, m)
 		}
 	case transport.TypeHello:
-		h, err := transport.DecodeHello(m.Header)
 		m.Release()
-		if err == nil && h.Node != 0 {
-			n.senders[p] = h.Node
-		}
 	default:
 		m := m // only this copy escapes to the heap
 		n.onNodeLoop(func() { n.receive(p, m) })
@@ -69,6 +70,9 @@ func (n *Node) receive(p transport.Peer, m transport.Message) {
 		n.receiver.OnResponse(m)
 	case transport.TypeSpace:
 		n.space.receive(m.Header)
+		m.Release()
+	case transport.TypeGivenUp:
+		n.era.notified(m.Header)
 		m.Release()
 	case transport.TypeUsage:
 		n.space.quotas.receive(m.Header)
@@ -98,6 +102,7 @@ type requestOp struct {
 	// notifying is true while the node sends the gateway periodic notices that the read is waiting for the
 	// object store.
 	notifying bool
+	place     workingPlace
 }
 
 // request answers a request. The parameter on is the disk that held the group's replica when the
@@ -116,7 +121,7 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 		return
 	}
 	if q.Kind.OfNode() {
-		if on != nil { // the request names a group, although it does not concern one
+		if on != nil { // the request names a group, but is for the node's loop
 			m := m // as in Receive
 			n.onNodeLoop(func() { n.request(nil, p, m) })
 			return
@@ -124,9 +129,19 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 		m.Release()
 		resp := wire.Response{Status: wire.StatusOK}
 		switch q.Kind {
+		case wire.ReqConnections:
+			if n.cfg.Connections != nil {
+				resp.Health = wire.EncodeConnections(n.cfg.Connections())
+			}
 		case wire.ReqHealth:
 			h := n.health()
 			resp.Health = wire.AppendHealth(nil, &h)
+		case wire.ReqScrub:
+			resp = n.serveScrub(q)
+		case wire.ReqReplicas, wire.ReqVolumes, wire.ReqForce:
+			resp = n.serveRescue(q)
+		case wire.ReqDemand, wire.ReqLeaders:
+			resp = n.leaders.serve(q)
 		case wire.ReqFill:
 			resp.Health = wire.AppendFill(nil, n.fill())
 		default:
@@ -151,6 +166,7 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 		m.Release()
 		return
 	}
+	o.beginWork()
 	if q.Kind == wire.ReqPropose {
 		o.command = wire.ProposedCommand(m.Header)
 		n.propose(o, m)
@@ -168,11 +184,15 @@ func (n *Node) request(on *disk, p transport.Peer, m transport.Message) {
 	o.rep.whenApplied(q.Token, o)
 }
 
-// admit checks the requirements of every request: the replica is open here, and the gateway's
+// admit checks the requirements of every request: its era is the node's, the replica is open here, and its
 // layout is not older than the newest one that the group knows. If they are not met, admit answers
 // the request.
 func (n *Node) admit(o *requestOp) bool {
 	switch {
+	case o.req.Era < n.era.Era:
+		o.refuse(wire.StatusOldEra, "the cluster was rescued")
+	case o.req.Era > n.era.Era: // this node may have been given up
+		o.refuse(wire.StatusNotReady, "")
 	case o.rep == nil:
 		o.refuse(wire.StatusUnknownGroup, "")
 	case o.rep.group == nil:
@@ -211,7 +231,7 @@ func (n *Node) propose(o *requestOp, m transport.Message) {
 		o.refuse(wire.StatusInvalid, "the command is of another cluster")
 	case len(m.Payloads) > 1, (p != nil) != (want > 0), p != nil && p.Len() != want:
 		o.refuse(wire.StatusInvalid, "the payload is not what the command says")
-	case !g.Leading():
+	case !g.TakesProposals():
 		if o.req.LeaderSilent {
 			o.counters().LeadsRequested++
 			g.RequestLead()
@@ -323,6 +343,7 @@ func (o *requestOp) refuse(st wire.Status, text string) {
 
 // respond completes resp and sends it. It takes over the caller's references to bufs.
 func (o *requestOp) respond(resp *wire.Response, bufs []*payload.Buf) {
+	o.endWork()
 	if o.read {
 		o.endRead()
 	}
@@ -350,7 +371,11 @@ func (o *requestOp) send(resp *wire.Response, bufs []*payload.Buf) {
 		return
 	}
 	m.Header = wire.AppendResponse(o.node.headers.New(responseBytes), resp)
-	o.peer.Send(transport.Data, m)
+	class := transport.Data
+	if o.req.Kind.Advisory() {
+		class = transport.Control
+	}
+	o.peer.Send(class, m)
 }
 
 // counters returns the counters owned by the loop on which the request runs.
@@ -367,6 +392,7 @@ func (o *requestOp) beginRead() bool {
 		return false
 	}
 	d.reads++
+	d.readWait.Set(d.loop, true)
 	d.readBytes += bytes
 	o.read = true
 	return true
@@ -375,6 +401,7 @@ func (o *requestOp) beginRead() bool {
 func (o *requestOp) endRead() {
 	d := o.rep.disk
 	d.reads--
+	d.readWait.Set(d.loop, d.reads > 0)
 	d.readBytes -= int64(o.req.Count) * block.Size
 	o.read = false
 }

@@ -22,7 +22,7 @@ const (
 	// Unlike the other watermarks, tierPercent ignores space that truncating the logs would free (see
 	// diskSpace.lasting).
 	tierPercent = 65
-	// collectPercent: collection takes precedence over all other work, and the operator is told.
+	// collectPercent: collection becomes costly. Defragmentation stops, and the operator is told.
 	collectPercent = 75
 	// slowPercent: writes are delayed, by up to maxDelay at keepPercent.
 	slowPercent = 85

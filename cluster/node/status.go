@@ -1,12 +1,14 @@
 package node
 
 import (
+	"firn.io/firn/cluster/leaders"
 	"firn.io/firn/cluster/node/catchup"
 	"firn.io/firn/cluster/node/cold"
 	"firn.io/firn/cluster/node/maintenance"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/latency"
 )
 
 // Counters holds totals since the node was opened.
@@ -29,6 +31,8 @@ type Counters struct {
 	Reconciled uint64
 	// LeadsRequested counts commands that a gateway sent to a follower here because the leader did not answer.
 	LeadsRequested uint64
+	// Handovers counts the leaderships that the node began to hand over by order of the coordinator.
+	Handovers uint64
 
 	catchup.CopyCounters
 	cold.TierCounters
@@ -78,6 +82,9 @@ type DiskStatus struct {
 	ReserveBytes int64
 	// Log holds the statistics of the disk's log since it was opened.
 	Log seglog.Stats
+	// Reads is how long the reads of clients took. Slow means that leaders and reads avoid the disk (C9).
+	Reads latency.Histogram
+	Slow  bool
 	// Pending is the number of updates that are in no checkpoint yet.
 	Pending  int
 	Replicas int
@@ -156,7 +163,9 @@ func (n *Node) Status() Status {
 	s.Counters.TierCounters = n.tier.Counters()
 	s.Counters.CorruptReads += s.Counters.ColdCorrupt + s.Counters.CopyCorrupt
 	for _, d := range n.disks {
-		s.Disks = append(s.Disks, d.status())
+		ds := d.status()
+		ds.Reads, ds.Slow = d.latency.reads, leaders.Covers(n.leaders.verdicts(), d.id)
+		s.Disks = append(s.Disks, ds)
 	}
 	for _, rep := range n.sorted() {
 		s.Replicas = append(s.Replicas, rep.status())
@@ -173,6 +182,8 @@ func (n *Node) Ready() bool { return n.Unready() == nil }
 // another process runs as this node.
 func (n *Node) Unready() error {
 	switch {
+	case n.era.GaveUp(n.cfg.ID):
+		return n.era.CheckNode(n.cfg.ID)
 	case n.stopping || n.session == nil:
 		return block.Errorf(block.Unavailable, "it is not running")
 	case n.register.done && n.session.Valid():

@@ -21,6 +21,9 @@ const (
 	// fullTarget is the highest fill to which a move may bring its destination, because copies stall
 	// above it (S7).
 	fullTarget = 0.90
+	// spreadTarget is the same for a move to another zone. Such a move relieves no fuller disk, so it stays clear
+	// of the fill at which writes are slowed and the trash is emptied.
+	spreadTarget = 0.80
 	// maxAhead bounds the moves that are planned ahead.
 	maxAhead = 200
 )
@@ -90,6 +93,46 @@ func Even(disks []Holder, groups []Held) (Move, bool) {
 		p.take(m)
 	}
 	return Move{}, false
+}
+
+// Spread chooses a move that takes a replica to a zone with fewer of its group's replicas. A disk takes part in one
+// move at a time, so the move may have to wait: then now is false. needed is false if no disk has room for such a move.
+func Spread(disks []Holder, groups []Held) (m Move, needed, now bool) {
+	p := movePlan{disks: disks, groups: groups}
+	for g := range groups {
+		moves := p.spreads(g)
+		needed = needed || len(moves) > 0
+		moves = slices.DeleteFunc(moves, func(m Move) bool { return disks[m.From].Moving || disks[m.To].Moving })
+		if len(moves) > 0 {
+			return slices.MinFunc(moves, func(a, b Move) int {
+				return cmp.Or(cmp.Compare(disks[a.To].load(), disks[b.To].load()),
+					cmp.Compare(disks[b.From].load(), disks[a.From].load()))
+			}), true, true
+		}
+	}
+	return Move{}, needed, false
+}
+
+// spreads returns the moves that spread a group best across zones, among those for which there is room.
+func (p *movePlan) spreads(g int) (moves []Move) {
+	best := 1
+	for _, from := range p.groups[g].On {
+		for to := range p.disks {
+			t := &p.disks[to]
+			if t.Zone == p.disks[from].Zone || t.FreeSpace <= 0 ||
+				float64(max(t.TakenBytes, t.HeldBytes)+p.groups[g].Bytes) >= spreadTarget*float64(t.FreeBytes) {
+				continue
+			}
+			gain, _ := p.zoneGain(g, from, to)
+			if gain > best {
+				best, moves = gain, nil
+			}
+			if gain == best {
+				moves = append(moves, Move{Group: g, From: from, To: to})
+			}
+		}
+	}
+	return moves
 }
 
 // movePlan is the state after the moves that were chosen so far.

@@ -15,8 +15,17 @@ const (
 	MaxWidth = 32
 )
 
-// Width returns how many groups a new span is spread over in a cluster with the given number of nodes.
-func Width(nodes int) int { return min(max(2*nodes, MinWidth), MaxWidth) }
+// Width returns how many groups, of that many replicas, a new span is spread over: two for each node, or as many
+// as it takes to reach all disks. A group reaches only one disk of a node.
+func Width(disks []Disk, replicas int) int {
+	width := (len(disks) + replicas - 1) / replicas
+	ofNode := map[block.NodeID]int{}
+	for _, d := range disks {
+		ofNode[d.Node]++
+		width = max(width, ofNode[d.Node])
+	}
+	return min(max(width, 2*len(ofNode), MinWidth), MaxWidth)
+}
 
 // Disk is a disk that can hold replicas.
 type Disk struct {
@@ -72,10 +81,27 @@ func PlaceReplica(disks, others []Disk) (Disk, bool) {
 	return disks[chosen[0]], true
 }
 
+// InBestZones returns those of the idle disks whose zone is as good for one more replica as that of any of all
+// disks. Waiting for a busy disk is cheaper than a copy into the wrong zone, which would have to move again.
+func InBestZones(all, idle, others []Disk) []Disk {
+	inZone := map[string]int{}
+	for _, d := range others {
+		inZone[d.Zone]++
+	}
+	best, _ := PlaceReplica(all, others)
+	return slices.DeleteFunc(slices.Clone(idle), func(d Disk) bool { return inZone[d.Zone] > inZone[best.Zone] })
+}
+
 func placeReplicas(disks, others []Disk, replicas int) []int {
 	var chosen []int
 	inZone := map[string]int{}
 	onNode := map[block.NodeID]bool{}
+	empty := map[block.NodeID]int{}
+	for _, d := range disks {
+		if d.Replicas == 0 && d.FreeSpace > 0 {
+			empty[d.Node]++
+		}
+	}
 	for _, d := range others {
 		inZone[d.Zone]++
 		onNode[d.Node] = true
@@ -87,7 +113,7 @@ func placeReplicas(disks, others []Disk, replicas int) []int {
 			if d.FreeSpace <= 0 || onNode[d.Node] {
 				continue
 			}
-			if best < 0 || preferred(d, &disks[best], inZone) {
+			if best < 0 || preferred(d, &disks[best], inZone, empty) {
 				best = i
 			}
 		}
@@ -102,11 +128,12 @@ func placeReplicas(disks, others []Disk, replicas int) []int {
 }
 
 // preferred reports whether a is a better choice than b: first the zone with fewer replicas of this
-// group, then the emptier disk, then the lower ids.
-func preferred(a, b *Disk, inZone map[string]int) bool {
+// group, then the emptier disk, then the node with more empty disks, then the lower ids.
+func preferred(a, b *Disk, inZone map[string]int, empty map[block.NodeID]int) bool {
 	return cmp.Or(
 		cmp.Compare(inZone[a.Zone], inZone[b.Zone]),
 		cmp.Compare(a.load(), b.load()),
+		cmp.Compare(empty[b.Node], empty[a.Node]),
 		cmp.Compare(a.Node, b.Node),
 		slices.Compare(a.Disk[:], b.Disk[:]),
 	) < 0

@@ -140,7 +140,11 @@ func TestMoreReplicasThanNodes(t *testing.T) {
 
 func TestWidth(t *testing.T) {
 	for nodes, want := range map[int]int{0: 4, 1: 4, 2: 4, 3: 6, 10: 20, 16: 32, 100: 32} {
-		if got := Width(nodes); got != want {
+		disks := make([]Disk, nodes)
+		for i := range disks {
+			disks[i].Node = block.NodeID(i + 1)
+		}
+		if got := Width(disks, 1); got != want {
 			t.Errorf("%d nodes: %d groups", nodes, got)
 		}
 	}

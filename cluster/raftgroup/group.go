@@ -43,6 +43,9 @@ type Group struct {
 	notified, heard uint64
 	// awayUntil is the tick at which the current leadership transfer times out.
 	awayUntil uint64
+	handover  handover
+	// awaitUntil is the tick at which AwaitsLeader ends.
+	awaitUntil uint64
 	// requestedFor is the tick at which this follower last asked for leadership, or 0.
 	requestedFor uint64
 	changing     uint64 // index of the last membership change that this leader proposed
@@ -200,7 +203,7 @@ func (g *Group) ProposeEncoded(data []byte, p *payload.Buf, done func(wire.Apply
 	switch {
 	case wire.PayloadBytes(data) != payloadLen(p):
 		g.refuse(pr, wire.StatusInvalid)
-	case !g.Leading() || g.closed:
+	case !g.TakesProposals() || g.closed:
 		g.refuse(pr, wire.StatusNotLeader)
 	case g.outgoing(), h.proposed > 0 && h.proposed+pr.bytes > h.limits.ProposedBytes:
 		g.refuse(pr, wire.StatusBusy)
@@ -367,13 +370,17 @@ func (g *Group) fail(err error) {
 }
 
 func (g *Group) dropAll() {
+	g.refuseQueue(wire.StatusDropped)
+	g.dropPending()
+}
+
+func (g *Group) refuseQueue(why wire.Status) {
 	queue := g.queue
 	g.queue = nil
 	for _, pr := range queue {
 		g.host.proposed -= pr.bytes
-		g.refuse(pr, wire.StatusDropped)
+		g.refuse(pr, why)
 	}
-	g.dropPending()
 }
 
 // dropPending fails the pending proposals and reads, and discards the state that only a leader keeps.
@@ -420,6 +427,9 @@ func (g *Group) release() {
 // leader has nothing to do before the shortest election time-out, and a leader has nothing to do between two
 // heartbeats. All leaders of a node send heartbeats at the same tick, so that one message carries them all.
 func (g *Group) tick() {
+	if g.handover.to != 0 {
+		g.host.mark(g)
+	}
 	now := g.host.ticks
 	switch {
 	case g.role == raft.StateFollower && now-g.heard < ElectionTicks, g.raft == nil, g.failed != nil:

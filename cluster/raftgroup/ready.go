@@ -20,7 +20,7 @@ func (g *Group) flush() {
 	}
 	// Handle the effects of received messages first: they decide who leads and where the log ends.
 	g.drain()
-	given := len(g.queue) > 0
+	given := !g.pursueHandover() && len(g.queue) > 0
 	if given {
 		g.propose()
 	}
@@ -116,6 +116,9 @@ func (g *Group) ready(rd raft.Ready) {
 	if rd.HardState != nil && !raft.IsEmptyHardState(rd.HardState) {
 		hs := HardState{Term: rd.HardState.GetTerm(), Vote: rd.HardState.GetVote(), Commit: rd.HardState.GetCommit()}
 		if hs.Term != g.hard.Term {
+			if g.lead != 0 {
+				g.awaitUntil = g.host.ticks + ElectionTicks
+			}
 			g.dropPending()
 		}
 		g.hard = hs

@@ -69,7 +69,7 @@ func (w *readBuffer) ReadAt(p []byte, off int64) (int, error) {
 	}
 	w.off, w.n = off, int(min(int64(max(w.size, len(p))), w.end-off, maxWindow))
 	if w.n < len(p) || readFull(w.file, w.buf.Bytes()[:w.n], off) != nil {
-		w.n = 0
+		w.n, w.size = 0, block.Size // a bad sector may take long to fail, so it is not read again and again
 		return w.file.ReadAt(p, off)
 	}
 	return copy(p, w.buf.Bytes()), nil

@@ -47,7 +47,7 @@ const (
 func (l *Log) zeroBehind() {
 	r := &l.w.round
 	end := int64(r.header.next()) * block.Size
-	if end <= r.seg.written || r.header.next()-r.header.block > smallBatch {
+	if l.opt.Zeroed || end <= r.seg.written || r.header.next()-r.header.block > smallBatch {
 		return
 	}
 	if r.zeros = min(zeroedBehind, l.sb.SegmentBytes-end); r.zeros > 0 {
@@ -59,7 +59,7 @@ func (l *Log) zeroBehind() {
 func (l *Log) beginTable(s *segment, stream int) {
 	l.mu.Lock()
 	l.setState(s, open)
-	s.next, s.generation = 0, l.w.number
+	s.next, s.generation, s.stream = 0, l.w.number, uint8(stream)
 	delete(l.kept, s.id)
 	l.mu.Unlock()
 	l.beginBatch(s, kindTable, stream)
@@ -116,8 +116,11 @@ func (l *Log) tableBlocks() uint32 { return blocksOf(l.tableBytes()) }
 // remaining room is for truncations, which remove claims.
 const maxTableBytes = maxHeaderBytes * 7 / 8
 
-// successor returns the segment in which a stream would continue, or nil. The stream of new data must
-// leave two segments free, because truncations and survivors need room before they can free any.
+// keptFree is how many segments the stream of new data must leave free, because truncations and survivors need
+// room before they can free any.
+const keptFree = 2
+
+// successor returns the segment in which a stream would continue, or nil.
 func (l *Log) successor(stream int) *segment {
 	if stream != fresh {
 		return l.pick(l.urgent())
@@ -125,7 +128,7 @@ func (l *Log) successor(stream int) *segment {
 	if l.tableBytes() > maxTableBytes {
 		return nil
 	}
-	return l.pick(2)
+	return l.pick(keptFree)
 }
 
 // urgent returns how many free segments collection must leave for urgent writes, such as truncations. That is

@@ -60,6 +60,7 @@ func TestNothingIsAskedAfterClose(t *testing.T) {
 		g.grown(b, 5, 10)
 		g.run(time.Millisecond)
 	}
+	g.run(10 * time.Second) // writes are slowed first
 	if !g.log.Stalled(0) {
 		t.Fatal("the script must fill the disk")
 	}

@@ -1,21 +1,17 @@
 package seglog
 
 import (
+	"io"
 	"math"
 	"slices"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/loop"
-	"firn.io/firn/internal/payload"
-	"firn.io/firn/internal/vfs"
 )
 
 const (
-	// maxVictims bounds the segments that one run of collection empties. More victims produce longer
-	// sorted sequences of survivors, and take more memory.
+	// maxVictims bounds the segments that one run of collection empties.
 	maxVictims = 8
-	// moveBlocks is the payload of one batch of survivors, in blocks.
-	moveBlocks = 256
 	// maxBudget bounds the copy budget, in bytes, that writes earn while collection is not running.
 	maxBudget = 16 << 20
 	// headersPerStep bounds how many header areas of a victim are read at once.
@@ -26,6 +22,11 @@ const (
 	// againAfter is the number of calls of Poke after which a segment may be collected again, if the index
 	// still points at it although its survivors were moved.
 	againAfter = 4
+	// cheapVictim is the fullest victim that is collected while room is not needed yet.
+	cheapVictim = 0.8
+	// sameStream is the factor by which victims from the same stream as the last one are preferred. Blocks that
+	// survive for the first time then seldom share a segment with those that have survived before.
+	sameStream = 1.5
 )
 
 // segmentCollector copies the live blocks of mostly dead sealed segments into the stream of survivors,
@@ -35,7 +36,7 @@ const (
 //  1. Choose victims.
 //  2. Read their headers, piece by piece, for records with live blocks. Where headers have rotted,
 //     ask the index for the rest.
-//  3. Sort the records by (volume, chunk, block).
+//  3. Read the records, a window at a time, and sort each window by (volume, chunk, block).
 //  4. Copy them batch by batch. After each durable batch, the index points at the copies.
 //
 // A victim becomes free once no durable checkpoint points at it.
@@ -43,23 +44,26 @@ type segmentCollector struct {
 	running bool
 	check   bool // segments have changed since the last check
 	pokes   uint64
-	// budget is how many payload bytes may be copied. Writes add to the budget, at a rate that lets
-	// collection free space faster than the writes use it. The budget is ignored when segments are short.
+	pressed bool // what Log.pressing said last
+	// budget is how many payload bytes may be copied while room is not needed yet. Each byte of new data
+	// adds rate to it.
 	budget  int64
 	rate    float64
 	unsaved bool // no checkpoint yet since the index last accepted moves
 	last    bool // the run may take the last free segment
-	dropped bool // the run ends early: its survivors have no room
+	ahead   bool // no data was written since CollectAhead
 	// wait is the function that resumes a run which has paused for lack of budget. It is nil if no run is
 	// paused.
 	wait func()
 	// defragmented is the done callback of a run that Gather started. It is nil in other runs.
 	defragmented func()
 
-	victims []*segment
-	found   []liveRecord
-	next    int  // found[:next] are copied
-	broken  bool // the victim being read has unreadable headers
+	victims   []*segment
+	cost      float64 // blocks to copy from the victims, for each block gained
+	stream    uint8   // that wrote the last victim
+	lastWrite uint32  // payload blocks in the last batch of new data
+	broken    bool    // the victim being read has unreadable headers
+	copyState
 }
 
 // liveRecord is a record to move.
@@ -70,6 +74,7 @@ type liveRecord struct {
 
 // earn adds the budget for bytes written.
 func (g *segmentCollector) earn(bytes int) {
+	g.ahead = g.ahead && bytes == 0
 	g.budget = min(maxBudget, g.budget+int64(float64(bytes)*g.rate))
 }
 
@@ -80,17 +85,23 @@ func (l *Log) collect() {
 		return
 	}
 	ending := l.err != nil || l.w.closing != nil
+	if !ending {
+		if l.unpinned() {
+			l.reap()
+		}
+		l.askForCheckpoint()
+	}
 	if g.wait != nil {
-		if g.budget > 0 || ending || l.w.stalled || g.check && l.Shortage() {
-			resume := g.wait
-			g.wait = nil
-			resume()
+		if ending || l.mayCopy() {
+			g.wait()
 		}
 		return
 	}
 	if ending {
 		return
 	}
+	pressed := l.pressing()
+	g.check, g.pressed = g.check || pressed && !g.pressed, pressed
 	if g.running || !g.check && !l.w.stalled {
 		return
 	}
@@ -117,13 +128,19 @@ func (l *Log) collect() {
 		}
 		return
 	}
-	g.running = true
-	g.found, g.next = g.found[:0], 0
+	g.running, g.stream = true, g.victims[0].stream
+	live := 0
 	for _, s := range g.victims {
 		s.busy = true
+		live += l.live(s)
 		if s.corrupt { // this copy happens once and needs no earned budget
 			g.budget = max(0, g.budget) + int64(l.live(s))*block.Size
 		}
+	}
+	g.cost = float64(live) / float64(max(1, len(g.victims)*int(l.segmentBlocks())-live))
+	if pressed {
+		// Headroom sets the pace. The budget only brings the run to its end if room turns up otherwise.
+		g.rate = g.cost / 2
 	}
 	l.readVictim(0, 0)
 }
@@ -131,11 +148,7 @@ func (l *Log) collect() {
 // due reports whether collection is worth its cost, and sets its rate.
 func (l *Log) due() bool {
 	var used, taken int64 // blocks
-	waiting := 0          // victims that the index still points at
 	for _, s := range l.segs {
-		if s.state == sealed && s.collected > 0 && l.gc.pokes < s.collected+againAfter {
-			waiting++
-		}
 		if s.state == open || s.state == sealed {
 			used += int64(l.segmentBlocks())
 			taken += min(int64(l.segmentBlocks()), int64(l.live(s))+s.claimBlocks)
@@ -150,12 +163,12 @@ func (l *Log) due() bool {
 	switch {
 	case l.corruptionDue():
 		return true
-	case l.Shortage():
-		if waiting > 0 {
+	case l.pressing():
+		if l.Shortage() && l.room.waiting > 0 {
 			l.owner.NeedSpace()
 		}
-		return possible+waiting < l.shortFree()
-	case (possible+waiting)*3 < l.maxSegments:
+		return true
+	case l.gc.ahead && possible+l.room.waiting+l.room.pinned < min(l.defragFree(), (l.maxSegments+2)/3):
 		return fill < 0.9
 	}
 	// There is room left: collect only to keep waste below about the size of the live data.
@@ -163,7 +176,7 @@ func (l *Log) due() bool {
 }
 
 // chooseVictims ranks segments by benefit over cost: the space freed by moving the live blocks out,
-// weighted by age, since long-lived blocks are likely to stay. When segments are short, only the space
+// weighted by age, since long-lived blocks are likely to stay. When collection is behind, only the space
 // counts. Segments with rotten headers are collected first, and not together with others.
 func (l *Log) chooseVictims() []*segment {
 	type candidate struct {
@@ -172,7 +185,7 @@ func (l *Log) chooseVictims() []*segment {
 		score float64
 	}
 	var all []candidate
-	short := l.Shortage()
+	short, pressing, behind := l.Shortage(), l.pressing(), l.behind()
 	blocks := float64(l.segmentBlocks())
 	for _, s := range l.segs {
 		if l.rewritable(s) {
@@ -187,12 +200,15 @@ func (l *Log) chooseVictims() []*segment {
 		}
 		live := l.live(s)
 		fill := float64(live) / blocks
-		if live == 0 || fill > fullVictim || fill > 0.8 && !short {
+		if live == 0 || fill > fullVictim || fill > cheapVictim && !pressing {
 			continue
 		}
 		score := 1 - fill
-		if !short {
-			score *= float64(l.w.number-s.generation) / (1 + fill)
+		if !short && !behind {
+			score *= math.Sqrt(float64(l.w.number-s.generation)) / fill
+			if s.stream == l.gc.stream {
+				score *= sameStream
+			}
 		}
 		all = append(all, candidate{s, live, score})
 	}
@@ -217,9 +233,13 @@ func (l *Log) chooseVictims() []*segment {
 		most = min(most, l.largestBatch())
 	}
 	most = int64(float64(most) * fullVictim)
+	count := maxVictims
+	if pressing && !short { // no victim is freed before the run ends, so they must be a small part of the lead
+		count = min(count, max(1, int(l.lead()/4)))
+	}
 	var victims []*segment
 	for _, c := range all {
-		if len(victims) == maxVictims {
+		if len(victims) == count {
 			break
 		}
 		if int64(c.live) > most || c.s.corrupt != all[0].s.corrupt {
@@ -249,13 +269,13 @@ type victimStep struct {
 func (l *Log) readVictim(k int, from uint32) {
 	g := &l.gc
 	if k == len(g.victims) {
-		l.sortFound()
+		l.copyFound()
 		return
 	}
 	s := g.victims[k]
 	f := s.file
 	var step victimStep
-	l.loop.Do(loop.Merge, func() { step = l.readHeaders(f, s.id, s.generation, from) }, func() {
+	l.loop.Do(loop.Merge, func() { step = l.readVictimHeaders(f, s.id, s.generation, from) }, func() {
 		if l.err != nil || l.w.closing != nil {
 			l.endRun(false)
 			return
@@ -276,10 +296,10 @@ func (l *Log) readVictim(k int, from uint32) {
 	})
 }
 
-// readHeaders reads batches of a sealed segment. It blocks. After a bad header it searches block by
+// readHeaders reads batches of a segment, up to block end. It blocks. After a bad header it searches block by
 // block, as recovery does.
-func (l *Log) readHeaders(f vfs.File, id SegmentID, generation uint64, from uint32) (step victimStep) {
-	for at := from; at < l.segmentBlocks(); {
+func (l *Log) readHeaders(f io.ReaderAt, id SegmentID, generation uint64, from, end uint32) (step victimStep) {
+	for at := from; at < end; {
 		b, err := l.readBatch(f, id, at)
 		if err != nil || b.generation != generation {
 			step.broken = true
@@ -297,7 +317,7 @@ func (l *Log) readHeaders(f vfs.File, id SegmentID, generation uint64, from uint
 			return step
 		}
 	}
-	step.end, step.broken = true, true
+	step.end, step.broken = true, step.broken || end == l.segmentBlocks() // only an open segment lacks a seal
 	return step
 }
 
@@ -376,55 +396,6 @@ func compareRecords(a, b *Record) int {
 	return a.Key.Compare(b.Key)
 }
 
-func (l *Log) sortFound() {
-	slices.SortStableFunc(l.gc.found, func(a, b liveRecord) int { return compareRecords(&a.Record, &b.Record) })
-	l.copyNext()
-}
-
-func (l *Log) copyNext() {
-	g := &l.gc
-	switch {
-	case l.err != nil || l.w.closing != nil || g.dropped:
-		l.endRun(false)
-		return
-	case g.next == len(g.found):
-		l.endRun(true)
-		return
-	case g.budget <= 0 && !l.w.stalled && !l.Shortage():
-		g.wait = l.copyNext
-		return
-	}
-	most := min(moveBlocks, int(l.segmentBlocks())/4)
-	blocks := 0
-	end := g.next
-	for end < len(g.found) && (end == g.next || blocks+len(g.found[end].CRCs) <= most) {
-		blocks += len(g.found[end].CRCs)
-		end++
-	}
-	part := g.found[g.next:end]
-	g.next = end
-	g.budget -= int64(blocks) * block.Size
-	buf := payload.New(blocks * block.Size)
-	var good []Move
-	var bad []liveRecord
-	var bytes []byte
-	l.loop.Do(loop.Merge, func() { good, bad, bytes = l.readSurvivors(part, buf.Bytes()) }, func() {
-		for i := range bad {
-			l.owner.Damaged(bad[i].Record, bad[i].from)
-		}
-		if len(good) == 0 || l.err != nil {
-			buf.Release()
-			l.copyNext()
-			return
-		}
-		l.w.moves = append(l.w.moves, &moveBatch{moves: good, payload: bytes, done: func(error) {
-			buf.Release()
-			l.copyNext()
-		}})
-		l.pumpLater()
-	})
-}
-
 // notify passes moves to the index. It sets gc.unsaved, which makes collection wait for a checkpoint,
 // only if the index accepts a move. Rejected moves need no checkpoint, so collection could wait for
 // one forever if they set gc.unsaved too.
@@ -447,25 +418,6 @@ func (l *Log) drop() {
 	m.done(nil)
 }
 
-// readSurvivors reads records into buf, one after the other, and checks their CRCs. Records that
-// cannot be read or fail the check are returned in bad. It blocks.
-func (l *Log) readSurvivors(part []liveRecord, buf []byte) (good []Move, bad []liveRecord, bytes []byte) {
-	at := 0
-	good = make([]Move, 0, len(part))
-	for i := range part {
-		s := &part[i]
-		p := buf[at : at+len(s.CRCs)*block.Size]
-		err := l.ReadBlocks(s.from, p)
-		if err != nil || block.FirstBadCRC(s.CRCs, p) >= 0 {
-			bad = append(bad, *s)
-			continue
-		}
-		at += len(p)
-		good = append(good, Move{Record: s.Record, From: s.from})
-	}
-	return good, bad, buf[:at]
-}
-
 // endRun releases the victims.
 func (l *Log) endRun(moved bool) {
 	g := &l.gc
@@ -479,13 +431,13 @@ func (l *Log) endRun(moved bool) {
 			live := l.live(s)
 			if s.retries++; s.collected == 0 || live < s.left {
 				s.retries = 0 // first attempt, or progress: rotten data is repaired a little at a time
+				l.room.emptied = true
 			}
 			s.collected, s.left = max(1, g.pokes), live
 		}
 	}
-	g.victims, g.running, g.check, g.broken, g.last, g.dropped = nil, false, true, false, false, false
-	clear(g.found)
-	g.found = g.found[:0]
+	g.victims, g.running, g.check, g.broken, g.last = nil, false, true, false, false
+	g.reset()
 	if l.w.closing != nil || l.err != nil {
 		l.pumpLater()
 		return

@@ -8,7 +8,7 @@ const idleBudget = maxBudget / 2
 
 // Defragment copies blocks to one place, sorted by volume, chunk and block, so that they can be read in a few
 // I/Os. It is a run of the collector without victims: the copies are reported to the index like survivors.
-// Gather does not copy blocks that the index no longer points at, nor any from segments with claims (L7).
+// Gather does not copy blocks that the index no longer points at, nor any that are not Movable (L7).
 //
 // Each element of blocks gives a record and, in From, its current location. Its field To is ignored. The
 // caller must pin the log before it looks up the places, and hold the pin until done is called. The callback done
@@ -27,18 +27,15 @@ func (l *Log) Defragment(blocks []Move, done func()) bool {
 		return false
 	}
 	g.running, g.defragmented = true, done
-	g.found, g.next = g.found[:0], 0
 	for i := range blocks {
 		b := &blocks[i]
-		if s := l.segment(b.From.Segment); s != nil && s.claims == 0 {
+		if s := l.segment(b.From.Segment); l.Movable(b.Key, b.From) {
 			l.addLive(&g.found, s.id, b.Record, uint32(b.From.Block), nil)
 		}
 	}
-	g.budget = max(0, g.budget)
-	for i := range g.found { // the caller limits the rate
-		g.budget += int64(len(g.found[i].CRCs)) * block.Size
-	}
-	l.loop.Post(l.sortFound)
+	sortRecords(g.found)
+	g.budget = max(0, g.budget) + int64(countBlocks(g.found))*block.Size // the caller limits the rate
+	l.loop.Post(l.copyFound)
 	return true
 }
 
@@ -46,16 +43,28 @@ func (l *Log) Defragment(blocks []Move, done func()) bool {
 // old places.
 func (l *Log) MayDefragment() bool {
 	_, possible := l.usable()
-	return possible > 2*l.shortFree()
+	return possible >= l.defragFree()
+}
+
+func (l *Log) defragFree() int { return max(2*minShort, l.maxSegments/8) + 1 }
+
+// CollectAhead collects a little towards the room that MayDefragment asks for, which is more than the log keeps
+// free under load. Call it repeatedly while clients write little. It reports whether collection has done its part,
+// and waits for a checkpoint.
+func (l *Log) CollectAhead() (waits bool) {
+	g := &l.gc
+	g.check = g.check || !g.ahead
+	g.ahead, g.budget = true, max(g.budget, idleBudget)
+	l.collect()
+	return !g.running && g.unsaved
 }
 
 // endDefragment ends a run of Gather. No scan of all segments follows, since there were no victims.
 func (l *Log) endDefragment() {
 	g := &l.gc
 	done := g.defragmented
-	g.running, g.defragmented, g.dropped = false, nil, false
-	clear(g.found)
-	g.found = g.found[:0]
+	g.running, g.defragmented = false, nil
+	g.reset()
 	if l.w.closing != nil || l.err != nil {
 		l.pumpLater()
 	}

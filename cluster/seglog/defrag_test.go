@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"firn.io/firn/internal/block"
 )
 
 // gather copies everything that the index points at, and reports whether the copy is complete.
@@ -56,6 +58,9 @@ func TestGatherLeavesClaims(t *testing.T) {
 	blocks := len(g.index.now.blocks)
 	if ended := g.gather(); !ended || g.index.moved < blocks {
 		t.Fatalf("ended: %v, %d of %d blocks copied", ended, g.index.moved, blocks)
+	}
+	if read := g.log.BackgroundReadBytes(); read < uint64(blocks)*block.Size {
+		t.Errorf("%d bytes count as read for %d blocks", read, blocks)
 	}
 	places := make([]Location, 0, blocks)
 	for at := range g.index.now.blocks {

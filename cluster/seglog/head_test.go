@@ -32,6 +32,7 @@ func (p pinned) Live(s SegmentID, b uint16) bool               { return p[s] }
 func (p pinned) Describe(ReplicaKey, EntryID, []byte) []Record { return nil }
 func (p pinned) Find(_ SegmentID, done func([]Move))           { done(nil) }
 func (p pinned) ApplyMoves([]Move)                             {}
+func (p pinned) NeedCheckpoint()                               {}
 func (p pinned) NeedSpace()                                    {}
 func (p pinned) Damaged(Record, Location)                      {}
 

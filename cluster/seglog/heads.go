@@ -107,7 +107,7 @@ func (r *logRecovery) findTable() error {
 			}
 			continue
 		}
-		s.generation, s.last = b.number, b.number
+		s.generation, s.last, s.stream = b.number, b.number, b.stream
 		r.heads[s.id] = b.batchHeader
 		if b.number > r.table.number {
 			r.table.batchHeader = b.batchHeader

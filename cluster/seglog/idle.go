@@ -65,7 +65,7 @@ func (l *Log) idleWork() {
 	case ready < spareFiles && possible > ready:
 		l.makeSpare()
 	case ready > surplusFree+used/4 && l.giveBack():
-	case zero != nil:
+	case zero != nil && !l.opt.Zeroed:
 		l.zeroAhead(zero)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/loop"
@@ -32,6 +34,9 @@ type Options struct {
 	// kind Corrupt if it finds no state table, instead of starting a new log. If part of the log has rotted,
 	// a listed replica that the log lacks counts as damaged (L4).
 	Known []ReplicaKey
+	// Zeroed means that the first write to allocated space is as fast as later ones, as on a raw device. The log
+	// then writes no zeros ahead.
+	Zeroed bool
 	// Parallel is how many goroutines read the disk during Open and in one ReadEach. With 0 or 1
 	// the caller's goroutine does all reads, in a reproducible order.
 	Parallel int
@@ -80,6 +85,7 @@ type Log struct {
 
 	w     logWriter
 	gc    segmentCollector
+	room  roomState
 	pins  segmentPins
 	idle  idleState
 	scrub scrubProgress
@@ -88,9 +94,11 @@ type Log struct {
 		full    bool // the file system refused a new segment; wait before trying again
 		refused bool // the file system had no room for the last segment that was tried
 	}
-	stats   Stats
-	damaged []Damage
-	err     error // why the disk failed
+	stats Stats
+
+	backgroundRead atomic.Uint64 // bytes
+	damaged        []Damage
+	err            error // why the disk failed
 }
 
 // Err returns why the disk failed or was closed, or nil while it works.
@@ -101,6 +109,9 @@ func (l *Log) Damaged() []Damage { return l.damaged }
 
 // Stats returns the counts since open.
 func (l *Log) Stats() Stats { return l.stats }
+
+// WriteWait returns for how long, in all, writes of replicas have been queued or in flight.
+func (l *Log) WriteWait() time.Duration { return l.w.waited.Total(l.loop.Now()) }
 
 // Replicas returns the keys of all replicas on the disk, sorted.
 func (l *Log) Replicas() []ReplicaKey {
@@ -122,7 +133,6 @@ func (l *Log) Start(lp loop.Loop, owner Owner) {
 		l.notify(l.moved)
 	}
 	l.moved = nil
-	l.scrub.last = SegmentID(lp.Rand().IntN(len(l.segs) + 1)) // random, so that restarts starve no segment
 	// An open segment without entries may be the one reserved for urgent writes, opened by an earlier
 	// process or by recovery. If other segments are free, prepare clears reserved again.
 	l.w.open[fresh].reserved = l.w.open[fresh].claims == 0

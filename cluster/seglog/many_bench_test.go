@@ -19,6 +19,7 @@ func (m mapped) Live(SegmentID, uint16) bool                   { return true }
 func (m mapped) Describe(ReplicaKey, EntryID, []byte) []Record { return nil }
 func (m mapped) Find(_ SegmentID, done func([]Move))           { done(nil) }
 func (m mapped) ApplyMoves([]Move)                             {}
+func (m mapped) NeedCheckpoint()                               {}
 func (m mapped) NeedSpace()                                    {}
 func (m mapped) Damaged(Record, Location)                      {}
 

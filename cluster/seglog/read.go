@@ -97,8 +97,19 @@ func readFull(f io.ReaderAt, p []byte, off int64) error {
 // sure that loc stays valid, through a Pin or because the index points at it, and checks the CRCs.
 // Errors are of kind Unavailable once the log is closed, and of kind Corrupt otherwise.
 func (l *Log) ReadBlocks(loc Location, p []byte) error {
+	f, off, err := l.Locate(loc)
+	if err != nil {
+		return err
+	}
+	if err := readFull(f, p, off); err != nil {
+		return block.Wrap(block.Corrupt, err, "read %d bytes at block %d of segment %d", len(p), loc.Block, loc.Segment)
+	}
+	return nil
+}
+
+// Locate returns where ReadBlocks would read, for a caller that reads by itself under the same rules.
+func (l *Log) Locate(loc Location) (f vfs.File, off int64, err error) {
 	l.mu.RLock()
-	var f vfs.File
 	if s := l.segment(loc.Segment); s != nil {
 		f = s.file
 	}
@@ -106,14 +117,11 @@ func (l *Log) ReadBlocks(loc Location, p []byte) error {
 	l.mu.RUnlock()
 	switch {
 	case shut:
-		return l.closedError()
+		return nil, 0, l.closedError()
 	case f == nil:
-		return block.Errorf(block.Corrupt, "segment %d, which should hold data, does not exist", loc.Segment)
+		return nil, 0, block.Errorf(block.Corrupt, "segment %d, which should hold data, does not exist", loc.Segment)
 	}
-	if err := readFull(f, p, int64(loc.Block)*block.Size); err != nil {
-		return block.Wrap(block.Corrupt, err, "read %d bytes at block %d of segment %d", len(p), loc.Block, loc.Segment)
-	}
-	return nil
+	return f, int64(loc.Block) * block.Size, nil
 }
 
 // ReadEach calls f(0) to f(n-1), in any order, and concurrently if Options.Parallel allows it. f is

@@ -256,6 +256,8 @@ func (x *modelIndex) Find(seg SegmentID, done func([]Move)) {
 
 func (x *modelIndex) NeedSpace() { x.requested++ }
 
+func (x *modelIndex) NeedCheckpoint() { x.requested++ }
+
 // Damaged implements Owner. The blocks count as available elsewhere while mends is above 0.
 func (x *modelIndex) Damaged(r Record, at Location) {
 	if x.mends == 0 {

@@ -7,10 +7,10 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-// scrub reads all sealed segments once, and returns how many bytes that took.
+// scrub reads all segments once, and returns how many bytes that took.
 func (g *rig) scrub() (bytes int64) {
 	over, busy := false, false
-	g.log.scrub.last = 0
+	var at ScrubPosition
 	for range 1000 {
 		if over {
 			return bytes
@@ -18,8 +18,8 @@ func (g *rig) scrub() (bytes int64) {
 		if !busy {
 			busy = true
 			g.loop.Post(func() {
-				g.log.Scrub(func(n int64, round bool) {
-					bytes, over, busy = bytes+n, round, false
+				g.log.Scrub(at, func(s ScrubStep) {
+					at, bytes, over, busy = s.Next, bytes+s.Data+s.Headers, s.End, false
 				})
 			})
 		}
@@ -38,7 +38,7 @@ func TestScrub(t *testing.T) {
 	bytes := g.scrub()
 	live := int64(0)
 	for _, x := range g.log.segs {
-		if x.state == sealed {
+		if x.state == sealed || x.state == open {
 			live += int64(g.log.live(x)) * block.Size
 		}
 	}

@@ -9,6 +9,7 @@ package seglog
 
 import (
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/latency"
 	"firn.io/firn/internal/payload"
 )
 
@@ -133,6 +134,9 @@ type Owner interface {
 	// NeedSpace reports that segments are short and that a checkpoint or a truncation may free
 	// some. It may be called often.
 	NeedSpace()
+	// NeedCheckpoint asks for a checkpoint of all replicas that begins as soon as possible. Unlike NeedSpace, it
+	// is routine: the log keeps little room free, and counts on the checkpoint to release emptied segments.
+	NeedCheckpoint()
 	// Damaged reports that a record's blocks failed their CRC when collection or Scrub read them. They stay in
 	// place until the owner has stored good copies (Store) and points at those.
 	Damaged(r Record, at Location)
@@ -143,6 +147,7 @@ type Space struct {
 	TotalBytes   int64 // capacity
 	FileBytes    int64 // allocated from the file system
 	LiveBytes    int64 // referenced by the index
+	CopiedBytes  int64 // of LiveBytes: the old places of survivors, which the next checkpoint releases
 	ClaimedBytes int64 // payload of entries above the truncation; overlaps LiveBytes
 	// HeldBytes is the space that collection cannot free: whole segments that have claims, and the
 	// live blocks of the others.
@@ -164,6 +169,8 @@ type Stats struct {
 	ZeroedBytes           uint64
 	Rewritten             uint64 // freed segments that had rotten headers
 	Stalls                uint64 // times that a write had to wait for a free segment
+	// Latency is how long batches took to become durable, without their time in the queue.
+	Latency latency.Histogram
 }
 
 // Damage names a replica whose log cannot be trusted (L4). It must never vote again under this id.

@@ -31,6 +31,7 @@ const (
 type segment struct {
 	id         SegmentID
 	state      segmentState
+	stream     uint8    // that opened it
 	file       vfs.File // nil while missing
 	generation uint64   // number of the batch that opened it; 0 if never opened
 	next       uint32   // open segments: the block where the next batch goes
@@ -233,19 +234,26 @@ func (l *Log) empty(s *segment) bool {
 	return s.state == sealed && s.claims == 0 && !s.busy && s.last < l.w.table && l.live(s) == 0 && !l.evidence(s)
 }
 
-// reap frees the sealed segments that are empty and not pinned.
+// reap frees the sealed segments that are empty and not pinned, and counts those that will be free soon.
 func (l *Log) reap() {
 	if l.loop == nil || l.w.closed { // there is no index to ask
 		return
 	}
 	oldest := l.pins.oldest()
 	freed := false
+	l.room.waiting, l.room.copied, l.room.pinned, l.room.pinnedBy = 0, 0, 0, oldest
 	for _, s := range l.segs {
 		if s.state != sealed {
 			continue
 		}
 		if !l.empty(s) {
 			s.freedAt = 0
+			if s.collected > 0 && l.gc.pokes < s.collected+againAfter {
+				l.room.waiting++
+				if !s.corrupt {
+					l.room.copied += l.live(s)
+				}
+			}
 			continue
 		}
 		if s.freedAt == 0 {
@@ -257,10 +265,13 @@ func (l *Log) reap() {
 			l.forgetCorruption(s)
 			l.space.reused += l.sb.SegmentBytes
 			freed = true
+		} else {
+			l.room.pinned++
 		}
 	}
-	if freed && l.w.stalled {
-		l.pumpLater()
+	l.aim()
+	if freed {
+		l.roomFreed()
 	}
 }
 
@@ -461,6 +472,7 @@ func (l *Log) Space() Space {
 	sp.ClaimedBytes = l.claimBlocks * block.Size
 	if l.owner != nil {
 		sp.LiveBytes = l.owner.LiveTotal() * block.Size
+		sp.CopiedBytes = min(sp.LiveBytes, l.copiedBlocks()*block.Size)
 	}
 	sp.HeldBytes = sp.LiveBytes
 	for _, s := range l.inUse() {
@@ -471,20 +483,11 @@ func (l *Log) Space() Space {
 	return sp
 }
 
-// shortFree is how many segments the log tries to keep usable. Below it, the log asks the index for
-// checkpoints and collects regardless of load.
-func (l *Log) shortFree() int { return max(4, l.maxSegments/16) }
-
-// Shortage reports whether usable segments are running short.
-func (l *Log) Shortage() bool {
-	_, possible := l.usable()
-	return possible < l.shortFree()
-}
-
 // Poke tells the log that a checkpoint became durable or that live bits were cleared, so that
 // segments may have become free.
 func (l *Log) Poke() {
 	l.gc.pokes++
+	l.room.logged = l.stats.BatchBlocks
 	l.gc.check, l.gc.unsaved = true, false
 	l.reap()
 	l.rest()

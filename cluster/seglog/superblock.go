@@ -129,13 +129,13 @@ func Load(fs vfs.FS, dir string) (Superblock, error) {
 // folder, because the disk itself may no longer accept writes.
 const failedName = "failed"
 
-func failedBeside(dir string) string { return path.Clean(dir) + ".failed" }
+func failedBeside(fs vfs.FS, dir string) string { return vfs.Beside(fs, dir) + ".failed" }
 
 // MarkFailed records that the disk must never be used again (L8). It writes a mark beside the
 // disk's folder and, if possible, one inside. No restart clears them.
 func MarkFailed(fs vfs.FS, dir string, sb Superblock, reason string) error {
 	text := []byte(sb.Disk.String() + "\n" + reason + "\n")
-	err := vfs.WriteFileAtomic(fs, failedBeside(dir), text)
+	err := vfs.WriteFileAtomic(fs, failedBeside(fs, dir), text)
 	if inside := vfs.WriteFileAtomic(fs, path.Join(dir, failedName), text); err != nil && inside == nil {
 		return nil
 	}
@@ -145,7 +145,16 @@ func MarkFailed(fs vfs.FS, dir string, sb Superblock, reason string) error {
 // FailedReason reports whether the disk is marked as failed, and why. It ignores a mark that names
 // another disk, so that a new disk in the same place can be used.
 func FailedReason(fs vfs.FS, dir string, sb Superblock) (reason string, failed bool, err error) {
-	for _, name := range []string{failedBeside(dir), path.Join(dir, failedName)} {
+	return readFailed(fs, sb, failedBeside(fs, dir), path.Join(dir, failedName))
+}
+
+// FailedInside is like FailedReason, but reads only the mark on the disk itself.
+func FailedInside(fs vfs.FS, dir string, sb Superblock) (reason string, failed bool, err error) {
+	return readFailed(fs, sb, path.Join(dir, failedName))
+}
+
+func readFailed(fs vfs.FS, sb Superblock, marks ...string) (reason string, failed bool, err error) {
+	for _, name := range marks {
 		p, err := vfs.ReadFile(fs, name, maxSuperblockBytes)
 		if err != nil {
 			if block.KindOf(err) == block.NotFound {
@@ -202,3 +211,20 @@ func Remembered(fs vfs.FS, dir string) (n Note, ok bool) {
 
 // Conceal keeps other users of the machine from the segments of the disk in dir.
 func Conceal(fs vfs.FS, dir string) error { return vfs.Conceal(fs, path.Join(dir, logDir)) }
+
+// Erase deletes the log of a disk that nobody has open, and the named files of its user. The superblock goes last, so
+// that an interrupted call can be repeated.
+func Erase(fs vfs.FS, dir string, others ...string) error {
+	for _, name := range append(others, logDir, failedName, vfs.ReserveName) {
+		if err := fs.RemoveAll(path.Join(dir, name)); err != nil {
+			return err
+		}
+	}
+	if err := fs.SyncDir(dir); err != nil {
+		return err
+	}
+	if err := fs.Remove(path.Join(dir, superblockName)); err != nil {
+		return err
+	}
+	return fs.SyncDir(dir)
+}

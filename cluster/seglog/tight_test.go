@@ -3,6 +3,7 @@ package seglog
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -34,7 +35,11 @@ type tight struct {
 const firstEntry = 11
 
 func newTight(t *testing.T, seed uint64, segs, blocks int) *tight {
-	g := &tight{rig: newRig(t, seed, 1<<20, segs), rnd: rand.New(rand.NewPCG(seed, 1)), key: ReplicaKey{1, 1},
+	return newTightOf(t, seed, 1<<20, segs, blocks)
+}
+
+func newTightOf(t *testing.T, seed uint64, segmentBytes int64, segs, blocks int) *tight {
+	g := &tight{rig: newRig(t, seed, segmentBytes, segs), rnd: rand.New(rand.NewPCG(seed, 1)), key: ReplicaKey{1, 1},
 		page: payload.New(block.Size),
 		now:  make([]Location, blocks), durable: make([]Location, blocks), live: map[SegmentID]int{},
 		points: map[Location]int8{}}
@@ -60,8 +65,14 @@ func (g *tight) recover() {
 	if err != nil {
 		g.t.Fatalf("open: %v", err)
 	}
+	if g.log != nil {
+		log.w.rate = g.log.w.rate
+	}
 	g.log, g.loop = log, g.world.NewLoop(nil)
 }
+
+// unthrottle lets writes run into the end of the disk, as very large ones can.
+func (g *tight) unthrottle() { g.log.w.rate = math.Inf(1) }
 
 // begin opens the log and continues.
 func (g *tight) begin() {
@@ -189,6 +200,8 @@ func (g *tight) Find(SegmentID, func([]Move)) {
 	}
 }
 
+func (g *tight) NeedCheckpoint() { g.needs = true }
+
 func (g *tight) NeedSpace() { g.needs = true }
 
 func (g *tight) Damaged(r Record, _ Location) {
@@ -248,8 +261,12 @@ func TestFullLogGoesOnAfterACrash(t *testing.T) {
 	t.Parallel()
 	const segs = 24
 	g := newTight(t, 2, segs, (segs-4)*256*86/100)
+	g.unthrottle()
 	g.fill()
 	for turn, crashes := 0, 0; crashes < 10; turn++ {
+		if turn == 100_000 {
+			t.Fatalf("the log was full only %d times in %d writes", crashes, g.acked)
+		}
 		for len(g.blocks)-g.acked < 32 {
 			g.write(uint32(g.rnd.IntN(len(g.now))))
 		}
@@ -280,6 +297,9 @@ func TestOverwritesOfANearlyFullDisk(t *testing.T) {
 					t.Parallel()
 					blocks := (segs - 4) * 256 * percent / 100
 					g := newTight(t, uint64(segs), segs, blocks)
+					if crash && percent == 89 {
+						g.unthrottle()
+					}
 					g.fill()
 					g.overwrite(2*blocks, crash)
 				})

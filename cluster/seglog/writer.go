@@ -74,7 +74,7 @@ type moveBatch struct {
 }
 
 // logWriter is the write side of a Log. It turns the writes of all replicas of a disk into rounds: one
-// batch, written by one call and made durable by one sync.
+// batch, stored by one durable write.
 //
 // At most one round is in flight. Writes that arrive meanwhile queue up and share the next one, so
 // batches grow with the load, and a lone write never waits for a timer. A round has three steps:
@@ -106,6 +106,10 @@ type logWriter struct {
 	again    loop.Timer // the timer of that retry
 	turn     int        // the stream that was served last
 
+	rate  float64       // see throttleRate
+	pause loop.Timer    // set while new data waits (see throttle)
+	due   clock.Instant // until when the data written so far should have lasted
+
 	number         uint64 // of the next batch
 	durable        uint64 // highest batch number that was synced
 	durablePending bool   // no header states yet that the last batch is durable
@@ -117,6 +121,8 @@ type logWriter struct {
 	voids          []voidRange
 	buf            []byte // buffer for header areas
 	round          writeRound
+
+	waited clock.Stopwatch // see WriteWait
 
 	closing func(error)
 	closed  bool
@@ -137,6 +143,7 @@ type writeRound struct {
 	parts     []writePart
 	move      *moveBatch
 	zeros     int64 // zero bytes written after the batch
+	began     clock.Instant
 	err       error
 	work      func()
 	done      func()
@@ -151,6 +158,7 @@ type crcAt struct {
 func (l *Log) initWriter() {
 	w := &l.w
 	w.buf = payload.New(maxHeaderBytes).Bytes()
+	w.rate = throttleRate
 	w.round.log = l
 	w.round.work = w.round.write
 	w.round.done = func() { l.finish() }
@@ -163,6 +171,7 @@ func (l *Log) initWriter() {
 // enqueue adds a write. Writes that are queued in the same turn of the loop go to the disk together.
 func (l *Log) enqueue(q *queuedWrite) {
 	l.w.queue = append(l.w.queue, q)
+	l.w.waited.Set(l.loop, true)
 	l.pumpLater()
 }
 
@@ -179,6 +188,7 @@ func (l *Log) pump() {
 	if w.busy || w.closed {
 		return
 	}
+	w.waited.Set(l.loop, len(w.queue) > 0)
 	if l.err != nil {
 		if w.closing != nil && !l.idle.running && !l.gc.running {
 			l.closeFiles()
@@ -187,7 +197,7 @@ func (l *Log) pump() {
 	}
 	stream := fresh
 	switch {
-	case len(w.queue) > 0 && (len(w.moves) == 0 || w.turn != fresh):
+	case w.mayWrite() && (len(w.moves) == 0 || w.turn != fresh):
 	case len(w.moves) > 0:
 		stream = survivors
 	case (w.closing != nil || w.quiet) && w.durablePending && w.open[fresh] != nil && l.freeBlocks(w.open[fresh]) > 0:
@@ -346,6 +356,7 @@ func (l *Log) launch() {
 	w := &l.w
 	w.busy, w.stalled, w.again = true, false, nil
 	l.idle.touched = true
+	w.round.began = l.loop.Now()
 	l.loop.Do(loop.DiskWrite, w.round.work, w.round.done)
 }
 
@@ -360,9 +371,7 @@ func (r *writeRound) write() {
 		le.PutUint32(r.area[c.at:], block.CRC(c.payload))
 	}
 	sealHeader(r.area[:r.header.headerBytes])
-	if _, r.err = r.file.WriteAtv(r.bufs, int64(r.header.block)*block.Size); r.err == nil {
-		r.err = r.file.Sync()
-	}
+	r.err = vfs.WriteDurable(r.file, r.bufs, int64(r.header.block)*block.Size)
 }
 
 // repeat retries a round after a delay. The round found no room although its segment is fully allocated, so
@@ -409,6 +418,7 @@ func (l *Log) finish() {
 	w.durablePending, w.quiet = h.records > 0, false
 	l.notifyLater()
 	l.stats.Batches++
+	l.stats.Latency.Add(l.loop.Now().Sub(r.began))
 	l.stats.BatchBlocks += uint64(h.headerBlocks() + h.payloadBlocks)
 	switch h.kind {
 	case kindTable:
@@ -417,6 +427,8 @@ func (l *Log) finish() {
 		w.open[h.stream] = nil
 		l.setState(s, sealed)
 	case kindWrites:
+		l.gc.lastWrite = h.payloadBlocks
+		l.throttle(h.payloadBlocks)
 		l.finishWrites()
 	case kindMoves:
 		l.stats.Moves += uint64(h.records)

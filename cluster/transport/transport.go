@@ -56,15 +56,17 @@ type Type uint8
 
 // Message types. The sending packages define their headers.
 const (
-	TypeRaft      Type = 1 // raftgroup: one Raft message of one group, with the entries' payloads in order
-	TypeHeartbeat Type = 2 // raftgroup: the heartbeats (or the answers) from one node to another, combined
-	TypeRequest   Type = 3 // cluster/wire: a gateway's request
-	TypeResponse  Type = 4 // cluster/wire: the answer
-	TypeHello     Type = 5 // the first message of a connection: cluster id, sender
-	TypeSpace     Type = 6 // cluster/node: how full the sender's disks are (S7)
-	TypeCopy      Type = 7 // cluster/wire: a replica asks another one for its state (C3)
-	TypeCopied    Type = 8 // cluster/wire: the answer
-	TypeUsage     Type = 9 // cluster/node: what volumes with a quota use in groups that the sender leads
+	TypeRaft      Type = 1  // raftgroup: one Raft message of one group, with the entries' payloads in order
+	TypeHeartbeat Type = 2  // raftgroup: the heartbeats (or the answers) from one node to another, combined
+	TypeRequest   Type = 3  // cluster/wire: a gateway's request
+	TypeResponse  Type = 4  // cluster/wire: the answer
+	TypeHello     Type = 5  // the first message of a connection: cluster id, sender
+	TypeSpace     Type = 6  // cluster/node: how full the sender's disks are (S7)
+	TypeCopy      Type = 7  // cluster/wire: a replica asks another one for its state (C3)
+	TypeCopied    Type = 8  // cluster/wire: the answer
+	TypeUsage     Type = 9  // cluster/node: what volumes with a quota use in groups that the sender leads
+	TypeGivenUp   Type = 10 // cluster/node: a rescue has given up the receiver (C6)
+	TypeWorking   Type = 17 // cluster/wire: the node still works on a request
 )
 
 // Message is the unit of transfer. Send takes over one reference to each payload, and Receive passes

@@ -78,7 +78,8 @@ type CopyResponse struct {
 	ID     uint64
 	Status CopyStatus
 	View   uint64
-	// Bytes is the approximate size of the view's data (CopyOpen).
+	// Bytes is the approximate size of the view's data (CopyOpen). For CopyData, it is the share of the time
+	// that the sender's disk can spare for this copy, in thousandths; older nodes send 0.
 	Bytes uint64
 	// Records is the result of a scan. Next is the key at which to continue, or nil at the end.
 	Records []CopyRecord

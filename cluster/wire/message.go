@@ -33,12 +33,28 @@ const (
 	// ReqFill asks a node how full its disks are, and how much data its groups have. It concerns no
 	// group. The answer is a FillReport in Response.Health.
 	ReqFill RequestKind = 8
+	// ReqReplicas asks a node for its replicas of the groups above Group. The answer, as to the next two, is a
+	// Survey in Response.Health.
+	ReqReplicas RequestKind = 9
+	// ReqVolumes asks a node for the volumes above Volume that its replica of Group has.
+	ReqVolumes RequestKind = 10
+	// ReqForce orders a node's replica of Group to go on with the members in Keep (C6). It is void unless the
+	// replica's log ends at Token, and Epoch is the first of the node's era.
+	ReqForce RequestKind = 11
+	// ReqDemand carries a leaders.Demand in Body. The answer is a leaders.Standing in Response.Health.
+	ReqDemand RequestKind = 12
+	// ReqLeaders carries a leaders.Order in Body. The answer is a leaders.Report in Response.Health.
+	ReqLeaders RequestKind = 13
 )
 
-// OfNode reports whether the request concerns the node, and no group.
+// OfNode reports whether the request is answered by the node, and not by a group.
 func (k RequestKind) OfNode() bool {
-	return k == ReqHealth || k == ReqTier || k == ReqRecall || k == ReqFill
+	return k >= ReqHealth && k <= ReqLeaders || k == ReqScrub || k == ReqConnections
 }
+
+// Advisory reports whether the request is about the place of leaders. It then has nothing but a Body, and travels
+// apart from data, as does its answer.
+func (k RequestKind) Advisory() bool { return k == ReqDemand || k == ReqLeaders }
 
 // TierRequest is an order to make cold all data that a volume has when the order arrives. With Recall, it
 // is an order to bring all of the volume's data back to the disks. With an ID but no volume, it is an
@@ -58,6 +74,8 @@ type Request struct {
 	Kind   RequestKind
 	Group  block.GroupID
 	Layout block.LayoutVersion
+	// Era is the sender's. Groups answer only if their node has the same (C6).
+	Era block.Era
 
 	// For ReqPropose. The payload, if any, is the message's only payload buffer. LeaderSilent means
 	// that the leader does not answer the gateway. If a follower receives such a request and knows
@@ -84,6 +102,12 @@ type Request struct {
 	LeaderOnly bool
 	// Waits is true if the sender understands StatusCold, and keeps waiting for the final answer after it.
 	Waits bool
+
+	// For ReqForce.
+	Keep []block.ReplicaID
+
+	// For ReqDemand and ReqLeaders.
+	Body []byte
 }
 
 // Status is the outcome of a request at a node. The values are part of the protocol.
@@ -127,6 +151,8 @@ const (
 	StatusLost Status = 14
 	// StatusSinceGone: the snapshot that Since names was removed, so the changes cannot be listed.
 	StatusSinceGone Status = 15
+	// StatusOldEra: nothing was done, because the cluster was rescued after the request's era.
+	StatusOldEra Status = 16
 )
 
 // Run is a run of blocks of one chunk that are in the same state.

@@ -52,12 +52,15 @@ func AppendRequest(dst []byte, q *Request) []byte {
 	if q.Since != 0 {
 		flags |= requestSince
 	}
-	dst = append(dst, byte(q.Kind), flags, 0, 0)
+	dst = appendU16(append(dst, byte(q.Kind), flags), uint16(q.Era))
 	dst = appendU64(dst, q.ID)
 	dst = appendU64(dst, uint64(q.Group))
 	dst = appendU64(dst, uint64(q.Layout))
 	if q.Kind == ReqPropose {
 		return AppendCommand(dst, &q.Command)
+	}
+	if q.Kind.Advisory() {
+		return append(dst, q.Body...)
 	}
 	dst = append(dst, q.Volume[:]...)
 	dst = appendU64(dst, uint64(q.Epoch))
@@ -71,6 +74,9 @@ func AppendRequest(dst []byte, q *Request) []byte {
 	if q.Since != 0 {
 		dst = appendU32(dst, uint32(q.Since))
 	}
+	for _, id := range q.Keep {
+		dst = appendU64(dst, uint64(id))
+	}
 	return dst
 }
 
@@ -82,7 +88,7 @@ func DecodeRequest(data []byte, q *Request) error {
 	r := fieldReader{p: data}
 	q.Kind = RequestKind(r.u8())
 	flags := r.u8()
-	reserved := r.u16()
+	q.Era = block.Era(r.u16())
 	q.ID = r.u64()
 	q.Group = block.GroupID(r.u64())
 	q.Layout = block.LayoutVersion(r.u64())
@@ -92,13 +98,20 @@ func DecodeRequest(data []byte, q *Request) error {
 	switch {
 	case r.short:
 		return block.Errorf(block.Invalid, "request of %d bytes is cut short", len(data))
-	case flags&^requestKnown != 0 || reserved != 0:
+	case flags&^requestKnown != 0:
 		return block.Errorf(block.Unsupported, "request flags are not known to this build")
+	case flags&requestSince != 0 && q.Kind != ReqMap:
+		return block.Errorf(block.Invalid, "request kind %d cannot ask for changes", q.Kind)
 	}
 	switch q.Kind {
+	case ReqDemand, ReqLeaders:
+		q.Body = r.value(len(r.p))
+		return nil
+	case ReqScrub:
 	case ReqPropose:
 		return DecodeCommand(r.p, &q.Command)
-	case ReqRead, ReqMap, ReqRecord, ReqHealth, ReqTier, ReqRecall, ReqFill:
+	case ReqRead, ReqMap, ReqRecord, ReqHealth, ReqTier, ReqRecall, ReqFill, ReqReplicas, ReqVolumes, ReqForce,
+		ReqConnections:
 	default:
 		return block.Errorf(block.Unsupported, "request kind %d is not known to this build", q.Kind)
 	}
@@ -112,6 +125,9 @@ func DecodeRequest(data []byte, q *Request) error {
 	if flags&requestSince != 0 {
 		q.Since = block.Generation(r.u32())
 	}
+	for q.Kind == ReqForce && len(r.p) >= 8 && len(q.Keep) < maxKeep {
+		q.Keep = append(q.Keep, block.ReplicaID(r.u64()))
+	}
 	if err := r.end("request"); err != nil {
 		return err
 	}
@@ -121,7 +137,7 @@ func DecodeRequest(data []byte, q *Request) error {
 		return block.Errorf(block.Invalid, "read of %d blocks from block %d of a chunk", q.Count, q.Block)
 	case q.Kind == ReqMap && (q.Chunk >= q.ToChunk || q.ToChunk-q.Chunk > MaxMapChunks):
 		return block.Errorf(block.Invalid, "map of the chunks %d to %d", q.Chunk, q.ToChunk)
-	case flags&requestSince != 0 && (q.Kind != ReqMap || q.Since == 0 || q.Since > q.Generation):
+	case flags&requestSince != 0 && (q.Since == 0 || q.Since > q.Generation):
 		return block.Errorf(block.Invalid, "changes of generation %d since %d", q.Generation, q.Since)
 	}
 	return nil

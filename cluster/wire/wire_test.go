@@ -354,6 +354,7 @@ func FuzzDecodeRequest(f *testing.F) {
 		q := randomRequest(r, kind)
 		f.Add(AppendRequest(nil, &q))
 	}
+	f.Add(AppendRequest(nil, &Request{Kind: ReqDemand, Since: 1}))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var q Request
 		if DecodeRequest(data, &q) != nil {

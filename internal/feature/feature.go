@@ -30,6 +30,13 @@ const (
 	Revert
 	FewerReplicas
 	Jobs
+	DegradedGroups
+	YearlySnapshots
+	Rescue
+	IndexJournal
+	Limits
+	Quotas
+	Access
 	count
 )
 
@@ -77,6 +84,20 @@ var table = [count]featureRow{
 		reason: "older nodes know neither GroupMeta.Surplus nor the change of members that carries it out"},
 	Jobs: {name: "a job", catalog: 7, release: "0.4.0",
 		reason: "older gateways neither run the jobs of their volumes nor leave that work to others"},
+	DegradedGroups: {name: "new groups while a node is down", catalog: 8, release: "0.4.0",
+		reason: "older coordinators take a group with a member that is not created for one without data"},
+	YearlySnapshots: {name: "a yearly snapshot", catalog: 8, release: "0.4.0",
+		reason: "older gateways would skip that part of a schedule without a word"},
+	Rescue: {name: "a rescue", catalog: 8, release: "0.4.0",
+		reason: "older nodes do not refuse those that were given up, and older gateways send no era"},
+	IndexJournal: {name: "journals in the index", catalog: 9, release: "0.4.0",
+		reason: "older builds refuse such a disk, so a node could not simply go back during an upgrade"},
+	Limits: {name: "a limit of IOPS or bandwidth", catalog: 9, release: "0.4.0",
+		reason: "older gateways would serve the volume without its limits"},
+	Quotas: {name: "a quota for a pattern", catalog: 10, release: "0.4.0",
+		reason: "older gateways would create and grow volumes beyond it"},
+	Access: {name: "access control", catalog: 10, record: 2, release: "0.4.0",
+		reason: "older builds know neither grants nor tokens nor revocations, and would let everybody in"},
 }
 
 // String returns the feature's name for error messages, such as "a clone".

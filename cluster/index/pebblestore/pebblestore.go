@@ -30,7 +30,7 @@ type Options struct {
 	// Reserve handles a full file system: writes wait until it has room for them. If Room is nil, a
 	// full file system makes the store fail.
 	Reserve *firnvfs.Reserve
-	// CacheBytes bounds the cache of decoded blocks. 0 means DefaultCacheBytes.
+	// CacheBytes bounds the cache of decoded blocks; the memtables come on top. 0 means DefaultCacheBytes.
 	CacheBytes int64
 	// MemTableBytes is how much data a memtable collects before it is flushed. 0 means
 	// DefaultMemTableBytes.
@@ -47,6 +47,10 @@ const (
 	DefaultCacheBytes    = 64 << 20
 	DefaultMemTableBytes = 32 << 20
 )
+
+// keptMemTables is how many memtables Pebble keeps: one that it fills, and one that it flushes or will reuse. It
+// subtracts them from the size of its cache.
+const keptMemTables = 2
 
 // blockBytes is small because look-ups are random point reads, and each reads and decodes a whole block.
 const blockBytes = 4 << 10
@@ -205,7 +209,7 @@ func (s *Store) options(o Options) *pebble.Options {
 	p := &pebble.Options{
 		FS:                          guardFS{o.FS, s},
 		DisableWAL:                  true,
-		CacheSize:                   o.CacheBytes,
+		CacheSize:                   o.CacheBytes + keptMemTables*int64(o.MemTableBytes),
 		MemTableSize:                o.MemTableBytes,
 		FormatMajorVersion:          storeFormat,
 		MemTableStopWritesThreshold: 8,

@@ -1,6 +1,7 @@
 package pebblestore_test
 
 import (
+	"encoding/binary"
 	"errors"
 	"io"
 	"math/rand/v2"
@@ -126,5 +127,35 @@ func TestSecondProcess(t *testing.T) {
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// TestCacheWorksBesideMemTables uses the proportions of the defaults: the cache is as large as two memtables.
+func TestCacheWorksBesideMemTables(t *testing.T) {
+	t.Parallel()
+	s, err := pebblestore.Open("index",
+		pebblestore.Options{FS: vfs.NewMem(), MemTableBytes: 256 << 10, CacheBytes: 512 << 10})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	key := func(i uint32) []byte { return binary.BigEndian.AppendUint32(nil, i) }
+	const keys = 1000
+	b := s.NewBatch()
+	for i := range uint32(keys) {
+		b.Set(key(i), key(i))
+	}
+	if err := errors.Join(s.Commit(b), s.Flush()); err != nil {
+		t.Fatal(err)
+	}
+	view := s.Snapshot()
+	defer view.Close()
+	for i := range uint32(keys) {
+		if _, found, err := view.Get(nil, key(i)); !found || err != nil {
+			t.Fatalf("key %d: found %v, %v", i, found, err)
+		}
+	}
+	if c := s.Metrics().BlockCache; c.Hits <= 10*c.Misses {
+		t.Errorf("the cache has %d hits and %d misses", c.Hits, c.Misses)
 	}
 }

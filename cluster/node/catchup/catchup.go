@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/node/pace"
 	"firn.io/firn/cluster/raftgroup"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/transport"
@@ -25,8 +26,10 @@ type Config struct {
 	Node     Node
 	Loop     loop.Loop
 	Counters *CopyCounters
-	// BytesPerSecond limits the data that a Sender sends.
+	// BytesPerSecond limits the data that a Sender sends. 0 means no limit.
 	BytesPerSecond int64
+	// LeastShare is the fraction of the time that copies take even on a busy disk.
+	LeastShare float64
 	// Maintenance is the interval at which a waiting copy checks whether it can continue.
 	Maintenance time.Duration
 }
@@ -62,6 +65,8 @@ type Replica interface {
 	Group() *raftgroup.Group
 	// Others returns the nodes of the group's other members. If first is not 0, it comes first.
 	Others(first block.NodeID) []block.NodeID
+	// Balancing reports whether the replica with that id joins the group only to even out the disks.
+	Balancing(block.ReplicaID) bool
 	// Close takes the replica out of its group, and Open brings it back.
 	Close()
 	Open()
@@ -77,6 +82,8 @@ type Replica interface {
 type Disk interface {
 	Log() *seglog.Log
 	Failed() bool
+	Hangs() bool
+	ClientLoad() *pace.Load
 	// Load runs the function read off the loop, where it may block on the disk. After read returns, Load calls
 	// done on the loop.
 	Load(read, done func())

@@ -22,8 +22,10 @@ const (
 	// maxInstalls bounds the copies that run on a disk at once. Others wait their turn. Copies on a
 	// disk that hangs keep counting against this limit until the disk recovers.
 	maxInstalls = 2
-	// copyChunks is how many chunks are replaced in one batch.
+	// copyChunks bounds the chunks that are replaced in one batch.
 	copyChunks = 8
+	// viewBatches is how many batches should fit into the life of a view. An incomplete batch is lost with its view.
+	viewBatches = 4
 	// copyCalls bounds the requests for data in flight, of 1 MiB each.
 	copyCalls = 4
 	// copyTimeout is the timeout of a request, including any delay from the sender's rate limit.
@@ -46,12 +48,13 @@ type Receiver struct {
 	active   map[Disk]int // number of running copies
 	calls    map[uint64]*pendingCall
 	last     uint64
+	ended    map[block.GroupID]endedCopy
 }
 
 // NewReceiver returns a Receiver without copies.
 func NewReceiver(cfg Config) *Receiver {
 	return &Receiver{cfg: cfg, all: make(map[block.GroupID]*replicaInstall), active: make(map[Disk]int),
-		calls: make(map[uint64]*pendingCall)}
+		calls: make(map[uint64]*pendingCall), ended: make(map[block.GroupID]endedCopy)}
 }
 
 // Fills reports whether a replica of the group is being filled, or is waiting to be filled.
@@ -98,10 +101,11 @@ type replicaInstall struct {
 	from     block.NodeID
 	view     uint64
 	copy     *index.Copy
-	working  bool          // a job of the copy, or a write of its data, is under way
-	pending  int           // requests of this step, and writes of the data they returned
-	next     int           // index in copy.Needs of the next data to request
-	began    clock.Instant // when this attempt began to replace chunks
+	working  bool // a job of the copy, or a write of its data, is under way
+	pending  int  // requests of this step, and writes of the data they returned
+	next     int  // index in copy.Needs of the next data to request
+	batch    int  // limit on the blocks that one batch fetches; 0 until a sender has closed a view
+	pacing   copyPacing
 	bytes    int64
 	total    int64  // approximate size of the view's data
 	trouble  string // why the last attempt stopped, as logged
@@ -121,7 +125,7 @@ func (rc *Receiver) Start(rep Replica, leader block.NodeID, at uint64) {
 	if rc.all[rep.Key().Group] != nil {
 		return
 	}
-	in := &replicaInstall{receiver: rc, rep: rep, prefer: leader, at: at}
+	in := &replicaInstall{receiver: rc, rep: rep, prefer: leader, at: at, pacing: copyPacing{urgency: rc.urgency(rep)}}
 	if target, mixed := rep.State().Installing(); mixed {
 		in.at = max(in.at, target)
 	}
@@ -246,8 +250,11 @@ func (in *replicaInstall) call(q *wire.CopyRequest, done func(*wire.CopyResponse
 		switch {
 		case in.attempt != attempt:
 		case a.Status != wire.CopyOK:
-			if a.Status == wire.CopyUnable {
+			switch a.Status {
+			case wire.CopyUnable:
 				in.unable++
+			case wire.CopyGone:
+				in.batch = max(1, int(in.bytes/block.Size/viewBatches))
 			}
 			in.failIf(attempt, "refused with status %d", a.Status)
 		default:
@@ -268,6 +275,7 @@ func (in *replicaInstall) call(q *wire.CopyRequest, done func(*wire.CopyResponse
 func (in *replicaInstall) end() {
 	in.attempt++
 	in.next, in.pending, in.full = 0, 0, 0
+	in.pacing.reset()
 	rc := in.receiver
 	for _, id := range slices.Sorted(maps.Keys(rc.calls)) {
 		if q := rc.calls[id]; q.in == in {
@@ -395,7 +403,7 @@ func (in *replicaInstall) open() {
 		func(a *wire.CopyResponse, buf *payload.Buf) {
 			drop(buf)
 			in.unable = 0
-			in.view, in.total, in.bytes, in.began = a.View, int64(a.Bytes), 0, 0
+			in.view, in.total, in.bytes = a.View, int64(a.Bytes), 0
 			in.copy = in.rep.State().NewCopy()
 			from, to := index.HeadRange()
 			in.scan(from, to, in.copy.Head, in.head)
@@ -475,10 +483,9 @@ func (in *replicaInstall) run(job *index.Job, done func()) {
 // chunks continues with the next few chunks.
 func (in *replicaInstall) chunks() {
 	c, attempt := in.copy, in.attempt
-	if in.began == 0 {
-		in.began = in.receiver.cfg.Loop.Now()
-	}
 	ids := c.Next(copyChunks)
+	done, total := c.Chunks()
+	in.pacing.progress(in.receiver.cfg.Loop.Now(), done, total)
 	if c.Ended() {
 		in.whenDrained(false, in.finish)
 		return
@@ -498,6 +505,9 @@ func (in *replicaInstall) chunks() {
 
 // fetch requests the data that the chunks lack.
 func (in *replicaInstall) fetch() {
+	if in.batch > 0 {
+		in.copy.Shorten(in.batch)
+	}
 	in.next, in.pending = 0, 0
 	in.fetchMore()
 }
@@ -510,7 +520,9 @@ func (in *replicaInstall) fetchMore() {
 			in.awaitSpace()
 			return
 		}
-		in.full = 0
+		if in.full = 0; in.yields() {
+			return
+		}
 		from, blocks := in.next, 0
 		q := &wire.CopyRequest{Kind: wire.CopyData}
 		for in.next < len(needs) && len(q.Runs) < wire.MaxCopyRuns &&
@@ -522,7 +534,11 @@ func (in *replicaInstall) fetchMore() {
 		}
 		part := needs[from:in.next]
 		in.pending++
-		in.call(q, func(_ *wire.CopyResponse, buf *payload.Buf) { in.store(part, blocks, buf) })
+		in.account()
+		in.call(q, func(a *wire.CopyResponse, buf *payload.Buf) {
+			in.pacing.offered = a.Bytes
+			in.store(part, blocks, buf)
+		})
 	}
 	if in.pending == 0 && in.next == len(needs) && !in.over(attempt) {
 		in.whenDrained(false, func() { in.run(c.Replace(), in.chunks) })
@@ -583,6 +599,7 @@ func (in *replicaInstall) store(part []index.Need, blocks int, buf *payload.Buf)
 		rc.cfg.Counters.CopyBytesIn += uint64(blocks * block.Size)
 		in.bytes += int64(blocks * block.Size)
 		in.pending--
+		in.account()
 		in.fetchMore()
 	}))
 }
@@ -599,6 +616,7 @@ func (in *replicaInstall) finish() {
 		in.save(rep.Disk().Flush, func() {
 			applied, _ := rep.State().Applied()
 			rc.cfg.Counters.CopiesDone++
+			rc.ended[rep.Key().Group] = endedCopy{rc.cfg.Loop.Now(), in.pacing.urgency}
 			rep.Logger().Info("a replica has been filled",
 				"peer", in.from, "index", applied, "chunks", total, "bytes", in.bytes)
 			rc.remove(in)

@@ -30,6 +30,9 @@ const (
 	// viewShort is the age at which a view is closed if its disk is short of segments. The receiving node
 	// keeps its progress, and continues with another view.
 	viewShort = 5 * time.Second
+	// roomWait is how long a new view waits for its disk to free the room that clients write to while it is open.
+	// Closing views sooner instead could starve a copy, which ends only by a whole pass through one view.
+	roomWait = 2 * time.Second
 )
 
 // Sender holds the views of this node's replicas that other nodes are reading.
@@ -46,6 +49,7 @@ type Sender struct {
 type pinnedView struct {
 	id          uint64
 	rep         Replica
+	reader      block.ReplicaID
 	state       *index.View
 	unpin       func()
 	since, used clock.Instant
@@ -107,7 +111,7 @@ func (s *Sender) begin(p transport.Peer, q *wire.CopyRequest) {
 	case !able():
 		refuse(wire.CopyUnable)
 		return
-	case s.onDisk[rep.Disk()] >= maxViews:
+	case s.onDisk[rep.Disk()] >= maxViews || s.saturated():
 		refuse(wire.CopyBusy)
 		return
 	}
@@ -125,17 +129,14 @@ func (s *Sender) begin(p transport.Peer, q *wire.CopyRequest) {
 		}
 		s.last++
 		now := s.cfg.Loop.Now()
-		v := &pinnedView{id: s.last, rep: rep, state: state, unpin: d.Log().Pin(), since: now, used: now}
+		v := &pinnedView{id: s.last, rep: rep, reader: q.Replica, state: state, unpin: d.Log().Pin(),
+			since: now, used: now}
 		s.open[v.id] = v
 		s.cfg.Counters.CopyViews++
 		s.respond(p, &wire.CopyResponse{ID: q.ID, Status: wire.CopyOK, View: v.id,
 			Bytes: uint64(rep.State().DataBytes())}, nil)
 	}
-	if !rep.State().Unmerged() {
-		pin()
-		return
-	}
-	d.WhenIdle(func() {
+	checkpoint := func() {
 		if !able() {
 			unable()
 			return
@@ -147,7 +148,26 @@ func (s *Sender) begin(p transport.Peer, q *wire.CopyRequest) {
 			}
 			pin()
 		})
+	}
+	s.awaitRoom(d, roomWait, func() {
+		switch {
+		case !able():
+			unable()
+		case rep.State().Unmerged():
+			d.WhenIdle(checkpoint)
+		default:
+			pin()
+		}
 	})
+}
+
+// awaitRoom runs fn once the disk is ready for a view's pin, or no time is left.
+func (s *Sender) awaitRoom(d Disk, left time.Duration, fn func()) {
+	if left <= 0 || s.stopping || d.Failed() || !d.Log().ExpectPin() {
+		fn()
+		return
+	}
+	s.cfg.Loop.After(s.cfg.Maintenance, func() { s.awaitRoom(d, left-s.cfg.Maintenance, fn) })
 }
 
 // read runs a view's blocking read off the Loop.
@@ -181,23 +201,20 @@ func (s *Sender) scan(p transport.Peer, v *pinnedView, q *wire.CopyRequest) {
 	})
 }
 
-// data reads blocks and sends them, at the pace set for copies.
+// data reads blocks and sends them, within the rate limit.
 func (s *Sender) data(p transport.Peer, v *pinnedView, q *wire.CopyRequest) {
 	blocks := 0
 	for i := range q.Runs {
 		blocks += int(q.Runs[i].Count)
 	}
-	s.budget.Earn(s.cfg.Loop.Now(), float64(s.cfg.BytesPerSecond), 0)
-	wait := s.budget.Wait()
-	s.budget.Spend(int64(blocks) * block.Size)
 	v.paced++
-	s.cfg.Loop.After(wait, func() {
+	s.cfg.Loop.After(s.delay(int64(blocks)*block.Size), func() {
 		v.paced--
 		if v.gone {
 			s.respond(p, &wire.CopyResponse{ID: q.ID, Status: wire.CopyGone}, nil)
 			return
 		}
-		buf := payload.New(blocks * block.Size)
+		buf := payload.ForSending(blocks * block.Size)
 		log := v.rep.Disk().Log()
 		var bad int
 		var err error
@@ -214,31 +231,57 @@ func (s *Sender) data(p transport.Peer, v *pinnedView, q *wire.CopyRequest) {
 				return
 			}
 			s.cfg.Counters.CopyBytesOut += uint64(buf.Len())
-			s.respond(p, &wire.CopyResponse{ID: q.ID, View: v.id, Status: wire.CopyOK}, []*payload.Buf{buf})
+			s.respond(p, &wire.CopyResponse{ID: q.ID, View: v.id, Status: wire.CopyOK, Bytes: s.share(v.rep.Disk())},
+				[]*payload.Buf{buf})
 		})
 	})
 }
 
-// readCopy reads runs of a view into dst, one after the other, and checks them. If it fails, it
-// also returns the index of the bad run. It blocks.
+// readCopy reads runs of a view into dst, one behind the other, and checks them. Neighbours on the disk share
+// a read, and scattered runs are read in parallel. If it fails, it also returns the index of a bad run. It blocks.
 func readCopy(state *index.View, log *seglog.Log, runs []wire.CopyRun, dst []byte) (bad int, err error) {
-	for i := range runs {
-		r := &runs[i]
+	type piece struct {
+		at     seglog.Location
+		data   []byte
+		crcs   []uint32
+		failed bool
+	}
+	var pieces []piece
+	var reads []int // the first piece of each read
+	var next seglog.Location
+	for i, r := range runs {
 		at, crcs, err := state.Locate(r.Key, r.Skip, r.Count)
 		if err != nil {
 			return i, err
 		}
-		part := dst[:len(crcs)*block.Size]
-		dst = dst[len(part):]
-		if err := log.ReadBlocks(at, part); err != nil {
-			return i, err
+		if at != next || at.Block == 0 {
+			reads = append(reads, i)
 		}
-		if block.FirstBadCRC(crcs, part) >= 0 {
-			return i, block.Errorf(block.Corrupt, "%d blocks at %d.%d of the log fail their checksums",
-				len(crcs), at.Segment, at.Block)
-		}
+		next = seglog.Location{Segment: at.Segment, Block: at.Block + uint16(len(crcs))}
+		pieces = append(pieces, piece{at: at, data: dst[:len(crcs)*block.Size], crcs: crcs})
+		dst = dst[len(crcs)*block.Size:]
 	}
-	return 0, nil
+	reads = append(reads, len(pieces))
+	err = log.ReadEach(len(reads)-1, func(k int) (err error) {
+		part, bytes := pieces[reads[k]:reads[k+1]], 0
+		for i := range part {
+			bytes += len(part[i].data)
+		}
+		unread := log.ReadBlocks(part[0].at, part[0].data[:bytes]) != nil
+		for i := 0; i < len(part) && err == nil; i++ {
+			p := &part[i]
+			if unread { // find the run with the bad sector
+				err = log.ReadBlocks(p.at, p.data)
+			}
+			if err == nil && block.FirstBadCRC(p.crcs, p.data) >= 0 {
+				err = block.Errorf(block.Corrupt, "%d blocks at %d.%d of the log fail their checksums",
+					len(p.crcs), p.at.Segment, p.at.Block)
+			}
+			p.failed = err != nil
+		}
+		return err
+	})
+	return slices.IndexFunc(pieces, func(p piece) bool { return p.failed }), err
 }
 
 // Maintain closes views that are idle or too old, and those whose disk has failed or is short of segments.
@@ -250,6 +293,11 @@ func (s *Sender) Maintain(now clock.Instant) {
 		case d.Failed(), age >= viewAge, v.calls+v.paced == 0 && now.Sub(v.used) >= viewIdle,
 			age >= viewShort && d.Log().Shortage():
 			s.end(v)
+		case d.Log().StalledByPin() && v.rep.Balancing(v.reader):
+			// Leaders stop keeping entries for this disk before viewShort. Balance is not worth degraded groups.
+			s.end(v)
+		default:
+			d.Log().ExpectPin()
 		}
 	}
 }

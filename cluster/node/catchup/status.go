@@ -7,7 +7,6 @@ import (
 
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/clock"
 )
 
 // Status reports the progress of filling a replica that fell behind the start of its group's log.
@@ -19,11 +18,11 @@ type Status struct {
 	Done, Total int
 	// Bytes is the amount of data received so far. TotalBytes is an estimate of the total.
 	Bytes, TotalBytes int64
-	// Left is the estimated remaining time at the average pace so far; 0 if unknown.
+	// Left is the estimated remaining time at the recent pace; 0 if unknown.
 	Left time.Duration
 }
 
-func (in *replicaInstall) status(now clock.Instant) *Status {
+func (in *replicaInstall) status() *Status {
 	s := &Status{Bytes: in.bytes}
 	if in.view == 0 || in.copy == nil {
 		return s
@@ -31,8 +30,8 @@ func (in *replicaInstall) status(now clock.Instant) *Status {
 	s.From = in.from
 	s.Done, s.Total = in.copy.Chunks()
 	s.TotalBytes = in.total
-	if in.began != 0 && s.Done > 0 {
-		s.Left = now.Sub(in.began) / time.Duration(s.Done) * time.Duration(s.Total-s.Done)
+	if s.Done > 0 {
+		s.Left = in.pacing.speed.Takes(int64(s.Total - s.Done))
 		s.TotalBytes = in.bytes * int64(s.Total) / int64(s.Done)
 	}
 	return s
@@ -41,18 +40,17 @@ func (in *replicaInstall) status(now clock.Instant) *Status {
 // Status returns the progress of a replica's copy, or nil if it has none.
 func (rc *Receiver) Status(rep Replica) *Status {
 	if in := rc.all[rep.Key().Group]; in != nil && in.rep == rep {
-		return in.status(rc.cfg.Loop.Now())
+		return in.status()
 	}
 	return nil
 }
 
 // Health returns the progress of all copies, for a node's report.
 func (rc *Receiver) Health() (copies []wire.CopyHealth) {
-	now := rc.cfg.Loop.Now()
 	for _, waits := range []bool{false, true} { // running copies first, since the report may be truncated
 		for _, id := range slices.Sorted(maps.Keys(rc.all)) {
 			if in := rc.all[id]; in.active != waits {
-				c := in.status(now)
+				c := in.status()
 				copies = append(copies, wire.CopyHealth{
 					Group:       id,
 					Replica:     in.rep.Key().Replica,

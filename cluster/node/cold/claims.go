@@ -25,6 +25,7 @@ type storeClaims struct {
 	err    error         // of the last check
 	seen   clock.Instant // start of the last check, or 0 if it failed or found a copy
 	alone  clock.Instant // start of the current run of checks that have found no copy
+	renew  bool          // the next check writes a new claim
 }
 
 // claimChecks is the minimum number of checks of the claim per Config.Grace. A running copy of the
@@ -55,7 +56,8 @@ func (c *storeClaims) pause() time.Duration {
 // sole reports whether objects may be deleted: all checks during at least the last Config.Grace have
 // succeeded without finding a copy, and the last check is recent.
 func (c *storeClaims) sole(now clock.Instant) bool {
-	return c.seen != 0 && now.Sub(c.seen) < claimTimeout+2*c.pause() && now.Sub(c.alone) >= c.tier.cfg.Grace
+	return c.seen != 0 && !c.renew &&
+		now.Sub(c.seen) < claimTimeout+2*c.pause() && now.Sub(c.alone) >= c.tier.cfg.Grace
 }
 
 // shared returns the reason to suspect that a copy is using the store, or "".
@@ -66,6 +68,9 @@ func (c *storeClaims) shared() string {
 	if o := c.known.Other; o != nil {
 		return fmt.Sprintf("a copy of this cluster has used the same object store: node %d at %s", o.Node, o.Location)
 	}
+	if c.known.Rescued {
+		return "the machines that `firn rescue` has given up hold a copy of this cluster"
+	}
 	for _, id := range slices.Sorted(maps.Keys(c.known.Moves)) {
 		if m := c.known.Moves[id]; m.From != "" {
 			return fmt.Sprintf("the data of node %d was moved or copied from %s to %s: the original may be using the same object store",
@@ -75,12 +80,19 @@ func (c *storeClaims) shared() string {
 	return ""
 }
 
+// Rescued stops deletions and claims the store anew. The other side of a rescue does not know that claim, and so
+// stops deleting too.
+func (t *Tier) Rescued() { t.claims.renew = true }
+
 func (c *storeClaims) maintain(now clock.Instant) {
 	t := c.tier
-	if c.busy || now < c.readAt || t.cfg.Store == nil || t.offloader.obstacle() != nil {
+	if c.busy || now < c.readAt && !c.renew || t.cfg.Store == nil || t.offloader.obstacle() != nil {
 		return
 	}
 	c.busy = true
+	if c.renew {
+		c.renew, c.user.entered, c.seen = false, false, 0
+	}
 	var m meta.StoreMeta
 	var err error
 	t.loop.Do(loop.Cold, func() {

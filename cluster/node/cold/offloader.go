@@ -361,11 +361,10 @@ func (k *offloader) holds() bool {
 // passes, unless there are orders or disks are filling up.
 func (k *offloader) walk() {
 	t := k.tier
-	began := k.ripe.poll()
-	if began {
-		k.relievedAt = t.loop.Now() // relief is about to begin
+	if began := k.ripe.poll(); began {
+		k.relievedAt, k.passAt = t.loop.Now(), t.loop.Now() // relief is about to begin
 	}
-	if !began && t.loop.Now() < k.passAt && len(k.requests)+len(t.recaller.requests) == 0 {
+	if t.loop.Now() < k.passAt && len(k.requests)+len(t.recaller.requests) == 0 {
 		return
 	}
 	reps := t.host.Replicas()

@@ -128,8 +128,10 @@ func (m *BlockRepairer) next() {
 	d := m.disk
 	for m.work == nil && len(m.waiting) > 0 && !d.Ended() && d.SpaceForCopy() {
 		w := m.waiting[0]
+		if w.rep = d.Replica(w.of.key.Group); w.rep != nil && w.rep.Opening() {
+			return // collection may find rot before that, and on an idle disk it would not look again
+		}
 		m.waiting = m.waiting[1:]
-		w.rep = d.Replica(w.of.key.Group)
 		if w.rep == nil || w.rep.Key() != w.of.key || !w.rep.IsOpen() ||
 			w.corrupt == nil && w.rep.Dropped(&w.of.query) {
 			m.forget(w.of)

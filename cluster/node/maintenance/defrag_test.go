@@ -22,7 +22,7 @@ func TestScattered(t *testing.T) {
 	cold := index.Run{Block: 3, Count: 1, State: block.Data, CRCs: crcs[3:],
 		Location: index.Location{Kind: index.KindCold}}
 	runs := []index.Run{run(0, 10), run(1, 11), run(2, 40), cold}
-	key, chunk := seglog.ReplicaKey{Group: 1, Replica: 2}, &index.ChunkState{Chunk: 5}
+	key, chunk := seglog.ReplicaKey{Group: 1, Replica: 2}, defragUnit{chunk: 5}
 	if got := scattered(key, chunk, runs, 3); got != nil {
 		t.Errorf("two places count as three: %v", got)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/index"
+	"firn.io/firn/cluster/node/pace"
 	"firn.io/firn/cluster/seglog"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
@@ -57,6 +58,7 @@ type Disk interface {
 
 	// ClientOps returns the number of client writes and reads so far.
 	ClientOps() uint64
+	ClientLoad() *pace.Load
 	// Idle reports whether the disk is in use neither by a checkpoint nor by the copying of a replica.
 	Idle() bool
 	// CheckpointAll checkpoints all replicas. The disk must be idle.
@@ -66,6 +68,11 @@ type Disk interface {
 	// Spare reports whether the disk can take the given number of additional bytes without slowing clients or
 	// making data cold early.
 	Spare(bytes int64) bool
+
+	// SaveScrub stores what Scrubber.Restore gets after a restart.
+	SaveScrub(r ScrubRecord, done func(error))
+	// Date returns the seconds since 1970, for people to read.
+	Date() int64
 
 	// SpaceForCopy reports whether the disk accepts data from other replicas.
 	SpaceForCopy() bool
@@ -81,6 +88,8 @@ type Replica interface {
 	State() *index.Replica
 	// IsOpen reports whether the replica takes part in its group.
 	IsOpen() bool
+	// Opening reports whether the replica is replaying its log, after which it is open or halted.
+	Opening() bool
 	// Others returns the nodes of the group's other members. If first is not 0, it comes first.
 	Others(first block.NodeID) []block.NodeID
 	// Layout returns the newest layout version of a volume that the group knows.

@@ -4,6 +4,8 @@
 //	limit   measures                  used by
 //	Budget  bytes per second          copying, recall, scrubbing
 //	Meter   whether clients are busy  cooling, gathering
+//	Load    clients' use of a disk    copying, scrubbing, gathering
+//	Duty    share of the time         copying, scrubbing, gathering
 //	Width   calls at once             cooling, cold reads
 //
 // None of them has a clock or a timer. The caller passes the time, and asks again later.

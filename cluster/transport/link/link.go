@@ -37,6 +37,26 @@ type Direct interface {
 	TrySend(ms []transport.Message) (taken, finished bool)
 }
 
+// Stream is a connection that an Upgrade can build on. Several goroutines may call Send and Close, and Receive
+// never returns a part of a frame.
+type Stream interface {
+	Conn
+	Direct
+}
+
+// Remote describes the other side of a connection.
+type Remote struct {
+	// Node is 0 if the other side is no node, or may be any.
+	Node block.NodeID
+	Addr string
+	// Dialled is true if this side has opened the connection.
+	Dialled bool
+}
+
+// Upgrade returns, at once, a connection that owns s. It may talk to the Upgrade of the other side in messages of
+// TypeHello, which a side without one ignores.
+type Upgrade func(s Stream, r Remote) Conn
+
 // Greeting is what the dialling side says before a connection is used.
 type Greeting struct {
 	From transport.Hello

@@ -3,6 +3,7 @@ package link
 import (
 	"context"
 	"crypto/rand"
+	"runtime"
 	"sync"
 
 	"firn.io/firn/cluster/transport"
@@ -27,6 +28,7 @@ type peerSession struct {
 	mu struct {
 		sync.Mutex
 		ended bool
+		busy  bool // the session was not quiet when the loop last queued messages
 		lines [2]sendQueue
 	}
 }
@@ -87,7 +89,7 @@ func (s *peerSession) queue(c transport.Class, ms []transport.Message) []transpo
 		c = transport.Data + transport.Control - c
 		l = &s.mu.lines[c]
 	}
-	if s.quiet == quietBatches && s.sendDirectly(l, ms) {
+	if s.mu.busy = s.quiet < quietBatches; !s.mu.busy && s.sendDirectly(l, ms) {
 		s.mu.Unlock()
 		clear(ms)
 		return ms[:0]
@@ -178,7 +180,7 @@ func (s *peerSession) write(c transport.Class, conn Conn) error {
 	for {
 		s.mu.Lock()
 		batch, l.waiting = l.waiting, batch[:0]
-		writing, ended := len(batch) > 0 || l.unfinished, s.mu.ended
+		writing, ended, busy := len(batch) > 0 || l.unfinished, s.mu.ended, s.mu.busy
 		l.direct, l.writing, l.unfinished = direct, writing, false
 		s.mu.Unlock()
 		if ended {
@@ -188,6 +190,9 @@ func (s *peerSession) write(c transport.Class, conn Conn) error {
 		if !writing {
 			select {
 			case <-l.wake:
+				if busy {
+					runtime.Gosched() // goroutines that are ready to run add their messages to the frame
+				}
 				continue
 			case <-s.ctx.Done():
 				return nil

@@ -34,6 +34,7 @@ type Net struct {
 	fabric *inproc.Fabric
 	faults Faults
 	cut    map[[2]string]bool // from, to
+	far    map[[2]string]time.Duration
 
 	processes map[string]*inproc.Network
 	routes    []*route
@@ -42,7 +43,8 @@ type Net struct {
 
 // New returns a network without faults.
 func New(w *loop.World) *Net {
-	n := &Net{world: w, cut: make(map[[2]string]bool), processes: make(map[string]*inproc.Network)}
+	n := &Net{world: w, cut: make(map[[2]string]bool), processes: make(map[string]*inproc.Network),
+		far: make(map[[2]string]time.Duration)}
 	n.fabric = inproc.NewFabric(n)
 	n.SetFaults(Faults{})
 	return n
@@ -91,6 +93,11 @@ func (n *Net) after(d time.Duration, to *inproc.Network, fn func()) {
 // Cut drops everything from one process to another until Heal. It works in one direction. Existing
 // connections stay open but silent.
 func (n *Net) Cut(from, to string) { n.cut[[2]string{from, to}] = true }
+
+// SetDistance adds d to the travel time between two processes, in each direction.
+func (n *Net) SetDistance(a, b string, d time.Duration) {
+	n.far[[2]string{a, b}], n.far[[2]string{b, a}] = d, d
+}
 
 // Heal undoes Cut.
 func (n *Net) Heal(from, to string) { delete(n.cut, [2]string{from, to}) }
@@ -168,7 +175,7 @@ func (r *route) Carry(to *inproc.Network, c transport.Class, urgent bool, delive
 		return
 	}
 	d := n.faults.MinDelay + time.Duration(w.Rand().Int64N(int64(n.faults.MaxDelay-n.faults.MinDelay)+1))
-	at := w.Now().Add(d)
+	at := w.Now().Add(d + n.far[[2]string{from.Name(), to.Name()}])
 	at = max(at, r.last[dir][c]+1)
 	if urgent {
 		at = max(at, r.last[dir][0], r.last[dir][1])

@@ -16,9 +16,10 @@ import (
 )
 
 const (
-	// readBytes is the read buffer of a connection. Payloads beyond it are read straight into
+	// The read buffer of a connection grows from firstReadBytes to readBytes once a read has filled it. It then
+	// holds about 32 small requests, which share a turn of the loop. Payloads beyond it are read straight into
 	// their own buffers.
-	readBytes = 32 << 10
+	firstReadBytes, readBytes = 32 << 10, 128 << 10
 	// beatTime is how often an idle connection sends an empty frame. After maxSilent intervals without a byte
 	// from the other side, the connection is closed: the other process hangs, or its machine is gone.
 	beatTime  = 3 * time.Second
@@ -34,6 +35,7 @@ type conn struct {
 	raw    net.Conn // closing it does not wait, unlike closing TLS
 	stream net.Conn // raw, or TLS on it
 	in     *bufio.Reader
+	filled bool // a read has returned firstReadBytes or more
 	frames link.Frames
 
 	mu      sync.Mutex // held while a frame is written
@@ -56,7 +58,7 @@ type conn struct {
 
 func newConn(raw, stream net.Conn, beat time.Duration) *conn {
 	c := &conn{raw: raw, stream: stream, beat: beat}
-	c.in = bufio.NewReaderSize(livenessReader{c}, readBytes)
+	c.in = bufio.NewReaderSize(livenessReader{c}, firstReadBytes)
 	if stream != raw {
 		c.records = bufio.NewWriterSize(stream, 16<<10)
 	} else if t, ok := raw.(*net.TCPConn); ok {
@@ -77,6 +79,7 @@ type livenessReader struct{ c *conn }
 func (e livenessReader) Read(p []byte) (int, error) {
 	n, err := e.c.stream.Read(p)
 	e.c.heard.Store(true)
+	e.c.filled = e.c.filled || n >= firstReadBytes
 	return n, err
 }
 
@@ -169,6 +172,9 @@ func (c *conn) write(ms []transport.Message) error {
 // already buffered (at most readBytes). Their messages then share one turn of the loop, one log batch
 // and one frame of answers.
 func (c *conn) Receive(spare []transport.Message) ([]transport.Message, error) {
+	if c.filled && c.in.Size() < readBytes && c.in.Buffered() == 0 {
+		c.in = bufio.NewReaderSize(livenessReader{c}, readBytes)
+	}
 	ms, err := c.frames.Append(spare[:0], c.in, link.FullLimits)
 	for err == nil && link.HoldsFrame(c.in) {
 		ms, err = c.frames.Append(ms, c.in, link.FullLimits)

@@ -30,6 +30,7 @@ type listener struct {
 	net      *Network
 	sessions *link.Sessions
 	older    *handoffListener
+	life     context.Context // ends when the listener stops
 
 	mu       sync.Mutex
 	stopped  bool
@@ -44,7 +45,8 @@ func (n *Network) Listen(ctx context.Context, addr string, h transport.Handler) 
 	if err != nil {
 		return "", nil, block.Wrap(block.Unavailable, err, "listen on %s", addr)
 	}
-	l := &listener{net: n, sessions: n.Sessions(h), greeting: make(map[net.Conn]struct{}),
+	life, end := context.WithCancel(context.Background())
+	l := &listener{net: n, life: life, sessions: n.Sessions(h), greeting: make(map[net.Conn]struct{}),
 		older: &handoffListener{addr: port.Addr(), conns: make(chan net.Conn), closed: make(chan struct{})}}
 	// The listener terminates TLS, so gRPC gets plaintext.
 	stopOlder := grpc.Serve(l.older, insecure.NewCredentials(), l.sessions)
@@ -60,6 +62,7 @@ func (n *Network) Listen(ctx context.Context, addr string, h transport.Handler) 
 		l.sessions.Stop()
 		l.stop()
 		stopOlder()
+		end()
 		l.serving.Wait()
 	}, nil
 }
@@ -136,14 +139,23 @@ func (l *listener) greet(ctx context.Context, raw net.Conn) (next func()) {
 	}
 	all := io.MultiReader(bytes.NewReader(first[:]), stream)
 	if string(first[:]) == http2Preface {
-		return func() { l.older.take(&replayConn{stream, all}) }
+		open, closed := context.WithCancel(l.life)
+		if l.admit(open, raw, stream) != nil {
+			closed()
+			return nil
+		}
+		return func() { l.older.take(&replayConn{stream, all, closed}) }
 	}
 	ms, err := link.ReadFrame(all, greetingLimits)
 	if err != nil {
 		return nil
 	}
 	var carry func(link.Conn)
+	open, closed := context.WithCancel(l.life)
 	g, err := decodeGreeting(ms)
+	if err == nil {
+		err = l.admit(open, raw, stream)
+	}
 	if err == nil {
 		carry, err = l.sessions.Accept(g, raw.RemoteAddr().String())
 	}
@@ -152,15 +164,46 @@ func (l *listener) greet(ctx context.Context, raw net.Conn) (next func()) {
 	_ = c.Send([]transport.Message{answer}) // if the other side is gone, the reader finds out
 	if err != nil {
 		c.Close()
+		closed()
 		return nil
 	}
-	return func() { carry(c) }
+	return func() {
+		defer closed()
+		carry(l.net.upgrade(c, g, link.Remote{Node: g.From.Node, Addr: raw.RemoteAddr().String()}))
+	}
+}
+
+// admit asks Options.Admit about a connection, and lets it watch the connection until open ends.
+func (l *listener) admit(open context.Context, raw, stream net.Conn) error {
+	if l.net.opts.Admit == nil {
+		return nil
+	}
+	var state *tls.ConnectionState
+	if t, ok := stream.(*tls.Conn); ok {
+		state = new(t.ConnectionState())
+	}
+	hold, err := l.net.opts.Admit(raw, state)
+	if err == nil {
+		l.serving.Go(func() {
+			if hold(open) {
+				raw.Close()
+			}
+		})
+	}
+	return err
 }
 
 // replayConn is a connection whose first bytes were read already.
 type replayConn struct {
 	net.Conn
-	all io.Reader
+	all    io.Reader
+	closed func()
+}
+
+// Close implements net.Conn.
+func (r *replayConn) Close() error {
+	r.closed()
+	return r.Conn.Close()
 }
 
 // Read implements net.Conn.

@@ -31,9 +31,17 @@ type Options struct {
 	Identity transport.Identity
 	// TLS returns the configuration for the next connection, for either side. Nil means plaintext.
 	TLS func() *tls.Config
+	// Upgrade, if set, wraps each data connection whose greeting was accepted.
+	Upgrade link.Upgrade
+	// Admit, if set, decides about each connection to a listener.
+	Admit Admit
 	// Log may be nil.
 	Log *slog.Logger
 }
+
+// Admit may refuse a connection. state is nil without TLS. hold runs beside an admitted connection until its context
+// ends, and closes the connection by returning true.
+type Admit func(raw net.Conn, state *tls.ConnectionState) (hold func(context.Context) bool, err error)
 
 // Network implements transport.Network.
 type Network struct {
@@ -79,7 +87,14 @@ func (n *Network) dial(ctx context.Context, addr string, g *link.Greeting) (link
 	if err != nil {
 		return nil, err
 	}
-	return c, nil
+	return n.upgrade(c, g, link.Remote{Node: g.To, Addr: addr, Dialled: true}), nil
+}
+
+func (n *Network) upgrade(c *conn, g *link.Greeting, r link.Remote) link.Conn {
+	if n.opts.Upgrade == nil || g.Class != transport.Data {
+		return c
+	}
+	return n.opts.Upgrade(c, r)
 }
 
 // greet opens a connection that carries frames. The error is errOlder only if the other side has
