@@ -3,13 +3,16 @@
 export PATH := $(PATH):$(shell go env GOPATH)/bin
 REVISION = $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 .DEFAULT_GOAL := help
-.PHONY: help build check test test-long sim fuzz mutants bench fs-suites fs-bench images prometheus deb release proto fmt
+.PHONY: help build build-ucx check test test-long sim fuzz mutants bench fs-suites fs-bench images prometheus deb release proto fmt
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 14
 
 build: ## Build ./firn
 	go build -ldflags "-X main.revision=$(REVISION)" -o firn ./cmd/firn
+
+build-ucx: build ## Also build ./firn-ucx, which --rdma needs; see docs/reference/rdma.md
+	CGO_ENABLED=1 go build -tags ucx -o firn-ucx ./cmd/firn-ucx
 
 check: ## Format, vet, unit tests and a few seeds, at most 5 minutes: what to run before a commit
 	go run ./test/run -only format,vet,unit,sim -seeds 3

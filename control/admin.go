@@ -10,18 +10,22 @@ import (
 	"sync"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/audit"
+	"firn.io/firn/control/grants"
 	"firn.io/firn/control/health"
 	"firn.io/firn/control/job"
+	"firn.io/firn/control/permit"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/gateway/activity"
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/gateway/targets"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/peercred"
 )
 
 // Config describes the gateway that serves the API.
@@ -39,18 +43,30 @@ type Config struct {
 	Usage   *EtcdUsage
 	Catalog *Catalog
 	Gateway *gateway.Gateway
+	// Guard decides who may do what. Nil allows everything.
+	Guard *authz.Guard
+	// Access changes the rules of Guard. If it is nil, the service Access is not served.
+	Access *grants.Keeper
+	// LocalUsers is the value of --local-users, for explanations.
+	LocalUsers peercred.Users
 	// Gate knows the hosts that use volumes here.
 	Gate *access.Gate
 	// Others are the other gateways.
 	Others *peers.Others
-	// Creds are used for the API, both as a server and as a client.
-	Creds credentials.TransportCredentials
+	// Door guards the listener of Serve. Its Guard and Store are those above.
+	Door permit.Door
+	// Servers is nil unless the gateway is part of `firn up`.
+	Servers Servers
 	// Certificates may be nil, in which case there is no warning when certificates are about to expire.
 	Certificates *Certificates
 	// Caches may be nil if there are none.
 	Caches Caches
 	// Activity is what the gateway's clients do.
 	Activity *activity.Recorder
+	// Audit is the log behind Guard. It may be nil.
+	Audit *audit.Log
+	// Rescue serves `firn rescue`. It may be nil.
+	Rescue api.RescueServer
 }
 
 // Server answers questions about the cluster from the gateway's point of view.
@@ -65,15 +81,22 @@ type Server struct {
 	catalog  *Catalog
 	gateway  *gateway.Gateway
 	others   *peers.Others
-	creds    credentials.TransportCredentials
+	door     permit.Door
 	expire   *Certificates
 	caches   Caches
 	activity *activity.Recorder
+	rescue   api.RescueServer
+	auditLog *audit.Log
 	// clients returns the problems of this gateway's clients, cache and settings.
-	clients func() []*api.Problem
-	gate    *access.Gate
-	scraped scrapedBackups
-	jobs    *job.Runner // nil before Serve
+	clients    func() []*api.Problem
+	gate       *access.Gate
+	guard      *authz.Guard
+	access     *grants.Keeper
+	localUsers peercred.Users
+	scraped    scrapedBackups
+	servers    Servers
+	jobs       *job.Runner     // nil before Serve
+	targets    *targets.Server // nil before Serve, and without iSCSI
 }
 
 // New returns a server that does not serve yet.
@@ -81,10 +104,16 @@ func New(cfg Config) *Server {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
+	if cfg.Servers == nil {
+		cfg.Servers = noServers{}
+	}
 	return &Server{log: cfg.Log, id: cfg.ID, cluster: cfg.Cluster, version: cfg.Version, nbdAddr: cfg.NBDAddr,
 		store: cfg.Store, usage: cfg.Usage, catalog: cfg.Catalog, gateway: cfg.Gateway, others: cfg.Others,
-		gate: cfg.Gate, creds: cfg.Creds, expire: cfg.Certificates, caches: cfg.Caches, activity: cfg.Activity,
-		clients: func() []*api.Problem { return nil }}
+		gate: cfg.Gate, door: cfg.Door, expire: cfg.Certificates, caches: cfg.Caches, activity: cfg.Activity,
+		guard:    cmp.Or(cfg.Guard, authz.Unguarded()),
+		auditLog: cfg.Audit,
+		access:   cfg.Access, localUsers: cfg.LocalUsers,
+		rescue: cfg.Rescue, servers: cfg.Servers, clients: func() []*api.Problem { return nil }}
 }
 
 // adminAPI implements the API for the command line and for other gateways.
@@ -97,29 +126,12 @@ type adminAPI struct {
 // server that the calls for targets manage, or nil. If the API server stops unexpectedly, Serve calls failed.
 func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *targets.Server,
 	failed func(error)) (stop func()) {
-	s.jobs = s.newJobRunner()
+	s.jobs, s.targets = s.newJobRunner(), iscsi
 	s.clients = func() []*api.Problem {
 		return health.CheckGateway(s.self(nbd(), iscsi.Initiators()))
 	}
-	server := grpc.NewServer(grpc.Creds(s.creds), grpc.MaxRecvMsgSize(1<<20),
-		grpc.ChainUnaryInterceptor(api.KeepKinds, peers.Addressed(s.id)),
-		grpc.ChainStreamInterceptor(streamed(api.KeepKinds), streamed(peers.Addressed(s.id))))
-	api.RegisterAdminServer(server, adminAPI{Server: s})
-	api.RegisterSnapshotsServer(server, snapshotAPI{Server: s})
-	api.RegisterBackupsServer(server, backupAPI{Server: s})
-	api.RegisterFilesServer(server, filesAPI{Server: s})
-	api.RegisterISCSIAdminServer(server, iscsiAPI{Server: s, targets: iscsi})
-	api.RegisterTrashAdminServer(server, trashAPI{Server: s})
-	api.RegisterJobsServer(server, jobsAPI{Server: s})
-	api.RegisterPreviewsServer(server, previewAPI{Server: s})
-	api.RegisterPeerServer(server, peers.API{Log: s.log, Self: s.id, Gateway: s.gateway,
-		Reservations: iscsi.ReloadReservations, Hosts: s.gate.Users})
+	stopServing := s.ServeAlso(l, s.door, failed)
 	var running sync.WaitGroup
-	running.Go(func() {
-		if err := server.Serve(l); err != nil {
-			failed(block.Wrap(block.Unavailable, err, "admin API"))
-		}
-	})
 	life, end := context.WithCancel(context.Background())
 	running.Go(func() { s.runJobs(life) })
 	running.Go(func() { s.tend(life) })
@@ -127,6 +139,45 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	running.Go(func() { s.expireTrash(life) })
 	return func() {
 		end()
+		stopServing()
+		running.Wait()
+	}
+}
+
+// ServeAlso serves the API on a further listener, after Serve. door is as in Config.
+func (s *Server) ServeAlso(l net.Listener, door permit.Door, failed func(error)) (stop func()) {
+	door.Guard, door.Store = s.guard, s.store
+	server := grpc.NewServer(grpc.Creds(door.Creds()), grpc.MaxRecvMsgSize(1<<20),
+		grpc.ChainUnaryInterceptor(api.KeepKinds, door.Unary, peers.Addressed(s.id)),
+		grpc.ChainStreamInterceptor(streamed(api.KeepKinds), door.Stream, streamed(peers.Addressed(s.id))))
+	api.RegisterAdminServer(server, adminAPI{Server: s})
+	api.RegisterSnapshotsServer(server, snapshotAPI{Server: s})
+	api.RegisterBackupsServer(server, backupAPI{Server: s})
+	api.RegisterFilesServer(server, filesAPI{Server: s})
+	api.RegisterHostsServer(server, hostsAPI{Server: s})
+	api.RegisterISCSIAdminServer(server, iscsiAPI{Server: s, targets: s.targets})
+	api.RegisterTrashAdminServer(server, trashAPI{Server: s})
+	api.RegisterAuditServer(server, auditAPI{Server: s})
+	api.RegisterQuotasServer(server, quotaAPI{Server: s})
+	api.RegisterScrubsServer(server, scrubAPI{Server: s})
+	api.RegisterJobsServer(server, jobsAPI{Server: s})
+	api.RegisterPreviewsServer(server, previewAPI{Server: s})
+	api.RegisterServersServer(server, s.servers.API())
+	if s.access != nil {
+		api.RegisterAccessServer(server, accessAPI{Server: s})
+	}
+	if s.rescue != nil {
+		api.RegisterRescueServer(server, s.rescue)
+	}
+	api.RegisterPeerServer(server, peers.API{Log: s.log, Self: s.id, Gateway: s.gateway,
+		Reservations: s.targets.ReloadReservations, Hosts: s.gate.Users})
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := server.Serve(l); err != nil {
+			failed(block.Wrap(block.Unavailable, err, "admin API"))
+		}
+	})
+	return func() {
 		server.Stop()
 		running.Wait()
 	}

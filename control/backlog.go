@@ -1,35 +1,24 @@
 package control
 
 import (
-	"context"
-	"slices"
-
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
 )
 
-// backlog totals the replica copies that are still needed to drain disks and to add replicas. It
-// returns nil if there are none.
-func (s *Server) backlog(ctx context.Context, groups []meta.GroupMeta, nodes []*api.Node,
-	repairs []*api.Repair) (*api.Backlog, error) {
+// wantedReplicas maps each group to the number of replicas that its volumes ask for.
+func wantedReplicas(volumes []*api.Volume) map[block.GroupID]int {
 	wanted := map[block.GroupID]int{}
-	if slices.ContainsFunc(repairs, (*api.Repair).GetAdded) { // otherwise skip the costly listing
-		volumes, err := meta.ListVolumes(ctx, s.store)
-		if err != nil {
-			return nil, err
-		}
-		for _, v := range volumes {
-			for _, g := range v.Groups() {
-				wanted[g] = max(wanted[g], v.Replicas)
-			}
+	for _, v := range volumes {
+		for _, g := range v.Groups {
+			wanted[block.GroupID(g)] = max(wanted[block.GroupID(g)], int(v.Replicas))
 		}
 	}
-	return backlogOf(groups, wanted, nodes, repairs), nil
+	return wanted
 }
 
-// backlogOf computes the result of Server.backlog. wanted maps each group to the number of replicas that its
-// volumes ask for.
+// backlogOf totals the replica copies that are still needed to drain disks and to add replicas. It
+// returns nil if there are none.
 func backlogOf(groups []meta.GroupMeta, wanted map[block.GroupID]int, nodes []*api.Node,
 	repairs []*api.Repair) *api.Backlog {
 	draining, average := map[string]bool{}, map[block.NodeID]int64{}

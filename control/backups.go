@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/control/health"
+	"firn.io/firn/control/permit"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/textfmt"
@@ -68,7 +69,7 @@ func (a backupAPI) ReportBackup(ctx context.Context,
 
 // ListBackups implements clusterpb.BackupsServer.
 func (a backupAPI) ListBackups(ctx context.Context,
-	_ *api.ListBackupsRequest) (*api.ListBackupsResponse, error) {
+	r *api.ListBackupsRequest) (*api.ListBackupsResponse, error) {
 	notes, err := meta.ListBackups(ctx, a.store)
 	if err != nil {
 		return nil, err
@@ -79,7 +80,7 @@ func (a backupAPI) ListBackups(ctx context.Context,
 	}
 	out := &api.ListBackupsResponse{}
 	volumes, err := meta.ListVolumes(ctx, a.store)
-	for _, v := range volumes {
+	for _, v := range permit.Visible(ctx, volumes) {
 		if v.State == meta.Deleting {
 			continue
 		}
@@ -87,6 +88,9 @@ func (a backupAPI) ListBackups(ctx context.Context,
 			out.Backups = append(out.Backups, &api.LastBackup{VolumeId: v.ID.String(), Volume: v.Name,
 				Store: b.Store, Taken: b.Taken, Id: b.ID, Sequence: b.Sequence, Lost: b.Lost})
 		}
+	}
+	if err == nil {
+		out.Backups, out.NextPageToken, err = pageOf(r, out.Backups, (*api.LastBackup).Key)
 	}
 	return out, err
 }

@@ -18,11 +18,14 @@ type Catalog struct {
 	loop   *loop.System
 	store  meta.Store
 	client *cluster.Client
+	// creating is full while createInTurn creates a volume.
+	creating chan struct{}
 }
 
 // NewCatalog returns a Catalog. client must run on l.
 func NewCatalog(l *loop.System, store meta.Store, client *cluster.Client) *Catalog {
-	return &Catalog{Catalog: exports.NewCatalog(store, client), loop: l, store: store, client: client}
+	return &Catalog{Catalog: exports.NewCatalog(store, client), loop: l, store: store, client: client,
+		creating: make(chan struct{}, 1)}
 }
 
 // StoreProblem returns the reason why etcd did not answer the last request, or nil.
@@ -34,7 +37,7 @@ func (c *Catalog) StoreProblem() (err error) {
 // CreateVolume creates a volume, and returns when the volume can be attached. If ctx ends first,
 // the volume still exists and becomes ready later.
 func (c *Catalog) CreateVolume(ctx context.Context, n meta.NewVolume) (meta.VolumeMeta, error) {
-	v, err := meta.CreateVolume(ctx, c.store, n)
+	v, err := c.createInTurn(ctx, n)
 	if err != nil {
 		return v, err
 	}

@@ -42,7 +42,7 @@ func queryOthers[T any](ctx context.Context, s *Server, gateways []meta.GatewayM
 	others := slices.DeleteFunc(slices.Clone(gateways), func(g meta.GatewayMeta) bool { return g.ID == s.id })
 	return together(others, func(g meta.GatewayMeta) gatewayReply[T] {
 		a := gatewayReply[T]{gateway: g.ID}
-		a.err = peers.CallGateway(ctx, limit, s.creds, g,
+		a.err = peers.CallGateway(ctx, limit, s.others.Creds, g,
 			func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
 				a.value, err = ask(ctx, conn)
 				return err

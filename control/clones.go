@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/job"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/loop"
@@ -235,4 +236,33 @@ func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMet
 		names = append(names, one.Geometry(v).Name)
 	}
 	return names, nil
+}
+
+// outlastingBackups makes a flatten that has begun wait for a backup of its volume, and not fail.
+func (s *Server) outlastingBackups(flatten job.Step) job.Step {
+	return func(ctx context.Context, j *job.Job) (bool, error) {
+		ran, _ := s.runningJob(ctx, j.Volume, "backup") // if the catalog does not answer, the step says so
+		done, err := flatten(ctx, j)
+		if j.First || !errors.Is(err, block.Busy) {
+			return done, err
+		}
+		if runs, _ := s.runningJob(ctx, j.Volume, "backup"); ran != nil || runs != nil {
+			err = job.Retry(block.Errorf(block.Unavailable, "a backup of volume %q must end first", j.Name))
+		}
+		return done, err
+	}
+}
+
+// checkNotFlattening refuses a snapshot or a schedule while a job flattens the volume, which could then never end.
+func (s *Server) checkNotFlattening(ctx context.Context, v meta.VolumeMeta) error {
+	if v.Parent == nil {
+		return nil
+	}
+	j, err := s.runningJob(ctx, v.ID, api.JobFlatten)
+	if j == nil {
+		return err
+	}
+	return block.Errorf(block.Busy,
+		"volume %q is being flattened, and a snapshot would tie it to its parent again: wait with `firn job wait %.8s`, or stop that with `firn job cancel %.8s`",
+		v.Name, j.ID, j.ID)
 }

@@ -131,10 +131,8 @@ func planned(g meta.GroupMeta) int {
 
 // drain returns how much data a drain of a node or disk moves. The error has kind NoSpace if the disks that may
 // take it lack the room. Those of nodes that have a replica of the same group may not, and other drains come first.
-func (f *placementForecast) drain(at meta.Storage) (bytes int64, err error) {
-	drained := func(node block.NodeID, disk block.DiskID) bool {
-		return node == at.Node && (at.Disk.IsZero() || disk == at.Disk)
-	}
+func (f *placementForecast) drain(at ...meta.Storage) (bytes int64, err error) {
+	drained := meta.Storages(at).Has
 	var draining []string
 	for _, n := range f.nodes {
 		for _, d := range n.Disks {

@@ -4,8 +4,10 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"firn.io/firn/api"
+	"firn.io/firn/cluster/leaders"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/control/health"
 	"firn.io/firn/internal/block"
@@ -20,6 +22,7 @@ type nodeReports struct {
 	used    map[block.VolumeID]int64
 	led     map[block.GroupID]bool
 	cold    coldData
+	scrubs  []*api.DiskScrub
 	reports []health.NodeReport
 }
 
@@ -34,15 +37,31 @@ func (s *Server) addHealth(ctx context.Context, nodes []*api.Node, order wire.Ti
 		ids[i] = block.NodeID(n.Id)
 	}
 	var tiers []nodeResponse[wire.TierReport]
-	var asked sync.WaitGroup
-	asked.Go(func() { tiers = s.queryTiers(ctx, ids, order) })
-	answers := s.queryNodes(ctx, ids)
-	asked.Wait()
+	var answers []nodeResponse[wire.NodeHealth]
+	var standings []nodeResponse[leaders.Standing]
+	for pause := firstHandoverPause; ; pause *= 2 {
+		var asked sync.WaitGroup
+		asked.Go(func() { w.scrubs = s.briefScrubs(ctx, ids) })
+		asked.Go(func() { tiers = s.queryTiers(ctx, ids, order) })
+		asked.Go(func() { standings = queryAll(ctx, s, ids, s.catalog.client.NodeStanding) })
+		answers = s.queryNodes(ctx, ids)
+		asked.Wait()
+		// An order is not repeated here, since that would begin a recall that another node has refused.
+		if pause > lastHandoverPause || order != (wire.TierRequest{}) || ctx.Err() != nil ||
+			!amidHandover(answers, tiers) {
+			break
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+		}
+	}
 	w.cold = takeTiers(nodes, tiers)
 	w.cold.nameSnapshots(ctx, s.store)
 	for i, a := range answers {
 		n := nodes[i]
-		w.reports = append(w.reports, health.NodeReport{Node: n, Leased: n.Alive, Health: &a.said, Err: a.err})
+		w.reports = append(w.reports, health.NodeReport{Node: n, Leased: n.Alive, Health: &a.said, Err: a.err,
+			Slow: standings[i].said.Slow})
 		n.Alive = n.Alive || a.err == nil
 		w.served.Reachable[ids[i]], w.served.Nodes[ids[i]] = n.Alive && !a.away, n
 		if a.err == nil {
@@ -52,11 +71,41 @@ func (s *Server) addHealth(ctx context.Context, nodes []*api.Node, order wire.Ti
 	return w
 }
 
+// Nodes that were asked amid a handover are asked again, after pauses that double.
+const firstHandoverPause, lastHandoverPause = 20 * time.Millisecond, 160 * time.Millisecond
+
+// amidHandover reports whether all nodes have answered, and yet a working group has no leader among them, or two.
+// Its usage would be missing then, or count twice.
+func amidHandover(answers []nodeResponse[wire.NodeHealth], tiers []nodeResponse[wire.TierReport]) bool {
+	leads, reports := map[block.GroupID]int{}, map[block.GroupID]int{}
+	for i, a := range answers {
+		if a.err != nil || tiers[i].err != nil {
+			return false
+		}
+		for _, r := range a.said.Served {
+			if r.Leads {
+				leads[r.Group]++
+			}
+		}
+		for _, g := range tiers[i].said.Led {
+			reports[g]++
+		}
+	}
+	return slices.ContainsFunc(answers, func(a nodeResponse[wire.NodeHealth]) bool {
+		return slices.ContainsFunc(a.said.Served, func(r wire.ServedReplica) bool {
+			return r.Follows && (leads[r.Group] != 1 || reports[r.Group] != 1)
+		})
+	})
+}
+
 func (w *nodeReports) take(n *api.Node, h *wire.NodeHealth) {
 	takeHealth(n, h)
 	w.served.AddReport(block.NodeID(n.Id), h)
 	w.copies[n.Id] = h.Copies
 	for _, r := range h.Served {
+		if r.Leads {
+			n.Leaders++
+		}
 		if r.Leads && len(h.Used) < wire.MaxHealthVolumes {
 			w.led[r.Group] = true
 		}

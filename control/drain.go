@@ -1,7 +1,10 @@
 package control
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"time"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
@@ -23,23 +26,40 @@ func (a adminAPI) Drain(ctx context.Context, r *api.DrainRequest) (*api.DrainRes
 		return nil, err
 	}
 	at.Node = n.ID
-	out := &api.DrainResponse{Node: uint32(n.ID)}
-	if r.Undo {
-		return out, meta.SetDrain(ctx, a.store, at, false)
+	out, err := a.DrainStorage(ctx, meta.Storages{at}, r.Undo, r.DryRun)
+	if err != nil {
+		return nil, err
 	}
-	replicas, err := meta.PlanDrain(ctx, a.store, at)
+	out.Node = uint32(n.ID)
+	return out, nil
+}
+
+// DrainStorage starts or undoes the drain of registered nodes or disks: of all of them, or of none.
+func (s *Server) DrainStorage(ctx context.Context, at meta.Storages, undo, dryRun bool) (*api.DrainResponse, error) {
+	out := &api.DrainResponse{}
+	if undo {
+		return out, meta.SetDrains(ctx, s.store, at, false)
+	}
+	replicas, err := meta.PlanDrain(ctx, s.store, at...)
 	if err != nil {
 		return nil, err
 	}
 	out.Replicas = uint32(replicas)
-	room, err := a.capacity(ctx)
+	room, err := s.capacity(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if out.Bytes, err = a.forecast(ctx, &room).drain(at); err != nil || r.DryRun {
+	if out.Bytes, err = s.forecast(ctx, &room).drain(at...); err != nil || dryRun {
 		return out, err
 	}
-	return out, meta.SetDrain(ctx, a.store, at, true)
+	if err := meta.StartDrains(ctx, s.store, at, time.Now().Unix()); err != nil {
+		return nil, err
+	}
+	// Drains that begin at the same moment have each counted on the other's nodes.
+	if _, err := meta.PlanDrain(ctx, s.store, at...); errors.Is(err, block.Invalid) {
+		return nil, cmp.Or(meta.SetDrains(ctx, s.store, at, false), err)
+	}
+	return out, nil
 }
 
 // findDisk returns the UUID of a disk, given all of it, or a beginning that only one disk has.

@@ -13,12 +13,13 @@ import (
 
 const (
 	// etcdUsageEvery is the minimum time between two requests for etcd's usage.
-	etcdUsageEvery = 30 * time.Second
+	etcdUsageEvery = 3 * time.Second
 	// etcdUsageTime is how long such a request may take.
 	etcdUsageTime = time.Second
 )
 
-// EtcdUsage reports how full etcd is. It reuses each result for a while, including failures.
+// EtcdUsage reports how full etcd is, and which members answer.
+// It reuses each result for a while, including failures.
 type EtcdUsage struct {
 	query func(context.Context) (meta.Usage, error)
 	clock clock.Clock
@@ -50,12 +51,23 @@ func (e *EtcdUsage) Latest() (meta.Usage, error) {
 
 // Problems checks the latest result. It does not report that etcd fails to answer, because other checks do.
 func (e *EtcdUsage) Problems() []*api.Problem {
+	var st api.StatusResponse
+	e.addTo(&st)
+	return st.Problems
+}
+
+// addTo adds the members and the problems of the latest result to a status.
+func (e *EtcdUsage) addTo(st *api.StatusResponse) {
 	if e == nil {
-		return nil
+		return
 	}
 	u, err := e.Latest()
 	if err != nil {
-		return nil
+		return
 	}
-	return health.CheckEtcd(u)
+	st.Problems = append(st.Problems, health.CheckEtcd(u)...)
+	for _, m := range u.Members {
+		st.EtcdMembers = append(st.EtcdMembers, &api.EtcdMember{Name: m.Name, Addr: m.Addr, Learner: m.Learner,
+			Leader: m.Leader, State: string(m.State)})
+	}
 }

@@ -39,6 +39,12 @@ func TestEtcdUsage(t *testing.T) {
 		severity, says string
 	}{
 		{now, "warning", "raise the quota"},
+		{meta.Usage{Members: []meta.EtcdMember{{State: meta.MemberUp, Learner: true}, {State: meta.MemberUnknown}}},
+			"", ""},
+		{meta.Usage{Members: []meta.EtcdMember{{ID: 0xab, State: meta.MemberDown}}}, "error", "member remove ab"},
+		{meta.Usage{Members: []meta.EtcdMember{{State: meta.MemberCutOff}}}, "error", "network between"},
+		{meta.Usage{Members: []meta.EtcdMember{{State: meta.MemberDown, Learner: true}}, Embedded: true}, "warning",
+			"firn server rm"},
 		{meta.Usage{Bytes: 10, QuotaBytes: 1000, Version: "3.6.4"}, "", ""},
 		{meta.Usage{Bytes: 10, QuotaBytes: 1000, Alarms: []string{"memberID:7 alarm:NOSPACE"}}, "error",
 			"etcdctl alarm disarm"},

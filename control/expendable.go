@@ -23,6 +23,7 @@ func (s *Server) expend(ctx context.Context, disk *diskPressure, volumes []meta.
 		switch err := s.removeSnapshots(ctx, set, false); {
 		case err == nil:
 			for _, one := range set {
+				s.auditRemoval(one, "it was expendable, and a disk is nearly full")
 				s.log.Warn("removed an expendable snapshot, because a disk is nearly full",
 					"volume", one.volume.Name+"@"+one.Name)
 			}

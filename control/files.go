@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/address"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 )
 
@@ -47,10 +48,16 @@ func (a filesAPI) ReportFileServer(ctx context.Context,
 		}
 	}
 	gateways, err := meta.ListGateways(ctx, a.store)
+	if err != nil {
+		return nil, err
+	}
 	for _, g := range gateways {
 		out.ApiAddrs = append(out.ApiAddrs, g.Addr)
 	}
-	return out, err
+	granted := authz.Volume{Name: v.Name, ID: v.ID}
+	a.auditFileEvents(ctx, granted, r.Events)
+	out.Rules = a.fileRules(granted)
+	return out, nil
 }
 
 // ShowFileSystem implements clusterpb.FilesServer.

@@ -68,7 +68,7 @@ func (a iscsiAPI) CreateTarget(ctx context.Context, r *api.CreateTargetRequest) 
 
 // ListTargets implements clusterpb.ISCSIAdminServer.
 func (a iscsiAPI) ListTargets(ctx context.Context,
-	_ *api.ListTargetsRequest) (*api.ListTargetsResponse, error) {
+	r *api.ListTargetsRequest) (*api.ListTargetsResponse, error) {
 	c, volumes, err := a.all(ctx)
 	if err != nil {
 		return nil, err
@@ -81,7 +81,8 @@ func (a iscsiAPI) ListTargets(ctx context.Context,
 		out.Targets = append(out.Targets, a.present(t, volumes))
 	}
 	slices.SortFunc(out.Targets, func(a, b *api.ISCSITarget) int { return cmp.Compare(a.Name, b.Name) })
-	return out, nil
+	out.Targets, out.NextPageToken, err = pageOf(r, out.Targets, (*api.ISCSITarget).GetName)
+	return out, err
 }
 
 // all returns the iSCSI configuration, and all volumes and snapshots by id.
@@ -353,7 +354,7 @@ func (a iscsiAPI) CreateAccount(ctx context.Context,
 
 // ListAccounts implements clusterpb.ISCSIAdminServer.
 func (a iscsiAPI) ListAccounts(ctx context.Context,
-	_ *api.ListAccountsRequest) (*api.ListAccountsResponse, error) {
+	r *api.ListAccountsRequest) (*api.ListAccountsResponse, error) {
 	c, err := meta.LoadISCSI(ctx, a.store)
 	if err != nil {
 		return nil, err
@@ -363,7 +364,8 @@ func (a iscsiAPI) ListAccounts(ctx context.Context,
 		out.Accounts = append(out.Accounts, presentAccount(account))
 	}
 	slices.SortFunc(out.Accounts, func(a, b *api.ISCSIAccount) int { return cmp.Compare(a.Name, b.Name) })
-	return out, nil
+	out.Accounts, out.NextPageToken, err = pageOf(r, out.Accounts, (*api.ISCSIAccount).GetName)
+	return out, err
 }
 
 // SetSecret implements clusterpb.ISCSIAdminServer.
@@ -450,14 +452,15 @@ func (a iscsiAPI) ListSessions(ctx context.Context,
 		}
 		out.Sessions = append(out.Sessions, answer.value.GetSessions()...)
 	}
-	return out, nil
+	out.Sessions, out.NextPageToken, err = pageOf(r, out.Sessions, (*api.ISCSISession).Key)
+	return out, err
 }
 
 // callGateway forwards a request to another gateway. The error has kind Unavailable if that gateway
 // does not answer.
 func (s *Server) callGateway(ctx context.Context, g meta.GatewayMeta,
 	request func(context.Context, api.ISCSIAdminClient) error) error {
-	return peers.CallGateway(ctx, peers.CallTimeout, s.creds, g,
+	return peers.CallGateway(ctx, peers.CallTimeout, s.others.Creds, g,
 		func(ctx context.Context, conn grpc.ClientConnInterface) error {
 			return request(ctx, api.NewISCSIAdminClient(conn))
 		})

@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/control/job"
+	"firn.io/firn/control/permit"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/feature"
@@ -26,6 +28,11 @@ type jobsAPI struct {
 const jobWait = time.Second
 
 func (s *Server) newJobRunner() *job.Runner {
+	return job.NewRunner(job.Config{Log: s.log, Gateway: s.id, Store: s.store, Clock: clock.System{},
+		Kinds: s.jobKinds()})
+}
+
+func (s *Server) jobKinds() map[string]job.Step {
 	admin, snapshots := adminAPI{Server: s}, snapshotAPI{Server: s}
 	calls := job.Calls{Revert: snapshots.revertStep, Flatten: snapshots.FlattenVolume, Offload: admin.Tier,
 		Recall: admin.Recall, Warm: admin.WarmCache, Show: admin.ShowVolume,
@@ -34,7 +41,8 @@ func (s *Server) newJobRunner() *job.Runner {
 		}}
 	kinds := calls.Kinds()
 	kinds[api.JobSchedule] = s.scheduleStep
-	return job.NewRunner(job.Config{Log: s.log, Gateway: s.id, Store: s.store, Clock: clock.System{}, Kinds: kinds})
+	kinds[api.JobFlatten] = s.outlastingBackups(kinds[api.JobFlatten])
+	return kinds
 }
 
 // runJobs runs this gateway's share of the jobs until ctx ends.
@@ -97,26 +105,39 @@ func (s *Server) namingJob(ctx context.Context, v meta.VolumeMeta, err error) er
 	if !errors.Is(err, block.Busy) {
 		return err
 	}
-	jobs, _ := meta.ListJobs(ctx, s.store) // without them, the error stays as it is
+	j, _ := s.runningJob(ctx, v.ID, api.JobRevert, api.JobFlatten, api.JobWarm)
+	if j == nil { // also if the catalog does not answer
+		return err
+	}
+	return block.Errorf(block.Busy,
+		"volume %q is in use by a %s job: wait with `firn job wait %.8s`, or stop it with `firn job cancel %.8s`",
+		v.Name, j.Kind, j.ID, j.ID)
+}
+
+// runningJob returns a volume's running job of one of these kinds, or nil.
+func (s *Server) runningJob(ctx context.Context, volume block.VolumeID, kinds ...string) (*meta.JobMeta, error) {
+	jobs, err := meta.ListJobs(ctx, s.store)
 	for _, j := range jobs {
-		attaches := j.Kind == api.JobRevert || j.Kind == api.JobFlatten || j.Kind == api.JobWarm
-		if attaches && j.State == api.JobRunning && j.Volume == v.ID {
-			return block.Errorf(block.Busy,
-				"volume %q is in use by a %s job: wait with `firn job wait %.8s`, or stop it with `firn job cancel %.8s`",
-				v.Name, j.Kind, j.ID, j.ID)
+		if j.State == api.JobRunning && j.Volume == volume && slices.Contains(kinds, j.Kind) {
+			return &j, nil
 		}
 	}
-	return err
+	return nil, err
 }
 
 // ListJobs implements api.JobsServer.
-func (a jobsAPI) ListJobs(ctx context.Context, _ *api.ListJobsRequest) (*api.ListJobsResponse, error) {
+func (a jobsAPI) ListJobs(ctx context.Context, r *api.ListJobsRequest) (*api.ListJobsResponse, error) {
 	jobs, err := a.jobs.List(ctx)
 	if err != nil {
 		return nil, err
 	}
 	drains, err := a.drainJobs(ctx)
-	return &api.ListJobsResponse{Jobs: append(drains, jobs...)}, err
+	if err != nil {
+		return nil, err
+	}
+	out := &api.ListJobsResponse{}
+	out.Jobs, out.NextPageToken, err = pageOf(r, permit.Visible(ctx, append(drains, jobs...)), (*api.Job).GetId)
+	return out, err
 }
 
 // GetJob implements api.JobsServer.
@@ -174,7 +195,7 @@ func (s *Server) drainJob(ctx context.Context, id string) (*api.Job, error) {
 	return nil, block.Errorf(block.NotFound, "there is no job %.80q; `firn job ls --all` lists them", id)
 }
 
-// drainJobs shows drains as jobs. Nothing records how much a drain had to move, so Total is what is left.
+// drainJobs shows drains as jobs.
 func (s *Server) drainJobs(ctx context.Context) (out []*api.Job, err error) {
 	drains, noDrains := meta.ListDrains(ctx, s.store)
 	nodes, noNodes := meta.ListNodes(ctx, s.store)
@@ -201,31 +222,38 @@ func (s *Server) drainJobs(ctx context.Context) (out []*api.Job, err error) {
 		return nil, err
 	}
 	for _, at := range drained {
-		out = append(out, presentDrain(at, groups))
+		start, err := meta.GetDrain(ctx, s.store, at)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, presentDrain(at, start, groups, time.Now()))
 	}
 	if slices.ContainsFunc(out, func(j *api.Job) bool { return j.State == api.JobRunning }) {
 		status, _ := s.Status(ctx) // without it, only the time left is unknown
 		for _, j := range out {
 			if j.State == api.JobRunning {
-				j.LeftSeconds = int64(status.GetBacklog().GetLeftSeconds())
+				j.LeftSeconds = cmp.Or(j.LeftSeconds, int64(status.GetBacklog().GetLeftSeconds()))
 			}
 		}
 	}
 	return out, nil
 }
 
-func presentDrain(at meta.Storage, groups []meta.GroupMeta) *api.Job {
+// presentDrain estimates the time left from the replicas that have moved, so it has none before the first.
+func presentDrain(at meta.Storage, start meta.DrainMeta, groups []meta.GroupMeta, now time.Time) *api.Job {
 	j := &api.Job{Id: fmt.Sprint(drainPrefix, at.Node), Kind: api.JobDrain, State: api.JobDone,
-		Target: fmt.Sprint("node ", at.Node), Unit: api.UnitReplicas}
+		Target: fmt.Sprint("node ", at.Node), Unit: api.UnitReplicas, Started: start.Started}
 	if !at.Disk.IsZero() {
 		j.Id, j.Target = drainPrefix+at.Disk.String()[:8], "disk "+at.Disk.String()
 	}
-	for _, g := range groups {
-		for _, r := range g.Replicas {
-			if r.Node == at.Node && (at.Disk.IsZero() || r.Disk == at.Disk) {
-				j.State, j.Total = api.JobRunning, j.Total+1
-			}
-		}
+	left := int64(at.Replicas(groups))
+	if left > 0 {
+		j.State = api.JobRunning
+	}
+	j.Total = max(left, int64(start.Replicas))
+	j.Done = j.Total - left
+	if spent := now.Unix() - start.Started; j.Done > 0 && start.Started > 0 && spent > 0 {
+		j.LeftSeconds = spent * left / j.Done
 	}
 	return j
 }

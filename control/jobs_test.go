@@ -39,3 +39,23 @@ func TestRefusalNamesTheJobThatHasTheVolume(t *testing.T) {
 		}
 	}
 }
+
+func TestDrainShowsProgress(t *testing.T) {
+	at := meta.Storage{Node: 1}
+	var start meta.DrainMeta
+	inLab(t, func(l *lab) {
+		g := l.startGateway("gw1").populate()
+		l.ok(nil, meta.StartDrains(g.life, g.store, meta.Storages{at}, 1000))
+		l.ok(nil, meta.StartDrains(g.life, g.store, meta.Storages{at}, 1050))
+		var err error
+		start, err = meta.GetDrain(g.life, g.store, at)
+		l.ok(start, err)
+	})
+	groups := []meta.GroupMeta{{Replicas: []meta.ReplicaMeta{{Node: 1}, {Node: 2}}}}
+	if j := presentDrain(at, start, groups, time.Unix(1060, 0)); j.Done != 3 || j.Total != 4 || j.LeftSeconds != 20 {
+		t.Error(j)
+	}
+	if j := presentDrain(at, meta.DrainMeta{}, groups, time.Unix(1060, 0)); j.Total != 1 || j.LeftSeconds != 0 {
+		t.Errorf("begun by an older build: %v", j)
+	}
+}

@@ -10,6 +10,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/permit"
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/internal/block"
 )
@@ -68,7 +69,7 @@ func forwardTo[A any](ctx context.Context, s *Server, owner string, f ownerCall,
 	if err != nil {
 		return here()
 	}
-	calls, conn, end, err := peers.DialGateway(ctx, f.limit, s.creds, g)
+	calls, conn, end, err := peers.DialGateway(ctx, f.limit, s.others.Creds, g)
 	if err != nil {
 		return nil, err
 	}
@@ -82,6 +83,7 @@ func forwardTo[A any](ctx context.Context, s *Server, owner string, f ownerCall,
 		return out, err
 	}
 	out := new(A)
+	calls = permit.Forward(calls, f.volumes)
 	if err := conn.Invoke(metadata.AppendToOutgoingContext(calls, forwardedHeader, s.id), f.method, f.request,
 		out); err != nil {
 		return nil, ownerError(g, err)

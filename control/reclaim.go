@@ -10,6 +10,8 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
+	"firn.io/firn/control/audit"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 )
 
@@ -143,6 +145,8 @@ func (r *spaceReclaimer) deleteFamily(ctx context.Context, family []meta.VolumeM
 			_, err := meta.DeleteVolumeAs(ctx, r.store, v.Name, v.ID)
 			if err == nil {
 				r.last = v.ID
+				r.guard.Audit(audit.Deleted("DeleteVolume", authz.Volume{Name: v.Trash.Name, ID: v.ID},
+					"it was in the trash, and a disk is nearly full"))
 				r.log.Warn("deleted a volume from the trash early, because a disk is nearly full",
 					"volume", v.Trash.Name)
 			}

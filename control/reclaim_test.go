@@ -55,7 +55,7 @@ func TestReliefPastAGatewayThatCannotBeAsked(t *testing.T) {
 	store := catalogWith(t, volumes, meta.Put(meta.SnapshotsKey(idOf("old")), snapshots, 0),
 		meta.Put(meta.GatewayKey("far"), fmt.Appendf(nil, `{"v":1,"id":"far","addr":%q}`, l.Addr()), 0))
 	r := spaceReclaimer{Server: New(Config{ID: "gw", Store: store, Catalog: NewCatalog(nil, store, nil),
-		Gateway: gateway.New(gateway.Options{}), Creds: insecure.NewCredentials()})}
+		Gateway: gateway.New(gateway.Options{}), Others: &peers.Others{Creds: insecure.NewCredentials()}})}
 	for pass, deletes := range []bool{true, false} {
 		disk := diskPressure{need: 1, trash: map[block.VolumeID]int64{idOf("old"): 1, idOf("plain"): 1}}
 		if some, err := r.takeTrash(t.Context(), &disk, volumes); some != deletes || (err == nil) != deletes {

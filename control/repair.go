@@ -31,6 +31,9 @@ func repairsOf(groups []meta.GroupMeta, nodes []*api.Node,
 			v := &api.Repair{Group: uint64(g.ID), Replica: uint64(r.Replica), Node: uint32(r.Node),
 				Replaces: uint64(left.Replica), ReplacesNode: uint32(left.Node), Added: left.Replica == 0,
 				Reason: reasonOf(left, nodes)}
+			if left.Balance && inZoneOf(g, left, nodes) > inZoneOf(g, r, nodes) {
+				v.Reason = api.RepairZone
+			}
 			switch {
 			case r.GivenUp:
 				v.State = api.RepairGivenUp
@@ -78,6 +81,20 @@ func reasonOf(left meta.ReplicaMeta, nodes []*api.Node) string {
 		}
 	}
 	return api.RepairLost
+}
+
+// inZoneOf counts the group's replicas in the zone of r, including r.
+func inZoneOf(g meta.GroupMeta, r meta.ReplicaMeta, nodes []*api.Node) (n int) {
+	zones := map[uint32]string{}
+	for _, node := range nodes {
+		zones[node.Id] = node.Zone
+	}
+	for _, o := range g.Replicas {
+		if zones[uint32(o.Node)] == zones[uint32(r.Node)] {
+			n++
+		}
+	}
+	return n
 }
 
 func takeCopy(v *api.Repair, c *wire.CopyHealth) {

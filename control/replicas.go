@@ -34,6 +34,7 @@ func (s *Server) recount(ctx context.Context, v meta.VolumeMeta) (*replicaCountP
 		return nil, err
 	}
 	all, err := meta.ListVolumes(ctx, s.store)
+	meta.Mask(ctx, all)
 	return newRecount(&r, all, v), err
 }
 
@@ -86,7 +87,7 @@ func (c *replicaCountPlan) grows(g meta.GroupMeta) bool {
 // more adds the copies that c.v needs to plan. The error has kind NoSpace if they would fill a disk so far that
 // writes are slowed, and the trash is emptied.
 func (c *replicaCountPlan) more(f *placementForecast, plan *api.VolumePlan) error {
-	own := c.v.Groups()
+	own := c.raised()
 	var places []meta.ReplicaLocation
 	for _, g := range c.groups { // in the coordinator's order, with the copies that others have asked for
 		had := max(planned(g), c.requestedByOthers(g.ID))
@@ -133,17 +134,38 @@ func fewOf(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// weaker adds the ancestors of c.v that have fewer replicas to plan.
-func (c *replicaCountPlan) weaker(plan *api.VolumePlan) {
+// weakAncestors returns the ancestors of c.v that have fewer replicas.
+func (c *replicaCountPlan) weakAncestors() (out []*meta.VolumeMeta) {
 	for p, depth := c.v.Parent, 0; p != nil && depth < meta.MaxAncestors; depth++ {
 		i := slices.IndexFunc(c.all, func(o meta.VolumeMeta) bool { return o.ID == p.Volume })
 		if i < 0 {
-			return
+			break
 		}
 		if p = c.all[i].Parent; c.all[i].Replicas < c.v.Replicas {
-			note(&plan.WeakerAncestors, &c.all[i])
+			out = append(out, &c.all[i])
 		}
 	}
+	return out
+}
+
+// weaker adds the ancestors of c.v that will have fewer replicas to plan.
+func (c *replicaCountPlan) weaker(plan *api.VolumePlan) {
+	for _, above := range c.weakAncestors() {
+		if above.Trash == nil {
+			note(&plan.WeakerAncestors, above)
+		}
+	}
+}
+
+// raised returns the groups that need the replicas of c.v: its own, and those of meta.RaiseTrashedAncestors.
+func (c *replicaCountPlan) raised() []block.GroupID {
+	ids := c.v.Groups()
+	for _, above := range c.weakAncestors() {
+		if above.Trash != nil {
+			ids = append(ids, above.Groups()...)
+		}
+	}
+	return ids
 }
 
 // replicaRemoval is the removal of replicas from one group.
@@ -262,11 +284,13 @@ func (s *Server) planReplicas(ctx context.Context, v meta.VolumeMeta, was int, p
 			"the clone %s has %d replicas, and reads the data of volume %q: first flatten it, or give it fewer",
 			name[0], clone.Replicas, v.Name)
 	}
-	if v.Replicas > was {
-		if slices.ContainsFunc(c.own(), c.grows) {
-			return c.more(s.forecast(ctx, c.capacityView), plan)
-		}
-		return nil
+	raised := c.raised()
+	grows := func(g meta.GroupMeta) bool { return slices.Contains(raised, g.ID) && c.grows(g) }
+	if (v.Replicas > was || len(raised) > len(v.Groups())) && slices.ContainsFunc(c.groups, grows) {
+		err = c.more(s.forecast(ctx, c.capacityView), plan)
+	}
+	if err != nil || v.Replicas > was {
+		return err
 	}
 	shrinks, err := c.fewer(plan)
 	if err == nil && len(shrinks) > 0 {

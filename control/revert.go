@@ -40,8 +40,7 @@ func (a snapshotAPI) RevertVolume(ctx context.Context,
 	return a.revertStep(ctx, r)
 }
 
-// displaceRevertJob ends the job of a revert that a caller takes into its own hands. The job would otherwise report
-// success when the mark is gone, however that came about.
+// displaceRevertJob ends the job of a revert that a caller takes into its own hands.
 func (s *Server) displaceRevertJob(ctx context.Context, r *api.RevertVolumeRequest) error {
 	v, _, err := s.catalog.FindAny(ctx, r.Name)
 	if err != nil || v.Revert == nil {
@@ -124,6 +123,9 @@ func (s *Server) revertWithinSpace(ctx context.Context, v meta.VolumeMeta,
 		if !errors.Is(err, block.NoSpace) || refused.Load() {
 			return out, err
 		}
+		if now, unknown := meta.GetVolume(ctx, s.store, v.ID); unknown == nil && now.Revert == nil {
+			return nil, err // it has not begun, as when a team's quota refuses its snapshot
+		}
 		full := block.Errorf(block.NoSpace,
 			"the revert of volume %q has run out of room: `firn health` shows full disks and quotas", v.Name)
 		// Each attempt may wait for half a minute, and the caller must still get the answer.
@@ -198,11 +200,16 @@ func waysOut(v meta.VolumeMeta, snapshots meta.SnapshotsMeta) string {
 		fmt.Sprintf("`firn volume revert --abandon %s` unlocks it as it is, half old and half new", v.Name)), "; ")
 }
 
-// lockedByReverts returns the volumes that a revert has locked. Between two steps, nothing tells a running revert
-// from one whose command was killed.
+// lockedByReverts returns the volumes that a revert has locked, unless its job advances. In a cluster that is too old
+// for jobs, nothing tells a running revert from one whose command was killed.
 func (s *Server) lockedByReverts(ctx context.Context, volumes []*api.Volume) (out []health.Revert, err error) {
 	for _, shown := range volumes {
 		if shown.RevertingTo == "" {
+			continue
+		}
+		id, _ := block.ParseUUID(shown.Id) // meant reports a bad one
+		// The job is read first, since it outlasts the volume's mark.
+		if j, _ := s.runningJob(ctx, id, api.JobRevert); j != nil && j.Waiting == "" {
 			continue
 		}
 		v, err := s.catalog.meant(ctx, shown.Name, shown.Id)

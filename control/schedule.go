@@ -30,6 +30,9 @@ func (a snapshotAPI) SetSchedule(ctx context.Context,
 		return nil, err
 	}
 	set, err := a.catalog.find(ctx, r.Volume)
+	if err == nil && len(schedule) > 0 {
+		err = a.checkNotFlattening(ctx, set)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -178,7 +181,9 @@ func (s *Server) removeSurplus(ctx context.Context, v meta.VolumeMeta) error {
 		if err == nil {
 			err = s.removeSnapshots(ctx, []namedSnapshot{{v, old}}, false)
 		}
-		if err != nil && !errors.Is(err, block.Busy) {
+		if err == nil {
+			s.auditRemoval(namedSnapshot{v, old}, "its schedule keeps it no longer")
+		} else if !errors.Is(err, block.Busy) {
 			s.log.Warn("cannot remove an old scheduled snapshot; trying again", "volume", v.Name+"@"+old.Name,
 				"err", err)
 		}

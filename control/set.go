@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"time"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster"
@@ -9,12 +10,18 @@ import (
 	"firn.io/firn/internal/block"
 )
 
-func policyOf(r *api.SetVolumeRequest) meta.Policy {
-	p := meta.Policy{QuotaBytes: r.QuotaBytes, TierAfter: r.TierAfterSeconds}
+func policyOf(r *api.SetVolumeRequest) (meta.Policy, error) {
+	p := meta.Policy{QuotaBytes: r.QuotaBytes, TierAfter: r.TierAfterSeconds, IOPS: r.IopsLimit,
+		Bandwidth: r.BandwidthLimit}
 	if r.Replicas != nil {
 		p.Replicas = new(int(*r.Replicas))
 	}
-	return p
+	if r.Schedule == "" {
+		return p, nil
+	}
+	schedule, err := meta.ParseSchedule(r.Schedule)
+	p.Schedule = &meta.ScheduleChange{To: schedule, At: time.Now().Unix()}
+	return p, err
 }
 
 // plan checks all settings of a request, and returns the volume as it is and what they would do to its replicas.
@@ -24,7 +31,14 @@ func (s *Server) plan(ctx context.Context,
 		return v, nil, err
 	}
 	plan = &api.VolumePlan{}
-	after, err := policyOf(r).Applied(ctx, s.store, v)
+	policy, err := policyOf(r)
+	if err != nil {
+		return v, nil, err
+	}
+	after, err := policy.Applied(ctx, s.store, v)
+	if err == nil && policy.Schedule != nil && len(policy.Schedule.To) > 0 {
+		err = s.checkNotFlattening(ctx, v)
+	}
 	if err == nil && r.ReadOnly != nil {
 		err = v.CheckNotReverting()
 	}
@@ -46,7 +60,10 @@ func (a adminAPI) PlanVolume(ctx context.Context, r *api.SetVolumeRequest) (*api
 
 // SetVolume implements clusterpb.AdminServer.
 func (a adminAPI) SetVolume(ctx context.Context, r *api.SetVolumeRequest) (*api.Volume, error) {
-	policy := policyOf(r)
+	policy, err := policyOf(r)
+	if err != nil {
+		return nil, err
+	}
 	if r.ReadOnly == nil && policy == (meta.Policy{}) {
 		return nil, block.Errorf(block.Invalid, "no setting was given")
 	}
@@ -55,10 +72,17 @@ func (a adminAPI) SetVolume(ctx context.Context, r *api.SetVolumeRequest) (*api.
 		return nil, err
 	}
 	finish := func(changed meta.VolumeMeta, err error) (*api.Volume, error) {
+		if err == nil && r.Replicas != nil {
+			err = meta.RaiseTrashedAncestors(ctx, a.store, changed)
+		}
 		if err == nil && plan.RemovedReplicas > 0 {
 			err = a.shed(ctx, v.ID)
 		}
-		return a.one(ctx)(changed, err)
+		out, err := a.one(ctx)(changed, err)
+		if err == nil && policy.Schedule != nil {
+			out.Schedule = policy.Schedule.To.String()
+		}
+		return out, err
 	}
 	if r.ReadOnly != nil { // the owner stores the other settings in the same transaction (O5)
 		return a.settingsAtOwner(ctx, v.ID, api.Admin_SetVolume_FullMethodName, r, func() (*api.Volume, error) {

@@ -285,7 +285,7 @@ func (s *Server) remotePart(ctx context.Context, id string) (*remotePart, error)
 	if err != nil {
 		return nil, err
 	}
-	ctx, conn, end, err := peers.DialGateway(ctx, setTime, s.creds, g)
+	ctx, conn, end, err := peers.DialGateway(ctx, setTime, s.others.Creds, g)
 	return &remotePart{gateway: g, end: end, open: func() (api.Snapshots_JoinSetClient, error) {
 		return api.NewSnapshotsClient(conn).JoinSet(ctx)
 	}}, err

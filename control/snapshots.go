@@ -11,6 +11,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/permit"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/loop"
@@ -58,6 +59,11 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 		one.Due, one.Expendable = r.Due, r.Expendable
 		if err := a.prepareForBackup(ctx, &one, r.Store); err != nil {
 			return nil, err
+		}
+		if !ofBackup(one.Snapshot) { // a flatten removes those of backups
+			if err := a.checkNotFlattening(ctx, one.volume); err != nil {
+				return nil, err
+			}
 		}
 		wanted, ids[i] = append(wanted, one), one.volume.ID.String()
 	}
@@ -172,7 +178,7 @@ func (a snapshotAPI) ListSnapshots(ctx context.Context,
 		return nil, err
 	}
 	all, err := meta.ListVolumes(ctx, a.store)
-	for _, v := range volumes {
+	for _, v := range permit.Visible(ctx, volumes) {
 		clones := meta.Clones(all, v.ID)
 		snapshots := of[v.ID]
 		if err := a.nameStores(ctx, &snapshots); err != nil {

@@ -56,7 +56,9 @@ func (s *Server) Status(ctx context.Context) (*api.StatusResponse, error) {
 	}
 	st, err := s.statusOfCluster(ctx, patience)
 	if err == nil {
-		st.Problems = append(st.Problems, s.usage.Problems()...)
+		s.addConnections(ctx, st.Nodes)
+		s.usage.addTo(st)
+		st.Problems = s.servers.Problems(st.Problems)
 		st.Problems = append(st.Problems, s.expire.problems(ctx, st)...)
 		return st, nil
 	}
@@ -66,7 +68,8 @@ func (s *Server) Status(ctx context.Context) (*api.StatusResponse, error) {
 	st = s.statusHere()
 	st.Partial = true
 	st.Problems = append(s.clients(), health.EtcdUnavailable(err))
-	st.Problems = append(st.Problems, s.usage.Problems()...)
+	s.usage.addTo(st)
+	st.Problems = s.servers.Problems(st.Problems)
 	st.Problems = append(st.Problems, s.expire.OwnProblems(time.Now())...)
 	for _, o := range s.gateway.Volumes() {
 		g := o.Geometry
@@ -137,9 +140,7 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	}
 	st.Gateways = presentGateways(gateways)
 	st.Groups, st.Repairs = uint32(len(groups)), repairsOf(groups, nodes, w.copies)
-	if st.Backlog, err = s.backlog(ctx, groups, nodes, st.Repairs); err != nil {
-		return nil, err
-	}
+	st.Backlog = backlogOf(groups, wantedReplicas(slices.Concat(st.Volumes, trash)), nodes, st.Repairs)
 	st.DegradedGroups, st.StuckGroups = uint32(len(c.Degraded)), uint32(len(c.Stuck))
 	for _, g := range c.Degraded {
 		st.DegradedGroupIds = append(st.DegradedGroupIds, uint64(g))
@@ -150,7 +151,7 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	if st.FileSystems, err = s.fileSystems(ctx, st.Volumes); err != nil {
 		return nil, err
 	}
-	view := health.Cluster{Now: time.Now(), Gateway: s.id, Gateways: st.Gateways,
+	view := health.Cluster{Now: time.Now(), Gateway: s.id, Gateways: st.Gateways, Scrubs: w.scrubs,
 		Nodes: nodes, Reports: w.reports, Groups: groups, Replicas: w.served,
 		Tier: w.cold.view(slices.Concat(st.Volumes, trash)), Volumes: st.Volumes, FileSystems: st.FileSystems}
 	if view.Reverts, err = s.lockedByReverts(ctx, st.Volumes); err != nil {
@@ -166,7 +167,7 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 		return nil, err
 	}
 	view.Own, view.Others = s.clients(), s.clientsElsewhere(ctx, gateways)
-	st.Problems = health.Check(view)
+	st.Problems = append(health.Check(view), health.CheckAccess(s.guard.Policy().Rules(), gateways)...)
 	return st, nil
 }
 
@@ -180,4 +181,13 @@ func usedBy(volumes []*api.Volume) *int64 {
 		sum += *v.UsedBytes
 	}
 	return &sum
+}
+
+// ListGateways implements api.AdminServer.
+func (a adminAPI) ListGateways(ctx context.Context, _ *api.ListGatewaysRequest) (*api.ListGatewaysResponse, error) {
+	gateways, err := meta.ListGateways(ctx, a.store)
+	if err != nil {
+		return nil, err
+	}
+	return &api.ListGatewaysResponse{Gateways: presentGateways(gateways)}, nil
 }

@@ -8,7 +8,10 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/control/audit"
+	"firn.io/firn/control/permit"
 	"firn.io/firn/gateway"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 )
 
@@ -37,7 +40,7 @@ func (a trashAPI) List(ctx context.Context, r *api.ListTrashRequest) (*api.ListT
 	if err != nil || len(all) == 0 {
 		return &api.ListTrashResponse{}, err
 	}
-	out := a.trashedAll(all)
+	out := a.trashedAll(permit.Visible(ctx, all))
 	out.Volumes, out.NextPageToken, err = pageOf(r, out.Volumes,
 		func(t *api.TrashedVolume) string { return t.Volume.Id })
 	if err != nil {
@@ -152,6 +155,9 @@ func (s *Server) deleteExpired(ctx context.Context,
 	})
 	return expired, meta.EmptyTrash(withoutAncestors(due, volumes), func(v meta.VolumeMeta) error {
 		_, err := s.deleteVolume(ctx, s.store, v.Name, v.ID)
+		if err == nil {
+			s.guard.Audit(audit.Expired(authz.Volume{Name: v.Trash.Name, ID: v.ID}))
+		}
 		return err
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
+	"firn.io/firn/control/permit"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/block"
@@ -28,7 +29,7 @@ func (a adminAPI) CreateVolume(ctx context.Context, r *api.CreateVolumeRequest) 
 	v, err := a.catalog.CreateVolume(ctx, meta.NewVolume{
 		ID: block.NewUUID(), Name: r.Name, SizeBytes: r.SizeBytes, BlockSize: int(r.BlockSize),
 		Replicas: int(r.Replicas), QuotaBytes: r.QuotaBytes, TierAfter: r.TierAfterSeconds, Closed: closed,
-		Unfinished: r.Unfinished,
+		Unfinished: r.Unfinished, Limits: block.Limits{IOPS: r.IopsLimit, Bandwidth: r.BandwidthLimit},
 	})
 	out, err := a.one(ctx)(v, err)
 	if err != nil {
@@ -48,7 +49,7 @@ func (a adminAPI) ListVolumes(ctx context.Context,
 	if err != nil {
 		return nil, err
 	}
-	volumes, next, err := pageOf(r, volumes, (*api.Volume).GetId)
+	volumes, next, err := pageOf(r, permit.Visible(ctx, volumes), (*api.Volume).GetId)
 	if err != nil {
 		return nil, err
 	}
@@ -91,7 +92,12 @@ func (a adminAPI) ResizeVolume(ctx context.Context, r *api.ResizeVolumeRequest) 
 				return nil, err
 			}
 		}
-		return a.one(ctx)(a.change(ctx, v.ID, cluster.Settings{SizeBytes: r.SizeBytes, Shrink: r.Shrink}))
+		quotas, err := meta.GetQuotas(ctx, a.store)
+		if err != nil {
+			return nil, err
+		}
+		return a.one(ctx)(a.change(ctx, v.ID,
+			cluster.Settings{SizeBytes: r.SizeBytes, Shrink: r.Shrink, Claim: len(quotas) > 0}))
 	})
 }
 
@@ -188,6 +194,7 @@ func (a adminAPI) Status(ctx context.Context, _ *api.StatusRequest) (*api.Status
 // operators need it most.
 func (a adminAPI) Health(ctx context.Context, r *api.HealthRequest) (*api.HealthResponse, error) {
 	var problems []*api.Problem
+	var members []*api.EtcdMember
 	if r.OwnClients {
 		problems = a.clients()
 	} else {
@@ -195,10 +202,10 @@ func (a adminAPI) Health(ctx context.Context, r *api.HealthRequest) (*api.Health
 		if err != nil {
 			return nil, err
 		}
-		problems = s.Problems
+		problems, members = s.Problems, s.EtcdMembers
 	}
 	return &api.HealthResponse{Healthy: api.Healthy(problems), Problems: problems, Version: a.version,
-		ClockMs: time.Now().UnixMilli()}, nil
+		ClockMs: time.Now().UnixMilli(), EtcdMembers: members, Advice: a.accessAdvice()}, nil
 }
 
 // change changes a volume's settings. Only the volume's owner may do that (F8), so change first attaches the
@@ -259,6 +266,7 @@ func (s *Server) present(v meta.VolumeMeta, owners map[block.VolumeID]meta.Owner
 		State: string(v.State), Generation: uint32(v.Generation), Epoch: uint64(v.Epoch),
 		AttachedTo: owners[v.ID].Gateway, Waits: v.Waiting, Clients: uint32(clients[v.ID]),
 		QuotaBytes: v.QuotaBytes, TierAfterSeconds: v.TierAfter,
+		IopsLimit: v.Limits.IOPS, BandwidthLimit: v.Limits.Bandwidth,
 	}
 	out.Unfinished = v.Unfinished && strings.HasSuffix(v.Name, ".part") // older gateways rename without clearing it
 	if out.AttachedTo == "" && v.CheckGivenBack() != nil {

@@ -73,18 +73,22 @@ type changeOp struct {
 	held   bool  // its claim was granted
 	err    error
 	finish func() // called once, on the loop; err is set
+
+	coalesced []*changeOp // later writes whose bytes it sends too
+	written   bool        // an earlier write has stored its bytes
 }
 
 // init sets the fields that stay the same when a change is reused.
 func (c *changeOp) init(v *Volume) {
 	c.v = v
-	c.mark.granted = c.granted
+	c.mark.granted, c.mark.change = c.granted, c
 	c.one[0].bind(c)
 }
 
 // reset makes a finished change ready for reuse.
 func (c *changeOp) reset() {
 	c.ctx, c.pieces, c.nEdges, c.left, c.held, c.err, c.finish = nil, nil, 0, 0, false, nil, nil
+	c.written = false
 }
 
 func (p *changePiece) bind(c *changeOp) {
@@ -148,7 +152,7 @@ func (c *changeOp) addData(lo, hi int64, data []byte, size int64, total int) {
 	start, end := lo&^(block.Size-1), (hi+block.Size-1)&^(block.Size-1)
 	p := c.addPiece(total)
 	p.chunk, p.at, p.count = block.ChunkAt(start), block.IndexAt(start), int((end-start)/block.Size)
-	p.buf = payload.New(int(end - start))
+	p.buf = payload.ForSending(int(end - start))
 	b := p.buf.Bytes()
 	if data != nil {
 		copy(b[lo-start:], data)
@@ -284,6 +288,10 @@ func (c *changeOp) check() error { return c.v.check(c.ctx, c.off, c.n, true) }
 // granted continues the change once its blocks are claimed.
 func (c *changeOp) granted() {
 	c.held = true
+	if c.written {
+		c.release()
+		return
+	}
 	if c.err = c.check(); c.err != nil {
 		c.release()
 		return
@@ -315,6 +323,7 @@ func (c *changeOp) readEdge(e *partialBlock) {
 		case c.err != nil:
 			c.release()
 		default:
+			c.coalesce()
 			c.send()
 		}
 	})
@@ -382,6 +391,7 @@ func (c *changeOp) pieceDone() {
 
 // release ends a change whose blocks are claimed.
 func (c *changeOp) release() {
+	c.endCoalesced()
 	c.v.marks.release(&c.mark)
 	c.end()
 }

@@ -22,7 +22,8 @@ func spanOf(off, n int64) blockRange {
 type blockClaim struct {
 	blockRange
 	granted func()
-	sent    bool // its holder has sent a change
+	change  *changeOp // nil if the claim is not that of a change
+	sent    bool      // its holder has sent a change
 
 	// The field "before" counts the claims that this claim waits for. The field "after" lists the claims that wait
 	// for this claim, oldest first.

@@ -547,6 +547,9 @@ func (o *Ownership) Release(r Release, done func(a ReleaseResponse, clients int,
 		o.waiting = append(o.waiting, func() { done(Free, 0, nil) })
 		o.leave()
 	default:
+		if r.Cause != Forced {
+			o.volume.limiter.lift() // the requests in flight must end soon
+		}
 		o.end(r, done)
 	}
 }

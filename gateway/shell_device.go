@@ -154,6 +154,7 @@ func (v *Volume) await(ctx context.Context, p *pendingChange, weight int64) erro
 
 // WriteAt implements block.Device.
 func (v *Volume) WriteAt(ctx context.Context, p []byte, off int64, _ block.Flags) error {
+	v.limit(ctx, off, int64(len(p)), int64(len(p)), true)
 	weight, err := v.enter(ctx, off, int64(len(p)), true)
 	if err != nil || len(p) == 0 {
 		return err
@@ -168,6 +169,7 @@ func (v *Volume) WriteAt(ctx context.Context, p []byte, off int64, _ block.Flags
 // WriteBuf implements block.Device.
 func (v *Volume) WriteBuf(ctx context.Context, b *payload.Buf, off int64, _ block.Flags) error {
 	defer b.Release()
+	v.limit(ctx, off, int64(b.Len()), int64(b.Len()), true)
 	weight, err := v.enter(ctx, off, int64(b.Len()), true)
 	if err != nil || b.Len() == 0 {
 		return err
@@ -186,6 +188,7 @@ func (v *Volume) Trim(ctx context.Context, off, n int64, _ block.Flags) error {
 
 // WriteZeroes implements block.Device. It is always fast, and it always frees the space.
 func (v *Volume) WriteZeroes(ctx context.Context, off, n int64, _ block.Flags) error {
+	v.limit(ctx, off, n, 0, true)
 	if err := v.refusal(off, n, true); err != nil {
 		return err
 	}
@@ -263,6 +266,7 @@ func (p *pendingRead) recycle() {
 
 // ReadAt implements block.Device.
 func (v *Volume) ReadAt(ctx context.Context, p []byte, off int64) error {
+	v.limit(ctx, off, int64(len(p)), int64(len(p)), false)
 	weight, err := v.enter(ctx, off, int64(len(p)), false)
 	if err != nil || len(p) == 0 {
 		return err
@@ -282,9 +286,10 @@ func (v *Volume) ReadAt(ctx context.Context, p []byte, off int64) error {
 	return err
 }
 
-// ReadMemory implements block.Device. It finds nothing without a cache.
+// ReadMemory implements block.Device. It finds nothing without a cache. With limits it leaves all reads to ReadAt,
+// since frontends borrow in parts, which cannot be counted as requests.
 func (v *Volume) ReadMemory(off int64, n int) (block.Lent, bool) {
-	if v.cache == nil || v.refusal(off, int64(n), false) != nil {
+	if v.cache == nil || v.limiter.on.Load() || v.refusal(off, int64(n), false) != nil {
 		return nil, false
 	}
 	l, ok := v.cache.ReadMemory(off, n)

@@ -32,6 +32,8 @@ type Volume struct {
 	over  atomic.Pointer[error] // why the attachment ended
 	stats volumeCounters
 
+	limiter *limiter
+
 	// Used only on the loop.
 	marks   blockClaims
 	merger  zeroMerger
@@ -74,6 +76,7 @@ func NewVolume(l loop.Loop, b Backend, c Cache, ended func(error)) *Volume {
 	v.reads.New = func() any { return newPendingRead(v) }
 	v.merger.v = v
 	g := b.Geometry()
+	v.limiter = newLimiter(g.Limits)
 	v.geom.Store(&g)
 	if c != nil {
 		c.Begin(v.marks.changing)
@@ -94,7 +97,12 @@ func (v *Volume) changed() {
 	if v.cache != nil {
 		v.cache.Resize(g.SizeBytes)
 	}
-	v.geom.Store(&g)
+	if old := *v.geom.Swap(&g); old.Limits != g.Limits {
+		v.limiter.set(g.Limits)
+		if old.Limits = g.Limits; old == g {
+			return // initiators would be told of a new capacity
+		}
+	}
 	v.notifyMu.Lock()
 	defer v.notifyMu.Unlock()
 	for _, f := range v.notify {
@@ -133,6 +141,7 @@ func (v *Volume) end(err error) {
 		v.cache.End(false)
 	}
 	v.over.Store(&err)
+	v.limiter.lift()
 	v.merger.next()
 	if v.onEnded != nil {
 		v.onEnded(err)
@@ -144,6 +153,7 @@ func (v *Volume) end(err error) {
 func (v *Volume) Detach(done func(error)) {
 	err := block.Errorf(block.Canceled, "volume %q was detached", v.Geometry().Name)
 	v.over.CompareAndSwap(nil, &err)
+	v.limiter.lift()
 	v.merger.next()
 	if v.cache != nil {
 		v.cache.End(true)
@@ -205,6 +215,8 @@ type Stats struct {
 	Abandoned uint64
 	// Joined counts large zeroing changes that the merger combined, and Joins the changes that resulted.
 	Joined, Joins uint64
+	// Limited is for how long the volume's limits have held requests back, and Crowded the same for busy disks.
+	Limited, Crowded time.Duration
 }
 
 // Stats returns the current counts. Any goroutine may call it.
@@ -224,6 +236,10 @@ func (v *Volume) Stats() Stats {
 		Abandoned:    s.abandoned.Load(),
 		Joined:       s.joined.Load(),
 		Joins:        s.joins.Load(),
+		Limited:      time.Duration(v.limiter.held.Load()),
+	}
+	if b, ok := v.backend.(interface{ Crowded() time.Duration }); ok {
+		out.Crowded = b.Crowded()
 	}
 	if v.cache != nil {
 		out.Copied, out.SSD = v.cache.Hits()

@@ -19,6 +19,10 @@ var (
 	etcdAlarms    = daemon.Describe("etcd_alarms", "Alarms that members of etcd have raised.")
 	etcdAlarm     = daemon.Describe("etcd_alarm",
 		"1: operators should look after etcd (60 % of the quota, or an alarm).")
+	etcdMemberUp = daemon.Describe("etcd_member_up", "1: this member of etcd answers, and knows a leader.",
+		"member", "addr")
+	etcdMemberVoter  = daemon.Describe("etcd_member_voter", "1: it votes; 0: it is a learner.", "member", "addr")
+	etcdMemberLeader = daemon.Describe("etcd_member_leader", "1: it is the leader.", "member", "addr")
 )
 
 // clientMetrics returns the combined metrics of a gateway's cluster clients. It queries each client
@@ -49,7 +53,7 @@ func clientMetrics(clients []clientLoop) daemon.Collector {
 	}
 }
 
-// etcdMetrics returns metrics that show how full etcd is.
+// etcdMetrics returns metrics that show how full etcd is, and its members.
 func etcdMetrics(usage func() (meta.Usage, error)) daemon.Collector {
 	return func(emit func(*prometheus.Desc, prometheus.ValueType, float64, ...string)) {
 		u, err := usage()
@@ -61,10 +65,20 @@ func etcdMetrics(usage func() (meta.Usage, error)) daemon.Collector {
 		emit(etcdBytes, prometheus.GaugeValue, float64(u.Bytes))
 		emit(etcdQuota, prometheus.GaugeValue, float64(u.QuotaBytes))
 		emit(etcdAlarms, prometheus.GaugeValue, float64(len(u.Alarms)))
-		alarm := 0.0
-		if u.Alarm() {
-			alarm = 1
+		flag := func(d *prometheus.Desc, set bool, labels ...string) {
+			value := 0.0
+			if set {
+				value = 1
+			}
+			emit(d, prometheus.GaugeValue, value, labels...)
 		}
-		emit(etcdAlarm, prometheus.GaugeValue, alarm)
+		flag(etcdAlarm, u.Alarm())
+		for _, m := range u.Members {
+			flag(etcdMemberVoter, !m.Learner, m.Name, m.Addr)
+			flag(etcdMemberLeader, m.Leader, m.Name, m.Addr)
+			if m.State != meta.MemberUnknown {
+				flag(etcdMemberUp, m.State == meta.MemberUp, m.Name, m.Addr)
+			}
+		}
 	}
 }

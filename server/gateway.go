@@ -17,7 +17,11 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/control"
+	"firn.io/firn/control/audit"
+	"firn.io/firn/control/grants"
 	"firn.io/firn/control/health"
+	"firn.io/firn/control/permit"
+	"firn.io/firn/control/rescue"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/gateway/activity"
@@ -25,11 +29,13 @@ import (
 	"firn.io/firn/gateway/peers"
 	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/address"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/peercred"
 	"firn.io/firn/internal/progress"
 	"firn.io/firn/nbd"
 	"firn.io/firn/web"
@@ -48,6 +54,8 @@ type FrontendConfig struct {
 	ISCSI          ISCSIConfig
 	Memory         MemoryConfig
 	SSD            SSDConfig
+	// LocalUsers are the users and @groups of this machine that need no grant. Empty means "all".
+	LocalUsers []string
 }
 
 // check refuses impossible values before anything is started.
@@ -66,7 +74,9 @@ type gatewayListeners struct {
 	nbd, api, http net.Listener // http may be nil
 	creds          credentials.TransportCredentials
 	access         nbdAccess
+	users          peercred.Users
 	certificates   *control.Certificates
+	door           permit.Door
 	// apiAddr and nbdAddr are the addresses at which others reach api and nbd.
 	apiAddr, nbdAddr string
 	page             *daemon.Page
@@ -87,6 +97,13 @@ func (f *FrontendConfig) listen(ctx context.Context, version string, parts *daem
 	out := &gatewayListeners{log: parts.Log, creds: creds, cfg: *f, version: version}
 	if out.access, err = f.NBDTLS.access(); err != nil {
 		return nil, err
+	}
+	if out.users, err = peercred.Parse(f.LocalUsers); err != nil {
+		return nil, err
+	}
+	if unknown := out.users.Unknown(); len(unknown) > 0 {
+		parts.Log.Warn("--local-users has names that are not in /etc/passwd or /etc/group", "users", unknown,
+			"remedy", "correct them, or give the numbers of the users")
 	}
 	grpc, err := f.TLS.Open()
 	if err != nil {
@@ -123,6 +140,12 @@ func (f *FrontendConfig) listen(ctx context.Context, version string, parts *daem
 	return out, nil
 }
 
+// guardAPI makes the API and the HTTP pages ask guard.
+func (f *gatewayListeners) guardAPI(guard *authz.Guard, of permit.Listener) {
+	f.door = permit.Door{Guard: guard, TLS: f.certificates.GRPC, Local: f.users.Of, Listener: of}
+	f.page.Guard(permit.Pages(guard, f.users.Of))
+}
+
 // advertise finds the addresses at which others reach the listeners.
 func (f *gatewayListeners) advertise(ctx context.Context, on *address.Machine) (err error) {
 	if f.apiAddr, err = on.Reaches(ctx, address.Listener{
@@ -153,10 +176,14 @@ type servedGateway struct {
 	store   meta.Store
 	catalog *control.Catalog
 	api     *control.Server
+	guard   *authz.Guard
 	// activity records what clients do.
 	activity *activity.Recorder
 	// acceptClients begins to serve NBD and iSCSI. Until then, new connections wait.
 	acceptClients func()
+	// clients and nbd are needed to serve further ports.
+	clients []clientLoop
+	nbd     *nbd.Server
 }
 
 // gatewayDeps holds what a gateway is built from.
@@ -170,9 +197,13 @@ type gatewayDeps struct {
 	network     func(l loop.Loop, id transport.Identity, name string) transport.Network
 	listeners   *gatewayListeners
 	metrics     *prometheus.Registry
+	access      *grants.Keeper
 	strictReads bool
+	audit       *audit.Log
 	// ready is an additional condition for /readyz. It may be nil.
 	ready func(context.Context) error
+	// up is nil unless the gateway is part of `firn up`.
+	up *upServer
 }
 
 // openGateway starts a gateway and its frontends, and registers their shutdown with parts. The caller must
@@ -189,12 +220,24 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 	front := cfg.listeners
 	self := meta.GatewayMeta{ID: cfg.id, Incarnation: session, Addr: front.apiAddr, NBD: front.nbdAddr, Boot: boot,
 		Dir: cfg.dir}
+	peerCreds, servers := front.creds, control.Servers(nil)
+	var local []block.NodeID
+	if cfg.up != nil {
+		local = cfg.up.networks.local
+		self.Addr, self.NBD = cfg.up.gatewayAddresses()
+		peerCreds, servers = gatewayCreds{front.creds, cfg.up.member}, cfg.up.member
+	} else {
+		self.Credentials = ownCredentials(front.certificates.GRPC)
+	}
 	if err := daemon.AwaitSlot(ctx, parts.Log,
 		func(ctx context.Context) error { return front.iscsi.register(ctx, cfg.store, &self) }); err != nil {
 		return nil, err
 	}
 	if err := daemon.AwaitSlot(ctx, parts.Log,
 		func(ctx context.Context) error { return front.shareNBDRules(ctx, cfg.store, cfg.id) }); err != nil {
+		return nil, err
+	}
+	if err := daemon.AwaitSlot(ctx, parts.Log, cfg.access.Sync); err != nil {
 		return nil, err
 	}
 	network := func(l loop.Loop, name string) transport.Network {
@@ -204,14 +247,17 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Store:       cfg.store,
 		Cluster:     cfg.cluster,
 		Log:         parts.Log,
-		OwnerAddr:   front.nbdAddr,
+		OwnerAddr:   self.NBD,
 		StrictReads: cfg.strictReads,
 		Gateway:     self,
+		Local:       local,
+		GivenUp:     failed,
 	}, network, cfg.metrics, parts)
 	s := &servedGateway{log: parts.Log, id: cfg.id, session: session, cluster: cfg.cluster, store: cfg.store,
 		catalog: control.NewCatalog(l, cfg.store, clients[0].client)}
+	s.guard = cfg.access.Guard()
 	near := &gatewayLinks{client: clients[0].client,
-		Others: &peers.Others{Self: cfg.id, Store: cfg.store, Creds: front.creds}}
+		Others: &peers.Others{Self: cfg.id, Store: cfg.store, Creds: peerCreds}}
 	caches, err := front.cfg.Memory.open(l, len(clients) > 1, &front.cfg.SSD, parts.Log)
 	if err != nil {
 		return nil, err
@@ -231,9 +277,14 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 	stopActivity := s.activity.Start()
 	parts.Push("record of activity", func(context.Context) error { stopActivity(); return nil })
 	gate := access.New(access.Config{Log: parts.Log, ID: cfg.id, Store: cfg.store, Gateway: volumes,
-		Others: near.Others, Epoch: s.catalog.Epoch, Activity: s.activity})
+		Others: near.Others, Epoch: s.catalog.Epoch, Activity: s.activity, Guard: s.guard, Users: front.users,
+		Known: clients[0].client.KnownVolume})
 	near.gate = gate
 	usage := control.NewEtcdUsage(cfg.store.Usage, clock.System{})
+	var rescues api.RescueServer = rescue.Service{Cluster: rescue.Cluster{Store: cfg.store, Client: clients[0].client}}
+	if cfg.up != nil {
+		rescues = cfg.up.member.RescueAPI()
+	}
 	s.api = control.New(control.Config{
 		Log:          parts.Log,
 		ID:           cfg.id,
@@ -245,14 +296,21 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Catalog:      s.catalog,
 		Gateway:      volumes,
 		Gate:         gate,
+		Guard:        s.guard,
+		Access:       cfg.access,
+		LocalUsers:   front.users,
 		Others:       near.Others,
-		Creds:        front.creds,
+		Door:         front.door,
 		Certificates: front.certificates,
+		Servers:      servers,
 		Caches:       caches,
 		Activity:     s.activity,
+		Rescue:       rescues,
+		Audit:        cfg.audit,
 	})
 
-	server, acceptNBD := front.newNBD(exports.New(volumes, s.catalog.Catalog, gate), parts, failed)
+	server, acceptNBD := front.newNBD(exports.New(volumes, s.catalog.Catalog, gate, front.access.allow), parts, failed)
+	s.clients, s.nbd = clients, server
 	gate.Register(exports.Frontend{Server: server, Gate: gate})
 	var iscsi *targets.Server // nil without iSCSI
 	stopISCSI := func(context.Context) error { return nil }
@@ -280,6 +338,9 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		return health.Connections{Used: stats.Entered, Max: stats.MaxConnections}
 	}, iscsi, failed)
 	parts.Push("API", func(context.Context) error { stopAPI(); gate.Close(); return nil })
+	if cfg.up != nil {
+		parts.Push("API for other machines", cfg.up.stopServing)
+	}
 	parts.Push("iSCSI server", stopISCSI)
 	cfg.metrics.MustRegister(gatewayMetrics(volumes, server), iscsi.Metrics(), s.activity, cacheMetrics(caches))
 	cfg.metrics.MustRegister(clientMetrics(clients), etcdMetrics(usage.Latest), s.api.BackupMetrics(),
@@ -294,9 +355,11 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		}
 		return err
 	}, web.New(web.Source{Status: s.api.Status, ISCSI: sessions, Activity: s.api.Activity,
+		Narrow:  permit.Door{Guard: s.guard, Store: cfg.store}.NarrowPage,
 		History: s.activity.History, Flags: front.cfg.ClientFlags(address.Reached(front.api.Addr()))}))
 	parts.Push("devices of `firn attach`",
 		func(ctx context.Context) error { return awaitMoves(ctx, parts.Log, server) })
+	parts.Push("limits of volumes", func(context.Context) error { volumes.LiftLimits(); return nil })
 	parts.Push("readiness", func(context.Context) error { front.page.WaitsFor("it is stopping"); return nil })
 	return s, nil
 }
@@ -305,8 +368,9 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 // the role ends.
 func (f *gatewayListeners) newNBD(volumes nbd.Exports, parts *daemon.Stack, failed func(error)) (_ *nbd.Server,
 	accept func()) {
-	server := nbd.NewServer(f.access.guard(volumes), nbd.Options{
-		MaxConnections: f.cfg.NBDConnections, Log: parts.Log, TLS: f.access.tls, RequireTLS: f.access.require})
+	server := nbd.NewServer(volumes, nbd.Options{
+		MaxConnections: f.cfg.NBDConnections, Log: parts.Log,
+		TLS: exports.OrToken(f.access.tls), RequireTLS: f.access.require})
 	var serving sync.WaitGroup
 	parts.Push("NBD server", func(ctx context.Context) error {
 		defer serving.Wait()
@@ -337,13 +401,15 @@ type GatewayConfig struct {
 	Data     string
 	Etcd     EtcdConfig
 	Frontend FrontendConfig
+	RDMA     RDMAConfig
 	// StrictReads makes the gateway read only from leaders, and cache nothing.
 	StrictReads bool
 }
 
 // Run serves the cluster's volumes until ctx ends or a part fails.
 func (f GatewayConfig) Run(ctx context.Context, p Process) error {
-	if err := errors.Join(meta.CheckGatewayID(f.ID), f.Frontend.check(), f.Etcd.Check()); err != nil {
+	if err := errors.Join(meta.CheckGatewayID(f.ID), f.Frontend.check(), f.Etcd.Check(),
+		f.RDMA.check(f.Frontend.TLS.Cert != "")); err != nil {
 		return err
 	}
 	return daemon.ServeUntil(ctx, p.Log, func(ctx context.Context, parts *daemon.Stack, failed func(error)) error {
@@ -354,6 +420,10 @@ func (f GatewayConfig) Run(ctx context.Context, p Process) error {
 // open starts the gateway and waits until it is registered. It pushes everything that it opens onto parts,
 // even if it fails.
 func (f *GatewayConfig) open(ctx context.Context, p Process, parts *daemon.Stack, failed func(error)) error {
+	if err := p.openAudit(ctx, f.ID, parts); err != nil {
+		return err
+	}
+	keeper := grants.New(parts.Log, p.audit.Record)
 	fresh := daemon.Missing(f.Data)
 	if !fresh {
 		if err := daemon.TakeDir(ctx, f.Data, parts); err != nil {
@@ -364,12 +434,17 @@ func (f *GatewayConfig) open(ctx context.Context, p Process, parts *daemon.Stack
 	if err != nil {
 		return err
 	}
+	listeners.guardAPI(keeper.Guard(), permit.OfGateway)
 	if listeners.certificates.Etcd, err = f.Etcd.Certificates(); err != nil {
 		return err
 	}
 	listeners.certificates.Own = append(listeners.certificates.Own, listeners.certificates.Etcd)
 	listeners.certificates.EtcdAddrs, listeners.certificates.PlainEtcd = f.Etcd.TLSAddrs(), f.Etcd.Exposed()
-	stopAnswering := listeners.serveStandIn(f.ID, f.Etcd.Endpoints, clientsMeanwhile)
+	fast, err := f.RDMA.open("gateway "+f.ID, listeners.page.Metrics, parts)
+	if err != nil {
+		return err
+	}
+	stopAnswering := listeners.serveStandIn(f.ID, f.Etcd.Endpoints, clientsMeanwhile, nil)
 	store, clusterID, err := f.Etcd.open(ctx, p.Progress, listeners.page, parts)
 	stopAnswering()
 	if err != nil {
@@ -380,16 +455,20 @@ func (f *GatewayConfig) open(ctx context.Context, p Process, parts *daemon.Stack
 			return err
 		}
 	}
+	p.shareAudit(store, f.ID, listeners.page.Metrics, parts)
 	folder, err := dirID(f.Data)
 	if err != nil {
 		return err
 	}
+	followAccess(keeper, store, clusterID, inFolder(f.Data), parts)
 	listeners.cfg.SSD.data = f.Data
 	if f.StrictReads {
 		listeners.cfg.Memory.Bytes = 0
 	}
 	s, err := openGateway(ctx, gatewayDeps{
+		access:      keeper,
 		strictReads: f.StrictReads,
+		audit:       p.audit,
 		id:          f.ID,
 		cluster:     clusterID,
 		dir:         folder,
@@ -397,7 +476,7 @@ func (f *GatewayConfig) open(ctx context.Context, p Process, parts *daemon.Stack
 		listeners:   listeners,
 		metrics:     listeners.page.Metrics,
 		network: func(l loop.Loop, id transport.Identity, _ string) transport.Network {
-			return tcpNetwork(l, id, listeners.certificates.GRPC, parts.Log)
+			return tcpNetwork(l, id, listeners.certificates.GRPC, fast, nil, parts.Log)
 		},
 	}, parts, failed)
 	if err != nil {

@@ -10,16 +10,20 @@ import (
 	"golang.org/x/sys/unix"
 
 	"firn.io/firn/cluster/node"
+	"firn.io/firn/server/device"
 )
 
 // homeOf returns a fingerprint for each disk folder of a node, and a description of the host and folders for
 // operators. The fingerprints tell a copy from the original: a copied folder has a different inode or birth
 // time, and a copied machine usually has a different machine id.
-func homeOf(disks []node.DiskConfig) (marks []string, place string) {
+func homeOf(disks []node.DiskConfig, devices device.Set) (marks []string, place string) {
 	machine, _ := os.ReadFile("/etc/machine-id") // containers have none
 	var names []string
 	for _, d := range disks {
 		names = append(names, d.Dir)
+		if devices.Has(d.Dir) {
+			d.Dir = devices.Notes() // the file in /dev is a new one at each boot
+		}
 		var st unix.Statx_t
 		if unix.Statx(unix.AT_FDCWD, d.Dir, 0, unix.STATX_INO|unix.STATX_BTIME, &st) != nil {
 			continue

@@ -2,18 +2,21 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
-	"os"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc"
 
 	"firn.io/firn/api"
+	"firn.io/firn/control/rescue"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/iscsi"
 	"firn.io/firn/nbd"
+	"firn.io/firn/server/member"
 )
 
 // clientsMeanwhile is how long a gateway waits for etcd before it answers clients and initiators with an
@@ -27,12 +30,14 @@ const clientsMeanwhile = 2 * time.Second
 type standInServer struct {
 	id, etcd  string
 	listeners *gatewayListeners
+	// member is nil unless the etcd is that of Firn's own servers. Its calls need no majority.
+	member *member.Member
 }
 
 // serveStandIn runs stand-in servers until stop is called. The one for the API starts at once. Those for NBD
 // and iSCSI start after the delay given by patience. stop leaves the listeners open for the real servers.
-func (f *gatewayListeners) serveStandIn(id, etcd string, patience time.Duration) (stop func()) {
-	m := &standInServer{id, etcd, f}
+func (f *gatewayListeners) serveStandIn(id, etcd string, patience time.Duration, of *member.Member) (stop func()) {
+	m := &standInServer{id, etcd, f, of}
 	over := make(chan struct{})
 	var running sync.WaitGroup
 	standIn := func(l net.Listener, after time.Duration, serve func(net.Listener) error, end func()) {
@@ -43,7 +48,7 @@ func (f *gatewayListeners) serveStandIn(id, etcd string, patience time.Duration)
 				return
 			case <-time.After(after):
 			}
-			own, err := duplicate(l)
+			own, err := address.Duplicate(l)
 			if err != nil {
 				f.log.Warn("clients get no answer until etcd is there", "addr", l.Addr(), "err", err)
 				return
@@ -52,11 +57,23 @@ func (f *gatewayListeners) serveStandIn(id, etcd string, patience time.Duration)
 			<-over
 		})
 	}
-	rpc := grpc.NewServer(grpc.Creds(f.creds), grpc.MaxRecvMsgSize(1<<20), grpc.UnaryInterceptor(m.respond),
+	rpc := grpc.NewServer(grpc.Creds(f.door.Creds()), grpc.MaxRecvMsgSize(1<<20),
+		grpc.ChainUnaryInterceptor(api.KeepKinds, m.admit, m.respond),
 		grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error { return api.ToStatus(m.problem()) }))
 	api.RegisterAdminServer(rpc, api.UnimplementedAdminServer{})
-	standIn(f.api, 0, rpc.Serve, rpc.Stop)
-	clients := nbd.NewServer(f.access.guard(m), nbd.Options{TLS: f.access.tls, RequireTLS: f.access.require})
+	if of == nil {
+		api.RegisterRescueServer(rpc, api.UnimplementedRescueServer{})
+		standIn(f.api, 0, rpc.Serve, rpc.Stop)
+	} else {
+		api.RegisterRescueServer(rpc, of.RescueAPI())
+		api.RegisterServersServer(rpc, of.API())
+		standIn(f.api, 0, rpc.Serve, func() {
+			of.AwaitIdle() // a rescue brings etcd back before it has finished
+			defer time.AfterFunc(clientsMeanwhile, rpc.Stop).Stop()
+			rpc.GracefulStop()
+		})
+	}
+	clients := nbd.NewServer(m, nbd.Options{TLS: f.access.tls, RequireTLS: f.access.require})
 	standIn(f.nbd, patience, clients.Serve, func() { _ = clients.Close() })
 	if f.iscsi.l != nil {
 		initiators := iscsi.NewServer(noTargets{m}, iscsi.Options{})
@@ -66,16 +83,6 @@ func (f *gatewayListeners) serveStandIn(id, etcd string, patience time.Duration)
 		close(over)
 		running.Wait()
 	}
-}
-
-// duplicate returns a second listener on the TCP or Unix socket of l. Closing it leaves l open.
-func duplicate(l net.Listener) (net.Listener, error) {
-	file, err := l.(interface{ File() (*os.File, error) }).File()
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-	return net.FileListener(file)
 }
 
 // noTargets stands in for the iSCSI targets until the gateway can read them. Initiators that log in learn
@@ -100,31 +107,54 @@ func (n noTargets) Open(context.Context, string, iscsi.Initiator) (*iscsi.Target
 // why returns the reason why the gateway is not ready.
 func (m *standInServer) why() error { return m.listeners.page.Problem(context.Background()) }
 
+func (m *standInServer) remedy() string {
+	if m.member != nil {
+		return "start the servers that `firn server ls` shows as down, or see `firn rescue` if they are gone for good"
+	}
+	return fmt.Sprintf("start it, or correct --etcd of the gateway (%v)", m.why())
+}
+
 func (m *standInServer) problem() error {
-	return block.Errorf(block.Unavailable,
-		"gateway %q runs and waits for etcd at %s: start it, or correct --etcd of the gateway (%v)",
-		m.id, m.etcd, m.why())
+	return block.Errorf(block.Unavailable, "gateway %q runs and waits for etcd at %s: %s", m.id, m.etcd, m.remedy())
+}
+
+// admit guards the API. The grants may be unknown so far, so a caller that they refuse is told to try again.
+func (m *standInServer) admit(ctx context.Context, request any, info *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler) (any, error) {
+	answer, err := m.listeners.door.Unary(ctx, request, info, handle)
+	if _, admin := info.Server.(api.AdminServer); errors.Is(err, block.Denied) && (admin || m.member == nil) {
+		err = m.problem()
+	}
+	return answer, err
 }
 
 // respond handles requests to the API. It answers those for status and health, and refuses all
 // others.
-func (m *standInServer) respond(_ context.Context, _ any, info *grpc.UnaryServerInfo, _ grpc.UnaryHandler) (any,
-	error) {
+func (m *standInServer) respond(ctx context.Context, request any, info *grpc.UnaryServerInfo,
+	handle grpc.UnaryHandler) (any, error) {
+	if _, admin := info.Server.(api.AdminServer); !admin && m.member != nil {
+		return handle(ctx, request)
+	}
 	problems := []*api.Problem{{
 		Code: api.ProblemEtcdUnavailable, Severity: api.SeverityError,
 		What:   fmt.Sprintf("gateway %s runs and waits for etcd at %s", m.id, m.etcd),
-		Remedy: fmt.Sprintf("start it, or correct --etcd of the gateway (%v)", m.why()),
+		Remedy: m.remedy(),
 	}}
 	problems = append(problems, m.listeners.certificates.OwnProblems(time.Now())...)
+	if m.member != nil {
+		problems = m.member.Problems(problems)
+	}
 	switch info.FullMethod {
 	case api.Admin_Status_FullMethodName:
 		return &api.StatusResponse{Version: m.listeners.version, Gateway: m.id, NbdAddr: m.listeners.nbdAddr,
 			Partial:  true,
 			Problems: problems}, nil
+	case api.Rescue_Plan_FullMethodName:
+		return nil, rescue.NeedsEtcd(m.problem())
 	case api.Admin_Health_FullMethodName:
 		return &api.HealthResponse{Problems: problems}, nil
 	}
-	return nil, api.ToStatus(m.problem())
+	return nil, m.problem()
 }
 
 // List implements nbd.Exports.

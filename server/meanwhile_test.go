@@ -38,7 +38,7 @@ func respondsWhileItWaits(t *testing.T, nbdAt, scheme string) {
 		iscsi: iscsiListener{l: listenOn("127.0.0.1:0")}, creds: insecure.NewCredentials(), page: &daemon.Page{}}
 	nbdAddr := scheme + f.nbd.Addr().String()
 	f.page.WaitsFor("etcd at http://nowhere:2379 does not answer")
-	stop := f.serveStandIn("gw1", "http://nowhere:2379", 0)
+	stop := f.serveStandIn("gw1", "http://nowhere:2379", 0, nil)
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

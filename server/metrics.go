@@ -17,6 +17,7 @@ var (
 	diskWritten = daemon.Describe("disk_written_bytes_total",
 		"Bytes written to disk, by class of file: log, index, other.", "node", "class")
 	diskRead   = daemon.Describe("disk_read_bytes_total", "Bytes read from disk.", "node", "class")
+	diskReads  = daemon.Describe("disk_reads_total", "Read calls on files.", "node", "class")
 	diskSyncs  = daemon.Describe("disk_syncs_total", "Syncs of files and folders.", "node", "class")
 	diskSize   = daemon.Describe("disk_size_bytes", "What Firn may fill of the disk.", "node", "disk")
 	diskTaken  = daemon.Describe("disk_taken_bytes", "What is taken of it.", "node", "disk")
@@ -73,6 +74,8 @@ var (
 	volumeEdges   = daemon.Describe("volume_edge_reads_total", "Blocks read for the sake of unaligned changes.", "volume")
 	volumeWaited  = daemon.Describe("volume_waited_total", "Changes that waited for another one of the same blocks.",
 		"volume")
+	volumeHeld = daemon.Describe("volume_held_seconds_total",
+		"Time in which requests were held back: by the volume's limit, or by busy disks.", "volume", "by")
 	volumeLeft = daemon.Describe("volume_abandoned_total", "Operations whose client was gone before they ended.",
 		"volume")
 	volumeJoined = daemon.Describe("volume_joined_zeroes_total",
@@ -94,6 +97,7 @@ func nodeMetrics(id string, fs vfs.FS, status func() (node.Status, bool)) daemon
 			n := fs.Counts(c)
 			emit(diskWritten, prometheus.CounterValue, float64(n.WrittenBytes), id, c.String())
 			emit(diskRead, prometheus.CounterValue, float64(n.ReadBytes), id, c.String())
+			emit(diskReads, prometheus.CounterValue, float64(n.Reads), id, c.String())
 			emit(diskSyncs, prometheus.CounterValue, float64(n.Syncs), id, c.String())
 		}
 		s, ok := status()
@@ -143,6 +147,7 @@ func nodeMetrics(id string, fs vfs.FS, status func() (node.Status, bool)) daemon
 			{"truncation", s.Counters.Truncations},
 			{"moved_run", s.Counters.Moved}, {"reaper_job", s.Counters.Reaped}, {"replica_removed", s.Counters.Removed},
 			{"reconciled", s.Counters.Reconciled}, {"lead_asked", s.Counters.LeadsRequested},
+			{"handover", s.Counters.Handovers},
 			{"mended_block", s.Counters.Repaired}, {"gathered_block", s.Counters.Defragmented},
 		} {
 			emit(nodeMaintenance, prometheus.CounterValue, float64(u.n), id, u.what)
@@ -204,6 +209,8 @@ func gatewayMetrics(g *gateway.Gateway, server *nbd.Server) daemon.Collector {
 			emit(volumeZeroed, prometheus.CounterValue, float64(v.Stats.ZeroedBytes), name)
 			emit(volumeEdges, prometheus.CounterValue, float64(v.Stats.EdgeReads), name)
 			emit(volumeWaited, prometheus.CounterValue, float64(v.Stats.Waited), name)
+			emit(volumeHeld, prometheus.CounterValue, v.Stats.Limited.Seconds(), name, "limit")
+			emit(volumeHeld, prometheus.CounterValue, v.Stats.Crowded.Seconds(), name, "disks")
 			emit(volumeLeft, prometheus.CounterValue, float64(v.Stats.Abandoned), name)
 			emit(volumeJoined, prometheus.CounterValue, float64(v.Stats.Joined), name, "requests")
 			emit(volumeJoined, prometheus.CounterValue, float64(v.Stats.Joins), name, "joins")

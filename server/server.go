@@ -8,15 +8,18 @@ package server
 import (
 	"cmp"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 
 	"firn.io/firn/api"
+	"firn.io/firn/control/audit"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/server/member"
 	"firn.io/firn/web"
 )
 
@@ -26,7 +29,7 @@ const DefaultHTTP = "127.0.0.1:7480"
 // DefaultNode returns the defaults of a node. ID, Disks and Etcd have none.
 func DefaultNode() NodeConfig {
 	return NodeConfig{Listen: "127.0.0.1:7410", HTTP: daemon.HTTPConfig{Addr: "127.0.0.1:7490"}, Balance: true,
-		Tier: defaultTier()}
+		Tier: defaultTier(), Notes: "/var/lib/firn/" + notesName, IndexJournal: true}
 }
 
 // DefaultGateway returns the defaults of a gateway. ID, Data and Etcd have none.
@@ -36,7 +39,8 @@ func DefaultGateway() GatewayConfig {
 
 // DefaultUp returns the defaults of a cluster in one process.
 func DefaultUp() UpConfig {
-	return UpConfig{Data: "./firn-data", Tier: defaultTier(), Frontend: defaultFrontend(SSDConfig{Bytes: 1 << 30})}
+	return UpConfig{Data: "./firn-data", Tier: defaultTier(), Frontend: defaultFrontend(SSDConfig{Bytes: 1 << 30}),
+		CertLifetime: member.DefaultCertLifetime, IndexJournal: true}
 }
 
 func defaultFrontend(ssd SSDConfig) FrontendConfig {
@@ -51,15 +55,20 @@ func defaultFrontend(ssd SSDConfig) FrontendConfig {
 	}
 }
 
-// Process connects a role to the program that runs it. All fields must be set.
+// Process connects a role to the program that runs it. All fields but those for the audit log must be set.
 type Process struct {
 	Log *slog.Logger
 	// Version is the build that a gateway reports.
 	Version string
 	// Progress shows what the start waits for, and warnings that do not stop it.
 	Progress progress.Reporter
-	// Ready is called once, when the role serves. An error stops the role.
+	// Ready is called when the role serves, and again after `firn join`. An error stops the role.
 	Ready func(Started) error
+	// AuditFile gets the audit log. If it is "-" or empty, Stderr does, which is where Log writes to.
+	AuditFile string
+	Stderr    io.Writer
+
+	audit *audit.Log
 }
 
 // Started describes a role that serves. Addresses that it does not serve are empty.
@@ -76,6 +85,8 @@ type Started struct {
 	NBDEverywhere bool
 	// NBDRequiresTLS is true if NBD clients must use TLS.
 	NBDRequiresTLS bool
+	// Server and Address are the name and the first port of a server that has invited or joined others.
+	Server, Address string
 	// Nodes, Volumes and Targets are set by UpConfig.Run.
 	Nodes   int
 	Volumes []*api.Volume

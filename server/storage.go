@@ -19,13 +19,16 @@ import (
 	"firn.io/firn/cluster/node"
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/transport/tcp"
+	"firn.io/firn/control/audit"
 	"firn.io/firn/internal/address"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/loop"
 	"firn.io/firn/internal/vfs"
 	"firn.io/firn/internal/vfs/pebblefs"
+	"firn.io/firn/server/device"
 	"firn.io/firn/tier"
 )
 
@@ -44,10 +47,19 @@ type storageConfig struct {
 	advertise string
 	zone      string
 	disks     []node.DiskConfig
+	devices   device.Set // those of the disks that are raw devices
+	diskIO    DiskIO
 	store     meta.Store
+	// credentials is nil in `firn up`.
+	credentials *meta.Credentials
+	// indexCache is the size of the cache of each disk's index, in bytes.
+	indexCache int64
+	// indexJournal is NodeConfig.IndexJournal.
+	indexJournal bool
 	// replaceAfter is how long a node may be away before its replicas are replaced. 0 means
 	// forever.
 	replaceAfter time.Duration
+	repair       RepairConfig
 	// stay turns balancing off: replicas are not moved just to even out the disks.
 	stay bool
 	// cold is the object store to which data move once they have not been written for the duration coldAfter.
@@ -57,7 +69,11 @@ type storageConfig struct {
 	coldKeep  time.Duration // see node.Config.ColdKeep
 	// network returns the node's network for its loop and session.
 	network func(l loop.Loop, id transport.Identity, name string) transport.Network
+	rdma    rdmaHooks
 	metrics *prometheus.Registry
+	audit   *audit.Log
+	// failed, if set, stops the process when a rescue has given up the node.
+	failed func(error)
 }
 
 // storageNode is a running node, which is also a candidate for coordinator.
@@ -72,9 +88,9 @@ type storageNode struct {
 }
 
 // tcpNetwork returns a network between processes, which uses the certificates unless they are nil.
-func tcpNetwork(l loop.Loop, id transport.Identity, certificates *certs.Certificates,
-	log *slog.Logger) transport.Network {
-	o := tcp.Options{Loop: l, Identity: id, Log: log}
+func tcpNetwork(l loop.Loop, id transport.Identity, certificates *certs.Certificates, fast rdmaHooks,
+	admit tcp.Admit, log *slog.Logger) transport.Network {
+	o := tcp.Options{Loop: l, Identity: id, Upgrade: fast.upgrade, Admit: admit, Log: log}
 	if certificates != nil {
 		o.TLS = certificates.Config
 	}
@@ -87,6 +103,8 @@ func openError(cfg storageConfig, err error) error {
 	switch {
 	case errors.As(err, &network) && network.Op == "listen":
 		return address.ListenError("--listen", cfg.listen, err)
+	case errors.Is(err, meta.ErrGivenUp):
+	case len(cfg.disks) > 0 && cfg.devices.Has(cfg.disks[0].Dir): // the first disk's error has its own advice
 	case errors.Is(err, block.Denied):
 		return block.Wrap(block.Denied, err, "name folders that this user may write with --disk")
 	case errors.Is(err, block.Invalid), errors.Is(err, block.NotFound):
@@ -108,7 +126,7 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *daemon.Stack) (*
 	session := daemon.RandomNumber()
 	network := cfg.network(loops.main, transport.Identity{Hello: transport.Hello{Cluster: cfg.cluster, Node: cfg.id,
 		Session: session}}, name)
-	fs, log := vfs.NewOS(), parts.Log.With("node", cfg.id)
+	fs, log := cfg.devices.On(&vfs.OS{NoFUA: cfg.diskIO.NoFUA}), parts.Log.With("node", cfg.id)
 	// ctx ends when the process is asked to stop. The node must live on until it has shut down cleanly.
 	life := context.WithoutCancel(ctx)
 	config := node.Config{
@@ -122,9 +140,11 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *daemon.Stack) (*
 		FS:        fs,
 		OpenStore: func(dir string, room *vfs.Reserve) (index.Store, error) {
 			return pebblestore.Open(dir, pebblestore.Options{FS: pebblefs.New(fs, vfs.ClassIndex), Reserve: room,
-				Log: log.With("folder", dir)})
+				CacheBytes: cfg.indexCache, Log: log.With("folder", dir)})
 		},
+		Index:       index.Options{NoJournal: !cfg.indexJournal},
 		Network:     network,
+		Connections: cfg.rdma.connections,
 		Meta:        cfg.store,
 		Loop:        loops.node,
 		DiskLoop:    loops.disk,
@@ -132,16 +152,20 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *daemon.Stack) (*
 		Incarnation: session,
 		Created:     time.Now().UTC().Format(time.RFC3339),
 		Parallel:    recoveryReaders,
+		Ring:        startRings(cfg, log, parts),
 		NewDiskID:   func() block.DiskID { return block.NewUUID() },
 		Log:         log,
+		GivenUp:     cfg.failed,
 	}
+	config.Credentials = cfg.credentials
+	config.Date = func() int64 { return time.Now().UnixMilli() }
+	config.Pace.CopyBytes, config.Pace.CopyPercent = int64(cfg.repair.Rate), cfg.repair.Share
 	if cfg.cold != nil {
 		config.Cold, config.ColdAfter, config.ColdKeep = cfg.cold, cfg.coldAfter, cfg.coldKeep
-		config.Date = func() int64 { return time.Now().UnixMilli() }
 		if cfg.cold.IsMigrating() {
 			config.MigratingStore = cfg.cold
 		}
-		config.Home = func() ([]string, string) { return homeOf(cfg.disks) }
+		config.Home = func() ([]string, string) { return homeOf(cfg.disks, cfg.devices) }
 	}
 	var n *node.Node
 	err = daemon.WhileBusy(ctx, func() error {
@@ -151,6 +175,7 @@ func openStorage(ctx context.Context, cfg storageConfig, parts *daemon.Stack) (*
 	if err != nil {
 		return nil, openError(cfg, err)
 	}
+	cfg.devices.Remember()
 	return &storageNode{loops: loops, node: n, fs: fs, log: log, store: cfg.store, session: session}, nil
 }
 
@@ -163,6 +188,7 @@ func (s *storageNode) start(ctx context.Context, cfg storageConfig, parts *daemo
 	parts.Push(fmt.Sprintf("node %d", cfg.id), s.stop)
 	logFill(s.status, s.log, parts)
 	cfg.metrics.MustRegister(nodeMetrics(strconv.Itoa(int(cfg.id)), s.fs, s.status))
+	cfg.metrics.MustRegister(&latencyMetrics{strconv.Itoa(int(cfg.id)), s.status})
 	s.coordinate(ctx, cfg, parts)
 	return nil
 }
@@ -185,7 +211,10 @@ func (s *storageNode) coordinate(ctx context.Context, cfg storageConfig, parts *
 	client := startClient(ctx, name+"'s client",
 		cluster.Config{Loop: s.loops.main, Store: cfg.store, Network: network, Cluster: cfg.cluster, Log: s.log}, parts)
 	config := coordinator.Config{Loop: s.loops.main, Store: cfg.store, Node: s.node.ID(), Deleter: client,
-		ReplaceAfter: cfg.replaceAfter, Log: s.log}
+		Director: client, ReplaceAfter: cfg.replaceAfter, Log: s.log}
+	config.Expired = func(name string, id block.VolumeID) {
+		cfg.audit.Record(audit.Expired(authz.Volume{Name: name, ID: id}))
+	}
 	if !cfg.stay {
 		config.Gauge = client
 	}

@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/node"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
+	"firn.io/firn/internal/seal"
 	"firn.io/firn/internal/units"
 	"firn.io/firn/tier"
 )
@@ -21,10 +22,14 @@ type TierConfig struct {
 	URL string // empty: no data become cold
 	// From is the URL of an older object store, whose cold data are copied to URL.
 	From string
+	// KeyFile has the keys of both stores. If it is empty, cold data are not encrypted.
+	KeyFile string
 	// After is how long data must go unwritten to become cold.
 	After units.Age
 	// Keep is how long objects stay after they are no longer needed.
 	Keep units.Age
+
+	keys []seal.Key // see readKeys
 }
 
 func defaultTier() TierConfig {
@@ -35,6 +40,9 @@ func defaultTier() TierConfig {
 func (f *TierConfig) check() error {
 	if f.Keep == units.Never {
 		return block.Errorf(block.Invalid, "--tier-keep needs a time, such as 7d")
+	}
+	if err := f.readKeys(); err != nil {
+		return err
 	}
 	if f.URL == "" && f.From != "" {
 		return block.Errorf(block.Invalid, "--tier-from needs a --tier to copy to")
@@ -56,6 +64,26 @@ func (f *TierConfig) check() error {
 	if from.String() == to.String() {
 		return block.Errorf(block.Invalid, "--tier and --tier-from are the same object store, %s", to)
 	}
+	return nil
+}
+
+// readKeys reads the key file, but only once, since it may be a pipe.
+func (f *TierConfig) readKeys() (err error) {
+	if f.keys == nil {
+		f.keys, err = seal.ReadFile(f.KeyFile)
+	}
+	return err
+}
+
+// useKeys gives a store the keys.
+func (f *TierConfig) useKeys(store *tier.Store, log *slog.Logger) error {
+	if err := f.readKeys(); err != nil {
+		return err
+	}
+	store.UseKeys(tier.Encryption{Keys: f.keys, Founded: func(id seal.ID) {
+		log.Warn("the object store is now encrypted", "store", store,
+			"remedy", seal.KeepElsewhere+"; its fingerprint is "+string(id))
+	}})
 	return nil
 }
 
@@ -95,6 +123,9 @@ func (f *TierConfig) open(ctx context.Context, cluster block.ClusterID, nodes me
 	store, err := tier.Open(f.URL, cluster)
 	if err == nil && f.From != "" {
 		store, err = tier.OpenMigrating(f.URL, f.From, cluster)
+	}
+	if err == nil {
+		err = f.useKeys(store, parts.Log)
 	}
 	if err != nil {
 		return nil, err

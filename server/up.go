@@ -1,113 +1,33 @@
 package server
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/node"
-	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/transport/inproc"
+	"firn.io/firn/control/grants"
+	"firn.io/firn/control/permit"
 	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
-	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/enroll"
+	"firn.io/firn/internal/peercred"
 	"firn.io/firn/internal/units"
 	"firn.io/firn/internal/vfs"
+	"firn.io/firn/server/device"
+	"firn.io/firn/server/etcd"
+	"firn.io/firn/server/member"
 )
-
-// upState is the content of up.json, which describes the data folder of `firn up`.
-type upState struct {
-	Format int `json:"format"`
-	// Nodes is the number of node folders.
-	Nodes int `json:"nodes"`
-	// Dir is the id that identifies the data folder in the catalog's owner keys (F3).
-	Dir string `json:"folder"`
-}
-
-const (
-	upFormat   = 1
-	upName     = "up.json"
-	maxUpBytes = 64 << 10
-	// maxUpNodes bounds --nodes. More nodes on one machine would show nothing new.
-	maxUpNodes = 16
-)
-
-// openUpState reads up.json, or prepares a new state. It raises upState.Nodes to nodes; save writes the result.
-// If nodes is 0, an existing folder keeps its number of nodes, and a new folder gets one node.
-func openUpState(disk vfs.FS, dir string, nodes int) (upState, error) {
-	path := filepath.Join(dir, upName)
-	s := upState{Format: upFormat}
-	text, err := vfs.ReadFile(disk, path, maxUpBytes)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		s.Dir = block.FormatUUID(block.NewUUID())
-	case err != nil:
-		return s, err
-	default:
-		if err := json.Unmarshal(text, &s); err != nil || s.Nodes < 1 {
-			return s, block.Errorf(block.Corrupt, "%s does not say how many nodes there are: %v", path, err)
-		}
-		if s.Format > upFormat {
-			return s, block.Errorf(block.Unsupported, "%s was written by a newer firn (format %d)", path, s.Format)
-		}
-	}
-	if nodes == 0 {
-		nodes = max(1, s.Nodes)
-	}
-	if nodes < s.Nodes {
-		return s, block.Errorf(block.Invalid,
-			"the folder %s holds %d nodes, --nodes %d would leave some of their data behind; give --nodes %d, or nothing",
-			dir, s.Nodes, nodes, s.Nodes)
-	}
-	s.Nodes = nodes
-	return s, nil
-}
-
-// save durably writes up.json, unless the file already has this content: a full file system must
-// not prevent a restart. Call save after all nodes were opened, because later starts refuse a
-// smaller number of nodes. Call it before any node joins the cluster, because nodes that have
-// joined are given data.
-func (s upState) save(disk vfs.FS, dir string) error {
-	text, err := json.MarshalIndent(s, "", "  ")
-	if err != nil {
-		return err
-	}
-	text, path := append(text, '\n'), filepath.Join(dir, upName)
-	if was, err := vfs.ReadFile(disk, path, maxUpBytes); err == nil && bytes.Equal(was, text) {
-		return nil // there may be no space to write it again
-	}
-	return vfs.WriteFileAtomic(disk, path, text)
-}
-
-// dirID returns the id that identifies a data folder in the catalog's owner keys. It creates the id if there
-// is none.
-func dirID(dir string) (string, error) {
-	disk := vfs.NewOS()
-	path := filepath.Join(dir, "folder.id")
-	text, err := vfs.ReadFile(disk, path, maxUpBytes)
-	if errors.Is(err, fs.ErrNotExist) {
-		text = []byte(block.FormatUUID(block.NewUUID()))
-		err = vfs.WriteFileAtomic(disk, path, text)
-	}
-	if err != nil {
-		return "", err
-	}
-	id := strings.TrimSpace(string(text))
-	if _, err := block.ParseUUID(id); err != nil {
-		return "", block.Wrap(block.Corrupt, err, "%s", path)
-	}
-	return id, nil
-}
 
 // volumeSpec is the value NAME=SIZE of a --volume flag.
 type volumeSpec struct {
@@ -152,8 +72,27 @@ type UpConfig struct {
 	Capacity units.Size
 	// Volumes are created if they are missing. Each is written as NAME=SIZE.
 	Volumes []string
+	// Disks are folders or raw devices, each as PATH or PATH=SIZE. Without any, those of the last start are used.
+	Disks []string
+	// Adopt is the cluster whose raw devices are taken although Data is new.
+	Adopt string
+	// Join is an invitation. It is ignored once the server belongs to that cluster.
+	Join string
+	// Address is where other servers reach this one: HOST, HOST:PORT or a network.
+	Address string
+	// CertLifetime is how long the certificates of the cluster's own authority are valid.
+	CertLifetime time.Duration
+	// ReplaceAfter is as in NodeConfig.
+	ReplaceAfter time.Duration
+	IO           DiskIO
+	Repair       RepairConfig
+	// IndexCache is as in NodeConfig, for all nodes together.
+	IndexCache units.Size
+	// IndexJournal is as in NodeConfig.
+	IndexJournal bool
 	// Wire connects nodes and gateway by TCP over loopback instead of in memory.
 	Wire     bool
+	RDMA     RDMAConfig
 	Tier     TierConfig
 	Frontend FrontendConfig
 }
@@ -169,8 +108,16 @@ func CheckUpNodes(n int) error {
 // Run runs etcd, the nodes and a gateway until ctx ends or a part fails.
 func (u UpConfig) Run(ctx context.Context, p Process) error {
 	u.Frontend.SSD.hasOwn = true
-	if err := errors.Join(u.Frontend.check(), u.Tier.check()); err != nil {
+	if err := errors.Join(u.Frontend.check(), u.Tier.check(), member.CheckAddress(u.Address),
+		u.Repair.check(),
+		checkReplaceAfter(u.ReplaceAfter), checkIndexCache(u.IndexCache, u.Frontend.Memory.Bytes)); err != nil {
 		return err
+	}
+	if err := u.RDMA.check(true); err != nil { // a server may get others at any time, and reaches them by TLS
+		return err
+	}
+	if users, _ := peercred.Parse(u.Frontend.LocalUsers); u.Wire && users.Restricted() { // listen reports the error
+		return block.Errorf(block.Invalid, "--wire opens the nodes to all local users: leave it out, or --local-users")
 	}
 	volumes, err := parseWanted(u.Volumes)
 	if err != nil {
@@ -182,152 +129,315 @@ func (u UpConfig) Run(ctx context.Context, p Process) error {
 	if err := CheckUpNodes(cmp.Or(u.Nodes, 1)); err != nil {
 		return err
 	}
-	return daemon.ServeUntil(ctx, p.Log, func(ctx context.Context, parts *daemon.Stack, failed func(error)) error {
-		return u.open(ctx, p, volumes, parts, failed)
-	})
+	if u.CertLifetime < member.MinCertLifetime {
+		return block.Errorf(block.Invalid, "--cert-lifetime %v: use at least %v", u.CertLifetime,
+			member.MinCertLifetime)
+	}
+	disks, err := parseDisks(u.Disks)
+	if err != nil {
+		return err
+	}
+	var token enroll.Token
+	if u.Join != "" {
+		if token, err = enroll.ParseToken(u.Join); err != nil {
+			return err
+		}
+	}
+	etcd.IgnoreProxy()
+	for {
+		err := daemon.ServeUntil(ctx, p.Log, func(ctx context.Context, parts *daemon.Stack, failed func(error)) error {
+			// A member may wait for etcd for any time, and learn meanwhile that it must stop.
+			ctx, cancel := context.WithCancelCause(ctx)
+			s := &upServer{cfg: &u, process: p, parts: parts, token: token,
+				failed: func(err error) { failed(err); cancel(err) }}
+			if err := s.open(ctx, disks, volumes); err != nil {
+				return cmp.Or(context.Cause(ctx), err)
+			}
+			return nil
+		})
+		switch {
+		case errors.Is(err, member.ErrLeft):
+			return nil
+		case !errors.Is(err, member.ErrJoined):
+			return err
+		}
+	}
+}
+
+// upServer is one run of `firn up`.
+type upServer struct {
+	cfg     *UpConfig
+	process Process
+	parts   *daemon.Stack
+	failed  func(error)
+	token   enroll.Token
+
+	// The start sets these fields, one after another. Calls of the API use them once serving is true.
+	access    *grants.Keeper
+	listeners *gatewayListeners
+	state     upState
+	disks     [][]node.DiskConfig // by node
+	devices   device.Set          // of the first node
+	member    *member.Member
+	cluster   block.ClusterID
+	store     *meta.Etcd
+	networks  *upNetworks
+	nodes     upNodes
+	gateway   *servedGateway
+	serving   atomic.Bool
+
+	ports portServers
 }
 
 // open starts etcd, the nodes and the gateway, in that order. It registers the shutdown of everything that it
 // opens with parts, even if it fails.
-func (u *UpConfig) open(ctx context.Context, p Process, volumes []volumeSpec, parts *daemon.Stack,
-	failed func(error)) error {
-	disk := vfs.NewOS()
-	listeners, err := u.claim(ctx, p.Version, parts)
+func (s *upServer) open(ctx context.Context, disks []node.DiskConfig, volumes []volumeSpec) error {
+	if err := s.process.openAudit(ctx, "up", s.parts); err != nil {
+		return err
+	}
+	s.access = grants.New(s.parts.Log, s.process.audit.Record)
+	if err := s.openDir(ctx, disks); err != nil {
+		return err
+	}
+	// A server that has run before joins only once it runs again, and so knows that it has no volumes.
+	if s.cfg.Join != "" && (s.member.Joined() || daemon.Missing(filepath.Join(s.cfg.Data, upName))) {
+		if err := s.join(ctx); err != nil {
+			return err
+		}
+	}
+	if err := s.member.FinishJoin(func() error { return s.discardSingle(ctx) }); err != nil {
+		return err
+	}
+	start := s.startSingle
+	if s.state.Member = s.member.Joined(); s.state.Member {
+		start = s.startMember
+	}
+	if err := start(ctx); err != nil {
+		return err
+	}
+	if s.cfg.Join != "" && !s.member.Joined() {
+		return cmp.Or(s.join(ctx), member.ErrJoined)
+	}
+	return s.serve(ctx, volumes)
+}
+
+// openDir takes the data folder and the ports, and reads what the folder says about the server.
+func (s *upServer) openDir(ctx context.Context, disks []node.DiskConfig) (err error) {
+	u, disk := s.cfg, vfs.NewOS()
+	if s.listeners, err = u.claim(ctx, s.process.Version, s.parts); err != nil {
+		return err
+	}
+	s.listeners.guardAPI(s.access.Guard(), permit.OfServer)
+	u.Frontend.keepPorts(s.listeners)
+	s.listeners.cfg.SSD.own, s.listeners.cfg.SSD.data = filepath.Join(u.Data, "ssd"), u.Data
+	if s.state, err = openUpState(disk, u.Data, u.Nodes); err != nil {
+		return err
+	}
+	if err := s.state.setDisks(disks); err != nil {
+		return err
+	}
+	if len(disks) > 0 && s.state.Nodes > 1 {
+		s.parts.Log.Warn("all disks of --disk belong to node 1; the other nodes keep their replicas in --data",
+			"folder", u.Data)
+	}
+	s.disks = s.state.disksOf(u.Data, int64(u.Capacity))
+	if s.devices, err = openDevices(ctx, s.disks[0], UpNotes(u.Data), s.parts); err != nil {
+		return err
+	}
+	s.member, err = member.Open(member.Config{Data: u.Data, Address: u.Address, Nodes: s.state.Nodes,
+		Version: s.process.Version, CertLifetime: u.CertLifetime, Log: s.parts.Log, Stop: s.failed, Host: s,
+		Tier: member.Tier{URL: u.Tier.URL, After: int64(u.Tier.After), Keep: int64(u.Tier.Keep)}, Access: s.access})
 	if err != nil {
 		return err
 	}
-	state, err := openUpState(disk, u.Data, u.Nodes)
-	if err != nil {
-		return err
-	}
-	if err := beginAnew(disk, u.Data, state); err != nil {
-		return err
-	}
-	id, anew, err := formerCluster(disk, u.Data, state.Nodes)
-	if err != nil {
-		return err
+	s.access.Guard().Recognize(s.member.Recognize)
+	s.parts.Push("etcd", s.member.Close)
+	s.parts.Push("NBD for other machines", func(context.Context) error { s.ports.nbd.Wait(); return nil })
+	switch {
+	case s.member.Joined():
+	case s.state.Member:
+		return block.Errorf(block.Corrupt,
+			"this server belongs to a cluster, but %s is gone: put it back, or replace this server with `firn server rm` and `firn join`",
+			filepath.Join(u.Data, enroll.MemberDir))
+	default:
+		err = beginAnew(s.devices.FS(), u.Data, s.state)
 	}
 	for _, name := range []string{"etcd", "ssd"} { // the cache may not be opened; nodes see to their own folders
 		if err := vfs.Conceal(disk, filepath.Join(u.Data, name)); err != nil {
-			parts.Log.Warn("other users of this machine may be able to read the data", "folder", u.Data, "err", err)
+			s.parts.Log.Warn("other users of this machine may be able to read the data", "folder", u.Data, "err", err)
 		}
 	}
-	var etcd *embeddedEtcd
-	err = p.Progress.Waiting(ctx, "opening etcd", func(ctx context.Context) (err error) {
-		etcd, err = startEtcd(ctx, filepath.Join(u.Data, "etcd"), etcdQuotaBytes, parts.Log, failed)
+	return err
+}
+
+func (s *upServer) startEtcd(ctx context.Context) error {
+	return s.process.Progress.Waiting(ctx, "opening etcd", func(ctx context.Context) (err error) {
+		s.store, err = s.member.Start(ctx)
 		return err
 	})
-	if err != nil {
-		return err
-	}
-	parts.Push("etcd", func(context.Context) error { etcd.Close(); return nil })
-	clusterMeta, err := meta.InitCluster(ctx, etcd.store, id)
-	if err != nil {
-		return err
-	}
+}
 
-	fabric := inproc.NewFabric(nil)
-	network := func(l loop.Loop, id transport.Identity, name string) transport.Network {
-		if u.Wire {
-			return tcpNetwork(l, id, nil, parts.Log)
-		}
-		return fabric.Network(name, l, id)
+// startSingle starts etcd and the nodes of a server that has no others.
+func (s *upServer) startSingle(ctx context.Context) error {
+	disk := s.devices.FS()
+	if err := cmp.Or(checkNotJoined(disk, slices.Concat(s.disks...)), s.checkAdoption()); err != nil {
+		return err
 	}
-	cold, err := u.Tier.open(ctx, clusterMeta.ID, etcd.store, parts)
+	id, anew, err := formerCluster(disk, s.cfg.Data, slices.Concat(s.disks...))
 	if err != nil {
 		return err
 	}
-	metrics := listeners.page.Metrics
-	configs := make([]storageConfig, state.Nodes)
-	for i := range configs {
-		name := nodeDir(i)
+	if err := s.startEtcd(ctx); err != nil {
+		return err
+	}
+	found, err := meta.InitCluster(ctx, s.store, id)
+	if err != nil {
+		return err
+	}
+	s.cluster = found.ID
+	if err := s.startNodes(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, daemon.StartTime)
+	defer cancel()
+	if err := s.awaitNodes(ctx, "starting", (*storageNode).started); err != nil || !anew {
+		return err
+	}
+	s.parts.Log.Warn("the files of the embedded etcd are gone: its catalog is rebuilt from the disks. Volumes that were never attached, the last renames, quotas for patterns, and iSCSI targets with their rules and accounts are gone; until you make them again, --iscsi-auto=false keeps volumes closed to initiators")
+	if err := s.awaitNodes(ctx, "rebuilding the catalog", (*storageNode).reconciled); err != nil {
+		return err
+	}
+	return rebuilt(disk, s.cfg.Data)
+}
+
+func (s *upServer) awaitNodes(ctx context.Context, what string, holds func(*storageNode, context.Context) error) error {
+	return s.process.Progress.Waiting(ctx, what,
+		func(ctx context.Context) error { return daemon.AwaitReady(ctx, s.nodes.all(holds)) })
+}
+
+// startNodes opens the disks and starts the nodes, which need no etcd for that.
+func (s *upServer) startNodes(ctx context.Context) error {
+	u, self, t := s.cfg, s.member.Self(), s.member.Tier()
+	followAccess(s.access, s.store, s.cluster, inFolder(u.Data), s.parts)
+	shared := u.Tier
+	shared.URL = t.URL
+	cold, err := shared.open(ctx, s.cluster, s.store, s.parts)
+	if err != nil {
+		return err
+	}
+	fast, err := u.RDMA.open(self.Name(), s.listeners.page.Metrics, s.parts)
+	if err != nil {
+		return err
+	}
+	s.networks = &upNetworks{fabric: inproc.NewFabric(nil), member: s.member, log: s.parts.Log,
+		wire: u.Wire && !s.member.Joined(), local: self.NodeIDs(), rdma: fast,
+		admit: admitMembers(s.access.Guard(), s.listeners.users)}
+	indexCache, err := indexCacheBytes(u.IndexCache, u.Frontend.Memory.Bytes, len(slices.Concat(s.disks...)))
+	if err != nil {
+		return err
+	}
+	configs := make([]storageConfig, s.state.Nodes)
+	for i, id := range self.NodeIDs() {
 		configs[i] = storageConfig{
-			id:        block.NodeID(i + 1),
-			cluster:   clusterMeta.ID,
-			listen:    name,
-			store:     etcd.store,
-			network:   network,
-			metrics:   metrics,
-			cold:      cold,
-			coldAfter: time.Duration(u.Tier.After),
-			coldKeep:  time.Duration(u.Tier.Keep),
-			disks: []node.DiskConfig{{Dir: filepath.Join(u.Data, name), CapacityBytes: int64(u.Capacity),
-				Sharing: state.Nodes}},
+			id:           id,
+			cluster:      s.cluster,
+			listen:       nodeDir(i),
+			store:        s.store,
+			network:      s.networks.network,
+			rdma:         fast,
+			metrics:      s.listeners.page.Metrics,
+			cold:         cold,
+			coldAfter:    time.Duration(t.After),
+			coldKeep:     time.Duration(t.Keep),
+			disks:        s.disks[i],
+			diskIO:       u.IO,
+			indexCache:   indexCache,
+			indexJournal: u.IndexJournal,
+			replaceAfter: u.ReplaceAfter,
+			repair:       u.Repair,
+			failed:       s.failed,
+			audit:        s.process.audit,
 		}
-		if u.Wire {
+		if s.member.Joined() {
+			configs[i].advertise, configs[i].zone = self.NodeAddr(i), self.Name()
+		} else if u.Wire {
 			configs[i].listen = "127.0.0.1:0"
 		}
 	}
-	var nodes upNodes
-	err = p.Progress.Waiting(ctx, "opening the disks", func(ctx context.Context) error {
+	configs[0].devices = s.devices
+	err = s.process.Progress.Waiting(ctx, "opening the disks", func(ctx context.Context) error {
 		for _, cfg := range configs {
-			n, err := openStorage(ctx, cfg, parts)
+			n, err := openStorage(ctx, cfg, s.parts)
 			if err != nil {
 				return err
 			}
-			nodes = append(nodes, n)
+			s.nodes = append(s.nodes, n)
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	if err := state.save(disk, u.Data); err != nil {
+	if err := s.state.save(vfs.NewOS(), u.Data); err != nil {
 		return err
 	}
-	listeners.cfg.SSD.own, listeners.cfg.SSD.data = filepath.Join(u.Data, "ssd"), u.Data
-	for i, n := range nodes {
-		if err := n.start(ctx, configs[i], parts); err != nil {
+	for i, n := range s.nodes {
+		if err := n.start(ctx, configs[i], s.parts); err != nil {
 			return err
 		}
 	}
-	starting, cancel := context.WithTimeout(ctx, daemon.StartTime)
-	defer cancel()
-	if err := p.Progress.Waiting(starting, "starting", func(ctx context.Context) error {
-		return daemon.AwaitReady(ctx, nodes.all((*storageNode).started))
-	}); err != nil {
-		return err
+	return nil
+}
+
+// gatewayID returns the name of the gateway. That of the first server keeps the one that it had alone.
+func (s *upServer) gatewayID() string {
+	if self := s.member.Self(); self.Number != 1 {
+		return self.Name()
 	}
-	if anew {
-		parts.Log.Warn("the files of the embedded etcd are gone: its catalog is rebuilt from the disks. Volumes that were never attached, the last renames, iSCSI targets, access rules and accounts are gone; until you make them again, --iscsi-auto=false keeps volumes closed to initiators")
-		if err := p.Progress.Waiting(starting, "rebuilding the catalog",
-			func(ctx context.Context) error {
-				return daemon.AwaitReady(ctx, nodes.all((*storageNode).reconciled))
-			}); err != nil {
-			return err
-		}
-		if err := rebuilt(disk, u.Data); err != nil {
-			return err
-		}
-	}
-	var made atomic.Bool
+	return "up"
+}
+
+// serve starts the gateway, creates the volumes of --volume, and lets clients in.
+func (s *upServer) serve(ctx context.Context, volumes []volumeSpec) error {
+	p, listeners := s.process, s.listeners
 	ready := func(ctx context.Context) error {
-		if !made.Load() {
+		if !s.serving.Load() {
 			return block.Errorf(block.Unavailable, "its volumes are being created")
 		}
-		return nodes.all((*storageNode).ready)(ctx)
+		return s.nodes.all((*storageNode).ready)(ctx)
 	}
-	s, err := openGateway(ctx, gatewayDeps{
-		id: "up", cluster: clusterMeta.ID, dir: state.Dir, store: etcd.store, network: network, listeners: listeners,
-		metrics: metrics, ready: ready,
-	}, parts, failed)
+	p.shareAudit(s.store, s.gatewayID(), listeners.page.Metrics, s.parts)
+	g, err := openGateway(ctx, gatewayDeps{
+		id: s.gatewayID(), cluster: s.cluster, dir: s.state.Dir, store: s.store, network: s.networks.network,
+		listeners: listeners, metrics: listeners.page.Metrics, ready: ready, up: s, audit: p.audit, access: s.access,
+	}, s.parts, s.failed)
 	if err != nil {
 		return err
 	}
+	s.gateway = g
 	if err := p.Progress.Waiting(ctx, "creating volumes",
-		func(ctx context.Context) error { return s.ensure(ctx, p.Progress.Warn, state.Nodes, volumes) }); err != nil {
+		func(ctx context.Context) error { return g.ensure(ctx, p.Progress.Warn, s.state.Nodes, volumes) }); err != nil {
 		return err
 	}
-	if err := p.Progress.Waiting(ctx, "registering", s.awaitRegistered); err != nil {
+	if err := p.Progress.Waiting(ctx, "registering", g.awaitRegistered); err != nil {
 		return err
 	}
-	made.Store(true)
-	s.acceptClients() // not earlier, so that no client finds its volume missing
-	addProcessors(state.Nodes)
+	g.acceptClients() // not earlier, so that no client finds its volume missing
+	addProcessors(len(slices.Concat(s.disks...)))
 	started := listeners.started(s.cluster)
-	started.Nodes = state.Nodes
-	if started.Volumes, err = s.api.Volumes(ctx); err != nil {
-		return err
+	started.Nodes = s.state.Nodes
+	if self := s.member.Self(); s.member.Joined() {
+		s.servePorts()
+		started.Server, started.Address = self.Name(), string(self.Addr)
+	}
+	s.serving.Store(true)
+	if started.Volumes, err = g.api.Volumes(ctx); err != nil && started.Server == "" {
+		return err // a member goes on: its etcd may be electing a leader
+	}
+	if started.Server != "" { // the announcement suggests mkfs, and other servers may be using the rest
+		started.Volumes = slices.DeleteFunc(started.Volumes, func(v *api.Volume) bool {
+			return !slices.ContainsFunc(volumes, func(w volumeSpec) bool { return strings.EqualFold(w.name, v.Name) })
+		})
 	}
 	started.Targets = map[string]string{}
 	for _, v := range started.Volumes {

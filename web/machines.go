@@ -157,6 +157,8 @@ func whatMoves(r *api.Repair) string {
 		return fmt.Sprintf("%s, for a drain on node %d", move, r.ReplacesNode)
 	case api.RepairBalance:
 		return move + ", to even out the disks"
+	case api.RepairZone:
+		return move + ", into another zone"
 	case api.RepairAdded:
 		return fmt.Sprintf("One more replica of group %d on node %d", r.Group, r.Node)
 	}

@@ -36,6 +36,9 @@ type Source struct {
 	// gateway in the last hour. It covers one volume, or all volumes if volume is empty.
 	Activity func(context.Context, *api.ActivityRequest) (*api.ActivityResponse, error)
 	History  func(volume string) []*api.Activity
+	// Narrow returns copies with only what a request's reader may see, or nils if it may see all. It may be nil.
+	Narrow func(context.Context, *api.StatusResponse,
+		*api.ActivityResponse) (*api.StatusResponse, *api.ActivityResponse)
 	// Flags holds the flags that commands on this machine need to reach this gateway, quoted for a shell
 	// and with a space before each. They are empty if commands need none.
 	Flags string
@@ -107,17 +110,38 @@ func (s *Site) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		Without(w, err)
 		return
 	}
+	c, whole := s.narrow(ctx, c)
 	q := queryOf(r.URL.Query())
 	v := viewOf(c, s.source.History, q)
-	history, at := s.source.History(q.volume), "this gateway"
+	plotted := q.volume
+	if !whole {
+		if v.Volume == nil || v.Volume.Missing {
+			write(w, http.StatusOK, v)
+			return
+		}
+		plotted = v.Volume.Id // another volume may have had the name
+	}
+	history, at := s.source.History(plotted), "this gateway"
 	if v.Volume != nil {
 		if there := v.Volume.AttachedTo; there != "" && there != c.status.Gateway {
-			history, at = s.historyAt(ctx, there, q.volume), "gateway "+there
+			history, at = s.historyAt(ctx, there, plotted), "gateway "+there
 		}
 		v.Volume.recall(history)
 	}
 	v.Plots, v.PlotsAt = plotsOf(history, time.Now()), at
 	write(w, http.StatusOK, v)
+}
+
+// narrow returns the part of the shared state that a reader may see, and whether that is all of it.
+func (s *Site) narrow(ctx context.Context, all *clusterState) (_ *clusterState, whole bool) {
+	c := &clusterState{at: all.at, targets: &api.ListTargetsResponse{}, sessions: &api.ListSessionsResponse{}}
+	if s.source.Narrow != nil {
+		c.status, c.activity = s.source.Narrow(ctx, all.status, all.activity)
+	}
+	if c.status == nil {
+		return all, true
+	}
+	return c, false
 }
 
 // historyAt returns what clients did with a volume at another gateway. The result is empty if that

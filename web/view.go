@@ -49,6 +49,7 @@ type pageView struct {
 	MoreNodes int
 	Marks     []fillMark
 	Gateways  []gatewayView
+	Etcd      []*api.EtcdMember
 	ISCSI     *iscsiView
 }
 
@@ -126,6 +127,7 @@ func viewOf(c *clusterState, history func(volume string) []*api.Activity, q page
 	v.Nodes, v.MoreNodes = atMost(nodesOf(s), maxNodes)
 	v.Marks = marksOf(s.Nodes)
 	v.Gateways = gatewaysOf(s)
+	v.Etcd = s.EtcdMembers
 	v.ISCSI = iscsiOf(c)
 	return v
 }
@@ -185,7 +187,7 @@ func storageKindsOf(s *api.StatusResponse) (out []storageKind) {
 		}
 	}
 	if room > 0 {
-		note := cmp.Or(api.RoomForNewData(s.Nodes), "with all replicas")
+		note := cmp.Or(api.RoomForNewData(s.Nodes, s.Volumes...), "with all replicas")
 		out = append(out, storageKind{"disk", "Disks", units.FormatSize(taken) + " of " + units.FormatSize(room), note,
 			barOf(room, amount{"disk", taken})})
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"firn.io/firn/api"
+	"firn.io/firn/internal/settings"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -150,6 +151,9 @@ func notesOf(v *api.Volume) (out []volumeNote) {
 			level = levelWarning
 		}
 		add(level, "quota %s", units.FormatSize(v.QuotaBytes))
+	}
+	for _, limit := range settings.Limits(v) {
+		add("", "%s", limit)
 	}
 	if v.ReadOnly {
 		add("", "read-only")

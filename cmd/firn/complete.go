@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -13,9 +13,9 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/attach"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
-	"firn.io/firn/nbd/client"
 )
 
 // completeTime bounds the request for names to complete. It is short, because the user is waiting at the prompt.
@@ -54,10 +54,20 @@ var completed = map[string][]listNames{
 	"trash restore": {trashNames},
 	"trash empty":   {trashNames},
 
+	"server drain":    {serverNames},
+	"server rm":       {serverNames},
+	"server can-stop": {serverNames},
+
 	"node drain": {nodeIDs},
 	"node rm":    {nodeIDs},
 	"disk drain": {diskIDs},
 	"disk rm":    {diskIDs},
+
+	"disk scrub":        {diskIDs},
+	"disk scrub status": {diskIDs},
+	"disk scrub start":  {diskIDs},
+	"disk scrub pause":  {diskIDs},
+	"disk scrub resume": {diskIDs},
 
 	"job wait":   {runningJobs},
 	"job cancel": {runningJobs},
@@ -95,7 +105,8 @@ func volumeNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (name
 
 // settingValues lists the settings of `firn volume set`, with the values that are words.
 var settingValues = []string{"quota=", "quota=none", "read-only=on", "read-only=off", "replicas=1", "replicas=3",
-	"replicas=5", "snapshots=", "snapshots=none", "tier=", "tier=never", "tier=default"}
+	"replicas=5", "snapshots=", "snapshots=none", "tier=", "tier=never", "tier=default",
+	"iops=", "iops=none", "bandwidth=", "bandwidth=none"}
 
 func volumesOrSettings(ctx context.Context, cmd *cobra.Command, r *console.Remote) ([]string, error) {
 	if slices.ContainsFunc(cmd.Flags().Args(), func(arg string) bool { return strings.Contains(arg, "=") }) {
@@ -109,6 +120,14 @@ func trashNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names
 	answer, err := r.API().Trash.List(ctx, &api.ListTrashRequest{})
 	for _, t := range answer.GetVolumes() {
 		names = append(names, t.Was)
+	}
+	return names, err
+}
+
+func serverNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
+	answer, err := r.API().Servers.ListServers(ctx, &api.ListServersRequest{})
+	for _, s := range answer.GetServers() {
+		names = append(names, s.Name+"\t"+s.Host)
 	}
 	return names, err
 }
@@ -159,21 +178,13 @@ func targetNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (name
 
 // exportNames lists the exports over NBD, because the NBD address is the only address of a gateway that `firn
 // attach` knows.
-func exportNames(ctx context.Context, cmd *cobra.Command, _ *console.Remote) (names []string, err error) {
+func exportNames(ctx context.Context, cmd *cobra.Command, r *console.Remote) (names []string, err error) {
 	gateways, err := cmd.Flags().GetStringSlice("gateway")
 	if err != nil || len(gateways) == 0 {
 		return nil, err
 	}
-	network, addr := "tcp", gateways[0]
-	if path, ok := strings.CutPrefix(addr, "unix:"); ok {
-		network, addr = "unix", path
-	}
-	var d net.Dialer
-	conn, err := d.DialContext(ctx, network, addr)
-	if err != nil {
-		return nil, err
-	}
-	exports, err := client.List(ctx, conn)
+	found, _ := r.Found() // completion shows no errors
+	exports, err := attach.Exports(ctx, gateways[0], found)
 	for _, e := range exports {
 		names = append(names, textfmt.Printable(e.Name))
 	}
@@ -209,6 +220,8 @@ func nameCompletion(r *console.Remote, lookup func(string) (string, bool), lists
 		}
 		ctx, cancel := context.WithTimeout(cmd.Context(), completeTime)
 		defer cancel()
+		r.Err = io.Discard
+		r.Locate(ctx, cmd.Flags())
 		names, err := lists[at](ctx, cmd, r)
 		if err != nil {
 			return nil, then

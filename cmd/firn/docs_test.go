@@ -20,7 +20,7 @@ var others = map[string]string{
 	"--auto-compaction-mode": "etcd", "--auto-compaction-retention": "etcd", "--bump-revision": "etcdutl",
 	"--initial-cluster-state": "etcd",
 	"--initial-cluster":       "etcd", "--quota-backend-bytes": "etcd", "--volumes": "docker-compose",
-	"--raw": "virtnbdbackup",
+	"--raw": "virtnbdbackup", "--force-new-cluster": "etcd",
 }
 
 // TestCommandsInDocs checks that each `firn` command on a page exists and has the flags shown, and

@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/client"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/server"
@@ -19,6 +20,7 @@ import (
 const doctorLong = `Look for what commonly keeps Firn or its clients from working: slow or full disks, taken
 ports, missing kernel modules, clocks, limits, etcd, and what 'firn health' reports.
 For each problem, it shows the command that fixes it. It changes nothing.
+It also says what a raw device holds, and whether a node here would use io_uring and FUA.
 
 It works before Firn runs, and on a machine that only has clients. With --config, it
 checks what that node or gateway would use. The exit status is 0 unless
@@ -36,6 +38,8 @@ func newDoctor(r *console.Remote) *cobra.Command {
 		Example: "  firn doctor --disk /srv/firn\n  sudo firn doctor --config /etc/firn/node.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			cfg.API, cfg.Chosen = r.Addr(), cmd.Flags().Changed("api")
+			found, err := r.Found()
+			cfg.Belongs = err != nil || locate.Described(found)
 			report, err := doctor.Run(cmd.Context(), cfg, r.Console, func(f doctor.Finding) {
 				if !r.JSON {
 					writeFinding(r.Out, f)
@@ -50,11 +54,13 @@ func newDoctor(r *console.Remote) *cobra.Command {
 	r.Flags(cmd)
 	f := cmd.Flags()
 	f.StringArrayVar(&cfg.Disks, "disk", nil,
-		"folder of a node, or --data of firn up; may be repeated (default ./firn-data without --api and --etcd)")
+		"folder or raw device of a node, or --data of firn up; may be repeated (default ./firn-data without --api and --etcd)")
+	f.StringVar(&cfg.Notes, "notes", server.DefaultNode().Notes, notesHelp)
 	f.StringVar(&cfg.NBD, "nbd", api.DefaultNBD, "address to serve NBD on")
 	f.StringVar(&cfg.HTTP, "http", server.DefaultHTTP, "address to serve the HTTP pages on")
 	f.StringVar(&cfg.ISCSI, "iscsi", "", "address to serve iSCSI on")
 	f.StringVar(&cfg.Listen, "listen", "", "address for a node to listen on")
+	diskIOFlags(f, &cfg.IO)
 	etcdFlags(f, &cfg.Etcd)
 	return cmd
 }

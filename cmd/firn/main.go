@@ -56,6 +56,7 @@ func run(ctx context.Context, c *console.Console, lookup func(string) (string, b
 }
 
 func newRoot(c *console.Console, lookup func(string) (string, bool)) *cobra.Command {
+	remote := &console.Remote{Console: c}
 	root := &cobra.Command{
 		Use:   "firn",
 		Short: "Replicated block volumes over NBD and iSCSI",
@@ -71,19 +72,21 @@ what a command does, such as --force and --yes, count only on the command line.`
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		PersistentPreRunE: func(cmd *cobra.Command, args []string) error {
+			defer remote.Locate(cmd.Context(), cmd.Flags())
 			return console.Configure(cmd, lookup)
 		},
 	}
 	root.PersistentFlags().String("config", "", "read flags from this YAML file")
 	root.PersistentFlags().BoolVar(&c.JSON, "json", false, "print JSON")
 	root.SetFlagErrorFunc(flagError)
-	remote := &console.Remote{Console: c}
 	volume := cli.Volume(remote)
 	volume.AddCommand(cli.VolumeImport(remote))
 	root.AddCommand(
 		newUp(c), newNode(c, remote), newGateway(c),
-		volume, cli.Trash(remote), cli.Snapshot(remote), cli.Disk(remote), cli.ISCSI(remote),
-		cli.Backup(remote), cli.Restore(remote),
+		volume, cli.Trash(remote), cli.Snapshot(remote), newDisk(remote), cli.ISCSI(remote),
+		cli.Invite(remote), cli.Join(remote), cli.Leave(remote), cli.Server(remote), cli.Rescue(remote),
+		cli.Access(remote), cli.Token(remote), cli.Login(remote), cli.Logout(remote),
+		cli.Backup(remote), cli.Restore(remote), cli.Quota(remote), cli.Audit(remote), storeKeyCommand(c),
 		cli.Attach(c), cli.Detach(remote), cli.CSI(remote, version()),
 		cli.Status(remote), cli.Health(remote), cli.Top(remote), newDoctor(remote), cli.Tier(remote),
 		cli.Cache(remote), cli.Job(remote), objectCommand(c), versionCommand(c),

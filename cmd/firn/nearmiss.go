@@ -226,7 +226,7 @@ func flagError(cmd *cobra.Command, err error) error {
 }
 
 // volumeSettings lists what `firn volume set` takes as SETTING=VALUE.
-var volumeSettings = []string{"quota", "read-only", "replicas", "snapshots", "tier"}
+var volumeSettings = []string{"bandwidth", "iops", "quota", "read-only", "replicas", "snapshots", "tier"}
 
 // flagHint says what to write instead of an unknown flag. It is empty if that is not clear.
 func flagHint(cmd *cobra.Command, typed string) string {

@@ -7,8 +7,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/seal"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 	"firn.io/firn/tier"
@@ -103,10 +105,14 @@ Keys for S3 come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from
 		Example: `  firn object show file:///srv/cold/CLUSTER/OBJECT
   firn object show 's3://bucket/prefix/CLUSTER/OBJECT?endpoint=https://s3.example:9000'`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			keys, err := seal.ReadFile(cli.StoreKey(cmd))
+			if err != nil {
+				return err
+			}
 			var o *tier.Object
 			var bytes int64
-			err := c.Waiting(cmd.Context(), "reading the object", func(ctx context.Context) (err error) {
-				o, bytes, err = tier.ReadObject(ctx, args[0])
+			err = c.Waiting(cmd.Context(), "reading the object", func(ctx context.Context) (err error) {
+				o, bytes, err = tier.ReadObject(ctx, args[0], keys...)
 				return err
 			})
 			if err != nil {
@@ -116,5 +122,6 @@ Keys for S3 come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from
 			return c.Print(v, v.write)
 		},
 	})
+	cli.StoreKeyFlag(cmd.Commands()...)
 	return cmd
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
@@ -37,7 +36,7 @@ func newDesk(t *testing.T) *desk {
 	l := loop.NewSystem(clock.System{}, loop.DefaultLimits)
 	t.Cleanup(func() { l.Stop() })
 	s := control.New(control.Config{ID: "g", Store: d.store, Catalog: control.NewCatalog(l, d.store, nil),
-		Gateway: gateway.New(gateway.Options{Loop: l}), Creds: insecure.NewCredentials()})
+		Gateway: gateway.New(gateway.Options{Loop: l})})
 	t.Cleanup(s.Serve(d.listen(), nil, nil, func(error) {}))
 	return d
 }

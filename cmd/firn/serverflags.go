@@ -1,6 +1,8 @@
 package main
 
 import (
+	"time"
+
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -22,6 +24,8 @@ func frontendFlags(cmd *cobra.Command, cfg *server.FrontendConfig, ssdDefault st
 		"NBD connections to volumes that one host may have; each may take 2 MiB of memory")
 	console.HTTPFlags(f, &cfg.HTTP, "serve /healthz, /readyz, /metrics and the status page here")
 	console.TLSFlags(cmd.PersistentFlags(), &cfg.TLS)
+	f.StringSliceVar(&cfg.LocalUsers, "local-users", nil,
+		"`USERS` and @groups of this machine that are admins, such as root,firn,@firn; the others need grants (default all)")
 	nbdTLSFlags(f, &cfg.NBDTLS)
 	iscsiFlags(f, &cfg.ISCSI)
 	f.Var(&cfg.Memory.Bytes, "memory", "size of the cache in memory; 0: no cache, not even on an SSD")
@@ -58,10 +62,25 @@ func tierFlags(f *pflag.FlagSet, cfg *server.TierConfig) {
 		"object store for data that is no longer written: file:///DIR or s3://BUCKET/PREFIX?endpoint=`URL`")
 	f.StringVar(&cfg.From, "tier-from", "",
 		"with a new --tier: copy the cold data of this cluster from the object store at `URL`, which stays as it is")
+	f.StringVar(&cfg.KeyFile, "store-key", "", "encrypt cold data with the key in this `FILE`; see 'firn store-key'")
 	f.Var(&cfg.Keep, "tier-keep",
 		"keep objects for this `TIME` after they are no longer needed, so that backups of the disks up to that age still find their cold data; m is minutes, mo months")
 	f.Var(&cfg.After, "tier-after",
 		"move data not written for this `TIME` there: 30min, 12h, 7d, 4w, 6mo; never: only by 'firn tier now'")
+}
+
+func repairFlags(f *pflag.FlagSet, cfg *server.RepairConfig) {
+	f.Var(&cfg.Rate, "repair-rate",
+		"most that a node sends each second to repair or move replicas (default: what the disks can spare)")
+	f.IntVar(&cfg.Share, "repair-share", 0,
+		"`PERCENT` of the time that repairs and moves take even on a busy disk (default 25)")
+}
+
+func rdmaFlags(f *pflag.FlagSet, cfg *server.RDMAConfig) {
+	f.BoolVar(&cfg.On, "rdma", false, "send long payloads over RDMA where the other side can; needs firn-ucx")
+	f.BoolVar(&cfg.Unencrypted, "rdma-unencrypted", false, "allow --rdma with TLS, which does not protect these payloads")
+	f.Var(&cfg.Memory, "rdma-memory", "memory for payloads that is locked for the RDMA card (default 256M)")
+	f.Var(&cfg.Min, "rdma-min", "shorter payloads stay on TCP (default 256K)")
 }
 
 func etcdFlags(f *pflag.FlagSet, cfg *server.EtcdConfig) {
@@ -69,4 +88,14 @@ func etcdFlags(f *pflag.FlagSet, cfg *server.EtcdConfig) {
 	f.StringVar(&cfg.TLS.CA, "etcd-cacert", "", "PEM authorities of etcd's certificate (default: the system's)")
 	f.StringVar(&cfg.TLS.Cert, "etcd-cert", "", "PEM certificate to show to etcd")
 	f.StringVar(&cfg.TLS.Key, "etcd-key", "", "PEM key of --etcd-cert")
+}
+
+func replaceAfterFlag(f *pflag.FlagSet, after *time.Duration) {
+	f.DurationVar(after, "replace-after", 0,
+		"replace the replicas of a node that is down for this long, such as 30m; 0: never; set it on all nodes")
+}
+
+func diskIOFlags(f *pflag.FlagSet, c *server.DiskIO) {
+	f.BoolVar(&c.NoRing, "no-io-uring", false, "read disks without io_uring, even where it is allowed")
+	f.BoolVar(&c.NoFUA, "no-fua", false, "flush a disk's cache after each write, even if the disk offers FUA")
 }

@@ -10,16 +10,21 @@ import (
 	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/enroll"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/server"
 )
+
+const indexCacheHelp = "memory for caching the indexes of all disks (default: 1/16 of the memory)"
+const indexJournalHelp = "faster overwrites on large disks; start once with =false before going back to 0.3.0"
 
 func newUp(c *console.Console) *cobra.Command {
 	cfg := server.DefaultUp()
 	cmd := &cobra.Command{
 		Use: "up", Short: "Run everything in one process: etcd, storage nodes and a gateway", Args: cobra.NoArgs,
 		Example: "  firn up --volume demo=10G\n" +
-			"  firn up --nodes 3 --data /srv/firn --volume vm1=100G --volume vm2=100G",
+			"  firn up --nodes 3 --data /srv/firn --volume vm1=100G --volume vm2=100G\n" +
+			"  firn up --join TOKEN --disk /srv/disk1 --disk /srv/disk2",
 	}
 	f := cmd.Flags()
 	f.StringVar(&cfg.Data, "data", cfg.Data, "folder for everything")
@@ -27,21 +32,47 @@ func newUp(c *console.Console) *cobra.Command {
 		"number of storage nodes; with 3 or more, new volumes have 3 replicas (default 1, or as many as before)")
 	f.Var(&cfg.Capacity, "capacity", "how much each node may fill (default: most of what is free, shared equally)")
 	f.StringArrayVar(&cfg.Volumes, "volume", nil, "NAME=SIZE: create this volume if it is missing; may be repeated")
+	f.StringArrayVar(&cfg.Disks, "disk", nil,
+		"PATH[=SIZE]: a folder on its own disk, or a raw device, always for node 1; may be repeated (default: as before, or in --data)")
+	f.StringVar(&cfg.Adopt, "adopt", "", "after --data was lost, go on with the raw devices of this `CLUSTER`")
+	console.FlagOnly(cmd, "adopt")
+	f.StringVar(&cfg.Join, "join", "", "join the cluster whose 'firn invite' has printed this `TOKEN`")
+	f.StringVar(&cfg.Address, "address", "", cli.AddressHelp)
+	f.DurationVar(&cfg.CertLifetime, "cert-lifetime", cfg.CertLifetime,
+		"how long the cluster's own certificates are valid; they are renewed after a third of it")
+	replaceAfterFlag(f, &cfg.ReplaceAfter)
+	repairFlags(f, &cfg.Repair)
+	c.ProfileFlag(f)
 	f.BoolVar(&cfg.Wire, "wire", false, "connect nodes and gateway by TCP over loopback instead of in memory")
+	f.Var(&cfg.IndexCache, "index-cache", indexCacheHelp)
+	f.BoolVar(&cfg.IndexJournal, "index-journal", cfg.IndexJournal, indexJournalHelp)
 	tierFlags(f, &cfg.Tier)
+	diskIOFlags(f, &cfg.IO)
+	rdmaFlags(f, &cfg.RDMA)
 	frontendFlags(cmd, &cfg.Frontend, " (default: ssd in --data)")
 	serve(cmd, c, "warn", nil, func(ctx context.Context, p server.Process) error {
 		if err := server.CheckUpNodes(cfg.Nodes); err != nil && f.Changed("nodes") {
 			return err
+		}
+		if t, err := enroll.ParseToken(cfg.Join); err == nil && c.Search.MayServe(t) != nil {
+			return c.Search.MayServe(t)
 		}
 		cfg.Frontend.SSD.Exact = f.Changed("ssd-size")
 		return cfg.Run(ctx, p)
 	}, func(w io.Writer, s server.Started) {
 		fmt.Fprintf(w, "firn up: %d %s, data in %s\n\n", s.Nodes, textfmt.Plural(s.Nodes, "node"),
 			textfmt.QuotePath(cfg.Data))
+		if s.Server != "" {
+			fmt.Fprintf(w, "this is %s, at %s; `firn server ls` lists the others\n\n", s.Server, s.Address)
+		}
+		if dir := c.Search.Enrolment(); dir != "" { // the usual advice, with its mkfs, would reach that cluster
+			fmt.Fprintf(w, "NBD   %s\nAPI   %s\n\nCommands on this machine go to the cluster of %s.\nTo reach this server, add --profile none.\n",
+				s.NBD, s.API, textfmt.QuotePath(dir))
+			return
+		}
 		a := announcement{s, &cfg.Frontend}
 		a.write(w)
-		if len(s.Volumes) == 0 {
+		if len(s.Volumes) == 0 && s.Server == "" {
 			fmt.Fprintf(w, "\nno volumes yet: %s\n", a.creation())
 		}
 	})
@@ -59,6 +90,7 @@ func newGateway(c *console.Console) *cobra.Command {
 	f.StringVar(&cfg.ID, "id", "", "name of this gateway, unique in the cluster")
 	f.StringVar(&cfg.Data, "data", "", "folder that only this gateway uses")
 	etcdFlags(f, &cfg.Etcd)
+	rdmaFlags(f, &cfg.RDMA)
 	frontendFlags(cmd, &cfg.Frontend, "")
 	f.BoolVar(&cfg.StrictReads, "strict-reads", false,
 		"read only from leaders, and cache nothing; for a virtual machine that may be paused")
@@ -79,17 +111,22 @@ func newNode(c *console.Console, r *console.Remote) *cobra.Command {
 	f := cmd.Flags()
 	f.Uint32Var(&cfg.ID, "id", 0, "number of this node, unique in the cluster; never change it")
 	f.StringArrayVar(&cfg.Disks, "disk", nil,
-		"folder on its own disk, and how much of the disk to fill (default: all); may be repeated")
+		"folder on its own disk or raw device, and how much of it to fill (default: all); may be repeated")
+	f.StringVar(&cfg.Notes, "notes", cfg.Notes, notesHelp)
 	etcdFlags(f, &cfg.Etcd)
+	diskIOFlags(f, &cfg.IO)
 	f.StringVar(&cfg.Listen, "listen", cfg.Listen, "serve nodes and gateways here")
 	f.StringVar(&cfg.Advertise, "advertise", "",
 		"HOST:PORT at which others reach --listen (default: its address, or this machine's)")
+	rdmaFlags(f, &cfg.RDMA)
 	console.HTTPFlags(f, &cfg.HTTP, "serve /healthz, /readyz and /metrics here")
 	f.StringVar(&cfg.Zone, "zone", "", "failure zone: replicas are spread over zones")
-	f.DurationVar(&cfg.ReplaceAfter, "replace-after", 0,
-		"replace the replicas of a node that is down for this long, such as 30m; 0: never; set it on all nodes")
+	replaceAfterFlag(f, &cfg.ReplaceAfter)
+	repairFlags(f, &cfg.Repair)
 	f.BoolVar(&cfg.Balance, "balance", cfg.Balance,
 		"move replicas from full disks to emptier ones; --balance=false on all nodes: never")
+	f.Var(&cfg.IndexCache, "index-cache", indexCacheHelp)
+	f.BoolVar(&cfg.IndexJournal, "index-journal", cfg.IndexJournal, indexJournalHelp)
 	tierFlags(f, &cfg.Tier)
 	console.TLSFlags(f, &cfg.TLS)
 	serve(cmd, c, "info", []string{"id", "disk", "etcd"},
@@ -107,6 +144,8 @@ func newNode(c *console.Console, r *console.Remote) *cobra.Command {
 func serve(cmd *cobra.Command, c *console.Console, level string, required []string,
 	run func(context.Context, server.Process) error, announce func(io.Writer, server.Started)) {
 	console.LogFlag(cmd, &level, level)
+	auditFile := cmd.Flags().String("audit-file", "",
+		"write the audit log to this `FILE`; -: standard error (default: the journal, or the log at level info)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		log, err := console.StartLog(c, level)
 		if err != nil {
@@ -118,10 +157,12 @@ func serve(cmd *cobra.Command, c *console.Console, level string, required []stri
 			}
 		}
 		return run(cmd.Context(), server.Process{
-			Log:      log,
-			Version:  version(),
-			Progress: c,
-			Ready:    func(s server.Started) error { return printReady(c, s, func(w io.Writer) { announce(w, s) }) },
+			Log:       log,
+			Version:   version(),
+			Progress:  c,
+			AuditFile: *auditFile,
+			Stderr:    c.Err,
+			Ready:     func(s server.Started) error { return printReady(c, s, func(w io.Writer) { announce(w, s) }) },
 		})
 	}
 }

@@ -13,10 +13,11 @@ import (
 // settings lists the flags that may come from the environment or from --config in every command that has them.
 // None of them may allow a loss of data, or choose what a command deletes (O2).
 var settings = strings.Fields(`
-	json api timeout insecure tls-ca tls-cert tls-key nbd nbd-tls-ca nbd-tls-cert nbd-tls-key run-dir server
-	replicas block-size quota tier size snapshots if-missing every secret-file once sort
-	disk http iscsi listen etcd etcd-cacert etcd-cert etcd-key
-	balance controller encrypt foreground iscsi-auto node pprof read-only strict-reads wire`)
+	json api profile timeout insecure tls-ca tls-cert tls-key nbd nbd-tls-ca nbd-tls-cert nbd-tls-key run-dir server
+	replicas block-size quota iops bandwidth tier size snapshots if-missing every secret-file token-file once sort
+	rdma rdma-unencrypted store-key
+	disk notes http iscsi listen etcd etcd-cacert etcd-cert etcd-key no-fua no-io-uring
+	balance controller encrypt foreground index-journal iscsi-auto node pprof read-only strict-reads wire`)
 
 // onlySettingsAreConfigured confines the flags of cmd and of all commands below it to the command line, except
 // for settings, and for the flags of servers that take a value. So a new flag gives no consent by mistake.

@@ -30,9 +30,11 @@ var helpGroups = []struct {
 	commands []string
 }{
 	{"Run Firn:", []string{"up", "gateway", "node", "disk"}},
-	{"Volumes:", []string{"volume", "snapshot", "trash", "backup", "restore", "tier", "cache"}},
+	{"Form a cluster:", []string{"invite", "join", "leave", "server", "rescue"}},
+	{"Volumes:", []string{"volume", "snapshot", "trash", "backup", "restore", "tier", "store-key", "cache", "quota"}},
 	{"Use volumes:", []string{"attach", "detach", "iscsi", "fs", "csi"}},
-	{"Watch the cluster:", []string{"status", "health", "top", "job", "doctor", "object"}},
+	{"Control access:", []string{"access", "token", "login", "logout"}},
+	{"Watch the cluster:", []string{"status", "health", "top", "job", "audit", "doctor", "object"}},
 	{"About this program:", []string{"version", "completion", "help"}},
 }
 

@@ -8,8 +8,6 @@ import (
 	"os"
 	"testing"
 
-	"google.golang.org/grpc/credentials/insecure"
-
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
@@ -52,8 +50,7 @@ func TestRemovesWhatWasShown(t *testing.T) {
 	l := loop.NewSystem(clock.System{}, loop.DefaultLimits)
 	defer l.Stop()
 	s := control.New(control.Config{ID: "g", Store: store, Catalog: control.NewCatalog(l, store, nil),
-		Gateway: gateway.New(gateway.Options{Loop: l}),
-		Creds:   insecure.NewCredentials()})
+		Gateway: gateway.New(gateway.Options{Loop: l})})
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

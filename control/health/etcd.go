@@ -15,12 +15,41 @@ func EtcdUnavailable(err error) *api.Problem {
 		Remedy: "volumes can be attached, created and changed again when it answers"}
 }
 
-// CheckEtcd reports alarms, an outdated version of etcd, and a database that is nearly full, since a
+// memberProblems reports the members of etcd that take no part.
+func memberProblems(u meta.Usage) (out []*api.Problem) {
+	for _, m := range u.Members {
+		p := &api.Problem{Code: api.ProblemEtcdMemberDown, Severity: api.SeverityError,
+			What: fmt.Sprintf("member %s of etcd, at %s, ", m.Name, m.Addr)}
+		switch {
+		case m.State == meta.MemberCutOff:
+			p.What += "has no leader"
+			p.Remedy = "start the members that are down, and check the network between them"
+		case m.State != meta.MemberDown:
+			continue
+		case u.Embedded:
+			p.What += "does not answer"
+			p.Remedy = "start that server, or check the network to it. If it is gone for good, remove it with `firn server rm`, and join a new one"
+		default:
+			p.What += "does not answer"
+			p.Remedy = fmt.Sprintf("start it, or check the network to it. If it is gone for good, replace it: `etcdctl member remove %x`, then `etcdctl member add`, and correct --etcd everywhere", m.ID)
+		}
+		if m.Learner {
+			p.Code, p.Severity = api.ProblemEtcdLearnerDown, api.SeverityWarning
+		} else {
+			p.Remedy += ". Stop no other member meanwhile: without a majority, nothing can be attached"
+		}
+		out = append(out, p)
+	}
+	return out
+}
+
+// CheckEtcd reports dead members, alarms, an outdated version of etcd, and a database that is nearly full, since a
 // full etcd refuses every change.
 func CheckEtcd(u meta.Usage) (out []*api.Problem) {
 	problem := func(code, severity, what, remedy string) {
 		out = append(out, &api.Problem{Code: code, Severity: severity, What: what, Remedy: remedy})
 	}
+	out = memberProblems(u)
 	const makeRoom = "compact and defragment it"
 	for _, alarm := range u.Alarms {
 		switch {

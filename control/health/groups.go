@@ -71,7 +71,7 @@ func (c Condition) problems() (out []*api.Problem) {
 	if len(c.Stuck) > 0 {
 		p.Code = api.ProblemGroupsWithoutMajority
 		p.What += fmt.Sprintf(" (%s): I/O to their chunks waits", NameGroups(c.Stuck))
-		p.Remedy = "bring back the nodes that are down, and the disks that nodes started without; I/O then resumes by itself. Where replicas are lost for good, see docs/reference/repair.md"
+		p.Remedy = "bring back the nodes that are down, and the disks that nodes started without; I/O then resumes by itself. Where replicas are lost for good, see docs/reference/rescue.md"
 	}
 	return append(out, p)
 }
@@ -121,7 +121,7 @@ func zoneProblems(groups []meta.GroupMeta, nodes map[uint32]*api.Node) []*api.Pr
 		in := map[string]int{}
 		members, most := 0, 0
 		for _, r := range g.Replicas {
-			if n := nodes[uint32(r.Node)]; n != nil && !r.Leaving {
+			if n := nodes[uint32(r.Node)]; n != nil && !r.Joining {
 				members++
 				in[n.Zone]++
 				most = max(most, in[n.Zone])
@@ -134,10 +134,10 @@ func zoneProblems(groups []meta.GroupMeta, nodes map[uint32]*api.Node) []*api.Pr
 	if crowded == 0 {
 		return nil
 	}
-	remedy := fmt.Sprintf("there are %d zones, use %d or more: start nodes with another --zone; replicas that are placed from then on use them",
+	remedy := fmt.Sprintf("there are %d zones, use %d or more: add servers, or start nodes with another --zone; replicas then move there by themselves",
 		len(zones), leastZones)
 	if len(zones) >= leastZones {
-		remedy = "there are zones enough now; replicas that are placed from now on use them"
+		remedy = "nothing: replicas move apart by themselves, as `firn status` shows. If none moves, check that all nodes are up, that none has --balance=false, and that the other zones have room"
 	}
 	return []*api.Problem{{Code: api.ProblemZonesTooFew, Severity: api.SeverityWarning, Remedy: remedy,
 		What: fmt.Sprintf("%d of %d groups would lose their majority with one zone", crowded, len(groups))}}

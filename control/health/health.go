@@ -26,6 +26,7 @@ type Cluster struct {
 	Groups   []meta.GroupMeta
 	Replicas Replicas
 	Tier     Tier
+	Scrubs   []*api.DiskScrub
 
 	// Volumes does not include the trash.
 	Volumes     []*api.Volume
@@ -43,13 +44,17 @@ type Cluster struct {
 // Check returns the problems of the cluster, causes before their effects. It leaves out those of CheckEtcd and
 // CheckCertificates, which are needed without a view of the cluster too.
 func Check(c Cluster) []*api.Problem {
+	lost, others := lostVolumes(c.Volumes, c.Groups)
 	return addOthers(slices.Concat(
 		nodeProblems(c.Nodes, c.Groups),
 		groupProblems(c.Groups, c.Nodes, c.Replicas),
 		reportProblems(c.Reports),
 		c.Replicas.reachProblem(c.Nodes),
 		fitProblem(c.Volumes, c.Nodes),
-		singleCopies(c.Volumes, c.Nodes),
+		lost,
+		singleCopies(others, c.Nodes),
+		lackingNodes(c.Volumes, c.Nodes),
+		scrubProblem(c.Scrubs),
 		quotaProblems(c.Volumes),
 		CheckTier(c.Tier, c.Nodes),
 		gatewayProblems(c.Gateway, c.Gateways),

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"firn.io/firn/api"
+	"firn.io/firn/cluster/leaders"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
@@ -39,7 +40,8 @@ func nodeProblems(nodes []*api.Node, groups []meta.GroupMeta) (out []*api.Proble
 			if d.Failed {
 				what := fmt.Sprintf("disk %s of node %d has failed", d.Id, n.Id)
 				if d.State == wire.DiskFailed.String() {
-					what += ": " + d.Reason
+					again := "disk " + d.Id + " failed"
+					what += ": " + strings.NewReplacer(again+": ", "", again+" before: ", "").Replace(d.Reason)
 				}
 				out = append(out, &api.Problem{Code: api.ProblemDiskFailed, Severity: api.SeverityError, What: what,
 					Remedy: "do what it says, or replace it; a disk that failed a sync is not used again"})
@@ -57,6 +59,8 @@ type NodeReport struct {
 	// Health is valid if Err is nil.
 	Health *wire.NodeHealth
 	Err    error
+	// Slow is what the coordinator has found to be slow at the node.
+	Slow []leaders.Verdict
 }
 
 // reportProblems reports nodes that only etcd or only this gateway hears from, and what the nodes say is wrong.
@@ -73,6 +77,7 @@ func reportProblems(reports []NodeReport) (out []*api.Problem) {
 		}
 		if r.Err == nil {
 			out = append(out, healthProblems(r.Node, r.Health)...)
+			out = append(out, slowProblems(r.Node.Id, r.Slow)...)
 		}
 	}
 	return out
@@ -105,7 +110,7 @@ func reachRemedy(why error) string {
 }
 
 // MoreSpace lists the ways to give a disk more space.
-const MoreSpace = "--disk DIR=SIZE of `firn node`, --capacity of `firn up`, a larger file system"
+const MoreSpace = "--disk DIR=SIZE of `firn node`, --capacity of `firn up`, a larger file system or raw device"
 
 // healthProblems reports disks that delay or refuse writes or have lost data, and replicas that
 // have halted.

@@ -22,7 +22,7 @@ func fitProblem(volumes []*api.Volume, nodes []*api.Node) []*api.Problem {
 	more := 0
 	for _, v := range volumes {
 		switch room, known := api.RoomForData(nodes, int(v.Replicas)); {
-		case !known || v.SizeBytes <= room:
+		case !known || v.SizeBytes <= room || int(v.Replicas) > len(nodes):
 		case what == "":
 			what = fmt.Sprintf("volume %s cannot fit: it has %s, and all disks have room for %s with %d %s", v.Name,
 				units.FormatSize(v.SizeBytes), units.FormatSize(room), v.Replicas,
@@ -47,6 +47,9 @@ func lacksSpace(n *api.Node) bool {
 		slices.ContainsFunc(n.Disks, func(d *api.Disk) bool { return d.Failed })
 }
 
+// ReplicateAll is the command that gives all volumes three replicas.
+const ReplicateAll = "`firn volume set '*' replicas=3`"
+
 // singleCopies reports volumes with a single replica, if there are enough nodes for three.
 func singleCopies(volumes []*api.Volume, nodes []*api.Node) []*api.Problem {
 	up := 0
@@ -65,7 +68,44 @@ func singleCopies(volumes []*api.Volume, nodes []*api.Node) []*api.Problem {
 		what += fmt.Sprintf("; so %s %d more", map[bool]string{true: "is", false: "are"}[more == 1], more)
 	}
 	return []*api.Problem{{Code: api.ProblemVolumeSingleReplica, Severity: api.SeverityWarning, What: what,
-		Remedy: fmt.Sprintf("`firn volume set %s replicas=3` adds two while it is in use", single[0].Name)}}
+		Remedy: fmt.Sprintf("`firn volume set %s replicas=3` adds two while it is in use; %s does so for all",
+			single[0].Name, ReplicateAll)}}
+}
+
+// lostVolumes reports the volumes with a group whose replicas are all lost, and returns the other volumes.
+func lostVolumes(volumes []*api.Volume, groups []meta.GroupMeta) (out []*api.Problem, others []*api.Volume) {
+	gone := map[uint64]bool{}
+	for _, g := range groups {
+		gone[uint64(g.ID)] = len(g.Replicas) > 0 &&
+			!slices.ContainsFunc(g.Replicas, func(r meta.ReplicaMeta) bool { return !r.Lost })
+	}
+	for _, v := range volumes {
+		if !slices.ContainsFunc(v.Groups, func(g uint64) bool { return gone[g] }) {
+			others = append(others, v)
+			continue
+		}
+		out = append(out, &api.Problem{Code: api.ProblemVolumeLost, Severity: api.SeverityError,
+			What:   fmt.Sprintf("volume %s is lost: some of its groups have no replica left", v.Name),
+			Remedy: fmt.Sprintf("restore it from a backup, and remove what is left with `firn volume rm %s`", v.Name)})
+	}
+	return out, others
+}
+
+// lackingNodes reports volumes that have too few replicas, and no nodes for more. A rescue leaves them so.
+func lackingNodes(volumes []*api.Volume, nodes []*api.Node) []*api.Problem {
+	short := slices.DeleteFunc(slices.Clone(volumes), func(v *api.Volume) bool {
+		return v.LeastReplicas == 0 || v.LeastReplicas >= v.Replicas || int(v.Replicas) <= len(nodes)
+	})
+	if len(short) == 0 {
+		return nil
+	}
+	v := short[0]
+	what := fmt.Sprintf("volume %s has only %d of its %d replicas", v.Name, v.LeastReplicas, v.Replicas)
+	if len(short) > 1 {
+		what += fmt.Sprintf("; %d volumes lack some", len(short))
+	}
+	return []*api.Problem{{Code: api.ProblemVolumeLacksNodes, Severity: api.SeverityError, What: what,
+		Remedy: fmt.Sprintf("add machines: the others are made once there are %d nodes", v.Replicas)}}
 }
 
 func quotaProblems(volumes []*api.Volume) (out []*api.Problem) {

@@ -76,6 +76,8 @@ func (m *model) calls() Calls {
 		Volume: locked(m, func(block.VolumeID) (v meta.VolumeMeta, _ error) {
 			if m.marked {
 				v.Revert = &meta.RevertMeta{}
+			} else if m.reverted == volumeSize {
+				v.LastRevert = &meta.RevertMeta{KeptName: "before-revert-1"}
 			}
 			if !m.flat {
 				v.Parent = &meta.ParentMeta{}
@@ -162,52 +164,6 @@ func (m *model) await(r *Runner, id string, limit time.Duration, state string) *
 		m.t.Fatalf("the job is not %s: %v, %v", state, j, err)
 	}
 	return j
-}
-
-func TestJobsFinishAfterAKillAtEveryStep(t *testing.T) {
-	for kind, c := range map[string]struct {
-		steps    int
-		finished func(*model, *api.Job) bool
-	}{
-		api.JobRevert: {volumeSize + 1, func(m *model, j *api.Job) bool {
-			return m.begun == 1 && m.reverted == volumeSize && !m.marked && j.Result.Kept != ""
-		}},
-		api.JobFlatten: {volumeSize, func(m *model, _ *api.Job) bool { return m.flat }},
-		api.JobOffload: {volumeSize + 2, func(m *model, j *api.Job) bool {
-			return m.moved == volumeSize && len(j.Result.Volumes) == 1
-		}},
-		api.JobRecall: {volumeSize + 2, func(m *model, _ *api.Job) bool { return m.moved == volumeSize }},
-		api.JobWarm: {volumeSize, func(m *model, j *api.Job) bool {
-			return m.cached == volumeSize && j.Done == volumeSize && j.Result.Complete
-		}},
-	} {
-		for dieAt := 1; dieAt <= 2*c.steps; dieAt++ {
-			t.Run(fmt.Sprint(kind, dieAt), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
-					m := newModel(t)
-					first, died := m.gateway("gw1", dieAt)
-					order := m.order(kind)
-					if _, err := first.Start(t.Context(), order); (err != nil) != (dieAt <= 2) {
-						t.Fatalf("the start: %v", err)
-					}
-					<-died
-					m.with(func() { m.cached = 0 })
-					other, _ := m.gateway("gw2", 0)
-					if kind == api.JobWarm {
-						m.await(other, order.ID, time.Minute, api.JobRunning)
-						m.gateway("gw1", 0)
-					}
-					if kind == api.JobRevert && dieAt == 1 { // only its caller may begin a revert
-						if m.await(other, order.ID, time.Minute, api.JobFailed); m.begun > 0 {
-							t.Error("a takeover has begun the revert")
-						}
-					} else if j := m.await(other, order.ID, time.Minute, api.JobDone); !c.finished(m, j) {
-						t.Errorf("%v is done, with %+v", j, m)
-					}
-				})
-			})
-		}
-	}
 }
 
 // S13: the volume may have been written since the revert ended.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"strings"
 	"time"
 
 	"firn.io/firn/api"
@@ -74,7 +75,12 @@ func (c Calls) revert(ctx context.Context, j *Job) (bool, error) {
 		case j.Outcome.Kept == "":
 			return false, block.Errorf(block.Unavailable,
 				"the revert of volume %q was interrupted as it began: repeat the command", v.Name)
-		default: // whoever abandons or replaces a revert ends its job first
+		case v.LastRevert == nil || v.LastRevert.To != j.Cursor.Generation ||
+			!strings.HasSuffix(j.Outcome.Kept, "@"+v.LastRevert.KeptName):
+			return false, block.Errorf(block.Busy,
+				"this revert of volume %q was undone, abandoned or followed by another: see `firn snapshot ls %s`",
+				v.Name, v.Name)
+		default:
 			j.Done = j.Total
 			return true, nil
 		}

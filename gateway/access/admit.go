@@ -25,6 +25,8 @@ type Client struct {
 	// Initiator means that the host is known by its name alone, as in iSCSI. It has neither a session nor a
 	// tenure, and is never listed among a volume's hosts: an invitation lets it in for as long as it stands.
 	Initiator bool
+	// Reader means that the host may not write, and so never takes the place of another one.
+	Reader bool
 }
 
 func (c Client) verdict(a meta.Admission) meta.Verdict {
@@ -62,7 +64,7 @@ type ReplacedError struct {
 }
 
 func (e *ReplacedError) Error() string {
-	what := "was released, reverted or used exclusively by another host"
+	what := "was released, reverted or used exclusively by another host, or was rescued"
 	if e.By != "" {
 		what = "is used exclusively by host " + e.By
 	}
@@ -140,6 +142,8 @@ func decide(s Surroundings, v meta.VolumeMeta, c Client, done func(want gateway.
 		decided(block.Errorf(block.Invalid, "a client without a session cannot use a volume exclusively"))
 	case verdict == meta.Replaced:
 		decided(&ReplacedError{Volume: v.Name, By: was.Names()})
+	case c.Reader && verdict != meta.Admitted:
+		decided(ErrRefused)
 	case verdict == meta.Admitted && was.Lapsed && was.Has(c.ID):
 		s.Catalog(func(ctx context.Context, store meta.Store) error { return meta.KeepHosts(ctx, store, id, c.ID) },
 			decided)

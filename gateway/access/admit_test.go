@@ -98,6 +98,7 @@ func TestEnter(t *testing.T) {
 		{name: "an invited host", was: invited, who: device("b", 0), steps: "attach moved", hosts: "a and b"},
 		{name: "a host that is back", was: lapsed, who: device("a", 5), steps: "attach moved", hosts: "a"},
 		{name: "a successor", was: lapsed, who: device("b", 0), steps: "vacate, end yield, attach ordered"},
+		{name: "a reader", was: lapsed, who: Client{Reader: true}, hosts: "a", says: ErrRefused.Error()},
 		{name: "a successor too early", was: lapsed, who: device("b", 0), occupied: busy, steps: "vacate", hosts: "a",
 			says: "clients"},
 		{name: "a release meanwhile", who: device("a", 0), released: true, steps: "attach moved",

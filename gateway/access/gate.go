@@ -4,9 +4,12 @@
 // A protocol's server calls Gate.Open for each client, and is registered as a Frontend. If its sessions outlive
 // attachments, as those of iSCSI do, it calls the two halves of Open itself: Gate.Admit for each session, and
 // Gate.Wrap for the device that they share.
+//
+// Before either, it gets a Permit from Gate.Find or Gate.Permit, and afterwards it gives that to Gate.Hold.
 package access
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -17,7 +20,9 @@ import (
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/activity"
 	"firn.io/firn/gateway/peers"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/peercred"
 )
 
 const (
@@ -35,6 +40,12 @@ type Config struct {
 	Store   meta.Store
 	Gateway *gateway.Gateway
 	Others  *peers.Others
+	// Guard decides who may do what. Nil allows everything.
+	Guard *authz.Guard
+	// Users are the local users that need no grant.
+	Users peercred.Users
+	// Known returns a volume's record as last seen, without asking etcd. It may be nil.
+	Known func(block.VolumeID) (meta.VolumeMeta, bool)
 	// Epoch returns the epoch of a volume's attachment to this gateway, or 0.
 	Epoch func(context.Context, block.VolumeID) (block.Epoch, error)
 	// Activity records how long requests take.
@@ -50,6 +61,10 @@ type Gate struct {
 	others    *peers.Others
 	epoch     func(context.Context, block.VolumeID) (block.Epoch, error)
 	activity  *activity.Recorder
+	guard     *authz.Guard
+	users     peercred.Users
+	subjects  subjects
+	held      heldPermits
 	hosts     *hostTracker
 	frontends []Frontend
 }
@@ -59,15 +74,23 @@ func New(cfg Config) *Gate {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
 	}
+	if cfg.Known == nil {
+		cfg.Known = func(block.VolumeID) (meta.VolumeMeta, bool) { return meta.VolumeMeta{}, false }
+	}
 	return &Gate{log: cfg.Log, id: cfg.ID, store: cfg.Store, gateway: cfg.Gateway, others: cfg.Others,
-		epoch: cfg.Epoch, activity: cfg.Activity, hosts: newHosts()}
+		epoch: cfg.Epoch, activity: cfg.Activity, guard: cmp.Or(cfg.Guard, authz.Unguarded()), hosts: newHosts(),
+		users: cfg.Users, subjects: subjects{store: cfg.Store, known: cfg.Known},
+		held: heldPermits{cuts: map[*Permit]func(){}}}
 }
 
 // ID returns the gateway's id.
 func (g *Gate) ID() string { return g.id }
 
-// Close ends the countdowns of absent hosts, and waits for them.
-func (g *Gate) Close() { g.hosts.stop() }
+// Close ends the countdowns of absent hosts and the reviews of permits, and waits for them.
+func (g *Gate) Close() {
+	g.held.reviewing.Do(func() {})
+	g.hosts.stop()
+}
 
 // Use is a client's use of a volume.
 type Use struct {
@@ -104,11 +127,27 @@ func (u *Use) Release() {
 }
 
 // Open admits a client to the volume or snapshot with that name or UUID, and attaches it here. It fails with a
-// *ReplacedError if the client must never come back.
-func (g *Gate) Open(ctx context.Context, name string, c Client) (*Use, error) {
+// *ReplacedError if the client must never come back. p is the permit that Find has returned for the name.
+func (g *Gate) Open(ctx context.Context, name string, p Permit, c Client) (*Use, error) {
+	c.Reader = p.Reader
+	u, err := g.open(ctx, name, p.ID, c)
+	if err == nil && u.Device.Geometry().ID != p.ID {
+		u.Release()
+		return nil, errRenamed(name)
+	}
+	return u, err
+}
+
+func errRenamed(name string) error {
+	return block.Errorf(block.Unavailable, "volume %s was renamed just now: try again", name)
+}
+
+func (g *Gate) open(ctx context.Context, name string, id block.VolumeID, c Client) (*Use, error) {
 	for range admitAttempts {
 		a := &admitAttempt{gate: g, ctx: ctx, name: name}
 		switch v, err := g.record(ctx, name); {
+		case err == nil && v.ID != id:
+			return nil, errRenamed(name)
 		case err == nil:
 			a.volume = &v
 		case errors.Is(err, block.NotFound): // the name may be that of a snapshot, which any host may read
@@ -124,6 +163,9 @@ func (g *Gate) Open(ctx context.Context, name string, c Client) (*Use, error) {
 		switch {
 		case err == nil:
 			return g.takeSlot(a.handle, c, state), nil
+		case errors.Is(err, ErrRefused) && c.Reader:
+			return nil, block.Errorf(block.Busy, "volume %q is used exclusively by host %s: read a snapshot of it",
+				a.volume.Name, a.volume.Admission.Names())
 		case errors.Is(err, ErrRefused):
 			return nil, g.refuse(ctx, name, a.volume)
 		case !errors.Is(err, ErrHostsChanged):
@@ -250,7 +292,7 @@ func OpenByID(ctx context.Context, volumes *gateway.Gateway, store meta.Store, i
 			g, err = volumes.Find(ctx, name)
 		}
 		if err == nil && g.ID != id {
-			err = block.Errorf(block.Unavailable, "volume %s was renamed just now: try again", id)
+			err = errRenamed(id.String())
 		}
 	}
 	if err != nil {

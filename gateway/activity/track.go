@@ -14,11 +14,13 @@ import (
 // count.
 func countsSince(before, now gateway.Stats) *api.Activity {
 	if now.Reads < before.Reads || now.Writes < before.Writes || now.ReadBytes < before.ReadBytes ||
-		now.WrittenBytes < before.WrittenBytes {
+		now.WrittenBytes < before.WrittenBytes || now.Limited < before.Limited || now.Crowded < before.Crowded {
 		before = gateway.Stats{} // it was detached and attached again
 	}
 	c := &api.Activity{Reads: now.Reads - before.Reads, ReadBytes: now.ReadBytes - before.ReadBytes,
 		Writes: now.Writes - before.Writes, WrittenBytes: now.WrittenBytes - before.WrittenBytes}
+	c.HeldByLimitNanoseconds = uint64(now.Limited - before.Limited)
+	c.HeldByDisksNanoseconds = uint64(now.Crowded - before.Crowded)
 	// A read may have several pieces, and the cache also reads for writes that are not aligned.
 	c.MemoryReads = min(now.Lent+now.Copied-before.Lent-before.Copied, c.Reads)
 	c.SsdReads = min(now.SSD-before.SSD, c.Reads-c.MemoryReads)
@@ -33,6 +35,8 @@ func add(c, d *api.Activity) {
 	c.WrittenBytes += d.WrittenBytes
 	c.MemoryReads += d.MemoryReads
 	c.SsdReads += d.SsdReads
+	c.HeldByLimitNanoseconds += d.HeldByLimitNanoseconds
+	c.HeldByDisksNanoseconds += d.HeldByDisksNanoseconds
 }
 
 // latencyCounts counts the requests answered so far, by latency.

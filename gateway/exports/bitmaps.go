@@ -16,7 +16,7 @@ import (
 // snapshot of the same volume. Backup tools know these names from QEMU.
 const dirtyBitmap = "qemu:dirty-bitmap:"
 
-// Contexts implements nbd.ContextExports.
+// Contexts implements nbd.ContextExports. Info has checked the client's access.
 func (e volumeExports) Contexts(ctx context.Context, name string) (names []string, err error) {
 	_, _, snapshot := meta.CutSnapshotName(name)
 	if _, notUUID := block.ParseUUID(name); !snapshot && notUUID != nil {

@@ -11,6 +11,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/nbd"
@@ -26,11 +27,13 @@ type volumeExports struct {
 	gateway *gateway.Gateway
 	catalog *Catalog
 	gate    *access.Gate
+	rules   Rules
 }
 
-// New returns the exports of a gateway, whose clients come in through gate.
-func New(g *gateway.Gateway, catalog *Catalog, gate *access.Gate) nbd.Exports {
-	return volumeExports{g, catalog, gate}
+// New returns the exports of a gateway, whose clients come in through gate. Unless rules is nil, each client
+// needs a rule or a grant, whatever the mode.
+func New(g *gateway.Gateway, catalog *Catalog, gate *access.Gate, rules Rules) nbd.Exports {
+	return volumeExports{g, catalog, gate, rules}
 }
 
 // clientOf identifies the host behind a connection: by the name that it has sent, or else by its address.
@@ -53,38 +56,44 @@ func clientOf(c nbd.Client) access.Client {
 
 // List implements nbd.Exports.
 func (e volumeExports) List(ctx context.Context) ([]nbd.Info, error) {
+	client, _ := nbd.ClientOf(ctx)
+	who, unknown := e.caller(client)
+	if unknown != nil {
+		return nil, nil
+	}
 	all, err := e.gateway.List(ctx)
 	if err != nil {
 		return nil, err
 	}
 	infos := make([]nbd.Info, 0, len(all))
 	for _, g := range all {
-		infos = append(infos, device.Info(g))
+		if e.gate.Allows(ctx, who, authz.See, g) {
+			g.ReadOnly = g.ReadOnly || !e.gate.Allows(ctx, who, authz.Write, g)
+			infos = append(infos, device.Info(g))
+		}
 	}
 	return infos, nil
 }
 
 // Info implements nbd.Exports.
 func (e volumeExports) Info(ctx context.Context, name string) (nbd.Info, error) {
-	name, err := e.resolve(ctx, name)
+	p, err := e.find(ctx, name)
 	if err != nil {
 		return nbd.Info{}, err
 	}
-	g, err := e.gateway.Find(ctx, name)
-	if err != nil {
-		return nbd.Info{}, err
-	}
-	return device.Info(g), nil
+	return p.restrict(device.Info(p.geometry)), nil
 }
 
 // Open implements nbd.Exports.
 func (e volumeExports) Open(ctx context.Context, name string) (*nbd.Export, error) {
-	name, err := e.resolve(ctx, name)
+	p, err := e.find(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	client, _ := nbd.ClientOf(ctx)
-	u, err := e.gate.Open(ctx, name, clientOf(client))
+	if p.client.Session != (nbd.Session{}) && p.client.SessionID != p.sessionID() { // nothing could fence it (F7)
+		return nil, block.Errorf(block.Unavailable, "the name or the grants of %s have just changed: try again", p.name)
+	}
+	u, err := e.gate.Open(ctx, p.name, p.Permit, clientOf(p.client))
 	if replaced := (*access.ReplacedError)(nil); errors.As(err, &replaced) {
 		return nil, fmt.Errorf("%w: %v", nbd.ErrReplaced, replaced)
 	}
@@ -96,7 +105,13 @@ func (e volumeExports) Open(ctx context.Context, name string) (*nbd.Export, erro
 		u.Release()
 		return nil, err
 	}
-	out := device.Export(u.Device, u.Release)
+	release, err := e.gate.Hold(p.Permit, p.client.Disconnect)
+	if err != nil {
+		u.Release()
+		return nil, err
+	}
+	out := device.Export(u.Device, func() { release(); u.Release() })
+	out.Info = p.restrict(out.Info)
 	out.Info.Tenure, out.Info.Others, out.Disconnected = u.AttachEpoch, u.Others, u.Leave
 	if len(b.older) > 0 {
 		out.Backend = device.WithContexts(u.Device, b)
@@ -104,13 +119,13 @@ func (e volumeExports) Open(ctx context.Context, name string) (*nbd.Export, erro
 	return out, nil
 }
 
-// resolve returns the volume name for an export name. The default export "" works only if there is exactly
+// resolve returns the volume name for an export name. The default export "" works only if the client sees exactly
 // one volume.
 func (e volumeExports) resolve(ctx context.Context, name string) (string, error) {
 	if name != "" {
 		return name, nil
 	}
-	all, err := e.gateway.List(ctx)
+	all, err := e.List(ctx)
 	if err != nil {
 		return "", err
 	}

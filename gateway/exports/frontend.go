@@ -26,7 +26,8 @@ func (f Frontend) Users(id block.VolumeID) []meta.Host { return f.Gate.Opened(id
 func (f Frontend) Disconnect(ctx context.Context, id block.VolumeID, r gateway.Release) (int, error) {
 	switch r.Cause {
 	case gateway.Moved:
-		n, err := f.Server.EndSession(ctx, nbd.Session{ID: r.Session.ID, Incarnation: r.Session.Incarnation})
+		n, err := f.Server.EndSession(ctx,
+			nbd.Session{ID: within(id.String(), r.Session.ID), Incarnation: r.Session.Incarnation})
 		if errors.Is(err, fs.ErrPermission) {
 			return n, block.Wrap(block.Denied, err, "session at gateway %q", f.Gate.ID())
 		}

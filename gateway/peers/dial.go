@@ -45,6 +45,11 @@ func DialGateway(ctx context.Context, limit time.Duration, creds credentials.Tra
 	return metadata.AppendToOutgoingContext(ctx, addressee, g.ID), conn, func() { cancel(); conn.Close() }, nil
 }
 
+// FromGateway reports whether an incoming call says that a gateway makes it.
+func FromGateway(ctx context.Context) bool {
+	return len(metadata.ValueFromIncomingContext(ctx, addressee)) > 0
+}
+
 // Addressed is a server interceptor that refuses calls meant for a gateway other than id. Gateways
 // without an advertised address are all registered on loopback, so each of them would otherwise
 // answer calls meant for the others.

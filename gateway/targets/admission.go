@@ -6,6 +6,7 @@ import (
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway/access"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/iscsi"
 )
@@ -17,24 +18,39 @@ const Protocol = "iscsi"
 func hostOf(initiator string) meta.Host { return meta.Host{ID: initiator, Name: initiator} }
 
 // mayUse returns an error of kind Denied if only other hosts may use a volume (F9).
-func (v *Server) mayUse(ctx context.Context, id block.VolumeID, who iscsi.Initiator) error {
+func (v *Server) mayUse(ctx context.Context, id block.VolumeID, who iscsi.Initiator, reader bool) error {
 	ctx, cancel := context.WithTimeout(ctx, configTime)
 	defer cancel()
 	return v.gate.Admit(ctx, id, access.Client{Protocol: Protocol, Visitor: meta.Visitor{Host: hostOf(who.Name)},
-		Initiator: true}, v.view.admission(id))
+		Initiator: true, Reader: reader}, v.view.admission(id))
 }
 
-// permitted returns the LUNs whose volumes the initiator may use. If it may use none of them, the error says why.
-func (v *Server) permitted(ctx context.Context, luns []meta.ISCSILUN, who iscsi.Initiator) ([]meta.ISCSILUN, error) {
-	var refused error
-	out := slices.DeleteFunc(slices.Clone(luns), func(l meta.ISCSILUN) bool {
-		err := v.mayUse(ctx, l.Volume, who)
-		if err != nil {
-			v.log.Warn("a LUN is hidden from an initiator", "uuid", l.Volume, "initiator", who.Name, "err", err)
-			refused = err
+type permittedLUN struct {
+	meta.ISCSILUN
+	permit access.Permit
+}
+
+// permitted returns the LUNs whose volumes the session may use. If it may use none of them, the error says why.
+func (e *targetUse) permitted(ctx context.Context, c *meta.ISCSIConfig) (out []permittedLUN, refused error) {
+	luns, err := e.wanted(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	for _, l := range luns {
+		if !e.v.gate.Allows(ctx, e.caller, authz.Read, geometryOf(c, l)) {
+			continue
 		}
-		return err != nil
-	})
+		p, err := e.v.gate.Permit(ctx, e.caller, authz.Read, geometryOf(c, l))
+		if err == nil {
+			err = e.v.mayUse(ctx, l.Volume, e.who, p.Reader)
+		}
+		if err != nil {
+			e.v.log.Warn("a LUN is hidden from an initiator", "uuid", l.Volume, "initiator", e.who.Name, "err", err)
+			refused = err
+			continue
+		}
+		out = append(out, permittedLUN{l, p})
+	}
 	if len(out) > 0 {
 		return out, nil
 	}

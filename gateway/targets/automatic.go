@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/gateway/access"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/iscsi"
 )
@@ -69,13 +71,17 @@ func (v *Server) offered(c *meta.ISCSIConfig, name string, id block.VolumeID,
 }
 
 // findAutomatic returns the volume of an automatic target.
-func (v *Server) findAutomatic(ctx context.Context, c *meta.ISCSIConfig, target string) (block.VolumeID, error) {
+func (v *Server) findAutomatic(ctx context.Context, c *meta.ISCSIConfig, who access.Caller,
+	target string) (block.VolumeID, error) {
 	name, ok := strings.CutPrefix(target, iscsi.NamePrefix)
 	if !ok || !v.auto {
 		return block.VolumeID{}, block.Errorf(block.NotFound,
 			"there is no target %.223q; `firn iscsi target ls` lists them", target)
 	}
-	g, err := v.gateway.Find(ctx, name)
+	g, _, err := v.gate.Find(ctx, who, authz.Read, name)
+	if errors.Is(err, block.Denied) {
+		err = loggedError{err}
+	}
 	if err != nil {
 		return block.VolumeID{}, err
 	}
@@ -101,7 +107,8 @@ func (v *Server) lineage(ctx context.Context, id block.VolumeID) (meta.Lineage, 
 
 // automaticNames returns the names of all automatic targets. It goes by the records as last seen, so that a
 // discovery costs no read for each volume: a login checks again.
-func (v *Server) automaticNames(ctx context.Context, c *meta.ISCSIConfig) (names []string, err error) {
+func (v *Server) automaticNames(ctx context.Context, c *meta.ISCSIConfig, who access.Caller) (names []string,
+	err error) {
 	all, err := v.gateway.List(ctx)
 	if err != nil {
 		return nil, err
@@ -113,7 +120,8 @@ func (v *Server) automaticNames(ctx context.Context, c *meta.ISCSIConfig) (names
 		return v.lineage(ctx, id)
 	}
 	for _, g := range all {
-		if name := AutomaticName(g.Name); v.offered(c, name, g.ID, find) == nil {
+		if name := AutomaticName(g.Name); v.offered(c, name, g.ID, find) == nil &&
+			v.gate.Allows(ctx, who, authz.See, g) {
 			names = append(names, name)
 		}
 	}

@@ -62,7 +62,8 @@ func New(ctx context.Context, cfg Config) (targets *Server, stop func(context.Co
 	view.volumeChanged, view.admissionChanged = targets.volumeChanged, targets.config.again
 	cfg.Gateway.FollowOwners(targets.ownerChanged)
 	stopView := view.start(ctx, cfg.Loop)
-	opt := iscsi.Options{Log: cfg.Log, Tag: cfg.Tag, OtherPortals: view.portals, MaxSessions: cfg.Sessions}
+	opt := iscsi.Options{Log: cfg.Log, Tag: cfg.Tag, OtherPortals: view.portals, MaxSessions: cfg.Sessions,
+		Refused: targets.refused}
 	if cfg.Portal != "" {
 		opt.Portals = []string{cfg.Portal}
 	}

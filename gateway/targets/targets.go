@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/gateway/access"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/loop"
 	"firn.io/firn/iscsi"
@@ -108,20 +110,21 @@ func (t *targetConfig) now(ctx context.Context) (*meta.ISCSIConfig, error) {
 }
 
 // List implements iscsi.Targets. It returns the targets that admit the initiator, and the automatic
-// targets.
+// targets, as far as it may see their volumes.
 func (v *Server) List(ctx context.Context, who iscsi.Initiator) ([]string, error) {
 	c, err := v.config.now(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var names []string
+	caller := v.caller(who, "")
 	for name, t := range c.Targets {
-		if _, ok := t.Admits(who.Name, who.Addr.Addr()); ok {
+		if luns, ok := t.Admits(who.Name, who.Addr.Addr()); ok && v.allowsAny(ctx, caller, authz.See, luns) {
 			names = append(names, name)
 		}
 	}
 	if v.auto {
-		more, err := v.automaticNames(ctx, c)
+		more, err := v.automaticNames(ctx, c, caller)
 		if err != nil {
 			return nil, err
 		}
@@ -147,10 +150,14 @@ func (v *Server) Access(ctx context.Context, target string, who iscsi.Initiator)
 	}
 	t := c.Targets[target]
 	if t == nil {
-		_, err := v.findAutomatic(ctx, c, target)
+		_, err := v.findAutomatic(ctx, c, v.caller(who, target), target)
 		return iscsi.Access{}, err
 	}
-	if _, err := admitted(t, who); err != nil {
+	luns, err := admitted(t, who)
+	if err == nil && !t.CHAP { // before the login can replace another one's session
+		err = v.mayEnter(ctx, c, v.caller(who, target), luns)
+	}
+	if err != nil {
 		return iscsi.Access{}, err
 	}
 	return proof(c, &t.ISCSIAuth, target)
@@ -193,14 +200,14 @@ func (v *Server) Open(ctx context.Context, target string, who iscsi.Initiator) (
 	if err != nil {
 		return nil, err
 	}
-	e := &targetUse{v: v, target: target, who: who, made: c.Targets[target] != nil}
+	e := &targetUse{v: v, target: target, who: who, caller: v.caller(who, target), made: c.Targets[target] != nil}
 	if !e.made {
-		if e.volume, err = v.findAutomatic(ctx, c, target); err != nil {
+		if e.volume, err = v.findAutomatic(ctx, c, e.caller, target); err != nil {
 			return nil, err
 		}
 	}
 	if e.made && c.Targets[target].Redirect {
-		wanted, err := e.wanted(c)
+		wanted, err := e.wanted(ctx, c)
 		if err != nil {
 			return nil, err
 		}
@@ -241,6 +248,7 @@ type targetUse struct {
 	v      *Server
 	target string
 	who    iscsi.Initiator
+	caller access.Caller
 	// made is true if a user created the target. Otherwise the target is automatic, and the field "volume"
 	// identifies the volume that it serves.
 	made   bool
@@ -256,8 +264,16 @@ func (e *targetUse) isAway(number uint16) bool {
 	return due != nil && slices.Contains(*due, number)
 }
 
-// wanted returns the LUNs that the session should see under c.
-func (e *targetUse) wanted(c *meta.ISCSIConfig) ([]meta.ISCSILUN, error) {
+// wanted returns the LUNs that c has for the session, unless it may read none of them.
+func (e *targetUse) wanted(ctx context.Context, c *meta.ISCSIConfig) ([]meta.ISCSILUN, error) {
+	luns, err := e.configured(c)
+	if err != nil {
+		return nil, err
+	}
+	return luns, e.v.mayEnter(ctx, c, e.caller, luns)
+}
+
+func (e *targetUse) configured(c *meta.ISCSIConfig) ([]meta.ISCSILUN, error) {
 	if !e.made {
 		return []meta.ISCSILUN{{Number: 0, Volume: e.volume}}, automatic(c, e.target, e.volume)
 	}
@@ -275,10 +291,7 @@ func (e *targetUse) wanted(c *meta.ISCSIConfig) ([]meta.ISCSILUN, error) {
 // review implements iscsi.Target's Review. It leaves out a LUN that cannot be attached now, and retries it
 // later. But if a new session would then have no LUN at all, review fails.
 func (e *targetUse) review(ctx context.Context, c *meta.ISCSIConfig, now []iscsi.LUN) ([]iscsi.LUN, error) {
-	wanted, err := e.wanted(c)
-	if err == nil {
-		wanted, err = e.v.permitted(ctx, wanted, e.who)
-	}
+	wanted, err := e.permitted(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -292,7 +305,7 @@ func (e *targetUse) review(ctx context.Context, c *meta.ISCSIConfig, now []iscsi
 			luns[i] = now[at]
 			continue
 		}
-		opening.Go(func() { luns[i], failures[i] = e.v.enter(ctx, w) })
+		opening.Go(func() { luns[i], failures[i] = e.open(ctx, w) })
 	}
 	opening.Wait()
 	var first error
@@ -371,6 +384,7 @@ func (v *Server) follow(l *loop.System) (stop func()) {
 	go func() {
 		defer close(over)
 		var again <-chan time.Time
+		granted := v.gate.Guard().Changed()
 		for {
 			select {
 			case <-ctx.Done():
@@ -379,6 +393,10 @@ func (v *Server) follow(l *loop.System) (stop func()) {
 				if again == nil {
 					again = time.After(retryTime)
 				}
+				continue
+			case <-granted: // sessions may gain LUNs; the gate sees to those that lose some
+				granted = v.gate.Guard().Changed()
+				v.config.again()
 				continue
 			case <-wake:
 			case <-again:

@@ -65,7 +65,7 @@ func (o *targetsOnly) open(ctx context.Context, l meta.ISCSILUN) (iscsi.LUN, err
 	}
 	u, err := scsi.NewUnit(ctx, scsi.Config{Device: blocktest.New(blocktest.Options{Bytes: 1 << 20, ID: l.Volume,
 		LogicalBlockBytes: 512})})
-	return iscsi.LUN{Number: l.Number, Unit: u}, err
+	return iscsi.LUN{Number: l.Number, Unit: u, Close: func() {}}, err
 }
 
 func serveTargets(t *testing.T) *targetsOnly {
@@ -88,6 +88,7 @@ func serveTargets(t *testing.T) *targetsOnly {
 	t.Cleanup(func() {
 		stop()
 		o.server.Close()
+		o.gate.Close()
 		<-over
 		l.Stop()
 	})

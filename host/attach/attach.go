@@ -147,6 +147,7 @@ func (a *deviceAttachment) background(ctx context.Context, key []byte, waits pro
 	cmd := inBackground(a.arguments(), log, w)
 	cmd.Stdin = keyOut
 	cmd.Env = append(cmd.Env, readyEnv+"="+strconv.Itoa(readyFD))
+	cmd.Env = append(cmd.Env, a.options.Search.Environment()...)
 	err = cmd.Start()
 	w.Close()
 	keyOut.Close()
@@ -197,7 +198,8 @@ func (a *deviceAttachment) arguments() []string {
 	}
 	// Pass empty values too, because the environment may set these flags for another command.
 	return append(args, "--device", o.Device, "--http", o.HTTP, "--tls-ca", o.TLS.CA, "--tls-cert", o.TLS.Cert,
-		"--tls-key", o.TLS.Key, "--encrypt="+strconv.FormatBool(o.Key.Encrypt), "--key-file", keyFile, "--key-command", "")
+		"--tls-key", o.TLS.Key, "--encrypt="+strconv.FormatBool(o.Key.Encrypt), "--key-file", keyFile, "--key-command", "",
+		"--token-file", o.TokenFile)
 }
 
 // foreground attaches the volume, reports the outcome to whoever started this process, and keeps
@@ -258,6 +260,11 @@ var errDetach = errors.New("the volume is being detached")
 // run does the main work of deviceAttachment.keep: it opens the device and keeps it connected. The
 // caller holds the volume's lock.
 func (a *deviceAttachment) run(ctx context.Context, ready func(View) error) error {
+	stopFollowing, err := a.findCluster(ctx)
+	if err != nil {
+		return err
+	}
+	defer stopFollowing()
 	d, takenUp, err := a.open(ctx)
 	if err != nil {
 		return err
@@ -372,7 +379,8 @@ func (a *deviceAttachment) mustMatch(v View) error {
 // mustKeepTLS returns an error if taking over the device would turn its TLS off. The keeper is exempt: it follows
 // the settings of its driver, and a refusal would stall the volumes of running pods.
 func (a *deviceAttachment) mustKeepTLS(v View) error {
-	if !v.TLS || a.options.TLS.CA != "" || a.view().DeviceDaemon {
+	byProfile := v.Profile != "" && a.options.DefaultGateways && !a.options.Search.Off() || a.view().Profile != ""
+	if !v.TLS || byProfile || a.options.TLS.CA != "" || a.view().DeviceDaemon {
 		return nil
 	}
 	return block.Errorf(block.Invalid,
@@ -394,13 +402,13 @@ func (a *deviceAttachment) open(ctx context.Context) (d *attach.Device, takenUp 
 			a.cfg.Gateways = last.Gateways
 		}
 		a.log.Info("taking over a device that is already attached", "volume", a.cfg.Export, "device", last.Device)
-		a.state.Encryption = last.Encryption
+		a.setEncryption(last.Encryption)
 		d, err = attach.Adopt(a.cfg, last.Status)
 		return d, true, err
 	} else if a.adoptOnly {
 		return nil, false, err
 	}
-	a.state.Encryption = Encryption{Encrypted: a.options.Key.Encrypt, Locked: a.options.Key.Encrypt}
+	a.setEncryption(Encryption{Encrypted: a.options.Key.Encrypt, Locked: a.options.Key.Encrypt})
 	ctx, cancel := context.WithTimeout(ctx, max(a.options.Wait, daemon.StartTime))
 	defer cancel()
 	start := time.Now()
@@ -416,4 +424,11 @@ func (a *deviceAttachment) open(ctx context.Context) (d *attach.Device, takenUp 
 		err = waitErr
 	}
 	return d, false, err
+}
+
+// setEncryption changes the state of a device that has no state file yet.
+func (a *deviceAttachment) setEncryption(e Encryption) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.state.Encryption = e
 }

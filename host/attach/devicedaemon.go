@@ -232,7 +232,7 @@ func isClosed(c <-chan struct{}) bool {
 
 // attachment checks a request, and returns its attachment, which has no log yet.
 func (k *deviceDaemon) attachment(r daemonRequest) (*deviceAttachment, error) {
-	o := MachineOptions{Gateways: r.Gateways, RunDir: k.dir, TLS: r.TLS}.device()
+	o := MachineOptions{Gateways: r.Gateways, RunDir: k.dir, TLS: r.TLS, Search: r.Search}.device()
 	k.mu.Lock()
 	if k.tls == r.TLS {
 		o.certificates = k.certificates

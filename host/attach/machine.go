@@ -7,11 +7,13 @@ import (
 	"net"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
 
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
@@ -34,11 +36,13 @@ type MachineOptions struct {
 	Gateways []string
 	RunDir   string
 	TLS      certs.Files
+	Search   locate.Search
 }
 
 // device returns the options of one device.
 func (o MachineOptions) device() Options {
-	return Options{Gateways: slices.Clone(o.Gateways), RunDir: o.RunDir, TLS: o.TLS, Connections: 1, Exclusive: true}
+	return Options{Gateways: slices.Clone(o.Gateways), RunDir: o.RunDir, TLS: o.TLS, Search: o.Search,
+		Connections: 1, Exclusive: true}
 }
 
 // NewMachine checks the options, and returns a Machine.
@@ -84,11 +88,18 @@ func (m *Machine) call(ctx context.Context, r daemonRequest) (View, error) {
 		return View{}, err
 	}
 	r.Gateways, r.TLS = a.options.Gateways, a.options.TLS
+	if !a.options.Search.Off() {
+		r.Search = a.options.Search.Absolute()
+	}
 	files := deviceDaemonFiles(a.options.RunDir)
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for starts, begin := 0, time.Now(); ; <-tick.C {
 		v, err := r.send(ctx, files.dir)
+		if isKind(err, block.Invalid) && strings.Contains(err.Error(), `unknown field "Search"`) {
+			r.Search = locate.Search{} // the keeper is of an older build
+			v, err = r.send(ctx, files.dir)
+		}
 		if !errors.Is(err, errNoDeviceDaemon) {
 			return v, err
 		}

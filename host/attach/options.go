@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
@@ -22,7 +23,9 @@ type Options struct {
 	Gateways []string
 	// DefaultGateways is true if nobody has chosen Gateways. A device that is taken over then keeps its own.
 	DefaultGateways bool
-	Connections     int
+	// Search finds the cluster, whose gateways and certificates then replace Gateways. TLS turns it off.
+	Search      locate.Search
+	Connections int
 	// Device is /dev/nbdN, or empty for any free one.
 	Device string
 	// BlockSize is the logical block size of the device, or 0 for the volume's.
@@ -42,6 +45,8 @@ type Options struct {
 	LogLevel string
 	TLS      certs.Files
 	Key      KeyOptions
+	// TokenFile has the token to present to the gateways, or is empty.
+	TokenFile string
 	// Stderr receives the complaints of Key.Command.
 	Stderr io.Writer
 
@@ -87,7 +92,25 @@ func (o *Options) config(name string) (attach.Config, error) {
 		}
 		cfg.Index = index
 	}
-	return cfg, o.secure(&cfg)
+	return cfg, cmp.Or(o.secure(&cfg), o.present(&cfg))
+}
+
+// present makes the device read its token anew for each connection, so that one that expires can be replaced.
+func (o *Options) present(cfg *attach.Config) (err error) {
+	if o.TokenFile == "" {
+		return nil
+	}
+	if o.TokenFile, err = filepath.Abs(o.TokenFile); err != nil {
+		return err
+	}
+	first, err := locate.ReadToken(o.TokenFile)
+	cfg.Token = func() string {
+		if token, err := locate.ReadToken(o.TokenFile); err == nil {
+			return token
+		}
+		return first
+	}
+	return err
 }
 
 // secure sets up TLS if the flags ask for it. It makes the file paths absolute, because the

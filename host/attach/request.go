@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
 )
@@ -23,9 +24,10 @@ type daemonRequest struct {
 	Do     string
 	Volume string
 	// Each request has its own settings, because the keeper outlives the command that started it.
-	Gateways []string    `json:",omitempty"`
-	TLS      certs.Files `json:",omitzero"`
-	Key      []byte      `json:",omitempty"`
+	Gateways []string      `json:",omitempty"`
+	TLS      certs.Files   `json:",omitzero"`
+	Search   locate.Search `json:",omitzero"`
+	Key      []byte        `json:",omitempty"`
 }
 
 // The values of daemonRequest.Do. Repeating a request does no harm.

@@ -42,6 +42,9 @@ type View struct {
 	Kept bool `json:"kept"`
 	// DeviceDaemon is true if the process in PID is the keeper, which has other devices too.
 	DeviceDaemon bool `json:"keeper,omitempty"`
+	// Profile is what the device finds its cluster by. Chosen means that it uses only the gateways of --gateway.
+	Profile string `json:"profile,omitempty"`
+	Chosen  bool   `json:"gateways_chosen,omitempty"`
 }
 
 // nbdDevice returns the path of the NBD device.

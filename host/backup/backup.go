@@ -15,6 +15,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/host/image"
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/progress"
 	store "firn.io/firn/tier/backup"
@@ -22,8 +23,7 @@ import (
 
 // Options say how backups are made.
 type Options struct {
-	// URL names the object store.
-	URL string
+	Location
 	// Full stores everything again, also in a store that has lost its backups.
 	Full bool
 	// Every is how often the volume is backed up, or 0. The cluster warns when the next backup is late.
@@ -66,7 +66,7 @@ type backupSession struct {
 // newSession opens the store for backups of these volumes, or of all if none is named.
 func newSession(ctx context.Context, r image.Remote, o Options, volumes ...string) (j *backupSession, err error) {
 	j = &backupSession{Remote: r, Options: o}
-	if j.store, err = openStore(r, o.URL); err != nil {
+	if j.store, err = openStore(r, o.Location, ""); err != nil {
 		j.reportURL(ctx, volumes, err)
 		return nil, err
 	}
@@ -79,10 +79,25 @@ func listVolumes(ctx context.Context, r image.Remote) ([]*api.Volume, error) {
 	return there.GetVolumes(), err
 }
 
+// seesOnlySome reports whether the cluster says that its lists may hide volumes from the caller.
+func seesOnlySome(ctx context.Context, r image.Remote) bool {
+	ctx, cancel := context.WithTimeout(ctx, optionalTime)
+	defer cancel()
+	who, err := r.Client.Access.WhoAmI(ctx, &api.WhoAmIRequest{})
+	if err != nil {
+		return false
+	}
+	verdict, err := r.Client.Access.CheckAccess(ctx, &api.CheckAccessRequest{Who: who.Name, Right: string(authz.See)})
+	return err == nil && !verdict.Allowed
+}
+
 func (j *backupSession) all(ctx context.Context, each func(*store.Manifest)) ([]*store.Manifest, error) {
 	volumes, err := listVolumes(ctx, j.Remote)
 	if err != nil {
 		return nil, err
+	}
+	if seesOnlySome(ctx, j.Remote) {
+		j.Warn("any volumes outside your roles are left out: to back up the whole cluster, ask an admin for the role backup for '*'")
 	}
 	var ready []*api.Volume
 	for _, v := range volumes {
@@ -265,7 +280,8 @@ func (j *backupSession) describe(ctx context.Context, name, id string) (*volumeB
 	}
 	m.Name = v.Name
 	m.Settings = store.Settings{BlockSize: v.BlockSize, Replicas: v.Replicas, ReadOnly: v.ReadOnly,
-		QuotaBytes: v.QuotaBytes, TierAfterSeconds: v.TierAfterSeconds, Snapshots: v.Schedule, Closed: v.Closed}
+		QuotaBytes: v.QuotaBytes, TierAfterSeconds: v.TierAfterSeconds, Snapshots: v.Schedule, Closed: v.Closed,
+		IOPSLimit: v.IopsLimit, BandwidthLimit: v.BandwidthLimit}
 	b := &volumeBackup{backupSession: j, m: m, url: j.known.urlFor(v.Id)}
 	b.shadowed = slices.ContainsFunc(status.Volumes, func(other *api.Volume) bool {
 		return other.Id != v.Id && strings.EqualFold(other.Name, v.Id)
@@ -341,19 +357,28 @@ func inTurn(ctx context.Context, pause func(context.Context, time.Duration) erro
 	}
 }
 
-// write takes the snapshot, and stores it.
-func (b *volumeBackup) write(ctx context.Context, base *store.Manifest, older string,
-	meter func(done, all int64)) error {
-	m, name := b.m, snapshotOf(b.m.ID)
-	var taken *api.Snapshot
-	err := inTurn(ctx, store.Pause, func() error {
-		return b.about(ctx, "taking "+m.Name+"@"+name,
+// take takes the backup's snapshot. A quota may have no room for it until that of a killed backup is removed.
+func (b *volumeBackup) take(ctx context.Context) (taken *api.Snapshot, err error) {
+	name := snapshotOf(b.m.ID)
+	ask := func() error {
+		return b.about(ctx, "taking "+b.m.Name+"@"+name,
 			func(ctx context.Context, rpc api.SnapshotsClient, volume string) (err error) {
 				taken, err = rpc.CreateSnapshot(ctx,
 					&api.CreateSnapshotRequest{Name: volume + "@" + name, Due: b.due(time.Now()), Store: b.url})
 				return err
 			})
-	})
+	}
+	if err = inTurn(ctx, store.Pause, ask); errors.Is(err, block.NoSpace) && b.tidy(ctx) == nil {
+		err = inTurn(ctx, store.Pause, ask)
+	}
+	return taken, err
+}
+
+// write takes the snapshot, and stores it.
+func (b *volumeBackup) write(ctx context.Context, base *store.Manifest, older string,
+	meter func(done, all int64)) error {
+	m, name := b.m, snapshotOf(b.m.ID)
+	taken, err := b.take(ctx)
 	if err != nil {
 		return err
 	}

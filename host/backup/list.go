@@ -13,11 +13,11 @@ import (
 // minutes is the time layout for listing backups, and for --at.
 const minutes = store.DateFormat
 
-// List returns the backups in the store at url, oldest volume first: those that selector names, which is a volume or a
+// List returns the backups in a store, oldest volume first: those that selector names, which is a volume or a
 // backup's id, or all if it is nil. withRemoved adds the removed ones that are not deleted yet.
-func List(ctx context.Context, r progress.Reporter, url string, selector *string,
+func List(ctx context.Context, r progress.Reporter, at Location, selector *string,
 	withRemoved bool) ([]store.Entry, error) {
-	s, err := openStore(r, url)
+	s, err := openStore(r, at, "")
 	if err != nil {
 		return nil, err
 	}

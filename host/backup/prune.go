@@ -12,7 +12,7 @@ import (
 
 // PruneOptions say which backups Prune removes.
 type PruneOptions struct {
-	URL  string
+	Location
 	Keep store.Keep
 	// Now deletes for good at once, instead of a day later.
 	Now    bool
@@ -43,7 +43,7 @@ func ParsePolicy(rules, within []string) (keep store.Keep, err error) {
 
 // Prune removes old backups of all volumes in a store. It may return a result with an error, if it has done a part.
 func Prune(ctx context.Context, r progress.Reporter, o PruneOptions) (*store.Pruned, error) {
-	s, err := openStore(r, o.URL)
+	s, err := openStore(r, o.Location, "")
 	if err != nil {
 		return nil, err
 	}

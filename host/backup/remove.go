@@ -16,7 +16,7 @@ import (
 
 // RemoveOptions say which backups Remove deletes.
 type RemoveOptions struct {
-	URL string
+	Location
 	// Volume is a volume's name or UUID, or the id of one backup.
 	Volume string
 	// Backups are ids or dates. All stands for all backups of the volume.
@@ -37,7 +37,7 @@ func Remove(ctx context.Context, r image.Remote, o RemoveOptions) (*store.Pruned
 	case o.Force && !o.All:
 		return nil, block.Errorf(block.Invalid, "--force goes only with --all")
 	}
-	s, err := openStore(r, o.URL)
+	s, err := openStore(r, o.Location, "")
 	if err != nil {
 		return nil, err
 	}
@@ -91,6 +91,10 @@ func unknown(ctx context.Context, r image.Remote, removed []store.Entry) bool {
 	defer cancel()
 	status, err := progress.Call(ctx, r, "asking the cluster", r.Client.Admin.Status, &api.StatusRequest{})
 	if err != nil || status.ClusterId != m.Cluster.String() {
+		return false
+	}
+	// Lists leave out the volumes that the caller may not see.
+	if _, err := r.Volume(ctx, m.Volume.String()); err != nil && !errors.Is(err, block.NotFound) {
 		return false
 	}
 	all, older, err := lastBackups(ctx, r)

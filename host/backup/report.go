@@ -35,8 +35,8 @@ func (j *backupSession) announce(ctx context.Context, volume string) {
 	}
 }
 
-// reportURL reports that regular backups have failed because their URL names no store. Nobody watches such a command,
-// and nothing else would tell. names has the volume, or is empty for all.
+// reportURL reports that regular backups have failed because their URL or key file is unusable. Nobody watches such a
+// command, and nothing else would tell. names has the volume, or is empty for all.
 func (j *backupSession) reportURL(ctx context.Context, names []string, why error) {
 	if j.Every == 0 {
 		return

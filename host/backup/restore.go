@@ -13,12 +13,13 @@ import (
 	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/progress"
+	"firn.io/firn/internal/settings"
 	store "firn.io/firn/tier/backup"
 )
 
 // RestoreOptions say which backup is restored, and where to: Pipe or File if one is set, and otherwise a new volume.
 type RestoreOptions struct {
-	URL string
+	Location
 	// Volume is the volume's name when the backup was made, its UUID, or a backup's id.
 	Volume string
 	// At is a date or a backup's id. If it is empty, the newest backup is taken.
@@ -103,18 +104,9 @@ func Restore(ctx context.Context, r image.Remote, o RestoreOptions) (*Restored, 
 
 // locate opens the store and finds the backup. It warns if the cluster knows of a later one.
 func (o RestoreOptions) locate(ctx context.Context, r image.Remote) (k *knownBackups, m *store.Manifest, err error) {
-	s, err := openStore(r, o.URL)
+	s, err := openStore(r, o.Location, o.AsOf)
 	if err != nil {
 		return nil, nil, err
-	}
-	if o.AsOf != "" {
-		then, err := until(o.AsOf, time.Local)
-		if err == nil {
-			err = s.AsOf(then)
-		}
-		if err != nil {
-			return nil, nil, block.Wrap(block.Invalid, err, "--as-of")
-		}
 	}
 	k = queryAnyCluster(ctx, r, s)
 	err = r.Waiting(ctx, "looking for the backup", func(ctx context.Context) (err error) {
@@ -174,8 +166,8 @@ func (o RestoreOptions) replicasFor(ctx context.Context, r image.Remote, m *stor
 	return m.Settings.Replicas, nil
 }
 
-// settle applies the settings that would have interfered with writing the data: snapshot schedule, quota
-// and read-only. It leaves alone those that v already has.
+// settle applies the settings that would have interfered with writing the data: snapshot schedule, quota,
+// limits and read-only. It leaves alone those that v already has.
 func settle(ctx context.Context, r image.Remote, v *api.Volume, s store.Settings) error {
 	scheduled := func(schedule string) bool { return schedule != "" && schedule != "none" }
 	if scheduled(s.Snapshots) && !scheduled(v.Schedule) {
@@ -195,7 +187,35 @@ func settle(ctx context.Context, r image.Remote, v *api.Volume, s store.Settings
 	if s.ReadOnly && !v.ReadOnly {
 		req.ReadOnly = &s.ReadOnly
 	}
-	if req.QuotaBytes == nil && req.ReadOnly == nil {
+	if err := setVolume(ctx, r, v, req); err != nil {
+		return err
+	}
+	return settleLimits(ctx, r, v, s)
+}
+
+// settleLimits only warns if the cluster cannot have limits: a restore must not wait for an upgrade.
+func settleLimits(ctx context.Context, r image.Remote, v *api.Volume, s store.Settings) error {
+	req := &api.SetVolumeRequest{}
+	if s.IOPSLimit != 0 && v.IopsLimit == 0 {
+		req.IopsLimit = &s.IOPSLimit
+	}
+	if s.BandwidthLimit != 0 && v.BandwidthLimit == 0 {
+		req.BandwidthLimit = &s.BandwidthLimit
+	}
+	err := setVolume(ctx, r, v, req)
+	// To an older gateway, the request is empty, and so invalid.
+	if errors.Is(err, block.Unsupported) || errors.Is(err, block.Invalid) {
+		limits := settings.Limits(&api.Volume{IopsLimit: req.GetIopsLimit(), BandwidthLimit: req.GetBandwidthLimit()})
+		r.Warnf("the limits were not set (%v): once all servers are upgraded, run `firn volume set NAME %s`",
+			err, strings.Join(limits, " "))
+		return nil
+	}
+	return err
+}
+
+// setVolume sends req for v, unless it changes nothing.
+func setVolume(ctx context.Context, r image.Remote, v *api.Volume, req *api.SetVolumeRequest) error {
+	if req.QuotaBytes == nil && req.ReadOnly == nil && req.IopsLimit == nil && req.BandwidthLimit == nil {
 		return nil
 	}
 	return r.Client.ByID(ctx, v, func(volume string) error {

@@ -10,11 +10,11 @@ import (
 	store "firn.io/firn/tier/backup"
 )
 
-// Verify reads all that the backups in the store at url need: those that selector names, which is a volume or a
+// Verify reads all that the backups in a store need: those that selector names, which is a volume or a
 // backup's id, or all if it is empty. It returns an error of kind Corrupt if any is damaged or lost. The backups are
 // nil if none was found, or the check broke off.
-func Verify(ctx context.Context, r image.Remote, url, selector string) ([]store.Verified, error) {
-	s, err := openStore(r, url)
+func Verify(ctx context.Context, r image.Remote, at Location, selector string) ([]store.Verified, error) {
+	s, err := openStore(r, at, "")
 	if err != nil {
 		return nil, err
 	}
@@ -36,6 +36,7 @@ func (k *knownBackups) verify(ctx context.Context, text string) ([]store.Verifie
 	if err != nil {
 		return nil, err
 	}
+	k.warnOfExposed(ctx)
 	found := []store.Verified{}
 	var bad []error
 	var volumes []block.VolumeID
@@ -93,4 +94,16 @@ func damage(found []store.Verified, bad []error) error {
 	return errors.Join(append(bad, block.Errorf(block.Corrupt,
 		"%d %s damaged: any others can be restored, and `firn backup VOLUME URL --full` makes one that needs no older one",
 		damaged, map[bool]string{true: "backup is", false: "backups are"}[damaged == 1]))...)
+}
+
+// warnOfExposed names the plain backups that lie beside encrypted ones.
+func (k *knownBackups) warnOfExposed(ctx context.Context) {
+	folders, err := k.store.Exposed(ctx)
+	if err != nil {
+		k.Warnf("unencrypted backups beside the encrypted ones would go unnoticed: %v", err)
+	}
+	for _, folder := range folders {
+		k.Warnf("%s has unencrypted data in %s, probably from an older build: upgrade that, and delete the folder or move it to another store",
+			k.store, folder)
+	}
 }

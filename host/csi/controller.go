@@ -198,8 +198,10 @@ func (c *controllerService) CreateVolume(ctx context.Context, r *csi.CreateVolum
 	if errors.Is(err, block.Exists) {
 		v, err = c.existing(ctx, req, r.CapacityRange, from)
 	}
-	if err == nil && from.volume != "" {
+	// An older gateway may have created the volume without its limits.
+	if err == nil && (from.volume != "" || v.IopsLimit < req.IopsLimit || v.BandwidthLimit < req.BandwidthLimit) {
 		err = c.set(ctx, v, &api.SetVolumeRequest{QuotaBytes: &req.QuotaBytes,
+			IopsLimit: &req.IopsLimit, BandwidthLimit: &req.BandwidthLimit,
 			TierAfterSeconds: &req.TierAfterSeconds}) // other volumes get these when they are created
 	}
 	if err == nil && v.Ancestors >= meta.MaxAncestors {

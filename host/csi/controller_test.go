@@ -100,6 +100,21 @@ func TestController(t *testing.T) {
 		}
 	})
 
+	t.Run("limits come from the class", func(t *testing.T) {
+		has := func(id string, iops, bandwidth int64) {
+			t.Helper()
+			if v, err := d.controller.find(t.Context(), id); v.GetIopsLimit() != iops || v.BandwidthLimit != bandwidth {
+				t.Errorf("%v, %v", v, err)
+			}
+		}
+		id := create(t, claim("limited", map[string]string{"iops": "2000", "bandwidth": "100M"})).VolumeId
+		has(id, 2000, 100<<20)
+		_, err := rpc.ControllerModifyVolume(t.Context(), &csi.ControllerModifyVolumeRequest{VolumeId: id,
+			MutableParameters: map[string]string{"bandwidth": "none"}})
+		must(t, err)
+		has(id, 2000, 0)
+	})
+
 	t.Run("a clone of a volume in use", func(t *testing.T) {
 		id := create(t, claim("origin", nil)).VolumeId
 		c := enter(t, up, id, "node-a")

@@ -52,7 +52,11 @@ func Run(ctx context.Context, cluster remote.Cluster, cfg Config, log *slog.Logg
 	if cfg.Controller {
 		d.controller = newController(d, cluster)
 	}
+	defer cluster.Follow(ctx, "", log)()
 	if cfg.Node {
+		if cluster.Found != nil || cluster.Unusable != nil {
+			cfg.Machine.Search = cluster.Search
+		}
 		machine, err := attach.NewMachine(cfg.Machine, log)
 		if err != nil {
 			return err

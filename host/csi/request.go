@@ -99,6 +99,10 @@ func creation(name string, bytes int64, parameters map[string]string) (*api.Crea
 			req.BlockSize, err = parseCount(key, value)
 		case encryptedKey:
 			_, err = isEncrypted(map[string]string{key: value})
+		case "iops":
+			req.IopsLimit, err = settings.ParseIOPS(value)
+		case "bandwidth":
+			req.BandwidthLimit, err = settings.ParseBandwidth(value)
 		case "quota":
 			req.QuotaBytes, err = settings.ParseQuota(value)
 		case "replicas":
@@ -109,7 +113,8 @@ func creation(name string, bytes int64, parameters map[string]string) (*api.Crea
 			req.TierAfterSeconds, err = settings.ParseTier(value)
 		default:
 			err = block.Errorf(block.Invalid,
-				"unknown parameter %.80q: a StorageClass can have block-size, encrypted, quota, replicas, tier", key)
+				"unknown parameter %.80q: a StorageClass can have bandwidth, block-size, encrypted, iops, quota, replicas, tier",
+				key)
 		}
 		if err != nil {
 			return nil, err

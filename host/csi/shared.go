@@ -119,10 +119,13 @@ func (n *nodeService) publishDir(r *csi.NodePublishVolumeRequest, f nfs.Dir) err
 	if st, err := os.Lstat(source); err != nil || !st.IsDir() { // a link could lead to any folder of this node
 		return block.Errorf(block.NotFound, "file system %s has no folder %s", f.FileSystem, f.Name)
 	}
-	mode := r.VolumeCapability.GetAccessMode().GetMode()
-	return n.host.Bind(source, r.TargetPath, r.Readonly ||
-		mode == csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY ||
-		mode == csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY)
+	return n.host.Bind(source, r.TargetPath, r.Readonly || onlyReads(r.VolumeCapability))
+}
+
+func onlyReads(c *csi.VolumeCapability) bool {
+	mode := c.GetAccessMode().GetMode()
+	return mode == csi.VolumeCapability_AccessMode_SINGLE_NODE_READER_ONLY ||
+		mode == csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY
 }
 
 // relayCheck is how often keepShared looks for mounts without a relay.

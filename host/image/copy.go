@@ -38,6 +38,8 @@ type imageCopy struct {
 	// resumed means that the volume may already hold a part of the image. Then the two are compared
 	// wherever one of them has data, and only blocks that differ are written.
 	resumed bool
+	// unproven is set until it is certain that all data of a resumed volume is from this image.
+	unproven *resumeProof
 	// progress is called with the bytes read so far, and the total bytes to read.
 	progress func(done, all int64)
 
@@ -134,7 +136,7 @@ func (c *imageCopy) run(ctx context.Context) error {
 }
 
 // read reads the image and passes the pieces on to the writers.
-func (c *imageCopy) read(ctx context.Context, free <-chan []byte, full chan<- copyPiece) error {
+func (c *imageCopy) read(ctx context.Context, free chan []byte, full chan<- copyPiece) error {
 	all, err := c.data(ctx)
 	if err != nil {
 		return err
@@ -160,7 +162,13 @@ func (c *imageCopy) read(ctx context.Context, free <-chan []byte, full chan<- co
 					return err
 				}
 			}
-			full <- copyPiece{p, off}
+			if c.unproven == nil {
+				full <- copyPiece{p, off}
+			} else if err := c.prove(ctx, copyPiece{p, off}); err != nil {
+				return err
+			} else {
+				free <- p[:pieceBytes]
+			}
 			off += int64(len(p))
 			done += int64(len(p))
 			c.progress(done, all)

@@ -154,3 +154,25 @@ func TestCopyFails(t *testing.T) {
 		t.Errorf("an interrupted copy: %v", err)
 	}
 }
+
+// A volume that is not marked as unfinished is written only if all its data is from the image, even from a pipe.
+func TestResumeSparesOtherData(t *testing.T) {
+	want := disk(1, 5<<20)
+	for _, foreign := range []bool{false, true} {
+		got := bytes.Clone(want)
+		clear(got[:1<<20+block.Size])
+		clear(got[4<<20:])
+		after := want
+		if foreign {
+			copy(got[len(got)-4:], "mine")
+			after = bytes.Clone(got)
+		}
+		v := &thin{Memory: backend.NewMemoryBackend(got)}
+		v.freeSpace.Store(1 << 30)
+		c := imageCopy{from: &streamSource{Reader: bytes.NewReader(want), bytes: 5 << 20}, to: Export{enter(t, v)},
+			size: 5 << 20, resumed: true, unproven: &resumeProof{}, progress: func(int64, int64) {}}
+		if err := c.run(t.Context()); errors.Is(err, errForeign) != foreign || !bytes.Equal(got, after) {
+			t.Errorf("foreign %v: %v; the data is right: %v", foreign, err, bytes.Equal(got, after))
+		}
+	}
+}

@@ -87,9 +87,16 @@ func (f *Filling) complete(ctx context.Context, r Remote, from Source, v *api.Vo
 			from.Size(), v.SizeBytes)
 	}
 	c := imageCopy{from: from, size: v.SizeBytes, resumed: f.Resume, progress: r.Meter(name)}
+	if f.Resume && !v.Unfinished && !named && !v.ReadOnly {
+		c.unproven = &resumeProof{}
+	}
 	err = f.fill(ctx, r, &c, v.Id, named || v.ReadOnly)
 	r.Progress("")
 	switch {
+	case errors.Is(err, errForeign):
+		return nil, 0, block.Errorf(block.Exists,
+			"volume %s is not marked as unfinished and has other data, so it stays as it is: rename it (`firn volume rename %[1]s NAME`), and leave --resume out",
+			part)
 	case errors.Is(err, errDiffers) && named:
 		return nil, 0, f.errTaken(name, ", with other data")
 	case errors.Is(err, errDiffers):

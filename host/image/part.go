@@ -120,7 +120,7 @@ func (f *Filling) create(ctx context.Context, r Remote,
 func (f *Filling) errLeft(ctx context.Context, r Remote, part string) error {
 	if v, err := r.Volume(ctx, part); err == nil && !v.Unfinished {
 		return block.Errorf(block.Exists,
-			"there is a volume %s, which is not marked as unfinished, and the %s needs that name for a while: rename it (`firn volume rename %[1]s NAME`). Only if an interrupted %[2]s of an older release has left it, add --resume, which writes over it",
+			"there is a volume %s, which is not marked as unfinished, and the %s needs that name for a while: rename it (`firn volume rename %[1]s NAME`). If an interrupted %[2]s of an older release has left it, add --resume",
 			part, f.What)
 	}
 	return block.Errorf(block.Exists,

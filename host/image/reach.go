@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"firn.io/firn/api"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/progress"
@@ -54,16 +55,23 @@ func (a *Reach) Dial(ctx context.Context, r Remote, export string) (conn *client
 		}
 		addr = s.NbdAddr
 	}
+	if r.Found != nil && config == nil {
+		addr, config = r.Found.Export(r.Client.Gateway(), addr, a.Addr != "")
+	}
+	token := r.Client.Token()
+	if config == nil && a.Addr == "" && !address.IsLoopback(r.Client.Gateway()) {
+		token = "" // if the gateway has named its own loopback, anybody may be listening on ours
+	}
 	err = r.Waiting(ctx, "connecting to "+addr, func(ctx context.Context) (err error) {
 		ctx, cancel := context.WithTimeout(ctx, connectTime)
 		defer cancel()
 		conn, err = client.Dial(ctx, addr, client.Options{Export: export, TLS: client.NamedTLS(config, addr),
-			PreferExtended: true})
+			PreferExtended: true, Token: token})
 		return err
 	})
 	if refusal, ok := errors.AsType[*client.OptionError](err); ok && refusal.Reply == wire.RepErrPolicy {
 		return nil, block.Wrap(block.Unavailable, err,
-			"the gateway's NBD at %s refuses this client; with --nbd-allow there, a rule for the volume's name must name the certificate in --nbd-tls-cert",
+			"the gateway's NBD at %s refuses this client; a token reaches another machine only with --nbd-tls-ca; with --nbd-allow there, a rule for the volume's name must name the certificate in --nbd-tls-cert",
 			addr)
 	}
 	if err != nil {

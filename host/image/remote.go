@@ -6,12 +6,15 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
+	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/progress"
 )
 
 // Remote is a cluster, with whoever waits for the work on it.
 type Remote struct {
 	Client *client.Client
+	// Found is nil if the flags alone say where the cluster is.
+	Found locate.Cluster
 	progress.Reporter
 	// job is set within Track.
 	job *client.JobReport

@@ -8,20 +8,23 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"firn.io/firn/api"
 	"firn.io/firn/client"
 	"firn.io/firn/host/remote"
 )
 
 const (
-	// announceEvery is how often a server reports to the cluster, and learns of snapshots.
-	announceEvery = 5 * time.Second
+	// announceEvery is how often a server reports to the cluster, and learns of snapshots and revocations.
+	announceEvery = 2 * time.Second
 	// announceTime bounds one report.
 	announceTime = 5 * time.Second
 )
 
-// announcer reports a server to the cluster, and learns the other servers and the snapshots from the
-// answer. Serving does not depend on it: without the admin API, only health checks, discovery and
+// announcer reports a server to the cluster, and learns the other servers, the snapshots and the access rules
+// from the answer. Without the admin API, a server goes on with its last rules: only health checks, discovery and
 // .snapshots are missing.
 type announcer struct {
 	log   *slog.Logger
@@ -105,15 +108,21 @@ func (a *announcer) report(ctx context.Context, s *api.FileServer) error {
 	ctx, cancel := context.WithTimeout(ctx, announceTime)
 	defer cancel()
 	var answer *api.ReportFileServerResponse
+	events, reported := a.proxy.gate.pending()
 	err := a.api.CallAt(a.apis[0], func(rpc *client.Client) (err error) {
 		answer, err = rpc.Files.ReportFileServer(ctx,
-			&api.ReportFileServerRequest{Volume: cmp.Or(a.held, a.volume), Server: s})
+			&api.ReportFileServerRequest{Volume: cmp.Or(a.held, a.volume), Server: s, Events: events})
 		return err
 	})
+	if status.Code(err) == codes.PermissionDenied {
+		a.proxy.gate.shut()
+	}
 	if err != nil {
 		a.apis = append(a.apis[1:], a.apis[0])
 		return err
 	}
+	reported()
+	a.proxy.gate.learn(answer.Rules)
 	good := a.apis[0]
 	others := slices.DeleteFunc(append(answer.ApiAddrs, ""), func(addr string) bool { return addr == good })
 	a.apis = append([]string{good}, others...)

@@ -47,6 +47,9 @@ func (f Dir) request(ctx context.Context, cluster remote.Cluster, req controlReq
 		return err
 	}
 	r, err := s.call(ctx, v.Server, req)
+	if err == nil && r.Role == refusing {
+		return block.Errorf(block.Denied, "folder %s of %s: %s", f.Name, f.FileSystem, r.Problem)
+	}
 	if err == nil && !r.Done {
 		err = errors.New(cmp.Or(r.Problem, "it no longer serves, or is of an older release"))
 	}

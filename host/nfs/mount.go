@@ -123,7 +123,7 @@ func Relay(ctx context.Context, cluster remote.Cluster, o MountOptions, waits pr
 	if err != nil {
 		return err
 	}
-	m.log = log
+	m.log, m.servers.useAPI = log, m.servers.useAPI || os.Getenv(useAPIEnv) != ""
 	if os.Getenv(readyEnv) == "" {
 		return m.keep(ctx, ready)
 	}
@@ -137,13 +137,19 @@ func Relay(ctx context.Context, cluster remote.Cluster, o MountOptions, waits pr
 	return err
 }
 
+// useAPIEnv tells the relay that it may ask the cluster, although it gets no --api.
+const useAPIEnv = "FIRN_FS_ASKS_CLUSTER"
+
 // background starts this program again as the relay, and waits until the file system is mounted.
 func (m *mountOp) background(ctx context.Context, waits progress.Reporter,
 	started func(pid int)) (v Mounted, err error) {
 	t := m.servers.api.TLS
 	args := []string{"fs", "mount", m.name, m.dir, "--foreground", "--read-only=" + strconv.FormatBool(m.readOnly),
 		"--wait", m.wait.String(), "--log-level", m.level, "--insecure=" + strconv.FormatBool(t.Insecure)}
-	if m.servers.useAPI {
+	env := append(m.servers.api.Search.Environment(), readyEnv+"=1")
+	if m.servers.useAPI && m.servers.api.Found != nil && len(m.servers.api.Search.APIs) == 0 {
+		env = append(env, useAPIEnv+"=1")
+	} else if m.servers.useAPI {
 		args = append(args, "--api", m.servers.api.API)
 	}
 	for _, addr := range m.servers.addrs {
@@ -167,7 +173,7 @@ func (m *mountOp) background(ctx context.Context, waits progress.Reporter,
 	}
 	defer log.Close()
 	cmd := daemon.Self(args...)
-	cmd.Stderr, cmd.Env = log, append(cmd.Env, readyEnv+"=1")
+	cmd.Stderr, cmd.Env = log, append(cmd.Env, env...)
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return v, err
@@ -202,11 +208,12 @@ func (m *mountOp) keep(ctx context.Context, ready func(Mounted) error) error {
 	}
 	machine.Armor(m.log)
 	m.servers.certificates.LogTo(m.log)
+	defer m.servers.api.Follow(ctx, machine.DefaultRunDir, m.log)()
 	host, err := os.Hostname()
 	if err != nil {
 		return err
 	}
-	r := &relay{log: m.log, servers: &m.servers, name: m.name, host: host, trusts: fromKernel}
+	r := &relay{log: m.log, servers: &m.servers, name: m.name, host: host, readOnly: m.readOnly, trusts: fromKernel}
 	name, ip, err := mountedAt(m.dir)
 	fresh := name == ""
 	var warnings []string
@@ -327,7 +334,7 @@ func (m *mountOp) find(ctx context.Context, r *relay) (warnings []string, err er
 		return nil, block.Errorf(block.Invalid, "%s is not a folder", m.dir)
 	}
 	for end := time.Now().Add(m.wait); ; {
-		v := m.servers.survey(ctx, m.name, controlRequest{})
+		v := m.servers.survey(ctx, m.name, controlRequest{WillMount: true})
 		if v.Server != "" {
 			r.learn(v.Server, v.best)
 			return v.Warnings, nil

@@ -47,6 +47,19 @@ const (
 	caches = "/proc/thread-self/net/rpc/"
 )
 
+// exportDomain is a class of clients, which the kernel knows by their address. Each has its own exports, so it is the
+// kernel that refuses the changes of a host that may only read.
+type exportDomain struct {
+	name, from string
+	flags      int
+}
+
+var (
+	writers       = exportDomain{"firn", "127.0.0.1", 0}
+	readers       = exportDomain{"firn-read", "127.0.0.2", readOnlyFlag}
+	exportDomains = []exportDomain{writers, readers}
+)
+
 // namespaceThread is a thread with namespaces of its own.
 type namespaceThread struct {
 	calls chan func()
@@ -200,7 +213,8 @@ func (n *nfsd) configure() error {
 		{p.control("nfsv4leasetime"), int(leaseTime.Seconds())},
 		{p.control("nfsv4gracetime"), int(graceTime.Seconds())},
 		{p.control("max_block_size"), nfsBlockBytes},
-		{cache("auth.unix.ip"), fmt.Sprintf("nfsd 127.0.0.1 %d firn", never())},
+		{cache("auth.unix.ip"), fmt.Sprintf("nfsd %s %d %s", writers.from, never(), writers.name)},
+		{cache("auth.unix.ip"), fmt.Sprintf("nfsd %s %d %s", readers.from, never(), readers.name)},
 		{p.control("portlist"), socket.Fd()},
 	} {
 		if err := notify(setting.path, setting.line); err != nil {
@@ -224,14 +238,17 @@ func never() int64 {
 
 // addExport exports path. It must run in the server's namespace. File handles identify the export by fsid, so they
 // do not depend on the device.
-func addExport(path string, fsid uint32, flags int) error {
-	return errors.Join(
-		notify(cache("nfsd.export"), fmt.Sprintf(`firn \x%x %d %d 65534 65534 %d`, path, never(), flags, fsid)),
-		notify(cache("nfsd.fh"), fmt.Sprintf(`%s %d \x%x`, handleKey(fsid), never(), path)))
+func addExport(path string, fsid uint32, flags int) (err error) {
+	for _, d := range exportDomains {
+		err = errors.Join(err, notify(cache("nfsd.export"),
+			fmt.Sprintf(`%s \x%x %d %d 65534 65534 %d`, d.name, path, never(), flags|d.flags, fsid)),
+			notify(cache("nfsd.fh"), fmt.Sprintf(`%s %d \x%x`, d.handleKey(fsid), never(), path)))
+	}
+	return err
 }
 
-func handleKey(fsid uint32) string {
-	return fmt.Sprintf(`firn 1 \x%x`, binary.NativeEndian.AppendUint32(nil, fsid))
+func (d exportDomain) handleKey(fsid uint32) string {
+	return fmt.Sprintf(`%s 1 \x%x`, d.name, binary.NativeEndian.AppendUint32(nil, fsid))
 }
 
 // export lets clients read what is mounted at path, below the root.
@@ -245,12 +262,15 @@ const staleTime = 24 * time.Hour
 
 // unexport makes the handles of an export stale. The kernel lets go of the mount within a minute.
 func (n *nfsd) unexport(path string, fsid uint32) error {
-	return n.thread.do(func() error {
-		err := notify(cache("nfsd.export"), fmt.Sprintf(`firn \x%x %d`, path, time.Now().Unix()))
-		if errors.Is(err, fs.ErrNotExist) { // it was never mounted
-			err = nil
+	return n.thread.do(func() (all error) {
+		for _, d := range exportDomains {
+			err := notify(cache("nfsd.export"), fmt.Sprintf(`%s \x%x %d`, d.name, path, time.Now().Unix()))
+			if errors.Is(err, fs.ErrNotExist) { // it was never mounted
+				err = nil
+			}
+			all = errors.Join(all, err, refuseHandles(d.handleKey(fsid)))
 		}
-		return errors.Join(err, refuseHandles(handleKey(fsid)))
+		return all
 	})
 }
 
@@ -273,8 +293,8 @@ func (n *nfsd) refuseOthers(known []uint32) error {
 		questions, err := io.ReadAll(io.LimitReader(f, maxQuestionBytes))
 		for line := range strings.Lines(string(questions)) {
 			key := strings.TrimSpace(line)
-			if strings.HasSuffix(line, "\n") &&
-				!slices.ContainsFunc(known, func(fsid uint32) bool { return handleKey(fsid) == key }) {
+			if strings.HasSuffix(line, "\n") && !slices.ContainsFunc(known,
+				func(fsid uint32) bool { return writers.handleKey(fsid) == key || readers.handleKey(fsid) == key }) {
 				err = errors.Join(err, refuseHandles(key))
 			}
 		}
@@ -339,9 +359,13 @@ func (n *nfsd) track(ctx context.Context, fail func(error)) error {
 	}
 }
 
-func (n *nfsd) dial() (conn net.Conn, err error) {
+func (n *nfsd) dial(writable bool) (conn net.Conn, err error) {
+	var d net.Dialer
+	if !writable {
+		d.LocalAddr = &net.TCPAddr{IP: net.ParseIP(readers.from)}
+	}
 	err = n.thread.do(func() (err error) {
-		conn, err = net.Dial("tcp4", nfsAddr)
+		conn, err = d.Dial("tcp4", nfsAddr)
 		return err
 	})
 	return conn, err

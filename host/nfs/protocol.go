@@ -33,6 +33,10 @@ type controlRequest struct {
 	// (serverReport.Run). Host is the client's name, for display.
 	Run  uint64 `json:"run,omitzero"`
 	Host string `json:"host,omitzero"`
+	// WillMount asks for a refusal now if the host may not mount. Later, its kernel would just wait.
+	WillMount bool `json:"will_mount,omitzero"`
+	// ReadOnly says that the host does not mean to write.
+	ReadOnly bool `json:"read_only,omitzero"`
 	// Details asks for the hosts and the number of open files.
 	Details bool `json:"details,omitzero"`
 	// Make or Remove names a Dir to create or to delete.
@@ -45,6 +49,8 @@ const (
 	serving = api.FilesServing
 	standby = api.FilesStandby
 	waiting = api.FilesWaiting
+	// refusing is all that a host learns if it lacks the right for its request. Problem says why.
+	refusing = "refusing"
 )
 
 // serverReport is what a server says about itself. `firn fs show --json` shows it, so fields may be added,

@@ -37,7 +37,7 @@ type nfsdRun struct {
 	ctx       context.Context
 	end       context.CancelCauseFunc
 	id        uint64
-	dial      func() (net.Conn, error)
+	dial      func(writable bool) (net.Conn, error)
 	openFiles func() int
 	// top is the exported folder. The mutex "removing" is held while one of its subfolders is being deleted.
 	top      string
@@ -51,8 +51,9 @@ type nfsdRun struct {
 // volume, the device learns of that only when it tries to reconnect, and fails its requests only after that. So
 // clients never see those I/O errors, and a server that is cut off does not answer from its cache.
 type serverProxy struct {
-	log *slog.Logger
-	tls *tls.Config // nil: no TLS
+	log  *slog.Logger
+	tls  *tls.Config // nil: no TLS
+	gate *hostGate
 	// holdTime is maxHoldTime, except in tests.
 	holdTime time.Duration
 	// received and sent count the bytes of NFS.
@@ -71,6 +72,7 @@ type serverProxy struct {
 
 func newProxy(log *slog.Logger, config *tls.Config, name, host string) *serverProxy {
 	return &serverProxy{log: log, tls: config, holdTime: maxHoldTime, hosts: map[net.Conn]string{},
+		gate:  newHostGate(name + volumeEnd),
 		state: serverReport{Name: name, Host: host, Role: waiting, Problem: "it is starting"}}
 }
 
@@ -161,13 +163,13 @@ func (f *serverProxy) now(withHosts bool) (serverReport, *nfsdRun) {
 // serve answers the connections of l until ctx ends.
 func (f *serverProxy) serve(ctx context.Context, l net.Listener) {
 	serveEach(ctx, l, f.log, maxConnections, func(conn net.Conn) {
-		if err := f.respond(conn); err != nil {
+		if err := f.respond(ctx, conn); err != nil {
 			f.log.Debug("a connection to the file server failed", "addr", conn.RemoteAddr(), "err", err)
 		}
 	})
 }
 
-func (f *serverProxy) respond(conn net.Conn) error {
+func (f *serverProxy) respond(ctx context.Context, conn net.Conn) error {
 	if f.tls != nil {
 		conn = tlsConn{tls.Server(conn, f.tls)}
 	}
@@ -178,7 +180,11 @@ func (f *serverProxy) respond(conn net.Conn) error {
 	if err := receive(conn, maxRequestBytes, &req); err != nil {
 		return err
 	}
+	pass, err := f.gate.admit(ctx, conn, req)
 	r, run := f.now(req.Details)
+	if err != nil {
+		return errors.Join(err, send(conn, serverReport{Name: r.Name, Role: refusing, Problem: err.Error()}))
+	}
 	if run != nil && req.Details {
 		r.OpenFiles = run.openFiles()
 	}
@@ -188,20 +194,28 @@ func (f *serverProxy) respond(conn net.Conn) error {
 			r.Problem = err.Error()
 		}
 	}
-	if err := send(conn, r); err != nil || run == nil || req.Run != run.id {
+	if err := send(conn, r); err != nil || run == nil || req.Run != run.id || pass.Action != mountAction {
 		return err
 	}
 	if err := conn.SetDeadline(time.Time{}); err != nil {
 		return err
 	}
-	nfs, err := run.dial()
+	nfs, err := run.dial(pass.writable)
 	if err != nil {
 		return err
 	}
 	f.mu.Lock()
 	f.hosts[conn] = textfmt.Printable(req.Host[:min(len(req.Host), maxHostBytes)])
 	f.mu.Unlock()
-	carry(run.ctx, addCommits(countedConn{conn, f}), nfs, f.connected)
+	admitted, end := context.WithCancel(run.ctx)
+	var holding sync.WaitGroup
+	holding.Go(func() {
+		f.gate.hold(admitted, pass)
+		end()
+	})
+	carry(admitted, addCommits(countedConn{conn, f}), nfs, f.connected)
+	end()
+	holding.Wait()
 	f.mu.Lock()
 	delete(f.hosts, conn)
 	f.mu.Unlock()

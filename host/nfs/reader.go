@@ -53,7 +53,8 @@ func (g *snapshotOpener) open(ctx context.Context, id string) (*client.Conn, int
 		if resting {
 			return nil, at, failure
 		}
-		conn, err := g.dial(limited, g.cfg.Gateways[at], id)
+		gateways := g.cfg.Servers()
+		conn, err := g.dial(limited, gateways[at%len(gateways)], id)
 		var refusal *client.OptionError
 		if err == nil || ctx.Err() != nil ||
 			errors.As(err, &refusal) && (refusal.Reply == wire.RepErrUnknown || refusal.Reply == wire.RepErrPolicy) {
@@ -71,11 +72,7 @@ func (g *snapshotOpener) open(ctx context.Context, id string) (*client.Conn, int
 func (g *snapshotOpener) dial(ctx context.Context, addr, id string) (*client.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(dialTime, g.openTime/2))
 	defer cancel()
-	o := client.Options{Export: id, Simple: true}
-	if g.cfg.RenewedTLS != nil {
-		o.TLS = client.NamedTLS(g.cfg.RenewedTLS(), addr)
-	}
-	return client.Dial(ctx, addr, o)
+	return client.Dial(ctx, addr, client.Options{Export: id, Simple: true, TLS: g.cfg.TLSOf(addr)})
 }
 
 // leave is called when the gateway with the given index has failed. It advances g.next to the following gateway,
@@ -84,7 +81,7 @@ func (g *snapshotOpener) leave(at int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.next == at {
-		g.next = (at + 1) % len(g.cfg.Gateways)
+		g.next = (at + 1) % len(g.cfg.Servers())
 	}
 }
 

@@ -41,6 +41,7 @@ type relay struct {
 	log        *slog.Logger
 	servers    *serverSet
 	name, host string
+	readOnly   bool
 	// trusts reports whether a connection comes from the kernel.
 	trusts func(net.Addr) bool
 
@@ -102,8 +103,10 @@ func (r *relay) lookUp(ctx context.Context) {
 
 func (r *relay) watch(ctx context.Context, addr string) {
 	for told := (time.Time{}); ctx.Err() == nil; {
-		got, err := r.servers.call(ctx, addr, controlRequest{})
-		if err == nil {
+		got, err := r.servers.call(ctx, addr, controlRequest{WillMount: true})
+		if err == nil && got.Role == refusing {
+			err = block.Errorf(block.Denied, "%s", got.Problem)
+		} else if err == nil {
 			r.learn(addr, got)
 			r.watchAll(ctx, r.servers.peers(r.name, addr, got))
 		}
@@ -208,7 +211,7 @@ func (r *relay) link(ctx context.Context) (net.Conn, error) {
 	if run == 0 {
 		return nil, block.Unavailable
 	}
-	conn, got, err := r.servers.greet(ctx, addr, controlRequest{Run: run, Host: r.host})
+	conn, got, err := r.servers.greet(ctx, addr, controlRequest{Run: run, Host: r.host, ReadOnly: r.readOnly})
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err == nil && got.Run == run && r.best.Run == run && ctx.Err() == nil {

@@ -57,7 +57,7 @@ type testServer struct {
 func newTestServer(t *testing.T, name, letter string, certificates *certs.Certificates) *testServer {
 	s := &testServer{serverProxy: newProxy(quiet, certificates.Listening(), name, letter),
 		requested: make(chan struct{}, 100)}
-	s.holdTime = time.Hour
+	s.holdTime, s.gate.rulesTime = time.Hour, 0
 	s.idle(standby, "")
 	s.addr = listen(t, s.serve)
 	s.nfs = listen(t, func(ctx context.Context, l net.Listener) {
@@ -77,7 +77,7 @@ func newTestServer(t *testing.T, name, letter string, certificates *certs.Certif
 func (s *testServer) take(t *testing.T, volume string, tenure uint64) *nfsdRun {
 	ctx, end := context.WithCancelCause(t.Context())
 	r := &nfsdRun{ctx: ctx, end: end, id: daemon.RandomNumber(), openFiles: func() int { return 3 },
-		dial: func() (net.Conn, error) { return net.Dial("tcp", s.nfs) }}
+		dial: func(bool) (net.Conn, error) { return net.Dial("tcp", s.nfs) }}
 	s.changed(attach.Status{Backend: volume, Tenure: tenure, Live: 1})
 	s.begin(r)
 	return r

@@ -21,6 +21,7 @@ import (
 
 	"firn.io/firn/api"
 	machine "firn.io/firn/host/attach"
+	"firn.io/firn/host/locate"
 	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/accept"
 	"firn.io/firn/internal/address"
@@ -73,8 +74,12 @@ type ServeOptions struct {
 func Serve(ctx context.Context, cluster remote.Cluster, name string, o ServeOptions, log *slog.Logger) error {
 	certificates, errTLS := cluster.TLS.Open()
 	m, errMachine := machine.NewMachine(o.Machine, log)
-	if err := cmp.Or(CheckName(name), errTLS, address.Check("--listen", o.Listen),
-		cluster.TLS.Guard("--listen", o.Listen), errMachine, needRoot("serve")); err != nil {
+	errGuard := cluster.TLS.Guard("--listen", o.Listen)
+	if issued, host := locate.ServerCertificates(cluster.Found); errGuard != nil && issued != nil {
+		certificates, o.Advertise, errGuard = issued, cmp.Or(o.Advertise, host), nil
+	}
+	if err := cmp.Or(CheckName(name), cluster.Unusable, errTLS, address.Check("--listen", o.Listen),
+		errGuard, errMachine, needRoot("serve")); err != nil {
 		return err
 	}
 	addr, err := advertised(o.Advertise, o.Listen)
@@ -115,6 +120,7 @@ func (s *fileServer) run(ctx context.Context, listen string, certificates *certs
 		return err
 	}
 	defer lock.Close()
+	defer s.announcer.api.Follow(ctx, s.machine.RunDir(), s.log)()
 	if err := s.mountDir.sweep(); err != nil {
 		return err
 	}
@@ -132,6 +138,9 @@ func (s *fileServer) run(ctx context.Context, listen string, certificates *certs
 		return err
 	}
 	s.proxy = newProxy(s.log, certificates.Listening(), s.name, host)
+	if recognize := locate.Recognizer(s.announcer.api.Found); recognize != nil {
+		s.proxy.gate.guard.Recognize(recognize)
+	}
 	s.proxy.update(func(r *serverReport) { r.Advertised = s.announcer.addr })
 	ctx, cancel := context.WithCancel(ctx)
 	var answering sync.WaitGroup
@@ -158,6 +167,9 @@ func (s *fileServer) compete(ctx context.Context) error {
 			// cannot let a second server in beside the first.
 			cfg.Changed, cfg.Host = s.proxy.changed, cfg.Host+" (firn fs)"
 			cfg.WriteThrough = true
+			if found := s.announcer.api.Found; found != nil && cfg.RenewedTLS == nil {
+				cfg.Directory = found
+			}
 			d, err = attach.Attach(ctx, cfg)
 		}
 		wait = tryEvery
@@ -224,6 +236,7 @@ func (s *fileServer) hold(ctx context.Context, d *attach.Device, cfg attach.Conf
 	})
 	bytes, err := s.mount(d)
 	if err == nil {
+		s.proxy.gate.recall(s.mountDir.state())
 		tasks.Go(func() { fail(s.check(ctx, d, bytes)) })
 		for err = errOutage; errors.Is(err, errOutage); {
 			err = s.export(ctx, d, cfg)
@@ -303,7 +316,7 @@ func (s *fileServer) export(ctx context.Context, d *attach.Device, cfg attach.Co
 	var showing sync.WaitGroup
 	snapshots := &snapshotMounts{log: s.log, mountDir: s.mountDir, nfs: n, volume: d.Status().Backend,
 		gateways: &snapshotOpener{cfg: cfg, openTime: openTime,
-			next: max(0, slices.Index(cfg.Gateways, d.Status().Gateway))}}
+			next: max(0, slices.Index(cfg.Servers(), d.Status().Gateway))}}
 	if err := snapshots.open(); err != nil {
 		s.log.Warn("cannot show a snapshot in the file system", "volume", s.name+volumeEnd, "err", err)
 	} else {
@@ -322,7 +335,7 @@ func (s *fileServer) export(ctx context.Context, d *attach.Device, cfg attach.Co
 // check grows the file system with its device, and reports its space. It returns when XFS has shut down
 // after an error, or ctx ends. bytes is the size of the file system.
 func (s *fileServer) check(ctx context.Context, d *attach.Device, bytes int64) error {
-	full := false
+	full, noted := false, true
 	for ok := true; ok; ok = pause(ctx, checkEvery) {
 		if size := d.Status().Bytes; size > bytes {
 			bytes = size
@@ -337,6 +350,11 @@ func (s *fileServer) check(ctx context.Context, d *attach.Device, bytes int64) e
 		}
 		size, free := int64(st.Blocks)*int64(st.Bsize), int64(st.Bavail)*int64(st.Bsize)
 		s.proxy.update(func(r *serverReport) { r.SizeBytes, r.FreeBytes = size, free })
+		err := s.proxy.gate.remember(s.mountDir.state())
+		if err != nil && noted {
+			s.log.Warn("cannot note in the file system whether it is closed", "volume", s.name+volumeEnd, "err", err)
+		}
+		noted = err == nil
 		was := full
 		if full = api.NearlyFull(size, free); full && !was {
 			s.log.Warn("the file system is nearly full", "volume", s.name+volumeEnd, "room", free,

@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/client"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/host/locate"
 	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
@@ -105,7 +106,18 @@ func (s *serverSet) check(addr string) error {
 	if err := address.Check("--server", addr); err != nil {
 		return err
 	}
+	if s.certificatesFor(addr) != nil {
+		return nil
+	}
 	return s.api.TLS.Guard("--server", addr)
+}
+
+// certificatesFor returns those of the flags, or those of the cluster if addr needs some, or nil.
+func (s *serverSet) certificatesFor(addr string) *certs.Certificates {
+	if s.api.Found != nil && s.api.TLS.Guard("--server", addr) != nil {
+		return locate.ClientCertificates(s.api.Found)
+	}
+	return s.certificates
 }
 
 // peers returns the other servers that are listed in r, a report received from addr. It leaves out addresses that
@@ -133,8 +145,8 @@ func (s *serverSet) greet(ctx context.Context, addr string, req controlRequest) 
 	}
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	conn = raw
-	if s.certificates != nil {
-		config := s.certificates.Config().Clone()
+	if certificates := s.certificatesFor(addr); certificates != nil {
+		config := certificates.Config().Clone()
 		config.ServerName, _, _ = net.SplitHostPort(addr) // it was dialed
 		conn = tlsConn{tls.Client(raw, config)}
 	}

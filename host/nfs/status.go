@@ -105,6 +105,10 @@ func (v Status) unserved() error {
 	}
 	var each []string
 	for _, s := range v.Servers {
+		if s.Role == refusing {
+			return block.Errorf(block.Denied, "the file server at %s refuses this host: %s", s.Addr,
+				textfmt.Printable(s.Problem))
+		}
 		each = append(each, s.Addr+": "+textfmt.Printable(cmp.Or(s.Problem, s.Role)))
 	}
 	return block.Errorf(block.Unavailable,

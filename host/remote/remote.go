@@ -2,7 +2,12 @@
 package remote
 
 import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+
 	"firn.io/firn/client"
+	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/certs"
 )
 
@@ -16,6 +21,25 @@ type Cluster struct {
 	// Connect returns a new client of the gateway at addr, or of API if addr is empty. It refuses an address that
 	// TLS does not allow.
 	Connect func(addr string) (*client.Client, error)
+	// Found is what Search has found. It is nil if the flags alone say where the cluster is.
+	Found  locate.Cluster
+	Search locate.Search
+	// Unusable is why the search has failed. Connect fails likewise, and nothing may use the defaults instead.
+	Unusable error
+
+	next *atomic.Pointer[string] // see Sticky
+}
+
+// Follow keeps Found current until stop is called. runDir is as in locate.Follow.
+func (c Cluster) Follow(ctx context.Context, runDir string, log *slog.Logger) (stop func()) {
+	return locate.Follow(ctx, c.Found, runDir, log, func() {})
+}
+
+// Sticky returns a Cluster whose calls go on at the gateway where the last one left off. A client never repeats a
+// change, so each new one would otherwise fail at a first gateway that answers but is unavailable.
+func (c Cluster) Sticky() Cluster {
+	c.next = new(atomic.Pointer[string])
+	return c
 }
 
 // Call runs fn with a new client of API.
@@ -28,5 +52,16 @@ func (c Cluster) CallAt(addr string, fn func(*client.Client) error) error {
 		return err
 	}
 	defer rpc.Close()
-	return fn(rpc)
+	if addr != "" || c.next == nil {
+		return fn(rpc)
+	}
+	if next := c.next.Load(); next != nil {
+		rpc.Prefer(*next)
+	}
+	first := rpc.Gateway()
+	err = fn(rpc)
+	if next := rpc.Gateway(); next != first {
+		c.next.Store(&next)
+	}
+	return err
 }

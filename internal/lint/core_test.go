@@ -13,7 +13,7 @@ import (
 // a loop.Loop, so that the simulator can run the same code from a seed.
 var cores = []string{"cluster", "cluster/raftgroup", "cluster/seglog", "cluster/index", "cluster/node",
 	"cluster/node/catchup", "cluster/node/cold", "cluster/node/pace", "cluster/node/maintenance",
-	"cluster/coordinator", "cluster/placement", "cluster/wire", "gateway"}
+	"cluster/coordinator", "cluster/placement", "cluster/leaders", "cluster/wire", "gateway"}
 
 // timeNames are the names in package time that a core may use: durations, not the current time.
 var timeNames = map[string]bool{"Duration": true, "Nanosecond": true, "Microsecond": true, "Millisecond": true,

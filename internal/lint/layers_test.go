@@ -69,7 +69,7 @@ func TestCmdIsSmall(t *testing.T) {
 func TestPackagesInArchitecture(t *testing.T) {
 	const page = "docs/internals/architecture.md"
 	listed, exists := map[string]bool{}, map[string]bool{}
-	quoted := regexp.MustCompile("`([a-z/]+)`")
+	quoted := regexp.MustCompile("`([a-z/-]+)`")
 	_, tables, _ := strings.Cut(strings.Join(pages(t)[page].prose, "\n"), "\n## Packages\n")
 	for line := range strings.Lines(tables) {
 		if cells := strings.Split(line, "|"); len(cells) > 2 {

@@ -15,7 +15,7 @@ import (
 // Apply adds a setting, such as read-only=on, to the request.
 func Apply(req *api.SetVolumeRequest, setting string) error {
 	key, value, given := strings.Cut(setting, "=")
-	if !given && slices.Contains([]string{"read-only", "replicas", "quota", "tier"}, key) {
+	if !given && slices.Contains([]string{"read-only", "replicas", "quota", "tier", "iops", "bandwidth"}, key) {
 		return block.Errorf(block.Invalid, "%q has no value: write it as %s=VALUE, without blanks", key, key)
 	}
 	switch key {
@@ -38,6 +38,18 @@ func Apply(req *api.SetVolumeRequest, setting string) error {
 			return err
 		}
 		req.QuotaBytes = &bytes
+	case "iops":
+		n, err := ParseIOPS(value)
+		if err != nil {
+			return err
+		}
+		req.IopsLimit = &n
+	case "bandwidth":
+		bytes, err := ParseBandwidth(value)
+		if err != nil {
+			return err
+		}
+		req.BandwidthLimit = &bytes
 	case "tier":
 		seconds, err := ParseTier(value)
 		if err != nil {
@@ -50,7 +62,7 @@ func Apply(req *api.SetVolumeRequest, setting string) error {
 		return block.Errorf(block.Invalid, "no setting %q; `firn volume rename NAME NEW-NAME` may be meant", setting)
 	default:
 		return block.Errorf(block.Invalid,
-			"no setting %q; there are read-only=on|off, replicas=1|3|5, quota=SIZE|none, tier=TIME|never|default and snapshots=SCHEDULE|none",
+			"no setting %q; there are read-only=on|off, replicas=1|3|5, quota=SIZE|none, iops=NUMBER|none, bandwidth=SIZE|none, tier=TIME|never|default and snapshots=SCHEDULE|none",
 			setting)
 	}
 	return nil

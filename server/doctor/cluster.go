@@ -68,6 +68,9 @@ func checkGateway(ctx context.Context, p *checkSubject) []Finding {
 		return []Finding{{State: Fail, What: err.Error(), Remedy: "on that machine: systemctl status firn-gateway"}}
 	case err != nil && p.Chosen:
 		return []Finding{{State: Warn, What: err.Error(), Remedy: "sudo systemctl start firn-gateway"}}
+	case err != nil && p.Belongs:
+		return []Finding{{State: Warn, What: "the cluster is not checked: " + err.Error(),
+			Remedy: "on one of its servers: sudo firn doctor"}}
 	case err != nil:
 		return []Finding{{State: OK, What: "no gateway answers at " + p.API +
 			": the cluster is not checked; --api names another address"}}

@@ -43,6 +43,9 @@ func checkDisks(ctx context.Context, p *checkSubject) (out []Finding) {
 		}
 		out = append(out, p.disk(dir))
 	}
+	for _, name := range p.devices {
+		out = append(out, checkDevice(name, p.Notes))
+	}
 	return out
 }
 

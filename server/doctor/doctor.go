@@ -17,6 +17,7 @@ import (
 	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/vfs"
 	"firn.io/firn/server"
+	"firn.io/firn/server/device"
 )
 
 // State is the result of a check. The values are part of the JSON.
@@ -46,6 +47,7 @@ var checks = []struct {
 }{
 	{"disk", checkDisks},
 	{"space", checkSpace},
+	{"io", checkIO},
 	{"port", checkPorts},
 	{"files", checkFiles},
 	{"nbd", checkNBD},
@@ -71,6 +73,9 @@ type Config struct {
 	// Disks are folders of a node or of `firn up`, each as DIR or DIR=SIZE. Without Disks, Etcd and a chosen API,
 	// the default folder of `firn up` is checked.
 	Disks []string
+	// Notes is the folder with a node's notes about those of Disks that are raw devices.
+	Notes string
+	IO    server.DiskIO
 	// NBD, HTTP, ISCSI and Listen are addresses that a server is to listen on. Each may be empty.
 	NBD, HTTP, ISCSI, Listen string
 	// Etcd is checked if it has endpoints.
@@ -79,6 +84,8 @@ type Config struct {
 	// must answer there. Chosen is true if it was set in any way, including the environment and --config.
 	API           string
 	Named, Chosen bool
+	// Belongs is true if this machine is known to be part of a cluster, or its client.
+	Belongs bool
 	// Connect returns a new client of the gateway at addr. An empty addr means API.
 	Connect func(addr string) (*client.Client, error)
 }
@@ -115,11 +122,12 @@ type gatewayPeer struct {
 type checkSubject struct {
 	Config
 	// root is the folder in which /proc, /sys and /lib/modules are looked up.
-	root  string
-	dirs  []string
-	ports []listenPort
-	now   func() time.Time
-	space func(dir string) (vfs.Space, error)
+	root    string
+	dirs    []string
+	devices []string
+	ports   []listenPort
+	now     func() time.Time
+	space   func(dir string) (vfs.Space, error)
 	// synchronized reports whether the kernel believes that its clock is right.
 	synchronized func() (bool, error)
 
@@ -196,7 +204,11 @@ func newPatient(cfg Config) (*checkSubject, error) {
 		if err != nil {
 			return nil, err
 		}
-		p.dirs = append(p.dirs, disk.Dir)
+		if device.Is(disk.Dir) {
+			p.devices = append(p.devices, disk.Dir)
+		} else {
+			p.dirs = append(p.dirs, disk.Dir)
+		}
 	}
 	if cfg.Etcd.Endpoints != "" {
 		if err := cfg.Etcd.Check(); err != nil {

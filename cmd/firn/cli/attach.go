@@ -20,7 +20,7 @@ import (
 const attachLong = `Attach a volume as a block device of this machine: /dev/nbdN, and /dev/firn/NAME.
 
 A small background process keeps the device connected. If the gateway fails, it
-connects to the same gateway again or to another one of --gateway, and the kernel
+connects to the same gateway again or to another one of the cluster, and the kernel
 repeats all unanswered requests. Programs that use the device notice a pause but no
 error, unless --dead-time limits the pause. If the volume grows, the device grows too.
 
@@ -49,7 +49,7 @@ func Attach(c *console.Console) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			o.DefaultGateways = !cmd.Flags().Changed("gateway")
+			o.DefaultGateways, o.Search = !cmd.Flags().Changed("gateway"), c.Search
 			o.Stderr = console.Unguarded(c.Err)
 			show := func(v attach.View) error { return showAttached(c, o, v) }
 			if foreground {
@@ -64,6 +64,7 @@ func Attach(c *console.Console) *cobra.Command {
 	}
 	flags := cmd.Flags()
 	gatewayFlag(flags, &o.Gateways)
+	c.ProfileFlag(flags)
 	flags.IntVar(&o.Connections, "connections", 1,
 		"number of parallel connections; more are faster, but slower to fail over")
 	flags.StringVar(&o.Device, "device", "", "device to use, /dev/nbdN (default: any free one)")
@@ -79,6 +80,7 @@ func Attach(c *console.Console) *cobra.Command {
 	flags.StringVar(&o.TLS.CA, "tls-ca", "", "PEM authorities of the gateways' certificates; makes TLS mandatory")
 	flags.StringVar(&o.TLS.Cert, "tls-cert", "", "PEM certificate to show to gateways; needs --tls-ca")
 	flags.StringVar(&o.TLS.Key, "tls-key", "", "PEM key of --tls-cert")
+	flags.StringVar(&o.TokenFile, "token-file", "", "present the token in this file, over TLS or within this machine")
 	flags.BoolVar(&o.Key.Encrypt, "encrypt", false,
 		"encrypt on this machine, with LUKS2; an empty volume is formatted first")
 	flags.StringVar(&o.Key.File, "key-file", "", "file with the key for --encrypt; -: standard input")
@@ -150,7 +152,7 @@ func attachNotes(v attach.View) string {
 	if v.Locked {
 		return "locked"
 	}
-	if !v.Kept && v.TLS {
+	if !v.Kept && v.TLS && v.Profile == "" {
 		return "requests wait: run `firn attach " + v.Export + "` again, with its TLS flags"
 	}
 	if !v.Kept {

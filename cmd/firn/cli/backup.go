@@ -24,6 +24,20 @@ const storeHelp = `URL is file:///DIR or s3://BUCKET/PREFIX?endpoint=https://HOS
 for S3 come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from
 ~/.aws/credentials.`
 
+// StoreKeyFlag adds --store-key to commands.
+func StoreKeyFlag(commands ...*cobra.Command) {
+	for _, cmd := range commands {
+		cmd.Flags().String("store-key", "", "the object store is encrypted with the key in this `FILE`; see 'firn store-key'")
+	}
+}
+
+// StoreKey returns the value of --store-key.
+func StoreKey(cmd *cobra.Command) string { return cmd.Flag("store-key").Value.String() }
+
+func storeAt(cmd *cobra.Command, url string) backup.Location {
+	return backup.Location{URL: url, KeyFile: StoreKey(cmd)}
+}
+
 // Backup returns `firn backup` with its subcommands.
 func Backup(r *console.Remote) *cobra.Command {
 	var o backup.Options
@@ -55,7 +69,7 @@ mounted, and nothing is stored. --full starts anew there.`,
 			if len(args) > 1 && swapped(args[len(args)-1], args[0]) {
 				return block.Errorf(block.Invalid, "the volume comes first: firn backup VOLUME URL")
 			}
-			if o.URL = args[len(args)-1]; every.age != units.Never {
+			if o.Location = storeAt(cmd, args[len(args)-1]); every.age != units.Never {
 				o.Every = time.Duration(every.age)
 			}
 			if all {
@@ -75,7 +89,10 @@ mounted, and nothing is stored. --full starts anew there.`,
 	cmd.Flags().BoolVar(&o.Full, "full", false, "store everything again, also in a store that has lost its backups")
 	console.FlagOnly(cmd, "all", "full")
 	ReachFlags(cmd, &o.Reach)
-	cmd.AddCommand(backupLs(r), backupVerify(r), backupPrune(r), backupRm(r), backupDismiss(r))
+	cmd.AddCommand(backupLs(r), backupVerify(r), backupPrune(r), backupRm(r))
+	StoreKeyFlag(cmd)
+	StoreKeyFlag(cmd.Commands()...)
+	cmd.AddCommand(backupDismiss(r))
 	return cmd
 }
 
@@ -96,7 +113,10 @@ func backupAll(ctx context.Context, r *console.Remote, o backup.Options) error {
 }
 
 // cluster returns the gateways that the flags name, for work that runs in the command.
-func cluster(r *console.Remote) image.Remote { return image.Remote{Client: r.API(), Reporter: r} }
+func cluster(r *console.Remote) image.Remote {
+	found, _ := r.Found() // the client's calls fail with the reason
+	return image.Remote{Client: r.API(), Found: found, Reporter: r}
+}
 
 // anyCluster is like cluster, for work that needs none. If the flags are unusable, the result has no client.
 func anyCluster(r *console.Remote) image.Remote {
@@ -105,7 +125,9 @@ func anyCluster(r *console.Remote) image.Remote {
 		_ = c.Close() // it has made no call
 		return cluster(r)
 	}
-	if r.Addr() != api.DefaultAPI {
+	if _, err := r.Found(); err != nil {
+		r.Warn(err.Error())
+	} else if r.Addr() != api.DefaultAPI {
 		backup.WarnUnreachable(r, r.Addr())
 	}
 	return image.Remote{Reporter: r}

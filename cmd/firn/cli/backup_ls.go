@@ -64,7 +64,7 @@ cluster is needed. restore, verify and rm take the id of a backup in place of VO
 			if len(args) > 1 {
 				selector = &args[1]
 			}
-			all, err := backup.List(cmd.Context(), r, args[0], selector, withRemoved)
+			all, err := backup.List(cmd.Context(), r, storeAt(cmd, args[0]), selector, withRemoved)
 			if err != nil {
 				return err
 			}

@@ -94,7 +94,7 @@ The keys must be allowed to delete objects. On a terminal, prune asks first.`,
 			if err != nil {
 				return err
 			}
-			o := backup.PruneOptions{URL: args[0], Keep: policy, Now: now, DryRun: consent.DryRun}
+			o := backup.PruneOptions{Location: storeAt(cmd, args[0]), Keep: policy, Now: now, DryRun: consent.DryRun}
 			if r.Asks(consent) {
 				o.Confirm = func(going, erased []store.Entry) error {
 					return r.Confirm(cmd.Context(), consent, pruneQuestion(policy, going, erased))
@@ -148,7 +148,7 @@ it learns that these backups are not lost.`,
 			if swapped(args[0], args[1]) {
 				return block.Errorf(block.Invalid, "the URL comes first: firn backup rm URL VOLUME")
 			}
-			o.URL, o.Volume, o.Backups, o.DryRun = args[0], args[1], args[2:], consent.DryRun
+			o.Location, o.Volume, o.Backups, o.DryRun = storeAt(cmd, args[0]), args[1], args[2:], consent.DryRun
 			o.Confirm = func(url string, volume block.VolumeID, chosen []store.Entry) error {
 				q := console.Question{Text: "This deletes these backups for good:"}
 				if o.All {

@@ -28,13 +28,14 @@ func backupVerify(r *console.Remote) *cobra.Command {
 		Use: "verify URL [VOLUME]", Short: "Read and check everything that backups need", Args: cobra.RangeArgs(1, 2),
 		Long: `Read all objects that the backups need, or those of one volume or one backup, and check them
 as a restore would. Damaged backups are named, and the exit status is 11. It is 3 if there is
-no backup to check.
+no backup to check. With a copy of the key as --store-key, this proves that the copy works.
 
 No cluster is needed. If one answers at --api, the last backups that it has made there must be
 in the store, too, and 'firn health' learns of those that are lost or damaged.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			frugal()
-			found, err := backup.Verify(cmd.Context(), anyCluster(r), args[0], strings.Join(args[1:], ""))
+			found, err := backup.Verify(cmd.Context(), anyCluster(r), storeAt(cmd, args[0]),
+				strings.Join(args[1:], ""))
 			if found == nil {
 				return err
 			}

@@ -9,20 +9,10 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
 )
-
-func allReads(c *api.CacheStats) uint64 {
-	return c.MemoryReads + c.SsdReads + c.ReadaheadReads + c.ClusterReads
-}
-
-func percent(part, all uint64) float64 {
-	if all == 0 {
-		return 0
-	}
-	return 100 * float64(part) / float64(all)
-}
 
 // cacheLine returns the line about the cache in `firn status`.
 func cacheLine(c *api.CacheStats) string {
@@ -31,7 +21,7 @@ func cacheLine(c *api.CacheStats) string {
 	}
 	return fmt.Sprintf("cache: %s held of %s, %.0f%% of reads came from it; `firn cache status` tells more",
 		units.FormatSize(c.HeldBytes+c.SsdHeldBytes), units.FormatSize(c.RoomBytes+c.SsdBytes),
-		percent(c.MemoryReads+c.SsdReads, allReads(c)))
+		apijson.Percent(c.MemoryReads+c.SsdReads, apijson.Reads(c)))
 }
 
 func writeCache(w io.Writer, r *api.CacheResponse) {
@@ -52,20 +42,21 @@ func writeCache(w io.Writer, r *api.CacheResponse) {
 		if l.freeSpace > 0 {
 			held, room = units.FormatSize(l.held), units.FormatSize(l.freeSpace)
 		}
-		fmt.Fprintf(w, "%s\t%d\t%.0f%%\t%s\t%s\n", l.name, l.reads, percent(l.reads, allReads(c)), held, room)
+		fmt.Fprintf(w, "%s\t%d\t%.0f%%\t%s\t%s\n", l.name, l.reads, apijson.Percent(l.reads, apijson.Reads(c)),
+			held, room)
 	}
 	fmt.Fprintf(w, "\nevicted from memory: %s; written to the SSD: %s; damaged blocks: %d\n",
 		units.FormatSize(int64(c.EvictedBlocks)*block.Size), units.FormatSize(int64(c.SsdWrittenBytes)),
 		c.DamagedBlocks+c.SsdDamagedBlocks)
 	fmt.Fprintf(w, "readahead fetched %s, of which clients read %s (%.0f%%)\n",
 		units.FormatSize(int64(c.ReadaheadFetchedBytes)), units.FormatSize(int64(c.ReadaheadUsedBytes)),
-		percent(c.ReadaheadUsedBytes, c.ReadaheadFetchedBytes))
+		apijson.Percent(c.ReadaheadUsedBytes, c.ReadaheadFetchedBytes))
 	if len(r.Volumes) == 0 {
 		return
 	}
 	fmt.Fprintln(w, "\nATTACHED VOLUME\tREADS\tFROM MEMORY")
 	for _, vol := range r.Volumes {
-		fmt.Fprintf(w, "%s\t%d\t%.0f%%\n", vol.Name, vol.Reads, percent(vol.MemoryReads, vol.Reads))
+		fmt.Fprintf(w, "%s\t%d\t%.0f%%\n", vol.Name, vol.Reads, apijson.Percent(vol.MemoryReads, vol.Reads))
 	}
 }
 

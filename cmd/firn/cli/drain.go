@@ -49,8 +49,9 @@ node that is down are made anew from the others.`,
 
 // Disk returns `firn disk` with its subcommands.
 func Disk(r *console.Remote) *cobra.Command {
-	cmd := &cobra.Command{Use: "disk", Short: "Empty and remove disks; `status` lists them"}
+	cmd := &cobra.Command{Use: "disk", Short: "Scrub, empty, remove, inspect and wipe disks"}
 	r.Flags(cmd)
+	cmd.AddCommand(diskScrub(r))
 	req := &api.DrainRequest{}
 	cmd.AddCommand(drain(r, req, &cobra.Command{
 		Use: "drain ID", Short: "Move all replicas of a disk to other nodes", Args: cobra.ExactArgs(1),

@@ -43,12 +43,15 @@ Between machines, serve and mount also need --tls-cert, --tls-key and --tls-ca, 
 
 // clusterOf returns the access to the admin API that the flags describe.
 func clusterOf(r *console.Remote) remote.Cluster {
-	return remote.Cluster{API: r.Addr(), TLS: r.TLS(), Connect: func(addr string) (*client.Client, error) {
+	connect := func(addr string) (*client.Client, error) {
 		if addr == "" {
 			return r.Client() // not of a copy, which would read the certificates again
 		}
 		return r.At(addr).Client()
-	}}
+	}
+	found, err := r.Found()
+	return remote.Cluster{API: r.Addr(), TLS: r.TLS(), Connect: connect, Search: r.Search, Found: found,
+		Unusable: err}.Sticky()
 }
 
 // fsView is a file system as --json shows it. Fields may be added, but never renamed.
@@ -162,7 +165,7 @@ An existing volume is never formatted.
 			if err != nil {
 				return err
 			}
-			made, err := nfs.Create(ctx, image.Remote{Client: r.API(), Reporter: r}, req, o)
+			made, err := nfs.Create(ctx, cluster(r), req, o)
 			if err != nil {
 				return err
 			}

@@ -19,8 +19,8 @@ machines or more. When the one that serves is lost, another takes its place, and
 programs on the clients only notice a pause. The old one can never write again.
 
 Clients reach the file system only through --listen, with 'firn fs mount'. No NFS port
-is opened. Beyond loopback, --listen needs TLS or --insecure. Whoever can connect has
-all rights to all files.
+is opened. Beyond loopback, --listen needs TLS or --insecure. A host that 'firn access'
+lets use the volume NAME.fs has all rights to all files.
 
 The server reports to the gateway at --api, with the same certificates. That lets hosts
 find it, 'firn health' watch it, and the folder .snapshots show the volume's snapshots.

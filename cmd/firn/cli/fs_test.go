@@ -22,7 +22,7 @@ func TestFSBadInput(t *testing.T) {
 		"create home.fs 1G":                          "its file system is called home",
 		"create " + strings.Repeat("x", 250) + " 1G": "at most",
 		"resize ../home 1G":                          "volume name",
-		"create home 1G --snapshots yearly:3":        "yearly",
+		"create home 1G --snapshots seldom:3":        "seldom",
 		"rm home@monday":                             "not allowed",
 	} {
 		cmd := FS(&console.Remote{Console: &console.Console{Out: io.Discard, Err: io.Discard}})

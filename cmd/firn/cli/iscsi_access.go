@@ -15,6 +15,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfile"
 	"firn.io/firn/internal/textfmt"
@@ -134,14 +135,6 @@ func aclRm(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-// shownLUNs returns the LUNs that a rule makes visible to initiators, or nil if all LUNs are visible.
-func shownLUNs(r *api.ISCSIRule) []uint32 {
-	if r.Mask == nil {
-		return nil
-	}
-	return append([]uint32{}, r.Mask.Numbers...)
-}
-
 func formatLUNs(luns []uint32) string {
 	return strings.ReplaceAll(strings.Trim(fmt.Sprint(luns), "[]"), " ", ",")
 }
@@ -168,7 +161,7 @@ func aclLs(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.Print(rulesOf(targets...), func(w io.Writer) { writeRules(w, targets...) })
+			return r.Print(apijson.Rules(targets...), func(w io.Writer) { writeRules(w, targets...) })
 		},
 	}
 }
@@ -186,6 +179,14 @@ func (f *secretFlag) register(cmd *cobra.Command) {
 // read returns the secret. It comes from a file or from standard input, without the line ending, or
 // is typed at a terminal without being shown.
 func (f *secretFlag) read(c *console.Console) (string, error) {
+	secret, err := f.text(c, "Secret")
+	if err != nil {
+		return "", err
+	}
+	return secret, meta.CheckSecret(meta.Secret(secret))
+}
+
+func (f *secretFlag) text(c *console.Console, prompt string) (string, error) {
 	var text []byte
 	var err error
 	switch {
@@ -196,7 +197,7 @@ func (f *secretFlag) read(c *console.Console) (string, error) {
 			text, err = io.ReadAll(io.LimitReader(file, maxSecretFile+1))
 		}
 	case c.InTerminal:
-		fmt.Fprint(c.Err, "Secret (not shown): ")
+		fmt.Fprint(c.Err, prompt+" (not shown): ")
 		text, err = term.ReadPassword(int(os.Stdin.Fd()))
 		fmt.Fprintln(c.Err)
 	default:
@@ -205,8 +206,7 @@ func (f *secretFlag) read(c *console.Console) (string, error) {
 	if err != nil {
 		return "", block.Wrap(block.Invalid, err, "read the secret")
 	}
-	secret := string(bytes.TrimRight(textfile.Decode(text), "\r\n"))
-	return secret, meta.CheckSecret(meta.Secret(secret))
+	return string(bytes.TrimRight(textfile.Decode(text), "\r\n")), nil
 }
 
 func iscsiAccount(r *console.Remote) *cobra.Command {
@@ -361,9 +361,6 @@ func accountRm(r *console.Remote) *cobra.Command {
 	return cmd
 }
 
-// sessionID returns the name of a session, which `session close` expects.
-func sessionID(s *api.ISCSISession) string { return fmt.Sprintf("%s/%d", s.Gateway, s.Tsih) }
-
 func iscsiSession(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "session", Short: "List and close sessions"}
 	cmd.AddCommand(sessionLs(r), sessionClose(r))
@@ -387,7 +384,7 @@ func sessionLs(r *console.Remote) *cobra.Command {
 			return r.Print(JSON(all), func(w io.Writer) {
 				fmt.Fprintln(w, "SESSION\tINITIATOR\tADDRESS\tTARGET\tACCOUNT\tLUNS\tCOMMANDS\tIN FLIGHT")
 				for _, s := range all.Sessions {
-					fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%d\t%d\n", sessionID(s), s.Initiator, s.Address,
+					fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%d\t%d\n", apijson.SessionID(s), s.Initiator, s.Address,
 						cmp.Or(s.Target, "(discovery)"), textfmt.OrDash(s.Account), textfmt.OrDash(formatLUNs(s.Luns)),
 						s.Commands, s.InFlight)
 				}
@@ -421,7 +418,7 @@ func sessionClose(r *console.Remote) *cobra.Command {
 				return err
 			}
 			return r.Print(JSON(s), func(w io.Writer) {
-				fmt.Fprintf(w, "closed session %s of %s\n", sessionID(s), s.Initiator)
+				fmt.Fprintf(w, "closed session %s of %s\n", apijson.SessionID(s), s.Initiator)
 			})
 		},
 	}

@@ -15,7 +15,7 @@ import (
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/control/job"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/textfmt"
+	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/units"
 )
 
@@ -78,7 +78,7 @@ func jobProgress(j *api.Job) string {
 	case j.Unit != api.UnitBytes && j.Total == 0, j.Done == 0 && j.Total == 0:
 		return ""
 	case j.Unit == api.UnitReplicas:
-		return fmt.Sprintf("%d %s to move", j.Total, textfmt.Plural(int(j.Total), "replica"))
+		return fmt.Sprintf("%d of %s (%d%%)", j.Done, counted(int(j.Total), "replica"), 100*j.Done/j.Total)
 	case j.Unit != api.UnitBytes:
 		return fmt.Sprintf("%d of %d %s", j.Done, j.Total, j.Unit)
 	case j.Total == 0:
@@ -156,7 +156,7 @@ func jobCommand(r *console.Remote, cmd *cobra.Command, kind string,
 	console.FlagOnly(cmd, "no-wait")
 	cmd.Long += `
 
-The work is a job: Ctrl-C or SIGTERM stops it, but it goes on if the command or its gateway dies.
+The work is a job: Ctrl-C stops it, but it goes on if the command is killed or its gateway dies.
 --timeout bounds each step, not the whole command.`
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		ctx := cmd.Context()
@@ -172,7 +172,9 @@ The work is a job: Ctrl-C or SIGTERM stops it, but it goes on if the command or 
 		case err == nil && j.State == api.JobRunning || ctx.Err() != nil:
 			j, err = awaitJob(ctx, r, request.Id, j)
 		}
-		r.Progress("")
+		if r.Progress(""); errors.Is(err, errTerminated) {
+			return err
+		}
 		return finish(ctx, cmp.Or(j, &api.Job{Volume: args[0]}), err)
 	}
 	return cmd
@@ -197,6 +199,8 @@ func awaitJob(ctx context.Context, r *console.Remote, id string, j *api.Job) (*a
 	case errors.Is(err, block.NotFound):
 		return j, block.Errorf(block.Unavailable,
 			"the record of job %.8s is gone, as after a restore of etcd, so its outcome is unknown", id)
+	case daemon.Terminated(ctx):
+		return j, errTerminated
 	case ctx.Err() == nil:
 		return j, block.Errorf(block.Unavailable, "the job goes on, but has not advanced in time (%s): see `firn job ls`",
 			cmp.Or(j.Waiting, "no answer"))
@@ -212,6 +216,8 @@ func awaitJob(ctx context.Context, r *console.Remote, id string, j *api.Job) (*a
 	}
 	return cmp.Or(last, j), block.Errorf(block.Canceled, "interrupted")
 }
+
+var errTerminated = block.Errorf(block.Canceled, "terminated; a job that has begun goes on: see `firn job ls`")
 
 // cancelLimit is how long an interrupted command tries to stop its job.
 const cancelLimit = 6 * time.Second

@@ -10,6 +10,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
@@ -173,7 +174,7 @@ func confirmCut(ctx context.Context, r *console.Remote, consent console.Consent,
 	q := console.Question{Text: text + " Data that they have not yet written are lost."}
 	for _, s := range all.Sessions {
 		if hit(s) {
-			q.Items = append(q.Items, fmt.Sprintf("%s: %s at %s, LUNs %s", sessionID(s), s.Initiator, s.Address,
+			q.Items = append(q.Items, fmt.Sprintf("%s: %s at %s, LUNs %s", apijson.SessionID(s), s.Initiator, s.Address,
 				textfmt.OrDash(formatLUNs(s.Luns))))
 		}
 	}

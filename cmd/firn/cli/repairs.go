@@ -22,7 +22,7 @@ func backlogLine(b *api.Backlog) string {
 
 // reasons holds the display text for each reason to replace a replica.
 var reasons = map[string]string{api.RepairLost: "lost", api.RepairDrain: "drained",
-	api.RepairBalance: "fuller disk"}
+	api.RepairBalance: "fuller disk", api.RepairZone: "shared zone"}
 
 // maxRepairLines bounds the number of lines shown, since a node has hundreds of replicas.
 const maxRepairLines = 20

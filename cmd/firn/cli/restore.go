@@ -40,7 +40,7 @@ zeros; those ranges are listed, and the exit status is 11.`,
 		Example: "  firn restore s3://bucket/backups vm1\n  firn restore s3://bucket/backups vm1 --at '2026-12-24 03:00' --name vm1-old\n  firn restore file:///mnt/backups vm1 --to vm1.raw",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			frugal()
-			o.URL, o.Volume, o.Resume, o.Reach = args[0], args[1], filling.Resume, filling.Reach
+			o.Location, o.Volume, o.Resume, o.Reach = storeAt(cmd, args[0]), args[1], filling.Resume, filling.Reach
 			if err := checkRestore(cmd, o); err != nil {
 				return err
 			}
@@ -68,6 +68,7 @@ zeros; those ranges are listed, and the exit status is 11.`,
 	cmd.Flags().BoolVar(&o.Salvage, "salvage", false, "go past lost and damaged objects, and list the holes")
 	cmd.Flags().StringVar(&o.Name, "name", "", "name of the new volume (default: that in the backup)")
 	cmd.Flags().StringVar(&o.File, "to", "", "write a raw disk image to this `FILE` instead; - is standard output")
+	StoreKeyFlag(cmd)
 	FillFlags(cmd, &filling)
 	console.FlagOnly(cmd, "at", "as-of", "name", "to", "replicas", "salvage")
 	return cmd

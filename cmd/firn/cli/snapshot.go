@@ -11,6 +11,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -135,7 +136,7 @@ of them is flattened or gone.`,
 			if answer != nil {
 				q.Text = "This removes " + counted(len(answer.Snapshots), "snapshot") + " for good:"
 				q.Items = snapshotLines(answer.Snapshots)
-				req.Names = each(answer.Snapshots, (*api.Snapshot).GetId)
+				req.Names = apijson.Each(answer.Snapshots, (*api.Snapshot).GetId)
 			}
 			if err := r.Confirm(ctx, consent, q); err != nil {
 				return err

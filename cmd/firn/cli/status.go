@@ -20,7 +20,7 @@ const unknown = "unknown"
 
 // writeFree prints how much new data the disks have room for.
 func writeFree(w io.Writer, s *api.StatusResponse) {
-	text := api.RoomForNewData(s.Nodes)
+	text := api.RoomForNewData(s.Nodes, s.Volumes...)
 	if text == "" {
 		return
 	}
@@ -35,6 +35,24 @@ func writeGateways(w io.Writer, gs []*api.Gateway) {
 	fmt.Fprintln(w, "GATEWAY\tAPI\tNBD\tISCSI")
 	for _, g := range gs {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", g.Id, g.ApiAddr, g.NbdAddr, textfmt.OrDash(g.IscsiAddr))
+	}
+}
+
+func writeConnections(w io.Writer, ns []*api.Node) {
+	head := "\nNODE\tPEER\tCONNECTIONS\tTRANSPORT\n"
+	for _, n := range ns {
+		for _, c := range n.Connections {
+			fmt.Fprintf(w, "%s%d\t%s\t%d\t%s\n", head, n.Id, textfmt.Printable(c.Peer), c.Count,
+				textfmt.Printable(strings.TrimSuffix(c.Transport+": "+c.Reason, ": ")))
+			head = ""
+		}
+	}
+}
+
+func writeEtcd(w io.Writer, members []*api.EtcdMember) {
+	fmt.Fprintln(w, "ETCD\tADDRESS\tROLE\tSTATE")
+	for _, m := range members {
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", textfmt.Printable(m.Name), textfmt.Printable(m.Addr), m.Role(), m.State)
 	}
 }
 
@@ -54,7 +72,7 @@ func writeFileSystems(w io.Writer, all []*api.FileSystem) {
 }
 
 func writeNodes(w io.Writer, ns []*api.Node) {
-	fmt.Fprintln(w, "NODE\tADDRESS\tZONE\tSTATE\tDISKS\tCAPACITY\tREPLICAS")
+	fmt.Fprintln(w, "NODE\tADDRESS\tZONE\tSTATE\tDISKS\tCAPACITY\tREPLICAS\tLEADERS")
 	for _, n := range ns {
 		var capacity int64
 		failed := 0
@@ -86,8 +104,8 @@ func writeNodes(w io.Writer, ns []*api.Node) {
 		default:
 			replicas = fmt.Sprint(n.Replicas)
 		}
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\t%s\n", n.Id, n.Addr, textfmt.OrDash(n.Zone), state, disks,
-			units.FormatSize(capacity), replicas)
+		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\t%s\t%d\n", n.Id, n.Addr, textfmt.OrDash(n.Zone), state, disks,
+			units.FormatSize(capacity), replicas, n.Leaders)
 	}
 }
 
@@ -209,6 +227,11 @@ func writeStatus(w io.Writer, s *api.StatusResponse) {
 		writeFree(w, s)
 		fmt.Fprintln(w)
 		writeGateways(w, s.Gateways)
+		writeConnections(w, s.Nodes)
+	}
+	if len(s.EtcdMembers) > 0 {
+		fmt.Fprintln(w)
+		writeEtcd(w, s.EtcdMembers)
 	}
 	if len(s.Volumes) > 0 {
 		fmt.Fprintln(w)
@@ -259,7 +282,18 @@ func Health(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			err = r.Print(JSON(h), func(w io.Writer) { writeHealth(w, h.Problems) })
+			err = r.Print(JSON(h), func(w io.Writer) {
+				if len(h.EtcdMembers) > 1 {
+					writeEtcd(w, h.EtcdMembers)
+					fmt.Fprintln(w)
+				}
+				writeHealth(w, h.Problems)
+			})
+			for _, text := range h.Advice {
+				if h.Healthy && !r.JSON { // scripts compare standard output
+					r.Warn(text)
+				}
+			}
 			if err == nil && !h.Healthy {
 				err = console.Shown(block.Errorf(block.Internal, "not healthy"))
 			}

@@ -12,6 +12,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
@@ -29,7 +30,7 @@ func writeTier(w io.Writer, t *api.TierResponse) {
 			due = fmt.Sprintf("%d %s", *vol.DueChunks, textfmt.Plural(int(*vol.DueChunks), "chunk"))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", name, sizeOrDash(vol.UsedBytes), sizeOrDash(vol.ColdBytes), due,
-			formatTier(vol.TierAfterSeconds))
+			apijson.Tier(vol.TierAfterSeconds))
 	}
 	if t.UnlistedColdBytes > 0 {
 		fmt.Fprintf(w, "deleted volumes\t-\t%s\n", units.FormatSize(t.UnlistedColdBytes))

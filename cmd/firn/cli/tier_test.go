@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/json"
 	"strings"
 	"testing"
 
@@ -15,7 +16,11 @@ func TestTierSums(t *testing.T) {
 		a.SilentGroups = uint32(silent)
 		var text strings.Builder
 		writeTier(&text, a)
-		if !strings.Contains(text.String(), want) || (objectOf(a).index("cold_bytes") < 0) != (silent > 0) {
+		var fields map[string]any
+		if data, err := JSON(a).MarshalJSON(); err != nil || json.Unmarshal(data, &fields) != nil {
+			t.Fatalf("%s: %v", data, err)
+		}
+		if !strings.Contains(text.String(), want) || (fields["cold_bytes"] == nil) != (silent > 0) {
 			t.Errorf("with %d silent groups:\n%s", silent, &text)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
@@ -51,7 +52,7 @@ func viewRates(a *api.Activity) (v ratesView) {
 	v.ReadP50Seconds, v.ReadP99Seconds = seconds(a.ReadP50Nanoseconds), seconds(a.ReadP99Nanoseconds)
 	v.WriteP50Seconds, v.WriteP99Seconds = seconds(a.WriteP50Nanoseconds), seconds(a.WriteP99Nanoseconds)
 	if a.Reads > 0 {
-		hits := percent(a.MemoryReads+a.SsdReads, a.Reads)
+		hits := apijson.Percent(a.MemoryReads+a.SsdReads, a.Reads)
 		v.HitPercent = &hits
 	}
 	return v
@@ -82,6 +83,7 @@ type topVolumeView struct {
 	ID      string `json:"id"`
 	Gateway string `json:"gateway"`
 	Clients uint32 `json:"clients"`
+	HeldBy  string `json:"held_by,omitempty"`
 	ratesView
 }
 
@@ -109,7 +111,7 @@ func viewTop(r *api.ActivityResponse, order func(a, b *topVolumeView) int) topVi
 		v.Gateways = append(v.Gateways, topGatewayView{g.Gateway, g.Problem, viewRates(g.All)})
 		for _, vol := range g.Volumes {
 			v.Volumes = append(v.Volumes, topVolumeView{vol.Name, vol.Id, g.Gateway, vol.Clients,
-				viewRates(vol.Activity)})
+				vol.Activity.HeldBy(), viewRates(vol.Activity)})
 		}
 	}
 	slices.SortFunc(v.Volumes, func(a, b topVolumeView) int {
@@ -119,7 +121,7 @@ func viewTop(r *api.ActivityResponse, order func(a, b *topVolumeView) int) topVi
 }
 
 // topNumbers is the format of the numeric columns, which lie between a volume's name and its gateway's name.
-const topNumbers = " %5s %7s %7s %5s %5s %5s %5s %4s "
+const topNumbers = " %5s %7s %7s %5s %5s %5s %5s %4s %5s "
 
 // write writes the table. If columns is not 0, names are truncated so that lines fit in that many columns.
 func (v *topView) write(w io.Writer, columns int) {
@@ -141,7 +143,7 @@ func (v *topView) write(w io.Writer, columns int) {
 	if v.Problem != "" {
 		fmt.Fprintln(w, textfmt.Printable(v.Problem))
 	}
-	header := fmt.Sprintf(topNumbers, "IOPS", "READ/S", "WRITE/S", "R P50", "R P99", "W P50", "W P99", "HITS")
+	header := fmt.Sprintf(topNumbers, "IOPS", "READ/S", "WRITE/S", "R P50", "R P99", "W P50", "W P99", "HITS", "HELD")
 	names, gateways := len("VOLUME"), len("GATEWAY")
 	for _, vol := range v.Volumes {
 		names, gateways = max(names, len(vol.Name)), max(gateways, len(vol.Gateway))
@@ -160,7 +162,7 @@ func (v *topView) write(w io.Writer, columns int) {
 		fmt.Fprintf(w, topNumbers, formatCount(vol.iops()), formatBytes(vol.ReadBytesPerSecond),
 			formatBytes(vol.WrittenBytesPerSecond), formatLatency(vol.ReadP50Seconds),
 			formatLatency(vol.ReadP99Seconds), formatLatency(vol.WriteP50Seconds), formatLatency(vol.WriteP99Seconds),
-			hits)
+			hits, cmp.Or(vol.HeldBy, "-"))
 		fmt.Fprintln(w, console.Cut(textfmt.Printable(vol.Gateway), gateways))
 	}
 }
@@ -219,6 +221,8 @@ press q. Otherwise, and with --once or --json, it is printed once.
   R P50, R P99     half of the reads, and 99% of them, were answered within this
                    time; W P50 and W P99 are the same for writes
   HITS             how many of the reads the gateway's cache answered
+  HELD             what holds requests back: the volume's limit (iops, bandwidth),
+                   or disks that are busy
   GATEWAY          the gateway that has the volume attached`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			order := topSortOrders[by]

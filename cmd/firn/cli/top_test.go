@@ -48,9 +48,9 @@ func TestTopTable(t *testing.T) {
 	for _, want := range []string{
 		"3 attached volumes at 3 gateways: 500k IOPS, 200M/s read, 1.9G/s written",
 		"gateway dead: no answer",
-		"… 500k 0 1.9G - - 5.0ms 9.9ms - ggg",
-		"reader 200 200M 0 500µs 999µs - - 75% ggg",
-		"a\ufffd[2Jb 4.0 0 16K - - 30.0s 60.0s - ggg",
+		"… 500k 0 1.9G - - 5.0ms 9.9ms - - ggg",
+		"reader 200 200M 0 500µs 999µs - - 75% - ggg",
+		"a\ufffd[2Jb 4.0 0 16K - - 30.0s 60.0s - - ggg",
 	} {
 		if !strings.Contains(strings.Join(strings.Fields(b.String()), " "), want) {
 			t.Errorf("%q is not in\n%s", want, b.String())

@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/client"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
 )
@@ -134,13 +135,14 @@ func emptyTrash(ctx context.Context, r *console.Remote, consent console.Consent,
 	if len(names) > 0 {
 		what, word = strings.Join(names, ", "), names[0]
 	}
-	q := console.Question{Text: "This deletes " + what + " for good.", Items: each(shown, trashLine), Word: word,
+	q := console.Question{Text: "This deletes " + what + " for good.", Items: apijson.Each(shown, trashLine),
+		Word:   word,
 		Always: true}
 	if err := r.Confirm(ctx, consent, q); err != nil {
 		return nil, err
 	}
 	if len(shown) > 0 { // a name in the trash belongs to one volume for good; a UUID may be another one's former name
-		names = each(shown, func(t *api.TrashedVolume) string { return t.Volume.Name })
+		names = apijson.Each(shown, func(t *api.TrashedVolume) string { return t.Volume.Name })
 	}
 	answer, err = callTrash(ctx, r, "emptying the trash", r.API().Trash.Empty, &api.EmptyTrashRequest{Names: names})
 	return answer, err

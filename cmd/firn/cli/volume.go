@@ -51,6 +51,7 @@ func volumeNotes(v *api.Volume) string {
 	if v.QuotaBytes > 0 {
 		out = append(out, "quota "+units.FormatSize(v.QuotaBytes))
 	}
+	out = append(out, settings.Limits(v)...)
 	if v.Parent != "" {
 		out = append(out, "clone of "+v.Parent)
 	}
@@ -112,6 +113,7 @@ func nameAndSize(cmd *cobra.Command, args []string) error {
 type Creation struct {
 	replicas, blockSize uint32
 	quota, tier         string
+	iops, bandwidth     string
 }
 
 // Register adds the flags to cmd.
@@ -119,6 +121,8 @@ func (c *Creation) Register(cmd *cobra.Command) {
 	cmd.Flags().Uint32Var(&c.replicas, "replicas", 0, "copies of the data: 1, 3 or 5 (default min(3, nodes))")
 	cmd.Flags().Uint32Var(&c.blockSize, "block-size", 512, "logical block in bytes: 512 or 4096")
 	cmd.Flags().StringVar(&c.quota, "quota", "none", "most that one copy of its data may take on the disks, as `SIZE`")
+	cmd.Flags().StringVar(&c.iops, "iops", "none", "most reads and writes a second, as a `NUMBER`")
+	cmd.Flags().StringVar(&c.bandwidth, "bandwidth", "none", "most bytes read and written a second, as `SIZE`")
 	cmd.Flags().StringVar(&c.tier, "tier", "default",
 		"move data not written for this `TIME` to the object store: 30d, never or default (--tier-after)")
 	console.IgnoreSetting(cmd, "tier", `^$|[:/]`) // for a server, FIRN_TIER is the URL of the object store
@@ -137,8 +141,16 @@ func (c *Creation) Request(cmd *cobra.Command, name string, bytes int64) (*api.C
 	if err != nil {
 		return nil, err
 	}
+	iops, err := settings.ParseIOPS(c.iops)
+	if err != nil {
+		return nil, err
+	}
+	bandwidth, err := settings.ParseBandwidth(c.bandwidth)
+	if err != nil {
+		return nil, err
+	}
 	return &api.CreateVolumeRequest{Name: name, SizeBytes: bytes, Replicas: c.replicas, BlockSize: c.blockSize,
-		QuotaBytes: limit, TierAfterSeconds: after}, nil
+		QuotaBytes: limit, TierAfterSeconds: after, IopsLimit: iops, BandwidthLimit: bandwidth}, nil
 }
 
 // Create creates a volume, and tells the user if I/O to it has to wait. The result "single" is true if the volume
@@ -251,6 +263,9 @@ func writeVolume(w io.Writer, v *api.Volume) {
 		v.Name, v.Id, units.FormatSize(v.SizeBytes), v.SizeBytes, sizeOrDash(v.UsedBytes), quota,
 		sizeOrDash(v.ColdBytes), spellTier(v.TierAfterSeconds), v.BlockSize, v.Replicas, textfmt.OnOff(v.ReadOnly),
 		v.State)
+	if limits := settings.Limits(v); limits != nil {
+		fmt.Fprintf(w, "limits\t%s\n", strings.Join(limits, " "))
+	}
 	if note := replicaNote(v); note != "" {
 		fmt.Fprintf(w, "its groups\t%s\n", note)
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
@@ -15,6 +14,7 @@ import (
 	"firn.io/firn/client"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/settings"
 	"firn.io/firn/internal/textfmt"
@@ -23,6 +23,7 @@ import (
 
 func volumeSet(r *console.Remote) *cobra.Command {
 	var consent console.Consent
+	var wait bool
 	cmd := &cobra.Command{
 		Use: "set NAME... SETTING=VALUE...", Short: "Change settings of volumes", Args: cobra.MinimumNArgs(2),
 		Long: `Change settings of volumes. They take effect within seconds, even while a volume is in use.
@@ -32,6 +33,10 @@ If one of them is refused, none is changed. A NAME may be a pattern, such as 'vm
   quota=SIZE|none    how much one copy of its data may take on the disks. At the quota,
                      new data is refused with "no space"; existing data can still be
                      read, trimmed and overwritten
+  iops=NUMBER|none   most reads and writes a second; further requests wait
+  bandwidth=SIZE|none
+                     most bytes read and written a second. Both limits allow a
+                     burst of one second's worth; 'firn top' shows who is held back
   replicas=1|3|5     copies of its data. More are filled while it is in use, along with
                      the volumes that share its groups; 'firn status' shows how far they
                      are. For fewer, it asks first, and keeps those that others need
@@ -41,18 +46,18 @@ If one of them is refused, none is changed. A NAME may be a pattern, such as 'vm
                      --tier-after. TIME is such as 30min, 12h, 30d or 6mo
   snapshots=SCHEDULE|none
                      take snapshots regularly, and keep the newest of each kind:
-                     hourly:24,daily:7,weekly:4,monthly:12, or 24h,7d,4w,12m`,
-		Example: "  firn volume set db quota=100G",
+                     hourly:24,daily:7,weekly:4,monthly:12,yearly:2, or 24h,7d,4w,12m,2y`,
+		Example: "  firn volume set db quota=100G\n  firn volume set vm1 iops=2000 bandwidth=100M",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			first := max(1, slices.IndexFunc(args, func(arg string) bool { return strings.Contains(arg, "=") }))
-			req, schedule := &api.SetVolumeRequest{}, ""
+			req := &api.SetVolumeRequest{}
 			for _, setting := range args[first:] {
 				if value, given := strings.CutPrefix(setting, "snapshots="); given {
-					parsed, err := meta.ParseSchedule(console.AddToList(schedule, value))
+					parsed, err := meta.ParseSchedule(console.AddToList(req.Schedule, value))
 					if err != nil {
 						return err
 					}
-					schedule = parsed.String() // the spelling that every gateway takes
+					req.Schedule = parsed.String() // the spelling that every gateway takes
 				} else if err := settings.Apply(req, setting); err != nil {
 					return err
 				} else if value, given := strings.CutPrefix(setting, "tier="); given && !r.JSON {
@@ -61,17 +66,22 @@ If one of them is refused, none is changed. A NAME may be a pattern, such as 'vm
 					}
 				}
 			}
-			return setVolumes(cmd.Context(), r, consent, args[:first], req, schedule)
+			err := setVolumes(cmd.Context(), r, consent, args[:first], req)
+			if err != nil || !wait || consent.DryRun {
+				return err
+			}
+			return awaitCopies(cmd.Context(), r)
 		},
 	}
+	cmd.Flags().BoolVar(&wait, "wait", false, "show progress until all new replicas are filled")
 	consent.RegisterWithDryRun(cmd)
 	cmd.Flags().Lookup("dry-run").Usage = "only check the settings, and list the volumes"
 	return cmd
 }
 
-// setVolumes has the settings checked for all volumes, and then changes them. schedule is empty if that stays.
+// setVolumes has the settings checked for all volumes, and then changes them.
 func setVolumes(ctx context.Context, r *console.Remote, consent console.Consent, names []string,
-	wanted *api.SetVolumeRequest, schedule string) error {
+	wanted *api.SetVolumeRequest) error {
 	all, err := matchVolumes(ctx, r, names)
 	if err != nil {
 		return err
@@ -87,19 +97,44 @@ func setVolumes(ctx context.Context, r *console.Remote, consent console.Consent,
 		err = confirmFewer(ctx, r, consent, all, plans, *wanted.Replicas)
 	}
 	for _, v := range all {
-		if err == nil && schedule != "" {
-			err = confirmSchedule(ctx, r, consent, requests[v].Name, schedule)
+		if err == nil && wanted.Schedule != "" {
+			err = confirmSchedule(ctx, r, consent, requests[v].Name, wanted.Schedule)
 		}
 	}
 	if err != nil {
 		return err
 	}
+	named := map[string]bool{}
+	for _, v := range all {
+		named[v.Name] = true
+	}
+	for _, plan := range plans { // notes are about other volumes
+		if plan != nil {
+			plan.CopiedAlong = slices.DeleteFunc(plan.CopiedAlong, func(name string) bool { return named[name] })
+			plan.WeakerAncestors = slices.DeleteFunc(plan.WeakerAncestors,
+				func(name string) bool { return named[name] })
+		}
+	}
 	return changeEach(ctx, r, names, all, func(v *api.Volume) (*api.Volume, string, error) {
 		if consent.DryRun {
 			return v, "would change " + v.Name, nil
 		}
-		return applySettings(ctx, r, v.Name, plans[v], requests[v], schedule)
+		return applySettings(ctx, r, v.Name, plans[v], requests[v])
 	})
+}
+
+func awaitCopies(ctx context.Context, r *console.Remote) error {
+	err := r.API().AwaitCopies(ctx, func(s *api.StatusResponse) {
+		if s.Backlog == nil || len(s.Repairs) == 0 {
+			r.Progress("waiting for the next copy; if this lasts, see `firn health`")
+		} else {
+			r.Progress(backlogLine(s.Backlog))
+		}
+	})
+	if r.Progress(""); err == nil && !r.JSON {
+		fmt.Fprintln(r.Out, "all replicas are filled")
+	}
+	return err
 }
 
 // planSettings names v in req, and has the settings checked. The plan is nil at an older gateway.
@@ -146,8 +181,9 @@ func confirmFewer(ctx context.Context, r *console.Remote, consent console.Consen
 
 // applySettings changes the settings, and returns the volume and a line that says what they are now.
 func applySettings(ctx context.Context, r *console.Remote, name string, plan *api.VolumePlan,
-	req *api.SetVolumeRequest, schedule string) (v *api.Volume, said string, err error) {
-	others := req.ReadOnly != nil || req.Replicas != nil || req.QuotaBytes != nil || req.TierAfterSeconds != nil
+	req *api.SetVolumeRequest) (v *api.Volume, said string, err error) {
+	others := req.ReadOnly != nil || req.Replicas != nil || req.QuotaBytes != nil || req.TierAfterSeconds != nil ||
+		req.IopsLimit != nil || req.BandwidthLimit != nil
 	if others {
 		v, err = call(ctx, r, "changing "+name, r.API().Admin.SetVolume, req)
 		if err != nil {
@@ -155,9 +191,12 @@ func applySettings(ctx context.Context, r *console.Remote, name string, plan *ap
 		}
 	}
 	now := currentSettings(req, v)
-	if schedule != "" {
+	if schedule := req.Schedule; schedule != "" { // this call takes the first snapshots, and older gateways need it
 		set, err := call(ctx, r, "changing "+name, r.API().Snapshots.SetSchedule,
 			&api.SetScheduleRequest{Volume: req.Name, Schedule: schedule})
+		if err != nil && v.GetSchedule() == schedule {
+			set, err = &api.SetScheduleResponse{Problem: err.Error()}, nil
+		}
 		if why := set.GetProblem(); why != "" {
 			fmt.Fprintf(r.Err, "firn: warning: the schedule has taken no snapshot yet: %s\n", why)
 		}
@@ -222,20 +261,9 @@ func planNotes(plan *api.VolumePlan, name string) (lines []string) {
 	return lines
 }
 
-func formatTier(seconds int64) string {
-	a := units.Age(time.Duration(seconds) * time.Second)
-	switch {
-	case seconds == 0:
-		return "default"
-	case seconds < 0:
-		a = units.Never
-	}
-	return a.String()
-}
-
-// spellTier is formatTier for people, who might read 6m as months.
+// spellTier is apijson.Tier for people, who might read 6m as months.
 func spellTier(seconds int64) string {
-	text := formatTier(seconds)
+	text := apijson.Tier(seconds)
 	if minutes := units.Minutes(text); minutes != "" {
 		text += " (" + minutes + ")"
 	}
@@ -252,6 +280,14 @@ func currentSettings(req *api.SetVolumeRequest, v *api.Volume) (out []string) {
 	}
 	if req.QuotaBytes != nil {
 		out = append(out, "quota="+formatQuota(v.QuotaBytes))
+	}
+	if req.IopsLimit != nil && v.IopsLimit == 0 {
+		out = append(out, "iops=none")
+	} else if req.IopsLimit != nil {
+		out = append(out, fmt.Sprint("iops=", v.IopsLimit))
+	}
+	if req.BandwidthLimit != nil {
+		out = append(out, "bandwidth="+formatQuota(v.BandwidthLimit))
 	}
 	if req.TierAfterSeconds != nil {
 		out = append(out, "tier="+spellTier(v.TierAfterSeconds))

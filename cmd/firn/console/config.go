@@ -1,12 +1,9 @@
 package console
 
 import (
-	"bytes"
 	"cmp"
-	"encoding/csv"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"sort"
 	"strings"
@@ -16,6 +13,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/configfile"
 	"firn.io/firn/internal/textfile"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
@@ -32,7 +30,7 @@ func Configure(cmd *cobra.Command, lookup func(string) (string, bool)) error {
 	path, _ := cmd.Flags().GetString("config")
 	if path == "" {
 		path, _ = lookup("FIRN_CONFIG")
-		path, _ = fromEnvFile(path)
+		path, _ = configfile.EnvValue(path)
 	}
 	file, err := readConfig(cmd.Root(), path)
 	if err != nil {
@@ -75,9 +73,9 @@ func readConfig(root *cobra.Command, path string) (map[string]yaml.Node, error) 
 	if err != nil {
 		return nil, block.Wrap(block.Invalid, err, "configuration")
 	}
-	file, err := parseConfig(text)
+	file, err := configfile.Parse(text)
 	if err != nil {
-		return nil, block.Errorf(block.Invalid, "configuration %s%s: %s", path, oddSpace(text),
+		return nil, block.Errorf(block.Invalid, "configuration %s%s: %s", path, configfile.OddSpace(text),
 			Cut(textfmt.OneLine(err.Error()), maxQuoted))
 	}
 	known := map[string]bool{}
@@ -92,14 +90,14 @@ func readConfig(root *cobra.Command, path string) (map[string]yaml.Node, error) 
 func configure(cmd *cobra.Command, f *pflag.Flag, lookup func(string) (string, bool), path string,
 	file map[string]yaml.Node) error {
 	text, set := lookup(environmentName(f.Name))
-	if text, quoted := fromEnvFile(text); set && !ignored(f, text) {
+	if text, quoted := configfile.EnvValue(text); set && !ignored(f, text) {
 		if err := setFromEnvironment(cmd, f, text, quoted); err != nil {
 			return block.Errorf(block.Invalid, "environment %s: %s", environmentName(f.Name), Human(err))
 		}
 		return nil
 	}
 	v, set := file[f.Name]
-	if text, err := plain(&v); !set || err == nil && ignored(f, text) {
+	if text, err := configfile.Plain(&v); !set || err == nil && ignored(f, text) {
 		return nil
 	}
 	if err := setFromFile(cmd, f, &v); err != nil {
@@ -120,7 +118,7 @@ func warnOverruled(cmd *cobra.Command, path string, f *pflag.Flag, v *yaml.Node)
 	}
 	var texts []string
 	for _, v := range values {
-		if text, err := plain(v); err == nil {
+		if text, err := configfile.Plain(v); err == nil {
 			texts = append(texts, text)
 		}
 	}
@@ -132,51 +130,6 @@ func warnOverruled(cmd *cobra.Command, path string, f *pflag.Flag, v *yaml.Node)
 		fmt.Fprintf(cmd.ErrOrStderr(), "firn: %s: %s: %s has no effect, because the command line has --%s %s\n",
 			path, f.Name, text, f.Name, given)
 	}
-}
-
-// oddSpace reports whitespace that YAML does not accept. YAML's own error messages do not mention
-// it.
-func oddSpace(text []byte) string {
-	number := 0
-	for line := range bytes.Lines(text) {
-		number++
-		switch {
-		case line[0] == '\t':
-			return fmt.Sprintf(" (line %d begins with a tab, where YAML wants spaces)", number)
-		case bytes.Contains(line, []byte("\u00a0")):
-			return fmt.Sprintf(" (line %d has a no-break space, as web pages do: type an ordinary one)", number)
-		}
-	}
-	return ""
-}
-
-// parseConfig reads a map from flag names to values. It keeps the values as they are written,
-// because YAML's own types would turn the text 1.10 into 1.1, and 010 into 8.
-func parseConfig(text []byte) (file map[string]yaml.Node, err error) {
-	if len(text) > maxConfigBytes {
-		return nil, fmt.Errorf("it is larger than %s, so it is probably the wrong file",
-			units.FormatSize(maxConfigBytes))
-	}
-	documents := yaml.NewDecoder(bytes.NewReader(text))
-	var shape, more yaml.Node
-	if err := documents.Decode(&shape); errors.Is(err, io.EOF) {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
-	}
-	if documents.Decode(&more) == nil {
-		return nil, errors.New("it has several documents, separated by `---`, but only one is read: join them")
-	}
-	if root := shape.Content[0]; root.Kind == yaml.ScalarNode && root.Value == "" {
-		return nil, nil
-	} else if root.Kind != yaml.MappingNode {
-		return nil, errors.New("it is not a list of flags, one a line, such as `nbd: 127.0.0.1:10809`")
-	}
-	if err := new(yamlExpansion).check(&shape, 0); err != nil {
-		return nil, err
-	}
-	err = shape.Decode(&file)
-	return file, err
 }
 
 // maxUnknownKeys is how many unknown keys an error names.
@@ -227,54 +180,15 @@ func setFromEnvironment(cmd *cobra.Command, f *pflag.Flag, text string, quoted b
 		return setFlag(cmd, f, text)
 	}
 	// Only the elements of a stringArray can contain commas.
-	all, err := splitList(text, quoted && f.Value.Type() == "stringArray")
+	all, err := configfile.SplitList(text, quoted && f.Value.Type() == "stringArray")
 	if err != nil {
 		return err
 	}
 	for i := range all {
-		all[i] = trimBlanks(all[i])
+		all[i] = configfile.TrimBlanks(all[i])
 	}
 	f.Changed = true
 	return list.Replace(all)
-}
-
-// unquote removes one pair of quotes that encloses the whole text, and reports whether there was one.
-func unquote(text string) (inner string, quoted bool) {
-	if len(text) < 2 || text[0] != '"' && text[0] != '\'' || text[len(text)-1] != text[0] {
-		return text, false
-	}
-	inner = text[1 : len(text)-1]
-	if strings.IndexByte(inner, text[0]) >= 0 {
-		return text, false // several values in quotes
-	}
-	return inner, true
-}
-
-// splitList splits the values of a repeatable flag at commas. A comma inside double quotes is part of its
-// value. If the first value is an absolute path or has the form NAME=..., a comma separates values only if
-// the next one has the same form. quoted means that the whole text was in quotes: then only values of these
-// two forms are split.
-func splitList(text string, quoted bool) ([]string, error) {
-	if strings.Contains(text, `"`) {
-		values := csv.NewReader(strings.NewReader(text))
-		values.LazyQuotes, values.TrimLeadingSpace = true, true
-		return values.Read()
-	}
-	begins := func(string) bool { return !quoted }
-	if first, _, _ := strings.Cut(text, ","); strings.HasPrefix(first, "/") {
-		begins = func(part string) bool { return strings.HasPrefix(part, "/") }
-	} else if strings.Contains(first, "=") {
-		begins = func(part string) bool { return strings.Contains(part, "=") }
-	}
-	var all []string
-	for part := range strings.SplitSeq(text, ",") {
-		if value := strings.TrimLeft(part, " \t"); len(all) == 0 || begins(value) {
-			all = append(all, value)
-		} else {
-			all[len(all)-1] += "," + part
-		}
-	}
-	return all, nil
 }
 
 func setFromFile(cmd *cobra.Command, f *pflag.Flag, v *yaml.Node) error {
@@ -283,7 +197,7 @@ func setFromFile(cmd *cobra.Command, f *pflag.Flag, v *yaml.Node) error {
 	}
 	list, ok := f.Value.(pflag.SliceValue)
 	if v.Kind != yaml.SequenceNode || !ok && len(v.Content) != 1 {
-		text, err := plain(v)
+		text, err := configfile.Plain(v)
 		if err != nil {
 			return err
 		}
@@ -291,7 +205,7 @@ func setFromFile(cmd *cobra.Command, f *pflag.Flag, v *yaml.Node) error {
 	}
 	var all []string
 	for _, e := range v.Content {
-		text, err := plain(e)
+		text, err := configfile.Plain(e)
 		if err != nil {
 			return err
 		}
@@ -305,22 +219,6 @@ func setFromFile(cmd *cobra.Command, f *pflag.Flag, v *yaml.Node) error {
 	}
 	f.Changed = true
 	return list.Replace(all)
-}
-
-// plain returns the text of a value as it is written.
-func plain(v *yaml.Node) (string, error) {
-	switch {
-	case v.Kind == yaml.AliasNode:
-		return plain(v.Alias)
-	case v.Kind == yaml.SequenceNode && len(v.Content) == 1:
-		return plain(v.Content[0])
-	case v.Kind != yaml.ScalarNode:
-		return "", errors.New("neither a plain value nor a list of them")
-	case v.ShortTag() == "!!null" && v.Value != "":
-		return "", fmt.Errorf("YAML reads %s as no value: write \"\" for an empty value, or put the text in quotes",
-			v.Value)
-	}
-	return v.Value, nil
 }
 
 // setFlag sets a flag as the command line would. For a list, an empty text adds nothing.

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"firn.io/firn/api"
+	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 )
@@ -31,6 +32,8 @@ type Console struct {
 	InTerminal bool
 	// JSON selects JSON for results and errors.
 	JSON bool
+	// Search says where commands look for their cluster.
+	Search locate.Search
 	// questions receives questions instead of Err, if it is set.
 	questions io.Writer
 	// clients are those of [Remote.API].
@@ -40,7 +43,7 @@ type Console struct {
 // System returns a Console on the process's standard input, output and error.
 func System() *Console {
 	c := &Console{
-		In: os.Stdin, Out: os.Stdout, Err: os.Stderr,
+		In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Search: locate.OnMachine(),
 		terminal:   term.IsTerminal(int(os.Stderr.Fd())),
 		InTerminal: term.IsTerminal(int(os.Stdin.Fd())),
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/internal/configfile"
 	"firn.io/firn/internal/textfile/textfiletest"
 	"firn.io/firn/internal/units"
 )
@@ -76,7 +77,7 @@ func TestFolderWithABlankStays(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, text := range []string{dir, "file://" + dir} {
-		if got, _ := fromEnvFile(text + "\r"); got != text {
+		if got, _ := configfile.EnvValue(text + "\r"); got != text {
 			t.Errorf("%q became %q", text, got)
 		}
 	}
@@ -104,9 +105,9 @@ func FuzzConfiguration(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		file, _ := parseConfig([]byte(text))
+		file, _ := configfile.Parse([]byte(text))
 		for _, v := range file {
-			if value, err := plain(&v); err == nil {
+			if value, err := configfile.Plain(&v); err == nil {
 				var a units.Age
 				if a.Set(value) == nil && a < units.Age(time.Minute) {
 					t.Errorf("%q is %v", value, &a)

@@ -9,6 +9,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
+	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/certs"
 )
@@ -20,6 +21,12 @@ type Remote struct {
 	timeout time.Duration
 	tls     certs.Mutual
 	shared  *client.Client
+	// find is nil if the flags alone say where the cluster is. direct means that addr is one of its gateways.
+	find   func() (locate.Cluster, error)
+	direct bool
+	// TokenFile is the value of --token-file. login is nil if the command uses no saved token.
+	TokenFile string
+	login     func() (string, error)
 }
 
 // Flags adds the flags of every command that calls the API.
@@ -28,7 +35,9 @@ func (r *Remote) Flags(cmd *cobra.Command) {
 	cmd.PersistentFlags().StringVar(&r.addr, "api", api.DefaultAPI,
 		"address of the admin API of a gateway or of firn up; of several, separated by commas, one that answers is used")
 	cmd.PersistentFlags().DurationVar(&r.timeout, "timeout", time.Minute, "give up after this long")
+	cmd.PersistentFlags().StringVar(&r.TokenFile, "token-file", "", "present the token in this file (default: that of firn login)")
 	TLSFlags(cmd.PersistentFlags(), &r.tls)
+	r.ProfileFlag(cmd.PersistentFlags())
 }
 
 // Addr returns the value of --api, which may be a list.
@@ -50,17 +59,31 @@ func (r *Remote) At(addr string) *Remote {
 	other := *r
 	other.shared = nil
 	if addr != "" {
-		other.addr = addr
+		other.addr, other.direct = addr, true
 	}
 	return &other
 }
 
-// Client returns a client of the gateways that the flags name. The caller closes it.
+// Client returns a client of the gateways that the flags name, or that are found. The caller closes it.
 func (r *Remote) Client() (*client.Client, error) {
-	cfg := client.Config{Gateways: r.Addrs(), Timeout: r.timeout, Printable: true}
+	token, err := r.Token()
+	if err != nil {
+		return nil, err
+	}
+	cfg := client.Config{Gateways: r.Addrs(), Timeout: r.timeout, Printable: true, Token: token}
+	if found, err := r.Found(); err != nil {
+		return nil, err
+	} else if locate.Described(found) {
+		if cfg.Credentials = locate.Credentials(found); !r.direct {
+			cfg.Gateways = found.APIs()
+		}
+		return client.New(cfg)
+	}
 	for _, addr := range cfg.Gateways {
 		err := address.Check("--api", addr)
-		if err == nil {
+		if err == nil && token != "" {
+			cfg.Credentials, err = r.tls.TokenCreds()
+		} else if err == nil {
 			cfg.Credentials, err = r.tls.Creds("--api", addr)
 		}
 		if err != nil {

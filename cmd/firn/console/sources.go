@@ -2,17 +2,16 @@ package console
 
 import (
 	"fmt"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
-	"unicode"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 	"gopkg.in/yaml.v3"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/configfile"
 )
 
 // Annotations of flags.
@@ -62,10 +61,10 @@ func untyped(f *pflag.Flag, lookup func(string) (string, bool), path string,
 	text, set := lookup(environmentName(f.Name))
 	source := environmentName(f.Name)
 	if v, ok := file[f.Name]; ok && !set {
-		text, _ = plain(&v) // what is no plain value turns nothing on
+		text, _ = configfile.Plain(&v) // what is no plain value turns nothing on
 		source = path + ": " + f.Name
 	}
-	text, _ = fromEnvFile(text)
+	text, _ = configfile.EnvValue(text)
 	switch on := slices.Contains([]string{"true", "t", "1", "on", "yes"}, strings.ToLower(text)); {
 	case text == "", !on && f.Value.Type() == "bool":
 		return "", nil
@@ -81,34 +80,12 @@ func untyped(f *pflag.Flag, lookup func(string) (string, bool), path string,
 	return fmt.Sprintf("%s has no effect: --%s counts only on the command line", source, f.Name), nil
 }
 
-// blank reports whether r is white space, or one of the invisible characters that editors and web pages add.
-func blank(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' || r == '\u200b' }
-
-// trimBlanks takes the blanks off a value, unless they belong to the name of a file or folder that exists:
-// data may be in it.
-func trimBlanks(text string) string {
-	trimmed := strings.TrimFunc(text, blank)
-	if trimmed != text && trimmed != "" {
-		if _, err := os.Lstat(strings.TrimPrefix(text, "file://")); err == nil {
-			return text
-		}
-	}
-	return trimmed
-}
-
-// fromEnvFile returns a value without what env files leave around it: blanks, Windows line endings, and a pair
-// of quotes. It reports whether there were quotes.
-func fromEnvFile(text string) (value string, quoted bool) {
-	value, quoted = unquote(trimBlanks(strings.TrimRight(text, "\r\n")))
-	return trimBlanks(value), quoted
-}
-
 // PlainURLs returns args, with the URLs of object stores among them cleaned like values from the environment.
 // Services and cron jobs pass them on from env files.
 func PlainURLs(args []string) []string {
 	out := append([]string{}, args...)
 	for i, arg := range out {
-		if value, _ := fromEnvFile(arg); strings.HasPrefix(value, "file://") || strings.HasPrefix(value, "s3://") {
+		if value, _ := configfile.EnvValue(arg); strings.HasPrefix(value, "file://") || strings.HasPrefix(value, "s3://") {
 			out[i] = value
 		}
 	}

@@ -1,4 +1,4 @@
-package server
+package etcd
 
 import (
 	"context"
@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 	"firn.io/firn/internal/vfs"
 )
@@ -26,36 +26,19 @@ const (
 	// etcdAhead is how much the database may grow between two checks.
 	etcdAhead     = 16 << 20
 	etcdPollEvery = 5 * time.Second
-	// newEtcdBytes is the space that a new etcd takes.
-	newEtcdBytes = 3*etcdLogBytes + 2*etcdAhead
-	// newNodeBytes is the space that a new node takes before any data are written.
-	newNodeBytes = 4 * 64 << 20
-	// NewUpBytes is the space that `firn up` with one node takes before any data are written.
-	NewUpBytes = newEtcdBytes + newNodeBytes
+	// NewBytes is the space that a new etcd takes.
+	NewBytes = 3*etcdLogBytes + 2*etcdAhead
 )
 
-// beginAnew prepares the folder of `firn up` if no earlier start has completed. It checks that there is
-// enough space, and removes an etcd that was left unfinished. It recognizes such a folder by its missing
-// files: a node's folder is created before up.json, and up.json before any data.
-func beginAnew(disk vfs.FS, dir string, state upState) error {
-	for _, made := range []string{upName, nodeDir(0)} {
-		if _, err := disk.Stat(filepath.Join(dir, made)); err == nil || block.KindOf(err) != block.NotFound {
-			return err
-		}
+// checkRoom refuses to create a member where etcd would end the process for lack of space.
+func checkRoom(disk vfs.FS, dir string) error {
+	const needed = NewBytes - etcdLogBytes // it can do without the reserve
+	sp, err := disk.Space(dir)
+	if err == nil && sp.FreeBytes < needed {
+		return block.Errorf(block.NoSpace, "the file system of %s has %s free, and a new etcd takes %s: make room there",
+			dir, units.FormatSize(sp.FreeBytes), units.FormatSize(needed))
 	}
-	if err := disk.RemoveAll(filepath.Join(dir, "etcd")); err != nil {
-		return err
-	}
-	needed := int64(newEtcdBytes + state.Nodes*newNodeBytes)
-	if sp, err := disk.Space(dir); err != nil {
-		return err
-	} else if sp.FreeBytes < needed {
-		return block.Errorf(block.NoSpace,
-			"the file system of %s has %s free, and a start with %d %s takes %s before anything is stored: make room, or name another folder with --data",
-			textfmt.Quote(dir), units.FormatSize(sp.FreeBytes), state.Nodes, textfmt.Plural(state.Nodes, "node"),
-			units.FormatSize(needed))
-	}
-	return nil
+	return err
 }
 
 // etcdReserve returns the name of the file that reserves space for the next start.
@@ -85,7 +68,7 @@ func freeUpSpace(disk vfs.FS, dir string) error {
 
 // etcdSpaceGuard keeps etcd below its quota, and allocates space before etcd needs it.
 type etcdSpaceGuard struct {
-	etcd *embeddedEtcd
+	etcd *Server
 	dir  string
 	disk vfs.FS
 	// claimed is the allocated size of the database file. held is true once the reserve file is allocated.
@@ -111,7 +94,16 @@ func (r *etcdSpaceGuard) keep(ctx context.Context) {
 }
 
 func (r *etcdSpaceGuard) poll(ctx context.Context) {
-	shrunk, err := r.etcd.store.FreeUpSpace(ctx, r.etcd.etcd.Server.Backend().Defrag)
+	var shrunk bool
+	var err error
+	s := r.etcd.etcd.Server
+	if u := (meta.Usage{Bytes: s.Backend().Size(), QuotaBytes: s.Cfg.QuotaBackendBytes}); u.Alarm() ||
+		len(s.Alarms()) > 0 {
+		err = whileMember(func() (err error) {
+			shrunk, err = r.etcd.store.FreeUpSpace(ctx, s.Backend().Defrag)
+			return err
+		})
+	}
 	if err != nil && !r.crowded && ctx.Err() == nil {
 		r.etcd.log.Warn("cannot make room in the embedded etcd, which nears its quota: trying again",
 			"folder", r.dir, "err", err)

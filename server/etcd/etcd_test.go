@@ -1,13 +1,15 @@
-package server
+package etcd
 
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"go.etcd.io/bbolt"
 
@@ -22,8 +24,8 @@ func TestEtcdThatStops(t *testing.T) {
 	t.Parallel()
 	for _, asked := range []bool{true, false} {
 		told := make(chan error, 1)
-		e, err := startEtcd(t.Context(), t.TempDir(), etcdQuotaBytes, slog.New(slog.DiscardHandler),
-			func(err error) { told <- err })
+		e, err := Open(t.Context(), Config{Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler),
+			Failed: func(err error) { told <- err }})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -48,18 +50,19 @@ func TestEtcdThatIsFull(t *testing.T) {
 	t.Parallel()
 	const quota = 16 << 20
 	ctx, dir := t.Context(), t.TempDir()
-	open := func() *embeddedEtcd {
-		e, err := startEtcd(ctx, dir, quota, slog.New(slog.DiscardHandler), func(err error) { t.Error(err) })
+	open := func() *Server {
+		e, err := Open(ctx, Config{Dir: dir, QuotaBytes: quota, Log: slog.New(slog.DiscardHandler),
+			Failed: func(err error) { t.Error(err) }})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return e
 	}
-	put := func(e *embeddedEtcd) error {
+	put := func(e *Server) error {
 		_, err := e.store.Txn(ctx, meta.Txn{Then: []meta.Op{meta.Put("/large", make([]byte, 1<<20), 0)}})
 		return err
 	}
-	fill := func(e *embeddedEtcd) {
+	fill := func(e *Server) {
 		t.Helper()
 		for range 40 * quota >> 20 { // while writes are slow, room is made in time
 			if err := put(e); err != nil {
@@ -128,5 +131,21 @@ func TestCheckDatabase(t *testing.T) {
 		if err := checkDatabase(name); errors.Is(err, block.Corrupt) != c.damaged || (err != nil) != c.damaged {
 			t.Errorf("%s: %v", what, err)
 		}
+	}
+}
+
+// TestMemberThatEndedTheProcess: its next start reports damage, so that it is made anew, unless only room was missing.
+func TestMemberThatEndedTheProcess(t *testing.T) {
+	cfg := Config{Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler), Peers: &Peers{}}
+	if err := os.Mkdir(filepath.Dir(cfg.fatalFile()), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	last := lastWords{cfg.Log, cfg.fatalFile(), time.Now()}
+	if fmt.Fprint(last, "failed to save: no space left on device"); !daemon.Missing(cfg.fatalFile()) {
+		t.Error("a full disk counts as damage")
+	}
+	fmt.Fprint(last, "failed to recover")
+	if _, err := Start(cfg); !errors.Is(err, block.Corrupt) || !strings.Contains(err.Error(), "failed to recover") {
+		t.Error(err)
 	}
 }

@@ -1,4 +1,4 @@
-package cli
+package apijson
 
 import (
 	"bytes"
@@ -51,7 +51,7 @@ func fieldsOf(m proto.Message) (o jsonObject) {
 func valueOf(v protoreflect.Value) any {
 	switch v := v.Interface().(type) {
 	case protoreflect.Message:
-		return JSON(v.Interface())
+		return Of(v.Interface())
 	case protoreflect.List:
 		all := make([]any, v.Len())
 		for i := range all {
@@ -100,9 +100,9 @@ func (o *jsonObject) keepOnly(names ...string) {
 	*o = slices.DeleteFunc(*o, func(f jsonField) bool { return !slices.Contains(names, f.name) })
 }
 
-// each converts every element of a slice with the function "show", and returns the results. It never returns nil,
+// Each converts every element of a slice with the function "show", and returns the results. It never returns nil,
 // because a nil slice would be null in JSON.
-func each[T, R any](all []T, show func(T) R) []R {
+func Each[T, R any](all []T, show func(T) R) []R {
 	out := make([]R, len(all))
 	for i, one := range all {
 		out[i] = show(one)

@@ -1,0 +1,114 @@
+package member
+
+import (
+	"encoding/json"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/enroll"
+	"firn.io/firn/internal/vfs"
+)
+
+// The files of a server, beside those of its profile.
+const (
+	stateFile = "server.json"
+	// serversCAFile has only the authority of the servers. Nodes and etcd trust no other.
+	serversCAFile = "servers-ca.pem"
+	copyFile      = "etcd-copy.json.gz"
+
+	stateFormat   = 1
+	maxStateBytes = 1 << 20
+)
+
+// Tier holds the settings of the cold tier that a new server takes over.
+type Tier struct {
+	URL string `json:"url"`
+	// After and Keep are in nanoseconds.
+	After int64 `json:"after"`
+	Keep  int64 `json:"keep"`
+}
+
+// admission is what a server gets when it joins.
+type admission struct {
+	Cluster block.ClusterID `json:"cluster,omitzero"`
+	// Self has the address that the server uses now, which the roster may not have yet.
+	Self   enroll.Server `json:"self,omitzero"`
+	Roster enroll.Roster `json:"roster,omitzero"`
+	// ServersCA and ClientsCA are the authorities with their keys. Every server has them, so none is special.
+	ServersCA string `json:"servers_ca,omitzero"`
+	ClientsCA string `json:"clients_ca,omitzero"`
+	Tier      Tier   `json:"tier,omitzero"`
+}
+
+// savedState is the content of stateFile. All other files of the folder are made from it, or from etcd.
+type savedState struct {
+	Format int `json:"format"`
+	admission
+	// Claim is stored before an invitation is used, so that an attempt can be repeated.
+	Claim string `json:"claim,omitzero"`
+	// Fresh means that the files of the empty single server that this one was may still be there.
+	Fresh bool `json:"fresh,omitzero"`
+	// Removed says why this server never runs again.
+	Removed string `json:"removed,omitzero"`
+	// Clock rises while the server runs. Seen has the clocks of the others, by ID (M3).
+	Clock uint64            `json:"clock"`
+	Seen  map[string]uint64 `json:"seen,omitempty"`
+	// Invitations are those that this server has issued.
+	Invitations []invitation `json:"invitations,omitempty"`
+}
+
+func loadState(dir string) (s savedState, _ error) {
+	path := filepath.Join(dir, stateFile)
+	text, err := vfs.ReadFile(vfs.NewOS(), path, maxStateBytes)
+	if err != nil {
+		if block.KindOf(err) == block.NotFound {
+			err = nil
+		}
+		return s, err
+	}
+	if err := json.Unmarshal(text, &s); err != nil {
+		return s, block.Errorf(block.Corrupt,
+			"%s is damaged (%v): put it back from a copy, or replace this server with `firn server rm` and `firn join`",
+			path, err)
+	}
+	if s.Format > stateFormat {
+		return s, block.Errorf(block.Unsupported, "%s was written by a newer firn (format %d)", path, s.Format)
+	}
+	return s, nil
+}
+
+// state returns the current state. Its slices and maps must not be modified.
+func (m *Member) state() *savedState { return m.current.Load() }
+
+// save changes the state, unless change or the disk fails.
+func (m *Member) save(change func(*savedState) error) error {
+	m.saving.Lock()
+	defer m.saving.Unlock()
+	s := *m.state()
+	s.Format, s.Seen, s.Invitations = stateFormat, maps.Clone(s.Seen), slices.Clone(s.Invitations)
+	if err := change(&s); err != nil {
+		return err
+	}
+	text, err := json.MarshalIndent(s, "", "  ")
+	if err == nil {
+		err = m.write(stateFile, append(text, '\n'))
+	}
+	if err == nil {
+		m.current.Store(&s)
+	}
+	return err
+}
+
+// write durably replaces a file, unless it has that content: a full file system must not prevent a restart.
+func (m *Member) write(name string, text []byte) error {
+	disk, path := vfs.NewOS(), filepath.Join(m.dir, name)
+	if was, err := vfs.ReadFile(disk, path, maxStateBytes); err == nil && slices.Equal(was, text) {
+		return nil
+	}
+	if err := disk.MkdirAll(m.dir); err != nil {
+		return err
+	}
+	return vfs.WriteFileAtomic(disk, path, text)
+}
