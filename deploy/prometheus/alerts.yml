@@ -178,6 +178,16 @@ groups:
             Attached volumes go on, but none can be attached, and no gateway takes over for
             another one. Start etcd's members, and check the network to them.
 
+      - alert: FirnEtcdMemberDown
+        expr: min by (member, addr) (firn_etcd_member_up) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Member {{ $labels.member }} of etcd is down or cut off"
+          description: >-
+            Start it or replace it before another one stops: without a majority of etcd, no volume
+            can be attached. `firn health` says how.
+
       - alert: FirnEtcdFilling
         expr: firn_etcd_alarm == 1
         for: 5m

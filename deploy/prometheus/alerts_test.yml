@@ -26,6 +26,7 @@ tests:
       - {series: 'firn_certificate_expiry_timestamp_seconds{file="n1.pem"}', values: "5184000x180"} # 60 days
       - {series: 'firn_etcd_up{instance="gw1"}', values: "1x60 0 1x120"}
       - {series: 'firn_etcd_alarm{instance="gw1"}', values: "0x180"}
+      - {series: 'firn_etcd_member_up{instance="gw1",member="e3"}', values: "1x60 0 0 1x120"}
     promql_expr_test:
       - {expr: 'count_over_time(ALERTS{alertstate="firing"}[3h])', eval_time: 180m, exp_samples: []}
 
@@ -57,6 +58,7 @@ tests:
       - {series: 'firn_certificate_expiry_timestamp_seconds{file="n1.pem"}', values: "2505600x180"} # 29 days
       - {series: 'firn_etcd_up{instance="gw1"}', values: "0x180"}
       - {series: 'firn_etcd_alarm{instance="gw1"}', values: "1x180"}
+      - {series: 'firn_etcd_member_up{instance="gw1",member="e3"}', values: "0x180"}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 3m
@@ -84,6 +86,7 @@ tests:
           - {labels: '{alertname="FirnDown"}', value: 1}
           - {labels: '{alertname="FirnEtcdDown"}', value: 1}
           - {labels: '{alertname="FirnEtcdFilling"}', value: 1}
+          - {labels: '{alertname="FirnEtcdMemberDown"}', value: 1}
           - {labels: '{alertname="FirnGroupsDegraded"}', value: 1}
           - {labels: '{alertname="FirnGroupsWithoutMajority"}', value: 1}
           - {labels: '{alertname="FirnObjectStoreDown"}', value: 1}

@@ -10,11 +10,17 @@ settings:
   # Without TLS. For TLS, see docs/guide/howto/kubernetes.md.
   FIRN_INSECURE: "true"
 
+# A folder on each node with that node's own certificate or profile. The node's driver gets it as
+# /tls, instead of the secret firn-csi-tls, which then only the controller has.
+nodeCredentials: ""
+# Labels of the nodes that may run the controller. Root on those can read its secret.
+controllerNodes: {}
+
 # The driver's name. The chart's other objects have fixed names, so it can be installed only once.
 driver: csi.firn.io
 
 storageClass: firn
-# The flags of `firn volume create`, such as replicas: "3".
+# The flags of `firn volume create`, such as replicas: "3", iops: "2000" or bandwidth: 100M.
 parameters: {}
 
 # Needs the CustomResourceDefinitions and the controller of kubernetes-csi/external-snapshotter.

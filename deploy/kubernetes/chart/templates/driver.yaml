@@ -137,6 +137,12 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {app: firn-csi-controller}
+{{- if .Values.controllerNodes }}
+      nodeSelector:
+{{- range $name, $value := .Values.controllerNodes }}
+        {{ $name }}: {{ $value | quote }}
+{{- end }}
+{{- end }}
       containers:
         - name: firn
           image: {{ .Values.image }}
@@ -196,7 +202,7 @@ spec:
           securityContext: {privileged: true}
           volumeMounts:
             - {name: socket, mountPath: /csi}
-            - {name: tls, mountPath: /tls, readOnly: true}
+            - {name: tls, mountPath: /tls, readOnly: {{ not .Values.nodeCredentials }}}
             - {name: kubelet, mountPath: {{ .Values.kubelet }}, mountPropagation: Bidirectional}
             - {name: dev, mountPath: /dev}
             - {name: run, mountPath: /run/firn}
@@ -228,4 +234,8 @@ spec:
         - name: modules
           hostPath: {path: /lib/modules, type: Directory}
         - name: tls
+{{- if .Values.nodeCredentials }}
+          hostPath: {path: {{ .Values.nodeCredentials | quote }}, type: Directory}
+{{- else }}
           secret: {secretName: firn-csi-tls, optional: true}
+{{- end }}

@@ -50,6 +50,12 @@ spec:
       labels: {app: firn-csi-snapshots}
     spec:
       serviceAccountName: firn-csi
+{{- if .Values.controllerNodes }}
+      nodeSelector:
+{{- range $name, $value := .Values.controllerNodes }}
+        {{ $name }}: {{ $value | quote }}
+{{- end }}
+{{- end }}
       containers:
         - name: firn
           image: {{ .Values.image }}
