@@ -125,7 +125,7 @@ func (b *backedUp) change(pattern int) {
 func (b *backedUp) restores(file string) {
 	b.t.Helper()
 	to := filepath.Join(b.t.TempDir(), "restored")
-	process.Run(b.t, process.Firn, "restore", b.url, "vm1", "--to", to)
+	withoutCluster(b.t, "restore", b.url, "vm1", "--to", to)
 	process.Run(b.t, "cmp", to, file)
 }
 
@@ -250,7 +250,8 @@ func TestBackupToABadStore(t *testing.T) {
 		b.fails(12, "the keys may not do this: allow them", "restore", b.url, "vm1", "--name", "denied")
 	}
 	undo()
-	if r := process.Try(t, "env", "AWS_SECRET_ACCESS_KEY=wrong", process.Firn, "backup", "ls", b.url); r.Exit != 12 ||
+	if r := process.Try(t, "env", "AWS_SECRET_ACCESS_KEY=wrong", process.Firn, "backup", "ls", b.url,
+		"--api", b.API); r.Exit != 12 ||
 		!strings.Contains(r.Stderr, "correct AWS_SECRET_ACCESS_KEY") {
 		t.Errorf("with a wrong key: exit %d, %s", r.Exit, r.Stderr)
 	}

@@ -107,6 +107,13 @@ func TestImportJob(t *testing.T) {
 	}
 	b.fails(4, "an interrupted import may have left", "volume", "import", disk, "vm")
 	b.fails(4, "not marked as unfinished", "volume", "import", disk, "db")
+	b.Command("volume", "create", "mine.part", "8M")
+	qemuIO(t, b.URI("mine.part"), "write -P 9 7M 4k")
+	process.Until(t, "the client to leave", func() bool {
+		return strings.Contains(b.Command("volume", "show", "mine.part", "--json"), `"clients": 0`)
+	})
+	b.fails(4, "has other data", "volume", "import", disk, "mine", "--resume")
+	qemuIO(t, b.URI("mine.part"), "read -P 0 0 7M", "read -P 9 7M 4k")
 	b.Command("volume", "import", disk, "db", "--resume") // as for what an older release has left
 	process.Run(t, "qemu-img", "compare", "-f", "raw", "-F", "raw", disk, b.URI("db"))
 }

@@ -62,19 +62,19 @@ func TestBackup(t *testing.T) {
 	fresh.Command("restore", url, "vm1", "--name", "was", "--at", full.Taken)
 	process.Run(t, "qemu-img", "compare", "-f", "raw", "-F", "raw", first, fresh.URI("was"))
 	file := filepath.Join(dir, "vm1.raw")
-	process.Run(t, process.Firn, "restore", url, "vm1", "--to", file)
+	withoutCluster(t, "restore", url, "vm1", "--to", file)
 	process.Run(t, "cmp", file, second)
-	if out := process.Run(t, process.Firn, "backup", "ls", url); strings.Count(out, "vm1") != 2 {
+	if out := withoutCluster(t, "backup", "ls", url); strings.Count(out, "vm1") != 2 {
 		t.Errorf("ls:\n%s", out)
 	}
-	if out := process.Run(t, process.Firn, "backup", "verify", url); strings.Count(out, "good") != 2 {
+	if out := withoutCluster(t, "backup", "verify", url); strings.Count(out, "good") != 2 {
 		t.Errorf("verify:\n%s", out)
 	}
 	fresh.Command("backup", "--all", url)
-	if out := process.Run(t, process.Firn, "backup", "prune", url, "--keep", "1d"); !strings.Contains(out, "removed vm1") {
+	if out := withoutCluster(t, "backup", "prune", url, "--keep", "1d"); !strings.Contains(out, "removed vm1") {
 		t.Errorf("prune:\n%s", out)
 	}
-	if out := process.Run(t, process.Firn, "backup", "ls", url); strings.Count(out, "vm1") != 2 ||
+	if out := withoutCluster(t, "backup", "ls", url); strings.Count(out, "vm1") != 2 ||
 		strings.Count(out, "was") != 1 {
 		t.Errorf("ls after --all and prune:\n%s", out)
 	}
@@ -126,7 +126,7 @@ func TestBackupsAtOnce(t *testing.T) {
 	process.Until(t, "the snapshot of only one backup to be left", func() bool {
 		return strings.Count(up.Command("snapshot", "ls", "vm1"), "vm1@backup-") == 1
 	})
-	if out := process.Run(t, process.Firn, "backup", "verify", url); strings.Count(out, "good") != 6 {
+	if out := withoutCluster(t, "backup", "verify", url); strings.Count(out, "good") != 6 {
 		t.Errorf("verify:\n%s", out)
 	}
 
@@ -156,4 +156,10 @@ func TestBackupsAtOnce(t *testing.T) {
 		up.Command("backup", "vm1", url)
 		return !strings.Contains(up.Command("snapshot", "ls", "vm1"), id)
 	})
+}
+
+// withoutCluster runs a command that needs no cluster. It must not ask one that happens to be at the default address.
+func withoutCluster(t testing.TB, args ...string) string {
+	t.Helper()
+	return process.Run(t, process.Firn, append(args, "--api", process.Addr(t))...)
 }

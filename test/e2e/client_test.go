@@ -49,9 +49,7 @@ func TestProgramOutsideTheModule(t *testing.T) {
 	s := process.Up(t, t.TempDir(), "--memory", "0", "--volume", "db=32M")
 	qemuIO(t, s.URI("db"), "write -P 7 0 8M")
 	s.Command("snapshot", "create", "db@monday")
-	if out := process.Run(t, program, process.Addr(t), s.API); !strings.Contains(out, "flatten of test is done") {
-		t.Error(out)
-	}
+	process.Run(t, program, process.Addr(t), s.API)
 	if out := s.Command("volume", "show", "test"); strings.Contains(out, "clone of") {
 		t.Error(out)
 	}
@@ -75,6 +73,24 @@ func TestPagesAndSeveralGateways(t *testing.T) {
 	ctx := t.Context()
 	wantNames(t, c.AllVolumes(ctx), (*api.Volume).GetName)
 	wantNames(t, c.AllSnapshots(ctx, ""), (*api.Snapshot).GetVolume)
+
+	store := "file://" + t.TempDir()
+	for _, name := range []string{"a", "b", "c"} {
+		s.Command("backup", name, store)
+		s.Command("iscsi", "target", "create", name)
+		account := &api.CreateAccountRequest{Name: name, Secret: strings.Repeat(name, 16)}
+		if _, err := c.ISCSI.CreateAccount(ctx, account); err != nil {
+			t.Fatal(err)
+		}
+		job := &api.Job{Id: strings.ReplaceAll("xxxxxxxx-xxxx-4xxx-8xxx-xxxxxxxxxxxx", "x", name), Kind: "test"}
+		if _, err := c.Jobs.ReportJob(ctx, job); err != nil {
+			t.Fatal(err)
+		}
+	}
+	wantNames(t, c.AllBackups(ctx), (*api.LastBackup).GetVolume)
+	wantNames(t, c.AllTargets(ctx), func(one *api.ISCSITarget) string { return one.Name[len(one.Name)-1:] })
+	wantNames(t, c.AllAccounts(ctx), (*api.ISCSIAccount).GetName)
+	wantNames(t, c.AllJobs(ctx), func(j *api.Job) string { return map[string]string{"test": j.Id[:1]}[j.Kind] })
 
 	first, err := c.Admin.ListVolumes(ctx, &api.ListVolumesRequest{PageSize: 2})
 	if err != nil || len(first.Volumes) != 2 {
@@ -108,7 +124,9 @@ func wantNames[T any](t *testing.T, all iter.Seq2[T, error], name func(T) string
 		if err != nil {
 			t.Fatal(err)
 		}
-		names = append(names, name(one))
+		if name(one) != "" {
+			names = append(names, name(one))
+		}
 	}
 	if slices.Sort(names); !slices.Equal(names, []string{"a", "b", "c"}) {
 		t.Errorf("listed: %v", names)

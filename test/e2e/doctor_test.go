@@ -17,11 +17,11 @@ func TestDoctor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
-	dir := t.TempDir()
+	dir, nobody := t.TempDir(), process.Addr(t)
 	// examine returns the states of one check.
 	examine := func(exit int, check string, args ...string) (states string) {
 		t.Helper()
-		r := process.Try(t, process.Firn, append([]string{"doctor", "--json"}, args...)...)
+		r := process.Try(t, "env", append([]string{"FIRN_API=" + nobody, process.Firn, "doctor", "--json"}, args...)...)
 		var v struct {
 			Healthy  bool `json:"healthy"`
 			Findings []struct{ Check, State, What, Remedy string }

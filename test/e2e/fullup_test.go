@@ -12,18 +12,26 @@ import (
 	"firn.io/firn/test/process"
 )
 
-// mountImage creates a file system in an image file, and mounts it through a loop device with the
-// given sector size in bytes.
-func mountImage(t testing.TB, dir string, size int64, sector int, mkfs ...string) string {
+// loopDevice returns a loop device on a new, sparse file.
+func loopDevice(t testing.TB, image string, size int64, sector int) string {
 	t.Helper()
-	image := dir + ".img"
-	if err := errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(image, nil, 0o600),
-		os.Truncate(image, size)); err != nil {
+	if err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, size)); err != nil {
 		t.Fatal(err)
 	}
 	device := strings.TrimSpace(process.Run(t, "losetup", "--find", "--show", "--sector-size", fmt.Sprint(sector),
 		image))
 	t.Cleanup(func() { process.Run(t, "losetup", "--detach", device) })
+	return device
+}
+
+// mountImage creates a file system in an image file, and mounts it through a loop device with the
+// given sector size in bytes.
+func mountImage(t testing.TB, dir string, size int64, sector int, mkfs ...string) string {
+	t.Helper()
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	device := loopDevice(t, dir+".img", size, sector)
 	process.Run(t, mkfs[0], append(mkfs[1:], device)...)
 	process.Run(t, "mount", device, dir)
 	t.Cleanup(func() {

@@ -61,7 +61,8 @@ func TestRevertOutlivesCommandAndGateway(t *testing.T) {
 		t.Fatalf("the job is %+v", job)
 	}
 	wantRefusal(t, second, 5, "firn job cancel "+job.ID[:8], "volume", "revert", "vm@before-revert-2")
-	command.Kill()
+	command.Signal(syscall.SIGTERM)
+	command.Await(command.Stderr, "goes on")
 	first.Kill()
 	s3.Signal(syscall.SIGCONT)
 	if out := second.Command("job", "wait", job.ID); !strings.Contains(out, "(revert of vm@monday) is done") {

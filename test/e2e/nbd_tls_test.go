@@ -165,5 +165,13 @@ func TestNBDTLS(t *testing.T) {
 	if !strings.Contains(list, `export="both"`) || strings.Contains(list, `export="hers"`) {
 		t.Errorf("bob is shown %s", list)
 	}
-	process.Run(t, "nbdinfo", "--size", uri("both", bob))
+	process.Run(t, "nbdinfo", "--size", uri("BOTH", bob))
+
+	// After a rename, `firn attach` asks by UUID.
+	_, id, _ := strings.Cut(process.Run(t, "nbdinfo", uri("hers", alice)), "Firn volume ")
+	id, _, _ = strings.Cut(id, "\n")
+	process.Run(t, "nbdinfo", "--size", uri(id, alice))
+	if process.Try(t, "nbdinfo", "--size", uri(id, bob)).Exit == 0 {
+		t.Error("the UUID opens another's volume")
+	}
 }

@@ -175,7 +175,7 @@ func TestUpgradeWithBackups(t *testing.T) {
 	image(t, f.dir+"/quiet.img", 32<<20, 11)
 	process.Run(t, "nbdcopy", f.dir+"/quiet.img", f.gateways[0].URI("quiet"))
 	run(process.Firn, "backup", "quiet", store)
-	process.Run(t, process.Firn, "backup", "verify", store)
+	withoutCluster(t, "backup", "verify", store)
 	restores(process.Firn, "second.raw")
 	restores(old, "third.raw")
 	f.settle()

@@ -14,7 +14,8 @@ func TestCSIShared(t *testing.T) {
 	process.LeftToLong(t, "host/csi", "host/nfs")
 	server := process.Up(t, t.TempDir())
 	server.Command("fs", "create", "home", "320M", "--snapshots", "none")
-	n := csiGuest(t, server, Config{MemoryMiB: 1024, Modules: []string{"nfsd", "nfsv4"}})
+	n := csiGuest(t, server, Config{MemoryMiB: 1024, Modules: []string{"nfsd", "nfsv4"},
+		Programs: []string{"setpriv"}})
 	api := " --insecure --api " + inGuest(server.API)
 	restart := func(kill string) { // with both roles, since only the guest reaches its file server
 		t.Helper()
@@ -73,6 +74,8 @@ func TestCSIShared(t *testing.T) {
 		t.Errorf("after a restart, the second node reads %q", got)
 	}
 
+	checkReadingHost(t, n)
+
 	call("Unpublish", 1, "")
 	call("Unpublish", 2, "")
 	call("Unstage", 1, "")
@@ -82,4 +85,27 @@ func TestCSIShared(t *testing.T) {
 	n.Run("[ \"$(ls /run/csi.firn.io/2)\" = '' ]")
 	call("Unstage", 2, "")
 	n.until("the end of the relays", "! ps -o args | grep -q '[f]s mount home'")
+}
+
+// checkReadingHost mounts through a proxy that runs as user 77, since root on the server's machine may do everything.
+func checkReadingHost(t *testing.T, n *csiNode) {
+	const server = " --server 127.0.0.1:7421"
+	n.server.Command("access", "mode", "enforce", "--yes")
+	n.server.Command("snapshot", "create", "home.fs@old")
+	n.Run("mkdir /run/host; /bin/setpriv --reuid 77 busybox nc -ll -p 7421 -e busybox nc 127.0.0.1 7420 > /dev/null 2>&1 &")
+	n.until("the refusal", "firn fs show home"+server+" 2>&1 | grep -q 'lacks the role'")
+	n.server.Command("access", "grant", "user:77", "read", "home.fs")
+	n.until("the mount", "firn fs mount home /run/host"+server)
+	n.until("the snapshot", "grep -q two /run/host/.snapshots/old/pvc-1/g")
+	for _, change := range []string{"mkdir new", "rm -f g", "echo more >> g", "chmod 600 g"} {
+		if out, exit := n.Try("cd /run/host/pvc-1; grep two g; (" + change + ") 2>&1"); exit == 0 ||
+			!strings.Contains(out, "Read-only") && !strings.Contains(out, "denied") {
+			t.Errorf("%s with the role read: %s", change, out)
+		}
+	}
+	n.server.Command("access", "grant", "user:77", "use", "home.fs")
+	n.until("the right to write", "mkdir -p /run/host/pvc-1/new")
+	n.Run("firn fs umount /run/host")
+	process.Until(t, "the refusal in the audit log",
+		func() bool { return strings.Contains(n.server.Command("audit", "--json"), `user:77\" lacks`) })
 }

@@ -52,6 +52,10 @@ type Config struct {
 	MemoryMiB, CPUs int
 	// Disks are image files. The guest has them as /dev/vda, /dev/vdb, and so on.
 	Disks []string
+	// NVMe are image files or NBD URIs. The guest has each as an NVMe drive: see Guest.NVMe.
+	NVMe []string
+	// Ports are TCP ports of the host's loopback that lead to the same ports of the guest.
+	Ports []string
 	// Args are further arguments for QEMU.
 	Args []string
 	// Devices are further devices, in libvirt's XML. If set, libvirt starts the guest, and Disks
@@ -206,6 +210,9 @@ func makeRoot(k *kernel, cfg Config, dir, to string) error {
 			return err
 		}
 	}
+	if len(cfg.NVMe) > 0 {
+		cfg.Modules = append([]string{"nvme"}, cfg.Modules...)
+	}
 	if err := k.addModules(a, append(append([]string{}, alwaysModules...), cfg.Modules...)); err != nil {
 		return err
 	}
@@ -269,6 +276,10 @@ const processor = "max,la57=off,erms=off,fsrm=off"
 
 // arguments returns QEMU's arguments.
 func arguments(k *kernel, cfg Config, ramdisk, socket string) []string {
+	network := "user,id=net"
+	for _, port := range cfg.Ports {
+		network += fmt.Sprintf(",hostfwd=tcp:127.0.0.1:%s-:%[1]s", port)
+	}
 	args := []string{
 		"-machine", "pc", "-accel", "tcg,thread=multi", "-cpu", processor,
 		"-m", orElse(cfg.MemoryMiB, 768), "-smp", orElse(cfg.CPUs, 2), "-uuid", machineUUID,
@@ -277,13 +288,13 @@ func arguments(k *kernel, cfg Config, ramdisk, socket string) []string {
 		"-nodefaults", "-no-user-config", "-no-reboot", "-display", "none", "-serial", "stdio",
 		"-device", "virtio-serial-pci", "-chardev", "socket,id=agent,path=" + socket,
 		"-device", "virtserialport,chardev=agent,name=agent",
-		"-netdev", "user,id=net", "-device", "virtio-net-pci,netdev=net,romfile=",
+		"-netdev", network, "-device", "virtio-net-pci,netdev=net,romfile=",
 	}
 	for i, disk := range cfg.Disks {
 		args = append(args, "-drive", fmt.Sprintf("if=none,format=raw,id=disk%d,file=%s", i, disk),
 			"-device", fmt.Sprintf("virtio-blk-pci,drive=disk%d", i))
 	}
-	return append(args, cfg.Args...)
+	return append(append(args, nvmeArguments(cfg.NVMe)...), cfg.Args...)
 }
 
 // receive passes each answer to its command until the guest ends.

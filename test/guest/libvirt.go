@@ -64,9 +64,9 @@ func (g *Guest) libvirt(k *kernel, cfg Config, ramdisk, agent string) *exec.Cmd 
 	write(g.t, filepath.Join(root, "etc", "qemu.conf"), "stdio_handler = \"file\"\n")
 	// As root, libvirt would need a user account that only its daemon's package creates, so run it
 	// unprivileged in a user namespace. libvirt starts QEMU as a daemon; the PID namespace makes QEMU end
-	// with the command.
+	// with the command. The shell reaps the QEMU that libvirt probes, for whose zombie libvirt would wait 40 s.
 	return exec.Command("unshare", "--user", "--map-user=1000", "--map-group=1000", "--pid", "--fork", "--kill-child",
-		"--mount-proc", "virt-qemu-run", "--root", root, filepath.Join(dir, "guest.xml"))
+		"--mount-proc", "sh", "-c", `virt-qemu-run "$@"; exit`, "sh", "--root", root, filepath.Join(dir, "guest.xml"))
 }
 
 func write(t testing.TB, path, text string) {

@@ -89,7 +89,12 @@ func (h *host) serve() *process.Process {
 	if command == nil {
 		h.t.Fatalf("no command in\n%s", unit)
 	}
-	return h.launch("install -d -o firn -g firn -m 750 /var/lib/firn; exec setpriv --reuid=firn --regid=firn --clear-groups --no-new-privs --bounding-set=-all " + string(command[1]))
+	env := regexp.MustCompile(`(?m)^EnvironmentFile=-(.*)$`).FindSubmatch(unit)
+	if env == nil {
+		h.t.Fatalf("no environment in\n%s", unit)
+	}
+	return h.launch(fmt.Sprintf("set -a; [ ! -e %[1]s ] || . %[1]s; ", env[1]) +
+		"install -d -o firn -g firn -m 750 /var/lib/firn; exec setpriv --reuid=firn --regid=firn --clear-groups --no-new-privs --bounding-set=-all " + string(command[1]))
 }
 
 // launch starts a server and waits until it is ready.
@@ -124,6 +129,8 @@ func TestPackage(t *testing.T) {
 			t.Errorf("it listens beyond this machine: %s", line)
 		}
 	}
+	const asNobody = "setpriv --reuid=nobody firn volume ls"
+	h.run(asNobody + " && exit 1; [ $? = 12 ]; usermod -aG firn nobody; " + asNobody + "; gpasswd -d nobody firn")
 	server.Kill()
 	tried := h.launch("cd /root; exec firn up --volume db=64M")
 	tried.Kill()
@@ -132,17 +139,20 @@ func TestPackage(t *testing.T) {
 	server = h.serve()
 	h.run("firn volume show db; echo 'memory: 64M' >> /etc/firn/up.yaml")
 	server.Kill()
+	h.run("mv /etc/default/firn-server /root") // as with an older package
 	h.run("apt-get install -y /newer.deb; grep 'memory: 64M' /etc/firn/up.yaml")
 	server = h.serve()
-	h.run("firn volume show db")
+	h.run("firn volume show db; " + asNobody + "; mv /root/firn-server /etc/default")
 	server.Kill()
+	h.run("mkdir /etc/firn/cluster; touch /etc/firn/cluster/cert.pem; apt-get install -y --reinstall /newer.deb")
+	h.run("[ $(stat -c %U /etc/firn/cluster/cert.pem) = firn ]")
 	h.run("apt-get remove -y firn; [ -e /etc/firn/up.yaml ]; [ ! -e /usr/bin/firn ]")
 	if said := h.run("apt-get purge -y firn; [ ! -e /etc/firn ]"); !strings.Contains(said, "rm -r /var/lib/firn") {
 		t.Errorf("purging does not say what it leaves:\n%s", said)
 	}
 	h.run("apt-get install -y /firn.deb")
 	h.serve()
-	h.run("firn volume show db")
+	h.run("firn volume show db; ! " + asNobody)
 }
 
 // startDebian moves from the initial RAM file system to the Debian on the first disk.
@@ -157,10 +167,9 @@ for d in proc sys dev run; do mount --move /$d /mnt/$d; done
 exec switch_root /mnt /sbin/init
 `
 
-// TestPackageOnAServer does the same on a machine with systemd, which serves a volume to itself and
-// mounts it at boot.
-func TestPackageOnAServer(t *testing.T) {
-	process.LeftToLong(t)
+// debianMachine prepares the disk of a Debian with systemd, which has the packages but has not installed them.
+func debianMachine(t *testing.T, qemuArgs ...string) (boot func() *Guest) {
+	t.Helper()
 	root := debian(t)
 	packages(t, root)
 	for name, text := range map[string]string{
@@ -173,11 +182,17 @@ func TestPackageOnAServer(t *testing.T) {
 	process.Run(t, "systemctl", "--root="+root, "enable", "agent.service")
 	disk := filepath.Join(t.TempDir(), "disk")
 	process.Run(t, "mkfs.ext4", "-q", "-d", root, disk, "4G")
-	boot := func() *Guest {
+	return func() *Guest {
 		return Boot(t, Config{MemoryMiB: 1536, Disks: []string{disk}, Modules: []string{"nbd"}, Init: "/debian",
-			Texts: map[string]string{"/debian": startDebian}})
+			Texts: map[string]string{"/debian": startDebian}, Args: qemuArgs})
 	}
+}
 
+// TestPackageOnAServer does the same on a machine with systemd, which serves a volume to itself and
+// mounts it at boot.
+func TestPackageOnAServer(t *testing.T) {
+	process.LeftToLong(t)
+	boot := debianMachine(t)
 	g := boot()
 	g.Run("DEBIAN_FRONTEND=noninteractive apt-get install -y /firn.deb")
 	g.until("the server", "firn health")

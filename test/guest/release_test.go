@@ -27,7 +27,7 @@ func TestRelease(t *testing.T) {
 		in(clone, "make release")
 		sums[i] = in(clone, "cat dist/release/SHA256SUMS")
 	}
-	if sums[0] != sums[1] || strings.Count(sums[0], "\n") != 4 {
+	if sums[0] != sums[1] || strings.Count(sums[0], "\n") != 5 {
 		t.Errorf("two builds of the same commit:\n%s\n%s", sums[0], sums[1])
 	}
 	if found := in(a, "lintian --allow-root dist/release/*.deb"); found != "" {

@@ -117,6 +117,23 @@ func TestChart(t *testing.T) {
 	}
 }
 
+// TestNodesHaveTheirOwnCredentials: no node's driver gets the controller's secret.
+func TestNodesHaveTheirOwnCredentials(t *testing.T) {
+	files := template(t, map[string]any{"snapshots": true, "nodeCredentials": "/etc/firn/cluster",
+		"controllerNodes": map[string]any{"firn.io/controller": true}})
+	controller, node, _ := strings.Cut(files["driver.yaml"], "kind: DaemonSet")
+	if strings.Contains(node, "secretName") || !strings.Contains(node, "/etc/firn/cluster") {
+		t.Errorf("the nodes:\n%s", node)
+	}
+	for _, text := range []string{controller, files["snapshots.yaml"]} {
+		if !strings.Contains(text, "secretName") || !strings.Contains(text, `firn.io/controller: "true"`) {
+			t.Errorf("a controller:\n%s", text)
+		}
+	}
+	decode(t, files["driver.yaml"])
+	decode(t, files["snapshots.yaml"])
+}
+
 func TestExamples(t *testing.T) {
 	if n := len(examples(t)) + len(decode(t, read(t, deploy+"postgres.yaml"))); n < 6 {
 		t.Errorf("only %d examples", n)

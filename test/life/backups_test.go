@@ -97,7 +97,7 @@ func (w *world) inspect(b *backup, objects map[string]*object) image {
 		b.condition = whole
 		return im
 	}
-	folder := backupPrefix + "volume-" + b.volume + "/0/"
+	folder := w.backupDir() + "volume-" + b.volume + "/0/"
 	table := objects[folder+"table-"+b.id]
 	if table == nil || fmt.Sprintf("%x", sha256.Sum256(table.data)) != m.Tables[0].SHA256 {
 		return nil
@@ -138,7 +138,7 @@ func (w *world) inspect(b *backup, objects map[string]*object) image {
 
 // survey brings the backups up to date with the store. It returns copies of them as they were, and the new ones.
 func (w *world) survey() (before []backup, made []*backup) {
-	objects := w.store.below(backupPrefix)
+	objects := w.backupObjects()
 	names := slices.Sorted(maps.Keys(objects))
 	for _, b := range w.backups {
 		before = append(before, *b)

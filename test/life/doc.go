@@ -5,6 +5,7 @@
 // it does to the model. The rest is the same for all entries: step_test.go runs the step alone, beside another
 // one, killed, or against a store that lies; judge_test.go and backups_test.go decide whether the outcome is
 // allowed; end_test.go removes everything and looks whether all space is back.
+// principals_test.go hands steps to the holders of tokens, and knows what each may see and do.
 //
 //	go test ./test/life -run TestSeeds -v -seed 17
 package life

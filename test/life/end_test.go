@@ -26,6 +26,7 @@ func (w *world) finish(plan func() *step) {
 func (w *world) end() {
 	w.note("# the end")
 	w.disconnect(func(*nbdClient) bool { return true })
+	w.finish(w.liftsQuota)
 	if w.ballast {
 		w.unfill()
 	}
@@ -77,7 +78,7 @@ func (w *world) endBackups() {
 	if !slices.ContainsFunc(w.program.operations, func(op operation) bool { return op.name == "backup rm" }) {
 		return
 	}
-	const folder = backupPrefix + "volume-"
+	folder := w.backupDir() + "volume-"
 	removed := map[string]bool{}
 	w.finish(func() *step {
 		for _, name := range slices.Sorted(maps.Keys(w.store.below(folder))) {
@@ -89,11 +90,11 @@ func (w *world) endBackups() {
 		}
 		return nil
 	})
-	if len(w.store.below(backupPrefix)) > 0 { // the notes in removed/ stay for up to 90 days
+	if len(w.backupObjects()) > 0 { // the notes in removed/ stay for up to 90 days
 		w.alone(w.passDays(91))
 		w.insist("backup", "prune", w.store.url(backupPrefix), "--keep", "1d")
 	}
-	if left := w.store.below(backupPrefix); len(left) > 0 {
+	if left := w.backupObjects(); len(left) > 0 {
 		w.report(leak, "the store of the backups still has %v", slices.Sorted(maps.Keys(left)))
 	}
 }

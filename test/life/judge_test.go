@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -16,11 +17,14 @@ import (
 type listed struct {
 	volumes []*listedVolume
 	ending  bool // volumes or snapshots are still being deleted
+	rules   map[rule]bool
+	quotas  []*api.Quota
 }
 
 type listedVolume struct {
 	*api.Volume
 	trashed   bool
+	was       string // its name before the trash
 	snapshots []*api.Snapshot
 }
 
@@ -36,6 +40,9 @@ func (l listed) String() string {
 		for _, s := range v.snapshots {
 			fmt.Fprintf(&b, " @%s", s.Name)
 		}
+	}
+	if l.rules != nil {
+		fmt.Fprintf(&b, "\n\trules %v, quotas %v", l.rules, limits(l.quotas))
 	}
 	return b.String()
 }
@@ -56,7 +63,7 @@ func (w *world) look() (l listed) {
 			}
 		}
 		for _, v := range ask(w, api.NewTrashAdminClient(w.conn.Load()).List).Volumes {
-			l.volumes = append(l.volumes, &listedVolume{Volume: v.Volume, trashed: true})
+			l.volumes = append(l.volumes, &listedVolume{Volume: v.Volume, trashed: true, was: v.Was})
 		}
 		for _, s := range ask(w, api.NewSnapshotsClient(w.conn.Load()).ListSnapshots).Snapshots {
 			v := find(l.volumes, func(v *listedVolume) bool { return v.Name == s.Volume })
@@ -74,6 +81,10 @@ func (w *world) look() (l listed) {
 		}
 		return unfinished
 	})
+	if w.climate.themes&teams != 0 {
+		l.rules, l.quotas = w.listRules(), ask(w, api.NewQuotasClient(w.conn.Load()).ListQuotas).Quotas
+		l.dropVoid(l.rules)
+	}
 	return l
 }
 
@@ -86,6 +97,8 @@ func (w *world) allowed(o *outcome) []effect {
 	switch {
 	case o.Exit == 0:
 		return does
+	case o.isWrite: // includes the old data. Reading cannot choose if the volume has gone to the trash meanwhile
+		return o.leaves
 	case o.broke:
 		return slices.Concat(does, []effect{nothing}, o.leaves, o.breaks)
 	case o.disturbed() || w.filled || w.tierLied():
@@ -141,6 +154,7 @@ func (w *world) judge(outcomes ...*outcome) {
 	}
 	// Firn works in the background, too. So an objection counts only if the listing has stayed the same.
 	var before string
+	quotas := w.seen.quotas
 	w.await(unreadable, func() string {
 		w.seen = w.look()
 		no := w.settle(outcomes)
@@ -158,6 +172,8 @@ func (w *world) judge(outcomes ...*outcome) {
 	})
 	w.judgeClients()
 	w.judgeHealth()
+	w.judgeSight()
+	w.judgeQuotas(quotas)
 	w.judgeBackups(outcomes)
 	for _, o := range outcomes {
 		if o.Exit == 0 && o.check != nil {
@@ -221,6 +237,10 @@ func heldBy(models []*model, id string) (c content) {
 // matchListing compares m with what is listed. It gives m the UUIDs of what is new, and the changes that Firn
 // may make by itself.
 func (w *world) matchListing(m *model, held []*model) *objection {
+	w.seen.dropVoid(m.rules)
+	if !maps.Equal(m.rules, w.seen.rules) || !maps.Equal(m.quotas, limits(w.seen.quotas)) {
+		return objectTo(wrongCatalog, "the rules should be %v, and the quotas %v", m.rules, m.quotas)
+	}
 	for _, v := range slices.Clone(m.volumes) {
 		l := w.seen.byID(v.id)
 		if v.id == "" {
@@ -239,7 +259,7 @@ func (w *world) matchListing(m *model, held []*model) *objection {
 			continue
 		}
 		v.id, v.optional, w.lastListed[l.Id] = l.Id, false, l
-		has := settings{l.ReadOnly, l.QuotaBytes, l.TierAfterSeconds}
+		has := settings{l.ReadOnly, l.QuotaBytes, l.TierAfterSeconds, l.IopsLimit, l.BandwidthLimit}
 		v.settings = cmp.Or(v.settings, &has)
 		const form = "trashed %v, locked %v, %d bytes, %+v"
 		got := fmt.Sprintf(form, l.trashed, l.RevertingTo != "", l.SizeBytes, has)

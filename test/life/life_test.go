@@ -40,7 +40,7 @@ func TestMain(m *testing.M) {
 
 // operations is the table. A new feature joins with an entry in one of its parts.
 var operations = slices.Concat(volumeOperations, snapshotOperations, backupOperations, clusterOperations,
-	iscsiOperations)
+	iscsiOperations, accessOperations, quotaOperations, keyOperations)
 
 // theme is a set of features.
 type theme uint
@@ -51,7 +51,8 @@ const (
 	cold
 	full
 	etcd
-	always = ^theme(0)
+	teams  // principals, grants and quotas
+	always = ^teams
 )
 
 // climate is what a run is mostly about. A run that drew from everything alike would rarely get deep into anything.
@@ -61,9 +62,12 @@ type climate struct {
 	cache        string
 	// races is set if commands also meet, and are killed, at moments that the seed does not determine.
 	races bool
+	// encrypted is set if both stores are.
+	encrypted bool
 }
 
 // climateOf takes the themes from the last digit of a seed. Seeds that end with 5 to 9 have races.
+// Those that end with 500 to 999 have teams. With 1, 3, 6 or 8 as the hundreds, the stores are encrypted.
 func climateOf(seed uint64) climate {
 	c := []climate{
 		{themes: volumes, steps: 70, nodes: 4, cache: "16M"},
@@ -73,6 +77,10 @@ func climateOf(seed uint64) climate {
 		{themes: always, steps: 100, nodes: 3, cache: "16M"},
 	}[seed%5]
 	c.races = seed%10 >= 5
+	c.encrypted = seed/100%5%2 == 1
+	if seed%1000 >= 500 {
+		c.themes |= teams | volumes
+	}
 	if *stepCount > 0 {
 		c.steps = *stepCount
 	}
@@ -91,7 +99,7 @@ func (c climate) weight(op operation) float64 {
 
 func newWorld(t *testing.T, p *program, seed uint64, goesOn bool) *world {
 	w := &world{t: t, program: p, seed: seed, climate: climateOf(seed), dir: t.TempDir(), store: newStore(),
-		model: &model{}, past: map[string]content{}, lastListed: map[string]*listedVolume{},
+		model: newModel(), past: map[string]content{}, lastListed: map[string]*listedVolume{},
 		decoded: map[*object]decoded{}, begun: time.Now(), goesOn: goesOn}
 	t.Cleanup(w.store.Close)
 	return w
@@ -119,7 +127,11 @@ func (w *world) live() {
 		size := d.size()
 		w.alone(&step{args: []string{"volume", "create", name, fmt.Sprint(size)},
 			does: []effect{adds(name, content{make(image, size/sector)})}})
-		w.alone(w.write(w.model.byName(name), wire.CmdWrite, 0, size-mib, w.stamp()))
+		v := w.model.byName(name) // the first one, if its name was drawn again
+		w.alone(w.write(v, wire.CmdWrite, 0, min(size, v.data.size())-mib, w.stamp()))
+	}
+	if w.climate.themes&teams != 0 {
+		w.formTeams()
 	}
 	for w.number = 1; w.number <= w.climate.steps; w.number++ {
 		w.advance()
@@ -143,7 +155,7 @@ func each(t *testing.T, seeds []uint64, run func(t *testing.T, seed uint64, idle
 }
 
 // fixedSeeds are those of `make test`. They have no races.
-var fixedSeeds = []uint64{10, 11, 12, 13}
+var fixedSeeds = []uint64{10, 11, 12, 13, 111, 503}
 
 const seedsAtOnce = 4
 

@@ -1,12 +1,19 @@
 package life
 
 import (
+	"maps"
 	"slices"
 	"strings"
 )
 
 // model is what the cluster should hold: its volumes, those in the trash included, oldest first.
-type model struct{ volumes []*volume }
+type model struct {
+	volumes []*volume
+	rules   map[rule]bool
+	quotas  map[string]int64 // by pattern
+}
+
+func newModel() *model { return &model{rules: map[rule]bool{}, quotas: map[string]int64{}} }
 
 // volume is a volume or a clone. A clone is simply a copy: if Firn loses its parent, reading it shows that.
 type volume struct {
@@ -23,9 +30,10 @@ type volume struct {
 }
 
 type settings struct {
-	readOnly bool
-	quota    int64
-	tier     int64 // seconds, or -1 for never
+	readOnly        bool
+	quota           int64
+	tier            int64 // seconds, or -1 for never
+	iops, bandwidth int64
 }
 
 type snapshot struct {
@@ -69,7 +77,7 @@ func all(effects ...effect) effect {
 }
 
 func (m *model) clone() *model {
-	out := &model{}
+	out := &model{rules: maps.Clone(m.rules), quotas: maps.Clone(m.quotas)}
 	for _, v := range m.volumes {
 		c := *v
 		c.snapshots = nil

@@ -1,11 +1,15 @@
 package life
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"firn.io/firn/api"
@@ -69,6 +73,24 @@ func forgets(what string, id func(*api.Node) string) func(*world, dice) *step {
 	}
 }
 
+// keepsTheServer plans a command that would give up the only server, which must be refused.
+func keepsTheServer(line string) func(*world, dice) *step {
+	return func(*world, dice) *step {
+		return &step{args: strings.Fields(line), does: []effect{func(*model) bool { return false }}}
+	}
+}
+
+// steersScrubbing plans an order for one disk or for all, which changes no data.
+func steersScrubbing(verb string) func(*world, dice) *step {
+	return func(w *world, d dice) *step {
+		s := &step{args: []string{"disk", "scrub", verb}}
+		if d.oneIn(2) {
+			s.args = append(s.args, diskID(pick(d, ask(w, w.admin().ListNodes).Nodes...)))
+		}
+		return s
+	}
+}
+
 func nodeID(n *api.Node) string { return fmt.Sprint(n.Id) }
 func diskID(n *api.Node) string { return n.Disks[0].Id }
 
@@ -87,6 +109,9 @@ func (w *world) needsTier(v *volume) bool {
 }
 
 var clusterOperations = []operation{
+	{name: "rescue", weight: 0.2, theme: always, plan: func(*world, dice) *step { // refused: all nodes are alive
+		return &step{args: []string{"rescue", "--yes"}, does: []effect{func(*model) bool { return false }}}
+	}},
 	{name: "up", weight: 1.5, theme: always, plan: func(w *world, d dice) *step {
 		kill := d.oneIn(2)
 		return &step{text: map[bool]string{true: "kill -9", false: "kill"}[kill] + " firn up; firn up",
@@ -201,7 +226,25 @@ var clusterOperations = []operation{
 	{name: "node drain", weight: 2, theme: volumes, plan: drains("node", nodeID)},
 	{name: "disk drain", weight: 2, theme: volumes, plan: drains("disk", diskID)},
 	{name: "node rm", weight: 0.3, theme: volumes, plan: forgets("node", nodeID)},
+	{name: "disk scrub", weight: 0.1, theme: always, plan: shows("disk scrub")},
+	{name: "disk scrub status", weight: 0.1, theme: always, plan: shows("disk scrub status --json")},
+	{name: "disk scrub start", weight: 0.5, theme: always, plan: steersScrubbing("start")},
+	{name: "disk scrub pause", weight: 0.2, theme: always, plan: steersScrubbing("pause")},
+	{name: "disk scrub resume", weight: 0.2, theme: always, plan: steersScrubbing("resume")},
 	{name: "disk rm", weight: 0.3, theme: volumes, plan: forgets("disk", diskID)},
+	{name: "invite", weight: 3, theme: always, plan: func(w *world, _ dice) *step {
+		// From here on the server is a cluster of one. Its ports are on a loopback address of its own.
+		_, port, _ := net.SplitHostPort(w.server.API)
+		n, _ := strconv.Atoi(port)
+		return &step{args: []string{"invite", "--address", fmt.Sprintf("127.77.%d.%d", n>>8, n&255)}, sure: true}
+	}},
+	{name: "server ls", weight: 0.3, theme: volumes, plan: shows("server ls")},
+	{name: "server can-stop", weight: 0.3, theme: volumes, plan: func(*world, dice) *step {
+		return &step{args: []string{"server", "can-stop"}}
+	}},
+	{name: "server drain", weight: 0.3, theme: volumes, plan: keepsTheServer("server drain 1")},
+	{name: "server rm", weight: 0.3, theme: volumes, plan: keepsTheServer("server rm 1 --force --yes")},
+	{name: "leave", weight: 0.3, theme: volumes, plan: keepsTheServer("leave --yes")},
 	{name: "node ls", weight: 0.3, theme: volumes, plan: shows("node ls")},
 	{name: "status", weight: 0.5, theme: volumes, plan: shows("status")},
 	{name: "top", weight: 0.3, theme: volumes, plan: shows("top --once")},
@@ -278,12 +321,13 @@ func (w *world) deleteAgain(m *model) (back string) {
 // recovered returns the model after a restore of etcd, or what the catalog still lacks.
 func (w *world) recovered() (*model, string) {
 	m := w.model.clone()
+	m.quotas = maps.Clone(w.saved.quotas) // the rules must stay as they are
 	for _, v := range m.volumes {
 		l := w.seen.byID(v.id)
 		if l == nil || l.SizeBytes != v.data.size() {
 			return nil, fmt.Sprintf("volume %s is not back with its size", v.name)
 		}
-		v.name, v.trashed, v.settings = l.Name, l.trashed, nil
+		v.name, v.trashed, v.settings = cmp.Or(l.was, l.Name), l.trashed, nil
 		var now, before []*snapshot
 		if old := w.saved.byID(v.id); old != nil {
 			before = old.snapshots

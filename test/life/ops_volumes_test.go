@@ -295,6 +295,12 @@ var volumeOperations = []operation{
 		case n < 5:
 			quota := pick[int64](d, 4*mib, 6*mib, 9*mib)
 			return fmt.Sprint("quota=", quota), func(s *settings) { s.quota = quota }
+		case n > 5 && v.settings.iops > 0 && v.settings.bandwidth > 0:
+			return "iops=none", func(s *settings) { s.iops = 0 }
+		case n == 6 && v.settings.tier == 0:
+			return "iops=500", func(s *settings) { s.iops = 500 }
+		case n == 7 && v.settings.tier == 0:
+			return "bandwidth=16M", func(s *settings) { s.bandwidth = 16 * mib }
 		case n == 5:
 			return "tier=never", func(s *settings) { s.tier = -1 }
 		}

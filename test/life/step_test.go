@@ -79,7 +79,7 @@ type outcome struct {
 func (o *outcome) disturbed() bool { return o.broke || o.paired || o.lied }
 
 // Exit statuses of firn.
-const exitInUse, exitNoAnswer = 5, 6
+const exitInUse, exitNoAnswer, exitDenied = 5, 6, 12
 
 // dice makes the random choices. Each step has its own, so that one other outcome does not change all that follow.
 type dice struct{ *rand.Rand }
@@ -131,6 +131,7 @@ func (w *world) draw(purpose string, fits func(*step) bool) *step {
 	for _, r := range race {
 		if s := r.plan(w, r.dice); s != nil && fits(s) {
 			s.then = r.then
+			w.delegate(s, r.dice)
 			return s
 		}
 	}
@@ -223,7 +224,7 @@ func (w *world) alone(s *step) {
 	w.await(falseRefusal, func() string {
 		o := w.perform(s)
 		w.judge(o)
-		if o.Exit == 0 || !s.sure || w.filled || w.tierLied() {
+		if o.Exit == 0 || !s.sure || w.filled || w.tierLied() || w.overQuota(o) {
 			return ""
 		}
 		if o.Exit == exitInUse {

@@ -78,7 +78,7 @@ func (s *store) coldReadCount() int {
 
 // isColdData tells the tier's data, which are in the folders of groups, from its bookkeeping.
 func isColdData(name string) bool {
-	return strings.HasPrefix(name, tierPrefix) && strings.Count(name, "/") > 2
+	return strings.HasPrefix(name, tierPrefix) && strings.Count(strings.Replace(name, sealedDir, "", 1), "/") > 2
 }
 
 // request is a request to the store. A listing has the verb LIST, and its prefix as name.
@@ -102,7 +102,9 @@ func (s *store) ServeHTTP(w http.ResponseWriter, hr *http.Request) {
 	s.mu.Lock()
 	g := s.gates[key]
 	s.mu.Unlock()
-	if g == nil || key == tierKey && !isColdData(r.name) {
+	// Each command first asks whether the store is encrypted. If it is not, faults are better spent on later requests.
+	idle := r.name == backupPrefix+sealedDir && len(s.below(r.name)) == 0
+	if g == nil || idle || key == tierKey && !isColdData(r.name) {
 		s.respond(w, r, nil)
 		return
 	}

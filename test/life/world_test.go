@@ -43,6 +43,9 @@ const (
 	emptyVerdict  kind = "verify succeeds although it has checked nothing"
 	deadWeight    kind = "a new backup keeps an object of which no block counts"
 	leftOut       kind = "backup --all silently leaves out a volume"
+	wrongSight    kind = "a principal sees other things than its grants say"
+	unlogged      kind = "the audit log lacks a change"
+	overQuota     kind = "a quota is exceeded, or counts too little"
 	leak          kind = "space does not come back"
 	crashed       kind = "a process has crashed"
 	stuck         kind = "something never ends"
@@ -72,8 +75,10 @@ type world struct {
 	lastListed map[string]*listedVolume
 	during     []*model
 	clients    []*nbdClient
+	holders    []string  // the principals that have ever had a token
 	backups    []*backup // all that were ever made, oldest first
 	decoded    map[*object]decoded
+	unsealed   map[*object]*object
 	agedAt     int    // the last step in which days have passed
 	saved      *model // as the copy of etcd has it
 	savedAt    int    // the step that made the copy
@@ -158,10 +163,11 @@ func (w *world) start() {
 	if w.server != nil {
 		w.server = w.server.Again()
 	} else {
-		w.server = process.ServeBy(w.t, w.program.path, "up", "--json", "--data", filepath.Join(w.dir, "data"),
+		w.server = process.ServeBy(w.t, w.program.path, append([]string{"up", "--json",
+			"--data", filepath.Join(w.dir, "data"),
 			"--nbd", process.Addr(w.t), "--api", process.Addr(w.t), "--http", "", "--capacity", "640M",
 			"--nodes", fmt.Sprint(w.climate.nodes), "--memory", w.climate.cache, "--ssd-size", "0",
-			"--tier", w.store.url(tierPrefix))
+			"--tier", w.store.url(tierPrefix)}, w.keySetting("--store-key")...)...)
 	}
 	conn, err := grpc.NewClient(w.server.API, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithNoProxy())
@@ -203,6 +209,7 @@ func (w *world) launch(g *gate, args []string) *command {
 	c.stopAPI, c.cmd.Dir, c.cmd.Stdout, c.cmd.Stderr = stop, w.dir, &c.stdout, &c.stderr
 	c.cmd.Env = []string{"FIRN_API=" + rpc, "FIRN_TIMEOUT=" + patience.String(), "HOME=" + w.dir, "TZ=UTC",
 		"FIRN_RUN_DIR=" + w.dir, "AWS_ACCESS_KEY_ID=" + key, "AWS_SECRET_ACCESS_KEY=secret"}
+	c.cmd.Env = append(c.cmd.Env, w.keySetting("FIRN_STORE_KEY")...)
 	c.Group, err = process.Start(c.cmd)
 	w.must(err)
 	w.t.Cleanup(func() {

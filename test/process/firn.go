@@ -33,6 +33,7 @@ func Main(m *testing.M) int {
 		return 1
 	}
 	os.Setenv("PATH", os.Getenv("PATH")+":/usr/sbin:/sbin")
+	os.Setenv("FIRN_PROFILE", "none") // this machine may belong to a real cluster
 	return m.Run()
 }
 

@@ -221,6 +221,7 @@ func selected() []part {
 		{"e2e", whole("-parallel", "4", "./test/e2e/..."), mainLane},
 		{"life", whole("./test/life/..."), mainLane},
 		{"race", race, mainLane},
+		{"ucx", ucx, mainLane},
 		{"fuzz", fuzz, mainLane},
 		{"guest", whole("./test/guest/..."), guestLane},
 		{"vet", vet, idleLane},
@@ -261,11 +262,13 @@ var needed = []tool{
 	{"fio", "fio"}, {"chromium", "chromium"}, {"nbdkit", "nbdkit"}, {"mkfs.ext4", "e2fsprogs"},
 	{"mkfs.xfs", "xfsprogs"}, {"mkfs.btrfs", "btrfs-progs"}, {"etcd", "etcd-server"},
 	{"fusermount3", "fuse3"}, {"losetup", "mount"}, {"dockerd", "docker.io"}, {"docker-compose", "docker-compose"},
+	{"/usr/include/ucp/api/ucp.h", "libucx-dev"}, {"gcc", "gcc"},
 	{"iscsi-test-cu", "libiscsi-bin"}, {"tgtd", "tgt"},
 	{"/usr/lib/x86_64-linux-gnu/qemu/block-iscsi.so", "qemu-block-extra"},
 	{"iscsiadm", "open-iscsi"}, {"multipathd", "multipath-tools"}, {"sg_persist", "sg3-utils"},
 	{"qemu-system-x86_64", "qemu-system-x86"}, {"virt-qemu-run", "libvirt-daemon-driver-qemu"},
 	{"busybox", "busybox-static"}, {"nbd-client", "nbd-client"}, {"blkdiscard", "util-linux"},
+	{"sfdisk", "fdisk"},
 	{"unshare", "util-linux"}, {"ip", "iproute2"}, {"cryptsetup", "cryptsetup-bin"},
 	{"/usr/share/bash-completion/bash_completion", "bash-completion"}, {"promtool", "prometheus"},
 	{"dh", "debhelper"}, {"lintian", "lintian"}, {"mmdebstrap", "mmdebstrap"}, {"zsh", "zsh"}, {"fish", "fish"},
@@ -275,7 +278,7 @@ var needed = []tool{
 var neededLong = []tool{{"qemu-aarch64-static", "qemu-user-static"}, {"pg_ctlcluster", "postgresql"},
 	{"restic", "restic"}, {"borg", "borgbackup"}, {"virtnbdbackup", "virtnbdbackup"},
 	{"git", "git"}, {"make", "make"}, {"tcc", "tcc"}, {"/usr/lib/x86_64-linux-gnu/crt1.o", "libc6-dev"},
-	{"sqlite3", "sqlite3"}}
+	{"sqlite3", "sqlite3"}, {"/etc/libibverbs.d/rxe.driver", "ibverbs-providers"}}
 
 // pythonModule installs no program to look for, so the function missing tries to import it.
 const pythonModule, pythonDebian = "nbd", "python3-libnbd"
@@ -426,6 +429,14 @@ func vet(r *report) {
 	}
 }
 
+// ucx checks the code behind the build tag ucx, which needs cgo. Its tests run over shared memory.
+func ucx(r *report) {
+	tagged := []string{"-tags", "ucx", "./cmd/firn-ucx", "./cluster/transport/ucx", "./cluster/transport/rdma"}
+	command(r, "env", append([]string{"CGO_ENABLED=1", "go", "vet"}, tagged...)...)
+	command(r, "env", append([]string{"CGO_ENABLED=1", "go", "run", staticcheck}, tagged...)...)
+	goTest(r, append([]string{"-race", "-run", "UCX"}, tagged...)...)
+}
+
 // packages lists all packages except those with tests of the whole system, below test/.
 func packages(r *report) []string {
 	out, err := exec.Command("go", "list", "./...").Output()
@@ -484,12 +495,13 @@ var raced = []string{"./internal/loop/...", "./internal/payload/...", "./interna
 
 // partlyRaced lists further such packages. The unit part runs all their tests, and the race part leaves some out.
 var partlyRaced = []string{"./cluster/seglog", "./cluster/index/...", "./cluster/node/...", "./gateway/...",
-	"./iscsi/...", "./nbd/...", "./tier/backup"}
+	"./iscsi/...", "./nbd/...", "./tier/backup", "./internal/vfs/rawfs"}
 
 // neverRaced lists tests that take long under the race detector, and gain little from it.
 var neverRaced = []string{
 	// These simulate a disk or a cluster on one goroutine.
-	"TestCrashAtEveryCall", "TestModelLong", "TestRandomOverlap",
+	"TestCrashAtEveryCall", "TestModelLong", "TestRandomOverlap", "TestPowerCuts$", "TestRotInEveryBlock",
+	"TestBlocksWrittenInTheSteadyState", "TestWritesSlowDownBeforeSegmentsRunOut",
 	// These measure memory, which the detector changes.
 	"TestRequestsAllocateNothing", "TestHostileClientsMemory",
 	// These mostly run other programs.

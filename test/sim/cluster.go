@@ -36,16 +36,21 @@ import (
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/internal/ring"
 	"firn.io/firn/internal/vfs"
 )
 
 // Options configures a run.
 type Options struct {
-	Seed  uint64
-	Nodes int
+	// BeginsDegraded kills the last node just before the volume is created.
+	BeginsDegraded bool
+	Seed           uint64
+	Nodes          int
 	// Replicas is the number of replicas of the volume; 0 means one on each node. Disks is the number of
 	// disks per node; 0 means one.
 	Replicas, Disks int
+	// Devices puts two of three disks on raw devices.
+	Devices bool
 	// VolumeBytes is the size of the volume under load.
 	VolumeBytes int64
 	// Writers is the number of operations in flight.
@@ -79,6 +84,9 @@ type Options struct {
 	MeasureEvery time.Duration
 	// Log receives the logs of the nodes; nil discards them.
 	Log io.Writer
+
+	// adjust, if set, changes the configuration of a node at each start.
+	adjust func(*node.Config)
 }
 
 // Cluster is a simulated cluster.
@@ -123,8 +131,9 @@ type storage struct {
 	node  *node.Node
 	clock float64 // rate of the machine's clock
 	// broken means that the disk is gone and no process can start.
-	broken bool
-	rotten bool // bytes on the disk were inverted
+	broken  bool
+	rotten  bool  // bytes on the disk were inverted
+	givenUp error // why the process was told to stop
 }
 
 func newCluster(opt Options) *Cluster {
@@ -242,7 +251,7 @@ func (s *storage) up() error {
 		Cluster:     c.id,
 		Listen:      me,
 		Boot:        me,
-		FS:          s.fs,
+		FS:          s.openFS(),
 		Meta:        c.Meta.Client(),
 		Loop:        s.loop,
 		Incarnation: incarnation,
@@ -250,11 +259,17 @@ func (s *storage) up() error {
 		Network: c.Net.Network(me, s.loop, transport.Identity{Hello: transport.Hello{
 			Cluster: c.id, Node: s.id, Session: incarnation}}),
 		NewDiskID: func() block.DiskID { return c.uuid() },
+		GivenUp:   func(err error) { s.givenUp = err },
 		Pace:      pace,
 		Cold:      c.bucket,
 		ColdAfter: cmp.Or(c.opt.ColdAfter, coldAfter),
 		Date:      func() int64 { return int64(c.since(c.World.Now()) / time.Millisecond) },
 		Log:       c.log().With("node", s.id),
+	}
+	// Small disks have journals too, and one start in four converts them back.
+	cfg.Index = index.Options{JournalSegments: 1, NoJournal: incarnation%4 == 0}
+	if incarnation%5 != 0 {
+		cfg.Ring = ring.NewSim(incarnation)
 	}
 	var loops []loop.Loop // of the disks, in order
 	for _, d := range s.disks {
@@ -270,6 +285,9 @@ func (s *storage) up() error {
 	}
 	if c.opt.Seed/2%2 == 1 { // work passes between loops, as if each disk had its own
 		cfg.Wire = s.loop
+	}
+	if c.opt.adjust != nil {
+		c.opt.adjust(&cfg)
 	}
 	n, err := node.Open(c.ctx, cfg)
 	if err != nil {
@@ -353,7 +371,7 @@ func (s *storage) coordinate() {
 		Network: c.Net.Network(coordinatorName(s.id), s.loop,
 			transport.Identity{Hello: transport.Hello{Cluster: c.id, Session: c.World.Rand().Uint64()}})})
 	client.Start(c.ctx)
-	config := coordinator.Config{Loop: s.loop, Store: c.Meta.Client(), Node: s.id, Deleter: client,
+	config := coordinator.Config{Loop: s.loop, Store: c.Meta.Client(), Node: s.id, Deleter: client, Director: client,
 		AbsentAfter: c.opt.AbsentAfter, ReplaceAfter: c.opt.ReplaceAfter,
 		UnusedAfter: c.opt.UnusedAfter, MeasureEvery: c.opt.MeasureEvery, Log: log}
 	if c.opt.MeasureEvery > 0 {

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -17,6 +16,7 @@ import (
 	"firn.io/firn/internal/clock"
 	"firn.io/firn/internal/loop"
 	"firn.io/firn/internal/vfs"
+	"firn.io/firn/internal/vfs/rawfs"
 )
 
 const (
@@ -50,9 +50,12 @@ type diskFaults struct {
 type simDisk struct {
 	dir   string
 	store *memstore.Store
-	away  bool // not mounted: the process starts without this disk
+	raw   *rawfs.FS // as the last process opened it; nil for a folder
+	away  bool      // not mounted: the process starts without this disk
 	// hangs is the time until which this disk does nothing, while the machine's other disks work.
 	hangs clock.Instant
+	slow  slowness
+	speed *diskSpeed // nil: unlimited
 }
 
 // diskLoop runs the blocking work of one disk.
@@ -68,7 +71,11 @@ func (l diskLoop) Do(c loop.Class, work, done func()) {
 		l.After(min(rest, 50*time.Millisecond), func() { l.Do(c, work, done) }) // poll, because the hang may end early
 		return
 	}
-	l.Loop.Do(c, work, done)
+	if l.disk.speed != nil {
+		l.disk.speed.do(l.Loop, c, work, done)
+		return
+	}
+	l.Loop.Do(c, work, l.slowed(c, done))
 }
 
 // newDisks gives the machine empty disks, which share one file system.
@@ -138,6 +145,7 @@ func (s *storage) latency(class loop.Class, r *rand.Rand) time.Duration {
 
 // diskRule runs before each call of the file system, and may make it fail.
 func (s *storage) diskRule(call vfs.Call) error {
+	s.countBytes(call)
 	write := call.Op == vfs.OpWrite || call.Op == vfs.OpSync || call.Op == vfs.OpNames || call.Op == vfs.OpSyncDir
 	switch {
 	case s.crashIn > 0 && write:
@@ -168,7 +176,7 @@ func (s *storage) powerFails() {
 
 // readRule makes reads of log data fail or return wrong bytes.
 func (s *storage) readRule(call vfs.Call) vfs.ReadFault {
-	if s.badReads == 0 || !strings.HasSuffix(call.Name, ".seg") {
+	if s.badReads == 0 || !strings.HasSuffix(call.Name, ".seg") && !strings.HasSuffix(call.Name, deviceSuffix) {
 		return vfs.ReadFault{}
 	}
 	s.badReads--
@@ -186,6 +194,10 @@ func (s *storage) rot() {
 	s.rotten = true
 	r := s.c.World.Rand()
 	dir := s.disks[r.IntN(len(s.disks))].dir
+	if d := s.diskAt(dir); d.raw != nil {
+		s.rotDevice(d)
+		return
+	}
 	names, err := s.fs.List(dir + "/log")
 	for range 8 {
 		if err != nil || len(names) == 0 {
@@ -232,7 +244,7 @@ func (s *storage) swap() {
 	for _, d := range failed {
 		s.c.logf("%s has an empty disk in %s", nodeName(s.id), d.dir)
 		d.store = memstore.New()
-		if err := cmp.Or(s.fs.RemoveAll(d.dir), s.fs.MkdirAll(d.dir), s.fs.SyncDir(".")); err != nil {
+		if err := s.erase(d); err != nil {
 			s.c.fail(err)
 		}
 	}

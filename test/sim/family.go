@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"firn.io/firn/cluster/meta"
@@ -146,10 +147,18 @@ func (f *family) add(n meta.NewVolume, content []byte) (*cloned, error) {
 	k := &cloned{c: c, id: c.uuid(), size: familyBytes, content: bytes.Clone(content), pause: familyPause}
 	n.ID, n.Name = k.id, f.name()
 	c.logf("family: %s is %v, a clone of %q", n.Name, n.ID, n.CloneOf)
-	if err := c.catalog(func(s meta.Store) error {
+	create := func(s meta.Store) error {
 		_, err := meta.CreateVolume(c.ctx, s, n)
 		return err
-	}); err != nil {
+	}
+	err := c.catalog(create)
+	// New volumes are refused while too few nodes have a working disk, until the failed one is replaced.
+	for left := recoveryLimit / familyPause; left > 0 && errors.Is(err, block.Invalid) &&
+		strings.Contains(err.Error(), "with a working disk"); left-- {
+		c.runFor(familyPause)
+		err = c.catalog(create)
+	}
+	if err != nil {
 		return nil, err
 	}
 	f.members = append(f.members, k)

@@ -38,6 +38,7 @@ var kinds = []fault{
 	{"repeated messages", 5, (*faults).repeat},
 	{"pause", 3, (*faults).pause},
 	{"disk stall", 2, (*faults).stall},
+	{"slow disk", 2, (*faults).slowDisk},
 	{"bad reads", 3, func(f *faults, s *storage) bool {
 		return s.ifUp(func() { s.badReads += 1 + f.c.World.Rand().IntN(6) })
 	}},
@@ -379,7 +380,7 @@ func (f *faults) heal() {
 	c.bucket.full = true
 	for _, s := range c.nodes {
 		for _, d := range s.disks {
-			d.hangs = 0
+			d.hangs, d.slow = 0, slowness{}
 		}
 		s.fs.SetCapacity(c.systemBytes())
 		s.badReads, s.crashIn, s.crashFlush, s.failWrite, s.failSync = 0, 0, false, false, false

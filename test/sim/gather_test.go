@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/cluster/node"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/vfs"
 	"firn.io/firn/test/stamp"
@@ -73,6 +74,7 @@ func (c *Cluster) gathered() (n uint64) {
 func gathering(seed uint64) Options {
 	o := small(seed)
 	o.QuietOps, o.QuietFor, o.ColdAfter = 20, 3*time.Second, time.Hour
+	o.adjust = func(cfg *node.Config) { cfg.Pace.DefragPieces = node.DefaultPace.DefragPieces }
 	return o
 }
 
@@ -108,9 +110,11 @@ func TestGather(t *testing.T) {
 	})
 }
 
-// TestGatherGivesWay: nothing is gathered while clients write.
+// TestGatherGivesWay: a pass waits while clients write much.
 func TestGatherGivesWay(t *testing.T) {
-	script(t, gathering(62), func(c *Cluster, l *load) error {
+	o := gathering(62)
+	o.VolumeBytes = 24 << 20
+	script(t, o, func(c *Cluster, l *load) error {
 		if err := cmp.Or(c.quiesce(l), c.writeAll(l, 1, false)); err != nil {
 			return err
 		}
@@ -120,11 +124,12 @@ func TestGatherGivesWay(t *testing.T) {
 		if !c.runUntil(time.Minute, func() bool { return c.gathered() > 0 }) {
 			return fmt.Errorf("nothing is gathered")
 		}
-		c.resume(l)
-		c.runFor(pace.Maintenance)
+		w := c.writeSteadily(l, 64<<10, 16, 0)
+		c.runFor(3 * pace.Maintenance)
 		before := c.gathered()
-		c.runFor(5 * time.Second)
-		if n := c.gathered(); n != before || n == 3*uint64(c.opt.VolumeBytes/block.Size) {
+		c.runFor(time.Second / 2)
+		w.stopped = true
+		if n := c.gathered(); n != before || n >= 3*uint64(c.opt.VolumeBytes/block.Size-256) {
 			t.Errorf("%d blocks were gathered before clients came, and %d after", before, n-before)
 		}
 		return cmp.Or(c.quiesce(l), c.verify(l.w))

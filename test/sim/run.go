@@ -240,6 +240,12 @@ func (c *Cluster) boot() (*load, error) {
 		}
 	}
 	c.victim = c.nodes[c.World.Rand().IntN(len(c.nodes))]
+	if c.opt.BeginsDegraded {
+		c.runFor(time.Second) // it registers
+		last := c.nodes[len(c.nodes)-1]
+		last.kill()
+		last.crashDisk()
+	}
 	if err := c.createVolume(); err != nil {
 		return nil, err
 	}

@@ -278,7 +278,7 @@ func (x strike) run(t *testing.T, seed uint64) {
 	o := small(seed)
 	o.Pause = 50 * time.Millisecond
 	script(t, o, func(c *Cluster, l *load) error {
-		c.runFor(2 * time.Second)
+		c.runFor(4 * time.Second) // one node leads all groups by then
 		before := c.members()
 		l.w.stall = 0
 		end := x.begin(c)

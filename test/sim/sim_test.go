@@ -79,6 +79,7 @@ func TestSeeds(t *testing.T) {
 // TestSeed replays one seed and shows its log. Without -seed, it runs seed 1 for a short time.
 func TestSeed(t *testing.T) {
 	o := options(*seed)
+	o.Devices = *devices
 	if *seed != 0 {
 		o.Log = os.Stderr
 	} else {

@@ -17,12 +17,16 @@ import (
 // refuses because it has ended their generation are sent again.
 func TestSnapshotsUnderLoad(t *testing.T) {
 	// Not every seed puts a write into the short time in which groups could disagree.
+	var renewed uint64
 	for seed := range uint64(4) {
-		t.Run(fmt.Sprint(81+seed), func(t *testing.T) { snapshotsUnderLoad(t, small(81+seed)) })
+		t.Run(fmt.Sprint(81+seed), func(t *testing.T) { renewed += snapshotsUnderLoad(t, small(81+seed)) })
+	}
+	if renewed == 0 {
+		t.Error("no change was sent again")
 	}
 }
 
-func snapshotsUnderLoad(t *testing.T, o Options) {
+func snapshotsUnderLoad(t *testing.T, o Options) (renewed uint64) {
 	o.Writers, o.Pause = 64, time.Millisecond
 	script(t, o, func(c *Cluster, l *load) error {
 		z := &snapper{c: c, w: l.w, pause: 20 * time.Millisecond}
@@ -43,15 +47,16 @@ func snapshotsUnderLoad(t *testing.T, o Options) {
 		if err != nil {
 			return err
 		}
-		renewed := c.seats[0].process.client.Counters().Renewed
+		renewed = c.seats[0].process.client.Counters().Renewed
 		t.Logf("%d snapshots, %d removed, %d read; the slowest took %v; %d changes were sent again", z.taken, z.removed,
 			z.read, z.longest, renewed)
 		t.Logf("%d blocks listed as changed, %d differ", z.listed, z.differing)
-		if z.taken < 15 || z.removed < 5 || renewed == 0 || z.differing == 0 {
+		if z.taken < 15 || z.removed < 5 || z.differing == 0 {
 			return errors.New("too little happened")
 		}
 		return nil
 	})
+	return renewed
 }
 
 // The owner crashes while it takes a snapshot, at ever later moments. Whether or not

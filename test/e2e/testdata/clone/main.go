@@ -2,26 +2,19 @@ package main
 
 import (
 	"context"
-	"fmt"
+	"log"
 	"os"
 
-	"firn.io/firn/api"
 	"firn.io/firn/client"
 )
 
 func main() {
-	ctx := context.Background()
-	c := must(client.New(client.Config{Gateways: os.Args[1:]}))
-	defer c.Close()
-	v := must(c.Clone(ctx, "db@monday", "test"))
-	job := must(c.StartJob(ctx, api.JobFlatten, v.Id))
-	job = must(c.FollowJob(ctx, job.Id, func(j *api.Job) { fmt.Println(j.Done, "of", j.Total, j.Unit) }))
-	fmt.Println(job.Kind, "of", v.Name, "is", job.State)
-}
-
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
+	ctx, show := context.Background(), func(j *client.Job) { log.Println(j.Done, "of", j.Total) }
+	if c, err := client.New(client.Config{Gateways: os.Args[1:]}); err != nil {
+		log.Fatal(err)
+	} else if v, err := c.Clone(ctx, "db@monday", "test"); err != nil {
+		log.Fatal(err)
+	} else if _, err := c.RunJob(ctx, "flatten", v.Id, show); err != nil {
+		log.Fatal(err)
 	}
-	return v
 }
