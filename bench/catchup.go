@@ -67,7 +67,7 @@ func measureCatchUp(ctx context.Context, firn, dir string, o options) ([]string,
 	fmt.Fprintf(os.Stderr, "catch-up: %v\n", took.Round(time.Second))
 	lines := []string{"", "### Catch-up", "",
 		fmt.Sprintf("Three nodes, etcd and a gateway as processes of their own, a volume of %d GiB. One node is killed and comes back with an empty disk. "+
-			"From its start until every group is whole: **%v**, %.0f MiB/s (a node sends 128 MiB/s at most), %v of it beside the load.",
+			"From its start until every group is whole: **%v**, %.0f MiB/s, %v of it beside the load.",
 			catchUpBytes>>30, took.Round(time.Second), float64(catchUpBytes>>20)/took.Seconds(), o.each), "",
 		"| 4 KiB random write, 32 in flight | op/s | median | p99 |", "|---|---|---|---|"}
 	for _, r := range []struct {

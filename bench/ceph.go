@@ -11,17 +11,22 @@ import (
 	"time"
 )
 
+var cephServer = server{"ceph 3 replicas", 0, startCeph}
+
+// cephImage stands in for a URI of NBD. It makes fio use Ceph's own client.
+const cephImage = "rbd:rbd/bench"
+
 // measureCeph runs the jobs of measureVolumes on a Ceph image with three replicas. To compare Ceph with Firn,
 // measure both in one run.
 func measureCeph(ctx context.Context, _, dir string, o options) ([]string, error) {
-	rows, err := measureAll(ctx, []server{{"ceph 3 replicas", 0, startCeph}}, dir, o)
+	rows, err := measureAll(ctx, []server{cephServer}, dir, o)
 	if err != nil {
 		return nil, err
 	}
 	var lines []string
 	p := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	p("\n### Ceph\n")
-	p("One monitor, one manager and three OSDs (BlueStore) on loopback, three replicas, no cache in the client. `qemu-nbd` serves the image to the same client that measures Firn.")
+	p("One monitor, one manager and three OSDs (BlueStore) on loopback, three replicas, no cache in the client. fio uses its `rbd` engine.")
 	tables(rows, p)
 	return lines, nil
 }
@@ -36,7 +41,7 @@ const (
 )
 
 func startCeph(ctx context.Context, dir string) (r *running, err error) {
-	ports, err := freePorts(3)
+	ports, err := freePorts(2)
 	if err != nil {
 		return nil, err
 	}
@@ -130,12 +135,8 @@ rbd_cache = false
 	if err := c.run(ctx, "rbd", "create", "bench", "--size", strconv.Itoa(volumeBytes>>20)); err != nil {
 		return nil, err
 	}
-	r, err = launch(ctx, at(ports[2]), "qemu-nbd", "--persistent", "--shared=8", "--format=raw", "--cache=none",
-		"--bind=127.0.0.1", "--port="+strconv.Itoa(ports[2]), "rbd:rbd/bench:conf="+conf)
-	if err != nil {
-		return nil, err
-	}
-	r.others = c.parts
+	r = c.parts[0]
+	r.uri, r.others = cephImage, c.parts[1:]
 	return r, nil
 }
 
@@ -148,7 +149,7 @@ func (c *ceph) run(ctx context.Context, program string, args ...string) error {
 func (c *ceph) output(ctx context.Context, program string, args ...string) (string, error) {
 	out, err := exec.CommandContext(ctx, program, args...).CombinedOutput()
 	if err != nil {
-		return "", fmt.Errorf("%s %s (apt-get install -y ceph qemu-block-extra): %w\n%s", program, strings.Join(args, " "),
+		return "", fmt.Errorf("%s %s (apt-get install -y ceph): %w\n%s", program, strings.Join(args, " "),
 			err, out)
 	}
 	return string(out), nil

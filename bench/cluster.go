@@ -105,19 +105,21 @@ func startCluster(ctx context.Context, firn, dir string, disks int, diskBytes in
 	return c, c.gateway.await(ctx, func(s clusterStatus) bool { return len(s.Nodes) == len(c.nodes) })
 }
 
-// startNodes starts a cluster that is measured as a single server. It has a volume with three replicas, and no cache.
-func startNodes(ctx context.Context, firn, dir string) (*running, error) {
-	c, err := startCluster(ctx, firn, dir, 1, 8*volumeBytes, "--memory", "0")
-	if err != nil {
-		return nil, err
-	}
-	if _, err := c.gateway.command(ctx, "volume", "create", "bench", strconv.Itoa(volumeBytes),
-		"--replicas", "3"); err != nil {
-		c.stop()
-		return nil, err
-	}
-	c.gateway.others = c.parts[:len(c.parts)-1]
-	return c.gateway, nil
+// threeNodes returns a cluster that is measured as a single server. It has a volume with three replicas, and no cache.
+func threeNodes(name, firn string, diskBytes, sizeBytes int64) server {
+	return server{name, 3, func(ctx context.Context, dir string) (*running, error) {
+		c, err := startCluster(ctx, firn, dir, 1, diskBytes, "--memory", "0")
+		if err != nil {
+			return nil, err
+		}
+		if _, err := c.gateway.command(ctx, "volume", "create", "bench", strconv.FormatInt(sizeBytes, 10),
+			"--replicas", "3"); err != nil {
+			c.stop()
+			return nil, err
+		}
+		c.gateway.others = c.parts[:len(c.parts)-1]
+		return c.gateway, nil
+	}}
 }
 
 // command runs a firn command against the server.
@@ -137,6 +139,10 @@ func (r *running) command(ctx context.Context, args ...string) ([]byte, error) {
 type clusterStatus struct {
 	Nodes []struct {
 		Replicas int `json:"replicas"`
+		Disks    []struct {
+			LiveBytes int64 `json:"live_bytes"`
+			LogBytes  int64 `json:"log_bytes"`
+		} `json:"disks"`
 	} `json:"nodes"`
 	DegradedGroups int `json:"degraded_groups"`
 	Repairs        []struct {

@@ -57,15 +57,21 @@ type fioResult struct {
 	bytesPerSec float64
 	median, p99 time.Duration
 	p999        time.Duration
+	longest     time.Duration
 	clientCPU   time.Duration
 }
 
 // runFio runs one job for the given time, or for one pass over the volume if each is 0.
 func runFio(ctx context.Context, uri string, j job, each time.Duration) (fioResult, error) {
-	args := []string{"--name=bench", "--ioengine=nbd", "--uri=" + uri, "--rw=" + j.rw,
+	args := []string{"--name=bench", "--rw=" + j.rw,
 		"--bs=" + strconv.Itoa(j.blockBytes), "--iodepth=" + strconv.Itoa(j.depth),
 		"--size=" + strconv.FormatInt(cmp.Or(j.sizeBytes, volumeBytes), 10), "--randrepeat=1", "--norandommap",
 		"--refill_buffers", "--output-format=json"}
+	if uri == cephImage {
+		args = append(args, "--ioengine=rbd", "--pool=rbd", "--rbdname=bench")
+	} else {
+		args = append(args, "--ioengine=nbd", "--uri="+uri)
+	}
 	if j.ioBytes > 0 {
 		args = append(args, "--io_size="+strconv.FormatInt(j.ioBytes, 10))
 	}
@@ -99,6 +105,7 @@ func runFio(ctx context.Context, uri string, j job, each time.Duration) (fioResu
 		median:      time.Duration(side.Completion.Percentile["50.000000"]),
 		p99:         time.Duration(side.Completion.Percentile["99.000000"]),
 		p999:        time.Duration(side.Completion.Percentile["99.900000"]),
+		longest:     time.Duration(side.Latency.Max),
 		clientCPU: time.Duration((f.UserCPU + f.SystemCPU) / 100 * float64(f.RuntimeMS) *
 			float64(time.Millisecond)),
 	}, nil

@@ -24,10 +24,17 @@ func main() {
 	flag.DurationVar(&o.each, "each", 8*time.Second, "how long each job runs")
 	flag.StringVar(&o.out, "out", "bench/results.md", "the page whose measured parts are replaced; - prints only")
 	flag.StringVar(&o.parts, "parts", strings.Join(usualParts(), ","),
-		"what to measure, separated by commas; ceph, too, which needs Debian's packages ceph and qemu-block-extra")
+		"what to measure, separated by commas; ceph, too, which needs Debian's package ceph")
 	flag.StringVar(&o.only, "only", "", "measure only the servers, or the fills of a disk, whose names contain this")
 	flag.StringVar(&o.profiles, "profiles", "", "also take a CPU profile of Firn in each job, into this folder")
+	flag.StringVar(&o.device, "device", "", "blank raw device for the part devices (default: a loop device)")
+	flag.StringVar(&o.indexGiB, "index-gib", "10,100,1000", "amounts of data of the part index, separated by commas")
+	flag.IntVar(&o.indexCheckpoints, "index-checkpoints", 64, "how many checkpoints the part index measures")
+	flag.Int64Var(&o.agedMiB, "aged-mib", 512, "size of the two volumes of the part aged")
 	flag.StringVar(&o.dir, "dir", "", "folder for the servers' data (default: a temporary one)")
+	flag.StringVar(&o.firn, "firn", "", "measure this program, such as an older release (default: build one)")
+	flag.StringVar(&o.baseline, "baseline", "", "also measure this program, such as an older release, in the headline")
+	flag.Int64Var(&o.steadyGiB, "steady-gib", 8, "size of the disk of the part steady")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -43,8 +50,20 @@ type options struct {
 	parts string
 	only  string
 	dir   string
+	// device is a blank raw device, or empty.
+	device string
+	// baseline is another build of Firn to compare with, or empty.
+	baseline string
+	// indexGiB is a list of sizes, separated by commas.
+	indexGiB         string
+	indexCheckpoints int
+	// agedMiB is the size of an aged volume.
+	agedMiB int64
 	// profiles is the folder for CPU profiles; if empty, none are taken.
 	profiles string
+	// firn is the program to measure; if empty, it is built.
+	firn      string
+	steadyGiB int64
 }
 
 // tools lists the programs that the comparison needs, each with its Debian package.
@@ -59,11 +78,14 @@ type part struct {
 }
 
 var parts = []part{
-	{"headline", measureHeadline},
+	{"headline", measureHeadline}, {"devices", measureDevices},
+	{"index", measureIndex}, {"ring", measureRing}, {"slowdisk", measureSlowDisk}, {"rdma", measureRDMA},
 	{"volumes", measureVolumes}, {"ceph", measureCeph}, {"cache", measureCache}, {"tier", measureTier},
 	{"nbd", measureNBD}, {"iscsi", measureISCSI}, {"fill", measureFills}, {"idle", measureIdle},
+	{"aged", measureAgedReads},
 	{"catchup", measureCatchUp}, {"drain", measureDrain}, {"sim", measureSim}, {"micro", microBenchmarks},
-	{"snapshots", measureSnapshots}, {"backup", measureBackup}, {"clones", measureClones},
+	{"snapshots", measureSnapshots}, {"backup", measureBackup}, {"clones", measureClones}, {"steady", measureSteady},
+	{"neighbours", measureNeighbours}, {"storekey", measureStoreKey},
 }
 
 func partNames() (names []string) {
@@ -96,7 +118,10 @@ func run(ctx context.Context, o options) error {
 	}
 	defer os.RemoveAll(dir)
 	firn := filepath.Join(dir, "firn")
-	if out, err := exec.CommandContext(ctx, "go", "build", "-o", firn, "./cmd/firn").CombinedOutput(); err != nil {
+	if o.firn != "" {
+		firn = o.firn
+	} else if out, err := exec.CommandContext(ctx, "go", "build", "-o", firn,
+		"./cmd/firn").CombinedOutput(); err != nil {
 		return fmt.Errorf("build of firn: %w\n%s", err, out)
 	}
 	for _, p := range parts {

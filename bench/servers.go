@@ -60,7 +60,7 @@ func servers(firn string) []server {
 		// These run without a cache, because the cluster is what is measured.
 		{"firn 1 replica", 1, up("--nodes", "1", "--memory", "0")},
 		{inProcess, 3, up("--nodes", "3", "--memory", "0")},
-		{separate, 3, func(ctx context.Context, dir string) (*running, error) { return startNodes(ctx, firn, dir) }},
+		threeNodes(separate, firn, 8*volumeBytes, volumeBytes),
 	}
 }
 
