@@ -21,6 +21,8 @@ const (
 	announceEvery = 2 * time.Second
 	// announceTime bounds one report.
 	announceTime = 5 * time.Second
+	// leaveTries is how many gateways a server tries to tell that it has stopped.
+	leaveTries = 3
 )
 
 // announcer reports a server to the cluster, and learns the other servers, the snapshots and the access rules
@@ -84,9 +86,14 @@ func (a *announcer) run(ctx context.Context) {
 // leave reports that the server was stopped on purpose. run must have returned.
 func (a *announcer) leave(ctx context.Context) {
 	s := a.state()
-	// If this fails, the cluster considers the server lost, and `firn health` warns about it.
-	_ = a.report(context.WithoutCancel(ctx),
-		&api.FileServer{Addr: s.Addr, Host: s.Host, Role: api.FilesStopped})
+	var err error
+	for range min(len(a.apis), leaveTries) {
+		if err = a.report(ctx, &api.FileServer{Addr: s.Addr, Host: s.Host, Role: api.FilesStopped}); err == nil {
+			return
+		}
+	}
+	// The cluster now considers the server lost, and `firn health` warns about it.
+	a.log.Warn("cannot report this file server to the cluster", "volume", a.volume, "err", err)
 }
 
 func (a *announcer) state() *api.FileServer {
@@ -104,8 +111,9 @@ func (a *announcer) state() *api.FileServer {
 }
 
 // report sends the server's state to one gateway. After a failure, the next call tries another gateway.
+// It outlasts ctx, because a gateway could store an abandoned report after the one from leave.
 func (a *announcer) report(ctx context.Context, s *api.FileServer) error {
-	ctx, cancel := context.WithTimeout(ctx, announceTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), announceTime)
 	defer cancel()
 	var answer *api.ReportFileServerResponse
 	events, reported := a.proxy.gate.pending()
