@@ -19,7 +19,7 @@ import (
 // able to open. Each archive is the folder of a `firn up --nodes 3` that was killed. testdata has
 // one for each commit that docs/internals/format names. The archive of e341eb7 has disk log 2, index 1 and
 // the catalog. That of f09e8f6 has index 2 and, in the folder "cold", objects of cold data. That
-// of 55e4ca8 has index 4, and a snapshot whose blocks the volume has overwritten. That of 61501f90
+// of 55e4ca8 has index 4, and a snapshot whose blocks the volume has overwritten. The archive member1
 // is a cluster of one server, at 127.79.0.1, with keys that were made for this test.
 func TestOpensReleasedData(t *testing.T) {
 	t.Parallel()
