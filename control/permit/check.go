@@ -179,7 +179,16 @@ func (c *check) meant(name, id string) {
 
 // trashed asks for c.right to a volume in the trash.
 func (c *check) trashed(name string) {
-	c.existing(name, func() (meta.VolumeMeta, error) { return meta.FindTrash(c.ctx, c.store, name) })
+	c.existing(name, func() (meta.VolumeMeta, error) { return c.inTrash(name) })
+}
+
+// inTrash finds a volume in the trash. Of several that had the name, it takes the caller's, as the handler will.
+func (c *check) inTrash(name string) (meta.VolumeMeta, error) {
+	v, err := meta.FindTrash(c.ctx, c.store, name)
+	if errors.Is(err, block.Invalid) {
+		return meta.FindTrash(c.confine(c.ctx), c.store, name)
+	}
+	return v, err
 }
 
 // newName asks for the right to give a volume a name. One that looks like a UUID would divert the clients of the

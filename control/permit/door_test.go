@@ -100,6 +100,34 @@ func TestRenameBetweenCheckAndAct(t *testing.T) {
 	}
 }
 
+func TestNamesakeInTheTrashLocksNobodyOut(t *testing.T) {
+	w := newWorld(t)
+	mine, theirs := block.VolumeID{1}, block.VolumeID{2}
+	for _, id := range []block.VolumeID{mine, theirs} {
+		v := meta.VolumeMeta{V: meta.Format, ID: id, SizeBytes: 1 << 20, BlockSize: 512, Replicas: 1,
+			Generation: 1, Settings: 1, State: meta.Creating}
+		v.Name, v.Trash = fmt.Sprintf("db.removed-%.8s", id), &meta.TrashMeta{Name: "db", Hours: 1}
+		if _, err := w.Store.Txn(t.Context(),
+			meta.Txn{Then: []meta.Op{meta.Put(meta.VolumeKey(id), meta.EncodeVolume(v), 0)}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for method, request := range map[string]any{
+		api.TrashAdmin_Restore_FullMethodName: &api.RestoreRequest{Name: "db"},
+		api.Admin_Recall_FullMethodName:       &api.TierRequest{Volume: "db"},
+	} {
+		w.grant(authz.Owner, authz.Pattern(mine.String()))
+		ctx, _, refusal := w.admit(as(ann), method, request)
+		if v, err := meta.FindTrash(ctx, w.Store, "db"); refusal != nil || v.ID != mine {
+			t.Errorf("%s: %v, and its handler finds %s, %v", method, refusal, v.ID, err)
+		}
+		w.grant(authz.User, authz.Pattern(mine.String()))
+		if err := w.call(as(ann), method, request, nil); !errors.Is(err, block.Denied) {
+			t.Errorf("%s without the role: %v", method, err)
+		}
+	}
+}
+
 func TestRevocationEndsCalls(t *testing.T) {
 	w := newWorld(t)
 	w.grant(authz.Member, "*")

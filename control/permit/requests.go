@@ -130,7 +130,7 @@ func askRecall(c *check, r *api.TierRequest) {
 		if v, err := c.byName(r.Volume); !absent(err) {
 			return v, err
 		}
-		return meta.FindTrash(c.ctx, c.store, r.Volume)
+		return c.inTrash(r.Volume)
 	})
 }
 
