@@ -425,6 +425,7 @@ type VolumeBackup struct {
 	Error  string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
 	// Set if the store no longer has the last complete backup: missing or damaged. The state is then failed.
 	Lost          string `protobuf:"bytes,7,opt,name=lost,proto3" json:"lost,omitempty"`
+	Encrypted     bool   `protobuf:"varint,8,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // the store is known to need a key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -506,6 +507,13 @@ func (x *VolumeBackup) GetLost() string {
 		return x.Lost
 	}
 	return ""
+}
+
+func (x *VolumeBackup) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
 }
 
 type CreateVolumeRequest struct {
@@ -5048,7 +5056,7 @@ const file_admin_proto_rawDesc = "" +
 	"\v_used_bytesB\r\n" +
 	"\v_cold_bytesB\r\n" +
 	"\v_due_chunksB\x11\n" +
-	"\x0f_snapshot_bytes\"\xac\x01\n" +
+	"\x0f_snapshot_bytes\"\xca\x01\n" +
 	"\fVolumeBackup\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x14\n" +
@@ -5056,7 +5064,8 @@ const file_admin_proto_rawDesc = "" +
 	"\arunning\x18\x04 \x01(\bR\arunning\x12\x16\n" +
 	"\x06failed\x18\x05 \x01(\x03R\x06failed\x12\x14\n" +
 	"\x05error\x18\x06 \x01(\tR\x05error\x12\x12\n" +
-	"\x04lost\x18\a \x01(\tR\x04lost\"\xe9\x02\n" +
+	"\x04lost\x18\a \x01(\tR\x04lost\x12\x1c\n" +
+	"\tencrypted\x18\b \x01(\bR\tencrypted\"\xe9\x02\n" +
 	"\x13CreateVolumeRequest\x12\x1e\n" +
 	"\n" +
 	"unfinished\x18G \x01(\bR\n" +

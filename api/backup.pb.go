@@ -37,6 +37,7 @@ type ReportBackupRequest struct {
 	// With taken: the UUID of the backup, and its place in the order of the volume's backups.
 	Id            string `protobuf:"bytes,6,opt,name=id,proto3" json:"id,omitempty"`
 	Sequence      uint64 `protobuf:"varint,7,opt,name=sequence,proto3" json:"sequence,omitempty"`
+	Encrypted     bool   `protobuf:"varint,9,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // the command was given a store key
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -125,6 +126,13 @@ func (x *ReportBackupRequest) GetSequence() uint64 {
 		return x.Sequence
 	}
 	return 0
+}
+
+func (x *ReportBackupRequest) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
 }
 
 type ReportBackupResponse struct {
@@ -577,7 +585,7 @@ var File_backup_proto protoreflect.FileDescriptor
 
 const file_backup_proto_rawDesc = "" +
 	"\n" +
-	"\fbackup.proto\x12\x0efirn.backup.v1\"\xe1\x01\n" +
+	"\fbackup.proto\x12\x0efirn.backup.v1\"\xff\x01\n" +
 	"\x13ReportBackupRequest\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\tR\x05store\x12#\n" +
@@ -586,7 +594,8 @@ const file_backup_proto_rawDesc = "" +
 	"\x05error\x18\x05 \x01(\tR\x05error\x12\x1a\n" +
 	"\bexpected\x18\b \x01(\bR\bexpected\x12\x0e\n" +
 	"\x02id\x18\x06 \x01(\tR\x02id\x12\x1a\n" +
-	"\bsequence\x18\a \x01(\x04R\bsequence\"\x16\n" +
+	"\bsequence\x18\a \x01(\x04R\bsequence\x12\x1c\n" +
+	"\tencrypted\x18\t \x01(\bR\tencrypted\"\x16\n" +
 	"\x14ReportBackupResponse\"P\n" +
 	"\x12ListBackupsRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +

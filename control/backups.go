@@ -59,7 +59,7 @@ func (a backupAPI) ReportBackup(ctx context.Context,
 		return nil, err
 	}
 	b := meta.Backup{Store: textfmt.Printable(r.Store), Every: r.EverySeconds, Taken: r.Taken, ID: r.Id,
-		Sequence: r.Sequence, Error: textfmt.Printable(r.Error)}
+		Sequence: r.Sequence, Error: textfmt.Printable(r.Error), Encrypted: r.Encrypted}
 	if r.Expected {
 		b.Since = time.Now().Unix()
 	}
@@ -177,7 +177,7 @@ func (a backupAPI) dismissed(ctx context.Context, r *api.DismissBackupsRequest) 
 func presentBackup(b meta.Backup, now time.Time) *api.VolumeBackup {
 	b = b.At(now)
 	out := &api.VolumeBackup{Store: b.Store, State: api.BackupOK, Taken: b.Taken, Running: b.Heard != 0,
-		Failed: b.Failed, Error: b.Error, Lost: b.Lost}
+		Failed: b.Failed, Error: b.Error, Lost: b.Lost, Encrypted: b.Encrypted}
 	switch {
 	case b.Failed != 0 || b.Lost != "":
 		out.State = api.BackupFailed

@@ -80,3 +80,24 @@ func TestBackupsOfOlderBuilds(t *testing.T) {
 		t.Errorf("after the warning was dismissed: %v", got)
 	}
 }
+
+// TestBackupAdviceNamesTheKey: an attempt that fails does not overrule what a complete backup has shown.
+func TestBackupAdviceNamesTheKey(t *testing.T) {
+	t.Parallel()
+	const plain, keyed = "`firn backup vm1 far`", "`firn backup vm1 far --store-key FILE`"
+	now, notes := time.Unix(1000, 0), meta.BackupsMeta{V: 1}
+	fail := func(withKey bool, want string) {
+		t.Helper()
+		notes.Report(meta.Backup{Store: "far", Error: "refused", Encrypted: withKey}, now)
+		v := &api.Volume{Name: "vm1", Backups: presentBackups(notes, nil, now)}
+		all := problemsOf(health.Cluster{Now: now, Volumes: []*api.Volume{v}})
+		if len(all) != 1 || !strings.Contains(all[0].Remedy, want) {
+			t.Errorf("%v, want %s", all, want)
+		}
+	}
+	fail(true, keyed)
+	notes.Report(meta.Backup{Store: "far", Taken: 1}, now)
+	fail(true, plain)
+	notes.Report(meta.Backup{Store: "far", Taken: 2, Encrypted: true}, now)
+	fail(false, keyed)
+}

@@ -41,6 +41,9 @@ func BackupText(text string) string {
 type Backup struct {
 	// Store is the URL, without secrets. It is empty if the command was given no valid one.
 	Store string `json:"store"`
+	// Encrypted says that the last complete backup had a store key or, while there is none, the last attempt. It
+	// serves only for advice. Older builds do not report it, and drop it.
+	Encrypted bool `json:"encrypted,omitempty"`
 	// Taken is the time of the snapshot in the last complete backup.
 	Taken int64 `json:"taken,omitempty"`
 	// ID is that backup's UUID, and Sequence its place among the volume's backups in the store. Older builds do
@@ -141,6 +144,9 @@ func (m *BackupsMeta) Report(r Backup, now time.Time) (forgotten []Backup) {
 	if r.Every > 0 {
 		b.Every = r.Every
 	}
+	if b.Taken == 0 {
+		b.Encrypted = r.Encrypted
+	}
 	if b.Taken == 0 && (b.Since == 0 || b.Ahead(now)) {
 		b.Since = now.Unix()
 	}
@@ -151,7 +157,8 @@ func (m *BackupsMeta) Report(r Backup, now time.Time) (forgotten []Backup) {
 		if i := m.index(""); i >= 0 && b.Taken == 0 && b.Every > 0 { // the invalid URL has been corrected
 			m.Stores = slices.Delete(m.Stores, i, i+1)
 		}
-		b = Backup{Store: b.Store, Every: b.Every, Taken: r.Taken, ID: r.ID, Sequence: r.Sequence}
+		b = Backup{Store: b.Store, Every: b.Every, Taken: r.Taken, ID: r.ID, Sequence: r.Sequence,
+			Encrypted: r.Encrypted}
 	case r.Error != "":
 		b.Heard, b.Failed, b.Error = 0, now.Unix(), BackupText(r.Error)
 	case r.Since == 0:

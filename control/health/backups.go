@@ -40,7 +40,11 @@ func backupProblems(volumes []*api.Volume, now time.Time) (out []*api.Problem) {
 func backupProblem(volume string, b *api.VolumeBackup, now time.Time) *api.Problem {
 	at := func(seconds int64) string { return time.Unix(seconds, 0).UTC().Format("2006-01-02 15:04 UTC") }
 	what := fmt.Sprintf("volume %s has no backup since %s", volume, at(b.Taken))
-	next := fmt.Sprintf("run `firn backup %s %s`", volume, textfmt.Quote(cmp.Or(b.Store, "URL")))
+	store := textfmt.Quote(cmp.Or(b.Store, "URL"))
+	if b.Encrypted {
+		store += " --store-key FILE"
+	}
+	next := fmt.Sprintf("run `firn backup %s %s`", volume, store)
 	code := api.ProblemBackupOverdue
 	switch {
 	case b.Lost != "":

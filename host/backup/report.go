@@ -19,7 +19,7 @@ const reportEvery = 5 * time.Minute
 
 // send reports to the cluster how a backup fares.
 func (j *backupSession) send(ctx context.Context, volume, url string, r *api.ReportBackupRequest) error {
-	r.VolumeId, r.Store = volume, url
+	r.VolumeId, r.Store, r.Encrypted = volume, url, j.KeyFile != ""
 	r.EverySeconds = int64(j.Every.Seconds())
 	ctx, cancel := context.WithTimeout(ctx, abandonTime)
 	defer cancel()

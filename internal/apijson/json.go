@@ -43,7 +43,7 @@ func objectOf(m proto.Message) jsonObject {
 	case *api.VolumeBackup:
 		o.set("taken", Time(m.Taken))
 		o.set("failed", Time(m.Failed))
-		o.dropEmpty(m, "taken", "failed", "error", "lost")
+		o.dropEmpty(m, "taken", "failed", "error", "lost", "encrypted")
 	case *api.Snapshot:
 		o.dropEmpty(m, "clones", "expendable")
 		o.set("created", Time(m.Created))

@@ -75,6 +75,9 @@ func TestStoreKey(t *testing.T) {
 	up.Command("backup", "dismiss", name, plain, "--yes")
 	firnSays(t, 0, "KEEP A COPY", "backup", name, url, "--store-key", old, "--api", up.API)
 	firnSays(t, 12, "no key was given", "backup", name, url, "--full", "--api", up.API)
+	if out := process.Try(t, process.Firn, "health", "--api", up.API).Stdout; !strings.Contains(out, "--store-key FILE") {
+		t.Errorf("the advice lacks the key: %s", out)
+	}
 	firnSays(t, 12, oldID, "backup", "prune", url, "--keep", "1d", "--store-key", key, "--api", up.API)
 	stopRole(t, up)
 
