@@ -21,6 +21,14 @@ type Enrolled struct {
 	Servers int         `json:"servers"`
 }
 
+// Rights tells people what the client may do. An invitation does not say whether anything was granted.
+func (e Enrolled) Rights() string {
+	if e.Role == enroll.RoleGranted {
+		return "with only the roles that an admin gives it"
+	}
+	return string(e.Role)
+}
+
 // Join enrols this machine as a client, or only this user if that is not root.
 func (s Search) Join(ctx context.Context, t enroll.Token) (Enrolled, error) {
 	if s = s.Absolute(); s.Off() {

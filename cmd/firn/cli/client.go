@@ -20,7 +20,7 @@ func joinAsClient(ctx context.Context, r *console.Remote, t enroll.Token) error 
 		return err
 	}
 	return r.Print(v, func(w io.Writer) {
-		fmt.Fprintf(w, "joined as a client (%s); the profile is in %s\n", v.Role, v.Profile)
+		fmt.Fprintf(w, "joined as a client (%s); the profile is in %s\n", v.Rights(), v.Profile)
 	})
 }
 
