@@ -8,6 +8,7 @@ import (
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/block/blocktest"
+	"firn.io/firn/internal/hangup"
 	"firn.io/firn/iscsi"
 	"firn.io/firn/iscsi/pdu"
 )
@@ -42,5 +43,31 @@ func TestTheWaitForMemoryCountsAsHeld(t *testing.T) {
 	<-held
 	if got := <-held; got < wait {
 		t.Errorf("the second read counts as held for %v, want %v", got, wait)
+	}
+}
+
+// A write that kept waiting for a limit could land after newer ones from another session.
+func TestAnAbortedWriteIsHeldNoLonger(t *testing.T) {
+	held, released := make(chan struct{}), make(chan bool, 1)
+	dev := blocktest.New(blocktest.Options{Bytes: 1 << 20,
+		Before: func(ctx context.Context, op blocktest.Op, _, _ int64) error {
+			if op == blocktest.OpWrite {
+				close(held)
+				select {
+				case <-hangup.Of(ctx):
+					released <- true
+				case <-ctx.Done():
+					released <- false
+				}
+			}
+			return nil
+		}})
+	addr, _ := serveUnit(t, unit(t, limitedDevice{dev}), iscsi.Access{}, iscsi.Options{OpenTimeout: time.Minute})
+	r := intrude(t, addr)
+	r.send(command(2, 2, pdu.Final|pdu.Write, 4096, write10(0, 8), make([]byte, 4096)))
+	<-held
+	r.nc.Close()
+	if !<-released {
+		t.Error("the write was held until its session timed out")
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/hangup"
 	"firn.io/firn/internal/payload"
 	"firn.io/firn/iscsi/pdu"
 	"firn.io/firn/iscsi/scsi"
@@ -148,6 +149,7 @@ func (n *session) execute(t *task) {
 		if !t.arrived.IsZero() { // the wait for memory, behind commands that a limit holds back, counts as held
 			held := new(n.s.opt.Now().Sub(t.arrived))
 			ctx, q.Change = block.WithHold(ctx, held), block.WithHold(q.Change, held)
+			q.Change = hangup.With(q.Change, t.ctx.Done()) // an abort ends the wait, though not the write
 		}
 		r = t.unit.Do(ctx, n.nexus, q)
 	}
