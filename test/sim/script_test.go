@@ -128,6 +128,8 @@ func TestLateRequestsOfAnOldOwner(t *testing.T) {
 	for _, force := range []bool{false, true} {
 		t.Run(fmt.Sprintf("force=%v", force), func(t *testing.T) {
 			script(t, small(44), func(c *Cluster, l *load) error {
+				// The late opSeqs must lie above the next owner's floor, so that only the epoch stops them.
+				c.runFor(2 * time.Second)
 				c.Net.SetFaults(simnet.Faults{RepeatPerMille: 500, RepeatDelay: lateness})
 				c.runFor(time.Second)
 				c.Net.SetFaults(simnet.Faults{})
