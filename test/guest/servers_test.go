@@ -140,6 +140,7 @@ func TestPackageInACluster(t *testing.T) {
 	goesOn("after the server has left")
 
 	others.run("volume create more 16M --replicas 1")
+	g.until("the end of the server", "[ $(systemctl show -P MainPID firn) = 0 ]")
 	g.Run("firn attach more && udevadm settle && firn detach more")
 
 	g.Run("systemctl stop firn; mv /var/lib/firn /var/lib/left; systemctl start firn")
