@@ -111,69 +111,21 @@ func Decode(p []byte) (*Object, error) {
 		return nil, block.Errorf(block.Unsupported,
 			"the object has format %d, this build of Firn knows %d: use a newer one", v, objectVersion)
 	}
-	footer, err := footerOf(p, len(p))
+	f, err := DecodeFooter(p, len(p))
 	if err != nil {
 		return nil, err
 	}
-	size, tail := len(footer), p[len(p)-tailBytes:]
-	runs, blocks, frames := le.Uint32(tail[44:]), le.Uint32(tail[48:]), le.Uint32(tail[52:])
-	if !zeros(p[6:8]) || le.Uint16(p[4:]) != objectVersion ||
-		le.Uint16(tail[64:]) != objectVersion || !zeros(tail[66:68]) {
+	if !zeros(p[6:8]) || le.Uint16(p[4:]) != objectVersion {
 		return nil, corruptObject("its format version is wrong")
 	}
-
-	o := &Object{ColdChunk: block.ColdChunk{
-		Cluster: block.ClusterID(tail[:16]), Volume: block.VolumeID(tail[16:32]),
-		Version: block.Version(le.Uint64(tail[32:])), Chunk: block.Chunk(le.Uint32(tail[40:])),
-		Runs: make([]block.ColdRun, runs), CRCs: make([]uint32, blocks),
-	}, Frames: make([]block.ColdFrame, frames)}
-	for i := range o.Runs {
-		o.Runs[i] = block.ColdRun{Block: block.Index(le.Uint16(footer)), Count: footer[2],
-			Generation: block.Generation(le.Uint32(footer[4:])), Written: block.Version(le.Uint64(footer[8:]))}
-		if footer[3] != 0 {
-			return nil, corruptObject("run %d has a flag that nobody knows", i)
-		}
-		footer = footer[runBytes:]
-	}
-	parts, have, err := block.ColdCells(o.Runs)
-	if err != nil {
-		return nil, block.Wrap(block.Corrupt, err, "this is no whole cold object")
-	}
-	if have != int(blocks) || len(parts) != int(frames) {
-		return nil, corruptObject("its runs have %d blocks in %d cells, its footer says %d in %d",
-			have, len(parts), blocks, frames)
-	}
-	for i := range o.CRCs {
-		o.CRCs[i] = le.Uint32(footer)
-		footer = footer[4:]
-	}
-	o.Data = make([]byte, 0, have*block.Size)
-	at := uint32(headBytes)
-	for i, part := range parts {
-		f := block.ColdFrame{Offset: le.Uint32(footer), Stored: le.Uint32(footer[4:]),
-			Key: block.KeyID(le.Uint32(footer[8:])), Codec: footer[12]}
-		if f.Offset != at || f.Stored > uint32(len(p)-size)-at ||
-			!slices.Equal(footer[13:16], []byte{uint8(part.Cell), uint8(part.Count), 0}) {
-			return nil, corruptObject("frame %d is not where the one before it ends, or of another cell", i)
-		}
-		data, err := decodeFrame(f, p[at:at+f.Stored])
+	o := &f.Object
+	o.Data = make([]byte, 0, len(o.CRCs)*block.Size)
+	for i, frame := range o.Frames {
+		data, err := f.DecodeFrame(i, p[frame.Offset:][:frame.Stored])
 		if err != nil {
 			return nil, err
 		}
-		if got := cellOf(p[at:]); got != part {
-			return nil, corruptObject("frame %d holds %d blocks of cell %d, its footer says %d of %d",
-				i, got.Count, got.Cell, part.Count, part.Cell)
-		}
 		o.Data = append(o.Data, data...)
-		o.Frames[i] = f
-		at += f.Stored
-		footer = footer[frameInfoBytes:]
-	}
-	if int(at) != len(p)-size {
-		return nil, corruptObject("%d bytes between its frames and its footer are nobody's", len(p)-size-int(at))
-	}
-	if bad := block.FirstBadCRC(o.CRCs, o.Data); bad >= 0 {
-		return nil, corruptObject("block %d of %d is not what its checksum says", bad, blocks)
 	}
 	return o, nil
 }

@@ -88,8 +88,8 @@ func (c *Content) note(from, to int64, why error) {
 
 // trusted returns an error unless the store still has the backup's manifest. Without that check, a store that is
 // unmounted during a restore would seem to have lost all the rest.
-func (c *Content) trusted(ctx context.Context) error {
-	_, err := c.s.Manifest(ctx, Entry{Volume: c.m.Volume, ID: c.m.ID, Taken: c.m.Taken})
+func (s *Store) trusted(ctx context.Context, m *Manifest) error {
+	_, err := s.Manifest(ctx, Entry{Volume: m.Volume, ID: m.ID, Taken: m.Taken})
 	if isDamage(err) {
 		return block.Errorf(block.Unavailable,
 			"the backup has vanished while it was read; see that the store is mounted, and who deletes there: %v", err)
@@ -106,7 +106,7 @@ func (c *Content) table(ctx context.Context, ref TableRef) (Table, error) {
 		}
 		return t, explainDamage(err)
 	}
-	if away := c.trusted(ctx); away != nil {
+	if away := c.s.trusted(ctx, c.m); away != nil {
 		return nil, away
 	}
 	if c.salvage.lost[ref.Part] == nil {
@@ -167,7 +167,7 @@ func (c *Content) read(at block.Chunk, objects []Object, lostTable error, p []by
 	case err != nil && !c.passes(err):
 		return explainDamage(err)
 	case errors.Is(err, block.NotFound):
-		if away := c.trusted(c.ctx); away != nil {
+		if away := c.s.trusted(c.ctx, c.m); away != nil {
 			return away
 		}
 	}
