@@ -18,6 +18,9 @@ func (s *Store) object(ctx context.Context, v block.VolumeID, c block.Chunk, o O
 // decoded is like object. If guessed is set, o comes from a listing, and has no CRC.
 func (s *Store) decoded(ctx context.Context, v block.VolumeID, c block.Chunk, o Object,
 	guessed bool) (out *tier.Object, err error) {
+	if err := s.PaceDownload(ctx, int(o.Bytes)); err != nil {
+		return nil, err
+	}
 	err = s.get(ctx, objectName(v, c, o.Backup), int(o.Bytes), func(p []byte) (err error) {
 		if out, err = tier.Decode(p); err != nil {
 			return err

@@ -139,6 +139,9 @@ func (w *backupWriter) store(ctx context.Context, r *partReceipts, c block.Chunk
 			return o, err
 		}
 	}
+	if err := w.paceUpload(ctx, len(p)); err != nil {
+		return o, err
+	}
 	if err := w.put(ctx, objectName(w.m.Volume, c, w.m.ID), p); err != nil {
 		return o, err
 	}

@@ -51,6 +51,8 @@ type Store struct {
 	pause func(ctx context.Context, d time.Duration) error
 	// Retrying, if set, is told why a request is about to be retried. Calls may be concurrent.
 	Retrying func(why error)
+	// bandwidth is set by Limit.
+	bandwidth atomic.Pointer[Bandwidth]
 	// responded is set once the store has answered a listing.
 	responded atomic.Bool
 	// outside is the bucket of an encrypted store as builds see it that cannot decrypt. It is nil for a plain store.
