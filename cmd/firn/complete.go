@@ -1,9 +1,7 @@
 package main
 
 import (
-	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -11,11 +9,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"firn.io/firn/api"
+	"firn.io/firn/client"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/attach"
+	"firn.io/firn/host/complete"
 	"firn.io/firn/internal/textfmt"
-	"firn.io/firn/internal/units"
 )
 
 // completeTime bounds the request for names to complete. It is short, because the user is waiting at the prompt.
@@ -95,14 +93,6 @@ var completed = map[string][]listNames{
 var takesFiles = map[string]bool{"detach": true, "iscsi import": true, "volume import": true,
 	"fs mount": true, "fs umount": true}
 
-func volumeNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
-	answer, err := r.API().Admin.ListVolumes(ctx, &api.ListVolumesRequest{})
-	for _, v := range answer.GetVolumes() {
-		names = append(names, v.Name+"\t"+units.FormatSize(v.SizeBytes))
-	}
-	return names, err
-}
-
 // settingValues lists the settings of `firn volume set`, with the values that are words.
 var settingValues = []string{"quota=", "quota=none", "read-only=on", "read-only=off", "replicas=1", "replicas=3",
 	"replicas=5", "snapshots=", "snapshots=none", "tier=", "tier=never", "tier=default",
@@ -116,64 +106,21 @@ func volumesOrSettings(ctx context.Context, cmd *cobra.Command, r *console.Remot
 	return slices.Concat(settingValues, names), nil
 }
 
-func trashNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
-	answer, err := r.API().Trash.List(ctx, &api.ListTrashRequest{})
-	for _, t := range answer.GetVolumes() {
-		names = append(names, t.Was)
-	}
-	return names, err
-}
+var (
+	volumeNames   = fromAPI(complete.Volumes)
+	trashNames    = fromAPI(complete.Trash)
+	serverNames   = fromAPI(complete.Servers)
+	nodeIDs       = fromAPI(complete.Nodes)
+	diskIDs       = fromAPI(complete.Disks)
+	runningJobs   = fromAPI(complete.Jobs)
+	snapshotNames = fromAPI(complete.Snapshots)
+	targetNames   = fromAPI(complete.Targets)
+)
 
-func serverNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
-	answer, err := r.API().Servers.ListServers(ctx, &api.ListServersRequest{})
-	for _, s := range answer.GetServers() {
-		names = append(names, s.Name+"\t"+s.Host)
+func fromAPI(list func(context.Context, *client.Client) ([]string, error)) listNames {
+	return func(ctx context.Context, _ *cobra.Command, r *console.Remote) ([]string, error) {
+		return list(ctx, r.API())
 	}
-	return names, err
-}
-
-func nodeIDs(ctx context.Context, _ *cobra.Command, r *console.Remote) (ids []string, err error) {
-	answer, err := r.API().Admin.ListNodes(ctx, &api.ListNodesRequest{})
-	for _, n := range answer.GetNodes() {
-		ids = append(ids, fmt.Sprintf("%d\t%s", n.Id, n.Addr))
-	}
-	return ids, err
-}
-
-func diskIDs(ctx context.Context, _ *cobra.Command, r *console.Remote) (ids []string, err error) {
-	answer, err := r.API().Admin.ListNodes(ctx, &api.ListNodesRequest{})
-	for _, n := range answer.GetNodes() {
-		for _, d := range n.Disks {
-			ids = append(ids, fmt.Sprintf("%s\t%s on node %d", d.Id, units.FormatSize(d.CapacityBytes), n.Id))
-		}
-	}
-	return ids, err
-}
-
-func runningJobs(ctx context.Context, _ *cobra.Command, r *console.Remote) (ids []string, err error) {
-	answer, err := r.API().Jobs.ListJobs(ctx, &api.ListJobsRequest{})
-	for _, j := range answer.GetJobs() {
-		if j.State == api.JobRunning {
-			ids = append(ids, j.Id+"\t"+j.Kind+" of "+cmp.Or(j.Volume, j.Target))
-		}
-	}
-	return ids, err
-}
-
-func snapshotNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
-	answer, err := r.API().Snapshots.ListSnapshots(ctx, &api.ListSnapshotsRequest{})
-	for _, s := range answer.GetSnapshots() {
-		names = append(names, s.Volume+"@"+s.Name)
-	}
-	return names, err
-}
-
-func targetNames(ctx context.Context, _ *cobra.Command, r *console.Remote) (names []string, err error) {
-	answer, err := r.API().ISCSI.ListTargets(ctx, &api.ListTargetsRequest{})
-	for _, t := range answer.GetTargets() {
-		names = append(names, t.Name)
-	}
-	return names, err
 }
 
 // exportNames lists the exports over NBD, because the NBD address is the only address of a gateway that `firn

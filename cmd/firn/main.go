@@ -18,6 +18,7 @@ import (
 	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/configfile"
 	"firn.io/firn/internal/daemon"
 )
 
@@ -44,7 +45,7 @@ func run(ctx context.Context, c *console.Console, lookup func(string) (string, b
 	c.Guard()
 	defer c.Close()
 	root := newRoot(c, lookup)
-	root.SetArgs(console.PlainURLs(args))
+	root.SetArgs(configfile.PlainURLs(args))
 	root.SetOut(c.Out)
 	root.SetErr(c.Err)
 	cmd, err := root.ExecuteContextC(ctx)

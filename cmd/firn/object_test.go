@@ -59,7 +59,7 @@ func TestObjectShow(t *testing.T) {
 		}
 	}
 	_, out, _ = show("--json", url)
-	var v objectView
+	var v tier.ObjectView
 	if err := json.Unmarshal([]byte(out), &v); err != nil || v.Blocks != 8 || len(v.Runs) != 2 ||
 		len(v.Runs[1].CRC32C) != 7 || v.Frames[1].Codec != "zstd" {
 		t.Errorf("%v in %s", err, out)

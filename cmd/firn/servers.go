@@ -7,12 +7,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/cli"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/enroll"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/server"
+	"firn.io/firn/server/announce"
 )
 
 const indexCacheHelp = "memory for caching the indexes of all disks (default: 1/16 of the memory)"
@@ -70,10 +72,10 @@ func newUp(c *console.Console) *cobra.Command {
 				s.NBD, s.API, textfmt.QuotePath(dir))
 			return
 		}
-		a := announcement{s, &cfg.Frontend}
-		a.write(w)
+		a := announce.Gateway{Started: s, Config: &cfg.Frontend}
+		a.Describe(w)
 		if len(s.Volumes) == 0 && s.Server == "" {
-			fmt.Fprintf(w, "\nno volumes yet: %s\n", a.creation())
+			fmt.Fprintf(w, "\nno volumes yet: %s\n", a.Creation())
 		}
 	})
 	return cmd
@@ -97,7 +99,7 @@ func newGateway(c *console.Console) *cobra.Command {
 	serve(cmd, c, "info", []string{"id", "data", "etcd"}, func(ctx context.Context, p server.Process) error {
 		cfg.Frontend.SSD.Exact = f.Changed("ssd-size")
 		return cfg.Run(ctx, p)
-	}, func(w io.Writer, s server.Started) { announcement{s, &cfg.Frontend}.write(w) })
+	}, func(w io.Writer, s server.Started) { announce.Gateway{Started: s, Config: &cfg.Frontend}.Describe(w) })
 	return cmd
 }
 
@@ -140,9 +142,9 @@ func newNode(c *console.Console, r *console.Remote) *cobra.Command {
 }
 
 // serve makes cmd run a role, with level as the default of --log-level. The required flags must be set, on the
-// command line or elsewhere. announce describes the role once it is ready.
+// command line or elsewhere. describe tells of the role once it is ready.
 func serve(cmd *cobra.Command, c *console.Console, level string, required []string,
-	run func(context.Context, server.Process) error, announce func(io.Writer, server.Started)) {
+	run func(context.Context, server.Process) error, describe func(io.Writer, server.Started)) {
 	console.LogFlag(cmd, &level, level)
 	auditFile := cmd.Flags().String("audit-file", "",
 		"write the audit log to this `FILE`; -: standard error (default: the journal, or the log at level info)")
@@ -162,7 +164,28 @@ func serve(cmd *cobra.Command, c *console.Console, level string, required []stri
 			Progress:  c,
 			AuditFile: *auditFile,
 			Stderr:    c.Err,
-			Ready:     func(s server.Started) error { return printReady(c, s, func(w io.Writer) { announce(w, s) }) },
+			Ready:     func(s server.Started) error { return printReady(c, s, func(w io.Writer) { describe(w, s) }) },
 		})
 	}
+}
+
+// readyView is what a role prints with --json once it is ready.
+type readyView struct {
+	Ready   bool                  `json:"ready"`
+	Cluster string                `json:"cluster_id"`
+	NBD     string                `json:"nbd,omitempty"`
+	ISCSI   string                `json:"iscsi,omitempty"`
+	API     string                `json:"api,omitempty"`
+	HTTP    string                `json:"http,omitempty"`
+	Listen  string                `json:"listen,omitempty"`
+	Volumes cli.List[*api.Volume] `json:"volumes,omitempty"`
+}
+
+// printReady prints that a role is ready. text writes what comes before that.
+func printReady(c *console.Console, s server.Started, text func(io.Writer)) error {
+	v := readyView{true, s.Cluster.String(), s.NBD, s.ISCSI, s.API, s.HTTP, s.Listen, s.Volumes}
+	return c.Print(v, func(w io.Writer) {
+		text(w)
+		fmt.Fprintln(w, "\nready; Ctrl-C stops")
+	})
 }

@@ -34,7 +34,7 @@ var lattice = map[string][]string{
 	"internal/vfs/pebblefs":    {"internal/block", "internal/vfs"},
 
 	"internal/apijson":      {"internal/units", "api"},
-	"internal/configfile":   {"internal/units"},
+	"internal/configfile":   {"internal/block", "internal/textfile", "internal/textfmt", "internal/units"},
 	"internal/textfmt":      {},
 	"internal/progress":     {},
 	"internal/settings":     {"internal/block", "internal/units", "api"},
@@ -103,7 +103,7 @@ var lattice = map[string][]string{
 		"host/image", "nbd/...", "server/...", "tier", "web"},
 
 	"cmd/firn-ucx":     {"cluster/transport/ucx"},
-	"cmd/firn/console": {"internal/...", "api", "client", "host/locate"},
+	"cmd/firn/console": {"internal/...", "api", "client", "host/locate", "host/terminal"},
 	"cmd/firn/cli": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/console", "control/job", "host/...", "iscsi",
 		"tier/backup", "web"},
 	"cmd/firn": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/...", "host/...", "nbd/client",

@@ -57,3 +57,11 @@ func OnOff(b bool) string {
 	}
 	return "off"
 }
+
+// Cut shortens text to at most columns characters. Shortened text ends with an ellipsis.
+func Cut(text string, columns int) string {
+	if r := []rune(text); len(r) > columns {
+		return string(r[:max(0, columns-1)]) + "…"
+	}
+	return text
+}

@@ -94,20 +94,17 @@ func accessLs(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "List the grants, and who is revoked", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			l, err := call(cmd.Context(), r, "listing grants", r.API().Access.ListAccess, &api.ListAccessRequest{})
-			if err != nil {
-				return err
-			}
-			return r.Print(JSON(l), func(w io.Writer) {
-				fmt.Fprintln(w, "WHO\tROLE\tVOLUMES")
-				for _, g := range l.Grants {
-					fmt.Fprintf(w, "%s\t%s\t%s\n", g.Who, g.Role, g.Pattern)
-				}
-				for _, who := range l.Revoked {
-					fmt.Fprintf(w, "%s\trevoked\t-\n", who)
-				}
-				fmt.Fprintln(w, "mode:", l.Mode)
-			})
+			return ask(cmd, r, "listing grants", r.API().Access.ListAccess, &api.ListAccessRequest{},
+				func(w io.Writer, l *api.AccessList) {
+					fmt.Fprintln(w, "WHO\tROLE\tVOLUMES")
+					for _, g := range l.Grants {
+						fmt.Fprintf(w, "%s\t%s\t%s\n", g.Who, g.Role, g.Pattern)
+					}
+					for _, who := range l.Revoked {
+						fmt.Fprintf(w, "%s\trevoked\t-\n", who)
+					}
+					fmt.Fprintln(w, "mode:", l.Mode)
+				})
 		},
 	}
 }

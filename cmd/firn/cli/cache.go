@@ -72,11 +72,7 @@ func cacheStats(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Aliases: []string{"stats"}, Short: "Show what the gateway's cache holds, and how many reads it answers", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			answer, err := call(cmd.Context(), r, "asking for the cache", r.API().Admin.Cache, &api.CacheRequest{})
-			if err != nil {
-				return err
-			}
-			return r.Print(JSON(answer), func(w io.Writer) { writeCache(w, answer) })
+			return ask(cmd, r, "asking for the cache", r.API().Admin.Cache, &api.CacheRequest{}, writeCache)
 		},
 	}
 }

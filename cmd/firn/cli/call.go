@@ -2,8 +2,11 @@ package cli
 
 import (
 	"context"
+	"io"
 
+	"github.com/spf13/cobra"
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
@@ -17,6 +20,16 @@ type clientMethod[Q, A any] = func(context.Context, Q, ...grpc.CallOption) (A, e
 func call[Q, A any](ctx context.Context, r *console.Remote, what string, send clientMethod[Q, A],
 	request Q) (A, error) {
 	return progress.Call(ctx, r, what, send, request)
+}
+
+// ask sends the only request of a command, and prints the answer: as it is with --json, and otherwise with text.
+func ask[Q any, A proto.Message](cmd *cobra.Command, r *console.Remote, what string, send clientMethod[Q, A],
+	request Q, text func(io.Writer, A)) error {
+	answer, err := call(cmd.Context(), r, what, send, request)
+	if err != nil {
+		return err
+	}
+	return r.Print(JSON(answer), func(w io.Writer) { text(w, answer) })
 }
 
 // callByID is call for a volume that was looked up before. A rename meanwhile changes nothing (O4).

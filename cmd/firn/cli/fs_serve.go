@@ -10,6 +10,7 @@ import (
 
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/nfs"
+	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -40,7 +41,7 @@ func fsServe(r *console.Remote) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			o.Stderr = console.Unguarded(r.Err)
+			o.Stderr = terminal.Unguarded(r.Err)
 			return nfs.Serve(cmd.Context(), clusterOf(r), args[0], o, log)
 		},
 	}

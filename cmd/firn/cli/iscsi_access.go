@@ -1,23 +1,20 @@
 package cli
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"io"
-	"os"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/apijson"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/textfile"
 	"firn.io/firn/internal/textfmt"
 )
 
@@ -166,9 +163,6 @@ func aclLs(r *console.Remote) *cobra.Command {
 	}
 }
 
-// maxSecretFile bounds the size of a file with a secret.
-const maxSecretFile = 4096
-
 // secretFlag names the file with a secret. A secret must never be on the command line.
 type secretFlag struct{ file string }
 
@@ -179,34 +173,11 @@ func (f *secretFlag) register(cmd *cobra.Command) {
 // read returns the secret. It comes from a file or from standard input, without the line ending, or
 // is typed at a terminal without being shown.
 func (f *secretFlag) read(c *console.Console) (string, error) {
-	secret, err := f.text(c, "Secret")
+	secret, err := terminal.ReadSecret(f.file, c.In, c.Err, c.InTerminal, "Secret")
 	if err != nil {
 		return "", err
 	}
 	return secret, meta.CheckSecret(meta.Secret(secret))
-}
-
-func (f *secretFlag) text(c *console.Console, prompt string) (string, error) {
-	var text []byte
-	var err error
-	switch {
-	case f.file != "":
-		var file *os.File
-		if file, err = os.Open(f.file); err == nil {
-			defer file.Close()
-			text, err = io.ReadAll(io.LimitReader(file, maxSecretFile+1))
-		}
-	case c.InTerminal:
-		fmt.Fprint(c.Err, prompt+" (not shown): ")
-		text, err = term.ReadPassword(int(os.Stdin.Fd()))
-		fmt.Fprintln(c.Err)
-	default:
-		text, err = io.ReadAll(io.LimitReader(c.In, maxSecretFile+1))
-	}
-	if err != nil {
-		return "", block.Wrap(block.Invalid, err, "read the secret")
-	}
-	return string(bytes.TrimRight(textfile.Decode(text), "\r\n")), nil
 }
 
 func iscsiAccount(r *console.Remote) *cobra.Command {

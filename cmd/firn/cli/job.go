@@ -7,16 +7,14 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/control/job"
+	"firn.io/firn/host/await"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/daemon"
-	"firn.io/firn/internal/units"
 )
 
 // Job returns `firn job` with its subcommands.
@@ -49,8 +47,8 @@ func writeJobs(w io.Writer, jobs []*api.Job) {
 	}
 	fmt.Fprintln(w, "JOB\tKIND\tOF\tSTATE\tPROGRESS\tLEFT\tGATEWAY")
 	for _, j := range jobs {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", jobID(j), j.Kind, jobSubject(j), j.State,
-			cmp.Or(jobProgress(j), "-"), cmp.Or(jobLeft(j), "-"), cmp.Or(j.Gateway, "-"))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", jobID(j), j.Kind, await.Subject(j), j.State,
+			cmp.Or(await.Progress(j), "-"), cmp.Or(await.Left(j), "-"), cmp.Or(j.Gateway, "-"))
 	}
 	for _, j := range jobs {
 		if why := cmp.Or(j.Error, j.Waiting); why != "" {
@@ -66,50 +64,9 @@ func jobID(j *api.Job) string {
 	return j.Id
 }
 
-func jobSubject(j *api.Job) string {
-	if j.Volume != "" && j.Target != "" && j.Kind != api.JobRevert {
-		return j.Volume + ", " + j.Target
-	}
-	return cmp.Or(j.Target, j.Volume)
-}
-
-func jobProgress(j *api.Job) string {
-	switch {
-	case j.Unit != api.UnitBytes && j.Total == 0, j.Done == 0 && j.Total == 0:
-		return ""
-	case j.Unit == api.UnitReplicas:
-		return fmt.Sprintf("%d of %s (%d%%)", j.Done, counted(int(j.Total), "replica"), 100*j.Done/j.Total)
-	case j.Unit != api.UnitBytes:
-		return fmt.Sprintf("%d of %d %s", j.Done, j.Total, j.Unit)
-	case j.Total == 0:
-		return units.FormatSize(j.Done)
-	}
-	return units.FormatSize(j.Done) + " of " + units.FormatSize(j.Total)
-}
-
-func jobLeft(j *api.Job) string {
-	if j.LeftSeconds == 0 {
-		return ""
-	}
-	return (time.Duration(j.LeftSeconds) * time.Second).String()
-}
-
-// showJob returns a function that shows the progress of a job.
-func showJob(r *console.Remote) func(*api.Job) {
-	var waits waitNotice
-	return func(j *api.Job) {
-		waits.show(r, j.Waiting)
-		line := jobSubject(j) + ": " + cmp.Or(jobProgress(j), "begins")
-		if left := jobLeft(j); left != "" {
-			line += ", about " + left + " left"
-		}
-		r.Progress(line)
-	}
-}
-
 func printJob(r *console.Remote, j *api.Job, more string) error {
 	return r.Print(JSON(j), func(w io.Writer) {
-		fmt.Fprintf(w, "job %s (%s of %s) is %s%s\n", jobID(j), j.Kind, jobSubject(j), j.State, more)
+		fmt.Fprintf(w, "job %s (%s of %s) is %s%s\n", jobID(j), j.Kind, await.Subject(j), j.State, more)
 	})
 }
 
@@ -120,7 +77,7 @@ only ends the waiting. --timeout bounds how long no gateway may answer.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			j, err := call(cmd.Context(), r, "asking for the job", r.API().Jobs.GetJob, &api.GetJobRequest{Id: args[0]})
 			if err == nil {
-				j, err = r.API().FollowJob(cmd.Context(), j.Id, showJob(r))
+				j, err = r.API().FollowJob(cmd.Context(), j.Id, await.ShowJob(r))
 			}
 			if r.Progress(""); err != nil {
 				return err
@@ -168,59 +125,17 @@ The work is a job: Ctrl-C stops it, but it goes on if the command is killed or i
 		case *noWait && err == nil:
 			return printJob(r, j, "")
 		case errors.Is(err, block.Unsupported) && !*noWait:
-			j, err = job.RunHere(ctx, kind, args[0], stepwise(r).Kinds()[kind], showJob(r))
+			j, err = job.RunHere(ctx, kind, args[0], stepwise(r).Kinds()[kind], await.ShowJob(r))
 		case err == nil && j.State == api.JobRunning || ctx.Err() != nil:
-			j, err = awaitJob(ctx, r, request.Id, j)
+			j, err = await.Job(ctx, r.API(), r, request.Id, j)
 		}
-		if r.Progress(""); errors.Is(err, errTerminated) {
+		if r.Progress(""); errors.Is(err, await.ErrTerminated) {
 			return err
 		}
 		return finish(ctx, cmp.Or(j, &api.Job{Volume: args[0]}), err)
 	}
 	return cmd
 }
-
-// awaitJob follows the command's own job until it takes no step within --timeout, and cancels it at Ctrl-C.
-func awaitJob(ctx context.Context, r *console.Remote, id string, j *api.Job) (*api.Job, error) {
-	following, giveUp := context.WithCancel(ctx)
-	defer giveUp()
-	show, stall := showJob(r), time.AfterFunc(r.API().Timeout(), giveUp)
-	defer stall.Stop()
-	last, err := r.API().FollowJob(following, id, func(now *api.Job) {
-		if now.Steps != j.GetSteps() {
-			stall.Reset(r.API().Timeout())
-		}
-		j = now
-		show(j)
-	})
-	switch j = cmp.Or(last, j); {
-	case last != nil && last.State != api.JobRunning:
-		return j, err
-	case errors.Is(err, block.NotFound):
-		return j, block.Errorf(block.Unavailable,
-			"the record of job %.8s is gone, as after a restore of etcd, so its outcome is unknown", id)
-	case daemon.Terminated(ctx):
-		return j, errTerminated
-	case ctx.Err() == nil:
-		return j, block.Errorf(block.Unavailable, "the job goes on, but has not advanced in time (%s): see `firn job ls`",
-			cmp.Or(j.Waiting, "no answer"))
-	}
-	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelLimit)
-	defer cancel()
-	last, err = r.API().Jobs.CancelJob(stopping, &api.CancelJobRequest{Id: id})
-	if err != nil && j != nil {
-		r.Warn(fmt.Sprintf("job %.8s may go on: stop it with `firn job cancel %.8s` (%v)", id, id, err))
-	}
-	if last.GetState() == api.JobDone {
-		return last, nil
-	}
-	return cmp.Or(last, j), block.Errorf(block.Canceled, "interrupted")
-}
-
-var errTerminated = block.Errorf(block.Canceled, "terminated; a job that has begun goes on: see `firn job ls`")
-
-// cancelLimit is how long an interrupted command tries to stop its job.
-const cancelLimit = 6 * time.Second
 
 // stepwise returns the calls with which a command takes the steps of a job itself, in a cluster that is too old.
 func stepwise(r *console.Remote) job.Calls {

@@ -35,11 +35,7 @@ replicas, whatever has been written, and also while it is in the trash. No write
 		if cmd.Flags().Changed("without-snapshots") {
 			req.WithoutSnapshots = without
 		}
-		q, err := call(cmd.Context(), r, "setting the quota", r.API().Quotas.SetQuota, req)
-		if err != nil {
-			return err
-		}
-		return r.Print(JSON(q), func(w io.Writer) {
+		return ask(cmd, r, "setting the quota", r.API().Quotas.SetQuota, req, func(w io.Writer, q *api.Quota) {
 			fmt.Fprintf(w, "%s may take %s, and takes %s\n", q.Pattern, units.FormatSize(q.LimitBytes),
 				units.FormatSize(q.TakenBytes))
 			if q.Volumes == 0 {

@@ -6,15 +6,14 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/await"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/enroll"
-	"firn.io/firn/internal/progress"
 	"firn.io/firn/internal/textfmt"
 )
 
@@ -132,7 +131,7 @@ func Leave(r *console.Remote) *cobra.Command {
 				" moves its replicas to the other servers, leaves the cluster for good, and stops."}); err != nil {
 				return err
 			}
-			if _, err := drainServer(ctx, r, &api.DrainServerRequest{}, true); err != nil {
+			if _, err := await.Drain(ctx, r.API(), r, &api.DrainServerRequest{}, true); err != nil {
 				return err
 			}
 			if s, err = call(ctx, r, "leaving", servers.RemoveServer, &api.RemoveServerRequest{}); err != nil {
@@ -144,31 +143,6 @@ func Leave(r *console.Remote) *cobra.Command {
 	r.Flags(cmd)
 	consent.Register(cmd)
 	return cmd
-}
-
-// drainServer begins a drain, and may wait until the server is empty.
-func drainServer(ctx context.Context, r *console.Remote, req *api.DrainServerRequest, wait bool) (*api.Server, error) {
-	s, err := call(ctx, r, "asking the cluster", r.API().Servers.DrainServer, req)
-	if err != nil || !wait {
-		return s, err
-	}
-	defer r.Progress("")
-	begun, all := time.Now(), int64(s.GetReplicas())
-	s, err = r.API().AwaitServer(ctx, s.Name, func(s *api.Server) bool {
-		if s.Replicas == nil {
-			return false
-		}
-		line := fmt.Sprintf("%d of %d replicas to move", *s.Replicas, all)
-		if done := all - int64(*s.Replicas); done > 0 {
-			line += fmt.Sprintf(", %v left", progress.Left(time.Since(begun), done, all).Round(time.Second))
-		}
-		r.Progress(line)
-		return *s.Replicas == 0 || !s.Draining
-	})
-	if err == nil && s.GetReplicas() > 0 {
-		err = block.Errorf(block.Canceled, "the drain of %s was undone", s.Name)
-	}
-	return s, err
 }
 
 // Server returns `firn server` with its subcommands.
@@ -233,7 +207,7 @@ func serverDrain(r *console.Remote) *cobra.Command {
 		Use: "drain SERVER", Short: "Move all replicas of a server to the others", Args: oneServer,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req.Name = args[0]
-			s, err := drainServer(cmd.Context(), r, req, !noWait && !req.Undo && !req.DryRun)
+			s, err := await.Drain(cmd.Context(), r.API(), r, req, !noWait && !req.Undo && !req.DryRun)
 			switch {
 			case err != nil:
 				return err

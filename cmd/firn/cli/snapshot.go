@@ -41,14 +41,10 @@ milliseconds, and for a second at most.`,
 			if len(args) > 1 {
 				return createSet(cmd.Context(), r, args, expendable)
 			}
-			s, err := call(cmd.Context(), r, "taking "+args[0], r.API().Snapshots.CreateSnapshot,
-				&api.CreateSnapshotRequest{Name: args[0], Expendable: expendable})
-			if err != nil {
-				return err
-			}
-			return r.Print(JSON(s), func(w io.Writer) {
-				fmt.Fprintf(w, "created %s@%s, %s\n", s.Volume, s.Name, units.FormatSize(s.SizeBytes))
-			})
+			return ask(cmd, r, "taking "+args[0], r.API().Snapshots.CreateSnapshot,
+				&api.CreateSnapshotRequest{Name: args[0], Expendable: expendable}, func(w io.Writer, s *api.Snapshot) {
+					fmt.Fprintf(w, "created %s@%s, %s\n", s.Volume, s.Name, units.FormatSize(s.SizeBytes))
+				})
 		},
 	}
 	cmd.Flags().BoolVar(&expendable, "expendable", false, "if disks fill up, remove it before writes are refused")

@@ -184,11 +184,7 @@ func Status(r *console.Remote) *cobra.Command {
 The last line is the verdict of 'firn health'. The exit status is 0 if there was an
 answer, whatever the verdict; that of 'firn health' depends on the verdict.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := call(cmd.Context(), r, "asking for the status", r.API().Admin.Status, &api.StatusRequest{})
-			if err != nil {
-				return err
-			}
-			return r.Print(JSON(s), func(w io.Writer) { writeStatus(w, s) })
+			return ask(cmd, r, "asking for the status", r.API().Admin.Status, &api.StatusRequest{}, writeStatus)
 		},
 	}
 	r.Flags(cmd)

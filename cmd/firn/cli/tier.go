@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -99,23 +98,10 @@ object store, before its compression. DUE is what is old enough to move there, i
 of up to 4 MiB, and TIER how old that is: see 'firn volume set'. The sums include the
 trash and deleted volumes. A dash means that a group has not reported.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			answer, err := call(cmd.Context(), r, "asking for cold data", r.API().Admin.Tier, &api.TierRequest{})
-			if err != nil {
-				return err
-			}
-			return r.Print(JSON(answer), func(w io.Writer) { writeTier(w, answer) })
+			return ask(cmd, r, "asking for cold data", r.API().Admin.Tier, &api.TierRequest{}, writeTier)
 		},
 	}
 }
-
-const (
-	// requestPause is the interval at which the command resends its order. It must be shorter than
-	// wire.TierRequestTime.
-	requestPause = time.Second
-	// requestTimeout is how long an order may go without progress. After that, the command fails as soon as a
-	// problem is reported.
-	requestTimeout = 30 * time.Second
-)
 
 func tierNow(r *console.Remote) *cobra.Command {
 	return jobCommand(r, &cobra.Command{
@@ -173,15 +159,4 @@ what came back stays on the disks.`,
 			}
 		})
 	})
-}
-
-// waitNotice prints why work is waiting, once at the start of each wait. The reason is not part of the progress
-// line: it may be longer than a line of the terminal, and then could not be updated in place.
-type waitNotice struct{ shown bool }
-
-func (h *waitNotice) show(r *console.Remote, why string) {
-	if why != "" && !h.shown {
-		r.Notice("waiting: " + why)
-	}
-	h.shown = why != ""
 }

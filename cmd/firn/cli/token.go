@@ -10,6 +10,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
+	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/units"
@@ -60,18 +61,15 @@ func tokenCreate(r *console.Remote) *cobra.Command {
 				return block.Errorf(block.Invalid, "--expires %.40q is no length of time: write 12h, 90d or 1y",
 					expires)
 			}
-			t, err := call(cmd.Context(), r, "creating the token", r.API().Access.CreateToken,
-				&api.CreateTokenRequest{Name: args[0], LifetimeSeconds: int64(life / time.Second)})
-			if err != nil {
-				return err
-			}
-			return r.Print(JSON(t), func(w io.Writer) {
-				r.Notice("The token is shown only now, and expires at " + t.Token.GetExpires() + ".")
-				for _, text := range t.Warnings {
-					r.Warn(text)
-				}
-				fmt.Fprintln(w, t.Secret)
-			})
+			return ask(cmd, r, "creating the token", r.API().Access.CreateToken,
+				&api.CreateTokenRequest{Name: args[0], LifetimeSeconds: int64(life / time.Second)},
+				func(w io.Writer, t *api.CreatedToken) {
+					r.Notice("The token is shown only now, and expires at " + t.Token.GetExpires() + ".")
+					for _, text := range t.Warnings {
+						r.Warn(text)
+					}
+					fmt.Fprintln(w, t.Secret)
+				})
 		},
 	}
 	cmd.Flags().StringVar(&expires, "expires", "90d", "the `TIME` for which the token is valid")
@@ -114,7 +112,7 @@ func tokenToKeep(r *console.Remote) (string, error) {
 	if r.TokenFile != "" {
 		return r.Token()
 	}
-	text, err := (&secretFlag{}).text(r.Console, "Token")
+	text, err := terminal.ReadSecret("", r.In, r.Err, r.InTerminal, "Token")
 	if err != nil {
 		return "", err
 	}

@@ -15,117 +15,19 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/internal/apijson"
+	"firn.io/firn/host/rates"
+	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
 
-// ratesView holds the request rates, throughput and latencies of clients.
-type ratesView struct {
-	ReadsPerSecond        float64 `json:"reads_per_second"`
-	WritesPerSecond       float64 `json:"writes_per_second"`
-	ReadBytesPerSecond    float64 `json:"read_bytes_per_second"`
-	WrittenBytesPerSecond float64 `json:"written_bytes_per_second"`
-	// The latencies are null if there were no requests.
-	ReadP50Seconds  *float64 `json:"read_p50_seconds"`
-	ReadP99Seconds  *float64 `json:"read_p99_seconds"`
-	WriteP50Seconds *float64 `json:"write_p50_seconds"`
-	WriteP99Seconds *float64 `json:"write_p99_seconds"`
-	// HitPercent is the percentage of reads that the gateway's cache answered.
-	HitPercent *float64 `json:"hit_percent"`
-}
-
-func viewRates(a *api.Activity) (v ratesView) {
-	if a.GetLengthMilliseconds() <= 0 {
-		return v
-	}
-	v.ReadsPerSecond, v.WritesPerSecond = a.PerSecond(a.Reads), a.PerSecond(a.Writes)
-	v.ReadBytesPerSecond, v.WrittenBytesPerSecond = a.PerSecond(a.ReadBytes), a.PerSecond(a.WrittenBytes)
-	seconds := func(nanos int64) *float64 {
-		if nanos <= 0 {
-			return nil
-		}
-		s := time.Duration(nanos).Seconds()
-		return &s
-	}
-	v.ReadP50Seconds, v.ReadP99Seconds = seconds(a.ReadP50Nanoseconds), seconds(a.ReadP99Nanoseconds)
-	v.WriteP50Seconds, v.WriteP99Seconds = seconds(a.WriteP50Nanoseconds), seconds(a.WriteP99Nanoseconds)
-	if a.Reads > 0 {
-		hits := apijson.Percent(a.MemoryReads+a.SsdReads, a.Reads)
-		v.HitPercent = &hits
-	}
-	return v
-}
-
-func (v *ratesView) iops() float64 { return v.ReadsPerSecond + v.WritesPerSecond }
-
-// slowest returns the higher of the read and write P99 latencies, or 0.
-func (v *ratesView) slowest() float64 {
-	var slowest float64
-	for _, s := range []*float64{v.ReadP99Seconds, v.WriteP99Seconds} {
-		if s != nil {
-			slowest = max(slowest, *s)
-		}
-	}
-	return slowest
-}
-
-type topGatewayView struct {
-	Gateway string `json:"gateway"`
-	// Problem is why the gateway did not answer. If it is set, the gateway's volumes are not listed.
-	Problem string `json:"problem,omitempty"`
-	ratesView
-}
-
-type topVolumeView struct {
-	Name    string `json:"name"`
-	ID      string `json:"id"`
-	Gateway string `json:"gateway"`
-	Clients uint32 `json:"clients"`
-	HeldBy  string `json:"held_by,omitempty"`
-	ratesView
-}
-
-// topView is the result of `firn top`.
-type topView struct {
-	Gateways []topGatewayView `json:"gateways"`
-	// Problem is why gateways may be missing.
-	Problem string          `json:"problem,omitempty"`
-	Volumes []topVolumeView `json:"volumes"`
-}
-
-// topSortOrders maps each value of --sort to its comparison. Every order except "name" puts the largest
-// value first.
-var topSortOrders = map[string]func(a, b *topVolumeView) int{
-	"iops":    func(a, b *topVolumeView) int { return cmp.Compare(b.iops(), a.iops()) },
-	"read":    func(a, b *topVolumeView) int { return cmp.Compare(b.ReadBytesPerSecond, a.ReadBytesPerSecond) },
-	"write":   func(a, b *topVolumeView) int { return cmp.Compare(b.WrittenBytesPerSecond, a.WrittenBytesPerSecond) },
-	"latency": func(a, b *topVolumeView) int { return cmp.Compare(b.slowest(), a.slowest()) },
-	"name":    func(a, b *topVolumeView) int { return 0 },
-}
-
-func viewTop(r *api.ActivityResponse, order func(a, b *topVolumeView) int) topView {
-	v := topView{Gateways: []topGatewayView{}, Problem: r.Problem, Volumes: []topVolumeView{}}
-	for _, g := range r.Gateways {
-		v.Gateways = append(v.Gateways, topGatewayView{g.Gateway, g.Problem, viewRates(g.All)})
-		for _, vol := range g.Volumes {
-			v.Volumes = append(v.Volumes, topVolumeView{vol.Name, vol.Id, g.Gateway, vol.Clients,
-				vol.Activity.HeldBy(), viewRates(vol.Activity)})
-		}
-	}
-	slices.SortFunc(v.Volumes, func(a, b topVolumeView) int {
-		return cmp.Or(order(&a, &b), strings.Compare(a.Name, b.Name), strings.Compare(a.Gateway, b.Gateway))
-	})
-	return v
-}
-
 // topNumbers is the format of the numeric columns, which lie between a volume's name and its gateway's name.
 const topNumbers = " %5s %7s %7s %5s %5s %5s %5s %4s %5s "
 
-// write writes the table. If columns is not 0, names are truncated so that lines fit in that many columns.
-func (v *topView) write(w io.Writer, columns int) {
-	var all ratesView
+// writeTop writes the table. If columns is not 0, names are truncated so that lines fit in that many columns.
+func writeTop(w io.Writer, v rates.Cluster, columns int) {
+	var all rates.Rates
 	for _, g := range v.Gateways {
 		all.ReadsPerSecond += g.ReadsPerSecond
 		all.WritesPerSecond += g.WritesPerSecond
@@ -134,7 +36,7 @@ func (v *topView) write(w io.Writer, columns int) {
 	}
 	fmt.Fprintf(w, "%d attached %s at %d %s: %s IOPS, %s/s read, %s/s written\n", len(v.Volumes),
 		textfmt.Plural(len(v.Volumes), "volume"), len(v.Gateways), textfmt.Plural(len(v.Gateways), "gateway"),
-		formatCount(all.iops()), formatBytes(all.ReadBytesPerSecond), formatBytes(all.WrittenBytesPerSecond))
+		formatCount(all.IOPS()), formatBytes(all.ReadBytesPerSecond), formatBytes(all.WrittenBytesPerSecond))
 	for _, g := range v.Gateways {
 		if g.Problem != "" {
 			fmt.Fprintf(w, "gateway %s: %s\n", textfmt.Printable(g.Gateway), textfmt.Printable(g.Problem))
@@ -158,12 +60,12 @@ func (v *topView) write(w io.Writer, columns int) {
 		if vol.HitPercent != nil {
 			hits = fmt.Sprintf("%.0f%%", *vol.HitPercent)
 		}
-		fmt.Fprintf(w, "%-*s", names, console.Cut(textfmt.Printable(vol.Name), names))
-		fmt.Fprintf(w, topNumbers, formatCount(vol.iops()), formatBytes(vol.ReadBytesPerSecond),
+		fmt.Fprintf(w, "%-*s", names, textfmt.Cut(textfmt.Printable(vol.Name), names))
+		fmt.Fprintf(w, topNumbers, formatCount(vol.IOPS()), formatBytes(vol.ReadBytesPerSecond),
 			formatBytes(vol.WrittenBytesPerSecond), formatLatency(vol.ReadP50Seconds),
 			formatLatency(vol.ReadP99Seconds), formatLatency(vol.WriteP50Seconds), formatLatency(vol.WriteP99Seconds),
 			hits, cmp.Or(vol.HeldBy, "-"))
-		fmt.Fprintln(w, console.Cut(textfmt.Printable(vol.Gateway), gateways))
+		fmt.Fprintln(w, textfmt.Cut(textfmt.Printable(vol.Gateway), gateways))
 	}
 }
 
@@ -225,29 +127,29 @@ press q. Otherwise, and with --once or --json, it is printed once.
                    or disks that are busy
   GATEWAY          the gateway that has the volume attached`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			order := topSortOrders[by]
+			order := rates.Orders[by]
 			if order == nil {
 				return block.Errorf(block.Invalid, "--sort %s: use iops, read, write, latency or name", by)
 			}
-			load := func(ctx context.Context) (topView, error) {
+			load := func(ctx context.Context) (rates.Cluster, error) {
 				answer, err := call(ctx, r, "asking for the activity", r.API().Admin.Activity, &api.ActivityRequest{})
 				if err != nil {
-					return topView{}, err
+					return rates.Cluster{}, err
 				}
-				return viewTop(answer, order), nil
+				return rates.Of(answer, order), nil
 			}
 			v, err := load(cmd.Context())
 			if err != nil {
 				return err
 			}
-			var screen *console.Screen
+			var screen *terminal.Screen
 			if !once && !r.JSON {
-				if screen, err = r.Screen(); err != nil {
+				if screen, err = terminal.Open(r.In, r.Out); err != nil {
 					return err
 				}
 			}
 			if screen == nil {
-				return r.Print(v, func(w io.Writer) { v.write(w, 0) })
+				return r.Print(v, func(w io.Writer) { writeTop(w, v, 0) })
 			}
 			defer screen.Close()
 			return live(cmd.Context(), screen, v, load)
@@ -255,7 +157,7 @@ press q. Otherwise, and with --once or --json, it is printed once.
 	}
 	cmd.Flags().BoolVar(&once, "once", false, "print the table once")
 	cmd.Flags().StringVar(&by, "sort", "iops", "order: highest iops, read, write or latency first, or by name")
-	_ = cmd.RegisterFlagCompletionFunc("sort", cobra.FixedCompletions(slices.Sorted(maps.Keys(topSortOrders)),
+	_ = cmd.RegisterFlagCompletionFunc("sort", cobra.FixedCompletions(slices.Sorted(maps.Keys(rates.Orders)),
 		cobra.ShellCompDirectiveNoFileComp)) // fails only if the flag does not exist
 	r.Flags(cmd)
 	return cmd
@@ -263,7 +165,8 @@ press q. Otherwise, and with --once or --json, it is printed once.
 
 // live shows the table until the user ends it. While no gateway answers, it shows the last table
 // and the reason.
-func live(ctx context.Context, screen *console.Screen, v topView, load func(context.Context) (topView, error)) error {
+func live(ctx context.Context, screen *terminal.Screen, v rates.Cluster,
+	load func(context.Context) (rates.Cluster, error)) error {
 	var problem error
 	for {
 		var b strings.Builder
@@ -272,7 +175,7 @@ func live(ctx context.Context, screen *console.Screen, v topView, load func(cont
 			fmt.Fprintf(&b, "outdated: %v\n", problem)
 		}
 		columns, _ := screen.Size()
-		v.write(&b, columns)
+		writeTop(&b, v, columns)
 		screen.Show(b.String())
 		for until := time.Now().Add(topEvery); ; {
 			key, err := screen.Key(ctx, time.Until(until))

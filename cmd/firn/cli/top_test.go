@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"firn.io/firn/api"
+	"firn.io/firn/host/rates"
 )
 
 // busyCluster has a gateway with three volumes, one without any, and one that does not answer.
@@ -37,8 +38,8 @@ func busyCluster() *api.ActivityResponse {
 
 func TestTopTable(t *testing.T) {
 	var b strings.Builder
-	v := viewTop(busyCluster(), topSortOrders["iops"])
-	v.write(&b, 80)
+	v := rates.Of(busyCluster(), rates.Orders["iops"])
+	writeTop(&b, v, 80)
 	lines := strings.Split(b.String(), "\n")
 	for _, l := range lines {
 		if n := utf8.RuneCountInString(l); n > 80 || strings.ContainsRune(l, '\x1b') {
@@ -57,7 +58,7 @@ func TestTopTable(t *testing.T) {
 		}
 	}
 	b.Reset()
-	if v.write(&b, 0); !strings.Contains(b.String(), strings.Repeat("v", 63)+" ") {
+	if writeTop(&b, v, 0); !strings.Contains(b.String(), strings.Repeat("v", 63)+" ") {
 		t.Errorf("a name was cut without need:\n%s", b.String())
 	}
 }
@@ -66,7 +67,7 @@ func TestTopOrders(t *testing.T) {
 	for by, want := range map[string]string{"iops": "v r a", "read": "r a v", "write": "v a r", "latency": "a v r",
 		"name": "a r v"} {
 		var got []string
-		for _, vol := range viewTop(busyCluster(), topSortOrders[by]).Volumes {
+		for _, vol := range rates.Of(busyCluster(), rates.Orders[by]).Volumes {
 			got = append(got, vol.Name[:1])
 		}
 		if strings.Join(got, " ") != want {
@@ -77,7 +78,7 @@ func TestTopOrders(t *testing.T) {
 
 // TestTopJSON checks that rates are numbers, and that a latency without requests is null, not 0.
 func TestTopJSON(t *testing.T) {
-	text, err := json.Marshal(viewTop(busyCluster(), topSortOrders["name"]))
+	text, err := json.Marshal(rates.Of(busyCluster(), rates.Orders["name"]))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"slices"
-	"sort"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -14,7 +12,6 @@ import (
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/configfile"
-	"firn.io/firn/internal/textfile"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 )
@@ -32,7 +29,9 @@ func Configure(cmd *cobra.Command, lookup func(string) (string, bool)) error {
 		path, _ = lookup("FIRN_CONFIG")
 		path, _ = configfile.EnvValue(path)
 	}
-	file, err := readConfig(cmd.Root(), path)
+	known := map[string]bool{}
+	collectFlags(cmd.Root(), known)
+	file, err := configfile.Read(path, known)
 	if err != nil {
 		return err
 	}
@@ -61,31 +60,6 @@ func Configure(cmd *cobra.Command, lookup func(string) (string, bool)) error {
 	return err
 }
 
-// maxQuoted limits the characters of an error that quotes from a file.
-const maxQuoted = 400
-
-// readConfig returns the values in the file at path, or none if path is empty.
-func readConfig(root *cobra.Command, path string) (map[string]yaml.Node, error) {
-	if path == "" {
-		return nil, nil
-	}
-	text, err := textfile.Read(path)
-	if err != nil {
-		return nil, block.Wrap(block.Invalid, err, "configuration")
-	}
-	file, err := configfile.Parse(text)
-	if err != nil {
-		return nil, block.Errorf(block.Invalid, "configuration %s%s: %s", path, configfile.OddSpace(text),
-			Cut(textfmt.OneLine(err.Error()), maxQuoted))
-	}
-	known := map[string]bool{}
-	collectFlags(root, known)
-	if err := checkKeys(file, known); err != nil {
-		return nil, block.Wrap(block.Invalid, err, "configuration %s", path)
-	}
-	return file, nil
-}
-
 // configure sets one flag from the environment, or else from the file at path.
 func configure(cmd *cobra.Command, f *pflag.Flag, lookup func(string) (string, bool), path string,
 	file map[string]yaml.Node) error {
@@ -101,7 +75,8 @@ func configure(cmd *cobra.Command, f *pflag.Flag, lookup func(string) (string, b
 		return nil
 	}
 	if err := setFromFile(cmd, f, &v); err != nil {
-		return block.Errorf(block.Invalid, "configuration %s: %s: %s", path, f.Name, Cut(Human(err), maxQuoted))
+		return block.Errorf(block.Invalid, "configuration %s: %s: %s", path, f.Name,
+			textfmt.Cut(Human(err), configfile.MaxQuoted))
 	}
 	return nil
 }
@@ -130,35 +105,6 @@ func warnOverruled(cmd *cobra.Command, path string, f *pflag.Flag, v *yaml.Node)
 		fmt.Fprintf(cmd.ErrOrStderr(), "firn: %s: %s: %s has no effect, because the command line has --%s %s\n",
 			path, f.Name, text, f.Name, given)
 	}
-}
-
-// maxUnknownKeys is how many unknown keys an error names.
-const maxUnknownKeys = 5
-
-// checkKeys returns an error for keys that are not settings. known says for each flag whether it is one.
-func checkKeys(file map[string]yaml.Node, known map[string]bool) error {
-	var unknown []string
-	for key := range file {
-		setting, flag := known[key]
-		if setting || flag && slices.Contains(toleratedKeys, key) {
-			continue
-		}
-		meant := strings.ReplaceAll(strings.ToLower(strings.TrimLeft(key, "-")), "_", "-")
-		if key = Cut(textfmt.OneLine(key), 80); flag {
-			key += " (it counts only on the command line)"
-		} else if known[meant] {
-			key += fmt.Sprintf(" (%s may be meant)", meant)
-		}
-		unknown = append(unknown, key)
-	}
-	if len(unknown) == 0 {
-		return nil
-	}
-	sort.Strings(unknown)
-	if more := len(unknown) - maxUnknownKeys; more > 0 {
-		unknown = append(unknown[:maxUnknownKeys], fmt.Sprintf("and %d more", more))
-	}
-	return fmt.Errorf("unknown key %s; keys are the names of flags", strings.Join(unknown, ", "))
 }
 
 func collectFlags(cmd *cobra.Command, into map[string]bool) {

@@ -1,18 +1,14 @@
 package console
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"fmt"
-	"io"
-	"os"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
+	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 )
@@ -72,7 +68,7 @@ func (c *Console) Confirm(ctx context.Context, given Consent, q Question) error 
 	c.Progress("")
 	word := cmp.Or(q.Word, "yes")
 	fmt.Fprintf(cmp.Or(c.questions, c.Err), "%s\nType %q to continue: ", text, word)
-	answer, err := c.answer(ctx)
+	answer, err := terminal.ReadLine(ctx, c.In)
 	if err != nil {
 		fmt.Fprintln(c.Err) // Ctrl-C and Ctrl-D end no line
 		return block.Errorf(block.Canceled, "no answer, so nothing was changed")
@@ -81,24 +77,4 @@ func (c *Console) Confirm(ctx context.Context, given Consent, q Question) error 
 		return nil
 	}
 	return block.Errorf(block.Canceled, "nothing was changed")
-}
-
-// maxAnswerLength is the longest line that a terminal delivers.
-const maxAnswerLength = 4096
-
-// answer reads one line. It stops waiting when ctx ends, so that Ctrl-C ends the question.
-func (c *Console) answer(ctx context.Context) (string, error) {
-	if file, ok := c.In.(*os.File); ok {
-		for ctx.Err() == nil {
-			ready := []unix.PollFd{{Fd: int32(file.Fd()), Events: unix.POLLIN}}
-			if n, err := unix.Poll(ready, int(keyPoll/time.Millisecond)); n != 0 && err != unix.EINTR {
-				break
-			}
-		}
-	}
-	if err := ctx.Err(); err != nil {
-		return "", err
-	}
-	line, err := bufio.NewReader(io.LimitReader(c.In, maxAnswerLength)).ReadString('\n')
-	return strings.TrimSpace(line), err
 }

@@ -17,6 +17,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/host/locate"
+	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfmt"
 )
@@ -53,6 +54,10 @@ func System() *Console {
 	return c
 }
 
+// Guard keeps all that is written to Err from controlling a terminal. Print does the same for Out, which may also
+// carry a disk image.
+func (c *Console) Guard() { c.Err = terminal.Guarded(c.Err) }
+
 // IsTerminal reports whether f is a terminal.
 func IsTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 
@@ -61,10 +66,10 @@ func (c *Console) Print(v any, text func(w io.Writer)) error {
 	if !c.JSON {
 		out := bufio.NewWriter(c.Out) // a tabwriter writes each cell by itself
 		w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-		text(printableWriter{w})
+		text(terminal.Guarded(w))
 		return errors.Join(w.Flush(), out.Flush())
 	}
-	return writeJSON(c.Out, v)
+	return terminal.WriteJSON(c.Out, v)
 }
 
 // errorView is an error as --json writes it to standard error. Exit is the exit code, and Kind is the name of
@@ -91,11 +96,11 @@ func (c *Console) Complain(err error) {
 		return
 	}
 	if !c.JSON {
-		fmt.Fprintf(printableWriter{c.Err}, "firn: %v\n", err)
+		fmt.Fprintf(terminal.Guarded(c.Err), "firn: %v\n", err)
 		return
 	}
 	// If standard error cannot be written, there is nowhere to report it.
-	_ = writeJSON(c.Err, errorView{err.Error(), block.KindOf(err).String(), api.ExitCode(err)})
+	_ = terminal.WriteJSON(c.Err, errorView{err.Error(), block.KindOf(err).String(), api.ExitCode(err)})
 }
 
 // progressAfter is how long an operation may take before progress is shown.
@@ -132,7 +137,7 @@ func (c *Console) Waiting(ctx context.Context, what string, fn func(context.Cont
 // clears it.
 func (c *Console) Progress(line string) {
 	if c.terminal {
-		fmt.Fprintf(Unguarded(c.Err), "\r%s\x1b[K", textfmt.OneLine(line))
+		fmt.Fprintf(terminal.Unguarded(c.Err), "\r%s\x1b[K", textfmt.OneLine(line))
 	}
 }
 
@@ -145,6 +150,6 @@ func (c *Console) Warn(text string) {
 // Notice shows a line that stays on a terminal, above the progress.
 func (c *Console) Notice(line string) {
 	if c.terminal {
-		fmt.Fprintf(Unguarded(c.Err), "\r%s\x1b[K\n", textfmt.OneLine(line))
+		fmt.Fprintf(terminal.Unguarded(c.Err), "\r%s\x1b[K\n", textfmt.OneLine(line))
 	}
 }

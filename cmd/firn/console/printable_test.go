@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/configfile"
 	"firn.io/firn/internal/textfile/textfiletest"
 	"firn.io/firn/internal/units"
@@ -43,7 +44,8 @@ func TestForeignTextControlsNothing(t *testing.T) {
 	}
 	var out strings.Builder
 	var back string
-	if err := errors.Join(writeJSON(&out, foreign), json.Unmarshal([]byte(out.String()), &back)); err != nil ||
+	if err := errors.Join(terminal.WriteJSON(&out, foreign),
+		json.Unmarshal([]byte(out.String()), &back)); err != nil ||
 		back != foreign {
 		t.Errorf("JSON changes the value to %q, %v", back, err)
 	}
@@ -63,7 +65,7 @@ func TestBlanksOfEnvFiles(t *testing.T) {
 			t.Errorf("%q: %s, %v", form, f, err)
 		}
 		args := []string{fmt.Sprintf(form, "v"), fmt.Sprintf(form, "s3://b/p")}
-		if got := PlainURLs(args); got[0] != args[0] || got[1] != "s3://b/p" {
+		if got := configfile.PlainURLs(args); got[0] != args[0] || got[1] != "s3://b/p" {
 			t.Errorf("%q: %q", args, got)
 		}
 	}

@@ -49,10 +49,6 @@ func ignored(f *pflag.Flag, text string) bool {
 	return pattern != nil && regexp.MustCompile(pattern[0]).MatchString(text)
 }
 
-// toleratedKeys were settings in earlier releases, so a file that servers read may have them. They have no
-// effect.
-var toleratedKeys = []string{"dry-run", "expendable", "force", "undo"}
-
 // untyped handles a flag that counts only on the command line, if the environment or the file sets it. It
 // returns a note that this has no effect. For --dry-run and the rules of what to keep it returns an error: whoever
 // set them expects that data is spared, and a script that does not know of them expects the change.
@@ -78,16 +74,4 @@ func untyped(f *pflag.Flag, lookup func(string) (string, bool), path string,
 			source)
 	}
 	return fmt.Sprintf("%s has no effect: --%s counts only on the command line", source, f.Name), nil
-}
-
-// PlainURLs returns args, with the URLs of object stores among them cleaned like values from the environment.
-// Services and cron jobs pass them on from env files.
-func PlainURLs(args []string) []string {
-	out := append([]string{}, args...)
-	for i, arg := range out {
-		if value, _ := configfile.EnvValue(arg); strings.HasPrefix(value, "file://") || strings.HasPrefix(value, "s3://") {
-			out[i] = value
-		}
-	}
-	return out
 }

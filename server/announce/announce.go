@@ -1,4 +1,5 @@
-package main
+// Package announce works out the commands with which Firn and other programs reach a gateway that has started.
+package announce
 
 import (
 	"cmp"
@@ -12,38 +13,15 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
-	"firn.io/firn/cmd/firn/cli"
-	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/internal/textfmt"
 	"firn.io/firn/internal/units"
 	"firn.io/firn/server"
 )
 
-// readyView is what a role prints with --json once it is ready.
-type readyView struct {
-	Ready   bool                  `json:"ready"`
-	Cluster string                `json:"cluster_id"`
-	NBD     string                `json:"nbd,omitempty"`
-	ISCSI   string                `json:"iscsi,omitempty"`
-	API     string                `json:"api,omitempty"`
-	HTTP    string                `json:"http,omitempty"`
-	Listen  string                `json:"listen,omitempty"`
-	Volumes cli.List[*api.Volume] `json:"volumes,omitempty"`
-}
-
-// printReady prints that a role is ready. text writes what comes before that.
-func printReady(c *console.Console, s server.Started, text func(io.Writer)) error {
-	v := readyView{true, s.Cluster.String(), s.NBD, s.ISCSI, s.API, s.HTTP, s.Listen, s.Volumes}
-	return c.Print(v, func(w io.Writer) {
-		text(w)
-		fmt.Fprintln(w, "\nready; Ctrl-C stops")
-	})
-}
-
-// announcement tells how to use a gateway that has started.
-type announcement struct {
+// Gateway tells how to use a gateway that has started.
+type Gateway struct {
 	server.Started
-	cfg *server.FrontendConfig
+	Config *server.FrontendConfig
 }
 
 // maxAnnounced bounds the number of volumes for which commands are shown.
@@ -73,20 +51,21 @@ func self() string {
 	return called(path)
 }
 
-func (a announcement) write(w io.Writer) {
+// Describe writes the addresses of the gateway, and commands for its first volumes.
+func (a Gateway) Describe(w io.Writer) {
 	firn := self()
 	fmt.Fprintf(w, "NBD   %s%s\n", a.NBD, a.notes())
 	if a.ISCSI != "" {
 		// With -s, iscsi-ls would ask every gateway for sizes, and fail at the first standby path.
 		fmt.Fprintf(w, "iSCSI %s   iscsi-ls iscsi://%s\n", a.ISCSI, a.ISCSI)
 	}
-	fmt.Fprintf(w, "API   %s   %s status%s%s\n", a.API, firn, a.cfg.ClientFlags(a.API), a.apiNote())
+	fmt.Fprintf(w, "API   %s   %s status%s%s\n", a.API, firn, a.Config.ClientFlags(a.API), a.apiNote())
 	if a.HTTP != "" {
 		fmt.Fprintf(w, "HTTP  http://%s\n", a.HTTP)
 	}
 	for i, volume := range a.Volumes {
 		if i == maxAnnounced {
-			fmt.Fprintf(w, "\nand %d more: %s volume ls%s\n", len(a.Volumes)-i, firn, a.cfg.ClientFlags(a.API))
+			fmt.Fprintf(w, "\nand %d more: %s volume ls%s\n", len(a.Volumes)-i, firn, a.Config.ClientFlags(a.API))
 			break
 		}
 		if volume.State == string(meta.Creating) {
@@ -111,7 +90,7 @@ func (a announcement) write(w io.Writer) {
 const lastDevice = 15
 
 // mount returns the commands that attach a new volume, make a file system on it and mount that.
-func (a announcement) mount(firn, volume string) []string {
+func (a Gateway) mount(firn, volume string) []string {
 	attach := "sudo " + firn + " attach " + volume
 	if a.NBD != api.DefaultNBD {
 		attach += " --gateway " + textfmt.Quote(textfmt.Element(a.NBD))
@@ -119,7 +98,7 @@ func (a announcement) mount(firn, volume string) []string {
 	if a.NBDRequiresTLS {
 		attach += " --tls-ca DIR/ca-cert.pem"
 	}
-	if a.NBDRequiresTLS && a.cfg.NBDTLS.CA != "" {
+	if a.NBDRequiresTLS && a.Config.NBDTLS.CA != "" {
 		attach += " --tls-cert DIR/client-cert.pem --tls-key DIR/client-key.pem"
 	}
 	return []string{attach, "sudo mkfs.ext4 /dev/firn/" + volume + "   # the first time: it erases the volume",
@@ -127,9 +106,9 @@ func (a announcement) mount(firn, volume string) []string {
 }
 
 // notes returns what a client has to know about the NBD address.
-func (a announcement) notes() string {
+func (a Gateway) notes() string {
 	var notes []string
-	if a.cfg.AdvertiseNBD == "" && a.NBDEverywhere {
+	if a.Config.AdvertiseNBD == "" && a.NBDEverywhere {
 		notes = append(notes, "and the machine's other addresses")
 		if a.AdvertisedNBD != "" && a.AdvertisedNBD != a.NBD {
 			notes = append(notes, "others are told "+a.AdvertisedNBD)
@@ -138,7 +117,7 @@ func (a announcement) notes() string {
 	if a.NBDRequiresTLS {
 		notes = append(notes, "TLS; DIR below has ca-cert.pem")
 	}
-	if a.NBDRequiresTLS && a.cfg.NBDTLS.CA != "" {
+	if a.NBDRequiresTLS && a.Config.NBDTLS.CA != "" {
 		notes = append(notes, "client-cert.pem, client-key.pem")
 	}
 	if len(notes) == 0 {
@@ -148,22 +127,22 @@ func (a announcement) notes() string {
 }
 
 // apiNote returns a note with the API's advertised address, if that differs from a.API.
-func (a announcement) apiNote() string {
+func (a Gateway) apiNote() string {
 	if a.AdvertisedAPI == "" || a.AdvertisedAPI == a.API {
 		return ""
 	}
 	return "   (others are told " + a.AdvertisedAPI + ")"
 }
 
-// creation returns the command that creates a first volume.
-func (a announcement) creation() string {
-	return self() + " volume create demo 10G" + a.cfg.ClientFlags(a.API)
+// Creation returns the command that creates a first volume.
+func (a Gateway) Creation() string {
+	return self() + " volume create demo 10G" + a.Config.ClientFlags(a.API)
 }
 
 // commands returns example commands with which other programs use a volume. The commands work unchanged,
 // except for the image file names and, where TLS is required, the folder DIR. device is the number of
 // the NBD device for nbd-client.
-func (a announcement) commands(of *api.Volume, device int) []string {
+func (a Gateway) commands(of *api.Volume, device int) []string {
 	volume := of.Name
 	quoted := textfmt.Quote(a.uri(a.NBD, volume))
 	out := []string{"nbdinfo " + quoted, "nbdcopy disk.img " + quoted}
@@ -197,7 +176,7 @@ func (a announcement) commands(of *api.Volume, device int) []string {
 }
 
 // uri returns the URI of an export, as libnbd expects it.
-func (a announcement) uri(addr, volume string) string {
+func (a Gateway) uri(addr, volume string) string {
 	scheme, query := "nbd", url.Values{}
 	if a.NBDRequiresTLS {
 		scheme = "nbds"

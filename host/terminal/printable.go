@@ -1,4 +1,4 @@
-package console
+package terminal
 
 import (
 	"bytes"
@@ -12,7 +12,7 @@ import (
 )
 
 // printableWriter is the net under all text that a command prints. It cannot tell foreign line ends
-// from Firn's own, so foreign text is also made [Printable] where it enters. A write must consist of
+// from Firn's own, so foreign text is also made [textfmt.Printable] where it enters. A write must consist of
 // whole characters.
 type printableWriter struct{ to io.Writer }
 
@@ -24,11 +24,10 @@ func (g printableWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Guard keeps all that is written to Err from controlling a terminal. Print does the same for Out, which may also
-// carry a disk image.
-func (c *Console) Guard() { c.Err = printableWriter{Unguarded(c.Err)} }
+// Guarded returns a writer whose text cannot control a terminal.
+func Guarded(w io.Writer) io.Writer { return printableWriter{Unguarded(w)} }
 
-// Unguarded returns the writer behind Err, for progress and for child processes.
+// Unguarded returns the writer behind one of [Guarded], for progress and for child processes.
 func Unguarded(w io.Writer) io.Writer {
 	if g, ok := w.(printableWriter); ok {
 		return g.to
@@ -36,9 +35,9 @@ func Unguarded(w io.Writer) io.Writer {
 	return w
 }
 
-// writeJSON writes v as indented JSON. It escapes the controls that package json leaves in strings, which keeps
+// WriteJSON writes v as indented JSON. It escapes the controls that package json leaves in strings, which keeps
 // their values.
-func writeJSON(w io.Writer, v any) error {
+func WriteJSON(w io.Writer, v any) error {
 	text, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {
 		return err

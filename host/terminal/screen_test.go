@@ -1,4 +1,4 @@
-package console
+package terminal
 
 import (
 	"bytes"
@@ -51,7 +51,7 @@ func TestScreen(t *testing.T) {
 		return *s
 	}
 	before := settings()
-	s, err := (&Console{In: program, Out: program}).Screen()
+	s, err := Open(program, program)
 	if err != nil || s == nil {
 		t.Fatal(s, err)
 	}
@@ -91,8 +91,8 @@ func TestScreen(t *testing.T) {
 func TestNoScreenWithoutTerminal(t *testing.T) {
 	t.Parallel()
 	_, program := terminal(t)
-	for _, c := range []*Console{{In: strings.NewReader(""), Out: program}, {In: program, Out: io.Discard}} {
-		if s, err := c.Screen(); s != nil || err != nil {
+	for in, out := range map[io.Reader]io.Writer{strings.NewReader(""): program, program: io.Discard} {
+		if s, err := Open(in, out); s != nil || err != nil {
 			t.Errorf("%v, %v", s, err)
 		}
 	}

@@ -1,9 +1,12 @@
-package console
+// Package terminal reads keys, answers and secrets from a terminal, draws on it, and keeps foreign text from
+// controlling it.
+package terminal
 
 import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"time"
@@ -22,10 +25,10 @@ type Screen struct {
 	before  *unix.Termios
 }
 
-// Screen takes over the terminal until Close. It returns nil unless both input and output are terminals.
-func (c *Console) Screen() (*Screen, error) {
-	in, _ := c.In.(*os.File)
-	out, _ := c.Out.(*os.File)
+// Open takes over the terminal until Close. It returns nil unless both input and output are terminals.
+func Open(input io.Reader, output io.Writer) (*Screen, error) {
+	in, _ := input.(*os.File)
+	out, _ := output.(*os.File)
 	if in == nil || out == nil || !term.IsTerminal(int(in.Fd())) || !term.IsTerminal(int(out.Fd())) {
 		return nil, nil
 	}
@@ -65,19 +68,11 @@ func (s *Screen) Show(text string) {
 		if i > 0 {
 			b.WriteString("\r\n")
 		}
-		b.WriteString(Cut(textfmt.Printable(line), columns))
+		b.WriteString(textfmt.Cut(textfmt.Printable(line), columns))
 		b.WriteString("\x1b[K")
 	}
 	b.WriteString("\x1b[J")
 	fmt.Fprint(s.out, b.String())
-}
-
-// Cut shortens text to at most columns characters. Shortened text ends with an ellipsis.
-func Cut(text string, columns int) string {
-	if r := []rune(text); len(r) > columns {
-		return string(r[:max(0, columns-1)]) + "…"
-	}
-	return text
 }
 
 // keyPoll is how often Key checks whether its context has ended.
