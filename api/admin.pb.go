@@ -136,6 +136,8 @@ type Volume struct {
 	Template bool `protobuf:"varint,42,opt,name=template,proto3" json:"template,omitempty"`
 	// Its backups to each store, the newest one first. Only Status, ListVolumes and ShowVolume set it.
 	Backups []*VolumeBackup `protobuf:"bytes,70,rep,name=backups,proto3" json:"backups,omitempty"`
+	// Absent if the cluster does not back it up by itself. Set like backups.
+	BackupPolicy *BackupPolicy `protobuf:"bytes,110,opt,name=backup_policy,json=backupPolicy,proto3" json:"backup_policy,omitempty"`
 	// Access rules guard its data: those of a target, of --nbd-allow, or of the volume that it is a copy
 	// of. It has no automatic iSCSI target, and neither have its clones and restored backups.
 	Closed bool `protobuf:"varint,80,opt,name=closed,proto3" json:"closed,omitempty"`
@@ -399,6 +401,13 @@ func (x *Volume) GetBackups() []*VolumeBackup {
 	return nil
 }
 
+func (x *Volume) GetBackupPolicy() *BackupPolicy {
+	if x != nil {
+		return x.BackupPolicy
+	}
+	return nil
+}
+
 func (x *Volume) GetClosed() bool {
 	if x != nil {
 		return x.Closed
@@ -425,7 +434,8 @@ type VolumeBackup struct {
 	Error  string `protobuf:"bytes,6,opt,name=error,proto3" json:"error,omitempty"`
 	// Set if the store no longer has the last complete backup: missing or damaged. The state is then failed.
 	Lost          string `protobuf:"bytes,7,opt,name=lost,proto3" json:"lost,omitempty"`
-	Encrypted     bool   `protobuf:"varint,8,opt,name=encrypted,proto3" json:"encrypted,omitempty"` // the store is known to need a key
+	Encrypted     bool   `protobuf:"varint,8,opt,name=encrypted,proto3" json:"encrypted,omitempty"`               // the store is known to need a key
+	ByPolicy      bool   `protobuf:"varint,9,opt,name=by_policy,json=byPolicy,proto3" json:"by_policy,omitempty"` // the cluster makes them by itself
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -512,6 +522,13 @@ func (x *VolumeBackup) GetLost() string {
 func (x *VolumeBackup) GetEncrypted() bool {
 	if x != nil {
 		return x.Encrypted
+	}
+	return false
+}
+
+func (x *VolumeBackup) GetByPolicy() bool {
+	if x != nil {
+		return x.ByPolicy
 	}
 	return false
 }
@@ -5002,9 +5019,9 @@ var File_admin_proto protoreflect.FileDescriptor
 
 const file_admin_proto_rawDesc = "" +
 	"\n" +
-	"\vadmin.proto\x12\rfirn.admin.v1\"\x1f\n" +
+	"\vadmin.proto\x12\rfirn.admin.v1\x1a\fpolicy.proto\"\x1f\n" +
 	"\tErrorKind\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\rR\x04kind\"\xed\b\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\"\xb0\t\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -5048,7 +5065,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x0eleast_replicas\x18+ \x01(\rR\rleastReplicas\x12#\n" +
 	"\rmost_replicas\x18, \x01(\rR\fmostReplicas\x12\x1a\n" +
 	"\btemplate\x18* \x01(\bR\btemplate\x125\n" +
-	"\abackups\x18F \x03(\v2\x1b.firn.admin.v1.VolumeBackupR\abackups\x12\x16\n" +
+	"\abackups\x18F \x03(\v2\x1b.firn.admin.v1.VolumeBackupR\abackups\x12A\n" +
+	"\rbackup_policy\x18n \x01(\v2\x1c.firn.policy.v1.BackupPolicyR\fbackupPolicy\x12\x16\n" +
 	"\x06closed\x18P \x01(\bR\x06closed\x12\x1e\n" +
 	"\n" +
 	"unfinished\x18G \x01(\bR\n" +
@@ -5056,7 +5074,7 @@ const file_admin_proto_rawDesc = "" +
 	"\v_used_bytesB\r\n" +
 	"\v_cold_bytesB\r\n" +
 	"\v_due_chunksB\x11\n" +
-	"\x0f_snapshot_bytes\"\xca\x01\n" +
+	"\x0f_snapshot_bytes\"\xe7\x01\n" +
 	"\fVolumeBackup\x12\x14\n" +
 	"\x05store\x18\x01 \x01(\tR\x05store\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x14\n" +
@@ -5065,7 +5083,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x06failed\x18\x05 \x01(\x03R\x06failed\x12\x14\n" +
 	"\x05error\x18\x06 \x01(\tR\x05error\x12\x12\n" +
 	"\x04lost\x18\a \x01(\tR\x04lost\x12\x1c\n" +
-	"\tencrypted\x18\b \x01(\bR\tencrypted\"\xe9\x02\n" +
+	"\tencrypted\x18\b \x01(\bR\tencrypted\x12\x1b\n" +
+	"\tby_policy\x18\t \x01(\bR\bbyPolicy\"\xe9\x02\n" +
 	"\x13CreateVolumeRequest\x12\x1e\n" +
 	"\n" +
 	"unfinished\x18G \x01(\bR\n" +
@@ -5568,100 +5587,102 @@ var file_admin_proto_goTypes = []any{
 	(*Activity)(nil),             // 59: firn.admin.v1.Activity
 	(*ListGatewaysRequest)(nil),  // 60: firn.admin.v1.ListGatewaysRequest
 	(*ListGatewaysResponse)(nil), // 61: firn.admin.v1.ListGatewaysResponse
+	(*BackupPolicy)(nil),         // 62: firn.policy.v1.BackupPolicy
 }
 var file_admin_proto_depIdxs = []int32{
 	2,  // 0: firn.admin.v1.Volume.backups:type_name -> firn.admin.v1.VolumeBackup
-	4,  // 1: firn.admin.v1.CreateVolumeRequest.origin:type_name -> firn.admin.v1.Origin
-	1,  // 2: firn.admin.v1.ListVolumesResponse.volumes:type_name -> firn.admin.v1.Volume
-	1,  // 3: firn.admin.v1.VolumePlan.volume:type_name -> firn.admin.v1.Volume
-	20, // 4: firn.admin.v1.Node.disks:type_name -> firn.admin.v1.Disk
-	29, // 5: firn.admin.v1.Node.tier:type_name -> firn.admin.v1.NodeTier
-	28, // 6: firn.admin.v1.Node.connections:type_name -> firn.admin.v1.NodeConnection
-	1,  // 7: firn.admin.v1.TierResponse.volumes:type_name -> firn.admin.v1.Volume
-	21, // 8: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
-	52, // 9: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
-	32, // 10: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
-	1,  // 11: firn.admin.v1.TierResponse.parents:type_name -> firn.admin.v1.Volume
-	1,  // 12: firn.admin.v1.TierResponse.trash:type_name -> firn.admin.v1.Volume
-	33, // 13: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
-	34, // 14: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
-	35, // 15: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
-	21, // 16: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
-	21, // 17: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
-	1,  // 18: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
-	52, // 19: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
-	42, // 20: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
-	51, // 21: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
-	34, // 22: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
-	50, // 23: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
-	48, // 24: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
-	47, // 25: firn.admin.v1.StatusResponse.etcd_members:type_name -> firn.admin.v1.EtcdMember
-	49, // 26: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
-	52, // 27: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
-	47, // 28: firn.admin.v1.HealthResponse.etcd_members:type_name -> firn.admin.v1.EtcdMember
-	57, // 29: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
-	59, // 30: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
-	58, // 31: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
-	59, // 32: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
-	59, // 33: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
-	51, // 34: firn.admin.v1.ListGatewaysResponse.gateways:type_name -> firn.admin.v1.Gateway
-	3,  // 35: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
-	5,  // 36: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
-	7,  // 37: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
-	8,  // 38: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
-	8,  // 39: firn.admin.v1.Admin.PlanVolume:input_type -> firn.admin.v1.SetVolumeRequest
-	10, // 40: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
-	11, // 41: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
-	12, // 42: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
-	14, // 43: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
-	18, // 44: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
-	16, // 45: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
-	17, // 46: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
-	43, // 47: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
-	22, // 48: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
-	24, // 49: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
-	26, // 50: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
-	45, // 51: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
-	60, // 52: firn.admin.v1.Admin.ListGateways:input_type -> firn.admin.v1.ListGatewaysRequest
-	53, // 53: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
-	55, // 54: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
-	30, // 55: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
-	30, // 56: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
-	30, // 57: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
-	36, // 58: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
-	38, // 59: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
-	40, // 60: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
-	1,  // 61: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
-	6,  // 62: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
-	1,  // 63: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
-	1,  // 64: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
-	9,  // 65: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
-	1,  // 66: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
-	1,  // 67: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
-	13, // 68: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
-	15, // 69: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
-	19, // 70: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
-	1,  // 71: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
-	1,  // 72: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
-	44, // 73: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
-	23, // 74: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
-	25, // 75: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
-	27, // 76: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
-	46, // 77: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
-	61, // 78: firn.admin.v1.Admin.ListGateways:output_type -> firn.admin.v1.ListGatewaysResponse
-	54, // 79: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
-	56, // 80: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
-	31, // 81: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
-	31, // 82: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
-	31, // 83: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
-	37, // 84: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
-	39, // 85: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
-	41, // 86: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
-	61, // [61:87] is the sub-list for method output_type
-	35, // [35:61] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	62, // 1: firn.admin.v1.Volume.backup_policy:type_name -> firn.policy.v1.BackupPolicy
+	4,  // 2: firn.admin.v1.CreateVolumeRequest.origin:type_name -> firn.admin.v1.Origin
+	1,  // 3: firn.admin.v1.ListVolumesResponse.volumes:type_name -> firn.admin.v1.Volume
+	1,  // 4: firn.admin.v1.VolumePlan.volume:type_name -> firn.admin.v1.Volume
+	20, // 5: firn.admin.v1.Node.disks:type_name -> firn.admin.v1.Disk
+	29, // 6: firn.admin.v1.Node.tier:type_name -> firn.admin.v1.NodeTier
+	28, // 7: firn.admin.v1.Node.connections:type_name -> firn.admin.v1.NodeConnection
+	1,  // 8: firn.admin.v1.TierResponse.volumes:type_name -> firn.admin.v1.Volume
+	21, // 9: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
+	52, // 10: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
+	32, // 11: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
+	1,  // 12: firn.admin.v1.TierResponse.parents:type_name -> firn.admin.v1.Volume
+	1,  // 13: firn.admin.v1.TierResponse.trash:type_name -> firn.admin.v1.Volume
+	33, // 14: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
+	34, // 15: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
+	35, // 16: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
+	21, // 17: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
+	21, // 18: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
+	1,  // 19: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
+	52, // 20: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
+	42, // 21: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
+	51, // 22: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
+	34, // 23: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
+	50, // 24: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
+	48, // 25: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
+	47, // 26: firn.admin.v1.StatusResponse.etcd_members:type_name -> firn.admin.v1.EtcdMember
+	49, // 27: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
+	52, // 28: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
+	47, // 29: firn.admin.v1.HealthResponse.etcd_members:type_name -> firn.admin.v1.EtcdMember
+	57, // 30: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
+	59, // 31: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
+	58, // 32: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
+	59, // 33: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
+	59, // 34: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
+	51, // 35: firn.admin.v1.ListGatewaysResponse.gateways:type_name -> firn.admin.v1.Gateway
+	3,  // 36: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
+	5,  // 37: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
+	7,  // 38: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
+	8,  // 39: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	8,  // 40: firn.admin.v1.Admin.PlanVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	10, // 41: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
+	11, // 42: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
+	12, // 43: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
+	14, // 44: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
+	18, // 45: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
+	16, // 46: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
+	17, // 47: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
+	43, // 48: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
+	22, // 49: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
+	24, // 50: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
+	26, // 51: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
+	45, // 52: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
+	60, // 53: firn.admin.v1.Admin.ListGateways:input_type -> firn.admin.v1.ListGatewaysRequest
+	53, // 54: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
+	55, // 55: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
+	30, // 56: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
+	30, // 57: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
+	30, // 58: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
+	36, // 59: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
+	38, // 60: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
+	40, // 61: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
+	1,  // 62: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
+	6,  // 63: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
+	1,  // 64: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
+	1,  // 65: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
+	9,  // 66: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
+	1,  // 67: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
+	1,  // 68: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
+	13, // 69: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
+	15, // 70: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
+	19, // 71: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
+	1,  // 72: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
+	1,  // 73: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
+	44, // 74: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
+	23, // 75: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
+	25, // 76: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
+	27, // 77: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
+	46, // 78: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
+	61, // 79: firn.admin.v1.Admin.ListGateways:output_type -> firn.admin.v1.ListGatewaysResponse
+	54, // 80: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
+	56, // 81: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
+	31, // 82: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
+	31, // 83: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
+	31, // 84: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
+	37, // 85: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
+	39, // 86: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
+	41, // 87: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
+	62, // [62:88] is the sub-list for method output_type
+	36, // [36:62] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -5669,6 +5690,7 @@ func file_admin_proto_init() {
 	if File_admin_proto != nil {
 		return
 	}
+	file_policy_proto_init()
 	file_admin_proto_msgTypes[1].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[8].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[31].OneofWrappers = []any{}

@@ -4,6 +4,8 @@ import "firn.io/firn/internal/block"
 
 // The kinds of jobs that the cluster runs.
 const (
+	JobBackup   = "backup"
+	JobUpkeep   = "upkeep"
 	JobRevert   = "revert"
 	JobFlatten  = "flatten"
 	JobOffload  = "offload"

@@ -47,6 +47,8 @@ const (
 	ProblemSnapshotOverdue     = "snapshot_overdue"
 	ProblemSnapshotsExpended   = "snapshots_expended"
 	ProblemBackupOverdue       = "backup_overdue"
+	ProblemBackupDamaged       = "backup_damaged"
+	ProblemBackupUpkeep        = "backup_upkeep_failed"
 	ProblemBackupFailed        = "backup_failed"
 	ProblemBackupLost          = "backup_lost"
 	ProblemBackupInFuture      = "backup_in_future"

@@ -11,6 +11,7 @@ package client
 
 import (
 	"cmp"
+	"context"
 	"net"
 	"slices"
 	"time"
@@ -43,6 +44,8 @@ type Config struct {
 	Printable bool
 	// PageSize is the number of items that the iterators ask for at a time.
 	PageSize uint32
+	// Dial, if set, makes the connections in place of TCP.
+	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// Interceptor, if set, wraps each unary call with all its attempts. Its ClientConn is nil.
 	Interceptor grpc.UnaryClientInterceptor
 }
@@ -57,6 +60,7 @@ type Client struct {
 	Backups   api.BackupsClient
 	Files     api.FilesClient
 	Hosts     api.HostsClient
+	Policies  api.PoliciesClient
 	Previews  api.PreviewsClient
 	Jobs      api.JobsClient
 	Audit     api.AuditClient
@@ -85,10 +89,10 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.checkToken(); err != nil {
 		return nil, err
 	}
-	conn := &router{cfg: cfg, conns: newConnPool(cfg.Credentials)}
+	conn := &router{cfg: cfg, conns: newConnPool(cfg)}
 	c := &Client{router: conn, Access: api.NewAccessClient(conn)}
 	c.Admin, c.Snapshots = api.NewAdminClient(conn), api.NewSnapshotsClient(conn)
-	c.Hosts = api.NewHostsClient(conn)
+	c.Hosts, c.Policies = api.NewHostsClient(conn), api.NewPoliciesClient(conn)
 	c.Rescue, c.Scrubs = api.NewRescueClient(conn), api.NewScrubsClient(conn)
 	c.Audit, c.Quotas = api.NewAuditClient(conn), api.NewQuotasClient(conn)
 	c.Trash, c.ISCSI = api.NewTrashAdminClient(conn), api.NewISCSIAdminClient(conn)

@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
-	"google.golang.org/grpc/credentials"
 
 	"firn.io/firn/api"
 	"firn.io/firn/internal/block"
@@ -28,15 +27,15 @@ type conn struct {
 // since gRPC would refuse calls until its backoff has passed. It is closed after its last call, which a gateway that
 // shuts down may still answer.
 type connPool struct {
-	creds credentials.TransportCredentials
+	cfg Config
 
 	mu      sync.Mutex
 	current map[string]*conn
 	open    map[*conn]bool // nil after close
 }
 
-func newConnPool(creds credentials.TransportCredentials) *connPool {
-	return &connPool{creds: creds, current: map[string]*conn{}, open: map[*conn]bool{}}
+func newConnPool(cfg Config) *connPool {
+	return &connPool{cfg: cfg, current: map[string]*conn{}, open: map[*conn]bool{}}
 }
 
 // acquire returns the connection to addr. The caller releases it.
@@ -53,9 +52,7 @@ func (p *connPool) acquire(addr string) (*conn, error) {
 		c = nil
 	}
 	if c == nil {
-		// A service config from DNS could make gRPC repeat changes.
-		cc, err := grpc.NewClient(addr, grpc.WithTransportCredentials(p.creds), grpc.WithNoProxy(), api.LongAnswers(),
-			grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(idleTimeout))
+		cc, err := p.dial(addr)
 		if err != nil {
 			return nil, block.Wrap(block.Invalid, err, "API address %q", addr)
 		}
@@ -64,6 +61,16 @@ func (p *connPool) acquire(addr string) (*conn, error) {
 	}
 	c.calls++
 	return c, nil
+}
+
+func (p *connPool) dial(addr string) (*grpc.ClientConn, error) {
+	// A service config from DNS could make gRPC repeat changes.
+	options := []grpc.DialOption{grpc.WithTransportCredentials(p.cfg.Credentials), grpc.WithNoProxy(),
+		api.LongAnswers(), grpc.WithDisableServiceConfig(), grpc.WithIdleTimeout(idleTimeout)}
+	if p.cfg.Dial != nil {
+		addr, options = "passthrough:///"+addr, append(options, grpc.WithContextDialer(p.cfg.Dial))
+	}
+	return grpc.NewClient(addr, options...)
 }
 
 // retain adds a use of c, which the caller has acquired.

@@ -109,6 +109,9 @@ func (s *Server) ServeTLS(l net.Listener, config *tls.Config) error {
 	return s.serve(l, config, true)
 }
 
+// ServePlain is like Serve, but offers the clients of l no TLS, whatever the Options say.
+func (s *Server) ServePlain(l net.Listener) error { return s.serve(l, nil, false) }
+
 func (s *Server) serve(l net.Listener, config *tls.Config, require bool) error {
 	// serveConn has already counted and logged the error.
 	err := s.listeners.Serve(l, s.opt.Log, func(nc net.Conn) { _ = s.serveConn(nc, config, require) })

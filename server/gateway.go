@@ -177,6 +177,7 @@ type servedGateway struct {
 	catalog *control.Catalog
 	api     *control.Server
 	guard   *authz.Guard
+	own     *ownClient
 	// activity records what clients do.
 	activity *activity.Recorder
 	// acceptClients begins to serve NBD and iSCSI. Until then, new connections wait.
@@ -280,6 +281,9 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Others: near.Others, Epoch: s.catalog.Epoch, Activity: s.activity, Guard: s.guard, Users: front.users,
 		Known: clients[0].client.KnownVolume})
 	near.gate = gate
+	if s.own, err = newOwnClient(parts); err != nil {
+		return nil, err
+	}
 	usage := control.NewEtcdUsage(cfg.store.Usage, clock.System{})
 	var rescues api.RescueServer = rescue.Service{Cluster: rescue.Cluster{Store: cfg.store, Client: clients[0].client}}
 	if cfg.up != nil {
@@ -337,7 +341,8 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		stats := server.Stats()
 		return health.Connections{Used: stats.Entered, Max: stats.MaxConnections}
 	}, iscsi, failed)
-	parts.Push("API", func(context.Context) error { stopAPI(); gate.Close(); return nil })
+	stopOwn := s.own.serve(s.api, server, failed)
+	parts.Push("API", func(context.Context) error { stopAPI(); stopOwn(); gate.Close(); return nil })
 	if cfg.up != nil {
 		parts.Push("API for other machines", cfg.up.stopServing)
 	}

@@ -21,6 +21,8 @@ type NewVolume struct {
 	// QuotaBytes and TierAfter are as in VolumeMeta.
 	QuotaBytes, TierAfter int64
 	Limits                block.Limits
+	// Policy is stored with the volume, if it names a store.
+	Policy BackupPolicy
 	// Closed is as in VolumeMeta. A clone of a closed volume is closed anyway.
 	Closed bool
 	// Unfinished is as in VolumeMeta.
@@ -84,6 +86,9 @@ func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn
 	}
 	t.If = append(t.If, Absent(NameKey(v.Name)), Absent(VolumeKey(v.ID)))
 	t.Then = append(t.Then, Put(NameKey(v.Name), []byte(v.ID.String()), 0), Put(VolumeKey(v.ID), EncodeVolume(v), 0))
+	if n.Policy.Store != "" {
+		t.Then = append(t.Then, putBackupPolicy(v.ID, n.Policy))
+	}
 	t.Else = []Op{Read(VolumeKey(v.ID)), Read(NameKey(v.Name))}
 	r, err := s.Txn(ctx, t)
 	switch {

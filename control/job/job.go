@@ -47,6 +47,8 @@ type Job struct {
 	since, moved clock.Instant
 	base         int64
 	measuring    bool
+	// work is set while the goroutine of Long may run.
+	work *longWork
 }
 
 // retryableError marks the error of a step that is worth repeating.
@@ -151,6 +153,7 @@ func pause(ctx context.Context, d time.Duration) bool {
 // api.StartJobRequest. It calls show after each step but the last, and returns the job as it last was.
 func RunHere(ctx context.Context, kind, name string, step Step, show func(*api.Job)) (*api.Job, error) {
 	j := load(meta.JobMeta{Kind: kind, State: api.JobRunning, Name: name})
+	defer j.stopWork()
 	if kind == api.JobRevert {
 		j.Name, _, _ = meta.CutSnapshotName(name)
 		j.Target, j.Cursor.Snapshot = name, name

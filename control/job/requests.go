@@ -75,11 +75,11 @@ func (r *Runner) Start(ctx context.Context, record meta.JobMeta) (*api.Job, erro
 }
 
 // replaces reports whether a new job takes the place of old. Nodes prefer the later of an offload and a recall, but
-// forget which that is when they restart or the orders pause.
+// forget which that is when they restart or the orders pause. Backups queue instead.
 func replaces(j, old meta.JobMeta) bool {
 	moves := func(kind string) bool { return kind == api.JobOffload || kind == api.JobRecall }
 	return old.State == api.JobRunning && old.Volume == j.Volume && old.Pinned == j.Pinned &&
-		(old.Kind == j.Kind || moves(old.Kind) && moves(j.Kind))
+		(old.Kind == j.Kind && j.Kind != api.JobBackup || moves(old.Kind) && moves(j.Kind))
 }
 
 func checkSpace(jobs []meta.JobMeta) error {
@@ -174,7 +174,7 @@ func (r *Runner) Cancel(ctx context.Context, id string) (*api.Job, error) {
 func (r *Runner) Displace(ctx context.Context, kind string, volume block.VolumeID, why error) error {
 	jobs, err := meta.ListJobs(ctx, r.cfg.Store)
 	for _, j := range jobs {
-		if err == nil && j.State == api.JobRunning && j.Kind == kind && j.Volume == volume {
+		if err == nil && j.State == api.JobRunning && !j.Reported && j.Kind == kind && j.Volume == volume {
 			_, err = r.halt(ctx, j.ID, api.JobFailed, why)
 		}
 	}

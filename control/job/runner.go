@@ -189,6 +189,7 @@ func (r *Runner) resume(ctx context.Context, id string) {
 		}
 		r.cfg.Log.Info("taking over a job", "job", id, "kind", record.Kind, "volume", record.Name)
 		j := load(record)
+		defer j.stopWork()
 		j.Resumed = true
 		r.drive(ctx, j, claim)
 		return nil
@@ -241,6 +242,7 @@ func (r *Runner) begin(ctx context.Context, j *Job, deadline time.Time, started 
 		if err := meta.CreateJob(first, r.cfg.Store, j.record(), claim); err != nil {
 			return err
 		}
+		defer j.stopWork()
 		j.First = true
 		err := j.advance(first, r.cfg.Kinds[j.Kind], r.cfg.Clock)
 		switch {

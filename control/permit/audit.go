@@ -20,6 +20,7 @@ import (
 
 // loggedTexts are the only string fields of requests that reach the audit log. Bytes never do.
 var loggedTexts = []protoreflect.Name{
+	"group", "keep", "store_name",
 	"address", "cidr", "disk", "folder", "gateway", "grant", "host", "id", "initiator", "kind", "lost", "mode",
 	"name", "names", "new_name", "node", "pattern", "role", "schedule", "target", "volume", "volume_id", "volume_ids",
 	"who",

@@ -71,6 +71,10 @@ var table = map[string]row{
 	api.Files_ReportFileServer_FullMethodName: {right: authz.Write, ask: on(byVolume), periodic: true, attaching: true},
 	api.Files_ShowFileSystem_FullMethodName:   {right: authz.See, ask: on(byVolume), attaching: true},
 
+	// A policy spends the keys of a store, and deletes backups there.
+	api.Policies_SetBackupPolicy_FullMethodName:  {right: authz.Administer},
+	api.Policies_GetDefaultPolicy_FullMethodName: {right: authz.Monitor},
+
 	// Enrolled clients, and the nodes of Kubernetes.
 	api.Hosts_Publish_FullMethodName:     {right: authz.Manage, ask: on(byVolume)},
 	api.Hosts_Unpublish_FullMethodName:   {right: authz.Manage, ask: on(byVolume)},

@@ -10,6 +10,7 @@ import (
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/inproc"
 	"firn.io/firn/internal/peercred"
 	"firn.io/firn/nbd"
 	"firn.io/firn/nbd/wire"
@@ -55,6 +56,8 @@ func OrToken(listening *tls.Config) *tls.Config {
 func (e volumeExports) caller(c nbd.Client) (access.Caller, error) {
 	guard, out := e.gate.Guard(), access.Caller{Protocol: Protocol}
 	switch {
+	case inproc.Is(c.Socket()):
+		out.Principal = authz.Self()
 	case c.Token != "" && c.TLS == nil && !peercred.Local(c.Socket()):
 		out.From = c.Addr.String()
 		return out, nbd.ErrTLSRequired

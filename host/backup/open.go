@@ -16,10 +16,17 @@ import (
 const retryNoticeEvery = 30 * time.Second
 
 // Location names an object store, and the file with its key if it is encrypted.
-type Location struct{ URL, KeyFile string }
+type Location struct {
+	URL, KeyFile string
+	// Store, if set, is used as it is, in place of the rest.
+	Store *store.Store
+}
 
 // openStore returns a store as it is or, unless asOf is empty, as it was at that date. It warns of its retries.
 func openStore(r progress.Reporter, at Location, asOf string) (*store.Store, error) {
+	if at.Store != nil {
+		return at.Store, nil
+	}
 	s, err := store.Open(at.URL, time.Now)
 	if err != nil {
 		return nil, err

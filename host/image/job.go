@@ -15,7 +15,7 @@ import (
 // Track runs work as a job that the cluster lists, and can cancel. The Meter of the Remote that work gets reports to
 // that job. Without a client, or with a cluster that is too old for jobs, Track only runs work.
 func (r Remote) Track(ctx context.Context, job *api.Job, work func(context.Context, Remote) error) error {
-	if r.Client == nil {
+	if r.Client == nil || r.JobProgress != nil {
 		return work(ctx, r)
 	}
 	job.Unit, job.Target = api.UnitBytes, strings.ToValidUTF8(job.Target, "?") // a file may have any name
@@ -34,6 +34,9 @@ const progressEvery = 200 * time.Millisecond
 
 // Meter returns a function that shows how many bytes have been read (done) out of the total (all).
 func (r Remote) Meter(name string) func(done, all int64) {
+	if r.JobProgress != nil {
+		return r.JobProgress
+	}
 	begun, shown := time.Now(), time.Time{}
 	return func(done, all int64) {
 		if r.job != nil {

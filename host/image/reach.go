@@ -43,6 +43,9 @@ const connectTime = 30 * time.Second
 
 // Dial connects to the NBD export of a volume or a snapshot.
 func (a *Reach) Dial(ctx context.Context, r Remote, export string) (conn *client.Conn, err error) {
+	if r.DialNBD != nil {
+		return r.dialOwn(ctx, export)
+	}
 	config, err := a.config()
 	if err != nil {
 		return nil, err
@@ -77,6 +80,19 @@ func (a *Reach) Dial(ctx context.Context, r Remote, export string) (conn *client
 	if err != nil {
 		return nil, block.Wrap(block.Unavailable, err,
 			"no way to the gateway's NBD at %s; --nbd names another address, and --nbd-tls-ca switches TLS on", addr)
+	}
+	return conn, nil
+}
+
+func (r Remote) dialOwn(ctx context.Context, export string) (conn *client.Conn, err error) {
+	ctx, cancel := context.WithTimeout(ctx, connectTime)
+	defer cancel()
+	nc, err := r.DialNBD(ctx)
+	if err == nil {
+		conn, err = client.Connect(ctx, nc, client.Options{Export: export, PreferExtended: true})
+	}
+	if err != nil {
+		return nil, block.Wrap(block.Unavailable, err, "the gateway cannot open the volume")
 	}
 	return conn, nil
 }

@@ -3,6 +3,7 @@ package image
 import (
 	"context"
 	"fmt"
+	"net"
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
@@ -16,6 +17,10 @@ type Remote struct {
 	// Found is nil if the flags alone say where the cluster is.
 	Found locate.Cluster
 	progress.Reporter
+	// DialNBD, if set, connects to the gateway's NBD, whatever a Reach says.
+	DialNBD func(context.Context) (net.Conn, error)
+	// JobProgress is set if the work is part of a job already. It gets the progress, and Track adds no job.
+	JobProgress func(done, all int64)
 	// job is set within Track.
 	job *client.JobReport
 }

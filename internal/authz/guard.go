@@ -82,7 +82,11 @@ func (g *Guard) Policy() *Policy { return g.current.Load().policy }
 func (g *Guard) Changed() <-chan struct{} { return g.current.Load().replaced }
 
 // Audit adds an event to the audit log.
-func (g *Guard) Audit(e Event) { g.audit(e) }
+func (g *Guard) Audit(e Event) {
+	if !e.Who.Own {
+		g.audit(e)
+	}
+}
 
 // Allows is Check without the audit log, for lists and for reviews of open connections.
 func (g *Guard) Allows(who Principal, right Right, v Volume) bool {

@@ -46,7 +46,12 @@ type Principal struct {
 	Strict bool
 	// From is the client's address, for the audit log.
 	From string
+	// Own marks the server itself. Its requests are steps of what somebody has ordered, and are not audited.
+	Own bool
 }
+
+// Self returns the principal of a server's requests to itself.
+func Self() Principal { return Principal{Names: []string{"firn:self"}, Builtin: Admin, Own: true} }
 
 // String returns the name to show.
 func (p Principal) String() string {

@@ -22,6 +22,7 @@ var lattice = map[string][]string{
 	"internal/clock":           {},
 	"internal/feature":         {},
 	"internal/hangup":          {},
+	"internal/inproc":          {},
 	"internal/latency":         {},
 	"internal/lint":            {},
 	"internal/queue":           {},
