@@ -37,6 +37,9 @@ const (
 	Limits
 	Quotas
 	Access
+	Stores
+	LiveRestore
+	Standby
 	count
 )
 
@@ -98,6 +101,12 @@ var table = [count]featureRow{
 		reason: "older gateways would create and grow volumes beyond it"},
 	Access: {name: "access control", catalog: 10, record: 2, release: "0.4.0",
 		reason: "older builds know neither grants nor tokens nor revocations, and would let everybody in"},
+	Stores: {name: "a named store", catalog: 11, release: "0.4.0",
+		reason: "older gateways know neither stores nor backup policies, and would make no backups"},
+	LiveRestore: {name: "a live restore", catalog: 11, record: 5, release: "0.4.0",
+		reason: "older gateways would read zeros in place of the backup's data"},
+	Standby: {name: "a standby", catalog: 11, record: 5, release: "0.4.0",
+		reason: "older gateways would serve a half-applied backup, and let clients write"},
 }
 
 // String returns the feature's name for error messages, such as "a clone".
