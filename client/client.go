@@ -66,6 +66,7 @@ type Client struct {
 	Audit     api.AuditClient
 	Quotas    api.QuotasClient
 	Rescue    api.RescueClient
+	Stores    api.StoresClient
 	Scrubs    api.ScrubsClient
 	Servers   api.ServersClient
 
@@ -93,6 +94,7 @@ func New(cfg Config) (*Client, error) {
 	c := &Client{router: conn, Access: api.NewAccessClient(conn)}
 	c.Admin, c.Snapshots = api.NewAdminClient(conn), api.NewSnapshotsClient(conn)
 	c.Hosts, c.Policies = api.NewHostsClient(conn), api.NewPoliciesClient(conn)
+	c.Stores = api.NewStoresClient(conn)
 	c.Rescue, c.Scrubs = api.NewRescueClient(conn), api.NewScrubsClient(conn)
 	c.Audit, c.Quotas = api.NewAuditClient(conn), api.NewQuotasClient(conn)
 	c.Trash, c.ISCSI = api.NewTrashAdminClient(conn), api.NewISCSIAdminClient(conn)

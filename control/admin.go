@@ -18,6 +18,7 @@ import (
 	"firn.io/firn/control/health"
 	"firn.io/firn/control/job"
 	"firn.io/firn/control/permit"
+	"firn.io/firn/control/stores"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/gateway/activity"
@@ -39,6 +40,8 @@ type Config struct {
 	Version, NBDAddr string
 
 	Store meta.Store
+	// Stores opens named stores. If it is nil, the server makes its own.
+	Stores *stores.Resolver
 	// Usage may be nil, in which case there is no warning when etcd is nearly full.
 	Usage   *EtcdUsage
 	Catalog *Catalog
@@ -77,6 +80,7 @@ type Server struct {
 	version, nbdAddr string
 
 	store    meta.Store
+	stores   *stores.Resolver
 	usage    *EtcdUsage
 	catalog  *Catalog
 	gateway  *gateway.Gateway
@@ -111,6 +115,7 @@ func New(cfg Config) *Server {
 		store: cfg.Store, usage: cfg.Usage, catalog: cfg.Catalog, gateway: cfg.Gateway, others: cfg.Others,
 		gate: cfg.Gate, door: cfg.Door, expire: cfg.Certificates, caches: cfg.Caches, activity: cfg.Activity,
 		guard:    cmp.Or(cfg.Guard, authz.Unguarded()),
+		stores:   cmp.Or(cfg.Stores, stores.NewResolver(cfg.Store)),
 		auditLog: cfg.Audit,
 		access:   cfg.Access, localUsers: cfg.LocalUsers,
 		rescue: cfg.Rescue, servers: cfg.Servers, clients: func() []*api.Problem { return nil }}
@@ -134,6 +139,7 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	var running sync.WaitGroup
 	life, end := context.WithCancel(context.Background())
 	running.Go(func() { s.runJobs(life) })
+	running.Go(func() { s.tendStores(life) })
 	running.Go(func() { s.tend(life) })
 	running.Go(func() { (&spaceReclaimer{Server: s}).run(life) })
 	running.Go(func() { s.expireTrash(life) })
@@ -159,6 +165,7 @@ func (s *Server) ServeAlso(l net.Listener, door permit.Door, failed func(error))
 	api.RegisterTrashAdminServer(server, trashAPI{Server: s})
 	api.RegisterAuditServer(server, auditAPI{Server: s})
 	api.RegisterQuotasServer(server, quotaAPI{Server: s})
+	api.RegisterStoresServer(server, storeAPI{Server: s})
 	api.RegisterScrubsServer(server, scrubAPI{Server: s})
 	api.RegisterJobsServer(server, jobsAPI{Server: s})
 	api.RegisterPreviewsServer(server, previewAPI{Server: s})

@@ -22,6 +22,7 @@ import (
 	"firn.io/firn/control/health"
 	"firn.io/firn/control/permit"
 	"firn.io/firn/control/rescue"
+	"firn.io/firn/control/stores"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/gateway/activity"
@@ -176,6 +177,7 @@ type servedGateway struct {
 	store   meta.Store
 	catalog *control.Catalog
 	api     *control.Server
+	stores  *stores.Resolver
 	guard   *authz.Guard
 	own     *ownClient
 	// activity records what clients do.
@@ -255,6 +257,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		GivenUp:     failed,
 	}, network, cfg.metrics, parts)
 	s := &servedGateway{log: parts.Log, id: cfg.id, session: session, cluster: cfg.cluster, store: cfg.store,
+		stores:  stores.NewResolver(cfg.store),
 		catalog: control.NewCatalog(l, cfg.store, clients[0].client)}
 	s.guard = cfg.access.Guard()
 	near := &gatewayLinks{client: clients[0].client,
@@ -296,6 +299,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Version:      front.version,
 		NBDAddr:      front.nbdAddr,
 		Store:        cfg.store,
+		Stores:       s.stores,
 		Usage:        usage,
 		Catalog:      s.catalog,
 		Gateway:      volumes,

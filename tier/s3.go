@@ -33,6 +33,8 @@ type s3Config struct {
 	region   string   // "": unknown
 	// proxy is whether to use the environment's proxy. If it is nil, proxyOf decides.
 	proxy *bool
+	// keys is nil for those of the environment.
+	keys *givenKeys
 }
 
 // location returns the bucket's location for the given region.
@@ -57,6 +59,9 @@ type s3 struct {
 // newS3 returns a bucket. environment returns the environment's proxy for a request.
 func newS3(c s3Config, environment proxyFunc) (*s3, error) {
 	keys, proxyFor := credentials.New(&keyChain{}), proxyOf(c.proxy, environment)
+	if c.keys != nil {
+		keys = credentials.New(c.keys)
+	}
 	at := c.location(firstRegion(c))
 	l := newLink(at, keys, proxyFor)
 	core, err := minio.NewCore(at.endpoint.Host, &minio.Options{

@@ -136,6 +136,11 @@ func (b *s3) explain(ctx context.Context, err error) error {
 	if advice, reason := b.reasonOf(answer); reason != nil {
 		return lasting(reason, "%v (%s): %s", reason, said, advice)
 	}
+	if b.keys != nil && refusesKeys(err) { // the server's message may quote a key
+		return say(block.Denied,
+			"the server refuses the keys (%s): put keys that may list, get and put into AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, for `firn store add` or `firn store set NAME --credentials`",
+			oneLine(answer.Code))
+	}
 	switch answer.Code {
 	case minio.NoSuchBucket:
 		return lasting(ErrRefused, "there is no bucket %s: create it, or correct the URL", b.bucket)

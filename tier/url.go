@@ -65,13 +65,17 @@ func OpenBucket(address string) (Bucket, error) {
 		if err != nil {
 			return nil, err
 		}
-		proxy := httpproxy.FromEnvironment().ProxyFunc() // a server turns that of net/http off, for its etcd
-		return newS3(c, func(r *http.Request) (*url.URL, error) { return proxy(r.URL) })
+		return newS3(c, environmentProxy())
 	}
 	if u.Scheme == "" {
 		return nil, malformed("it does not say what kind of store it is; for a folder put file:// before its full path")
 	}
 	return nil, malformed("%q is no kind of store", u.Scheme)
+}
+
+func environmentProxy() proxyFunc {
+	proxy := httpproxy.FromEnvironment().ProxyFunc() // a server turns that of net/http off, for its etcd
+	return func(r *http.Request) (*url.URL, error) { return proxy(r.URL) }
 }
 
 func openDir(u *url.URL) (Bucket, error) {

@@ -31,7 +31,7 @@ var helpGroups = []struct {
 }{
 	{"Run Firn:", []string{"up", "gateway", "node", "disk"}},
 	{"Form a cluster:", []string{"invite", "join", "leave", "server", "rescue"}},
-	{"Volumes:", []string{"volume", "snapshot", "trash", "backup", "restore", "tier", "store-key", "cache", "quota"}},
+	{"Volumes:", []string{"volume", "snapshot", "trash", "backup", "restore", "store", "tier", "store-key", "cache", "quota"}},
 	{"Use volumes:", []string{"attach", "detach", "iscsi", "fs", "csi"}},
 	{"Control access:", []string{"access", "token", "login", "logout"}},
 	{"Watch the cluster:", []string{"status", "health", "top", "job", "audit", "doctor", "object"}},

@@ -80,6 +80,16 @@ var table = map[string]row{
 	api.Hosts_Unpublish_FullMethodName:   {right: authz.Manage, ask: on(byVolume)},
 	api.Hosts_ListClients_FullMethodName: {right: authz.Administer},
 
+	// Named stores, and the description of the cluster.
+	api.Stores_ListStores_FullMethodName:      {right: anyGrant},
+	api.Stores_AddStore_FullMethodName:        {right: authz.Administer},
+	api.Stores_SetStore_FullMethodName:        {right: authz.Administer},
+	api.Stores_TestStore_FullMethodName:       {right: authz.Administer},
+	api.Stores_RemoveStore_FullMethodName:     {right: authz.Administer},
+	api.Stores_DescribeCluster_FullMethodName: {right: authz.Administer},
+	api.Stores_RebuildCluster_FullMethodName:  {right: authz.Administer},
+	api.Stores_ProbeStore_FullMethodName:      {right: authz.Replicate},
+
 	// Cold data and caches.
 	api.Admin_Tier_FullMethodName:      {right: authz.Manage, ask: on(askTier)},
 	api.Admin_Recall_FullMethodName:    {right: authz.Manage, ask: on(askRecall)},

@@ -96,7 +96,7 @@ var lattice = map[string][]string{
 	"gateway/...":     {"internal/...", "api", "cluster/meta", "gateway/...", "iscsi/...", "nbd/..."},
 	"gateway/exports": {"internal/...", "cluster", "cluster/meta", "gateway/...", "nbd/..."},
 	"control/...": {"internal/...", "api", "cluster", "cluster/leaders", "cluster/meta", "cluster/placement", "cluster/wire",
-		"control/...", "gateway/..."},
+		"control/...", "gateway/...", "tier/..."},
 	"web": {"internal/...", "api", "client", "gateway/activity"},
 	// Of cluster/meta, host and the commands use only the rules for names and settings.
 	"host/...": {"internal/...", "api", "client", "cluster/meta", "host/...", "iscsi", "nbd/...", "tier/backup"},
