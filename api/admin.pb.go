@@ -655,7 +655,9 @@ type Origin struct {
 	// The id of the volume, which this cluster may or may not have.
 	VolumeId string `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
 	// The volume was closed when its data were taken.
-	Closed        bool `protobuf:"varint,2,opt,name=closed,proto3" json:"closed,omitempty"`
+	Closed bool `protobuf:"varint,2,opt,name=closed,proto3" json:"closed,omitempty"`
+	// The id of the backup that has the data, if any. The copy's first backup to that store builds on it.
+	BackupId      string `protobuf:"bytes,3,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -702,6 +704,13 @@ func (x *Origin) GetClosed() bool {
 		return x.Closed
 	}
 	return false
+}
+
+func (x *Origin) GetBackupId() string {
+	if x != nil {
+		return x.BackupId
+	}
+	return ""
 }
 
 type ListVolumesRequest struct {
@@ -5101,10 +5110,11 @@ const file_admin_proto_rawDesc = "" +
 	"iops_limit\x18< \x01(\x03R\tiopsLimit\x12'\n" +
 	"\x0fbandwidth_limit\x18= \x01(\x03R\x0ebandwidthLimit\x12,\n" +
 	"\x12tier_after_seconds\x18\x06 \x01(\x03R\x10tierAfterSeconds\x12-\n" +
-	"\x06origin\x18\x14 \x01(\v2\x15.firn.admin.v1.OriginR\x06origin\"=\n" +
+	"\x06origin\x18\x14 \x01(\v2\x15.firn.admin.v1.OriginR\x06origin\"Z\n" +
 	"\x06Origin\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x16\n" +
-	"\x06closed\x18\x02 \x01(\bR\x06closed\"P\n" +
+	"\x06closed\x18\x02 \x01(\bR\x06closed\x12\x1b\n" +
+	"\tbackup_id\x18\x03 \x01(\tR\bbackupId\"P\n" +
 	"\x12ListVolumesRequest\x12\x1b\n" +
 	"\tpage_size\x18\x01 \x01(\rR\bpageSize\x12\x1d\n" +
 	"\n" +

@@ -24,6 +24,174 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type ShowLineageRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShowLineageRequest) Reset() {
+	*x = ShowLineageRequest{}
+	mi := &file_backup_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShowLineageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShowLineageRequest) ProtoMessage() {}
+
+func (x *ShowLineageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backup_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShowLineageRequest.ProtoReflect.Descriptor instead.
+func (*ShowLineageRequest) Descriptor() ([]byte, []int) {
+	return file_backup_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *ShowLineageRequest) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
+type Lineage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The backup that it was last filled from, if any. snapshot_id, if set, is a snapshot of its own that equals it.
+	Origin *Forebear `protobuf:"bytes,1,opt,name=origin,proto3" json:"origin,omitempty"`
+	// For a clone: its parent, the backup that the parent's volume was filled from, that volume's parent, and so on.
+	Ancestors []*Forebear `protobuf:"bytes,2,rep,name=ancestors,proto3" json:"ancestors,omitempty"`
+	// A server of the cluster has a build that cannot read backups which share objects.
+	OlderBuilds   bool `protobuf:"varint,3,opt,name=older_builds,json=olderBuilds,proto3" json:"older_builds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Lineage) Reset() {
+	*x = Lineage{}
+	mi := &file_backup_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Lineage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Lineage) ProtoMessage() {}
+
+func (x *Lineage) ProtoReflect() protoreflect.Message {
+	mi := &file_backup_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Lineage.ProtoReflect.Descriptor instead.
+func (*Lineage) Descriptor() ([]byte, []int) {
+	return file_backup_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Lineage) GetOrigin() *Forebear {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
+func (x *Lineage) GetAncestors() []*Forebear {
+	if x != nil {
+		return x.Ancestors
+	}
+	return nil
+}
+
+func (x *Lineage) GetOlderBuilds() bool {
+	if x != nil {
+		return x.OlderBuilds
+	}
+	return false
+}
+
+// Forebear is a snapshot or a backup of a volume.
+type Forebear struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	VolumeId      string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
+	BackupId      string                 `protobuf:"bytes,2,opt,name=backup_id,json=backupId,proto3" json:"backup_id,omitempty"`
+	SnapshotId    string                 `protobuf:"bytes,3,opt,name=snapshot_id,json=snapshotId,proto3" json:"snapshot_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Forebear) Reset() {
+	*x = Forebear{}
+	mi := &file_backup_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Forebear) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Forebear) ProtoMessage() {}
+
+func (x *Forebear) ProtoReflect() protoreflect.Message {
+	mi := &file_backup_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Forebear.ProtoReflect.Descriptor instead.
+func (*Forebear) Descriptor() ([]byte, []int) {
+	return file_backup_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Forebear) GetVolumeId() string {
+	if x != nil {
+		return x.VolumeId
+	}
+	return ""
+}
+
+func (x *Forebear) GetBackupId() string {
+	if x != nil {
+		return x.BackupId
+	}
+	return ""
+}
+
+func (x *Forebear) GetSnapshotId() string {
+	if x != nil {
+		return x.SnapshotId
+	}
+	return ""
+}
+
 type ReportBackupRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	VolumeId string                 `protobuf:"bytes,1,opt,name=volume_id,json=volumeId,proto3" json:"volume_id,omitempty"`
@@ -44,7 +212,7 @@ type ReportBackupRequest struct {
 
 func (x *ReportBackupRequest) Reset() {
 	*x = ReportBackupRequest{}
-	mi := &file_backup_proto_msgTypes[0]
+	mi := &file_backup_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -56,7 +224,7 @@ func (x *ReportBackupRequest) String() string {
 func (*ReportBackupRequest) ProtoMessage() {}
 
 func (x *ReportBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[0]
+	mi := &file_backup_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -69,7 +237,7 @@ func (x *ReportBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportBackupRequest.ProtoReflect.Descriptor instead.
 func (*ReportBackupRequest) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{0}
+	return file_backup_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ReportBackupRequest) GetVolumeId() string {
@@ -143,7 +311,7 @@ type ReportBackupResponse struct {
 
 func (x *ReportBackupResponse) Reset() {
 	*x = ReportBackupResponse{}
-	mi := &file_backup_proto_msgTypes[1]
+	mi := &file_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -155,7 +323,7 @@ func (x *ReportBackupResponse) String() string {
 func (*ReportBackupResponse) ProtoMessage() {}
 
 func (x *ReportBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[1]
+	mi := &file_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -168,7 +336,7 @@ func (x *ReportBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportBackupResponse.ProtoReflect.Descriptor instead.
 func (*ReportBackupResponse) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{1}
+	return file_backup_proto_rawDescGZIP(), []int{4}
 }
 
 type ListBackupsRequest struct {
@@ -182,7 +350,7 @@ type ListBackupsRequest struct {
 
 func (x *ListBackupsRequest) Reset() {
 	*x = ListBackupsRequest{}
-	mi := &file_backup_proto_msgTypes[2]
+	mi := &file_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -194,7 +362,7 @@ func (x *ListBackupsRequest) String() string {
 func (*ListBackupsRequest) ProtoMessage() {}
 
 func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[2]
+	mi := &file_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -207,7 +375,7 @@ func (x *ListBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{2}
+	return file_backup_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListBackupsRequest) GetPageSize() uint32 {
@@ -234,7 +402,7 @@ type ListBackupsResponse struct {
 
 func (x *ListBackupsResponse) Reset() {
 	*x = ListBackupsResponse{}
-	mi := &file_backup_proto_msgTypes[3]
+	mi := &file_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -246,7 +414,7 @@ func (x *ListBackupsResponse) String() string {
 func (*ListBackupsResponse) ProtoMessage() {}
 
 func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[3]
+	mi := &file_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -259,7 +427,7 @@ func (x *ListBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{3}
+	return file_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListBackupsResponse) GetBackups() []*LastBackup {
@@ -293,7 +461,7 @@ type LastBackup struct {
 
 func (x *LastBackup) Reset() {
 	*x = LastBackup{}
-	mi := &file_backup_proto_msgTypes[4]
+	mi := &file_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -305,7 +473,7 @@ func (x *LastBackup) String() string {
 func (*LastBackup) ProtoMessage() {}
 
 func (x *LastBackup) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[4]
+	mi := &file_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -318,7 +486,7 @@ func (x *LastBackup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LastBackup.ProtoReflect.Descriptor instead.
 func (*LastBackup) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{4}
+	return file_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *LastBackup) GetVolumeId() string {
@@ -381,7 +549,7 @@ type CorrectBackupRequest struct {
 
 func (x *CorrectBackupRequest) Reset() {
 	*x = CorrectBackupRequest{}
-	mi := &file_backup_proto_msgTypes[5]
+	mi := &file_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -393,7 +561,7 @@ func (x *CorrectBackupRequest) String() string {
 func (*CorrectBackupRequest) ProtoMessage() {}
 
 func (x *CorrectBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[5]
+	mi := &file_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -406,7 +574,7 @@ func (x *CorrectBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectBackupRequest.ProtoReflect.Descriptor instead.
 func (*CorrectBackupRequest) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{5}
+	return file_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CorrectBackupRequest) GetWas() *LastBackup {
@@ -431,7 +599,7 @@ type CorrectBackupResponse struct {
 
 func (x *CorrectBackupResponse) Reset() {
 	*x = CorrectBackupResponse{}
-	mi := &file_backup_proto_msgTypes[6]
+	mi := &file_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -443,7 +611,7 @@ func (x *CorrectBackupResponse) String() string {
 func (*CorrectBackupResponse) ProtoMessage() {}
 
 func (x *CorrectBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[6]
+	mi := &file_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -456,7 +624,7 @@ func (x *CorrectBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CorrectBackupResponse.ProtoReflect.Descriptor instead.
 func (*CorrectBackupResponse) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{6}
+	return file_backup_proto_rawDescGZIP(), []int{9}
 }
 
 type DismissBackupsRequest struct {
@@ -473,7 +641,7 @@ type DismissBackupsRequest struct {
 
 func (x *DismissBackupsRequest) Reset() {
 	*x = DismissBackupsRequest{}
-	mi := &file_backup_proto_msgTypes[7]
+	mi := &file_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -485,7 +653,7 @@ func (x *DismissBackupsRequest) String() string {
 func (*DismissBackupsRequest) ProtoMessage() {}
 
 func (x *DismissBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[7]
+	mi := &file_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -498,7 +666,7 @@ func (x *DismissBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DismissBackupsRequest.ProtoReflect.Descriptor instead.
 func (*DismissBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{7}
+	return file_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DismissBackupsRequest) GetVolume() string {
@@ -539,7 +707,7 @@ type DismissBackupsResponse struct {
 
 func (x *DismissBackupsResponse) Reset() {
 	*x = DismissBackupsResponse{}
-	mi := &file_backup_proto_msgTypes[8]
+	mi := &file_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -551,7 +719,7 @@ func (x *DismissBackupsResponse) String() string {
 func (*DismissBackupsResponse) ProtoMessage() {}
 
 func (x *DismissBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backup_proto_msgTypes[8]
+	mi := &file_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -564,7 +732,7 @@ func (x *DismissBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DismissBackupsResponse.ProtoReflect.Descriptor instead.
 func (*DismissBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_backup_proto_rawDescGZIP(), []int{8}
+	return file_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *DismissBackupsResponse) GetStores() []string {
@@ -585,7 +753,18 @@ var File_backup_proto protoreflect.FileDescriptor
 
 const file_backup_proto_rawDesc = "" +
 	"\n" +
-	"\fbackup.proto\x12\x0efirn.backup.v1\"\xff\x01\n" +
+	"\fbackup.proto\x12\x0efirn.backup.v1\"1\n" +
+	"\x12ShowLineageRequest\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\"\x96\x01\n" +
+	"\aLineage\x120\n" +
+	"\x06origin\x18\x01 \x01(\v2\x18.firn.backup.v1.ForebearR\x06origin\x126\n" +
+	"\tancestors\x18\x02 \x03(\v2\x18.firn.backup.v1.ForebearR\tancestors\x12!\n" +
+	"\folder_builds\x18\x03 \x01(\bR\volderBuilds\"e\n" +
+	"\bForebear\x12\x1b\n" +
+	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1b\n" +
+	"\tbackup_id\x18\x02 \x01(\tR\bbackupId\x12\x1f\n" +
+	"\vsnapshot_id\x18\x03 \x01(\tR\n" +
+	"snapshotId\"\xff\x01\n" +
 	"\x13ReportBackupRequest\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x14\n" +
 	"\x05store\x18\x02 \x01(\tR\x05store\x12#\n" +
@@ -624,12 +803,13 @@ const file_backup_proto_rawDesc = "" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"N\n" +
 	"\x16DismissBackupsResponse\x12\x16\n" +
 	"\x06stores\x18\x01 \x03(\tR\x06stores\x12\x1c\n" +
-	"\tsnapshots\x18\x02 \x03(\tR\tsnapshots2\x80\x03\n" +
+	"\tsnapshots\x18\x02 \x03(\tR\tsnapshots2\xd1\x03\n" +
 	"\aBackups\x12Y\n" +
 	"\fReportBackup\x12#.firn.backup.v1.ReportBackupRequest\x1a$.firn.backup.v1.ReportBackupResponse\x12[\n" +
 	"\vListBackups\x12\".firn.backup.v1.ListBackupsRequest\x1a#.firn.backup.v1.ListBackupsResponse\"\x03\x90\x02\x01\x12\\\n" +
 	"\rCorrectBackup\x12$.firn.backup.v1.CorrectBackupRequest\x1a%.firn.backup.v1.CorrectBackupResponse\x12_\n" +
-	"\x0eDismissBackups\x12%.firn.backup.v1.DismissBackupsRequest\x1a&.firn.backup.v1.DismissBackupsResponseB\x12Z\x10firn.io/firn/apib\x06proto3"
+	"\x0eDismissBackups\x12%.firn.backup.v1.DismissBackupsRequest\x1a&.firn.backup.v1.DismissBackupsResponse\x12O\n" +
+	"\vShowLineage\x12\".firn.backup.v1.ShowLineageRequest\x1a\x17.firn.backup.v1.Lineage\"\x03\x90\x02\x01B\x12Z\x10firn.io/firn/apib\x06proto3"
 
 var (
 	file_backup_proto_rawDescOnce sync.Once
@@ -643,35 +823,42 @@ func file_backup_proto_rawDescGZIP() []byte {
 	return file_backup_proto_rawDescData
 }
 
-var file_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_backup_proto_goTypes = []any{
-	(*ReportBackupRequest)(nil),    // 0: firn.backup.v1.ReportBackupRequest
-	(*ReportBackupResponse)(nil),   // 1: firn.backup.v1.ReportBackupResponse
-	(*ListBackupsRequest)(nil),     // 2: firn.backup.v1.ListBackupsRequest
-	(*ListBackupsResponse)(nil),    // 3: firn.backup.v1.ListBackupsResponse
-	(*LastBackup)(nil),             // 4: firn.backup.v1.LastBackup
-	(*CorrectBackupRequest)(nil),   // 5: firn.backup.v1.CorrectBackupRequest
-	(*CorrectBackupResponse)(nil),  // 6: firn.backup.v1.CorrectBackupResponse
-	(*DismissBackupsRequest)(nil),  // 7: firn.backup.v1.DismissBackupsRequest
-	(*DismissBackupsResponse)(nil), // 8: firn.backup.v1.DismissBackupsResponse
+	(*ShowLineageRequest)(nil),     // 0: firn.backup.v1.ShowLineageRequest
+	(*Lineage)(nil),                // 1: firn.backup.v1.Lineage
+	(*Forebear)(nil),               // 2: firn.backup.v1.Forebear
+	(*ReportBackupRequest)(nil),    // 3: firn.backup.v1.ReportBackupRequest
+	(*ReportBackupResponse)(nil),   // 4: firn.backup.v1.ReportBackupResponse
+	(*ListBackupsRequest)(nil),     // 5: firn.backup.v1.ListBackupsRequest
+	(*ListBackupsResponse)(nil),    // 6: firn.backup.v1.ListBackupsResponse
+	(*LastBackup)(nil),             // 7: firn.backup.v1.LastBackup
+	(*CorrectBackupRequest)(nil),   // 8: firn.backup.v1.CorrectBackupRequest
+	(*CorrectBackupResponse)(nil),  // 9: firn.backup.v1.CorrectBackupResponse
+	(*DismissBackupsRequest)(nil),  // 10: firn.backup.v1.DismissBackupsRequest
+	(*DismissBackupsResponse)(nil), // 11: firn.backup.v1.DismissBackupsResponse
 }
 var file_backup_proto_depIdxs = []int32{
-	4, // 0: firn.backup.v1.ListBackupsResponse.backups:type_name -> firn.backup.v1.LastBackup
-	4, // 1: firn.backup.v1.CorrectBackupRequest.was:type_name -> firn.backup.v1.LastBackup
-	4, // 2: firn.backup.v1.CorrectBackupRequest.is:type_name -> firn.backup.v1.LastBackup
-	0, // 3: firn.backup.v1.Backups.ReportBackup:input_type -> firn.backup.v1.ReportBackupRequest
-	2, // 4: firn.backup.v1.Backups.ListBackups:input_type -> firn.backup.v1.ListBackupsRequest
-	5, // 5: firn.backup.v1.Backups.CorrectBackup:input_type -> firn.backup.v1.CorrectBackupRequest
-	7, // 6: firn.backup.v1.Backups.DismissBackups:input_type -> firn.backup.v1.DismissBackupsRequest
-	1, // 7: firn.backup.v1.Backups.ReportBackup:output_type -> firn.backup.v1.ReportBackupResponse
-	3, // 8: firn.backup.v1.Backups.ListBackups:output_type -> firn.backup.v1.ListBackupsResponse
-	6, // 9: firn.backup.v1.Backups.CorrectBackup:output_type -> firn.backup.v1.CorrectBackupResponse
-	8, // 10: firn.backup.v1.Backups.DismissBackups:output_type -> firn.backup.v1.DismissBackupsResponse
-	7, // [7:11] is the sub-list for method output_type
-	3, // [3:7] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	2,  // 0: firn.backup.v1.Lineage.origin:type_name -> firn.backup.v1.Forebear
+	2,  // 1: firn.backup.v1.Lineage.ancestors:type_name -> firn.backup.v1.Forebear
+	7,  // 2: firn.backup.v1.ListBackupsResponse.backups:type_name -> firn.backup.v1.LastBackup
+	7,  // 3: firn.backup.v1.CorrectBackupRequest.was:type_name -> firn.backup.v1.LastBackup
+	7,  // 4: firn.backup.v1.CorrectBackupRequest.is:type_name -> firn.backup.v1.LastBackup
+	3,  // 5: firn.backup.v1.Backups.ReportBackup:input_type -> firn.backup.v1.ReportBackupRequest
+	5,  // 6: firn.backup.v1.Backups.ListBackups:input_type -> firn.backup.v1.ListBackupsRequest
+	8,  // 7: firn.backup.v1.Backups.CorrectBackup:input_type -> firn.backup.v1.CorrectBackupRequest
+	10, // 8: firn.backup.v1.Backups.DismissBackups:input_type -> firn.backup.v1.DismissBackupsRequest
+	0,  // 9: firn.backup.v1.Backups.ShowLineage:input_type -> firn.backup.v1.ShowLineageRequest
+	4,  // 10: firn.backup.v1.Backups.ReportBackup:output_type -> firn.backup.v1.ReportBackupResponse
+	6,  // 11: firn.backup.v1.Backups.ListBackups:output_type -> firn.backup.v1.ListBackupsResponse
+	9,  // 12: firn.backup.v1.Backups.CorrectBackup:output_type -> firn.backup.v1.CorrectBackupResponse
+	11, // 13: firn.backup.v1.Backups.DismissBackups:output_type -> firn.backup.v1.DismissBackupsResponse
+	1,  // 14: firn.backup.v1.Backups.ShowLineage:output_type -> firn.backup.v1.Lineage
+	10, // [10:15] is the sub-list for method output_type
+	5,  // [5:10] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_backup_proto_init() }
@@ -685,7 +872,7 @@ func file_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backup_proto_rawDesc), len(file_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

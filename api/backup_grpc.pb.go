@@ -26,6 +26,7 @@ const (
 	Backups_ListBackups_FullMethodName    = "/firn.backup.v1.Backups/ListBackups"
 	Backups_CorrectBackup_FullMethodName  = "/firn.backup.v1.Backups/CorrectBackup"
 	Backups_DismissBackups_FullMethodName = "/firn.backup.v1.Backups/DismissBackups"
+	Backups_ShowLineage_FullMethodName    = "/firn.backup.v1.Backups/ShowLineage"
 )
 
 // BackupsClient is the client API for Backups service.
@@ -44,6 +45,8 @@ type BackupsClient interface {
 	CorrectBackup(ctx context.Context, in *CorrectBackupRequest, opts ...grpc.CallOption) (*CorrectBackupResponse, error)
 	// DismissBackups forgets a volume's backups to some stores, and removes their snapshots.
 	DismissBackups(ctx context.Context, in *DismissBackupsRequest, opts ...grpc.CallOption) (*DismissBackupsResponse, error)
+	// ShowLineage says where a volume's data came from, and so which backups its own can build on.
+	ShowLineage(ctx context.Context, in *ShowLineageRequest, opts ...grpc.CallOption) (*Lineage, error)
 }
 
 type backupsClient struct {
@@ -94,6 +97,16 @@ func (c *backupsClient) DismissBackups(ctx context.Context, in *DismissBackupsRe
 	return out, nil
 }
 
+func (c *backupsClient) ShowLineage(ctx context.Context, in *ShowLineageRequest, opts ...grpc.CallOption) (*Lineage, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Lineage)
+	err := c.cc.Invoke(ctx, Backups_ShowLineage_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // BackupsServer is the server API for Backups service.
 // All implementations must embed UnimplementedBackupsServer
 // for forward compatibility.
@@ -110,6 +123,8 @@ type BackupsServer interface {
 	CorrectBackup(context.Context, *CorrectBackupRequest) (*CorrectBackupResponse, error)
 	// DismissBackups forgets a volume's backups to some stores, and removes their snapshots.
 	DismissBackups(context.Context, *DismissBackupsRequest) (*DismissBackupsResponse, error)
+	// ShowLineage says where a volume's data came from, and so which backups its own can build on.
+	ShowLineage(context.Context, *ShowLineageRequest) (*Lineage, error)
 	mustEmbedUnimplementedBackupsServer()
 }
 
@@ -131,6 +146,9 @@ func (UnimplementedBackupsServer) CorrectBackup(context.Context, *CorrectBackupR
 }
 func (UnimplementedBackupsServer) DismissBackups(context.Context, *DismissBackupsRequest) (*DismissBackupsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DismissBackups not implemented")
+}
+func (UnimplementedBackupsServer) ShowLineage(context.Context, *ShowLineageRequest) (*Lineage, error) {
+	return nil, status.Error(codes.Unimplemented, "method ShowLineage not implemented")
 }
 func (UnimplementedBackupsServer) mustEmbedUnimplementedBackupsServer() {}
 func (UnimplementedBackupsServer) testEmbeddedByValue()                 {}
@@ -225,6 +243,24 @@ func _Backups_DismissBackups_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Backups_ShowLineage_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ShowLineageRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BackupsServer).ShowLineage(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Backups_ShowLineage_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BackupsServer).ShowLineage(ctx, req.(*ShowLineageRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Backups_ServiceDesc is the grpc.ServiceDesc for Backups service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -247,6 +283,10 @@ var Backups_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DismissBackups",
 			Handler:    _Backups_DismissBackups_Handler,
+		},
+		{
+			MethodName: "ShowLineage",
+			Handler:    _Backups_ShowLineage_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -1336,8 +1336,10 @@ type DiffSnapshotsRequest struct {
 	Newer string                 `protobuf:"bytes,2,opt,name=newer,proto3" json:"newer,omitempty"`
 	From  int64                  `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"` // the offset in bytes at which to begin
 	// The ids from the first answer. If they are set, the names are not looked up again.
-	OlderId       string `protobuf:"bytes,4,opt,name=older_id,json=olderId,proto3" json:"older_id,omitempty"`
-	NewerId       string `protobuf:"bytes,5,opt,name=newer_id,json=newerId,proto3" json:"newer_id,omitempty"`
+	OlderId string `protobuf:"bytes,4,opt,name=older_id,json=olderId,proto3" json:"older_id,omitempty"`
+	NewerId string `protobuf:"bytes,5,opt,name=newer_id,json=newerId,proto3" json:"newer_id,omitempty"`
+	// Compare newer_id, a snapshot of a clone, with that clone's parent, which must be older_id. The names stay empty.
+	SinceParent   bool `protobuf:"varint,6,opt,name=since_parent,json=sinceParent,proto3" json:"since_parent,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1405,6 +1407,13 @@ func (x *DiffSnapshotsRequest) GetNewerId() string {
 		return x.NewerId
 	}
 	return ""
+}
+
+func (x *DiffSnapshotsRequest) GetSinceParent() bool {
+	if x != nil {
+		return x.SinceParent
+	}
+	return false
 }
 
 type DiffSnapshotsResponse struct {
@@ -1643,13 +1652,14 @@ const file_snapshot_proto_rawDesc = "" +
 	"\x03ids\x18\x01 \x03(\tR\x03ids\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x12\n" +
 	"\x04hold\x18\x03 \x01(\x04R\x04hold\"\x18\n" +
-	"\x16CloseSnapshotsResponse\"\x8c\x01\n" +
+	"\x16CloseSnapshotsResponse\"\xaf\x01\n" +
 	"\x14DiffSnapshotsRequest\x12\x14\n" +
 	"\x05older\x18\x01 \x01(\tR\x05older\x12\x14\n" +
 	"\x05newer\x18\x02 \x01(\tR\x05newer\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\x03R\x04from\x12\x19\n" +
 	"\bolder_id\x18\x04 \x01(\tR\aolderId\x12\x19\n" +
-	"\bnewer_id\x18\x05 \x01(\tR\anewerId\"\xc9\x01\n" +
+	"\bnewer_id\x18\x05 \x01(\tR\anewerId\x12!\n" +
+	"\fsince_parent\x18\x06 \x01(\bR\vsinceParent\"\xc9\x01\n" +
 	"\x15DiffSnapshotsResponse\x120\n" +
 	"\x05older\x18\x01 \x01(\v2\x1a.firn.snapshot.v1.SnapshotR\x05older\x120\n" +
 	"\x05newer\x18\x02 \x01(\v2\x1a.firn.snapshot.v1.SnapshotR\x05newer\x128\n" +

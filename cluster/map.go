@@ -32,6 +32,7 @@ func (a *Attachment) Map(ctx context.Context, from, to block.Chunk, done func([]
 // Changes is like Map, but reports the changes since an older snapshot. Hole means unchanged, and Data means
 // written since. Zero means zeroed since, or beyond the end of the older snapshot. The receiver must be a
 // view of a snapshot, or an attachment without changes in flight. It fails with NotFound if a snapshot was removed.
+// Generation 0 stands for the parent of a clone.
 func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to block.Chunk,
 	done func([]block.Extent, error)) {
 	answered := func(got []block.Extent, err error) {
@@ -40,7 +41,7 @@ func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to 
 		}
 		done(grown(got, block.Offset(from, 0), since.SizeBytes), err)
 	}
-	if !a.parent.covers(block.Offset(from, 0)) {
+	if since.Generation == 0 || !a.parent.covers(block.Offset(from, 0)) {
 		a.mapSince(ctx, since.Generation, from, to, answered)
 		return
 	}

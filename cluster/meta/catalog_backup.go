@@ -105,6 +105,22 @@ type BackupsMeta struct {
 	V      int            `json:"v"`
 	Volume block.VolumeID `json:"volume"`
 	Stores []Backup       `json:"stores"` // ordered by last report, oldest first
+	// Origin lets the next backup store less. Older builds drop it.
+	Origin *BackupOrigin `json:"origin,omitempty"`
+}
+
+// BackupOrigin is the backup of another volume that a volume was last filled from.
+type BackupOrigin struct {
+	Volume block.VolumeID `json:"volume"`
+	// Backup is the backup's UUID.
+	Backup string `json:"backup"`
+	// Snapshot, unless it is zero, is a snapshot of the filled volume with exactly the backup's content.
+	Snapshot block.VolumeID `json:"snapshot,omitzero"`
+}
+
+// SetBackupOrigin notes which backup the next one of a volume can build on.
+func SetBackupOrigin(ctx context.Context, s Store, volume block.VolumeID, o BackupOrigin) error {
+	return ChangeBackups(ctx, s, volume, func(m *BackupsMeta) { m.Origin = &o })
 }
 
 // BackupsKey returns the key of a volume's BackupsMeta.

@@ -66,6 +66,7 @@ var table = map[string]row{
 	// Backups and shared files.
 	api.Backups_ListBackups_FullMethodName:    {right: anyGrant},
 	api.Backups_ReportBackup_FullMethodName:   {right: authz.BackUp, ask: on(byVolumeID)},
+	api.Backups_ShowLineage_FullMethodName:    {right: authz.BackUp, ask: on(byVolumeID)},
 	api.Backups_CorrectBackup_FullMethodName:  {right: authz.BackUp, ask: on(askCorrect)},
 	api.Backups_DismissBackups_FullMethodName: {right: authz.BackUp, ask: on(askDismiss)},
 	api.Files_ReportFileServer_FullMethodName: {right: authz.Write, ask: on(byVolume), periodic: true, attaching: true},

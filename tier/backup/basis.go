@@ -15,7 +15,7 @@ import (
 // blocksOf returns the blocks that an object holds. It reads only the footer, which also proves that the object has
 // the right size, and is the one that the table means.
 func (s *Store) blocksOf(ctx context.Context, v block.VolumeID, c block.Chunk, o Object) (held blockBitmap, err error) {
-	name, n := objectName(v, c, o.Backup), min(int64(o.Bytes), tier.MaxFooterBytes)
+	name, n := o.name(v, c), min(int64(o.Bytes), tier.MaxFooterBytes)
 	for range reads {
 		var p []byte
 		var runs []block.ColdRun
@@ -43,13 +43,12 @@ func (s *Store) blocksOf(ctx context.Context, v block.VolumeID, c block.Chunk, o
 type partListing map[string]tier.Item
 
 func (w *backupWriter) listPart(ctx context.Context, part int) (partListing, error) {
-	found, folder := partListing{}, partOf(w.m.Volume, part)
-	return insist(ctx, w.Store, func() (partListing, error) { return found, w.listInto(ctx, folder, found) })
+	return w.listFor(ctx, part, w.m, w.base)
 }
 
 // usable returns nil if a backup can build on an object (O3). An error for which isBad holds says why it cannot.
 func (w *backupWriter) usable(ctx context.Context, there partListing, c block.Chunk, o Object) error {
-	name := objectName(w.m.Volume, c, o.Backup)
+	name := o.name(w.m.Volume, c)
 	item, listed := there[name[strings.LastIndexByte(name, '/')+1:]]
 	if listed && item.Archived {
 		return tier.ErrArchived

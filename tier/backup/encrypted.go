@@ -3,8 +3,6 @@ package backup
 import (
 	"context"
 	"errors"
-	"path"
-	"strings"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/seal"
@@ -29,7 +27,8 @@ func (s *Store) confirmKeys(ctx context.Context) (err error) {
 }
 
 // A fence is a manifest of an unknown format, in the place where builds that cannot decrypt look for a volume's
-// newest backup. They then refuse to make the next one, which would be plain.
+// newest backup. They then refuse to make the next one, which would be plain. A fence is never deleted: no
+// listing proves that the volume has no backups, or that none begins.
 const fenceText = `{"format":2,"note":"The backups of this volume are encrypted."}`
 
 func fenceName(v block.VolumeID) string {
@@ -50,15 +49,6 @@ func (s *Store) fence(ctx context.Context, v block.VolumeID) error {
 		return nil
 	}
 	return err
-}
-
-// unfence deletes the fence of a volume without backups, and its empty folders. A fence that stays does no harm.
-func (s *Store) unfence(ctx context.Context, v block.VolumeID) {
-	for name := fenceName(v); s.outside != nil && name != "."; name = path.Dir(name) {
-		if s.outside.bucket.Delete(ctx, name) != nil || !strings.HasPrefix(s.String(), "file:") {
-			return
-		}
-	}
 }
 
 // Exposed returns the folders beside an encrypted store into which plain backups were written.

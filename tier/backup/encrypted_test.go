@@ -74,7 +74,8 @@ func TestEncryptedBackups(t *testing.T) {
 	}
 	_, err := b.Remove(ctx, b.volume, Removal{Backups: []ID{m.ID}, Leftovers: true, Force: true})
 	err = errors.Join(err, b.Forget(ctx, b.volume))
-	if left := strings.Join(b.bucket.Names(), " "); err != nil || strings.Contains(left, b.volume.String()) ||
+	if left := strings.Join(b.bucket.Names(), " "); err != nil || strings.Count(left, b.volume.String()) != 1 ||
+		!strings.Contains(left, fenceName(b.volume)) ||
 		!strings.Contains(left, string(key.ID())) {
 		t.Errorf("after the last backup has gone: %s, %v", left, err)
 	}

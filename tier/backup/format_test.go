@@ -117,7 +117,9 @@ func FuzzManifest(f *testing.F) {
 
 // FuzzTable: a table of any content is refused, or is the same when it is written again.
 func FuzzTable(f *testing.F) {
-	table := Table{nil, {{ID{1}, 100, 7}, {ID{2}, 200, 8}}, {{ID{1}, 300, 9}}, nil}
+	table := Table{nil, {{Backup: ID{1}, Bytes: 100, CRC: 7}, {Backup: ID{2}, Bytes: 200, CRC: 8}},
+		{{Backup: ID{1}, Bytes: 300, CRC: 9}}, nil}
+	f.Add(append(table[:3:3], []Object{{Backup: ID{3}, Bytes: 400, Volume: block.VolumeID{4}}}).encode(), 4)
 	p := table.encode()
 	f.Add(p, 4)
 	f.Add(p[:len(p)-3], 4)
@@ -148,7 +150,7 @@ func TestLargeTable(t *testing.T) {
 		for j := range MaxObjects {
 			var id ID
 			binary.LittleEndian.PutUint32(id[:], uint32(i*MaxObjects+j))
-			table[i] = append(table[i], Object{Backup: id, Bytes: maxStored})
+			table[i] = append(table[i], Object{Backup: id, Bytes: maxStored, Volume: block.VolumeID{1}})
 		}
 	}
 	p := table.encode()

@@ -223,10 +223,9 @@ func (s *Store) number(ctx context.Context, m, base *Manifest) error {
 		return err
 	}
 	highest, unread := min(m.Sequence, maxSequence), uint64(0)
-	if base != nil {
+	if base != nil && base.Volume == m.Volume {
 		if !has(all, base.ID) {
-			return block.Errorf(block.Unavailable,
-				"%s: the backup that this one builds on was removed just now: repeat the command", s)
+			return s.baseGone()
 		}
 		highest = max(highest, base.Sequence)
 	}

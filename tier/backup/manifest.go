@@ -16,8 +16,10 @@ import (
 
 // Limits of the format.
 const (
-	// formatVersion is the version that this build writes, and the newest that it reads.
+	// formatVersion is the format of each backup that can do without formatShared, in which a table may name
+	// objects of other volumes. No backup has format 2, which is that of the fence.
 	formatVersion = 1
+	formatShared  = 3
 	// PartChunks is the number of chunks in a part. A volume is divided into parts, and each part has one table,
 	// which lists the objects of its chunks.
 	PartChunks = 8192
@@ -32,6 +34,8 @@ const (
 	maxName     = 63
 	nameLetters = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_."
 )
+
+func isKnownFormat(n int) bool { return n == formatVersion || n == formatShared }
 
 // ID names a backup.
 type ID [16]byte
@@ -49,6 +53,17 @@ func (id *ID) UnmarshalText(p []byte) (err error) {
 	*id, err = block.ParseUUID(string(p))
 	return err
 }
+
+// Ref names a backup in a store.
+type Ref struct {
+	Volume block.VolumeID `json:"volume"`
+	ID     ID             `json:"id"`
+}
+
+// Ref returns the name of the backup.
+func (m *Manifest) Ref() Ref { return Ref{m.Volume, m.ID} }
+
+func (m *Manifest) entry() Entry { return Entry{Volume: m.Volume, ID: m.ID, Taken: m.Taken} }
 
 // Manifest describes a backup. A backup exists once its manifest does.
 type Manifest struct {
@@ -72,6 +87,10 @@ type Manifest struct {
 	Sequence uint64 `json:"sequence,omitempty"`
 	// Follows names earlier backups that Sequence says nothing about.
 	Follows []ID `json:"follows,omitempty"`
+	// Origin is the backup of another volume that this volume's history last started from, if any. It may be gone.
+	Origin *Ref `json:"origin,omitempty"`
+	// Lenders are the other volumes whose objects the tables name.
+	Lenders []block.VolumeID `json:"lenders,omitempty"`
 	// Tables are in the order of their parts. A part without data has none.
 	Tables []TableRef `json:"tables"`
 	// Warnings is not stored. Find fills it with what the user should know about its choice.
@@ -141,15 +160,16 @@ func parseManifest(p []byte) (*Manifest, error) {
 	if err := json.Unmarshal(text, &is); err != nil {
 		return nil, damaged("%v", err)
 	}
-	if is.Format > formatVersion {
+	if is.Format > formatVersion && !isKnownFormat(is.Format) {
 		return nil, block.Errorf(block.Unsupported,
-			"the backup has format %d, and this build of Firn knows %d: use a newer one", is.Format, formatVersion)
+			"the backup has format %d, and this build of Firn knows %d and %d: use a newer one",
+			is.Format, formatVersion, formatShared)
 	}
 	m := &Manifest{}
 	if err := json.Unmarshal(text, m); err != nil {
 		return nil, damaged("%v", err)
 	}
-	if m.Format != formatVersion || m.SizeBytes <= 0 || m.SizeBytes > maxDiskBytes {
+	if !isKnownFormat(m.Format) || m.SizeBytes <= 0 || m.SizeBytes > maxDiskBytes {
 		return nil, damaged("it has format %d and a volume of %d bytes", m.Format, m.SizeBytes)
 	}
 	if m.Name == "" || len(m.Name) > maxName || strings.Trim(m.Name, nameLetters) != "" {

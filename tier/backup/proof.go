@@ -3,12 +3,11 @@ package backup
 import (
 	"context"
 	"maps"
+	"path"
 	"slices"
-	"strings"
 	"sync"
 
 	"firn.io/firn/internal/block"
-	"firn.io/firn/tier"
 )
 
 // damageFindings is what is known to be wrong with the backups of a volume.
@@ -63,8 +62,7 @@ func (s *Store) inspect(ctx context.Context, h *backupHistory) (*damageFindings,
 }
 
 func (s *Store) inspectPart(ctx context.Context, v block.VolumeID, part int, all []*Manifest, f *damageFindings) error {
-	folder, there := partOf(v, part), map[string]tier.Item{}
-	_, err := insist(ctx, s, func() (struct{}, error) { return struct{}{}, s.listInto(ctx, folder, there) })
+	there, err := s.listFor(ctx, part, all...)
 	if err != nil {
 		return err
 	}
@@ -83,7 +81,7 @@ func (s *Store) inspectPart(ctx context.Context, v block.VolumeID, part int, all
 		defer f.mu.Unlock()
 		for _, o := range t.chunkObjects(part) {
 			f.owners[o.Backup] = true
-			if there[strings.TrimPrefix(objectName(v, o.chunk, o.Backup), folder)].Size != int64(o.Bytes) {
+			if there[path.Base(o.name(v, o.chunk))].Size != int64(o.Bytes) {
 				suspects[o] = append(suspects[o], all[i].ID)
 			}
 		}
@@ -144,7 +142,7 @@ func (s *Store) readSuccessor(ctx context.Context, old, heir *Manifest, f *damag
 		objects := slices.DeleteFunc(t.chunkObjects(ref.Part), func(o chunkObject) bool {
 			i := int(o.chunk) % PartChunks
 			return i < len(before) && slices.Contains(before[i], o.Object) || f.read[o] ||
-				f.archived[objectName(heir.Volume, o.chunk, o.Backup)]
+				f.archived[o.name(heir.Volume, o.chunk)]
 		})
 		err = each(ctx, len(objects), func(ctx context.Context, i int) error {
 			_, err := s.object(ctx, heir.Volume, objects[i].chunk, objects[i].Object)

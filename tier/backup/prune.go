@@ -31,7 +31,7 @@ type Pruned struct {
 	Deleted int
 	// Running counts the backups that run, or died lately. What they need is not deleted.
 	Running int
-	// Warnings names the suspicious dates.
+	// Warnings names the suspicious dates, and what stays for other volumes.
 	Warnings []string
 }
 
@@ -52,6 +52,11 @@ type pruner struct {
 	// ended holds the backups whose manifests are gone on purpose, so that their tables protect nothing.
 	ended map[ID]bool
 	out   Pruned
+	// holds was listed after the history was read, and earlier before that, if at all.
+	holds, earlier holdList
+	lending        lending
+	// only, if set, is the one borrower whose loans may have ended.
+	only *block.VolumeID
 	// locked counts the objects that the store refused to delete, and lock is its reason.
 	// damageFindings.mu guards both, and out.Deleted.
 	locked int
@@ -61,6 +66,9 @@ type pruner struct {
 func (s *Store) newPruner(ctx context.Context, v block.VolumeID, dryRun bool) (p *pruner, err error) {
 	p = &pruner{Store: s, dryRun: dryRun, at: s.now(), ended: map[ID]bool{}}
 	if p.backupHistory, err = s.survey(ctx, v); err != nil {
+		return nil, err
+	}
+	if p.holds, err = s.provenHolds(ctx, v); err != nil {
 		return nil, err
 	}
 	if p.damageFindings, err = s.inspect(ctx, p.backupHistory); err != nil {
@@ -90,8 +98,8 @@ func (s *Store) PruneAs(ctx context.Context, v block.VolumeID, how Pruning) (Pru
 func (p *pruner) prune(ctx context.Context, how Pruning) error {
 	// Only the policy decides which backups go. A note just says since when: anybody who may add objects can write one.
 	var spare map[ID]bool
-	stays := func(e Entry) bool { return !spare[e.ID] }
-	goes := func(e Entry) bool { return spare[e.ID] && (!e.Removed || p.isDue(e)) }
+	stays := func(e Entry) bool { return !spare[e.ID] || len(p.holds.pinsOn(e.ID)) > 0 }
+	goes := func(e Entry) bool { return !stays(e) && (!e.Removed || p.isDue(e)) }
 	for known := -1; known < len(p.damage); {
 		known, spare = len(p.damage), how.Keep.spare(p.backupHistory, p.damage, p.at)
 		if err := p.readSuccessors(ctx, p.backupHistory, goes, stays, p.damageFindings); err != nil {
@@ -106,6 +114,9 @@ func (p *pruner) prune(ctx context.Context, how Pruning) error {
 		}
 		switch {
 		case stays(e):
+			if spare[e.ID] {
+				p.warnf("%s", p.whyPinned(ctx, e))
+			}
 			if err := p.relist(ctx, e); err != nil {
 				return err
 			}

@@ -21,11 +21,11 @@ func (s *Store) decoded(ctx context.Context, v block.VolumeID, c block.Chunk, o 
 	if err := s.PaceDownload(ctx, int(o.Bytes)); err != nil {
 		return nil, err
 	}
-	err = s.get(ctx, objectName(v, c, o.Backup), int(o.Bytes), func(p []byte) (err error) {
+	err = s.get(ctx, o.name(v, c), int(o.Bytes), func(p []byte) (err error) {
 		if out, err = tier.Decode(p); err != nil {
 			return err
 		}
-		if len(p) != int(o.Bytes) || !guessed && footerCRC(p) != o.CRC || out.Volume != v || out.Chunk != c {
+		if len(p) != int(o.Bytes) || !guessed && footerCRC(p) != o.CRC || out.Volume != o.home(v) || out.Chunk != c {
 			return block.Errorf(block.Corrupt, "this is another object than the backup has stored")
 		}
 		return nil

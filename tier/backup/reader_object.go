@@ -24,7 +24,7 @@ type objectRef struct {
 func refsOf(m *Manifest, c block.Chunk, objects []Object) []objectRef {
 	refs := make([]objectRef, len(objects))
 	for i, o := range objects {
-		refs[i] = objectRef{m.Volume, c, o.Backup, o.Bytes, o.CRC}
+		refs[i] = objectRef{o.home(m.Volume), c, o.Backup, o.Bytes, o.CRC}
 	}
 	return refs
 }

@@ -17,6 +17,8 @@ type Removal struct {
 	Leftovers bool
 	// Force takes no backup for a running one, and so deletes all that no manifest needs.
 	Force bool
+	// Unpin also deletes backups that are pinned. Whatever still reads them loses its data.
+	Unpin bool
 	// DryRun changes nothing, and reports what would be done.
 	DryRun bool
 }
@@ -50,6 +52,9 @@ func (p *pruner) remove(ctx context.Context, what Removal) error {
 		return block.Errorf(block.Corrupt,
 			"nothing is removed, because only damaged backups would stay: make a new one first, or name those, too; %s: %v",
 			p.backups[i], p.damage[p.backups[i].ID])
+	}
+	if err := p.overrulePins(ctx, what); err != nil {
+		return err
 	}
 	if what.Leftovers {
 		failed := func(e Entry) bool { return has(p.notes, e.ID) && !has(p.backups, e.ID) }
@@ -99,7 +104,6 @@ func (s *Store) Forget(ctx context.Context, v block.VolumeID) error {
 			return err
 		}
 	}
-	s.unfence(ctx, v)
 	notes, err := s.entries(ctx, v, removed)
 	if err == nil {
 		err = p.deleteAll(ctx, notes, func(Entry) bool { return true })

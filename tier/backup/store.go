@@ -34,7 +34,7 @@ const (
 )
 
 // A volume's folder is named volumePrefix plus its UUID. The other constants here name three of its subfolders.
-// Every other subfolder holds one part of the volume.
+// Each subfolder with a number holds one part of the volume.
 const (
 	volumePrefix = "volume-"
 	manifests    = "manifests/"
@@ -104,8 +104,10 @@ func dirOf(v block.VolumeID) string { return volumePrefix + v.String() + "/" }
 
 func partOf(v block.VolumeID, part int) string { return fmt.Sprintf("%s%d/", dirOf(v), part) }
 
+const tablePrefix = "table-"
+
 func tableName(v block.VolumeID, id ID, part int) string {
-	return partOf(v, part) + "table-" + id.String()
+	return partOf(v, part) + tablePrefix + id.String()
 }
 
 func objectName(v block.VolumeID, c block.Chunk, id ID) string {
@@ -235,7 +237,7 @@ func (s *Store) entries(ctx context.Context, v block.VolumeID, folder string) (o
 	for _, name := range slices.Sorted(maps.Keys(found)) {
 		stamp, ids, _ := strings.Cut(name, "-")
 		at, bad := time.Parse(stampFormat, stamp)
-		if bad != nil || len(ids) < uuidLen {
+		if bad != nil || len(ids) < uuidLen || name == guardEntry {
 			continue
 		}
 		e := Entry{Volume: v, Taken: at, Stored: found[name].Stored, name: dirOf(v) + folder + name}

@@ -57,18 +57,25 @@ func (p *pruner) erase(ctx context.Context, all []Entry) error {
 	if err := p.resurvey(ctx); err != nil {
 		return err
 	}
-	return p.sweep(ctx)
+	if err := p.sweep(ctx); err != nil {
+		return err
+	}
+	return p.repay(ctx)
 }
 
 // resurvey brings the history up to date after manifests were deleted. A backup that began before that is now seen
 // to run, or to be complete. One that begins later finds that its base is gone.
 func (p *pruner) resurvey(ctx context.Context) (err error) {
 	before := p.backups
+	p.earlier = p.holds
 	if p.dryRun {
 		p.backups = slices.DeleteFunc(slices.Clone(before), func(e Entry) bool { return p.ended[e.ID] })
 		return nil
 	}
 	if p.backupHistory, err = p.survey(ctx, p.volume); err != nil {
+		return err
+	}
+	if p.holds, err = p.provenHolds(ctx, p.volume); err != nil {
 		return err
 	}
 	p.backups = slices.DeleteFunc(p.backups,
@@ -104,6 +111,13 @@ func (p *pruner) sweep(ctx context.Context) error {
 		}
 	}
 	p.out.Running = len(busy)
+	for _, pin := range p.holds.pins {
+		if !has(p.backups, pin.backup) { // it was pinned while its manifest was deleted
+			w.runs[pin.backup] = true
+			p.warnf("the data of backup %s stay for %s; only if that is gone for good, delete %s", pin.backup.Short(),
+				p.holderOf(ctx, p.volume, pin).What, pin.name(p.volume))
+		}
+	}
 	// A backup without a manifest has ended if that was noted a day ago. Until then its tables count, since
 	// the store may merely fail to list the manifest.
 	for _, e := range p.notes {
@@ -119,7 +133,15 @@ func (p *pruner) sweep(ctx context.Context) error {
 	for _, m := range all {
 		w.known[m.ID], p.ended[m.ID] = true, false
 	}
-	err := p.eachPart(ctx, func(part int, owners map[string]ID) error { return p.sweepPart(ctx, part, owners, all, w) })
+	var parts []int
+	p.lending = lending{borrowers: map[block.VolumeID]*borrower{}}
+	err := p.eachPart(ctx, func(part int, owners map[string]ID) error {
+		parts = append(parts, part)
+		return p.sweepPart(ctx, part, owners, all, w)
+	})
+	if err == nil {
+		err = p.tidyHolds(ctx, parts, len(w.used)+len(w.left) == 0)
+	}
 	if err != nil {
 		return err
 	}
@@ -174,7 +196,9 @@ func (p *pruner) sweepPart(ctx context.Context, part int, owners map[string]ID, 
 		defer p.mu.Unlock()
 		needed[tableName(p.volume, id, part)] = true
 		for _, o := range t.chunkObjects(part) {
-			needed[objectName(p.volume, o.chunk, o.Backup)], users[o.Backup] = true, true
+			if !o.borrowed() {
+				needed[o.name(p.volume, o.chunk)], users[o.Backup] = true, true
+			}
 		}
 	}
 	err := each(ctx, len(all), func(ctx context.Context, i int) error {
@@ -193,8 +217,8 @@ func (p *pruner) sweepPart(ctx context.Context, part int, owners map[string]ID, 
 	}
 	for name, id := range owners {
 		if name == tableName(p.volume, id, part) && !needed[name] && (w.runs[id] || !p.ended[id] && !p.ignoreRuns) {
-			t, err := p.strayTable(ctx, name)
-			if err != nil {
+			t, err := p.looseTable(ctx, name)
+			if err != nil && !isDamage(err) {
 				return err
 			}
 			need(id, t, w.left)
@@ -212,6 +236,9 @@ func (p *pruner) sweepPart(ctx context.Context, part int, owners map[string]ID, 
 		}
 	}
 	slices.Sort(names)
+	if names, err = p.unlent(ctx, part, names, func(name string) { w.used[owners[name]] = true }); err != nil {
+		return err
+	}
 	return each(ctx, len(names), func(ctx context.Context, i int) error {
 		done, err := p.delete(ctx, names[i])
 		p.mu.Lock()
@@ -225,8 +252,8 @@ func (p *pruner) sweepPart(ctx context.Context, part int, owners map[string]ID, 
 	})
 }
 
-// strayTable reads a table for which no manifest is known. It returns nil if the table is damaged or gone.
-func (p *pruner) strayTable(ctx context.Context, name string) (t Table, err error) {
+// looseTable reads a table for which no manifest is known.
+func (p *pruner) looseTable(ctx context.Context, name string) (t Table, err error) {
 	err = p.get(ctx, name, maxTableBytes, func(data []byte) (err error) {
 		chunks := 0
 		if len(data) >= tableHead {
@@ -235,9 +262,6 @@ func (p *pruner) strayTable(ctx context.Context, name string) (t Table, err erro
 		t, err = parseTable(data, chunks)
 		return err
 	})
-	if isDamage(err) {
-		return nil, nil
-	}
 	return t, err
 }
 

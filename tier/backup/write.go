@@ -93,6 +93,9 @@ func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progres
 	if err := s.fence(ctx, m.Volume); err != nil {
 		return err
 	}
+	if err := s.borrow(ctx, m, base); err != nil {
+		return err
+	}
 	if w.resumed, err = w.unfinished(ctx); err != nil {
 		return err
 	}
@@ -193,7 +196,7 @@ func (w *backupWriter) part(ctx context.Context, part int) (err error) {
 	table := make(Table, chunksOf(w.m.SizeBytes, part))
 	var noTable error
 	if w.inherits(part) {
-		old, err := w.table(ctx, w.base, part)
+		old, err := w.inherited(ctx, part)
 		if err != nil && !isBad(err) {
 			return err
 		}
@@ -246,6 +249,7 @@ func (w *backupWriter) part(ctx context.Context, part int) (err error) {
 	if p == nil {
 		return nil
 	}
+	w.lent(table)
 	w.m.Tables = append(w.m.Tables, TableRef{Part: part, Bytes: len(p), SHA256: sum(p)})
 	return w.put(ctx, tableName(w.m.Volume, w.m.ID, part), p)
 }
