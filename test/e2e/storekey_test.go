@@ -84,6 +84,14 @@ func TestStoreKey(t *testing.T) {
 	up = start("--tier", url, "--tier-from", plain, "--store-key", old)
 	// Reading an object copies it.
 	process.Run(t, "qemu-img", "compare", "-f", "raw", "-F", "raw", dir+"/image", up.URI(name))
+	process.Until(t, "the new store to get its id", func() bool {
+		ids, _ := filepath.Glob(s3.Dir + "/sealed/firn/encrypted.firn/*/store-id") // the pattern is valid
+		return len(ids) == 1
+	})
+	process.Until(t, "the end of the copy", func() bool {
+		out := process.Try(t, process.Firn, "health", "--api", up.API).Stdout
+		return out != "" && !strings.Contains(out, "--tier-from")
+	})
 	firnSays(t, 0, "", "store-key", "add", url, key, "--store-key", old)
 	firnSays(t, 2, "cannot remove itself", "store-key", "rm", url, oldID, "--store-key", old)
 	firnSays(t, 0, "", "store-key", "rm", url, oldID, "--store-key", key)
