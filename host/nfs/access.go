@@ -39,7 +39,7 @@ type hostGate struct {
 	strictUsers atomic.Bool
 
 	mu sync.Mutex
-	// informed is set once the cluster has answered.
+	// informed is set once the cluster has sent its rules.
 	informed bool
 	events   []*api.FileEvent
 }
@@ -50,16 +50,14 @@ func newHostGate(volume string) *hostGate {
 	return g
 }
 
-// learn takes the rules of an answer. An older gateway sends none, and runs only while they keep nobody out.
+// learn takes the rules of an answer. An older gateway sends none, which does not prove that there are none.
 func (g *hostGate) learn(sent *api.FileRules) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	rules := authz.Rules{Mode: authz.Open}
-	if sent != nil {
-		rules = authz.Rules{Mode: authz.Mode(sent.Mode), Revoked: sent.Revoked}
-	} else if g.informed {
+	if sent == nil {
 		return
 	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	rules := authz.Rules{Mode: authz.Mode(sent.Mode), Revoked: sent.Revoked}
 	for _, one := range sent.GetGrants() {
 		rules.Grants = append(rules.Grants, authz.Grant{Who: one.Who, Role: authz.Role(one.Role), Pattern: authz.All})
 	}

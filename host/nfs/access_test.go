@@ -108,6 +108,7 @@ func TestClosedFileSystemStaysClosedWithoutTheAPI(t *testing.T) {
 		last.grant(map[string]authz.Mode{"w": authz.Report, "": authz.Enforce}[want], authz.User)
 		must(0, last.gate.remember(dir))
 		next := newGuardedServer(t)
+		next.gate.learn(nil) // the answer of an older gateway
 		must(0, next.gate.remember(dir))
 		next.gate.recall(dir)
 		next.mount(t, want)
