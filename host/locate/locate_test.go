@@ -186,4 +186,7 @@ func TestClientBecomesAServerAndLeaves(t *testing.T) {
 	check(t, os.RemoveAll(own.profile()))
 	check(t, os.Rename(s.Clients[0], own.profile()))
 	sameSet(t, find(t, s).APIs(), c.at(enroll.PortAPI, 1)...)
+	s.LocalAPI = (&fakeAPI{profile: own.profile()}).serve(t) // the server has not stopped yet
+	sameSet(t, find(t, s).APIs(), c.at(enroll.PortAPI, 1)...)
+	sameSet(t, find(t, s).Gateways(), c.at(enroll.PortNBD, 1)...)
 }

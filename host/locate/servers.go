@@ -86,13 +86,14 @@ func (c *servers) meet(dir string) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.localAPI = false; h == nil || !isMember(h) {
+	if c.localAPI = false; h == nil || h.Profile().Self != "" && !isMember(h) {
 		return
 	}
 	c.holder = cmp.Or(c.holder, h)
 	if p := h.Profile(); p.Cluster == c.holder.Profile().Cluster {
 		c.holder.Learn(p)
-		c.local, c.localAPI, c.localNBD = p.Self, true, true
+		member := p.Self != "" // a server that has left names a client's profile while it stops
+		c.local, c.localAPI, c.localNBD = cmp.Or(p.Self, c.local), member, member
 	}
 }
 
