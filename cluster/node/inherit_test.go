@@ -2,10 +2,13 @@ package node_test
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/internal/block"
 )
@@ -87,4 +90,46 @@ func TestCopyingFollowsTheLeader(t *testing.T) {
 	}
 	from.away.Store(false)
 	l.eventually("all is copied", func() bool { _, _, copying = look(); return copying == 0 })
+}
+
+// A start without the former store would refuse the new one until the catalog has its id.
+func TestCopyingLastsUntilTheCatalogKnows(t *testing.T) {
+	t.Parallel()
+	s := newShelf()
+	l := newColdLab(t, 1, func(int) *shelf { return s })
+	v := l.volume("demo", 32<<20)
+	c, m, from := newClient(l), l.nodes[0], &formerStore{id: s.id}
+	c.attach(v, 1).write(0, 0, pattern(1, 100))
+	l.eventually("all is cold", func() bool { return c.allCold(v.ID) })
+	m.stop()
+	catalog := &refusingCatalog{}
+	_ = s.do(func() { s.id = block.NewUUID(); catalog.text = s.id.String() })
+	m.migratingStore, m.meta = from, func(real meta.Store) meta.Store { catalog.Store = real; return catalog }
+	m.start()
+	copying := func() bool { return c.tierReport(m.id, wire.Request{Kind: wire.ReqTier}).Copying }
+	l.eventually("the node has tried several times to record the id", func() bool {
+		if !copying() {
+			t.Fatal("the node says that it needs the former store no more")
+		}
+		return from.requested.Load() > 0 && catalog.refused.Load() > 3
+	})
+	catalog.accepts.Store(true)
+	l.eventually("all is copied", func() bool { return !copying() })
+}
+
+// refusingCatalog refuses transactions that write a text, until accepts is set.
+type refusingCatalog struct {
+	meta.Store
+	text    string
+	accepts atomic.Bool
+	refused atomic.Int64
+}
+
+// Txn implements meta.Store.
+func (c *refusingCatalog) Txn(ctx context.Context, t meta.Txn) (meta.TxnResult, error) {
+	if !c.accepts.Load() && strings.Contains(fmt.Sprintf("%x", t.Then), fmt.Sprintf("%x", c.text)) {
+		c.refused.Add(1)
+		return meta.TxnResult{}, block.Errorf(block.Unavailable, "the catalog is away")
+	}
+	return c.Store.Txn(ctx, t)
 }

@@ -69,7 +69,9 @@ func (k *offloader) copying() bool {
 	if t.cfg.MigratingStore == nil {
 		return false
 	}
-	return k.store == (block.StoreID{}) || slices.ContainsFunc(t.host.Replicas(), func(rep Replica) bool {
+	// Until the catalog has the new id, a start without the former store would refuse the new one.
+	unrecorded := k.store == (block.StoreID{}) || k.store != k.remembered
+	return unrecorded || slices.ContainsFunc(t.host.Replicas(), func(rep Replica) bool {
 		g := rep.Group()
 		if g == nil {
 			return true
