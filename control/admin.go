@@ -18,6 +18,7 @@ import (
 	"firn.io/firn/control/health"
 	"firn.io/firn/control/job"
 	"firn.io/firn/control/permit"
+	"firn.io/firn/control/policy"
 	"firn.io/firn/control/stores"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
@@ -62,6 +63,8 @@ type Config struct {
 	Servers Servers
 	// Certificates may be nil, in which case there is no warning when certificates are about to expire.
 	Certificates *Certificates
+	// BackUp makes the backups that policies ask for.
+	BackUp func(context.Context, policy.Order)
 	// Caches may be nil if there are none.
 	Caches Caches
 	// Activity is what the gateway's clients do.
@@ -97,6 +100,7 @@ type Server struct {
 	guard      *authz.Guard
 	access     *grants.Keeper
 	localUsers peercred.Users
+	policies   *policy.Keeper
 	scraped    scrapedBackups
 	servers    Servers
 	jobs       *job.Runner     // nil before Serve
@@ -111,7 +115,7 @@ func New(cfg Config) *Server {
 	if cfg.Servers == nil {
 		cfg.Servers = noServers{}
 	}
-	return &Server{log: cfg.Log, id: cfg.ID, cluster: cfg.Cluster, version: cfg.Version, nbdAddr: cfg.NBDAddr,
+	s := &Server{log: cfg.Log, id: cfg.ID, cluster: cfg.Cluster, version: cfg.Version, nbdAddr: cfg.NBDAddr,
 		store: cfg.Store, usage: cfg.Usage, catalog: cfg.Catalog, gateway: cfg.Gateway, others: cfg.Others,
 		gate: cfg.Gate, door: cfg.Door, expire: cfg.Certificates, caches: cfg.Caches, activity: cfg.Activity,
 		guard:    cmp.Or(cfg.Guard, authz.Unguarded()),
@@ -119,6 +123,8 @@ func New(cfg Config) *Server {
 		auditLog: cfg.Audit,
 		access:   cfg.Access, localUsers: cfg.LocalUsers,
 		rescue: cfg.Rescue, servers: cfg.Servers, clients: func() []*api.Problem { return nil }}
+	s.policies = s.newPolicyKeeper(cfg.BackUp)
+	return s
 }
 
 // adminAPI implements the API for the command line and for other gateways.
@@ -139,6 +145,7 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	var running sync.WaitGroup
 	life, end := context.WithCancel(context.Background())
 	running.Go(func() { s.runJobs(life) })
+	running.Go(func() { s.policies.Run(life) })
 	running.Go(func() { s.tendStores(life) })
 	running.Go(func() { s.tend(life) })
 	running.Go(func() { (&spaceReclaimer{Server: s}).run(life) })
@@ -159,6 +166,7 @@ func (s *Server) ServeAlso(l net.Listener, door permit.Door, failed func(error))
 	api.RegisterAdminServer(server, adminAPI{Server: s})
 	api.RegisterSnapshotsServer(server, snapshotAPI{Server: s})
 	api.RegisterBackupsServer(server, backupAPI{Server: s})
+	api.RegisterPoliciesServer(server, policyAPI{Server: s})
 	api.RegisterFilesServer(server, filesAPI{Server: s})
 	api.RegisterHostsServer(server, hostsAPI{Server: s})
 	api.RegisterISCSIAdminServer(server, iscsiAPI{Server: s, targets: s.targets})

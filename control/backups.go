@@ -13,6 +13,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/control/health"
 	"firn.io/firn/control/permit"
+	"firn.io/firn/control/policy"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/textfmt"
@@ -232,6 +233,8 @@ func (s *Server) backupsOfAll(ctx context.Context,
 var (
 	backupVolumes = daemon.Describe("backup_volumes",
 		"Volumes of the cluster that are backed up, by the worst state among their stores: ok, overdue, failed.", "state")
+	backupUpkeep = daemon.Describe("backup_upkeep_failed_volumes",
+		"Volumes whose backups the cluster has found damaged, or has failed to prune or verify.")
 	backupTaken = daemon.Describe("backup_last_timestamp_seconds",
 		"The time of the snapshot in a volume's newest complete backup.", "volume")
 )
@@ -253,7 +256,7 @@ func (c *scrapedBackups) expire() {
 	c.at = time.Time{}
 }
 
-// backedUp returns the volumes that have backups. Only Name and Backups are set.
+// backedUp returns the volumes that have backups. Only Name, Backups and BackupPolicy are set.
 func (s *Server) backedUp(ctx context.Context) (out []*api.Volume, err error) {
 	if err := s.catalog.StoreProblem(); err != nil {
 		return nil, err
@@ -263,13 +266,19 @@ func (s *Server) backedUp(ctx context.Context) (out []*api.Volume, err error) {
 		return nil, err
 	}
 	backups, err := s.backupsOfAll(ctx, snapshots)
-	if err != nil || len(backups) == 0 {
+	if err != nil {
+		return nil, err
+	}
+	policies, err := policy.All(ctx, s.store)
+	if err != nil || len(backups)+len(policies) == 0 {
 		return nil, err
 	}
 	all, err := meta.ListVolumes(ctx, s.store)
 	for _, v := range all {
-		if v.State == meta.Ready && v.Trash == nil && len(backups[v.ID]) > 0 {
-			out = append(out, &api.Volume{Name: v.Name, Backups: backups[v.ID]})
+		shown := &api.Volume{Name: v.Name, Backups: backups[v.ID]}
+		policy.Show(shown, v, policies[v.ID], time.Now())
+		if v.State == meta.Ready && v.Trash == nil && len(shown.Backups) > 0 {
+			out = append(out, shown)
 		}
 	}
 	return out, err
@@ -294,12 +303,17 @@ func (s *Server) BackupMetrics() daemon.Collector {
 			return
 		}
 		count := map[string]int{api.BackupOK: 0, api.BackupOverdue: 0, api.BackupFailed: 0}
+		neglected := 0
 		for _, v := range c.volumes {
+			if v.BackupPolicy.GetDamage()+v.BackupPolicy.GetUpkeepError() != "" {
+				neglected++
+			}
 			count[v.BackupState()]++
 			if taken := reliedOn(v.Backups[0], time.Now()); taken != 0 {
 				emit(backupTaken, prometheus.GaugeValue, float64(taken), v.Name)
 			}
 		}
+		emit(backupUpkeep, prometheus.GaugeValue, float64(neglected))
 		for state, n := range count {
 			emit(backupVolumes, prometheus.GaugeValue, float64(n), state)
 		}

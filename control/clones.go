@@ -222,7 +222,7 @@ func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMet
 		all = append(all, namedSnapshot{v, one})
 	}
 	running := slices.ContainsFunc(backups.Stores, func(b meta.Backup) bool { return b.At(time.Now()).Heard != 0 })
-	if !running {
+	if running = running || a.policyRuns(ctx, v.ID); !running {
 		err = a.removeSnapshots(ctx, all, false)
 	}
 	if running || errors.Is(err, block.Busy) {
@@ -242,11 +242,13 @@ func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMet
 func (s *Server) outlastingBackups(flatten job.Step) job.Step {
 	return func(ctx context.Context, j *job.Job) (bool, error) {
 		ran, _ := s.runningJob(ctx, j.Volume, "backup") // if the catalog does not answer, the step says so
+		byPolicy := s.policyRuns(ctx, j.Volume)
 		done, err := flatten(ctx, j)
 		if j.First || !errors.Is(err, block.Busy) {
 			return done, err
 		}
-		if runs, _ := s.runningJob(ctx, j.Volume, "backup"); ran != nil || runs != nil {
+		byPolicy = byPolicy || s.policyRuns(ctx, j.Volume)
+		if runs, _ := s.runningJob(ctx, j.Volume, "backup"); ran != nil || runs != nil || byPolicy {
 			err = job.Retry(block.Errorf(block.Unavailable, "a backup of volume %q must end first", j.Name))
 		}
 		return done, err

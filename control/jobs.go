@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -40,6 +41,7 @@ func (s *Server) jobKinds() map[string]job.Step {
 			return s.catalog.meant(ctx, id.String(), id.String())
 		}}
 	kinds := calls.Kinds()
+	maps.Copy(kinds, s.policies.Kinds())
 	kinds[api.JobSchedule] = s.scheduleStep
 	kinds[api.JobFlatten] = s.outlastingBackups(kinds[api.JobFlatten])
 	return kinds
@@ -88,6 +90,12 @@ func (s *Server) planJob(ctx context.Context, kind, name string) (meta.JobMeta, 
 			return meta.JobMeta{}, err
 		}
 		return meta.JobMeta{Volume: volumes[0].ID, Name: volumes[0].Name}, nil
+	case api.JobBackup:
+		v, err := s.catalog.find(ctx, name)
+		if err != nil {
+			return meta.JobMeta{}, err
+		}
+		return s.policies.Plan(ctx, v)
 	case api.JobWarm:
 		if _, err := s.cacheNeeded(); err != nil {
 			return meta.JobMeta{}, err
@@ -96,7 +104,7 @@ func (s *Server) planJob(ctx context.Context, kind, name string) (meta.JobMeta, 
 		return meta.JobMeta{Volume: g.ID, Name: name, Pinned: s.id}, err
 	}
 	return meta.JobMeta{}, block.Errorf(block.Invalid,
-		"a job of kind %.80q cannot be started: use revert, flatten, offload, recall or warm", kind)
+		"a job of kind %.80q cannot be started: use backup, revert, flatten, offload, recall or warm", kind)
 }
 
 // namingJob replaces an error of kind Busy if a job keeps the volume attached. Detaching would not help, since the

@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"slices"
+	"time"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
@@ -72,5 +73,9 @@ func (c *Catalog) createInTurn(ctx context.Context, n meta.NewVolume) (meta.Volu
 			return meta.VolumeMeta{}, block.Wrap(block.Unavailable, ctx.Err(), "other volumes are being created")
 		}
 	}
+	if n.Policy, err = meta.GetBackupPolicy(ctx, c.store, block.VolumeID{}); err != nil {
+		return meta.VolumeMeta{}, err
+	}
+	n.Policy.Since = time.Now().Unix()
 	return meta.CreateVolume(ctx, c.store, n)
 }

@@ -82,7 +82,7 @@ func (a snapshotAPI) CreateSnapshots(ctx context.Context,
 // have left the earlier ones in the catalog.
 func (s *Server) takeSnapshots(ctx context.Context, wanted []namedSnapshot) (_ *api.ListSnapshotsResponse, err error) {
 	for i := range wanted {
-		wanted[i].ID = block.NewUUID()
+		wanted[i].ID, wanted[i].Created = block.NewUUID(), wanted[0].Created
 	}
 	if len(wanted) > 1 {
 		err = s.takeSet(ctx, wanted)

@@ -31,6 +31,7 @@ func (a trashAPI) Remove(ctx context.Context, r *api.TrashRequest) (*api.Trashed
 	if err != nil {
 		return nil, err
 	}
+	_ = a.policies.Stop(ctx, v.ID) // otherwise a running backup merely goes on
 	return a.trashed(v), nil
 }
 

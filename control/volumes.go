@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/cluster/wire"
 	"firn.io/firn/control/permit"
+	"firn.io/firn/control/policy"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/block"
@@ -74,6 +75,11 @@ func (a adminAPI) ShowVolume(ctx context.Context, r *api.ShowVolumeRequest) (*ap
 		return nil, err
 	}
 	v.Backups = presentBackups(backups, snapshots.Snapshots, time.Now())
+	p, err := meta.GetBackupPolicy(ctx, a.store, found.ID)
+	if err != nil {
+		return nil, err
+	}
+	policy.Show(v, found, p, time.Now())
 	return v, a.measure(ctx, v)
 }
 
@@ -308,6 +314,10 @@ func (s *Server) volumesAndTrash(ctx context.Context) (volumes, trash []*api.Vol
 	if err != nil {
 		return nil, nil, err
 	}
+	policies, err := policy.All(ctx, s.store)
+	if err != nil {
+		return nil, nil, err
+	}
 	byVolume := map[block.VolumeID]meta.SnapshotsMeta{}
 	for _, of := range snapshots {
 		byVolume[of.Volume] = of
@@ -325,6 +335,7 @@ func (s *Server) volumesAndTrash(ctx context.Context) (volumes, trash []*api.Vol
 		own := byVolume[v.ID]
 		shown.Snapshots, shown.Template = uint32(len(own.Listed())), v.IsTemplate(own)
 		shown.Backups, shown.Closed = backups[v.ID], closed(v.ID)
+		policy.Show(shown, v, policies[v.ID], time.Now())
 		shown.Parent = parentName(v, all, snapshots)
 		if v.Trash == nil {
 			volumes = append(volumes, shown)

@@ -311,6 +311,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Door:         front.door,
 		Certificates: front.certificates,
 		Servers:      servers,
+		BackUp:       s.own.backUp(cfg.cluster),
 		Caches:       caches,
 		Activity:     s.activity,
 		Rescue:       rescues,
@@ -345,8 +346,8 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		stats := server.Stats()
 		return health.Connections{Used: stats.Entered, Max: stats.MaxConnections}
 	}, iscsi, failed)
-	stopOwn := s.own.serve(s.api, server, failed)
-	parts.Push("API", func(context.Context) error { stopAPI(); stopOwn(); gate.Close(); return nil })
+	stopAPI = s.own.serve(s.api, server, stopAPI, failed)
+	parts.Push("API", func(context.Context) error { stopAPI(); gate.Close(); return nil })
 	if cfg.up != nil {
 		parts.Push("API for other machines", cfg.up.stopServing)
 	}

@@ -6,10 +6,13 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"time"
 
 	"firn.io/firn/client"
 	"firn.io/firn/control"
 	"firn.io/firn/control/permit"
+	"firn.io/firn/control/policy"
+	"firn.io/firn/host/backup"
 	"firn.io/firn/host/image"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
@@ -42,14 +45,29 @@ func newOwnClient(parts *daemon.Stack) (*ownClient, error) {
 	return o, nil
 }
 
-// serve answers the client, after control.Server.Serve. Call stop when the jobs have ended, since they tidy up.
-func (o *ownClient) serve(api *control.Server, exports *nbd.Server, failed func(error)) (stop func()) {
+// serve answers the client, after control.Server.Serve. stop goes on answering while it calls stopJobs.
+func (o *ownClient) serve(api *control.Server, exports *nbd.Server, stopJobs func(), failed func(error)) (stop func()) {
 	o.serving.Go(func() {
 		if err := exports.ServePlain(o.nbd); !errors.Is(err, nbd.ErrServerClosed) {
 			failed(block.Wrap(block.Unavailable, err, "NBD server"))
 		}
 	})
-	return api.ServeAlso(o.api, permit.Door{Local: func(net.Conn) authz.Principal { return authz.Self() }}, failed)
+	stopAPI := api.ServeAlso(o.api, permit.Door{Local: func(net.Conn) authz.Principal { return authz.Self() }}, failed)
+	return func() {
+		defer time.AfterFunc(tidyTime, func() { _ = o.remote.Client.Close() }).Stop()
+		stopJobs()
+		stopAPI()
+	}
+}
+
+// tidyTime is how long the jobs of a stopping gateway may go on calling it.
+const tidyTime = 3 * time.Second
+
+// backUp returns control.Config.BackUp.
+func (o *ownClient) backUp(cluster block.ClusterID) func(context.Context, policy.Order) {
+	return func(ctx context.Context, order policy.Order) {
+		backup.CreateTogether(ctx, o.remote, cluster, backup.Together(order))
+	}
 }
 
 // logReporter logs the warnings of work that nobody watches.

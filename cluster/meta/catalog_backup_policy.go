@@ -2,6 +2,8 @@ package meta
 
 import (
 	"context"
+	"errors"
+	"strings"
 
 	"firn.io/firn/internal/block"
 )
@@ -31,7 +33,7 @@ type BackupPolicy struct {
 
 // PolicyRuns says how the jobs of one kind fare.
 type PolicyRuns struct {
-	// Began is when the last successful one began.
+	// Began is the beginning of the period of the last successful one.
 	Began int64 `json:"began,omitempty"`
 	// Tries counts those that were started since, and Tried is when one of them last began or ended.
 	Tries   int    `json:"tries,omitempty"`
@@ -54,7 +56,10 @@ type PolicyChecks struct {
 }
 
 // TakesBackups reports whether the volume's policy, if it has one, is in force.
-func (v VolumeMeta) TakesBackups() bool { return v.State == Ready && v.Trash == nil && !v.Unfinished }
+func (v VolumeMeta) TakesBackups() bool {
+	unfinished := v.Unfinished && strings.HasSuffix(v.Name, ".part") // older gateways rename without clearing it
+	return v.State == Ready && v.Trash == nil && !unfinished
+}
 
 // BackupPolicyKey returns the key of a volume's BackupPolicy.
 func BackupPolicyKey(volume block.VolumeID) string { return BackupPoliciesPrefix + volume.String() }
@@ -94,17 +99,26 @@ func ChangeBackupPolicies(ctx context.Context, s Store, volumes []block.VolumeID
 	change func(*BackupPolicy) error) error {
 	return attempt(ctx, "change a policy for backups", func() (bool, error) {
 		var t Txn
+		gained := map[string]bool{}
 		for _, id := range volumes {
-			if err := changeBackupPolicy(ctx, s, &t, id, change); err != nil {
+			if err := changeBackupPolicy(ctx, s, &t, id, gained, change); err != nil {
 				return false, err
 			}
+		}
+		for name := range gained {
+			cond, op, err := UseBackupStore(ctx, s, name)
+			if err != nil {
+				return false, err
+			}
+			t.If, t.Then = append(t.If, cond), append(t.Then, op)
 		}
 		r, err := s.Txn(ctx, t)
 		return r.Succeeded, err
 	})
 }
 
-func changeBackupPolicy(ctx context.Context, s Store, t *Txn, id block.VolumeID,
+// changeBackupPolicy adds one change to t. If that gives a store a new user, it adds the name to gained.
+func changeBackupPolicy(ctx context.Context, s Store, t *Txn, id block.VolumeID, gained map[string]bool,
 	change func(*BackupPolicy) error) error {
 	kv, err := s.Get(ctx, BackupPolicyKey(id))
 	if err != nil {
@@ -119,6 +133,9 @@ func changeBackupPolicy(ctx context.Context, s Store, t *Txn, id block.VolumeID,
 	if err := change(&p); err != nil || p == was {
 		return err
 	}
+	if p.Store != "" && p.Store != was.Store {
+		gained[p.Store] = true
+	}
 	if !kv.Exists() && !id.IsZero() {
 		_, volume, err := readVolume(ctx, s, id)
 		if err != nil {
@@ -128,4 +145,29 @@ func changeBackupPolicy(ctx context.Context, s Store, t *Txn, id block.VolumeID,
 	}
 	t.If, t.Then = append(t.If, Unchanged(kv)), append(t.Then, putBackupPolicy(id, p))
 	return nil
+}
+
+// CheckBackupGroup returns an error of kind Invalid unless a group can have that name.
+func CheckBackupGroup(name string) error { return checkName("group name", name, MaxVolumeName) }
+
+// policyUsers says which policies need a store.
+func policyUsers(ctx context.Context, s Store, name string) (users []string, err error) {
+	all, err := ListBackupPolicies(ctx, s)
+	for _, p := range all {
+		if p.Store != name {
+			continue
+		}
+		switch v, err := GetVolume(ctx, s, p.Volume); {
+		case p.Volume.IsZero():
+			users = append(users, "new volumes (`firn volume default`)")
+		case errors.Is(err, block.NotFound) || v.State == Deleting:
+		case err != nil:
+			return nil, err
+		case v.Trash != nil:
+			users = append(users, "the backups of "+v.GrantName()+" in the trash")
+		default:
+			users = append(users, "the backups of "+v.Name)
+		}
+	}
+	return users, err
 }

@@ -22,7 +22,9 @@ const (
 )
 
 // storeUsers find what keeps a store from being removed, in words such as "the backups of db".
-var storeUsers = []func(ctx context.Context, s Store, name string) ([]string, error){}
+var storeUsers = []func(ctx context.Context, s Store, name string) ([]string, error){
+	policyUsers,
+}
 
 // BackupStore is an object store that gateways know by name. Its name and its URL never change.
 type BackupStore struct {

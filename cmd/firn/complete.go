@@ -31,6 +31,7 @@ var completed = map[string][]listNames{
 	"detach": {volumeNames},
 
 	"volume clone":   {snapshotNames},
+	"volume backup":  {volumeNames},
 	"volume flatten": {volumeNames},
 	"volume revert":  {snapshotNames},
 	"volume show":    {volumeNames},
@@ -96,6 +97,7 @@ var takesFiles = map[string]bool{"detach": true, "iscsi import": true, "volume i
 // settingValues lists the settings of `firn volume set`, with the values that are words.
 var settingValues = []string{"quota=", "quota=none", "read-only=on", "read-only=off", "replicas=1", "replicas=3",
 	"replicas=5", "snapshots=", "snapshots=none", "tier=", "tier=never", "tier=default",
+	"backup=", "backup=none", "every=", "keep=", "keep=all", "group=", "group=none",
 	"iops=", "iops=none", "bandwidth=", "bandwidth=none"}
 
 func volumesOrSettings(ctx context.Context, cmd *cobra.Command, r *console.Remote) ([]string, error) {

@@ -17,20 +17,23 @@ const maxBackupProblems = 5
 
 // backupProblems reports backups that have failed, are lost or overdue, or are dated in the future.
 func backupProblems(volumes []*api.Volume, now time.Time) (out []*api.Problem) {
-	more := 0
 	for _, v := range volumes {
 		for _, b := range v.Backups {
-			switch {
-			case !WarnsOf(b, now):
-			case len(out) == maxBackupProblems:
-				more++
-			default:
-				out = append(out, backupProblem(v.Name, b, now))
+			if !WarnsOf(b, now) {
+				continue
 			}
+			p := backupProblem(v.Name, b, now)
+			if b.ByPolicy {
+				p.Remedy = policyRemedy(v)
+			}
+			out = append(out, p)
 		}
 	}
-	if more > 0 {
-		out = append(out, &api.Problem{Code: api.ProblemBackupsMore, Severity: api.SeverityWarning,
+	for _, v := range volumes {
+		out = append(out, upkeepProblems(v)...)
+	}
+	if more := len(out) - maxBackupProblems; more > 0 {
+		out = append(out[:maxBackupProblems], &api.Problem{Code: api.ProblemBackupsMore, Severity: api.SeverityWarning,
 			What:   fmt.Sprintf("%d more %s overdue or failing", more, pluralIs(more, "backup")),
 			Remedy: "`firn volume ls` marks their volumes"})
 	}

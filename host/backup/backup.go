@@ -61,6 +61,8 @@ type backupSession struct {
 	Options
 	store *store.Store
 	known *knownBackups
+	// set is nil unless a gateway makes the backups.
+	set *backupSet
 }
 
 // newSession opens the store for backups of these volumes, or of all if none is named.
@@ -144,6 +146,8 @@ func (j *backupSession) all(ctx context.Context, each func(*store.Manifest)) ([]
 type volumeBackup struct {
 	*backupSession
 	m *store.Manifest
+	// prepared tells the set that this backup is ready for its snapshot.
+	prepared func()
 	// url is what the cluster calls the store.
 	url string
 	// shadowed is set if the volume's UUID is the name of another volume, and so leads to that one.
@@ -158,14 +162,19 @@ func (j *backupSession) run(ctx context.Context, name, id string) (*store.Manife
 		return nil, err
 	}
 	j.store.Remember()
+	return b.m, b.complete(ctx)
+}
+
+// complete makes the backup, reports it, and removes the snapshots that it has superseded.
+func (b *volumeBackup) complete(ctx context.Context) error {
 	if err := b.reported(ctx, func() error { return b.tracked(ctx) }); err != nil {
-		return b.m, err
+		return err
 	}
 	if err := b.tidy(ctx); err != nil {
-		j.Warnf("the backup is complete, but a snapshot of an older one is left, until the next backup: %v",
+		b.Warnf("the backup is complete, but a snapshot of an older one is left, until the next backup: %v",
 			err)
 	}
-	return b.m, nil
+	return nil
 }
 
 // tracked makes the backup as a job. Each volume has its own, so that canceling one leaves the others their backups.
@@ -217,6 +226,7 @@ func (b *volumeBackup) attempt(ctx context.Context, meter func(done, all int64))
 // volume's last backup was found damaged.
 func (b *volumeBackup) checkStore(ctx context.Context) (damaged bool, err error) {
 	k, recognized := b.known, false
+	damaged = b.set != nil && b.set.Repair
 	var lost error
 	for _, last := range k.of(func(last *api.LastBackup) bool { return last.VolumeId == b.m.Volume.String() }) {
 		fate, err := k.check(ctx, last, nil)
@@ -261,13 +271,17 @@ func (j *backupSession) describe(ctx context.Context, name, id string) (*volumeB
 	m := &store.Manifest{ID: block.NewUUID()}
 	var v *api.Volume
 	var status *api.StatusResponse
+	shadowed := false
 	rpc := j.Client.Admin
 	err := j.Waiting(ctx, "asking for "+name, func(ctx context.Context) (err error) {
 		v, err = rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: cmp.Or(id, name)})
 		if err == nil && id != "" && v.Id != id { // another volume has that UUID as its name
+			shadowed = true
 			v, err = rpc.ShowVolume(ctx, &api.ShowVolumeRequest{Name: name})
 		}
-		if err == nil {
+		if j.set != nil { // a status takes too long for every volume in every minute
+			status = &api.StatusResponse{ClusterId: j.set.cluster.String()}
+		} else if err == nil {
 			status, err = rpc.Status(ctx, &api.StatusRequest{})
 		}
 		return err
@@ -282,8 +296,11 @@ func (j *backupSession) describe(ctx context.Context, name, id string) (*volumeB
 	m.Settings = store.Settings{BlockSize: v.BlockSize, Replicas: v.Replicas, ReadOnly: v.ReadOnly,
 		QuotaBytes: v.QuotaBytes, TierAfterSeconds: v.TierAfterSeconds, Snapshots: v.Schedule, Closed: v.Closed,
 		IOPSLimit: v.IopsLimit, BandwidthLimit: v.BandwidthLimit}
+	if p := v.BackupPolicy; p != nil {
+		m.Settings.Policy = store.Policy{Store: p.Store, EverySeconds: p.EverySeconds, Keep: p.Keep, Group: p.Group}
+	}
 	b := &volumeBackup{backupSession: j, m: m, url: j.known.urlFor(v.Id)}
-	b.shadowed = slices.ContainsFunc(status.Volumes, func(other *api.Volume) bool {
+	b.shadowed = shadowed || slices.ContainsFunc(status.Volumes, func(other *api.Volume) bool {
 		return other.Id != v.Id && strings.EqualFold(other.Name, v.Id)
 	})
 	return b, errors.Join(m.Volume.UnmarshalText([]byte(v.Id)), m.Cluster.UnmarshalText([]byte(status.ClusterId)))
@@ -357,8 +374,11 @@ func inTurn(ctx context.Context, pause func(context.Context, time.Duration) erro
 	}
 }
 
-// take takes the backup's snapshot. A quota may have no room for it until that of a killed backup is removed.
+// take takes the backup's snapshot.
 func (b *volumeBackup) take(ctx context.Context) (taken *api.Snapshot, err error) {
+	if b.set != nil {
+		return b.set.take(b)
+	}
 	name := snapshotOf(b.m.ID)
 	ask := func() error {
 		return b.about(ctx, "taking "+b.m.Name+"@"+name,
@@ -368,9 +388,7 @@ func (b *volumeBackup) take(ctx context.Context) (taken *api.Snapshot, err error
 				return err
 			})
 	}
-	if err = inTurn(ctx, store.Pause, ask); errors.Is(err, block.NoSpace) && b.tidy(ctx) == nil {
-		err = inTurn(ctx, store.Pause, ask)
-	}
+	err = takeInTurn(ctx, ask, b)
 	return taken, err
 }
 
@@ -395,6 +413,10 @@ func (b *volumeBackup) write(ctx context.Context, base *store.Manifest, older st
 		return err
 	}
 	defer conn.Abort()
+	if b.set != nil {
+		b.set.writing.Lock()
+		defer b.set.writing.Unlock()
+	}
 	d := &snapshotSource{Export: image.Export{Conn: conn}, volumeBackup: b, older: older, newer: name}
 	return b.store.Write(ctx, m, base, d, meter)
 }

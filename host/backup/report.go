@@ -19,7 +19,7 @@ const reportEvery = 5 * time.Minute
 
 // send reports to the cluster how a backup fares.
 func (j *backupSession) send(ctx context.Context, volume, url string, r *api.ReportBackupRequest) error {
-	r.VolumeId, r.Store, r.Encrypted = volume, url, j.KeyFile != ""
+	r.VolumeId, r.Store, r.Encrypted = volume, url, j.KeyFile != "" || j.store != nil && j.store.Encrypted()
 	r.EverySeconds = int64(j.Every.Seconds())
 	ctx, cancel := context.WithTimeout(ctx, abandonTime)
 	defer cancel()
@@ -55,7 +55,12 @@ func (j *backupSession) reportURL(ctx context.Context, names []string, why error
 // fails does not fail the backup.
 func (b *volumeBackup) reported(ctx context.Context, run func() error) error {
 	ctx, m := context.WithoutCancel(ctx), b.m
-	send := func(r *api.ReportBackupRequest) error { return b.send(ctx, m.Volume.String(), b.url, r) }
+	send := func(r *api.ReportBackupRequest) error {
+		if b.set != nil && r.Taken == 0 { // the policy records the rest, so that its warnings end with it
+			r = &api.ReportBackupRequest{Expected: true}
+		}
+		return b.send(ctx, m.Volume.String(), b.url, r)
+	}
 	_ = send(&api.ReportBackupRequest{}) // if this report is lost, the final one makes up for it
 	ended := make(chan struct{})
 	var beating sync.WaitGroup

@@ -43,7 +43,11 @@ func objectOf(m proto.Message) jsonObject {
 	case *api.VolumeBackup:
 		o.set("taken", Time(m.Taken))
 		o.set("failed", Time(m.Failed))
-		o.dropEmpty(m, "taken", "failed", "error", "lost", "encrypted")
+		o.dropEmpty(m, "taken", "failed", "error", "lost", "encrypted", "by_policy")
+	case *api.BackupPolicy:
+		o.set("pruned", Time(m.Pruned))
+		o.set("verified", Time(m.Verified))
+		o.dropEmpty(m, "group", "pruned", "verified", "add_only", "upkeep_error", "damage")
 	case *api.Snapshot:
 		o.dropEmpty(m, "clones", "expendable")
 		o.set("created", Time(m.Created))

@@ -101,7 +101,7 @@ var lattice = map[string][]string{
 	// Of cluster/meta, host and the commands use only the rules for names and settings.
 	"host/...": {"internal/...", "api", "client", "cluster/meta", "host/...", "iscsi", "nbd/...", "tier/backup"},
 	"server/...": {"internal/...", "api", "client", "cache", "cluster/...", "control/...", "gateway/...", "iscsi/...",
-		"host/image", "nbd/...", "server/...", "tier", "web"},
+		"host/backup", "host/image", "nbd/...", "server/...", "tier", "web"},
 
 	"cmd/firn-ucx":     {"cluster/transport/ucx"},
 	"cmd/firn/console": {"internal/...", "api", "client", "host/locate", "host/terminal"},

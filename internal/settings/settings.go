@@ -62,7 +62,7 @@ func Apply(req *api.SetVolumeRequest, setting string) error {
 		return block.Errorf(block.Invalid, "no setting %q; `firn volume rename NAME NEW-NAME` may be meant", setting)
 	default:
 		return block.Errorf(block.Invalid,
-			"no setting %q; there are read-only=on|off, replicas=1|3|5, quota=SIZE|none, iops=NUMBER|none, bandwidth=SIZE|none, tier=TIME|never|default and snapshots=SCHEDULE|none",
+			"no setting %q; there are read-only=on|off, replicas=1|3|5, quota=SIZE|none, iops=NUMBER|none, bandwidth=SIZE|none, tier=TIME|never|default, backup=STORE|none, every=TIME, keep=RULES|all, group=NAME|none and snapshots=SCHEDULE|none",
 			setting)
 	}
 	return nil

@@ -18,6 +18,9 @@ func (s *Store) UseKeys(keys []seal.Key, founded func(seal.ID)) {
 	s.bucket = tier.Keyed(s.bucket, tier.Encryption{Keys: keys, Founded: founded})
 }
 
+// Encrypted reports whether s was given keys.
+func (s *Store) Encrypted() bool { return s.outside != nil }
+
 // confirmKeys fails if an encrypted store has lost its wrapped keys since s has read them, or was exchanged.
 func (s *Store) confirmKeys(ctx context.Context) (err error) {
 	if b, keyed := s.bucket.(*tier.KeyedBucket); keyed && s.outside != nil {

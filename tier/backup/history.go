@@ -71,7 +71,13 @@ func (s *Store) survey(ctx context.Context, v block.VolumeID) (h *backupHistory,
 
 // Remember makes s read the manifest of each listed backup only once from now on, and drops what it has remembered
 // so far. It is for the time of one backup, which asks for the history several times. Checks must not use it.
-func (s *Store) Remember() { s.memory.Store(&sync.Map{}) }
+func (s *Store) Remember() { s.RememberIn(&Memory{}) }
+
+// Memory holds the manifests that were read from one store. The zero value is empty.
+type Memory struct{ read sync.Map }
+
+// RememberIn is like Remember, with a memory that may serve a series of backups.
+func (s *Store) RememberIn(m *Memory) { s.memory.Store(&m.read) }
 
 // remembered calls read, unless Remember was called and a read with the same key has succeeded since.
 func remembered[T any](s *Store, key any, read func() (T, error)) (T, error) {

@@ -112,6 +112,16 @@ type Settings struct {
 	// IOPSLimit and BandwidthLimit are 0 for none.
 	IOPSLimit      int64 `json:"iops_limit,omitempty"`
 	BandwidthLimit int64 `json:"bandwidth_limit,omitempty"`
+	// Policy is zero if the cluster did not back up the volume by itself.
+	Policy Policy `json:"policy,omitzero"`
+}
+
+// Policy says how a cluster backs up a volume. Store is a name in that cluster, and need not mean this store.
+type Policy struct {
+	Store        string `json:"store"`
+	EverySeconds int64  `json:"every_seconds"`
+	Keep         string `json:"keep,omitempty"`
+	Group        string `json:"group,omitempty"`
 }
 
 // TableRef identifies a table, with a size and hash to verify its content.

@@ -32,6 +32,12 @@ func isDamage(err error) bool { return errors.Is(err, block.Corrupt) || errors.I
 // progress is called with the bytes read so far and the total. Damage is reported in the results; any
 // other error ends Verify.
 func (s *Store) Verify(ctx context.Context, all []*Manifest, progress func(done, all int64)) ([]Verified, error) {
+	return s.VerifyChunks(ctx, all, func(block.Chunk) bool { return true }, progress)
+}
+
+// VerifyChunks is like Verify, but reads only the tables, and the objects of the wanted chunks.
+func (s *Store) VerifyChunks(ctx context.Context, all []*Manifest, wanted func(block.Chunk) bool,
+	progress func(done, all int64)) ([]Verified, error) {
 	out := make([]Verified, len(all))
 	var withData []int // the parts for which a backup has a table
 	for i, m := range all {
@@ -50,6 +56,7 @@ func (s *Store) Verify(ctx context.Context, all []*Manifest, progress func(done,
 			if err != nil {
 				return nil, err
 			}
+			maps.DeleteFunc(needed, func(o chunkObject, _ []int) bool { return !wanted(o.chunk) })
 			objects := slices.Collect(maps.Keys(needed))
 			for _, o := range objects {
 				if !read {

@@ -39,6 +39,9 @@ func volumeNotes(v *api.Volume) string {
 	if v.State != "ready" {
 		out = append(out, v.State)
 	}
+	if p := v.BackupPolicy; p.GetDamage()+p.GetUpkeepError() != "" {
+		out = append(out, "backup upkeep failed")
+	}
 	if v.KeptBy != "" {
 		out = append(out, "not given back by "+v.KeptBy)
 	}
@@ -83,7 +86,8 @@ func writeVolumes(w io.Writer, vs []*api.Volume) {
 func Volume(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "volume", Short: "Create, show, change and remove volumes"}
 	r.Flags(cmd)
-	cmd.AddCommand(volumeCreate(r), volumeClone(r), volumeFlatten(r), volumeLs(r), volumeShow(r), volumeSet(r),
+	cmd.AddCommand(volumeCreate(r), volumeClone(r), volumeFlatten(r),
+		volumeBackup(r), volumeDefault(r), volumeLs(r), volumeShow(r), volumeSet(r),
 		volumeResize(r), volumeRevert(r), volumeRename(r), volumeRm(r), volumeRelease(r), volumeAdmit(r))
 	return cmd
 }
@@ -284,6 +288,9 @@ func writeVolume(w io.Writer, v *api.Volume) {
 	}
 	if v.RevertingTo != "" {
 		fmt.Fprintf(w, "being reverted\tunusable until `firn volume revert %s` has finished\n", v.RevertingTo)
+	}
+	if p := v.BackupPolicy; p != nil {
+		fmt.Fprintf(w, "backup policy\t%s\nbackup upkeep\t%s\n", settings.Policy(p), settings.Upkeep(p))
 	}
 	for _, b := range v.Backups {
 		writeBackup(w, b)

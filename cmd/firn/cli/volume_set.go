@@ -46,12 +46,18 @@ If one of them is refused, none is changed. A NAME may be a pattern, such as 'vm
                      --tier-after. TIME is such as 30min, 12h, 30d or 6mo
   snapshots=SCHEDULE|none
                      take snapshots regularly, and keep the newest of each kind:
-                     hourly:24,daily:7,weekly:4,monthly:12,yearly:2, or 24h,7d,4w,12m,2y`,
+                     hourly:24,daily:7,weekly:4,monthly:12,yearly:2, or 24h,7d,4w,12m,2y` +
+			policyHelp + `
+  group=NAME|none    the volumes of a group are backed up as they are at one instant`,
 		Example: "  firn volume set db quota=100G\n  firn volume set vm1 iops=2000 bandwidth=100M",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			first := max(1, slices.IndexFunc(args, func(arg string) bool { return strings.Contains(arg, "=") }))
 			req := &api.SetVolumeRequest{}
-			for _, setting := range args[first:] {
+			policy, others, err := settings.CutPolicy(args[first:])
+			if err != nil {
+				return err
+			}
+			for _, setting := range others {
 				if value, given := strings.CutPrefix(setting, "snapshots="); given {
 					parsed, err := meta.ParseSchedule(console.AddToList(req.Schedule, value))
 					if err != nil {
@@ -66,7 +72,7 @@ If one of them is refused, none is changed. A NAME may be a pattern, such as 'vm
 					}
 				}
 			}
-			err := setVolumes(cmd.Context(), r, consent, args[:first], req)
+			err = setVolumes(cmd.Context(), r, consent, args[:first], req, policy)
 			if err != nil || !wait || consent.DryRun {
 				return err
 			}
@@ -81,8 +87,11 @@ If one of them is refused, none is changed. A NAME may be a pattern, such as 'vm
 
 // setVolumes has the settings checked for all volumes, and then changes them.
 func setVolumes(ctx context.Context, r *console.Remote, consent console.Consent, names []string,
-	wanted *api.SetVolumeRequest) error {
+	wanted *api.SetVolumeRequest, policy *api.SetBackupPolicyRequest) error {
 	all, err := matchVolumes(ctx, r, names)
+	if err == nil {
+		err = setPolicies(ctx, r, all, policy, true)
+	}
 	if err != nil {
 		return err
 	}
@@ -100,6 +109,9 @@ func setVolumes(ctx context.Context, r *console.Remote, consent console.Consent,
 		if err == nil && wanted.Schedule != "" {
 			err = confirmSchedule(ctx, r, consent, requests[v].Name, wanted.Schedule)
 		}
+	}
+	if err == nil {
+		err = setPolicies(ctx, r, all, policy, consent.DryRun)
 	}
 	if err != nil {
 		return err
@@ -119,7 +131,7 @@ func setVolumes(ctx context.Context, r *console.Remote, consent console.Consent,
 		if consent.DryRun {
 			return v, "would change " + v.Name, nil
 		}
-		return applySettings(ctx, r, v.Name, plans[v], requests[v])
+		return applySettings(ctx, r, v.Name, plans[v], requests[v], policy != nil)
 	})
 }
 
@@ -181,7 +193,7 @@ func confirmFewer(ctx context.Context, r *console.Remote, consent console.Consen
 
 // applySettings changes the settings, and returns the volume and a line that says what they are now.
 func applySettings(ctx context.Context, r *console.Remote, name string, plan *api.VolumePlan,
-	req *api.SetVolumeRequest) (v *api.Volume, said string, err error) {
+	req *api.SetVolumeRequest, newPolicy bool) (v *api.Volume, said string, err error) {
 	others := req.ReadOnly != nil || req.Replicas != nil || req.QuotaBytes != nil || req.TierAfterSeconds != nil ||
 		req.IopsLimit != nil || req.BandwidthLimit != nil
 	if others {
@@ -211,6 +223,12 @@ func applySettings(ctx context.Context, r *console.Remote, name string, plan *ap
 			return nil, "", err
 		}
 		now = append(now, "snapshots="+schedule)
+	}
+	if newPolicy {
+		if v, err = lookUp(ctx, r, req.Name); err != nil {
+			return nil, "", err
+		}
+		now = append(now, settings.Policy(v.BackupPolicy))
 	}
 	for _, line := range planNotes(plan, v.Name) {
 		fmt.Fprintln(r.Err, "firn: "+line)
