@@ -15,6 +15,9 @@ const (
 	JobDrain    = "drain"
 )
 
+// JobLiveRestore copies the data of a live restore.
+const JobLiveRestore = "live-restore"
+
 // The states of a job.
 const (
 	JobRunning  = "running"

@@ -64,6 +64,7 @@ type Client struct {
 	Previews  api.PreviewsClient
 	Jobs      api.JobsClient
 	Audit     api.AuditClient
+	Live api.LiveRestoresClient
 	Quotas    api.QuotasClient
 	Rescue    api.RescueClient
 	Stores    api.StoresClient
@@ -96,6 +97,7 @@ func New(cfg Config) (*Client, error) {
 	c.Hosts, c.Policies = api.NewHostsClient(conn), api.NewPoliciesClient(conn)
 	c.Stores = api.NewStoresClient(conn)
 	c.Rescue, c.Scrubs = api.NewRescueClient(conn), api.NewScrubsClient(conn)
+	c.Live = api.NewLiveRestoresClient(conn)
 	c.Audit, c.Quotas = api.NewAuditClient(conn), api.NewQuotasClient(conn)
 	c.Trash, c.ISCSI = api.NewTrashAdminClient(conn), api.NewISCSIAdminClient(conn)
 	c.Backups, c.Files, c.Previews = api.NewBackupsClient(conn), api.NewFilesClient(conn), api.NewPreviewsClient(conn)

@@ -79,6 +79,8 @@ func newAttachment(c *Client, v meta.VolumeMeta, ancestors []meta.VolumeMeta, o 
 	a.reads, a.writes, a.limits = newSendWindow(a), newSendWindow(a), v.Limits
 	if v.Parent != nil {
 		a.parent = newParent(a, *v.Parent, ancestors)
+	} else if v.Restoring() {
+		a.parent = newSource(a)
 	}
 	a.lay()
 	return a

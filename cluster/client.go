@@ -76,6 +76,8 @@ type Config struct {
 	// configurations must be identical except for Loop and Network. The first client created leads the
 	// others, and must be stopped last.
 	Spread *Spread
+	// OpenSource returns a view of v.Source for use on l. It must not block, and an unused view needs no Close.
+	OpenSource func(l loop.Loop, v meta.VolumeMeta) ParentView
 	// GivenUp, if set, is called on the loop when it turns out that a rescue has left Store behind (C6).
 	GivenUp func(error)
 	Log     *slog.Logger

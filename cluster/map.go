@@ -41,7 +41,9 @@ func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to 
 		}
 		done(grown(got, block.Offset(from, 0), since.SizeBytes), err)
 	}
-	if since.Generation == 0 || !a.parent.covers(block.Offset(from, 0)) {
+	// If only the older snapshot shows a backup in its holes, any hole of both may have been trimmed since (S16).
+	untied := a.vol.Source.NeededBy(since.Generation) && !a.parent.covers(0)
+	if since.Generation == 0 || !untied && !a.parent.covers(block.Offset(from, 0)) {
 		a.mapSince(ctx, since.Generation, from, to, answered)
 		return
 	}
@@ -54,7 +56,7 @@ func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to 
 			return
 		}
 		hidden := overlay(now, was, func(now, was block.ExtentState) block.ExtentState {
-			if now == block.Zero && was == block.Hole {
+			if now == block.Zero && was == block.Hole || untied && now == block.Hole && was == block.Hole {
 				return block.Zero
 			}
 			return block.Hole
@@ -67,7 +69,7 @@ func (a *Attachment) Changes(ctx context.Context, since meta.Snapshot, from, to 
 			part(err)
 		}
 	}
-	older := a.client.OpenSnapshot(a.vol, since, a.parent.ancestors...)
+	older := a.client.OpenSnapshot(a.vol, since, a.ancestors()...)
 	a.mapSince(ctx, since.Generation, from, to, into(&changes))
 	a.mapSince(ctx, 0, from, to, into(&now))
 	older.mapSince(ctx, 0, from, to, into(&was))

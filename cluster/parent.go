@@ -42,9 +42,20 @@ func newParent(a *Attachment, p meta.ParentMeta, ancestors []meta.VolumeMeta) *c
 
 // OverParent wraps the view of a clone's parent, for example in a cache. Call it before Watch.
 func (a *Attachment) OverParent(over func(*Attachment) ParentView) {
-	if a.parent != nil {
-		a.parent.view = over(a.parent.view.(*Attachment))
+	if a.parent == nil {
+		return
 	}
+	if snapshot, is := a.parent.view.(*Attachment); is { // a backup has its own cache
+		a.parent.view = over(snapshot)
+	}
+}
+
+// ancestors returns what Client.OpenSnapshot needs for a snapshot of the same volume.
+func (a *Attachment) ancestors() []meta.VolumeMeta {
+	if a.parent == nil {
+		return nil
+	}
+	return a.parent.ancestors
 }
 
 // because chooses the error to report. If err is not nil and the attachment has ended, it returns the reason

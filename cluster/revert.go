@@ -179,11 +179,7 @@ func (r *revertStep) unkept(ctx context.Context, from, to block.Chunk, done func
 
 // open opens the snapshot that the volume goes back to.
 func (r *revertStep) open() *Attachment {
-	var ancestors []meta.VolumeMeta
-	if r.a.parent != nil {
-		ancestors = r.a.parent.ancestors
-	}
-	return r.a.client.OpenSnapshot(r.a.vol, r.request.To, ancestors...)
+	return r.a.client.OpenSnapshot(r.a.vol, r.request.To, r.a.ancestors()...)
 }
 
 // keep takes a snapshot of the volume's present state, unless an unfinished revert has done that.

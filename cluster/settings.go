@@ -24,7 +24,7 @@ type Settings struct {
 	// ReadOnly, if not nil, is the new read-only setting.
 	ReadOnly *bool
 	// Flat makes a clone independent of its parent. The clone must no longer inherit any data from the
-	// parent.
+	// parent. It ends a live restore in the same way.
 	Flat bool
 	// Policy is stored in the same transaction as the rest. The caller has checked it (meta.Policy.Applied).
 	Policy meta.Policy
@@ -87,7 +87,7 @@ func (a *Attachment) StartSettings(ctx context.Context, want Settings, done func
 		return
 	}
 	if s.vol.SizeBytes == a.vol.SizeBytes && s.vol.ReadOnly == a.vol.ReadOnly && s.vol.Parent == a.vol.Parent &&
-		s.vol.Revert == a.vol.Revert {
+		s.vol.Revert == a.vol.Revert && s.vol.Source == a.vol.Source {
 		s.storePolicy()
 		return
 	}
@@ -131,11 +131,18 @@ func (s *settingsChange) check() error {
 	if want.ReadOnly != nil {
 		s.vol.ReadOnly = *want.ReadOnly
 	}
+	if s.vol.ReadOnly && a.vol.Restoring() { // the groups would refuse the rest of the data
+		return a.vol.CheckNotRestoring("become read-only")
+	}
 	if want.revert != nil || want.reverted {
 		s.vol.Revert = want.revert
 	}
 	if want.Flat {
 		s.vol.Parent = nil
+		if a.vol.Restoring() {
+			s.vol.Source = new(*a.vol.Source)
+			s.vol.Source.Whole = a.vol.Generation
+		}
 		return nil
 	}
 	if want.SizeBytes == 0 {
@@ -152,6 +159,8 @@ func (s *settingsChange) check() error {
 	case a.vol.Parent != nil: // after a later grow, the parent's data would reappear
 		return block.Errorf(block.Invalid, "volume %q is a clone, which can only grow: flatten it first, with `firn volume flatten %s`",
 			a.vol.Name, a.vol.Name)
+	case a.vol.Restoring():
+		return a.vol.CheckNotRestoring("shrink")
 	case !want.Shrink:
 		return block.Errorf(block.Invalid,
 			"volume %q has %d bytes: a smaller size loses data; use --shrink if you mean that",
@@ -334,6 +343,7 @@ func (s *settingsChange) fence() {
 	v := a.vol
 	v.SizeBytes, v.ReadOnly, v.Settings, v.WantBytes = s.vol.SizeBytes, s.vol.ReadOnly, a.vol.Settings+1, 0
 	v.Parent, v.Revert = s.vol.Parent, s.vol.Revert
+	v.Source = s.vol.Source
 	v.Pending, v.LastRevert = s.pending, cmp.Or(s.want.finished, v.LastRevert)
 	s.vol = v
 	a.client.fenceAll(a.client.ctx, s.vol, a.owner, func(f fenceResult) {
@@ -375,7 +385,8 @@ func (s *settingsChange) store() {
 			a.vol.Revert, a.vol.Admission = v.Revert, v.Admission
 			a.vol.Pending, a.vol.LastRevert, a.vol.Limits = v.Pending, v.LastRevert, v.Limits
 			a.vol.QuotaBytes, a.vol.TierAfter, a.vol.Replicas = v.QuotaBytes, v.TierAfter, v.Replicas
-			if a.vol.Parent = v.Parent; a.parent != nil && v.Parent == nil {
+			a.vol.Source = v.Source
+			if a.vol.Parent = v.Parent; a.parent != nil && v.Parent == nil && !v.Restoring() {
 				a.parent.over = true
 			}
 			s.end(nil)

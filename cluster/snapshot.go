@@ -232,6 +232,9 @@ func (op *commandOp) renew() {
 func (c *Client) OpenSnapshot(v meta.VolumeMeta, s meta.Snapshot, ancestors ...meta.VolumeMeta) *Attachment {
 	a := newAttachment(c, v, ancestors, meta.OwnerMeta{}, 0)
 	a.frozen, a.bound = &s, s.SizeBytes
+	if a.parent == nil && v.Source.NeededBy(s.Generation) {
+		a.parent = newSource(a)
+	}
 	return a
 }
 

@@ -28,6 +28,8 @@ const (
 	// deferTime is how long a patient use (Use.Patient) waits before it attaches a volume that has become free,
 	// so that the gateway that asked for the release gets the volume first.
 	deferTime = 200 * time.Millisecond
+	// GiveWayTime is how long background uses leave a volume to whoever has asked for its release.
+	GiveWayTime = 3 * time.Second
 	// attachRetry is the pause after a failed attach for a patient use.
 	attachRetry = time.Second
 )
@@ -132,6 +134,7 @@ type Ownership struct {
 	closed   bool
 	refused  string        // why the last attach failed, as it was logged
 	yields   clock.Instant // the volume is not attached here again before this time
+	givesWay clock.Instant // background uses do not attach the volume before this time
 	name     string        // the volume's name, if known
 
 	// shown is a copy of the state, for other goroutines to read.
@@ -174,6 +177,9 @@ type Use struct {
 	// attached. That gateway is not asked to release it, so Want has no effect. A waiting use does not
 	// count as a client, and fails only if this gateway stops.
 	Patient bool
+	// Background marks work of the gateway itself. It keeps the volume attached, but is no client: any release
+	// ends it.
+	Background bool
 	// Ready is called once, unless the use leaves before that.
 	Ready func(*Volume, error)
 	// Lost, if set, is called when the volume is gone before the use has left. That ends the use.
@@ -222,7 +228,7 @@ func (o *Ownership) show() {
 // clients counts the uses that have the volume, or that wait for it and are not patient.
 func (o *Ownership) clients() (n int) {
 	for _, u := range o.uses {
-		if u.granted || !u.Patient {
+		if !u.Background && (u.granted || !u.Patient) {
 			n++
 		}
 	}
@@ -318,7 +324,8 @@ func (o *Ownership) rest() {
 	if o.idle == nil {
 		o.idle = o.loop.After(o.linger, func() {
 			o.idle = nil
-			if o.state == Here && o.clients() == 0 {
+			working := slices.ContainsFunc(o.uses, func(u *Use) bool { return u.Background })
+			if o.state == Here && o.clients() == 0 && !working {
 				o.leave()
 			}
 		})
@@ -355,6 +362,10 @@ func (o *Ownership) seek(u *Use) {
 		o.refuse(u, block.Errorf(block.Busy,
 			"volume %q was detached from this gateway by force: the gateway can attach it again in %d s, unless another one has it by then",
 			o.name, int(left/time.Second)+1))
+		return
+	}
+	if u.Background && o.loop.Now() < o.givesWay {
+		o.refuse(u, block.Errorf(block.Busy, "volume %q was just released for another use", o.name))
 		return
 	}
 	// A gateway whose last client has just left keeps the volume for a client that reconnects. So a use
@@ -513,6 +524,7 @@ func (o *Ownership) left(err error) {
 // of kind Denied means that the client in r.Session has a newer connection here.
 func (o *Ownership) Release(r Release, done func(a ReleaseResponse, clients int, err error)) {
 	defer o.show()
+	o.givesWay = o.loop.Now().Add(GiveWayTime)
 	switch r.Cause {
 	case Moved:
 		// The client's old connections must end even if the volume is not here (F7).
@@ -560,7 +572,7 @@ func (o *Ownership) mayEnd(r Release) bool {
 	case Idle:
 		return o.clients() == 0
 	case Ordered:
-		return !slices.ContainsFunc(o.uses, func(u *Use) bool { return !u.Movable })
+		return !slices.ContainsFunc(o.uses, func(u *Use) bool { return !u.Movable && !u.Background })
 	}
 	return true
 }

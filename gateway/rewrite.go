@@ -12,6 +12,8 @@ type rewriteOp struct {
 	v    *Volume
 	ctx  context.Context
 	mark blockClaim
+	// zeros says that blocks without data are written too.
+	zeros bool
 	left int
 	err  error
 	done func(error)
@@ -21,10 +23,19 @@ type rewriteOp struct {
 // parent for that range. Blocks that read as zeros stay as they are. The range must not cross a
 // multiple of MaxPieceBytes. Call it on the loop; done is called there too.
 func (v *Volume) RewriteAsync(ctx context.Context, off, n int64, done func(error)) {
-	if !v.ready(ctx, off, n, true, done) {
+	(&rewriteOp{v: v, ctx: ctx, done: done}).start(off, n)
+}
+
+// FillAsync is like RewriteAsync, but leaves no hole in the range: it zeroes the blocks without data.
+func (v *Volume) FillAsync(ctx context.Context, off, n int64, done func(error)) {
+	(&rewriteOp{v: v, ctx: ctx, zeros: true, done: done}).start(off, n)
+}
+
+func (r *rewriteOp) start(off, n int64) {
+	v := r.v
+	if !v.ready(r.ctx, off, n, true, r.done) {
 		return
 	}
-	r := &rewriteOp{v: v, ctx: ctx, done: done}
 	r.mark.blockRange, r.mark.granted = spanOf(off, n), r.read
 	v.claim(&r.mark)
 }
@@ -37,6 +48,10 @@ func (r *rewriteOp) read() {
 			if g.Buf != nil {
 				r.write(at, payload.Copy(g.Data()))
 				g.Buf.Release()
+			} else if r.zeros {
+				r.left++
+				r.v.sending(&r.mark, spanOf(at, int64(g.Bytes)))
+				r.v.backend.Zero(block.ChunkAt(at), block.IndexAt(at), g.Bytes/block.Size, r.ended)
 			}
 			at += int64(g.Bytes)
 		}

@@ -198,8 +198,8 @@ func RemoveVolume(ctx context.Context, s Store, g Guard, id block.VolumeID) erro
 		}
 		done, _, err := guarded(ctx, s, "remove the volume", g, Txn{
 			If: append(g.Conds(), Unchanged(kv), Unchanged(grants)),
-			Then: []Op{Delete(kv.Key), Delete(ReservationsKey(id)), Delete(SnapshotsKey(id)), Delete(BackupsKey(id)),
-				Delete(FilesKey(id)), Delete(BackupPolicyKey(id))},
+			Then: append(v.unpin(), Delete(kv.Key), Delete(ReservationsKey(id)), Delete(SnapshotsKey(id)),
+				Delete(BackupsKey(id)), Delete(FilesKey(id)), Delete(BackupPolicyKey(id))),
 			Else: []Op{Read(ElectionKey)},
 		})
 		if err == nil && !done {

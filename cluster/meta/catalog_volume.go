@@ -30,6 +30,8 @@ type NewVolume struct {
 	// CloneOf is the full name of the snapshot to clone, if any. A clone has the block size of the snapshot's
 	// volume. Replicas then defaults to that volume's replica count, and SizeBytes to the snapshot's size.
 	CloneOf string
+	// Source is the backup of a live restore, which the caller has pinned.
+	Source *SourceMeta
 }
 
 // CreateVolume reserves the name and writes the volume in state Creating. The coordinator makes it Ready.
@@ -76,6 +78,9 @@ func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn
 	v = VolumeMeta{
 		V: Format, ID: n.ID, Name: n.Name, SizeBytes: n.SizeBytes, BlockSize: n.BlockSize, Replicas: n.Replicas,
 		QuotaBytes: n.QuotaBytes, TierAfter: n.TierAfter, Generation: 1, Settings: 1, State: Creating, Parent: parent,
+	}
+	if err := v.restoreFrom(ctx, s, n.Source, &t); err != nil {
+		return v, false, err
 	}
 	if err := closeNew(ctx, s, &v, n.Closed, &t); err != nil {
 		return v, false, err
@@ -415,7 +420,7 @@ func AdoptSettings(ctx context.Context, s Store, id block.VolumeID, by block.Non
 // It copies only the changes for which a group's record of the volume has no field of its own:
 //
 //   - The removal of the parent by a flatten. The groups then hold range markers wherever the parent's
-//     data would otherwise show through.
+//     data would otherwise show through. The end of a live restore is the same.
 //   - The start and the end of a revert. Devices that used the volume before are never admitted again,
 //     since their hosts may have cached the old content (F9).
 func (v *VolumeMeta) adoptValue(newer []byte) (along Policy, err error) {
@@ -434,6 +439,9 @@ func (v *VolumeMeta) adoptValue(newer []byte) (along Policy, err error) {
 	v.Pending, v.LastRevert = nil, now.LastRevert
 	if v.Parent != nil {
 		v.Parent = now.Parent
+	}
+	if v.Restoring() {
+		v.Source = now.Source
 	}
 	if v.Revert = now.Revert; v.Revert != nil {
 		v.Admission = Admission{Since: v.Epoch}

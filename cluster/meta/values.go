@@ -87,6 +87,8 @@ type VolumeMeta struct {
 	Closed bool `json:"closed,omitempty"`
 	// Parent is set if the volume is a clone.
 	Parent *ParentMeta `json:"parent,omitempty"`
+	// Source is set while the volume or one of its snapshots reads from a backup.
+	Source *SourceMeta `json:"source,omitempty"`
 	// Revert is set from before the first write of a revert until after the last. Starting or ending a
 	// revert raises Settings.
 	Revert *RevertMeta `json:"revert,omitempty"`
@@ -440,6 +442,9 @@ func EncodeVolume(v VolumeMeta) []byte {
 	if v.Revert != nil {
 		v.V = feature.Revert.RecordVersion()
 	}
+	if v.Source != nil {
+		v.V = feature.LiveRestore.RecordVersion()
+	}
 	return encode(v)
 }
 
@@ -471,6 +476,8 @@ func DecodeVolume(kv KV) (v VolumeMeta, err error) {
 	case v.Parent != nil && (v.Parent.Volume.IsZero() || v.Parent.Volume == v.ID || v.Parent.Generation == 0 ||
 		v.Parent.SizeBytes <= 0 || v.Parent.SizeBytes > v.SizeBytes):
 		return bad("a clone of an impossible snapshot")
+	case !v.possibleSource():
+		return bad("a live restore of an impossible backup")
 	case v.Revert != nil && (v.Revert.To == 0 || v.Revert.DoneBytes < 0 || v.Revert.DoneBytes%block.Size != 0 ||
 		v.Revert.TrimmedBytes < 0 || v.Revert.TrimmedBytes%block.Size != 0):
 		return bad("an impossible revert")

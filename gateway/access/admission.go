@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"time"
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
@@ -81,6 +82,32 @@ func (g *Gate) vacate(ctx context.Context, v meta.VolumeMeta, r gateway.Release)
 	return nil
 }
 
+// makeWayTime is how long a client waits for the gateway that copies a live restore, which may be dead.
+const makeWayTime = 2 * time.Second
+
+// MakeWay frees a volume that another gateway has only for the copy of a live restore.
+func (g *Gate) MakeWay(ctx context.Context, id block.VolumeID) {
+	if v, known := g.subjects.known(id); known {
+		g.makeWay(ctx, &v)
+	}
+}
+
+// makeWay is MakeWay, and reports whether it has freed the volume. If not, the attach says why.
+func (g *Gate) makeWay(ctx context.Context, v *meta.VolumeMeta) bool {
+	if !v.Restoring() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, makeWayTime)
+	defer cancel()
+	owners, _ := meta.ListOwners(ctx, g.store)
+	owner := owners[v.ID].Gateway
+	if owner == "" || owner == g.id {
+		return false
+	}
+	answer, _, err := g.others.Release(ctx, owner, v.ID, gateway.Release{})
+	return err == nil && answer == gateway.Free
+}
+
 // Attach implements Surroundings.
 func (a *admitAttempt) Attach(want gateway.Release, done func(error)) {
 	g, use := a.gate, gateway.Use{Want: want}
@@ -88,7 +115,11 @@ func (a *admitAttempt) Attach(want gateway.Release, done func(error)) {
 	if a.volume == nil {
 		a.handle, err = g.gateway.OpenFor(a.ctx, a.name, use)
 	} else { // the host was admitted to this volume, whichever has the name by now (O4)
+		g.makeWay(a.ctx, a.volume)
 		a.handle, err = OpenByID(a.ctx, g.gateway, g.store, a.volume.ID, use)
+		if errors.Is(err, block.Busy) && g.makeWay(a.ctx, a.volume) { // the copy has begun just then
+			a.handle, err = OpenByID(a.ctx, g.gateway, g.store, a.volume.ID, use)
+		}
 		err = g.naming(a.ctx, a.volume, err)
 	}
 	done(err)

@@ -119,6 +119,7 @@ func (u *sharedUnit) settle(ctx context.Context) error {
 	if u.now.Load() != nil {
 		return nil
 	}
+	u.v.gate.MakeWay(ctx, u.id)
 	standby, err := u.standsBy(ctx)
 	if standby || err != nil {
 		return err
