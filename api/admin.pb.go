@@ -127,6 +127,10 @@ type Volume struct {
 	Ancestors uint32 `protobuf:"varint,49,opt,name=ancestors,proto3" json:"ancestors,omitempty"`
 	// The full name of the snapshot that an unfinished revert goes back to, or empty.
 	RevertingTo string `protobuf:"bytes,41,opt,name=reverting_to,json=revertingTo,proto3" json:"reverting_to,omitempty"`
+	// The backup from which a live restore still copies data, or empty.
+	RestoringFrom string `protobuf:"bytes,95,opt,name=restoring_from,json=restoringFrom,proto3" json:"restoring_from,omitempty"`
+	// The backup that snapshots from the time of a finished live restore still read, or empty.
+	SnapshotsNeed string `protobuf:"bytes,96,opt,name=snapshots_need,json=snapshotsNeed,proto3" json:"snapshots_need,omitempty"`
 	// How many replicas its groups have, at least and at most, if that differs from replicas: more are
 	// being filled, or another volume there has asked for more. Only Status, ListVolumes and
 	// ShowVolume set them.
@@ -369,6 +373,20 @@ func (x *Volume) GetAncestors() uint32 {
 func (x *Volume) GetRevertingTo() string {
 	if x != nil {
 		return x.RevertingTo
+	}
+	return ""
+}
+
+func (x *Volume) GetRestoringFrom() string {
+	if x != nil {
+		return x.RestoringFrom
+	}
+	return ""
+}
+
+func (x *Volume) GetSnapshotsNeed() string {
+	if x != nil {
+		return x.SnapshotsNeed
 	}
 	return ""
 }
@@ -5030,7 +5048,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"\vadmin.proto\x12\rfirn.admin.v1\x1a\fpolicy.proto\"\x1f\n" +
 	"\tErrorKind\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\rR\x04kind\"\xb0\t\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\"\xfe\t\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -5071,6 +5089,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x06parent\x18( \x01(\tR\x06parent\x12\x1c\n" +
 	"\tancestors\x181 \x01(\rR\tancestors\x12!\n" +
 	"\freverting_to\x18) \x01(\tR\vrevertingTo\x12%\n" +
+	"\x0erestoring_from\x18_ \x01(\tR\rrestoringFrom\x12%\n" +
+	"\x0esnapshots_need\x18` \x01(\tR\rsnapshotsNeed\x12%\n" +
 	"\x0eleast_replicas\x18+ \x01(\rR\rleastReplicas\x12#\n" +
 	"\rmost_replicas\x18, \x01(\rR\fmostReplicas\x12\x1a\n" +
 	"\btemplate\x18* \x01(\bR\btemplate\x125\n" +

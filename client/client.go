@@ -64,7 +64,7 @@ type Client struct {
 	Previews  api.PreviewsClient
 	Jobs      api.JobsClient
 	Audit     api.AuditClient
-	Live api.LiveRestoresClient
+	Live      api.LiveRestoresClient
 	Quotas    api.QuotasClient
 	Rescue    api.RescueClient
 	Stores    api.StoresClient

@@ -17,6 +17,7 @@ import (
 	"firn.io/firn/control/grants"
 	"firn.io/firn/control/health"
 	"firn.io/firn/control/job"
+	"firn.io/firn/control/live"
 	"firn.io/firn/control/permit"
 	"firn.io/firn/control/policy"
 	"firn.io/firn/control/stores"
@@ -41,6 +42,8 @@ type Config struct {
 	Version, NBDAddr string
 
 	Store meta.Store
+	// Sources reads the backups of live restores. It is the one that the Catalog's client has.
+	Sources *live.Sources
 	// Stores opens named stores. If it is nil, the server makes its own.
 	Stores *stores.Resolver
 	// Usage may be nil, in which case there is no warning when etcd is nearly full.
@@ -83,6 +86,7 @@ type Server struct {
 	version, nbdAddr string
 
 	store    meta.Store
+	sources  *live.Sources
 	stores   *stores.Resolver
 	usage    *EtcdUsage
 	catalog  *Catalog
@@ -119,6 +123,7 @@ func New(cfg Config) *Server {
 		store: cfg.Store, usage: cfg.Usage, catalog: cfg.Catalog, gateway: cfg.Gateway, others: cfg.Others,
 		gate: cfg.Gate, door: cfg.Door, expire: cfg.Certificates, caches: cfg.Caches, activity: cfg.Activity,
 		guard:    cmp.Or(cfg.Guard, authz.Unguarded()),
+		sources:  cfg.Sources,
 		stores:   cmp.Or(cfg.Stores, stores.NewResolver(cfg.Store)),
 		auditLog: cfg.Audit,
 		access:   cfg.Access, localUsers: cfg.LocalUsers,
@@ -139,11 +144,12 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	failed func(error)) (stop func()) {
 	s.jobs, s.targets = s.newJobRunner(), iscsi
 	s.clients = func() []*api.Problem {
-		return health.CheckGateway(s.self(nbd(), iscsi.Initiators()))
+		return append(health.CheckGateway(s.self(nbd(), iscsi.Initiators())), s.stalledReads()...)
 	}
 	stopServing := s.ServeAlso(l, s.door, failed)
 	var running sync.WaitGroup
 	life, end := context.WithCancel(context.Background())
+	running.Go(func() { s.tendLiveRestores(life) })
 	running.Go(func() { s.runJobs(life) })
 	running.Go(func() { s.policies.Run(life) })
 	running.Go(func() { s.tendStores(life) })
@@ -167,6 +173,7 @@ func (s *Server) ServeAlso(l net.Listener, door permit.Door, failed func(error))
 	api.RegisterSnapshotsServer(server, snapshotAPI{Server: s})
 	api.RegisterBackupsServer(server, backupAPI{Server: s})
 	api.RegisterPoliciesServer(server, policyAPI{Server: s})
+	api.RegisterLiveRestoresServer(server, liveAPI{Server: s})
 	api.RegisterFilesServer(server, filesAPI{Server: s})
 	api.RegisterHostsServer(server, hostsAPI{Server: s})
 	api.RegisterISCSIAdminServer(server, iscsiAPI{Server: s, targets: s.targets})

@@ -143,13 +143,15 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 	switch {
 	case err != nil:
 		return nil, err
+	case v.Restoring():
 	case v.Parent == nil && r.From == 0:
 		return nil, block.Errorf(block.Invalid, "volume %q is no clone: it needs no other volume", v.Name)
 	case v.Parent == nil: // another call has just finished flattening the volume
 		return &api.FlattenVolumeResponse{Next: v.SizeBytes, Size: v.SizeBytes, Id: v.ID.String()}, nil
-	}
-	if _, err := meta.PlanFlatten(ctx, a.store, v.ID, ofBackup); err != nil {
-		return nil, err
+	default:
+		if _, err := meta.PlanFlatten(ctx, a.store, v.ID, ofBackup); err != nil {
+			return nil, err
+		}
 	}
 	f := ownerCall{volumes: []block.VolumeID{v.ID}, method: api.Snapshots_FlattenVolume_FullMethodName, request: r,
 		limit: flattenLimit, passedOn: r.PassedOn}
@@ -160,6 +162,9 @@ func (a snapshotAPI) FlattenVolume(ctx context.Context,
 // flattenHere takes one step of flattening a clone, which it attaches to this gateway.
 func (a snapshotAPI) flattenHere(ctx context.Context, v meta.VolumeMeta,
 	r *api.FlattenVolumeRequest) (*api.FlattenVolumeResponse, error) {
+	if v.Restoring() {
+		return a.fillHere(ctx, v, r.From)
+	}
 	h, err := a.open(ctx, v.ID, gateway.Use{})
 	if err != nil {
 		return nil, err

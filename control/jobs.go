@@ -42,6 +42,7 @@ func (s *Server) jobKinds() map[string]job.Step {
 		}}
 	kinds := calls.Kinds()
 	maps.Copy(kinds, s.policies.Kinds())
+	kinds[api.JobLiveRestore] = s.liveRestoreStep
 	kinds[api.JobSchedule] = s.scheduleStep
 	kinds[api.JobFlatten] = s.outlastingBackups(kinds[api.JobFlatten])
 	return kinds
@@ -70,7 +71,7 @@ func (a jobsAPI) StartJob(ctx context.Context, r *api.StartJobRequest) (*api.Job
 	if err != nil {
 		return nil, err
 	}
-	record.ID, record.Kind = block.FormatUUID(id), r.Kind
+	record.ID, record.Kind = block.FormatUUID(id), cmp.Or(record.Kind, r.Kind)
 	return a.jobs.Start(ctx, record)
 }
 
@@ -83,6 +84,9 @@ func (s *Server) planJob(ctx context.Context, kind, name string) (meta.JobMeta, 
 			Cursor: meta.JobCursor{Snapshot: namedSnapshot{v, to}.byID(), Generation: to.Generation}}, err
 	case api.JobFlatten:
 		v, err := s.catalog.find(ctx, name)
+		if v.Restoring() {
+			return meta.JobMeta{Kind: api.JobLiveRestore, Volume: v.ID, Name: v.Name}, err
+		}
 		return meta.JobMeta{Volume: v.ID, Name: v.Name}, err
 	case api.JobOffload, api.JobRecall:
 		volumes, err := adminAPI{Server: s}.moved(ctx, &api.TierRequest{Volume: name}, kind == api.JobRecall)

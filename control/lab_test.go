@@ -23,6 +23,8 @@ import (
 	"firn.io/firn/cluster/transport"
 	"firn.io/firn/cluster/transport/inproc"
 	"firn.io/firn/control/job"
+	"firn.io/firn/control/live"
+	"firn.io/firn/control/stores"
 	"firn.io/firn/gateway"
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/gateway/peers"
@@ -237,15 +239,17 @@ func (l *lab) startGateway(id string) *labGateway {
 	g := &labGateway{lab: l, memory: memory, life: life, network: network,
 		kill: func() { l.dead.Store(network, true); store.SetCut(true); end() }}
 	links := labLinks{&peers.Others{Self: id, Store: store}, store, g}
+	sources := live.NewSources(stores.NewResolver(links).OpenLimited, l)
+	l.Cleanup(sources.Close)
 	client := cluster.New(cluster.Config{Loop: on, Store: links, Network: network, Cluster: l.id, Log: log,
-		Gateway: meta.GatewayMeta{ID: id, Incarnation: rand.Uint64()}})
+		OpenSource: sources.View, Gateway: meta.GatewayMeta{ID: id, Incarnation: rand.Uint64()}})
 	catalog, caches := NewCatalog(on, links, client), &cache.Cache{Memory: memory, Ahead: cache.NewAhead(labCache / 8)}
 	volumes := gateway.New(gateway.Options{Loop: on, Log: log, Others: links,
 		Storage: catalog.Storage(func(a *cluster.Attachment) gateway.Cache { return caches.For(on, l, a) })})
 	gate := access.New(access.Config{ID: id, Store: links, Gateway: volumes, Others: links.Others,
 		Epoch: catalog.Epoch})
 	g.Server = New(Config{ID: id, Cluster: l.id, Store: links, Catalog: catalog, Gateway: volumes, Gate: gate,
-		Others: links.Others, Caches: links})
+		Others: links.Others, Sources: sources, Caches: links})
 	g.admin, g.snapshots = adminAPI{Server: g.Server}, snapshotAPI{Server: g.Server}
 	kinds := g.jobKinds()
 	for kind, step := range kinds {

@@ -101,8 +101,8 @@ func wantsJob(jobs []meta.JobMeta, volume block.VolumeID) bool {
 	return state != api.JobRunning && state != api.JobCanceled && filling < maxFilling && running < maxLiveJobs
 }
 
-// startLiveJob returns the id of the job that copies into v, or "" if that has to wait its turn. The id is that of the
-// volume, so that two gateways start the same job.
+// startLiveJob returns the id of the job that copies into v, or "" if that has to wait its turn. The first job has
+// the id of the volume, so that two gateways start the same one.
 func (s *Server) startLiveJob(ctx context.Context, v meta.VolumeMeta) (id string, err error) {
 	jobs, err := s.liveJobs(ctx)
 	last := latestJob(jobs, v.ID)
@@ -113,10 +113,10 @@ func (s *Server) startLiveJob(ctx context.Context, v meta.VolumeMeta) (id string
 		id = block.FormatUUID(block.NewUUID())
 	}
 	_, err = s.jobs.Start(ctx, meta.JobMeta{ID: id, Kind: api.JobLiveRestore, Volume: v.ID, Name: v.Name})
-	if err != nil && !errors.Is(err, block.Exists) {
-		return "", err
+	if errors.Is(err, block.Exists) {
+		err = nil
 	}
-	return id, nil
+	return id, err
 }
 
 // releaseSources lets go of the backups that these volumes need no more, and removes all pins that are due. The next
@@ -140,7 +140,7 @@ func (s *Server) unpin(ctx context.Context, u meta.Unpin) error {
 	store, err := s.stores.Open(ctx, u.Source.Store)
 	if errors.Is(err, block.NotFound) {
 		s.log.Warn("a store was removed that may have the pin of a live restore", "store", u.Source.Store,
-			"remedy", "firn backup unpin URL "+u.Volume.String())
+			"remedy", "`firn backup prune` names it")
 		err = nil
 	} else if err == nil {
 		err = store.Unpin(ctx, u.Source.Volume, u.Volume)

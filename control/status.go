@@ -157,6 +157,9 @@ func (s *Server) statusOfCluster(ctx context.Context, patience time.Duration) (*
 	if view.Reverts, err = s.lockedByReverts(ctx, st.Volumes); err != nil {
 		return nil, err
 	}
+	if view.LiveRestores, err = s.liveRestores(ctx, st.Volumes); err != nil {
+		return nil, err
+	}
 	if view.Schedules, err = s.schedules(ctx); err != nil {
 		return nil, err
 	}

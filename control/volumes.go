@@ -23,12 +23,18 @@ import (
 // CreateVolume implements clusterpb.AdminServer. Creating a volume needs only etcd, so the response also says
 // whether the nodes are ready to serve the volume.
 func (a adminAPI) CreateVolume(ctx context.Context, r *api.CreateVolumeRequest) (*api.Volume, error) {
+	return a.createVolume(ctx, block.NewUUID(), r, nil)
+}
+
+// createVolume is CreateVolume, with the source of a live restore or nil.
+func (a adminAPI) createVolume(ctx context.Context, id block.VolumeID, r *api.CreateVolumeRequest,
+	from *meta.SourceMeta) (*api.Volume, error) {
 	closed, err := a.inheritsClosed(ctx, r.Origin)
 	if err != nil {
 		return nil, err
 	}
 	v, err := a.catalog.CreateVolume(ctx, meta.NewVolume{
-		ID: block.NewUUID(), Name: r.Name, SizeBytes: r.SizeBytes, BlockSize: int(r.BlockSize),
+		ID: id, Source: from, Name: r.Name, SizeBytes: r.SizeBytes, BlockSize: int(r.BlockSize),
 		Replicas: int(r.Replicas), QuotaBytes: r.QuotaBytes, TierAfter: r.TierAfterSeconds, Closed: closed,
 		Unfinished: r.Unfinished, Limits: block.Limits{IOPS: r.IopsLimit, Bandwidth: r.BandwidthLimit},
 	})
@@ -280,6 +286,11 @@ func (s *Server) present(v meta.VolumeMeta, owners map[block.VolumeID]meta.Owner
 	}
 	if v.Revert != nil {
 		out.RevertingTo = v.Name + "@" + v.Revert.ToName
+	}
+	if v.Restoring() {
+		out.RestoringFrom = v.Source.String()
+	} else if v.Source != nil {
+		out.SnapshotsNeed = v.Source.String()
 	}
 	for _, h := range v.Admission.Hosts {
 		out.ExclusiveTo = append(out.ExclusiveTo, h.Name)

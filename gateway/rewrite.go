@@ -14,9 +14,9 @@ type rewriteOp struct {
 	mark blockClaim
 	// zeros says that blocks without data are written too.
 	zeros bool
-	left int
-	err  error
-	done func(error)
+	left  int
+	err   error
+	done  func(error)
 }
 
 // RewriteAsync reads [off, off+n) and writes the same data back, so that a clone no longer needs its

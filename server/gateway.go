@@ -20,6 +20,7 @@ import (
 	"firn.io/firn/control/audit"
 	"firn.io/firn/control/grants"
 	"firn.io/firn/control/health"
+	"firn.io/firn/control/live"
 	"firn.io/firn/control/permit"
 	"firn.io/firn/control/rescue"
 	"firn.io/firn/control/stores"
@@ -246,6 +247,9 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 	network := func(l loop.Loop, name string) transport.Network {
 		return cfg.network(l, transport.Identity{Hello: transport.Hello{Cluster: cfg.cluster, Session: session}}, name)
 	}
+	named := stores.NewResolver(cfg.store)
+	sources := live.NewSources(named.OpenLimited, clock.System{})
+	parts.Push("reads of backups", func(context.Context) error { sources.Close(); return nil })
 	clients := startClients(ctx, l, cluster.Config{
 		Store:       cfg.store,
 		Cluster:     cfg.cluster,
@@ -254,10 +258,11 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		StrictReads: cfg.strictReads,
 		Gateway:     self,
 		Local:       local,
+		OpenSource:  sources.View,
 		GivenUp:     failed,
 	}, network, cfg.metrics, parts)
 	s := &servedGateway{log: parts.Log, id: cfg.id, session: session, cluster: cfg.cluster, store: cfg.store,
-		stores:  stores.NewResolver(cfg.store),
+		stores:  named,
 		catalog: control.NewCatalog(l, cfg.store, clients[0].client)}
 	s.guard = cfg.access.Guard()
 	near := &gatewayLinks{client: clients[0].client,
@@ -299,6 +304,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Version:      front.version,
 		NBDAddr:      front.nbdAddr,
 		Store:        cfg.store,
+		Sources:      sources,
 		Stores:       s.stores,
 		Usage:        usage,
 		Catalog:      s.catalog,

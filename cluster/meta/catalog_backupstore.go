@@ -24,6 +24,7 @@ const (
 // storeUsers find what keeps a store from being removed, in words such as "the backups of db".
 var storeUsers = []func(ctx context.Context, s Store, name string) ([]string, error){
 	policyUsers,
+	liveRestoresFrom,
 }
 
 // BackupStore is an object store that gateways know by name. Its name and its URL never change.
@@ -203,6 +204,9 @@ func RemoveBackupStore(ctx context.Context, s Store, name string, at Revision) (
 			return false, err
 		}
 		users, err := BackupStoreUsers(ctx, s, name)
+		if err == nil && at != 0 { // an operator may give up a store that is gone
+			err = checkUnpinned(ctx, s, name)
+		}
 		switch {
 		case err != nil:
 			return false, err

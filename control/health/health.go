@@ -33,6 +33,8 @@ type Cluster struct {
 	Reverts     []Revert
 	Schedules   []Schedule
 	FileSystems []*api.FileSystem
+	// LiveRestores includes those that are done while snapshots need their backups.
+	LiveRestores []LiveRestore
 	// NextExpendable is the snapshot that is removed next because a disk is nearly full, or empty.
 	NextExpendable string
 	ISCSI          *meta.ISCSIConfig
@@ -58,6 +60,7 @@ func Check(c Cluster) []*api.Problem {
 		quotaProblems(c.Volumes),
 		CheckTier(c.Tier, c.Nodes),
 		gatewayProblems(c.Gateway, c.Gateways),
+		liveRestoreProblems(c.LiveRestores),
 		revertProblems(c.Reverts),
 		scheduleProblems(c.Schedules, c.Now),
 		backupProblems(c.Volumes, c.Now),

@@ -8,7 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
-"sync/atomic"
+	"sync/atomic"
 	"time"
 
 	"firn.io/firn/cluster/meta"

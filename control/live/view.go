@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
-"time"
+	"time"
 
 	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"

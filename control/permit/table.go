@@ -42,6 +42,9 @@ var table = map[string]row{
 	api.Admin_DetachVolume_FullMethodName:  {right: authz.Write, ask: on(askDetach)},
 	api.Admin_RemoveVolume_FullMethodName:  {right: authz.Administer, ask: on(askDelete)},
 
+	// It reads any backup of a store with the cluster's keys, whoever had the volume.
+	api.LiveRestores_RestoreLive_FullMethodName: {right: authz.Administer},
+
 	// The trash.
 	api.TrashAdmin_Remove_FullMethodName:   {right: authz.Manage, ask: on(byName)},
 	api.TrashAdmin_List_FullMethodName:     {right: anyGrant},

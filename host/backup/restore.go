@@ -30,6 +30,8 @@ type RestoreOptions struct {
 	Salvage bool
 	// Resume continues an interrupted restore to a file or a volume.
 	Resume bool
+	// Live returns as soon as the volume can be used, and leaves the data to a job.
+	Live bool
 
 	Pipe io.Writer
 	File string
@@ -45,6 +47,8 @@ type Restored struct {
 	Backup *store.Manifest
 	// Holes are the ranges that Salvage has filled with zeros.
 	Holes []store.Hole
+	// Job is the id of the job of a live restore, or empty if that has to wait its turn.
+	Job string
 }
 
 // isID reports whether text can be a backup's id, whole or short.
@@ -78,12 +82,18 @@ func find(ctx context.Context, s *store.Store, volume, at string) (*store.Manife
 
 // Restore makes a new volume or a raw image from a backup. It never overwrites an existing one.
 func Restore(ctx context.Context, r image.Remote, o RestoreOptions) (*Restored, error) {
+	if err := o.checkLive(); err != nil {
+		return nil, err
+	}
 	k, m, err := o.locate(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	for _, warning := range m.Warnings {
 		r.Warn(warning)
+	}
+	if o.Live {
+		return o.live(ctx, k.Remote, m)
 	}
 	from := k.store.Open(ctx, m)
 	defer from.Close()
@@ -141,16 +151,23 @@ func (o RestoreOptions) toVolume(ctx context.Context, k *knownBackups, from imag
 	r := k.Remote
 	f := image.Filling{What: "restore", From: k.url, Resume: o.Resume, Original: m.Volume.String(), Reach: o.Reach,
 		Settle: func(ctx context.Context, v *api.Volume) error { return settle(ctx, r, v, m.Settings) }}
-	req := &api.CreateVolumeRequest{Name: cmp.Or(o.Name, m.Name), SizeBytes: m.SizeBytes,
-		BlockSize: m.Settings.BlockSize, TierAfterSeconds: m.Settings.TierAfterSeconds,
-		Origin: &api.Origin{VolumeId: m.Volume.String(), Closed: m.Settings.Closed}}
-	if err := f.Check(req.Name); err != nil {
+	if err := f.Check(cmp.Or(o.Name, m.Name)); err != nil {
 		return nil, err
 	}
-	if req.Replicas, err = o.replicasFor(ctx, r, m); err != nil {
+	req, err := o.newVolume(ctx, r, m)
+	if err != nil {
 		return nil, err
 	}
 	return f.Run(ctx, r, from, req)
+}
+
+// newVolume returns the request for the volume that is to hold m.
+func (o RestoreOptions) newVolume(ctx context.Context, r image.Remote,
+	m *store.Manifest) (*api.CreateVolumeRequest, error) {
+	replicas, err := o.replicasFor(ctx, r, m)
+	return &api.CreateVolumeRequest{Name: cmp.Or(o.Name, m.Name), SizeBytes: m.SizeBytes, Replicas: replicas,
+		BlockSize: m.Settings.BlockSize, TierAfterSeconds: m.Settings.TierAfterSeconds,
+		Origin: &api.Origin{VolumeId: m.Volume.String(), BackupId: m.ID.String(), Closed: m.Settings.Closed}}, err
 }
 
 // replicasFor returns the new volume's replica count: that of the options, the original's, or 0 for the cluster's

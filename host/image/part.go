@@ -65,20 +65,40 @@ func (f *Filling) prepare(ctx context.Context, r Remote, name string,
 	return v, false, err
 }
 
-// create makes the volume. If it could not be written now, create refuses, and leaves no volume behind (O5).
-func (f *Filling) create(ctx context.Context, r Remote,
-	req *api.CreateVolumeRequest) (v *api.Volume, single bool, err error) {
-	up, all, err := CountNodes(ctx, r)
+// CanCreate returns an error if the name of a new volume is taken, or if the volume could not be written now.
+func (f *Filling) CanCreate(ctx context.Context, r Remote, req *api.CreateVolumeRequest) error {
+	if _, err := r.Volume(ctx, req.Name); err == nil {
+		return f.errTaken(req.Name, "")
+	} else if !errors.Is(err, block.NotFound) {
+		return err
+	}
+	_, _, err := f.checkNodes(ctx, r, req)
+	return err
+}
+
+// checkNodes counts the nodes, and fails if too few are up for a new volume.
+func (f *Filling) checkNodes(ctx context.Context, r Remote, req *api.CreateVolumeRequest) (up, all int, err error) {
+	up, all, err = CountNodes(ctx, r)
 	if err != nil {
-		return nil, false, err
+		return 0, 0, err
 	}
 	replicas := int(req.Replicas)
 	if replicas == 0 {
 		replicas = mostReplicas(all)
 	}
 	if replicas <= all && up <= replicas/2 {
-		return nil, false, f.errNodes(fmt.Sprintf("%d %s cannot be written", replicas,
+		return up, all, f.errNodes(fmt.Sprintf("%d %s cannot be written", replicas,
 			textfmt.Plural(replicas, "replica")), up, all)
+	}
+	return up, all, nil
+}
+
+// create makes the volume. If it could not be written now, create refuses, and leaves no volume behind (O5).
+func (f *Filling) create(ctx context.Context, r Remote,
+	req *api.CreateVolumeRequest) (v *api.Volume, single bool, err error) {
+	up, all, err := f.checkNodes(ctx, r, req)
+	if err != nil {
+		return nil, false, err
 	}
 	err = r.Waiting(ctx, "creating "+req.Name, func(ctx context.Context) (err error) {
 		v, single, err = r.Client.CreateVolume(ctx, req)

@@ -35,6 +35,9 @@ NAME.part until all data are durable, and then NAME. If the restore is interrupt
 repeat the command with --resume: it continues with NAME.part, and writes only blocks
 that differ. An existing volume or file is never overwritten.
 
+With --live, the volume can be used at once. Reads fetch what they need, and a job of the
+cluster copies the rest. Until that is done, the volume needs the store.
+
 With --salvage, a damaged backup is restored as far as possible. What is lost reads as
 zeros; those ranges are listed, and the exit status is 11.`,
 		Example: "  firn restore s3://bucket/backups vm1\n  firn restore s3://bucket/backups vm1 --at '2026-12-24 03:00' --name vm1-old\n  firn restore file:///mnt/backups vm1 --to vm1.raw",
@@ -68,9 +71,10 @@ zeros; those ranges are listed, and the exit status is 11.`,
 	cmd.Flags().BoolVar(&o.Salvage, "salvage", false, "go past lost and damaged objects, and list the holes")
 	cmd.Flags().StringVar(&o.Name, "name", "", "name of the new volume (default: that in the backup)")
 	cmd.Flags().StringVar(&o.File, "to", "", "write a raw disk image to this `FILE` instead; - is standard output")
+	cmd.Flags().BoolVar(&o.Live, "live", false, "make the volume usable at once, and copy its data in the background")
 	StoreKeyFlag(cmd)
 	FillFlags(cmd, &filling)
-	console.FlagOnly(cmd, "at", "as-of", "name", "to", "replicas", "salvage")
+	console.FlagOnly(cmd, "at", "as-of", "name", "to", "replicas", "salvage", "live")
 	return cmd
 }
 
@@ -103,6 +107,17 @@ func printRestored(ctx context.Context, r *console.Remote, o backup.RestoreOptio
 	var result any = viewBackup(m)
 	var summary string
 	switch {
+	case o.Live:
+		if SayClosed(ctx, r, done.Volume); done.Single {
+			fmt.Fprintln(r.Err, OneReplica(done.Volume.Name))
+		}
+		rest := "its data is copied after that of other volumes: see `firn job ls`"
+		if done.Job != "" {
+			rest = fmt.Sprintf("`firn job wait %.8s` follows the copy of its data", done.Job)
+		}
+		return r.Print(JSON(done.Volume), func(w io.Writer) {
+			fmt.Fprintf(w, "%s of %s can be used now: %s; %s\n", done.Volume.Name, taken, size, rest)
+		})
 	case o.Pipe != nil:
 		out.Out, summary = r.Err, fmt.Sprintf("%s of %s to standard output: %s", m.Name, taken, size)
 	case o.File != "":

@@ -55,6 +55,9 @@ func volumeNotes(v *api.Volume) string {
 		out = append(out, "quota "+units.FormatSize(v.QuotaBytes))
 	}
 	out = append(out, settings.Limits(v)...)
+	if v.RestoringFrom != "" {
+		out = append(out, "restoring")
+	}
 	if v.Parent != "" {
 		out = append(out, "clone of "+v.Parent)
 	}
@@ -276,6 +279,12 @@ func writeVolume(w io.Writer, v *api.Volume) {
 	if v.Schedule != "" {
 		fmt.Fprintf(w, "snapshots\t%d, which alone hold %s of the used space; schedule %s\n", v.Snapshots,
 			sizeOrDash(v.SnapshotBytes), v.Schedule)
+	}
+	if v.RestoringFrom != "" {
+		fmt.Fprintf(w, "restoring from\t%s\n", v.RestoringFrom)
+	}
+	if v.SnapshotsNeed != "" {
+		fmt.Fprintf(w, "snapshots need\t%s\n", v.SnapshotsNeed)
 	}
 	if v.Parent != "" {
 		fmt.Fprintf(w, "clone of\t%s\n", v.Parent)
