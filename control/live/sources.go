@@ -123,7 +123,10 @@ func (s *Sources) insist(ctx context.Context, key sourceKey, b *source,
 	for {
 		opened, err := s.connect(ctx, key, b)
 		if err == nil {
-			if err = work(ctx, opened); err == nil || errors.Is(err, block.Corrupt) {
+			if err = work(ctx, opened); errors.Is(err, block.Corrupt) {
+				err = work(ctx, opened) // a store that comes back during a read seems to have lost an object
+			}
+			if err == nil || errors.Is(err, block.Corrupt) {
 				return err
 			}
 		}

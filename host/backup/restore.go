@@ -89,8 +89,13 @@ func Restore(ctx context.Context, r image.Remote, o RestoreOptions) (*Restored, 
 	if err != nil {
 		return nil, err
 	}
+	return o.fromBackup(ctx, k, m)
+}
+
+// fromBackup is Restore for a backup that has been found.
+func (o RestoreOptions) fromBackup(ctx context.Context, k *knownBackups, m *store.Manifest) (_ *Restored, err error) {
 	for _, warning := range m.Warnings {
-		r.Warn(warning)
+		k.Warn(warning)
 	}
 	if o.Live {
 		return o.live(ctx, k.Remote, m)
