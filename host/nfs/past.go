@@ -18,6 +18,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/host/overlay"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/nbd/attach"
@@ -63,7 +64,7 @@ type mountedSnapshot struct {
 	// stop ends the tasks that serve its device.
 	stop    context.CancelFunc
 	tasks   sync.WaitGroup
-	overlay *writableOverlay
+	overlay *overlay.Disk
 }
 
 func (s *mountedSnapshot) note() string { return fmt.Sprintf("%s.%d", deviceNote, s.fsid) }
@@ -195,7 +196,7 @@ func (p *snapshotMounts) show(ctx context.Context, one *api.Snapshot) (err error
 // device's path.
 func (p *snapshotMounts) attach(ctx context.Context, s *mountedSnapshot, one *api.Snapshot) (_ string, err error) {
 	r := &snapshotReader{gateways: p.gateways, id: one.Id}
-	s.overlay, err = newOverlay(one.SizeBytes, func(p []byte, off int64) error { return r.read(ctx, p, off) })
+	s.overlay, err = overlay.New(one.SizeBytes, func(p []byte, off int64) error { return r.read(ctx, p, off) })
 	if err != nil {
 		return "", err
 	}
@@ -219,11 +220,11 @@ func (p *snapshotMounts) attach(ctx context.Context, s *mountedSnapshot, one *ap
 		serveEach(ctx, l, p.log, attach.MaxConnections, func(conn net.Conn) {
 			// After an error the device waits, until hide disconnects it.
 			_ = nbdserver.HandleContext(ctx, conn, []*nbdserver.Export{export},
-				&nbdserver.Options{MinimumBlockSize: overlayBlock, Parallel: parallelReads})
+				&nbdserver.Options{MinimumBlockSize: block.Size, Parallel: parallelReads})
 		})
 	})
 	d, err := attach.Attach(ctx, attach.Config{Export: export.Name, Gateways: []string{"unix:" + socket}, Index: -1,
-		BlockBytes: overlayBlock})
+		BlockBytes: block.Size})
 	if err != nil {
 		return "", err
 	}
@@ -248,7 +249,7 @@ func (p *snapshotMounts) hide(s *mountedSnapshot) {
 	s.stop()
 	s.tasks.Wait()
 	if s.overlay != nil {
-		err = errors.Join(err, s.overlay.file.Close())
+		err = errors.Join(err, s.overlay.Close())
 	}
 	if gone := os.Remove(s.path); !errors.Is(gone, fs.ErrNotExist) {
 		err = errors.Join(err, gone)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"firn.io/firn/host/overlay"
 	"firn.io/firn/internal/accept/accepttest"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/nbd/attach"
@@ -17,7 +18,7 @@ import (
 
 // TestOverlay writes over a snapshot that only the second gateway offers. The snapshot must not change.
 func TestOverlay(t *testing.T) {
-	data := bytes.Repeat([]byte("s"), 4*overlayBlock)
+	data := bytes.Repeat([]byte("s"), 4*block.Size)
 	addr := listen(t, func(ctx context.Context, l net.Listener) {
 		serveEach(ctx, l, quiet, 10, func(conn net.Conn) {
 			nbdserver.HandleContext(ctx, conn,
@@ -27,11 +28,11 @@ func TestOverlay(t *testing.T) {
 	})
 	all := &snapshotOpener{cfg: attach.Config{Gateways: []string{accepttest.Refusing(t), addr}}, openTime: time.Minute}
 	r := &snapshotReader{gateways: all, id: "id"}
-	o := must(newOverlay(int64(len(data)), func(p []byte, off int64) error { return r.read(t.Context(), p, off) }))
-	defer o.file.Close()
+	o := must(overlay.New(int64(len(data)), func(p []byte, off int64) error { return r.read(t.Context(), p, off) }))
+	defer o.Close()
 	want := bytes.Clone(data)
-	for i, off := range []int64{2 * overlayBlock, 0, 2 * overlayBlock} {
-		p := bytes.Repeat([]byte{byte(i)}, overlayBlock)
+	for i, off := range []int64{2 * block.Size, 0, 2 * block.Size} {
+		p := bytes.Repeat([]byte{byte(i)}, block.Size)
 		must(o.WriteAt(p, off))
 		copy(want[off:], p)
 	}
@@ -39,8 +40,8 @@ func TestOverlay(t *testing.T) {
 	if must(o.ReadAt(got, 0)); !bytes.Equal(got, want) || bytes.Count(data, []byte("s")) != len(data) {
 		t.Error("wrong data, in the overlay or below")
 	}
-	if _, err := o.WriteAt(got[:512], 0); !errors.Is(err, block.Invalid) {
-		t.Errorf("a part of a block: %v", err)
+	if _, err := o.WriteAt(got, 512); !errors.Is(err, block.Invalid) {
+		t.Errorf("beyond the end: %v", err)
 	}
 	if err := (&snapshotReader{gateways: all, id: "removed"}).read(t.Context(), got, 0); err == nil ||
 		all.failure != nil {

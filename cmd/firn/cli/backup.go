@@ -90,6 +90,7 @@ mounted, and nothing is stored. --full starts anew there.`,
 	console.FlagOnly(cmd, "all", "full")
 	ReachFlags(cmd, &o.Reach)
 	cmd.AddCommand(backupLs(r), backupVerify(r), backupPrune(r), backupRm(r))
+	cmd.AddCommand(backupServe(r, cmd), backupMount(r, cmd))
 	StoreKeyFlag(cmd)
 	StoreKeyFlag(cmd.Commands()...)
 	cmd.AddCommand(backupDismiss(r))
