@@ -62,7 +62,8 @@ func Mount(ctx context.Context, r image.Remote, o MountOptions, ready func(*stor
 	case ctx.Err() != nil:
 		return block.Errorf(block.Canceled, "interrupted")
 	case err != nil:
-		return block.Errorf(block.Internal, "the process that mounts the backup has ended (%v): try --foreground", ended)
+		return block.Errorf(block.Internal, "the process that mounts the backup has ended (%v): try --foreground",
+			ended)
 	}
 	return block.Errorf(got.Kind, "%s", got.Error)
 }

@@ -19,6 +19,7 @@ import (
 	"firn.io/firn/host/image"
 	"firn.io/firn/host/overlay"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/nbd"
 	store "firn.io/firn/tier/backup"
 )
 
@@ -141,7 +142,19 @@ func emptyFolder(dir string) (string, error) {
 	return filepath.EvalSymlinks(dir)
 }
 
-func (m *mounter) section(p *Part) section { return section{m.overlay, p.OffsetBytes, p.SizeBytes} }
+func (m *mounter) section(p *Part) section { return section{m, p.OffsetBytes, p.SizeBytes} }
+
+func (m *mounter) ReadAt(p []byte, off int64) (int, error) { return m.overlay.ReadAt(p, off) }
+
+// WriteAt reports why the overlay has failed, which would otherwise look like a damaged file system.
+func (m *mounter) WriteAt(p []byte, off int64) (int, error) {
+	n, err := m.overlay.WriteAt(p, off)
+	if err != nil && !errors.Is(err, nbd.EIO) {
+		err = m.backup.failed(context.Background(), off, block.Wrap(block.NoSpace, err,
+			"a change cannot be kept; set TMPDIR to a folder with room, or restore the volume"))
+	}
+	return n, err
+}
 
 // withFile calls use with a file that holds a part. Afterwards the file lasts only as long as it is open.
 func (m *mounter) withFile(p *Part, use func(file string) error) error {
@@ -255,7 +268,8 @@ func mountDevice(p *Part, device, dir string) error {
 	if known, err := os.ReadFile("/proc/filesystems"); err == nil &&
 		!slices.Contains(strings.Fields(string(known)), fs.driver) {
 		return block.Errorf(block.Unsupported,
-			"this kernel has no driver for %s: install the module %s, or take it as a file with --raw", p.Type, fs.driver)
+			"this kernel has no driver for %s: install the module %s, or take it as a file with --raw",
+			p.Type, fs.driver)
 	}
 	return block.Errorf(block.Corrupt, "the %s in this backup is damaged, or too new for this kernel (see dmesg): %s",
 		p.Type, repairHint)

@@ -180,7 +180,8 @@ func (r *Reader) fetchFrames(ctx context.Context, x *objectIndex, claimed []*fra
 		if err == nil {
 			err = r.getRange(ctx, x.ref, int64(from), int64(to-from), func(p []byte) error {
 				for i := range data {
-					decoded, err := x.footer.DecodeFrame(claimed[i].key.frame, p[frame(i).Offset-from:][:frame(i).Stored])
+					stored := p[frame(i).Offset-from:][:frame(i).Stored]
+					decoded, err := x.footer.DecodeFrame(claimed[i].key.frame, stored)
 					if err != nil {
 						return err
 					}

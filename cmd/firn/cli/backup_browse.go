@@ -98,7 +98,8 @@ func readsBackup(cmd, parent *cobra.Command, c *backup.Choice, run func(args []s
 		if len(args) == 1 {
 			err := parent.RunE(cmd, []string{cmd.Name(), args[0]})
 			if err != nil && !errors.Is(err, block.Canceled) {
-				err = fmt.Errorf("backing up the volume %q (to read a backup: firn backup %s): %w", cmd.Name(), cmd.Use, err)
+				err = fmt.Errorf("backing up the volume %q (to read a backup: firn backup %s): %w",
+					cmd.Name(), cmd.Use, err)
 			}
 			return err
 		}
