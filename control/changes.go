@@ -16,6 +16,9 @@ import (
 // snapshotPair finds the two snapshots of a request, which are of one volume.
 func (s *Server) snapshotPair(ctx context.Context, r *api.DiffSnapshotsRequest) (v meta.VolumeMeta,
 	a, b meta.Snapshot, err error) {
+	if r.SinceParent {
+		return s.parentPair(ctx, r)
+	}
 	for _, name := range []*string{&r.Older, &r.Newer} {
 		if !meta.IsSnapshot(*name) {
 			return v, a, b, block.Errorf(block.Invalid, "%.80q is not a snapshot: write VOLUME@NAME", *name)

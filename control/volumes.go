@@ -42,6 +42,7 @@ func (a adminAPI) createVolume(ctx context.Context, id block.VolumeID, r *api.Cr
 	if err != nil {
 		return nil, err
 	}
+	a.noteOrigin(ctx, v.ID, r.Origin)
 	groups := v.Groups()
 	if err := a.groupsReady(ctx, func(g block.GroupID) bool { return slices.Contains(groups, g) }); err != nil {
 		out.Waits = err.Error()

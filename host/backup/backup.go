@@ -113,6 +113,7 @@ func (j *backupSession) all(ctx context.Context, each func(*store.Manifest)) ([]
 			j.announce(ctx, v.Id)
 		}
 	}
+	parentsFirst(ready)
 	made, failed, kind := []*store.Manifest{}, 0, block.Internal
 	for _, v := range ready {
 		m, err := j.run(ctx, v.Name, v.Id)
@@ -152,6 +153,8 @@ type volumeBackup struct {
 	url string
 	// shadowed is set if the volume's UUID is the name of another volume, and so leads to that one.
 	shadowed bool
+	// lineage is set by chooseBase.
+	lineage *api.Lineage
 }
 
 // run backs up the volume with that UUID or, if id is empty, with that name. It returns no manifest if it has not
@@ -196,7 +199,7 @@ func (b *volumeBackup) attempt(ctx context.Context, meter func(done, all int64))
 	if err != nil {
 		return err
 	}
-	base, older, err := b.base(ctx, there, damaged)
+	base, older, err := b.chooseBase(ctx, there, damaged)
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,9 @@ type RemoveOptions struct {
 	Backups []string
 	All     bool
 	// Force, with All, also deletes what killed backups have stored in the last day.
-	Force  bool
+	Force bool
+	// Unpin also deletes backups that a live restore or a standby has pinned.
+	Unpin  bool
 	DryRun bool
 	// Confirm, if set, is asked before anything is deleted, and ends the work with its error.
 	Confirm func(url string, volume block.VolumeID, chosen []store.Entry) error
@@ -50,9 +52,14 @@ func Remove(ctx context.Context, r image.Remote, o RemoveOptions) (*store.Pruned
 	if err != nil {
 		return nil, err
 	}
-	what := store.Removal{Leftovers: o.All, Force: o.Force, DryRun: o.DryRun}
+	what := store.Removal{Leftovers: o.All, Force: o.Force, Unpin: o.Unpin, DryRun: o.DryRun}
 	for _, e := range chosen {
 		what.Backups = append(what.Backups, e.ID)
+	}
+	if o.Unpin {
+		if err := warnOfPins(ctx, r, s, v, what.Backups); err != nil {
+			return nil, err
+		}
 	}
 	if o.Confirm != nil {
 		if err := o.Confirm(s.String(), v, chosen); err != nil {
@@ -78,6 +85,17 @@ func Remove(ctx context.Context, r image.Remote, o RemoveOptions) (*store.Pruned
 			"What it needs stays, until a later `firn backup prune` finds it unused")
 	}
 	return &done, err
+}
+
+// warnOfPins names those who lose the backups.
+func warnOfPins(ctx context.Context, r image.Remote, s *store.Store, v block.VolumeID, going []store.ID) error {
+	pins, err := s.Pins(ctx, v)
+	for _, pin := range pins {
+		if slices.Contains(going, pin.Backup) {
+			r.Warnf("%s loses all that it has not yet copied of backup %s", pin.What, pin.Backup.Short())
+		}
+	}
+	return err
 }
 
 // unknown reports whether the cluster that made the backups answers, and knows of no backup of their volume, as

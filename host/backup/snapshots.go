@@ -79,7 +79,13 @@ func (b *volumeBackup) tidy(ctx context.Context) error {
 	var held []store.ID
 	stores := map[store.ID]string{}
 	for _, s := range there {
-		if id, ok := meta.BackupOf(s.Name); ok && s.State == "ready" {
+		switch id, ok := meta.BackupOf(s.Name); {
+		case !ok || s.State != "ready":
+		case s.Id == b.lineage.GetOrigin().GetSnapshotId() && b.m.Origin.Volume != b.m.Volume:
+			if err := b.tidyOrigin(ctx, id); err != nil {
+				return err
+			}
+		default:
 			held, stores[id] = append(held, id), s.Store
 		}
 	}
@@ -118,6 +124,15 @@ func (b *volumeBackup) tidy(ctx context.Context) error {
 			b.m.Name, unknown, textfmt.Plural(unknown, "snapshot"))
 	}
 	return err
+}
+
+// tidyOrigin removes the snapshot that equals the volume's origin, once a backup has taken its place.
+func (b *volumeBackup) tidyOrigin(ctx context.Context, id store.ID) error {
+	own, err := b.store.Backups(ctx, b.m.Volume)
+	if err != nil || !b.followsOrigin(own) {
+		return err
+	}
+	return b.remove(ctx, id, false)
 }
 
 // remove removes the snapshot of a backup, if it exists. force cuts off whoever reads it.
@@ -167,6 +182,14 @@ func (d *snapshotSource) Data(ctx context.Context, from, to int64, each func(fro
 	return nil
 }
 
+func (d *snapshotSource) diffRequest(volume string, from int64) *api.DiffSnapshotsRequest {
+	if d.older == sinceParent {
+		return &api.DiffSnapshotsRequest{SinceParent: true, OlderId: d.lineage.Ancestors[0].SnapshotId,
+			NewerId: d.m.Snapshot.String(), From: from}
+	}
+	return &api.DiffSnapshotsRequest{Older: volume + "@" + d.older, Newer: volume + "@" + d.newer, From: from}
+}
+
 // Changes implements store.Disk.
 func (d *snapshotSource) Changes(ctx context.Context, from, to int64, each func(from, to int64, zero bool)) error {
 	if d.older == "" {
@@ -176,8 +199,7 @@ func (d *snapshotSource) Changes(ctx context.Context, from, to int64, each func(
 		if d.page == nil || from < d.from || from >= d.page.Next {
 			err := d.about(ctx, "comparing "+d.older+" with "+d.newer,
 				func(ctx context.Context, rpc api.SnapshotsClient, volume string) (err error) {
-					d.page, err = rpc.DiffSnapshots(ctx, &api.DiffSnapshotsRequest{
-						Older: volume + "@" + d.older, Newer: volume + "@" + d.newer, From: from})
+					d.page, err = rpc.DiffSnapshots(ctx, d.diffRequest(volume, from))
 					return err
 				})
 			if err != nil {

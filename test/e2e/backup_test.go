@@ -97,7 +97,7 @@ func TestBackup(t *testing.T) {
 		{2, "is no date", []string{"restore", url, "vm1", "--at", "monday"}},
 		{3, "there is no volume", []string{"backup", "vm2", url}},
 		{2, "backups of 2 volumes that were called vm1", []string{"restore", url, "vm1", "--name", "x"}},
-		{11, "1 backup is damaged", []string{"backup", "verify", url}},
+		{11, "3 backups are damaged", []string{"backup", "verify", url}}, // the restored volumes share it
 	} {
 		r := process.Try(t, process.Firn, append(c.args, "--api", fresh.API)...)
 		if r.Exit != c.exit || !strings.Contains(r.Stderr, c.says) {

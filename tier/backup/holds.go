@@ -141,7 +141,7 @@ func guardNames(v block.VolumeID) []string {
 // guard makes sure that a volume has its guard.
 func (s *Store) guard(ctx context.Context, v block.VolumeID) error {
 	names := guardNames(v)
-	return each(ctx, len(names), func(ctx context.Context, i int) error {
+	ensure := func(ctx context.Context, i int) error {
 		if there, err := s.exists(ctx, names[i], 1); there || err != nil {
 			return err
 		}
@@ -152,5 +152,10 @@ func (s *Store) guard(ctx context.Context, v block.VolumeID) error {
 			}
 		}
 		return err
-	})
+	}
+	// The witness comes first and goes last, so that a prune finds what a kill has left.
+	if err := ensure(ctx, len(names)-1); err != nil {
+		return err
+	}
+	return each(ctx, len(names)-1, ensure)
 }

@@ -157,6 +157,21 @@ func (p *pruner) whyPinned(ctx context.Context, e Entry) string {
 		e, strings.Join(slices.Compact(holders), " and "), e.ID.Short())
 }
 
+// checkUnpinned fails if one of the backups was pinned while they were checked, which may have taken long. Its data
+// would stay anyway, but it would no longer be listed.
+func (p *pruner) checkUnpinned(ctx context.Context, going []Entry) error {
+	if len(going) == 0 || p.dryRun {
+		return nil
+	}
+	l, err := p.listHolds(ctx, p.volume)
+	for _, e := range going {
+		if len(l.pinsOn(e.ID)) > 0 {
+			return block.Errorf(block.Unavailable, "%s was pinned just now, and stays: repeat the command", e)
+		}
+	}
+	return err
+}
+
 // overrulePins fails if a backup that is to go has a pin, unless the removal overrules pins. It then ends them,
 // with those whose backups have no manifest if all of the volume is to go.
 func (p *pruner) overrulePins(ctx context.Context, what Removal) error {

@@ -28,6 +28,9 @@ type sweepResult struct {
 
 // erase deletes the manifests of the given backups, and then all that no backup needs.
 func (p *pruner) erase(ctx context.Context, all []Entry) error {
+	if err := p.checkUnpinned(ctx, all); err != nil {
+		return err
+	}
 	for _, e := range all {
 		if !e.Removed && !has(p.out.Removed, e.ID) {
 			// The note lets a later prune finish the work. A full store must do without it.

@@ -169,7 +169,9 @@ it learns that these backups are not lost.`,
 	cmd.Flags().BoolVar(&o.All, "all", false, "delete all backups of the volume")
 	cmd.Flags().BoolVar(&o.Force, "force", false,
 		"with --all, also delete what killed backups have stored in the last day; no backup of the volume may run")
+	cmd.Flags().BoolVar(&o.Unpin, "unpin", false,
+		"also delete backups that a live restore or a standby has pinned; it loses what it has not copied")
 	consent.RegisterWithDryRun(cmd)
-	console.FlagOnly(cmd, "all", "force")
+	console.FlagOnly(cmd, "all", "force", "unpin")
 	return cmd
 }

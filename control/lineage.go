@@ -1,0 +1,89 @@
+package control
+
+import (
+	"context"
+	"errors"
+
+	"firn.io/firn/api"
+	"firn.io/firn/cluster/meta"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/feature"
+)
+
+// noteOrigin remembers the backup that a new volume is to be filled from, if any. That is only the caller's word,
+// so the first backup compares all data with it. Without the note, that backup merely stores more.
+func (s *Server) noteOrigin(ctx context.Context, v block.VolumeID, origin *api.Origin) {
+	of, err := block.ParseUUID(origin.GetVolumeId())
+	if id, bad := block.ParseUUID(origin.GetBackupId()); err == nil && bad == nil {
+		_ = meta.SetBackupOrigin(ctx, s.store, v, meta.BackupOrigin{Volume: of, Backup: block.FormatUUID(id)})
+	}
+}
+
+// ShowLineage implements api.BackupsServer.
+func (a backupAPI) ShowLineage(ctx context.Context, r *api.ShowLineageRequest) (*api.Lineage, error) {
+	id, err := block.ParseUUID(r.VolumeId)
+	if err != nil {
+		return nil, err
+	}
+	v, err := meta.GetVolume(ctx, a.store, id)
+	if err != nil {
+		return nil, err
+	}
+	ancestors, err := meta.Ancestors(ctx, a.store, v)
+	if err != nil {
+		return nil, err
+	}
+	out := &api.Lineage{}
+	if out.Origin, err = a.filledFrom(ctx, id); err != nil {
+		return nil, err
+	}
+	for _, of := range ancestors {
+		out.Ancestors = append(out.Ancestors,
+			&api.Forebear{VolumeId: of.ID.String(), SnapshotId: v.Parent.Snapshot.String()})
+		origin, err := a.filledFrom(ctx, of.ID)
+		if err != nil {
+			return nil, err
+		}
+		if v = of; origin != nil {
+			out.Ancestors = append(out.Ancestors, origin)
+		}
+	}
+	err = meta.Require(ctx, a.store, feature.Stores)
+	if out.OlderBuilds = errors.Is(err, block.Unsupported); err != nil && !out.OlderBuilds {
+		return nil, err
+	}
+	return out, nil
+}
+
+// filledFrom returns the backup that a volume was last filled from, or nil.
+func (s *Server) filledFrom(ctx context.Context, v block.VolumeID) (*api.Forebear, error) {
+	notes, err := meta.GetBackups(ctx, s.store, v)
+	o := notes.Origin
+	if err != nil || o == nil {
+		return nil, err
+	}
+	out := &api.Forebear{VolumeId: o.Volume.String(), BackupId: o.Backup}
+	if o.Snapshot != (block.VolumeID{}) {
+		out.SnapshotId = o.Snapshot.String()
+	}
+	return out, nil
+}
+
+// parentPair is snapshotPair for a request that compares a snapshot of a clone with the clone's parent.
+func (s *Server) parentPair(ctx context.Context, r *api.DiffSnapshotsRequest) (v meta.VolumeMeta,
+	parent, newer meta.Snapshot, err error) {
+	id, err := block.ParseUUID(r.NewerId)
+	if err != nil {
+		return v, parent, newer, block.Wrap(block.Invalid, err, "id of the newer snapshot")
+	}
+	if v, newer, err = s.catalog.Snapshot(ctx, id); err != nil {
+		return v, parent, newer, err
+	}
+	if v.Parent == nil || v.Parent.Snapshot.String() != r.OlderId {
+		return v, parent, newer, block.Errorf(block.NotFound, "volume %q is no clone of %.80q, or was flattened",
+			v.Name, r.OlderId)
+	}
+	parent = v.Parent.View()
+	parent.Generation = 0 // before all of the clone's own
+	return v, parent, newer, nil
+}
