@@ -135,8 +135,9 @@ func others(holds []hold) (out []block.VolumeID) {
 	return slices.Compact(out)
 }
 
-// unlent returns those of the names in a part that no other volume needs. It calls stays for the rest.
-func (p *pruner) unlent(ctx context.Context, part int, names []string, stays func(name string)) ([]string, error) {
+// unlent returns those of the names in a part that no other volume needs. It notes the owners of the rest in w.
+func (p *pruner) unlent(ctx context.Context, part int, names []string, owners map[string]ID,
+	w sweepResult) ([]string, error) {
 	if len(names) == 0 || !p.holds.guarded && len(p.holds.loans) == 0 {
 		return names, nil
 	}
@@ -153,9 +154,10 @@ func (p *pruner) unlent(ctx context.Context, part int, names []string, stays fun
 	if err == nil && len(free) > 0 {
 		err = p.confirmLoans(ctx)
 	}
+	stay := w.used
 	switch {
 	case isDoubt(err):
-		p.lending.doubt = err
+		p.lending.doubt, stay = err, w.left
 		clear(free)
 	case err != nil:
 		return nil, err
@@ -164,7 +166,7 @@ func (p *pruner) unlent(ctx context.Context, part int, names []string, stays fun
 	}
 	for _, name := range names {
 		if !free[name] {
-			stays(name)
+			stay[owners[name]] = true
 		}
 	}
 	return slices.Sorted(maps.Keys(free)), nil
@@ -219,16 +221,17 @@ func (p *pruner) tidyHolds(ctx context.Context, parts []int, empty bool) error {
 	if err != nil {
 		return err
 	}
-	for _, loan := range p.holds.loans {
-		if p.only != nil && loan.other != *p.only {
-			empty = false
-			continue
+	for _, v := range others(p.holds.loans) {
+		repaid := false
+		if p.only == nil || v == *p.only {
+			repaid, err = p.isRepaid(ctx, v, parts)
 		}
-		repaid, err := p.isRepaid(ctx, loan.other, parts)
-		if empty = empty && repaid; repaid {
-			err = p.deleteInOrder(ctx, loan.name(p.volume), loan.counterpart(p.volume).name(loan.other))
+		for _, loan := range p.holds.loans {
+			if err == nil && repaid && loan.other == v {
+				err = p.deleteInOrder(ctx, loan.name(p.volume), loan.counterpart(p.volume).name(v))
+			}
 		}
-		if err != nil {
+		if empty = empty && repaid; err != nil {
 			return err
 		}
 	}
@@ -261,6 +264,9 @@ func (p *pruner) repay(ctx context.Context) error {
 	}
 	for _, v := range others(p.holds.debts) {
 		lender, err := p.newPruner(ctx, v, false)
+		if err == nil && slices.Contains(others(lender.holds.loans), v) { // see borrower
+			err = lender.resurvey(ctx)
+		}
 		if err == nil {
 			lender.only = &p.volume
 			err = errors.Join(lender.sweep(ctx), lender.lockError())

@@ -284,7 +284,9 @@ func TestSharingWithKills(t *testing.T) {
 		for _, v := range volumes {
 			k.mustRemove(&Manifest{Volume: v})
 		}
-		k.pruneAll()
+		for range 2 { // as for the leftovers of any killed backup
+			k.pruneAll()
+		}
 		k.wantNoData()
 	}
 }

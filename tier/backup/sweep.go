@@ -239,7 +239,7 @@ func (p *pruner) sweepPart(ctx context.Context, part int, owners map[string]ID, 
 		}
 	}
 	slices.Sort(names)
-	if names, err = p.unlent(ctx, part, names, func(name string) { w.used[owners[name]] = true }); err != nil {
+	if names, err = p.unlent(ctx, part, names, owners, w); err != nil {
 		return err
 	}
 	return each(ctx, len(names), func(ctx context.Context, i int) error {
