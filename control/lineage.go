@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
@@ -10,13 +11,18 @@ import (
 	"firn.io/firn/internal/feature"
 )
 
-// noteOrigin remembers the backup that a new volume is to be filled from, if any. That is only the caller's word,
-// so the first backup compares all data with it. Without the note, that backup merely stores more.
-func (s *Server) noteOrigin(ctx context.Context, v block.VolumeID, origin *api.Origin) {
-	of, err := block.ParseUUID(origin.GetVolumeId())
-	if id, bad := block.ParseUUID(origin.GetBackupId()); err == nil && bad == nil {
-		_ = meta.SetBackupOrigin(ctx, s.store, v, meta.BackupOrigin{Volume: of, Backup: block.FormatUUID(id)})
+// backupOrigin returns the backup that a new volume is to be filled from, or nil. That is only the caller's word, so
+// it has no snapshot, and the first backup compares all data with it.
+func backupOrigin(origin *api.Origin) (*meta.BackupOrigin, error) {
+	if origin.GetBackupId() == "" {
+		return nil, nil
 	}
+	of, err := block.ParseUUID(origin.VolumeId)
+	id, bad := block.ParseUUID(origin.BackupId)
+	if err = cmp.Or(err, bad); err != nil {
+		return nil, block.Wrap(block.Invalid, err, "origin of the volume")
+	}
+	return &meta.BackupOrigin{Volume: of, Backup: block.FormatUUID(id)}, nil
 }
 
 // ShowLineage implements api.BackupsServer.

@@ -29,6 +29,10 @@ func (a adminAPI) CreateVolume(ctx context.Context, r *api.CreateVolumeRequest) 
 // createVolume is CreateVolume, with the source of a live restore or nil.
 func (a adminAPI) createVolume(ctx context.Context, id block.VolumeID, r *api.CreateVolumeRequest,
 	from *meta.SourceMeta) (*api.Volume, error) {
+	origin, err := backupOrigin(r.Origin)
+	if err != nil {
+		return nil, err
+	}
 	closed, err := a.inheritsClosed(ctx, r.Origin)
 	if err != nil {
 		return nil, err
@@ -37,12 +41,12 @@ func (a adminAPI) createVolume(ctx context.Context, id block.VolumeID, r *api.Cr
 		ID: id, Source: from, Name: r.Name, SizeBytes: r.SizeBytes, BlockSize: int(r.BlockSize),
 		Replicas: int(r.Replicas), QuotaBytes: r.QuotaBytes, TierAfter: r.TierAfterSeconds, Closed: closed,
 		Unfinished: r.Unfinished, Limits: block.Limits{IOPS: r.IopsLimit, Bandwidth: r.BandwidthLimit},
+		Origin: origin,
 	})
 	out, err := a.one(ctx)(v, err)
 	if err != nil {
 		return nil, err
 	}
-	a.noteOrigin(ctx, v.ID, r.Origin)
 	groups := v.Groups()
 	if err := a.groupsReady(ctx, func(g block.GroupID) bool { return slices.Contains(groups, g) }); err != nil {
 		out.Waits = err.Error()

@@ -23,6 +23,8 @@ type NewVolume struct {
 	Limits                block.Limits
 	// Policy is stored with the volume, if it names a store.
 	Policy BackupPolicy
+	// Origin, if set, is stored as by SetBackupOrigin.
+	Origin *BackupOrigin
 	// Closed is as in VolumeMeta. A clone of a closed volume is closed anyway.
 	Closed bool
 	// Unfinished is as in VolumeMeta.
@@ -91,6 +93,10 @@ func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn
 	}
 	t.If = append(t.If, Absent(NameKey(v.Name)), Absent(VolumeKey(v.ID)))
 	t.Then = append(t.Then, Put(NameKey(v.Name), []byte(v.ID.String()), 0), Put(VolumeKey(v.ID), EncodeVolume(v), 0))
+	if n.Origin != nil {
+		notes := BackupsMeta{V: Format, Volume: v.ID, Origin: n.Origin}
+		t.Then = append(t.Then, Put(BackupsKey(v.ID), encode(notes), 0))
+	}
 	if n.Policy.Store != "" {
 		t.Then = append(t.Then, putBackupPolicy(v.ID, n.Policy))
 	}

@@ -37,7 +37,8 @@ func (b *volumeBackup) chooseBase(ctx context.Context, there []*api.Snapshot, da
 			return nil, "", err
 		}
 		exact := base != nil && base.Ref() == *b.m.Origin
-		i := slices.IndexFunc(there, func(s *api.Snapshot) bool { return s.State == "ready" && s.Id == origin.SnapshotId })
+		i := slices.IndexFunc(there,
+			func(s *api.Snapshot) bool { return s.State == "ready" && s.Id == origin.SnapshotId })
 		switch {
 		case exact && i >= 0 && !damaged && !b.isSuspect(base):
 			return base, there[i].Name, nil

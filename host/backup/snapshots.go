@@ -81,7 +81,7 @@ func (b *volumeBackup) tidy(ctx context.Context) error {
 	for _, s := range there {
 		switch id, ok := meta.BackupOf(s.Name); {
 		case !ok || s.State != "ready":
-		case s.Id == b.lineage.GetOrigin().GetSnapshotId() && b.m.Origin.Volume != b.m.Volume:
+		case b.m.Origin != nil && b.m.Origin.ID == id && s.Id == b.lineage.GetOrigin().GetSnapshotId():
 			if err := b.tidyOrigin(ctx, id); err != nil {
 				return err
 			}

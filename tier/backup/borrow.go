@@ -87,7 +87,8 @@ func (s *Store) listFor(ctx context.Context, part int, all ...*Manifest) (partLi
 				continue
 			}
 			listed[v] = true
-			_, err := insist(ctx, s, func() (struct{}, error) { return struct{}{}, s.listInto(ctx, partOf(v, part), found) })
+			_, err := insist(ctx, s,
+				func() (struct{}, error) { return struct{}{}, s.listInto(ctx, partOf(v, part), found) })
 			if err != nil {
 				return nil, err
 			}

@@ -298,7 +298,8 @@ type unlisting struct {
 }
 
 func (b unlisting) List(ctx context.Context, folder string, each func(tier.Item) bool) error {
-	return b.Bucket.List(ctx, folder, func(item tier.Item) bool { return strings.Contains(item.Name, b.word) || each(item) })
+	return b.Bucket.List(ctx, folder,
+		func(item tier.Item) bool { return strings.Contains(item.Name, b.word) || each(item) })
 }
 
 // TestSilenceFreesNothing: neither listings that lack something, nor one wrong answer, nor a damaged backup of a

@@ -64,7 +64,8 @@ func (s *Store) Pin(ctx context.Context, m *Manifest, by Holder) error {
 }
 
 func (s *Store) goneError(r Ref) error {
-	return block.Errorf(block.NotFound, "%s no longer has backup %s: `firn backup ls` shows what it has", s, r.ID.Short())
+	return block.Errorf(block.NotFound, "%s no longer has backup %s: `firn backup ls` shows what it has",
+		s, r.ID.Short())
 }
 
 // Unpin ends the pins that holder has on the backups of volume v, except on those in keep.
