@@ -71,6 +71,8 @@ func (b *browsing) mount(args ...string) (v mountedBackup) {
 // ended waits for the end of a mount's process, which also shows that its loop devices are gone.
 func (b *browsing) ended(v mountedBackup) {
 	b.t.Helper()
+	// This also drops the copies of the mounts in namespaces that other programs have made meanwhile.
+	b.sh("rm -df m m2 live; mkdir live")
 	process.Until(b.t, "the mount's process ends", func() bool {
 		line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", v.PID))
 		return !strings.Contains(string(line), b.url)
@@ -133,7 +135,7 @@ func readInPlace(b *browsing) {
 	b.sh(`cmp m/part1/a files/a; cmp m/part5/a files/a; if touch m/x || touch m/part1/x; then exit 1; fi
 		echo key | cryptsetup open --test-passphrase m/part3.img
 		e2fsck -fy m/part2.img || test $? = 1; mount -o loop m/part2.img live; cmp live/lost+found/#12 files/a
-		umount live; umount -R m`)
+		umount live; umount -l m`)
 	b.ended(v)
 
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {

@@ -266,3 +266,18 @@ func TestDiffIsSmallAndSurvivesLosses(t *testing.T) {
 		}
 	}
 }
+
+func TestDiffAcrossVolumes(t *testing.T) {
+	b, d, template := noisyBackup(t, 8<<20)
+	was := slices.Clone(d.data)
+	d.data[6<<20]++
+	b.volume = block.NewUUID()
+	clone, err := b.backup(t, d, template)
+	if err != nil {
+		t.Fatal(err)
+	}
+	there, back := checkDiff(t, b, template, clone, was, d.data), checkDiff(t, b, clone, template, d.data, was)
+	if there != block.Size || back != block.Size {
+		t.Errorf("for one block, %d bytes differ, and %d on the way back", there, back)
+	}
+}
