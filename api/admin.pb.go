@@ -131,6 +131,12 @@ type Volume struct {
 	RestoringFrom string `protobuf:"bytes,95,opt,name=restoring_from,json=restoringFrom,proto3" json:"restoring_from,omitempty"`
 	// The backup that snapshots from the time of a finished live restore still read, or empty.
 	SnapshotsNeed string `protobuf:"bytes,96,opt,name=snapshots_need,json=snapshotsNeed,proto3" json:"snapshots_need,omitempty"`
+	// Set if it is a standby, which follows the backups of a volume at another site.
+	Standby *Standby `protobuf:"bytes,90,opt,name=standby,proto3" json:"standby,omitempty"`
+	// Its standbys at other sites. Only Status, ListVolumes and ShowVolume set it.
+	Standbys []*Standby `protobuf:"bytes,91,rep,name=standbys,proto3" json:"standbys,omitempty"`
+	// The UUID of a cluster that has promoted its standby although this volume is writable, or empty.
+	PromotedIn string `protobuf:"bytes,92,opt,name=promoted_in,json=promotedIn,proto3" json:"promoted_in,omitempty"`
 	// How many replicas its groups have, at least and at most, if that differs from replicas: more are
 	// being filled, or another volume there has asked for more. Only Status, ListVolumes and
 	// ShowVolume set them.
@@ -387,6 +393,27 @@ func (x *Volume) GetRestoringFrom() string {
 func (x *Volume) GetSnapshotsNeed() string {
 	if x != nil {
 		return x.SnapshotsNeed
+	}
+	return ""
+}
+
+func (x *Volume) GetStandby() *Standby {
+	if x != nil {
+		return x.Standby
+	}
+	return nil
+}
+
+func (x *Volume) GetStandbys() []*Standby {
+	if x != nil {
+		return x.Standbys
+	}
+	return nil
+}
+
+func (x *Volume) GetPromotedIn() string {
+	if x != nil {
+		return x.PromotedIn
 	}
 	return ""
 }
@@ -5046,9 +5073,9 @@ var File_admin_proto protoreflect.FileDescriptor
 
 const file_admin_proto_rawDesc = "" +
 	"\n" +
-	"\vadmin.proto\x12\rfirn.admin.v1\x1a\fpolicy.proto\"\x1f\n" +
+	"\vadmin.proto\x12\rfirn.admin.v1\x1a\fpolicy.proto\x1a\rstandby.proto\"\x1f\n" +
 	"\tErrorKind\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\rR\x04kind\"\xfe\t\n" +
+	"\x04kind\x18\x01 \x01(\rR\x04kind\"\x85\v\n" +
 	"\x06Volume\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -5090,7 +5117,11 @@ const file_admin_proto_rawDesc = "" +
 	"\tancestors\x181 \x01(\rR\tancestors\x12!\n" +
 	"\freverting_to\x18) \x01(\tR\vrevertingTo\x12%\n" +
 	"\x0erestoring_from\x18_ \x01(\tR\rrestoringFrom\x12%\n" +
-	"\x0esnapshots_need\x18` \x01(\tR\rsnapshotsNeed\x12%\n" +
+	"\x0esnapshots_need\x18` \x01(\tR\rsnapshotsNeed\x120\n" +
+	"\astandby\x18Z \x01(\v2\x16.firn.admin.v1.StandbyR\astandby\x122\n" +
+	"\bstandbys\x18[ \x03(\v2\x16.firn.admin.v1.StandbyR\bstandbys\x12\x1f\n" +
+	"\vpromoted_in\x18\\ \x01(\tR\n" +
+	"promotedIn\x12%\n" +
 	"\x0eleast_replicas\x18+ \x01(\rR\rleastReplicas\x12#\n" +
 	"\rmost_replicas\x18, \x01(\rR\fmostReplicas\x12\x1a\n" +
 	"\btemplate\x18* \x01(\bR\btemplate\x125\n" +
@@ -5617,102 +5648,105 @@ var file_admin_proto_goTypes = []any{
 	(*Activity)(nil),             // 59: firn.admin.v1.Activity
 	(*ListGatewaysRequest)(nil),  // 60: firn.admin.v1.ListGatewaysRequest
 	(*ListGatewaysResponse)(nil), // 61: firn.admin.v1.ListGatewaysResponse
-	(*BackupPolicy)(nil),         // 62: firn.policy.v1.BackupPolicy
+	(*Standby)(nil),              // 62: firn.admin.v1.Standby
+	(*BackupPolicy)(nil),         // 63: firn.policy.v1.BackupPolicy
 }
 var file_admin_proto_depIdxs = []int32{
-	2,  // 0: firn.admin.v1.Volume.backups:type_name -> firn.admin.v1.VolumeBackup
-	62, // 1: firn.admin.v1.Volume.backup_policy:type_name -> firn.policy.v1.BackupPolicy
-	4,  // 2: firn.admin.v1.CreateVolumeRequest.origin:type_name -> firn.admin.v1.Origin
-	1,  // 3: firn.admin.v1.ListVolumesResponse.volumes:type_name -> firn.admin.v1.Volume
-	1,  // 4: firn.admin.v1.VolumePlan.volume:type_name -> firn.admin.v1.Volume
-	20, // 5: firn.admin.v1.Node.disks:type_name -> firn.admin.v1.Disk
-	29, // 6: firn.admin.v1.Node.tier:type_name -> firn.admin.v1.NodeTier
-	28, // 7: firn.admin.v1.Node.connections:type_name -> firn.admin.v1.NodeConnection
-	1,  // 8: firn.admin.v1.TierResponse.volumes:type_name -> firn.admin.v1.Volume
-	21, // 9: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
-	52, // 10: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
-	32, // 11: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
-	1,  // 12: firn.admin.v1.TierResponse.parents:type_name -> firn.admin.v1.Volume
-	1,  // 13: firn.admin.v1.TierResponse.trash:type_name -> firn.admin.v1.Volume
-	33, // 14: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
-	34, // 15: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
-	35, // 16: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
-	21, // 17: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
-	21, // 18: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
-	1,  // 19: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
-	52, // 20: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
-	42, // 21: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
-	51, // 22: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
-	34, // 23: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
-	50, // 24: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
-	48, // 25: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
-	47, // 26: firn.admin.v1.StatusResponse.etcd_members:type_name -> firn.admin.v1.EtcdMember
-	49, // 27: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
-	52, // 28: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
-	47, // 29: firn.admin.v1.HealthResponse.etcd_members:type_name -> firn.admin.v1.EtcdMember
-	57, // 30: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
-	59, // 31: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
-	58, // 32: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
-	59, // 33: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
-	59, // 34: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
-	51, // 35: firn.admin.v1.ListGatewaysResponse.gateways:type_name -> firn.admin.v1.Gateway
-	3,  // 36: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
-	5,  // 37: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
-	7,  // 38: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
-	8,  // 39: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
-	8,  // 40: firn.admin.v1.Admin.PlanVolume:input_type -> firn.admin.v1.SetVolumeRequest
-	10, // 41: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
-	11, // 42: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
-	12, // 43: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
-	14, // 44: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
-	18, // 45: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
-	16, // 46: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
-	17, // 47: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
-	43, // 48: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
-	22, // 49: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
-	24, // 50: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
-	26, // 51: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
-	45, // 52: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
-	60, // 53: firn.admin.v1.Admin.ListGateways:input_type -> firn.admin.v1.ListGatewaysRequest
-	53, // 54: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
-	55, // 55: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
-	30, // 56: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
-	30, // 57: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
-	30, // 58: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
-	36, // 59: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
-	38, // 60: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
-	40, // 61: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
-	1,  // 62: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
-	6,  // 63: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
-	1,  // 64: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
-	1,  // 65: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
-	9,  // 66: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
-	1,  // 67: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
-	1,  // 68: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
-	13, // 69: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
-	15, // 70: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
-	19, // 71: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
-	1,  // 72: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
-	1,  // 73: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
-	44, // 74: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
-	23, // 75: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
-	25, // 76: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
-	27, // 77: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
-	46, // 78: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
-	61, // 79: firn.admin.v1.Admin.ListGateways:output_type -> firn.admin.v1.ListGatewaysResponse
-	54, // 80: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
-	56, // 81: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
-	31, // 82: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
-	31, // 83: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
-	31, // 84: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
-	37, // 85: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
-	39, // 86: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
-	41, // 87: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
-	62, // [62:88] is the sub-list for method output_type
-	36, // [36:62] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	62, // 0: firn.admin.v1.Volume.standby:type_name -> firn.admin.v1.Standby
+	62, // 1: firn.admin.v1.Volume.standbys:type_name -> firn.admin.v1.Standby
+	2,  // 2: firn.admin.v1.Volume.backups:type_name -> firn.admin.v1.VolumeBackup
+	63, // 3: firn.admin.v1.Volume.backup_policy:type_name -> firn.policy.v1.BackupPolicy
+	4,  // 4: firn.admin.v1.CreateVolumeRequest.origin:type_name -> firn.admin.v1.Origin
+	1,  // 5: firn.admin.v1.ListVolumesResponse.volumes:type_name -> firn.admin.v1.Volume
+	1,  // 6: firn.admin.v1.VolumePlan.volume:type_name -> firn.admin.v1.Volume
+	20, // 7: firn.admin.v1.Node.disks:type_name -> firn.admin.v1.Disk
+	29, // 8: firn.admin.v1.Node.tier:type_name -> firn.admin.v1.NodeTier
+	28, // 9: firn.admin.v1.Node.connections:type_name -> firn.admin.v1.NodeConnection
+	1,  // 10: firn.admin.v1.TierResponse.volumes:type_name -> firn.admin.v1.Volume
+	21, // 11: firn.admin.v1.TierResponse.nodes:type_name -> firn.admin.v1.Node
+	52, // 12: firn.admin.v1.TierResponse.problems:type_name -> firn.admin.v1.Problem
+	32, // 13: firn.admin.v1.TierResponse.check:type_name -> firn.admin.v1.TierCheck
+	1,  // 14: firn.admin.v1.TierResponse.parents:type_name -> firn.admin.v1.Volume
+	1,  // 15: firn.admin.v1.TierResponse.trash:type_name -> firn.admin.v1.Volume
+	33, // 16: firn.admin.v1.TierCheck.lost:type_name -> firn.admin.v1.TierRange
+	34, // 17: firn.admin.v1.CacheResponse.stats:type_name -> firn.admin.v1.CacheStats
+	35, // 18: firn.admin.v1.CacheResponse.volumes:type_name -> firn.admin.v1.CacheVolume
+	21, // 19: firn.admin.v1.ListNodesResponse.nodes:type_name -> firn.admin.v1.Node
+	21, // 20: firn.admin.v1.StatusResponse.nodes:type_name -> firn.admin.v1.Node
+	1,  // 21: firn.admin.v1.StatusResponse.volumes:type_name -> firn.admin.v1.Volume
+	52, // 22: firn.admin.v1.StatusResponse.problems:type_name -> firn.admin.v1.Problem
+	42, // 23: firn.admin.v1.StatusResponse.repairs:type_name -> firn.admin.v1.Repair
+	51, // 24: firn.admin.v1.StatusResponse.gateways:type_name -> firn.admin.v1.Gateway
+	34, // 25: firn.admin.v1.StatusResponse.cache:type_name -> firn.admin.v1.CacheStats
+	50, // 26: firn.admin.v1.StatusResponse.backlog:type_name -> firn.admin.v1.Backlog
+	48, // 27: firn.admin.v1.StatusResponse.file_systems:type_name -> firn.admin.v1.FileSystem
+	47, // 28: firn.admin.v1.StatusResponse.etcd_members:type_name -> firn.admin.v1.EtcdMember
+	49, // 29: firn.admin.v1.FileSystem.servers:type_name -> firn.admin.v1.FileServer
+	52, // 30: firn.admin.v1.HealthResponse.problems:type_name -> firn.admin.v1.Problem
+	47, // 31: firn.admin.v1.HealthResponse.etcd_members:type_name -> firn.admin.v1.EtcdMember
+	57, // 32: firn.admin.v1.ActivityResponse.gateways:type_name -> firn.admin.v1.GatewayActivity
+	59, // 33: firn.admin.v1.GatewayActivity.all:type_name -> firn.admin.v1.Activity
+	58, // 34: firn.admin.v1.GatewayActivity.volumes:type_name -> firn.admin.v1.VolumeActivity
+	59, // 35: firn.admin.v1.GatewayActivity.history:type_name -> firn.admin.v1.Activity
+	59, // 36: firn.admin.v1.VolumeActivity.activity:type_name -> firn.admin.v1.Activity
+	51, // 37: firn.admin.v1.ListGatewaysResponse.gateways:type_name -> firn.admin.v1.Gateway
+	3,  // 38: firn.admin.v1.Admin.CreateVolume:input_type -> firn.admin.v1.CreateVolumeRequest
+	5,  // 39: firn.admin.v1.Admin.ListVolumes:input_type -> firn.admin.v1.ListVolumesRequest
+	7,  // 40: firn.admin.v1.Admin.ShowVolume:input_type -> firn.admin.v1.ShowVolumeRequest
+	8,  // 41: firn.admin.v1.Admin.SetVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	8,  // 42: firn.admin.v1.Admin.PlanVolume:input_type -> firn.admin.v1.SetVolumeRequest
+	10, // 43: firn.admin.v1.Admin.ResizeVolume:input_type -> firn.admin.v1.ResizeVolumeRequest
+	11, // 44: firn.admin.v1.Admin.RenameVolume:input_type -> firn.admin.v1.RenameVolumeRequest
+	12, // 45: firn.admin.v1.Admin.RemoveVolume:input_type -> firn.admin.v1.RemoveVolumeRequest
+	14, // 46: firn.admin.v1.Admin.DetachVolume:input_type -> firn.admin.v1.DetachVolumeRequest
+	18, // 47: firn.admin.v1.Admin.EndSession:input_type -> firn.admin.v1.EndSessionRequest
+	16, // 48: firn.admin.v1.Admin.ReleaseVolume:input_type -> firn.admin.v1.ReleaseVolumeRequest
+	17, // 49: firn.admin.v1.Admin.AdmitHost:input_type -> firn.admin.v1.AdmitHostRequest
+	43, // 50: firn.admin.v1.Admin.ListNodes:input_type -> firn.admin.v1.ListNodesRequest
+	22, // 51: firn.admin.v1.Admin.Drain:input_type -> firn.admin.v1.DrainRequest
+	24, // 52: firn.admin.v1.Admin.RemoveNode:input_type -> firn.admin.v1.RemoveNodeRequest
+	26, // 53: firn.admin.v1.Admin.RemoveDisk:input_type -> firn.admin.v1.RemoveDiskRequest
+	45, // 54: firn.admin.v1.Admin.Status:input_type -> firn.admin.v1.StatusRequest
+	60, // 55: firn.admin.v1.Admin.ListGateways:input_type -> firn.admin.v1.ListGatewaysRequest
+	53, // 56: firn.admin.v1.Admin.Health:input_type -> firn.admin.v1.HealthRequest
+	55, // 57: firn.admin.v1.Admin.Activity:input_type -> firn.admin.v1.ActivityRequest
+	30, // 58: firn.admin.v1.Admin.Tier:input_type -> firn.admin.v1.TierRequest
+	30, // 59: firn.admin.v1.Admin.Recall:input_type -> firn.admin.v1.TierRequest
+	30, // 60: firn.admin.v1.Admin.ClaimTier:input_type -> firn.admin.v1.TierRequest
+	36, // 61: firn.admin.v1.Admin.Cache:input_type -> firn.admin.v1.CacheRequest
+	38, // 62: firn.admin.v1.Admin.DropCache:input_type -> firn.admin.v1.DropCacheRequest
+	40, // 63: firn.admin.v1.Admin.WarmCache:input_type -> firn.admin.v1.WarmCacheRequest
+	1,  // 64: firn.admin.v1.Admin.CreateVolume:output_type -> firn.admin.v1.Volume
+	6,  // 65: firn.admin.v1.Admin.ListVolumes:output_type -> firn.admin.v1.ListVolumesResponse
+	1,  // 66: firn.admin.v1.Admin.ShowVolume:output_type -> firn.admin.v1.Volume
+	1,  // 67: firn.admin.v1.Admin.SetVolume:output_type -> firn.admin.v1.Volume
+	9,  // 68: firn.admin.v1.Admin.PlanVolume:output_type -> firn.admin.v1.VolumePlan
+	1,  // 69: firn.admin.v1.Admin.ResizeVolume:output_type -> firn.admin.v1.Volume
+	1,  // 70: firn.admin.v1.Admin.RenameVolume:output_type -> firn.admin.v1.Volume
+	13, // 71: firn.admin.v1.Admin.RemoveVolume:output_type -> firn.admin.v1.RemoveVolumeResponse
+	15, // 72: firn.admin.v1.Admin.DetachVolume:output_type -> firn.admin.v1.DetachVolumeResponse
+	19, // 73: firn.admin.v1.Admin.EndSession:output_type -> firn.admin.v1.EndSessionResponse
+	1,  // 74: firn.admin.v1.Admin.ReleaseVolume:output_type -> firn.admin.v1.Volume
+	1,  // 75: firn.admin.v1.Admin.AdmitHost:output_type -> firn.admin.v1.Volume
+	44, // 76: firn.admin.v1.Admin.ListNodes:output_type -> firn.admin.v1.ListNodesResponse
+	23, // 77: firn.admin.v1.Admin.Drain:output_type -> firn.admin.v1.DrainResponse
+	25, // 78: firn.admin.v1.Admin.RemoveNode:output_type -> firn.admin.v1.RemoveNodeResponse
+	27, // 79: firn.admin.v1.Admin.RemoveDisk:output_type -> firn.admin.v1.RemoveDiskResponse
+	46, // 80: firn.admin.v1.Admin.Status:output_type -> firn.admin.v1.StatusResponse
+	61, // 81: firn.admin.v1.Admin.ListGateways:output_type -> firn.admin.v1.ListGatewaysResponse
+	54, // 82: firn.admin.v1.Admin.Health:output_type -> firn.admin.v1.HealthResponse
+	56, // 83: firn.admin.v1.Admin.Activity:output_type -> firn.admin.v1.ActivityResponse
+	31, // 84: firn.admin.v1.Admin.Tier:output_type -> firn.admin.v1.TierResponse
+	31, // 85: firn.admin.v1.Admin.Recall:output_type -> firn.admin.v1.TierResponse
+	31, // 86: firn.admin.v1.Admin.ClaimTier:output_type -> firn.admin.v1.TierResponse
+	37, // 87: firn.admin.v1.Admin.Cache:output_type -> firn.admin.v1.CacheResponse
+	39, // 88: firn.admin.v1.Admin.DropCache:output_type -> firn.admin.v1.DropCacheResponse
+	41, // 89: firn.admin.v1.Admin.WarmCache:output_type -> firn.admin.v1.WarmCacheResponse
+	64, // [64:90] is the sub-list for method output_type
+	38, // [38:64] is the sub-list for method input_type
+	38, // [38:38] is the sub-list for extension type_name
+	38, // [38:38] is the sub-list for extension extendee
+	0,  // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -5721,6 +5755,7 @@ func file_admin_proto_init() {
 		return
 	}
 	file_policy_proto_init()
+	file_standby_proto_init()
 	file_admin_proto_msgTypes[1].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[8].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[31].OneofWrappers = []any{}

@@ -79,6 +79,11 @@ const (
 	ProblemFileSystemWithoutStandby     = "file_system_without_standby"
 	ProblemFileSystemFull               = "file_system_full"
 
+	// Standbys.
+	ProblemStandbyBehind   = "standby_behind"
+	ProblemStandbyStuck    = "standby_stuck"
+	ProblemStandbyPromoted = "standby_promoted"
+
 	// etcd and certificates.
 	ProblemEtcdUnavailable     = "etcd_unavailable"
 	ProblemEtcdMemberDown      = "etcd_member_down"

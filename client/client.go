@@ -66,6 +66,7 @@ type Client struct {
 	Audit     api.AuditClient
 	Live      api.LiveRestoresClient
 	Quotas    api.QuotasClient
+	Standbys  api.StandbysClient
 	Rescue    api.RescueClient
 	Stores    api.StoresClient
 	Scrubs    api.ScrubsClient
@@ -98,6 +99,7 @@ func New(cfg Config) (*Client, error) {
 	c.Stores = api.NewStoresClient(conn)
 	c.Rescue, c.Scrubs = api.NewRescueClient(conn), api.NewScrubsClient(conn)
 	c.Live = api.NewLiveRestoresClient(conn)
+	c.Standbys = api.NewStandbysClient(conn)
 	c.Audit, c.Quotas = api.NewAuditClient(conn), api.NewQuotasClient(conn)
 	c.Trash, c.ISCSI = api.NewTrashAdminClient(conn), api.NewISCSIAdminClient(conn)
 	c.Backups, c.Files, c.Previews = api.NewBackupsClient(conn), api.NewFilesClient(conn), api.NewPreviewsClient(conn)

@@ -62,6 +62,8 @@ type attachOp struct {
 	began  clock.Instant
 	// reverts is set if the attachment is for a revert. Only a revert may attach a half-reverted volume.
 	reverts bool
+	// follows is the same for a standby and its follower.
+	follows bool
 
 	nonce    block.Nonce
 	lease    meta.LeaseID
@@ -113,7 +115,7 @@ func (t *attachOp) acquire() {
 	}
 	g := c.cfg.Gateway
 	o := meta.OwnerMeta{Gateway: g.ID, Nonce: t.nonce, Addr: c.cfg.OwnerAddr, Boot: g.Boot, Dir: g.Dir,
-		Reverts: t.reverts}
+		Reverts: t.reverts, Follows: t.follows}
 	t.robbed = false
 	var got meta.Acquired
 	var err error
@@ -259,6 +261,10 @@ func adoptSettings(ctx context.Context, s meta.Store, id block.VolumeID, nonce b
 
 // wait waits until the lease of an owner that was removed by force has run out (F3).
 func (t *attachOp) wait() {
+	if err := t.got.Volume.CheckNotStandby(); err != nil && !t.follows { // only the groups knew that
+		t.end(nil, err)
+		return
+	}
 	c := t.client
 	switch rest := t.fenced.Add(meta.OwnerTTL).Sub(c.loop.Now()); {
 	case !t.got.Wait || t.waited:

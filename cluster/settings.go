@@ -28,6 +28,8 @@ type Settings struct {
 	Flat bool
 	// Policy is stored in the same transaction as the rest. The caller has checked it (meta.Policy.Applied).
 	Policy meta.Policy
+	// Site, if not nil, is the new state of a standby. Only an attachment of StartFollow may set it.
+	Site *meta.SiteMeta
 
 	// revert, if not nil, marks the volume as half-reverted. Setting the field reverted clears that mark.
 	revert   *meta.RevertMeta
@@ -87,7 +89,7 @@ func (a *Attachment) StartSettings(ctx context.Context, want Settings, done func
 		return
 	}
 	if s.vol.SizeBytes == a.vol.SizeBytes && s.vol.ReadOnly == a.vol.ReadOnly && s.vol.Parent == a.vol.Parent &&
-		s.vol.Revert == a.vol.Revert && s.vol.Source == a.vol.Source {
+		s.vol.Revert == a.vol.Revert && s.vol.Source == a.vol.Source && want.Site == nil {
 		s.storePolicy()
 		return
 	}
@@ -344,6 +346,7 @@ func (s *settingsChange) fence() {
 	v.SizeBytes, v.ReadOnly, v.Settings, v.WantBytes = s.vol.SizeBytes, s.vol.ReadOnly, a.vol.Settings+1, 0
 	v.Parent, v.Revert = s.vol.Parent, s.vol.Revert
 	v.Source = s.vol.Source
+	v.Site = cmp.Or(s.want.Site, v.Site)
 	v.Pending, v.LastRevert = s.pending, cmp.Or(s.want.finished, v.LastRevert)
 	s.vol = v
 	a.client.fenceAll(a.client.ctx, s.vol, a.owner, func(f fenceResult) {
@@ -382,7 +385,7 @@ func (s *settingsChange) store() {
 		case err == nil:
 			a.vol.SizeBytes, a.vol.WantBytes = v.SizeBytes, v.WantBytes
 			a.vol.ReadOnly, a.vol.Settings = v.ReadOnly, v.Settings
-			a.vol.Revert, a.vol.Admission = v.Revert, v.Admission
+			a.vol.Revert, a.vol.Site, a.vol.Admission = v.Revert, v.Site, v.Admission
 			a.vol.Pending, a.vol.LastRevert, a.vol.Limits = v.Pending, v.LastRevert, v.Limits
 			a.vol.QuotaBytes, a.vol.TierAfter, a.vol.Replicas = v.QuotaBytes, v.TierAfter, v.Replicas
 			a.vol.Source = v.Source

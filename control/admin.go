@@ -105,6 +105,7 @@ type Server struct {
 	access     *grants.Keeper
 	localUsers peercred.Users
 	policies   *policy.Keeper
+	followers  followers
 	scraped    scrapedBackups
 	servers    Servers
 	jobs       *job.Runner     // nil before Serve
@@ -153,6 +154,7 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	running.Go(func() { s.runJobs(life) })
 	running.Go(func() { s.policies.Run(life) })
 	running.Go(func() { s.tendStores(life) })
+	running.Go(func() { s.tendSites(life) })
 	running.Go(func() { s.tend(life) })
 	running.Go(func() { (&spaceReclaimer{Server: s}).run(life) })
 	running.Go(func() { s.expireTrash(life) })
@@ -181,6 +183,7 @@ func (s *Server) ServeAlso(l net.Listener, door permit.Door, failed func(error))
 	api.RegisterAuditServer(server, auditAPI{Server: s})
 	api.RegisterQuotasServer(server, quotaAPI{Server: s})
 	api.RegisterStoresServer(server, storeAPI{Server: s})
+	api.RegisterStandbysServer(server, standbyAPI{Server: s})
 	api.RegisterScrubsServer(server, scrubAPI{Server: s})
 	api.RegisterJobsServer(server, jobsAPI{Server: s})
 	api.RegisterPreviewsServer(server, previewAPI{Server: s})

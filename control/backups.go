@@ -235,6 +235,8 @@ var (
 		"Volumes of the cluster that are backed up, by the worst state among their stores: ok, overdue, failed.", "state")
 	backupUpkeep = daemon.Describe("backup_upkeep_failed_volumes",
 		"Volumes whose backups the cluster has found damaged, or has failed to prune or verify.")
+	standbyLag = daemon.Describe("standby_lag_seconds",
+		"The age of the backup that a standby holds; for a primary, the worst among its standbys.", "volume")
 	backupTaken = daemon.Describe("backup_last_timestamp_seconds",
 		"The time of the snapshot in a volume's newest complete backup.", "volume")
 )
@@ -256,7 +258,7 @@ func (c *scrapedBackups) expire() {
 	c.at = time.Time{}
 }
 
-// backedUp returns the volumes that have backups. Only Name, Backups and BackupPolicy are set.
+// backedUp returns the volumes that have backups or are standbys, with only what the metrics need.
 func (s *Server) backedUp(ctx context.Context) (out []*api.Volume, err error) {
 	if err := s.catalog.StoreProblem(); err != nil {
 		return nil, err
@@ -270,18 +272,21 @@ func (s *Server) backedUp(ctx context.Context) (out []*api.Volume, err error) {
 		return nil, err
 	}
 	policies, err := policy.All(ctx, s.store)
-	if err != nil || len(backups)+len(policies) == 0 {
+	if err != nil || len(snapshots)+len(backups)+len(policies) == 0 {
 		return nil, err
 	}
 	all, err := meta.ListVolumes(ctx, s.store)
 	for _, v := range all {
-		shown := &api.Volume{Name: v.Name, Backups: backups[v.ID]}
+		shown := &api.Volume{Name: v.Name, Id: v.ID.String(), Backups: backups[v.ID]}
+		if v.IsStandby() {
+			shown.Standby = s.presentStandby(*v.Site)
+		}
 		policy.Show(shown, v, policies[v.ID], time.Now())
-		if v.State == meta.Ready && v.Trash == nil && len(shown.Backups) > 0 {
+		if v.State == meta.Ready && v.Trash == nil && (len(shown.Backups) > 0 || v.IsStandby()) {
 			out = append(out, shown)
 		}
 	}
-	return out, err
+	return out, cmp.Or(err, s.addSites(ctx, out...))
 }
 
 // scrapeTime bounds the requests to etcd for metrics. It is half of Prometheus' default scrape timeout.
@@ -305,6 +310,12 @@ func (s *Server) BackupMetrics() daemon.Collector {
 		count := map[string]int{api.BackupOK: 0, api.BackupOverdue: 0, api.BackupFailed: 0}
 		neglected := 0
 		for _, v := range c.volumes {
+			if lag, known := v.WorstLag(); known {
+				emit(standbyLag, prometheus.GaugeValue, float64(lag), v.Name)
+			}
+			if v.Standby != nil {
+				continue
+			}
 			if v.BackupPolicy.GetDamage()+v.BackupPolicy.GetUpkeepError() != "" {
 				neglected++
 			}

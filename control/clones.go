@@ -34,6 +34,9 @@ func (n namedSnapshot) byID() string { return n.volume.ID.String() + "@" + n.ID.
 func (a snapshotAPI) origin(ctx context.Context, name string) (of namedSnapshot, err error) {
 	if _, _, snapshot := meta.CutSnapshotName(name); !snapshot {
 		v, err := meta.FindVolume(ctx, a.store, name)
+		if err == nil && v.IsStandby() {
+			return a.origin(ctx, name+"@"+meta.StandbySnapshot)
+		}
 		if err == nil {
 			return a.templateSnapshot(ctx, v.ID)
 		}

@@ -233,6 +233,9 @@ func (s *Server) lockedByReverts(ctx context.Context, volumes []*api.Volume) (ou
 // vacate detaches a volume whose last client has just left. The error has kind Busy if the volume is, or may
 // be, in use.
 func (s *Server) vacate(ctx context.Context, v meta.VolumeMeta) error {
+	if err := v.CheckNotStandby(); err != nil {
+		return err
+	}
 	owner, err := s.ownerOf(ctx, v.ID)
 	if err != nil {
 		return err

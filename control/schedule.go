@@ -119,7 +119,7 @@ func (s *Server) scheduleStep(ctx context.Context, j *job.Job) (done bool, err e
 }
 
 func takesScheduled(v meta.VolumeMeta) bool {
-	return v.State == meta.Ready && v.Trash == nil && v.Revert == nil && !v.Restoring()
+	return v.State == meta.Ready && v.Trash == nil && v.Revert == nil && !v.Restoring() && !v.IsStandby()
 }
 
 // dueSnapshots returns the snapshots to take now, and the new value of meta.Tending.Idle.

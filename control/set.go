@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -40,7 +41,7 @@ func (s *Server) plan(ctx context.Context,
 		err = s.checkNotFlattening(ctx, v)
 	}
 	if err == nil && r.ReadOnly != nil {
-		err = v.CheckNotReverting()
+		err = cmp.Or(v.CheckNotReverting(), v.CheckNotStandby())
 	}
 	if err == nil && r.Replicas != nil {
 		err = s.planReplicas(ctx, after, v.Replicas, plan)

@@ -91,7 +91,7 @@ func (a adminAPI) ShowVolume(ctx context.Context, r *api.ShowVolumeRequest) (*ap
 		return nil, err
 	}
 	policy.Show(v, found, p, time.Now())
-	return v, a.measure(ctx, v)
+	return v, cmp.Or(a.addSites(ctx, v), a.measure(ctx, v))
 }
 
 // ResizeVolume implements clusterpb.AdminServer.
@@ -174,6 +174,9 @@ func (s *Server) remove(ctx context.Context, name, id string,
 	}
 	if err := meta.CheckNoLUN(ctx, s.store, v); err != nil {
 		return v, err
+	}
+	if v.IsStandby() {
+		return s.removeStandby(ctx, v, func() (meta.VolumeMeta, error) { return end(ctx, s.store, name, meant) })
 	}
 	// Detach now, so that a volume whose last client has just left can be removed without waiting. If the owner
 	// does not answer, the catalog refuses the removal.
@@ -300,6 +303,9 @@ func (s *Server) present(v meta.VolumeMeta, owners map[block.VolumeID]meta.Owner
 	for _, h := range v.Admission.Hosts {
 		out.ExclusiveTo = append(out.ExclusiveTo, h.Name)
 	}
+	if v.IsStandby() {
+		out.Standby, out.ReadOnly = s.presentStandby(*v.Site), true
+	}
 	for _, g := range v.Groups() {
 		out.Groups = append(out.Groups, uint64(g))
 	}
@@ -359,7 +365,7 @@ func (s *Server) volumesAndTrash(ctx context.Context) (volumes, trash []*api.Vol
 			trash = append(trash, shown)
 		}
 	}
-	return volumes, trash, nil
+	return volumes, trash, s.addSites(ctx, volumes...)
 }
 
 // measure adds the volumes' usage, as far as the nodes report it, and the replicas that they have.

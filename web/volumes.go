@@ -158,6 +158,12 @@ func notesOf(v *api.Volume) (out []volumeNote) {
 	if v.ReadOnly {
 		add("", "read-only")
 	}
+	if v.Standby != nil {
+		add("", "standby, %s", v.Standby.Lag())
+	}
+	for _, s := range v.Standbys {
+		add("", "its standby is %s", s.Lag())
+	}
 	if v.TierAfterSeconds < 0 {
 		add("", "stays on disks")
 	}

@@ -58,7 +58,7 @@ type PolicyChecks struct {
 // TakesBackups reports whether the volume's policy, if it has one, is in force.
 func (v VolumeMeta) TakesBackups() bool {
 	unfinished := v.Unfinished && strings.HasSuffix(v.Name, ".part") // older gateways rename without clearing it
-	return v.State == Ready && v.Trash == nil && !unfinished
+	return v.State == Ready && v.Trash == nil && !unfinished && !v.IsStandby()
 }
 
 // BackupPolicyKey returns the key of a volume's BackupPolicy.

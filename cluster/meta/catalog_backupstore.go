@@ -23,6 +23,7 @@ const (
 
 // storeUsers find what keeps a store from being removed, in words such as "the backups of db".
 var storeUsers = []func(ctx context.Context, s Store, name string) ([]string, error){
+	standbysOf,
 	policyUsers,
 	liveRestoresFrom,
 }

@@ -38,6 +38,9 @@ func AcquireOwner(ctx context.Context, s Store, id block.VolumeID, o OwnerMeta, 
 		if err := attachable(v); err != nil {
 			return false, err
 		}
+		if err := v.checkFollower(o); err != nil {
+			return false, err
+		}
 		if err := v.CheckNotReverting(); err != nil && !o.Reverts {
 			return false, err
 		}

@@ -43,8 +43,13 @@ func ErrNotReverting(name string) error {
 }
 
 // CheckNoRevertNeeds returns an error of kind Busy if the snapshot is needed to finish or undo a revert
-// of the volume.
+// of the volume, or to undo a backup that a standby has applied in part.
 func (v *VolumeMeta) CheckNoRevertNeeds(one Snapshot) error {
+	if v.IsStandby() && v.Site.Generation == one.Generation {
+		return block.Errorf(block.Busy,
+			"%s@%s holds the backup that this standby has applied: it goes by itself after the next one",
+			v.Name, one.Name)
+	}
 	if r := v.Revert; r != nil && (r.To == one.Generation || r.Kept == one.Generation) {
 		return block.Errorf(block.Busy, "an unfinished revert needs %s@%s: first finish it with `firn volume revert %s@%s`",
 			v.Name, one.Name, v.Name, r.ToName)

@@ -506,6 +506,10 @@ func FindSnapshot(ctx context.Context, s Store, name string) (VolumeMeta, Snapsh
 	if !there {
 		one, there = all.Find(snapshot)
 	}
+	if v.IsStandby() && strings.EqualFold(snapshot, StandbySnapshot) {
+		one, err = all.AppliedSnapshot(v)
+		return v, one, err
+	}
 	if !there || one.State != SnapshotReady {
 		return v, Snapshot{}, block.Errorf(block.NotFound, "volume %q has no snapshot %.80q; `firn snapshot ls %s` lists them",
 			v.Name, snapshot, v.Name)

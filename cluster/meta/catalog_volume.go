@@ -27,6 +27,8 @@ type NewVolume struct {
 	Origin *BackupOrigin
 	// Closed is as in VolumeMeta. A clone of a closed volume is closed anyway.
 	Closed bool
+	// Site makes it a standby.
+	Site *SiteMeta
 	// Unfinished is as in VolumeMeta.
 	Unfinished bool
 	// CloneOf is the full name of the snapshot to clone, if any. A clone has the block size of the snapshot's
@@ -84,11 +86,15 @@ func create(ctx context.Context, s Store, n NewVolume, parent *ParentMeta, t Txn
 	if err := v.restoreFrom(ctx, s, n.Source, &t); err != nil {
 		return v, false, err
 	}
+	v.Site = n.Site
 	if err := closeNew(ctx, s, &v, n.Closed, &t); err != nil {
 		return v, false, err
 	}
 	v.Unfinished, v.Limits = n.Unfinished, n.Limits
 	if err := claim(ctx, s, &t, v); err != nil {
+		return v, false, err
+	}
+	if err := v.Site.useStore(ctx, s, &t); err != nil {
 		return v, false, err
 	}
 	t.If = append(t.If, Absent(NameKey(v.Name)), Absent(VolumeKey(v.ID)))
@@ -429,6 +435,7 @@ func AdoptSettings(ctx context.Context, s Store, id block.VolumeID, by block.Non
 //     data would otherwise show through. The end of a live restore is the same.
 //   - The start and the end of a revert. Devices that used the volume before are never admitted again,
 //     since their hosts may have cached the old content (F9).
+//   - The state of a standby, to whose earlier devices the same applies.
 func (v *VolumeMeta) adoptValue(newer []byte) (along Policy, err error) {
 	if len(newer) == 0 {
 		return along, nil
@@ -449,7 +456,7 @@ func (v *VolumeMeta) adoptValue(newer []byte) (along Policy, err error) {
 	if v.Restoring() {
 		v.Source = now.Source
 	}
-	if v.Revert = now.Revert; v.Revert != nil {
+	if v.Revert, v.Site = now.Revert, now.Site; v.Revert != nil || v.IsStandby() {
 		v.Admission = Admission{Since: v.Epoch}
 	}
 	return along, nil

@@ -94,6 +94,8 @@ type VolumeMeta struct {
 	Revert *RevertMeta `json:"revert,omitempty"`
 	// LastRevert is the last revert that was finished, and not abandoned or replaced.
 	LastRevert *RevertMeta `json:"last_revert,omitempty"`
+	// Site is set if the volume is a standby, or was one.
+	Site *SiteMeta `json:"site,omitempty"`
 	// Pending is not in effect. It stays until Settings rises.
 	Pending *PendingPolicy `json:"pending,omitempty"`
 
@@ -373,6 +375,8 @@ type OwnerMeta struct {
 	Dir  string `json:"folder,omitempty"`
 	// Reverts means that the attachment has no clients, and is for a revert of the volume.
 	Reverts bool `json:"reverts,omitempty"`
+	// Follows means that the attachment has no clients, and is for the follower of a standby.
+	Follows bool `json:"follows,omitempty"`
 }
 
 // GatewayMeta is one live gateway.
@@ -444,6 +448,9 @@ func EncodeVolume(v VolumeMeta) []byte {
 	}
 	if v.Source != nil {
 		v.V = feature.LiveRestore.RecordVersion()
+	}
+	if v.Site != nil {
+		v.V = feature.Standby.RecordVersion()
 	}
 	return encode(v)
 }

@@ -42,6 +42,10 @@ var completed = map[string][]listNames{
 	"volume release": {volumeNames},
 	"volume admit":   {volumeNames},
 
+	"volume promote":         {volumeNames},
+	"volume demote":          {volumeNames},
+	"volume forget-standbys": {volumeNames},
+
 	"snapshot create": {volumeNames},
 	"snapshot ls":     {volumeNames},
 	"snapshot diff":   {snapshotNames, snapshotNames},

@@ -65,6 +65,7 @@ func Check(c Cluster) []*api.Problem {
 		scheduleProblems(c.Schedules, c.Now),
 		backupProblems(c.Volumes, c.Now),
 		filesProblems(c.FileSystems),
+		standbyProblems(c.Volumes, c.Now),
 		expendProblem(c.NextExpendable),
 		closedTargets(c.ISCSI),
 		c.Own,

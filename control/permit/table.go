@@ -79,6 +79,13 @@ var table = map[string]row{
 	api.Policies_SetBackupPolicy_FullMethodName:  {right: authz.Administer},
 	api.Policies_GetDefaultPolicy_FullMethodName: {right: authz.Monitor},
 
+	// Standbys. Follow reads any backup in a store, with the cluster's keys.
+	api.Standbys_Follow_FullMethodName:         {right: authz.Administer},
+	api.Standbys_CatchUp_FullMethodName:        {right: authz.Manage, ask: on(byVolumeID), periodic: true},
+	api.Standbys_Promote_FullMethodName:        {right: authz.Manage, ask: on(byVolumeID)},
+	api.Standbys_Demote_FullMethodName:         {right: authz.Manage, ask: on(byVolumeID)},
+	api.Standbys_ForgetStandbys_FullMethodName: {right: authz.Manage, ask: on(byVolumeID)},
+
 	// Enrolled clients, and the nodes of Kubernetes.
 	api.Hosts_Publish_FullMethodName:     {right: authz.Manage, ask: on(byVolume)},
 	api.Hosts_Unpublish_FullMethodName:   {right: authz.Manage, ask: on(byVolume)},

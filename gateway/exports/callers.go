@@ -5,8 +5,10 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"slices"
 
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway/access"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
@@ -111,6 +113,11 @@ func (e volumeExports) find(ctx context.Context, name string) (p permitted, err 
 	}
 	who.Detail = "export " + p.name
 	p.geometry, p.Permit, err = e.gate.Find(ctx, who, least, p.name)
+	// A standby reads as the backup that it has applied. A device must ask for that snapshot, since it reconnects.
+	if errors.Is(err, meta.ErrStandby) && least == authz.Read && p.client.Session == (nbd.Session{}) {
+		p.geometry, p.Permit, err = e.gate.Find(ctx, who, least, p.name+"@"+meta.StandbySnapshot)
+		p.name = p.geometry.Name
+	}
 	if p.Reader && p.client.Session != (nbd.Session{}) {
 		p.client.Session.ID = within("reader "+who.String(), p.client.Session.ID)
 	}

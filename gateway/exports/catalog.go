@@ -119,13 +119,14 @@ func (c *Catalog) Storage(cacheOf func(*cluster.Attachment) gateway.Cache) gatew
 				err = block.Errorf(block.Unavailable, "volume %q is not ready yet: %s", v.Name,
 					cmp.Or(v.Waiting, "it is being created"))
 			}
-			return v.Geometry(), cmp.Or(err, v.CheckNotReverting())
+			return v.Geometry(), cmp.Or(err, v.CheckNotReverting(), v.CheckNotStandby())
 		},
 		List: func(ctx context.Context) ([]block.Geometry, error) {
 			all, err := meta.ListVolumes(ctx, c.store)
 			var out []block.Geometry
 			for _, v := range all {
 				if v.State == meta.Ready && v.Trash == nil {
+					v.ReadOnly = v.ReadOnly || v.IsStandby()
 					out = append(out, v.Geometry())
 				}
 			}
@@ -139,6 +140,11 @@ func (c *Catalog) Storage(cacheOf func(*cluster.Attachment) gateway.Cache) gatew
 type changedView struct {
 	*cluster.Attachment
 	since meta.Snapshot
+}
+
+// ChangesSince returns a view of a whose Map reports only what has changed since a snapshot.
+func ChangesSince(a *cluster.Attachment, since meta.Snapshot) gateway.Backend {
+	return changedView{a, since}
 }
 
 // Map implements gateway.Backend.

@@ -106,6 +106,8 @@ func (j *backupSession) all(ctx context.Context, each func(*store.Manifest)) ([]
 		switch {
 		case v.State != "ready":
 			j.Warnf("%s is left out: it is still being created", v.Name)
+		case v.Standby != nil:
+			j.Warnf("%s is left out: it is a standby", v.Name)
 		case v.Unfinished:
 			j.Warnf("%s is left out: its import or restore is not finished", v.Name)
 		default:

@@ -27,6 +27,9 @@ func volumeNotes(v *api.Volume) string {
 	if v.ReadOnly {
 		out = append(out, "read-only")
 	}
+	if v.Standby != nil {
+		out = append(out, "standby", v.Standby.Lag())
+	}
 	if v.Template {
 		out = append(out, "template")
 	}
@@ -89,6 +92,7 @@ func writeVolumes(w io.Writer, vs []*api.Volume) {
 func Volume(r *console.Remote) *cobra.Command {
 	cmd := &cobra.Command{Use: "volume", Short: "Create, show, change and remove volumes"}
 	r.Flags(cmd)
+	cmd.AddCommand(volumeFollow(r), volumePromote(r), volumeDemote(r), volumeForgetStandbys(r))
 	cmd.AddCommand(volumeCreate(r), volumeClone(r), volumeFlatten(r),
 		volumeBackup(r), volumeDefault(r), volumeLs(r), volumeShow(r), volumeSet(r),
 		volumeResize(r), volumeRevert(r), volumeRename(r), volumeRm(r), volumeRelease(r), volumeAdmit(r))
@@ -304,6 +308,7 @@ func writeVolume(w io.Writer, v *api.Volume) {
 	for _, b := range v.Backups {
 		writeBackup(w, b)
 	}
+	writeSites(w, v)
 	if v.Waits != "" {
 		fmt.Fprintf(w, "waits\t%s\n", v.Waits)
 	}
