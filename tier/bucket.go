@@ -19,7 +19,7 @@ import (
 type Bucket interface {
 	// Put stores p under a name. Only a store's id and its claim are ever replaced by other bytes. Put returns nil
 	// once the bucket has confirmed that it holds p. After an error, the bucket may or may not hold p. Put does not
-	// change p.
+	// change p. The caller may change it afterwards, but only after a success: a failed Put may still be running.
 	Put(ctx context.Context, name string, p []byte) error
 	// Get returns the n bytes at off, or fewer if the object ends before that. The error is of kind
 	// NotFound if there is no such name.

@@ -35,7 +35,10 @@ type Object struct {
 // Encode returns the object that holds c, and the positions of its frames. An object may become the
 // only copy of its blocks, so Encode checks c first. Kinds of errors: Corrupt if a block does not
 // match its checksum, Invalid if the runs are not as ColdChunk requires.
-func Encode(c *block.ColdChunk) ([]byte, []block.ColdFrame, error) {
+func Encode(c *block.ColdChunk) ([]byte, []block.ColdFrame, error) { return EncodeInto(nil, c) }
+
+// EncodeInto is like Encode, and overwrites buffer with the object if it has the capacity.
+func EncodeInto(buffer []byte, c *block.ColdChunk) ([]byte, []block.ColdFrame, error) {
 	parts, blocks, err := block.ColdCells(c.Runs)
 	if err != nil {
 		return nil, nil, err
@@ -49,8 +52,8 @@ func Encode(c *block.ColdChunk) ([]byte, []block.ColdFrame, error) {
 			bad, blocks)
 	}
 	le := binary.LittleEndian
-	p := make([]byte, 0, headBytes+len(parts)*maxFrameBytes+len(c.Runs)*runBytes+blocks*4+len(parts)*frameInfoBytes+
-		tailBytes)
+	p := slices.Grow(buffer[:0],
+		headBytes+len(parts)*(maxFrameBytes+frameInfoBytes)+len(c.Runs)*runBytes+blocks*4+tailBytes)
 	p = le.AppendUint32(p, objectMagic)
 	p = le.AppendUint16(p, objectVersion)
 	p = le.AppendUint16(p, 0)
@@ -103,31 +106,37 @@ func corruptObject(format string, args ...any) error {
 // Decode decodes an object and checks all of it, including the checksum of each block. Kinds of
 // errors: Corrupt, and Unsupported for an object of a newer format.
 func Decode(p []byte) (*Object, error) {
+	o, frames, err := DecodeFrames(p)
+	if err == nil {
+		o.Data = slices.Concat(frames...)
+	}
+	return o, err
+}
+
+// DecodeFrames is like Decode, but returns the blocks of each frame in place of Data. They may be slices of p.
+func DecodeFrames(p []byte) (*Object, [][]byte, error) {
 	le := binary.LittleEndian
 	if len(p) < headBytes+tailBytes || len(p) > maxObjectBytes || le.Uint32(p) != objectMagic {
-		return nil, corruptObject("it has %d bytes and does not begin as one", len(p))
+		return nil, nil, corruptObject("it has %d bytes and does not begin as one", len(p))
 	}
 	if v := le.Uint16(p[4:]); v > objectVersion {
-		return nil, block.Errorf(block.Unsupported,
+		return nil, nil, block.Errorf(block.Unsupported,
 			"the object has format %d, this build of Firn knows %d: use a newer one", v, objectVersion)
 	}
 	f, err := DecodeFooter(p, len(p))
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if !zeros(p[6:8]) || le.Uint16(p[4:]) != objectVersion {
-		return nil, corruptObject("its format version is wrong")
+		return nil, nil, corruptObject("its format version is wrong")
 	}
-	o := &f.Object
-	o.Data = make([]byte, 0, len(o.CRCs)*block.Size)
-	for i, frame := range o.Frames {
-		data, err := f.DecodeFrame(i, p[frame.Offset:][:frame.Stored])
-		if err != nil {
-			return nil, err
+	frames := make([][]byte, len(f.Frames))
+	for i, frame := range f.Frames {
+		if frames[i], err = f.DecodeFrame(i, p[frame.Offset:][:frame.Stored]); err != nil {
+			return nil, nil, err
 		}
-		o.Data = append(o.Data, data...)
 	}
-	return o, nil
+	return &f.Object, frames, nil
 }
 
 func zeros(p []byte) bool { return !slices.ContainsFunc(p, func(b byte) bool { return b != 0 }) }

@@ -221,7 +221,7 @@ func (b *s3) get(ctx context.Context, name, version string, off, n int64,
 				"%s: asked for a part of an object, the server sends another or all; something between it and Firn may drop the Range header", b)
 		}
 		got := bytes.NewBuffer(make([]byte, 0, n+bytes.MinRead))
-		_, err = io.Copy(io.MultiWriter(got, countingWriter{heard}), io.LimitReader(body, n))
+		_, err = got.ReadFrom(io.TeeReader(io.LimitReader(body, n), countingWriter{heard}))
 		p = got.Bytes()
 		return err
 	})

@@ -63,7 +63,8 @@ func (b *s3) holds(ctx context.Context, name string, p []byte) (bool, error) {
 // put stores p, with as many of the given headers as the server takes. It checks the ETag or the checksum that the
 // server computed. If neither matches, it reads the object back.
 func (b *s3) put(ctx context.Context, name string, p []byte, headers uint32) error {
-	sum, sha := digest(md5.New(), p), digest(sha256.New(), p)
+	sum := digest(md5.New(), p)
+	_, sha := Hashed(ctx, p)
 	crc := base64.StdEncoding.EncodeToString(binary.BigEndian.AppendUint32(nil, block.CRC(p)))
 	var info minio.UploadInfo
 	send := func(ctx context.Context, headers uint32) (err error) {
@@ -77,7 +78,7 @@ func (b *s3) put(ctx context.Context, name string, p []byte, headers uint32) err
 			o.SetMatchETagExcept("*")
 		}
 		info, err = b.core.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(p), int64(len(p)),
-			base64.StdEncoding.EncodeToString(sum), hex.EncodeToString(sha), o)
+			base64.StdEncoding.EncodeToString(sum), hex.EncodeToString(sha[:]), o)
 		if headers&withCondition != 0 && minio.ToErrorResponse(err).StatusCode == http.StatusPreconditionFailed {
 			return errTaken
 		}
@@ -109,6 +110,26 @@ func (b *s3) put(ctx context.Context, name string, p []byte, headers uint32) err
 			"%s: %s was stored and reads otherwise: this server does not keep what it is sent", b, name)
 	}
 	return err
+}
+
+// hashKey is the key under which a context has the hash of a slice.
+type hashKey struct {
+	first *byte
+	bytes int
+}
+
+// Hashed returns the SHA-256 of p, and a context under which a Put of that very slice does not compute it again. p must
+// not change while the context is in use.
+func Hashed(ctx context.Context, p []byte) (context.Context, [sha256.Size]byte) {
+	key := hashKey{bytes: len(p)}
+	if len(p) > 0 {
+		key.first = &p[0]
+	}
+	if sum, known := ctx.Value(key).([sha256.Size]byte); known {
+		return ctx, sum
+	}
+	sum := [sha256.Size]byte(digest(sha256.New(), p))
+	return context.WithValue(ctx, key, sum), sum
 }
 
 // digest returns the hash of p. It lets other goroutines run after each cell. Go cannot preempt the

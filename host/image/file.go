@@ -28,6 +28,10 @@ func (f rawFile) held(ctx context.Context, off int64) (int64, int64, error) { re
 
 func (f rawFile) write(_ context.Context, p []byte, off int64) error {
 	_, err := f.WriteAt(p, off)
+	if err == nil && len(p) == pieceBytes {
+		// Let the disk work while the rest arrives. This only starts the write, and sync reports its errors.
+		_ = unix.SyncFileRange(int(f.Fd()), off, pieceBytes, unix.SYNC_FILE_RANGE_WRITE)
+	}
 	return err
 }
 
