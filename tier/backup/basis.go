@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -105,53 +106,54 @@ func (l *lossCounts) add(why ...error) {
 	}
 }
 
-// heldObject is an object with the blocks that it holds.
+// heldObject is an object with the blocks that it holds. Its source has those that no newer object hides.
 type heldObject struct {
 	Object
-	blocks blockBitmap
+	held   blockBitmap
+	source blockSource
 }
 
-// counting returns those objects of a chunk that hold a block which is neither in a newer one nor among the hidden
-// blocks. No reader needs the others. isBad holds for the error if one of the objects is not usable.
-func (w *backupWriter) counting(ctx context.Context, c block.Chunk, objects []Object, hidden blockBitmap) ([]heldObject,
-	error) {
-	if hidden == blocks(0, block.BlocksPerChunk) {
-		return nil, nil
+// counting returns those objects of a chunk from which a reader gets any of the given blocks. isBad holds for the error
+// if one of the objects is not usable.
+func (w *backupWriter) counting(ctx context.Context, c block.Chunk, objects []Object,
+	want blockBitmap) (out []heldObject, err error) {
+	refs := refsOf(w.m, c, objects)
+	found, _, err := w.stored.locate(ctx, refs, want)
+	for _, from := range found {
+		out = append(out, heldObject{objects[slices.Index(refs, from.ref)], from.held, from})
 	}
-	all := make([]heldObject, len(objects))
-	err := each(ctx, len(objects), func(ctx context.Context, i int) (err error) {
-		all[i].Object = objects[i]
-		all[i].blocks, err = w.blocksOf(ctx, w.m.Volume, c, objects[i])
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	var out []heldObject
-	for _, o := range all {
-		if !o.blocks.without(hidden).empty() {
-			out, hidden = append(out, o), hidden.with(o.blocks)
-		}
-	}
-	return out, nil
+	return out, err
 }
 
 // blocksIn returns the blocks that any of the objects holds.
 func blocksIn(objects []heldObject) (all blockBitmap) {
 	for _, o := range objects {
-		all = all.with(o.blocks)
+		all = all.with(o.held)
 	}
 	return all
 }
 
+// mostObjects returns how many objects a chunk of the backup may have.
+func (w *backupWriter) mostObjects() int {
+	return MaxObjects
+}
+
 // merge makes room for another object of a chunk, which is to hold the blocks in need. It returns the blocks that this
-// object must hold instead, and the objects that remain. The newest object is always merged. An older object is merged
-// only if all newer data together are at least as large as that object, so that a small change seldom causes the whole
-// chunk to be stored.
-func merge(need blockBitmap, old []heldObject) (blockBitmap, []heldObject) {
-	n, newer := 1, need.bytes()+int64(old[0].Bytes)
-	for ; n < len(old) && int64(old[n].Bytes) <= newer; n++ {
-		newer += int64(old[n].Bytes)
+// object must hold instead, and the fewer than most objects that remain. It takes those with the fewest blocks that
+// count, and goes on while the next has no more than the new one. So a block that is stored again usually moves to an
+// object of twice the size, which happens only a few times.
+func merge(need blockBitmap, old []heldObject, most int) (blockBitmap, []heldObject) {
+	if len(old) < most {
+		return need, old
 	}
-	return need.with(blocksIn(old[:n])), slices.Clip(old[n:])
+	bySize := slices.SortedStableFunc(slices.Values(old), func(a, b heldObject) int {
+		return cmp.Compare(a.source.blocks.bytes(), b.source.blocks.bytes())
+	})
+	for i, o := range bySize {
+		if len(old)-i < most && o.source.blocks.bytes() > need.bytes() {
+			break
+		}
+		need = need.with(o.source.blocks)
+	}
+	return need, slices.DeleteFunc(old, func(o heldObject) bool { return o.source.blocks.without(need).empty() })
 }

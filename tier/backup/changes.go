@@ -38,6 +38,8 @@ func (b blockBitmap) without(other blockBitmap) blockBitmap {
 	return b
 }
 
+func (b blockBitmap) within(other blockBitmap) blockBitmap { return b.without(b.without(other)) }
+
 // bytes returns the size of the blocks whose bits are set.
 func (b blockBitmap) bytes() (n int64) {
 	for _, word := range b {

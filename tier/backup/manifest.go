@@ -23,8 +23,8 @@ const (
 	// PartChunks is the number of chunks in a part. A volume is divided into parts, and each part has one table,
 	// which lists the objects of its chunks.
 	PartChunks = 8192
-	// MaxObjects is how many objects a chunk may be spread over. At that limit, the newest are merged.
-	MaxObjects = 8
+	// MaxObjects is how many objects a chunk may be spread over. At that limit, the smallest are merged.
+	MaxObjects = 16
 	// maxDiskBytes bounds the size of a volume in a backup, and so the number of its tables.
 	maxDiskBytes = 512 << 40
 	// maxManifestBytes bounds a manifest: a volume of 512 TiB has 16384 tables.

@@ -5,24 +5,27 @@ import (
 	"maps"
 	"slices"
 	"sort"
+	"sync"
 
 	"firn.io/firn/internal/block"
 	"firn.io/firn/tier"
 )
 
-// object reads and checks an object of a chunk.
+// object reads and checks an object of a chunk. The result has no Data.
 func (s *Store) object(ctx context.Context, v block.VolumeID, c block.Chunk, o Object) (*tier.Object, error) {
-	return s.decoded(ctx, v, c, o, false)
+	out, _, err := s.decoded(ctx, v, c, o, false)
+	return out, err
 }
 
-// decoded is like object. If guessed is set, o comes from a listing, and has no CRC.
+// decoded is like object, and also returns the blocks of each frame. If guessed is set, o comes from a listing, and has
+// no CRC.
 func (s *Store) decoded(ctx context.Context, v block.VolumeID, c block.Chunk, o Object,
-	guessed bool) (out *tier.Object, err error) {
+	guessed bool) (out *tier.Object, frames [][]byte, err error) {
 	if err := s.PaceDownload(ctx, int(o.Bytes)); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	err = s.get(ctx, o.name(v, c), int(o.Bytes), func(p []byte) (err error) {
-		if out, err = tier.Decode(p); err != nil {
+		if out, frames, err = tier.DecodeFrames(p); err != nil {
 			return err
 		}
 		if len(p) != int(o.Bytes) || !guessed && footerCRC(p) != o.CRC || out.Volume != o.home(v) || out.Chunk != c {
@@ -30,7 +33,7 @@ func (s *Store) decoded(ctx context.Context, v block.VolumeID, c block.Chunk, o 
 		}
 		return nil
 	})
-	return out, err
+	return out, frames, err
 }
 
 // content fills p with a chunk. The error is of kind Corrupt for a damaged object, NotFound for a
@@ -44,24 +47,67 @@ func (s *Store) content(ctx context.Context, v block.VolumeID, c block.Chunk, ob
 // read, since that one may have replaced any block of the older ones. The blocks so far are right.
 func (s *Store) overlay(ctx context.Context, v block.VolumeID, c block.Chunk, objects []Object, guessed bool,
 	p []byte) (have blockBitmap, err error) {
-	clear(p)
-	for _, o := range objects {
-		got, err := s.decoded(ctx, v, c, o, guessed)
-		if err != nil {
-			return have, err
-		}
-		data := got.Data
-		for _, r := range got.Runs {
-			for i := int(r.Block); i < int(r.Block)+int(r.Count); i++ {
-				if !have.has(i) {
-					have.set(i)
-					copy(blockAt(p, i), data)
-				}
-				data = data[block.Size:]
+	var mu sync.Mutex
+	var from [block.BlocksPerChunk]int // the object that each block in have is from
+	good := len(objects)               // the first that has failed
+	for first, n := 0, 0; first < good; first += n {
+		n = fetchedTogether(objects[first:])
+		canceled := each(ctx, n, func(ctx context.Context, k int) error {
+			k += first
+			got, frames, failed := s.decoded(ctx, v, c, objects[k], guessed)
+			mu.Lock()
+			defer mu.Unlock()
+			if failed == nil {
+				eachBlock(got.Runs, frames, func(i int, data []byte) {
+					if !have.has(i) || k < from[i] {
+						have.set(i)
+						from[i] = k
+						copy(blockAt(p, i), data)
+					}
+				})
+			} else if k < good {
+				good, err = k, failed
 			}
+			return nil
+		})
+		if canceled != nil {
+			return blockBitmap{}, canceled
 		}
 	}
-	return have, nil
+	var right blockBitmap
+	for i, k := range from {
+		if have.has(i) && k < good {
+			right.set(i)
+		} else {
+			clear(blockAt(p, i))
+		}
+	}
+	return right, err
+}
+
+// fetchedTogether returns how many of the objects take no more memory than a single one may. Most are small, so a
+// restore would otherwise wait for many round trips in a row.
+func fetchedTogether(objects []Object) (n int) {
+	for bytes := 0; n < len(objects); n++ {
+		if bytes += int(objects[n].Bytes); n > 0 && bytes > maxStored {
+			break
+		}
+	}
+	return n
+}
+
+// eachBlock calls do with each block of an object.
+func eachBlock(runs []block.ColdRun, frames [][]byte, do func(i int, data []byte)) {
+	var data []byte
+	for _, r := range runs {
+		if len(data) == 0 { // no run leaves its frame
+			data, frames = frames[0], frames[1:]
+		}
+		for i := range int(r.Count) {
+			do(int(r.Block)+i, data[:block.Size])
+			data = data[block.Size:]
+		}
+	}
 }
 
 // Content reads the disk that a backup holds, from its beginning to its end. Its methods must not be

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/tier"
 )
 
 // A backup writes receipts that list the SHA-256 of each object that it has stored. If it is
@@ -127,9 +128,11 @@ func (w *backupWriter) receiptsOf(ctx context.Context, part int) (*partReceipts,
 	})
 }
 
-// store puts the object p of a chunk into the store, unless a resumed backup has already stored it.
-func (w *backupWriter) store(ctx context.Context, r *partReceipts, c block.Chunk, p []byte) (Object, error) {
-	o, hash := Object{Backup: w.m.ID, Bytes: uint32(len(p)), CRC: footerCRC(p)}, sha256.Sum256(p)
+// store puts b.object into the store, unless a resumed backup has already stored it.
+func (w *backupWriter) store(ctx context.Context, r *partReceipts, c block.Chunk, b *chunkBuffers) (Object, error) {
+	p := b.object
+	ctx, hash := tier.Hashed(ctx, p)
+	o := Object{Backup: w.m.ID, Bytes: uint32(len(p)), CRC: footerCRC(p)}
 	if id, sent := r.earlier[hash]; sent {
 		earlier := Object{Backup: id, Bytes: o.Bytes, CRC: o.CRC}
 		if err := w.usable(ctx, r.there, c, earlier); err == nil {
@@ -142,7 +145,13 @@ func (w *backupWriter) store(ctx context.Context, r *partReceipts, c block.Chunk
 	if err := w.paceUpload(ctx, len(p)); err != nil {
 		return o, err
 	}
-	if err := w.put(ctx, objectName(w.m.Volume, c, w.m.ID), p); err != nil {
+	_, err := insist(ctx, w.Store, func() (_ struct{}, err error) {
+		if err = w.bucket.Put(ctx, objectName(w.m.Volume, c, w.m.ID), p); err != nil {
+			b.object = nil // that attempt may go on, and must not store the next chunk under this name
+		}
+		return struct{}{}, err
+	})
+	if err != nil {
 		return o, err
 	}
 	w.count(&w.m.StoredBytes, len(p))

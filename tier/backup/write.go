@@ -3,14 +3,12 @@ package backup
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"firn.io/firn/internal/block"
-	"firn.io/firn/tier"
 )
 
 // Disk is the snapshot that a backup is made of. Ranges are in bytes, ascending, and may reach beyond
@@ -67,7 +65,9 @@ type backupWriter struct {
 	// again counts the chunks that are stored again, because the objects of base are not usable.
 	again lossCounts
 
-	buffers chan []byte
+	// stored reads the footers and frames of the objects of base.
+	stored  *Reader
+	buffers chan *chunkBuffers
 
 	mu     sync.Mutex
 	done   int64
@@ -81,9 +81,10 @@ type backupWriter struct {
 // On entry, m.Sequence is that of an earlier backup which the store may fail to show, or 0.
 func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progress func(done, all int64)) error {
 	w := &backupWriter{Store: s, m: m, base: base, disk: disk, progress: progress, marked: s.now(),
-		buffers: make(chan []byte, workers)}
+		stored: s.NewReader(m, writerCacheBytes), buffers: make(chan *chunkBuffers, workers)}
+	defer w.stored.Close()
 	for range workers {
-		w.buffers <- nil
+		w.buffers <- &chunkBuffers{}
 	}
 	m.Format, m.Tables, m.StoredBytes, m.ReusedBytes = formatVersion, nil, 0, 0
 	err := s.number(ctx, m, base)
@@ -294,141 +295,6 @@ func (w *backupWriter) check(ctx context.Context, part int) error {
 			w, countChunks(found.archived))
 	}
 	return err
-}
-
-// chunk stores the changed blocks of a chunk, and returns the chunk's objects. The slice old holds the chunk's
-// objects in the base backup. If whole is true, they are not usable, and all blocks are stored.
-func (w *backupWriter) chunk(ctx context.Context, sent *partReceipts, c block.Chunk, change changedBlocks, old []Object,
-	whole bool) ([]Object, error) {
-	inside := blocks(0, (w.m.SizeBytes-block.Offset(c, 0)+block.Size-1)/block.Size)
-	outside := blocks(0, block.BlocksPerChunk).without(inside)
-	zero := change.zero.without(change.data)
-	if inside.without(zero).empty() {
-		return nil, nil
-	}
-	data := <-w.buffers
-	if data == nil {
-		data = make([]byte, block.ChunkBytes)
-	}
-	defer func() { w.buffers <- data }()
-	clear(data)
-	need, known := change.data.with(zero), zero // data is right for the blocks in known
-	var err error
-	if w.compare && !whole && len(old) > 0 {
-		if err := w.load(ctx, data, c, change.data); err != nil {
-			return nil, err
-		}
-		known = need
-		need, err = w.differing(ctx, c, data, old)
-	}
-	var rest []heldObject
-	if need = need.without(outside); err == nil && !whole {
-		if need.empty() && len(old) == 1 {
-			return old, nil
-		}
-		rest, err = w.counting(ctx, c, old, need.with(outside))
-	}
-	if isBad(err) {
-		w.mu.Lock()
-		w.again.add(err)
-		w.mu.Unlock()
-	} else if err != nil {
-		return nil, err
-	}
-	if whole || err != nil {
-		need = inside
-	}
-	if len(rest) >= MaxObjects && !need.without(zero.without(blocksIn(rest))).empty() {
-		need, rest = merge(need, rest)
-		need = need.without(outside)
-	}
-	if err := w.load(ctx, data, c, need.without(known)); err != nil {
-		return nil, err
-	}
-	var objects []Object
-	for _, o := range rest {
-		objects = append(objects, o.Object)
-	}
-	p, err := w.pack(c, data, need, blocksIn(rest))
-	if p == nil || err != nil {
-		return objects, err
-	}
-	o, err := w.store(ctx, sent, c, p)
-	return append([]Object{o}, objects...), err
-}
-
-// differing returns the blocks in which data differ from a chunk with these objects.
-func (w *backupWriter) differing(ctx context.Context, c block.Chunk, data []byte, objects []Object) (out blockBitmap,
-	err error) {
-	before := make([]byte, block.ChunkBytes)
-	if err := w.content(ctx, w.m.Volume, c, objects, before); err != nil {
-		return out, err
-	}
-	for i := range block.BlocksPerChunk {
-		if !bytes.Equal(blockAt(data, i), blockAt(before, i)) {
-			out.set(i)
-		}
-	}
-	return out, nil
-}
-
-// pack returns the object with those blocks of data that are in need, or nil if it would be empty. It leaves out
-// zeros unless they hide a block of older objects: a block that is in no object reads as zero. It overwrites data.
-func (w *backupWriter) pack(c block.Chunk, data []byte, need, older blockBitmap) ([]byte, error) {
-	object := block.ColdChunk{Cluster: w.m.Cluster, Volume: w.m.Volume, Chunk: c}
-	n := 0
-	for i := range block.BlocksPerChunk {
-		p := blockAt(data, i)
-		if !need.has(i) || !older.has(i) && isZero(p) {
-			continue
-		}
-		last := len(object.Runs) - 1
-		if i%block.MaxExtentBlocks > 0 && last >= 0 &&
-			int(object.Runs[last].Block)+int(object.Runs[last].Count) == i {
-			object.Runs[last].Count++
-		} else {
-			object.Runs = append(object.Runs, block.ColdRun{Block: block.Index(i), Count: 1})
-		}
-		copy(blockAt(data, n), p)
-		n++
-	}
-	if n == 0 {
-		return nil, nil
-	}
-	object.Data = data[:n*block.Size]
-	object.CRCs = block.AppendCRCs(nil, object.Data)
-	p, _, err := tier.Encode(&object)
-	return p, err
-}
-
-// footerCRC returns the checksum at the end of an object. It covers the checksums of all its blocks.
-func footerCRC(p []byte) uint32 { return binary.LittleEndian.Uint32(p[len(p)-4:]) }
-
-func blockAt(p []byte, i int) []byte { return p[i*block.Size : (i+1)*block.Size] }
-
-var zeros [block.Size]byte
-
-func isZero(p []byte) bool { return bytes.Equal(p, zeros[:]) }
-
-// load reads the blocks of a chunk that are in need into their places in p, up to the end of the disk.
-func (w *backupWriter) load(ctx context.Context, p []byte, c block.Chunk, need blockBitmap) error {
-	begin := block.Offset(c, 0)
-	size := int(min(block.ChunkBytes, w.m.SizeBytes-begin))
-	for i := 0; i*block.Size < size; {
-		from := i
-		for i*block.Size < size && need.has(i) {
-			i++
-		}
-		if i == from {
-			i++
-			continue
-		}
-		part := p[from*block.Size : min(i*block.Size, size)]
-		if err := w.disk.Read(ctx, part, begin+int64(from)*block.Size); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // Superseded returns the backups of a volume whose snapshots are no longer needed. The argument held lists the
