@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"firn.io/firn/internal/block"
+	"firn.io/firn/nbd/wire"
 )
 
 const (
@@ -60,7 +61,7 @@ func measureBackup(ctx context.Context, firn, dir string, o options) ([]string, 
 		"Plain transfers move objects of 4 MiB, %d at a time, between a file on the node's disk and the same server. Speeds are medians of %d turns.",
 		backupBytes>>20, plainWorkers, backupTurns)
 	b.p("\n| | aim | measured |\n|---|---|---|")
-	for _, step := range []func(context.Context) error{b.waitReady, b.speed, b.increments, b.memory} {
+	for _, step := range []func(context.Context) error{b.waitReady, b.speed, b.rewrites, b.increments, b.memory} {
 		if err := step(ctx); err != nil {
 			return nil, errors.Join(err, b.running.died(), b.store.died())
 		}
@@ -190,9 +191,12 @@ func (b *backupBench) speed(ctx context.Context) error {
 			rate := float64(backupBytes>>20) / time.Since(begun).Seconds()
 			fmt.Fprintf(os.Stderr, "backup: turn %d, %s: %.0f MiB/s\n", turn+1, steps[i].what, rate)
 			steps[i].rates = append(steps[i].rates, rate)
+			// Each download finds the same page cache.
+			if err := errors.Join(os.RemoveAll(file), os.RemoveAll(filepath.Join(b.dir, "copy"))); err != nil {
+				return err
+			}
 		}
-		_, err := b.command(ctx, "volume", "rm", "back", "--now", "--yes")
-		if err := errors.Join(err, os.Remove(file), os.Remove(filepath.Join(b.dir, "copy"))); err != nil {
+		if _, err := b.command(ctx, "volume", "rm", "back", "--now", "--yes"); err != nil {
 			return err
 		}
 	}
@@ -201,7 +205,7 @@ func (b *backupBench) speed(ctx context.Context) error {
 		if s.plain == i {
 			b.p("| %s | | %.0f MiB/s |", s.what, median(i))
 		} else {
-			b.p("| %s, of the %s | >= 0.7 | **%.2f** (%.0f MiB/s) |", s.what, steps[s.plain].what,
+			b.p("| %s, of the %s | >= 0.8 | **%.2f** (%.0f MiB/s) |", s.what, steps[s.plain].what,
 				median(i)/median(s.plain), median(i))
 		}
 	}
@@ -232,6 +236,9 @@ func (b *backupBench) change(ctx context.Context, volume string, size int64, see
 
 // increments measures how much a month of nightly backups stores. The later backups also merge older objects.
 func (b *backupBench) increments(ctx context.Context) error {
+	if _, err := b.run(ctx, "backup", "bench", b.address, "--full"); err != nil {
+		return err
+	}
 	var changed, stored int64
 	for day := 1; day <= backupDays; day++ {
 		n, err := b.change(ctx, "bench", backupBytes, day)
@@ -244,11 +251,28 @@ func (b *backupBench) increments(ctx context.Context) error {
 		}
 		changed, stored = changed+n, stored+r.Stored
 		if day == 7 || day == backupDays {
-			b.p("| bytes stored for each that changed: %d backups, each after random writes of 64 KiB to 1 %% | <= 1.2 | **%.2f** |",
+			b.p("| bytes stored for each that changed: %d backups, each after random writes of 64 KiB to 1 %% | <= 1.3 | **%.2f** |",
 				day, float64(stored)/float64(changed))
 		}
 	}
-	return b.empty()
+	return nil
+}
+
+// rewrites measures a backup after 100 MiB were written again, of which every twentieth block differs.
+func (b *backupBench) rewrites(ctx context.Context) error {
+	p := make([]byte, 5<<20)
+	for off := int64(0); off < 100<<20; off += int64(len(p)) {
+		err := b.transfer(ctx, "bench", wire.CmdRead, p, off)
+		for i := 0; i < len(p); i += 20 * block.Size {
+			p[i]++
+		}
+		if err := errors.Join(err, b.transfer(ctx, "bench", wire.CmdWrite, p, off)); err != nil {
+			return err
+		}
+	}
+	r, err := b.run(ctx, "backup", "bench", b.address)
+	b.p("| stored after 100 MiB were written again, of which 5 MiB differ | | **%.1f MiB** |", float64(r.Stored)/(1<<20))
+	return err
 }
 
 // memory measures an incremental backup of a large volume.

@@ -25,7 +25,7 @@ func main() {
 	flag.StringVar(&o.out, "out", "bench/results.md", "the page whose measured parts are replaced; - prints only")
 	flag.StringVar(&o.parts, "parts", strings.Join(usualParts(), ","),
 		"what to measure, separated by commas; ceph, too, which needs Debian's package ceph")
-	flag.StringVar(&o.only, "only", "", "measure only the servers, or the fills of a disk, whose names contain this")
+	flag.StringVar(&o.only, "only", "", "measure only the servers, fills or steps of recovery whose names contain this")
 	flag.StringVar(&o.profiles, "profiles", "", "also take a CPU profile of Firn in each job, into this folder")
 	flag.StringVar(&o.device, "device", "", "blank raw device for the part devices (default: a loop device)")
 	flag.StringVar(&o.indexGiB, "index-gib", "10,100,1000", "amounts of data of the part index, separated by commas")
@@ -85,7 +85,7 @@ var parts = []part{
 	{"aged", measureAgedReads},
 	{"catchup", measureCatchUp}, {"drain", measureDrain}, {"sim", measureSim}, {"micro", microBenchmarks},
 	{"snapshots", measureSnapshots}, {"backup", measureBackup}, {"clones", measureClones}, {"steady", measureSteady},
-	{"neighbours", measureNeighbours}, {"storekey", measureStoreKey},
+	{"neighbours", measureNeighbours}, {"storekey", measureStoreKey}, {"recovery", measureRecovery},
 }
 
 func partNames() (names []string) {

@@ -423,5 +423,8 @@ func (b *volumeBackup) write(ctx context.Context, base *store.Manifest, older st
 		defer b.set.writing.Unlock()
 	}
 	d := &snapshotSource{Export: image.Export{Conn: conn}, volumeBackup: b, older: older, newer: name}
-	return b.store.Write(ctx, m, base, d, meter)
+	disk, done := d.withBase(base)
+	defer done()
+	m.Narrow = b.lineage.GetOlderBuilds()
+	return b.store.Write(ctx, m, base, disk, meter)
 }

@@ -18,6 +18,8 @@ const retryNoticeEvery = 30 * time.Second
 // Location names an object store, and the file with its key if it is encrypted.
 type Location struct {
 	URL, KeyFile string
+	// Bandwidth limits the data to and from the store, in bytes a second, unless it is 0.
+	Bandwidth int64
 	// Store, if set, is used as it is, in place of the rest.
 	Store *store.Store
 }
@@ -48,6 +50,7 @@ func openStore(r progress.Reporter, at Location, asOf string) (*store.Store, err
 		r.Warn(fmt.Sprintf("%s is now encrypted with the key %s. %s. `firn backup verify URL --store-key COPY` proves that a copy works",
 			s, id, seal.KeepElsewhere))
 	})
+	s.Limit(store.NewBandwidth(at.Bandwidth))
 	var mu sync.Mutex
 	var told time.Time
 	s.Retrying = func(why error) {

@@ -135,6 +135,9 @@ func blocksIn(objects []heldObject) (all blockBitmap) {
 
 // mostObjects returns how many objects a chunk of the backup may have.
 func (w *backupWriter) mostObjects() int {
+	if w.m.Narrow {
+		return narrowObjects
+	}
 	return MaxObjects
 }
 

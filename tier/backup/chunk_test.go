@@ -194,3 +194,23 @@ func TestLatePutsStoreTheSameBytes(t *testing.T) {
 	}
 	b.holds(t, m, d)
 }
+
+// TestNarrowBackups: while older builds may have to read them, long chains stay in the first format.
+func TestNarrowBackups(t *testing.T) {
+	for narrow, want := range map[bool]int{true: formatVersion, false: formatShared} {
+		b, d := newBench(1), &disk{data: make([]byte, 1<<20)}
+		var base *Manifest
+		for i := range narrowObjects + 1 {
+			d.fill(i, i+1, 1)
+			m := &Manifest{ID: block.NewUUID(), Volume: b.volume, Name: b.name, SizeBytes: 1 << 20, Taken: b.time,
+				Narrow: narrow}
+			if err := b.Write(t.Context(), m, base, d, func(int64, int64) {}); err != nil {
+				t.Fatal(err)
+			}
+			base = m
+		}
+		if b.holds(t, base, d); base.Format != want {
+			t.Errorf("narrow %v: format %d, want %d", narrow, base.Format, want)
+		}
+	}
+}

@@ -95,6 +95,8 @@ type Manifest struct {
 	Tables []TableRef `json:"tables"`
 	// Warnings is not stored. Find fills it with what the user should know about its choice.
 	Warnings []string `json:"-"`
+	// Narrow is not stored. It tells Write to spread no chunk over more objects than older builds can read.
+	Narrow bool `json:"-"`
 }
 
 // Settings holds the volume's settings. The fields have the same meaning and units as in the admin API.

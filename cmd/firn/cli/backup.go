@@ -16,6 +16,7 @@ import (
 	"firn.io/firn/host/backup"
 	"firn.io/firn/host/image"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/settings"
 	"firn.io/firn/internal/units"
 	store "firn.io/firn/tier/backup"
 )
@@ -41,7 +42,7 @@ func storeAt(cmd *cobra.Command, url string) backup.Location {
 // Backup returns `firn backup` with its subcommands.
 func Backup(r *console.Remote) *cobra.Command {
 	var o backup.Options
-	all, every := false, backupPeriod{units.Never}
+	all, every, bandwidth := false, backupPeriod{units.Never}, ""
 	cmd := &cobra.Command{
 		Use: "backup VOLUME URL", Short: "Back up volumes to an object store",
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -72,6 +73,10 @@ mounted, and nothing is stored. --full starts anew there.`,
 			if o.Location = storeAt(cmd, args[len(args)-1]); every.age != units.Never {
 				o.Every = time.Duration(every.age)
 			}
+			var err error
+			if o.Bandwidth, err = settings.ParseBandwidth(bandwidth); err != nil {
+				return err
+			}
 			if all {
 				return backupAll(cmd.Context(), r, o)
 			}
@@ -87,7 +92,8 @@ mounted, and nothing is stored. --full starts anew there.`,
 	cmd.Flags().Var(&every, "every",
 		"how often you make one, as `TIME` such as 1d: firn health warns when the next one is late by half of that")
 	cmd.Flags().BoolVar(&o.Full, "full", false, "store everything again, also in a store that has lost its backups")
-	console.FlagOnly(cmd, "all", "full")
+	cmd.Flags().StringVar(&bandwidth, "bandwidth", "none", "most bytes sent to the store a second, as `SIZE`")
+	console.FlagOnly(cmd, "all", "full", "bandwidth") // FIRN_BANDWIDTH is the limit of new volumes
 	ReachFlags(cmd, &o.Reach)
 	cmd.AddCommand(backupLs(r), backupVerify(r), backupPrune(r), backupRm(r))
 	cmd.AddCommand(backupServe(r, cmd), backupMount(r, cmd))
