@@ -123,6 +123,10 @@ func (f *flattening) rewrite(end int64) {
 // verify looks for inherited data in the whole clone, since the first step may not have begun at offset 0.
 func (f *flattening) verify() {
 	f.todo, f.out.Next = nil, 0
+	// A live restore repeats a step that runs out of time, which must not begin anew in a large volume.
+	if a := f.c.attachments[f.id]; a != nil && a.vol.Restoring() {
+		f.out.Next = min(a.parent.copied, f.step.End)
+	}
 	end := func() { f.done(f.out, nil) }
 	f.seek(false, func(int64) { end() }, end)
 }
@@ -150,7 +154,11 @@ func (c *Client) StartInherited(ctx context.Context, id block.VolumeID, from, to
 			return
 		}
 		p.view.Map(ctx, from, from+block.Chunk(length(own)/block.ChunkBytes), func(parents []block.Extent, err error) {
-			done(overlay(own, parents, inherited), a.because(err))
+			got, at := overlay(own, parents, inherited), block.Offset(from, 0)
+			if err == nil && len(got) > 0 && got[0].State == block.Hole && at <= p.copied {
+				p.copied = max(p.copied, at+got[0].Bytes)
+			}
+			done(got, a.because(err))
 		})
 	})
 }

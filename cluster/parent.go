@@ -30,6 +30,8 @@ type cloneParent struct {
 	ancestors []meta.VolumeMeta
 	// over is set once the clone has been flattened. Reads that began earlier may still need the view.
 	over bool
+	// copied is an offset below which this attachment has found nothing that is inherited.
+	copied int64
 }
 
 func newParent(a *Attachment, p meta.ParentMeta, ancestors []meta.VolumeMeta) *cloneParent {

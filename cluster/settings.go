@@ -388,8 +388,8 @@ func (s *settingsChange) store() {
 			a.vol.Revert, a.vol.Site, a.vol.Admission = v.Revert, v.Site, v.Admission
 			a.vol.Pending, a.vol.LastRevert, a.vol.Limits = v.Pending, v.LastRevert, v.Limits
 			a.vol.QuotaBytes, a.vol.TierAfter, a.vol.Replicas = v.QuotaBytes, v.TierAfter, v.Replicas
-			a.vol.Source = v.Source
-			if a.vol.Parent = v.Parent; a.parent != nil && v.Parent == nil && !v.Restoring() {
+			a.vol.Source = s.vol.Source
+			if a.vol.Parent = v.Parent; a.parent != nil && v.Parent == nil && !a.vol.Restoring() {
 				a.parent.over = true
 			}
 			s.end(nil)

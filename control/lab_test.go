@@ -75,6 +75,7 @@ func inLab(t *testing.T, test func(*lab)) {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { <-time.After(time.Minute) }) // an attach of a dead gateway ends by its timeout
 		l := &lab{T: t, id: block.NewUUID()}
 		l.mem, l.fabric = meta.NewMem(l), inproc.NewFabric(l)
 		l.latency.Store(int64(labLatency))
