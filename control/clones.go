@@ -180,6 +180,11 @@ func (a snapshotAPI) flattenHere(ctx context.Context, v meta.VolumeMeta,
 	}
 	client := a.catalog.client.For(v.ID)
 	step := cluster.Flatten{From: r.From, End: v.Parent.SizeBytes, Lasts: flattenTime, Rewrite: h.Volume.RewriteAsync}
+	if above, err := meta.Ancestors(ctx, a.store, v); err != nil {
+		return nil, err
+	} else if above[len(above)-1].Source != nil { // the map of a backup counts zeros as data
+		step.Rewrite = h.Volume.FillAsync
+	}
 	got, err := loop.Await(ctx, client.Loop(),
 		func(done func(cluster.Flattened, error)) { client.StartFlatten(ctx, v.ID, step, done) }, nil)
 	out := &api.FlattenVolumeResponse{Size: step.End, Id: v.ID.String(), Next: got.Next, Copied: got.CopiedBytes}

@@ -75,7 +75,6 @@ func inLab(t *testing.T, test func(*lab)) {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		t.Cleanup(func() { <-time.After(time.Minute) }) // an attach of a dead gateway ends by its timeout
 		l := &lab{T: t, id: block.NewUUID()}
 		l.mem, l.fabric = meta.NewMem(l), inproc.NewFabric(l)
 		l.latency.Store(int64(labLatency))
@@ -261,7 +260,9 @@ func (l *lab) startGateway(id string) *labGateway {
 		}
 	}
 	g.jobs = job.NewRunner(job.Config{Log: log, Gateway: id, Store: links, Clock: l, Kinds: kinds})
-	on.Call(func() { client.Start(life) })
+	ticking, stop := context.WithCancel(context.Background()) // what a dead gateway has begun must still time out
+	l.Cleanup(stop)
+	on.Call(func() { client.Start(ticking) })
 	client.FollowOwners(volumes.OwnerChanged)
 	l.until("the gateway", registered)
 	var running sync.WaitGroup

@@ -74,7 +74,12 @@ func (b *liveLab) gateway(id string) *labGateway {
 	g := b.startGateway(id)
 	var running sync.WaitGroup
 	running.Go(func() { g.tendLiveRestores(g.life) })
-	b.Cleanup(running.Wait)
+	b.Cleanup(func() {
+		running.Wait()
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		defer cancel()
+		_ = g.gateway.Close(ctx) // waits for an attach that the job has begun, which needs the loop
+	})
 	return g
 }
 
