@@ -53,6 +53,7 @@ const (
 	ProblemBackupDamaged       = "backup_damaged"
 	ProblemBackupUpkeep        = "backup_upkeep_failed"
 	ProblemBackupFailed        = "backup_failed"
+	ProblemUndescribed         = "backup_undescribed"
 	ProblemBackupLost          = "backup_lost"
 	ProblemBackupInFuture      = "backup_in_future"
 	ProblemBackupsMore         = "backups_more"

@@ -720,6 +720,7 @@ type RebuildClusterRequest struct {
 	BeforeVolumes bool                   `protobuf:"varint,3,opt,name=before_volumes,json=beforeVolumes,proto3" json:"before_volumes,omitempty"` // only the access rules, which must be in force when data arrive
 	DryRun        bool                   `protobuf:"varint,4,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                      // implies before_volumes
 	WithoutAccess bool                   `protobuf:"varint,5,opt,name=without_access,json=withoutAccess,proto3" json:"without_access,omitempty"`
+	MoreToCome    bool                   `protobuf:"varint,6,opt,name=more_to_come,json=moreToCome,proto3" json:"more_to_come,omitempty"` // only access rules and iSCSI; quotas and a default policy would hit later volumes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -789,6 +790,13 @@ func (x *RebuildClusterRequest) GetWithoutAccess() bool {
 	return false
 }
 
+func (x *RebuildClusterRequest) GetMoreToCome() bool {
+	if x != nil {
+		return x.MoreToCome
+	}
+	return false
+}
+
 type DescribedVolume struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // in the described cluster
@@ -796,6 +804,7 @@ type DescribedVolume struct {
 	Closed        bool                   `protobuf:"varint,3,opt,name=closed,proto3" json:"closed,omitempty"`
 	Present       bool                   `protobuf:"varint,4,opt,name=present,proto3" json:"present,omitempty"` // this cluster has it, or has restored it under that name
 	Partial       bool                   `protobuf:"varint,5,opt,name=partial,proto3" json:"partial,omitempty"` // its restore was interrupted
+	Group         string                 `protobuf:"bytes,6,opt,name=group,proto3" json:"group,omitempty"`      // of its backup policy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -863,6 +872,13 @@ func (x *DescribedVolume) GetPartial() bool {
 		return x.Partial
 	}
 	return false
+}
+
+func (x *DescribedVolume) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
 }
 
 type RebuildClusterResponse struct {
@@ -978,19 +994,22 @@ const file_store_proto_rawDesc = "" +
 	"\asecrets\x18\x01 \x01(\bR\asecrets\"F\n" +
 	"\x12ClusterDescription\x12\x16\n" +
 	"\x06packed\x18\x01 \x01(\fR\x06packed\x12\x18\n" +
-	"\asecrets\x18\x02 \x01(\bR\asecrets\"\xd0\x01\n" +
+	"\asecrets\x18\x02 \x01(\bR\asecrets\"\xf2\x01\n" +
 	"\x15RebuildClusterRequest\x12\x16\n" +
 	"\x06packed\x18\x01 \x01(\fR\x06packed\x128\n" +
 	"\avolumes\x18\x02 \x03(\v2\x1e.firn.admin.v1.DescribedVolumeR\avolumes\x12%\n" +
 	"\x0ebefore_volumes\x18\x03 \x01(\bR\rbeforeVolumes\x12\x17\n" +
 	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12%\n" +
-	"\x0ewithout_access\x18\x05 \x01(\bR\rwithoutAccess\"\x81\x01\n" +
+	"\x0ewithout_access\x18\x05 \x01(\bR\rwithoutAccess\x12 \n" +
+	"\fmore_to_come\x18\x06 \x01(\bR\n" +
+	"moreToCome\"\x97\x01\n" +
 	"\x0fDescribedVolume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
 	"\x06closed\x18\x03 \x01(\bR\x06closed\x12\x18\n" +
 	"\apresent\x18\x04 \x01(\bR\apresent\x12\x18\n" +
-	"\apartial\x18\x05 \x01(\bR\apartial\"\x88\x01\n" +
+	"\apartial\x18\x05 \x01(\bR\apartial\x12\x14\n" +
+	"\x05group\x18\x06 \x01(\tR\x05group\"\x88\x01\n" +
 	"\x16RebuildClusterResponse\x128\n" +
 	"\avolumes\x18\x01 \x03(\v2\x1e.firn.admin.v1.DescribedVolumeR\avolumes\x12\x1a\n" +
 	"\brestored\x18\x02 \x03(\tR\brestored\x12\x18\n" +

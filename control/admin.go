@@ -7,6 +7,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 
 	"google.golang.org/grpc"
@@ -106,6 +107,7 @@ type Server struct {
 	localUsers peercred.Users
 	policies   *policy.Keeper
 	followers  followers
+	described  describer
 	scraped    scrapedBackups
 	servers    Servers
 	jobs       *job.Runner     // nil before Serve
@@ -145,7 +147,8 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	failed func(error)) (stop func()) {
 	s.jobs, s.targets = s.newJobRunner(), iscsi
 	s.clients = func() []*api.Problem {
-		return append(health.CheckGateway(s.self(nbd(), iscsi.Initiators())), s.stalledReads()...)
+		return slices.Concat(health.CheckGateway(s.self(nbd(), iscsi.Initiators())), s.stalledReads(),
+			s.described.problems())
 	}
 	stopServing := s.ServeAlso(l, s.door, failed)
 	var running sync.WaitGroup

@@ -27,6 +27,7 @@ func (s *Server) newPolicyKeeper(backUp func(context.Context, policy.Order)) *po
 // backedUpTo follows each backup by a policy.
 func (s *Server) backedUpTo(ctx context.Context, store string) {
 	s.scraped.expire()
+	s.described.update(ctx, store, s.describeTo)
 }
 
 // SetBackupPolicy implements api.PoliciesServer.

@@ -78,7 +78,8 @@ func (a storeAPI) changeStore(ctx context.Context, r *api.SetStoreRequest, test 
 	b, err := meta.ChangeBackupStore(ctx, a.store, r.Name, func(b *meta.BackupStore) (err error) {
 		if len(r.StoreKey) > 0 && !b.Encrypted() {
 			return block.Errorf(block.Invalid,
-				"store %q is not encrypted, and a store is never both: add one with a new prefix and --store-key", b.Name)
+				"store %q is not encrypted, and a store is never both: add one with a new prefix and --store-key",
+				b.Name)
 		}
 		if b.Secrets = withSecrets(b.Secrets, r.Credentials, r.StoreKey); r.BandwidthLimit != nil {
 			b.Bandwidth = *r.BandwidthLimit
@@ -180,7 +181,7 @@ func (a storeAPI) ListStores(ctx context.Context, _ *api.ListStoresRequest) (*ap
 	return out, err
 }
 
-// tendStores removes temporary stores that nothing uses, and passes new limits on, until ctx ends.
+// tendStores removes temporary stores that nothing uses, passes new limits on, and repeats failed descriptions.
 func (s *Server) tendStores(ctx context.Context) {
 	tick := time.NewTicker(temporaryStoreTime)
 	defer tick.Stop()
@@ -189,6 +190,8 @@ func (s *Server) tendStores(ctx context.Context) {
 		case <-tick.C:
 			seen = s.dropTemporaryStores(ctx, seen)
 			s.stores.Follow(seen)
+			s.describeAgain(ctx)
+			tick.Reset(temporaryStoreTime)
 		case <-ctx.Done():
 			return
 		}

@@ -188,6 +188,12 @@ func (a Access) Equal(b Access) bool {
 	return slices.EqualFunc(a.parts[:], b.parts[:], accessPart.equal)
 }
 
+// Removed reports whether a remembers the removal of an entry.
+func (a Access) Removed(e AccessEntry) bool {
+	was, _ := a.parts[e.part()].find(e)
+	return was.Gone
+}
+
 // Merge returns the latest version of each entry of a and b. So merging with an older copy changes nothing.
 func (a Access) Merge(b Access) Access {
 	for i := range a.parts {

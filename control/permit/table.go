@@ -97,7 +97,7 @@ var table = map[string]row{
 	api.Stores_SetStore_FullMethodName:        {right: authz.Administer},
 	api.Stores_TestStore_FullMethodName:       {right: authz.Administer},
 	api.Stores_RemoveStore_FullMethodName:     {right: authz.Administer},
-	api.Stores_DescribeCluster_FullMethodName: {right: authz.Administer},
+	api.Stores_DescribeCluster_FullMethodName: {right: anybody}, // its handler asks the guard
 	api.Stores_RebuildCluster_FullMethodName:  {right: authz.Administer},
 	api.Stores_ProbeStore_FullMethodName:      {right: authz.Replicate},
 

@@ -134,6 +134,9 @@ func (j *backupSession) all(ctx context.Context, each func(*store.Manifest)) ([]
 			each(m)
 		}
 	}
+	if len(made) > 0 {
+		err = j.describeCluster(ctx, made[0].Cluster)
+	}
 	switch {
 	case failed > 0:
 		err = block.Errorf(kind, "%d of %d volumes are not backed up: repair that, and repeat the command", failed,

@@ -23,7 +23,7 @@ import (
 
 const storeHelp = `URL is file:///DIR or s3://BUCKET/PREFIX?endpoint=https://HOST:PORT, as for --tier. Keys
 for S3 come from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or from
-~/.aws/credentials.`
+~/.aws/credentials. A name from 'firn store ls' may stand for its URL.`
 
 // StoreKeyFlag adds --store-key to commands.
 func StoreKeyFlag(commands ...*cobra.Command) {

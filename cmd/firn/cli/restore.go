@@ -38,6 +38,8 @@ that differ. An existing volume or file is never overwritten.
 With --live, the volume can be used at once. Reads fetch what they need, and a job of the
 cluster copies the rest. Until that is done, the volume needs the store.
 
+With --all and without VOLUME, bring back a whole cluster. That can simply be repeated.
+
 With --salvage, a damaged backup is restored as far as possible. What is lost reads as
 zeros; those ranges are listed, and the exit status is 11.`,
 		Example: "  firn restore s3://bucket/backups vm1\n  firn restore s3://bucket/backups vm1 --at '2026-12-24 03:00' --name vm1-old\n  firn restore file:///mnt/backups vm1 --to vm1.raw",
@@ -75,7 +77,7 @@ zeros; those ranges are listed, and the exit status is 11.`,
 	StoreKeyFlag(cmd)
 	FillFlags(cmd, &filling)
 	console.FlagOnly(cmd, "at", "as-of", "name", "to", "replicas", "salvage", "live")
-	return cmd
+	return withRestoreAll(r, cmd, &o, &filling)
 }
 
 // toPipe is the value of --to for standard output.

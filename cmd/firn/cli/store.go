@@ -33,17 +33,20 @@ func Store(r *console.Remote) *cobra.Command {
 	}, &cobra.Command{
 		Use: "test NAME", Short: "Test a store from every gateway", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			t, err := call(cmd.Context(), r, "testing the store", r.API().Stores.TestStore, &api.StoreRequest{Name: args[0]})
+			t, err := call(cmd.Context(), r, "testing the store", r.API().Stores.TestStore,
+				&api.StoreRequest{Name: args[0]})
 			return printStoreTest(r, t, err)
 		},
 	}, &cobra.Command{
 		Use: "rm NAME", Short: "Forget a store and its keys; its backups stay", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := call(cmd.Context(), r, "removing the store", r.API().Stores.RemoveStore, &api.StoreRequest{Name: args[0]})
+			s, err := call(cmd.Context(), r, "removing the store", r.API().Stores.RemoveStore,
+				&api.StoreRequest{Name: args[0]})
 			if err != nil {
 				return err
 			}
-			return r.Print(JSON(s), func(w io.Writer) { fmt.Fprintf(w, "removed %s; its backups stay in %s\n", s.Name, s.Url) })
+			return r.Print(JSON(s),
+				func(w io.Writer) { fmt.Fprintf(w, "removed %s; its backups stay in %s\n", s.Name, s.Url) })
 		},
 	})
 	return cmd
@@ -79,7 +82,8 @@ func storeAdd(r *console.Remote) *cobra.Command {
 }
 
 func storeSet(r *console.Remote) *cobra.Command {
-	cmd := &cobra.Command{Use: "set NAME", Short: "Change the keys or the bandwidth of a store", Args: cobra.ExactArgs(1),
+	cmd := &cobra.Command{Use: "set NAME", Short: "Change the keys or the bandwidth of a store",
+		Args:    cobra.ExactArgs(1),
 		Example: "  firn store set offsite --bandwidth 50M\n  firn store set offsite --credentials"}
 	bandwidth := storeFlags(cmd)
 	credentials := cmd.Flags().Bool("credentials", false, "replace its keys for S3 with yours, if they pass the test")
@@ -105,7 +109,8 @@ func printStoreTest(r *console.Remote, t *api.StoreTest, err error) error {
 		return err
 	}
 	for _, gateway := range t.Silent {
-		r.Warn(fmt.Sprintf("gateway %q does not answer: run `firn store test %s` when it is back", gateway, t.Store.Name))
+		r.Warn(fmt.Sprintf("gateway %q does not answer: run `firn store test %s` when it is back", gateway,
+			t.Store.Name))
 	}
 	return r.Print(JSON(t), func(w io.Writer) {
 		if writeStores(w, t.Store); len(t.Passed) > 0 {
@@ -122,7 +127,8 @@ func writeStores(w io.Writer, all ...*api.NamedStore) {
 		if s.BandwidthLimit > 0 {
 			limit = units.FormatSize(s.BandwidthLimit) + "/s"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\n", s.Name, s.Url, word[s.Encrypted], word[s.MayDelete], limit, len(s.UsedBy))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%d\n", s.Name, s.Url, word[s.Encrypted], word[s.MayDelete], limit,
+			len(s.UsedBy))
 	}
 }
 
