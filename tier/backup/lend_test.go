@@ -217,7 +217,10 @@ func TestHoldsRaceWithRemoval(t *testing.T) {
 			return successor(k, m, func(clone *Manifest) block.VolumeID { return clone.Volume })
 		},
 		"clone of a clone": func(k *kin, m *Manifest) user {
-			return successor(k, m, func(*Manifest) block.VolumeID { return block.NewUUID() })
+			return successor(k, m, func(clone *Manifest) block.VolumeID {
+				k.must(clone.Volume, nil, 0) // the clone goes on without the template
+				return block.NewUUID()
+			})
 		},
 		"way back": func(k *kin, m *Manifest) user {
 			return successor(k, m, func(*Manifest) block.VolumeID { return m.Volume })
