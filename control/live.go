@@ -43,7 +43,8 @@ func (a liveAPI) RestoreLive(ctx context.Context, r *api.RestoreLiveRequest) (*a
 	id, want := block.VolumeID(block.NewUUID()), r.Volume
 	from.SizeBytes, want.QuotaBytes = m.SizeBytes, 0
 	want.Origin.Closed = want.Origin.Closed || m.Settings.Closed
-	holder := backup.Holder{Volume: id, What: fmt.Sprintf("the live restore of %s in cluster %.8s", want.Name, a.cluster)}
+	holder := backup.Holder{Volume: id,
+		What: fmt.Sprintf("the live restore of %s in cluster %.8s", want.Name, a.cluster)}
 	out := &api.RestoreLiveResponse{}
 	err = tryTogether([]func() error{
 		func() error { return store.Pin(ctx, m, holder) },
@@ -57,7 +58,7 @@ func (a liveAPI) RestoreLive(ctx context.Context, r *api.RestoreLiveRequest) (*a
 	}
 	if refused {
 		if err := a.unpin(context.WithoutCancel(ctx), meta.Unpin{Volume: id, Source: *from}); err != nil {
-			a.log.Warn("a refused live restore may have left its pin", "backup", from.String(), "err", err)
+			a.log.Warn("a refused live restore may have left its pin", "store", from.Store, "err", err)
 		}
 	}
 	if err != nil {

@@ -24,7 +24,8 @@ func TestLiveRestoreFromS3(t *testing.T) {
 		t.Helper()
 		process.Until(t, field+" to be "+want, func() bool {
 			var v map[string]any
-			return json.Unmarshal([]byte(second.Command("volume", "show", "v", "--json")), &v) == nil && v[field] == want
+			err := json.Unmarshal([]byte(second.Command("volume", "show", "v", "--json")), &v)
+			return err == nil && v[field] == want
 		})
 	}
 	change := func(commands ...string) {
