@@ -52,3 +52,12 @@ func (s *Server) policyRuns(ctx context.Context, volume block.VolumeID) bool {
 func (s *Server) auditPrune(v meta.VolumeMeta, detail string) {
 	s.guard.Audit(audit.Deleted("PruneBackups", authz.Volume{Name: v.Name, ID: v.ID}, detail))
 }
+
+// stopAndDelete is deleteVolume for a volume outside the trash, whose snapshot a backup may be reading.
+func (s *Server) stopAndDelete(ctx context.Context, store meta.Store, name string,
+	id block.VolumeID) (meta.VolumeMeta, error) {
+	if err := s.policies.Stop(ctx, id); err != nil {
+		return meta.VolumeMeta{}, err
+	}
+	return s.deleteVolume(ctx, store, name, id)
+}

@@ -122,9 +122,6 @@ func (s *Server) snapshotsOf(ctx context.Context, volumes ...block.VolumeID) (id
 // deleteVolume is meta.DeleteVolumeAs, unless a snapshot of the volume has clients.
 func (s *Server) deleteVolume(ctx context.Context, store meta.Store, name string,
 	id block.VolumeID) (v meta.VolumeMeta, err error) {
-	if err := s.policies.Stop(ctx, id); err != nil {
-		return v, err
-	}
 	snapshots, err := s.snapshotsOf(ctx, id)
 	if err != nil {
 		return v, err

@@ -149,7 +149,7 @@ func (a adminAPI) RenameVolume(ctx context.Context, r *api.RenameVolumeRequest) 
 // RemoveVolume implements clusterpb.AdminServer.
 func (a adminAPI) RemoveVolume(ctx context.Context,
 	r *api.RemoveVolumeRequest) (*api.RemoveVolumeResponse, error) {
-	_, err := a.remove(ctx, r.Name, r.Id, a.deleteVolume)
+	_, err := a.remove(ctx, r.Name, r.Id, a.stopAndDelete)
 	return &api.RemoveVolumeResponse{}, err
 }
 

@@ -317,7 +317,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Door:         front.door,
 		Certificates: front.certificates,
 		Servers:      servers,
-		BackUp:       s.own.backUp(cfg.cluster),
+		BackUp:       s.own.backUp(cfg.cluster, parts.Log),
 		Caches:       caches,
 		Activity:     s.activity,
 		Rescue:       rescues,

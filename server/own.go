@@ -64,9 +64,11 @@ func (o *ownClient) serve(api *control.Server, exports *nbd.Server, stopJobs fun
 const tidyTime = 3 * time.Second
 
 // backUp returns control.Config.BackUp.
-func (o *ownClient) backUp(cluster block.ClusterID) func(context.Context, policy.Order) {
+func (o *ownClient) backUp(cluster block.ClusterID, log *slog.Logger) func(context.Context, policy.Order) {
 	return func(ctx context.Context, order policy.Order) {
-		backup.CreateTogether(ctx, o.remote, cluster, backup.Together(order))
+		r := o.remote
+		r.Reporter = logReporter{progress.Discard, log.With("volume", order.Volumes[0].Name)}
+		backup.CreateTogether(ctx, r, cluster, backup.Together(order))
 	}
 }
 

@@ -24,6 +24,8 @@ type BackupPolicy struct {
 	Group string `json:"group,omitempty"`
 	// URL is the store's, as BackupsMeta spells it.
 	URL string `json:"url,omitempty"`
+	// Attempt is the UUID of the backup that was begun last, unless that is known to be complete.
+	Attempt string `json:"attempt,omitempty"`
 	// Since is when the volume got the policy.
 	Since  int64        `json:"since,omitempty"`
 	Backup PolicyRuns   `json:"backup,omitzero"`

@@ -288,7 +288,6 @@ func TestNearMisses(t *testing.T) {
 		"trash rm v":                       "`firn trash empty`",
 		"volume undelete v":                "`firn trash restore NAME`",
 		"volume snapshot v":                "`firn snapshot create VOLUME@NAME`",
-		"volume backup v":                  "`firn backup`",
 		"fs extend home 1T":                "`firn fs resize`",
 		"cache info":                       "`firn cache status`",
 		"iscsi list":                       "`firn iscsi target ls`",

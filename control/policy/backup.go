@@ -49,9 +49,6 @@ func (k *Keeper) backUp(ctx context.Context, j meta.JobMeta, meter *job.Meter) e
 	if j.Routine && errors.Is(err, block.Invalid) {
 		return nil
 	}
-	if err == nil {
-		err = k.note(ctx, u, func(p *meta.BackupPolicy) { p.Backup.Running = true })
-	}
 	if err != nil {
 		return job.Retry(err)
 	}
@@ -63,18 +60,36 @@ func (k *Keeper) backUp(ctx context.Context, j meta.JobMeta, meter *job.Meter) e
 	return nil
 }
 
-func (k *Keeper) backUpUnit(ctx context.Context, j meta.JobMeta, u unit, meter *job.Meter) (err error) {
-	now, failures := k.cfg.Now().Unix(), make([]error, len(u))
-	order := Order{URL: u[0].URL, Progress: meter.Progress}
+// begin notes that backups of u begin, and returns their order without the store and the callbacks.
+func (k *Keeper) begin(ctx context.Context, u unit) (Order, error) {
+	order := Order{URL: u[0].URL}
 	for _, m := range u {
+		failed, _ := block.ParseUUID(m.Attempt) // zero if there is none
+		order.IDs, order.Failed = append(order.IDs, block.NewUUID()), append(order.Failed, failed)
 		order.Volumes = append(order.Volumes, &api.Volume{Id: m.Volume.String(), Name: m.volume.Name})
 		order.Repair = order.Repair || m.Checks.Repair
 	}
+	return order, k.note(ctx, u, func(p *meta.BackupPolicy) {
+		p.Backup.Running, p.Attempt = true, order.IDs[slices.Index(u.ids(), p.Volume)].String()
+	})
+}
+
+func (k *Keeper) backUpUnit(ctx context.Context, j meta.JobMeta, u unit, meter *job.Meter) error {
+	now, failures := k.cfg.Now().Unix(), make([]error, len(u))
+	order, err := k.begin(ctx, u)
+	if err != nil {
+		return job.Retry(err)
+	}
+	order.Progress = meter.Progress
 	order.Ended = func(i int, err error) {
 		end := k.ending(ctx, j, u.period(now), err)
 		noted := k.note(ctx, u[i:i+1], func(p *meta.BackupPolicy) {
-			end(&p.Backup)
-			p.Checks.Repair = p.Checks.Repair && !(order.Repair && err == nil)
+			if p.Attempt != order.IDs[i].String() { // another gateway has taken over
+				return
+			}
+			if end(&p.Backup); err == nil {
+				p.Attempt, p.Checks.Repair = "", p.Checks.Repair && !order.Repair
+			}
 		})
 		if failures[i] = cmp.Or(err, noted); failures[i] != nil && len(u) > 1 {
 			failures[i] = block.Wrap(block.KindOf(failures[i]), failures[i], "volume %s", u[i].volume.Name)

@@ -34,6 +34,8 @@ type Order struct {
 	Store   *backup.Store
 	URL     string        // as in meta.BackupPolicy
 	Volumes []*api.Volume // with Id and Name
+	// IDs has the id of each new backup, and Failed that of the attempt before it, or zero.
+	IDs, Failed []backup.ID
 	// Repair is as in meta.PolicyChecks.
 	Repair   bool
 	Progress func(done, total int64)

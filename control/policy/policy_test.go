@@ -133,7 +133,7 @@ func TestVolumesThatWait(t *testing.T) {
 			w.Errorf("the states are %s and %s", w.state(reverted), w.state(part))
 		}
 		template, clone := w.volume("template"), w.volume("clone")
-		clone.Parent = &meta.ParentMeta{Volume: template.ID}
+		clone.Parent = &meta.ParentMeta{Volume: template.ID, Generation: 1, SizeBytes: template.SizeBytes}
 		w.put(clone)
 		w.behave(time.Minute, nil)
 		w.must(g.set("backup=far", clone, template))

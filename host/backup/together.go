@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 
 	"firn.io/firn/api"
@@ -19,6 +20,8 @@ type Together struct {
 	URL string
 	// Volumes need only Id and Name.
 	Volumes []*api.Volume
+	// IDs has the id of each new backup, and Failed that of the attempt before it, or zero.
+	IDs, Failed []store.ID
 	// Repair reads all that the backups build on, and stores again what is damaged.
 	Repair   bool
 	Progress func(done, all int64)
@@ -45,7 +48,8 @@ func CreateTogether(ctx context.Context, r image.Remote, cluster block.ClusterID
 			prepared := sync.OnceFunc(set.preparing.Done)
 			b, err := j.describe(ctx, v.Name, v.Id)
 			if err == nil {
-				b.prepared, b.url = prepared, t.URL
+				b.prepared, b.url, b.m.ID = prepared, t.URL, t.IDs[i]
+				b.tidyAfter(ctx, t.Failed[i])
 				err = b.complete(ctx)
 			}
 			prepared()
@@ -55,6 +59,23 @@ func CreateTogether(ctx context.Context, r image.Remote, cluster block.ClusterID
 	set.preparing.Wait()
 	set.takeAll(ctx)
 	running.Wait()
+}
+
+// tidyAfter removes the snapshot of an attempt whose gateway has died, unless it has a reader or a complete backup.
+// tidy would do that only after an hour, during which a quota may have no room for another snapshot.
+func (b *volumeBackup) tidyAfter(ctx context.Context, failed store.ID) {
+	if failed == (store.ID{}) {
+		return
+	}
+	there, _ := b.list(ctx) // the backup meets the same errors, and reports them
+	if !slices.ContainsFunc(there, func(s *api.Snapshot) bool { return s.Name == snapshotOf(failed) }) {
+		return
+	}
+	all, err := b.store.History(ctx, b.m.Volume)
+	complete := slices.ContainsFunc(all, func(e store.Entry) bool { return e.ID == failed })
+	if err == nil && !complete && b.remove(ctx, failed, false) == nil {
+		_ = b.store.Abandon(ctx, b.m.Volume, failed) // otherwise its base keeps its snapshot for that hour
+	}
 }
 
 // backupSet joins the backups of CreateTogether.

@@ -14,8 +14,8 @@ import (
 
 // policyView is what `volume show` says of a volume's backups.
 type policyView struct {
-	Snapshots int                                      `json:"snapshot_count"`
-	Policy    struct{ Store, Pruned, Verified string } `json:"backup_policy"`
+	Snapshots int                                              `json:"snapshot_count"`
+	Policy    struct{ Store, Pruned, Verified, Damage string } `json:"backup_policy"`
 	Backups   []struct{ State, Taken string }
 }
 
@@ -70,7 +70,7 @@ func TestPolicy(t *testing.T) {
 	process.Until(t, "the first snapshot to go", func() bool { return showPolicy(t, s, "db").Snapshots == 1 })
 	withoutCluster(t, "restore", "file://"+dir, "db", "--to", file+".back")
 	process.Run(t, "cmp", file, file+".back")
-	wantRefusal(t, s, 5, "the backups of db", "store", "rm", "near", "--yes")
+	wantRefusal(t, s, 5, "the backups of db", "store", "rm", "near")
 
 	process.Run(t, "mv", dir, dir+".away")
 	warns := func() bool {
@@ -125,6 +125,8 @@ func TestPolicyOutlivesItsGateway(t *testing.T) {
 	b.Role = b.Again()
 	awaitUpkeep(t, b.Role, "vm1")
 	b.restores(b.file)
+	process.Until(t, "the killed backup's snapshot to go",
+		func() bool { return showPolicy(t, b.Role, "vm1").Snapshots == 1 })
 
 	b.change(1)
 	await = hold()
@@ -132,4 +134,37 @@ func TestPolicyOutlivesItsGateway(t *testing.T) {
 	await()
 	onceIdle(t, b.Role, "volume", "rm", "vm1", "--yes")
 	process.Until(t, "the backup to end with its volume", func() bool { return len(runningJobs(t, b.Role)) == 0 })
+}
+
+// TestPolicyAtTwoGateways has a group whose volumes are at two gateways, an encrypted store, and rot in it.
+func TestPolicyAtTwoGateways(t *testing.T) {
+	process.LeftToLong(t, "control/policy")
+	t.Parallel()
+	_, etcd := process.Etcd(t, t.TempDir())
+	process.Node(t, etcd, 1, "--disk", t.TempDir()+"=1G")
+	first, second := process.Gateway(t, etcd, t.TempDir(), "gw1"), process.Gateway(t, etcd, t.TempDir(), "gw2")
+	dir, key := t.TempDir(), filepath.Join(t.TempDir(), "key")
+	process.Run(t, process.Firn, "store-key", "new", key)
+	first.Command("store", "add", "near", "file://"+dir, "--store-key", key)
+	for name, g := range map[string]*process.Role{"db": first, "log": second} {
+		g.Command("volume", "create", name, "8M", "--replicas", "1")
+		qemuIO(t, g.URI(name), "write -P 1 0 1M")
+		process.Launch(t, "qemu-io", "-f", "raw", "-c", "sleep 3600000", g.URI(name))
+	}
+	first.Command("backup", "db", "file://"+dir, "--store-key", key)
+	object := strings.TrimSpace(process.Run(t, "find", dir, "-path", "*/0/0-*"))
+	process.Run(t, "dd", "if=/dev/zero", "of="+object, "bs=16", "seek=4", "count=1", "conv=notrunc")
+
+	second.Command("volume", "set", "db", "log", "backup=near", "group=shop")
+	awaitUpkeep(t, second, "db", "log")
+	if v := showPolicy(t, second, "db"); v.Policy.Damage == "" || len(v.Backups) != 1 {
+		t.Errorf("after rot, db has %+v", v)
+	}
+	second.Command("volume", "rename", "db", "main")
+	first.Kill()
+	process.Until(t, "a backup without the first gateway", func() bool {
+		return process.Try(t, process.Firn, "volume", "backup", "log", "--api", second.API).Exit == 0
+	})
+	withoutCluster(t, "restore", "file://"+dir, "main", "--store-key", key, "--to", key+".raw")
+	qemuIO(t, key+".raw", "read -P 1 0 1M")
 }

@@ -23,7 +23,7 @@ const policyHelp = `
 func volumeDefault(r *console.Remote) *cobra.Command {
 	return &cobra.Command{
 		Use: "default [SETTING=VALUE...]", Short: "Show or change how new volumes are backed up",
-		Long:    "Show or change how new volumes and clones are backed up. Existing ones stay as they are.\n" + policyHelp,
+		Long:    "Show or change how new volumes are backed up. Existing ones stay as they are.\n" + policyHelp,
 		Example: "  firn volume default backup=offsite every=1d keep=7d,4w,12m", Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req, others, err := settings.CutPolicy(args)
