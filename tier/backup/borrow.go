@@ -26,15 +26,7 @@ func (s *Store) borrow(ctx context.Context, m, base *Manifest) error {
 	m.Origin = cmp.Or(m.Origin, &origin)
 	// m's own volume may be among them, if base has borrowed from it.
 	for _, lender := range append(slices.Clone(base.Lenders), base.Volume) {
-		debt := hold{kind: holdDebt, other: lender, backup: m.ID}
-		if err := s.putHold(ctx, m.Volume, debt, []byte("this volume uses objects of another one\n")); err != nil {
-			return err
-		}
-		if err := s.guard(ctx, lender); err != nil {
-			return err
-		}
-		err := s.putHold(ctx, lender, debt.counterpart(m.Volume), []byte("another volume uses objects of this one\n"))
-		if err != nil {
+		if err := s.takeLoan(ctx, m, lender); err != nil {
 			return err
 		}
 	}
@@ -43,6 +35,37 @@ func (s *Store) borrow(ctx context.Context, m, base *Manifest) error {
 		return s.baseGone()
 	}
 	return err
+}
+
+// takeLoan writes m's debt, the lender's guard, and the loan.
+func (s *Store) takeLoan(ctx context.Context, m *Manifest, lender block.VolumeID) error {
+	debt := hold{kind: holdDebt, other: lender, backup: m.ID}
+	there, err := s.exists(ctx, debt.name(m.Volume), 1) // a name is written once
+	if err == nil && !there {
+		err = s.putHold(ctx, m.Volume, debt, []byte("this volume uses objects of another one\n"))
+	}
+	if err == nil {
+		err = s.guard(ctx, lender)
+	}
+	if err != nil {
+		return err
+	}
+	return s.putHold(ctx, lender, debt.counterpart(m.Volume), []byte("another volume uses objects of this one\n"))
+}
+
+// renewLoans makes sure that each lender of m has its loan and guard. A prune ends the loan of a backup that it takes
+// for dead, and all later backups would do without. Call it after the tables are stored, and before they are checked.
+func (s *Store) renewLoans(ctx context.Context, m *Manifest) error {
+	return each(ctx, len(m.Lenders), func(ctx context.Context, i int) error {
+		l, err := s.listHolds(ctx, m.Lenders[i])
+		if err != nil {
+			return err
+		}
+		if slices.Contains(others(l.loans), m.Volume) {
+			return s.guard(ctx, m.Lenders[i])
+		}
+		return s.takeLoan(ctx, m, m.Lenders[i])
+	})
 }
 
 func (s *Store) baseGone() error {

@@ -393,3 +393,48 @@ func FuzzHold(f *testing.F) {
 		}
 	})
 }
+
+// TestLoanIsTakenAgain: a backup that was taken for dead has lost its loan, and must not end without one.
+func TestLoanIsTakenAgain(t *testing.T) {
+	t.Parallel()
+	v := block.VolumeID{1}
+	for name, disown := range map[string]func(*kin){
+		"stalled for days": func(k *kin) { k.pruneAll() },
+		"rm --force": func(k *kin) {
+			_, err := k.Remove(k.t.Context(), v, Removal{Leftovers: true, Force: true})
+			k.ok(err)
+		},
+		"unlisted mark": func(k *kin) {
+			volumes, err := k.Volumes(k.t.Context())
+			for _, v := range volumes {
+				k.ok(err)
+				_, err = k.through(unlisting{k.bucket, running}).Prune(k.t.Context(), v, keep(k.t, "1d"))
+			}
+			k.ok(err)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			k, template := newKin(t)
+			m := &Manifest{ID: block.NewUUID(), Volume: v, Name: "v", SizeBytes: template.SizeBytes, Taken: k.time}
+			k.was[m.ID] = k.was[template.ID]
+			k.ok(k.Begin(t.Context(), v, m.ID, template))
+			once := sync.OnceFunc(func() { disown(k) })
+			k.ok(k.Write(t.Context(), m, template, &disk{data: k.was[m.ID], changed: make([]bool, kinBlocks)},
+				func(int64, int64) { once() }))
+			k.mustRemove(template)
+			k.wantWhole(m)
+			k.mustRemove(m)
+			k.wantNoData()
+		})
+	}
+}
+
+// TestLostLoan: the next backup replaces a loan that the store has lost.
+func TestLostLoan(t *testing.T) {
+	k, template := newKin(t)
+	first := k.must(block.NewUUID(), template, 0)
+	k.lose(t, holdsDir)
+	second := k.must(first.Volume, first, 1)
+	k.mustRemove(template)
+	k.wantWhole(first, second)
+}

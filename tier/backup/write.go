@@ -125,6 +125,9 @@ func (s *Store) Write(ctx context.Context, m, base *Manifest, disk Disk, progres
 		}
 	}
 	w.warn()
+	if err := s.renewLoans(ctx, m); err != nil {
+		return err
+	}
 	err = each(ctx, len(m.Tables), func(ctx context.Context, i int) error { return w.check(ctx, m.Tables[i].Part) })
 	if err != nil {
 		return err
