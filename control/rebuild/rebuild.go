@@ -131,9 +131,9 @@ func (r *rebuilding) matchVolumes(ctx context.Context) error {
 	for _, v := range r.d.Volumes {
 		switch _, present := r.here[v.ID]; {
 		case !present && trashed[v.ID]:
-			r.missing("volume %s is in the trash, with its latest data: run `firn trash restore %[1]s`", v.Name)
+			r.missing("volume %s, which is in the trash with its latest data: run `firn trash restore %[1]s`", v.Name)
 		case !present && v.Follows != "":
-			r.missing("volume %s was a standby: make a new one with `firn volume follow %s VOLUME`", v.Name, v.Follows)
+			r.missing("volume %s, which was a standby: run `firn volume follow %s VOLUME`", v.Name, v.Follows)
 		default:
 			r.out.Volumes = append(r.out.Volumes,
 				&api.DescribedVolume{Id: v.ID.String(), Name: v.Name, Closed: v.Closed,

@@ -81,6 +81,9 @@ func RestoreAll(ctx context.Context, r image.Remote, o RebuildOptions) (*Rebuilt
 		c.out.Missing = append(c.out.Missing, plan.Missing...)
 		return c.out, nil
 	}
+	for _, item := range slices.Concat(c.out.Missing, plan.Missing) {
+		items = append(items, "but not "+item)
+	}
 	if err := o.Confirm(items); err != nil {
 		return nil, err
 	}
