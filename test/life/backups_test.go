@@ -85,6 +85,12 @@ func (w *world) decodeObject(o *object) decoded {
 	return d
 }
 
+// sharedFormat is that of tables which can name the objects of other volumes.
+const sharedFormat = 3
+
+// isGuard reports whether an object is there only to stop older builds.
+func isGuard(name string) bool { return strings.Contains(name, "/99991231T") }
+
 // inspect reads a backup, and notes its condition. Volumes are small, so they have one table at most.
 func (w *world) inspect(b *backup, objects map[string]*object) image {
 	b.condition, b.objects, b.covered = broken, nil, ""
@@ -104,15 +110,23 @@ func (w *world) inspect(b *backup, objects map[string]*object) image {
 	}
 	b.condition, b.objects = whole, []string{folder + "table-" + b.id}
 	le := binary.LittleEndian
-	ids := table.data[16:]
-	p := ids[16*le.Uint32(table.data[8:]):]
+	ids, perID, perObject := table.data[16:], 16, 10
+	if le.Uint16(table.data[4:]) == sharedFormat {
+		perID, perObject = 32, 12
+	}
+	p := ids[perID*int(le.Uint32(table.data[8:])):]
 	for chunk := range le.Uint32(table.data[12:]) {
 		found := map[int]bool{}
 		count, own := p[0], false
-		for p = p[1:]; count > 0; count, p = count-1, p[10:] {
-			name := fmt.Sprintf("%s%d-%v", folder, chunk, block.VolumeID(ids[16*int(le.Uint16(p)):][:16]))
+		for p = p[1:]; count > 0; count, p = count-1, p[perObject:] {
+			id := ids[perID*int(le.Uint16(p)):][:perID]
+			var lender block.VolumeID
+			name := fmt.Sprintf("%s%d-%v", folder, chunk, block.VolumeID(id[:16]))
+			if copy(lender[:], id[16:]); !lender.IsZero() {
+				name = strings.Replace(name, b.volume, lender.String(), 1)
+			}
 			o, before := objects[name], len(found)
-			if o == nil || len(o.data) != int(le.Uint32(p[2:])) {
+			if o == nil || len(o.data) != int(le.Uint32(p[perObject-8:])) {
 				b.condition = broken
 				continue
 			}
@@ -144,7 +158,7 @@ func (w *world) survey() (before []backup, made []*backup) {
 		before = append(before, *b)
 	}
 	for _, name := range names {
-		if !strings.Contains(name, "/manifests/") ||
+		if !strings.Contains(name, "/manifests/") || isGuard(name) ||
 			find(w.backups, func(b *backup) bool { return b.manifest == name }) != nil {
 			continue
 		}
@@ -221,11 +235,12 @@ func (w *world) passDays(n int) *step {
 
 func (w *world) age(by time.Duration) error {
 	const stamp = "20060102T150405Z"
-	for name, o := range w.store.below(backupPrefix) {
+	for name, o := range w.store.below(w.backupDir() + "volume-") {
 		w.store.set(name, nil)
 		i := strings.LastIndex(name, "/") + 1
 		date, rest, _ := strings.Cut(name[i:], "-")
-		if at, err := time.Parse(stamp, date); err == nil && !strings.HasSuffix(name[:i], "/manifests/") {
+		if at, err := time.Parse(stamp, date); err == nil && !isGuard(name) &&
+			!strings.HasSuffix(name[:i], "/manifests/") {
 			name = name[:i] + at.Add(-by).Format(stamp) + "-" + rest
 		}
 		older := &object{o.data, o.stored.Add(-by)}

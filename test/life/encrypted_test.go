@@ -92,7 +92,7 @@ func (w *world) dataKeys(n int) map[string][]byte {
 // backupObjects returns the objects of all backups, decrypted.
 func (w *world) backupObjects() map[string]*object {
 	if !w.climate.encrypted {
-		return w.store.below(backupPrefix)
+		return w.store.below(backupPrefix + "volume-")
 	}
 	for name := range w.store.below(backupPrefix + "volume-") {
 		if !strings.Contains(name, "/manifests/9999") {
