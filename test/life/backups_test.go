@@ -201,11 +201,12 @@ func (w *world) judgeBackups(outcomes []*outcome) {
 			b.known = false
 		}
 		mayGo := slices.ContainsFunc(outcomes, func(o *outcome) bool { return o.unlists != nil && o.unlists(&was) })
+		byPolicy := w.pruned[b.volume] && w.succeeded(b)
 		switch {
 		case was.condition != whole:
 		case b.condition != whole && (b.listed || was.graced && !mayGo):
 			w.report(backupHarmed, "%v", b)
-		case was.listed && !b.listed && !mayGo:
+		case was.listed && !b.listed && !mayGo && !byPolicy:
 			w.report(backupRemoved, "%v", b)
 		}
 		if was.listed && !b.listed {
@@ -236,7 +237,7 @@ func (w *world) passDays(n int) *step {
 func (w *world) age(by time.Duration) error {
 	const stamp = "20060102T150405Z"
 	for name, o := range w.store.below(w.backupDir() + "volume-") {
-		w.store.set(name, nil)
+		was := name
 		i := strings.LastIndex(name, "/") + 1
 		date, rest, _ := strings.Cut(name[i:], "-")
 		if at, err := time.Parse(stamp, date); err == nil && !isGuard(name) &&
@@ -247,7 +248,7 @@ func (w *world) age(by time.Duration) error {
 		if d, ok := w.decoded[o]; ok {
 			w.decoded[older] = d
 		}
-		w.store.set(name, older)
+		w.store.replace(was, name, older)
 	}
 	for _, b := range w.backups {
 		b.graced = false

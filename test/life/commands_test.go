@@ -12,6 +12,7 @@ import (
 // exceptions are the commands that the table lacks, and why. "x ..." stands for x and all commands below it.
 var exceptions = map[string]string{
 	"attach ...":     "needs a device of the kernel; see test/guest",
+	"backup mount":   "needs devices of the kernel, and reads as `backup serve` does; see test/e2e",
 	"csi":            "a server for Kubernetes, which needs devices of the kernel; see host/csi and test/guest",
 	"fs ...":         "needs XFS and the kernel's NFS server, and the model cannot know their bytes; see test/guest",
 	"gateway":        "`firn up` runs the same code; see test/e2e and test/sim",

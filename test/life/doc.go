@@ -6,6 +6,7 @@
 // one, killed, or against a store that lies; judge_test.go and backups_test.go decide whether the outcome is
 // allowed; end_test.go removes everything and looks whether all space is back.
 // principals_test.go hands steps to the holders of tokens, and knows what each may see and do.
+// sites_test.go adds a second cluster, and judges the standbys.
 //
 //	go test ./test/life -run TestSeeds -v -seed 17
 package life

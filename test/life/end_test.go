@@ -25,6 +25,20 @@ func (w *world) finish(plan func() *step) {
 // end compares everything once more, the trash included. Then it removes everything, and waits for the space.
 func (w *world) end() {
 	w.note("# the end")
+	for _, s := range slices.Backward(w.sites) {
+		w.goTo(s)
+		w.removeVolumes()
+	}
+	for _, s := range slices.Backward(w.sites) {
+		w.goTo(s)
+		w.awaitEmptyDisks()
+		w.removeStore(offsite)
+	}
+	w.endBackups()
+	w.endTier()
+}
+
+func (w *world) removeVolumes() {
 	w.disconnect(func(*nbdClient) bool { return true })
 	w.finish(w.liftsQuota)
 	if w.ballast {
@@ -50,7 +64,9 @@ func (w *world) end() {
 		}
 		return nil
 	})
-	w.endBackups()
+}
+
+func (w *world) awaitEmptyDisks() {
 	w.awaitDeletions()
 	w.await(leak, func() string {
 		for _, n := range ask(w, w.admin().ListNodes).Nodes {
@@ -61,7 +77,6 @@ func (w *world) end() {
 		return ""
 	})
 	w.note("# the disks are empty")
-	w.endTier()
 }
 
 func (w *world) awaitDeletions() {

@@ -24,7 +24,7 @@ import (
 type gate struct {
 	holdAt  int  // the number of the request, from 1 on; 0: none
 	served  bool // hold its answer, not the request
-	ofNodes bool // count the requests of the nodes to the tier, not those of the command
+	ofNodes bool // count the requests of the cluster to the store, not those of the command
 	// The lie answers the request number lieAt of those with the verb whose names contain part.
 	lie        *lie
 	verb, part string
@@ -36,6 +36,7 @@ type gate struct {
 
 	mu           sync.Mutex
 	count, asked int
+	changed      int // requests to put or delete
 	dead         bool
 	liedAbout    string
 }
@@ -45,6 +46,9 @@ func newGate() *gate { return &gate{reached: make(chan string, 1), opened: make(
 // pass calls serve, unless the command has been killed.
 func (g *gate) pass(what string, ofNodes bool, serve func()) bool {
 	g.mu.Lock()
+	if strings.HasPrefix(what, "PUT ") || strings.HasPrefix(what, "DELETE ") {
+		g.changed++
+	}
 	n := 0
 	if ofNodes == g.ofNodes {
 		g.count++
@@ -97,6 +101,12 @@ func (g *gate) lieAbout(r request) *lie {
 	}
 	g.liedAbout = r.verb + " " + r.name
 	return g.lie
+}
+
+func (g *gate) changes() int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.changed
 }
 
 // lied returns the request that was answered with the lie, or "".

@@ -12,7 +12,7 @@ import (
 	"firn.io/firn/api"
 )
 
-// jobs returns the jobs in that state that gateways run for a command. A release without jobs has none.
+// jobs returns the jobs in that state that gateways run for a command or a policy. A release without jobs has none.
 func (w *world) jobs(state string) []*api.Job {
 	list := ask(w, func(ctx context.Context, r *api.ListJobsRequest,
 		o ...grpc.CallOption) (*api.ListJobsResponse, error) {
@@ -22,8 +22,11 @@ func (w *world) jobs(state string) []*api.Job {
 		}
 		return list, err
 	})
-	kinds := []string{api.JobRevert, api.JobFlatten, api.JobOffload, api.JobRecall, api.JobWarm}
-	return filter(list.GetJobs(), func(j *api.Job) bool { return j.State == state && slices.Contains(kinds, j.Kind) })
+	kinds := []string{api.JobRevert, api.JobFlatten, api.JobOffload, api.JobRecall, api.JobWarm, api.JobLiveRestore}
+	return filter(list.GetJobs(), func(j *api.Job) bool {
+		byPolicy := j.Target == offsite && state == api.JobRunning
+		return j.State == state && (slices.Contains(kinds, j.Kind) || byPolicy)
+	})
 }
 
 // runningJob describes a job that has outlived its command, or returns "". Each must end by itself.

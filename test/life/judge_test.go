@@ -58,6 +58,7 @@ func (w *world) look() (l listed) {
 			if v.State == "creating" {
 				unfinished = fmt.Sprintf("volume %s is being created: %s", v.Name, v.Waits)
 			}
+			unfinished = cmp.Or(unfinished, w.dueByPolicy(v))
 			if v.State == "ready" && v.Name != ballastName {
 				l.volumes = append(l.volumes, &listedVolume{Volume: v})
 			}
@@ -69,6 +70,9 @@ func (w *world) look() (l listed) {
 			v := find(l.volumes, func(v *listedVolume) bool { return v.Name == s.Volume })
 			if v == nil || s.State == "removing" {
 				l.ending = true
+				continue
+			}
+			if v.Standby != nil && strings.HasPrefix(s.Name, "backup-") { // these come and go at any time
 				continue
 			}
 			if s.State == "taking" && !v.trashed && v.RevertingTo == "" {
@@ -175,6 +179,8 @@ func (w *world) judge(outcomes ...*outcome) {
 	w.judgeSight()
 	w.judgeQuotas(quotas)
 	w.judgeBackups(outcomes)
+	w.judgeSources()
+	w.judgeStandbys()
 	for _, o := range outcomes {
 		if o.Exit == 0 && o.check != nil {
 			o.check(o)
@@ -258,6 +264,16 @@ func (w *world) matchListing(m *model, held []*model) *objection {
 			m.remove(v.id)
 			continue
 		}
+		if v.standby != (l.Standby != nil) {
+			return objectTo(wrongCatalog, "volume %s should be a standby: %v", v.name, v.standby)
+		}
+		if v.standby && v.data.size() != l.SizeBytes {
+			v.data = v.data.resized(l.SizeBytes)
+		}
+		if v.standby || v.restoring && l.RestoringFrom == "" { // the last step of a live restore sets the quota
+			v.settings = nil
+		}
+		v.restoring = l.RestoringFrom != ""
 		v.id, v.optional, w.lastListed[l.Id] = l.Id, false, l
 		has := settings{l.ReadOnly, l.QuotaBytes, l.TierAfterSeconds, l.IopsLimit, l.BandwidthLimit}
 		v.settings = cmp.Or(v.settings, &has)
@@ -299,7 +315,7 @@ func (w *world) matchSnapshots(v *volume, l *listedVolume, held []*model) *objec
 		s := &snapshot{id: got.Id, name: got.Name, data: append(heldBy(held, v.id), v.data...)}
 		if strings.HasPrefix(s.name, "recovered-") {
 			s.data = append(s.data, w.past[v.id]...)
-		} else if !s.passing() && !strings.HasPrefix(s.name, "before-revert-") {
+		} else if !s.passing() && !strings.HasPrefix(s.name, "before-") {
 			return objectTo(wrongCatalog, "snapshot %s@%s should not be there", v.name, s.name)
 		}
 		s.data = s.data.resized(got.SizeBytes)
@@ -334,7 +350,7 @@ func (w *world) matchData(m *model, reads map[string]image) *objection {
 		return nil
 	}
 	for _, v := range m.live() {
-		if !v.locked {
+		if !v.locked && !v.standby {
 			if no := compare(v.name, &v.data, &v.checked, false); no != nil {
 				return no
 			}

@@ -40,7 +40,8 @@ func TestMain(m *testing.M) {
 
 // operations is the table. A new feature joins with an entry in one of its parts.
 var operations = slices.Concat(volumeOperations, snapshotOperations, backupOperations, clusterOperations,
-	iscsiOperations, accessOperations, quotaOperations, keyOperations)
+	iscsiOperations, accessOperations, quotaOperations, keyOperations, storeOperations, liveOperations,
+	standbyOperations)
 
 // theme is a set of features.
 type theme uint
@@ -52,7 +53,8 @@ const (
 	full
 	etcd
 	teams  // principals, grants and quotas
-	always = ^teams
+	sites  // a second cluster, and all that gateways do with a store
+	always = ^(teams | sites)
 )
 
 // climate is what a run is mostly about. A run that drew from everything alike would rarely get deep into anything.
@@ -66,8 +68,11 @@ type climate struct {
 	encrypted bool
 }
 
+const firstWithSites = 9000
+
 // climateOf takes the themes from the last digit of a seed. Seeds that end with 5 to 9 have races.
 // Those that end with 500 to 999 have teams. With 1, 3, 6 or 8 as the hundreds, the stores are encrypted.
+// Those that end with 9000 to 9499 have two sites.
 func climateOf(seed uint64) climate {
 	c := []climate{
 		{themes: volumes, steps: 70, nodes: 4, cache: "16M"},
@@ -80,6 +85,9 @@ func climateOf(seed uint64) climate {
 	c.encrypted = seed/100%5%2 == 1
 	if seed%1000 >= 500 {
 		c.themes |= teams | volumes
+	} else if seed%10000 >= firstWithSites {
+		// On full disks, the work of gateways waits for ever.
+		c.themes, c.steps, c.nodes = c.themes&^full|sites, 80, 1
 	}
 	if *stepCount > 0 {
 		c.steps = *stepCount
@@ -99,8 +107,11 @@ func (c climate) weight(op operation) float64 {
 
 func newWorld(t *testing.T, p *program, seed uint64, goesOn bool) *world {
 	w := &world{t: t, program: p, seed: seed, climate: climateOf(seed), dir: t.TempDir(), store: newStore(),
-		model: newModel(), past: map[string]content{}, lastListed: map[string]*listedVolume{},
+		copies: map[string]*siteCopy{}, sources: map[string]*backup{}, pruned: map[string]bool{},
+		past: map[string]content{}, lastListed: map[string]*listedVolume{},
 		decoded: map[*object]decoded{}, begun: time.Now(), goesOn: goesOn}
+	w.site = w.newSite()
+	w.sites = []*site{w.site}
 	t.Cleanup(w.store.Close)
 	return w
 }
@@ -108,7 +119,9 @@ func newWorld(t *testing.T, p *program, seed uint64, goesOn bool) *world {
 // try runs parts of a life, until one of them ends with a violation.
 func (w *world) try(parts ...func()) {
 	defer func() {
-		w.disconnect(func(*nbdClient) bool { return true })
+		for _, w.site = range w.sites {
+			w.disconnect(func(*nbdClient) bool { return true })
+		}
 		if r := recover(); r != nil && r != (over{}) {
 			panic(r)
 		}
@@ -132,6 +145,9 @@ func (w *world) live() {
 	}
 	if w.climate.themes&teams != 0 {
 		w.formTeams()
+	}
+	if w.climate.themes&sites != 0 {
+		w.addSecondSite()
 	}
 	for w.number = 1; w.number <= w.climate.steps; w.number++ {
 		w.advance()
@@ -175,10 +191,14 @@ func chosenOr(t *testing.T, given []uint64) (seeds []uint64) {
 }
 
 func TestSeeds(t *testing.T) {
+	t.Parallel()
 	seeds := chosenOr(t, fixedSeeds)
 	first := rand.Uint64N(1e9) // seeds in a row have all climates
 	for i := range uint64(*freshCount) {
 		seeds = append(seeds, first+i)
+	}
+	for i := range uint64(*freshCount / 3) {
+		seeds = append(seeds, first/10000*10000+firstWithSites+(first+i)%500)
 	}
 	p := examine(t, process.Firn)
 	each(t, seeds, func(t *testing.T, seed uint64, idle func()) {

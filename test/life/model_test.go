@@ -19,11 +19,15 @@ func newModel() *model { return &model{rules: map[rule]bool{}, quotas: map[strin
 type volume struct {
 	id        string // "" until the volume has been listed
 	name      string
+	follows   string // the volume at the other site, if this one was made as its standby
 	data      content
+	left      content   // what it held when it last became a standby
 	settings  *settings // nil: whatever is listed next
 	snapshots []*snapshot
 	trashed   bool
 	locked    bool // by an unfinished revert
+	standby   bool // data is what was read last; judgeStandbys compares it
+	restoring bool // it still reads from a backup
 	cold      bool // all of it has moved to the tier, and nothing was written since
 	optional  bool // the step may have deleted it
 	checked   bool // data has been compared since it last changed

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"firn.io/firn/test/process"
 )
 
 func (w *world) listedBackups() []*backup {
@@ -158,6 +160,37 @@ func salvages(w *world, d dice) *step {
 	return s
 }
 
+// serves plans reading a backup where it lies. A damaged one may fail, but never gives wrong data.
+func serves(w *world, d dice) *step {
+	b := w.someBackup(d)
+	if b == nil {
+		return nil
+	}
+	args := []string{"backup", "serve", w.store.url(backupPrefix), b.id, "--listen", process.Addr(w.t)}
+	return &step{text: "firn " + strings.Join(args, " "), sure: b.condition == whole && !w.damaged, do: func() error {
+		c := w.launch(newGate(), args)
+		defer func() {
+			if c.Stop(*patience); w.wait(c).Exit == 0 && c.gate.changes() > 0 {
+				w.report(backupHarmed, "backup serve has written to the store")
+			}
+		}()
+		w.await(stuck, func() string {
+			if c.running() && !strings.Contains(c.stdout.String(), "\n}\n") {
+				return "backup serve is not ready"
+			}
+			return ""
+		})
+		got, err := w.readFrom(args[len(args)-1], b.name)
+		if err != nil {
+			return fmt.Errorf("%w: %s", err, &c.stderr)
+		}
+		if how := b.data.differs(got); how != "" {
+			w.fail(wrongData, "as it is served, %v %s", b, how)
+		}
+		return nil
+	}}
+}
+
 // prunes plans a prune. mayGo tells which of the good backups that have a successor it may remove.
 func prunes(mayGo func(w *world, b *backup) bool, flags ...string) func(*world, dice) *step {
 	return func(w *world, d dice) *step {
@@ -171,6 +204,7 @@ func prunes(mayGo func(w *world, b *backup) bool, flags ...string) func(*world, 
 			graces:  !now,
 			check: func(o *outcome) {
 				if slices.Contains(flags, "--dry-run") && !o.paired &&
+					w.climate.themes&sites == 0 && // there, the gateways write too
 					!maps.Equal(before, w.store.below(backupPrefix)) {
 					w.report(falseSuccess, "a dry run has changed the store")
 				}
@@ -202,7 +236,7 @@ var backupOperations = []operation{
 		if w.ballast {
 			return nil
 		}
-		live := w.model.live()
+		live := filter(w.model.live(), isPrimary)
 		return &step{args: []string{"backup", "--all", w.store.url(backupPrefix)}, requests: 40,
 			check: func(o *outcome) {
 				var reported []reportedBackup
@@ -229,6 +263,7 @@ var backupOperations = []operation{
 			return func() image { return w.readFile(file) }
 		})
 	}},
+	{name: "backup serve", weight: 3, theme: backups, plan: serves},
 	{name: "backup verify", weight: 7, theme: backups, plan: func(w *world, d dice) *step {
 		lost := find(w.backups, func(b *backup) bool { return b.lost && b.known })
 		bad := find(w.backups, func(b *backup) bool { return b.listed && b.condition != whole })
@@ -298,7 +333,8 @@ var backupOperations = []operation{
 		then: "backup, backup prune, backup verify, restore --to, restore --to --salvage, backup rm",
 		plan: func(w *world, d dice) *step {
 			b := w.someBackup(d)
-			if b == nil || b.condition != whole {
+			// Policies repair damage when they please, and a live restore cannot do without its backup.
+			if b == nil || b.condition != whole || w.climate.themes&sites != 0 {
 				return nil
 			}
 			name := pick(d, b.objects...)

@@ -269,7 +269,7 @@ func isLocked(v *volume) bool { return v.locked }
 
 func (w *world) copyEtcd() error {
 	w.stop(false)
-	err := os.CopyFS(filepath.Join(w.dir, "etcd"), os.DirFS(filepath.Join(w.dir, "data", "etcd")))
+	err := os.CopyFS(filepath.Join(w.home, "etcd"), os.DirFS(filepath.Join(w.home, "data", "etcd")))
 	w.must(err)
 	w.saved, w.savedAt = w.model.clone(), w.number
 	w.start()
@@ -280,8 +280,8 @@ func (w *world) copyEtcd() error {
 // Names, settings and the trash may be those of the copy, so the model takes them over.
 func (w *world) restoreEtcd() error {
 	w.stop(false)
-	etcd := filepath.Join(w.dir, "data", "etcd")
-	w.must(errors.Join(os.RemoveAll(etcd), os.Rename(filepath.Join(w.dir, "etcd"), etcd)))
+	etcd := filepath.Join(w.home, "data", "etcd")
+	w.must(errors.Join(os.RemoveAll(etcd), os.Rename(filepath.Join(w.home, "etcd"), etcd)))
 	w.start()
 	w.await(wrongCatalog, func() string {
 		w.seen = w.look()
@@ -324,7 +324,7 @@ func (w *world) recovered() (*model, string) {
 	m.quotas = maps.Clone(w.saved.quotas) // the rules must stay as they are
 	for _, v := range m.volumes {
 		l := w.seen.byID(v.id)
-		if l == nil || l.SizeBytes != v.data.size() {
+		if l == nil || l.SizeBytes != v.data.size() && !v.standby {
 			return nil, fmt.Sprintf("volume %s is not back with its size", v.name)
 		}
 		v.name, v.trashed, v.settings = cmp.Or(l.was, l.Name), l.trashed, nil

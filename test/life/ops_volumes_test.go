@@ -16,9 +16,10 @@ const maxVolumes, maxSnapshots = 5, 4
 
 var volumeNames = []string{"web", "mail", "logs", "home", "base", "test", "db.part"}
 
-// volume picks a live volume that fits all conditions. That of the last step is likeliest, then older ones.
+// volume picks a live volume that is no standby, and fits all conditions. That of the last step is likeliest, then
+// older ones.
 func (w *world) volume(d dice, conditions ...func(*volume) bool) *volume {
-	some := w.model.live()
+	some := filter(w.model.live(), isPrimary)
 	for _, ok := range conditions {
 		some = filter(some, ok)
 	}
@@ -41,8 +42,9 @@ func (w *world) preferred(d dice, delicate func(*volume) bool, conditions ...fun
 
 func (w *world) isClone(v *volume) bool { return w.seen.byID(v.id).Parent != "" }
 
-func unlocked(v *volume) bool { return !v.locked }
-func writable(v *volume) bool { return !v.locked && !v.settings.readOnly }
+func isPrimary(v *volume) bool { return !v.standby }
+func unlocked(v *volume) bool  { return !v.locked }
+func writable(v *volume) bool  { return !v.locked && !v.settings.readOnly }
 
 // newName picks a name for a volume. Now and then it is taken.
 func (w *world) newName(d dice) (name string, free bool) {
@@ -119,7 +121,8 @@ func (w *world) write(v *volume, command wire.Command, off, n int64, stamp uint3
 			}
 			return w.do(c, call)
 		},
-		does:   []effect{on(v, func(v *volume) { v.set(v.data.each(after)) })},
+		does: []effect{all(on(v, func(v *volume) { v.set(v.data.each(after)) }),
+			func(m *model) bool { return m.byID(v.id) == nil || isPrimary(m.byID(v.id)) })},
 		leaves: []effect{on(v, func(v *volume) { v.set(append(v.data.each(after), v.data...)) })}}
 }
 
@@ -174,7 +177,8 @@ func setting(choose func(d dice, v *volume) (string, func(*settings))) func(w *w
 			return nil
 		}
 		arg, set := choose(d, v)
-		return &step{args: []string{"volume", "set", v.name, arg}, subject: v, sure: !v.locked,
+		return &step{args: []string{"volume", "set", v.name, arg}, subject: v,
+			sure: !v.locked && !(v.restoring && arg == "read-only=on"),
 			does: []effect{on(v, func(v *volume) {
 				v.settings = new(*v.settings)
 				set(v.settings)

@@ -40,9 +40,13 @@ type step struct {
 	text    string
 	isWrite bool
 
-	subject  *volume // is read afterwards, even if it should not have changed
-	requests int     // about how many the command makes, if more than two
-	usesTier bool    // it may make the nodes move cold data, and can be killed there
+	subject     *volume // is read afterwards, even if it should not have changed
+	requests    int     // about how many the command makes, if more than two
+	usesTier    bool    // it may make the nodes move cold data, and can be killed there
+	usesGateway bool    // it makes a gateway work on the backups, and can be killed there
+	// switches is set if it changes which site may write. Only writes run beside it. If it breaks off, it is repeated
+	// before it is judged, since the gateway may finish it at any time.
+	switches bool
 	skew     time.Duration
 
 	// After success, the model has one of the effects in does. After a refusal it is unchanged, or has one
@@ -117,7 +121,7 @@ func (w *world) draw(purpose string, fits func(*step) bool) *step {
 	}
 	var race []runner
 	for _, op := range w.program.operations {
-		if weight := w.climate.weight(op); weight > 0 {
+		if weight := w.climate.weight(op); weight > 0 && (w.hasTier() || !strings.HasPrefix(op.name, "tier ")) {
 			for _, recent := range w.recent {
 				if slices.Contains(strings.Split(recent, ", "), op.name) {
 					weight += followWeight
@@ -140,6 +144,9 @@ func (w *world) draw(purpose string, fits func(*step) bool) *step {
 
 // advance takes one step, with a disturbance or without.
 func (w *world) advance() {
+	if len(w.sites) > 1 && w.dice("site").oneIn(3) {
+		w.goTo(w.otherSite())
+	}
 	s, d := w.draw("", func(*step) bool { return true }), w.dice("disturbance")
 	w.recent = append(w.recent[max(0, len(w.recent)+1-followSteps):], s.then)
 	if s.subject != nil {
@@ -157,9 +164,12 @@ func (w *world) advance() {
 	case s.usesTier && w.climate.themes&cold != 0 && n >= 65:
 		g.holdAt, g.ofNodes = 1+d.IntN(2), true
 		w.interrupt(s, g, d.oneIn(2), 0)
+	case s.usesGateway && n >= 70:
+		g.holdAt, g.ofNodes = 1+d.IntN(1+d.IntN(16)), true
+		w.interrupt(s, g, !d.oneIn(3), 0)
 	case n < 15:
 		g.holdAt = at
-		w.together(s, g, w.climate.races && d.oneIn(2))
+		w.together(s, g, w.climate.races && !s.switches && d.oneIn(2))
 	case n < 30:
 		g.holdAt = at
 		var delay time.Duration
@@ -241,9 +251,13 @@ func (w *world) alone(s *step) {
 // The second one is about the same volume, if there is such a step.
 func (w *world) together(first *step, g *gate, race bool) {
 	second := w.draw("second ", func(s *step) bool {
-		return (s.do == nil || s.isWrite && !race) && s.skew == 0 &&
+		return (s.do == nil || s.isWrite && !race) && s.skew == 0 && !s.switches && (s.isWrite || !first.switches) &&
 			(first.subject == nil || s.subject == nil || s.subject.id == first.subject.id)
 	})
+	if second == nil {
+		w.alone(first)
+		return
+	}
 	w.note("%v &", first)
 	c := w.launch(g, first.args)
 	if at := w.watch(c, g.reached); at != "" && race {
@@ -272,7 +286,11 @@ func (w *world) together(first *step, g *gate, race bool) {
 // interrupt kills a command or the cluster at a request, or a delay after it. Then it mostly repeats the command.
 func (w *world) interrupt(s *step, g *gate, cluster bool, delay time.Duration) {
 	w.note("%v", s)
-	w.store.route(tierKey, g)
+	key := tierKey
+	if s.usesGateway {
+		key = gatewayKey
+	}
+	w.store.route(key, g)
 	c := w.launch(g, s.args)
 	at := w.watch(c, g.reached)
 	if at != "" && delay > 0 {
@@ -292,15 +310,17 @@ func (w *world) interrupt(s *step, g *gate, cluster bool, delay time.Duration) {
 		w.start()
 	default:
 		w.note("    # killed at %s", at)
-		select {
-		case <-c.Ended():
-		default:
-			c.Kill()
-		}
+		c.kill()
 		g.open(true)
 	}
 	o := w.ended(s, c)
-	w.store.route(tierKey, nil)
+	w.store.route(key, nil)
+	if s.switches && o.Exit != 0 && at != "" {
+		again := *s
+		again.leaves = slices.Concat(s.leaves, s.does)
+		w.alone(&again)
+		return
+	}
 	o.broke = o.broke || at != ""
 	if w.judge(o); o.Exit == 0 || at == "" {
 		return

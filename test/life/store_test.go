@@ -15,11 +15,13 @@ import (
 	"time"
 )
 
-// The prefixes of the bucket, and the access key of the nodes. Each command has an access key of its own.
+// The prefixes of the bucket, and the access keys of the nodes and the gateways. Each command has one of its own.
 const (
 	backupPrefix = "backups/"
 	tierPrefix   = "tier/"
 	tierKey      = "nodes"
+	gatewayKey   = "KEYOFTHEGATEWAYS"
+	secretKey    = "secret-of-test-life"
 )
 
 // object is never changed: a new one takes its place.
@@ -35,6 +37,9 @@ type store struct {
 	objects   map[string]*object
 	gates     map[string]*gate // by access key
 	coldReads int              // of the tier's data
+	// away selects the requests of gateways that fail, and turnedAway counts them.
+	away       func(request) bool
+	turnedAway int
 }
 
 func newStore() *store {
@@ -63,11 +68,35 @@ func (s *store) set(name string, o *object) {
 	}
 }
 
+// replace puts o in the place of an object, unless that has just been deleted.
+func (s *store) replace(was, name string, o *object) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.objects[was] != nil {
+		delete(s.objects, was)
+		s.objects[name] = o
+	}
+}
+
 // route leads the requests of an access key through g, or through no gate if g is nil.
 func (s *store) route(key string, g *gate) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.gates[key] = g
+}
+
+// outage fails some requests of the gateways, until end is called.
+func (s *store) outage(of func(request) bool) (end func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.away, s.turnedAway = of, 0
+	return func() { s.outage(nil) }
+}
+
+func (s *store) hasTurnedAway() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.turnedAway > 0
 }
 
 func (s *store) coldReadCount() int {
@@ -100,16 +129,24 @@ func (s *store) ServeHTTP(w http.ResponseWriter, hr *http.Request) {
 	_, key, _ := strings.Cut(hr.Header.Get("Authorization"), "Credential=")
 	key, _, _ = strings.Cut(key, "/")
 	s.mu.Lock()
-	g := s.gates[key]
+	g, away := s.gates[key], key == gatewayKey && s.away != nil && s.away(r)
+	if away {
+		s.turnedAway++
+	}
 	s.mu.Unlock()
+	if away {
+		refuse(w, http.StatusServiceUnavailable, "SlowDown")
+		return
+	}
 	// Each command first asks whether the store is encrypted. If it is not, faults are better spent on later requests.
 	idle := r.name == backupPrefix+sealedDir && len(s.below(r.name)) == 0
-	if g == nil || idle || key == tierKey && !isColdData(r.name) {
+	if g == nil || idle || key == tierKey && !isColdData(r.name) ||
+		key == gatewayKey && r.verb == "LIST" {
 		s.respond(w, r, nil)
 		return
 	}
 	reply := httptest.NewRecorder() // so that the gate can hold back the answer
-	if !g.pass(r.verb+" "+r.name, key == tierKey, func() {
+	if !g.pass(r.verb+" "+r.name, key == tierKey || key == gatewayKey, func() {
 		if l := g.lieAbout(r); l != nil {
 			l.tell(s, reply, r)
 		} else {

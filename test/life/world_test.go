@@ -1,14 +1,12 @@
 package life
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -46,6 +44,9 @@ const (
 	wrongSight    kind = "a principal sees other things than its grants say"
 	unlogged      kind = "the audit log lacks a change"
 	overQuota     kind = "a quota is exceeded, or counts too little"
+	tornStandby   kind = "a standby holds other data than one whole backup"
+	lostWrite     kind = "a switch of sites has lost a write"
+	keyShown      kind = "a key is shown"
 	leak          kind = "space does not come back"
 	crashed       kind = "a process has crashed"
 	stuck         kind = "something never ends"
@@ -57,31 +58,29 @@ type violation struct {
 	text string
 }
 
-// world is one run: a cluster, its store, and what they should hold. Only the run's goroutine uses it.
+// world is one run: its clusters, their store, and what they should hold. Only the run's goroutine uses it.
 type world struct {
 	t       *testing.T
 	program *program
 	seed    uint64
 	climate climate
 	dir     string
-	server  *process.Role
-	conn    atomic.Pointer[grpc.ClientConn] // gates use it, too
 	store   *store
 
-	model *model
-	seen  listed             // by the last look at the cluster
-	past  map[string]content // by volume: all that it has ever held
-	// lastListed has each volume as it was listed last, and during the models that may have held in the last step.
+	*site   // where the steps are taken
+	sites   []*site
+	copies  map[string]*siteCopy // by volume
+	sources map[string]*backup   // by volume: what a live restore has begun with
+	pruned  map[string]bool      // the volumes whose policy has ever had keep=
+
+	past map[string]content // by volume: all that it has ever held
+	// lastListed has each volume as it was listed last.
 	lastListed map[string]*listedVolume
-	during     []*model
-	clients    []*nbdClient
 	holders    []string  // the principals that have ever had a token
 	backups    []*backup // all that were ever made, oldest first
 	decoded    map[*object]decoded
 	unsealed   map[*object]*object
-	agedAt     int    // the last step in which days have passed
-	saved      *model // as the copy of etcd has it
-	savedAt    int    // the step that made the copy
+	agedAt     int // the last step in which days have passed
 
 	// What has happened so far, and excuses some failures.
 	filled, ballast, damaged bool
@@ -90,7 +89,6 @@ type world struct {
 
 	number     int      // of the step
 	recent     []string // operation.then of the last steps
-	focus      string   // the subject of the last step that had one
 	stamps     uint32
 	commands   int
 	begun      time.Time
@@ -163,11 +161,14 @@ func (w *world) start() {
 	if w.server != nil {
 		w.server = w.server.Again()
 	} else {
+		var tier []string
+		if w.hasTier() {
+			tier = append(w.keySetting("--store-key"), "--tier", w.store.url(tierPrefix))
+		}
 		w.server = process.ServeBy(w.t, w.program.path, append([]string{"up", "--json",
-			"--data", filepath.Join(w.dir, "data"),
+			"--data", filepath.Join(w.home, "data"),
 			"--nbd", process.Addr(w.t), "--api", process.Addr(w.t), "--http", "", "--capacity", "640M",
-			"--nodes", fmt.Sprint(w.climate.nodes), "--memory", w.climate.cache, "--ssd-size", "0",
-			"--tier", w.store.url(tierPrefix)}, w.keySetting("--store-key")...)...)
+			"--nodes", fmt.Sprint(w.climate.nodes), "--memory", w.climate.cache, "--ssd-size", "0"}, tier...)...)
 	}
 	conn, err := grpc.NewClient(w.server.API, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithNoProxy())
@@ -178,6 +179,7 @@ func (w *world) start() {
 
 func (w *world) stop(kill bool) {
 	w.disconnect(func(*nbdClient) bool { return true })
+	w.judgeSecrecy(w.server.Stderr.String())
 	if kill {
 		w.server.Kill()
 	} else if err := w.server.Stop(); err != nil {
@@ -192,9 +194,24 @@ type command struct {
 	*process.Group
 	cmd            *exec.Cmd
 	gate           *gate
-	stdout, stderr bytes.Buffer
+	stdout, stderr process.Output
 	stopAPI        func()
 	begun          time.Time
+}
+
+func (c *command) running() bool {
+	select {
+	case <-c.Ended():
+		return false
+	default:
+		return true
+	}
+}
+
+func (c *command) kill() {
+	if c.running() {
+		c.Kill()
+	}
 }
 
 // launch starts a command. Its environment leads it to the gate, and to nothing else on this machine.
@@ -206,18 +223,17 @@ func (w *world) launch(g *gate, args []string) *command {
 	w.commands++
 	key := fmt.Sprint("command", w.commands)
 	w.store.route(key, g)
+	if args[0] == "store" { // the cluster keeps the keys of these commands
+		key = gatewayKey
+	}
 	c.stopAPI, c.cmd.Dir, c.cmd.Stdout, c.cmd.Stderr = stop, w.dir, &c.stdout, &c.stderr
 	c.cmd.Env = []string{"FIRN_API=" + rpc, "FIRN_TIMEOUT=" + patience.String(), "HOME=" + w.dir, "TZ=UTC",
-		"FIRN_RUN_DIR=" + w.dir, "AWS_ACCESS_KEY_ID=" + key, "AWS_SECRET_ACCESS_KEY=secret"}
+		"FIRN_RUN_DIR=" + w.dir, "AWS_ACCESS_KEY_ID=" + key, "AWS_SECRET_ACCESS_KEY=" + secretKey}
 	c.cmd.Env = append(c.cmd.Env, w.keySetting("FIRN_STORE_KEY")...)
 	c.Group, err = process.Start(c.cmd)
 	w.must(err)
 	w.t.Cleanup(func() {
-		select {
-		case <-c.Ended():
-		default:
-			c.Kill()
-		}
+		c.kill()
 		g.open(true)
 		stop()
 	})
@@ -249,6 +265,7 @@ func (w *world) wait(c *command) process.Result {
 	if strings.Contains(r.Stderr, "\ngoroutine ") {
 		w.fail(crashed, "%s: %s", c.cmd.Args[1:], r.Stderr)
 	}
+	w.judgeSecrecy(r.Stdout + r.Stderr)
 	if strings.Contains(r.Stderr, "unknown flag") || strings.Contains(r.Stderr, "unknown command") {
 		w.fail(falseRefusal, "%s: %s", c.cmd.Args[1:], r.Stderr)
 	}
@@ -277,10 +294,12 @@ func summary(r process.Result) string {
 	return fmt.Sprintf("  # exit %d: %.400s", r.Exit, said)
 }
 
-func (w *world) dial(export string) (*client.Conn, error) {
+func (w *world) dial(export string) (*client.Conn, error) { return dialAt(w.server.NBD, export) }
+
+func dialAt(addr, export string) (*client.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), *patience)
 	defer cancel()
-	return client.Dial(ctx, w.server.NBD, client.Options{Export: export})
+	return client.Dial(ctx, addr, client.Options{Export: export})
 }
 
 func (w *world) do(c *client.Conn, call *client.Call) error {
@@ -295,8 +314,10 @@ func (w *world) do(c *client.Conn, call *client.Call) error {
 }
 
 // read reads a whole volume or snapshot.
-func (w *world) read(export string) (image, error) {
-	c, err := w.dial(export)
+func (w *world) read(export string) (image, error) { return w.readFrom(w.server.NBD, export) }
+
+func (w *world) readFrom(addr, export string) (image, error) {
+	c, err := dialAt(addr, export)
 	if err != nil {
 		return nil, err
 	}
