@@ -132,7 +132,7 @@ func (b *recoveryBench) liveRestore(ctx context.Context) error {
 		if !bytes.Equal(got, want) || bytes.Equal(want, make([]byte, block.Size)) {
 			return fmt.Errorf("the block at %d is not what was written", off)
 		}
-		if _, err := b.second.command(ctx, "volume", "rm", name, "--now", "--yes", "--force"); err != nil {
+		if _, err := b.second.command(ctx, "volume", "rm", name, "--now", "--yes"); err != nil {
 			return err
 		}
 	}
