@@ -271,7 +271,8 @@ func (b *backupBench) rewrites(ctx context.Context) error {
 		}
 	}
 	r, err := b.run(ctx, "backup", "bench", b.address)
-	b.p("| stored after 100 MiB were written again, of which 5 MiB differ | | **%.1f MiB** |", float64(r.Stored)/(1<<20))
+	b.p("| stored after 100 MiB were written again, of which 5 MiB differ | | **%.1f MiB** |",
+		float64(r.Stored)/(1<<20))
 	return err
 }
 

@@ -2,8 +2,7 @@ package main
 
 import (
 	"context"
-	"io"
-	"log"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -28,7 +27,7 @@ func newDistantStore(addr string) *distantStore {
 	type usedKey struct{}
 	s, proxy := &distantStore{}, httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr})
 	proxy.Transport = &http.Transport{MaxIdleConnsPerHost: 128, DisableCompression: true}
-	proxy.ErrorLog = log.New(io.Discard, "", 0) // clients cancel requests, and report real failures themselves
+	proxy.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelError) // clients report failures themselves
 	s.Server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		delay := storeDistance
 		if !r.Context().Value(usedKey{}).(*atomic.Bool).Swap(true) {

@@ -75,7 +75,8 @@ func measureRecovery(ctx context.Context, firn, dir string, o options) ([]string
 	}
 	b.p("\n### Coming back\n")
 	b.p("Two clusters of one node, and an S3 server (versitygw) with its data in memory, on the same machine. "+
-		"A proxy adds %d ms to each request and to each new connection. Incompressible data.", storeDistance.Milliseconds())
+		"A proxy adds %d ms to each request and to each new connection. Incompressible data.",
+		storeDistance.Milliseconds())
 	b.p("\n| | aim | measured |\n|---|---|---|")
 	for _, step := range []struct {
 		name string
@@ -174,7 +175,8 @@ func (b *recoveryBench) oneFile(ctx context.Context) error {
 	if err := errors.Join(fillTree(tree), os.Mkdir(mount, 0o755)); err != nil {
 		return err
 	}
-	out, err := exec.CommandContext(ctx, "mkfs.ext4", "-q", "-d", tree, image, fmt.Sprint(filesGiB, "G")).CombinedOutput()
+	out, err := exec.CommandContext(ctx, "mkfs.ext4", "-q", "-d", tree, image,
+		fmt.Sprint(filesGiB, "G")).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("mkfs.ext4: %w: %s", err, out)
 	}

@@ -14,6 +14,9 @@ import (
 // writerCacheBytes gives a backup's Reader room for the footers of the chunks in progress.
 const writerCacheBytes = 8 << 20
 
+// chunkReads is how many of the scattered changes of a chunk are read at the same time.
+const chunkReads = 4
+
 // chunkBuffers is the memory of one worker.
 type chunkBuffers struct{ data, object []byte }
 
@@ -158,19 +161,11 @@ func isZero(p []byte) bool { return bytes.Equal(p, zeros[:]) }
 func (w *backupWriter) load(ctx context.Context, p []byte, c block.Chunk, need blockBitmap) error {
 	begin := block.Offset(c, 0)
 	size := int(min(block.ChunkBytes, w.m.SizeBytes-begin))
-	for i := 0; i*block.Size < size; {
-		from := i
-		for i*block.Size < size && need.has(i) {
-			i++
-		}
-		if i == from {
-			i++
-			continue
-		}
-		part := p[from*block.Size : min(i*block.Size, size)]
-		if err := w.disk.Read(ctx, part, begin+int64(from)*block.Size); err != nil {
-			return err
-		}
-	}
-	return nil
+	var runs [][2]int // in bytes
+	eachGap((size+block.Size-1)/block.Size, func(i int) bool { return !need.has(i) }, func(from, to int) {
+		runs = append(runs, [2]int{from * block.Size, min(to*block.Size, size)})
+	})
+	return eachWith(ctx, chunkReads, len(runs), func(ctx context.Context, i int) error {
+		return w.disk.Read(ctx, p[runs[i][0]:runs[i][1]], begin+int64(runs[i][0]))
+	})
 }

@@ -224,7 +224,7 @@ func (s *Store) lastCalled(ctx context.Context, name string, until time.Time) ([
 		return nil, err
 	}
 	likely := make([]bool, len(volumes))
-	err = each(ctx, len(volumes), func(ctx context.Context, i int) error {
+	err = eachWith(ctx, searchers, len(volumes), func(ctx context.Context, i int) error {
 		all, err := s.entries(ctx, volumes[i], manifests)
 		if err != nil || len(all) == 0 {
 			return err

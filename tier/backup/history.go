@@ -41,7 +41,7 @@ func (s *Store) survey(ctx context.Context, v block.VolumeID) (h *backupHistory,
 	if err != nil {
 		return nil, err
 	}
-	err = each(ctx, len(all), func(ctx context.Context, i int) error {
+	err = eachWith(ctx, searchers, len(all), func(ctx context.Context, i int) error {
 		e := &all[i]
 		e.Manifest, e.Err = remembered(s, e.name, func() (*Manifest, error) { return s.Manifest(ctx, *e) })
 		if isBad(e.Err) {

@@ -19,6 +19,8 @@ const (
 	// workers is how many objects are read or written at the same time. Each takes up to four times
 	// the size of a chunk in memory.
 	workers = 8
+	// searchers is how many manifests are read at the same time. They are small, so only round trips count.
+	searchers = 32
 	// firstPause is the delay before the first retry of a failed request. The delay doubles with each
 	// retry, and the request fails once it would exceed lastPause.
 	firstPause = time.Second
@@ -302,11 +304,16 @@ func (s *Store) table(ctx context.Context, m *Manifest, part int) (t Table, err 
 // each calls do for 0 to n-1, from several goroutines, and returns when all have ended. After the
 // first error, it begins no more calls.
 func each(ctx context.Context, n int, do func(ctx context.Context, i int) error) error {
+	return eachWith(ctx, workers, n, do)
+}
+
+// eachWith is like each, with that many goroutines.
+func eachWith(ctx context.Context, goroutines, n int, do func(ctx context.Context, i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	next := make(chan int)
 	var busy sync.WaitGroup
-	for range min(workers, n) {
+	for range min(goroutines, n) {
 		busy.Go(func() {
 			for i := range next {
 				if err := do(ctx, i); err != nil {
