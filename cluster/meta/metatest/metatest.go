@@ -440,8 +440,15 @@ func testWatchLease(t *testing.T, e *env) {
 		}
 	})
 	e.until("the resync", func() bool { return ready }) // wait first: the short lease might expire before the resync
-	e.putBriefly("k")
-	e.until("the notice of a key that its lease took", func() bool { return gone })
+	// On a stalled machine, another resync may take the place of the notice.
+	for tries, told := 0, false; !told; tries++ {
+		if tries == 5 {
+			t.Fatal("only resyncs, and no notice of the key")
+		}
+		e.kind.Until(func() bool { ready = false; return true })
+		e.putBriefly("k")
+		e.until("the notice of a key that its lease took", func() bool { told = gone; return gone || ready })
+	}
 	e.kind.Until(func() bool { stop(); return true })
 }
 
