@@ -18,12 +18,18 @@ import (
 
 // CloneSnapshot implements clusterpb.SnapshotsServer.
 func (a snapshotAPI) CloneSnapshot(ctx context.Context, r *api.CloneSnapshotRequest) (*api.Volume, error) {
-	of, err := a.origin(ctx, r.Name)
-	if err != nil {
-		return nil, err
+	var v meta.VolumeMeta
+	for again := false; ; again = true {
+		of, err := a.origin(ctx, r.Name)
+		if err == nil {
+			v, err = a.catalog.CreateVolume(ctx, meta.NewVolume{ID: block.NewUUID(), Name: r.Volume,
+				SizeBytes: r.SizeBytes, Replicas: int(r.Replicas), CloneOf: of.byID()})
+		}
+		// A standby may just have applied its next backup.
+		if again || !of.volume.IsStandby() || !errors.Is(err, block.NotFound) {
+			return a.one(ctx)(v, err)
+		}
 	}
-	return a.one(ctx)(a.catalog.CreateVolume(ctx, meta.NewVolume{ID: block.NewUUID(), Name: r.Volume,
-		SizeBytes: r.SizeBytes, Replicas: int(r.Replicas), CloneOf: of.byID()}))
 }
 
 // byID returns a full name of the snapshot that no rename and no other snapshot can take over (O4).

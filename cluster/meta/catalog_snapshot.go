@@ -507,8 +507,7 @@ func FindSnapshot(ctx context.Context, s Store, name string) (VolumeMeta, Snapsh
 		one, there = all.Find(snapshot)
 	}
 	if v.IsStandby() && strings.EqualFold(snapshot, StandbySnapshot) {
-		one, err = all.AppliedSnapshot(v)
-		return v, one, err
+		return findApplied(ctx, s, v)
 	}
 	if !there || one.State != SnapshotReady {
 		return v, Snapshot{}, block.Errorf(block.NotFound, "volume %q has no snapshot %.80q; `firn snapshot ls %s` lists them",

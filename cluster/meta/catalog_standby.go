@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -103,15 +104,25 @@ func (v *VolumeMeta) checkFollower(o OwnerMeta) error {
 	return nil
 }
 
-// AppliedSnapshot returns the snapshot that holds the backup which v has applied last.
-func (s *SnapshotsMeta) AppliedSnapshot(v VolumeMeta) (Snapshot, error) {
-	for _, one := range s.Readable() {
-		if one.Generation == v.Site.Generation {
-			return one, nil
+// findApplied returns the snapshot that holds the backup which a standby has applied last.
+func findApplied(ctx context.Context, s Store, v VolumeMeta) (VolumeMeta, Snapshot, error) {
+	for {
+		all, err := GetSnapshots(ctx, s, v.ID)
+		if err != nil {
+			return v, Snapshot{}, err
 		}
+		for _, one := range all.Readable() {
+			if one.Generation == v.Site.Generation {
+				return v, one, nil
+			}
+		}
+		now, err := GetVolume(ctx, s, v.ID) // it may have applied the next one since
+		if err != nil || now.Site == nil || now.Site.Generation == v.Site.Generation {
+			return v, Snapshot{}, cmp.Or(err, block.Errorf(block.NotFound,
+				"standby %q holds no whole backup yet: `firn volume show %[1]s` says how far it has come", v.Name))
+		}
+		v = now
 	}
-	return Snapshot{}, block.Errorf(block.NotFound,
-		"standby %q holds no whole backup yet: `firn volume show %[1]s` says how far it has come", v.Name)
 }
 
 // SiteReport is what a gateway has last learned about a volume's other sites. It only serves to show and warn.

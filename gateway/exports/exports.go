@@ -90,6 +90,16 @@ func (e volumeExports) Open(ctx context.Context, name string) (*nbd.Export, erro
 	if err != nil {
 		return nil, err
 	}
+	out, err := e.open(ctx, p)
+	if errors.Is(err, block.NotFound) { // a standby may just have applied its next backup
+		if now, gone := e.find(ctx, name); gone == nil && now.ID != p.ID {
+			return e.open(ctx, now)
+		}
+	}
+	return out, err
+}
+
+func (e volumeExports) open(ctx context.Context, p permitted) (*nbd.Export, error) {
 	if p.client.Session != (nbd.Session{}) && p.client.SessionID != p.sessionID() { // nothing could fence it (F7)
 		return nil, block.Errorf(block.Unavailable, "the name or the grants of %s have just changed: try again", p.name)
 	}

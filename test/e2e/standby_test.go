@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -14,10 +15,10 @@ type standbySite struct {
 }
 
 // twoSites returns a cluster with the volume db, and one with its standby.
-func twoSites(t *testing.T, url string) (a, b standbySite) {
+func twoSites(t *testing.T, url string, flags ...string) (a, b standbySite) {
 	a, b = standbySite{process.Up(t, t.TempDir()), t}, standbySite{process.Up(t, t.TempDir()), t}
-	a.Command("store", "add", "offsite", url)
-	b.Command("store", "add", "offsite", url)
+	a.Command(append([]string{"store", "add", "offsite", url}, flags...)...)
+	b.Command(append([]string{"store", "add", "offsite", url}, flags...)...)
 	a.Command("volume", "create", "db", "64M")
 	a.write("db", "-P 1 0 12M")
 	a.Command("volume", "set", "db", "backup=offsite", "every=1d")
@@ -63,6 +64,7 @@ func (s standbySite) says(text string, args ...string) {
 
 // TestStandby makes a planned switch to a second site, and then a failover with writes at both.
 func TestStandby(t *testing.T) {
+	t.Parallel()
 	a, b := twoSites(t, "file://"+t.TempDir())
 	b.equals(a)
 	if r := process.Try(t, "qemu-io", "-f", "raw", "-c", "write 0 4k", b.URI("db")); r.Exit == 0 {
@@ -105,9 +107,11 @@ func TestStandby(t *testing.T) {
 
 // TestStandbyByItself checks what the gateways do without a command: follow after a kill, and warn at both sites.
 func TestStandbyByItself(t *testing.T) {
-	process.LeftToLong(t, "control/standby", "control/standby_loop.go")
+	process.LeftToLong(t)
 	s3 := process.S3(t, t.TempDir())
-	a, b := twoSites(t, s3.URL("sites", s3.Addr))
+	key := filepath.Join(t.TempDir(), "key")
+	process.Run(t, process.Firn, "store-key", "new", key)
+	a, b := twoSites(t, s3.URL("sites", s3.Addr), "--store-key", key)
 	b.Command("volume", "follow", "offsite", "db", "--name", "other", "--no-wait")
 	b.Command("volume", "rm", "other", "--yes")
 	b.Command("volume", "follow", "offsite", "db", "--max-lag", "1s")
@@ -132,4 +136,30 @@ func TestStandbyByItself(t *testing.T) {
 	a.Command("volume", "promote", "db", "--as-is")
 	a.equals(b)
 	a.write("db", "-P 3 0 4k")
+}
+
+// TestStandbyWithoutRoom gives the second site a disk that is too small for the next backup.
+func TestStandbyWithoutRoom(t *testing.T) {
+	process.LeftToLong(t)
+	url := "file://" + t.TempDir()
+	a, _ := twoSites(t, url)
+	small := smallFileSystem(t, filepath.Join(t.TempDir(), "small"), 1<<30)
+	b := standbySite{process.Up(t, filepath.Join(small, "data")), t}
+	b.Command("store", "add", "offsite", url)
+	b.Command("volume", "follow", "offsite", "db")
+	a.Command("volume", "resize", "db", "2T")
+	a.write("db", "-P 2 0 1G")
+	a.Command("volume", "backup", "db")
+	b.refuses("has room for", "volume", "follow", "offsite", "db")
+	b.read("db", "-P 1 0 12M")
+	a.write("db", "-z -u 4M 1G")
+	a.write("db", "-P 3 1500G 1M")
+	a.Command("volume", "backup", "db")
+	b.Command("volume", "follow", "offsite", "db")
+	b.equals(a)
+	a.Command("volume", "resize", "db", "2M", "--shrink", "--yes")
+	a.Command("volume", "demote", "db")
+	b.Command("volume", "promote", "db")
+	b.says("(2097152 bytes)", "volume", "show", "db")
+	b.equals(a)
 }
