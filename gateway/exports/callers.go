@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"slices"
+	"strings"
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway/access"
@@ -86,10 +87,13 @@ type permitted struct {
 	geometry block.Geometry
 	// client has another session if it is a reader, so that it cannot pass for a writer.
 	client nbd.Client
+	// moving means that the next connection may get a newer backup of a standby.
+	moving bool
 }
 
-// restrict makes an export read-only for a reader.
+// restrict makes an export read-only for a reader, and keeps a client from mixing two backups of a standby.
 func (p permitted) restrict(info nbd.Info) nbd.Info {
+	info.MultiConn = info.MultiConn && !p.moving
 	if p.Reader && !info.ReadOnly {
 		info.ReadOnly, info.Restricted = true, true
 	}
@@ -115,13 +119,20 @@ func (e volumeExports) find(ctx context.Context, name string) (p permitted, err 
 	p.geometry, p.Permit, err = e.gate.Find(ctx, who, least, p.name)
 	// A standby reads as the backup that it has applied. A device must ask for that snapshot, since it reconnects.
 	if errors.Is(err, meta.ErrStandby) && least == authz.Read && p.client.Session == (nbd.Session{}) {
-		p.geometry, p.Permit, err = e.gate.Find(ctx, who, least, p.name+"@"+meta.StandbySnapshot)
-		p.name = p.geometry.Name
+		p.name += "@" + meta.StandbySnapshot
+		p.geometry, p.Permit, err = e.gate.Find(ctx, who, least, p.name)
+	}
+	if isAlias(p.name) && !isAlias(p.geometry.Name) {
+		p.name, p.moving = p.geometry.Name, true
 	}
 	if p.Reader && p.client.Session != (nbd.Session{}) {
 		p.client.Session.ID = within("reader "+who.String(), p.client.Session.ID)
 	}
 	return p, err
+}
+
+func isAlias(name string) bool {
+	return strings.HasSuffix(strings.ToLower(name), "@"+meta.StandbySnapshot)
 }
 
 // SessionID implements nbd.SessionExports. The id of a session is no secret, so it counts only within one volume.

@@ -70,6 +70,7 @@ func TestStandby(t *testing.T) {
 	if r := process.Try(t, "qemu-io", "-f", "raw", "-c", "write 0 4k", b.URI("db")); r.Exit == 0 {
 		t.Error("a standby took a write")
 	}
+	libnbd(t, b.URI("db@standby"), "assert h.is_read_only() and not h.can_multi_conn()")
 	b.refuses("is a standby", "volume", "resize", "db", "1G")
 	b.refuses("is a standby", "volume", "set", "db", "read-only=off")
 	b.refuses("is a standby", "volume", "revert", "db@standby")
