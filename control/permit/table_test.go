@@ -214,8 +214,9 @@ func TestWhatRolesCanChange(t *testing.T) {
 		authz.Reader: "",
 		authz.User:   "DetachVolume DropCache ReportFileServer WarmCache",
 		authz.Backup: "CorrectBackup DismissBackups ReportBackup",
-		authz.Owner: "AdmitHost CancelJob CloneSnapshot CorrectBackup CreateSnapshot CreateSnapshots CreateVolume " +
-			"DetachVolume DismissBackups DropCache FlattenVolume InheritAccess MakeTemplate Publish Recall " +
+		authz.Owner: "AdmitHost CancelJob CatchUp CloneSnapshot CorrectBackup CreateSnapshot CreateSnapshots " +
+			"CreateVolume Demote DetachVolume DismissBackups DropCache FlattenVolume ForgetStandbys InheritAccess " +
+			"MakeTemplate Promote Publish Recall " +
 			"ReleaseVolume Remove RemoveSnapshots RenameVolume ReportBackup ReportFileServer ReportJob " +
 			"ResizeVolume Restore RevertVolume SetSchedule SetVolume StartJob Tier Unpublish WarmCache",
 	} {

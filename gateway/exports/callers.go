@@ -123,7 +123,7 @@ func (e volumeExports) find(ctx context.Context, name string) (p permitted, err 
 		p.geometry, p.Permit, err = e.gate.Find(ctx, who, least, p.name)
 	}
 	if isAlias(p.name) && !isAlias(p.geometry.Name) {
-		p.name, p.moving = p.geometry.Name, true
+		p.name, p.moving = p.geometry.Name, p.client.Session == (nbd.Session{})
 	}
 	if p.Reader && p.client.Session != (nbd.Session{}) {
 		p.client.Session.ID = within("reader "+who.String(), p.client.Session.ID)
