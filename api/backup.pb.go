@@ -75,7 +75,9 @@ type Lineage struct {
 	// For a clone: its parent, the backup that the parent's volume was filled from, that volume's parent, and so on.
 	Ancestors []*Forebear `protobuf:"bytes,2,rep,name=ancestors,proto3" json:"ancestors,omitempty"`
 	// A server of the cluster has a build that cannot read backups which share objects.
-	OlderBuilds   bool `protobuf:"varint,3,opt,name=older_builds,json=olderBuilds,proto3" json:"older_builds,omitempty"`
+	OlderBuilds bool `protobuf:"varint,3,opt,name=older_builds,json=olderBuilds,proto3" json:"older_builds,omitempty"`
+	// Standbys ignore the volume's backups up to this sequence, so the next one must have a higher one.
+	StaleSequence uint64 `protobuf:"varint,4,opt,name=stale_sequence,json=staleSequence,proto3" json:"stale_sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -129,6 +131,13 @@ func (x *Lineage) GetOlderBuilds() bool {
 		return x.OlderBuilds
 	}
 	return false
+}
+
+func (x *Lineage) GetStaleSequence() uint64 {
+	if x != nil {
+		return x.StaleSequence
+	}
+	return 0
 }
 
 // Forebear is a snapshot or a backup of a volume.
@@ -755,11 +764,12 @@ const file_backup_proto_rawDesc = "" +
 	"\n" +
 	"\fbackup.proto\x12\x0efirn.backup.v1\"1\n" +
 	"\x12ShowLineageRequest\x12\x1b\n" +
-	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\"\x96\x01\n" +
+	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\"\xbd\x01\n" +
 	"\aLineage\x120\n" +
 	"\x06origin\x18\x01 \x01(\v2\x18.firn.backup.v1.ForebearR\x06origin\x126\n" +
 	"\tancestors\x18\x02 \x03(\v2\x18.firn.backup.v1.ForebearR\tancestors\x12!\n" +
-	"\folder_builds\x18\x03 \x01(\bR\volderBuilds\"e\n" +
+	"\folder_builds\x18\x03 \x01(\bR\volderBuilds\x12%\n" +
+	"\x0estale_sequence\x18\x04 \x01(\x04R\rstaleSequence\"e\n" +
 	"\bForebear\x12\x1b\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\bvolumeId\x12\x1b\n" +
 	"\tbackup_id\x18\x02 \x01(\tR\bbackupId\x12\x1f\n" +

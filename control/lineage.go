@@ -40,6 +40,9 @@ func (a backupAPI) ShowLineage(ctx context.Context, r *api.ShowLineageRequest) (
 		return nil, err
 	}
 	out := &api.Lineage{}
+	if v.Site != nil {
+		out.StaleSequence = v.Site.Stale
+	}
 	if out.Origin, err = a.filledFrom(ctx, id); err != nil {
 		return nil, err
 	}

@@ -63,7 +63,7 @@ func (f *Follower) advance(ctx context.Context, v meta.VolumeMeta, m *family) (d
 	case head != site.Primary && site.Copy.To.Exists():
 		return false, f.save(ctx, v, abandoned(site))
 	case head != site.Primary:
-		if ok, err := f.descends(ctx, m, head, site.Applied); !ok {
+		if ok, err := f.descends(ctx, m, head, v.ID, site.Applied); !ok {
 			return false, cmp.Or(err, errBothWritten(v.Name, site))
 		}
 		site.Primary = head
@@ -147,8 +147,9 @@ func (f *Follower) target(ctx context.Context, m *family, site meta.SiteMeta) (m
 		"%s has no backup of the primary: see that the store is mounted, and back the primary up", f.Store)
 }
 
-// descends reports whether the history of the primary p has every write that the backup b holds.
-func (f *Follower) descends(ctx context.Context, m *family, p meta.Primary, b meta.SiteBackup) (bool, error) {
+// descends reports whether the history of the primary p has every write that the volume self holds in its backup b.
+func (f *Follower) descends(ctx context.Context, m *family, p meta.Primary, self block.VolumeID,
+	b meta.SiteBackup) (bool, error) {
 	if !b.Exists() || b.Primary == p {
 		return true, nil
 	}
@@ -159,7 +160,8 @@ func (f *Follower) descends(ctx context.Context, m *family, p meta.Primary, b me
 			return false, nil
 		case fork.Primary != b.Primary:
 			p = fork.Primary
-		case fork.ID == b.ID || fork.Sequence > b.Sequence:
+		// Sequences begin again in a store that has lost a volume's backups. Nothing is later than one's own last one.
+		case fork.ID == b.ID || fork.Sequence > b.Sequence && fork.Taken >= b.Taken && b.Volume != self:
 			return true, nil
 		default: // a primary that comes back makes backups, even if nobody writes
 			return f.equal(ctx, fork, b)

@@ -97,8 +97,9 @@ func (m *family) has(kind string, p meta.Primary) bool {
 	return there
 }
 
-// primaries returns those that have not yielded, the highest term first. known counts even if the listing lacks it.
-func (m *family) primaries(known meta.Primary) []meta.Primary {
+// primaries returns the last term of each volume unless it has yielded, the highest first. known counts even if the
+// listing lacks it.
+func (m *family) primaries(known meta.Primary) (out []meta.Primary) {
 	all := []meta.Primary{{Volume: m.id}, known}
 	for _, n := range m.notes {
 		if n.Kind == promoted {
@@ -108,7 +109,14 @@ func (m *family) primaries(known meta.Primary) []meta.Primary {
 	slices.SortFunc(all, func(a, b meta.Primary) int {
 		return cmp.Or(cmp.Compare(b.Term, a.Term), slices.Compare(a.Volume[:], b.Volume[:]))
 	})
-	return slices.DeleteFunc(slices.Compact(all), func(p meta.Primary) bool { return m.has(yielded, p) })
+	seen := map[block.VolumeID]bool{}
+	for _, p := range all {
+		if !seen[p.Volume] && !m.has(yielded, p) {
+			out = append(out, p)
+		}
+		seen[p.Volume] = true
+	}
+	return out
 }
 
 // rival returns the promotion that contests the primary p, if there is one.

@@ -229,9 +229,11 @@ func (f *Follower) Rejoin(ctx context.Context, store string, maxLag int64, force
 			if site, written, err = f.asStandby(ctx, d, store); err != nil {
 				return err
 			}
+		}
+		if site.Primary.Volume == v.ID {
 			site.Left = meta.SiteBackup{Primary: site.Primary}
 		}
-		descends, err := f.descends(ctx, m, head, site.Applied)
+		descends, err := f.descends(ctx, m, head, v.ID, site.Applied)
 		switch {
 		case err != nil:
 			return err
@@ -255,7 +257,11 @@ func (f *Follower) Rejoin(ctx context.Context, store string, maxLag int64, force
 // successor returns the primary that v would follow.
 func (m *family) successor(v meta.VolumeMeta, force bool) (meta.Primary, error) {
 	if v.IsStandby() {
-		return m.head(v)
+		head, tied := m.head(v)
+		if rival, ok := m.rival(v.Site.Primary); tied != nil && force && ok && v.Site.Primary.Volume == v.ID {
+			return rival.Primary, nil // it was demoted before it heard of the other promotion
+		}
+		return head, tied
 	}
 	own := siteOf(v).Primary
 	others := slices.DeleteFunc(m.primaries(own), func(p meta.Primary) bool { return p == own })

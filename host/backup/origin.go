@@ -68,6 +68,7 @@ func (b *volumeBackup) askLineage(ctx context.Context) (err error) {
 	if errors.Is(err, client.ErrUnknownMethod) {
 		b.lineage, err = &api.Lineage{OlderBuilds: true}, nil
 	}
+	b.m.Sequence = max(b.m.Sequence, b.lineage.GetStaleSequence())
 	if o := b.lineage.GetOrigin(); o != nil {
 		b.m.Origin = &store.Ref{}
 		err = errors.Join(b.m.Origin.Volume.UnmarshalText([]byte(o.VolumeId)),

@@ -1,0 +1,43 @@
+package standby
+
+import "testing"
+
+func TestLowerSequenceIsNoProofOfAge(t *testing.T) {
+	for _, clockStep := range []int64{0, -3600} {
+		w, a, b := pair(t)
+		a.backUp(nil)
+		w.must(b.catchUp())
+		w.lose("volume-")
+		w.must(b.promote(Consent{AsIs: true}))
+		b.backUp(blocks{4: 9})
+		b.watch()
+		w.now.Add(clockStep)
+		a.backUp(blocks{20: 7})
+		w.refused(a.rejoin(false), "both sites were written")
+	}
+}
+
+// The second site is cut off, and takes a term that the first has had.
+func TestGivingWayToAnEqualOrEarlierTerm(t *testing.T) {
+	for _, promotedAgain := range []bool{false, true} {
+		w, a, b := pair(t)
+		w.must(a.demote())
+		w.must(a.promote(Consent{}))
+		a.backUp(blocks{20: 7})
+		w.must(a.demote())
+		if promotedAgain {
+			w.must(a.promote(Consent{}))
+		}
+		own := a.content()
+		w.must(b.promote(Consent{AsIs: true}))
+		b.backUp(blocks{4: 9})
+		b.watch()
+		w.refused(a.rejoin(false), "--force")
+		w.must(a.rejoin(true))
+		w.must(a.catchUp())
+		a.holds(b.data)
+		a.keeps(own)
+		w.must(b.demote())
+		w.must(a.promote(Consent{}))
+	}
+}
