@@ -197,6 +197,33 @@ func TestVerifyFindsRotAndRepairs(t *testing.T) {
 	})
 }
 
+func TestRottenBackupCountsForNoRule(t *testing.T) {
+	inWorld(t, func(w *world) {
+		g, db := w.gateway("a"), w.volume("db")
+		w.must(g.set("backup=far every=1h", db))
+		w.begins(4, 190*time.Minute)
+		all, err := w.store().Backups(w.Context(), db.ID)
+		w.must(err)
+		for _, name := range w.bucket.Names() {
+			if strings.Contains(name, "/0/1-"+all[2].ID.Short()) {
+				p, err := w.bucket.Get(w.Context(), name, 0, 1<<20)
+				w.must(errors.Join(err, w.bucket.Put(w.Context(), name, make([]byte, len(p)))))
+			}
+		}
+		w.must(meta.ChangeBackupPolicies(w.Context(), w.catalog, []block.VolumeID{db.ID},
+			func(p *meta.BackupPolicy) error { p.Checks.Verified = 0; return nil }))
+		w.must(g.set("keep=3h", db))
+		for _, d := range []time.Duration{time.Second, 2 * time.Hour} {
+			w.pass(d)
+			left, err := w.store().Backups(w.Context(), db.ID)
+			w.must(err)
+			if p := w.policy(db); left[0].ID != all[0].ID || p.Checks.Damage == "" || p.Upkeep.Error != "" {
+				w.Errorf("after %v, %v are left of %v: %+v", d, left, all, p)
+			}
+		}
+	})
+}
+
 func TestRefusals(t *testing.T) {
 	inWorld(t, func(w *world) {
 		g, db := w.gateway("a"), w.volume("db")

@@ -3,6 +3,7 @@ package policy
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -23,6 +24,8 @@ type upkeep struct {
 	now   int64
 	// repair is set if the newest backup was found damaged.
 	repair bool
+	// found has the backups that this upkeep has found damaged.
+	found []backup.Entry
 }
 
 // keepUp is the work of a job of kind upkeep.
@@ -55,15 +58,15 @@ func (k *Keeper) keepUp(ctx context.Context, j meta.JobMeta, meter *job.Meter) e
 	}))
 }
 
-// run does not prune while the newest backup is known to be damaged. Prune does not read all data, and might keep
-// that one in place of a whole one (O1).
+// run does not prune while the newest backup is damaged. While others are, it prunes only after verifying, which tells
+// which they are. Otherwise they might stay in place of whole ones (O1).
 func (w *upkeep) run(ctx context.Context, meter *job.Meter) error {
 	if w.Checks.Verified == 0 || apart(w.now, w.Checks.Verified) >= day {
 		if err := w.verify(ctx, meter); err != nil {
 			return err
 		}
 	}
-	if w.Keep == "" || w.repair || w.Checks.Repair {
+	if w.Keep == "" || w.repair || w.Checks.Repair || w.Checks.Damage != "" && len(w.found) == 0 {
 		return nil
 	}
 	return w.prune(ctx)
@@ -86,13 +89,16 @@ func (w *upkeep) prune(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	done, err := w.store.Prune(ctx, w.Volume, keep)
+	done, err := w.store.PruneAs(ctx, w.Volume, backup.Pruning{Keep: keep, Damaged: w.found})
 	if len(done.Removed)+len(done.Erased) > 0 {
 		w.cfg.Pruned(w.volume, fmt.Sprintf("store=%s keep=%s removed=%d deleted=%d", w.Store, w.Keep,
 			len(done.Removed), len(done.Erased)))
 	}
 	if err == nil {
 		w.Checks.Pruned = w.now
+	}
+	if len(w.found) > 0 && errors.Is(err, block.Corrupt) { // Checks.Damage reports it
+		return nil
 	}
 	return err
 }
@@ -122,7 +128,7 @@ func (w *upkeep) verify(ctx context.Context, meter *job.Meter) error {
 	c.Verified, c.Slice, c.Damaged, c.Damage = w.now, (c.Slice+1)%verifySlices, 0, ""
 	if len(damaged) > 0 {
 		last := damaged[len(damaged)-1]
-		c.Damaged, w.repair = wanted, last.ID == listed[len(listed)-1].ID
+		w.found, c.Damaged, w.repair = damaged, wanted, last.ID == listed[len(listed)-1].ID
 		c.Damage = textOf(fmt.Errorf("%d of %d, such as %s: %w", len(damaged), len(listed), last.ID.Short(), last.Err))
 	}
 	return nil

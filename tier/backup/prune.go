@@ -19,6 +19,8 @@ type Pruning struct {
 	DryRun bool
 	// Agreed, unless it is nil, holds the only backups that may be removed or deleted.
 	Agreed map[ID]bool
+	// Damaged holds what a verify has found, with Err set. Prune itself does not read all data.
+	Damaged []Entry
 }
 
 // Pruned is the result of Prune or Remove. It is valid also after an error.
@@ -91,6 +93,11 @@ func (s *Store) PruneAs(ctx context.Context, v block.VolumeID, how Pruning) (Pru
 		return Pruned{}, err
 	}
 	p.hurry = how.Now
+	for _, e := range how.Damaged {
+		if p.damage[e.ID] == nil && has(p.backups, e.ID) {
+			p.damage[e.ID] = e.Err
+		}
+	}
 	err = p.prune(ctx, how)
 	return p.out, errors.Join(err, p.lockError())
 }
