@@ -2,7 +2,6 @@ package meta
 
 import (
 	"context"
-	"errors"
 	"strings"
 
 	"firn.io/firn/internal/block"
@@ -155,16 +154,20 @@ func CheckBackupGroup(name string) error { return checkName("group name", name, 
 // policyUsers says which policies need a store.
 func policyUsers(ctx context.Context, s Store, name string) (users []string, err error) {
 	all, err := ListBackupPolicies(ctx, s)
+	if err != nil || len(all) == 0 {
+		return nil, err
+	}
+	uses := map[block.VolumeID]bool{}
 	for _, p := range all {
-		if p.Store != name {
-			continue
-		}
-		switch v, err := GetVolume(ctx, s, p.Volume); {
-		case p.Volume.IsZero():
-			users = append(users, "new volumes (`firn volume default`)")
-		case errors.Is(err, block.NotFound) || v.State == Deleting:
-		case err != nil:
-			return nil, err
+		uses[p.Volume] = p.Store == name
+	}
+	if uses[block.VolumeID{}] {
+		users = append(users, "new volumes (`firn volume default`)")
+	}
+	volumes, err := ListVolumes(ctx, s)
+	for _, v := range volumes {
+		switch {
+		case !uses[v.ID] || v.State == Deleting:
 		case v.Trash != nil:
 			users = append(users, "the backups of "+v.GrantName()+" in the trash")
 		default:

@@ -89,15 +89,19 @@ func (d *Description) addVolumes(ctx context.Context, s meta.Store, c *meta.ISCS
 		policies[p.Volume] = policyOf(p)
 	}
 	d.Default = policies[block.VolumeID{}]
+	lineages := map[block.VolumeID]meta.Lineage{}
+	for _, v := range volumes {
+		lineages[v.ID] = v.Lineage()
+	}
+	find := func(id block.VolumeID) (meta.Lineage, bool) {
+		l, found := lineages[id]
+		return l, found
+	}
 	for _, v := range volumes {
 		if v.State != meta.Ready || v.Trash != nil || v.Unfinished {
 			continue
 		}
-		closed, err := c.ClosedNow(ctx, s, v)
-		if err != nil {
-			return err
-		}
-		one := Volume{ID: v.ID, Name: v.Name, Closed: closed || d.NBDRules, Policy: policies[v.ID]}
+		one := Volume{ID: v.ID, Name: v.Name, Closed: c.Closed(v.ID, find) || d.NBDRules, Policy: policies[v.ID]}
 		if v.IsStandby() {
 			one.Follows = v.Site.Store
 		}
