@@ -31,7 +31,7 @@ func (r *rebuilding) access(ctx context.Context, req *api.RebuildClusterRequest)
 	err = r.ChangeAccess(ctx, func(now authz.Rules) ([]meta.AccessEntry, error) {
 		r.out.Restored, r.out.Missing = slices.Clip(restored), slices.Clip(missing)
 		entries, err := r.closings(now, c)
-		if entries = slices.Concat(entries, r.grants(now), r.tokens(now)); req.DryRun {
+		if entries = slices.Concat(entries, r.grants(now, req.DryRun), r.tokens(now)); req.DryRun {
 			return nil, err
 		}
 		return entries, err
@@ -82,7 +82,7 @@ func (r *rebuilding) opensOther(g authz.Grant) string {
 	return ""
 }
 
-func (r *rebuilding) grants(now authz.Rules) (entries []meta.AccessEntry) {
+func (r *rebuilding) grants(now authz.Rules, dryRun bool) (entries []meta.AccessEntry) {
 	there := map[authz.Grant]bool{}
 	for _, g := range now.Grants {
 		there[g] = true
@@ -92,6 +92,9 @@ func (r *rebuilding) grants(now authz.Rules) (entries []meta.AccessEntry) {
 		if id, byID := g.Pattern.ID(); byID {
 			v, present := r.here[id]
 			if !present {
+				if name := r.names[id]; dryRun && name != "" { // consent covers only what was listed (O2)
+					r.restored("the role %s for %s of %s, once that volume is back", g.Role, name, g.Who)
+				}
 				continue
 			}
 			g.Pattern = authz.Pattern(v.ID.String())

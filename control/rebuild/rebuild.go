@@ -32,6 +32,8 @@ type rebuilding struct {
 	// here has the volumes that are back, by their UUIDs in the description. others are those that it does not know.
 	here   map[block.VolumeID]meta.VolumeMeta
 	others []meta.VolumeMeta
+	// names has those of the described volumes.
+	names map[block.VolumeID]string
 	// rules tell what was taken back here, and must not return when the command is repeated.
 	rules meta.StoredAccess
 }
@@ -111,6 +113,7 @@ func (r *rebuilding) matchVolumes(ctx context.Context) error {
 	for _, v := range r.d.Volumes {
 		names[v.ID] = v.Name
 	}
+	r.names = names
 	partial, trashed := map[block.VolumeID]bool{}, map[block.VolumeID]bool{}
 	for _, v := range volumes {
 		switch origin := origins[v.ID]; {

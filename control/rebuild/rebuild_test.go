@@ -126,6 +126,45 @@ func text(d *Description) string {
 	return string(p)
 }
 
+func TestPlanListsGrantsForUUIDs(t *testing.T) {
+	old, s := newSite(t), newSite(t)
+	db := old.volume("db", block.VolumeID{})
+	old.put(meta.GrantEntry(authz.Grant{Who: "team", Role: authz.User, Pattern: authz.Pattern(db.String())}))
+	packed, err := old.describe(false).Pack()
+	s.ok(err)
+	plan, err := Cluster{ID: s.id, Store: s, ChangeAccess: s.changeAccess}.Run(t.Context(),
+		&api.RebuildClusterRequest{Packed: packed, DryRun: true})
+	if s.ok(err); len(plan.Restored) != 1 || !strings.Contains(plan.Restored[0], "for db of team") {
+		t.Errorf("the plan is %q", plan.Restored)
+	}
+}
+
+func TestRequestsDoNotGrowWithVolumes(t *testing.T) {
+	requests := func(clones int) (n int) {
+		s, ctx := newSite(t), t.Context()
+		base := s.volume("base", block.VolumeID{})
+		s.ok(meta.AddBackupStore(ctx, s, meta.BackupStore{Name: "far"}))
+		for i := range clones {
+			v, err := meta.GetVolume(ctx, s, s.volume(fmt.Sprint("v", i), block.VolumeID{}))
+			s.ok(err)
+			v.Parent = &meta.ParentMeta{Volume: base, Generation: 1, SizeBytes: v.SizeBytes}
+			s.ok(s.Txn(ctx, meta.Txn{Then: []meta.Op{meta.Put(meta.VolumeKey(v.ID), meta.EncodeVolume(v), 0)}}))
+			s.ok(meta.ChangeBackupPolicies(ctx, s, []block.VolumeID{v.ID},
+				func(p *meta.BackupPolicy) error { p.Store = "far"; return nil }))
+		}
+		s.Store.(*meta.MemClient).Inject(func(meta.Call) meta.Fault { n++; return meta.NoFault })
+		users, err := meta.BackupStoreUsers(ctx, s, "far")
+		if d := s.describe(false); err != nil || len(users) != clones ||
+			slices.ContainsFunc(d.Volumes, func(v Volume) bool { return v.Closed }) {
+			t.Errorf("%v, %q, %+v", err, users, d.Volumes)
+		}
+		return n
+	}
+	if few, many := requests(1), requests(20); few != many {
+		t.Errorf("%d requests with one clone, and %d with 20", few, many)
+	}
+}
+
 func TestKilledAtEachStep(t *testing.T) {
 	old, db := original(t)
 	old.ok(meta.CreateISCSIAccount(t.Context(), old, "firn", "the-secret-of-firn", true))

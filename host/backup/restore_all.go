@@ -23,8 +23,9 @@ type RebuildOptions struct {
 	Cluster       string
 	WithoutAccess bool
 	DryRun        bool
-	// Confirm is asked with the volumes and the access rules, before anything changes.
-	Confirm func(items []string) error
+	// Confirm is asked with the volumes and the access rules, before anything changes. forgeable says that there
+	// are such rules, and that anybody who can write to the store could have put them there.
+	Confirm func(items []string, forgeable bool) error
 	// Each is told of each thing once it is back.
 	Each func(item string)
 }
@@ -84,7 +85,7 @@ func RestoreAll(ctx context.Context, r image.Remote, o RebuildOptions) (*Rebuilt
 	for _, item := range slices.Concat(c.out.Missing, plan.Missing) {
 		items = append(items, "but not "+item)
 	}
-	if err := o.Confirm(items); err != nil {
+	if err := o.Confirm(items, len(plan.Restored) > 0 && !s.Encrypted()); err != nil {
 		return nil, err
 	}
 	return c.out, c.run(ctx, volumes)

@@ -94,7 +94,8 @@ func TestRestoreAll(t *testing.T) {
 
 	s = upISCSI(t)
 	wantAllOf(t, s.Command("restore", plain, "--all", "--dry-run"), "would restore volume db")
-	wantAllOf(t, s.Command("restore", plain, "--all", "--live"), "restored template base", "set-secret alice")
+	wantAllOf(t, process.Try(t, process.Firn, "restore", plain, "--all", "--api", s.API).Stderr, "with --yes")
+	wantAllOf(t, s.Command("restore", plain, "--all", "--live", "--yes"), "restored template base", "set-secret alice")
 	for _, l := range []iscsitest.Login{login, {Initiator: hostA, Target: iqn + "vms"},
 		{Initiator: hostA, Target: iqn + "db"}} {
 		if _, err := s.enter(l); err == nil {

@@ -42,10 +42,12 @@ func withRestoreAll(r *console.Remote, cmd *cobra.Command, each *backup.RestoreO
 		frugal()
 		o.RestoreOptions, o.DryRun = *each, consent.DryRun
 		o.Location, o.Resume, o.Reach = storeAt(cmd, args[0]), filling.Resume, filling.Reach
-		o.Confirm = func(items []string) error {
-			return r.Confirm(cmd.Context(), consent,
-				console.Question{Text: "This adds the targets, quotas and policies that are missing, and:",
-					Items: items})
+		o.Confirm = func(items []string, forgeable bool) error {
+			text := "This adds the targets, quotas and policies that are missing, and:"
+			if forgeable {
+				text = "Check the access rules: the store has no key, so whoever writes to it can change them. " + text
+			}
+			return r.Confirm(cmd.Context(), consent, console.Question{Text: text, Items: items, Always: forgeable})
 		}
 		if err := checkRestore(cmd, o.RestoreOptions); err != nil {
 			return err
