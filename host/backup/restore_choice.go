@@ -71,6 +71,10 @@ func (c *clusterRestore) chooseCluster(all [][]store.Entry) (id block.ClusterID,
 	}
 	switch slices.Sort(found); len(found) {
 	case 0:
+		if c.o.At != "" && c.o.Cluster == "" {
+			return id, block.Errorf(block.NotFound, "%s has no backup by %s: give --at a date that `firn backup ls` shows",
+				c.url, c.o.At)
+		}
 		return id, block.Errorf(block.NotFound, "%s has no such backups: `firn backup ls` shows what it has", c.url)
 	case 1:
 		return id, nil

@@ -87,9 +87,12 @@ func (s *Store) Ambiguous(name string, volumes [][]Entry) error {
 	ids := make([]string, len(volumes))
 	for i, of := range volumes {
 		ids[i] = of[0].Volume.String()
+		if e, ok := lastReadable(of); ok {
+			ids[i] += fmt.Sprintf(" (%s, cluster %.8s)", e.Date.Local().Format(time.DateTime), e.Manifest.Cluster)
+		}
 	}
 	return block.Errorf(block.Invalid,
-		"%s has backups of %d volumes that were called %s: write one of the UUIDs %s instead; `firn backup ls` shows when each was taken",
+		"%s has backups of %d volumes that were called %s: write one of these UUIDs instead, each shown with its last backup: %s",
 		s, len(volumes), name, strings.Join(ids, ", "))
 }
 

@@ -42,7 +42,8 @@ With --all and without VOLUME, bring back a whole cluster. That can simply be re
 
 With --salvage, a damaged backup is restored as far as possible. What is lost reads as
 zeros; those ranges are listed, and the exit status is 11.`,
-		Example: "  firn restore s3://bucket/backups vm1\n  firn restore s3://bucket/backups vm1 --at '2026-12-24 03:00' --name vm1-old\n  firn restore file:///mnt/backups vm1 --to vm1.raw",
+		Example: "  firn restore s3://bucket/backups vm1\n  firn restore s3://bucket/backups vm1 --at '2026-12-24 03:00' --name vm1-old\n  firn restore file:///mnt/backups vm1 --to vm1.raw" +
+			"\n  firn restore offsite vm1 --live\n  firn restore offsite --all",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			frugal()
 			o.Location, o.Volume, o.Resume, o.Reach = storeAt(cmd, args[0]), args[1], filling.Resume, filling.Reach

@@ -23,6 +23,7 @@ func withRestoreAll(r *console.Remote, cmd *cobra.Command, each *backup.RestoreO
 	cmd.Flags().StringVar(&o.Cluster, "cluster", "", "with --all: the `UUID` of the cluster, if the store has several")
 	cmd.Flags().BoolVar(&o.WithoutAccess, "without-access", false, "with --all: leave this cluster's access rules alone")
 	consent.RegisterWithDryRun(cmd)
+	cmd.Flags().Lookup("dry-run").Usage = "with --all: only list the volumes and access rules that would come back"
 	argsOfOne, one := cmd.Args, cmd.RunE
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if *all {

@@ -54,7 +54,7 @@ func Store(r *console.Remote) *cobra.Command {
 
 // storeFlags adds what add and set share. FIRN_BANDWIDTH is meant for volumes.
 func storeFlags(cmd *cobra.Command) (bandwidth *string) {
-	bandwidth = cmd.Flags().String("bandwidth", "none", "most bytes a second for the backups of each gateway, as `SIZE`")
+	bandwidth = cmd.Flags().String("bandwidth", "none", "most bytes a second that each gateway copies to or from it, as `SIZE`")
 	StoreKeyFlag(cmd)
 	console.FlagOnly(cmd, "bandwidth")
 	return bandwidth
@@ -114,7 +114,7 @@ func printStoreTest(r *console.Remote, t *api.StoreTest, err error) error {
 	}
 	return r.Print(JSON(t), func(w io.Writer) {
 		if writeStores(w, t.Store); len(t.Passed) > 0 {
-			fmt.Fprintln(w, "it can be listed, written and read from", strings.Join(t.Passed, ", "))
+			fmt.Fprintln(w, "it can be listed, written and read by these gateways:", strings.Join(t.Passed, ", "))
 		}
 	})
 }

@@ -49,7 +49,8 @@ If one of them is refused, none is changed. A NAME may be a pattern, such as 'vm
                      hourly:24,daily:7,weekly:4,monthly:12,yearly:2, or 24h,7d,4w,12m,2y` +
 			policyHelp + `
   group=NAME|none    the volumes of a group are backed up as they are at one instant`,
-		Example: "  firn volume set db quota=100G\n  firn volume set vm1 iops=2000 bandwidth=100M",
+		Example: "  firn volume set db quota=100G\n  firn volume set vm1 iops=2000 bandwidth=100M" +
+			"\n  firn volume set db backup=offsite every=1h keep=24h,7d,12m",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			first := max(1, slices.IndexFunc(args, func(arg string) bool { return strings.Contains(arg, "=") }))
 			req := &api.SetVolumeRequest{}
