@@ -19,6 +19,8 @@ type Flatten struct {
 	From, End int64
 	// Lasts is roughly how long the step spends copying. Every step makes some progress.
 	Lasts time.Duration
+	// MaxBytes, unless 0, ends the step once it has copied that much.
+	MaxBytes int64
 	// Rewrite reads a range of the clone and writes it back, in order with the changes of its clients. It is called
 	// on the loop. No range crosses a multiple of block.MaxEntryBytes.
 	Rewrite func(ctx context.Context, off, n int64, done func(error))
@@ -93,7 +95,7 @@ func (f *flattening) copy() { f.seek(true, f.rewrite, f.verify) }
 
 // rewrite copies the next few pieces below end at the same time.
 func (f *flattening) rewrite(end int64) {
-	if f.late() {
+	if f.late() || f.step.MaxBytes > 0 && f.out.CopiedBytes >= f.step.MaxBytes {
 		f.done(f.out, nil)
 		return
 	}

@@ -22,6 +22,8 @@ const (
 	fillRetry = 2 * time.Second
 	// fillReserve is the room that a step needs on the disks to begin.
 	fillReserve = 32 << 20
+	// fillAmple is the room with which only time limits a step, in practice.
+	fillAmple = 8 << 30
 )
 
 // liveRestoreStep is the step of a live restore. It waits out every error for as long as the volume exists, since
@@ -80,10 +82,11 @@ func (s *Server) fillHere(ctx context.Context, v meta.VolumeMeta, from int64) (*
 		return nil, err
 	}
 	defer h.Release()
-	if err := s.spaceToFill(ctx, v); err != nil {
+	most, err := s.spaceToFill(ctx, v)
+	if err != nil {
 		return nil, err
 	}
-	got, err := s.fill(ctx, v, h.Volume, from)
+	got, err := s.fill(ctx, v, h.Volume, from, most)
 	out := &api.FlattenVolumeResponse{Size: v.Source.SizeBytes, Id: v.ID.String(), Next: got.Next,
 		Copied: got.CopiedBytes}
 	if err != nil || out.Next < out.Size {
@@ -101,13 +104,13 @@ func (s *Server) fillHere(ctx context.Context, v meta.VolumeMeta, from int64) (*
 
 // fill copies for about flattenTime. It goes past what the store has lost, and fails for that only at the end.
 func (s *Server) fill(ctx context.Context, v meta.VolumeMeta, to *gateway.Volume,
-	from int64) (cluster.Flattened, error) {
+	from, maxBytes int64) (cluster.Flattened, error) {
 	copying, cancel := context.WithTimeout(ctx, fillLimit)
 	defer cancel()
 	client := s.catalog.client.For(v.ID)
 	var lost error
 	var skipped int64
-	step := cluster.Flatten{From: from, End: v.Source.SizeBytes, Lasts: flattenTime}
+	step := cluster.Flatten{From: from, End: v.Source.SizeBytes, Lasts: flattenTime, MaxBytes: maxBytes}
 	step.Rewrite = func(ctx context.Context, off, n int64, done func(error)) {
 		// Clients cannot write to a range while it is filled, so the store is waited for before that.
 		s.sources.Prefetch(ctx, client.Loop(), &v, off, n, func(err error) {
@@ -142,15 +145,19 @@ func errLost(v meta.VolumeMeta, off, n int64, why error) error {
 		v.Source, n, off, why)
 }
 
-// spaceToFill keeps a live restore from filling the disks for everybody (O5).
-func (s *Server) spaceToFill(ctx context.Context, v meta.VolumeMeta) error {
+// spaceToFill keeps a live restore from filling the disks for everybody (O5). It returns what the next step may copy.
+func (s *Server) spaceToFill(ctx context.Context, v meta.VolumeMeta) (int64, error) {
 	room, err := s.capacity(ctx)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	cost, groups := cluster.Cost{Added: map[block.GroupID]int64{}}, v.Groups()
-	for _, g := range groups {
-		cost.Added[g] = min(fillReserve, v.Source.SizeBytes) / int64(len(groups))
+	for n := int64(fillAmple); ; n /= 2 {
+		for _, g := range groups {
+			cost.Added[g] = min(n, v.Source.SizeBytes) / int64(len(groups))
+		}
+		if err := room.admits(v, "the next step in the restore", cost); err == nil || n <= fillReserve {
+			return n / 4, err // others write meanwhile, too
+		}
 	}
-	return room.admits(v, "the next step in the restore", cost)
 }
