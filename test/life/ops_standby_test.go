@@ -2,7 +2,6 @@ package life
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -11,7 +10,8 @@ import (
 
 // someCopy picks a live volume that has a twin at the other site, and fits.
 func (w *world) someCopy(d dice, fits func(*siteCopy) bool) (*volume, *siteCopy) {
-	v := pick(d, filter(w.model.live(), func(v *volume) bool { return w.copies[v.id] != nil && fits(w.copies[v.id]) })...)
+	v := pick(d, filter(w.model.live(),
+		func(v *volume) bool { return w.copies[v.id] != nil && fits(w.copies[v.id]) })...)
 	if v == nil {
 		return nil, nil
 	}
@@ -155,8 +155,13 @@ func promotes(flags ...string) func(*world, dice) *step {
 	}
 }
 
-// laterChunk matches the objects of backups, but for those of the first chunk.
-var laterChunk = regexp.MustCompile(`/0/[1-9]-`)
+// fetchesLaterChunk reports whether a request is for the data of any chunk but the first. Footers do not count, since
+// a standby reads them before it writes.
+func fetchesLaterChunk(r request) bool {
+	var from int
+	fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-", &from)
+	return anyChunk.MatchString(r.name) && !strings.Contains(r.name, "/0/0-") && from < mib/2
+}
 
 // halfApplies plans that the store goes away while a standby applies a backup, and that the site is killed. Then the
 // standby is promoted without the store, or goes on with it.
@@ -179,13 +184,12 @@ func halfApplies(promote bool) func(*world, dice) *step {
 			w.goTo(c.twin.site)
 			p, old := c.twin.volume(), w.store.below(backupPrefix)
 			w.alone(w.write(p, wire.CmdWrite, 0, p.data.size(), w.stamp()))
-			back := w.store.outage(func(r request) bool { return laterChunk.MatchString(r.name) && old[r.name] == nil })
+			back := w.store.outage(func(r request) bool { return fetchesLaterChunk(r) && old[r.name] == nil })
 			w.alone(&step{args: []string{"backup", p.name, offsite}, sure: true})
 			w.goTo(c.site)
-			running := w.launch(newGate(), follow.args)
-			w.await(stuck, func() string { return map[bool]string{false: "nothing is fetched"}[w.store.hasTurnedAway()] })
-			running.kill()
-			w.wait(running)
+			if w.firn(follow.args...).Exit == 0 {
+				w.fail(falseSuccess, "%s has caught up without the store", v.name)
+			}
 			w.note("kill -9 firn up; firn up")
 			w.stop(true)
 			w.start()

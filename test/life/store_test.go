@@ -37,9 +37,8 @@ type store struct {
 	objects   map[string]*object
 	gates     map[string]*gate // by access key
 	coldReads int              // of the tier's data
-	// away selects the requests of gateways that fail, and turnedAway counts them.
-	away       func(request) bool
-	turnedAway int
+	// away selects the requests of gateways that fail.
+	away func(request) bool
 }
 
 func newStore() *store {
@@ -89,14 +88,8 @@ func (s *store) route(key string, g *gate) {
 func (s *store) outage(of func(request) bool) (end func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.away, s.turnedAway = of, 0
+	s.away = of
 	return func() { s.outage(nil) }
-}
-
-func (s *store) hasTurnedAway() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.turnedAway > 0
 }
 
 func (s *store) coldReadCount() int {
@@ -130,9 +123,6 @@ func (s *store) ServeHTTP(w http.ResponseWriter, hr *http.Request) {
 	key, _, _ = strings.Cut(key, "/")
 	s.mu.Lock()
 	g, away := s.gates[key], key == gatewayKey && s.away != nil && s.away(r)
-	if away {
-		s.turnedAway++
-	}
 	s.mu.Unlock()
 	if away {
 		refuse(w, http.StatusServiceUnavailable, "SlowDown")
