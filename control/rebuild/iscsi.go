@@ -1,6 +1,7 @@
 package rebuild
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -45,6 +46,24 @@ func (r *rebuilding) iscsi(ctx context.Context) error {
 		}
 		if err := r.luns(ctx, t, there.LUNs); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// listLUNs names the volumes that targets would begin to serve. Like a grant, that gives access to their data.
+func (r *rebuilding) listLUNs(ctx context.Context) error {
+	c, err := meta.LoadISCSI(ctx, r.Store)
+	if err != nil {
+		return err
+	}
+	for _, t := range r.d.Targets {
+		for _, l := range t.LUNs {
+			v, there := r.here[l.Volume], c.Targets[t.Name]
+			if name := cmp.Or(v.Name, r.names[l.Volume]); name != "" &&
+				(there == nil || !slices.Contains(there.LUNs, meta.ISCSILUN{Number: l.Number, Volume: v.ID})) {
+				r.restored("%s as LUN %d of iSCSI target %s", name, l.Number, t.Name)
+			}
 		}
 	}
 	return nil

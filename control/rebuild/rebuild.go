@@ -57,8 +57,11 @@ func (c Cluster) Run(ctx context.Context, req *api.RebuildClusterRequest) (*api.
 	if err := r.matchVolumes(ctx); err != nil {
 		return nil, err
 	}
-	if err := r.access(ctx, req); err != nil || req.DryRun || req.BeforeVolumes {
+	if err := r.access(ctx, req); err != nil || req.BeforeVolumes {
 		return r.out, err
+	}
+	if req.DryRun {
+		return r.out, r.listLUNs(ctx)
 	}
 	if err := r.iscsi(ctx); err != nil || req.MoreToCome {
 		return r.out, err

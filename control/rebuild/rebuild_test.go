@@ -272,6 +272,19 @@ func TestAccessRules(t *testing.T) {
 	}
 }
 
+func TestDryRunListsLUNs(t *testing.T) {
+	old, db := original(t)
+	d, s := old.describe(true), newSite(t)
+	s.volume("db", db)
+	for _, want := range []bool{true, false} {
+		plan, err := s.try(d, &api.RebuildClusterRequest{DryRun: true, WithoutAccess: true})
+		if s.ok(err); strings.Contains(strings.Join(plan.Restored, "\n"), "db as LUN") != want {
+			t.Errorf("listed: %q, want the LUN: %v", plan.Restored, want)
+		}
+		s.rebuild(d)
+	}
+}
+
 // FuzzDescription checks that no description leaves a catalog that cannot be read.
 func FuzzDescription(f *testing.F) {
 	old, db := original(f)
