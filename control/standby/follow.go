@@ -82,6 +82,10 @@ func (f *Follower) advance(ctx context.Context, v meta.VolumeMeta, m *family) (d
 		if hopeless && site.Copy.To.Exists() && target.ID != site.Copy.To.ID {
 			return d.Save(ctx, abandoned(siteOf(d.Record()))) // the newer backup may be whole, or smaller
 		}
+		if isLost(err) && m.has(demoted, site.Primary) {
+			return block.Wrap(block.KindOf(err), err,
+				"only the demoted volume has all writes, so promote it, run `firn backup verify`, and demote it again")
+		}
 		if isLost(err) {
 			return block.Wrap(block.KindOf(err), err,
 				"standby %q stays as it is until the primary makes a whole backup, as it does after `firn backup verify`",

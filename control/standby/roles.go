@@ -52,6 +52,14 @@ func (f *Follower) Promote(ctx context.Context, c Consent) (done bool, err error
 	if done, err := f.advance(ctx, v, m); !done {
 		return false, orAsIs(v, err)
 	}
+	// This site writes the note of its demotion even into an empty mount point, which shows no promotion either.
+	if !c.Force && head.Volume == v.ID {
+		if _, err := f.manifest(ctx, v.Site.Applied); err != nil {
+			return false, block.Wrap(block.KindOf(err), err,
+				"the store may hide a promotion of %q (mount it or, if no other site was promoted, add --force)",
+				v.Name)
+		}
+	}
 	term := nextTerm(*v.Site, m)
 	if err := f.claim(ctx, v, m, term); err != nil && !c.Force {
 		return false, err

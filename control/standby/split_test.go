@@ -41,3 +41,20 @@ func TestGivingWayToAnEqualOrEarlierTerm(t *testing.T) {
 		w.must(a.promote(Consent{}))
 	}
 }
+
+func TestEmptyStoreAllowsNoSecondPromotion(t *testing.T) {
+	w, a, b := pair(t)
+	w.must(a.demote())
+	w.must(b.promote(Consent{}))
+	w.lose("")
+	w.refused(a.promote(Consent{}), "may hide a promotion")
+}
+
+func TestLastBackupOfDemotedVolumeIsLost(t *testing.T) {
+	w, a, b := pair(t)
+	last := a.backUp(blocks{20: 7})
+	w.must(a.demote())
+	w.lose(last.ID.String())
+	w.refused(b.promote(Consent{}), "only the demoted volume has all writes")
+	w.must(a.promote(Consent{Force: true}))
+}

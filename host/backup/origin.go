@@ -40,7 +40,8 @@ func (b *volumeBackup) chooseBase(ctx context.Context, there []*api.Snapshot, da
 		i := slices.IndexFunc(there,
 			func(s *api.Snapshot) bool { return s.State == "ready" && s.Id == origin.SnapshotId })
 		switch {
-		case exact && i >= 0 && !damaged && !b.isSuspect(base):
+		// A standby that is a clone cannot shrink, and objects may hold anything beyond the end of their backup.
+		case exact && i >= 0 && there[i].SizeBytes == base.SizeBytes && !damaged && !b.isSuspect(base):
 			return base, there[i].Name, nil
 		case exact, base != nil && len(own) == 0:
 			return base, "", nil
