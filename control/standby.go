@@ -149,6 +149,9 @@ func (a standbyAPI) Promote(ctx context.Context, r *api.PromoteRequest) (*api.St
 	consent := standby.Consent{Force: r.Force, AsIs: r.AsIs}
 	return a.limitedStep(ctx, r.VolumeId, func(ctx context.Context, v meta.VolumeMeta) (done bool, err error) {
 		if r.AsIs { // it does not wait its turn behind a step that waits for the store
+			if v.Site.Applied.Exists() && v.Site.Promoting == 0 {
+				a.siteWorkOf(v.ID).interrupt()
+			}
 			f := standby.Follower{Cluster: a.cluster, Volume: standbyVolume{a.Server, v.ID}, Now: time.Now}
 			return f.Promote(ctx, consent)
 		}

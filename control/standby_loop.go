@@ -37,6 +37,27 @@ type siteWork struct {
 	follower standby.Follower
 	// tended is set while a goroutine of tendSites has the volume.
 	tended atomic.Bool
+	// cancel ends the latest call of step.
+	cancel atomic.Pointer[context.CancelCauseFunc]
+}
+
+// step calls work, and fails with standby.ErrContended if interrupt ends that. The caller has the turn.
+func (w *siteWork) step(ctx context.Context, work func(context.Context) (bool, error)) (bool, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	w.cancel.Store(&cancel)
+	done, err := work(ctx)
+	if err != nil && errors.Is(context.Cause(ctx), standby.ErrContended) {
+		return false, standby.ErrContended
+	}
+	return done, err
+}
+
+// interrupt makes a running step free the volume.
+func (w *siteWork) interrupt() {
+	if cancel := w.cancel.Load(); cancel != nil {
+		(*cancel)(standby.ErrContended)
+	}
 }
 
 func (s *Server) siteWorkOf(id block.VolumeID) *siteWork {
@@ -86,7 +107,7 @@ func (s *Server) withFollower(ctx context.Context, id block.VolumeID, store stri
 // followStep takes a step of a standby, and records its outcome for `firn health`.
 func (s *Server) followStep(ctx context.Context, v meta.VolumeMeta) (done bool, err error) {
 	err = s.withFollower(ctx, v.ID, v.Site.Store, func(ctx context.Context, f *standby.Follower) (err error) {
-		done, err = f.Step(ctx)
+		done, err = s.siteWorkOf(v.ID).step(ctx, f.Step)
 		return err
 	})
 	if !errors.Is(err, standby.ErrContended) {

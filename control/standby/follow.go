@@ -288,6 +288,12 @@ func tidy(ctx context.Context, d Disk) error {
 	all, err := d.Snapshots(ctx)
 	for _, one := range all {
 		if _, ok := meta.BackupOf(one.Name); ok && one.Generation != d.Record().Site.Generation {
+			// A later one may be that of a gateway which has taken over. Remove is not fenced, but Save is.
+			if site := siteOf(d.Record()); one.Generation > site.Generation {
+				if err := d.Save(ctx, site); err != nil {
+					return err
+				}
+			}
 			if err := d.Remove(ctx, one); err != nil && !errors.Is(err, block.Busy) {
 				return err
 			}

@@ -63,6 +63,8 @@ func parseNote(p []byte) (n note, err error) {
 type family struct {
 	id    block.VolumeID
 	notes []note
+	// bare means that the store has no backups and none of these notes. It may be a mount point, so it gets no notes.
+	bare bool
 }
 
 func (f *Follower) readFamily(ctx context.Context, id block.VolumeID) (*family, error) {
@@ -153,6 +155,10 @@ func (f *Follower) put(ctx context.Context, m *family, n note) (string, error) {
 			return n.name, nil
 		}
 	}
+	if m.bare {
+		m.notes = append(m.notes, n)
+		return "", nil
+	}
 	p, err := json.Marshal(n)
 	if err != nil {
 		return "", err
@@ -171,6 +177,10 @@ func (f *Follower) look(ctx context.Context) (v meta.VolumeMeta, m *family, err 
 	site := siteOf(v)
 	if m, err = f.readFamily(ctx, site.Family); err != nil {
 		return v, nil, err
+	}
+	if len(m.notes) == 0 {
+		volumes, unknown := f.Store.Volumes(ctx)
+		m.bare = unknown == nil && len(volumes) == 0
 	}
 	if !site.Standby && site.Primary.Term > 0 {
 		_, err = f.put(ctx, m, note{Kind: promoted, Primary: site.Primary, Backup: site.Applied, Stale: site.Stale})

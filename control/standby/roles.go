@@ -52,7 +52,7 @@ func (f *Follower) Promote(ctx context.Context, c Consent) (done bool, err error
 	if done, err := f.advance(ctx, v, m); !done {
 		return false, orAsIs(v, err)
 	}
-	// This site writes the note of its demotion even into an empty mount point, which shows no promotion either.
+	// This site knows of its own demotion even at an empty mount point, which shows no promotion either.
 	if !c.Force && head.Volume == v.ID {
 		if _, err := f.manifest(ctx, v.Site.Applied); err != nil {
 			return false, block.Wrap(block.KindOf(err), err,

@@ -58,3 +58,18 @@ func TestLastBackupOfDemotedVolumeIsLost(t *testing.T) {
 	w.refused(b.promote(Consent{}), "only the demoted volume has all writes")
 	w.must(a.promote(Consent{Force: true}))
 }
+
+func TestEmptyStoreGetsNoNotes(t *testing.T) {
+	w, a, b := pair(t)
+	w.must(a.demote())
+	w.lose("")
+	w.refused(b.catchUp(), "is mounted")
+	w.must(a.promote(Consent{Force: true}))
+	if a.watch(); len(w.Names()) != 0 {
+		t.Fatalf("the store has %v", w.Names())
+	}
+	a.backUp(blocks{4: 9})
+	a.watch()
+	w.must(b.catchUp())
+	b.holds(a.data)
+}

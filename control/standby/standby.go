@@ -7,6 +7,7 @@ package standby
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"firn.io/firn/cluster/meta"
@@ -127,7 +128,10 @@ func (f *Follower) attached(ctx context.Context, was meta.VolumeMeta, change fun
 	if now.Copy.DoneBytes = then.Copy.DoneBytes; now != then { // to save an earlier place only repeats work
 		return ErrContended
 	}
-	return change(d)
+	if err = change(d); errors.Is(err, block.Fenced) && was.IsStandby() {
+		return ErrContended
+	}
+	return err
 }
 
 // ErrContended means that another gateway works on the standby. The call can be repeated at once.

@@ -263,7 +263,7 @@ func (s *site) backUp(changes blocks) *backup.Manifest {
 		Taken: time.Unix(s.now.Add(60), 0).UTC()}
 	one, err := s.Take(ctx, meta.BackupSnapshotPrefix+m.ID.String())
 	s.must(err)
-	m.Snapshot = one.ID
+	m.Snapshot, m.Sequence = one.ID, siteOf(s.v).Stale
 	base, _ := s.store.Lookup(ctx, s.base)
 	s.must(s.store.Begin(ctx, m.Volume, m.ID, base))
 	s.must(s.store.Write(ctx, m, base, s.data, func(_, _ int64) {}))

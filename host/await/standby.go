@@ -15,6 +15,9 @@ import (
 // lastBackups is how many backups a demotion makes before it gives up on a volume that keeps changing.
 const lastBackups = 3
 
+// copyPause lies between the calls during a copy. It is long enough for another gateway to attach the standby.
+const copyPause = 400 * time.Millisecond
+
 // Standby repeats a call about the standby with that name until it is done.
 func Standby[Q any](ctx context.Context, r progress.Reporter, name string,
 	send func(context.Context, Q, ...grpc.CallOption) (*api.StandbyStep, error), request Q) (*api.StandbyStep, error) {
@@ -35,6 +38,10 @@ func Standby[Q any](ctx context.Context, r progress.Reporter, name string,
 		what = name + ": " + Progress(&api.Job{Unit: api.UnitBytes, Done: s.DoneBytes, Total: s.TotalBytes})
 		if left := progress.Left(time.Since(since), s.DoneBytes-base, s.TotalBytes-base); left > 0 {
 			what += ", about " + left.String() + " left"
+		}
+		select {
+		case <-time.After(copyPause):
+		case <-ctx.Done(): // the next call says so
 		}
 	}
 }
