@@ -100,31 +100,33 @@ func TestDamageDisplacesNothing(t *testing.T) {
 			s.forge(t, &newer)
 		},
 	} {
-		s := newSeries(t, 1, 3)
-		object := objectName(s.volume, 0, s.made[2].ID)
-		p, err := s.bucket.Get(t.Context(), object, 0, maxStored)
-		if err != nil {
-			t.Fatal(err)
-		}
-		harm(s, object, p)
-		_, first := s.prune(t, 0, "1d")
-		for range 2 {
-			_, _ = s.prune(t, 2*day, "1d") // may name the damage again
-		}
-		s.wantWhole(t, "with a "+what, s.made[1])
-		s.wantListed(t, s.made[1:]...)
-		if first == nil || !strings.Contains(first.Error(), s.made[2].ID.Short()) {
-			t.Errorf("a %s is not named: %v", what, first)
-		}
-		if _, err := s.Remove(t.Context(), s.volume,
-			Removal{Backups: []ID{s.made[1].ID}}); !errors.Is(err, block.Corrupt) {
-			t.Errorf("with a %s, the last good backup is removed: %v", what, err)
-		}
-		if what != "newer format" { // a damaged backup ends like any other
-			last := s.next(t, false)
-			s.pruneTwice(t)
-			s.wantListed(t, last)
-		}
+		t.Run(what, func(t *testing.T) {
+			s := newSeries(t, 1, 3)
+			object := objectName(s.volume, 0, s.made[2].ID)
+			p, err := s.bucket.Get(t.Context(), object, 0, maxStored)
+			if err != nil {
+				t.Fatal(err)
+			}
+			harm(s, object, p)
+			_, first := s.prune(t, 0, "1d")
+			for range 2 {
+				_, _ = s.prune(t, 2*day, "1d") // may name the damage again
+			}
+			s.wantWhole(t, "with a "+what, s.made[1])
+			s.wantListed(t, s.made[1:]...)
+			if first == nil || !strings.Contains(first.Error(), s.made[2].ID.Short()) {
+				t.Errorf("a %s is not named: %v", what, first)
+			}
+			if _, err := s.Remove(t.Context(), s.volume,
+				Removal{Backups: []ID{s.made[1].ID}}); !errors.Is(err, block.Corrupt) {
+				t.Errorf("with a %s, the last good backup is removed: %v", what, err)
+			}
+			if what != "newer format" { // a damaged backup ends like any other
+				last := s.next(t, false)
+				s.pruneTwice(t)
+				s.wantListed(t, last)
+			}
+		})
 	}
 }
 
