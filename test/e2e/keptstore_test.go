@@ -11,7 +11,7 @@ import (
 func TestKeptStore(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	unpack(t, "testdata/store3.tar.zst", dir)
+	unpack(t, "testdata/stores/format3.tar.zst", dir)
 	s := process.Up(t, t.TempDir())
 	s.Command("store", "add", "far", "file://"+dir)
 	wantAllOf(t, s.Command("restore", "far", "--all", "--yes"), "template base", "LUN 0", "alice")
