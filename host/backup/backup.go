@@ -98,7 +98,8 @@ func (j *backupSession) all(ctx context.Context, each func(*store.Manifest)) ([]
 	if err != nil {
 		return nil, err
 	}
-	if seesOnlySome(ctx, j.Remote) {
+	partial := seesOnlySome(ctx, j.Remote)
+	if partial {
 		j.Warn("any volumes outside your roles are left out: to back up the whole cluster, ask an admin for the role backup for '*'")
 	}
 	var ready []*api.Volume
@@ -134,7 +135,7 @@ func (j *backupSession) all(ctx context.Context, each func(*store.Manifest)) ([]
 			each(m)
 		}
 	}
-	if len(made) > 0 {
+	if len(made) > 0 && !partial {
 		err = j.describeCluster(ctx, made[0].Cluster)
 	}
 	switch {
