@@ -261,6 +261,10 @@ func (s *storageNode) ready(ctx context.Context) error {
 			"node %d is catching up: %d of %d replicas have no leader, or not applied what it committed",
 			s.node.ID(), behind, len(st.Replicas))
 	}
+	if st.Joining > 0 {
+		return block.Errorf(block.Unavailable, "node %d is catching up: %d of %d replicas are new, and have no vote yet",
+			s.node.ID(), st.Joining, st.Given)
+	}
 	return nil
 }
 

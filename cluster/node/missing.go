@@ -27,6 +27,19 @@ func (o *replicaTasks) given() (given, missing int) {
 	return given, missing
 }
 
+// joining returns the number of new replicas on this node that the catalog does not count as members yet.
+func (o *replicaTasks) joining() (n int) {
+	for _, id := range sortedKeys(o.groups) {
+		g := o.groups[id]
+		for _, r := range g.Replicas {
+			if !g.Ended && r.Node == o.node.cfg.ID && r.Created && r.Joining {
+				n++
+			}
+		}
+	}
+	return n
+}
+
 func (o *replicaTasks) here(id block.GroupID) (mine, here bool) {
 	n, g := o.node, o.groups[id]
 	if g.Ended {

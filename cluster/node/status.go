@@ -127,6 +127,8 @@ type Status struct {
 	// numbers valid.
 	Given, Missing int
 	GivenKnown     bool
+	// Joining is the number of new replicas that may have no vote yet, even if they follow their leaders.
+	Joining int
 	// ColdReads is how many reads wait for the object store. ColdProblem is why the store is in
 	// trouble, or empty.
 	ColdReads   int
@@ -159,6 +161,7 @@ func (n *Node) Status() Status {
 		}
 	}
 	s.Given, s.Missing = n.tasks.given()
+	s.Joining = n.tasks.joining()
 	s.ColdReads, s.ColdProblem, s.ColdLost = n.tier.Status()
 	s.Counters.TierCounters = n.tier.Counters()
 	s.Counters.CorruptReads += s.Counters.ColdCorrupt + s.Counters.CopyCorrupt
