@@ -101,6 +101,9 @@ const (
 	ProblemCertificateExpiring = "certificate_expiring"
 	ProblemCertificateUnusable = "certificate_unusable"
 
+	// Notifications.
+	ProblemNotifyFailing = "notify_failing"
+
 	// Others.
 	ProblemNotReady = "not_ready"
 	ProblemUnknown  = "unknown"

@@ -72,6 +72,12 @@ http:
   - {selector: firn.admin.v1.Stores.DescribeCluster, post: "/v1/cluster/describe", body: "*"}
   - {selector: firn.admin.v1.Stores.RebuildCluster, post: "/v1/cluster/rebuild", body: "*"}
 
+  # Notifications.
+  - {selector: firn.admin.v1.Notifications.ListChannels, get: "/v1/channels"}
+  - {selector: firn.admin.v1.Notifications.AddChannel, post: "/v1/channels", body: "*"}
+  - {selector: firn.admin.v1.Notifications.RemoveChannel, delete: "/v1/channels/{name}"}
+  - {selector: firn.admin.v1.Notifications.TestChannel, post: "/v1/channels/{name}/test", body: "*"}
+
   # Standbys.
   - {selector: firn.admin.v1.Standbys.Follow, post: "/v1/standbys", body: "*"}
   - {selector: firn.admin.v1.Standbys.CatchUp, post: "/v1/standbys/{volume_id}/catch-up", body: "*"}

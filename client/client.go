@@ -66,6 +66,7 @@ type Client struct {
 	Audit     api.AuditClient
 	Live      api.LiveRestoresClient
 	Quotas    api.QuotasClient
+	Notify    api.NotificationsClient
 	Standbys  api.StandbysClient
 	Rescue    api.RescueClient
 	Stores    api.StoresClient
@@ -101,6 +102,7 @@ func New(cfg Config) (*Client, error) {
 	c.Live = api.NewLiveRestoresClient(conn)
 	c.Standbys = api.NewStandbysClient(conn)
 	c.Audit, c.Quotas = api.NewAuditClient(conn), api.NewQuotasClient(conn)
+	c.Notify = api.NewNotificationsClient(conn)
 	c.Trash, c.ISCSI = api.NewTrashAdminClient(conn), api.NewISCSIAdminClient(conn)
 	c.Backups, c.Files, c.Previews = api.NewBackupsClient(conn), api.NewFilesClient(conn), api.NewPreviewsClient(conn)
 	c.Jobs, c.Servers = api.NewJobsClient(conn), api.NewServersClient(conn)

@@ -101,6 +101,12 @@ var table = map[string]row{
 	api.Stores_RebuildCluster_FullMethodName:  {right: authz.Administer},
 	api.Stores_ProbeStore_FullMethodName:      {right: authz.Replicate},
 
+	// Notifications. A channel makes gateways connect to any address.
+	api.Notifications_ListChannels_FullMethodName:  {right: authz.Monitor},
+	api.Notifications_AddChannel_FullMethodName:    {right: authz.Administer},
+	api.Notifications_TestChannel_FullMethodName:   {right: authz.Administer},
+	api.Notifications_RemoveChannel_FullMethodName: {right: authz.Administer},
+
 	// Cold data and caches.
 	api.Admin_Tier_FullMethodName:      {right: authz.Manage, ask: on(askTier)},
 	api.Admin_Recall_FullMethodName:    {right: authz.Manage, ask: on(askRecall)},
