@@ -76,7 +76,8 @@ release: ## Build static programs and Debian packages for amd64 and arm64, in di
 proto: ## Generate the admin API's code
 	go install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 	go install google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
-	go generate ./api
+	go install github.com/grpc-ecosystem/grpc-gateway/v2/protoc-gen-grpc-gateway@v2.29.0
+	go generate ./api ./web/rest/...
 
 fmt: ## Format the source
 	gofmt -w $$(git ls-files '*.go' | grep -v '\.pb\.go$$')

@@ -5,6 +5,7 @@ package permit
 import (
 	"context"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
@@ -27,6 +28,7 @@ const (
 	OfGateway Listener = iota // --api of `firn gateway`, which other gateways call too
 	OfServer                  // --api of `firn up`
 	OfMembers                 // the port at which `firn up` serves other servers and enrolled clients
+	OfHTTP                    // the REST API of the same process, whose callers all need a token
 )
 
 // Door guards one listener of the API. Its server needs Creds, Unary and Stream.
@@ -77,6 +79,10 @@ var errNoProof = block.Errorf(block.Denied,
 // identify returns who makes a call. A token counts before a certificate, and that before the local user.
 func (d Door) identify(ctx context.Context, conn connection) (authz.Principal, error) {
 	from := conn.local.From
+	if d.Listener == OfHTTP {
+		value := func(key string) string { return strings.Join(metadata.ValueFromIncomingContext(ctx, key), ",") }
+		return d.Guard.Policy().OfBearer(value("authorization"), value(authz.FromHeader)), nil
+	}
 	if header := metadata.ValueFromIncomingContext(ctx, "authorization"); len(header) > 0 {
 		return d.Guard.Policy().OfBearer(header[0], from), nil
 	}

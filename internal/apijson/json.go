@@ -14,6 +14,9 @@ import (
 // Of returns a message of the admin API as --json shows it.
 func Of(m proto.Message) json.Marshaler { return jsonMessage{m} }
 
+// Plain returns a message as the REST API shows it: with exactly the fields of its .proto file.
+func Plain(m proto.Message) json.Marshaler { return fieldsOf(m, Plain) }
+
 type jsonMessage struct{ proto.Message }
 
 // MarshalJSON implements json.Marshaler.
@@ -23,7 +26,7 @@ func (m jsonMessage) MarshalJSON() ([]byte, error) { return objectOf(m.Message).
 // the exceptions: renamed fields, computed fields, and fields that are left out if they are empty or unknown.
 // Programs that read the JSON rely on these exceptions.
 func objectOf(m proto.Message) jsonObject {
-	o := fieldsOf(m)
+	o := fieldsOf(m, Of)
 	o.drop("next_page_token") // commands ask for whole lists
 	switch m := m.(type) {
 	case *api.Volume:

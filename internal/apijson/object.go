@@ -37,25 +37,25 @@ func (o jsonObject) MarshalJSON() ([]byte, error) {
 // fieldsOf returns the fields of m under their names in the .proto file. Only optional fields and
 // messages are left out if they are not set. Package protojson cannot do this job: it writes 64-bit
 // numbers as strings.
-func fieldsOf(m proto.Message) (o jsonObject) {
+func fieldsOf(m proto.Message, nested func(proto.Message) json.Marshaler) (o jsonObject) {
 	r := m.ProtoReflect()
 	fields := r.Descriptor().Fields()
 	for i := range fields.Len() {
 		if f := fields.Get(i); r.Has(f) || !f.HasPresence() {
-			o = append(o, jsonField{string(f.Name()), valueOf(r.Get(f))})
+			o = append(o, jsonField{string(f.Name()), valueOf(r.Get(f), nested)})
 		}
 	}
 	return o
 }
 
-func valueOf(v protoreflect.Value) any {
+func valueOf(v protoreflect.Value, nested func(proto.Message) json.Marshaler) any {
 	switch v := v.Interface().(type) {
 	case protoreflect.Message:
-		return Of(v.Interface())
+		return nested(v.Interface())
 	case protoreflect.List:
 		all := make([]any, v.Len())
 		for i := range all {
-			all[i] = valueOf(v.Get(i))
+			all[i] = valueOf(v.Get(i), nested)
 		}
 		return all
 	default:

@@ -5,6 +5,9 @@ import (
 	"strings"
 )
 
+// FromHeader is the gRPC metadata in which the REST API passes on the address of its caller.
+const FromHeader = "firn-from"
+
 // OfBearer returns the holder of the token in the value of an Authorization header. Valid refuses it unless the
 // value is "Bearer" and a token of the cluster.
 func (p *Policy) OfBearer(header, from string) Principal {

@@ -103,6 +103,8 @@ var lattice = map[string][]string{
 	"server/...": {"internal/...", "api", "client", "cache", "cluster/...", "control/...", "gateway/...", "iscsi/...",
 		"host/backup", "host/image", "nbd/...", "server/...", "tier", "web"},
 
+	"web/rest/...": {"internal/...", "api", "client", "host/image", "web/rest/routes"},
+
 	"cmd/firn-ucx":     {"cluster/transport/ucx"},
 	"cmd/firn/console": {"internal/...", "api", "client", "host/locate", "host/terminal"},
 	"cmd/firn/cli": {"internal/...", "api", "client", "cluster/meta", "cmd/firn/console", "control/job", "host/...", "iscsi",
@@ -131,11 +133,11 @@ var owners = map[string][]string{
 	"github.com/spf13/cobra":        {"cmd/firn"},
 	"github.com/spf13/pflag":        {"cmd/firn"},
 	"github.com/prometheus":         {"internal/daemon", "server", "control", "gateway", "host"},
-	"gopkg.in/yaml.v3":              {"cmd/firn", "host/locate", "internal/configfile"},
+	"gopkg.in/yaml.v3":              {"cmd/firn", "host/locate", "internal/configfile", "web/rest"},
 	"google.golang.org/grpc": {"cluster/transport", "cluster/meta", "api", "client", "control", "gateway", "host",
-		"server", "internal/certs", "cmd/firn", "test/guest"},
+		"server", "internal/certs", "cmd/firn", "test/guest", "web/rest"},
 	"google.golang.org/protobuf": {"cluster/raftgroup", "api", "client", "control", "gateway", "host", "server",
-		"cmd/firn", "internal/apijson", "test/guest"},
+		"cmd/firn", "internal/apijson", "test/guest", "web/rest"},
 	"github.com/anishathalye/porcupine": {"test", "cluster", "gateway"},
 	"github.com/chromedp":               {"test"},
 	"github.com/allegro/bigcache":       {"cache"},
@@ -145,6 +147,7 @@ var owners = map[string][]string{
 	"gopkg.in/ini.v1":                   {"tier"},
 	"k8s.io":                            {"host/csi", "test/kubernetes"},
 
+	"github.com/grpc-ecosystem/grpc-gateway":      {"web/rest"},
 	"github.com/container-storage-interface/spec": {"host/csi", "test/guest"},
 }
 

@@ -31,7 +31,7 @@ var bypasses = map[string]*regexp.Regexp{
 // client, and with its errors and failover.
 func TestClustersAreReachedByClient(t *testing.T) {
 	for _, f := range repository(t) {
-		if folder := top(f.dir); f.test || folder != "cmd" && folder != "host" && folder != "web" {
+		if folder := top(f.dir); f.test || f.generated || folder != "cmd" && folder != "host" && folder != "web" {
 			continue
 		}
 		for imported, names := range bypasses {
