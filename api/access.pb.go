@@ -867,6 +867,159 @@ func (x *RemoveTokenRequest) GetForce() bool {
 	return false
 }
 
+type CreateSignInLinkRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The session gets only those of the caller's rights that this role has. Empty: all of them.
+	Role string `protobuf:"bytes,1,opt,name=role,proto3" json:"role,omitempty"`
+	// How long the session lasts. 0: 12 hours.
+	LifetimeSeconds int64 `protobuf:"varint,2,opt,name=lifetime_seconds,json=lifetimeSeconds,proto3" json:"lifetime_seconds,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *CreateSignInLinkRequest) Reset() {
+	*x = CreateSignInLinkRequest{}
+	mi := &file_access_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateSignInLinkRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateSignInLinkRequest) ProtoMessage() {}
+
+func (x *CreateSignInLinkRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_access_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateSignInLinkRequest.ProtoReflect.Descriptor instead.
+func (*CreateSignInLinkRequest) Descriptor() ([]byte, []int) {
+	return file_access_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *CreateSignInLinkRequest) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
+func (x *CreateSignInLinkRequest) GetLifetimeSeconds() int64 {
+	if x != nil {
+		return x.LifetimeSeconds
+	}
+	return 0
+}
+
+type SignInLink struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Its part from /console/ on works at every gateway of the cluster.
+	Url string `protobuf:"bytes,1,opt,name=url,proto3" json:"url,omitempty"`
+	// Who the browser will be.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// Until when the link can be opened, as in RFC 3339.
+	Expires       string `protobuf:"bytes,3,opt,name=expires,proto3" json:"expires,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignInLink) Reset() {
+	*x = SignInLink{}
+	mi := &file_access_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignInLink) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignInLink) ProtoMessage() {}
+
+func (x *SignInLink) ProtoReflect() protoreflect.Message {
+	mi := &file_access_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignInLink.ProtoReflect.Descriptor instead.
+func (*SignInLink) Descriptor() ([]byte, []int) {
+	return file_access_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *SignInLink) GetUrl() string {
+	if x != nil {
+		return x.Url
+	}
+	return ""
+}
+
+func (x *SignInLink) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SignInLink) GetExpires() string {
+	if x != nil {
+		return x.Expires
+	}
+	return ""
+}
+
+type SignOutAllRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignOutAllRequest) Reset() {
+	*x = SignOutAllRequest{}
+	mi := &file_access_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignOutAllRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignOutAllRequest) ProtoMessage() {}
+
+func (x *SignOutAllRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_access_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignOutAllRequest.ProtoReflect.Descriptor instead.
+func (*SignOutAllRequest) Descriptor() ([]byte, []int) {
+	return file_access_proto_rawDescGZIP(), []int{17}
+}
+
 var File_access_proto protoreflect.FileDescriptor
 
 const file_access_proto_rawDesc = "" +
@@ -924,7 +1077,16 @@ const file_access_proto_rawDesc = "" +
 	"\bwarnings\x18\x03 \x03(\tR\bwarnings\">\n" +
 	"\x12RemoveTokenRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force2\xa7\x05\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"X\n" +
+	"\x17CreateSignInLinkRequest\x12\x12\n" +
+	"\x04role\x18\x01 \x01(\tR\x04role\x12)\n" +
+	"\x10lifetime_seconds\x18\x02 \x01(\x03R\x0flifetimeSeconds\"L\n" +
+	"\n" +
+	"SignInLink\x12\x10\n" +
+	"\x03url\x18\x01 \x01(\tR\x03url\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
+	"\aexpires\x18\x03 \x01(\tR\aexpires\"\x13\n" +
+	"\x11SignOutAllRequest2\xcb\x06\n" +
 	"\x06Access\x12A\n" +
 	"\x05Grant\x12\x1b.firn.admin.v1.GrantRequest\x1a\x1b.firn.admin.v1.AccessChange\x12G\n" +
 	"\vRemoveGrant\x12\x1b.firn.admin.v1.GrantRequest\x1a\x1b.firn.admin.v1.AccessChange\x12C\n" +
@@ -935,7 +1097,10 @@ const file_access_proto_rawDesc = "" +
 	"\vCheckAccess\x12!.firn.admin.v1.CheckAccessRequest\x1a\x1c.firn.admin.v1.AccessVerdict\"\x03\x90\x02\x01\x12B\n" +
 	"\x06WhoAmI\x12\x1c.firn.admin.v1.WhoAmIRequest\x1a\x15.firn.admin.v1.Caller\"\x03\x90\x02\x01\x12M\n" +
 	"\vCreateToken\x12!.firn.admin.v1.CreateTokenRequest\x1a\x1b.firn.admin.v1.CreatedToken\x12M\n" +
-	"\vRemoveToken\x12!.firn.admin.v1.RemoveTokenRequest\x1a\x1b.firn.admin.v1.AccessChangeB\x12Z\x10firn.io/firn/apib\x06proto3"
+	"\vRemoveToken\x12!.firn.admin.v1.RemoveTokenRequest\x1a\x1b.firn.admin.v1.AccessChange\x12U\n" +
+	"\x10CreateSignInLink\x12&.firn.admin.v1.CreateSignInLinkRequest\x1a\x19.firn.admin.v1.SignInLink\x12K\n" +
+	"\n" +
+	"SignOutAll\x12 .firn.admin.v1.SignOutAllRequest\x1a\x1b.firn.admin.v1.AccessChangeB\x12Z\x10firn.io/firn/apib\x06proto3"
 
 var (
 	file_access_proto_rawDescOnce sync.Once
@@ -949,23 +1114,26 @@ func file_access_proto_rawDescGZIP() []byte {
 	return file_access_proto_rawDescData
 }
 
-var file_access_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_access_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_access_proto_goTypes = []any{
-	(*Grant)(nil),              // 0: firn.admin.v1.Grant
-	(*GrantRequest)(nil),       // 1: firn.admin.v1.GrantRequest
-	(*AccessChange)(nil),       // 2: firn.admin.v1.AccessChange
-	(*RevokeRequest)(nil),      // 3: firn.admin.v1.RevokeRequest
-	(*SetModeRequest)(nil),     // 4: firn.admin.v1.SetModeRequest
-	(*ListAccessRequest)(nil),  // 5: firn.admin.v1.ListAccessRequest
-	(*AccessList)(nil),         // 6: firn.admin.v1.AccessList
-	(*CheckAccessRequest)(nil), // 7: firn.admin.v1.CheckAccessRequest
-	(*AccessVerdict)(nil),      // 8: firn.admin.v1.AccessVerdict
-	(*WhoAmIRequest)(nil),      // 9: firn.admin.v1.WhoAmIRequest
-	(*Caller)(nil),             // 10: firn.admin.v1.Caller
-	(*Token)(nil),              // 11: firn.admin.v1.Token
-	(*CreateTokenRequest)(nil), // 12: firn.admin.v1.CreateTokenRequest
-	(*CreatedToken)(nil),       // 13: firn.admin.v1.CreatedToken
-	(*RemoveTokenRequest)(nil), // 14: firn.admin.v1.RemoveTokenRequest
+	(*Grant)(nil),                   // 0: firn.admin.v1.Grant
+	(*GrantRequest)(nil),            // 1: firn.admin.v1.GrantRequest
+	(*AccessChange)(nil),            // 2: firn.admin.v1.AccessChange
+	(*RevokeRequest)(nil),           // 3: firn.admin.v1.RevokeRequest
+	(*SetModeRequest)(nil),          // 4: firn.admin.v1.SetModeRequest
+	(*ListAccessRequest)(nil),       // 5: firn.admin.v1.ListAccessRequest
+	(*AccessList)(nil),              // 6: firn.admin.v1.AccessList
+	(*CheckAccessRequest)(nil),      // 7: firn.admin.v1.CheckAccessRequest
+	(*AccessVerdict)(nil),           // 8: firn.admin.v1.AccessVerdict
+	(*WhoAmIRequest)(nil),           // 9: firn.admin.v1.WhoAmIRequest
+	(*Caller)(nil),                  // 10: firn.admin.v1.Caller
+	(*Token)(nil),                   // 11: firn.admin.v1.Token
+	(*CreateTokenRequest)(nil),      // 12: firn.admin.v1.CreateTokenRequest
+	(*CreatedToken)(nil),            // 13: firn.admin.v1.CreatedToken
+	(*RemoveTokenRequest)(nil),      // 14: firn.admin.v1.RemoveTokenRequest
+	(*CreateSignInLinkRequest)(nil), // 15: firn.admin.v1.CreateSignInLinkRequest
+	(*SignInLink)(nil),              // 16: firn.admin.v1.SignInLink
+	(*SignOutAllRequest)(nil),       // 17: firn.admin.v1.SignOutAllRequest
 }
 var file_access_proto_depIdxs = []int32{
 	0,  // 0: firn.admin.v1.GrantRequest.grant:type_name -> firn.admin.v1.Grant
@@ -982,17 +1150,21 @@ var file_access_proto_depIdxs = []int32{
 	9,  // 11: firn.admin.v1.Access.WhoAmI:input_type -> firn.admin.v1.WhoAmIRequest
 	12, // 12: firn.admin.v1.Access.CreateToken:input_type -> firn.admin.v1.CreateTokenRequest
 	14, // 13: firn.admin.v1.Access.RemoveToken:input_type -> firn.admin.v1.RemoveTokenRequest
-	2,  // 14: firn.admin.v1.Access.Grant:output_type -> firn.admin.v1.AccessChange
-	2,  // 15: firn.admin.v1.Access.RemoveGrant:output_type -> firn.admin.v1.AccessChange
-	2,  // 16: firn.admin.v1.Access.Revoke:output_type -> firn.admin.v1.AccessChange
-	2,  // 17: firn.admin.v1.Access.SetMode:output_type -> firn.admin.v1.AccessChange
-	6,  // 18: firn.admin.v1.Access.ListAccess:output_type -> firn.admin.v1.AccessList
-	8,  // 19: firn.admin.v1.Access.CheckAccess:output_type -> firn.admin.v1.AccessVerdict
-	10, // 20: firn.admin.v1.Access.WhoAmI:output_type -> firn.admin.v1.Caller
-	13, // 21: firn.admin.v1.Access.CreateToken:output_type -> firn.admin.v1.CreatedToken
-	2,  // 22: firn.admin.v1.Access.RemoveToken:output_type -> firn.admin.v1.AccessChange
-	14, // [14:23] is the sub-list for method output_type
-	5,  // [5:14] is the sub-list for method input_type
+	15, // 14: firn.admin.v1.Access.CreateSignInLink:input_type -> firn.admin.v1.CreateSignInLinkRequest
+	17, // 15: firn.admin.v1.Access.SignOutAll:input_type -> firn.admin.v1.SignOutAllRequest
+	2,  // 16: firn.admin.v1.Access.Grant:output_type -> firn.admin.v1.AccessChange
+	2,  // 17: firn.admin.v1.Access.RemoveGrant:output_type -> firn.admin.v1.AccessChange
+	2,  // 18: firn.admin.v1.Access.Revoke:output_type -> firn.admin.v1.AccessChange
+	2,  // 19: firn.admin.v1.Access.SetMode:output_type -> firn.admin.v1.AccessChange
+	6,  // 20: firn.admin.v1.Access.ListAccess:output_type -> firn.admin.v1.AccessList
+	8,  // 21: firn.admin.v1.Access.CheckAccess:output_type -> firn.admin.v1.AccessVerdict
+	10, // 22: firn.admin.v1.Access.WhoAmI:output_type -> firn.admin.v1.Caller
+	13, // 23: firn.admin.v1.Access.CreateToken:output_type -> firn.admin.v1.CreatedToken
+	2,  // 24: firn.admin.v1.Access.RemoveToken:output_type -> firn.admin.v1.AccessChange
+	16, // 25: firn.admin.v1.Access.CreateSignInLink:output_type -> firn.admin.v1.SignInLink
+	2,  // 26: firn.admin.v1.Access.SignOutAll:output_type -> firn.admin.v1.AccessChange
+	16, // [16:27] is the sub-list for method output_type
+	5,  // [5:16] is the sub-list for method input_type
 	5,  // [5:5] is the sub-list for extension type_name
 	5,  // [5:5] is the sub-list for extension extendee
 	0,  // [0:5] is the sub-list for field type_name
@@ -1009,7 +1181,7 @@ func file_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_access_proto_rawDesc), len(file_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,15 +21,17 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Access_Grant_FullMethodName       = "/firn.admin.v1.Access/Grant"
-	Access_RemoveGrant_FullMethodName = "/firn.admin.v1.Access/RemoveGrant"
-	Access_Revoke_FullMethodName      = "/firn.admin.v1.Access/Revoke"
-	Access_SetMode_FullMethodName     = "/firn.admin.v1.Access/SetMode"
-	Access_ListAccess_FullMethodName  = "/firn.admin.v1.Access/ListAccess"
-	Access_CheckAccess_FullMethodName = "/firn.admin.v1.Access/CheckAccess"
-	Access_WhoAmI_FullMethodName      = "/firn.admin.v1.Access/WhoAmI"
-	Access_CreateToken_FullMethodName = "/firn.admin.v1.Access/CreateToken"
-	Access_RemoveToken_FullMethodName = "/firn.admin.v1.Access/RemoveToken"
+	Access_Grant_FullMethodName            = "/firn.admin.v1.Access/Grant"
+	Access_RemoveGrant_FullMethodName      = "/firn.admin.v1.Access/RemoveGrant"
+	Access_Revoke_FullMethodName           = "/firn.admin.v1.Access/Revoke"
+	Access_SetMode_FullMethodName          = "/firn.admin.v1.Access/SetMode"
+	Access_ListAccess_FullMethodName       = "/firn.admin.v1.Access/ListAccess"
+	Access_CheckAccess_FullMethodName      = "/firn.admin.v1.Access/CheckAccess"
+	Access_WhoAmI_FullMethodName           = "/firn.admin.v1.Access/WhoAmI"
+	Access_CreateToken_FullMethodName      = "/firn.admin.v1.Access/CreateToken"
+	Access_RemoveToken_FullMethodName      = "/firn.admin.v1.Access/RemoveToken"
+	Access_CreateSignInLink_FullMethodName = "/firn.admin.v1.Access/CreateSignInLink"
+	Access_SignOutAll_FullMethodName       = "/firn.admin.v1.Access/SignOutAll"
 )
 
 // AccessClient is the client API for Access service.
@@ -54,6 +56,10 @@ type AccessClient interface {
 	CreateToken(ctx context.Context, in *CreateTokenRequest, opts ...grpc.CallOption) (*CreatedToken, error)
 	// RemoveToken ends all tokens of a name, or the one with a fingerprint.
 	RemoveToken(ctx context.Context, in *RemoveTokenRequest, opts ...grpc.CallOption) (*AccessChange, error)
+	// CreateSignInLink makes a link that signs one browser in to the console, as the caller.
+	CreateSignInLink(ctx context.Context, in *CreateSignInLinkRequest, opts ...grpc.CallOption) (*SignInLink, error)
+	// SignOutAll ends everybody's sessions of the console, and the links that are not used yet.
+	SignOutAll(ctx context.Context, in *SignOutAllRequest, opts ...grpc.CallOption) (*AccessChange, error)
 }
 
 type accessClient struct {
@@ -154,6 +160,26 @@ func (c *accessClient) RemoveToken(ctx context.Context, in *RemoveTokenRequest, 
 	return out, nil
 }
 
+func (c *accessClient) CreateSignInLink(ctx context.Context, in *CreateSignInLinkRequest, opts ...grpc.CallOption) (*SignInLink, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SignInLink)
+	err := c.cc.Invoke(ctx, Access_CreateSignInLink_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *accessClient) SignOutAll(ctx context.Context, in *SignOutAllRequest, opts ...grpc.CallOption) (*AccessChange, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AccessChange)
+	err := c.cc.Invoke(ctx, Access_SignOutAll_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AccessServer is the server API for Access service.
 // All implementations must embed UnimplementedAccessServer
 // for forward compatibility.
@@ -176,6 +202,10 @@ type AccessServer interface {
 	CreateToken(context.Context, *CreateTokenRequest) (*CreatedToken, error)
 	// RemoveToken ends all tokens of a name, or the one with a fingerprint.
 	RemoveToken(context.Context, *RemoveTokenRequest) (*AccessChange, error)
+	// CreateSignInLink makes a link that signs one browser in to the console, as the caller.
+	CreateSignInLink(context.Context, *CreateSignInLinkRequest) (*SignInLink, error)
+	// SignOutAll ends everybody's sessions of the console, and the links that are not used yet.
+	SignOutAll(context.Context, *SignOutAllRequest) (*AccessChange, error)
 	mustEmbedUnimplementedAccessServer()
 }
 
@@ -212,6 +242,12 @@ func (UnimplementedAccessServer) CreateToken(context.Context, *CreateTokenReques
 }
 func (UnimplementedAccessServer) RemoveToken(context.Context, *RemoveTokenRequest) (*AccessChange, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveToken not implemented")
+}
+func (UnimplementedAccessServer) CreateSignInLink(context.Context, *CreateSignInLinkRequest) (*SignInLink, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateSignInLink not implemented")
+}
+func (UnimplementedAccessServer) SignOutAll(context.Context, *SignOutAllRequest) (*AccessChange, error) {
+	return nil, status.Error(codes.Unimplemented, "method SignOutAll not implemented")
 }
 func (UnimplementedAccessServer) mustEmbedUnimplementedAccessServer() {}
 func (UnimplementedAccessServer) testEmbeddedByValue()                {}
@@ -396,6 +432,42 @@ func _Access_RemoveToken_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Access_CreateSignInLink_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateSignInLinkRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).CreateSignInLink(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_CreateSignInLink_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).CreateSignInLink(ctx, req.(*CreateSignInLinkRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Access_SignOutAll_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SignOutAllRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServer).SignOutAll(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Access_SignOutAll_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServer).SignOutAll(ctx, req.(*SignOutAllRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Access_ServiceDesc is the grpc.ServiceDesc for Access service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -438,6 +510,14 @@ var Access_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemoveToken",
 			Handler:    _Access_RemoveToken_Handler,
+		},
+		{
+			MethodName: "CreateSignInLink",
+			Handler:    _Access_CreateSignInLink_Handler,
+		},
+		{
+			MethodName: "SignOutAll",
+			Handler:    _Access_SignOutAll_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -147,6 +147,8 @@ http:
   - {selector: firn.admin.v1.Access.CreateToken, post: "/v1/tokens", body: "*"}
   - {selector: firn.admin.v1.Access.RemoveToken, delete: "/v1/tokens/{name}"}
   - {selector: firn.admin.v1.Access.WhoAmI, get: "/v1/whoami"}
+  - {selector: firn.admin.v1.Access.CreateSignInLink, post: "/v1/access/sign-in-links", body: "*"}
+  - {selector: firn.admin.v1.Access.SignOutAll, post: "/v1/access/sign-out-all", body: "*"}
   - {selector: firn.admin.v1.Quotas.ListQuotas, get: "/v1/quotas"}
   - {selector: firn.admin.v1.Quotas.SetQuota, put: "/v1/quotas/{pattern}", body: "*"}
   - {selector: firn.admin.v1.Quotas.RemoveQuota, delete: "/v1/quotas/{pattern}"}

@@ -80,6 +80,8 @@ func explain(p *authz.Policy, r authz.Request, now time.Time) *api.AccessVerdict
 	switch invalid := p.Valid(r.Who, now); {
 	case invalid != nil:
 		out.Reason = "refused: " + invalid.Error()
+	case r.Who.Exceeds(r.Right):
+		out.Reason = fmt.Sprintf("refused: this session is limited to the role %s", r.Who.Limit)
 	case r.Who.Builtin.Has(r.Right), r.Who.Carried.Has(r.Right):
 		out.Reason = fmt.Sprintf("allowed: %q has the role %s without a grant", r.Who, g.Role)
 	case granted:

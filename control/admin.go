@@ -41,6 +41,8 @@ type Config struct {
 	// Version is the version of the program. NBDAddr is the address at which others reach the
 	// gateway's NBD.
 	Version, NBDAddr string
+	// HTTPURL returns where browsers reach the gateway. It is nil if they cannot.
+	HTTPURL func() string
 
 	Store meta.Store
 	// Sources reads the backups of live restores. It is the one that the Catalog's client has.
@@ -85,6 +87,7 @@ type Server struct {
 	id               string
 	cluster          block.ClusterID
 	version, nbdAddr string
+	httpURL          func() string
 
 	store    meta.Store
 	sources  *live.Sources
@@ -129,6 +132,7 @@ func New(cfg Config) *Server {
 		sources:  cfg.Sources,
 		stores:   cmp.Or(cfg.Stores, stores.NewResolver(cfg.Store)),
 		auditLog: cfg.Audit,
+		httpURL:  cfg.HTTPURL,
 		access:   cfg.Access, localUsers: cfg.LocalUsers,
 		rescue: cfg.Rescue, servers: cfg.Servers, clients: func() []*api.Problem { return nil }}
 	s.policies = s.newPolicyKeeper(cfg.BackUp)

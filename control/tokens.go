@@ -73,3 +73,23 @@ func (a accessAPI) RemoveToken(ctx context.Context, r *api.RemoveTokenRequest) (
 		return removals, nil
 	}, a.approve(ctx, r.Force))
 }
+
+// CreateSignInLink implements api.AccessServer.
+func (a accessAPI) CreateSignInLink(ctx context.Context, r *api.CreateSignInLinkRequest) (*api.SignInLink, error) {
+	if a.httpURL == nil {
+		return nil, block.Errorf(block.Invalid,
+			"gateway %s has no console, because its --http is empty: give it an address, or ask another gateway with --api", a.id)
+	}
+	who, _ := authz.From(ctx)
+	secret, link, err := a.access.Sessions().Link(ctx, who, authz.Role(r.Role), r.LifetimeSeconds)
+	if err != nil {
+		return nil, err
+	}
+	return &api.SignInLink{Url: a.httpURL() + "/console/#signin=" + secret, Name: who.String(),
+		Expires: link.Expires.UTC().Format(time.RFC3339)}, nil
+}
+
+// SignOutAll implements api.AccessServer.
+func (a accessAPI) SignOutAll(ctx context.Context, _ *api.SignOutAllRequest) (*api.AccessChange, error) {
+	return &api.AccessChange{}, a.access.Sessions().SignOutAll(ctx)
+}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"net"
+	"net/http"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -51,6 +52,7 @@ type FrontendConfig struct {
 	// NBDConnections limits the connections of one host.
 	NBDConnections int
 	HTTP           daemon.HTTPConfig
+	Console        ConsoleConfig
 	TLS            certs.Mutual
 	NBDTLS         NBDTLSConfig
 	ISCSI          ISCSIConfig
@@ -82,6 +84,7 @@ type gatewayListeners struct {
 	// apiAddr and nbdAddr are the addresses at which others reach api and nbd.
 	apiAddr, nbdAddr string
 	page             *daemon.Page
+	console          *consoleDoor
 	iscsi            iscsiListener
 	cfg              FrontendConfig
 	version          string
@@ -111,8 +114,11 @@ func (f *FrontendConfig) listen(ctx context.Context, version string, parts *daem
 	if err != nil {
 		return nil, err
 	}
-	out.certificates = &control.Certificates{Own: []*certs.Certificates{grpc, out.access.certificates}, GRPC: grpc,
-		NBD: out.access.certificates}
+	if out.console, err = f.Console.open(grpc, f.TLS.Insecure); err != nil {
+		return nil, err
+	}
+	out.certificates = &control.Certificates{GRPC: grpc, NBD: out.access.certificates,
+		Own: []*certs.Certificates{grpc, out.access.certificates, out.console.own}}
 	var noNBD, noAPI, noISCSI, noHTTP error
 	for _, c := range out.certificates.Own {
 		c.LogTo(parts.Log)
@@ -129,7 +135,7 @@ func (f *FrontendConfig) listen(ctx context.Context, version string, parts *daem
 		parts.PushListener("API listener", out.api)
 	}
 	out.iscsi, noISCSI = f.ISCSI.listen(ctx, parts)
-	out.http, out.page, noHTTP = openHTTP(f.HTTP, parts)
+	out.http, out.page, noHTTP = openHTTP(out.console.addTo(f.HTTP), parts)
 	if err := errors.Join(noNBD, noAPI, noISCSI, noHTTP); err != nil {
 		return nil, err
 	}
@@ -303,6 +309,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Cluster:      cfg.cluster,
 		Version:      front.version,
 		NBDAddr:      front.nbdAddr,
+		HTTPURL:      front.httpURL(),
 		Store:        cfg.store,
 		Sources:      sources,
 		Stores:       s.stores,
@@ -364,6 +371,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 	sessions := func(ctx context.Context) (*api.ListTargetsResponse, *api.ListSessionsResponse, error) {
 		return s.api.ISCSI(ctx, iscsi)
 	}
+	front.console.Open(cfg.access.Sessions(), http.NotFoundHandler())
 	front.page.Set(func(ctx context.Context) error {
 		err := s.ready(ctx)
 		if err == nil && cfg.ready != nil {

@@ -247,6 +247,7 @@ func (s *upServer) openDir(ctx context.Context, disks []node.DiskConfig) (err er
 	s.member, err = member.Open(member.Config{Data: u.Data, Address: u.Address, Nodes: s.state.Nodes,
 		Version: s.process.Version, CertLifetime: u.CertLifetime, Log: s.parts.Log, Stop: s.failed, Host: s,
 		Tier: member.Tier{URL: u.Tier.URL, After: int64(u.Tier.After), Keep: int64(u.Tier.Keep)}, Access: s.access})
+	s.listeners.console.member.Store(s.member)
 	if err != nil {
 		return err
 	}

@@ -20,8 +20,11 @@ const (
 	// MaxRevocations includes those that were undone, which are remembered for good.
 	MaxRevocations = 8192
 
-	// accessParts is the number of keys that the entries are spread over. It is part of the format.
-	accessParts = 64
+	// ruleParts is the number of keys that the rules are spread over. It is part of the format.
+	ruleParts = 64
+	// sessionPart follows them. Older builds do not read it, and its many removals move no horizon of grants.
+	sessionPart = ruleParts
+	accessParts = ruleParts + 1
 	// maxPartBytes is the size at which a part takes no more grants. The rest of a value is left for revoking.
 	maxPartBytes = MaxValueBytes / 2
 	// keptRemovals is how many removed grants and tokens a part remembers one by one.
@@ -35,6 +38,7 @@ const (
 	kindRevoked = "revoked"
 	kindMode    = "mode"
 	kindInvited = "invited"
+	kindSession = "session"
 )
 
 // AccessEntry is one of the access rules, or its removal.
@@ -48,6 +52,8 @@ type AccessEntry struct {
 	Hash    string        `json:"hash,omitempty"`
 
 	Mode authz.Mode `json:"mode,omitempty"`
+	// Session is a sessionRecord in JSON.
+	Session string `json:"session,omitempty"`
 	// Expires is in seconds since 1970.
 	Expires int64 `json:"expires,omitempty"`
 	Gone    bool  `json:"gone,omitempty"`
@@ -83,15 +89,20 @@ func (e AccessEntry) Removal() AccessEntry {
 }
 
 // opens reports whether the entry lets somebody in. It is safe to lose such an entry, and no other.
-func (e AccessEntry) opens() bool { return e.Kind == kindGrant || e.Kind == kindToken }
+func (e AccessEntry) opens() bool {
+	return e.Kind == kindGrant || e.Kind == kindToken || e.Kind == kindSession
+}
 
 // part returns the number of the entry's part. The mode is in part 0, and all grants for a UUID are in the same one.
 func (e AccessEntry) part() int {
+	if e.Kind == kindSession {
+		return sessionPart
+	}
 	key := string(e.Pattern)
 	if _, byID := e.Pattern.ID(); !byID {
 		key += e.Who
 	}
-	return int(crc32.ChecksumIEEE([]byte(key)) % accessParts)
+	return int(crc32.ChecksumIEEE([]byte(key)) % ruleParts)
 }
 
 func compareEntries(a, b AccessEntry) int {
@@ -247,6 +258,10 @@ func (a Access) checkLimits(p accessPart, added []AccessEntry) error {
 		case e.Kind == kindToken && n > MaxTokens:
 			return block.Errorf(block.NoSpace, "there are %d tokens, which is the limit: remove some with `firn token rm`",
 				MaxTokens)
+		case e.Kind == kindSession && (n > MaxSessions || bytes > maxPartBytes):
+			return block.Errorf(block.NoSpace,
+				"there is no room for another session of the console (at most %d): an admin ends all with `firn console --sign-out-all`",
+				MaxSessions)
 		case e.Kind == kindRevoked && n > MaxRevocations:
 			return block.Errorf(block.NoSpace, "%d names were revoked, which is the limit: take back the grants instead",
 				MaxRevocations)
@@ -275,6 +290,8 @@ func (a Access) Rules() (r authz.Rules) {
 			r.Grants = append(r.Grants, authz.Grant{Who: e.Who, Role: e.Role, Pattern: e.Pattern, For: e.For})
 		case e.Kind == kindToken:
 			r.Tokens = append(r.Tokens, authz.Token{Name: e.Who, Fingerprint: e.Hash, Expires: time.Unix(e.Expires, 0)})
+		case e.Kind == kindSession:
+			r.Sessions = append(r.Sessions, e.session())
 		case e.Kind == kindRevoked:
 			r.Revoked = append(r.Revoked, e.Who)
 		case e.Kind == kindMode:

@@ -75,7 +75,9 @@ func (a *StoredAccess) Refresh(ctx context.Context, s Store) error {
 		}
 		had := len(wanted)
 		for i, digest := range head.Digests {
-			if digest != a.digests[i] && !slices.Contains(wanted, i) {
+			// An older build writes the head without the digest of the sessions.
+			omitted := i == sessionPart && digest == "" && !slices.Equal(r.Read[0].Value, a.head.Value)
+			if (digest != a.digests[i] || omitted) && !slices.Contains(wanted, i) {
 				wanted = append(wanted, i)
 			}
 		}

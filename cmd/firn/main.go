@@ -86,7 +86,7 @@ what a command does, such as --force and --yes, count only on the command line.`
 		newUp(c), newNode(c, remote), newGateway(c),
 		volume, cli.Trash(remote), cli.Snapshot(remote), newDisk(remote), cli.ISCSI(remote),
 		cli.Invite(remote), cli.Join(remote), cli.Leave(remote), cli.Server(remote), cli.Rescue(remote),
-		cli.Access(remote), cli.Token(remote), cli.Login(remote), cli.Logout(remote),
+		cli.Access(remote), cli.Token(remote), cli.Login(remote), cli.Logout(remote), cli.Console(remote),
 		cli.WithStoreNames(remote, cli.Backup(remote)), cli.WithStoreNames(remote, cli.Restore(remote)),
 		cli.Store(remote), cli.Quota(remote), cli.Audit(remote), storeKeyCommand(c),
 		cli.Attach(c), cli.Detach(remote), cli.CSI(remote, version()),

@@ -22,7 +22,11 @@ func frontendFlags(cmd *cobra.Command, cfg *server.FrontendConfig, ssdDefault st
 		"HOST:PORT at which clients reach --nbd (default: its address, or this machine's)")
 	f.IntVar(&cfg.NBDConnections, "nbd-connections", cfg.NBDConnections,
 		"NBD connections to volumes that one host may have; each may take 2 MiB of memory")
-	console.HTTPFlags(f, &cfg.HTTP, "serve /healthz, /readyz, /metrics and the status page here")
+	console.HTTPFlags(f, &cfg.HTTP, "serve /healthz, /readyz, /metrics, the status page, the console and REST here")
+	f.StringVar(&cfg.Console.Cert, "http-cert", "", "PEM certificate for HTTPS on --http (default: the cluster's)")
+	f.StringVar(&cfg.Console.Key, "http-key", "", "PEM key of --http-cert")
+	f.StringVar(&cfg.Console.URL, "advertise-http", "",
+		"`URL` at which browsers reach --http, such as a proxy's (default: its address, or this machine's)")
 	console.TLSFlags(cmd.PersistentFlags(), &cfg.TLS)
 	f.StringSliceVar(&cfg.LocalUsers, "local-users", nil,
 		"`USERS` and @groups of this machine that are admins, such as root,firn,@firn; the others need grants (default all)")

@@ -33,7 +33,7 @@ var helpGroups = []struct {
 	{"Form a cluster:", []string{"invite", "join", "leave", "server", "rescue"}},
 	{"Volumes:", []string{"volume", "snapshot", "trash", "backup", "restore", "store", "tier", "store-key", "cache", "quota"}},
 	{"Use volumes:", []string{"attach", "detach", "iscsi", "fs", "csi"}},
-	{"Control access:", []string{"access", "token", "login", "logout"}},
+	{"Control access:", []string{"access", "token", "login", "logout", "console"}},
 	{"Watch the cluster:", []string{"status", "health", "top", "job", "audit", "doctor", "object"}},
 	{"About this program:", []string{"version", "completion", "help"}},
 }

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"firn.io/firn/cluster/meta"
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 )
@@ -54,13 +55,12 @@ func (c *check) decide(request any) {
 	}
 	_, ownsAll := p.Find(c.who, authz.Manage, authz.Volume{})
 	c.free = ownsAll || !p.Enforces(c.who) && p.Rules().Mode == authz.Open
-	client := c.who.Token || c.door.Listener == OfMembers && c.who.Builtin != authz.Member
 	switch {
 	case !listed:
 		c.refuse(block.Errorf(block.Denied, "no role may call %.200s", c.method))
 	case !c.guard.Accepts(c.who):
 		c.needs(authz.See, authz.Volume{})
-	case client && (c.row.serversOnly || c.right == authz.Replicate):
+	case c.isClient() && (c.row.serversOnly || c.right == authz.Replicate):
 		c.refuse(block.Errorf(block.Denied, "a client may not do this: run the command on a server of the cluster"))
 	case attachOnly && !p.HasGrant(c.who):
 		c.refuse(block.Errorf(block.Denied,
@@ -70,6 +70,21 @@ func (c *check) decide(request any) {
 	default:
 		c.cluster(c.right)
 	}
+}
+
+// isClient reports whether the caller is a token or an enrolled client, or a session that no server has asked for.
+func (c *check) isClient() bool {
+	if c.who.Session != "" {
+		return !c.who.OnServer
+	}
+	return c.who.Token || c.door.Listener == OfMembers && c.who.Builtin != authz.Member
+}
+
+// askSignIn notes for the handler whether the new session may use the calls for servers only.
+func askSignIn(c *check, _ any) {
+	c.who.OnServer = !c.isClient() &&
+		(c.who.Builtin == authz.Member || address.SameMachine(c.socket.RemoteAddr(), c.socket.LocalAddr()))
+	c.cluster(c.right)
 }
 
 // needs asks the guard, unless the call is refused already.

@@ -179,6 +179,10 @@ var table = map[string]row{
 	api.Quotas_RemoveQuota_FullMethodName: {right: authz.Administer},
 	api.Audit_ListAudit_FullMethodName:    {right: authz.Administer},
 
+	// Sessions of the console. A link gives no more than its maker has.
+	api.Access_CreateSignInLink_FullMethodName: {right: anyGrant, ask: askSignIn},
+	api.Access_SignOutAll_FullMethodName:       {right: authz.Administer},
+
 	// Between gateways.
 	api.Admin_EndSession_FullMethodName:         {right: authz.Replicate},
 	api.Snapshots_JoinSet_FullMethodName:        {right: authz.Replicate},

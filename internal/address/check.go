@@ -57,3 +57,10 @@ func IsLoopback(addr string) bool {
 	ip := net.ParseIP(host)
 	return ip != nil && ip.IsLoopback()
 }
+
+// SameMachine reports whether the two ends of a connection show that it is one of TCP within this machine.
+func SameMachine(remote, local net.Addr) bool {
+	from, _ := remote.(*net.TCPAddr)
+	to, _ := local.(*net.TCPAddr)
+	return from != nil && to != nil && (from.IP.IsLoopback() || from.IP.Equal(to.IP))
+}

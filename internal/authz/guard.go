@@ -95,7 +95,7 @@ func (g *Guard) Allows(who Principal, right Right, v Volume) bool {
 
 // Allows reports whether a request would be served at the time now.
 func (p *Policy) Allows(who Principal, right Right, v Volume, now time.Time) bool {
-	if p.Valid(who, now) != nil {
+	if p.Valid(who, now) != nil || who.Exceeds(right) {
 		return false
 	}
 	_, granted := p.Find(who, right, v)
@@ -108,6 +108,10 @@ func (g *Guard) Check(r Request) error {
 	err := p.Valid(r.Who, g.now())
 	if _, granted := p.Find(r.Who, r.Right, r.Volume); err == nil && !granted {
 		switch s := r.Suggestion(); {
+		case r.Who.Exceeds(r.Right):
+			err = block.Errorf(block.Denied,
+				"this session of %q is limited to the role %s, and that needs the role %s: sign in with a new link of `firn console`",
+				s.Who, r.Who.Limit, s.Role)
 		case p.Enforces(r.Who):
 			err = block.Errorf(block.Denied, "%q lacks the role %s for %q: ask an admin of the cluster to grant it",
 				s.Who, s.Role, s.Pattern)

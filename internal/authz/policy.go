@@ -102,21 +102,23 @@ type Rules struct {
 	Grants []Grant
 	Tokens []Token
 	// Revoked lists names and fingerprints that are refused in every mode.
-	Revoked []string
+	Revoked  []string
+	Sessions []Session
 }
 
 // Policy is Rules with an index. It never changes.
 type Policy struct {
-	rules   Rules
-	grants  map[string]map[selector][]Grant // by Grant.Who
-	tokens  map[string]Token                // by fingerprint
-	revoked map[string]bool
+	rules    Rules
+	grants   map[string]map[selector][]Grant // by Grant.Who
+	tokens   map[string]Token                // by fingerprint
+	sessions map[string]Session              // by fingerprint, without links
+	revoked  map[string]bool
 }
 
 // NewPolicy indexes rules, which must not change afterwards.
 func NewPolicy(rules Rules) *Policy {
 	p := &Policy{rules: rules, grants: map[string]map[selector][]Grant{}, tokens: map[string]Token{},
-		revoked: map[string]bool{}}
+		sessions: map[string]Session{}, revoked: map[string]bool{}}
 	for _, g := range rules.Grants {
 		if p.grants[g.Who] == nil {
 			p.grants[g.Who] = map[selector][]Grant{}
@@ -126,6 +128,11 @@ func NewPolicy(rules Rules) *Policy {
 	}
 	for _, t := range rules.Tokens {
 		p.tokens[t.Fingerprint] = t
+	}
+	for _, s := range rules.Sessions {
+		if !s.IsLink() {
+			p.sessions[s.Fingerprint] = s
+		}
 	}
 	for _, who := range rules.Revoked {
 		p.revoked[who] = true
@@ -141,10 +148,14 @@ func (p *Policy) Enforces(who Principal) bool {
 	return who.Strict || p.rules.Mode != Open && p.rules.Mode != Report
 }
 
-// OfToken returns the holder of a token. Valid refuses it if the token is unknown or has expired.
+// OfToken returns the holder of a token or a session. Valid refuses it if the secret is unknown or has expired.
 func (p *Policy) OfToken(secret, from string) Principal {
+	fingerprint := Fingerprint([]byte(secret))
+	if s, ok := p.sessions[fingerprint]; ok {
+		return s.Principal(from)
+	}
 	who := Principal{Token: true, Strict: true, From: from}
-	if t, ok := p.tokens[Fingerprint([]byte(secret))]; ok {
+	if t, ok := p.tokens[fingerprint]; ok {
 		who.Names, who.Fingerprint, who.Expires = []string{t.Name}, t.Fingerprint, t.Expires
 	}
 	return who
@@ -156,6 +167,8 @@ func (p *Policy) Valid(who Principal, now time.Time) error {
 	switch {
 	case who.Builtin != "":
 		return nil
+	case who.Session != "" && !now.Before(p.sessions[who.Session].Expires):
+		return ErrSessionEnded
 	case who.Token && !listed:
 		return block.Errorf(block.Denied, "the token was removed, or is of another cluster: ask an admin for a new one, or run `firn logout`")
 	case !who.Expires.IsZero() && !now.Before(who.Expires):
@@ -168,6 +181,9 @@ func (p *Policy) Valid(who Principal, now time.Time) error {
 
 // Find returns a grant that gives who a right. It looks at neither the mode nor revocations.
 func (p *Policy) Find(who Principal, right Right, v Volume) (Grant, bool) {
+	if who.Exceeds(right) {
+		return Grant{}, false
+	}
 	for _, role := range []Role{who.Builtin, who.Carried} {
 		if role.Has(right) {
 			return Grant{Who: who.String(), Role: role, Pattern: All}, true

@@ -44,6 +44,12 @@ type Principal struct {
 	Uses []string
 	// Strict subjects the principal to its grants in every mode.
 	Strict bool
+	// Session is the fingerprint of the session through which the principal acts, or empty.
+	Session string
+	// Limit, unless it is empty, takes away in every mode the rights that this role lacks.
+	Limit Role
+	// OnServer says that a session was asked for on a server, by somebody who may use the calls for servers only.
+	OnServer bool
 	// From is the client's address, for the audit log.
 	From string
 	// Own marks the server itself. Its requests are steps of what somebody has ordered, and are not audited.

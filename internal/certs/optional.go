@@ -46,3 +46,13 @@ func (c *Certificates) newCreds(config *tls.Config) credentials.TransportCredent
 func (c *Certificates) IsOwn(leaf *x509.Certificate) bool {
 	return c != nil && c.files.Cert != "" && c.Config().Certificates[0].Leaf.Equal(leaf)
 }
+
+// Own returns the certificate that this side shows now, or nil.
+func (c *Certificates) Own() *tls.Certificate {
+	if c != nil {
+		if own := c.Config().Certificates; len(own) > 0 {
+			return &own[0]
+		}
+	}
+	return nil
+}

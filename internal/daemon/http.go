@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"log/slog"
 	"net"
@@ -28,6 +29,10 @@ type HTTPConfig struct {
 	Profiles bool
 	// Hosts are more names under which a listener on loopback shows the status page and profiles.
 	Hosts []string
+	// Console, unless it is nil, serves /console/ and /v1/. It finds out by itself who asks.
+	Console http.Handler
+	// Certificate, unless it is nil, adds HTTPS on the same port. It returns nil while there is no certificate.
+	Certificate func() *tls.Certificate
 	// Summary draws the page of a role without a status page; problem is nil if the role is ready. If Summary is
 	// nil, that page is the same as /readyz.
 	Summary func(w http.ResponseWriter, problem error)
@@ -40,6 +45,7 @@ type Page struct {
 	Metrics  *prometheus.Registry
 	profiles bool
 	summary  func(http.ResponseWriter, error)
+	console  http.Handler
 	log      *slog.Logger
 	// hosts are the names, besides loopback's, under which the status page and profiles are served. It is nil
 	// if the listener is not on loopback, and then any name will do.
@@ -72,8 +78,7 @@ func (o *Page) guarded(next http.HandlerFunc) http.HandlerFunc {
 		admit := o.admit
 		o.mu.Unlock()
 		if admit != nil {
-			socket, _ := r.Context().Value(socketKey{}).(net.Conn)
-			r = admit(w, r, socket)
+			r = admit(w, r, socketOf(r))
 		}
 		if r != nil {
 			next(w, r)
@@ -114,7 +119,7 @@ func OpenHTTP(f HTTPConfig, parts *Stack) (net.Listener, *Page, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	o := &Page{Metrics: newMetrics(), profiles: f.Profiles, summary: f.Summary, log: parts.Log}
+	o := &Page{Metrics: newMetrics(), profiles: f.Profiles, summary: f.Summary, console: f.Console, log: parts.Log}
 	o.WaitsFor("it is still starting")
 	if f.Addr == "" {
 		return nil, o, nil
@@ -125,6 +130,9 @@ func OpenHTTP(f HTTPConfig, parts *Stack) (net.Listener, *Page, error) {
 	}
 	if address.IsLoopback(l.Addr().String()) {
 		o.hosts = hosts
+	}
+	if f.Certificate != nil {
+		l = withOptionalTLS(l, f.Certificate)
 	}
 	stop := o.serveHTTP(l)
 	parts.Push("HTTP", func(context.Context) error { stop(); return nil })
@@ -153,6 +161,10 @@ func (o *Page) handler() http.Handler {
 		mux.HandleFunc("GET /debug/pprof/", o.named(o.guarded(pprof.Index)))
 		mux.HandleFunc("GET /debug/pprof/profile", o.named(o.guarded(pprof.Profile)))
 		mux.HandleFunc("GET /debug/pprof/trace", o.named(o.guarded(pprof.Trace)))
+	}
+	if o.console != nil {
+		mux.Handle("GET /console/", o.named(o.console.ServeHTTP))
+		mux.Handle("/v1/", o.named(o.console.ServeHTTP))
 	}
 	mux.HandleFunc("GET /{$}", o.page)
 	return mux
@@ -184,7 +196,7 @@ func writeReadiness(w http.ResponseWriter, problem error) {
 
 // serveHTTP serves o on l until stop is called.
 func (o *Page) serveHTTP(l net.Listener) (stop func()) {
-	server := &http.Server{Handler: o.handler(), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute,
+	server := &http.Server{Handler: noteTLS(o.handler()), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute,
 		MaxHeaderBytes: 16 << 10,
 		ConnContext: func(ctx context.Context, nc net.Conn) context.Context {
 			return context.WithValue(ctx, socketKey{}, nc)

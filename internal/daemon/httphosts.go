@@ -35,10 +35,11 @@ func (f *HTTPConfig) hostNames() ([]string, error) {
 
 // named wraps next so that a listener on loopback answers only requests for one of loopback's
 // names or of o.hosts. Any web site can point its own name at 127.0.0.1, and a browser on this machine then
-// lets that site read the answers (DNS rebinding).
+// lets that site read the answers (DNS rebinding). With HTTPS, the browser checks the name itself.
 func (o *Page) named(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if host := hostOf(r.Host); o.hosts != nil && !isLoopbackName(host) && !slices.Contains(o.hosts, host) {
+		host := hostOf(r.Host)
+		if r.TLS == nil && o.hosts != nil && !isLoopbackName(host) && !slices.Contains(o.hosts, host) {
 			http.Error(w, fmt.Sprintf("this page does not answer to the name %q: use localhost, or add the name to --http-host",
 				host), http.StatusForbidden)
 			return

@@ -97,11 +97,12 @@ var lattice = map[string][]string{
 	"gateway/exports": {"internal/...", "cluster", "cluster/meta", "gateway/...", "nbd/..."},
 	"control/...": {"internal/...", "api", "cluster", "cluster/leaders", "cluster/meta", "cluster/placement", "cluster/wire",
 		"control/...", "gateway/...", "tier/..."},
-	"web": {"internal/...", "api", "client", "gateway/activity"},
+	"web":        {"internal/...", "api", "client", "gateway/activity"},
+	"web/signin": {"internal/..."},
 	// Of cluster/meta, host and the commands use only the rules for names and settings.
 	"host/...": {"internal/...", "api", "client", "cluster/meta", "host/...", "iscsi", "nbd/...", "tier/backup"},
 	"server/...": {"internal/...", "api", "client", "cache", "cluster/...", "control/...", "gateway/...", "iscsi/...",
-		"host/backup", "host/image", "nbd/...", "server/...", "tier", "web"},
+		"host/backup", "host/image", "nbd/...", "server/...", "tier", "web/..."},
 
 	"web/rest/...": {"internal/...", "api", "client", "host/image", "web/rest/routes"},
 

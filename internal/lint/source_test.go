@@ -99,7 +99,7 @@ func never(*file) bool { return false }
 var onRealTime = []string{"bench", "client", "cmd/...", "control/...", "gateway/access", "gateway/activity",
 	"gateway/exports", "gateway/peers", "gateway/targets", "host/...", "internal/address", "internal/certs",
 	"internal/authz", "internal/daemon", "internal/enroll",
-	"iscsi", "nbd", "nbd/client", "server/...", "test/...", "web"}
+	"iscsi", "nbd", "nbd/client", "server/...", "test/...", "web/..."}
 
 // measures reports whether the file may use the calendar clock.
 func measures(f *file) bool {

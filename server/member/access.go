@@ -3,11 +3,11 @@ package member
 import (
 	"context"
 	"crypto/x509"
-	"net"
 
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
+	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/enroll"
@@ -44,15 +44,14 @@ func (m *Member) requireLocal(ctx context.Context) error {
 // requireServer refuses a caller at --api that is on another machine. Whoever may use that port, an invitation would
 // give them keys that cannot be changed.
 func requireServer(ctx context.Context) error {
+	if who, _ := authz.From(ctx); who.OnServer {
+		return nil
+	}
 	if who, err := caller(ctx); err == nil && who.Role == enroll.RoleServer {
 		return nil
 	}
-	if p, ok := peer.FromContext(ctx); ok {
-		from, _ := p.Addr.(*net.TCPAddr)
-		to, _ := p.LocalAddr.(*net.TCPAddr)
-		if from != nil && to != nil && (from.IP.IsLoopback() || from.IP.Equal(to.IP)) {
-			return nil
-		}
+	if p, ok := peer.FromContext(ctx); ok && address.SameMachine(p.Addr, p.LocalAddr) {
+		return nil
 	}
 	return block.Errorf(block.Denied, "this is not taken from another machine: run the command on the server itself")
 }
