@@ -25,13 +25,10 @@ const (
 )
 
 // Sessions makes and ends the sessions of the console (decision 42).
-type Sessions struct {
-	*Keeper
-	now func() time.Time
-}
+type Sessions struct{ *Keeper }
 
 // Sessions returns the sessions among the keeper's rules.
-func (k *Keeper) Sessions() Sessions { return Sessions{k, time.Now} }
+func (k *Keeper) Sessions() Sessions { return Sessions{k} }
 
 // Link returns a secret that SignIn takes once. The session will have those rights of maker that limit has, and last
 // for so many seconds. Both may be zero.
@@ -48,22 +45,22 @@ func (s Sessions) Link(ctx context.Context, maker authz.Principal, limit authz.R
 			maxSessionDays)
 	}
 	secret = authz.LinkPrefix + rand.Text()
-	link = s.newSession(secret, maker.Delegate(limit), linkMinutes*time.Minute)
+	link = newSession(secret, maker.Delegate(limit), linkMinutes*time.Minute)
 	link.Lasts = cmp.Or(time.Duration(seconds)*time.Second, sessionTime)
 	return secret, link, s.Change(ctx,
-		func(rules authz.Rules) ([]meta.AccessEntry, error) { return s.add(rules, link), nil }, nil)
+		func(rules authz.Rules) ([]meta.AccessEntry, error) { return addSession(rules, link), nil }, nil)
 }
 
-func (s Sessions) newSession(secret string, maker authz.Principal, life time.Duration) authz.Session {
-	end := s.now().Add(life)
+func newSession(secret string, maker authz.Principal, life time.Duration) authz.Session {
+	end := time.Now().Add(life)
 	if !maker.Expires.IsZero() && maker.Expires.Before(end) {
 		end = maker.Expires
 	}
 	return authz.Session{Fingerprint: authz.Fingerprint([]byte(secret)), Expires: end, Maker: maker}
 }
 
-// add returns the entries that store a session, make room for it, and remove those that have expired.
-func (s Sessions) add(rules authz.Rules, added authz.Session) []meta.AccessEntry {
+// addSession returns the entries that store a session, make room for it, and remove those that have expired.
+func addSession(rules authz.Rules, added authz.Session) []meta.AccessEntry {
 	entries, kept := []meta.AccessEntry{meta.SessionEntry(added)}, 1
 	for _, old := range slices.SortedFunc(slices.Values(rules.Sessions),
 		func(a, b authz.Session) int { return b.Expires.Compare(a.Expires) }) {
@@ -71,7 +68,7 @@ func (s Sessions) add(rules authz.Rules, added authz.Session) []meta.AccessEntry
 		if rival {
 			kept++
 		}
-		if !s.now().Before(old.Expires) || rival && kept > maxSessionsOfOne {
+		if !time.Now().Before(old.Expires) || rival && kept > maxSessionsOfOne {
 			entries = append(entries, meta.SessionEntry(old).Removal())
 		}
 	}
@@ -93,10 +90,10 @@ func (s Sessions) SignIn(ctx context.Context, proof, from string) (secret string
 		if p.OfToken(secret, from).Session != "" {
 			return nil, nil // an earlier attempt was stored, and its answer lost
 		}
-		if link, err = s.redeem(p, proof); err != nil {
+		if link, err = redeem(p, proof); err != nil {
 			return nil, err
 		}
-		entries = s.add(rules, s.newSession(secret, link.Maker, link.Lasts))
+		entries = addSession(rules, newSession(secret, link.Maker, link.Lasts))
 		if link.Fingerprint != "" {
 			entries = append(entries, meta.SessionEntry(link).Removal())
 		}
@@ -109,12 +106,12 @@ func (s Sessions) SignIn(ctx context.Context, proof, from string) (secret string
 }
 
 // redeem returns the link whose secret is proof. For a token, it makes up one without a fingerprint.
-func (s Sessions) redeem(p *authz.Policy, proof string) (authz.Session, error) {
+func redeem(p *authz.Policy, proof string) (authz.Session, error) {
 	if strings.HasPrefix(proof, authz.LinkPrefix) {
 		fingerprint := authz.Fingerprint([]byte(proof))
 		for _, link := range p.Rules().Sessions {
-			if link.Fingerprint == fingerprint && s.now().Before(link.Expires) {
-				return link, p.Valid(link.Maker, s.now())
+			if link.Fingerprint == fingerprint && time.Now().Before(link.Expires) {
+				return link, p.Valid(link.Maker, time.Now())
 			}
 		}
 		return authz.Session{}, block.Errorf(block.Denied,
@@ -126,7 +123,7 @@ func (s Sessions) redeem(p *authz.Policy, proof string) (authz.Session, error) {
 		return authz.Session{}, block.Errorf(block.Denied,
 			"the token was removed, or is of another cluster: ask an admin for a new one")
 	}
-	err := p.Valid(who, s.now())
+	err := p.Valid(who, time.Now())
 	if err == nil && !p.HasGrant(who) {
 		err = block.Errorf(block.Denied, "%q has no role yet: an admin gives it one with `firn access grant`", who)
 	}
