@@ -7,7 +7,6 @@ import (
 	"errors"
 	"log/slog"
 	"net"
-	"net/http"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -371,7 +370,11 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 	sessions := func(ctx context.Context) (*api.ListTargetsResponse, *api.ListSessionsResponse, error) {
 		return s.api.ISCSI(ctx, iscsi)
 	}
-	front.console.Open(cfg.access.Sessions(), http.NotFoundHandler())
+	restAPI, err := s.openREST(parts, failed)
+	if err != nil {
+		return nil, err
+	}
+	front.console.Open(cfg.access.Sessions(), restAPI)
 	front.page.Set(func(ctx context.Context) error {
 		err := s.ready(ctx)
 		if err == nil && cfg.ready != nil {
