@@ -99,6 +99,10 @@ var lattice = map[string][]string{
 		"control/...", "gateway/...", "tier/..."},
 	"web":        {"internal/...", "api", "client", "gateway/activity"},
 	"web/signin": {"internal/..."},
+	"web":        {"internal/...", "api", "client", "gateway/activity"},
+
+	"web/console": {},
+
 	// Of cluster/meta, host and the commands use only the rules for names and settings.
 	"host/...": {"internal/...", "api", "client", "cluster/meta", "host/...", "iscsi", "nbd/...", "tier/backup"},
 	"server/...": {"internal/...", "api", "client", "cache", "cluster/...", "control/...", "gateway/...", "iscsi/...",
