@@ -21,6 +21,13 @@ http:
   - {selector: firn.admin.v1.Hosts.Publish, post: "/v1/volumes/{volume}/publish", body: "*"}
   - {selector: firn.admin.v1.Hosts.Unpublish, post: "/v1/volumes/{volume}/unpublish", body: "*"}
 
+  # Views, for programs that ask every few seconds.
+  - {selector: firn.admin.v1.Views.Summary, get: "/v1/summary"}
+  - {selector: firn.admin.v1.Views.FindVolumes, get: "/v1/search/volumes"}
+  - {selector: firn.admin.v1.Views.InspectVolume, get: "/v1/volumes/{name}/details"}
+  - {selector: firn.admin.v1.Views.MapVolume, get: "/v1/volumes/{name}/map"}
+  - {selector: firn.admin.v1.Views.ListVolumeBackups, get: "/v1/volumes/{name}/backups"}
+
   # The trash.
   - {selector: firn.admin.v1.TrashAdmin.List, get: "/v1/trash"}
   - {selector: firn.admin.v1.TrashAdmin.Restore, post: "/v1/trash/{name}/restore", body: "*"}

@@ -48,6 +48,8 @@ type Memory struct {
 	came    []heldBlock
 	oldest  int // index of the oldest entry in came
 	scratch [valueBytes]byte
+	// attached is only for Sample.
+	attached map[block.VolumeID]*keySpaces
 
 	lent, copied, fromSSD, missed, damaged, pushedOut atomic.Uint64
 }
@@ -78,7 +80,8 @@ func NewMemory(bytes int64) (*Memory, error) {
 	}
 	room := shards * (int(bytes>>20<<20)/shards/entryBytes + 1)
 	m := &Memory{notes: make([]atomic.Uint32, 1<<bits.Len(uint(notesPerBlock*room))), window: uint32(room),
-		live: map[uint64]int{}, frozen: map[snapshotKey]*snapshotCache{}, came: make([]heldBlock, room)}
+		live: map[uint64]int{}, frozen: map[snapshotKey]*snapshotCache{}, came: make([]heldBlock, room),
+		attached: map[block.VolumeID]*keySpaces{}}
 	cfg := bigcache.Config{
 		Shards: shards, HardMaxCacheSize: int(bytes >> 20), MaxEntrySize: entryBytes, MaxEntriesInWindow: room,
 		LifeWindow:         100 * 365 * 24 * time.Hour, // nothing is evicted by age

@@ -78,6 +78,9 @@ func (m *Memory) leave(id block.VolumeID, t block.AttachEpoch, s *keySpaces, kee
 		}
 		delete(m.frozen, key)
 	}
+	if m.attached[id] == s {
+		delete(m.attached, id)
+	}
 	if !keep {
 		m.forget(s)
 		return

@@ -82,6 +82,7 @@ func (v *Volume) Begin(changing func(from, to uint64) bool) {
 	defer v.release()
 	g := v.source.Geometry()
 	v.changing, v.size, v.spaces = changing, g.SizeBytes, v.mem.resume(g.ID, v.source.Replaced())
+	v.mem.attached[g.ID] = v.spaces
 }
 
 // End implements gateway.Cache. From now on nothing is cached, since the next attachment may use the

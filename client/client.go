@@ -65,6 +65,7 @@ type Client struct {
 	Jobs      api.JobsClient
 	Audit     api.AuditClient
 	Live      api.LiveRestoresClient
+	Views     api.ViewsClient
 	Quotas    api.QuotasClient
 	Notify    api.NotificationsClient
 	Standbys  api.StandbysClient
@@ -101,6 +102,7 @@ func New(cfg Config) (*Client, error) {
 	c.Rescue, c.Scrubs = api.NewRescueClient(conn), api.NewScrubsClient(conn)
 	c.Live = api.NewLiveRestoresClient(conn)
 	c.Standbys = api.NewStandbysClient(conn)
+	c.Views = api.NewViewsClient(conn)
 	c.Audit, c.Quotas = api.NewAuditClient(conn), api.NewQuotasClient(conn)
 	c.Notify = api.NewNotificationsClient(conn)
 	c.Trash, c.ISCSI = api.NewTrashAdminClient(conn), api.NewISCSIAdminClient(conn)

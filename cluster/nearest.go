@@ -64,6 +64,11 @@ func (c *Client) NodeStanding(ctx context.Context, id block.NodeID, done func(le
 	c.sendDemand(ctx, id, leaders.Demand{}, done)
 }
 
+// Inquire is NodeStanding with findings, unless the node has an older build.
+func (c *Client) Inquire(ctx context.Context, id block.NodeID, q leaders.Inquiry, done func(leaders.Standing, error)) {
+	c.sendDemand(ctx, id, leaders.Demand{Inquiry: &q}, done)
+}
+
 func (c *Client) sendDemand(ctx context.Context, id block.NodeID, d leaders.Demand,
 	done func(leaders.Standing, error)) {
 	queryNode(c, ctx, id, &wire.Request{Kind: wire.ReqDemand, Body: leaders.Encode(d)},

@@ -42,7 +42,8 @@ type Config struct {
 	// gateway's NBD.
 	Version, NBDAddr string
 	// HTTPURL returns where browsers reach the gateway. It is nil if they cannot.
-	HTTPURL func() string
+	HTTPURL  func() string
+	NBDNeeds NBDNeeds
 
 	Store meta.Store
 	// Sources reads the backups of live restores. It is the one that the Catalog's client has.
@@ -88,6 +89,11 @@ type Server struct {
 	cluster          block.ClusterID
 	version, nbdAddr string
 	httpURL          func() string
+	nbdNeeds         NBDNeeds
+
+	surveyor    surveyor
+	growth      diskGrowth
+	backupLists chan struct{} // has an element for each ListVolumeBackups that reads stores
 
 	store    meta.Store
 	sources  *live.Sources
@@ -135,6 +141,8 @@ func New(cfg Config) *Server {
 		httpURL:  cfg.HTTPURL,
 		access:   cfg.Access, localUsers: cfg.LocalUsers,
 		rescue: cfg.Rescue, servers: cfg.Servers, clients: func() []*api.Problem { return nil }}
+	s.nbdNeeds, s.backupLists = cfg.NBDNeeds, make(chan struct{}, maxBackupLists)
+	s.surveyor = surveyor{lists: meta.NewListCache(cfg.Store), turn: make(chan struct{}, 1)}
 	s.policies = s.newPolicyKeeper(cfg.BackUp)
 	return s
 }
@@ -161,6 +169,7 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	running.Go(func() { s.runJobs(life) })
 	running.Go(func() { s.policies.Run(life) })
 	running.Go(func() { s.tendStores(life) })
+	running.Go(func() { s.watchGrowth(life) })
 	running.Go(func() { s.tendSites(life) })
 	running.Go(func() { s.tend(life) })
 	running.Go(func() { (&spaceReclaimer{Server: s}).run(life) })
@@ -175,14 +184,19 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 // ServeAlso serves the API on a further listener, after Serve. door is as in Config.
 func (s *Server) ServeAlso(l net.Listener, door permit.Door, failed func(error)) (stop func()) {
 	door.Guard, door.Store = s.guard, s.store
+	unary := []grpc.UnaryServerInterceptor{api.KeepKinds, door.Unary, peers.Addressed(s.id)}
+	if door.Listener == permit.OfHTTP {
+		unary = append(unary, s.shareLists)
+	}
 	server := grpc.NewServer(grpc.Creds(door.Creds()), grpc.MaxRecvMsgSize(1<<20),
-		grpc.ChainUnaryInterceptor(api.KeepKinds, door.Unary, peers.Addressed(s.id)),
+		grpc.ChainUnaryInterceptor(unary...),
 		grpc.ChainStreamInterceptor(streamed(api.KeepKinds), door.Stream, streamed(peers.Addressed(s.id))))
 	api.RegisterAdminServer(server, adminAPI{Server: s})
 	api.RegisterSnapshotsServer(server, snapshotAPI{Server: s})
 	api.RegisterBackupsServer(server, backupAPI{Server: s})
 	api.RegisterPoliciesServer(server, policyAPI{Server: s})
 	api.RegisterLiveRestoresServer(server, liveAPI{Server: s})
+	api.RegisterViewsServer(server, viewsAPI{Server: s})
 	api.RegisterFilesServer(server, filesAPI{Server: s})
 	api.RegisterHostsServer(server, hostsAPI{Server: s})
 	api.RegisterISCSIAdminServer(server, iscsiAPI{Server: s, targets: s.targets})

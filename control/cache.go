@@ -18,6 +18,8 @@ type Caches interface {
 	// Drop forgets a detached volume, or everything if id is zero. Call it on the gateway's first loop,
 	// after Gateway.Forget.
 	Drop(id block.VolumeID)
+	// Sample is that of cache.Memory. Call it on the gateway's first loop.
+	Sample(layers []block.VolumeID, from, to uint64) (memory, ssd int64)
 }
 
 func (s *Server) cacheStats() *api.CacheStats {

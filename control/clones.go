@@ -114,27 +114,52 @@ func (s *Server) parentOf(ctx context.Context, v meta.VolumeMeta) (string, error
 		return "", err
 	}
 	snapshots, err := meta.GetSnapshots(ctx, s.store, of.ID)
-	return parentName(v, []meta.VolumeMeta{of}, []meta.SnapshotsMeta{snapshots}), err
+	return parentsAmong([]meta.VolumeMeta{v, of}, []meta.SnapshotsMeta{snapshots}).name(v.Parent), err
 }
 
-// parentName returns the full name of a clone's parent, or "" if v is not a clone.
-func parentName(v meta.VolumeMeta, volumes []meta.VolumeMeta, snapshots []meta.SnapshotsMeta) string {
-	p := v.Parent
+// parentNames has the volumes that clones come from. A restored etcd may briefly lack their names.
+type parentNames map[block.VolumeID]*parentVolume
+
+type parentVolume struct {
+	name      string
+	snapshots []meta.Snapshot
+}
+
+func parentsAmong(volumes []meta.VolumeMeta, snapshots []meta.SnapshotsMeta) parentNames {
+	names := parentNames{}
+	for i := range volumes {
+		if p := volumes[i].Parent; p != nil && names[p.Volume] == nil {
+			names[p.Volume] = &parentVolume{name: p.Volume.String()}
+		}
+	}
+	for i := range volumes {
+		if p := names[volumes[i].ID]; p != nil {
+			p.name = volumes[i].Name
+		}
+	}
+	for _, of := range snapshots {
+		if p := names[of.Volume]; p != nil {
+			p.snapshots = of.Snapshots
+		}
+	}
+	return names
+}
+
+// name returns the full name of a clone's parent, or "" for nil.
+func (n parentNames) name(p *meta.ParentMeta) string {
 	if p == nil {
 		return ""
 	}
-	volume, name := p.Volume.String(), fmt.Sprint(p.Generation) // a restored etcd may briefly lack the names
-	if i := slices.IndexFunc(volumes, func(o meta.VolumeMeta) bool { return o.ID == p.Volume }); i >= 0 {
-		volume = volumes[i].Name
-	}
-	for _, of := range snapshots {
-		for _, one := range of.Snapshots {
-			if of.Volume == p.Volume && one.Generation == p.Generation {
-				name = one.Name
-			}
+	return n[p.Volume].name + "@" + n.snapshot(p)
+}
+
+func (n parentNames) snapshot(p *meta.ParentMeta) string {
+	for _, one := range slices.Backward(n[p.Volume].snapshots) {
+		if one.Generation == p.Generation {
+			return one.Name
 		}
 	}
-	return volume + "@" + name
+	return fmt.Sprint(p.Generation)
 }
 
 const (

@@ -227,6 +227,10 @@ func (labLinks) Stats() *api.CacheStats {
 func (labLinks) Trouble() error           { return nil }
 func (k labLinks) Drop(id block.VolumeID) { k.g.memory.Drop(id) }
 
+func (k labLinks) Sample(layers []block.VolumeID, from, to uint64) (memory, ssd int64) {
+	return k.g.memory.Sample(layers, from, to)
+}
+
 // startGateway starts a gateway, once the lease of the previous one has ended.
 func (l *lab) startGateway(id string) *labGateway {
 	store, on, log := l.mem.Client(), l.newLoop(), slog.New(slog.DiscardHandler)

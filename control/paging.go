@@ -25,8 +25,7 @@ func pageOf[T any](r pageRequest, all []T, id func(T) string) (items []T, next s
 	}
 	last, ok := strings.CutPrefix(token, pageTokenPrefix)
 	if !ok && token != "" {
-		return nil, "", block.Errorf(block.Invalid,
-			"page token %.80q: pass next_page_token of the previous page", token)
+		return nil, "", badPageToken(token)
 	}
 	items = slices.DeleteFunc(all, func(item T) bool { return id(item) <= last })
 	slices.SortFunc(items, func(a, b T) int { return strings.Compare(id(a), id(b)) })
@@ -34,4 +33,8 @@ func pageOf[T any](r pageRequest, all []T, id func(T) string) (items []T, next s
 		return items, "", nil
 	}
 	return items[:size], pageTokenPrefix + id(items[size-1]), nil
+}
+
+func badPageToken(token string) error {
+	return block.Errorf(block.Invalid, "page token %.80q: pass next_page_token of the previous page", token)
 }

@@ -40,7 +40,7 @@ func (a snapshotAPI) SetSchedule(ctx context.Context,
 		return nil, err
 	}
 	out := &api.SetScheduleResponse{}
-	return out, a.scheduled(ctx, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) (err error) {
+	return out, a.scheduled(ctx, meta.GetVolume, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) (err error) {
 		if v.ID == set.ID && (owner == "" || owner == a.id) { // the first snapshots are due at once
 			out.Problem, err = a.keepSchedule(ctx, v, s, owner != "", time.Now())
 		}
@@ -72,7 +72,7 @@ func (s *Server) keepSchedules(ctx context.Context, now time.Time) error {
 		return err
 	}
 	var failed error // of one volume, which must not hold up the others
-	err = s.scheduled(ctx, func(v meta.VolumeMeta, all meta.SnapshotsMeta, owner string) error {
+	err = s.scheduled(ctx, meta.GetVolume, func(v meta.VolumeMeta, all meta.SnapshotsMeta, owner string) error {
 		if owner == s.id || owner == "" && first {
 			failed = cmp.Or(failed, s.runSchedule(ctx, v, all, owner != "", now))
 		}
@@ -200,7 +200,7 @@ func (s *Server) first(ctx context.Context) (bool, error) {
 
 // scheduled calls fn for each volume that has a schedule. owner is empty if no gateway has the
 // volume.
-func (s *Server) scheduled(ctx context.Context,
+func (s *Server) scheduled(ctx context.Context, get volumeGetter,
 	fn func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) error) error {
 	all, err := meta.ListSnapshots(ctx, s.store)
 	if err != nil {
@@ -216,7 +216,7 @@ func (s *Server) scheduled(ctx context.Context,
 				return err
 			}
 		}
-		v, err := meta.GetVolume(ctx, s.store, one.Volume)
+		v, err := get(ctx, s.store, one.Volume)
 		if errors.Is(err, block.NotFound) || err == nil && !takesScheduled(v) {
 			continue
 		}
@@ -230,9 +230,34 @@ func (s *Server) scheduled(ctx context.Context,
 	return nil
 }
 
+type volumeGetter func(context.Context, meta.Store, block.VolumeID) (meta.VolumeMeta, error)
+
+// singleGets is how many volumes getInBulk reads one by one.
+const singleGets = 64
+
+// getInBulk returns a meta.GetVolume that lists all volumes once it has been asked for many.
+func getInBulk() volumeGetter {
+	calls, listed := 0, map[block.VolumeID]*meta.VolumeMeta{}
+	return func(ctx context.Context, store meta.Store, id block.VolumeID) (meta.VolumeMeta, error) {
+		if calls++; calls == singleGets {
+			all, err := meta.ListVolumes(ctx, store)
+			if err != nil {
+				return meta.VolumeMeta{}, err
+			}
+			for i := range all {
+				listed[all[i].ID] = &all[i]
+			}
+		}
+		if v := listed[id]; v != nil {
+			return *v, nil
+		}
+		return meta.GetVolume(ctx, store, id)
+	}
+}
+
 // schedules returns the volumes that have a schedule.
 func (s *Server) schedules(ctx context.Context) (out []health.Schedule, err error) {
-	err = s.scheduled(ctx, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) error {
+	err = s.scheduled(ctx, getInBulk(), func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) error {
 		out = append(out, health.Schedule{Volume: v, Snapshots: s, Owned: owner != ""})
 		return nil
 	})

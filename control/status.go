@@ -50,11 +50,7 @@ func (s *Server) nodes(ctx context.Context) ([]*api.Node, error) {
 // Status returns the state of the cluster. While etcd does not answer, it returns that problem and
 // the volumes attached to this gateway.
 func (s *Server) Status(ctx context.Context) (*api.StatusResponse, error) {
-	patience := statusTime
-	if s.catalog.StoreProblem() != nil {
-		patience = awayTime
-	}
-	st, err := s.statusOfCluster(ctx, patience)
+	st, err := s.statusOfCluster(ctx, s.patience())
 	if err == nil {
 		s.addConnections(ctx, st.Nodes)
 		s.usage.addTo(st)
@@ -97,6 +93,13 @@ const volumesTime = 10 * time.Second
 // awayTime is the shorter timeout that is used instead of statusTime while etcd is known to be unreachable. It is
 // still long enough to notice that etcd is back.
 const awayTime = 300 * time.Millisecond
+
+func (s *Server) patience() time.Duration {
+	if s.catalog.StoreProblem() != nil {
+		return awayTime
+	}
+	return statusTime
+}
 
 func (s *Server) statusHere() *api.StatusResponse {
 	return &api.StatusResponse{ClusterId: s.cluster.String(), Version: s.version, Gateway: s.id,

@@ -348,7 +348,7 @@ func (s *Server) volumesAndTrash(ctx context.Context) (volumes, trash []*api.Vol
 	if err != nil {
 		return nil, nil, err
 	}
-	clients := s.clientsHere()
+	clients, parents := s.clientsHere(), parentsAmong(all, snapshots)
 	for _, v := range all {
 		if v.State == meta.Deleting {
 			continue
@@ -358,7 +358,7 @@ func (s *Server) volumesAndTrash(ctx context.Context) (volumes, trash []*api.Vol
 		shown.Snapshots, shown.Template = uint32(len(own.Listed())), v.IsTemplate(own)
 		shown.Backups, shown.Closed = backups[v.ID], closed(v.ID)
 		policy.Show(shown, v, policies[v.ID], time.Now())
-		shown.Parent = parentName(v, all, snapshots)
+		shown.Parent = parents.name(v.Parent)
 		if v.Trash == nil {
 			volumes = append(volumes, shown)
 		} else {

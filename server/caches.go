@@ -89,6 +89,14 @@ func (c *gatewayCaches) Drop(id block.VolumeID) {
 	}
 }
 
+// Sample implements admin.Caches.
+func (c *gatewayCaches) Sample(layers []block.VolumeID, from, to uint64) (memory, ssd int64) {
+	if c != nil {
+		c.Run(c.loop, func() { memory, ssd = c.Memory.Sample(layers, from, to) })
+	}
+	return memory, ssd
+}
+
 // Readahead may take an additional 1/aheadShare of --memory.
 const aheadShare = 8
 

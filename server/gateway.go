@@ -309,6 +309,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Version:      front.version,
 		NBDAddr:      front.nbdAddr,
 		HTTPURL:      front.httpURL(),
+		NBDNeeds:     control.NBDNeeds{TLS: front.access.require, Certificate: front.cfg.NBDTLS.CA != ""},
 		Store:        cfg.store,
 		Sources:      sources,
 		Stores:       s.stores,

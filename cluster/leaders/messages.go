@@ -25,6 +25,8 @@ const (
 	MaxDemandItems = 1024
 	// MaxVolumes bounds Demand.Volumes.
 	MaxVolumes = 256
+	// MaxRegions bounds Inquiry.Regions.
+	MaxRegions = 64
 )
 
 // Distance says how far a node is from a gateway. The values are part of the protocol.
@@ -44,6 +46,25 @@ type Demand struct {
 	Gateway   string                    `json:"gateway,omitempty"`
 	Volumes   []VolumeDemand            `json:"volumes,omitempty"`
 	Distances map[block.NodeID]Distance `json:"distances,omitempty"`
+	Inquiry   *Inquiry                  `json:"inquiry,omitempty"`
+}
+
+// Inquiry asks for measurements that are only shown to people. Older nodes ignore it.
+type Inquiry struct {
+	// The volume to map, if any, and how to divide it.
+	Volume       block.VolumeID `json:"volume,omitzero"`
+	Regions      int            `json:"regions,omitempty"`
+	RegionChunks uint32         `json:"region_chunks,omitempty"`
+}
+
+// Findings answer an Inquiry.
+type Findings struct {
+	// Disks are those of the last Report.
+	Disks []DiskReport `json:"disks,omitempty"`
+	// Hot and Cold are the bytes of each region on disks and in the object store, in the groups of Led.
+	Led  []block.GroupID `json:"led,omitempty"`
+	Hot  []int64         `json:"hot,omitempty"`
+	Cold []int64         `json:"cold,omitempty"`
 }
 
 // Items measures the size of the encoded demand, in units of at most 80 bytes.
@@ -61,7 +82,8 @@ type Standing struct {
 	Boot string    `json:"boot"`
 	Slow []Verdict `json:"slow,omitempty"`
 	// Fetched counts its reads of the object store.
-	Fetched uint64 `json:"fetched,omitempty"`
+	Fetched  uint64    `json:"fetched,omitempty"`
+	Findings *Findings `json:"findings,omitempty"`
 }
 
 // Symptom says what is slow. The values are part of the protocol.

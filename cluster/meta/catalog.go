@@ -114,8 +114,7 @@ func ListGroups(ctx context.Context, s Store) ([]GroupMeta, error) {
 
 // ListVolumes returns all volumes, in any state, sorted by name.
 func ListVolumes(ctx context.Context, s Store) ([]VolumeMeta, error) {
-	volumes, err := list(ctx, s, VolumesPrefix, DecodeVolume)
-	slices.SortFunc(volumes, func(a, b VolumeMeta) int {
+	return sortedList(ctx, s, VolumesPrefix, DecodeVolume, func(a, b *VolumeMeta) int {
 		if a.Name != b.Name {
 			if a.Name < b.Name {
 				return -1
@@ -124,7 +123,6 @@ func ListVolumes(ctx context.Context, s Store) ([]VolumeMeta, error) {
 		}
 		return slices.Compare(a.ID[:], b.ID[:])
 	})
-	return volumes, err
 }
 
 // ListOwners returns the owners of all attached volumes.

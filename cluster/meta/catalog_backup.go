@@ -145,7 +145,7 @@ func GetBackups(ctx context.Context, s Store, volume block.VolumeID) (BackupsMet
 // ListBackups returns the notes of all volumes that have any. This may include deleted volumes, because
 // older coordinators do not remove their notes.
 func ListBackups(ctx context.Context, s Store) ([]BackupsMeta, error) {
-	return list(ctx, s, BackupsPrefix, decodeBackups)
+	return sortedList(ctx, s, BackupsPrefix, decodeBackups, nil)
 }
 
 // Report records a backup's progress at time now: done if r.Taken is set, failed if r.Error is set, merely

@@ -91,7 +91,7 @@ func GetBackupPolicy(ctx context.Context, s Store, volume block.VolumeID) (Backu
 
 // ListBackupPolicies returns all policies, with the default and those of volumes in the trash.
 func ListBackupPolicies(ctx context.Context, s Store) ([]BackupPolicy, error) {
-	return list(ctx, s, BackupPoliciesPrefix, decodeBackupPolicy)
+	return sortedList(ctx, s, BackupPoliciesPrefix, decodeBackupPolicy, nil)
 }
 
 // ChangeBackupPolicies changes the policies of at most MaxSnapshotSet different volumes in one transaction. change may

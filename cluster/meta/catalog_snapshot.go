@@ -171,7 +171,7 @@ func GetSnapshots(ctx context.Context, s Store, volume block.VolumeID) (Snapshot
 
 // ListSnapshots returns the snapshots of all volumes that have any, in any state.
 func ListSnapshots(ctx context.Context, s Store) ([]SnapshotsMeta, error) {
-	return list(ctx, s, SnapshotsPrefix, DecodeSnapshots)
+	return sortedList(ctx, s, SnapshotsPrefix, DecodeSnapshots, nil)
 }
 
 // Begin describes one snapshot for BeginSnapshots to start.

@@ -34,6 +34,8 @@ type leaderAgent struct {
 	lagging bool             // a timer for lag is set
 	asked   clock.Instant    // when the last survey came
 
+	surveyed []leaders.DiskReport // at that survey
+
 	slow   []leaders.Verdict
 	slowAt clock.Instant
 }
@@ -81,7 +83,7 @@ func (a *leaderAgent) takeDemand(body []byte) ([]byte, error) {
 	}
 	n := a.node
 	return leaders.Encode(leaders.Standing{Boot: n.cfg.Boot, Slow: a.verdicts(),
-		Fetched: n.tier.Counters().Fetched}), nil
+		Fetched: n.tier.Counters().Fetched, Findings: n.findings(d.Inquiry)}), nil
 }
 
 func (a *leaderAgent) takeOrder(body []byte) ([]byte, error) {
@@ -143,6 +145,7 @@ func (a *leaderAgent) report() leaders.Report {
 			r.Disks = append(r.Disks, d.reportLatency())
 		}
 	}
+	a.surveyed = r.Disks
 	occupied := n.tier.Occupied()
 	for _, rep := range n.sorted() {
 		if !rep.leading() || len(rep.group.Conf().Members) == 1 || len(r.Led) == leaders.MaxGroups {

@@ -37,6 +37,8 @@ func (v *view) shows(item any) bool {
 		return v.guard.Allows(v.who, authz.See, subjectOf(&m))
 	case *api.Volume:
 		return v.sees(m.Name, m.Id)
+	case *api.Relative:
+		return v.guard.Allows(v.who, authz.See, authz.Volume{Name: m.Name, ID: asWritten(m.Id).ID})
 	case *api.CacheVolume:
 		return v.sees(m.Name, m.Id)
 	case *api.VolumeActivity:
@@ -61,6 +63,13 @@ func (v *view) narrow(answer any) {
 		v.narrow(m.Volume)
 	case *api.ListVolumesResponse:
 		m.Volumes = narrowed(v, m.Volumes)
+	case *api.FindVolumesResponse:
+		m.Volumes = narrowed(v, m.Volumes)
+	case *api.VolumeDetails:
+		v.narrow(m.Volume)
+	case *api.ClusterSummary:
+		v.narrow(m.Status)
+		*m = api.ClusterSummary{Status: m.Status, Totals: m.Totals, Room: m.Room}
 	case *api.ListSnapshotsResponse:
 		for _, s := range m.Snapshots {
 			for i := range s.Clones {

@@ -45,6 +45,13 @@ var table = map[string]row{
 	// It reads any backup of a store with the cluster's keys, whoever had the volume.
 	api.LiveRestores_RestoreLive_FullMethodName: {right: authz.Administer},
 
+	// Views.
+	api.Views_Summary_FullMethodName:           {right: anyGrant, withoutEtcd: true},
+	api.Views_FindVolumes_FullMethodName:       {right: anyGrant, withoutEtcd: true},
+	api.Views_InspectVolume_FullMethodName:     {right: authz.See, ask: on(byName)},
+	api.Views_MapVolume_FullMethodName:         {right: authz.See, ask: on(byName)},
+	api.Views_ListVolumeBackups_FullMethodName: {right: authz.See, ask: on(byName)},
+
 	// The trash.
 	api.TrashAdmin_Remove_FullMethodName:   {right: authz.Manage, ask: on(byName)},
 	api.TrashAdmin_List_FullMethodName:     {right: anyGrant},

@@ -76,6 +76,7 @@ func New(cfg Config) (*Handler, error) {
 		routes.RegisterLiveRestoresHandlerClient(ctx, mux, c.Live),
 		routes.RegisterPoliciesHandlerClient(ctx, mux, c.Policies),
 		routes.RegisterPreviewsHandlerClient(ctx, mux, c.Previews),
+		routes.RegisterViewsHandlerClient(ctx, mux, c.Views),
 		routes.RegisterQuotasHandlerClient(ctx, mux, c.Quotas),
 		routes.RegisterRescueHandlerClient(ctx, mux, c.Rescue),
 		routes.RegisterScrubsHandlerClient(ctx, mux, c.Scrubs),
