@@ -8,6 +8,7 @@ export const routes = [
   { path: "volumes/:name", page: "volume" },
   { path: "stores", page: "stores", label: "Stores and schedules", icon: "M3 4h18v5H3zM5 9v11h14V9M10 13h4" },
   { path: "iscsi", page: "iscsi", label: "iSCSI", icon: "M9 3v5M15 3v5M6 8h12v3a6 6 0 0 1-12 0zM12 17v4" },
+  { path: "iscsi/:name", page: "iscsi-target" },
   { path: "files", page: "files", label: "Shared files", icon: "M3 5h6l2 3h10v11H3z" },
   { path: "trash", page: "trash", label: "Trash", icon: "M4 7h16M9 7V4h6v3M6 7l1 13h10l1-13" },
   {
