@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"net"
-	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -16,6 +15,7 @@ import (
 	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/server/member"
+	"firn.io/firn/web/console"
 	"firn.io/firn/web/signin"
 )
 
@@ -52,7 +52,7 @@ type consoleDoor struct {
 
 func (c ConsoleConfig) open(cluster *certs.Certificates, insecure bool) (_ *consoleDoor, err error) {
 	d := &consoleDoor{cluster: cluster}
-	d.Console, d.Insecure = http.NotFoundHandler(), insecure
+	d.Console, d.Insecure = console.Handler(), insecure
 	d.HasTLS = func() bool { return d.certificate() != nil }
 	if d.Origin, err = c.origin(); err != nil {
 		return nil, err

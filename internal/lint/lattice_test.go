@@ -97,12 +97,9 @@ var lattice = map[string][]string{
 	"gateway/exports": {"internal/...", "cluster", "cluster/meta", "gateway/...", "nbd/..."},
 	"control/...": {"internal/...", "api", "cluster", "cluster/leaders", "cluster/meta", "cluster/placement", "cluster/wire",
 		"control/...", "gateway/...", "tier/..."},
-	"web":        {"internal/...", "api", "client", "gateway/activity"},
-	"web/signin": {"internal/..."},
-	"web":        {"internal/...", "api", "client", "gateway/activity"},
-
+	"web":         {"internal/...", "api", "client", "gateway/activity"},
+	"web/signin":  {"internal/..."},
 	"web/console": {},
-
 	// Of cluster/meta, host and the commands use only the rules for names and settings.
 	"host/...": {"internal/...", "api", "client", "cluster/meta", "host/...", "iscsi", "nbd/...", "tier/backup"},
 	"server/...": {"internal/...", "api", "client", "cache", "cluster/...", "control/...", "gateway/...", "iscsi/...",

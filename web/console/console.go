@@ -20,6 +20,11 @@ import (
 // Path is where Handler must be mounted.
 const Path = "/console/"
 
+// policy allows only the console's own files. Without a policy for Trusted Types, no string can become markup.
+const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
+	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
+	"require-trusted-types-for 'script'; trusted-types 'none'"
+
 //go:embed static
 var static embed.FS
 
@@ -65,7 +70,7 @@ var assets = sync.OnceValues(func() (map[string]asset, error) {
 
 var acceptsGzip = regexp.MustCompile(`(^|,) *gzip *(,|$|; *q=[0.]*[1-9])`)
 
-// Handler serves the console below Path. The caller sets the content security policy.
+// Handler serves the console below Path.
 func Handler() http.Handler { return http.HandlerFunc(serve) }
 
 func serve(w http.ResponseWriter, r *http.Request) {
@@ -86,6 +91,7 @@ func serve(w http.ResponseWriter, r *http.Request) {
 			content, tag = a.packed, tag+"-gzip"
 			header.Set("Content-Encoding", "gzip")
 		}
+		header.Set("Content-Security-Policy", policy)
 		header.Set("Content-Type", a.contentType)
 		header.Set("Cache-Control", "no-cache") // ask each time, since an upgrade changes the files
 		header.Set("ETag", `"`+tag+`"`)

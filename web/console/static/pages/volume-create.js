@@ -45,7 +45,7 @@ async function checkFree(name) {
 function uploadImage() {
   const settings = [newReplicas, {
     name: "format", setting: "format", label: "Format", type: "select", parse: String,
-    options: [["", "Find it by name and content"], "raw", "qcow2", "vmdk", "vhdx", "vhd", "vdi"], blame: /format/,
+    options: [["", "Automatic"], "raw", "qcow2"], hint: "The command also reads vmdk, vhdx, vhd and vdi.",
   }];
   const suggestName = (input) => {
     input.name ||= input.file.name?.replace(/\.\w+$/, "").replace(/[^\w.-]+/g, "-").replace(/^[-_.]+/, "") ?? "";
