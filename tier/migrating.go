@@ -13,7 +13,7 @@ import (
 // that other bucket. The store's id and claim are not copied.
 type migratingBucket struct {
 	Bucket
-	from *Store
+	from, to *Store
 }
 
 // Get implements Bucket.
@@ -32,8 +32,11 @@ func (b *migratingBucket) Get(ctx context.Context, name string, off, n int64) ([
 	if err != nil {
 		return nil, err
 	}
-	if err := b.Bucket.Put(ctx, name, whole); err != nil {
-		return nil, err
+	// A store that has objects never gets an id (Store.found), so a read that comes before the id copies nothing.
+	if b.to.known.Load() != nil {
+		if err := b.Bucket.Put(ctx, name, whole); err != nil {
+			return nil, err
+		}
 	}
 	off = min(off, int64(len(whole)))
 	return whole[off:min(off+n, int64(len(whole)))], nil
@@ -53,9 +56,9 @@ func (b *migratingBucket) formerID(ctx context.Context) (block.StoreID, error) {
 // NewMigrating is like New, for a store that replaces another one of the same cluster. The parameter from is
 // the bucket of the old store. Objects that b lacks are copied from there on demand.
 func NewMigrating(b, from Bucket, cluster block.ClusterID, newID func() [16]byte) *Store {
-	h := &migratingBucket{b, New(from, cluster, newID)}
+	h := &migratingBucket{Bucket: b, from: New(from, cluster, newID)}
 	s := New(h, cluster, newID)
-	s.migrating = h
+	s.migrating, h.to = h, s
 	return s
 }
 
@@ -70,6 +73,11 @@ func (s *Store) Adopt(ctx context.Context, name string) error {
 	path, err := s.path(name)
 	if err != nil {
 		return err
+	}
+	if s.known.Load() == nil {
+		if _, err := s.Identify(ctx, true); err != nil {
+			return err
+		}
 	}
 	if _, err = s.bucket.Get(ctx, path, 0, 1); err != nil && block.KindOf(err) != block.NotFound {
 		return err

@@ -46,3 +46,26 @@ func TestAdoptIntoAnotherStore(t *testing.T) {
 	b.Bucket = NewMemory(seeded(3))
 	wantKind(t, h.Adopt(ctx, "1/one"), block.Unavailable, "")
 }
+
+// A client may read cold data before the node has given the new store its id.
+func TestReadBeforeTheNewStoreHasAnID(t *testing.T) {
+	ctx := t.Context()
+	old, b := NewMemory(seeded(1)), NewMemory(seeded(2))
+	frames, _, err := newStore(old, 1).Put(ctx, "1/one", someChunk(seeded(2)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	h := NewMigrating(b, old, testCluster, block.NewUUID)
+	if _, err := h.Read(ctx, "1/one", frames); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := h.Identify(ctx, true); err != nil {
+		t.Fatal(err)
+	}
+	if err := h.Adopt(ctx, "1/one"); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := newStore(b, 2).Read(ctx, "1/one", frames); err != nil {
+		t.Error(err)
+	}
+}

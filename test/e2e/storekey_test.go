@@ -82,7 +82,6 @@ func TestStoreKey(t *testing.T) {
 	stopRole(t, up)
 
 	up = start("--tier", url, "--tier-from", plain, "--store-key", old)
-	// Reading an object copies it.
 	process.Run(t, "qemu-img", "compare", "-f", "raw", "-F", "raw", dir+"/image", up.URI(name))
 	process.Until(t, "the new store to get its id", func() bool {
 		ids, _ := filepath.Glob(s3.Dir + "/sealed/firn/encrypted.firn/*/store-id") // the pattern is valid
