@@ -126,11 +126,12 @@ func askRecall(c *check, r *api.TierRequest) {
 		byVolumeID(c, r)
 		return
 	}
-	c.existing(r.Volume, func() (meta.VolumeMeta, error) {
-		if v, err := c.byName(r.Volume); !absent(err) {
+	name, _, _ := meta.CutSnapshotName(r.Volume)
+	c.existing(name, func() (meta.VolumeMeta, error) {
+		if v, err := c.byName(name); !absent(err) {
 			return v, err
 		}
-		return c.inTrash(r.Volume)
+		return c.inTrash(name)
 	})
 }
 
