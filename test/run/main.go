@@ -185,9 +185,6 @@ func main() {
 		}
 		wait.Wait()
 	}
-	for _, f := range total.failures {
-		fmt.Println(f)
-	}
 	if len(total.recorded) > 0 && commit != "" && commit == cleanCommit() {
 		if err := process.RecordLong(".", commit, total.recorded); err != nil {
 			fmt.Fprintln(os.Stderr, "run:", err)
@@ -199,6 +196,9 @@ func main() {
 	if n := len(total.deferred); n > 0 {
 		slices.Sort(total.deferred)
 		fmt.Printf("%d %s: %s\n", n, process.Deferred, strings.Join(total.deferred, ", "))
+	}
+	for _, f := range total.failures { // last, since a log may keep only its end
+		fmt.Println(f)
 	}
 	fmt.Printf("total          %6.1f s\n", time.Since(start).Seconds())
 	fmt.Printf("%d passed, %d failed\n", total.passed, total.failed)
