@@ -18,7 +18,3 @@ const maxAnswerBytes = 256 << 20
 func LongAnswers() grpc.DialOption {
 	return grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxAnswerBytes))
 }
-
-// IdempotencyKey is the HTTP header, and the gRPC metadata, with which a call that creates something can be
-// repeated. See docs/reference/rest.md.
-const IdempotencyKey = "idempotency-key"

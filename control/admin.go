@@ -184,7 +184,7 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 // ServeAlso serves the API on a further listener, after Serve. door is as in Config.
 func (s *Server) ServeAlso(l net.Listener, door permit.Door, failed func(error)) (stop func()) {
 	door.Guard, door.Store = s.guard, s.store
-	unary := []grpc.UnaryServerInterceptor{api.KeepKinds, door.Unary, peers.Addressed(s.id)}
+	unary := []grpc.UnaryServerInterceptor{api.KeepKinds, door.Unary, peers.Addressed(s.id), s.answerRepeats}
 	if door.Listener == permit.OfHTTP {
 		unary = append(unary, s.shareLists)
 	}

@@ -22,7 +22,7 @@ func (a snapshotAPI) CloneSnapshot(ctx context.Context, r *api.CloneSnapshotRequ
 	for again := false; ; again = true {
 		of, err := a.origin(ctx, r.Name)
 		if err == nil {
-			v, err = a.catalog.CreateVolume(ctx, meta.NewVolume{ID: block.NewUUID(), Name: r.Volume,
+			v, err = a.catalog.CreateVolume(ctx, meta.NewVolume{ID: newVolumeID(ctx), Name: r.Volume,
 				SizeBytes: r.SizeBytes, Replicas: int(r.Replicas), CloneOf: of.byID()})
 		}
 		// A standby may just have applied its next backup.

@@ -23,7 +23,7 @@ import (
 // CreateVolume implements clusterpb.AdminServer. Creating a volume needs only etcd, so the response also says
 // whether the nodes are ready to serve the volume.
 func (a adminAPI) CreateVolume(ctx context.Context, r *api.CreateVolumeRequest) (*api.Volume, error) {
-	return a.createVolume(ctx, block.NewUUID(), r, nil)
+	return a.createVolume(ctx, newVolumeID(ctx), r, nil)
 }
 
 // createVolume is CreateVolume, with the source of a live restore or nil.
