@@ -202,6 +202,7 @@ type gatewayDeps struct {
 	// dir is the id of the locked data folder. Together with the boot id, it proves that an
 	// older process of this gateway is gone (F3).
 	dir         string
+	data        string // the path of that folder
 	store       *meta.Etcd
 	network     func(l loop.Loop, id transport.Identity, name string) transport.Network
 	listeners   *gatewayListeners
@@ -371,7 +372,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 	sessions := func(ctx context.Context) (*api.ListTargetsResponse, *api.ListSessionsResponse, error) {
 		return s.api.ISCSI(ctx, iscsi)
 	}
-	restAPI, err := s.openREST(parts, failed)
+	restAPI, err := s.openREST(cfg.data, parts, failed)
 	if err != nil {
 		return nil, err
 	}
@@ -500,6 +501,7 @@ func (f *GatewayConfig) open(ctx context.Context, p Process, parts *daemon.Stack
 		id:          f.ID,
 		cluster:     clusterID,
 		dir:         folder,
+		data:        f.Data,
 		store:       store,
 		listeners:   listeners,
 		metrics:     listeners.page.Metrics,

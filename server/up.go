@@ -411,6 +411,7 @@ func (s *upServer) serve(ctx context.Context, volumes []volumeSpec) error {
 	g, err := openGateway(ctx, gatewayDeps{
 		id: s.gatewayID(), cluster: s.cluster, dir: s.state.Dir, store: s.store, network: s.networks.network,
 		listeners: listeners, metrics: listeners.page.Metrics, ready: ready, up: s, audit: p.audit, access: s.access,
+		data: s.cfg.Data,
 	}, s.parts, s.failed)
 	if err != nil {
 		return err

@@ -25,6 +25,7 @@ func checkEnd(ctx context.Context, path, format string) (lastPacked int64, err e
 		return 0, err
 	}
 	defer f.Close()
+	defer context.AfterFunc(ctx, func() { f.Close() })() // forged tables can take hours to read
 	size, err := f.Seek(0, io.SeekEnd)
 	if err == nil && format == "qcow2" {
 		err = checkQcow2End(f, size)

@@ -52,10 +52,7 @@ func (f *Filling) Check(name string) error {
 // Run makes the volume that req describes, and fills it.
 func (f *Filling) Run(ctx context.Context, r Remote, from Source, req *api.CreateVolumeRequest) (*Result, error) {
 	name := req.Name
-	req.Name, req.Unfinished = PartName(name), true
-	if rest := req.SizeBytes % max(1, int64(req.BlockSize)); rest > 0 {
-		req.SizeBytes += int64(req.BlockSize) - rest
-	}
+	asPart(req)
 	v, single, err := f.prepare(ctx, r, name, req)
 	if err != nil {
 		return nil, err

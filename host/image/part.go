@@ -26,6 +26,14 @@ func PartName(name string) string {
 	return strings.TrimRight(name[:meta.MaxVolumeName-len(end)], ".") + end
 }
 
+// asPart makes req create an unfinished volume of whole blocks.
+func asPart(req *api.CreateVolumeRequest) {
+	req.Name, req.Unfinished = PartName(req.Name), true
+	if rest := req.SizeBytes % max(1, int64(req.BlockSize)); rest > 0 {
+		req.SizeBytes += int64(req.BlockSize) - rest
+	}
+}
+
 // errTaken says that the new volume's name is in use. why may add something about that volume.
 func (f *Filling) errTaken(name, why string) error {
 	return block.Errorf(block.Exists, "there is a volume %s already%s, which stays as it is: choose another name%s",

@@ -142,15 +142,22 @@ func reason(said *bytes.Buffer, err error) string {
 	return textfmt.Printable(strings.ReplaceAll(text, "\n", "; "))
 }
 
-// openQEMU serves an image to this process alone, on a socket in a folder of its own.
-func openQEMU(ctx context.Context, look formatEvidence, format string) (*qemuSource, error) {
-	path, head := look.path, look.head
+func needQEMU(format string) error {
 	for _, program := range []string{"qemu-img", "qemu-nbd"} {
 		if _, err := exec.LookPath(program); err != nil {
-			return nil, block.Errorf(block.Unsupported,
+			return block.Errorf(block.Unsupported,
 				"%s images are read with %s, which is not installed: `sudo apt install qemu-utils` (Fedora, Arch: package qemu-img)",
 				format, program)
 		}
+	}
+	return nil
+}
+
+// openQEMU serves an image to this process alone, on a socket in a folder of its own.
+func openQEMU(ctx context.Context, look formatEvidence, format string) (*qemuSource, error) {
+	path, head := look.path, look.head
+	if err := needQEMU(format); err != nil {
+		return nil, err
 	}
 	if refersByHead(format, head) {
 		return nil, errRefers(path, format)
@@ -211,6 +218,8 @@ func openQEMU(ctx context.Context, look formatEvidence, format string) (*qemuSou
 		s.Close()
 		return nil, block.Errorf(block.Invalid, "qemu-nbd cannot serve %s: %s", path, reason(&s.said, err))
 	}
+	_ = os.RemoveAll(s.dir) // now, in case this process is killed; Close reports a failure
+
 	if lastPacked > 0 { // images are packed in the order of the disk, so this is what a cut hits first
 		if err := s.Load(ctx, make([]byte, 1), lastPacked-1); err != nil {
 			s.Close()

@@ -89,7 +89,7 @@ func handleError(ctx context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, 
 	case x.request == nil:
 		err = invalid("", "%.400s", st.Message())
 		if m := parameter.FindStringSubmatch(st.Message()); m != nil {
-			err = invalid(m[1], "%s has a value of the wrong type, or too many: see %s", m[1], documentPath)
+			err = errParameter(m[1])
 		}
 	case len(st.Details()) == 0 && (st.Code() == codes.Unavailable || st.Code() == codes.DeadlineExceeded):
 		err = block.Errorf(block.Unavailable,
@@ -98,7 +98,9 @@ func handleError(ctx context.Context, _ *runtime.ServeMux, _ runtime.Marshaler, 
 	writeError(w, failureOf(err, x.request))
 }
 
-const documentPath = "/v1/openapi.json"
+func errParameter(field string) error {
+	return invalid(field, "%s has a value of the wrong type, or too many: see %s", field, documentPath)
+}
 
 // errNoRoute has a code of its own, so that no script takes a wrong address for a volume that is gone.
 func errNoRoute(r *http.Request) *failure {

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -21,6 +22,7 @@ import (
 
 	"firn.io/firn/api"
 	"firn.io/firn/client"
+	"firn.io/firn/host/image"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/web/rest/routes"
@@ -37,7 +39,8 @@ const (
 // Config is what a Handler needs.
 type Config struct {
 	// Dial connects to an admin API that takes only tokens, and believes authz.FromHeader.
-	Dial func(context.Context) (net.Conn, error)
+	Dial    func(context.Context) (net.Conn, error)
+	Uploads *image.Uploads
 }
 
 // Handler serves the paths below /v1/.
@@ -113,9 +116,17 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w, finish := compress(w, r)
 	defer finish()
+	if r.Method == http.MethodGet && r.URL.Path == documentPath {
+		serveDocument(w)
+		return
+	}
 	x := &exchange{}
 	r = r.Clone(context.WithValue(r.Context(), exchangeKey{}, x))
 	err := x.identify(r)
+	if m := uploadPath.FindStringSubmatch(r.URL.Path); err == nil && m != nil && r.Method == http.MethodPost {
+		h.upload(w, r, m[1])
+		return
+	}
 	if err == nil {
 		err = x.read(w, r)
 	}
@@ -211,11 +222,15 @@ func intercept(ctx context.Context, method string, request, response any, conn *
 // locateJob names the job that a request has started in the header Location.
 func locateJob(ctx context.Context, w http.ResponseWriter, answer proto.Message) error {
 	var id string
-	switch exchangeOf(ctx).request.(type) {
+	switch r := exchangeOf(ctx).request.(type) {
 	case *api.StartJobRequest:
 		id = answer.(*api.Job).Id
 	case *api.RestoreLiveRequest:
 		id = answer.(*api.RestoreLiveResponse).JobId
+	case *api.DrainRequest:
+		if !r.Undo && !r.DryRun && r.Disk == "" {
+			id = fmt.Sprint(api.JobDrain, "-", r.Node)
+		}
 	}
 	if id != "" {
 		w.Header().Set("Location", "/v1/jobs/"+id)
