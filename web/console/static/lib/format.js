@@ -1,4 +1,4 @@
-// Sizes and times, as the commands write and read them. TestConsoleParsers holds the parsers against internal/units.
+// Sizes and times, as the commands write and read them. TestConsoleParts holds the parsers against internal/units.
 
 const suffixes = "KMGTP";
 const unknown = "–";
