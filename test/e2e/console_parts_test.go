@@ -56,6 +56,7 @@ func TestConsoleParts(t *testing.T) {
 			Remedy: "raise the quota: `firn volume set db.1 quota=SIZE`"},
 		{Severity: api.SeverityWarning, Code: "of_a_newer_build", What: "<script>x</script>", Remedy: "`<img>`"},
 	}
+	volumes[0].Groups, status.DegradedGroupIds, status.StuckGroupIds = []uint64{7}, []uint64{7}, nil
 	mux := http.NewServeMux()
 	mux.Handle(webconsole.Path, webconsole.Handler())
 	mux.HandleFunc("/v1/session", func(w http.ResponseWriter, _ *http.Request) {
@@ -67,20 +68,30 @@ func TestConsoleParts(t *testing.T) {
 	mux.HandleFunc("/v1/search/volumes", func(w http.ResponseWriter, r *http.Request) {
 		from, _ := strconv.Atoi(strings.TrimPrefix(r.FormValue("page_token"), "at"))
 		size, _ := strconv.Atoi(r.FormValue("page_size"))
+		size = max(size, 1)
 		page := &api.FindVolumesResponse{Volumes: volumes[from:min(from+size, 120)], Found: 120, Total: 120}
 		if from+size < 120 {
 			page.NextPageToken = fmt.Sprint("at", from+size)
 		}
 		answerAsREST(w, page)
 	})
-	var received, abandoned atomic.Bool
+	mux.HandleFunc("/v1/volumes/{id}/plan", func(w http.ResponseWriter, _ *http.Request) {
+		answerAsREST(w, &api.VolumePlan{Volume: volumes[0], RemovedReplicas: 8, ThinnedAlong: []string{"neighbour"}})
+	})
+	var received, abandoned, away atomic.Bool
 	mux.HandleFunc("POST /v1/volumes/disk/image", func(_ http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)
 		received.Store(true)
 		<-r.Context().Done()
 		abandoned.Store(true)
 	})
-	server := httptest.NewServer(mux)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if away.Load() {
+			http.Error(w, "no gateway", http.StatusBadGateway)
+			return
+		}
+		mux.ServeHTTP(w, r)
+	}))
 	t.Cleanup(server.Close)
 	c := newConsoleTab(t)
 	c.open(server.URL + webconsole.Path + "#signin=x")
@@ -88,8 +99,16 @@ func TestConsoleParts(t *testing.T) {
 	consoleQuotes(c)
 	consoleExplainsProblems(c)
 
+	away.Store(true) // before the browser has this page's module
 	c.visit("volumes")
-	c.shot("many")
+	c.sees("The gateway does not answer")
+	away.Store(false)
+	c.sees("degraded")
+	c.press("Change", volumes[0].Name)
+	c.fill("Replicas", "1")
+	c.refused("Type "+volumes[0].Name, "to go on")
+	c.sees("neighbour")
+	c.press("Cancel")
 	for _, turn := range []struct {
 		button string
 		first  int

@@ -105,7 +105,7 @@ func (c *consoleTab) until(method string, args ...string) {
 // visit goes to a page, such as "volumes/db".
 func (c *consoleTab) visit(path string) {
 	c.t.Helper()
-	evaluate[string](c.t, c.ctx, fmt.Sprintf("location.hash = %q", "#/"+path))
+	c.ask("visit", path)
 	c.until("loaded")
 }
 

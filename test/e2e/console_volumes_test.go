@@ -101,10 +101,10 @@ func consoleUploads(c *consoleTab, s *process.Role) {
 	c.press("Upload image")
 	c.chooseFile("my disk.raw", content)
 	c.fill("Name", "db")
-	c.refused("Name", "exists")
+	c.refused("Name", "there is a volume db already")
 	c.fill("Name", "vm")
 	c.shot("upload")
-	c.submitAs("firn volume import './my disk.raw' vm")
+	c.submitAs("firn volume import './my disk.raw' vm --format raw")
 
 	c.press("Attach", "vm")
 	c.sees("iscsiadm -m discovery -t st -p " + s.ISCSI)
@@ -170,7 +170,6 @@ func consoleRemoves(c *consoleTab, s *process.Role) {
 	volumeShows(c.t, s, "old", "size 16M")
 	c.press("Cancel")
 
-	c.visit("trash")
 	s.Command("volume", "create", "scratch", "8M")
 	s.Command("snapshot", "create", "base@one")
 	s.Command("volume", "clone", "base@one", "twin")

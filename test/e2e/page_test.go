@@ -46,11 +46,15 @@ func browser(t *testing.T) context.Context {
 		chromedp.WithListener(func(event any) {
 			switch e := event.(type) {
 			case *cdplog.EventEntryAdded:
-				if e.Entry.Source != cdplog.EntrySourceNetwork { // a server that is away is a part of the test
+				// A server that is away is a part of the test, and recommendations are for password managers.
+				if s := e.Entry.Source; s != cdplog.EntrySourceNetwork && s != cdplog.EntrySourceRecommendation {
 					complain(e.Entry.Text)
 				}
 			case *runtime.EventExceptionThrown:
 				complain(e.ExceptionDetails.Text)
+				if thrown := e.ExceptionDetails.Exception; thrown != nil {
+					complain(thrown.Description)
+				}
 			}
 		}))
 	t.Cleanup(func() {

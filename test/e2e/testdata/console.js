@@ -9,6 +9,11 @@
     const fields = this.all("input, select, textarea");
     return fields.find((e) => this.nameOf(e) === label) ?? fields.find((e) => this.nameOf(e).startsWith(label));
   },
+  visit(path) { // without a moment in which the old page could pass for the new one
+    history.pushState(null, "", `#/${path}`);
+    dispatchEvent(new HashChangeEvent("hashchange", { newURL: location.href }));
+    return "";
+  },
   loaded() {
     const main = document.querySelector("main[aria-busy=false]");
     return main?.dataset.path === location.hash.slice(2).split("?")[0] ? "" : "the page is loading";

@@ -103,7 +103,7 @@ export class Form {
       case "file": return h("input", { ...props, type: "file" });
       case "select": return h("select", { ...props, value }, options);
       case "textarea": return h("textarea", { ...text, rows: 4 });
-      case "password": return h("input", { ...text, type: "password", autocomplete: "new-password" });
+      case "password": return h("input", { ...text, type: "password" });
     }
     const list = options.length > 0 && `${props.id}-list`;
     return [h("input", { ...text, type: "text", list }), list && h("datalist", { id: list }, options)];

@@ -88,7 +88,7 @@ export function parseAge(written) {
   if (!(seconds < 2 ** 63 / 1e9)) {
     throw new Error(`${JSON.stringify(text)} is not a time; write it as 12h, 7d or 4w, 30min or 6mo, or never`);
   }
-  return Math.floor(seconds);
+  return seconds < 1 ? Math.ceil(seconds) : Math.floor(seconds);
 }
 
 // exactAge is the reverse of parseAge.

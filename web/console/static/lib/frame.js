@@ -12,12 +12,16 @@ const themeKey = "firn-theme";
 let page, menuOpen, verdict, asking;
 let askedAt = -Infinity;
 
+// The groups that lack a replica or a majority, as of the last summary.
+export const groups = { degraded: new Set(), stuck: new Set() };
+
 // summary asks for the cluster's summary, and shows its verdict in the menu.
 export async function summary() {
   askedAt = performance.now();
   try {
     const answer = await get("/v1/summary");
-    const { problems } = answer.status;
+    const { problems, degraded_group_ids: degraded, stuck_group_ids: stuck } = answer.status;
+    Object.assign(groups, { degraded: new Set(degraded), stuck: new Set(stuck) });
     const tone = problems.some((p) => p.severity === "error") ? "error" : "warning";
     const text = count(problems.length + answer.more_problems, tone === "error" ? "problem" : "warning");
     verdict = problems.length ? badge(text, tone) : badge("Healthy", "ok");
@@ -43,7 +47,7 @@ export function setTheme(theme = localStorage.getItem(themeKey) ?? "system") {
   document.documentElement.dataset.theme = theme;
 }
 
-export const focusPage = () => document.querySelector("h1")?.focus();
+export const focusPage = () => document.querySelector("h1")?.focus({ preventScroll: true });
 
 export function show(next) {
   page = next;
@@ -55,12 +59,14 @@ export function draw() {
   if (session.name == null) return;
   const section = routes.find((route) => route.path === page.path.split("/")[0]);
   document.title = `${page.title} · Firn`;
+  const focused = document.activeElement;
   render(document.getElementById("app"), [
     h("button.skip", { onclick: focusPage }, "Skip to the page"),
     h("header.side", h("div", menu(section), account())),
     h("main", { key: page.path, "data-path": page.path, "aria-busy": page.loading },
       page.view(section !== page.route && section)),
   ]);
+  if (!focused.isConnected) focusPage();
 }
 
 function menu(section) {

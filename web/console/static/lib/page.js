@@ -8,12 +8,27 @@ import { card, empty, notice, prose } from "./ui.js";
 
 const refreshSeconds = 5;
 const retrySeconds = 2;
+const asideRetrySeconds = 15;
 
 const missing = {
   title: "No such page",
   load() {},
   view: () => card(null, empty("The console has no page at this address.", h("a", { href: "#/" }, "Overview"))),
 };
+
+// aside loads a slow or costly part without holding up the page: after so many seconds, or when its sign changes.
+export function aside(ctx, name, seconds, sign, load) {
+  const part = (ctx.state.parts ??= {})[name] ??= {};
+  sign = JSON.stringify(sign);
+  if (part.sign === sign && performance.now() < part.due) return;
+  Object.assign(part, { sign, due: Infinity });
+  load().then((value) => ({ value, error: null }), (error) => ({ error })).then((result) => {
+    if (part.sign !== sign) return;
+    const failed = result.error || result.value.problems?.length;
+    Object.assign(part, result, { due: performance.now() + 1000 * (failed ? asideRetrySeconds : seconds) });
+    ctx.redraw();
+  });
+}
 
 export class Page {
   state = {};

@@ -2,19 +2,24 @@ import { get, optional } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, duration, number, percent, size } from "../lib/format.js";
 import { summary } from "../lib/frame.js";
+import { aside } from "../lib/page.js";
 import { href } from "../lib/router.js";
+import { session } from "../lib/session.js";
 import { badge, card, command, empty, facts, grid, meter, prose, stat, stats, volumeLink } from "../lib/ui.js";
+import { activityCharts } from "./charts.js";
 import { problemView } from "./problems.js";
 import { createButtons, firstVolume } from "./volume-create.js";
 
 const mostRows = 5;
+const asideSeconds = 30;
 
 const sum = (items, field) => items.reduce((total, item) => total + item[field], 0);
 
 function health({ status: { problems, backlog, repairs }, more_problems: more, advice }) {
   const tone = problems.some((p) => p.severity === "error") ? "error" : problems.length ? "warning" : "ok";
   const title = {
-    ok: "The cluster is healthy", warning: "The cluster works, but needs attention", error: "The cluster is not healthy",
+    ok: "The cluster is healthy", warning: "The cluster works, but needs attention",
+    error: "The cluster is not healthy",
   }[tone];
   const moving = backlog?.replicas || repairs.length;
   return h("section.card.health", { style: { "--verdict": `var(--${tone})` } },
@@ -68,28 +73,35 @@ function largest(volumes) {
       meter(v.used_bytes, v.size_bytes, `Data of ${v.name}`))));
 }
 
+const activity = ({ value, error }) => card("Reads and writes of all volumes",
+  value && !error ? activityCharts(value.gateways) : h("p.dim", error?.message ?? "Loading…"));
+
 const firstNode = () => empty("Start a storage node",
   h("p", "This gateway has no disks to store volumes on. Run this on a machine that has some."),
   command("firn node --id 1 --etcd URL --disk DIR"));
 
 export default {
   title: "Overview",
-  async load() {
-    const [cluster, found] = await Promise.all([
-      optional(summary()), get("/v1/search/volumes", { order: "used", page_size: mostRows }),
-    ]);
-    return { cluster, found };
+  // Health waits for nothing else. Someone whose role is for some volumes sees only those.
+  async load(ctx) {
+    const find = () => get("/v1/search/volumes", { order: "used", page_size: mostRows });
+    const cluster = session.mayMonitor && await optional(summary());
+    if (!cluster) return find();
+    const { totals } = cluster;
+    aside(ctx, "largest", asideSeconds, totals, find);
+    aside(ctx, "activity", asideSeconds, totals.attached, () => get("/v1/activity", { history: "" }));
+    return { cluster, total: totals.volumes };
   },
-  actions: ({ found }) => found.total > 0 && createButtons(),
-  view({ cluster, found }) {
-    if (!cluster) return found.total ? largest(found.volumes) : card(null, firstVolume());
+  actions: ({ total }) => total > 0 && createButtons(),
+  view({ cluster, total, volumes }, { state: { parts } }) {
+    if (!cluster) return total ? largest(volumes) : card(null, firstVolume());
     const { status } = cluster;
     return [
       health(cluster),
       !status.partial && [
-        !found.total && card(null, status.nodes.length ? firstVolume() : firstNode()),
+        !total && card(null, status.nodes.length ? firstVolume() : firstNode()),
         figures(cluster),
-        found.total > 0 && grid(capacity(cluster), largest(found.volumes)),
+        total > 0 && [activity(parts.activity), grid(capacity(cluster), largest(parts.largest.value?.volumes ?? []))],
       ],
       h("small", `Firn ${status.version} · gateway ${status.gateway} · cluster ${status.cluster_id}`),
     ];

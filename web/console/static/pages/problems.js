@@ -29,6 +29,7 @@ const causes = [
 
 // Remedies that a page has a button for.
 const remedies = [
+  [/^(scrub_paused|disk_corruption)$/, "Scrubbing", "servers?tab=scrubbing"],
   [/^(disk_full|disk_filling|snapshots_expended)$/, "Free space in the trash", "trash"],
   [/^(disk_full|disk_filling|volume_too_large|volume_lacks_nodes|zones_too_few)$/, "Add a server", "servers"],
   [/^(restore_|standby_stuck|backup_(failed|lost|upkeep|undescribed))/, "Test the store", "stores"],
@@ -43,7 +44,7 @@ function volumeOf({ code, what, remedy }) {
     /`firn volume set (\w[\w.-]*) /.exec(remedy))?.[1];
 }
 
-const link = (text, ...path) => h("a.button", { href: href(...path) }, text);
+const link = (text, ...path) => h("a.button", { href: path.length > 1 ? href(...path) : `#/${path[0]}` }, text);
 const sentence = (text) => prose(text.replace(/^(?!etcd|iSCSI)./, (first) => first.toUpperCase()));
 
 function remedy(problem, manual) {

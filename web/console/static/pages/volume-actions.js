@@ -4,6 +4,7 @@ import { del, get, patch, post, url } from "../lib/api.js";
 import { lines } from "../lib/command.js";
 import { h } from "../lib/dom.js";
 import { count, parseSize, size } from "../lib/format.js";
+import { groups } from "../lib/frame.js";
 import { go, href } from "../lib/router.js";
 import { badge, notice } from "../lib/ui.js";
 import { attach } from "./volume-attach.js";
@@ -56,7 +57,7 @@ export function grow(volumes) {
   return {
     title: `Grow ${called(volumes)}`,
     submit: "Grow",
-    intro: ({ size_bytes: sizeOf }) => notice("info", "Grow the file system on it afterwards.",
+    intro: ({ size_bytes: sizeOf }) => notice("info", "Grow the file system afterwards, on the host that uses it.",
       listed(volumes.map((v) => `${v.name}: ${size(v.size_bytes)}${sizeOf ? ` → ${size(sizeOf(v))}` : ""}`))),
     fields: [{
       name: "size_bytes", label: "New size", required: true, parse, blame: /\bsize\b|shrink/,
@@ -209,7 +210,9 @@ export function volumeButtons(volume, { row, removed } = {}) {
 }
 
 export function volumeBadges(v) {
+  const among = (ids) => v.groups.some((id) => ids.has(id));
   return [
+    among(groups.stuck) ? badge("no majority", "error") : among(groups.degraded) && badge("degraded", "warning"),
     v.state !== "ready" && badge(v.state, "warning"),
     v.unfinished && badge("unfinished", "warning"),
     v.reverting_to && badge("being reverted", "warning"),

@@ -22,7 +22,7 @@ function create() {
     submit: "Create",
     fields: [nameField, {
       name: "size_bytes", label: "Size", type: "size", required: true, blame: /\bsize\b/,
-      hint: "Such as 10G or 1.5T. Only what is written takes space, and the volume can grow later.",
+      hint: "Such as 10G or 1.5T. Only what is written takes space.",
     }, ...settings],
     command: (t) => ["firn", "volume", "create", t.name || "NAME", t.size_bytes || "SIZE", flagsOf(settings, t)],
     run: (values, { id }) => post("/v1/volumes", values, {}, id),
@@ -39,15 +39,20 @@ async function checkFree(name) {
     if (error.status === 404) return;
     throw error;
   }
-  throw new APIError(409, { code: "exists", field: "name", message: `volume ${name} exists` });
+  const message = `there is a volume ${name} already, which stays as it is: choose another name`;
+  throw new APIError(409, { code: "exists", field: "name", message });
 }
 
 function uploadImage() {
   const settings = [newReplicas, {
     name: "format", setting: "format", label: "Format", type: "select", parse: String,
     options: [["", "Automatic"], "raw", "qcow2"], hint: "The command also reads vmdk, vhdx, vhd and vdi.",
+  }, {
+    name: "template", setting: "template", label: "Keep it read-only, as a template for clones", type: "checkbox",
   }];
-  const suggestName = (input) => {
+  const suggest = (input) => {
+    // The gateway sees only the content, and the guest of a raw disk can make that look like qcow2.
+    input.format = /\.(raw|qcow2)$/.exec(input.file.name?.toLowerCase())?.[1] ?? "";
     input.name ||= input.file.name?.replace(/\.\w+$/, "").replace(/[^\w.-]+/g, "-").replace(/^[-_.]+/, "") ?? "";
   };
   return {
@@ -55,7 +60,7 @@ function uploadImage() {
     submit: "Upload",
     intro: "The image becomes a new volume, as large as the disk in it. Keep this page open until it is done.",
     fields: [
-      { name: "file", label: "Image", type: "file", required: true, changed: suggestName }, nameField, ...settings,
+      { name: "file", label: "Image", type: "file", required: true, changed: suggest }, nameField, ...settings,
     ],
     command: (t) => ["firn", "volume", "import", t.file ? `./${t.file.name}` : "FILE", t.name || "NAME",
       flagsOf(settings, t)],

@@ -59,11 +59,12 @@ export const limits = [
 
 export const replicas = {
   name: "replicas", setting: "replicas", label: "Replicas", type: "select", parse: Number, text: String,
-  options: ["1", "3", "5"], blame: /\breplicas\b/, hint: "Copies on different servers. A single one is lost with its disk.",
+  options: ["1", "3", "5"], blame: /\breplicas\b/,
+  hint: "Copies on different nodes. A single one is lost with its disk.",
 };
 
 export const newReplicas = {
-  ...replicas, options: [["", "Automatic: 3 with three servers or more, otherwise 1"], ...replicas.options],
+  ...replicas, options: [["", "Automatic: 3 from three nodes on, else 1"], ...replicas.options],
 };
 
 export const nameField = {

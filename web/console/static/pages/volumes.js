@@ -49,7 +49,7 @@ function selection(ctx, selected, removed) {
     selected.clear();
     ctx.redraw();
   };
-  return h("div.buttons",
+  return h("div.buttons.selection",
     h("strong", { role: "status" }, `${number(selected.size)} selected`),
     button("Grow", onAll(grow), { about }),
     button("Change", onAll(change), { about }),
@@ -77,13 +77,14 @@ export default {
         h("div.toolbar",
           h("div.buttons", { role: "search" },
             search(ctx, "Find a volume"), choice(ctx, "only", "Show", filters), choice(ctx, "order", "Order", orders)),
-          selected.size ? selection(ctx, selected, removed) : h("span.dim", { role: "status" },
+          h("span.dim", { role: "status" },
             data.found < data.total && `${number(data.found)} of `, count(data.total, "volume"))),
         table(ctx, {
           id: "volumes", label: "Volumes", rows: data.volumes, key: (v) => v.id, columns, selected,
           next: data.next_page_token, total: data.found, actions: (v) => volumeButtons(v, { row: true, removed }),
           empty: empty("No volume matches", h("p", "Search for a part of a name, a UUID or a gateway.")),
         })),
+      selected.size > 0 && selection(ctx, selected, removed),
     ];
   },
 };
