@@ -1,12 +1,13 @@
 // Which snapshots and backups the cluster makes by itself.
 import { button } from "../lib/action.js";
-import { get, post, put, url } from "../lib/api.js";
+import { get, post } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { ago, count, exactAge } from "../lib/format.js";
+import { ago, exactAge } from "../lib/format.js";
 import { href } from "../lib/router.js";
 import { session } from "../lib/session.js";
 import { pageSize, pageToken, search, table } from "../lib/table.js";
 import { badge, card, notice, prose, tabs, volumeLink } from "../lib/ui.js";
+import { change } from "./volume-actions.js";
 
 export async function loadSchedules(ctx) {
   const { q, only } = ctx.query;
@@ -62,25 +63,10 @@ export const backUp = (volume) => ({
   run: (_, { id }) => post("/v1/jobs", { kind: "backup", name: volume.id, id }), done: `${volume.name} is backed up`,
 });
 
-export const setSchedule = (volume) => ({
-  title: `Scheduled snapshots of ${volume.name}`,
-  fields: [{
-    name: "schedule", label: "Schedule", required: true, blame: /schedule|hourly/,
-    value: volume.schedule === "none" ? "" : volume.schedule,
-    options: ["hourly:24,daily:7", "daily:7,weekly:4,monthly:12", "none"],
-    hint: "How many of each kind are kept, as in hourly:24,daily:7,weekly:4; or none.",
-  }],
-  command: (t) => ["firn", "volume", "set", volume.name, `snapshots=${t.schedule || "SCHEDULE"}`],
-  async preview({ schedule }) {
-    const { snapshots } = await get("/v1/previews/set-schedule", { volume: volume.id, schedule });
-    return snapshots.length > 0 && notice("warning", `This removes ${count(snapshots.length, "snapshot")} for good:`,
-      h("ul", snapshots.map((s) => h("li", s.name))));
-  },
-  confirm: (_, doomed) => doomed && volume.name,
-  run: (v) => put(url`/v1/volumes/${volume.id}/schedule`, v),
-  result: ({ problem }) => problem && notice("warning", "It has taken no snapshot yet: ", prose(problem)),
-  done: `The schedule of ${volume.name} is set`,
-});
+export function setSchedule(volume) {
+  const action = change([volume]);
+  return { ...action, fields: action.fields.filter((field) => field.name === "schedule") };
+}
 
 const unless = (word, text) => (text.toLowerCase() === word ? "" : text);
 

@@ -6,9 +6,9 @@ import { h } from "../lib/dom.js";
 import { exactSize, parseSize, size } from "../lib/format.js";
 import { table } from "../lib/table.js";
 import { badge, card, empty, notice, prose } from "../lib/ui.js";
+import { authoritiesField, base64, smallFile } from "./key-files.js";
 import { loadSchedules, schedules } from "./schedules.js";
 
-const maxKeyFile = 256 << 10;
 const namedUsers = 2;
 
 export default {
@@ -47,15 +47,6 @@ export default {
   ],
 };
 
-function smallFile(file) {
-  if (!file.size || file.size > maxKeyFile) throw new Error(`${file.name} has ${size(file.size)}: choose another file`);
-  return file;
-}
-
-async function base64(file) {
-  return file && btoa(Array.from(new Uint8Array(await file.arrayBuffer()), (b) => String.fromCharCode(b)).join(""));
-}
-
 const settings = (withKeys, s) => [
   { name: "access_key", label: "Access key", required: true, when: withKeys },
   {
@@ -71,10 +62,7 @@ const settings = (withKeys, s) => [
     value: s?.bandwidth_limit ? exactSize(s.bandwidth_limit) : "",
     parse: (text) => (text === "none" ? 0 : parseSize(text.replace(/\/s$/, ""))),
   },
-  {
-    name: "authorities", label: "Certificate authority", type: "file", parse: smallFile, when: withKeys, more: true,
-    blame: /AWS_CA_BUNDLE/, hint: "A PEM file. Empty: those of each gateway's machine.",
-  },
+  { ...authoritiesField, when: withKeys },
 ];
 
 const storeCommand = (t, ...words) => [t.authorities && ["env", `AWS_CA_BUNDLE=${t.authorities.name}`],

@@ -1,0 +1,460 @@
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"firn.io/firn/api"
+	"firn.io/firn/client"
+	"firn.io/firn/internal/block"
+	"firn.io/firn/iscsi/iscsitest"
+	"firn.io/firn/test/process"
+)
+
+// markupName has no blank, slash or colon, which some kinds of names forbid.
+const markupName = `<img>"'&amp;<marquee>$(id)?#`
+
+// pageTour uses the console of a server, and checks the effects with commands.
+type pageTour struct {
+	*consoleTab
+	s *process.Role
+}
+
+// begin opens a dialog, and fills it with pairs of label and text.
+func (p pageTour) begin(button string, fields ...string) {
+	p.t.Helper()
+	p.press(button)
+	p.until("hasForm")
+	for i := 0; i < len(fields); i += 2 {
+		p.fill(fields[i], fields[i+1])
+	}
+}
+
+// finish sends the dialog, closes its result if it has one, and returns its command.
+func (p pageTour) finish() string {
+	p.t.Helper()
+	shown := p.submit()
+	p.ask("press", "Close")
+	return shown
+}
+
+func (p pageTour) do(button string, fields ...string) string {
+	p.t.Helper()
+	p.begin(button, fields...)
+	return p.finish()
+}
+
+// destroy also checks that nothing happens without the name.
+func (p pageTour) destroy(button, name string, fields ...string) {
+	p.t.Helper()
+	p.begin(button, fields...)
+	p.refused("Type", name)
+	p.confirm(name)
+	p.finish()
+}
+
+// advises checks a dialog that only gives a command.
+func (p pageTour) advises(button, text string) {
+	p.t.Helper()
+	p.press(button)
+	p.sees(text)
+	p.checkCommands()
+	p.press("Close")
+}
+
+func (p pageTour) prints(command string, texts ...string) {
+	p.t.Helper()
+	wantAllOf(p.t, p.s.Command(strings.Fields(command)...), texts...)
+}
+
+// asViewer visits pages, each of which must show a text and offer no change.
+func (p pageTour) asViewer(pages map[string]string) {
+	p.t.Helper()
+	p.open(consoleLink(p.t, p.s, "--role", "viewer"))
+	for path, text := range pages {
+		p.visit(path)
+		p.sees(text)
+		p.readOnly()
+	}
+	p.open(consoleLink(p.t, p.s))
+}
+
+// TestConsolePages sets a server up in the browser, looks at it as a viewer, and takes everything down again.
+func TestConsolePages(t *testing.T) {
+	t.Parallel()
+	s := upISCSI(t, "--volume", "db=16M", "--volume", "home.fs=16M")
+	cluster, err := client.New(client.Config{Gateways: []string{s.API}, Timeout: process.Patience})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer cluster.Close()
+	p := pageTour{openConsole(t, s.Role), s.Role}
+	undo := []func(){p.stores(), p.targets(s), p.files(cluster), p.channels(), p.access()}
+	p.jobs(cluster)
+	p.scrubbing()
+	p.audit()
+	p.asViewer(map[string]string{"servers": "server-1", "jobs": markupName, "stores": "to far every 6h",
+		"iscsi": markupName, "iscsi/vms": "LUN 0", "files": "home", "notifications": "webhook", "access": "d*",
+		"audit": "Only admins"})
+	if refusals := s.Command("audit", "--kind", "refusal"); strings.Contains(refusals, "List") {
+		t.Errorf("a viewer's pages fill the audit log:\n%s", refusals)
+	}
+	for _, step := range undo {
+		step()
+	}
+}
+
+func (p pageTour) stores() (undo func()) {
+	p.visit("stores")
+	p.begin("Add store", "Name", "far", "URL", "nowhere")
+	p.refused("URL", "file://")
+	p.fill("URL", "file://"+p.t.TempDir())
+	path, _ := newStoreKey(p.t)
+	key, err := os.ReadFile(path)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	evaluate[bool](p.t, p.ctx, fmt.Sprintf(`{
+		const field = document.querySelector("[name=store_key]"), chosen = new DataTransfer();
+		chosen.items.add(new File([%q], "far.key"));
+		field.files = chosen.files;
+		field.dispatchEvent(new Event("input"));
+	}`, key))
+	p.shot("store-add")
+	p.finish()
+	p.do("Change far", "Bandwidth", "50M")
+	p.prints("store ls --json", `"encrypted": true`, "52428800")
+	p.begin("Test far")
+	p.submit()
+	p.sees("can list, write and read it")
+	p.press("Close")
+
+	p.do("Snapshots db", "Snapshot schedule", "daily:7")
+	p.begin("Backups db", "Every", "6h", "Keep", "some")
+	p.confirm("db")
+	p.refused("Keep", "some")
+	p.fill("Keep", "7d")
+	wantAllOf(p.t, p.finish(), "firn volume set db backup=far every=6h keep=7d")
+	p.prints("volume show db", "daily:7", "backup=far every=6h keep=7d")
+	p.do("Back up now db")
+	p.prints("backup ls far --store-key "+path, "db")
+	p.do("Default for new volumes", "Every", "2d")
+	p.sees("New volumes are backed up to far every 2d")
+	p.shot("stores")
+	return func() {
+		p.visit("stores")
+		p.begin("Remove far")
+		p.confirm("far")
+		p.refused("", "db")
+		p.press("Cancel")
+		p.do("Backups db", "Store", "")
+		p.do("Default for new volumes", "Store", "")
+		process.Until(p.t, "the store's last user to end", func() bool {
+			return strings.Contains(p.s.Command("store", "ls", "--json"), `"used_by": []`)
+		})
+		p.destroy("Remove far", "far")
+		p.sees("No store yet")
+	}
+}
+
+func (p pageTour) targets(s *iscsiServer) (undo func()) {
+	login := iscsitest.Login{Initiator: hostA, Target: iqn + "vms", User: markupName, Secret: "the-second-secret"}
+	p.visit("iscsi")
+	p.begin("Create account", "Name", markupName, "Secret", "short")
+	p.refused("Secret", "12")
+	p.fill("Secret", "the-first-secret")
+	if shown := p.finish() + p.do("Change secret "+markupName, "Secret", login.Secret); strings.Contains(shown, "the-") {
+		p.t.Errorf("a command has the secret: %s", shown)
+	}
+	p.do("Create target", "Name", "VMs")
+	p.sees("Nobody, until a rule allows it")
+	p.begin("Add LUN", "Volume", "missing")
+	p.refused("Volume", "missing")
+	p.fill("Volume", "db")
+	p.finish()
+	p.begin("Add rule")
+	p.refused("Initiator", "whom the rule is about")
+	p.fill("Initiator", hostA)
+	p.fill("Network", "here")
+	p.refused("Network", "here")
+	p.fill("Network", "")
+	p.fill("LUNs", "0")
+	p.finish()
+	p.do("Assign account")
+	wantLUNs(p.t, s.mustEnter(login), 0)
+	p.do("Turn redirect on")
+	p.sees("redirects")
+	p.shot("iscsi-target")
+	p.visit("iscsi")
+	p.sees(hostA)
+	p.shot("iscsi")
+	return func() {
+		p.visit("iscsi")
+		// The initiator of the tests answers no ping, so its first session may be gone by now.
+		login.Initiator = hostB
+		s.iscsi("", "acl", "add", "vms", "--any")
+		s.mustEnter(login)
+		p.visit("iscsi/vms")
+		p.do("End " + hostB)
+		p.lacks(hostB)
+		p.do("Remove " + hostA + " from anywhere")
+		p.do("Remove any initiator from anywhere")
+		p.do("Unassign " + markupName)
+		p.do("Turn CHAP off")
+		p.destroy("Remove LUN 0", "db", "Also if", "true")
+		p.prints("iscsi target show vms --json", `"luns": []`, `"rules": []`, `"chap": false`)
+		p.destroy("Remove target", "vms", "Also if", "true")
+		p.sees("No target yet")
+		p.destroy("Remove "+markupName, markupName)
+		p.sees("No accounts")
+	}
+}
+
+func (p pageTour) files(cluster *client.Client) (undo func()) {
+	if _, err := cluster.Files.ReportFileServer(p.t.Context(), &api.ReportFileServerRequest{Volume: "home.fs",
+		Server: &api.FileServer{Addr: process.Addr(p.t), Host: markupName, Role: api.FilesServing, Tenure: 1,
+			SizeBytes: 16 << 20, FreeBytes: 4 << 20, Hosts: 3}}); err != nil {
+		p.t.Fatal(err)
+	}
+	p.visit("files")
+	p.sees(markupName)
+	p.shot("files")
+	p.advises("How to create one", "firn fs create home 100G")
+	p.advises("Serve home", "firn fs serve home")
+	p.advises("Mount home", "firn fs mount home /mnt/home")
+	p.begin("Grow home", "Size", "8M")
+	p.refused("Size", "cannot shrink")
+	p.fill("Size", "32M")
+	p.confirm("home")
+	p.finish()
+	p.prints("fs ls", "32 MiB")
+	return func() {
+		p.visit("files")
+		p.do("Remove home")
+		p.sees("No file system yet")
+		p.prints("trash ls", "home.fs")
+	}
+}
+
+func (p pageTour) channels() (undo func()) {
+	var got atomic.Int32
+	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Authorization") != "Bearer sesame" {
+			w.WriteHeader(http.StatusUnauthorized)
+			return
+		}
+		got.Add(1)
+	}))
+	p.t.Cleanup(hook.Close)
+	p.visit("notifications")
+	p.begin("Add channel", "Name", "ops", "Kind", "webhook", "URL", hook.URL+"/hidden")
+	p.refused("", "401")
+	p.fill("Password or token", "sesame")
+	shown := p.finish()
+	p.do("Test ops")
+	if got.Load() < 2 || strings.Contains(shown, "sesame") {
+		p.t.Errorf("%d messages have arrived after %s", got.Load(), shown)
+	}
+	p.begin("Add channel", "Name", "post", "URL", "smtp://"+process.Addr(p.t), "To", "a@example.com, b@example.com",
+		"Delay", "1h", "Send no test", "true")
+	p.shot("channel-add")
+	p.finish()
+	p.sees("a@example.com, b@example.com")
+	p.sees("that last 1min")
+	p.lacks("hidden")
+	p.shot("notifications")
+	return func() {
+		p.visit("notifications")
+		p.destroy("Remove ops", "ops")
+		p.lacks("webhook")
+	}
+}
+
+func (p pageTour) access() (undo func()) {
+	p.visit("access")
+	p.do("Add grant", "Who", markupName, "Role", "use", "Volumes", "d*")
+	p.do("Revoke somebody", "Who", "host-7")
+	p.do("Change mode", "Mode", "report")
+	p.prints("access ls", markupName, "host-7", "mode: report")
+	p.begin("Check access", "Who", markupName, "Wants to", "write", "Volume", "db")
+	p.submit()
+	p.sees("Allowed")
+	p.press("Close")
+	p.shot("access")
+
+	p.press("Tokens")
+	p.begin("Create token", "Name", "team")
+	p.submit()
+	p.sees("firn_token_")
+	p.press("Close")
+	p.do("Grant team", "Role", "owner", "Volumes", "db")
+	p.sees("owner for db")
+	p.shot("tokens")
+	p.press("Clients")
+	p.sees("No machine has joined")
+	p.press("Quotas")
+	p.do("Add quota", "Volumes", "d*", "Limit", "1G", "Do not count", "true")
+	wantAllOf(p.t, p.do("Change d*", "Limit", "2G", "Do not count", "false"), "'d*' 2G --without-snapshots=false")
+	p.sees("of 2 GiB")
+	p.shot("quotas")
+	return func() {
+		p.visit("access?tab=quotas")
+		p.do("Lift d*")
+		p.sees("No quotas")
+		p.press("Tokens")
+		p.destroy("Remove team", "team")
+		p.sees("No tokens")
+		p.press("Grants")
+		p.do("Take back " + markupName + " as use for d*")
+		p.lacks(markupName + "\tuse\td*")
+		p.do("Let in again host-7")
+		p.sees("Nobody is shut out")
+		p.destroy("Change mode", "enforce", "Mode", "enforce")
+		p.sees("without a grant is refused")
+	}
+}
+
+func (p pageTour) jobs(cluster *client.Client) {
+	job := &api.Job{Id: block.FormatUUID(block.NewUUID()), Kind: "export", Volume: "db", Target: markupName,
+		Done: 4 << 20, Total: 16 << 20, LeftSeconds: 600}
+	report := func() string { // a job that is silent for 30 s fails until its next report
+		now, err := cluster.Jobs.ReportJob(p.t.Context(), job)
+		if err != nil {
+			p.t.Fatal(err)
+		}
+		return now.State
+	}
+	report()
+	p.visit("jobs")
+	p.sees("4 MiB of 16 MiB · 10 min left")
+	p.shot("jobs")
+	report()
+	p.begin("Stop export of db")
+	report()
+	p.finish()
+	if state := report(); state != api.JobCanceled {
+		p.t.Errorf("the job is %s", state)
+	}
+}
+
+func (p pageTour) scrubbing() {
+	p.visit("servers?tab=scrubbing")
+	p.do("Pause all disks")
+	p.prints("disk scrub", "paused")
+	p.shot("scrubbing")
+	p.do("Resume all disks")
+	p.lacks("paused")
+	p.do("Scrub now all disks")
+}
+
+func (p pageTour) audit() {
+	p.visit("audit")
+	p.sees("<marquee>")
+	p.shot("audit")
+	p.fill("Volume", "home.fs")
+	p.fill("Kind", "change")
+	p.fill("Within", "a day")
+	p.lacks("<marquee>")
+	p.sees("ResizeVolume")
+	wantAllOf(p.t, p.checkCommands(), "--volume home.fs --kind change --since 1d")
+}
+
+// ownLoopback returns an address for the fixed ports of a server, which no other test uses.
+func ownLoopback(t *testing.T) string {
+	n := netip.MustParseAddrPort(process.Addr(t)).Port()
+	return fmt.Sprintf("127.77.%d.%d", n>>8, n&255)
+}
+
+// TestConsoleServers invites a server, drains it, and removes it. It also gives a store its keys.
+func TestConsoleServers(t *testing.T) {
+	process.LeftToLong(t, "web/console/static/pages/server-actions.js")
+	t.Parallel()
+	s := process.Up(t, t.TempDir(), "--volume", "db=16M")
+	p := pageTour{openConsole(t, s), s}
+	p.visit("servers")
+	p.begin("Drain server-1")
+	p.refused("", "the only server")
+	p.press("Cancel")
+	address := ownLoopback(t)
+	p.begin("Invite", "Address", address)
+	p.submit()
+	invitation := firnCalls(p.checkCommands())[0][1]
+	p.shot("invitation")
+	p.press("Close")
+	process.Up(t, t.TempDir(), "--join", invitation, "--address", ownLoopback(t))
+	wantAllOf(t, p.do("Invite", "It joins as", "attach", "Name", "web", "Role", "use", "Volumes", "d*", "Address", address),
+		"--client --name web --role use --pattern 'd*'")
+	p.sees("2 of 2")
+	p.sees("learner")
+	p.shot("servers")
+	p.advises("Safe to stop? server-1", "only vote")
+	p.do("Drain server-2")
+	p.do("Stop draining server-2")
+	p.do("Drain server-2")
+	p.sees("server-2 up drained")
+	p.destroy("Remove server-2", "server-2")
+	p.sees("1 of 1")
+
+	s3 := process.S3(t, t.TempDir())
+	access, secret := os.Getenv("AWS_ACCESS_KEY_ID"), os.Getenv("AWS_SECRET_ACCESS_KEY")
+	p.visit("stores")
+	p.begin("Add store", "Name", "far", "URL", s3.URL("kept", s3.Addr), "Access key", access, "Secret key", "wrong")
+	p.refused("Secret key", "refuses the keys")
+	p.fill("Secret key", secret)
+	shown := p.finish() + p.do("Change far", "Replace its keys", "true", "Access key", access, "Secret key", secret)
+	if strings.Contains(shown, secret) {
+		t.Errorf("a command has the secret: %s", shown)
+	}
+}
+
+// TestConsoleNodes drains and removes a separate node, and gives up a disk that has the only copy of a volume.
+func TestConsoleNodes(t *testing.T) {
+	process.LeftToLong(t, "web/console/static/pages/server-actions.js")
+	t.Parallel()
+	_, etcd := process.Etcd(t, t.TempDir())
+	first := process.Node(t, etcd, 1, "--disk", t.TempDir()+"=4G")
+	s := process.Gateway(t, etcd, t.TempDir(), "gw1")
+	s.Command("volume", "create", "db", "16M")
+	process.Run(t, "qemu-io", "-f", "raw", "-c", "write -P 7 0 16M", s.URI("db"))
+	second := process.Node(t, etcd, 2, "--disk", t.TempDir()+"=4G", "--zone", markupName)
+	var nodes []struct{ Disks []struct{ ID string } }
+	if err := json.Unmarshal([]byte(s.Command("node", "ls", "--json")), &nodes); err != nil {
+		t.Fatal(err)
+	}
+	disk := nodes[1].Disks[0].ID[:8]
+
+	p := pageTour{openConsole(t, s), s}
+	p.asViewer(map[string]string{"servers": markupName, "iscsi": "serves no iSCSI"})
+	p.visit("servers")
+	p.advises("Add a node", "firn node --id 3")
+	p.do("Drain disk " + disk)
+	p.do("Stop draining disk " + disk)
+	p.do("Drain node 1")
+	p.sees("Stop draining")
+	p.shot("nodes")
+	p.sees("node 1 up drained")
+	if err := first.Stop(); err != nil {
+		t.Fatal(err)
+	}
+	p.sees("node 1 down")
+	p.destroy("Remove node 1", "node 1")
+	p.lacks("node 1")
+
+	second.Kill()
+	p.sees("node 2 down")
+	p.begin("Remove disk " + disk)
+	p.sees("db loses data for good")
+	p.confirm(disk)
+	p.refused("", "--force")
+	p.shot("disk-remove")
+	p.fill("Also if volumes lose data", "true")
+	p.finish()
+	p.lacks(disk)
+}
