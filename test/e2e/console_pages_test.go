@@ -89,7 +89,7 @@ func (p pageTour) asViewer(pages map[string]string) {
 // TestConsolePages sets a server up in the browser, looks at it as a viewer, and takes everything down again.
 func TestConsolePages(t *testing.T) {
 	t.Parallel()
-	s := upISCSI(t, "--volume", "db=16M", "--volume", "home.fs=16M")
+	s := upISCSI(t, "--volume", "db=16M", "--volume", "home.fs=16M", "--tier", "file://"+t.TempDir())
 	cluster, err := client.New(client.Config{Gateways: []string{s.API}, Timeout: process.Patience})
 	if err != nil {
 		t.Fatal(err)
@@ -147,6 +147,7 @@ func (p pageTour) stores() (undo func()) {
 	p.prints("backup ls far --store-key "+path, "db")
 	p.do("Default for new volumes", "Every", "2d")
 	p.sees("New volumes are backed up to far every 2d")
+	p.sees("Store for cold data")
 	p.shot("stores")
 	return func() {
 		p.visit("stores")
@@ -196,8 +197,7 @@ func (p pageTour) targets(s *iscsiServer) (undo func()) {
 	p.sees(hostA)
 	p.shot("iscsi")
 	return func() {
-		p.visit("iscsi")
-		// The initiator of the tests answers no ping, so its first session may be gone by now.
+		// The first session may be gone by now.
 		login.Initiator = hostB
 		s.iscsi("", "acl", "add", "vms", "--any")
 		s.mustEnter(login)
@@ -333,7 +333,9 @@ func (p pageTour) jobs(cluster *client.Client) {
 	}
 	report()
 	p.visit("jobs")
-	p.sees("4 MiB of 16 MiB · 10 min left")
+	process.Until(p.t, "the job's progress", func() bool {
+		return report() == api.JobRunning && p.ask("sees", "4 MiB of 16 MiB · 10 min left") == ""
+	})
 	p.shot("jobs")
 	report()
 	p.begin("Stop export of db")
@@ -372,7 +374,7 @@ func ownLoopback(t *testing.T) string {
 	return fmt.Sprintf("127.77.%d.%d", n>>8, n&255)
 }
 
-// TestConsoleServers invites a server, drains it, and removes it. It also gives a store its keys.
+// TestConsoleServers invites a server, drains and removes it, and removes a dead one. It also gives a store its keys.
 func TestConsoleServers(t *testing.T) {
 	process.LeftToLong(t, "web/console/static/pages/server-actions.js")
 	t.Parallel()
@@ -389,8 +391,8 @@ func TestConsoleServers(t *testing.T) {
 	p.shot("invitation")
 	p.press("Close")
 	process.Up(t, t.TempDir(), "--join", invitation, "--address", ownLoopback(t))
-	wantAllOf(t, p.do("Invite", "It joins as", "attach", "Name", "web", "Role", "use", "Volumes", "d*", "Address", address),
-		"--client --name web --role use --pattern 'd*'")
+	wantAllOf(t, p.do("Invite", "It joins as", "attach", "Name", "web", "Role", "use", "Volumes", "d*",
+		"Address", address), "--client --name web --role use --pattern 'd*'")
 	p.sees("2 of 2")
 	p.sees("learner")
 	p.shot("servers")
@@ -400,6 +402,16 @@ func TestConsoleServers(t *testing.T) {
 	p.do("Drain server-2")
 	p.sees("server-2 up drained")
 	p.destroy("Remove server-2", "server-2")
+	p.sees("1 of 1")
+
+	dead := process.Up(t, t.TempDir(), "--join", strings.TrimSpace(s.Command("invite")), "--address", ownLoopback(t))
+	p.sees("2 of 2")
+	dead.Kill()
+	p.sees("server-3 down")
+	process.Until(t, "its lease to end", func() bool {
+		return strings.Contains(s.Command("node", "ls", "--json"), `"alive": false`)
+	})
+	p.destroy("Remove server-3", "server-3", "Also if volumes lose data", "true")
 	p.sees("1 of 1")
 
 	s3 := process.S3(t, t.TempDir())
@@ -418,7 +430,7 @@ func TestConsoleServers(t *testing.T) {
 func TestConsoleNodes(t *testing.T) {
 	process.LeftToLong(t, "web/console/static/pages/server-actions.js")
 	t.Parallel()
-	_, etcd := process.Etcd(t, t.TempDir())
+	catalog, etcd := process.Etcd(t, t.TempDir())
 	first := process.Node(t, etcd, 1, "--disk", t.TempDir()+"=4G")
 	s := process.Gateway(t, etcd, t.TempDir(), "gw1")
 	s.Command("volume", "create", "db", "16M")
@@ -457,4 +469,8 @@ func TestConsoleNodes(t *testing.T) {
 	p.fill("Also if volumes lose data", "true")
 	p.finish()
 	p.lacks(disk)
+
+	catalog.Kill()
+	p.sees("nodes and disks are unknown")
+	p.shot("nodes-without-etcd")
 }

@@ -13,6 +13,7 @@ const roles = {
   member: "be a node or a gateway",
 };
 const volumeRights = ["see", "read", "write", "backup", "manage"];
+const clusterRights = ["monitor", "administer", "replicate"];
 const explained = (texts) => Object.entries(texts).map(([name, text]) => [name, `${name}: ${text}`]);
 
 export const grantText = (g) => `${g.who} as ${g.role} for ${g.pattern}`;
@@ -47,7 +48,8 @@ export const grant = (g = {}) => ({
 export const takeBack = ({ who, role, pattern }) => ({
   title: `Take back a grant of ${who}`, submit: "Take back", danger: true, fields: [force],
   intro: `${who} loses the role ${role} for ${pattern}. Connections that lose their right are closed.`,
-  confirm: (v) => v.force && who, command: (t) => ["firn", "access", "revoke", who, role, pattern, t.force && "--force"],
+  confirm: (v) => v.force && who,
+  command: (t) => ["firn", "access", "revoke", who, role, pattern, t.force && "--force"],
   run: (v) => post("/v1/grants/remove", { grant: { who, role, pattern }, ...v }), result, done: "Took the grant back",
 });
 
@@ -83,7 +85,7 @@ export const check = () => ({
   title: "Check access", submit: "Check",
   fields: [
     whoField(),
-    { name: "right", label: "Wants to", type: "select", options: [...volumeRights, "monitor", "administer", "replicate"] },
+    { name: "right", label: "Wants to", type: "select", options: [...volumeRights, ...clusterRights] },
     { name: "volume", label: "Volume", placeholder: "all", when: (t) => volumeRights.includes(t.right) },
   ],
   command: (t) => ["firn", "access", "check", t.who || "WHO", t.right, t.volume],

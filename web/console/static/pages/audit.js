@@ -19,7 +19,8 @@ const tones = { ok: "ok", failed: "error", refused: "error", "would-refuse": "wa
 
 export default forAdmins({
   title: "Audit",
-  every: 15,
+  every: 60, // the gateway reads the whole log
+  actions: (_, ctx) => h("button", { type: "button", onclick: ctx.refresh }, "Refresh"),
   load: ({ query: { who, volume, kind, since, last } }) =>
     get("/v1/audit", { who, volume, kind, within_seconds: since || null, limit: last || usual }),
   view: ({ entries, silent_gateways: silent }, ctx) => [

@@ -50,7 +50,8 @@ const columns = [
     title: "Servers",
     cell: ({ servers, serving }) => [
       !serving && badge("not served", "warning"),
-      servers.map((s) => h("div.remark", badge(s.role, tones[s.role]), " ", s.host, h("small.remark", prose(s.problem)))),
+      servers.map((s) => h("div.remark", badge(s.role, tones[s.role]), " ", s.host,
+        h("small.remark", prose(s.problem)))),
       serving && !servers.some((s) => s.role === "standby") && h("small", "none stands by"),
     ],
   },

@@ -36,7 +36,7 @@ export default {
           cell: (j) => [badge(j.state, { done: "ok", failed: "error" }[j.state]), h("small.remark", prose(j.error))],
         },
         { title: "Ended", cell: (j) => time(j.ended) },
-        { title: "Took", num: true, cell: (j) => j.started > 0 && j.ended >= j.started && duration(j.ended - j.started) }],
+        { title: "Took", num: true, cell: (j) => j.started > 0 && duration(Math.max(0, j.ended - j.started)) }],
     })),
   ],
 };

@@ -26,7 +26,7 @@ export default forMonitors({
         button("Remove", () => remove(c), { about: c.name, danger: true })],
     }), channels.length > 0 && sender && h("p.dim", `Gateway ${sender} sends for the cluster.`)),
     channels.length > 0 && !channels.some(isHeartbeat) &&
-      notice("info", "A cluster that is wholly dead sends nothing. Add a heartbeat, so that a watcher outside notices."),
+      notice("info", "A cluster that is wholly dead sends nothing. Add a heartbeat, so that a watcher notices."),
   ],
 });
 
@@ -61,7 +61,7 @@ const add = () => ({
       name: "url", label: "URL", required: true, blame: /\bURL\b/,
       hint: "https://…, or for mail smtp://HOST (STARTTLS) or smtps://HOST. Only its host is ever shown again.",
     },
-    { name: "to", label: "To", required: true, when: isMail, parse: addresses, hint: "Addresses, with commas between." },
+    { name: "to", label: "To", required: true, when: isMail, parse: addresses, hint: "Separate them by commas." },
     { name: "user", label: "User", when: (t) => t.kind !== "slack" },
     { name: "secret", label: "Password or token", type: "password", when: (t) => t.kind !== "slack" },
     { name: "errors_only", label: "Leave out warnings", type: "checkbox", when: (t) => !isHeartbeat(t) },

@@ -92,7 +92,8 @@ function machines(data, ctx) {
   const ofServer = (s) => {
     const own = nodes.filter((n) => s.nodes.includes(n.id));
     const state = badge(s.state, { up: "ok", down: "error" }[s.state] ?? "warning");
-    return card([s.name, " ", state, " ", drainBadge(s.draining, s.replicas)], { key: s.name, actions: serverButtons(s) },
+    return card([s.name, " ", state, " ", drainBadge(s.draining, s.replicas)],
+      { key: s.name, actions: serverButtons(s) },
       facts([["Host", s.host], ["Address", s.address], ["Replicas", s.replicas], ["etcd", s.etcd],
         ["Copy of etcd", s.etcd_copied > 0 && ago(s.etcd_copied)], ["Version", s.version]]),
       !partial && disksOf(s.name, own, data, ctx));

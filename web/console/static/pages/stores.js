@@ -5,7 +5,7 @@ import { flag } from "../lib/command.js";
 import { h } from "../lib/dom.js";
 import { exactSize, parseSize, size } from "../lib/format.js";
 import { table } from "../lib/table.js";
-import { badge, card, empty, notice, prose } from "../lib/ui.js";
+import { badge, card, empty, facts, notice, prose } from "../lib/ui.js";
 import { authoritiesField, base64, smallFile } from "./key-files.js";
 import { loadSchedules, schedules } from "./schedules.js";
 
@@ -15,11 +15,12 @@ export default {
   title: "Stores and schedules",
   every: 10,
   async load(ctx) {
-    const [{ stores }, scheduled] = await Promise.all([get("/v1/stores"), loadSchedules(ctx)]);
-    return { stores, scheduled };
+    const [{ stores }, { status }, scheduled] =
+      await Promise.all([get("/v1/stores"), get("/v1/summary"), loadSchedules(ctx)]);
+    return { stores, status, scheduled };
   },
   actions: () => button("Add store", add, { primary: true }),
-  view: ({ stores, scheduled }, ctx) => [
+  view: ({ stores, status, scheduled }, ctx) => [
     card("Stores", table(ctx, {
       id: "stores", label: "Stores", rows: stores, key: (s) => s.name,
       empty: empty("No store yet", h("p", "Add an S3 bucket or a shared folder, and the cluster can back up to it.")),
@@ -33,7 +34,7 @@ export default {
         { title: "Bandwidth", cell: (s) => (s.bandwidth_limit ? `${size(s.bandwidth_limit)}/s` : "no limit") },
         {
           title: "Used by",
-          cell: ({ used_by: users }) => [users.slice(0, namedUsers).join(", ") || "–",
+          cell: ({ used_by: users }) => [prose(users.slice(0, namedUsers).join(", ") || "–"),
             users.length > namedUsers && ` and ${users.length - namedUsers} more`],
         },
       ],
@@ -43,15 +44,26 @@ export default {
         button("Remove", () => remove(s), { about: s.name, danger: true }),
       ],
     })),
+    tier(status),
     schedules(scheduled, ctx),
   ],
 };
 
+function tier({ nodes, cold_bytes: cold }) {
+  const tiered = nodes.filter((n) => n.tier?.url);
+  const sum = (field) => tiered.reduce((all, n) => all + n.tier[field], 0);
+  return tiered.length > 0 && card("Store for cold data",
+    h("p", h("code", tiered[0].tier.url)),
+    facts([["Cold data", size(cold)], ["To the store", `${size(sum("upload_rate"))}/s`],
+      ["From the store", `${size(sum("fetch_rate"))}/s`], ["Reads that wait", sum("waiting_reads")]]),
+    nodes.map((n) => n.tier?.problem && notice("error", `Node ${n.id}: `, prose(n.tier.problem))));
+}
+
 const settings = (withKeys, s) => [
   { name: "access_key", label: "Access key", required: true, when: withKeys },
   {
-    name: "secret_key", label: "Secret key", type: "password", required: true, when: withKeys, blame: /refuses the keys/,
-    hint: "The command reads both from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
+    name: "secret_key", label: "Secret key", type: "password", required: true, when: withKeys,
+    blame: /refuses the keys/, hint: "The command reads both from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
   },
   {
     name: "store_key", label: "Key file", type: "file", parse: smallFile, blame: /store.key/,
