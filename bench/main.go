@@ -35,6 +35,7 @@ func main() {
 	flag.StringVar(&o.firn, "firn", "", "measure this program, such as an older release (default: build one)")
 	flag.StringVar(&o.baseline, "baseline", "", "also measure this program, such as an older release, in the headline")
 	flag.Int64Var(&o.steadyGiB, "steady-gib", 8, "size of the disk of the part steady")
+	flag.IntVar(&o.consoleVolumes, "console-volumes", 10000, "number of volumes of the part console")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -64,6 +65,8 @@ type options struct {
 	// firn is the program to measure; if empty, it is built.
 	firn      string
 	steadyGiB int64
+
+	consoleVolumes int
 }
 
 // tools lists the programs that the comparison needs, each with its Debian package.
@@ -82,7 +85,7 @@ var parts = []part{
 	{"index", measureIndex}, {"ring", measureRing}, {"slowdisk", measureSlowDisk}, {"rdma", measureRDMA},
 	{"volumes", measureVolumes}, {"ceph", measureCeph}, {"cache", measureCache}, {"tier", measureTier},
 	{"nbd", measureNBD}, {"iscsi", measureISCSI}, {"fill", measureFills}, {"idle", measureIdle},
-	{"aged", measureAgedReads},
+	{"aged", measureAgedReads}, {"console", measureConsole},
 	{"catchup", measureCatchUp}, {"drain", measureDrain}, {"sim", measureSim}, {"micro", microBenchmarks},
 	{"snapshots", measureSnapshots}, {"backup", measureBackup}, {"clones", measureClones}, {"steady", measureSteady},
 	{"neighbours", measureNeighbours}, {"storekey", measureStoreKey}, {"recovery", measureRecovery},

@@ -80,6 +80,9 @@ func (s *Server) planJob(ctx context.Context, kind, name string) (meta.JobMeta, 
 	switch kind {
 	case api.JobRevert:
 		v, to, err := s.revertTarget(ctx, name)
+		if name == (namedSnapshot{v, to}).byID() {
+			name = v.Name + "@" + to.Name
+		}
 		return meta.JobMeta{Volume: v.ID, Name: v.Name, Target: name,
 			Cursor: meta.JobCursor{Snapshot: namedSnapshot{v, to}.byID(), Generation: to.Generation}}, err
 	case api.JobFlatten:

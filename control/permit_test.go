@@ -26,6 +26,7 @@ type tenant struct {
 	trash     api.TrashAdminClient
 	jobs      api.JobsClient
 	backups   api.BackupsClient
+	views     api.ViewsClient
 }
 
 func (g *labGateway) tenant() tenant {
@@ -46,7 +47,7 @@ func (g *labGateway) tenant() tenant {
 	g.lab.ok(nil, err)
 	g.lab.Cleanup(func() { conn.Close() })
 	return tenant{g, api.NewAdminClient(conn), api.NewSnapshotsClient(conn), api.NewTrashAdminClient(conn),
-		api.NewJobsClient(conn), api.NewBackupsClient(conn)}
+		api.NewJobsClient(conn), api.NewBackupsClient(conn), api.NewViewsClient(conn)}
 }
 
 // has replaces the tenant's grants, each of which is a role and a pattern.

@@ -235,3 +235,13 @@ func TestWhatThePageTells(t *testing.T) {
 		}
 	}
 }
+
+func TestAClonesDataIsItsParents(t *testing.T) {
+	for used, want := range map[int64]string{0: "reads all its data from a@s", 1 << 20: "reads the rest from a@s"} {
+		s := &api.StatusResponse{Partial: true, Volumes: []*api.Volume{{Name: "c", Parent: "a@s", UsedBytes: &used}}}
+		body := get(t, "/?volume=c", s, nil).Body.String()
+		if !strings.Contains(body, want) || !strings.Contains(body, `"/console/#/volumes/c"`) {
+			t.Errorf("the page lacks %q, or its link to the console: %s", want, body)
+		}
+	}
+}

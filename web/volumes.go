@@ -75,11 +75,16 @@ func rowsOf(s *api.StatusResponse, now *api.ActivityResponse, to commandFlags) [
 			if only := v.GetSnapshotBytes(); only > 0 {
 				r.Data += fmt.Sprintf(" (%s only for snapshots)", units.FormatSize(only))
 			}
-			if used+cold == 0 {
-				r.Data = "no data yet"
-			}
 			if cold > 0 {
 				r.Data += ", " + units.FormatSize(cold) + " cold"
+			}
+			switch source := cmp.Or(v.Parent, v.RestoringFrom); {
+			case used+cold == 0 && source == "":
+				r.Data = "no data yet"
+			case used+cold == 0:
+				r.Data = "reads all its data from " + source
+			case source != "":
+				r.Data += "; reads the rest from " + source
 			}
 		}
 		if !s.Partial {
@@ -154,6 +159,9 @@ func notesOf(v *api.Volume) (out []volumeNote) {
 	}
 	for _, limit := range settings.Limits(v) {
 		add("", "%s", limit)
+	}
+	if v.Snapshots > 0 {
+		add("", "%d %s", v.Snapshots, textfmt.Plural(int(v.Snapshots), "snapshot"))
 	}
 	if v.ReadOnly {
 		add("", "read-only")

@@ -116,7 +116,8 @@ var lattice = map[string][]string{
 
 	"test/sim": {"internal/...", "cache", "cluster/...", "gateway", "gateway/access", "test/...", "tier"},
 	"test/...": {"internal/...", "api", "client", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...", "test/...", "tier"},
-	"bench":    {"internal/...", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...", "test/...", "tier"},
+	"bench": {"internal/...", "cache", "cluster/...", "gateway", "nbd/...", "iscsi/...", "test/...", "tier",
+		"api", "client"},
 }
 
 // strangers must not import one another, even in tests: frontends and storage know nothing of each
