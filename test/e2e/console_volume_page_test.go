@@ -3,6 +3,7 @@ package e2e
 import (
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -61,7 +62,9 @@ func TestConsoleTimeLine(t *testing.T) {
 	c.press("Revert", "monday")
 	c.submitAs("firn volume revert db@monday")
 	patternAt(t, s, "db", "read", 2)
-	patternAt(t, s, "db@before-revert-1", "read", 3)
+	c.shows(".timeline", "before-revert-")
+	patternAt(t, s, regexp.MustCompile(`db@before-revert-\d+`).FindString(s.Command("job", "ls", "--all", "--json")),
+		"read", 3)
 	if jobs := s.Command("job", "ls", "--all", "--json"); !strings.Contains(jobs, "db@monday") {
 		t.Errorf("the job does not name its snapshot: %s", jobs)
 	}
@@ -78,6 +81,9 @@ func TestConsoleTimeLine(t *testing.T) {
 	c.confirm("monday")
 	c.submitAs("firn snapshot rm db@monday")
 	c.lacks("monday")
+	c.press("Schedule backups")
+	c.submit()
+	c.sees("to offsite, every")
 
 	c.open(consoleLink(t, s, "--role", "viewer"))
 	c.visit("volumes/db")
@@ -94,13 +100,17 @@ func TestConsoleVolumeInUse(t *testing.T) {
 	near, far := process.Gateway(t, etcd, t.TempDir(), "near"), process.Gateway(t, etcd, t.TempDir(), "far")
 	far.Command("volume", "create", "db", "256M")
 	const host = `<img/src=x>`
-	dialDevice(t, far.NBD, client.Options{Export: "db", Host: wire.Host{ID: [16]byte{1}, Name: host}}, 1)
+	dialDevice(t, far.NBD, client.Options{Export: "db", Host: wire.Host{Name: host},
+		Session: wire.Session{ID: [16]byte{1}, Incarnation: 1}}, 1)
 	patternAt(t, far, "db", "write", 1)
 	far.Command("cache", "warm", "db")
 	c := openConsole(t, near)
 	c.visit("volumes/db")
 	c.shows("#users", host)
-	c.shows("[data-place=memory]", "2 MiB")
+	process.Until(t, "the other gateway's cache on the map", func() bool {
+		far.Command("cache", "warm", "db") // it is dropped if the gateway loses its lease
+		return evaluate[bool](t, c.ctx, `document.querySelector("[data-place=memory] strong")?.innerText === "2 MiB"`)
+	})
 	c.shows("[data-place=disk]", "2 MiB")
 	c.press("Offload")
 	c.submitAs("firn tier now db")

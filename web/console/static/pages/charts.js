@@ -14,7 +14,10 @@ const charts = [
     title: "Throughput", text: (n) => `${size(n)}/s`, top: (n) => 2 ** Math.ceil(Math.log2(n)),
     read: rate("read_bytes"), write: rate("written_bytes"),
   },
-  { title: "Requests", text: (n) => `${number(n)}/s`, read: rate("reads"), write: rate("writes") },
+  {
+    title: "Requests", text: (n) => `${n < 10 ? Number(n.toFixed(1)) : number(n)}/s`,
+    read: rate("reads"), write: rate("writes"),
+  },
   {
     title: "Latency, 99th percentile", text: nanos,
     read: worst("read_p99_nanoseconds"), write: worst("write_p99_nanoseconds"),
@@ -23,12 +26,13 @@ const charts = [
 
 const roundUp = (n) => [1, 2, 5, 10].map((f) => f * 10 ** Math.floor(Math.log10(n))).find((top) => top >= n);
 
-// A sample between two gaps becomes a dot.
+// A sample between two gaps becomes a dash.
 function path(values, steps, top) {
   const point = (value, age) => `${(100 - (100 * age) / steps).toFixed(2)} ${(100 - (100 * value) / top).toFixed(1)}`;
   return values.map((value, age) => {
     if (value == null) return "";
-    return values[age - 1] == null ? `M${point(value, age)}h0` : `L${point(value, age)}`;
+    if (values[age - 1] != null) return `L${point(value, age)}`;
+    return `M${point(value, age)}${values[age + 1] == null ? "h-1.5" : ""}`;
   }).join("");
 }
 

@@ -4,7 +4,8 @@ import { h } from "../lib/dom.js";
 import { ago, count, size, time } from "../lib/format.js";
 import { href } from "../lib/router.js";
 import { badge, card, notice, prose } from "../lib/ui.js";
-import { clone, job, removeSnapshot, restore, revert, takeSnapshot } from "./volume-points.js";
+import { backUp, setPolicy } from "./schedules.js";
+import { clone, removeSnapshot, restore, revert, takeSnapshot } from "./volume-points.js";
 
 export const backupPageSize = 200;
 const firstPoints = 10;
@@ -80,8 +81,8 @@ export function timeline(details, { value: stored, error }, ctx) {
   };
   const actions = [
     v.backups.some((b) => b.running) && badge("backup running", "info"),
-    v.backup_policy && button("Back up", () => job(ctx, v, "backup", ["volume", "backup"], "Back up",
-      `The cluster backs it up to ${v.backup_policy.store} now.`)),
+    button("Schedule backups", () => setPolicy(v.backup_policy, v)),
+    v.backup_policy && button("Back up now", () => backUp(v)),
     button("Take snapshot", () => takeSnapshot(v), { primary: true }),
   ];
   return card("Snapshots and backups", { id: "timeline", actions },

@@ -74,7 +74,7 @@ function figures(v) {
   const taken = Math.max(0, ...v.backups.map((b) => (b.lost ? 0 : b.taken)));
   return stats(
     stat("Size", size(v.size_bytes), count(v.replicas, "replica")),
-    stat(v.parent ? "Own data" : "Data", size(v.used_bytes == null ? null : v.used_bytes + (v.cold_bytes ?? 0)),
+    stat("Space used", size(v.used_bytes == null ? null : v.used_bytes + (v.cold_bytes ?? 0)),
       v.parent ? `shares the rest with ${v.parent}`
         : v.snapshot_bytes > 0 && `${size(v.snapshot_bytes)} only for snapshots`),
     stat("Snapshots", number(v.snapshots), v.schedule === "none" ? "no schedule" : v.schedule),
