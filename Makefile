@@ -3,7 +3,7 @@
 export PATH := $(PATH):$(shell go env GOPATH)/bin
 REVISION = $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 .DEFAULT_GOAL := help
-.PHONY: help build build-ucx check test test-long sim fuzz mutants bench fs-suites fs-bench images prometheus deb release proto fmt
+.PHONY: help build build-ucx check test test-long sim fuzz mutants bench fs-suites fs-bench images demo prometheus deb release proto fmt
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 14
@@ -54,6 +54,12 @@ images: ## Build the images of docker-compose.yml; needs no registry
 	docker build --file Dockerfile --target etcd --tag "$${FIRN_ETCD_IMAGE:-firn-etcd}" "$(IMAGES)"
 	docker build --file Dockerfile --target s3 --tag "$${FIRN_S3_IMAGE:-firn-s3}" "$(IMAGES)"
 	docker build --file Dockerfile --target firn --tag "$${FIRN_IMAGE:-firn}" "$(IMAGES)"
+
+COMPOSE ?= docker-compose
+demo: images ## Start docker-compose.yml, and open its console in a browser
+	$(COMPOSE) up -d
+	@link=$$($(COMPOSE) exec -T gateway /firn console) && echo "$$link" && \
+		if [ -n "$$DISPLAY$$WAYLAND_DISPLAY" ]; then xdg-open "$$link" >/dev/null 2>&1 & fi
 
 # docker-compose pulls the image of this name, unless it is here already.
 PROMETHEUS = $(IMAGES)/dist/prometheus

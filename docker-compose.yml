@@ -2,7 +2,8 @@
 # an S3 server with a bucket for cold data, a volume "demo", and Prometheus with alerts.
 # docs/guide/howto/demo.md is a tour of it.
 #
-#   make images && docker-compose up -d
+#   make demo         builds the images, starts everything, and opens the console
+#   docker-compose exec gateway /firn console       prints another link that signs in
 #
 # Ports are published only on this machine's loopback address. The first gateway has
 # NBD 10809, iSCSI 3260, API 7400 and HTTP 7480. The second one has the next number of
@@ -147,6 +148,7 @@ services:
       gateway --id gateway --data /data --advertise gateway:7400
       --advertise-nbd ${FIRN_BIND:-127.0.0.1}:${FIRN_NBD_PORT:-10809}
       --advertise-iscsi ${FIRN_BIND:-127.0.0.1}:${FIRN_ISCSI_PORT:-3260}
+      --advertise-http http://${FIRN_BIND:-127.0.0.1}:${FIRN_HTTP_PORT:-7480}
     ports:
       - "${FIRN_BIND:-127.0.0.1}:${FIRN_NBD_PORT:-10809}:10809"
       - "${FIRN_BIND:-127.0.0.1}:${FIRN_ISCSI_PORT:-3260}:3260"
@@ -161,6 +163,7 @@ services:
       gateway --id gateway2 --data /data --advertise gateway2:7400
       --advertise-nbd ${FIRN_BIND:-127.0.0.1}:${FIRN_NBD_PORT2:-10810}
       --advertise-iscsi ${FIRN_BIND:-127.0.0.1}:${FIRN_ISCSI_PORT2:-3261}
+      --advertise-http http://${FIRN_BIND:-127.0.0.1}:${FIRN_HTTP_PORT2:-7481}
     ports:
       - "${FIRN_BIND:-127.0.0.1}:${FIRN_NBD_PORT2:-10810}:10809"
       - "${FIRN_BIND:-127.0.0.1}:${FIRN_ISCSI_PORT2:-3261}:3260"

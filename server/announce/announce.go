@@ -62,6 +62,7 @@ func (a Gateway) Describe(w io.Writer) {
 	fmt.Fprintf(w, "API   %s   %s status%s%s\n", a.API, firn, a.Config.ClientFlags(a.API), a.apiNote())
 	if a.HTTP != "" {
 		fmt.Fprintf(w, "HTTP  http://%s\n", a.HTTP)
+		fmt.Fprintf(w, "      sign in to the console: %s console%s\n", firn, a.Config.ClientFlags(a.API))
 	}
 	for i, volume := range a.Volumes {
 		if i == maxAnnounced {

@@ -255,6 +255,8 @@ func TestComposition(t *testing.T) {
 	c.files = []string{today, c.certified()}
 	c.compose("up", "--detach")
 	c.awaitHealthy()
+	link := strings.TrimSpace(c.compose("exec", "-T", "gateway", "/firn", "console"))
+	signedIn(t, link, nil).gets("GET /v1/volumes/demo", "", 200, `"demo"`)
 	process.Until(t, "Prometheus to reach two gateways and three nodes",
 		func() bool { return strings.Contains(c.query("sum(up)"), "=> 5 ") })
 	if out := c.firn("volume", "show", "demo").Stdout; !strings.Contains(out, "replicas      3") {

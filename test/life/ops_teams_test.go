@@ -144,5 +144,6 @@ var accessOperations = ofTeams([]operation{
 			}}
 	}},
 	{name: "logout", weight: 0.3, plan: func(*world, dice) *step { return &step{args: []string{"logout"}} }},
+	{name: "console --sign-out-all", weight: 0.3, plan: shows("console --sign-out-all")}, // these servers lack --http
 	{name: "audit", weight: 1, plan: shows("audit")},
 })

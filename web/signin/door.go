@@ -89,15 +89,12 @@ func (d *Door) serveAPI(w http.ResponseWriter, r *http.Request, exposed bool) {
 	case r.URL.Path == "/v1/session":
 		b.serveSession(w, r)
 	default:
+		if _, ok := b.admit(w, r); !ok {
+			return
+		}
 		if secret := secretOf(r); secret != "" {
-			if _, ok := b.admit(w, r); !ok {
-				return
-			}
 			r = r.Clone(r.Context())
 			r.Header.Set("Authorization", "Bearer "+secret)
-		} else if !hasBearer(r) {
-			refuseStranger(w, notSignedIn)
-			return
 		}
 		b.api.ServeHTTP(w, r)
 	}

@@ -74,7 +74,7 @@ func (b *backend) admit(w http.ResponseWriter, r *http.Request) (who authz.Princ
 	}
 	err := b.Guard().Policy().Valid(who, time.Now())
 	if err != nil {
-		b.Guard().Audit(authz.Event{Request: authz.Request{Who: who, Door: "page", Action: "session"},
+		b.Guard().Audit(authz.Event{Request: authz.Request{Who: who, Door: "api", Action: "REST"},
 			Result: authz.Refused, Err: err})
 		refuseStranger(w, err.Error())
 	}
