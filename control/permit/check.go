@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
 
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/address"
@@ -54,7 +55,7 @@ func (c *check) decide(request any) {
 		c.who.Carried = ""
 	}
 	_, ownsAll := p.Find(c.who, authz.Manage, authz.Volume{})
-	c.free = ownsAll || !p.Enforces(c.who) && p.Rules().Mode == authz.Open
+	c.free = ownsAll || !c.restricted() && p.Rules().Mode == authz.Open
 	switch {
 	case !listed:
 		c.refuse(block.Errorf(block.Denied, "no role may call %.200s", c.method))
@@ -72,6 +73,11 @@ func (c *check) decide(request any) {
 	}
 }
 
+// restricted reports whether the caller is held to its grants, or to the role of its session.
+func (c *check) restricted() bool {
+	return c.guard.Policy().Enforces(c.who) || c.who.Exceeds(authz.Administer)
+}
+
 // isClient reports whether the caller is a token or an enrolled client, or a session that no server has asked for.
 func (c *check) isClient() bool {
 	if c.who.Session != "" {
@@ -82,8 +88,8 @@ func (c *check) isClient() bool {
 
 // askSignIn notes for the handler whether the new session may use the calls for servers only.
 func askSignIn(c *check, _ any) {
-	c.who.OnServer = !c.isClient() &&
-		(c.who.Builtin == authz.Member || address.SameMachine(c.socket.RemoteAddr(), c.socket.LocalAddr()))
+	p, _ := peer.FromContext(c.ctx) // the door has found it
+	c.who.OnServer = !c.isClient() && (c.who.Builtin == authz.Member || address.SameMachine(p.Addr, p.LocalAddr))
 	c.cluster(c.right)
 }
 
@@ -172,7 +178,7 @@ func absent(err error) bool { return errors.Is(err, block.NotFound) || errors.Is
 
 // unknown fails a call about which the catalog cannot decide.
 func (c *check) unknown(err error) {
-	if c.guard.Policy().Enforces(c.who) {
+	if c.restricted() {
 		c.refusal = cmp.Or(c.refusal, err)
 	}
 }

@@ -223,7 +223,8 @@ func TestWhatRolesCanChange(t *testing.T) {
 		w.grant(role, "*")
 		var got []string
 		for method, r := range table {
-			if changes(method) && r.right != anybody && w.allows(t, as(ann), method) {
+			forAll := r.right == anybody || method == api.Access_CreateSignInLink_FullMethodName
+			if changes(method) && !forAll && w.allows(t, as(ann), method) {
 				got = append(got, string(descriptorOf(method).Name()))
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/http/cookiejar"
@@ -154,4 +155,22 @@ func TestSessionAtAnotherGateway(t *testing.T) {
 	v.base = "https://" + second.HTTP
 	v.gets("GET /v1/session", "", 200, `"name":"alice"`)
 	v.gets("GET /v1/health", "", 200, "etcd")
+}
+
+// TestSessionInvites also has HTTPS with the certificate that the first invitation gives a server.
+func TestSessionInvites(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	s := process.Up(t, dir, "--address", fmt.Sprintf("127.79.%d.%d", rand.N(256), 1+rand.N(254)))
+	const invite, server = "POST /v1/invitations", `{"role":"server"}`
+	v := signedIn(t, s.Command("console"), nil)
+	signedIn(t, v.base+"/console/#signin="+doorToken(s, "boss", "admin", "*"), nil).gets(invite, server, 403, "")
+	var invitation struct{ Address string }
+	if err := json.Unmarshal(v.gets(invite, server, 200, `"token"`), &invitation); err != nil {
+		t.Fatal(err)
+	}
+	trust := trustingFile(t, dir+"/member/ca.pem")
+	trust.ServerName, _, _ = strings.Cut(invitation.Address, ":")
+	v.base, v.client.Transport = "https://"+s.HTTP, &http.Transport{TLSClientConfig: trust, DisableKeepAlives: true}
+	v.gets("GET /v1/session", "", 200, `"role":"admin"`)
 }
