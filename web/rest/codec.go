@@ -143,7 +143,8 @@ func withoutUnit(path, text string) (string, error) {
 			n = -1
 		}
 	case strings.HasSuffix(name, "_seconds"):
-		d, err := units.ParseTime(text)
+		var d time.Duration
+		d, err = units.ParseTime(text)
 		if n = int64(d / time.Second); err != nil || d%time.Second != 0 {
 			return "", invalid(path, "%.80q is not a time in whole seconds; write it as 90s, 30min, 12h or 7d", text)
 		}

@@ -228,8 +228,10 @@ func locateJob(ctx context.Context, w http.ResponseWriter, answer proto.Message)
 	case *api.RestoreLiveRequest:
 		id = answer.(*api.RestoreLiveResponse).JobId
 	case *api.DrainRequest:
-		if !r.Undo && !r.DryRun && r.Disk == "" {
-			id = fmt.Sprint(api.JobDrain, "-", r.Node)
+		if id = fmt.Sprint(api.JobDrain, "-", r.Node); r.Undo || r.DryRun {
+			id = ""
+		} else if r.Disk != "" {
+			id = fmt.Sprintf("%s-%.8s", api.JobDrain, strings.ToLower(r.Disk))
 		}
 	}
 	if id != "" {
