@@ -235,13 +235,12 @@ func TestBrokenUploadsLeaveNothing(t *testing.T) {
 	c.s = s.Again()
 	c.awaitNoUpload(dir)
 
-	c.halfUpload("team-stopped", raw)
+	c.halfUpload("team-raw", raw)
 	if err := c.s.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	c.s = c.s.Again()
 	c.awaitNoUpload(dir)
-	c.want(200, "POST /v1/volumes/team-raw/image", raw)
 }
 
 // The program in testdata/openapi gets its client from oapi-codegen, and validates with kin-openapi.

@@ -77,6 +77,7 @@ func New(cfg Config) (*Handler, error) {
 		routes.RegisterISCSIAdminHandlerClient(ctx, mux, c.ISCSI),
 		routes.RegisterJobsHandlerClient(ctx, mux, c.Jobs),
 		routes.RegisterLiveRestoresHandlerClient(ctx, mux, c.Live),
+		routes.RegisterNotificationsHandlerClient(ctx, mux, c.Notify),
 		routes.RegisterPoliciesHandlerClient(ctx, mux, c.Policies),
 		routes.RegisterPreviewsHandlerClient(ctx, mux, c.Previews),
 		routes.RegisterViewsHandlerClient(ctx, mux, c.Views),
@@ -145,7 +146,7 @@ func isASCII(text string) bool {
 
 func (x *exchange) identify(r *http.Request) error {
 	token := r.Header.Get("Authorization")
-	if token == "" || !isASCII(token) {
+	if !strings.Contains(token, authz.TokenPrefix) || !isASCII(token) {
 		return &failure{status: http.StatusUnauthorized, Code: "unauthenticated",
 			Message: "this needs the header \"Authorization: Bearer TOKEN\": `firn token create` makes a token"}
 	}

@@ -71,7 +71,7 @@ func (g rig) send(line, body string, headers ...string) (w *httptest.ResponseRec
 	if u, err := url.ParseRequestURI(target); err == nil {
 		r.URL = u
 	}
-	r.Header.Set("Authorization", "Bearer t")
+	r.Header.Set("Authorization", "Bearer firn_token_t")
 	for h := range slices.Chunk(headers, 2) {
 		r.Header.Set(h[0], h[1])
 	}
@@ -238,7 +238,7 @@ func TestOnlyTheTokenAndTheKeyArePassedOn(t *testing.T) {
 	_, c := g.send("POST /v1/volumes", "{}", "Grpc-Metadata-Firn-Gateway", "forged", "Cookie", "forged",
 		"Grpc-Metadata-Firn-From", "forged", "X-Forwarded-For", "forged", "Idempotency-Key", "k")
 	got, _ := json.Marshal(c.metadata)
-	for _, want := range []string{`"Bearer t"`, authz.FromHeader + `":["192.0.2.1:1234"]`, `"k"`} {
+	for _, want := range []string{`"Bearer firn_token_t"`, authz.FromHeader + `":["192.0.2.1:1234"]`, `"k"`} {
 		if !strings.Contains(string(got), want) || strings.Contains(string(got), "forged") {
 			t.Errorf("the call has the metadata %s", got)
 		}
