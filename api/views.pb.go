@@ -297,7 +297,8 @@ func (x *RoomForReplicas) GetBytes() int64 {
 type DiskTrend struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Means over the last few seconds. 0: it was idle, or its node has an older build.
+	// Means over the last minute or so; after a time without calls, over that time.
+	// 0: it was idle, or its node has an older build.
 	WriteNanoseconds int64 `protobuf:"varint,2,opt,name=write_nanoseconds,json=writeNanoseconds,proto3" json:"write_nanoseconds,omitempty"`
 	ReadNanoseconds  int64 `protobuf:"varint,3,opt,name=read_nanoseconds,json=readNanoseconds,proto3" json:"read_nanoseconds,omitempty"`
 	// For how long the answering gateway has watched it grow, up to a week. 0: too briefly for a forecast.

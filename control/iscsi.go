@@ -85,11 +85,11 @@ func (a iscsiAPI) ListTargets(ctx context.Context,
 	return out, err
 }
 
-// all returns the iSCSI configuration, and all volumes and snapshots by id.
+// all returns the iSCSI configuration, and all volumes and snapshots by id if there are targets.
 func (a iscsiAPI) all(ctx context.Context) (*meta.ISCSIConfig, map[block.VolumeID]block.Geometry, error) {
 	c, err := meta.LoadISCSI(ctx, a.store)
-	if err != nil {
-		return nil, nil, err
+	if err != nil || len(c.Targets) == 0 {
+		return c, nil, err
 	}
 	list, err := meta.ListVolumes(ctx, a.store)
 	if err != nil {

@@ -40,7 +40,8 @@ func (a snapshotAPI) SetSchedule(ctx context.Context,
 		return nil, err
 	}
 	out := &api.SetScheduleResponse{}
-	return out, a.scheduled(ctx, meta.GetVolume, func(v meta.VolumeMeta, s meta.SnapshotsMeta, owner string) (err error) {
+	return out, a.scheduled(ctx, meta.GetVolume, func(v meta.VolumeMeta, s meta.SnapshotsMeta,
+		owner string) (err error) {
 		if v.ID == set.ID && (owner == "" || owner == a.id) { // the first snapshots are due at once
 			out.Problem, err = a.keepSchedule(ctx, v, s, owner != "", time.Now())
 		}

@@ -33,7 +33,31 @@ type clusterSurvey struct {
 	volumes  []*api.Volume
 	orders   map[string]func() []*api.Volume
 	family   families
-	latency  map[string]leaders.DiskReport
+	latency  map[string]diskTimes
+}
+
+// latencyWindow is the least time that the latency of a disk is averaged over.
+const latencyWindow = 30 * time.Second
+
+// diskTimes has a disk's totals at three moments.
+type diskTimes struct {
+	oldest, older, now leaders.DiskReport
+	olderAt            time.Time
+}
+
+func (t diskTimes) next(now leaders.DiskReport) diskTimes {
+	if now.Writes.Sum < t.now.Writes.Sum || now.Reads.Sum < t.now.Reads.Sum ||
+		now.Writes.Count < t.now.Writes.Count || now.Reads.Count < t.now.Reads.Count {
+		t = diskTimes{} // its node has restarted
+	}
+	if t.now = now; time.Since(t.olderAt) >= latencyWindow {
+		t.oldest, t.older, t.olderAt = t.older, now, time.Now()
+	}
+	return t
+}
+
+func (t diskTimes) means() (write, read int64) {
+	return int64(t.now.Writes.Since(t.oldest.Writes).Mean()), int64(t.now.Reads.Since(t.oldest.Reads).Mean())
 }
 
 // surveyor makes one survey at a time.
@@ -70,7 +94,7 @@ func (s *Server) survey(ctx context.Context) (*clusterSurvey, error) {
 }
 
 func (s *Server) takeSurvey(ctx context.Context, revision meta.Revision) (_ *clusterSurvey, err error) {
-	c := &clusterSurvey{begun: time.Now(), latency: map[string]leaders.DiskReport{}}
+	c := &clusterSurvey{begun: time.Now(), latency: map[string]diskTimes{}}
 	if c.status, err = s.Status(ctx); err != nil {
 		return nil, err
 	}
@@ -89,9 +113,10 @@ func (s *Server) takeSurvey(ctx context.Context, revision meta.Revision) (_ *clu
 	if err != nil {
 		return nil, err
 	}
+	before := cmp.Or(s.surveyor.last, c).latency
 	for _, f := range s.inquire(ctx, c.status.Nodes, leaders.Inquiry{}) {
 		for _, d := range f.Disks {
-			c.latency[d.Disk.String()] = d
+			c.latency[d.Disk.String()] = before[d.Disk.String()].next(d)
 		}
 	}
 	c.until = time.Now().Add(min(maxSurveyAge, surveyAge+time.Duration(len(c.volumes))*surveyAgePerVolume))
@@ -152,7 +177,7 @@ func (s *Server) inquire(ctx context.Context, nodes []*api.Node, q leaders.Inqui
 var polled = []string{
 	api.TrashAdmin_List_FullMethodName, api.Quotas_ListQuotas_FullMethodName, api.Stores_ListStores_FullMethodName,
 	api.ISCSIAdmin_ListTargets_FullMethodName, api.ISCSIAdmin_ShowTarget_FullMethodName,
-	api.Jobs_ListJobs_FullMethodName,
+	api.Jobs_ListJobs_FullMethodName, api.Access_ListAccess_FullMethodName,
 }
 
 // shareLists is an interceptor that gives the polled calls the lists of the surveys.

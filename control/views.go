@@ -47,8 +47,8 @@ func (a viewsAPI) Summary(ctx context.Context, _ *api.SummaryRequest) (*api.Clus
 	}
 	for _, n := range st.Nodes {
 		for _, d := range n.Disks {
-			t, l := a.growth.trend(d), c.latency[d.Id]
-			t.WriteNanoseconds, t.ReadNanoseconds = int64(l.Writes.Mean()), int64(l.Reads.Mean())
+			t := a.growth.trend(d)
+			t.WriteNanoseconds, t.ReadNanoseconds = c.latency[d.Id].means()
 			if t.FullInSeconds != nil && (out.FullInSeconds == nil || *t.FullInSeconds < *out.FullInSeconds) {
 				out.FullInSeconds = t.FullInSeconds
 			}

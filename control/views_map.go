@@ -87,8 +87,8 @@ func (s *Server) mapCachesAt(ctx context.Context, v meta.VolumeMeta, gateway str
 	var there *api.VolumeMap
 	err = peers.CallGateway(ctx, inquiryTime, s.others.Creds, g,
 		func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
-			there, err = api.NewViewsClient(conn).MapVolume(metadata.AppendToOutgoingContext(ctx, forwardedHeader, s.id),
-				&api.VolumeViewRequest{Name: v.ID.String()})
+			ctx = metadata.AppendToOutgoingContext(ctx, forwardedHeader, s.id)
+			there, err = api.NewViewsClient(conn).MapVolume(ctx, &api.VolumeViewRequest{Name: v.ID.String()})
 			return err
 		})
 	if err == nil && there.SizeBytes == out.SizeBytes && there.RegionBytes == out.RegionBytes {

@@ -75,6 +75,9 @@ func TestViewsShareOneSurvey(t *testing.T) {
 		if len(all) != 1 {
 			l.Errorf("%d surveys of an idle cluster", len(all))
 		}
+		if all[0].latency[all[0].status.Nodes[0].Disks[0].Id].now.Writes.Count == 0 {
+			l.Error("a single disk has no latency")
+		}
 		if <-time.After(maxSurveyAge); survey(0) == all[0] {
 			l.Error("an old survey is still used")
 		}
@@ -168,9 +171,11 @@ func TestViewsMapFollowsTheData(t *testing.T) {
 func TestViewsListBackups(t *testing.T) {
 	inLab(t, func(l *lab) {
 		b, g := withBackup(l, liveBytes)
-		l.ok(g.admin.createVolume(g.life, b.m.Volume, &api.CreateVolumeRequest{Name: "renamed", SizeBytes: 1 << 20}, nil))
+		l.ok(g.admin.createVolume(g.life, b.m.Volume,
+			&api.CreateVolumeRequest{Name: "renamed", SizeBytes: 1 << 20}, nil))
 		list := func() *api.ListVolumeBackupsResponse {
-			r, err := viewsAPI{Server: g.Server}.ListVolumeBackups(g.life, &api.ListVolumeBackupsRequest{Name: "renamed"})
+			r, err := viewsAPI{Server: g.Server}.ListVolumeBackups(g.life,
+				&api.ListVolumeBackupsRequest{Name: "renamed"})
 			l.ok(r, err)
 			return r
 		}

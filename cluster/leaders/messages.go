@@ -59,7 +59,7 @@ type Inquiry struct {
 
 // Findings answer an Inquiry.
 type Findings struct {
-	// Disks are those of the last Report.
+	// Disks have only Writes and Reads, counted from the node's start.
 	Disks []DiskReport `json:"disks,omitempty"`
 	// Hot and Cold are the bytes of each region on disks and in the object store, in the groups of Led.
 	Led  []block.GroupID `json:"led,omitempty"`

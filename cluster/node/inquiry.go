@@ -4,12 +4,15 @@ import "firn.io/firn/cluster/leaders"
 
 // findings answers an inquiry from memory. q may be nil.
 func (n *Node) findings(q *leaders.Inquiry) *leaders.Findings {
-	if q == nil {
+	if q == nil || n.stopping {
 		return nil
 	}
 	f := &leaders.Findings{}
-	if n.loop.Now().Sub(n.leaders.asked) < verdictLasts {
-		f.Disks = n.leaders.surveyed
+	for _, d := range n.disks {
+		if d.failed == nil {
+			f.Disks = append(f.Disks,
+				leaders.DiskReport{Disk: d.id, Writes: d.log.Stats().Latency.Total, Reads: d.latency.reads.Total})
+		}
 	}
 	if q.RegionChunks == 0 || q.Regions < 1 || q.Regions > leaders.MaxRegions {
 		return f

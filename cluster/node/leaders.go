@@ -34,8 +34,6 @@ type leaderAgent struct {
 	lagging bool             // a timer for lag is set
 	asked   clock.Instant    // when the last survey came
 
-	surveyed []leaders.DiskReport // at that survey
-
 	slow   []leaders.Verdict
 	slowAt clock.Instant
 }
@@ -145,7 +143,6 @@ func (a *leaderAgent) report() leaders.Report {
 			r.Disks = append(r.Disks, d.reportLatency())
 		}
 	}
-	a.surveyed = r.Disks
 	occupied := n.tier.Occupied()
 	for _, rep := range n.sorted() {
 		if !rep.leading() || len(rep.group.Conf().Members) == 1 || len(r.Led) == leaders.MaxGroups {

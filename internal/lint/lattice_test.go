@@ -142,7 +142,7 @@ var owners = map[string][]string{
 	"google.golang.org/protobuf": {"cluster/raftgroup", "api", "client", "control", "gateway", "host", "server",
 		"cmd/firn", "internal/apijson", "test/guest", "web/rest"},
 	"github.com/anishathalye/porcupine": {"test", "cluster", "gateway"},
-	"github.com/chromedp":               {"test"},
+	"github.com/chromedp":               {"test", "bench"},
 	"github.com/allegro/bigcache":       {"cache"},
 	"github.com/klauspost/compress":     {"tier", "host/image"},
 	"github.com/minio/minio-go":         {"tier"},

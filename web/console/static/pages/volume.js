@@ -3,6 +3,7 @@ import { button } from "../lib/action.js";
 import { get, post, url } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { ago, count, duration, number, size } from "../lib/format.js";
+import { aside } from "../lib/page.js";
 import { href } from "../lib/router.js";
 import { badge, card, facts, grid, notice, prose, stat, stats, volumeLink } from "../lib/ui.js";
 import { activityCharts } from "./charts.js";
@@ -10,22 +11,6 @@ import { volumeBadges, volumeButtons } from "./volume-actions.js";
 import { dataMap } from "./volume-map.js";
 import { job } from "./volume-points.js";
 import { backupPageSize, timeline } from "./volume-timeline.js";
-
-const retrySeconds = 15;
-
-// aside loads a slow or costly part without holding up the page: after so many seconds, or when its sign changes.
-function aside(ctx, name, seconds, sign, load) {
-  const part = ctx.state.parts[name] ??= {};
-  sign = JSON.stringify(sign);
-  if (part.sign === sign && performance.now() < part.due) return;
-  Object.assign(part, { sign, due: Infinity });
-  load().then((value) => ({ value, error: null }), (error) => ({ error })).then((result) => {
-    if (part.sign !== sign) return;
-    const failed = result.error || result.value.problems?.length;
-    Object.assign(part, result, { due: performance.now() + 1000 * (failed ? retrySeconds : seconds) });
-    ctx.redraw();
-  });
-}
 
 async function storedBackups(id, pages) {
   let backups = [];
