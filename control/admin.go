@@ -19,6 +19,7 @@ import (
 	"firn.io/firn/control/health"
 	"firn.io/firn/control/job"
 	"firn.io/firn/control/live"
+	"firn.io/firn/control/notify"
 	"firn.io/firn/control/permit"
 	"firn.io/firn/control/policy"
 	"firn.io/firn/control/stores"
@@ -80,6 +81,8 @@ type Config struct {
 	Audit *audit.Log
 	// Rescue serves `firn rescue`. It may be nil.
 	Rescue api.RescueServer
+	// Notifier serves `firn notify`. Serve attaches it. It may be nil.
+	Notifier *notify.Notifier
 }
 
 // Server answers questions about the cluster from the gateway's point of view.
@@ -108,6 +111,7 @@ type Server struct {
 	activity *activity.Recorder
 	rescue   api.RescueServer
 	auditLog *audit.Log
+	notifier *notify.Notifier
 	// clients returns the problems of this gateway's clients, cache and settings.
 	clients    func() []*api.Problem
 	gate       *access.Gate
@@ -138,6 +142,7 @@ func New(cfg Config) *Server {
 		sources:  cfg.Sources,
 		stores:   cmp.Or(cfg.Stores, stores.NewResolver(cfg.Store)),
 		auditLog: cfg.Audit,
+		notifier: cfg.Notifier,
 		httpURL:  cfg.HTTPURL,
 		access:   cfg.Access, localUsers: cfg.LocalUsers,
 		rescue: cfg.Rescue, servers: cfg.Servers, clients: func() []*api.Problem { return nil }}
@@ -160,7 +165,10 @@ func (s *Server) Serve(l net.Listener, nbd func() health.Connections, iscsi *tar
 	s.jobs, s.targets = s.newJobRunner(), iscsi
 	s.clients = func() []*api.Problem {
 		return slices.Concat(health.CheckGateway(s.self(nbd(), iscsi.Initiators())), s.stalledReads(),
-			s.described.problems())
+			s.described.problems(), s.notifier.Problems())
+	}
+	if s.notifier != nil {
+		s.notifier.Attach(notify.Source{Store: s.store, Cluster: s.cluster.String(), Status: s.Status})
 	}
 	stopServing := s.ServeAlso(l, s.door, failed)
 	var running sync.WaitGroup
@@ -211,6 +219,9 @@ func (s *Server) ServeAlso(l net.Listener, door permit.Door, failed func(error))
 	api.RegisterServersServer(server, s.servers.API())
 	if s.access != nil {
 		api.RegisterAccessServer(server, accessAPI{Server: s})
+	}
+	if s.notifier != nil {
+		api.RegisterNotificationsServer(server, s.notifier.API())
 	}
 	if s.rescue != nil {
 		api.RegisterRescueServer(server, s.rescue)

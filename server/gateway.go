@@ -21,6 +21,7 @@ import (
 	"firn.io/firn/control/grants"
 	"firn.io/firn/control/health"
 	"firn.io/firn/control/live"
+	"firn.io/firn/control/notify"
 	"firn.io/firn/control/permit"
 	"firn.io/firn/control/rescue"
 	"firn.io/firn/control/stores"
@@ -80,6 +81,8 @@ type gatewayListeners struct {
 	users          peercred.Users
 	certificates   *control.Certificates
 	door           permit.Door
+	notifier       *notify.Notifier
+	stopNotifier   func(context.Context) error
 	// apiAddr and nbdAddr are the addresses at which others reach api and nbd.
 	apiAddr, nbdAddr string
 	page             *daemon.Page
@@ -329,6 +332,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		Caches:       caches,
 		Activity:     s.activity,
 		Rescue:       rescues,
+		Notifier:     front.notifier,
 		Audit:        cfg.audit,
 	})
 
@@ -366,6 +370,7 @@ func openGateway(ctx context.Context, cfg gatewayDeps, parts *daemon.Stack, fail
 		parts.Push("API for other machines", cfg.up.stopServing)
 	}
 	parts.Push("iSCSI server", stopISCSI)
+	parts.Push("watch of health", front.stopNotifier) // before the parts that it looks at
 	cfg.metrics.MustRegister(gatewayMetrics(volumes, server), iscsi.Metrics(), s.activity, cacheMetrics(caches))
 	cfg.metrics.MustRegister(clientMetrics(clients), etcdMetrics(usage.Latest), s.api.BackupMetrics(),
 		daemon.CertificateMetrics(front.certificates.Own...))
@@ -473,6 +478,7 @@ func (f *GatewayConfig) open(ctx context.Context, p Process, parts *daemon.Stack
 	if err != nil {
 		return err
 	}
+	listeners.startNotifier(f.ID, f.Data, parts)
 	stopAnswering := listeners.serveStandIn(f.ID, f.Etcd.Endpoints, clientsMeanwhile, nil)
 	store, clusterID, err := f.Etcd.open(ctx, p.Progress, listeners.page, parts)
 	stopAnswering()

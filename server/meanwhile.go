@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"firn.io/firn/api"
+	"firn.io/firn/control/notify"
 	"firn.io/firn/control/rescue"
 	"firn.io/firn/internal/address"
 	"firn.io/firn/internal/block"
@@ -38,6 +39,10 @@ type standInServer struct {
 // and iSCSI start after the delay given by patience. stop leaves the listeners open for the real servers.
 func (f *gatewayListeners) serveStandIn(id, etcd string, patience time.Duration, of *member.Member) (stop func()) {
 	m := &standInServer{id, etcd, f, of}
+	if f.notifier != nil {
+		f.notifier.Attach(notify.Source{
+			Status: func(context.Context) (*api.StatusResponse, error) { return m.status(), nil }})
+	}
 	over := make(chan struct{})
 	var running sync.WaitGroup
 	standIn := func(l net.Listener, after time.Duration, serve func(net.Listener) error, end func()) {
@@ -135,6 +140,18 @@ func (m *standInServer) respond(ctx context.Context, request any, info *grpc.Una
 	if _, admin := info.Server.(api.AdminServer); !admin && m.member != nil {
 		return handle(ctx, request)
 	}
+	switch info.FullMethod {
+	case api.Admin_Status_FullMethodName:
+		return m.status(), nil
+	case api.Rescue_Plan_FullMethodName:
+		return nil, rescue.NeedsEtcd(m.problem())
+	case api.Admin_Health_FullMethodName:
+		return &api.HealthResponse{Problems: m.status().Problems}, nil
+	}
+	return nil, m.problem()
+}
+
+func (m *standInServer) status() *api.StatusResponse {
 	problems := []*api.Problem{{
 		Code: api.ProblemEtcdUnavailable, Severity: api.SeverityError,
 		What:   fmt.Sprintf("gateway %s runs and waits for etcd at %s", m.id, m.etcd),
@@ -144,17 +161,9 @@ func (m *standInServer) respond(ctx context.Context, request any, info *grpc.Una
 	if m.member != nil {
 		problems = m.member.Problems(problems)
 	}
-	switch info.FullMethod {
-	case api.Admin_Status_FullMethodName:
-		return &api.StatusResponse{Version: m.listeners.version, Gateway: m.id, NbdAddr: m.listeners.nbdAddr,
-			Partial:  true,
-			Problems: problems}, nil
-	case api.Rescue_Plan_FullMethodName:
-		return nil, rescue.NeedsEtcd(m.problem())
-	case api.Admin_Health_FullMethodName:
-		return &api.HealthResponse{Problems: problems}, nil
-	}
-	return nil, m.problem()
+	return &api.StatusResponse{Version: m.listeners.version, Gateway: m.id, NbdAddr: m.listeners.nbdAddr,
+		Partial:  true,
+		Problems: problems}
 }
 
 // List implements nbd.Exports.

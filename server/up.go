@@ -16,6 +16,7 @@ import (
 	"firn.io/firn/cluster/node"
 	"firn.io/firn/cluster/transport/inproc"
 	"firn.io/firn/control/grants"
+	"firn.io/firn/control/notify"
 	"firn.io/firn/control/permit"
 	"firn.io/firn/gateway/targets"
 	"firn.io/firn/internal/block"
@@ -157,7 +158,7 @@ func (u UpConfig) Run(ctx context.Context, p Process) error {
 		})
 		switch {
 		case errors.Is(err, member.ErrLeft):
-			return nil
+			return notify.Forget(u.Data)
 		case !errors.Is(err, member.ErrJoined):
 			return err
 		}
@@ -407,6 +408,7 @@ func (s *upServer) serve(ctx context.Context, volumes []volumeSpec) error {
 		}
 		return s.nodes.all((*storageNode).ready)(ctx)
 	}
+	listeners.startNotifier(s.gatewayID(), s.cfg.Data, s.parts)
 	p.shareAudit(s.store, s.gatewayID(), listeners.page.Metrics, s.parts)
 	g, err := openGateway(ctx, gatewayDeps{
 		id: s.gatewayID(), cluster: s.cluster, dir: s.state.Dir, store: s.store, network: s.networks.network,

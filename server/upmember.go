@@ -41,6 +41,7 @@ func (s *upServer) startMember(ctx context.Context) error {
 	}
 	s.parts.Push("watch of etcd", watchEtcd(s.parts.Log, s.store))
 	s.listeners.page.WaitsFor("etcd has no majority yet")
+	s.listeners.startNotifier(s.gatewayID(), s.cfg.Data, s.parts)
 	defer s.listeners.serveStandIn(s.gatewayID(), "a majority of the servers", clientsMeanwhile, s.member)()
 	return s.process.Progress.Waiting(ctx, "waiting for the other servers", s.nodes.all((*storageNode).awaitStarted))
 }

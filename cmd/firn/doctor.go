@@ -29,13 +29,17 @@ something FAILs.`
 func newDoctor(r *console.Remote) *cobra.Command {
 	cfg := doctor.Config{Version: version(),
 		Connect: func(addr string) (*client.Client, error) { return r.At(addr).Client() }}
+	var bundle bool
 	cmd := &cobra.Command{
 		Use: "doctor", Short: "Find what keeps Firn from working here, and how to fix it", Long: doctorLong,
 		Args: func(cmd *cobra.Command, args []string) error {
 			cfg.Named = cmd.Flags().Changed("api") // the environment and --config are read later
+			if bundle {
+				return cobra.MaximumNArgs(1)(cmd, args)
+			}
 			return cobra.NoArgs(cmd, args)
 		},
-		Example: "  firn doctor --disk /srv/firn\n  sudo firn doctor --config /etc/firn/node.yaml",
+		Example: "  firn doctor --disk /srv/firn\n  sudo firn doctor --config /etc/firn/node.yaml\n  sudo firn doctor --bundle",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			cfg.API, cfg.Chosen = r.Addr(), cmd.Flags().Changed("api")
 			found, err := r.Found()
@@ -45,6 +49,10 @@ func newDoctor(r *console.Remote) *cobra.Command {
 					writeFinding(r.Out, f)
 				}
 			})
+			if err == nil && bundle {
+				cfg.SettingsFile = cmd.Flag("config").Value.String()
+				report.Bundle, err = doctor.Bundle(cmd.Context(), cfg, report, cmd.Flags().Arg(0), r.Console)
+			}
 			if err != nil {
 				return err
 			}
@@ -60,6 +68,7 @@ func newDoctor(r *console.Remote) *cobra.Command {
 	f.StringVar(&cfg.HTTP, "http", server.DefaultHTTP, "address to serve the HTTP pages on")
 	f.StringVar(&cfg.ISCSI, "iscsi", "", "address to serve iSCSI on")
 	f.StringVar(&cfg.Listen, "listen", "", "address for a node to listen on")
+	f.BoolVar(&bundle, "bundle", false, "write an archive for a bug report, without secrets or data; its name may follow")
 	diskIOFlags(f, &cfg.IO)
 	etcdFlags(f, &cfg.Etcd)
 	return cmd
@@ -77,11 +86,13 @@ func writeFinding(w io.Writer, f doctor.Finding) {
 	}
 }
 
-// printVerdict sums a report up. It returns an error if a check has failed.
+// printVerdict sums a report up. It returns an error if a check has failed, unless a bundle was the aim.
 func printVerdict(c *console.Console, report doctor.Report) error {
 	warnings, failures := report.Count(doctor.Warn), report.Count(doctor.Fail)
 	err := c.Print(report, func(w io.Writer) {
 		switch {
+		case report.Bundle != "":
+			fmt.Fprintf(w, "\nwrote %s: it has names and addresses, but no secrets or data\n", report.Bundle)
 		case failures > 0:
 			fmt.Fprintf(w, "\n%d %s, %d %s\n",
 				failures, textfmt.Plural(failures, "failure"), warnings, textfmt.Plural(warnings, "warning"))
@@ -91,7 +102,7 @@ func printVerdict(c *console.Console, report doctor.Report) error {
 			fmt.Fprintln(w, "\nall is well")
 		}
 	})
-	if err == nil && failures > 0 {
+	if err == nil && failures > 0 && report.Bundle == "" {
 		err = console.Shown(block.Errorf(block.Internal, "something failed"))
 	}
 	return err

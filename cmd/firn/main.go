@@ -88,6 +88,7 @@ what a command does, such as --force and --yes, count only on the command line.`
 		cli.Invite(remote), cli.Join(remote), cli.Leave(remote), cli.Server(remote), cli.Rescue(remote),
 		cli.Access(remote), cli.Token(remote), cli.Login(remote), cli.Logout(remote), cli.Console(remote),
 		cli.WithStoreNames(remote, cli.Backup(remote)), cli.WithStoreNames(remote, cli.Restore(remote)),
+		cli.Notify(remote),
 		cli.Store(remote), cli.Quota(remote), cli.Audit(remote), storeKeyCommand(c),
 		cli.Attach(c), cli.Detach(remote), cli.CSI(remote, version()),
 		cli.Status(remote), cli.Health(remote), cli.Top(remote), newDoctor(remote), cli.Tier(remote),

@@ -34,7 +34,7 @@ var helpGroups = []struct {
 	{"Volumes:", []string{"volume", "snapshot", "trash", "backup", "restore", "store", "tier", "store-key", "cache", "quota"}},
 	{"Use volumes:", []string{"attach", "detach", "iscsi", "fs", "csi"}},
 	{"Control access:", []string{"access", "token", "login", "logout", "console"}},
-	{"Watch the cluster:", []string{"status", "health", "top", "job", "audit", "doctor", "object"}},
+	{"Watch the cluster:", []string{"status", "health", "notify", "top", "job", "audit", "doctor", "object"}},
 	{"About this program:", []string{"version", "completion", "help"}},
 }
 

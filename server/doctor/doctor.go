@@ -1,5 +1,5 @@
 // Package doctor has the checks of `firn doctor`, which look for common problems that keep Firn or its clients
-// from working. It changes nothing.
+// from working. It changes nothing. It also writes the bundle for a bug report.
 package doctor
 
 import (
@@ -86,6 +86,8 @@ type Config struct {
 	Named, Chosen bool
 	// Belongs is true if this machine is known to be part of a cluster, or its client.
 	Belongs bool
+	// SettingsFile is the value of --config, for a bundle.
+	SettingsFile string
 	// Connect returns a new client of the gateway at addr. An empty addr means API.
 	Connect func(addr string) (*client.Client, error)
 }
@@ -94,6 +96,7 @@ type Config struct {
 type Report struct {
 	Healthy  bool      `json:"healthy"` // nothing failed
 	Findings []Finding `json:"findings"`
+	Bundle   string    `json:"bundle,omitempty"` // the file that --bundle has written
 }
 
 // Count returns the number of findings with a state.

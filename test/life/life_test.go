@@ -41,7 +41,7 @@ func TestMain(m *testing.M) {
 // operations is the table. A new feature joins with an entry in one of its parts.
 var operations = slices.Concat(volumeOperations, snapshotOperations, backupOperations, clusterOperations,
 	iscsiOperations, accessOperations, quotaOperations, keyOperations, storeOperations, liveOperations,
-	standbyOperations)
+	standbyOperations, notifyOperations)
 
 // theme is a set of features.
 type theme uint

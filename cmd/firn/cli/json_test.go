@@ -26,7 +26,7 @@ var reporting = []string{
 	"status", "health", "node ls", "top", "volume ls", "volume show v", "trash ls", "snapshot ls",
 	"snapshot create v@s", "snapshot diff v@a v@b", "tier status", "tier fsck", "cache status",
 	"iscsi target ls", "iscsi target show t", "iscsi lun ls", "iscsi acl ls", "iscsi account ls",
-	"iscsi session ls", "iscsi session close 1", "disk scrub",
+	"iscsi session ls", "iscsi session close 1", "disk scrub", "notify ls",
 }
 
 // TestJSON pins the names and types of the fields of --json, and which empty ones are left out.
@@ -84,7 +84,7 @@ func output(rpc, command string, asJSON bool) string {
 	r.Flags(node)
 	node.AddCommand(NodeLs(r))
 	root.AddCommand(Status(r), Health(r), node, Top(r), Volume(r), Trash(r), Snapshot(r), Tier(r), Cache(r), ISCSI(r))
-	root.AddCommand(Disk(r))
+	root.AddCommand(Disk(r), Notify(r))
 	root.SetArgs(append(strings.Fields(command), "--api", rpc))
 	if err := root.Execute(); err != nil { // health and fsck fail after their output
 		fmt.Fprintln(&out, err)
