@@ -235,7 +235,7 @@ func TestBrokenUploadsLeaveNothing(t *testing.T) {
 	c.s = s.Again()
 	c.awaitNoUpload(dir)
 
-	c.halfUpload("team-raw", raw)
+	c.halfUpload("team-stopped", raw)
 	if err := c.s.Stop(); err != nil {
 		t.Fatal(err)
 	}
