@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -67,8 +68,7 @@ func TestConsoleParts(t *testing.T) {
 	})
 	mux.HandleFunc("/v1/search/volumes", func(w http.ResponseWriter, r *http.Request) {
 		from, _ := strconv.Atoi(strings.TrimPrefix(r.FormValue("page_token"), "at"))
-		size, _ := strconv.Atoi(r.FormValue("page_size"))
-		size = max(size, 1)
+		size, _ := strconv.Atoi(cmp.Or(r.FormValue("page_size"), "50"))
 		page := &api.FindVolumesResponse{Volumes: volumes[from:min(from+size, 120)], Found: 120, Total: 120}
 		if from+size < 120 {
 			page.NextPageToken = fmt.Sprint("at", from+size)
@@ -106,6 +106,8 @@ func TestConsoleParts(t *testing.T) {
 	c.sees("degraded")
 	c.press("Change", volumes[0].Name)
 	c.fill("Replicas", "1")
+	c.confirm(volumes[0].Name)
+	c.fill("Quota", "7G") // the consent was for other values
 	c.refused("Type "+volumes[0].Name, "to go on")
 	c.sees("neighbour")
 	c.press("Cancel")

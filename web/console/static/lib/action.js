@@ -73,6 +73,7 @@ class Dialog {
     this.edits++;
     this.id = newID();
     this.error = this.previewing = null;
+    if (this.action.preview) this.consent.input.confirm = ""; // other values may delete other things
     clearTimeout(this.timer);
     this.timer = setTimeout(() => (this.previewing ??= this.preview()), previewPause);
     this.draw();
@@ -153,6 +154,7 @@ class Dialog {
     }
     this.result = action.result?.(result, values);
     if (!this.result) this.element.close();
+    else if (!this.element.open) open({ title: action.title, intro: this.result }); // a token is shown only once
     if (action.done || !this.result) toast(resolve(action.done, result, values) || `${action.title}: done`);
   }
 
