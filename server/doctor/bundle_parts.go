@@ -157,7 +157,7 @@ func journal(ctx context.Context) ([]byte, error) {
 	cmd.WaitDelay = hangTime
 	text, err := cmd.CombinedOutput()
 	if err != nil {
-		return nil, fmt.Errorf("journalctl: %w; run this as root, or attach Firn's log yourself", err)
+		return nil, fmt.Errorf("journalctl: %w; it needs root, and Firn under systemd. Attach the log yourself", err)
 	}
 	return text, nil
 }

@@ -1,9 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -13,7 +13,6 @@ import (
 	"firn.io/firn/host/terminal"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/textfile"
-	"firn.io/firn/internal/units"
 )
 
 // Notify returns `firn notify` with its subcommands.
@@ -77,19 +76,17 @@ Mail goes to smtp://HOST (STARTTLS), smtps://HOST (TLS) or smtp+insecure://HOST.
 	f.BoolVar(&req.NoTest, "no-test", false, "add it without a test message")
 	secret := f.String("secret-file", "", "`FILE` with the password or a bearer token; - is standard input")
 	ca := f.String("ca", "", "PEM `FILE` with the authority of the server's certificate")
-	seconds := func(to *int64) func(string) error {
-		return func(text string) error {
-			d, err := units.ParseTime(strings.ToLower(text))
-			if *to = int64(d / time.Second); err != nil || *to < 1 {
-				return block.Errorf(block.Invalid, "use 1s to 24h")
-			}
-			return nil
+	delay := f.Duration("delay", time.Minute, "how long a problem must last, or be gone, to be reported")
+	every := f.Duration("every", time.Minute, "time between heartbeats")
+	seconds := func(flag string, value *time.Duration) int64 {
+		if !f.Changed(flag) {
+			return 0
 		}
+		return cmp.Or(int64(*value/time.Second), -1) // 0 would mean the default
 	}
-	f.Func("delay", "`TIME` that a problem must last, or be gone (default 1m)", seconds(&req.DelaySeconds))
-	f.Func("every", "`TIME` between heartbeats (default 1m)", seconds(&req.EverySeconds))
 	console.FlagOnly(cmd, "every", "secret-file") // FIRN_SECRET_FILE is meant for CHAP
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+		req.DelaySeconds, req.EverySeconds = seconds("delay", delay), seconds("every", every)
 		read := func(path, prompt string) (text string) {
 			if path == "-" {
 				path = ""
