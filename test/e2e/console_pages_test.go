@@ -234,7 +234,7 @@ func (p pageTour) files(cluster *client.Client) (undo func()) {
 	p.fill("Size", "32M")
 	p.confirm("home")
 	p.finish()
-	p.prints("fs ls", "32 MiB")
+	p.prints("fs ls", "32M")
 	return func() {
 		p.visit("files")
 		p.do("Remove home")
