@@ -83,35 +83,32 @@ func (p pageTour) asViewer(pages map[string]string) {
 		p.sees(text)
 		p.readOnly()
 	}
+	if refusals := p.s.Command("audit", "--kind", "refusal"); strings.Contains(refusals, "List") {
+		p.t.Errorf("a viewer's pages fill the audit log:\n%s", refusals)
+	}
 	p.open(consoleLink(p.t, p.s))
 }
 
 // TestConsolePages sets a server up in the browser, looks at it as a viewer, and takes everything down again.
 func TestConsolePages(t *testing.T) {
 	t.Parallel()
-	s := upISCSI(t, "--volume", "db=16M", "--volume", "home.fs=16M", "--tier", "file://"+t.TempDir())
+	s := upISCSI(t, "--volume", "db=16M", "--volume", "home.fs=16M", "--tier", "file://"+t.TempDir()).Role
 	cluster, err := client.New(client.Config{Gateways: []string{s.API}, Timeout: process.Patience})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer cluster.Close()
-	p := pageTour{openConsole(t, s.Role), s.Role}
-	undo := []func(){p.stores(), p.targets(s), p.files(cluster), p.channels(), p.access()}
-	p.jobs(cluster)
-	p.scrubbing()
-	p.audit()
-	p.asViewer(map[string]string{"servers": "server-1", "jobs": markupName, "stores": "to far every 6h",
-		"iscsi": markupName, "iscsi/vms": "LUN 0", "files": "home", "notifications": "webhook", "access": "d*",
-		"audit": "Only admins"})
-	if refusals := s.Command("audit", "--kind", "refusal"); strings.Contains(refusals, "List") {
-		t.Errorf("a viewer's pages fill the audit log:\n%s", refusals)
+	part := func(name string, tour func(pageTour)) { // a browser lives only for process.Patience
+		t.Run(name, func(t *testing.T) { tour(pageTour{openConsole(t, s), s}) })
 	}
-	for _, step := range undo {
-		step()
-	}
+	part("stores", pageTour.stores)
+	part("iscsi", pageTour.targets)
+	part("work", func(p pageTour) { p.files(cluster); p.jobs(cluster); p.scrubbing() })
+	part("notifications", pageTour.channels)
+	part("access", pageTour.access)
 }
 
-func (p pageTour) stores() (undo func()) {
+func (p pageTour) stores() {
 	p.visit("stores")
 	p.begin("Add store", "Name", "far", "URL", "nowhere")
 	p.refused("URL", "file://")
@@ -149,23 +146,24 @@ func (p pageTour) stores() (undo func()) {
 	p.sees("New volumes are backed up to far every 2d")
 	p.sees("Store for cold data")
 	p.shot("stores")
-	return func() {
-		p.visit("stores")
-		p.begin("Remove far")
-		p.confirm("far")
-		p.refused("", "db")
-		p.press("Cancel")
-		p.do("Backups db", "Store", "")
-		p.do("Default for new volumes", "Store", "")
-		process.Until(p.t, "the store's last user to end", func() bool {
-			return strings.Contains(p.s.Command("store", "ls", "--json"), `"used_by": []`)
-		})
-		p.destroy("Remove far", "far")
-		p.sees("No store yet")
-	}
+
+	p.asViewer(map[string]string{"stores": "to far every 6h"})
+	p.visit("stores")
+	p.begin("Remove far")
+	p.confirm("far")
+	p.refused("", "db")
+	p.press("Cancel")
+	p.do("Backups db", "Store", "")
+	p.do("Default for new volumes", "Store", "")
+	process.Until(p.t, "the store's last user to end", func() bool {
+		return strings.Contains(p.s.Command("store", "ls", "--json"), `"used_by": []`)
+	})
+	p.destroy("Remove far", "far")
+	p.sees("No store yet")
 }
 
-func (p pageTour) targets(s *iscsiServer) (undo func()) {
+func (p pageTour) targets() {
+	s := &iscsiServer{Role: p.s, t: p.t}
 	login := iscsitest.Login{Initiator: hostA, Target: iqn + "vms", User: markupName, Secret: "the-second-secret"}
 	p.visit("iscsi")
 	p.begin("Create account", "Name", markupName, "Secret", "short")
@@ -196,28 +194,25 @@ func (p pageTour) targets(s *iscsiServer) (undo func()) {
 	p.visit("iscsi")
 	p.sees(hostA)
 	p.shot("iscsi")
-	return func() {
-		// The first session may be gone by now.
-		login.Initiator = hostB
-		s.iscsi("", "acl", "add", "vms", "--any")
-		s.mustEnter(login)
-		p.visit("iscsi/vms")
-		p.do("End " + hostB)
-		p.lacks(hostB)
-		p.do("Remove " + hostA + " from anywhere")
-		p.do("Remove any initiator from anywhere")
-		p.do("Unassign " + markupName)
-		p.do("Turn CHAP off")
-		p.destroy("Remove LUN 0", "db", "Also if", "true")
-		p.prints("iscsi target show vms --json", `"luns": []`, `"rules": []`, `"chap": false`)
-		p.destroy("Remove target", "vms", "Also if", "true")
-		p.sees("No target yet")
-		p.destroy("Remove "+markupName, markupName)
-		p.sees("No accounts")
-	}
+
+	p.asViewer(map[string]string{"iscsi": markupName, "iscsi/vms": "LUN 0"})
+	p.visit("iscsi/vms")
+	p.do("End " + hostA)
+	p.sees("No initiator is logged in")
+	p.do("Add rule", "Let in any", "true")
+	p.do("Remove " + hostA + " from anywhere")
+	p.do("Remove any initiator from anywhere")
+	p.do("Unassign " + markupName)
+	p.do("Turn CHAP off")
+	p.destroy("Remove LUN 0", "db", "Also if", "true")
+	p.prints("iscsi target show vms --json", `"luns": []`, `"rules": []`, `"chap": false`)
+	p.destroy("Remove target", "vms", "Also if", "true")
+	p.sees("No target yet")
+	p.destroy("Remove "+markupName, markupName)
+	p.sees("No accounts")
 }
 
-func (p pageTour) files(cluster *client.Client) (undo func()) {
+func (p pageTour) files(cluster *client.Client) {
 	if _, err := cluster.Files.ReportFileServer(p.t.Context(), &api.ReportFileServerRequest{Volume: "home.fs",
 		Server: &api.FileServer{Addr: process.Addr(p.t), Host: markupName, Role: api.FilesServing, Tenure: 1,
 			SizeBytes: 16 << 20, FreeBytes: 4 << 20, Hosts: 3}}); err != nil {
@@ -235,15 +230,15 @@ func (p pageTour) files(cluster *client.Client) (undo func()) {
 	p.confirm("home")
 	p.finish()
 	p.prints("fs ls", "32M")
-	return func() {
-		p.visit("files")
-		p.do("Remove home")
-		p.sees("No file system yet")
-		p.prints("trash ls", "home.fs")
-	}
+
+	p.asViewer(map[string]string{"files": "home"})
+	p.visit("files")
+	p.do("Remove home")
+	p.sees("No file system yet")
+	p.prints("trash ls", "home.fs")
 }
 
-func (p pageTour) channels() (undo func()) {
+func (p pageTour) channels() {
 	var got atomic.Int32
 	hook := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Authorization") != "Bearer sesame" {
@@ -255,7 +250,7 @@ func (p pageTour) channels() (undo func()) {
 	p.t.Cleanup(hook.Close)
 	p.visit("notifications")
 	p.begin("Add channel", "Name", "ops", "Kind", "webhook", "URL", hook.URL+"/hidden")
-	p.refused("", "401")
+	p.refused("URL", "401")
 	p.fill("Password or token", "sesame")
 	shown := p.finish()
 	p.do("Test ops")
@@ -270,14 +265,14 @@ func (p pageTour) channels() (undo func()) {
 	p.sees("that last 1min")
 	p.lacks("hidden")
 	p.shot("notifications")
-	return func() {
-		p.visit("notifications")
-		p.destroy("Remove ops", "ops")
-		p.lacks("webhook")
-	}
+
+	p.asViewer(map[string]string{"notifications": "webhook"})
+	p.visit("notifications")
+	p.destroy("Remove ops", "ops")
+	p.lacks("webhook")
 }
 
-func (p pageTour) access() (undo func()) {
+func (p pageTour) access() {
 	p.visit("access")
 	p.do("Add grant", "Who", markupName, "Role", "use", "Volumes", "d*")
 	p.do("Revoke somebody", "Who", "host-7")
@@ -304,21 +299,22 @@ func (p pageTour) access() (undo func()) {
 	wantAllOf(p.t, p.do("Change d*", "Limit", "2G", "Do not count", "false"), "'d*' 2G --without-snapshots=false")
 	p.sees("of 2 GiB")
 	p.shot("quotas")
-	return func() {
-		p.visit("access?tab=quotas")
-		p.do("Lift d*")
-		p.sees("No quotas")
-		p.press("Tokens")
-		p.destroy("Remove team", "team")
-		p.sees("No tokens")
-		p.press("Grants")
-		p.do("Take back " + markupName + " as use for d*")
-		p.lacks(markupName + "\tuse\td*")
-		p.do("Let in again host-7")
-		p.sees("Nobody is shut out")
-		p.destroy("Change mode", "enforce", "Mode", "enforce")
-		p.sees("without a grant is refused")
-	}
+	p.audit()
+
+	p.asViewer(map[string]string{"access": "d*", "audit": "Only admins"})
+	p.visit("access?tab=quotas")
+	p.do("Lift d*")
+	p.sees("No quotas")
+	p.press("Tokens")
+	p.destroy("Remove team", "team")
+	p.sees("No tokens")
+	p.press("Grants")
+	p.do("Take back " + markupName + " as use for d*")
+	p.lacks(markupName + "\tuse\td*")
+	p.do("Let in again host-7")
+	p.sees("Nobody is shut out")
+	p.destroy("Change mode", "enforce", "Mode", "enforce")
+	p.sees("without a grant is refused")
 }
 
 func (p pageTour) jobs(cluster *client.Client) {
@@ -337,7 +333,9 @@ func (p pageTour) jobs(cluster *client.Client) {
 		return report() == api.JobRunning && p.ask("sees", "4 MiB of 16 MiB · 10 min left") == ""
 	})
 	p.shot("jobs")
+	p.asViewer(map[string]string{"jobs": markupName, "servers": "server-1"})
 	report()
+	p.visit("jobs")
 	p.begin("Stop export of db")
 	report()
 	p.finish()
@@ -357,15 +355,16 @@ func (p pageTour) scrubbing() {
 }
 
 func (p pageTour) audit() {
+	p.s.Command("snapshot", "create", "db@audited")
 	p.visit("audit")
 	p.sees("<marquee>")
 	p.shot("audit")
-	p.fill("Volume", "home.fs")
+	p.fill("Volume", "db")
 	p.fill("Kind", "change")
 	p.fill("Within", "a day")
-	p.lacks("<marquee>")
-	p.sees("ResizeVolume")
-	wantAllOf(p.t, p.checkCommands(), "--volume home.fs --kind change --since 1d")
+	p.lacks("CreateToken")
+	p.sees("db@audited")
+	wantAllOf(p.t, p.checkCommands(), "--volume db --kind change --since 1d")
 }
 
 // ownLoopback returns an address for the fixed ports of a server, which no other test uses.

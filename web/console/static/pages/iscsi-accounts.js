@@ -41,7 +41,7 @@ export function switchButton(t, setting, label, intro) {
   return button(`Turn ${label} ${to}`, () => ({
     title: `Turn ${label} ${to} for ${shortName(t.name)}`, submit: `Turn ${to}`, intro,
     command: ["firn", "iscsi", "target", "set", shortName(t.name), `${setting}=${to}`],
-    run: () => patch(url`/v1/iscsi/targets/${t.name}`, { [setting]: !t[setting] }), done: `${label} is ${to}`,
+    run: () => patch(url`/v1/iscsi/targets/${t.name}`, { [setting]: !t[setting] }), done: `Turned ${label} ${to}`,
   }));
 }
 

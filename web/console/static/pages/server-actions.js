@@ -82,13 +82,13 @@ function removal({ losses, remove, forcible, ...action }) {
   return {
     ...action, submit: "Remove",
     fields: [forcible && { name: "force", label: "Also if volumes lose data for good", type: "checkbox" }],
-    async preview(v) {
-      const lost = await losses(v);
+    async preview() {
+      const lost = await losses();
       const list = h("ul", lost.map((text) => h("li", text)));
       return { lost, view: lost.length > 0 && notice("error", "These volumes need it:", list) };
     },
     async run(v, { previewed }) {
-      if (v.force && (await losses(v)).some((text) => !previewed.lost.includes(text))) {
+      if (v.force && (await losses()).some((text) => !previewed.lost.includes(text))) {
         throw new Error("More volumes need it by now, so nothing was removed. Open this dialog again to see them.");
       }
       return remove(v);
@@ -110,7 +110,7 @@ export function serverButtons(s) {
       intro: [`${about} (${s.host}) is removed for good, and its data is never used again.`,
         s.self && " It serves this page: open the console of another server afterwards."],
       command: (t) => ["firn", "server", "rm", about, t.force && "--force"],
-      losses: async (v) => (await del(path, { ...v, dry_run: true })).lost_volumes
+      losses: async () => (await del(path, { dry_run: true, force: true })).lost_volumes
         .map((name) => `${name} loses data, or its majority`),
       remove: (v) => del(path, v),
     }), { about, danger: true }),
