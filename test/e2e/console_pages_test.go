@@ -103,7 +103,7 @@ func TestConsolePages(t *testing.T) {
 	}
 	part("stores", pageTour.stores)
 	part("iscsi", pageTour.targets)
-	part("work", func(p pageTour) { p.files(cluster); p.jobs(cluster); p.scrubbing() })
+	part("work", func(p pageTour) { p.files(cluster); p.jobs(cluster); p.scrubbing(); p.forecast() })
 	part("notifications", pageTour.channels)
 	part("access", pageTour.access)
 }
@@ -138,6 +138,7 @@ func (p pageTour) stores() {
 	p.confirm("db")
 	p.refused("Keep", "some")
 	p.fill("Keep", "7d")
+	p.confirm("db")
 	wantAllOf(p.t, p.finish(), "firn volume set db backup=far every=6h keep=7d")
 	p.prints("volume show db", "daily:7", "backup=far every=6h keep=7d")
 	p.do("Back up now db")
@@ -258,7 +259,7 @@ func (p pageTour) channels() {
 		p.t.Errorf("%d messages have arrived after %s", got.Load(), shown)
 	}
 	p.begin("Add channel", "Name", "post", "URL", "smtp://"+process.Addr(p.t), "To", "a@example.com, b@example.com",
-		"Delay", "1h", "Send no test", "true")
+		"Delay", "90min", "Send no test", "true")
 	p.shot("channel-add")
 	p.finish()
 	p.sees("a@example.com, b@example.com")
@@ -310,7 +311,7 @@ func (p pageTour) access() {
 	p.sees("No tokens")
 	p.press("Grants")
 	p.do("Take back " + markupName + " as use for d*")
-	p.lacks(markupName + "\tuse\td*")
+	p.lacks(markupName)
 	p.do("Let in again host-7")
 	p.sees("Nobody is shut out")
 	p.destroy("Change mode", "enforce", "Mode", "enforce")
@@ -352,6 +353,26 @@ func (p pageTour) scrubbing() {
 	p.do("Resume all disks")
 	p.lacks("paused")
 	p.do("Scrub now all disks")
+}
+
+// forecast adds to the gateway's answer what it would know after a day.
+func (p pageTour) forecast() {
+	evaluate[bool](p.t, p.ctx, `{
+		const real = fetch;
+		window.fetch = async (path, options) => {
+			const response = await real(path, options);
+			if (path !== "/v1/summary" || !response.ok) return response;
+			const summary = await response.json(), full_in_seconds = 9 * 86400;
+			const disks = summary.disks.map((d) =>
+				({...d, observed_seconds: 86400, growth_bytes_per_day: 1 << 30, full_in_seconds}));
+			return Response.json({...summary, disks, full_in_seconds});
+		};
+		true;
+	}`)
+	p.press("Disks")
+	p.sees("in 9 days\nat the pace of the last 24 h")
+	p.sees("+1 GiB a day")
+	p.shot("forecast")
 }
 
 func (p pageTour) audit() {
@@ -466,6 +487,7 @@ func TestConsoleNodes(t *testing.T) {
 	p.refused("", "--force")
 	p.shot("disk-remove")
 	p.fill("Also if volumes lose data", "true")
+	p.confirm(disk)
 	p.finish()
 	p.lacks(disk)
 

@@ -31,7 +31,7 @@ export default {
   ],
 };
 
-// Suggestions cost a pass over the audit log.
+// Only the mode report collects suggestions.
 async function loadGrants() {
   const list = await get("/v1/access");
   return list.mode === "report" ? get("/v1/access", { suggest: true }) : list;
