@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -23,6 +24,8 @@ const (
 	consoleLoads = 3
 	// consoleTime covers the slowest refresh of a page, and the gateway's work of each minute.
 	consoleTime = time.Minute
+	// browserSettling is how long a new browser is busy with itself.
+	browserSettling = 3 * time.Second
 )
 
 var consolePages = []string{"", "volumes", "volumes/vol-00000", "stores", "iscsi", "files", "trash", "servers", "jobs",
@@ -49,7 +52,7 @@ func measureConsole(ctx context.Context, firn, dir string, o options) ([]string,
 		return nil, err
 	}
 	defer c.stop()
-	if err := createVolumes(ctx, c.gateway, o.consoleVolumes); err != nil {
+	if err := createVolumes(ctx, c.gateway, filepath.Join(dir, "store"), o.consoleVolumes); err != nil {
 		return nil, err
 	}
 	if err := pass(ctx, consoleTime); err != nil {
@@ -63,20 +66,24 @@ func measureConsole(ctx context.Context, firn, dir string, o options) ([]string,
 		"etcd, a gateway and Chromium share the machine. Each page is loaded %d times with an empty browser cache "+
 		"(aim: 500 ms, 300 KiB).", o.consoleVolumes, consoleLoads), "",
 		"| page | median | slowest | transferred |", "|---|---|---|---|"}
-	for i, page := range slices.Backward(consolePages) {
-		// Each console has a browser of its own, since hidden tabs rest.
-		browser, end := chromedp.NewContext(ctx, chromedp.WithAllocatorOptions(chromedp.NoSandbox, chromedp.DisableGPU,
-			chromedp.Flag("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")))
-		defer end()
-		row, err := measurePage(browser, c.gateway, page)
+	for _, page := range consolePages {
+		row, err := measurePage(ctx, c.gateway, page)
 		if err != nil {
 			return nil, fmt.Errorf("page %q: %w", page, err)
 		}
-		if lines = append(lines, row); i >= openConsoles {
-			end()
+		lines = append(lines, row)
+	}
+	for _, page := range consolePages[:openConsoles] {
+		browser, end := newBrowser(ctx) // one for each, since hidden tabs rest
+		defer end()
+		base, err := signIn(browser, c.gateway)
+		if err == nil {
+			_, err = loadPage(browser, base+page)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("page %q: %w", page, err)
 		}
 	}
-	slices.Reverse(lines[len(lines)-len(consolePages):])
 	watched, err := shareOfCore(ctx, c.gateway)
 	if err == nil && o.profiles != "" {
 		err = download(ctx, c.gateway.pprof+"?seconds=30", filepath.Join(o.profiles, "console.pb.gz"))
@@ -86,8 +93,12 @@ func measureConsole(ctx context.Context, firn, dir string, o options) ([]string,
 		openConsoles, watched-alone, watched, alone, consoleTime)), err
 }
 
-func createVolumes(ctx context.Context, gateway *running, n int) error {
-	for _, args := range [][]string{{"volume", "create", "vol-00000", "1G"}, {"snapshot", "create", "vol-00000@base"}} {
+func createVolumes(ctx context.Context, gateway *running, store string, n int) error {
+	if err := os.Mkdir(store, 0o700); err != nil {
+		return err
+	}
+	for _, args := range [][]string{{"volume", "create", "vol-00000", "1G"}, {"snapshot", "create", "vol-00000@base"},
+		{"store", "add", "offsite", "file://" + store}, {"volume", "set", "vol-00000", "backup=offsite"}} {
 		if _, err := gateway.command(ctx, args...); err != nil {
 			return err
 		}
@@ -130,8 +141,14 @@ func shareOfCore(ctx context.Context, r *running) (float64, error) {
 	return 100 * float64(after-before) / float64(consoleTime), err
 }
 
-// measurePage signs in, returns the page's row of the table, and leaves the page open.
-func measurePage(ctx context.Context, gateway *running, page string) (string, error) {
+func newBrowser(ctx context.Context) (context.Context, context.CancelFunc) {
+	return chromedp.NewContext(ctx, chromedp.WithAllocatorOptions(chromedp.NoSandbox, chromedp.DisableGPU,
+		chromedp.Flag("disable-component-update", true),
+		chromedp.Flag("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")))
+}
+
+// signIn returns what the addresses of all pages begin with.
+func signIn(ctx context.Context, gateway *running) (string, error) {
 	var link struct{ URL string }
 	out, err := gateway.command(ctx, "console", "--json")
 	if err == nil {
@@ -140,16 +157,27 @@ func measurePage(ctx context.Context, gateway *running, page string) (string, er
 	if err == nil {
 		_, err = loadPage(ctx, link.URL)
 	}
+	base, _, _ := strings.Cut(link.URL, "#")
+	return base + "#/", err
+}
+
+// measurePage returns a page's row of the table.
+func measurePage(ctx context.Context, gateway *running, page string) (string, error) {
+	ctx, end := newBrowser(ctx)
+	defer end()
+	base, err := signIn(ctx, gateway)
+	if err == nil {
+		err = pass(ctx, browserSettling)
+	}
 	if err == nil {
 		_, err = chromedp.Call(ctx, network.SetCacheDisabled, network.SetCacheDisabledParams{CacheDisabled: true})
 	}
 	if err != nil {
 		return "", err
 	}
-	base, _, _ := strings.Cut(link.URL, "#")
 	var times, bytes []float64
 	for range consoleLoads {
-		l, err := loadPage(ctx, base+"#/"+page)
+		l, err := loadPage(ctx, base+page)
 		if err != nil {
 			return "", err
 		}

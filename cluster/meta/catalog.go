@@ -114,15 +114,22 @@ func ListGroups(ctx context.Context, s Store) ([]GroupMeta, error) {
 
 // ListVolumes returns all volumes, in any state, sorted by name.
 func ListVolumes(ctx context.Context, s Store) ([]VolumeMeta, error) {
-	return sortedList(ctx, s, VolumesPrefix, DecodeVolume, func(a, b *VolumeMeta) int {
-		if a.Name != b.Name {
-			if a.Name < b.Name {
-				return -1
-			}
-			return 1
+	return sortedList(ctx, s, VolumesPrefix, DecodeVolume, byVolumeName)
+}
+
+// scanVolumes is ListVolumes for a caller that leaves the slice as it is.
+func scanVolumes(ctx context.Context, s Store) ([]VolumeMeta, error) {
+	return sharedList(ctx, s, VolumesPrefix, DecodeVolume, byVolumeName)
+}
+
+func byVolumeName(a, b *VolumeMeta) int {
+	if a.Name != b.Name {
+		if a.Name < b.Name {
+			return -1
 		}
-		return slices.Compare(a.ID[:], b.ID[:])
-	})
+		return 1
+	}
+	return slices.Compare(a.ID[:], b.ID[:])
 }
 
 // ListOwners returns the owners of all attached volumes.

@@ -164,7 +164,7 @@ func policyUsers(ctx context.Context, s Store, name string) (users []string, err
 	if uses[block.VolumeID{}] {
 		users = append(users, "new volumes (`firn volume default`)")
 	}
-	volumes, err := ListVolumes(ctx, s)
+	volumes, err := scanVolumes(ctx, s)
 	for _, v := range volumes {
 		switch {
 		case !uses[v.ID] || v.State == Deleting:

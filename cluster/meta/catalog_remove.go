@@ -165,7 +165,7 @@ func unused(ctx context.Context, s Store, v VolumeMeta) (uses KV, err error) {
 
 // ListTrash returns the volumes in the trash, in the order in which they expire.
 func ListTrash(ctx context.Context, s Store) ([]VolumeMeta, error) {
-	all, err := ListVolumes(ctx, s)
+	all, err := scanVolumes(ctx, s)
 	if err != nil {
 		return nil, err
 	}

@@ -72,7 +72,7 @@ func (v *VolumeMeta) restoreFrom(ctx context.Context, s Store, from *SourceMeta,
 
 // liveRestoresFrom names what reads backups in a store.
 func liveRestoresFrom(ctx context.Context, s Store, store string) (users []string, err error) {
-	all, err := ListVolumes(ctx, s)
+	all, err := scanVolumes(ctx, s)
 	for _, v := range all {
 		switch {
 		case v.Source == nil || v.Source.Store != store:

@@ -200,7 +200,7 @@ func (site *SiteMeta) useStore(ctx context.Context, s Store, t *Txn) error {
 
 // standbysOf names the standbys that follow through a store.
 func standbysOf(ctx context.Context, s Store, store string) (users []string, err error) {
-	all, err := ListVolumes(ctx, s)
+	all, err := scanVolumes(ctx, s)
 	for _, v := range all {
 		if v.IsStandby() && v.Site.Store == store && v.State != Deleting && v.Trash == nil {
 			users = append(users, "the standby "+v.Name)

@@ -59,6 +59,16 @@ func (c *ListCache) At(ctx context.Context, at Revision) context.Context {
 // sortedList is list in the order of compare, or of the keys if that is nil. It uses the ListCache of ctx, if any.
 func sortedList[T any](ctx context.Context, s Store, prefix string, decode func(KV) (T, error),
 	compare func(a, b *T) int) ([]T, error) {
+	out, err := sharedList(ctx, s, prefix, decode, compare)
+	if ctx.Value(listCacheKey{}) != nil {
+		out = slices.Clone(out)
+	}
+	return out, err
+}
+
+// sharedList is sortedList for a caller that leaves the slice as it is.
+func sharedList[T any](ctx context.Context, s Store, prefix string, decode func(KV) (T, error),
+	compare func(a, b *T) int) ([]T, error) {
 	c, cached := ctx.Value(listCacheKey{}).(listsAt)
 	if !cached {
 		out, err := list(ctx, s, prefix, decode)
@@ -76,7 +86,7 @@ func sortedList[T any](ctx context.Context, s Store, prefix string, decode func(
 	}
 	old, known := l.records.([]T)
 	if known && l.at == c.at && time.Since(l.read) < listCacheAge {
-		return slices.Clone(old), nil
+		return old, nil
 	}
 	kvs, at, err := s.List(ctx, prefix)
 	if err != nil {
@@ -99,7 +109,7 @@ func sortedList[T any](ctx context.Context, s Store, prefix string, decode func(
 	for i, sum := range sums {
 		l.index[sum] = i
 	}
-	return slices.Clone(records), nil
+	return records, nil
 }
 
 // orderOf sorts indexes, which is faster than moving large records.
