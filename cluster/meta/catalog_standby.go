@@ -49,6 +49,12 @@ type SiteMeta struct {
 	// Applied is the last backup that was applied whole. Generation is that of the snapshot which holds it.
 	Applied    SiteBackup       `json:"applied,omitzero"`
 	Generation block.Generation `json:"gen,omitempty"`
+	// Misdated is the span of the dates of those backups that precede Applied, but are dated after it.
+	Misdated [2]int64 `json:"misdated,omitzero"`
+	// Since is the generation in which a primary became this standby, and Base what Generation was then. Its other
+	// snapshots from before are not the follower's.
+	Since block.Generation `json:"since,omitempty"`
+	Base  block.Generation `json:"base,omitempty"`
 	// Copy is set from before the first write after that snapshot until the volume equals a backup again.
 	Copy SiteCopy `json:"copy,omitzero"`
 	// Pinned is the volume on one of whose backups the standby may have a pin.

@@ -140,7 +140,7 @@ func (f *Follower) target(ctx context.Context, m *family, site meta.SiteMeta) (m
 	switch {
 	case newest != nil && (site.Primary.Term == 0 || known && newest.Sequence > begun.Stale):
 		b := backupOf(site.Primary, newest)
-		if same && b.Sequence <= site.Applied.Sequence && b.Taken <= site.Applied.Taken {
+		if same && !succeeds(b, site) {
 			return site.Applied, nil // never go back, whatever the store has lost
 		}
 		return b, nil
@@ -149,6 +149,13 @@ func (f *Follower) target(ctx context.Context, m *family, site meta.SiteMeta) (m
 	}
 	return site.Applied, block.Errorf(block.NotFound,
 		"%s has no backup of the primary: see that the store is mounted, and back the primary up", f.Store)
+}
+
+// succeeds reports whether b was made after the applied backup, which is of the same primary. The sequences of
+// deleted backups are used again, so a date that no earlier backup had counts, too.
+func succeeds(b meta.SiteBackup, site meta.SiteMeta) bool {
+	return b.Sequence > site.Applied.Sequence ||
+		b.Taken > site.Applied.Taken && (b.Taken < site.Misdated[0] || b.Taken > site.Misdated[1])
 }
 
 // descends reports whether the history of the primary p has every write that the volume self holds in its backup b.
@@ -222,7 +229,7 @@ func (f *Follower) apply(ctx context.Context, d Disk, to meta.SiteBackup) error 
 	if done, err := f.copySome(ctx, d, c.next.SizeBytes, c.batch); !done {
 		return err
 	}
-	return commit(ctx, d, c.next)
+	return f.commit(ctx, d, c.next)
 }
 
 // stale returns the new value of site.Stale. A backup that was running may have ended since the volume was demoted.
@@ -266,30 +273,46 @@ func (f *Follower) unpin(ctx context.Context, v meta.VolumeMeta) error {
 
 // commit makes the backup that the volume now equals the applied one. Its snapshot is named like that of a backup,
 // so the first backup after a promotion removes it.
-func commit(ctx context.Context, d Disk, m *backup.Manifest) error {
-	if err := tidy(ctx, d); err != nil { // an interrupted commit may have left that name
+func (f *Follower) commit(ctx context.Context, d Disk, m *backup.Manifest) error {
+	name := meta.BackupSnapshotPrefix + m.ID.String()
+	if err := tidy(ctx, d, name); err != nil { // an interrupted commit may have left that name
 		return err
 	}
-	taken, err := d.Take(ctx, meta.BackupSnapshotPrefix+m.ID.String())
+	taken, err := d.Take(ctx, name)
 	if err != nil {
 		return err
 	}
 	site := siteOf(d.Record())
 	site.Applied, site.Generation, site.Copy = site.Copy.To, taken.Generation, meta.SiteCopy{}
 	site.Applied.SizeBytes, site.ReadOnly, site.Every = m.SizeBytes, m.Settings.ReadOnly, m.Settings.Policy.EverySeconds
+	site.Misdated = f.tail.Misdated(m)
 	if err := d.Save(ctx, site); err != nil {
 		return err
 	}
-	return tidy(ctx, d)
+	return tidy(ctx, d, "")
 }
 
-// tidy removes the snapshots of all backups but the applied one. Those in use stay until the next time.
-func tidy(ctx context.Context, d Disk) error {
+// ofFollower reports whether a snapshot is certain to be that of a backup in the standby's store (O1). A former primary
+// may also have some for other stores, and some that only have such a name.
+func ofFollower(one meta.Snapshot, all []meta.Snapshot, site meta.SiteMeta) bool {
+	switch _, named := meta.BackupOf(one.Name); {
+	case !named:
+		return false
+	case one.Store == "":
+		return one.Generation >= site.Since || one.Generation == site.Base
+	}
+	return slices.ContainsFunc(all, func(s meta.Snapshot) bool { return s.Generation == site.Base && s.Store == one.Store })
+}
+
+// tidy removes the follower's snapshots, and any that has the name of the next one. That of the applied backup stays,
+// and those in use stay until the next time.
+func tidy(ctx context.Context, d Disk, next string) error {
 	all, err := d.Snapshots(ctx)
+	site := siteOf(d.Record())
 	for _, one := range all {
-		if _, ok := meta.BackupOf(one.Name); ok && one.Generation != d.Record().Site.Generation {
+		if one.Generation != site.Generation && (one.Name == next || ofFollower(one, all, site)) {
 			// A later one may be that of a gateway which has taken over. Remove is not fenced, but Save is.
-			if site := siteOf(d.Record()); one.Generation > site.Generation {
+			if one.Generation > site.Generation {
 				if err := d.Save(ctx, site); err != nil {
 					return err
 				}

@@ -143,7 +143,7 @@ func finishPromotion(ctx context.Context, d Disk) error {
 	site := *v.Site
 	snapshot, err := appliedSnapshot(ctx, d)
 	if err == nil {
-		err = cmp.Or(tidy(ctx, d), d.BeginAs(ctx, site.Applied, snapshot))
+		err = cmp.Or(tidy(ctx, d, ""), d.BeginAs(ctx, site.Applied, snapshot))
 	}
 	if err != nil {
 		return err
@@ -191,11 +191,12 @@ func (f *Follower) asStandby(ctx context.Context, d Disk, store string) (site me
 	var snapshot meta.Snapshot
 	if last != nil && (site.Primary.Term == 0 || last.Sequence > site.Stale) {
 		site.Applied, site.Stale = backupOf(site.Primary, last), last.Sequence
-		site.Every = last.Settings.Policy.EverySeconds
+		site.Every, site.Misdated = last.Settings.Policy.EverySeconds, f.own.Misdated(last)
 		snapshot, err = findSnapshot(ctx, d, func(s meta.Snapshot) bool { return s.ID == last.Snapshot })
 	} else {
 		snapshot, err = appliedSnapshot(ctx, d)
 	}
+	site.Since, site.Base = v.Generation, snapshot.Generation
 	if site.Generation = snapshot.Generation; err == nil {
 		var changes Mapper
 		if _, changes, err = d.Open(ctx, snapshot); err == nil {

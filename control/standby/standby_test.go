@@ -3,6 +3,7 @@ package standby
 import (
 	"testing"
 
+	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/tier"
 )
@@ -172,6 +173,59 @@ func TestStoreLosesBackups(t *testing.T) {
 	w.lose("volume-")
 	w.refused(b.catchUp(), "has no backup")
 	b.holds(a.data)
+}
+
+func TestWrongClockTakesNoStandbyBack(t *testing.T) {
+	const year = 365 * 24 * 3600
+	for name, offsets := range map[string][]int64{"ahead": {year, year, 0}, "behind": {0, 0, -year}} {
+		t.Run(name, func(t *testing.T) {
+			w, a, b := pair(t)
+			var ids []string
+			for i, wrong := range offsets {
+				w.now.Add(wrong)
+				ids = append(ids, a.backUp(blocks{0: byte(10 + i)}).ID.String())
+				w.now.Add(-wrong)
+			}
+			w.must(b.catchUp())
+			for _, id := range []string{ids[2], ids[1]} {
+				w.lose(id)
+				w.must(b.catchUp())
+				b.holds(a.data)
+			}
+			if m := a.backUp(blocks{0: 20}); m.Sequence >= b.v.Site.Applied.Sequence {
+				t.Fatalf("the sequence %d is not used again", m.Sequence)
+			}
+			w.must(b.catchUp())
+			b.holds(a.data)
+		})
+	}
+}
+
+func TestStandbyKeepsTheSnapshotsOfOthers(t *testing.T) {
+	atEachKill(t, func(w *world, a, b *site, killed func(...func() error)) {
+		take := func(store string) string {
+			one, err := a.Take(t.Context(), meta.BackupSnapshotPrefix+block.FormatUUID(block.NewUUID()))
+			w.must(err)
+			a.snapshots[len(a.snapshots)-1].Store = store
+			return one.Name
+		}
+		others := []string{take("file:///tape"), take("")}
+		a.backUp(blocks{3: 8})
+		others = append(others, take("file:///attic"), take(""))
+		w.must(a.demote())
+		w.must(b.promote(Consent{}))
+		b.backUp(blocks{4: 9})
+		killed(a.catchUp)
+		b.backUp(blocks{5: 9})
+		w.must(b.demote())
+		w.must(a.promote(Consent{}))
+		a.holds(b.data)
+		for _, name := range others {
+			if a.snapshot(name) == nil || len(a.snapshots) != len(others)+1 {
+				t.Fatalf("it has %v, want the applied one and %v", a.snapshots, others)
+			}
+		}
+	})
 }
 
 func TestTooLittleRoom(t *testing.T) {

@@ -263,6 +263,7 @@ func (s *site) backUp(changes blocks) *backup.Manifest {
 		Taken: time.Unix(s.now.Add(60), 0).UTC()}
 	one, err := s.Take(ctx, meta.BackupSnapshotPrefix+m.ID.String())
 	s.must(err)
+	s.snapshots[len(s.snapshots)-1].Store = "file:///offsite"
 	m.Snapshot, m.Sequence = one.ID, siteOf(s.v).Stale
 	base, _ := s.store.Lookup(ctx, s.base)
 	s.must(s.store.Begin(ctx, m.Volume, m.ID, base))

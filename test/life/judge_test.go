@@ -313,7 +313,8 @@ func (w *world) matchSnapshots(v *volume, l *listedVolume, held []*model) *objec
 			continue
 		}
 		s := &snapshot{id: got.Id, name: got.Name, data: append(heldBy(held, v.id), v.data...)}
-		if strings.HasPrefix(s.name, "recovered-") {
+		hidden := w.copies[v.id] != nil && strings.HasPrefix(s.name, "backup-") // by look, while it was a standby
+		if hidden || strings.HasPrefix(s.name, "recovered-") {
 			s.data = append(s.data, w.past[v.id]...)
 		} else if !s.passing() && !strings.HasPrefix(s.name, "before-") {
 			return objectTo(wrongCatalog, "snapshot %s@%s should not be there", v.name, s.name)
