@@ -300,9 +300,9 @@ func (s *settingsChange) cut() {
 // flatten continues the change unless the volume has snapshots, which still need the parent. No new
 // snapshot can be taken until s ends.
 func (s *settingsChange) flatten() {
-	c, id := s.a.client, s.a.vol.ID
+	c, id, now := s.a.client, s.a.vol.ID, s.a.vol.Generation
 	var err error
-	c.loop.Do(loop.Meta, func() { err = meta.CheckFlat(s.ctx, c.cfg.Store, id) }, func() {
+	c.loop.Do(loop.Meta, func() { err = meta.CheckFlat(s.ctx, c.cfg.Store, id, now) }, func() {
 		if err != nil {
 			s.fail(err)
 			return

@@ -14,6 +14,7 @@ import (
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/loop"
+	"firn.io/firn/tier/backup"
 )
 
 // CloneSnapshot implements clusterpb.SnapshotsServer.
@@ -168,6 +169,10 @@ const (
 	// flattenLimit is the timeout of a FlattenVolume that is passed on to another gateway. It is long
 	// because the last call of a flatten scans the whole volume.
 	flattenLimit = time.Minute
+	// dropTime is how long one FlattenVolume waits at most for the groups to drop removed snapshots, which a new
+	// coordinator delays. It looks once in dropPause.
+	dropTime  = 20 * time.Second
+	dropPause = 100 * time.Millisecond
 )
 
 // FlattenVolume implements clusterpb.SnapshotsServer.
@@ -228,10 +233,33 @@ func (a snapshotAPI) flattenHere(ctx context.Context, v meta.VolumeMeta,
 	if out.Removed, err = a.removeBackupSnapshots(ctx, v); err != nil {
 		return out, err
 	}
+	// A step that has something to report does not fail for the wait, and leaves most of it to the next one.
+	last, limit := step.End-1, dropTime
+	reports := r.From < last || len(out.Removed) > 0
+	if reports {
+		limit = flattenTime
+	}
+	switch err := a.awaitDrops(ctx, v, limit); {
+	case errors.Is(err, block.Busy), errors.Is(err, block.Unavailable) && reports: // Busy: a backup may have begun
+		out.Next = last
+		return out, nil
+	case err != nil:
+		return out, err
+	}
 	_, err = loop.Await(ctx, client.Loop(), func(done func(meta.VolumeMeta, error)) {
 		client.StartSettings(ctx, v.ID, cluster.Settings{Flat: true}, done)
 	}, nil)
 	return out, err
+}
+
+// awaitDrops waits until the groups of a clone have dropped its removed snapshots. It fails like meta.CheckFlat.
+func (s *Server) awaitDrops(ctx context.Context, v meta.VolumeMeta, limit time.Duration) error {
+	for began := time.Now(); ; {
+		err := meta.CheckFlat(ctx, s.store, v.ID, v.Generation)
+		if !errors.Is(err, block.Unavailable) || time.Since(began) >= limit || backup.Pause(ctx, dropPause) != nil {
+			return err
+		}
+	}
 }
 
 // spaceToFlatten returns an error of kind NoSpace unless the quota and the disks have room for what a
@@ -261,12 +289,16 @@ func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMet
 	if err != nil {
 		return nil, err
 	}
+	byPolicy, err := a.policyRuns(ctx, v.ID)
+	if err != nil {
+		return nil, err
+	}
 	var all []namedSnapshot
 	for _, one := range spares {
 		all = append(all, namedSnapshot{v, one})
 	}
 	running := slices.ContainsFunc(backups.Stores, func(b meta.Backup) bool { return b.At(time.Now()).Heard != 0 })
-	if running = running || a.policyRuns(ctx, v.ID); !running {
+	if running = running || byPolicy; !running {
 		err = a.removeSnapshots(ctx, all, false)
 	}
 	if running || errors.Is(err, block.Busy) {
@@ -285,18 +317,20 @@ func (a snapshotAPI) removeBackupSnapshots(ctx context.Context, v meta.VolumeMet
 // outlastingBackups makes a flatten that has begun wait for a backup of its volume, and not fail.
 func (s *Server) outlastingBackups(flatten job.Step) job.Step {
 	return func(ctx context.Context, j *job.Job) (bool, error) {
-		ran, _ := s.runningJob(ctx, j.Volume, "backup") // if the catalog does not answer, the step says so
-		byPolicy := s.policyRuns(ctx, j.Volume)
+		ran := s.backupMayRun(ctx, j.Volume)
 		done, err := flatten(ctx, j)
-		if j.First || !errors.Is(err, block.Busy) {
-			return done, err
-		}
-		byPolicy = byPolicy || s.policyRuns(ctx, j.Volume)
-		if runs, _ := s.runningJob(ctx, j.Volume, "backup"); ran != nil || runs != nil || byPolicy {
+		if !j.First && errors.Is(err, block.Busy) && (ran || s.backupMayRun(ctx, j.Volume)) {
 			err = job.Retry(block.Errorf(block.Unavailable, "a backup of volume %q must end first", j.Name))
 		}
 		return done, err
 	}
+}
+
+// backupMayRun is false only if the catalog says that no job and no policy is backing up a volume.
+func (s *Server) backupMayRun(ctx context.Context, volume block.VolumeID) bool {
+	j, noJobs := s.runningJob(ctx, volume, api.JobBackup)
+	byPolicy, noPolicy := s.policyRuns(ctx, volume)
+	return j != nil || byPolicy || noJobs != nil || noPolicy != nil
 }
 
 // checkNotFlattening refuses a snapshot or a schedule while a job flattens the volume, which could then never end.

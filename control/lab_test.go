@@ -192,6 +192,8 @@ type labGateway struct {
 	// stepFuse counts down before and after each step of a job, and txnFuse around each transaction. The gateway
 	// dies when one of them reaches 0.
 	stepFuse, txnFuse atomic.Int64
+	// unreadable holds the keys of the catalog for which Get fails.
+	unreadable sync.Map
 }
 
 func (g *labGateway) burn(fuse *atomic.Int64) {
@@ -213,6 +215,13 @@ func (k labLinks) Txn(ctx context.Context, t meta.Txn) (meta.TxnResult, error) {
 	k.g.burn(&k.g.txnFuse)
 	defer k.g.burn(&k.g.txnFuse)
 	return k.Store.Txn(ctx, t)
+}
+
+func (k labLinks) Get(ctx context.Context, key string) (meta.KV, error) {
+	if _, fails := k.g.unreadable.Load(key); fails {
+		return meta.KV{}, block.Errorf(block.Unavailable, "etcd is away")
+	}
+	return k.Store.Get(ctx, key)
 }
 
 func (k labLinks) Owner(id block.VolumeID) string { return k.g.catalog.client.OtherOwner(id) }

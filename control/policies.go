@@ -44,9 +44,9 @@ func (a policyAPI) GetDefaultPolicy(ctx context.Context, _ *api.GetDefaultPolicy
 }
 
 // policyRuns reports whether a volume is being backed up by its policy, perhaps in the job of its group.
-func (s *Server) policyRuns(ctx context.Context, volume block.VolumeID) bool {
-	p, _ := meta.GetBackupPolicy(ctx, s.store, volume) // at worst, that backup loses its snapshot and is repeated
-	return p.Backup.Running
+func (s *Server) policyRuns(ctx context.Context, volume block.VolumeID) (bool, error) {
+	p, err := meta.GetBackupPolicy(ctx, s.store, volume)
+	return p.Backup.Running, err
 }
 
 func (s *Server) auditPrune(v meta.VolumeMeta, detail string) {

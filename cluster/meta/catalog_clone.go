@@ -113,14 +113,32 @@ func (v *VolumeMeta) IsTemplate(snapshots SnapshotsMeta) bool {
 }
 
 // CheckFlat returns an error of kind Busy if a clone's tie cannot end now, because it has snapshots or
-// clones of its own that still need its parent.
-func CheckFlat(ctx context.Context, s Store, id block.VolumeID) error {
-	_, err := PlanFlatten(ctx, s, id, func(Snapshot) bool { return false })
-	return err
+// clones of its own that still need its parent. The kind is Unavailable while its groups may keep a snapshot that a
+// restored catalog would list again (S12). now is the generation that the owner writes.
+func CheckFlat(ctx context.Context, s Store, id block.VolumeID, now block.Generation) error {
+	v, err := GetVolume(ctx, s, id)
+	if err != nil {
+		return err
+	}
+	if v.Generation < now {
+		return block.Errorf(block.Unavailable,
+			"the catalog does not list all snapshots of volume %q: after a restore of etcd, wait a minute", v.Name)
+	}
+	all, err := GetSnapshots(ctx, s, id)
+	if err != nil {
+		return err
+	}
+	if _, err := PlanFlatten(ctx, s, id, func(Snapshot) bool { return false }); err != nil || len(all.Snapshots) == 0 {
+		return err
+	}
+	return block.Errorf(block.Unavailable,
+		"volume %q needs its parent until its removed snapshots are deleted: if that lasts, `firn health` says which nodes are down",
+		v.Name)
 }
 
-// PlanFlatten is like CheckFlat, but snapshots for which spare is true are no obstacle. It returns them, and the
-// caller must remove them before the tie ends. A schedule is an obstacle, since it takes a snapshot at any time.
+// PlanFlatten is like CheckFlat, but removed snapshots are no obstacle, nor are those for which spare is true. It
+// returns the latter, and the caller must remove them before the tie ends. A schedule is an obstacle, since it takes a
+// snapshot at any time.
 func PlanFlatten(ctx context.Context, s Store, id block.VolumeID, spare func(Snapshot) bool) ([]Snapshot, error) {
 	v, err := GetVolume(ctx, s, id)
 	if err != nil {

@@ -103,7 +103,7 @@ func TestARemovedSnapshotStaysForItsClones(t *testing.T) {
 	f.ok(err)
 	_, _, err = f.begin(v.ID, 8, 2, meta.Snapshot{ID: f.id(), Name: "monday"})
 	f.ok(err)
-	f.want(meta.CheckFlat(ctx, f.s, v.ID), block.Busy, "has snapshots")
+	f.want(meta.CheckFlat(ctx, f.s, v.ID, 2), block.Busy, "has snapshots")
 
 	guard, _, err := meta.Campaign(ctx, f.s, 1, 1, f.lease(time.Hour))
 	f.ok(err)
@@ -115,6 +115,17 @@ func TestARemovedSnapshotStaysForItsClones(t *testing.T) {
 	f.ok(err)
 	f.ok(meta.ReleaseSnapshot(ctx, f.s, guard, v.ID, s.ID))
 	f.wantState(v, s, meta.SnapshotRemoving)
+}
+
+func TestTieOutlastsAllSnapshots(t *testing.T) {
+	f, v, s := cloneable(t)
+	f.ok(meta.RemoveSnapshot(ctx, f.s, v.ID, s.ID))
+	f.want(meta.CheckFlat(ctx, f.s, v.ID, 2), block.Unavailable, "removed snapshots")
+	guard, _, err := meta.Campaign(ctx, f.s, 1, 1, f.lease(time.Hour))
+	f.ok(err)
+	f.ok(meta.ForgetSnapshot(ctx, f.s, guard, v.ID, s.ID))
+	f.ok(meta.CheckFlat(ctx, f.s, v.ID, 2))
+	f.want(meta.CheckFlat(ctx, f.s, v.ID, 3), block.Unavailable, "restore of etcd")
 }
 
 // A clone may be made while its snapshot or its volume is being removed. Its data stays.
@@ -132,7 +143,7 @@ func TestCloneDuringARemoval(t *testing.T) {
 		} else {
 			f.ok(meta.RemoveSnapshot(ctx, racing, v.ID, s.ID))
 			f.wantState(v, s, meta.SnapshotRetained)
-			f.want(meta.CheckFlat(ctx, f.s, v.ID), block.Busy, "first remove or flatten test")
+			f.want(meta.CheckFlat(ctx, f.s, v.ID, 2), block.Busy, "first remove or flatten test")
 		}
 	}
 

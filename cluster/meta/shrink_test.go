@@ -33,5 +33,5 @@ func TestAScheduleStandsInTheWayOfAFlatten(t *testing.T) {
 	f.ok(meta.SetSchedule(ctx, f.s, v.ID, daily, time.Unix(1, 0)))
 	_, err = meta.PlanFlatten(ctx, f.s, v.ID, spare)
 	f.want(err, block.Busy, "snapshots=none`, flatten it, and then set snapshots=daily:7 again")
-	f.want(meta.CheckFlat(ctx, f.s, v.ID), block.Busy, "snapshots=none` and remove them, which loses that history")
+	f.want(meta.CheckFlat(ctx, f.s, v.ID, 2), block.Busy, "snapshots=none` and remove them, which loses that history")
 }
