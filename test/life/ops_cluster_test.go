@@ -277,15 +277,16 @@ func (w *world) copyEtcd() error {
 }
 
 // restoreEtcd puts the copy of etcd back. The groups must bring back each volume with its size, and each snapshot.
-// Names, settings and the trash may be those of the copy, so the model takes them over.
+// Names, most settings and the trash may be those of the copy, so the model takes them over.
 func (w *world) restoreEtcd() error {
+	last := w.look()
 	w.stop(false)
 	etcd := filepath.Join(w.home, "data", "etcd")
 	w.must(errors.Join(os.RemoveAll(etcd), os.Rename(filepath.Join(w.home, "etcd"), etcd)))
 	w.start()
 	w.await(wrongCatalog, func() string {
 		w.seen = w.look()
-		m, lacks := w.recovered()
+		m, lacks := w.recovered(last)
 		if lacks == "" {
 			lacks = w.deleteAgain(m)
 		}
@@ -318,14 +319,21 @@ func (w *world) deleteAgain(m *model) (back string) {
 	return back
 }
 
-// recovered returns the model after a restore of etcd, or what the catalog still lacks.
-func (w *world) recovered() (*model, string) {
+// recovered returns the model after a restore of etcd, or what the catalog still lacks. last is the listing
+// from before. The gateway serves at once, and the groups correct the catalog a moment later.
+func (w *world) recovered(last listed) (*model, string) {
 	m := w.model.clone()
 	m.quotas = maps.Clone(w.saved.quotas) // the rules must stay as they are
 	for _, v := range m.volumes {
 		l := w.seen.byID(v.id)
 		if l == nil || l.SizeBytes != v.data.size() && !v.standby {
 			return nil, fmt.Sprintf("volume %s is not back with its size", v.name)
+		}
+		switch was := cmp.Or(last.byID(v.id), l); {
+		case l.trashed && l.Epoch < was.Epoch:
+			return nil, fmt.Sprintf("volume %s is in the trash, which it has left since the copy", v.name)
+		case l.ReadOnly != was.ReadOnly, v.standby != (l.Standby != nil):
+			return nil, fmt.Sprintf("volume %s is not back with read-only=%v and its role", v.name, was.ReadOnly)
 		}
 		v.name, v.trashed, v.settings = cmp.Or(l.was, l.Name), l.trashed, nil
 		var now, before []*snapshot
