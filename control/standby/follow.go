@@ -301,7 +301,8 @@ func ofFollower(one meta.Snapshot, all []meta.Snapshot, site meta.SiteMeta) bool
 	case one.Store == "":
 		return one.Generation >= site.Since || one.Generation == site.Base
 	}
-	return slices.ContainsFunc(all, func(s meta.Snapshot) bool { return s.Generation == site.Base && s.Store == one.Store })
+	return slices.ContainsFunc(all,
+		func(s meta.Snapshot) bool { return s.Generation == site.Base && s.Store == one.Store })
 }
 
 // tidy removes the follower's snapshots, and any that has the name of the next one. That of the applied backup stays,
