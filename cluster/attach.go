@@ -33,6 +33,19 @@ func (c *Client) StartAttach(ctx context.Context, id block.VolumeID, done func(*
 	c.attach(&attachOp{client: c, ctx: ctx, id: id, done: done, began: c.loop.Now()})
 }
 
+// StartFence gives the groups of a standby or of a half-reverted volume a new epoch, and changes nothing else. It
+// fails like StartAttach.
+func (c *Client) StartFence(ctx context.Context, v meta.VolumeMeta, done func(error)) {
+	c.attach(&attachOp{client: c, ctx: ctx, id: v.ID, began: c.loop.Now(), reverts: v.Revert != nil,
+		follows: v.IsStandby(), done: func(a *Attachment, err error) {
+			if err != nil {
+				done(err)
+				return
+			}
+			a.Close(done)
+		}})
+}
+
 func (c *Client) attach(t *attachOp) {
 	id, done := t.id, t.done
 	if c.session == nil {

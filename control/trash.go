@@ -13,6 +13,7 @@ import (
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/loop"
 )
 
 // trashAPI implements clusterpb.TrashAdminServer.
@@ -76,6 +77,13 @@ func (s *Server) witness(ctx context.Context, v meta.VolumeMeta) error {
 	defer cancel()
 	groups := v.Groups()
 	if err := s.groupsReady(ctx, func(g block.GroupID) bool { return slices.Contains(groups, g) }); err != nil {
+		return err
+	}
+	if v.IsStandby() || v.Revert != nil { // no client could attach it
+		client := s.catalog.client.For(v.ID)
+		_, err := loop.Await(ctx, client.Loop(), func(done func(struct{}, error)) {
+			client.StartFence(ctx, v, func(err error) { done(struct{}{}, err) })
+		}, nil)
 		return err
 	}
 	h, err := s.open(ctx, v.ID, gateway.Use{})

@@ -4,10 +4,13 @@ import (
 	"encoding/json"
 	"testing"
 
+	"firn.io/firn/api"
+	"firn.io/firn/cluster"
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/gateway"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/clock"
+	"firn.io/firn/internal/loop"
 )
 
 // A gateway deletes a volume whose time in the trash is over when it finds that for the second time.
@@ -41,5 +44,41 @@ func TestDeleteExpired(t *testing.T) {
 		if err != nil || len(left) != want || left[want-1].Name != "young" {
 			t.Fatalf("after pass %d, the trash has %+v: %v", pass, left, err)
 		}
+	}
+}
+
+func TestRestoredEtcdPutsNothingBackIntoTheTrash(t *testing.T) {
+	for name, prepare := range map[string]func(*labGateway, meta.VolumeMeta, meta.Snapshot){
+		"plain": func(*labGateway, meta.VolumeMeta, meta.Snapshot) {},
+		"standby": func(g *labGateway, v meta.VolumeMeta, s meta.Snapshot) {
+			d, err := standbyVolume{g.Server, v.ID}.Attach(g.life)
+			g.lab.ok(d, err)
+			defer d.Close()
+			g.lab.ok(nil, d.Save(g.life, meta.SiteMeta{Family: v.ID, Standby: true, Generation: s.Generation}))
+		},
+		"half reverted": func(g *labGateway, v meta.VolumeMeta, s meta.Snapshot) {
+			client := g.catalog.client.For(v.ID)
+			order := cluster.Revert{To: s, Keep: meta.Snapshot{ID: block.NewUUID()}, MarkOnly: true}
+			g.lab.ok(loop.Await(g.life, client.Loop(),
+				func(done func(cluster.Reverted, error)) { client.StartRevert(g.life, v.ID, order, done) }, nil))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inLab(t, func(l *lab) {
+				g := l.startGateway("gw1").populate()
+				v, s, err := meta.FindSnapshot(g.life, g.store, "v@s")
+				l.ok(v, err)
+				l.ok(nil, g.gateway.Detach(g.life, v.ID, false))
+				prepare(g, v, s)
+				l.ok(meta.TrashParent(g.life, g.store, "v", v.ID))
+				etcd := l.mem.Backup()
+				l.ok(trashAPI{Server: g.Server}.Restore(g.life, &api.RestoreRequest{Name: "v", NewName: "web"}))
+				l.mem.Restore(etcd)
+				l.until("the volume to leave the trash, under its old name", func() bool {
+					now, err := meta.GetVolume(g.life, g.store, v.ID)
+					return err == nil && now.Trash == nil && now.Name == "v"
+				})
+			})
+		})
 	}
 }
