@@ -491,7 +491,7 @@ func unit(r *report) {
 // raced lists packages with their own goroutines and locks. All their tests run under the race detector.
 var raced = []string{"./internal/loop/...", "./internal/payload/...", "./internal/vfs", "./cluster/transport/...",
 	"./cluster/", "./cluster/meta/...", "./tier", "./cmd/firn/...", "./api", "./client", "./control/...",
-	"./host/...", "./server/...", "./web", "./internal/address", "./internal/certs", "./internal/daemon"}
+	"./host/...", "./server/...", "./web/...", "./internal/address", "./internal/certs", "./internal/daemon"}
 
 // partlyRaced lists further such packages. The unit part runs all their tests, and the race part leaves some out.
 var partlyRaced = []string{"./cluster/seglog", "./cluster/index/...", "./cluster/node/...", "./gateway/...",
