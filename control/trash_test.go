@@ -3,6 +3,7 @@ package control
 import (
 	"encoding/json"
 	"testing"
+	"time"
 
 	"firn.io/firn/api"
 	"firn.io/firn/cluster"
@@ -78,6 +79,45 @@ func TestRestoredEtcdPutsNothingBackIntoTheTrash(t *testing.T) {
 					now, err := meta.GetVolume(g.life, g.store, v.ID)
 					return err == nil && now.Trash == nil && now.Name == "v"
 				})
+			})
+		})
+	}
+}
+
+// A restored etcd has a clone and its parent in the trash again, and they are deleted before the groups can object.
+func TestRestoredEtcdDeletesNothingThatLeftTheTrash(t *testing.T) {
+	for name, remove := range map[string]func(*labGateway, []meta.VolumeMeta){
+		"empty": func(g *labGateway, _ []meta.VolumeMeta) {
+			g.lab.ok(trashAPI{Server: g.Server}.Empty(g.life, &api.EmptyTrashRequest{}))
+		},
+		"full disk": func(g *labGateway, family []meta.VolumeMeta) {
+			g.lab.ok(nil, (&spaceReclaimer{Server: g.Server}).deleteFamily(g.life, family, nil))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inLab(t, func(l *lab) {
+				g := l.startGateway("gw1").populate()
+				var family []meta.VolumeMeta
+				for _, name := range []string{"c", "v"} {
+					g.write(name, 2)
+					v, err := meta.FindVolume(g.life, g.store, name)
+					l.ok(v, err)
+					l.ok(nil, g.gateway.Detach(g.life, v.ID, false))
+					v, err = meta.TrashVolume(g.life, g.store, name, v.ID)
+					l.ok(v, err)
+					family = append(family, v)
+				}
+				etcd := l.mem.Backup()
+				l.ok(trashAPI{Server: g.Server}.Restore(g.life, &api.RestoreRequest{Name: "c"}))
+				g.write("c", 3)
+				l.ok(nil, g.gateway.Detach(g.life, family[0].ID, false))
+				<-time.After(time.Minute + time.Microsecond) // no sweep of the node is due at this instant
+				l.mem.Restore(etcd)
+				remove(g, family)
+				<-time.After(time.Minute)
+				g.wantData("c", 3)
+				l.ok(trashAPI{Server: g.Server}.Restore(g.life, &api.RestoreRequest{Name: "v"}))
+				g.wantData("v@s", 1)
 			})
 		})
 	}

@@ -27,7 +27,7 @@
 // Steps outside the catalog (CmdDelete, CmdDrop) are idempotent. They happen only for volumes in state Deleting
 // and snapshots in state SnapshotRemoving. A volume or snapshot stays in that state until it is removed, with
 // one exception. After etcd was restored from a backup, the catalog may learn of a clone that still needs the
-// volume or snapshot, and the removal is then undone.
+// volume or snapshot, or that the volume had left the trash. The removal is then undone.
 package coordinator
 
 import (

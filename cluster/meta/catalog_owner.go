@@ -187,6 +187,10 @@ func ReattachOwner(ctx context.Context, s Store, id block.VolumeID, o OwnerMeta,
 			return false, block.Errorf(block.Unavailable,
 				"the metadata store has volume %q as it was before it was ready", v.Name)
 		}
+		if v.deletionMissed(o.Epoch) { // ReconcileVolume will undo it
+			return false, block.Errorf(block.Unavailable,
+				"the metadata store has volume %q as it was before it left the trash", v.Trash.Name)
+		}
 		if v.Epoch > o.Epoch && v.Holder != o.Nonce || v.State != Ready {
 			return false, block.Errorf(block.Fenced, "volume %q has since been attached elsewhere or deleted", v.Name)
 		}

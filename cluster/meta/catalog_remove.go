@@ -79,6 +79,12 @@ func (v *VolumeMeta) delete() {
 	v.Settings++
 }
 
+// deletionMissed reports whether the volume is being deleted from the trash by a catalog that did not know of the
+// attachment with that epoch. Only a restored catalog does that, since a deletion raises the epoch.
+func (v *VolumeMeta) deletionMissed(attached block.Epoch) bool {
+	return v.State == Deleting && v.Trash != nil && attached >= v.Epoch
+}
+
 // undelete adds operations to t that move a volume from state Deleting to the trash. If a group has
 // already deleted the volume, that group's record causes the catalog to mark it as Deleting again (see
 // ReconcileVolume).
@@ -86,9 +92,10 @@ func (v *VolumeMeta) undelete(t *Txn) {
 	if v.State = Ready; len(v.Spans) < SpansFor(v.SizeBytes) {
 		v.State = Creating
 	}
-	// Undo the increment made by VolumeMeta.delete. No group has seen the incremented counter. But a group
+	// Undo the increments made by VolumeMeta.delete. No group has seen the incremented counters. But a group
 	// may have reached the same number through a change made after the backup, and the catalog must then
 	// count as older than that group.
+	v.Epoch--
 	v.Settings--
 	if v.Trash == nil {
 		v.trash()

@@ -34,9 +34,19 @@ func (r *VolumeRecord) Agrees(v *VolumeMeta) bool {
 	case v == nil:
 		return len(r.Value) == 0 // there is nothing to rebuild the volume from
 	case v.State == Deleting:
-		return true
+		return !r.refutesDeletion(v)
 	}
 	return v.Settings >= r.Settings && v.Epoch >= r.Epoch && v.Generation >= r.Generation && v.Layout >= r.Layout
+}
+
+// refutesDeletion reports whether v is being deleted from the trash although the group has seen it leave. A rescue
+// raises the record's epoch without any attachment, so the epoch of the last Fence decides.
+func (r *VolumeRecord) refutesDeletion(v *VolumeMeta) bool {
+	if !v.deletionMissed(r.Epoch) {
+		return false
+	}
+	was, err := r.decode(v.ID)
+	return err == nil && was.Trash == nil && v.deletionMissed(was.Epoch)
 }
 
 // ReconcileVolume corrects the catalog after a restore from a backup, using a group's record of a
@@ -58,6 +68,8 @@ func ReconcileVolume(ctx context.Context, s Store, id block.VolumeID, r VolumeRe
 		switch {
 		case r.Tombstone:
 			t, err = r.deleteAgain(ctx, s, v, kv)
+		case known && v.State == Deleting:
+			return false, backToTrash(ctx, s, v, kv) // the next attempt takes it out
 		case known:
 			t, err = r.correct(ctx, s, &v, kv)
 		default:
@@ -127,6 +139,19 @@ func (r *VolumeRecord) revive(ctx context.Context, s Store, id block.VolumeID) (
 	}
 	err = v.keepAncestors(ctx, s, &t)
 	return v, t, err
+}
+
+// backToTrash undoes the deletion of a volume and of its ancestors, unless the catalog changes meanwhile. No data is
+// gone yet, since the coordinator waits for the groups after a restore (S12).
+func backToTrash(ctx context.Context, s Store, v VolumeMeta, kv KV) error {
+	t := Txn{If: []Cond{Unchanged(kv)}}
+	v.undelete(&t)
+	t.Then = append(t.Then, Put(kv.Key, EncodeVolume(v), 0))
+	if err := v.keepAncestors(ctx, s, &t); err != nil {
+		return err
+	}
+	_, err := s.Txn(ctx, t)
+	return err
 }
 
 // correct builds the initial transaction for a volume whose value is out of date. If the restored catalog

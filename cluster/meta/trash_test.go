@@ -207,3 +207,40 @@ func (f *fixture) aged(deleted string, err error) string {
 	f.ok(err)
 	return deleted
 }
+
+// As in TestTrashOfABackup, but the volume expires before a group or its gateway has corrected the catalog.
+func TestTrashOfABackupExpires(t *testing.T) {
+	f := newFixture(t, 1)
+	v := f.ready("demo")
+	_, err := meta.TrashVolume(ctx, f.s, "demo", v.ID)
+	f.ok(err)
+	backup := f.mem.Backup()
+	_, err = meta.RestoreVolume(ctx, f.s, "demo", "")
+	f.ok(err)
+	got, err := meta.AcquireOwner(ctx, f.s, v.ID, owner("g1", 77), f.lease(time.Hour))
+	f.ok(err)
+	f.mem.Restore(backup)
+	guard, _, err := meta.Campaign(ctx, f.s, 1, 7, f.lease(time.Hour))
+	f.ok(err)
+	f.aged(meta.AgeTrash(ctx, f.s, guard, v.ID, meta.TrashHours))
+
+	early := meta.ReattachOwner(ctx, f.s, v.ID, got.Owner, f.lease(time.Hour))
+	rec := record(got.Volume, got.Owner.Epoch)
+	f.ok(f.reconcile(v.ID, rec))
+	_, err = meta.FindVolume(ctx, f.s, "demo")
+	f.ok(err)
+	f.want(early, block.Unavailable, "left the trash")
+	f.ok(meta.ReattachOwner(ctx, f.s, v.ID, got.Owner, f.lease(time.Hour)))
+
+	// A deletion that knows of the attachment holds, also if a rescue raises the group's epoch.
+	f.ok(meta.ReleaseOwner(ctx, f.s, v.ID, 77))
+	_, err = meta.TrashVolume(ctx, f.s, "demo", v.ID)
+	f.ok(err)
+	f.aged(meta.AgeTrash(ctx, f.s, guard, v.ID, meta.TrashHours))
+	f.want(meta.ReattachOwner(ctx, f.s, v.ID, got.Owner, f.lease(time.Hour)), block.Fenced, "deleted")
+	for _, rec.Epoch = range []block.Epoch{rec.Epoch, block.Era(1).FirstEpoch()} {
+		if corrected, err := meta.ReconcileVolume(ctx, f.s, v.ID, rec); corrected || err != nil {
+			t.Errorf("epoch %d: corrected %v, %v", rec.Epoch, corrected, err)
+		}
+	}
+}
