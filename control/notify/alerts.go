@@ -33,17 +33,26 @@ var ofCluster = []string{api.ProblemEtcdUnavailable, api.ProblemVolumeTooLarge, 
 	api.ProblemVolumeLacksNodes, api.ProblemScrubPaused, api.ProblemTierUnusable, api.ProblemTierCopying,
 	api.ProblemTierStalled, api.ProblemReplicasLost}
 
-// worse has the codes that take the place of another when a problem grows.
-var worse = map[string]string{
-	api.ProblemDiskFilling:              api.ProblemDiskFull,
-	api.ProblemDiskCorruptionRepaired:   api.ProblemDiskCorruption,
-	api.ProblemGroupsDegraded:           api.ProblemGroupsWithoutMajority,
-	api.ProblemCertificateExpiring:      api.ProblemCertificateExpired,
-	api.ProblemEtcdFilling:              api.ProblemEtcdFull,
-	api.ProblemBackupOverdue:            api.ProblemBackupFailed,
-	api.ProblemStandbyBehind:            api.ProblemStandbyStuck,
-	api.ProblemFileSystemWithoutStandby: api.ProblemFileSystemUnserved,
+// hiddenBy has the codes that take the place of a problem, or keep health from seeing it. They count if they are
+// about the same subjects, or about none.
+var hiddenBy = map[string][]string{
+	api.ProblemDiskFilling:              {api.ProblemDiskFull, api.ProblemDiskFailed},
+	api.ProblemDiskFull:                 {api.ProblemDiskFailed},
+	api.ProblemDiskCorruptionRepaired:   {api.ProblemDiskCorruption},
+	api.ProblemGroupsDegraded:           {api.ProblemGroupsWithoutMajority},
+	api.ProblemVolumeNearQuota:          {api.ProblemGroupsWithoutMajority},
+	api.ProblemTierDataLost:             {api.ProblemGroupsWithoutMajority},
+	api.ProblemCertificateExpiring:      {api.ProblemCertificateExpired},
+	api.ProblemEtcdFilling:              {api.ProblemEtcdFull},
+	api.ProblemBackupOverdue:            {api.ProblemBackupFailed, api.ProblemBackupLost, api.ProblemBackupInFuture},
+	api.ProblemBackupFailed:             {api.ProblemBackupLost},
+	api.ProblemStandbyBehind:            {api.ProblemStandbyStuck},
+	api.ProblemFileSystemWithoutStandby: {api.ProblemFileSystemUnserved},
+	api.ProblemFileSystemFull:           {api.ProblemFileSystemUnserved},
 }
+
+// silent are the codes that hide all problems of their subject.
+var silent = []string{api.ProblemNodeDown, api.ProblemEmptyNodeDown, api.ProblemNodeUnreachable, api.ProblemServerDown}
 
 // keyOf returns the code and the subjects of a problem, such as "node_down/node 2".
 func keyOf(p *api.Problem) string {
@@ -94,12 +103,13 @@ func viewOf(problems []*api.Problem, partial bool) view {
 
 // lacks reports whether a problem is gone, and not just hidden by a greater one.
 func (v view) lacks(a meta.Alert) bool {
-	if v.partial || v.present[a.Key] || v.present[worse[a.Code]+strings.TrimPrefix(a.Key, a.Code)] ||
+	hides := func(code string) bool { return v.present[code] || v.present[code+strings.TrimPrefix(a.Key, a.Code)] }
+	if v.partial || v.present[a.Key] || slices.ContainsFunc(hiddenBy[a.Code], hides) ||
 		strings.HasPrefix(a.Code, "backup_") && v.present[api.ProblemBackupsMore] {
 		return false
 	}
 	return !slices.ContainsFunc(strings.Split(a.Key, "/"), func(subject string) bool {
-		return v.present[api.ProblemNodeDown+"/"+subject] || v.present[api.ProblemNodeUnreachable+"/"+subject]
+		return slices.ContainsFunc(silent, func(code string) bool { return v.present[code+"/"+subject] })
 	})
 }
 

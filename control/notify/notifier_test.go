@@ -197,6 +197,33 @@ func TestProblemThatGrowsOrIsHiddenDoesNotEnd(t *testing.T) {
 	w.expect(time.Hour, "ops -disk_filling/disk d/node 1 -disk_full/disk d/node 1 -node_down/node 1")
 }
 
+func TestProblemUnderAnotherCodeIsNotResolved(t *testing.T) {
+	const stuck = "0 of 4 groups are degraded, 4 have no majority (groups 1, 2): I/O to their chunks waits"
+	const missing = "the last backup of volume db, of 2026-01-01 10:00 UTC, is missing in far"
+	for _, one := range [][4]string{
+		{api.ProblemNodeDown, down(1).What, api.ProblemEmptyNodeDown, down(1).What + ", and no group has a replica there"},
+		{api.ProblemDiskFull, "disk d of node 1 is full", api.ProblemDiskFailed, "disk d of node 1 has failed"},
+		{api.ProblemServerTask, "server-2 cannot start", api.ProblemServerDown, "server-2 does not answer at h:1"},
+		{api.ProblemVolumeNearQuota, "volume db uses 1G", api.ProblemGroupsWithoutMajority, stuck},
+		{api.ProblemTierDataLost, `volume "db": the object store has lost 1M`, api.ProblemGroupsWithoutMajority, stuck},
+		{api.ProblemBackupFailed, "the backup of volume db failed", api.ProblemBackupLost, missing},
+		{api.ProblemBackupOverdue, "volume db has no backup", api.ProblemBackupInFuture,
+			"the last backup of volume db is dated 2099-01-01 10:00 UTC"},
+		{api.ProblemFileSystemFull, "file system home has only 1M free", api.ProblemFileSystemUnserved,
+			"no machine reports that it serves file system home, so programs that use it may be waiting"},
+	} {
+		t.Run(one[0], func(t *testing.T) {
+			w, first, second := newWorld(t), warning(one[0], one[1]), warning(one[2], one[3])
+			w.has(first)
+			w.expect(time.Hour, "ops +"+keyOf(first))
+			w.has(second)
+			w.expect(time.Hour, "ops +"+keyOf(second))
+			w.has()
+			w.expect(time.Hour, "ops -"+keyOf(first)+" -"+keyOf(second))
+		})
+	}
+}
+
 func TestStormIsOneMessage(t *testing.T) {
 	w := newWorld(t)
 	for i := range 1000 {
