@@ -147,6 +147,7 @@ func (s *uploadSource) copyTo(ctx context.Context, f *Filling, r Remote, v *api.
 		}
 		if err == nil {
 			defer c.from.Close()
+			err = checkUntouched(ctx, r, v)
 		}
 	}
 	if err == nil {
@@ -163,6 +164,18 @@ func (s *uploadSource) copyTo(ctx context.Context, f *Filling, r Remote, v *api.
 		return block.Errorf(block.NoSpace, "%v", noSpace(v))
 	}
 	return block.Errorf(block.KindOf(err), "%s", strings.ReplaceAll(err.Error(), spool, uploadName))
+}
+
+// checkUntouched fails if somebody has taken v over. While an image is spooled, its volume has no client, and looks
+// like one that an interrupted import has left.
+func checkUntouched(ctx context.Context, r Remote, v *api.Volume) error {
+	now, err := r.Volume(ctx, v.Name)
+	if errors.Is(err, block.NotFound) ||
+		err == nil && (now.Id != v.Id || !now.Unfinished || now.Epoch != v.Epoch || now.SizeBytes != v.SizeBytes) {
+		return block.Errorf(block.Busy,
+			"volume %s was used, changed or removed during the upload, so nothing was written: send the image again", v.Name)
+	}
+	return err
 }
 
 func (s *uploadSource) openSpooled(ctx context.Context, r Remote, path string,

@@ -214,6 +214,21 @@ func (c restCaller) halfUpload(name, image string) (conn net.Conn, job restAnswe
 	return conn, job
 }
 
+func TestUploadSparesAVolumeThatAnImportHasFinished(t *testing.T) {
+	s := process.Up(t, t.TempDir())
+	c := restCaller{t, s, doorToken(s, "team", "owner", "team-*")}
+	_, _, qcow2 := uploadImages(t)
+	other, _, _ := uploadImages(t)
+	conn, _ := c.halfUpload("team-a", qcow2)
+	s.Command("volume", "import", other, "team-a", "--format", "raw", "--resume")
+	_, _ = io.WriteString(conn, qcow2[len(qcow2)/2:]) // on a slow machine, it has been given up as stalled
+	process.Until(t, "the upload to end", func() bool {
+		return !slices.ContainsFunc(c.want(200, "GET /v1/jobs", "").Jobs,
+			func(job json.RawMessage) bool { return bytes.Contains(job, []byte(`"state":"running"`)) })
+	})
+	process.Run(t, "qemu-img", "compare", "-f", "raw", "-F", "raw", other, s.URI("team-a"))
+}
+
 func TestBrokenUploadsLeaveNothing(t *testing.T) {
 	dir := t.TempDir()
 	s := process.Up(t, dir)
