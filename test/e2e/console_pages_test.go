@@ -141,6 +141,12 @@ func (p pageTour) stores() {
 	p.confirm("db")
 	wantAllOf(p.t, p.finish(), "firn volume set db backup=far every=6h keep=7d")
 	p.prints("volume show db", "daily:7", "backup=far every=6h keep=7d")
+	// A dialog that was left open must not bring back rules that keep less.
+	p.sees("keeping 7d")
+	p.begin("Backups db", "Every", "8h")
+	p.s.Command("volume", "set", "db", "keep=all")
+	p.refused("", "changed meanwhile")
+	p.press("Cancel")
 	p.do("Back up now db")
 	p.prints("backup ls far --store-key "+path, "db")
 	p.do("Default for new volumes", "Every", "2d")

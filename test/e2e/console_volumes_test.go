@@ -131,6 +131,7 @@ func consoleChanges(c *consoleTab, s *process.Role) {
 	c.fill("Find a volume", "WE")
 	c.sees("1 of 3 volumes")
 	c.fill("Select web", "true")
+	c.sees("1 not shown here")
 	c.fill("Find a volume", "")
 	c.press("Grow", "selected volumes")
 	c.fill("New size", "+32M")

@@ -7,7 +7,7 @@ import { href } from "../lib/router.js";
 import { session } from "../lib/session.js";
 import { pageSize, pageToken, search, table } from "../lib/table.js";
 import { badge, card, notice, prose, tabs, volumeLink } from "../lib/ui.js";
-import { change } from "./volume-actions.js";
+import { change, current } from "./volume-actions.js";
 
 export async function loadSchedules(ctx) {
   const { q, only } = ctx.query;
@@ -75,7 +75,7 @@ export async function setPolicy(now, volume) {
   const stores = (await get("/v1/stores")).stores.filter((s) => !s.temporary || s.name === now?.store);
   const when = (t) => t.store_name;
   // Rules also hit the backups that the store has already, even those that the cluster does not know of.
-  const prunes = (v) => volume && unless("all", v.keep) && (v.keep !== now?.keep || v.store_name !== now.store);
+  const prunes = (v, p) => volume && unless("all", v.keep) && (v.keep !== p?.keep || v.store_name !== p.store);
   return {
     title: `Backups of ${volume?.name ?? "new volumes"}`,
     intro: !stores.length ? h("p", "There is no store yet. ", h("a", { href: href("stores") }, "Add one"), " first.")
@@ -98,18 +98,23 @@ export async function setPolicy(now, volume) {
         hint: "The volumes of a group are backed up as they are at one instant.",
       },
     ],
-    preview: (v) => prunes(v) &&
+    preview: (v) => prunes(v, now) &&
       notice("warning", `Its backups in ${v.store_name} that these rules do not keep will be deleted for good.`),
-    confirm: (v) => prunes(v) && volume.name,
+    confirm: (v) => prunes(v, now) && volume.name,
     command: (t) => ["firn", "volume", volume ? ["set", volume.name] : "default", `backup=${t.store_name || "none"}`,
       t.store_name && [`every=${t.every_seconds}`, `keep=${t.keep || "all"}`,
         (t.group || now?.group) && `group=${t.group || "none"}`]],
-    run: (v) => post("/v1/policies", {
-      ...volume ? { volume_ids: [volume.id] } : { for_new_volumes: true },
-      store_name: v.store_name,
-      ...v.store_name &&
-        { every_seconds: v.every_seconds, keep: unless("all", v.keep), group: volume && unless("none", v.group) },
-    }),
+    async run(v) {
+      if (volume && !prunes(v, now) && prunes(v, (await current([volume]))[0].backup_policy)) {
+        throw new Error("Its rules were changed meanwhile, and these could delete backups. Open this dialog again.");
+      }
+      return post("/v1/policies", {
+        ...volume ? { volume_ids: [volume.id] } : { for_new_volumes: true },
+        store_name: v.store_name,
+        ...v.store_name &&
+          { every_seconds: v.every_seconds, keep: unless("all", v.keep), group: volume && unless("none", v.group) },
+      });
+    },
     done: `The backups of ${volume?.name ?? "new volumes"} are set`,
   };
 }

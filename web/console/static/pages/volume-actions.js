@@ -16,8 +16,10 @@ const names = (volumes) => volumes.map((v) => v.name);
 const called = (volumes) => (volumes.length === 1 ? volumes[0].name : count(volumes.length, "volume"));
 const onPageOf = (volume) => location.hash.split("?")[0] === href("volumes", volume.name);
 
-export const listed = (items) => h("ul", items.slice(0, mostListed).map((item) => h("li", item)),
-  items.length > mostListed && h("li", `and ${items.length - mostListed} more`));
+const list = (items) => h("ul", items.map((item) => h("li", item)));
+
+export const listed = (items) => [list(items.slice(0, mostListed)), items.length > mostListed &&
+  h("details", h("summary", `and ${items.length - mostListed} more`), list(items.slice(mostListed)))];
 
 export const describe = (v, name = v.name) =>
   `${name} (${size(v.size_bytes)}${v.snapshots ? `, with ${count(v.snapshots, "snapshot")}` : ""})`;
@@ -106,7 +108,7 @@ async function planChange(volumes, request) {
     }
   }
   return {
-    deletes: losses.length > 0,
+    losses,
     view: [
       losses.length > 0 && notice("error", "This deletes for good:", listed(losses)),
       notes.length > 0 && notice("info", listed(notes)),
@@ -132,9 +134,13 @@ export function change(volumes) {
       return ["firn", "volume", "set", names(volumes), words.length ? words : "SETTING=VALUE"];
     },
     preview: (values) => changed(values).length > 0 && planChange(volumes, request(values)),
-    confirm: (_, plan) => plan?.deletes && called(volumes),
-    run(values, how) {
+    confirm: (_, plan) => plan?.losses?.length > 0 && called(volumes),
+    async run(values, how) {
       if (!changed(values).length) throw new Error("You have changed nothing yet.");
+      const { losses } = await planChange(volumes, request(values));
+      if (losses.some((text) => !how.previewed.losses.includes(text))) {
+        throw new Error("This would delete more by now, so nothing was changed. Open this dialog again to see what.");
+      }
       return changeEach(volumes, how, (v) => patch(url`/v1/volumes/${v.id}`, request(values)));
     },
     done: `Changed ${called(volumes)}`,

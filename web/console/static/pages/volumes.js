@@ -42,7 +42,8 @@ const columns = [
   { title: "Backup", num: true, cell: (v) => ago(lastBackup(v)) },
 ];
 
-function selection(ctx, selected, removed) {
+function selection(ctx, selected, removed, shown) {
+  const hidden = selected.size - shown.filter((v) => selected.has(v.id)).length;
   const onAll = (action) => async () => action(await current([...selected.values()], removed), removed);
   const about = "selected volumes";
   const clear = () => {
@@ -50,7 +51,8 @@ function selection(ctx, selected, removed) {
     ctx.redraw();
   };
   return h("div.buttons.selection",
-    h("strong", { role: "status" }, `${number(selected.size)} selected`),
+    h("strong", { role: "status" }, `${number(selected.size)} selected`,
+      hidden > 0 && [" ", badge(`${number(hidden)} not shown here`, "warning")]),
     button("Grow", onAll(grow), { about }),
     button("Change", onAll(change), { about }),
     button("Remove", onAll(remove), { about, danger: true }),
@@ -84,7 +86,7 @@ export default {
           next: data.next_page_token, total: data.found, actions: (v) => volumeButtons(v, { row: true, removed }),
           empty: empty("No volume matches", h("p", "Search for a part of a name, a UUID or a gateway.")),
         })),
-      selected.size > 0 && selection(ctx, selected, removed),
+      selected.size > 0 && selection(ctx, selected, removed, data.volumes),
     ];
   },
 };
