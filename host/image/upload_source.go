@@ -173,7 +173,8 @@ func checkUntouched(ctx context.Context, r Remote, v *api.Volume) error {
 	if errors.Is(err, block.NotFound) ||
 		err == nil && (now.Id != v.Id || !now.Unfinished || now.Epoch != v.Epoch || now.SizeBytes != v.SizeBytes) {
 		return block.Errorf(block.Busy,
-			"volume %s was used, changed or removed during the upload, so nothing was written: send the image again", v.Name)
+			"volume %s was used, changed or removed during the upload, so nothing was written: send the image again",
+			v.Name)
 	}
 	return err
 }
