@@ -65,7 +65,10 @@ func (e volumeExports) caller(c nbd.Client) (access.Caller, error) {
 		out.From = c.Addr.String()
 		return out, nbd.ErrTLSRequired
 	case c.Token != "" || c.TLS != nil && c.TLS.NegotiatedProtocol == wire.TokenProtocol:
-		out.Principal = guard.Policy().OfToken(c.Token, c.Addr.String())
+		// Unlike a token, a session may need no grant, so it would get past --nbd-allow and --nbd-tls-ca.
+		if out.Principal = guard.Policy().OfToken(c.Token, c.Addr.String()); out.Principal.Session != "" {
+			return out, block.Errorf(block.Denied, "a session of the console opens no volume: use `firn token create`")
+		}
 	case c.TLS != nil && len(c.TLS.VerifiedChains) > 0:
 		if out.Principal = guard.OfTLS(c.TLS, c.Addr.String()); e.rules != nil {
 			out.Builtin, out.Carried, out.Strict = "", "", true

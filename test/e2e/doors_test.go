@@ -218,7 +218,7 @@ func TestDataByToken(t *testing.T) {
 	config := &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1",
 		NextProtos: []string{wire.TokenProtocol}}
 	config.RootCAs.AppendCertsFromPEM(ca)
-	for _, shown := range []string{"", "wrong", token} {
+	for _, shown := range []string{"", "wrong", signedIn(t, s.Command("console"), nil).secret(), token} {
 		if _, err := throughDoor(t, s, client.Options{Export: "one", TLS: config,
 			Token: shown}); (err == nil) != (shown == token) {
 			t.Errorf("token %q: %v", shown, err)

@@ -10,10 +10,12 @@ import (
 	"net"
 	"net/http"
 	"net/http/cookiejar"
+	"net/url"
 	"os"
 	"strings"
 	"testing"
 
+	"firn.io/firn/internal/authz"
 	"firn.io/firn/test/process"
 )
 
@@ -40,6 +42,12 @@ func signedIn(t *testing.T, link string, trust *tls.Config) *visitor {
 	}
 	v.key = session.Key
 	return v
+}
+
+// secret joins the halves of the session.
+func (v *visitor) secret() string {
+	u, _ := url.Parse(v.base + "/v1/") // it has served for signing in
+	return authz.TokenPrefix + v.client.Jar.Cookies(u)[0].Value + v.key
 }
 
 func (v *visitor) presents(secret string, status int, text string) []byte {
