@@ -98,7 +98,7 @@ func TestConsolePages(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer cluster.Close()
-	part := func(name string, tour func(pageTour)) { // a browser lives only for process.Patience
+	part := func(name string, tour func(pageTour)) {
 		t.Run(name, func(t *testing.T) { tour(pageTour{openConsole(t, s), s}) })
 	}
 	part("stores", pageTour.stores)
@@ -391,7 +391,8 @@ func (p pageTour) audit() {
 	p.fill("Within", "a day")
 	p.lacks("CreateToken")
 	p.sees("db@audited")
-	wantAllOf(p.t, p.checkCommands(), "--volume db --kind change --since 1d")
+	p.shows(".command", "--volume db --kind change --since 1d")
+	p.checkCommands()
 }
 
 // ownLoopback returns an address for the fixed ports of a server, which no other test uses.

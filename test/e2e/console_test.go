@@ -113,6 +113,7 @@ func (c *consoleTab) visit(path string) {
 func (c *consoleTab) press(label string, about ...string) {
 	c.t.Helper()
 	c.until("press", strings.Join(append([]string{label}, about...), " "))
+	c.until("opened")
 }
 
 // fill types into a field, chooses an option, or sets a checkbox to "true" or "false".

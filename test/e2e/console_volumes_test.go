@@ -238,7 +238,7 @@ func TestConsoleKeepsForms(t *testing.T) {
 	c.fill("Find a volume", "s ")
 	evaluate[bool](t, c.ctx, `document.activeElement.setSelectionRange(0, 1); true`)
 	s.Command("volume", "create", "first", "8M")
-	c.sees("first")
+	c.shows("tbody", "first")
 	got := evaluate[string](t, c.ctx, `[document.activeElement.value, document.activeElement.selectionEnd,
 		document.querySelector("tbody :checked").ariaLabel].join()`)
 	if want := "s ,1,Select second"; got != want {

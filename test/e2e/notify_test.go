@@ -65,8 +65,11 @@ func TestNotifications(t *testing.T) {
 	process.Until(t, "the failure in health", func() bool {
 		return strings.Contains(process.Try(t, process.Firn, "health", "--api", a.API).Stdout, "channel ops fail")
 	})
+	process.Until(t, "the failure in etcd", func() bool {
+		return strings.Contains(a.Command("notify", "ls"), "waiting: the server")
+	})
 	if shown := a.Command("notify", "ls") + a.Command("notify", "ls", "--json") + a.Command("audit", "--json") +
-		a.Stderr.String(); strings.Contains(shown, "xyzzy") || !strings.Contains(shown, "waiting: the server") {
+		a.Stderr.String(); strings.Contains(shown, "xyzzy") {
 		t.Error(shown)
 	}
 	b := process.Gateway(t, url, dir, "b")
@@ -115,7 +118,8 @@ func TestBundle(t *testing.T) {
 	config := write("up.yaml", "# xyzzy\njoin: xyzzy\ntier: s3://id:xyzzy@bucket\n")
 	bundle := func(name string) process.Result {
 		return process.Try(t, "env", "PATH="+dir, "AWS_SECRET_ACCESS_KEY=xyzzy-of-s3", process.Firn, "doctor",
-			"--api", s.API, "--http", s.HTTP, "--disk", data, "--config", config, "--bundle", filepath.Join(dir, name))
+			"--api", s.API, "--http", s.HTTP, "--nbd", s.NBD, "--disk", data, "--config", config,
+			"--bundle", filepath.Join(dir, name))
 	}
 	search := func(name string, wanted ...string) {
 		t.Helper()

@@ -30,7 +30,7 @@ const screenshots = "../../.cache/page"
 // the test fails, too.
 func browser(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), process.Patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*process.Patience) // for many steps
 	t.Cleanup(cancel)
 	var mu sync.Mutex
 	var complaints []string

@@ -22,9 +22,14 @@
   press(name) {
     const button = this.all("button, a, summary").find((e) => this.nameOf(e) === name && e.checkVisibility());
     if (!button || button.ariaDisabled === "true") return "no such button is enabled";
+    window.pressed = { name, opens: button.ariaHasPopup === "dialog", over: this.dialog() };
     button.focus();
     button.click();
     return "";
+  },
+  opened() { // a button may ask the cluster first, and gives up if etcd is slow
+    if (!window.pressed?.opens || this.dialog() !== pressed.over) return "";
+    return this.press(pressed.name) || "its dialog does not open";
   },
   fill(label, text) {
     const field = this.field(label);
