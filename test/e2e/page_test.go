@@ -49,6 +49,8 @@ func browser(t *testing.T) context.Context {
 				// A server that is away is a part of the test, and recommendations are for password managers.
 				if s := e.Entry.Source; s != cdplog.EntrySourceNetwork && s != cdplog.EntrySourceRecommendation {
 					complain(e.Entry.Text)
+				} else if strings.Contains(e.Entry.Text, "net::") {
+					t.Log(e.Entry.URL, e.Entry.Text)
 				}
 			case *runtime.EventExceptionThrown:
 				complain(e.ExceptionDetails.Text)
