@@ -94,7 +94,8 @@ func (s *uploadSource) readQcow2Head(head []byte) error {
 			"the file is more than twice as large as the disk in it: drop its snapshots with `qemu-img convert`")
 	}
 	if err := needQEMU(qcow2); err != nil {
-		return block.Wrap(block.Unsupported, err, "this gateway takes only the format raw")
+		return block.Wrap(block.Unsupported, err,
+			"this gateway takes only the format raw, so use `firn volume import`. On the gateway")
 	}
 	return nil
 }
