@@ -14,8 +14,9 @@ const jobOf = (result) => [result, result?.job].find((job) => job?.id && job.kin
 let opening = false;
 
 // button opens the action that make returns. It stays in the order of tabs for a viewer, who is told why it is off.
-export function button(label, make, { primary, danger, about, reads } = {}) {
-  const why = !reads && !session.mayChange && "You are signed in as a viewer, who cannot change anything.";
+export function button(label, make, { primary, danger, about, reads, admin } = {}) {
+  const why = !reads && (!session.mayChange ? `Your role, ${session.role || "none"}, cannot change anything here.`
+    : admin && !session.mayAdminister && "Only an admin can do this.");
   return h("button", {
     type: "button", class: primary ? "primary" : danger && "danger", title: why, "aria-haspopup": "dialog",
     "aria-label": about == null ? null : `${label} ${about}`, "aria-disabled": Boolean(why), "data-changes": !reads,
@@ -34,6 +35,8 @@ export function button(label, make, { primary, danger, about, reads } = {}) {
     },
   }, label);
 }
+
+export const adminButton = (label, make, options) => button(label, make, { ...options, admin: true });
 
 // reportBug logs what is neither the cluster's answer nor a message for the user.
 export function reportBug(error) {

@@ -1,5 +1,5 @@
 // Who may do what: grants, tokens, enrolled clients and quotas. Others than admins see only the quotas.
-import { button } from "../lib/action.js";
+import { adminButton, button } from "../lib/action.js";
 import { get, optional } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { ago, number, size, time } from "../lib/format.js";
@@ -52,24 +52,25 @@ function grants(list, ctx) {
   const wanted = (ctx.query.q ?? "").toLowerCase();
   return [
     card(["Mode ", badge(list.mode, list.mode === "enforce" ? "ok" : "warning")],
-      { actions: button("Change mode", () => act.setMode(list.mode)) },
+      { actions: adminButton("Change mode", () => act.setMode(list.mode)) },
       h("p", `A request without a grant is ${act.modes[list.mode]}. Tokens need their grants in every mode.`)),
     list.suggestions.length > 0 && card("Suggested grants",
       h("p.dim", "These would allow what was logged. Give only those that you want."),
       table(ctx, {
         id: "suggestions", label: "Suggested grants", rows: list.suggestions, key, columns,
-        actions: (g) => button("Grant", () => act.grant(g), { about: key(g) }),
+        actions: (g) => adminButton("Grant", () => act.grant(g), { about: key(g) }),
       })),
-    card("Grants", { actions: [search(ctx, "Find a grant"), button("Add grant", act.grant, { primary: true })] },
+    card("Grants",
+      { actions: [search(ctx, "Find a grant"), adminButton("Add grant", act.grant, { primary: true })] },
       table(ctx, {
         id: "grants", label: "Grants", key, columns, empty: "No grants.",
         rows: list.grants.filter((g) => key(g).toLowerCase().includes(wanted)),
-        actions: (g) => button("Take back", () => act.takeBack(g), { about: key(g), danger: true }),
+        actions: (g) => adminButton("Take back", () => act.takeBack(g), { about: key(g), danger: true }),
       })),
-    card("Revoked", { actions: button("Revoke somebody", act.revoke, { danger: true }) }, table(ctx, {
+    card("Revoked", { actions: adminButton("Revoke somebody", act.revoke, { danger: true }) }, table(ctx, {
       id: "revoked", label: "Revoked", rows: list.revoked, key: (who) => who, empty: "Nobody is shut out.",
       columns: [{ title: "Who", cell: (who) => who }],
-      actions: (who) => button("Let in again", () => act.letIn(who), { about: who }),
+      actions: (who) => adminButton("Let in again", () => act.letIn(who), { about: who }),
     })),
   ];
 }
@@ -83,7 +84,7 @@ function tokens(list, ctx) {
     const own = list.grants.filter((g) => names.includes(g.who));
     return own.length ? own.map((g) => badge(`${g.role} for ${g.pattern}`, "info")) : "none";
   };
-  return card("Tokens", { actions: button("Create token", act.createToken, { primary: true }) }, table(ctx, {
+  return card("Tokens", { actions: adminButton("Create token", act.createToken, { primary: true }) }, table(ctx, {
     id: "tokens", label: "Tokens", rows: list.tokens, key: (t) => t.fingerprint,
     empty: "No tokens. People sign in with them, and scripts call the API.",
     columns: [
@@ -91,8 +92,8 @@ function tokens(list, ctx) {
       { title: "Grants", cell: roles },
       { title: "Expires", cell: (t) => (t.expired ? badge("expired", "warning") : expiry(t.expires)) },
     ],
-    actions: (t) => [button("Grant", () => act.grant({ who: t.name }), { about: t.name }),
-      button("Remove", () => act.removeToken(t), { about: t.name, danger: true })],
+    actions: (t) => [adminButton("Grant", () => act.grant({ who: t.name }), { about: t.name }),
+      adminButton("Remove", () => act.removeToken(t), { about: t.name, danger: true })],
   }));
 }
 
@@ -105,8 +106,8 @@ function clients(list, ctx) {
       { title: "Role without grants", cell: (c) => c.role || "none" },
       { title: "Certificate ends", cell: (c) => (c.revoked ? badge("revoked", "error") : expiry(c.expires)) },
     ],
-    actions: (c) => !c.revoked && [button("Grant", () => act.grant({ who: c.name }), { about: c.name }),
-      button("Revoke", () => act.revoke(c.id), { about: c.name, danger: true })],
+    actions: (c) => !c.revoked && [adminButton("Grant", () => act.grant({ who: c.name }), { about: c.name }),
+      adminButton("Revoke", () => act.revoke(c.id), { about: c.name, danger: true })],
   }));
 }
 
@@ -114,7 +115,7 @@ function quotas(list, ctx) {
   const taken = ({ pattern, taken_bytes: part, limit_bytes: limit }) => [
     meter(part, limit, `Use of the quota ${pattern}`, part >= limit && "error"),
     h("small", `${size(part)} of ${size(limit)}`)];
-  return card("Quotas", { actions: button("Add quota", act.setQuota, { primary: true }) }, table(ctx, {
+  return card("Quotas", { actions: adminButton("Add quota", act.setQuota, { primary: true }) }, table(ctx, {
     id: "quotas", label: "Quotas", rows: list.quotas, key: (q) => q.pattern,
     empty: "No quotas. A quota limits what the volumes of a team may take together.",
     columns: [
@@ -124,7 +125,7 @@ function quotas(list, ctx) {
       { title: "By the trash", num: true, cell: (q) => size(q.trash_bytes) },
       { title: "Volumes", num: true, cell: (q) => number(q.volumes) },
     ],
-    actions: (q) => [button("Change", () => act.setQuota(q), { about: q.pattern }),
-      button("Lift", () => act.liftQuota(q), { about: q.pattern, danger: true })],
+    actions: (q) => [adminButton("Change", () => act.setQuota(q), { about: q.pattern }),
+      adminButton("Lift", () => act.liftQuota(q), { about: q.pattern, danger: true })],
   }));
 }

@@ -1,5 +1,5 @@
 // CHAP accounts, and how initiators log in to a target or to discovery.
-import { button } from "../lib/action.js";
+import { adminButton } from "../lib/action.js";
 import { all, del, patch, post, put, url } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { table } from "../lib/table.js";
@@ -21,12 +21,12 @@ export const createAccount = () => ({
 });
 
 export const accountButtons = ({ name, targets }) => [
-  button("Change secret", () => ({
+  adminButton("Change secret", () => ({
     title: `Change the secret of ${name}`, intro: "New logins need the new secret. Open sessions stay.",
     fields: [secret], command: [account, "set-secret", name],
     run: (v) => put(url`/v1/iscsi/accounts/${name}/secret`, v), done: `${name} has a new secret`,
   }), { about: name }),
-  button("Remove", () => ({
+  adminButton("Remove", () => ({
     title: `Remove ${name}`, submit: "Remove", confirm: name,
     intro: "Its secret is forgotten. CHAP stays required where it was assigned.",
     fields: [targets.length > 0 && { name: "force", label: "Unassign it, and end its sessions", type: "checkbox" }],
@@ -38,7 +38,7 @@ export const accountButtons = ({ name, targets }) => [
 // switchButton turns the setting chap or redirect of a target the other way.
 export function switchButton(t, setting, label, intro) {
   const to = t[setting] ? "off" : "on";
-  return button(`Turn ${label} ${to}`, () => ({
+  return adminButton(`Turn ${label} ${to}`, () => ({
     title: `Turn ${label} ${to} for ${shortName(t.name)}`, submit: `Turn ${to}`, intro,
     command: ["firn", "iscsi", "target", "set", shortName(t.name), `${setting}=${to}`],
     run: () => patch(url`/v1/iscsi/targets/${t.name}`, { [setting]: !t[setting] }), done: `Turned ${label} ${to}`,
@@ -49,7 +49,7 @@ export function chapCard(title, t, ctx) {
   const rows = [...t.accounts, t.mutual].filter(Boolean);
   const actions = [
     t.chap && !rows.length && switchButton(t, "chap", "CHAP", "Initiators then log in without an account."),
-    button("Assign account", () => assign(t, rows)),
+    adminButton("Assign account", () => assign(t, rows)),
   ];
   return card(title, { actions },
     h("p.dim", !t.chap ? "Initiators need no account." : t.accounts.length ? "Initiators need one of these accounts."
@@ -58,7 +58,7 @@ export function chapCard(title, t, ctx) {
       id: "assigned", label: "Assigned accounts", rows, key: (name) => name,
       columns: [{ title: "Account", cell: (name) => name },
         { title: "Proves", cell: (name) => (name === t.mutual ? "the target" : "initiators") }],
-      actions: (name) => button("Unassign", () => unassign(t, name), { about: name, danger: true }),
+      actions: (name) => adminButton("Unassign", () => unassign(t, name), { about: name, danger: true }),
     }));
 }
 

@@ -1,5 +1,5 @@
 // The names of iSCSI targets, and the sessions at them.
-import { button } from "../lib/action.js";
+import { adminButton } from "../lib/action.js";
 import { all, get, post } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { ago, count, number } from "../lib/format.js";
@@ -46,7 +46,7 @@ export const sessionsCard = ({ sessions, silent, next_page_token: next }, ctx) =
       { title: "Logged in", cell: (s) => ago(s.since_unix) },
       { title: "Commands", num: true, cell: (s) => number(s.commands) },
     ],
-    actions: (s) => button("End", () => ({
+    actions: (s) => adminButton("End", () => ({
       title: `End the session of ${s.initiator}`, submit: "End the session", danger: true,
       intro: "The initiator may log in again, unless the rules keep it out.",
       command: ["firn", "iscsi", "session", "close", idOf(s)],

@@ -1,5 +1,5 @@
 // One iSCSI target: its LUNs, and who may log in.
-import { button } from "../lib/action.js";
+import { adminButton } from "../lib/action.js";
 import { del, get, post, url } from "../lib/api.js";
 import { flag } from "../lib/command.js";
 import { h } from "../lib/dom.js";
@@ -22,11 +22,11 @@ export default forMonitors({
   actions: ([t]) => [
     switchButton(t, "redirect", "redirect", "Redirect sends initiators to the gateway that has the volumes. " +
       "Turn it on for initiators with a single path, such as QEMU, and leave it off for multipath."),
-    button("Remove target", () => removeTarget(t), { danger: true }),
+    adminButton("Remove target", () => removeTarget(t), { danger: true }),
   ],
   view: ([t, sessions], ctx) => [
     h("p", h("code", t.name), " ", targetBadges(t)),
-    card("LUNs", { actions: button("Add LUN", () => addLUN(t), { primary: !t.luns.length }) }, table(ctx, {
+    card("LUNs", { actions: adminButton("Add LUN", () => addLUN(t), { primary: !t.luns.length }) }, table(ctx, {
       id: "luns", label: "LUNs", rows: t.luns, key: (l) => l.number, empty: "Add a volume or a snapshot.",
       columns: [
         { title: "Number", cell: (l) => `LUN ${l.number}` },
@@ -36,16 +36,16 @@ export default forMonitors({
         },
         { title: "Size", num: true, cell: (l) => size(l.size_bytes) },
       ],
-      actions: (l) => button("Remove", () => removeLUN(t, l), { about: `LUN ${l.number}`, danger: true }),
+      actions: (l) => adminButton("Remove", () => removeLUN(t, l), { about: `LUN ${l.number}`, danger: true }),
     })),
-    card("Who may log in", { actions: button("Add rule", () => addRule(t)) }, table(ctx, {
+    card("Who may log in", { actions: adminButton("Add rule", () => addRule(t)) }, table(ctx, {
       id: "rules", label: "Rules", rows: t.rules, key: subject, empty: "Nobody, until a rule allows it.",
       columns: [
         { title: "Initiator", cell: (r) => r.initiator || "any" },
         { title: "From", cell: (r) => r.cidr || "anywhere" },
         { title: "Sees LUNs", cell: (r) => (r.mask ? r.mask.numbers.join(", ") || "none" : "all") },
       ],
-      actions: (r) => button("Remove", () => removeRule(t, r), { about: subject(r), danger: true }),
+      actions: (r) => adminButton("Remove", () => removeRule(t, r), { about: subject(r), danger: true }),
     })),
     chapCard("CHAP", t, ctx),
     sessionsCard(sessions, ctx),

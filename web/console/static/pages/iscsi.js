@@ -1,5 +1,5 @@
 // iSCSI targets, CHAP accounts and sessions.
-import { button } from "../lib/action.js";
+import { adminButton } from "../lib/action.js";
 import { all, get } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count } from "../lib/format.js";
@@ -18,7 +18,7 @@ export default forMonitors({
     all("/v1/iscsi/accounts", "accounts"),
     loadSessions(ctx),
   ]),
-  actions: () => button("Create target", createTarget, { primary: true }),
+  actions: () => adminButton("Create target", createTarget, { primary: true }),
   view: ([list, accounts, sessions], ctx) => [
     reach(list),
     card("Targets", table(ctx, {
@@ -32,7 +32,7 @@ export default forMonitors({
       ],
     })),
     sessionsCard(sessions, ctx),
-    card("CHAP accounts", { actions: button("Create account", createAccount) }, table(ctx, {
+    card("CHAP accounts", { actions: adminButton("Create account", createAccount) }, table(ctx, {
       id: "accounts", label: "CHAP accounts", rows: accounts, key: (a) => a.name, empty: "No accounts.",
       columns: [
         { title: "Account", cell: (a) => a.name },

@@ -1,5 +1,5 @@
 // The channels that get a message when a problem begins and ends.
-import { button } from "../lib/action.js";
+import { adminButton } from "../lib/action.js";
 import { del, get, post, url } from "../lib/api.js";
 import { flag } from "../lib/command.js";
 import { h } from "../lib/dom.js";
@@ -16,14 +16,14 @@ export default forMonitors({
   title: "Notifications",
   every: 10,
   load: () => get("/v1/channels"),
-  actions: () => button("Add channel", add, { primary: true }),
+  actions: () => adminButton("Add channel", add, { primary: true }),
   view: ({ channels, sender }, ctx) => [
     card(null, table(ctx, {
       id: "channels", label: "Channels", rows: channels, key: (c) => c.name, columns,
       empty: empty("Nobody hears of problems yet",
         h("p", "Add a channel, and get one message when a problem begins and one when it ends.")),
-      actions: (c) => [button("Test", () => test(c), { about: c.name }),
-        button("Remove", () => remove(c), { about: c.name, danger: true })],
+      actions: (c) => [adminButton("Test", () => test(c), { about: c.name }),
+        adminButton("Remove", () => remove(c), { about: c.name, danger: true })],
     }), channels.length > 0 && sender && h("p.dim", `Gateway ${sender} sends for the cluster.`)),
     channels.length > 0 && !channels.some(isHeartbeat) &&
       notice("info", "A cluster that is wholly dead sends nothing. Add a heartbeat, so that a watcher notices."),

@@ -1,5 +1,5 @@
 // Which snapshots and backups the cluster makes by itself.
-import { button } from "../lib/action.js";
+import { adminButton, button } from "../lib/action.js";
 import { get, post } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { ago, exactAge } from "../lib/format.js";
@@ -22,7 +22,7 @@ const rhythm = (p) => `to ${p.store} every ${exactAge(p.every_seconds)}`;
 const keeping = (p) => `keeping ${p.keep || "all"}`;
 
 export const schedules = ({ volumes, next_page_token: next, found, usual, partial }, ctx) => card("Schedules",
-  { actions: usual && button("Default for new volumes", () => setPolicy(usual)) },
+  { actions: usual && adminButton("Default for new volumes", () => setPolicy(usual)) },
   usual && h("p.dim", "New volumes are ", usual.store ? `backed up ${rhythm(usual)}, ${keeping(usual)}.`
     : "not backed up."),
   h("div.toolbar", tabs(ctx, "only", [["", "All"], ["scheduled", "Scheduled"], ["not_backed_up", "Not backed up"]]),
@@ -42,7 +42,7 @@ export const schedules = ({ volumes, next_page_token: next, found, usual, partia
     actions: (v) => [
       v.backup_policy && button("Back up now", () => backUp(v), { about: v.name }),
       button("Snapshots", () => setSchedule(v), { about: v.name }),
-      button("Backups", () => setPolicy(v.backup_policy, v), { about: v.name }),
+      adminButton("Backups", () => setPolicy(v.backup_policy, v), { about: v.name }),
     ],
   }));
 

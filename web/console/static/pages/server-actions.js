@@ -1,5 +1,5 @@
 // Inviting, draining, scrubbing and removing servers, nodes and disks.
-import { button } from "../lib/action.js";
+import { adminButton, button } from "../lib/action.js";
 import { del, get, post, url } from "../lib/api.js";
 import { flag } from "../lib/command.js";
 import { h } from "../lib/dom.js";
@@ -8,7 +8,7 @@ import { command, notice, prose } from "../lib/ui.js";
 
 export const shortID = (id) => id.slice(0, 8);
 
-export const addButtons = (servers, nodes) => (servers ? button("Invite", invite, { primary: true })
+export const addButtons = (servers, nodes) => (servers ? adminButton("Invite", invite, { primary: true })
   : button("Add a node", () => addNode(nodes), { reads: true }));
 
 const invite = () => ({
@@ -60,13 +60,13 @@ const addNode = (nodes) => ({
 
 function drainButton(about, draining, argv, send) {
   if (draining) {
-    return button("Stop draining", () => ({
+    return adminButton("Stop draining", () => ({
       title: `Stop draining ${about}`, submit: "Stop draining",
       intro: "It keeps the replicas that it still has, and takes new ones.",
       command: [argv, "--undo"], run: () => send({ undo: true }), done: `${about} takes replicas again`,
     }), { about });
   }
-  return button("Drain", () => ({
+  return adminButton("Drain", () => ({
     title: `Drain ${about}`, submit: "Drain",
     intro: "Its replicas move to other machines, while volumes stay in use.",
     async preview() {
@@ -105,7 +105,7 @@ export function serverButtons(s) {
       preview: () => get(`${path}/can-stop`).then(() => notice("ok", "Yes. Volumes and etcd go on without it.")),
     }), { about, reads: true }),
     drainButton(about, s.draining, ["firn", "server", "drain", about], (how) => post(`${path}/drain`, how)),
-    button("Remove", () => removal({
+    adminButton("Remove", () => removal({
       title: `Remove ${about}`, confirm: about, forcible: s.state === "down", done: `${about} is removed`,
       intro: [`${about} (${s.host}) is removed for good, and its data is never used again.`,
         s.self && " It serves this page: open the console of another server afterwards."],
@@ -121,7 +121,7 @@ export function nodeButtons({ id, draining }) {
   const about = `node ${id}`;
   return [
     drainButton(about, draining, ["firn", "node", "drain", id], (how) => post("/v1/drains", { node: id, ...how })),
-    button("Remove", () => ({
+    adminButton("Remove", () => ({
       title: `Remove ${about}`, submit: "Remove", confirm: about,
       intro: "The cluster forgets the node. Drain it and stop it first.",
       command: ["firn", "node", "rm", id], run: () => del(url`/v1/nodes/${id}`), done: `${about} is removed`,
@@ -134,7 +134,7 @@ export function diskButtons({ id: disk, draining, node }) {
   return [
     !node.draining &&
       drainButton(about, draining, ["firn", "disk", "drain", disk], (how) => post("/v1/drains", { disk, ...how })),
-    button("Remove", () => removal({
+    adminButton("Remove", () => removal({
       title: `Remove ${about}`, confirm: shortID(disk), forcible: true, done: `${about} is removed`,
       intro: `This gives up a disk of node ${node.id} for good, even if it returns later.`,
       command: (t) => ["firn", "disk", "rm", disk, t.force && "--force"],
@@ -151,7 +151,7 @@ export function diskButtons({ id: disk, draining, node }) {
 // An empty disk means all.
 export function scrubButtons(disk, scrubs) {
   const about = disk ? `disk ${shortID(disk)}` : "all disks";
-  const order = (label, verb, intro) => button(label, () => ({
+  const order = (label, verb, intro) => adminButton(label, () => ({
     title: `Scrubbing of ${about}`, submit: label, intro, command: ["firn", "disk", "scrub", verb, disk],
     run: () => post(`/v1/scrubs/${verb}`, { disk }), done: intro,
   }), { about });

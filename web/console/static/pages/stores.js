@@ -1,5 +1,5 @@
 // The object stores that the cluster backs up to, and the schedules of volumes.
-import { button } from "../lib/action.js";
+import { adminButton } from "../lib/action.js";
 import { del, get, patch, post, url } from "../lib/api.js";
 import { flag } from "../lib/command.js";
 import { h } from "../lib/dom.js";
@@ -19,7 +19,7 @@ export default {
       await Promise.all([get("/v1/stores"), get("/v1/summary"), loadSchedules(ctx)]);
     return { stores, status, scheduled };
   },
-  actions: () => button("Add store", add, { primary: true }),
+  actions: () => adminButton("Add store", add, { primary: true }),
   view: ({ stores, status, scheduled }, ctx) => [
     card("Stores", table(ctx, {
       id: "stores", label: "Stores", rows: stores, key: (s) => s.name,
@@ -39,9 +39,9 @@ export default {
         },
       ],
       actions: (s) => [
-        button("Test", () => test(s), { about: s.name }),
-        button("Change", () => change(s), { about: s.name }),
-        button("Remove", () => remove(s), { about: s.name, danger: true }),
+        adminButton("Test", () => test(s), { about: s.name }),
+        adminButton("Change", () => change(s), { about: s.name }),
+        adminButton("Remove", () => remove(s), { about: s.name, danger: true }),
       ],
     })),
     tier(status),

@@ -1,4 +1,4 @@
-import { button } from "../lib/action.js";
+import { adminButton, button } from "../lib/action.js";
 import { get, post, url } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { count, size } from "../lib/format.js";
@@ -37,7 +37,8 @@ async function destroy(one) {
 export default {
   title: "Trash",
   load: (ctx) => get("/v1/trash", { page_size: pageSize, page_token: pageToken(ctx, "trash") }),
-  actions: ({ volumes }) => volumes.length > 0 && button("Empty the trash", () => destroy(), { danger: true }),
+  actions: ({ volumes }) => volumes.length > 0 &&
+    adminButton("Empty the trash", () => destroy(), { danger: true }),
   view: (data, ctx) => card(null, data.volumes.length > 0 && h("p.dim", kept), table(ctx, {
     id: "trash", label: "Trash", rows: data.volumes, key: (t) => t.volume.id, next: data.next_page_token,
     columns: [
@@ -48,7 +49,7 @@ export default {
     ],
     actions: (t) => [
       button("Restore", () => restore(t), { about: t.was }),
-      button("Delete", () => destroy(t), { about: t.was, danger: true }),
+      adminButton("Delete", () => destroy(t), { about: t.was, danger: true }),
     ],
     empty: empty("The trash is empty", h("p", kept)),
   })),

@@ -22,8 +22,10 @@ export function job(ctx, v, kind, words, verb, intro, more) {
   };
 }
 
-export function takeSnapshot(v) {
-  const value = time(Date.now() / 1000).replace(" ", "-").replaceAll(":", "");
+export function takeSnapshot(v, snapshots) {
+  const minute = time(Date.now() / 1000).replace(" ", "-").replaceAll(":", "");
+  let value = minute;
+  for (let n = 2; snapshots.some((s) => s.name === value); n++) value = `${minute}-${n}`;
   return {
     title: `Take a snapshot of ${v.name}`,
     submit: "Take snapshot",

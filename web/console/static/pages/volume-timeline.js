@@ -1,5 +1,5 @@
 // A volume's snapshots and backups on one time line, the newest first.
-import { button } from "../lib/action.js";
+import { adminButton, button } from "../lib/action.js";
 import { h } from "../lib/dom.js";
 import { ago, count, size, time } from "../lib/format.js";
 import { href } from "../lib/router.js";
@@ -36,7 +36,7 @@ function backupPoint(v, b) {
       badge("backup", "ok"), b.restore && h("small", ` added ${size(b.stored_bytes)}`),
       b.problem && notice(b.restore ? "warning" : "error", prose(b.problem)),
     ],
-    buttons: b.restore && button("Restore", () => restore(v, b), { about: name }),
+    buttons: b.restore && adminButton("Restore", () => restore(v, b), { about: name }),
   };
 }
 
@@ -75,20 +75,21 @@ export function timeline(details, { value: stored, error }, ctx) {
   ].sort((a, b) => b.at - a.at);
   const shown = ctx.state.points ?? firstPoints;
   const older = () => {
+    document.querySelector(".timeline > :last-child")?.focus(); // so that Tab goes on to the older points
     ctx.state.points = shown + morePoints;
     ctx.state.backupPages = Math.ceil(ctx.state.points / backupPageSize);
     ctx.refresh();
   };
   const actions = [
     v.backups.some((b) => b.running) && badge("backup running", "info"),
-    button("Schedule backups", () => setPolicy(v.backup_policy, v)),
+    adminButton("Schedule backups", () => setPolicy(v.backup_policy, v)),
     v.backup_policy && button("Back up now", () => backUp(v)),
-    button("Take snapshot", () => takeSnapshot(v), { primary: true }),
+    button("Take snapshot", () => takeSnapshot(v, snapshots), { primary: true }),
   ];
   return card("Snapshots and backups", { id: "timeline", actions },
     [error?.message, ...stored?.problems ?? []].map((text) => text && notice("warning", prose(text))),
     points.length > 1 && axis(points),
-    points.length > 0 && h("ol.timeline", points.slice(0, shown).map((p) => h("li", { key: p.key },
+    points.length > 0 && h("ol.timeline", points.slice(0, shown).map((p) => h("li", { key: p.key, tabindex: -1 },
       h("span.point", { "data-kind": p.kind }),
       h("div", time(p.at), h("small", ago(p.at))),
       h("div", h("strong", p.name), " ", p.notes),
