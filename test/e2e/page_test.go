@@ -41,7 +41,7 @@ func browser(t *testing.T) context.Context {
 	}
 	ctx, cancel = chromedp.NewContext(ctx,
 		chromedp.WithAllocatorOptions(chromedp.NoSandbox, chromedp.DisableGPU, chromedp.Flag("hide-scrollbars", true),
-			chromedp.Flag("disable-component-update", true),
+			chromedp.Flag("disable-component-update", true), chromedp.WSURLReadTimeout(process.Patience),
 			chromedp.Flag("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1")),
 		chromedp.WithListener(func(event any) {
 			switch e := event.(type) {
