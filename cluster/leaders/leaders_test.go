@@ -56,7 +56,8 @@ func (w *world) leads() (n [3]int) {
 }
 
 func demand(gateway string, volume byte, requests uint32, distances ...Distance) Demand {
-	d := Demand{gateway, []VolumeDemand{{block.VolumeID{volume}, requests}}, map[block.NodeID]Distance{}}
+	d := Demand{Gateway: gateway, Volumes: []VolumeDemand{{block.VolumeID{volume}, requests}},
+		Distances: map[block.NodeID]Distance{}}
 	for i, far := range distances {
 		d.Distances[block.NodeID(i+1)] = far
 	}
