@@ -130,7 +130,8 @@ func errUnknownField(path string, of protoreflect.MessageDescriptor) error {
 
 // withoutUnit turns a size or a time, as commands take it, into a number. It leaves the text of other fields alone.
 func withoutUnit(path, text string) (string, error) {
-	n, err := strconv.ParseInt(text, 10, 64)
+	var n int64
+	_, err := strconv.ParseInt(text, 10, 64)
 	switch name := path[strings.LastIndex(path, ".")+1:]; {
 	case err == nil:
 		return text, nil
