@@ -186,9 +186,12 @@ func (m *Member) activate(listeners []net.Listener) error {
 		return err
 	}
 	m.local.replace(nil, 0) // a single server's etcd starts again, with ports
+	// The first hello must have the raised clock, or a copy from before this start passes for the original (M3).
+	keepFiles := m.keepFiles()
+	_ = keepFiles(m.life) // repeated and reported below
 	m.serveMembership(p)
 	m.repeat("greet the other servers", func(ctx context.Context) error { m.greetAll(ctx); return nil })
-	m.repeat("store its state and renew its certificate", m.keepFiles())
+	m.repeat("store its state and renew its certificate", keepFiles)
 	m.repeat("run its member of etcd", m.keepEtcd)
 	m.repeat("list its clients in etcd", m.keepClients())
 	m.repeat("copy etcd", m.keepCopy())
