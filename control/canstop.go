@@ -23,12 +23,26 @@ func (s *Server) CanStop(ctx context.Context, nodes []block.NodeID) error {
 	if err != nil {
 		return err
 	}
-	check := stopCheck{capacityView: &view, stopping: nodes, caughtUp: map[block.GroupID][]block.NodeID{}}
 	for _, id := range nodes {
 		if view.served.Nodes[id] == nil {
 			return block.Errorf(block.NotFound, "there is no node %d; `firn node ls` lists them", id)
 		}
 	}
+	return s.checkStop(ctx, view, nodes)
+}
+
+// CanRestart is CanStop for a caller that waits. It overlooks volumes with one replica, which no waiting helps.
+func (s *Server) CanRestart(ctx context.Context, nodes []block.NodeID) error {
+	view, err := s.capacity(ctx)
+	if err != nil {
+		return err
+	}
+	view.groups = slices.DeleteFunc(slices.Clone(view.groups), func(g meta.GroupMeta) bool { return len(g.Replicas) == 1 })
+	return s.checkStop(ctx, view, nodes)
+}
+
+func (s *Server) checkStop(ctx context.Context, view capacityView, nodes []block.NodeID) error {
+	check := stopCheck{capacityView: &view, stopping: nodes, caughtUp: map[block.GroupID][]block.NodeID{}}
 	for some := range slices.Chunk(check.affected(), maxProbedGroups) {
 		answers := together(some, func(g meta.GroupMeta) []block.NodeID { return s.caughtUp(ctx, g, view.served) })
 		for i, g := range some {

@@ -134,6 +134,8 @@ type ClientRequest struct {
 	// Claim is a random text that the client has stored before it first used the invitation. With the same one, an
 	// attempt can be repeated.
 	Claim string `json:"claim,omitzero"`
+	// Name is what a node wants to be called. It counts only with a join secret.
+	Name string `json:"name,omitzero"`
 	// Key is a public key (PKIX, DER). Without it, no certificate is issued.
 	Key []byte `json:"key,omitempty"`
 }

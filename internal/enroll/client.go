@@ -65,7 +65,7 @@ func Join(ctx context.Context, dir string, t Token) (p Profile, _ error) {
 			}
 		}
 		g, err := obtain(func(q ClientRequest, a *ClientResponse) error {
-			q.Claim = string(claim)
+			q.Claim, q.Name = string(claim), t.name
 			return t.Call(ctx, PathEnroll, q, a)
 		})
 		if err != nil {

@@ -33,6 +33,15 @@ type Token struct {
 	Addr   Address
 	pin    [pinBytes]byte
 	secret [secretBytes]byte
+	// proof and name are set by ProvenToken.
+	proof *tls.Config
+	name  string
+}
+
+// ProvenToken stands in for an invitation where the handshake of proof shows a join secret. A client asks for the
+// name. Such a token has no Text.
+func ProvenToken(role Role, addr Address, authority *x509.Certificate, proof *tls.Config, name string) Token {
+	return Token{Role: role, Addr: addr, pin: pinOf(authority), proof: proof, name: name}
 }
 
 // NewToken returns an invitation with a new secret.
@@ -83,6 +92,9 @@ func ParseToken(text string) (t Token, _ error) {
 
 // tls trusts the servers of the token's cluster, and nobody else. They send their authority's certificate.
 func (t Token) tls() *tls.Config {
+	if t.proof != nil {
+		return t.proof
+	}
 	return &tls.Config{MinVersion: tls.VersionTLS13, InsecureSkipVerify: true, // verified below
 		VerifyConnection: func(c tls.ConnectionState) error {
 			i := slices.IndexFunc(c.PeerCertificates, t.Of)
