@@ -6,7 +6,7 @@ REVISION = $(shell git rev-parse --short=12 HEAD 2>/dev/null)
 .PHONY: help build build-ucx check test test-long sim fuzz mutants bench fs-suites fs-bench images demo prometheus deb release proto fmt
 
 help: ## Show this list
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 14
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 17
 
 build: ## Build ./firn
 	go build -ldflags "-X main.revision=$(REVISION)" -o firn ./cmd/firn
@@ -22,6 +22,11 @@ test: ## What CI runs: real clients and processes too, and the slow tests whose 
 
 test-long: ## Everything in its long variants, about 100 minutes on two cores
 	go run ./test/run -long
+
+.PHONY: test-kubernetes
+test-kubernetes: ## The chart and the driver on a real Kubernetes, as root; ONLY=regexp; see docs/internals/kubernetes-lab.md
+	go run ./test/run -only tools
+	go -C test/kubelab test -tags suites -v -timeout 0 -run '$(value ONLY)' $(if $(KEEP),-keep)
 
 sim: ## The whole-cluster simulation; `make sim SEED=n` replays one seed
 	if [ -n "$(SEED)" ]; then go test ./test/sim -run "TestSeed$$" -seed $(SEED) -v; else go run ./test/run -only sim; fi

@@ -421,7 +421,7 @@ func format(r *report) {
 // staticcheck is built from its module at its first use.
 const staticcheck = "honnef.co/go/tools/cmd/staticcheck@v0.8.2"
 
-// vet also covers the tests of `make fs-suites` and `make fs-bench`, which have a build tag.
+// vet also covers the tests with the build tag suites, which other targets of make run.
 func vet(r *report) {
 	for _, module := range []string{".", "test/embed"} {
 		command(r, "go", "-C", module, "vet", "-tags", "suites", "./...")
