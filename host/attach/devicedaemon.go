@@ -6,12 +6,8 @@ import (
 	"errors"
 	"log/slog"
 	"net"
-	"os"
-	"runtime/debug"
 	"sync"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"firn.io/firn/internal/accept"
 	"firn.io/firn/internal/block"
@@ -20,20 +16,12 @@ import (
 )
 
 const (
-	// socketFD and lockFD are the descriptors that the keeper inherits.
-	socketFD = 3
-	lockFD   = 4
 	// maxKept is the keeper's limit both on devices and on concurrent requests.
 	maxKept = 2048
 	// filesPerDevice is how many file descriptors a device may need at once while it reconnects over TLS.
 	// spareFiles is the number of descriptors reserved for the rest of the process.
 	filesPerDevice = 16
 	spareFiles     = 64
-	// garbagePercent is the keeper's GOGC. Devices poll their gateways constantly, so the heap always grows to
-	// the collector's target.
-	garbagePercent = 25
-	// idleTime is how often the keeper checks whether it is still needed.
-	idleTime = time.Minute
 )
 
 // deviceDaemon keeps many devices in one process. Each is an attachment like that of `firn attach`,
@@ -45,8 +33,14 @@ type deviceDaemon struct {
 	capacity int
 	// keep is deviceAttachment.keep, except in tests.
 	keep func(a *deviceAttachment, ctx context.Context, ready func(View) error) error
+	// standalone and relay are as in DaemonOptions.
+	standalone bool
+	relay      func(ctx context.Context, command []byte, started func(pid int)) error
 
-	turns attach.Turns
+	relays children
+	// mounting has the mount points whose relays are starting.
+	mounting sync.Map
+	turns    attach.Turns
 	// tasks are the goroutines of devices and calls.
 	tasks   sync.WaitGroup
 	mu      sync.Mutex
@@ -68,51 +62,8 @@ type keptDevice struct {
 	err         error
 }
 
-// RunDeviceDaemon is the keeper's process, which Machine starts as `firn csi keeper DIR`. It returns
-// when ctx ends, or when it has no devices any more.
-func RunDeviceDaemon(ctx context.Context, dir string, log *slog.Logger) error {
-	if on, err := unix.GetsockoptInt(socketFD, unix.SOL_SOCKET, unix.SO_ACCEPTCONN); err != nil || on == 0 {
-		return block.Errorf(block.Invalid, "only `firn csi` itself can start this")
-	}
-	armor(log)
-	debug.SetGCPercent(garbagePercent)
-	unix.CloseOnExec(lockFD)
-	// Unlock explicitly. A thread that is blocked in the kernel on a device keeps the lock file open even
-	// after the process exits. Only the next keeper can unblock that thread, and it needs the lock to
-	// start.
-	defer unix.Flock(lockFD, unix.LOCK_UN)
-	socket := os.NewFile(socketFD, "socket")
-	l, err := net.FileListener(socket)
-	if err := errors.Join(err, socket.Close()); err != nil {
-		return err
-	}
-	room, err := freeUpSpace()
-	if err != nil {
-		return err
-	}
-	k := &deviceDaemon{log: log, dir: dir, capacity: room, keep: (*deviceAttachment).keep}
-	idle := time.NewTicker(idleTime)
-	defer idle.Stop()
-	return k.serve(ctx, l, idle.C)
-}
-
-// freeUpSpace raises the limit on open files, if that is needed and permitted, and returns how many
-// devices the limit allows. Any further device could use up the descriptors that the others need to reconnect.
-func freeUpSpace() (devices int, err error) {
-	const wanted = maxKept*filesPerDevice + spareFiles
-	var limit unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
-		return 0, os.NewSyscallError("getrlimit", err)
-	}
-	if limit.Cur >= wanted ||
-		unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: wanted, Max: max(wanted, limit.Max)}) == nil {
-		return maxKept, nil
-	}
-	return max(1, (int(limit.Cur)-spareFiles)/filesPerDevice), nil
-}
-
 // serve answers requests until ctx ends, or until the channel "idle" ticks while the keeper has no devices and no
-// requests. The devices stay attached when serve returns.
+// requests, unless it is standalone. The devices stay attached when serve returns.
 func (k *deviceDaemon) serve(ctx context.Context, l net.Listener, idle <-chan time.Time) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -127,9 +78,10 @@ func (k *deviceDaemon) serve(ctx context.Context, l net.Listener, idle <-chan ti
 		select {
 		case <-ctx.Done():
 		case <-idle:
+			k.relays.reap()
 		}
 		k.mu.Lock()
-		closed = ctx.Err() != nil || len(k.devices)+k.calls == 0
+		closed = ctx.Err() != nil || !k.standalone && len(k.devices)+k.calls == 0
 		k.closed = closed
 		k.mu.Unlock()
 	}
@@ -172,6 +124,8 @@ func (k *deviceDaemon) respond(life context.Context, nc net.Conn) {
 		v, err = k.attach(ctx, life, r)
 	case r.Do == doRelease || r.Do == doDetach:
 		err = k.release(ctx, r)
+	case r.Do == doRelay:
+		err = k.startRelay(ctx, r)
 	default:
 		err = block.Errorf(block.Unsupported, "the keeper cannot %.80q", r.Do)
 	}
@@ -219,6 +173,16 @@ func (k *deviceDaemon) attach(ctx, life context.Context, r daemonRequest) (View,
 		}
 	}
 	return View{}, errNotYet(k.dir, r.Volume)
+}
+
+// startRelay starts one relay at a time for a mount point. A driver that was restarted repeats its request, and two
+// relays that start together would both mount.
+func (k *deviceDaemon) startRelay(ctx context.Context, r daemonRequest) error {
+	if _, busy := k.mounting.LoadOrStore(r.MountPoint, true); busy {
+		return block.Errorf(block.Unavailable, "the keeper is still mounting %s: try again", r.MountPoint)
+	}
+	defer k.mounting.Delete(r.MountPoint)
+	return k.relay(ctx, r.Relay, k.relays.Started)
 }
 
 func isClosed(c <-chan struct{}) bool {

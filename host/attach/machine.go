@@ -8,8 +8,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync"
-	"syscall"
 	"time"
 
 	"firn.io/firn/cluster/meta"
@@ -25,10 +23,7 @@ import (
 type Machine struct {
 	log     *slog.Logger
 	options MachineOptions
-
-	mu sync.Mutex
-	// started holds the ids of the child processes that have not been reaped yet.
-	started []int
+	children
 }
 
 // MachineOptions are those Options of a Machine's devices that can be chosen.
@@ -37,6 +32,8 @@ type MachineOptions struct {
 	RunDir   string
 	TLS      certs.Files
 	Search   locate.Search
+	// ExternalDaemon means that something else runs the keeper, so that it does not end with this container.
+	ExternalDaemon bool
 }
 
 // device returns the options of one device.
@@ -74,14 +71,26 @@ func (m *Machine) Adopt(ctx context.Context, volume string) error {
 	return err
 }
 
+// HasExternalDaemon returns MachineOptions.ExternalDaemon.
+func (m *Machine) HasExternalDaemon() bool { return m.options.ExternalDaemon }
+
+// StartRelay makes the keeper start the relay of a shared file system, and waits until that is mounted. The keeper
+// passes command to DaemonOptions.Relay.
+func (m *Machine) StartRelay(ctx context.Context, fileSystem, mountPoint string, command []byte) error {
+	_, err := m.call(ctx, daemonRequest{Do: doRelay, Volume: fileSystem, MountPoint: mountPoint, Relay: command})
+	return err
+}
+
 const (
 	// deviceDaemonStarts is how many keepers one call may start.
 	deviceDaemonStarts = 3
+	// externalStartTime is how long one call waits for a keeper that something else starts.
+	externalStartTime = 10 * time.Second
 	// deviceDaemonLogBytes is the size above which the keeper's log file is truncated when a new keeper starts.
 	deviceDaemonLogBytes = 1 << 20
 )
 
-// call sends a request with the Machine's settings to the keeper, which it starts if necessary.
+// call sends a request with the Machine's settings to the keeper, which it starts or waits for if necessary.
 func (m *Machine) call(ctx context.Context, r daemonRequest) (View, error) {
 	a, err := m.attachment(r.Volume)
 	if err != nil {
@@ -103,6 +112,14 @@ func (m *Machine) call(ctx context.Context, r daemonRequest) (View, error) {
 		if !errors.Is(err, errNoDeviceDaemon) {
 			return v, err
 		}
+		if m.options.ExternalDaemon {
+			if time.Since(begin) < externalStartTime {
+				continue
+			}
+			return v, block.Errorf(block.Unavailable,
+				"no keeper runs on this node, and --external-keeper is set: check the node's firn-csi-keeper pod, or run `firn csi keeper %s --standalone`",
+				files.dir)
+		}
 		if starts == deviceDaemonStarts || time.Since(begin) > daemon.StartTime {
 			return v, block.Wrap(block.Unavailable, err, "attach %s (see %s)", r.Volume, files.path("log"))
 		}
@@ -118,22 +135,11 @@ func (m *Machine) call(ctx context.Context, r daemonRequest) (View, error) {
 // that is just starting or exiting. The new keeper inherits its lock and its listening socket, so
 // requests can be sent at once.
 func (m *Machine) startDeviceDaemon(files attachFiles) error {
-	if len(files.path("sock")) > address.MaxSocketPath {
-		return block.Errorf(block.Invalid, "--run-dir %s is too long for the path of a socket: use a shorter one",
-			files.dir)
-	}
-	if err := files.make(); err != nil {
-		return err
-	}
-	lock, err := files.lock()
+	lock, socket, err := claimDaemonSocket(files.dir)
 	if err != nil {
 		return err
 	}
 	defer lock.file.Close() // without unlocking it
-	socket, err := listenAt(files.path("sock"))
-	if err != nil {
-		return err
-	}
 	defer socket.Close()
 	flags := os.O_CREATE | os.O_APPEND | os.O_WRONLY
 	if st, err := os.Stat(files.path("log")); err == nil && st.Size() > deviceDaemonLogBytes {
@@ -153,6 +159,27 @@ func (m *Machine) startDeviceDaemon(files attachFiles) error {
 	return cmd.Process.Release()
 }
 
+// claimDaemonSocket takes the keeper's lock, and makes its socket. The error has kind Busy if a keeper runs.
+func claimDaemonSocket(dir string) (*heldLock, *os.File, error) {
+	files := deviceDaemonFiles(dir)
+	if len(files.path("sock")) > address.MaxSocketPath {
+		return nil, nil, block.Errorf(block.Invalid,
+			"--run-dir %s is too long for the path of a socket: use a shorter one", dir)
+	}
+	if err := files.make(); err != nil {
+		return nil, nil, err
+	}
+	lock, err := files.lock()
+	if err != nil {
+		return nil, nil, err
+	}
+	socket, err := listenAt(files.path("sock"))
+	if err != nil {
+		return nil, nil, errors.Join(err, lock.Close())
+	}
+	return lock, socket, nil
+}
+
 // listenAt replaces the socket at path with a new one, to which only this user can connect.
 func listenAt(path string) (*os.File, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -170,28 +197,13 @@ func listenAt(path string) (*os.File, error) {
 	return l.File()
 }
 
-// Started records a child process, so that a later call of a Machine method can reap it.
-func (m *Machine) Started(pid int) {
+// Unattended returns the attachments of this machine that no process keeps connected, sorted by volume.
+func (m *Machine) Unattended() ([]View, error) {
 	m.reap()
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.started = append(m.started, pid)
-}
-
-// reap collects the exit status of child processes that have ended.
-func (m *Machine) reap() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.started = slices.DeleteFunc(m.started, func(pid int) bool {
-		ended, err := syscall.Wait4(pid, nil, syscall.WNOHANG, nil)
-		return ended != 0 || err != nil
+	return list(m.options.RunDir, func(f attachFiles) bool {
+		kept, _ := f.kept() // list reports the error
+		return !kept
 	})
-}
-
-// Attached returns the attachments of this machine, sorted by volume.
-func (m *Machine) Attached() ([]View, error) {
-	m.reap()
-	return List(m.options.RunDir)
 }
 
 // Find returns the attachment of a volume. The error has kind NotFound if there is none.

@@ -28,6 +28,9 @@ type daemonRequest struct {
 	TLS      certs.Files   `json:",omitzero"`
 	Search   locate.Search `json:",omitzero"`
 	Key      []byte        `json:",omitempty"`
+	// MountPoint and Relay are the arguments of Machine.StartRelay.
+	MountPoint string `json:",omitempty"`
+	Relay      []byte `json:",omitempty"`
 }
 
 // The values of daemonRequest.Do. Repeating a request does no harm.
@@ -41,6 +44,8 @@ const (
 	// doDetach disconnects the device. The keeper does this itself. If it only released the device for the sender
 	// to disconnect, another process could find the device unattended in between, and take it over again.
 	doDetach = "detach"
+	// doRelay starts the relay of a shared file system as a child of the keeper.
+	doRelay = "relay"
 )
 
 const (

@@ -305,7 +305,10 @@ func (f attachFiles) remove() error {
 }
 
 // List returns the attachments whose state is in dir, sorted by name.
-func List(dir string) ([]View, error) {
+func List(dir string) ([]View, error) { return list(dir, func(attachFiles) bool { return true }) }
+
+// list is like List, but reads only the attachments that are wanted.
+func list(dir string, wanted func(attachFiles) bool) ([]View, error) {
 	paths, err := filepath.Glob(filepath.Join(dir, "*.json"))
 	if err != nil {
 		return nil, err
@@ -313,7 +316,11 @@ func List(dir string) ([]View, error) {
 	sort.Strings(paths)
 	views := []View{}
 	for _, path := range paths {
-		v, err := attachFiles{dir, strings.TrimSuffix(filepath.Base(path), ".json")}.view()
+		f := attachFiles{dir, strings.TrimSuffix(filepath.Base(path), ".json")}
+		if !wanted(f) {
+			continue
+		}
+		v, err := f.view()
 		switch {
 		case isKind(err, block.NotFound):
 		case err != nil:

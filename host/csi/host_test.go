@@ -66,11 +66,13 @@ func (h *fakeHost) Find(volume string) (attach.View, error) {
 	return v, err
 }
 
-func (h *fakeHost) Attached() (all []attach.View, err error) {
+func (h *fakeHost) Unattended() (all []attach.View, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, v := range h.devices {
-		all = append(all, v)
+		if !v.Kept {
+			all = append(all, v)
+		}
 	}
 	return all, nil
 }

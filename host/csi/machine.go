@@ -19,7 +19,6 @@ import (
 	"firn.io/firn/host/nfs"
 	"firn.io/firn/host/remote"
 	"firn.io/firn/internal/block"
-	"firn.io/firn/internal/progress"
 )
 
 // localHost is the host that this process runs on.
@@ -93,13 +92,6 @@ func (m *localHost) Mount(device, target, fileSystem string, options []string) e
 			err = errors.Join(err, m.Unmount(target))
 		}
 	}
-	return err
-}
-
-// MountShared implements host.
-func (m *localHost) MountShared(ctx context.Context, name, target string) error {
-	_, err := nfs.Mount(ctx, m.api, nfs.MountOptions{Name: name, Dir: target, LogLevel: "info"}, progress.Discard,
-		m.Started)
 	return err
 }
 

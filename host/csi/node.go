@@ -28,7 +28,8 @@ type hostOps interface {
 	Adopt(ctx context.Context, volume string) error
 	// Find returns the device of a volume. The error has kind NotFound if there is none.
 	Find(volume string) (attach.View, error)
-	Attached() ([]attach.View, error)
+	// Unattended returns the devices that no process keeps connected.
+	Unattended() ([]attach.View, error)
 	// Detach disconnects the device of a volume, if there is one. The error has kind Busy if the device is in use.
 	Detach(volume string) error
 
@@ -410,7 +411,7 @@ func (n *nodeService) keepDevices() (stop func(context.Context) error) {
 		defer tick.Stop()
 		var failed map[string]bool // nil until the devices have been listed once
 		for warned := false; ctx.Err() == nil; {
-			all, err := n.host.Attached()
+			all, err := n.host.Unattended()
 			if err == nil {
 				failed = n.adopt(ctx, all, failed)
 			} else if !warned {

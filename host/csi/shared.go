@@ -132,7 +132,7 @@ func onlyReads(c *csi.VolumeCapability) bool {
 const relayCheck = 2 * time.Second
 
 // keepShared starts a new relay for each staged file system that has none, until ctx ends. A relay is the process
-// that connects a mount to the file server. Relays die with the driver's container, and the pods' I/O waits until
+// that connects a mount to the file server. Relays die with the keeper's container, and the pods' I/O waits until
 // there is a new one.
 func (n *nodeService) keepShared(ctx context.Context) {
 	tick := time.NewTicker(relayCheck)

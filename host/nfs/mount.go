@@ -16,7 +16,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/moby/sys/mountinfo"
@@ -107,11 +106,11 @@ func newMounting(ctx context.Context, cluster remote.Cluster, o MountOptions,
 // started. A caller that goes on running must reap that process.
 func Mount(ctx context.Context, cluster remote.Cluster, o MountOptions, waits progress.Reporter,
 	started func(pid int)) (Mounted, error) {
-	m, err := newMounting(ctx, cluster, o, waits)
+	c, err := PlanMount(ctx, cluster, o, waits)
 	if err != nil {
 		return Mounted{}, err
 	}
-	return m.background(ctx, waits, started)
+	return c.Start(ctx, waits, started)
 }
 
 // Relay is like Mount, but runs the relay in this process, and unmounts when ctx ends. It calls ready once the file
@@ -139,66 +138,6 @@ func Relay(ctx context.Context, cluster remote.Cluster, o MountOptions, waits pr
 
 // useAPIEnv tells the relay that it may ask the cluster, although it gets no --api.
 const useAPIEnv = "FIRN_FS_ASKS_CLUSTER"
-
-// background starts this program again as the relay, and waits until the file system is mounted.
-func (m *mountOp) background(ctx context.Context, waits progress.Reporter,
-	started func(pid int)) (v Mounted, err error) {
-	t := m.servers.api.TLS
-	args := []string{"fs", "mount", m.name, m.dir, "--foreground", "--read-only=" + strconv.FormatBool(m.readOnly),
-		"--wait", m.wait.String(), "--log-level", m.level, "--insecure=" + strconv.FormatBool(t.Insecure)}
-	env := append(m.servers.api.Search.Environment(), readyEnv+"=1")
-	if m.servers.useAPI && m.servers.api.Found != nil && len(m.servers.api.Search.APIs) == 0 {
-		env = append(env, useAPIEnv+"=1")
-	} else if m.servers.useAPI {
-		args = append(args, "--api", m.servers.api.API)
-	}
-	for _, addr := range m.servers.addrs {
-		args = append(args, "--server", textfmt.Element(addr))
-	}
-	for _, flag := range [][2]string{{"--tls-cert", t.Cert}, {"--tls-key", t.Key}, {"--tls-ca", t.CA}} {
-		if flag[1] != "" { // the relay runs in another folder
-			var err error
-			if flag[1], err = filepath.Abs(flag[1]); err != nil {
-				return v, err
-			}
-		}
-		args = append(args, flag[:]...)
-	}
-	if err := os.MkdirAll(logDir, 0o700); err != nil {
-		return v, err
-	}
-	log, err := os.OpenFile(filepath.Join(logDir, m.name+".log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		return v, err
-	}
-	defer log.Close()
-	cmd := daemon.Self(args...)
-	cmd.Stderr, cmd.Env = log, append(cmd.Env, env...)
-	out, err := cmd.StdoutPipe()
-	if err != nil {
-		return v, err
-	}
-	if err := cmd.Start(); err != nil {
-		return v, err
-	}
-	defer out.Close()
-	defer cmd.Process.Release()
-	started(cmd.Process.Pid)
-	var o startOutcome
-	err = waits.Waiting(ctx, "mounting "+m.name, func(ctx context.Context) error {
-		defer context.AfterFunc(ctx, func() { cmd.Process.Signal(syscall.SIGTERM) })()
-		return json.NewDecoder(out).Decode(&o)
-	})
-	switch {
-	case ctx.Err() != nil:
-		return v, block.Errorf(block.Canceled, "interrupted")
-	case err != nil:
-		return v, block.Wrap(block.Internal, err, "the relay has ended; see %s", log.Name())
-	case o.Error != "":
-		return v, block.Errorf(o.Kind, "%s", o.Error)
-	}
-	return o.View, nil
-}
 
 // keep mounts the file system, or takes over a mount whose relay has died. It then runs the relay until the kernel
 // no longer needs it. When ctx ends, keep unmounts the file system.

@@ -4,7 +4,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"firn.io/firn/cmd/firn/console"
-	"firn.io/firn/host/attach"
 	"firn.io/firn/host/csi"
 )
 
@@ -15,7 +14,8 @@ attach and mount volumes.
 One instance is enough. --node runs on every machine that uses volumes, as root. It
 attaches them like 'firn attach --exclusive', and needs the programs mount, blkid,
 mkfs and fsck, and cryptsetup for encrypted volumes. A second process, the keeper,
-keeps the devices connected. They go on working while the driver is stopped.`
+keeps the devices connected. They go on working while the driver is stopped. In a
+container, use --external-keeper: I/O over TLS and to shared files needs the keeper.`
 
 // CSI returns `firn csi`. version is that of the program.
 func CSI(r *console.Remote, version string) *cobra.Command {
@@ -40,6 +40,8 @@ func CSI(r *console.Remote, version string) *cobra.Command {
 		"name of the driver; several Firn clusters need a name each")
 	cmd.Flags().StringVar(&cfg.Zone, "zone", "",
 		"the part of the Kubernetes cluster that can reach this Firn cluster; empty: all of it")
+	cmd.Flags().BoolVar(&cfg.Machine.ExternalDaemon, "external-keeper", false,
+		"start no keeper; 'firn csi keeper RUN-DIR --standalone' runs in another container")
 	console.LogFlag(cmd, &level, "info")
 	machineFlags(cmd.Flags(), &cfg.Machine)
 	cmd.AddCommand(csiDeviceDaemon(r.Console))
@@ -48,14 +50,17 @@ func CSI(r *console.Remote, version string) *cobra.Command {
 }
 
 func csiDeviceDaemon(c *console.Console) *cobra.Command {
-	return &cobra.Command{
+	var standalone bool
+	cmd := &cobra.Command{
 		Use: "keeper DIR", Short: "Keep the devices of this machine connected", Args: cobra.ExactArgs(1), Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			log, err := console.StartLog(c, "info")
 			if err != nil {
 				return err
 			}
-			return attach.RunDeviceDaemon(cmd.Context(), args[0], log)
+			return csi.RunKeeper(cmd.Context(), args[0], standalone, log)
 		},
 	}
+	cmd.Flags().BoolVar(&standalone, "standalone", false, "serve a driver that has --external-keeper, until stopped")
+	return cmd
 }
