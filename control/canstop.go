@@ -37,7 +37,8 @@ func (s *Server) CanRestart(ctx context.Context, nodes []block.NodeID) error {
 	if err != nil {
 		return err
 	}
-	view.groups = slices.DeleteFunc(slices.Clone(view.groups), func(g meta.GroupMeta) bool { return len(g.Replicas) == 1 })
+	view.groups = slices.DeleteFunc(slices.Clone(view.groups),
+		func(g meta.GroupMeta) bool { return len(g.Replicas) == 1 })
 	return s.checkStop(ctx, view, nodes)
 }
 

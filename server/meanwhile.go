@@ -113,6 +113,9 @@ func (n noTargets) Open(context.Context, string, iscsi.Initiator) (*iscsi.Target
 func (m *standInServer) why() error { return m.listeners.page.Problem(context.Background()) }
 
 func (m *standInServer) remedy() string {
+	if m.etcd == atPeers {
+		return m.why().Error()
+	}
 	if m.member != nil {
 		return "start the servers that `firn server ls` shows as down, or see `firn rescue` if they are gone for good"
 	}

@@ -40,7 +40,7 @@ func DefaultGateway() GatewayConfig {
 // DefaultUp returns the defaults of a cluster in one process.
 func DefaultUp() UpConfig {
 	return UpConfig{Data: "./firn-data", Tier: defaultTier(), Frontend: defaultFrontend(SSDConfig{Bytes: 1 << 30}),
-		CertLifetime: member.DefaultCertLifetime, IndexJournal: true}
+		CertLifetime: member.DefaultCertLifetime, IndexJournal: true, InitialServers: 3}
 }
 
 func defaultFrontend(ssd SSDConfig) FrontendConfig {

@@ -79,6 +79,13 @@ type UpConfig struct {
 	Adopt string
 	// Join is an invitation. It is ignored once the server belongs to that cluster.
 	Join string
+	// Peers are addresses or names of servers that form a cluster by themselves, once InitialServers of them run.
+	Peers          []string
+	InitialServers int
+	// JoinSecrets is the folder with the secrets by which they and their clients join.
+	JoinSecrets string
+	// StopWait is how long a server that is asked to stop goes on, while the cluster needs it.
+	StopWait time.Duration
 	// Address is where other servers reach this one: HOST, HOST:PORT or a network.
 	Address string
 	// CertLifetime is how long the certificates of the cluster's own authority are valid.
@@ -144,18 +151,27 @@ func (u UpConfig) Run(ctx context.Context, p Process) error {
 			return err
 		}
 	}
+	if u.StopWait < 0 {
+		return block.Errorf(block.Invalid, "--stop-wait %v: give a time such as 1h, or 0 to stop at once", u.StopWait)
+	}
+	formation, err := u.formation()
+	if err != nil {
+		return err
+	}
 	etcd.IgnoreProxy()
 	for {
+		s := &upServer{cfg: &u, process: p, token: token, formation: formation}
+		ctx, release := s.delayStop(ctx)
 		err := daemon.ServeUntil(ctx, p.Log, func(ctx context.Context, parts *daemon.Stack, failed func(error)) error {
 			// A member may wait for etcd for any time, and learn meanwhile that it must stop.
 			ctx, cancel := context.WithCancelCause(ctx)
-			s := &upServer{cfg: &u, process: p, parts: parts, token: token,
-				failed: func(err error) { failed(err); cancel(err) }}
+			s.parts, s.failed = parts, func(err error) { failed(err); cancel(err) }
 			if err := s.open(ctx, disks, volumes); err != nil {
 				return cmp.Or(context.Cause(ctx), err)
 			}
 			return nil
 		})
+		release()
 		switch {
 		case errors.Is(err, member.ErrLeft):
 			return notify.Forget(u.Data)
@@ -167,11 +183,12 @@ func (u UpConfig) Run(ctx context.Context, p Process) error {
 
 // upServer is one run of `firn up`.
 type upServer struct {
-	cfg     *UpConfig
-	process Process
-	parts   *daemon.Stack
-	failed  func(error)
-	token   enroll.Token
+	cfg       *UpConfig
+	process   Process
+	parts     *daemon.Stack
+	failed    func(error)
+	token     enroll.Token
+	formation member.Formation
 
 	// The start sets these fields, one after another. Calls of the API use them once serving is true.
 	access    *grants.Keeper
@@ -200,6 +217,9 @@ func (s *upServer) open(ctx context.Context, disks []node.DiskConfig, volumes []
 	if err := s.openDir(ctx, disks); err != nil {
 		return err
 	}
+	if err := s.form(ctx); err != nil {
+		return err
+	}
 	// A server that has run before joins only once it runs again, and so knows that it has no volumes.
 	if s.cfg.Join != "" && (s.member.Joined() || daemon.Missing(filepath.Join(s.cfg.Data, upName))) {
 		if err := s.join(ctx); err != nil {
@@ -218,6 +238,9 @@ func (s *upServer) open(ctx context.Context, disks []node.DiskConfig, volumes []
 	}
 	if s.cfg.Join != "" && !s.member.Joined() {
 		return cmp.Or(s.join(ctx), member.ErrJoined)
+	}
+	if len(s.cfg.Peers) > 0 && s.member.Elected() {
+		return cmp.Or(s.member.Found(ctx), member.ErrJoined)
 	}
 	return s.serve(ctx, volumes)
 }
@@ -247,7 +270,8 @@ func (s *upServer) openDir(ctx context.Context, disks []node.DiskConfig) (err er
 	}
 	s.member, err = member.Open(member.Config{Data: u.Data, Address: u.Address, Nodes: s.state.Nodes,
 		Version: s.process.Version, CertLifetime: u.CertLifetime, Log: s.parts.Log, Stop: s.failed, Host: s,
-		Tier: member.Tier{URL: u.Tier.URL, After: int64(u.Tier.After), Keep: int64(u.Tier.Keep)}, Access: s.access})
+		Tier: member.Tier{URL: u.Tier.URL, After: int64(u.Tier.After), Keep: int64(u.Tier.Keep)}, Access: s.access,
+		Formation: s.formation})
 	s.listeners.console.member.Store(s.member)
 	if err != nil {
 		return err

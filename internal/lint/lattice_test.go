@@ -47,6 +47,7 @@ var lattice = map[string][]string{
 	"internal/peercred":     {"internal/authz", "internal/block"},
 	"internal/daemon":       {"internal/..."},
 	"internal/authz":        {"internal/block"},
+	"internal/bootstrap":    {"internal/..."},
 	"internal/enroll":       {"internal/..."},
 
 	"cluster/wire":            {"internal/..."},

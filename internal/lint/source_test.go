@@ -98,7 +98,7 @@ func never(*file) bool { return false }
 // onRealTime lists the folders that have no cores: they work with real processes, sockets and people.
 var onRealTime = []string{"bench", "client", "cmd/...", "control/...", "gateway/access", "gateway/activity",
 	"gateway/exports", "gateway/peers", "gateway/targets", "host/...", "internal/address", "internal/certs",
-	"internal/authz", "internal/daemon", "internal/enroll",
+	"internal/authz", "internal/bootstrap", "internal/daemon", "internal/enroll",
 	"iscsi", "nbd", "nbd/client", "server/...", "test/...", "web/..."}
 
 // measures reports whether the file may use the calendar clock.

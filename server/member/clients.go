@@ -114,11 +114,14 @@ func (m *Member) holderOf(r *http.Request) (holder, error) {
 	return holder{who, principal, chain[0].NotAfter}, nil
 }
 
-func (m *Member) answerEnroll(_ context.Context, i invitation,
+func (m *Member) answerEnroll(ctx context.Context, i invitation,
 	q enroll.ClientRequest) (enroll.ClientResponse, error) {
 	if i.Role == enroll.RoleServer || q.Claim == "" || len(q.Key) == 0 {
 		return enroll.ClientResponse{}, block.Errorf(block.Invalid,
 			"a client needs an invitation of `firn invite --client`, a claim and a key")
+	}
+	if i.secret != "" {
+		return m.enrollBySecret(ctx, i, q)
 	}
 	h := holder{Identity: i.client(), principal: i.client().Principal()}
 	h.principal.From = i.from
@@ -162,6 +165,7 @@ func (m *Member) certify(h holder, action string, q enroll.ClientRequest,
 // clientNotes has the clients that have called, so that none of them waits for etcd.
 type clientNotes struct {
 	listing sync.Mutex
+	naming  sync.Mutex // lets one client at a time ask for a name
 	// Both have keys of the type meta.ClientMeta. heard is emptied every hour.
 	heard, unlisted sync.Map
 }

@@ -34,8 +34,9 @@ type hello struct {
 	Clock uint64 `json:"clock"`
 	Seen  uint64 `json:"seen,omitzero"`
 
-	Serving bool        `json:"serving"`
-	Etcd    etcd.Status `json:"etcd"`
+	Serving  bool        `json:"serving"`
+	Etcd     etcd.Status `json:"etcd"`
+	Stopping stopStage   `json:"stopping,omitzero"`
 	// Copied is when the sender last copied etcd, in seconds since 1970.
 	Copied   int64    `json:"copied,omitzero"`
 	Troubles []string `json:"troubles,omitempty"`
@@ -105,7 +106,8 @@ func (m *Member) servers() (out []serverView) {
 func (m *Member) hello() hello {
 	s := m.state()
 	h := hello{ID: s.Self.ID, Addr: s.Self.Addr, Version: m.cfg.Version, Roster: s.Roster, Clock: s.Clock,
-		Serving: m.cfg.Host.Serving() == nil && !s.Fresh, Etcd: m.local.status(s.Roster.Etcd)}
+		Serving: m.cfg.Host.Serving() == nil && !s.Fresh, Etcd: m.local.status(s.Roster.Etcd),
+		Stopping: stopStage(m.stopping.Load())}
 	if at := m.copied(); !at.IsZero() {
 		h.Copied = at.Unix()
 	}

@@ -13,6 +13,7 @@ import (
 	"firn.io/firn/cluster/meta"
 	"firn.io/firn/internal/authz"
 	"firn.io/firn/internal/block"
+	"firn.io/firn/internal/bootstrap"
 	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/daemon"
 	"firn.io/firn/internal/enroll"
@@ -38,6 +39,8 @@ type invitation struct {
 	Admitted bool   `json:"admitted,omitzero"`
 
 	from string // the address of the request that shows it
+	// secret is set if a join secret stands in for the invitation. That is neither stored nor used up.
+	secret bootstrap.Kind
 }
 
 func (i invitation) expired() bool { return time.Since(i.Issued).Abs() > invitationTime }
@@ -117,33 +120,42 @@ func (m *Member) newAddress(ctx context.Context, asked string, toward enroll.Add
 	return addr, nil
 }
 
+// firstAdmission makes the roster and the authorities of a new cluster.
+func (m *Member) firstAdmission(ctx context.Context, address string) (a admission, _ error) {
+	addr, err := m.newAddress(ctx, address, "")
+	if err != nil {
+		return a, err
+	}
+	kv, err := m.store.Get(ctx, meta.ClusterKey)
+	if err != nil {
+		return a, err
+	}
+	cluster, err := meta.DecodeCluster(kv)
+	if err != nil {
+		return a, err
+	}
+	a = admission{Cluster: cluster.ID, Self: m.Self()}
+	a.Self.ID, a.Self.Addr = digest(rand.Text()), addr
+	a.Roster = enroll.Roster{Version: 1, Next: uint32(a.Self.Nodes) + 1, Servers: []enroll.Server{a.Self}}
+	if a.ServersCA, err = certs.NewAuthority("Firn servers " + cluster.ID.String()); err != nil {
+		return a, err
+	}
+	if a.ClientsCA, err = certs.NewAuthority("Firn clients " + cluster.ID.String()); err != nil {
+		return a, err
+	}
+	return a, nil
+}
+
 // found turns a single server into a cluster of one. Once the state is stored, a restart would finish the rest.
 func (m *Member) found(ctx context.Context, address string) error {
 	if err := m.cfg.Host.CheckInvite(); err != nil {
 		return err
 	}
-	addr, err := m.newAddress(ctx, address, "")
+	a, err := m.firstAdmission(ctx, address)
 	if err != nil {
 		return err
 	}
-	kv, err := m.store.Get(ctx, meta.ClusterKey)
-	if err != nil {
-		return err
-	}
-	cluster, err := meta.DecodeCluster(kv)
-	if err != nil {
-		return err
-	}
-	a := admission{Cluster: cluster.ID, Self: m.Self()}
-	a.Self.ID, a.Self.Addr = digest(rand.Text()), addr
-	a.Roster = enroll.Roster{Version: 1, Next: uint32(a.Self.Nodes) + 1, Servers: []enroll.Server{a.Self}}
-	if a.ServersCA, err = certs.NewAuthority("Firn servers " + cluster.ID.String()); err != nil {
-		return err
-	}
-	if a.ClientsCA, err = certs.NewAuthority("Firn clients " + cluster.ID.String()); err != nil {
-		return err
-	}
-	listeners, err := listen(addr, m.cfg.Nodes)
+	listeners, err := listen(a.Self.Addr, m.cfg.Nodes)
 	if err != nil {
 		return err
 	}
@@ -151,7 +163,7 @@ func (m *Member) found(ctx context.Context, address string) error {
 		closeAll(listeners)
 		return err
 	}
-	if err := m.save(func(s *savedState) error { s.admission = a; return nil }); err != nil {
+	if err := m.save(func(s *savedState) error { s.admit(a); return nil }); err != nil {
 		closeAll(listeners)
 		return err
 	}
@@ -172,6 +184,9 @@ func (m *Member) found(ctx context.Context, address string) error {
 
 // invited returns the invitation whose secret a request shows.
 func (m *Member) invited(r *http.Request) (invitation, error) {
+	if kind := m.cfg.Formation.Secrets.Proven(*r.TLS); kind != "" {
+		return invitation{Role: kind.Role(), from: r.RemoteAddr, secret: kind}, nil
+	}
 	hash := digest(r.Header.Get(enroll.SecretHeader))
 	for _, i := range m.state().Invitations {
 		switch {
@@ -197,6 +212,9 @@ func (m *Member) refuseJoin(from string, err error) error {
 
 // useInvitation durably binds an invitation to one machine.
 func (m *Member) useInvitation(i invitation, id string, admitted bool) error {
+	if i.secret != "" {
+		return nil
+	}
 	return m.save(func(s *savedState) error {
 		at := slices.IndexFunc(s.Invitations, func(o invitation) bool { return o.Hash == i.Hash })
 		if at < 0 || s.Invitations[at].checkUser(id) != nil {

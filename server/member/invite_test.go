@@ -37,9 +37,11 @@ func must[T any](v T, err error) T {
 
 func ownLoopback() string { return fmt.Sprintf("127.78.%d.%d", rand.N(256), rand.N(256)) }
 
-func startSingle(t *testing.T) *Member {
+func startSingle(t *testing.T) *Member { return startWith(t, Formation{}) }
+
+func startWith(t *testing.T, f Formation) *Member {
 	m := must(Open(Config{Data: t.TempDir(), Address: ownLoopback(), Nodes: 1, CertLifetime: DefaultCertLifetime,
-		Log: slog.New(slog.DiscardHandler), Stop: func(err error) { t.Error(err) }, Host: bareHost{},
+		Log: slog.New(slog.DiscardHandler), Stop: func(err error) { t.Error(err) }, Host: bareHost{}, Formation: f,
 		Access: grants.New(slog.New(slog.DiscardHandler), func(authz.Event) {})}))
 	t.Cleanup(func() { m.Close(context.Background()) })
 	cluster := must(meta.InitCluster(t.Context(), must(m.Start(t.Context())), block.NewUUID()))

@@ -53,7 +53,7 @@ func (m *Member) Join(ctx context.Context, t enroll.Token, address string) error
 	if m.cfg.Tier.URL != "" {
 		a.Tier = Tier{}
 	}
-	return m.save(func(s *savedState) error { s.admission, s.Fresh, s.Claim = a, true, ""; return nil })
+	return m.save(func(s *savedState) error { s.admit(a); s.Fresh = true; return nil })
 }
 
 // checkJoin tries all ports in both directions, and the object store.

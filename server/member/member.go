@@ -1,6 +1,6 @@
 // Package member makes `firn up` one of several servers. It invites and admits machines, keeps the certificates
 // valid, and runs this server's member of etcd. The server whose member leads etcd chooses the voters, and finishes
-// removals. The rules are M1 to M5 in docs/internals/rules.md.
+// removals. The rules are M1 to M7 in docs/internals/rules.md.
 //
 // A single server has a Member too, which only runs an etcd without ports. Its first invitation turns it into a cluster
 // of one, while volumes stay in use.
@@ -52,7 +52,8 @@ type Config struct {
 	Stop func(error)
 	Host Host
 	// Access has the access rules. They may be changed once Host is serving.
-	Access *grants.Keeper
+	Access    *grants.Keeper
+	Formation Formation
 }
 
 // Host is the rest of the server: its nodes and its gateway.
@@ -67,9 +68,10 @@ type Host interface {
 	CheckTier(context.Context, Tier, block.ClusterID, block.StoreID) error
 	// Expose makes the nodes and the gateway of a single server serve its new ports.
 	Expose() error
-	// Drain and CanStop are those of the gateway's API.
+	// Drain, CanStop and CanRestart are those of the gateway's API.
 	Drain(ctx context.Context, nodes []block.NodeID, undo, dryRun bool) error
 	CanStop(context.Context, []block.NodeID) error
+	CanRestart(context.Context, []block.NodeID) error
 	// Rescue calls fn with a client of the nodes that a store lists. It needs no gateway.
 	Rescue(ctx context.Context, s meta.Store, fn func(rescue.Cluster) error) error
 }
@@ -93,6 +95,7 @@ type Member struct {
 
 	troubles sync.Map // by task: why its last round failed
 	clients  clientNotes
+	stopping atomic.Int32 // a stopStage
 
 	life    context.Context
 	end     context.CancelFunc

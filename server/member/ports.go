@@ -6,9 +6,11 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"sync"
 	"time"
 
 	"firn.io/firn/internal/address"
+	"firn.io/firn/internal/bootstrap"
 	"firn.io/firn/internal/certs"
 	"firn.io/firn/internal/enroll"
 )
@@ -86,22 +88,39 @@ func (m *Member) serveMembership(p *Ports) {
 	mux.Handle("POST "+enroll.PathRefresh, enroll.Handler(m.holderOf, m.answerRefresh))
 	mux.Handle("POST "+pathHello, enroll.Handler(peer, m.answerHello))
 	mux.Handle("POST "+pathProbe, enroll.Handler(peer, m.answerProbe))
+	stop := m.servePort(p.listeners[enroll.PortMembership], m.Self().Addr, mux, func() *tls.Config {
+		c := p.Anyone.Config().Clone()
+		c.ClientAuth, c.VerifyConnection = tls.VerifyClientCertIfGiven, nil
+		return c
+	})
+	m.running.Go(func() {
+		<-m.life.Done()
+		stop()
+	})
+}
+
+// servePort serves mux and the server's status on the membership port. usual is for callers without a join secret.
+func (m *Member) servePort(l net.Listener, self enroll.Address, mux *http.ServeMux,
+	usual func() *tls.Config) (stop func()) {
+	mux.Handle("POST "+bootstrap.PathStatus, m.statusHandler(self))
 	server := &http.Server{Handler: mux, ReadHeaderTimeout: 2 * enroll.DialTime, ReadTimeout: requestTime,
 		WriteTimeout: requestTime, MaxHeaderBytes: maxHeaderBytes,
 		BaseContext: func(net.Listener) context.Context { return m.life },
 		ErrorLog:    slog.NewLogLogger(m.log.Handler(), slog.LevelDebug)}
-	config := &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		c := p.Anyone.Config().Clone()
-		c.ClientAuth, c.VerifyConnection = tls.VerifyClientCertIfGiven, nil
-		return c, nil
+	config := &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if c := m.cfg.Formation.Secrets.ConfigFor(hello); c != nil {
+			return c, nil
+		}
+		return usual(), nil
 	}}
-	m.running.Go(func() { _ = server.Serve(tls.NewListener(p.listeners[enroll.PortMembership], config)) })
-	m.running.Go(func() {
-		<-m.life.Done()
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = server.Serve(tls.NewListener(l, config)) })
+	return func() {
 		ctx, cancel := context.WithTimeout(context.Background(), answerTime)
 		defer cancel()
 		if server.Shutdown(ctx) != nil {
 			server.Close()
 		}
-	})
+		serving.Wait()
+	}
 }

@@ -48,6 +48,9 @@ type savedState struct {
 	admission
 	// Claim is stored before an invitation is used, so that an attempt can be repeated.
 	Claim string `json:"claim,omitzero"`
+	// Founder is the vote of an empty server with --peers. Elected means that all have voted for this one (M6).
+	Founder enroll.Address `json:"founder,omitzero"`
+	Elected bool           `json:"elected,omitzero"`
 	// Fresh means that the files of the empty single server that this one was may still be there.
 	Fresh bool `json:"fresh,omitzero"`
 	// Removed says why this server never runs again.
@@ -57,6 +60,11 @@ type savedState struct {
 	Seen  map[string]uint64 `json:"seen,omitempty"`
 	// Invitations are those that this server has issued.
 	Invitations []invitation `json:"invitations,omitempty"`
+}
+
+// admit makes the server a member.
+func (s *savedState) admit(a admission) {
+	s.admission, s.Claim, s.Founder, s.Elected = a, "", "", false
 }
 
 func loadState(dir string) (s savedState, _ error) {

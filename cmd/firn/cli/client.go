@@ -8,13 +8,12 @@ import (
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/attach"
 	"firn.io/firn/host/locate"
-	"firn.io/firn/internal/enroll"
 )
 
-func joinAsClient(ctx context.Context, r *console.Remote, t enroll.Token) error {
+func joinAsClient(ctx context.Context, r *console.Remote, join func(context.Context) (locate.Enrolled, error)) error {
 	var v locate.Enrolled
 	if err := r.Waiting(ctx, "joining the cluster", func(ctx context.Context) (err error) {
-		v, err = r.Search.Join(ctx, t)
+		v, err = join(ctx)
 		return err
 	}); err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 	"firn.io/firn/api"
 	"firn.io/firn/cmd/firn/console"
 	"firn.io/firn/host/await"
+	"firn.io/firn/host/locate"
 	"firn.io/firn/internal/block"
 	"firn.io/firn/internal/enroll"
 	"firn.io/firn/internal/textfmt"
@@ -64,20 +65,29 @@ this server's ports 7440 to 7445. Volumes stay in use.`,
 
 // Join returns `firn join`.
 func Join(r *console.Remote) *cobra.Command {
-	req := &api.JoinRequest{}
+	req, by := &api.JoinRequest{}, locate.BySecret{}
 	cmd := &cobra.Command{
-		Use: "join TOKEN", Short: "Make this machine a server or a client of a cluster", Args: cobra.ExactArgs(1),
+		Use: "join [TOKEN]", Short: "Make this machine a server or a client of a cluster", Args: cobra.MaximumNArgs(1),
 		Long: `Make this machine a server or a client of a cluster, as the invitation says.
 
 A new server must run already, as the package's service does, and have no volumes.
 'firn up --join TOKEN' starts one and joins at once. A failed join can be repeated.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return joinAsClient(cmd.Context(), r, func(ctx context.Context) (locate.Enrolled, error) {
+					limit, _ := cmd.Flags().GetDuration("timeout") // r.Flags has added it
+					return r.Search.JoinBySecret(ctx, by, limit, r.Warn)
+				})
+			} else if len(by.Peers) > 0 || by.Name != "" {
+				return block.Errorf(block.Invalid, "an invitation has its own server and name: leave out --peers and --name")
+			}
 			t, err := enroll.ParseToken(args[0])
 			if err != nil {
 				return err
 			}
 			if t.Role != enroll.RoleServer {
-				return joinAsClient(cmd.Context(), r, t)
+				return joinAsClient(cmd.Context(), r,
+					func(ctx context.Context) (locate.Enrolled, error) { return r.Search.Join(ctx, t) })
 			} else if err := r.Search.MayServe(t); err != nil {
 				return err
 			}
@@ -106,6 +116,10 @@ A new server must run already, as the package's service does, and have no volume
 	}
 	r.Flags(cmd)
 	cmd.Flags().StringVar(&req.Address, "address", "", AddressHelp)
+	cmd.Flags().StringSliceVar(&by.Peers, "peers", nil, "instead of TOKEN: become a client of the servers with these --peers")
+	cmd.Flags().StringVar(&by.SecretFile, "secret-file", "", "with --peers: `FILE` with the join secret of a controller or node")
+	cmd.Flags().StringVar(&by.Name, "name", "", "with --peers: the node's name in grants (default: its host name)")
+	console.FlagOnly(cmd, "secret-file") // the setting of that name is a CHAP secret
 	return cmd
 }
 
