@@ -61,6 +61,7 @@ func TestCanStopSeesAReplicaThatLags(t *testing.T) {
 		if err := canStop(1); block.KindOf(err) != block.Busy || !strings.Contains(err.Error(), "only replica") {
 			l.Fatalf("with one replica: %v", err)
 		}
+		l.ok(nil, g.CanRestart(g.life, []block.NodeID{1}))
 		l.ok(g.admin.SetVolume(g.life, &api.SetVolumeRequest{Name: "v", Replicas: new(uint32(3))}))
 		l.until("all to catch up", func() bool { return canStop(1) == nil })
 
@@ -72,6 +73,9 @@ func TestCanStopSeesAReplicaThatLags(t *testing.T) {
 		}
 		if err := canStop(1); block.KindOf(err) != block.Busy || !strings.Contains(err.Error(), "on node 3") {
 			l.Fatalf("while node 3 lags: %v", err)
+		}
+		if err := g.CanRestart(g.life, []block.NodeID{1}); block.KindOf(err) != block.Busy {
+			l.Fatalf("a restart while node 3 lags: %v", err)
 		}
 		l.ok(nil, canStop(3))
 		l.lagging.Clear()

@@ -206,7 +206,8 @@ func TestStopWaitEnds(t *testing.T) {
 
 func TestFormingIsRefused(t *testing.T) {
 	t.Parallel()
-	lab, secrets := newServerLab(t), "--join-secrets="+joinSecrets(t)
+	lab, dir := newServerLab(t), joinSecrets(t)
+	secrets := "--join-secrets=" + dir
 	a, b, used := lab.machine(), lab.machine(), newRawDisk(t, 512)
 	process.Run(t, "mkswap", used.name)
 	before := used.ends()
@@ -232,5 +233,13 @@ func TestFormingIsRefused(t *testing.T) {
 	b.refuses("belongs to a single server", "up", "--log-level=error", threePeers, secrets)
 
 	a.server.Kill()
-	a.up("--peers=localhost", "--address=127.0.0.1", "--initial-servers=1", secrets).awaitEtcd(1, 0)
+	used.wipe()
+	alone := []string{"--peers=localhost", "--address=127.0.0.1", "--initial-servers=1", secrets}
+	onDevice := append([]string{"--disk", used.name}, alone...)
+	join := []string{"join", "--peers=localhost", "--secret-file", dir + "/node", "--profile=node", "--name=worker"}
+	a.up(onDevice...).firn(join...)
+	stopTogether(a)
+	a.remove("")
+	a.refuses("disk of another server", append([]string{"up", "--log-level=error"}, onDevice...)...)
+	a.up(alone...).refuses("empty the profile's folder", join...)
 }
